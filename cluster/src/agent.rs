@@ -233,6 +233,7 @@ pub(crate) struct Agent {
     range_answers: mpsc::Sender<(RangeAnswer, Requester)>,
     end: Box<dyn Fn() + Send>,
     is_ending: bool,
+    is_leaving: bool,
     vitals: Box<dyn Fn() -> Vitals + Send>,
     watcher: Box<dyn FnMut(&View) + Send>,
     fatal: Arc<dyn Fn(&str) + Send + Sync>,
@@ -289,6 +290,7 @@ impl Agent {
             range_answers,
             end: settings.end,
             is_ending: false,
+            is_leaving: false,
             vitals: settings.vitals,
             watcher: settings.watcher,
             fatal: settings.fatal,
@@ -312,29 +314,30 @@ impl Agent {
             let due = due.unwrap_or(Instant::NEVER).min(self.monitor.next_timeout());
             let mut is_tick = false;
             tokio::select! {
-                biased;
-                requested = &mut leave_requested, if leaving.is_none() => {
-                    if requested.is_err() {
-                        return;
-                    }
-                    self.swim.leave();
-                    leaving = Some(self.clock.now() + LEAVE_TIMEOUT);
-                }
-                Some(request) = asked.recv() => self.handle_request(request),
-                Some((is_draining, requester)) = persisted.recv() => {
-                    self.swim.set_draining(is_draining);
-                    self.answer(requester, RangeAnswer::default());
-                }
-                Some((ranges, requester)) = answered.recv() => self.answer(requester, ranges),
-                Some(message) = messages.recv() => self.handle_arrival(message),
-                Some(found) = addresses.recv() => {
-                    seeds = found.into_iter().flatten().collect();
-                    self.swim.set_seeds(seeds.clone(), self.clock.now());
-                }
-                _ = seed_call.tick(), if leaving.is_none() => self.call_missing(&seeds),
-                _ = tick.tick() => is_tick = true,
-                () = sleep(due.since(self.clock.now())) => {}
-            }
+                            biased;
+                            requested = &mut leave_requested, if leaving.is_none() => {
+                                if requested.is_err() {
+                                    return;
+                                }
+                                self.swim.leave();
+            self.is_leaving = true;
+                                leaving = Some(self.clock.now() + LEAVE_TIMEOUT);
+                            }
+                            Some(request) = asked.recv() => self.handle_request(request),
+                            Some((is_draining, requester)) = persisted.recv() => {
+                                self.swim.set_draining(is_draining);
+                                self.answer(requester, RangeAnswer::default());
+                            }
+                            Some((ranges, requester)) = answered.recv() => self.answer(requester, ranges),
+                            Some(message) = messages.recv() => self.handle_arrival(message),
+                            Some(found) = addresses.recv() => {
+                                seeds = found.into_iter().flatten().collect();
+                                self.swim.set_seeds(seeds.clone(), self.clock.now());
+                            }
+                            _ = seed_call.tick(), if leaving.is_none() => self.call_missing(&seeds),
+                            _ = tick.tick() => is_tick = true,
+                            () = sleep(due.since(self.clock.now())) => {}
+                        }
             // Handle received messages before timeouts, to avoid false suspicions.
             for _ in 0..BATCH {
                 let Ok(message) = messages.try_recv() else { break };
@@ -344,7 +347,7 @@ impl Agent {
             if self.swim.next_timeout().is_some_and(|due| due <= now) {
                 self.swim.handle_timeout(now);
             }
-            self.check_health(now, leaving.is_some());
+            self.check_health(now);
             for (seq, node, command) in self.commands.due(now) {
                 if !self.swim.command(node, seq, command) {
                     self.commands.cancel(seq);

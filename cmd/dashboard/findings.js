@@ -73,8 +73,7 @@ function* ofNodes(status, changes) {
     if (state === "left") yield { level: "info", text: `${name} is stopped${since}`, ...way };
     if (node.cause && node.detail)
       yield { level: node.state === "slow" ? "warn" : "bad", text: `Node ${short(node.detail)}`, ...way };
-    else if (state === "impaired")
-      yield { level: "warn", text: `${name} reports that it is impaired${since}`, ...way };
+    else if (state === "impaired") yield { level: "warn", text: `${name} reports that it is impaired${since}`, ...way };
     if (state === "draining") yield { level: "info", text: `${name} is draining${since}`, ...way };
   }
   for (const { node, reason } of status.unanswered) {

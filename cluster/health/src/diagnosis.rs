@@ -4,7 +4,7 @@
 
 use crate::limits::{
     DELAY_CALM, DELAY_LATE, DELAY_SLOW, FRESH_ROUNDS, GAPS, LOST, OUTLIER_FACTOR, PATIENCE_FACTORS, PAUSED_ROUNDS,
-    SILENT_ROUNDS, SYNC_SLOW,
+    SILENT_ROUNDS, SYNC_SLOW, UNSYNCED_ROUNDS,
 };
 use crate::message::Pulse;
 use crate::probes::Evidence;
@@ -35,7 +35,12 @@ impl Baseline {
 
     /// Whether the other nodes have answered promptly for the whole window.
     pub(crate) fn is_calm(self) -> bool {
-        self.delay < DELAY_CALM && self.peak < self.round * FRESH_ROUNDS
+        self.has_time_to_spare() && self.peak < self.round * FRESH_ROUNDS
+    }
+
+    /// Whether the other nodes usually answer at once, even if some probes are lost.
+    pub(crate) fn has_time_to_spare(self) -> bool {
+        self.delay < DELAY_CALM
     }
 
     fn is_too_silent(self, rounds: u32) -> bool {
@@ -74,6 +79,13 @@ fn of_silence(node: Evidence, pulse: Pulse) -> Cause {
 pub(crate) fn of_own_shards(history: &History, others: Baseline) -> Option<Cause> {
     let (shard, rounds) = history.stillest();
     others.is_too_silent(rounds).then_some(Cause::StuckShard(shard))
+}
+
+/// Whether the links of this node fail although probes pass, for example because large datagrams are dropped. The
+/// others then wait for one node. They do not if this node is only busy fetching their routes.
+pub(crate) fn of_own_links(history: &History, others: impl Iterator<Item = Pulse>) -> Option<Cause> {
+    let held_up = median(others.map(|pulse| pulse.held_up_rounds))?;
+    (held_up.min(history.unsynced.count_ones()) >= UNSYNCED_ROUNDS).then_some(Cause::BrokenLinks)
 }
 
 /// What is wrong with the disk of this node.

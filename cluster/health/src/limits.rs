@@ -40,6 +40,8 @@ pub const DELAY_LATE: Duration = Duration::from_millis(500);
 pub const SYNC_SLOW: Duration = Duration::from_millis(100);
 /// An outlier that its CPU quota has paused in this many rounds of the window is slow.
 pub const PAUSED_ROUNDS: u32 = u32::BITS / 2;
+/// An outlier that has had no lease from most nodes in this many rounds of the window has broken links: 4 s.
+pub const UNSYNCED_ROUNDS: u32 = 20;
 
 /// The first probation. It doubles with each relapse.
 pub const PROBATION_MIN: Duration = Duration::from_secs(4);

@@ -57,6 +57,8 @@ pub(crate) struct Pulse {
     pub(crate) sync_ms: Option<u16>,
     /// Rounds of the window in which its CPU quota has paused it.
     pub(crate) paused_rounds: u32,
+    /// Rounds of the window in which it has lacked the lease of exactly one node.
+    pub(crate) held_up_rounds: u32,
 }
 
 /// A message between two monitors.

@@ -178,7 +178,7 @@ impl Monitor {
         // A CPU quota pauses a node at a fixed period. Probes with a fixed period could always miss the pauses.
         self.round_at = now + self.config.round * (90 + self.rng.below(21) as u32) / 100;
         self.unled_rounds = if vitals.has_unled_ranges { self.unled_rounds.saturating_add(1) } else { 0 };
-        self.history.add(vitals);
+        self.history.add(vitals, self.peers().filter(|&node| self.state(node).works()).count() as u64);
         self.diagnose(now);
         for (node, neighbour) in &mut self.neighbours {
             neighbour.probes.begin_round(now);
@@ -225,9 +225,12 @@ impl Monitor {
             (node, self.baseline(&evidence, node).and_then(compare))
         };
         let pulses = || self.neighbours.values().map(|other| other.pulse);
-        let own = (self.baseline(&evidence, self.process()))
+        let others = self.baseline(&evidence, self.process());
+        let may_be_overload = !others.is_some_and(Baseline::has_time_to_spare);
+        let own = others
             .and_then(|others| diagnosis::of_own_shards(&self.history, others))
             .or_else(|| self.unreachable_port(&evidence).map(Cause::CannotReach))
+            .or_else(|| diagnosis::of_own_links(&self.history, pulses()).filter(|_| !may_be_overload))
             .or_else(|| diagnosis::of_own_disk(&self.history, pulses()))
             .or_else(|| diagnosis::of_own_quota(&self.history, pulses()));
         let findings: Vec<_> = self.neighbours.iter().map(of_neighbour).chain([(self.process(), own)]).collect();

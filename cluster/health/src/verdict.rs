@@ -23,6 +23,8 @@ pub enum Cause {
     FullDisk,
     /// The same process was declared dead soon after an earlier fault.
     Flapping,
+    /// Its ports answer probes, but it gets no leases.
+    BrokenLinks,
     /// Its shards answer this many milliseconds late, which is too late for leases.
     LateShards(u16),
     /// Many probes are lost.
@@ -65,6 +67,7 @@ impl Cause {
             Self::StalledDisk => "stalled_disk",
             Self::FullDisk => "full_disk",
             Self::Flapping => "flapping",
+            Self::BrokenLinks => "broken_links",
             Self::Loss => "packet_loss",
             Self::CannotReach(_) => "cannot_reach",
             Self::ClosedPort(_) => "closed_port",
@@ -80,6 +83,7 @@ impl Cause {
             Self::StalledDisk => "its disk confirms no writes".into(),
             Self::FullDisk => "its disk is full".into(),
             Self::Flapping => "it stops answering again and again".into(),
+            Self::BrokenLinks => "its ports answer, but its links to most nodes fail".into(),
             Self::Loss => "many of its UDP packets are lost".into(),
             Self::CannotReach(port) => format!("it cannot reach other nodes, for example on UDP port {port}"),
             Self::ClosedPort(shard) => format!("it cannot be reached on UDP port {}", port_after(node, shard) + 1),
@@ -95,6 +99,7 @@ impl Cause {
             Self::SlowDisk(_) | Self::StalledDisk => "check or replace its disk".into(),
             Self::FullDisk => "free some space on its disk".into(),
             Self::Flapping => "check its machine and its network".into(),
+            Self::BrokenLinks => "check the firewall, the MTU and the bandwidth of its network".into(),
             Self::Loss => "check its network".into(),
             Self::CannotReach(_) => "let it send to all cluster ports of the other nodes".into(),
             Self::ClosedPort(_) => {
@@ -116,8 +121,8 @@ pub struct Verdict {
     pub state: State,
     /// `None` if it is well, or has only just begun to join.
     pub cause: Option<Cause>,
-    /// The fault has ended, and the node returns if it stays healthy.
-    pub is_on_probation: bool,
+    /// The fault does not show any more, and the node returns if that lasts.
+    pub(crate) is_on_probation: bool,
     /// It has not worked since this process started.
     pub(crate) is_new: bool,
     /// It has not worked for the eviction grace.
@@ -137,12 +142,17 @@ impl Verdict {
         };
         let why = match self.cause {
             None => "the other nodes are testing its ports".into(),
-            Some(cause) if self.is_on_probation => {
+            Some(cause) if self.has_recovered() => {
                 format!("its fault ({}) has ended; it returns by itself if it stays healthy", cause.name())
             }
             Some(cause) => format!("{}; {}", cause.symptom(node), cause.remedy(node)),
         };
         Some(format!("{id} at {address} {state}: {why}"))
+    }
+
+    /// Whether the fault is known to have ended. Some faults show only when the node returns.
+    pub const fn has_recovered(&self) -> bool {
+        self.is_on_probation && !matches!(self.cause, Some(Cause::Flapping | Cause::BrokenLinks))
     }
 
     /// Whether the node can serve no clients, even if the cluster cannot do without it.

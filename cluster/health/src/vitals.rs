@@ -18,6 +18,8 @@ pub struct Vitals {
     pub sync_time: Duration,
     /// A number that grows whenever a CPU quota pauses the process.
     pub pauses: u64,
+    /// Working nodes from which some shard lacks the routes or the lease.
+    pub unsynced_nodes: u64,
     /// A write to the log is overdue.
     pub is_disk_stalled: bool,
     /// The log refuses new entries.
@@ -38,10 +40,13 @@ pub(crate) struct History {
     syncs: VecDeque<Option<Duration>>,
     /// Bit `n` is set if the process was paused `n` rounds ago.
     paused: u32,
+    /// In the same way: one node was unsynced, or most nodes and at least two.
+    held_up: u32,
+    pub(crate) unsynced: u32,
 }
 
 impl History {
-    pub(crate) fn add(&mut self, vitals: Vitals) {
+    pub(crate) fn add(&mut self, vitals: Vitals, working_peers: u64) {
         self.still_rounds.resize(vitals.turns.len(), 0);
         for (rounds, (before, now)) in self.still_rounds.iter_mut().zip(self.last.turns.iter().zip(&vitals.turns)) {
             *rounds = if before == now { rounds.saturating_add(1) } else { 0 };
@@ -50,6 +55,8 @@ impl History {
         self.syncs.truncate(WINDOW - 1);
         self.syncs.push_front(vitals.sync_time.saturating_sub(self.last.sync_time).checked_div(syncs));
         self.paused = self.paused << 1 | u32::from(vitals.pauses > self.last.pauses);
+        self.held_up = self.held_up << 1 | u32::from(vitals.unsynced_nodes == 1);
+        self.unsynced = self.unsynced << 1 | u32::from(vitals.unsynced_nodes > (working_peers / 2).max(1));
         self.last = vitals;
     }
 
@@ -67,6 +74,7 @@ impl History {
             still_shard: (rounds >= STILL_ROUNDS).then_some(shard),
             sync_ms: sync.map(millis),
             paused_rounds: self.paused.count_ones(),
+            held_up_rounds: self.held_up.count_ones(),
         }
     }
 }

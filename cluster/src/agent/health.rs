@@ -8,12 +8,12 @@ use bifro_health::{Cause, Effect, Verdict};
 use bifro_swim::Health;
 
 impl Agent {
-    pub(super) fn check_health(&mut self, now: Instant, is_leaving: bool) {
+    pub(super) fn check_health(&mut self, now: Instant) {
         if self.monitor.next_timeout() <= now {
             self.monitor.handle_timeout(now, (self.vitals)());
         }
         // Nodes of release 0.3 have only this to go by. An announcement would revoke a departure.
-        if !is_leaving {
+        if !self.is_leaving {
             self.swim.set_health(if self.monitor.has_own_fault() { Health::Impaired } else { Health::Well });
         }
     }
@@ -30,16 +30,17 @@ impl Agent {
     /// Logs and counts the verdicts that differ from those of the published view.
     pub(super) fn report_verdicts(&self, view: &View) {
         let before = self.view.get();
-        let gist = |verdict: Verdict| (verdict.state, verdict.cause.map(Cause::name), verdict.is_on_probation);
+        let gist = |verdict: Verdict| (verdict.state, verdict.cause.map(Cause::name), verdict.has_recovered());
         for node in view.running() {
             let (old, new) = (before.verdicts.of(node.id), view.verdicts.of(node.id));
-            if gist(old) == gist(new) {
+            // Witnesses drop their complaints about a node that leaves.
+            if gist(old) == gist(new) || self.is_leaving {
                 continue;
             }
             self.metrics.shutouts.add((new.state == State::ShutOut && old.state != State::ShutOut).into());
             let is_this_node = node.id == view.me.id;
             match new.explain(node) {
-                Some(sentence) if new.is_on_probation => tracing::info!(is_this_node, "{sentence}"),
+                Some(sentence) if new.has_recovered() => tracing::info!(is_this_node, "{sentence}"),
                 Some(sentence) if new.cause.is_some() => tracing::warn!(is_this_node, "{sentence}"),
                 None if old.cause.is_some() => tracing::info!(is_this_node, "{} at {} is well", node.id, node.address),
                 _ => {}

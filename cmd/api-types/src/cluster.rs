@@ -57,7 +57,7 @@ pub struct NodePage {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub state: Option<String>,
     /// Its fault: `closed_port`, `cannot_reach`, `stuck_shard`, `packet_loss`, `flapping`, `slow_shards`, `slow_disk`,
-    /// `stalled_disk`, `full_disk` or `cpu_limit`.
+    /// `stalled_disk`, `full_disk`, `cpu_limit` or `broken_links`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cause: Option<String>,
     /// Why it is not well, and the remedy, for people.

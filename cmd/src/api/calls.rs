@@ -116,7 +116,8 @@ impl Peers {
                 let (keeps_retained, remote) = (duties.roles.has(Roles::RETAIN), Some(member.announcement.clone()));
                 live.push(Member { id, nonce, keeps_retained, remote });
             } else if member.status == Status::Dead && !member.evicted {
-                dead.push(Unanswered::of(id, format!("{id} is dead, or cut off")));
+                let verdict = view.as_ref().and_then(|view| view.verdicts.of(id).explain(&member.announcement));
+                dead.push(Unanswered::of(id, verdict.unwrap_or_else(|| format!("{id} is dead, or cut off"))));
             }
         }
         if self.local.uptime() < self.eviction_grace {

@@ -270,6 +270,7 @@ fn vitals(process: &Process<'_>) -> impl Fn() -> Vitals + Send + use<> {
             turns: beats.iter().map(|beat| beat.last().as_micros() as u64).collect(),
             syncs,
             sync_time,
+            unsynced_nodes: metrics.iter().map(|shard| shard.nodes_unheard.read()).max().unwrap_or(0),
             pauses: throttling.pauses(),
             is_disk_stalled: any(|shard| shard.store_stalled.read()),
             is_disk_full: storage.is_space_short(),

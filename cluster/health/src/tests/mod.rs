@@ -112,6 +112,17 @@ fn the_busiest_of_busy_nodes_is_not_shut_out() {
 }
 
 #[test]
+fn a_node_without_leases_is_shut_out_only_if_it_alone_holds_up_the_others() {
+    // Broken links; a long fetch of routes; one broken link; overload.
+    for (unsynced, sick) in [([1, 2, 1], &[(1, ShutOut)][..]), ([0, 2, 0], &[]), ([1, 1, 0], &[]), ([2, 2, 2], &[])] {
+        let mut world = World::new(3);
+        world.nodes.iter_mut().zip(unsynced).for_each(|(node, count)| node.vitals.unsynced_nodes = count);
+        world.run(6.0);
+        assert_lasting(&mut world, sick);
+    }
+}
+
+#[test]
 fn a_distant_node_is_not_slow() {
     let mut world = World::new(2);
     world.add(faults(|it| it.distance_ms = 70));
@@ -229,7 +240,7 @@ fn the_largest_message_fits_a_datagram_and_keeps_its_format() {
     let report = Report { author: 1, version: 2, has_joined: true, own: complaint, opinions, ..Report::default() };
     let message = Message {
         from: 4,
-        pulse: Pulse { still_shard: Some(5), sync_ms: Some(6), paused_rounds: 8 },
+        pulse: Pulse { still_shard: Some(5), sync_ms: Some(6), paused_rounds: 8, held_up_rounds: 9 },
         report,
         wants_report: true,
     };
@@ -237,7 +248,7 @@ fn the_largest_message_fits_a_datagram_and_keeps_its_format() {
     assert!(bytes.len() <= bifro_swim::limits::DATAGRAM_BYTES);
     assert_eq!(
         bifro_core::ids::keyed_hash(0, &[&bytes]),
-        7_979_631_770_796_971_265,
+        13_672_073_465_383_249_611,
         "another format needs a new kind of frame"
     );
     assert_eq!(Message::decode(&bytes[1..]), None);

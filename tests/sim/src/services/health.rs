@@ -18,6 +18,7 @@ impl Process {
     pub(super) fn vitals(&self) -> Vitals {
         let any = |read: fn(&ShardMetrics) -> u64| self.shards.iter().any(|shard| read(&shard.metrics) > 0);
         Vitals {
+            unsynced_nodes: self.shards.iter().map(|shard| shard.metrics.nodes_unheard.read()).max().unwrap_or(0),
             is_disk_stalled: any(|shard| shard.store_stalled.read()),
             has_fragile_ranges: any(|shard| shard.ranges_critical.read()),
             has_unled_ranges: any(|shard| shard.ranges_unled.read()),
