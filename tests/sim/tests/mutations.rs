@@ -65,20 +65,23 @@ const SERVICES_SEEDS: u64 = 120;
 /// messages between shards or nodes shifts these seeds, and `--nocapture` shows the new ones.
 fn known_seed(name: &str) -> u64 {
     match name {
-        "SkipNoting" | "AdmitWhileDraining" | "AnswerAtOnce" | "RouteBeforeRetaining" => 1,
-        "RetryNewestFirst" | "AnswerBeforeDeletions" => 2,
-        "AcknowledgeInsteadOfRetry" | "ConfirmOnLeader" | "ConfirmWithoutQuorum" | "ForwardWithoutOrigin" => 3,
-        "StoreWithoutNote" => 3,
+        "SkipNoting" | "AdmitWhileDraining" | "AnswerAtOnce" | "ConfirmOnLeader" => 1,
+        "ConfirmWithoutQuorum" | "PassSubscribe" => 1,
+        "RetryNewestFirst" | "AnswerBeforeDeletions" | "GrantWithoutVoters" | "RouteWithoutLease" => 2,
+        "VouchWithoutQuorum" => 2,
+        "AcknowledgeInsteadOfRetry" | "ForwardWithoutOrigin" | "StoreWithoutNote" => 3,
         "MatchNewestFirst" => 4,
+        "RouteBeforeRetaining" => 5,
         "StopWithConnections" => 6,
         "SkipInquiry" => 7,
-        "AcknowledgeAtDeadline" | "SendQos2Ahead" => 8,
-        "RouteUnsynced" => 9,
-        "OvertakeRetries" | "GiveWithoutNote" => 12,
+        "SendQos2Ahead" => 8,
+        "RouteUnsynced" | "ConfirmLostInsertions" => 9,
+        "GiveWithoutNote" => 12,
         "DeliverRepetitions" => 18,
-        "AcknowledgeLostForwards" | "ConfirmLostInsertions" => 19,
-        "GrantWithoutVoters" => 24,
-        "ConfirmStepsOfOthers" => 52,
+        "AcknowledgeAtDeadline" => 21,
+        "AcknowledgeLostForwards" => 45,
+        "OvertakeRetries" => 58,
+        "ConfirmStepsOfOthers" => 89,
         _ => 0,
     }
 }
@@ -127,13 +130,13 @@ fn every_mistake_planted_in_the_services_is_found() {
 const fn finder(mutation: QueueMutation) -> (&'static str, u64) {
     match mutation {
         QueueMutation::SkipFence => ("a fenced reader commits", 0),
-        QueueMutation::CommitAtOnce => ("a commit is undone", 7),
+        QueueMutation::CommitAtOnce => ("a commit is undone", 4),
         QueueMutation::CommitToTail | QueueMutation::DropDeadLetters => ("was acknowledged, and is lost", 1),
         QueueMutation::LeaveChunkOpen => ("entry of a queue", 6),
         QueueMutation::AcknowledgeWhenFull => ("drops instead of refusing", 4),
         QueueMutation::IgnoreBound => ("a full partition has taken more", 4),
         QueueMutation::NumberByClock => ("names two entries", 3),
-        QueueMutation::QueueWithoutNote => ("is queued a second time", 4),
+        QueueMutation::QueueWithoutNote => ("is queued a second time", 13),
         QueueMutation::RepeatDeadLetters => ("is a dead letter a second time", 12),
     }
 }
