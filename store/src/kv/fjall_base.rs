@@ -302,7 +302,7 @@ impl Inner {
     }
 
     /// Commits the batch and points the catalog at `place`, durably. The catalog record comes last in its batch, and
-    /// the batch is synced before any other write. [`journal`] relies on both to distinguish a torn write from damage.
+    /// the batch is synced before any other write. [`super::journal`] relies on both to tell a torn write from damage.
     pub(super) fn commit_place(
         &self,
         space: SpaceId,
