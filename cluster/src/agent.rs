@@ -314,30 +314,30 @@ impl Agent {
             let due = due.unwrap_or(Instant::NEVER).min(self.monitor.next_timeout());
             let mut is_tick = false;
             tokio::select! {
-                            biased;
-                            requested = &mut leave_requested, if leaving.is_none() => {
-                                if requested.is_err() {
-                                    return;
-                                }
-                                self.swim.leave();
-            self.is_leaving = true;
-                                leaving = Some(self.clock.now() + LEAVE_TIMEOUT);
-                            }
-                            Some(request) = asked.recv() => self.handle_request(request),
-                            Some((is_draining, requester)) = persisted.recv() => {
-                                self.swim.set_draining(is_draining);
-                                self.answer(requester, RangeAnswer::default());
-                            }
-                            Some((ranges, requester)) = answered.recv() => self.answer(requester, ranges),
-                            Some(message) = messages.recv() => self.handle_arrival(message),
-                            Some(found) = addresses.recv() => {
-                                seeds = found.into_iter().flatten().collect();
-                                self.swim.set_seeds(seeds.clone(), self.clock.now());
-                            }
-                            _ = seed_call.tick(), if leaving.is_none() => self.call_missing(&seeds),
-                            _ = tick.tick() => is_tick = true,
-                            () = sleep(due.since(self.clock.now())) => {}
-                        }
+                biased;
+                requested = &mut leave_requested, if leaving.is_none() => {
+                    if requested.is_err() {
+                        return;
+                    }
+                    self.swim.leave();
+                    self.is_leaving = true;
+                    leaving = Some(self.clock.now() + LEAVE_TIMEOUT);
+                }
+                Some(request) = asked.recv() => self.handle_request(request),
+                Some((is_draining, requester)) = persisted.recv() => {
+                    self.swim.set_draining(is_draining);
+                    self.answer(requester, RangeAnswer::default());
+                }
+                Some((ranges, requester)) = answered.recv() => self.answer(requester, ranges),
+                Some(message) = messages.recv() => self.handle_arrival(message),
+                Some(found) = addresses.recv() => {
+                    seeds = found.into_iter().flatten().collect();
+                    self.swim.set_seeds(seeds.clone(), self.clock.now());
+                }
+                _ = seed_call.tick(), if leaving.is_none() => self.call_missing(&seeds),
+                _ = tick.tick() => is_tick = true,
+                () = sleep(due.since(self.clock.now())) => {}
+            }
             // Handle received messages before timeouts, to avoid false suspicions.
             for _ in 0..BATCH {
                 let Ok(message) = messages.try_recv() else { break };
