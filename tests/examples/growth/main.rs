@@ -5,7 +5,8 @@
 //! if a unit costs more than twice as much at the largest size as at the smallest, or if a client waits more than
 //! 50 ms. It measures CPU time, so other load on the machine matters little.
 //!
-//! `--cluster` leaves out the single node. `--short` compares only the CPU time, at 1 and 30 times the usual size.
+//! `--cluster` leaves out the single node. `--short` compares only the CPU time, at 1 and 30 times the usual size. It
+//! alternates between the two sizes, and judges each step by the round with the median growth.
 
 #![expect(clippy::print_stdout, reason = "a report on standard output is what the program is for")]
 
@@ -22,6 +23,9 @@ use std::time::Duration;
 /// Multiples of the typical size.
 const FACTORS: &[usize] = &[1, 10, 100];
 const SHORT_FACTORS: &[usize] = &[1, 30];
+
+/// A step at the usual size takes milliseconds, and the speed of a shared machine can halve from one second to the next.
+const SHORT_ROUNDS: usize = 7;
 
 /// The longest allowed wait for other clients, in CPU time.
 const PAUSE_MAX: Duration = Duration::from_millis(50);
@@ -44,12 +48,14 @@ fn main() -> ExitCode {
         CASES.iter().filter(|(name, ..)| wanted.is_empty() || wanted.iter().any(|one| one == name))
     {
         for &shape in shapes {
-            let factors = if is_short { SHORT_FACTORS } else { FACTORS };
-            let sizes: Vec<_> = factors.iter().map(|factor| run(shape, usual * factor)).collect();
-            for (at, Step { what, cost: small }) in sizes[0].iter().enumerate() {
+            let (factors, rounds) = if is_short { (SHORT_FACTORS, SHORT_ROUNDS) } else { (FACTORS, 1) };
+            let round = |_| factors.iter().map(|factor| run(shape, usual * factor)).collect();
+            let rounds: Vec<Vec<_>> = (0..rounds).map(round).collect();
+            for (at, Step { what, .. }) in rounds[0][0].iter().enumerate() {
                 println!("{name}, {shape:?}: {what}");
-                sizes.iter().for_each(|steps| println!("    {}", steps[at].cost));
-                let large = &sizes[sizes.len() - 1][at].cost;
+                let costs = median_costs(&rounds, at);
+                costs.iter().for_each(|cost| println!("    {cost}"));
+                let (small, large) = (costs[0], costs[costs.len() - 1]);
                 let fault = cpu_grown(small, large).or_else(|| rest_grown(small, large).filter(|_| !is_short));
                 faults.extend(fault.map(|fault| format!("{name}, {shape:?}: {what}: {fault}")));
             }
@@ -59,6 +65,15 @@ fn main() -> ExitCode {
         eprintln!("FAILED: {fault}");
     }
     if faults.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+}
+
+/// The costs of one step at each size, from the round in which its CPU time has the median growth.
+fn median_costs(rounds: &[Vec<Vec<Step>>], step: usize) -> Vec<&Cost> {
+    let mut costs: Vec<Vec<_>> =
+        rounds.iter().map(|sizes| sizes.iter().map(|steps| &steps[step].cost).collect()).collect();
+    let growth = |sizes: &[&Cost]| sizes[sizes.len() - 1].cpu_each().div_duration_f64(sizes[0].cpu_each());
+    costs.sort_by(|one, other| growth(one).total_cmp(&growth(other)));
+    costs.swap_remove(costs.len() / 2)
 }
 
 /// Describes the CPU time, if it grows faster than the size.
