@@ -88,7 +88,9 @@ fn why_unready(context: &Context) -> Option<String> {
 async fn readyz(State(context): State<Arc<Context>>) -> (StatusCode, String) {
     let why_not = match context.state.readiness.phase() {
         Phase::Founding => "waits for its cluster: /foundedz says more".to_owned(),
-        Phase::Starting => "starting".to_owned(),
+        Phase::Starting => {
+            context.state.cluster.why_unfit().map_or_else(|| "starting".to_owned(), |why| format!("starting: {why}"))
+        }
         Phase::Ready if context.state.cluster.is_draining() => "draining: clients are sent to other nodes".to_owned(),
         Phase::Ready => match why_unready(&context) {
             None => return (StatusCode::OK, "ready\n".to_owned()),

@@ -108,11 +108,14 @@ pub(super) async fn at_writer<T, C: Call<Answer = Option<T>>>(
     tenant: &str,
     call: C,
 ) -> Result<T, Problem> {
-    let mut live = api.peers.members().0;
+    let mut live = api.peers.members_in_any_state().0;
+    if live.len() > 1 && !api.peers.works() {
+        live.retain(|member| member.remote.is_some());
+    }
     live.sort_by_key(|member| keyed_hash(member.id.0, &[tenant.as_bytes()]));
     for member in live {
         let gone = async {
-            while api.peers.members().0.iter().any(|live| live.nonce == member.nonce) {
+            while api.peers.members_in_any_state().0.iter().any(|live| live.nonce == member.nonce) {
                 tokio::time::sleep(WATCH_INTERVAL).await;
             }
         };
@@ -296,8 +299,10 @@ impl Watch {
         let is_cut_off = live.len() <= dead.len();
         self.may_be_behind |= is_cut_off;
         self.compared.retain(|nonce| live.iter().any(|member| member.nonce == *nonce));
-        let new: Vec<_> =
-            api.peers.others().into_iter().filter(|member| !self.compared.contains(&member.nonce)).collect();
+        let new: Vec<_> = live
+            .into_iter()
+            .filter(|member| member.remote.is_some() && !self.compared.contains(&member.nonce))
+            .collect();
         let gives_up = self.failing_since.is_some_and(|since| since.elapsed() >= SILENCE_MAX);
         let mut has_failed = false;
         for member in &new {

@@ -102,17 +102,31 @@ impl Peers {
         Member { id: self.local.node(), nonce: self.local.nonce(), keeps_retained, remote: None }
     }
 
+    /// False while this node is joining or shut out.
+    pub(super) fn works(&self) -> bool {
+        self.local.state.cluster.view().is_none_or(|view| view.verdicts.of(view.me.id).state.works())
+    }
+
     /// The live nodes in the order of their ids, this one included, and the dead ones that may be just cut off.
+    ///
+    /// The others choose their coordinators without a node that does not work. So such a node sees only itself.
     pub(super) fn members(&self) -> (Vec<Member>, Vec<Unanswered>) {
+        let (mut live, mut dead) = self.members_in_any_state();
+        if !self.works() {
+            for Member { id, .. } in live.extract_if(.., |member| member.remote.is_some()) {
+                dead.push(Unanswered::of(id, format!("{id} is not asked while this node is joining or shut out")));
+            }
+        }
+        (live, dead)
+    }
+
+    /// As [`Self::members`], even if this node does not work. For calls that need no coordinator.
+    pub(super) fn members_in_any_state(&self) -> (Vec<Member>, Vec<Unanswered>) {
         let (mut live, mut dead) = (vec![self.me()], Vec::new());
         let view = self.local.state.cluster.view();
-        // The others choose their coordinators without a node that does not work, so it must not act as one.
-        let works = view.as_ref().is_none_or(|view| view.verdicts.of(view.me.id).state.works());
         for member in view.iter().flat_map(|view| view.judged_members()) {
             let Announcement { id, nonce, duties, .. } = member.announcement;
-            if member.status.is_present() && !works {
-                dead.push(Unanswered::of(id, format!("{id} is not asked while this node is joining or shut out")));
-            } else if member.status.is_present() {
+            if member.status.is_present() {
                 let (keeps_retained, remote) = (duties.roles.has(Roles::RETAIN), Some(member.announcement.clone()));
                 live.push(Member { id, nonce, keeps_retained, remote });
             } else if member.status == Status::Dead && !member.evicted {
@@ -129,9 +143,9 @@ impl Peers {
         (live, dead)
     }
 
-    /// The live nodes without this one.
+    /// The live nodes without this one, even if this node does not work.
     pub(super) fn others(&self) -> Vec<Member> {
-        self.members().0.into_iter().filter(|member| member.remote.is_some()).collect()
+        self.members_in_any_state().0.into_iter().filter(|member| member.remote.is_some()).collect()
     }
 
     async fn send<C: Call>(&self, to: &Announcement, call: C) -> Result<C::Answer, Problem> {
@@ -181,7 +195,15 @@ impl Api {
 
     /// Runs a call on each live node for which `call` gives one, at once.
     pub(super) async fn call_some<C: Call>(self: &Arc<Self>, call: impl Fn(NodeId) -> Option<C>) -> Answers<C::Answer> {
-        let (members, mut unanswered) = self.peers.members();
+        self.call_among(self.peers.members(), call).await
+    }
+
+    /// As [`Self::call_some`], with these live and dead nodes.
+    pub(super) async fn call_among<C: Call>(
+        self: &Arc<Self>,
+        (members, mut unanswered): (Vec<Member>, Vec<Unanswered>),
+        call: impl Fn(NodeId) -> Option<C>,
+    ) -> Answers<C::Answer> {
         let mut called = Vec::new();
         for member in members {
             called.extend(call(member.id).map(|call| async move { (self.call(&member, call).await, member) }));

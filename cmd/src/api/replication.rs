@@ -126,7 +126,8 @@ pub(super) async fn send(api: &Arc<Api>, records: Vec<Record>) -> Result<Vec<Una
         return Err(Problem::unavailable("the node is stopping: use another node"));
     }
     let me = api.local.node();
-    let (saved, unanswered) = api.call_all(Merge { records }).await.split();
+    let merge = |_| Some(Merge { records: records.clone() });
+    let (saved, unanswered) = api.call_among(api.peers.members_in_any_state(), merge).await.split();
     match unanswered.iter().find(|of| of.node == Some(me.to_string())) {
         Some(own) if saved.count() == 0 => Err(Problem::new(StatusCode::INSUFFICIENT_STORAGE, &own.reason)),
         _ => Ok(unanswered),
