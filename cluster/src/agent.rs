@@ -12,6 +12,7 @@ use crate::links::Links;
 use crate::probing::Arrival;
 use crate::repeats::Repeats;
 use crate::seeds::look_up;
+use crate::shard_ports::ShardPorts;
 use crate::view::{UnderlayMetrics, View, ViewCell};
 use bifro_core::ids::{ClusterId, NodeId};
 use bifro_core::ranges::{RangeAnswer, RangeCommand};
@@ -62,6 +63,8 @@ pub struct Settings {
     pub swim: Config,
     /// Shards of this node.
     pub shards: u16,
+    /// Their ports.
+    pub shard_ports: ShardPorts,
     /// The node's roles.
     pub roles: Roles,
     /// The text of this node's record. Membership does not interpret it.
@@ -233,7 +236,9 @@ pub(crate) struct Agent {
     range_answers: mpsc::Sender<(RangeAnswer, Requester)>,
     end: Box<dyn Fn() + Send>,
     is_ending: bool,
-    is_leaving: bool,
+    shard_ports: ShardPorts,
+    /// Set once this node has announced that it leaves.
+    leaves_by: Option<Instant>,
     vitals: Box<dyn Fn() -> Vitals + Send>,
     watcher: Box<dyn FnMut(&View) + Send>,
     fatal: Arc<dyn Fn(&str) + Send + Sync>,
@@ -290,7 +295,8 @@ impl Agent {
             range_answers,
             end: settings.end,
             is_ending: false,
-            is_leaving: false,
+            shard_ports: settings.shard_ports,
+            leaves_by: None,
             vitals: settings.vitals,
             watcher: settings.watcher,
             fatal: settings.fatal,
@@ -308,20 +314,18 @@ impl Agent {
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let (mut seeds, mut seed_call) = (Vec::new(), interval(SEED_CALL_INTERVAL));
         seed_call.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut leaving: Option<Instant> = None;
         loop {
             let due = earlier(self.swim.next_timeout(), self.commands.next_timeout());
             let due = due.unwrap_or(Instant::NEVER).min(self.monitor.next_timeout());
             let mut is_tick = false;
             tokio::select! {
                 biased;
-                requested = &mut leave_requested, if leaving.is_none() => {
+                requested = &mut leave_requested, if self.leaves_by.is_none() => {
                     if requested.is_err() {
                         return;
                     }
                     self.swim.leave();
-                    self.is_leaving = true;
-                    leaving = Some(self.clock.now() + LEAVE_TIMEOUT);
+                    self.leaves_by = Some(self.clock.now() + LEAVE_TIMEOUT);
                 }
                 Some(request) = asked.recv() => self.handle_request(request),
                 Some((is_draining, requester)) = persisted.recv() => {
@@ -330,11 +334,14 @@ impl Agent {
                 }
                 Some((ranges, requester)) = answered.recv() => self.answer(requester, ranges),
                 Some(message) = messages.recv() => self.handle_arrival(message),
+                Some(echo) = self.shard_ports.answers.recv() => {
+                    self.monitor.handle_link_answer(self.clock.now(), echo.nonce, echo.shard, echo.sent_at);
+                }
                 Some(found) = addresses.recv() => {
                     seeds = found.into_iter().flatten().collect();
                     self.swim.set_seeds(seeds.clone(), self.clock.now());
                 }
-                _ = seed_call.tick(), if leaving.is_none() => self.call_missing(&seeds),
+                _ = seed_call.tick(), if self.leaves_by.is_none() => self.call_missing(&seeds),
                 _ = tick.tick() => is_tick = true,
                 () = sleep(due.since(self.clock.now())) => {}
             }
@@ -354,7 +361,7 @@ impl Agent {
                 }
             }
             self.execute_effects(is_tick);
-            if leaving.is_some_and(|deadline| self.swim.has_announced_leave() || now >= deadline) {
+            if self.leaves_by.is_some_and(|deadline| self.swim.has_announced_leave() || now >= deadline) {
                 sleep(LINGER).await;
                 self.links.close().await;
                 return;

@@ -34,6 +34,7 @@ mod probing;
 mod recorded;
 mod repeats;
 mod seeds;
+mod shard_ports;
 mod view;
 
 pub use agent::{Handle, RangesDone, Settings, Underlay};
@@ -42,4 +43,5 @@ pub use calls::{CALL_BYTES_MAX, CallError, CallHandler};
 pub use entrance::{Entrance, Place};
 pub use error::{ClaimError, FoundingError, UnderlayError};
 pub use founding::{Founding, Keep};
+pub use shard_ports::ShardPorts;
 pub use view::{UnderlayMetrics, View, ViewCell};

@@ -4,7 +4,7 @@
 
 use crate::limits::{
     DELAY_CALM, DELAY_LATE, DELAY_SLOW, FRESH_ROUNDS, GAPS, LOST, OUTLIER_FACTOR, PATIENCE_FACTORS, PAUSED_ROUNDS,
-    SILENT_ROUNDS, SYNC_SLOW, UNSYNCED_ROUNDS,
+    SILENT_ROUNDS, SILENT_ROUNDS_ALONE, SYNC_SLOW, UNSYNCED_ROUNDS,
 };
 use crate::message::Pulse;
 use crate::probes::Evidence;
@@ -20,6 +20,7 @@ pub(crate) struct Baseline {
     delay: Duration,
     peak: Duration,
     lost: u32,
+    has_stalls: bool,
 }
 
 impl Baseline {
@@ -29,6 +30,7 @@ impl Baseline {
             round,
             delay: median(others.clone().map(|other| other.delay))?,
             peak: median(others.clone().map(|other| other.peak))?,
+            has_stalls: median(others.clone().map(|other| other.stalls.any()))?,
             lost: median(others.map(|other| other.lost))?,
         })
     }
@@ -61,9 +63,17 @@ pub(crate) fn of_member(node: Evidence, pulse: Pulse, is_suspected: bool, others
         Some(of_silence(node, pulse))
     } else if node.delay >= DELAY_LATE && others.is_calm() {
         Some(Cause::LateShards(millis(node.delay)))
+    } else if node.stalls.recur() && !others.has_stalls && others.is_calm() {
+        Some(Cause::Flapping)
     } else {
         is_delayed.then(|| Cause::SlowShards(millis(node.delay)))
     }
+}
+
+/// What is wrong with the only other node. Overload does not explain a long silence of a shard that turns.
+pub(crate) fn of_only_peer(node: Evidence, pulse: Pulse) -> Option<Cause> {
+    let is_closed = node.silent_rounds >= SILENT_ROUNDS_ALONE && pulse.still_shard.is_none();
+    is_closed.then_some(Cause::ClosedPort(node.silent_shard))
 }
 
 /// Why a newcomer does not get to join. It needs no comparison, because nobody depends on the newcomer yet.
@@ -89,12 +99,16 @@ pub(crate) fn of_own_links(history: &History, others: impl Iterator<Item = Pulse
 }
 
 /// What is wrong with the disk of this node.
-pub(crate) fn of_own_disk(history: &History, others: impl Iterator<Item = Pulse>) -> Option<Cause> {
+pub(crate) fn of_own_disk(history: &History, others: impl Iterator<Item = Pulse> + Clone) -> Option<Cause> {
     if history.last.is_disk_full {
         return Some(Cause::FullDisk);
     }
     if history.last.is_disk_stalled {
         return Some(Cause::StalledDisk);
+    }
+    let writers = others.clone().filter(|pulse| pulse.sync_ms.is_some() || pulse.has_sync_stalls);
+    if history.sync_stalls.recur() && median(writers.map(|pulse| pulse.has_sync_stalls)) == Some(false) {
+        return Some(Cause::SlowDisk(millis(history.last_sync_stall)));
     }
     let (own, usual) = (history.pulse().sync_ms?, median(others.filter_map(|pulse| pulse.sync_ms))?);
     (own >= millis(SYNC_SLOW) && u32::from(own) >= u32::from(usual) * OUTLIER_FACTOR).then_some(Cause::SlowDisk(own))

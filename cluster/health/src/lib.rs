@@ -13,6 +13,10 @@
 //!    shut the node out only if the cluster can do without the node ([`spare`]).
 //! 4. Each node sends its complaints to all others. All count them in the same way, and so reach the same [`Verdict`].
 //!
+//! Probes are small, and come from the membership port. A network may pass them and still break the links. So a node
+//! also sends *link probes* before it joins, and before it returns from broken links. They go from shard to shard, and
+//! are as large as the datagrams that QUIC needs.
+//!
 //! A verdict only decides who waits for whom. Safety rests on leases and on Raft, also if a verdict is wrong.
 //!
 //! Silence is counted in rounds. So a pause of this process does not count against other nodes.
@@ -29,6 +33,7 @@ mod monitor;
 mod probes;
 mod roster;
 mod spare;
+mod stalls;
 #[cfg(test)]
 mod tests;
 mod verdict;

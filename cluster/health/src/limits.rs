@@ -1,6 +1,7 @@
 //! Thresholds. Times are given for rounds of [`ROUND_MIN`].
 
 use bifro_core::timing::{ROUTE_LEASE, ROUTE_LEASE_RENEWAL};
+use core::ops::Range;
 use core::time::Duration;
 
 /// The shortest round.
@@ -20,6 +21,15 @@ pub const STILL_ROUNDS: u32 = 6;
 pub const SILENT_ROUNDS: u32 = 8;
 /// That time grows by these multiples of the longest and of the usual delay of the other nodes.
 pub const PATIENCE_FACTORS: (u32, u32) = (4, 20);
+/// The same for a witness that has no other node to compare with: 3.2 s.
+pub const SILENT_ROUNDS_ALONE: u32 = 2 * SILENT_ROUNDS;
+
+/// A silence of this many rounds is a stall. It lets leases run out, but may end before it has another verdict.
+pub const STALL_ROUNDS: Range<u32> = 4..2 * SILENT_ROUNDS;
+/// A sync that takes this long is a stall.
+pub const SYNC_STALL: Duration = Duration::from_millis(800);
+/// A node with this many stalls in 25 s is sick, if the other nodes had none.
+pub const STALLS: u32 = 3;
 
 /// Lost probes of one shard in the window from which it is lossy.
 pub const LOST: u32 = u32::BITS / 3;

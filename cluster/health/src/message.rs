@@ -55,6 +55,8 @@ pub(crate) struct Pulse {
     pub(crate) still_shard: Option<u16>,
     /// The usual time of a sync. `None` if the node writes too little to tell.
     pub(crate) sync_ms: Option<u16>,
+    /// Some recent sync was a stall.
+    pub(crate) has_sync_stalls: bool,
     /// Rounds of the window in which its CPU quota has paused it.
     pub(crate) paused_rounds: u32,
     /// Rounds of the window in which it has lacked the lease of exactly one node.

@@ -14,6 +14,7 @@ use alloc::vec::Vec;
 use bifro_core::ids::NodeId;
 use bifro_core::nodes::State;
 use bifro_core::rng::Prng;
+use bifro_core::roles::Roles;
 use bifro_core::time::Instant;
 use bifro_swim::{Announcement, Member, Status};
 use core::net::SocketAddr;
@@ -39,6 +40,9 @@ impl Config {
 pub enum Effect {
     /// Send a probe with this time to the port of each shard of the node. See [`Monitor::handle_answer`].
     Probe(Announcement, Instant),
+    /// Send a link probe with this time for each `n` below the count: from shard `n` of this node to shard `n` of the
+    /// other, each modulo its number of shards. See [`Monitor::handle_link_answer`].
+    ProbeLinks(Announcement, u16, Instant),
     /// Send a message to the monitor at this address.
     Send(SocketAddr, Message),
 }
@@ -47,9 +51,30 @@ pub enum Effect {
 #[derive(Debug)]
 struct Neighbour {
     probes: Probes,
+    /// Only while the links of this node are in doubt.
+    link_probes: Option<Probes>,
     pulse: Pulse,
     /// Rounds since its last message.
     unheard_rounds: u32,
+}
+
+impl Neighbour {
+    /// Begins a round. `own_shards` is given if link probes are needed.
+    fn probe(&mut self, now: Instant, node: &Announcement, own_shards: Option<u16>, effects: &mut VecDeque<Effect>) {
+        self.probes.begin_round(now);
+        effects.push_back(Effect::Probe(node.clone(), now));
+        let Some(links) = own_shards.map(|own| own.max(node.shards)) else { return self.link_probes = None };
+        self.link_probes.get_or_insert_with(|| Probes::new(links)).begin_round(now);
+        effects.push_back(Effect::ProbeLinks(node.clone(), links, now));
+    }
+
+    fn fails_link_probes(&self) -> bool {
+        self.link_probes.as_ref().is_some_and(|probes| probes.silence().1 >= SILENT_ROUNDS)
+    }
+
+    fn passes_link_probes(&self) -> bool {
+        self.link_probes.as_ref().is_some_and(Probes::are_answered)
+    }
 }
 
 /// One node's part in judging the health of all. After each input, execute the effects from [`Self::poll_effect`], and
@@ -104,7 +129,8 @@ impl Monitor {
 
     /// Whether this node finds a fault of its own at the moment.
     pub fn has_own_fault(&self) -> bool {
-        self.roster.reports[&self.process()].own.is_some_and(|complaint| complaint.is_current)
+        self.history.last.is_shard_stalled
+            || self.roster.reports[&self.process()].own.is_some_and(|complaint| complaint.is_current)
     }
 
     /// The next effect, in order.
@@ -145,10 +171,15 @@ impl Monitor {
 
     /// A shard of the process with this nonce has answered the probe that was sent at `sent_at`.
     pub fn handle_answer(&mut self, now: Instant, nonce: u64, shard: u16, sent_at: Instant) {
-        let Some(Neighbour { probes, .. }) = self.neighbours.get_mut(&nonce) else { return };
-        let were_answered = probes.are_answered();
-        probes.handle_answer(now, shard, sent_at);
-        if probes.are_answered() != were_answered {
+        if self.neighbours.get_mut(&nonce).is_some_and(|node| node.probes.handle_answer(now, shard, sent_at)) {
+            self.review(now);
+        }
+    }
+
+    /// The same for link probe number `link`.
+    pub fn handle_link_answer(&mut self, now: Instant, nonce: u64, link: u16, sent_at: Instant) {
+        let probes = self.neighbours.get_mut(&nonce).and_then(|node| node.link_probes.as_mut());
+        if probes.is_some_and(|probes| probes.handle_answer(now, link, sent_at)) {
             self.review(now);
         }
     }
@@ -178,12 +209,13 @@ impl Monitor {
         // A CPU quota pauses a node at a fixed period. Probes with a fixed period could always miss the pauses.
         self.round_at = now + self.config.round * (90 + self.rng.below(21) as u32) / 100;
         self.unled_rounds = if vitals.has_unled_ranges { self.unled_rounds.saturating_add(1) } else { 0 };
-        self.history.add(vitals, self.peers().filter(|&node| self.state(node).works()).count() as u64);
+        let working_peers = self.peers().filter(|&node| self.state(node).works()).count();
+        self.history.add(vitals, working_peers as u64, self.config.round);
         self.diagnose(now);
+        let own_shards = self.shards_in_doubt();
         for (node, neighbour) in &mut self.neighbours {
-            neighbour.probes.begin_round(now);
             neighbour.unheard_rounds = neighbour.unheard_rounds.saturating_add(1);
-            self.effects.push_back(Effect::Probe(self.roster.members[node].announcement.clone(), now));
+            neighbour.probe(now, &self.roster.members[node].announcement, own_shards, &mut self.effects);
         }
         self.roster.reports.retain(|node, _| self.roster.members.contains_key(node));
         self.review(now);
@@ -204,6 +236,13 @@ impl Monitor {
         self.verdicts.of(self.roster.members[&node].announcement.id).state
     }
 
+    /// The number of this node's shards, if their links must pass link probes.
+    fn shards_in_doubt(&self) -> Option<u16> {
+        let me = self.process();
+        let is_in_doubt = !self.roster.has_joined(me) || self.roster.own_cause(me) == Some(Cause::BrokenLinks);
+        is_in_doubt.then_some(self.me.announcement.shards)
+    }
+
     fn evidence(&self) -> BTreeMap<Process, Evidence> {
         self.neighbours.iter().map(|(&node, neighbour)| (node, neighbour.probes.evidence(self.config.round))).collect()
     }
@@ -220,6 +259,9 @@ impl Monitor {
             if !self.roster.has_joined(node) {
                 return (node, diagnosis::of_newcomer(evidence[&node], neighbour.pulse));
             }
+            if self.judges_alone(node) && neighbour.unheard_rounds <= FRESH_ROUNDS {
+                return (node, diagnosis::of_only_peer(evidence[&node], neighbour.pulse));
+            }
             let is_suspected = self.roster.members[&node].status == Status::Suspect;
             let compare = |others| diagnosis::of_member(evidence[&node], neighbour.pulse, is_suspected, others);
             (node, self.baseline(&evidence, node).and_then(compare))
@@ -227,9 +269,11 @@ impl Monitor {
         let pulses = || self.neighbours.values().map(|other| other.pulse);
         let others = self.baseline(&evidence, self.process());
         let may_be_overload = !others.is_some_and(Baseline::has_time_to_spare);
+        let failed_links = self.neighbours.values().filter(|other| other.fails_link_probes()).count();
         let own = others
             .and_then(|others| diagnosis::of_own_shards(&self.history, others))
             .or_else(|| self.unreachable_port(&evidence).map(Cause::CannotReach))
+            .or_else(|| (failed_links > self.neighbours.len() / 2).then_some(Cause::BrokenLinks))
             .or_else(|| diagnosis::of_own_links(&self.history, pulses()).filter(|_| !may_be_overload))
             .or_else(|| diagnosis::of_own_disk(&self.history, pulses()))
             .or_else(|| diagnosis::of_own_quota(&self.history, pulses()));
@@ -240,6 +284,13 @@ impl Monitor {
         }
     }
 
+    /// The only witness may be the sick one. That does no harm if one of the two has the replicas: that node is never
+    /// shut out, and the other can serve nobody without it.
+    fn judges_alone(&self, node: Process) -> bool {
+        let has_replicas = |node| self.roster.members[&node].announcement.duties.roles.has(Roles::INBOX);
+        self.roster.witnesses(node).eq([self.process()]) && (has_replicas(node) || has_replicas(self.process()))
+    }
+
     /// One of the ports, if this node cannot reach most of its neighbours. A member blames itself only if other nodes
     /// reach them.
     fn unreachable_port(&self, evidence: &BTreeMap<Process, Evidence>) -> Option<u16> {
@@ -247,7 +298,8 @@ impl Monitor {
             |node| !self.roster.has_joined(self.process()) || evidence.len() > 1 && self.answers_others(node);
         let unreachable = evidence.iter().filter(|&(node, evidence)| {
             let is_heard = self.neighbours[node].unheard_rounds <= FRESH_ROUNDS;
-            evidence.silent_rounds >= SILENT_ROUNDS && is_heard && is_blamed(*node)
+            // On a network that loses packets, a long silence can be chance.
+            evidence.silent_rounds >= SILENT_ROUNDS && evidence.gaps <= 1 && is_heard && is_blamed(*node)
         });
         let (node, first) = unreachable.clone().next()?;
         let port = self.roster.members[node].announcement.address.port().saturating_add(1 + first.silent_shard);
@@ -278,7 +330,7 @@ impl Monitor {
     /// The neighbours are this node's witnesses, and the nodes of which it is a witness.
     fn choose_neighbours(&mut self, now: Instant) {
         self.roster.choose_witnesses();
-        let (me, roster) = (self.process(), &self.roster);
+        let (me, roster, own_shards) = (self.process(), &self.roster, self.shards_in_doubt());
         let is_witness = |witness, of| roster.witnesses(of).any(|node| node == witness);
         let wanted: Vec<_> = self.peers().filter(|&node| is_witness(me, node) || is_witness(node, me)).collect();
         self.neighbours.retain(|node, _| wanted.contains(node));
@@ -287,11 +339,11 @@ impl Monitor {
             .retain(|node, _| *node == me || wanted.contains(node) || roster.members.get(node).is_some_and(may_return));
         for node in wanted {
             self.neighbours.entry(node).or_insert_with(|| {
-                let announcement = roster.members[&node].announcement.clone();
-                let mut probes = Probes::new(announcement.shards);
-                probes.begin_round(now);
-                self.effects.push_back(Effect::Probe(announcement, now));
-                Neighbour { probes, pulse: Pulse::default(), unheard_rounds: 0 }
+                let node = &roster.members[&node].announcement;
+                let probes = Probes::new(node.shards);
+                let mut neighbour = Neighbour { probes, link_probes: None, pulse: Pulse::default(), unheard_rounds: 0 };
+                neighbour.probe(now, node, own_shards, &mut self.effects);
+                neighbour
             });
         }
     }
@@ -335,11 +387,16 @@ impl Monitor {
             let is_welcome = opinion.is_some_and(|opinion| opinion.answers && opinion.complaint.is_none());
             // A witness that nobody reaches must not keep a majority from joining.
             let is_sick = || has_waited && roster.running().count() > 2 && !self.answers_others(witness);
-            is_welcome && (self.reaches(witness) || is_sick())
+            let has_links = self.reaches(witness) && self.neighbours[&witness].passes_link_probes();
+            is_welcome && (has_links || is_sick())
         };
+        let has_broken_links =
+            |node| !roster.has_joined(node) && roster.verdict(node).cause == Some(Cause::BrokenLinks);
         match witnesses.clone().count() {
             _ if roster.has_earlier_release() => true,
             0 => has_waited,
+            // If the links of another newcomer fail too, the fault is probably that of the only member.
+            1 if roster.running().count() > 2 && has_broken_links(me) && self.peers().any(has_broken_links) => true,
             count => 2 * witnesses.filter(works).count() >= count,
         }
     }

@@ -1,6 +1,7 @@
 //! The recent probes of all shards of one node, and what they show.
 
-use crate::limits::{FRESH_ROUNDS, WINDOW};
+use crate::limits::{FRESH_ROUNDS, STALL_ROUNDS, WINDOW};
+use crate::stalls::Stalls;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use bifro_core::time::Instant;
@@ -20,6 +21,7 @@ pub(crate) struct Evidence {
     pub(crate) lost: u32,
     /// The separate gaps in which it has lost them.
     pub(crate) gaps: u32,
+    pub(crate) stalls: Stalls,
 }
 
 #[derive(Debug)]
@@ -55,23 +57,34 @@ pub(crate) struct Probes {
     shards: Vec<Shard>,
     /// The shortest round trip so far. It is the distance of the node, and no delay.
     distance: Duration,
+    stalls: Stalls,
 }
 
 impl Probes {
     pub(crate) fn new(shards: u16) -> Self {
-        Self { rounds: VecDeque::new(), shards: alloc::vec![Shard::default(); shards.into()], distance: Duration::MAX }
+        let shards = alloc::vec![Shard::default(); shards.into()];
+        Self { rounds: VecDeque::new(), shards, distance: Duration::MAX, stalls: Stalls::default() }
     }
 
     /// Every shard is sent a probe.
     pub(crate) fn begin_round(&mut self, now: Instant) {
+        let (before, silent_rounds) = (self.rounds.front().map_or(0, |round| round.silent_rounds), self.silence().1);
+        self.stalls.add_round(silent_rounds < STALL_ROUNDS.start && STALL_ROUNDS.contains(&before));
         self.rounds.truncate(WINDOW - 1);
-        self.rounds.push_front(Round { sent_at: now, round_trip: Duration::ZERO, silent_rounds: self.silence().1 });
+        self.rounds.push_front(Round { sent_at: now, round_trip: Duration::ZERO, silent_rounds });
         for shard in &mut self.shards {
             *shard = Shard { answered: shard.answered << 1, silent_rounds: shard.silent_rounds.saturating_add(1) };
         }
     }
 
-    pub(crate) fn handle_answer(&mut self, now: Instant, shard: u16, sent_at: Instant) {
+    /// Returns whether this was the last answer that [`Self::are_answered`] has lacked.
+    pub(crate) fn handle_answer(&mut self, now: Instant, shard: u16, sent_at: Instant) -> bool {
+        let were_answered = self.are_answered();
+        self.note_answer(now, shard, sent_at);
+        !were_answered && self.are_answered()
+    }
+
+    fn note_answer(&mut self, now: Instant, shard: u16, sent_at: Instant) {
         let Some(shard) = self.shards.get_mut(usize::from(shard)) else { return };
         shard.silent_rounds = 0;
         let Some(age) = self.rounds.iter().position(|round| round.sent_at == sent_at) else { return };
@@ -87,7 +100,8 @@ impl Probes {
         self.shards.iter().all(|shard| shard.answered != 0 && shard.silent_rounds <= FRESH_ROUNDS)
     }
 
-    fn silence(&self) -> (u16, u32) {
+    /// The shard that has been silent for the longest time, and for how many rounds.
+    pub(crate) fn silence(&self) -> (u16, u32) {
         let shards = (0..).zip(self.shards.iter().map(|shard| shard.silent_rounds));
         shards.min_by_key(|&(_, rounds)| core::cmp::Reverse(rounds)).unwrap_or_default()
     }
@@ -109,6 +123,7 @@ impl Probes {
             peak: delays[WINDOW - 1].max(round * longest_silence),
             lost,
             gaps,
+            stalls: self.stalls,
         }
     }
 }

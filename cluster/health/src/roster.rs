@@ -4,7 +4,7 @@
 
 use crate::limits::WITNESSES;
 use crate::message::{Complaint, Opinion, Process, Report};
-use crate::verdict::Verdict;
+use crate::verdict::{Cause, Verdict};
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use bifro_core::nodes::State;
@@ -38,6 +38,11 @@ impl Roster {
         self.reports.get(&node).is_some_and(|report| report.version > 0)
     }
 
+    /// The fault that a node finds in itself.
+    pub(crate) fn own_cause(&self, node: Process) -> Option<Cause> {
+        Some(self.reports.get(&node)?.own?.cause)
+    }
+
     /// Call it after a change of members or reports. Newcomers are witnesses only while nobody has joined.
     pub(crate) fn choose_witnesses(&mut self) {
         let running = self.running().map(|node| node.nonce);
@@ -60,15 +65,18 @@ impl Roster {
     }
 
     /// A node's complaint about itself is enough. Otherwise most of its witnesses must agree, and at least two.
+    /// Only a closed port needs no second witness if there is none.
     pub(crate) fn verdict(&self, of: Process) -> Verdict {
         let own = self.reports.get(&of).and_then(|report| report.own);
         let complaints = self.opinions(of).filter_map(|opinion| opinion.complaint);
         if !self.has_joined(of) {
-            let cause = complaints.chain(own).map(|complaint| complaint.cause).filter(|cause| cause.is_total()).max();
+            let causes = complaints.chain(own).map(|complaint| complaint.cause);
+            let cause = causes.filter(|&cause| cause.is_total() || cause == Cause::BrokenLinks).max();
             return Verdict { state: State::Joining, cause, ..Verdict::default() };
         }
-        let needed = (self.witnesses(of).count() / 2 + 1).max(2);
-        let mut complaints: Vec<_> = complaints.collect();
+        let needed = self.witnesses(of).count() / 2 + 1;
+        let mut complaints: Vec<_> =
+            complaints.filter(|it| needed > 1 || matches!(it.cause, Cause::ClosedPort(_))).collect();
         complaints.sort_unstable();
         let agreed = complaints.into_iter().rev().nth(needed - 1);
         let Some(Complaint { shuts_out, is_current, cause }) = agreed.max(own) else { return Verdict::default() };

@@ -21,9 +21,9 @@ pub enum Cause {
     StalledDisk,
     /// Its disk is full.
     FullDisk,
-    /// The same process was declared dead soon after an earlier fault.
+    /// It stalls again and again, or the same process was declared dead soon after an earlier fault.
     Flapping,
-    /// Its ports answer probes, but it gets no leases.
+    /// Its ports answer probes, but it gets no leases, or no answers to link probes.
     BrokenLinks,
     /// Its shards answer this many milliseconds late, which is too late for leases.
     LateShards(u16),

@@ -1,8 +1,9 @@
 //! What a node measures of itself.
 
 use crate::diagnosis::{median, millis};
-use crate::limits::{STILL_ROUNDS, WINDOW};
+use crate::limits::{STILL_ROUNDS, SYNC_STALL, WINDOW};
 use crate::message::Pulse;
+use crate::stalls::Stalls;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use core::time::Duration;
@@ -20,6 +21,8 @@ pub struct Vitals {
     pub pauses: u64,
     /// Working nodes from which some shard lacks the routes or the lease.
     pub unsynced_nodes: u64,
+    /// A shard has not turned for `admin.stall_s`.
+    pub is_shard_stalled: bool,
     /// A write to the log is overdue.
     pub is_disk_stalled: bool,
     /// The log refuses new entries.
@@ -38,6 +41,8 @@ pub(crate) struct History {
     still_rounds: Vec<u32>,
     /// The mean time of the syncs that ended in each round, newest first.
     syncs: VecDeque<Option<Duration>>,
+    pub(crate) sync_stalls: Stalls,
+    pub(crate) last_sync_stall: Duration,
     /// Bit `n` is set if the process was paused `n` rounds ago.
     paused: u32,
     /// In the same way: one node was unsynced, or most nodes and at least two.
@@ -46,14 +51,21 @@ pub(crate) struct History {
 }
 
 impl History {
-    pub(crate) fn add(&mut self, vitals: Vitals, working_peers: u64) {
+    pub(crate) fn add(&mut self, vitals: Vitals, working_peers: u64, round: Duration) {
         self.still_rounds.resize(vitals.turns.len(), 0);
         for (rounds, (before, now)) in self.still_rounds.iter_mut().zip(self.last.turns.iter().zip(&vitals.turns)) {
             *rounds = if before == now { rounds.saturating_add(1) } else { 0 };
         }
         let syncs = u32::try_from(vitals.syncs.saturating_sub(self.last.syncs)).unwrap_or(u32::MAX);
         self.syncs.truncate(WINDOW - 1);
-        self.syncs.push_front(vitals.sync_time.saturating_sub(self.last.sync_time).checked_div(syncs));
+        let sync_time = vitals.sync_time.saturating_sub(self.last.sync_time);
+        self.syncs.push_front(sync_time.checked_div(syncs));
+        // Syncs follow each other, so all time beyond the round belongs to the first one.
+        let has_stalled = sync_time >= round + SYNC_STALL;
+        self.sync_stalls.add_round(has_stalled);
+        if has_stalled {
+            self.last_sync_stall = sync_time;
+        }
         self.paused = self.paused << 1 | u32::from(vitals.pauses > self.last.pauses);
         self.held_up = self.held_up << 1 | u32::from(vitals.unsynced_nodes == 1);
         self.unsynced = self.unsynced << 1 | u32::from(vitals.unsynced_nodes > (working_peers / 2).max(1));
@@ -73,6 +85,7 @@ impl History {
         Pulse {
             still_shard: (rounds >= STILL_ROUNDS).then_some(shard),
             sync_ms: sync.map(millis),
+            has_sync_stalls: self.sync_stalls.any(),
             paused_rounds: self.paused.count_ones(),
             held_up_rounds: self.held_up.count_ones(),
         }

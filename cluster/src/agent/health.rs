@@ -13,7 +13,7 @@ impl Agent {
             self.monitor.handle_timeout(now, (self.vitals)());
         }
         // Nodes of release 0.3 have only this to go by. An announcement would revoke a departure.
-        if !self.is_leaving {
+        if self.leaves_by.is_none() {
             self.swim.set_health(if self.monitor.has_own_fault() { Health::Impaired } else { Health::Well });
         }
     }
@@ -22,6 +22,7 @@ impl Agent {
         while let Some(effect) = self.monitor.poll_effect() {
             match effect {
                 Effect::Probe(node, sent_at) => self.links.socket().probe(&node, sent_at),
+                Effect::ProbeLinks(node, links, sent_at) => self.shard_ports.probe(&node, links, sent_at),
                 Effect::Send(address, message) => self.links.send_health(address, &message),
             }
         }
@@ -34,7 +35,7 @@ impl Agent {
         for node in view.running() {
             let (old, new) = (before.verdicts.of(node.id), view.verdicts.of(node.id));
             // Witnesses drop their complaints about a node that leaves.
-            if gist(old) == gist(new) || self.is_leaving {
+            if gist(old) == gist(new) || self.leaves_by.is_some() {
                 continue;
             }
             self.metrics.shutouts.add((new.state == State::ShutOut && old.state != State::ShutOut).into());

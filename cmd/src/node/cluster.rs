@@ -9,7 +9,7 @@ use crate::cells::warn;
 use crate::cells::{ClusterCell, ShardBeat, ShardsCell, now_s};
 use crate::config::Loaded;
 use bifro_cluster::identity::Identity;
-use bifro_cluster::{CallHandler, Certificates, Entrance, Founding, Place, Secret, Settings, Underlay};
+use bifro_cluster::{CallHandler, Certificates, Entrance, Founding, Place, Secret, Settings, ShardPorts, Underlay};
 use bifro_core::config::ClusterConfig;
 use bifro_core::ids::{ClusterId, NodeId, ShardId};
 use bifro_core::metrics::ShardMetrics;
@@ -85,6 +85,7 @@ pub(super) struct Member {
     entrance: Entrance,
     /// The shards' ends of their links to other nodes, by shard.
     links: Vec<Links>,
+    shard_ports: ShardPorts,
 }
 
 impl Member {
@@ -114,13 +115,14 @@ impl Member {
                 limits: LinkLimits { idle: LINK_IDLE, ..LinkLimits::default() },
             })
         };
-        let (socket, links) = bind(config.bind, shards, links)?;
+        let (socket, mut links) = bind(config.bind, shards, links)?;
+        let shard_ports = ShardPorts::new(&mut links)?;
         let founding =
             dir.map(|dir| founding(dir, loaded.config.store.ranges, &identity, &timings(config))).transpose()?;
         let (advertise, seeds) = (Some(advertised(config, socket.local_addr()?)?), config.seeds.clone());
         let place = Place { id: node, nonce: hello.nonce, socket, advertise, seeds, secret, certificates };
         let entrance = Entrance::open(place, founding)?;
-        Ok(Some(Self { config: config.clone(), hello, identity, entrance, links }))
+        Ok(Some(Self { config: config.clone(), hello, identity, entrance, links, shard_ports }))
     }
 
     /// This node's id.
@@ -175,6 +177,7 @@ impl Member {
             identity: self.identity,
             swim: timings(config),
             shards: self.hello.shards,
+            shard_ports: self.shard_ports,
             roles: process.storage.roles(),
             place: config.place(&loaded.config.store).to_string(),
             load: Box::new(move |is_draining| load(&metrics, listeners, is_draining)),
@@ -182,7 +185,7 @@ impl Member {
             calls,
             end: Box::new(end_process),
             is_first,
-            vitals: Box::new(vitals(process)),
+            vitals: Box::new(vitals(process, Duration::from_secs(loaded.config.admin.stall_s.into()))),
             watcher: Box::new(move |view| {
                 if watcher.update(view) {
                     // The receiver is gone after startup.
@@ -260,7 +263,7 @@ fn bind(
 }
 
 /// A function that reads what the health monitor needs to know of this node.
-fn vitals(process: &Process<'_>) -> impl Fn() -> Vitals + Send + use<> {
+fn vitals(process: &Process<'_>, stall: Duration) -> impl Fn() -> Vitals + Send + use<> {
     let (beats, metrics, storage) = (process.beats.to_vec(), process.metrics.to_vec(), process.storage.cells());
     let throttling = Throttling::find(Path::new("/"));
     move || {
@@ -272,6 +275,7 @@ fn vitals(process: &Process<'_>) -> impl Fn() -> Vitals + Send + use<> {
             sync_time,
             unsynced_nodes: metrics.iter().map(|shard| shard.nodes_unheard.read()).max().unwrap_or(0),
             pauses: throttling.pauses(),
+            is_shard_stalled: beats.iter().any(|beat| beat.silence() >= stall),
             is_disk_stalled: any(|shard| shard.store_stalled.read()),
             is_disk_full: storage.is_space_short(),
             has_fragile_ranges: any(|shard| shard.ranges_critical.read()),

@@ -2,9 +2,10 @@
 //! while the node has no links.
 //!
 //! ```text
-//! kind 8 | nonce u64 | sent_at u64 | shard u16      little-endian
+//! kind 8 | nonce u64 | sent_at u64 | shard u16 | padding      little-endian
 //! ```
-//! Only members know the nonce of a process, so strangers get no answer. An answer is never answered.
+//! Only members know the nonce of a process, so strangers get no answer. An answer is as large as its probe,
+//! and is never answered.
 
 use bifro_core::time::Instant;
 
@@ -15,7 +16,7 @@ pub struct Echo {
     pub nonce: u64,
     /// When the probe was sent, by the sender's clock.
     pub sent_at: Instant,
-    /// The probed shard.
+    /// The probed shard, or the number of a link probe.
     pub shard: u16,
 }
 
@@ -42,7 +43,7 @@ impl Echo {
         Some(Self {
             nonce: u64::from_le_bytes(*nonce),
             sent_at: Instant::from_micros(u64::from_le_bytes(*sent_at)),
-            shard: u16::from_le_bytes(shard.try_into().ok()?),
+            shard: u16::from_le_bytes(*shard.first_chunk()?),
         })
     }
 }

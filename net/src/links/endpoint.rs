@@ -28,7 +28,7 @@ use quinn_proto::{
 };
 use std::fmt;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{SocketAddr, UdpSocket};
 use std::os::fd::{AsFd, BorrowedFd};
 use std::sync::Arc;
 
@@ -65,6 +65,8 @@ pub struct Links {
     /// Takes turns with `buffer` when datagrams get the header for a relay.
     spare_buffer: Vec<u8>,
     ways: Ways,
+    /// See [`Links::share_port`].
+    on_answer: Box<dyn Fn(Echo) + Send>,
     /// Reading has stopped at its bound.
     more_to_read: bool,
     /// See [`Links::hold`].
@@ -123,6 +125,7 @@ impl Links {
             buffer: Vec::new(),
             spare_buffer: Vec::new(),
             ways,
+            on_answer: Box::new(drop),
             more_to_read: false,
             is_held: false,
             blocked: None,
@@ -291,12 +294,25 @@ impl Links {
         self.arrivals = arrivals;
     }
 
+    /// Returns a socket with which another thread can send probes from this port. Their answers go to `on_answer`.
+    ///
+    /// # Errors
+    /// If the process has too many open files.
+    pub fn share_port(&mut self, on_answer: impl Fn(Echo) + Send + 'static) -> io::Result<UdpSocket> {
+        self.on_answer = Box::new(on_answer);
+        Ok(self.as_fd().try_clone_to_owned()?.into())
+    }
+
     /// Takes the next datagram of an arrival.
     fn handle_datagram(&mut self, now: std::time::Instant, arrival: &mut Arrival) {
-        let datagram = arrival.bytes.split_to(arrival.stride.min(arrival.bytes.len()));
+        let mut datagram = arrival.bytes.split_to(arrival.stride.min(arrival.bytes.len()));
         self.counters.datagrams_received += 1;
-        if let Some(echo) = Echo::decode(Echo::PROBE, &datagram).filter(|echo| echo.nonce == self.config.me.nonce) {
-            return self.socket.reply(arrival, &echo.encode(Echo::ANSWER));
+        if Echo::decode(Echo::PROBE, &datagram).is_some_and(|echo| echo.nonce == self.config.me.nonce) {
+            datagram[..Echo::ANSWER.len()].copy_from_slice(&Echo::ANSWER);
+            return self.socket.reply(arrival, &datagram);
+        }
+        if let Some(echo) = Echo::decode(Echo::ANSWER, &datagram) {
+            return (self.on_answer)(echo);
         }
         let Some((hop, header)) = Header::decode(&datagram) else {
             let source = Source { remote: arrival.remote, local_ip: arrival.local_ip, ecn: arrival.ecn };

@@ -29,7 +29,11 @@ fn own_network() -> bool {
 }
 
 fn close_port(port: u16) {
-    let chain = format!("type filter hook input priority 0; udp dport {port} drop;");
+    drop_datagrams(&format!("udp dport {port}"));
+}
+
+fn drop_datagrams(which: &str) {
+    let chain = format!("type filter hook input priority 0; {which} drop;");
     run("nft", &[&format!("table ip sick {{ chain input {{ {chain} }}; }}")]);
 }
 
@@ -137,6 +141,11 @@ fn a_node_with_a_closed_port_closes_its_clients_and_counts_for_no_majority() {
     assert_eq!(login.err(), Some(Reason::SERVER_BUSY));
     assert!(ctl(&nodes[0], &["cluster"]).1.contains("does not survive another failure"));
     assert_eq!([1, 2].map(|at| ctl(&nodes[0], &["node", "can-stop", &id(&nodes[at])]).0), [false, true]);
+    ctl(&nodes[2], &["ban", "add", "thief"]);
+    let login = Client::open(nodes[0].tcp(), Version::V5).login(&ConnectOptions::new(Version::V5, "thief"));
+    assert_eq!(login.err(), Some(Reason::BANNED), "a ban acts at once, whichever node is told");
+    ctl(&nodes[2], &["users", "add", "latecomer"]);
+    assert!(ctl(&nodes[0], &["users"]).1.contains("latecomer"));
     open_ports();
     assert_returns(&nodes);
 }
@@ -153,4 +162,22 @@ fn a_newcomer_with_a_closed_port_gets_nothing_until_the_port_opens() {
     assert_eq!(nodes.iter().map(|node| node.metric("bifro_ranges_moving")).sum::<f64>(), 0.0);
     open_ports();
     assert_returns(&nodes);
+}
+
+#[test]
+fn a_newcomer_whose_ports_answer_does_not_join_while_its_links_would_fail() {
+    if !own_network() {
+        return;
+    }
+    for is_by_size in [true, false] {
+        let (mut nodes, bind) = (three_nodes(), free_address());
+        let members: Vec<_> = nodes.iter().map(|node| node.address("cluster").port().to_string()).collect();
+        let which =
+            if is_by_size { "length > 1000".to_owned() } else { format!("sport != {{ {} }}", members.join(",")) };
+        drop_datagrams(&format!("udp dport {} udp {which}", bind.port() + 1));
+        nodes.push(node(bind, &[nodes[0].address("cluster")], "", SECRET));
+        assert_left_out(&nodes, "joining", "cannot join: its ports answer, but its links to most nodes fail");
+        open_ports();
+        assert_returns(&nodes);
+    }
 }

@@ -9,7 +9,8 @@ use alloc::vec;
 use bifro_core::nodes::State::{self, Joining, ShutOut, Slow, Well};
 use bifro_core::roles::{Duties, Roles};
 use bifro_swim::Status;
-use world::{Faults, World};
+use core::time::Duration;
+use world::{Faults, Node, World};
 
 fn faults(change: impl FnOnce(&mut Faults)) -> Faults {
     let mut faults = Faults::default();
@@ -99,7 +100,7 @@ fn nobody_is_sick_if_all_are_equally_bad() {
     ] {
         let mut world = World::new(3);
         world.nodes.iter_mut().for_each(|node| node.faults = fault);
-        assert_lasting(&mut world, &[]);
+        (0..20).for_each(|_| assert_lasting(&mut world, &[]));
     }
 }
 
@@ -123,6 +124,80 @@ fn a_node_without_leases_is_shut_out_only_if_it_alone_holds_up_the_others() {
 }
 
 #[test]
+fn a_node_with_broken_links_neither_joins_nor_returns_before_they_work() {
+    let broken = faults(|it| it.has_broken_links = true);
+    let mut world = World::new(3);
+    world.add(broken);
+    assert_lasting(&mut world, &[(3, Joining)]);
+    assert_eq!(world.verdict(3).cause, Some(Cause::BrokenLinks));
+    world.nodes[3].faults = Faults::default();
+    assert!(until(&mut world, 3, Well) < 0.5);
+
+    world.nodes[3].faults = broken;
+    world.nodes.iter_mut().zip([1, 1, 1, 3]).for_each(|(node, count)| node.vitals.unsynced_nodes = count);
+    until(&mut world, 3, ShutOut);
+    world.nodes.iter_mut().for_each(|node| node.vitals.unsynced_nodes = 0);
+    assert_lasting(&mut world, &[(3, ShutOut)]);
+    world.nodes[3].faults = Faults::default();
+    assert!(until(&mut world, 3, Well) < 4.5);
+}
+
+#[test]
+fn a_first_node_with_broken_links_keeps_nobody_from_joining() {
+    let mut world = World::of(&[faults(|it| it.has_broken_links = true)]);
+    world.run(2.0);
+    (0..2).for_each(|_| world.add(Faults::default()));
+    world.run(4.0);
+    assert_eq!(world.sick(), []);
+}
+
+#[test]
+fn short_stalls_count_from_the_third_unless_all_nodes_have_them() {
+    let shard: fn(&mut Node) = |node| node.faults.stuck_shard = Some(1);
+    let disk: fn(&mut Node) = |node| node.vitals.sync_time += Duration::from_millis(1_200);
+    for (stall, state) in [(shard, ShutOut), (disk, Slow)] {
+        for stalling in [1..2, 0..3] {
+            let mut world = World::new(3);
+            for count in 1..12 {
+                world.nodes[stalling.clone()].iter_mut().for_each(stall);
+                world.run(1.2);
+                world.nodes.iter_mut().for_each(|node| node.faults = Faults::default());
+                world.run(3.8);
+                let sick = (count >= 3 && stalling.len() == 1).then_some((1, state));
+                assert_eq!(world.sick(), sick.as_slice(), "after {count} stalls");
+            }
+            assert!(until(&mut world, 1, Well) < 8.0);
+        }
+    }
+}
+
+#[test]
+fn of_two_nodes_only_a_front_end_is_shut_out_and_only_by_the_node_with_the_replicas() {
+    for (front_ends, state) in [(0..0, Slow), (0..1, Slow), (1..2, ShutOut), (0..2, Well)] {
+        let mut world = World::of(&[]);
+        for node in 0..2 {
+            world.add_with(Faults::default(), if front_ends.contains(&node) { Roles::MQTT } else { Roles::ALL });
+        }
+        world.run(8.0);
+        world.nodes[1].faults.closed_port = Some(2);
+        world.run(4.0);
+        assert_lasting(&mut world, (state != Well).then_some((1, state)).as_slice());
+        world.nodes[1].faults.closed_port = None;
+        assert!(until(&mut world, 1, Well) < 4.5);
+    }
+}
+
+#[test]
+fn a_stalled_shard_is_a_fault_even_without_other_nodes() {
+    let mut world = World::of(&[Faults::default()]);
+    for is_stalled in [false, true, false] {
+        world.nodes[0].vitals.is_shard_stalled = is_stalled;
+        world.run(2.0);
+        assert_eq!(world.nodes[0].monitor.has_own_fault(), is_stalled);
+    }
+}
+
+#[test]
 fn a_distant_node_is_not_slow() {
     let mut world = World::new(2);
     world.add(faults(|it| it.distance_ms = 70));
@@ -132,7 +207,7 @@ fn a_distant_node_is_not_slow() {
 
 #[test]
 fn one_accuser_is_not_enough() {
-    for (nodes, fault) in [(3, faults(|it| it.cut_from = Some(0))), (2, faults(|it| it.closed_port = Some(0)))] {
+    for (nodes, fault) in [(3, faults(|it| it.cut_from = Some(0))), (2, faults(|it| it.delay_ms = 900))] {
         let mut world = World::new(nodes);
         world.nodes[1].faults = fault;
         assert_lasting(&mut world, &[]);
@@ -240,7 +315,13 @@ fn the_largest_message_fits_a_datagram_and_keeps_its_format() {
     let report = Report { author: 1, version: 2, has_joined: true, own: complaint, opinions, ..Report::default() };
     let message = Message {
         from: 4,
-        pulse: Pulse { still_shard: Some(5), sync_ms: Some(6), paused_rounds: 8, held_up_rounds: 9 },
+        pulse: Pulse {
+            still_shard: Some(5),
+            sync_ms: Some(6),
+            has_sync_stalls: true,
+            paused_rounds: 8,
+            held_up_rounds: 9,
+        },
         report,
         wants_report: true,
     };
@@ -248,7 +329,7 @@ fn the_largest_message_fits_a_datagram_and_keeps_its_format() {
     assert!(bytes.len() <= bifro_swim::limits::DATAGRAM_BYTES);
     assert_eq!(
         bifro_core::ids::keyed_hash(0, &[&bytes]),
-        13_672_073_465_383_249_611,
+        2_048_191_372_507_916_190,
         "another format needs a new kind of frame"
     );
     assert_eq!(Message::decode(&bytes[1..]), None);

@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 use bifro_core::ids::NodeId;
 use bifro_core::nodes::State;
 use bifro_core::rng::Prng;
-use bifro_core::roles::Duties;
+use bifro_core::roles::{Duties, Roles};
 use bifro_core::time::Instant;
 use bifro_swim::{Announcement, Health, Incarnation, Member, Status};
 use core::net::SocketAddr;
@@ -21,6 +21,7 @@ pub(super) struct Faults {
     pub(super) stuck_shard: Option<u16>,
     pub(super) closed_port: Option<u16>,
     pub(super) cannot_send: bool,
+    pub(super) has_broken_links: bool,
     pub(super) cut_from: Option<usize>,
     pub(super) loss_percent: u64,
     /// Each answer takes the distance, and up to the delay.
@@ -40,6 +41,7 @@ pub(super) struct Node {
 enum Datagram {
     Message(Message),
     Answer(u64, u16, Instant),
+    LinkAnswer(u64, u16, Instant),
 }
 
 pub(super) struct World {
@@ -68,6 +70,10 @@ impl World {
     }
 
     pub(super) fn add(&mut self, faults: Faults) {
+        self.add_with(faults, Roles::ALL);
+    }
+
+    pub(super) fn add_with(&mut self, faults: Faults, roles: Roles) {
         let index = self.nodes.len() as u8;
         let announcement = Announcement {
             id: NodeId(index.into()),
@@ -76,7 +82,7 @@ impl World {
             address: ([10, 0, 0, index], 7946).into(),
             shards: SHARDS,
             health: Health::Well,
-            duties: Duties::default(),
+            duties: Duties::new(roles, false),
         };
         let config = Config::new(&bifro_swim::Config::default(), false);
         let monitor = Monitor::new(config, announcement.clone(), Prng::new(announcement.nonce), self.now);
@@ -132,6 +138,9 @@ impl World {
             match entry.remove() {
                 (to, Datagram::Message(message)) => self.nodes[to].monitor.handle_message(self.now, message),
                 (to, Datagram::Answer(of, shard, at)) => self.nodes[to].monitor.handle_answer(self.now, of, shard, at),
+                (to, Datagram::LinkAnswer(of, link, at)) => {
+                    self.nodes[to].monitor.handle_link_answer(self.now, of, link, at);
+                }
             }
         }
         for index in 0..self.nodes.len() {
@@ -154,6 +163,16 @@ impl World {
     fn execute(&mut self, from: usize, effect: Effect) {
         match effect {
             Effect::Send(address, message) => self.send(from, self.at(address), 0, Datagram::Message(message)),
+            Effect::ProbeLinks(node, links, at) => {
+                let to = self.at(node.address);
+                for link in 0..links {
+                    let fails =
+                        |it: Faults| it.has_broken_links || [it.stuck_shard, it.closed_port].contains(&Some(link));
+                    if !fails(self.nodes[from].faults) && !fails(self.nodes[to].faults) && self.passes(from, to) {
+                        self.send(to, from, 0, Datagram::LinkAnswer(node.nonce, link, at));
+                    }
+                }
+            }
             Effect::Probe(node, at) => {
                 let to = self.at(node.address);
                 let Faults { stuck_shard, closed_port, distance_ms, delay_ms, .. } = self.nodes[to].faults;

@@ -10,8 +10,15 @@ use bifro_net::links::Echo;
 #[derive(Clone, Debug)]
 pub(crate) enum Datagram {
     Message(Box<Message>),
-    Probe(Echo),
-    Answer(Echo),
+    Probe(Echo, Ports),
+    Answer(Echo, Ports),
+}
+
+/// The shards that probe and that answer. Only a link probe comes from a shard.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Ports {
+    prober: Option<u16>,
+    probed: u16,
 }
 
 impl Process {
@@ -39,9 +46,20 @@ impl Simulation {
         while let Some(effect) = self.nodes[from].process.as_mut().and_then(|process| process.monitor.poll_effect()) {
             match effect {
                 Effect::Send(to, message) => self.send_health(from, node::at(to), &Datagram::Message(message.into())),
+                Effect::ProbeLinks(to, links, sent_at) => {
+                    let shards = self.nodes[from].closed_until.len() as u16;
+                    for link in 0..links {
+                        let ports = Ports { prober: Some(link % shards), probed: link % to.shards };
+                        let probe = Datagram::Probe(Echo { nonce: to.nonce, sent_at, shard: link }, ports);
+                        self.send_health(from, node::at(to.address), &probe);
+                    }
+                }
                 Effect::Probe(to, sent_at) => {
                     for shard in 0..to.shards {
-                        let probe = Datagram::Probe(Echo { nonce: to.nonce, sent_at, shard });
+                        let probe = Datagram::Probe(
+                            Echo { nonce: to.nonce, sent_at, shard },
+                            Ports { prober: None, probed: shard },
+                        );
                         self.send_health(from, node::at(to.address), &probe);
                     }
                 }
@@ -73,9 +91,14 @@ impl Simulation {
         let before = monitor.verdicts().clone();
         match datagram {
             Datagram::Message(message) => monitor.handle_message(clock, *message),
-            Datagram::Answer(echo) => monitor.handle_answer(clock, echo.nonce, echo.shard, echo.sent_at),
-            Datagram::Probe(echo) if echo.nonce == *boot => return self.send_health(to, from, &Datagram::Answer(echo)),
-            Datagram::Probe(_) => {}
+            Datagram::Answer(echo, Ports { prober: Some(_), .. }) => {
+                monitor.handle_link_answer(clock, echo.nonce, echo.shard, echo.sent_at);
+            }
+            Datagram::Answer(echo, _) => monitor.handle_answer(clock, echo.nonce, echo.shard, echo.sent_at),
+            Datagram::Probe(echo, ports) if echo.nonce == *boot => {
+                return self.send_health(to, from, &Datagram::Answer(echo, ports));
+            }
+            Datagram::Probe(..) => {}
         }
         if *monitor.verdicts() == before { self.execute_health_effects(to) } else { self.follow_membership(to) }
     }
@@ -84,6 +107,10 @@ impl Simulation {
 impl Datagram {
     /// The shard that receives it.
     const fn shard(&self) -> Option<u16> {
-        if let Self::Probe(echo) = self { Some(echo.shard) } else { None }
+        match self {
+            Self::Message(_) => None,
+            Self::Probe(_, ports) => Some(ports.probed),
+            Self::Answer(_, ports) => ports.prober,
+        }
     }
 }
