@@ -38,3 +38,15 @@ systemd-analyze security --offline=yes --threshold=25 "$unit" | tail -n 1
 bifro-uring --config scripts/package/systemd/node.toml --print-config >/dev/null
 
 python3 -B -m unittest scripts/*/test_*.py
+
+# The chart's pods, with a network and names of namespaces that nothing else sees.
+if unshare --net --mount --uts true 2>/dev/null; then
+    need ip iproute2
+    BIFRO_CLUSTER=check BIFRO_URING=$binaries/bifro-uring BIFROCTL=$binaries/bifroctl unshare --net --mount sh -ec '
+        ip link set lo up
+        mkdir -p /run/netns
+        mount -t tmpfs none /run/netns
+        scripts/cluster.sh statefulset test --only scale'
+else
+    echo "SKIPPED scaling: the chart's pods need root"
+fi

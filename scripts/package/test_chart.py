@@ -41,6 +41,8 @@ class Chart(unittest.TestCase):
             return self.render(FULL, *flags)["StatefulSet"]["spec"]["template"]
 
         self.assertEqual(template(), template("--set=replicas=7,auth.acl=deny all #"))
+        self.assertEqual(template(), template("--set=replicas=1"))
+        self.assertNotEqual(template("--set=cluster.seeds=1"), template("--set=cluster.seeds=3"))
         self.assertNotEqual(template(), template("--set=config.node.cores=4"))
 
     def test_pods_are_spread_over_zones_unless_the_user_has_constraints(self):
@@ -56,6 +58,11 @@ class Chart(unittest.TestCase):
     def test_a_pod_waits_for_others_only_if_they_can_come(self):
         for value, seconds in {"replicas=3": "600", "replicas=2": "0", "podManagementPolicy=OrderedReady": "0"}.items():
             self.assertEqual(self.render(f"--set={value}")["ConfigMap"]["data"]["wait-seconds"], seconds, value)
+
+    def test_the_users_own_seeds_are_kept(self):
+        files = self.render("--set=config.cluster.seeds={other:7946}")["ConfigMap"]["data"]
+        self.assertEqual(tomllib.loads(files["node.toml"])["cluster"]["seeds"], ["other:7946"])
+        self.assertNotIn("seed-count", files)
 
     def test_bad_values_are_refused_by_name(self):
         for value, named in {

@@ -15,6 +15,7 @@ from pathlib import Path
 
 HTTP = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 PATH = "/programs:/usr/sbin:/usr/bin:/sbin:/bin"
+RELEASE = "bifro"
 ZONE_LABEL = "metadata.labels['topology.kubernetes.io/zone']"
 
 
@@ -36,6 +37,7 @@ class Pod:
     def __init__(self, state, ordinal):
         self.state = state
         self.ordinal = ordinal
+        self.name = f"{RELEASE}-{ordinal}"
         self.dir = state / f"pod-{ordinal}"
         self.namespace = f"{state.name}{ordinal}"
 
@@ -62,10 +64,11 @@ class Pod:
         os.chown(volume, 0, spec["securityContext"]["fsGroup"])
         volume.chmod(0o2775)
         (self.dir / "address").write_text(address)
+        shell = [shutil.which("ip"), "netns", "exec", name, "unshare", "--uts", "sh", "-ec"]
         with (self.dir / "log").open("a") as log:
             for container in spec["containers"]:
                 process = subprocess.Popen(
-                    [shutil.which("ip"), "netns", "exec", name, "sh", "-ec", self._script(spec, container, programs)],
+                    [*shell, self._script(spec, container, programs)],
                     env=self._environment(container),
                     stdin=subprocess.DEVNULL,
                     stdout=log,
@@ -95,9 +98,9 @@ class Pod:
         system = map(Path, ["/usr", "/bin", "/lib", "/lib64", "/dev", "/proc", "/sys"])
         mounts = [(path, path, True) for path in system if path.exists()]
         mounts += [(path, f"/programs/{name}", True) for name, path in programs.items()]
-        mounts += [(self.state / name, f"/etc/{name}", True) for name in ("hosts", "nsswitch.conf")]
+        mounts += [(self.state / name, f"/etc/{name}", True) for name in ("hosts", "host.conf", "nsswitch.conf")]
         mounts += [(sources[m["name"]], m["mountPath"], m.get("readOnly")) for m in container["volumeMounts"]]
-        root, commands = f"{self.dir}/root", []
+        root, commands = f"{self.dir}/root", [["hostname", self.name]]
         for source, path, read_only in mounts:
             target = Path(f"{root}{path}")
             target.parent.mkdir(parents=True, exist_ok=True)
@@ -126,8 +129,10 @@ class Pod:
         if not self.is_running():
             raise RuntimeError(f"the broker has ended: see {self.dir}/log")
         owner = Path(f"/proc/{self._pid()}").stat()
-        enter = f"nsenter --target {self._pid()} --mount --net --root --wd -S {owner.st_uid} -G {owner.st_gid}"
-        return subprocess.run([*enter.split(), *command], env={"PATH": PATH}, text=True, **options)
+        enter = f"nsenter --target {self._pid()} --mount --net --uts --root --wd -S {owner.st_uid} -G {owner.st_gid}"
+        return subprocess.run(
+            [*enter.split(), *command], env={"PATH": PATH, "POD_IP": self.address}, text=True, **options
+        )
 
     def passes(self, spec, name):
         """Runs one probe of the broker's container, once."""
@@ -144,14 +149,17 @@ class Pod:
         return True
 
     def terminate(self, spec):
-        """The preStop hook, then SIGTERM. Where a kubelet would resort to SIGKILL, this fails."""
+        """The preStop hook, then SIGTERM. Where a kubelet would resort to SIGKILL, this fails.
+
+        Returns whether the hook has succeeded.
+        """
         grace, begin = spec["terminationGracePeriodSeconds"], time.monotonic()
         hook = spec["containers"][0]["lifecycle"]["preStop"]["exec"]["command"]
         with (self.dir / "log").open("a") as log:
-            if self.execute(hook, timeout=grace, stdout=log, stderr=log).returncode != 0:
-                print(f"pod {self.ordinal}: the preStop hook failed")
+            result = self.execute(hook, timeout=grace, stdout=log, stderr=log)
         self._signal(signal.SIGTERM)
         wait_for(f"pod {self.ordinal} to end", lambda: not self._processes(), grace - int(time.monotonic() - begin))
+        return result.returncode == 0
 
     def remove(self):
         """Kills what still runs and takes the address away."""

@@ -7,7 +7,7 @@ image:
   # Such as [{name: registry-login}].
   pullSecrets: []
 
-# Pods. Three survive the loss of one. Drain pods before you lower this: see docs/kubernetes.md.
+# Pods. Three survive the loss of one. To scale, change only this: see docs/kubernetes.md.
 replicas: 3
 # Parallel or OrderedReady. Cannot be changed after the installation.
 podManagementPolicy: Parallel
@@ -15,7 +15,7 @@ podManagementPolicy: Parallel
 minReadySeconds: 15
 
 cluster:
-  # How many of the first pods are seeds: 1, 3 or 5, capped by `replicas`. A majority of them founds the cluster.
+  # How many of the first pods are seeds: 1, 3 or 5, capped by `replicas`. Pod 0 founds the cluster with a majority.
   seeds: 3
   # Secret whose key `secret` (16 characters or more) the pods share. Default: one is generated and kept.
   # Required with Argo CD and `helm template`, which would generate a new one each time.
@@ -66,6 +66,7 @@ shutdown:
   # How long a terminating pod keeps serving, until load balancers have dropped it.
   delaySeconds: 5
   # How long it then keeps running at most, while a range needs it for a majority (`bifroctl node can-stop`).
+  # When you scale down, the data of the pods that leave must move within this time.
   waitSeconds: 600
   # A terminating pod always hands over its clients and leaderships. With this it hands over its replicas too
   # (`bifroctl node drain`) and gets new ones after its restart. That keeps three copies among four or more pods.

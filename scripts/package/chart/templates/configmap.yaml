@@ -12,6 +12,12 @@ data:
   {{- /* Fewer than three pods are always needed. OrderedReady replaces no pod while another one terminates. */}}
   {{- $waits := and (ge (int .Values.replicas) 3) (eq .Values.podManagementPolicy "Parallel") }}
   wait-seconds: {{ ternary .Values.shutdown.waitSeconds 0 $waits | int | quote }}
+  scale-seconds: {{ .Values.shutdown.waitSeconds | int | quote }}
+  absent-seconds: {{ include "bifro.absentSeconds" . | quote }}
+  policy: {{ .Values.podManagementPolicy }}
+  {{- if not (hasKey (.Values.config.cluster | default dict) "seeds") }}
+  seed-count: {{ min .Values.replicas .Values.cluster.seeds | quote }}
+  {{- end }}
   {{- with .Values.auth.acl }}
   acl.conf: {{ toJson . }}
   {{- end }}

@@ -33,3 +33,16 @@ spec:
   ports:
     - {name: admin, port: 9091, targetPort: admin}
     - {name: cluster, port: 7946, targetPort: cluster, protocol: UDP}
+---
+# Lists the pods that are ready and not terminating, for the preStop hook.
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ include "bifro.name" . }}-ready
+  {{- include "bifro.metadata" . | nindent 2 }}
+spec:
+  clusterIP: None
+  selector:
+    {{- include "bifro.selector" . | nindent 4 }}
+  ports:
+    - {name: cluster, port: 7946, targetPort: cluster, protocol: UDP}

@@ -1,3 +1,4 @@
+{{- include "bifro.refuseUnsafeScaling" . }}
 {{- $name := include "bifro.name" . }}
 {{- $image := printf "%s:%s" .Values.image.repository (.Values.image.tag | default .Chart.AppVersion) }}
 {{- $secrets := concat (list .Values.auth.passwordSecret .Values.tls.secret) .Values.extraSecrets | compact | uniq }}
@@ -23,7 +24,10 @@ spec:
       labels:
         {{- merge (include "bifro.selector" . | fromYaml) .Values.podLabels | toYaml | nindent 8 }}
       annotations:
-        {{- $checksum := dict "checksum/config" (include "bifro.config" . | sha256sum) }}
+        {{- /* `replicas` caps the seeds, but a change of it must restart no pod. */}}
+        {{- $uncapped := set (deepCopy .Values) "replicas" .Values.cluster.seeds }}
+        {{- $config := include "bifro.config" (dict "Values" $uncapped "Release" .Release "Chart" .Chart) }}
+        {{- $checksum := dict "checksum/config" (sha256sum $config) }}
         {{- merge $checksum .Values.podAnnotations | toYaml | nindent 8 }}
     spec:
       automountServiceAccountToken: false
@@ -61,7 +65,7 @@ spec:
         - name: broker
           image: {{ quote $image }}
           imagePullPolicy: {{ .Values.image.pullPolicy }}
-          command: [bifro-uring, --config, /etc/bifro-uring/config/node.toml]
+          command: [sh, {{ $script }}, run]
           env:
             - name: POD_IP
               valueFrom: {fieldRef: {fieldPath: status.podIP}}

@@ -1,0 +1,103 @@
+"""Which changes of `replicas` the chart refuses. Helm looks the release up in a mock of the Kubernetes API."""
+
+import copy
+import json
+import os
+import subprocess
+import threading
+import unittest
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
+from tempfile import TemporaryDirectory
+
+import yaml
+
+TEMPLATE = ["helm", "template", "bifro", str(Path(__file__).parent / "chart"), "--namespace=mqtt"]
+TEMPLATE += ["--set=networkPolicy.enabled=false,podDisruptionBudget.enabled=false"]
+PODS = "/api/v1/namespaces/mqtt/pods"
+
+
+def resources(version, *kinds):
+    listed = [{"name": f"{kind.lower()}s", "kind": kind, "namespaced": True, "verbs": ["get"]} for kind in kinds]
+    return {"kind": "APIResourceList", "groupVersion": version, "resources": listed}
+
+
+DISCOVERY = {
+    "/version": {"major": "1", "minor": "35", "gitVersion": "v1.35.0"},
+    "/api": {"versions": ["v1"]},
+    "/apis": {"groups": [{"name": "apps", "versions": [{"groupVersion": "apps/v1", "version": "v1"}]}]},
+    "/api/v1": resources("v1", "Pod", "ConfigMap", "Secret", "Service"),
+    "/apis/apps/v1": resources("apps/v1", "StatefulSet"),
+}
+
+
+class Api(BaseHTTPRequestHandler):
+    def do_GET(self):
+        found = self.server.objects.get(self.path.partition("?")[0])
+        self.send_response(200 if found else 404)
+        self.send_header("Content-Type", "application/json")
+        self.end_headers()
+        self.wfile.write(json.dumps(found or {}).encode())
+
+    def log_message(self, *_):
+        pass
+
+
+class Refusals(unittest.TestCase):
+    def setUp(self):
+        self.api = self.enterContext(ThreadingHTTPServer(("127.0.0.1", 0), Api))
+        threading.Thread(target=self.api.serve_forever, args=[0.01]).start()
+        self.addCleanup(self.api.shutdown)
+        # An empty home, so that Helm knows no real cluster.
+        self.environment = {"PATH": os.environ["PATH"], "HOME": self.enterContext(TemporaryDirectory())}
+        self.environment["HELM_KUBEAPISERVER"] = f"http://127.0.0.1:{self.api.server_port}"
+
+    def helm(self, *flags):
+        return subprocess.run([*TEMPLATE, *flags], env=self.environment, capture_output=True, text=True, timeout=60)
+
+    def install(self, values):
+        """Returns the pods, which are all ready."""
+        manifests = {one["kind"]: one for one in yaml.safe_load_all(self.helm("--set", values).stdout)}
+        spec = manifests["StatefulSet"]["spec"]
+        status = {"conditions": [{"type": "Ready", "status": "True"}]}
+        pod = {"apiVersion": "v1", "kind": "Pod", "status": status, **spec["template"]}
+        pods = {f"{PODS}/bifro-{ordinal}": copy.deepcopy(pod) for ordinal in range(spec["replicas"])}
+        self.api.objects = DISCOVERY | pods
+        self.api.objects["/apis/apps/v1/namespaces/mqtt/statefulsets/bifro"] = manifests["StatefulSet"]
+        self.api.objects["/api/v1/namespaces/mqtt/configmaps/bifro"] = manifests["ConfigMap"]
+        return list(pods.values())
+
+    def upgrade(self, values, refusal=None):
+        result = self.helm("--dry-run=server", "--disable-openapi-validation", "--is-upgrade", "--set", values)
+        self.assertEqual(result.returncode, 1 if refusal else 0, result.stderr)
+        if refusal:
+            self.assertIn(refusal, result.stderr)
+
+    def test_the_pods_that_stay_must_be_ready(self):
+        pods = self.install("replicas=3")
+        self.upgrade("replicas=2")
+        pods[1]["status"]["conditions"][0]["status"] = "False"
+        self.upgrade("replicas=2", "bifro-1 would have to take data")
+        for replicas in (1, 3, 4):
+            self.upgrade(f"replicas={replicas}")
+        pods[0]["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z"
+        self.upgrade("replicas=1", "bifro-0 would have to take data")
+        del self.api.objects[f"{PODS}/bifro-0"]
+        self.upgrade("replicas=1", "bifro-0 would have to take data")
+
+    def test_a_pod_of_an_older_chart_must_be_drained(self):
+        last = self.install("replicas=4")[-1]
+        last["spec"]["containers"][0]["command"] = ["bifro-uring", "--config", "node.toml"]
+        del self.api.objects["/api/v1/namespaces/mqtt/configmaps/bifro"]["data"]["scale-seconds"]
+        self.upgrade("replicas=3", "bifro-3 runs an older chart")
+        last["status"]["conditions"][0]["status"] = "False"
+        self.upgrade("replicas=3")
+
+    def test_the_pods_must_have_time_to_leave(self):
+        self.install("replicas=9")
+        self.upgrade("replicas=4")
+        self.upgrade("replicas=3", "may need 720 s")
+        self.upgrade("replicas=3,shutdown.waitSeconds=720", "in a separate upgrade")
+        for value in ("shutdown.waitSeconds=720", "podManagementPolicy=OrderedReady"):
+            self.install(f"replicas=9,{value}")
+            self.upgrade(f"replicas=3,{value}")
