@@ -1,7 +1,7 @@
 //! Follows the replicas that a repair has left incomplete (`repair.rs`), until their leaders have refilled them.
 
 use super::shard::Host;
-use bifro_core::ids::RangeId;
+use bifro_core::ids::{NodeId, RangeId};
 use bifro_core::time::Instant;
 use bifro_raft::{Group, Membership};
 use std::collections::{BTreeMap, BTreeSet};
@@ -42,6 +42,11 @@ impl Host {
                 tracing::info!(range = %id, "a damaged replica is refilled, and votes again");
             }
         }
+    }
+
+    /// Whether this node, as the leader, knows that the replica on `node` needs no refill.
+    pub fn is_complete_on(&self, id: RangeId, node: NodeId) -> bool {
+        node == self.genesis.node || self.multi.group(id).is_some_and(|group| group.is_followed_by(node))
     }
 
     /// Whether this node's replica of the range has lost data, and is not complete yet.

@@ -232,6 +232,12 @@ impl Group {
         }
     }
 
+    /// Whether a peer has confirmed an entry of this leader's term, and needs no snapshot. A peer that
+    /// [is refilling](Self::is_refilling) has not.
+    pub fn is_followed_by(&self, peer: NodeId) -> bool {
+        self.matched(peer).and_then(|matched| self.log.term_at(matched)) == Some(self.term())
+    }
+
     /// The last entry.
     pub const fn last(&self) -> LogId {
         self.log.last()

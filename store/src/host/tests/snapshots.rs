@@ -153,3 +153,16 @@ fn one_snapshot_is_enough_however_much_is_written_meanwhile() {
         cluster.seats.iter().flatten().all(|seat| seat.host.offering.is_empty())
     });
 }
+
+#[test]
+fn the_leader_counts_a_replica_as_complete_only_after_its_snapshot() {
+    let (mut cluster, behind) = amid_a_snapshot();
+    let complete = |cluster: &Cluster| {
+        let hosts = || cluster.seats.iter().flatten().map(|seat| &seat.host);
+        let leader = hosts().find(|host| host.leads(RANGE))?;
+        Some(hosts().filter(|host| leader.is_complete_on(RANGE, host.genesis.node)).count())
+    };
+    assert_eq!(complete(&cluster), Some(2));
+    cluster.until("all count", |cluster| complete(cluster) == Some(3));
+    assert!(!is_receiving(&cluster, behind));
+}

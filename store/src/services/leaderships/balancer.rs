@@ -134,7 +134,9 @@ impl Balancer {
             let wanted = wanted(id, &hosts, &nodes.spread);
             moving += u64::from(!is_placed(members, &wanted));
             degraded += u64::from(!members.voters.iter().all(|voter| lives(*voter)));
-            fragile += u64::from(!nodes.spread.survives_another(&members.voters, lives));
+            let counts = |node| lives(node) && host.is_complete_on(id, node);
+            fragile += u64::from(!nodes.spread.survives_another(&members.voters, counts));
+            // This count keeps sick nodes in the cluster, so a sick node's own incomplete replicas must not raise it.
             critical += u64::from(!Spread::default().survives_another(&members.voters, lives));
             // A zone that is not known yet would send replicas the wrong way.
             let is_early = now.since(self.nodes_changed_at) < ZONE_KNOWN_WITHIN;
