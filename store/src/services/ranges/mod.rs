@@ -153,6 +153,21 @@ pub(crate) fn inbox_range(id: RangeId) -> Option<RangeIdx> {
 }
 
 /// The lowest sequence number that the leader of a term assigns. Leaders of earlier terms never reach it.
-pub(crate) const fn first_seq(term: u64) -> InboxSeq {
-    InboxSeq(term << 40)
+///
+/// Terms have 23 bits, because higher numbers are tickets. After the last of them, a leader continues after the numbers
+/// that each session has reserved, as a single node does.
+pub(crate) fn first_seq(term: u64) -> InboxSeq {
+    const SHIFT: u32 = 40;
+    InboxSeq(term.min((InboxSeq::FIRST_TICKET.0 >> SHIFT) - 1) << SHIFT)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_term_turns_the_numbers_of_messages_into_tickets_or_makes_them_smaller() {
+        let firsts = [1, (1 << 23) - 1, 1 << 23, 1 << 24, u64::MAX].map(first_seq);
+        assert!(firsts.is_sorted() && firsts[0] < firsts[1] && !firsts.iter().any(|first| first.is_ticket()));
+    }
 }
