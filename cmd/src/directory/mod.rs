@@ -205,6 +205,12 @@ impl Directory {
         self.journal().map_or(Ok(()), |journal| journal.save(self, new, self.len()).map(drop))
     }
 
+    /// Removes replaced records from the file. Call it well within [`REMEMBERED_FOR`]. Otherwise, damage to the line
+    /// with a deletion could revive a record after the other nodes have forgotten that deletion.
+    pub(crate) fn compact(&self) -> io::Result<()> {
+        self.journal().map_or(Ok(()), |journal| journal.compact(self, self.len()))
+    }
+
     /// Lost records may have been keys. From now on, the endpoint is as closed as after the last key was revoked.
     pub(crate) fn assume_lost_keys(&self, now: Timestamp) {
         self.merge(vec![Record::new(keys::StoredKey::record("lost"), &(), None)], now);

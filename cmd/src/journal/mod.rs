@@ -164,6 +164,13 @@ impl Journal {
         }
     }
 
+    /// Writes the file again if it has more than the owner's `current` records.
+    pub(crate) fn compact(&self, owner: &dyn Journaled, current: usize) -> io::Result<()> {
+        let state = &mut *self.state();
+        let has_outdated = matches!(*state, State::Whole { records, .. } if records > current);
+        if has_outdated && !self.lacks_records.load(SeqCst) { self.replace(owner, state) } else { Ok(()) }
+    }
+
     fn has_length(&self, bytes: u64) -> io::Result<bool> {
         match self.path.metadata() {
             Err(error) if disk::is_loss(&error) => Ok(false),

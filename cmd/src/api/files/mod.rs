@@ -24,6 +24,8 @@ use std::time::Duration;
 
 /// The time between two steps of the check.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
+/// The directory is compacted after the first of these steps, and then once a day.
+const CHECKS_PER_COMPACTION: u64 = 24 * 3_600 / CHECK_INTERVAL.as_secs();
 
 #[derive(Default)]
 pub(super) struct Files {
@@ -111,9 +113,14 @@ pub(super) async fn start(api: &Arc<Api>) {
     check(api.clone()).await;
     let api = api.clone();
     tokio::spawn(async move {
-        loop {
+        for step in (0..CHECKS_PER_COMPACTION).cycle() {
             tokio::time::sleep(CHECK_INTERVAL).await;
             check(api.clone()).await;
+            if step == 0 {
+                let directory = api.directory.clone();
+                // After a failure, the next check writes the file, and logs the cause.
+                let _ = tokio::task::spawn_blocking(move || directory.compact()).await;
+            }
         }
     });
 }
