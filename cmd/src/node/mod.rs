@@ -151,7 +151,7 @@ fn run_logged(loaded: Loaded, shards: u16, logging: &Arc<Logging>) -> Result<(),
     let admin = admin::start_with(&loaded.config.admin, state.clone(), api.clone())?;
     let notifier = Notifier::start(metrics, beats)?;
     let (storage, mut member) = found(&loaded, shards, clock, &notifier, readiness)?;
-    let _once = state.storage.set(storage.cells());
+    api.attach_storage(storage.cells());
     let nonce = member.as_ref().map_or_else(random, |member| Ok(member.nonce()))?;
     let node = member.as_ref().map_or(NodeId(0), cluster::Member::node);
     let settings = Arc::new(broker_settings(&loaded, shards, connections_fit, storage.seed(), nonce)?);
@@ -190,6 +190,7 @@ fn run_logged(loaded: Loaded, shards: u16, logging: &Arc<Logging>) -> Result<(),
     let process = cluster::Process { storage: &storage, metrics, beats, shards: &senders, ranges: &state.shards };
     let calls = api.clone().call_handler(admin.runtime().clone());
     let underlay = member.map(|member| member.join(&loaded, &process, &state.cluster, calls));
+    admin.run(api.clone().fetch_lost_settings());
     storage.wait_for_leaders(metrics);
     admin.run(api.clone().start(api::Process { node, nonce, listeners: listeners.clone(), auth }));
     storage.admit_clients();

@@ -1,4 +1,4 @@
-//! Storage metrics, readable from any thread, and the one setting that a reload changes.
+//! Storage metrics, readable from any thread, and what other threads set for the shards.
 
 use super::scan::ScanMetrics;
 use crate::kv::KvMetrics;
@@ -7,7 +7,7 @@ use bifro_core::ids::RangeId;
 use bifro_core::metrics::Kind;
 use std::collections::BTreeMap;
 use std::num::NonZeroU64;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -25,6 +25,7 @@ pub struct StorageCells {
     /// Bytes per second that the node sends to new replicas. Zero is no limit.
     move_limit: AtomicU64,
     shards: AtomicU64,
+    lacks_settings: AtomicBool,
 }
 
 impl StorageCells {
@@ -41,6 +42,16 @@ impl StorageCells {
     pub fn syncs(&self) -> (u64, Duration) {
         let read = |wal: &WalMetrics| (wal.wal_writes.read(), Duration::from_micros(wal.wal_write_micros.read()));
         self.wal.as_deref().map(read).unwrap_or_default()
+    }
+
+    /// While the node lacks the settings of tenants, it opens no range as its leader. With the default limits, it could
+    /// drop messages for which a tenant's sessions have room.
+    pub fn set_lacks_settings(&self, lacks_settings: bool) {
+        self.lacks_settings.store(lacks_settings, Ordering::Release);
+    }
+
+    pub(crate) fn lacks_settings(&self) -> bool {
+        self.lacks_settings.load(Ordering::Acquire)
     }
 
     /// Sets the bytes per second that the node sends to new replicas.

@@ -130,6 +130,12 @@ fn damaged_nodes_stay_closed_until_an_intact_one_is_back() {
         let from_afar = b"GET /cluster HTTP/1.1\r\nHost: localhost\r\nVia: proxy\r\nConnection: close\r\n\r\n";
         assert_eq!(http::send(address, from_afar).status, 503);
         assert_eq!(http::metric_values(address, "/metrics", "bifro_api_files_damaged"), [2.0]);
+        // Together they win elections, but they do not know the limits of tenants.
+        let since = Instant::now();
+        while since.elapsed() < PATIENCE / 2 {
+            assert_eq!(http::metric_values(address, "/metrics", "bifro_ranges_led"), [0.0]);
+            std::thread::sleep(Duration::from_millis(200));
+        }
         let again = nodes.remove(0).stop().begin_again();
         nodes.insert(0, again);
     }
@@ -137,6 +143,39 @@ fn damaged_nodes_stay_closed_until_an_intact_one_is_back() {
     let nodes = Vec::from_iter(nodes.into_iter().map(Broker::until_ready));
     until_served(&nodes);
     nodes.iter().for_each(|node| rights.assert_in_force(node));
+}
+
+#[test]
+fn ranges_need_the_settings_of_only_one_intact_node() {
+    let (nodes, _) = three();
+    super::replication::until_replicated(&nodes);
+    let mut crashed = Vec::from_iter(nodes.into_iter().map(Broker::crash));
+    Harm::Delete.apply(&crashed[0].dir, "admin.jsonl");
+    let _damaged = crashed.remove(0).begin_again();
+    crashed.remove(0).restart().wait_for_metric("bifro_ranges_unled", |unled| unled == 0.0);
+}
+
+/// No other node remembers the removal here, as in a cluster after 30 days.
+#[test]
+fn damage_to_the_line_that_removed_a_ban_does_not_bring_the_ban_back() {
+    let node = Broker::start_with(1, USERS_LISTENER, &[]);
+    let ban = |node: &Broker, words: &[&str]| {
+        let (is_done, told) =
+            super::departures::bifroctl(&[&["ban"], words, &["--admin", &node.address("admin").to_string()]].concat());
+        assert!(is_done, "{told}");
+        told
+    };
+    ban(&node, &["add", "meter", "--reason", "stolen"]);
+    ban(&node, &["remove", "meter"]);
+    let (node, began) = (node.stop().restart(), Instant::now());
+    while std::fs::read_to_string(node.dir.join("data/admin.jsonl")).unwrap().contains("stolen") {
+        assert!(began.elapsed() < 3 * PATIENCE, "the removed ban stays in the file");
+        std::thread::sleep(Duration::from_millis(200));
+    }
+    let stopped = node.stop();
+    Harm::Cut.apply(&stopped.dir, "admin.jsonl");
+    run(&stopped, &["--salvage"], 0);
+    assert!(!ban(&stopped.restart(), &["list"]).contains("meter"));
 }
 
 #[test]

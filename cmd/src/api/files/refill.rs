@@ -9,6 +9,7 @@ use crate::journal::Journaled;
 use axum::http::StatusCode;
 use bifro_api_types::Problem;
 use bifro_core::roles::Roles;
+use bifro_store::host::StorageCells;
 use futures_util::future::join_all;
 use std::sync::Arc;
 use std::time::Duration;
@@ -39,6 +40,10 @@ impl Sources {
     }
 }
 
+fn is_source(member: &Member) -> bool {
+    member.remote.as_ref().is_some_and(|it| !it.duties.roles.has(Roles::VOLATILE))
+}
+
 async fn refill<F>(api: &Api, owner: Arc<dyn Journaled>, fetch: impl Fn(Member) -> F)
 where
     F: Future<Output = Result<(), Problem>>,
@@ -47,7 +52,7 @@ where
         return;
     }
     let (mut live, dead) = api.peers.members();
-    live.retain(|member| member.remote.as_ref().is_some_and(|it| !it.duties.roles.has(Roles::VOLATILE)));
+    live.retain(is_source);
     let mut sources = Sources { intact: 0, damaged: 0, silent: dead.len() };
     for answer in join_all(live.into_iter().map(fetch)).await {
         match answer {
@@ -65,30 +70,65 @@ where
     }
 }
 
+impl Api {
+    /// Call it before the shards start.
+    pub(crate) fn attach_storage(&self, cells: Arc<StorageCells>) {
+        cells.set_lacks_settings(self.directory.damage().is_some());
+        let _once = self.state().storage.set(cells);
+    }
+
+    /// Returns when the node may lead ranges. For that, the settings of one intact node are enough, because that node
+    /// would lead with them too. To wait for all nodes would stop ranges that have a majority.
+    pub(crate) async fn fetch_lost_settings(self: Arc<Self>) {
+        if self.directory.damage().is_none() {
+            return;
+        }
+        for attempt in (0..ATTEMPTS_PER_WARNING).cycle() {
+            let sources = Vec::from_iter(self.peers.others().into_iter().filter(is_source));
+            if join_all(sources.iter().map(|member| replication::fetch(&self, member))).await.iter().any(Result::is_ok)
+            {
+                break;
+            }
+            warn(&self, attempt);
+            pause(&self).await;
+        }
+        self.state().storage.get().inspect(|cells| cells.set_lacks_settings(false));
+    }
+}
+
 /// Returns when no journal lacks records, however long that takes.
 pub(super) async fn run(api: &Arc<Api>) {
     for attempt in (0..ATTEMPTS_PER_WARNING).cycle() {
-        for damage in api.files.damage().filter(|_| attempt == 0) {
-            let is_shared = [api.directory.damage(), api.accounts.damage()].contains(&Some(damage));
-            let source = if is_shared { "the other nodes" } else { "admin.tenants_url" };
-            tracing::warn!(
-                "{damage}. This node serves no clients until it has the records from {source} again. If no intact \
-                 copy is left, stop the node and run {SALVAGE}"
-            );
-        }
+        warn(api, attempt);
         refill(api, api.directory.clone(), |member| async move { replication::fetch(api, &member).await }).await;
         refill(api, api.accounts.clone(), |member| async move { accounts::fetch(api, &member).await }).await;
-        if api.state().readiness.phase() == Phase::Draining && api.files.damage().next().is_some() {
-            tracing::info!("told to end before the node was ready");
-            // The shards hand over their ranges meanwhile. To return would admit clients.
-            tokio::time::sleep(PATIENCE).await;
-            std::process::exit(0);
-        }
         if api.files.damage().next().is_none() {
             return;
         }
-        tokio::time::sleep(RETRY_PAUSE).await;
+        pause(api).await;
     }
+}
+
+fn warn(api: &Api, attempt: u32) {
+    for damage in api.files.damage().filter(|_| attempt == 0) {
+        let is_shared = [api.directory.damage(), api.accounts.damage()].contains(&Some(damage));
+        let source = if is_shared { "the other nodes" } else { "admin.tenants_url" };
+        tracing::warn!(
+            "{damage}. This node serves no clients until it has the records from {source} again. If no intact \
+             copy is left, stop the node and run {SALVAGE}"
+        );
+    }
+}
+
+/// Waits for the next attempt, or ends the process if it was told to stop.
+async fn pause(api: &Api) {
+    if api.state().readiness.phase() == Phase::Draining {
+        tracing::info!("told to end before the node was ready");
+        // The shards hand over their ranges meanwhile. To return would admit clients.
+        tokio::time::sleep(PATIENCE).await;
+        std::process::exit(0);
+    }
+    tokio::time::sleep(RETRY_PAUSE).await;
 }
 
 #[cfg(test)]

@@ -14,6 +14,7 @@
 //! would start the loads again.
 
 use crate::fatal::Fatal;
+use crate::host::StorageCells;
 use crate::kv::Pair;
 use crate::services::context::{Context, Layout};
 use crate::services::inbox::InboxService;
@@ -70,12 +71,13 @@ pub(super) struct Lifecycle {
     opening_routes: usize,
     find_tenant: FindTenant,
     fatal: Fatal,
+    cells: Arc<StorageCells>,
 }
 
 impl Lifecycle {
-    pub(super) fn new(layout: &Layout, find_tenant: FindTenant, fatal: Fatal) -> Self {
+    pub(super) fn new(layout: &Layout, find_tenant: FindTenant, fatal: Fatal, cells: Arc<StorageCells>) -> Self {
         let stages = layout.local_ranges().map(|_| Stage::Following).collect();
-        Self { stages, loaded: BTreeSet::new(), opening_routes: 0, find_tenant, fatal }
+        Self { stages, loaded: BTreeSet::new(), opening_routes: 0, find_tenant, fatal, cells }
     }
 
     pub(super) fn ranges_led(&self, layout: Layout) -> impl Iterator<Item = RangeIdx> {
@@ -135,9 +137,9 @@ impl Lifecycle {
         (self.fatal)(reason);
     }
 
-    /// Whether a range is loaded, and there is room for its routes.
+    /// Whether a range is loaded, there is room for its routes, and the settings of its tenants are known.
     pub(super) fn can_open(&self) -> bool {
-        !self.loaded.is_empty() && self.opening_routes < OPENING_ROUTES_MAX
+        !self.loaded.is_empty() && self.opening_routes < OPENING_ROUTES_MAX && !self.cells.lacks_settings()
     }
 
     /// Returns the term and the table of the next range that can open. Call [`Self::await_routes`] next.

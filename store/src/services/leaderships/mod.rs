@@ -77,20 +77,20 @@ pub(crate) struct Leaderships {
 }
 
 impl Leaderships {
-    /// Starts with no known leaders. One shard of the node gets `cells`, where it publishes the leaderless ranges.
+    /// Starts with no known leaders. The first shard publishes the leaderless ranges in `cells`.
     pub(crate) fn new(
         layout: &Layout,
         find_tenant: FindTenant,
         fatal: Fatal,
-        cells: Option<Arc<StorageCells>>,
+        cells: Arc<StorageCells>,
         leases: RangeCells,
     ) -> Self {
         Self {
-            table: LeaderTable::new(layout.ranges, cells),
+            table: LeaderTable::new(layout.ranges, (layout.shard.0 == 0).then(|| cells.clone())),
             passed_on: 0,
             coverage: Coverage::new(leases),
             announcer: Announcer::default(),
-            lifecycle: Lifecycle::new(layout, find_tenant, fatal),
+            lifecycle: Lifecycle::new(layout, find_tenant, fatal, cells),
             cleanup: Cleanup::default(),
             balancer: Balancer::default(),
         }

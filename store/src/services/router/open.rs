@@ -151,7 +151,6 @@ impl RangeServices {
         self.cx.metrics.ranges_unled.set(layout.ranges.into());
         self.cx.metrics.routes_unknown.set(1);
         self.inbox.replicate(&layout);
-        let cells = (layout.shard.0 == 0).then_some(cells);
         let leases = self.leases.range_cells(layout.ranges);
         self.dist.replicate(RangeRoutes::new(&layout, tenant.clone(), leases.clone()));
         self.leaderships = Some(Box::new(Leaderships::new(&layout, tenant, fatal, cells, leases)));

@@ -23,7 +23,8 @@ fn two_nodes(ranges: u16) -> Cluster {
         let layout = context::Layout { ranges, ..services.cx.layout };
         services.inbox.replicate(&layout);
         let (tenant, leases) = (Arc::new(move |_: &str| tenant.clone()), services.leases.range_cells(ranges));
-        services.leaderships = Some(Box::new(Leaderships::new(&layout, tenant, fatal, None, leases)));
+        services.leaderships =
+            Some(Box::new(Leaderships::new(&layout, tenant, fatal, std::sync::Arc::default(), leases)));
     }
     cluster
 }
