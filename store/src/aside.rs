@@ -6,8 +6,9 @@
 //! ```
 //! A repair that was interrupted learns from the files here what it had begun.
 
+use crate::reading::is_unreadable;
 use std::fs::{self, File};
-use std::io;
+use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
 const ALL: &str = "damaged";
@@ -40,7 +41,10 @@ impl Aside {
         }
         let draft = self.path.join("copy.new");
         remove(&draft)?;
-        if source.exists() { copy(source, &draft) } else { fs::create_dir(&draft) }?;
+        let mut made = Vec::new();
+        if source.exists() { copy(source, &draft, &mut made) } else { fs::create_dir(&draft) }?;
+        // Only now, so that the file system can commit all the folders at once.
+        made.iter().try_for_each(|path| sync(path))?;
         fs::rename(draft, self.path.join(name))?;
         sync(&self.path)
     }
@@ -64,21 +68,33 @@ impl Aside {
     }
 }
 
-fn copy(from: &Path, to: &Path) -> io::Result<()> {
+/// Adds what must still be synced to `made`.
+fn copy(from: &Path, to: &Path, made: &mut Vec<PathBuf>) -> io::Result<()> {
     if from.is_dir() {
         fs::create_dir(to)?;
         for entry in fs::read_dir(from)? {
             let entry = entry?;
-            copy(&entry.path(), &to.join(entry.file_name()))?;
+            copy(&entry.path(), &to.join(entry.file_name()), made)?;
         }
-        return sync(to);
-    }
-    // Tables never change, so a second name is enough.
-    if from.parent().is_some_and(|folder| folder.ends_with("tables")) && fs::hard_link(from, to).is_ok() {
+    } else if never_changes(from) && fs::hard_link(from, to).is_ok() {
         return Ok(());
+    } else {
+        let mut bytes = Vec::new();
+        match File::open(from).and_then(|mut file| file.read_to_end(&mut bytes)) {
+            Err(error) if !is_unreadable(&error) => return Err(error),
+            // A bad sector must not prevent its own repair.
+            _ => fs::write(to, bytes)?,
+        }
     }
-    fs::write(to, fs::read(from)?)?;
-    sync(to)
+    made.push(to.to_owned());
+    Ok(())
+}
+
+/// fjall replaces a keyspace's tables, its versions and `current`, but never writes to them again.
+fn never_changes(file: &Path) -> bool {
+    let name = file.file_name().unwrap_or_default().to_string_lossy();
+    let is_version = name.strip_prefix('v').is_some_and(|number| number.parse::<u64>().is_ok());
+    is_version || name == "current" || file.parent().is_some_and(|folder| folder.ends_with("tables"))
 }
 
 /// Removes a file or directory durably, if it exists.

@@ -59,9 +59,13 @@ impl Node {
             let (metrics, mut due, mut failures) = (&cells.scan, Instant::now(), 0);
             while pace.pause(PAUSE.0) {
                 metrics.store_repairs_kept.set(aside.finished().count() as u64);
+                log.check_witness();
                 let begun = Instant::now();
                 // A peer may be waiting for an entry that cannot be read.
-                if std::mem::replace(&mut failures, wal.wal_read_failures.read()) == failures && begun < due {
+                let has_failed = std::mem::replace(&mut failures, wal.wal_read_failures.read()) != failures;
+                // The node would go on confirming entries that it writes to a deleted file.
+                let has_shrunk = metrics.store_damaged.read() == 0 && log.looks_short(&data);
+                if begun < due && !has_failed && !has_shrunk {
                     continue;
                 }
                 let in_log = log.run(&data, &pace).map(|damage| damage.to_string());

@@ -17,6 +17,7 @@ use super::unflushed::Unflushed;
 use super::{complaint, inspect, keyspaces, record, room};
 use crate::data_dir::DataDir;
 use crate::fatal::Fatal;
+use crate::reading::is_unreadable;
 use fjall::compaction::Leveled;
 use fjall::config::BlockSizePolicy;
 use fjall::{Database, Keyspace, KeyspaceCreateOptions, LsmError, PersistMode, Readable, Snapshot};
@@ -126,6 +127,16 @@ pub(super) fn classify(space: SpaceId, key: &[u8], error: fjall::Error) -> KvErr
     }
 }
 
+/// As [`classify`], for a call that only reads. Its I/O error may be a bad sector.
+fn unread(space: SpaceId, key: &[u8], error: fjall::Error) -> KvError {
+    match &error {
+        fjall::Error::Storage(LsmError::Io(cause)) if is_unreadable(cause) => {
+            KvError::Corrupt { space, key: key.to_vec(), what: "its table cannot be read" }
+        }
+        _ => classify(space, key, error),
+    }
+}
+
 /// Creates an empty database under a temporary name, then renames it. fjall cannot open a half-created one.
 fn make_empty(data: &DataDir, path: &Path) -> Result<(), KvError> {
     let failed = |error: io::Error| complaint::failed(error.into());
@@ -179,13 +190,15 @@ impl FjallBase {
     ) -> Result<Self, KvError> {
         complaint::listen();
         let path = data.path().join("kv");
+        // fjall ignores the batches of deleted keyspaces, and would use their numbers again.
+        let after_journals = inspected.as_ref().and_then(Journals::last).map_or(0, |last| last + 1);
         match inspected {
             Some(journals) => journals.trim()?,
             None => make_empty(data, &path)?,
         }
         // The file is empty, but fjall does not open without it.
         std::fs::File::options().append(true).create(true).open(path.join("lock"))?;
-        let next_number = keyspaces::next_number(&path)?;
+        let next_number = keyspaces::next_number(&path)?.max(after_journals);
         keyspaces::limit_jobs(&path)?;
         let builder = Database::builder(&path).cache_size(config.cache_bytes).worker_threads(WORKERS);
         // `flushing` bounds the journals.
@@ -328,7 +341,7 @@ impl Inner {
 fn page(space: SpaceId, scan: &Scan, pairs: fjall::Iter) -> Result<Page, KvError> {
     let (mut page, mut bytes) = (Page::default(), 0);
     for guard in pairs {
-        let (key, sealed) = guard.into_inner().map_err(|error| classify(space, &scan.from, error))?;
+        let (key, sealed) = guard.into_inner().map_err(|error| unread(space, &scan.from, error))?;
         if page.pairs.len() >= scan.limit.max(1) || bytes >= scan.bytes_max && !page.pairs.is_empty() {
             page.next = Some(key.to_vec());
             break;
@@ -379,7 +392,7 @@ impl KvBase for FjallBase {
 
     fn get(&self, space: SpaceId, key: &[u8]) -> Result<Option<Box<[u8]>>, KvError> {
         let Some(place) = self.inner.place(space) else { return Ok(None) };
-        let Some(sealed) = place.data.get(key).map_err(|error| classify(space, key, error))? else { return Ok(None) };
+        let Some(sealed) = place.data.get(key).map_err(|error| unread(space, key, error))? else { return Ok(None) };
         Ok(Some(Box::from(record::open(space, key, &sealed)?)))
     }
 
@@ -505,5 +518,17 @@ impl Drop for FjallInstall {
             // If this fails, the next start drops it: the catalog does not name it.
             let _dropped = self.inner.delete(place.data);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_bad_sector_is_damage_and_a_lack_of_descriptors_is_not() {
+        let is_damage =
+            |code| unread(SpaceId(1), b"", LsmError::Io(io::Error::from_raw_os_error(code)).into()).is_damage();
+        assert_eq!([libc::EIO, libc::EMFILE].map(is_damage), [true, false]);
     }
 }

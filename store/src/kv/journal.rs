@@ -18,13 +18,14 @@
 //! mark     2 | kind | compression | keyspace u64 | key bytes u16 | value bytes u32 | as stored u32 | key | value
 //!          4 | keyspace u64                                                             (all of it is cleared)
 //! ```
+//! No checksum covers the sequence number, although it decides which value of a key is the newest. So the numbers must
+//! rise within a journal, and those that `unflushed.rs` names must be present.
 
 use super::error::KvError;
 use super::unflushed::Needed;
-use crate::reading::Pace;
+use crate::reading::{Pace, is_unreadable};
 use std::fs::{File, OpenOptions};
 use std::io::{self, BufRead, BufReader, Read};
-use std::ops::RangeInclusive;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use xxhash_rust::xxh3::Xxh3;
@@ -38,6 +39,9 @@ const END: u8 = 3;
 const CLEAR: u8 = 4;
 const END_MAGIC: &[u8] = b"FJL\x03";
 const END_BYTES: usize = 1 + 8 + END_MAGIC.len();
+
+/// fjall reserves the highest bit of sequence numbers.
+const SEQUENCE_END: u64 = 1 << 63;
 
 /// Bytes of an item before its key.
 const ITEM_HEADER_BYTES: usize = 1 + 1 + 1 + 8 + 2 + 4 + 4;
@@ -63,13 +67,45 @@ struct Journal {
     number: u64,
     path: PathBuf,
     whole: u64,
-    /// The sequence numbers of its batches.
-    batches: Option<RangeInclusive<u64>>,
+    /// The sequence numbers of its batches, in rising order.
+    batches: Vec<u64>,
+    /// What follows is certainly not a torn write.
+    is_damaged: bool,
 }
 
 impl Journal {
+    fn read(number: u64, path: PathBuf, file: impl Read) -> io::Result<Self> {
+        let mut source = Batches { source: BufReader::with_capacity(WINDOW_BYTES, file), at: 0 };
+        let (mut batches, mut last_begins, mut whole) = (Vec::new(), 0, 0);
+        let is_damaged = loop {
+            match source.next() {
+                Ok(None) => break false,
+                Ok(Some(batch)) if batches.last() < Some(&batch) && batch < SEQUENCE_END => {
+                    batches.push(batch);
+                    (last_begins, whole) = (whole, source.at);
+                }
+                Ok(Some(_)) => {
+                    // Either of the two numbers may be the wrong one.
+                    batches.pop();
+                    whole = last_begins;
+                    break true;
+                }
+                Err(error) if is_unreadable(&error) => break true,
+                Err(error) => return Err(error),
+            }
+        };
+        Ok(Self { number, path, whole, batches, is_damaged })
+    }
+
+    fn has(&self, batch: u64) -> bool {
+        self.batches.binary_search(&batch).is_ok()
+    }
+
     fn end(&self) -> io::Result<Found> {
-        remains(&File::open(&self.path)?, self.whole, self.batches.as_ref().map_or(0, |batches| *batches.end()))
+        if self.is_damaged {
+            return Ok(Found::Broken { whole: self.whole, is_synced: true });
+        }
+        remains(&File::open(&self.path)?, self.whole, self.batches.last().copied().unwrap_or(0))
     }
 
     fn cut(&self) -> io::Result<()> {
@@ -87,16 +123,13 @@ pub(crate) struct Journals {
 
 impl Journals {
     pub(super) fn read(dir: &Path, pace: &Pace) -> io::Result<Self> {
-        let read = |(number, path): (u64, PathBuf)| {
-            let (whole, batches) = whole_batches(pace.open(&path)?)?;
-            Ok(Journal { number, path, whole, batches })
-        };
+        let read = |(number, path): (u64, PathBuf)| Journal::read(number, path.clone(), pace.open(&path)?);
         Ok(Self { dir: dir.to_owned(), all: journals(dir)?.into_iter().map(read).collect::<io::Result<_>>()? })
     }
 
     /// The last sequence number.
     pub(super) fn last(&self) -> Option<u64> {
-        self.all.iter().filter_map(|journal| Some(*journal.batches.as_ref()?.end())).max()
+        self.all.iter().filter_map(|journal| journal.batches.last().copied()).max()
     }
 
     /// Checks that nothing but a torn write follows the intact batches.
@@ -116,8 +149,8 @@ impl Journals {
 
     /// Checks that the journals have what a keyspace needs.
     pub(super) fn check(&self, Needed { first, last, .. }: Needed) -> Result<(), KvError> {
-        let has = |run: &[Journal], batch| run.iter().flat_map(|one| &one.batches).any(|all| all.contains(&batch));
-        let mut runs = self.all.chunk_by(|one, next| one.number + 1 == next.number && one.batches.is_some());
+        let has = |run: &[Journal], batch| run.iter().any(|one| one.has(batch));
+        let mut runs = self.all.chunk_by(|one, next| one.number + 1 == next.number && !one.batches.is_empty());
         if runs.any(|run| has(run, first) && has(run, last)) {
             return Ok(());
         }
@@ -157,22 +190,23 @@ impl Journals {
 
 /// Concatenates the repaired journals. A crash midway duplicates some batches, which is harmless.
 pub(super) fn join(dir: &Path) -> io::Result<()> {
-    let journals = journals(dir)?;
-    let Some(((_, newest), older)) = journals.split_last().filter(|(_, older)| !older.is_empty()) else {
+    let journals = Journals::read(dir, &Pace::default())?.all;
+    let Some((newest, older)) = journals.split_last().filter(|(_, older)| !older.is_empty()) else {
         return Ok(());
     };
     let unfinished = dir.join("journal.new");
     let mut joined = File::create(&unfinished)?;
-    let copied = journals.iter().try_for_each(|(_, path)| {
-        let (whole, _) = whole_batches(File::open(path)?)?;
-        io::copy(&mut File::open(path)?.take(whole), &mut joined).map(drop)
-    });
+    // After such a crash, the newest journal has the older batches already.
+    let lacked = older.iter().filter(|one| !one.batches.iter().all(|batch| newest.has(*batch)));
+    let copied = lacked
+        .chain([newest])
+        .try_for_each(|one| io::copy(&mut File::open(&one.path)?.take(one.whole), &mut joined).map(drop));
     // Half a copy would keep the disk full.
     copied.inspect_err(|_| drop(std::fs::remove_file(&unfinished)))?;
     joined.sync_all()?;
-    std::fs::rename(unfinished, newest)?;
+    std::fs::rename(unfinished, &newest.path)?;
     File::open(dir)?.sync_all()?;
-    older.iter().try_for_each(|(_, path)| std::fs::remove_file(path))?;
+    older.iter().try_for_each(|one| std::fs::remove_file(&one.path))?;
     File::open(dir)?.sync_all()
 }
 
@@ -203,16 +237,6 @@ enum Found {
         /// Whether the broken part must have been synced, even in the newest journal.
         is_synced: bool,
     },
-}
-
-/// Bytes of the whole batches that a journal begins with, and their sequence numbers.
-fn whole_batches(file: impl Read) -> io::Result<(u64, Option<RangeInclusive<u64>>)> {
-    let mut batches = Batches { source: BufReader::with_capacity(WINDOW_BYTES, file), at: 0 };
-    let (mut whole, mut first, mut last) = (0, u64::MAX, 0);
-    while let Some(number) = batches.next()? {
-        (whole, first, last) = (batches.at, first.min(number), last.max(number));
-    }
-    Ok((whole, (whole > 0).then_some(first..=last)))
 }
 
 /// Walks from batch to batch.
@@ -332,4 +356,41 @@ fn is_left_behind(bytes: &[u8], last: u64) -> bool {
     let is_later = next.first() == Some(&BATCH)
         && next.get(5..13).is_some_and(|number| u64::from_le_bytes(number.try_into().expect("eight bytes")) > last);
     end[0] == END && end.ends_with(END_MAGIC) && is_later
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A journal of empty batches.
+    fn numbered(batches: &[u64]) -> Vec<u8> {
+        let hash = Xxh3::new().digest().to_le_bytes();
+        let batch = |number: &u64| [&[BATCH, 0, 0, 0, 0][..], &number.to_le_bytes(), &[END], &hash, END_MAGIC].concat();
+        batches.iter().flat_map(batch).collect()
+    }
+
+    #[test]
+    fn a_bad_sector_is_damage_and_a_lack_of_memory_is_not() {
+        struct Failing(i32);
+        impl Read for Failing {
+            fn read(&mut self, _: &mut [u8]) -> io::Result<usize> {
+                Err(io::Error::from_raw_os_error(self.0))
+            }
+        }
+        let bytes = numbered(&[4, 5]);
+        let end = |code| Journal::read(0, PathBuf::new(), bytes.chain(Failing(code)))?.end();
+        assert_eq!(end(libc::EIO).ok(), Some(Found::Broken { whole: bytes.len() as u64, is_synced: true }));
+        assert!(end(libc::ENOMEM).is_err());
+    }
+
+    #[test]
+    fn a_join_that_is_repeated_after_a_crash_keeps_the_numbers_in_order() {
+        let dir = tempfile::tempdir().expect("a directory");
+        for newest in [&[8][..], &[4, 5, 8]] {
+            std::fs::write(dir.path().join("0.jnl"), numbered(&[4, 5])).expect("written");
+            std::fs::write(dir.path().join("1.jnl"), numbered(newest)).expect("written");
+            join(dir.path()).expect("joined");
+            assert_eq!(std::fs::read(dir.path().join("1.jnl")).expect("readable"), numbered(&[4, 5, 8]));
+        }
+    }
 }

@@ -2,7 +2,7 @@
 
 use super::OpenError;
 use super::tail::intact_end;
-use super::witness::Witness;
+use super::witness::{FileId, Witness};
 use crate::reading::{Pace, is_unreadable};
 use std::io::Read;
 use std::path::Path;
@@ -12,6 +12,20 @@ use std::sync::Arc;
 pub(crate) struct LogScan(pub(super) Arc<Witness>);
 
 impl LogScan {
+    /// Repairs the witness from memory, if it is damaged.
+    pub(crate) fn check_witness(&self) {
+        self.0.check();
+    }
+
+    /// Whether a file seems to be missing or short. Reads no file, so it can be asked often.
+    pub(crate) fn looks_short(&self, data: &Path) -> bool {
+        let is_short = |(file, synced): (FileId, u64)| {
+            !file.path(data).metadata().is_ok_and(|found| found.len() >= synced)
+                && self.0.known().synced.contains_key(&file)
+        };
+        self.0.known().synced.into_iter().any(is_short)
+    }
+
     /// The first damage, if there is any.
     pub(crate) fn run(&self, data: &Path, pace: &Pace) -> Option<OpenError> {
         self.0.known().synced.into_iter().find_map(|(file, synced)| {

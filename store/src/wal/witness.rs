@@ -29,8 +29,9 @@ pub(crate) const WITNESS: &str = "WITNESS";
 const NOTE: &str = "wal/NOTE";
 
 const SYNC_INTERVAL: Duration = Duration::from_secs(1);
-/// Terms are recorded this far ahead, so that an election seldom waits for a second sync.
-const TERMS_AHEAD: u64 = 1_000;
+/// Terms are recorded this far ahead, so that an election seldom waits for a second sync. Each repair skips them,
+/// and a bad disk can need many repairs, so they are few.
+const TERMS_AHEAD: u64 = 16;
 
 /// The two series of files.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -240,6 +241,23 @@ impl Witness {
         drop(state);
         file.sync_data()?;
         if is_new { aside::sync(&self.data) } else { Ok(()) }
+    }
+
+    /// Writes the file again if it is damaged. Writes to a deleted file succeed, so nothing else would notice.
+    pub(super) fn check(&self) {
+        let mut state = self.state();
+        if state.file.is_none()
+            || std::fs::read(self.data.join(WITNESS)).is_ok_and(|bytes| Known::decode(&bytes).is_some())
+        {
+            return;
+        }
+        state.file = None;
+        drop(state);
+        tracing::warn!(
+            "{} was damaged or missing, and is written again: check the disk",
+            self.data.join(WITNESS).display()
+        );
+        self.is_unsynced.fetch_or(self.write().is_err(), Ordering::AcqRel);
     }
 
     /// The thread that syncs the lengths.

@@ -120,6 +120,48 @@ fn the_scan_finds_damage_in_each_kind_of_file_of_a_running_node() {
             let file = stored_files(dir.path()).into_iter().rfind(|file| file.to_string_lossy().contains(kind));
             harm.apply(&file.expect("there is one"), 500);
             assert!(finds(), "{harm:?} {kind}");
+            assert_eq!(log.looks_short(dir.path()), kind == ".raftlog" && harm != Harm::Flip);
         }
+    }
+}
+
+#[test]
+fn a_flipped_bit_in_the_number_of_a_checkpoint_brings_no_old_value_back() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let mut rig = Rig::open(&dir, StoreConfig { space: small().space, ..config() });
+    for value in 1..=3 {
+        rig.record(A, b"key", Some(&[value; 7_000]));
+        rig.turn_until(|rig| figure(rig, "kv_checkpoints") >= u64::from(value));
+    }
+    drop(rig);
+    let mut whole = fs::read(dir.path().join("kv/0.jnl")).expect("readable");
+    whole.truncate(1 << 16);
+    let begins =
+        Vec::from_iter((0..whole.len()).filter(|&at| whole[at] == 1 && (at == 0 || whole[..at].ends_with(b"FJL\x03"))));
+    assert!(begins.len() >= 3);
+    for (begin, bit) in begins.into_iter().flat_map(|begin| [0, 1, 20, 63].map(|bit| (begin, bit))) {
+        let (copy, mut bytes) = (copy(dir.path()), whole.clone());
+        bytes[begin + 5 + bit / 8] ^= 1 << (bit % 8);
+        fs::write(copy.path().join("kv/0.jnl"), bytes).expect("written");
+        let [(_, records), _] = start(copy.path());
+        assert!(records.is_none_or(|records| records[&b"key"[..]][0] == 3), "bit {bit} at {begin}");
+        assert!(bit < 20 || copy.path().join("damaged/1/REPORT").exists(), "bit {bit} at {begin}");
+    }
+}
+
+#[test]
+fn a_running_node_replaces_its_witness_and_so_notices_a_later_loss() {
+    for harm in HARMS {
+        let dir = tempfile::tempdir().expect("a directory");
+        let mut rig = Rig::open(&dir, config());
+        let gate = rig.record(A, b"key", Some(&[1; 7_000]));
+        rig.wait(A, gate);
+        harm.apply(&dir.path().join("WITNESS"), 500);
+        rig.node.wal.scan().expect("real").check_witness();
+        drop(rig);
+        Harm::Cut.apply(&dir.path().join("wal/0000000000000001.raftlog"), 500);
+        let [(term, records), _] = start(dir.path());
+        assert!(records.is_none(), "{harm:?}");
+        assert!(term < 50, "a repair uses up few terms, not {term}");
     }
 }
