@@ -47,6 +47,8 @@ pub(super) struct Progress {
     pub(super) next: Index,
     /// When the peer last replied.
     pub(super) last_contact: Instant,
+    /// Its node was declared dead after that reply.
+    pub(super) is_down: bool,
     /// The newest round it has answered.
     pub(super) acked: Round,
     /// The commit index last sent in an append.
@@ -74,6 +76,7 @@ impl Progress {
             matched: Index::ZERO,
             next,
             last_contact: now,
+            is_down: false,
             acked: Round(0),
             commit_sent: Index::ZERO,
             heartbeat_commit: (Index::ZERO, Round(0)),

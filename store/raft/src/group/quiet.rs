@@ -15,8 +15,14 @@ use core::time::Duration;
 
 impl Group {
     /// Wakes a quiet group that depends on a node which the underlay has declared dead.
+    ///
+    /// A leader then stays awake until that peer replies. The node may return without its replica, and only a message
+    /// from the group creates a new one.
     pub fn handle_node_down(&mut self, now: Instant, node: NodeId) {
         self.advance(now);
+        if let Some(peer) = self.leader_state().and_then(|leader| leader.peers.get_mut(&node)) {
+            peer.is_down = true;
+        }
         if !self.quiet {
             return;
         }
@@ -43,10 +49,9 @@ impl Group {
         let done = self.log.applied() == last && self.log.durable() == last && !self.members.current().is_joint();
         let waiting = leader.transfer.is_some() || !leader.reads.is_empty() || leader.peers.is_empty();
         let silence_max = self.config.heartbeat * 3;
-        let caught_up = leader
-            .peers
-            .values()
-            .all(|peer| peer.knows_committed(last) && self.now.since(peer.last_contact) <= silence_max);
+        let caught_up = leader.peers.values().all(|peer| {
+            !peer.is_down && peer.knows_committed(last) && self.now.since(peer.last_contact) <= silence_max
+        });
         idle && done && !waiting && caught_up
     }
 

@@ -97,6 +97,7 @@ impl Group {
         let current = leader.round;
         let Some(peer) = leader.peers.get_mut(&from) else { return };
         peer.last_contact = now;
+        peer.is_down = false;
         peer.acked = peer.acked.max(round.min(current));
         if wakes {
             self.wake();

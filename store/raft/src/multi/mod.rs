@@ -137,9 +137,9 @@ impl Multi {
     pub fn handle_node_down(&mut self, now: Instant, node: NodeId) {
         for (range, member) in &mut self.groups {
             if member.group.is_quiet() {
-                member.group.handle_node_down(now, node);
                 self.touched.insert(*range);
             }
+            member.group.handle_node_down(now, node);
         }
     }
 

@@ -37,6 +37,7 @@ struct Cluster {
     history: Vec<Entry>,
     leaders: BTreeMap<u64, NodeId>,
     faults: bool,
+    is_idle: bool,
 }
 
 fn start(index: usize, (hard_state, entries): (HardState, Vec<Entry>), rng: Prng, now: Instant) -> Multi {
@@ -61,7 +62,17 @@ impl Cluster {
             applied: Vec::new(),
         };
         let nodes = (0..NODES).map(node).collect();
-        Self { seed, rng, now, nodes, mail: Vec::new(), history: Vec::new(), leaders: BTreeMap::new(), faults: true }
+        Self {
+            seed,
+            rng,
+            now,
+            nodes,
+            mail: Vec::new(),
+            history: Vec::new(),
+            leaders: BTreeMap::new(),
+            faults: true,
+            is_idle: false,
+        }
     }
 
     fn group(&self, index: usize) -> &Group {
@@ -82,7 +93,7 @@ impl Cluster {
             if !self.faults || !self.one_in(3) {
                 self.sync(index);
             }
-            if self.one_in(10) {
+            if !self.is_idle && self.one_in(10) {
                 let data = Bytes::copy_from_slice(&self.rng.next_u64().to_le_bytes());
                 let group = self.nodes[index].multi.input(RANGE).expect("every node has a replica");
                 _ = group.propose(self.now, data);
@@ -214,4 +225,26 @@ fn a_follower_does_not_confirm_entries_that_a_full_disk_has_refused() {
     let said: Vec<_> =
         multi.take_batches().flat_map(|(_, batch)| batch.into_messages()).map(|(_, said)| said.body).collect();
     assert_eq!(said, [Body::Accepted { matched: Index(1), round: Round(1) }]);
+}
+
+#[test]
+fn a_leader_stays_awake_for_a_node_that_left_just_before_the_group_would_be_quiet() {
+    let idle = || Cluster { faults: false, is_idle: true, ..Cluster::new(1) };
+    let until_quiet = |cluster: &mut Cluster| {
+        (0..5_000).find_map(|steps| {
+            cluster.step();
+            let is_quiet_leader = |group: &Group| group.role() == Role::Leader && group.is_quiet();
+            Some((steps, (0..NODES).find(|index| is_quiet_leader(cluster.group(*index)))?))
+        })
+    };
+    let (steps, leader) = until_quiet(&mut idle()).expect("an idle group goes quiet");
+    let (mut cluster, gone) = (idle(), NodeId(((leader + 1) % NODES) as u64));
+    (0..steps).for_each(|_| cluster.step());
+    cluster.nodes[leader].multi.handle_node_down(cluster.now, gone);
+    for _ in 0..500 {
+        cluster.mail.retain(|(_, _, from, _)| *from != gone);
+        cluster.step();
+        assert!(!cluster.group(leader).is_quiet());
+    }
+    assert!(until_quiet(&mut cluster).is_some(), "the node replies again");
 }
