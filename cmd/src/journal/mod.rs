@@ -180,7 +180,6 @@ impl Journal {
 
     fn is_intact(&self, bytes: u64, checked: &mut u64) -> io::Result<bool> {
         let (mut file, mut line) = (BufReader::new(disk::open_uncached(&self.path)?), Vec::new());
-        *checked %= bytes;
         let end = bytes.min(file.seek(SeekFrom::Start(*checked))? + CHECKED_BYTES);
         while *checked < end {
             line.clear();
@@ -189,6 +188,8 @@ impl Journal {
                 return Ok(false);
             }
         }
+        // Now, because the file may grow before each check.
+        *checked %= bytes;
         self.has_length(bytes)
     }
 

@@ -192,6 +192,21 @@ fn a_running_node_finds_and_repairs_damage() {
 }
 
 #[test]
+fn the_check_returns_to_the_beginning_of_a_file_that_keeps_growing() {
+    let node = Broker::start_with(1, USERS_LISTENER, &[]);
+    let rights = Rights::set(&node);
+    // The start checks the whole file.
+    let (node, began) = (node.stop().restart(), Instant::now());
+    Harm::Flip.apply(&node.dir, "accounts.jsonl");
+    for nth in (0..).take_while(|_| node.metric(REPAIRED) == 0.0) {
+        assert!(began.elapsed() < 3 * PATIENCE, "{:?}", node.log_lines());
+        Device::add(&rights.api(&node), "default", &format!("user{nth}"));
+        std::thread::sleep(Duration::from_millis(500));
+    }
+    rights.assert_in_force(&node.crash().restart());
+}
+
+#[test]
 fn a_single_node_changes_nothing_until_it_is_salvaged() {
     let node = Broker::start_with(1, USERS_LISTENER, &[]);
     let rights = Rights::set(&node);
