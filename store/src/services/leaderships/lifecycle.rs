@@ -18,7 +18,7 @@ use crate::host::StorageCells;
 use crate::kv::Pair;
 use crate::services::context::{Context, Layout};
 use crate::services::inbox::InboxService;
-use crate::services::ranges::{first_seq, inbox_id};
+use crate::services::ranges::{TERM_MAX, first_seq, inbox_id};
 use crate::services::sort_for_replay;
 use bifro_core::ids::RangeIdx;
 use bifro_core::ports::Completion;
@@ -150,6 +150,10 @@ impl Lifecycle {
             unreachable!("{range:?} is listed as loaded")
         };
         let mut effects = Vec::new();
+        if term > TERM_MAX / 2 {
+            let id = inbox_id(range);
+            tracing::error!("{id} has used {term} of its {TERM_MAX} terms: restore a backup into a new cluster");
+        }
         let table = loader.finish(now, Some(first_seq(term)), &mut effects);
         Some((term, table, effects))
     }

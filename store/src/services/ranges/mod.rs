@@ -152,13 +152,15 @@ pub(crate) fn inbox_range(id: RangeId) -> Option<RangeIdx> {
     id.parts().filter(|(kind, _)| *kind == RangeKind::Inbox).map(|(_, range)| range)
 }
 
+/// Each term has `1 << TERM_SHIFT` sequence numbers.
+const TERM_SHIFT: u32 = 40;
+/// The last term with numbers of its own, because higher numbers are tickets. Later terms share its numbers. Stored
+/// queues stay valid then, but a connection that outlasts a leader may miss or repeat messages.
+pub(crate) const TERM_MAX: u64 = (InboxSeq::FIRST_TICKET.0 >> TERM_SHIFT) - 1;
+
 /// The lowest sequence number that the leader of a term assigns. Leaders of earlier terms never reach it.
-///
-/// Terms have 23 bits, because higher numbers are tickets. After the last of them, a leader continues after the numbers
-/// that each session has reserved, as a single node does.
 pub(crate) fn first_seq(term: u64) -> InboxSeq {
-    const SHIFT: u32 = 40;
-    InboxSeq(term.min((InboxSeq::FIRST_TICKET.0 >> SHIFT) - 1) << SHIFT)
+    InboxSeq(term.min(TERM_MAX) << TERM_SHIFT)
 }
 
 #[cfg(test)]

@@ -488,8 +488,7 @@ impl Moving {
     /// Changes the leader. The new one stores some messages before the connection reattaches.
     fn change_leader(&mut self, messages: u8, lost_commits: u8) {
         self.term += 1;
-        // Every other leader gets no new numbers, as when the terms have outgrown them.
-        let (mut kept, _) = self.kept.loaded(Some(InboxSeq(self.term.div_ceil(2) << 40)));
+        let (mut kept, _) = self.kept.loaded(Some(InboxSeq(self.term << 40)));
         kept.owners.clone_from(&self.kept.owners);
         kept.pushed.clone_from(&self.kept.pushed);
         self.kept = kept;
