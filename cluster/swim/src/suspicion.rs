@@ -9,6 +9,11 @@ use core::time::Duration;
 /// further witnesses: 1 − log(witnesses + 1) / log(expected + 1).
 const LEFT: [[u32; 4]; 4] = [[0, 0, 0, 0], [1_000, 0, 0, 0], [1_000, 369, 0, 0], [1_000, 500, 208, 0]];
 
+/// The maximum timeout in a small cluster, as a multiple of the minimum. It is short, because the only possible witness
+/// may be dead too. But a node that hears nothing must be declared dead before it declares a healthy node dead.
+/// Otherwise it would still have a majority, and would end the sessions of that node's clients.
+const FEW_WITNESSES_FACTOR: u32 = 2;
+
 /// One suspicion.
 #[derive(Debug)]
 pub(crate) struct Suspicion {
@@ -35,8 +40,8 @@ impl Suspicion {
         now: Instant,
     ) -> Self {
         let wanted = (factor.saturating_sub(2) as usize).min(LEFT.len() - 1);
-        // If too few members could confirm, use the minimum timeout.
-        let expected = if others < wanted { 0 } else { wanted };
+        let expected = wanted.min(others);
+        let longest = if others < wanted { longest.min(shortest * FEW_WITNESSES_FACTOR) } else { longest };
         let (witnesses, ask_at) = (alloc::vec![from], now + shortest / 2);
         Self { witnesses, expected, since: now, shortest, longest, shortened_at: now, ask_at }
     }
@@ -107,6 +112,14 @@ mod tests {
     #[test]
     fn where_nobody_else_could_be_a_witness_it_is_short() {
         let span = (Duration::from_secs(1), Duration::from_secs(6));
-        assert_eq!(Suspicion::new(NodeId(1), 1, 4, span, at(0)).deadline(), at(1_000));
+        assert_eq!(Suspicion::new(NodeId(1), 0, 4, span, at(0)).deadline(), at(1_000));
+    }
+
+    #[test]
+    fn the_only_possible_witness_halves_it() {
+        let mut suspicion = Suspicion::new(NodeId(1), 1, 4, (Duration::from_secs(1), Duration::from_secs(6)), at(0));
+        assert_eq!(suspicion.deadline(), at(2_000));
+        assert!(suspicion.add_witness(NodeId(2), at(0)));
+        assert_eq!(suspicion.deadline(), at(1_000));
     }
 }

@@ -119,3 +119,17 @@ fn a_dead_member_is_evicted_once_after_the_grace() {
     world.run(Duration::from_secs(30));
     assert_eq!(world.count(|event| event == Event::Evicted(NodeId(3))), 2, "each of the others hears it once");
 }
+
+#[test]
+fn a_node_that_hears_nothing_is_declared_dead_before_it_declares_anybody_dead() {
+    for (seed, count) in (0..300).zip([3, 4, 5].into_iter().cycle()) {
+        let mut world = World::cluster(seed, count);
+        let pause = Duration::from_micros(world.rng.below(1_000_000));
+        world.run(pause);
+        world.cuts.extend((2..=count).map(|id| (address(id), address(1))));
+        world.run_until(Duration::from_secs(10), "all others have declared it dead", |world| {
+            world.count(|event| event == Event::Died(NodeId(1))) as u64 == count - 1
+        });
+        assert_eq!(world.count(|event| matches!(event, Event::Died(id) if id.0 != 1)), 0, "seed {seed}");
+    }
+}
