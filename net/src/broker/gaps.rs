@@ -6,7 +6,7 @@
 //! - A shard that has routed such a message without the node *reports* that, first thing on its next link. A node that
 //!   is cut off routes none, so it reports nothing, and the clients of the other nodes stay.
 //! - A report may never come, because its sender dies or stays out of reach. So a shard that was *absent* (frozen, or
-//!   with a minority) assumes a gap unless all its peers are back within [`REPORTS_AWAITED_FOR`].
+//!   in contact with only a minority) assumes a gap unless all its peers are back within [`REPORTS_AWAITED_FOR`].
 
 use super::clients::fanout::Route;
 use super::{Broker, Mutation, ShardMessage, frames};
@@ -15,6 +15,7 @@ use bifro_core::ids::{NodeIdx, ShardId, Slot};
 use bifro_core::message::QoS;
 use bifro_core::nodes::Nodes;
 use bifro_core::ports::{ClusterView, Services, Via};
+use bifro_core::roles::Roles;
 use bifro_core::time::Instant;
 use bifro_core::timing::{INBOX_ORPHANED_MAX, ROUTE_LEASE};
 use bifro_mqtt::reason::Reason;
@@ -98,7 +99,12 @@ impl Gaps {
 
     /// Returns the end of a gap that must be assumed now.
     fn check_awaited(&mut self, now: Instant, nodes: &Nodes, cluster: &ClusterView<'_>) -> Option<Instant> {
-        let is_minority = !cluster.are_ranges_known && 2 * (nodes.others.len() + 1) < nodes.members.len();
+        let is_minority_with = |peers: usize| !cluster.are_ranges_known && 2 * (peers + 1) < nodes.members.len();
+        // The others declare a node that is cut off dead long before it declares them dead. Only its leases show that.
+        if is_minority_with(nodes.others.len().saturating_sub(cluster.unsynced.len())) {
+            cluster.unsynced.iter().for_each(|&node| self.await_report(now, node).absent_at = Some(now));
+        }
+        let is_minority = is_minority_with(nodes.others.len());
         let mut assumed = None;
         self.awaited.retain(|node, awaited| {
             if is_minority {
@@ -109,7 +115,9 @@ impl Gaps {
                 return cluster.unsynced.contains(node);
             }
             if awaited.until <= now {
-                assumed = assumed.max(awaited.absent_at);
+                // Front ends may outnumber the nodes that go on without them.
+                let is_cut_off = !cluster.are_ranges_known && lacks_most_stores(nodes);
+                assumed = assumed.max(if is_cut_off { Some(now) } else { awaited.absent_at });
             }
             awaited.until > now
         });
@@ -125,6 +133,13 @@ impl Gaps {
     pub(super) const fn is_closing(&self) -> bool {
         self.place.is_some()
     }
+}
+
+/// Whether most of the members that store sessions are out of reach.
+fn lacks_most_stores(nodes: &Nodes) -> bool {
+    let stores = nodes.members.iter().filter(|member| member.duties.roles.has(Roles::INBOX)).map(|member| member.id);
+    let missing = stores.clone().filter(|&id| id != nodes.me && nodes.others.iter().all(|node| node.id != id));
+    2 * missing.count() > stores.count()
 }
 
 impl<S: Services> Broker<S> {
@@ -153,8 +168,9 @@ impl<S: Services> Broker<S> {
 
     /// Disconnects the next few subscribers that have a gap.
     pub(super) fn continue_gaps(&mut self) {
-        if !self.gaps.awaited.is_empty()
-            && let Some(ended_at) = self.gaps.check_awaited(self.now, &self.nodes, &self.services.peek().cluster())
+        let cluster = self.services.peek().cluster();
+        if (!cluster.are_ranges_known || !self.gaps.awaited.is_empty())
+            && let Some(ended_at) = self.gaps.check_awaited(self.now, &self.nodes, &cluster)
         {
             self.announce_gap(ended_at);
         }
@@ -181,5 +197,61 @@ impl<S: Services> Broker<S> {
         conn.session.is_connected()
             && conn.traffic.since <= self.gaps.ended_at
             && granted.any(|subscriber| subscriber.options.qos != QoS::AtMostOnce)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use bifro_core::ids::NodeId;
+    use bifro_core::nodes::{Member, Node};
+    use bifro_core::roles::Duties;
+
+    /// Whether node 0 assumes a gap after the last node has gone. Before that, the `silent` nodes granted no leases.
+    fn assumes_gap(roles: &[Roles], silent: &[u16], knows_ranges_afterwards: bool) -> bool {
+        let member = |(id, &roles)| Member { id: NodeId(id), duties: Duties { roles, ..Duties::default() } };
+        let (members, address) = (Vec::from_iter((0..).zip(roles).map(member)), ([127, 0, 0, 1], 1).into());
+        let node = |&Member { id, duties }| Node {
+            idx: NodeIdx(id.0 as u16),
+            id,
+            nonce: 0,
+            address,
+            shards: 1,
+            duties,
+            is_well: true,
+        };
+        let before = Nodes { others: members[1..].iter().map(node).collect(), members, ..Nodes::alone(NodeId(0)) };
+        let mut after = before.clone();
+        after.others.pop();
+        let during = ClusterView {
+            is_replicated: true,
+            are_ranges_led: false,
+            are_ranges_known: false,
+            has_earlier_release: false,
+            leads: &[],
+            leads_version: 0,
+            unsynced: &Vec::from_iter(silent.iter().copied().map(NodeIdx)),
+            inbox_ranges: 1,
+        };
+        let (mut gaps, now) = (Gaps::default(), Instant::default());
+        assert_eq!(gaps.check_awaited(now, &before, &during), None);
+        gaps.set_nodes(now, &before, &after, Routed::default());
+        let later = ClusterView { are_ranges_known: knows_ranges_afterwards, unsynced: &[], ..during };
+        assert_eq!(gaps.check_awaited(now + REPORTS_AWAITED_FOR / 2, &after, &later), None);
+        gaps.check_awaited(now + REPORTS_AWAITED_FOR, &after, &later).is_some()
+    }
+
+    #[test]
+    fn a_death_is_a_gap_only_if_most_nodes_were_silent_before() {
+        assert!(assumes_gap(&[Roles::INBOX; 3], &[1, 2], true));
+        assert!(!assumes_gap(&[Roles::INBOX; 3], &[2], true));
+        assert!(!assumes_gap(&[Roles::INBOX; 5], &[3, 4], true));
+    }
+
+    #[test]
+    fn front_ends_that_stay_cut_off_have_a_gap_however_many_they_are() {
+        assert!(assumes_gap(&[Roles::MQTT, Roles::MQTT, Roles::INBOX], &[2], false));
+        assert!(!assumes_gap(&[Roles::MQTT, Roles::MQTT, Roles::INBOX], &[2], true));
+        assert!(!assumes_gap(&[Roles::INBOX; 2], &[1], false));
     }
 }
