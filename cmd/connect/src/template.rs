@@ -249,13 +249,21 @@ impl Template {
         let is_one_value = values == 1 && text.trim_ascii().is_empty();
         let separators = Vec::from_iter(SEPARATORS.iter().copied().filter(|byte| text.contains(byte)));
         let last = self.0.iter().rposition(|piece| matches!(piece, Piece::Placeholder(_)));
+        let has_single_quote =
+            |pieces: &[Piece]| pieces.iter().any(|it| matches!(it, Piece::Text(text) if text.contains('\'')));
         let of_piece = |(at, piece): (usize, &Piece)| match piece {
             Piece::Placeholder(it) if it.field.is_free_text() && !it.is_raw && !is_one_value => {
                 let mut bytes = b"\r\n".to_vec();
                 if it.is_quoted || !separators.is_empty() {
                     bytes.extend(b"\"\\");
                 }
-                if !it.is_quoted {
+                if has_single_quote(&self.0[..at]) && has_single_quote(&self.0[at..]) {
+                    bytes.extend(b"'\\");
+                }
+                if it.is_quoted {
+                    // Quotes mean nothing in the body of a web form.
+                    bytes.extend(separators.iter().filter(|&&byte| byte == b'&'));
+                } else {
                     bytes.extend(&separators);
                     bytes.extend((text.contains(&b' ') && (Some(at) != last || text.contains(&b'='))).then_some(b' '));
                 }
@@ -406,7 +414,10 @@ mod tests {
 
     #[test]
     fn a_value_cannot_leave_its_place_in_a_text_body() {
-        let cases: [(&str, &[&str], &[&str]); 9] = [
+        let cases: [(&str, &[&str], &[&str]); 12] = [
+            ("INSERT INTO t VALUES ('${payload}')", &["a b"], &["a'),('b", "a\\"]),
+            ("Today's alarm: ${payload}", &["it's open"], &[]),
+            ("a=\"${payload}\"&b=2", &["x=y"], &["1&c"]),
             ("power,site=x watts=${payload}", &["-1.5", "a;b"], &["1\nb", "1\rb", "1,b", "b=2", "1 17", "\"", "1\\"]),
             ("log text=\"${payload}\"", &["a, b=c"], &["\" x", "a\\", "a\nb"]),
             ("7;${payload};8", &["1,5 kW"], &["1;2", "\"1"]),

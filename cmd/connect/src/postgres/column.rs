@@ -20,7 +20,7 @@ pub(super) enum Form {
     Bytes,
     Json,
     Array,
-    /// A date, with or without a time of day.
+    /// A date, with or without a time of day, or a range of dates.
     Time,
     /// An array of these.
     Times,
@@ -75,7 +75,7 @@ impl Column {
         if matches!(form, Form::Array | Form::Times) && text.trim_start().starts_with('[') {
             return Ok(Some(array_literal(text, form, 1)?.into_bytes().into()));
         }
-        if form == Form::Time
+        if matches!(form, Form::Time | Form::Times)
             && let Cow::Owned(time) = unambiguous(text)?
         {
             return Ok(Some(time.into_bytes().into()));

@@ -19,6 +19,11 @@ const DESCRIBE: &str = "
         SELECT attrelid, attname, typbasetype, attnotnull OR typnotnull, has_default OR typdefault IS NOT NULL
         FROM typed JOIN pg_type ON oid = atttypid WHERE typtype = 'd')
     SELECT attname AS name, format_type(atttypid, -1) AS type, typcategory = 'A' AS is_array,
+        EXISTS (
+            WITH RECURSIVE parts (part) AS (
+                SELECT atttypid UNION SELECT greatest(typelem, typbasetype) FROM parts JOIN pg_type ON oid = part)
+            SELECT FROM parts JOIN pg_type ON oid = part
+            WHERE typname ~ '^(date|timestamp|timestamptz|(date|ts|tstz)(multi)?range)$') AS has_times,
         attnotnull AND NOT has_default AS needs_value,
         EXISTS (SELECT FROM pg_trigger WHERE tgrelid = attrelid AND tgtype & 7 = 7) AS has_before_insert_trigger,
         (pg_identify_object('pg_class'::regclass, attrelid, 0)).identity AS table_name
@@ -31,8 +36,6 @@ const ADVANCE: &str = "
     ON CONFLICT (table_name, incarnation)
     DO UPDATE SET previous = stored.number, number = greatest(stored.number, $3), written_at = now()
     RETURNING previous";
-
-const TIME_TYPES: [&str; 3] = ["date", "timestamp with time zone", "timestamp without time zone"];
 
 /// A time of receipt with as many digits as real ones have.
 const TRIAL_TIME_US: u64 = 1_800_000_000_000_000;
@@ -84,8 +87,8 @@ impl Insert {
             forms.push(match type_name {
                 "bytea" => Form::Bytes,
                 "json" | "jsonb" => Form::Json,
-                _ if TIME_TYPES.contains(&type_name) => Form::Time,
-                _ if TIME_TYPES.contains(&type_name.trim_end_matches("[]")) => Form::Times,
+                _ if row.get("has_times") && row.get("is_array") => Form::Times,
+                _ if row.get("has_times") => Form::Time,
                 _ if row.get("is_array") => Form::Array,
                 _ => Form::Text,
             });

@@ -148,3 +148,22 @@ fn a_number_in_a_column_for_times_is_a_unix_time_or_a_dead_letter() {
     let rows = server.sql("SELECT plain, day, zoned = plain AT TIME ZONE 'UTC', list[1] = zoned FROM times ORDER BY n");
     assert_eq!(rows, good.map(|(_, time)| format!("2027-01-15 {time}|2027-01-15|t|t")).join("\n"));
 }
+
+#[test]
+fn a_unix_time_inside_text_or_a_nested_type_is_never_read_as_a_date() {
+    let Some(server) = Server::new() else { return };
+    server.sql("CREATE DOMAIN moment AS timestamp; CREATE TABLE times (one moment, list moment[], span tsrange)");
+    let keys = "table = 'times'\ncolumns = { one = '${json.one?}', list = '${json.list?}', span = '${json.span?}' }";
+    let node = nodes::one(&connector(&server.url("admin"), keys), &[]);
+    let good = r#"{"one":"20270115T080142.250000000","list":[1800000102],"span":"[2027-01-15,)"}"#;
+    let bad = [
+        r#"{"one":"1800000102Z"}"#,
+        r#"{"one":"@1800000102"}"#,
+        r#"{"list":"{1800000102}"}"#,
+        r#"{"span":[1800000102,1800000103]}"#,
+    ];
+    publish(&node, bad.into_iter().chain([good]).map(|payload| ("t/1", payload.to_owned())));
+    assert_eq!(until_empty(&node, NAME)["dead_letters"], bad.len());
+    let rows = server.sql("SELECT one, list[1], lower(span) FROM times");
+    assert_eq!(rows, "2027-01-15 08:01:42.25|2027-01-15 08:01:42|2027-01-15 00:00:00");
+}
