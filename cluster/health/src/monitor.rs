@@ -162,6 +162,11 @@ impl Monitor {
             let has_joined = !self.roster.has_joined(self.process());
             self.roster.reports.entry(node).or_insert(Report { author: node, has_joined, ..Report::default() });
             self.cases.entry(node).and_modify(|case| case.note_return(now));
+            if before.contains_key(&node) {
+                // Until the review, it must not count as working: its absence is what has made the ranges fragile.
+                let verdict = Verdict { state: State::ShutOut, ..Verdict::default() };
+                self.verdicts.0.insert(self.roster.members[&node].announcement.id, verdict);
+            }
             self.send(node, self.process());
         }
         let ids: BTreeSet<NodeId> = self.roster.members.values().map(|member| member.announcement.id).collect();

@@ -249,6 +249,19 @@ fn a_process_that_seems_dead_for_the_second_time_is_on_probation() {
 }
 
 #[test]
+fn a_node_on_probation_does_not_work_for_a_moment_when_it_answers_again() {
+    let mut world = World::new(3);
+    for is_relapse in [false, true, true] {
+        world.set_status(1, Status::Dead);
+        world.nodes[0].vitals.has_fragile_ranges = true;
+        world.run(1.0);
+        world.set_status(1, Status::Alive);
+        assert_eq!(world.run_until(3.0, |world| world.verdict(1).state.works()).is_none(), is_relapse);
+        world.run(1.0);
+    }
+}
+
+#[test]
 fn a_node_that_is_of_some_use_stays_while_a_range_needs_it() {
     let mut world = World::new(5);
     world.nodes[0].vitals.has_fragile_ranges = true;
