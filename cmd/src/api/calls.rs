@@ -3,8 +3,8 @@
 
 use super::local::Local;
 use super::{
-    Api, accounts, cluster, dashboard, deletion, figures, locate, queues, quotas, refusals, replication, routes,
-    streams, sys, usage, walk,
+    Api, accounts, cluster, dashboard, deletion, detours, figures, locate, queues, quotas, refusals, replication,
+    routes, streams, sys, usage, walk,
 };
 use bifro_api_types::{Problem, Unanswered};
 use bifro_cluster::{CALL_BYTES_MAX, CallError, CallHandler};
@@ -14,6 +14,7 @@ use bifro_swim::{Announcement, Status};
 use futures_util::future::{BoxFuture, join_all};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use serde_json::value::RawValue;
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -53,7 +54,8 @@ macro_rules! calls {
 }
 
 fn all_calls() -> Vec<Served> {
-    let of_cluster = [cluster::drain::calls(), cluster::moving::calls(), dashboard::recorder::calls()];
+    let of_cluster =
+        [cluster::drain::calls(), cluster::moving::calls(), dashboard::recorder::calls(), detours::calls()];
     let others = [figures::calls(), locate::calls(), refusals::calls(), replication::calls(), streams::calls()];
     let of_tenants = [accounts::calls(), deletion::calls(), queues::calls(), quotas::calls(), usage::calls()];
     [of_cluster.concat(), of_tenants.concat(), others.concat(), routes::calls(), sys::calls(), walk::calls()].concat()
@@ -148,10 +150,17 @@ impl Peers {
         self.members_in_any_state().0.into_iter().filter(|member| member.remote.is_some()).collect()
     }
 
-    async fn send<C: Call>(&self, to: &Announcement, call: C) -> Result<C::Answer, Problem> {
+    /// Sends a call directly.
+    pub(super) async fn send<A: DeserializeOwned>(
+        &self,
+        to: &Announcement,
+        name: &str,
+        call: &RawValue,
+        within: Duration,
+    ) -> Result<A, Problem> {
         let handle = self.local.state.cluster.handle().expect("only a member of a cluster knows other nodes");
-        let request = within_limit([C::NAME.as_bytes(), b"\n", &to_json(&call)].concat())?;
-        match handle.call(to.clone(), request, C::TIMEOUT).await {
+        let request = within_limit([name.as_bytes(), b"\n", call.get().as_bytes()].concat())?;
+        match handle.call(to.clone(), request, within).await {
             Ok(answer) => serde_json::from_slice(&answer).unwrap_or_else(|error| Err(unreadable(&error))),
             Err(CallError::Older) => Err(older(to.id)),
             Err(CallError::Silent) => {
@@ -183,7 +192,7 @@ impl Api {
     /// Runs a call on a node.
     pub(super) async fn call<C: Call>(self: &Arc<Self>, member: &Member, call: C) -> Result<C::Answer, Problem> {
         match &member.remote {
-            Some(remote) => self.peers.send(remote, call).await,
+            Some(remote) => detours::call(self, remote, call).await,
             None => call.run(self).await,
         }
     }

@@ -18,6 +18,7 @@ mod connection;
 mod cursors;
 mod dashboard;
 mod deletion;
+mod detours;
 mod enforcement;
 mod fetched;
 mod figures;
@@ -77,6 +78,7 @@ pub(crate) struct Api {
     local: Arc<Local>,
     /// The other nodes.
     peers: calls::Peers,
+    detours: detours::Detours,
     /// The records that all nodes share.
     directory: Arc<Directory>,
     accounts: Arc<Accounts>,
@@ -132,6 +134,7 @@ impl Api {
             (loaded.config.cluster.is_some(), fetched.as_ref().map(|it| it.saved.clone() as _));
         Ok(Arc::new(Self {
             files: files::Files::open(data_dir, is_in_cluster, [directory.clone(), accounts.clone()], saved)?,
+            detours: detours::Detours::default(),
             peers: calls::Peers::new(local.clone(), Duration::from_secs(eviction_grace_s.into())),
             enforcer: Arc::new(enforcement::Enforcer::new(local.clone(), directory.clone())),
             accounts,

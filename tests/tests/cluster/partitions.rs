@@ -264,6 +264,20 @@ fn a_broken_link_goes_on_through_the_third_node_and_comes_back() {
     assert!(network.sum("bifro_link_forwarded_bytes_total") > 0.0);
 }
 
+#[test]
+fn a_worker_gets_the_jobs_of_a_node_that_it_reaches_only_through_the_third() {
+    let Some(network) = Network::up(3) else { return };
+    network.wait_for_replicas();
+    network.ctl(1, &["queue", "set", "jobs", "--filter", "jobs/#", "--partitions", "32"]);
+    network.cut(&[1], &[2]);
+    let (mut publisher, mut worker) = (network.client(3, "publisher"), network.client(2, "worker"));
+    worker.subscribe("$queue/jobs", QoS::AtMostOnce);
+    for job in 0..100 {
+        assert_eq!(publisher.publish_acked(&format!("jobs/{job}"), b"x"), Reason::SUCCESS);
+        worker.recv_publish();
+    }
+}
+
 /// Two of three have a majority of every range; the third has of none, and can neither lose a message nor take one.
 #[test]
 fn a_majority_goes_on_with_all_sessions_and_a_node_that_is_cut_off_acknowledges_nothing() {
