@@ -24,7 +24,7 @@ use std::time::Duration;
 const FACTORS: &[usize] = &[1, 10, 100];
 const SHORT_FACTORS: &[usize] = &[1, 30];
 
-/// A step at the usual size takes milliseconds, and the speed of a shared machine can halve from one second to the next.
+/// A step at the usual size takes milliseconds, and the speed of a shared machine can halve within seconds.
 const SHORT_ROUNDS: usize = 7;
 
 /// The longest allowed wait for other clients, in CPU time.
