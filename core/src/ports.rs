@@ -316,6 +316,14 @@ pub enum Completion {
         /// None if it is not known which messages are for the range. Then all are concerned.
         range: Option<RangeIdx>,
     },
+    /// A range is [in transfer](ClusterView::transfers). The driver calls [`Services::range_settled`] when none of its
+    /// messages is on the way there any more.
+    SettleRange {
+        /// The range.
+        range: RangeIdx,
+        /// Names this request.
+        token: u64,
+    },
     /// Sessions or routes of a tenant were loaded. The driver must make the tenant known to all shards.
     TenantFound {
         /// Its name.
@@ -540,6 +548,9 @@ pub trait Services: SessionDict + Dist + Inbox + Retain {
     /// The node is about to stop: transfers its leaderships to other nodes.
     fn hand_over(&mut self, now: Instant);
 
+    /// Answers [`Completion::SettleRange`].
+    fn range_settled(&mut self, token: u64);
+
     /// Executes an admin command on the ranges of this shard.
     fn operate(&mut self, now: Instant, command: RangeCommand) -> RangeAnswer;
 
@@ -567,4 +578,6 @@ pub enum Dialect {
     Load,
     /// A session passes lookups of retained messages and a delayed will to its next connection.
     Order,
+    /// Senders hold their messages during a planned change of leader.
+    Transfers,
 }

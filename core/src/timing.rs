@@ -95,6 +95,15 @@ pub const VOTERS_KEPT_FOR: Duration = Duration::from_secs(3);
 /// Leaderships are balanced only when no node has come or gone for this long.
 pub const LEADERS_BALANCED_AFTER: Duration = Duration::from_secs(30);
 
+/// A leader tries for this long to finish what is open in a range that it wants to transfer.
+pub const TRANSFER_PREPARED_WITHIN: Duration = Duration::from_secs(2);
+
+/// A shard holds messages for a range in transfer this long at most, counted from the last word of its leader.
+pub const TRANSFER_HOLD_MAX: Duration = Duration::from_secs(2);
+
+/// How often a shard checks a transfer, and what waits for it, if nothing else wakes the shard.
+pub const TRANSFER_CHECK_INTERVAL: Duration = Duration::from_millis(2);
+
 /// How often a shard tells the others that broadcasts wait to be stored there.
 pub const FANOUT_REPORT_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -145,6 +154,7 @@ const _: () = {
     assert!(LINK_LEASE.as_millis() < RETAIN_NODE_SILENCE_MAX.as_millis(), "a broken link is replaced by then");
     assert!(PLACEMENT_INTERVAL.as_millis() < LEADERS_BALANCED_AFTER.as_millis(), "replicas move before leaders");
     assert!(FANOUT_REPORT_INTERVAL.as_millis() * 3 < FANOUT_REPORT_LASTS.as_millis(), "two reports may be late");
+    assert!(TRANSFER_PREPARED_WITHIN.as_millis() <= TRANSFER_HOLD_MAX.as_millis(), "the leader gives up first");
     assert!(STORAGE_RETRY.as_millis() < LOG_STALLED_AFTER.as_millis(), "one retry is not a stall");
     assert!(REMOVAL_QUERY_INTERVAL.as_millis() * 3 <= REMOVAL_SILENCE.as_millis(), "two queries may be lost");
     assert!(ADMIN_COMMAND_RETRY.as_millis() * 3 <= ADMIN_QUERY_TIMEOUT.as_millis(), "two datagrams may be lost");

@@ -26,6 +26,8 @@ BROKER_LIFE_S = 300
 AT_ONCE = 4
 STUCK_S = 0.5
 WAITING_MAX = 64
+# The pause between two changes of leader.
+MOVE_PAUSE_S = 0.1
 
 
 def _arguments() -> argparse.Namespace:
@@ -46,6 +48,7 @@ def _arguments() -> argparse.Namespace:
 class _Search:
     def __init__(self, arguments: argparse.Namespace, seeds: Iterator[int]) -> None:
         self.scripts = 0
+        self.moves = 0
         self.counts: Counter[tuple[str, str]] = Counter()
         self._arguments = arguments
         self._seeds = seeds
@@ -69,7 +72,13 @@ class _Search:
                 task.add_done_callback(running.discard)
                 await asyncio.wait([task], timeout=STUCK_S if len(running) < WAITING_MAX else None)
 
+        async def keep_moving() -> None:
+            while time.monotonic() < deadline and not self.is_over():
+                self.moves += await asyncio.to_thread(brokers.move_a_leader)
+                await asyncio.sleep(MOVE_PAUSE_S)
+
         async with asyncio.TaskGroup() as group:
+            group.create_task(keep_moving())
             for _ in range(AT_ONCE):
                 group.create_task(keep_playing(group))
         brokers.check()
@@ -127,7 +136,8 @@ def main() -> int:
         left -= BROKER_LIFE_S
     for (rule, setup), count in sorted(search.counts.items()):
         print(f"{rule:32} {setup:12} {count:6} of {search.scripts} scripts")
-    print(f"{search.scripts} scripts, {len({rule for rule, _ in search.counts})} kinds of fault")
+    kinds = len({rule for rule, _ in search.counts})
+    print(f"{search.scripts} scripts, {search.moves} changes of leader, {kinds} kinds of fault")
     return 1 if search.counts or not search.scripts else 0
 
 

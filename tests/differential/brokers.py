@@ -22,7 +22,7 @@ MOSQUITTO = Path("/usr/sbin/mosquitto")
 START_TIMEOUT_S = 120
 RANGES = 8
 # They count what only a failure or an overloaded machine causes, and what the promises do not cover.
-DISTURBANCES = ("bifro_publishes_unled_total", "bifro_inboxes_moved_total", "bifro_order_timeouts_total")
+DISTURBANCES = ("bifro_publishes_unled_total", "bifro_transfers_overdue_total", "bifro_order_timeouts_total")
 
 T = TypeVar("T")
 
@@ -38,6 +38,10 @@ SETUPS = {"one-shard": Setup(1, 1), "four-shards": Setup(1, 4), "three-nodes": S
 
 class BrokerError(Exception):
     """A broker has not started, has refused a request, or has ended by itself."""
+
+
+class ConflictError(BrokerError):
+    """A request does not fit the current state of the cluster."""
 
 
 class _Process:
@@ -109,7 +113,8 @@ def _request(admin_port: int, path: str, body: dict[str, str] | None = None) -> 
         response = connection.getresponse()
         text = response.read().decode()
     if response.status != HTTPStatus.OK:
-        raise BrokerError(f"{path} has answered {response.status}: {text}")
+        kind = ConflictError if response.status == HTTPStatus.CONFLICT else BrokerError
+        raise kind(f"{path} has answered {response.status}: {text}")
     return text
 
 
@@ -123,12 +128,6 @@ def _leaders(admin_port: int) -> dict[str, str] | None:
     ranges = json.loads(_request(admin_port, "/api/v1/ranges"))["ranges"]
     leaders = {one["range"]: one["leader"] for one in ranges if one["kind"] == "inbox" and one["leader"]}
     return leaders if len(leaders) == RANGES else None
-
-
-def _pin_leaders(node: _Process, admin_port: int) -> None:
-    """The balancer may move a leader 30 s after the start. A move can lose QoS 0 messages, which the rules forbid."""
-    for name, leader in node.wait_for("leaders", lambda: _leaders(admin_port)).items():
-        _request(admin_port, "/api/v1/ranges/lead", {"range": name, "node": leader})
 
 
 class Brokers(ExitStack):
@@ -152,6 +151,20 @@ class Brokers(ExitStack):
             for name in DISTURBANCES
             if (count := sum(_metric(port, name) for port in ports))
         ]
+
+    def move_a_leader(self) -> int:
+        """Gives a random range of each cluster another leader. Returns the number of moves."""
+        clusters = [ports[0] for ports in self._admin_ports.values() if len(ports) > 1]
+        for port in clusters:
+            ranges = json.loads(_request(port, "/api/v1/ranges"))["ranges"]
+            moved = secrets.choice([one for one in ranges if one["kind"] == "inbox" and one["leader"]])
+            heir = secrets.choice([voter for voter in moved["voters"] if voter != moved["leader"]])
+            try:
+                _request(port, "/api/v1/ranges/lead", {"range": moved["range"], "node": heir})
+            except ConflictError:
+                # The balancer is moving the same range.
+                return 0
+        return len(clusters)
 
     def start_mosquitto(self) -> Target:
         # It cannot say which port the system has chosen. A bound socket that does not listen keeps one free for it.
@@ -181,15 +194,13 @@ store = {{ ranges = {RANGES}, disk_reserve_mib = 0 }}
 admin = {{ bind = "{HOST}:0" }}
 log = {{ format = "json" }}
 listener = [{{ protocol = "tcp", bind = "{HOST}:0" }}]
-# A busy machine must not turn into refused publishes.
-limits = {{ publish_deadline_ms = 60000 }}
 """
         command = [str(program), "--config"]
         nodes = [self._start(f"{name}-{n}", command, configuration + table) for n, table in enumerate(tables, 1)]
         ports = [self._await_node(node, setup) for node in nodes]
         self._admin_ports[name] = [of_node["admin"] for of_node in ports]
         if setup.nodes > 1:
-            _pin_leaders(nodes[0], ports[0]["admin"])
+            nodes[0].wait_for("leaders", lambda: _leaders(ports[0]["admin"]))
         return Target(name, tuple(of_node["tcp"] for of_node in ports))
 
     def _cluster_tables(self, setup: Setup) -> list[str]:

@@ -18,6 +18,8 @@ pub struct ClusterView<'a> {
     pub leads: &'a [Lead],
     /// Changes whenever `leads` does.
     pub leads_version: u64,
+    /// Ranges that change their leader as planned, in order. New messages for them must wait.
+    pub transfers: &'a [RangeIdx],
     /// Live nodes whose routes have not all arrived. Any message may concern them.
     pub unsynced: &'a [NodeIdx],
     /// Number of ranges of persistent sessions.
@@ -71,6 +73,17 @@ impl ClusterView<'_> {
     pub fn lacks_leader_for(&self, group: &GroupMatch) -> bool {
         let mut are_unled = group.members.iter().map(|member| self.node_of(member).is_none());
         if group.group.ordered { are_unled.any(|is_unled| is_unled) } else { are_unled.all(|is_unled| is_unled) }
+    }
+
+    /// Whether a range is among [`Self::transfers`].
+    pub fn is_in_transfer(&self, range: RangeIdx) -> bool {
+        self.transfers.binary_search(&range).is_ok()
+    }
+
+    /// Whether some range has no leader, and is not in transfer either.
+    pub fn has_lost_leader(&self) -> bool {
+        let is_lost = |(range, lead): (u16, &Lead)| lead.node.is_none() && !self.is_in_transfer(RangeIdx(range));
+        !self.are_ranges_led && (0..).zip(self.leads).any(is_lost)
     }
 
     /// Whether a match finds every receiver. If not, it finds those that are known.

@@ -197,6 +197,7 @@ impl<S: Services> Broker<S> {
                 self.clients.close(conn.slot, Reason::SERVER_BUSY);
             }
             Completion::LeaderLost { node, range } => self.route(Event::LeaderLost(node, range)),
+            Completion::SettleRange { range, token } => self.route(Event::SettleRange(range, token)),
             Completion::TenantFound { name } => {
                 // A tenant beyond the limit falls back to the default tenant. Its clients are refused anyway.
                 let _ = self.intern_tenant(&name);

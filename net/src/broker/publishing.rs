@@ -157,6 +157,7 @@ impl<S: Services> Driver for ShardDriver<'_, S> {
                 }
             }
             Effect::RemoveWill(will) => self.services.ask().remove_will(self.clients.now, will),
+            Effect::RangeSettled(token) => self.services.ask().range_settled(token),
             Effect::RemoveHandedBack(message) => self.services.ask().remove_handed_back(self.clients.now, message),
             Effect::WillDone(conn) => {
                 if let Some(step) = self.endings.will_done(conn) {

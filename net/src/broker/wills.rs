@@ -11,7 +11,7 @@
 //!
 //! A node that was frozen or cut off may have been declared dead. Then the leaders have published the wills of its
 //! clients, which may be connected elsewhere by now. So a node that cannot rule that out leaves a will to the leader.
-//! It also does while another range has no leader: the will may wait, and only the leader can withdraw it.
+//! It also does while another range has lost its leader: the will may wait, and only the leader can withdraw it.
 
 use super::Broker;
 use super::completion::Awaited;
@@ -103,7 +103,7 @@ impl<S: Services> Broker<S> {
         let cluster = self.services.peek().cluster();
         // The session was discarded, usually by a new connection. A will that waits might arrive after its messages.
         let is_overtaken = cluster.is_replicated && stored.is_none();
-        if is_overtaken && !(cluster.are_ranges_led && cluster.are_receivers_known()) {
+        if is_overtaken && (cluster.has_lost_leader() || !cluster.are_receivers_known()) {
             return;
         }
         let Some(tenant) = self.intern_tenant(&client.tenant) else { return };
@@ -132,7 +132,8 @@ impl<S: Services> Broker<S> {
         let may_seem_dead = !cluster.are_ranges_known || !cluster.unsynced.is_empty();
         // A range without a majority publishes nothing, and its clients' wills must not wait for it.
         let has_leader = cluster.lead(range).node.is_some();
-        cluster.is_replicated && (may_seem_dead || has_leader && !(services.owns_inbox(slot) && cluster.are_ranges_led))
+        let is_owner = services.owns_inbox(slot) || cluster.is_in_transfer(range);
+        cluster.is_replicated && (may_seem_dead || has_leader && (!is_owner || cluster.has_lost_leader()))
     }
 
     /// Ends the inbox of a closed connection's will. The client id is released afterwards. Returns false if no will

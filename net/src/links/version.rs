@@ -30,7 +30,7 @@ impl LinkVersion {
     pub const ORDER: Self = Self(13);
     /// Adds the sender of a message, for queues.
     pub const QUEUES: Self = Self(14);
-    /// Adds relays that forward datagrams, and reports of messages that were routed without a node.
+    /// Adds relays that forward datagrams, reports of messages that were routed without a node, and planned transfers.
     pub const RELAYS: Self = Self(15);
 
     /// The version between two nodes of this release.
@@ -41,7 +41,9 @@ impl LinkVersion {
 
     /// What the services may send over a link of this version.
     pub(crate) fn dialect(self) -> Dialect {
-        if self >= Self::ORDER {
+        if self >= Self::RELAYS {
+            Dialect::Transfers
+        } else if self >= Self::ORDER {
             Dialect::Order
         } else if self >= Self::LOAD {
             Dialect::Load

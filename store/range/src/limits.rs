@@ -156,3 +156,7 @@ pub const RETAINED_CLEARED_BYTES_MAX: u64 = if cfg!(test) { 64 << 20 } else { 16
 
 /// The tombstones of all ranges together are also limited to the memory budget divided by this.
 pub const RETAINED_CLEARED_BUDGET_PARTS: u64 = 32;
+
+/// Bytes of the queued QoS 0 messages that a range passes to its next leader. Publishers wait while they are written.
+/// The rest is dropped, and counted in `bifro_transfers_dropped_qos0_total`.
+pub const TRANSFERRED_QOS0_BYTES_MAX: u64 = 8 << 20;

@@ -37,12 +37,14 @@ pub enum Mutation {
     AnswerUnwritten,
     /// An unwritten message is answered before the deletion of earlier ones is durable.
     AnswerBeforeDeletions,
+    /// A planned transfer does not wait for what is open.
+    TransferUnprepared,
 }
 
 #[cfg(feature = "mutations")]
 impl Mutation {
     /// All mutations.
-    pub const ALL: [Self; 16] = [
+    pub const ALL: [Self; 17] = [
         Self::RouteWithoutLease,
         Self::RouteWhileCutOff,
         Self::VouchWithoutQuorum,
@@ -59,6 +61,7 @@ impl Mutation {
         Self::OvertakeHeldPushes,
         Self::AnswerUnwritten,
         Self::AnswerBeforeDeletions,
+        Self::TransferUnprepared,
     ];
 
     /// The mutation that `BIFRO_PLANTED` names, for tests that run real programs.

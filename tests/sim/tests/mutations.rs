@@ -103,6 +103,7 @@ fn script(name: &str) -> Option<services::Script> {
         | "AnswerBeforeDeletions"
         | "SendQos2Ahead"
         | "OvertakeHeldPushes" => Some(services::Script::AheadOfTheDisk),
+        "TransferUnprepared" => Some(services::Script::Maintenance),
         "SkipUnledRanges" => Some(services::Script::TwoOfFive),
         _ => None,
     }

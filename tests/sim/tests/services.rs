@@ -99,6 +99,11 @@ fn healthy_nodes_go_on_while_one_is_sick() {
 }
 
 #[test]
+fn clients_do_not_notice_planned_changes_of_leader() {
+    assert!(run(0..8, &Options { script: Some(Script::Maintenance), ..Options::new(3, 1) }).acknowledged > 0);
+}
+
+#[test]
 fn only_the_side_that_has_missed_messages_disconnects_its_subscribers() {
     assert!(run(0..4, &Options { script: Some(Script::TakenForDead), ..Options::new(3, 1) }).acknowledged > 0);
 }

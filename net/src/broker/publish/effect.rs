@@ -41,6 +41,8 @@ pub(crate) enum Effect<'a> {
     Resume(Slot),
     /// Detach a closed session from its inbox.
     Detach(Box<Departure>),
+    /// Answers [`Event::SettleRange`](super::Event::SettleRange).
+    RangeSettled(u64),
     /// Ask the services.
     Ask(ReqId, ServiceRequest<'a>),
     /// Send to the router of another shard.

@@ -66,6 +66,8 @@ pub(crate) enum Event<'a> {
     InboxCaughtUp(ReqId),
     /// A node has lost a range, or any. Nobody knows whether it stores the messages that are on their way there.
     LeaderLost(NodeIdx, Option<RangeIdx>),
+    /// The leader of a range in transfer waits until no message is on the way there. The token names the request.
+    SettleRange(RangeIdx, u64),
 
     /// A message from another shard.
     FromShard(ShardId, PeerMessage),
@@ -153,6 +155,7 @@ impl Router {
             Event::InboxCaughtUp(req) => self.inbox_caught_up(req, driver),
             Event::LeaderLost(NodeIdx::HERE, range) => self.fail_insertions(range, driver),
             Event::LeaderLost(node, range) => self.fail_forwards(node, range, driver),
+            Event::SettleRange(range, token) => self.settle_range(range, token, driver),
             Event::FromShard(from, message) => self.handle_peer(from, message.0, driver),
             Event::Request(caller, NodeRequest::Forward(forward)) => self.route_forwarded(caller, forward, driver),
             Event::Request(caller, NodeRequest::Forget(over)) => self.forget_for_node(caller, over, driver),
@@ -166,6 +169,7 @@ impl Router {
             Event::Timeout => {
                 self.expire_lines(driver);
                 self.expire_due(driver);
+                self.continue_transfers(driver);
                 self.resume_stalled(driver);
                 self.route_retries(driver);
                 self.continue_redelivery(driver);

@@ -9,7 +9,8 @@
 //! While some receivers are unknown, QoS 0 goes on. All other messages step out of the line, and are *stalled*. They
 //! return to their places when all receivers are known. A late lease under load is enough to cause that.
 //!
-//! A line waits for no leader. A message that must leaves it for the queue of its topic: see [`super::matching`].
+//! A line *holds* its messages during a planned [transfer](super::transfers). It waits for no leader that has failed. A
+//! message that must leaves it for the queue of its topic: see [`super::matching`].
 
 use super::event::Awaited;
 use super::pending::{Ack, Waiter};
@@ -63,6 +64,8 @@ enum Entry {
 #[derive(Debug, Default)]
 struct Line {
     entries: VecDeque<(u64, Entry)>,
+    /// Ready entries that wait for a transfer. Forwarded ones pass them.
+    held: VecDeque<(u64, Entry)>,
     /// Connections that go on when the line is empty.
     watchers: SmallVec<[Slot; 1]>,
 }
@@ -72,7 +75,9 @@ struct Line {
 pub(super) struct Lines {
     lines: HashMap<PublisherKey, Line>,
     stalled: BTreeMap<Place, Waiting>,
-    last_number: u64,
+    /// The number of lines that hold entries.
+    holding: usize,
+    pub(super) last_number: u64,
     /// Places that wait for a disk or another node, and until when. May also hold places that have gone on.
     deadlines: VecDeque<(Instant, Place)>,
     bytes: u64,
@@ -100,7 +105,15 @@ impl Lines {
         self.deadlines.front().map(|(at, _)| *at)
     }
 
-    /// The publishes that wait here.
+    /// Whether a forwarded message with this number or a lower one waits in a line.
+    pub(super) fn has_forwarded(&self, last: u64) -> bool {
+        self.lines
+            .values()
+            .flat_map(|line| &line.entries)
+            .any(|(number, entry)| *number <= last && entry.is_forwarded())
+    }
+
+    /// The publishes that wait here, except those that are held.
     pub(super) fn publishes(&self) -> impl Iterator<Item = ReqId> {
         let lined_up = self.lines.values().flat_map(|line| &line.entries).filter_map(|(_, entry)| match entry {
             Entry::Message(waiting) => waiting.ack.id(),
@@ -132,19 +145,28 @@ impl Lines {
 
     #[cfg(any(test, feature = "simulation"))]
     pub(super) fn validate(&self) {
-        let bytes = self.lines.values().flat_map(|line| &line.entries).map(|(_, entry)| match entry {
+        let entries = self.lines.values().flat_map(|line| line.entries.iter().chain(&line.held));
+        let bytes = entries.map(|(_, entry)| match entry {
             Entry::Message(waiting) => waiting.message.footprint_bytes() as u64,
             _ => 0,
         });
         let stalled = self.stalled.values().map(|waiting| waiting.message.footprint_bytes() as u64);
         assert_eq!(self.bytes, bytes.chain(stalled).sum::<u64>());
         for line in self.lines.values() {
-            assert!(line.entries.front().is_some_and(|(_, entry)| !entry.is_ready()), "the first of a line waits");
+            let waits = line.entries.front().map_or(!line.held.is_empty(), |(_, entry)| !entry.is_ready());
+            assert!(waits, "the first of a line waits");
         }
     }
 }
 
 impl Entry {
+    const fn is_forwarded(&self) -> bool {
+        match self {
+            Self::Message(waiting) => waiting.scope.is_forwarded(),
+            _ => matches!(self, Self::ForwardedBarrier(_)),
+        }
+    }
+
     const fn is_ready(&self) -> bool {
         !matches!(self, Self::SentBarrier(_) | Self::Message(Waiting { stage: Stage::Retaining | Stage::Matching, .. }))
     }
@@ -173,7 +195,11 @@ impl Router {
         let last = Place(publish.view.publisher, u64::MAX);
         let may_go = scope.is_prompt(publish.view.qos) || !self.must_stall(last, scope, driver);
         match driver.cached_matches(publish.tenant, publish.view.topic) {
-            Some(matches) if may_go && !self.has_line(publish.view.publisher) => {
+            Some(matches)
+                if may_go
+                    && !self.has_line(publish.view.publisher)
+                    && !self.meets_transfer(&matches, publish.ack, driver) =>
+            {
                 self.route_first(publish, scope, Some(&matches), driver);
             }
             cached => self.wait_in_line(publish, scope, cached, driver),
@@ -258,7 +284,7 @@ impl Router {
     pub(super) fn line_matched(&mut self, place: Place, matches: &Rc<Matches>, driver: &mut impl Driver) {
         let Some(Line { entries, .. }) = self.lines.lines.get_mut(&place.0) else { return };
         if let Some((_, Entry::Message(waiting))) = entries.pop_front_if(|(number, _)| *number == place.1) {
-            let matches = waiting.trusts_matches(driver).then_some(&**matches);
+            let matches = waiting.trusts_matches(driver).then_some(matches);
             self.leave_line(place, waiting, matches, driver);
             self.advance_line(place.0, driver);
         } else if let Some(Entry::Message(waiting)) = self.lines.get_mut(place) {
@@ -290,7 +316,7 @@ impl Router {
     /// Serves a line until its first entry has to wait.
     fn advance_line(&mut self, publisher: PublisherKey, driver: &mut impl Driver) {
         while let Some(line) = self.lines.lines.get_mut(&publisher) {
-            if line.entries.is_empty() {
+            if line.entries.is_empty() && line.held.is_empty() {
                 line.watchers.iter().for_each(|&conn| driver.apply(Effect::Resume(conn)));
                 self.lines.lines.remove(&publisher);
                 return;
@@ -302,9 +328,10 @@ impl Router {
                     let found = found.take();
                     // The cache may know a newer subscriber, which has got the messages before this one.
                     let matches = driver.cached_matches(waiting.tenant, waiting.message.topic()).or(found);
-                    self.leave_line(Place(publisher, number), waiting, matches.as_deref(), driver);
+                    self.leave_line(Place(publisher, number), waiting, matches.as_ref(), driver);
                 }
                 Some((_, Entry::ForwardedBarrier(id))) => self.send_barrier(publisher, id, false, driver),
+                Some(barrier @ (_, Entry::Barrier)) if !line.held.is_empty() => line.held.push_back(barrier),
                 Some((number, Entry::Barrier)) if self.trails.is_fresh(publisher, driver.now()) => {
                     let id = self.enter(Waiter::Barrier(publisher), None, driver);
                     self.lines.lines.entry(publisher).or_default().entries.push_front((number, Entry::SentBarrier(id)));
@@ -316,8 +343,13 @@ impl Router {
         }
     }
 
-    fn leave_line(&mut self, place: Place, waiting: Waiting, matches: Option<&Matches>, driver: &mut impl Driver) {
+    fn leave_line(&mut self, place: Place, waiting: Waiting, matches: Option<&Rc<Matches>>, driver: &mut impl Driver) {
         let Waiting { tenant, ref message, ack, ref scope, .. } = waiting;
+        let is_behind_held =
+            self.lines.holding > 0 && self.lines.lines.get(&place.0).is_some_and(|line| !line.held.is_empty());
+        if !scope.is_forwarded() && (is_behind_held || matches.is_some_and(|it| self.meets_transfer(it, ack, driver))) {
+            return self.hold_in_line(place, Waiting { stage: Stage::Matched(matches.cloned()), ..waiting });
+        }
         if !scope.is_prompt(message.view().qos) && (matches.is_none() || self.must_stall(place, scope, driver)) {
             self.lines.stalled.insert(place, waiting);
             return;
@@ -326,8 +358,32 @@ impl Router {
         if !self.drop_if_abandoned(ack, driver) {
             self.restart_deadline(ack, scope, Some(driver.now()));
             let mut publish = Publish { tenant, view: &message.view(), owned: Some(message.clone()), ack };
-            self.route_first(&mut publish, scope, matches, driver);
+            self.route_first(&mut publish, scope, matches.map(Rc::as_ref), driver);
         }
+    }
+
+    fn hold_in_line(&mut self, Place(publisher, number): Place, waiting: Waiting) {
+        let held = &mut self.lines.lines.entry(publisher).or_default().held;
+        if held.is_empty() {
+            self.lines.holding += 1;
+            self.transfers.publishers.push(publisher);
+        }
+        held.push_back((number, Entry::Message(waiting)));
+    }
+
+    /// Returns the held entries of a line to their places, unless the first still has to wait.
+    pub(super) fn release_line(&mut self, publisher: PublisherKey, driver: &mut impl Driver) {
+        if let Some((_, Entry::Message(Waiting { stage: Stage::Matched(Some(matches)), ack, .. }))) =
+            self.lines.lines[&publisher].held.front()
+            && self.meets_transfer(matches, *ack, driver)
+        {
+            return self.transfers.publishers.push(publisher);
+        }
+        self.lines.holding -= 1;
+        let Line { entries, held, .. } = self.lines.lines.entry(publisher).or_default();
+        entries.append(held);
+        entries.make_contiguous().sort_by_key(|(number, _)| *number);
+        self.advance_line(publisher, driver);
     }
 
     /// Lets those go on that have waited for [`LINE_WAIT_MAX`].

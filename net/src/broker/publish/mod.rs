@@ -5,6 +5,7 @@
 //! | [`routing`] | hands a message to its receivers |
 //! | [`mod@line`], [`barrier`] | the order of one publisher's messages, while their receivers are looked up |
 //! | [`matching`] | holds messages while routes or leaders are missing |
+//! | [`transfers`] | holds messages while a range changes its leader as planned |
 //! | [`shards`], [`nodes`] | receivers on other shards and other nodes |
 //! | [`storing`] | persistent sessions and retained messages |
 //! | [`shared`], [`choice`], [`redelivery`] | shared groups |
@@ -42,6 +43,7 @@ mod shared;
 mod storing;
 #[cfg(test)]
 mod tests;
+mod transfers;
 
 pub(super) use departure::Departure;
 pub(super) use effect::{Driver, Effect, LinkState, Qos2Publish, ServiceRequest};
@@ -83,6 +85,7 @@ pub(super) struct Router {
     trails: barrier::Trails,
     unmatched: matching::Unmatched,
     retries: retry::Retries,
+    transfers: transfers::Transfers,
     held: pace::Held,
     redeliveries: redelivery::Redeliveries,
     departures: departure::Departures,
@@ -111,6 +114,7 @@ impl Router {
             trails: barrier::Trails::default(),
             unmatched: matching::Unmatched::default(),
             retries: retry::Retries::default(),
+            transfers: transfers::Transfers::default(),
             held: pace::Held::default(),
             redeliveries: redelivery::Redeliveries::default(),
             departures: departure::Departures::default(),
@@ -133,12 +137,13 @@ impl Router {
     pub(super) fn next_timeout(&self) -> Option<Instant> {
         let retries = earlier(self.retries.next_timeout(), self.redeliveries.next_timeout());
         let waiting = earlier(self.lines.next_timeout(), self.unmatched.next_timeout());
-        earlier(earlier(self.deadlines.next_timeout(), waiting), retries)
+        earlier(earlier(self.deadlines.next_timeout(), waiting), earlier(retries, self.transfers.next_timeout()))
     }
 
     /// Bytes of the messages that wait here. They count against the memory budget.
     pub(super) const fn queued_bytes(&self) -> u64 {
-        self.lines.bytes() + self.unmatched.bytes() + self.retries.bytes() + self.redeliveries.bytes()
+        let waiting = self.lines.bytes() + self.unmatched.bytes() + self.transfers.bytes();
+        waiting + self.retries.bytes() + self.redeliveries.bytes()
     }
 
     /// Whether no publish is under way.

@@ -9,6 +9,7 @@
 use super::pending::Ack;
 use super::routing::Publish;
 use super::shared::Offer;
+use super::transfers::ranges_of;
 use super::{Driver, Effect, Forward, NodeReply, NodeRequest, PublishRef, Router, Target};
 use crate::broker::Mutation;
 use crate::broker::frames::ForwardError;
@@ -17,7 +18,7 @@ use bifro_core::ids::{NodeIdx, RangeIdx, ReqId};
 use bifro_core::inquiry::Holder;
 use bifro_core::message::{MessageView, QoS};
 use bifro_core::nodes::Nodes;
-use bifro_core::ports::{Matches, PortError, Receiver};
+use bifro_core::ports::{Matches, PortError};
 use bifro_core::round::Standing;
 use bifro_core::time::Instant;
 use hashbrown::HashMap;
@@ -60,12 +61,11 @@ pub(super) enum Open {
 impl Open {
     /// Whether the request depends on who leads a range, or any range.
     fn concerns(&self, range: Option<RangeIdx>) -> bool {
-        let is_in = |member: &Receiver| matches!(member, Receiver::Inbox { range: of, .. } if Some(*of) == range);
         match (self, range) {
             (Self::Forget(..) | Self::Barrier(_), _) | (Self::Inquiry(_), Some(_)) => false,
             (_, None) => true,
             (Self::Forward(_, receivers), Some(range)) => receivers.ranges.contains(&range),
-            (Self::Offer(offer), Some(_)) => offer.group.members.iter().any(is_in),
+            (Self::Offer(offer), Some(range)) => ranges_of(&offer.group).any(|of| of == range),
         }
     }
 }
@@ -81,6 +81,16 @@ pub(super) struct Node {
     behind: BTreeMap<u64, PublishRef>,
     /// The one request whose time is being measured, and when it was sent.
     timed: Option<(u64, Instant)>,
+}
+
+impl Node {
+    /// Whether an open request may need this range.
+    pub(super) fn has_request_for(&self, range: RangeIdx) -> bool {
+        self.open.values().any(|open| match open {
+            Open::Offer(offer) => offer.ranges().any(|of| of == range),
+            _ => open.concerns(Some(range)),
+        })
+    }
 }
 
 /// Whether no other node would accept the message.

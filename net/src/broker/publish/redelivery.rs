@@ -6,6 +6,7 @@
 
 use super::event::Awaited;
 use super::shared::Terms;
+use super::transfers::{any_in_transfer, ranges_of};
 use super::{Driver, Effect, Router, ServiceRequest};
 use bifro_core::event::{Event as Report, EventKind};
 use bifro_core::ids::{ReqId, TenantIdx};
@@ -189,7 +190,9 @@ impl Router {
     pub(super) fn redeliver_to(&mut self, id: ReqId, matches: &Matches, driver: &mut impl Driver) {
         let Some((_, redelivery)) = self.redeliveries.offered.get(&id) else { return };
         match matches.groups.first().filter(|group| !group.members.is_empty()) {
-            Some(group) if driver.cluster().lacks_leader_for(group) => self.redeliveries.postpone(id, driver.now()),
+            Some(group) if driver.cluster().lacks_leader_for(group) && !any_in_transfer(ranges_of(group), driver) => {
+                self.redeliveries.postpone(id, driver.now())
+            }
             Some(group) => {
                 let (tenant, message) = (redelivery.left.tenant, redelivery.left.message.clone());
                 self.begin_offer(tenant, message, group.clone(), Some(id), Terms::REDELIVERY, driver);

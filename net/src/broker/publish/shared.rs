@@ -11,6 +11,7 @@ use super::nodes::is_too_large;
 use super::routing::{Publish, Scope};
 use super::shards::send;
 use super::storing::MEMORY_BUDGET;
+use super::transfers::any_in_transfer;
 use super::{Driver, Effect, PublishRef, Router, ServiceRequest};
 use crate::broker::Mutation;
 use crate::broker::frames::ForwardError;
@@ -163,6 +164,9 @@ impl Router {
 
     /// Asks the member whose turn it is, and the next ones as long as they decline at once.
     pub(super) fn offer(&mut self, mut offer: Offer, driver: &mut impl Driver) {
+        if !offer.terms.is_forwarded && any_in_transfer(offer.ranges(), driver) {
+            return self.transfers.hold_offer(offer);
+        }
         loop {
             let (at, worst) = (offer.round.at(), offer.round.threshold());
             let member = offer.group.members[at];

@@ -14,9 +14,10 @@
 //! | given, slot, packet id, group | the process about to deliver to a member without an inbox ([`Given`]) |
 //! | origin, publisher slot, packet id | epoch and number of a QoS 2 publish stored here ([`Origin`]) |
 //! | partition, slot | the bound, the reader's epoch and the positions of a queue's partition |
+//! | lookups, slot | retained messages that the session is still owed; only during a [transfer](super::transfer) |
 //! | chunk, slot, log, number | entries of that partition; not loaded |
 //!
-//! A message of QoS 0 has no record: it may be lost.
+//! A message of QoS 0 has a record only during a transfer.
 
 use super::numbers;
 use super::queue::{Queued, Resident, SharedSources, Stored};
@@ -52,12 +53,13 @@ pub(super) enum Kind {
     Origin = 8,
     Given = 9,
     Partition = 10,
+    Lookups = 11,
     Chunk = 255,
 }
 
 impl Kind {
     /// Those that are loaded.
-    const ALL: [Self; 10] = [
+    const ALL: [Self; 11] = [
         Self::Counter,
         Self::Message,
         Self::Session,
@@ -68,6 +70,7 @@ impl Kind {
         Self::Origin,
         Self::Given,
         Self::Partition,
+        Self::Lookups,
     ];
 
     /// # Errors
@@ -229,16 +232,20 @@ impl Accounts {
     }
 
     pub(super) fn put_queued(&mut self, slot: Slot, seq: InboxSeq, queued: &Queued) {
-        let (Some(changes), Some(resident)) = (&mut self.changes, &queued.resident) else { return };
-        let stored = queued.stored;
-        if stored == Stored::Nowhere {
-            return;
+        if let Some(resident) = queued.resident.as_deref().filter(|_| queued.stored != Stored::Nowhere) {
+            self.put_resident(slot, seq, resident, queued.stored);
         }
+    }
+
+    pub(super) fn put_resident(&mut self, slot: Slot, seq: InboxSeq, resident: &Resident, stored: Stored) {
+        let Some(changes) = &mut self.changes else { return };
         if stored == Stored::Inline {
             changes.reserve(resident.message.message.footprint_bytes());
         }
         let key = key(Kind::Queued, Some(slot), &seq.0.to_be_bytes());
-        changes.put(&key, true, |out| write_queued(&mut Writer::dated(out, self.calendar), resident, stored));
+        // Each transfer writes a QoS 0 message again.
+        let is_fresh = is_kept(resident.message.qos);
+        changes.put(&key, is_fresh, |out| write_queued(&mut Writer::dated(out, self.calendar), resident, stored));
         if let Stored::Shared(number) = stored {
             self.count_reader(number);
         }

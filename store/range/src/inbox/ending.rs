@@ -32,7 +32,13 @@ impl InboxTable {
             // The will is published when the session ends, if not before [MQTT5-3.1.2-8] [MQTT5-3.1.3-9].
             effects.push(InboxEffect::WillDue { client: inbox.client.clone(), will: will.clone(), stored: None });
         }
-        let is_empty = inbox.remove_some(now, range, &mut self.accounts, effects);
+        inbox.remove_some(range, &mut self.accounts, effects);
+        // Its own routes go first, so that it is not chosen as a member again.
+        if inbox.subscriptions.len() == 0 && self.transfer.is_none() {
+            inbox.give_up_messages(now, range, &mut self.accounts, effects);
+        }
+        inbox.update_accounts(&mut self.accounts);
+        let is_empty = inbox.queue.len() + inbox.subscriptions.len() == 0;
         if inbox.is_counted() {
             self.accounts.totals.inboxes -= 1;
             inbox.quota.release(Resource::TotalPersistentSessions, 1);
@@ -79,14 +85,8 @@ impl Inbox {
         (with_kept_wills || !self.keeps_only_a_will) && !self.has_ended() && !self.is_partition()
     }
 
-    /// Runs one step of the deletion. Returns true if nothing is left.
-    fn remove_some(
-        &mut self,
-        now: Instant,
-        range: RangeIdx,
-        accounts: &mut Accounts,
-        effects: &mut Vec<InboxEffect>,
-    ) -> bool {
+    /// Runs one step of the deletion, for all but the queued messages.
+    fn remove_some(&mut self, range: RangeIdx, accounts: &mut Accounts, effects: &mut Vec<InboxEffect>) {
         for (place, subscription) in self.subscriptions.take_last(REMOVED_PER_STEP_MAX) {
             let receiver = Receiver::Inbox { range, inbox: self.slot, subscription: place };
             accounts.delete_subscription(self.slot, place);
@@ -103,11 +103,5 @@ impl Inbox {
         if !self.has_ended() {
             self.recall_messages(accounts);
         }
-        // Its own routes go first, so that it is not chosen as a member again.
-        if self.subscriptions.len() == 0 {
-            self.give_up_messages(now, range, accounts, effects);
-        }
-        self.update_accounts(accounts);
-        self.queue.len() + self.subscriptions.len() == 0
     }
 }

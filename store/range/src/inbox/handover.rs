@@ -18,11 +18,11 @@ use core::ops::Range;
 /// A retained message that was queued behind newer messages whose topics were not in memory.
 #[derive(Debug)]
 pub(super) struct Overtaken {
-    topic: Box<str>,
+    pub(super) topic: Box<str>,
     /// Those messages. The range ends at the retained one.
-    by: Range<InboxSeq>,
+    pub(super) by: Range<InboxSeq>,
     /// One of them with the same topic has been pushed.
-    is_replaced: bool,
+    pub(super) is_replaced: bool,
 }
 
 impl Inbox {

@@ -8,9 +8,11 @@ use super::queue::{Queued, Resident, SharedSources, Stage, Stored};
 use super::retired::Retired;
 use super::session::{Inbox, Presence, Terms};
 use super::table::InboxTable;
+use super::transfer::read_lookups;
 use crate::dist::RouteFilter;
 use crate::record::{Reader, RecordError, read_client, read_message};
 use alloc::boxed::Box;
+use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use bifro_core::client::split_id;
@@ -35,6 +37,8 @@ pub struct Loader {
     messages: HashMap<u64, Arc<Message>>,
     /// Each with its first unused number.
     sessions: Vec<(Slot, InboxSeq)>,
+    /// See [`super::transfer`].
+    transferred: BTreeMap<Slot, Vec<(InboxSeq, Resident)>>,
 }
 
 /// The part of a key after its kind.
@@ -59,7 +63,7 @@ impl<'a> Key<'a> {
 impl Loader {
     /// Loads into `table`, which must be empty.
     pub fn new(table: InboxTable) -> Self {
-        Self { table, last_generation: 0, messages: HashMap::new(), sessions: Vec::new() }
+        Self { table, last_generation: 0, messages: HashMap::new(), sessions: Vec::new(), transferred: BTreeMap::new() }
     }
 
     /// Loads the next record. `tenant` finds a tenant by its name.
@@ -113,6 +117,7 @@ impl Loader {
                 let given = Given { group: u64::from_be_bytes(key.take()?), nonce: value.u64()? };
                 self.inbox(slot)?.activity.to_mut().given.push((packet_id, given));
             }
+            Kind::Lookups => self.lookups(key.slot()?, &mut value)?,
             Kind::Partition | Kind::Chunk => {
                 let slot = key.slot()?;
                 let owner = self.table.inboxes.occupant(slot).and_then(Owner::of);
@@ -193,8 +198,22 @@ impl Loader {
         Ok(())
     }
 
+    fn lookups(&mut self, slot: Slot, value: &mut Reader<'_>) -> Result<(), RecordError> {
+        self.table.delete_transferred(&super::accounts::key(Kind::Lookups, Some(slot), &[]));
+        match self.table.inboxes.occupant_mut(slot) {
+            Some(inbox) => read_lookups(value, inbox.activity.to_mut()),
+            // The session has ended during the transfer.
+            None => read_lookups(value, &mut Default::default()),
+        }
+    }
+
     fn queued(&mut self, slot: Slot, seq: InboxSeq, value: &mut Reader<'_>) -> Result<(), RecordError> {
         let (resident, stored) = read_queued(value, seq, |number| self.messages.get(&number).cloned())?;
+        if resident.message.qos == QoS::AtMostOnce {
+            self.table.delete_transferred(&super::accounts::key(Kind::Queued, Some(slot), &seq.0.to_be_bytes()));
+            self.transferred.entry(slot).or_default().push((seq, resident));
+            return Ok(());
+        }
         if let Stored::Shared(number) = stored {
             let accounts = &mut self.table.accounts;
             if !accounts.shared.contains_key(&number) {
@@ -224,7 +243,7 @@ impl Loader {
     ///
     /// With `first`, the caller takes the routes from [`InboxTable::routes`]. Without it, effects add them.
     pub fn finish(self, now: Instant, first: Option<InboxSeq>, effects: &mut Vec<InboxEffect>) -> InboxTable {
-        let Self { mut table, last_generation, messages, sessions } = self;
+        let Self { mut table, last_generation, messages, sessions, mut transferred } = self;
         let range = table.range();
         table.is_replicated = first.is_some();
         table.inboxes.restored(last_generation);
@@ -234,6 +253,9 @@ impl Loader {
             let was_attached = matches!(inbox.presence, Presence::Expected { .. });
             inbox.has_loaded_dates = !was_attached;
             inbox.restore(if was_attached { PushHistory::Unknown } else { PushHistory::Record });
+            if let Some(messages) = transferred.remove(&slot) {
+                inbox.take_transferred(messages);
+            }
             inbox.queue.skip_to(numbers::leap(inbox.queue.end().max(first_unused), first.unwrap_or_default()));
             if first.is_none() {
                 inbox.give_up_owner(now);

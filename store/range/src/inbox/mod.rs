@@ -46,6 +46,7 @@ mod subscriptions;
 mod table;
 #[cfg(test)]
 mod tests;
+mod transfer;
 mod will;
 
 pub use accounts::{SESSION_KEYS, UNLOADED_KEYS};

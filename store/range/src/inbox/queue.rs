@@ -106,7 +106,7 @@ pub(super) struct Content {
     /// Messages below this sequence number were dated by an earlier process or leader.
     inherited: InboxSeq,
     waiting: usize,
-    waiting_qos0: BTreeSet<InboxSeq>,
+    pub(super) waiting_qos0: BTreeSet<InboxSeq>,
     paged_out: PagedOut,
     bytes: u64,
     /// The earliest time for the next full scan for expired messages.
@@ -279,7 +279,8 @@ impl Queue {
         (seq, message)
     }
 
-    /// Appends a message with the given sequence number, which must be the highest.
+    /// Adds a message with the given sequence number. Unless that is the highest, call [`Self::skip_to`] and
+    /// [`Self::rewind`] afterwards.
     pub(super) fn put(
         &mut self,
         seq: InboxSeq,

@@ -8,6 +8,7 @@ use super::numbers::reserve_from;
 use super::partition::Partitions;
 use super::session::{Inbox, Presence, Terms};
 use super::subscriptions::{Route, Waiting};
+use super::transfer::Transfer;
 use crate::changes::Changes;
 use crate::deadlines::Deadlines;
 use crate::dist::RouteFilter;
@@ -72,6 +73,7 @@ pub struct InboxTable {
     /// Publishers that wait for slow clients.
     pub(super) pace: Pace<ReplyTo>,
     pub(super) partitions: Partitions,
+    pub(super) transfer: Option<Transfer>,
 }
 
 impl InboxTable {
@@ -90,6 +92,7 @@ impl InboxTable {
             is_replicated: false,
             pace: Pace::default(),
             partitions: Partitions::default(),
+            transfer: None,
         }
     }
 
@@ -422,7 +425,8 @@ impl InboxTable {
 
     /// When [`InboxTable::handle_timeout`] must be called next.
     pub fn next_timeout(&self) -> Option<Instant> {
-        let next = earlier(earlier(self.deadlines.next(), self.pace.next_timeout()), self.partitions.sweep_at);
+        let sessions = self.deadlines.next().filter(|_| self.transfer.is_none());
+        let next = earlier(earlier(sessions, self.pace.next_timeout()), self.partitions.sweep_at);
         let next = earlier(next, self.deletions_due_at());
         if self.redated.is_empty() && self.dates_read_by.is_none() { next } else { Some(Instant::default()) }
     }
@@ -436,7 +440,7 @@ impl InboxTable {
         self.release_stalled(now, effects);
         let mut held = 0;
         for _ in 0..SESSIONS_EXPIRED_PER_CALL_MAX {
-            if held >= REMOVED_PER_STEP_MAX {
+            if held >= REMOVED_PER_STEP_MAX || self.transfer.is_some() {
                 return;
             }
             let Some(slot) = self.deadlines.pop_due(now) else { return };
@@ -458,10 +462,12 @@ impl InboxTable {
         if matches!(inbox.presence, Presence::Expected { until: Some(until), .. } if until <= now) {
             inbox.give_up_owner(now);
         }
-        inbox.release_due_will(now, self.is_replicated.then_some(range), effects);
-        if inbox.is_expired(now) && !inbox.activity.is_will_waiting {
-            self.end(now, slot, effects);
-            return true;
+        if self.transfer.is_none() {
+            inbox.release_due_will(now, self.is_replicated.then_some(range), effects);
+            if inbox.is_expired(now) && !inbox.activity.is_will_waiting {
+                self.end(now, slot, effects);
+                return true;
+            }
         }
         if inbox.purge_at().is_some_and(|at| at <= now) {
             inbox.purge_expired(now, &mut self.accounts);

@@ -58,9 +58,18 @@ enum Attachment {
     Reattaching,
 }
 
+/// What waits for the planned transfer of a range.
+#[derive(Debug, Default)]
+struct Held {
+    /// Pending requests that no leader has been sent.
+    unsent: BTreeSet<RequestKey>,
+    /// Connections that the new leader may not have confirmed yet.
+    moved: Vec<Slot>,
+}
+
 /// This shard as a client of all inbox ranges.
 #[derive(Debug)]
-pub(super) struct InboxClient {
+pub(crate) struct InboxClient {
     /// The current leader of each range.
     leaders: Vec<Option<Leader>>,
     /// Requests that have not been answered yet.
@@ -68,6 +77,7 @@ pub(super) struct InboxClient {
     attachments: HashMap<Slot, (RangeIdx, Attachment)>,
     /// Ranges that lost their leader or got a request without one, each with its deadline. `None` once it has passed.
     leaderless: BTreeMap<RangeIdx, Option<Instant>>,
+    held: BTreeMap<RangeIdx, Held>,
 }
 
 impl InboxClient {
@@ -77,6 +87,7 @@ impl InboxClient {
             pending: BTreeMap::new(),
             attachments: HashMap::new(),
             leaderless: BTreeMap::new(),
+            held: BTreeMap::new(),
         }
     }
 
@@ -98,6 +109,10 @@ impl InboxClient {
         // A request that expects no answer is not kept: a message whose commit is lost is pushed again.
         if let Some(key) = request.key(range) {
             self.pending.insert(key, (range, request.clone()));
+            if let Some(held) = self.held.get_mut(&range).filter(|_| request.waits_for_transfer()) {
+                held.unsent.insert(key);
+                return;
+            }
         }
         if let Some(leader) = leader {
             leader.send(cx, now, range, request);
@@ -170,9 +185,37 @@ impl InboxClient {
         }
         let mut affected: Vec<_> = affected.collect();
         sort_for_replay(&mut affected, |(slot, _)| **slot);
+        if let Some(held) = self.held.get_mut(&range) {
+            *held = Held { unsent: BTreeSet::new(), moved: affected.iter().map(|(slot, _)| **slot).collect() };
+        }
         for (&slot, (_, state)) in affected {
             *state = Attachment::Moved;
             cx.out.complete(Completion::InboxMoved { conn: cx.layout.conn(slot) });
+        }
+    }
+
+    /// Lets [some requests](InboxRequest::waits_for_transfer) wait for the next leader, or for [`Self::release`].
+    pub(crate) fn hold(&mut self, range: RangeIdx) {
+        self.held.entry(range).or_default();
+    }
+
+    /// Whether all such requests that were sent are answered.
+    pub(crate) fn is_settled(&self, range: RangeIdx) -> bool {
+        let mut open = self.pending.iter().filter(|(_, (of, request))| *of == range && request.waits_for_transfer());
+        self.held.get(&range).is_some_and(|held| open.all(|(key, _)| held.unsent.contains(key)))
+    }
+
+    /// Whether a connection waits for the new leader of a held range.
+    pub(crate) fn is_reattaching(&mut self, range: RangeIdx) -> bool {
+        let Some(Held { moved, .. }) = self.held.get_mut(&range) else { return false };
+        while moved.pop_if(|slot| self.attachments.get(slot) != Some(&(range, Attachment::Reattaching))).is_some() {}
+        !moved.is_empty()
+    }
+
+    pub(crate) fn release(&mut self, cx: &mut Context, now: Instant, range: RangeIdx) {
+        let (Some(held), Some(leader)) = (self.held.remove(&range), self.leader(range)) else { return };
+        for (_, request) in held.unsent.iter().filter_map(|key| self.pending.get(key)) {
+            leader.send(cx, now, range, request.clone());
         }
     }
 

@@ -56,6 +56,10 @@ impl Fanouts {
         self.waiting.len()
     }
 
+    pub(super) fn has_range(&self, range: RangeIdx) -> bool {
+        self.publishers.keys().any(|(of, _)| *of == range)
+    }
+
     /// Whether an insertion must queue. An offer to a member of a group never does, because its answer decides who is
     /// asked next.
     #[inline]

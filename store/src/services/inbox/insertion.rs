@@ -88,6 +88,11 @@ impl InboxService {
         self.fanouts.len() > 0
     }
 
+    /// The same for one range.
+    pub(crate) fn is_fanning_out_in(&self, range: RangeIdx) -> bool {
+        self.fanouts.has_range(range)
+    }
+
     fn store(&mut self, cx: &mut Context, now: Instant, dist: &mut DistService, to: ReplyTo, insertion: &Insertion) {
         let Insertion { range, tenant, places, message, .. } = insertion;
         if !self.serves(cx, *range) {
@@ -108,8 +113,8 @@ impl InboxService {
             None => effects.push(InboxEffect::Inserted { to, result: Err(PortError::Unavailable) }),
         });
         if places.len() > 1 {
-            let gate = cx.host.as_ref().map(|host| self.ranges[cx.layout.local(*range)].next_gate(host));
-            self.fanouts.count_written(*range, gate.unwrap_or_default(), places.len());
+            let gate = self.next_gate(cx, *range);
+            self.fanouts.count_written(*range, gate, places.len());
         }
     }
 

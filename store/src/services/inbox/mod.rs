@@ -137,6 +137,11 @@ impl InboxService {
         }
     }
 
+    /// This shard as a client of replicated ranges.
+    pub(crate) fn client(&mut self) -> &mut InboxClient {
+        self.client.as_mut().expect("leaderships come with a client")
+    }
+
     pub(crate) fn next_leader_timeout(&self) -> Option<Instant> {
         self.client.as_ref()?.next_timeout()
     }

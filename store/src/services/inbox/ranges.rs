@@ -4,7 +4,7 @@ use super::admin::PEEK;
 use super::insertion::{refuse_unled, send_caught_up, send_inserted};
 use super::partitions::{PARTITION, read_chunks};
 use super::{Caller, Envelope, InboxAnswer, InboxService};
-use crate::host::{Host, HostError, ReadDone};
+use crate::host::{Gate, Host, HostError, ReadDone};
 use crate::kv::Scan;
 use crate::services::context::Context;
 use crate::services::dist::{DistService, Requester, Route};
@@ -61,6 +61,16 @@ impl InboxService {
 
     pub(crate) fn table(&self, cx: &Context, range: RangeIdx) -> &InboxTable {
         &self.ranges[cx.layout.local(range)].machine
+    }
+
+    /// For changes that have no effects.
+    pub(crate) fn table_mut(&mut self, cx: &Context, range: RangeIdx) -> &mut InboxTable {
+        &mut self.ranges[cx.layout.local(range)].machine
+    }
+
+    /// The gate that opens when all changes of a range so far are durable.
+    pub(crate) fn next_gate(&mut self, cx: &Context, range: RangeIdx) -> Gate {
+        cx.host.as_ref().map(|host| self.ranges[cx.layout.local(range)].next_gate(host)).unwrap_or_default()
     }
 
     /// Reads a range that is not replicated from storage. Blocks.

@@ -106,6 +106,12 @@ impl InboxRequest {
         }
     }
 
+    /// Whether it waits while its range is in transfer, because a second execution could have another result. The
+    /// other requests go on, since open work needs them to finish.
+    pub(super) const fn waits_for_transfer(&self) -> bool {
+        !matches!(self, Self::Step { .. } | Self::ForgetOrigins { .. } | Self::Reattach { .. } | Self::Commit { .. })
+    }
+
     /// Executes the request.
     pub(super) fn apply(
         self,

@@ -48,11 +48,17 @@ impl Announcer {
         }
     }
 
+    pub(super) fn peers(&self) -> impl Iterator<Item = Peer> {
+        self.peers.keys().copied()
+    }
+
+    pub(super) fn pass_on(&self, cx: &mut Context, message: &Remote) {
+        self.peers().for_each(|peer| cx.out.send_remote(peer.via(), None, message));
+    }
+
     pub(super) fn announce_end(&mut self, cx: &mut Context, range: RangeIdx, term: u64) {
-        for peer in self.peers.keys() {
-            cx.out.send_remote(peer.via(), None, &Remote::Ends { range: range.0, term });
-        }
-        self.ends.insert((range, term), self.peers.keys().copied().collect());
+        self.pass_on(cx, &Remote::Ends { range: range.0, term });
+        self.ends.insert((range, term), self.peers().collect());
         self.confirm_ends(cx);
     }
 

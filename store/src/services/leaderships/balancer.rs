@@ -1,11 +1,12 @@
 //! Moves replicas and leaderships of the ranges that this shard leads, as [`placement`](super::placement) plans it.
 //!
-//! A range that changes its leader gets the broadcasts that wait for it again, and its sessions may get them twice. So
-//! a shard on which broadcasts wait tells all shards of the cluster, and their leaders stay where they are.
+//! A transfer waits for the broadcasts of its range, and holds other messages meanwhile. So a shard on which broadcasts
+//! wait tells all shards of the cluster, and their leaders stay where they are.
 
 use super::LeadershipMessage;
 use super::allowance::Allowance;
 use super::placement::{LAG_MAX, Move, attainable, hosts, is_placed, next_step, preferred_leader, trusted_lag, wanted};
+use super::transfers::{Transfers, Urgency};
 use super::warmth::{self, ColdNodes};
 use crate::host::Host;
 use crate::services::context::Context;
@@ -36,6 +37,7 @@ pub(crate) struct Balancer {
     /// When the last report of broadcasts, from any shard of the cluster, lapses.
     fans_out_until: Instant,
     pub(super) cold: ColdNodes,
+    pub(crate) transfers: Transfers,
     /// Ranges that an operator wants this node to lead, until a node joins, leaves or changes.
     pinned: BTreeSet<RangeIdx>,
 }
@@ -115,7 +117,7 @@ impl Balancer {
         warmth::report(cx, dist);
         if is_slow(cx) {
             // Clients already wait for these ranges, so all may move at once. A draining node would pass them on.
-            self.hand_over(cx, now, |node| node.is_well && !node.duties.is_draining);
+            self.hand_over(cx, now, Urgency::Immediate, |node| node.is_well && !node.duties.is_draining);
         }
         let led: Vec<_> = led.map(|range| (range, inbox.table(cx, range).totals().inboxes)).collect();
         let Some(host) = &mut cx.host else { return };
@@ -151,7 +153,7 @@ impl Balancer {
             }
             let is_cold = |step: &Move| matches!(step, Move::Transfer(to) if self.cold.contains(now, *to));
             if let Some(step) = step.filter(|step| !is_cold(step) && allowance.take(step, members, sessions)) {
-                execute(host, now, id, &step);
+                execute(host, &mut self.transfers, now, nodes, range, &step);
             }
         }
         cx.metrics.ranges_moving.set(moving);
@@ -164,7 +166,7 @@ impl Balancer {
 
     fn allowance(&self, now: Instant, nodes: &Nodes, led: usize, filling: usize) -> Allowance {
         let mut allowance = Allowance::new(led, filling);
-        if self.waits_for_fanouts(now, nodes) {
+        if self.waits_for_fanouts(now, nodes) || self.transfers.is_resting(now) && !nodes.my_duties().is_draining {
             allowance.forbid_transfers();
         }
         if now.since(self.joined_at) < JOINS_GATHERED_FOR {
@@ -178,9 +180,10 @@ impl Balancer {
 
     /// Transfers every leadership of this shard to a voter that `may_lead`. It prefers healthy nodes, then those that
     /// are nearly up to date, then warm ones.
-    pub(crate) fn hand_over(&self, cx: &mut Context, now: Instant, may_lead: impl Fn(&Node) -> bool) {
-        let Some(host) = &mut cx.host else { return };
-        for id in cx.layout.local_ranges().map(inbox_id) {
+    pub(crate) fn hand_over(&mut self, cx: &Context, now: Instant, urgency: Urgency, may_lead: impl Fn(&Node) -> bool) {
+        let Some(host) = &cx.host else { return };
+        for range in cx.layout.local_ranges() {
+            let id = inbox_id(range);
             let Some(members) = host.membership(id) else { continue };
             let voters = cx.links.nodes().others.iter().filter(|node| members.is_voter(node.id) && may_lead(node));
             // Only a leader knows lags, so a range that is led elsewhere has no candidates.
@@ -189,17 +192,15 @@ impl Balancer {
                 Some((!node.is_well, lag > LAG_MAX, self.cold.contains(now, node.id), lag, node.id))
             });
             // Without a candidate, the other voters hold an election once this node stops responding.
-            if let Some((.., to)) = candidates.min()
-                && let Err(error) = host.transfer_leadership(now, id, to)
-            {
-                tracing::debug!(range = %id, heir = %to, %error, "the leadership of a range could not be transferred");
+            if let Some((.., heir)) = candidates.min() {
+                self.transfers.begin(now, range, heir, urgency);
             }
         }
     }
 }
 
 /// Whether this node should lead nothing. The shard knows of a full or stalled disk before the verdict arrives.
-fn is_slow(cx: &Context) -> bool {
+pub(crate) fn is_slow(cx: &Context) -> bool {
     cx.links.nodes().state == State::Slow || cx.host.as_ref().is_some_and(Host::is_impaired)
 }
 
@@ -209,19 +210,18 @@ fn is_filling(host: &Host, nodes: &Nodes, id: RangeId) -> bool {
     host.membership(id).is_some_and(|members| members.learners.iter().any(is_behind))
 }
 
-fn execute(host: &mut Host, now: Instant, id: RangeId, step: &Move) {
-    let outcome = match step {
-        Move::Change(target) => host.change_membership(now, id, target.clone()).map_err(|error| error.to_string()),
-        Move::Transfer(to) => host.transfer_leadership(now, id, *to).map_err(|error| error.to_string()),
-    };
-    match outcome {
-        Ok(()) => tracing::info!(range = %id, ?step, "replicas move"),
-        // The next run tries again.
-        Err(error) => tracing::debug!(range = %id, ?step, error, "replicas cannot move yet"),
+fn execute(host: &mut Host, transfers: &mut Transfers, now: Instant, nodes: &Nodes, range: RangeIdx, step: &Move) {
+    let id = inbox_id(range);
+    match step {
+        _ if transfers.heir(range).is_some() => return,
+        Move::Transfer(heir) if nodes.my_duties().is_draining => transfers.begin(now, range, *heir, Urgency::Required),
+        Move::Transfer(heir) => transfers.begin(now, range, *heir, Urgency::Optional),
+        Move::Change(target) => {
+            if let Err(error) = host.change_membership(now, id, target.clone()) {
+                // The next run tries again.
+                return tracing::debug!(range = %id, ?step, %error, "replicas cannot move yet");
+            }
+        }
     }
-}
-
-/// Whether no leadership transfer is in progress.
-pub(crate) fn is_handed_over(cx: &Context) -> bool {
-    cx.host.as_ref().is_none_or(|host| !cx.layout.local_ranges().any(|range| host.is_transferring(inbox_id(range))))
+    tracing::info!(range = %id, ?step, "replicas move");
 }

@@ -14,6 +14,12 @@ pub enum LeadershipMessage {
     Ended { range: RangeIdx, term: u64 },
     /// All peers whose links arrive at the sender have dropped it too.
     Confirmed { range: RangeIdx, term: u64 },
+    /// To all shards: this node prepares the transfer of the range. Answered by `Settled`.
+    Hold { range: RangeIdx, round: u64 },
+    /// The sender and its peers hold their messages for the range, and none is on the way.
+    Settled { range: RangeIdx, round: u64 },
+    /// To all shards: this node keeps the range after all.
+    Release { range: RangeIdx },
     /// To all shards: drop the announcements of a dead node. Answered by `Forgotten`.
     Forget { node: NodeIdx },
     /// The sender has dropped them.

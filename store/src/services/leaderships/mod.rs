@@ -24,6 +24,8 @@
 //!   (`Inbox::followed_by`). If they were for the range, they went to the previous leader too.
 //! - When an announcement ends or is superseded, all messages for the range that are in flight to that node fail at
 //!   once. Later messages go to the new leader, after the retries.
+//!
+//! A planned change of leader needs no retries: see [`transfers`].
 
 mod allowance;
 mod announcer;
@@ -31,17 +33,20 @@ mod balancer;
 mod cleanup;
 mod coverage;
 mod frames;
+mod holds;
 mod lifecycle;
 mod message;
 mod placement;
 mod table;
+mod transfers;
 mod warmth;
 
-pub(crate) use balancer::is_handed_over;
+pub(crate) use balancer::is_slow;
 pub(crate) use frames::route_frame;
 pub use lifecycle::FindTenant;
 pub(crate) use message::LeadershipMessage;
 pub(crate) use placement::{first_leader, founding};
+pub(crate) use transfers::Urgency;
 
 use super::context::{Context, Layout};
 use super::dist::{DistService, Requester, Route};
@@ -58,8 +63,10 @@ use bifro_core::ids::{ConnRef, NodeIdx, RangeIdx, ShardId};
 use bifro_core::nodes::Nodes;
 use bifro_core::ports::Via;
 use bifro_core::time::{Instant, earlier};
+use bifro_core::timing::TRANSFER_CHECK_INTERVAL;
 use cleanup::Cleanup;
 use coverage::Coverage;
+use holds::Holds;
 use lifecycle::Lifecycle;
 use std::sync::Arc;
 use table::LeaderTable;
@@ -74,6 +81,9 @@ pub(crate) struct Leaderships {
     lifecycle: Lifecycle,
     cleanup: Cleanup,
     balancer: Balancer,
+    pub(crate) holds: Holds,
+    /// When transfers and holds are next checked, if there are any.
+    check_at: Instant,
 }
 
 impl Leaderships {
@@ -93,6 +103,8 @@ impl Leaderships {
             lifecycle: Lifecycle::new(layout, find_tenant, fatal, cells),
             cleanup: Cleanup::default(),
             balancer: Balancer::default(),
+            holds: Holds::default(),
+            check_at: Instant::default(),
         }
     }
 
@@ -197,11 +209,49 @@ impl Leaderships {
         dist: &mut DistService,
         range: RangeIdx,
     ) {
+        self.balancer.transfers.end(cx, range);
         if let Some(term) = self.lifecycle.step_down(cx, inbox, range) {
             let routes = inbox.retire(cx, dist, range);
             dist.ranges(cx).expect("leaderships come with ranges").step_down(range);
             self.cleanup.end_leadership(cx, now, range, term, routes);
         }
+    }
+
+    /// Whether this shard gives a leadership away.
+    pub(crate) fn is_transferring(&self) -> bool {
+        !self.balancer.transfers.is_empty()
+    }
+
+    /// Whether this shard takes part in a transfer, as the leader or as a sender.
+    #[inline]
+    pub(crate) fn has_transfers(&self) -> bool {
+        self.is_transferring() || !self.holds.ranges().is_empty()
+    }
+
+    /// Call it when the driver has handled all completions.
+    pub(crate) fn advance_holds(&mut self, cx: &mut Context, now: Instant, inbox: &mut InboxService) {
+        self.check_at = now + TRANSFER_CHECK_INTERVAL;
+        self.holds.advance(cx, now, inbox, &self.table, &self.announcer);
+    }
+
+    /// Call it when the effects of all durable changes are carried out.
+    pub(crate) fn advance_transfers(
+        &mut self,
+        cx: &mut Context,
+        now: Instant,
+        inbox: &mut InboxService,
+        dist: &mut DistService,
+    ) {
+        // A transfer that has succeeded must not be taken for one that has failed.
+        self.follow_host(cx, now, inbox, dist);
+        self.balancer.transfers.advance(cx, now, inbox);
+    }
+
+    fn hold(&mut self, now: Instant, inbox: &mut InboxService, range: RangeIdx, leader: NodeIdx, round: u64) {
+        let Some(term) = self.table.term_of(range, leader) else { return };
+        let peers = self.announcer.peers().filter(|_| leader == NodeIdx::HERE).collect();
+        self.holds.begin(now, (range, leader, term), round, peers);
+        inbox.client().hold(range);
     }
 
     /// Whether [`Self::open_loaded`] has work.
@@ -271,6 +321,15 @@ impl Leaderships {
                 }
             }
             LeadershipMessage::Confirmed { range, term } => self.cleanup.handle_confirmed(range, term),
+            LeadershipMessage::Hold { range, round } => {
+                self.announcer.pass_on(cx, &Remote::Hold { range: range.0, round });
+                self.hold(now, inbox, range, NodeIdx::HERE, round);
+            }
+            LeadershipMessage::Settled { range, round } => self.balancer.transfers.handle_settled(range, round),
+            LeadershipMessage::Release { range } => {
+                self.announcer.pass_on(cx, &Remote::Release { range: range.0 });
+                self.holds.release(range, NodeIdx::HERE);
+            }
             LeadershipMessage::Forget { node } => {
                 // The sender may learn late that a node was wrongly declared dead. If the node is back, it would not
                 // repeat the announcements it has made since. If this shard is the late one, it learns next that the
@@ -282,13 +341,7 @@ impl Leaderships {
             }
             LeadershipMessage::Forgotten { node } => self.cleanup.handle_forgotten(cx, dist, node),
             LeadershipMessage::OwnersLost { node, shard } => {
-                let is_lost = |conn: ConnRef| conn.node == node && shard.is_none_or(|shard| conn.shard == shard);
-                let may_reattach = shard.is_some();
-                for range in self.lifecycle.ranges_with_table(cx.layout) {
-                    inbox.call(cx, dist, range, |table, _, effects| {
-                        table.lose_owners(now, is_lost, may_reattach, effects);
-                    });
-                }
+                self.lose_owners(cx, now, inbox, dist, (node, shard));
                 // A link that has replaced this one at another shard may have reattached those owners already.
                 if let Some(shard) = shard {
                     cx.out.broadcast(LeadershipMessage::OwnersExpected { peer: Peer { node, shard }, ended_at: from });
@@ -309,6 +362,24 @@ impl Leaderships {
         }
     }
 
+    /// The connections of one shard of a node may reattach. Those of a whole node have died with it.
+    fn lose_owners(
+        &self,
+        cx: &mut Context,
+        now: Instant,
+        inbox: &mut InboxService,
+        dist: &mut DistService,
+        (node, shard): (NodeIdx, Option<ShardId>),
+    ) {
+        let is_lost = |conn: ConnRef| conn.node == node && shard.is_none_or(|shard| conn.shard == shard);
+        let may_reattach = shard.is_some();
+        for range in self.lifecycle.ranges_with_table(cx.layout) {
+            inbox.call(cx, dist, range, |table, _, effects| {
+                table.lose_owners(now, is_lost, may_reattach, effects);
+            });
+        }
+    }
+
     /// Handles an announcement or an acknowledgement from another node. Call [`acknowledge`] afterwards.
     pub(crate) fn receive_remote(
         &mut self,
@@ -326,6 +397,11 @@ impl Leaderships {
                 self.table.remove(cx, now, inbox, RangeIdx(range), node, term);
             }
             (Via::From(node, shard), Remote::Follows) => self.announcer.handle_follows(Peer { node, shard }),
+            (Via::To(node), &Remote::Hold { range, round }) => self.hold(now, inbox, RangeIdx(range), node, round),
+            (Via::To(node), &Remote::Release { range }) => self.holds.release(RangeIdx(range), node),
+            (Via::From(node, shard), &Remote::Settled { range, round }) => {
+                self.holds.peer_settled(Peer { node, shard }, RangeIdx(range), round);
+            }
             (Via::From(..), Remote::FansOut) => cx.out.broadcast(LeadershipMessage::FansOut),
             (Via::From(node, _), Remote::Cold) => {
                 if let Some(node) = cx.links.nodes().get(node).map(|node| node.id) {
@@ -375,7 +451,8 @@ impl Leaderships {
         if self.has_loaded() {
             return Some(Instant::default());
         }
-        earlier(self.cleanup.next_timeout(), Some(self.balancer.next_timeout()))
+        let check = self.has_transfers().then_some(self.check_at);
+        earlier(earlier(self.cleanup.next_timeout(), check), Some(self.balancer.next_timeout()))
     }
 
     pub(crate) fn handle_timeout(
@@ -411,7 +488,11 @@ pub(crate) fn acknowledge(cx: &mut Context, via: Via, message: &Remote) -> bool 
     match (via, message) {
         (Via::To(_), Remote::Leads { .. }) => cx.out.send_remote(via, None, &Remote::Follows),
         (Via::To(_), &Remote::Ends { range, term }) => cx.out.send_remote(via, None, &Remote::Ended { range, term }),
-        (Via::From(..), Remote::Follows | Remote::Ended { .. } | Remote::FansOut | Remote::Cold) => {}
+        (
+            Via::From(..),
+            Remote::Follows | Remote::Ended { .. } | Remote::FansOut | Remote::Cold | Remote::Settled { .. },
+        )
+        | (Via::To(_), Remote::Hold { .. } | Remote::Release { .. }) => {}
         _ => return false,
     }
     true

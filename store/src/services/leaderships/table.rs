@@ -80,6 +80,11 @@ impl LeaderTable {
         self.entries.get(range.index())?.leader()
     }
 
+    /// The term that a node has announced for a range, and has not taken back.
+    pub(super) fn term_of(&self, range: RangeIdx, node: NodeIdx) -> Option<u64> {
+        Some(self.entries.get(range.index())?.announced_by(node)?.term)
+    }
+
     /// The number of ranges without a leader.
     #[inline]
     pub(crate) const fn unled(&self) -> usize {

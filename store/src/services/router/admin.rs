@@ -1,9 +1,9 @@
 //! Executes admin commands on the ranges of a shard. Every shard of the node gets every command, maybe twice.
 
 use crate::services::RangeServices;
+use crate::services::leaderships::{Urgency, is_slow};
 use crate::services::ranges::inbox_id;
 use bifro_core::ids::{NodeId, RangeId, RangeIdx, RangeKind};
-use bifro_core::nodes::State;
 use bifro_core::ranges::{Held, RangeAnswer, RangeCommand, ReplicaReport};
 use bifro_core::time::Instant;
 use bifro_raft::{Membership, Poll, Term, TransferError};
@@ -57,7 +57,7 @@ impl RangeServices {
 
     /// Transfers the leadership to `to`. If that is this node, pins the range here instead.
     fn lead(&mut self, now: Instant, range: RangeIdx, to: NodeId) -> Result<(), String> {
-        let (Some(leaderships), Some(host)) = (&mut self.leaderships, &mut self.cx.host) else {
+        let (Some(leaderships), Some(host)) = (&mut self.leaderships, &self.cx.host) else {
             return Err("this node is alone: no other node can lead its ranges".to_owned());
         };
         let (id, nodes) = (inbox_id(range), self.cx.links.nodes());
@@ -69,7 +69,7 @@ impl RangeServices {
         if !is_here && !nodes.lives(to) {
             return Err(format!("{to} does not live"));
         }
-        let is_well = if is_here { nodes.state == State::Well && !host.is_impaired() } else { nodes.is_well(to) };
+        let is_well = if is_here { nodes.state.works() && !is_slow(&self.cx) } else { nodes.is_well(to) };
         if !is_well {
             return Err(format!("{to} is impaired, and would give {id} away at once: `bifroctl cluster` says why"));
         }
@@ -77,11 +77,18 @@ impl RangeServices {
         if is_here {
             return Ok(());
         }
-        match host.transfer_leadership(now, id, to) {
+        let transfers = &mut leaderships.balancer_mut().transfers;
+        let error = match (host.leader(id), transfers.heir(range)) {
             // The command is a duplicate.
-            Err(TransferError::NotLeader { leader: Some(leader) }) if leader == to => Ok(()),
-            outcome => outcome.map_err(|error| format!("{id} is not handed over to {to}: {error}")),
-        }
+            (Some(leader), _) if leader == to => return Ok(()),
+            (leader, _) if leader != Some(nodes.me) => TransferError::NotLeader { leader },
+            (_, Some(heir)) if heir != to => TransferError::Transferring { to: heir },
+            _ => {
+                transfers.begin(now, range, to, Urgency::Required);
+                return Ok(());
+            }
+        };
+        Err(format!("{id} is not handed over to {to}: {error}"))
     }
 
     /// Makes this node the only voter. The sender has checked that a majority of the voters is declared lost or is

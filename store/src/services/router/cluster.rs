@@ -141,6 +141,8 @@ impl RangeServices {
             (Recipient::Leaderships, _, None, message) => {
                 if let Some(leaderships) = &mut self.leaderships {
                     leaderships.receive_remote(cx, now, &mut self.inbox, via, &message);
+                } else if let Remote::Hold { range, round } = message {
+                    cx.out.send_remote(via, None, &Remote::Settled { range, round });
                 }
                 leaderships::acknowledge(cx, via, &message)
             }

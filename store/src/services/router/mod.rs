@@ -13,11 +13,12 @@ mod ports;
 pub use open::Placement;
 
 use super::dist::{Added, RangeEvent, Requester};
+use super::leaderships::Urgency;
 use super::leases::LeaseMessage;
 use super::links::Peer;
 use super::mutation::Mutation;
 use super::wire::Remote;
-use super::{Message, RangeServices, leaderships};
+use super::{Message, RangeServices};
 use crate::host::Host;
 use bifro_core::admin::StoreCommand;
 use bifro_core::ids::{RangeId, RangeIdx, RangeKind, ShardId, TenantIdx};
@@ -103,6 +104,10 @@ impl Services for RangeServices {
         if !self.turn.is_touched && self.turn.is_recovered {
             return false;
         }
+        if let Some(leaderships) = self.leaderships.as_mut().filter(|leaderships| leaderships.has_transfers()) {
+            leaderships.advance_holds(&mut self.cx, now, &mut self.inbox);
+            self.run_local(now);
+        }
         if let Some(leaderships) = &mut self.leaderships {
             leaderships.open_loaded(&mut self.cx, now, &mut self.inbox, &mut self.dist);
         }
@@ -112,6 +117,10 @@ impl Services for RangeServices {
         }
         self.release_durable(now);
         self.inbox.settle_fanouts(&self.cx);
+        if let Some(leaderships) = self.leaderships.as_mut().filter(|leaderships| leaderships.is_transferring()) {
+            leaderships.advance_transfers(&mut self.cx, now, &mut self.inbox, &mut self.dist);
+            self.run_local(now);
+        }
         if let Some(host) = &mut self.cx.host {
             self.inbox.record(host);
             self.retain.record(host);
@@ -211,13 +220,20 @@ impl Services for RangeServices {
 
     fn hand_over(&mut self, now: Instant) {
         if let Some(leaderships) = &mut self.leaderships {
-            leaderships.balancer_mut().hand_over(&mut self.cx, now, |_| true);
+            leaderships.balancer_mut().hand_over(&self.cx, now, Urgency::Required, |_| true);
         }
         self.run_local(now);
     }
 
     fn is_handed_over(&self) -> bool {
-        leaderships::is_handed_over(&self.cx)
+        self.leaderships.as_ref().is_none_or(|leaderships| !leaderships.is_transferring())
+    }
+
+    fn range_settled(&mut self, token: u64) {
+        self.turn.is_touched = true;
+        if let Some(leaderships) = &mut self.leaderships {
+            leaderships.holds.driver_settled(token);
+        }
     }
 
     fn operate(&mut self, now: Instant, command: RangeCommand) -> RangeAnswer {
@@ -258,6 +274,7 @@ impl Services for RangeServices {
             has_earlier_release: self.cx.links.has_earlier_release(),
             leads: table.map_or(&[], |table| table.leads()),
             leads_version: table.map_or(0, |table| table.changes()),
+            transfers: self.leaderships.as_ref().map_or(&[], |leaderships| leaderships.holds.ranges()),
             unsynced: self.leases.unsynced(),
             inbox_ranges: self.cx.layout.ranges,
         }

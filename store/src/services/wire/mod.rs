@@ -99,6 +99,13 @@ pub(crate) enum Remote {
     RangeRequests { notes: Vec<Note<Request>> },
     /// Back: the same.
     RangeReplies { notes: Vec<Note<Reply>> },
+    /// Back: the sender prepares the transfer of a range. Answered by `Settled`. This and all later messages need
+    /// [`Dialect::Transfers`].
+    Hold { range: u16, round: u64 },
+    /// The sender holds its messages for the range, and none is on the way.
+    Settled { range: u16, round: u64 },
+    /// Back: the sender keeps the range after all.
+    Release { range: u16 },
 }
 
 /// The part of the services that handles a [`Remote`].
@@ -121,7 +128,11 @@ impl Remote {
     /// The dialect of a message that older nodes can do without. Other messages are newer than [`Dialect::First`] only
     /// where their senders have checked the link.
     pub(crate) const fn needs(&self) -> Dialect {
-        if matches!(self, Self::FansOut | Self::Cold) { Dialect::Load } else { Dialect::First }
+        match self {
+            Self::FansOut | Self::Cold => Dialect::Load,
+            Self::Hold { .. } | Self::Settled { .. } | Self::Release { .. } => Dialect::Transfers,
+            _ => Dialect::First,
+        }
     }
 
     /// Whether it may overtake earlier messages, so that a backlog does not look like a silence.
@@ -167,6 +178,9 @@ impl Remote {
             | Self::Ended { .. }
             | Self::Follows
             | Self::FansOut
+            | Self::Hold { .. }
+            | Self::Settled { .. }
+            | Self::Release { .. }
             | Self::Cold => Recipient::Leaderships,
             Self::Raft { .. } => Recipient::Host,
         }

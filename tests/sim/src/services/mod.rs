@@ -23,6 +23,7 @@ mod health;
 mod invariants;
 mod links;
 mod listener;
+mod maintenance;
 mod membership;
 mod messages;
 mod mqtt;

@@ -46,11 +46,13 @@ pub enum Script {
     AheadOfTheDisk,
     /// One node has a closed port, a stuck shard, packet loss or a slow disk. The others go on while that lasts.
     SickNode,
+    /// Leaders move all the time, and a node is drained. Nothing is lost, repeated, reordered, refused or late.
+    Maintenance,
 }
 
 impl Script {
     /// Every script, with its name on the command line.
-    pub const ALL: [(Self, &'static str); 8] = [
+    pub const ALL: [(Self, &'static str); 9] = [
         (Self::OneOfThree, "one-of-three"),
         (Self::TwoOfFive, "two-of-five"),
         (Self::BeyondACut, "beyond-a-cut"),
@@ -59,6 +61,7 @@ impl Script {
         (Self::InOrder, "in-order"),
         (Self::AheadOfTheDisk, "ahead-of-the-disk"),
         (Self::SickNode, "sick-node"),
+        (Self::Maintenance, "maintenance"),
     ];
 
     /// Its name on the command line.
@@ -71,6 +74,7 @@ impl Script {
         let (nodes, ranges) = match self {
             Self::TwoOfFive => (5, 40),
             Self::OneOfThree => (3, 12),
+            Self::Maintenance => (3 + seed as usize % 2, 6),
             // With one range, a node that is cut off may lead all there are.
             Self::BeyondACut if seed.is_multiple_of(2) => (3, 1),
             Self::BeyondACut => (5, 10),
@@ -91,6 +95,7 @@ impl Script {
             Self::BeyondAHiccup => subscribe_beyond_a_cut(simulation, Login::transient(ConnId(0)), HICCUP),
             Self::SickNode => super::sick::healthy_nodes_go_on(simulation, seed),
             Self::TakenForDead => nodes_take_each_other_for_dead(simulation),
+            Self::Maintenance => super::maintenance::nobody_notices(simulation),
             Self::InOrder => super::order::packets_take_effect_in_order(simulation),
             Self::AheadOfTheDisk => super::ahead::acknowledged_messages_outlive_a_kill(simulation),
         }
@@ -247,7 +252,12 @@ impl Simulation {
         if let ToClient::Message { packet_id: packet_id @ 1.., mark } = what
             && mark.publisher != IGNORED
         {
-            self.send_to_server(conn, ToServer::Acknowledge { packet_id, once: false });
+            self.send_to_server(conn, ToServer::Acknowledge { packet_id, once: mark.once });
+        }
+        match what {
+            ToClient::Released { packet_id } => self.send_to_server(conn, ToServer::Complete { packet_id }),
+            ToClient::Received { packet_id, taken: true } => self.send_to_server(conn, ToServer::Release { packet_id }),
+            _ => {}
         }
         let now = self.now();
         self.heard.entry(conn).or_default().push((now, what));

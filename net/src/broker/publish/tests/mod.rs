@@ -4,6 +4,7 @@ mod exactly_once;
 mod groups;
 mod ranges;
 mod routing;
+mod transfers;
 
 use super::message::Peer;
 use super::retry::RETRY_INTERVAL;
@@ -63,6 +64,7 @@ fn describe(effect: Effect<'_>) -> String {
         Effect::CloseUnanswered(_) => "close: unanswered".into(),
         Effect::RemoveWill(_) => "remove will".into(),
         Effect::RemoveHandedBack(_) => "remove handed back".into(),
+        Effect::RangeSettled(token) => format!("settled {token}"),
         Effect::WillDone(_) => "will done".into(),
         Effect::Resume(_) => "resume".into(),
         Effect::Detach(departure) => format!("detach with {:?}", departure.state.received_qos2),
@@ -205,6 +207,7 @@ impl Bench {
                 has_earlier_release: false,
                 leads: &[],
                 leads_version: 0,
+                transfers: &[],
                 unsynced: &[],
                 inbox_ranges: 2,
             },

@@ -1,0 +1,129 @@
+//! Prepares a table for a planned change of leader, so that its records are all that it has.
+//!
+//! Queued QoS 0 messages and unfinished lookups of retained messages have no records. They get some for the transfer
+//! alone: the next leader takes them back into memory, and deletes the records before it answers anybody.
+
+use super::accounts::{Key, Kind, key};
+use super::handover::Overtaken;
+use super::queue::{Resident, Stored};
+use super::queued_bytes;
+use super::session::{Activity, Inbox};
+use super::table::InboxTable;
+use crate::limits::TRANSFERRED_QOS0_BYTES_MAX;
+use crate::record::{Reader, RecordError, Writer};
+use alloc::boxed::Box;
+use alloc::vec::Vec;
+use bifro_core::ids::{InboxSeq, RangeIdx};
+use bifro_core::ports::{OpenLookup, RetainedRest};
+
+/// A transfer that is being prepared.
+#[derive(Debug, Default)]
+pub(super) struct Transfer {
+    /// The records that exist for it alone.
+    written: Vec<Key>,
+}
+
+impl InboxTable {
+    /// Leaves further wills, expiries and hand-backs to the next leader.
+    pub fn pause_for_transfer(&mut self) {
+        self.transfer.get_or_insert_default();
+    }
+
+    /// Whether a will or a handed-back message is on its way to its receivers.
+    pub fn is_sending(&self) -> bool {
+        self.inboxes.iter().any(|inbox| inbox.activity.is_will_waiting || inbox.is_handing_back())
+    }
+
+    /// Writes all that is only in memory. Returns the number of QoS 0 messages beyond
+    /// [`TRANSFERRED_QOS0_BYTES_MAX`]. Connected clients come first.
+    pub fn write_for_transfer(&mut self) -> u64 {
+        let Transfer { written } = self.transfer.get_or_insert_default();
+        let (mut room, mut dropped) = (TRANSFERRED_QOS0_BYTES_MAX, 0);
+        let sessions = |has_owner| self.inboxes.iter().filter(move |inbox| inbox.has_owner() == has_owner);
+        for inbox in sessions(true).chain(sessions(false)).filter(|inbox| !inbox.has_ended()) {
+            let (waiting, before) = (&inbox.queue.content.waiting_qos0, written.len());
+            for &seq in waiting {
+                let resident = inbox.queue.entry(seq).and_then(|queued| queued.resident.as_deref());
+                let resident = resident.expect("QoS 0 is never paged out");
+                let Some(left) = room.checked_sub(queued_bytes(&resident.message.message)) else { break };
+                room = left;
+                self.accounts.put_resident(inbox.slot, seq, resident, Stored::Inline);
+                written.push(key(Kind::Queued, Some(inbox.slot), &seq.0.to_be_bytes()));
+            }
+            dropped += (waiting.len() - (written.len() - before)) as u64;
+            let is_owed = !inbox.activity.lookups.is_empty() || !inbox.activity.overtaken.is_empty();
+            if let Some(changes) = self.accounts.changes.as_mut().filter(|_| is_owed) {
+                let key = key(Kind::Lookups, Some(inbox.slot), &[]);
+                changes.put(&key, false, |out| write_lookups(&mut Writer::begin(out), &inbox.activity));
+                written.push(key);
+            }
+        }
+        if let Some(changes) = &mut self.accounts.changes {
+            changes.hasten();
+        }
+        dropped
+    }
+
+    /// This leader goes on after all.
+    pub fn cancel_transfer(&mut self) {
+        self.transfer.take().unwrap_or_default().written.iter().for_each(|key| self.delete_transferred(key));
+    }
+
+    pub(super) fn delete_transferred(&mut self, key: &[u8]) {
+        if let Some(changes) = &mut self.accounts.changes {
+            changes.delete(key);
+        }
+    }
+}
+
+impl Inbox {
+    /// Takes the QoS 0 messages that the last leader has written. Call it after [`Self::restore`], because they are
+    /// never in flight.
+    pub(super) fn take_transferred(&mut self, messages: Vec<(InboxSeq, Resident)>) {
+        let end = self.queue.end();
+        for (seq, Resident { message, shared }) in messages {
+            self.queue.put(seq, None, message, shared, Stored::Nowhere);
+        }
+        self.queue.skip_to(end);
+        self.rewind();
+    }
+}
+
+fn write_lookups(writer: &mut Writer<'_>, activity: &Activity) {
+    writer.count(activity.lookups.len());
+    for OpenLookup { full, rest, cut } in &activity.lookups {
+        writer.bytes(full.as_bytes());
+        writer.u64(cut.map_or(u64::MAX, |seq| seq.0));
+        writer.u8(rest.is_some().into());
+        if let Some(RetainedRest { range, topic, within }) = rest.as_deref() {
+            writer.u16(range.0);
+            writer.bytes(topic.as_bytes());
+            writer.u64(within.0);
+            writer.u64(within.1);
+        }
+    }
+    writer.count(activity.overtaken.len());
+    for Overtaken { topic, by, is_replaced } in &activity.overtaken {
+        writer.bytes(topic.as_bytes());
+        writer.u64(by.start.0);
+        writer.u64(by.end.0);
+        writer.u8((*is_replaced).into());
+    }
+}
+
+pub(super) fn read_lookups(value: &mut Reader<'_>, activity: &mut Activity) -> Result<(), RecordError> {
+    for _ in 0..value.count()? {
+        let (full, cut) = (value.str()?.into(), Some(InboxSeq(value.u64()?)).filter(|seq| seq.0 != u64::MAX));
+        let mut rest = None;
+        if value.flag()? {
+            let (range, topic) = (RangeIdx(value.u16()?), value.str()?.into());
+            rest = Some(Box::new(RetainedRest { range, topic, within: (value.u64()?, value.u64()?) }));
+        }
+        activity.lookups.push(OpenLookup { full, rest, cut });
+    }
+    for _ in 0..value.count()? {
+        let (topic, by) = (value.str()?.into(), InboxSeq(value.u64()?)..InboxSeq(value.u64()?));
+        activity.overtaken.push(Overtaken { topic, by, is_replaced: value.flag()? });
+    }
+    Ok(())
+}
