@@ -223,7 +223,9 @@ impl InboxTable {
         inbox.write_unwritten(&mut self.accounts, effects);
         let mut new = messages.into_iter().skip(present);
         let count = new.len();
-        let is_complete = new.all(|message| inbox.adopt(now, message, &mut self.accounts).is_some());
+        let is_complete = new.all(|message| {
+            inbox.adopt(now, message, &mut self.accounts).inspect(|&seq| inbox.page_out_last(seq)).is_some()
+        });
         inbox.push(now, &mut self.accounts, effects);
         inbox.update_accounts(&mut self.accounts);
         if is_complete { SessionOutcome::Changed(count) } else { SessionOutcome::Refused(PortError::QuotaExceeded) }

@@ -249,7 +249,8 @@ impl Inbox {
         if qos != QoS::AtMostOnce {
             self.write_unwritten(accounts, effects);
         }
-        self.store(now, inbox_message, shared, stored, accounts);
+        let seq = self.store(now, inbox_message, shared, stored, accounts);
+        self.page_out_last(seq);
         self.queue.begin_silence(now);
         self.push(now, accounts, effects);
     }

@@ -248,7 +248,8 @@ impl Inbox {
         })
     }
 
-    /// Queues a message for this session alone, if the tenant's quota allows it.
+    /// Queues a message for this session alone, if the tenant's quota allows it. It stays in memory, because it may be
+    /// in flight.
     pub(super) fn adopt(&mut self, now: Instant, message: InboxMessage, accounts: &mut Accounts) -> Option<InboxSeq> {
         if !self.reserve(queued_bytes(&message.message)) {
             return None;
@@ -274,7 +275,6 @@ impl Inbox {
         if let Some(queued) = self.queue.entry(seq) {
             accounts.put_queued(self.slot, seq, queued);
         }
-        self.page_out_last(seq);
         seq
     }
 

@@ -73,3 +73,24 @@ fn the_next_leader_knows_which_retained_messages_a_session_is_owed() {
     assert_eq!(heir.table.inboxes.occupant(owner.inbox).expect("the session").activity.lookups, lookups);
     assert_eq!(heir.records, before);
 }
+
+#[test]
+fn a_retained_message_in_flight_is_resent_if_the_detach_reaches_the_next_leader() {
+    let mut kept = Kept::new();
+    kept.attach(1, false);
+    let (owner, (mut heir, _)) = (kept.owners["c1"], kept.loaded(NEXT_TERM));
+    let (qos, subscription_ids) = (QoS::AtLeastOnce, Default::default());
+    let sent = InboxMessage {
+        seq: None,
+        message: message("r", qos),
+        qos,
+        retain: true,
+        subscription_ids,
+        check_delivery: false,
+    };
+    let in_flight = vec![(NonZeroU16::MAX, false, Left::Unstored(sent.into()))];
+    let state = DetachState { in_flight, expiry_s: 100, ..DetachState::default() };
+    heir.run(|heir, effects| heir.table.detach(heir.now, TO, owner, &client("c1"), state, effects));
+    let resumed = heir.table.inboxes.occupant(owner.inbox).expect("the session").resumed(RangeIdx(0), true);
+    assert_eq!(resumed.in_flight.iter().map(|it| it.packet_id).collect::<Vec<_>>(), [NonZeroU16::MAX]);
+}
