@@ -190,6 +190,7 @@ impl Leaderships {
             }
             Change::Follows { range, .. } => {
                 let Some(range) = inbox_range(range) else { return };
+                self.balancer.transfers.end(cx, range);
                 self.step_down(cx, now, inbox, dist, range);
             }
             Change::Loaded { range, pairs, is_last } => {
@@ -209,8 +210,8 @@ impl Leaderships {
         dist: &mut DistService,
         range: RangeIdx,
     ) {
-        self.balancer.transfers.end(cx, range);
         if let Some(term) = self.lifecycle.step_down(cx, inbox, range) {
+            self.balancer.transfers.end(cx, range);
             let routes = inbox.retire(cx, dist, range);
             dist.ranges(cx).expect("leaderships come with ranges").step_down(range);
             self.cleanup.end_leadership(cx, now, range, term, routes);

@@ -142,8 +142,8 @@ impl Transfer {
         Some(match self.stage {
             Stage::Electing => return None,
             _ if self.urgency == Urgency::Immediate => self.elect(cx, now),
-            Stage::Wanted if !inbox.serves(cx, range) || !can_all_hold(cx) => self.elect(cx, now),
-            Stage::Wanted => {
+            Stage::Wanted if !can_all_hold(cx) => self.elect(cx, now),
+            Stage::Wanted if inbox.serves(cx, range) => {
                 inbox.table_mut(cx, range).pause_for_transfer();
                 Stage::Pausing
             }
