@@ -58,9 +58,16 @@ fn heals(harm: Harm) {
     let mut publisher = Client::connect(nodes[1].tcp(), V5, "retainer");
     publisher.publish("kept", b"value", AtLeastOnce, true);
     drop(publisher.recv());
-    let mut payloads = Vec::from_iter((0..12).map(|nth| format!("{nth:04}").repeat(20_000)));
-    payloads.iter().for_each(|payload| publish_to_all(&nodes[1], "p", payload));
-    until("tables are written", || nodes[0].dir.join("data/kv/keyspaces/1/v1").exists());
+    let mut payloads = Vec::new();
+    while payloads.len() < 12 || !nodes[0].dir.join("data/kv/keyspaces/1/v1").exists() {
+        assert!(payloads.len() < 60, "no table is written");
+        let payload = format!("{:04}", payloads.len()).repeat(20_000);
+        publish_to_all(&nodes[1], "p", &payload);
+        payloads.push(payload);
+        if payloads.len() >= 12 {
+            std::thread::sleep(PATIENCE / 10);
+        }
+    }
     // The first node has founded the cluster alone, so an empty log would make it the only voter again.
     let mut victim = nodes.remove(0);
     for (repairs, kind) in (1..).zip(["/tables/", ".jnl", ".raftlog", "keyspaces/1/current"]) {

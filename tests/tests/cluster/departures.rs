@@ -45,7 +45,7 @@ fn publish_until(stop: &AtomicBool, name: &str, nodes: &[SocketAddr]) -> Vec<Str
     for n in 0_u64.. {
         let message = format!("{name}.{n}");
         loop {
-            if stop.load(Ordering::Relaxed) {
+            if stop.load(Ordering::Relaxed) && acknowledged.len() >= 30 {
                 return acknowledged;
             }
             let client = client.get_or_insert_with(|| connect(nodes, &mut at, name));
