@@ -230,6 +230,7 @@ mod tests {
             has_earlier_release: false,
             leads: &[],
             leads_version: 0,
+            transfers: &[],
             unsynced: &Vec::from_iter(silent.iter().copied().map(NodeIdx)),
             inbox_ranges: 1,
         };
