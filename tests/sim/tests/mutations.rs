@@ -67,21 +67,20 @@ fn known_seed(name: &str) -> u64 {
     match name {
         "SkipNoting" | "AdmitWhileDraining" | "AnswerAtOnce" | "ConfirmOnLeader" => 1,
         "ConfirmWithoutQuorum" | "PassSubscribe" => 1,
-        "RetryNewestFirst" | "AnswerBeforeDeletions" | "GrantWithoutVoters" | "RouteWithoutLease" => 2,
-        "VouchWithoutQuorum" => 2,
+        "RetryNewestFirst" => 2,
         "AcknowledgeInsteadOfRetry" | "ForwardWithoutOrigin" | "StoreWithoutNote" => 3,
         "MatchNewestFirst" => 4,
         "RouteBeforeRetaining" => 5,
         "StopWithConnections" => 6,
         "SkipInquiry" => 7,
-        "SendQos2Ahead" => 8,
-        "RouteUnsynced" | "ConfirmLostInsertions" => 9,
+        "SendQos2Ahead" | "AnswerBeforeDeletions" => 8,
+        "RouteUnsynced" => 9,
         "GiveWithoutNote" => 12,
-        "DeliverRepetitions" => 18,
+        "DeliverRepetitions" | "GrantWithoutVoters" => 18,
         "AcknowledgeAtDeadline" => 21,
+        "ConfirmLostInsertions" => 28,
         "AcknowledgeLostForwards" => 45,
         "OvertakeRetries" => 58,
-        "ConfirmStepsOfOthers" => 89,
         _ => 0,
     }
 }
@@ -103,6 +102,7 @@ fn script(name: &str) -> Option<services::Script> {
         | "AnswerBeforeDeletions"
         | "SendQos2Ahead"
         | "OvertakeHeldPushes" => Some(services::Script::AheadOfTheDisk),
+        "ConfirmStepsOfOthers" => Some(services::Script::LateSteps),
         "TransferUnprepared" => Some(services::Script::Maintenance),
         "SkipUnledRanges" => Some(services::Script::TwoOfFive),
         _ => None,

@@ -104,6 +104,11 @@ fn clients_do_not_notice_planned_changes_of_leader() {
 }
 
 #[test]
+fn late_steps_of_an_earlier_connection_repeat_no_message() {
+    assert!(run(0..4, &Options { script: Some(Script::LateSteps), ..Options::new(3, 1) }).acknowledged > 0);
+}
+
+#[test]
 fn only_the_side_that_has_missed_messages_disconnects_its_subscribers() {
     assert!(run(0..4, &Options { script: Some(Script::TakenForDead), ..Options::new(3, 1) }).acknowledged > 0);
 }

@@ -48,11 +48,13 @@ pub enum Script {
     SickNode,
     /// Leaders move all the time, and a node is drained. Nothing is lost, repeated, reordered, refused or late.
     Maintenance,
+    /// A node is cut off during a QoS 2 publish, and returns before the client repeats it elsewhere. It comes once.
+    LateSteps,
 }
 
 impl Script {
     /// Every script, with its name on the command line.
-    pub const ALL: [(Self, &'static str); 9] = [
+    pub const ALL: [(Self, &'static str); 10] = [
         (Self::OneOfThree, "one-of-three"),
         (Self::TwoOfFive, "two-of-five"),
         (Self::BeyondACut, "beyond-a-cut"),
@@ -62,6 +64,7 @@ impl Script {
         (Self::AheadOfTheDisk, "ahead-of-the-disk"),
         (Self::SickNode, "sick-node"),
         (Self::Maintenance, "maintenance"),
+        (Self::LateSteps, "late-steps"),
     ];
 
     /// Its name on the command line.
@@ -80,7 +83,7 @@ impl Script {
             Self::BeyondACut => (5, 10),
             Self::BeyondAHiccup => (3, 1),
             Self::SickNode => (if seed.is_multiple_of(2) { 3 } else { 5 }, 10),
-            Self::TakenForDead | Self::InOrder => (3, 6),
+            Self::TakenForDead | Self::InOrder | Self::LateSteps => (3, 6),
             Self::AheadOfTheDisk => (if seed % 4 == 3 { 1 } else { 3 }, 1),
         };
         Simulation::with_settings(seed, Options { nodes, ..options.clone() }, Settings::without_clients(seed, ranges))
@@ -96,6 +99,7 @@ impl Script {
             Self::SickNode => super::sick::healthy_nodes_go_on(simulation, seed),
             Self::TakenForDead => nodes_take_each_other_for_dead(simulation),
             Self::Maintenance => super::maintenance::nobody_notices(simulation),
+            Self::LateSteps => steps_of_an_earlier_connection_come_late(simulation),
             Self::InOrder => super::order::packets_take_effect_in_order(simulation),
             Self::AheadOfTheDisk => super::ahead::acknowledged_messages_outlive_a_kill(simulation),
         }
@@ -240,6 +244,32 @@ fn nodes_take_each_other_for_dead(simulation: &mut Simulation) {
             }
         }
     }
+}
+
+fn steps_of_an_earlier_connection_come_late(simulation: &mut Simulation) {
+    let channel = Channel::of("c");
+    let (subscriber, first) = (simulation.subscribe(0, persistent(0), channel), simulation.log_in(2, persistent(1)));
+    simulation.run_for(Duration::from_secs(1));
+    let mark = Mark { publisher: 0, topic: channel.topic, seq: 0, once: true };
+    simulation.send_to_server(first, ToServer::PublishOnce { mark, packet_id: 1, is_repeated: false });
+    simulation.run_for(Duration::from_micros(400));
+    // The node must return before the deadline of the publish.
+    let until = simulation.now() + Duration::from_secs(3);
+    (0..2).for_each(|to| simulation.world.network.cut(2, to, until));
+    // It may still learn that the message is stored, but cannot record it as received.
+    simulation.run_for(PACE);
+    (0..2).for_each(|from| simulation.world.network.cut(from, 2, until));
+    simulation.run_for(Duration::from_secs(2));
+    let is_answered = simulation.heard_at(first, |packet| matches!(packet, ToClient::Received { .. })).is_some();
+    let second = simulation.log_in(1, persistent(1));
+    simulation.run_for(STABILISATION);
+    if !is_answered {
+        simulation.send_to_server(second, ToServer::PublishOnce { mark, packet_id: 1, is_repeated: true });
+        simulation.world.report.acknowledged += 1;
+    }
+    simulation.run_for(STABILISATION);
+    let copies = simulation.heard[&subscriber].iter().filter(|(_, packet)| matches!(packet, ToClient::Message { .. }));
+    assert_eq!(copies.count(), 1, "a QoS 2 message comes once");
 }
 
 pub(super) fn persistent(number: u64) -> Login {
