@@ -250,7 +250,9 @@ impl Inbox {
             self.write_unwritten(accounts, effects);
         }
         let seq = self.store(now, inbox_message, shared, stored, accounts);
-        self.page_out_last(seq);
+        if stored != Stored::Nowhere {
+            self.page_out_last(seq);
+        }
         self.queue.begin_silence(now);
         self.push(now, accounts, effects);
     }
