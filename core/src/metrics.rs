@@ -175,6 +175,8 @@ metric_cells! {
         links_older: Gauge, "Links that use an older protocol version, because the peer or a relay is not upgraded yet.";
         links_relayed: Gauge, "Shards of other nodes that this shard reaches only through a third node.";
         link_forwarded_bytes: Counter, "Bytes that this node has relayed between two other nodes.";
+        connections_stale: Counter, "Connections that were closed after a freeze of this node, because their CONNECT or \
+            retained message may have been outdated.";
         subscribers_bypassed: Counter, "Subscribers without a persistent session that were disconnected, because other nodes may \
              have acknowledged messages without this node.";
         clock_steps: Counter, "Times the wall clock was set while this node ran, by a second or more.";

@@ -381,6 +381,11 @@ pub enum Completion {
         /// Where [`Retain::find_more`] continues, if there is more.
         rest: Option<Box<RetainedRest>>,
     },
+    /// [`Retain::find`] has failed, because no node with retained messages can be reached.
+    RetainedUnavailable {
+        /// The request.
+        req: ReqId,
+    },
     /// A will's delay is over or its session has expired: publish it on behalf of this client.
     WillDue {
         /// Whose will.

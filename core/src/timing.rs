@@ -19,6 +19,9 @@ pub const ORIGINS_FENCED_FOR: Duration = Duration::from_secs(2 * LINK_LEASE.as_s
 /// A lease on another shard's routes lasts this long from its request. Without a renewal, that node is unsynced.
 pub const ROUTE_LEASE: Duration = Duration::from_millis(900);
 
+/// After a freeze of more than [`ROUTE_LEASE`], what a shard reads for this long may have been sent during the freeze.
+pub const STALE_INPUT_READ_WITHIN: Duration = Duration::from_secs(1);
+
 /// This long after its last grant, a shard knows that the lease is over, even if its clock is a tenth faster than the
 /// holder's. Declaring a killed node dead takes longer, so nobody waits for the lease of such a node.
 pub const ROUTE_LEASE_OVER: Duration = Duration::from_millis(1_000);

@@ -132,7 +132,7 @@ pub struct DetachState {
     pub in_flight: Vec<(core::num::NonZeroU16, bool, Left)>,
     /// Retained messages that were not sent yet, in order.
     pub waiting: Vec<InboxMessage>,
-    /// The lookups of the retained messages behind those. The inbox keeps them in memory only.
+    /// The lookups of the retained messages behind those. The inbox keeps their progress in memory only.
     pub lookups: Vec<OpenLookup>,
     /// Will to publish when its delay is over or the session ends, whichever comes first [MQTT5-3.1.3-9].
     pub will: Option<(core::time::Duration, Arc<Message>)>,
@@ -164,8 +164,20 @@ pub trait Inbox {
     /// The connection has gone; the session stays for its expiry interval.
     fn detach(&mut self, now: Instant, req: ReqId, owner: InboxOwner<'_>, state: DetachState);
 
-    /// Adds or replaces a subscription (full filter as the client wrote it).
-    fn subscribe(&mut self, now: Instant, req: ReqId, owner: InboxOwner<'_>, filter: &str, options: SubOptions);
+    /// Adds or replaces a subscription (full filter as the client wrote it). If it `wants_retained` messages, a durable
+    /// inbox stores that they are owed. Should the connection vanish, the next one gets an [`OpenLookup`].
+    fn subscribe(
+        &mut self,
+        now: Instant,
+        req: ReqId,
+        owner: InboxOwner<'_>,
+        filter: &str,
+        options: SubOptions,
+        wants_retained: bool,
+    );
+
+    /// The client has all retained messages that were owed. There is no completion.
+    fn commit_retained(&mut self, now: Instant, owner: InboxOwner<'_>);
 
     /// Removes a subscription.
     fn unsubscribe(&mut self, now: Instant, req: ReqId, owner: InboxOwner<'_>, filter: &str);

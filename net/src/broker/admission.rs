@@ -35,7 +35,7 @@ impl<S: Services> Broker<S> {
             Stage::Authenticated(client) => {
                 self.refuse_if_banned(slot, |bans| bans.of_client(client)) || self.ask_about_will(slot, client)
             }
-            Stage::Accepted => self.redirect(slot),
+            Stage::Accepted => self.close_if_stale(slot) || self.redirect(slot),
         };
         !is_stopped
     }

@@ -227,11 +227,8 @@ impl<S: Services> Broker<S> {
                 self.route(Event::Found { req, groups: &groups, given: &given })
             }
             Completion::InboxPush { conn, messages } => self.handle_push(conn, messages),
-            Completion::Retained { req, messages, rest } => {
-                if let Some(Awaited::Retained(slot, token)) = self.services.requests.remove(&req) {
-                    self.handle_retained(slot, token, messages, rest);
-                }
-            }
+            Completion::Retained { req, messages, rest } => self.handle_retained(req, messages, rest),
+            Completion::RetainedUnavailable { req } => self.handle_retained_unavailable(req),
             Completion::WillDue { client, will, stored } => self.will_due(&client, &will, stored),
             Completion::Redeliver { tenant, filter, group, message, stored } => {
                 self.route(Event::HandedBack(HandedBack { tenant, filter, group, message, stored: Some(stored) }));
@@ -250,13 +247,15 @@ impl<S: Services> Broker<S> {
         }
     }
 
-    fn handle_retained(
-        &mut self,
-        slot: Slot,
-        token: Token,
-        page: Vec<RetainedMessage>,
-        rest: Option<Box<RetainedRest>>,
-    ) {
+    /// SUBACK is sent already, so only the end of its connection tells a client that it lacks retained messages.
+    fn handle_retained_unavailable(&mut self, req: ReqId) {
+        if let Some(Awaited::Retained(slot, _)) = self.services.requests.remove(&req) {
+            self.clients.close(slot, Reason::SERVER_BUSY);
+        }
+    }
+
+    fn handle_retained(&mut self, req: ReqId, page: Vec<RetainedMessage>, rest: Option<Box<RetainedRest>>) {
+        let Some(Awaited::Retained(slot, token)) = self.services.requests.remove(&req) else { return };
         let bytes = page.iter().map(|retained| retained.message.footprint_bytes() as u64).sum();
         self.clients.with_session(slot, |session, cx, out| {
             cx.tenant.quota.charge(Resource::TotalRetainMatchBytesPerSecond, bytes, cx.now);

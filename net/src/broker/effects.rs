@@ -49,6 +49,7 @@ impl<S: Services> Broker<S> {
             }
             Effect::PublishWill(will) => self.release_will(slot, will),
             Effect::Commit(done) => self.commit(slot, done),
+            Effect::CommitRetained => self.with_inbox(slot, S::commit_retained),
             Effect::TooLarge(ticket) => self.workers.finish(self.now, slot, &mut vec![ticket], Worked::TooLarge),
             Effect::Declined(seq, code) => self.workers.finish(self.now, slot, &mut vec![seq], Worked::Declined(code)),
             Effect::Reattach(in_hand) => {

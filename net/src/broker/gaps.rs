@@ -69,6 +69,8 @@ pub(super) struct Gaps {
     ended_at: Instant,
     /// The next connection to check.
     place: Option<u32>,
+    /// When the last freeze ended.
+    pub(super) woke_at: Option<Instant>,
 }
 
 impl Gaps {
@@ -92,7 +94,8 @@ impl Gaps {
 
     /// Notes a freeze: no turn since `turned_at`, for so long that all leases have expired.
     pub(super) fn begin_turn(&mut self, now: Instant, turned_at: Instant, nodes: &Nodes) {
-        if now.since(turned_at) > ROUTE_LEASE {
+        if now.since(turned_at) > ROUTE_LEASE && !nodes.others.is_empty() {
+            self.woke_at = Some(now);
             nodes.others.iter().for_each(|node| self.await_report(now, node.idx).absent_at = Some(now));
         }
     }

@@ -257,6 +257,10 @@ impl<S: Services> Broker<S> {
     /// Handles a packet. Returns false if it must wait for a decision.
     #[inline(always)]
     fn offer_packet(&mut self, slot: Slot, tenant: TenantIdx, key: PublisherKey, packet: &Packet<'_>) -> bool {
+        if matches!(packet, Packet::Publish(publish) if publish.retain) && self.close_if_stale(slot) {
+            self.run_effects();
+            return true;
+        }
         if self.admin.topic_service.is_some() && self.ask_about_packet(slot, packet) {
             return false;
         }

@@ -44,6 +44,7 @@ mod remotes;
 mod revocation;
 mod settings;
 mod shard;
+mod stale;
 mod subscriptions;
 mod tenants;
 mod uplinks;

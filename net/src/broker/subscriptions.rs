@@ -30,8 +30,11 @@ impl<S: Services> Broker<S> {
         }
         if conn.session.is_persistent() {
             let req = self.services.expect(Awaited::InboxSubscribe(slot, subscription.token));
+            let wants_retained = conn.session.wants_retained(subscription.token);
             let (full, options) = (subscription.full, subscription.options);
-            self.with_inbox(slot, |services, now, owner| services.subscribe(now, req, owner, &full, options));
+            self.with_inbox(slot, |services, now, owner| {
+                services.subscribe(now, req, owner, &full, options, wants_retained)
+            });
             return;
         }
         let tenant = conn.session.tenant();

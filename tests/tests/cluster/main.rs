@@ -25,6 +25,7 @@ mod publishers;
 mod ranges;
 mod recovery;
 mod replication;
+mod retained;
 mod roles;
 mod routes;
 mod sick;

@@ -43,13 +43,13 @@ fn a_change_of_leader_moves_no_routes_and_a_node_that_returns_fetches_what_it_la
     leave_sessions(&nodes[0], 60);
     nodes.iter().for_each(|node| until_it_has(node, 60));
     let before: Vec<f64> = nodes.iter().map(|node| node.metric(FETCHED)).collect();
+    let mut publisher = connect(&nodes[2], "publisher");
     nodes[2].signal(libc::SIGSTOP);
     nodes[..2].iter().for_each(|node| _ = wait_for(node, &["alive", "alive", "dead"]));
     resume(&nodes[0], "s0").0.unsubscribe("q/0");
     let (mut late, _) = resume(&nodes[1], "late");
     (0..5).for_each(|nth| _ = late.subscribe(&format!("late/{nth}"), QoS::AtLeastOnce));
     nodes[2].signal(libc::SIGCONT);
-    let mut publisher = connect(&nodes[2], "publisher");
     nodes.iter().for_each(|node| until_it_has(node, 64));
     assert_eq!(publisher.publish_acked("late/4", b"found"), Reason::SUCCESS);
     assert_eq!(payload(&mut late), "found");

@@ -124,6 +124,9 @@ fn the_will_of_a_client_that_was_connected_at_the_kill_is_published_by_the_next_
     let watcher = persistent(V311, "watcher");
     let (mut client, _) = Client::connect_with(broker.tcp(), &watcher);
     client.subscribe("will/#", AtLeastOnce);
+    // UNSUBSCRIBE waits for the lookup, and the next write stores its end. Else the will would come as retained too.
+    client.unsubscribe("other");
+    client.subscribe("other", AtLeastOnce);
     let will = Some(("will/x".into(), b"bye".to_vec(), AtLeastOnce, true, Vec::new()));
     let mortal = ConnectOptions { will, ..persistent(V311, "mortal") };
     let (_mortal, _) = Client::connect_with(broker.tcp(), &mortal);

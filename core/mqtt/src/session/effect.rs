@@ -181,6 +181,8 @@ pub enum Effect {
     PublishWill(Arc<Message>),
     /// Remove these finished messages from the inbox.
     Commit(Vec<InboxSeq>),
+    /// Tell the durable inbox that the client has the retained messages of all its subscriptions.
+    CommitRetained,
     /// The message with this ticket is larger than the worker takes.
     TooLarge(InboxSeq),
     /// The worker has answered the message with this ticket with an error code.

@@ -22,6 +22,8 @@ const PENDING_MAX: usize = 8;
 pub(super) struct Requests {
     waiting: VecDeque<Request>,
     pub(super) lookups: Lookups,
+    /// A durable inbox waits for [`Effect::CommitRetained`].
+    pub(super) owes_commit: bool,
 }
 
 /// One SUBSCRIBE or UNSUBSCRIBE.
@@ -99,7 +101,7 @@ impl Requests {
     }
 
     pub(super) fn is_idle(&self) -> bool {
-        self.waiting.is_empty() && !self.lookups.is_holding
+        self.waiting.is_empty() && !self.lookups.is_holding && !self.owes_commit
     }
 
     /// Bytes on the heap.
@@ -129,6 +131,12 @@ impl Session {
                 || self.awaits_pushes(&requests.lookups)
         };
         self.requests.as_deref().is_some_and(is_open)
+    }
+
+    /// Whether the [`Effect::Subscribe`] with this token will be followed by a lookup of retained messages.
+    pub fn wants_retained(&self, token: Token) -> bool {
+        let mut waiting = self.requests.iter().flat_map(|requests| &requests.waiting);
+        waiting.find_map(|request| request.filters.get(request.holds(token)?)).is_some_and(|it| it.wants_retained)
     }
 
     /// Queues a request, and answers it if it is complete and the first.

@@ -12,7 +12,7 @@ use super::in_flight::Outbound;
 use super::lookups::{Behind, Lookup, Lookups, Page};
 use super::queue::Queued;
 use super::requests::{PendingFilter, Requests};
-use super::{Cx, Outbox, Session, Token};
+use super::{Cx, Effect, Outbox, Session, Token};
 use crate::codec::Fanout;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -104,7 +104,7 @@ impl Session {
         lookups.asked.insert(token, lookup);
     }
 
-    /// Answer to [`Effect::FindRetained`](super::Effect::FindRetained). The messages go through the queue, exempt from
+    /// Answer to [`Effect::FindRetained`]. The messages go through the queue, exempt from
     /// its limits, so that as many as the lookup's own limits allow reach even a slow client. `rest` is the cursor of
     /// the next page.
     pub fn handle_retained(
@@ -193,6 +193,7 @@ impl Session {
         }
         self.pass_backlog(cx, self.inbox.as_deref().map(|inbox| inbox.next), out);
         let is_sent = self.is_all_sent(out);
+        let is_durable = self.has_durable_inbox();
         let Some(requests) = self.requests.as_deref_mut() else { return };
         if let Some((token, lookup)) = requests.lookups.unfinished.pop_front_if(|_| is_sent) {
             return self.ask_for_page(token, lookup, out);
@@ -201,9 +202,21 @@ impl Session {
         let is_looked_up = requests.lookups.open().next().is_none() && !requests.awaits_suback();
         if is_holding && is_looked_up && (is_sent || !has_found) {
             let held = core::mem::take(&mut requests.lookups).held;
+            requests.owes_commit = is_durable;
             self.send_held(cx, held.into_messages(), out);
         }
+        self.commit_retained(out);
         self.requests.take_if(|requests| requests.is_idle());
+    }
+
+    /// Tells the inbox once all retained messages are acknowledged. Only they are in flight without a number.
+    fn commit_retained(&mut self, out: &mut Outbox<'_>) {
+        let Some(requests) = self.requests.as_deref_mut() else { return };
+        let mut in_flight = self.outbound.iter().flat_map(|outbound| &outbound.in_flight);
+        if requests.owes_commit && !requests.lookups.is_holding && in_flight.all(|message| message.seq.is_some()) {
+            requests.owes_commit = false;
+            out.effects.push(Effect::CommitRetained);
+        }
     }
 
     fn is_all_sent(&self, out: &Outbox<'_>) -> bool {

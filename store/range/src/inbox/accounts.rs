@@ -169,12 +169,12 @@ impl Accounts {
         changes.delete(&key(Kind::Session, Some(slot), &[]));
     }
 
-    pub(super) fn put_subscription(&mut self, slot: Slot, place: u32, subscription: &Subscription) {
+    pub(super) fn put_subscription(&mut self, slot: Slot, place: u32, subscription: &Subscription, is_owed: bool) {
         let Some(changes) = &mut self.changes else { return };
         changes.put(&key(Kind::Subscription, Some(slot), &place.to_be_bytes()), false, |out| {
             let mut writer = Writer::begin(out);
             writer.bytes(subscription.full.as_bytes());
-            write_options(&mut writer, &subscription.options);
+            write_options(&mut writer, &subscription.options, is_owed);
         });
     }
 
@@ -371,10 +371,13 @@ fn write_presence(writer: &mut Writer<'_>, presence: &Presence) {
     }
 }
 
-fn write_options(writer: &mut Writer<'_>, options: &SubOptions) {
+fn write_options(writer: &mut Writer<'_>, options: &SubOptions, is_owed: bool) {
     let SubOptions { qos, no_local, retain_as_published, subscription_id, check_deliveries } = *options;
     writer.u8(qos as u8);
-    writer.u8(u8::from(no_local) | u8::from(retain_as_published) << 1 | u8::from(check_deliveries) << 2);
+    writer.u8(u8::from(no_local)
+        | u8::from(retain_as_published) << 1
+        | u8::from(check_deliveries) << 2
+        | u8::from(is_owed) << 3);
     writer.u32(subscription_id.map_or(0, core::num::NonZeroU32::get));
 }
 

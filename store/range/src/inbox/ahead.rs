@@ -151,7 +151,6 @@ impl Inbox {
         let backlog = self.queue.backlog();
         let grown = Backlog { messages: backlog.messages + 1, bytes: backlog.bytes + bytes, ..backlog };
         self.queue.can_push_next(INBOX_PUSH_WINDOW)
-            && self.activity.overtaken.is_empty()
             && self.limit(settings, bytes).is_none()
             && !Window::of(settings).is_exceeded_by(&grown)
     }

@@ -187,7 +187,7 @@ impl Loader {
 
     fn subscription(&mut self, slot: Slot, place: u32, value: &mut Reader<'_>) -> Result<(), RecordError> {
         let full = value.str()?;
-        let options = read_options(value)?;
+        let (options, is_owed) = read_options(value)?;
         let target = Arc::new(RouteFilter::parse(full));
         let inbox = self.inbox(slot)?;
         inbox.quota.recount(Resource::TotalPersistentSubscriptions, 0, 1);
@@ -195,6 +195,9 @@ impl Loader {
             inbox.quota.recount(Resource::TotalSharedSubscriptions, 0, 1);
         }
         inbox.subscriptions.restore(place, full, target, options);
+        if is_owed {
+            inbox.activity.to_mut().owed.insert(place);
+        }
         Ok(())
     }
 
@@ -313,11 +316,8 @@ impl Inbox {
         let held = self.queue.iter().skip(window).filter(|(_, queued)| queued.held);
         let more = pushed.chain(held).filter(|(seq, _)| !known.contains(seq));
         let more: Vec<_> = more.map(|(seq, queued)| (seq.packet_id(), queued.held, seq)).collect();
-        if !more.is_empty() {
-            self.activity.to_mut().in_flight.extend(more);
-            // The send order is unknown, but messages of one topic were sent in sequence order.
-            self.activity.to_mut().in_flight.sort_by_key(|&(_, _, seq)| seq);
-        }
+        // The known ones were sent first. A retained message among them has a higher number than newer messages.
+        self.activity.to_mut().in_flight.extend(more);
     }
 }
 
@@ -367,15 +367,17 @@ fn read_qos(value: &mut Reader<'_>) -> Result<QoS, RecordError> {
     QoS::from_bits(value.u8()?).ok_or(RecordError::Value("QoS"))
 }
 
-fn read_options(value: &mut Reader<'_>) -> Result<SubOptions, RecordError> {
+/// Also returns whether the subscription is [owed](super::owed) retained messages.
+fn read_options(value: &mut Reader<'_>) -> Result<(SubOptions, bool), RecordError> {
     let (qos, flags) = (read_qos(value)?, value.u8()?);
-    Ok(SubOptions {
+    let options = SubOptions {
         qos,
         no_local: flags & 1 != 0,
         retain_as_published: flags & 2 != 0,
         check_deliveries: flags & 4 != 0,
         subscription_id: NonZeroU32::new(value.u32()?),
-    })
+    };
+    Ok((options, flags & 8 != 0))
 }
 
 /// The owner of a stored session is expected to reattach.

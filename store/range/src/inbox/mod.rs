@@ -34,6 +34,7 @@ mod load;
 mod log;
 mod mutation;
 mod numbers;
+mod owed;
 mod pace;
 mod paging;
 mod partition;

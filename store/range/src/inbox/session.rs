@@ -3,12 +3,12 @@
 use super::accounts::{Accounts, is_kept};
 use super::ahead::Ahead;
 use super::effect::InboxEffect;
-use super::handover::Overtaken;
 use super::queue::{Queue, Queued, SharedSources, Stored};
 use super::queued_bytes;
 use super::subscriptions::{Route, Subscription, Subscriptions};
 use alloc::borrow::Cow;
 use alloc::boxed::Box;
+use alloc::collections::BTreeSet;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use bifro_core::client::Client;
@@ -116,8 +116,8 @@ pub(super) struct Activity {
     pub(super) in_flight: Vec<(NonZeroU16, bool, InboxSeq)>,
     /// The lookups of retained messages that were not finished at the last detach.
     pub(super) lookups: Vec<OpenLookup>,
-    /// In memory only, as the lookups are.
-    pub(super) overtaken: Vec<Overtaken>,
+    /// The places of the subscriptions that are [owed](super::owed) retained messages. Some may have ended.
+    pub(super) owed: BTreeSet<u32>,
     /// The first message of the fetch in progress.
     pub(super) fetching: Option<InboxSeq>,
     /// Set while the queue is full and drops messages.
@@ -137,7 +137,7 @@ impl Empty for Activity {
         given: Vec::new(),
         in_flight: Vec::new(),
         lookups: Vec::new(),
-        overtaken: Vec::new(),
+        owed: BTreeSet::new(),
         fetching: None,
         overflow: None,
         charged: 0,
@@ -152,7 +152,7 @@ impl Empty for Activity {
             given,
             in_flight,
             lookups,
-            overtaken,
+            owed,
             fetching,
             overflow,
             charged,
@@ -163,7 +163,7 @@ impl Empty for Activity {
         let has_exchanges = !received_qos2.is_empty() || !given.is_empty() || !in_flight.is_empty();
         let has_queue =
             ahead.is_allocated() || fetching.is_some() || overflow.is_some() || *charged != 0 || counted.messages != 0;
-        !has_exchanges && !has_queue && !is_will_waiting && lookups.is_empty() && overtaken.is_empty()
+        !has_exchanges && !has_queue && !is_will_waiting && lookups.is_empty() && owed.is_empty()
     }
 }
 
@@ -243,7 +243,7 @@ impl Inbox {
             received_qos2: self.activity.received_qos2.clone(),
             in_flight: in_flight.collect(),
             next: self.queue.first_waiting(),
-            lookups: self.activity.lookups.clone(),
+            lookups: self.open_lookups(),
             will: None,
         })
     }
@@ -310,9 +310,6 @@ impl Inbox {
         let Presence::Attached(conn, announcement, _) = self.presence else { return };
         let (mut messages, mut expired) = (Vec::new(), Vec::new());
         self.queue.push(now, INBOX_PUSH_WINDOW, &mut messages, &mut expired);
-        while !self.activity.overtaken.is_empty() && self.drop_replaced(&mut messages, accounts) {
-            self.queue.push(now, INBOX_PUSH_WINDOW, &mut messages, &mut expired);
-        }
         self.drop_expired(&expired, accounts);
         if !messages.is_empty() {
             effects.push(InboxEffect::Push { conn, announcement, messages });

@@ -294,8 +294,9 @@ impl InboxTable {
                 if !self.accounts.is_durable() {
                     inbox.activity.to_mut().received_qos2 = state.received_qos2;
                 }
-                inbox.take_over(now, state.in_flight, state.waiting, state.in_hand.next, &mut self.accounts);
-                inbox.activity.to_mut().lookups = state.lookups;
+                let dropped =
+                    inbox.take_over(now, state.in_flight, state.waiting, state.in_hand.next, &mut self.accounts);
+                inbox.keep_lookups(state.lookups, &dropped, &mut self.accounts);
                 inbox.rewind();
                 let expires_at =
                     (state.expiry_s != u32::MAX).then(|| now + Duration::from_secs(u64::from(state.expiry_s)));
@@ -329,6 +330,19 @@ impl InboxTable {
         options: SubOptions,
         effects: &mut Vec<InboxEffect>,
     ) {
+        self.subscribe_with(to, owner, full, options, false, effects);
+    }
+
+    /// As [`Self::subscribe`]. If the subscription `wants_retained` messages, its record says that they are owed.
+    pub fn subscribe_with(
+        &mut self,
+        to: ReplyTo,
+        owner: OwnerRef,
+        full: &str,
+        options: SubOptions,
+        wants_retained: bool,
+        effects: &mut Vec<InboxEffect>,
+    ) {
         let (range, is_partition) = (self.range, self.partitions.all.contains_key(&owner.inbox));
         let Some(inbox) = self.owned(owner) else {
             effects.push(InboxEffect::Subscribed { to, result: Err(PortError::NotOwner) });
@@ -341,7 +355,7 @@ impl InboxTable {
                 Route::Added => effects.push(InboxEffect::Subscribed { to, result: Ok(subscribed) }),
                 Route::Pending(waiting) => waiting.push((to, subscribed)),
             }
-            self.put_subscription(owner.inbox, full);
+            self.put_subscription(owner.inbox, full, wants_retained);
             return;
         }
         let route = Arc::new(RouteFilter::parse(full));
@@ -360,7 +374,7 @@ impl InboxTable {
             Ok(subscription) => {
                 let receiver = Receiver::Inbox { range, inbox: owner.inbox, subscription };
                 effects.push(InboxEffect::AddRoute { tenant: inbox.tenant, route, receiver });
-                self.put_subscription(owner.inbox, full);
+                self.put_subscription(owner.inbox, full, wants_retained);
             }
             Err(refusal) => {
                 inbox.release_subscription(shared);
@@ -409,13 +423,6 @@ impl InboxTable {
             self.accounts.delete_subscription(owner.inbox, subscription);
         }
         effects.push(InboxEffect::Unsubscribed { to, existed: removed.is_some() });
-    }
-
-    fn put_subscription(&mut self, slot: Slot, full: &str) {
-        let subscriptions = self.inboxes.occupant(slot).map(|inbox| &inbox.subscriptions);
-        if let Some((place, subscription)) = subscriptions.and_then(|subscriptions| subscriptions.find(full)) {
-            self.accounts.put_subscription(slot, place, subscription);
-        }
     }
 
     /// Whether `owner` is from the session's latest attach.

@@ -1,10 +1,9 @@
 //! Prepares a table for a planned change of leader, so that its records are all that it has.
 //!
-//! Queued QoS 0 messages and unfinished lookups of retained messages have no records. They get some for the transfer
+//! Queued QoS 0 messages and the progress of retained lookups have no records. They get some for the transfer
 //! alone: the next leader takes them back into memory, and deletes the records before it answers anybody.
 
 use super::accounts::{Key, Kind, key};
-use super::handover::Overtaken;
 use super::queue::{Resident, Stored};
 use super::queued_bytes;
 use super::session::{Activity, Inbox};
@@ -51,7 +50,7 @@ impl InboxTable {
                 written.push(key(Kind::Queued, Some(inbox.slot), &seq.0.to_be_bytes()));
             }
             dropped += (waiting.len() - (written.len() - before)) as u64;
-            let is_owed = !inbox.activity.lookups.is_empty() || !inbox.activity.overtaken.is_empty();
+            let is_owed = !inbox.activity.lookups.is_empty();
             if let Some(changes) = self.accounts.changes.as_mut().filter(|_| is_owed) {
                 let key = key(Kind::Lookups, Some(inbox.slot), &[]);
                 changes.put(&key, false, |out| write_lookups(&mut Writer::begin(out), &inbox.activity));
@@ -102,13 +101,6 @@ fn write_lookups(writer: &mut Writer<'_>, activity: &Activity) {
             writer.u64(within.1);
         }
     }
-    writer.count(activity.overtaken.len());
-    for Overtaken { topic, by, is_replaced } in &activity.overtaken {
-        writer.bytes(topic.as_bytes());
-        writer.u64(by.start.0);
-        writer.u64(by.end.0);
-        writer.u8((*is_replaced).into());
-    }
 }
 
 pub(super) fn read_lookups(value: &mut Reader<'_>, activity: &mut Activity) -> Result<(), RecordError> {
@@ -120,10 +112,6 @@ pub(super) fn read_lookups(value: &mut Reader<'_>, activity: &mut Activity) -> R
             rest = Some(Box::new(RetainedRest { range, topic, within: (value.u64()?, value.u64()?) }));
         }
         activity.lookups.push(OpenLookup { full, rest, cut });
-    }
-    for _ in 0..value.count()? {
-        let (topic, by) = (value.str()?.into(), InboxSeq(value.u64()?)..InboxSeq(value.u64()?));
-        activity.overtaken.push(Overtaken { topic, by, is_replaced: value.flag()? });
     }
     Ok(())
 }

@@ -73,10 +73,12 @@ impl LeaderRequest {
         if node == NodeIdx::HERE {
             cx.out.send_to_range(self.range, Envelope::ToLeader(Box::new(self)));
         } else {
-            if let InboxRequest::Detach { state, .. } = &mut self.request
-                && cx.links.dialect(node) < Dialect::Order
-            {
-                state.lookups.clear();
+            let lacks = |dialect| cx.links.dialect(node) < dialect;
+            match &mut self.request {
+                InboxRequest::Detach { state, .. } if lacks(Dialect::Order) => state.lookups.clear(),
+                InboxRequest::Subscribe { wants_retained, .. } if lacks(Dialect::Transfers) => *wants_retained = false,
+                InboxRequest::CommitRetained { .. } if lacks(Dialect::Transfers) => return,
+                _ => {}
             }
             cx.out.send_remote(Via::To(node), self.request.tenant(), &Remote::Inbox(RemoteInbox::request(&self, now)));
         }

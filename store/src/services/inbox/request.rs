@@ -29,7 +29,7 @@ pub enum InboxRequest {
     /// The owner has disconnected. Answered by `Detached`.
     Detach { req: ReqId, owner: OwnerRef, client: Client, state: Box<DetachState> },
     /// Adds a subscription. Answered by `Subscribed`.
-    Subscribe { req: ReqId, owner: OwnerRef, filter: Box<str>, options: SubOptions },
+    Subscribe { req: ReqId, owner: OwnerRef, filter: Box<str>, options: SubOptions, wants_retained: bool },
     /// Removes a subscription. Answered by `Unsubscribed`.
     Unsubscribe { req: ReqId, owner: OwnerRef, filter: Box<str> },
     /// A step of a QoS 2 exchange. Answered by `Done`, or by `Found` if it is an inquiry.
@@ -38,6 +38,8 @@ pub enum InboxRequest {
     ForgetOrigins { token: u32, origins: Arc<[Origin]> },
     /// The client has acknowledged these messages. Not answered.
     Commit { owner: OwnerRef, done: Vec<InboxSeq> },
+    /// The client has all its retained messages. Not answered.
+    CommitRetained { owner: OwnerRef },
 }
 
 /// A step of a QoS 2 exchange.
@@ -77,7 +79,7 @@ impl InboxRequest {
             | Self::Unsubscribe { req, .. }
             | Self::Step { req, .. } => Some(RequestKey::Driver(*req)),
             Self::ForgetOrigins { token, .. } => Some(RequestKey::Resumption(*token, range)),
-            Self::Reattach { .. } | Self::Commit { .. } => None,
+            Self::Reattach { .. } | Self::Commit { .. } | Self::CommitRetained { .. } => None,
         }
     }
 
@@ -109,7 +111,14 @@ impl InboxRequest {
     /// Whether it waits while its range is in transfer, because a second execution could have another result. The
     /// other requests go on, since open work needs them to finish.
     pub(super) const fn waits_for_transfer(&self) -> bool {
-        !matches!(self, Self::Step { .. } | Self::ForgetOrigins { .. } | Self::Reattach { .. } | Self::Commit { .. })
+        !matches!(
+            self,
+            Self::Step { .. }
+                | Self::ForgetOrigins { .. }
+                | Self::Reattach { .. }
+                | Self::Commit { .. }
+                | Self::CommitRetained { .. }
+        )
     }
 
     /// Executes the request.
@@ -137,8 +146,8 @@ impl InboxRequest {
             Self::Subscribe { req, .. } if cx.is_short_of_space() => {
                 effects.push(InboxEffect::Subscribed { to: to(req), result: Err(PortError::QuotaExceeded) });
             }
-            Self::Subscribe { req, owner, filter, options } => {
-                table.subscribe(to(req), owner, &filter, options, effects);
+            Self::Subscribe { req, owner, filter, options, wants_retained } => {
+                table.subscribe_with(to(req), owner, &filter, options, wants_retained, effects);
             }
             Self::Unsubscribe { req, owner, filter } => table.unsubscribe(to(req), owner, &filter, effects),
             Self::Step { req, step } => match step {
@@ -152,6 +161,7 @@ impl InboxRequest {
             Self::ForgetOrigins { token, origins } => {
                 table.forget_origins(now, to(ReqId(token.into())), &origins, effects);
             }
+            Self::CommitRetained { owner } => table.commit_retained(now, owner),
             Self::Commit { owner, done } => {
                 // The process may have stood still between reading the clock and pushing. This turn is a later one.
                 if !may_go_ahead(cx, now, table.range()) {
@@ -194,12 +204,15 @@ impl InboxRequest {
                 client: encode_client(client),
                 state: State::of(state, now),
             },
-            Self::Subscribe { req, owner, filter, options } => WireRequest::Subscribe {
-                req: req.0,
-                owner: (*owner).into(),
-                filter: filter.to_string(),
-                options: (*options).into(),
-            },
+            Self::Subscribe { req, owner, filter, options, wants_retained } => {
+                let (req, owner, filter, options) = (req.0, (*owner).into(), filter.to_string(), (*options).into());
+                if *wants_retained {
+                    WireRequest::SubscribeRetained { req, owner, filter, options }
+                } else {
+                    WireRequest::Subscribe { req, owner, filter, options }
+                }
+            }
+            Self::CommitRetained { owner } => WireRequest::CommitRetained { owner: (*owner).into() },
             Self::Unsubscribe { req, owner, filter } => {
                 WireRequest::Unsubscribe { req: req.0, owner: (*owner).into(), filter: filter.to_string() }
             }
@@ -216,6 +229,7 @@ impl InboxRequest {
 /// The wire form of an [`InboxRequest`]. The variant order is part of the format: add new variants at the end.
 ///
 /// `DetachLooking` needs [`Dialect::Order`](bifro_core::ports::Dialect::Order). Its box keeps the size of the others.
+/// The variants after it need [`Dialect::Transfers`](bifro_core::ports::Dialect::Transfers).
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub(crate) enum WireRequest {
     Attach { req: u64, conn: Conn, client: Vec<u8>, terms: Terms },
@@ -228,6 +242,8 @@ pub(crate) enum WireRequest {
     ForgetOrigins { token: u32, origins: Vec<Source> },
     Commit { owner: Owner, done: Vec<u64> },
     DetachLooking { req: u64, owner: Owner, client: Vec<u8>, state: Box<State>, lookups: Vec<Lookup> },
+    SubscribeRetained { req: u64, owner: Owner, filter: String, options: Options },
+    CommitRetained { owner: Owner },
 }
 
 impl WireRequest {
@@ -239,6 +255,7 @@ impl WireRequest {
         range: RangeIdx,
         now: Instant,
     ) -> Option<InboxRequest> {
+        let wants_retained = matches!(self, Self::SubscribeRetained { .. });
         Some(match self {
             Self::Attach { req, conn, client, terms } => InboxRequest::Attach {
                 req: ReqId(req),
@@ -266,9 +283,11 @@ impl WireRequest {
                 client: read_client(&client, tenant)?,
                 state: Box::new(DetachState { lookups: Lookup::read_all(lookups)?, ..state.read(now)? }),
             },
-            Self::Subscribe { req, owner, filter, options } => {
-                let filter = is_filter(&filter).then(|| filter.into())?;
-                InboxRequest::Subscribe { req: ReqId(req), owner: owner.into(), filter, options: options.read()? }
+            Self::CommitRetained { owner } => InboxRequest::CommitRetained { owner: owner.into() },
+            Self::Subscribe { req, owner, filter, options }
+            | Self::SubscribeRetained { req, owner, filter, options } => {
+                let (filter, options) = (is_filter(&filter).then(|| filter.into())?, options.read()?);
+                InboxRequest::Subscribe { req: ReqId(req), owner: owner.into(), filter, options, wants_retained }
             }
             Self::Unsubscribe { req, owner, filter } => {
                 InboxRequest::Unsubscribe { req: ReqId(req), owner: owner.into(), filter: filter.into() }

@@ -101,7 +101,11 @@ impl Lookups {
                         "retained messages were not delivered: no node that stores them (roles.retain) can be reached";
                     let event = Event::of(EventKind::MatchRetainError, None, detail).on(&filter);
                     cx.out.complete(Completion::Event(event));
-                    cx.out.complete(Completion::Retained { req, messages: Vec::new(), rest: None });
+                    cx.out.complete(if cx.links.any_has_role(Roles::RETAIN) {
+                        Completion::RetainedUnavailable { req }
+                    } else {
+                        Completion::Retained { req, messages: Vec::new(), rest: None }
+                    });
                 }
             }
         }

@@ -120,12 +120,18 @@ impl RetainService {
     pub(crate) fn find_more(
         &mut self,
         cx: &mut Context,
+        now: Instant,
         req: ReqId,
         tenant: TenantIdx,
         filter: &str,
         rest: &RetainedRest,
     ) {
-        self.searches.resume(cx, req, tenant, filter.into(), rest);
+        if cx.links.has_role(Roles::RETAIN) {
+            self.searches.resume(cx, req, tenant, filter.into(), rest);
+        } else {
+            // The session has come from a retain node. A remote lookup cannot begin in the middle.
+            self.lookups.start(cx, now, req, tenant, Operation::Find(filter.into()));
+        }
     }
 
     pub(crate) fn handle(&mut self, cx: &mut Context, now: Instant, from: ShardId, message: RetainMessage) {

@@ -23,6 +23,10 @@ impl RetainService {
         self.ranges.change_all(|table| table.set_memory_budget(bytes / ranges));
     }
 
+    pub(crate) fn begin_turn(&mut self, now: Instant) {
+        self.requests.begin_turn(now);
+    }
+
     /// Returns false if the message is invalid.
     pub(crate) fn receive_remote(
         &mut self,
@@ -75,6 +79,8 @@ impl RetainService {
     ) -> bool {
         let Some(tenant) = cx.tenants.get(tenant).cloned() else { return true };
         match request {
+            // It could replace a newer value. This ends the link, and the peer repeats what is still open.
+            Remote::SetRetained { .. } if self.requests.may_be_stale(peer) => return false,
             Remote::SetRetained { req, replica } => {
                 let Ok(replica) = Replica::decode(&replica, now) else { return false };
                 send_set(cx, self.requests.admit(peer, tenant.idx, req, ""), &tenant, replica.retained);
@@ -124,6 +130,7 @@ impl RetainService {
     }
 
     pub(crate) fn peer_up(&mut self, cx: &mut Context, peer: Peer, dialect: Dialect) {
+        self.requests.add_peer(peer);
         self.steps.remove_peer(peer);
         // An older dialect does not say when all is sent, so there is nothing to wait for.
         report(cx, peer, if dialect >= Dialect::Digests { Progress::Begun } else { Progress::Finished });

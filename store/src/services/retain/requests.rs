@@ -7,8 +7,9 @@ use crate::services::wire::Remote;
 use bifro_core::ids::{ReqId, TenantIdx};
 use bifro_core::ports::{PortError, RetainedMessage, RetainedRest};
 use bifro_core::time::Instant;
+use bifro_core::timing::{ROUTE_LEASE, STALE_INPUT_READ_WITHIN};
 use bifro_range::retain::{Replica, Version};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// The approximate size of one chunk of a result.
@@ -41,9 +42,30 @@ struct RemoteRequest {
 pub(super) struct RemoteRequests {
     open: BTreeMap<u64, RemoteRequest>,
     last: u64,
+    turned_at: Option<Instant>,
+    /// For a short time after a freeze: the end of that time, and the peers with a newer link.
+    doubt: Option<(Instant, BTreeSet<Peer>)>,
 }
 
 impl RemoteRequests {
+    pub(super) fn begin_turn(&mut self, now: Instant) {
+        self.doubt.take_if(|(until, _)| *until <= now);
+        if self.turned_at.replace(now).is_some_and(|before| now.since(before) > ROUTE_LEASE) {
+            self.doubt = Some((now + STALE_INPUT_READ_WITHIN, BTreeSet::new()));
+        }
+    }
+
+    pub(super) fn add_peer(&mut self, peer: Peer) {
+        if let Some((_, relinked)) = &mut self.doubt {
+            relinked.insert(peer);
+        }
+    }
+
+    /// Whether a request may have waited through a freeze, while its sender went on with another retain node.
+    pub(super) fn may_be_stale(&self, peer: Peer) -> bool {
+        self.doubt.as_ref().is_some_and(|(_, relinked)| !relinked.contains(&peer))
+    }
+
     /// Returns the id that the request has on this node.
     pub(super) fn admit(&mut self, peer: Peer, tenant: TenantIdx, req: u64, filter: &str) -> ReqId {
         self.last += 1;

@@ -50,6 +50,7 @@ impl Services for RangeServices {
             return false;
         }
         self.dist.grants_mut().begin_turn(now);
+        self.retain.begin_turn(now);
         let have_expired = self.leases.begin_turn(&mut self.cx, now);
         let has_answered = self.dist.ranges(&mut self.cx).is_some_and(|mut ranges| ranges.begin_turn(now));
         if have_expired || has_answered {

@@ -86,7 +86,7 @@ impl Retain for RangeServices {
     }
 
     fn find_more(&mut self, now: Instant, req: ReqId, tenant: &TenantCtx, filter: &str, rest: &RetainedRest) {
-        self.retain.find_more(&mut self.cx, req, tenant.idx, filter, rest);
+        self.retain.find_more(&mut self.cx, now, req, tenant.idx, filter, rest);
         self.run_local(now);
     }
 }
@@ -130,9 +130,22 @@ impl Inbox for RangeServices {
         self.run_local(now);
     }
 
-    fn subscribe(&mut self, now: Instant, req: ReqId, owner: InboxOwner<'_>, filter: &str, options: SubOptions) {
-        let request = InboxRequest::Subscribe { req, owner: owner_ref(&owner), filter: filter.into(), options };
+    fn subscribe(
+        &mut self,
+        now: Instant,
+        req: ReqId,
+        owner: InboxOwner<'_>,
+        filter: &str,
+        options: SubOptions,
+        wants_retained: bool,
+    ) {
+        let request =
+            InboxRequest::Subscribe { req, owner: owner_ref(&owner), filter: filter.into(), options, wants_retained };
         self.ask(now, owner.inbox.0, request);
+    }
+
+    fn commit_retained(&mut self, now: Instant, owner: InboxOwner<'_>) {
+        self.ask(now, owner.inbox.0, InboxRequest::CommitRetained { owner: owner_ref(&owner) });
     }
 
     fn unsubscribe(&mut self, now: Instant, req: ReqId, owner: InboxOwner<'_>, filter: &str) {

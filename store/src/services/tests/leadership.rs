@@ -110,7 +110,7 @@ fn subscribed() -> Alone {
     let attached = attached.expect("this node leads");
     let inbox = attached.inbox.expect("it is attached");
     let owner = InboxOwner { conn, client: &client, tenant: TENANT, inbox, epoch: attached.epoch };
-    alone.services.subscribe(alone.now, ReqId(2), owner, "a", QOS1);
+    alone.services.subscribe(alone.now, ReqId(2), owner, "a", QOS1, false);
     let is_answer = |completion: &_| matches!(completion, Completion::InboxSubscribed { result: Ok(answer), .. } if !answer.existed);
     assert!(alone.run_until_idle().iter().any(is_answer));
     alone

@@ -158,7 +158,7 @@ impl World {
         if !device.subscribed {
             let (req, topic) = (self.ask(index), self.devices[index].topic);
             let owner = self.devices[index].owner(conn);
-            self.sim.call(conn.shard, |services, now, _| services.subscribe(now, req, owner, topic, QOS1));
+            self.sim.call(conn.shard, |services, now, _| services.subscribe(now, req, owner, topic, QOS1, false));
         }
     }
 

@@ -39,7 +39,7 @@ fn every_request_is_completed_within_its_call() {
     let inbox = attached.inbox.expect("a place");
     let client = one.client.clone();
     let owner = InboxOwner { conn: here, client: &client, tenant: TENANT, inbox, epoch: attached.epoch };
-    let completed = one.done(|s, now, req, _, _| s.subscribe(now, req, owner, "a/#", QOS1));
+    let completed = one.done(|s, now, req, _, _| s.subscribe(now, req, owner, "a/#", QOS1, false));
     assert!(matches!(completed, Completion::InboxSubscribed { result: Ok(answer), .. } if !answer.existed));
     let completed = one.done(|s, now, req, _, tenant| s.add_route(now, req, tenant, "+/b", Some(&group), listener));
     assert!(matches!(completed, Completion::RouteAdded { result: Ok(()), .. }));
@@ -61,7 +61,8 @@ fn every_request_is_completed_within_its_call() {
     let state = DetachState { expiry_s: 60, ..DetachState::default() };
     let completed = one.done(|s, now, req, _, _| s.detach(now, req, owner, state));
     assert!(matches!(completed, Completion::Detached { .. }));
-    let completed = one.done(|s, now, req, _, _| s.subscribe(now, req, InboxOwner { epoch: 0, ..owner }, "x", QOS1));
+    let completed =
+        one.done(|s, now, req, _, _| s.subscribe(now, req, InboxOwner { epoch: 0, ..owner }, "x", QOS1, false));
     assert!(matches!(completed, Completion::InboxSubscribed { result: Err(PortError::NotOwner), .. }));
 }
 
@@ -116,7 +117,7 @@ fn messages_dropped_by_full_inboxes_are_counted() {
     let client = one.client.clone();
     let inbox = attached.inbox.expect("a place");
     let owner = InboxOwner { conn: here, client: &client, tenant: TENANT, inbox, epoch: attached.epoch };
-    one.done(|s, now, req, _, _| s.subscribe(now, req, owner, "a", QOS1));
+    one.done(|s, now, req, _, _| s.subscribe(now, req, owner, "a", QOS1, false));
     let places: Arc<[_]> = Arc::from([(inbox.1, 0)]);
     for payload in ["kept", "dropped", "dropped"] {
         let published = message("a", payload, QoS::AtLeastOnce);

@@ -142,7 +142,7 @@ impl<'a> Device<'a> {
     async fn subscribe(&mut self) -> Result<(), String> {
         let attached = self.attach().await?;
         let owner = self.owner(&attached);
-        self.ask(|s, now, req, _| s.subscribe(now, req, owner, &self.client.client_id, QOS_1)).await?;
+        self.ask(|s, now, req, _| s.subscribe(now, req, owner, &self.client.client_id, QOS_1, false)).await?;
         self.detach(owner).await
     }
 

@@ -3,6 +3,7 @@
 mod ahead;
 mod ending;
 mod exchanges;
+mod owed;
 mod transfer;
 mod wills;
 

@@ -408,5 +408,7 @@ fn a_retained_message_that_was_not_sent_does_not_follow_a_value_far_back_in_the_
         check_delivery: false,
     });
     inbox.detach(&client("c"), DetachState { waiting: waiting.into(), ..for_s(60) });
-    assert_eq!(inbox.attach(2, &client("c"), false), ["attached present=true", "push 2 0:x 1:y 2:z 3:new 5:kept"]);
+    assert_eq!(inbox.attach(2, &client("c"), false), ["attached present=true", "push 2 0:x 1:y 2:z 3:new"]);
+    let lookups: Vec<_> = inbox.table.inboxes.iter().flat_map(|inbox| inbox.open_lookups()).collect();
+    assert!(matches!(&lookups[..], [again] if again.cut == Some(InboxSeq(4))), "{lookups:?}");
 }

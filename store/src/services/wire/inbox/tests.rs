@@ -153,7 +153,13 @@ fn requests(node: NodeIdx, now: Instant) -> Vec<InboxRequest> {
         InboxRequest::Discard { req, tenant, client: client.clone() },
         InboxRequest::Detach { req, owner, client: client.clone(), state: Box::new(detach_state(now)) },
         InboxRequest::Detach { req, owner, client, state: Box::default() },
-        InboxRequest::Subscribe { req, owner, filter: "$oshare/g/a/#".into(), options: options(Some(id(1))) },
+        InboxRequest::Subscribe {
+            req,
+            owner,
+            filter: "$oshare/g/a/#".into(),
+            options: options(Some(id(1))),
+            wants_retained: false,
+        },
         InboxRequest::Unsubscribe { req, owner, filter: "a/#".into() },
         step(ExchangeStep::Receive(origin(RANGE))),
         step(ExchangeStep::Release(origin(RANGE))),
@@ -231,6 +237,16 @@ fn everything_that_is_said_arrives_with_all_that_belongs_to_it() {
         assert_eq!(carried, *message);
         let received = read(carried).expect("a node says so");
         assert_eq!(format!("{received:?}"), format!("{expected:?}"));
+    }
+}
+
+#[test]
+fn the_requests_about_owed_retained_messages_arrive() {
+    let (owner, options) = (owner(), options(None));
+    let subscribe = InboxRequest::Subscribe { req: REQ, owner, filter: "a".into(), options, wants_retained: true };
+    for request in [subscribe, InboxRequest::CommitRetained { owner }] {
+        let received = carry(&write(request.clone())).and_then(read).expect("just written");
+        assert_eq!(format!("{received:?}"), format!("{:?}", Received::Request(to_leader(request))));
     }
 }
 
@@ -320,7 +336,7 @@ fn a_step_of_an_inbox_in_another_range_is_refused() {
 fn what_no_client_can_have_subscribed_is_refused() {
     let subscribe = |filter: &str, subscription_id| {
         let (filter, options) = (filter.into(), options(subscription_id));
-        let message = InboxRequest::Subscribe { req: REQ, owner: owner(), filter, options };
+        let message = InboxRequest::Subscribe { req: REQ, owner: owner(), filter, options, wants_retained: false };
         read(write(message))
     };
     assert!(subscribe("a", Some(id(268_435_455))).is_some());
