@@ -11,7 +11,9 @@ endpoints! {
     ListNodes: GET "/nodes", ClusterViewer, Query<Nothing> => ClusterPage;
     /// Move the replicas and clients of a node to the others.
     DrainNode: POST "/nodes/drain", ClusterAdmin, Body<NodeName> => Done;
-    /// Cancel the drain of a node.
+    /// Check that nodes can be stopped together, and reserve that for five minutes against other stops and drains.
+    ReserveStop: POST "/nodes/reserve-stop", ClusterAdmin, Body<NodeNames> => Done;
+    /// Cancel the drain of a node, and its reservation for a stop.
     UndrainNode: POST "/nodes/undrain", ClusterAdmin, Body<NodeName> => Done;
     /// Remove a dead or drained node.
     RemoveNode: POST "/nodes/remove", ClusterAdmin, Body<Removal> => Done;
@@ -106,6 +108,13 @@ pub struct LoadPage {
 pub struct NodeName {
     /// The id of the node.
     pub node: String,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct NodeNames {
+    /// The ids of the nodes.
+    pub nodes: Vec<String>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]

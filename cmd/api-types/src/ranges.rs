@@ -34,6 +34,9 @@ pub struct RangesPage {
     /// The replicas that are being made, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub moving: Option<Moving>,
+    /// Nodes that are draining, stopping, or reserved for a stop.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub leaving: Vec<String>,
 }
 
 impl RangesPage {
@@ -46,6 +49,18 @@ impl RangesPage {
     pub fn needing(&self, nodes: &[&str]) -> Vec<&RangePage> {
         let is_hit = |range: &&RangePage| range.all_voters().any(|voter| nodes.contains(&voter));
         self.of_sessions().filter(is_hit).filter(|range| !range.has_majority(nodes, 0)).collect()
+    }
+
+    /// Why these nodes must not stop now, if so. The nodes that are leaving count as stopped.
+    pub fn objection_to_stop(&self, nodes: &[&str]) -> Option<String> {
+        let others: Vec<&str> = self.leaving.iter().map(String::as_str).filter(|id| !nodes.contains(id)).collect();
+        let mut hit = self.needing(&[nodes, &others].concat());
+        hit.retain(|range| range.all_voters().any(|voter| nodes.contains(&voter)));
+        let why = format!("{} ranges would have no majority, such as {}", hit.len(), hit.first()?.describe());
+        Some(match others[..] {
+            [] => why,
+            _ => format!("{why}. Draining, stopping or reserved for a stop: {}", others.join(" ")),
+        })
     }
 }
 

@@ -29,6 +29,10 @@ enum NodeCommand {
     CanStop {
         /// Ids of the nodes, as `bifroctl cluster` shows them; without one, the node whose admin endpoint is asked.
         nodes: Vec<String>,
+        /// Also reserve the stop, so that no other stop or drain relies on these nodes. The reservation ends when the
+        /// node stops, after five minutes, or with `node undrain`.
+        #[arg(long)]
+        reserve: bool,
         #[command(flatten)]
         admin: Admin,
     },
@@ -72,7 +76,7 @@ impl NodeArgs {
     pub(crate) fn run(&self, console: &mut Console<'_>) -> Result<(), CtlError> {
         match &self.command {
             NodeCommand::List(args) => args.run(console),
-            NodeCommand::CanStop { nodes, admin } => print(console, &can_stop(admin, nodes)?),
+            NodeCommand::CanStop { nodes, reserve, admin } => print(console, &can_stop(admin, nodes, *reserve)?),
             NodeCommand::Drain { node, no_wait } => {
                 let id = node.id(console)?;
                 print(console, &send_command(&node.admin, &id, "drain")?)?;
@@ -114,7 +118,7 @@ fn alone() -> CtlError {
 }
 
 /// Decides from the list of ranges, which nodes of earlier releases give too. So it serves during an upgrade.
-fn can_stop(admin: &Admin, nodes: &[String]) -> Result<String, CtlError> {
+fn can_stop(admin: &Admin, nodes: &[String], reserves: bool) -> Result<String, CtlError> {
     let cluster = page(admin)?;
     let local = cluster.local.ok_or_else(alone)?;
     let ids = if nodes.is_empty() {
@@ -125,17 +129,16 @@ fn can_stop(admin: &Admin, nodes: &[String]) -> Result<String, CtlError> {
     if let Some(id) = ids.iter().find(|&id| !cluster.nodes.iter().any(|node| node.id == *id)) {
         return Err(CtlError::NotFound(format!("there is no node {id}: `bifroctl cluster` shows them")));
     }
+    if reserves {
+        return send_command(admin, &ids.join(","), "reserve-stop");
+    }
     let (ranges, names) = (ranges(admin)?, ids.join(" "));
     if ranges.ranges.is_empty() && cluster.cluster.is_some() {
         return Err(CtlError::Usage(format!("do not stop {names} now: no node has reported its ranges")));
     }
-    match ranges.needing(&ids.iter().map(String::as_str).collect::<Vec<_>>())[..] {
-        [] => Ok(format!("{names} can be stopped: every range keeps its majority\n")),
-        ref hit @ [first, ..] => Err(CtlError::Usage(format!(
-            "do not stop {names} now: {} ranges would have no majority, such as {}",
-            hit.len(),
-            first.describe()
-        ))),
+    match ranges.objection_to_stop(&ids.iter().map(String::as_str).collect::<Vec<_>>()) {
+        None => Ok(format!("{names} can be stopped: every range keeps its majority\n")),
+        Some(why) => Err(CtlError::Usage(format!("do not stop {names} now: {why}"))),
     }
 }
 

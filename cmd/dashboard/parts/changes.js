@@ -42,6 +42,7 @@ const REQUESTS = {
   "DELETE /plan": ["deleted the plan", "plans"],
   "POST /nodes/drain": ["drained node", "cluster"],
   "POST /nodes/undrain": ["cancelled the drain of node", "cluster"],
+  "POST /nodes/reserve-stop": ["reserved a stop of nodes", "cluster"],
   "POST /nodes/remove": ["removed node", "cluster"],
   "POST /ranges/lead": ["moved the leader of", "ranges"],
   "POST /ranges/recover": ["recovered", "ranges"],

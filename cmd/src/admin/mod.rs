@@ -205,7 +205,7 @@ fn list_of_routes() -> String {
 
 POST /ranges/RANGE/lead/ID, /ranges/RANGE/recover: `bifroctl range`
 POST /traffic/SERVICE: `bifroctl service direct`
-POST /cluster/nodes/ID/drain, undrain and remove: `bifroctl node`
+POST /cluster/nodes/ID/drain, undrain, reserve-stop and remove: `bifroctl node`
 "
     )
 }

@@ -3,6 +3,7 @@
 //! ```text
 //! GET  /cluster                    ?loads adds the load of each node
 //! POST /cluster/nodes/ID/drain     also undrain, remove, remove?lost and remove?lost&force
+//! POST /cluster/nodes/ID,ID/reserve-stop
 //! GET  /ranges
 //! POST /ranges/RANGE/lead/ID
 //! POST /ranges/RANGE/recover?accept-loss
@@ -10,7 +11,7 @@
 //! POST /traffic/SERVICE?tenants=PREFIX&groups=WEIGHTS
 //! ```
 
-use crate::api::cluster::{drain, nodes, ranges, recovery, traffic};
+use crate::api::cluster::{drain, nodes, ranges, recovery, stop, traffic};
 use crate::api::{Api, problem};
 use axum::extract::{Path, Query, State};
 use axum::http::StatusCode;
@@ -29,6 +30,7 @@ pub(super) fn routes<S>(api: Arc<Api>) -> Router<S> {
         .route("/cluster/nodes/{node}/drain", post(drain_node))
         .route("/cluster/nodes/{node}/undrain", post(undrain_node))
         .route("/cluster/nodes/{node}/remove", post(remove_node))
+        .route("/cluster/nodes/{node}/reserve-stop", post(reserve_stop))
         .route("/ranges", get(async |State(api): Shared| Json(ranges::page(&api).await)))
         .route("/ranges/{range}/lead/{node}", post(lead_range))
         .route("/ranges/{range}/recover", post(recover_range))
@@ -65,8 +67,12 @@ async fn drain_node(State(api): Shared, Path(node): Path<String>) -> Response {
     as_text(drain::start(&api, &node).await)
 }
 
+async fn reserve_stop(State(api): Shared, Path(nodes): Path<String>) -> Response {
+    as_text(stop::reserve(&api, nodes.split(',').map(str::to_owned).collect()).await)
+}
+
 async fn undrain_node(State(api): Shared, Path(node): Path<String>) -> Response {
-    as_text(drain::cancel(&api.state().cluster, &node).await)
+    as_text(drain::cancel(&api, &node).await)
 }
 
 #[derive(Deserialize)]

@@ -92,8 +92,6 @@ pub(super) struct Turns {
     body_bytes: FairTurns,
     rankings: FairTurns,
     pub(super) hashes: FairTurns,
-    /// Held while this node decides on a drain.
-    pub(super) drains: tokio::sync::Mutex<()>,
 }
 
 impl Default for Turns {
@@ -106,7 +104,6 @@ impl Default for Turns {
             body_bytes: FairTurns::new(BODIES_BYTES_MAX as u64),
             rankings: FairTurns::capped(RANKINGS_MAX),
             hashes: FairTurns::new(HASHES_MAX),
-            drains: tokio::sync::Mutex::default(),
         }
     }
 }

@@ -79,6 +79,7 @@ pub(crate) struct Api {
     /// The other nodes.
     peers: calls::Peers,
     detours: detours::Detours,
+    intents: cluster::intents::Intents,
     /// The records that all nodes share.
     directory: Arc<Directory>,
     accounts: Arc<Accounts>,
@@ -135,6 +136,7 @@ impl Api {
         Ok(Arc::new(Self {
             files: files::Files::open(data_dir, is_in_cluster, [directory.clone(), accounts.clone()], saved)?,
             detours: detours::Detours::default(),
+            intents: cluster::intents::Intents::default(),
             peers: calls::Peers::new(local.clone(), Duration::from_secs(eviction_grace_s.into())),
             enforcer: Arc::new(enforcement::Enforcer::new(local.clone(), directory.clone())),
             accounts,

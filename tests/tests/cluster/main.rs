@@ -30,6 +30,7 @@ mod roles;
 mod routes;
 mod sick;
 mod standstill;
+mod stops;
 mod storm;
 mod tenants;
 mod traffic;

@@ -1,11 +1,12 @@
 //! Starts and cancels the drain of a node.
 //!
-//! The live node with the lowest id decides on all drains, one after the other. So of simultaneous drains, those that
-//! would leave no node for a duty are refused before they have any effect.
+//! A drain is checked under an [intent](super::intents), so one that is refused has no effect.
 
+use super::intents::{Intend, Intent, Leaving, decide};
 use super::nodes::{find, refuse_unless_working};
-use crate::api::Api;
+use super::stop::keep_majorities;
 use crate::api::calls::Call;
+use crate::api::{Api, queues};
 use crate::cells::{ClusterCell, traffic};
 use bifro_api_types::Problem;
 use bifro_cluster::{Handle, View};
@@ -14,7 +15,7 @@ use bifro_core::roles::Roles;
 use bifro_core::spread::REPLICAS;
 use bifro_swim::{AdminCommand, Announcement, Load, Status};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -25,21 +26,13 @@ pub(crate) async fn start(api: &Arc<Api>, node: &str) -> Result<String, Problem>
         format!("`bifroctl node remove {id}` lets others take its place")
     })?;
     refuse_unless_working(&handle, id)?;
-    let answering = handle.loads().await;
-    let decider = api.peers.members().0.into_iter().find(|member| answering.contains_key(&member.id));
-    let drain = Drain { node: id.to_string() };
-    match decider.filter(|decider| decider.remote.is_some()) {
-        Some(decider) => match api.call(&decider, drain.clone()).await {
-            // It may be starting, or run a release without this call.
-            Err(problem) if problem.is_temporary() => drain.run(api).await,
-            decided => decided,
-        },
-        None => drain.run(api).await,
-    }
+    decide(api, Drain { node: id.to_string() }).await
 }
 
-pub(crate) async fn cancel(cell: &ClusterCell, node: &str) -> Result<String, Problem> {
-    let (handle, id) = find_running(cell, node, |_| "start it, and then undrain it".to_owned())?;
+pub(crate) async fn cancel(api: &Arc<Api>, node: &str) -> Result<String, Problem> {
+    let (handle, id) = find_running(&api.state().cluster, node, |_| "start it, and then undrain it".to_owned())?;
+    // A reservation that this misses ends by itself.
+    let _ = Intend::CancelStops.send(api, id).await;
     let was_draining = command(&handle, id, AdminCommand::ReportLoad).await?.is_draining;
     command(&handle, id, AdminCommand::Drain(false)).await?;
     Ok(format!("{id} {}", if was_draining { "is back in service" } else { "was not draining" }))
@@ -68,25 +61,17 @@ impl Call for Drain {
     type Answer = String;
 
     async fn run(self, api: &Arc<Api>) -> Result<String, Problem> {
-        let _turn = api.turns.drains.lock().await;
+        let _turn = api.intents.turn.lock().await;
         let (handle, id, _) = find(&api.state().cluster, &self.node)?;
-        // Gossip may not have told of earlier drains yet, so the nodes are asked.
-        let (before, view) = (handle.loads().await, handle.view.get());
-        // A frozen node would obey the command whenever it wakes.
-        let silent = || Problem::unavailable(format!("{id} does not answer, so its drain was not started: try again"));
-        let was_draining = before.get(&id).ok_or_else(silent)?.is_draining;
-        if !was_draining {
-            refuse_last(&view, id, &before)?;
+        let (request, view) = (queues::random(), handle.view.get());
+        let started = check_and_start(api, &handle, id, request).await;
+        // A node that has not answered may still obey, so its intent is left to expire.
+        if !started.as_ref().is_err_and(Problem::is_temporary) {
+            let _ = Intend::Withdraw(request).send(api, id).await;
         }
-        let Load { replicas, connections, .. } = command(&handle, id, AdminCommand::Drain(true)).await?;
-        // Two nodes may decide at once, during an upgrade or a partition. The last to ask sees both drains.
-        let after = handle.loads().await;
-        if !was_draining && let Err(refusal) = refuse_last(&view, id, &after) {
-            command(&handle, id, AdminCommand::Drain(false)).await?;
-            return Err(refusal);
-        }
+        let (Load { replicas, connections, .. }, staying) = started?;
         let wanted = traffic(&view.records).places.values().filter_map(|place| place.replicas).max();
-        let few = others_with(&view, id, Roles::INBOX, &after)
+        let few = others_with(&view, id, Roles::INBOX, &staying)
             .filter(|&hosts| hosts < wanted.unwrap_or(REPLICAS[0]).into())
             .map(|hosts| {
                 format!(
@@ -98,6 +83,44 @@ impl Call for Drain {
             few.unwrap_or_default()
         ))
     }
+}
+
+/// Returns the load of the node, and those of the nodes without an intent.
+async fn check_and_start(
+    api: &Arc<Api>,
+    handle: &Handle,
+    id: NodeId,
+    request: u64,
+) -> Result<(Load, BTreeMap<NodeId, Load>), Problem> {
+    // A frozen node would obey the command whenever it wakes.
+    let silent = || Problem::unavailable(format!("{id} does not answer, so its drain was not started: try again"));
+    if Intend::Add(request, Intent::Drain).send(api, id).await.is_err_and(|problem| !problem.older_release) {
+        return Err(silent());
+    }
+    let leaving = Leaving::ask(api).await;
+    // Gossip may not have told of earlier drains yet, so the nodes are asked.
+    let (mut loads, view) = (handle.loads().await, handle.view.get());
+    let before = loads.remove(&id).ok_or_else(silent)?;
+    loads.retain(|&node, _| leaving.stays(node));
+    if !before.is_draining {
+        refuse_last(&view, id, &loads)?;
+        let stopping: BTreeSet<_> = leaving.stopping().filter(|&node| node != id).collect();
+        if let Some(other) = stopping.first().filter(|_| before.replicas > 0) {
+            keep_majorities(api, &stopping, &leaving).await.map_err(|Problem { detail, .. }| {
+                Problem::conflict(format!("{other} is about to stop, so drain {id} when it is back: {detail}"))
+            })?;
+        }
+    }
+    let load = command(handle, id, AdminCommand::Drain(true)).await?;
+    // Nodes of 0.3 drain without intents. The last to ask sees both drains.
+    if !before.is_draining
+        && leaving.has_older_release()
+        && let Err(refusal) = refuse_last(&view, id, &handle.loads().await)
+    {
+        command(handle, id, AdminCommand::Drain(false)).await?;
+        return Err(refusal);
+    }
+    Ok((load, loads))
 }
 
 /// The number of nodes other than `id` that have `role`, work, and are not draining. `None` if `id` lacks the role.

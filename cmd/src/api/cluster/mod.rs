@@ -2,10 +2,12 @@
 //! command returns a sentence for people.
 
 pub(crate) mod drain;
+pub(super) mod intents;
 pub(super) mod moving;
 pub(crate) mod nodes;
 pub(crate) mod ranges;
 pub(crate) mod recovery;
+pub(crate) mod stop;
 mod survival;
 pub(crate) mod traffic;
 

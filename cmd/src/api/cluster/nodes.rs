@@ -118,7 +118,7 @@ fn unknown(peer: &Peer, status: &str) -> NodePage {
     }
 }
 
-fn parse(node: &str) -> Result<NodeId, Problem> {
+pub(super) fn parse(node: &str) -> Result<NodeId, Problem> {
     node.parse().map_err(|_| Problem::new(StatusCode::BAD_REQUEST, format!("{node} is not a node id")))
 }
 

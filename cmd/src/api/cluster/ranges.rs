@@ -31,13 +31,17 @@ pub(super) struct Reports {
 
 /// All ranges.
 pub(crate) async fn page(api: &Arc<Api>) -> RangesPage {
-    let Reports { replicas, silent } = gather(api.state()).await;
-    let silent = silent.iter().map(ToString::to_string).collect();
-    let page =
-        RangesPage { ranges: pages(replicas), silent, leaderless: leaderless(api), survives: None, moving: None };
+    let (page, leaving) = futures_util::future::join(reported(api), super::intents::Leaving::ask(api)).await;
     let view = api.state().cluster.view().filter(|view| view.cluster.is_some());
     let survives = view.map(|view| survival::of(&page, &survival::zones(&view)));
-    RangesPage { survives, moving: moving::of(api, &page).await, ..page }
+    RangesPage { survives, moving: moving::of(api, &page).await, leaving: leaving.announced(), ..page }
+}
+
+/// The ranges as their replicas report them, without any judgement.
+pub(super) async fn reported(api: &Arc<Api>) -> RangesPage {
+    let Reports { replicas, silent } = gather(api.state()).await;
+    let (ranges, silent) = (pages(replicas), silent.iter().map(ToString::to_string).collect());
+    RangesPage { ranges, silent, leaderless: leaderless(api), survives: None, moving: None, leaving: Vec::new() }
 }
 
 /// Asks every node of the cluster, or this one alone.

@@ -3,8 +3,10 @@
 use super::{Answer, Route, serve};
 use crate::api::Api;
 use crate::api::calls::Call;
-use crate::api::cluster::{drain, nodes, ranges, recovery, traffic};
-use bifro_api_types::cluster::{ClusterPage, Done, Listener, NodeName, Removal, TrafficPage, TrafficRule, route};
+use crate::api::cluster::{drain, nodes, ranges, recovery, stop, traffic};
+use bifro_api_types::cluster::{
+    ClusterPage, Done, Listener, NodeName, NodeNames, Removal, TrafficPage, TrafficRule, route,
+};
 use bifro_api_types::keys::Principal;
 use bifro_api_types::ranges::{Leadership, RangesPage, Recovery, route as range_route};
 use bifro_api_types::request::{Body, Nothing, Query};
@@ -18,6 +20,7 @@ pub(super) fn routes() -> Vec<Route> {
     vec![
         serve(route::ListNodes, list_nodes),
         serve(route::DrainNode, drain_node),
+        serve(route::ReserveStop, reserve_stop),
         serve(route::UndrainNode, undrain_node),
         serve(route::RemoveNode, remove_node),
         serve(range_route::ListRanges, list_ranges),
@@ -41,8 +44,12 @@ async fn drain_node(api: Arc<Api>, _: Principal, Body(NodeName { node }): Body<N
     drain::start(&api, &node).await.map(done)
 }
 
+async fn reserve_stop(api: Arc<Api>, _: Principal, Body(NodeNames { nodes }): Body<NodeNames>) -> Answer<Done> {
+    stop::reserve(&api, nodes).await.map(done)
+}
+
 async fn undrain_node(api: Arc<Api>, _: Principal, Body(NodeName { node }): Body<NodeName>) -> Answer<Done> {
-    drain::cancel(&api.state().cluster, &node).await.map(done)
+    drain::cancel(&api, &node).await.map(done)
 }
 
 async fn remove_node(api: Arc<Api>, _: Principal, Body(Removal { node, lost, force }): Body<Removal>) -> Answer<Done> {
