@@ -5,6 +5,7 @@
 
 use bifro_sim::services::costs::{Costs, Traffic};
 use bifro_sim::{Kind, Options, Report, minimise, services, simulate};
+use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Args, Parser, Subcommand};
 use std::fmt::Display;
 use std::process::ExitCode;
@@ -44,9 +45,8 @@ struct Raft {
     /// Nodes of the cluster, 1 to 64
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..=64))]
     nodes: u64,
-    /// Kinds of fault to leave out: loss, cuts, clogs, crashes, disks, clocks, freezes, changes, transfers, compaction,
-    /// damage
-    #[arg(long, value_delimiter = ',', value_parser = raft_kind)]
+    /// Kinds of fault to leave out
+    #[arg(long, value_delimiter = ',', value_parser = one_of(&Kind::ALL))]
     without: Vec<Kind>,
 }
 
@@ -60,11 +60,11 @@ struct Services {
     /// Nodes of the cluster, 1 to 200. More than 5 are in three zones, and join after the first 5
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..=200))]
     nodes: u64,
-    /// Kinds of fault to leave out: crashes, cuts, flaps, freezes, stalls, loss, disks, clocks, drains, load, zones
-    #[arg(long, value_delimiter = ',', value_parser = services_kind)]
+    /// Kinds of fault to leave out
+    #[arg(long, value_delimiter = ',', value_parser = one_of(&services::Kind::ALL))]
     without: Vec<services::Kind>,
-    /// A scenario to run instead of random episodes: one-of-three, two-of-five, beyond-a-cut, beyond-a-hiccup
-    #[arg(long, value_parser = script)]
+    /// A scenario to run instead of random episodes
+    #[arg(long, value_parser = one_of(&services::Script::ALL))]
     script: Option<services::Script>,
     /// Add a queue with its readers. By seed, it has room, refuses publishers when full, or drops its oldest entries
     #[arg(long, conflicts_with = "script")]
@@ -97,21 +97,10 @@ impl Seeds {
     }
 }
 
-fn kind<K: Copy>(all: &[(K, &str)], name: &str) -> Result<K, String> {
-    let found = all.iter().find(|(_, known)| *known == name);
-    found.map(|(kind, _)| *kind).ok_or_else(|| format!("there is no such kind: {name}"))
-}
-
-fn raft_kind(name: &str) -> Result<Kind, String> {
-    kind(&Kind::ALL, name)
-}
-
-fn services_kind(name: &str) -> Result<services::Kind, String> {
-    kind(&services::Kind::ALL, name)
-}
-
-fn script(name: &str) -> Result<services::Script, String> {
-    kind(&services::Script::ALL, name)
+/// Parses one of these names. The help lists them.
+fn one_of<K: Copy + Send + Sync>(all: &'static [(K, &'static str)]) -> impl TypedValueParser<Value = K> {
+    PossibleValuesParser::new(all.iter().map(|(_, name)| *name))
+        .map(move |name| all.iter().find(|(_, known)| *known == name).expect("the parser has checked it").0)
 }
 
 fn main() -> ExitCode {

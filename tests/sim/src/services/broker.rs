@@ -3,7 +3,7 @@
 use super::options::PUBLISH_DEADLINE;
 use bifro_core::client::{ClientInfo, Transport};
 use bifro_core::ids::ReqId;
-use bifro_core::plugin::{Action, AuthOutcome, AuthRequest, Authenticator, Authorizer, Verdict};
+use bifro_core::plugin::{Action, AuthOutcome, AuthRequest, Authenticator, Authorizer, Grant, Verdict};
 use bifro_core::settings::{QuotaLimits, TenantSettings};
 use bifro_core::time::Instant;
 use bifro_net::broker::{BrokerSettings, ListenerSettings, TenantPolicy};
@@ -12,13 +12,13 @@ use bifro_net::stage::ListenerStages;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Admits every client, permits everything, and never lets a queue overflow.
+/// Admits every client, permits everything, and never lets a queue overflow. A user name selects a tenant.
 #[derive(Debug)]
 pub(super) struct Unrestricted;
 
 impl Authenticator for Unrestricted {
-    fn start(&mut self, _req: ReqId, _request: AuthRequest, _now: Instant) -> Option<AuthOutcome> {
-        Some(AuthOutcome::Granted(Box::default()))
+    fn start(&mut self, _req: ReqId, request: AuthRequest, _now: Instant) -> Option<AuthOutcome> {
+        Some(AuthOutcome::Granted(Box::new(Grant { tenant: request.username.map(Into::into), ..Grant::default() })))
     }
 
     fn cancel(&mut self, _req: ReqId) {}
@@ -32,8 +32,12 @@ impl Authorizer for Unrestricted {
 
 impl TenantPolicy for Unrestricted {
     fn policy(&self, _tenant: &str) -> (TenantSettings, QuotaLimits) {
-        let settings =
-            TenantSettings { inbox_messages_max: u32::MAX, inbox_bytes_max: u64::MAX, ..TenantSettings::default() };
+        let settings = TenantSettings {
+            inbox_messages_max: u32::MAX,
+            inbox_bytes_max: u64::MAX,
+            no_will_at_drain: false,
+            ..TenantSettings::default()
+        };
         (settings, QuotaLimits::default())
     }
 }

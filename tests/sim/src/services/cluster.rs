@@ -1,9 +1,11 @@
 //! The event loop of a simulated cluster of brokers.
 
 use super::connections::Conn;
+use super::endings::{Actor, Endings};
 use super::endpoint::{LinkOutput, Note, Parcel};
 use super::health::Datagram;
 use super::invariants::Checks;
+use super::invariants::endings::Promise;
 use super::invariants::liveness::Seen;
 use super::links::{Link, Place};
 use super::listener::Listener;
@@ -24,7 +26,7 @@ use bifro_core::ids::ShardId;
 use bifro_core::rng::Prng;
 use bifro_core::time::Instant;
 use bifro_genesis::ClusterGenesis;
-use bifro_net::links::{Lane, LinkId};
+use bifro_net::links::{Lane, LinkId, LinkVersion};
 use bifro_swim::Message as Membership;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -115,6 +117,7 @@ pub(crate) enum Event {
     Listener {
         index: usize,
     },
+    Actor(Actor),
     /// See [`super::queues`].
     Queue(Box<QueueEvent>),
     /// A node starts.
@@ -138,7 +141,7 @@ pub(crate) enum Event {
 
 /// Everything but nodes, links and clients.
 pub(crate) struct World {
-    pub(crate) link_version: bifro_net::links::LinkVersion,
+    pub(crate) link_version: LinkVersion,
     pub(crate) options: Options,
     pub(crate) settings: Settings,
     pub(crate) weather: Weather,
@@ -170,6 +173,7 @@ pub(crate) struct Simulation {
     pub(crate) publishers: Vec<Publisher>,
     pub(crate) listeners: Vec<Listener>,
     pub(crate) queues: Queues,
+    pub(crate) endings: Endings,
     /// What the clients of a script have received, and when.
     pub(super) heard: BTreeMap<ConnId, Vec<(Moment, ToClient)>>,
     pub(crate) checks: Checks,
@@ -190,6 +194,8 @@ impl Simulation {
     pub(crate) fn new(seed: u64, options: Options) -> Self {
         let mut settings = Settings::random(&mut rng_of(seed, &options).derive(1));
         settings.ranges *= options.nodes.div_ceil(FOUNDERS_MAX) as u16;
+        settings.has_endings &= !options.has_queue && !options.has_zones() && !options.without.contains(&Kind::Endings);
+        settings.has_one_clock = settings.has_endings && rng_of(seed, &options).derive(8).below(2) == 0;
         if options.has_queue {
             // Sessions may get a refused message twice, which their invariants forbid. More clients only cost time.
             let subscribers = if Bound::of(seed) == Bound::Refuses { 0 } else { settings.subscribers.min(2) };
@@ -198,12 +204,13 @@ impl Simulation {
         Self::with_settings(seed, options, settings)
     }
 
-    pub(super) fn with_settings(seed: u64, options: Options, settings: Settings) -> Self {
+    pub(super) fn with_settings(seed: u64, options: Options, mut settings: Settings) -> Self {
+        settings.has_one_clock |= options.nodes == 1 || options.without.contains(&Kind::Clocks);
         let rng = rng_of(seed, &options);
         let (mut draws, mut callers) = (rng.derive(2), rng.derive(5));
         let nodes = (0..options.nodes).map(|index| {
             let shards = 1 + draws.below(settings.shards_max) as u16;
-            let skew = within(&mut draws, if options.without.contains(&Kind::Clocks) { Duration::ZERO } else { SKEW });
+            let skew = within(&mut draws, if settings.has_one_clock { Duration::ZERO } else { SKEW });
             Node::new(index, shards, Clock::new(EPOCH + skew))
         });
         let nodes = nodes.collect();
@@ -244,6 +251,7 @@ impl Simulation {
             publishers: (0..publishers).map(|index| Publisher::random(index, &mut callers)).collect(),
             listeners: (0..listeners).map(|_| Listener::default()).collect(),
             queues: Queues::new(bound, rng.derive(6)),
+            endings: Endings::default(),
             boots: 0,
             faulty: false,
             heals_at: Moment(0),
@@ -260,6 +268,11 @@ impl Simulation {
     }
 
     fn episode(&mut self) {
+        if self.world.settings.has_endings {
+            let is_newest = self.world.link_version == LinkVersion::NEWEST || self.nodes.len() == 1;
+            self.begin_endings(if is_newest { Promise::Safe } else { Promise::SafeWhileCalm }, self.nodes.len());
+            self.endings.accounts.faults_begin();
+        }
         let begin = self.world.queue.now();
         self.world.weather = Weather::random(&mut self.world.rng, &self.world.options);
         (self.faulty, self.clients_begin, self.seen) = (true, true, Seen::default());
@@ -317,13 +330,17 @@ impl Simulation {
             Event::Subscriber { index } => self.subscriber_acts(index),
             Event::Publisher { index } => self.publisher_acts(index),
             Event::Listener { index } => self.listener_acts(index),
+            Event::Actor(actor) => self.actor_acts(actor),
             Event::Queue(event) => self.handle_queue_event(*event),
             Event::Start { node } => self.start(node),
             Event::Fault => self.fault(),
             Event::Flap => self.flap_once(),
             Event::End(node, boot) => self.end_left(node, boot),
             Event::Heal => self.heal(),
-            Event::Quiesce => self.clients_begin = false,
+            Event::Quiesce => {
+                self.clients_begin = false;
+                self.finish_endings();
+            }
             Event::CheckLiveness { healed } => {
                 self.check_liveness(healed);
                 if !self.seen.all {
@@ -387,6 +404,10 @@ impl Simulation {
         self.world.report.spared += turning.metrics.inbox_writes_spared.read() - spared;
         let links = std::mem::take(&mut turning.uplinks.transport_mut().outputs);
         let (next, has_stopped) = (turning.next_turn(clock), turning.has_stopped);
+        for event in process.wills_given_up.try_iter() {
+            self.world.narrate(|| format!("n{node} reports {event:?}"));
+            self.endings.accounts.will_given_up(event.client_id().unwrap_or_default(), now);
+        }
         // The output leaves at once. The cost delays the next turn, and whatever arrives meanwhile piles up.
         self.nodes[node].stalled_until[index] = now + self.world.weather.work * outputs.work as u32;
         self.hand_over(place, outputs, links);

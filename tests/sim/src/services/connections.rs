@@ -1,6 +1,7 @@
 //! The network between clients and nodes: packets arrive late and in order, as over TCP.
 
 use super::cluster::{Event, Simulation};
+use super::endings::Actor;
 use super::links::Place;
 use super::messages::{ConnId, ToClient, ToServer};
 use crate::options::within;
@@ -13,6 +14,7 @@ pub(crate) enum ClientKey {
     Publisher(usize),
     Listener(usize),
     Reader(usize),
+    Actor(Actor),
     /// See [`super::scripts`].
     Script,
 }
@@ -69,7 +71,7 @@ impl Simulation {
     pub(super) fn send_to_server(&mut self, id: ConnId, what: ToServer) {
         let (now, delay) = (self.world.queue.now(), within(&mut self.world.rng, self.world.weather.client));
         let Some(conn) = self.conns.get_mut(&id).filter(|conn| !conn.is_left) else { return };
-        conn.is_left = matches!(what, ToServer::Disconnect | ToServer::Broken);
+        conn.is_left = matches!(what, ToServer::Disconnect | ToServer::EndSession | ToServer::Broken);
         conn.to_server = conn.to_server.max(now + delay);
         let at = conn.to_server;
         self.world.queue.at(at, Event::ToServer { conn: id, what });
@@ -94,6 +96,9 @@ impl Simulation {
         conn.is_open = !matches!(what, ToClient::Closed);
         conn.to_client = conn.to_client.max(now + delay);
         let at = conn.to_client;
+        if let (ClientKey::Actor(Actor::Leaver(index)), ToClient::Message { mark, .. }) = (conn.client, &what) {
+            self.leaver_is_sent(index, id, *mark);
+        }
         self.world.queue.at(at, Event::ToClient { conn: id, what });
     }
 
@@ -105,6 +110,7 @@ impl Simulation {
         }
         match client {
             ClientKey::Script => self.script_receives(id, what),
+            ClientKey::Actor(actor) => self.actor_receives(actor, id, &what),
             ClientKey::Reader(node) => self.reader_receives(node, &what),
             ClientKey::Subscriber(index) => self.subscriber_receives(index, id, what),
             ClientKey::Publisher(index) => self.publisher_receives(index, id, &what),

@@ -112,7 +112,7 @@ impl Simulation {
     }
 
     /// A process gets SIGTERM. It is killed if it takes too long.
-    fn stop(&mut self, node: usize) {
+    pub(super) fn stop(&mut self, node: usize) {
         let deadline = self.world.queue.now() + STOP_WITHIN;
         if deadline + LEAVE_DELAY >= self.heals_at {
             return self.crash(node);

@@ -1,9 +1,12 @@
 //! Only planned operations happen. Clients must see what they would see in a cluster at rest.
 
 use super::cluster::Simulation;
+use super::invariants::endings::Promise;
 use super::messages::{ConnId, EVERYTHING, Login, MIXED, Mark, ToClient, ToServer};
+use super::options::WAIT_MAX;
 use super::scripts::{STABILISATION, persistent};
 use crate::options::within;
+use crate::queue::Moment;
 use bifro_core::admin::Reply;
 use bifro_core::ids::{RangeId, RangeIdx, RangeKind};
 use bifro_core::ranges::RangeCommand;
@@ -12,10 +15,8 @@ use std::time::Duration;
 
 /// Each publisher sends this many messages.
 const MESSAGES: u32 = 400;
-/// The longest allowed time from a publish to its receiver.
-const WAIT_MAX: Duration = Duration::from_millis(500);
 
-pub(super) fn nobody_notices(simulation: &mut Simulation) {
+pub(super) fn nobody_notices(simulation: &mut Simulation, restarts: bool) {
     let mut subscriber = |number: u64, request| {
         let conn = simulation.log_in(number as usize % 2, persistent(number));
         simulation.send_to_server(conn, request);
@@ -29,6 +30,7 @@ pub(super) fn nobody_notices(simulation: &mut Simulation) {
         [(0, Login::transient(ConnId(0)), false), (1, Login::transient(ConnId(1)), true), (0, persistent(11), true)];
     let publishers = logins.map(|(node, login, once)| (simulation.log_in(node, login), once));
     simulation.run_for(3 * STABILISATION);
+    simulation.begin_endings(Promise::Invisible, if restarts { 2 } else { 3 });
 
     let mut sent = Vec::new();
     for seq in 0..MESSAGES {
@@ -37,6 +39,13 @@ pub(super) fn nobody_notices(simulation: &mut Simulation) {
         }
         if seq == MESSAGES / 2 && simulation.nodes.len() > 3 {
             simulation.set_draining(3, true);
+        }
+        if seq == MESSAGES / 4 && restarts {
+            simulation.heals_at = simulation.now() + STABILISATION;
+            simulation.stop(2);
+        }
+        if seq == 2 * MESSAGES / 3 && restarts {
+            simulation.start(2);
         }
         for (conn, once) in publishers {
             let mark = Mark { publisher: conn.0 as u32, topic: seq % 5, seq, once };
@@ -47,8 +56,22 @@ pub(super) fn nobody_notices(simulation: &mut Simulation) {
         let pause = within(&mut simulation.world.rng, Duration::from_millis(60));
         simulation.run_for(pause);
     }
+    simulation.finish_endings();
     simulation.run_for(STABILISATION);
+    if let Some(left) = simulation.left_of_endings() {
+        panic!("{left}");
+    }
+    for (conn, _) in publishers {
+        let is_success =
+            |packet: &ToClient| matches!(packet, ToClient::Published(_, true) | ToClient::Received { taken: true, .. });
+        assert_eq!(simulation.heard[&conn].iter().filter(|(_, packet)| is_success(packet)).count(), MESSAGES as usize);
+    }
+    simulation.world.report.acknowledged += sent.len() as u64;
+    check_streams(simulation, &readers, &members, sent);
+}
 
+/// Each reader has all messages, and so have the members together.
+fn check_streams(simulation: &Simulation, readers: &[ConnId], members: &[ConnId], mut sent: Vec<(Mark, Moment)>) {
     let received = |conn: &ConnId| {
         simulation.heard[conn].iter().filter_map(|(at, packet)| match packet {
             ToClient::Message { mark, .. } => Some((*mark, *at)),
@@ -66,12 +89,6 @@ pub(super) fn nobody_notices(simulation: &mut Simulation) {
         }
         assert_eq!(got.len(), sent.len());
     }
-    for (conn, _) in publishers {
-        let is_success =
-            |packet: &ToClient| matches!(packet, ToClient::Published(_, true) | ToClient::Received { taken: true, .. });
-        assert_eq!(simulation.heard[&conn].iter().filter(|(_, packet)| is_success(packet)).count(), MESSAGES as usize);
-    }
-    simulation.world.report.acknowledged += sent.len() as u64;
 }
 
 /// As `bifroctl range lead` does. Nodes that the command does not concern refuse it.

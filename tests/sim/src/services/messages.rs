@@ -1,7 +1,9 @@
 //! The topics, filters and packets of the simulated clients.
 
 use bifro_core::client::Version;
+use bifro_core::message::QoS;
 use bifro_mqtt::topic::filter_matches;
+use std::time::Duration;
 
 /// The topics that clients publish to.
 pub(crate) const TOPICS: [&str; 7] = ["a/1", "a/2", "b/1", "b/x/y", "c", "r/1", "r/2"];
@@ -69,16 +71,29 @@ pub(crate) struct Login {
     pub(crate) client_id: String,
     pub(crate) version: Version,
     pub(crate) is_persistent: bool,
+    /// Sets Clean Start, even if the new session is persistent.
+    pub(crate) starts_clean: bool,
+    pub(crate) user: Option<&'static str>,
+    pub(crate) receive_max: Option<u16>,
+    pub(crate) will: Option<Will>,
+}
+
+/// The will in a CONNECT.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Will {
+    pub(crate) mark: Mark,
+    pub(crate) qos: QoS,
+    pub(crate) delay: Duration,
 }
 
 impl Login {
     pub(crate) const fn persistent(client_id: String, version: Version) -> Self {
-        Self { client_id, version, is_persistent: true }
+        Self { client_id, version, is_persistent: true, starts_clean: false, user: None, receive_max: None, will: None }
     }
 
     /// A client that exists for one connection.
     pub(crate) fn transient(conn: ConnId) -> Self {
-        Self { client_id: format!("transient {}", conn.0), version: Version::V5, is_persistent: false }
+        Self { is_persistent: false, ..Self::persistent(format!("transient {}", conn.0), Version::V5) }
     }
 }
 
@@ -97,6 +112,8 @@ pub(crate) enum ToServer {
     Acknowledge { packet_id: u16, once: bool },
     /// PUBCOMP.
     Complete { packet_id: u16 },
+    /// PUBLISH with QoS 0.
+    PublishAtMostOnce(Mark),
     /// PUBLISH with QoS 1.
     Publish(Mark),
     /// PUBLISH with QoS 2. `is_repeated` is the DUP flag.
@@ -105,6 +122,8 @@ pub(crate) enum ToServer {
     Release { packet_id: u16 },
     /// DISCONNECT.
     Disconnect,
+    /// DISCONNECT with a Session Expiry Interval of 0.
+    EndSession,
     /// The connection breaks.
     Broken,
 }

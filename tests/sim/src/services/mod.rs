@@ -6,7 +6,7 @@
 //!                        ▲        │          └─► Uplinks ─► Endpoint ─► links
 //!                        │        ├─► Swim ─► Monitor ─► Nodes ─► Shard
 //!                        │        ├─► the readers of a queue ─► Shard, invariants
-//!                        │        └─► Subscriber, Publisher, Listener ─► invariants
+//!                        │        └─► Subscriber, Publisher, Listener, endings ─► invariants
 //!                        └─ after healing ─► invariants::liveness
 //! ```
 //! A run is a sequence of episodes. Each injects faults for [`options::FAULTY`] and then heals them all. The cluster
@@ -17,6 +17,7 @@ mod broker;
 mod cluster;
 mod connections;
 pub mod costs;
+mod endings;
 mod endpoint;
 mod faults;
 mod health;

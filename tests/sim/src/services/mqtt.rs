@@ -6,7 +6,7 @@ use bifro_core::message::QoS;
 use bifro_mqtt::codec::{DecodeOptions, decode, encode};
 use bifro_mqtt::packet::{
     Ack, Connect, Disconnect, Packet, PacketId, Publish, PublishProperties, Subscribe, SubscribeFilter,
-    SubscribeFilters, Unsubscribe, UnsubscribeFilters,
+    SubscribeFilters, Unsubscribe, UnsubscribeFilters, Will,
 };
 use bifro_mqtt::property::Properties;
 use bifro_mqtt::reason::Reason;
@@ -14,6 +14,10 @@ use std::collections::BTreeMap;
 
 /// The property Session Expiry Interval: never.
 const SESSION_NEVER_EXPIRES: [u8; 5] = [0x11, 0xff, 0xff, 0xff, 0xff];
+/// The property Session Expiry Interval: at once.
+const SESSION_ENDS: [u8; 5] = [0x11, 0, 0, 0, 0];
+const RECEIVE_MAXIMUM: u8 = 0x21;
+const WILL_DELAY_INTERVAL: u8 = 0x18;
 /// Packet identifiers up to this one are for QoS 2, where clients choose them.
 const LAST_CHOSEN_ID: u16 = 100;
 
@@ -36,29 +40,44 @@ fn ack(packet_id: u16) -> Ack<'static> {
     Ack { packet_id: id(packet_id), reason: Reason::SUCCESS, properties: Properties::default() }
 }
 
-fn connect(login: &Login) -> Packet<'_> {
-    let has_expiry = login.is_persistent && login.version == Version::V5;
+fn connect<'a>(login: &'a Login, [properties, of_will, payload]: &'a mut [Vec<u8>; 3]) -> Packet<'a> {
+    if login.is_persistent && login.version == Version::V5 {
+        properties.extend(SESSION_NEVER_EXPIRES);
+    }
+    if let Some(most) = login.receive_max {
+        properties.push(RECEIVE_MAXIMUM);
+        properties.extend(most.to_be_bytes());
+    }
+    let will = login.will.map(|will| {
+        if !will.delay.is_zero() {
+            of_will.push(WILL_DELAY_INTERVAL);
+            of_will.extend((will.delay.as_secs() as u32).to_be_bytes());
+        }
+        payload.extend(will.mark.payload());
+        let (topic, retain) = (TOPICS[will.mark.topic as usize], will.mark.is_retained());
+        Will { topic, payload, qos: will.qos, retain, properties: Properties::new(of_will) }
+    });
     Packet::Connect(Connect {
         version: login.version,
         bridge: false,
-        clean_start: !login.is_persistent,
+        clean_start: login.starts_clean || !login.is_persistent,
         keep_alive: 0,
-        properties: Properties::new(if has_expiry { &SESSION_NEVER_EXPIRES } else { &[] }),
+        properties: Properties::new(properties),
         client_id: &login.client_id,
-        will: None,
-        username: None,
+        will,
+        username: login.user,
         password: None,
     })
 }
 
-fn publish(mark: Mark, packet_id: PacketId, dup: bool, payload: &mut Vec<u8>) -> Packet<'_> {
+fn publish(mark: Mark, packet_id: Option<PacketId>, dup: bool, payload: &mut Vec<u8>) -> Packet<'_> {
     payload.extend(mark.payload());
     Packet::Publish(Publish {
         dup,
-        qos: if mark.once { QoS::ExactlyOnce } else { QoS::AtLeastOnce },
+        qos: packet_id.map_or(QoS::AtMostOnce, |_| if mark.once { QoS::ExactlyOnce } else { QoS::AtLeastOnce }),
         retain: mark.is_retained(),
         topic: TOPICS[mark.topic as usize],
-        packet_id: Some(packet_id),
+        packet_id,
         properties: PublishProperties::default(),
         payload,
     })
@@ -77,8 +96,10 @@ impl Mqtt {
     /// Encodes a client's packet. `None` if the client breaks the connection instead.
     pub(super) fn encode(&mut self, request: &ToServer) -> Option<Vec<u8>> {
         let (packet_id, properties, mut scratch) = (self.next_id(), Properties::default(), Vec::new());
+        let mut parts = Default::default();
         let packet = match *request {
-            ToServer::Connect(ref login) => connect(login),
+            ToServer::Connect(ref login) => connect(login, &mut parts),
+            ToServer::PublishAtMostOnce(mark) => publish(mark, None, false, &mut scratch),
             ToServer::Subscribe(filter) | ToServer::ReadRetained(filter) => {
                 self.filters.insert(packet_id, filter);
                 let wants_retained = matches!(request, ToServer::ReadRetained(_));
@@ -96,16 +117,19 @@ impl Mqtt {
             }
             ToServer::Publish(mark) => {
                 self.publishes.insert(packet_id, mark);
-                publish(mark, packet_id, false, &mut scratch)
+                publish(mark, Some(packet_id), false, &mut scratch)
             }
             ToServer::PublishOnce { mark, packet_id, is_repeated } => {
-                publish(mark, id(packet_id), is_repeated, &mut scratch)
+                publish(mark, Some(id(packet_id)), is_repeated, &mut scratch)
             }
             ToServer::Acknowledge { packet_id, once: false } => Packet::PubAck(ack(packet_id)),
             ToServer::Acknowledge { packet_id, once: true } => Packet::PubRec(ack(packet_id)),
             ToServer::Release { packet_id } => Packet::PubRel(ack(packet_id)),
             ToServer::Complete { packet_id } => Packet::PubComp(ack(packet_id)),
             ToServer::Disconnect => Packet::Disconnect(Disconnect { reason: Reason::SUCCESS, properties }),
+            ToServer::EndSession => {
+                Packet::Disconnect(Disconnect { reason: Reason::SUCCESS, properties: Properties::new(&SESSION_ENDS) })
+            }
             ToServer::Broken => return None,
         };
         let mut bytes = Vec::new();

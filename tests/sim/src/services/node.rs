@@ -7,6 +7,7 @@ use super::options::{Settings, ZONES};
 use super::shard::Shard;
 use crate::clock::Clock;
 use crate::queue::Moment;
+use bifro_core::event::{Event, EventKind};
 use bifro_core::ids::{ClusterId, NodeId, NodeIdx, ShardId};
 use bifro_core::metrics::ShardMetrics;
 use bifro_core::nodes::{Away, Member as Belonging, Node as Other, Nodes};
@@ -15,7 +16,7 @@ use bifro_core::spread::Spread;
 use bifro_core::time::Instant;
 use bifro_genesis::ClusterGenesis;
 use bifro_health::{Monitor, Vitals};
-use bifro_net::broker::{BrokerParts, TenantRegistry};
+use bifro_net::broker::{BrokerParts, EventSink, TenantRegistry};
 use bifro_net::links::Hello;
 use bifro_store::fatal::{Fatal, Wake};
 use bifro_store::host::{Disk, Node as Storage, Replication, StoreConfig};
@@ -25,7 +26,7 @@ use bifro_store::wal::WalConfig;
 use bifro_swim::{Announcement, Config, Health, Incarnation, Member, Peer, Status, Swim};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, mpsc};
 
 /// The port of every underlay. Those of the shards follow it.
 pub(crate) const PORT: u16 = 7_000;
@@ -60,6 +61,7 @@ pub(crate) struct Process {
     pub(crate) boot: u64,
     pub(crate) shards: Vec<Shard>,
     pub(crate) tenants: Arc<TenantRegistry>,
+    pub(crate) wills_given_up: mpsc::Receiver<Event>,
     /// Set once it is asked to stop.
     pub(crate) stop_by: Option<Moment>,
     pub(crate) swim: Swim,
@@ -121,18 +123,19 @@ impl Node {
             .unwrap_or_else(|error| panic!("{id} does not start: {error}"));
         let tenants = Arc::new(TenantRegistry::new(Arc::new(Unrestricted)));
         let settings = Arc::new(broker::settings(self.shards, cluster.seed, boot));
+        let (events, wills_given_up) = will_errors();
         let cells = LeaseCells::new(self.shards);
         let shards = (0..self.shards).map(ShardId).map(|shard| {
             let metrics = Arc::<ShardMetrics>::default();
             let placement = Placement { shard, shards: self.shards, metrics: metrics.clone(), cells: cells.clone() };
             let (wake, registry): (Wake, _) = (Arc::new(|| {}), tenants.clone());
-            let find = Arc::new(move |name: &str| registry.intern(&name.into()).expect("there is one tenant"));
+            let find = Arc::new(move |name: &str| registry.intern(&name.into()).expect("there are few tenants"));
             let services = RangeServices::clustered(placement, &storage, wake, fatal.clone(), now, find);
             let parts = BrokerParts {
                 shard,
                 settings: settings.clone(),
                 metrics,
-                events: Arc::new(|_| {}),
+                events: events.clone(),
                 services: world
                     .options
                     .planted(services.unwrap_or_else(|error| panic!("{id} does not start: {error}"))),
@@ -162,6 +165,7 @@ impl Node {
             boot,
             shards,
             tenants,
+            wills_given_up,
             stop_by: None,
             swim,
             monitor,
@@ -240,4 +244,15 @@ fn config(settings: &Settings) -> StoreConfig {
         space: SpaceLimits { buffer_bytes, ..SpaceLimits::default() },
         replication: Replication { kept_entries, chunk_bytes, ..Replication::default() },
     }
+}
+
+/// A sink that passes on the events about wills that were given up.
+fn will_errors() -> (EventSink, mpsc::Receiver<Event>) {
+    let (given_up, wills_given_up) = mpsc::channel();
+    let events: EventSink = Arc::new(move |event| {
+        if event.kind == EventKind::WillDistError {
+            given_up.send(event.clone()).expect("the process outlives its shards");
+        }
+    });
+    (events, wills_given_up)
 }

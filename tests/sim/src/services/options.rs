@@ -26,6 +26,9 @@ pub const DRAINED_WITHIN: Duration = Duration::from_secs(45);
 /// How long a broker lets a publish wait.
 pub const PUBLISH_DEADLINE: Duration = Duration::from_secs(10);
 
+/// The longest time for which a planned operation may hold up a packet.
+pub const WAIT_MAX: Duration = Duration::from_millis(500);
+
 /// So many nodes found a cluster at most. A larger one has zones, and its other nodes join later.
 pub const FOUNDERS_MAX: usize = 5;
 
@@ -131,11 +134,13 @@ pub enum Kind {
     Zones,
     /// The port of one shard is closed, or all ports of one node lose many datagrams.
     Ports,
+    /// Connections with wills end, and members leave their groups with a backlog.
+    Endings,
 }
 
 impl Kind {
     /// Every kind, with its name on the command line.
-    pub const ALL: [(Self, &'static str); 12] = [
+    pub const ALL: [(Self, &'static str); 13] = [
         (Self::Crashes, "crashes"),
         (Self::Cuts, "cuts"),
         (Self::Flaps, "flaps"),
@@ -148,6 +153,7 @@ impl Kind {
         (Self::Load, "load"),
         (Self::Zones, "zones"),
         (Self::Ports, "ports"),
+        (Self::Endings, "endings"),
     ];
 
     /// Its name on the command line.
@@ -170,6 +176,10 @@ pub(crate) struct Settings {
     pub(crate) members: usize,
     /// Clients without a session.
     pub(crate) listeners: usize,
+    /// Episodes have the clients of [`super::endings`].
+    pub(crate) has_endings: bool,
+    /// The clocks of all nodes agree. Only then has a delayed will a known time.
+    pub(crate) has_one_clock: bool,
     /// Maximum number of publishes in flight per publisher.
     pub(crate) window: usize,
     /// Mean interval between a publisher's publishes.
@@ -199,6 +209,9 @@ impl Settings {
             buffer_bytes: pick(rng, &[2 << 10, 16 << 10, 1 << 20]),
             kept_entries: pick(rng, &[4, 64, 1_024]),
             chunk_bytes: pick(rng, &[256, 4 << 10, 512 << 10]),
+            // These clients need a calm start. The other runs have faults while the cluster forms.
+            has_endings: rng.below(3) > 0,
+            has_one_clock: false,
         }
     }
 
@@ -254,6 +267,8 @@ impl Weather {
                 Kind::Drains => drains,
                 Kind::Load => !work.is_zero(),
                 Kind::Ports => rng.derive(3).below(100) < 55,
+                // It holds for a whole run: see `Settings::has_endings`.
+                Kind::Endings => false,
                 Kind::Zones => options.has_zones(),
                 _ => rng.below(100) < 55,
             };

@@ -1,5 +1,5 @@
-//! Publishing clients. After a reconnect they first resend their unacknowledged messages, in order. Some have a session
-//! and publish part of their messages with QoS 2, reusing a few packet identifiers as early as possible. Not all set
+//! Publishing clients. After a reconnect they first resend their unacknowledged messages, in order. Some have sessions.
+//! All publish part of their messages with QoS 2, reusing a few packet identifiers as early as possible. Not all set
 //! DUP when they resend. Some use MQTT 3.1.1, where a failed publish closes the connection.
 
 use super::cluster::{Event, Simulation};
@@ -65,6 +65,10 @@ pub(crate) struct Publisher {
 }
 
 impl Publisher {
+    pub(crate) fn speaks_mqtt3(&self) -> bool {
+        self.session.as_ref().is_some_and(|login| login.version != Version::V5)
+    }
+
     pub(crate) fn random(index: usize, rng: &mut Prng) -> Self {
         let version = pick(rng, &[None, Some(Version::V311), Some(Version::V5)]);
         let session = version.map(|version| Login::persistent(format!("publisher with session {index}"), version));
@@ -139,7 +143,7 @@ impl Simulation {
     fn publish_next(&mut self, index: usize, conn: ConnId) {
         let topic = self.world.rng.below(TOPICS.len() as u64) as u32;
         let publisher = &self.publishers[index];
-        let once = publisher.session.is_some() && self.world.rng.below(2) == 0;
+        let once = self.world.rng.below(2) == 0;
         let packet_id = publisher.free_packet_id().filter(|_| once);
         if once && packet_id.is_none() {
             return;
@@ -168,6 +172,13 @@ impl Simulation {
     fn resume_publisher(&mut self, index: usize, conn: ConnId) {
         let (now, publisher) = (self.world.queue.now(), &mut self.publishers[index]);
         publisher.phase = Phase::Live(conn);
+        if publisher.session.is_none() {
+            // In a new session, a repeated QoS 2 publish would be a new message.
+            publisher.waits_for().filter(|mark| mark.once).for_each(|mark| self.checks.delivery.given_up(mark));
+            publisher.unacknowledged.retain(|sent| !sent.mark.once);
+            publisher.releasing.clear();
+        }
+        publisher.waits_for().for_each(|mark| self.checks.delivery.resent(mark));
         publisher.unacknowledged.iter_mut().for_each(|sent| sent.at = now);
         publisher.releasing.values_mut().for_each(|at| *at = now);
         let released = publisher.releasing.keys().map(|&packet_id| ToServer::Release { packet_id });

@@ -23,6 +23,12 @@ counters! {
     received_transient: "messages heard without a session",
     /// Messages received by members of shared groups.
     shared: "messages of groups",
+    /// Accepted connections with a will.
+    wills: "connections with wills",
+    /// Those whose will has a delay.
+    delayed_wills: "connections with delayed wills",
+    /// Members of shared groups that ended their sessions.
+    members_left: "members that left their groups",
     /// Inquiries about which groups already have a message.
     inquired: "questions of which groups have a publish",
     /// Messages that their client acknowledged before they were written.

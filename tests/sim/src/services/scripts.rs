@@ -46,7 +46,7 @@ pub enum Script {
     AheadOfTheDisk,
     /// One node has a closed port, a stuck shard, packet loss or a slow disk. The others go on while that lasts.
     SickNode,
-    /// Leaders move all the time, and a node is drained. Nothing is lost, repeated, reordered, refused or late.
+    /// Leaders move all the time, and a node drains or restarts. Nothing is lost, repeated, reordered, refused or late.
     Maintenance,
     /// A node is cut off during a QoS 2 publish, and returns before the client repeats it elsewhere. It comes once.
     LateSteps,
@@ -86,7 +86,9 @@ impl Script {
             Self::TakenForDead | Self::InOrder | Self::LateSteps => (3, 6),
             Self::AheadOfTheDisk => (if seed % 4 == 3 { 1 } else { 3 }, 1),
         };
-        Simulation::with_settings(seed, Options { nodes, ..options.clone() }, Settings::without_clients(seed, ranges))
+        let has_one_clock = self == Self::Maintenance && seed % 3 != 2;
+        let settings = Settings { has_one_clock, ..Settings::without_clients(seed, ranges) };
+        Simulation::with_settings(seed, Options { nodes, ..options.clone() }, settings)
     }
 
     pub(super) fn run(self, seed: u64, simulation: &mut Simulation) {
@@ -98,7 +100,7 @@ impl Script {
             Self::BeyondAHiccup => subscribe_beyond_a_cut(simulation, Login::transient(ConnId(0)), HICCUP),
             Self::SickNode => super::sick::healthy_nodes_go_on(simulation, seed),
             Self::TakenForDead => nodes_take_each_other_for_dead(simulation),
-            Self::Maintenance => super::maintenance::nobody_notices(simulation),
+            Self::Maintenance => super::maintenance::nobody_notices(simulation, seed % 4 == 2),
             Self::LateSteps => steps_of_an_earlier_connection_come_late(simulation),
             Self::InOrder => super::order::packets_take_effect_in_order(simulation),
             Self::AheadOfTheDisk => super::ahead::acknowledged_messages_outlive_a_kill(simulation),
@@ -134,6 +136,10 @@ fn two_of_five_nodes_die(simulation: &mut Simulation) {
     let channels = ["a/1", "c", "b/x/y"].map(Channel::of);
     let listeners = [persistent(led), persistent(unled), Login::transient(ConnId(0))];
     let listeners = [0, 1, 2].map(|at| simulation.subscribe(4, listeners[at].clone(), channels[at]));
+    // These two also want the messages for the session that will lose its majority.
+    for at in [0, 2] {
+        simulation.send_to_server(listeners[at], ToServer::Subscribe(channels[1].filter));
+    }
     let node = (0..4).find(|node| !dying.contains(node)).expect("two of four are left");
     let mut senders = channels.map(|channel| simulation.sender(node, channel));
     simulation.run_for(Duration::from_secs(1));
@@ -149,6 +155,10 @@ fn two_of_five_nodes_die(simulation: &mut Simulation) {
             assert!(waited.is_some_and(|waited| waited < BYSTANDERS_WAIT_MAX), "{mark:?} has waited {waited:?}");
             assert!(simulation.has_received(listeners[at], mark), "{mark:?} has not arrived");
             simulation.world.report.acknowledged += 1;
+        }
+        for &(mark, sent_at) in &senders[1].sent {
+            let conn = listeners[at];
+            assert!(simulation.has_received(conn, mark), "another's range keeps {mark:?} of {sent_at} from {conn:?}");
         }
     }
     let is_acknowledged = |&(mark, _): &(Mark, Moment)| simulation.acknowledged_at(senders[1].conn, mark).is_some();

@@ -25,6 +25,8 @@ struct Sent {
     is_acknowledged: bool,
     /// A node gave up on the message, whether or not the publisher was notified.
     is_given_up: bool,
+    /// Its publisher has sent it again on a new connection, or it was open when a node lost an answer.
+    is_resent: bool,
 }
 
 /// The model of one session.
@@ -91,7 +93,8 @@ impl Delivery {
         let promised: BTreeSet<usize> =
             (0..self.sessions.len()).filter(|session| self.sessions[*session].wants(mark.topic, at)).collect();
         let owed = promised.clone();
-        self.sent.insert(mark, Sent { at, promised, owed, is_acknowledged: false, is_given_up: false });
+        self.sent
+            .insert(mark, Sent { at, promised, owed, is_acknowledged: false, is_given_up: false, is_resent: false });
     }
 
     /// When the message was first published.
@@ -112,6 +115,16 @@ impl Delivery {
 
     pub(crate) fn is_given_up(&self, mark: Mark) -> bool {
         self.sent.get(&mark).is_some_and(|sent| sent.is_given_up)
+    }
+
+    pub(crate) fn is_resent(&self, mark: Mark) -> bool {
+        self.sent.get(&mark).is_some_and(|sent| sent.is_resent)
+    }
+
+    pub(crate) fn resent(&mut self, mark: Mark) {
+        if let Some(sent) = self.sent.get_mut(&mark) {
+            sent.is_resent = true;
+        }
     }
 
     /// Records that a node could not complete the publish in time.

@@ -13,7 +13,6 @@ use bifro_core::ports::Services;
 use bifro_health::limits::PROBATION_MAX;
 use bifro_swim::Status;
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 /// The liveness conditions met since the episode healed.
 #[derive(Clone, Copy, Debug, Default)]
@@ -57,7 +56,11 @@ impl Simulation {
             }
             assert!(seen.led || since < LED_WITHIN, "{} after {LED_WITHIN:?}", lacking.unwrap_or_default());
         }
-        let within = self.drained_within();
+        // MQTT 3 cannot be told of a refusal. Its client is closed at the deadline and resends its whole window, of
+        // which a small queue may take only one message.
+        let has_mqtt3 = self.publishers.iter().any(Publisher::speaks_mqtt3);
+        let rounds = if self.queues.may_refuse() && has_mqtt3 { self.world.settings.window } else { 0 };
+        let within = DRAINED_WITHIN + PUBLISH_DEADLINE * rounds as u32;
         if seen.led && !self.clients_begin && !seen.drained {
             seen.drained = self.is_drained();
             assert!(seen.drained || since < within, "{} after {within:?}", self.what_is_left());
@@ -70,13 +73,6 @@ impl Simulation {
             self.read_retained();
         }
         self.seen = seen;
-    }
-
-    /// A refused MQTT 3 publisher is disconnected at the deadline of its publish, and then resends its whole window. A
-    /// small queue may take only one of these messages in each round.
-    fn drained_within(&self) -> Duration {
-        let rounds = if self.queues.may_refuse() { self.world.settings.window } else { 0 };
-        DRAINED_WITHIN + PUBLISH_DEADLINE * rounds as u32
     }
 
     fn processes(&self) -> impl Iterator<Item = (usize, &Process)> {
@@ -157,6 +153,7 @@ impl Simulation {
             && self.queued() == 0
             && self.leftover().is_none()
             && self.left_in_queue().is_none()
+            && self.left_of_endings().is_none()
     }
 
     /// Finds a message that a client without a session missed.
@@ -168,7 +165,7 @@ impl Simulation {
 
     fn what_is_left(&self) -> String {
         self.checks.delivery.check_all_received();
-        if let Some(left) = self.left_in_queue() {
+        if let Some(left) = self.left_in_queue().or_else(|| self.left_of_endings()) {
             return left;
         }
         let unanswered: Vec<Mark> = self.publishers.iter().flat_map(|publisher| publisher.waits_for()).collect();

@@ -1,12 +1,14 @@
 //! The safety invariants, one per file, and the liveness check that runs after healing.
 
 pub(crate) mod delivery;
+pub(crate) mod endings;
 pub(crate) mod groups;
 pub(crate) mod liveness;
 pub(crate) mod owners;
 pub(crate) mod queue;
 mod resending;
 mod retained;
+pub(crate) mod wills;
 
 /// The state of the invariant checks.
 #[derive(Debug)]

@@ -2,7 +2,7 @@
 //!
 //! - Every acknowledged message that matches reaches the target or the dead letters, unless it is counted as dropped.
 //! - A key has one partition. The target gets the messages of a publisher and topic in order, with the exemptions of
-//!   [`super::delivery`]. In a partition that drops entries, this is checked for QoS 2 only.
+//!   [`super::delivery`]. If a failure repeats a QoS 1 message, a full partition may keep only the later copy.
 //! - An entry keeps its id, no other entry has that id, and ids rise. A QoS 2 message makes one entry.
 //! - The target has each entry once, and its position passes none that it lacks. An entry is a dead letter once.
 //! - A fenced reader commits nothing, and a commit that was answered stays.
@@ -189,8 +189,8 @@ impl Ledger {
     }
 
     fn add_row(&mut self, mark: Mark, delivery: &Delivery) {
-        // A replayed message comes late. So does a repeated one, if the partition has dropped its first copy.
-        let may_be_late = is_bad(mark) || self.bound == Bound::DropsOldest && !mark.once;
+        // A replayed message comes late. So does one that was sent twice, if the first copy was dropped.
+        let may_be_late = is_bad(mark) || self.bound == Bound::DropsOldest && !mark.once && delivery.is_resent(mark);
         let is_exempt = may_be_late || delivery.is_given_up(mark) || !self.is_promised(mark, delivery);
         let latest = self.latest.entry((mark.publisher, mark.topic, mark.once)).or_default();
         let is_overtaken = self.rows.insert(mark) && *latest > mark.seq;
