@@ -39,8 +39,8 @@ fn a_queue_keeps_its_promises_and_everything_that_can_happen_to_it_does() {
 }
 
 #[test]
-fn the_checks_allow_what_a_full_queue_may_do() {
-    // An MQTT 3 publisher is refused round after round. Then a queue drops the first copy of a repeated message.
+fn a_full_queue_neither_starves_a_publisher_nor_reorders_its_messages() {
+    // An MQTT 3 publisher has more in flight than the queue holds. Then a node retries what a queue has dropped.
     for seed in [7_012, 8_015] {
         assert_eq!(run(seed..seed + 1, &Options { has_queue: true, ..Options::new(3, 1) }).episodes, 1);
     }

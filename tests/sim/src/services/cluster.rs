@@ -22,6 +22,7 @@ use crate::network::Network;
 use crate::options::{around, within};
 use crate::queue::{Moment, Queue};
 use crate::trace::Trace;
+use bifro_core::event::EventKind;
 use bifro_core::ids::ShardId;
 use bifro_core::rng::Prng;
 use bifro_core::time::Instant;
@@ -404,9 +405,11 @@ impl Simulation {
         self.world.report.spared += turning.metrics.inbox_writes_spared.read() - spared;
         let links = std::mem::take(&mut turning.uplinks.transport_mut().outputs);
         let (next, has_stopped) = (turning.next_turn(clock), turning.has_stopped);
-        for event in process.wills_given_up.try_iter() {
+        for event in process.losses.try_iter() {
             self.world.narrate(|| format!("n{node} reports {event:?}"));
-            self.endings.accounts.will_given_up(event.client_id().unwrap_or_default(), now);
+            if event.kind == EventKind::WillDistError {
+                self.endings.accounts.will_given_up(event.client_id().unwrap_or_default(), now);
+            }
         }
         // The output leaves at once. The cost delays the next turn, and whatever arrives meanwhile piles up.
         self.nodes[node].stalled_until[index] = now + self.world.weather.work * outputs.work as u32;

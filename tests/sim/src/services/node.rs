@@ -61,7 +61,7 @@ pub(crate) struct Process {
     pub(crate) boot: u64,
     pub(crate) shards: Vec<Shard>,
     pub(crate) tenants: Arc<TenantRegistry>,
-    pub(crate) wills_given_up: mpsc::Receiver<Event>,
+    pub(crate) losses: mpsc::Receiver<Event>,
     /// Set once it is asked to stop.
     pub(crate) stop_by: Option<Moment>,
     pub(crate) swim: Swim,
@@ -123,7 +123,7 @@ impl Node {
             .unwrap_or_else(|error| panic!("{id} does not start: {error}"));
         let tenants = Arc::new(TenantRegistry::new(Arc::new(Unrestricted)));
         let settings = Arc::new(broker::settings(self.shards, cluster.seed, boot));
-        let (events, wills_given_up) = will_errors();
+        let (events, losses) = loss_sink();
         let cells = LeaseCells::new(self.shards);
         let shards = (0..self.shards).map(ShardId).map(|shard| {
             let metrics = Arc::<ShardMetrics>::default();
@@ -165,7 +165,7 @@ impl Node {
             boot,
             shards,
             tenants,
-            wills_given_up,
+            losses,
             stop_by: None,
             swim,
             monitor,
@@ -246,13 +246,13 @@ fn config(settings: &Settings) -> StoreConfig {
     }
 }
 
-/// A sink that passes on the events about wills that were given up.
-fn will_errors() -> (EventSink, mpsc::Receiver<Event>) {
-    let (given_up, wills_given_up) = mpsc::channel();
+/// A sink that passes on the events about wills and messages that were given up.
+fn loss_sink() -> (EventSink, mpsc::Receiver<Event>) {
+    let (given_up, losses) = mpsc::channel();
     let events: EventSink = Arc::new(move |event| {
-        if event.kind == EventKind::WillDistError {
+        if matches!(event.kind, EventKind::WillDistError | EventKind::PubDistError | EventKind::Dropped) {
             given_up.send(event.clone()).expect("the process outlives its shards");
         }
     });
-    (events, wills_given_up)
+    (events, losses)
 }
