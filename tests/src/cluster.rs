@@ -47,9 +47,12 @@ pub fn begin(bind: SocketAddr, seeds: &[SocketAddr], extra: &str, secret: &[u8])
 }
 
 fn begin_on(cores: u16, bind: SocketAddr, seeds: &[SocketAddr], extra: &str, secret: &[u8]) -> Broker {
+    Broker::begin_with(cores, &config(bind, seeds, extra), &[("cluster.secret", secret)])
+}
+
+fn config(bind: SocketAddr, seeds: &[SocketAddr], extra: &str) -> String {
     let listener = "[[listener]]\nprotocol = \"tcp\"\nbind = \"127.0.0.1:0\"\n";
-    let config = format!("{listener}{}", table(bind, seeds, extra));
-    Broker::begin_with(cores, &config, &[("cluster.secret", secret)])
+    format!("{listener}{}", table(bind, seeds, extra))
 }
 
 /// A node's `[cluster]` table, followed by `extra`. The secret is in `cluster.secret`.
@@ -83,10 +86,35 @@ pub fn cluster_on(count: usize, cores: u16) -> Vec<Broker> {
     cluster_of(count, cores, "")
 }
 
-fn cluster_of(count: usize, cores: u16, extra: &str) -> Vec<Broker> {
+/// As [`cluster_on`] and [`cluster_with`] together.
+///
+/// # Panics
+/// If the nodes do not know each other in time.
+pub fn cluster_of(count: usize, cores: u16, extra: &str) -> Vec<Broker> {
     let addresses: Vec<SocketAddr> = (0..count).map(|_| free_address()).collect();
     let node = |&address: &SocketAddr| begin_on(cores, address, &addresses[..1], extra, SECRET).until_ready();
-    let nodes: Vec<Broker> = addresses.iter().map(node).collect();
+    until_linked(addresses.iter().map(node).collect(), cores)
+}
+
+/// As [`cluster_with`], with these node ids. They decide where the replicas are placed.
+///
+/// # Panics
+/// If the nodes do not know each other in time.
+pub fn cluster_with_ids(ids: &[u64], extra: &str) -> Vec<Broker> {
+    let addresses: Vec<SocketAddr> = ids.iter().map(|_| free_address()).collect();
+    let node = |(id, &address)| {
+        let dir = Broker::directory(&config(address, &addresses[..1], extra), &[("cluster.secret", SECRET)]);
+        let text = format!("bifro-uring node 2\nid {id}\n");
+        let text = format!("{text}check {}\n", crc32fast::hash(text.as_bytes()));
+        std::fs::create_dir(dir.join("data")).expect("a data directory");
+        std::fs::write(dir.join("data/NODE"), text).expect("a file for the id");
+        Broker::start_in(1, dir)
+    };
+    until_linked(ids.iter().zip(&addresses).map(node).collect(), 1)
+}
+
+fn until_linked(nodes: Vec<Broker>, cores: u16) -> Vec<Broker> {
+    let count = nodes.len();
     for node in &nodes {
         wait_for(node, &vec!["alive"; count]);
         let links = 2 * (count - 1) * usize::from(cores);

@@ -118,6 +118,20 @@ fn what_a_client_repeats_on_another_node_comes_to_one_member_of_a_group() {
 /// paused node with a subscriber to all messages keeps the exchanges open until then.
 #[test]
 fn what_a_member_without_a_session_had_goes_to_nobody_else_when_it_dies_with_the_publisher_s_node() {
+    // What is on the way to a clean session ends with it, so some messages may reach no member.
+    let all = members_die_with_the_publishers(None);
+    assert!(all.is_sorted_by(|one, next| one < next), "two members have one message: {all:?}");
+}
+
+#[test]
+fn what_no_dead_member_had_goes_to_the_others() {
+    let all = members_die_with_the_publishers(Some(Duration::from_millis(100)));
+    assert_eq!(all, (0..UNDER_WAY).collect::<Vec<_>>());
+}
+
+/// The node dies as soon as one of its members has a message, or else when all have been `silent` for a time. Returns
+/// the messages of all members, sorted. A group with a persistent member must get each message once in either case.
+fn members_die_with_the_publishers(silent: Option<Duration>) -> Vec<usize> {
     let mut nodes = cluster_on(3, 2);
     until_replicated(&nodes);
     let member = |n: usize| {
@@ -128,6 +142,9 @@ fn what_a_member_without_a_session_had_goes_to_nobody_else_when_it_dies_with_the
     let mut members: Vec<Client> = (0..4).map(member).collect();
     let mut everything = Client::connect(nodes[2].tcp(), Version::V5, "everything");
     everything.subscribe("t", QoS::ExactlyOnce);
+    let (mut keeper, _) = resume(&nodes[1], "keeper");
+    keeper.subscribe("$share/kept/t", QoS::ExactlyOnce);
+    keeper.disconnect();
     // Of one each, since whoever stands still may have the session of some.
     let publishers: Vec<_> = (0..UNDER_WAY).map(|n| resume(&nodes[0], &format!("p{n}")).0).collect();
 
@@ -142,14 +159,13 @@ fn what_a_member_without_a_session_had_goes_to_nobody_else_when_it_dies_with_the
     let mut read = |early: &mut [Vec<String>]| {
         let mut has_come = false;
         for (member, had) in members.iter_mut().zip(early) {
-            let came = payloads(member, Duration::from_millis(100));
+            let came = payloads(member, silent.unwrap_or_default());
             has_come |= !came.is_empty();
             had.extend(came);
         }
         has_come
     };
-    // Wait for a pause: a message that the node has recorded as given, but has not sent yet, would die with it.
-    while read(&mut early) || early[..2].iter().all(Vec::is_empty) {
+    while read(&mut early) && silent.is_some() || early[..2].iter().all(Vec::is_empty) {
         assert!(since.elapsed() < Duration::from_secs(10), "some members are on the publishers' node");
     }
     // The node may have sent more since its members were read.
@@ -164,8 +180,15 @@ fn what_a_member_without_a_session_had_goes_to_nobody_else_when_it_dies_with_the
         repeat(&mut publisher, true, packet_id, "t", n.to_string().as_bytes());
     }
     let late = members[2..].iter_mut().flat_map(|member| payloads(member, Duration::from_secs(1)));
-    let all = early.iter().flatten().cloned().chain(late);
-    let mut all: Vec<usize> = all.map(|text| text.parse().expect("a number")).collect();
-    all.sort_unstable();
-    assert_eq!(all, (0..UNDER_WAY).collect::<Vec<_>>(), "early: {early:?}");
+    let all = numbers(early.into_iter().flatten().chain(late));
+    let kept = payloads(&mut resume(&nodes[0], "keeper").0, Duration::from_secs(1));
+    assert_eq!(numbers(kept), (0..UNDER_WAY).collect::<Vec<_>>(), "the group with a persistent member");
+    all
+}
+
+/// The numbers in these payloads, sorted.
+fn numbers(texts: impl IntoIterator<Item = String>) -> Vec<usize> {
+    let mut numbers: Vec<usize> = texts.into_iter().map(|text| text.parse().expect("a number")).collect();
+    numbers.sort_unstable();
+    numbers
 }

@@ -2,7 +2,7 @@
 
 use super::ranges::{list, range};
 use super::replication::{leave_sessions, until_replicated};
-use bifro_tests::cluster::{cluster_with, id, wait_for};
+use bifro_tests::cluster::{cluster_with_ids, id, wait_for};
 use bifro_tests::{Broker, PATIENCE, http};
 use serde_json::Value;
 use std::time::{Duration, Instant};
@@ -34,12 +34,8 @@ fn readiness_in_outage(node: &Broker) -> (u16, String) {
 
 /// Five nodes with sessions, of which two voters of `inbox:0` are killed and evicted. Returns the others.
 pub(crate) fn three_of_five() -> Vec<Broker> {
-    (0..10).find_map(|_| try_three_of_five()).expect("some cluster keeps most ranges without two voters of inbox:0")
-}
-
-/// None if the others would be no quorum. Replicas are placed by the random ids of the nodes, so that happens.
-fn try_three_of_five() -> Option<Vec<Broker>> {
-    let nodes = cluster_with(5, "eviction_grace_s = 3\n");
+    // With some ids, two voters of inbox:0 would take most ranges with them.
+    let nodes = cluster_with_ids(&[1, 2, 3, 4, 5], "eviction_grace_s = 3\n");
     until_replicated(&nodes);
     leave_sessions(&nodes[0], SESSIONS);
     assert_eq!(nodes[0].metric_by_shard("bifro_sessions_unled"), [0.0]);
@@ -47,13 +43,13 @@ fn try_three_of_five() -> Option<Vec<Broker>> {
     let voters: Vec<_> = ranges.iter().map(|range| range["voters"].as_array().expect("a list")).collect();
     let pairs = [[0, 1], [0, 2], [1, 2]].map(|pair| pair.map(|at| &voters[0][at]));
     let lost = |pair: &[_; 2]| voters.iter().filter(|of| pair.iter().all(|&voter| of.contains(voter))).count();
-    let pair = pairs.into_iter().find(|pair| 2 * lost(pair) < ranges.len())?;
+    let pair = pairs.into_iter().find(|pair| 2 * lost(pair) < ranges.len()).expect("most ranges keep a majority");
     let (killed, left): (Vec<_>, Vec<_>) = nodes.into_iter().partition(|node| pair.contains(&&id(node).into()));
     killed.into_iter().for_each(|node| drop(node.crash()));
     for node in &left {
         wait_for(node, &["alive", "alive", "alive", "evicted", "evicted"]);
     }
-    Some(left)
+    left
 }
 
 #[test]

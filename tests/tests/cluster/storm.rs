@@ -10,6 +10,7 @@ use bifro_tests::client::{AckKind, Client, ConnectOptions};
 use bifro_tests::cluster::{LONG_QUEUES, cluster_with};
 use std::collections::{BTreeMap, HashSet};
 use std::net::{SocketAddr, TcpStream};
+use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -81,8 +82,17 @@ fn connect(world: &World, n: usize, options: &ConnectOptions, rng: &mut Prng) ->
 pub(crate) struct Sent {
     pub(crate) messages: u64,
     disconnects: u32,
-    /// The longest that a message took on one connection. The time that a node needs to restart is not included.
-    worst: Duration,
+    /// For each message, the time from its first attempt to its acknowledgement.
+    waits: Vec<Range<Instant>>,
+}
+
+impl Sent {
+    /// The longest wait, without the time for which the client's node did not run.
+    fn worst(&self, down: &Range<Instant>) -> Duration {
+        let excused =
+            |wait: &Range<Instant>| wait.end.min(down.end).saturating_duration_since(wait.start.max(down.start));
+        self.waits.iter().map(|wait| wait.end - wait.start - excused(wait)).max().unwrap_or_default()
+    }
 }
 
 /// Publishes numbered messages, each until it is acknowledged.
@@ -99,14 +109,13 @@ fn publisher(n: usize, world: &World) -> Sent {
         match answer.as_ref().map(|answer| answer.packet()) {
             Some(Packet::PubAck(ack)) if !ack.reason.is_error() => {
                 seen.messages += 1;
-                seen.worst = seen.worst.max(begun.elapsed());
+                seen.waits.push(begun..Instant::now());
                 begun = Instant::now();
             }
             Some(Packet::PubAck(_)) => {}
             _ => {
                 seen.disconnects += 1;
                 client = connect(world, n, &options, &mut rng);
-                begun = Instant::now();
             }
         }
     }
@@ -203,7 +212,7 @@ pub(crate) fn addresses_of(nodes: &[Broker]) -> Addresses {
     Arc::new(Mutex::new(nodes.iter().map(|node| node.tcp()).collect()))
 }
 
-fn number(name: &str, default: u64) -> u64 {
+pub(crate) fn number(name: &str, default: u64) -> u64 {
     std::env::var(name).ok().and_then(|number| number.parse().ok()).unwrap_or(default)
 }
 
@@ -241,18 +250,22 @@ fn sessions_live_through_a_storm() {
 #[test]
 fn a_rolling_restart_loses_nothing_and_disconnects_each_client_once() {
     let (mut nodes, addresses) = three();
+    let mut down = Vec::new();
     let seen = under(&addresses, 1, Clients::AtHome, |_| {
         for at in 0..3 {
             std::thread::sleep(Duration::from_secs(1));
             let ended = nodes.remove(at).stop();
+            let since = Instant::now();
             nodes.insert(at, ended.restart());
+            down.push(since..Instant::now());
             moved(&addresses, &nodes, at);
             until_replicated(&nodes);
         }
     });
-    for Sent { messages, disconnects, worst } in &seen {
+    for (publisher, down) in seen[..PUBLISHERS].iter().zip(&down) {
+        let (Sent { messages, disconnects, .. }, worst) = (publisher, publisher.worst(down));
         eprintln!("{messages} messages, {disconnects} disconnects, the longest took {worst:?}");
+        assert!(worst < Duration::from_secs(5), "a message has waited {worst:?} while its node ran");
     }
     assert!(seen.iter().all(|seen| seen.disconnects <= 1), "a client is disconnected at most once");
-    assert!(seen.iter().all(|seen| seen.worst < Duration::from_secs(5)));
 }
