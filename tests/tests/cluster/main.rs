@@ -18,6 +18,7 @@ mod groups;
 mod harm;
 mod health;
 mod identities;
+mod kills;
 mod overlay;
 mod partitions;
 mod presence;
