@@ -169,6 +169,10 @@ metric_cells! {
         routes: Gauge, "Routes held.";
         route_bytes: Gauge, "Memory of routes, including the subscriptions of persistent sessions.";
         routes_fetched: Counter, "Routes of persistent sessions that this node lacked, and has fetched from another.";
+        dropped_wills: Counter, "Wills that some receiver has missed: it had no room or no leader, or the permission had ended.";
+        dropped_presence: Counter, "Presence events that some receiver has missed, because it had no room or no leader.";
+        dropped_handed_back: Counter, "Messages that a member of a shared group has left behind, and no other member has taken.";
+        outbox_messages: Gauge, "Messages that wait for a leader or a link.";
         wills_published: Counter, "Wills published.";
         takeovers: Counter, "Sessions kicked by another connection with their client id.";
         links: Gauge, "Links of this shard to other nodes.";
@@ -183,7 +187,7 @@ metric_cells! {
         clock_difference_ms: Gauge, "Milliseconds between this node's clock and that of the node whose clock differs most.";
         delivered_dropped: Counter, "Records of delivered QoS 2 publishes that a shard has discarded, because it had too many.";
         publishes_inquired: Counter, "Publishes of QoS 2 that may have been tried before, so that all nodes were asked which groups have them.";
-        publishes_retried: Counter, "Publishes of QoS 1 routed again, since a range of sessions has changed its leader meanwhile.";
+        publishes_retried: Counter, "Publishes sent again to some receivers, because a leader or a link has failed.";
         inboxes_lost: Counter, "Connections closed because the range of their session had no leader for too long, or its leader had \
              detached them.";
         inboxes_moved: Counter, "Connections that continued with their session under another leader.";

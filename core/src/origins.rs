@@ -180,7 +180,11 @@ impl<T> Origins<T> {
     pub fn forget(&mut self, now: Instant, origin: &Origin, in_doubt: bool) -> SmallVec<[OriginKey; 1]> {
         let (key, note) = (origin_key(origin), note_of(origin));
         let is_past = self.fences.get(&(key.0, key.1)).is_some_and(|&(epoch, _)| note.epoch < epoch);
-        self.fence(now, with_group(key, 0), note, in_doubt);
+        // A number has no earlier connections, and no newer message.
+        if in_doubt || !origin.is_numbered() {
+            self.fence(now, with_group(key, 0), note, in_doubt);
+        }
+        let note = if origin.is_numbered() { Note { epoch: u64::MAX, nth: u64::MAX } } else { note };
         if is_past {
             return SmallVec::new();
         }

@@ -5,12 +5,14 @@
 //! The driver carries them over the mesh, in order for each pair of shards.
 
 mod cluster;
+mod errand;
 mod inbox;
 
 pub use cluster::{ClusterView, Lead};
+pub use errand::{ConnectionId, ErrandKind, ErrandState, StoredErrand};
 pub use inbox::{
     AttachTerms, Attached, Cut, DetachState, FutureWill, Given, InFlight, InHand, Inbox, InboxMessage, InboxOwner,
-    Left, OpenLookup, Origin, StoredMessage, StoredWill, Subscribed,
+    Left, OpenLookup, Origin, Subscribed,
 };
 
 use crate::admin::StoreCommand;
@@ -18,6 +20,7 @@ use crate::client::Client;
 use crate::ids::{ConnRef, NodeIdx, RangeIdx, ReqId, ShardId, Slot, TenantIdx};
 use crate::message::{Message, QoS};
 use crate::nodes::Nodes;
+use crate::plugin::Authorizer;
 use crate::queue::Share;
 use crate::ranges::{RangeAnswer, RangeCommand};
 use crate::round::Standing;
@@ -253,8 +256,6 @@ pub enum Completion {
         req: ReqId,
         /// The answer.
         matches: Rc<Matches>,
-        /// A route has changed since the request. The answer holds only for what was published before the request.
-        is_outdated: bool,
     },
     /// [`Inbox::attach`] is done.
     Attached {
@@ -262,6 +263,11 @@ pub enum Completion {
         req: ReqId,
         /// The inbox and its session state.
         result: Result<Box<Attached>, PortError>,
+    },
+    /// [`Inbox::attach`] or [`Inbox::discard`] has waited for the will of the client's last connection. Repeat it.
+    AskAgain {
+        /// The request.
+        req: ReqId,
     },
     /// [`Inbox::detach`] or [`Inbox::discard`] is done.
     Detached {
@@ -392,8 +398,17 @@ pub enum Completion {
         client: Client,
         /// The will.
         will: Arc<Message>,
-        /// Set if its session keeps it until [`Inbox::remove_will`].
-        stored: Option<StoredWill>,
+        /// Set if its session keeps it until [`Inbox::finish_errand`].
+        stored: Option<StoredErrand>,
+    },
+    /// A connection has ended without detaching, and a queue wants presence events.
+    OwnerLost {
+        /// Its client.
+        client: Client,
+        /// The connection.
+        connection: ConnectionId,
+        /// Where that fact stays until [`Inbox::finish_errand`].
+        stored: StoredErrand,
     },
     /// A message that the ended session of a member has left, for another member of its shared group.
     Redeliver {
@@ -405,8 +420,8 @@ pub enum Completion {
         group: GroupName,
         /// The message.
         message: Arc<Message>,
-        /// Where it stays until [`Inbox::remove_handed_back`].
-        stored: StoredMessage,
+        /// Where it stays until [`Inbox::finish_errand`].
+        stored: StoredErrand,
     },
     /// Something an operator may want to know.
     Event(crate::event::Event),
@@ -471,9 +486,6 @@ pub trait Dist {
 
     /// Asks for the receivers of a topic; completes with [`Completion::Matched`].
     fn request_matches(&mut self, now: Instant, req: ReqId, tenant: TenantIdx, topic: &str);
-
-    /// Asks for the members of one shared group; completes with [`Completion::Matched`] holding at most that group.
-    fn request_group(&mut self, now: Instant, req: ReqId, tenant: TenantIdx, filter: &str, group: &GroupName);
 }
 
 /// Retained messages.
@@ -487,6 +499,16 @@ pub trait Retain {
 
     /// Fetches the next page, once the previous one is sent. A topic that stays retained is found exactly once.
     fn find_more(&mut self, now: Instant, req: ReqId, tenant: &TenantCtx, filter: &str, rest: &RetainedRest);
+}
+
+/// What the services must know of the broker around them.
+pub struct Policy {
+    /// The nonce of this process.
+    pub nonce: u64,
+    /// Decides whether a member of a shared group may get a message.
+    pub authorizer: Arc<dyn Authorizer>,
+    /// Whether a queue of the tenant with this name takes presence events.
+    pub wants_presence: Box<dyn Fn(&str) -> bool>,
 }
 
 /// One shard's end of all services.
@@ -523,14 +545,14 @@ pub trait Services: SessionDict + Dist + Inbox + Retain {
     /// Whether the state of an earlier process is restored. Clients are admitted when this holds on all shards.
     fn is_recovered(&self) -> bool;
 
-    /// Whether a [`Completion::WillDue`] may be on its way: its timer is due, or it waits for the disk.
-    fn is_releasing_wills(&self, now: Instant) -> bool;
-
     /// Moves all effects since the last call into `out`. Call it after every call that may have effects.
     fn drain(&mut self, out: &mut Out<Self::Message>);
 
     /// Tenant settings and quotas have changed.
     fn set_tenant(&mut self, tenant: Arc<TenantCtx>);
+
+    /// Access rules or queues have changed.
+    fn set_policy(&mut self, policy: Policy);
 
     /// Sets the shard's memory budget. The match cache keeps to a part of it.
     fn set_memory_budget(&mut self, _bytes: u64) {}

@@ -30,7 +30,7 @@ impl Roles {
     pub const VOLATILE: Self = Self(1 << 6);
 
     /// A mark of the same kind: see [`Duties::has_health_monitor`].
-    const HEALTH_MONITOR: Self = Self(1 << 5);
+    pub const HEALTH_MONITOR: Self = Self(1 << 5);
 
     /// Each role with its name in the configuration.
     pub const NAMED: [(&'static str, Self); 5] = [

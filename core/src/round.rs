@@ -22,7 +22,7 @@ pub enum Standing {
     Silent,
     /// It is not connected, and has room in its queue.
     Away,
-    /// Its queue is full: it would drop the message.
+    /// It would drop the message: its queue is full, or it may not read the topic.
     Full,
     /// It has left the group.
     Gone,

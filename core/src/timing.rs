@@ -79,8 +79,12 @@ pub const BACKLOG_SILENCE_MAX: Duration = Duration::from_secs(3);
 /// How long a connection that is taken over may go on with its packets, even if they take effect steadily.
 pub const TAKEN_OVER_WAIT_MAX: Duration = Duration::from_secs(4);
 
-/// After a crash, a node without a cluster lets clients wait this long at most, while it publishes the stored wills.
-pub const RECOVERED_WILLS_WAIT_MAX: Duration = Duration::from_secs(5);
+/// A CONNECT waits this long for the client's last will, while receivers of the will cannot be reached. Then they miss
+/// it. This outlasts a failover, and ends before the usual time limit of a CONNECT.
+pub const WILL_AWAITED_MAX: Duration = Duration::from_secs(7);
+
+/// The note of a numbered message is deleted at this age, if its sender has failed to do so.
+pub const NUMBERS_KEPT_FOR: Duration = Duration::from_secs(30 * 86_400);
 
 /// How often a leader checks that the replicas of its ranges are where they belong.
 pub const PLACEMENT_INTERVAL: Duration = Duration::from_secs(1);

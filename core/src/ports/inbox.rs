@@ -2,9 +2,9 @@
 
 #[cfg(doc)]
 use super::{Completion, PortError};
-use super::{GroupMatch, InboxPlaces, SubOptions};
+use super::{ErrandState, GroupMatch, InboxPlaces, StoredErrand, SubOptions};
 use crate::client::Client;
-use crate::ids::{ConnRef, InboxSeq, NodeIdx, RangeIdx, ReqId, ShardId, Slot, TenantIdx};
+use crate::ids::{ConnRef, InboxSeq, NodeIdx, RangeIdx, ReqId, ShardId, Slot, TenantIdx, keyed_hash};
 use crate::message::{Message, QoS};
 use crate::origins::group_id;
 use crate::round::Standing;
@@ -57,7 +57,7 @@ pub struct Attached {
     /// The lookups that the last connection has not finished.
     pub lookups: Vec<OpenLookup>,
     /// The delayed will of a session that this connection has ended, and its client. The connection publishes it, so
-    /// that it goes before the connection's own messages.
+    /// that it goes before the connection's own messages. Only without storage, or beside nodes of release 0.3.
     pub will: Option<(Client, Arc<Message>)>,
 }
 
@@ -236,15 +236,14 @@ pub trait Inbox {
     /// completion.
     fn hold(&mut self, now: Instant, req: ReqId, owner: InboxOwner<'_>, seq: InboxSeq);
 
-    /// Whether a due will is still to be published here. Not if its client has connected again, or if the range has
-    /// another leader, which publishes it.
-    fn has_will(&self, will: StoredWill) -> bool;
+    /// Whether an errand is still to be published here.
+    fn errand_state(&self, errand: StoredErrand) -> ErrandState;
 
-    /// Removes a will from its session, because it has been published.
-    fn remove_will(&mut self, now: Instant, will: StoredWill);
+    /// Deletes an errand that is published or given up. Completes with [`Completion::Inserted`] when that is durable.
+    fn finish_errand(&mut self, now: Instant, req: ReqId, errand: StoredErrand);
 
-    /// Removes a message that an ended session has handed back: another member has it, or it is given up.
-    fn remove_handed_back(&mut self, now: Instant, message: StoredMessage);
+    /// As [`Inbox::commit`], for messages that the client may not read. Those of shared groups go to other members.
+    fn hand_back(&mut self, now: Instant, req: ReqId, owner: InboxOwner<'_>, seqs: Vec<InboxSeq>);
 
     /// Whether a connection here is known to own its durable inbox. Not while no leader confirms that: the client may
     /// have moved to another node, and what is read from this connection may be old.
@@ -253,24 +252,6 @@ pub trait Inbox {
     /// A shard of another node has acknowledged the leaderships that this node has announced up to this
     /// [`leads_version`](super::ClusterView::leads_version). Its messages are not meant for later ones.
     fn followed_by(&self, node: NodeIdx, shard: ShardId) -> u64;
-}
-
-/// A will that is due, and is still stored in a session of a range on this shard.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct StoredWill {
-    /// The session.
-    pub inbox: (RangeIdx, Slot),
-    /// The low bits of the epoch of the connection that has left the will. They keep pending publishes small.
-    pub epoch: u32,
-}
-
-/// A message in a session of a range on this shard.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct StoredMessage {
-    /// The session.
-    pub inbox: (RangeIdx, Slot),
-    /// Its place in the queue.
-    pub seq: InboxSeq,
 }
 
 /// The parameters of an attach request.
@@ -321,11 +302,36 @@ pub struct Origin {
     pub attempt: u64,
 }
 
+const NO_HOME: RangeIdx = RangeIdx(u16::MAX);
+
 impl Origin {
     /// The origin of a first attempt, for the receivers outside groups.
     #[must_use]
     pub const fn new(inbox: (RangeIdx, Slot), epoch: u64, packet_id: u16, nth: u64) -> Self {
         Self { inbox, epoch, packet_id, nth, group: 0, attempt: nth }
+    }
+
+    /// The origin of a message that no inbox has received from its client. `name` must be unique within `home`, the
+    /// range that stores the message.
+    ///
+    /// It has the form of all origins, so release 0.3 can read its notes. No client has the packet identifier 0.
+    #[must_use]
+    pub fn numbered(home: Option<RangeIdx>, leadership: u64, name: [u64; 3]) -> Self {
+        let number = keyed_hash(0, &[name.map(u64::to_le_bytes).as_flattened()]);
+        let slot = Slot { index: (number >> 32) as u32, generation: number as u32 };
+        Self::new((home.unwrap_or(NO_HOME), slot), leadership, 0, 0)
+    }
+
+    /// Whether it comes from [`Self::numbered`].
+    #[must_use]
+    pub const fn is_numbered(&self) -> bool {
+        self.packet_id == 0
+    }
+
+    /// The range of the sender, if it has one.
+    #[must_use]
+    pub fn home(&self) -> Option<RangeIdx> {
+        Some(self.inbox.0).filter(|range| *range != NO_HOME)
     }
 
     /// The origin of the copy for a group.

@@ -66,6 +66,7 @@ impl<S: Services> Broker<S> {
             }
             Command::Reload(reload) => {
                 self.clients.authorizer = reload.authorizer.clone();
+                self.share_policy();
                 for tenant in &reload.tenants {
                     self.services.ask().set_tenant(tenant.clone());
                     self.clients.tenants.set(tenant.clone());

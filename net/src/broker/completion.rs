@@ -170,8 +170,9 @@ impl<S: Services> Broker<S> {
     }
 
     pub(super) fn handle_completion(&mut self, completion: Completion) {
-        // In a cluster, routing waits by itself, and a late will would be retained over its client's newer message.
-        if let (Some(early), Completion::WillDue { .. } | Completion::Redeliver { .. }) = (&mut self.early, &completion)
+        // In a cluster, routing waits by itself.
+        if let (Some(early), Completion::WillDue { .. } | Completion::OwnerLost { .. } | Completion::Redeliver { .. }) =
+            (&mut self.early, &completion)
             && !self.services.peek().cluster().is_replicated
         {
             return early.push(completion);
@@ -203,8 +204,9 @@ impl<S: Services> Broker<S> {
                 let _ = self.intern_tenant(&name);
             }
             Completion::RouteAdded { req, result } => self.handle_route_added(req, result),
-            Completion::Matched { req, matches, is_outdated } => self.handle_matched(req, &matches, is_outdated),
+            Completion::Matched { req, matches } => self.handle_matched(req, &matches),
             Completion::Attached { req, result } => self.handle_attached(req, result),
+            Completion::AskAgain { req } => self.attach_again(req),
             Completion::Detached { req } => self.handle_detached(req),
             Completion::InboxSubscribed { req, result } => {
                 self.handle_inbox_subscribed(req, result.map(|answer| answer.cut))
@@ -230,6 +232,7 @@ impl<S: Services> Broker<S> {
             Completion::Retained { req, messages, rest } => self.handle_retained(req, messages, rest),
             Completion::RetainedUnavailable { req } => self.handle_retained_unavailable(req),
             Completion::WillDue { client, will, stored } => self.will_due(&client, &will, stored),
+            Completion::OwnerLost { client, connection, stored } => self.publish_loss(client, connection, stored),
             Completion::Redeliver { tenant, filter, group, message, stored } => {
                 self.route(Event::HandedBack(HandedBack { tenant, filter, group, message, stored: Some(stored) }));
             }
@@ -237,10 +240,7 @@ impl<S: Services> Broker<S> {
         }
     }
 
-    fn handle_matched(&mut self, req: ReqId, matches: &Rc<Matches>, is_outdated: bool) {
-        if is_outdated {
-            self.route(Event::Outdated(req));
-        }
+    fn handle_matched(&mut self, req: ReqId, matches: &Rc<Matches>) {
         match self.services.requests.remove(&req) {
             Some(Awaited::OperatorMatches(reply)) => reply.send(self.count_receivers(matches)),
             _ => self.route(Event::Matched(req, matches)),
@@ -312,6 +312,15 @@ impl<S: Services> Broker<S> {
             self.route(Event::Attached(attached));
         }
         self.clients.with_session(slot, |session, cx, out| session.handle_attached(cx, result, out));
+    }
+
+    fn attach_again(&mut self, req: ReqId) {
+        if let Some(Awaited::Attach(slot) | Awaited::Discard(slot) | Awaited::KeepWill(slot)) =
+            self.services.requests.remove(&req)
+        {
+            self.handshake_answered(slot);
+            self.clients.with_session(slot, |session, cx, out| session.attach_again(cx, out));
+        }
     }
 
     /// The request a session's handshake waited for has been answered.

@@ -107,7 +107,9 @@ impl<S: Services> Broker<S> {
         }
         // Wait for session state and wills to be stored.
         let is_detaching = self.services.requests.values().any(|awaited| matches!(awaited, Awaited::Leave { .. }));
-        if (is_detaching || self.router.may_have_wills()) && drain.may_wait(self.now, &self.nodes) {
+        if (is_detaching || self.router.has_unrepeatable() || self.endings.has_last_steps())
+            && drain.may_wait(self.now, &self.nodes)
+        {
             return false;
         }
         if self.router.is_redelivering(self.now) {

@@ -49,6 +49,10 @@ impl<S: Services> Broker<S> {
             }
             Effect::PublishWill(will) => self.release_will(slot, will),
             Effect::Commit(done) => self.commit(slot, done),
+            Effect::HandBack(seqs) => {
+                let req = self.services.next_id();
+                self.with_inbox(slot, |services, now, owner| services.hand_back(now, req, owner, seqs));
+            }
             Effect::CommitRetained => self.with_inbox(slot, S::commit_retained),
             Effect::TooLarge(ticket) => self.workers.finish(self.now, slot, &mut vec![ticket], Worked::TooLarge),
             Effect::Declined(seq, code) => self.workers.finish(self.now, slot, &mut vec![seq], Worked::Declined(code)),
@@ -71,8 +75,10 @@ impl<S: Services> Broker<S> {
             Effect::Detach { state, undecided } => self.detach(slot, *state, undecided),
             Effect::Redeliver { filter, group, message } => {
                 let Some((_, tenant)) = self.clients.identity(slot) else { return };
-                // Only a session that has ended returns messages, and it must not be chosen as a member again.
-                self.leave_groups(slot);
+                if self.clients.conns.get(slot).is_some_and(|conn| !conn.session.is_connected()) {
+                    // It must not be chosen as a member again.
+                    self.leave_groups(slot);
+                }
                 self.route(Event::HandedBack(HandedBack { tenant, filter, group, message, stored: None }));
             }
             Effect::Unregister => self.release_client_id(slot),
@@ -179,16 +185,18 @@ impl<S: Services> Broker<S> {
         let Some((inbox, epoch)) = conn.session.inbox() else { return };
         conn.activity.to_mut().ending.leaving = true;
         let departure = Departure { conn: self.conn_ref(slot), client, tenant, inbox, epoch, state, undecided };
+        self.await_presence(slot);
         self.route(Event::Departing(Box::new(departure)));
     }
 
     /// Releases the client id now, unless the session is detaching from an inbox. Then it is released after the detach.
     fn release_client_id(&mut self, slot: Slot) {
         let Some((client, tenant)) = self.clients.identity(slot) else { return };
-        let has_inbox = self.clients.conns.get(slot).is_some_and(|conn| conn.activity.ending.leaving);
-        let is_detaching = has_inbox || self.forget_will(slot);
+        if self.clients.conns.get(slot).is_some_and(|conn| conn.activity.ending.leaving) {
+            return;
+        }
         self.await_presence(slot);
-        if !is_detaching {
+        if !self.forget_will(slot) {
             let conn = self.conn_ref(slot);
             self.leave_after_will(slot, LastStep::ReleaseClientId(conn, client, tenant));
         }

@@ -3,10 +3,10 @@
 //! ```text
 //! taken over, or a send fails ──► the socket is read empty ─┐
 //!                   the peer has closed or reset its side ──┴─► its packets take effect ──► the session ends
-//!                     the client id is released ◄── it detaches from its inbox ◄── its will is taken over ◄─┘
+//!                     the client id is released ◄── it detaches from its inbox ◄── its last messages left ◄─┘
 //! ```
-//! So a DISCONNECT that has arrived always counts [MQTT-3.14.4-3], and a will never follows a message of the next
-//! connection. The detach deletes the stored will, so an earlier detach would let a crash lose the will.
+//! So a DISCONNECT that has arrived always counts [MQTT-3.14.4-3]. The detach passes the [will](super::wills) to the
+//! range, so the will follows the connection's messages.
 //!
 //! A wait ends after [`ENDING_WAIT_MAX`] without progress. A connection that is taken over has [`TAKEN_OVER_WAIT_MAX`]
 //! in all, because its client may still be sending.
@@ -15,7 +15,7 @@ use super::Broker;
 use super::clients::conn::{ConnTable, PauseReasons, RingOp};
 use super::publish::{Departure, Event};
 use bifro_core::client::Client;
-use bifro_core::ids::{ConnRef, Slot, TenantIdx};
+use bifro_core::ids::{ConnRef, PublisherKey, Slot, TenantIdx};
 use bifro_core::ports::Services;
 use bifro_core::time::{Instant, earlier};
 use bifro_core::timing::{ENDING_WAIT_MAX, TAKEN_OVER_WAIT_MAX};
@@ -54,11 +54,17 @@ pub(super) struct Endings {
     /// Closed connections whose will or presence event is on its way: how many of these, and the step that waits.
     wills: HashMap<Slot, (u8, Option<LastStep>)>,
     will_deadlines: VecDeque<(Instant, Slot)>,
+    /// Those among them whose will must follow messages that still wait in the router.
+    pub(super) unsent: Vec<(Slot, PublisherKey)>,
 }
 
 impl Endings {
     pub(super) const fn has_news(&self) -> bool {
         self.has_news
+    }
+
+    pub(super) fn has_last_steps(&self) -> bool {
+        !self.wills.is_empty()
     }
 
     pub(super) fn next_timeout(&self) -> Option<Instant> {
@@ -208,6 +214,15 @@ impl<S: Services> Broker<S> {
                 self.expect_progress(slot, latest);
             } else {
                 self.hurry(slot);
+            }
+        }
+        let Endings { unsent, wills, .. } = &mut self.endings;
+        let is_over = |(slot, publisher): &mut (Slot, PublisherKey)| {
+            !wills.contains_key(slot) || !self.router.has_unsent(*publisher)
+        };
+        for (slot, _) in if unsent.is_empty() { Vec::new() } else { unsent.extract_if(.., is_over).collect() } {
+            if let Some(step) = self.endings.will_done(slot) {
+                self.services.leave(now, step, &self.clients.tenants);
             }
         }
         while let Some((_, slot)) =

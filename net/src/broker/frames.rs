@@ -48,6 +48,7 @@ const MISSED: u8 = 20;
 const BARRIER: u8 = 21;
 /// Since [`LinkVersion::RELAYS`](crate::links::LinkVersion::RELAYS).
 const GAP: u8 = 22;
+const DELIVER_TO_RANGES_ONCE: u8 = 23;
 
 /// Maximum bytes of a service message per frame. Longer ones are split, because link messages are bounded.
 const SERVICE_PART_BYTES: usize = if cfg!(test) { 4 } else { 1 << 20 };
@@ -128,7 +129,8 @@ pub(super) enum Frame<'a> {
     /// A message for a group member whose standing is `worst` or better. If there is none, the message is refused so
     /// that the sender can try another node.
     Offer { forward: Forward<'a>, worst: Standing },
-    /// A message for the persistent sessions of these ranges (two bytes each) alone.
+    /// A message for the persistent sessions of these ranges (two bytes each) alone. Without ranges, it is for the
+    /// subscribers that have no inbox.
     ForRanges { forward: Forward<'a>, ranges: &'a [[u8; 2]] },
     /// The payload of a message that otherwise equals [`Last::forward`].
     DeliverMore(&'a [u8]),
@@ -280,9 +282,10 @@ pub(super) fn put_offer(forward: &Forward<'_>, worst: Standing, now: Instant, ba
     });
 }
 
-/// Appends a [`Frame::ForRanges`]. The message has no group and no origin.
+/// Appends a [`Frame::ForRanges`]. The message has no group.
 pub(super) fn put_for_ranges(forward: &Forward<'_>, ranges: &[RangeIdx], now: Instant, batch: &mut Blocks) {
-    frame(DELIVER_TO_RANGES, size_of::<u16>() + size_of_val(ranges) + forward_bytes(forward), batch, |block| {
+    let kind = if forward.origin.is_some() { DELIVER_TO_RANGES_ONCE } else { DELIVER_TO_RANGES };
+    frame(kind, size_of::<u16>() + size_of_val(ranges) + forward_bytes(forward), batch, |block| {
         block.put_u16_le(u16::try_from(ranges.len()).expect("ranges are numbered with two bytes"));
         ranges.iter().for_each(|range| block.put_u16_le(range.0));
         put_head(forward, now, block);

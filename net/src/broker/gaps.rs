@@ -231,6 +231,7 @@ mod tests {
             are_ranges_led: false,
             are_ranges_known: false,
             has_earlier_release: false,
+            has_previous_release: false,
             leads: &[],
             leads_version: 0,
             transfers: &[],

@@ -167,7 +167,7 @@ impl<S: Services> Broker<S> {
         services.set_memory_budget(settings.shard_budget_bytes);
         let (tenants, rng) = (tenants::TenantTable::new(tenants), Prng::new(settings.nonce).derive(shard.0.into()));
         tenants.all().for_each(|tenant| services.set_tenant(tenant.clone()));
-        Self {
+        let mut broker = Self {
             shard,
             now,
             router: Router::new(shard, settings.clone(), metrics.clone(), rng.derive(1)),
@@ -195,7 +195,9 @@ impl<S: Services> Broker<S> {
             workers: workers::Workers::default(),
             due: Vec::new(),
             app: Vec::new(),
-        }
+        };
+        broker.share_policy();
+        broker
     }
 
     /// Its end of the services.

@@ -17,8 +17,6 @@ macro_rules! mutations {
 }
 
 mutations! {
-    /// Order: messages that wait for their receivers are routed newest first.
-    MatchNewestFirst,
     /// Order: a message with known receivers passes one of its publisher that waits for a lookup.
     PassLookups,
     /// Order: a PUBLISH does not wait for the SUBSCRIBE before it.
@@ -41,6 +39,8 @@ mutations! {
     KeepNotes,
     /// Exactly once: connections without an inbox get a repeated publish again.
     DeliverRepetitions,
+    /// Exactly once: the next leader sends a will or a handed-back message under a new number.
+    NumberErrandsAnew,
     /// Takeover: the old connection of a client id stays open.
     IgnoreKicks,
     /// Shared groups: a retry does not ask which groups have the message.

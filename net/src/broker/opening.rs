@@ -1,12 +1,7 @@
-//! When a shard that starts accepts clients: after all shards have recovered, and have then published the wills that a
-//! crash has left. A device that returns at once would otherwise announce itself before its old will.
-//!
-//! In a cluster, a session withdraws its will when its client returns, so nobody waits for wills.
+//! When a shard that starts accepts clients: after all shards have recovered.
 
 use super::Broker;
 use bifro_core::ports::Services;
-use bifro_core::time::Instant;
-use bifro_core::timing::RECOVERED_WILLS_WAIT_MAX;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -15,14 +10,12 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 pub struct Gate {
     /// The shards that are still recovering, plus one until the node admits clients.
     recovering: AtomicUsize,
-    /// The shards that have not published their wills yet.
-    publishing: AtomicUsize,
 }
 
 impl Gate {
     /// A closed gate for that many shards.
     pub const fn new(shards: usize) -> Self {
-        Self { recovering: AtomicUsize::new(shards + 1), publishing: AtomicUsize::new(shards) }
+        Self { recovering: AtomicUsize::new(shards + 1) }
     }
 
     /// Whether a shard is still recovering. Ask only before [`Self::admit_clients`].
@@ -40,8 +33,6 @@ impl Gate {
 enum Stage {
     Recovering,
     Recovered,
-    Publishing { until: Instant },
-    Published,
     Open,
 }
 
@@ -63,32 +54,13 @@ impl Opening {
 
     /// Goes on as far as possible.
     pub(super) fn advance<S: Services>(&mut self, broker: &mut Broker<S>) {
-        let Gate { recovering, publishing } = &*self.gate;
-        loop {
-            self.stage = match self.stage {
-                Stage::Recovering if broker.services().is_recovered() => {
-                    recovering.fetch_sub(1, Ordering::Release);
-                    Stage::Recovered
-                }
-                Stage::Recovered if recovering.load(Ordering::Acquire) == 0 => {
-                    broker.publish_early();
-                    Stage::Publishing { until: broker.now + RECOVERED_WILLS_WAIT_MAX }
-                }
-                Stage::Publishing { until } if until <= broker.now || !broker.owes_wills() => {
-                    broker.metrics.order_timeouts.add(broker.owes_wills().into());
-                    publishing.fetch_sub(1, Ordering::Release);
-                    Stage::Published
-                }
-                Stage::Published if publishing.load(Ordering::Acquire) == 0 => Stage::Open,
-                _ => return,
-            };
+        if self.stage == Stage::Recovering && broker.services().is_recovered() {
+            self.gate.recovering.fetch_sub(1, Ordering::Release);
+            self.stage = Stage::Recovered;
         }
-    }
-}
-
-impl<S: Services> Broker<S> {
-    fn owes_wills(&self) -> bool {
-        let services = self.services();
-        !services.cluster().is_replicated && (services.is_releasing_wills(self.now) || self.router.may_have_wills())
+        if self.stage == Stage::Recovered && self.gate.recovering.load(Ordering::Acquire) == 0 {
+            broker.publish_early();
+            self.stage = Stage::Open;
+        }
     }
 }

@@ -4,7 +4,7 @@ use super::admin::{Admin, OperatorPublish};
 use super::clients::Clients;
 use super::completion::Port;
 use super::ending::{Endings, LastStep};
-use super::publish::{Caller, Driver, Effect, Event, LinkState, PublishRef, Qos2Publish, ServiceRequest, WillOf};
+use super::publish::{Caller, Driver, Effect, Event, LinkState, Principal, PublishRef, Qos2Publish, ServiceRequest};
 use super::remotes::Remotes;
 use super::{Broker, ShardMessage};
 use crate::links::LinkVersion;
@@ -12,7 +12,7 @@ use bifro_core::client::{Client, Version};
 use bifro_core::event::{Event as Report, EventKind};
 use bifro_core::ids::{NodeIdx, ReqId, ShardId, Slot, TenantIdx};
 use bifro_core::message::{Message, MessageView};
-use bifro_core::ports::{ClusterView, Matches, Services, StoredWill, Via};
+use bifro_core::ports::{ClusterView, ErrandState, Matches, Services, StoredErrand, Via};
 use bifro_core::round::Standing;
 use bifro_core::tenant::TenantCtx;
 use bifro_core::time::Instant;
@@ -33,12 +33,12 @@ impl<S: Services> Broker<S> {
     }
 
     /// Publishes the will of a client that has gone.
-    pub(super) fn publish_will(&mut self, tenant: TenantIdx, client: &Client, will: &Message, of: WillOf) {
+    pub(super) fn publish_will(&mut self, tenant: TenantIdx, client: &Client, will: &Message, principal: Principal) {
         let view = &will.view();
         self.metrics.wills_published.add(1);
         self.clients.report(Report::of(EventKind::WillDisted, Some(client), "will published").on(view.topic));
         self.clients.observe_message(tenant, Some(client), view);
-        self.with_sender(client, view, |this, view| this.route(Event::Will { tenant, view, client, of }));
+        self.with_sender(client, view, |this, view| this.route(Event::Announce { tenant, view, client, principal }));
     }
 
     /// Releases the publishes whose slow receivers have made room in this turn.
@@ -108,7 +108,7 @@ impl<S: Services> ShardDriver<'_, S> {
                 self.clients.work += self.clients.tenants.ctx(tenant).quota.match_steps() as usize;
                 services.request_matches(now, req, tenant, topic);
             }
-            ServiceRequest::Group { tenant, filter, group } => services.request_group(now, req, tenant, filter, group),
+            ServiceRequest::FinishErrand(errand) => services.finish_errand(now, req, errand),
             ServiceRequest::Retain { tenant, client, message } => {
                 services.set(now, req, self.clients.tenants.ctx(tenant), client, message);
             }
@@ -156,10 +156,8 @@ impl<S: Services> Driver for ShardDriver<'_, S> {
                     self.services.leave(self.clients.now, step, &self.clients.tenants);
                 }
             }
-            Effect::RemoveWill(will) => self.services.ask().remove_will(self.clients.now, will),
             Effect::RangeSettled(token) => self.services.ask().range_settled(token),
-            Effect::RemoveHandedBack(message) => self.services.ask().remove_handed_back(self.clients.now, message),
-            Effect::WillDone(conn) => {
+            Effect::ErrandDone(conn) => {
                 if let Some(step) = self.endings.will_done(conn) {
                     self.services.leave(self.clients.now, step, &self.clients.tenants);
                 }
@@ -218,8 +216,8 @@ impl<S: Services> Driver for ShardDriver<'_, S> {
         Some(Qos2Publish { inbox, epoch, packet_id: packet_id.get(), is_repeated, version: session.version() })
     }
 
-    fn has_will(&self, will: StoredWill) -> bool {
-        self.services.peek().has_will(will)
+    fn errand_state(&self, errand: StoredErrand) -> ErrandState {
+        self.services.peek().errand_state(errand)
     }
 
     fn owns_inbox(&self, conn: Slot) -> bool {

@@ -2,14 +2,14 @@
 //!
 //! A presence event is published like a will. So it waits for a leader instead of being dropped, and a client id is not
 //! released before the end of its connection is stored. The events of one client are thus in order, on whichever nodes
-//! it connects.
+//! it connects. If a connection is lost with its node, the range of its client publishes the end.
 
 use super::Broker;
-use super::publish::{Event, WillOf};
-use bifro_core::client::ClientInfo;
-use bifro_core::ids::{PublisherKey, ShardId, Slot};
+use super::publish::{Event, Principal};
+use bifro_core::client::{Client, ClientInfo};
+use bifro_core::ids::{PublisherKey, ShardId, Slot, TenantIdx};
 use bifro_core::message::{MessageView, QoS};
-use bifro_core::ports::Services;
+use bifro_core::ports::{ConnectionId, Policy, Services, StoredErrand};
 use bifro_mqtt::session::{Closed, PublishToken};
 use std::sync::Arc;
 
@@ -20,6 +20,9 @@ pub trait QueueHooks: Send + Sync + std::fmt::Debug {
 
     /// The topic and the payload that say that a connection has begun, or how it has ended.
     fn presence(&self, client: &ClientInfo, conn: (ShardId, Slot), end: Option<Closed>) -> (String, Vec<u8>);
+
+    /// The same for a connection that was lost with its node.
+    fn loss(&self, client: &ClientInfo, connection: ConnectionId) -> (String, Vec<u8>);
 }
 
 /// What a shard keeps for queues.
@@ -29,9 +32,37 @@ pub(super) struct Queues {
     pub(super) hooks: Option<Arc<dyn QueueHooks>>,
     /// A buffer for [`MessageView::sender`].
     sender: Vec<u8>,
+    /// The node has said whether there are queues.
+    is_known: bool,
+    /// Connections that were lost before that.
+    lost: Vec<(Client, ConnectionId, StoredErrand)>,
+}
+
+impl Queues {
+    pub(super) fn wants_presence(&self, tenant: &str) -> bool {
+        self.hooks.as_ref().is_some_and(|hooks| hooks.wants_presence(tenant))
+    }
 }
 
 impl<S: Services> Broker<S> {
+    pub(super) fn set_queue_hooks(&mut self, hooks: Option<Arc<dyn QueueHooks>>) {
+        (self.queues.hooks, self.queues.is_known) = (hooks, true);
+        self.share_policy();
+        for (client, connection, stored) in std::mem::take(&mut self.queues.lost) {
+            self.publish_loss(client, connection, stored);
+        }
+    }
+
+    /// Tells the services what they must know of access rules and queues.
+    pub(super) fn share_policy(&mut self) {
+        let hooks = self.queues.hooks.clone();
+        self.services.ask().set_policy(Policy {
+            nonce: self.settings.nonce,
+            authorizer: self.clients.authorizer.clone(),
+            wants_presence: Box::new(move |tenant| hooks.as_ref().is_some_and(|hooks| hooks.wants_presence(tenant))),
+        });
+    }
+
     /// Calls `route` with a message that names its sender, if there are queues.
     #[inline(never)]
     pub(super) fn with_sender(
@@ -74,7 +105,27 @@ impl<S: Services> Broker<S> {
     pub(super) fn publish_presence(&mut self, slot: Slot, end: Option<Closed>) {
         let Some(hooks) = self.presence_hooks(slot) else { return };
         let Some((client, tenant)) = self.clients.identity(slot) else { return };
-        let (topic, payload) = &hooks.presence(&client, (self.shard, slot), end);
+        let principal = if end.is_some() { Principal::Connection(slot) } else { Principal::Nobody };
+        self.announce_presence(tenant, &client, &hooks.presence(&client, (self.shard, slot), end), principal);
+    }
+
+    /// Publishes the end of a connection that has never detached from a range of this shard.
+    pub(super) fn publish_loss(&mut self, client: Client, connection: ConnectionId, stored: StoredErrand) {
+        let event = self.queues.hooks.as_ref().map(|hooks| hooks.loss(&client, connection));
+        match event.filter(|_| self.queues.wants_presence(&client.tenant)).zip(self.intern_tenant(&client.tenant)) {
+            Some((event, tenant)) => self.announce_presence(tenant.idx, &client, &event, Principal::Range(stored)),
+            None if self.queues.is_known => self.skip_errand(stored),
+            None => self.queues.lost.push((client, connection, stored)),
+        }
+    }
+
+    fn announce_presence(
+        &mut self,
+        tenant: TenantIdx,
+        client: &Client,
+        (topic, payload): &(String, Vec<u8>),
+        principal: Principal,
+    ) {
         let (qos, publisher) = (QoS::AtLeastOnce, PublisherKey::PRESENCE);
         let view = MessageView {
             topic,
@@ -86,7 +137,6 @@ impl<S: Services> Broker<S> {
             expiry_at: None,
             publisher,
         };
-        let of = if end.is_some() { WillOf::Connection(slot) } else { WillOf::Deleted };
-        self.with_sender(&client, &view, |this, view| this.route(Event::Presence { tenant, view, of }));
+        self.with_sender(client, &view, |this, view| this.route(Event::Announce { tenant, view, client, principal }));
     }
 }

@@ -131,6 +131,7 @@ impl<S: Services> Broker<S> {
         match frame {
             Frame::Deliver(forward) => self.receive_forward(node, shard, forward, target_of(forward, Standing::Full)),
             Frame::Offer { forward, worst } => self.receive_forward(node, shard, forward, target_of(forward, *worst)),
+            Frame::ForRanges { forward, ranges: [] } => self.receive_forward(node, shard, forward, Target::Connections),
             Frame::ForRanges { forward, ranges } => {
                 self.receive_forward(node, shard, forward, Target::Ranges(&ranges_of(ranges)));
             }
@@ -228,9 +229,7 @@ impl<S: Services> Broker<S> {
     ) {
         let Some(tenant) = self.find_tenant(last.tenant) else { return self.metrics.forwards_received.add(1) };
         let message = MessageView { payload, ..last.message };
-        let may_skip_router = message.qos == QoS::AtMostOnce
-            && !self.router.has_line(message.publisher)
-            && !self.router.is_matching(tenant, message.topic, true);
+        let may_skip_router = message.qos == QoS::AtMostOnce && !self.router.has_line(message.publisher);
         let matches = if may_skip_router { self.services.cached_matches(tenant, message.topic) } else { None };
         let Some(places) = matches.as_ref().and_then(|matches| only_live(matches, self.shard)) else {
             return self.receive_forward(

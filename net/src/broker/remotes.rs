@@ -53,10 +53,15 @@ impl Link {
         let mut frame = frames::Forward { publish: number, tenant, unsynced: false, group: None, origin, message };
         match forward.target {
             Target::Subscribers { unsynced } => frame.unsynced = unsynced,
-            Target::Ranges(ranges) if self.version >= Some(LinkVersion::LOAD) => {
+            Target::Connections if self.version >= Some(LinkVersion::RELAYS) => {
+                return frames::put_for_ranges(&frame, &[], now, &mut self.batch);
+            }
+            Target::Ranges(ranges)
+                if self.version >= Some(origin.map_or(LinkVersion::LOAD, |_| LinkVersion::RELAYS)) =>
+            {
                 return frames::put_for_ranges(&frame, ranges, now, &mut self.batch);
             }
-            Target::Ranges(_) => {}
+            Target::Ranges(_) | Target::Connections => {}
             Target::Member { filter, name, ordered, worst } => {
                 frame.group = Some((filter, name, ordered));
                 // A node can decline only if it replies and its version supports offers.

@@ -9,19 +9,21 @@
 //!    └── has none, or the inbox is refused ──► Discard
 //! ```
 //!
-//! A node that was frozen or cut off may have been declared dead. Then the leaders have published the wills of its
-//! clients, which may be connected elsewhere by now. So a node that cannot rule that out leaves a will to the leader.
-//! It also does while another range has lost its leader: the will may wait, and only the leader can withdraw it.
+//! The same inbox lets the range report the end of a connection, if a queue wants presence events.
+//!
+//! A stored will is published by the leader of its range, and by nobody else: the connection passes it on with its
+//! detach. Only without a durable inbox, or beside nodes of release 0.3, does a connection publish its own will.
 
 use super::Broker;
 use super::completion::Awaited;
 use super::ending::LastStep;
-use super::publish::{Departure, WillOf};
+use super::publish::{Departure, Principal};
 use bifro_core::client::Client;
+use bifro_core::event::{Event as Report, EventKind};
 use bifro_core::ids::{ConnRef, RangeIdx, Slot};
 use bifro_core::message::{Message, MessageView};
 use bifro_core::plugin::{Action, Verdict};
-use bifro_core::ports::{AttachTerms, Attached, DetachState, InHand, InboxOwner, PortError, Services, StoredWill};
+use bifro_core::ports::{AttachTerms, Attached, DetachState, InHand, InboxOwner, PortError, Services, StoredErrand};
 use hashbrown::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -45,16 +47,21 @@ impl KeptWills {
 }
 
 impl<S: Services> Broker<S> {
-    /// Requests an inbox for a transient session's will. Returns false if there is no will or inboxes are not durable.
+    /// Requests an inbox for a transient session's will. Returns false if it needs none, or none is durable.
     pub(super) fn keep_will(&mut self, slot: Slot) -> bool {
         let will = self.clients.conns.get(slot).and_then(|conn| conn.session.future_will());
-        let (Some(will), Some((client, tenant)), false) = (will, self.clients.identity(slot), self.wills.is_volatile)
-        else {
+        let (Some((client, tenant)), false) = (self.clients.identity(slot), self.wills.is_volatile) else {
             return false;
         };
+        // Release 0.3 would count an inbox without a will as a session.
+        if will.is_none()
+            && (!self.queues.wants_presence(&client.tenant) || self.services().cluster().has_previous_release)
+        {
+            return false;
+        }
         let tenant = self.clients.tenants.ctx(tenant).clone();
         let (req, conn) = (self.await_answer(slot, Awaited::KeepWill(slot)), self.conn_ref(slot));
-        let terms = AttachTerms { clean_start: true, expiry_s: 0, will: Some(will) };
+        let terms = AttachTerms { clean_start: true, expiry_s: 0, will };
         self.services.ask().attach(self.now, req, conn, &client, &tenant, terms);
         true
     }
@@ -91,29 +98,39 @@ impl<S: Services> Broker<S> {
     pub(super) fn release_will(&mut self, slot: Slot, will: Arc<Message>) {
         let Some((client, tenant)) = self.clients.identity(slot) else { return };
         if self.leaves_will_to_leader(slot) {
+            if self.router.has_unsent(will.publisher()) {
+                self.endings.await_will(slot, self.now);
+                self.endings.unsent.push((slot, will.publisher()));
+            }
             self.wills.for_leaders.insert(slot, will);
         } else {
             self.endings.await_will(slot, self.now);
-            self.publish_will(tenant, &client, &will, WillOf::Connection(slot));
+            self.publish_will(tenant, &client, &will, Principal::Connection(slot));
         }
     }
 
     /// Publishes a will that a session has kept.
-    pub(super) fn will_due(&mut self, client: &Client, will: &Message, stored: Option<StoredWill>) {
+    pub(super) fn will_due(&mut self, client: &Client, will: &Message, stored: Option<StoredErrand>) {
         let cluster = self.services.peek().cluster();
-        // The session was discarded, usually by a new connection. A will that waits might arrive after its messages.
-        let is_overtaken = cluster.is_replicated && stored.is_none();
-        if is_overtaken && (cluster.has_lost_leader() || !cluster.are_receivers_known()) {
-            return;
-        }
-        let Some(tenant) = self.intern_tenant(&client.tenant) else { return };
+        // Nothing holds the client's next connection back for a will that is not stored.
+        let would_be_late = stored.is_none() && (cluster.has_lost_leader() || !cluster.are_receivers_known());
         // Settings and rules may have changed while it waited.
-        let verdict = self.clients.authorizer.check(client, Action::Publish, will.topic());
-        if !tenant.settings.suspended && verdict == Verdict::Allowed {
-            self.publish_will(tenant.idx, client, will, stored.map_or(WillOf::Deleted, WillOf::Session));
-        } else if let Some(stored) = stored {
-            self.services.ask().remove_will(self.clients.now, stored);
-        }
+        let is_allowed = self.clients.authorizer.check(client, Action::Publish, will.topic()) == Verdict::Allowed;
+        let why = match self.intern_tenant(&client.tenant).filter(|tenant| is_allowed && !tenant.settings.suspended) {
+            None => "no permission to publish the will",
+            Some(_) if would_be_late => "a will is dropped: its session has ended while a range has no leader",
+            Some(tenant) => {
+                return self.publish_will(tenant.idx, client, will, stored.map_or(Principal::Nobody, Principal::Range));
+            }
+        };
+        self.metrics.dropped_wills.add(1);
+        self.clients.report(Report::of(EventKind::WillDistError, Some(client), why).on(will.topic()));
+        stored.into_iter().for_each(|stored| self.skip_errand(stored));
+    }
+
+    pub(super) fn skip_errand(&mut self, stored: StoredErrand) {
+        let req = self.services.next_id();
+        self.services.ask().finish_errand(self.now, req, stored);
     }
 
     /// Publishes the will of the session that a new connection has ended, ahead of that connection's messages.
@@ -125,15 +142,20 @@ impl<S: Services> Broker<S> {
     }
 
     fn leaves_will_to_leader(&self, slot: Slot) -> bool {
-        let of_session = self.clients.conns.get(slot).and_then(|conn| conn.session.inbox());
+        let session = self.clients.conns.get(slot).map(|conn| &conn.session);
+        let of_session = session.filter(|session| session.has_durable_inbox()).and_then(|session| session.inbox());
         let Some(((range, _), _)) = of_session.or_else(|| self.wills.places.get(&slot).copied()) else { return false };
         let services = self.services.peek();
         let cluster = services.cluster();
+        if !cluster.has_previous_release {
+            return true;
+        }
+        // Such a leader drops a will when its client returns. So it gets one only if it may have published it already,
+        // or if the will may have to wait.
         let may_seem_dead = !cluster.are_ranges_known || !cluster.unsynced.is_empty();
         // A range without a majority publishes nothing, and its clients' wills must not wait for it.
         let has_leader = cluster.lead(range).node.is_some();
-        let is_owner = services.owns_inbox(slot) || cluster.is_in_transfer(range);
-        cluster.is_replicated && (may_seem_dead || has_leader && (!is_owner || cluster.has_lost_leader()))
+        may_seem_dead || has_leader && (!services.owns_inbox(slot) || cluster.has_lost_leader())
     }
 
     /// Ends the inbox of a closed connection's will. The client id is released afterwards. Returns false if no will

@@ -26,7 +26,7 @@ pub const REMOVED_PER_STEP_MAX: usize = if cfg!(test) { 16 } else { 1_024 };
 /// Sessions, subscriptions and messages that one step frees of the table of a past leadership.
 pub const RETIRED_PER_STEP_MAX: usize = if cfg!(test) { 4 } else { 8_192 };
 
-/// QoS 2 messages that an ended session offers to its shared groups at one time. A crash may lose these.
+/// QoS 2 messages that an ended session offers to its shared groups at one time. After a crash, each costs an inquiry.
 pub const HANDED_BACK_QOS2_MAX: usize = if cfg!(test) { 2 } else { 16 };
 
 /// The pause between deletion steps. Without it, many steps would wait for one disk write and be applied in one turn.

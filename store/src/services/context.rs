@@ -8,7 +8,7 @@ use crate::host::Host;
 use crate::wal::Space;
 use bifro_core::ids::{ConnRef, NodeIdx, RangeIdx, ShardId, Slot, TenantIdx};
 use bifro_core::metrics::ShardMetrics;
-use bifro_core::ports::{Completion, Out, RemoteSend, Via};
+use bifro_core::ports::{Completion, Out, Policy, RemoteSend, Via};
 use bifro_core::ranges::Placement;
 use bifro_core::settings::Resource;
 use bifro_core::tenant::TenantCtx;
@@ -27,6 +27,8 @@ pub(crate) struct Context {
     /// The storage; none if nothing is stored.
     pub(crate) host: Option<Host>,
     pub(crate) ack_wait: AckWait,
+    /// `None` without a broker.
+    pub(crate) policy: Option<Policy>,
     pub(crate) metrics: Arc<ShardMetrics>,
     pub(crate) mutation: Option<Mutation>,
 }
@@ -40,6 +42,7 @@ impl Context {
             links: Links::new(layout.shards),
             out,
             host: None,
+            policy: None,
             ack_wait: AckWait { limit: ACK_WAIT, ..AckWait::default() },
             metrics,
             mutation: Mutation::from_environment(),

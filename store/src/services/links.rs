@@ -51,6 +51,7 @@ pub(crate) struct Links {
     /// The newest dialect that each node is known to understand.
     dialects: BTreeMap<NodeIdx, Dialect>,
     has_earlier_release: bool,
+    has_previous_release: bool,
 }
 
 impl Links {
@@ -66,6 +67,7 @@ impl Links {
             arrivals: BTreeMap::new(),
             dialects: BTreeMap::new(),
             has_earlier_release: false,
+            has_previous_release: false,
         }
     }
 
@@ -103,10 +105,17 @@ impl Links {
         self.has_earlier_release
     }
 
+    /// Whether a member, alive or not, has release 0.3 or an earlier one.
+    pub(crate) const fn has_previous_release(&self) -> bool {
+        self.has_previous_release
+    }
+
     /// Replaces the nodes and returns the new ones. Call [`Self::remove_node`] for each that has gone.
     pub(crate) fn set_nodes(&mut self, now: Instant, nodes: &Arc<Nodes>) -> NodeList {
         self.nodes = nodes.clone();
         self.has_earlier_release = nodes.members.iter().any(|member| !member.duties.has_range_routes());
+        self.has_previous_release =
+            self.has_earlier_release || nodes.members.iter().any(|member| !member.duties.has_health_monitor());
         let all = nodes.others.iter().map(|node| node.idx);
         let new: NodeList = all.filter(|node| !self.outgoing.contains_key(node)).collect();
         self.outgoing.extend(new.iter().map(|&node| (node, false)));

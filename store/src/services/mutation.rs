@@ -39,12 +39,14 @@ pub enum Mutation {
     AnswerBeforeDeletions,
     /// A planned transfer does not wait for what is open.
     TransferUnprepared,
+    /// A connection does not wait for the will of the one before it.
+    AttachBeforeWill,
 }
 
 #[cfg(feature = "mutations")]
 impl Mutation {
     /// All mutations.
-    pub const ALL: [Self; 17] = [
+    pub const ALL: [Self; 18] = [
         Self::RouteWithoutLease,
         Self::RouteWhileCutOff,
         Self::VouchWithoutQuorum,
@@ -62,6 +64,7 @@ impl Mutation {
         Self::AnswerUnwritten,
         Self::AnswerBeforeDeletions,
         Self::TransferUnprepared,
+        Self::AttachBeforeWill,
     ];
 
     /// The mutation that `BIFRO_PLANTED` names, for tests that run real programs.

@@ -69,7 +69,6 @@ fn known_seed(name: &str) -> u64 {
         "ConfirmWithoutQuorum" | "PassSubscribe" => 1,
         "RetryNewestFirst" => 2,
         "AcknowledgeInsteadOfRetry" | "ForwardWithoutOrigin" | "StoreWithoutNote" => 3,
-        "MatchNewestFirst" => 4,
         "RouteBeforeRetaining" => 5,
         "StopWithConnections" => 6,
         "SkipInquiry" => 7,
@@ -114,6 +113,9 @@ fn missed<M: Copy + Debug>(mutations: &[M], plant: impl Fn(&mut services::Option
     let is_found = |mutation: M| {
         let name = format!("{mutation:?}");
         let mut options = services::Options { script: script(&name), ..services::Options::new(3, 1) };
+        if !matches!(&*name, "AttachBeforeWill" | "NumberErrandsAnew") {
+            options.without.push(services::Kind::Endings);
+        }
         plant(&mut options, mutation);
         let mut seeds = std::iter::once(known_seed(&name)).chain(0..SERVICES_SEEDS);
         let failure = seeds.find_map(|seed| services::simulate(seed, &options).err());

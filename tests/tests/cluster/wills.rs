@@ -6,7 +6,8 @@ use bifro_core::message::QoS;
 use bifro_mqtt::packet::Packet;
 use bifro_tests::Broker;
 use bifro_tests::client::{Client, ConnectOptions};
-use bifro_tests::cluster::wait_for;
+use bifro_tests::cluster::{cluster_with, wait_for};
+use serde_json::Value;
 use std::collections::BTreeSet;
 
 /// The client `c{n}`, whose will goes to `gone/{n}`.
@@ -88,4 +89,44 @@ fn all_wills_come_when_two_of_five_nodes_die_and_return() {
     nodes[0].wait_for_metric("bifro_wills_published_total", |wills| wills > 0.0);
     nodes.extend(ended.into_iter().map(|node| node.restart()));
     await_topics(&mut reader, CLIENTS);
+}
+
+#[test]
+fn a_queue_learns_of_the_end_of_each_connection_of_a_killed_node() {
+    const CLIENTS: usize = 12;
+    const QUEUE: &str = "[[queue]]\nname = \"presence\"\nfilters = [\"$SYS/presence/#\"]\n";
+    // The connections in the next events of one kind. A worker may get an event twice.
+    let connections = |worker: &mut Client, reason: Value| {
+        let mut found = BTreeSet::new();
+        while found.len() < CLIENTS {
+            let received = worker.recv_publishes(1).remove(0);
+            let Packet::Publish(publish) = received.packet() else { panic!("not a PUBLISH: {received:?}") };
+            let event: Value = serde_json::from_slice(publish.payload).expect("an event is JSON");
+            if publish.topic.starts_with("$SYS/presence/c") && event["reason"] == reason {
+                found.insert(event["connection"].to_string());
+            }
+        }
+        found
+    };
+    let worker = |node: &Broker| {
+        let mut worker = Client::connect(node.tcp(), Version::V5, "worker");
+        assert_eq!(worker.subscribe("$queue/presence", QoS::AtLeastOnce), 1);
+        worker
+    };
+    for is_alone in [true, false] {
+        let mut nodes = if is_alone { vec![Broker::start(2, QUEUE)] } else { cluster_with(3, QUEUE) };
+        if !is_alone {
+            super::replication::until_replicated(&nodes);
+        }
+        let options = |n: usize| ConnectOptions {
+            clean: n.is_multiple_of(2),
+            will: with_will(n).will.filter(|_| n.is_multiple_of(3)),
+            ..with_will(n)
+        };
+        let _clients: Vec<_> = (0..CLIENTS).map(|n| Client::connect_with(nodes[0].tcp(), &options(n))).collect();
+        let begun = connections(&mut worker(&nodes[0]), Value::Null);
+        let killed = nodes.remove(0).crash();
+        nodes.extend(is_alone.then(|| killed.restart()));
+        assert_eq!(connections(&mut worker(&nodes[0]), "node_lost".into()), begun);
+    }
 }

@@ -74,8 +74,8 @@ pub(super) struct Queues {
     file: Mutex<Arc<BTreeMap<QueueKey, Definition>>>,
     pub(super) runs_connectors: bool,
     catalog: Mutex<Arc<Catalog>>,
-    /// What the shards were told of [`presence::tenants`].
-    hooks: tokio::sync::Mutex<Option<BTreeSet<String>>>,
+    /// What the shards were told of [`presence::tenants`], if anything.
+    hooks: tokio::sync::Mutex<Option<Option<BTreeSet<String>>>>,
     placement: OnceLock<Placement>,
     declarers: super::accounts::Writers,
     readers: readers::Readers,
@@ -176,10 +176,10 @@ pub(super) fn check_release(api: &Api) -> Result<(), Problem> {
 /// Tells the shards whether there are queues, and for which tenants they publish presence events.
 async fn install_hooks(api: &Api, catalog: &Catalog) {
     let (mut told, tenants) = (api.queues.hooks.lock().await, presence::tenants(catalog));
-    if *told != tenants {
+    if told.as_ref() != Some(&tenants) {
         let hooks = tenants.clone().map(|it| Arc::new(presence::Hooks(api.local.clone(), it)) as Arc<dyn QueueHooks>);
         if api.local.shards.ask_all(SHARD_TIMEOUT, |reply| AdminCommand::Queues(hooks.clone(), reply)).await.is_ok() {
-            *told = tenants;
+            *told = Some(tenants);
         }
     }
 }

@@ -5,6 +5,7 @@ use crate::api::local::Local;
 use crate::api::{streams, sys};
 use bifro_core::client::ClientInfo;
 use bifro_core::ids::{ShardId, Slot};
+use bifro_core::ports::ConnectionId;
 use bifro_core::queue::PRESENCE_PREFIX;
 use bifro_mqtt::session::Closed;
 use bifro_net::broker::QueueHooks;
@@ -30,8 +31,15 @@ impl QueueHooks for Hooks {
     }
 
     fn presence(&self, client: &ClientInfo, (shard, slot): (ShardId, Slot), end: Option<Closed>) -> (String, Vec<u8>) {
-        let level = sys::as_level(&client.client_id[..client.client_id.floor_char_boundary(LEVEL_BYTES_MAX)]);
-        let event = streams::of_presence(&self.0, client, (shard.index(), slot), end);
-        (format!("{PRESENCE_PREFIX}{level}"), serde_json::to_vec(&event).expect("an event is JSON"))
+        worded(client, &streams::of_presence(&self.0, client, (shard.index(), slot), end))
     }
+
+    fn loss(&self, client: &ClientInfo, connection: ConnectionId) -> (String, Vec<u8>) {
+        worded(client, &streams::of_loss(&self.0, client, connection))
+    }
+}
+
+fn worded(client: &ClientInfo, event: &impl serde::Serialize) -> (String, Vec<u8>) {
+    let level = sys::as_level(&client.client_id[..client.client_id.floor_char_boundary(LEVEL_BYTES_MAX)]);
+    (format!("{PRESENCE_PREFIX}{level}"), serde_json::to_vec(event).expect("an event is JSON"))
 }

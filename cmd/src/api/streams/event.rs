@@ -10,6 +10,7 @@ use bifro_core::client::ClientInfo;
 use bifro_core::event::Event;
 use bifro_core::ids::{PublisherKey, Slot};
 use bifro_core::message::MessageView;
+use bifro_core::ports::ConnectionId;
 use bifro_mqtt::packet::{Ack, Packet};
 use bifro_mqtt::property::Properties;
 use bifro_mqtt::reason::Reason;
@@ -116,12 +117,22 @@ pub(super) fn now(local: &Local, event: Kind, client: Option<&ClientInfo>) -> St
 pub(in crate::api) fn of_presence(
     local: &Local,
     client: &ClientInfo,
-    (shard, Slot { index, generation }): (usize, Slot),
+    (shard, slot): (usize, Slot),
     end: Option<Closed>,
 ) -> StreamEvent {
-    let connection = Some(format!("{:x}-{shard}-{index}-{generation}", local.nonce()));
+    let connection = Some(name_of(local.nonce(), shard, slot));
     let kind = if end.is_some() { Kind::Disconnected } else { Kind::Connected };
     StreamEvent { connection, reason: end.map(why), ..now(local, kind, Some(client)) }
+}
+
+/// The end of a connection that was lost with its node.
+pub(in crate::api) fn of_loss(local: &Local, client: &ClientInfo, lost: ConnectionId) -> StreamEvent {
+    let connection = Some(name_of(lost.nonce, lost.shard.index(), lost.slot));
+    StreamEvent { connection, reason: Some("node_lost".into()), ..now(local, Kind::Disconnected, Some(client)) }
+}
+
+fn name_of(nonce: u64, shard: usize, Slot { index, generation }: Slot) -> String {
+    format!("{nonce:x}-{shard}-{index}-{generation}")
 }
 
 pub(in crate::api) fn logged(local: &Local, event: &Event) -> StreamEvent {

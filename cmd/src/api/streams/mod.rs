@@ -14,7 +14,7 @@ mod reader;
 mod ring;
 mod tap;
 
-pub(super) use event::{Stamped, logged, of_presence};
+pub(super) use event::{Stamped, logged, of_loss, of_presence};
 pub(super) use feed::calls;
 pub(super) use reader::{STREAMS_MAX, respond};
 pub(super) use tap::Tap;

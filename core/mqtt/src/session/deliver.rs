@@ -124,7 +124,7 @@ impl Session {
             // A worker has the permission for its queue instead.
             let is_checked = (delivery.check || self.flags.has(Flag::ChecksAll)) && !is_ticket(delivery.seq);
             if is_checked && !self.may_receive(cx, message.view.topic) {
-                return self.discard(cx, DropReason::NoSubPermission, message.view.topic, delivery, out);
+                return self.withhold(cx, message, delivery, out);
             }
             if message.is_expired() {
                 return self.discard(cx, DropReason::Expired, message.view.topic, delivery, out); // [MQTT5-3.3.2-5]
@@ -294,6 +294,31 @@ impl Session {
             let Some(oldest) = oldest else { return false };
             self.discard(cx, DropReason::Overflow, oldest.message.topic(), &oldest.delivery(), out);
         }
+    }
+
+    /// Drops a message that the client may not read. If a group gave it before that was known, the group gets it back.
+    /// Otherwise this member was the last resort, and the message would only return.
+    #[cold]
+    fn withhold(
+        &mut self,
+        cx: &Cx<'_>,
+        message: &mut Fanout<'_>,
+        delivery: &Delivery<'_>,
+        out: &mut Outbox<'_>,
+    ) -> Delivered {
+        let mut seq = delivery.seq;
+        if !delivery.check && delivery.qos != QoS::AtMostOnce {
+            match (seq.take(), delivery.shared, out.effects.last_mut()) {
+                (Some(seq), _, Some(Effect::HandBack(seqs))) => seqs.push(seq),
+                (Some(seq), ..) => out.effects.push(Effect::HandBack([seq].into())),
+                (None, Some((filter, group)), _) => {
+                    let (filter, group, message) = (filter.into(), group.clone(), message.message().clone());
+                    out.effects.push(Effect::Redeliver { filter, group, message });
+                }
+                (None, None, _) => {}
+            }
+        }
+        self.discard(cx, DropReason::NoSubPermission, message.view.topic, &Delivery { seq, ..*delivery }, out)
     }
 
     /// Drops a message, counts it and commits it.

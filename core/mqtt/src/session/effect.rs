@@ -181,6 +181,8 @@ pub enum Effect {
     PublishWill(Arc<Message>),
     /// Remove these finished messages from the inbox.
     Commit(Vec<InboxSeq>),
+    /// As [`Effect::Commit`], for messages that the client may not read. Those of shared groups go to other members.
+    HandBack(Vec<InboxSeq>),
     /// Tell the durable inbox that the client has the retained messages of all its subscriptions.
     CommitRetained,
     /// The message with this ticket is larger than the worker takes.

@@ -171,6 +171,17 @@ impl Session {
         });
     }
 
+    /// [`Effect::Attach`] or [`Effect::Discard`] has done nothing, and is to be repeated.
+    pub fn attach_again(&mut self, cx: &Cx<'_>, out: &mut Outbox<'_>) {
+        match &mut self.stage {
+            Stage::Connecting(connecting) if connecting.ending.is_none() => {
+                connecting.step = ConnectPhase::Registering;
+                self.handle_registered(cx, out);
+            }
+            _ => self.handle_attached(cx, Err(PortError::Unavailable), out),
+        }
+    }
+
     /// Answer to [`Effect::Attach`] or [`Effect::Discard`].
     pub fn handle_attached(&mut self, cx: &Cx<'_>, result: Result<Box<Attached>, PortError>, out: &mut Outbox<'_>) {
         let Stage::Connecting(connecting) = &mut self.stage else { return };

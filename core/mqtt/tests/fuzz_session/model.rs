@@ -202,8 +202,8 @@ impl Model {
                 assert!(state.in_flight.len() <= 64);
             }
             Effect::TooLarge(_) | Effect::Declined(..) => unreachable!("the model assigns no work"),
+            Effect::Commit(done) | Effect::HandBack(done) => assert!(self.persistent && !done.is_empty()),
             Effect::CommitRetained => assert!(self.persistent),
-            Effect::Commit(done) => assert!(self.persistent && !done.is_empty()),
             Effect::Reattach(_) => assert!(self.persistent),
             Effect::Redeliver { .. } => assert!(!self.persistent),
             Effect::Applied(_) => unreachable!("no operator takes part"),

@@ -120,7 +120,7 @@ impl<S: Services> Broker<S> {
                 reply.send(());
             }
             AdminCommand::Queues(hooks, reply) => {
-                self.queues.hooks = hooks;
+                self.set_queue_hooks(hooks);
                 reply.send(());
             }
             AdminCommand::Workers(reply) => reply.send(self.list_workers()),

@@ -2,11 +2,13 @@
 
 use super::Clients;
 use super::fanout::Subscriber;
+use bifro_core::client::Client;
 use bifro_core::event::{DropReason, Event, EventKind};
 use bifro_core::ids::{Slot, TenantIdx};
 use bifro_core::message::{Message, MessageView, QoS};
 use bifro_core::overflow::QueueLimit;
 use bifro_core::pace::Backlog;
+use bifro_core::plugin::{Action, Verdict};
 use bifro_core::ports::{GroupName, LivePlaces, SubOptions};
 use bifro_core::round::Standing;
 use bifro_core::settings::Resource;
@@ -148,7 +150,11 @@ impl Clients {
         let bytes = view.topic.len() + view.properties.len() + view.payload.len();
         let Backlog { messages, bytes: waiting, .. } = conn.session.backlog();
         let may_wait = !conn.congested || subscriber.options.qos.min(view.qos) != QoS::AtMostOnce;
-        if !conn.congested && conn.session.has_credit() {
+        let is_denied =
+            |client: &Client| self.authorizer.check(client, Action::Subscribe, view.topic) != Verdict::Allowed;
+        if subscriber.options.check_deliveries && conn.session.client().is_some_and(is_denied) {
+            Standing::Full
+        } else if !conn.congested && conn.session.has_credit() {
             Standing::Ready
         } else if may_wait && QueueLimit::reached(settings, messages, waiting, bytes as u64).is_none() {
             Standing::of_busy(self.now, settings, &conn.session.backlog())

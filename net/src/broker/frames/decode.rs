@@ -104,10 +104,11 @@ pub(in crate::broker) fn next<'a>(batch: &mut &'a [u8], now: Instant, last: &mut
             let kind = reader.byte().filter(|kind| matches!(*kind, DELIVER_SHARED | DELIVER_SHARED_ONCE))?;
             forward(&mut reader, kind, now).map(|forward| Frame::Offer { forward, worst })
         }
-        DELIVER_TO_RANGES => {
+        DELIVER_TO_RANGES | DELIVER_TO_RANGES_ONCE => {
             let count = usize::from(u16::from_le_bytes(reader.array()?));
             let (ranges, _) = reader.take(2 * count)?.as_chunks();
-            forward(&mut reader, DELIVER, now).map(|forward| Frame::ForRanges { forward, ranges })
+            let kind = if kind == DELIVER_TO_RANGES { DELIVER } else { DELIVER_ONCE };
+            forward(&mut reader, kind, now).map(|forward| Frame::ForRanges { forward, ranges })
         }
         MISSED => {
             Some(Frame::Missed { publish: reader.number()?, range: RangeIdx(u16::from_le_bytes(reader.array()?)) })

@@ -4,7 +4,7 @@
 //! the load that has delayed it.
 //!
 //! A forwarded publish does not expire while it waits for its receivers. Its sender would retry it, behind the later
-//! ones that still wait here. Nor does a will, because nobody would repeat it.
+//! ones that still wait here. Nor does an [errand](super::errand).
 //!
 //! An MQTT 5 client gets an error. MQTT 3 has no such error, and its clients repeat a publish only on their next
 //! connection. So their connection is closed [MQTT-4.8.0-2].
@@ -80,7 +80,11 @@ impl Router {
         {
             let Some(Pending { waiter, exchange, progress_at, .. }) = self.pending.get(&id) else { continue };
             let is_client_waiting = matches!(waiter, Waiter::Session(..)) && !waiter.has_left(driver);
-            if progress_at.is_none_or(|at| now.since(at) < self.settings.publish_deadline) {
+            let goes_on = match self.errands.get(&id) {
+                Some(errand) => !errand.is_abandoned(driver),
+                None => progress_at.is_none_or(|at| now.since(at) < self.settings.publish_deadline),
+            };
+            if goes_on {
                 self.deadlines.queue.push_back((now + self.settings.publish_deadline, id));
             } else if mqtt3_connection(*waiter, driver).is_some() {
                 self.deadlines.overdue.push_back(id);
@@ -120,21 +124,35 @@ impl Router {
         }
     }
 
-    /// Suspends the deadline of a will or a forwarded publish, or starts it again at `since`.
+    /// Suspends the deadline of a forwarded publish, or starts it again at `since`.
     pub(super) fn restart_deadline(&mut self, ack: Ack, scope: &Scope, since: Option<Instant>) {
-        if let Some(pending) =
-            ack.id().filter(|_| !matches!(scope, Scope::Cluster(_))).and_then(|id| self.pending.get_mut(&id))
-        {
+        if let Some(pending) = ack.id().filter(|_| scope.is_forwarded()).and_then(|id| self.pending.get_mut(&id)) {
             pending.progress_at = since;
         }
     }
 
+    /// Returns true if a waiting part must not be sent any more, and completes it then. That is so if its publish has
+    /// expired, or is an exchange whose client has left: the client may repeat it, or reuse its packet identifier.
+    pub(super) fn drop_if_abandoned(&mut self, ack: Ack, driver: &mut impl Driver) -> bool {
+        let Some(id) = ack.id() else { return false };
+        let Some(pending) = self.pending.get(&id) else { return true };
+        if pending.is_exchange() && (pending.waiter.has_left(driver) || pending.failed.is_some()) {
+            self.part_done(id, Err(pending.failed.unwrap_or(PortError::Unavailable)), driver);
+        } else if matches!(pending.waiter, Waiter::Errand) && self.errands[&id].is_abandoned(driver) {
+            self.expire(id, driver);
+        } else {
+            return false;
+        }
+        true
+    }
+
     fn expire(&mut self, id: ReqId, driver: &mut impl Driver) {
         let Some(pending) = self.pending.remove(&id) else { return };
-        self.metrics.publish_timeouts.add(u64::from(pending.failed != Some(PortError::QuotaExceeded)));
+        let is_late = pending.failed != Some(PortError::QuotaExceeded) && !matches!(pending.waiter, Waiter::Errand);
+        self.metrics.publish_timeouts.add(is_late.into());
         let is_done = pending.failed.is_none() && pending.exchange.as_ref().is_some_and(|exchange| exchange.is_noted());
         let is_done = is_done || Mutation::AcknowledgeAtDeadline.is_planted();
-        self.answer(&pending, if is_done { Ok(()) } else { Err(PortError::Unavailable) }, driver);
+        self.answer(id, &pending, if is_done { Ok(()) } else { Err(PortError::Unavailable) }, driver);
     }
 
     /// Keeps a failed publish of an MQTT 3 client until its deadline. Returns false for any other.
@@ -183,7 +201,7 @@ impl Router {
         }
         let is_theirs =
             |pending: &Pending| matches!(pending.waiter, Waiter::Session(conn, _) if closed.contains(&conn));
-        let theirs = self.pending.iter().filter(|(_, pending)| is_theirs(pending) && pending.exchange.is_none());
+        let theirs = self.pending.iter().filter(|(_, pending)| is_theirs(pending) && !pending.is_exchange());
         let mut ids: Vec<ReqId> = theirs.map(|(id, _)| *id).collect();
         ids.sort_unstable();
         for id in ids {

@@ -6,7 +6,7 @@ use bifro_core::client::{Client, Version};
 use bifro_core::event::Event as Report;
 use bifro_core::ids::{NodeIdx, RangeIdx, ReqId, ShardId, Slot, TenantIdx};
 use bifro_core::message::{Message, MessageView};
-use bifro_core::ports::{ClusterView, GroupName, InboxPlaces, LivePlaces, Matches, Origin, StoredMessage, StoredWill};
+use bifro_core::ports::{ClusterView, ErrandState, InboxPlaces, LivePlaces, Matches, Origin, StoredErrand};
 use bifro_core::round::Standing;
 use bifro_core::tenant::TenantCtx;
 use bifro_core::time::Instant;
@@ -31,12 +31,8 @@ pub(crate) enum Effect<'a> {
     CloseTakenOver(Slot),
     /// Close an MQTT 3 connection whose publish has failed.
     CloseUnanswered(Slot),
-    /// A stored will has been published, or has failed for good.
-    RemoveWill(StoredWill),
-    /// A stored message that was handed back is with another member, or is given up.
-    RemoveHandedBack(StoredMessage),
-    /// The will of a closed connection has been published, or has failed for good.
-    WillDone(Slot),
+    /// An errand of a closed connection is over.
+    ErrandDone(Slot),
     /// The line that a connection has waited for is empty.
     Resume(Slot),
     /// Detach a closed session from its inbox.
@@ -62,11 +58,6 @@ pub(crate) enum ServiceRequest<'a> {
         tenant: TenantIdx,
         topic: &'a str,
     },
-    Group {
-        tenant: TenantIdx,
-        filter: &'a str,
-        group: &'a GroupName,
-    },
     Retain {
         tenant: TenantIdx,
         client: &'a Client,
@@ -85,6 +76,7 @@ pub(crate) enum ServiceRequest<'a> {
         origin: Option<Origin>,
         worst: Standing,
     },
+    FinishErrand(StoredErrand),
     NoteReceived(Origin),
     NoteGiven {
         origin: Origin,
@@ -165,8 +157,8 @@ pub(crate) trait Driver {
     /// The publish with this token, if it has QoS 2 and its session has a durable inbox.
     fn qos2_publish(&self, conn: Slot, token: PublishToken) -> Option<Qos2Publish>;
 
-    /// See [`Inbox::has_will`](bifro_core::ports::Inbox::has_will).
-    fn has_will(&self, will: StoredWill) -> bool;
+    /// See [`Inbox::errand_state`](bifro_core::ports::Inbox::errand_state).
+    fn errand_state(&self, errand: StoredErrand) -> ErrandState;
 
     /// See [`Inbox::owns_inbox`](bifro_core::ports::Inbox::owns_inbox).
     fn owns_inbox(&self, conn: Slot) -> bool;

@@ -1,8 +1,8 @@
 //! What goes into the [`Router`], and which of its parts handles it.
 
+use super::errand::Principal;
 use super::line::Place;
-use super::matching::TopicKey;
-use super::pending::{Ack, Waiter, WillOf};
+use super::pending::{Ack, Waiter};
 use super::redelivery::HandedBack;
 use super::shared::Offer;
 use super::storing::Retaining;
@@ -27,10 +27,8 @@ pub(crate) enum Event<'a> {
         retain_for: Option<&'a Client>,
         waiter: Option<(Slot, PublishToken)>,
     },
-    /// The will of a client is due.
-    Will { tenant: TenantIdx, view: &'a MessageView<'a>, client: &'a Client, of: WillOf },
-    /// A presence event for queues. It waits as long as a will does, but keeps its order behind retries.
-    Presence { tenant: TenantIdx, view: &'a MessageView<'a>, of: WillOf },
+    /// The will or a presence event of a client is due.
+    Announce { tenant: TenantIdx, view: &'a MessageView<'a>, client: &'a Client, principal: Principal },
     /// The next packet of this publisher must not overtake its QoS 0 messages.
     Barrier(PublisherKey),
     /// An operator publishes, and waits for the answer whatever the QoS is.
@@ -48,10 +46,8 @@ pub(crate) enum Event<'a> {
     /// Answers [`Effect::WaitFor`].
     CaughtUp(PublishRef),
 
-    /// The services have found the receivers of a topic or the members of a group.
+    /// The services have found the receivers of a topic.
     Matched(ReqId, &'a Rc<Matches>),
-    /// Comes just before [`Event::Matched`] if a route has changed during the lookup.
-    Outdated(ReqId),
     /// A range answers an inquiry.
     Found { req: ReqId, groups: &'a [u64], given: &'a [Given] },
     /// Lookups find the message that this request retains.
@@ -97,10 +93,8 @@ pub(super) enum Awaited {
     Insertion(ReqId, RangeIdx),
     /// The receivers of the message at this place.
     Line(Place),
-    /// The receivers of a topic whose messages have waited.
-    Matches(TopicKey),
-    /// The members of the group of a redelivery.
-    Group,
+    /// The receivers of this publish, which waits in an outbox.
+    Parcel(ReqId),
     /// A persistent member takes a message or declines.
     Member(Offer),
     /// The publisher's inbox notes that the member at this place gets the message.
@@ -122,8 +116,9 @@ impl Router {
                 };
                 self.publish(tenant, view, retain_for, ack, driver);
             }
-            Event::Will { tenant, view, client, of } => self.publish_will(tenant, view, client, of, driver),
-            Event::Presence { tenant, view, of } => self.publish_presence(tenant, view, of, driver),
+            Event::Announce { tenant, view, client, principal } => {
+                self.announce(tenant, view, client, principal, driver)
+            }
             Event::Barrier(publisher) => self.line_up_barrier(publisher, None, driver),
             Event::OperatorPublish { tenant, view, retain_for, req } => {
                 self.publish(tenant, view, retain_for, Ack::Direct(Waiter::Operator(req)), driver);
@@ -138,11 +133,6 @@ impl Router {
             Event::Blocked(conn) => self.release_all(conn, driver),
             Event::CaughtUp(publish) => self.caught_up(publish, driver),
             Event::Matched(req, matches) => self.handle_matched(req, matches, driver),
-            Event::Outdated(req) => {
-                if let Some(Awaited::Matches(topic)) = self.requests.get(&req) {
-                    self.unmatched.set_outdated(topic);
-                }
-            }
             Event::Found { req, groups, given } => self.range_found(req, groups, given, driver),
             Event::Visible(req) => {
                 if let Some(&Awaited::Retain(Retaining { place: Some(place), .. })) = self.requests.get(&req) {
@@ -164,15 +154,15 @@ impl Router {
             Event::Reply(node, number, reply) => self.handle_reply(node, number, reply, driver),
             Event::Nodes(nodes) => self.set_nodes(nodes, driver),
             Event::LinkDown(Via::To(node)) => self.fail_link(node, driver),
-            Event::LinkDown(Via::From(node, shard)) => self.drop_unmatched_of(node, shard),
-            Event::Draining => self.redeliveries.begin_drain(),
+            Event::LinkDown(Via::From(node, shard)) => self.drop_forwarded_by(node, shard),
+            Event::Draining => self.release_errands(driver),
             Event::Timeout => {
                 self.expire_lines(driver);
                 self.expire_due(driver);
                 self.continue_transfers(driver);
                 self.resume_stalled(driver);
-                self.route_retries(driver);
                 self.continue_redelivery(driver);
+                self.continue_outboxes(driver);
             }
             Event::EndOfTurn => self.send_answers(driver),
         }
@@ -187,19 +177,15 @@ impl Router {
         req
     }
 
-    /// Whether a will may still wait: for its receivers, for a leader, or to be stored. A shard that stops waits too.
-    pub(crate) fn may_have_wills(&self) -> bool {
-        self.has_stalled()
-            || !self.lines.is_empty()
-            || self.pending.values().any(|pending| matches!(pending.waiter, Waiter::Will(_)))
-            || self.requests.values().any(|awaited| matches!(awaited, Awaited::Matches(_) | Awaited::Retain(_)))
+    /// Whether messages are under way that nobody would repeat. A shard that stops waits for them.
+    pub(crate) fn has_unrepeatable(&self) -> bool {
+        !self.lines.is_empty() || !self.errands.is_empty()
     }
 
     fn handle_matched(&mut self, req: ReqId, matches: &Rc<Matches>, driver: &mut impl Driver) {
         match self.requests.remove(&req) {
             Some(Awaited::Line(place)) => self.line_matched(place, matches, driver),
-            Some(Awaited::Matches(topic)) => self.route_matched(topic, matches, driver),
-            Some(Awaited::Group) => self.redeliver_to(req, matches, driver),
+            Some(Awaited::Parcel(id)) => self.parcel_matched(id, matches, driver),
             _ => {}
         }
     }
@@ -213,7 +199,7 @@ impl Router {
             Some(Awaited::Member(offer)) => self.member_answered(offer, result, driver),
             Some(Awaited::Given(place, offer)) => self.give_noted(place, offer, result, driver),
             Some(Awaited::Retain(retaining)) => self.retained(&retaining, result, driver),
-            Some(Awaited::Line(_) | Awaited::Matches(_) | Awaited::Group) | None => {}
+            Some(Awaited::Line(_) | Awaited::Parcel(_)) | None => {}
         }
     }
 }

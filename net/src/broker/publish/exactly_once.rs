@@ -15,15 +15,15 @@
 //! If the client leaves during *taking*, retries stop and the notes stay for its repetition, on any node.
 
 use super::event::Awaited;
-use super::pending::{Ack, Pending, Waiter};
-use super::routing::{LocalConns, Publish};
-use super::{Driver, NodeReply, Router, ServiceRequest};
+use super::outbox::Destination;
+use super::pending::{Ack, Waiter};
+use super::{Driver, Effect, NodeReply, Router, ServiceRequest};
 use crate::broker::Mutation;
 use bifro_core::client::Version;
 use bifro_core::delivered::Over;
 use bifro_core::ids::{NodeIdx, RangeIdx, ReqId, Slot};
 use bifro_core::inquiry::{Groups, Holder};
-use bifro_core::ports::{Matches, Origin, PortError};
+use bifro_core::ports::{Given, Origin, PortError};
 use bifro_mqtt::session::PublishToken;
 use smallvec::SmallVec;
 
@@ -36,22 +36,24 @@ enum Phase {
 
 /// Who may have a note.
 #[derive(Clone, Debug, Default)]
-struct Holders {
+pub(super) struct Holders {
     ranges: SmallVec<[RangeIdx; 4]>,
     nodes: SmallVec<[NodeIdx; 2]>,
     /// The shards of this node.
     live: bool,
 }
 
-/// The state of one exchange.
+/// The state of one exchange, or of a [numbered](super::numbered) message.
 #[derive(Debug)]
 pub(super) struct Exchange {
     pub(super) origin: Origin,
     /// Which shared groups have the message; see [`super::inquiry`].
     pub(super) groups: Groups,
+    /// Processes that may have given it to a member, if no range notes that.
+    pub(super) given: Vec<Given>,
     phase: Phase,
-    holders: Holders,
-    /// The client may have sent it before.
+    pub(super) holders: Holders,
+    /// The client or an earlier leader may have sent it before.
     is_repeated: bool,
     /// The client will repeat it even if it fails: it speaks MQTT 3 [MQTT-4.4.0-1], or has a newer connection.
     will_be_repeated: bool,
@@ -62,14 +64,15 @@ pub(super) struct Exchange {
 }
 
 impl Exchange {
-    /// The exchange of a forwarded publish. It ends after *taking*: the publisher's node does the rest.
-    pub(super) fn forwarded(origin: Origin) -> Box<Self> {
+    /// That of a forwarded publish ends after *taking*: the publisher's node does the rest.
+    pub(super) fn new(origin: Origin, is_repeated: bool) -> Box<Self> {
         Box::new(Self {
             origin,
-            groups: Groups::NONE,
+            groups: Groups::of(is_repeated),
+            given: Vec::new(),
             phase: Phase::Taking,
             holders: Holders::default(),
-            is_repeated: false,
+            is_repeated,
             will_be_repeated: true,
             is_handed_out: false,
             is_in_doubt: false,
@@ -85,7 +88,7 @@ impl Exchange {
             Holder::Node(node) if !nodes.contains(&node) => nodes.push(node),
             Holder::Range(_) | Holder::Node(_) => {}
         }
-        self.origin
+        self.hand_out()
     }
 
     /// The reply that names the holders on this node, if there are any.
@@ -108,23 +111,39 @@ impl Exchange {
     }
 
     pub(super) fn part_failed(&mut self, error: PortError) {
-        self.groups.abandon();
         self.is_in_doubt |= error == PortError::Unavailable && self.phase == Phase::Taking;
         self.will_be_repeated |= error == PortError::NotOwner;
     }
 
-    /// The message has been sent to its receivers.
-    pub(super) fn hand_out(&mut self, to_groups: bool) {
-        self.is_handed_out = true;
-        if to_groups {
-            self.groups = Groups::Unknown;
+    /// Whether its range is deleting a stored errand, and no earlier leader has sent it.
+    pub(super) fn is_unstored(&self) -> bool {
+        self.phase == Phase::Noting && !self.is_repeated
+    }
+
+    /// The answer of a destination is lost.
+    pub(super) fn doubt(&mut self, to: Destination) {
+        self.is_in_doubt = true;
+        match to {
+            Destination::Range(range) => _ = self.add_holder(Holder::Range(range)),
+            Destination::Node(node) => _ = self.add_holder(Holder::Node(node)),
+            Destination::Group(..) | Destination::All => self.groups = Groups::Unknown,
         }
+    }
+
+    /// Records that a receiver is sent the message, and returns the origin.
+    pub(super) const fn hand_out(&mut self) -> Origin {
+        self.is_handed_out = true;
+        self.origin
+    }
+
+    pub(super) const fn over(&self, has_failed: bool) -> Over {
+        Over { origin: self.origin, others: Vec::new(), in_doubt: has_failed || self.is_in_doubt }
     }
 
     /// Whether the deadline is suspended. A receiver may have the message, and a client that misses the error would
     /// send it again.
     pub(super) const fn must_not_fail(&self) -> bool {
-        self.is_handed_out || self.is_repeated
+        (self.is_handed_out || self.is_repeated) && !self.origin.is_numbered()
     }
 }
 
@@ -133,10 +152,9 @@ impl Router {
     pub(super) fn begin_exchange(&mut self, conn: Slot, token: PublishToken, driver: &mut impl Driver) -> Ack {
         let waiter = Waiter::Session(conn, token);
         let Some(qos2) = driver.qos2_publish(conn, token) else { return Ack::Direct(waiter) };
-        let mut exchange = Exchange::forwarded(Origin::new(qos2.inbox, qos2.epoch, qos2.packet_id, driver.next_id().0));
-        exchange.is_repeated = qos2.is_repeated;
+        let origin = Origin::new(qos2.inbox, qos2.epoch, qos2.packet_id, driver.next_id().0);
+        let mut exchange = Exchange::new(origin, qos2.is_repeated);
         exchange.will_be_repeated = qos2.version != Version::V5;
-        exchange.groups = Groups::of(qos2.is_repeated);
         Ack::Pending(self.enter(waiter, Some(exchange), driver))
     }
 
@@ -148,42 +166,27 @@ impl Router {
         self.exchange(ack.id()?)
     }
 
-    /// Whether an exchange must wait until its connection is known to own its inbox. The client may have moved to
-    /// another node, repeated the publish there, and completed it.
-    #[inline]
-    pub(super) fn awaits_ownership(&self, ack: Ack, driver: &impl Driver) -> bool {
-        match ack.id().and_then(|id| self.pending.get(&id)) {
-            Some(Pending { waiter: Waiter::Session(conn, _), exchange: Some(_), .. }) => !driver.owns_inbox(*conn),
-            _ => false,
+    /// Whether a message may leave this shard now. An exchange waits until its connection is known to own its inbox:
+    /// the client may have moved to another node, repeated the publish there, and completed it. For the same reason, an
+    /// errand waits until its range is known to be led here.
+    pub(super) fn may_send(&self, ack: Ack, driver: &impl Driver) -> bool {
+        let Some((id, pending)) = ack.id().and_then(|id| self.pending.get_key_value(&id)) else { return true };
+        match pending.waiter {
+            Waiter::Session(conn, _) => !pending.is_exchange() || driver.owns_inbox(conn),
+            Waiter::Errand => self.errands[id].is_led_here(driver),
+            Waiter::Node(_) | Waiter::Operator(_) | Waiter::Barrier(_) => true,
         }
-    }
-
-    /// Returns false if a QoS 2 publish must not be handed out now: it has failed, or an inquiry comes first.
-    pub(super) fn prepare_exchange(
-        &mut self,
-        publish: &mut Publish<'_>,
-        matches: &Matches,
-        local: LocalConns,
-        driver: &mut impl Driver,
-    ) -> bool {
-        let Some(id) = publish.ack.id() else { return true };
-        let Some(Pending { exchange: Some(_), failed, .. }) = self.pending.get(&id) else { return true };
-        if failed.is_some() {
-            return false;
-        }
-        let has_groups = !matches.groups.is_empty();
-        // A single node loses no parts, but it routes a publish again after an inquiry.
-        if has_groups || driver.cluster().is_replicated && !matches.is_empty() {
-            self.keep_for_retry(publish);
-        }
-        !(has_groups && self.begin_inquiry(id, publish.view, local, driver))
     }
 
     /// All parts of an exchange are done. Begins its next phase, or returns false if it has none.
     pub(super) fn advance_exchange(&mut self, id: ReqId, driver: &mut impl Driver) -> bool {
         let Some(pending) = self.pending.get_mut(&id) else { return false };
-        let (Waiter::Session(..), Some(exchange)) = (pending.waiter, &mut pending.exchange) else { return false };
-        pending.retry = None;
+        let (is_exchange, Some(exchange)) = (pending.is_exchange(), &mut pending.exchange) else { return false };
+        if !is_exchange {
+            let is_taken = exchange.phase == Phase::Taking && pending.failed.is_none();
+            return is_taken && self.await_unstoring(id, driver);
+        }
+        pending.kept = None;
         match (exchange.phase, pending.failed.is_some()) {
             (Phase::Taking, false) if Mutation::SkipNoting.is_planted() => self.forget_notes(id, false, driver),
             (Phase::Taking, false) => {
@@ -207,32 +210,57 @@ impl Router {
         pending.parts > 0
     }
 
+    /// For a stored errand, *noting* is its deletion. Returns false for any other message.
+    fn await_unstoring(&mut self, id: ReqId, driver: &mut impl Driver) -> bool {
+        let is_stored = self.unstore(id, Some(id), driver);
+        if is_stored && let Some(exchange) = self.exchange(id) {
+            exchange.phase = Phase::Noting;
+            self.add_parts(id, 1);
+        }
+        is_stored
+    }
+
     /// Asks everybody who may have a note to delete it.
     fn forget_notes(&mut self, id: ReqId, has_failed: bool, driver: &mut impl Driver) {
         let Some(exchange) = self.exchange(id) else { return };
         exchange.phase = Phase::Forgetting;
-        let (origin, in_doubt) = (exchange.origin, has_failed || exchange.is_in_doubt);
-        let mut holders = exchange.holders.clone();
+        let (over, mut holders) = (exchange.over(has_failed), exchange.holders.clone());
         // An earlier copy may have gone to subscribers that have left since.
         if exchange.is_in_doubt || exchange.is_repeated {
             let ranges = (0..driver.cluster().inbox_ranges).map(RangeIdx).collect();
             holders = Holders { ranges, nodes: self.live_nodes(), live: true };
         }
-        if Mutation::KeepNotes.is_planted() {
-            return;
+        if !Mutation::KeepNotes.is_planted() {
+            self.ask_to_forget(holders, over, Some(id), driver);
         }
-        let over = Over { origin, others: Vec::new(), in_doubt };
+    }
+
+    /// `publish` waits for the answers.
+    pub(super) fn ask_to_forget(
+        &mut self,
+        holders: Holders,
+        over: Over,
+        publish: Option<ReqId>,
+        driver: &mut impl Driver,
+    ) {
         let mut parts = 0;
         for range in holders.ranges {
-            self.ask(ServiceRequest::Forget { range, origin, in_doubt }, Awaited::Part(id), driver);
+            let req = driver.next_id();
+            self.requests.extend(publish.map(|id| (req, Awaited::Part(id))));
+            driver.apply(Effect::Ask(
+                req,
+                ServiceRequest::Forget { range, origin: over.origin, in_doubt: over.in_doubt },
+            ));
             parts += 1;
         }
         for node in holders.nodes {
-            parts += u32::from(self.forget_on_node(node, &over, Some(id), driver));
+            parts += u32::from(self.forget_on_node(node, &over, publish, driver));
         }
-        self.add_parts(id, parts);
+        if let Some(id) = publish {
+            self.add_parts(id, parts);
+        }
         if holders.live {
-            self.forget_on_shards(&over, Some(id), driver);
+            self.forget_on_shards(&over, publish, driver);
         }
     }
 }

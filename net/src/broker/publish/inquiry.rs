@@ -6,13 +6,13 @@
 //!
 //! A dead process cannot answer for its connections. So before such a member gets the message, the publisher's inbox
 //! notes its process ([`bifro_core::ports::Inbox::note_given`]). If that process dies, its group counts as served.
+//! If the sender has no range, it remembers by itself which nodes with such members it has asked.
 
 use super::event::Awaited;
 use super::exactly_once::Exchange;
 use super::message::Peer;
 use super::nodes::Open;
 use super::pending::{Pending, Waiter};
-use super::routing::LocalConns;
 use super::{Caller, Driver, NodeRequest, Router, ServiceRequest};
 use crate::broker::Mutation;
 use bifro_core::delivered::content_of;
@@ -22,27 +22,28 @@ use bifro_core::message::MessageView;
 use bifro_core::ports::Given;
 
 impl Router {
-    /// Counts a new attempt of an exchange. Returns true if that needs an inquiry first, which then begins.
-    pub(super) fn begin_inquiry(
+    /// Whether it is known which groups have a message. If not, an inquiry begins and counts its `requests`. It begins
+    /// and ends only when the publish `is_at_rest`, with no request open, because it fences off all earlier offers.
+    pub(super) fn knows_groups(
         &mut self,
         id: ReqId,
         view: &MessageView<'_>,
-        local: LocalConns,
+        is_at_rest: bool,
+        requests: &mut usize,
         driver: &mut impl Driver,
     ) -> bool {
-        let Some(Pending { exchange: Some(exchange), retry: Some(retry), .. }) = self.pending.get_mut(&id) else {
-            return false;
-        };
-        exchange.origin.attempt = driver.next_id().0;
+        let Some(Pending { exchange: Some(exchange), .. }) = self.pending.get_mut(&id) else { return true };
         if matches!(exchange.groups, Groups::Known(_)) || Mutation::SkipInquiry.is_planted() {
-            return false;
+            return true;
+        }
+        if !is_at_rest || exchange.groups.finish() {
+            return is_at_rest;
         }
         self.metrics.publishes_inquired.add(1);
+        exchange.origin.attempt = driver.next_id().0;
         exchange.groups =
             Groups::asking(self.nodes.values().map(|node| node.nonce).chain([self.settings.nonce]).collect());
-        // The publish is routed afterwards, to the same receivers. Later ones wait for it.
-        retry.local = local;
-        self.retries.reserve(driver.now(), id, retry);
+        exchange.groups.add_given(&exchange.given);
 
         let inquiry = Inquiry { origin: exchange.origin, content: content_of(view.topic, view.payload) };
         let mut parts = 0;
@@ -55,12 +56,13 @@ impl Router {
         }
         self.add_parts(id, parts);
         self.inquire_on_shards(id, &inquiry, driver);
-        true
+        *requests += parts as usize;
+        false
     }
 
     /// Another node asks. It gets its reply when all shards have answered.
     pub(super) fn inquire_for_node(&mut self, caller: Caller, inquiry: &Inquiry, driver: &mut impl Driver) {
-        let mut exchange = Exchange::forwarded(inquiry.origin);
+        let mut exchange = Exchange::new(inquiry.origin, false);
         exchange.groups = Groups::asking(Vec::new());
         let id = self.enter(Waiter::Node(caller), Some(exchange), driver);
         self.inquire_on_shards(id, inquiry, driver);
@@ -92,15 +94,11 @@ impl Router {
         self.part_done(id, Ok(()), driver);
     }
 
-    /// All parts of an exchange are done. Returns true if they were its inquiry; then it is queued to be routed.
-    pub(super) fn finish_inquiry(&mut self, id: ReqId, driver: &impl Driver) -> bool {
-        let Some(pending) = self.pending.get_mut(&id) else { return false };
-        // The inquiry of another node has no retry, and nothing to route.
-        let Pending { exchange: Some(exchange), retry: Some(_), failed: None, .. } = pending else { return false };
-        let was_inquiry = exchange.groups.finish();
-        if was_inquiry {
-            self.retries.requeue(driver.now(), id, pending);
+    /// A node has not answered, so the inquiry must begin again.
+    pub(super) fn inquiry_failed(&mut self, id: ReqId, driver: &mut impl Driver) {
+        if let Some(exchange) = self.exchange(id) {
+            exchange.groups.abandon();
         }
-        was_inquiry
+        self.part_done(id, Ok(()), driver);
     }
 }

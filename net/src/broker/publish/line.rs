@@ -9,17 +9,17 @@
 //! While some receivers are unknown, QoS 0 goes on. All other messages step out of the line, and are *stalled*. They
 //! return to their places when all receivers are known. A late lease under load is enough to cause that.
 //!
-//! A line *holds* its messages during a planned [transfer](super::transfers). It waits for no leader that has failed. A
-//! message that must leaves it for the queue of its topic: see [`super::matching`].
+//! A line *holds* its messages during a planned [transfer](super::transfers). It waits for no leader that has failed:
+//! that is the job of an [outbox](super::outbox).
 
 use super::event::Awaited;
 use super::pending::{Ack, Waiter};
 use super::routing::{Publish, Scope};
 use super::{Driver, Effect, Router, ServiceRequest};
 use crate::broker::Mutation;
-use bifro_core::ids::{PublisherKey, ReqId, Slot, TenantIdx};
+use bifro_core::ids::{NodeIdx, PublisherKey, ReqId, ShardId, Slot, TenantIdx};
 use bifro_core::message::Message;
-use bifro_core::ports::Matches;
+use bifro_core::ports::{ClusterView, Matches};
 use bifro_core::time::Instant;
 use bifro_core::timing::LINE_WAIT_MAX;
 use hashbrown::HashMap;
@@ -27,6 +27,9 @@ use smallvec::SmallVec;
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 use std::sync::Arc;
+
+/// Stalled messages that are looked up again in one turn.
+const RESUMED_PER_TURN: usize = 1_024;
 
 /// A place in the line of a publisher. Numbers rise, and are never used again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -92,7 +95,7 @@ impl Lines {
         self.lines.is_empty()
     }
 
-    pub(super) fn has_stalled(&self) -> bool {
+    fn has_stalled(&self) -> bool {
         !self.stalled.is_empty()
     }
 
@@ -114,7 +117,7 @@ impl Lines {
     }
 
     /// The publishes that wait here, except those that are held.
-    pub(super) fn publishes(&self) -> impl Iterator<Item = ReqId> {
+    fn publishes(&self) -> impl Iterator<Item = ReqId> {
         let lined_up = self.lines.values().flat_map(|line| &line.entries).filter_map(|(_, entry)| match entry {
             Entry::Message(waiting) => waiting.ack.id(),
             Entry::ForwardedBarrier(id) => Some(*id),
@@ -200,7 +203,7 @@ impl Router {
                     && !self.has_line(publish.view.publisher)
                     && !self.meets_transfer(&matches, publish.ack, driver) =>
             {
-                self.route_first(publish, scope, Some(&matches), driver);
+                self.dispatch(publish, scope, &matches, driver);
             }
             cached => self.wait_in_line(publish, scope, cached, driver),
         }
@@ -224,9 +227,35 @@ impl Router {
         self.lines.has_stalled() && self.lines.is_behind_stalled(place) || !scope.are_receivers_known(driver)
     }
 
-    /// Returns stalled messages to their places, and looks them up. Call it only while all receivers are known.
-    pub(super) fn resume_lines(&mut self, most: usize, driver: &mut impl Driver) {
-        for _ in 0..most {
+    /// Whether messages of a publisher have not left this shard yet.
+    pub(crate) fn has_unsent(&self, publisher: PublisherKey) -> bool {
+        self.has_line(publisher)
+            || self.lines.is_behind_stalled(Place(publisher, u64::MAX))
+            || self.outboxes.has_publisher(publisher)
+    }
+
+    /// Drops what came over a link that has ended and is not routed yet. Its sender sends it again.
+    pub(super) fn drop_forwarded_by(&mut self, node: NodeIdx, shard: ShardId) {
+        let came_over_it =
+            |waiter| matches!(waiter, Waiter::Node(caller) if (caller.node, caller.shard) == (node, shard));
+        for id in self.lines.publishes() {
+            if self.pending.get(&id).is_some_and(|pending| came_over_it(pending.waiter)) {
+                self.pending.remove(&id);
+            }
+        }
+    }
+
+    /// Whether stalled messages can go on.
+    pub(crate) fn can_resume(&self, cluster: &ClusterView<'_>) -> bool {
+        self.lines.has_stalled() && cluster.are_receivers_known()
+    }
+
+    /// Returns stalled messages to their places, and looks them up.
+    pub(super) fn resume_stalled(&mut self, driver: &mut impl Driver) {
+        if !self.can_resume(&driver.cluster()) {
+            return;
+        }
+        for _ in 0..RESUMED_PER_TURN {
             let Some((place, waiting)) = self.lines.stalled.pop_first() else { return };
             let entries = &mut self.lines.lines.entry(place.0).or_default().entries;
             let at = entries.partition_point(|(number, _)| *number < place.1);
@@ -350,15 +379,16 @@ impl Router {
         if !scope.is_forwarded() && (is_behind_held || matches.is_some_and(|it| self.meets_transfer(it, ack, driver))) {
             return self.hold_in_line(place, Waiting { stage: Stage::Matched(matches.cloned()), ..waiting });
         }
-        if !scope.is_prompt(message.view().qos) && (matches.is_none() || self.must_stall(place, scope, driver)) {
+        let may_go = scope.is_prompt(message.qos()) || !self.must_stall(place, scope, driver);
+        let Some(matches) = matches.filter(|_| may_go) else {
             self.lines.stalled.insert(place, waiting);
             return;
-        }
+        };
         self.lines.bytes -= message.footprint_bytes() as u64;
         if !self.drop_if_abandoned(ack, driver) {
             self.restart_deadline(ack, scope, Some(driver.now()));
             let mut publish = Publish { tenant, view: &message.view(), owned: Some(message.clone()), ack };
-            self.route_first(&mut publish, scope, matches.map(Rc::as_ref), driver);
+            self.dispatch(&mut publish, scope, matches, driver);
         }
     }
 

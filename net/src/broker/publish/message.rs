@@ -1,12 +1,12 @@
 //! What routers send each other: between the shards of a node, and between nodes.
 
-use super::shared::Offer;
+use super::shared::{Failure, Offer};
 use crate::broker::frames::ForwardError;
 use bifro_core::delivered::Over;
 use bifro_core::ids::{NodeIdx, PublisherKey, RangeIdx, ReqId, ShardId, TenantIdx};
 use bifro_core::inquiry::{Holder, Inquiry};
 use bifro_core::message::{Message, MessageView};
-use bifro_core::ports::{LivePlaces, Origin, PortError};
+use bifro_core::ports::{LivePlaces, Origin};
 use bifro_core::round::Standing;
 use std::sync::Arc;
 
@@ -42,8 +42,8 @@ pub(super) enum Peer {
     Barriers(Vec<ReqId>),
     /// One part of each publish is done.
     Taken(Vec<ReqId>),
-    /// A group could not take the publish over.
-    Refused { publish: ReqId, error: PortError },
+    /// No member is known to have taken this offer.
+    Failed(Box<Offer>, Failure),
     /// These groups have the publish.
     Found { publish: ReqId, groups: Vec<u64> },
     /// `holder` may have noted the origin of the publish.
@@ -61,7 +61,8 @@ impl PeerMessage {
             Peer::Barriers(publishes) | Peer::Taken(publishes) => size_of_val(&**publishes),
             Peer::Found { groups, .. } => size_of_val(&**groups),
             Peer::Paced { behind, caught_up } => size_of_val(&**behind) + size_of_val(&**caught_up),
-            Peer::Inquire { .. } | Peer::Refused { .. } | Peer::Noted { .. } => 0,
+            Peer::Failed(offer, _) => offer.message.footprint_bytes(),
+            Peer::Inquire { .. } | Peer::Noted { .. } => 0,
         }
     }
 }
@@ -105,6 +106,8 @@ pub(crate) enum Target<'a> {
     Subscribers { unsynced: bool },
     /// The persistent sessions of these ranges. Over an older link, all subscribers get it.
     Ranges(&'a [RangeIdx]),
+    /// The subscribers without an inbox. Over an older link, all subscribers get it.
+    Connections,
     /// One member of this group whose standing is `worst` or better.
     Member { filter: &'a str, name: &'a str, ordered: bool, worst: Standing },
 }

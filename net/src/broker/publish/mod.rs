@@ -4,19 +4,19 @@
 //! |---|---|
 //! | [`routing`] | hands a message to its receivers |
 //! | [`mod@line`], [`barrier`] | the order of one publisher's messages, while their receivers are looked up |
-//! | [`matching`] | holds messages while routes or leaders are missing |
+//! | [`outbox`], [`resending`] | messages whose destination has no leader, or has not answered |
 //! | [`transfers`] | holds messages while a range changes its leader as planned |
 //! | [`shards`], [`nodes`] | receivers on other shards and other nodes |
 //! | [`storing`] | persistent sessions and retained messages |
 //! | [`shared`], [`choice`], [`redelivery`] | shared groups |
 //! | [`pending`] | counts the answers, then answers the publisher |
-//! | [`retry`], [`owed`], [`deadline`], [`pace`] | an answer is lost, late, or held back |
-//! | [`exactly_once`], [`delivered`], [`inquiry`], [`departure`] | QoS 2 across crashes |
+//! | [`deadline`], [`pace`] | an answer is late, or held back |
+//! | [`errand`] | wills and other messages that the broker publishes itself |
+//! | [`exactly_once`], [`numbered`], [`delivered`], [`inquiry`], [`departure`] | QoS 2 across crashes |
 //!
 //! # Invariants
 //! - A publisher is answered once. It gets a success only when every receiver has taken the message over.
-//! - Messages of one publisher leave this shard in the order in which they were published. While routes or leaders are
-//!   missing, that holds for each topic.
+//! - Messages of one publisher leave for each destination in the order in which they were published.
 
 mod barrier;
 mod by_request;
@@ -25,18 +25,19 @@ mod deadline;
 mod delivered;
 mod departure;
 mod effect;
+mod errand;
 mod event;
 mod exactly_once;
 mod inquiry;
 mod line;
-mod matching;
 mod message;
 mod nodes;
-mod owed;
+mod numbered;
+mod outbox;
 mod pace;
 mod pending;
 mod redelivery;
-mod retry;
+mod resending;
 mod routing;
 mod shards;
 mod shared;
@@ -47,11 +48,11 @@ mod transfers;
 
 pub(super) use departure::Departure;
 pub(super) use effect::{Driver, Effect, LinkState, Qos2Publish, ServiceRequest};
+pub(super) use errand::Principal;
 pub(super) use event::Event;
 pub use message::PeerMessage;
 pub(super) use message::{Caller, Forward, NodeReply, NodeRequest, PublishRef, Target};
 pub use nodes::FORWARDED_PAYLOAD_MAX;
-pub(super) use pending::WillOf;
 pub(super) use redelivery::HandedBack;
 
 use super::BrokerSettings;
@@ -83,8 +84,8 @@ pub(super) struct Router {
     deadlines: deadline::Deadlines,
     lines: line::Lines,
     trails: barrier::Trails,
-    unmatched: matching::Unmatched,
-    retries: retry::Retries,
+    outboxes: outbox::Outboxes,
+    errands: ByRequest<errand::Errand>,
     transfers: transfers::Transfers,
     held: pace::Held,
     redeliveries: redelivery::Redeliveries,
@@ -112,8 +113,8 @@ impl Router {
             deadlines: deadline::Deadlines::default(),
             lines: line::Lines::default(),
             trails: barrier::Trails::default(),
-            unmatched: matching::Unmatched::default(),
-            retries: retry::Retries::default(),
+            outboxes: outbox::Outboxes::default(),
+            errands: ByRequest::default(),
             transfers: transfers::Transfers::default(),
             held: pace::Held::default(),
             redeliveries: redelivery::Redeliveries::default(),
@@ -135,15 +136,14 @@ impl Router {
 
     /// When [`Event::Timeout`] is due.
     pub(super) fn next_timeout(&self) -> Option<Instant> {
-        let retries = earlier(self.retries.next_timeout(), self.redeliveries.next_timeout());
-        let waiting = earlier(self.lines.next_timeout(), self.unmatched.next_timeout());
+        let retries = earlier(self.outboxes.next_timeout(), self.redeliveries.next_timeout());
+        let waiting = self.lines.next_timeout();
         earlier(earlier(self.deadlines.next_timeout(), waiting), earlier(retries, self.transfers.next_timeout()))
     }
 
     /// Bytes of the messages that wait here. They count against the memory budget.
     pub(super) const fn queued_bytes(&self) -> u64 {
-        let waiting = self.lines.bytes() + self.unmatched.bytes() + self.transfers.bytes();
-        waiting + self.retries.bytes() + self.redeliveries.bytes()
+        self.lines.bytes() + self.transfers.bytes() + self.outboxes.bytes() + self.redeliveries.bytes()
     }
 
     /// Whether no publish is under way.
@@ -160,9 +160,7 @@ impl Router {
         }
         self.deadlines.validate(&self.pending);
         self.lines.validate();
-        self.unmatched.validate();
-        self.retries.validate();
+        self.outboxes.validate();
         self.held.validate();
-        self.redeliveries.validate();
     }
 }

@@ -2,10 +2,11 @@
 //! and replies when all have taken it over.
 //!
 //! # Invariants
-//! - At a full queue a message is refused if its publisher waits, and dropped otherwise.
+//! - At a full queue a message goes to an outbox if it can wait, and is refused or dropped otherwise.
 //! - An open request fails when its link ends, because nobody knows whether it arrived.
 //! - A dead node has no subscribers, so requests to it succeed. They fail if its sessions go on elsewhere.
 
+use super::outbox::Destination;
 use super::pending::Ack;
 use super::routing::Publish;
 use super::shared::Offer;
@@ -18,12 +19,13 @@ use bifro_core::ids::{NodeIdx, RangeIdx, ReqId};
 use bifro_core::inquiry::Holder;
 use bifro_core::message::{MessageView, QoS};
 use bifro_core::nodes::Nodes;
-use bifro_core::ports::{Matches, PortError};
+use bifro_core::ports::{Matches, PortError, Receiver};
 use bifro_core::round::Standing;
 use bifro_core::time::Instant;
 use hashbrown::HashMap;
 use smallvec::SmallVec;
 use std::collections::BTreeMap;
+use std::num::NonZeroU64;
 
 /// Bytes of the largest payload that goes to other nodes. A node of a cluster accepts no larger one.
 pub const FORWARDED_PAYLOAD_MAX: u32 = 15 << 20;
@@ -46,6 +48,17 @@ pub(super) struct Receivers {
     ranges: SmallVec<[RangeIdx; 4]>,
     /// The node has subscribers that are in no range.
     has_others: bool,
+}
+
+impl Receivers {
+    fn destinations(&self, node: NodeIdx) -> SmallVec<[Destination; 4]> {
+        self.ranges
+            .iter()
+            .copied()
+            .map(Destination::Range)
+            .chain(self.has_others.then_some(Destination::Node(node)))
+            .collect()
+    }
 }
 
 /// What a request to another node is for.
@@ -104,14 +117,8 @@ impl Router {
     }
 
     /// Forwards a message to the nodes with subscribers, to the leaders of its sessions' ranges, and to the nodes whose
-    /// routes are not known. If it `is_owed`, the nodes give it to these ranges alone.
-    pub(super) fn forward_to_nodes(
-        &mut self,
-        publish: &mut Publish<'_>,
-        matches: &Matches,
-        is_owed: bool,
-        driver: &mut impl Driver,
-    ) {
+    /// routes are not known.
+    pub(super) fn forward_to_nodes(&mut self, publish: &mut Publish<'_>, matches: &Matches, driver: &mut impl Driver) {
         let cluster = driver.cluster();
         let mut nodes = SmallVec::<[NodeIdx; 8]>::from_slice(&matches.nodes);
         let leaders = matches.inboxes.iter().filter_map(|(range, _)| cluster.lead(*range).node);
@@ -121,52 +128,65 @@ impl Router {
                 nodes.push(node);
             }
         }
+        let (anonymous, mut view) = (MessageView { sender: &[], ..*publish.view }, publish.view);
+        if !view.sender.is_empty() && cluster.are_ranges_known && !matches.has_queue() {
+            view = &anonymous;
+        }
         for node in nodes {
-            self.forward(node, publish, matches, is_owed, driver);
+            let cluster = driver.cluster();
+            let ranges = matches.inboxes.iter().map(|(range, _)| *range);
+            let ranges = ranges.filter(|range| cluster.lead(*range).node == Some(node)).collect();
+            let receivers = Receivers { ranges, has_others: matches.nodes.contains(&node) };
+            let target = Target::Subscribers { unsynced: cluster.unsynced.contains(&node) };
+            let forward = Forward { tenant: publish.tenant, view, target, origin: None };
+            self.forward(node, forward, receivers, &mut publish.ack, driver);
         }
     }
 
+    /// Forwards a message for one range, or for the connections of a node.
+    pub(super) fn forward_again(
+        &mut self,
+        node: NodeIdx,
+        to: Destination,
+        publish: &mut Publish<'_>,
+        driver: &mut impl Driver,
+    ) {
+        let (ranges, target) = match &to {
+            Destination::Range(range) => (smallvec::smallvec![*range], Target::Ranges(std::slice::from_ref(range))),
+            _ => (SmallVec::new(), Target::Connections),
+        };
+        let forward = Forward { tenant: publish.tenant, view: publish.view, target, origin: None };
+        self.forward(node, forward, Receivers { has_others: ranges.is_empty(), ranges }, &mut publish.ack, driver);
+    }
+
+    #[inline]
     fn forward(
         &mut self,
         node: NodeIdx,
-        publish: &mut Publish<'_>,
-        matches: &Matches,
-        is_owed: bool,
+        mut forward: Forward<'_>,
+        receivers: Receivers,
+        ack: &mut Ack,
         driver: &mut impl Driver,
     ) {
         let Some(link) = driver.link(node) else { return };
-        let Publish { tenant, view, .. } = *publish;
+        let part = self.open_part(ack, driver);
         // Only a message whose publisher waits is queued for a link that is down.
-        let is_unavailable = link.is_full || !link.is_up() && matches!(publish.ack, Ack::None);
-        if is_unavailable || is_too_large(view) {
+        if link.is_full || !link.is_up() && part.is_none() || is_too_large(forward.view) {
             self.metrics.forwards_failed.add(1);
-            let error = if is_too_large(view) { PortError::QuotaExceeded } else { PortError::Unavailable };
-            return self.fail_part(&mut publish.ack, error, driver);
+            return match part {
+                Some(id) if is_too_large(forward.view) => self.part_done(id, Err(PortError::QuotaExceeded), driver),
+                Some(id) => self.miss(id, &receivers.destinations(node), false, driver),
+                None => {}
+            };
         }
         self.metrics.forwarded.add(1);
-        let anonymous;
-        let mut view = view;
-        if !view.sender.is_empty() && driver.cluster().are_ranges_known && !matches.has_queue() {
-            anonymous = MessageView { sender: &[], ..*view };
-            view = &anonymous;
-        }
-        let unsynced = driver.cluster().unsynced.contains(&node);
-        let mut forward = Forward { tenant, view, target: Target::Subscribers { unsynced }, origin: None };
-        let Some(id) = self.open_part(&mut publish.ack, driver) else {
-            self.trails.note_node(view.publisher, node, driver.now());
+        let Some(id) = part else {
+            self.trails.note_node(forward.view.publisher, node, driver.now());
             return driver.apply(Effect::ToNode(node, 0, NodeRequest::Forward(&forward)));
         };
-        if view.qos == QoS::ExactlyOnce && !Mutation::ForwardWithoutOrigin.is_planted() {
-            forward.origin = self.exchange(id).map(|exchange| exchange.origin);
+        if forward.view.qos == QoS::ExactlyOnce && !Mutation::ForwardWithoutOrigin.is_planted() {
+            forward.origin = self.exchange(id).map(|exchange| exchange.hand_out());
         }
-        let cluster = driver.cluster();
-        let ranges = matches.inboxes.iter().map(|(range, _)| *range);
-        let ranges: SmallVec<_> = ranges.filter(|range| cluster.lead(*range).node == Some(node)).collect();
-        let owed = is_owed.then(|| ranges.clone());
-        if let Some(owed) = &owed {
-            forward.target = Target::Ranges(owed);
-        }
-        let receivers = Receivers { ranges, has_others: matches.nodes.contains(&node) };
         self.ask_node(node, NodeRequest::Forward(&forward), Open::Forward(id, receivers), driver);
     }
 
@@ -192,7 +212,12 @@ impl Router {
             return true;
         }
         self.add_offer_holder(offer, Holder::Node(node), driver);
-        self.ask_node(node, NodeRequest::Forward(&forward), Open::Offer(offer.clone()), driver)
+        let mut open = offer.clone();
+        let is_there = |member: &Receiver| matches!(*member, Receiver::Remote { node: of, .. } if of == node);
+        if forward.origin.is_some_and(|origin| origin.home().is_none()) && group.members.iter().any(is_there) {
+            open.giver = self.nodes.get(&node).and_then(|state| NonZeroU64::new(state.nonce));
+        }
+        self.ask_node(node, NodeRequest::Forward(&forward), Open::Offer(open), driver)
     }
 
     /// Sends a request that gets a reply. Returns false if the node is gone.
@@ -268,8 +293,12 @@ impl Router {
             (Open::Forward(id, _), Ok(()) | Err(ForwardError::NoMember)) | (Open::Barrier(id), _) => {
                 self.part_done(id, Ok(()), driver)
             }
-            (Open::Forward(id, Receivers { ranges, has_others: false }), Err(UNAVAILABLE)) if !ranges.is_empty() => {
-                self.part_missed(id, &ranges, driver);
+            (Open::Forward(id, receivers), Err(UNAVAILABLE)) => {
+                if let Some(exchange) = self.exchange(id) {
+                    // The node may know more receivers than this one did.
+                    exchange.doubt(Destination::Node(node));
+                }
+                self.miss(id, &receivers.destinations(node), true, driver);
             }
             (Open::Forward(id, _), Err(ForwardError::Port(error))) => self.part_done(id, Err(error), driver),
             (Open::Offer(mut offer), result) => {
@@ -280,11 +309,11 @@ impl Router {
                 offer.note_answer(node, result);
                 self.member_answered(offer, result, driver);
             }
-            (Open::Inquiry(id), _) => self.part_done(id, Err(PortError::Unavailable), driver),
+            (Open::Inquiry(id), _) => self.inquiry_failed(id, driver),
             (Open::Forget(publish, over), result) => {
                 // Retry for as long as the node is alive.
                 if result.is_ok() || !self.forget_on_node(node, &over, publish, driver) {
-                    self.complete(publish.map(|id| self.own(id)), Ok(()), driver);
+                    self.complete(publish.map(|id| self.own(id)), driver);
                 }
             }
         }
@@ -338,9 +367,11 @@ impl Router {
     fn range_missed(&mut self, node: NodeIdx, number: u64, range: RangeIdx, driver: &mut impl Driver) {
         let open = self.nodes.get_mut(&node).and_then(|state| state.open.get_mut(&number));
         let Some(&mut Open::Forward(id, ref mut receivers)) = open else { return };
-        receivers.ranges.retain(|other| *other != range);
+        // The loss of the leader may have come first, and the message may be with the next one by now.
+        let Some(at) = receivers.ranges.iter().position(|other| *other == range) else { return };
+        receivers.ranges.remove(at);
         self.add_parts(id, 1);
-        self.part_missed(id, &[range], driver);
+        self.miss(id, &[Destination::Range(range)], true, driver);
     }
 
     /// Stops waiting for a node.

@@ -61,8 +61,6 @@ impl Router {
             self.answers[shard.index()].behind.push(id);
         } else if let Some(pending) = self.pending.get_mut(&id) {
             pending.behind += 1;
-        } else {
-            self.redeliveries.hold(id);
         }
     }
 
@@ -77,8 +75,6 @@ impl Router {
             }
         } else if let Some(pending) = self.pending.get_mut(&id) {
             pending.behind = pending.behind.saturating_sub(1);
-        } else {
-            self.redeliveries.release(id);
         }
     }
 
@@ -89,14 +85,17 @@ impl Router {
                 self.held.by_conn.insert((conn, id));
             }
             Waiter::Operator(_) => {}
+            Waiter::Errand if self.is_handed_back(id) && !self.redeliveries.is_draining => {
+                self.unstore(id, None, driver);
+            }
             // The publisher's node holds the answer back, if its version supports that.
             Waiter::Node(caller) if driver.version_of(caller) >= LinkVersion::PACE => {
                 driver.apply(Effect::Reply(caller, NodeReply::Behind));
-                self.answer(&pending, Ok(()), driver);
+                self.answer(id, &pending, Ok(()), driver);
             }
-            _ => return self.answer(&pending, Ok(()), driver),
+            _ => return self.answer(id, &pending, Ok(()), driver),
         }
-        self.held.publishes.insert(id, Pending { retry: None, ..pending });
+        self.held.publishes.insert(id, Pending { kept: None, ..pending });
     }
 
     fn release(&mut self, id: ReqId, driver: &mut impl Driver) {
@@ -104,11 +103,17 @@ impl Router {
         match held.waiter {
             Waiter::Session(conn, _) => {
                 self.held.by_conn.remove(&(conn, id));
-                self.answer(&held, Ok(()), driver);
+                self.answer(id, &held, Ok(()), driver);
             }
-            Waiter::Operator(_) | Waiter::Will(_) | Waiter::Barrier(_) => self.answer(&held, Ok(()), driver),
+            Waiter::Operator(_) | Waiter::Errand | Waiter::Barrier(_) => self.answer(id, &held, Ok(()), driver),
             Waiter::Node(caller) => driver.apply(Effect::Reply(caller, NodeReply::CaughtUp)),
         }
+    }
+
+    /// The shard is about to stop, so errands wait for no slow receiver any more.
+    pub(super) fn release_errands(&mut self, driver: &mut impl Driver) {
+        self.redeliveries.is_draining = true;
+        BTreeSet::from_iter(self.errands.keys().copied()).into_iter().for_each(|id| self.release(id, driver));
     }
 
     /// Releases all answers for one client.

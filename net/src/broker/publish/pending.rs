@@ -4,15 +4,14 @@
 //! handed out. A publish whose receivers are all on this shard is answered without ever entering the table.
 
 use super::exactly_once::Exchange;
-use super::owed::Owed;
-use super::retry::Retry;
 use super::{Caller, Driver, Effect, NodeReply, PublishRef, Router};
-use crate::broker::Mutation;
 use crate::broker::frames::ForwardError;
-use bifro_core::ids::{PublisherKey, ReqId, Slot};
-use bifro_core::ports::{PortError, StoredWill};
+use bifro_core::ids::{PublisherKey, ReqId, Slot, TenantIdx};
+use bifro_core::message::Message;
+use bifro_core::ports::PortError;
 use bifro_core::time::Instant;
 use bifro_mqtt::session::{PublishToken, Published};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Who waits for a message to be taken over.
@@ -21,31 +20,9 @@ pub(super) enum Waiter {
     Session(Slot, PublishToken),
     Node(Caller),
     Operator(ReqId),
-    Will(WillOf),
+    Errand,
     /// The line of this publisher waits for a barrier.
     Barrier(PublisherKey),
-}
-
-/// Where a will comes from.
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum WillOf {
-    /// A closed connection of this shard, whose client id waits for it.
-    Connection(Slot),
-    /// A session that stores it until it is published.
-    Session(StoredWill),
-    /// A session that has been deleted, or anything else that does not wait for it.
-    Deleted,
-}
-
-impl WillOf {
-    /// The will has been published, or has failed for good.
-    fn finish(self, driver: &mut impl Driver) {
-        match self {
-            Self::Connection(conn) => driver.apply(Effect::WillDone(conn)),
-            Self::Session(will) => driver.apply(Effect::RemoveWill(will)),
-            Self::Deleted => {}
-        }
-    }
 }
 
 impl Waiter {
@@ -58,7 +35,7 @@ impl Waiter {
 /// How a publish is acknowledged.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Ack {
-    /// Not at all: QoS 0, and wills that are not routed yet.
+    /// Not at all: QoS 0.
     None,
     /// As soon as it is routed.
     Direct(Waiter),
@@ -89,11 +66,17 @@ pub(super) struct Pending {
     /// The first error among the answers.
     pub(super) failed: Option<PortError>,
     pub(super) exchange: Option<Box<Exchange>>,
-    /// Set if it can be retried.
-    pub(super) retry: Option<Box<Retry>>,
-    pub(super) owed: Owed,
+    /// The message, if a destination that misses it gets it again.
+    pub(super) kept: Option<(TenantIdx, Arc<Message>)>,
     /// Slow receivers that the publisher waits for after the last part.
     pub(super) behind: u32,
+}
+
+impl Pending {
+    /// Whether it is a QoS 2 publish of a client here that has a durable inbox.
+    pub(super) fn is_exchange(&self) -> bool {
+        self.exchange.as_ref().is_some_and(|it| !it.origin.is_numbered()) && matches!(self.waiter, Waiter::Session(..))
+    }
 }
 
 impl Router {
@@ -111,8 +94,7 @@ impl Router {
                 matched: false,
                 failed: None,
                 exchange,
-                retry: None,
-                owed: Owed::default(),
+                kept: None,
                 behind: 0,
             },
         );
@@ -158,8 +140,7 @@ impl Router {
     #[inline]
     pub(super) fn finish_routing(&mut self, ack: Ack, matched: bool, driver: &mut impl Driver) {
         match ack {
-            Ack::None | Ack::Direct(Waiter::Barrier(_)) => {}
-            Ack::Direct(Waiter::Will(of)) => of.finish(driver),
+            Ack::None | Ack::Direct(Waiter::Barrier(_) | Waiter::Errand) => {}
             Ack::Direct(Waiter::Operator(req)) => {
                 driver.apply(Effect::AnswerOperator(req, Published::Done { matched }))
             }
@@ -179,40 +160,17 @@ impl Router {
 
     /// One answer has come.
     pub(super) fn part_done(&mut self, id: ReqId, result: Result<(), PortError>, driver: &mut impl Driver) {
-        if result.is_err()
-            && let Some(pending) = self.pending.get_mut(&id)
-        {
-            pending.owed = Owed::All;
-        }
-        self.count_part(id, result, driver);
-    }
-
-    /// As [`Self::part_done`], for a caller that has recorded what is owed.
-    pub(super) fn count_part(&mut self, id: ReqId, result: Result<(), PortError>, driver: &mut impl Driver) {
-        let Some(pending) = self.pending.get_mut(&id) else { return self.redeliveries.finish(id, result, driver) };
+        let Some(pending) = self.pending.get_mut(&id) else { return };
         pending.parts -= 1;
-        let is_first_failure = pending.failed.is_none() && result.is_err();
         pending.failed = pending.failed.or(result.err());
         if let (Some(exchange), Err(error)) = (&mut pending.exchange, result) {
             exchange.part_failed(error);
-        }
-        if pending.failed == Some(PortError::Unavailable)
-            && let Some(retry) = &pending.retry
-        {
-            if Mutation::AcknowledgeInsteadOfRetry.is_planted() {
-                pending.failed = None;
-            } else if pending.parts == 0 {
-                self.retries.requeue(driver.now(), id, pending);
-            } else if is_first_failure {
-                // The retry must wait for the remaining parts, but later publishes must not overtake it meanwhile.
-                self.retries.reserve(driver.now(), id, retry);
-            }
         }
         if pending.parts > 0 {
             return;
         }
         let has_failed = pending.failed.is_some();
-        if pending.exchange.is_some() && (self.finish_inquiry(id, driver) || self.advance_exchange(id, driver)) {
+        if pending.exchange.is_some() && self.advance_exchange(id, driver) {
             return;
         }
         if has_failed && self.defer_refusal(id, driver) {
@@ -221,16 +179,27 @@ impl Router {
         let Some(pending) = self.pending.remove(&id) else { return };
         match pending.failed {
             None if pending.behind > 0 => self.hold(id, pending, driver),
-            None => self.answer(&pending, Ok(()), driver),
-            Some(error) => self.answer(&pending, Err(error), driver),
+            None => self.answer(id, &pending, Ok(()), driver),
+            Some(error) => self.answer(id, &pending, Err(error), driver),
         }
     }
 
     /// Answers the publisher.
-    pub(super) fn answer(&mut self, pending: &Pending, result: Result<(), PortError>, driver: &mut impl Driver) {
+    pub(super) fn answer(
+        &mut self,
+        id: ReqId,
+        pending: &Pending,
+        result: Result<(), PortError>,
+        driver: &mut impl Driver,
+    ) {
         let outcome = result.map_or_else(Published::Failed, |()| Published::Done { matched: pending.matched });
+        if let Some(exchange) = pending.exchange.as_ref().filter(|exchange| exchange.origin.is_numbered())
+            && !matches!(pending.waiter, Waiter::Node(_))
+        {
+            self.forget_number(exchange, result.is_err(), driver);
+        }
         match pending.waiter {
-            Waiter::Will(of) => of.finish(driver),
+            Waiter::Errand => self.finish_errand(id, result, driver),
             Waiter::Barrier(publisher) => self.barrier_passed(publisher, driver),
             Waiter::Operator(req) => driver.apply(Effect::AnswerOperator(req, outcome)),
             Waiter::Session(conn, token) => {

@@ -8,7 +8,7 @@ use super::{Driver, Effect, PeerMessage, PublishRef, Router};
 use bifro_core::ids::{ReqId, ShardId};
 use bifro_core::inquiry::Holder;
 use bifro_core::message::QoS;
-use bifro_core::ports::{Matches, PortError};
+use bifro_core::ports::Matches;
 use std::mem::take;
 
 /// What goes to one other shard at the end of the turn.
@@ -73,7 +73,7 @@ impl Router {
             }
             Peer::Barriers(barriers) => self.answers[from.index()].taken.extend(barriers),
             Peer::Taken(publishes) => publishes.into_iter().for_each(|id| self.part_done(id, Ok(()), driver)),
-            Peer::Refused { publish, error } => self.part_done(publish, Err(error), driver),
+            Peer::Failed(offer, failure) => self.fail_offer(*offer, failure, driver),
             Peer::Found { publish, groups } => self.found(publish, &groups, driver),
             Peer::Noted { publish, holder } => self.add_holder(self.own(publish), holder, driver),
             Peer::Paced { behind, caught_up } => {
@@ -99,17 +99,11 @@ impl Router {
     }
 
     /// Completes one part of a publish of any shard.
-    pub(super) fn complete(
-        &mut self,
-        publish: Option<PublishRef>,
-        result: Result<(), PortError>,
-        driver: &mut impl Driver,
-    ) {
-        let Some(PublishRef { shard, id }) = publish else { return };
-        match result {
-            _ if shard == self.shard => self.part_done(id, result, driver),
-            Ok(()) => self.answers[shard.index()].taken.push(id),
-            Err(error) => send(shard, Peer::Refused { publish: id, error }, driver),
+    pub(super) fn complete(&mut self, publish: Option<PublishRef>, driver: &mut impl Driver) {
+        match publish {
+            Some(PublishRef { shard, id }) if shard == self.shard => self.part_done(id, Ok(()), driver),
+            Some(PublishRef { shard, id }) => self.answers[shard.index()].taken.push(id),
+            None => {}
         }
     }
 

@@ -8,6 +8,7 @@ use super::choice::first_round;
 use super::event::Awaited;
 use super::message::Peer;
 use super::nodes::is_too_large;
+use super::outbox::Destination;
 use super::routing::{Publish, Scope};
 use super::shards::send;
 use super::storing::MEMORY_BUDGET;
@@ -16,11 +17,12 @@ use super::{Driver, Effect, PublishRef, Router, ServiceRequest};
 use crate::broker::Mutation;
 use crate::broker::frames::ForwardError;
 use bifro_core::event::{Event as Report, EventKind, Setting};
-use bifro_core::ids::{NodeIdx, RangeIdx, ReqId, Slot, TenantIdx};
-use bifro_core::inquiry::Holder;
+use bifro_core::ids::{NodeIdx, RangeIdx, Slot, TenantIdx};
+use bifro_core::inquiry::{Groups, Holder};
 use bifro_core::message::{Message, QoS};
-use bifro_core::ports::{ClusterView, GroupMatch, GroupName, Matches, Origin, PortError, Receiver};
+use bifro_core::ports::{ClusterView, Given, GroupMatch, GroupName, Matches, Origin, PortError, Receiver};
 use bifro_core::round::{Round, Standing};
+use std::num::NonZeroU64;
 use std::sync::Arc;
 
 /// The group that another node offers a message to, and the worst standing with which a member takes it.
@@ -29,6 +31,8 @@ pub(super) struct MemberOf {
     pub(super) filter: Box<str>,
     pub(super) group: GroupName,
     pub(super) worst: Standing,
+    /// See [`Scope::Node`](super::routing::Scope::Node).
+    pub(super) followed: u64,
 }
 
 /// A message on its way through a group.
@@ -46,19 +50,34 @@ pub(super) struct Offer {
     declined: Vec<(NodeIdx, Standing)>,
     /// Some member was on another node, or in a range without a leader.
     has_met_others: bool,
+    /// The nonce of the node that is asked, if it may give the message to a connection without a note in any range.
+    pub(super) giver: Option<NonZeroU64>,
 }
 
-/// How far an offer goes.
+/// Why a message is on offer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Terms {
+    Published,
+    HandedBack,
+    /// It has come from another node, and goes to no third. With a standing, the group declines if every member's is
+    /// worse. The sender then asks others.
+    Forwarded(Option<Standing>),
+}
+
+/// Why no member is known to have taken an offer.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Terms {
-    /// The group declines if every member's standing is worse. The sender then asks others, or again later.
-    limit: Option<Standing>,
-    /// The message has come from another node, and goes to no third.
-    is_forwarded: bool,
+pub(super) enum Failure {
+    /// The answer is lost.
+    InDoubt,
+    /// Some members could not be asked. They may have moved.
+    Unreached,
+    Refused(PortError),
 }
 
-impl Terms {
-    pub(super) const REDELIVERY: Self = Self { limit: Some(Standing::Full), is_forwarded: false };
+impl From<PortError> for Failure {
+    fn from(error: PortError) -> Self {
+        if error == PortError::Unavailable { Self::InDoubt } else { Self::Refused(error) }
+    }
 }
 
 impl Offer {
@@ -75,15 +94,19 @@ impl Offer {
 
     /// Records the answer of another node.
     pub(super) fn note_answer(&mut self, node: NodeIdx, result: Result<(), PortError>) {
+        self.giver.take_if(|_| result != Err(PortError::Unavailable));
         if let Err(PortError::Declined(standing)) = result {
             self.declined.push((node, standing));
         }
     }
 }
 
-/// The members of a group that are on this node.
-fn members_here(group: &GroupMatch, cluster: &ClusterView<'_>) -> GroupMatch {
-    let is_here = |member: &Receiver| cluster.node_of(member) == Some(NodeIdx::HERE);
+/// The members of a group that are on this node, as far as the sender has `followed` its leaderships.
+fn members_here(group: &GroupMatch, followed: u64, cluster: &ClusterView<'_>) -> GroupMatch {
+    let is_here = |member: &Receiver| match *member {
+        Receiver::Inbox { range, .. } if !cluster.lead(range).is_followed(followed) => false,
+        _ => cluster.node_of(member) == Some(NodeIdx::HERE),
+    };
     let (mut members, mut away) = (Vec::new(), Vec::new());
     for (at, member) in group.members.iter().enumerate().filter(|(_, member)| is_here(member)) {
         away.extend(group.is_away(at).then_some(members.len() as u32));
@@ -109,18 +132,40 @@ impl Router {
             let report = Report::of(EventKind::GroupFanoutThrottled, None, detail).on(publish.view.topic);
             driver.report(publish.tenant, report.because_of(&Setting::Tenant("group_fanout_max")));
         }
+        let (is_forwarded, may_wait) = (scope.is_forwarded(), scope.may_wait(publish));
         for group in matches.groups.iter().take(groups_max).filter(|group| !group.members.is_empty()) {
-            let (cluster, is_forwarded) = (driver.cluster(), scope.is_forwarded());
+            let cluster = driver.cluster();
             let has_all = |node: &NodeIdx| group.members.iter().all(|member| cluster.node_of(member) == Some(*node));
             // An unsynced node gets every message, and gives it to the groups whose members are all there.
             let is_ours = if is_forwarded { has_all(&NodeIdx::HERE) } else { !cluster.unsynced.iter().any(has_all) };
-            let has_it = publish.view.qos == QoS::ExactlyOnce
-                && self.exchange_of(publish.ack).is_some_and(|exchange| exchange.groups.include(group));
-            if is_ours && !has_it {
-                let part = self.open_part(&mut publish.ack, driver);
-                let terms = Terms { limit: None, is_forwarded };
-                self.begin_offer(publish.tenant, publish.message(), group.clone(), part, terms, driver);
+            if is_ours && may_wait && self.is_group_obstructed(publish, group, driver) {
+                self.enqueue(publish, Destination::of(publish.tenant, group), driver);
+            } else if is_ours {
+                let terms = if is_forwarded { Terms::Forwarded(None) } else { Terms::Published };
+                self.begin_offer(publish, group.clone(), terms, driver);
             }
+        }
+    }
+
+    /// Whether a message must wait for a leader, behind an earlier one, or for an [inquiry](super::inquiry).
+    fn is_group_obstructed(&mut self, publish: &Publish<'_>, group: &GroupMatch, driver: &impl Driver) -> bool {
+        let cluster = driver.cluster();
+        !cluster.are_ranges_led && cluster.lacks_leader_for(group)
+            || !self.outboxes.is_empty() && self.outboxes.has_earlier(Destination::of(publish.tenant, group), publish)
+            || publish.view.qos == QoS::ExactlyOnce
+                && self.exchange_of(publish.ack).is_some_and(|it| it.groups != Groups::NONE)
+    }
+
+    /// Offers a message that has waited for a group, unless the group has it.
+    pub(super) fn offer_again(&mut self, publish: &mut Publish<'_>, group: &Arc<GroupMatch>, driver: &mut impl Driver) {
+        if !self.exchange_of(publish.ack).is_some_and(|exchange| exchange.groups.include(group)) {
+            let is_handed_back = publish.ack.id().is_some_and(|id| self.is_handed_back(id));
+            self.begin_offer(
+                publish,
+                group.clone(),
+                if is_handed_back { Terms::HandedBack } else { Terms::Published },
+                driver,
+            );
         }
     }
 
@@ -133,45 +178,50 @@ impl Router {
         driver: &mut impl Driver,
     ) {
         let group = matches.groups.iter().find(|group| group.filter == member.filter && group.group == member.group);
-        let local = group.map(|group| members_here(group, &driver.cluster()));
+        let local = group.map(|group| members_here(group, member.followed, &driver.cluster()));
         let Some(local) = local.filter(|local| !local.members.is_empty()) else {
             return self.refuse_forwarded(&mut publish.ack, ForwardError::NoMember, driver);
         };
-        let terms = Terms { limit: Some(member.worst), is_forwarded: true };
-        let part = self.open_part(&mut publish.ack, driver);
-        self.begin_offer(publish.tenant, publish.message(), Arc::new(local), part, terms, driver);
+        self.begin_offer(publish, Arc::new(local), Terms::Forwarded(Some(member.worst)), driver);
     }
 
     /// Offers a message to a non-empty group.
-    pub(super) fn begin_offer(
+    fn begin_offer(
         &mut self,
-        tenant: TenantIdx,
-        message: Arc<Message>,
+        publish: &mut Publish<'_>,
         group: Arc<GroupMatch>,
-        part: Option<ReqId>,
         terms: Terms,
         driver: &mut impl Driver,
     ) {
-        let view = message.view();
+        let (part, Publish { tenant, view, .. }) = (self.open_part(&mut publish.ack, driver), &*publish);
         let is_here = |member: &Receiver| driver.cluster().node_of(member) == Some(NodeIdx::HERE);
-        let round = first_round(&group, &view, terms.limit.unwrap_or(Standing::Full), is_here, &mut self.rng);
-        let exchange = part.filter(|_| view.qos == QoS::ExactlyOnce).and_then(|id| self.exchange(id));
-        let origin = exchange.map(|exchange| Box::new(exchange.origin.for_group(&group)));
-        let publish = part.map(|id| self.own(id));
-        let (declined, has_met_others) = (Vec::new(), false);
-        self.offer(Offer { tenant, message, group, publish, origin, round, terms, declined, has_met_others }, driver);
+        let limit = if let Terms::Forwarded(Some(limit)) = terms { limit } else { Standing::Full };
+        let round = first_round(&group, view, limit, is_here, &mut self.rng);
+        let origin = part.filter(|_| view.qos == QoS::ExactlyOnce).and_then(|id| self.exchange(id)).map(|exchange| {
+            if !matches!(terms, Terms::Forwarded(_)) {
+                exchange.origin.attempt = driver.next_id().0;
+            }
+            Box::new(exchange.hand_out().for_group(&group))
+        });
+        let (tenant, message, publish) = (*tenant, publish.message(), part.map(|id| self.own(id)));
+        let (declined, has_met_others, giver) = (Vec::new(), false, None);
+        self.offer(
+            Offer { tenant, message, group, publish, origin, round, terms, declined, has_met_others, giver },
+            driver,
+        );
     }
 
     /// Asks the member whose turn it is, and the next ones as long as they decline at once.
     pub(super) fn offer(&mut self, mut offer: Offer, driver: &mut impl Driver) {
-        if !offer.terms.is_forwarded && any_in_transfer(offer.ranges(), driver) {
+        let is_forwarded = matches!(offer.terms, Terms::Forwarded(_));
+        if !is_forwarded && any_in_transfer(offer.ranges(), driver) {
             return self.transfers.hold_offer(offer);
         }
         loop {
             let (at, worst) = (offer.round.at(), offer.round.threshold());
             let member = offer.group.members[at];
             // If a range has left this node since the message came, its inbox refuses it, and the sender retries.
-            let node = if offer.terms.is_forwarded { Some(NodeIdx::HERE) } else { driver.cluster().node_of(&member) };
+            let node = if is_forwarded { Some(NodeIdx::HERE) } else { driver.cluster().node_of(&member) };
             let standing = match member {
                 Receiver::Live { shard, .. } if shard != self.shard => return send(shard, Peer::Offer(offer), driver),
                 Receiver::Live { slot, .. } => match driver.standing(offer.tenant, slot, &offer.message.view()) {
@@ -190,7 +240,7 @@ impl Router {
                 }
             };
             if let Err(best) = offer.pass_on(standing) {
-                return self.all_declined(&offer, best, driver);
+                return self.all_declined(offer, best, driver);
             }
         }
     }
@@ -214,13 +264,11 @@ impl Router {
 
     fn offer_to_inbox(&mut self, member: (RangeIdx, Slot, u32), mut offer: Offer, driver: &mut impl Driver) {
         // A redelivery is in this shard's memory already.
-        let is_redelivery =
-            |publish: PublishRef| publish.shard == self.shard && self.redeliveries.is_offered(publish.id);
-        if driver.is_memory_exhausted(offer.tenant) && !offer.publish.is_some_and(is_redelivery) {
+        if driver.is_memory_exhausted(offer.tenant) && offer.terms != Terms::HandedBack {
             let detail = "a message for a persistent member of a shared group is refused";
             let report = Report::of(EventKind::ServerBusy, None, detail).on(offer.message.topic());
             driver.report(offer.tenant, report.because_of(MEMORY_BUDGET));
-            return self.complete(offer.publish, Err(PortError::QuotaExceeded), driver);
+            return self.fail_offer(offer, PortError::QuotaExceeded.into(), driver);
         }
         self.add_offer_holder(&offer, Holder::Range(member.0), driver);
         let (tenant, message, origin) = (offer.tenant, &offer.message.clone(), offer.origin.as_deref().copied());
@@ -235,36 +283,60 @@ impl Router {
         result: Result<(), PortError>,
         driver: &mut impl Driver,
     ) {
-        let Err(PortError::Declined(standing)) = result else { return self.complete(offer.publish, result, driver) };
+        let standing = match result {
+            Err(PortError::Declined(standing)) if !Mutation::DropDeclinedOffers.is_planted() => standing,
+            Ok(()) | Err(PortError::Declined(_)) => return self.complete(offer.publish, driver),
+            Err(error) => return self.fail_offer(offer, error.into(), driver),
+        };
         match offer.pass_on(standing) {
-            _ if Mutation::DropDeclinedOffers.is_planted() => self.complete(offer.publish, Ok(()), driver),
             Ok(()) => self.offer(offer, driver),
-            Err(best) if offer.terms.limit.is_some() || driver.cluster().is_replicated => {
-                self.all_declined(&offer, best, driver)
+            Err(best) => {
+                // Without replicas no session moves, so the members have left.
+                offer.has_met_others &= driver.cluster().is_replicated;
+                self.all_declined(offer, best, driver);
             }
-            // Without replicas no session moves, so the members have left.
-            Err(_) => self.complete(offer.publish, Ok(()), driver),
         }
     }
 
-    fn all_declined(&mut self, offer: &Offer, best: Standing, driver: &mut impl Driver) {
-        let result = if offer.terms.limit.is_some() {
-            Err(PortError::Declined(best))
-        } else if !offer.has_met_others {
-            Ok(())
-        } else if is_too_large(&offer.message.view()) {
-            Err(PortError::QuotaExceeded)
-        } else {
-            // A retry may reach the other node, or find a session that has moved.
-            Err(PortError::Unavailable)
+    fn all_declined(&mut self, offer: Offer, best: Standing, driver: &mut impl Driver) {
+        let failure = match offer.terms {
+            _ if offer.has_met_others && is_too_large(&offer.message.view()) => PortError::QuotaExceeded.into(),
+            _ if offer.has_met_others => Failure::Unreached,
+            Terms::HandedBack | Terms::Forwarded(Some(_)) => PortError::Declined(best).into(),
+            Terms::Published | Terms::Forwarded(None) => return self.complete(offer.publish, driver),
         };
-        self.complete(offer.publish, result, driver);
+        self.fail_offer(offer, failure, driver);
+    }
+
+    /// Returns an offer to the shard of its publish, which queues it again or gives it up.
+    pub(super) fn fail_offer(&mut self, offer: Offer, failure: Failure, driver: &mut impl Driver) {
+        let Some(PublishRef { shard, id }) = offer.publish else { return };
+        if shard != self.shard {
+            return send(shard, Peer::Failed(Box::new(offer), failure), driver);
+        }
+        if let (Some(exchange), Some(origin), Some(nonce)) = (self.exchange(id), &offer.origin, offer.giver) {
+            exchange.given.push(Given { group: origin.group, nonce: nonce.get() });
+        }
+        match failure {
+            Failure::Refused(error) if !self.outlasts_refusal(id, driver.now()) => {
+                self.part_done(id, Err(error), driver)
+            }
+            _ => self.miss(
+                id,
+                &[Destination::of(offer.tenant, &offer.group)],
+                matches!(failure, Failure::InDoubt),
+                driver,
+            ),
+        }
     }
 
     /// Gives a message to a connection of this shard. An exchange is noted first; see [`super::inquiry`].
     fn give(&mut self, place: Slot, offer: Offer, driver: &mut impl Driver) {
         match offer.origin.as_deref() {
-            Some(&origin) if !Mutation::GiveWithoutNote.is_planted() => {
+            Some(&origin) if origin.home().is_some() && !Mutation::GiveWithoutNote.is_planted() => {
+                if origin.is_numbered() {
+                    self.add_offer_holder(&offer, Holder::Range(origin.inbox.0), driver);
+                }
                 let request = ServiceRequest::NoteGiven { origin, nonce: self.settings.nonce };
                 self.ask(request, Awaited::Given(place, offer), driver);
             }
@@ -280,8 +352,8 @@ impl Router {
         result: Result<(), PortError>,
         driver: &mut impl Driver,
     ) {
-        if result.is_err() {
-            self.complete(offer.publish, result, driver);
+        if let Err(error) = result {
+            self.fail_offer(offer, error.into(), driver);
         } else if driver.standing(offer.tenant, place, &offer.message.view()) == Standing::Gone {
             self.member_answered(offer, Err(PortError::Declined(Standing::Gone)), driver);
         } else {
@@ -295,7 +367,7 @@ impl Router {
             self.wait_for_slow_receiver(offer.publish, driver);
         }
         self.add_offer_holder(offer, Holder::Live, driver);
-        self.complete(offer.publish, Ok(()), driver);
+        self.complete(offer.publish, driver);
     }
 
     /// Records that `holder` may note the origin of an offer, if it has one.

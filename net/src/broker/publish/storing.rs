@@ -2,11 +2,14 @@
 
 use super::event::Awaited;
 use super::line::Place;
+use super::outbox::Destination;
+use super::pending::Waiter;
 use super::routing::{Publish, Scope};
-use super::{Driver, Effect, Router, ServiceRequest};
+use super::{Driver, Effect, NodeReply, Router, ServiceRequest};
+use crate::links::LinkVersion;
 use bifro_core::client::Client;
 use bifro_core::event::{Event as Report, EventKind, Setting};
-use bifro_core::ids::{ReqId, TenantIdx};
+use bifro_core::ids::{RangeIdx, ReqId, TenantIdx};
 use bifro_core::inquiry::Holder;
 use bifro_core::message::Message;
 use bifro_core::ports::{Lead, Matches, PortError};
@@ -112,12 +115,37 @@ impl Router {
             _ => None,
         };
         driver.apply(Effect::Report(&Report { setting, ..Report::of(kind, Some(client), detail).on(message.topic()) }));
-        let Some(id) = *publish else { return };
-        if let (Err(_), Some(pending)) = (result, self.pending.get_mut(&id)) {
-            // A retry would only route the message, not retain it.
-            pending.retry = None;
+        if let Some(id) = *publish {
+            self.part_done(id, result, driver);
         }
-        self.part_done(id, result, driver);
+    }
+
+    /// A range here may not have stored a message. If another node has forwarded it, that node sends it again.
+    pub(super) fn insertion_missed(&mut self, id: ReqId, range: RangeIdx, driver: &mut impl Driver) {
+        match self.pending.get(&id).map(|pending| pending.waiter) {
+            Some(Waiter::Node(caller)) if driver.version_of(caller) >= LinkVersion::LOAD => {
+                driver.apply(Effect::Reply(caller, NodeReply::Missed(range)));
+                self.part_done(id, Ok(()), driver);
+            }
+            _ => self.miss(id, &[Destination::Range(range)], true, driver),
+        }
+    }
+
+    /// This node has lost the leadership of this range, or of any.
+    pub(super) fn fail_insertions(&mut self, range: Option<RangeIdx>, driver: &mut impl Driver) {
+        let mut lost = Vec::new();
+        self.requests.retain(|_, awaited| match awaited {
+            Awaited::Insertion(id, of)
+                if range.is_none_or(|range| range == *of)
+                    && self.pending.get(id).is_some_and(|pending| pending.kept.is_some()) =>
+            {
+                lost.push((*id, *of));
+                false
+            }
+            _ => true,
+        });
+        lost.sort_unstable();
+        lost.into_iter().for_each(|(id, range)| self.insertion_missed(id, range, driver));
     }
 }
 

@@ -245,3 +245,38 @@ fn a_silent_member_of_another_node_gets_messages_only_if_nobody_else_can() {
     publish(&mut cluster);
     assert!((39..78).contains(&queued(&cluster)), "both are silent: {}", queued(&cluster));
 }
+
+/// Denies everything to the client with this id.
+#[derive(Debug)]
+struct Barring(&'static str);
+
+impl Authorizer for Barring {
+    fn check(&self, client: &ClientInfo, _action: Action, _topic: &str) -> Verdict {
+        if &*client.client_id == self.0 { Verdict::Denied } else { Verdict::Allowed }
+    }
+}
+
+#[test]
+fn a_member_that_may_not_read_is_passed_over() {
+    for (shard, is_persistent) in [(0, false), (1, false), (0, true), (1, true)] {
+        let mut node = with_queues_of(1_000);
+        let (office, worker) = (node.client(0, "office"), workers(&mut node, 1)[0]);
+        let barred = if is_persistent { node.persistent(shard, "barred") } else { node.client(shard, "barred") };
+        node.subscribed(barred, FILTER, QoS::AtLeastOnce);
+        node.reload(Barring("barred"));
+        node.settle();
+        publish(&mut node, office, 40);
+        assert_eq!((work_off(&mut node, worker).len(), node.hear(barred).len()), (40, 0));
+    }
+}
+
+#[test]
+fn a_member_that_lost_its_right_while_away_hands_back_its_share() {
+    let mut node = with_queues_of(1_000);
+    let (office, workers) = (node.client(0, "office"), workers(&mut node, 2));
+    workers.into_iter().for_each(|worker| node.end(worker));
+    node.settle();
+    publish(&mut node, office, 40);
+    node.reload(Barring("w1"));
+    assert_eq!((comes_back(&mut node, 1, "w1"), comes_back(&mut node, 0, "w0")), (0, 40));
+}

@@ -460,7 +460,7 @@ impl Node {
         }
     }
 
-    fn reload(&mut self, authorizer: Except) {
+    fn reload(&mut self, authorizer: impl Authorizer + 'static) {
         let tenants = self.registry.all();
         let reload = Arc::new(Reload { authorizer: Arc::new(authorizer), tenants, revoked: Arc::default() });
         self.command(|| Command::Reload(reload.clone()));

@@ -1,12 +1,10 @@
 //! What crosses from one shard to another: publishes that wait for it, groups with members on both.
 
 use super::*;
-use crate::broker::opening::{Gate, Opening};
 use bifro_core::ids::PublisherKey;
 use bifro_core::message::MessageView;
 use bifro_core::ports::Completion;
 use bifro_core::tenant::DEFAULT_TENANT;
-use bifro_core::timing::RECOVERED_WILLS_WAIT_MAX;
 
 fn two() -> Node {
     Node::new(Setup { shards: 2, ..Setup::default() })
@@ -180,35 +178,4 @@ fn a_will_that_is_due_at_the_start_waits_until_all_shards_know_their_receivers()
     node.brokers[0].publish_early();
     node.settle();
     assert_eq!(node.hear(subscriber), ["PUBLISH q0 will=bye"]);
-}
-
-#[test]
-fn no_shard_accepts_clients_until_the_wills_of_a_crash_have_arrived_or_their_time_is_over() {
-    for arrives in [true, false] {
-        let mut node = two();
-        let subscriber = node.client(1, "s");
-        node.subscribed(subscriber, "will", QoS::AtMostOnce);
-        recover_will(&mut node);
-        let gate = Arc::new(Gate::new(2));
-        gate.admit_clients();
-        let mut openings = [Opening::new(gate.clone()), Opening::new(gate)];
-        let mut open_shards = |node: &mut Node| {
-            for shard in [0, 1, 0, 1, 0] {
-                openings[shard].advance(&mut node.brokers[shard]);
-                node.settle();
-            }
-            openings.iter().filter(|opening| opening.is_open()).count()
-        };
-        node.deaf = Some(1);
-        assert_eq!(open_shards(&mut node), 0);
-        if arrives {
-            node.deaf = None;
-        } else {
-            node.now = node.now + RECOVERED_WILLS_WAIT_MAX;
-            node.brokers[0].set_now(node.now);
-        }
-        assert_eq!(open_shards(&mut node), 2);
-        assert_eq!(node.hear(subscriber).len(), usize::from(arrives));
-        assert_eq!(node.metrics(0).order_timeouts.read(), u64::from(!arrives));
-    }
 }

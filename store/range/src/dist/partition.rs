@@ -7,7 +7,7 @@ use alloc::collections::BTreeSet;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use bifro_core::ids::{ShardId, TenantIdx};
-use bifro_core::ports::{Matches, PortError, Receiver};
+use bifro_core::ports::{PortError, Receiver};
 use hashbrown::HashMap;
 use slab::Slab;
 
@@ -251,9 +251,13 @@ impl RoutePartition {
     }
 
     /// The members of one group. The result is not cached.
-    pub fn match_group(&self, tenant: TenantIdx, route: &RouteFilter) -> Matches {
-        let group = self.tenants.get(&tenant).and_then(|partition| partition.routes.group(route));
-        Matches { groups: group.into_iter().collect(), ..Matches::default() }
+    #[cfg(test)]
+    pub(super) fn match_group(
+        &self,
+        tenant: TenantIdx,
+        route: &RouteFilter,
+    ) -> Option<Arc<bifro_core::ports::GroupMatch>> {
+        self.tenants.get(&tenant)?.routes.group(route)
     }
 
     /// Checks the invariants. For tests and the simulator.

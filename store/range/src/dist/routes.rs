@@ -236,6 +236,7 @@ impl RouteTable {
     }
 
     /// The members of one group.
+    #[cfg(test)]
     pub(super) fn group(&self, route: &RouteFilter) -> Option<Arc<GroupMatch>> {
         let routes = self.index.get(&route.filter).first()?;
         let place = routes.group(route.group.as_ref()?).ok()?;

@@ -185,8 +185,8 @@ fn a_group_is_known_by_filter_name_and_order_and_has_a_limit() {
     // By filter; within a filter by name, the plain group before the ordered one.
     assert_eq!(dist.matched(0, "a"), ["matched 0 a Gg:2 Gg:1 Gh:1 Gg:1"]);
     let members = dist.partition.match_group(TENANT, &RouteFilter::parse("$share/g/a"));
-    assert_eq!(members.groups[0].members, [live(0, 1), inbox(1, 2, 0)]);
-    assert!(dist.partition.match_group(TENANT, &RouteFilter::parse("$share/none/a")).is_empty());
+    assert_eq!(members.unwrap().members, [live(0, 1), inbox(1, 2, 0)]);
+    assert!(dist.partition.match_group(TENANT, &RouteFilter::parse("$share/none/a")).is_none());
     dist.remove("$share/g/a", live(0, 1));
     assert_eq!(dist.add(7, "$share/g/a", live(0, 7)).len(), 1);
 }
@@ -210,14 +210,14 @@ fn caches_ask_again_when_a_member_comes_or_goes_and_only_then() {
     let route = Arc::new(RouteFilter::parse(full));
     let mut mark = |member, is_away| {
         let effects = dist.run(|partition, effects| partition.mark(TENANT, &route, member, is_away, effects));
-        (effects.len(), dist.partition.match_group(TENANT, &route).groups[0].away.clone())
+        (effects.len(), dist.partition.match_group(TENANT, &route).unwrap().away.clone())
     };
     assert_eq!(mark(other, true), (1, vec![1]));
     assert_eq!(mark(other, true), (0, vec![1]));
     assert_eq!(mark(inbox(5, 5, 5), true), (0, vec![1]), "no member");
     assert_eq!(mark(one, true), (1, vec![0, 1]));
     assert_eq!(mark(one, false), (1, vec![1]));
-    let away = |dist: &Driven| dist.partition.match_group(TENANT, &route).groups[0].away.clone();
+    let away = |dist: &Driven| dist.partition.match_group(TENANT, &route).unwrap().away.clone();
     dist.remove(full, one);
     assert_eq!(away(&dist), [0], "the places behind it have changed");
     dist.add(3, full, live(0, 1));

@@ -6,24 +6,25 @@
 //! |---|---|
 //! | counter | generation of the newest session |
 //! | message, number | a message that several sessions have queued |
-//! | session, slot | client, epoch, expiry, will, messages in flight at the detach, [first unused number](numbers) |
+//! | session, slot | client, epoch, expiry, will, messages in flight at the detach, the [`trailer`] |
 //! | subscription, slot, subscription | filter and options |
 //! | queued, slot, sequence | delivery options; the message itself, if no other session has it |
 //! | received, slot, packet id | a QoS 2 publish of the session's client, not released |
 //! | held, slot, sequence | PUBREC has arrived for that message, or its ended session has offered it to its group |
 //! | given, slot, packet id, group | the process about to deliver to a member without an inbox ([`Given`]) |
 //! | origin, publisher slot, packet id | epoch and number of a QoS 2 publish stored here ([`Origin`]) |
+//! | origin, number, 0 | for a numbered message: the process about to deliver it, or 0 if it is stored here; the date |
 //! | partition, slot | the bound, the reader's epoch and the positions of a queue's partition |
 //! | lookups, slot | retained messages that the session is still owed; only during a [transfer](super::transfer) |
 //! | chunk, slot, log, number | entries of that partition; not loaded |
 //!
 //! A message of QoS 0 has a record only during a transfer.
 
-use super::numbers;
 use super::queue::{Queued, Resident, SharedSources, Stored};
 use super::session::{Inbox, Presence, Terms};
 use super::subscriptions::Subscription;
 use super::table::Totals;
+use super::trailer;
 use crate::changes::Changes;
 use crate::dist::RouteFilter;
 use crate::record::{RecordError, Writer, write_client, write_message};
@@ -31,9 +32,10 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use bifro_core::ids::{InboxSeq, Slot};
 use bifro_core::message::{Message, QoS};
-use bifro_core::origins::{OriginKey, Origins, note_of, origin_key};
+use bifro_core::origins::{Note, OriginKey, Origins, Seen, note_of, origin_key};
 use bifro_core::ports::{FutureWill, Given, Origin, SubOptions};
 use bifro_core::time::{Calendar, Instant};
+use bifro_core::timing::NUMBERS_KEPT_FOR;
 use core::ops::Range;
 use core::time::Duration;
 use hashbrown::HashMap;
@@ -155,9 +157,9 @@ impl Accounts {
             }
             writer.u64(inbox.epoch);
             write_presence(&mut writer, &inbox.presence);
-            let unused = numbers::entry(inbox.first_unused());
-            writer.count(inbox.activity.in_flight.len() + unused.iter().len());
-            for &(packet_id, _, seq) in inbox.activity.in_flight.iter().chain(&unused) {
+            let trailer = trailer::entries(inbox);
+            writer.count(inbox.activity.in_flight.len() + trailer.len());
+            for (packet_id, _, seq) in inbox.activity.in_flight.iter().copied().chain(trailer) {
                 writer.u16(packet_id.get());
                 writer.u64(seq.0);
             }
@@ -292,9 +294,32 @@ impl Accounts {
         changes.delete(&key_of_given(slot, packet_id, group));
     }
 
-    pub(super) fn put_origin(&mut self, origin: &Origin) {
+    /// Whether a publish is stored here, or comes too late.
+    pub(super) fn seen(&self, origin: &Origin) -> Seen {
+        self.origins.seen(origin, |_, ()| self.giver(origin).is_none())
+    }
+
+    /// The process that was about to give a numbered message to a member without an inbox.
+    pub(super) fn giver(&self, origin: &Origin) -> Option<u64> {
+        Some(self.origins.note(origin_key(origin))?.epoch).filter(|nonce| origin.is_numbered() && *nonce != 0)
+    }
+
+    /// Deletes the notes that the senders of numbered messages have left behind long ago.
+    pub(super) fn forget_old_numbers(&mut self, now: Instant) {
         let Some(changes) = &mut self.changes else { return };
-        let (of, note) = (origin_key(origin), note_of(origin));
+        for (of @ (_, _, packet_id, _), note) in self.origins.noted() {
+            if packet_id == 0 && self.calendar.date(now).since(Instant::from_micros(note.nth)) > NUMBERS_KEPT_FOR {
+                self.origins.remove(of, note);
+                changes.delete(&key_of_origin(of));
+            }
+        }
+    }
+
+    /// Notes that a publish is stored here. For a numbered message it can note its [`Self::giver`] instead.
+    pub(super) fn put_origin(&mut self, now: Instant, origin: &Origin, giver: Option<u64>) {
+        let Some(changes) = &mut self.changes else { return };
+        let dated = Note { epoch: giver.unwrap_or(0), nth: self.calendar.date(now).as_micros() };
+        let (of, note) = (origin_key(origin), if origin.is_numbered() { dated } else { note_of(origin) });
         self.origins.put(of, note, ());
         changes.put(&key_of_origin(of), false, |out| {
             let mut writer = Writer::begin(out);
@@ -311,10 +336,10 @@ impl Accounts {
 
     /// The groups that a publish was stored for.
     ///
-    /// Also puts and deletes an origin with the unused packet identifier 0. The answer waits for that write to commit,
+    /// Also puts and deletes an origin with a group that does not exist. The answer waits for that write to commit,
     /// which proves that this node is still the leader.
     pub(super) fn inquire(&mut self, now: Instant, origin: &Origin) -> Vec<u64> {
-        let barrier = key_of_origin((origin.inbox.0.0, origin.inbox.1, 0, 0));
+        let barrier = key_of_origin((origin.inbox.0.0, origin.inbox.1, 0, u64::MAX));
         self.put_empty(&barrier);
         if let Some(changes) = &mut self.changes {
             changes.delete(&barrier);

@@ -79,6 +79,10 @@ impl InboxTable {
             (_, Err(outcome)) => outcome,
             (SessionOp::Report, Ok((inbox, _))) => SessionOutcome::Report(Box::new(inbox.report(Vec::new()))),
             (SessionOp::Peek(from, limit), Ok((inbox, _))) => SessionOutcome::Queue(inbox.peek(from, limit, &[])),
+            (SessionOp::End, Ok((_, owner))) if self.accounts.is_durable() => {
+                self.expire_now(now, owner.inbox, effects);
+                SessionOutcome::Changed(1)
+            }
             (op @ (SessionOp::End | SessionOp::Erase), Ok((_, owner))) => {
                 if matches!(op, SessionOp::Erase) {
                     self.take_will(owner.inbox);

@@ -9,7 +9,7 @@ use bifro_core::client::Client;
 use bifro_core::event::Event;
 use bifro_core::ids::{ConnRef, Slot, TenantIdx};
 use bifro_core::message::Message;
-use bifro_core::ports::{Attached, Given, InboxMessage, PortError, Receiver, Subscribed};
+use bifro_core::ports::{Attached, ConnectionId, Given, InboxMessage, PortError, Receiver, StoredErrand, Subscribed};
 
 /// An effect of an [`InboxTable`](super::InboxTable), to be carried out in order.
 #[derive(Debug)]
@@ -162,8 +162,22 @@ pub enum InboxEffect {
         client: Client,
         /// The will.
         will: Arc<Message>,
-        /// Set if the session keeps it until [`InboxTable::remove_will`](super::InboxTable::remove_will).
-        stored: Option<bifro_core::ports::StoredWill>,
+        /// Set if the session keeps it until [`InboxTable::finish_errand`](super::InboxTable::finish_errand).
+        stored: Option<StoredErrand>,
+    },
+    /// Publish that a connection has ended without detaching.
+    OwnerLost {
+        /// Its client.
+        client: Client,
+        /// The connection.
+        connection: ConnectionId,
+        /// As for a will.
+        stored: StoredErrand,
+    },
+    /// A request that [`InboxTable::admit`](super::InboxTable::admit) has kept waiting is to be repeated.
+    AskAgain {
+        /// The requester.
+        to: ReplyTo,
     },
     /// Give a message to another member of its shared group.
     Redeliver {
@@ -173,8 +187,8 @@ pub enum InboxEffect {
         route: Arc<RouteFilter>,
         /// The message.
         message: Arc<Message>,
-        /// Where it stays until [`InboxTable::remove_handed_back`](super::InboxTable::remove_handed_back).
-        stored: bifro_core::ports::StoredMessage,
+        /// As for a will.
+        stored: StoredErrand,
     },
     /// Report an event to operators.
     Event(Event),

@@ -8,6 +8,7 @@ use super::accounts::Accounts;
 use super::effect::InboxEffect;
 use super::session::{Inbox, Presence};
 use super::table::InboxTable;
+use super::will::Farewell;
 use crate::limits::{REMOVAL_PAUSE, REMOVED_PER_STEP_MAX};
 use alloc::format;
 use alloc::sync::Arc;
@@ -24,7 +25,7 @@ const REMAINS: &str = "\0ended ";
 impl InboxTable {
     /// Ends a session, or removes more of its remains.
     pub(super) fn end(&mut self, now: Instant, slot: Slot, effects: &mut Vec<InboxEffect>) {
-        let range = self.range();
+        let (range, errand) = (self.range(), self.errands_of(slot));
         let Some(inbox) = self.inboxes.occupant_mut(slot) else { return };
         self.index.remove(inbox);
         inbox.give_up_waiting(&mut self.accounts, effects);
@@ -35,16 +36,11 @@ impl InboxTable {
         inbox.remove_some(range, &mut self.accounts, effects);
         // Its own routes go first, so that it is not chosen as a member again.
         if inbox.subscriptions.len() == 0 && self.transfer.is_none() {
-            inbox.give_up_messages(now, range, &mut self.accounts, effects);
+            inbox.give_up_messages(now, errand, &mut self.accounts, effects);
         }
         inbox.update_accounts(&mut self.accounts);
         let is_empty = inbox.queue.len() + inbox.subscriptions.len() == 0;
-        if inbox.is_counted() {
-            self.accounts.totals.inboxes -= 1;
-            inbox.quota.release(Resource::TotalPersistentSessions, 1);
-            let detail = "the persistent session has ended";
-            effects.push(InboxEffect::Event(Event::of(EventKind::MqttSessionStop, Some(&inbox.client), detail)));
-        }
+        inbox.uncount(&mut self.accounts, effects);
         if is_empty {
             if let Some(at) = inbox.deadline {
                 self.deadlines.clear(at, slot);
@@ -55,9 +51,26 @@ impl InboxTable {
             self.keep_remains(now + REMOVAL_PAUSE, slot);
         }
         self.release_pace(slot, effects);
+        self.wake(slot, effects);
     }
 
-    fn keep_remains(&mut self, until: Instant, slot: Slot) {
+    /// Ends a session for an operator. If it has a will, it stays, unseen, until that is published.
+    pub(super) fn expire_now(&mut self, now: Instant, slot: Slot, effects: &mut Vec<InboxEffect>) {
+        self.dismiss_owner(now, slot, effects);
+        let Some(inbox) = self.inboxes.occupant_mut(slot) else { return };
+        inbox.give_up_owner(now);
+        if let Presence::Detached { expires_at, .. } = &mut inbox.presence {
+            *expires_at = Some(now);
+        }
+        if !inbox.owes_farewell(now) {
+            return self.end(now, slot, effects);
+        }
+        inbox.uncount(&mut self.accounts, effects);
+        inbox.keeps_only_a_will = true;
+        self.fire_and_write(now, slot, effects);
+    }
+
+    pub(super) fn keep_remains(&mut self, until: Instant, slot: Slot) {
         let epoch = self.take_epoch();
         let Some(inbox) = self.inboxes.occupant_mut(slot) else { return };
         Arc::make_mut(&mut inbox.client).user = format!("{REMAINS}{}", slot.index).into();
@@ -85,6 +98,15 @@ impl Inbox {
         (with_kept_wills || !self.keeps_only_a_will) && !self.has_ended() && !self.is_partition()
     }
 
+    fn uncount(&self, accounts: &mut Accounts, effects: &mut Vec<InboxEffect>) {
+        if self.is_counted() {
+            accounts.totals.inboxes -= 1;
+            self.quota.release(Resource::TotalPersistentSessions, 1);
+            let detail = "the persistent session has ended";
+            effects.push(InboxEffect::Event(Event::of(EventKind::MqttSessionStop, Some(&self.client), detail)));
+        }
+    }
+
     /// Runs one step of the deletion, for all but the queued messages.
     fn remove_some(&mut self, range: RangeIdx, accounts: &mut Accounts, effects: &mut Vec<InboxEffect>) {
         for (place, subscription) in self.subscriptions.take_last(REMOVED_PER_STEP_MAX) {
@@ -93,7 +115,7 @@ impl Inbox {
             self.drop_subscription(receiver, subscription, Some(PortError::NotOwner), effects);
         }
         self.end_overflow(true, effects);
-        self.activity.to_mut().is_will_waiting = false;
+        self.activity.to_mut().farewell = Farewell::NONE;
         for packet_id in self.activity.to_mut().received_qos2.drain(..) {
             accounts.delete_received(self.slot, packet_id);
         }
@@ -101,7 +123,7 @@ impl Inbox {
             accounts.delete_given(self.slot, packet_id, given.group);
         }
         if !self.has_ended() {
-            self.recall_messages(accounts);
+            self.recall_messages(accounts, effects);
         }
     }
 }

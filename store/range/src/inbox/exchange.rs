@@ -37,8 +37,19 @@ impl InboxTable {
 
     /// Records that the process `nonce` is about to deliver this client's publish to a group member without an inbox.
     /// Refused if the attempt is stale, or if a member with an inbox here has the message.
-    pub fn note_given(&mut self, to: ReplyTo, origin: Origin, nonce: u64, effects: &mut Vec<InboxEffect>) {
-        let result = match self.accounts.origins.seen(&origin, |_, ()| true) {
+    pub fn note_given(
+        &mut self,
+        now: Instant,
+        to: ReplyTo,
+        origin: Origin,
+        nonce: u64,
+        effects: &mut Vec<InboxEffect>,
+    ) {
+        let result = match self.accounts.seen(&origin) {
+            Seen::Never if origin.is_numbered() => {
+                self.accounts.put_origin(now, &origin, Some(nonce));
+                Ok(())
+            }
             Seen::Never => self.step(owner_of(&origin), |inbox, accounts| {
                 let (packet_id, given) = (origin.packet_id, Given { group: origin.group, nonce });
                 inbox.activity.to_mut().given.retain(|(of, before)| (*of, before.group) != (packet_id, given.group));
@@ -101,10 +112,16 @@ impl InboxTable {
     /// [`Origins::inquire`](bifro_core::origins::Origins::inquire)). If the publisher's session is here, also reports
     /// the deliveries to members without an inbox.
     pub fn inquire(&mut self, now: Instant, to: ReplyTo, origin: Origin, effects: &mut Vec<InboxEffect>) {
-        let groups = self.accounts.inquire(now, &origin);
+        let mut groups = self.accounts.inquire(now, &origin);
         let publisher = self.inboxes.occupant(origin.inbox.1).filter(|_| origin.inbox.0 == self.range());
         let given = publisher.into_iter().flat_map(|inbox| &inbox.activity.given);
-        let given = given.filter(|(packet_id, _)| *packet_id == origin.packet_id).map(|(_, given)| *given).collect();
+        let mut given: Vec<_> =
+            given.filter(|(packet_id, _)| *packet_id == origin.packet_id).map(|(_, given)| *given).collect();
+        groups.retain(|&group| {
+            let giver = self.accounts.giver(&Origin { group, ..origin });
+            given.extend(giver.map(|nonce| Given { group, nonce }));
+            giver.is_none()
+        });
         effects.push(InboxEffect::Found { to, groups, given });
     }
 

@@ -1,30 +1,56 @@
 //! Gives the messages that an ended session got through shared groups to other members [MQTT5-4.8.2-4].
 //!
 //! They are offered in batches, from the front of the queue. Each stays stored until a member has it, so the next
-//! leader or process offers it again. Only a QoS 2 message is never offered twice: a member may have it already, and
-//! then no other one may get it [MQTT5-4.8.2-5].
+//! leader or process offers it again. A QoS 2 message is marked before its first offer, so that the next one
+//! asks whether a member has it already [MQTT5-4.8.2-5].
 
 use super::accounts::Accounts;
 use super::effect::InboxEffect;
 use super::queue::{Queued, Resident, Stage};
-use super::session::Inbox;
-use super::table::InboxTable;
+use super::session::{Inbox, Presence};
+use super::table::{InboxTable, OwnerRef};
 use crate::limits::{HANDED_BACK_QOS2_MAX, REMOVED_PER_STEP_MAX};
+use alloc::format;
 use alloc::vec::Vec;
 use bifro_core::event::{Event, EventKind};
-use bifro_core::ids::RangeIdx;
+use bifro_core::ids::InboxSeq;
 use bifro_core::message::QoS;
-use bifro_core::ports::StoredMessage;
+use bifro_core::ports::{ErrandKind, StoredErrand};
 use bifro_core::time::Instant;
 
 impl InboxTable {
-    /// See [`Inbox::remove_handed_back`](bifro_core::ports::Inbox::remove_handed_back).
-    pub fn remove_handed_back(&mut self, message: StoredMessage) {
-        let slot = message.inbox.1;
-        let Some(inbox) = self.inboxes.occupant_mut(slot).filter(|inbox| inbox.has_ended()) else { return };
-        inbox.remove(message.seq, &mut self.accounts);
+    /// See [`Inbox::hand_back`](bifro_core::ports::Inbox::hand_back). The messages move to the remains of a session
+    /// that is made for them.
+    pub fn hand_back(&mut self, now: Instant, owner: OwnerRef, seqs: &[InboxSeq], effects: &mut Vec<InboxEffect>) {
+        let Some(inbox) = self.inboxes.occupant_mut(owner.inbox).filter(|inbox| inbox.epoch == owner.epoch) else {
+            return;
+        };
+        inbox.give_up_waiting(&mut self.accounts, effects);
+        let owed = seqs.iter().filter_map(|seq| owed_to_groups(inbox.queue.entry(*seq)?, now));
+        let owed: Vec<_> = owed.map(|it| (it.message.clone(), it.shared.clone())).collect();
+        seqs.iter().for_each(|seq| inbox.remove(*seq, &mut self.accounts));
+        inbox.push(now, &mut self.accounts, effects);
         inbox.update_accounts(&mut self.accounts);
-        self.set_deadline(slot);
+        let (tenant, client, publisher, quota) =
+            (inbox.tenant, inbox.client.clone(), inbox.publisher, inbox.quota.clone());
+        self.set_deadline(owner.inbox);
+        self.advance_pace(owner.inbox, effects);
+        if owed.is_empty() {
+            return;
+        }
+        let slot = self.inboxes.insert(|slot| {
+            let presence = Presence::Detached { expires_at: None, will: None };
+            let mut remains = Inbox::new(slot, tenant, client, publisher, quota, 0, presence);
+            for (message, shared) in owed {
+                let stored = self.accounts.place_message(&message.message, 1);
+                remains.store(now, message, shared, stored, &mut self.accounts);
+            }
+            remains.recount();
+            remains.update_accounts(&mut self.accounts);
+            remains
+        });
+        self.accounts.put_counter(slot.generation);
+        self.keep_remains(now, slot);
     }
 }
 
@@ -35,11 +61,21 @@ impl Inbox {
     }
 
     /// Takes back what the client has not acknowledged. QoS 2 messages that may have reached it are deleted.
-    pub(super) fn recall_messages(&mut self, accounts: &mut Accounts) {
+    pub(super) fn recall_messages(&mut self, accounts: &mut Accounts, effects: &mut Vec<InboxEffect>) {
         let begun = self.queue.iter().filter(|(_, queued)| queued.stage != Stage::Waiting);
         let begun = begun.take(self.queue.outstanding()).filter(|(_, queued)| queued.qos == QoS::ExactlyOnce);
-        for seq in begun.map(|(seq, _)| seq).collect::<Vec<_>>() {
+        let is_shared = |queued: &Queued| queued.resident.as_ref().is_some_and(|it| !it.shared.is_empty());
+        let mut unconfirmed = 0;
+        for (seq, is_owed) in begun.map(|(seq, it)| (seq, !it.held && is_shared(it))).collect::<Vec<_>>() {
+            unconfirmed += usize::from(is_owed);
             self.remove(seq, accounts);
+        }
+        if unconfirmed > 0 {
+            let detail = format!(
+                "{unconfirmed} QoS 2 messages end with this session: the client may have them, so no other \
+                 member of its shared group may get them"
+            );
+            effects.push(InboxEffect::Event(Event::of(EventKind::PubDistError, Some(&self.client), detail)));
         }
         self.activity.to_mut().in_flight.clear();
         self.rewind();
@@ -49,10 +85,13 @@ impl Inbox {
     pub(super) fn give_up_messages(
         &mut self,
         now: Instant,
-        range: RangeIdx,
+        errand: impl Fn(ErrandKind, bool) -> StoredErrand,
         accounts: &mut Accounts,
         effects: &mut Vec<InboxEffect>,
     ) {
+        // After a load, marked messages count as in flight.
+        self.activity.to_mut().in_flight.clear();
+        self.rewind();
         let batch: Vec<_> = self.queue.iter().map(|(seq, _)| seq).take(REMOVED_PER_STEP_MAX).collect();
         let mut qos2 = 0;
         for seq in batch {
@@ -61,15 +100,7 @@ impl Inbox {
                 self.remove(seq, accounts);
                 continue;
             };
-            if queued.held {
-                let detail = "a QoS 2 message is dropped: a failure occurred while it moved from one member of a shared group \
-                     to another";
-                let event = Event::of(EventKind::PubDistError, Some(&self.client), detail);
-                effects.push(InboxEffect::Event(event.on(message.message.topic())));
-                self.remove(seq, accounts);
-                continue;
-            }
-            let (tenant, stored) = (self.tenant, StoredMessage { inbox: (range, self.slot), seq });
+            let (tenant, stored) = (self.tenant, errand(ErrandKind::HandBack(seq), queued.held));
             for route in shared.iter().cloned() {
                 effects.push(InboxEffect::Redeliver { tenant, route, message: message.message.clone(), stored });
             }

@@ -12,6 +12,7 @@ use crate::key::ReplyTo;
 use alloc::sync::Arc;
 use alloc::vec;
 use alloc::vec::Vec;
+use bifro_core::client::Client;
 use bifro_core::event::{DropReason, Event, EventKind};
 use bifro_core::ids::Slot;
 use bifro_core::limits::INBOX_PUSH_WINDOW;
@@ -68,7 +69,7 @@ impl InboxTable {
         origin: Option<Origin>,
         effects: &mut Vec<InboxEffect>,
     ) {
-        match origin.map_or(Seen::Never, |origin| self.accounts.origins.seen(&origin, |_, ()| true)) {
+        match origin.map_or(Seen::Never, |origin| self.accounts.seen(&origin)) {
             Seen::Never => {}
             Seen::Before => return effects.push(InboxEffect::Inserted { to, result: Ok(()) }),
             Seen::Late => return effects.push(InboxEffect::Inserted { to, result: Err(PortError::NotOwner) }),
@@ -116,7 +117,7 @@ impl InboxTable {
         }
         let is_queued = !takers.is_empty() && !Mutation::QueueWithoutNote.is_planted();
         if let Some(origin) = origin.filter(|_| kept > 0 || is_queued) {
-            self.accounts.put_origin(&origin);
+            self.accounts.put_origin(now, &origin, None);
         }
         effects.push(InboxEffect::Inserted { to, result: Ok(()) });
     }
@@ -132,12 +133,20 @@ impl InboxTable {
         origin: Option<&Origin>,
         worst: Standing,
     ) -> Option<Standing> {
-        if origin.is_some_and(|origin| self.accounts.origins.seen(origin, |_, ()| true) != Seen::Never) {
+        if origin.is_some_and(|origin| self.accounts.seen(origin) != Seen::Never) {
             return None;
         }
         let member = self.inboxes.occupant(slot).filter(|inbox| inbox.subscriptions.at(subscription).is_some());
         let standing = member.map_or(Standing::Gone, |inbox| inbox.standing(now, settings, queued_bytes(message)));
         (standing > worst).then_some(standing)
+    }
+
+    /// The client of a group's member, unless it surely may read a message, or has it already. A connection keeps the
+    /// options of its subscriptions up to date with its rights.
+    pub fn doubtful_member(&self, (slot, subscription): (Slot, u32), origin: Option<&Origin>) -> Option<&Client> {
+        let inbox = self.inboxes.occupant(slot)?;
+        let is_doubtful = inbox.subscriptions.at(subscription)?.options.check_deliveries || !inbox.has_owner();
+        (is_doubtful && origin.is_none_or(|origin| self.accounts.seen(origin) == Seen::Never)).then_some(&inbox.client)
     }
 
     /// Reserves the tenant's space for all deliveries that must not be lost, or for none.

@@ -38,9 +38,7 @@ impl InboxTable {
                 continue;
             }
             effects.push(InboxEffect::Lost { conn, announcement });
-            if !self.fire(now, slot, effects) {
-                self.put_detached(slot);
-            }
+            self.fire_and_write(now, slot, effects);
         }
     }
 
@@ -73,7 +71,9 @@ impl InboxTable {
         {
             inbox.lose_owner(now, &mut self.accounts, effects);
         }
-        let Some(inbox) = found.filter(|inbox| matches!(inbox.presence, Presence::Expected { .. })) else {
+        let is_replaced = self.waiters.contains_key(&owner.inbox);
+        let Some(inbox) = found.filter(|inbox| !is_replaced && matches!(inbox.presence, Presence::Expected { .. }))
+        else {
             effects.push(InboxEffect::Lost { conn, announcement });
             return;
         };
@@ -108,6 +108,9 @@ impl Inbox {
     /// Stops waiting for the owner, and treats it as disconnected at `now`.
     pub(super) fn give_up_owner(&mut self, now: Instant) {
         if let Presence::Expected { terms, .. } = &mut self.presence {
+            if terms.is_reported {
+                self.activity.to_mut().farewell.lost = terms.connection.take();
+            }
             let (expiry_s, will) = (terms.expiry_s, terms.will.take());
             let expires_at = (expiry_s != u32::MAX).then(|| now + Duration::from_secs(expiry_s.into()));
             self.presence = Presence::Detached { expires_at, will: will.map(|will| will.due(now)) };
@@ -116,7 +119,7 @@ impl Inbox {
 
     /// Waits for the owner to reattach. If a new connection attaches instead, all messages that may have reached the
     /// client are resent.
-    fn lose_owner(&mut self, until: Instant, accounts: &mut Accounts, effects: &mut Vec<InboxEffect>) {
+    pub(super) fn lose_owner(&mut self, until: Instant, accounts: &mut Accounts, effects: &mut Vec<InboxEffect>) {
         self.give_up_waiting(accounts, effects);
         let terms = self.presence.take_terms().expect("it had an owner");
         self.presence = Presence::Expected { until: Some(until), terms };

@@ -8,6 +8,7 @@ use super::queue::{Queued, Resident, SharedSources, Stage, Stored};
 use super::retired::Retired;
 use super::session::{Inbox, Presence, Terms};
 use super::table::InboxTable;
+use super::trailer;
 use super::transfer::read_lookups;
 use crate::dist::RouteFilter;
 use crate::record::{Reader, RecordError, read_client, read_message};
@@ -147,15 +148,11 @@ impl Loader {
     ) -> Result<(), RecordError> {
         let client = read_client(value)?;
         let epoch = value.u64()?;
-        let mut presence = read_presence(value)?;
+        let presence = read_presence(value)?;
         let mut in_flight = Vec::new();
         for _ in 0..value.count()? {
             let packet_id = NonZeroU16::new(value.u16()?).ok_or(RecordError::Value("packet identifier"))?;
             in_flight.push((packet_id, false, InboxSeq(value.u64()?)));
-        }
-        let first_unused = numbers::take_entry(&mut in_flight);
-        if let Presence::Expected { terms, .. } = &mut presence {
-            terms.reserved_to = first_unused;
         }
         let tenant = tenant(&client.tenant);
         let table = &mut self.table;
@@ -167,12 +164,11 @@ impl Loader {
         };
         let mut inbox = Inbox::new(slot, tenant.idx, client, publisher, tenant.quota.clone(), epoch, presence);
         inbox.is_apart = is_apart;
-        if !in_flight.is_empty() {
-            inbox.activity.to_mut().in_flight = in_flight;
-        }
+        let first_unused = trailer::restore(&mut inbox, in_flight);
         // This also matches a session resumed with expiry 0, which differs by having subscriptions.
-        inbox.keeps_only_a_will =
-            matches!(&inbox.presence, Presence::Expected { terms, .. } if terms.expiry_s == 0 && terms.will.is_some());
+        if let Presence::Expected { terms, .. } = &inbox.presence {
+            inbox.keeps_only_a_will = terms.expiry_s == 0 && (terms.will.is_some() || terms.is_reported);
+        }
         let is_counted = inbox.is_counted();
         table.index.insert(&inbox);
         if is_known || !table.inboxes.restore(slot, inbox) {
@@ -248,13 +244,18 @@ impl Loader {
     pub fn finish(self, now: Instant, first: Option<InboxSeq>, effects: &mut Vec<InboxEffect>) -> InboxTable {
         let Self { mut table, last_generation, messages, sessions, mut transferred } = self;
         let range = table.range();
-        table.is_replicated = first.is_some();
+        (table.is_replicated, table.leadership) = (first.is_some(), first.unwrap_or_default().0);
+        table.accounts.forget_old_numbers(now);
         table.inboxes.restored(last_generation);
         table.accounts.last_shared = messages.keys().copied().max().unwrap_or(0);
         for (slot, first_unused) in sessions {
             let Some(inbox) = table.inboxes.occupant_mut(slot) else { continue };
             let was_attached = matches!(inbox.presence, Presence::Expected { .. });
-            inbox.has_loaded_dates = !was_attached;
+            inbox.has_loaded_dates = !was_attached && !inbox.has_ended();
+            if inbox.has_ended() {
+                // Its date may be from a clock that is ahead.
+                inbox.presence = Presence::Detached { expires_at: Some(now), will: None };
+            }
             inbox.restore(if was_attached { PushHistory::Unknown } else { PushHistory::Record });
             if let Some(messages) = transferred.remove(&slot) {
                 inbox.take_transferred(messages);
@@ -394,7 +395,7 @@ fn read_presence(value: &mut Reader<'_>) -> Result<Presence, RecordError> {
             } else {
                 None
             };
-            Ok(Presence::Expected { until: None, terms: Box::new(Terms { expiry_s, will, reserved_to: InboxSeq(0) }) })
+            Ok(Presence::Expected { until: None, terms: Box::new(Terms { expiry_s, will, ..Terms::default() }) })
         }
         1 => {
             let expires_at = value.maybe_instant()?;

@@ -47,6 +47,8 @@ mod subscriptions;
 mod table;
 #[cfg(test)]
 mod tests;
+mod timers;
+mod trailer;
 mod transfer;
 mod will;
 
@@ -58,7 +60,8 @@ pub use mutation::Mutation;
 pub use partition_ops::{Pending, Reading};
 pub use retired::Retired;
 pub use routes::InboxRoute;
-pub use table::{InboxTable, OwnerRef, Totals};
+pub use table::{Applicant, InboxTable, OwnerRef, Totals};
+pub use will::Arrival;
 
 use bifro_core::message::Message;
 

@@ -8,31 +8,15 @@
 
 use super::accounts::Accounts;
 use super::session::{Inbox, Presence};
-use alloc::vec::Vec;
 use bifro_core::ids::InboxSeq;
-use core::num::NonZeroU16;
 
 /// Each reservation costs a sync, and each crash skips the rest of one. Small multiples of this number are far from
 /// those of [`InboxSeq::PACKET_IDS`], so after many crashes a new message still avoids the identifier of a queued one.
 pub(super) const RESERVED: u64 = 5_000;
 
-/// An entry in a record's list of messages in flight.
-type Entry = (NonZeroU16, bool, InboxSeq);
-
 /// The end of a reservation that begins at `next`.
 pub(super) const fn reserve_from(next: InboxSeq) -> InboxSeq {
     InboxSeq(next.0 + RESERVED)
-}
-
-/// Stores the first unused number as a last message in flight, which does not exist. Releases 0.1 and 0.2 ignore it.
-pub(super) fn entry(first_unused: InboxSeq) -> Option<Entry> {
-    (first_unused.0 > 0).then(|| (first_unused.packet_id(), false, InboxSeq(InboxSeq::FIRST_TICKET.0 + first_unused.0)))
-}
-
-/// Removes what [`entry`] has added, and returns the first unused number.
-pub(super) fn take_entry(in_flight: &mut Vec<Entry>) -> InboxSeq {
-    let entry = in_flight.pop_if(|(_, _, seq)| seq.is_ticket());
-    InboxSeq(entry.map_or(0, |(_, _, seq)| seq.0 - InboxSeq::FIRST_TICKET.0))
 }
 
 /// The lowest number that is at least `first`, and has the packet identifier of `next`.

@@ -6,6 +6,7 @@ use super::effect::InboxEffect;
 use super::queue::{Queue, Queued, SharedSources, Stored};
 use super::queued_bytes;
 use super::subscriptions::{Route, Subscription, Subscriptions};
+use super::will::Farewell;
 use alloc::borrow::Cow;
 use alloc::boxed::Box;
 use alloc::collections::BTreeSet;
@@ -18,7 +19,8 @@ use bifro_core::limits::INBOX_PUSH_WINDOW;
 use bifro_core::message::Message;
 use bifro_core::overflow::Overflow;
 use bifro_core::ports::{
-    Attached, FutureWill, Given, InFlight, InHand, InboxMessage, OpenLookup, PortError, Receiver, SubOptions,
+    Attached, ConnectionId, FutureWill, Given, InFlight, InHand, InboxMessage, OpenLookup, PortError, Receiver,
+    SubOptions,
 };
 use bifro_core::settings::{Quota, Resource};
 use bifro_core::sparse::{Empty, Sparse};
@@ -26,10 +28,14 @@ use bifro_core::time::Instant;
 use core::num::NonZeroU16;
 
 /// What the record of a session says while it has an owner. It applies if the owner vanishes without detaching.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Terms {
     pub(super) expiry_s: u32,
     pub(super) will: Option<FutureWill>,
+    /// Which connection it is. Only set if it has a will, or is reported.
+    pub(super) connection: Option<Box<ConnectionId>>,
+    /// Its loss is published as a presence event.
+    pub(super) is_reported: bool,
     /// The end of the [reserved numbers](super::numbers).
     pub(super) reserved_to: InboxSeq,
 }
@@ -124,8 +130,7 @@ pub(super) struct Activity {
     pub(super) overflow: Option<Box<Overflow>>,
     /// Bytes charged to the tenant's quota. Between calls, this equals the size of the queue.
     pub(super) charged: u64,
-    /// The will is due and waits for its receivers. The session does not expire meanwhile. See [`super::will`].
-    pub(super) is_will_waiting: bool,
+    pub(super) farewell: Farewell,
     pub(super) ahead: Sparse<Ahead>,
     /// This session's share of the totals.
     counted: Counted,
@@ -141,7 +146,7 @@ impl Empty for Activity {
         fetching: None,
         overflow: None,
         charged: 0,
-        is_will_waiting: false,
+        farewell: Farewell::NONE,
         ahead: Sparse::new(),
         counted: Counted { messages: 0, bytes: 0, resident_bytes: 0 },
     };
@@ -156,14 +161,14 @@ impl Empty for Activity {
             fetching,
             overflow,
             charged,
-            is_will_waiting,
+            farewell,
             ahead,
             counted,
         } = self;
         let has_exchanges = !received_qos2.is_empty() || !given.is_empty() || !in_flight.is_empty();
         let has_queue =
             ahead.is_allocated() || fetching.is_some() || overflow.is_some() || *charged != 0 || counted.messages != 0;
-        !has_exchanges && !has_queue && !is_will_waiting && lookups.is_empty() && owed.is_empty()
+        !has_exchanges && !has_queue && *farewell == Farewell::NONE && lookups.is_empty() && owed.is_empty()
     }
 }
 
@@ -206,7 +211,8 @@ impl Inbox {
         match &self.presence {
             Presence::Attached(..) => None,
             Presence::Expected { until, .. } => *until,
-            Presence::Detached { .. } if self.activity.is_will_waiting || self.is_handing_back() => None,
+            Presence::Detached { .. } if self.activity.farewell.is_sending || self.is_handing_back() => None,
+            Presence::Detached { .. } if self.activity.farewell != Farewell::NONE => Some(Instant::default()),
             Presence::Detached { expires_at, will } => {
                 let will_at = will.as_ref().map(|&(at, _)| at);
                 expires_at.iter().chain(&will_at).chain(&self.purge_at()).min().copied()

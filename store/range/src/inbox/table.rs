@@ -9,23 +9,26 @@ use super::partition::Partitions;
 use super::session::{Inbox, Presence, Terms};
 use super::subscriptions::{Route, Waiting};
 use super::transfer::Transfer;
+use super::will::Waiters;
 use crate::changes::Changes;
 use crate::deadlines::Deadlines;
 use crate::dist::RouteFilter;
 use crate::key::ReplyTo;
-use crate::limits::{REMOVED_PER_STEP_MAX, SESSIONS_EXPIRED_PER_CALL_MAX};
 use crate::slots::SlotTable;
 use alloc::boxed::Box;
+use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use bifro_core::client::{Client, ClientInfo};
 use bifro_core::event::{Event, EventKind};
 use bifro_core::ids::{ConnRef, InboxSeq, RangeIdx, Slot, publisher_key};
 use bifro_core::pace::Pace;
-use bifro_core::ports::{AttachTerms, Attached, DetachState, PortError, Receiver, SubOptions, Subscribed};
+use bifro_core::ports::{
+    AttachTerms, Attached, ConnectionId, DetachState, PortError, Receiver, SubOptions, Subscribed,
+};
 use bifro_core::settings::{Resource, SessionOwner};
 use bifro_core::tenant::TenantCtx;
-use bifro_core::time::{Calendar, Instant, earlier};
+use bifro_core::time::{Calendar, Instant};
 use core::time::Duration;
 
 /// A claim to own an inbox. It is valid while it matches the result of the latest attach.
@@ -35,6 +38,23 @@ pub struct OwnerRef {
     pub inbox: Slot,
     /// Epoch of the attach.
     pub epoch: u64,
+}
+
+/// A connection that attaches.
+#[derive(Clone, Copy, Debug)]
+pub struct Applicant {
+    /// Where its messages go.
+    pub conn: ConnRef,
+    /// Its name for later leaders, if its process is known.
+    pub id: Option<ConnectionId>,
+    /// A queue wants a presence event if it is lost.
+    pub is_reported: bool,
+}
+
+impl From<ConnRef> for Applicant {
+    fn from(conn: ConnRef) -> Self {
+        Self { conn, id: None, is_reported: false }
+    }
 }
 
 /// Sums over all inboxes of a table.
@@ -70,6 +90,9 @@ pub struct InboxTable {
     pub(super) dates_read_by: Option<Calendar>,
     /// The table was loaded by the leader of a replicated range.
     pub(super) is_replicated: bool,
+    /// See [`StoredErrand::leadership`](bifro_core::ports::StoredErrand::leadership).
+    pub(super) leadership: u64,
+    pub(super) waiters: BTreeMap<Slot, Waiters>,
     /// Publishers that wait for slow clients.
     pub(super) pace: Pace<ReplyTo>,
     pub(super) partitions: Partitions,
@@ -90,6 +113,8 @@ impl InboxTable {
             redated: Vec::new(),
             dates_read_by: None,
             is_replicated: false,
+            leadership: 0,
+            waiters: BTreeMap::new(),
             pace: Pace::default(),
             partitions: Partitions::default(),
             transfer: None,
@@ -113,22 +138,23 @@ impl InboxTable {
         self.accounts.totals
     }
 
-    /// Makes `conn` the owner of its client's session, which is resumed or created.
+    /// Makes `conn` the owner of its client's session, which is resumed or created. Call [`Self::admit`] first.
     #[expect(clippy::too_many_arguments, reason = "the request's fields, each of another type")]
     pub fn attach(
         &mut self,
         now: Instant,
         to: ReplyTo,
-        conn: ConnRef,
+        conn: impl Into<Applicant>,
         client: &Client,
         tenant: &TenantCtx,
         terms: AttachTerms,
         effects: &mut Vec<InboxEffect>,
     ) {
+        let conn: Applicant = conn.into();
         let (found, is_apart) = self.find(tenant, client);
         let mut will = None;
         if let Some(slot) = found {
-            self.withdraw_will(slot);
+            self.withdraw_farewell(slot);
             let is_none = |inbox: &Inbox| inbox.keeps_only_a_will && inbox.subscriptions.iter().next().is_none();
             let is_over = |inbox: &Inbox| inbox.is_expired(now) || is_none(inbox);
             if !terms.clean_start && !self.inboxes.occupant(slot).is_some_and(is_over) {
@@ -139,7 +165,7 @@ impl InboxTable {
             will = self.take_will(slot);
             self.end(now, slot, effects);
         }
-        let keeps_only_a_will = terms.clean_start && terms.expiry_s == 0 && terms.will.is_some();
+        let keeps_only_a_will = terms.clean_start && terms.expiry_s == 0 && (terms.will.is_some() || conn.is_reported);
         if !keeps_only_a_will && !tenant.quota.acquire(Resource::TotalPersistentSessions, 1) {
             let detail = "no more persistent sessions: the tenant's quota is used up";
             effects.push(InboxEffect::Event(Event::of(EventKind::OutOfTenantResource, Some(client), detail)));
@@ -206,20 +232,21 @@ impl InboxTable {
         &mut self,
         now: Instant,
         to: ReplyTo,
-        conn: ConnRef,
+        applicant: Applicant,
         client: &Client,
         slot: Slot,
         terms: AttachTerms,
         effects: &mut Vec<InboxEffect>,
     ) {
-        let (range, durable) = (self.range, self.accounts.is_durable());
+        let (range, durable, conn) = (self.range, self.accounts.is_durable(), applicant.conn);
+        self.wake(slot, effects);
         let epoch = self.take_epoch();
         let Some(inbox) = self.inboxes.occupant_mut(slot) else { return };
         inbox.give_up_waiting(&mut self.accounts, effects);
         inbox.epoch = epoch;
         inbox.client = client.clone();
         inbox.has_loaded_dates = false;
-        let presence = attached_by(conn, to.announcement, terms, inbox.queue.end());
+        let presence = attached_by(applicant, to.announcement, terms, inbox.queue.end());
         let before = core::mem::replace(&mut inbox.presence, presence);
         if let Presence::Attached(owner, announcement, _) = before
             && owner != conn
@@ -260,7 +287,7 @@ impl InboxTable {
     ) {
         let mut will = None;
         if let Some(slot) = tenant.and_then(|tenant| self.find(tenant, client).0) {
-            self.withdraw_will(slot);
+            self.withdraw_farewell(slot);
             will = self.take_will(slot);
             self.end(now, slot, effects);
         }
@@ -304,21 +331,25 @@ impl InboxTable {
                 inbox.presence = Presence::Detached { expires_at, will };
                 inbox.queue.page_out_all();
                 inbox.update_accounts(&mut self.accounts);
-                if !self.fire(now, owner.inbox, effects) {
-                    self.put_detached(owner.inbox);
-                }
+                self.fire_and_write(now, owner.inbox, effects);
             }
             // Another connection has resumed the session: the will is not due [MQTT5-3.1.3-9].
             Some(_) => {}
             // The session was discarded under this connection, and has thereby ended: the will is due [MQTT5-3.1.2-8].
-            // But in a cluster the owner may have counted as lost. Its will was then published or withdrawn.
+            // But a durable table has counted the owner as lost, and has published it then.
             None => {
-                let (client, will) = (client.clone(), state.will.filter(|_| !self.is_replicated));
+                let (client, will) = (client.clone(), state.will.filter(|_| !self.accounts.is_durable()));
                 effects.extend(will.map(|(_, will)| InboxEffect::WillDue { client, will, stored: None }));
             }
         }
         self.advance_pace(owner.inbox, effects);
-        effects.push(InboxEffect::Detached { to });
+        let is_sending = self.inboxes.occupant(owner.inbox).is_some_and(|inbox| inbox.activity.farewell.is_sending);
+        let answered = if is_sending && !self.is_replicated {
+            self.waiters.entry(owner.inbox).or_default().detach.replace(to)
+        } else {
+            Some(to)
+        };
+        effects.extend(answered.map(|to| InboxEffect::Detached { to }));
     }
 
     /// Adds a subscription, or replaces the options of an existing one. Answered once the route is in place.
@@ -430,74 +461,6 @@ impl InboxTable {
         self.inboxes.occupant(owner.inbox).is_some_and(|inbox| inbox.epoch == owner.epoch)
     }
 
-    /// When [`InboxTable::handle_timeout`] must be called next.
-    pub fn next_timeout(&self) -> Option<Instant> {
-        let sessions = self.deadlines.next().filter(|_| self.transfer.is_none());
-        let next = earlier(earlier(sessions, self.pace.next_timeout()), self.partitions.sweep_at);
-        let next = earlier(next, self.deletions_due_at());
-        if self.redated.is_empty() && self.dates_read_by.is_none() { next } else { Some(Instant::default()) }
-    }
-
-    /// Publishes due wills, and removes expired sessions and messages: of at most [`SESSIONS_EXPIRED_PER_CALL_MAX`]
-    /// sessions, and of fewer if they are large.
-    pub fn handle_timeout(&mut self, now: Instant, effects: &mut Vec<InboxEffect>) {
-        self.redate(now);
-        self.hasten_deletions(now);
-        self.partitions.handle_timeout(now);
-        self.release_stalled(now, effects);
-        let mut held = 0;
-        for _ in 0..SESSIONS_EXPIRED_PER_CALL_MAX {
-            if held >= REMOVED_PER_STEP_MAX || self.transfer.is_some() {
-                return;
-            }
-            let Some(slot) = self.deadlines.pop_due(now) else { return };
-            if let Some(inbox) = self.inboxes.occupant_mut(slot) {
-                inbox.deadline = None;
-                held += inbox.queue.len() + inbox.subscriptions.len();
-            }
-            if !self.fire(now, slot, effects) {
-                self.put_detached(slot);
-            }
-        }
-    }
-
-    /// Runs the due timers of a session without an owner and sets its next deadline. Returns true if the session has
-    /// ended.
-    pub(super) fn fire(&mut self, now: Instant, slot: Slot, effects: &mut Vec<InboxEffect>) -> bool {
-        let range = self.range;
-        let Some(inbox) = self.inboxes.occupant_mut(slot) else { return true };
-        if matches!(inbox.presence, Presence::Expected { until: Some(until), .. } if until <= now) {
-            inbox.give_up_owner(now);
-        }
-        if self.transfer.is_none() {
-            inbox.release_due_will(now, self.is_replicated.then_some(range), effects);
-            if inbox.is_expired(now) && !inbox.activity.is_will_waiting {
-                self.end(now, slot, effects);
-                return true;
-            }
-        }
-        if inbox.purge_at().is_some_and(|at| at <= now) {
-            inbox.purge_expired(now, &mut self.accounts);
-            inbox.end_overflow(false, effects);
-            inbox.update_accounts(&mut self.accounts);
-        }
-        inbox.mark(range, effects);
-        self.set_deadline(slot);
-        false
-    }
-
-    /// Reschedules a session's timer for its next deadline.
-    pub(super) fn set_deadline(&mut self, slot: Slot) {
-        let Some(inbox) = self.inboxes.occupant_mut(slot) else { return };
-        let next = inbox.next_deadline();
-        if let Some(before) = core::mem::replace(&mut inbox.deadline, next) {
-            self.deadlines.clear(before, slot);
-        }
-        if let Some(at) = next {
-            self.deadlines.set(at, slot);
-        }
-    }
-
     /// The slots of all sessions, in order.
     pub(super) fn slots(&self) -> Vec<Slot> {
         self.inboxes.iter().map(|inbox| inbox.slot).collect()
@@ -565,7 +528,14 @@ fn answer(waiting: Waiting, effects: &mut Vec<InboxEffect>) {
     effects.extend(waiting.into_iter().map(|(to, answer)| InboxEffect::Subscribed { to, result: Ok(answer) }));
 }
 
-fn attached_by(conn: ConnRef, announcement: u32, terms: AttachTerms, next: InboxSeq) -> Presence {
+fn attached_by(
+    Applicant { conn, id, is_reported }: Applicant,
+    announcement: u32,
+    terms: AttachTerms,
+    next: InboxSeq,
+) -> Presence {
     let AttachTerms { expiry_s, will, .. } = terms;
-    Presence::Attached(conn, announcement, Box::new(Terms { expiry_s, will, reserved_to: reserve_from(next) }))
+    let connection = id.filter(|_| is_reported || will.is_some()).map(Box::new);
+    let terms = Terms { expiry_s, will, connection, is_reported, reserved_to: reserve_from(next) };
+    Presence::Attached(conn, announcement, Box::new(terms))
 }

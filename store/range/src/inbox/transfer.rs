@@ -30,7 +30,7 @@ impl InboxTable {
 
     /// Whether a will or a handed-back message is on its way to its receivers.
     pub fn is_sending(&self) -> bool {
-        self.inboxes.iter().any(|inbox| inbox.activity.is_will_waiting || inbox.is_handing_back())
+        self.inboxes.iter().any(|inbox| inbox.activity.farewell.is_sending || inbox.is_handing_back())
     }
 
     /// Writes all that is only in memory. Returns the number of QoS 0 messages beyond

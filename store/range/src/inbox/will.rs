@@ -1,49 +1,179 @@
-//! Wills that are due.
+//! What a session publishes after its connection: a presence event if the connection was lost, and then the will.
 //!
-//! In a cluster a will often waits for its receivers, because the failure that makes it due takes leaders away too. It
-//! stays in its session until they have it. So the next leader publishes it if this one fails first. And it is
-//! withdrawn if its client connects first, since it might arrive after the messages of the new connection.
+//! ```text
+//! due ──► recorded as begun ──► its receivers have it ──► deleted ──► the client's next connection may attach
+//! ```
+//! So the next leader or process publishes it if this one fails first, and it never follows a newer message of its
+//! client. A table without storage hands a will out once, and keeps nobody waiting.
 
 use super::effect::InboxEffect;
 use super::session::{Inbox, Presence};
 use super::table::InboxTable;
+use crate::key::ReplyTo;
+use alloc::boxed::Box;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use bifro_core::client::Client;
-use bifro_core::ids::{RangeIdx, Slot};
+use bifro_core::ids::Slot;
 use bifro_core::message::Message;
-use bifro_core::ports::StoredWill;
-use bifro_core::time::Instant;
+use bifro_core::ports::{ConnectionId, ErrandKind, ErrandState, PortError, StoredErrand};
+use bifro_core::tenant::TenantCtx;
+use bifro_core::time::{Instant, earlier};
+use bifro_core::timing::ENDING_WAIT_MAX;
+
+/// How far a session is with that.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct Farewell {
+    /// The connection whose loss is not published yet.
+    pub(super) lost: Option<Box<ConnectionId>>,
+    /// Some receivers may have the will.
+    pub(super) is_begun: bool,
+    /// The loss or the will is on its way. The session does not expire meanwhile.
+    pub(super) is_sending: bool,
+}
+
+impl Farewell {
+    pub(super) const NONE: Self = Self { lost: None, is_begun: false, is_sending: false };
+}
+
+/// The requests that wait for the farewell of one session.
+#[derive(Debug, Default)]
+pub(super) struct Waiters {
+    /// The latest attach or discard, and when the first one came.
+    arrival: Option<(ReplyTo, Instant)>,
+    /// Without replication, a node that stops must not leave before the will has.
+    pub(super) detach: Option<ReplyTo>,
+}
+
+/// A connection that wants the session of its client.
+pub struct Arrival<'a> {
+    /// Its request.
+    pub to: ReplyTo,
+    /// `None` for a discard.
+    pub connection: Option<ConnectionId>,
+    /// It begins a new session.
+    pub is_clean: bool,
+    /// Whether the process with this nonce may be alive.
+    pub runs: &'a dyn Fn(u64) -> bool,
+}
 
 impl InboxTable {
-    /// See [`Inbox::has_will`](bifro_core::ports::Inbox::has_will).
-    pub fn has_will(&self, will: StoredWill) -> bool {
-        let inbox = self.inboxes.occupant(will.inbox.1);
-        inbox.is_some_and(|inbox| inbox.activity.is_will_waiting && inbox.epoch as u32 == will.epoch)
+    /// Returns false if a client must wait for the farewell of its last connection. [`InboxEffect::AskAgain`] follows.
+    pub fn admit(
+        &mut self,
+        now: Instant,
+        tenant: &TenantCtx,
+        client: &Client,
+        arrival: &Arrival<'_>,
+        effects: &mut Vec<InboxEffect>,
+    ) -> bool {
+        let found = self.find(tenant, client).0.filter(|_| self.accounts.is_durable());
+        let Some(inbox) = found.and_then(|slot| self.inboxes.occupant_mut(slot)) else { return true };
+        let slot = inbox.slot;
+        match &mut inbox.presence {
+            Presence::Attached(_, _, terms) | Presence::Expected { terms, .. } => {
+                // A request is repeated when the leader changes, and must not publish its own will.
+                let is_repeated =
+                    terms.connection.is_some() && terms.connection.as_deref() == arrival.connection.as_ref();
+                if is_repeated || terms.will.is_none() && !terms.is_reported {
+                    return true;
+                }
+                // Only the connection knows whether a DISCONNECT has come. It has a moment to say so.
+                let may_detach = terms.connection.as_ref().is_none_or(|it| (arrival.runs)(it.nonce));
+                self.dismiss_owner(if may_detach { now + ENDING_WAIT_MAX } else { now }, slot, effects);
+            }
+            Presence::Detached { will, .. } => {
+                if let Some((at, _)) = will.as_mut().filter(|_| arrival.is_clean) {
+                    *at = now.min(*at); // [MQTT5-3.1.3-9]
+                }
+                if !inbox.owes_farewell(now) {
+                    return true;
+                }
+            }
+        }
+        let (to, _) = self.waiters.entry(slot).or_default().arrival.get_or_insert((arrival.to, now));
+        let before = core::mem::replace(to, arrival.to);
+        if before != arrival.to {
+            effects.push(InboxEffect::Attached { to: before, result: Err(PortError::NotOwner) });
+        }
+        self.fire_and_write(now, slot, effects);
+        false
     }
 
-    /// See [`Inbox::remove_will`](bifro_core::ports::Inbox::remove_will).
-    pub fn remove_will(&mut self, now: Instant, will: StoredWill, effects: &mut Vec<InboxEffect>) {
-        if !self.has_will(will) {
-            return;
-        }
-        let slot = will.inbox.1;
-        self.withdraw_will(slot);
-        if !self.fire(now, slot, effects) {
-            self.put_detached(slot);
+    /// Tells the owner of a session to close. It counts as lost unless it has detached by `deadline`.
+    pub(super) fn dismiss_owner(&mut self, deadline: Instant, slot: Slot, effects: &mut Vec<InboxEffect>) {
+        let Some(inbox) = self.inboxes.occupant_mut(slot) else { return };
+        match &mut inbox.presence {
+            &mut Presence::Attached(conn, announcement, _) => {
+                effects.push(InboxEffect::Lost { conn, announcement });
+                inbox.lose_owner(deadline, &mut self.accounts, effects);
+                inbox.update_accounts(&mut self.accounts);
+                self.release_pace(slot, effects);
+            }
+            Presence::Expected { until, .. } => *until = earlier(*until, Some(deadline)),
+            Presence::Detached { .. } => {}
         }
     }
 
-    /// Removes a session's will if it waits for its receivers. The caller sets the deadline and writes the record.
-    pub(super) fn withdraw_will(&mut self, slot: Slot) {
-        let Some(inbox) = self.inboxes.occupant_mut(slot).filter(|inbox| inbox.activity.is_will_waiting) else {
-            return;
+    /// Answers the requests that wait for a session.
+    pub(super) fn wake(&mut self, slot: Slot, effects: &mut Vec<InboxEffect>) {
+        let Some(Waiters { arrival, detach }) = self.waiters.remove(&slot) else { return };
+        effects.extend(detach.map(|to| InboxEffect::Detached { to }));
+        effects.extend(arrival.map(|(to, _)| InboxEffect::AskAgain { to }));
+    }
+
+    /// Takes the connections that wait for a farewell, so that they can ask the next leader.
+    pub fn take_arrivals(&mut self) -> Vec<ReplyTo> {
+        core::mem::take(&mut self.waiters).into_values().filter_map(|waiters| Some(waiters.arrival?.0)).collect()
+    }
+
+    /// Names the errands of a session.
+    pub(super) fn errands_of(&self, slot: Slot) -> impl Fn(ErrandKind, bool) -> StoredErrand + use<> {
+        let (inbox, leadership, is_durable) = ((self.range(), slot), self.leadership, self.accounts.is_durable());
+        move |kind, is_repeated| StoredErrand { inbox, kind, leadership, is_durable, is_repeated }
+    }
+
+    /// See [`Inbox::errand_state`](bifro_core::ports::Inbox::errand_state).
+    pub fn errand_state(&self, errand: StoredErrand) -> ErrandState {
+        let slot = errand.inbox.1;
+        let has_it = |inbox: &Inbox| match errand.kind {
+            ErrandKind::HandBack(seq) => inbox.has_ended() && inbox.queue.entry(seq).is_some(),
+            kind => inbox.activity.farewell.is_sending && kind == inbox.next_errand(),
         };
-        inbox.activity.to_mut().is_will_waiting = false;
-        inbox.update_accounts(&mut self.accounts);
-        if let Presence::Detached { will, .. } = &mut inbox.presence {
+        match self.waiters.get(&slot).and_then(|waiters| waiters.arrival) {
+            _ if errand.leadership != self.leadership || !self.inboxes.occupant(slot).is_some_and(has_it) => {
+                ErrandState::Gone
+            }
+            Some((_, since)) => ErrandState::Awaited(since),
+            None if self.transfer.is_some() => ErrandState::Urgent,
+            None => ErrandState::Open,
+        }
+    }
+
+    /// Deletes an errand that is published or given up. Returns false if the table does not have it.
+    pub fn finish_errand(&mut self, now: Instant, errand: StoredErrand, effects: &mut Vec<InboxEffect>) -> bool {
+        let (slot, is_open) = (errand.inbox.1, self.errand_state(errand) != ErrandState::Gone);
+        let Some(inbox) = self.inboxes.occupant_mut(slot).filter(|_| is_open) else { return false };
+        if let ErrandKind::HandBack(seq) = errand.kind {
+            inbox.remove(seq, &mut self.accounts);
+            inbox.update_accounts(&mut self.accounts);
+            self.set_deadline(slot);
+        } else {
+            self.withdraw_farewell(slot);
+            self.fire_and_write(now, slot, effects);
+        }
+        true
+    }
+
+    /// Forgets a session's lost connection, and its will if that is on its way. The caller sets the deadline and writes
+    /// the record.
+    pub(super) fn withdraw_farewell(&mut self, slot: Slot) {
+        let Some(inbox) = self.inboxes.occupant_mut(slot) else { return };
+        let Some(farewell) = inbox.activity.get_mut().map(|it| core::mem::take(&mut it.farewell)) else { return };
+        if let (Presence::Detached { will, .. }, true) = (&mut inbox.presence, farewell.is_begun) {
             *will = None;
         }
+        inbox.update_accounts(&mut self.accounts);
     }
 
     /// Takes the delayed will out of a session that a new connection ends. It is due then [MQTT5-3.1.3-9].
@@ -55,24 +185,40 @@ impl InboxTable {
 }
 
 impl Inbox {
-    /// Has the will published if its delay is over or the session has expired [MQTT5-3.1.3-9]. It stays in the session
-    /// if that is in a `replicated` range.
-    pub(super) fn release_due_will(
+    /// Whether a loss or a will is due. A will is when its delay is over or the session has expired [MQTT5-3.1.3-9].
+    pub(super) fn owes_farewell(&self, now: Instant) -> bool {
+        let Presence::Detached { will, .. } = &self.presence else { return false };
+        self.activity.farewell != Farewell::NONE
+            || will.as_ref().is_some_and(|(at, _)| *at <= now || self.is_expired(now))
+    }
+
+    fn next_errand(&self) -> ErrandKind {
+        if self.activity.farewell.lost.is_some() { ErrandKind::Loss(self.epoch) } else { ErrandKind::Will(self.epoch) }
+    }
+
+    /// Has the next part of the farewell published, if one is due. The caller writes the record.
+    pub(super) fn send_farewell(
         &mut self,
         now: Instant,
-        replicated: Option<RangeIdx>,
+        errand: impl Fn(ErrandKind, bool) -> StoredErrand,
         effects: &mut Vec<InboxEffect>,
     ) {
-        let is_expired = self.is_expired(now);
-        let Presence::Detached { will: kept, .. } = &mut self.presence else { return };
-        let Some((at, will)) = kept.take_if(|(at, _)| !self.activity.is_will_waiting && (is_expired || *at <= now))
-        else {
+        if self.activity.farewell.is_sending || !self.owes_farewell(now) {
             return;
-        };
-        let stored = replicated.map(|range| StoredWill { inbox: (range, self.slot), epoch: self.epoch as u32 });
-        if stored.is_some() {
-            (*kept, self.activity.to_mut().is_will_waiting) = (Some((at, will.clone())), true);
         }
-        effects.push(InboxEffect::WillDue { client: self.client.clone(), will, stored });
+        let (client, stored) = (self.client.clone(), errand(self.next_errand(), self.activity.farewell.is_begun));
+        let Presence::Detached { will, .. } = &mut self.presence else { return };
+        if !stored.is_durable {
+            return effects.extend(will.take().map(|(_, will)| InboxEffect::WillDue { client, will, stored: None }));
+        }
+        let farewell = &mut self.activity.to_mut().farewell;
+        (farewell.is_sending, farewell.is_begun) = (true, farewell.lost.is_none());
+        match (farewell.lost.as_deref(), will) {
+            (Some(&connection), _) => effects.push(InboxEffect::OwnerLost { client, connection, stored }),
+            (None, Some((_, will))) => {
+                effects.push(InboxEffect::WillDue { client, will: will.clone(), stored: Some(stored) })
+            }
+            (None, None) => *farewell = Farewell::NONE,
+        }
     }
 }

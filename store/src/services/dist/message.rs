@@ -1,8 +1,8 @@
 //! Messages between the route partitions and match caches of a node.
 
 use super::Route;
-use bifro_core::ids::{ReqId, TenantIdx};
-use bifro_core::ports::{Matches, PortError};
+use bifro_core::ids::TenantIdx;
+use bifro_core::ports::PortError;
 use bifro_range::dist::{Answer, Question, RouteFilter};
 use std::sync::Arc;
 
@@ -31,8 +31,4 @@ pub enum DistMessage {
     MatchTopic { tenant: TenantIdx, question: Question },
     /// That partition's receivers.
     TopicMatched { tenant: TenantIdx, answer: Box<Answer> },
-    /// Asks for the members of a group. Answered by `GroupMatched`.
-    MatchGroup { req: ReqId, tenant: TenantIdx, route: Arc<RouteFilter> },
-    /// The group, or nothing if it has no members.
-    GroupMatched { req: ReqId, matches: Box<Matches> },
 }

@@ -30,7 +30,7 @@ use answers::Answers;
 use bifro_core::ids::{ReqId, ShardId, TenantIdx};
 use bifro_core::limits::{MATCH_CACHE_BUDGET_PARTS, MATCH_CACHE_BYTES_MAX};
 use bifro_core::metrics::ShardMetrics;
-use bifro_core::ports::{Completion, GroupName, Matches, Receiver};
+use bifro_core::ports::{Matches, Receiver};
 use bifro_core::time::Instant;
 use bifro_range::TenantKeyRef;
 use bifro_range::dist::{Answer, DistEffect, MatchCache, Progress, Questions, RouteFilter, RoutePartition};
@@ -228,7 +228,6 @@ impl DistService {
                 self.partition.mark(route.tenant, &route.filter, route.receiver, is_away, &mut effects);
             }
             DistMessage::Forget { tenant, route, ack } => {
-                self.answers.count_invalidation();
                 let interested = self.cache.forget(tenant, &route.filter);
                 if let Some(ack) = ack {
                     cx.out.send(from, DistMessage::Forgotten { tenant, ack, interested });
@@ -242,13 +241,6 @@ impl DistService {
                 cx.tenants.get(tenant).inspect(|tenant| tenant.quota.note_match(steps));
             }
             DistMessage::TopicMatched { tenant, answer } => self.take_answer(cx, from, tenant, *answer),
-            DistMessage::MatchGroup { req, tenant, route } => {
-                let matches = Box::new(self.partition.match_group(tenant, &route));
-                cx.out.send(from, DistMessage::GroupMatched { req, matches });
-            }
-            DistMessage::GroupMatched { req, matches } => {
-                cx.out.complete(Completion::Matched { req, matches: Rc::new(*matches), is_outdated: false });
-            }
         }
         carry_out(cx, effects);
         None
@@ -287,7 +279,7 @@ impl DistService {
             Progress::Open(questions) => send_questions(cx, tenant, questions),
             Progress::Done { matches, waiting, late } => {
                 for req in waiting {
-                    self.answers.finish(req, matches.clone(), late.is_some());
+                    self.answers.finish(req, matches.clone());
                 }
                 while let Some(completion) = self.answers.pop() {
                     cx.out.complete(completion);
@@ -324,14 +316,6 @@ impl DistService {
         let ranges = self.ranges.as_ref().map(|ranges| ranges.describe()).unwrap_or_default();
         format!("{}; {ranges}", self.additions.describe())
     }
-}
-
-/// Asks a partition for the members of a shared group. The answer is not cached.
-pub(crate) fn request_group(cx: &mut Context, req: ReqId, tenant: TenantIdx, filter: &str, group: &GroupName) {
-    // If all partitions have the filter, this shard's is as good as any.
-    let to = cx.layout.spread().owner_of(tenant, filter).unwrap_or(cx.layout.shard);
-    let route = Arc::new(RouteFilter::new(filter, Some(group)));
-    cx.out.send(to, DistMessage::MatchGroup { req, tenant, route });
 }
 
 fn count_route_bytes(cx: &Context, tenant: TenantIdx, removed: u64, added: u64) {

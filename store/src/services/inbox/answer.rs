@@ -14,6 +14,8 @@ use rkyv::{Archive, Deserialize, Serialize};
 pub enum InboxAnswer {
     /// The session, for its new owner.
     Attached { req: ReqId, result: Result<Box<Attached>, PortError> },
+    /// The attach or discard has waited for a will, and is to be repeated.
+    AskAgain { req: ReqId },
     /// The session is detached or discarded.
     Detached { req: ReqId },
     /// The subscription is made, or refused.
@@ -37,6 +39,7 @@ impl InboxAnswer {
     pub(crate) const fn key(&self) -> Option<RequestKey> {
         match self {
             Self::Attached { req, .. }
+            | Self::AskAgain { req }
             | Self::Detached { req }
             | Self::Subscribed { req, .. }
             | Self::Unsubscribed { req, .. }
@@ -52,6 +55,7 @@ impl InboxAnswer {
     pub(super) fn into_completion(self) -> Option<Completion> {
         Some(match self {
             Self::Attached { req, result } => Completion::Attached { req, result },
+            Self::AskAgain { req } => Completion::AskAgain { req },
             Self::Detached { req } => Completion::Detached { req },
             Self::Subscribed { req, result } => Completion::InboxSubscribed { req, result },
             Self::Unsubscribed { req, existed } => Completion::InboxUnsubscribed { req, existed },
@@ -75,6 +79,7 @@ impl InboxAnswer {
                 let result = result.as_ref().map(|attached| Session::of(attached, now));
                 WireAnswer::Attached { req: req.0, result: result.map_err(|&error| error.into()) }
             }
+            Self::AskAgain { req } => WireAnswer::AskAgain { req: req.0 },
             Self::Detached { req } => WireAnswer::Detached { req: req.0 },
             &Self::Subscribed {
                 req,
@@ -104,7 +109,7 @@ impl InboxAnswer {
 ///
 /// `AttachedApart` is `Attached` with [`Attached::is_apart`] set. The previous release does not know it.
 /// `Inherited` and `SubscribedAt` need [`Dialect::Order`](bifro_core::ports::Dialect::Order). The box keeps the size of
-/// the others.
+/// the others. `AskAgain` needs release 0.4.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub(crate) enum WireAnswer {
     Attached { req: u64, result: Result<Session, WirePortError> },
@@ -118,6 +123,7 @@ pub(crate) enum WireAnswer {
     AttachedApart { req: u64, session: Session },
     Inherited { req: u64, inheritance: Box<Inheritance> },
     SubscribedAt { req: u64, existed: bool, seq: u64, has_backlog: bool, has_qos0: bool },
+    AskAgain { req: u64 },
 }
 
 impl WireAnswer {
@@ -137,6 +143,7 @@ impl WireAnswer {
             Self::Inherited { req, inheritance } => {
                 InboxAnswer::Attached { req: ReqId(req), result: Ok(Box::new(inheritance.read(now)?)) }
             }
+            Self::AskAgain { req } => InboxAnswer::AskAgain { req: ReqId(req) },
             Self::Detached { req } => InboxAnswer::Detached { req: ReqId(req) },
             Self::Subscribed { req, result } => {
                 let result = result.map(|existed| Subscribed { existed, cut: None });

@@ -10,6 +10,7 @@ use crate::services::mutation::Mutation;
 use bifro_core::event::{Event, EventKind, Setting};
 use bifro_core::ids::{NodeIdx, RangeIdx, ReqId, TenantIdx};
 use bifro_core::message::{Message, QoS};
+use bifro_core::plugin::{Action, Verdict};
 use bifro_core::ports::{Completion, InboxPlaces, Origin, PortError};
 use bifro_core::round::Standing;
 use bifro_core::time::Instant;
@@ -122,7 +123,14 @@ impl InboxService {
     fn declines(&self, now: Instant, cx: &Context, insertion: &Insertion, origin: Option<&Origin>) -> Option<Standing> {
         let (worst, place) = (insertion.worst?, *insertion.places.first()?);
         let settings = &cx.tenants.get(insertion.tenant)?.settings;
-        self.table(cx, insertion.range).declines(now, settings, place, &insertion.message, origin, worst)
+        let table = self.table(cx, insertion.range);
+        if let Some(policy) = cx.policy.as_ref().filter(|_| worst < Standing::Full)
+            && let Some(client) = table.doubtful_member(place, origin)
+            && policy.authorizer.check(client, Action::Subscribe, insertion.message.topic()) != Verdict::Allowed
+        {
+            return Some(Standing::Full);
+        }
+        table.declines(now, settings, place, &insertion.message, origin, worst)
     }
 }
 

@@ -14,6 +14,7 @@
 mod admin;
 mod ahead;
 mod answer;
+mod arrival;
 mod client;
 mod envelope;
 mod fanout;
@@ -115,11 +116,10 @@ impl InboxService {
         now: Instant,
         req: ReqId,
         owner: InboxOwner<'_>,
-        mut state: DetachState,
+        state: DetachState,
     ) {
-        if self.client.as_mut().is_some_and(|client| !client.detach(owner.conn.slot)) {
-            // The leader counts the connection as lost already, and publishes its will.
-            state.will = None;
+        if let Some(client) = &mut self.client {
+            client.detach(owner.conn.slot);
         }
         let (client, state) = (owner.client.clone(), Box::new(state));
         self.ask(cx, now, owner.inbox.0, InboxRequest::Detach { req, owner: owner_ref(&owner), client, state });

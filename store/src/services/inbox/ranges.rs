@@ -229,11 +229,11 @@ impl InboxService {
         self.carry_out(cx, dist, idx);
     }
 
-    /// See [`Services::is_releasing_wills`](bifro_core::ports::Services::is_releasing_wills).
-    pub(crate) fn is_releasing_wills(&self, now: Instant) -> bool {
-        let mut held = self.ranges.all().iter().flat_map(|range| range.held());
-        self.ranges.next_timeout().is_some_and(|at| at <= now)
-            || held.any(|effect| matches!(effect, InboxEffect::WillDue { .. }))
+    /// Sends back the connections that wait for a will, because the next leader publishes it.
+    pub(crate) fn send_back_arrivals(&mut self, cx: &mut Context, range: RangeIdx) {
+        for to in self.table_mut(cx, range).take_arrivals() {
+            self.answer(cx, to, InboxAnswer::AskAgain { req: to.req });
+        }
     }
 
     /// Answers a subscribe request whose route no node can miss any more.
@@ -349,6 +349,10 @@ impl InboxService {
             InboxEffect::WillDue { client, will, stored } => {
                 cx.out.complete(Completion::WillDue { client, will, stored })
             }
+            InboxEffect::OwnerLost { client, connection, stored } => {
+                cx.out.complete(Completion::OwnerLost { client, connection, stored });
+            }
+            InboxEffect::AskAgain { to } => self.answer(cx, to, InboxAnswer::AskAgain { req: to.req }),
             InboxEffect::Redeliver { tenant, route, message, stored } => {
                 if let Some(group) = route.group.clone() {
                     let filter = route.filter.clone();

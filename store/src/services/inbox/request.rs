@@ -4,6 +4,7 @@
 
 use super::Caller;
 use super::ahead::may_go_ahead;
+use super::arrival::Connect;
 use crate::services::context::Context;
 use crate::services::wire::parts::{Exchange, Lookup, Options, Owner, Source, State, Terms};
 use crate::services::wire::{Conn, is_filter};
@@ -38,6 +39,8 @@ pub enum InboxRequest {
     ForgetOrigins { token: u32, origins: Arc<[Origin]> },
     /// The client has acknowledged these messages. Not answered.
     Commit { owner: OwnerRef, done: Vec<InboxSeq> },
+    /// The client may not read these messages. Answered by `Done`.
+    HandBack { req: ReqId, owner: OwnerRef, seqs: Vec<InboxSeq> },
     /// The client has all its retained messages. Not answered.
     CommitRetained { owner: OwnerRef },
 }
@@ -77,6 +80,7 @@ impl InboxRequest {
             | Self::Detach { req, .. }
             | Self::Subscribe { req, .. }
             | Self::Unsubscribe { req, .. }
+            | Self::HandBack { req, .. }
             | Self::Step { req, .. } => Some(RequestKey::Driver(*req)),
             Self::ForgetOrigins { token, .. } => Some(RequestKey::Resumption(*token, range)),
             Self::Reattach { .. } | Self::Commit { .. } | Self::CommitRetained { .. } => None,
@@ -132,12 +136,15 @@ impl InboxRequest {
     ) {
         let to = |req| caller.reply_to(req);
         match self {
-            Self::Attach { req, conn, tenant, client, terms } => match cx.tenants.get(tenant) {
-                Some(tenant) => table.attach(now, to(req), conn, &client, tenant, terms, effects),
-                None => effects.push(InboxEffect::Attached { to: to(req), result: Err(PortError::Unavailable) }),
-            },
+            Self::Attach { req, conn, tenant, client, terms } => {
+                Connect { to: to(req), tenant, client, attach: Some((conn, terms)) }.apply(table, cx, now, effects);
+            }
             Self::Discard { req, tenant, client } => {
-                table.discard(now, to(req), cx.tenants.get(tenant).map(Arc::as_ref), &client, effects);
+                Connect { to: to(req), tenant, client, attach: None }.apply(table, cx, now, effects);
+            }
+            Self::HandBack { req, owner, seqs } => {
+                table.hand_back(now, owner, &seqs, effects);
+                effects.push(InboxEffect::Done { to: to(req), result: Ok(()) });
             }
             Self::Reattach { conn, owner, in_hand } => {
                 table.reattach(now, (conn, caller.announcement), owner, &in_hand, effects);
@@ -155,7 +162,7 @@ impl InboxRequest {
                 ExchangeStep::Release(origin) => table.release(to(req), origin, effects),
                 ExchangeStep::Forget(origin, in_doubt) => table.forget(now, to(req), origin, in_doubt, effects),
                 ExchangeStep::Inquire(origin) => table.inquire(now, to(req), origin, effects),
-                ExchangeStep::Give(origin, nonce) => table.note_given(to(req), origin, nonce, effects),
+                ExchangeStep::Give(origin, nonce) => table.note_given(now, to(req), origin, nonce, effects),
                 ExchangeStep::Hold(owner, seq) => table.hold(to(req), owner, seq, effects),
             },
             Self::ForgetOrigins { token, origins } => {
@@ -222,6 +229,9 @@ impl InboxRequest {
                 origins: origins.iter().map(|&origin| origin.into()).collect(),
             },
             Self::Commit { owner, done } => WireRequest::Commit { owner: (*owner).into(), done: numbers(done) },
+            Self::HandBack { req, owner, seqs } => {
+                WireRequest::HandBack { req: req.0, owner: (*owner).into(), seqs: numbers(seqs) }
+            }
         }
     }
 }
@@ -242,6 +252,7 @@ pub(crate) enum WireRequest {
     ForgetOrigins { token: u32, origins: Vec<Source> },
     Commit { owner: Owner, done: Vec<u64> },
     DetachLooking { req: u64, owner: Owner, client: Vec<u8>, state: Box<State>, lookups: Vec<Lookup> },
+    HandBack { req: u64, owner: Owner, seqs: Vec<u64> },
     SubscribeRetained { req: u64, owner: Owner, filter: String, options: Options },
     CommitRetained { owner: Owner },
 }
@@ -291,6 +302,10 @@ impl WireRequest {
             }
             Self::Unsubscribe { req, owner, filter } => {
                 InboxRequest::Unsubscribe { req: ReqId(req), owner: owner.into(), filter: filter.into() }
+            }
+            Self::HandBack { req, owner, seqs } => {
+                let seqs = seqs.into_iter().map(InboxSeq).collect();
+                InboxRequest::HandBack { req: ReqId(req), owner: owner.into(), seqs }
             }
             Self::Step { req, step } => InboxRequest::Step { req: ReqId(req), step: step.read(range)? },
             Self::ForgetOrigins { token, origins } => {

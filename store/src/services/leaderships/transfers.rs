@@ -139,6 +139,9 @@ impl Transfer {
         last_round: &mut u64,
     ) -> Option<Stage> {
         let range = self.range;
+        if self.stage == Stage::Holding {
+            inbox.send_back_arrivals(cx, range);
+        }
         Some(match self.stage {
             Stage::Electing => return None,
             _ if self.urgency == Urgency::Immediate => self.elect(cx, now),

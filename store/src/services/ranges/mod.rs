@@ -102,11 +102,6 @@ impl<M: Machine> Range<M> {
         }
     }
 
-    /// The effects that wait.
-    pub(crate) fn held(&self) -> impl Iterator<Item = &M::Effect> {
-        self.held.iter().map(|(_, effect)| effect)
-    }
-
     /// Removes and returns all held effects. They will never run, because the leadership has ended.
     pub(crate) fn take_held(&mut self) -> impl Iterator<Item = M::Effect> {
         self.passable_from = 0;

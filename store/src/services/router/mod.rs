@@ -23,7 +23,7 @@ use crate::host::Host;
 use bifro_core::admin::StoreCommand;
 use bifro_core::ids::{RangeId, RangeIdx, RangeKind, ShardId, TenantIdx};
 use bifro_core::nodes::Nodes;
-use bifro_core::ports::{ClusterView, Completion, Dialect, Out, Services, Via};
+use bifro_core::ports::{ClusterView, Completion, Dialect, Out, Policy, Services, Via};
 use bifro_core::ranges::{RangeAnswer, RangeCommand};
 use bifro_core::tenant::TenantCtx;
 use bifro_core::time::{Calendar, Instant, earlier};
@@ -154,8 +154,8 @@ impl Services for RangeServices {
         self.turn.is_recovered
     }
 
-    fn is_releasing_wills(&self, now: Instant) -> bool {
-        self.inbox.is_releasing_wills(now)
+    fn set_policy(&mut self, policy: Policy) {
+        self.cx.policy = Some(policy);
     }
 
     fn drain(&mut self, out: &mut Out<Message>) {
@@ -273,6 +273,7 @@ impl Services for RangeServices {
             are_ranges_led: table.is_none_or(|table| table.unled() == 0),
             are_ranges_known: self.are_ranges_known() || self.cx.is_planted(Mutation::RouteWithoutLease),
             has_earlier_release: self.cx.links.has_earlier_release(),
+            has_previous_release: self.cx.links.has_previous_release(),
             leads: table.map_or(&[], |table| table.leads()),
             leads_version: table.map_or(0, |table| table.changes()),
             transfers: self.leaderships.as_ref().map_or(&[], |leaderships| leaderships.holds.ranges()),

@@ -1,21 +1,23 @@
 //! The four ports. Each call goes to its service, and then the shard handles the resulting local messages.
 
 use crate::services::RangeServices;
-use crate::services::dist::{self, Requester, Route};
+use crate::services::dist::{Requester, Route};
 use crate::services::inbox::{ExchangeStep, InboxRequest, Insertion, owner_ref};
 use crate::services::links::Peer;
 use bifro_core::client::Client;
 use bifro_core::ids::{ConnRef, InboxSeq, NodeIdx, RangeIdx, ReqId, ShardId, Slot, TenantIdx};
 use bifro_core::message::Message;
 use bifro_core::ports::{
-    AttachTerms, Completion, DetachState, Dist, GroupName, InHand, Inbox, InboxOwner, InboxPlaces, Matches, Origin,
-    PortError, Receiver, Retain, RetainedRest, SessionDict, StoredMessage, StoredWill, SubOptions,
+    AttachTerms, Completion, DetachState, Dist, ErrandState, GroupName, InHand, Inbox, InboxOwner, InboxPlaces,
+    Matches, Origin, PortError, Receiver, Retain, RetainedRest, SessionDict, StoredErrand, SubOptions,
 };
 use bifro_core::roles::Roles;
 use bifro_core::round::Standing;
 use bifro_core::tenant::TenantCtx;
 use bifro_core::time::Instant;
+use bifro_range::ReplyTo;
 use bifro_range::dist::RouteFilter;
+use bifro_range::inbox::InboxEffect;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -65,11 +67,6 @@ impl Dist for RangeServices {
 
     fn request_matches(&mut self, now: Instant, req: ReqId, tenant: TenantIdx, topic: &str) {
         self.dist.request_matches(&mut self.cx, req, tenant, topic);
-        self.run_local(now);
-    }
-
-    fn request_group(&mut self, now: Instant, req: ReqId, tenant: TenantIdx, filter: &str, group: &GroupName) {
-        dist::request_group(&mut self.cx, req, tenant, filter, group);
         self.run_local(now);
     }
 }
@@ -210,20 +207,25 @@ impl Inbox for RangeServices {
         self.ask(now, owner.inbox.0, InboxRequest::Step { req, step: ExchangeStep::Hold(owner_ref(&owner), seq) });
     }
 
-    fn has_will(&self, will: StoredWill) -> bool {
-        self.inbox.table(&self.cx, will.inbox.0).has_will(will)
+    fn errand_state(&self, errand: StoredErrand) -> ErrandState {
+        self.inbox.table(&self.cx, errand.inbox.0).errand_state(errand)
     }
 
-    fn remove_will(&mut self, now: Instant, will: StoredWill) {
+    fn finish_errand(&mut self, now: Instant, req: ReqId, errand: StoredErrand) {
         let Self { inbox, cx, dist, .. } = self;
-        inbox.call(cx, dist, will.inbox.0, |table, _, effects| table.remove_will(now, will, effects));
+        let to = ReplyTo { node: NodeIdx::HERE, shard: cx.layout.shard, announcement: 0, req };
+        inbox.call(cx, dist, errand.inbox.0, |table, _, effects| {
+            let result = if table.finish_errand(now, errand, effects) { Ok(()) } else { Err(PortError::Unavailable) };
+            effects.push(InboxEffect::Inserted { to, result });
+        });
         self.run_local(now);
     }
 
-    fn remove_handed_back(&mut self, now: Instant, message: StoredMessage) {
-        let Self { inbox, cx, dist, .. } = self;
-        inbox.call(cx, dist, message.inbox.0, |table, _, _| table.remove_handed_back(message));
-        self.run_local(now);
+    fn hand_back(&mut self, now: Instant, req: ReqId, owner: InboxOwner<'_>, seqs: Vec<InboxSeq>) {
+        if self.cx.links.has_previous_release() {
+            return self.commit(now, owner, seqs);
+        }
+        self.ask(now, owner.inbox.0, InboxRequest::HandBack { req, owner: owner_ref(&owner), seqs });
     }
 
     fn owns_inbox(&self, conn: Slot) -> bool {

@@ -379,35 +379,13 @@ fn a_group_is_never_larger_than_allowed_and_partitions_agree_on_it() {
         for shard in 0..4 {
             let req = sim.req();
             sim.call(ShardId(shard), |services, now, tenant| {
-                services.request_group(now, req, tenant.idx, "+/x", &group("g"));
+                services.request_matches(now, req, tenant.idx, &format!("{shard}/x"));
             });
+            sim.run_until_idle();
             let completed = sim.take_completed();
             let [(_, Completion::Matched { matches, .. })] = &completed[..] else { panic!("{completed:?}") };
             assert_eq!(matches.groups.iter().map(|g| g.members.len()).sum::<usize>(), admitted, "seed {seed}");
         }
-    }
-}
-
-#[test]
-fn the_members_of_a_group_are_found_on_the_shard_that_has_them() {
-    let mut sim = Sim::new(3, 4);
-    let receiver = Receiver::Live { shard: ShardId(2), slot: slot(0) };
-    let req = sim.req();
-    sim.call(ShardId(2), |services, now, tenant| {
-        services.add_route(now, req, tenant, "a/+", Some(&group("g")), receiver);
-    });
-    sim.run_until_idle();
-    for (shard, name, members) in [(0, "g", 1), (1, "g", 1), (3, "h", 0)] {
-        let req = sim.req();
-        sim.call(ShardId(shard), |services, now, tenant| {
-            services.request_group(now, req, tenant.idx, "a/+", &group(name));
-        });
-        sim.run_until_idle();
-        let completed = sim.take_completed();
-        let (_, Completion::Matched { matches, .. }) = completed.last().expect("answered") else {
-            panic!("{completed:?}")
-        };
-        assert_eq!(matches.groups.len(), members);
     }
 }
 

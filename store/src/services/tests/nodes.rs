@@ -506,7 +506,7 @@ fn a_group_has_its_members_of_all_nodes_on_each() {
     let members = |cluster: &mut Cluster| {
         let req = cluster.nodes[1].req();
         cluster.call(1, ShardId(0), |services, now, tenant| {
-            services.request_group(now, req, tenant.idx, "a/1", &group);
+            services.request_matches(now, req, tenant.idx, "a/1");
         });
         cluster.run_until_idle();
         let matched = cluster.completed(1).into_iter().find_map(|completion| match completion {

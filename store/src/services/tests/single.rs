@@ -46,8 +46,6 @@ fn every_request_is_completed_within_its_call() {
     let completed = one.done(|s, now, req, _, tenant| s.request_matches(now, req, tenant.idx, "a/b"));
     let Completion::Matched { matches, .. } = completed else { panic!("{completed:?}") };
     assert_eq!((matches.inboxes.len(), matches.groups[0].members.len()), (1, 1));
-    let completed = one.done(|s, now, req, _, tenant| s.request_group(now, req, tenant.idx, "+/b", &group));
-    assert!(matches!(completed, Completion::Matched { matches, .. } if matches.groups.len() == 1));
     let completed = one.done(|s, now, req, client, tenant| s.set(now, req, tenant, client, &published));
     assert!(matches!(completed, Completion::RetainSet { result: Ok(()), .. }));
     let completed = one.done(|s, now, req, _, tenant| s.find(now, req, tenant, "#"));

@@ -395,7 +395,11 @@ impl Simulation {
         let turning = &mut process.shards[index];
         let inquired = turning.metrics.publishes_inquired.read();
         let spared = turning.metrics.inbox_writes_spared.read();
+        let retried = turning.metrics.publishes_retried.read();
         let outputs = turning.turn(clock);
+        if turning.metrics.publishes_retried.read() > retried {
+            self.publishers.iter().flat_map(|it| it.waits_for()).for_each(|mark| self.checks.delivery.resent(mark));
+        }
         // A check looks at every peer, and every peer causes turns. So large clusters are checked less often.
         if self.world.report.turns.is_multiple_of(self.world.options.nodes.div_ceil(FOUNDERS_MAX).pow(2) as u64) {
             turning.validate();

@@ -11,13 +11,14 @@ use bifro_core::event::{Event, EventKind};
 use bifro_core::ids::{ClusterId, NodeId, NodeIdx, ShardId};
 use bifro_core::metrics::ShardMetrics;
 use bifro_core::nodes::{Away, Member as Belonging, Node as Other, Nodes};
-use bifro_core::roles::Duties;
+use bifro_core::roles::{Duties, Roles};
 use bifro_core::spread::Spread;
 use bifro_core::time::Instant;
 use bifro_genesis::ClusterGenesis;
 use bifro_health::{Monitor, Vitals};
 use bifro_net::broker::{BrokerParts, EventSink, TenantRegistry};
 use bifro_net::links::Hello;
+use bifro_net::links::LinkVersion;
 use bifro_store::fatal::{Fatal, Wake};
 use bifro_store::host::{Disk, Node as Storage, Replication, StoreConfig};
 use bifro_store::kv::{FjallConfig, SpaceLimits};
@@ -155,7 +156,7 @@ impl Node {
             address: address(index),
             shards: self.shards,
             health: Health::Well,
-            duties: Duties { is_draining: self.is_draining, ..Duties::default() },
+            duties: Duties { is_draining: self.is_draining, roles: roles_of(world.link_version) },
         };
         let health = bifro_health::Config::new(&Config::default(), cluster.founders == [id]);
         let monitor = Monitor::new(health, me.clone(), world.rng.derive(boot).derive(1), now);
@@ -255,4 +256,10 @@ fn loss_sink() -> (EventSink, mpsc::Receiver<Event>) {
         }
     });
     (events, losses)
+}
+
+/// Nodes with the links of release 0.3 also announce that release, so they treat each other as during an upgrade.
+fn roles_of(links: LinkVersion) -> Roles {
+    let roles = Duties::default().roles;
+    if links < LinkVersion::RELAYS { roles.without(Roles::HEALTH_MONITOR) } else { roles }
 }

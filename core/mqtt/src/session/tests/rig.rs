@@ -463,6 +463,7 @@ fn line(effect: &Effect, shows_events: bool) -> Option<String> {
                 in_flight.join(", ")
             )
         }
+        Effect::HandBack(seqs) => format!("hand back {seqs:?}"),
         Effect::Redeliver { filter, group, message } => {
             format!("redeliver {filter} {} {}", group.name, String::from_utf8_lossy(message.payload()))
         }

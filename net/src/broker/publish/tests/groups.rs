@@ -1,15 +1,14 @@
-//! Shared groups: offers, inquiries and redelivery.
+//! Shared groups: offers and inquiries.
 
 use super::*;
-use bifro_core::ids::InboxSeq;
 use bifro_core::inquiry::Inquiry;
 use bifro_core::origins::group_id;
-use bifro_core::ports::{Given, GroupMatch, GroupName, Receiver, StoredMessage};
+use bifro_core::ports::{Given, GroupMatch, GroupName, Receiver};
 
 pub(super) const LIVE: Receiver = Receiver::Live { shard: ShardId(0), slot: CONN };
 pub(super) const INBOX: Receiver = Receiver::Inbox { range: RangeIdx(1), inbox: CONN, subscription: 0 };
 
-fn name() -> GroupName {
+pub(super) fn name() -> GroupName {
     GroupName { name: "g".into(), ordered: false }
 }
 
@@ -39,7 +38,7 @@ fn a_repetition_is_offered_only_to_a_group_that_cannot_have_it() {
         let mut bench = Bench::new(group(&[INBOX]));
         bench.driver.is_repeated = true;
         let inquiry = ["#4 inquire in range 0", "#5 inquire in range 1", "#6 node: inquire", "shard: inquire"];
-        assert_eq!(bench.publish(7, QoS::ExactlyOnce), inquiry);
+        assert_eq!([bench.publish(7, QoS::ExactlyOnce), bench.wait(RETRY_INTERVAL)].concat(), inquiry);
         bench.handle(Event::Found { req: ReqId(4), groups: &[], given });
         bench.handle(Event::Found { req: ReqId(5), groups: &[], given: &[] });
         bench.peer(Peer::Found { publish: ReqId(2), groups: Vec::new() });
@@ -49,23 +48,22 @@ fn a_repetition_is_offered_only_to_a_group_that_cannot_have_it() {
     };
     let group = group_id("t", &name());
     assert_eq!(repeat(&[], &[]), ["#8 offer once if Full"]);
-    assert_eq!(repeat(&[group], &[]), ["#8 note packet 7"]);
-    assert_eq!(repeat(&[], &[Given { group, nonce: 99 }]), ["#8 note packet 7"], "a dead process had a member");
+    assert_eq!(repeat(&[group], &[]), ["#7 note packet 7"]);
+    assert_eq!(repeat(&[], &[Given { group, nonce: 99 }]), ["#7 note packet 7"], "a dead process had a member");
 }
 
 #[test]
-fn a_failed_inquiry_does_not_end_with_a_retry_that_finds_no_group() {
+fn an_inquiry_that_lacks_an_answer_begins_again() {
     let mut bench = Bench::new(group(&[INBOX]));
     bench.driver.is_repeated = true;
     bench.publish(7, QoS::ExactlyOnce);
+    bench.wait(RETRY_INTERVAL);
+    bench.handle(Event::LinkDown(Via::To(NODE)));
+    assert_eq!(bench.wait(RETRY_INTERVAL), NOTHING, "answers to the first one are still to come");
     bench.handle(Event::Found { req: ReqId(4), groups: &[], given: &[] });
     bench.handle(Event::Found { req: ReqId(5), groups: &[], given: &[] });
     bench.peer(Peer::Found { publish: ReqId(2), groups: Vec::new() });
-    bench.handle(Event::LinkDown(Via::To(NODE)));
-    bench.driver.cached = Some(Rc::new(on_node()));
-    assert_eq!(bench.wait(RETRY_INTERVAL), ["#7 node: forward m7 once"]);
-    bench.driver.cached = Some(Rc::new(group(&[INBOX])));
-    assert_eq!(bench.reply(7, NodeReply::Done(Ok(()))), ["#8 note packet 7"], "it is not offered to the new member");
+    assert_eq!(bench.wait(RETRY_INTERVAL)[0], "#8 inquire in range 0");
 }
 
 #[test]
@@ -74,25 +72,4 @@ fn an_inquiry_that_a_shard_does_not_answer_is_refused() {
     let inquiry = Inquiry { origin: origin(), content: 0 };
     assert_eq!(bench.handle(Event::Request(CALLER, NodeRequest::Inquire(&inquiry))), ["shard: inquire"]);
     assert_eq!(bench.wait(DEADLINE), ["reply Done(Err(Port(Unavailable)))"]);
-}
-
-#[test]
-fn a_redelivery_without_an_answer_is_repeated_only_with_qos_1() {
-    let lose = |qos| {
-        let mut bench = Bench::new(Matches::default());
-        let message = view("m", qos).to_message();
-        let stored = Some(StoredMessage { inbox: (RangeIdx(0), Slot { index: 1, generation: 1 }), seq: InboxSeq(0) });
-        bench.handle(Event::HandedBack(HandedBack {
-            tenant: TENANT,
-            filter: "t".into(),
-            group: name(),
-            message,
-            stored,
-        }));
-        assert_eq!(bench.handle(Event::Timeout), ["#1 find group g"]);
-        assert_eq!(bench.matched(1, group(&[INBOX])), ["#2 offer if Full"]);
-        [bench.wait(DEADLINE), bench.wait(DEADLINE)].concat()
-    };
-    assert_eq!(lose(QoS::AtLeastOnce), ["#3 find group g"]);
-    assert_eq!(lose(QoS::ExactlyOnce), ["report PubDistError", "remove handed back"]);
 }

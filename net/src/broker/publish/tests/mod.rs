@@ -1,5 +1,6 @@
 //! The router alone: each test passes events and compares the exact list of effects.
 
+mod errands;
 mod exactly_once;
 mod groups;
 mod ranges;
@@ -7,7 +8,7 @@ mod routing;
 mod transfers;
 
 use super::message::Peer;
-use super::retry::RETRY_INTERVAL;
+use super::outbox::RETRY_INTERVAL;
 use super::*;
 use crate::broker::frames::ForwardError;
 use crate::links::LinkVersion;
@@ -15,7 +16,7 @@ use bifro_core::client::Version;
 use bifro_core::ids::{NodeId, PublisherKey, RangeIdx, ReqId, Slot, TenantIdx};
 use bifro_core::message::{MessageView, QoS};
 use bifro_core::nodes::Nodes;
-use bifro_core::ports::{ClusterView, Matches, Origin, PortError, StoredWill, Via};
+use bifro_core::ports::{ClusterView, ErrandState, Matches, Origin, PortError, StoredErrand, Via};
 use bifro_core::round::Standing;
 use bifro_core::settings::{Quota, QuotaLimits, TenantSettings};
 use bifro_core::tenant::TenantCtx;
@@ -43,7 +44,8 @@ struct Recorder {
     connected: Option<Version>,
     is_repeated: bool,
     owns_inbox: bool,
-    has_will: bool,
+    has_inbox: bool,
+    errand: ErrandState,
     followed: u64,
     standing: Standing,
     slow_receiver: Option<Slot>,
@@ -62,15 +64,13 @@ fn describe(effect: Effect<'_>) -> String {
         Effect::CloseTakenOver(_) => "close: taken over".into(),
         Effect::AnswerOperator(ReqId(id), outcome) => format!("answer operator #{id}: {outcome:?}"),
         Effect::CloseUnanswered(_) => "close: unanswered".into(),
-        Effect::RemoveWill(_) => "remove will".into(),
-        Effect::RemoveHandedBack(_) => "remove handed back".into(),
         Effect::RangeSettled(token) => format!("settled {token}"),
-        Effect::WillDone(_) => "will done".into(),
+        Effect::ErrandDone(_) => "errand done".into(),
         Effect::Resume(_) => "resume".into(),
         Effect::Detach(departure) => format!("detach with {:?}", departure.state.received_qos2),
         Effect::Ask(ReqId(id), request) => match request {
             ServiceRequest::Matches { topic, .. } => format!("#{id} match {topic}"),
-            ServiceRequest::Group { group, .. } => format!("#{id} find group {}", group.name),
+            ServiceRequest::FinishErrand(_) => format!("#{id} delete errand"),
             ServiceRequest::Retain { message, .. } => format!("#{id} retain {}", text(message.payload())),
             ServiceRequest::Insert { message, origin, .. } => {
                 format!("#{id} insert {}{}", text(message.payload()), once(origin))
@@ -102,6 +102,9 @@ fn describe(effect: Effect<'_>) -> String {
 
 impl Driver for Recorder {
     fn apply(&mut self, effect: Effect<'_>) {
+        if matches!(effect, Effect::Ask(_, ServiceRequest::FinishErrand(_))) {
+            self.errand = ErrandState::Gone;
+        }
         self.effects.push(describe(effect));
     }
 
@@ -140,11 +143,17 @@ impl Driver for Recorder {
 
     fn qos2_publish(&self, _: Slot, token: PublishToken) -> Option<Qos2Publish> {
         let (inbox, packet_id) = ((RangeIdx(0), CONN), token.0 as u16);
-        Some(Qos2Publish { inbox, epoch: 1, packet_id, is_repeated: self.is_repeated, version: self.connected? })
+        self.has_inbox.then_some(Qos2Publish {
+            inbox,
+            epoch: 1,
+            packet_id,
+            is_repeated: self.is_repeated,
+            version: self.connected?,
+        })
     }
 
-    fn has_will(&self, _: StoredWill) -> bool {
-        self.has_will
+    fn errand_state(&self, _: StoredErrand) -> ErrandState {
+        self.errand
     }
 
     fn owns_inbox(&self, _: Slot) -> bool {
@@ -205,6 +214,7 @@ impl Bench {
                 are_ranges_led: true,
                 are_ranges_known: true,
                 has_earlier_release: false,
+                has_previous_release: false,
                 leads: &[],
                 leads_version: 0,
                 transfers: &[],
@@ -215,7 +225,8 @@ impl Bench {
             connected: Some(Version::V5),
             is_repeated: false,
             owns_inbox: true,
-            has_will: true,
+            has_inbox: true,
+            errand: ErrandState::Open,
             followed: 0,
             standing: Standing::Ready,
             slow_receiver: None,

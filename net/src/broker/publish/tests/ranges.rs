@@ -5,12 +5,12 @@ use super::*;
 use QoS::{AtLeastOnce, AtMostOnce};
 use bifro_core::ports::{GroupMatch, GroupName, Lead, Receiver};
 
-const HERE: Lead = Lead { node: Some(NodeIdx::HERE), announced_here: Some(0) };
+pub(super) const HERE: Lead = Lead { node: Some(NodeIdx::HERE), announced_here: Some(0) };
 const THERE: Lead = Lead { node: Some(NODE), announced_here: None };
-const NOBODY: Lead = Lead { node: None, announced_here: None };
+pub(super) const NOBODY: Lead = Lead { node: None, announced_here: None };
 
 impl Bench {
-    fn set_leads(&mut self, leads: &'static [Lead; 2]) {
+    pub(super) fn set_leads(&mut self, leads: &'static [Lead; 2]) {
         let cluster = &mut self.driver.cluster;
         (cluster.leads, cluster.are_ranges_led) = (leads, leads.iter().all(|lead| lead.node.is_some()));
         cluster.leads_version += 1;
@@ -40,33 +40,32 @@ fn a_publish_does_not_wait_for_a_range_that_it_does_not_match() {
 }
 
 #[test]
-fn only_qos_0_passes_a_range_without_a_leader() {
+fn a_range_without_a_leader_holds_back_no_other_receiver_and_collects_no_qos_0() {
     let mut bench = Bench::new(in_both_ranges());
     bench.set_leads(&[HERE, NOBODY]);
-    assert_eq!(bench.publish(1, AtLeastOnce), ["#2 match t"]);
-    assert_eq!(bench.matched(2, in_both_ranges()), NOTHING);
-    assert_eq!([bench.publish(2, AtLeastOnce), bench.wait(RETRY_INTERVAL)], [NOTHING; 2]);
-    assert_eq!(bench.publish(3, AtMostOnce), ["#4 insert m3"]);
-    assert_eq!(bench.router.metrics.publishes_unled.read(), 1);
-    assert!(!bench.router.can_resume(&bench.driver.cluster));
-    bench.set_leads(&[THERE, THERE]);
-    assert!(bench.router.can_resume(&bench.driver.cluster));
-    assert_eq!(bench.handle(Event::Timeout), ["#5 match t"]);
-    let forwarded = ["#6 node: forward m1", "#7 node: forward m2"];
-    assert_eq!(bench.matched(5, in_both_ranges()), forwarded);
+    assert_eq!([bench.publish(1, AtLeastOnce), bench.publish(2, AtLeastOnce)], [["#2 insert m1"], ["#4 insert m2"]]);
+    assert_eq!(bench.publish(3, AtMostOnce), ["#5 insert m3"]);
+    assert_eq!([bench.complete(2, Ok(())), bench.wait(RETRY_INTERVAL)], [NOTHING; 2]);
+    assert_eq!([bench.router.metrics.publishes_unled.read(), bench.router.metrics.outbox_messages.read()], [1, 2]);
+    bench.set_leads(&[HERE, THERE]);
+    let forwarded = ["#6 node: forward m1 to [RangeIdx(1)]", "#7 node: forward m2 to [RangeIdx(1)]"];
+    assert_eq!(bench.handle(Event::Timeout), forwarded);
+    assert_eq!(bench.reply(6, NodeReply::Done(Ok(()))), ["ack m1"]);
 }
 
 #[test]
-fn an_outdated_lookup_serves_no_message_that_came_after_its_start() {
+fn messages_leave_an_outbox_in_order_while_lookups_run_ahead() {
     let mut bench = Bench::new(in_inbox());
     bench.set_leads(&[HERE, NOBODY]);
-    assert_eq!(bench.publish(1, AtLeastOnce), ["#2 match t"]);
+    assert_eq!([bench.publish(1, AtLeastOnce), bench.publish(2, AtLeastOnce)], [NOTHING; 2]);
+    bench.driver.cached = None;
     bench.set_leads(&[HERE, HERE]);
-    assert_eq!([bench.publish(2, AtMostOnce), bench.publish(3, AtLeastOnce)], [NOTHING; 2]);
-    assert_eq!(bench.handle(Event::Outdated(ReqId(2))), NOTHING);
-    assert_eq!(bench.matched(2, Matches::default()), ["ack m1", "#4 match t"]);
-    assert_eq!(bench.handle(Event::Outdated(ReqId(4))), NOTHING);
-    assert_eq!(bench.matched(4, on_shard(0)), ["deliver m2", "deliver m3", "ack m3"]);
+    assert_eq!(bench.handle(Event::Timeout), ["#3 match t", "#4 match t"]);
+    assert_eq!(
+        [bench.matched(4, in_inbox()), bench.handle(Event::Timeout), bench.matched(3, in_inbox())],
+        [NOTHING; 3]
+    );
+    assert_eq!(bench.handle(Event::Timeout), ["#5 insert m1", "#6 insert m2"]);
 }
 
 #[test]
@@ -74,9 +73,7 @@ fn a_message_that_has_waited_for_a_leader_in_vain_is_not_kept() {
     let mut bench = Bench::new(in_inbox());
     bench.set_leads(&[HERE, NOBODY]);
     bench.publish(1, AtLeastOnce);
-    bench.matched(2, in_inbox());
-    assert_eq!(bench.wait(DEADLINE), ["refuse m1: Unavailable", "#3 match t"]);
-    assert_eq!(bench.matched(3, in_inbox()), NOTHING);
+    assert_eq!(bench.wait(DEADLINE), ["refuse m1: Unavailable"]);
     assert!(bench.router.is_idle() && bench.router.next_timeout().is_none());
 }
 
@@ -122,7 +119,7 @@ fn a_group_does_without_a_member_that_has_no_leader_unless_it_is_ordered_or_has_
         let group = GroupMatch { group, filter: "t".into(), members: members.into(), away: Vec::new() };
         Matches { groups: vec![Arc::new(group)], ..Matches::default() }
     };
-    let (delivered, waits) = (&["deliver m1 to member", "ack m1"][..], &["#2 match t"][..]);
+    let (delivered, waits) = (&["deliver m1 to member", "ack m1"][..], &NOTHING[..]);
     for (receivers, effects) in
         [(group(&[LIVE, INBOX]), delivered), (group(&[INBOX]), waits), (ordered(&[LIVE, INBOX]), waits)]
     {
@@ -140,24 +137,6 @@ fn a_node_that_declines_is_not_asked_again_for_its_other_members() {
     assert_eq!(bench.publish(1, AtLeastOnce), ["#2 node: forward m1"]);
     assert_eq!(bench.reply(2, NodeReply::Done(Err(ForwardError::NoMember))), NOTHING);
     assert_eq!(bench.wait(RETRY_INTERVAL), ["#3 node: forward m1"], "the members may have moved");
-}
-
-#[test]
-fn a_redelivery_waits_for_the_leader_of_its_only_member_for_as_long_as_it_takes() {
-    let mut bench = Bench::new(Matches::default());
-    bench.set_leads(&[HERE, NOBODY]);
-    let (message, name) = (view("m", AtLeastOnce).to_message(), GroupName { name: "g".into(), ordered: false });
-    bench.handle(Event::HandedBack(HandedBack {
-        tenant: TENANT,
-        filter: "t".into(),
-        group: name,
-        message,
-        stored: None,
-    }));
-    for id in 1..1_000 {
-        assert_eq!(bench.wait(Duration::from_secs(1)), [format!("#{id} find group g")]);
-        assert_eq!(bench.matched(id, group(&[INBOX])), NOTHING);
-    }
 }
 
 #[test]
@@ -199,20 +178,21 @@ fn only_the_ranges_that_have_missed_a_message_get_it_again() {
         assert_eq!(bench.publish(1, AtLeastOnce), ["deliver m1", "#2 node: forward m1"]);
         bench.handle(loss);
         bench.set_leads(&[THERE, HERE]);
-        assert_eq!([bench.publish(2, AtLeastOnce), bench.wait(RETRY_INTERVAL)], [NOTHING; 2]);
+        assert_eq!(bench.publish(2, AtLeastOnce), ["deliver m2", "#4 node: forward m2"]);
         assert_eq!(bench.reply(2, NodeReply::Done(Ok(()))), NOTHING);
-        let effects = ["#4 insert m1", "deliver m2", "#5 insert m2", "#6 node: forward m2"];
+        let effects = ["#5 insert m1", "#6 insert m2"];
         assert_eq!(bench.wait(RETRY_INTERVAL), effects);
-        assert_eq!(bench.complete(4, Ok(())), ["ack m1"]);
+        assert_eq!(bench.complete(5, Ok(())), ["ack m1"]);
     }
 }
 
 #[test]
-fn a_retry_goes_to_all_if_other_receivers_may_have_missed_it_or_routes_name_no_ranges() {
+fn a_retry_goes_to_all_if_an_older_node_cannot_tell_its_destinations_apart() {
     for (nodes, has_earlier_release) in [(vec![NODE], false), (Vec::new(), true)] {
         let mut bench = Bench::new(Matches { nodes, ..in_both_ranges() });
         bench.set_leads(&[HERE, THERE]);
         bench.driver.cluster.has_earlier_release = has_earlier_release;
+        bench.driver.cluster.has_previous_release = true;
         bench.publish(1, AtLeastOnce);
         bench.complete(2, Ok(()));
         bench.handle(Event::LinkDown(Via::To(NODE)));

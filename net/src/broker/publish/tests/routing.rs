@@ -2,7 +2,6 @@
 
 use super::*;
 use QoS::{AtLeastOnce, AtMostOnce};
-use bifro_core::client::{ClientInfo, Transport};
 
 #[test]
 fn a_publish_to_this_shard_is_answered_at_once_and_leaves_nothing() {
@@ -78,7 +77,7 @@ fn a_lookup_serves_only_qos_0_unless_all_ranges_are_known_at_its_start_and_its_e
         let again = 3 + u64::from(at_start);
         assert_eq!(effects, ["deliver m1", &format!("#{again} match t")]);
         assert_eq!(bench.matched(again, on_shard(0)), ["deliver m2", "ack m2"]);
-        assert!(bench.router.is_idle() && !bench.router.has_stalled());
+        assert!(bench.router.is_idle());
     }
 }
 
@@ -113,55 +112,6 @@ fn a_barrier_goes_only_where_qos_0_has_just_gone_and_where_it_is_understood() {
     assert!(bench.router.is_idle() && !bench.router.has_line(PublisherKey(1)));
 }
 
-impl Bench {
-    fn will(&mut self, qos: QoS, stored: Option<StoredWill>) -> Vec<String> {
-        let (tenant, user, client_id, rules) = ("t".into(), "".into(), "c".into(), [].into());
-        let (version, transport) = (Version::V5, Transport::Tcp);
-        let client =
-            &Arc::new(ClientInfo { tenant, user, client_id, version, transport, peer: None, rules, expires_at: None });
-        self.handle(Event::Will {
-            tenant: TENANT,
-            view: &view("w", qos),
-            client,
-            of: stored.map_or(WillOf::Deleted, WillOf::Session),
-        })
-    }
-}
-
-const STORED: Option<StoredWill> = Some(StoredWill { inbox: (RangeIdx(0), CONN), epoch: 1 });
-
-#[test]
-fn a_will_of_qos_0_waits_until_all_ranges_are_known_and_is_dropped_if_its_session_has_withdrawn_it() {
-    for (stored, effects) in [(None, &["#3 insert w"][..]), (STORED, &[])] {
-        let mut bench = Bench::new(in_inbox());
-        bench.driver.cluster.are_ranges_known = false;
-        assert_eq!(bench.will(AtMostOnce, stored), NOTHING);
-        assert!(bench.router.may_have_wills(), "a shard that stops waits for it");
-        (bench.driver.cluster.are_ranges_known, bench.driver.has_will) = (true, false);
-        assert_eq!(bench.wait(RETRY_INTERVAL), ["#1 match t"]);
-        assert_eq!(bench.matched(1, in_inbox()), effects);
-    }
-}
-
-#[test]
-fn a_will_of_qos_1_is_retried_however_long_it_waits_and_stays_stored_until_then() {
-    for has_will in [true, false] {
-        let mut bench = Bench::new(in_inbox());
-        assert_eq!(bench.will(AtLeastOnce, STORED), ["#2 insert w"]);
-        bench.driver.cluster.are_ranges_known = false;
-        assert_eq!(bench.complete(2, Err(PortError::Unavailable)), NOTHING);
-        assert_eq!([bench.wait(RETRY_INTERVAL), bench.wait(3 * DEADLINE)], [NOTHING; 2]);
-        (bench.driver.cluster.are_ranges_known, bench.driver.has_will) = (true, has_will);
-        assert_eq!(bench.handle(Event::Timeout), ["#3 match t"]);
-        let mut effects = bench.matched(3, in_inbox());
-        if has_will {
-            assert_eq!(effects, ["#4 insert w"]);
-            effects = bench.complete(4, Ok(()));
-        }
-        assert_eq!(effects, ["remove will"]);
-    }
-}
-
 #[test]
 fn lost_forwards_are_retried_in_order_and_before_newer_publishes() {
     for loss in [Event::LinkDown(Via::To(NODE)), Event::LeaderLost(NODE, None)] {
@@ -177,13 +127,12 @@ fn lost_forwards_are_retried_in_order_and_before_newer_publishes() {
 }
 
 #[test]
-fn a_retry_that_waits_for_another_part_holds_later_publishes_until_it_expires() {
+fn a_missed_part_is_sent_again_while_another_is_still_open() {
     let mut bench = Bench::new(Matches { nodes: vec![NODE], ..in_inbox() });
     assert_eq!(bench.publish(1, AtLeastOnce), ["#2 insert m1", "#3 node: forward m1"]);
     assert_eq!(bench.handle(Event::LeaderLost(NodeIdx::HERE, Some(RangeIdx(1)))), NOTHING);
-    assert_eq!(bench.wait(DEADLINE / 2), NOTHING);
-    assert_eq!(bench.publish(2, AtLeastOnce), NOTHING);
-    assert_eq!(bench.wait(DEADLINE / 2), ["refuse m1: Unavailable", "#5 insert m2", "#6 node: forward m2"]);
+    assert_eq!(bench.publish(2, AtLeastOnce), ["#5 node: forward m2"]);
+    assert_eq!(bench.wait(RETRY_INTERVAL), ["#6 insert m1", "#7 insert m2"]);
 }
 
 #[test]
@@ -208,11 +157,13 @@ fn a_dead_node_is_waited_for_only_if_its_sessions_go_on() {
 }
 
 #[test]
-fn a_full_link_drops_qos_0_and_refuses_qos_1() {
+fn a_full_link_drops_qos_0_and_delays_qos_1() {
     let mut bench = Bench::new(on_node());
     bench.driver.link.is_full = true;
     assert_eq!(bench.publish(1, AtMostOnce), NOTHING);
-    assert_eq!(bench.publish(2, AtLeastOnce), ["refuse m2: Unavailable"]);
+    assert_eq!(bench.publish(2, AtLeastOnce), NOTHING);
+    bench.driver.link.is_full = false;
+    assert_eq!(bench.wait(RETRY_INTERVAL), ["#2 node: forward m2"]);
 }
 
 #[test]

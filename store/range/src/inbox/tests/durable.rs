@@ -45,6 +45,8 @@ pub(super) struct Kept {
     /// Pushed to live owners and not committed.
     pub(super) pushed: BTreeMap<String, Vec<InboxMessage>>,
     pub(super) fetches: u32,
+    /// Those that the table has begun.
+    errands: Vec<bifro_core::ports::StoredErrand>,
 }
 
 impl Kept {
@@ -58,6 +60,7 @@ impl Kept {
             owners: BTreeMap::new(),
             pushed: BTreeMap::new(),
             fetches: 0,
+            errands: vec![],
         }
     }
 
@@ -99,6 +102,14 @@ impl Kept {
         lines
     }
 
+    /// The receivers have all errands so far.
+    pub(super) fn finish_errands(&mut self) -> Vec<String> {
+        let errands = core::mem::take(&mut self.errands);
+        self.run(|kept, effects| {
+            errands.into_iter().for_each(|it| assert!(kept.table.finish_errand(kept.now, it, effects)))
+        })
+    }
+
     /// Confirms routes, records the answers to clients, writes the changes, and then serves fetches.
     fn carry_out(&mut self, effects: Vec<InboxEffect>) {
         let (mut more, mut fetches) = (vec![], vec![]);
@@ -118,6 +129,9 @@ impl Kept {
                     let owner = OwnerRef { inbox: attached.inbox.expect("a place").1, epoch: attached.epoch };
                     self.owners.insert(name(to.req.0 as u32), owner);
                 }
+                InboxEffect::WillDue { stored: Some(stored), .. }
+                | InboxEffect::OwnerLost { stored, .. }
+                | InboxEffect::Redeliver { stored, .. } => self.errands.push(stored),
                 InboxEffect::Fetch { inbox, from, to } => fetches.push((inbox, from, to)),
                 _ => {}
             }
@@ -357,6 +371,7 @@ fn a_session_that_had_an_owner_goes_on_as_if_the_connection_had_broken_at_the_st
     };
     assert!(timeout(&mut kept, 1_004).is_empty());
     assert_eq!(timeout(&mut kept, 1_005), ["will of : will"]);
+    kept.finish_errands();
     let (mut kept, _) = kept.recovered();
     assert!(timeout(&mut kept, 1_099).is_empty(), "the will is published once");
     assert_eq!(timeout(&mut kept, 1_100), ["event mqtt_session_stop"]);
@@ -373,6 +388,7 @@ fn an_inbox_for_a_will_alone_outlives_the_process_and_is_no_session() {
     assert_eq!(kept.table.totals().inboxes, 0);
     let (mut next, _) = kept.recovered();
     assert_eq!(next.run(|kept, effects| kept.table.handle_timeout(kept.now, effects)), ["will of : will"]);
+    next.finish_errands();
     assert_eq!(next.kinds(), [1], "it is published once");
     assert_eq!(kept.attach(1, false), ["attached present=false"], "there is nothing to go on with");
     kept.attach_with(1, terms);

@@ -170,9 +170,6 @@ fn the_will_of_a_connection_whose_session_was_discarded_under_it_is_published() 
     inbox.attach(2, &ann, true);
     let lines = inbox.run(|this, effects| this.table.detach(this.now, TO, old, &ann, with_will(9, 9), effects));
     assert_eq!(lines, ["will of ann: will", "detached"]);
-    inbox.table.is_replicated = true;
-    let lines = inbox.run(|this, effects| this.table.detach(this.now, TO, old, &ann, with_will(9, 9), effects));
-    assert_eq!(lines, ["detached"], "in a cluster it may have been published when its owner counted as lost");
 }
 
 #[test]

@@ -107,6 +107,8 @@ fn line(effect: &InboxEffect) -> String {
         InboxEffect::Mark { route, is_away, .. } => format!("mark {} away={is_away}", route.filter),
         InboxEffect::WillDue { client, will, .. } => format!("will of {}: {}", client.user, text(will)),
         InboxEffect::Redeliver { route, message, .. } => format!("redeliver {} {}", route.filter, text(message)),
+        InboxEffect::OwnerLost { connection, .. } => format!("report {connection:?}"),
+        InboxEffect::AskAgain { .. } => "ask again".into(),
         InboxEffect::Behind { .. } => "behind".into(),
         InboxEffect::CaughtUp { to } => format!("{} go on", to.len()),
         InboxEffect::Event(event) => format!("event {}", event.kind.name()),

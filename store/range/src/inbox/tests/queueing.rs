@@ -320,11 +320,17 @@ fn a_group_member_whose_session_ends_gives_back_what_others_may_still_get() {
     inbox.insert(&message("q0", AT_MOST_ONCE));
     inbox.insert(&message_with("expired", AT_LEAST_ONCE, Some(at(9)), PublisherKey(1)));
     let lines = inbox.timeout(60);
-    let expected = ["remove route a/b", "redeliver a/b q1 sent", "redeliver a/b q2", "event mqtt_session_stop"];
+    let expected = [
+        "remove route a/b",
+        "event pub_dist_error",
+        "redeliver a/b q1 sent",
+        "redeliver a/b q2",
+        "event mqtt_session_stop",
+    ];
     assert_eq!(lines, expected);
     for seq in [0, 2].map(InboxSeq) {
-        let stored = bifro_core::ports::StoredMessage { inbox: (RangeIdx(0), inbox.owner().inbox), seq };
-        inbox.table.remove_handed_back(stored);
+        let stored = inbox.table.errands_of(inbox.owner().inbox)(bifro_core::ports::ErrandKind::HandBack(seq), false);
+        assert!(inbox.table.finish_errand(at(60), stored, &mut vec![]));
     }
     assert!(inbox.timeout(61).is_empty());
     inbox.assert_nothing_used();

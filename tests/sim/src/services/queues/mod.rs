@@ -15,6 +15,7 @@ use crate::queue::Moment;
 use bifro_core::admin::{Reply, ServedPartitions, StoreCommand};
 use bifro_core::client::ClientInfo;
 use bifro_core::ids::{ShardId, Slot};
+use bifro_core::ports::ConnectionId;
 use bifro_core::queue::{
     LogKind, PartitionId, PartitionOp, PartitionOutcome, PartitionReport, Position, QueueSelector, Share, Terms,
 };
@@ -131,6 +132,10 @@ impl QueueHooks for NoPresence {
     }
 
     fn presence(&self, _client: &ClientInfo, _conn: (ShardId, Slot), _end: Option<Closed>) -> (String, Vec<u8>) {
+        unreachable!("the queue takes no presence events")
+    }
+
+    fn loss(&self, _client: &ClientInfo, _connection: ConnectionId) -> (String, Vec<u8>) {
         unreachable!("the queue takes no presence events")
     }
 }

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::limits::{REMOVAL_PAUSE, REMOVED_PER_STEP_MAX};
-use bifro_core::ports::StoredMessage;
+use bifro_core::ports::ErrandKind;
 
 const STEP: u64 = REMOVED_PER_STEP_MAX as u64;
 
@@ -54,9 +54,9 @@ fn another_process_removes_the_rest_and_gives_it_to_nobody() {
     assert_eq!(kept.tenant.quota.used(Resource::TotalPersistentSubscriptions), 0);
 }
 
-/// [MQTT5-3.1.2-8]
+/// The table has published the stored will before it let the next connection in.
 #[test]
-fn the_will_of_a_connection_whose_large_session_was_discarded_is_due() {
+fn a_late_detach_from_a_discarded_session_does_not_repeat_its_will() {
     let mut kept = large();
     kept.attach(1, false);
     let owner = kept.owner(1).expect("it is attached");
@@ -64,7 +64,7 @@ fn the_will_of_a_connection_whose_large_session_was_discarded_is_due() {
     let lines = kept.run(|kept, effects| {
         kept.table.detach(kept.now, TO, owner, &client(&name(1)), with_will(9, 100), effects);
     });
-    assert_eq!(lines, ["will of : will", "detached"]);
+    assert_eq!(lines, ["detached"]);
 }
 
 /// A member of a group whose session has just ended with these messages, and the lines about them.
@@ -87,7 +87,8 @@ fn offers(numbers: core::ops::Range<u64>) -> Vec<String> {
 /// Other members have taken these messages. Returns what the next step does.
 fn taken(kept: &mut Kept, slot: Slot, numbers: core::ops::Range<u64>) -> Vec<String> {
     for seq in numbers.map(InboxSeq) {
-        kept.run(|kept, _| kept.table.remove_handed_back(StoredMessage { inbox: (RangeIdx(0), slot), seq }));
+        let errand = kept.table.errands_of(slot)(ErrandKind::HandBack(seq), false);
+        kept.run(|kept, effects| assert!(kept.table.finish_errand(kept.now, errand, effects)));
     }
     kept.now = kept.now + REMOVAL_PAUSE;
     kept.run(|kept, effects| kept.table.handle_timeout(kept.now, effects))
@@ -113,10 +114,29 @@ fn the_next_process_hands_back_what_no_member_has_taken() {
 
 /// [MQTT5-4.8.2-5]
 #[test]
-fn a_qos_2_message_is_not_handed_back_twice() {
+fn a_qos_2_message_is_handed_back_again_under_its_number_and_as_a_repetition() {
     let (mut kept, slot, lines) = ended_member(QoS::ExactlyOnce, 4);
     assert_eq!(lines, offers(0..2));
     taken(&mut kept, slot, 0..1);
-    let (mut kept, _) = kept.recovered();
-    assert_eq!(taken(&mut kept, slot, 0..0), ["event pub_dist_error", "redeliver a/b 2", "redeliver a/b 3"]);
+    let (mut next, _) = kept.recovered();
+    assert_eq!(taken(&mut next, slot, 0..0), offers(1..3));
+    assert_eq!(next.errands[0].origin(), kept.errands[1].origin());
+    assert_eq!([kept.errands[1], next.errands[0], next.errands[1]].map(|it| it.is_repeated), [false, true, false]);
+    assert_eq!(taken(&mut next, slot, 0..0), offers(0..0), "the batch is on offer");
+}
+
+#[test]
+fn a_message_that_a_member_may_not_read_goes_back_to_its_group_even_after_a_crash() {
+    let mut kept = Kept::new();
+    kept.attach(1, false);
+    kept.subscribe(1, "$share/g/a/b", QOS2);
+    (0..2).for_each(|n| drop(kept.insert(&format!("{n}"), QoS::ExactlyOnce, None)));
+    let owner = kept.owner(1).expect("it is attached");
+    for _repeated in 0..2 {
+        kept.run(|kept, effects| kept.table.hand_back(kept.now, owner, &[InboxSeq(1)], effects));
+    }
+    let (mut next, _) = kept.recovered();
+    assert_eq!(taken(&mut next, owner.inbox, 0..0), offers(1..2));
+    next.finish_errands();
+    assert_eq!((next.table.totals().messages, next.table.totals().inboxes), (1, 1));
 }

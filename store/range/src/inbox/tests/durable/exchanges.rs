@@ -49,8 +49,9 @@ fn who_was_to_give_a_publish_to_a_member_without_a_session_is_known_until_it_is_
         let inbox = (RangeIdx(0), owner.inbox);
         Origin { inbox, epoch: owner.epoch, group, attempt, ..origin(packet_id) }
     };
-    let give =
-        |kept: &mut Kept, origin, nonce| kept.run(|kept, effects| kept.table.note_given(TO, origin, nonce, effects));
+    let give = |kept: &mut Kept, origin, nonce| {
+        kept.run(|kept, effects| kept.table.note_given(kept.now, TO, origin, nonce, effects))
+    };
     let inquire = |kept: &mut Kept, origin| kept.run(|kept, effects| kept.table.inquire(kept.now, TO, origin, effects));
     for (origin, nonce) in [(of(5, 9, 1), 70), (of(5, 8, 1), 70), (of(5, 9, 1), 71), (of(6, 9, 1), 72)] {
         assert_eq!(give(&mut kept, origin, nonce), ["done: Ok(())"]);
@@ -125,4 +126,25 @@ fn a_connection_that_replaces_an_attached_one_does_not_publish_again_after_pubre
         panic!("nothing is pushed again: {effects:?}");
     };
     assert_eq!(attached.in_flight.iter().map(|sent| sent.released).collect::<Vec<_>>(), [true, false]);
+}
+
+#[test]
+fn the_notes_of_a_numbered_message_outlive_a_leader_but_not_their_age() {
+    let mut kept = Kept::new();
+    kept.attach(1, false);
+    kept.subscribe(1, "a/b", QOS2);
+    let number = Origin::numbered(Some(RangeIdx(0)), 1, [1, 2, 3]);
+    kept.insert("m", QoS::ExactlyOnce, Some(number));
+    kept.run(|kept, effects| kept.table.note_given(kept.now, TO, Origin { group: 5, ..number }, 77, effects));
+    let (mut next, again) = (kept.recovered().0, Origin { epoch: 2, ..number });
+    assert_eq!(
+        next.run(|kept, effects| kept.table.inquire(kept.now, TO, again, effects)),
+        ["found [], given [(5, 77)]"]
+    );
+    let mut next = next.recovered().0;
+    next.insert("m", QoS::ExactlyOnce, Some(again));
+    assert_eq!(next.table.totals().messages, 1);
+    next.run(|kept, effects| kept.table.forget(kept.now, TO, again, false, effects));
+    kept.now = kept.now + 2 * bifro_core::timing::NUMBERS_KEPT_FOR;
+    assert_eq!([&kept, &next, &kept.recovered().0].map(|it| it.kinds().contains(&8)), [true, false, false]);
 }

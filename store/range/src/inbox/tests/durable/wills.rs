@@ -1,72 +1,99 @@
-//! Wills in a replicated range: they stay in their sessions until they are published.
+//! Wills stay in their sessions until they are published, and the next connection waits for that.
 
 use super::*;
-use bifro_core::ports::StoredWill;
-use bifro_core::timing::REATTACH_WITHIN;
+use crate::inbox::{Applicant, Arrival};
+use bifro_core::ports::{ConnectionId, ErrandState};
+use bifro_core::timing::{ENDING_WAIT_MAX, REATTACH_WITHIN};
 
 const WILL: [&str; 1] = ["will of : will"];
+const FIRST: ConnectionId =
+    ConnectionId { nonce: u64::MAX, shard: ShardId(u16::MAX), slot: Slot { index: u32::MAX - 1, generation: 7 } };
+const SECOND: ConnectionId = ConnectionId { nonce: 2, ..FIRST };
 
-fn timeout(kept: &mut Kept) -> Vec<String> {
+fn after(kept: &mut Kept, time: Duration) -> Vec<String> {
+    kept.now = kept.now + time;
     kept.run(|kept, effects| kept.table.handle_timeout(kept.now, effects))
 }
 
-fn take(kept: &mut Kept, will: StoredWill) -> bool {
-    let has_will = kept.table.has_will(will);
-    kept.run(|kept, effects| kept.table.remove_will(kept.now, will, effects));
-    has_will
-}
-
 fn next_leader(kept: &Kept) -> Kept {
-    kept.loaded(Some(InboxSeq(1 << 40))).0
+    let mut next = kept.loaded(Some(InboxSeq(kept.table.leadership + (1 << 40)))).0;
+    next.table.expect_owners(next.now);
+    next
 }
 
-/// A leader that has waited in vain for the owner of a session, and the will that is due now.
-fn with_due_will(expiry_s: u32) -> (Kept, StoredWill) {
-    let mut kept = Kept::new();
-    let will = FutureWill { delay: Duration::ZERO, expiry: None, message: message("will", QoS::AtLeastOnce) };
-    kept.attach_with(1, AttachTerms { clean_start: true, expiry_s, will: Some(will) });
-    let OwnerRef { inbox, epoch } = kept.owner(1).expect("attached");
-    let mut kept = next_leader(&kept);
-    kept.table.expect_owners(kept.now);
-    kept.now = kept.now + REATTACH_WITHIN;
-    assert_eq!(timeout(&mut kept), WILL);
-    (kept, StoredWill { inbox: (RangeIdx(0), inbox), epoch: epoch as u32 })
+fn connected(expiry_s: u32, delay_s: u64, is_reported: bool) -> Kept {
+    let (mut kept, message) = (Kept::new(), message("will", QoS::AtLeastOnce));
+    let will = Some(FutureWill { delay: Duration::from_secs(delay_s), expiry: None, message });
+    let (terms, first) =
+        (AttachTerms { clean_start: true, expiry_s, will }, Applicant { conn: conn(1), id: Some(FIRST), is_reported });
+    kept.run(|kept, effects| kept.table.attach(kept.now, TO, first, &client(&name(1)), &kept.tenant, terms, effects));
+    kept
+}
+
+/// `None` if the connection may attach. `runs` is about the process of the first connection.
+fn arrive(kept: &mut Kept, id: ConnectionId, is_clean: bool, runs: bool) -> Option<Vec<String>> {
+    let (arrival, mut is_admitted) = (Arrival { to: TO, connection: Some(id), is_clean, runs: &|_| runs }, false);
+    let lines =
+        kept.run(|kept, out| is_admitted = kept.table.admit(kept.now, &kept.tenant, &client(&name(1)), &arrival, out));
+    (!is_admitted).then_some(lines)
 }
 
 #[test]
-fn the_next_leader_publishes_a_will_unless_it_was_taken() {
+fn the_next_leader_or_process_repeats_a_will_until_it_is_finished() {
     for expiry_s in [0, 100] {
-        let (mut kept, will) = with_due_will(expiry_s);
-        assert_eq!(timeout(&mut next_leader(&kept)), WILL);
-        assert!(take(&mut kept, will) && !take(&mut kept, will));
-        assert!(timeout(&mut next_leader(&kept)).is_empty());
-    }
-}
-
-#[test]
-fn a_session_outlives_its_expiry_until_its_will_is_taken() {
-    let (mut kept, will) = with_due_will(100);
-    kept.now = at(1_000);
-    assert!(timeout(&mut kept).is_empty() && kept.table.next_timeout().is_none());
-    assert!(take(&mut kept, will));
-    assert_eq!(kept.kinds(), [1]);
-}
-
-#[test]
-fn a_new_connection_withdraws_a_will_that_waits() {
-    let connects: [fn(&mut Kept) -> Vec<String>; 3] = [
-        |kept| kept.attach(1, false),
-        |kept| kept.attach(1, true),
-        |kept| {
-            let tenant = kept.tenant.clone();
-            kept.run(|kept, effects| kept.table.discard(kept.now, TO, Some(&tenant), &client(&name(1)), effects))
-        },
-    ];
-    for connect in connects {
-        for expiry_s in [0, 100] {
-            let (mut kept, will) = with_due_will(expiry_s);
-            assert!(!connect(&mut kept).iter().any(|line| line == WILL[0]));
-            assert!(!take(&mut kept, will));
+        let mut kept = next_leader(&connected(expiry_s, 0, false));
+        assert_eq!(after(&mut kept, REATTACH_WITHIN), WILL);
+        let first = kept.errands[0];
+        for mut next in [next_leader(&kept), kept.recovered().0] {
+            assert_eq!(after(&mut next, Duration::ZERO), WILL);
+            assert_eq!((first.is_repeated, next.errands[0].is_repeated), (false, true));
+            assert_eq!(next.errands[0].origin().inbox, first.origin().inbox);
+            assert_eq!(next.table.errand_state(first), ErrandState::Gone);
         }
+        assert!(after(&mut kept, Duration::from_secs(1_000)).is_empty(), "the session outlives its expiry");
+        kept.finish_errands();
+        assert_eq!(kept.kinds(), [1]);
     }
+}
+
+#[test]
+fn a_new_connection_waits_for_the_will_of_a_lost_one_but_not_for_its_own() {
+    for (expiry_s, is_clean) in [(0, true), (100, true), (100, false)] {
+        let mut kept = next_leader(&connected(expiry_s, 0, false));
+        assert_eq!(arrive(&mut kept, FIRST, is_clean, true), None);
+        assert_eq!(arrive(&mut kept, SECOND, is_clean, false).unwrap(), WILL);
+        assert_eq!(kept.table.errand_state(kept.errands[0]), ErrandState::Awaited(kept.now));
+        assert_eq!(kept.finish_errands(), ["ask again"]);
+        assert_eq!(arrive(&mut kept, SECOND, is_clean, false), None);
+    }
+}
+
+#[test]
+fn a_connection_that_may_be_alive_has_a_moment_to_detach_without_its_will() {
+    let [mut silent, mut polite] = [(); 2].map(|()| connected(100, 0, false));
+    for kept in [&mut silent, &mut polite] {
+        assert_eq!(arrive(kept, SECOND, false, true).unwrap(), ["lost 1"]);
+    }
+    assert_eq!(after(&mut silent, ENDING_WAIT_MAX), WILL);
+    polite.detach(1, 100);
+    assert_eq!((arrive(&mut polite, SECOND, false, true), polite.errands), (None, vec![]));
+}
+
+/// [MQTT5-3.1.3-9]
+#[test]
+fn only_a_clean_start_ends_the_delay_of_a_will() {
+    let mut kept = connected(100, 50, false).recovered().0;
+    assert_eq!(arrive(&mut kept, SECOND, false, false), None);
+    assert_eq!(arrive(&mut kept, SECOND, true, false).unwrap(), WILL);
+}
+
+#[test]
+fn a_lost_connection_is_reported_by_its_name_through_any_crashes_and_before_its_will() {
+    let mut kept = connected(100, 0, true);
+    for _crash in 0..2 {
+        kept = kept.recovered().0;
+        assert_eq!(after(&mut kept, Duration::ZERO), [format!("report {FIRST:?}")]);
+    }
+    assert_eq!(kept.finish_errands(), WILL);
+    assert_eq!(after(&mut kept.recovered().0, Duration::ZERO), WILL);
 }

@@ -1,0 +1,69 @@
+//! Messages that a range publishes itself, and stores until their receivers have them.
+
+use super::Origin;
+use crate::ids::{InboxSeq, RangeIdx, ShardId, Slot};
+use crate::time::Instant;
+
+/// An errand in a session of a range on this shard.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct StoredErrand {
+    /// The session.
+    pub inbox: (RangeIdx, Slot),
+    /// Which of its errands.
+    pub kind: ErrandKind,
+    /// Greater for each later leader of the range.
+    pub leadership: u64,
+    /// It outlives this process.
+    pub is_durable: bool,
+    /// An earlier leader or process may have sent it.
+    pub is_repeated: bool,
+}
+
+/// What a session has to publish.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ErrandKind {
+    /// The will of the connection with this epoch.
+    Will(u64),
+    /// The presence event which says that the connection with this epoch is lost.
+    Loss(u64),
+    /// The queued message at this place, for another member of its group.
+    HandBack(InboxSeq),
+}
+
+impl StoredErrand {
+    /// Its number comes from its record, so every leader finds the same.
+    #[must_use]
+    pub fn origin(&self) -> Origin {
+        let (kind, number) = match self.kind {
+            ErrandKind::Will(epoch) => (0, epoch),
+            ErrandKind::Loss(epoch) => (1, epoch),
+            ErrandKind::HandBack(seq) => (2, seq.0),
+        };
+        let (range, Slot { index, generation }) = self.inbox;
+        Origin::numbered(Some(range), self.leadership, [u64::from(index) << 32 | u64::from(generation), kind, number])
+    }
+}
+
+/// What a range says about one of its errands.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ErrandState {
+    /// It is to be published.
+    Open,
+    /// A planned change of leader waits for it.
+    Urgent,
+    /// The client's next connection has waited for it since then.
+    Awaited(Instant),
+    /// It is finished, or belongs to the next leader.
+    Gone,
+}
+
+/// Names a connection in the whole cluster, for all time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ConnectionId {
+    /// The nonce of its process.
+    pub nonce: u64,
+    /// Its shard there.
+    pub shard: ShardId,
+    /// Its slot there.
+    pub slot: Slot,
+}

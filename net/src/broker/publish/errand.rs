@@ -1,0 +1,151 @@
+//! An *errand* is a message that the broker publishes itself: a will, a presence event, or a message that a member of a
+//! group has [handed back](super::redelivery). Nobody would repeat it, so it has no deadline.
+//!
+//! Most errands belong to a range that this shard leads, which stores them until they are done. If the leadership ends
+//! first, the next leader begins again, with the same [number](super::numbered).
+
+use super::event::Awaited;
+use super::outbox::Destination;
+use super::pending::{Ack, Waiter};
+use super::routing::{Publish, Scope};
+use super::{Driver, Effect, Router, ServiceRequest};
+use bifro_core::client::Client;
+use bifro_core::event::{Event as Report, EventKind};
+use bifro_core::ids::{NodeIdx, PublisherKey, ReqId, Slot, TenantIdx};
+use bifro_core::message::{Message, MessageView};
+use bifro_core::ports::{ErrandState, PortError, StoredErrand};
+use bifro_core::time::Instant;
+use bifro_core::timing::WILL_AWAITED_MAX;
+use std::sync::Arc;
+
+/// Who is told when an errand is over.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Principal {
+    /// A closed connection of this shard, whose client id waits for it.
+    Connection(Slot),
+    Range(StoredErrand),
+    Nobody,
+}
+
+/// What an errand delivers.
+#[derive(Debug)]
+pub(super) enum Purpose {
+    /// The will or a presence event of this client.
+    Announce(Client),
+    /// A message for one group, and since when that refuses it.
+    HandBack(Destination, Option<Instant>),
+}
+
+#[derive(Debug)]
+pub(super) struct Errand {
+    pub(super) tenant: TenantIdx,
+    pub(super) message: Arc<Message>,
+    pub(super) principal: Principal,
+    pub(super) purpose: Purpose,
+}
+
+impl Errand {
+    pub(super) const fn stored(&self) -> Option<StoredErrand> {
+        if let Principal::Range(stored) = self.principal { Some(stored) } else { None }
+    }
+
+    pub(super) fn state(&self, driver: &impl Driver) -> ErrandState {
+        self.stored().map_or(ErrandState::Open, |stored| driver.errand_state(stored))
+    }
+
+    /// Whether all nodes take this one for the leader of its range.
+    pub(super) fn is_led_here(&self, driver: &impl Driver) -> bool {
+        self.stored().is_none_or(|stored| driver.cluster().lead(stored.inbox.0).node == Some(NodeIdx::HERE))
+    }
+
+    /// Whether its range no longer wants it. A will keeps its client out, which must not last as long as an outage.
+    pub(super) fn is_abandoned(&self, driver: &impl Driver) -> bool {
+        match self.state(driver) {
+            ErrandState::Gone => true,
+            ErrandState::Awaited(since) if driver.now().since(since) >= WILL_AWAITED_MAX => {
+                driver.cluster().has_lost_leader() || !driver.cluster().are_receivers_known()
+            }
+            ErrandState::Open | ErrandState::Urgent | ErrandState::Awaited(_) => false,
+        }
+    }
+}
+
+impl Router {
+    /// Enters an errand as a publish with one part.
+    pub(super) fn begin_errand(&mut self, errand: Errand, driver: &mut impl Driver) -> ReqId {
+        let id = self.enter(Waiter::Errand, None, driver);
+        let kept = Some((errand.tenant, errand.message.clone()));
+        self.pending.entry(id).and_modify(|pending| pending.kept = kept);
+        if let Some(stored) = errand.stored() {
+            self.number_stored(id, stored, errand.message.qos(), driver);
+        }
+        self.errands.insert(id, errand);
+        id
+    }
+
+    /// Routes a will or a presence event, and retains it if it asks for that.
+    pub(super) fn announce(
+        &mut self,
+        tenant: TenantIdx,
+        view: &MessageView<'_>,
+        client: &Client,
+        principal: Principal,
+        driver: &mut impl Driver,
+    ) {
+        let (message, purpose) = (view.to_message(), Purpose::Announce(client.clone()));
+        let id = self.begin_errand(Errand { tenant, message: message.clone(), principal, purpose }, driver);
+        let mut publish = Publish { tenant, view, owned: Some(message), ack: Ack::Pending(id) };
+        if view.retain {
+            self.retain(&mut publish, &Scope::Errand, client, driver);
+        } else {
+            self.submit(&mut publish, &Scope::Errand, driver);
+        }
+    }
+
+    /// Has the range of an errand delete it. Returns false if none has it. Otherwise the answer completes `part`.
+    pub(super) fn unstore(&mut self, id: ReqId, part: Option<ReqId>, driver: &mut impl Driver) -> bool {
+        let errand = self.errands.get(&id).filter(|errand| errand.state(driver) != ErrandState::Gone);
+        let Some(stored) = errand.and_then(Errand::stored) else { return false };
+        let req = driver.next_id();
+        self.requests.extend(part.map(|id| (req, Awaited::Part(id))));
+        driver.apply(Effect::Ask(req, ServiceRequest::FinishErrand(stored)));
+        true
+    }
+
+    pub(super) fn finish_errand(&mut self, id: ReqId, result: Result<(), PortError>, driver: &mut impl Driver) {
+        match result {
+            Ok(()) => {}
+            Err(PortError::Unavailable | PortError::NotOwner) => {
+                self.report_dropped(id, "some receivers cannot be reached; check that all ranges have leaders", driver);
+            }
+            Err(_) => self.report_dropped(id, "a receiver has no room for it; check the quotas and disks", driver),
+        }
+        self.unstore(id, None, driver);
+        let Some(errand) = self.errands.remove(&id) else { return };
+        if let Principal::Connection(conn) = errand.principal {
+            driver.apply(Effect::ErrandDone(conn));
+        }
+        if let Purpose::HandBack(group, _) = errand.purpose {
+            self.redeliveries.finish(driver.now(), group, &errand.message);
+        }
+    }
+
+    /// Counts and reports an errand that has failed, unless the next leader takes it over.
+    pub(super) fn report_dropped(&self, id: ReqId, why: &str, driver: &mut impl Driver) {
+        let Some(errand) = self.errands.get(&id).filter(|errand| errand.state(driver) != ErrandState::Gone) else {
+            return;
+        };
+        let (counter, kind, client, what) = match &errand.purpose {
+            Purpose::Announce(client) if errand.message.publisher() == PublisherKey::PRESENCE => {
+                (&self.metrics.dropped_presence, EventKind::PubDistError, Some(client), "a presence event")
+            }
+            Purpose::Announce(client) => {
+                (&self.metrics.dropped_wills, EventKind::WillDistError, Some(client), "a will")
+            }
+            Purpose::HandBack(..) => (&self.metrics.dropped_handed_back, EventKind::PubDistError, None, "a message"),
+        };
+        counter.add(1);
+        let report = Report::of(kind, client, format!("{what} is dropped: {why}"));
+        driver.report(errand.tenant, report.on(errand.message.topic()));
+    }
+}

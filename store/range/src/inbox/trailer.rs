@@ -1,0 +1,65 @@
+//! The fields that a session's record has gained since its format was fixed.
+//!
+//! Each is written as a message in flight that does not exist, which earlier releases skip. So they still open the
+//! record, and the way back from an upgrade stays open.
+
+use super::session::{Inbox, Presence};
+use alloc::boxed::Box;
+use alloc::vec::Vec;
+use bifro_core::ids::{InboxSeq, ShardId, Slot};
+use bifro_core::ports::ConnectionId;
+use core::num::NonZeroU16;
+use smallvec::SmallVec;
+
+const IS_REPORTED: u64 = 1;
+const IS_BEGUN: u64 = 2;
+
+/// An entry in a record's list of messages in flight. It has room for 63 bits.
+type Entry = (NonZeroU16, bool, InboxSeq);
+
+/// Three entries for a connection, one for flags, and last the [first unused number](super::numbers). Leading parts are
+/// left out if they say nothing.
+pub(super) fn entries(inbox: &Inbox) -> impl ExactSizeIterator<Item = Entry> + use<> {
+    let farewell = &inbox.activity.farewell;
+    let (connection, flags) = match &inbox.presence {
+        Presence::Attached(_, _, terms) | Presence::Expected { terms, .. } => {
+            (terms.connection.as_deref(), IS_REPORTED * u64::from(terms.is_reported))
+        }
+        Presence::Detached { .. } => (farewell.lost.as_deref(), IS_BEGUN * u64::from(farewell.is_begun)),
+    };
+    let mut words = SmallVec::<[u64; 5]>::new();
+    if let Some(&ConnectionId { nonce, shard, slot }) = connection {
+        words.extend([
+            nonce >> 1,
+            (nonce & 1) << 32 | u64::from(slot.index),
+            u64::from(shard.0) << 32 | u64::from(slot.generation),
+        ]);
+    }
+    for word in [flags, inbox.first_unused().0] {
+        if word != 0 || !words.is_empty() {
+            words.push(word);
+        }
+    }
+    words.into_iter().map(|word| (InboxSeq(word).packet_id(), false, InboxSeq(InboxSeq::FIRST_TICKET.0 + word)))
+}
+
+/// Takes a record's list of messages in flight, with its [`entries`]. Returns the first unused number.
+pub(super) fn restore(inbox: &mut Inbox, mut in_flight: Vec<Entry>) -> InboxSeq {
+    let mut pop =
+        || in_flight.pop_if(|(_, _, seq)| seq.is_ticket()).map(|(_, _, seq)| seq.0 - InboxSeq::FIRST_TICKET.0);
+    let (first_unused, flags) = (InboxSeq(pop().unwrap_or(0)), pop().unwrap_or(0));
+    let connection = pop().zip(pop()).zip(pop()).map(|((third, second), first)| {
+        let slot = Slot { index: second as u32, generation: third as u32 };
+        Box::new(ConnectionId { nonce: first << 1 | second >> 32, shard: ShardId((third >> 32) as u16), slot })
+    });
+    if let Presence::Expected { terms, .. } = &mut inbox.presence {
+        (terms.reserved_to, terms.connection, terms.is_reported) = (first_unused, connection, flags & IS_REPORTED != 0);
+    } else if connection.is_some() || flags & IS_BEGUN != 0 {
+        let farewell = &mut inbox.activity.to_mut().farewell;
+        (farewell.lost, farewell.is_begun) = (connection, flags & IS_BEGUN != 0);
+    }
+    if !in_flight.is_empty() {
+        inbox.activity.to_mut().in_flight = in_flight;
+    }
+    first_unused
+}
