@@ -2,7 +2,7 @@
 # Runs `bifro-bench fleet` against a cluster on this machine, and makes its events happen. Needs root: each node has a network
 # namespace. Run `cargo build --release -p bifro-uring -p bifro-bench` first, or name their directory in BIFRO_BINARIES.
 #
-#   scripts/fleet.sh [--devices 10000] [--nodes 3] [--shards 1] [--zones COUNT] [--delay MS] [--front-first]
+#   scripts/fleet.sh [--devices 10000] [--nodes 3] [--shards 1] [--zones COUNT] [--delay MS] [--front-first] [--maintenance]
 #                    [--cpu PERCENT] [--fault 120] [--minutes 60] [--out target/fleet] [EVENT...] [-- OPTION...]
 #
 #   kill:I    stop:I    start:I   SIGKILL; SIGTERM, until it has ended; start it again, until it is ready
@@ -31,6 +31,8 @@
 #   delete=FILE  shorten=FILE  flip=FILE
 #                   it is killed, and starts with a damaged file: the largest that matches, as in 'flip=kv/*/tables/*'
 #
+# --maintenance adds all kinds of packet, and fails if clients of other nodes notice anything. Without events, it restarts the
+#   nodes from 2 on in turn, adds a node, drains and stops node 3, and waits for the balancer.
 # --zones 3 puts nodes 1, 4, 7 into one zone, 2, 5, 8 into the next, and so on.
 # --delay 5 delays packets between zones by 5 ms each way, but not those of clients. It needs vde2 and vde-wirefilter.
 # --front-first makes node 1 a front end, so that every node that stores something can be harmed.
@@ -355,7 +357,7 @@ found() {
 }
 
 main() {
-    local devices=10000 count=3 fault=120 minutes=60 out=$ROOT/target/fleet events=() targets=() status=0 i
+    local devices=10000 count=3 fault=120 minutes=60 out=$ROOT/target/fleet events=() targets=() maintenance=() status=0 i
     export FLEET_SHARDS=1 FLEET_ZONES='' FLEET_DELAY='' FLEET_FRONT_FIRST='' FLEET_CPU='' FLEET_CGROUPS=''
     while (($#)); do
         case $1 in
@@ -365,6 +367,7 @@ main() {
             --zones) FLEET_ZONES=${2:?}; shift ;;
             --delay) FLEET_DELAY=${2:?}; shift ;;
             --front-first) FLEET_FRONT_FIRST=yes ;;
+            --maintenance) maintenance=("$1") ;;
             --cpu) FLEET_CPU=${2:?}; shift ;;
             --fault) fault=${2:?}; shift ;;
             --minutes) minutes=${2:?}; shift ;;
@@ -377,8 +380,12 @@ main() {
         esac
         shift
     done
-    if ((${#events[@]} == 0)); then
-        ((count >= 3)) || fail "with fewer than three nodes, name the events"
+    ((${#events[@]} > 0 || count >= 3)) || fail "with fewer than three nodes, name the events"
+    if ((${#events[@]} == 0 && ${#maintenance[@]} > 0)); then
+        for i in $(seq 2 "$count"); do events+=("stop:$i" "start:$i"); done
+        # A node that has just started leads nothing, so its drain would be too easy.
+        events+=("join:$((count + 1))" balance drain:3 stop:3 balance)
+    elif ((${#events[@]} == 0)); then
         # The victims take turns, since devices do not go back. After `balance` a victim leads ranges again.
         events=(balance kill:3 start:3 balance freeze:2 thaw:2 balance cut:3 heal:3 balance stop:2 start:2 balance
             "join:$((count + 1))" balance drain:3)
@@ -407,7 +414,8 @@ main() {
     for i in $(seq "$count"); do targets+=(--target "$NETWORK.$i:1883" --target-pid "$(pid "$i")"); done
     # In the background, because the shell takes no signal while it waits for a command.
     BIFRO_BINARIES=$BINARIES timeout "${minutes}m" ip netns exec "$(space 0)" "$BENCH" fleet --devices "$devices" "${targets[@]}" \
-        --driver "$SELF" --elections --fault "$fault" --json "$out/fleet.json" --html "$out/fleet.html" "$@" "${events[@]}" &
+        --driver "$SELF" --elections --fault "$fault" --json "$out/fleet.json" --html "$out/fleet.html" \
+        "${maintenance[@]}" "$@" "${events[@]}" &
     GENERATOR=$!
     wait "$GENERATOR" || status=$?
     GENERATOR=

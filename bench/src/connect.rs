@@ -1,11 +1,11 @@
 //! Opening a connection: socket, source address, handshake, subscription.
 
-use crate::frames::{Identity, next_frame, put_connect, put_subscribe};
+use crate::frames::{Identity, next_frame, put_connect_with, put_subscribe};
 use crate::transport::{Connection, Transport};
 use bifro_core::client::Version;
 use bifro_core::message::QoS;
 use bifro_mqtt::codec::{DecodeOptions, decode};
-use bifro_mqtt::packet::Packet;
+use bifro_mqtt::packet::{Packet, Will};
 use monoio::net::TcpStream;
 use socket2::{Domain, Protocol, SockRef, Socket, Type};
 use std::io;
@@ -113,8 +113,21 @@ pub async fn handshake(
     filters: &[String],
     qos: QoS,
 ) -> Result<Accepted, ConnectError> {
+    let mut accepted = log_in(stream, identity, None).await?;
+    if !filters.is_empty() {
+        subscribe(stream, identity.version, filters, qos, &mut accepted.held).await?;
+    }
+    Ok(accepted)
+}
+
+/// Sends CONNECT and waits for CONNACK.
+pub(crate) async fn log_in(
+    stream: &mut Connection,
+    identity: &Identity,
+    will: Option<Will<'_>>,
+) -> Result<Accepted, ConnectError> {
     let mut out = Vec::with_capacity(128);
-    put_connect(identity, &mut out);
+    put_connect_with(identity, will, &mut out);
     stream.write_all(out).await.0?;
     let mut held = Vec::new();
     let read = |body: &[u8]| (body.get(1).copied().unwrap_or(u8::MAX), receive_maximum(identity.version, body));
@@ -122,18 +135,26 @@ pub async fn handshake(
     if code != 0 {
         return Err(ConnectError::Refused(code));
     }
-    if !filters.is_empty() {
-        let mut out = Vec::with_capacity(128);
-        put_subscribe(identity.version, filters, qos, &mut out);
-        stream.write_all(out).await.0?;
-        let first_code = if identity.version == Version::V5 { 3 } else { 2 };
-        let worst = |body: &[u8]| body.get(first_code..).and_then(|codes| codes.iter().max()).copied().unwrap_or(0x80);
-        let code = wait_for(stream, 0x90, &mut held, worst).await?;
-        if code >= 0x80 {
-            return Err(ConnectError::SubscriptionRefused(code));
-        }
-    }
     Ok(Accepted { held, receive_maximum })
+}
+
+/// Sends SUBSCRIBE and waits for SUBACK.
+pub(crate) async fn subscribe(
+    stream: &mut Connection,
+    version: Version,
+    filters: &[String],
+    qos: QoS,
+    held: &mut Vec<u8>,
+) -> Result<(), ConnectError> {
+    let mut out = Vec::with_capacity(128);
+    put_subscribe(version, filters, qos, &mut out);
+    stream.write_all(out).await.0?;
+    let first_code = if version == Version::V5 { 3 } else { 2 };
+    let worst = |body: &[u8]| body.get(first_code..).and_then(|codes| codes.iter().max()).copied().unwrap_or(0x80);
+    match wait_for(stream, 0x90, held, worst).await? {
+        code @ 0x80.. => Err(ConnectError::SubscriptionRefused(code)),
+        _ => Ok(()),
+    }
 }
 
 /// The Receive Maximum in the body of a CONNACK; the largest if there is none.

@@ -9,7 +9,7 @@ use bifro_core::message::QoS;
 use bifro_mqtt::codec::encode;
 use bifro_mqtt::packet::{
     Connect, Disconnect, Packet, PacketId, Publish, PublishProperties, Subscribe, SubscribeFilter, SubscribeFilters,
-    Unsubscribe, UnsubscribeFilters,
+    Unsubscribe, UnsubscribeFilters, Will,
 };
 use bifro_mqtt::property::{Properties, PropertyId, PropertyWriter};
 use bifro_mqtt::reason::Reason;
@@ -41,6 +41,11 @@ pub struct Identity {
 
 /// Appends the CONNECT of `identity`.
 pub fn put_connect(identity: &Identity, out: &mut Vec<u8>) {
+    put_connect_with(identity, None, out);
+}
+
+/// Appends a CONNECT that may have a will.
+pub fn put_connect_with(identity: &Identity, will: Option<Will<'_>>, out: &mut Vec<u8>) {
     let mut block = Vec::new();
     if identity.version == Version::V5 {
         let mut writer = PropertyWriter::new(&mut block);
@@ -56,7 +61,7 @@ pub fn put_connect(identity: &Identity, out: &mut Vec<u8>) {
         keep_alive: identity.keep_alive_s,
         properties: Properties::new(&block),
         client_id: &identity.client_id,
-        will: None,
+        will,
         username: identity.credentials.as_ref().map(|(name, _)| name.as_str()),
         password: identity.credentials.as_ref().map(|(_, password)| password.as_bytes()),
     };
@@ -107,6 +112,12 @@ pub struct Stamp {
 }
 
 impl Stamp {
+    /// A payload that has only this stamp.
+    pub fn to_payload(self) -> Vec<u8> {
+        let words = [MAGIC, self.publisher].into_iter().flat_map(u32::to_le_bytes);
+        words.chain([self.sequence, self.intended_ns].into_iter().flat_map(u64::to_le_bytes)).collect()
+    }
+
     /// Reads the stamp at the beginning of a payload; none if it is not ours.
     #[inline]
     pub fn read(payload: &[u8]) -> Option<Self> {

@@ -62,3 +62,15 @@ fn a_fault_is_measured_for_each_group_and_no_device_uses_its_node() {
     assert!((0..4).all(|group| sick["waits"][group]["p99_ms"].is_f64()), "{sick}");
     assert!(freeze["stranded_commands_s"].is_null(), "{freeze}");
 }
+
+#[test]
+fn maintenance_checks_every_kind_of_packet_and_fails_for_a_long_wait() {
+    for (wait_max, expected) in [(5_000, 0), (0, 1)] {
+        let (code, result, _) = fleet(&format!("--maintenance --wait-max {wait_max} --driver true stop:2"));
+        let groups = &result["maintenance"]["groups"];
+        assert_eq!(code, Some(expected), "{result}");
+        for kind in ["connect", "subscribe", "qos0", "qos1", "qos2", "shared", "broadcasts", "wills"] {
+            assert!(groups[kind]["checked"].as_u64() > Some(0) && groups[kind]["lost"] == 0, "{kind}: {groups}");
+        }
+    }
+}

@@ -9,17 +9,44 @@ use std::ops::Range;
 use std::time::Duration;
 
 /// Flows that are measured together.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, serde::Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Group {
     BystandersQos0,
     BystandersQos1,
     Commands,
     Telemetry,
+    Qos0,
+    Qos1,
+    Qos2,
+    Shared,
+    Broadcasts,
+    Wills,
+    /// Here and in the next group, a message stands for a request, and arrives with the answer.
+    Connect,
+    Subscribe,
 }
 
 impl Group {
+    /// The groups of every run.
     pub(super) const ALL: [Self; 4] = [Self::BystandersQos0, Self::BystandersQos1, Self::Commands, Self::Telemetry];
+
+    /// The groups that `--maintenance` adds.
+    pub(super) const ADDED: [Self; 8] = [
+        Self::Connect,
+        Self::Subscribe,
+        Self::Qos0,
+        Self::Qos1,
+        Self::Qos2,
+        Self::Shared,
+        Self::Broadcasts,
+        Self::Wills,
+    ];
+
+    /// A shared group has no order [MQTT5-4.6.0-6], nor have the packets of different clients.
+    const fn has_order(self) -> bool {
+        !matches!(self, Self::Telemetry | Self::Shared | Self::Wills | Self::Connect | Self::Subscribe)
+    }
 
     pub(super) const fn name(self) -> &'static str {
         match self {
@@ -27,6 +54,14 @@ impl Group {
             Self::BystandersQos1 => "bystanders, QoS 1",
             Self::Commands => "commands",
             Self::Telemetry => "telemetry",
+            Self::Qos0 => "QoS 0",
+            Self::Qos1 => "QoS 1",
+            Self::Qos2 => "QoS 2",
+            Self::Shared => "shared, QoS 2",
+            Self::Broadcasts => "broadcasts",
+            Self::Wills => "wills",
+            Self::Connect => "CONNECT",
+            Self::Subscribe => "SUBSCRIBE",
         }
     }
 }
@@ -44,6 +79,21 @@ pub(super) struct Tally {
     pub(super) duplicates: u64,
 }
 
+/// What the clients of nodes in service have noticed of a group.
+#[derive(Clone, Copy, Debug, Default, PartialEq, serde::Serialize)]
+pub(super) struct Noticed {
+    pub(super) checked: u64,
+    /// Not received or not answered, at any QoS.
+    pub(super) lost: u64,
+    pub(super) duplicates: u64,
+    pub(super) reordered: u64,
+    pub(super) refused: u64,
+    /// Until the message has arrived, and its publisher has the last answer.
+    pub(super) longest_wait_s: f64,
+    /// When that wait began.
+    pub(super) longest_at_s: f64,
+}
+
 #[derive(Debug)]
 struct Message {
     flow: usize,
@@ -51,6 +101,9 @@ struct Message {
     arrived: Option<Duration>,
     waited_until: Option<Duration>,
     is_acknowledged: bool,
+    is_refused: bool,
+    /// Since when its publisher expects nothing more.
+    answered: Option<Duration>,
     is_overtaken: bool,
     duplicates: u32,
 }
@@ -83,6 +136,8 @@ impl Ledger {
             arrived: None,
             waited_until: None,
             is_acknowledged: false,
+            is_refused: false,
+            answered: Some(due),
             is_overtaken: false,
             duplicates: 0,
         });
@@ -96,6 +151,20 @@ impl Ledger {
 
     pub(super) fn acknowledge(&mut self, number: usize) {
         self.messages[number].is_acknowledged = true;
+    }
+
+    pub(super) fn refuse(&mut self, number: usize) {
+        self.messages[number].is_refused = true;
+    }
+
+    /// Notes the time of the last answer, or with `None` that an answer is expected.
+    pub(super) fn set_answered(&mut self, number: usize, at: Option<Duration>) {
+        self.messages[number].answered = at;
+    }
+
+    /// Whether message `number` has arrived and is answered.
+    pub(super) fn is_done(&self, number: usize) -> bool {
+        self.messages[number].arrived.and(self.messages[number].answered).is_some()
     }
 
     pub(super) fn arrive(&mut self, number: usize, now: Duration) {
@@ -190,12 +259,8 @@ impl Ledger {
     pub(super) fn tally(&self, group: Group) -> Tally {
         let mut tally = Tally::default();
         for message in self.of(group) {
-            // A refused message may still arrive, at any time. A shared group has no order [MQTT5-4.6.0-6].
-            let has_order = match group {
-                Group::BystandersQos0 => true,
-                Group::BystandersQos1 | Group::Commands => message.is_acknowledged,
-                Group::Telemetry => false,
-            };
+            // A refused message may still arrive, at any time.
+            let has_order = group.has_order() && (message.is_acknowledged || group == Group::BystandersQos0);
             tally.sent += 1;
             tally.acknowledged += u64::from(message.is_acknowledged);
             tally.received += u64::from(message.arrived.is_some());
@@ -204,6 +269,34 @@ impl Ledger {
             tally.duplicates += u64::from(message.duplicates);
         }
         tally
+    }
+
+    /// Checks the messages of `group` that were due in `window`. `are_served` tells for a flow and a time whether its
+    /// publisher and its receiver were clients of nodes in service.
+    pub(super) fn noticed(
+        &self,
+        group: Group,
+        window: &Range<Duration>,
+        are_served: impl Fn(usize, Duration) -> [bool; 2],
+    ) -> Noticed {
+        let mut noticed = Noticed::default();
+        for message in self.of(group).filter(|message| window.contains(&message.due)) {
+            let [true, is_receiver_served] = are_served(message.flow, message.due) else { continue };
+            let mut done = message.answered;
+            if is_receiver_served {
+                done = done.zip(message.arrived).map(|(answered, arrived)| answered.max(arrived));
+                noticed.duplicates += u64::from(message.duplicates);
+                noticed.reordered += u64::from(group.has_order() && message.is_overtaken);
+            }
+            noticed.checked += 1;
+            noticed.refused += u64::from(message.is_refused);
+            noticed.lost += u64::from(done.is_none() && !message.is_refused);
+            let wait_s = done.unwrap_or_default().saturating_sub(message.due).as_secs_f64();
+            if wait_s > noticed.longest_wait_s {
+                (noticed.longest_wait_s, noticed.longest_at_s) = (wait_s, message.due.as_secs_f64());
+            }
+        }
+        noticed
     }
 
     fn of(&self, group: Group) -> impl Iterator<Item = &Message> {
@@ -252,6 +345,23 @@ mod tests {
         assert_eq!(faults(Group::BystandersQos0, &[], &[1, 0]), (0, 1, 0));
         assert_eq!(faults(Group::Commands, &[0, 2], &[0, 2, 1]), (0, 0, 0));
         assert_eq!(faults(Group::Telemetry, &[0, 1, 2], &[0, 2, 1]), (0, 0, 0));
+    }
+
+    #[test]
+    fn each_end_of_a_flow_counts_while_its_node_is_in_service() {
+        let mut ledger = ledger(Group::Qos2, &[], &[(1, 11), (0, 12), (0, 13)]);
+        ledger.set_answered(1, Some(s(15)));
+        ledger.refuse(0);
+        let noticed = |ledger: &Ledger, ends| ledger.noticed(Group::Qos2, &(s(0)..s(30)), |_, _| ends);
+        let publisher =
+            Noticed { checked: 3, refused: 1, longest_wait_s: 5.0, longest_at_s: 10.0, ..Noticed::default() };
+        let both =
+            Noticed { lost: 1, duplicates: 1, reordered: 1, longest_wait_s: 12.0, longest_at_s: 0.0, ..publisher };
+        assert_eq!(noticed(&ledger, [true, true]), both);
+        assert_eq!(noticed(&ledger, [true, false]), publisher);
+        assert_eq!(noticed(&ledger, [false, true]), Noticed::default());
+        ledger.set_answered(1, None);
+        assert_eq!(noticed(&ledger, [true, false]).lost, 1);
     }
 
     #[test]

@@ -4,6 +4,7 @@
 //! makes each event happen, so nothing here knows how nodes are run.
 
 mod ledger;
+mod maintenance;
 mod options;
 mod peer;
 mod report;
@@ -18,6 +19,7 @@ use crate::connect::ConnectError;
 use crate::proc::{self, Usage};
 use crate::report::Report;
 use ledger::Group;
+use maintenance::Maintenance;
 use report::{Course, HEADING, LONG_SILENCE, Row, Waits};
 use std::io;
 use std::process::{Child, Command, ExitStatus, Stdio};
@@ -30,6 +32,9 @@ const POLL: Duration = Duration::from_millis(50);
 
 /// The cluster has recovered when no message has waited this long.
 const OVERDUE: Duration = Duration::from_secs(1);
+
+/// How long the end of a run waits for the packets of `--maintenance`. Later ones count as lost.
+const LOST_AFTER_S: u32 = 10;
 
 /// The time between two points of a plot.
 const PLOT_STEP: Duration = Duration::from_millis(250);
@@ -120,12 +125,29 @@ impl Run {
             is_quiet && ledger.tally(group).lost == 0
         };
         self.until(self.options.patience, || Group::ALL.into_iter().all(has_arrived)).await;
+        if self.options.maintenance {
+            report.maintenance = Some(self.check_maintenance(&report.events).await);
+        }
         report.groups = Group::ALL.map(|group| self.course(group, end)).into();
         report.strays = self.traffic.strays.get();
         if !report.is_good() {
             report.calm.failures.push(report.checks());
         }
         report
+    }
+
+    async fn check_maintenance(&self, rows: &[Row]) -> Maintenance {
+        let (traffic, always) = (&self.traffic, Duration::ZERO..Duration::MAX);
+        let is_over = || !traffic.has_visit(|_| true) && traffic.noticed(&always).values().all(|it| it.lost == 0);
+        self.until(LOST_AFTER_S, is_over).await;
+        let start = |nth: usize| rows.get(nth).map_or(Duration::MAX, |row| Duration::from_secs_f64(row.at_s));
+        let event = |nth: usize| (rows[nth].event.clone(), traffic.noticed(&(start(nth)..start(nth + 1))));
+        Maintenance {
+            wait_max_s: f64::from(self.options.wait_max) / 1e3,
+            disconnects: traffic.unplanned_disconnects.get(),
+            events: (0..rows.len()).map(event).collect(),
+            groups: traffic.noticed(&always),
+        }
     }
 
     fn usage(&self) -> Usage {
@@ -154,6 +176,8 @@ impl Run {
         let traffic = &self.traffic;
         if let Effect::Down(nodes) = &event.effect {
             traffic.down.borrow_mut().extend(nodes);
+            self.until(self.options.patience, || !traffic.has_visit(|node| nodes.contains(&node))).await;
+            traffic.follow_nodes();
         }
         traffic.lag.take();
         traffic.disconnects.take();
@@ -168,6 +192,7 @@ impl Run {
         let took = traffic.now() - begin;
         if let Effect::Up(nodes) = &event.effect {
             traffic.down.borrow_mut().retain(|node| !nodes.contains(node));
+            traffic.follow_nodes();
         }
         self.until(seconds, || outcome.is_err()).await;
         let is_served = |group| traffic.ledger.borrow().longest_wait(group, traffic.now()) < OVERDUE;

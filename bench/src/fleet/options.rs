@@ -35,6 +35,13 @@ pub struct FleetOptions {
     /// Further seconds to wait while messages are overdue, and for a session or connection at the start.
     #[arg(long, default_value_t = 120)]
     pub patience: u32,
+    /// Adds all QoS levels, MQTT 3.1.1, wills and new subscriptions. The run fails if a client of a node in service
+    /// sees a loss, a duplicate, an inversion, a refusal, a disconnect or a long wait.
+    #[arg(long)]
+    pub maintenance: bool,
+    /// The longest wait that --maintenance allows, in milliseconds.
+    #[arg(long, default_value_t = 500, requires = "maintenance")]
+    pub wait_max: u32,
     /// Program that makes an event happen. For `kill:2,3` it is run with `kill 2 3`.
     #[arg(long)]
     pub driver: Option<PathBuf>,

@@ -7,15 +7,20 @@ use crate::frames::{Identity, Stamp, next_frame, packet_id, split_publish};
 use crate::transport::{Connection, ReadHalf, WriteHalf};
 use crate::wake::Wake;
 use bifro_core::client::Version;
+use bifro_core::message::QoS;
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::io;
-
-/// Only in MQTT 5 can a PUBACK refuse a message.
-pub(super) const VERSION: Version = Version::V5;
+use std::ops::Range;
+use std::time::Duration;
 
 /// Room for one read. Small, because thousands of devices each have it.
 const READ_BYTES: usize = 2048;
+
+const PUBACK: u8 = 0x40;
+const PUBREC: u8 = 0x50;
+const PUBREL: u8 = 0x62;
+const PUBCOMP: u8 = 0x70;
 
 /// What kind of client it is.
 #[derive(Debug)]
@@ -26,12 +31,19 @@ pub(super) enum Role {
     Member,
     /// Has a clean session with these filters, on node 1.
     Clean(Vec<String>),
+    /// Subscribes to these filters with QoS 2, on node 1.
+    Resident { clean: bool, filters: Vec<String> },
+    /// Connects only for its visits.
+    Visitor,
 }
 
 #[derive(Debug)]
 pub(super) struct Peer {
     client_id: String,
-    role: Role,
+    pub(super) role: Role,
+    pub(super) version: Version,
+    /// From each event that took its node out of service, until it was connected to another node.
+    absences: RefCell<Vec<Range<Duration>>>,
     /// The node that it is connected to, counted from 1.
     node: Cell<Option<usize>>,
     must_leave: Cell<bool>,
@@ -43,10 +55,13 @@ pub(super) struct Peer {
 }
 
 impl Peer {
+    /// A client of MQTT 5, in which a PUBACK can refuse a message.
     pub(super) fn new(client_id: String, role: Role) -> Self {
         Self {
             client_id,
             role,
+            version: Version::V5,
+            absences: RefCell::default(),
             node: Cell::default(),
             must_leave: Cell::default(),
             unsent: RefCell::default(),
@@ -54,6 +69,31 @@ impl Peer {
             acknowledgements: RefCell::default(),
             wake: Wake::default(),
         }
+    }
+
+    /// Gives clients with an odd `number` MQTT 3.1.1.
+    pub(super) fn alternating(self, number: usize) -> Self {
+        Self { version: [Version::V5, Version::V311][number % 2], ..self }
+    }
+
+    /// Its node goes out of service. That concerns the messages that were due `from` this time.
+    pub(super) fn begin_absence(&self, from: Duration) {
+        self.absences.borrow_mut().push(from..Duration::MAX);
+    }
+
+    pub(super) fn end_absence(&self, now: Duration) {
+        self.absences.borrow_mut().iter_mut().for_each(|absence| absence.end = absence.end.min(now));
+    }
+
+    pub(super) fn was_served(&self, at: Duration) -> bool {
+        !self.absences.borrow().iter().any(|absence| absence.contains(&at))
+    }
+
+    /// Drops what the last connection has left undone.
+    pub(super) fn reset(&self) {
+        self.unsent.take();
+        self.in_flight.take();
+        self.acknowledgements.take();
     }
 
     pub(super) fn node(&self) -> Option<usize> {
@@ -73,29 +113,36 @@ impl Peer {
 
     /// Stays connected for ever. `number` spreads the devices over the nodes.
     pub(super) async fn run(&self, traffic: &Traffic, number: usize) {
-        let (clean, filters) = match &self.role {
-            Role::Clean(filters) => (true, filters.as_slice()),
-            Role::Device | Role::Member => (false, [].as_slice()),
+        let (clean, mut filters, qos) = match &self.role {
+            Role::Clean(filters) => (true, filters.as_slice(), QoS::AtLeastOnce),
+            Role::Resident { clean, filters } => (*clean, filters.as_slice(), QoS::ExactlyOnce),
+            Role::Device | Role::Member => (false, [].as_slice(), QoS::AtLeastOnce),
+            Role::Visitor => return,
         };
         let client_id = self.client_id.clone();
-        let identity = Identity { version: VERSION, client_id, clean, keep_alive_s: 0, credentials: None };
+        let identity = Identity { version: self.version, client_id, clean, keep_alive_s: 0, credentials: None };
         for turn in number.. {
             let node = if matches!(self.role, Role::Device) { traffic.node_in_service(turn) } else { 1 };
-            if let Ok((stream, accepted)) = connect(traffic.address(node), number as u64, &identity, filters).await {
+            if let Ok((stream, accepted)) = connect(traffic.address(node), number as u64, &identity, filters, qos).await
+            {
                 self.node.set(Some(node));
+                if !clean {
+                    filters = &[];
+                }
+                traffic.follow_service(self);
                 // However it ends, the answer is a new connection.
                 let _ = self.converse(traffic, stream, accepted).await;
                 self.node.set(None);
                 self.must_leave.set(false);
                 self.acknowledgements.borrow_mut().clear();
                 self.in_flight.take().into_iter().for_each(|message| traffic.retry(message));
-                traffic.count_disconnect();
+                traffic.count_disconnect(node);
             }
             monoio::time::sleep(RETRY_AFTER).await;
         }
     }
 
-    async fn converse(&self, traffic: &Traffic, stream: Connection, accepted: Accepted) -> io::Result<()> {
+    pub(super) async fn converse(&self, traffic: &Traffic, stream: Connection, accepted: Accepted) -> io::Result<()> {
         let (reader, writer) = stream.into_split();
         monoio::select! {
             ended = self.read(traffic, reader, accepted.held) => ended,
@@ -150,26 +197,42 @@ impl Peer {
     fn handle(&self, traffic: &Traffic, first: u8, body: &[u8]) -> Option<()> {
         match first >> 4 {
             3 => {
-                let (id, payload) = split_publish(VERSION, first, body)?;
+                let (id, payload) = split_publish(self.version, first, body)?;
                 traffic.arrive(self, Stamp::read(payload));
                 if id != 0 {
-                    let [high, low] = id.to_be_bytes();
-                    self.acknowledgements.borrow_mut().extend_from_slice(&[0x40, 2, high, low]);
+                    self.answer(if first & 0b100 == 0 { PUBACK } else { PUBREC }, id.to_be_bytes());
                 }
             }
-            4 => {
-                let mut in_flight = self.in_flight.borrow_mut();
-                let at = position(&in_flight, u16::from_be_bytes(*body.first_chunk()?))?;
-                let message = in_flight.remove(at);
-                match body.get(2) {
-                    Some(0x80..) => traffic.retry(message),
-                    _ => traffic.ledger.borrow_mut().acknowledge(message),
-                }
-            }
+            4 | 5 | 7 => self.handle_answer(traffic, first, body)?,
+            6 => self.answer(PUBCOMP, *body.first_chunk()?),
             _ => {}
         }
         self.wake.wake();
         Some(())
+    }
+
+    /// Takes PUBACK, PUBREC or PUBCOMP.
+    fn handle_answer(&self, traffic: &Traffic, first: u8, body: &[u8]) -> Option<()> {
+        let (mut in_flight, mut ledger, id) =
+            (self.in_flight.borrow_mut(), traffic.ledger.borrow_mut(), *body.first_chunk()?);
+        let at = position(&in_flight, u16::from_be_bytes(id))?;
+        let is_refused = matches!(body.get(2), Some(0x80..));
+        if is_refused {
+            ledger.refuse(in_flight[at]);
+            traffic.retry(in_flight[at]);
+        } else {
+            ledger.acknowledge(in_flight[at]);
+        }
+        if first == PUBREC && !is_refused {
+            self.answer(PUBREL, id);
+        } else {
+            ledger.set_answered(in_flight.remove(at), Some(traffic.now()));
+        }
+        Some(())
+    }
+
+    fn answer(&self, first: u8, [high, low]: [u8; 2]) {
+        self.acknowledgements.borrow_mut().extend_from_slice(&[first, 2, high, low]);
     }
 }
 

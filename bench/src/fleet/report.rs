@@ -1,6 +1,7 @@
 //! The result of `fleet`: as text, and as a page with plots.
 
 use super::ledger::{Group, Tally};
+use super::maintenance::Maintenance;
 use crate::page;
 use crate::report::{Report, grouped};
 use serde::Serialize;
@@ -135,6 +136,8 @@ pub struct FleetReport {
     pub(super) events: Vec<Row>,
     pub(super) groups: Vec<Course>,
     pub(super) strays: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) maintenance: Option<Maintenance>,
     /// Why the events were broken off.
     pub(super) failure: Option<String>,
 }
@@ -146,7 +149,10 @@ impl FleetReport {
             let is_repeated = *group == Group::BystandersQos0 && tally.duplicates > 0;
             tally.received > 0 && tally.lost == 0 && tally.reordered == 0 && !is_repeated
         };
-        self.failure.is_none() && self.strays == 0 && self.groups.iter().all(is_good)
+        self.failure.is_none()
+            && self.strays == 0
+            && self.groups.iter().all(is_good)
+            && self.maintenance.as_ref().is_none_or(Maintenance::is_good)
     }
 
     /// The counts of each group, and the verdict.
@@ -161,6 +167,7 @@ impl FleetReport {
                 [tally.sent, tally.acknowledged, tally.received, tally.lost, tally.reordered, tally.duplicates];
             text += &line(group.name(), counts.map(|count| grouped(count as f64)));
         }
+        text.extend(self.maintenance.as_ref().map(Maintenance::to_string));
         if self.strays > 0 {
             text += &format!("{} messages came to clients that they were not sent to\n", self.strays);
         }

@@ -53,10 +53,11 @@ pub(super) async fn connect(
     number: u64,
     identity: &Identity,
     filters: &[String],
+    qos: QoS,
 ) -> Result<(Connection, Accepted), ConnectError> {
     let attempt = async {
         let mut stream = open(&Transport::default(), target, number).await?;
-        let accepted = handshake(&mut stream, identity, filters, QoS::AtLeastOnce).await?;
+        let accepted = handshake(&mut stream, identity, filters, qos).await?;
         Ok((stream, accepted))
     };
     monoio::time::timeout(ANSWER_WITHIN, attempt).await.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))?
@@ -118,7 +119,7 @@ async fn make_one(options: &FleetOptions, number: u32, session: (String, Vec<Str
     let target = options.targets[number as usize % options.targets.len()];
     let begin = Instant::now();
     let mut stream = loop {
-        match connect(target, number.into(), &identity, &filters).await {
+        match connect(target, number.into(), &identity, &filters, QoS::AtLeastOnce).await {
             Ok((stream, _)) => break stream,
             Err(source) if begin.elapsed().as_secs() >= options.patience.into() => {
                 return Err(FleetError::Session { client_id: identity.client_id, source });

@@ -1,17 +1,21 @@
 //! Who sends what to whom, and when.
 
-use super::ledger::{Group, Ledger};
+mod residents;
+mod visitors;
+
+use super::ledger::{Group, Ledger, Noticed};
 use super::options::{Effect, FleetOptions};
-use super::peer::{Peer, Role, VERSION};
+use super::peer::{Peer, Role};
 use super::sessions::{RETRY_AFTER, device_id};
 use crate::frames::{PublishImage, Stamp};
 use bifro_core::message::QoS;
 use std::cell::{Cell, RefCell};
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
 use std::ops::Range;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
+use visitors::Visitor;
 
 /// Members of the shared group that takes the telemetry.
 pub(super) const MEMBERS: u32 = 4;
@@ -40,7 +44,8 @@ pub(super) fn member_session(member: u32) -> (String, Vec<String>) {
 struct Route {
     from: usize,
     to: Range<usize>,
-    image: PublishImage,
+    group: Group,
+    image: RefCell<PublishImage>,
     qos: QoS,
     /// The end that is a device, if any.
     device: Option<usize>,
@@ -55,6 +60,8 @@ pub(super) struct Traffic {
     /// Set at the end: only retries are still sent.
     pub(super) is_ending: Cell<bool>,
     pub(super) disconnects: Cell<u64>,
+    /// Of the whole run, on nodes in service.
+    pub(super) unplanned_disconnects: Cell<u64>,
     /// Messages that this run did not send to their receiver.
     pub(super) strays: Cell<u64>,
     /// The most that a tick was late: a silence up to this may be the generator's own.
@@ -62,10 +69,13 @@ pub(super) struct Traffic {
     options: Rc<FleetOptions>,
     begin: Cell<Instant>,
     peers: Vec<Peer>,
+    visitors: Vec<Visitor>,
+    /// The message of each will that is due, by its flow and the number of the visit.
+    wills: RefCell<BTreeMap<(usize, u64), usize>>,
     /// By flow.
     routes: Vec<Route>,
     /// The flows of each group, which take turns.
-    turns: [Vec<usize>; Group::ALL.len()],
+    turns: BTreeMap<Group, Vec<usize>>,
     /// Messages that were not accepted, each with the time to try again.
     retries: RefCell<VecDeque<(Duration, usize)>>,
 }
@@ -77,11 +87,14 @@ impl Traffic {
             down: RefCell::default(),
             is_ending: Cell::default(),
             disconnects: Cell::default(),
+            unplanned_disconnects: Cell::default(),
             strays: Cell::default(),
             lag: Cell::default(),
             options: options.clone(),
             begin: Cell::new(Instant::now()),
             peers: Vec::new(),
+            visitors: Vec::new(),
+            wills: RefCell::default(),
             routes: Vec::new(),
             turns: Default::default(),
             retries: RefCell::default(),
@@ -89,6 +102,10 @@ impl Traffic {
         traffic.add_devices();
         traffic.add_bystanders(Group::BystandersQos0);
         traffic.add_bystanders(Group::BystandersQos1);
+        if options.maintenance {
+            let residents = traffic.add_residents();
+            traffic.add_visitors(residents);
+        }
         traffic
     }
 
@@ -101,9 +118,15 @@ impl Traffic {
         for number in 0..connected {
             let id = device_id(number * (self.options.devices / connected));
             let (device, commander) = (self.peers.len(), members.end + number as usize % COMMANDERS);
-            self.add_flow(Group::Commands, &format!("devices/{id}/cmd"), commander, device..device + 1);
-            self.add_flow(Group::Telemetry, &format!("telemetry/{id}"), device, members.clone());
-            self.peers.push(Peer::new(id, Role::Device));
+            let (commands, telemetry) = (format!("devices/{id}/cmd"), format!("telemetry/{id}"));
+            let peer = Peer::new(id, Role::Device);
+            self.peers.push(if self.options.maintenance {
+                peer.alternating(device / self.options.targets.len())
+            } else {
+                peer
+            });
+            self.add_flow(Group::Commands, &commands, commander, device..device + 1);
+            self.add_flow(Group::Telemetry, &telemetry, device, members.clone());
         }
     }
 
@@ -111,23 +134,37 @@ impl Traffic {
         for _ in 0..PAIRS {
             let from = self.peers.len();
             let topic = format!("bystanders/{from}");
-            self.add_flow(group, &topic, from, from + 1..from + 2);
             self.peers.push(Peer::new(format!("fleet-talker-{from}"), Role::Clean(Vec::new())));
+            self.add_flow(group, &topic, from, from + 1..from + 2);
             self.peers.push(Peer::new(format!("fleet-listener-{from}"), Role::Clean(vec![topic])));
         }
     }
 
+    /// Adds a flow that takes turns with the others of its group.
     fn add_flow(&mut self, group: Group, topic: &str, from: usize, to: Range<usize>) {
+        let flow = self.add_route(group, topic, from, to);
+        self.turns.entry(group).or_default().push(flow);
+    }
+
+    /// Adds a flow that sends nothing by itself, and returns its number.
+    fn add_route(&mut self, group: Group, topic: &str, from: usize, to: Range<usize>) -> usize {
         let flow = self.ledger.get_mut().add_flow(group);
         let (qos, device) = match group {
-            Group::BystandersQos0 => (QoS::AtMostOnce, None),
-            Group::BystandersQos1 => (QoS::AtLeastOnce, None),
+            Group::BystandersQos0 | Group::Qos0 | Group::Connect | Group::Subscribe | Group::Wills => {
+                (QoS::AtMostOnce, None)
+            }
+            Group::BystandersQos1 | Group::Qos1 | Group::Broadcasts => (QoS::AtLeastOnce, None),
+            Group::Qos2 | Group::Shared => (QoS::ExactlyOnce, None),
             Group::Commands => (QoS::AtLeastOnce, Some(to.start)),
             Group::Telemetry => (QoS::AtLeastOnce, Some(from)),
         };
-        let image = PublishImage::new(VERSION, topic, qos, false, PAYLOAD_BYTES, flow as u32);
-        self.routes.push(Route { from, to, image, qos, device });
-        self.turns[group as usize].push(flow);
+        let image = self.image(flow, from, topic, qos).into();
+        self.routes.push(Route { from, to, group, image, qos, device });
+        flow
+    }
+
+    fn image(&self, flow: usize, from: usize, topic: &str, qos: QoS) -> PublishImage {
+        PublishImage::new(self.peers[from].version, topic, qos, false, PAYLOAD_BYTES, flow as u32)
     }
 
     pub(super) fn connect(self: &Rc<Self>) {
@@ -138,7 +175,7 @@ impl Traffic {
     }
 
     pub(super) fn unconnected(&self) -> usize {
-        self.peers.iter().filter(|peer| peer.node().is_none()).count()
+        self.peers.iter().filter(|peer| peer.node().is_none() && !matches!(peer.role, Role::Visitor)).count()
     }
 
     /// Sets the clock to zero, and sends from now on.
@@ -146,10 +183,11 @@ impl Traffic {
         self.begin.set(Instant::now());
         let traffic = self.clone();
         monoio::spawn(async move { traffic.pace().await });
+        self.start_visits();
     }
 
     async fn pace(&self) {
-        let mut round = 0;
+        let mut round = 0_usize;
         loop {
             let before = self.now();
             monoio::time::sleep(TICK).await;
@@ -159,16 +197,27 @@ impl Traffic {
                 && due <= now
                 && !self.is_ending.get()
             {
-                self.turns.iter().for_each(|flows| self.publish(flows[round % flows.len()], due));
+                for (group, flows) in &self.turns {
+                    let every = if *group == Group::Broadcasts { residents::BROADCAST_ROUNDS } else { 1 };
+                    if round.is_multiple_of(every) {
+                        self.publish(flows[round % flows.len()], due);
+                    }
+                }
                 round += 1;
             }
             self.send_retries(now);
         }
     }
 
-    fn publish(&self, flow: usize, due: Duration) {
-        let message = self.ledger.borrow_mut().add_message(flow, due);
-        self.peers[self.routes[flow].from].publish(message);
+    fn publish(&self, flow: usize, due: Duration) -> usize {
+        let (mut ledger, route) = (self.ledger.borrow_mut(), &self.routes[flow]);
+        let message = ledger.add_message(flow, due);
+        if route.group == Group::Broadcasts {
+            // Each further receiver has the next flow, and the next message.
+            (1..route.to.len()).for_each(|nth| _ = ledger.add_message(flow + nth, due));
+        }
+        self.peers[route.from].publish(message);
+        message
     }
 
     /// Notes that `message` was refused, or that its connection ended without an answer.
@@ -191,24 +240,61 @@ impl Traffic {
         self.ledger.borrow().origin(message).expect("the number is from the ledger")
     }
 
-    /// Appends the PUBLISH of `message`. Returns whether it needs a PUBACK.
+    /// Appends the PUBLISH of `message`. Returns whether it needs an answer.
     pub(super) fn put_publish(&self, message: usize, out: &mut Vec<u8>) -> bool {
         let (flow, due) = self.origin(message);
-        self.routes[flow].image.put(message as u64, due.as_nanos() as u64, out);
-        self.routes[flow].qos != QoS::AtMostOnce
+        self.routes[flow].image.borrow().put(message as u64, due.as_nanos() as u64, out);
+        let needs_answer = self.routes[flow].qos != QoS::AtMostOnce;
+        if needs_answer {
+            self.ledger.borrow_mut().set_answered(message, None);
+        }
+        needs_answer
     }
 
     pub(super) fn arrive(&self, receiver: &Peer, stamp: Option<Stamp>) {
-        let mut ledger = self.ledger.borrow_mut();
-        let is_expected = |stamp: &Stamp| {
-            let flow = stamp.publisher as usize;
-            ledger.origin(stamp.sequence as usize) == Some((flow, Duration::from_nanos(stamp.intended_ns)))
-                && self.peers[self.routes[flow].to.clone()].iter().any(|peer| std::ptr::eq(peer, receiver))
-        };
-        match stamp.filter(is_expected) {
-            Some(stamp) => ledger.arrive(stamp.sequence as usize, self.now()),
+        match stamp.and_then(|stamp| self.expected(receiver, stamp)) {
+            Some(message) => self.ledger.borrow_mut().arrive(message, self.now()),
             None => self.strays.update(|strays| strays + 1),
         }
+    }
+
+    /// The message with this stamp, if it was sent to `receiver`.
+    fn expected(&self, receiver: &Peer, stamp: Stamp) -> Option<usize> {
+        let (flow, message) = (stamp.publisher as usize, stamp.sequence as usize);
+        let route = self.routes.get(flow)?;
+        let nth = self.peers[route.to.clone()].iter().position(|peer| std::ptr::eq(peer, receiver))?;
+        let is_sent = self.ledger.borrow().origin(message) == Some((flow, Duration::from_nanos(stamp.intended_ns)));
+        match route.group {
+            Group::Wills => self.wills.borrow().get(&(flow, stamp.sequence)).copied(),
+            Group::Broadcasts => is_sent.then(|| message + nth),
+            _ => is_sent.then_some(message),
+        }
+    }
+
+    /// Call it when [`Self::down`] has changed.
+    pub(super) fn follow_nodes(&self) {
+        self.peers.iter().for_each(|peer| self.follow_service(peer));
+    }
+
+    /// Notes whether a peer is connected to a node in service.
+    pub(super) fn follow_service(&self, peer: &Peer) {
+        match peer.node().map(|node| self.down.borrow().contains(&node)) {
+            // Messages that are not late yet may still be on their way.
+            Some(true) => {
+                peer.begin_absence(self.now().saturating_sub(Duration::from_millis(self.options.wait_max.into())))
+            }
+            Some(false) => peer.end_absence(self.now()),
+            None => {}
+        }
+    }
+
+    /// What the clients of nodes in service have noticed of each group, among the messages that were due in `window`.
+    pub(super) fn noticed(&self, window: &Range<Duration>) -> BTreeMap<Group, Noticed> {
+        let are_served = |flow: usize, at| {
+            [self.routes[flow].from, self.routes[flow].to.start].map(|peer| self.peers[peer].was_served(at))
+        };
+        let groups = Group::ALL.into_iter().chain(Group::ADDED);
+        groups.map(|group| (group, self.ledger.borrow().noticed(group, window, are_served))).collect()
     }
 
     /// For each flow, whether its device is on a node that is out of service.
@@ -248,7 +334,8 @@ impl Traffic {
         self.options.targets[node - 1]
     }
 
-    pub(super) fn count_disconnect(&self) {
+    pub(super) fn count_disconnect(&self, node: usize) {
+        self.unplanned_disconnects.update(|count| count + u64::from(!self.down.borrow().contains(&node)));
         self.disconnects.update(|count| count + 1);
     }
 
