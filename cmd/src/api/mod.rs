@@ -192,9 +192,13 @@ impl Api {
         tokio::spawn(dashboard::recorder::record(self));
     }
 
-    /// Saves the usage, and gives streams and the webhook a moment to take the last events.
-    pub(crate) async fn stop(self: Arc<Self>) {
+    /// Saves the usage, here and on the other nodes.
+    pub(crate) async fn save_usage(self: Arc<Self>) {
         let _ = tokio::time::timeout(PATIENCE, usage::save_all(&self)).await;
+    }
+
+    /// Gives streams and the webhook a moment to take the last events.
+    pub(crate) async fn stop(self: Arc<Self>) {
         // Memory can still repair a file, and the next start cannot.
         let _ = tokio::time::timeout(PATIENCE, files::check(self.clone())).await;
         self.streams.stop().await;

@@ -198,12 +198,19 @@ fn run_logged(loaded: Loaded, shards: u16, logging: &Arc<Logging>) -> Result<(),
     announce(&loaded, &listeners, &admin, underlay.as_ref(), shards, connections_fit, backend);
     notifier.ready();
     executors.join();
-    admin.run(api.stop());
+    finish(&admin, api, underlay);
+    Ok(())
+}
+
+/// The steps that follow the end of the shards.
+fn finish(admin: &AdminHandle, api: Arc<Api>, underlay: Option<Underlay>) {
+    admin.run(api.clone().save_usage());
+    // The other nodes wait for the shards of this one until it has left.
     if let Some(underlay) = underlay {
         underlay.leave();
     }
+    admin.run(api.stop());
     tracing::info!("the node has ended");
-    Ok(())
 }
 
 /// Checks that the machine can run the node, and logs the warnings.
