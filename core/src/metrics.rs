@@ -195,6 +195,7 @@ metric_cells! {
         ranges_held: Gauge, "Ranges of persistent sessions of which this node has a replica.";
         ranges_moving: Gauge, "Ranges led by this node whose replicas are incomplete, or on the wrong nodes.";
         transfers_overdue: Counter, "Planned changes of leader that could not finish the open work of their range in time.";
+        transfer_holds_expired: Counter, "Times that a shard stopped holding messages for a planned change of leader, because the change took too long.";
         transfers_dropped_qos0: Counter, "Queued QoS 0 messages that were dropped at a planned change of leader, because their range had too many.";
         ranges_degraded: Gauge, "Ranges led by this node that have a dead voter. If another voter fails, they may become unavailable.";
         ranges_critical: Gauge, "Ranges led by this node that would have no majority if one more node failed.";

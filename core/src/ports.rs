@@ -572,8 +572,12 @@ pub trait Services: SessionDict + Dist + Inbox + Retain {
     /// Takes a message from another node. Returns false if it is invalid. Then the link must be closed.
     fn receive_remote(&mut self, now: Instant, via: Via, tenant: Option<TenantIdx>, bytes: &[u8]) -> bool;
 
-    /// The node is about to stop: transfers its leaderships to other nodes.
-    fn hand_over(&mut self, now: Instant);
+    /// The node is to stop `within` this time: transfers its leaderships to other nodes.
+    fn hand_over(&mut self, now: Instant, within: core::time::Duration);
+
+    /// The node has no work left, and lets its leases run out. Returns for how long the shard should still answer other
+    /// nodes, which would otherwise wait for these leases.
+    fn retire(&mut self) -> core::time::Duration;
 
     /// Answers [`Completion::SettleRange`].
     fn range_settled(&mut self, token: u64);

@@ -78,7 +78,7 @@ impl<S: Services> Broker<S> {
         self.clients.ring_ops.push_back(RingOp::StopListening);
         self.draining.get_or_insert_with(|| Drain::new(self.now, within));
         self.route(Event::Draining);
-        self.services.ask().hand_over(self.now);
+        self.services.ask().hand_over(self.now, within);
         self.run_effects();
     }
 
@@ -118,7 +118,10 @@ impl<S: Services> Broker<S> {
         if drain.announce() {
             self.broadcast(|| ShardMessage::Drained);
         }
-        self.peers_drained + 1 >= self.settings.shards
+        let are_all_drained = self.peers_drained + 1 >= self.settings.shards;
+        let Some(drain) = self.draining.as_mut().filter(|_| are_all_drained) else { return false };
+        drain.deadline = drain.deadline.min(self.now + self.services.ask().retire());
+        self.now >= drain.deadline
     }
 }
 

@@ -40,6 +40,8 @@ pub(crate) struct Links {
     nodes: Arc<Nodes>,
     /// For each live node, whether this shard's link to it is up.
     outgoing: BTreeMap<NodeIdx, bool>,
+    /// Since when each live node is known. Its earlier processes had ended by then.
+    met_at: BTreeMap<NodeIdx, Instant>,
     /// When each link that is down lapses. Until then the other end may still use what it got over the link.
     lapses: BTreeMap<NodeIdx, Instant>,
     /// The number of each peer's latest link to this shard.
@@ -61,6 +63,7 @@ impl Links {
             shards,
             nodes: Arc::new(Nodes::alone(NodeId(0))),
             outgoing: BTreeMap::new(),
+            met_at: BTreeMap::new(),
             lapses: BTreeMap::new(),
             generations: BTreeMap::new(),
             last_generation: 0,
@@ -119,15 +122,21 @@ impl Links {
         let all = nodes.others.iter().map(|node| node.idx);
         let new: NodeList = all.filter(|node| !self.outgoing.contains_key(node)).collect();
         self.outgoing.extend(new.iter().map(|&node| (node, false)));
+        self.met_at.extend(new.iter().map(|&node| (node, now)));
         self.lapses.extend(new.iter().map(|&node| (node, now + LINK_LEASE)));
         new
     }
 
     pub(crate) fn remove_node(&mut self, node: NodeIdx) {
         self.outgoing.remove(&node);
+        self.met_at.remove(&node);
         self.lapses.remove(&node);
         self.dialects.remove(&node);
         self.arrivals.retain(|peer, _| peer.node != node);
+    }
+
+    pub(crate) fn met_at(&self, node: NodeIdx) -> Option<Instant> {
+        self.met_at.get(&node).copied()
     }
 
     /// The newest dialect that a link with a node has had. The node understands it over a relayed link, too.

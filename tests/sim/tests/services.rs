@@ -94,6 +94,11 @@ fn every_range_of_a_dead_leader_gets_what_it_has_missed() {
 }
 
 #[test]
+fn no_packet_waits_long_in_a_rolling_restart() {
+    assert!(run(0..4, &Options { script: Some(Script::Restarts), ..Options::new(3, 1) }).acknowledged > 0);
+}
+
+#[test]
 fn healthy_nodes_go_on_while_one_is_sick() {
     assert!(run(0..10, &Options { script: Some(Script::SickNode), ..Options::new(3, 1) }).acknowledged > 0);
 }

@@ -6,7 +6,8 @@
 use super::LeadershipMessage;
 use super::allowance::Allowance;
 use super::placement::{LAG_MAX, Move, attainable, hosts, is_placed, next_step, preferred_leader, trusted_lag, wanted};
-use super::transfers::{Transfers, Urgency};
+use super::stop::Stop;
+use super::transfers::{Transfers, Urgency, can_all_hold};
 use super::warmth::{self, ColdNodes};
 use crate::host::Host;
 use crate::services::context::Context;
@@ -24,6 +25,7 @@ use bifro_core::timing::{
     VOTERS_KEPT_FOR, ZONE_KNOWN_WITHIN,
 };
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 /// Decides when replicas and leaderships move.
 #[derive(Debug, Default)]
@@ -38,6 +40,7 @@ pub(crate) struct Balancer {
     fans_out_until: Instant,
     pub(super) cold: ColdNodes,
     pub(crate) transfers: Transfers,
+    stop: Option<Stop>,
     /// Ranges that an operator wants this node to lead, until a node joins, leaves or changes.
     pinned: BTreeSet<RangeIdx>,
 }
@@ -114,10 +117,14 @@ impl Balancer {
             return;
         }
         self.run_at = now + PLACEMENT_INTERVAL;
-        warmth::report(cx, dist);
+        warmth::report(cx, dist, self.stop.is_some());
+        // A range may have come to this node after its last wave.
+        self.begin_wave(cx, now, inbox);
         if is_slow(cx) {
             // Clients already wait for these ranges, so all may move at once. A draining node would pass them on.
-            self.hand_over(cx, now, Urgency::Immediate, |node| node.is_well && !node.duties.is_draining);
+            for (range, heir) in heirs(cx, now, &self.cold, |node| node.is_well && !node.duties.is_draining) {
+                self.transfers.begin(now, range, heir, Urgency::Immediate);
+            }
         }
         let led: Vec<_> = led.map(|range| (range, inbox.table(cx, range).totals().inboxes)).collect();
         let Some(host) = &mut cx.host else { return };
@@ -178,25 +185,66 @@ impl Balancer {
         allowance
     }
 
-    /// Transfers every leadership of this shard to a voter that `may_lead`. It prefers healthy nodes, then those that
-    /// are nearly up to date, then warm ones.
-    pub(crate) fn hand_over(&mut self, cx: &Context, now: Instant, urgency: Urgency, may_lead: impl Fn(&Node) -> bool) {
-        let Some(host) = &cx.host else { return };
-        for range in cx.layout.local_ranges() {
-            let id = inbox_id(range);
-            let Some(members) = host.membership(id) else { continue };
-            let voters = cx.links.nodes().others.iter().filter(|node| members.is_voter(node.id) && may_lead(node));
-            // Only a leader knows lags, so a range that is led elsewhere has no candidates.
-            let candidates = voters.filter_map(|node| {
-                let lag = host.lag(id, node.id)?;
-                Some((!node.is_well, lag > LAG_MAX, self.cold.contains(now, node.id), lag, node.id))
-            });
-            // Without a candidate, the other voters hold an election once this node stops responding.
-            if let Some((.., heir)) = candidates.min() {
-                self.transfers.begin(now, range, heir, urgency);
-            }
+    /// Begins to give all leaderships away, because the node must end `within` this time.
+    pub(crate) fn begin_stop(&mut self, cx: &Context, now: Instant, inbox: &InboxService, within: Duration) {
+        self.stop.get_or_insert_with(|| Stop::new(now, within));
+        self.run_soon();
+        self.begin_wave(cx, now, inbox);
+    }
+
+    pub(super) fn is_transferring(&self) -> bool {
+        !self.transfers.is_empty() || self.stop.as_ref().is_some_and(Stop::has_more)
+    }
+
+    pub(super) fn advance_transfers(
+        &mut self,
+        cx: &mut Context,
+        now: Instant,
+        inbox: &mut InboxService,
+        is_calm: bool,
+    ) {
+        self.begin_wave(cx, now, inbox);
+        let may_begin = is_calm || self.is_hurried(cx, now);
+        self.transfers.advance(cx, now, inbox, may_begin);
+    }
+
+    /// Whether a stop moves all remaining ranges at once: time is short, or each wave would be a failure of its own.
+    fn is_hurried(&self, cx: &Context, now: Instant) -> bool {
+        self.stop.as_ref().is_some_and(|stop| stop.is_late(now) || self.transfers.is_resting(now) || !can_all_hold(cx))
+    }
+
+    /// Queues the next transfers of a node that stops, if the last ones are over.
+    fn begin_wave(&mut self, cx: &Context, now: Instant, inbox: &InboxService) {
+        let is_hurried = self.is_hurried(cx, now);
+        let Some(stop) = self.stop.as_mut().filter(|_| is_hurried || self.transfers.is_empty()) else { return };
+        let sessions = |range| if inbox.serves(cx, range) { inbox.table(cx, range).totals().inboxes } else { 0 };
+        let led = heirs(cx, now, &self.cold, |_| true).map(|(range, heir)| (range, heir, sessions(range)));
+        for (range, heir) in stop.next_wave(led, cx.layout.shards, is_hurried) {
+            self.transfers.begin(now, range, heir, Urgency::Required);
         }
     }
+}
+
+/// Each range that this shard leads, with a voter that `may_lead`. It prefers healthy nodes, then those that are nearly
+/// up to date, then warm ones.
+fn heirs(
+    cx: &Context,
+    now: Instant,
+    cold: &ColdNodes,
+    may_lead: fn(&Node) -> bool,
+) -> impl Iterator<Item = (RangeIdx, NodeId)> {
+    cx.layout.local_ranges().filter_map(move |range| {
+        let (host, id) = (cx.host.as_ref()?, inbox_id(range));
+        let members = host.membership(id)?;
+        let voters = cx.links.nodes().others.iter().filter(|node| members.is_voter(node.id) && may_lead(node));
+        // Only a leader knows lags, so a range that is led elsewhere has no candidates.
+        let candidates = voters.filter_map(|node| {
+            let lag = host.lag(id, node.id)?;
+            Some((!node.is_well, lag > LAG_MAX, cold.contains(now, node.id), lag, node.id))
+        });
+        // Without a candidate, the other voters hold an election once this node stops responding.
+        candidates.min().map(|(.., heir)| (range, heir))
+    })
 }
 
 /// Whether this node should lead nothing. The shard knows of a full or stalled disk before the verdict arrives.

@@ -16,6 +16,12 @@ use bifro_core::ports::{Completion, Via};
 use bifro_core::time::Instant;
 use bifro_core::timing::TRANSFER_HOLD_MAX;
 use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// The pause after transfers is as long as they were, within these bounds. Other shards may hold a little longer than
+/// this one, and need time to send what they have held.
+const PAUSE_MIN: Duration = Duration::from_millis(20);
+const PAUSE_MAX: Duration = Duration::from_millis(100);
 
 /// What a shard waits for before it answers.
 #[derive(Debug, PartialEq, Eq)]
@@ -48,12 +54,20 @@ pub(crate) struct Holds {
     /// The ranges of `open`, in order.
     ranges: Vec<RangeIdx>,
     last_token: u64,
+    /// Since when `ranges` is not empty.
+    begun_at: Instant,
+    pause_until: Instant,
 }
 
 impl Holds {
     #[inline]
     pub(crate) fn ranges(&self) -> &[RangeIdx] {
         &self.ranges
+    }
+
+    /// Whether no range of the cluster is in transfer, or has just been.
+    pub(super) fn is_calm(&self, now: Instant) -> bool {
+        self.ranges.is_empty() && self.pause_until <= now
     }
 
     /// `leader` asks this shard to hold. It has been passed on to `peers`.
@@ -66,6 +80,9 @@ impl Holds {
     ) {
         let hold = Hold { term, round, awaited: Awaited::Peers(peers), until: now + TRANSFER_HOLD_MAX };
         self.open.insert((range, leader), hold);
+        if self.ranges.is_empty() {
+            self.begun_at = now;
+        }
         if let Err(at) = self.ranges.binary_search(&range) {
             self.ranges.insert(at, range);
         }
@@ -115,11 +132,14 @@ impl Holds {
                 _ => {}
             }
             let has_moved = table.term_of(range, leader) != Some(hold.term) && table.leader(range).is_some();
-            now < hold.until && (!has_moved || inbox.client().is_reattaching(range))
+            let is_needed = !has_moved || inbox.client().is_reattaching(range);
+            cx.metrics.transfer_holds_expired.add((is_needed && hold.until <= now).into());
+            is_needed && now < hold.until
         });
         let is_held = |range| self.open.range((range, NodeIdx::HERE)..).next().is_some_and(|(of, _)| of.0 == range);
         for range in self.ranges.extract_if(.., |range| !is_held(*range)) {
             inbox.client().release(cx, now, range);
+            self.pause_until = now + now.since(self.begun_at).clamp(PAUSE_MIN, PAUSE_MAX);
         }
     }
 }

@@ -37,6 +37,7 @@ mod holds;
 mod lifecycle;
 mod message;
 mod placement;
+mod stop;
 mod table;
 mod transfers;
 mod warmth;
@@ -220,7 +221,7 @@ impl Leaderships {
 
     /// Whether this shard gives a leadership away.
     pub(crate) fn is_transferring(&self) -> bool {
-        !self.balancer.transfers.is_empty()
+        self.balancer.is_transferring()
     }
 
     /// Whether this shard takes part in a transfer, as the leader or as a sender.
@@ -245,7 +246,7 @@ impl Leaderships {
     ) {
         // A transfer that has succeeded must not be taken for one that has failed.
         self.follow_host(cx, now, inbox, dist);
-        self.balancer.transfers.advance(cx, now, inbox);
+        self.balancer.advance_transfers(cx, now, inbox, self.holds.is_calm(now));
     }
 
     fn hold(&mut self, now: Instant, inbox: &mut InboxService, range: RangeIdx, leader: NodeIdx, round: u64) {

@@ -3,6 +3,7 @@
 //!
 //! | stage | waits until |
 //! |---|---|
+//! | queued | no range is in transfer; else a message for many ranges might never find them all free |
 //! | pausing | the wills and handed-back messages that the range has sent have arrived; it sends no more |
 //! | holding | all shards of the cluster [hold](super::holds) their messages, and the earlier ones are answered |
 //! | writing | all changes are durable, with the queued QoS 0 messages |
@@ -24,6 +25,10 @@ use bifro_core::ports::Dialect;
 use bifro_core::time::Instant;
 use bifro_core::timing::{LEADERS_BALANCED_AFTER, TRANSFER_PREPARED_WITHIN};
 use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// A transfer waits this long at most for a pause between other transfers.
+const QUEUED_MAX: Duration = Duration::from_secs(1);
 
 /// How much a transfer is needed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -38,6 +43,7 @@ pub(crate) enum Urgency {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
+    Queued,
     Wanted,
     Pausing,
     Holding,
@@ -65,14 +71,14 @@ struct Transfer {
 pub(crate) struct Transfers {
     open: BTreeMap<RangeIdx, Transfer>,
     last_round: u64,
-    /// An optional transfer has made clients wait in vain. The next one would probably do the same.
+    /// A transfer has made clients wait in vain. The next one would probably do the same.
     resting_until: Instant,
 }
 
 impl Transfers {
-    /// Begins a transfer at the end of this turn. One that is under way keeps its heir.
+    /// Queues a transfer. One that is under way keeps its heir.
     pub(crate) fn begin(&mut self, now: Instant, range: RangeIdx, heir: NodeId, urgency: Urgency) {
-        let (stage, deadline) = (Stage::Wanted, now + TRANSFER_PREPARED_WITHIN);
+        let (stage, deadline) = (Stage::Queued, now + QUEUED_MAX);
         let new = Transfer { range, heir, urgency, stage, deadline, round: 0, awaited: 0, dropped: 0 };
         let transfer = self.open.entry(range).or_insert(new);
         transfer.urgency = transfer.urgency.max(urgency);
@@ -86,7 +92,7 @@ impl Transfers {
         self.open.is_empty()
     }
 
-    /// Whether optional transfers should wait.
+    /// Whether a transfer was overdue lately.
     pub(super) fn is_resting(&self, now: Instant) -> bool {
         now < self.resting_until
     }
@@ -102,9 +108,12 @@ impl Transfers {
         cx.metrics.transfers_dropped_qos0.add(self.open.remove(&range).map_or(0, |transfer| transfer.dropped));
     }
 
-    /// Takes each transfer as far as it can go.
-    pub(super) fn advance(&mut self, cx: &mut Context, now: Instant, inbox: &mut InboxService) {
+    /// Takes each transfer as far as it can go. The queued ones begin together, if they `may_begin`.
+    pub(super) fn advance(&mut self, cx: &mut Context, now: Instant, inbox: &mut InboxService, may_begin: bool) {
         self.open.retain(|&range, transfer| {
+            if transfer.stage == Stage::Queued && (may_begin || transfer.deadline <= now) {
+                (transfer.stage, transfer.deadline) = (Stage::Wanted, now + TRANSFER_PREPARED_WITHIN);
+            }
             while let Some(next) = transfer.next_stage(cx, now, inbox, &mut self.last_round) {
                 transfer.stage = next;
             }
@@ -113,9 +122,8 @@ impl Transfers {
                     return true;
                 }
                 transfer.report_overdue(cx);
-                if transfer.urgency == Urgency::Optional {
-                    self.resting_until = now + LEADERS_BALANCED_AFTER;
-                } else {
+                self.resting_until = now + LEADERS_BALANCED_AFTER;
+                if transfer.urgency != Urgency::Optional {
                     transfer.stage = transfer.elect(cx, now);
                 }
             }
@@ -197,7 +205,7 @@ impl Transfer {
 }
 
 /// Nodes of release 0.3 would go on sending.
-fn can_all_hold(cx: &Context) -> bool {
+pub(super) fn can_all_hold(cx: &Context) -> bool {
     let is_current = |node| cx.links.dialect(node) >= Dialect::Transfers;
     let all_are_current = cx.links.nodes().members.iter().all(|member| member.duties.has_health_monitor());
     all_are_current && cx.links.up().into_iter().all(is_current) && !cx.is_planted(Mutation::TransferUnprepared)

@@ -29,10 +29,10 @@ impl ColdNodes {
     }
 }
 
-/// Tells the other nodes if this shard reads standbys or fetches routes.
-pub(super) fn report(cx: &mut Context, dist: &mut DistService) {
+/// Tells the other nodes if this shard reads standbys or fetches routes. One that stops wants no range either.
+pub(super) fn report(cx: &mut Context, dist: &mut DistService, is_stopping: bool) {
     let is_fetching = dist.ranges(cx).is_some_and(|ranges| ranges.is_fetching());
-    if is_fetching || cx.host.as_ref().is_some_and(Host::is_warming) {
+    if is_stopping || is_fetching || cx.host.as_ref().is_some_and(Host::is_warming) {
         for node in cx.links.up() {
             cx.out.send_remote(Via::To(node), None, &Remote::Cold);
         }

@@ -17,6 +17,9 @@
 //! Without a lease, B counts A as *unsynced*: any message may concern A. If A is out of reach, publishers wait for its
 //! answer or its death. Short pauses do no harm, because two renewals may be lost.
 //!
+//! A node that stops *retires* first: it renews nothing, but confirms routes until its leases are over. So nobody waits
+//! for them when it has gone.
+//!
 //! Requests and grants overtake a link's backlog, routes included. A grant says only that r will go on waiting for B.
 //! It does not say that earlier routes have arrived: B confirms each, and their SUBACK waits for that.
 
@@ -75,6 +78,7 @@ pub(crate) struct Leases {
     /// When the first lease of a synced peer ends.
     until: Instant,
     renew_at: Option<Instant>,
+    is_retiring: bool,
     /// The latest report of each shard here about each peer, unless it was [`SyncState::Unsynced`]. While a peer moves
     /// between a relayed and a direct link, two shards report on it, in any order.
     reports: BTreeMap<(Peer, ShardId), SyncState>,
@@ -91,6 +95,7 @@ impl Leases {
             held: BTreeMap::new(),
             until: Instant::NEVER,
             renew_at: None,
+            is_retiring: false,
             reports: BTreeMap::new(),
             cells: CellView::new(shard, cells),
             unsynced: Vec::new(),
@@ -198,13 +203,18 @@ impl Leases {
         earlier(earlier(self.renew_at, self.cut_off_until), Some(self.until).filter(|until| *until < Instant::NEVER))
     }
 
+    /// Lets the leases run out.
+    pub(crate) const fn retire(&mut self) {
+        self.is_retiring = true;
+    }
+
     /// Asks all peers for a renewal, if that is due.
     pub(crate) fn handle_timeout(&mut self, cx: &mut Context, now: Instant) {
         if self.renew_at.is_none_or(|at| at > now) {
             return;
         }
         self.renew_at = (!self.held.is_empty()).then_some(now + ROUTE_LEASE_RENEWAL);
-        for peer in self.held.keys() {
+        for peer in self.held.keys().filter(|_| !self.is_retiring) {
             cx.out.send_remote(peer.via(), None, &Remote::RenewLease { at: now.as_micros() });
         }
     }

@@ -13,7 +13,6 @@ mod ports;
 pub use open::Placement;
 
 use super::dist::{Added, RangeEvent, Requester};
-use super::leaderships::Urgency;
 use super::leases::LeaseMessage;
 use super::links::Peer;
 use super::mutation::Mutation;
@@ -27,7 +26,9 @@ use bifro_core::ports::{ClusterView, Completion, Dialect, Out, Policy, Services,
 use bifro_core::ranges::{RangeAnswer, RangeCommand};
 use bifro_core::tenant::TenantCtx;
 use bifro_core::time::{Calendar, Instant, earlier};
+use bifro_core::timing::ROUTE_LEASE_OVER;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// Router state that is kept between turns.
 #[derive(Debug, Default)]
@@ -219,15 +220,23 @@ impl Services for RangeServices {
         is_valid
     }
 
-    fn hand_over(&mut self, now: Instant) {
+    fn hand_over(&mut self, now: Instant, within: Duration) {
         if let Some(leaderships) = &mut self.leaderships {
-            leaderships.balancer_mut().hand_over(&self.cx, now, Urgency::Required, |_| true);
+            leaderships.balancer_mut().begin_stop(&self.cx, now, &self.inbox, within);
         }
         self.run_local(now);
     }
 
     fn is_handed_over(&self) -> bool {
         self.leaderships.as_ref().is_none_or(|leaderships| !leaderships.is_transferring())
+    }
+
+    fn retire(&mut self) -> Duration {
+        self.leases.retire();
+        if let Some(mut ranges) = self.dist.ranges(&mut self.cx) {
+            ranges.retire();
+        }
+        if self.cx.links.up().is_empty() { Duration::ZERO } else { ROUTE_LEASE_OVER }
     }
 
     fn range_settled(&mut self, token: u64) {

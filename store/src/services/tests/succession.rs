@@ -9,6 +9,7 @@ use crate::wal::WalConfig;
 use bifro_core::ids::{ClusterId, NodeId};
 use bifro_core::nodes::{Member, Node as Other, Nodes};
 use bifro_core::ports::Dialect;
+use bifro_core::ranges::RangeCommand;
 use bifro_core::roles::Duties;
 use bifro_core::timing::LEADERS_BALANCED_AFTER;
 use bifro_genesis::ClusterGenesis;
@@ -98,7 +99,7 @@ impl Trio {
 
     fn hand_over(&mut self) {
         let leader = self.leader();
-        self.nodes[leader].0.hand_over(self.now);
+        self.nodes[leader].0.hand_over(self.now, A_WHILE);
         self.pass(A_WHILE);
     }
 }
@@ -116,11 +117,20 @@ fn a_node_that_stops_prefers_a_warm_successor() {
 }
 
 #[test]
+fn the_balancer_gives_no_range_back_to_a_node_that_stops() {
+    let mut trio = Trio::new();
+    trio.pass(LEADERS_BALANCED_AFTER);
+    let preferred = trio.leader();
+    trio.hand_over();
+    assert_ne!(trio.leader(), preferred);
+}
+
+#[test]
 fn the_balancer_waits_until_the_preferred_leader_is_warm() {
     let mut trio = Trio::new();
     let preferred = trio.leader();
     trio.cold = Some(preferred);
-    trio.hand_over();
+    trio.nodes[preferred].0.operate(trio.now, RangeCommand::Lead(inbox_id(RangeIdx(0)), IDS[(preferred + 1) % 3]));
     trio.pass(LEADERS_BALANCED_AFTER);
     assert_ne!(trio.leader(), preferred);
     trio.cold = None;

@@ -92,7 +92,7 @@ pub(crate) enum Remote {
     RetainedSynced,
     /// Broadcasts wait to be stored on the sender's shard. It is repeated while they do.
     FansOut,
-    /// The sender's shard is reading standbys. It is repeated while it does.
+    /// The sender's shard is reading standbys, or stops. It is repeated while it does.
     Cold,
     /// About the routes of ranges. Only for a node that [has them](bifro_core::roles::Duties::has_range_routes), over
     /// a link of any dialect.

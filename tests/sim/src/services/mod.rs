@@ -34,6 +34,7 @@ mod order;
 mod publisher;
 mod queues;
 mod report;
+mod restarts;
 mod scripts;
 mod shard;
 mod sick;

@@ -33,6 +33,8 @@ pub enum Script {
     TwoOfFive,
     /// The leader of several ranges dies. Sessions in all of them must get all that is acknowledged.
     OneOfThree,
+    /// Nodes stop and start in turn. No CONNECT, SUBSCRIBE or PUBLISH on another node waits long.
+    Restarts,
     /// Some nodes are cut off. A session subscribes on either side, and then clients publish on every node. The session
     /// must get all that is acknowledged.
     BeyondACut,
@@ -54,8 +56,9 @@ pub enum Script {
 
 impl Script {
     /// Every script, with its name on the command line.
-    pub const ALL: [(Self, &'static str); 10] = [
+    pub const ALL: [(Self, &'static str); 11] = [
         (Self::OneOfThree, "one-of-three"),
+        (Self::Restarts, "restarts"),
         (Self::TwoOfFive, "two-of-five"),
         (Self::BeyondACut, "beyond-a-cut"),
         (Self::BeyondAHiccup, "beyond-a-hiccup"),
@@ -75,6 +78,7 @@ impl Script {
     /// A cluster without clients.
     pub(super) fn cluster(self, seed: u64, options: &Options) -> Simulation {
         let (nodes, ranges) = match self {
+            Self::Restarts => [(3, 6), (4, 12), (3, 1), (3, 96)][seed as usize % 4],
             Self::TwoOfFive => (5, 40),
             Self::OneOfThree => (3, 12),
             Self::Maintenance => (3 + seed as usize % 2, 6),
@@ -94,6 +98,7 @@ impl Script {
     pub(super) fn run(self, seed: u64, simulation: &mut Simulation) {
         simulation.run_for(STABILISATION);
         match self {
+            Self::Restarts => super::restarts::nobody_waits(simulation),
             Self::OneOfThree => leader_of_several_ranges_dies(simulation),
             Self::TwoOfFive => two_of_five_nodes_die(simulation),
             Self::BeyondACut => subscribe_beyond_a_cut(simulation, persistent(seed), 2 * STABILISATION),

@@ -5,10 +5,11 @@
 //! grants no lease. That bounds the time for which its successor has to wait.
 
 use super::copy::{Surplus, Then};
+use super::holders::Holders;
 use super::notes::{Item, Reply, Report};
 use super::post::{Post, Sender};
 use super::quorum::{NodeIds, Replicas};
-use super::{Env, Range, RangeEvent, Role, Subscribed};
+use super::{Env, RELEASE_INTERVAL, Range, RangeEvent, Role, Subscribed};
 use crate::services::context::Context;
 use crate::services::dist::Route;
 use crate::services::mutation::Mutation;
@@ -28,7 +29,8 @@ struct Watcher {
     id: NodeId,
     sender: Sender,
     watch: u32,
-    since: Instant,
+    /// When the leases are over for which an earlier process of that node may have vouched.
+    counts_from: Instant,
     /// The digest of its copy, until its stream begins.
     asks_with: Option<u64>,
     /// Its request for a lease, until that is granted.
@@ -45,10 +47,20 @@ impl Watcher {
     }
 }
 
+/// The leases that may outlast a leadership of this node. There are no others, except those that were vouched for.
+#[derive(Debug)]
+pub(super) struct Legacy {
+    pub(super) term: u64,
+    pub(super) holders: Holders,
+}
+
 #[derive(Debug)]
 pub(super) struct Leading {
     term: u64,
-    since: Instant,
+    /// Until then, a node that is not in `holders` may have a lease from an earlier leader.
+    unsure_until: Instant,
+    /// The nodes with a lease from this leader, and those that watchers have named.
+    holders: Holders,
     /// The number of the last change.
     seq: u64,
     /// The last change that a SUBACK has relied on.
@@ -61,6 +73,12 @@ pub(super) struct Leading {
 }
 
 impl Leading {
+    /// None if this leader does not know all leases yet.
+    pub(super) fn into_legacy(mut self, env: &Env<'_>) -> Option<Legacy> {
+        self.holders.add(env.common.now, env.cx.links.nodes().me);
+        (self.unsure_until <= env.common.now).then_some(Legacy { term: self.term, holders: self.holders })
+    }
+
     pub(super) fn remove_watcher(&mut self, node: NodeIdx) {
         self.watchers.retain(|watcher| watcher.sender.peer.node != node);
     }
@@ -87,8 +105,16 @@ impl Range {
         self.copy.take_set(env, &routes, if is_replaced { Surplus::Keep } else { Surplus::Remove });
         let lacked = self.copy.end_step(Then::Opened { term });
         self.term = self.term.max(term);
-        let (since, watchers, held) = (env.common.now, Vec::new(), VecDeque::new());
-        self.role = Role::Leading(Leading { term, since, seq: 0, confirmed: 0, current_at: None, watchers, held });
+        self.role = Role::Leading(Leading {
+            term,
+            unsure_until: env.common.now + EARLIER_LEASES_OVER,
+            holders: Holders::default(),
+            seq: 0,
+            confirmed: 0,
+            current_at: None,
+            watchers: Vec::new(),
+            held: VecDeque::new(),
+        });
         self.ask_voters(env);
         lacked
     }
@@ -124,28 +150,35 @@ impl Range {
         if leading.term != term || leading.watchers.iter().any(is_known) {
             return;
         }
-        let (id, since, asks_with) = (node.id, env.common.now, Some(digest));
+        let (id, now, asks_with) = (node.id, env.common.now, Some(digest));
+        let counts_from = env.cx.links.met_at(node.idx).unwrap_or(now) + ROUTE_LEASE_OVER;
         let watcher =
-            Watcher { id, sender, watch, since, asks_with, renews_at: None, installed: None, current_at: None };
-        watcher.send(&mut env.common.post, self.idx, Item::IsTermCurrent { at: since.as_micros() });
+            Watcher { id, sender, watch, counts_from, asks_with, renews_at: None, installed: None, current_at: None };
+        watcher.send(&mut env.common.post, self.idx, Item::IsTermCurrent { at: now.as_micros() });
         leading.remove_watcher(node.idx);
         leading.watchers.push(watcher);
         self.serve_watchers(env);
     }
 
     pub(super) fn handle_report(&mut self, env: &mut Env<'_>, sender: Sender, watch: u32, report: Report) {
-        let is_it = |watcher: &&mut Watcher| (watcher.sender, watcher.watch) == (sender, watch);
-        let watcher = match &mut self.role {
-            Role::Leading(leading) => leading.watchers.iter_mut().find(is_it),
+        let is_it = |watcher: &Watcher| (watcher.sender, watcher.watch) == (sender, watch);
+        let found = match &mut self.role {
+            Role::Leading(leading) => leading.watchers.iter().position(is_it).map(|at| (leading, at)),
             Role::Idle | Role::Watching(_) => None,
         };
-        let Some(watcher) = watcher else {
+        let Some((leading, at)) = found else {
             return env.common.post.reply(sender, self.idx, Reply::Stream { watch, item: Item::Unknown });
         };
+        let watcher = &mut leading.watchers[at];
         match report {
+            Report::Preceded { holders } => {
+                holders.into_iter().for_each(|holder| leading.holders.add(env.common.now, NodeId(holder)));
+                // This node may have vouched before a restart, too. It has run since it met the watcher.
+                leading.unsure_until = leading.unsure_until.min(watcher.counts_from);
+            }
             Report::Installed { seq, holders } => {
                 watcher.installed = Some(seq);
-                holders.into_iter().for_each(|holder| self.holders.add(env.common.now, NodeId(holder)));
+                holders.into_iter().for_each(|holder| leading.holders.add(env.common.now, NodeId(holder)));
                 self.release(env);
             }
             Report::Renew { at } => {
@@ -198,7 +231,7 @@ impl Range {
                 watcher.send(&mut env.common.post, self.idx, item);
             }
             if let Some(at) = watcher.renews_at.take() {
-                self.holders.add(env.common.now, watcher.id);
+                leading.holders.add(env.common.now, watcher.id);
                 let (confirmed, seq, digest) = (leading.confirmed, leading.seq, self.copy.routes().digest());
                 let item = Item::Granted { at, confirmed, seq, digest, replicas: Replicas::from(members) };
                 watcher.send(&mut env.common.post, self.idx, item);
@@ -207,7 +240,7 @@ impl Range {
     }
 
     /// Passes on the answers whose subscriptions no node can miss any more.
-    fn release(&mut self, env: &mut Env<'_>) {
+    pub(super) fn release(&mut self, env: &mut Env<'_>) {
         while let Role::Leading(leading) = &self.role
             && leading.held.front().is_some_and(|&(seq, _)| self.is_confirmed(env, leading, seq))
             && let Role::Leading(leading) = &mut self.role
@@ -216,6 +249,9 @@ impl Range {
             leading.confirmed = seq;
             env.common.events.push_back(RangeEvent::Confirmed(answer));
         }
+        if matches!(&self.role, Role::Leading(leading) if !leading.held.is_empty()) {
+            env.common.release_at = env.common.release_at.min(env.common.now + RELEASE_INTERVAL);
+        }
     }
 
     /// The three rules of the [parent module](super).
@@ -223,12 +259,12 @@ impl Range {
         let (nodes, now) = (env.cx.links.nodes(), env.common.now);
         let mut having = leading.having(nodes.me, seq, |_| true);
         // Each report asks. In a large cluster, counting spares all but the last one a search for every holder.
-        if having.len() < self.holders.at(now).count() {
+        if having.len() < leading.holders.at(now).count() {
             return false;
         }
         having.sort_unstable();
         let has_it = |node: NodeId| having.binary_search(&node).is_ok();
-        if !self.holders.at(now).all(has_it) {
+        if !leading.holders.at(now).chain(self.holders.at(now)).all(has_it) {
             return false;
         }
         if env.cx.links.has_earlier_release() {
@@ -237,9 +273,8 @@ impl Range {
         }
         let counted = if nodes.members.iter().all(|member| has_it(member.id)) {
             having
-        } else if leading.since + EARLIER_LEASES_OVER <= now {
-            // A new watcher may have restarted, and forgotten for whom it has vouched.
-            leading.having(nodes.me, seq, |watcher| watcher.since + ROUTE_LEASE_OVER <= now)
+        } else if leading.unsure_until <= now {
+            leading.having(nodes.me, seq, |watcher| watcher.counts_from <= now)
         } else {
             return false;
         };

@@ -19,6 +19,9 @@
 //! 3. All members, for as long as a lease may run that this leader cannot know of: one from an earlier leader, or one
 //!    that a node had vouched for before it restarted.
 //!
+//! Rule 3 costs nothing after a planned transfer. The leader of the term before names all nodes for which it would have
+//! waited by rule 1, unless it was still bound by rule 3 itself. It grants no more, and no leader came between the two.
+//!
 //! # With nodes of an earlier release
 //! They know only routes that belong to nodes. While one of them is a member, leaders also [export](super::exports)
 //! their routes, nobody vouches, and every range needs a leader.
@@ -52,12 +55,16 @@ use bifro_range::inbox::InboxTable;
 use copy::{Copy, Tenants, Then};
 use fetching::Fetches;
 use holders::Holders;
-use leading::Leading;
+use leading::{Leading, Legacy};
 use post::{Post, Sender};
 use quorum::Quorum;
 use std::collections::VecDeque;
+use std::time::Duration;
 use vouching::Vouch;
 use watching::Watch;
+
+/// How often a SUBACK that is held checks whether the leases that it waits for are over.
+const RELEASE_INTERVAL: Duration = Duration::from_millis(25);
 
 /// The answer to a subscribe request.
 pub(crate) type Subscribed = (ReplyTo, Result<ports::Subscribed, PortError>);
@@ -95,7 +102,9 @@ struct Range {
     vouched_at: Option<Instant>,
     /// The copy has had a lease, so it has all routes that this node has ever confirmed, also in an earlier process.
     is_based: bool,
+    /// The nodes for which this one has vouched.
     holders: Holders,
+    legacy: Option<Legacy>,
     vouches: Vec<Vouch>,
 }
 
@@ -112,6 +121,10 @@ struct Common {
     must_wake: bool,
     events: VecDeque<RangeEvent>,
     last_watch: u32,
+    /// When the held SUBACKs are checked again.
+    release_at: Instant,
+    /// The node is about to end, and asks for no more leases.
+    is_retiring: bool,
 }
 
 /// Everything that a [`Range`] uses.
@@ -142,6 +155,7 @@ impl RangeRoutes {
             vouched_at: None,
             is_based: false,
             holders: Holders::default(),
+            legacy: None,
             vouches: Vec::new(),
         };
         let common = Common {
@@ -154,6 +168,8 @@ impl RangeRoutes {
             must_wake: false,
             events: VecDeque::new(),
             last_watch: 0,
+            release_at: Instant::NEVER,
+            is_retiring: false,
         };
         let ranges = layout.local_ranges().map(range).collect();
         Self { ranges, common, requests: Vec::new(), renew_at: Instant::default() }
@@ -165,7 +181,8 @@ impl RangeRoutes {
     }
 
     pub(super) fn next_timeout(&self) -> Option<Instant> {
-        (!self.ranges.is_empty()).then(|| if self.requests.is_empty() { self.renew_at } else { Instant::default() })
+        let due_at = self.renew_at.min(self.common.release_at);
+        (!self.ranges.is_empty()).then(|| if self.requests.is_empty() { due_at } else { Instant::default() })
     }
 
     pub(super) fn pop_event(&mut self) -> Option<RangeEvent> {
@@ -222,12 +239,21 @@ impl Ranges<'_> {
         self.env.common.quorum.is_reached_by(&live)
     }
 
-    /// Renews the leases, if that is due.
+    /// Lets the leases of this node run out. It goes on confirming routes.
+    pub(crate) const fn retire(&mut self) {
+        self.env.common.is_retiring = true;
+    }
+
+    /// Checks the held SUBACKs and renews the leases, if that is due.
     pub(crate) fn handle_timeout(&mut self, now: Instant) {
+        self.env.common.now = self.env.common.now.max(now);
+        if self.env.common.release_at <= now {
+            self.env.common.release_at = Instant::NEVER;
+            self.ranges.iter_mut().for_each(|range| range.release(&mut self.env));
+        }
         if *self.renew_at > now {
             return;
         }
-        self.env.common.now = self.env.common.now.max(now);
         *self.renew_at = now + ROUTE_LEASE_RENEWAL;
         for idx in self.env.cx.layout.local_ranges() {
             self.call(idx, Range::renew);
@@ -295,7 +321,9 @@ impl Ranges<'_> {
     /// This node's leadership is over. The routes stay.
     pub(crate) fn step_down(&mut self, range: RangeIdx) {
         self.call(range, |range, env| {
-            range.role = Role::Idle;
+            if let Role::Leading(leading) = std::mem::take(&mut range.role) {
+                range.legacy = leading.into_legacy(env);
+            }
             range.watch(env);
         });
     }

@@ -30,12 +30,15 @@ pub enum Request {
 /// What a watcher tells its leader.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum Report {
-    /// All routes up to this change are in the partitions. `holders` may have a lease from the sender.
+    /// All routes up to this change are in the partitions. The sender has vouched for `holders`.
     Installed { seq: u64, holders: Vec<u64> },
     /// Asks for a lease. Answered by `Granted`, as soon as the leader may grant one.
     Renew { at: u64 },
     /// Answers `IsTermCurrent`: the sender's replica knows no later term.
     TermIsCurrent { at: u64 },
+    /// The sender has led the term before. Only `holders` may have a lease from it, or from an earlier leader. Needs
+    /// [`Dialect::Transfers`](bifro_core::ports::Dialect::Transfers).
+    Preceded { holders: Vec<u64> },
 }
 
 /// Goes back over the receiver's link.

@@ -34,7 +34,7 @@ impl Range {
         self.vouches.retain(|vouch| now < vouch.at + ROUTE_LEASE);
         // A new copy that has a leader waits for its turn to fetch. Polls would only add to that work.
         let is_filling = !self.is_based && matches!(self.role, Role::Watching(_));
-        if self.is_granted(now) || is_filling || env.cx.links.has_earlier_release() {
+        if self.is_granted(now) || is_filling || env.common.is_retiring || env.cx.links.has_earlier_release() {
             return;
         }
         let nodes = env.cx.links.nodes();

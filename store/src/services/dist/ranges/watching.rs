@@ -14,6 +14,7 @@ use super::quorum::Replicas;
 use super::{Env, Range, RangeMessage, Role};
 use crate::services::inbox::Leader;
 use crate::services::ranges::inbox_id;
+use bifro_core::ports::Dialect;
 use bifro_core::time::Instant;
 use bifro_range::dist::RouteSet;
 
@@ -76,6 +77,7 @@ impl Range {
                 env.common.post.request(leader.node, self.idx, request);
             }
             Stage::Fetching => {}
+            Stage::InStep if env.common.is_retiring => {}
             Stage::InStep => self.report(env, Report::Renew { at: env.common.now.as_micros() }),
         }
     }
@@ -102,6 +104,7 @@ impl Range {
                 } else {
                     env.common.fetches.push(self.idx, watch.leader.node, Purpose::Watch, buckets);
                 }
+                self.pass_legacy(env);
             }
             (Item::Changed { seq, is_added, record }, Stage::Fetching | Stage::InStep) if seq == watch.received + 1 => {
                 watch.received = seq;
@@ -122,6 +125,17 @@ impl Range {
                 self.set_replicas(env, replicas);
             }
             _ => self.end_watch(env),
+        }
+    }
+
+    /// Spares the direct successor of this node the wait for unknown leases.
+    fn pass_legacy(&mut self, env: &mut Env<'_>) {
+        if let (Some(legacy), Some(leader)) = (self.legacy.take(), self.leader)
+            && legacy.term + 1 == leader.term
+            && env.cx.links.dialect(leader.node) >= Dialect::Transfers
+        {
+            let holders = legacy.holders.at(env.common.now).map(|node| node.0).collect();
+            self.report(env, Report::Preceded { holders });
         }
     }
 
