@@ -7,6 +7,7 @@
 mod cluster;
 mod errand;
 mod inbox;
+mod matches;
 
 pub use cluster::{ClusterView, Lead};
 pub use errand::{ConnectionId, ErrandKind, ErrandState, StoredErrand};
@@ -14,14 +15,14 @@ pub use inbox::{
     AttachTerms, Attached, Cut, DetachState, FutureWill, Given, InFlight, InHand, Inbox, InboxMessage, InboxOwner,
     Left, OpenLookup, Origin, Subscribed,
 };
+pub use matches::{GroupMatch, InboxPlaces, LivePlaces, Matches, Receiver};
 
 use crate::admin::StoreCommand;
 use crate::client::Client;
-use crate::ids::{ConnRef, NodeIdx, RangeIdx, ReqId, ShardId, Slot, TenantIdx};
+use crate::ids::{ConnRef, NodeIdx, RangeIdx, ReqId, ShardId, TenantIdx};
 use crate::message::{Message, QoS};
 use crate::nodes::Nodes;
 use crate::plugin::Authorizer;
-use crate::queue::Share;
 use crate::ranges::{RangeAnswer, RangeCommand};
 use crate::round::Standing;
 use crate::tenant::{TenantCtx, TenantName};
@@ -53,120 +54,6 @@ pub struct GroupName {
     pub name: Box<str>,
     /// `$oshare`: the member is chosen by publisher, so that one publisher's messages stay in order.
     pub ordered: bool,
-}
-
-/// Who gets the messages of a route.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub enum Receiver {
-    /// The live subscribers of one filter on one shard; the shard fans out from this slot of its fan-out table.
-    Live {
-        /// Shard that fans out.
-        shard: ShardId,
-        /// Slot in its fan-out table.
-        slot: Slot,
-    },
-    /// One persistent session's subscription, stored at its inbox. That is on the node that leads the range.
-    Inbox {
-        /// Range that holds the inbox.
-        range: RangeIdx,
-        /// The inbox's slot in that range.
-        inbox: Slot,
-        /// The subscription's index in the inbox.
-        subscription: u32,
-    },
-    /// Subscribers of a shard of another node, which fans out there.
-    Remote {
-        /// The node.
-        node: NodeIdx,
-        /// The shard that has sent the route.
-        shard: ShardId,
-        /// The number of the member, for a shared group. Otherwise 0.
-        nth: u32,
-        /// The shard here that has imported the route. When a link moves, two shards have it for a while, and each
-        /// must remove only its own.
-        importer: ShardId,
-    },
-}
-
-/// A group that matched, with all its members.
-#[derive(Debug)]
-pub struct GroupMatch {
-    /// Which group.
-    pub group: GroupName,
-    /// The filter it shares, without prefix.
-    pub filter: Box<str>,
-    /// Members, in a stable order.
-    pub members: Vec<Receiver>,
-    /// The positions in `members` of persistent sessions on this node that are known to be disconnected, ascending.
-    pub away: Vec<u32>,
-}
-
-impl GroupMatch {
-    /// Whether the member at a position is known to be disconnected.
-    pub fn is_away(&self, at: usize) -> bool {
-        !self.away.is_empty() && self.away.binary_search_by(|away| (*away as usize).cmp(&at)).is_ok()
-    }
-
-    /// The position of the `nth` member that is not away.
-    pub fn nth_there(&self, nth: usize) -> usize {
-        // `away[k] - k` connected members come before the kth disconnected one.
-        let (mut low, mut high) = (0, self.away.len());
-        while low < high {
-            let middle = low.midpoint(high);
-            if self.away[middle] as usize - middle <= nth {
-                low = middle + 1;
-            } else {
-                high = middle;
-            }
-        }
-        nth + low
-    }
-}
-
-/// Slots of one shard's fan-out table; shared because they cross shards with each message.
-pub type LivePlaces = Arc<[Slot]>;
-
-/// Pairs of inbox and subscription in one range; shared because they cross shards with each message.
-pub type InboxPlaces = Arc<[(Slot, u32)]>;
-
-/// All receivers of a topic, grouped by delivery path.
-#[derive(Debug, Default)]
-pub struct Matches {
-    /// Live subscribers: per shard the slots of its fan-out table, shards ascending.
-    pub live: Vec<(ShardId, LivePlaces)>,
-    /// Persistent sessions: per range the (inbox, subscription) pairs, ranges ascending.
-    pub inboxes: Vec<(RangeIdx, InboxPlaces)>,
-    /// Other nodes with subscribers that are in no range, ascending: each gets the message once.
-    pub nodes: Vec<NodeIdx>,
-    /// Shared groups: one member of each gets the message.
-    pub groups: Vec<Arc<GroupMatch>>,
-}
-
-impl Matches {
-    /// Whether there are no receivers.
-    pub const fn is_empty(&self) -> bool {
-        self.live.is_empty() && self.inboxes.is_empty() && self.nodes.is_empty() && self.groups.is_empty()
-    }
-
-    /// Whether the partition of a queue is among the receivers.
-    pub fn has_queue(&self) -> bool {
-        let mut places = self.inboxes.iter().flat_map(|(_, places)| places.iter());
-        places.any(|&(_, subscription)| Share::of_subscription(subscription).is_some())
-    }
-
-    /// Leaves out the partitions that do not get `topic`. All partitions of a queue subscribe to the same filters.
-    pub fn choose_partitions(&mut self, topic: &str) {
-        if !self.has_queue() {
-            return;
-        }
-        let is_meant = |(_, number): &(Slot, u32)| Share::of_subscription(*number).is_none_or(|share| share.has(topic));
-        for (_, places) in &mut self.inboxes {
-            if !places.iter().all(is_meant) {
-                *places = places.iter().copied().filter(is_meant).collect();
-            }
-        }
-        self.inboxes.retain(|(_, places)| !places.is_empty());
-    }
 }
 
 /// Why a port refused.
