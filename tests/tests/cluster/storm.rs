@@ -87,7 +87,7 @@ pub(crate) struct Sent {
 }
 
 impl Sent {
-    /// The longest wait, without the time for which the client's node did not run.
+    /// The longest wait, without the time for which the client's node did not listen.
     fn worst(&self, down: &Range<Instant>) -> Duration {
         let excused =
             |wait: &Range<Instant>| wait.end.min(down.end).saturating_duration_since(wait.start.max(down.start));
@@ -254,8 +254,8 @@ fn a_rolling_restart_loses_nothing_and_disconnects_each_client_once() {
     let seen = under(&addresses, 1, Clients::AtHome, |_| {
         for at in 0..3 {
             std::thread::sleep(Duration::from_secs(1));
-            let ended = nodes.remove(at).stop();
             let since = Instant::now();
+            let ended = nodes.remove(at).stop();
             nodes.insert(at, ended.restart());
             down.push(since..Instant::now());
             moved(&addresses, &nodes, at);
@@ -265,7 +265,7 @@ fn a_rolling_restart_loses_nothing_and_disconnects_each_client_once() {
     for (publisher, down) in seen[..PUBLISHERS].iter().zip(&down) {
         let (Sent { messages, disconnects, .. }, worst) = (publisher, publisher.worst(down));
         eprintln!("{messages} messages, {disconnects} disconnects, the longest took {worst:?}");
-        assert!(worst < Duration::from_secs(5), "a message has waited {worst:?} while its node ran");
+        assert!(worst < Duration::from_secs(5), "a message has waited {worst:?} while its node listened");
     }
     assert!(seen.iter().all(|seen| seen.disconnects <= 1), "a client is disconnected at most once");
 }
