@@ -45,13 +45,13 @@ impl Host {
         self.loading.insert(range);
     }
 
-    /// Whether a page can be fetched now, for a load or a standby.
+    /// Whether a page can be fetched now, for a load or a standby, or a log can be replayed.
     pub(super) fn has_load_due(&self) -> bool {
         let is_due = |id| {
             let load = self.ranges.get(id).and_then(|range| range.load.as_ref());
             load.is_none_or(|load| load.request.is_none() && !load.is_untaken)
         };
-        self.loading.iter().take(LOADS_MAX).any(is_due) || self.standby_due().is_some()
+        self.loading.iter().take(LOADS_MAX).any(is_due) || self.standby_due().or_else(|| self.replay_due()).is_some()
     }
 
     /// The owner has taken its pages.

@@ -49,6 +49,7 @@ mod reads;
 mod refills;
 mod removal;
 mod repair;
+mod replay;
 mod report;
 mod restore;
 mod scan;

@@ -46,6 +46,8 @@ pub struct Host {
     pub(super) reads: Reads,
     /// Ranges with batches to propose.
     pub(super) unproposed: BTreeSet<RangeId>,
+    /// Ranges that have applied nothing since the start.
+    pub(super) unreplayed: BTreeSet<RangeId>,
     /// Ranges that are being loaded.
     pub(super) loading: BTreeSet<RangeId>,
     /// Ranges that are receiving a snapshot.
@@ -87,13 +89,14 @@ impl Host {
             let space = host.kv.open(SpaceId(range.0))?;
             match restore(node, host.replication.raft.clone(), range, founders.clone(), space, now)? {
                 Found::Replica(found) => {
-                    let Replica { group, hosted, obsolete_before } = *found;
+                    let Replica { mut group, hosted, obsolete_before } = *found;
                     if let Some(first_kept) = obsolete_before {
                         host.log.drop_before(range, first_kept);
                     }
                     if !group.membership().is_empty() && !group.membership().contains(host.genesis.node) {
                         host.removals.leave(range, now);
                     }
+                    host.queue_replay(range, &mut group);
                     host.multi.insert(group);
                     host.ranges.insert(range, hosted);
                     host.follow_refill(range);
@@ -127,6 +130,7 @@ impl Host {
             offering: Offering::new(Moves::new(node.cells())),
             reads: Reads::default(),
             unproposed: BTreeSet::new(),
+            unreplayed: BTreeSet::new(),
             loading: BTreeSet::new(),
             receiving: BTreeSet::new(),
             last_request: 0,
@@ -291,6 +295,7 @@ impl Host {
         self.checkpoints.start(now, &mut self.ranges, &self.log, &self.kv);
         self.drive_offers(now);
         self.drive_incoming(now);
+        self.drive_replays();
         self.drive_loads();
         // A snapshot may have failed, or a removal may have become known.
         self.carry_out(now);

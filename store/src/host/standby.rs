@@ -114,9 +114,9 @@ impl Host {
         self.restart_standby(range);
     }
 
-    /// Whether some standby is still being read.
+    /// Whether some standby is still being read, or some log replayed.
     pub fn is_warming(&self) -> bool {
-        !self.standbys.warming.is_empty()
+        !self.standbys.warming.is_empty() || self.replay_due().is_some()
     }
 
     /// Starts with an empty standby, because the replica has a new space.

@@ -38,11 +38,16 @@ impl Group {
         }
     }
 
+    /// While it is paused, the group replicates and votes, but hands out nothing to be applied.
+    pub const fn pause_applying(&mut self, is_paused: bool) {
+        self.is_applying_paused = is_paused;
+    }
+
     /// Hands out committed entries to be applied, a batch at a time.
     pub(super) fn hand_out_appliable(&mut self) {
         let (first, last) = (self.log.handed_out().next(), self.log.appliable());
         let waiting = self.log.applied() < self.log.handed_out() || self.timers.is_set(Timer::FetchRetry);
-        if first > last || waiting || self.installing.is_some() {
+        if first > last || waiting || self.is_applying_paused || self.installing.is_some() {
             return;
         }
         if let Some(entries) = self.log.slice(first, last, self.config.apply_bytes_max) {

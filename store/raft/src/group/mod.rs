@@ -111,6 +111,7 @@ pub struct Group {
     /// Confirmed reads waiting for the state machine.
     confirmed_reads: VecDeque<(ReadId, Index)>,
     installing: Option<SnapshotMeta>,
+    is_applying_paused: bool,
     fetches: Vec<(FetchId, FetchFor)>,
     last_fetch: FetchId,
     #[cfg(feature = "mutations")]
@@ -175,6 +176,7 @@ impl Group {
             announced: (Role::Learner, term, None),
             confirmed_reads: VecDeque::new(),
             installing: None,
+            is_applying_paused: false,
             fetches: Vec::new(),
             last_fetch: FetchId(0),
             #[cfg(feature = "mutations")]

@@ -120,3 +120,14 @@ fn unlawful_messages_are_named_and_ignored() {
         assert_eq!(rig.group.last(), LogId::new(1, 2));
     }
 }
+
+#[test]
+fn a_paused_group_learns_what_is_committed_and_applies_it_later() {
+    let mut rig = Rig::follower(&[1, 1]);
+    rig.group.pause_applying(true);
+    let applies = |effects: &[Effect]| effects.iter().any(|effect| matches!(effect, Effect::Apply { .. }));
+    assert!(!applies(&rig.receive(N2, 1, append((1, 2), vec![], 2))));
+    assert_eq!(rig.group.committed(), Index(2));
+    rig.group.pause_applying(false);
+    assert!(applies(&rig.poll()));
+}
