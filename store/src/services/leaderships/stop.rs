@@ -7,7 +7,7 @@ use std::time::Duration;
 
 /// A wave ends with the range that reaches this many sessions. The shards of a node share the number. Smaller waves
 /// make the waits shorter, and the stop longer.
-const WAVE_SESSIONS: u64 = 4_096;
+const WAVE_SESSIONS: u64 = 2_048;
 
 /// A range counts as at least this many sessions, because each transfer costs messages between all shards.
 const RANGE_SESSIONS_MIN: u64 = 256;
@@ -68,8 +68,8 @@ mod tests {
 
     #[test]
     fn a_wave_is_a_share_of_the_sessions_and_no_range_is_tried_twice() {
-        assert_eq!(waves(0, 1, false), [16, 4, 0]);
-        assert_eq!(waves(400, 4, false), [3, 3, 3]);
+        assert_eq!(waves(0, 1, false), [8, 8, 4]);
+        assert_eq!(waves(400, 4, false), [2, 2, 2]);
         assert_eq!(waves(50_000, 64, false), [1, 1, 1]);
         assert_eq!(waves(50_000, 64, true), [20, 0, 0]);
     }
