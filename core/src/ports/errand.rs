@@ -51,6 +51,8 @@ pub enum ErrandState {
     Open,
     /// A planned change of leader waits for it.
     Urgent,
+    /// That change no longer waits for it, so it must not be sent.
+    Paused,
     /// The client's next connection has waited for it since then.
     Awaited(Instant),
     /// It is finished, or belongs to the next leader.

@@ -242,6 +242,9 @@ pub trait Inbox {
     /// Deletes an errand that is published or given up. Completes with [`Completion::Inserted`] when that is durable.
     fn finish_errand(&mut self, now: Instant, req: ReqId, errand: StoredErrand);
 
+    /// Lets a planned change of leader go ahead without a handed-back message, which must not be on its way.
+    fn pause_errand(&mut self, errand: StoredErrand);
+
     /// As [`Inbox::commit`], for messages that the client may not read. Those of shared groups go to other members.
     fn hand_back(&mut self, now: Instant, req: ReqId, owner: InboxOwner<'_>, seqs: Vec<InboxSeq>);
 

@@ -109,6 +109,7 @@ impl<S: Services> ShardDriver<'_, S> {
                 services.request_matches(now, req, tenant, topic);
             }
             ServiceRequest::FinishErrand(errand) => services.finish_errand(now, req, errand),
+            ServiceRequest::PauseErrand(errand) => services.pause_errand(errand),
             ServiceRequest::Retain { tenant, client, message } => {
                 services.set(now, req, self.clients.tenants.ctx(tenant), client, message);
             }

@@ -77,6 +77,7 @@ pub(crate) enum ServiceRequest<'a> {
         worst: Standing,
     },
     FinishErrand(StoredErrand),
+    PauseErrand(StoredErrand),
     NoteReceived(Origin),
     NoteGiven {
         origin: Origin,

@@ -14,7 +14,6 @@ use bifro_core::event::{Event as Report, EventKind};
 use bifro_core::ids::{NodeIdx, PublisherKey, ReqId, Slot, TenantIdx};
 use bifro_core::message::{Message, MessageView};
 use bifro_core::ports::{ErrandState, PortError, StoredErrand};
-use bifro_core::time::Instant;
 use bifro_core::timing::WILL_AWAITED_MAX;
 use std::sync::Arc;
 
@@ -32,8 +31,8 @@ pub(crate) enum Principal {
 pub(super) enum Purpose {
     /// The will or a presence event of this client.
     Announce(Client),
-    /// A message for one group, and since when that refuses it.
-    HandBack(Destination, Option<Instant>),
+    /// A message for one group.
+    HandBack(Destination),
 }
 
 #[derive(Debug)]
@@ -53,9 +52,18 @@ impl Errand {
         self.stored().map_or(ErrandState::Open, |stored| driver.errand_state(stored))
     }
 
-    /// Whether all nodes take this one for the leader of its range.
+    /// Whether all nodes take this one for the leader of its range, and it is not left to the next one.
     pub(super) fn is_led_here(&self, driver: &impl Driver) -> bool {
         self.stored().is_none_or(|stored| driver.cluster().lead(stored.inbox.0).node == Some(NodeIdx::HERE))
+            && self.state(driver) != ErrandState::Paused
+    }
+
+    /// It waits for its group. A change of leader must not wait with it.
+    pub(super) fn pause_if_urgent(&self, driver: &mut impl Driver) {
+        if let Some(stored) = self.stored().filter(|_| self.state(driver) == ErrandState::Urgent) {
+            let req = driver.next_id();
+            driver.apply(Effect::Ask(req, ServiceRequest::PauseErrand(stored)));
+        }
     }
 
     /// Whether its range no longer wants it. A will keeps its client out, which must not last as long as an outage.
@@ -65,7 +73,7 @@ impl Errand {
             ErrandState::Awaited(since) if driver.now().since(since) >= WILL_AWAITED_MAX => {
                 driver.cluster().has_lost_leader() || !driver.cluster().are_receivers_known()
             }
-            ErrandState::Open | ErrandState::Urgent | ErrandState::Awaited(_) => false,
+            ErrandState::Open | ErrandState::Urgent | ErrandState::Paused | ErrandState::Awaited(_) => false,
         }
     }
 }
@@ -125,8 +133,8 @@ impl Router {
         if let Principal::Connection(conn) = errand.principal {
             driver.apply(Effect::ErrandDone(conn));
         }
-        if let Purpose::HandBack(group, _) = errand.purpose {
-            self.redeliveries.finish(driver.now(), group, &errand.message);
+        if let Purpose::HandBack(group) = errand.purpose {
+            self.redeliveries.finish(driver.now(), group, &errand.message, result.is_ok());
         }
     }
 

@@ -1,7 +1,7 @@
 //! Messages that a member of a shared group leaves behind, on their way to another member [MQTT5-4.8.2-4].
 //!
-//! Each becomes an [errand](super::errand), one window at a time, so that they go at the pace of slow members. They do
-//! not wait if their range is about to move, or the shard to stop: those of a clean session are in memory only.
+//! Each becomes an [errand](super::errand), one window at a time, so that they go at the pace of slow members. They wait
+//! for room in a full group, unless they are in memory only and the shard is about to stop.
 
 use super::errand::{Errand, Principal, Purpose};
 use super::outbox::{Destination, RETRY_INTERVAL};
@@ -21,7 +21,7 @@ use std::time::Duration;
 const WINDOW_MESSAGES: usize = 256;
 /// Maximum bytes on offer to one group.
 const WINDOW_BYTES: usize = 2 << 20;
-/// A message is dropped when its group has refused it for this long.
+/// Messages are dropped when their group has refused all of them for this long.
 const REFUSED_MAX: Duration = Duration::from_secs(30);
 
 /// A message that a member has left.
@@ -40,6 +40,7 @@ struct Window {
     queue: VecDeque<Errand>,
     open: usize,
     open_bytes: usize,
+    refusing_since: Option<Instant>,
 }
 
 #[derive(Debug, Default)]
@@ -49,7 +50,7 @@ pub(super) struct Redeliveries {
     /// When a message was last added or finished.
     progress_at: Instant,
     due_at: Instant,
-    /// When the queues are next searched for urgent messages.
+    /// When the queues are next searched for messages whose range moves.
     search_at: Instant,
     pub(super) is_draining: bool,
 }
@@ -66,35 +67,39 @@ impl Redeliveries {
     pub(super) fn push(&mut self, now: Instant, HandedBack { tenant, filter, group, message, stored }: HandedBack) {
         let to = Destination::Group(tenant, group_id(&filter, &group));
         (self.bytes, self.progress_at, self.due_at) = (self.bytes + message.footprint_bytes() as u64, now, now);
-        let (principal, purpose) = (stored.map_or(Principal::Nobody, Principal::Range), Purpose::HandBack(to, None));
+        let (principal, purpose) = (stored.map_or(Principal::Nobody, Principal::Range), Purpose::HandBack(to));
         self.groups.entry(to).or_default().queue.push_back(Errand { tenant, message, principal, purpose });
     }
 
-    pub(super) fn finish(&mut self, now: Instant, to: Destination, message: &Message) {
+    pub(super) fn finish(&mut self, now: Instant, to: Destination, message: &Message, is_taken: bool) {
         let window = self.groups.get_mut(&to).expect("a window stays while it has open messages");
         (window.open, window.open_bytes) = (window.open - 1, window.open_bytes - message.footprint_bytes());
         (self.bytes, self.progress_at, self.due_at) = (self.bytes - message.footprint_bytes() as u64, now, now);
+        window.refusing_since.take_if(|_| is_taken);
         if window.open == 0 && window.queue.is_empty() {
             self.groups.remove(&to);
         }
     }
 
-    /// Takes the messages that may be offered now.
-    fn open(&mut self, driver: &impl Driver) -> Vec<(Destination, Errand)> {
+    /// Takes the messages that may be offered now, and those that have gone with their range.
+    fn open(&mut self, driver: &mut impl Driver) -> Vec<(Destination, Errand)> {
         let (mut opened, searches) = (Vec::new(), self.search_at <= driver.now());
         self.due_at = driver.now() + RETRY_INTERVAL;
         self.search_at = if searches { self.due_at } else { self.search_at };
-        for (&to, Window { queue, open, open_bytes }) in &mut self.groups {
-            let mut urgent = VecDeque::new();
-            let is_urgent = |errand: &Errand| errand.state(driver) != ErrandState::Open;
-            if searches && queue.iter().any(is_urgent) {
-                (urgent, *queue) = std::mem::take(queue).into_iter().partition(is_urgent);
+        for (&to, Window { queue, open, open_bytes, .. }) in &mut self.groups {
+            let mut gone = VecDeque::new();
+            let is_gone = |errand: &Errand| errand.state(driver) == ErrandState::Gone;
+            if searches && queue.iter().any(is_gone) {
+                (gone, *queue) = std::mem::take(queue).into_iter().partition(is_gone);
             }
-            while let Some(errand) = (urgent.pop_front())
+            while let Some(errand) = (gone.pop_front())
                 .or_else(|| queue.pop_front_if(|_| *open < WINDOW_MESSAGES && *open_bytes < WINDOW_BYTES))
             {
                 (*open, *open_bytes) = (*open + 1, *open_bytes + errand.message.footprint_bytes());
                 opened.push((to, errand));
+            }
+            if searches {
+                queue.iter().for_each(|errand| errand.pause_if_urgent(driver));
             }
         }
         opened
@@ -135,9 +140,16 @@ impl Router {
     }
 
     /// No member has taken a message. Returns whether it is offered again.
-    pub(super) fn outlasts_refusal(&mut self, id: ReqId, now: Instant) -> bool {
-        let Some(Errand { purpose: Purpose::HandBack(_, since), .. }) = self.errands.get_mut(&id) else { return false };
-        now.since(*since.get_or_insert(now)) < REFUSED_MAX
+    pub(super) fn outlasts_refusal(&mut self, id: ReqId, driver: &mut impl Driver) -> bool {
+        let Some(errand @ Errand { purpose: Purpose::HandBack(to), .. }) = self.errands.get(&id) else { return false };
+        let Some(window) = self.redeliveries.groups.get_mut(to) else { return false };
+        errand.pause_if_urgent(driver);
+        driver.now().since(*window.refusing_since.get_or_insert(driver.now())) < REFUSED_MAX
+    }
+
+    /// Whether a message waits while all members are full. Otherwise the limit of a member's queue applies to it.
+    pub(super) fn waits_for_room(&self, id: ReqId) -> bool {
+        self.is_handed_back(id) && (!self.redeliveries.is_draining || self.errands[&id].stored().is_some())
     }
 
     /// A message has waited for a group that has no members now.

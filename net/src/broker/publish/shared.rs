@@ -195,7 +195,11 @@ impl Router {
     ) {
         let (part, Publish { tenant, view, .. }) = (self.open_part(&mut publish.ack, driver), &*publish);
         let is_here = |member: &Receiver| driver.cluster().node_of(member) == Some(NodeIdx::HERE);
-        let limit = if let Terms::Forwarded(Some(limit)) = terms { limit } else { Standing::Full };
+        let limit = match terms {
+            Terms::Forwarded(Some(limit)) => limit,
+            Terms::HandedBack if part.is_some_and(|id| self.waits_for_room(id)) => Standing::Away,
+            _ => Standing::Full,
+        };
         let round = first_round(&group, view, limit, is_here, &mut self.rng);
         let origin = part.filter(|_| view.qos == QoS::ExactlyOnce).and_then(|id| self.exchange(id)).map(|exchange| {
             if !matches!(terms, Terms::Forwarded(_)) {
@@ -301,7 +305,9 @@ impl Router {
     fn all_declined(&mut self, offer: Offer, best: Standing, driver: &mut impl Driver) {
         let failure = match offer.terms {
             _ if offer.has_met_others && is_too_large(&offer.message.view()) => PortError::QuotaExceeded.into(),
-            _ if offer.has_met_others => Failure::Unreached,
+            _ if offer.has_met_others && (offer.terms, best) != (Terms::HandedBack, Standing::Full) => {
+                Failure::Unreached
+            }
             Terms::HandedBack | Terms::Forwarded(Some(_)) => PortError::Declined(best).into(),
             Terms::Published | Terms::Forwarded(None) => return self.complete(offer.publish, driver),
         };
@@ -318,9 +324,7 @@ impl Router {
             exchange.given.push(Given { group: origin.group, nonce: nonce.get() });
         }
         match failure {
-            Failure::Refused(error) if !self.outlasts_refusal(id, driver.now()) => {
-                self.part_done(id, Err(error), driver)
-            }
+            Failure::Refused(error) if !self.outlasts_refusal(id, driver) => self.part_done(id, Err(error), driver),
             _ => self.miss(
                 id,
                 &[Destination::of(offer.tenant, &offer.group)],

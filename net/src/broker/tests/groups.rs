@@ -280,3 +280,19 @@ fn a_member_that_lost_its_right_while_away_hands_back_its_share() {
     node.reload(Barring("w1"));
     assert_eq!((comes_back(&mut node, 1, "w1"), comes_back(&mut node, 0, "w0")), (0, 40));
 }
+
+#[test]
+fn what_a_member_leaves_waits_for_room_as_long_as_the_group_works() {
+    let mut node = with_queues_of(5);
+    let (office, workers) = (node.client(0, "office"), workers(&mut node, 4));
+    publish(&mut node, office, 20);
+    for id in ["w1", "w2", "w3"] {
+        node.client(0, id);
+    }
+    let mut done = 0;
+    for _ in 0..5 {
+        node.advance(Duration::from_secs(12));
+        done += work_off(&mut node, workers[0]).len();
+    }
+    assert_eq!(done, 20);
+}

@@ -57,7 +57,15 @@ impl InboxTable {
 impl Inbox {
     /// Whether a batch is on offer. The next step of the deletion waits for it.
     pub(super) fn is_handing_back(&self) -> bool {
-        self.has_ended() && self.queue.iter().next().is_some_and(|(_, queued)| queued.stage == Stage::Pushed)
+        self.has_ended() && self.on_offer().next().is_some()
+    }
+
+    /// What is left of that batch.
+    pub(super) fn on_offer(&self) -> impl Iterator<Item = InboxSeq> {
+        self.queue
+            .iter()
+            .take_while(|(_, queued)| self.has_ended() && queued.stage == Stage::Pushed)
+            .map(|(seq, _)| seq)
     }
 
     /// Takes back what the client has not acknowledged. QoS 2 messages that may have reached it are deleted.

@@ -11,15 +11,18 @@ use super::table::InboxTable;
 use crate::limits::TRANSFERRED_QOS0_BYTES_MAX;
 use crate::record::{Reader, RecordError, Writer};
 use alloc::boxed::Box;
+use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
-use bifro_core::ids::{InboxSeq, RangeIdx};
-use bifro_core::ports::{OpenLookup, RetainedRest};
+use bifro_core::ids::{InboxSeq, RangeIdx, Slot};
+use bifro_core::ports::{ErrandKind, OpenLookup, RetainedRest, StoredErrand};
 
 /// A transfer that is being prepared.
 #[derive(Debug, Default)]
 pub(super) struct Transfer {
     /// The records that exist for it alone.
     written: Vec<Key>,
+    /// Handed-back messages that wait for their group, and are left to the next leader.
+    paused: BTreeSet<(Slot, InboxSeq)>,
 }
 
 impl InboxTable {
@@ -30,13 +33,25 @@ impl InboxTable {
 
     /// Whether a will or a handed-back message is on its way to its receivers.
     pub fn is_sending(&self) -> bool {
-        self.inboxes.iter().any(|inbox| inbox.activity.farewell.is_sending || inbox.is_handing_back())
+        let is_offering = |inbox: &Inbox| inbox.on_offer().any(|seq| !self.is_paused(inbox.slot, seq));
+        self.inboxes.iter().any(|inbox| inbox.activity.farewell.is_sending || is_offering(inbox))
+    }
+
+    /// See [`Inbox::pause_errand`](bifro_core::ports::Inbox::pause_errand).
+    pub fn pause_errand(&mut self, errand: StoredErrand) {
+        if let (Some(transfer), ErrandKind::HandBack(seq)) = (&mut self.transfer, errand.kind) {
+            transfer.paused.insert((errand.inbox.1, seq));
+        }
+    }
+
+    pub(super) fn is_paused(&self, slot: Slot, seq: InboxSeq) -> bool {
+        self.transfer.as_ref().is_some_and(|transfer| transfer.paused.contains(&(slot, seq)))
     }
 
     /// Writes all that is only in memory. Returns the number of QoS 0 messages beyond
     /// [`TRANSFERRED_QOS0_BYTES_MAX`]. Connected clients come first.
     pub fn write_for_transfer(&mut self) -> u64 {
-        let Transfer { written } = self.transfer.get_or_insert_default();
+        let Transfer { written, .. } = self.transfer.get_or_insert_default();
         let (mut room, mut dropped) = (TRANSFERRED_QOS0_BYTES_MAX, 0);
         let sessions = |has_owner| self.inboxes.iter().filter(move |inbox| inbox.has_owner() == has_owner);
         for inbox in sessions(true).chain(sessions(false)).filter(|inbox| !inbox.has_ended()) {

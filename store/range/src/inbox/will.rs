@@ -145,6 +145,9 @@ impl InboxTable {
                 ErrandState::Gone
             }
             Some((_, since)) => ErrandState::Awaited(since),
+            None if matches!(errand.kind, ErrandKind::HandBack(seq) if self.is_paused(slot, seq)) => {
+                ErrandState::Paused
+            }
             None if self.transfer.is_some() => ErrandState::Urgent,
             None => ErrandState::Open,
         }

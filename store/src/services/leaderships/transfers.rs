@@ -199,7 +199,7 @@ impl Transfer {
         tracing::warn!(
             range = %inbox_id(self.range),
             stage = ?self.stage,
-            "a range could not finish its open work in time, and {outcome}; check for overloaded nodes, and for shared groups that are full"
+            "a range could not finish its open work in time, and {outcome}; check for overloaded nodes"
         );
     }
 }

@@ -221,6 +221,10 @@ impl Inbox for RangeServices {
         self.run_local(now);
     }
 
+    fn pause_errand(&mut self, errand: StoredErrand) {
+        self.inbox.table_mut(&self.cx, errand.inbox.0).pause_errand(errand);
+    }
+
     fn hand_back(&mut self, now: Instant, req: ReqId, owner: InboxOwner<'_>, seqs: Vec<InboxSeq>) {
         if self.cx.links.has_previous_release() {
             return self.commit(now, owner, seqs);

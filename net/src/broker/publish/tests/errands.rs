@@ -99,7 +99,7 @@ fn a_will_that_keeps_its_client_out_is_dropped_only_for_lack_of_a_leader() {
 
 #[test]
 fn a_handed_back_message_without_an_answer_is_offered_again_and_with_qos_2_after_an_inquiry() {
-    for (qos, offer, next) in [(AtLeastOnce, 2, "#3 offer if Full"), (ExactlyOnce, 3, "#5 inquire in range 0")] {
+    for (qos, offer, next) in [(AtLeastOnce, 2, "#3 offer if Away"), (ExactlyOnce, 3, "#5 inquire in range 0")] {
         let mut bench = Bench::new(group(&[INBOX]));
         bench.hand_back(qos);
         bench.set_leads(&[HERE, NOBODY]);
@@ -114,15 +114,20 @@ fn a_handed_back_message_is_dropped_when_its_group_has_refused_it_for_long() {
     let mut bench = Bench::new(group(&[INBOX]));
     bench.hand_back(AtLeastOnce);
     assert_eq!(bench.complete(2, Err(PortError::QuotaExceeded)), NOTHING);
-    assert_eq!(bench.wait(HOUR), ["#3 offer if Full"]);
+    assert_eq!(bench.wait(HOUR), ["#3 offer if Away"]);
     assert_eq!(bench.complete(3, Err(PortError::QuotaExceeded)), ["report PubDistError", "#4 delete errand"]);
     assert!(bench.router.is_idle() && bench.router.metrics.dropped_handed_back.read() == 1);
 }
 
 #[test]
-fn handed_back_messages_go_one_window_at_a_time_unless_their_range_is_about_to_move() {
+fn handed_back_messages_go_one_window_at_a_time_and_no_change_of_leader_waits_for_their_group() {
     let mut bench = Bench::new(group(&[INBOX]));
     assert_eq!((0..300).flat_map(|_| bench.hand_back(AtLeastOnce)).count(), 256);
     bench.driver.errand = ErrandState::Urgent;
-    assert_eq!(bench.wait(RETRY_INTERVAL).len(), 44);
+    assert_eq!(bench.wait(RETRY_INTERVAL), ["pause errand"; 44]);
+    assert_eq!(bench.complete(2, Err(PortError::Declined(Standing::Full))), ["pause errand"]);
+    bench.driver.errand = ErrandState::Paused;
+    assert_eq!(bench.wait(RETRY_INTERVAL), NOTHING);
+    bench.driver.errand = ErrandState::Open;
+    assert_eq!(bench.wait(RETRY_INTERVAL).len(), 1, "the leader has stayed");
 }

@@ -71,6 +71,7 @@ fn describe(effect: Effect<'_>) -> String {
         Effect::Ask(ReqId(id), request) => match request {
             ServiceRequest::Matches { topic, .. } => format!("#{id} match {topic}"),
             ServiceRequest::FinishErrand(_) => format!("#{id} delete errand"),
+            ServiceRequest::PauseErrand(_) => "pause errand".into(),
             ServiceRequest::Retain { message, .. } => format!("#{id} retain {}", text(message.payload())),
             ServiceRequest::Insert { message, origin, .. } => {
                 format!("#{id} insert {}{}", text(message.payload()), once(origin))
