@@ -73,6 +73,9 @@ pub const LINE_WAIT_MAX: Duration = Duration::from_millis(500);
 /// How long the end of a connection waits for its next packet to take effect, and its client id for its will.
 pub const ENDING_WAIT_MAX: Duration = Duration::from_secs(1);
 
+/// How long a client id waits for the presence event of its last connection. This outlasts a failover.
+pub const PRESENCE_WAIT_MAX: Duration = Duration::from_secs(4);
+
 /// A session takes the backlog of its inbox as ended if nothing is pushed for this long, although there is room.
 pub const BACKLOG_SILENCE_MAX: Duration = Duration::from_secs(3);
 
@@ -156,6 +159,7 @@ const _: () = {
         (ROUTE_LEASE_STALE.as_millis() + ROUTE_LEASE.as_millis()) * 11 <= EARLIER_LEASES_OVER.as_millis() * 10,
         "the last lease of a replaced leader is over by then"
     );
+    assert!(PRESENCE_WAIT_MAX.as_millis() < REATTACH_WITHIN.as_millis(), "an owner detaches before it counts as lost");
     assert!(LINK_IDLE.as_millis() < REATTACH_WITHIN.as_millis(), "an owner notices the end of its link in time");
     assert!(LINK_LEASE.as_millis() < CLIENT_IDS_SYNCED_AFTER.as_millis(), "a broken sync is noticed by then");
     assert!(LINK_LEASE.as_millis() < RETAIN_NODE_SILENCE_MAX.as_millis(), "a broken link is replaced by then");

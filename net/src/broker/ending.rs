@@ -18,7 +18,7 @@ use bifro_core::client::Client;
 use bifro_core::ids::{ConnRef, PublisherKey, Slot, TenantIdx};
 use bifro_core::ports::Services;
 use bifro_core::time::{Instant, earlier};
-use bifro_core::timing::{ENDING_WAIT_MAX, TAKEN_OVER_WAIT_MAX};
+use bifro_core::timing::{ENDING_WAIT_MAX, PRESENCE_WAIT_MAX, TAKEN_OVER_WAIT_MAX};
 use bifro_mqtt::reason::Reason;
 use hashbrown::HashMap;
 use std::collections::VecDeque;
@@ -42,6 +42,16 @@ struct Deadline {
     latest: Option<Instant>,
 }
 
+/// The will and the presence event of a closed connection.
+#[derive(Debug, Default)]
+struct LastWords {
+    /// How many are on their way.
+    open: u8,
+    step: Option<LastStep>,
+    /// No deadline counts before then.
+    held_until: Instant,
+}
+
 /// The connections of a shard that are about to end.
 #[derive(Debug, Default)]
 pub(super) struct Endings {
@@ -51,8 +61,8 @@ pub(super) struct Endings {
     has_news: bool,
     /// In order. May also hold connections that have ended.
     deadlines: VecDeque<Deadline>,
-    /// Closed connections whose will or presence event is on its way: how many of these, and the step that waits.
-    wills: HashMap<Slot, (u8, Option<LastStep>)>,
+    /// Closed connections whose will or presence event is on its way.
+    wills: HashMap<Slot, LastWords>,
     will_deadlines: VecDeque<(Instant, Slot)>,
     /// Those among them whose will must follow messages that still wait in the router.
     pub(super) unsent: Vec<(Slot, PublisherKey)>,
@@ -73,21 +83,40 @@ impl Endings {
 
     /// The will of a closed connection is published.
     pub(super) fn await_will(&mut self, slot: Slot, now: Instant) {
-        self.wills.entry(slot).or_default().0 += 1;
+        self.wills.entry(slot).or_default().open += 1;
         self.will_deadlines.push_back((now + ENDING_WAIT_MAX, slot));
     }
 
     /// That will is taken over, or has failed. Returns the step that has waited for this.
     pub(super) fn will_done(&mut self, slot: Slot) -> Option<LastStep> {
-        let (left, _) = self.wills.get_mut(&slot)?;
-        *left -= 1;
-        if *left > 0 { None } else { self.wills.remove(&slot)?.1 }
+        let words = self.wills.get_mut(&slot)?;
+        words.open -= 1;
+        if words.open > 0 { None } else { self.wills.remove(&slot)?.step }
+    }
+
+    /// As [`Self::await_will`], for a presence event.
+    pub(super) fn await_presence(&mut self, slot: Slot, now: Instant) {
+        self.wills.entry(slot).or_default().held_until = now + PRESENCE_WAIT_MAX;
+        self.await_will(slot, now);
+    }
+
+    /// The next connection that has waited long enough for one of the two.
+    fn pop_overdue(&mut self, now: Instant) -> Option<Slot> {
+        loop {
+            let (_, slot) =
+                self.will_deadlines.pop_front_if(|(at, slot)| *at <= now || !self.wills.contains_key(slot))?;
+            match self.wills.get(&slot) {
+                Some(words) if now < words.held_until => self.will_deadlines.push_back((now + ENDING_WAIT_MAX, slot)),
+                Some(_) => return Some(slot),
+                None => {}
+            }
+        }
     }
 
     /// Returns the step if it can be taken now. Otherwise it is kept until the will is done.
     pub(super) fn after_will(&mut self, slot: Slot, step: LastStep) -> Option<LastStep> {
-        let Some((_, kept)) = self.wills.get_mut(&slot) else { return Some(step) };
-        *kept = Some(step);
+        let Some(words) = self.wills.get_mut(&slot) else { return Some(step) };
+        words.step = Some(step);
         None
     }
 }
@@ -225,9 +254,7 @@ impl<S: Services> Broker<S> {
                 self.services.leave(now, step, &self.clients.tenants);
             }
         }
-        while let Some((_, slot)) =
-            self.endings.will_deadlines.pop_front_if(|(at, slot)| *at <= now || !self.endings.wills.contains_key(slot))
-        {
+        while let Some(slot) = self.endings.pop_overdue(now) {
             if let Some(step) = self.endings.will_done(slot) {
                 self.metrics.order_timeouts.add(1);
                 self.services.leave(now, step, &self.clients.tenants);
@@ -251,5 +278,21 @@ impl<S: Services> Broker<S> {
         } else if let Some(conn) = self.clients.conns.get_mut(slot) {
             conn.activity.to_mut().ending.ended = true;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_presence_event_is_awaited_through_a_failover() {
+        let (mut endings, start) = (Endings::default(), Instant::default());
+        let [reported, other] = [0, 1].map(|index| Slot { index, generation: 0 });
+        endings.await_will(reported, start);
+        endings.await_presence(reported, start);
+        endings.await_will(other, start);
+        let overdue = [1, 2, 3, 4].map(|seconds| endings.pop_overdue(start + ENDING_WAIT_MAX * seconds));
+        assert_eq!(overdue, [Some(other), None, None, Some(reported)]);
     }
 }

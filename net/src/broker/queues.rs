@@ -98,7 +98,7 @@ impl<S: Services> Broker<S> {
     /// Keeps the client id of a closing connection until its end is published.
     pub(super) fn await_presence(&mut self, slot: Slot) {
         if self.presence_hooks(slot).is_some() {
-            self.endings.await_will(slot, self.now);
+            self.endings.await_presence(slot, self.now);
         }
     }
 

@@ -19,7 +19,7 @@ use bifro_core::message::Message;
 use bifro_core::ports::{ConnectionId, ErrandKind, ErrandState, PortError, StoredErrand};
 use bifro_core::tenant::TenantCtx;
 use bifro_core::time::{Instant, earlier};
-use bifro_core::timing::ENDING_WAIT_MAX;
+use bifro_core::timing::{ENDING_WAIT_MAX, PRESENCE_WAIT_MAX};
 
 /// How far a session is with that.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -80,7 +80,8 @@ impl InboxTable {
                 }
                 // Only the connection knows whether a DISCONNECT has come. It has a moment to say so.
                 let may_detach = terms.connection.as_ref().is_none_or(|it| (arrival.runs)(it.nonce));
-                self.dismiss_owner(if may_detach { now + ENDING_WAIT_MAX } else { now }, slot, effects);
+                let moment = if terms.is_reported { PRESENCE_WAIT_MAX + ENDING_WAIT_MAX } else { ENDING_WAIT_MAX };
+                self.dismiss_owner(if may_detach { now + moment } else { now }, slot, effects);
             }
             Presence::Detached { will, .. } => {
                 if let Some((at, _)) = will.as_mut().filter(|_| arrival.is_clean) {
