@@ -65,21 +65,17 @@ const SERVICES_SEEDS: u64 = 120;
 /// messages between shards or nodes shifts these seeds, and `--nocapture` shows the new ones.
 fn known_seed(name: &str) -> u64 {
     match name {
-        "SkipNoting" | "AdmitWhileDraining" | "AnswerAtOnce" | "ConfirmOnLeader" => 1,
-        "ConfirmWithoutQuorum" | "PassSubscribe" => 1,
-        "RetryNewestFirst" => 2,
-        "AcknowledgeInsteadOfRetry" | "ForwardWithoutOrigin" | "StoreWithoutNote" => 3,
-        "RouteBeforeRetaining" => 5,
+        "PassSubscribe" | "AnswerAtOnce" | "SkipNoting" | "IgnoreKicks" | "ForwardWithoutOrigin" => 1,
+        "ConfirmOnLeader" | "AdmitWhileDraining" => 2,
+        "StoreWithoutNote" | "RetryNewestFirst" => 3,
+        "ConfirmLostInsertions" | "AcknowledgeInsteadOfRetry" => 4,
+        "ConfirmWithoutQuorum" | "NumberErrandsAnew" => 5,
         "StopWithConnections" => 6,
-        "SkipInquiry" => 7,
-        "SendQos2Ahead" | "AnswerBeforeDeletions" => 8,
-        "RouteUnsynced" => 9,
-        "GiveWithoutNote" => 12,
-        "DeliverRepetitions" | "GrantWithoutVoters" => 18,
-        "AcknowledgeAtDeadline" => 21,
-        "ConfirmLostInsertions" => 28,
-        "AcknowledgeLostForwards" => 45,
-        "OvertakeRetries" => 58,
+        "DropDeclinedOffers" => 7,
+        "SendQos2Ahead" | "AnswerBeforeDeletions" | "SkipInquiry" => 8,
+        "RouteBeforeRetaining" | "RouteUnsynced" | "AcknowledgeLostForwards" => 9,
+        "AcknowledgeAtDeadline" => 13,
+        "GrantWithoutVoters" | "OvertakeRetries" | "DeliverRepetitions" | "GiveWithoutNote" => 18,
         _ => 0,
     }
 }
@@ -132,14 +128,14 @@ fn every_mistake_planted_in_the_services_is_found() {
 /// Words of the check that must find a mistake, and a seed as in [`known_seed`]. Other seeds must have its bound.
 const fn finder(mutation: QueueMutation) -> (&'static str, u64) {
     match mutation {
-        QueueMutation::SkipFence => ("a fenced reader commits", 0),
-        QueueMutation::CommitAtOnce => ("a commit is undone", 4),
+        QueueMutation::SkipFence => ("a fenced reader commits", 3),
+        QueueMutation::CommitAtOnce => ("a commit is undone", 13),
         QueueMutation::CommitToTail | QueueMutation::DropDeadLetters => ("was acknowledged, and is lost", 1),
         QueueMutation::LeaveChunkOpen => ("entry of a queue", 6),
         QueueMutation::AcknowledgeWhenFull => ("drops instead of refusing", 4),
         QueueMutation::IgnoreBound => ("a full partition has taken more", 4),
         QueueMutation::NumberByClock => ("names two entries", 3),
-        QueueMutation::QueueWithoutNote => ("is queued a second time", 13),
+        QueueMutation::QueueWithoutNote => ("is queued a second time", 4),
         QueueMutation::RepeatDeadLetters => ("is a dead letter a second time", 12),
     }
 }
