@@ -204,6 +204,9 @@ impl Balancer {
         is_calm: bool,
     ) {
         self.begin_wave(cx, now, inbox);
+        if self.stop.is_none() {
+            self.transfers.cancel_to_leaving(cx, inbox);
+        }
         let may_begin = is_calm || self.is_hurried(cx, now);
         self.transfers.advance(cx, now, inbox, may_begin);
     }

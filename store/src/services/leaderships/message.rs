@@ -33,6 +33,8 @@ pub enum LeadershipMessage {
     FansOut,
     /// To all shards: another node is reading standbys or fetching routes.
     Cold { node: NodeId },
+    /// To all shards: this process of another node is about to end.
+    Stops { node: NodeId, nonce: u64 },
     /// Raft messages from another node, for the receiver's host.
     Frame { from: NodeId, bytes: Vec<u8> },
 }

@@ -360,6 +360,7 @@ impl Leaderships {
             }
             LeadershipMessage::FansOut => self.balancer.handle_fanout(now),
             LeadershipMessage::Cold { node } => self.balancer.cold.handle_report(now, node),
+            LeadershipMessage::Stops { node, nonce } => self.balancer.transfers.handle_stop(node, nonce),
             LeadershipMessage::Frame { from, bytes } => frames::receive_frame(cx, now, from, &bytes),
         }
     }
@@ -408,6 +409,11 @@ impl Leaderships {
             (Via::From(node, _), Remote::Cold) => {
                 if let Some(node) = cx.links.nodes().get(node).map(|node| node.id) {
                     cx.out.broadcast(LeadershipMessage::Cold { node });
+                }
+            }
+            (Via::From(node, _), Remote::Stops) => {
+                if let Some(node) = cx.links.nodes().get(node) {
+                    cx.out.broadcast(LeadershipMessage::Stops { node: node.id, nonce: node.nonce });
                 }
             }
             (Via::From(node, shard), &Remote::Ended { range, term }) => {
@@ -492,7 +498,12 @@ pub(crate) fn acknowledge(cx: &mut Context, via: Via, message: &Remote) -> bool 
         (Via::To(_), &Remote::Ends { range, term }) => cx.out.send_remote(via, None, &Remote::Ended { range, term }),
         (
             Via::From(..),
-            Remote::Follows | Remote::Ended { .. } | Remote::FansOut | Remote::Cold | Remote::Settled { .. },
+            Remote::Follows
+            | Remote::Ended { .. }
+            | Remote::FansOut
+            | Remote::Cold
+            | Remote::Stops
+            | Remote::Settled { .. },
         )
         | (Via::To(_), Remote::Hold { .. } | Remote::Release { .. }) => {}
         _ => return false,

@@ -73,6 +73,8 @@ pub(crate) struct Transfers {
     last_round: u64,
     /// A transfer has made clients wait in vain. The next one would probably do the same.
     resting_until: Instant,
+    /// The nonce of the last process of each node that has begun to stop.
+    stopping: BTreeMap<NodeId, u64>,
 }
 
 impl Transfers {
@@ -95,6 +97,25 @@ impl Transfers {
     /// Whether a transfer was overdue lately.
     pub(super) fn is_resting(&self, now: Instant) -> bool {
         now < self.resting_until
+    }
+
+    pub(super) fn handle_stop(&mut self, node: NodeId, nonce: u64) {
+        self.stopping.insert(node, nonce);
+    }
+
+    /// Whether a node is about to end, or has ended. A range that went there would need an election.
+    pub(crate) fn is_leaving(&self, cx: &Context, node: NodeId) -> bool {
+        let process = cx.links.nodes().others.iter().find(|other| other.id == node);
+        process.is_none_or(|process| self.stopping.get(&node) == Some(&process.nonce))
+    }
+
+    /// Gives up the transfers to such nodes.
+    pub(super) fn cancel_to_leaving(&mut self, cx: &mut Context, inbox: &mut InboxService) {
+        let is_futile = |transfer: &&Transfer| transfer.stage != Stage::Electing && self.is_leaving(cx, transfer.heir);
+        for range in Vec::from_iter(self.open.values().filter(is_futile).map(|transfer| transfer.range)) {
+            self.open.remove(&range);
+            keep(cx, inbox, range);
+        }
     }
 
     pub(super) fn handle_settled(&mut self, range: RangeIdx, round: u64) {
@@ -129,8 +150,7 @@ impl Transfers {
             }
             let goes_on = cx.host.as_ref().is_some_and(|host| host.is_transferring(inbox_id(range)));
             if !goes_on {
-                inbox.table_mut(cx, range).cancel_transfer();
-                cx.out.broadcast(LeadershipMessage::Release { range });
+                keep(cx, inbox, range);
             }
             goes_on
         });
@@ -202,6 +222,12 @@ impl Transfer {
             "a range could not finish its open work in time, and {outcome}; check for overloaded nodes"
         );
     }
+}
+
+/// This node goes on leading a range.
+fn keep(cx: &mut Context, inbox: &mut InboxService, range: RangeIdx) {
+    inbox.table_mut(cx, range).cancel_transfer();
+    cx.out.broadcast(LeadershipMessage::Release { range });
 }
 
 /// Nodes of release 0.3 would go on sending.

@@ -35,6 +35,9 @@ pub(super) fn report(cx: &mut Context, dist: &mut DistService, is_stopping: bool
     if is_stopping || is_fetching || cx.host.as_ref().is_some_and(Host::is_warming) {
         for node in cx.links.up() {
             cx.out.send_remote(Via::To(node), None, &Remote::Cold);
+            if is_stopping {
+                cx.out.send_remote(Via::To(node), None, &Remote::Stops);
+            }
         }
     }
 }

@@ -69,6 +69,9 @@ impl RangeServices {
         if !is_here && !nodes.lives(to) {
             return Err(format!("{to} does not live"));
         }
+        if !is_here && leaderships.balancer_mut().transfers.is_leaving(&self.cx, to) {
+            return Err(format!("{to} is stopping: wait until it has started again"));
+        }
         let is_well = if is_here { nodes.state.works() && !is_slow(&self.cx) } else { nodes.is_well(to) };
         if !is_well {
             return Err(format!("{to} is impaired, and would give {id} away at once: `bifroctl cluster` says why"));

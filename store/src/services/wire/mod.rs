@@ -106,6 +106,8 @@ pub(crate) enum Remote {
     Settled { range: u16, round: u64 },
     /// Back: the sender keeps the range after all.
     Release { range: u16 },
+    /// The sender is about to end, and must get no range.
+    Stops,
 }
 
 /// The part of the services that handles a [`Remote`].
@@ -130,7 +132,7 @@ impl Remote {
     pub(crate) const fn needs(&self) -> Dialect {
         match self {
             Self::FansOut | Self::Cold => Dialect::Load,
-            Self::Hold { .. } | Self::Settled { .. } | Self::Release { .. } => Dialect::Transfers,
+            Self::Hold { .. } | Self::Settled { .. } | Self::Release { .. } | Self::Stops => Dialect::Transfers,
             _ => Dialect::First,
         }
     }
@@ -181,6 +183,7 @@ impl Remote {
             | Self::Hold { .. }
             | Self::Settled { .. }
             | Self::Release { .. }
+            | Self::Stops
             | Self::Cold => Recipient::Leaderships,
             Self::Raft { .. } => Recipient::Host,
         }
