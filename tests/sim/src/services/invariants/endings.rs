@@ -231,7 +231,7 @@ impl Accounts {
     /// Checks every copy. Returns the last one of each message.
     fn check_arrivals(&self, findings: &mut Findings) -> BTreeMap<(Audience, Mark), Arrival> {
         let (mut arrived, mut newest) = (BTreeMap::new(), BTreeMap::new());
-        for &(audience, mark, copy) in &self.arrivals {
+        for &(audience, mark, copy) in self.without_failed_attempts() {
             let came = || format!("came to {audience:?} on {:?} at {}", copy.conn, copy.at);
             let is_early = |due| self.has_one_clock && self.is_calm(mark) && copy.at + WAIT_MAX < due;
             match self.fate(mark) {
@@ -257,6 +257,20 @@ impl Accounts {
             *newest = mark.max(*newest);
         }
         arrived
+    }
+
+    /// A node may be taken for dead after it has stored a will, and then complete the CONNECT after all. Subscribers
+    /// see the same as if the client had been refused and had tried again: one more will, published before CONNACK.
+    fn without_failed_attempts(&self) -> impl Iterator<Item = &(Audience, Mark, Arrival)> {
+        let (mut attempts, mut skipped) = (BTreeSet::new(), BTreeSet::new());
+        self.arrivals.iter().filter(move |&&(audience, mark, copy)| {
+            let life = self.life(mark);
+            if is_will(mark) && !life.is_calm && life.accepted.is_some_and(|at| copy.at < at) {
+                attempts.insert(mark);
+            }
+            let may_be_first = audience.is_persistent() || life.ended.is_none_or(|(_, at)| copy.at < at);
+            !(attempts.contains(&mark) && may_be_first && skipped.insert((audience, mark)))
+        })
     }
 
     fn keeps_order(&self, mark: Mark, audience: Audience) -> bool {
