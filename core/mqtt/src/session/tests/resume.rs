@@ -24,7 +24,7 @@ fn what_was_in_flight_is_sent_again_in_order_right_after_connack() {
     let (mut rig, lines) = Rig::resumed(V311, TenantSettings::default(), Attached { in_flight, ..present() });
     assert_eq!(lines, ["CONNACK present 00", "PUBREL 12 00", "PUBLISH t x q1 #11 dup", "PUBLISH t x q2 #13 dup"]);
     assert_eq!(rig.ack(Packet::PubComp, 12), ["commit [2]"]);
-    assert_eq!(rig.ack(Packet::PubAck, 11), ["hand back [InboxSeq(1)]"]);
+    assert_eq!(rig.ack(Packet::PubAck, 11), ["commit [1]"]);
     assert_eq!(rig.ack(Packet::PubRec, 13), ["PUBREL 13 00"]);
     let detach =
         std::format!("detach expiry={} qos2=[] in_flight=[(13, true, 3)]", rig.tenant.settings.session_expiry_max_s);
@@ -86,7 +86,7 @@ fn the_first_qos2_publishes_of_a_session_that_goes_on_may_be_repetitions_whether
 fn a_message_queued_before_its_permission_was_revoked_is_handed_back() {
     let (mut rig, _) = Rig::resumed(V5, TenantSettings::default(), present());
     rig.acl.denied_subscribe.push("t");
-    assert_eq!(rig.inbox(vec![inbox_message(1, AtLeastOnce, "a")]), ["commit [1]"]);
+    assert_eq!(rig.inbox(vec![inbox_message(1, AtLeastOnce, "a")]), ["hand back [InboxSeq(1)]"]);
     assert_eq!(rig.tally.dropped_permission, 1);
 }
 
