@@ -78,6 +78,9 @@ def retained_owed(model: Model, change: Change) -> dict[str, list[Sending]]:
     owed: dict[str, list[Sending]] = {}
     if change.qos is None or not is_effective(change):
         return owed
+    # After UNSUBSCRIBE, MQTT lets a broker stop. Ours goes on, but only on the same connection.
+    if change.link is not change.link.session.links[-1] and not is_kept(change):
+        return owed
     for topic in (topic for topic in model.retained if matches(change.filter, topic)):
         choices = retained_choices(model, change, topic)
         is_set = any(is_effective(sending) and is_before(sending, change) for sending in model.retained[topic])

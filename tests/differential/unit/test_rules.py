@@ -111,6 +111,11 @@ class Rules(TestCase):
         self.assert_rules(model, {"m1*|": "", "m1*": "", "": "retained-missing-after-resume"})
         self.assert_rules(stored(Subscribe("S", "t/#", 1), Drop("S")), {"m1*": "", "": ""})
 
+    def test_after_unsubscribe_only_the_same_connection_gets_the_retained_messages(self) -> None:
+        steps = (Subscribe("S", "t/#", 1), Unsubscribe("S", "t/#"), Wait("S"))
+        self.assert_rules(stored(*steps), {"": "retained-missing"})
+        self.assert_rules(stored(*steps, Drop("S")), {"m1*": "", "": ""})
+
     def test_a_takeover_closes_the_connection_and_keeps_the_session(self) -> None:
         model = Model((PERSISTENT, PERSISTENT))
         made = outcome(model)
