@@ -1,7 +1,7 @@
 //! Messages that a member of a shared group leaves behind, on their way to another member [MQTT5-4.8.2-4].
 //!
-//! Each becomes an [errand](super::errand), one window at a time, so that they go at the pace of slow members. They wait
-//! for room in a full group, unless they are in memory only and the shard is about to stop.
+//! Each becomes an [errand](super::errand), one window at a time, so that they go at the pace of slow members. They
+//! wait for room in a full group, unless they are in memory only and the shard is about to stop.
 
 use super::errand::{Errand, Principal, Purpose};
 use super::outbox::{Destination, RETRY_INTERVAL};

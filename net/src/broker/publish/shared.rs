@@ -31,7 +31,7 @@ pub(super) struct MemberOf {
     pub(super) filter: Box<str>,
     pub(super) group: GroupName,
     pub(super) worst: Standing,
-    /// See [`Scope::Node`](super::routing::Scope::Node).
+    /// See [`Scope::Node`].
     pub(super) followed: u64,
 }
 
