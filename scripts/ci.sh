@@ -219,7 +219,7 @@ epoll() {
     local host
     build && host=$(rustc --print host-tuple | tr 'a-z-' 'A-Z_') || return 1
     local -x "CARGO_TARGET_${host}_RUNNER=$CARGO_TARGET_DIR/debug/examples/without_io_uring"
-    run_tests --test conformance_suite --test durable
+    run_tests --test broker -- conformance_suite:: durable::
 }
 
 # The second run checks the planted mistakes.

@@ -1,11 +1,7 @@
 //! Checks README and the pages under docs/: links resolve, commands and flags exist, and configurations are valid.
 
-mod quick_start;
-#[expect(dead_code, reason = "telling test code from other code is for the tests of style")]
-mod sources;
-
+use crate::sources::{Source, files, root};
 use bifro_tests::process::{binaries, fresh_dir};
-use sources::{Source, files, root};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Component, Path, PathBuf};
 use std::process::Command;
@@ -31,7 +27,7 @@ fn assert_none(findings: &[String], rule: &str) {
 type Block<'t> = (&'t str, Vec<&'t str>);
 
 /// Lines of prose, and code blocks.
-fn parts(text: &str) -> (Vec<&str>, Vec<Block<'_>>) {
+pub(crate) fn parts(text: &str) -> (Vec<&str>, Vec<Block<'_>>) {
     let (mut prose, mut blocks) = (Vec::new(), Vec::new());
     let mut open: Option<Block<'_>> = None;
     for line in text.lines() {

@@ -1,10 +1,10 @@
 //! One node of three has a bad disk. Nothing acknowledged is lost, and the node heals without a command.
 
 use super::departures::bifroctl;
+use super::harm::{Harm, stored_files};
 use super::ranges::{list, text};
 use super::recovery::{publish_to_all, recover_all, seeds, until_equal};
 use super::replication::{leave_sessions, payload, resume, until_replicated};
-use crate::harm::{Harm, stored_files};
 use bifro_core::client::Version::V5;
 use bifro_core::message::QoS::AtLeastOnce;
 use bifro_tests::cluster::{cluster_with, id};

@@ -229,7 +229,7 @@ fn upgrade_and_go_back(before: &Path) {
 /// A skipped test counts as passed, so only its notice tells the two apart.
 #[test]
 fn a_skipped_upgrade_is_announced_although_output_is_captured() {
-    const UPGRADE: &str = "upgrade::nodes_are_upgraded_one_by_one_and_taken_back_and_nothing_is_lost";
+    const UPGRADE: &str = "cluster::upgrade::nodes_are_upgraded_one_by_one_and_taken_back_and_nothing_is_lost";
     let mut command = Command::new(std::env::current_exe().expect("a test knows its own path"));
     seccomp::refuse(&mut command, &IO_URING, Action::Errno(libc::EPERM));
     let run = command.args(["--exact", UPGRADE]).env_remove("RUST_TEST_NOCAPTURE").output().expect("the test runs");

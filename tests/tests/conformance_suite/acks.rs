@@ -1,6 +1,6 @@
 //! Chapters 3.4 to 3.7, 3.9 and 3.11: the acknowledgements as packets.
 
-use crate::suite::{
+use super::suite::{
     AT_LEAST_ONCE, EXACTLY_ONCE, as_ack, block, expect_taken, filter, name, publish_as, token_listener, with_claims,
 };
 use bifro_core::client::Version;
@@ -27,8 +27,8 @@ fn acknowledgements_that_refuse_carry_nothing_that_could_make_them_too_large() {
     let mut client = narrow(r#""acl":{"pub":["free/#"]}"#);
     publish_as(&mut client, "closed", b"x", AT_LEAST_ONCE, 1, false);
     publish_as(&mut client, "closed", b"x", EXACTLY_ONCE, 2, false);
-    client.ack(AckKind::PubRel, crate::suite::id(3));
-    client.ack(AckKind::PubRec, crate::suite::id(4));
+    client.ack(AckKind::PubRel, super::suite::id(3));
+    client.ack(AckKind::PubRec, super::suite::id(4));
     for expected in [
         ("PUBACK", 1, Reason::NOT_AUTHORIZED),
         ("PUBREC", 2, Reason::NOT_AUTHORIZED),
@@ -49,9 +49,9 @@ fn suback_and_unsuback_carry_codes_and_nothing_else() {
     let filters =
         [filter("open/a", EXACTLY_ONCE), filter("closed/a", AT_LEAST_ONCE), filter("open/#/b", AT_LEAST_ONCE)];
     assert_eq!(client.subscribe_with(&filters, &[]), [2, 0x87, 0x8F]);
-    let unsubscribe = crate::suite::frame(
+    let unsubscribe = super::suite::frame(
         0xA2,
-        &[&[0, 9, 0], &crate::suite::text("open/a"), &crate::suite::text("open/b"), &crate::suite::text("open/a")],
+        &[&[0, 9, 0], &super::suite::text("open/a"), &super::suite::text("open/b"), &super::suite::text("open/a")],
     );
     client.send_bytes(&unsubscribe);
     assert_eq!(client.recv().bytes(), [0xB0, 6, 0, 9, 0, 0, 0x11, 0x11]);
@@ -61,7 +61,7 @@ fn suback_and_unsuback_carry_codes_and_nothing_else() {
 #[test]
 fn reason_strings_are_given_unless_the_client_wants_none_or_has_no_room() {
     let reason_of = |properties: Vec<u8>| {
-        let mut client = crate::suite::anybody_with(&properties);
+        let mut client = super::suite::anybody_with(&properties);
         client.send_bytes(&[0xD0, 0]);
         let received = client.recv();
         let Packet::Disconnect(disconnect) = received.packet() else { panic!("not a DISCONNECT: {received:?}") };
@@ -80,15 +80,15 @@ fn reason_strings_are_given_unless_the_client_wants_none_or_has_no_room() {
 /// [MQTT-2.3.1-6] [MQTT5-2.2.1-5] [MQTT5-4.3.2-5]: an id is free as soon as it is acknowledged.
 #[test]
 fn a_packet_id_may_be_used_again_at_once_and_for_the_other_qos() {
-    for version in crate::suite::ALL {
-        let mut client = crate::suite::anybody(version);
+    for version in super::suite::ALL {
+        let mut client = super::suite::anybody(version);
         let topic = name("reuse/");
         for _ in 0..3 {
             publish_as(&mut client, &topic, b"x", AT_LEAST_ONCE, 1, false);
             expect_taken(&mut client, "PUBACK", 1);
             publish_as(&mut client, &topic, b"x", EXACTLY_ONCE, 1, false);
             expect_taken(&mut client, "PUBREC", 1);
-            client.ack(AckKind::PubRel, crate::suite::id(1));
+            client.ack(AckKind::PubRel, super::suite::id(1));
             expect_taken(&mut client, "PUBCOMP", 1);
         }
     }
@@ -97,11 +97,11 @@ fn a_packet_id_may_be_used_again_at_once_and_for_the_other_qos() {
 /// [MQTT5-2.2.1-3] [MQTT5-3.4.2-1]
 #[test]
 fn a_packet_id_in_use_for_qos_2_is_refused_for_qos_1() {
-    let mut client = crate::suite::anybody(Version::V5);
+    let mut client = super::suite::anybody(Version::V5);
     publish_as(&mut client, "any", b"x", EXACTLY_ONCE, 5, false);
     expect_taken(&mut client, "PUBREC", 5);
     publish_as(&mut client, "any", b"y", AT_LEAST_ONCE, 5, false);
     assert_eq!(as_ack(&client.recv()), ("PUBACK", 5, Reason::PACKET_IDENTIFIER_IN_USE));
-    client.ack(AckKind::PubRel, crate::suite::id(5));
+    client.ack(AckKind::PubRel, super::suite::id(5));
     expect_taken(&mut client, "PUBCOMP", 5);
 }

@@ -1,6 +1,6 @@
 //! Chapter 3.3.2.3.4: topic aliases, both ways.
 
-use crate::suite::{
+use super::suite::{
     AT_LEAST_ONCE, AT_MOST_ONCE, anybody, anybody_with, as_publish, block, expect_payload, frame, join_tenant, lasting,
     name, resume, text,
 };
@@ -20,7 +20,7 @@ fn aliased(topic: &str, alias: u16, payload: &str) -> Vec<u8> {
 #[test]
 fn the_server_takes_every_alias_within_its_maximum_and_forgets_them_with_the_connection() {
     let (mut client, received) = join_tenant("four", Version::V5);
-    assert_eq!(crate::suite::connack_properties(&received).topic_alias_maximum(), Some(2));
+    assert_eq!(super::suite::connack_properties(&received).topic_alias_maximum(), Some(2));
     let (mut subscriber, _) = join_tenant("four", Version::V5);
     let root = name("alias");
     let (one, two) = (format!("{root}/one"), format!("{root}/two"));

@@ -1,7 +1,7 @@
 //! Chapters 3.15 and 4.12 of 5.0: enhanced authentication and re-authentication, with SCRAM-SHA-256 and with tokens.
 
-use crate::scram::Exchange;
-use crate::suite::{
+use super::scram::Exchange;
+use super::suite::{
     ALL, AT_LEAST_ONCE, AT_MOST_ONCE, anybody, as_ack, block, broker, connack_properties, expect_refused, name,
     of_tenant, scram_listener, token, token_listener,
 };
@@ -193,10 +193,10 @@ fn wrong_credentials_are_told_apart_from_missing_permissions() {
     for version in ALL {
         let mut options = ConnectOptions::new(version, &name("a"));
         options.credentials = Some(("somebody".into(), "secret".into()));
-        let (mut client, received) = crate::suite::answer_to(token_listener(), &options);
+        let (mut client, received) = super::suite::answer_to(token_listener(), &options);
         assert!(matches!(received.packet(), Packet::ConnAck(ack) if ack.reason != Reason::SUCCESS));
         client.expect_closed();
-        options = crate::suite::with_claims("one", version, r#""acl":{"pub":[]}"#);
+        options = super::suite::with_claims("one", version, r#""acl":{"pub":[]}"#);
         options.will = Some(("will".into(), b"x".to_vec(), AT_MOST_ONCE, false, Vec::new()));
         expect_refused(token_listener(), &options, Reason::NOT_AUTHORIZED);
     }

@@ -1,6 +1,6 @@
 //! Chapter 3.2: CONNACK, and what it announces.
 
-use crate::suite::{
+use super::suite::{
     ALL, AT_LEAST_ONCE, AT_MOST_ONCE, EXACTLY_ONCE, STANDARD, answer_to, block, broker, connack_properties,
     expect_refused, join_tenant, lasting, name, of_tenant, resume, token_listener,
 };
@@ -144,7 +144,7 @@ fn a_provider_that_cannot_be_reached_refuses_and_closes() {
     for version in ALL {
         let mut options = ConnectOptions::new(version, &name("c"));
         options.credentials = Some(("user".into(), "secret".into()));
-        expect_refused(crate::suite::broken_listener(), &options, Reason::SERVER_UNAVAILABLE);
+        expect_refused(super::suite::broken_listener(), &options, Reason::SERVER_UNAVAILABLE);
     }
 }
 
@@ -156,7 +156,7 @@ fn connack_precedes_what_a_stored_session_has_to_send() {
         let mut client = resume(&options).0;
         client.subscribe(&topic, AT_LEAST_ONCE);
         client.disconnect();
-        crate::suite::anybody(version).publish_acked(&topic, b"waiting");
+        super::suite::anybody(version).publish_acked(&topic, b"waiting");
         let (mut client, present) = resume(&options);
         assert!(present, "CONNACK was the first packet");
         let received = client.recv_publish();

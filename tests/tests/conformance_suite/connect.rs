@@ -1,6 +1,6 @@
 //! Chapter 3.1: CONNECT.
 
-use crate::suite::{
+use super::suite::{
     ALL, AT_MOST_ONCE, STANDARD, anybody, broker, connack_properties, expect_refused, frame, join, name, no_properties,
     of_tenant, publish_packet, text, token_listener,
 };
@@ -283,7 +283,7 @@ fn what_a_client_sends_ahead_of_connack_is_answered_behind_it() {
 fn a_client_that_fails_authentication_is_refused_and_the_connection_closed() {
     for version in ALL {
         let mut options = of_tenant("one", version);
-        options.credentials = Some(("tester".into(), format!("{}x", crate::suite::token("one", 60, ""))));
+        options.credentials = Some(("tester".into(), format!("{}x", super::suite::token("one", 60, ""))));
         expect_refused(token_listener(), &options, Reason::BAD_USER_NAME_OR_PASSWORD);
     }
 }

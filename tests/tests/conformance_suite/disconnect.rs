@@ -1,6 +1,6 @@
 //! Chapter 3.14: DISCONNECT.
 
-use crate::suite::{
+use super::suite::{
     ALL, AT_MOST_ONCE, LASTING_S, anybody, block, broker, expect_payload, frame, join, lasting, name, pass,
     publish_packet, resume,
 };
@@ -52,7 +52,7 @@ fn nothing_behind_disconnect_is_processed_and_the_server_closes() {
         witness.subscribe(&topic, AT_MOST_ONCE);
         let mut client = anybody(version);
         let publish = match version {
-            Version::V5 => frame(0x30, &[&crate::suite::text(&topic), &[0], b"x"]),
+            Version::V5 => frame(0x30, &[&super::suite::text(&topic), &[0], b"x"]),
             _ => publish_packet(&topic, b"x", AT_MOST_ONCE, 0, false),
         };
         client.send_bytes(&[&[0xE0, 0][..], &publish, &[0xC0, 0]].concat());

@@ -1,7 +1,7 @@
 //! Chapters 1.5, 2 and 4.8 (3.1.1), 4.13 (5.0): a malformed packet closes the connection, with a reason code where
 //! there is one.
 
-use crate::suite::{ALL, AT_LEAST_ONCE, AT_MOST_ONCE, anybody, frame, join_tenant, name, no_properties, text};
+use super::suite::{ALL, AT_LEAST_ONCE, AT_MOST_ONCE, anybody, frame, join_tenant, name, no_properties, text};
 use bifro_core::client::Version;
 use bifro_mqtt::reason::Reason;
 
@@ -99,7 +99,7 @@ fn a_byte_order_mark_is_kept_and_counts() {
         client.publish(&bare, b"without", AT_MOST_ONCE, false);
         client.publish(&marked, b"with", AT_MOST_ONCE, false);
         let received = client.recv_publish();
-        let publish = crate::suite::as_publish(&received);
+        let publish = super::suite::as_publish(&received);
         assert_eq!((publish.topic, publish.payload), (&*marked, &b"with"[..]));
         client.expect_silence();
     }

@@ -1,6 +1,6 @@
 //! Chapters 3.3.4 and 4.9: Receive Maximum, both ways.
 
-use crate::suite::{
+use super::suite::{
     ALL, AT_LEAST_ONCE, AT_MOST_ONCE, EXACTLY_ONCE, anybody, anybody_with, as_ack, as_publish, block, expect_ack,
     expect_payload, id, join_tenant, lasting, name, publish_as, resume,
 };
@@ -150,7 +150,7 @@ fn a_client_that_sends_all_it_has_at_once_gets_on() {
                 publish_as(&mut client, &topic, number.to_string().as_bytes(), qos, number, false);
             }
             for number in 1..=200 {
-                crate::suite::expect_ack(&mut client, kind, number);
+                super::suite::expect_ack(&mut client, kind, number);
             }
             for number in 1..=200 {
                 expect_payload(&mut reader, number.to_string());
@@ -158,7 +158,7 @@ fn a_client_that_sends_all_it_has_at_once_gets_on() {
         }
         for number in 1..=200 {
             client.ack(AckKind::PubRel, id(number));
-            crate::suite::expect_ack(&mut client, "PUBCOMP", number);
+            super::suite::expect_ack(&mut client, "PUBCOMP", number);
         }
         reader.expect_silence();
     }
@@ -169,7 +169,7 @@ fn a_client_that_sends_all_it_has_at_once_gets_on() {
 fn a_client_that_exceeds_the_servers_receive_maximum_is_put_out() {
     for (tenant, size) in [("one", 1), ("four", 4)] {
         let (mut client, received) = join_tenant(tenant, Version::V5);
-        assert_eq!(crate::suite::connack_properties(&received).receive_maximum(), Some(size));
+        assert_eq!(super::suite::connack_properties(&received).receive_maximum(), Some(size));
         for number in 1..=size {
             publish_as(&mut client, "any", b"x", EXACTLY_ONCE, number, false);
             assert_eq!(as_ack(&client.recv()).0, "PUBREC");
@@ -196,8 +196,8 @@ fn acknowledgements_give_places_back() {
         client.ack(AckKind::PubRel, id(round));
         assert_eq!(as_ack(&client.recv()).0, "PUBCOMP");
     }
-    let options = crate::suite::with_claims("one", Version::V5, r#""acl":{"pub":[]}"#);
-    let (mut client, _) = Client::connect_with(crate::suite::token_listener(), &options);
+    let options = super::suite::with_claims("one", Version::V5, r#""acl":{"pub":[]}"#);
+    let (mut client, _) = Client::connect_with(super::suite::token_listener(), &options);
     for round in 1..=5 {
         publish_as(&mut client, "any", b"x", EXACTLY_ONCE, round, false);
         assert_eq!(as_ack(&client.recv()), ("PUBREC", round, Reason::NOT_AUTHORIZED));
@@ -211,7 +211,7 @@ fn a_receive_maximum_or_maximum_packet_size_of_0_is_a_protocol_error() {
     for properties in [window(0), zero_size] {
         let mut options = bifro_tests::ConnectOptions::new(Version::V5, &name("zero"));
         options.properties = properties;
-        crate::suite::expect_refused(crate::suite::broker().tcp(), &options, Reason::PROTOCOL_ERROR);
+        super::suite::expect_refused(super::suite::broker().tcp(), &options, Reason::PROTOCOL_ERROR);
     }
 }
 

@@ -1,6 +1,6 @@
 //! Chapter 4.6: order of messages, and of acknowledgements.
 
-use crate::suite::{
+use super::suite::{
     ALL, AT_LEAST_ONCE, AT_MOST_ONCE, EXACTLY_ONCE, QOS, anybody, as_ack, as_publish, broker, expect_ack, id, lasting,
     name, publish_as, resume,
 };

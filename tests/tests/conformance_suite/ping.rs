@@ -1,6 +1,6 @@
 //! Chapters 3.12 and 3.1.2.10: PINGREQ and keep-alive.
 
-use crate::suite::{ALL, anybody, at_once, broker, lasting, name, pass};
+use super::suite::{ALL, anybody, at_once, broker, lasting, name, pass};
 use bifro_core::client::Version;
 use bifro_mqtt::packet::Packet;
 use bifro_mqtt::reason::Reason;
@@ -57,10 +57,10 @@ fn a_client_that_falls_silent_has_its_will_published() {
     at_once(&ALL, |version| {
         let topic = name("silent/will");
         let mut witness = anybody(Version::V5);
-        witness.subscribe(&topic, crate::suite::AT_MOST_ONCE);
+        witness.subscribe(&topic, super::suite::AT_MOST_ONCE);
         let mut options = ConnectOptions::new(version, &name("silent"));
         options.keep_alive = 1;
-        options.will = Some((topic.clone(), b"gone".to_vec(), crate::suite::AT_MOST_ONCE, false, Vec::new()));
+        options.will = Some((topic.clone(), b"gone".to_vec(), super::suite::AT_MOST_ONCE, false, Vec::new()));
         let _client = Client::connect_with(broker().tcp(), &options);
         let received = witness.recv();
         assert!(matches!(received.packet(), Packet::Publish(publish) if publish.payload == b"gone"), "{received:?}");

@@ -1,6 +1,6 @@
 //! Chapters 2.2.2 and 3.3.2.3: properties that travel with messages, and what CONNECT asks for.
 
-use crate::suite::{
+use super::suite::{
     AT_LEAST_ONCE, AT_MOST_ONCE, QOS, anybody, anybody_with, as_publish, block, broker, connack_properties,
     expect_payload, frame, name, subscribe_as, text,
 };
@@ -87,7 +87,7 @@ fn response_information_is_never_sent_unasked() {
 fn without_problem_information_only_publish_connack_and_disconnect_have_user_properties() {
     let mut client = anybody_with(&block(|w| w.byte(PropertyId::RequestProblemInformation, 0)));
     let topic = name("problem/");
-    let bad = crate::suite::filter("bad/#/x", AT_LEAST_ONCE);
+    let bad = super::suite::filter("bad/#/x", AT_LEAST_ONCE);
     client.send_bytes(&frame(0x82, &[&[0, 1, 0], &text(bad.filter), &[0], &text(&topic), &[1]]));
     assert_eq!(client.recv().bytes(), [0x90, 5, 0, 1, 0, 0x8F, 1]);
     client.publish_with(
@@ -133,7 +133,7 @@ fn user_properties_of_other_packets_are_accepted() {
     options.properties.clone_from(&user);
     let (mut client, _) = Client::connect_with(broker().tcp(), &options);
     let topic = name("user/");
-    assert_eq!(client.subscribe_with(&[crate::suite::filter(&topic, AT_LEAST_ONCE)], &user), [1]);
+    assert_eq!(client.subscribe_with(&[super::suite::filter(&topic, AT_LEAST_ONCE)], &user), [1]);
     anybody(Version::V311).publish_acked(&topic, b"x");
     let received = client.recv();
     let publish = as_publish(&received);

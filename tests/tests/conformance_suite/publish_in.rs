@@ -1,6 +1,6 @@
 //! Chapter 3.3: PUBLISH from clients, and what the server answers.
 
-use crate::suite::{
+use super::suite::{
     ALL, AT_LEAST_ONCE, AT_MOST_ONCE, EXACTLY_ONCE, QOS, STANDARD, anybody, as_ack, as_publish, block, expect_ack,
     expect_payload, expect_taken, frame, id, join_tenant, name, no_properties, publish_as, text, token_listener,
     with_claims,

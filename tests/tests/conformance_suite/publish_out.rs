@@ -1,6 +1,6 @@
 //! Chapter 3.3: PUBLISH to clients.
 
-use crate::suite::{
+use super::suite::{
     ALL, AT_LEAST_ONCE, AT_MOST_ONCE, EXACTLY_ONCE, QOS, anybody, as_publish, block, broker, expect_payload, filter,
     frame, lasting, name, no_properties, resume, subscribe_as, text,
 };

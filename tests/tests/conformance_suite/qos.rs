@@ -1,6 +1,6 @@
 //! Chapter 4.3 and 4.4: the server as the sender of QoS 1 and 2, and retransmission.
 
-use crate::suite::{
+use super::suite::{
     ALL, AT_LEAST_ONCE, EXACTLY_ONCE, anybody, as_ack, as_publish, at_once, expect_ack, id, lasting, name, pass, resume,
 };
 use bifro_core::client::Version;
@@ -152,10 +152,10 @@ fn a_live_connection_of_5_0_gets_nothing_twice() {
 #[test]
 fn a_3_x_client_is_reminded_where_the_tenant_wants_it_and_a_5_0_client_never() {
     at_once(&ALL, |version| {
-        let (mut client, _) = crate::suite::join_tenant("reminded", version);
+        let (mut client, _) = super::suite::join_tenant("reminded", version);
         let topic = name("reminded/");
         client.subscribe(&topic, AT_LEAST_ONCE);
-        crate::suite::join_tenant("reminded", version).0.publish(&topic, b"x", AT_LEAST_ONCE, false);
+        super::suite::join_tenant("reminded", version).0.publish(&topic, b"x", AT_LEAST_ONCE, false);
         let (_, packet_id, dup) = unacknowledged(&mut client);
         assert!(!dup);
         let again = client.recv_within(Duration::from_millis(1900));
@@ -194,7 +194,7 @@ fn expiry_touches_neither_a_message_once_sent_nor_its_acknowledgements() {
     let (options, topic) = (lasting(Version::V5, &name("late")), name("late/"));
     let mut client = resume(&options).0;
     client.subscribe(&topic, EXACTLY_ONCE);
-    let expiry = crate::suite::block(|w| w.u32(bifro_mqtt::property::PropertyId::MessageExpiryInterval, 1));
+    let expiry = super::suite::block(|w| w.u32(bifro_mqtt::property::PropertyId::MessageExpiryInterval, 1));
     let mut publisher = anybody(Version::V5);
     let inbound = publisher.publish_with(&topic, b"x", EXACTLY_ONCE, false, &expiry).expect("an id");
     let (_, packet_id, _) = unacknowledged(&mut client);
@@ -218,11 +218,11 @@ fn a_qos_2_message_repeated_on_a_new_connection_is_delivered_once() {
         let mut witness = anybody(version);
         witness.subscribe(&topic, EXACTLY_ONCE);
         let mut client = resume(&options).0;
-        crate::suite::publish_as(&mut client, &topic, b"x", EXACTLY_ONCE, 77, false);
+        super::suite::publish_as(&mut client, &topic, b"x", EXACTLY_ONCE, 77, false);
         expect_ack(&mut client, "PUBREC", 77);
         drop(client);
         let mut client = resume(&options).0;
-        crate::suite::publish_as(&mut client, &topic, b"x", EXACTLY_ONCE, 77, true);
+        super::suite::publish_as(&mut client, &topic, b"x", EXACTLY_ONCE, 77, true);
         expect_ack(&mut client, "PUBREC", 77);
         client.ack(AckKind::PubRel, id(77));
         expect_ack(&mut client, "PUBCOMP", 77);

@@ -1,7 +1,7 @@
 //! Every reason code this server sends, and how to provoke it: by packet, in the order of the codes. For codes tested
 //! elsewhere, a comment names the test.
 
-use crate::suite::{
+use super::suite::{
     AT_LEAST_ONCE, AT_MOST_ONCE, EXACTLY_ONCE, answer_to, anybody, as_ack, block, broken_listener, broker,
     connack_properties, expect_refused, expect_taken, filter, frame, id, join_tenant, name, of_tenant, publish_as,
     text, token_listener, with_claims,

@@ -1,6 +1,6 @@
 //! Chapter 3.3.1.3: retained messages.
 
-use crate::suite::{
+use super::suite::{
     ALL, AT_LEAST_ONCE, AT_MOST_ONCE, EXACTLY_ONCE, QOS, anybody, as_publish, block, expect_payload, lasting, name,
     resume,
 };
@@ -18,8 +18,8 @@ fn retain(client: &mut Client, topic: &str, payload: &[u8], qos: QoS) {
         QoS::AtLeastOnce => drop(client.recv()),
         QoS::ExactlyOnce => {
             let received = client.recv();
-            let (_, number, _) = crate::suite::as_ack(&received);
-            client.ack(bifro_tests::client::AckKind::PubRel, crate::suite::id(number));
+            let (_, number, _) = super::suite::as_ack(&received);
+            client.ack(bifro_tests::client::AckKind::PubRel, super::suite::id(number));
             client.recv();
         }
     }
@@ -135,7 +135,7 @@ fn retained_messages_outlive_the_session_that_published_them() {
         let mut publisher = resume(&options).0;
         retain(&mut publisher, &topic, b"kept", AT_LEAST_ONCE);
         publisher.disconnect();
-        crate::suite::join(version, &options.client_id).disconnect();
+        super::suite::join(version, &options.client_id).disconnect();
         let mut subscriber = anybody(version);
         subscriber.subscribe(&topic, AT_MOST_ONCE);
         expect_payload(&mut subscriber, "kept");
@@ -153,7 +153,7 @@ fn a_retained_message_expires() {
     let brief = name("expires/");
     publisher.publish_with(&brief, b"brief", AT_LEAST_ONCE, true, &expiry(1));
     publisher.recv();
-    crate::suite::pass(std::time::Duration::from_millis(1_100));
+    super::suite::pass(std::time::Duration::from_millis(1_100));
     let mut subscriber = anybody(Version::V5);
     subscriber.subscribe(&topic, AT_LEAST_ONCE);
     let received = expect_payload(&mut subscriber, "long");

@@ -42,7 +42,7 @@ pub(crate) struct Exchange {
 
 impl Exchange {
     pub(crate) fn new(user: &str, password: &str) -> Self {
-        Self { user: user.into(), password: password.into(), nonce: crate::suite::name("rOprNGfwEbeRWgbNEkqO") }
+        Self { user: user.into(), password: password.into(), nonce: super::suite::name("rOprNGfwEbeRWgbNEkqO") }
     }
 
     /// The first message.

@@ -1,6 +1,6 @@
 //! Chapters 3.1.2.4 and 4.1: sessions that outlive connections, and those that do not.
 
-use crate::suite::{
+use super::suite::{
     ALL, AT_LEAST_ONCE, AT_MOST_ONCE, EXACTLY_ONCE, LASTING_S, STANDARD, anybody, at_once, block, broker,
     expect_payload, join, lasting, name, pass, resume,
 };
@@ -144,13 +144,13 @@ fn a_message_expires_in_the_queue_or_tells_what_is_left() {
         pass(Duration::from_millis(1_200));
         let mut client = resume(&options).0;
         let received = expect_payload(&mut client, "long");
-        let left = crate::suite::as_publish(&received).properties.message_expiry;
+        let left = super::suite::as_publish(&received).properties.message_expiry;
         match version {
             Version::V5 => assert!(left.is_some_and(|left| (57..=59).contains(&left)), "{left:?}"),
             Version::V31 | Version::V311 => assert_eq!(left, None),
         }
         let received = expect_payload(&mut client, "forever");
-        assert_eq!(crate::suite::as_publish(&received).properties.message_expiry, None);
+        assert_eq!(super::suite::as_publish(&received).properties.message_expiry, None);
         client.expect_silence();
     });
 }
@@ -166,7 +166,7 @@ fn a_takeover_hands_over_what_was_not_acknowledged() {
         let before = first.recv();
         let mut second = resume(&options).0;
         let after = expect_payload(&mut second, "x");
-        let (before, after) = (crate::suite::as_publish(&before), crate::suite::as_publish(&after));
+        let (before, after) = (super::suite::as_publish(&before), super::suite::as_publish(&after));
         assert_eq!((before.packet_id, before.dup, after.dup), (after.packet_id, false, true));
         first.expect_disconnect(Reason::SESSION_TAKEN_OVER);
     }
@@ -242,7 +242,7 @@ fn an_expiry_of_uint_max_lasts_as_long_as_the_server_allows() {
     options.clean = false;
     options.properties = block(|w| w.u32(PropertyId::SessionExpiryInterval, u32::MAX));
     let (client, received) = Client::connect_with(broker().tcp(), &options);
-    let announced = crate::suite::connack_properties(&received).session_expiry_interval();
+    let announced = super::suite::connack_properties(&received).session_expiry_interval();
     assert_eq!(announced, Some(30 * 24 * 3600));
     client.disconnect();
     options.properties = block(|w| w.u32(PropertyId::SessionExpiryInterval, LASTING_S));

@@ -1,6 +1,6 @@
 //! Chapter 4.8 of 5.0: shared subscriptions, here in every version, and the ordered ones of this broker.
 
-use crate::suite::{
+use super::suite::{
     ALL, AT_LEAST_ONCE, AT_MOST_ONCE, EXACTLY_ONCE, anybody, as_publish, broker, expect_ack, expect_payload, lasting,
     name, resume, subscribe_as,
 };
@@ -83,11 +83,11 @@ fn each_message_goes_to_exactly_one_member_of_each_group() {
 fn shared_deliveries_keep_to_the_granted_qos() {
     for version in ALL {
         let topic = name("shared/");
-        for granted in crate::suite::QOS {
+        for granted in super::suite::QOS {
             let mut member = anybody(version);
             member.subscribe(&format!("$share/g/{topic}"), granted);
             let mut publisher = anybody(Version::V5);
-            for qos in crate::suite::QOS {
+            for qos in super::suite::QOS {
                 publisher.publish(&topic, b"x", qos, false);
                 assert_eq!(as_publish(&expect_payload(&mut member, "x")).qos, qos.min(granted));
             }

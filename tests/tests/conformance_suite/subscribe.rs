@@ -1,6 +1,6 @@
 //! Chapters 3.8 and 3.9: SUBSCRIBE and SUBACK.
 
-use crate::suite::{
+use super::suite::{
     ALL, AT_LEAST_ONCE, AT_MOST_ONCE, EXACTLY_ONCE, QOS, STANDARD, anybody, as_publish, expect_payload, filter, frame,
     join_tenant, name, no_properties, subscribe_as, text,
 };
@@ -191,7 +191,7 @@ fn what_is_switched_off_is_refused_filter_by_filter() {
         assert_eq!(client.subscribe_with(&filters, &[]), expected);
     }
     let (mut client, _) = join_tenant("plain", Version::V5);
-    let properties = crate::suite::block(|w| w.varint(PropertyId::SubscriptionIdentifier, 1));
+    let properties = super::suite::block(|w| w.varint(PropertyId::SubscriptionIdentifier, 1));
     assert_eq!(client.subscribe_with(&[filter("a", AT_MOST_ONCE)], &properties), [0xA1]);
 }
 
@@ -249,8 +249,8 @@ fn retain_handling_decides_whether_retained_messages_are_sent() {
 #[test]
 fn what_a_client_may_not_read_is_refused_in_suback() {
     for version in ALL {
-        let options = crate::suite::with_claims("one", version, r#""acl":{"sub":["open/#"]}"#);
-        let (mut client, _) = bifro_tests::Client::connect_with(crate::suite::token_listener(), &options);
+        let options = super::suite::with_claims("one", version, r#""acl":{"sub":["open/#"]}"#);
+        let (mut client, _) = bifro_tests::Client::connect_with(super::suite::token_listener(), &options);
         let refused = if version == Version::V5 { 0x87 } else { 0x80 };
         let filters = [filter("closed", AT_LEAST_ONCE), filter("open/a", AT_LEAST_ONCE)];
         assert_eq!(client.subscribe_with(&filters, &[]), [refused, 1]);

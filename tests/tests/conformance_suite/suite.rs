@@ -124,7 +124,7 @@ resend_times_max = 2
 pub(crate) fn broker() -> &'static Broker {
     static BROKER: OnceLock<&'static Broker> = OnceLock::new();
     BROKER.get_or_init(|| {
-        let scram = crate::scram::credential_line("alice", "wonderland");
+        let scram = super::scram::credential_line("alice", "wonderland");
         let files = [("jwt.secret", JWT_SECRET), ("scram.txt", scram.as_bytes())];
         Broker::start_with(2, CONFIG, &files).leave_running()
     })

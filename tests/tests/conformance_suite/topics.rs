@@ -1,6 +1,6 @@
 //! Chapter 4.7: topic names and filters.
 
-use crate::suite::{ALL, AT_MOST_ONCE, anybody, as_publish, expect_payload, filter, frame, name, no_properties, text};
+use super::suite::{ALL, AT_MOST_ONCE, anybody, as_publish, expect_payload, filter, frame, name, no_properties, text};
 use bifro_core::client::Version;
 use bifro_mqtt::packet::Packet;
 
@@ -86,7 +86,7 @@ fn a_leading_wildcard_does_not_match_topics_that_begin_with_a_dollar() {
 fn a_lone_hash_sees_no_dollar_topics() {
     let root = name("$lone");
     let mut publisher = anybody(Version::V311);
-    publisher.publish(&root, b"kept", crate::suite::AT_LEAST_ONCE, true);
+    publisher.publish(&root, b"kept", super::suite::AT_LEAST_ONCE, true);
     publisher.recv();
     let mut client = anybody(Version::V311);
     client.subscribe("#", AT_MOST_ONCE);
@@ -101,7 +101,7 @@ fn a_lone_hash_sees_no_dollar_topics() {
             break;
         }
     }
-    publisher.publish(&root, b"", crate::suite::AT_LEAST_ONCE, true);
+    publisher.publish(&root, b"", super::suite::AT_LEAST_ONCE, true);
 }
 
 /// [MQTT-4.7.3-3] [MQTT5-4.7.3-3]

@@ -1,6 +1,6 @@
 //! Chapters 3.10 and 3.11: UNSUBSCRIBE and UNSUBACK.
 
-use crate::suite::{
+use super::suite::{
     ALL, AT_LEAST_ONCE, AT_MOST_ONCE, EXACTLY_ONCE, anybody, as_publish, expect_ack, expect_payload, frame, lasting,
     name, no_properties, resume, text,
 };
@@ -100,7 +100,7 @@ fn a_delivery_under_way_survives_unsubscribe_and_reconnect() {
 /// [MQTT5-3.11.3-2]
 #[test]
 fn too_many_filters_in_one_unsubscribe_are_refused_one_by_one() {
-    let (mut client, _) = crate::suite::join_tenant("small", Version::V5);
+    let (mut client, _) = super::suite::join_tenant("small", Version::V5);
     let filters = [text("a"), text("b"), text("c"), text("d"), text("e")].concat();
     client.send_bytes(&frame(0xA2, &[&[0, 5, 0], &filters]));
     let received = client.recv();

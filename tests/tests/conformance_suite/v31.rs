@@ -1,6 +1,6 @@
 //! What MQTT 3.1 does differently: `MQIsdp`, no Session Present, QoS in the header of SUBSCRIBE, no failure in SUBACK.
 
-use crate::suite::{AT_LEAST_ONCE, AT_MOST_ONCE, anybody, broker, expect_payload, frame, lasting, name, resume, text};
+use super::suite::{AT_LEAST_ONCE, AT_MOST_ONCE, anybody, broker, expect_payload, frame, lasting, name, resume, text};
 use bifro_core::client::Version;
 use bifro_mqtt::packet::Packet;
 use bifro_mqtt::reason::Reason;
@@ -12,7 +12,7 @@ fn an_empty_client_id_is_rejected_whatever_clean_session_says() {
     for clean in [true, false] {
         let mut options = ConnectOptions::new(Version::V31, "");
         options.clean = clean;
-        crate::suite::expect_refused(broker().tcp(), &options, Reason::CLIENT_IDENTIFIER_NOT_VALID);
+        super::suite::expect_refused(broker().tcp(), &options, Reason::CLIENT_IDENTIFIER_NOT_VALID);
     }
 }
 
@@ -70,7 +70,7 @@ fn a_bridge_gets_retain_as_published_and_not_its_own_messages() {
         let mut publisher = anybody(Version::V5);
         publisher.publish(&topic, b"others", AT_LEAST_ONCE, true);
         let received = expect_payload(&mut bridge, "others");
-        assert!(crate::suite::as_publish(&received).retain);
+        assert!(super::suite::as_publish(&received).retain);
         publisher.publish(&topic, b"", AT_LEAST_ONCE, true);
     }
 }
@@ -78,8 +78,8 @@ fn a_bridge_gets_retain_as_published_and_not_its_own_messages() {
 /// The versions understand each other's messages.
 #[test]
 fn clients_of_all_versions_exchange_messages() {
-    for publisher in crate::suite::ALL {
-        for subscriber in crate::suite::ALL {
+    for publisher in super::suite::ALL {
+        for subscriber in super::suite::ALL {
             let topic = name("across/");
             let mut receives = anybody(subscriber);
             receives.subscribe(&topic, AT_LEAST_ONCE);

@@ -1,6 +1,6 @@
 //! Chapter 6: MQTT over WebSocket.
 
-use crate::suite::{ALL, AT_MOST_ONCE, broker, frame, name, no_properties, publish_packet, text};
+use super::suite::{ALL, AT_MOST_ONCE, broker, frame, name, no_properties, publish_packet, text};
 use bifro_core::client::Version;
 use bifro_tests::{ConnectOptions, PATIENCE};
 use std::net::TcpStream;

@@ -1,6 +1,6 @@
 //! Chapter 3.1.2.5 and following: the will.
 
-use crate::suite::{
+use super::suite::{
     ALL, AT_LEAST_ONCE, AT_MOST_ONCE, EXACTLY_ONCE, LASTING_S, QOS, anybody, as_publish, block, broker, expect_payload,
     join, name, pass,
 };
@@ -182,12 +182,12 @@ fn the_expiry_of_a_will_begins_with_its_publication() {
 fn a_refused_connect_publishes_no_will() {
     for version in ALL {
         let topic = name("will/");
-        let (mut witness, _) = crate::suite::join_tenant("small", Version::V5);
+        let (mut witness, _) = super::suite::join_tenant("small", Version::V5);
         witness.subscribe(&topic, AT_MOST_ONCE);
-        let mut options = crate::suite::of_tenant("small", version);
+        let mut options = super::suite::of_tenant("small", version);
         options.client_id = "x".repeat(40);
         options.will = Some((topic, b"will".to_vec(), AT_MOST_ONCE, false, Vec::new()));
-        crate::suite::expect_refused(crate::suite::token_listener(), &options, Reason::CLIENT_IDENTIFIER_NOT_VALID);
+        super::suite::expect_refused(super::suite::token_listener(), &options, Reason::CLIENT_IDENTIFIER_NOT_VALID);
         witness.expect_silence();
     }
 }

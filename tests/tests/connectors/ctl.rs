@@ -1,7 +1,7 @@
 //! `bifroctl queue` and `bifroctl connector`.
 
-use crate::http::service::Service;
-use crate::nodes::{self, free_address, publish, until_empty, until_queue, until_state};
+use super::http::service::Service;
+use super::nodes::{self, free_address, publish, until_empty, until_queue, until_state};
 use bifro_tests::Broker;
 use bifro_tests::api::Api;
 use serde_json::{Value, json};

@@ -2,9 +2,9 @@
 //!
 //! `BIFRO_CUT_SECONDS=120` makes the cut of the network longer than its 3 s.
 
-use crate::load::{Load, Numbered};
-use crate::nodes::{self, items, number, until_empty, until_queue};
-use crate::proxy::Proxy;
+use super::load::{Load, Numbered};
+use super::nodes::{self, items, number, until_empty, until_queue};
+use super::proxy::Proxy;
 use bifro_core::message::QoS;
 use bifro_tests::api::Api;
 use bifro_tests::{Broker, cluster};

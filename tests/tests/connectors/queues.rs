@@ -1,8 +1,8 @@
 //! Queues as operators declare, change and delete them.
 
-use crate::http::service::Service;
-use crate::nodes::{self, items, number, publish, reconfigure, until, until_empty, until_queue, until_state};
-use crate::workers::{JOBS, declaration, job, jobs, work, worker};
+use super::http::service::Service;
+use super::nodes::{self, items, number, publish, reconfigure, until, until_empty, until_queue, until_state};
+use super::workers::{JOBS, declaration, job, jobs, work, worker};
 use bifro_core::client::Version;
 use bifro_core::message::QoS;
 use bifro_mqtt::reason::Reason;

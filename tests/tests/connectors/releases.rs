@@ -2,8 +2,8 @@
 //!
 //! `BIFRO_RECORD=1` records `tests/fixtures/v0.3/queue.tar.gz`. Never replace a recording after its release.
 
-use crate::nodes::{self, dead_letters, publish, until_queue};
-use crate::workers::{declaration, jobs, work, worker};
+use super::nodes::{self, dead_letters, publish, until_queue};
+use super::workers::{declaration, jobs, work, worker};
 use bifro_core::client::Version;
 use bifro_tests::api::Api;
 use bifro_tests::foreign::checkout;

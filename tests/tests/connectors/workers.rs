@@ -1,6 +1,6 @@
 //! Workers: ordinary MQTT clients that read a queue.
 
-use crate::nodes::{self, dead_letters, items, number, publish, until_empty, until_queue};
+use super::nodes::{self, dead_letters, items, number, publish, until_empty, until_queue};
 use bifro_core::client::Version;
 use bifro_core::message::QoS;
 use bifro_mqtt::codec::AckKind;

@@ -1,7 +1,7 @@
 //! A data directory that is not as it was left, and a disk that is full: what the operator is told, and what goes on.
 
-use crate::persistent;
-use crate::power_loss::Disk;
+use super::persistent;
+use super::power_loss::Disk;
 use bifro_core::client::Version::{V5, V311};
 use bifro_core::message::QoS::{AtLeastOnce, AtMostOnce};
 use bifro_mqtt::packet::Packet;

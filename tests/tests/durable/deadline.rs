@@ -1,6 +1,6 @@
 //! What becomes of a publish that is not taken over in time.
 
-use crate::{payload, persistent};
+use super::{payload, persistent};
 use bifro_core::client::Version::V5;
 use bifro_core::message::QoS::ExactlyOnce;
 use bifro_mqtt::codec::AckKind;

@@ -1,6 +1,6 @@
 //! The broker is killed again and again under load; publishers and subscribers come back and go on where they were.
 
-use crate::persistent;
+use super::persistent;
 use bifro_core::client::Version::V311;
 use bifro_core::message::QoS;
 use bifro_core::rng::Prng;

@@ -5,7 +5,7 @@
 //! behind. The next process gets the copy, whose journal the kernel replays as after any power cut. Periodic write-back
 //! is kept out by `commit=600` and by runs shorter than the kernel's expiry of dirty pages (30 s).
 
-use crate::kill_loop::{WIDE, survive};
+use super::kill_loop::{WIDE, survive};
 use bifro_tests::Broker;
 use bifro_tests::process::fresh_dir;
 use std::path::{Path, PathBuf};

@@ -1,12 +1,12 @@
 //! This version opens copies of the data directories of version 0.1, in `tests/fixtures/v0.1`, with all their data.
 //!
 //! ```sh
-//! BIFRO_RECORD=1 cargo test -p bifro-tests --test durable recorded    # records them with the broker of 0.1
+//! BIFRO_RECORD=1 cargo test --workspace --test broker recorded::    # records them with the broker of 0.1
 //! ```
 //! To break compatibility on purpose, first change `FORMAT` in store/src/data_dir.rs, so that an older version refuses
 //! the new format with a clear error. Users then need a migration.
 
-use crate::payload;
+use super::payload;
 use bifro_core::client::Version::{V5, V311};
 use bifro_core::message::QoS::{AtLeastOnce, ExactlyOnce};
 use bifro_mqtt::packet::Packet;

@@ -1,6 +1,6 @@
 //! What of a session a killed broker still knows.
 
-use crate::{lasting, payload, persistent};
+use super::{lasting, payload, persistent};
 use bifro_core::client::Version::{V5, V311};
 use bifro_core::message::QoS::{AtLeastOnce, AtMostOnce, ExactlyOnce};
 use bifro_mqtt::packet::Packet;

@@ -1,6 +1,6 @@
 //! QoS 2 exchanges that a kill interrupts, step by step.
 
-use crate::{payload, persistent};
+use super::{payload, persistent};
 use bifro_core::client::Version::V311;
 use bifro_core::message::QoS::{AtMostOnce, ExactlyOnce};
 use bifro_mqtt::packet::{Packet, PacketId, Publish, PublishProperties};

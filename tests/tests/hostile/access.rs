@@ -1,6 +1,6 @@
 //! Rows 8, 10 and 11: names that would change a rule's meaning, empty or invalid files, and wills that bypass rules.
 
-use crate::arena::{Arena, MIB, VERSIONS, expect_refused};
+use super::arena::{Arena, MIB, VERSIONS, expect_refused};
 use bifro_core::client::Version;
 use bifro_core::message::QoS;
 use bifro_mqtt::reason::Reason;

@@ -1,6 +1,6 @@
 //! Row 22: hostile requests to the admin HTTP endpoint.
 
-use crate::arena::{Arena, MIB};
+use super::arena::{Arena, MIB};
 use bifro_tests::{PATIENCE, http};
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpStream};

@@ -1,6 +1,6 @@
 //! Rows 26 and 30: invalid or misleading configuration files, at startup and on reload.
 
-use crate::arena::{Arena, MIB};
+use super::arena::{Arena, MIB};
 use bifro_core::client::Version;
 use bifro_core::message::QoS;
 use bifro_tests::process::{binaries, fresh_dir};

@@ -1,7 +1,7 @@
 //! Rows 4 and 29: floods from clients that never read, never send PUBREL, or have not authenticated.
 
-use crate::arena::{Arena, MIB, VERSIONS};
-use crate::raw::{PINGREQ, block, field, packet};
+use super::arena::{Arena, MIB, VERSIONS};
+use super::raw::{PINGREQ, block, field, packet};
 use bifro_core::client::Version;
 use bifro_core::message::QoS;
 use bifro_mqtt::packet::{Packet, PacketId};
@@ -227,7 +227,7 @@ fn row_29_many_small_messages_for_one_who_is_away_are_kept_up_to_the_limit() {
 
 #[test]
 fn row_29_wrong_credentials_in_a_storm_cost_a_bounded_amount() {
-    let hash = crate::access::PASSWORD_SECRET;
+    let hash = super::access::PASSWORD_SECRET;
     let config = "[[listener]]\nprotocol = \"tcp\"\nbind = \"127.0.0.1:0\"\nauth = [\"anonymous\"]\n\
                   [[listener]]\nprotocol = \"tcp\"\nbind = \"127.0.0.1:0\"\nauth = [\"password_file\"]\n\
                   [auth.password_file]\npath = \"users\"\n[node]\nmemory_budget_mib = 64\n";

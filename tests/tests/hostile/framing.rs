@@ -1,8 +1,8 @@
 //! Rows 1, 2, 3 and 16: wrong lengths, and errors in partly decoded input.
 
-use crate::arena::{Arena, MIB, VERSIONS};
-use crate::raw::{PINGREQ, PUBLISH, RawConnect, field, packet, publish, subscribe, user_property};
-use crate::ws_client;
+use super::arena::{Arena, MIB, VERSIONS};
+use super::raw::{PINGREQ, PUBLISH, RawConnect, field, packet, publish, subscribe, user_property};
+use super::ws_client;
 use bifro_core::client::Version;
 use bifro_core::message::QoS;
 use bifro_mqtt::reason::Reason;
@@ -177,7 +177,7 @@ fn row_03_lengths_announced_before_connect_allocate_nothing() {
     let mut arena = Arena::new();
     let seen = arena.broker.metric("bifro_connections_accepted_total");
     // Each could go on to be a CONNECT of 64,000 bytes, 25 MB in all.
-    let head = [&[0x10][..], &crate::raw::varint(64_000), &field(b"MQTT"), &[5, 2, 0, 60]].concat();
+    let head = [&[0x10][..], &super::raw::varint(64_000), &field(b"MQTT"), &[5, 2, 0, 60]].concat();
     let waiting: Vec<TcpStream> = (0..400)
         .map(|_| {
             let mut stream = TcpStream::connect(arena.tcp()).expect("the broker listens");

@@ -1,7 +1,7 @@
 //! Rows 6 and 13: server-only packets, unsolicited acknowledgements and empty requests.
 
-use crate::arena::{Arena, MIB, VERSIONS};
-use crate::raw::{AUTH, PINGREQ, SUBSCRIBE, UNSUBSCRIBE, block, field, packet, publish, subscribe, text_property};
+use super::arena::{Arena, MIB, VERSIONS};
+use super::raw::{AUTH, PINGREQ, SUBSCRIBE, UNSUBSCRIBE, block, field, packet, publish, subscribe, text_property};
 use bifro_core::client::Version;
 use bifro_core::message::QoS;
 use bifro_mqtt::packet::{Packet, PacketId};
@@ -169,7 +169,7 @@ fn row_06_auth_without_a_method_ends_the_connection() {
     let mut options = ConnectOptions::new(Version::V5, "offender");
     options.properties = [text_property(21, b"NO-SUCH"), text_property(22, &[0; 300])].concat();
     client.send_bytes(&options.encode());
-    crate::arena::expect_refused(&mut client, Some(Reason::BAD_AUTHENTICATION_METHOD));
+    super::arena::expect_refused(&mut client, Some(Reason::BAD_AUTHENTICATION_METHOD));
     arena.check();
     arena.finish(16 * MIB);
 }

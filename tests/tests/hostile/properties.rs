@@ -1,7 +1,7 @@
 //! Row 5: properties that are misplaced, duplicated or out of range.
 
-use crate::arena::{Arena, MIB, expect_refused};
-use crate::raw::{
+use super::arena::{Arena, MIB, expect_refused};
+use super::raw::{
     AUTH, DISCONNECT, RawConnect, block, packet, publish, subscribe, text_property, unsubscribe, user_property,
 };
 use bifro_core::client::Version;

@@ -2,8 +2,8 @@
 //!
 //! Anonymous clients are admitted only from this machine, so CONNACK shows whether the broker trusted an address.
 
-use crate::arena::{Arena, MIB, VERSIONS};
-use crate::ws_client;
+use super::arena::{Arena, MIB, VERSIONS};
+use super::ws_client;
 use bifro_core::client::Version;
 use bifro_mqtt::packet::Packet;
 use bifro_mqtt::reason::Reason;

@@ -1,7 +1,7 @@
 //! Row 9: revoking a permission while a session, subscription, queue or retained message still depends on it.
 
-use crate::access::{guarded, replace_rules};
-use crate::arena::{MIB, VERSIONS};
+use super::access::{guarded, replace_rules};
+use super::arena::{MIB, VERSIONS};
 use bifro_core::client::Version;
 use bifro_core::message::QoS;
 use bifro_mqtt::packet::Packet;

@@ -1,7 +1,7 @@
 //! Row 12: shared subscriptions that are malformed, or that look like others.
 
-use crate::arena::{Arena, MIB, VERSIONS};
-use crate::raw::{subscribe, unsubscribe};
+use super::arena::{Arena, MIB, VERSIONS};
+use super::raw::{subscribe, unsubscribe};
 use bifro_core::client::Version;
 use bifro_core::message::QoS;
 use bifro_mqtt::packet::{Packet, SubscribeFilter};

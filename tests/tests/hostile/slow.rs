@@ -1,7 +1,7 @@
 //! Row 19: clients that send slowly, stop sending, or never read.
 
-use crate::arena::{Arena, MIB, VERSIONS};
-use crate::raw::packet;
+use super::arena::{Arena, MIB, VERSIONS};
+use super::raw::packet;
 use bifro_core::client::Version;
 use bifro_core::message::QoS;
 use bifro_mqtt::packet::Packet;
@@ -17,8 +17,8 @@ fn row_19_a_connect_byte_by_byte_is_closed_at_the_deadline_and_not_later() {
     let mut arena = Arena::with(
         "connect_deadline_s = 1\n[[listener]]\nprotocol = \"ws\"\nbind = \"127.0.0.1:0\"\nconnect_deadline_s = 1\n",
     );
-    let connect = packet(0x10, &[&crate::raw::field(b"MQTT"), &[5, 2, 0, 0, 0], &crate::raw::field(&[b'x'; 5000])]);
-    let request = format!("GET /mqtt HTTP/1.1\r\n{}X: {}", crate::ws_client::UPGRADE, "x".repeat(5000));
+    let connect = packet(0x10, &[&super::raw::field(b"MQTT"), &[5, 2, 0, 0, 0], &super::raw::field(&[b'x'; 5000])]);
+    let request = format!("GET /mqtt HTTP/1.1\r\n{}X: {}", super::ws_client::UPGRADE, "x".repeat(5000));
     for (protocol, bytes) in [("tcp", connect.as_slice()), ("ws", request.as_bytes())] {
         let start = Instant::now();
         let mut streams: Vec<TcpStream> = (0..20)

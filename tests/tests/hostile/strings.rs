@@ -1,7 +1,7 @@
 //! Row 14: invalid UTF-8 and forbidden code points in every string field.
 
-use crate::arena::{Arena, MIB, VERSIONS};
-use crate::raw::{
+use super::arena::{Arena, MIB, VERSIONS};
+use super::raw::{
     AUTH, DISCONNECT, RawConnect, block, packet, publish, subscribe, text_property, unsubscribe, user_property,
 };
 use bifro_core::client::Version;

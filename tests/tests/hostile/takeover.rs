@@ -1,6 +1,6 @@
 //! Rows 17 and 24: many connections compete for something that only one can hold.
 
-use crate::arena::{Arena, MIB};
+use super::arena::{Arena, MIB};
 use bifro_core::client::Version;
 use bifro_core::message::QoS;
 use bifro_mqtt::packet::Packet;
@@ -101,8 +101,8 @@ fn set_and_clear(address: SocketAddr, topic: &'static str, client_id: &str) {
 fn look(address: SocketAddr, client_id: &str) {
     let mut client = Client::connect(address, Version::V311, client_id);
     for _ in 0..60 {
-        client.send_bytes(&crate::raw::subscribe(Version::V311, &[], &[(b"row24/#", 0)]));
-        client.send_bytes(&crate::raw::unsubscribe(Version::V311, &[], &[b"row24/#"]));
+        client.send_bytes(&super::raw::subscribe(Version::V311, &[], &[(b"row24/#", 0)]));
+        client.send_bytes(&super::raw::unsubscribe(Version::V311, &[], &[b"row24/#"]));
         loop {
             let received = client.recv();
             match received.packet() {

@@ -1,6 +1,6 @@
 //! Row 31: the wrong protocol on the wrong port, handshakes that never end, and invalid certificates.
 
-use crate::arena::{Arena, MIB, VERSIONS};
+use super::arena::{Arena, MIB, VERSIONS};
 use bifro_core::client::Version;
 use bifro_mqtt::packet::Packet;
 use bifro_tests::client::Stream;

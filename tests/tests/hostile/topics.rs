@@ -1,7 +1,7 @@
 //! Rows 7, 15, 20 and 27: invalid topics, topics beyond the limits, and topic aliases.
 
-use crate::arena::{Arena, MIB, VERSIONS, expect_refused};
-use crate::raw::{field, packet, publish, subscribe, text_property, unsubscribe, user_property};
+use super::arena::{Arena, MIB, VERSIONS, expect_refused};
+use super::raw::{field, packet, publish, subscribe, text_property, unsubscribe, user_property};
 use bifro_core::client::Version;
 use bifro_core::message::QoS;
 use bifro_mqtt::packet::Packet;
@@ -27,7 +27,7 @@ fn row_07_a_topic_that_is_empty_or_has_a_wildcard_ends_the_connection() {
             for first in [0x30, 0x32, 0x34, 0x31] {
                 let id: &[u8] = if first & 6 == 0 { &[] } else { &[0, 9] };
                 let mut client = arena.client(version, "offender");
-                client.send_bytes(&packet(first, &[&field(topic), id, &crate::raw::block(version, &[]), b"payload"]));
+                client.send_bytes(&packet(first, &[&field(topic), id, &super::raw::block(version, &[]), b"payload"]));
                 client.expect_disconnect(reason);
             }
         }

@@ -1,7 +1,7 @@
 //! Row 28: WebSocket frames and handshakes that are forbidden, or valid but unusual.
 
-use crate::arena::{Arena, MIB, VERSIONS};
-use crate::ws_client::{self, BINARY, CLOSE, CONTINUATION, FIN, PING, PONG, TEXT, UPGRADE, frame};
+use super::arena::{Arena, MIB, VERSIONS};
+use super::ws_client::{self, BINARY, CLOSE, CONTINUATION, FIN, PING, PONG, TEXT, UPGRADE, frame};
 use bifro_core::client::Version;
 use bifro_core::message::QoS;
 use bifro_mqtt::packet::Packet;

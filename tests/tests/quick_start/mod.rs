@@ -1,8 +1,8 @@
 //! Runs the commands of README, "Getting started" and "Tenants" in order, isolated in Linux namespaces. Only cargo is
 //! skipped, because the programs are already built.
 
-use super::parts;
-use super::sources::root;
+use crate::documents::parts;
+use crate::sources::root;
 use bifro_tests::foreign::{is_here, on_path};
 use bifro_tests::process::{binaries, fresh_dir};
 use std::fs;

@@ -1,7 +1,7 @@
 //! Two hundred clients over two shards: order, nothing acknowledged lost, QoS 2 exactly once, over flapping
 //! connections.
 
-use crate::{broker, expect_both_shards, options};
+use super::{broker, expect_both_shards, options};
 use bifro_core::message::QoS;
 use bifro_core::rng::Prng;
 use bifro_tests::Broker;

@@ -1,7 +1,7 @@
 //! Idle connections over both shards: kept alive by pings, none lost, and cheap. `scripts/figures.sh` measures the full
 //! size.
 
-use crate::{broker, expect_both_shards, options};
+use super::{broker, expect_both_shards, options};
 use bifro_mqtt::packet::Packet;
 use bifro_tests::load::{Incoming, Swarm};
 use std::time::{Duration, Instant};

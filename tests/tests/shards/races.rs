@@ -1,7 +1,7 @@
 //! Races between subscribing and publishing: a message published on any shard after SUBACK arrives, and one published
 //! after UNSUBACK does not. Uses fresh topics for which an empty match has just been cached.
 
-use crate::{broker, expect_both_shards, options};
+use super::{broker, expect_both_shards, options};
 use bifro_core::message::QoS;
 use bifro_core::rng::Prng;
 use bifro_mqtt::packet::{Packet, Subscribe, SubscribeFilter, SubscribeFilters, Unsubscribe, UnsubscribeFilters};

@@ -1,6 +1,6 @@
 //! Retained messages: the last write wins for readers on both shards, whichever shard it came from.
 
-use crate::{broker, expect_both_shards};
+use super::{broker, expect_both_shards};
 use bifro_core::message::QoS;
 use bifro_core::rng::Prng;
 use bifro_mqtt::packet::Packet;

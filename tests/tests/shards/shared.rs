@@ -1,6 +1,6 @@
 //! Shared subscriptions with members on both shards that join and leave.
 
-use crate::{broker, expect_both_shards, options};
+use super::{broker, expect_both_shards, options};
 use bifro_core::message::QoS;
 use bifro_core::rng::Prng;
 use bifro_tests::Broker;

@@ -1,7 +1,7 @@
 //! Takeover storms: a hundred connections with one client id at the same time, clean and persistent, 3.1.1 and 5.0,
 //! from both shards; one owner at every moment, one in the end.
 
-use crate::{broker, expect_both_shards};
+use super::{broker, expect_both_shards};
 use bifro_core::client::Version;
 use bifro_core::message::QoS;
 use bifro_core::rng::Prng;

@@ -1,6 +1,6 @@
 //! Wills across shards: published once for each lost connection, and never after DISCONNECT.
 
-use crate::{broker, expect_both_shards};
+use super::{broker, expect_both_shards};
 use bifro_core::message::QoS;
 use bifro_mqtt::packet::Packet;
 use bifro_tests::load::{for_each_seed, version_of};

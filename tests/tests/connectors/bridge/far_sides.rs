@@ -1,9 +1,9 @@
 //! Real brokers as far sides: mosquitto, and a node that can fail.
 
 use super::{ids, publish_in, send_all, text};
-use crate::nodes::{free_address, until};
-use crate::outages::{Arrival, Target};
-use crate::proxy::Proxy;
+use crate::connectors::nodes::{free_address, until};
+use crate::connectors::outages::{Arrival, Target};
+use crate::connectors::proxy::Proxy;
 use bifro_core::client::Version;
 use bifro_core::message::QoS;
 use bifro_tests::cluster::LONG_QUEUES;

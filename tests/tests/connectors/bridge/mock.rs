@@ -1,7 +1,7 @@
 //! A far side whose every packet the test chooses.
 
 use super::publish_in;
-use crate::nodes::until;
+use crate::connectors::nodes::until;
 use bifro_core::client::Version;
 use bifro_core::message::QoS;
 use bifro_mqtt::packet::{Ack, ConnAck, Connect, Packet, PacketId, Publish, PublishProperties, SubAck};

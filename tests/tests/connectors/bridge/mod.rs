@@ -5,7 +5,7 @@ mod mock;
 mod real;
 mod scripted;
 
-use crate::nodes::{self, dead_letters};
+use crate::connectors::nodes::{self, dead_letters};
 use bifro_core::client::Version;
 use bifro_core::message::QoS;
 use bifro_mqtt::packet::{Packet, Publish, SubscribeFilter};

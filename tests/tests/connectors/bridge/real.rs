@@ -2,9 +2,9 @@
 
 use super::far_sides::{Hub, Mosquitto};
 use super::{NAME, assert_dead, before, connector, edge, ids, publish_in, send, send_all, text, watch};
-use crate::nodes::{self, free_address, reconfigure, until_empty, until_state};
-use crate::outages;
-use crate::proxy::Proxy;
+use crate::connectors::nodes::{self, free_address, reconfigure, until_empty, until_state};
+use crate::connectors::outages;
+use crate::connectors::proxy::Proxy;
 use bifro_core::message::QoS::{AtLeastOnce, ExactlyOnce};
 use bifro_mqtt::property::{PropertyId, PropertyWriter};
 use bifro_tests::Broker;

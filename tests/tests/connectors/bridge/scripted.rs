@@ -2,7 +2,7 @@
 
 use super::mock::{Mock, Peer};
 use super::{NAME, assert_dead, before, connector, edge, ids, publish_in, send, send_all, text, watch};
-use crate::nodes::{self, number, reconfigure, until_empty, until_queue, until_state};
+use crate::connectors::nodes::{self, number, reconfigure, until_empty, until_queue, until_state};
 use bifro_core::client::Version;
 use bifro_core::message::QoS::{AtLeastOnce, ExactlyOnce};
 use bifro_mqtt::packet::Packet;

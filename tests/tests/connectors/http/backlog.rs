@@ -1,7 +1,7 @@
 //! A target that is away or slow, as publishers and other clients see it.
 
 use super::{HOOK, Service, hook, url};
-use crate::nodes::{self, number, publish, until_empty, until_queue};
+use crate::connectors::nodes::{self, number, publish, until_empty, until_queue};
 use bifro_core::client::Version;
 use bifro_core::message::QoS;
 use bifro_mqtt::packet::Packet;

@@ -1,8 +1,8 @@
 //! Passing faults, standing faults and bad messages.
 
 use super::{HOOK, Service, hook, text, url};
-use crate::nodes::{self, dead_letters, publish, reconfigure, until, until_empty, until_state};
-use crate::proxy::Proxy;
+use crate::connectors::nodes::{self, dead_letters, publish, reconfigure, until, until_empty, until_state};
+use crate::connectors::proxy::Proxy;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bifro_tests::api::Api;

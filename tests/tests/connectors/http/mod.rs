@@ -5,8 +5,8 @@ mod faults;
 mod requests;
 pub(crate) mod service;
 
-use crate::outages::{self, Arrival, Target};
-use crate::proxy::Proxy;
+use crate::connectors::outages::{self, Arrival, Target};
+use crate::connectors::proxy::Proxy;
 use bifro_core::message::QoS;
 use serde_json::Value;
 use service::Service;

@@ -1,7 +1,7 @@
 //! What a service is sent, and in which order.
 
 use super::{HOOK, Service, hook, text, url};
-use crate::nodes::{self, dead_letters, publish, until, until_empty};
+use crate::connectors::nodes::{self, dead_letters, publish, until, until_empty};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bifro_core::client::Version;

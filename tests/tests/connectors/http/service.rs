@@ -1,6 +1,6 @@
 //! A web service that records its requests, answers as it is told, and fails on demand.
 
-use crate::nodes::free_address;
+use crate::connectors::nodes::free_address;
 use bifro_tests::tls::{Identity, provider};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};

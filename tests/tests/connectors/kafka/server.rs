@@ -1,7 +1,7 @@
 //! Apache Kafka as one process, from the jars that `scripts/kafka.sh` fetches.
 
-use crate::nodes::free_address;
-use crate::proxy::Proxy;
+use crate::connectors::nodes::free_address;
+use crate::connectors::proxy::Proxy;
 use bifro_tests::foreign::{is_here, on_path};
 use bifro_tests::tls::Authority;
 use bifro_tests::{PATIENCE, process};

@@ -2,9 +2,9 @@
 
 use super::server::{Kafka, PASSWORD};
 use super::{connector, login};
-use crate::nodes::{self, dead_letters, publish, reconfigure, until_empty, until_state};
-use crate::outages::{self, Arrival};
-use crate::proxy::Proxy;
+use crate::connectors::nodes::{self, dead_letters, publish, reconfigure, until_empty, until_state};
+use crate::connectors::outages::{self, Arrival};
+use crate::connectors::proxy::Proxy;
 use bifro_core::message::QoS;
 use bifro_tests::Broker;
 use bifro_tests::api::Api;

@@ -2,7 +2,7 @@
 
 use super::server::{Kafka, PARTITIONS};
 use super::{connector, login};
-use crate::nodes::{self, dead_letters, number, publish, reconfigure, until, until_queue, until_state};
+use crate::connectors::nodes::{self, dead_letters, number, publish, reconfigure, until, until_queue, until_state};
 use bifro_core::client::Version;
 use bifro_core::message::QoS;
 use bifro_mqtt::packet::Packet;

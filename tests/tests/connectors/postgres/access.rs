@@ -2,7 +2,7 @@
 
 use super::server::Server;
 use super::{NAME, config, connector, problem};
-use crate::nodes::{self, publish, until_empty, until_state};
+use crate::connectors::nodes::{self, publish, until_empty, until_state};
 use bifro_tests::tls::Authority;
 use serde_json::json;
 

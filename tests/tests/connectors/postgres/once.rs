@@ -2,8 +2,8 @@
 
 use super::server::Server;
 use super::{NAME, config, connector};
-use crate::nodes::{self, publish, reconfigure, until_empty, until_queue, until_state};
-use crate::outages;
+use crate::connectors::nodes::{self, publish, reconfigure, until_empty, until_queue, until_state};
+use crate::connectors::outages;
 use bifro_core::message::QoS;
 use bifro_tests::Broker;
 use bifro_tests::api::Api;

@@ -2,7 +2,7 @@
 
 use super::server::Server;
 use super::{NAME, connector};
-use crate::nodes::{self, dead_letters, publish, reconfigure, until_empty, until_queue};
+use crate::connectors::nodes::{self, dead_letters, publish, reconfigure, until_empty, until_queue};
 use bifro_tests::api::Api;
 use serde_json::json;
 

@@ -1,8 +1,8 @@
 //! A PostgreSQL server of a test's own, with a proxy in front of it.
 
-use crate::nodes::{free_address, until};
-use crate::outages::{Arrival, Target};
-use crate::proxy::Proxy;
+use crate::connectors::nodes::{free_address, until};
+use crate::connectors::outages::{Arrival, Target};
+use crate::connectors::proxy::Proxy;
 use bifro_tests::foreign::is_here;
 use bifro_tests::tls::{Authority, Identity};
 use std::fs::{self, Permissions};

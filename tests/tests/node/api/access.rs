@@ -100,7 +100,9 @@ fn the_key_of_a_tenant_neither_sees_nor_touches_another() {
         &json!({ "tenant": "zenith", "topic": "zenith-secret", "payload": "zenith", "retain": true, "qos": 1 }),
     );
     admin.ok("POST /bans", &json!({ "tenant": "zenith", "kind": "user", "value": "zenith-secret" }));
-    assert!(crate::auth::login(broker.tcp(), zoe.version, "zenith-secret", Some(("zenith/zoe", "wrong"))).is_err());
+    assert!(
+        crate::node::auth::login(broker.tcp(), zoe.version, "zenith-secret", Some(("zenith/zoe", "wrong"))).is_err()
+    );
     zoe.recv();
     admin.ok("POST /users", &json!({ "tenant": "zenith", "user": "zenith-secret" }));
     admin.ok("PUT /rules", &json!({ "tenant": "zenith", "scope": "tenant", "rules": ["allow all zenith-secret"] }));

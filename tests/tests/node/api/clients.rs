@@ -1,7 +1,7 @@
 //! Listing, showing, ranking and disconnecting clients.
 
 use super::{HOSTILE, connect, kept, node, node_with, of_user, text};
-use crate::auth::login;
+use crate::node::auth::login;
 use bifro_core::client::Version;
 use bifro_core::message::QoS;
 use bifro_mqtt::packet::Packet;

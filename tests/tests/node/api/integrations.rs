@@ -81,7 +81,7 @@ fn events_are_signed_and_repeated_until_they_are_taken_and_settings_are_fetched(
     // Too large for the service, and it must not hold the others up.
     let _unreported = Client::connect(broker.tcp(), Version::V5, &"x".repeat(60_000));
     Client::connect(broker.tcp(), Version::V5, "c").disconnect();
-    assert!(crate::auth::login(broker.tcp(), Version::V5, "d", Some(("alice", "wrong"))).is_err());
+    assert!(crate::node::auth::login(broker.tcp(), Version::V5, "d", Some(("alice", "wrong"))).is_err());
     broker.wait_for_log("a refused batch", |line| {
         line.contains("admin.events_url did not accept") && line.contains("401")
     });

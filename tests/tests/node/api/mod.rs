@@ -12,7 +12,7 @@ mod tenants;
 mod tls;
 mod users;
 
-use crate::auth::password_file;
+use crate::node::auth::password_file;
 use bifro_core::client::Version;
 use bifro_mqtt::packet::Packet;
 use bifro_tests::api::Api;

@@ -1,7 +1,7 @@
 //! Bans, and settings of tenants.
 
 use super::{connect, kept, node, node_with, of_user};
-use crate::auth::login;
+use crate::node::auth::login;
 use bifro_core::client::Version;
 use bifro_core::message::QoS;
 use bifro_mqtt::reason::Reason;

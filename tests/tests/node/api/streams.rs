@@ -1,7 +1,7 @@
 //! Presence, traces and tails.
 
 use super::{HOSTILE, connect, kept, node, of_user};
-use crate::auth::login;
+use crate::node::auth::login;
 use bifro_core::client::Version;
 use bifro_core::message::QoS;
 use bifro_tests::api::Api;

@@ -1,7 +1,7 @@
 //! Configuration by environment variables, and the configuration of the container image.
 
 use super::command_line::Dir;
-use crate::auth::{login, password_file};
+use crate::node::auth::{login, password_file};
 use bifro_core::client::Version;
 use bifro_core::message::QoS;
 use bifro_tests::{Broker, Client, process};

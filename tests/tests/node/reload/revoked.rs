@@ -2,7 +2,7 @@
 
 use super::load::Load;
 use super::site::{ACL, Site};
-use crate::auth::admitted;
+use crate::node::auth::admitted;
 use bifro_core::client::Version;
 use bifro_core::message::QoS;
 use bifro_mqtt::packet::{Packet, Publish};

@@ -1,6 +1,6 @@
 //! The node that is reloaded, and the files it reads.
 
-use crate::auth::password_file;
+use crate::node::auth::password_file;
 use bifro_tests::Broker;
 use bifro_tests::tls::{Authority, client_config, dial};
 use rustls::ClientConfig;
