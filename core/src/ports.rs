@@ -1,8 +1,8 @@
-//! The ports between the driver of a shard and its stateful services. They use request ids and completions, not
-//! futures: the driver hands in a request, and its [`Completion`] appears in [`Out`], in the same call or a later one.
+//! What the driver of a shard and its stateful services exchange. They use request ids and completions, not futures:
+//! the driver hands in a request, and its [`Completion`] appears in [`Out`], in the same call or a later one.
 //!
-//! Every shard owns one [`Services`] value, which does no I/O. It puts messages for other shards into [`Out::sends`].
-//! The driver carries them over the mesh, in order for each pair of shards.
+//! Every shard owns one `RangeServices` of bifro-store, whose methods the comments here name. It puts messages for
+//! other shards into [`Out::sends`]. The driver carries them over the mesh, in order for each pair of shards.
 
 mod cluster;
 mod errand;
@@ -12,21 +12,17 @@ mod matches;
 pub use cluster::{ClusterView, Lead};
 pub use errand::{ConnectionId, ErrandKind, ErrandState, StoredErrand};
 pub use inbox::{
-    AttachTerms, Attached, Cut, DetachState, FutureWill, Given, InFlight, InHand, Inbox, InboxMessage, InboxOwner,
-    Left, OpenLookup, Origin, Subscribed,
+    AttachTerms, Attached, Cut, DetachState, FutureWill, Given, InFlight, InHand, InboxMessage, InboxOwner, Left,
+    OpenLookup, Origin, Subscribed,
 };
 pub use matches::{GroupMatch, InboxPlaces, LivePlaces, Matches, Receiver};
 
-use crate::admin::StoreCommand;
 use crate::client::Client;
 use crate::ids::{ConnRef, NodeIdx, RangeIdx, ReqId, ShardId, TenantIdx};
 use crate::message::{Message, QoS};
-use crate::nodes::Nodes;
 use crate::plugin::Authorizer;
-use crate::ranges::{RangeAnswer, RangeCommand};
 use crate::round::Standing;
-use crate::tenant::{TenantCtx, TenantName};
-use crate::time::{Calendar, Instant};
+use crate::tenant::TenantName;
 use alloc::boxed::Box;
 use alloc::rc::Rc;
 use alloc::sync::Arc;
@@ -120,69 +116,69 @@ impl<M> Default for Out<M> {
 /// An answer or a notification from the services to the driver.
 #[derive(Debug)]
 pub enum Completion {
-    /// [`SessionDict::register`]: the connection is the only owner of its client id now; the old one is gone.
+    /// `register`: the connection is the only owner of its client id now; the old one is gone.
     Registered {
         /// The request.
         req: ReqId,
     },
-    /// The connection must close: another one has registered its client id. Answer with [`SessionDict::unregister`].
+    /// The connection must close: another one has registered its client id. Answer with `unregister`.
     Kick {
         /// Connection on this shard.
         conn: ConnRef,
     },
-    /// [`Dist::add_route`] is done: from now on every publish on this node finds the route.
+    /// `add_route` is done: from now on every publish on this node finds the route.
     RouteAdded {
         /// The request.
         req: ReqId,
         /// Refusal, if any; then there is no route.
         result: Result<(), PortError>,
     },
-    /// [`Dist::request_matches`] is done. It carries the answer, because the cache may have dropped it already.
+    /// `request_matches` is done. It carries the answer, because the cache may have dropped it already.
     Matched {
         /// The request.
         req: ReqId,
         /// The answer.
         matches: Rc<Matches>,
     },
-    /// [`Inbox::attach`] is done.
+    /// `attach` is done.
     Attached {
         /// The request.
         req: ReqId,
         /// The inbox and its session state.
         result: Result<Box<Attached>, PortError>,
     },
-    /// [`Inbox::attach`] or [`Inbox::discard`] has waited for the will of the client's last connection. Repeat it.
+    /// `attach` or `discard` has waited for the will of the client's last connection. Repeat it.
     AskAgain {
         /// The request.
         req: ReqId,
     },
-    /// [`Inbox::detach`] or [`Inbox::discard`] is done.
+    /// `detach` or `discard` is done.
     Detached {
         /// The request.
         req: ReqId,
     },
-    /// [`Inbox::subscribe`] is done, route included.
+    /// `subscribe` is done, route included.
     InboxSubscribed {
         /// The request.
         req: ReqId,
         /// The subscription, or the refusal.
         result: Result<Subscribed, PortError>,
     },
-    /// [`Inbox::unsubscribe`] is done.
+    /// `unsubscribe` is done.
     InboxUnsubscribed {
         /// The request.
         req: ReqId,
         /// Whether there was such a subscription.
         existed: bool,
     },
-    /// A step of a QoS 2 exchange, such as [`Inbox::note_received`], is done and durable.
+    /// A step of a QoS 2 exchange, such as `note_received`, is done and durable.
     InboxDone {
         /// The request.
         req: ReqId,
         /// [`PortError::NotOwner`] if another connection has the inbox by now. Nothing was done then.
         result: Result<(), PortError>,
     },
-    /// Answers [`Inbox::inquire`].
+    /// Answers `inquire`.
     Found {
         /// The request.
         req: ReqId,
@@ -191,7 +187,7 @@ pub enum Completion {
         /// Processes that were about to give it to a group member. A live one can be asked whether it did.
         given: Vec<Given>,
     },
-    /// The connection's inbox has a new leader. Answer with [`Inbox::reattach`].
+    /// The connection's inbox has a new leader. Answer with `reattach`.
     InboxMoved {
         /// Connection on this shard.
         conn: ConnRef,
@@ -209,7 +205,7 @@ pub enum Completion {
         /// None if it is not known which messages are for the range. Then all are concerned.
         range: Option<RangeIdx>,
     },
-    /// A range is [in transfer](ClusterView::transfers). The driver calls [`Services::range_settled`] when none of its
+    /// A range is [in transfer](ClusterView::transfers). The driver calls `range_settled` when none of its
     /// messages is on the way there any more.
     SettleRange {
         /// The range.
@@ -222,7 +218,7 @@ pub enum Completion {
         /// Its name.
         name: TenantName,
     },
-    /// [`Inbox::insert`] is done: every inbox named has the message, or has dropped it by its overflow rule.
+    /// `insert` is done: every inbox named has the message, or has dropped it by its overflow rule.
     Inserted {
         /// The request.
         req: ReqId,
@@ -252,29 +248,29 @@ pub enum Completion {
         /// The messages.
         messages: Vec<InboxMessage>,
     },
-    /// Every lookup finds the message of this [`Retain::set`] now, though it is not durable yet. Without this
+    /// Every lookup finds the message of this `set` now, though it is not durable yet. Without this
     /// completion, that holds from [`Completion::RetainSet`] on.
     RetainVisible {
         /// The request.
         req: ReqId,
     },
-    /// [`Retain::set`] is done.
+    /// `set` is done.
     RetainSet {
         /// The request.
         req: ReqId,
         /// Refusal, if any.
         result: Result<(), PortError>,
     },
-    /// [`Retain::find`] is done.
+    /// `find` is done.
     Retained {
         /// The request.
         req: ReqId,
         /// What matched, already within the limits.
         messages: Vec<RetainedMessage>,
-        /// Where [`Retain::find_more`] continues, if there is more.
+        /// Where `find_more` continues, if there is more.
         rest: Option<Box<RetainedRest>>,
     },
-    /// [`Retain::find`] has failed, because no node with retained messages can be reached.
+    /// `find` has failed, because no node with retained messages can be reached.
     RetainedUnavailable {
         /// The request.
         req: ReqId,
@@ -285,7 +281,7 @@ pub enum Completion {
         client: Client,
         /// The will.
         will: Arc<Message>,
-        /// Set if its session keeps it until [`Inbox::finish_errand`].
+        /// Set if its session keeps it until `finish_errand`.
         stored: Option<StoredErrand>,
     },
     /// A connection has ended without detaching, and a queue wants presence events.
@@ -294,7 +290,7 @@ pub enum Completion {
         client: Client,
         /// The connection.
         connection: ConnectionId,
-        /// Where that fact stays until [`Inbox::finish_errand`].
+        /// Where that fact stays until `finish_errand`.
         stored: StoredErrand,
     },
     /// A message that the ended session of a member has left, for another member of its shared group.
@@ -307,7 +303,7 @@ pub enum Completion {
         group: GroupName,
         /// The message.
         message: Arc<Message>,
-        /// Where it stays until [`Inbox::finish_errand`].
+        /// Where it stays until `finish_errand`.
         stored: StoredErrand,
     },
     /// Something an operator may want to know.
@@ -334,60 +330,6 @@ pub struct RetainedRest {
     pub within: (u64, u64),
 }
 
-/// One owner per (tenant, client id).
-pub trait SessionDict {
-    /// Makes `conn` the owner of the client id. If another connection is, it is kicked first, wherever it is; the
-    /// completion comes when it has unregistered, or when the takeover deadline has passed.
-    fn register(&mut self, now: Instant, req: ReqId, conn: ConnRef, client: &Client, tenant: &TenantCtx);
-
-    /// `conn` has closed its session (will handed over, inbox detached) or never got one.
-    fn unregister(&mut self, now: Instant, conn: ConnRef, client: &Client, tenant: &TenantCtx);
-}
-
-/// Routes: topic filters to receivers.
-pub trait Dist {
-    /// Adds a route. `filter` has no `$share` prefix. Completes with [`Completion::RouteAdded`] once no cache of any
-    /// shard contradicts the route.
-    fn add_route(
-        &mut self,
-        now: Instant,
-        req: ReqId,
-        tenant: &TenantCtx,
-        filter: &str,
-        group: Option<&GroupName>,
-        receiver: Receiver,
-    );
-
-    /// Removes a route. There is no completion, and caches are invalidated soon after.
-    fn remove_route(
-        &mut self,
-        now: Instant,
-        tenant: TenantIdx,
-        filter: &str,
-        group: Option<&GroupName>,
-        receiver: Receiver,
-    );
-
-    /// The receivers of a topic, if they are in this shard's cache.
-    fn matches(&mut self, tenant: TenantIdx, topic: &str) -> Option<Rc<Matches>>;
-
-    /// Asks for the receivers of a topic; completes with [`Completion::Matched`].
-    fn request_matches(&mut self, now: Instant, req: ReqId, tenant: TenantIdx, topic: &str);
-}
-
-/// Retained messages.
-pub trait Retain {
-    /// Stores `message` as its topic's retained message, or clears the topic if the payload is empty [MQTT-3.3.1-10].
-    fn set(&mut self, now: Instant, req: ReqId, tenant: &TenantCtx, publisher: &Client, message: &Arc<Message>);
-
-    /// Finds the retained messages that match `filter` (without prefix), within the tenant's limits. A small result is
-    /// sorted by topic. A large one comes in pages.
-    fn find(&mut self, now: Instant, req: ReqId, tenant: &TenantCtx, filter: &str);
-
-    /// Fetches the next page, once the previous one is sent. A topic that stays retained is found exactly once.
-    fn find_more(&mut self, now: Instant, req: ReqId, tenant: &TenantCtx, filter: &str, rest: &RetainedRest);
-}
-
 /// What the services must know of the broker around them.
 pub struct Policy {
     /// The nonce of this process.
@@ -396,91 +338,6 @@ pub struct Policy {
     pub authorizer: Arc<dyn Authorizer>,
     /// Whether a queue of the tenant with this name takes presence events.
     pub wants_presence: Box<dyn Fn(&str) -> bool>,
-}
-
-/// One shard's end of all services.
-pub trait Services: SessionDict + Dist + Inbox + Retain {
-    /// A message between the services of two shards.
-    type Message: Send + 'static;
-
-    /// Begins a turn, and expires leases. All client input of the turn must have been sent before `now`. Returns true
-    /// if there is something to drain.
-    fn begin_turn(&mut self, now: Instant) -> bool;
-
-    /// The shard has had no input until `now`. It has no effects.
-    fn note_idle(&mut self, now: Instant);
-
-    /// Takes a message from the services of another shard.
-    fn receive(&mut self, now: Instant, from: ShardId, message: Self::Message);
-
-    /// Fires what is due.
-    fn handle_timeout(&mut self, now: Instant);
-
-    /// When [`Services::handle_timeout`] should be called next.
-    fn next_timeout(&self) -> Option<Instant>;
-
-    /// Takes the results of the storage. Returns true if there were any.
-    fn poll(&mut self, now: Instant) -> bool;
-
-    /// Ends a turn, and hands its changes to the storage. Returns true if there is something to drain. Then drain it
-    /// and call this again, because the next turn may be far away.
-    fn end_turn(&mut self, now: Instant) -> bool;
-
-    /// Whether [`Services::poll`] would find nothing. Call it after announcing a park and before parking.
-    fn is_quiet(&self) -> bool;
-
-    /// Whether the state of an earlier process is restored. Clients are admitted when this holds on all shards.
-    fn is_recovered(&self) -> bool;
-
-    /// Moves all effects since the last call into `out`. Call it after every call that may have effects.
-    fn drain(&mut self, out: &mut Out<Self::Message>);
-
-    /// Tenant settings and quotas have changed.
-    fn set_tenant(&mut self, tenant: Arc<TenantCtx>);
-
-    /// Access rules or queues have changed.
-    fn set_policy(&mut self, policy: Policy);
-
-    /// Sets the shard's memory budget. The match cache keeps to a part of it.
-    fn set_memory_budget(&mut self, _bytes: u64) {}
-
-    /// Sets the calendar for stored dates. Until the first call, dates equal `now`.
-    fn set_calendar(&mut self, _calendar: Calendar) {}
-
-    /// The membership has changed.
-    fn set_nodes(&mut self, now: Instant, nodes: &Arc<Nodes>);
-
-    /// A link is up. Nothing that an earlier link carried is assumed to have arrived.
-    fn link_up(&mut self, now: Instant, via: Via, dialect: Dialect);
-
-    /// A link has ended.
-    fn link_down(&mut self, now: Instant, via: Via);
-
-    /// Takes a message from another node. Returns false if it is invalid. Then the link must be closed.
-    fn receive_remote(&mut self, now: Instant, via: Via, tenant: Option<TenantIdx>, bytes: &[u8]) -> bool;
-
-    /// The node is to stop `within` this time: transfers its leaderships to other nodes.
-    fn hand_over(&mut self, now: Instant, within: core::time::Duration);
-
-    /// The node has no work left, and lets its leases run out. Returns for how long the shard should still answer other
-    /// nodes, which would otherwise wait for these leases.
-    fn retire(&mut self) -> core::time::Duration;
-
-    /// Answers [`Completion::SettleRange`].
-    fn range_settled(&mut self, token: u64);
-
-    /// Executes an admin command on the ranges of this shard.
-    fn operate(&mut self, now: Instant, command: RangeCommand) -> RangeAnswer;
-
-    /// Executes an operator's command on the stored data of this shard.
-    fn administer(&mut self, now: Instant, command: StoreCommand);
-
-    /// Whether [`Services::hand_over`] is finished, or impossible. If the node stops earlier, the others take over only
-    /// after they notice its silence.
-    fn is_handed_over(&self) -> bool;
-
-    /// What routing has to know of the cluster.
-    fn cluster(&self) -> ClusterView<'_>;
 }
 
 /// Which messages of the services a link may carry. Each dialect includes those before it.

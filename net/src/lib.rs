@@ -14,3 +14,10 @@ mod recorded;
 pub mod ring;
 pub mod stage;
 pub mod wheel;
+
+/// A shard allocates and frees millions of small objects in any order. glibc's allocator spent half of a shard's time
+/// searching and merging free lists while ten million messages were queued.
+///
+/// Every allocation runs code of the crate that declares the allocator, so that crate must be optimised.
+#[global_allocator]
+static HEAP: mimalloc::MiMalloc = mimalloc::MiMalloc;

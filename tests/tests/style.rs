@@ -31,14 +31,14 @@ const LONG_FILES: usize = 0;
 const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
     ("core", &[]),
     ("core/mqtt", &["bifro-core"]),
-    ("net", &["bifro-core", "bifro-mqtt"]),
+    ("net", &["bifro-core", "bifro-mqtt", "bifro-store"]),
     ("cluster/swim", &["bifro-core"]),
     ("cluster/genesis", &["bifro-core"]),
     ("cluster/health", &["bifro-core", "bifro-swim"]),
     ("cluster", &["bifro-core", "bifro-genesis", "bifro-health", "bifro-net", "bifro-swim"]),
     ("store/raft", &["bifro-core"]),
     ("store/range", &["bifro-core", "bifro-mqtt"]),
-    ("store", &["bifro-core", "bifro-genesis", "bifro-mqtt", "bifro-raft", "bifro-range", "bifro-net"]),
+    ("store", &["bifro-core", "bifro-genesis", "bifro-mqtt", "bifro-raft", "bifro-range"]),
     (".", &["bifro-ctl", "bifro-manuals", "bifro-node"]),
     (
         "cmd",
@@ -104,9 +104,6 @@ const NODE_MODULES: [&str; 18] = [
     "admin",
     "node",
 ];
-
-/// What tests may use besides: the driver's tests drive the real services.
-const TESTS_MAY_DEPEND_ON: &[(&str, &[&str])] = &[("net", &["bifro-store"])];
 
 /// Crates below the sans-IO line.
 const PURE: [&str; 7] =
@@ -305,9 +302,7 @@ fn crates_depend_on_those_below_them() {
         for section in ["dependencies", "dev-dependencies", "build-dependencies"] {
             let dependencies = manifest.get(section).and_then(toml::Value::as_table).cloned().unwrap_or_default();
             let ours = dependencies.keys().filter(|name| name.starts_with("bifro-"));
-            let in_tests = TESTS_MAY_DEPEND_ON.iter().filter(|(user, _)| user == path && section == "dev-dependencies");
-            let in_tests: Vec<&str> = in_tests.flat_map(|(_, used)| used.iter().copied()).collect();
-            let wrong = ours.filter(|name| !allowed.contains(&name.as_str()) && !in_tests.contains(&name.as_str()));
+            let wrong = ours.filter(|name| !allowed.contains(&name.as_str()));
             found.extend(wrong.map(|name| format!("{path}/Cargo.toml: {section}: {name}")));
         }
     }

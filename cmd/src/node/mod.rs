@@ -41,7 +41,6 @@ use crate::tenants::Policies;
 use bifro_cluster::Underlay;
 use bifro_core::ids::{NodeId, ShardId};
 use bifro_core::metrics::ShardMetrics;
-use bifro_core::ports::Services;
 use bifro_net::broker::{
     BrokerParts, BrokerSettings, Command, EventSink, Shard, ShardMessage, ShardParts, TenantRegistry,
 };
@@ -53,7 +52,6 @@ use bifro_net::mesh::{Inlet, InletSender, MeshEnd, inlet, lane_capacity, mesh};
 use bifro_net::ring::{Backend, Ring, RingConfig};
 use bifro_store::fatal::Wake;
 use bifro_store::host::random;
-use bifro_store::services::RangeServices;
 use listeners::Sockets;
 use notify::Notifier;
 use reload::Reloader;
@@ -61,11 +59,6 @@ use std::os::fd::OwnedFd;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use storage::Storage;
-
-/// A shard allocates and frees millions of small objects in any order. glibc's allocator spent half of a shard's time
-/// searching and merging free lists while ten million messages were queued.
-#[global_allocator]
-static HEAP: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// Capacity of a shard's command queue. If it is full, the sender retries.
 const INLET_CAPACITY: usize = 16_384;
@@ -112,7 +105,7 @@ fn warn_of_empty_chains(loaded: &Loaded) {
 struct ShardSeed {
     metrics: Arc<ShardMetrics>,
     beat: Arc<ShardBeat>,
-    mesh: MeshEnd<ShardMessage<<RangeServices as Services>::Message>>,
+    mesh: MeshEnd<ShardMessage>,
     inlet: Inlet<Command>,
     sender: InletSender<Command>,
     listeners: Vec<(u16, OwnedFd)>,

@@ -39,7 +39,7 @@ pub struct Lead {
 }
 
 impl Lead {
-    /// Whether this node leads, as far as a peer knows: see [`Inbox::followed_by`](super::Inbox::followed_by).
+    /// Whether this node leads, as far as a peer knows: see `RangeServices::followed_by`.
     #[inline]
     pub fn is_followed(self, followed: u64) -> bool {
         self.announced_here.is_some_and(|version| version <= followed)

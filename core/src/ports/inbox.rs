@@ -1,14 +1,10 @@
-//! The port of persistent sessions.
+//! Requests and answers about persistent sessions.
 
-#[cfg(doc)]
-use super::{Completion, PortError};
-use super::{ErrandState, GroupMatch, InboxPlaces, StoredErrand, SubOptions};
+use super::{GroupMatch, SubOptions};
 use crate::client::Client;
-use crate::ids::{ConnRef, InboxSeq, NodeIdx, RangeIdx, ReqId, ShardId, Slot, TenantIdx, keyed_hash};
+use crate::ids::{ConnRef, InboxSeq, RangeIdx, Slot, TenantIdx, keyed_hash};
 use crate::message::{Message, QoS};
 use crate::origins::group_id;
-use crate::round::Standing;
-use crate::tenant::TenantCtx;
 use crate::time::Instant;
 use alloc::boxed::Box;
 use alloc::sync::Arc;
@@ -44,7 +40,7 @@ pub struct Attached {
     /// Fences off earlier owners: every later request carries it.
     pub epoch: u64,
     /// The inbox outlives the process. It must store each step of a QoS 2 exchange before the client sees it:
-    /// [`Inbox::note_received`], [`Inbox::release`], [`Inbox::hold`].
+    /// `note_received`, `release`, `hold`.
     pub durable: bool,
     /// Subscriptions of the session: full filter as the client wrote it, and options.
     pub subscriptions: Vec<(Box<str>, SubOptions)>,
@@ -72,7 +68,7 @@ pub struct OpenLookup {
     pub cut: Option<InboxSeq>,
 }
 
-/// The answer to [`Inbox::subscribe`].
+/// The answer to `subscribe`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Subscribed {
     /// The filter was subscribed already.
@@ -138,123 +134,6 @@ pub struct DetachState {
     pub will: Option<(core::time::Duration, Arc<Message>)>,
     /// Session Expiry Interval from now, in seconds; `u32::MAX` = never [MQTT5-3.1.2.11.2]. 0 ends the session now.
     pub expiry_s: u32,
-}
-
-/// Persistent sessions: subscriptions, queue, QoS 2 state, will, expiry.
-pub trait Inbox {
-    /// Attaches `conn` to its client's inbox. Creates one if there is none, or if [`AttachTerms::clean_start`] is set.
-    /// Messages that were in flight come in [`Attached`]. The others follow as [`Completion::InboxPush`].
-    fn attach(
-        &mut self,
-        now: Instant,
-        req: ReqId,
-        conn: ConnRef,
-        client: &Client,
-        tenant: &TenantCtx,
-        terms: AttachTerms,
-    );
-
-    /// Deletes the client's inbox, if any, because a transient session starts. Completes with [`Completion::Detached`],
-    /// or with a [`Completion::Attached`] that has a refusal or only [`Attached::will`].
-    fn discard(&mut self, now: Instant, req: ReqId, client: &Client, tenant: &TenantCtx);
-
-    /// Attaches the owner again, to a new leader. A refusal comes as [`Completion::InboxLost`].
-    fn reattach(&mut self, now: Instant, owner: InboxOwner<'_>, in_hand: InHand);
-
-    /// The connection has gone; the session stays for its expiry interval.
-    fn detach(&mut self, now: Instant, req: ReqId, owner: InboxOwner<'_>, state: DetachState);
-
-    /// Adds or replaces a subscription (full filter as the client wrote it). If it `wants_retained` messages, a durable
-    /// inbox stores that they are owed. Should the connection vanish, the next one gets an [`OpenLookup`].
-    fn subscribe(
-        &mut self,
-        now: Instant,
-        req: ReqId,
-        owner: InboxOwner<'_>,
-        filter: &str,
-        options: SubOptions,
-        wants_retained: bool,
-    );
-
-    /// The client has all retained messages that were owed. There is no completion.
-    fn commit_retained(&mut self, now: Instant, owner: InboxOwner<'_>);
-
-    /// Removes a subscription.
-    fn unsubscribe(&mut self, now: Instant, req: ReqId, owner: InboxOwner<'_>, filter: &str);
-
-    /// Stores `message` in some inboxes of one range, and pushes it to their connected owners. A publish with an
-    /// `origin` is stored only once until [`Inbox::forget`], even across a crash.
-    fn insert(
-        &mut self,
-        now: Instant,
-        req: ReqId,
-        tenant: TenantIdx,
-        inboxes: (RangeIdx, &InboxPlaces),
-        message: &Arc<Message>,
-        origin: Option<Origin>,
-    );
-
-    /// As [`Inbox::insert`], for a member of a shared group. If its standing is worse than `worst`, it stores nothing
-    /// and answers [`PortError::Declined`].
-    #[expect(clippy::too_many_arguments, reason = "each of another type")]
-    fn offer(
-        &mut self,
-        now: Instant,
-        req: ReqId,
-        tenant: TenantIdx,
-        member: (RangeIdx, Slot, u32),
-        message: &Arc<Message>,
-        origin: Option<Origin>,
-        worst: Standing,
-    );
-
-    /// The client has acknowledged these messages. The inbox removes them and pushes as many new ones.
-    fn commit(&mut self, now: Instant, owner: InboxOwner<'_>, done: Vec<InboxSeq>);
-
-    /// All receivers have a QoS 2 publish of the inbox's client. The inbox keeps the packet identifier until
-    /// [`Inbox::release`], to recognise a duplicate [MQTT-4.3.3-2]. Only for inboxes that are [`Attached::durable`].
-    /// Completes with [`Completion::InboxDone`], as do all QoS 2 steps except [`Inbox::inquire`].
-    fn note_received(&mut self, now: Instant, req: ReqId, origin: Origin);
-
-    /// `range` need not recognise the publish any longer, because [`Inbox::note_received`] is done or the publish has
-    /// failed. If `in_doubt`, a copy may still be in flight, and the range will refuse it.
-    fn forget(&mut self, now: Instant, req: ReqId, range: RangeIdx, origin: Origin, in_doubt: bool);
-
-    /// Asks for which groups `range` has stored an earlier attempt of a publish. From then on it refuses earlier
-    /// attempts that are still in flight. Completes with [`Completion::Found`].
-    fn inquire(&mut self, now: Instant, req: ReqId, range: RangeIdx, origin: Origin);
-
-    /// The process with `nonce` is about to give a publish to a member of `origin`'s group that has no inbox. The
-    /// publisher's inbox keeps that fact until [`Inbox::note_received`] or [`Inbox::forget`]. If this is refused, the
-    /// member must not get the publish.
-    fn note_given(&mut self, now: Instant, req: ReqId, origin: Origin, nonce: u64);
-
-    /// PUBREL: the identifier is free again. PUBCOMP waits for the completion.
-    fn release(&mut self, now: Instant, req: ReqId, origin: Origin);
-
-    /// PUBREC: the client has this QoS 2 message, and must get PUBREL whatever happens. PUBREL waits for the
-    /// completion.
-    fn hold(&mut self, now: Instant, req: ReqId, owner: InboxOwner<'_>, seq: InboxSeq);
-
-    /// Whether an errand is still to be published here.
-    fn errand_state(&self, errand: StoredErrand) -> ErrandState;
-
-    /// Deletes an errand that is published or given up. Completes with [`Completion::Inserted`] when that is durable.
-    fn finish_errand(&mut self, now: Instant, req: ReqId, errand: StoredErrand);
-
-    /// Lets a planned change of leader go ahead without a handed-back message, which must not be on its way.
-    fn pause_errand(&mut self, errand: StoredErrand);
-
-    /// As [`Inbox::commit`], for messages that the client may not read. Those of shared groups go to other members.
-    fn hand_back(&mut self, now: Instant, req: ReqId, owner: InboxOwner<'_>, seqs: Vec<InboxSeq>);
-
-    /// Whether a connection here is known to own its durable inbox. Not while no leader confirms that: the client may
-    /// have moved to another node, and what is read from this connection may be old.
-    fn owns_inbox(&self, conn: Slot) -> bool;
-
-    /// A shard of another node has acknowledged the leaderships that this node has announced up to this
-    /// [`leads_version`](super::ClusterView::leads_version). Its messages are not meant for later ones.
-    fn followed_by(&self, node: NodeIdx, shard: ShardId) -> u64;
 }
 
 /// The parameters of an attach request.
@@ -344,7 +223,7 @@ impl Origin {
     }
 }
 
-/// A process was about to give a publish to one of its connections, for a group; see [`Inbox::note_given`].
+/// A process was about to give a publish to one of its connections, for a group; see `note_given`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Given {
     /// [`Origin::group`].

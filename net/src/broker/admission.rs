@@ -7,7 +7,6 @@ use bifro_core::client::Client;
 use bifro_core::event::EventKind;
 use bifro_core::ids::Slot;
 use bifro_core::plugin::AuthRequest;
-use bifro_core::ports::Services;
 use bifro_mqtt::reason::Reason;
 use bifro_mqtt::session::Expulsion;
 
@@ -22,7 +21,7 @@ pub(super) enum Stage<'a> {
     Accepted,
 }
 
-impl<S: Services> Broker<S> {
+impl Broker {
     /// Returns false if the client has been refused or redirected, or must wait for the authorization webhook.
     pub(super) fn admit(&mut self, slot: Slot, stage: Stage<'_>) -> bool {
         let is_stopped = match stage {

@@ -11,7 +11,7 @@
 use super::{Broker, frames};
 use crate::links::LinkVersion;
 use bifro_core::ids::{NodeIdx, ShardId};
-use bifro_core::ports::{Services, Via};
+use bifro_core::ports::Via;
 use bifro_core::time::{Calendar, Instant};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -88,7 +88,7 @@ fn seconds(us: i64) -> String {
     format!("{:+.1} s", us as f64 / 1e6)
 }
 
-impl<S: Services> Broker<S> {
+impl Broker {
     /// Whether it is time to call [`Self::set_clock`].
     pub fn is_clock_due(&self) -> bool {
         self.clocks.read_at <= self.now

@@ -6,7 +6,6 @@ use bifro_core::admin::Reply;
 use bifro_core::ids::ReqId;
 use bifro_core::nodes::Nodes;
 use bifro_core::plugin::{AuthOutcome, Authorizer};
-use bifro_core::ports::Services;
 use bifro_core::ranges::{RangeAnswer, RangeCommand};
 use bifro_core::tenant::TenantCtx;
 use std::sync::Arc;
@@ -56,7 +55,7 @@ pub enum Command {
     },
 }
 
-impl<S: Services> Broker<S> {
+impl Broker {
     /// Carries out a command.
     pub fn handle_command(&mut self, command: Command) {
         match command {

@@ -10,13 +10,13 @@ use bifro_core::ids::{ConnRef, ReqId, Slot, TenantIdx};
 use bifro_core::plugin::AuthOutcome;
 use bifro_core::ports::{
     Attached, Completion, Cut, InboxMessage, InboxOwner, Matches, Out, PortError, RetainedMessage, RetainedRest,
-    Services,
 };
 use bifro_core::settings::Resource;
 use bifro_core::time::Instant;
 use bifro_mqtt::packet::PacketId;
 use bifro_mqtt::reason::Reason;
 use bifro_mqtt::session::Token;
+use bifro_store::services::{Message, RangeServices};
 use hashbrown::HashMap;
 use std::rc::Rc;
 
@@ -54,28 +54,28 @@ pub(super) enum Awaited {
 }
 
 /// The services, and the requests that sessions have open with them.
-pub(super) struct Port<S: Services> {
-    services: S,
+pub(super) struct Port {
+    services: RangeServices,
     /// The services were called since they were last drained. Draining costs more than delivering a message, and most
     /// messages do not involve them.
     asked: bool,
-    out: Out<S::Message>,
+    out: Out<Message>,
     pub(super) requests: HashMap<ReqId, Awaited>,
     last_id: u64,
 }
 
-impl<S: Services> Port<S> {
-    pub(super) fn new(services: S) -> Self {
+impl Port {
+    pub(super) fn new(services: RangeServices) -> Self {
         Self { services, asked: false, out: Out::default(), requests: HashMap::new(), last_id: 0 }
     }
 
     /// Returns the services and marks them to be drained.
-    pub(super) const fn ask(&mut self) -> &mut S {
+    pub(super) const fn ask(&mut self) -> &mut RangeServices {
         self.asked = true;
         &mut self.services
     }
 
-    pub(super) const fn peek(&self) -> &S {
+    pub(super) const fn peek(&self) -> &RangeServices {
         &self.services
     }
 
@@ -109,7 +109,7 @@ impl<S: Services> Port<S> {
         }
     }
 
-    /// Calls [`Services::begin_turn`] and records whether there is output to drain.
+    /// Calls [`RangeServices::begin_turn`] and records whether there is output to drain.
     pub(super) fn begin_turn(&mut self, now: Instant) {
         self.asked |= self.services.begin_turn(now);
     }
@@ -118,21 +118,21 @@ impl<S: Services> Port<S> {
         self.services.note_idle(now);
     }
 
-    /// Calls [`Services::poll`] and records whether there is output to drain.
+    /// Calls [`RangeServices::poll`] and records whether there is output to drain.
     pub(super) fn poll(&mut self, now: Instant) -> bool {
         let worked = self.services.poll(now);
         self.asked |= worked;
         worked
     }
 
-    /// Calls [`Services::end_turn`] and returns whether there is output to drain.
+    /// Calls [`RangeServices::end_turn`] and returns whether there is output to drain.
     pub(super) fn end_turn(&mut self, now: Instant) -> bool {
         self.asked |= self.services.end_turn(now);
         self.asked
     }
 }
 
-impl<S: Services> Broker<S> {
+impl Broker {
     /// Carries out what sessions and services have asked for, until nothing is left.
     #[inline]
     pub(super) fn run_effects(&mut self) {

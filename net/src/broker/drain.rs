@@ -5,7 +5,6 @@ use super::completion::Awaited;
 use super::publish::Event;
 use super::{Broker, Mutation, RingOp, ShardMessage};
 use bifro_core::nodes::Nodes;
-use bifro_core::ports::Services;
 use bifro_core::time::Instant;
 use bifro_mqtt::reason::Reason;
 use std::ops::Range;
@@ -72,7 +71,7 @@ impl Drain {
     }
 }
 
-impl<S: Services> Broker<S> {
+impl Broker {
     /// Stops accepting connections and begins to end all sessions.
     pub(super) fn begin_drain(&mut self, within: Duration) {
         self.clients.ring_ops.push_back(RingOp::StopListening);

@@ -10,15 +10,16 @@ use super::{Broker, ShardMessage, Worked};
 use bifro_core::event::{Event as Report, EventKind};
 use bifro_core::ids::{ConnRef, InboxSeq, NodeIdx, ReqId, Slot, publisher_key};
 use bifro_core::plugin::{AuthOutcome, AuthRequest};
-use bifro_core::ports::{AttachTerms, DetachState, InboxOwner, Origin, Services};
+use bifro_core::ports::{AttachTerms, DetachState, InboxOwner, Origin};
 use bifro_core::tenant::{TenantCtx, TenantName};
 use bifro_core::time::Instant;
 use bifro_mqtt::packet::PacketId;
 use bifro_mqtt::reason::Reason;
 use bifro_mqtt::session::{Closed, Effect, Identity, PublishToken};
+use bifro_store::services::RangeServices;
 use std::sync::Arc;
 
-impl<S: Services> Broker<S> {
+impl Broker {
     pub(super) fn carry_out(&mut self, slot: Slot, effect: Effect) {
         match effect {
             Effect::Authenticate(request) => self.authenticate(slot, *request),
@@ -53,7 +54,7 @@ impl<S: Services> Broker<S> {
                 let req = self.services.next_id();
                 self.with_inbox(slot, |services, now, owner| services.hand_back(now, req, owner, seqs));
             }
-            Effect::CommitRetained => self.with_inbox(slot, S::commit_retained),
+            Effect::CommitRetained => self.with_inbox(slot, RangeServices::commit_retained),
             Effect::TooLarge(ticket) => self.workers.finish(self.now, slot, &mut vec![ticket], Worked::TooLarge),
             Effect::Declined(seq, code) => self.workers.finish(self.now, slot, &mut vec![seq], Worked::Declined(code)),
             Effect::Reattach(in_hand) => {
@@ -235,7 +236,7 @@ impl<S: Services> Broker<S> {
     }
 
     /// Calls the services on behalf of the connection's inbox.
-    pub(super) fn with_inbox(&mut self, slot: Slot, call: impl FnOnce(&mut S, Instant, InboxOwner<'_>)) {
+    pub(super) fn with_inbox(&mut self, slot: Slot, call: impl FnOnce(&mut RangeServices, Instant, InboxOwner<'_>)) {
         let conn_ref = self.conn_ref(slot);
         let Some(conn) = self.clients.conns.get(slot) else { return };
         let (Some(client), Some((inbox, epoch))) = (conn.session.client(), conn.session.inbox()) else { return };

@@ -16,7 +16,6 @@ use super::clients::conn::{ConnTable, PauseReasons, RingOp};
 use super::publish::{Departure, Event};
 use bifro_core::client::Client;
 use bifro_core::ids::{ConnRef, PublisherKey, Slot, TenantIdx};
-use bifro_core::ports::Services;
 use bifro_core::time::{Instant, earlier};
 use bifro_core::timing::{ENDING_WAIT_MAX, PRESENCE_WAIT_MAX, TAKEN_OVER_WAIT_MAX};
 use bifro_mqtt::reason::Reason;
@@ -121,7 +120,7 @@ impl Endings {
     }
 }
 
-impl<S: Services> Broker<S> {
+impl Broker {
     /// Another connection takes the client id.
     pub(super) fn take_over(&mut self, slot: Slot) {
         match self.clients.conns.get_mut(slot).filter(|conn| conn.admitted) {

@@ -7,7 +7,6 @@ use super::Broker;
 use bifro_core::client::Version;
 use bifro_core::ids::Slot;
 use bifro_core::nodes::{Elsewhere, Nodes};
-use bifro_core::ports::Services;
 use bifro_core::time::Instant;
 use bifro_core::traffic::Service;
 use bifro_mqtt::reason::Reason;
@@ -75,7 +74,7 @@ impl Evacuation {
     }
 }
 
-impl<S: Services> Broker<S> {
+impl Broker {
     /// Handles a change of membership, of this node's duties or of the traffic rules.
     pub(super) fn place_clients(&mut self, nodes: &Arc<Nodes>) {
         self.nodes = nodes.clone();

@@ -14,7 +14,7 @@ use crate::links::LinkVersion;
 use bifro_core::ids::{NodeIdx, ShardId, Slot};
 use bifro_core::message::QoS;
 use bifro_core::nodes::Nodes;
-use bifro_core::ports::{ClusterView, Services, Via};
+use bifro_core::ports::{ClusterView, Via};
 use bifro_core::roles::Roles;
 use bifro_core::time::Instant;
 use bifro_core::timing::{INBOX_ORPHANED_MAX, ROUTE_LEASE};
@@ -145,7 +145,7 @@ fn lacks_most_stores(nodes: &Nodes) -> bool {
     2 * missing.count() > stores.count()
 }
 
-impl<S: Services> Broker<S> {
+impl Broker {
     /// Tells a node over a new link that messages were routed without it.
     pub(super) fn report_gap(&mut self, node: NodeIdx, version: LinkVersion) {
         if version >= LinkVersion::RELAYS

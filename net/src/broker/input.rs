@@ -10,7 +10,6 @@ use super::{Broker, greeting, publish};
 use crate::limiter::ConnRefusal;
 use bifro_core::event::{Event, EventKind};
 use bifro_core::ids::{PublisherKey, Slot, TenantIdx};
-use bifro_core::ports::Services;
 use bifro_core::settings::Resource;
 use bifro_mqtt::codec::{DecodeError, PLAIN_ACK_BYTES, decode, decode_oversize, decode_publish, plain_pubacks};
 use bifro_mqtt::packet::Packet;
@@ -19,7 +18,7 @@ use bifro_mqtt::reason::Reason;
 /// An incomplete packet up to this size never closes its connection, even when memory is short.
 const PARTIAL_SPARED_BYTES: usize = 16 << 10;
 
-impl<S: Services> Broker<S> {
+impl Broker {
     /// Handles bytes from the network.
     pub fn receive(&mut self, slot: Slot, bytes: &[u8]) {
         self.metrics.received_bytes.add(bytes.len() as u64);

@@ -7,7 +7,6 @@ use crate::stage::StageError;
 use crate::stage::websocket::{UpgradeRefusal, WsError};
 use bifro_core::event::{Event, EventKind};
 use bifro_core::ids::Slot;
-use bifro_core::ports::Services;
 use bifro_mqtt::wire::Wire;
 use std::io;
 use std::net::SocketAddr;
@@ -15,7 +14,7 @@ use std::net::SocketAddr;
 /// Sessions checked per turn after a reload. Each asks for one permission per subscription.
 const RELOADS_PER_TURN: u32 = 64;
 
-impl<S: Services> Broker<S> {
+impl Broker {
     /// A connection was accepted and admitted.
     pub fn open(&mut self, slot: Slot, listener: u16, peer: Option<SocketAddr>, permit: ConnPermit) {
         self.clients.open(slot, listener, peer, permit);

@@ -6,7 +6,7 @@
 //!        └─ Broker ─┬─ Clients        connections, sessions, local subscriptions
 //!                   ├─ Router         publishes
 //!                   ├─ Remotes        frames for other nodes
-//!                   └─ Services       session dict, dist, inbox, retain
+//!                   └─ RangeServices  session dict, dist, inbox, retain
 //! ```
 //! The four parts of a [`Broker`] do not call each other; the broker passes requests between them. It does no I/O and
 //! reads no clock, so tests and the simulator run the code that ships.
@@ -76,9 +76,10 @@ use bifro_core::ids::{NodeId, ShardId, Slot};
 use bifro_core::metrics::ShardMetrics;
 use bifro_core::nodes::Nodes;
 use bifro_core::plugin::{Authenticator, Authorizer};
-use bifro_core::ports::{Completion, Services};
+use bifro_core::ports::Completion;
 use bifro_core::rng::Prng;
 use bifro_core::time::{Instant, earlier};
+use bifro_store::services::RangeServices;
 use clients::Clients;
 use completion::Port;
 use publish::Router;
@@ -90,7 +91,7 @@ use std::sync::Arc;
 pub type EventSink = Arc<dyn Fn(&Event) + Send + Sync>;
 
 /// What a [`Broker`] is made of.
-pub struct BrokerParts<S: Services> {
+pub struct BrokerParts {
     /// Which shard.
     pub shard: ShardId,
     /// Settings.
@@ -100,7 +101,7 @@ pub struct BrokerParts<S: Services> {
     /// Where events go.
     pub events: EventSink,
     /// Its end of the services.
-    pub services: S,
+    pub services: RangeServices,
     /// Its authentication chain.
     pub authenticator: Box<dyn Authenticator>,
     /// Checks permissions.
@@ -120,7 +121,7 @@ pub struct BrokerParts<S: Services> {
 /// 5. What goes out: [`Uplinks::flush`], [`Self::drain_to_peers`], [`Self::next_ring_op`].
 ///
 /// The next turn is due at once if [`Self::has_more`], and otherwise at [`Self::next_deadline`].
-pub struct Broker<S: Services> {
+pub struct Broker {
     shard: ShardId,
     now: Instant,
     settings: Arc<BrokerSettings>,
@@ -128,10 +129,10 @@ pub struct Broker<S: Services> {
     clients: Clients,
     router: Router,
     remotes: Remotes,
-    services: Port<S>,
+    services: Port,
     authenticator: Box<dyn Authenticator>,
     /// Messages for other shards, handed to the mesh once per turn.
-    to_peers: Vec<(ShardId, ShardMessage<S::Message>)>,
+    to_peers: Vec<(ShardId, ShardMessage)>,
     /// The nodes of the cluster, and which tenants each one serves.
     nodes: Arc<Nodes>,
     clocks: clocks::Clocks,
@@ -159,9 +160,9 @@ pub struct Broker<S: Services> {
     app: Vec<u8>,
 }
 
-impl<S: Services> Broker<S> {
+impl Broker {
     /// A broker without connections.
-    pub fn new(parts: BrokerParts<S>, now: Instant) -> Self {
+    pub fn new(parts: BrokerParts, now: Instant) -> Self {
         let BrokerParts { shard, settings, metrics, events, mut services, authenticator, authorizer, tenants } = parts;
         metrics.memory_budget_bytes.set(settings.shard_budget_bytes);
         services.set_memory_budget(settings.shard_budget_bytes);
@@ -201,7 +202,7 @@ impl<S: Services> Broker<S> {
     }
 
     /// Its end of the services.
-    pub const fn services(&self) -> &S {
+    pub const fn services(&self) -> &RangeServices {
         self.services.peek()
     }
 
@@ -270,7 +271,7 @@ impl<S: Services> Broker<S> {
     }
 
     /// Takes the messages for other shards, in order.
-    pub fn drain_to_peers(&mut self) -> impl Iterator<Item = (ShardId, ShardMessage<S::Message>)> {
+    pub fn drain_to_peers(&mut self) -> impl Iterator<Item = (ShardId, ShardMessage)> {
         self.metrics.mesh_sent.add(self.to_peers.len() as u64);
         self.to_peers.drain(..)
     }
@@ -303,7 +304,7 @@ impl<S: Services> Broker<S> {
 }
 
 #[cfg(any(test, feature = "simulation"))]
-impl<S: Services> Broker<S> {
+impl Broker {
     /// Checks the invariants after a turn.
     ///
     /// # Panics

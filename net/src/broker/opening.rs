@@ -1,7 +1,6 @@
 //! When a shard that starts accepts clients: after all shards have recovered.
 
 use super::Broker;
-use bifro_core::ports::Services;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -53,7 +52,7 @@ impl Opening {
     }
 
     /// Goes on as far as possible.
-    pub(super) fn advance<S: Services>(&mut self, broker: &mut Broker<S>) {
+    pub(super) fn advance(&mut self, broker: &mut Broker) {
         if self.stage == Stage::Recovering && broker.services().is_recovered() {
             self.gate.recovering.fetch_sub(1, Ordering::Release);
             self.stage = Stage::Recovered;

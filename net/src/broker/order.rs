@@ -14,11 +14,10 @@ use super::clients::conn::{Conn, PauseReasons};
 use super::publish::Event;
 use super::{Broker, Mutation};
 use bifro_core::ids::Slot;
-use bifro_core::ports::Services;
 use bifro_mqtt::packet::Packet;
 use bifro_mqtt::session::Session;
 
-impl<S: Services> Broker<S> {
+impl Broker {
     /// Whether a packet must wait for earlier ones. If so, the connection is resumed when that may have changed.
     #[inline(never)]
     pub(super) fn must_wait(&mut self, slot: Slot, packet: &Packet<'_>) -> bool {

@@ -3,7 +3,6 @@
 use super::Broker;
 use super::publish::{Event, PeerMessage};
 use bifro_core::ids::ShardId;
-use bifro_core::ports::Services;
 use bifro_core::tenant::TenantCtx;
 use bifro_core::time::Instant;
 use std::sync::Arc;
@@ -13,9 +12,9 @@ const SERVICE_MESSAGE_BYTES: usize = 256;
 
 /// A message over the mesh.
 #[derive(Debug)]
-pub enum ShardMessage<M> {
+pub enum ShardMessage {
     /// From services to services.
-    Service(M),
+    Service(bifro_store::services::Message),
     /// From router to router.
     Publish(PeerMessage),
     /// A tenant that is new to the sender. It precedes any message that concerns the tenant.
@@ -26,7 +25,7 @@ pub enum ShardMessage<M> {
     Gap(Instant),
 }
 
-impl<M> ShardMessage<M> {
+impl ShardMessage {
     /// Roughly how many bytes it keeps allocated.
     pub(super) fn footprint_bytes(&self) -> usize {
         let heap_bytes = match self {
@@ -38,9 +37,9 @@ impl<M> ShardMessage<M> {
     }
 }
 
-impl<S: Services> Broker<S> {
+impl Broker {
     /// Takes a message from another shard.
-    pub fn handle_peer(&mut self, from: ShardId, message: ShardMessage<S::Message>) {
+    pub fn handle_peer(&mut self, from: ShardId, message: ShardMessage) {
         self.clients.work += 1;
         match message {
             ShardMessage::Service(message) => self.services.ask().receive(self.now, from, message),
@@ -57,7 +56,7 @@ impl<S: Services> Broker<S> {
     }
 
     /// Sends a message to every other shard.
-    pub(super) fn broadcast(&mut self, message: impl Fn() -> ShardMessage<S::Message>) {
+    pub(super) fn broadcast(&mut self, message: impl Fn() -> ShardMessage) {
         for shard in (0..self.settings.shards).map(ShardId).filter(|&shard| shard != self.shard) {
             self.to_peers.push((shard, message()));
         }

@@ -12,7 +12,7 @@ use bifro_core::client::{Client, Version};
 use bifro_core::event::{Event as Report, EventKind};
 use bifro_core::ids::{NodeIdx, ReqId, ShardId, Slot, TenantIdx};
 use bifro_core::message::{Message, MessageView};
-use bifro_core::ports::{ClusterView, ErrandState, Matches, Services, StoredErrand, Via};
+use bifro_core::ports::{ClusterView, ErrandState, Matches, StoredErrand, Via};
 use bifro_core::round::Standing;
 use bifro_core::tenant::TenantCtx;
 use bifro_core::time::Instant;
@@ -21,7 +21,7 @@ use bifro_mqtt::session::{PublishToken, Published};
 use std::collections::VecDeque;
 use std::rc::Rc;
 
-impl<S: Services> Broker<S> {
+impl Broker {
     /// Passes an event to the router.
     #[inline(always)]
     pub(super) fn route(&mut self, event: Event<'_>) {
@@ -69,17 +69,17 @@ impl<S: Services> Broker<S> {
 }
 
 /// The parts of a broker that the router works with.
-struct ShardDriver<'a, S: Services> {
+struct ShardDriver<'a> {
     clients: &'a mut Clients,
-    services: &'a mut Port<S>,
+    services: &'a mut Port,
     remotes: &'a mut Remotes,
-    to_peers: &'a mut Vec<(ShardId, ShardMessage<S::Message>)>,
+    to_peers: &'a mut Vec<(ShardId, ShardMessage)>,
     admin: &'a mut Admin,
     endings: &'a mut Endings,
     slow_receiver: Option<Slot>,
 }
 
-impl<S: Services> ShardDriver<'_, S> {
+impl ShardDriver<'_> {
     fn answer(&mut self, conn: Slot, token: PublishToken, outcome: Published) {
         let tenant = self.clients.with_session(conn, |session, cx, out| {
             session.handle_published(cx, token, outcome, out);
@@ -127,7 +127,7 @@ impl<S: Services> ShardDriver<'_, S> {
     }
 }
 
-impl<S: Services> Driver for ShardDriver<'_, S> {
+impl Driver for ShardDriver<'_> {
     /// Inlined, so that the match costs nothing: every caller passes a known variant.
     #[inline(always)]
     fn apply(&mut self, effect: Effect<'_>) {

@@ -9,7 +9,7 @@ use super::publish::{Event, Principal};
 use bifro_core::client::{Client, ClientInfo};
 use bifro_core::ids::{PublisherKey, ShardId, Slot, TenantIdx};
 use bifro_core::message::{MessageView, QoS};
-use bifro_core::ports::{ConnectionId, Policy, Services, StoredErrand};
+use bifro_core::ports::{ConnectionId, Policy, StoredErrand};
 use bifro_mqtt::session::{Closed, PublishToken};
 use std::sync::Arc;
 
@@ -44,7 +44,7 @@ impl Queues {
     }
 }
 
-impl<S: Services> Broker<S> {
+impl Broker {
     pub(super) fn set_queue_hooks(&mut self, hooks: Option<Arc<dyn QueueHooks>>) {
         (self.queues.hooks, self.queues.is_known) = (hooks, true);
         self.share_policy();

@@ -7,7 +7,7 @@ use crate::links::LinkVersion;
 use bifro_core::ids::{NodeIdx, RangeIdx, ShardId, TenantIdx};
 use bifro_core::message::{MessageView, QoS};
 use bifro_core::nodes::Nodes;
-use bifro_core::ports::{LivePlaces, Matches, PortError, Services, Via};
+use bifro_core::ports::{LivePlaces, Matches, PortError, Via};
 use bifro_core::round::Standing;
 use smallvec::SmallVec;
 use std::sync::Arc;
@@ -35,7 +35,7 @@ fn ranges_of(encoded: &[[u8; 2]]) -> SmallVec<[RangeIdx; 4]> {
     encoded.iter().copied().map(u16::from_le_bytes).map(RangeIdx).collect()
 }
 
-impl<S: Services> Broker<S> {
+impl Broker {
     /// Nodes have come or gone.
     pub(super) fn set_nodes(&mut self, nodes: &Arc<Nodes>) {
         self.gaps.set_nodes(self.now, &self.nodes, nodes, self.router.routed());

@@ -8,7 +8,6 @@ use super::Broker;
 use super::completion::Awaited;
 use bifro_core::client::ClientInfo;
 use bifro_core::ids::{ReqId, Slot};
-use bifro_core::ports::Services;
 use bifro_core::tenant::TenantName;
 use hashbrown::{HashMap, HashSet};
 use std::sync::Arc;
@@ -39,7 +38,7 @@ fn has(users: &[Arc<RevokedUsers>], client: &ClientInfo) -> bool {
     users.iter().filter_map(|users| users.get(&client.tenant)).any(|users| users.contains(&client.user))
 }
 
-impl<S: Services> Broker<S> {
+impl Broker {
     /// Records the users that a reload revokes.
     pub(super) fn begin_revocation(&mut self, users: &Arc<RevokedUsers>) {
         if users.is_empty() {

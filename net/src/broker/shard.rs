@@ -16,8 +16,8 @@ use crate::ring::{Event as RingEvent, Ring};
 use crate::stage::proxy::ProxyError;
 use bifro_core::event::{Event, EventKind, Setting, Unauthenticated};
 use bifro_core::ids::{ShardId, Slot};
-use bifro_core::ports::Services;
 use bifro_core::time::{Instant, earlier};
+use futures_lite::future::BoxedLocal;
 use shares::{BULK_WORK, Shares};
 use std::collections::VecDeque;
 use std::io;
@@ -56,13 +56,13 @@ const RECOVERY_POLL: Duration = Duration::from_millis(2);
 const UPLINKS: u16 = 0;
 
 /// The inputs of [`Shard::new`].
-pub struct ShardParts<S: Services> {
+pub struct ShardParts {
     /// The parts of its broker.
-    pub broker: BrokerParts<S>,
+    pub broker: BrokerParts,
     /// Called with the time of each turn, to show that the shard is alive.
     pub beat: Box<dyn Fn(Instant)>,
     /// Its end of the mesh.
-    pub mesh: MeshEnd<ShardMessage<S::Message>>,
+    pub mesh: MeshEnd<ShardMessage>,
     /// Commands from other threads.
     pub inlet: Inlet<Command>,
     /// Its endpoint for links to other nodes, and its handshake message. `None` on a standalone node.
@@ -78,10 +78,10 @@ pub struct ShardParts<S: Services> {
 }
 
 /// One shard. See [`super`].
-pub struct Shard<S: Services> {
-    broker: Broker<S>,
+pub struct Shard {
+    broker: Broker,
     ring: Ring,
-    mesh: MeshEnd<ShardMessage<S::Message>>,
+    mesh: MeshEnd<ShardMessage>,
     uplinks: Option<Uplinks<Links>>,
     inlet: Inlet<Command>,
     clock: Clock,
@@ -98,9 +98,9 @@ pub struct Shard<S: Services> {
     /// Closed connections not yet handled, and whether each closed with an error.
     ended: VecDeque<(Slot, bool)>,
     shares: Shares,
-    peer_scratch: Vec<(ShardId, ShardMessage<S::Message>)>,
+    peer_scratch: Vec<(ShardId, ShardMessage)>,
     /// Messages from other shards not yet handled.
-    from_peers: VecDeque<(ShardId, ShardMessage<S::Message>)>,
+    from_peers: VecDeque<(ShardId, ShardMessage)>,
     /// Bytes of the messages that wait for room in the mesh, roughly.
     overflow_bytes: u64,
     /// Listeners that could not accept, and when to try again.
@@ -120,12 +120,12 @@ enum Turn {
     Drained,
 }
 
-impl<S: Services> Shard<S> {
+impl Shard {
     /// A shard that is ready to run, on the thread that made its ring.
     ///
     /// # Errors
     /// If there is no descriptor left with which to watch the links' socket.
-    pub fn new(parts: ShardParts<S>) -> io::Result<Self> {
+    pub fn new(parts: ShardParts) -> io::Result<Self> {
         let now = parts.clock.now();
         let mut ring = parts.ring;
         let uplinks = parts.links.map(|(links, me)| Uplinks::new(links, me));
@@ -160,9 +160,16 @@ impl<S: Services> Shard<S> {
 
     /// Runs until the shard has been drained.
     ///
+    /// An `async fn` or an inlined function would be compiled in the caller's crate, which is less optimised.
+    ///
     /// # Errors
     /// If the ring fails, which leaves the shard without a network.
-    pub async fn run(mut self) -> io::Result<()> {
+    #[inline(never)]
+    pub fn run(self) -> BoxedLocal<io::Result<()>> {
+        Box::pin(self.run_turns())
+    }
+
+    async fn run_turns(mut self) -> io::Result<()> {
         loop {
             match self.turn()? {
                 // Other tasks of the executor get their turn here, once a millisecond.

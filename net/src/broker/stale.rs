@@ -6,7 +6,6 @@
 
 use super::Broker;
 use bifro_core::ids::Slot;
-use bifro_core::ports::Services;
 use bifro_core::timing::STALE_INPUT_READ_WITHIN;
 use bifro_mqtt::reason::Reason;
 use std::time::Duration;
@@ -17,7 +16,7 @@ const BACKLOG_ACCEPTED_WITHIN: Duration = Duration::from_millis(100);
 /// For how long after a freeze the input of a connection that is ending counts as old. Closing it costs little.
 const ENDING_DOUBTED_FOR: Duration = Duration::from_secs(10);
 
-impl<S: Services> Broker<S> {
+impl Broker {
     /// Closes a connection whose current packet may have waited through a freeze, and returns true then.
     #[inline(never)]
     pub(super) fn close_if_stale(&mut self, slot: Slot) -> bool {

@@ -5,7 +5,7 @@ use super::Broker;
 use super::clients::fanout::{Entry, Route, Subscriber};
 use super::completion::Awaited;
 use bifro_core::ids::{ReqId, Slot, TenantIdx};
-use bifro_core::ports::{GroupName, PortError, Receiver, Services, SubOptions};
+use bifro_core::ports::{GroupName, PortError, Receiver, SubOptions};
 use bifro_core::queue::WORKER_PREFIX;
 use bifro_mqtt::session::Token;
 use std::rc::Rc;
@@ -22,7 +22,7 @@ pub(super) struct Subscription {
     pub(super) options: SubOptions,
 }
 
-impl<S: Services> Broker<S> {
+impl Broker {
     pub(super) fn subscribe(&mut self, slot: Slot, subscription: Subscription) {
         let Some(conn) = self.clients.conns.get(slot) else { return };
         if subscription.full.starts_with(WORKER_PREFIX) {

@@ -15,7 +15,7 @@ use super::shard::{HEARTBEAT, TURN_WORK};
 use crate::links::{Hello, Lane, LinkEvent, LinkId, LinkVersion, Transport};
 use bifro_core::ids::NodeIdx;
 use bifro_core::nodes::{Node, Nodes};
-use bifro_core::ports::{Services, Via};
+use bifro_core::ports::Via;
 use bifro_core::time::{Instant, earlier};
 use bytes::{Buf, Bytes};
 use std::collections::{BTreeMap, VecDeque};
@@ -120,7 +120,7 @@ impl<T: Transport> Uplinks<T> {
 
     /// Reads the links before the clients if the shard has stalled. Other nodes may have declared this one dead, and
     /// new publishes must not be routed by stale state.
-    pub fn begin_turn<S: Services>(&mut self, broker: &mut Broker<S>) {
+    pub fn begin_turn(&mut self, broker: &mut Broker) {
         if broker.now.since(std::mem::replace(&mut self.turned_at, broker.now)) > STALL_THRESHOLD {
             self.turn(broker);
         }
@@ -147,7 +147,7 @@ impl<T: Transport> Uplinks<T> {
     }
 
     /// Adopts the broker's view of which nodes are alive. Call it after each command.
-    pub fn follow_nodes<S: Services>(&mut self, broker: &mut Broker<S>) {
+    pub fn follow_nodes(&mut self, broker: &mut Broker) {
         if Arc::ptr_eq(&self.nodes, &broker.nodes) {
             return;
         }
@@ -180,7 +180,7 @@ impl<T: Transport> Uplinks<T> {
     }
 
     /// Passes what has arrived to the broker, and dials missing links. Returns true if there was anything to do.
-    pub fn turn<S: Services>(&mut self, broker: &mut Broker<S>) -> bool {
+    pub fn turn(&mut self, broker: &mut Broker) -> bool {
         let is_due = self.next_timeout().is_some_and(|at| at <= broker.now);
         if !is_due && !self.has_more() {
             return false;
@@ -207,7 +207,7 @@ impl<T: Transport> Uplinks<T> {
     }
 
     /// Hands what this turn has for other nodes to the links.
-    pub fn flush<S: Services>(&mut self, broker: &mut Broker<S>) {
+    pub fn flush(&mut self, broker: &mut Broker) {
         let now = broker.now;
         broker.remotes.flush(|via, lane, bytes| self.send(via, lane, bytes));
         self.links.transmit(now);
@@ -219,7 +219,7 @@ impl<T: Transport> Uplinks<T> {
     }
 
     /// Queues an event, or handles it if it is urgent. Nothing overtakes the beginning of its own link.
-    fn admit<S: Services>(&mut self, event: LinkEvent, broker: &mut Broker<S>) {
+    fn admit(&mut self, event: LinkEvent, broker: &mut Broker) {
         if let LinkEvent::Messages { link, lane, run } = &event {
             self.arrived_bytes += run.len();
             if *lane == Lane::Urgent && self.paths.contains_key(link) {
@@ -229,7 +229,7 @@ impl<T: Transport> Uplinks<T> {
         self.arrived.push_back(event);
     }
 
-    fn handle<S: Services>(&mut self, event: LinkEvent, broker: &mut Broker<S>, work_max: usize) {
+    fn handle(&mut self, event: LinkEvent, broker: &mut Broker, work_max: usize) {
         match event {
             LinkEvent::Up { link, peer, dialled: true, version } => self.dialled(link, &peer, version, broker),
             LinkEvent::Up { link, peer, dialled: false, version } => match self.nodes.find(peer.node, peer.nonce) {
@@ -289,7 +289,7 @@ impl<T: Transport> Uplinks<T> {
     }
 
     /// A dial has succeeded. Keeps the link if the expected process answered.
-    fn dialled<S: Services>(&mut self, link: LinkId, peer: &Hello, version: LinkVersion, broker: &mut Broker<S>) {
+    fn dialled(&mut self, link: LinkId, peer: &Hello, version: LinkVersion, broker: &mut Broker) {
         let dial = self.dials.iter_mut().find(|(_, dial)| dial.link == Some(link));
         let Some((&idx, dial)) = dial else {
             return self.links.close(broker.now, link, "the link is no longer needed");
@@ -309,13 +309,13 @@ impl<T: Transport> Uplinks<T> {
         self.arrived.push_front(LinkEvent::Messages { link, lane, run });
     }
 
-    fn open<S: Services>(&mut self, link: LinkId, via: Via, version: LinkVersion, broker: &mut Broker<S>) {
+    fn open(&mut self, link: LinkId, via: Via, version: LinkVersion, broker: &mut Broker) {
         self.paths.insert(link, via);
         self.open_path(via, Carrier::Link(link), version, broker);
     }
 
     /// Opens a path. If it has another carrier, that is closed first.
-    fn open_path<S: Services>(&mut self, via: Via, carrier: Carrier, version: LinkVersion, broker: &mut Broker<S>) {
+    fn open_path(&mut self, via: Via, carrier: Carrier, version: LinkVersion, broker: &mut Broker) {
         self.close_path(via, "there is a newer link", broker);
         self.carriers.insert(via, carrier);
         if let Via::To(node) = via
@@ -327,7 +327,7 @@ impl<T: Transport> Uplinks<T> {
     }
 
     /// Closes a path and notifies the other end.
-    fn close_path<S: Services>(&mut self, via: Via, reason: &str, broker: &mut Broker<S>) {
+    fn close_path(&mut self, via: Via, reason: &str, broker: &mut Broker) {
         match self.carriers.get(&via) {
             None => {}
             Some(&Carrier::Link(link)) => self.close_link(link, reason, broker),
@@ -338,13 +338,13 @@ impl<T: Transport> Uplinks<T> {
         }
     }
 
-    fn close_link<S: Services>(&mut self, link: LinkId, reason: &str, broker: &mut Broker<S>) {
+    fn close_link(&mut self, link: LinkId, reason: &str, broker: &mut Broker) {
         self.links.close(broker.now, link, reason);
         self.link_ended(link, broker);
     }
 
     /// Removes a path that has ended and notifies the broker.
-    fn path_ended<S: Services>(&mut self, via: Via, broker: &mut Broker<S>) {
+    fn path_ended(&mut self, via: Via, broker: &mut Broker) {
         if self.carriers.remove(&via).is_none() {
             return;
         }
@@ -358,7 +358,7 @@ impl<T: Transport> Uplinks<T> {
     }
 
     /// A link has ended, and with it every path over it. Schedules the next dial.
-    fn link_ended<S: Services>(&mut self, link: LinkId, broker: &mut Broker<S>) {
+    fn link_ended(&mut self, link: LinkId, broker: &mut Broker) {
         let leads_over = |carrier: &Carrier| match carrier {
             Carrier::Link(of) => *of == link,
             Carrier::Relay { over, .. } => *over == link,

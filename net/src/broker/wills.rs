@@ -23,7 +23,7 @@ use bifro_core::event::{Event as Report, EventKind};
 use bifro_core::ids::{ConnRef, RangeIdx, Slot};
 use bifro_core::message::{Message, MessageView};
 use bifro_core::plugin::{Action, Verdict};
-use bifro_core::ports::{AttachTerms, Attached, DetachState, InHand, InboxOwner, PortError, Services, StoredErrand};
+use bifro_core::ports::{AttachTerms, Attached, DetachState, InHand, InboxOwner, PortError, StoredErrand};
 use hashbrown::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -46,7 +46,7 @@ impl KeptWills {
     }
 }
 
-impl<S: Services> Broker<S> {
+impl Broker {
     /// Requests an inbox for a transient session's will. Returns false if it needs none, or none is durable.
     pub(super) fn keep_will(&mut self, slot: Slot) -> bool {
         let will = self.clients.conns.get(slot).and_then(|conn| conn.session.future_will());

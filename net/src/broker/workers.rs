@@ -7,7 +7,6 @@ use super::Broker;
 use bifro_core::event::{Event, EventKind};
 use bifro_core::ids::{InboxSeq, Slot};
 use bifro_core::message::{Message, QoS};
-use bifro_core::ports::Services;
 use bifro_core::queue::WORKER_PREFIX;
 use bifro_core::tenant::TenantName;
 use bifro_core::time::Instant;
@@ -105,7 +104,7 @@ impl Workers {
     }
 }
 
-impl<S: Services> Broker<S> {
+impl Broker {
     /// A client has connected, and may have resumed the subscription of a worker.
     pub(super) fn resume_worker(&mut self, slot: Slot) {
         if self.clients.conns.get(slot).is_some_and(|conn| conn.session.queues().next().is_some()) {

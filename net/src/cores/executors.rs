@@ -11,6 +11,7 @@
 
 use crate::ring::{Backend, explain};
 use bifro_core::ids::ShardId;
+use futures_lite::future::BoxedLocal;
 use glommio::{Latency, LocalExecutor, LocalExecutorBuilder, Placement, PoolPlacement, Shares};
 use std::any::Any;
 use std::future::{Future, poll_fn};
@@ -127,11 +128,17 @@ where
     F: Fn(ShardId) -> W + Send + Sync + 'static,
     W: Future<Output = ()> + 'static,
 {
+    spawn(config, Arc::new(move |shard| Box::pin(make(shard))))
+}
+
+type Make = dyn Fn(ShardId) -> BoxedLocal<()> + Send + Sync;
+
+/// Not generic, so that the executor's loop is compiled in this crate.
+fn spawn(config: &ExecutorsConfig, make: Arc<Make>) -> Result<Executors, SpawnError> {
     let cpus = config.pin.as_ref().map_or(usize::from(config.shards), Vec::len);
     if config.shards == 0 || cpus != usize::from(config.shards) {
         return Err(SpawnError::Pinning { shards: config.shards, cpus });
     }
-    let make = Arc::new(make);
     let (ready, answers) = channel();
     let mut threads = Vec::new();
     let mut starts = Vec::new();
@@ -181,12 +188,12 @@ fn prepare(config: &ExecutorsConfig, shard: ShardId) -> Result<Option<LocalExecu
 }
 
 /// The main function of a shard's thread.
-fn run<W: Future<Output = ()> + 'static>(
+fn run(
     shard: ShardId,
     config: &ExecutorsConfig,
     ready: &Sender<Result<(ShardId, ShardThread), SpawnError>>,
     started: &Receiver<()>,
-    make: &(impl Fn(ShardId) -> W + ?Sized),
+    make: &Make,
 ) {
     let executor = match prepare(config, shard) {
         Ok(executor) => executor,
@@ -215,7 +222,7 @@ fn run<W: Future<Output = ()> + 'static>(
 }
 
 /// Runs `work` in the network queue. The future given to `run` itself is in no queue, so it only waits.
-fn run_on_glommio(executor: &LocalExecutor, alarm: Arc<OnceLock<Waker>>, work: impl Future<Output = ()> + 'static) {
+fn run_on_glommio(executor: &LocalExecutor, alarm: Arc<OnceLock<Waker>>, work: BoxedLocal<()>) {
     executor.run(async move {
         let queue = glommio::executor().create_task_queue(Shares::Static(NET_SHARES), Latency::NotImportant, "net");
         // An idle task, whose waker lets other threads wake the executor.

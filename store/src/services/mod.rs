@@ -56,7 +56,7 @@ pub use router::Placement;
 /// All services of one shard.
 ///
 /// # Contract
-/// As for [`Services`](bifro_core::ports::Services): one call at a time with a monotonic `now`, and `drain` after each.
+/// One call at a time with a monotonic `now`, and `drain` after each.
 /// The mesh delivers messages between two shards once and in order. Every shard knows a tenant (`set_tenant`) before
 /// any shard admits a client of it.
 pub struct RangeServices {

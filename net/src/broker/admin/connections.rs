@@ -7,7 +7,6 @@ use bifro_core::client::Client;
 use bifro_core::event::EventKind;
 use bifro_core::ids::Slot;
 use bifro_core::message::QoS;
-use bifro_core::ports::Services;
 use bifro_mqtt::packet::SubscribeFilter;
 use bifro_mqtt::reason::Reason;
 use bifro_mqtt::session::{Expulsion, Status};
@@ -63,7 +62,7 @@ pub enum SubscriptionChange {
     Remove(Box<str>),
 }
 
-impl<S: Services> Broker<S> {
+impl Broker {
     pub(super) fn scan_clients(&mut self, scan: &Scan, action: &ClientAction) -> Slice<ClientReport> {
         let (conns, wants_connecting) = (&self.clients.conns, !matches!(action, ClientAction::Report));
         let slice = scan.run(conns.bound(), |at, work| {

@@ -5,7 +5,6 @@ use crate::broker::clients::conn::PauseReasons;
 use bifro_core::client::Client;
 use bifro_core::event::{Event, EventKind};
 use bifro_core::ids::{ShardId, Slot};
-use bifro_core::ports::Services;
 use bifro_mqtt::packet::Packet;
 use bifro_mqtt::reason::Reason;
 use bifro_mqtt::session::{Effect, Expulsion, Identity, Question};
@@ -31,7 +30,7 @@ pub struct Decisions {
     pub valid_for: Duration,
 }
 
-impl<S: Services> Broker<S> {
+impl Broker {
     /// Returns whether the packet must wait for an answer.
     #[inline(never)]
     pub(in crate::broker) fn ask_about_packet(&mut self, slot: Slot, packet: &Packet<'_>) -> bool {

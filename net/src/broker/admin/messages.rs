@@ -8,7 +8,7 @@ use bifro_core::client::Client;
 use bifro_core::ids::{NodeIdx, ShardId, TenantIdx};
 use bifro_core::message::Message;
 use bifro_core::origins::group_id;
-use bifro_core::ports::{Matches, PortError, Services};
+use bifro_core::ports::{Matches, PortError};
 use bifro_core::settings::Resource;
 use bifro_core::tenant::TenantName;
 use bifro_mqtt::session::Published;
@@ -30,7 +30,7 @@ pub(in crate::broker) struct OperatorPublish {
     pub(in crate::broker) reply: Reply<Published>,
 }
 
-impl<S: Services> Broker<S> {
+impl Broker {
     pub(super) fn publish_for_operator(&mut self, client: &Client, message: &Message, reply: Reply<Published>) {
         let view = &message.view();
         let bytes = (view.topic.len() + view.payload.len()) as u64;

@@ -14,7 +14,7 @@ use bifro_core::admin::{Reply, Scan, Slice, StoreCommand};
 use bifro_core::client::{Client, ClientInfo};
 use bifro_core::ids::{ReqId, Slot};
 use bifro_core::message::Message;
-use bifro_core::ports::{PortError, Services};
+use bifro_core::ports::PortError;
 use bifro_core::tenant::TenantName;
 use bifro_core::time::Calendar;
 use bifro_mqtt::reason::Reason;
@@ -84,7 +84,7 @@ pub(super) struct Admin {
     pub(super) publishes: HashMap<ReqId, OperatorPublish>,
 }
 
-impl<S: Services> Broker<S> {
+impl Broker {
     pub(super) fn administer(&mut self, command: AdminCommand) {
         match command {
             AdminCommand::Clients(scan, action, reply) => reply.send(self.scan_clients(&scan, &action)),

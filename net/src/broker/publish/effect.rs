@@ -158,10 +158,10 @@ pub(crate) trait Driver {
     /// The publish with this token, if it has QoS 2 and its session has a durable inbox.
     fn qos2_publish(&self, conn: Slot, token: PublishToken) -> Option<Qos2Publish>;
 
-    /// See [`Inbox::errand_state`](bifro_core::ports::Inbox::errand_state).
+    /// See `RangeServices::errand_state`.
     fn errand_state(&self, errand: StoredErrand) -> ErrandState;
 
-    /// See [`Inbox::owns_inbox`](bifro_core::ports::Inbox::owns_inbox).
+    /// See `RangeServices::owns_inbox`.
     fn owns_inbox(&self, conn: Slot) -> bool;
 
     /// How ready the group member at this place of the fan-out table is for a message.
@@ -176,6 +176,6 @@ pub(crate) trait Driver {
     /// The version of the link that a request came over.
     fn version_of(&self, caller: Caller) -> LinkVersion;
 
-    /// See [`Inbox::followed_by`](bifro_core::ports::Inbox::followed_by).
+    /// See `RangeServices::followed_by`.
     fn followed_by(&self, caller: Caller) -> u64;
 }

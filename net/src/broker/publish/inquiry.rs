@@ -5,7 +5,7 @@
 //! A responder refuses earlier attempts from then on ([`bifro_core::origins`]), since they may still be in flight.
 //!
 //! A dead process cannot answer for its connections. So before such a member gets the message, the publisher's inbox
-//! notes its process ([`bifro_core::ports::Inbox::note_given`]). If that process dies, its group counts as served.
+//! notes its process (`RangeServices::note_given`). If that process dies, its group counts as served.
 //! If the sender has no range, it remembers by itself which nodes with such members it has asked.
 
 use super::event::Awaited;

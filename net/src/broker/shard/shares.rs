@@ -11,7 +11,6 @@ use crate::broker::clients::conn::PauseReasons;
 use crate::ring::BufferId;
 use bifro_core::ids::{Slot, TenantIdx};
 use bifro_core::lanes::Lanes;
-use bifro_core::ports::Services;
 
 /// The part of the budget for the bulk queue. Half a turn adds to every client's latency, and a larger budget would
 /// gain little: in a flood of 1 KiB messages, a turn's overhead measures 2 % of this much work.
@@ -69,7 +68,7 @@ impl Shares {
     }
 }
 
-impl<S: Services> Shard<S> {
+impl Shard {
     pub(super) fn received(&mut self, slot: Slot, buffer: BufferId, len: u32, work_max: usize) {
         let (turn, clients) = (self.turn, &mut self.broker.clients);
         let Some(conn) = clients.conns.get_mut(slot) else { return self.ring.recycle(buffer) };

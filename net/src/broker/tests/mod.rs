@@ -39,7 +39,7 @@ use bifro_mqtt::packet::{
 use bifro_mqtt::property::Properties;
 use bifro_mqtt::reason::Reason;
 use bifro_mqtt::wire::Wire;
-use bifro_store::services::{self, LeaseCells, Placement, RangeServices};
+use bifro_store::services::{LeaseCells, Placement, RangeServices};
 use std::collections::{BTreeMap, VecDeque};
 use std::num::NonZeroU16;
 use std::sync::Arc;
@@ -140,8 +140,8 @@ struct Peer {
 type Who = usize;
 
 struct Node {
-    brokers: Vec<Broker<RangeServices>>,
-    lanes: BTreeMap<(usize, usize), VecDeque<ShardMessage<services::Message>>>,
+    brokers: Vec<Broker>,
+    lanes: BTreeMap<(usize, usize), VecDeque<ShardMessage>>,
     /// A shard that takes nothing from the others at present.
     deaf: Option<usize>,
     peers: Vec<Peer>,

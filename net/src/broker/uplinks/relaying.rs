@@ -11,7 +11,7 @@ use super::{Carrier, Uplinks, node_of};
 use crate::broker::Broker;
 use crate::links::{Blocks, Lane, LinkId, LinkVersion, Transport, next_message};
 use bifro_core::ids::{NodeId, NodeIdx, ShardId};
-use bifro_core::ports::{Services, Via};
+use bifro_core::ports::Via;
 use bifro_core::time::{Instant, earlier};
 use bytes::{Buf, Bytes};
 use std::time::Duration;
@@ -103,12 +103,12 @@ impl<T: Transport> Uplinks<T> {
     }
 
     /// Handles the first envelope of `run` and puts the rest back at the front of the queue.
-    pub(super) fn handle_envelope<S: Services>(
+    pub(super) fn handle_envelope(
         &mut self,
         link: LinkId,
         via: Via,
         mut run: Bytes,
-        broker: &mut Broker<S>,
+        broker: &mut Broker,
         work_max: usize,
     ) {
         let Some(bytes) = next_message(&mut run) else { return };
@@ -133,7 +133,7 @@ impl<T: Transport> Uplinks<T> {
     }
 
     /// Whether both ends of a requested path can have a full link through this node.
-    fn are_ends_current<S: Services>(&self, via: Via, envelope: Envelope, broker: &Broker<S>) -> bool {
+    fn are_ends_current(&self, via: Via, envelope: Envelope, broker: &Broker) -> bool {
         let is_current = |via| broker.remotes.link_version(via) >= LinkVersion::RELAYS;
         is_current(via)
             && self.nodes.find(envelope.peer.0, envelope.peer.1).is_some_and(|node| is_current(Via::To(node.idx)))
@@ -192,13 +192,13 @@ impl<T: Transport> Uplinks<T> {
     }
 
     /// Handles an envelope that was relayed to this node.
-    fn take<S: Services>(
+    fn take(
         &mut self,
         link: LinkId,
         via: Via,
         envelope: Envelope,
         mut batch: Bytes,
-        broker: &mut Broker<S>,
+        broker: &mut Broker,
         work_max: usize,
     ) {
         let Some(peer) = self.nodes.find(envelope.peer.0, envelope.peer.1).map(|node| node.idx) else { return };

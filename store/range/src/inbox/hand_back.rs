@@ -19,7 +19,7 @@ use bifro_core::ports::{ErrandKind, StoredErrand};
 use bifro_core::time::Instant;
 
 impl InboxTable {
-    /// See [`Inbox::hand_back`](bifro_core::ports::Inbox::hand_back). The messages move to the remains of a session
+    /// See `RangeServices::hand_back`. The messages move to the remains of a session
     /// that is made for them.
     pub fn hand_back(&mut self, now: Instant, owner: OwnerRef, seqs: &[InboxSeq], effects: &mut Vec<InboxEffect>) {
         let Some(inbox) = self.inboxes.occupant_mut(owner.inbox).filter(|inbox| inbox.epoch == owner.epoch) else {

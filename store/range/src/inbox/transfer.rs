@@ -37,7 +37,7 @@ impl InboxTable {
         self.inboxes.iter().any(|inbox| inbox.activity.farewell.is_sending || is_offering(inbox))
     }
 
-    /// See [`Inbox::pause_errand`](bifro_core::ports::Inbox::pause_errand).
+    /// See `RangeServices::pause_errand`.
     pub fn pause_errand(&mut self, errand: StoredErrand) {
         if let (Some(transfer), ErrandKind::HandBack(seq)) = (&mut self.transfer, errand.kind) {
             transfer.paused.insert((errand.inbox.1, seq));

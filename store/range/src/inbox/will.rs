@@ -134,7 +134,7 @@ impl InboxTable {
         move |kind, is_repeated| StoredErrand { inbox, kind, leadership, is_durable, is_repeated }
     }
 
-    /// See [`Inbox::errand_state`](bifro_core::ports::Inbox::errand_state).
+    /// See `RangeServices::errand_state`.
     pub fn errand_state(&self, errand: StoredErrand) -> ErrandState {
         let slot = errand.inbox.1;
         let has_it = |inbox: &Inbox| match errand.kind {

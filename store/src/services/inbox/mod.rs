@@ -125,7 +125,7 @@ impl InboxService {
         self.ask(cx, now, owner.inbox.0, InboxRequest::Detach { req, owner: owner_ref(&owner), client, state });
     }
 
-    /// See [`Inbox::owns_inbox`](bifro_core::ports::Inbox::owns_inbox).
+    /// See `RangeServices::owns_inbox`.
     pub(crate) fn is_owner(&self, conn: Slot) -> bool {
         self.client.as_ref().is_none_or(|client| client.is_confirmed(conn))
     }

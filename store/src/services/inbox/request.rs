@@ -18,7 +18,7 @@ use bifro_range::record::{decode_client, encode_client};
 use rkyv::{Archive, Deserialize, Serialize};
 use std::sync::Arc;
 
-/// A request to an inbox range. [`bifro_core::ports::Inbox`] describes the operations.
+/// A request to an inbox range. [`RangeServices`](crate::services::RangeServices) describes the operations.
 #[derive(Clone, Debug)]
 pub enum InboxRequest {
     /// Makes `conn` the owner of its client's session. Answered by `Attached`.

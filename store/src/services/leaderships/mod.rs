@@ -21,7 +21,7 @@
 //!   only while it is served, not while its routes are still being added. All shards confirm the end of a leadership,
 //!   after everything they have handed over, before the next one begins.
 //! - A peer acknowledges each announcement. Messages that it sent before are not stored in that leadership
-//!   (`Inbox::followed_by`). If they were for the range, they went to the previous leader too.
+//!   (`RangeServices::followed_by`). If they were for the range, they went to the previous leader too.
 //! - When an announcement ends or is superseded, all messages for the range that are in flight to that node fail at
 //!   once. Later messages go to the new leader, after the retries.
 //!
@@ -151,7 +151,7 @@ impl Leaderships {
         &mut self.balancer
     }
 
-    /// See [`Inbox::followed_by`](bifro_core::ports::Inbox::followed_by).
+    /// See `RangeServices::followed_by`.
     pub(crate) fn followed_by(&self, peer: Peer) -> u64 {
         self.announcer.first_unacknowledged(peer).map_or(self.table.changes(), |version| version - 1)
     }

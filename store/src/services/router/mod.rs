@@ -22,7 +22,7 @@ use crate::host::Host;
 use bifro_core::admin::StoreCommand;
 use bifro_core::ids::{RangeId, RangeIdx, RangeKind, ShardId, TenantIdx};
 use bifro_core::nodes::Nodes;
-use bifro_core::ports::{ClusterView, Completion, Dialect, Out, Policy, Services, Via};
+use bifro_core::ports::{ClusterView, Completion, Dialect, Out, Policy, Via};
 use bifro_core::ranges::{RangeAnswer, RangeCommand};
 use bifro_core::tenant::TenantCtx;
 use bifro_core::time::{Calendar, Instant, earlier};
@@ -43,10 +43,10 @@ pub(super) struct Turn {
     reached: Vec<RangeId>,
 }
 
-impl Services for RangeServices {
-    type Message = Message;
-
-    fn begin_turn(&mut self, now: Instant) -> bool {
+impl RangeServices {
+    /// Begins a turn, and expires leases. All client input of the turn must have been sent before `now`. Returns true
+    /// if there is something to drain.
+    pub fn begin_turn(&mut self, now: Instant) -> bool {
         if !self.cx.links.is_clustered() {
             return false;
         }
@@ -62,16 +62,19 @@ impl Services for RangeServices {
         have_expired || has_answered
     }
 
-    fn note_idle(&mut self, now: Instant) {
+    /// The shard has had no input until `now`. It has no effects.
+    pub fn note_idle(&mut self, now: Instant) {
         self.cx.ack_wait.idle_at = now;
     }
 
-    fn receive(&mut self, now: Instant, from: ShardId, message: Message) {
+    /// Takes a message from the services of another shard.
+    pub fn receive(&mut self, now: Instant, from: ShardId, message: Message) {
         self.dispatch(now, from, message);
         self.run_local(now);
     }
 
-    fn handle_timeout(&mut self, now: Instant) {
+    /// Fires what is due.
+    pub fn handle_timeout(&mut self, now: Instant) {
         self.dict.handle_timeout(&mut self.cx, now);
         if self.cx.links.is_clustered() {
             self.handle_cluster_timeout(now);
@@ -81,14 +84,16 @@ impl Services for RangeServices {
         self.run_local(now);
     }
 
-    fn next_timeout(&self) -> Option<Instant> {
+    /// When [`Self::handle_timeout`] should be called next.
+    pub fn next_timeout(&self) -> Option<Instant> {
         let ranges = if self.turn.is_touched { self.ranges_timeout() } else { self.turn.ranges_due_at };
         debug_assert_eq!(ranges, self.ranges_timeout(), "whatever moves a timer touches the services");
         let here = earlier(self.dict.next_timeout(), ranges);
         if self.cx.links.is_clustered() { earlier(here, self.cluster_timeout()) } else { here }
     }
 
-    fn poll(&mut self, now: Instant) -> bool {
+    /// Takes the results of the storage. Returns true if there were any.
+    pub fn poll(&mut self, now: Instant) -> bool {
         if !self.turn.is_touched && self.is_quiet() && self.turn.ranges_due_at.is_none_or(|at| at > now) {
             return false;
         }
@@ -102,7 +107,9 @@ impl Services for RangeServices {
         has_worked
     }
 
-    fn end_turn(&mut self, now: Instant) -> bool {
+    /// Ends a turn, and hands its changes to the storage. Returns true if there is something to drain. Then drain it
+    /// and call this again, because the next turn may be far away.
+    pub fn end_turn(&mut self, now: Instant) -> bool {
         if !self.turn.is_touched && self.turn.is_recovered {
             return false;
         }
@@ -147,46 +154,55 @@ impl Services for RangeServices {
         !self.cx.out.is_empty()
     }
 
-    fn is_quiet(&self) -> bool {
+    /// Whether [`Self::poll`] would find nothing. Call it after announcing a park and before parking.
+    pub fn is_quiet(&self) -> bool {
         self.cx.host.as_ref().is_none_or(Host::is_quiet)
     }
 
-    fn is_recovered(&self) -> bool {
+    /// Whether the state of an earlier process is restored. Clients are admitted when this holds on all shards.
+    pub fn is_recovered(&self) -> bool {
         self.turn.is_recovered
     }
 
-    fn set_policy(&mut self, policy: Policy) {
+    /// Access rules or queues have changed.
+    pub fn set_policy(&mut self, policy: Policy) {
         self.cx.policy = Some(policy);
     }
 
-    fn drain(&mut self, out: &mut Out<Message>) {
+    /// Moves all effects since the last call into `out`. Call it after every call that may have effects.
+    pub fn drain(&mut self, out: &mut Out<Message>) {
         self.cx.out.drain(out);
     }
 
-    fn set_tenant(&mut self, tenant: Arc<TenantCtx>) {
+    /// Tenant settings and quotas have changed.
+    pub fn set_tenant(&mut self, tenant: Arc<TenantCtx>) {
         self.dict.set_tenant(&tenant);
         self.cx.tenants.set(tenant);
     }
 
-    fn set_memory_budget(&mut self, bytes: u64) {
+    /// Sets the shard's memory budget. The match cache keeps to a part of it.
+    pub fn set_memory_budget(&mut self, bytes: u64) {
         self.dist.set_memory_budget(bytes);
         self.retain.set_memory_budget(bytes);
     }
 
-    fn set_calendar(&mut self, calendar: Calendar) {
+    /// Sets the calendar for stored dates. Until the first call, dates equal `now`.
+    pub fn set_calendar(&mut self, calendar: Calendar) {
         self.turn.is_touched = true;
         self.inbox.set_calendar(calendar);
         self.retain.set_calendar(calendar);
     }
 
-    fn set_nodes(&mut self, now: Instant, nodes: &Arc<Nodes>) {
+    /// The membership has changed.
+    pub fn set_nodes(&mut self, now: Instant, nodes: &Arc<Nodes>) {
         if self.cx.links.is_clustered() {
             self.handle_nodes(now, nodes);
             self.run_local(now);
         }
     }
 
-    fn link_up(&mut self, now: Instant, via: Via, dialect: Dialect) {
+    /// A link is up. Nothing that an earlier link carried is assumed to have arrived.
+    pub fn link_up(&mut self, now: Instant, via: Via, dialect: Dialect) {
         if !self.cx.links.is_clustered() {
             return;
         }
@@ -201,7 +217,8 @@ impl Services for RangeServices {
         self.run_local(now);
     }
 
-    fn link_down(&mut self, now: Instant, via: Via) {
+    /// A link has ended.
+    pub fn link_down(&mut self, now: Instant, via: Via) {
         if !self.cx.links.is_clustered() {
             return;
         }
@@ -212,7 +229,8 @@ impl Services for RangeServices {
         self.run_local(now);
     }
 
-    fn receive_remote(&mut self, now: Instant, via: Via, tenant: Option<TenantIdx>, bytes: &[u8]) -> bool {
+    /// Takes a message from another node. Returns false if it is invalid. Then the link must be closed.
+    pub fn receive_remote(&mut self, now: Instant, via: Via, tenant: Option<TenantIdx>, bytes: &[u8]) -> bool {
         let is_valid = Remote::decode(bytes).is_some_and(|message| self.dispatch_remote(now, via, tenant, message));
         if is_valid {
             self.run_local(now);
@@ -220,18 +238,23 @@ impl Services for RangeServices {
         is_valid
     }
 
-    fn hand_over(&mut self, now: Instant, within: Duration) {
+    /// The node is to stop `within` this time: transfers its leaderships to other nodes.
+    pub fn hand_over(&mut self, now: Instant, within: Duration) {
         if let Some(leaderships) = &mut self.leaderships {
             leaderships.balancer_mut().begin_stop(&self.cx, now, &self.inbox, within);
         }
         self.run_local(now);
     }
 
-    fn is_handed_over(&self) -> bool {
+    /// Whether [`Self::hand_over`] is finished, or impossible. If the node stops earlier, the others take over only
+    /// after they notice its silence.
+    pub fn is_handed_over(&self) -> bool {
         self.leaderships.as_ref().is_none_or(|leaderships| !leaderships.is_transferring())
     }
 
-    fn retire(&mut self) -> Duration {
+    /// The node has no work left, and lets its leases run out. Returns for how long the shard should still answer other
+    /// nodes, which would otherwise wait for these leases.
+    pub fn retire(&mut self) -> Duration {
         self.leases.retire();
         if let Some(mut ranges) = self.dist.ranges(&mut self.cx) {
             ranges.retire();
@@ -239,19 +262,22 @@ impl Services for RangeServices {
         if self.cx.links.up().is_empty() { Duration::ZERO } else { ROUTE_LEASE_OVER }
     }
 
-    fn range_settled(&mut self, token: u64) {
+    /// Answers [`Completion::SettleRange`].
+    pub fn range_settled(&mut self, token: u64) {
         self.turn.is_touched = true;
         if let Some(leaderships) = &mut self.leaderships {
             leaderships.holds.driver_settled(token);
         }
     }
 
-    fn operate(&mut self, now: Instant, command: RangeCommand) -> RangeAnswer {
+    /// Executes an admin command on the ranges of this shard.
+    pub fn operate(&mut self, now: Instant, command: RangeCommand) -> RangeAnswer {
         self.turn.is_touched = true;
         self.execute(now, command)
     }
 
-    fn administer(&mut self, now: Instant, command: StoreCommand) {
+    /// Executes an operator's command on the stored data of this shard.
+    pub fn administer(&mut self, now: Instant, command: StoreCommand) {
         let cx = &mut self.cx;
         match command {
             StoreCommand::Ranges(reply) => reply.send(self.inbox.served_ranges(cx)),
@@ -274,8 +300,9 @@ impl Services for RangeServices {
         }
     }
 
+    /// What routing has to know of the cluster.
     #[inline]
-    fn cluster(&self) -> ClusterView<'_> {
+    pub fn cluster(&self) -> ClusterView<'_> {
         let table = self.leaderships.as_ref().map(|leaderships| leaderships.table());
         ClusterView {
             is_replicated: table.is_some(),
@@ -290,9 +317,7 @@ impl Services for RangeServices {
             inbox_ranges: self.cx.layout.ranges,
         }
     }
-}
 
-impl RangeServices {
     /// Handles this shard's messages to itself until none is left. Every call that may send must end with this.
     pub(super) fn run_local(&mut self, now: Instant) {
         self.turn.is_touched = true;

@@ -8,8 +8,8 @@ use bifro_core::client::Client;
 use bifro_core::ids::{ConnRef, InboxSeq, NodeIdx, RangeIdx, ReqId, ShardId, Slot, TenantIdx};
 use bifro_core::message::Message;
 use bifro_core::ports::{
-    AttachTerms, Completion, DetachState, Dist, ErrandState, GroupName, InHand, Inbox, InboxOwner, InboxPlaces,
-    Matches, Origin, PortError, Receiver, Retain, RetainedRest, SessionDict, StoredErrand, SubOptions,
+    AttachTerms, Completion, DetachState, ErrandState, GroupName, InHand, InboxOwner, InboxPlaces, Matches, Origin,
+    PortError, Receiver, RetainedRest, StoredErrand, SubOptions,
 };
 use bifro_core::roles::Roles;
 use bifro_core::round::Standing;
@@ -21,20 +21,27 @@ use bifro_range::inbox::InboxEffect;
 use std::rc::Rc;
 use std::sync::Arc;
 
-impl SessionDict for RangeServices {
-    fn register(&mut self, now: Instant, req: ReqId, conn: ConnRef, client: &Client, tenant: &TenantCtx) {
+/// One owner per (tenant, client id).
+impl RangeServices {
+    /// Makes `conn` the owner of the client id. If another connection is, it is kicked first, wherever it is; the
+    /// completion comes when it has unregistered, or when the takeover deadline has passed.
+    pub fn register(&mut self, now: Instant, req: ReqId, conn: ConnRef, client: &Client, tenant: &TenantCtx) {
         self.dict.register(&mut self.cx, req, conn, client, tenant.idx);
         self.run_local(now);
     }
 
-    fn unregister(&mut self, now: Instant, conn: ConnRef, client: &Client, tenant: &TenantCtx) {
+    /// `conn` has closed its session (will handed over, inbox detached) or never got one.
+    pub fn unregister(&mut self, now: Instant, conn: ConnRef, client: &Client, tenant: &TenantCtx) {
         self.dict.unregister(&mut self.cx, conn, client, tenant.idx);
         self.run_local(now);
     }
 }
 
-impl Dist for RangeServices {
-    fn add_route(
+/// Routes: topic filters to receivers.
+impl RangeServices {
+    /// Adds a route. `filter` has no `$share` prefix. Completes with [`Completion::RouteAdded`] once no cache of any
+    /// shard contradicts the route.
+    pub fn add_route(
         &mut self,
         now: Instant,
         req: ReqId,
@@ -48,7 +55,8 @@ impl Dist for RangeServices {
         self.run_local(now);
     }
 
-    fn remove_route(
+    /// Removes a route. There is no completion, and caches are invalidated soon after.
+    pub fn remove_route(
         &mut self,
         now: Instant,
         tenant: TenantIdx,
@@ -61,28 +69,35 @@ impl Dist for RangeServices {
         self.run_local(now);
     }
 
-    fn matches(&mut self, tenant: TenantIdx, topic: &str) -> Option<Rc<Matches>> {
+    /// The receivers of a topic, if they are in this shard's cache.
+    pub fn matches(&mut self, tenant: TenantIdx, topic: &str) -> Option<Rc<Matches>> {
         self.dist.matches(&self.cx, tenant, topic)
     }
 
-    fn request_matches(&mut self, now: Instant, req: ReqId, tenant: TenantIdx, topic: &str) {
+    /// Asks for the receivers of a topic; completes with [`Completion::Matched`].
+    pub fn request_matches(&mut self, now: Instant, req: ReqId, tenant: TenantIdx, topic: &str) {
         self.dist.request_matches(&mut self.cx, req, tenant, topic);
         self.run_local(now);
     }
 }
 
-impl Retain for RangeServices {
-    fn set(&mut self, now: Instant, req: ReqId, tenant: &TenantCtx, publisher: &Client, message: &Arc<Message>) {
+/// Retained messages.
+impl RangeServices {
+    /// Stores `message` as its topic's retained message, or clears the topic if the payload is empty [MQTT-3.3.1-10].
+    pub fn set(&mut self, now: Instant, req: ReqId, tenant: &TenantCtx, publisher: &Client, message: &Arc<Message>) {
         self.retain.set(&mut self.cx, now, req, tenant, publisher, message);
         self.run_local(now);
     }
 
-    fn find(&mut self, now: Instant, req: ReqId, tenant: &TenantCtx, filter: &str) {
+    /// Finds the retained messages that match `filter` (without prefix), within the tenant's limits. A small result is
+    /// sorted by topic. A large one comes in pages.
+    pub fn find(&mut self, now: Instant, req: ReqId, tenant: &TenantCtx, filter: &str) {
         self.retain.find(&mut self.cx, now, req, tenant, filter);
         self.run_local(now);
     }
 
-    fn find_more(&mut self, now: Instant, req: ReqId, tenant: &TenantCtx, filter: &str, rest: &RetainedRest) {
+    /// Fetches the next page, once the previous one is sent. A topic that stays retained is found exactly once.
+    pub fn find_more(&mut self, now: Instant, req: ReqId, tenant: &TenantCtx, filter: &str, rest: &RetainedRest) {
         self.retain.find_more(&mut self.cx, now, req, tenant.idx, filter, rest);
         self.run_local(now);
     }
@@ -95,8 +110,11 @@ impl RangeServices {
     }
 }
 
-impl Inbox for RangeServices {
-    fn attach(
+/// Persistent sessions: subscriptions, queue, QoS 2 state, will, expiry.
+impl RangeServices {
+    /// Attaches `conn` to its client's inbox. Creates one if there is none, or if [`AttachTerms::clean_start`] is set.
+    /// Messages that were in flight come in `Attached`. The others follow as [`Completion::InboxPush`].
+    pub fn attach(
         &mut self,
         now: Instant,
         req: ReqId,
@@ -112,22 +130,28 @@ impl Inbox for RangeServices {
         self.ask(now, range, InboxRequest::Attach { req, conn, tenant: tenant.idx, client: client.clone(), terms });
     }
 
-    fn discard(&mut self, now: Instant, req: ReqId, client: &Client, tenant: &TenantCtx) {
+    /// Deletes the client's inbox, if any, because a transient session starts. Completes with [`Completion::Detached`],
+    /// or with a [`Completion::Attached`] that has a refusal or only `Attached::will`.
+    pub fn discard(&mut self, now: Instant, req: ReqId, client: &Client, tenant: &TenantCtx) {
         let range = self.cx.layout.range_of(tenant, &client.client_id);
         self.ask(now, range, InboxRequest::Discard { req, tenant: tenant.idx, client: client.clone() });
     }
 
-    fn reattach(&mut self, now: Instant, owner: InboxOwner<'_>, in_hand: InHand) {
+    /// Attaches the owner again, to a new leader. A refusal comes as [`Completion::InboxLost`].
+    pub fn reattach(&mut self, now: Instant, owner: InboxOwner<'_>, in_hand: InHand) {
         self.inbox.reattach(&mut self.cx, now, owner, in_hand);
         self.run_local(now);
     }
 
-    fn detach(&mut self, now: Instant, req: ReqId, owner: InboxOwner<'_>, state: DetachState) {
+    /// The connection has gone; the session stays for its expiry interval.
+    pub fn detach(&mut self, now: Instant, req: ReqId, owner: InboxOwner<'_>, state: DetachState) {
         self.inbox.detach(&mut self.cx, now, req, owner, state);
         self.run_local(now);
     }
 
-    fn subscribe(
+    /// Adds or replaces a subscription (full filter as the client wrote it). If it `wants_retained` messages, a durable
+    /// inbox stores that they are owed. Should the connection vanish, the next one gets an `OpenLookup`.
+    pub fn subscribe(
         &mut self,
         now: Instant,
         req: ReqId,
@@ -141,16 +165,20 @@ impl Inbox for RangeServices {
         self.ask(now, owner.inbox.0, request);
     }
 
-    fn commit_retained(&mut self, now: Instant, owner: InboxOwner<'_>) {
+    /// The client has all retained messages that were owed. There is no completion.
+    pub fn commit_retained(&mut self, now: Instant, owner: InboxOwner<'_>) {
         self.ask(now, owner.inbox.0, InboxRequest::CommitRetained { owner: owner_ref(&owner) });
     }
 
-    fn unsubscribe(&mut self, now: Instant, req: ReqId, owner: InboxOwner<'_>, filter: &str) {
+    /// Removes a subscription.
+    pub fn unsubscribe(&mut self, now: Instant, req: ReqId, owner: InboxOwner<'_>, filter: &str) {
         let request = InboxRequest::Unsubscribe { req, owner: owner_ref(&owner), filter: filter.into() };
         self.ask(now, owner.inbox.0, request);
     }
 
-    fn insert(
+    /// Stores `message` in some inboxes of one range, and pushes it to their connected owners. A publish with an
+    /// `origin` is stored only once until [`Self::forget`], even across a crash.
+    pub fn insert(
         &mut self,
         now: Instant,
         req: ReqId,
@@ -164,7 +192,10 @@ impl Inbox for RangeServices {
         self.run_local(now);
     }
 
-    fn offer(
+    /// As [`Self::insert`], for a member of a shared group. If its standing is worse than `worst`, it stores nothing
+    /// and answers [`PortError::Declined`].
+    #[expect(clippy::too_many_arguments, reason = "each of another type")]
+    pub fn offer(
         &mut self,
         now: Instant,
         req: ReqId,
@@ -179,39 +210,55 @@ impl Inbox for RangeServices {
         self.run_local(now);
     }
 
-    fn commit(&mut self, now: Instant, owner: InboxOwner<'_>, done: Vec<InboxSeq>) {
+    /// The client has acknowledged these messages. The inbox removes them and pushes as many new ones.
+    pub fn commit(&mut self, now: Instant, owner: InboxOwner<'_>, done: Vec<InboxSeq>) {
         self.ask(now, owner.inbox.0, InboxRequest::Commit { owner: owner_ref(&owner), done });
     }
 
-    fn note_received(&mut self, now: Instant, req: ReqId, origin: Origin) {
+    /// All receivers have a QoS 2 publish of the inbox's client. The inbox keeps the packet identifier until
+    /// [`Self::release`], to recognise a duplicate [MQTT-4.3.3-2]. Only for inboxes that are `Attached::durable`.
+    /// Completes with [`Completion::InboxDone`], as do all QoS 2 steps except [`Self::inquire`].
+    pub fn note_received(&mut self, now: Instant, req: ReqId, origin: Origin) {
         self.ask(now, origin.inbox.0, InboxRequest::Step { req, step: ExchangeStep::Receive(origin) });
     }
 
-    fn forget(&mut self, now: Instant, req: ReqId, range: RangeIdx, origin: Origin, in_doubt: bool) {
+    /// `range` need not recognise the publish any longer, because [`Self::note_received`] is done or the publish has
+    /// failed. If `in_doubt`, a copy may still be in flight, and the range will refuse it.
+    pub fn forget(&mut self, now: Instant, req: ReqId, range: RangeIdx, origin: Origin, in_doubt: bool) {
         self.ask(now, range, InboxRequest::Step { req, step: ExchangeStep::Forget(origin, in_doubt) });
     }
 
-    fn inquire(&mut self, now: Instant, req: ReqId, range: RangeIdx, origin: Origin) {
+    /// Asks for which groups `range` has stored an earlier attempt of a publish. From then on it refuses earlier
+    /// attempts that are still in flight. Completes with [`Completion::Found`].
+    pub fn inquire(&mut self, now: Instant, req: ReqId, range: RangeIdx, origin: Origin) {
         self.ask(now, range, InboxRequest::Step { req, step: ExchangeStep::Inquire(origin) });
     }
 
-    fn note_given(&mut self, now: Instant, req: ReqId, origin: Origin, nonce: u64) {
+    /// The process with `nonce` is about to give a publish to a member of `origin`'s group that has no inbox. The
+    /// publisher's inbox keeps that fact until [`Self::note_received`] or [`Self::forget`]. If this is refused, the
+    /// member must not get the publish.
+    pub fn note_given(&mut self, now: Instant, req: ReqId, origin: Origin, nonce: u64) {
         self.ask(now, origin.inbox.0, InboxRequest::Step { req, step: ExchangeStep::Give(origin, nonce) });
     }
 
-    fn release(&mut self, now: Instant, req: ReqId, origin: Origin) {
+    /// PUBREL: the identifier is free again. PUBCOMP waits for the completion.
+    pub fn release(&mut self, now: Instant, req: ReqId, origin: Origin) {
         self.ask(now, origin.inbox.0, InboxRequest::Step { req, step: ExchangeStep::Release(origin) });
     }
 
-    fn hold(&mut self, now: Instant, req: ReqId, owner: InboxOwner<'_>, seq: InboxSeq) {
+    /// PUBREC: the client has this QoS 2 message, and must get PUBREL whatever happens. PUBREL waits for the
+    /// completion.
+    pub fn hold(&mut self, now: Instant, req: ReqId, owner: InboxOwner<'_>, seq: InboxSeq) {
         self.ask(now, owner.inbox.0, InboxRequest::Step { req, step: ExchangeStep::Hold(owner_ref(&owner), seq) });
     }
 
-    fn errand_state(&self, errand: StoredErrand) -> ErrandState {
+    /// Whether an errand is still to be published here.
+    pub fn errand_state(&self, errand: StoredErrand) -> ErrandState {
         self.inbox.table(&self.cx, errand.inbox.0).errand_state(errand)
     }
 
-    fn finish_errand(&mut self, now: Instant, req: ReqId, errand: StoredErrand) {
+    /// Deletes an errand that is published or given up. Completes with [`Completion::Inserted`] when that is durable.
+    pub fn finish_errand(&mut self, now: Instant, req: ReqId, errand: StoredErrand) {
         let Self { inbox, cx, dist, .. } = self;
         let to = ReplyTo { node: NodeIdx::HERE, shard: cx.layout.shard, announcement: 0, req };
         inbox.call(cx, dist, errand.inbox.0, |table, _, effects| {
@@ -221,22 +268,28 @@ impl Inbox for RangeServices {
         self.run_local(now);
     }
 
-    fn pause_errand(&mut self, errand: StoredErrand) {
+    /// Lets a planned change of leader go ahead without a handed-back message, which must not be on its way.
+    pub fn pause_errand(&mut self, errand: StoredErrand) {
         self.inbox.table_mut(&self.cx, errand.inbox.0).pause_errand(errand);
     }
 
-    fn hand_back(&mut self, now: Instant, req: ReqId, owner: InboxOwner<'_>, seqs: Vec<InboxSeq>) {
+    /// As [`Self::commit`], for messages that the client may not read. Those of shared groups go to other members.
+    pub fn hand_back(&mut self, now: Instant, req: ReqId, owner: InboxOwner<'_>, seqs: Vec<InboxSeq>) {
         if self.cx.links.has_previous_release() {
             return self.commit(now, owner, seqs);
         }
         self.ask(now, owner.inbox.0, InboxRequest::HandBack { req, owner: owner_ref(&owner), seqs });
     }
 
-    fn owns_inbox(&self, conn: Slot) -> bool {
+    /// Whether a connection here is known to own its durable inbox. Not while no leader confirms that: the client may
+    /// have moved to another node, and what is read from this connection may be old.
+    pub fn owns_inbox(&self, conn: Slot) -> bool {
         self.inbox.is_owner(conn)
     }
 
-    fn followed_by(&self, node: NodeIdx, shard: ShardId) -> u64 {
+    /// A shard of another node has acknowledged the leaderships that this node has announced up to this
+    /// `ClusterView::leads_version`. Its messages are not meant for later ones.
+    pub fn followed_by(&self, node: NodeIdx, shard: ShardId) -> u64 {
         self.leaderships.as_ref().map_or(0, |leaderships| leaderships.followed_by(Peer { node, shard }))
     }
 }

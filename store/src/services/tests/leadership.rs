@@ -8,7 +8,7 @@ use crate::services::wire::Remote;
 use crate::wal::WalConfig;
 use bifro_core::ids::{ClusterId, NodeId};
 use bifro_core::nodes::{Member, Node as Other, Nodes};
-use bifro_core::ports::{Dialect, Inbox, InboxOwner, Origin, PortError};
+use bifro_core::ports::{Dialect, InboxOwner, Origin, PortError};
 use bifro_core::roles::{Duties, Roles};
 use bifro_core::timing::{FANOUT_REPORT_INTERVAL, FANOUT_REPORT_LASTS, LINK_LEASE, ORIGINS_FENCED_FOR};
 use bifro_genesis::ClusterGenesis;

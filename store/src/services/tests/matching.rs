@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::services::dist::DistMessage;
-use bifro_core::ports::{Dist, GroupName, Matches, PortError, Receiver};
+use bifro_core::ports::{GroupName, Matches, PortError, Receiver};
 use bifro_mqtt::topic::filter_matches;
 use bifro_range::dist::RouteFilter;
 use bifro_range::limits::FILTER_RECEIVERS_CROWDED;

@@ -17,7 +17,7 @@ use bifro_core::client::{Client, ClientInfo, Transport, Version};
 use bifro_core::ids::{ConnRef, NodeIdx, PublisherKey, RangeIdx, ReqId, ShardId, Slot, TenantIdx};
 use bifro_core::message::{Message as Published, MessageView, QoS};
 use bifro_core::metrics::ShardMetrics;
-use bifro_core::ports::{AttachTerms, Completion, Out, RemoteSend, Services, SubOptions, Via};
+use bifro_core::ports::{AttachTerms, Completion, Out, RemoteSend, SubOptions, Via};
 use bifro_core::rng::Prng;
 use bifro_core::settings::{Quota, QuotaLimits, Resource, TenantSettings};
 use bifro_core::tenant::TenantCtx;

@@ -11,7 +11,7 @@ mod users;
 use super::*;
 use bifro_core::ids::NodeId;
 use bifro_core::nodes::{Away, Member, Node, Nodes};
-use bifro_core::ports::{Dialect, Dist, GroupName, Receiver, SessionDict};
+use bifro_core::ports::{Dialect, GroupName, Receiver};
 use bifro_core::roles::Duties;
 use bifro_core::timing::{LINK_LEASE, ROUTE_LEASE_OVER};
 use bifro_core::traffic::Traffic;

@@ -1,7 +1,7 @@
 //! Retained messages from several shards at once.
 
 use super::*;
-use bifro_core::ports::{PortError, Retain};
+use bifro_core::ports::PortError;
 
 fn set(sim: &mut Sim, shard: ShardId, topic: &str, payload: &str) {
     let req = sim.req();

@@ -2,7 +2,7 @@
 
 use super::*;
 use bifro_core::ids::InboxSeq;
-use bifro_core::ports::{Attached, DetachState, Dist, Inbox, InboxMessage, InboxOwner, InboxPlaces, Left, SessionDict};
+use bifro_core::ports::{Attached, DetachState, InboxMessage, InboxOwner, InboxPlaces, Left};
 use std::collections::BTreeSet;
 use std::num::NonZeroU16;
 

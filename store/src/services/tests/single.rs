@@ -1,7 +1,7 @@
 //! A node of one shard: everything is done within the call, nothing is sent.
 
 use super::*;
-use bifro_core::ports::{DetachState, Dist, GroupName, Inbox, InboxOwner, PortError, Receiver, Retain, SessionDict};
+use bifro_core::ports::{DetachState, GroupName, InboxOwner, PortError, Receiver};
 
 struct One {
     sim: Sim,

@@ -1,7 +1,6 @@
 //! One owner per client id, however many connections want it.
 
 use super::*;
-use bifro_core::ports::SessionDict;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {

@@ -7,7 +7,6 @@ use super::shard::Shard;
 use crate::queue::Moment;
 use bifro_core::admin::Reply;
 use bifro_core::ids::{RangeId, RangeIdx, RangeKind};
-use bifro_core::ports::Services;
 use bifro_core::ranges::RangeCommand;
 use bifro_core::timing::TRANSFER_HOLD_MAX;
 use bifro_net::broker::Command;

@@ -5,13 +5,11 @@ use super::messages::{ConnId, FILTERS, Mark, ToClient, ToServer};
 use super::mqtt::Mqtt;
 use bifro_core::ids::{ShardId, Slot};
 use bifro_core::metrics::ShardMetrics;
-use bifro_core::ports::Services;
 use bifro_core::time::{Calendar, Instant, earlier};
 use bifro_mqtt::session::Session;
 use bifro_mqtt::wire::Wire;
 use bifro_net::broker::{Broker, BrokerParts, BrokerSettings, Command, HEARTBEAT, RingOp, ShardMessage, Uplinks};
 use bifro_net::links::{Hello, LinkVersion};
-use bifro_store::services::{Message, RangeServices};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
@@ -19,7 +17,7 @@ use std::sync::Arc;
 #[derive(Debug, Default)]
 pub(crate) struct Inputs {
     pub(crate) clients: VecDeque<(ConnId, ToServer)>,
-    pub(crate) mesh: VecDeque<(ShardId, ShardMessage<Message>)>,
+    pub(crate) mesh: VecDeque<(ShardId, ShardMessage)>,
     pub(crate) commands: VecDeque<Command>,
     /// Sends that have completed.
     sent: Vec<(Slot, Wire)>,
@@ -29,7 +27,7 @@ pub(crate) struct Inputs {
 #[derive(Debug, Default)]
 pub(crate) struct Outputs {
     pub(crate) clients: Vec<(ConnId, ToClient)>,
-    pub(crate) mesh: Vec<(ShardId, ShardMessage<Message>)>,
+    pub(crate) mesh: Vec<(ShardId, ShardMessage)>,
     /// Publishes that may have failed, whether or not their client is notified.
     pub(crate) given_up: Vec<Mark>,
     /// The packets, frames and deliveries that the turn has handled.
@@ -54,7 +52,7 @@ struct Unanswered {
 }
 
 pub(crate) struct Shard {
-    pub(crate) broker: Broker<RangeServices>,
+    pub(crate) broker: Broker,
     pub(crate) uplinks: Uplinks<Endpoint>,
     pub(crate) metrics: Arc<ShardMetrics>,
     pub(crate) inputs: Inputs,
@@ -68,7 +66,7 @@ pub(crate) struct Shard {
 }
 
 impl Shard {
-    pub(crate) fn new(parts: BrokerParts<RangeServices>, me: Hello, version: LinkVersion, now: Instant) -> Self {
+    pub(crate) fn new(parts: BrokerParts, me: Hello, version: LinkVersion, now: Instant) -> Self {
         Self {
             metrics: parts.metrics.clone(),
             settings: parts.settings.clone(),

@@ -8,9 +8,7 @@ use crate::seat::Shared;
 use bifro_core::client::{Client, ClientInfo, Transport, Version};
 use bifro_core::ids::{ConnRef, NodeIdx, PublisherKey, ReqId, ShardId, Slot, TenantIdx};
 use bifro_core::message::{Message, MessageView, QoS};
-use bifro_core::ports::{
-    AttachTerms, Attached, Completion, DetachState, Dist, Inbox, InboxOwner, Matches, PortError, Retain, SubOptions,
-};
+use bifro_core::ports::{AttachTerms, Attached, Completion, DetachState, InboxOwner, Matches, PortError, SubOptions};
 use bifro_core::rng::Prng;
 use bifro_core::tenant::TenantCtx;
 use bifro_core::time::Instant;

@@ -4,7 +4,7 @@ use super::history::Numbered;
 use crate::seat::time;
 use bifro_core::client::Client;
 use bifro_core::ids::{ConnRef, RangeIdx, ReqId, ShardId, Slot, TenantIdx};
-use bifro_core::ports::{Completion, Inbox, InboxMessage, InboxOwner, Out, Services};
+use bifro_core::ports::{Completion, InboxMessage, InboxOwner, Out};
 use bifro_core::settings::{Quota, QuotaLimits, TenantSettings};
 use bifro_core::tenant::TenantCtx;
 use bifro_core::time::Instant;
@@ -76,7 +76,7 @@ impl Shards {
     }
 
     pub(super) fn are_recovered(&self) -> bool {
-        self.services.iter().all(Services::is_recovered)
+        self.services.iter().all(RangeServices::is_recovered)
     }
 
     /// Makes a request of one shard.

@@ -1,7 +1,6 @@
 //! Retained messages, the same on all nodes.
 
 use super::*;
-use bifro_core::ports::Retain;
 
 impl Cluster {
     pub(super) fn retain(&mut self, node: usize, shard: u16, topic: &str, payload: &str) -> ReqId {

@@ -5,7 +5,7 @@ use crate::services::inbox::{Caller, Envelope, InboxAnswer, InboxRequest, Leader
 use crate::services::leaderships::{LeadershipMessage, Leaderships};
 use crate::services::wire::Remote;
 use bifro_core::nodes::Member;
-use bifro_core::ports::{InHand, Inbox, InboxOwner, Origin, PortError};
+use bifro_core::ports::{InHand, InboxOwner, Origin, PortError};
 use bifro_core::roles::Duties;
 
 /// Node 1 hears that `leader` leads range 0.

@@ -3,7 +3,7 @@
 
 use super::replicas::set;
 use super::*;
-use bifro_core::ports::{Inbox, PortError};
+use bifro_core::ports::PortError;
 use bifro_core::roles::Roles;
 use bifro_core::traffic::{Rule, Service};
 

@@ -9,7 +9,6 @@ use super::super::publisher::Publisher;
 use super::super::shard::Shard;
 use crate::queue::Moment;
 use bifro_core::nodes::State;
-use bifro_core::ports::Services;
 use bifro_health::limits::PROBATION_MAX;
 use bifro_swim::Status;
 use std::collections::BTreeSet;
