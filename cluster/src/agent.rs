@@ -2,7 +2,7 @@
 
 mod health;
 
-use crate::calls::{CallError, CallHandler};
+use crate::calls::CallHandler;
 use crate::commands::{Commands, Done, Requester};
 use crate::entrance::LocalNode;
 use crate::error::{ClaimError, EXPELLED};
@@ -10,6 +10,7 @@ use crate::hello::Standing;
 use crate::identity::{Identity, Known};
 use crate::links::Links;
 use crate::probing::Arrival;
+use crate::releases::OldReleases;
 use crate::repeats::Repeats;
 use crate::seeds::look_up;
 use crate::shard_ports::ShardPorts;
@@ -128,15 +129,13 @@ impl Handle {
         answered.await.ok()
     }
 
-    /// Sends a request to the [`Settings::calls`] of another node, once.
-    ///
-    /// # Errors
-    /// There is no answer within the time.
-    pub async fn call(&self, to: Announcement, request: Vec<u8>, within: Duration) -> Result<Vec<u8>, CallError> {
+    /// Sends a request to the [`Settings::calls`] of another node, once. Without an answer in time, the request may
+    /// have arrived or not.
+    pub async fn call(&self, to: Announcement, request: Vec<u8>, within: Duration) -> Option<Vec<u8>> {
         let links = self.links.clone();
         // A new connection is driven by the runtime on which it is made.
         let called = self.runtime.spawn(async move { links.call(&to, &request, within).await });
-        called.await.unwrap_or(Err(CallError::Silent))
+        called.await.ok().flatten()
     }
 
     /// The load of each node that answers in time.
@@ -244,6 +243,7 @@ pub(crate) struct Agent {
     fatal: Arc<dyn Fn(&str) + Send + Sync>,
     /// Rate-limits warnings about duplicate identities and addresses, per node.
     repeats: Repeats<NodeId>,
+    old_releases: OldReleases,
 }
 
 impl Agent {
@@ -301,6 +301,7 @@ impl Agent {
             watcher: settings.watcher,
             fatal: settings.fatal,
             repeats: Repeats::default(),
+            old_releases: OldReleases::default(),
         };
         (agent, Inputs { messages, asked, persisted, answered, leave_requested }, handle, leave)
     }
@@ -372,7 +373,11 @@ impl Agent {
     fn handle_arrival(&mut self, arrival: Arrival) {
         let now = self.clock.now();
         match arrival {
-            Arrival::Membership(message) => self.swim.handle_message(message, now),
+            Arrival::Membership(message) => {
+                if let Some(message) = self.old_releases.filter(self.swim.me().id, message) {
+                    self.swim.handle_message(message, now);
+                }
+            }
             Arrival::Health(message) => self.monitor.handle_message(now, message),
             Arrival::Answer(echo) => self.monitor.handle_answer(now, echo.nonce, echo.shard, echo.sent_at),
         }

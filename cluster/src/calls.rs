@@ -3,7 +3,7 @@
 //! They have a connection of their own, so that a backup does not share a congestion window with the probes of the
 //! failure detector. The bytes mean nothing here.
 
-use crate::frame::{self, Kind, Version};
+use crate::frame::{self, Kind};
 use crate::hello::{Relation, Standing};
 use crate::links::Links;
 use bifro_core::ids::NodeId;
@@ -25,17 +25,6 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Takes a request and the sender for its answer. It runs on the underlay's thread, and must not block.
 pub type CallHandler = Box<dyn Fn(Vec<u8>, oneshot::Sender<Vec<u8>>) + Send + Sync>;
 
-/// Why a call has no answer.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum CallError {
-    /// The node runs a release without calls.
-    #[error("it runs an older release")]
-    Older,
-    /// The request may have arrived, or not.
-    #[error("it does not answer")]
-    Silent,
-}
-
 /// Both ends of the calls of a node.
 #[derive(Default)]
 pub(crate) struct Calls {
@@ -51,14 +40,14 @@ impl Calls {
     }
 
     /// Answers a request, unless it was meant for a node that had this address before.
-    pub(crate) async fn serve(&self, me: NodeId, version: Version, payload: &[u8], mut send: SendStream) {
+    pub(crate) async fn serve(&self, me: NodeId, payload: &[u8], mut send: SendStream) {
         let request = payload.strip_prefix(&me.0.to_le_bytes());
         let (Some(handler), Some(request)) = (self.handler.get(), request) else { return };
         let (answer, answered) = oneshot::channel();
         handler(request.to_vec(), answer);
         if let Ok(answer) = answered.await {
             // The caller may have given up.
-            let _ = send.write_all(&frame::wrap(version, Kind::CallAnswer, &answer)).await;
+            let _ = send.write_all(&frame::wrap(Kind::CallAnswer, &answer)).await;
         }
     }
 
@@ -69,22 +58,18 @@ impl Calls {
 
 impl Links {
     /// Sends a request to a node, once, and waits for the answer.
-    pub(crate) async fn call(&self, to: &Announcement, request: &[u8], within: Duration) -> Result<Vec<u8>, CallError> {
+    pub(crate) async fn call(&self, to: &Announcement, request: &[u8], within: Duration) -> Option<Vec<u8>> {
         let exchange = async {
-            let connection = self.connection_for_calls(to).await.ok_or(CallError::Silent)?;
-            let version = Version::of(&connection);
-            if version < Version::CALLS {
-                return Err(CallError::Older);
-            }
-            let frame = frame::wrap(version, Kind::Call, &[&to.id.0.to_le_bytes(), request].concat());
-            exchange(&connection, version, &frame).await.ok_or(CallError::Silent)
+            let connection = self.connection_for_calls(to).await?;
+            let frame = frame::wrap(Kind::Call, &[&to.id.0.to_le_bytes(), request].concat());
+            exchange(&connection, &frame).await
         };
         let answer = timeout(within, exchange).await;
         if answer.is_err() {
             // After a cut, QUIC's back-off could keep this connection silent for many seconds more.
             self.calls().connections().remove(&to.id);
         }
-        answer.unwrap_or(Err(CallError::Silent))
+        answer.ok().flatten()
     }
 
     async fn connection_for_calls(&self, to: &Announcement) -> Option<Connection> {
@@ -105,10 +90,10 @@ impl Links {
     }
 }
 
-async fn exchange(connection: &Connection, version: Version, frame: &[u8]) -> Option<Vec<u8>> {
+async fn exchange(connection: &Connection, frame: &[u8]) -> Option<Vec<u8>> {
     let (mut send, mut receive) = connection.open_bi().await.ok()?;
     send.write_all(frame).await.ok()?;
     send.finish().ok()?;
     let answer = receive.read_to_end(CALL_BYTES_MAX).await.ok()?;
-    frame::unwrap(version, Kind::CallAnswer, &answer).map(<[u8]>::to_vec)
+    frame::unwrap(Kind::CallAnswer, &answer).map(<[u8]>::to_vec)
 }

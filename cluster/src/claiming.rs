@@ -1,7 +1,7 @@
 //! Drives [`bifro_swim::Claim`]: before the node joins, queries peers about it, each over a separate connection.
 
 use crate::error::ClaimError;
-use crate::frame::{self, Kind, Version};
+use crate::frame::{self, Kind};
 use crate::hello::{Hello, Relation, Standing};
 use crate::links::{BULK_BYTES, Links};
 use bifro_core::ids::{ClusterId, NodeId};
@@ -114,17 +114,15 @@ async fn ask(links: &Links, address: SocketAddr, cluster: ClusterId, id: NodeId,
 }
 
 async fn exchange(connection: &quinn::Connection, id: NodeId, question: &Message) -> Option<Response> {
-    let version = Version::of(connection);
     let mut stream = connection.open_uni().await.ok()?;
-    stream.write_all(&frame::wrap(version, Kind::Membership, &wire::encode(question))).await.ok()?;
+    stream.write_all(&frame::wrap(Kind::Membership, &wire::encode(question))).await.ok()?;
     stream.finish().ok()?;
     loop {
         let frame = tokio::select! {
             datagram = connection.read_datagram() => datagram.ok()?.to_vec(),
             stream = connection.accept_uni() => stream.ok()?.read_to_end(BULK_BYTES).await.ok()?,
         };
-        let message =
-            frame::unwrap(version, Kind::Membership, &frame).and_then(|payload| wire::decode(payload).ok())?;
+        let message = frame::unwrap(Kind::Membership, &frame).and_then(|payload| wire::decode(payload).ok())?;
         if let Some(response) = read(message, id) {
             return Some(response);
         }

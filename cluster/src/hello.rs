@@ -15,8 +15,7 @@ pub(crate) enum Standing {
     Asks,
     /// A member of this cluster.
     Of(ClusterId),
-    /// A node without storage whose seeds have none either. Such a node of release 0.1 joins the first cluster it
-    /// meets.
+    /// A node without storage whose seeds have none either.
     Any,
 }
 
@@ -105,13 +104,13 @@ mod tests {
 
     #[test]
     fn a_greeting_is_as_recorded() {
-        use crate::frame::{Kind, Version, unwrap, wrap};
+        use crate::frame::{Kind, unwrap, wrap};
         let address = "[::1]:7946".parse().expect("an address");
-        let framed = |hello: Hello, proof: &[u8; PROOF_BYTES]| wrap(Version::FIRST, Kind::Hello, &hello.encode(proof));
+        let framed = |hello: Hello, proof: &[u8; PROOF_BYTES]| wrap(Kind::Hello, &hello.encode(proof));
         let greetings =
             [Standing::Asks, ONE, Standing::Any].map(|standing| framed(Hello { standing, address }, &[9; PROOF_BYTES]));
         crate::recorded::check("underlay", &greetings, |bytes| {
-            let (hello, proof) = Hello::decode(unwrap(Version::FIRST, Kind::Hello, bytes)?)?;
+            let (hello, proof) = Hello::decode(unwrap(Kind::Hello, bytes)?)?;
             Some((format!("{hello:?} {proof:?}"), framed(hello, proof.try_into().ok()?)))
         });
     }

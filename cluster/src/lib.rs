@@ -32,6 +32,7 @@ mod probing;
 #[cfg(test)]
 #[path = "../../tests/fixtures/recorded.rs"]
 mod recorded;
+mod releases;
 mod repeats;
 mod seeds;
 mod shard_ports;
@@ -39,7 +40,7 @@ mod view;
 
 pub use agent::{Handle, RangesDone, Settings, Underlay};
 pub use bifro_net::links::{Certificates, Secret};
-pub use calls::{CALL_BYTES_MAX, CallError, CallHandler};
+pub use calls::{CALL_BYTES_MAX, CallHandler};
 pub use entrance::{Entrance, Place};
 pub use error::{ClaimError, FoundingError, UnderlayError};
 pub use founding::{Founding, Keep};

@@ -7,7 +7,7 @@ pub(crate) use questions::Asked;
 
 use crate::calls::Calls;
 use crate::error::UnderlayError;
-use crate::frame::{self, Kind, Version};
+use crate::frame::{self, Kind};
 use crate::hello::{Hello, Relation, Standing};
 use crate::probing::{Arrival, SharedSocket};
 use crate::repeats::Repeats;
@@ -60,8 +60,8 @@ struct Outgoing {
 
 /// Why there is no connection to a node.
 pub(crate) enum NoLink {
-    /// One end rejects the other's certificate. Retrying does not help.
-    Certificate(String),
+    /// One end rejects the other's certificate or version. Retrying does not help.
+    Refused(String),
     /// The peer is not a member of this cluster, so any older connection to its address is stale.
     NoMember(&'static str),
     /// Anything else.
@@ -71,13 +71,13 @@ pub(crate) enum NoLink {
 impl NoLink {
     fn into_text(self) -> String {
         match self {
-            Self::Certificate(problem) | Self::Other(problem) => problem,
+            Self::Refused(problem) | Self::Other(problem) => problem,
             Self::NoMember(problem) => problem.to_owned(),
         }
     }
 
     fn lost(error: &ConnectionError) -> Self {
-        tls::refusal(error).map_or_else(|| Self::Other(error.to_string()), Self::Certificate)
+        tls::refusal(error).map_or_else(|| Self::Other(error.to_string()), Self::Refused)
     }
 }
 
@@ -147,7 +147,7 @@ impl Links {
         metrics: Arc<UnderlayMetrics>,
     ) -> Result<Self, UnderlayError> {
         let transport = Arc::new(transport());
-        let spoken: Vec<_> = Version::SPOKEN.iter().map(|version| version.alpn()).collect();
+        let spoken = [frame::PROTOCOL.to_vec()];
         let mut server = quinn::ServerConfig::with_crypto(Arc::new(tls::server(&spoken, certificates)?));
         server.transport_config(transport.clone());
         let mut client = quinn::ClientConfig::new(Arc::new(tls::client(&spoken, certificates)?));
@@ -254,7 +254,7 @@ impl Links {
 
     fn transmit(&self, connection: Connection, outgoing: Outgoing) {
         let metrics = self.0.metrics.clone();
-        let frame = Bytes::from(frame::wrap(Version::of(&connection), outgoing.kind, &outgoing.message));
+        let frame = Bytes::from(frame::wrap(outgoing.kind, &outgoing.message));
         metrics.messages_sent.add(1);
         metrics.sent_bytes.add(frame.len() as u64);
         if !outgoing.bulk {
@@ -285,9 +285,9 @@ impl Links {
             Err(problem) => {
                 self.0.metrics.connects_failed.add(1);
                 let is_replaced = matches!(problem, NoLink::NoMember(_));
-                let is_certificate = matches!(problem, NoLink::Certificate(_));
+                let is_refused = matches!(problem, NoLink::Refused(_));
                 let problem = problem.into_text();
-                let to_log = is_certificate.then(|| self.0.refusals.count((address.ip(), problem.clone()))).flatten();
+                let to_log = is_refused.then(|| self.0.refusals.count((address.ip(), problem.clone()))).flatten();
                 if let Some(times) = to_log {
                     tracing::warn!(%address, problem, times, "no connection to another node");
                 } else {
@@ -360,7 +360,7 @@ impl Links {
             Ok(hello) => Ok((connection, hello)),
             // The server verifies the client's certificate after the client has completed its handshake.
             Err(problem) => Err(match connection.close_reason().as_ref().and_then(tls::refusal) {
-                Some(refusal) => NoLink::Certificate(refusal),
+                Some(refusal) => NoLink::Refused(refusal),
                 None => NoLink::Other(problem),
             }),
         }
@@ -379,12 +379,12 @@ impl Links {
 
     fn hello(&self, connection: &Connection, end: End, hello: Hello) -> Option<Vec<u8>> {
         let proof = self.0.secret.proof(end, exporter(connection))?;
-        Some(frame::wrap(Version::of(connection), Kind::Hello, &hello.encode(&proof)))
+        Some(frame::wrap(Kind::Hello, &hello.encode(&proof)))
     }
 
     /// Decodes the peer's greeting, if its proof is valid.
     fn check(&self, connection: &Connection, end: End, hello: &[u8]) -> Option<Hello> {
-        let (hello, proof) = Hello::decode(frame::unwrap(Version::of(connection), Kind::Hello, hello)?)?;
+        let (hello, proof) = Hello::decode(frame::unwrap(Kind::Hello, hello)?)?;
         self.0.secret.verify(end, proof, exporter(connection)).then_some(hello)
     }
 
@@ -470,11 +470,10 @@ impl Links {
 
     /// Receives messages until the connection is closed.
     async fn receive(&self, address: SocketAddr, connection: Connection) {
-        let version = Version::of(&connection);
         loop {
             tokio::select! {
                 datagram = connection.read_datagram() => match datagram {
-                    Ok(frame) => self.take(version, &frame),
+                    Ok(frame) => self.take(&frame),
                     Err(_) => break,
                 },
                 stream = connection.accept_uni() => match stream {
@@ -482,7 +481,7 @@ impl Links {
                         let links = self.clone();
                         tokio::spawn(async move {
                             if let Ok(Ok(frame)) = timeout(BULK, stream.read_to_end(BULK_BYTES)).await {
-                                links.take(version, &frame);
+                                links.take(&frame);
                             }
                         });
                     }
@@ -503,10 +502,10 @@ impl Links {
         }
     }
 
-    fn take(&self, version: Version, frame: &[u8]) {
+    fn take(&self, frame: &[u8]) {
         let metrics = &self.0.metrics;
-        let membership = frame::unwrap(version, Kind::Membership, frame).and_then(|payload| wire::decode(payload).ok());
-        let health = frame::unwrap(version, Kind::Health, frame).and_then(bifro_health::Message::decode);
+        let membership = frame::unwrap(Kind::Membership, frame).and_then(|payload| wire::decode(payload).ok());
+        let health = frame::unwrap(Kind::Health, frame).and_then(bifro_health::Message::decode);
         let Some(message) = membership.map(Arrival::Membership).or(health.map(Arrival::Health)) else {
             metrics.messages_malformed.add(1);
             return;

@@ -39,3 +39,4 @@ pub mod text;
 pub mod time;
 pub mod timing;
 pub mod traffic;
+pub mod version;

@@ -23,6 +23,7 @@ use crate::message::{Message, QoS};
 use crate::plugin::Authorizer;
 use crate::round::Standing;
 use crate::tenant::TenantName;
+use crate::version::LinkVersion;
 use alloc::boxed::Box;
 use alloc::rc::Rc;
 use alloc::sync::Arc;
@@ -83,8 +84,8 @@ pub struct RemoteSend {
     pub tenant: Option<TenantIdx>,
     /// The encoded message.
     pub bytes: Vec<u8>,
-    /// It is dropped if the link speaks an older dialect.
-    pub needs: Dialect,
+    /// It is dropped if the link has an older version.
+    pub needs: LinkVersion,
     /// It is small, and a timer waits for it. It may overtake earlier messages of its link.
     pub is_urgent: bool,
 }
@@ -202,8 +203,8 @@ pub enum Completion {
     LeaderLost {
         /// The node. It may be this one.
         node: NodeIdx,
-        /// None if it is not known which messages are for the range. Then all are concerned.
-        range: Option<RangeIdx>,
+        /// The range.
+        range: RangeIdx,
     },
     /// A range is [in transfer](ClusterView::transfers). The driver calls `range_settled` when none of its
     /// messages is on the way there any more.
@@ -338,21 +339,4 @@ pub struct Policy {
     pub authorizer: Arc<dyn Authorizer>,
     /// Whether a queue of the tenant with this name takes presence events.
     pub wants_presence: Box<dyn Fn(&str) -> bool>,
-}
-
-/// Which messages of the services a link may carry. Each dialect includes those before it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Dialect {
-    /// What every node understands. A link that is relayed as in 0.3 has no more, whatever its ends could do.
-    First,
-    /// Client ids name their users.
-    Users,
-    /// Retained messages are compared by digests.
-    Digests,
-    /// Shards report that they store broadcasts, or are still reading their sessions.
-    Load,
-    /// A session passes lookups of retained messages and a delayed will to its next connection.
-    Order,
-    /// Senders hold their messages during a planned change of leader.
-    Transfers,
 }

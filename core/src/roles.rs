@@ -23,8 +23,8 @@ impl Roles {
     /// All roles.
     pub const ALL: Self = Self(0b1_1111);
 
-    /// No role, but a mark that earlier releases do not set, and pass on unread: see [`Duties::has_range_routes`].
-    const RANGE_ROUTES: Self = Self(1 << 7);
+    /// No role, but a mark that releases set since 0.3. Nodes pass unknown marks on unread.
+    const SINCE_0_3: Self = Self(1 << 7);
 
     /// A mark of the same kind: the node has no disk, so its id ends with its process.
     pub const VOLATILE: Self = Self(1 << 6);
@@ -89,13 +89,12 @@ impl Default for Duties {
 impl Duties {
     /// The duties of a node of this release.
     pub const fn new(roles: Roles, is_draining: bool) -> Self {
-        Self { roles: roles.with(Roles::RANGE_ROUTES).with(Roles::HEALTH_MONITOR), is_draining }
+        Self { roles: roles.with(Roles::SINCE_0_3).with(Roles::HEALTH_MONITOR), is_draining }
     }
 
-    /// Whether the node keeps the routes of persistent sessions by their range. The version of a link cannot tell,
-    /// because a link that is relayed as in 0.3 always has the oldest.
-    pub const fn has_range_routes(self) -> bool {
-        self.roles.has(Roles::RANGE_ROUTES)
+    /// Whether the node's release can be in one cluster with this one.
+    pub const fn is_supported(self) -> bool {
+        self.roles.has(Roles::SINCE_0_3)
     }
 
     /// Whether the node answers probes of its shards, and follows the verdicts on sick nodes.
@@ -126,7 +125,7 @@ mod tests {
     #[test]
     fn the_mark_of_this_release_is_no_role() {
         let (earlier, this) = (Duties { roles: Roles::ALL, is_draining: false }, Duties::default());
-        assert!(this.has_range_routes() && !earlier.has_range_routes());
+        assert!(this.is_supported() && !earlier.is_supported());
         assert!(this.roles.names().eq(earlier.roles.names()));
     }
 

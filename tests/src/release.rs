@@ -57,10 +57,12 @@ pub fn released() -> Option<PathBuf> {
     Release::PREVIOUS.broker()
 }
 
-/// The previous release's [broker](Release::broker), and then those of the older releases that are at hand.
-pub fn earlier_releases() -> impl Iterator<Item = PathBuf> {
-    let older = || [Release::V0_2, Release::V0_1].into_iter().filter_map(Release::find).map(unpack);
-    released().into_iter().flat_map(move |previous| std::iter::once(previous).chain(older()))
+/// The [broker](Release::broker) of 0.2, and that of 0.1 if it is at hand.
+pub fn releases_before_0_3() -> impl Iterator<Item = PathBuf> {
+    Release::V0_2
+        .broker()
+        .into_iter()
+        .flat_map(|second| std::iter::once(second).chain(Release::V0_1.find().map(unpack)))
 }
 
 fn unpack(path: PathBuf) -> PathBuf {

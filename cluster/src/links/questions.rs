@@ -2,7 +2,7 @@
 
 use super::Links;
 use crate::calls::{CALL_BYTES_MAX, CALLS_MAX};
-use crate::frame::{self, Kind, Version};
+use crate::frame::{self, Kind};
 use crate::hello::Standing;
 use bifro_genesis::{Answer, Question, Reply};
 use quinn::{Connection, RecvStream, SendStream, VarInt};
@@ -42,8 +42,7 @@ impl Links {
                 return Err("no answer".to_owned());
             }
         };
-        let version = Version::of(&connection);
-        let frame = frame::wrap(version, Kind::Question, &bifro_genesis::wire::encode_question(question));
+        let frame = frame::wrap(Kind::Question, &bifro_genesis::wire::encode_question(question));
         let exchange = timeout(QUESTION, async {
             let (mut send, mut receive) = connection.open_bi().await.map_err(|error| error.to_string())?;
             send.write_all(&frame).await.map_err(|error| error.to_string())?;
@@ -53,7 +52,7 @@ impl Links {
         let reply = exchange.await.unwrap_or_else(|_| Err("no answer".to_owned()));
         connection.close(VarInt::from_u32(0), b"answered");
         let payload = reply?;
-        let payload = frame::unwrap(version, Kind::Reply, &payload)
+        let payload = frame::unwrap(Kind::Reply, &payload)
             .ok_or("its answer cannot be read: check that the versions of the nodes are compatible")?;
         bifro_genesis::wire::decode_reply(payload).map_err(|error| error.to_string())
     }
@@ -69,20 +68,20 @@ impl Links {
     pub(super) async fn answer(&self, connection: Connection) {
         connection.set_max_concurrent_bi_streams(VarInt::from_u32(CALLS_MAX));
         while let Ok((send, receive)) = connection.accept_bi().await {
-            tokio::spawn(self.clone().answer_one(Version::of(&connection), send, receive));
+            tokio::spawn(self.clone().answer_one(send, receive));
         }
     }
 
-    async fn answer_one(self, version: Version, mut send: SendStream, mut receive: RecvStream) {
+    async fn answer_one(self, mut send: SendStream, mut receive: RecvStream) {
         let mut header = [0; frame::HEADER_BYTES];
         let Ok(()) = receive.read_exact(&mut header).await else { return };
         let bytes_max = if frame::is_of(Kind::Call, &header) { CALL_BYTES_MAX } else { QUESTION_BYTES };
         let Ok(payload) = receive.read_to_end(bytes_max).await else { return };
         let frame = [header.as_slice(), &payload].concat();
-        if let Some(call) = frame::unwrap(version, Kind::Call, &frame) {
-            return self.0.calls.serve(self.0.me, version, call, send).await;
+        if let Some(call) = frame::unwrap(Kind::Call, &frame) {
+            return self.0.calls.serve(self.0.me, call, send).await;
         }
-        let question = frame::unwrap(version, Kind::Question, &frame);
+        let question = frame::unwrap(Kind::Question, &frame);
         let Some(question) = question.and_then(|payload| bifro_genesis::wire::decode_question(payload).ok()) else {
             return self.0.metrics.messages_malformed.add(1);
         };
@@ -90,6 +89,6 @@ impl Links {
         let _ = self.0.ports.questions.send(Asked { question, answer }).await;
         let reply = answered.await.unwrap_or(Reply { from: self.0.me, answer: Answer::NoVote });
         // The asker may have given up.
-        let _ = send.write_all(&frame::wrap(version, Kind::Reply, &bifro_genesis::wire::encode_reply(&reply))).await;
+        let _ = send.write_all(&frame::wrap(Kind::Reply, &bifro_genesis::wire::encode_reply(&reply))).await;
     }
 }

@@ -94,13 +94,6 @@ impl Call for Compare {
     }
 }
 
-/// The live nodes of a release that knows neither users nor suspensions nor plans.
-pub(super) async fn older_nodes(api: &Arc<Api>) -> Vec<Unanswered> {
-    let mut unanswered = api.call_all(Digest {}).await.unanswered;
-    unanswered.retain(|node| node.older_release);
-    unanswered
-}
-
 /// Runs a change of a tenant's users on one node, the *writer*. All nodes choose the same, so that two changes cannot
 /// undo each other. A node that is not ready answers `None`, and the next one takes over.
 pub(super) async fn at_writer<T, C: Call<Answer = Option<T>>>(
@@ -120,10 +113,8 @@ pub(super) async fn at_writer<T, C: Call<Answer = Option<T>>>(
             }
         };
         tokio::select! {
-            answer = api.call(&member, call.clone()) => match answer {
-                Ok(Some(answer)) => return Ok(answer),
-                Err(problem) if !problem.older_release => return Err(problem),
-                _ => {}
+            answer = api.call(&member, call.clone()) => if let Some(answer) = answer? {
+                return Ok(answer);
             },
             () = gone => {}
         }
@@ -237,7 +228,7 @@ pub(super) async fn write(api: &Arc<Api>, entries: Vec<Entry>) -> Result<Vec<Una
 
 /// As [`fetch`]. Returns false if the node has not answered.
 async fn compare(api: &Arc<Api>, member: &Member) -> bool {
-    fetch(api, member).await.err().is_none_or(|problem| problem.older_release)
+    fetch(api, member).await.is_ok()
 }
 
 /// Fetches what another node has.

@@ -7,7 +7,7 @@ use super::{
     routes, streams, sys, usage, walk,
 };
 use bifro_api_types::{Problem, Unanswered};
-use bifro_cluster::{CALL_BYTES_MAX, CallError, CallHandler};
+use bifro_cluster::{CALL_BYTES_MAX, CallHandler};
 use bifro_core::ids::NodeId;
 use bifro_core::roles::Roles;
 use bifro_swim::{Announcement, Status};
@@ -161,9 +161,8 @@ impl Peers {
         let handle = self.local.state.cluster.handle().expect("only a member of a cluster knows other nodes");
         let request = within_limit([name.as_bytes(), b"\n", call.get().as_bytes()].concat())?;
         match handle.call(to.clone(), request, within).await {
-            Ok(answer) => serde_json::from_slice(&answer).unwrap_or_else(|error| Err(unreadable(&error))),
-            Err(CallError::Older) => Err(older(to.id)),
-            Err(CallError::Silent) => {
+            Some(answer) => serde_json::from_slice(&answer).unwrap_or_else(|error| Err(unreadable(&error))),
+            None => {
                 self.local.metrics.calls_unanswered.add(1);
                 Err(Problem::unavailable(format!("{} does not answer", to.id)))
             }

@@ -188,7 +188,7 @@ async fn erase_sessions(erasure: &Erasure<'_>) -> Result<usize, Problem> {
     let (layout, mut erased) = (walk::read_layout_from(api, 0).await, 0);
     let ranges = layout.parts.iter().filter(|(part, _)| matches!(part, Part::Range { .. }));
     let pending: Option<Vec<_>> = ranges.map(|(&part, member)| Some((part, member.as_ref()?, 0))).collect();
-    let mut pending = pending.ok_or_else(|| layout.why_unled())?;
+    let mut pending = pending.ok_or_else(walk::no_leader)?;
     while !pending.is_empty() {
         if !erasure.goes_on().await? {
             return Ok(0);

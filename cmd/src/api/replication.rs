@@ -178,8 +178,7 @@ async fn compare_with_all(api: Arc<Api>) {
 }
 
 pub(super) async fn compare(api: &Arc<Api>, member: &Member) {
-    // Release 0.1 has no records.
-    if fetch(api, member).await.err().is_none_or(|problem| problem.older_release) {
+    if fetch(api, member).await.is_ok() {
         api.freshness.has_compared.store(true, Relaxed);
     }
 }

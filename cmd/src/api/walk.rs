@@ -123,16 +123,6 @@ pub(super) struct Layout {
     pub(super) unanswered: Vec<Unanswered>,
 }
 
-impl Layout {
-    /// Why no node has answered for some ranges.
-    pub(super) fn why_unled(&self) -> Problem {
-        match self.unanswered.iter().find(|node| node.older_release) {
-            Some(older) => Problem::conflict(format!("{}, and leads persistent sessions: upgrade it", older.reason)),
-            None => no_leader(),
-        }
-    }
-}
-
 /// Which parts a list has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Over {
@@ -201,7 +191,7 @@ pub(super) async fn page<T: Item, C: Call<Answer = Found<T>>>(
         let step = PageRequest { part, from: position.1, limit: limit - items.len() };
         let found = match member {
             Some(member) => api.call(member, call(step)).await.map_err(|why| Unanswered::new(Some(member.id), why)),
-            None => Err(Unanswered::new(None, layout.why_unled())),
+            None => Err(Unanswered::new(None, no_leader())),
         };
         match found {
             Ok(Found { items: mut found, next }) => {

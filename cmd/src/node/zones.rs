@@ -30,10 +30,6 @@ impl Zones {
         let others = view.members.iter().filter(|member| member.status != Status::Removed);
         let hosts = others.filter(|member| member.announcement.duties.roles.has(Roles::INBOX));
         let (evicted, others): (Vec<&Member>, Vec<&Member>) = hosts.partition(|member| member.evicted);
-        // Leaders of an earlier release would undo every move.
-        if others.iter().any(|member| !member.announcement.duties.has_range_routes()) {
-            return Spread::default();
-        }
         let me = Some(&view.me).filter(|me| me.duties.roles.has(Roles::INBOX));
         let members = || others.iter().map(|member| &member.announcement).chain(me);
         let place = |node: &Announcement| places.get(&node.id);
@@ -130,11 +126,9 @@ mod tests {
     }
 
     #[test]
-    fn the_highest_number_of_replicas_counts_once_no_node_is_of_an_earlier_release() {
-        let (mut view, mut places) = cluster(3, 3);
+    fn the_highest_number_of_replicas_counts() {
+        let (view, mut places) = cluster(3, 3);
         places.insert(NodeId(1), "replicas=5".parse().expect("a place"));
         assert_eq!(Zones::new(GRACE).spread(Instant::now(), &view, &places).replicas, 5);
-        view.members[1].announcement.duties = Duties { roles: Roles::ALL, is_draining: false };
-        assert_eq!(Zones::new(GRACE).spread(Instant::now(), &view, &places), Spread::default());
     }
 }

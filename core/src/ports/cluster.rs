@@ -12,9 +12,7 @@ pub struct ClusterView<'a> {
     pub are_ranges_led: bool,
     /// This node has the routes of all ranges. If not, a match may lack persistent sessions.
     pub are_ranges_known: bool,
-    /// A member has an earlier release. Sessions that it leads are known only as receivers on that node.
-    pub has_earlier_release: bool,
-    /// A member has release 0.3 or an earlier one. It numbers no errands, and lets no CONNECT wait for a will.
+    /// A member has release 0.3. It numbers no errands, and lets no CONNECT wait for a will.
     pub has_previous_release: bool,
     /// One for each range. Empty without replication.
     pub leads: &'a [Lead],

@@ -136,7 +136,7 @@ impl Broker {
         self.clocks.others.retain(|node, _| nodes.contains(node));
         self.report_difference();
         for node in nodes {
-            if self.remotes.link_version(Via::To(node)) >= LinkVersion::CLOCKS
+            if self.remotes.link_version(Via::To(node)) >= LinkVersion::QUEUES
                 && let Some(batch) = self.remotes.batch(Via::To(node))
             {
                 frames::put_ask_date(self.now, batch);

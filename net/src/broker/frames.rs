@@ -33,18 +33,13 @@ const FORGET: u8 = 10;
 const DELIVER_SHARED_ONCE: u8 = 11;
 const INQUIRE: u8 = 12;
 const FOUND: u8 = 13;
-/// This and later kinds need [`LinkVersion::CLOCKS`](crate::links::LinkVersion::CLOCKS).
 const ASK_DATE: u8 = 14;
 const DATE: u8 = 15;
-/// Since [`LinkVersion::PACE`](crate::links::LinkVersion::PACE).
 const PACED: u8 = 16;
 const OFFER: u8 = 17;
-/// Since [`LinkVersion::DIGESTS`](crate::links::LinkVersion::DIGESTS).
 const PROGRESS: u8 = 18;
-/// Since [`LinkVersion::LOAD`](crate::links::LinkVersion::LOAD).
 const DELIVER_TO_RANGES: u8 = 19;
 const MISSED: u8 = 20;
-/// Since [`LinkVersion::ORDER`](crate::links::LinkVersion::ORDER).
 const BARRIER: u8 = 21;
 /// Since [`LinkVersion::RELAYS`](crate::links::LinkVersion::RELAYS).
 const GAP: u8 = 22;
@@ -56,7 +51,7 @@ const SERVICE_PART_BYTES: usize = if cfg!(test) { 4 } else { 1 << 20 };
 /// Message flag: the sender does not have the receiver's routes.
 const UNSYNCED: u8 = 1 << 3;
 const RETAIN: u8 = 1 << 2;
-/// The head ends with the sender. Since [`LinkVersion::QUEUES`](crate::links::LinkVersion::QUEUES).
+/// The head ends with the sender.
 const SENDER: u8 = 1 << 4;
 /// No expiry.
 const NEVER: u64 = u64::MAX;
@@ -268,7 +263,7 @@ fn forward_bytes(forward: &Forward<'_>) -> usize {
 /// The standings that an offer can name, indexed by their code.
 const STANDINGS: [Standing; 4] = [Standing::Ready, Standing::Busy, Standing::Away, Standing::Full];
 
-/// Appends a [`Frame::Offer`]. Needs [`LinkVersion::PACE`](crate::links::LinkVersion::PACE).
+/// Appends a [`Frame::Offer`].
 pub(super) fn put_offer(forward: &Forward<'_>, worst: Standing, now: Instant, batch: &mut Blocks) {
     let kind = if forward.origin.is_some() { DELIVER_SHARED_ONCE } else { DELIVER_SHARED };
     // `Silent` has no code, so that older nodes understand every offer. The next code admits it, and the other node
@@ -363,7 +358,7 @@ pub(super) fn put_inquire(publish: u64, inquiry: &Inquiry, batch: &mut Blocks) {
     });
 }
 
-/// Appends a [`Frame::Barrier`]. Needs [`LinkVersion::ORDER`](crate::links::LinkVersion::ORDER).
+/// Appends a [`Frame::Barrier`].
 pub(super) fn put_barrier(publish: u64, publisher: PublisherKey, batch: &mut Blocks) {
     frame(BARRIER, 2 * size_of::<u64>(), batch, |block| {
         block.put_u64_le(publish);
@@ -387,7 +382,7 @@ pub(super) fn put_refused(publish: u64, refusal: ForwardError, batch: &mut Block
     });
 }
 
-/// Appends a [`Frame::Paced`]. Needs [`LinkVersion::PACE`](crate::links::LinkVersion::PACE).
+/// Appends a [`Frame::Paced`].
 pub(super) fn put_paced(publish: u64, is_behind: bool, batch: &mut Blocks) {
     frame(PACED, size_of::<u64>() + 1, batch, |block| {
         block.put_u64_le(publish);
@@ -395,7 +390,7 @@ pub(super) fn put_paced(publish: u64, is_behind: bool, batch: &mut Blocks) {
     });
 }
 
-/// Appends a [`Frame::Progress`]. Needs [`LinkVersion::DIGESTS`](crate::links::LinkVersion::DIGESTS).
+/// Appends a [`Frame::Progress`].
 pub(super) fn put_progress(publish: u64, batch: &mut Blocks) {
     frame(PROGRESS, size_of::<u64>(), batch, |block| block.put_u64_le(publish));
 }
@@ -408,7 +403,7 @@ pub(super) fn put_missed(publish: u64, range: RangeIdx, batch: &mut Blocks) {
     });
 }
 
-/// Appends a [`Frame::AskDate`]. Needs [`LinkVersion::CLOCKS`](crate::links::LinkVersion::CLOCKS).
+/// Appends a [`Frame::AskDate`].
 pub(super) fn put_ask_date(asked_at: Instant, batch: &mut Blocks) {
     frame(ASK_DATE, size_of::<u64>(), batch, |block| block.put_u64_le(asked_at.as_micros()));
 }

@@ -230,7 +230,6 @@ mod tests {
             is_replicated: true,
             are_ranges_led: false,
             are_ranges_known: false,
-            has_earlier_release: false,
             has_previous_release: false,
             leads: &[],
             leads_version: 0,

@@ -62,7 +62,7 @@ impl Broker {
             Via::From(..) => self.route(Event::LinkDown(via)),
         }
         self.metrics.links.add(1);
-        self.services.ask().link_up(self.now, via, version.dialect());
+        self.services.ask().link_up(self.now, via, version);
         self.run_effects();
     }
 

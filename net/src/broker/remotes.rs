@@ -57,7 +57,7 @@ impl Link {
                 return frames::put_for_ranges(&frame, &[], now, &mut self.batch);
             }
             Target::Ranges(ranges)
-                if self.version >= Some(origin.map_or(LinkVersion::LOAD, |_| LinkVersion::RELAYS)) =>
+                if self.version >= Some(origin.map_or(LinkVersion::QUEUES, |_| LinkVersion::RELAYS)) =>
             {
                 return frames::put_for_ranges(&frame, ranges, now, &mut self.batch);
             }
@@ -65,7 +65,7 @@ impl Link {
             Target::Member { filter, name, ordered, worst } => {
                 frame.group = Some((filter, name, ordered));
                 // A node can decline only if it replies and its version supports offers.
-                if number != 0 && self.version >= Some(LinkVersion::PACE) {
+                if number != 0 && self.version >= Some(LinkVersion::QUEUES) {
                     return frames::put_offer(&frame, worst, now, &mut self.batch);
                 }
             }
@@ -181,11 +181,11 @@ impl Remotes {
     /// Sends a message of the services. It is dropped if the link is down, or too old for it.
     pub(super) fn send_service(&mut self, send: &RemoteSend, tenants: &TenantTable) {
         let version = self.link_version(send.via);
-        if version.dialect() < send.needs {
+        if version < send.needs {
             return;
         }
         let tenant = send.tenant.map_or("", |tenant| &tenants.ctx(tenant).name);
-        if send.is_urgent && version.has(Lane::Urgent) {
+        if send.is_urgent && version > LinkVersion::ENVELOPES {
             if let Some(link) = self.activate(send.via) {
                 frames::put_whole_service(tenant, &send.bytes, &mut link.urgent);
             }
@@ -221,7 +221,7 @@ impl Remotes {
 
     /// The version of a link. Newer frames and fields must not be sent over it.
     pub(super) fn link_version(&self, via: Via) -> LinkVersion {
-        self.links.get(&via).and_then(|link| link.version).unwrap_or(LinkVersion::FIRST)
+        self.links.get(&via).and_then(|link| link.version).unwrap_or(LinkVersion::ENVELOPES)
     }
 
     /// Number of links that run on an older version.

@@ -95,7 +95,7 @@ impl Links {
     /// 2^62 ms.
     pub fn bind(config: LinksConfig) -> io::Result<Self> {
         let transport = Arc::new(transport(&config)?);
-        let protocols: Vec<_> = config.versions.iter().map(|version| version.alpn()).collect();
+        let protocols: Vec<_> = config.versions.iter().copied().map(super::version::alpn).collect();
         let mut server = ServerConfig::with_crypto(Arc::new(tls::server(&protocols, config.certificates.as_ref())?));
         server.transport_config(transport.clone()).migration(false);
         let mut client = ClientConfig::new(Arc::new(tls::client(&protocols, config.certificates.as_ref())?));

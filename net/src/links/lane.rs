@@ -19,8 +19,7 @@ pub enum Lane {
     Control,
     /// Uses what Control leaves: traffic that is relayed for, to or by a node of 0.3.
     Bulk,
-    /// Goes first, and is never held: small messages that a timer waits for. Needs
-    /// [`LinkVersion::LOAD`](super::LinkVersion::LOAD).
+    /// Goes first, and is never held: small messages that a timer waits for.
     Urgent,
 }
 

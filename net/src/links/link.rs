@@ -18,7 +18,7 @@ use super::lane::{Blocks, Incoming, Lane};
 use super::limits::{LINK_WINDOW_BYTES, OVERDUE};
 use super::relay::Place;
 use super::secret::End;
-use super::{LinkCounters, LinkEvent, LinkId, LinkVersion, LinksConfig, tls};
+use super::{LinkCounters, LinkEvent, LinkId, LinkVersion, LinksConfig, tls, version};
 use bifro_core::ids::ClusterId;
 use bytes::Bytes;
 use quinn_proto::{
@@ -298,10 +298,10 @@ impl Link {
 
     /// Opens the streams and queues the greeting.
     fn greet(&mut self, context: &mut Context<'_>) {
-        let Some(version) = LinkVersion::of(&self.connection, context.config.versions) else {
+        if version::negotiated(&self.connection, context.config.versions).is_none() {
             return self.fail(context, &CloseCause::Foreign);
-        };
-        for lane in Lane::ALL.into_iter().filter(|lane| version.has(*lane)) {
+        }
+        for lane in Lane::ALL {
             let opened = self.connection.streams().open(Dir::Uni);
             if opened != Some(stream(self.connection.side(), lane)) {
                 return self.fail(context, &CloseCause::Foreign);
@@ -362,7 +362,7 @@ impl Link {
         {
             return Err(CloseCause::OtherCluster { ours, theirs });
         }
-        let version = LinkVersion::of(&self.connection, context.config.versions).ok_or(CloseCause::Foreign)?;
+        let version = version::negotiated(&self.connection, context.config.versions).ok_or(CloseCause::Foreign)?;
         if self.end == End::Acceptor {
             self.greet(context);
             if self.stage == Stage::Down {

@@ -48,6 +48,7 @@ mod version;
 #[cfg(test)]
 mod tests;
 
+pub use bifro_core::version::LinkVersion;
 pub use certificates::{CertificateFault, Certificates, ClusterPem};
 pub use echo::Echo;
 pub use endpoint::Links;
@@ -56,7 +57,6 @@ pub use lane::{Blocks, Lane, PREFIX_BYTES, next_message};
 pub use limits::LinkLimits;
 pub use secret::{End, PROOF_BYTES, Secret};
 pub use transport::Transport;
-pub use version::LinkVersion;
 
 use crate::clock::Clock;
 use bytes::Bytes;

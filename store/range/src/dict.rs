@@ -12,7 +12,7 @@
 //!
 //! The first user of a client id is keyed by that id. Any other user is keyed by [`ClientInfo::id_of_user`], which the
 //! rest of this module treats as a separate client id. This does not apply to tenants whose users share client ids.
-//! Nodes of the previous release do not send the user, so their connections match any user.
+//! Over a relayed path, a node of 0.3 may not send the user. Such a connection matches any user.
 //!
 //! Invariants: an id has at most one owner; waiters are served in arrival order; an owner with waiters has been kicked
 //! and has a deadline.

@@ -8,10 +8,11 @@
 
 use bifro_core::ids::{NodeId, NodeIdx, ShardId};
 use bifro_core::nodes::Nodes;
-use bifro_core::ports::{Dialect, Via};
+use bifro_core::ports::Via;
 use bifro_core::roles::Roles;
 use bifro_core::time::Instant;
 use bifro_core::timing::LINK_LEASE;
+use bifro_core::version::LinkVersion;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -50,9 +51,8 @@ pub(crate) struct Links {
     last_generation: u32,
     /// For each synced peer, the shard here where its link arrives. All shards agree on it, a few messages later.
     arrivals: BTreeMap<Peer, ShardId>,
-    /// The newest dialect that each node is known to understand.
-    dialects: BTreeMap<NodeIdx, Dialect>,
-    has_earlier_release: bool,
+    /// The newest version that each node is known to understand.
+    versions: BTreeMap<NodeIdx, LinkVersion>,
     has_previous_release: bool,
 }
 
@@ -68,8 +68,7 @@ impl Links {
             generations: BTreeMap::new(),
             last_generation: 0,
             arrivals: BTreeMap::new(),
-            dialects: BTreeMap::new(),
-            has_earlier_release: false,
+            versions: BTreeMap::new(),
             has_previous_release: false,
         }
     }
@@ -103,12 +102,7 @@ impl Links {
         !self.is_clustered || self.nodes.members.iter().any(|member| member.duties.roles.has(role))
     }
 
-    /// Whether a member, alive or not, knows only routes that belong to nodes.
-    pub(crate) const fn has_earlier_release(&self) -> bool {
-        self.has_earlier_release
-    }
-
-    /// Whether a member, alive or not, has release 0.3 or an earlier one.
+    /// Whether a member, alive or not, has release 0.3.
     pub(crate) const fn has_previous_release(&self) -> bool {
         self.has_previous_release
     }
@@ -116,9 +110,7 @@ impl Links {
     /// Replaces the nodes and returns the new ones. Call [`Self::remove_node`] for each that has gone.
     pub(crate) fn set_nodes(&mut self, now: Instant, nodes: &Arc<Nodes>) -> NodeList {
         self.nodes = nodes.clone();
-        self.has_earlier_release = nodes.members.iter().any(|member| !member.duties.has_range_routes());
-        self.has_previous_release =
-            self.has_earlier_release || nodes.members.iter().any(|member| !member.duties.has_health_monitor());
+        self.has_previous_release = nodes.members.iter().any(|member| !member.duties.has_health_monitor());
         let all = nodes.others.iter().map(|node| node.idx);
         let new: NodeList = all.filter(|node| !self.outgoing.contains_key(node)).collect();
         self.outgoing.extend(new.iter().map(|&node| (node, false)));
@@ -131,7 +123,7 @@ impl Links {
         self.outgoing.remove(&node);
         self.met_at.remove(&node);
         self.lapses.remove(&node);
-        self.dialects.remove(&node);
+        self.versions.remove(&node);
         self.arrivals.retain(|peer, _| peer.node != node);
     }
 
@@ -139,18 +131,15 @@ impl Links {
         self.met_at.get(&node).copied()
     }
 
-    /// The newest dialect that a link with a node has had. The node understands it over a relayed link, too.
-    pub(crate) fn dialect(&self, node: NodeIdx) -> Dialect {
-        self.dialects.get(&node).copied().unwrap_or(Dialect::First)
+    /// The newest version that a link with a node has had. The node understands it over a relayed link, too.
+    pub(crate) fn version(&self, node: NodeIdx) -> LinkVersion {
+        self.versions.get(&node).copied().unwrap_or(LinkVersion::QUEUES)
     }
 
-    /// Whether a node tells users apart.
-    pub(crate) fn is_current(&self, node: NodeIdx) -> bool {
-        self.dialect(node) >= Dialect::Users
-    }
-
-    pub(crate) fn set_dialect(&mut self, node: NodeIdx, dialect: Dialect) {
-        self.dialects.insert(node, dialect);
+    pub(crate) fn set_version(&mut self, node: NodeIdx, version: LinkVersion) {
+        if version > LinkVersion::ENVELOPES {
+            self.versions.insert(node, version);
+        }
     }
 
     pub(crate) fn is_up(&self, node: NodeIdx) -> bool {

@@ -1,5 +1,5 @@
 //! A rolling upgrade from the previous release and a rollback, while clients publish and receive with QoS 1 and 2 on
-//! all nodes.
+//! all nodes. Nodes of older releases are refused, but their data opens.
 
 use super::replication::resume;
 use super::storm::{Addresses, Clients, addresses_of, moved, under};
@@ -8,8 +8,9 @@ use bifro_core::message::QoS;
 use bifro_mqtt::packet::{Packet, PacketId, Publish, PublishProperties};
 use bifro_tests::Broker;
 use bifro_tests::client::{AckKind, Client};
-use bifro_tests::process::binaries;
-use bifro_tests::release::{earlier_releases, three, until_served};
+use bifro_tests::cluster::wait_for;
+use bifro_tests::process::{Crashed, binaries};
+use bifro_tests::release::{released, releases_before_0_3, three, until_served};
 use bifro_tests::seccomp::{self, Action, IO_URING};
 use std::collections::{BTreeMap, HashSet};
 use std::net::TcpStream;
@@ -194,10 +195,7 @@ impl Drop for Alarm<'_> {
 
 #[test]
 fn nodes_are_upgraded_one_by_one_and_taken_back_and_nothing_is_lost() {
-    earlier_releases().for_each(|before| upgrade_and_go_back(&before));
-}
-
-fn upgrade_and_go_back(before: &Path) {
+    let Some(before) = &released() else { return };
     let this = binaries().join("bifro-uring");
     let mut nodes = three(before);
     leave_things(&nodes[0]);
@@ -224,6 +222,40 @@ fn upgrade_and_go_back(before: &Path) {
         let wrong: Vec<_> = (0..count).filter(|n| heard.get(n) != Some(&1)).map(|n| (n, heard.get(&n))).collect();
         assert!(wrong.is_empty() && heard.len() == count as usize, "not once: {wrong:?}");
     });
+}
+
+#[test]
+fn nodes_before_0_3_are_refused_until_they_are_upgraded_to_0_3() {
+    let Some(previous) = released() else { return };
+    for old in releases_before_0_3() {
+        let mut nodes = three(&old);
+        leave_things(&nodes[0]);
+        let early = nodes.remove(2).crash().begin_again();
+        early.wait_for_log("the refusal", |line| line.contains("upgrade it to 0.3 first"));
+        nodes.iter().for_each(|node| _ = wait_for(node, &["alive", "alive", "dead"]));
+        let mut publisher = Client::connect(nodes[0].tcp(), Version::V5, "goes-on");
+        assert!(!publisher.publish_acked("elsewhere", b"").is_error(), "the old nodes do not wait for the new one");
+
+        let stopped = Vec::from_iter(nodes.into_iter().map(Broker::crash));
+        let begun = stopped.into_iter().map(|node| Broker::launch(Command::new(&previous), 1, node.dir));
+        find_things(&served(begun.chain([early]).collect()));
+    }
+}
+
+#[test]
+fn a_stopped_cluster_of_a_release_before_0_3_starts_with_all_its_data() {
+    for old in releases_before_0_3() {
+        let nodes = three(&old);
+        leave_things(&nodes[0]);
+        let stopped = Vec::from_iter(nodes.into_iter().map(Broker::stop));
+        find_things(&served(stopped.into_iter().map(Crashed::begin_again).collect()));
+    }
+}
+
+fn served(begun: Vec<Broker>) -> Vec<Broker> {
+    let nodes = Vec::from_iter(begun.into_iter().map(Broker::until_ready));
+    until_served(&nodes);
+    nodes
 }
 
 /// A skipped test counts as passed, so only its notice tells the two apart.

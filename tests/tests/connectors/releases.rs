@@ -14,21 +14,6 @@ use serde_json::json;
 use std::process::Command;
 
 #[test]
-fn queues_wait_until_the_last_node_is_upgraded() {
-    let Some(program) = Release::V0_2.broker() else { return };
-    let mut nodes = release::three(&program);
-    for upgraded in 1..=3 {
-        let node = nodes.remove(0).stop().restart_as(&binaries().join("bifro-uring"));
-        nodes.push(node);
-        release::until_served(&nodes);
-        let (status, answer) = Api::of(&nodes[2]).call("PUT /queue", &declaration());
-        assert_eq!(status, if upgraded < 3 { 409 } else { 200 }, "{answer}");
-    }
-    publish(&nodes[0], jobs(0..20));
-    work(&mut [worker(&nodes[1], Version::V5, "worker")], 20);
-}
-
-#[test]
 fn release_0_2_refuses_data_with_a_queue_and_opens_it_after_the_deletion() {
     let Some(program) = Release::V0_2.broker() else { return };
     let node = Broker::start(1, "");

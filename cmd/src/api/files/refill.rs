@@ -57,7 +57,6 @@ where
     for answer in join_all(live.into_iter().map(fetch)).await {
         match answer {
             Ok(()) => sources.intact += 1,
-            Err(problem) if problem.older_release => {}
             Err(problem) if problem.status == ALSO_DAMAGED => sources.damaged += 1,
             Err(_) => sources.silent += 1,
         }

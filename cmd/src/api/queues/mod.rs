@@ -160,19 +160,6 @@ pub(super) async fn on_connector_thread<T: Send + 'static>(
     outcome.map_err(|_| Problem::unavailable("the connector has failed: see the log"))
 }
 
-/// A node of an earlier release would exit when it became the leader of a range with a partition.
-pub(super) fn check_release(api: &Api) -> Result<(), Problem> {
-    let view = api.state().cluster.view();
-    let mut members = view.iter().flat_map(|view| &view.members).filter(|it| it.status != bifro_swim::Status::Removed);
-    match members.find(|member| !member.announcement.duties.has_range_routes()) {
-        Some(older) => Err(Problem::conflict(format!(
-            "{} runs an older release, which has no queues: upgrade or remove it",
-            older.announcement.id
-        ))),
-        None => Ok(()),
-    }
-}
-
 /// Tells the shards whether there are queues, and for which tenants they publish presence events.
 async fn install_hooks(api: &Api, catalog: &Catalog) {
     let (mut told, tenants) = (api.queues.hooks.lock().await, presence::tenants(catalog));

@@ -78,7 +78,6 @@ impl Call for OnPartition {
             None => Led::read(api, partition.queue().into()).await?.placement,
         };
         if matches!(op, PartitionOp::Declare(..) | PartitionOp::Restore(..)) {
-            super::check_release(api)?;
             api.enforcer.introduce(&partition.tenant).await?;
         }
         let Some(tenant) = api.local.registry.find(&partition.tenant) else { return Ok(PartitionOutcome::Missing) };

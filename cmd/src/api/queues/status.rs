@@ -127,7 +127,7 @@ pub(in crate::api) async fn survey(api: &Arc<Api>, which: QueueSelector) -> Surv
     let catalog = super::catalog(api);
     let declared = catalog.declared().map(|(key, _)| key).filter(|key| which.has(&key.tenant, &key.name));
     let mut queues: BTreeMap<_, _> = declared.map(|key| (key.clone(), Vec::new())).collect();
-    let (nodes, mut unanswered) = api.call_all(ReportPartitions(which)).await.split();
+    let (nodes, unanswered) = api.call_all(ReportPartitions(which)).await.split();
     let (ranges, all): (Vec<_>, Vec<_>) = nodes.unzip();
     let answered = BTreeSet::from_iter(ranges.into_iter().flatten()).len();
     let is_whole = api.queues.placement.get().is_some_and(|placement| answered == usize::from(placement.ranges));
@@ -136,7 +136,6 @@ pub(in crate::api) async fn survey(api: &Arc<Api>, which: QueueSelector) -> Surv
     all.sort_by(|one, other| (&one.key, other.tails).cmp(&(&other.key, one.tails)));
     all.dedup_by(|one, other| one.key == other.key);
     all.into_iter().for_each(|status| queues.entry(status.key.queue()).or_default().push(status));
-    unanswered.retain(|silent| !silent.older_release);
     Survey { queues, unanswered, is_whole }
 }
 
@@ -148,8 +147,7 @@ pub(in crate::api) async fn survey_whole(
     let began = Instant::now();
     loop {
         let found = survey(api, which.clone()).await;
-        // A node of an older release does not answer, and has no partitions.
-        if found.is_whole || super::check_release(api).is_err() {
+        if found.is_whole {
             return Ok(found.queues);
         }
         if began.elapsed() >= ELECTION {
@@ -170,21 +168,17 @@ pub(super) async fn full_queue(api: &Arc<Api>, sender: &QueueKey, topic: &str) -
 }
 
 /// Why the partitions of a declared queue are not all there.
-fn incomplete(api: &Api, declared: &Declared, partitions: &[Status]) -> Option<String> {
+fn incomplete(declared: &Declared, partitions: &[Status]) -> Option<String> {
     let found = partitions.iter().filter(|status| declared.shape.has(status.key.id.share)).count();
     let missing = usize::from(declared.shape.first.partitions).checked_sub(found).filter(|&missing| missing > 0)?;
-    Some(super::check_release(api).map_or_else(
-        |problem| problem.detail,
-        |()| format!("{missing} partitions have no leader, or are not made yet: see `bifroctl range list`"),
-    ))
+    Some(format!("{missing} partitions have no leader, or are not made yet: see `bifroctl range list`"))
 }
 
 pub(in crate::api) fn show(api: &Api, key: &QueueKey, partitions: &[Status], unanswered: &[Unanswered]) -> Queue {
     let catalog = super::catalog(api);
     let (declared, shown) = (catalog.get(key), partitions.iter().map(|status| &status.shown));
     let sum = |of: fn(&QueuePartition) -> u64| shown.clone().map(of).sum();
-    let missing =
-        declared.and_then(|it| incomplete(api, it, partitions)).map(|why| (QueueState::Unavailable, Some(why)));
+    let missing = declared.and_then(|it| incomplete(it, partitions)).map(|why| (QueueState::Unavailable, Some(why)));
     let worst = shown.clone().map(|partition| (partition.state, partition.problem.clone())).chain(missing).max();
     let ((state, problem), workers) = (worst.unwrap_or_default(), api.queues.workers.of(key));
     let warnings = [

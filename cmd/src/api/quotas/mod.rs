@@ -195,7 +195,6 @@ pub(super) async fn start(api: &Arc<Api>) {
                 {
                     break;
                 }
-                Err(problem) if problem.older_release => break,
                 _ => tokio::time::sleep(INTERVAL_MIN).await,
             }
         }
@@ -271,9 +270,8 @@ impl Coordinator {
                 self.claims.entry(member.id).or_insert(before.remove(&member.id).unwrap_or_default()).extend(news);
                 are_ranges_led &= is_led;
             }
-            // A live node that is silent may use any part. One of an older release takes no part in this.
-            self.is_unfinished =
-                self.claims.len() + answered.unanswered.iter().filter(|node| node.older_release).count() < live;
+            // A live node that is silent may use any part.
+            self.is_unfinished = self.claims.len() < live;
             if self.is_unfinished {
                 return false;
             }

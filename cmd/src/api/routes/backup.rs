@@ -64,7 +64,7 @@ enum Position {
 struct SessionOffset {
     at: u32,
     queue: Option<QueueOffset>,
-    /// Only the sessions of this tenant. Release 0.2 ignores that.
+    /// Only the sessions of this tenant.
     tenant: Option<String>,
 }
 
@@ -201,9 +201,7 @@ async fn export_retained(
     let retain_nodes = retain_nodes(api)?;
     let asked: Vec<_> =
         retain_nodes[..=retain_nodes.len() / 2].iter().map(|retain_node| api.call(retain_node, from.clone())).collect();
-    let pages = join_all(asked).await.into_iter().collect::<Result<Vec<_>, _>>().map_err(|problem| {
-        if problem.older_release { Problem::conflict(problem.detail + ": upgrade it") } else { problem }
-    })?;
+    let pages = join_all(asked).await.into_iter().collect::<Result<Vec<_>, _>>()?;
     let next = pages.iter().filter_map(|(_, next)| next.clone()).min();
     let mut all: Vec<_> = pages.into_iter().flat_map(|(page, _)| page).collect();
     all.retain(|(at, ..)| next.as_ref().is_none_or(|next| at < next));
@@ -234,7 +232,7 @@ async fn export_sessions(
     };
     let offset = if part == from { offset } else { SessionOffset::default() };
     let export = ExportSessions(part, SessionOffset { tenant: only.map(str::to_owned), ..offset });
-    let (entries, rest) = api.call(member.as_ref().ok_or_else(|| layout.why_unled())?, export).await?;
+    let (entries, rest) = api.call(member.as_ref().ok_or_else(walk::no_leader)?, export).await?;
     let next =
         rest.map(|offset| (part, offset)).or_else(|| parts.next().map(|(&part, _)| (part, SessionOffset::default())));
     Ok((entries, next.map_or(retained, |(part, offset)| Position::Sessions(part, offset))))

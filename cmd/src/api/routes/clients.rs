@@ -182,7 +182,7 @@ async fn show_client(api: Arc<Api>, who: Principal, Query(query): Query<ClientQu
 struct DisconnectClients {
     #[serde(flatten)]
     asked: Disconnect,
-    /// Where to look, if the session dict has said so. Release 0.2 gets none, and would refuse the field.
+    /// Where to look, if the session dict has said so.
     #[serde(skip_serializing_if = "Option::is_none")]
     at: Option<Vec<Position>>,
 }

@@ -98,7 +98,6 @@ pub(super) fn restored_declaration(api: &Api, record: String, value: &Value) -> 
     if key.record(BY_API) != record {
         return Err(Problem::invalid("key", "this is not the key of the queue in the value"));
     }
-    queues::check_release(api)?;
     if let (Definition::Connector(config), Some(before)) = (&mut definition, connectors::declared(api, &key)) {
         secrets::reveal(config, &before);
     }

@@ -137,7 +137,6 @@ async fn send_stamped(api: &Arc<Api>, records: Vec<Record>) -> Answer<Vec<Unansw
 
 pub(super) async fn declare(api: &Arc<Api>, who: &Principal, definition: Definition) -> Answer<Changed> {
     let key = QueueKey::of(&definition.check().map_err(invalid)?);
-    queues::check_release(api)?;
     if api.state().storage.get().is_none() && api.peers.is_alone() {
         return Err(Problem::conflict(queues::NEEDS_DISK));
     }

@@ -71,7 +71,7 @@ fn restoring(api: &Api, entry: &Entry) -> Result<Option<(ClientName, SessionOp)>
 async fn restore_sessions(api: &Arc<Api>, entries: Vec<Entry>) -> Result<(), Problem> {
     let (layout, count) = (walk::read_layout(api).await, entries.len());
     if layout.parts.values().any(Option::is_none) {
-        return Err(layout.why_unled());
+        return Err(walk::no_leader());
     }
     let hosts = if layout.hosts.is_empty() { vec![api.peers.me()] } else { layout.hosts };
     let import = Import(entries);

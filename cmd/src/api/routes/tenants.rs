@@ -3,7 +3,7 @@
 use super::{Answer, Route, serve};
 use crate::api::access::Permissions;
 use crate::api::calls::Call;
-use crate::api::{Api, accounts, clock, deletion, figures, replication, usage};
+use crate::api::{Api, clock, deletion, figures, replication, usage};
 use crate::directory::{Record, SETTINGS, bans};
 use crate::tenants::{CREATED_AT, Overrides, flatten};
 use bifro_api_types::keys::Principal;
@@ -164,11 +164,8 @@ fn checked_records(api: &Api, tenant: &str, changes: Overrides) -> Result<Vec<Re
 }
 
 async fn change(api: &Arc<Api>, tenant: &str, changes: Overrides) -> Answer<Changed> {
-    let (count, suspends) = (changes.len(), changes.get("suspended") == Some(&true.into()));
-    let mut unanswered = replication::write(api, checked_records(api, tenant, changes)?).await?;
-    if suspends {
-        unanswered.extend(accounts::older_nodes(api).await);
-    }
+    let count = changes.len();
+    let unanswered = replication::write(api, checked_records(api, tenant, changes)?).await?;
     Ok(Changed::of(count, unanswered))
 }
 

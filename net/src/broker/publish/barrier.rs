@@ -94,7 +94,7 @@ impl Router {
             }
         }
         for node in self.live_nodes().into_iter().filter(|node| to_nodes && trail.nodes & bit(node.0 as usize) != 0) {
-            if driver.link(node).is_some_and(|link| link.version >= Some(LinkVersion::ORDER)) {
+            if driver.link(node).is_some_and(|link| link.version >= Some(LinkVersion::QUEUES)) {
                 parts += u32::from(self.ask_node(node, NodeRequest::Barrier(publisher), Open::Barrier(id), driver));
             }
         }

@@ -118,7 +118,7 @@ impl Router {
         let Some(pending) = self.pending.get_mut(&id).filter(|pending| pending.progress_at < Some(now)) else { return };
         pending.progress_at = Some(now);
         if let Waiter::Node(caller) = pending.waiter
-            && driver.version_of(caller) >= LinkVersion::DIGESTS
+            && driver.version_of(caller) >= LinkVersion::QUEUES
         {
             driver.apply(Effect::Reply(caller, NodeReply::Progress));
         }

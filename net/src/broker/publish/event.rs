@@ -60,8 +60,8 @@ pub(crate) enum Event<'a> {
     InboxBehind(ReqId),
     /// That client has room again.
     InboxCaughtUp(ReqId),
-    /// A node has lost a range, or any. Nobody knows whether it stores the messages that are on their way there.
-    LeaderLost(NodeIdx, Option<RangeIdx>),
+    /// A node has lost a range. Nobody knows whether it stores the messages that are on their way there.
+    LeaderLost(NodeIdx, RangeIdx),
     /// The leader of a range in transfer waits until no message is on the way there. The token names the request.
     SettleRange(RangeIdx, u64),
 

@@ -72,13 +72,12 @@ pub(super) enum Open {
 }
 
 impl Open {
-    /// Whether the request depends on who leads a range, or any range.
-    fn concerns(&self, range: Option<RangeIdx>) -> bool {
-        match (self, range) {
-            (Self::Forget(..) | Self::Barrier(_), _) | (Self::Inquiry(_), Some(_)) => false,
-            (_, None) => true,
-            (Self::Forward(_, receivers), Some(range)) => receivers.ranges.contains(&range),
-            (Self::Offer(offer), Some(range)) => ranges_of(&offer.group).any(|of| of == range),
+    /// Whether the request depends on who leads a range.
+    fn concerns(&self, range: RangeIdx) -> bool {
+        match self {
+            Self::Forget(..) | Self::Barrier(_) | Self::Inquiry(_) => false,
+            Self::Forward(_, receivers) => receivers.ranges.contains(&range),
+            Self::Offer(offer) => ranges_of(&offer.group).any(|of| of == range),
         }
     }
 }
@@ -101,7 +100,7 @@ impl Node {
     pub(super) fn has_request_for(&self, range: RangeIdx) -> bool {
         self.open.values().any(|open| match open {
             Open::Offer(offer) => offer.ranges().any(|of| of == range),
-            _ => open.concerns(Some(range)),
+            _ => open.concerns(range),
         })
     }
 }
@@ -344,13 +343,13 @@ impl Router {
     }
 
     /// A node has lost a leadership, so messages on their way to it may miss the sessions of that range.
-    pub(super) fn fail_forwards(&mut self, node: NodeIdx, range: Option<RangeIdx>, driver: &mut impl Driver) {
+    pub(super) fn fail_forwards(&mut self, node: NodeIdx, range: RangeIdx, driver: &mut impl Driver) {
         let Some(state) = self.nodes.get_mut(&node) else {
             return;
         };
         // A message that is for other receivers on that node too goes on for them.
         let goes_on = |open: &Open| match open {
-            Open::Forward(_, receivers) => range.is_some() && (receivers.has_others || receivers.ranges.len() > 1),
+            Open::Forward(_, receivers) => receivers.has_others || receivers.ranges.len() > 1,
             _ => false,
         };
         let lost = state.open.extract_if(|_, open| open.concerns(range) && !goes_on(open)).collect();
@@ -358,9 +357,7 @@ impl Router {
             state.open.iter().filter(|(_, open)| open.concerns(range)).map(|(&it, _)| it).collect();
         going_on.sort_unstable();
         self.fail_requests(node, lost, UNAVAILABLE, driver);
-        if let Some(range) = range {
-            going_on.into_iter().for_each(|number| self.range_missed(node, number, range, driver));
-        }
+        going_on.into_iter().for_each(|number| self.range_missed(node, number, range, driver));
     }
 
     /// One range of an open request may not get the message from that node.

@@ -161,9 +161,9 @@ impl Router {
             return self.part_done(id, Err(PortError::Unavailable), driver);
         };
         let cluster = driver.cluster();
-        // Release 0.3 takes a message for single ranges only without an origin, and earlier ones not at all.
+        // Release 0.3 takes a message for single ranges only without an origin.
         let needs_all = |to: &Destination| match to {
-            Destination::Range(_) => pending.exchange.is_some() || cluster.has_earlier_release,
+            Destination::Range(_) => pending.exchange.is_some(),
             _ => matches!(to, Destination::Node(_)),
         };
         if cluster.has_previous_release && missed.iter().any(needs_all) {

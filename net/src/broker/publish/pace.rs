@@ -89,7 +89,7 @@ impl Router {
                 self.unstore(id, None, driver);
             }
             // The publisher's node holds the answer back, if its version supports that.
-            Waiter::Node(caller) if driver.version_of(caller) >= LinkVersion::PACE => {
+            Waiter::Node(caller) if driver.version_of(caller) >= LinkVersion::QUEUES => {
                 driver.apply(Effect::Reply(caller, NodeReply::Behind));
                 self.answer(id, &pending, Ok(()), driver);
             }

@@ -123,7 +123,7 @@ impl Router {
     /// A range here may not have stored a message. If another node has forwarded it, that node sends it again.
     pub(super) fn insertion_missed(&mut self, id: ReqId, range: RangeIdx, driver: &mut impl Driver) {
         match self.pending.get(&id).map(|pending| pending.waiter) {
-            Some(Waiter::Node(caller)) if driver.version_of(caller) >= LinkVersion::LOAD => {
+            Some(Waiter::Node(caller)) if driver.version_of(caller) >= LinkVersion::QUEUES => {
                 driver.apply(Effect::Reply(caller, NodeReply::Missed(range)));
                 self.part_done(id, Ok(()), driver);
             }
@@ -131,13 +131,12 @@ impl Router {
         }
     }
 
-    /// This node has lost the leadership of this range, or of any.
-    pub(super) fn fail_insertions(&mut self, range: Option<RangeIdx>, driver: &mut impl Driver) {
+    /// This node has lost the leadership of this range.
+    pub(super) fn fail_insertions(&mut self, range: RangeIdx, driver: &mut impl Driver) {
         let mut lost = Vec::new();
         self.requests.retain(|_, awaited| match awaited {
             Awaited::Insertion(id, of)
-                if range.is_none_or(|range| range == *of)
-                    && self.pending.get(id).is_some_and(|pending| pending.kept.is_some()) =>
+                if range == *of && self.pending.get(id).is_some_and(|pending| pending.kept.is_some()) =>
             {
                 lost.push((*id, *of));
                 false

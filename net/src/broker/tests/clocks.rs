@@ -86,7 +86,7 @@ fn of_two_clocks_the_earlier_decides_what_has_expired() {
 
 #[test]
 fn a_node_that_is_not_upgraded_is_not_asked_what_it_does_not_know() {
-    let mut cluster = Cluster::speaking(LinkVersion::FIRST, 3);
+    let mut cluster = Cluster::speaking(LinkVersion::ENVELOPES, 3);
     assert_eq!(agreed(&mut cluster, &[0, 0, -300]), [vec![0], vec![0; 2], vec![-300; 3]]);
     assert!(cluster.nodes.iter().all(|node| node.metrics(0).links_older.read() == node.metrics(0).links.read()));
 }

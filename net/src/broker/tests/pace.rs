@@ -164,7 +164,7 @@ fn one_slow_subscriber_among_many_holds_up_nobody() {
 
 #[test]
 fn a_publisher_waits_for_a_subscriber_of_another_node_that_can_say_so() {
-    for (version, at_once) in [(LinkVersion::NEWEST, 3), (LinkVersion::CLOCKS, 5), (LinkVersion::FIRST, 5)] {
+    for (version, at_once) in [(LinkVersion::NEWEST, 3), (LinkVersion::ENVELOPES, 5)] {
         let mut cluster = Cluster::with(version, 2, &narrow());
         let (publisher, subscriber) = (cluster.client(0, 0, "p"), cluster.client(1, 1, "s"));
         cluster.subscribed(1, subscriber, "t");

@@ -5,7 +5,7 @@ use super::*;
 use crate::broker::shard::TURN_WORK;
 use crate::broker::{Uplinks, frames};
 use crate::links::{Blocks, Hello, Lane, LinkCounters, LinkEvent, LinkId, LinkVersion, SendError};
-use bifro_core::ports::{Dialect, RemoteSend, Via};
+use bifro_core::ports::{RemoteSend, Via};
 use bifro_core::timing::ROUTE_LEASE_RENEWAL;
 use bytes::Bytes;
 use std::net::SocketAddr;
@@ -116,10 +116,11 @@ fn the_urgent_lane_carries_only_messages_of_the_services() {
 
 #[test]
 fn an_older_link_gets_urgent_messages_in_order_and_none_that_it_does_not_know() {
-    let mut cluster = Cluster::speaking(LinkVersion::DIGESTS, 2);
+    let mut cluster = Cluster::speaking(LinkVersion::ENVELOPES, 2);
     assert_eq!(renewal(&mut cluster).0, Lane::Control);
     let Broker { remotes, clients, .. } = &mut cluster.nodes[1].brokers[0];
-    let send = RemoteSend { via: Via::To(idx(0)), tenant: None, bytes: vec![1], needs: Dialect::Load, is_urgent: true };
+    let send =
+        RemoteSend { via: Via::To(idx(0)), tenant: None, bytes: vec![1], needs: LinkVersion::RELAYS, is_urgent: true };
     remotes.send_service(&send, &clients.tenants);
     remotes.flush(|_, lane, _| panic!("something is sent in {lane:?}"));
 }

@@ -3,8 +3,8 @@
 //!
 //! A shard that lacks a link asks its connected nodes in turn to act as a relay. A relay forwards envelopes while it
 //! has both links, and sends `Close` otherwise. The broker treats a relayed path like any other: it begins with a full
-//! sync, and ends when either link ends. A direct link replaces it as soon as one is up. The relay may be older than
-//! both ends, and the ends do not know each other's version, so they use the first link version.
+//! sync, and ends when either link ends. A direct link replaces it as soon as one is up. Its version is
+//! [`LinkVersion::ENVELOPES`], as in 0.3.
 
 use super::envelope::{Envelope, Hop, Kind};
 use super::{Carrier, Uplinks, node_of};
@@ -210,12 +210,12 @@ impl<T: Transport> Uplinks<T> {
         let carrier = Carrier::Relay { over: link, session };
         match kind {
             Kind::Open if matches!(path, Via::From(..)) => {
-                self.open_path(path, carrier, LinkVersion::FIRST, broker);
+                self.open_path(path, carrier, LinkVersion::ENVELOPES, broker);
                 self.send_envelope(link, path, Kind::Opened, session, &[]);
             }
             Kind::Opened if self.is_requested(path, shard, (link, session)) => {
                 tracing::info!(node = %envelope.peer.0, "a node cannot be reached directly, so another node relays its traffic");
-                self.open_path(path, carrier, LinkVersion::FIRST, broker);
+                self.open_path(path, carrier, LinkVersion::ENVELOPES, broker);
             }
             Kind::Close if self.is_requested(path, shard, (link, session)) => self.try_next_relay(path, broker.now),
             Kind::Close if self.carriers.get(&path) == Some(&carrier) => self.path_ended(path, broker),

@@ -14,7 +14,7 @@ fn agreed(end: &End) -> Vec<LinkVersion> {
 
 #[test]
 fn a_link_runs_on_the_newest_version_that_both_ends_speak_whoever_calls() {
-    const OLD: &[LinkVersion] = &[LinkVersion::FIRST];
+    const OLD: &[LinkVersion] = &[LinkVersion::QUEUES];
     let new = LinkVersion::SPOKEN;
     for (one, two, expected) in [(new, new, new[0]), (new, OLD, OLD[0]), (OLD, new, OLD[0]), (OLD, OLD, OLD[0])] {
         let (mut pair, at_one, _) = Pair::linked(speaking(1, one), speaking(2, two));
@@ -25,15 +25,14 @@ fn a_link_runs_on_the_newest_version_that_both_ends_speak_whoever_calls() {
 }
 
 #[test]
-fn versions_are_offered_newest_first_and_the_first_of_all_is_among_them() {
-    assert!(LinkVersion::SPOKEN.is_sorted_by(|one, next| one > next));
-    assert_eq!(LinkVersion::SPOKEN.last(), Some(&LinkVersion::FIRST));
-    assert_eq!(LinkVersion::FIRST.alpn(), b"bifro-links/8", "what the first release offers");
+fn only_the_versions_of_this_release_and_the_previous_one_are_offered() {
+    let offered = Vec::from_iter(LinkVersion::SPOKEN.iter().copied().map(version::alpn));
+    assert_eq!(offered, [b"bifro-links/15", b"bifro-links/14"]);
 }
 
 #[test]
 fn ends_without_a_version_in_common_part() {
-    let mut pair = Pair::new(speaking(1, &[LinkVersion::CLOCKS]), speaking(2, &[LinkVersion::FIRST]));
+    let mut pair = Pair::new(speaking(1, LinkVersion::SPOKEN), speaking(2, &[LinkVersion(10)]));
     pair.one.dial(pair.two.links.local_addr());
     pair.until("refused", |pair| !pair.one.downs().is_empty());
     assert!(pair.one.ups().is_empty() && pair.two.events.is_empty());

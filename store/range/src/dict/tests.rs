@@ -316,7 +316,7 @@ fn whoever_comes_takes_over_a_client_id_that_belongs_to_nobody() {
     assert_eq!(dict.unregister_of("ann", 2, 1), [registered(2)]);
 }
 
-/// A node of the previous release sends no user, so one client id has one connection, as in that release.
+/// Over a relayed path, a node of 0.3 may send no user. Then one client id has one connection.
 #[test]
 fn a_connection_of_an_unknown_user_counts_as_anybodys() {
     for (first, second) in [("ann", UNKNOWN_USER), (UNKNOWN_USER, "ann"), (UNKNOWN_USER, UNKNOWN_USER)] {

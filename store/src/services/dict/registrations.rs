@@ -43,7 +43,7 @@ impl Registration {
                 client,
             });
         } else if cx.links.is_up(node) {
-            let client_id = id_for(cx, node, &self.client);
+            let client_id = self.client.id_of_user();
             let message = Remote::Register { req: req.map(|req| req.0), conn: conn.into(), client_id };
             cx.out.send_remote(Via::To(node), Some(tenant), &message);
         }
@@ -119,17 +119,11 @@ fn unregister_at(cx: &mut Context, node: NodeIdx, conn: ConnRef, client: &Client
     if node == NodeIdx::HERE {
         send_to_table(cx, tenant, client.clone(), |client| DictMessage::Unregister { conn, tenant, client });
     } else if cx.links.is_up(node) {
-        let message = Remote::Unregister { conn: conn.into(), client_id: id_for(cx, node, client) };
+        let message = Remote::Unregister { conn: conn.into(), client_id: client.id_of_user() };
         cx.out.send_remote(Via::To(node), Some(tenant), &message);
     }
 }
 
 fn responsible(cx: &Context, client: &Client) -> NodeIdx {
     cx.links.nodes().responsible(&[client.tenant.as_bytes(), client.client_id.as_bytes()])
-}
-
-/// The client id to send to `node`. Users with the same client id have one connection each, so the id includes the
-/// user. Nodes of the previous release do not understand that.
-fn id_for(cx: &Context, node: NodeIdx, client: &Client) -> String {
-    if cx.links.is_current(node) { client.id_of_user() } else { client.client_id.to_string() }
 }

@@ -25,11 +25,6 @@ pub(crate) enum Requester {
         range: RangeIdx,
         step: u32,
     },
-    /// A new leadership, which exports its routes before it is announced.
-    Opening {
-        range: RangeIdx,
-        term: u64,
-    },
     /// A shard of another node, over its link of this generation.
     Peer {
         peer: Peer,
@@ -70,7 +65,7 @@ impl Additions {
     /// Sends a route to its partitions.
     pub(super) fn begin(&mut self, cx: &mut Context, requester: Requester, route: Route) -> &mut Addition {
         let token = self.next_token();
-        let is_admitted = matches!(requester, Requester::Copy { .. } | Requester::Opening { .. });
+        let is_admitted = matches!(requester, Requester::Copy { .. });
         let partitions = route.partitions(&cx.layout);
         let awaited_partitions = partitions.len();
         for partition in partitions {
@@ -96,23 +91,13 @@ impl DistService {
     pub(crate) fn add_route(&mut self, cx: &mut Context, requester: Requester, route: Route) {
         self.change_range(cx, &route, true);
         let mut awaited_nodes = NodeList::new();
-        if cx.links.is_clustered() && (self.exports_inboxes(cx) || !matches!(route.receiver, Receiver::Inbox { .. })) {
+        if cx.links.is_clustered() && (self.ranges.is_none() || !matches!(route.receiver, Receiver::Inbox { .. })) {
             self.exports.add(cx, self.additions.next_token(), &route);
             if !cx.is_planted(Mutation::SubscribeAlone) {
                 awaited_nodes = self.lease_holders(cx);
             }
         }
         self.additions.begin(cx, requester, route).awaited_nodes = awaited_nodes;
-    }
-
-    /// Whether the routes of persistent sessions go to the other nodes as routes of this node.
-    pub(crate) const fn exports_inboxes(&self, cx: &Context) -> bool {
-        self.ranges.is_none() || cx.links.has_earlier_release()
-    }
-
-    /// Exports a route to the nodes that link from now on. The others have it by its range.
-    pub(crate) fn export_route(&mut self, route: &Route) {
-        self.exports.insert(route);
     }
 
     fn change_range(&mut self, cx: &mut Context, route: &Route, is_added: bool) {
@@ -135,11 +120,6 @@ impl DistService {
     pub(crate) fn remove_route(&mut self, cx: &mut Context, route: &Route) {
         route.remove_here(cx);
         self.change_range(cx, route, false);
-        self.withdraw_route(cx, route);
-    }
-
-    /// Removes an exported route on the other nodes only.
-    pub(crate) fn withdraw_route(&mut self, cx: &mut Context, route: &Route) {
         self.exports.remove(cx, route);
     }
 

@@ -26,11 +26,6 @@ impl Exports {
         cx.out.send_to_nodes(&cx.links.up(), route.tenant, &message);
     }
 
-    /// Adds a route for the next syncs, and sends nothing.
-    pub(super) fn insert(&mut self, route: &Route) {
-        self.0.entry(route.key()).or_default().insert(route.receiver);
-    }
-
     pub(super) fn remove(&mut self, cx: &mut Context, route: &Route) {
         let key = route.key();
         let Some(receivers) = self.0.get_mut(&key) else { return };

@@ -29,8 +29,7 @@ pub(super) fn may_go_ahead(cx: &Context, now: Instant, range: RangeIdx) -> bool 
     if !cx.links.is_clustered() || cx.is_planted(Mutation::GoAheadWithoutLease) {
         return true;
     }
-    // As the next leader, an earlier release would not avoid the packet identifiers of lost messages.
-    !cx.links.has_earlier_release() && host.has_lease(now, inbox_id(range))
+    host.has_lease(now, inbox_id(range))
 }
 
 impl InboxService {

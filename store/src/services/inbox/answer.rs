@@ -107,9 +107,8 @@ impl InboxAnswer {
 
 /// The wire form of an [`InboxAnswer`]. The variant order is part of the format: add new variants at the end.
 ///
-/// `AttachedApart` is `Attached` with [`Attached::is_apart`] set. The previous release does not know it.
-/// `Inherited` and `SubscribedAt` need [`Dialect::Order`](bifro_core::ports::Dialect::Order). The box keeps the size of
-/// the others. `AskAgain` needs release 0.4.
+/// `AttachedApart` is `Attached` with [`Attached::is_apart`] set. The box keeps the size of the other variants.
+/// `AskAgain` needs release 0.4.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub(crate) enum WireAnswer {
     Attached { req: u64, result: Result<Session, WirePortError> },

@@ -6,8 +6,9 @@ use crate::services::context::Context;
 use crate::services::links::Peer;
 use crate::services::wire::{Received, Remote, RemoteInbox};
 use bifro_core::ids::{ConnRef, NodeIdx, RangeIdx, ReqId, ShardId, TenantIdx};
-use bifro_core::ports::{Completion, Dialect, PortError, Via};
+use bifro_core::ports::{PortError, Via};
 use bifro_core::time::Instant;
+use bifro_core::version::LinkVersion;
 use bifro_range::ReplyTo;
 use std::collections::BTreeMap;
 
@@ -73,11 +74,10 @@ impl LeaderRequest {
         if node == NodeIdx::HERE {
             cx.out.send_to_range(self.range, Envelope::ToLeader(Box::new(self)));
         } else {
-            let lacks = |dialect| cx.links.dialect(node) < dialect;
+            let is_older = || cx.links.version(node) < LinkVersion::RELAYS;
             match &mut self.request {
-                InboxRequest::Detach { state, .. } if lacks(Dialect::Order) => state.lookups.clear(),
-                InboxRequest::Subscribe { wants_retained, .. } if lacks(Dialect::Transfers) => *wants_retained = false,
-                InboxRequest::CommitRetained { .. } if lacks(Dialect::Transfers) => return,
+                InboxRequest::Subscribe { wants_retained, .. } if is_older() => *wants_retained = false,
+                InboxRequest::CommitRetained { .. } if is_older() => return,
                 _ => {}
             }
             cx.out.send_remote(Via::To(node), self.request.tenant(), &Remote::Inbox(RemoteInbox::request(&self, now)));
@@ -109,20 +109,8 @@ impl ReturnPaths {
 }
 
 /// Replies over the link that carried the request. If that link has closed, the caller notices and retries.
-pub(super) fn answer_remote(cx: &mut Context, now: Instant, caller: Caller, mut answer: InboxAnswer) {
-    let is_older = |cx: &Context| cx.links.dialect(caller.node) < Dialect::Order;
-    match &mut answer {
-        InboxAnswer::Attached { result: Ok(attached), .. } if is_older(cx) => {
-            attached.lookups.clear();
-            if let Some((client, will)) = attached.will.take() {
-                cx.out.complete(Completion::WillDue { client, will, stored: None });
-            }
-        }
-        InboxAnswer::Subscribed { result: Ok(subscribed), .. } if is_older(cx) => subscribed.cut = None,
-        _ => {}
-    }
+pub(super) fn answer_remote(cx: &mut Context, now: Instant, caller: Caller, answer: InboxAnswer) {
     let answer = answer.to_wire(caller, now);
-    let answer = if cx.links.is_current(caller.node) { answer } else { answer.for_previous_release() };
     cx.out.send_remote(Via::From(caller.node, caller.shard), None, &Remote::Inbox(answer));
 }
 

@@ -123,22 +123,21 @@ impl InboxService {
         self.ranges[cx.layout.local(range)].machine.expect_owners(now);
     }
 
-    /// Drops the table of a leadership that has ended, and releases its publishers. Returns its exported routes.
-    pub(crate) fn retire(&mut self, cx: &mut Context, dist: &DistService, range: RangeIdx) -> Vec<Route> {
+    /// Drops the table of a leadership that has ended, and releases its publishers.
+    pub(crate) fn retire(&mut self, cx: &mut Context, range: RangeIdx) {
         let at = cx.layout.local(range);
         self.terms[at] = None;
         self.commands.abandon(range);
         self.operations.abandon(range);
-        // Held effects include removals of routes that the table has already dropped. They would leak otherwise.
+        // Held effects include removals of routes that the table has already dropped.
         let mut effects: Vec<_> = self.ranges[at].take_held().collect();
         self.abandon_unwritten(cx, range, &mut effects);
         self.update_metrics(&cx.metrics);
         let table = self.replace_table(cx, range, InboxTable::new(range, cx.layout.seed));
         self.dropped_reported.0 -= table.totals().dropped_full;
         self.dropped_reported.1 -= table.totals().dropped_expired;
-        let is_exported = dist.exports_inboxes(cx);
-        let needed = table.routes().filter(|route| is_exported || route.group.is_some());
-        let mut routes: Vec<_> = needed.map(Route::from).collect();
+        let members = table.routes().filter(|route| route.group.is_some());
+        let mut routes: Vec<_> = members.map(Route::from).collect();
         self.free_later(range, table.retire(&mut effects));
         for effect in effects {
             match effect {
@@ -153,7 +152,6 @@ impl InboxService {
         self.fanouts.abandon(range).into_iter().for_each(|to| refuse_unled(cx, to));
         // Only the leader learns when a member of a group returns.
         routes.iter().filter(|route| route.filter.group.is_some()).for_each(|route| route.mark(cx, false));
-        if is_exported { routes } else { Vec::new() }
     }
 
     /// Has the timer free a table, one step in a turn.

@@ -238,8 +238,8 @@ impl InboxRequest {
 
 /// The wire form of an [`InboxRequest`]. The variant order is part of the format: add new variants at the end.
 ///
-/// `DetachLooking` needs [`Dialect::Order`](bifro_core::ports::Dialect::Order). Its box keeps the size of the others.
-/// The variants after it need [`Dialect::Transfers`](bifro_core::ports::Dialect::Transfers).
+/// The box of `DetachLooking` keeps the size of the others.
+/// The variants after it need [`LinkVersion::RELAYS`](bifro_core::version::LinkVersion::RELAYS).
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub(crate) enum WireRequest {
     Attach { req: u64, conn: Conn, client: Vec<u8>, terms: Terms },

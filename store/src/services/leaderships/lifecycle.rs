@@ -46,8 +46,8 @@ enum Stage {
     Loading { term: u64, loader: Box<Loader>, tenants: HashMap<TenantName, Arc<TenantCtx>> },
     /// The driver must pass the tenants to all shards before their routes are added.
     Loaded { term: u64, loader: Box<Loader> },
-    /// The table exists. It adds `routes` routes, and waits for `awaited` confirmations.
-    Opening { term: u64, routes: usize, awaited: usize },
+    /// The table exists. It adds `routes` routes.
+    Opening { term: u64, routes: usize },
     /// The range is announced and served.
     Leading { term: u64 },
 }
@@ -158,17 +158,16 @@ impl Lifecycle {
         Some((term, table, effects))
     }
 
-    pub(super) fn await_routes(&mut self, cx: &Context, range: RangeIdx, term: u64, routes: usize, awaited: usize) {
+    pub(super) fn await_routes(&mut self, cx: &Context, range: RangeIdx, term: u64, routes: usize) {
         self.opening_routes += routes;
-        self.stages[cx.layout.local(range)] = Stage::Opening { term, routes, awaited };
+        self.stages[cx.layout.local(range)] = Stage::Opening { term, routes };
     }
 
-    /// Counts a confirmation. Starts to lead the range if it was the last one, and returns true then.
+    /// Starts to lead the range, and returns true, if it is still opening in this term.
     pub(super) fn try_lead(&mut self, cx: &Context, range: RangeIdx, term: u64) -> bool {
         let stage = &mut self.stages[cx.layout.local(range)];
-        let Stage::Opening { term: opening, routes, awaited } = stage else { return false };
-        *awaited -= usize::from(*opening == term);
-        if *awaited > 0 {
+        let Stage::Opening { term: opening, routes } = stage else { return false };
+        if *opening != term {
             return false;
         }
         self.opening_routes -= *routes;

@@ -8,12 +8,10 @@ use bifro_core::ids::{NodeId, NodeIdx, RangeIdx, ShardId};
 pub enum LeadershipMessage {
     /// To all shards: this node leads the range.
     Leads { range: RangeIdx, term: u64 },
-    /// To all shards: that leadership is over. Answered by `Ended`, and later by `Confirmed`.
+    /// To all shards: that leadership is over. Answered by `Ended`.
     Ends { range: RangeIdx, term: u64 },
     /// The sender has dropped the announcement.
-    Ended { range: RangeIdx, term: u64 },
-    /// All peers whose links arrive at the sender have dropped it too.
-    Confirmed { range: RangeIdx, term: u64 },
+    Ended { range: RangeIdx },
     /// To all shards: this node prepares the transfer of the range. Answered by `Settled`.
     Hold { range: RangeIdx, round: u64 },
     /// The sender and its peers hold their messages for the range, and none is on the way.

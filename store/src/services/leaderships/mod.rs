@@ -50,7 +50,7 @@ pub(crate) use placement::{first_leader, founding};
 pub(crate) use transfers::Urgency;
 
 use super::context::{Context, Layout};
-use super::dist::{DistService, Requester, Route};
+use super::dist::DistService;
 use super::inbox::InboxService;
 use super::leases::RangeCells;
 use super::links::Peer;
@@ -130,20 +130,7 @@ impl Leaderships {
             local.for_each(|range| ranges.set_leader(range, self.table.leader(range)));
         }
         if has_changed || self.coverage.is_stale(now) {
-            self.coverage.read(now, &self.table, &cx.links);
-        }
-    }
-
-    /// The first node of an earlier release has come, or the last one has gone.
-    pub(crate) fn switch_exports(&mut self, cx: &Context, now: Instant, inbox: &InboxService, dist: &mut DistService) {
-        self.coverage.read(now, &self.table, &cx.links);
-        for range in self.lifecycle.ranges_with_table(cx.layout) {
-            let routes = inbox.table(cx, range).routes().map(Route::from);
-            if dist.exports_inboxes(cx) {
-                routes.for_each(|route| dist.export_route(&route));
-            } else {
-                self.cleanup.end_export(now, routes.collect());
-            }
+            self.coverage.read(now, cx.layout.ranges);
         }
     }
 
@@ -157,33 +144,20 @@ impl Leaderships {
     }
 
     /// Handles the host's changes to the local replicas, and sends their frames.
-    pub(crate) fn follow_host(
-        &mut self,
-        cx: &mut Context,
-        now: Instant,
-        inbox: &mut InboxService,
-        dist: &mut DistService,
-    ) {
+    pub(crate) fn follow_host(&mut self, cx: &mut Context, inbox: &mut InboxService, dist: &mut DistService) {
         while let Some(changes) = cx.host.as_mut().map(Host::take_changes).filter(|changes| !changes.is_empty()) {
             for change in changes {
-                self.handle_change(cx, now, inbox, dist, change);
+                self.handle_change(cx, inbox, dist, change);
             }
         }
         frames::send_frames(cx);
     }
 
-    fn handle_change(
-        &mut self,
-        cx: &mut Context,
-        now: Instant,
-        inbox: &mut InboxService,
-        dist: &mut DistService,
-        change: Change,
-    ) {
+    fn handle_change(&mut self, cx: &mut Context, inbox: &mut InboxService, dist: &mut DistService, change: Change) {
         match change {
             Change::Leads { range, term } => {
                 let Some(range) = inbox_range(range) else { return };
-                self.step_down(cx, now, inbox, dist, range);
+                self.step_down(cx, inbox, dist, range);
                 self.lifecycle.elect(cx, range, term.0);
                 if !self.cleanup.is_ending(range) {
                     self.lifecycle.begin_load(cx, inbox, range);
@@ -192,7 +166,7 @@ impl Leaderships {
             Change::Follows { range, .. } => {
                 let Some(range) = inbox_range(range) else { return };
                 self.balancer.transfers.end(cx, range);
-                self.step_down(cx, now, inbox, dist, range);
+                self.step_down(cx, inbox, dist, range);
             }
             Change::Loaded { range, pairs, is_last } => {
                 let Some(range) = inbox_range(range) else { return };
@@ -206,16 +180,15 @@ impl Leaderships {
     pub(crate) fn step_down(
         &mut self,
         cx: &mut Context,
-        now: Instant,
         inbox: &mut InboxService,
         dist: &mut DistService,
         range: RangeIdx,
     ) {
         if let Some(term) = self.lifecycle.step_down(cx, inbox, range) {
             self.balancer.transfers.end(cx, range);
-            let routes = inbox.retire(cx, dist, range);
+            inbox.retire(cx, range);
             dist.ranges(cx).expect("leaderships come with ranges").step_down(range);
-            self.cleanup.end_leadership(cx, now, range, term, routes);
+            self.cleanup.end_leadership(cx, range, term);
         }
     }
 
@@ -245,7 +218,7 @@ impl Leaderships {
         dist: &mut DistService,
     ) {
         // A transfer that has succeeded must not be taken for one that has failed.
-        self.follow_host(cx, now, inbox, dist);
+        self.follow_host(cx, inbox, dist);
         self.balancer.advance_transfers(cx, now, inbox, self.holds.is_calm(now));
     }
 
@@ -272,19 +245,11 @@ impl Leaderships {
         let Some((term, table, effects)) = self.lifecycle.open_next(cx, now) else { return };
         let range = table.range();
         let lacked = dist.ranges(cx).expect("leaderships come with ranges").lead(term, &table);
-        let mut exported = 0;
-        if dist.exports_inboxes(cx) {
-            for route in table.routes() {
-                dist.add_route(cx, Requester::Opening { range, term }, route.into());
-                exported += 1;
-            }
-        }
-        // The copy is confirmed as a whole, and each exported route by itself.
-        self.lifecycle.await_routes(cx, range, term, lacked + exported, 1 + exported);
+        self.lifecycle.await_routes(cx, range, term, lacked);
         inbox.install(cx, dist, range, table, effects);
     }
 
-    /// The copy of a range's routes is in the partitions, or all live nodes have one of its exported routes.
+    /// The copy of a range's routes is in the partitions.
     pub(crate) fn routes_added(&mut self, cx: &mut Context, inbox: &mut InboxService, range: RangeIdx, term: u64) {
         if !self.lifecycle.try_lead(cx, range, term) {
             return;
@@ -314,15 +279,14 @@ impl Leaderships {
             }
             LeadershipMessage::Ends { range, term } => {
                 self.table.remove(cx, now, inbox, range, NodeIdx::HERE, term);
-                cx.out.send(from, LeadershipMessage::Ended { range, term });
-                self.announcer.announce_end(cx, range, term);
+                cx.out.send(from, LeadershipMessage::Ended { range });
+                self.announcer.pass_on(cx, &Remote::Ends { range: range.0, term });
             }
-            LeadershipMessage::Ended { range, term } => {
-                if self.cleanup.handle_ended(range, term) {
+            LeadershipMessage::Ended { range } => {
+                if self.cleanup.handle_ended(range) {
                     self.lifecycle.begin_load(cx, inbox, range);
                 }
             }
-            LeadershipMessage::Confirmed { range, term } => self.cleanup.handle_confirmed(range, term),
             LeadershipMessage::Hold { range, round } => {
                 self.announcer.pass_on(cx, &Remote::Hold { range: range.0, round });
                 self.hold(now, inbox, range, NodeIdx::HERE, round);
@@ -416,9 +380,6 @@ impl Leaderships {
                     cx.out.broadcast(LeadershipMessage::Stops { node: node.id, nonce: node.nonce });
                 }
             }
-            (Via::From(node, shard), &Remote::Ended { range, term }) => {
-                self.announcer.handle_ended(cx, Peer { node, shard }, RangeIdx(range), term);
-            }
             _ => {}
         }
     }
@@ -430,7 +391,7 @@ impl Leaderships {
 
     /// A node has died. Its routes are removed once no shard here uses its announcements.
     pub(crate) fn remove_node(&mut self, cx: &mut Context, node: NodeIdx) {
-        self.announcer.remove_peers(cx, |peer| peer.node == node);
+        self.announcer.remove_peers(|peer| peer.node == node);
         // Every shard learns of the death by itself, so each one notifies only its own ranges.
         cx.out.send(cx.layout.shard, LeadershipMessage::OwnersLost { node, shard: None });
         self.cleanup.remove_node(cx, node);
@@ -451,7 +412,7 @@ impl Leaderships {
 
     /// A peer's link has ended. The peer notices that by itself, and drops this node's announcements.
     pub(crate) fn peer_down(&mut self, cx: &mut Context, peer: Peer) {
-        self.announcer.remove_peers(cx, |other| other == peer);
+        self.announcer.remove_peers(|other| other == peer);
         cx.out.broadcast(LeadershipMessage::OwnersLost { node: peer.node, shard: Some(peer.shard) });
     }
 
@@ -460,7 +421,7 @@ impl Leaderships {
             return Some(Instant::default());
         }
         let check = self.has_transfers().then_some(self.check_at);
-        earlier(earlier(self.cleanup.next_timeout(), check), Some(self.balancer.next_timeout()))
+        earlier(check, Some(self.balancer.next_timeout()))
     }
 
     pub(crate) fn handle_timeout(
@@ -470,14 +431,12 @@ impl Leaderships {
         inbox: &InboxService,
         dist: &mut DistService,
     ) {
-        self.cleanup.handle_timeout(cx, now, inbox, dist);
         self.balancer.handle_timeout(cx, now, inbox, dist, self.table.unled(), self.lifecycle.ranges_led(cx.layout));
     }
 
     #[cfg(any(test, feature = "simulation"))]
     pub(crate) fn validate(&self, cx: &Context, inbox: &InboxService) {
         self.table.validate();
-        self.announcer.validate();
         let served = cx.layout.local_ranges().filter(|&range| inbox.serves(cx, range));
         assert!(served.eq(self.lifecycle.ranges_led(cx.layout)), "a range is served exactly while it is led");
         let mut open = self.lifecycle.ranges_with_table(cx.layout);

@@ -16,7 +16,6 @@ use bifro_core::nodes::Nodes;
 use bifro_core::ports::{Completion, Lead};
 use bifro_core::time::Instant;
 use smallvec::SmallVec;
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 #[derive(Clone, Debug)]
@@ -173,15 +172,8 @@ impl LeaderTable {
         if node == NodeIdx::HERE {
             lead.announced_here = new.map(|_| self.changes);
         }
-        let superseded = before.filter(|_| after != before).map(|leader| leader.node);
-        if cx.links.has_earlier_release() {
-            // Routes of such a node name no range. It also refuses all that was sent before its announcement arrived.
-            let changed = (old.is_some() || node != NodeIdx::HERE).then_some(node);
-            for node in changed.into_iter().chain(superseded).collect::<BTreeSet<_>>() {
-                cx.out.complete(Completion::LeaderLost { node, range: None });
-            }
-        } else if let Some(node) = superseded {
-            cx.out.complete(Completion::LeaderLost { node, range: Some(range) });
+        if let Some(Leader { node, .. }) = before.filter(|_| after != before) {
+            cx.out.complete(Completion::LeaderLost { node, range });
         }
         if before.is_some() != after.is_some() {
             self.set_unled(range, after.is_none());

@@ -21,9 +21,9 @@ use crate::services::inbox::InboxService;
 use crate::services::mutation::Mutation;
 use crate::services::ranges::inbox_id;
 use bifro_core::ids::{NodeId, RangeIdx};
-use bifro_core::ports::Dialect;
 use bifro_core::time::Instant;
 use bifro_core::timing::{LEADERS_BALANCED_AFTER, TRANSFER_PREPARED_WITHIN};
+use bifro_core::version::LinkVersion;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -232,7 +232,7 @@ fn keep(cx: &mut Context, inbox: &mut InboxService, range: RangeIdx) {
 
 /// Nodes of release 0.3 would go on sending.
 pub(super) fn can_all_hold(cx: &Context) -> bool {
-    let is_current = |node| cx.links.dialect(node) >= Dialect::Transfers;
+    let is_current = |node| cx.links.version(node) >= LinkVersion::RELAYS;
     let all_are_current = cx.links.nodes().members.iter().all(|member| member.duties.has_health_monitor());
     all_are_current && cx.links.up().into_iter().all(is_current) && !cx.is_planted(Mutation::TransferUnprepared)
 }

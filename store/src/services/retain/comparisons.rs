@@ -14,14 +14,12 @@
 //!
 //! Equal digests mean equal contents, whichever ranges they come from. So nodes that divide topics differently, as
 //! those without storage do, still converge: they offer everything.
-//!
-//! A link of an older [`Dialect`] knows only `Offer`, `Want` and `Retain`. It is offered everything, a step each turn.
 
 use super::RetainService;
 use crate::services::context::Context;
 use crate::services::wire::{Offer, Remote};
 use bifro_core::ids::{NodeIdx, RangeIdx, TenantIdx};
-use bifro_core::ports::{Dialect, Via};
+use bifro_core::ports::Via;
 use bifro_core::roles::Roles;
 use bifro_core::time::Instant;
 use bifro_range::retain::{BUCKETS, Bookmark, bucket_of};
@@ -46,8 +44,6 @@ struct Listing {
 /// What is still to be sent to one node.
 #[derive(Debug, Default)]
 pub(super) struct Comparison {
-    /// The node answers each step.
-    is_paced: bool,
     /// Ranges whose digests have not been sent.
     ranges: Vec<RangeIdx>,
     listings: VecDeque<Listing>,
@@ -55,16 +51,10 @@ pub(super) struct Comparison {
 }
 
 impl RetainService {
-    pub(super) fn start_comparison(&mut self, cx: &mut Context, now: Instant, node: NodeIdx, dialect: Dialect) {
+    pub(super) fn start_comparison(&mut self, cx: &mut Context, now: Instant, node: NodeIdx) {
         let are_retain_nodes = cx.links.has_role(Roles::RETAIN) && cx.links.node_has_role(node, Roles::RETAIN);
         let ranges = self.ranges.all().iter().filter(|range| are_retain_nodes && !range.machine.is_empty());
-        let ranges = ranges.map(|range| range.idx);
-        let comparison = if dialect >= Dialect::Digests {
-            Comparison { is_paced: true, ranges: ranges.collect(), ..Comparison::default() }
-        } else {
-            let whole = |range| Listing { range, is_listed: [true; BUCKETS], from: Bookmark::default() };
-            Comparison { listings: ranges.map(whole).collect(), ..Comparison::default() }
-        };
+        let comparison = Comparison { ranges: ranges.map(|range| range.idx).collect(), ..Comparison::default() };
         self.compared.remove(&node);
         self.comparisons.insert(node, comparison);
         self.send_step(cx, now, node);
@@ -81,28 +71,9 @@ impl RetainService {
         is_here
     }
 
-    pub(super) fn send_wanted(
-        &mut self,
-        cx: &mut Context,
-        now: Instant,
-        node: NodeIdx,
-        tenant: TenantIdx,
-        topics: Vec<String>,
-    ) {
-        match self.comparisons.get_mut(&node).filter(|comparison| comparison.is_paced) {
-            Some(comparison) => comparison.wanted.extend(topics.into_iter().map(|topic| (tenant, topic))),
-            None => topics.iter().for_each(|topic| _ = self.send_replica(cx, now, node, tenant, topic)),
-        }
-    }
-
-    /// Due immediately while a node that does not answer steps is being offered topics.
-    pub(super) fn next_step_timeout(&self) -> Option<Instant> {
-        self.comparisons.values().any(|comparison| !comparison.is_paced).then(Instant::default)
-    }
-
-    pub(super) fn send_unpaced_step(&mut self, cx: &mut Context, now: Instant) {
-        if let Some((&node, _)) = self.comparisons.iter().find(|(_, comparison)| !comparison.is_paced) {
-            self.send_step(cx, now, node);
+    pub(super) fn note_wanted(&mut self, node: NodeIdx, tenant: TenantIdx, topics: Vec<String>) {
+        if let Some(comparison) = self.comparisons.get_mut(&node) {
+            comparison.wanted.extend(topics.into_iter().map(|topic| (tenant, topic)));
         }
     }
 
@@ -123,15 +94,11 @@ impl RetainService {
                 cx.out.send_remote(via, None, &Remote::Digests { range: range.0, digests });
             }
         } else if comparison.wanted.is_empty() {
-            if comparison.is_paced {
-                cx.out.send_remote(via, None, &Remote::RetainedSynced);
-            }
+            cx.out.send_remote(via, None, &Remote::RetainedSynced);
             self.compared.insert(node);
             return;
         }
-        if comparison.is_paced {
-            cx.out.send_remote(via, None, &Remote::StepSent);
-        }
+        cx.out.send_remote(via, None, &Remote::StepSent);
         self.comparisons.insert(node, comparison);
     }
 

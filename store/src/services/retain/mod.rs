@@ -178,7 +178,7 @@ impl RetainService {
                 }
             }
             RetainMessage::Differing { peer, generation, theirs, buckets } => {
-                // The peer's next link may be of an older dialect.
+                // The peer's next link begins its own comparison.
                 if cx.links.generation(peer) == generation {
                     cx.out.send_remote(peer.via(), None, &Remote::Differing { range: theirs, buckets });
                 }

@@ -7,8 +7,9 @@ use crate::services::context::Context;
 use crate::services::links::Peer;
 use crate::services::wire::{Remote, is_filter};
 use bifro_core::ids::{NodeId, NodeIdx, RangeIdx, TenantIdx};
-use bifro_core::ports::{Dialect, Via};
+use bifro_core::ports::Via;
 use bifro_core::time::{Instant, earlier};
+use bifro_core::version::LinkVersion;
 use bifro_range::retain::{FindLimits, Replica};
 
 impl RetainService {
@@ -38,7 +39,7 @@ impl RetainService {
     ) -> bool {
         match (via, tenant, message) {
             (Via::To(node), None, Remote::Retained { token }) => self.replication.confirm(cx, token, &[node]),
-            (Via::To(node), Some(tenant), Remote::Want { topics }) => self.send_wanted(cx, now, node, tenant, topics),
+            (Via::To(node), Some(tenant), Remote::Want { topics }) => self.note_wanted(node, tenant, topics),
             (Via::To(node), None, Remote::Differing { range, buckets }) => {
                 return self.list_buckets(cx, node, RangeIdx(range), &buckets);
             }
@@ -118,8 +119,8 @@ impl RetainService {
         self.replication.stop_waiting(cx, nodes);
     }
 
-    pub(crate) fn link_up(&mut self, cx: &mut Context, now: Instant, node: NodeIdx, dialect: Dialect) {
-        self.start_comparison(cx, now, node, dialect);
+    pub(crate) fn link_up(&mut self, cx: &mut Context, now: Instant, node: NodeIdx) {
+        self.start_comparison(cx, now, node);
         self.lookups.send_waiting(cx, now);
     }
 
@@ -129,11 +130,11 @@ impl RetainService {
         self.lookups.fail_over(cx, now, node);
     }
 
-    pub(crate) fn peer_up(&mut self, cx: &mut Context, peer: Peer, dialect: Dialect) {
+    pub(crate) fn peer_up(&mut self, cx: &mut Context, peer: Peer, version: LinkVersion) {
         self.requests.add_peer(peer);
         self.steps.remove_peer(peer);
-        // An older dialect does not say when all is sent, so there is nothing to wait for.
-        report(cx, peer, if dialect >= Dialect::Digests { Progress::Begun } else { Progress::Finished });
+        // In envelopes, a node of 0.3 does not say when all is sent, so there is nothing to wait for.
+        report(cx, peer, if version > LinkVersion::ENVELOPES { Progress::Begun } else { Progress::Finished });
     }
 
     pub(crate) fn peer_down(&mut self, cx: &mut Context, peer: Peer) {
@@ -144,12 +145,11 @@ impl RetainService {
 
     pub(crate) fn next_cluster_timeout(&self) -> Option<Instant> {
         let held = (!self.held.is_empty()).then(|| self.freshness.fresh_at());
-        earlier(earlier(self.lookups.next_timeout(), self.next_step_timeout()), earlier(held, self.repeat_at))
+        earlier(self.lookups.next_timeout(), earlier(held, self.repeat_at))
     }
 
     pub(crate) fn handle_cluster_timeout(&mut self, cx: &mut Context, now: Instant, unsynced: &[NodeIdx]) {
         self.lookups.handle_timeout(cx, now);
-        self.send_unpaced_step(cx, now);
         self.repeat_if_due(cx, now);
         self.freshness.follow_leases(&cx.links, now, unsynced);
         self.freshness.review(&cx.links, now);

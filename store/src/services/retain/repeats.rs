@@ -7,7 +7,6 @@
 use super::{RetainService, retain_nodes};
 use crate::services::context::Context;
 use bifro_core::nodes::{Node, Nodes};
-use bifro_core::ports::Dialect;
 use bifro_core::roles::Roles;
 use bifro_core::time::Instant;
 use bifro_core::timing::COMPARISON_REPEAT_DELAY;
@@ -40,12 +39,11 @@ impl RetainService {
         let nodes = cx.links.nodes().clone();
         let hub = other_hub(&nodes).map(|hub| hub.idx);
         for node in retain_nodes(&nodes).map(|node| node.idx).filter(|&node| hub.is_none_or(|hub| hub == node)) {
-            let dialect = cx.links.dialect(node);
             if self.comparisons.contains_key(&node) {
                 // The comparison in progress may have passed a topic already.
                 self.repeat_at = Some(now + COMPARISON_REPEAT_DELAY);
-            } else if self.compared.contains(&node) && dialect >= Dialect::Digests {
-                self.start_comparison(cx, now, node, dialect);
+            } else if self.compared.contains(&node) {
+                self.start_comparison(cx, now, node);
             }
         }
     }

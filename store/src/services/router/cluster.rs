@@ -7,21 +7,18 @@ use crate::services::wire::{Recipient, Remote};
 use crate::services::{RangeServices, dict, dist, inbox, leaderships};
 use bifro_core::ids::{NodeIdx, TenantIdx};
 use bifro_core::nodes::{Node, Nodes};
-use bifro_core::ports::{Dialect, Via};
+use bifro_core::ports::Via;
 use bifro_core::time::{Instant, earlier};
+use bifro_core::version::LinkVersion;
 use std::sync::Arc;
 
 impl RangeServices {
     pub(super) fn handle_nodes(&mut self, now: Instant, nodes: &Arc<Nodes>) {
         let before = self.cx.links.nodes().clone();
-        let had_earlier_release = self.cx.links.has_earlier_release();
         let new = self.cx.links.set_nodes(now, nodes);
         new.iter().for_each(|&node| self.dist.grants_mut().add_node(node));
         if let Some(leaderships) = &mut self.leaderships {
             leaderships.set_nodes(now, &before, nodes);
-            if self.cx.links.has_earlier_release() != had_earlier_release {
-                leaderships.switch_exports(&self.cx, now, &self.inbox, &mut self.dist);
-            }
         }
         if let Some(mut ranges) = self.dist.ranges(&mut self.cx) {
             if ranges.is_quorum(nodes) {
@@ -69,7 +66,7 @@ impl RangeServices {
         self.retain.link_down(&mut self.cx, now, node);
     }
 
-    pub(super) fn handle_link_up(&mut self, now: Instant, node: NodeIdx, dialect: Dialect) {
+    pub(super) fn handle_link_up(&mut self, now: Instant, node: NodeIdx) {
         if !self.cx.links.set_up(node) {
             return;
         }
@@ -78,7 +75,7 @@ impl RangeServices {
         self.release_additions(removed, &[node]);
         self.retain.resend_changes(&mut self.cx, node);
         self.syncs.start(&mut self.cx, node, &self.dist, &self.dict);
-        self.retain.link_up(&mut self.cx, now, node, dialect);
+        self.retain.link_up(&mut self.cx, now, node);
     }
 
     pub(super) fn handle_link_down(&mut self, now: Instant, node: NodeIdx) {
@@ -94,9 +91,9 @@ impl RangeServices {
         self.retain.link_down(&mut self.cx, now, node);
     }
 
-    pub(super) fn handle_peer_up(&mut self, now: Instant, peer: Peer, dialect: Dialect) {
+    pub(super) fn handle_peer_up(&mut self, now: Instant, peer: Peer, version: LinkVersion) {
         self.cx.links.accept(peer);
-        self.retain.peer_up(&mut self.cx, peer, dialect);
+        self.retain.peer_up(&mut self.cx, peer, version);
         dict::announce_link(&mut self.cx, peer, true);
         self.dist.imports_mut().peer_up(peer);
         self.leases.peer_up(&mut self.cx, now, peer);

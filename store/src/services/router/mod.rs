@@ -20,13 +20,14 @@ use super::wire::Remote;
 use super::{Message, RangeServices};
 use crate::host::Host;
 use bifro_core::admin::StoreCommand;
-use bifro_core::ids::{RangeId, RangeIdx, RangeKind, ShardId, TenantIdx};
+use bifro_core::ids::{RangeId, RangeKind, ShardId, TenantIdx};
 use bifro_core::nodes::Nodes;
-use bifro_core::ports::{ClusterView, Completion, Dialect, Out, Policy, Via};
+use bifro_core::ports::{ClusterView, Completion, Out, Policy, Via};
 use bifro_core::ranges::{RangeAnswer, RangeCommand};
 use bifro_core::tenant::TenantCtx;
 use bifro_core::time::{Calendar, Instant, earlier};
 use bifro_core::timing::ROUTE_LEASE_OVER;
+use bifro_core::version::LinkVersion;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -101,7 +102,7 @@ impl RangeServices {
         if has_worked {
             self.release_durable(now);
             self.inbox.take_fetched(&mut self.cx, now, &mut self.dist);
-            self.follow_host(now);
+            self.follow_host();
             self.run_local(now);
         }
         has_worked
@@ -141,7 +142,7 @@ impl RangeServices {
             self.run_local(now);
             self.turn.is_recovered = !self.dist.is_adding();
         }
-        self.follow_host(now);
+        self.follow_host();
         self.run_local(now);
         if let Some(mut ranges) = self.dist.ranges(&mut self.cx) {
             ranges.end_turn();
@@ -202,17 +203,15 @@ impl RangeServices {
     }
 
     /// A link is up. Nothing that an earlier link carried is assumed to have arrived.
-    pub fn link_up(&mut self, now: Instant, via: Via, dialect: Dialect) {
+    pub fn link_up(&mut self, now: Instant, via: Via, version: LinkVersion) {
         if !self.cx.links.is_clustered() {
             return;
         }
-        if dialect >= Dialect::Users {
-            let (Via::To(node) | Via::From(node, _)) = via;
-            self.cx.links.set_dialect(node, dialect);
-        }
+        let (Via::To(node) | Via::From(node, _)) = via;
+        self.cx.links.set_version(node, version);
         match via {
-            Via::To(node) => self.handle_link_up(now, node, dialect),
-            Via::From(node, shard) => self.handle_peer_up(now, Peer { node, shard }, dialect),
+            Via::To(node) => self.handle_link_up(now, node),
+            Via::From(node, shard) => self.handle_peer_up(now, Peer { node, shard }, version),
         }
         self.run_local(now);
     }
@@ -308,7 +307,6 @@ impl RangeServices {
             is_replicated: table.is_some(),
             are_ranges_led: table.is_none_or(|table| table.unled() == 0),
             are_ranges_known: self.are_ranges_known() || self.cx.is_planted(Mutation::RouteWithoutLease),
-            has_earlier_release: self.cx.links.has_earlier_release(),
             has_previous_release: self.cx.links.has_previous_release(),
             leads: table.map_or(&[], |table| table.leads()),
             leads_version: table.map_or(0, |table| table.changes()),
@@ -340,14 +338,12 @@ impl RangeServices {
 
     fn dispatch_range_event(&mut self, event: RangeEvent) {
         match event {
-            RangeEvent::Opened { range, term } => self.routes_added(range, term),
+            RangeEvent::Opened { range, term } => {
+                if let Some(leaderships) = &mut self.leaderships {
+                    leaderships.routes_added(&mut self.cx, &mut self.inbox, range, term);
+                }
+            }
             RangeEvent::Confirmed((to, result)) => self.inbox.answer_subscribed(&mut self.cx, to, result),
-        }
-    }
-
-    fn routes_added(&mut self, range: RangeIdx, term: u64) {
-        if let Some(leaderships) = &mut self.leaderships {
-            leaderships.routes_added(&mut self.cx, &mut self.inbox, range, term);
         }
     }
 
@@ -402,7 +398,6 @@ impl RangeServices {
             Requester::Copy { range, step } => {
                 self.dist.ranges(cx).expect("a copy has added the route").route_added(range, step);
             }
-            Requester::Opening { range, term } => self.routes_added(range, term),
             Requester::Peer { peer, generation, token } => {
                 self.dist.imports_mut().confirm(cx, &mut self.leases, peer, generation, token);
             }
@@ -425,9 +420,9 @@ impl RangeServices {
         self.run_local(now);
     }
 
-    fn follow_host(&mut self, now: Instant) {
+    fn follow_host(&mut self) {
         if let Some(leaderships) = &mut self.leaderships {
-            leaderships.follow_host(&mut self.cx, now, &mut self.inbox, &mut self.dist);
+            leaderships.follow_host(&mut self.cx, &mut self.inbox, &mut self.dist);
         }
     }
 

@@ -118,7 +118,7 @@ impl RangeServices {
         services.retain.doubt_clock(now + CLOCK_DOUBTED_FOR);
         services.cx.host = Some(host);
         services.follow_leaders(tenant, fatal, node.cells());
-        services.follow_host(now);
+        services.follow_host();
         Ok(services.join(genesis.node))
     }
 

@@ -8,9 +8,10 @@ use crate::services::wire::Remote;
 use crate::wal::WalConfig;
 use bifro_core::ids::{ClusterId, NodeId};
 use bifro_core::nodes::{Member, Node as Other, Nodes};
-use bifro_core::ports::{Dialect, InboxOwner, Origin, PortError};
-use bifro_core::roles::{Duties, Roles};
-use bifro_core::timing::{FANOUT_REPORT_INTERVAL, FANOUT_REPORT_LASTS, LINK_LEASE, ORIGINS_FENCED_FOR};
+use bifro_core::ports::{InboxOwner, Origin, PortError};
+use bifro_core::roles::Duties;
+use bifro_core::timing::{FANOUT_REPORT_INTERVAL, FANOUT_REPORT_LASTS, ORIGINS_FENCED_FOR};
+use bifro_core::version::LinkVersion;
 use bifro_genesis::ClusterGenesis;
 
 const ME: NodeId = NodeId(1);
@@ -70,7 +71,7 @@ impl Alone {
         let (address, duties) = (([127, 0, 0, 1], 1).into(), Duties::default());
         let other = Other { idx: OTHER, id: NodeId(2), nonce: 1, address, shards: 1, duties, is_well: true };
         alone.services.set_nodes(alone.now, &Arc::new(Nodes { others: vec![other], ..Nodes::alone(ME) }));
-        alone.services.link_up(alone.now, Via::To(OTHER), Dialect::Load);
+        alone.services.link_up(alone.now, Via::To(OTHER), LinkVersion::QUEUES);
         alone
     }
 
@@ -87,7 +88,7 @@ impl Alone {
         let mut out = Out::default();
         self.services.drain(&mut out);
         let is_report = |send: &&RemoteSend| Remote::decode(&send.bytes) == Some(Remote::FansOut);
-        out.remote.iter().filter(is_report).inspect(|send| assert_eq!(send.needs, Dialect::Load)).count()
+        out.remote.iter().filter(is_report).count()
     }
 
     fn keeps_leaders(&mut self, after: Duration, nodes: &Nodes) -> bool {
@@ -120,24 +121,11 @@ fn subscribed() -> Alone {
 fn a_route_outlives_the_leadership() {
     let mut alone = subscribed();
     let RangeServices { cx, inbox, dist, leaderships, .. } = &mut alone.services;
-    leaderships.as_mut().expect("it is clustered").step_down(cx, alone.now, inbox, dist, RangeIdx(0));
+    leaderships.as_mut().expect("it is clustered").step_down(cx, inbox, dist, RangeIdx(0));
     alone.services.run_local(alone.now);
     assert!(!alone.services.cluster().are_ranges_led);
     assert_eq!(alone.services.dist.partition().routes(), 1);
-}
-
-#[test]
-fn routes_of_sessions_are_exported_only_while_a_member_has_an_earlier_release() {
-    let mut alone = subscribed();
-    let mut exported_with = |duties| {
-        let mut nodes = Nodes::alone(ME);
-        nodes.members.push(Member { id: NodeId(2), duties });
-        alone.services.set_nodes(alone.now, &Arc::new(nodes));
-        alone.reports_after(LINK_LEASE);
-        alone.services.dist.exports().keys().len()
-    };
-    let (this, earlier) = (Duties::default(), Duties { roles: Roles::ALL, is_draining: false });
-    assert_eq!([this, earlier, this, earlier].map(&mut exported_with), [0, 1, 0, 1]);
+    assert!(alone.services.dist.exports().keys().is_empty(), "it belongs to the range, not to the node");
 }
 
 #[test]

@@ -11,10 +11,11 @@ mod users;
 use super::*;
 use bifro_core::ids::NodeId;
 use bifro_core::nodes::{Away, Member, Node, Nodes};
-use bifro_core::ports::{Dialect, GroupName, Receiver};
+use bifro_core::ports::{GroupName, Receiver};
 use bifro_core::roles::Duties;
 use bifro_core::timing::{LINK_LEASE, ROUTE_LEASE_OVER};
 use bifro_core::traffic::Traffic;
+use bifro_core::version::LinkVersion;
 use bifro_mqtt::topic::filter_matches;
 
 const TOPICS: [&str; 4] = ["a/1", "a/2", "b", "c/d"];
@@ -43,7 +44,7 @@ struct Cluster {
     /// Links arrive at another shard than the one dialled, as relayed ones may.
     is_relayed: bool,
     /// Of the links that come up from now on.
-    dialect: Dialect,
+    version: LinkVersion,
     rng: Prng,
 }
 
@@ -72,7 +73,7 @@ impl Cluster {
             traffic: Arc::default(),
             links: BTreeMap::new(),
             is_relayed: false,
-            dialect: Dialect::Digests,
+            version: LinkVersion::QUEUES,
             rng: Prng::new(seed),
         };
         for from in 0..nodes {
@@ -133,9 +134,9 @@ impl Cluster {
 
     fn link(&mut self, (from, shard, to): Key) {
         self.links.insert((from, shard, to), Link { is_up: true, ..Link::default() });
-        let (end, dialect) = (self.lands_on(shard, to), self.dialect);
-        self.call(to, end, |services, now, _| services.link_up(now, Via::From(idx(from), ShardId(shard)), dialect));
-        self.call(from, ShardId(shard), |services, now, _| services.link_up(now, Via::To(idx(to)), dialect));
+        let (end, version) = (self.lands_on(shard, to), self.version);
+        self.call(to, end, |services, now, _| services.link_up(now, Via::From(idx(from), ShardId(shard)), version));
+        self.call(from, ShardId(shard), |services, now, _| services.link_up(now, Via::To(idx(to)), version));
     }
 
     /// Cuts a link. Only the dialling side notices.

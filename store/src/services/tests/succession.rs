@@ -8,10 +8,10 @@ use crate::services::ranges::inbox_id;
 use crate::wal::WalConfig;
 use bifro_core::ids::{ClusterId, NodeId};
 use bifro_core::nodes::{Member, Node as Other, Nodes};
-use bifro_core::ports::Dialect;
 use bifro_core::ranges::RangeCommand;
 use bifro_core::roles::Duties;
 use bifro_core::timing::LEADERS_BALANCED_AFTER;
+use bifro_core::version::LinkVersion;
 use bifro_genesis::ClusterGenesis;
 use bifro_range::inbox::SESSION_KEYS;
 
@@ -48,7 +48,7 @@ fn start(at: usize, now: Instant) -> (RangeServices, Node) {
     let (others, members) = (peers().map(other).collect(), IDS.map(|id| Member { id, duties }).to_vec());
     services.set_nodes(now, &Arc::new(Nodes { others, members, ..Nodes::alone(IDS[at]) }));
     for via in peers().flat_map(|peer| [Via::To(idx(peer)), Via::From(idx(peer), ShardId(0))]) {
-        services.link_up(now, via, Dialect::Load);
+        services.link_up(now, via, LinkVersion::QUEUES);
     }
     (services, storage)
 }

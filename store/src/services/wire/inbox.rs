@@ -38,16 +38,6 @@ impl RemoteInbox {
         Self::Request { shard, range: range.0, term: *term, announcement, request: request.to_wire(now) }
     }
 
-    /// The same message, in a form that the previous release understands.
-    pub(crate) fn for_previous_release(self) -> Self {
-        match self {
-            Self::Answer { shard, announcement, answer: WireAnswer::AttachedApart { req, session } } => {
-                Self::Answer { shard, announcement, answer: WireAnswer::Attached { req, result: Ok(session) } }
-            }
-            other => other,
-        }
-    }
-
     /// Converts a message that `node` has sent for `tenant`. `None` if it is invalid.
     pub(crate) fn read(self, node: NodeIdx, tenant: Option<&TenantCtx>, now: Instant) -> Option<Received> {
         Some(match self {

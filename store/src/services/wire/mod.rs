@@ -10,7 +10,8 @@ use super::dist::{Note, Reply, Request};
 use crate::host::frame;
 use bifro_core::ids::{ConnRef, NodeId, NodeIdx, ShardId, Slot};
 use bifro_core::limits::TOPIC_LEVELS_HARD_MAX;
-use bifro_core::ports::{Dialect, GroupName};
+use bifro_core::ports::GroupName;
+use bifro_core::version::LinkVersion;
 use bifro_mqtt::topic::{ParsedFilter, TopicLimits};
 use bifro_range::dist::RouteFilter;
 use bifro_range::retain::Version;
@@ -65,7 +66,7 @@ pub(crate) enum Remote {
     Leads { range: u16, term: u64 },
     /// Back: that leadership is over. Answered by `Ended`.
     Ends { range: u16, term: u64 },
-    /// The sender has dropped the announcement.
+    /// The sender has dropped the announcement. Only release 0.3 waits for this.
     Ended { range: u16, term: u64 },
     /// Acknowledges the oldest unacknowledged `Leads` of this link.
     Follows,
@@ -79,8 +80,7 @@ pub(crate) enum Remote {
     Unregister { conn: Conn, client_id: String },
     /// A request to an inbox, or an answer.
     Inbox(RemoteInbox),
-    /// The digests of a range of retained messages. This and all later messages need
-    /// [`Dialect::Digests`].
+    /// The digests of a range of retained messages.
     Digests { range: u16, digests: Vec<u64> },
     /// Back: asks for offers of the topics in these buckets.
     Differing { range: u16, buckets: Vec<u8> },
@@ -94,13 +94,12 @@ pub(crate) enum Remote {
     FansOut,
     /// The sender's shard is reading standbys, or stops. It is repeated while it does.
     Cold,
-    /// About the routes of ranges. Only for a node that [has them](bifro_core::roles::Duties::has_range_routes), over
-    /// a link of any dialect.
+    /// About the routes of ranges.
     RangeRequests { notes: Vec<Note<Request>> },
     /// Back: the same.
     RangeReplies { notes: Vec<Note<Reply>> },
     /// Back: the sender prepares the transfer of a range. Answered by `Settled`. This and all later messages need
-    /// [`Dialect::Transfers`].
+    /// [`LinkVersion::RELAYS`].
     Hold { range: u16, round: u64 },
     /// The sender holds its messages for the range, and none is on the way.
     Settled { range: u16, round: u64 },
@@ -127,13 +126,11 @@ impl Remote {
         rkyv::to_bytes::<Error>(self).expect("plain values can be archived").into_vec()
     }
 
-    /// The dialect of a message that older nodes can do without. Other messages are newer than [`Dialect::First`] only
-    /// where their senders have checked the link.
-    pub(crate) const fn needs(&self) -> Dialect {
+    /// The oldest link that carries the message. Senders of new inbox requests check the link themselves.
+    pub(crate) const fn needs(&self) -> LinkVersion {
         match self {
-            Self::FansOut | Self::Cold => Dialect::Load,
-            Self::Hold { .. } | Self::Settled { .. } | Self::Release { .. } | Self::Stops => Dialect::Transfers,
-            _ => Dialect::First,
+            Self::Hold { .. } | Self::Settled { .. } | Self::Release { .. } | Self::Stops => LinkVersion::RELAYS,
+            _ => LinkVersion::ENVELOPES,
         }
     }
 

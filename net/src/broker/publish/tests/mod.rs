@@ -214,7 +214,6 @@ impl Bench {
                 is_replicated: true,
                 are_ranges_led: true,
                 are_ranges_known: true,
-                has_earlier_release: false,
                 has_previous_release: false,
                 leads: &[],
                 leads_version: 0,

@@ -163,16 +163,16 @@ fn a_lost_leadership_fails_only_the_messages_for_its_range() {
         let mut bench = Bench::new(receivers);
         bench.set_leads(leads);
         bench.publish(1, AtLeastOnce);
-        bench.handle(Event::LeaderLost(node, Some(RangeIdx(0))));
+        bench.handle(Event::LeaderLost(node, RangeIdx(0)));
         assert_eq!(bench.wait(RETRY_INTERVAL), NOTHING);
-        bench.handle(Event::LeaderLost(node, Some(RangeIdx(1))));
+        bench.handle(Event::LeaderLost(node, RangeIdx(1)));
         assert_eq!(bench.wait(RETRY_INTERVAL), [retried]);
     }
 }
 
 #[test]
 fn only_the_ranges_that_have_missed_a_message_get_it_again() {
-    for loss in [Event::LeaderLost(NODE, Some(RangeIdx(1))), Event::Reply(NODE, 2, NodeReply::Missed(RangeIdx(1)))] {
+    for loss in [Event::LeaderLost(NODE, RangeIdx(1)), Event::Reply(NODE, 2, NodeReply::Missed(RangeIdx(1)))] {
         let mut bench = Bench::new(Matches { live: on_shard(0).live, ..in_both_ranges() });
         bench.set_leads(&[THERE, THERE]);
         assert_eq!(bench.publish(1, AtLeastOnce), ["deliver m1", "#2 node: forward m1"]);
@@ -188,16 +188,13 @@ fn only_the_ranges_that_have_missed_a_message_get_it_again() {
 
 #[test]
 fn a_retry_goes_to_all_if_an_older_node_cannot_tell_its_destinations_apart() {
-    for (nodes, has_earlier_release) in [(vec![NODE], false), (Vec::new(), true)] {
-        let mut bench = Bench::new(Matches { nodes, ..in_both_ranges() });
-        bench.set_leads(&[HERE, THERE]);
-        bench.driver.cluster.has_earlier_release = has_earlier_release;
-        bench.driver.cluster.has_previous_release = true;
-        bench.publish(1, AtLeastOnce);
-        bench.complete(2, Ok(()));
-        bench.handle(Event::LinkDown(Via::To(NODE)));
-        assert_eq!(bench.wait(RETRY_INTERVAL), ["#4 insert m1", "#5 node: forward m1"]);
-    }
+    let mut bench = Bench::new(Matches { nodes: vec![NODE], ..in_both_ranges() });
+    bench.set_leads(&[HERE, THERE]);
+    bench.driver.cluster.has_previous_release = true;
+    bench.publish(1, AtLeastOnce);
+    bench.complete(2, Ok(()));
+    bench.handle(Event::LinkDown(Via::To(NODE)));
+    assert_eq!(bench.wait(RETRY_INTERVAL), ["#4 insert m1", "#5 node: forward m1"]);
 }
 
 #[test]

@@ -104,7 +104,7 @@ fn a_barrier_goes_only_where_qos_0_has_just_gone_and_where_it_is_understood() {
     assert_eq!([bench.handle(barrier()), bench.handle(Event::EndOfTurn)], [&["#2 node: barrier"][..], &[]]);
     assert!(bench.router.watch_line(PublisherKey(1), CONN));
     assert_eq!(bench.reply(2, NodeReply::Done(Ok(()))), ["resume"]);
-    bench.driver.link.version = Some(LinkVersion::LOAD);
+    bench.driver.link.version = Some(LinkVersion::ENVELOPES);
     assert_eq!(bench.handle(barrier()), NOTHING);
     bench.driver.link.version = Some(LinkVersion::NEWEST);
     bench.wait(bifro_core::timing::LINE_WAIT_MAX);
@@ -114,23 +114,21 @@ fn a_barrier_goes_only_where_qos_0_has_just_gone_and_where_it_is_understood() {
 
 #[test]
 fn lost_forwards_are_retried_in_order_and_before_newer_publishes() {
-    for loss in [Event::LinkDown(Via::To(NODE)), Event::LeaderLost(NODE, None)] {
-        let mut bench = Bench::new(on_node());
-        assert_eq!(bench.publish(1, AtLeastOnce), ["#2 node: forward m1"]);
-        assert_eq!(bench.publish(2, AtLeastOnce), ["#4 node: forward m2"]);
-        assert_eq!(bench.handle(loss), NOTHING);
-        assert_eq!(bench.publish(3, AtLeastOnce), NOTHING);
-        assert_eq!(bench.wait(RETRY_INTERVAL), ["#6 node: forward m1", "#7 node: forward m2", "#8 node: forward m3"]);
-        assert_eq!(bench.reply(2, NodeReply::Done(Ok(()))), NOTHING, "that attempt is over");
-        assert_eq!(bench.reply(6, NodeReply::Done(Ok(()))), ["ack m1"]);
-    }
+    let mut bench = Bench::new(on_node());
+    assert_eq!(bench.publish(1, AtLeastOnce), ["#2 node: forward m1"]);
+    assert_eq!(bench.publish(2, AtLeastOnce), ["#4 node: forward m2"]);
+    assert_eq!(bench.handle(Event::LinkDown(Via::To(NODE))), NOTHING);
+    assert_eq!(bench.publish(3, AtLeastOnce), NOTHING);
+    assert_eq!(bench.wait(RETRY_INTERVAL), ["#6 node: forward m1", "#7 node: forward m2", "#8 node: forward m3"]);
+    assert_eq!(bench.reply(2, NodeReply::Done(Ok(()))), NOTHING, "that attempt is over");
+    assert_eq!(bench.reply(6, NodeReply::Done(Ok(()))), ["ack m1"]);
 }
 
 #[test]
 fn a_missed_part_is_sent_again_while_another_is_still_open() {
     let mut bench = Bench::new(Matches { nodes: vec![NODE], ..in_inbox() });
     assert_eq!(bench.publish(1, AtLeastOnce), ["#2 insert m1", "#3 node: forward m1"]);
-    assert_eq!(bench.handle(Event::LeaderLost(NodeIdx::HERE, Some(RangeIdx(1)))), NOTHING);
+    assert_eq!(bench.handle(Event::LeaderLost(NodeIdx::HERE, RangeIdx(1))), NOTHING);
     assert_eq!(bench.publish(2, AtLeastOnce), ["#5 node: forward m2"]);
     assert_eq!(bench.wait(RETRY_INTERVAL), ["#6 insert m1", "#7 insert m2"]);
 }
@@ -139,7 +137,7 @@ fn a_missed_part_is_sent_again_while_another_is_still_open() {
 fn the_later_publishes_of_a_client_that_has_left_expire_with_its_first() {
     let mut bench = Bench::new(Matches { nodes: vec![NODE], ..in_inbox() });
     bench.publish(1, AtLeastOnce);
-    bench.handle(Event::LeaderLost(NodeIdx::HERE, Some(RangeIdx(1))));
+    bench.handle(Event::LeaderLost(NodeIdx::HERE, RangeIdx(1)));
     bench.wait(DEADLINE / 2);
     bench.publish(2, AtLeastOnce);
     bench.driver.connected = None;

@@ -207,8 +207,7 @@ impl Range {
     fn count_voters(&mut self, env: &mut Env<'_>) {
         let (Role::Leading(leading), Some(members)) = (&mut self.role, membership(env.cx, self.idx)) else { return };
         let (me, now) = (env.cx.links.nodes().me, env.common.now);
-        // Voters of an earlier release are not asked.
-        let is_assumed = env.cx.links.has_earlier_release() || env.cx.is_planted(Mutation::GrantWithoutVoters);
+        let is_assumed = env.cx.is_planted(Mutation::GrantWithoutVoters);
         let of_watcher = |id| leading.watchers.iter().filter(|it| it.id == id).filter_map(|it| it.current_at).max();
         let current_at =
             members.reached_by_quorum(|id| if id == me || is_assumed { Some(now) } else { of_watcher(id) });
@@ -266,10 +265,6 @@ impl Range {
         let has_it = |node: NodeId| having.binary_search(&node).is_ok();
         if !leading.holders.at(now).chain(self.holders.at(now)).all(has_it) {
             return false;
-        }
-        if env.cx.links.has_earlier_release() {
-            // The route was exported, and has waited for all nodes that way.
-            return true;
         }
         let counted = if nodes.members.iter().all(|member| has_it(member.id)) {
             having

@@ -21,10 +21,6 @@
 //!
 //! Rule 3 costs nothing after a planned transfer. The leader of the term before names all nodes for which it would have
 //! waited by rule 1, unless it was still bound by rule 3 itself. It grants no more, and no leader came between the two.
-//!
-//! # With nodes of an earlier release
-//! They know only routes that belong to nodes. While one of them is a member, leaders also [export](super::exports)
-//! their routes, nobody vouches, and every range needs a leader.
 
 mod copy;
 mod fetching;
@@ -366,7 +362,6 @@ impl Range {
     }
 
     fn renew(&mut self, env: &mut Env<'_>) {
-        self.is_based &= !env.cx.links.has_earlier_release();
         match self.role {
             Role::Leading(_) => self.ask_voters(env),
             Role::Idle | Role::Watching(_) => self.renew_watch(env),
@@ -398,7 +393,7 @@ impl Range {
     }
 
     fn extend_lease(&mut self, env: &mut Env<'_>, from: Instant) {
-        self.is_based = !env.cx.links.has_earlier_release();
+        self.is_based = true;
         let before = env.common.cells.extend(self.idx, from + ROUTE_LEASE);
         // The turn of another shard may have begun later than this one.
         env.common.must_wake |= before < env.common.now + ROUTE_LEASE_RENEWAL / 2;

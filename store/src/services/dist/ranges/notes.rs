@@ -37,7 +37,7 @@ pub enum Report {
     /// Answers `IsTermCurrent`: the sender's replica knows no later term.
     TermIsCurrent { at: u64 },
     /// The sender has led the term before. Only `holders` may have a lease from it, or from an earlier leader. Needs
-    /// [`Dialect::Transfers`](bifro_core::ports::Dialect::Transfers).
+    /// [`LinkVersion::RELAYS`](bifro_core::version::LinkVersion::RELAYS).
     Preceded { holders: Vec<u64> },
 }
 

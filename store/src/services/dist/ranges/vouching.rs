@@ -34,7 +34,7 @@ impl Range {
         self.vouches.retain(|vouch| now < vouch.at + ROUTE_LEASE);
         // A new copy that has a leader waits for its turn to fetch. Polls would only add to that work.
         let is_filling = !self.is_based && matches!(self.role, Role::Watching(_));
-        if self.is_granted(now) || is_filling || env.common.is_retiring || env.cx.links.has_earlier_release() {
+        if self.is_granted(now) || is_filling || env.common.is_retiring {
             return;
         }
         let nodes = env.cx.links.nodes();
@@ -49,7 +49,7 @@ impl Range {
 
     pub(super) fn vouch(&mut self, env: &mut Env<'_>, sender: Sender, at: u64, digest: u64) {
         let Some(node) = env.cx.links.nodes().get(sender.peer.node) else { return };
-        if self.is_based && !self.is_granted(env.common.now) && !env.cx.links.has_earlier_release() {
+        if self.is_based && !self.is_granted(env.common.now) {
             self.holders.add(env.common.now, node.id);
             let reply = Reply::Vouched { at, term: self.term, digests: self.copy.digests_for(digest) };
             env.common.post.reply(sender, self.idx, reply);

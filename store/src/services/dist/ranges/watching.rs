@@ -7,16 +7,15 @@
 //! A watch lasts as long as the leader's announcement, so no part of its stream is lost. If the copies differ all the
 //! same, the next grant shows it, and a new watch begins.
 
-use super::copy::{Surplus, Then};
+use super::copy::Then;
 use super::fetching::Purpose;
 use super::notes::{Item, Report, Request};
 use super::quorum::Replicas;
 use super::{Env, Range, RangeMessage, Role};
 use crate::services::inbox::Leader;
 use crate::services::ranges::inbox_id;
-use bifro_core::ports::Dialect;
 use bifro_core::time::Instant;
-use bifro_range::dist::RouteSet;
+use bifro_core::version::LinkVersion;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
@@ -47,18 +46,11 @@ impl Range {
     /// Begins to watch the announced leader, unless this node leads or watches.
     pub(super) fn watch(&mut self, env: &mut Env<'_>) {
         let (Role::Idle, Some(leader)) = (&self.role, self.leader) else { return };
-        match env.cx.links.nodes().get(leader.node).map(|node| node.duties.has_range_routes()) {
-            Some(true) => {
-                env.common.last_watch = env.common.last_watch.wrapping_add(1);
-                let number = env.common.last_watch;
-                self.role = Role::Watching(Watch { number, leader, stage: Stage::Asking, received: 0, installed: 0 });
-                self.renew_watch(env);
-            }
-            // That leader exports its routes, and would never remove those of the copy.
-            Some(false) if self.copy.routes().digest() != 0 => {
-                self.copy.take_set(env, &RouteSet::new(env.cx.layout.seed), Surplus::Remove);
-            }
-            Some(false) | None => {}
+        if env.cx.links.nodes().get(leader.node).is_some() {
+            env.common.last_watch = env.common.last_watch.wrapping_add(1);
+            let number = env.common.last_watch;
+            self.role = Role::Watching(Watch { number, leader, stage: Stage::Asking, received: 0, installed: 0 });
+            self.renew_watch(env);
         }
     }
 
@@ -132,7 +124,7 @@ impl Range {
     fn pass_legacy(&mut self, env: &mut Env<'_>) {
         if let (Some(legacy), Some(leader)) = (self.legacy.take(), self.leader)
             && legacy.term + 1 == leader.term
-            && env.cx.links.dialect(leader.node) >= Dialect::Transfers
+            && env.cx.links.version(leader.node) >= LinkVersion::RELAYS
         {
             let holders = legacy.holders.at(env.common.now).map(|node| node.0).collect();
             self.report(env, Report::Preceded { holders });

@@ -255,21 +255,17 @@ fn what_a_node_lacks_is_sent_in_steps_of_bounded_size() {
 }
 
 #[test]
-fn links_of_an_older_dialect_carry_only_its_messages_and_the_nodes_converge() {
-    for dialect in [Dialect::First, Dialect::Users] {
-        for key in [(0, 0, 1), (1, 1, 0)] {
-            let mut cluster = Cluster::settled(8, 2);
-            cluster.isolate(1);
-            cluster.retain_all(key.0, "new");
-            cluster.dialect = dialect;
-            cluster.announce_nodes();
-            cluster.link_all(1);
-            let portions = cluster.watch(key);
-            assert_eq!(portions.iter().map(|portion| offered(portion)).max(), Some(STEP_TOPICS));
-            let is_new = |of: &Remote| matches!(of, Remote::Digests { .. } | Remote::StepSent | Remote::RetainedSynced);
-            assert!(!portions.iter().flatten().any(is_new));
-            assert_eq!(cluster.retained(key.2), all("new"));
-        }
+fn nodes_converge_over_a_path_in_envelopes() {
+    for key in [(0, 0, 1), (1, 1, 0)] {
+        let mut cluster = Cluster::settled(8, 2);
+        cluster.isolate(1);
+        cluster.retain_all(key.0, "new");
+        cluster.version = LinkVersion::ENVELOPES;
+        cluster.announce_nodes();
+        cluster.link_all(1);
+        let portions = cluster.watch(key);
+        assert_eq!(portions.iter().map(|portion| offered(portion)).max(), Some(STEP_TOPICS));
+        assert_eq!(cluster.retained(key.2), all("new"));
     }
 }
 

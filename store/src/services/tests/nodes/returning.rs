@@ -188,7 +188,7 @@ fn a_peer_follows_a_leadership_when_it_has_acknowledged_it_and_a_successor_fails
         Completion::LeaderLost { node, range } => Some((node, range)),
         _ => None,
     });
-    assert_eq!(lost.collect::<Vec<_>>(), [(NodeIdx::HERE, Some(RangeIdx(0)))]);
+    assert_eq!(lost.collect::<Vec<_>>(), [(NodeIdx::HERE, RangeIdx(0))]);
     let lead = cluster.nodes[1].shards[0].cluster().lead(RangeIdx(0));
     assert!(lead.node == Some(idx(0)) && lead.announced_here.is_some(), "this node has not stepped down yet");
 }

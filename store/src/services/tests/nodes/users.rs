@@ -1,4 +1,4 @@
-//! Users who have the same client id, on nodes of this release and of the one before.
+//! Users who have the same client id, on several nodes.
 
 use super::*;
 use bifro_core::client::ClientInfo;
@@ -27,20 +27,4 @@ fn users_with_the_same_client_id_stay_connected_on_any_nodes() {
         assert!(connect(&mut cluster, at % 3, at as u32, user).is_empty(), "{user}");
     }
     assert_eq!(connect(&mut cluster, 2, 9, "bob"), [1], "and each has one connection");
-}
-
-#[test]
-fn with_nodes_of_the_release_before_a_user_has_one_connection_among_all() {
-    for (first, second) in [(0, 1), (1, 0)] {
-        let mut cluster = Cluster::new(2, 2);
-        // Node 1 runs the previous release, so it neither sends nor receives users.
-        for (node, other) in [(0, idx(1)), (1, idx(0))] {
-            for services in &mut cluster.nodes[node].shards {
-                assert!(services.cx.links.is_current(other));
-                services.cx.links.set_dialect(other, bifro_core::ports::Dialect::First);
-            }
-        }
-        assert!(connect(&mut cluster, first, 1, "ann").is_empty());
-        assert_eq!(connect(&mut cluster, second, 2, "ann"), [1], "{first} {second}");
-    }
 }

@@ -278,9 +278,8 @@ fn cuts_and_what_a_session_passes_to_its_next_connection_arrive() {
     }
 }
 
-/// Nodes of the previous release still get the session.
 #[test]
-fn a_session_apart_is_told_to_nodes_of_this_release_only_as_such() {
+fn a_session_apart_arrives_as_such() {
     let attached = Attached { is_apart: true, ..attached(SENT_AT) };
     let answer = InboxAnswer::Attached { req: REQ, result: Ok(Box::new(attached)) };
     let message = answer.to_wire(caller(NODE), SENT_AT);
@@ -289,7 +288,6 @@ fn a_session_apart_is_told_to_nodes_of_this_release_only_as_such() {
         other => panic!("{other:?}"),
     };
     assert!(is_apart(&message));
-    assert!(!is_apart(&message.for_previous_release()));
 }
 
 #[test]
