@@ -32,9 +32,12 @@ impl Broker {
                     || self.refuse_if_banned(slot, |bans| bans.before_authentication(&request.client_id, address))
             }
             Stage::Authenticated(client) => {
-                self.refuse_if_banned(slot, |bans| bans.of_client(client)) || self.ask_about_will(slot, client)
+                self.refuse_if_banned(slot, |bans| bans.of_client(client))
+                    || self.admin.ask_about_will(&self.clients, slot, client)
             }
-            Stage::Accepted => self.close_if_stale(slot) || self.redirect(slot),
+            Stage::Accepted => {
+                self.clients.close_if_stale(self.gaps.woke_at, slot) || self.clients.redirect(&self.nodes, slot)
+            }
         };
         !is_stopped
     }
@@ -48,24 +51,12 @@ impl Broker {
         is_refused
     }
 
-    /// Call it when the services know that this node is alone, so that wills are left to the leaders of their ranges.
-    pub(super) fn close_all_unless_working(&mut self) {
-        if self.nodes.state.works() {
-            return;
-        }
-        for index in 0..self.clients.conns.bound() {
-            if let Some(slot) = self.clients.conns.at(index) {
-                self.clients.close(slot, Reason::SERVER_BUSY);
-            }
-        }
-    }
-
     /// A client that authenticates again is connected already, and leaves at the pace of the drain.
     fn refuse_if_draining(&mut self, slot: Slot) -> bool {
         let is_new = self.clients.conns.get(slot).is_some_and(|conn| !conn.session.is_connected());
         let is_refused = self.is_leaving() && is_new && !Mutation::AdmitWhileDraining.is_planted();
         if is_refused {
-            self.send_elsewhere(slot);
+            self.clients.send_elsewhere(&self.nodes, slot);
         }
         is_refused
     }

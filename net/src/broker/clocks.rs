@@ -8,9 +8,13 @@
 //! Stored dates follow the median clock. Of an even number, either middle one may be right: see [`Calendar::between`].
 //! Tokens are checked against the local clock, so that no other node influences who is admitted here.
 
+use super::completion::Port;
+use super::remotes::Remotes;
 use super::{Broker, frames};
 use crate::links::LinkVersion;
 use bifro_core::ids::{NodeIdx, ShardId};
+use bifro_core::metrics::ShardMetrics;
+use bifro_core::nodes::Nodes;
 use bifro_core::ports::Via;
 use bifro_core::time::{Calendar, Instant};
 use std::collections::BTreeMap;
@@ -82,6 +86,41 @@ impl Clocks {
         let offsets = self.others.iter().map(|(&node, offset)| (node, read(offset)));
         offsets.max_by_key(|(_, ahead_us)| ahead_us.unsigned_abs()).unwrap_or((NodeIdx::HERE, 0))
     }
+
+    /// Replies to another node's request for the time.
+    pub(super) fn send_date(&self, now: Instant, remotes: &mut Remotes, via: Via, asked_at: Instant) {
+        let date = self.own.date(now);
+        if let Some(batch) = remotes.batch(via) {
+            frames::put_date(asked_at, date, batch);
+        }
+    }
+
+    fn report_difference(&mut self, shard: ShardId, metrics: &ShardMetrics, nodes: &Nodes) {
+        let (node, ahead_us) = self.worst(|offset| offset.confirmed_us);
+        if shard == ShardId(0) {
+            metrics.clock_difference_ms.set(self.worst(|offset| offset.last_us).1.unsigned_abs() / 1_000);
+        }
+        let differs = ahead_us.unsigned_abs() >= STEP_US;
+        let was_reported = std::mem::replace(&mut self.is_reported, differs);
+        if differs && !was_reported && shard == ShardId(0) {
+            let node = nodes.get(node).map(|node| node.id);
+            tracing::warn!(
+                ?node,
+                ahead = seconds(ahead_us),
+                "the clock of another node differs from this node's clock: synchronise both with NTP. Until then, \
+                 sessions and messages expire by the clock that most nodes have"
+            );
+        }
+    }
+
+    /// Notifies the services if the clock for stored dates has changed.
+    fn agree_on_dates(&mut self, services: &mut Port) {
+        let agreed = self.median();
+        if agreed.distance_us(self.agreed) >= STEP_US {
+            self.agreed = agreed;
+            services.ask().set_calendar(agreed);
+        }
+    }
 }
 
 fn seconds(us: i64) -> String {
@@ -111,44 +150,24 @@ impl Broker {
                      Make sure that the clock is set before the broker starts (time-sync.target)"
                 );
             }
-            self.reckon_credentials(step);
+            self.clients.reckon_credentials(step);
         }
         self.authenticator.set_calendar(reading);
         self.metrics.links_older.set(self.remotes.older());
         self.compare_clocks();
-        self.agree_on_dates();
-    }
-
-    /// Shifts the expiry of credentials after a clock step, so that they still expire at their stated date.
-    fn reckon_credentials(&mut self, step: i64) {
-        let by = Calendar::ahead_by(step);
-        for slot in (0..self.clients.conns.bound()).filter_map(|index| self.clients.conns.at(index)).collect::<Vec<_>>()
-        {
-            let Some(conn) = self.clients.conns.get_mut(slot) else { continue };
-            if conn.session.reckon_credentials(|at| by.moment(at)) {
-                self.clients.schedule(slot);
-            }
-        }
+        self.clocks.agree_on_dates(&mut self.services);
     }
 
     fn compare_clocks(&mut self) {
         let nodes = self.remotes.nodes();
         self.clocks.others.retain(|node, _| nodes.contains(node));
-        self.report_difference();
+        self.clocks.report_difference(self.shard, &self.metrics, &self.nodes);
         for node in nodes {
             if self.remotes.link_version(Via::To(node)) >= LinkVersion::QUEUES
                 && let Some(batch) = self.remotes.batch(Via::To(node))
             {
                 frames::put_ask_date(self.now, batch);
             }
-        }
-    }
-
-    /// Replies to another node's request for the time.
-    pub(super) fn send_date(&mut self, via: Via, asked_at: Instant) {
-        let date = self.clocks.own.date(self.now);
-        if let Some(batch) = self.remotes.batch(via) {
-            frames::put_date(asked_at, date, batch);
         }
     }
 
@@ -161,35 +180,8 @@ impl Broker {
         let here = self.clocks.own.date(asked_at + took / 2);
         let ahead_us = i64::try_from(i128::from(date.as_micros()) - i128::from(here.as_micros()));
         self.clocks.note(node, ahead_us.unwrap_or(i64::MAX));
-        self.report_difference();
-        self.agree_on_dates();
-    }
-
-    fn report_difference(&mut self) {
-        let (node, ahead_us) = self.clocks.worst(|offset| offset.confirmed_us);
-        if self.shard == ShardId(0) {
-            self.metrics.clock_difference_ms.set(self.clocks.worst(|offset| offset.last_us).1.unsigned_abs() / 1_000);
-        }
-        let differs = ahead_us.unsigned_abs() >= STEP_US;
-        let was_reported = std::mem::replace(&mut self.clocks.is_reported, differs);
-        if differs && !was_reported && self.shard == ShardId(0) {
-            let node = self.nodes.get(node).map(|node| node.id);
-            tracing::warn!(
-                ?node,
-                ahead = seconds(ahead_us),
-                "the clock of another node differs from this node's clock: synchronise both with NTP. Until then, \
-                 sessions and messages expire by the clock that most nodes have"
-            );
-        }
-    }
-
-    /// Notifies the services if the clock for stored dates has changed.
-    fn agree_on_dates(&mut self) {
-        let agreed = self.clocks.median();
-        if agreed.distance_us(self.clocks.agreed) >= STEP_US {
-            self.clocks.agreed = agreed;
-            self.services.ask().set_calendar(agreed);
-        }
+        self.clocks.report_difference(self.shard, &self.metrics, &self.nodes);
+        self.clocks.agree_on_dates(&mut self.services);
     }
 }
 

@@ -70,8 +70,7 @@ impl Broker {
                     self.services.ask().set_tenant(tenant.clone());
                     self.clients.tenants.set(tenant.clone());
                 }
-                self.reload_at = Some(0);
-                self.begin_revocation(&reload.revoked);
+                self.revocation.begin(&self.services, &reload.revoked);
             }
             Command::Nodes(nodes) => self.set_nodes(&nodes),
             Command::Ranges { command, reply } => {

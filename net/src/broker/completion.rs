@@ -1,15 +1,16 @@
 //! Dispatches each completion of the ports to its requester.
 
+use super::clients::Clients;
 use super::ending::LastStep;
 use super::publish::{Departure, Event, HandedBack};
-use super::tenants::TenantTable;
 use super::{Broker, Mutation, Receivers};
 use bifro_core::admin::Reply;
 use bifro_core::client::Client;
 use bifro_core::ids::{ConnRef, ReqId, Slot, TenantIdx};
 use bifro_core::plugin::AuthOutcome;
 use bifro_core::ports::{
-    Attached, Completion, Cut, InboxMessage, InboxOwner, Matches, Out, PortError, RetainedMessage, RetainedRest,
+    Attached, Completion, InboxMessage, InboxOwner, Matches, Out, PortError, RetainedMessage, RetainedRest,
+    StoredErrand, Subscribed,
 };
 use bifro_core::settings::Resource;
 use bifro_core::time::Instant;
@@ -96,15 +97,15 @@ impl Port {
     }
 
     /// Detaches a closed connection from its inbox, or releases its client id. The release follows a detach.
-    pub(super) fn leave(&mut self, now: Instant, step: LastStep, tenants: &TenantTable) {
+    pub(super) fn leave(&mut self, clients: &Clients, step: LastStep) {
         match step {
             LastStep::Detach(departure) => {
                 let Departure { conn, client, tenant, inbox, epoch, state, .. } = *departure;
                 let req = self.expect(Awaited::Leave { conn, client: client.clone(), tenant });
-                self.ask().detach(now, req, InboxOwner { conn, client: &client, tenant, inbox, epoch }, state);
+                self.ask().detach(clients.now, req, InboxOwner { conn, client: &client, tenant, inbox, epoch }, state);
             }
             LastStep::ReleaseClientId(conn, client, tenant) => {
-                self.ask().unregister(now, conn, &client, tenants.ctx(tenant));
+                self.ask().unregister(clients.now, conn, &client, clients.tenants.ctx(tenant));
             }
         }
     }
@@ -130,9 +131,62 @@ impl Port {
         self.asked |= self.services.end_turn(now);
         self.asked
     }
+
+    pub(super) fn skip_errand(&mut self, now: Instant, stored: StoredErrand) {
+        let req = self.next_id();
+        self.ask().finish_errand(now, req, stored);
+    }
+}
+
+/// What it takes to pass the requests of sessions to the services, and the answers back.
+pub(super) struct Requests<'a> {
+    pub(super) clients: &'a mut Clients,
+    pub(super) services: &'a mut Port,
+}
+
+impl Requests<'_> {
+    /// SUBACK is sent already, so only the end of its connection tells a client that it lacks retained messages.
+    fn handle_retained_unavailable(&mut self, req: ReqId) {
+        if let Some(Awaited::Retained(slot, _)) = self.services.requests.remove(&req) {
+            self.clients.close(slot, Reason::SERVER_BUSY);
+        }
+    }
+
+    fn handle_retained(&mut self, req: ReqId, page: Vec<RetainedMessage>, rest: Option<Box<RetainedRest>>) {
+        let Some(Awaited::Retained(slot, token)) = self.services.requests.remove(&req) else { return };
+        let bytes = page.iter().map(|retained| retained.message.footprint_bytes() as u64).sum();
+        self.clients.with_session(slot, |session, cx, out| {
+            cx.tenant.quota.charge(Resource::TotalRetainMatchBytesPerSecond, bytes, cx.now);
+            session.handle_retained(cx, token, page, rest, out);
+        });
+    }
+
+    fn attach_again(&mut self, req: ReqId) {
+        if let Some(Awaited::Attach(slot) | Awaited::Discard(slot) | Awaited::KeepWill(slot)) =
+            self.services.requests.remove(&req)
+        {
+            self.clients.handshake_answered(slot);
+            self.clients.with_session(slot, |session, cx, out| session.attach_again(cx, out));
+        }
+    }
+
+    fn handle_push(&mut self, conn: ConnRef, messages: Vec<InboxMessage>) {
+        self.clients.work += messages.len();
+        self.clients.with_session(conn.slot, |session, cx, out| session.handle_inbox(cx, messages, out));
+    }
+
+    fn handle_subscribed(&mut self, req: ReqId, result: Result<Subscribed, PortError>) {
+        let Some(Awaited::InboxSubscribe(slot, token)) = self.services.requests.remove(&req) else { return };
+        let result = result.map(|answer| answer.cut);
+        self.clients.with_session(slot, |session, cx, out| session.handle_subscribed(cx, token, result, out));
+    }
 }
 
 impl Broker {
+    pub(super) const fn requests(&mut self) -> Requests<'_> {
+        Requests { clients: &mut self.clients, services: &mut self.services }
+    }
+
     /// Carries out what sessions and services have asked for, until nothing is left.
     #[inline]
     pub(super) fn run_effects(&mut self) {
@@ -180,7 +234,7 @@ impl Broker {
         match completion {
             Completion::Registered { req } => {
                 if let Some(Awaited::Register(slot)) = self.services.requests.remove(&req) {
-                    self.handshake_answered(slot);
+                    self.clients.handshake_answered(slot);
                     self.clients.with_session(slot, |session, cx, out| session.handle_registered(cx, out));
                 }
             }
@@ -191,7 +245,7 @@ impl Broker {
             }
             Completion::InboxMoved { conn } => {
                 self.clients.with_session(conn.slot, |session, _, out| session.handle_inbox_moved(out));
-                self.will_moved(conn);
+                self.wills.reattach(&self.clients, &mut self.services, conn);
             }
             Completion::InboxLost { conn } => {
                 self.metrics.inboxes_lost.add(1);
@@ -203,14 +257,12 @@ impl Broker {
                 // A tenant beyond the limit falls back to the default tenant. Its clients are refused anyway.
                 let _ = self.intern_tenant(&name);
             }
-            Completion::RouteAdded { req, result } => self.handle_route_added(req, result),
+            Completion::RouteAdded { req, result } => self.requests().handle_route_added(req, result),
             Completion::Matched { req, matches } => self.handle_matched(req, &matches),
             Completion::Attached { req, result } => self.handle_attached(req, result),
-            Completion::AskAgain { req } => self.attach_again(req),
+            Completion::AskAgain { req } => self.requests().attach_again(req),
             Completion::Detached { req } => self.handle_detached(req),
-            Completion::InboxSubscribed { req, result } => {
-                self.handle_inbox_subscribed(req, result.map(|answer| answer.cut))
-            }
+            Completion::InboxSubscribed { req, result } => self.requests().handle_subscribed(req, result),
             Completion::InboxUnsubscribed { req, .. } => {
                 if let Some(Awaited::InboxUnsubscribe(slot, token)) = self.services.requests.remove(&req) {
                     self.clients.with_session(slot, |session, cx, out| session.handle_unsubscribed(cx, token, out));
@@ -228,9 +280,9 @@ impl Broker {
             Completion::Found { req, groups, given } => {
                 self.route(Event::Found { req, groups: &groups, given: &given })
             }
-            Completion::InboxPush { conn, messages } => self.handle_push(conn, messages),
-            Completion::Retained { req, messages, rest } => self.handle_retained(req, messages, rest),
-            Completion::RetainedUnavailable { req } => self.handle_retained_unavailable(req),
+            Completion::InboxPush { conn, messages } => self.requests().handle_push(conn, messages),
+            Completion::Retained { req, messages, rest } => self.requests().handle_retained(req, messages, rest),
+            Completion::RetainedUnavailable { req } => self.requests().handle_retained_unavailable(req),
             Completion::WillDue { client, will, stored } => self.will_due(&client, &will, stored),
             Completion::OwnerLost { client, connection, stored } => self.publish_loss(client, connection, stored),
             Completion::Redeliver { tenant, filter, group, message, stored } => {
@@ -242,42 +294,15 @@ impl Broker {
 
     fn handle_matched(&mut self, req: ReqId, matches: &Rc<Matches>) {
         match self.services.requests.remove(&req) {
-            Some(Awaited::OperatorMatches(reply)) => reply.send(self.count_receivers(matches)),
+            Some(Awaited::OperatorMatches(reply)) => reply.send(self.requests().count_receivers(matches)),
             _ => self.route(Event::Matched(req, matches)),
         }
-    }
-
-    /// SUBACK is sent already, so only the end of its connection tells a client that it lacks retained messages.
-    fn handle_retained_unavailable(&mut self, req: ReqId) {
-        if let Some(Awaited::Retained(slot, _)) = self.services.requests.remove(&req) {
-            self.clients.close(slot, Reason::SERVER_BUSY);
-        }
-    }
-
-    fn handle_retained(&mut self, req: ReqId, page: Vec<RetainedMessage>, rest: Option<Box<RetainedRest>>) {
-        let Some(Awaited::Retained(slot, token)) = self.services.requests.remove(&req) else { return };
-        let bytes = page.iter().map(|retained| retained.message.footprint_bytes() as u64).sum();
-        self.clients.with_session(slot, |session, cx, out| {
-            cx.tenant.quota.charge(Resource::TotalRetainMatchBytesPerSecond, bytes, cx.now);
-            session.handle_retained(cx, token, page, rest, out);
-        });
     }
 
     fn handle_retain_set(&mut self, req: ReqId, result: Result<(), PortError>) {
         match self.services.requests.remove(&req) {
             Some(Awaited::OperatorRetain(reply)) => reply.send(result),
             _ => self.route(Event::Completed(req, result)),
-        }
-    }
-
-    fn handle_push(&mut self, conn: ConnRef, messages: Vec<InboxMessage>) {
-        self.clients.work += messages.len();
-        self.clients.with_session(conn.slot, |session, cx, out| session.handle_inbox(cx, messages, out));
-    }
-
-    fn handle_inbox_subscribed(&mut self, req: ReqId, result: Result<Option<Cut>, PortError>) {
-        if let Some(Awaited::InboxSubscribe(slot, token)) = self.services.requests.remove(&req) {
-            self.clients.with_session(slot, |session, cx, out| session.handle_subscribed(cx, token, result, out));
         }
     }
 
@@ -303,10 +328,10 @@ impl Broker {
             Some(Awaited::KeepWill(slot)) => return self.will_kept(slot, result),
             _ => return,
         };
-        self.handshake_answered(slot);
+        self.clients.handshake_answered(slot);
         if let Ok(attached) = &result {
             if attached.is_apart {
-                self.scope_publisher_to_user(slot);
+                self.clients.scope_publisher_to_user(slot);
             }
             self.publish_inherited_will(slot, attached);
             self.route(Event::Attached(attached));
@@ -314,31 +339,15 @@ impl Broker {
         self.clients.with_session(slot, |session, cx, out| session.handle_attached(cx, result, out));
     }
 
-    fn attach_again(&mut self, req: ReqId) {
-        if let Some(Awaited::Attach(slot) | Awaited::Discard(slot) | Awaited::KeepWill(slot)) =
-            self.services.requests.remove(&req)
-        {
-            self.handshake_answered(slot);
-            self.clients.with_session(slot, |session, cx, out| session.attach_again(cx, out));
-        }
-    }
-
-    /// The request a session's handshake waited for has been answered.
-    pub(super) fn handshake_answered(&mut self, slot: Slot) {
-        if let Some(conn) = self.clients.conns.get_mut(slot) {
-            conn.take_awaited();
-        }
-    }
-
     fn handle_detached(&mut self, req: ReqId) {
         match self.services.requests.remove(&req) {
             Some(Awaited::Discard(slot)) => {
                 let empty = Ok(Box::<Attached>::default());
-                self.handshake_answered(slot);
+                self.clients.handshake_answered(slot);
                 self.clients.with_session(slot, |session, cx, out| session.handle_attached(cx, empty, out));
             }
             Some(Awaited::Leave { conn, client, tenant }) => {
-                self.leave_after_will(conn.slot, LastStep::ReleaseClientId(conn, client, tenant));
+                self.endings.leave(&self.clients, &mut self.services, LastStep::ReleaseClientId(conn, client, tenant));
             }
             _ => {}
         }
@@ -350,10 +359,10 @@ impl Broker {
             grant.expires_at = grant.expires_at.map(|date| self.clocks.moment(date));
         }
         if let Some(Awaited::Auth(slot)) = self.services.requests.remove(&req) {
-            self.handshake_answered(slot);
-            self.count_outcome(&outcome);
+            self.clients.handshake_answered(slot);
+            self.metrics.auth_failures.add(matches!(outcome, AuthOutcome::Refused(..)).into());
             self.clients.with_session(slot, |session, cx, out| session.handle_auth(cx, outcome, out));
-            self.authenticated(req, slot);
+            self.revocation.authenticated(&mut self.clients, req, slot);
         }
     }
 }

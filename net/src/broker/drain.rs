@@ -38,17 +38,13 @@ pub(crate) struct Drain {
 }
 
 impl Drain {
-    pub(crate) fn new(now: Instant, within: Duration) -> Self {
+    fn new(now: Instant, within: Duration) -> Self {
         let until = now + within * SHARE_PERCENT / 100;
         Self { begun: now, until, deadline: now + within, closed: 0, empty_since: None, announced: false }
     }
 
-    pub(crate) const fn deadline(&self) -> Instant {
-        self.deadline
-    }
-
     /// The indexes below `bound` to close now. Each is returned once.
-    pub(crate) fn advance(&mut self, now: Instant, bound: u32) -> Range<u32> {
+    fn advance(&mut self, now: Instant, bound: u32) -> Range<u32> {
         let elapsed = now.since(self.begun).as_micros();
         let even = u128::from(bound) * elapsed / self.until.since(self.begun).as_micros().max(1);
         let least = (elapsed / STEP.as_micros() + 1) * u128::from(STEP_MIN);
@@ -57,7 +53,7 @@ impl Drain {
     }
 
     /// Whether to keep waiting for session state and wills. Called once the shard has no connections.
-    pub(crate) fn may_wait(&mut self, now: Instant, nodes: &Nodes) -> bool {
+    fn may_wait(&mut self, now: Instant, nodes: &Nodes) -> bool {
         let hosts = nodes.hosts();
         let running = hosts.iter().filter(|&&host| host == nodes.me || nodes.lives(host)).count();
         let has_majority = !nodes.others.is_empty() && 2 * running > hosts.len();
@@ -66,7 +62,7 @@ impl Drain {
     }
 
     /// Returns true the first time, when the other shards must be notified that this one has drained.
-    pub(crate) const fn announce(&mut self) -> bool {
+    const fn announce(&mut self) -> bool {
         !std::mem::replace(&mut self.announced, true)
     }
 }
@@ -89,14 +85,10 @@ impl Broker {
     /// connections left. Sessions on other shards may need this shard's data until then.
     pub fn continue_drain(&mut self) -> bool {
         let Some(drain) = &mut self.draining else { return false };
-        if self.now >= drain.deadline() {
+        if self.now >= drain.deadline {
             return true;
         }
-        for index in drain.advance(self.now, self.clients.conns.bound()) {
-            if let Some(slot) = self.clients.conns.at(index) {
-                self.clients.close(slot, Reason::SERVER_SHUTTING_DOWN);
-            }
-        }
+        self.clients.close_all(drain.advance(self.now, self.clients.conns.bound()), Reason::SERVER_SHUTTING_DOWN);
         self.run_effects();
         let Some(drain) = &mut self.draining else { return false };
         let has_connections = self.clients.conns.len() > 0 && !Mutation::StopWithConnections.is_planted();

@@ -2,15 +2,16 @@
 
 use super::admission::Stage;
 use super::clients::conn::Conn;
-use super::completion::Awaited;
+use super::completion::{Awaited, Requests};
 use super::ending::LastStep;
 use super::publish::{Departure, Event, HandedBack};
 use super::subscriptions::Subscription;
 use super::{Broker, ShardMessage, Worked};
 use bifro_core::event::{Event as Report, EventKind};
-use bifro_core::ids::{ConnRef, InboxSeq, NodeIdx, ReqId, Slot, publisher_key};
-use bifro_core::plugin::{AuthOutcome, AuthRequest};
+use bifro_core::ids::{InboxSeq, ReqId, Slot, publisher_key};
+use bifro_core::plugin::AuthRequest;
 use bifro_core::ports::{AttachTerms, DetachState, InboxOwner, Origin};
+use bifro_core::queue::WORKER_PREFIX;
 use bifro_core::tenant::{TenantCtx, TenantName};
 use bifro_core::time::Instant;
 use bifro_mqtt::packet::PacketId;
@@ -19,66 +20,101 @@ use bifro_mqtt::session::{Closed, Effect, Identity, PublishToken};
 use bifro_store::services::RangeServices;
 use std::sync::Arc;
 
+impl Requests<'_> {
+    pub(super) fn attach(&mut self, slot: Slot, awaited: Awaited, terms: AttachTerms) {
+        let Some((client, tenant)) = self.clients.identity(slot) else { return };
+        let req = self.await_answer(slot, awaited);
+        let conn = self.clients.conn_ref(slot);
+        self.services.ask().attach(self.clients.now, req, conn, &client, self.clients.tenants.ctx(tenant), terms);
+    }
+
+    pub(super) fn discard(&mut self, slot: Slot) {
+        let Some((client, tenant)) = self.clients.identity(slot) else { return };
+        let req = self.await_answer(slot, Awaited::Discard(slot));
+        self.services.ask().discard(self.clients.now, req, &client, self.clients.tenants.ctx(tenant));
+    }
+
+    /// Calls the services on behalf of the connection's inbox.
+    pub(super) fn with_inbox(&mut self, slot: Slot, call: impl FnOnce(&mut RangeServices, Instant, InboxOwner<'_>)) {
+        let conn_ref = self.clients.conn_ref(slot);
+        let Some(conn) = self.clients.conns.get(slot) else { return };
+        let (Some(client), Some((inbox, epoch))) = (conn.session.client(), conn.session.inbox()) else { return };
+        let owner = InboxOwner { conn: conn_ref, client, tenant: conn.session.tenant(), inbox, epoch };
+        call(self.services.ask(), self.clients.now, owner);
+    }
+
+    /// Returns the id for the one request that a handshake waits for. It is forgotten if the session ends first.
+    fn await_answer(&mut self, slot: Slot, awaited: Awaited) -> ReqId {
+        let req = self.services.expect(awaited);
+        if let Some(conn) = self.clients.conns.get_mut(slot) {
+            conn.await_answer(req);
+        }
+        req
+    }
+}
+
 impl Broker {
     pub(super) fn carry_out(&mut self, slot: Slot, effect: Effect) {
         match effect {
             Effect::Authenticate(request) => self.authenticate(slot, *request),
             Effect::Identify(identity) => self.identify(slot, &identity),
             Effect::Register => self.register(slot),
-            Effect::Attach(terms) => self.attach(slot, terms),
+            Effect::Attach(terms) => self.requests().attach(slot, Awaited::Attach(slot), terms),
             Effect::Discard => {
-                self.scope_publisher_to_user(slot);
+                self.clients.scope_publisher_to_user(slot);
                 if !self.keep_will(slot) {
-                    self.discard(slot);
+                    self.requests().discard(slot);
                 }
             }
             Effect::Subscribe { token, full, filter, group, options, .. } => {
-                self.subscribe(slot, Subscription { token, full, filter, group, options });
+                if full.starts_with(WORKER_PREFIX) && self.clients.conns.get(slot).is_some() {
+                    self.workers.add(slot);
+                }
+                self.requests().subscribe(slot, Subscription { token, full, filter, group, options });
             }
             Effect::Unsubscribe { token, full, filter, group } => {
-                self.unsubscribe(slot, token, &full, &filter, group.as_ref());
+                self.requests().unsubscribe(slot, token, &full, &filter, group.as_ref());
             }
-            Effect::Applied(code) => self.subscription_changed(slot, code),
+            Effect::Applied(code) => self.admin.subscription_changed(slot, code),
             Effect::FindRetained { token, filter, rest } => {
                 let Some(conn) = self.clients.conns.get(slot) else { return };
-                let tenant = self.clients.tenants.ctx(conn.session.tenant()).clone();
+                let tenant = self.clients.tenants.ctx(conn.session.tenant());
                 let req = self.services.expect(Awaited::Retained(slot, token));
                 match rest {
-                    None => self.services.ask().find(self.now, req, &tenant, &filter),
-                    Some(rest) => self.services.ask().find_more(self.now, req, &tenant, &filter, &rest),
+                    None => self.services.ask().find(self.now, req, tenant, &filter),
+                    Some(rest) => self.services.ask().find_more(self.now, req, tenant, &filter, &rest),
                 }
             }
             Effect::PublishWill(will) => self.release_will(slot, will),
             Effect::Commit(done) => self.commit(slot, done),
             Effect::HandBack(seqs) => {
                 let req = self.services.next_id();
-                self.with_inbox(slot, |services, now, owner| services.hand_back(now, req, owner, seqs));
+                self.requests().with_inbox(slot, |services, now, owner| services.hand_back(now, req, owner, seqs));
             }
-            Effect::CommitRetained => self.with_inbox(slot, RangeServices::commit_retained),
+            Effect::CommitRetained => self.requests().with_inbox(slot, RangeServices::commit_retained),
             Effect::TooLarge(ticket) => self.workers.finish(self.now, slot, &mut vec![ticket], Worked::TooLarge),
             Effect::Declined(seq, code) => self.workers.finish(self.now, slot, &mut vec![seq], Worked::Declined(code)),
             Effect::Reattach(in_hand) => {
                 self.metrics.inboxes_moved.add(1);
-                self.with_inbox(slot, |services, now, owner| services.reattach(now, owner, in_hand));
+                self.requests().with_inbox(slot, |services, now, owner| services.reattach(now, owner, in_hand));
             }
             Effect::Hold { seq, packet_id } => {
                 let req = self.services.expect(Awaited::Held(slot, packet_id));
-                self.with_inbox(slot, |services, now, owner| services.hold(now, req, owner, seq));
+                self.requests().with_inbox(slot, |services, now, owner| services.hold(now, req, owner, seq));
             }
             Effect::Release { packet_id } => {
                 let Some((inbox, epoch)) = self.clients.conns.get(slot).and_then(|conn| conn.session.inbox()) else {
                     return;
                 };
                 let req = self.services.expect(Awaited::Released(slot, packet_id));
-                let origin = Origin::new(inbox, epoch, packet_id.get(), 0);
-                self.services.ask().release(self.now, req, origin);
+                self.services.ask().release(self.now, req, Origin::new(inbox, epoch, packet_id.get(), 0));
             }
             Effect::Detach { state, undecided } => self.detach(slot, *state, undecided),
             Effect::Redeliver { filter, group, message } => {
                 let Some((_, tenant)) = self.clients.identity(slot) else { return };
                 if self.clients.conns.get(slot).is_some_and(|conn| !conn.session.is_connected()) {
                     // It must not be chosen as a member again.
-                    self.leave_groups(slot);
+                    self.requests().leave_groups(slot);
                 }
                 self.route(Event::HandedBack(HandedBack { tenant, filter, group, message, stored: None }));
             }
@@ -92,13 +128,13 @@ impl Broker {
     fn commit(&mut self, slot: Slot, mut done: Vec<InboxSeq>) {
         self.workers.finish(self.now, slot, &mut done, Worked::Taken);
         if !done.is_empty() {
-            self.with_inbox(slot, |services, now, owner| services.commit(now, owner, done));
+            self.requests().with_inbox(slot, |services, now, owner| services.commit(now, owner, done));
         }
     }
 
     fn session_event(&mut self, slot: Slot, event: Report) {
         if event.kind == EventKind::ClientConnected {
-            self.resume_worker(slot);
+            self.workers.resume(&self.clients, slot);
             self.publish_presence(slot, None);
         }
         self.clients.report(event);
@@ -108,7 +144,7 @@ impl Broker {
         if !self.admit(slot, Stage::Unauthenticated(&request)) {
             return;
         }
-        let req = self.await_answer(slot, Awaited::Auth(slot));
+        let req = self.requests().await_answer(slot, Awaited::Auth(slot));
         if let Some(outcome) = self.authenticator.start(req, request, self.now) {
             self.handle_auth(req, outcome);
         }
@@ -122,13 +158,6 @@ impl Broker {
             self.broadcast(|| ShardMessage::Tenant(tenant.clone()));
         }
         Some(tenant)
-    }
-
-    /// Counts refusals of the authentication chain.
-    pub(super) fn count_outcome(&self, outcome: &AuthOutcome) {
-        if matches!(outcome, AuthOutcome::Refused(..)) {
-            self.metrics.auth_failures.add(1);
-        }
     }
 
     pub(super) fn identify(&mut self, slot: Slot, identity: &Identity) {
@@ -148,34 +177,9 @@ impl Broker {
         if !self.admit(slot, Stage::Accepted) {
             return;
         }
-        let tenant = self.clients.tenants.ctx(tenant).clone();
-        let req = self.await_answer(slot, Awaited::Register(slot));
-        let conn = self.conn_ref(slot);
-        self.services.ask().register(self.now, req, conn, &client, &tenant);
-    }
-
-    fn attach(&mut self, slot: Slot, terms: AttachTerms) {
-        let Some((client, tenant)) = self.clients.identity(slot) else { return };
-        let tenant = self.clients.tenants.ctx(tenant).clone();
-        let req = self.await_answer(slot, Awaited::Attach(slot));
-        let conn = self.conn_ref(slot);
-        self.services.ask().attach(self.now, req, conn, &client, &tenant, terms);
-    }
-
-    pub(super) fn discard(&mut self, slot: Slot) {
-        let Some((client, tenant)) = self.clients.identity(slot) else { return };
-        let tenant = self.clients.tenants.ctx(tenant).clone();
-        let req = self.await_answer(slot, Awaited::Discard(slot));
-        self.services.ask().discard(self.now, req, &client, &tenant);
-    }
-
-    /// Includes the user in the publisher key. Other users may have sessions with the same client id, and must count as
-    /// different publishers.
-    pub(super) fn scope_publisher_to_user(&mut self, slot: Slot) {
-        let Some(conn) = self.clients.conns.get_mut(slot) else { return };
-        let Some(id) = conn.session.client().map(|client| client.id_of_user()) else { return };
-        let tenant = &self.clients.tenants.ctx(conn.session.tenant()).name;
-        conn.session.set_publisher_key(publisher_key(self.settings.seed, tenant, &id));
+        let req = self.requests().await_answer(slot, Awaited::Register(slot));
+        let conn = self.clients.conn_ref(slot);
+        self.services.ask().register(self.now, req, conn, &client, self.clients.tenants.ctx(tenant));
     }
 
     /// Detaches a session from its inbox, as soon as its QoS 2 publishes are decided.
@@ -185,7 +189,7 @@ impl Broker {
         let Some(conn) = self.clients.conns.get_mut(slot) else { return };
         let Some((inbox, epoch)) = conn.session.inbox() else { return };
         conn.activity.to_mut().ending.leaving = true;
-        let departure = Departure { conn: self.conn_ref(slot), client, tenant, inbox, epoch, state, undecided };
+        let departure = Departure { conn: self.clients.conn_ref(slot), client, tenant, inbox, epoch, state, undecided };
         self.await_presence(slot);
         self.route(Event::Departing(Box::new(departure)));
     }
@@ -198,8 +202,8 @@ impl Broker {
         }
         self.await_presence(slot);
         if !self.forget_will(slot) {
-            let conn = self.conn_ref(slot);
-            self.leave_after_will(slot, LastStep::ReleaseClientId(conn, client, tenant));
+            let conn = self.clients.conn_ref(slot);
+            self.endings.leave(&self.clients, &mut self.services, LastStep::ReleaseClientId(conn, client, tenant));
         }
     }
 
@@ -224,36 +228,14 @@ impl Broker {
         let released = self.clients.slow.remove(slot);
         self.caught_up(released);
         self.route(Event::Closed(slot));
-        self.leave_groups(slot);
+        self.requests().leave_groups(slot);
         if self.clients.conns.get(slot).is_some_and(|conn| !conn.subs.is_empty()) {
-            self.leaving.push_back(slot);
+            self.clients.leaving.push_back(slot);
         }
-        self.abandon_changes(slot);
+        self.admin.abandon_changes(slot);
         self.workers.remove(slot);
         self.publish_presence(slot, Some(closed));
         self.clients.observe_end(slot, closed);
         self.clients.begin_closing(slot);
-    }
-
-    /// Calls the services on behalf of the connection's inbox.
-    pub(super) fn with_inbox(&mut self, slot: Slot, call: impl FnOnce(&mut RangeServices, Instant, InboxOwner<'_>)) {
-        let conn_ref = self.conn_ref(slot);
-        let Some(conn) = self.clients.conns.get(slot) else { return };
-        let (Some(client), Some((inbox, epoch))) = (conn.session.client(), conn.session.inbox()) else { return };
-        let owner = InboxOwner { conn: conn_ref, client, tenant: conn.session.tenant(), inbox, epoch };
-        call(self.services.ask(), self.now, owner);
-    }
-
-    pub(super) const fn conn_ref(&self, slot: Slot) -> ConnRef {
-        ConnRef { node: NodeIdx::HERE, shard: self.shard, slot }
-    }
-
-    /// Returns the id for the one request that a handshake waits for. It is forgotten if the session ends first.
-    pub(super) fn await_answer(&mut self, slot: Slot, awaited: Awaited) -> ReqId {
-        let req = self.services.expect(awaited);
-        if let Some(conn) = self.clients.conns.get_mut(slot) {
-            conn.await_answer(req);
-        }
-        req
     }
 }

@@ -12,16 +12,19 @@
 //! in all, because its client may still be sending.
 
 use super::Broker;
+use super::clients::Clients;
 use super::clients::conn::{ConnTable, PauseReasons, RingOp};
+use super::completion::Port;
 use super::publish::{Departure, Event};
 use bifro_core::client::Client;
 use bifro_core::ids::{ConnRef, PublisherKey, Slot, TenantIdx};
 use bifro_core::time::{Instant, earlier};
-use bifro_core::timing::{ENDING_WAIT_MAX, PRESENCE_WAIT_MAX, TAKEN_OVER_WAIT_MAX};
+use bifro_core::timing::{ENDING_WAIT_MAX, TAKEN_OVER_WAIT_MAX};
 use bifro_mqtt::reason::Reason;
 use hashbrown::HashMap;
 use std::collections::VecDeque;
 use std::num::NonZeroU16;
+use std::time::Duration;
 
 /// A step of a closed connection that must follow its will.
 #[derive(Debug)]
@@ -80,23 +83,19 @@ impl Endings {
         earlier(self.deadlines.front().map(|deadline| deadline.at), self.will_deadlines.front().map(|(at, _)| *at))
     }
 
-    /// The will of a closed connection is published.
-    pub(super) fn await_will(&mut self, slot: Slot, now: Instant) {
-        self.wills.entry(slot).or_default().open += 1;
+    /// The will or the presence event of a closed connection is published. No deadline counts during `hold`.
+    pub(super) fn await_word(&mut self, slot: Slot, now: Instant, hold: Duration) {
+        let words = self.wills.entry(slot).or_default();
+        (words.open, words.held_until) = (words.open + 1, words.held_until.max(now + hold));
         self.will_deadlines.push_back((now + ENDING_WAIT_MAX, slot));
     }
 
-    /// That will is taken over, or has failed. Returns the step that has waited for this.
-    pub(super) fn will_done(&mut self, slot: Slot) -> Option<LastStep> {
-        let words = self.wills.get_mut(&slot)?;
+    /// That message is taken over, or has failed. Returns true if this lets a waiting step be taken.
+    pub(super) fn word_done(&mut self, clients: &Clients, services: &mut Port, slot: Slot) -> bool {
+        let Some(words) = self.wills.get_mut(&slot) else { return false };
         words.open -= 1;
-        if words.open > 0 { None } else { self.wills.remove(&slot)?.step }
-    }
-
-    /// As [`Self::await_will`], for a presence event.
-    pub(super) fn await_presence(&mut self, slot: Slot, now: Instant) {
-        self.wills.entry(slot).or_default().held_until = now + PRESENCE_WAIT_MAX;
-        self.await_will(slot, now);
+        let step = if words.open > 0 { None } else { self.wills.remove(&slot).and_then(|words| words.step) };
+        step.map(|step| services.leave(clients, step)).is_some()
     }
 
     /// The next connection that has waited long enough for one of the two.
@@ -112,11 +111,22 @@ impl Endings {
         }
     }
 
-    /// Returns the step if it can be taken now. Otherwise it is kept until the will is done.
-    pub(super) fn after_will(&mut self, slot: Slot, step: LastStep) -> Option<LastStep> {
-        let Some(words) = self.wills.get_mut(&slot) else { return Some(step) };
-        words.step = Some(step);
-        None
+    /// Takes a step of a closed connection, now or after its will.
+    pub(super) fn leave(&mut self, clients: &Clients, services: &mut Port, step: LastStep) {
+        let conn = match &step {
+            LastStep::Detach(departure) => departure.conn,
+            LastStep::ReleaseClientId(conn, ..) => *conn,
+        };
+        match self.wills.get_mut(&conn.slot) {
+            Some(words) => words.step = Some(step),
+            None => services.leave(clients, step),
+        }
+    }
+
+    fn expect_progress(&mut self, clients: &Clients, slot: Slot, latest: Option<Instant>) {
+        let Some(conn) = clients.conns.get(slot).filter(|conn| !conn.closing) else { return };
+        let (at, publishes) = (clients.now + ENDING_WAIT_MAX, conn.traffic.publishes_received);
+        self.deadlines.push_back(Deadline { at, slot, publishes, latest });
     }
 }
 
@@ -155,13 +165,7 @@ impl Broker {
         self.route(Event::Blocked(slot));
         self.endings.unread.push(slot);
         self.endings.has_news = true;
-        self.expect_progress(slot, latest);
-    }
-
-    fn expect_progress(&mut self, slot: Slot, latest: Option<Instant>) {
-        let Some(conn) = self.clients.conns.get(slot).filter(|conn| !conn.closing) else { return };
-        let (at, publishes) = (self.now + ENDING_WAIT_MAX, conn.traffic.publishes_received);
-        self.endings.deadlines.push_back(Deadline { at, slot, publishes, latest });
+        self.endings.expect_progress(&self.clients, slot, latest);
     }
 
     /// Goes on with the connections that end once their socket is read empty. `has_unread` says whether a
@@ -199,7 +203,7 @@ impl Broker {
             // A busy client would never be drained if it could go on sending.
             self.clients.pause(slot, PauseReasons::ENDED);
         }
-        self.expect_progress(slot, None);
+        self.endings.expect_progress(&self.clients, slot, None);
     }
 
     /// Ends the session of a connection whose input has ended, once all of it has taken effect.
@@ -223,13 +227,6 @@ impl Broker {
         self.run_effects();
     }
 
-    /// Takes a step of a closed connection, now or after its will.
-    pub(super) fn leave_after_will(&mut self, slot: Slot, step: LastStep) {
-        if let Some(step) = self.endings.after_will(slot, step) {
-            self.services.leave(self.now, step, &self.clients.tenants);
-        }
-    }
-
     /// Ends the waits that have taken too long.
     pub(super) fn expire_endings(&mut self) {
         let now = self.now;
@@ -239,7 +236,7 @@ impl Broker {
         {
             let goes_on = self.clients.conns.get(slot).is_some_and(|conn| conn.traffic.publishes_received != publishes);
             if goes_on && latest.is_none_or(|latest| now < latest) {
-                self.expect_progress(slot, latest);
+                self.endings.expect_progress(&self.clients, slot, latest);
             } else {
                 self.hurry(slot);
             }
@@ -249,15 +246,10 @@ impl Broker {
             !wills.contains_key(slot) || !self.router.has_unsent(*publisher)
         };
         for (slot, _) in if unsent.is_empty() { Vec::new() } else { unsent.extract_if(.., is_over).collect() } {
-            if let Some(step) = self.endings.will_done(slot) {
-                self.services.leave(now, step, &self.clients.tenants);
-            }
+            self.endings.word_done(&self.clients, &mut self.services, slot);
         }
         while let Some(slot) = self.endings.pop_overdue(now) {
-            if let Some(step) = self.endings.will_done(slot) {
-                self.metrics.order_timeouts.add(1);
-                self.services.leave(now, step, &self.clients.tenants);
-            }
+            self.metrics.order_timeouts.add(self.endings.word_done(&self.clients, &mut self.services, slot).into());
         }
     }
 
@@ -288,9 +280,9 @@ mod tests {
     fn a_presence_event_is_awaited_through_a_failover() {
         let (mut endings, start) = (Endings::default(), Instant::default());
         let [reported, other] = [0, 1].map(|index| Slot { index, generation: 0 });
-        endings.await_will(reported, start);
-        endings.await_presence(reported, start);
-        endings.await_will(other, start);
+        endings.await_word(reported, start, Duration::ZERO);
+        endings.await_word(reported, start, bifro_core::timing::PRESENCE_WAIT_MAX);
+        endings.await_word(other, start, Duration::ZERO);
         let overdue = [1, 2, 3, 4].map(|seconds| endings.pop_overdue(start + ENDING_WAIT_MAX * seconds));
         assert_eq!(overdue, [Some(other), None, None, Some(reported)]);
     }

@@ -4,6 +4,7 @@
 //! cancelled.
 
 use super::Broker;
+use super::clients::Clients;
 use bifro_core::client::Version;
 use bifro_core::ids::Slot;
 use bifro_core::nodes::{Elsewhere, Nodes};
@@ -74,6 +75,29 @@ impl Evacuation {
     }
 }
 
+impl Clients {
+    /// Redirects a client to a node that serves its tenant. Returns false if the client stays here.
+    pub(super) fn redirect(&mut self, nodes: &Nodes, slot: Slot) -> bool {
+        let Some(Elsewhere { reference }) = self.elsewhere(nodes, slot) else { return false };
+        self.metrics.redirected.add(1);
+        self.with_session(slot, |session, cx, out| session.close(cx, Reason::USE_ANOTHER_SERVER, reference, out));
+        true
+    }
+
+    /// Redirects a client from a draining node to one that accepts clients.
+    pub(super) fn send_elsewhere(&mut self, nodes: &Nodes, slot: Slot) {
+        let belongs = self.elsewhere(nodes, slot).and_then(|elsewhere| elsewhere.reference);
+        let reference = belongs.or_else(|| nodes.reference(slot.index.into(), |_| true));
+        self.with_session(slot, |session, cx, out| session.close(cx, Reason::USE_ANOTHER_SERVER, reference, out));
+    }
+
+    fn elsewhere<'n>(&self, nodes: &'n Nodes, slot: Slot) -> Option<Elsewhere<'n>> {
+        let (client, tenant) = self.identity(slot)?;
+        let supports_redirect = self.conns.get(slot)?.session.version() == Version::V5;
+        nodes.elsewhere(&self.tenants.ctx(tenant).name, &client.client_id, supports_redirect)
+    }
+}
+
 impl Broker {
     /// Handles a change of membership, of this node's duties or of the traffic rules.
     pub(super) fn place_clients(&mut self, nodes: &Arc<Nodes>) {
@@ -91,50 +115,25 @@ impl Broker {
         };
     }
 
-    /// Redirects a client to a node that serves its tenant. Returns false if the client stays here.
-    pub(super) fn redirect(&mut self, slot: Slot) -> bool {
-        let nodes = self.nodes.clone();
-        let Some(Elsewhere { reference }) = self.elsewhere(&nodes, slot) else { return false };
-        self.metrics.redirected.add(1);
-        self.clients
-            .with_session(slot, |session, cx, out| session.close(cx, Reason::USE_ANOTHER_SERVER, reference, out));
-        true
-    }
-
-    fn elsewhere<'n>(&self, nodes: &'n Nodes, slot: Slot) -> Option<Elsewhere<'n>> {
-        let (client, tenant) = self.clients.identity(slot)?;
-        let supports_redirect = self.clients.conns.get(slot)?.session.version() == Version::V5;
-        nodes.elsewhere(&self.clients.tenants.ctx(tenant).name, &client.client_id, supports_redirect)
-    }
-
     /// Redirects the next few clients.
     pub(super) fn continue_evacuation(&mut self) {
         let bound = self.clients.conns.bound();
         let Some(evacuation) = &mut self.evacuation else { return };
         evacuation.earn(self.now);
         for _ in 0..bound.min(PLACES_PER_TURN) {
-            let Some(place) = self.evacuation.as_mut().and_then(|evacuation| evacuation.next(bound)) else { break };
+            let Some(place) = evacuation.next(bound) else { break };
             let connected = |slot: &Slot| self.clients.conns.get(*slot).is_some_and(|conn| conn.session.is_connected());
             let Some(slot) = self.clients.conns.at(place).filter(connected) else { continue };
-            if self.is_leaving() {
+            if evacuation.selection == Selection::All {
                 self.metrics.drained.add(1);
-                self.send_elsewhere(slot);
-            } else if !self.redirect(slot) {
+                self.clients.send_elsewhere(&self.nodes, slot);
+            } else if !self.clients.redirect(&self.nodes, slot) {
                 continue;
             }
-            self.evacuation.iter_mut().for_each(Evacuation::spend);
+            evacuation.spend();
         }
         self.evacuation.take_if(|evacuation| evacuation.is_over());
         self.run_effects();
-    }
-
-    /// Redirects a client from a draining node to one that accepts clients.
-    pub(super) fn send_elsewhere(&mut self, slot: Slot) {
-        let nodes = self.nodes.clone();
-        let belongs = self.elsewhere(&nodes, slot).and_then(|elsewhere| elsewhere.reference);
-        let reference = belongs.or_else(|| nodes.reference(slot.index.into(), |_| true));
-        self.clients
-            .with_session(slot, |session, cx, out| session.close(cx, Reason::USE_ANOTHER_SERVER, reference, out));
     }
 
     pub(super) fn is_leaving(&self) -> bool {

@@ -256,11 +256,13 @@ impl Broker {
     /// Handles a packet. Returns false if it must wait for a decision.
     #[inline(always)]
     fn offer_packet(&mut self, slot: Slot, tenant: TenantIdx, key: PublisherKey, packet: &Packet<'_>) -> bool {
-        if matches!(packet, Packet::Publish(publish) if publish.retain) && self.close_if_stale(slot) {
+        if matches!(packet, Packet::Publish(publish) if publish.retain)
+            && self.clients.close_if_stale(self.gaps.woke_at, slot)
+        {
             self.run_effects();
             return true;
         }
-        if self.admin.topic_service.is_some() && self.ask_about_packet(slot, packet) {
+        if self.admin.topic_service.is_some() && self.admin.ask_about_packet(&mut self.clients, slot, packet) {
             return false;
         }
         self.metrics.packets_received.add(1);

@@ -1,4 +1,4 @@
-//! What happens to a connection besides its input: it opens, sends, times out, and is checked after a reload.
+//! What happens to a connection besides its input: it opens, sends and times out.
 
 use super::{Broker, publish};
 use crate::limiter::ConnPermit;
@@ -10,9 +10,6 @@ use bifro_core::ids::Slot;
 use bifro_mqtt::wire::Wire;
 use std::io;
 use std::net::SocketAddr;
-
-/// Sessions checked per turn after a reload. Each asks for one permission per subscription.
-const RELOADS_PER_TURN: u32 = 64;
 
 impl Broker {
     /// A connection was accepted and admitted.
@@ -89,22 +86,5 @@ impl Broker {
         self.run_effects();
         self.clients.schedule(slot);
         self.clients.trim(slot);
-    }
-
-    /// Applies a reload to the next few sessions.
-    pub(super) fn continue_reload(&mut self) {
-        let Some(start) = self.reload_at else { return };
-        let end = start.saturating_add(RELOADS_PER_TURN).min(self.clients.conns.bound());
-        for index in start..end {
-            if let Some(slot) = self.clients.conns.at(index) {
-                self.end_if_revoked(slot);
-                self.clients.with_session(slot, |session, cx, out| session.handle_reloaded(cx, out));
-            }
-        }
-        self.reload_at = (end < self.clients.conns.bound()).then_some(end);
-        if self.reload_at.is_none() {
-            self.end_revocation();
-        }
-        self.run_effects();
     }
 }

@@ -9,7 +9,8 @@
 //!                   └─ RangeServices  session dict, dist, inbox, retain
 //! ```
 //! The four parts of a [`Broker`] do not call each other; the broker passes requests between them. It does no I/O and
-//! reads no clock, so tests and the simulator run the code that ships.
+//! reads no clock, so tests and the simulator run the code that ships. Code that neither routes nor runs effects
+//! should belong to the owner of its state, and take the rest as arguments.
 //!
 //! # Invariants
 //! - A connection lives and dies on the shard that accepted it.
@@ -77,14 +78,12 @@ use bifro_core::metrics::ShardMetrics;
 use bifro_core::nodes::Nodes;
 use bifro_core::plugin::{Authenticator, Authorizer};
 use bifro_core::ports::Completion;
-use bifro_core::rng::Prng;
 use bifro_core::time::{Instant, earlier};
 use bifro_store::services::RangeServices;
 use clients::Clients;
 use completion::Port;
 use publish::Router;
 use remotes::Remotes;
-use std::collections::VecDeque;
 use std::sync::Arc;
 
 /// Where typed events go.
@@ -147,10 +146,6 @@ pub struct Broker {
     peers_drained: u16,
     /// Set while clients are being sent to other nodes.
     evacuation: Option<evacuation::Evacuation>,
-    /// Closed connections whose subscriptions are still being removed.
-    leaving: VecDeque<Slot>,
-    /// The next connection to check after a reload.
-    reload_at: Option<u32>,
     revocation: revocation::Revocation,
     admin: admin::Admin,
     queues: queues::Queues,
@@ -166,13 +161,14 @@ impl Broker {
         let BrokerParts { shard, settings, metrics, events, mut services, authenticator, authorizer, tenants } = parts;
         metrics.memory_budget_bytes.set(settings.shard_budget_bytes);
         services.set_memory_budget(settings.shard_budget_bytes);
-        let (tenants, rng) = (tenants::TenantTable::new(tenants), Prng::new(settings.nonce).derive(shard.0.into()));
+        let tenants = tenants::TenantTable::new(tenants);
         tenants.all().for_each(|tenant| services.set_tenant(tenant.clone()));
+        let clients = Clients::new(shard, settings.clone(), metrics.clone(), events, tenants, authorizer, now);
         let mut broker = Self {
             shard,
             now,
-            router: Router::new(shard, settings.clone(), metrics.clone(), rng.derive(1)),
-            clients: Clients::new(settings.clone(), metrics.clone(), events, tenants, authorizer, rng, now),
+            router: Router::new(shard, settings.clone(), metrics.clone(), clients.rng.derive(1)),
+            clients,
             remotes: Remotes::default(),
             services: Port::new(services),
             settings,
@@ -188,8 +184,6 @@ impl Broker {
             draining: None,
             peers_drained: 0,
             evacuation: None,
-            leaving: VecDeque::new(),
-            reload_at: None,
             revocation: revocation::Revocation::default(),
             admin: admin::Admin::default(),
             queues: queues::Queues::default(),
@@ -246,8 +240,11 @@ impl Broker {
         self.handle_timers();
         self.continue_evacuation();
         self.continue_gaps();
-        self.continue_reload();
-        self.continue_leaving();
+        if self.revocation.is_scanning() {
+            self.revocation.scan(&mut self.clients);
+            self.run_effects();
+        }
+        self.requests().continue_leaving();
         self.resume_sessions();
         self.clients.budget.observe(self.router.queued_bytes() + self.remotes.bytes() + mesh_bytes, &self.metrics);
         self.clients.resume_starved();
@@ -283,10 +280,10 @@ impl Broker {
 
     /// Whether work is left that no event will wake the shard for.
     pub fn has_more(&self) -> bool {
-        self.reload_at.is_some()
+        self.revocation.is_scanning()
             || self.gaps.is_closing()
             || self.endings.has_news()
-            || !self.leaving.is_empty()
+            || !self.clients.leaving.is_empty()
             || !self.clients.resumable.is_empty()
             || !self.clients.dirty.is_empty()
             || self.router.can_resume(&self.services().cluster())

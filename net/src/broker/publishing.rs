@@ -1,6 +1,6 @@
 //! Connects the [`Router`](super::publish::Router) to the rest of the shard: passes events in, carries effects out.
 
-use super::admin::{Admin, OperatorPublish};
+use super::admin::Admin;
 use super::clients::Clients;
 use super::completion::Port;
 use super::ending::{Endings, LastStep};
@@ -140,29 +140,12 @@ impl Driver for ShardDriver<'_> {
             }
             Effect::WaitFor { receiver, publish } => self.clients.wait_for(receiver, publish),
             Effect::Answer { conn, token, outcome } => self.answer(conn, token, outcome),
-            Effect::AnswerOperator(req, outcome) => {
-                if let Some(OperatorPublish { tenant, bytes, reply }) = self.admin.publishes.remove(&req) {
-                    if matches!(outcome, Published::Done { .. }) {
-                        let traffic = self.clients.outboxes.traffic.of(tenant);
-                        traffic.messages_received.add(1);
-                        traffic.bytes_received.add(bytes);
-                    }
-                    reply.send(outcome);
-                }
-            }
+            Effect::AnswerOperator(req, outcome) => self.admin.answer_publish(self.clients, req, outcome),
             Effect::CloseTakenOver(conn) => self.clients.close(conn, Reason::SESSION_TAKEN_OVER),
             Effect::CloseUnanswered(conn) => self.close_unanswered(conn),
-            Effect::Detach(departure) => {
-                if let Some(step) = self.endings.after_will(departure.conn.slot, LastStep::Detach(departure)) {
-                    self.services.leave(self.clients.now, step, &self.clients.tenants);
-                }
-            }
+            Effect::Detach(departure) => self.endings.leave(self.clients, self.services, LastStep::Detach(departure)),
             Effect::RangeSettled(token) => self.services.ask().range_settled(token),
-            Effect::ErrandDone(conn) => {
-                if let Some(step) = self.endings.will_done(conn) {
-                    self.services.leave(self.clients.now, step, &self.clients.tenants);
-                }
-            }
+            Effect::ErrandDone(conn) => _ = self.endings.word_done(self.clients, self.services, conn),
             Effect::Resume(conn) => self.clients.resumable.push(conn),
             Effect::Ask(req, request) => self.ask(req, request),
             Effect::ToShard(shard, message) => self.to_peers.push((shard, ShardMessage::Publish(message))),

@@ -5,11 +5,13 @@
 //! it connects. If a connection is lost with its node, the range of its client publishes the end.
 
 use super::Broker;
+use super::clients::Clients;
 use super::publish::{Event, Principal};
 use bifro_core::client::{Client, ClientInfo};
 use bifro_core::ids::{PublisherKey, ShardId, Slot, TenantIdx};
 use bifro_core::message::{MessageView, QoS};
 use bifro_core::ports::{ConnectionId, Policy, StoredErrand};
+use bifro_core::timing::PRESENCE_WAIT_MAX;
 use bifro_mqtt::session::{Closed, PublishToken};
 use std::sync::Arc;
 
@@ -41,6 +43,12 @@ pub(super) struct Queues {
 impl Queues {
     pub(super) fn wants_presence(&self, tenant: &str) -> bool {
         self.hooks.as_ref().is_some_and(|hooks| hooks.wants_presence(tenant))
+    }
+
+    fn presence_hooks(&self, clients: &Clients, slot: Slot) -> Option<Arc<dyn QueueHooks>> {
+        let hooks = self.hooks.as_ref()?;
+        let client = clients.conns.get(slot).filter(|conn| conn.admitted)?.session.client()?;
+        hooks.wants_presence(&client.tenant).then(|| hooks.clone())
     }
 }
 
@@ -89,21 +97,15 @@ impl Broker {
         self.with_sender(&client, view, |this, view| this.route(Event::Publish { tenant, view, retain_for, waiter }));
     }
 
-    fn presence_hooks(&self, slot: Slot) -> Option<Arc<dyn QueueHooks>> {
-        let hooks = self.queues.hooks.as_ref()?;
-        let client = self.clients.conns.get(slot).filter(|conn| conn.admitted)?.session.client()?;
-        hooks.wants_presence(&client.tenant).then(|| hooks.clone())
-    }
-
     /// Keeps the client id of a closing connection until its end is published.
     pub(super) fn await_presence(&mut self, slot: Slot) {
-        if self.presence_hooks(slot).is_some() {
-            self.endings.await_presence(slot, self.now);
+        if self.queues.presence_hooks(&self.clients, slot).is_some() {
+            self.endings.await_word(slot, self.now, PRESENCE_WAIT_MAX);
         }
     }
 
     pub(super) fn publish_presence(&mut self, slot: Slot, end: Option<Closed>) {
-        let Some(hooks) = self.presence_hooks(slot) else { return };
+        let Some(hooks) = self.queues.presence_hooks(&self.clients, slot) else { return };
         let Some((client, tenant)) = self.clients.identity(slot) else { return };
         let principal = if end.is_some() { Principal::Connection(slot) } else { Principal::Nobody };
         self.announce_presence(tenant, &client, &hooks.presence(&client, (self.shard, slot), end), principal);
@@ -114,7 +116,7 @@ impl Broker {
         let event = self.queues.hooks.as_ref().map(|hooks| hooks.loss(&client, connection));
         match event.filter(|_| self.queues.wants_presence(&client.tenant)).zip(self.intern_tenant(&client.tenant)) {
             Some((event, tenant)) => self.announce_presence(tenant.idx, &client, &event, Principal::Range(stored)),
-            None if self.queues.is_known => self.skip_errand(stored),
+            None if self.queues.is_known => self.services.skip_errand(self.now, stored),
             None => self.queues.lost.push((client, connection, stored)),
         }
     }

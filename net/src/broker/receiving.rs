@@ -9,6 +9,7 @@ use bifro_core::message::{MessageView, QoS};
 use bifro_core::nodes::Nodes;
 use bifro_core::ports::{LivePlaces, Matches, PortError, Via};
 use bifro_core::round::Standing;
+use bifro_mqtt::reason::Reason;
 use smallvec::SmallVec;
 use std::sync::Arc;
 
@@ -45,7 +46,10 @@ impl Broker {
         self.place_clients(nodes);
         self.services.ask().set_nodes(self.now, nodes);
         self.route(Event::Nodes(nodes));
-        self.close_all_unless_working();
+        // The services know by now that this node is alone, so wills are left to the leaders of their ranges.
+        if !nodes.state.works() {
+            self.clients.close_all(0..self.clients.conns.bound(), Reason::SERVER_BUSY);
+        }
         self.run_effects();
     }
 
@@ -143,7 +147,9 @@ impl Broker {
                 self.route(Event::Request(caller(publish), NodeRequest::Barrier(*publisher)));
             }
             Frame::Gap { at, sent_at } => self.receive_gap(node, shard, *at, *sent_at),
-            Frame::AskDate { asked_at } => self.send_date(Via::From(node, shard), *asked_at),
+            Frame::AskDate { asked_at } => {
+                self.clocks.send_date(self.now, &mut self.remotes, Via::From(node, shard), *asked_at)
+            }
             _ => return false,
         }
         true

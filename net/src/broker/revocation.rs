@@ -1,16 +1,18 @@
-//! Ends the sessions of users whom a reload has deleted or given a new password.
+//! Applies a reload to all sessions, and ends those of users whom it has deleted or given a new password.
 //!
 //! The scan of connections after a reload ends them one by one. A client that authenticated after the reload was
 //! checked against the new files, and stays. An authentication in progress during the reload may have used the old
 //! files, so its client is checked when it completes.
 
-use super::Broker;
-use super::completion::Awaited;
-use bifro_core::client::ClientInfo;
+use super::clients::Clients;
+use super::completion::{Awaited, Port};
 use bifro_core::ids::{ReqId, Slot};
 use bifro_core::tenant::TenantName;
 use hashbrown::{HashMap, HashSet};
 use std::sync::Arc;
+
+/// Sessions checked per turn after a reload. Each asks for one permission per subscription.
+const RELOADS_PER_TURN: u32 = 64;
 
 /// Users by tenant.
 pub type RevokedUsers = HashMap<TenantName, HashSet<Box<str>>>;
@@ -18,6 +20,8 @@ pub type RevokedUsers = HashMap<TenantName, HashSet<Box<str>>>;
 /// The users that the current scan disconnects.
 #[derive(Debug, Default)]
 pub(super) struct Revocation {
+    /// The next connection to check.
+    next: Option<u32>,
     users: Vec<Arc<RevokedUsers>>,
     /// Connections that have authenticated since the reload.
     admitted: HashSet<Slot>,
@@ -25,61 +29,61 @@ pub(super) struct Revocation {
     asked: HashMap<ReqId, Vec<Arc<RevokedUsers>>>,
 }
 
-impl Revocation {
-    /// A client has been authenticated.
-    fn admit(&mut self, slot: Slot) {
-        if !self.users.is_empty() {
-            self.admitted.insert(slot);
-        }
+/// Ends a session if its user is among `users`.
+fn end_if_among(users: &[Arc<RevokedUsers>], clients: &mut Clients, slot: Slot) {
+    let Some(client) = clients.conns.get(slot).and_then(|conn| conn.session.client()) else { return };
+    if users.iter().filter_map(|users| users.get(&client.tenant)).any(|users| users.contains(&client.user)) {
+        clients.with_session(slot, |session, cx, out| session.end_revoked(cx, out));
     }
 }
 
-fn has(users: &[Arc<RevokedUsers>], client: &ClientInfo) -> bool {
-    users.iter().filter_map(|users| users.get(&client.tenant)).any(|users| users.contains(&client.user))
-}
-
-impl Broker {
-    /// Records the users that a reload revokes.
-    pub(super) fn begin_revocation(&mut self, users: &Arc<RevokedUsers>) {
-        if users.is_empty() {
-            return;
+impl Revocation {
+    /// Begins the scan after a reload that revokes `users`.
+    pub(super) fn begin(&mut self, services: &Port, users: &Arc<RevokedUsers>) {
+        self.next = Some(0);
+        if !users.is_empty() {
+            self.users.push(users.clone());
+            self.admitted.clear();
+            self.revoke_asked(services, users);
         }
-        self.revocation.users.push(users.clone());
-        self.revocation.admitted.clear();
-        self.revoke_asked(users);
     }
 
     /// Has these users checked when the authentication requests that are open now complete.
-    pub(super) fn revoke_asked(&mut self, users: &Arc<RevokedUsers>) {
-        let Revocation { asked, .. } = &mut self.revocation;
-        asked.retain(|req, _| self.services.requests.contains_key(req));
-        for (req, _) in self.services.requests.iter().filter(|(_, awaited)| matches!(awaited, Awaited::Auth(_))) {
-            asked.entry(*req).or_default().push(users.clone());
+    pub(super) fn revoke_asked(&mut self, services: &Port, users: &Arc<RevokedUsers>) {
+        self.asked.retain(|req, _| services.requests.contains_key(req));
+        for (req, _) in services.requests.iter().filter(|(_, awaited)| matches!(awaited, Awaited::Auth(_))) {
+            self.asked.entry(*req).or_default().push(users.clone());
         }
     }
 
     /// Called after the session has received the result of `req`. Ends it if a reload revoked its user meanwhile.
-    pub(super) fn authenticated(&mut self, req: ReqId, slot: Slot) {
-        self.revocation.admit(slot);
-        let Some(users) = self.revocation.asked.remove(&req) else { return };
-        if self.clients.conns.get(slot).and_then(|conn| conn.session.client()).is_some_and(|client| has(&users, client))
-        {
-            self.clients.with_session(slot, |session, cx, out| session.end_revoked(cx, out));
+    pub(super) fn authenticated(&mut self, clients: &mut Clients, req: ReqId, slot: Slot) {
+        if !self.users.is_empty() {
+            self.admitted.insert(slot);
+        }
+        if let Some(users) = self.asked.remove(&req) {
+            end_if_among(&users, clients, slot);
         }
     }
 
-    /// Ends the connection's session if its user is revoked.
-    pub(super) fn end_if_revoked(&mut self, slot: Slot) {
-        let Revocation { users, admitted, .. } = &self.revocation;
-        let Some(client) = self.clients.conns.get(slot).and_then(|conn| conn.session.client()) else { return };
-        if !admitted.contains(&slot) && has(users, client) {
-            self.clients.with_session(slot, |session, cx, out| session.end_revoked(cx, out));
-        }
+    pub(super) const fn is_scanning(&self) -> bool {
+        self.next.is_some()
     }
 
-    /// Called when the scan is complete.
-    pub(super) fn end_revocation(&mut self) {
-        let asked = std::mem::take(&mut self.revocation.asked);
-        self.revocation = Revocation { asked, ..Revocation::default() };
+    /// Applies the reload to the next few sessions.
+    pub(super) fn scan(&mut self, clients: &mut Clients) {
+        let Some(start) = self.next else { return };
+        let end = start.saturating_add(RELOADS_PER_TURN).min(clients.conns.bound());
+        for index in start..end {
+            let Some(slot) = clients.conns.at(index) else { continue };
+            if !self.admitted.contains(&slot) {
+                end_if_among(&self.users, clients, slot);
+            }
+            clients.with_session(slot, |session, cx, out| session.handle_reloaded(cx, out));
+        }
+        self.next = Some(end);
+        if end == clients.conns.bound() {
+            *self = Self { asked: std::mem::take(&mut self.asked), ..Self::default() };
+        }
     }
 }

@@ -4,8 +4,9 @@
 //! whether their client has moved, because its newer connection may have ended too. So if such a packet may have waited
 //! through the freeze, it closes its connection. It was not acknowledged, and a client that is still there repeats it.
 
-use super::Broker;
+use super::clients::Clients;
 use bifro_core::ids::Slot;
+use bifro_core::time::Instant;
 use bifro_core::timing::STALE_INPUT_READ_WITHIN;
 use bifro_mqtt::reason::Reason;
 use std::time::Duration;
@@ -16,17 +17,17 @@ const BACKLOG_ACCEPTED_WITHIN: Duration = Duration::from_millis(100);
 /// For how long after a freeze the input of a connection that is ending counts as old. Closing it costs little.
 const ENDING_DOUBTED_FOR: Duration = Duration::from_secs(10);
 
-impl Broker {
+impl Clients {
     /// Closes a connection whose current packet may have waited through a freeze, and returns true then.
     #[inline(never)]
-    pub(super) fn close_if_stale(&mut self, slot: Slot) -> bool {
-        let Some((woke_at, conn)) = self.gaps.woke_at.zip(self.clients.conns.get(slot)) else { return false };
+    pub(super) fn close_if_stale(&mut self, woke_at: Option<Instant>, slot: Slot) -> bool {
+        let Some((woke_at, conn)) = woke_at.zip(self.conns.get(slot)) else { return false };
         let is_ending = conn.activity.ending.ended || conn.activity.ending.is_taken_over;
         let doubted_for = if is_ending { ENDING_DOUBTED_FOR } else { STALE_INPUT_READ_WITHIN };
         let is_stale = conn.traffic.since < woke_at + BACKLOG_ACCEPTED_WITHIN && self.now < woke_at + doubted_for;
         if is_stale {
             self.metrics.connections_stale.add(1);
-            self.clients.close(slot, Reason::SERVER_BUSY);
+            self.close(slot, Reason::SERVER_BUSY);
         }
         is_stale
     }

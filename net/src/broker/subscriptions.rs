@@ -1,12 +1,10 @@
 //! Subscribing and unsubscribing. A persistent session's subscriptions are in its inbox. Those of other sessions are in
 //! the shard's fan-out table, and dist has one route for each filter in that table.
 
-use super::Broker;
 use super::clients::fanout::{Entry, Route, Subscriber};
-use super::completion::Awaited;
+use super::completion::{Awaited, Requests};
 use bifro_core::ids::{ReqId, Slot, TenantIdx};
 use bifro_core::ports::{GroupName, PortError, Receiver, SubOptions};
-use bifro_core::queue::WORKER_PREFIX;
 use bifro_mqtt::session::Token;
 use std::rc::Rc;
 
@@ -22,12 +20,9 @@ pub(super) struct Subscription {
     pub(super) options: SubOptions,
 }
 
-impl Broker {
+impl Requests<'_> {
     pub(super) fn subscribe(&mut self, slot: Slot, subscription: Subscription) {
         let Some(conn) = self.clients.conns.get(slot) else { return };
-        if subscription.full.starts_with(WORKER_PREFIX) {
-            self.workers.add(slot);
-        }
         if conn.session.is_persistent() {
             let req = self.services.expect(Awaited::InboxSubscribe(slot, subscription.token));
             let wants_retained = conn.session.wants_retained(subscription.token);
@@ -66,8 +61,8 @@ impl Broker {
     }
 
     fn count_subscriptions(&self) {
-        self.metrics.subscriptions.set(self.clients.fanout().subscriptions() as u64);
-        self.metrics.subscription_bytes.set(self.clients.fanout().bytes() as u64);
+        self.clients.metrics.subscriptions.set(self.clients.fanout().subscriptions() as u64);
+        self.clients.metrics.subscription_bytes.set(self.clients.fanout().bytes() as u64);
     }
 
     /// Adds the first subscriber of a filter on this shard, and requests a route from dist.
@@ -92,9 +87,9 @@ impl Broker {
             place
         });
         self.services.requests.insert(req, Awaited::Route(place));
-        let receiver = Receiver::Live { shard: self.shard, slot: place };
-        let tenant = self.clients.tenants.ctx(tenant).clone();
-        self.services.ask().add_route(self.now, req, &tenant, filter, group.as_ref(), receiver);
+        let receiver = Receiver::Live { shard: self.clients.shard, slot: place };
+        let tenant = self.clients.tenants.ctx(tenant);
+        self.services.ask().add_route(self.clients.now, req, tenant, filter, group.as_ref(), receiver);
         place
     }
 
@@ -147,9 +142,9 @@ impl Broker {
     /// Removes the route of an entry that has lost its last subscriber.
     fn end_entry(&mut self, place: Slot, left: Option<Entry>) {
         if let Some(entry) = left {
-            let receiver = Receiver::Live { shard: self.shard, slot: place };
+            let receiver = Receiver::Live { shard: self.clients.shard, slot: place };
             let group = entry.group.as_deref();
-            self.services.ask().remove_route(self.now, entry.tenant, &entry.filter, group, receiver);
+            self.services.ask().remove_route(self.clients.now, entry.tenant, &entry.filter, group, receiver);
             // Subscriptions that were removed while they waited for the route still get their SUBACK [MQTT-3.8.4-1]
             // [MQTT5-3.8.4-1].
             if let Route::Adding(req, waiting) = entry.route {
@@ -177,10 +172,10 @@ impl Broker {
     /// left.
     pub(super) fn continue_leaving(&mut self) {
         for _ in 0..REMOVALS_PER_TURN {
-            let Some(&slot) = self.leaving.front() else { break };
+            let Some(&slot) = self.clients.leaving.front() else { break };
             match self.clients.conns.get(slot).map_or(0, |conn| conn.subs.len()) {
                 0 => {
-                    self.leaving.pop_front();
+                    self.clients.leaving.pop_front();
                     self.clients.mark_dirty(slot);
                 }
                 subscriptions => self.leave_listed(slot, subscriptions - 1),

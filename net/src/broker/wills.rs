@@ -15,7 +15,8 @@
 //! detach. Only without a durable inbox, or beside nodes of release 0.3, does a connection publish its own will.
 
 use super::Broker;
-use super::completion::Awaited;
+use super::clients::Clients;
+use super::completion::{Awaited, Port};
 use super::ending::LastStep;
 use super::publish::{Departure, Principal};
 use bifro_core::client::Client;
@@ -44,13 +45,38 @@ impl KeptWills {
     pub(super) fn take_for_leader(&mut self, slot: Slot) -> Option<(Duration, Arc<Message>)> {
         self.for_leaders.remove(&slot).map(|will| (Duration::ZERO, will))
     }
+
+    /// Reattaches to the inbox of a connection's will, if it has one, after a change of leader.
+    pub(super) fn reattach(&self, clients: &Clients, services: &mut Port, conn: ConnRef) {
+        let Some(&(inbox, epoch)) = self.places.get(&conn.slot) else { return };
+        let Some((client, tenant)) = clients.identity(conn.slot) else { return };
+        let owner = InboxOwner { conn: clients.conn_ref(conn.slot), client: &client, tenant, inbox, epoch };
+        services.ask().reattach(clients.now, owner, InHand::default());
+    }
+
+    fn is_left_to_leader(&self, clients: &Clients, services: &Port, slot: Slot) -> bool {
+        let session = clients.conns.get(slot).map(|conn| &conn.session);
+        let of_session = session.filter(|session| session.has_durable_inbox()).and_then(|session| session.inbox());
+        let Some(((range, _), _)) = of_session.or_else(|| self.places.get(&slot).copied()) else { return false };
+        let services = services.peek();
+        let cluster = services.cluster();
+        if !cluster.has_previous_release {
+            return true;
+        }
+        // Such a leader drops a will when its client returns. So it gets one only if it may have published it already,
+        // or if the will may have to wait.
+        let may_seem_dead = !cluster.are_ranges_known || !cluster.unsynced.is_empty();
+        // A range without a majority publishes nothing, and its clients' wills must not wait for it.
+        let has_leader = cluster.lead(range).node.is_some();
+        may_seem_dead || has_leader && (!services.owns_inbox(slot) || cluster.has_lost_leader())
+    }
 }
 
 impl Broker {
     /// Requests an inbox for a transient session's will. Returns false if it needs none, or none is durable.
     pub(super) fn keep_will(&mut self, slot: Slot) -> bool {
         let will = self.clients.conns.get(slot).and_then(|conn| conn.session.future_will());
-        let (Some((client, tenant)), false) = (self.clients.identity(slot), self.wills.is_volatile) else {
+        let (Some((client, _)), false) = (self.clients.identity(slot), self.wills.is_volatile) else {
             return false;
         };
         // Release 0.3 would count an inbox without a will as a session.
@@ -59,16 +85,13 @@ impl Broker {
         {
             return false;
         }
-        let tenant = self.clients.tenants.ctx(tenant).clone();
-        let (req, conn) = (self.await_answer(slot, Awaited::KeepWill(slot)), self.conn_ref(slot));
-        let terms = AttachTerms { clean_start: true, expiry_s: 0, will };
-        self.services.ask().attach(self.now, req, conn, &client, &tenant, terms);
+        self.requests().attach(slot, Awaited::KeepWill(slot), AttachTerms { clean_start: true, expiry_s: 0, will });
         true
     }
 
     /// Handles the result of [`Self::keep_will`]. The session continues as after a discard.
     pub(super) fn will_kept(&mut self, slot: Slot, result: Result<Box<Attached>, PortError>) {
-        self.handshake_answered(slot);
+        self.clients.handshake_answered(slot);
         if let Ok(attached) = &result {
             self.publish_inherited_will(slot, attached);
         }
@@ -80,31 +103,23 @@ impl Broker {
             }
             Ok((_, _, is_durable)) => {
                 self.wills.is_volatile |= !is_durable;
-                self.discard(slot);
+                self.requests().discard(slot);
             }
-            Err(_) => self.discard(slot),
+            Err(_) => self.requests().discard(slot),
         }
-    }
-
-    /// Reattaches to the inbox of a connection's will, if it has one, after a change of leader.
-    pub(super) fn will_moved(&mut self, conn: ConnRef) {
-        let Some(&(inbox, epoch)) = self.wills.places.get(&conn.slot) else { return };
-        let Some((client, tenant)) = self.clients.identity(conn.slot) else { return };
-        let owner = InboxOwner { conn: self.conn_ref(conn.slot), client: &client, tenant, inbox, epoch };
-        self.services.ask().reattach(self.now, owner, InHand::default());
     }
 
     /// Publishes the will of a closing connection, or leaves that to the leader of its inbox.
     pub(super) fn release_will(&mut self, slot: Slot, will: Arc<Message>) {
         let Some((client, tenant)) = self.clients.identity(slot) else { return };
-        if self.leaves_will_to_leader(slot) {
+        if self.wills.is_left_to_leader(&self.clients, &self.services, slot) {
             if self.router.has_unsent(will.publisher()) {
-                self.endings.await_will(slot, self.now);
+                self.endings.await_word(slot, self.now, Duration::ZERO);
                 self.endings.unsent.push((slot, will.publisher()));
             }
             self.wills.for_leaders.insert(slot, will);
         } else {
-            self.endings.await_will(slot, self.now);
+            self.endings.await_word(slot, self.now, Duration::ZERO);
             self.publish_will(tenant, &client, &will, Principal::Connection(slot));
         }
     }
@@ -125,12 +140,7 @@ impl Broker {
         };
         self.metrics.dropped_wills.add(1);
         self.clients.report(Report::of(EventKind::WillDistError, Some(client), why).on(will.topic()));
-        stored.into_iter().for_each(|stored| self.skip_errand(stored));
-    }
-
-    pub(super) fn skip_errand(&mut self, stored: StoredErrand) {
-        let req = self.services.next_id();
-        self.services.ask().finish_errand(self.now, req, stored);
+        stored.into_iter().for_each(|stored| self.services.skip_errand(self.now, stored));
     }
 
     /// Publishes the will of the session that a new connection has ended, ahead of that connection's messages.
@@ -141,23 +151,6 @@ impl Broker {
         self.will_due(client, &MessageView { publisher, ..view }.to_message(), None);
     }
 
-    fn leaves_will_to_leader(&self, slot: Slot) -> bool {
-        let session = self.clients.conns.get(slot).map(|conn| &conn.session);
-        let of_session = session.filter(|session| session.has_durable_inbox()).and_then(|session| session.inbox());
-        let Some(((range, _), _)) = of_session.or_else(|| self.wills.places.get(&slot).copied()) else { return false };
-        let services = self.services.peek();
-        let cluster = services.cluster();
-        if !cluster.has_previous_release {
-            return true;
-        }
-        // Such a leader drops a will when its client returns. So it gets one only if it may have published it already,
-        // or if the will may have to wait.
-        let may_seem_dead = !cluster.are_ranges_known || !cluster.unsynced.is_empty();
-        // A range without a majority publishes nothing, and its clients' wills must not wait for it.
-        let has_leader = cluster.lead(range).node.is_some();
-        may_seem_dead || has_leader && (!services.owns_inbox(slot) || cluster.has_lost_leader())
-    }
-
     /// Ends the inbox of a closed connection's will. The client id is released afterwards. Returns false if no will
     /// was stored.
     pub(super) fn forget_will(&mut self, slot: Slot) -> bool {
@@ -165,8 +158,8 @@ impl Broker {
         let Some((inbox, epoch)) = self.wills.places.remove(&slot) else { return false };
         let state = DetachState { will: self.wills.take_for_leader(slot), ..DetachState::default() };
         let departure =
-            Departure { conn: self.conn_ref(slot), client, tenant, inbox, epoch, state, undecided: Vec::new() };
-        self.leave_after_will(slot, LastStep::Detach(Box::new(departure)));
+            Departure { conn: self.clients.conn_ref(slot), client, tenant, inbox, epoch, state, undecided: Vec::new() };
+        self.endings.leave(&self.clients, &mut self.services, LastStep::Detach(Box::new(departure)));
         true
     }
 }

@@ -3,7 +3,7 @@
 //! The reader of a partition assigns messages to a worker, and is told which of them the client has acknowledged. The
 //! shard keeps nothing for a worker that leaves, because the queue still has those messages.
 
-use super::Broker;
+use super::clients::Clients;
 use bifro_core::event::{Event, EventKind};
 use bifro_core::ids::{InboxSeq, Slot};
 use bifro_core::message::{Message, QoS};
@@ -102,22 +102,18 @@ impl Workers {
         }
         assignments.retain(|open| open.left > 0);
     }
-}
 
-impl Broker {
     /// A client has connected, and may have resumed the subscription of a worker.
-    pub(super) fn resume_worker(&mut self, slot: Slot) {
-        if self.clients.conns.get(slot).is_some_and(|conn| conn.session.queues().next().is_some()) {
-            self.workers.add(slot);
+    pub(super) fn resume(&mut self, clients: &Clients, slot: Slot) {
+        if clients.conns.get(slot).is_some_and(|conn| conn.session.queues().next().is_some()) {
+            self.add(slot);
         }
     }
 
-    pub(super) fn list_workers(&self) -> Vec<WorkerReport> {
+    pub(super) fn list(&self, clients: &Clients) -> Vec<WorkerReport> {
         let mut reports = Vec::new();
-        for (&conn, session) in
-            self.workers.all.keys().filter_map(|it| Some((it, &self.clients.conns.get(*it)?.session)))
-        {
-            let tenant = &self.clients.tenants.ctx(session.tenant()).name;
+        for (&conn, session) in self.all.keys().filter_map(|it| Some((it, &clients.conns.get(*it)?.session))) {
+            let tenant = &clients.tenants.ctx(session.tenant()).name;
             reports.extend(session.queues().map(|queue| WorkerReport {
                 tenant: tenant.clone(),
                 queue: queue.into(),
@@ -130,17 +126,18 @@ impl Broker {
         reports
     }
 
-    pub(super) fn assign(&mut self, Assignment { conn, tenant, queue, messages, report }: Assignment) {
-        let (first, full) = (InboxSeq::FIRST_TICKET.0 + self.workers.tickets_used, [WORKER_PREFIX, &queue].concat());
-        self.workers.tickets_used += messages.len() as u64;
-        self.clients.work += messages.len();
+    pub(super) fn assign(&mut self, clients: &mut Clients, assignment: Assignment) {
+        let Assignment { conn, tenant, queue, messages, report } = assignment;
+        let (first, full) = (InboxSeq::FIRST_TICKET.0 + self.tickets_used, [WORKER_PREFIX, &queue].concat());
+        self.tickets_used += messages.len() as u64;
+        clients.work += messages.len();
         // The reader may mean a connection of this node's previous process.
-        let is_taken = self.clients.with_session(conn, |session, cx, out| {
+        let is_taken = clients.with_session(conn, |session, cx, out| {
             cx.tenant.name == tenant && session.deliver_work(cx, &full, InboxSeq(first), &messages, out)
         });
-        if let (Some(true), Some(worker)) = (is_taken, self.workers.all.get_mut(&conn)) {
+        if let (Some(true), Some(worker)) = (is_taken, self.all.get_mut(&conn)) {
             if worker.assignments.is_empty() {
-                worker.active_at = self.now;
+                worker.active_at = clients.now;
             }
             worker.assignments.push(Open {
                 tickets: first..first + messages.len() as u64,
@@ -151,13 +148,13 @@ impl Broker {
     }
 
     /// Disconnects a worker that acknowledges nothing, so that it does not handle messages after another one has.
-    pub(super) fn dismiss_if_silent(&mut self, conn: Slot, timeout: Duration) {
-        let is_silent = |worker: &Worker| !worker.assignments.is_empty() && worker.active_at + timeout <= self.now;
-        if !self.workers.all.get(&conn).is_some_and(is_silent) {
+    pub(super) fn dismiss_if_silent(&self, clients: &mut Clients, conn: Slot, timeout: Duration) {
+        let is_silent = |worker: &Worker| !worker.assignments.is_empty() && worker.active_at + timeout <= clients.now;
+        if !self.all.get(&conn).is_some_and(is_silent) {
             return;
         }
         let detail = "the worker has acknowledged no message for the queue's ack_timeout_s";
         let event = Event::of(EventKind::ByServer, None, detail);
-        self.clients.with_session(conn, |session, cx, out| session.put_out(cx, Reason::QUOTA_EXCEEDED, event, out));
+        clients.with_session(conn, |session, cx, out| session.put_out(cx, Reason::QUOTA_EXCEEDED, event, out));
     }
 }

@@ -1,6 +1,7 @@
 //! An operator lists clients, disconnects them, and changes their subscriptions.
 
-use crate::broker::Broker;
+use super::Admin;
+use crate::broker::clients::Clients;
 use crate::broker::clients::conn::Traffic;
 use bifro_core::admin::{Reply, Scan, Slice, Subscription};
 use bifro_core::client::Client;
@@ -62,9 +63,9 @@ pub enum SubscriptionChange {
     Remove(Box<str>),
 }
 
-impl Broker {
-    pub(super) fn scan_clients(&mut self, scan: &Scan, action: &ClientAction) -> Slice<ClientReport> {
-        let (conns, wants_connecting) = (&self.clients.conns, !matches!(action, ClientAction::Report));
+impl Clients {
+    pub(super) fn scan(&mut self, scan: &Scan, action: &ClientAction) -> Slice<ClientReport> {
+        let (conns, wants_connecting) = (&self.conns, !matches!(action, ClientAction::Report));
         let slice = scan.run(conns.bound(), |at, work| {
             let conn = conns.get(conns.at(at)?)?;
             let session = &conn.session;
@@ -81,22 +82,28 @@ impl Broker {
                     let Disconnection { reason, ref detail, ref server_reference, publishes_will } = **how;
                     let (kind, server_reference) = (EventKind::ByServer, server_reference.as_deref());
                     let expulsion = Expulsion { reason, kind, detail, server_reference, publishes_will };
-                    self.clients.with_session(slot, |session, cx, out| session.expel(cx, &expulsion, out))
+                    self.with_session(slot, |session, cx, out| session.expel(cx, &expulsion, out))
                 }
-                ClientAction::Recheck => {
-                    self.clients.with_session(slot, |session, cx, out| session.handle_reloaded(cx, out))
-                }
+                ClientAction::Recheck => self.with_session(slot, |session, cx, out| session.handle_reloaded(cx, out)),
             };
         }
         slice
     }
+}
 
-    pub(super) fn change_subscription(&mut self, slot: Slot, change: &SubscriptionChange, reply: Reply<Reason>) {
-        if !self.clients.conns.get(slot).is_some_and(|conn| conn.session.is_connected()) {
+impl Admin {
+    pub(super) fn change_subscription(
+        &mut self,
+        clients: &mut Clients,
+        slot: Slot,
+        change: &SubscriptionChange,
+        reply: Reply<Reason>,
+    ) {
+        if !clients.conns.get(slot).is_some_and(|conn| conn.session.is_connected()) {
             return;
         }
-        self.admin.changes.entry(slot).or_default().push_back(reply);
-        self.clients.with_session(slot, |session, cx, out| match change {
+        self.changes.entry(slot).or_default().push_back(reply);
+        clients.with_session(slot, |session, cx, out| match change {
             SubscriptionChange::Add(filter, qos) => {
                 let filter = SubscribeFilter {
                     filter,
@@ -112,15 +119,15 @@ impl Broker {
     }
 
     pub(in crate::broker) fn subscription_changed(&mut self, slot: Slot, code: Reason) {
-        if let Some(reply) = self.admin.changes.get_mut(&slot).and_then(|changes| changes.pop_front()) {
+        if let Some(reply) = self.changes.get_mut(&slot).and_then(|changes| changes.pop_front()) {
             reply.send(code);
         }
     }
 
     /// Drops the replies that wait for a session which has ended.
     pub(in crate::broker) fn abandon_changes(&mut self, slot: Slot) {
-        if !self.admin.changes.is_empty() {
-            self.admin.changes.remove(&slot);
+        if !self.changes.is_empty() {
+            self.changes.remove(&slot);
         }
     }
 }

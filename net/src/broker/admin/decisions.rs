@@ -1,6 +1,8 @@
 //! Asks a service outside the broker about topics, while their connections wait.
 
+use super::Admin;
 use crate::broker::Broker;
+use crate::broker::clients::Clients;
 use crate::broker::clients::conn::PauseReasons;
 use bifro_core::client::Client;
 use bifro_core::event::{Event, EventKind};
@@ -30,30 +32,32 @@ pub struct Decisions {
     pub valid_for: Duration,
 }
 
-impl Broker {
+impl Admin {
     /// Returns whether the packet must wait for an answer.
     #[inline(never)]
-    pub(in crate::broker) fn ask_about_packet(&mut self, slot: Slot, packet: &Packet<'_>) -> bool {
-        let (Some(service), Some(conn)) = (&self.admin.topic_service, self.clients.conns.get_mut(slot)) else {
+    pub(in crate::broker) fn ask_about_packet(&self, clients: &mut Clients, slot: Slot, packet: &Packet<'_>) -> bool {
+        let (Some(service), Some(conn)) = (&self.topic_service, clients.conns.get_mut(slot)) else {
             return false;
         };
-        let settings = &self.clients.tenants.ctx(conn.session.tenant()).settings;
-        let Some((question, client)) = conn.session.question(self.now, settings, packet).zip(conn.session.client())
+        let settings = &clients.tenants.ctx(conn.session.tenant()).settings;
+        let Some((question, client)) = conn.session.question(clients.now, settings, packet).zip(conn.session.client())
         else {
             return false;
         };
-        service.ask(self.shard, slot, client.clone(), question);
-        self.clients.pause(slot, PauseReasons::DECISION);
+        service.ask(clients.shard, slot, client.clone(), question);
+        clients.pause(slot, PauseReasons::DECISION);
         true
     }
 
     /// Returns whether the CONNECT must wait for an answer.
-    pub(in crate::broker) fn ask_about_will(&self, slot: Slot, client: &Client) -> bool {
-        let Some(service) = &self.admin.topic_service else { return false };
-        let question = self.clients.conns.get(slot).and_then(|conn| conn.session.will_question());
-        question.map(|question| service.ask(self.shard, slot, client.clone(), question)).is_some()
+    pub(in crate::broker) fn ask_about_will(&self, clients: &Clients, slot: Slot, client: &Client) -> bool {
+        let Some(service) = &self.topic_service else { return false };
+        let question = clients.conns.get(slot).and_then(|conn| conn.session.will_question());
+        question.map(|question| service.ask(clients.shard, slot, client.clone(), question)).is_some()
     }
+}
 
+impl Broker {
     pub(super) fn take_decisions(&mut self, Decisions { slot, question, allowed, valid_for }: Decisions) {
         let until = self.now + valid_for;
         let connecting = self.clients.with_session(slot, |session, cx, out| {

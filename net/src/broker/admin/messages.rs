@@ -1,11 +1,13 @@
 //! An operator publishes, sets retained messages, and counts receivers.
 
+use super::Admin;
 use crate::broker::Broker;
-use crate::broker::completion::Awaited;
+use crate::broker::clients::Clients;
+use crate::broker::completion::{Awaited, Requests};
 use crate::broker::publish::Event;
 use bifro_core::admin::Reply;
 use bifro_core::client::Client;
-use bifro_core::ids::{NodeIdx, ShardId, TenantIdx};
+use bifro_core::ids::{NodeIdx, ReqId, ShardId, TenantIdx};
 use bifro_core::message::Message;
 use bifro_core::origins::group_id;
 use bifro_core::ports::{Matches, PortError};
@@ -24,10 +26,55 @@ pub struct Receivers {
 }
 
 /// A publish of an operator that has no answer yet.
-pub(in crate::broker) struct OperatorPublish {
-    pub(in crate::broker) tenant: TenantIdx,
-    pub(in crate::broker) bytes: u64,
-    pub(in crate::broker) reply: Reply<Published>,
+pub(super) struct OperatorPublish {
+    tenant: TenantIdx,
+    bytes: u64,
+    reply: Reply<Published>,
+}
+
+impl Admin {
+    pub(in crate::broker) fn answer_publish(&mut self, clients: &mut Clients, req: ReqId, outcome: Published) {
+        let Some(OperatorPublish { tenant, bytes, reply }) = self.publishes.remove(&req) else { return };
+        if matches!(outcome, Published::Done { .. }) {
+            let traffic = clients.outboxes.traffic.of(tenant);
+            traffic.messages_received.add(1);
+            traffic.bytes_received.add(bytes);
+        }
+        reply.send(outcome);
+    }
+}
+
+impl Requests<'_> {
+    /// Drops the reply while the cluster does not know all receivers, so that requests do not pile up.
+    pub(super) fn find_receivers(&mut self, tenant: &TenantName, topic: &str, reply: Reply<Receivers>) {
+        let Some(tenant) = self.clients.tenants.find(tenant) else { return reply.send(Receivers::default()) };
+        if !self.services.peek().cluster().are_receivers_known() {
+            return;
+        }
+        match self.services.cached_matches(tenant, topic) {
+            Some(matches) => reply.send(self.count_receivers(&matches)),
+            None => {
+                let req = self.services.expect(Awaited::OperatorMatches(reply));
+                self.services.ask().request_matches(self.clients.now, req, tenant, topic);
+            }
+        }
+    }
+
+    /// Each shard counts its own connections. The first also counts what all shards see.
+    pub(in crate::broker) fn count_receivers(&self, matches: &Matches) -> Receivers {
+        let own =
+            matches.live.iter().filter(|(shard, _)| *shard == self.clients.shard).flat_map(|(_, places)| places.iter());
+        let entries = own.filter_map(|&place| self.clients.fanout().entry(place));
+        let connections = distinct(entries.flat_map(|entry| &entry.subscribers).map(|subscriber| subscriber.conn));
+        if self.clients.shard != ShardId(0) {
+            return Receivers { sessions: connections, groups: Vec::new() };
+        }
+        let cluster = self.services.peek().cluster();
+        let led_here = matches.inboxes.iter().filter(|(range, _)| cluster.lead(*range).node == Some(NodeIdx::HERE));
+        let inboxes = led_here.map(|(_, places)| distinct(places.iter().map(|(inbox, _)| *inbox)));
+        let groups = matches.groups.iter().map(|group| group_id(&group.filter, &group.group)).collect();
+        Receivers { sessions: connections + inboxes.sum::<u64>(), groups }
+    }
 }
 
 impl Broker {
@@ -62,36 +109,6 @@ impl Broker {
         };
         let req = self.services.expect(Awaited::OperatorRetain(reply));
         self.services.ask().set(self.now, req, &tenant, client, message);
-    }
-
-    /// Drops the reply while the cluster does not know all receivers, so that requests do not pile up.
-    pub(super) fn find_receivers(&mut self, tenant: &TenantName, topic: &str, reply: Reply<Receivers>) {
-        let Some(tenant) = self.clients.tenants.find(tenant) else { return reply.send(Receivers::default()) };
-        if !self.services().cluster().are_receivers_known() {
-            return;
-        }
-        match self.services.cached_matches(tenant, topic) {
-            Some(matches) => reply.send(self.count_receivers(&matches)),
-            None => {
-                let req = self.services.expect(Awaited::OperatorMatches(reply));
-                self.services.ask().request_matches(self.now, req, tenant, topic);
-            }
-        }
-    }
-
-    /// Each shard counts its own connections. The first also counts what all shards see.
-    pub(in crate::broker) fn count_receivers(&self, matches: &Matches) -> Receivers {
-        let own = matches.live.iter().filter(|(shard, _)| *shard == self.shard).flat_map(|(_, places)| places.iter());
-        let entries = own.filter_map(|&place| self.clients.fanout().entry(place));
-        let connections = distinct(entries.flat_map(|entry| &entry.subscribers).map(|subscriber| subscriber.conn));
-        if self.shard != ShardId(0) {
-            return Receivers { sessions: connections, groups: Vec::new() };
-        }
-        let cluster = self.services().cluster();
-        let led_here = matches.inboxes.iter().filter(|(range, _)| cluster.lead(*range).node == Some(NodeIdx::HERE));
-        let inboxes = led_here.map(|(_, places)| distinct(places.iter().map(|(inbox, _)| *inbox)));
-        let groups = matches.groups.iter().map(|group| group_id(&group.filter, &group.group)).collect();
-        Receivers { sessions: connections + inboxes.sum::<u64>(), groups }
     }
 }
 

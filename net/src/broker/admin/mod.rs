@@ -6,7 +6,6 @@ mod messages;
 
 pub use connections::{ClientAction, ClientReport, Disconnection, SubscriptionChange};
 pub use decisions::{Decisions, TopicService};
-pub(super) use messages::OperatorPublish;
 pub use messages::Receivers;
 
 use super::{Assignment, Broker, Observers, QueueHooks, RevokedUsers, WorkerReport};
@@ -81,17 +80,19 @@ pub(super) struct Admin {
     pub(super) topic_service: Option<Arc<dyn TopicService>>,
     /// Changes of subscriptions, which a session answers in order.
     changes: HashMap<Slot, VecDeque<Reply<Reason>>>,
-    pub(super) publishes: HashMap<ReqId, OperatorPublish>,
+    publishes: HashMap<ReqId, messages::OperatorPublish>,
 }
 
 impl Broker {
     pub(super) fn administer(&mut self, command: AdminCommand) {
         match command {
-            AdminCommand::Clients(scan, action, reply) => reply.send(self.scan_clients(&scan, &action)),
-            AdminCommand::Subscription(slot, change, reply) => self.change_subscription(slot, &change, reply),
+            AdminCommand::Clients(scan, action, reply) => reply.send(self.clients.scan(&scan, &action)),
+            AdminCommand::Subscription(slot, change, reply) => {
+                self.admin.change_subscription(&mut self.clients, slot, &change, reply)
+            }
             AdminCommand::Publish(client, message, reply) => self.publish_for_operator(&client, &message, reply),
             AdminCommand::Retain(client, message, reply) => self.retain_for_operator(&client, &message, reply),
-            AdminCommand::Receivers(tenant, topic, reply) => self.find_receivers(&tenant, &topic, reply),
+            AdminCommand::Receivers(tenant, topic, reply) => self.requests().find_receivers(&tenant, &topic, reply),
             AdminCommand::Tenant(name, reply) => {
                 if let Some(tenant) = self.clients.tenants.refresh(&name) {
                     self.services.ask().set_tenant(tenant);
@@ -105,7 +106,7 @@ impl Broker {
                 reply.send(());
             }
             AdminCommand::Revoke(users, reply) => {
-                self.revoke_asked(&users);
+                self.revocation.revoke_asked(&self.services, &users);
                 reply.send(());
             }
             AdminCommand::Bans(bans) => self.admin.bans = bans,
@@ -123,9 +124,11 @@ impl Broker {
                 self.set_queue_hooks(hooks);
                 reply.send(());
             }
-            AdminCommand::Workers(reply) => reply.send(self.list_workers()),
-            AdminCommand::Assign(assignment) => self.assign(assignment),
-            AdminCommand::DismissIfSilent(conn, timeout) => self.dismiss_if_silent(conn, timeout),
+            AdminCommand::Workers(reply) => reply.send(self.workers.list(&self.clients)),
+            AdminCommand::Assign(assignment) => self.workers.assign(&mut self.clients, assignment),
+            AdminCommand::DismissIfSilent(conn, timeout) => {
+                self.workers.dismiss_if_silent(&mut self.clients, conn, timeout)
+            }
             AdminCommand::Store(command) => self.services.ask().administer(self.now, command),
         }
         self.run_effects();

@@ -288,7 +288,7 @@ impl FanoutTable {
         assert_eq!((subscriptions, bytes), (self.subscriptions, self.bytes));
         assert_eq!(
             subscriptions,
-            (0..conns.bound()).filter_map(|i| conns.get(conns.at(i)?)).map(|c| c.subs.len()).sum()
+            (0..conns.bound()).filter_map(|i| conns.get(conns.at(i)?)).map(|c| c.subs.len()).sum::<usize>()
         );
     }
 

@@ -8,6 +8,7 @@ use crate::stage::Pipeline;
 use bifro_core::event::{Event, EventKind, Setting};
 use bifro_core::ids::Slot;
 use bifro_core::settings::Resource;
+use bifro_core::time::Calendar;
 use bifro_mqtt::session::{Origin, Session};
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -103,6 +104,18 @@ impl Clients {
         }
         if receive {
             self.unpause(slot, PauseReasons::RATE);
+        }
+    }
+
+    /// Shifts the expiry of credentials after a clock step, so that they still expire at their stated date.
+    pub(crate) fn reckon_credentials(&mut self, step: i64) {
+        let by = Calendar::ahead_by(step);
+        for index in 0..self.conns.bound() {
+            let Some(slot) = self.conns.at(index) else { continue };
+            let Some(conn) = self.conns.get_mut(slot) else { continue };
+            if conn.session.reckon_credentials(|at| by.moment(at)) {
+                self.schedule(slot);
+            }
         }
     }
 }

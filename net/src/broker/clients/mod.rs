@@ -25,7 +25,7 @@ use crate::wheel::Wheel;
 use activity::Deadline;
 use bifro_core::client::Client;
 use bifro_core::event::Event;
-use bifro_core::ids::{PublisherKey, Slot, TenantIdx};
+use bifro_core::ids::{ConnRef, NodeIdx, PublisherKey, ShardId, Slot, TenantIdx, publisher_key};
 use bifro_core::message::QoS;
 use bifro_core::metrics::ShardMetrics;
 use bifro_core::plugin::Authorizer;
@@ -52,6 +52,7 @@ const TICK: Duration = Duration::from_millis(20);
 
 /// The clients of one shard.
 pub(crate) struct Clients {
+    pub(super) shard: ShardId,
     pub(super) now: Instant,
     /// No session times out before this.
     pub(super) excused_until: Instant,
@@ -72,6 +73,8 @@ pub(crate) struct Clients {
     pub(super) resumable: Vec<Slot>,
     /// Connections that are paused because the shard is over its budget, each once.
     pub(super) starved: Vec<Slot>,
+    /// Closed connections whose subscriptions are still being removed.
+    pub(super) leaving: VecDeque<Slot>,
     /// What the ring has to do at the end of the turn.
     pub(super) ring_ops: VecDeque<RingOp>,
     /// Work done in this turn; see [`TURN_WORK`](super::shard::TURN_WORK).
@@ -79,10 +82,10 @@ pub(crate) struct Clients {
     pub(super) slow: pace::SlowReceivers,
     gathered: burst::Gathered,
     settings: Arc<BrokerSettings>,
-    metrics: Arc<ShardMetrics>,
+    pub(super) metrics: Arc<ShardMetrics>,
     events: EventSink,
     pub(super) observers: Observers,
-    rng: Prng,
+    pub(super) rng: Prng,
     pub(super) outboxes: Outboxes,
     // Buffers that are empty between calls.
     scratch: FanoutScratch,
@@ -93,16 +96,18 @@ pub(crate) struct Clients {
 
 impl Clients {
     pub(super) fn new(
+        shard: ShardId,
         settings: Arc<BrokerSettings>,
         metrics: Arc<ShardMetrics>,
         events: EventSink,
         tenants: TenantTable,
         authorizer: Arc<dyn Authorizer>,
-        rng: Prng,
         now: Instant,
     ) -> Self {
         Self {
+            shard,
             now,
+            rng: Prng::new(settings.nonce).derive(shard.0.into()),
             excused_until: now,
             slowed_at: Instant::default(),
             conns: ConnTable::default(),
@@ -117,6 +122,7 @@ impl Clients {
             resumable: Vec::new(),
             starved: Vec::new(),
             ring_ops: VecDeque::new(),
+            leaving: VecDeque::new(),
             work: 0,
             slow: pace::SlowReceivers::default(),
             gathered: burst::Gathered::default(),
@@ -124,7 +130,6 @@ impl Clients {
             settings,
             metrics,
             events,
-            rng,
             scratch: FanoutScratch::default(),
             merged: Vec::new(),
             others: Vec::new(),
@@ -250,6 +255,15 @@ impl Clients {
         self.with_session(slot, |session, cx, out| session.close(cx, reason, None, out));
     }
 
+    /// Ends the sessions at these indexes of the table.
+    pub(super) fn close_all(&mut self, indexes: std::ops::Range<u32>, reason: Reason) {
+        for index in indexes {
+            if let Some(slot) = self.conns.at(index) {
+                self.close(slot, reason);
+            }
+        }
+    }
+
     /// Moves a session's new effects from the scratch buffer to the queue.
     #[inline]
     pub(super) fn queue_effects(&mut self, slot: Slot) {
@@ -318,6 +332,26 @@ impl Clients {
     pub(crate) fn mark_dirty(&mut self, slot: Slot) {
         if let Some(conn) = self.conns.get_mut(slot) {
             conn.mark_dirty(&mut self.dirty);
+        }
+    }
+
+    pub(super) const fn conn_ref(&self, slot: Slot) -> ConnRef {
+        ConnRef { node: NodeIdx::HERE, shard: self.shard, slot }
+    }
+
+    /// Includes the user in the publisher key. Other users may have sessions with the same client id, and must count as
+    /// different publishers.
+    pub(super) fn scope_publisher_to_user(&mut self, slot: Slot) {
+        let Some(conn) = self.conns.get_mut(slot) else { return };
+        let Some(id) = conn.session.client().map(|client| client.id_of_user()) else { return };
+        let tenant = &self.tenants.ctx(conn.session.tenant()).name;
+        conn.session.set_publisher_key(publisher_key(self.settings.seed, tenant, &id));
+    }
+
+    /// The request a session's handshake waited for has been answered.
+    pub(super) fn handshake_answered(&mut self, slot: Slot) {
+        if let Some(conn) = self.conns.get_mut(slot) {
+            conn.take_awaited();
         }
     }
 

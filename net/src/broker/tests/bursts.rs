@@ -86,7 +86,7 @@ fn all_subscribers_may_leave_in_a_flood() {
     node.publish(publisher, "t/a", b"1", None);
     node.pump(publisher);
     // In tests a turn removes few subscriptions. A real one removes all of these.
-    crowd.iter().for_each(|_| node.brokers[0].continue_leaving());
+    crowd.iter().for_each(|_| node.brokers[0].requests().continue_leaving());
     node.settle();
     assert!(crowd.iter().all(|&who| !node.is_open(who)));
     assert_eq!(node.brokers[0].clients.fanout().subscriptions(), 0);
