@@ -170,6 +170,6 @@ pub fn wait_for(node: &Broker, statuses: &[&str]) -> Duration {
             return start.elapsed();
         }
         assert!(start.elapsed() < 3 * PATIENCE, "{found:?}, not {statuses:?}: {}", page(node));
-        std::thread::sleep(Duration::from_millis(10));
+        std::thread::sleep(crate::POLL);
     }
 }

@@ -22,6 +22,22 @@ pub use process::Broker;
 /// How long a test waits for anything that should happen at once.
 pub const PATIENCE: std::time::Duration = std::time::Duration::from_secs(10);
 
+/// The pause between two checks of a condition. Many checks make a broker render a whole page.
+pub const POLL: std::time::Duration = std::time::Duration::from_millis(50);
+
+/// Waits for a condition, which may need a failover.
+///
+/// # Panics
+/// If it is not met in time.
+#[track_caller]
+pub fn until(what: &str, mut is_met: impl FnMut() -> bool) {
+    let began = std::time::Instant::now();
+    while !is_met() {
+        assert!(began.elapsed() < 3 * PATIENCE, "waited in vain until {what}");
+        std::thread::sleep(POLL);
+    }
+}
+
 /// Announces that a test skips its work. The harness swallows what a passing test prints with `eprintln!`, so this
 /// writes to standard error itself. `scripts/ci.sh` collects these lines.
 pub fn skip(reason: &str) {

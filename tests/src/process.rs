@@ -72,6 +72,25 @@ pub fn broker_command() -> Command {
     Command::new(binaries().join("bifro-uring"))
 }
 
+/// Lets the brokers of a test run on any CPU. Otherwise the first shards of all of them would share the first CPU.
+/// Measuring tools keep the default; unlike tests, they are not in Cargo's directory `deps`.
+pub fn unpin(command: &mut Command) {
+    if std::env::current_exe().is_ok_and(|program| program.parent().is_some_and(|dir| dir.ends_with("deps"))) {
+        command.env("BIFRO_NODE__PIN", "false");
+    }
+}
+
+/// Tests open thousands of connections, and a user's soft limit is often 1,024.
+fn raise_descriptor_limit() {
+    let mut limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
+    // SAFETY: the pointers are to a local value of the right type.
+    unsafe {
+        assert_eq!(libc::getrlimit(libc::RLIMIT_NOFILE, &raw mut limit), 0);
+        limit.rlim_cur = limit.rlim_max;
+        libc::setrlimit(libc::RLIMIT_NOFILE, &raw const limit);
+    }
+}
+
 /// A fresh temporary directory. The caller must remove it.
 ///
 /// # Panics
@@ -231,6 +250,8 @@ impl Broker {
     /// # Panics
     /// If the program cannot be started.
     pub fn launch(mut command: Command, cores: u16, dir: PathBuf) -> Self {
+        raise_descriptor_limit();
+        unpin(&mut command);
         let mut child = command
             .args(["--cores", &cores.to_string(), "--config"])
             .arg(dir.join("node.toml"))
@@ -341,7 +362,7 @@ impl Broker {
         }
     }
 
-    /// Sends a signal.
+    /// Sends a signal. After SIGSTOP, it waits until all threads have stopped.
     ///
     /// # Panics
     /// If the process is gone.
@@ -350,6 +371,11 @@ impl Broker {
         // SAFETY: kill takes no pointers; the child has not been waited for, so the pid is still its own.
         let result = unsafe { libc::kill(pid, signal) };
         assert_eq!(result, 0, "the broker is gone");
+        if signal == libc::SIGSTOP {
+            let (mut info, events) = (std::mem::MaybeUninit::uninit(), libc::WSTOPPED | libc::WEXITED | libc::WNOWAIT);
+            // SAFETY: `info` is only written. With WNOWAIT, the child can still be waited for.
+            assert_eq!(unsafe { libc::waitid(libc::P_PID, self.pid(), info.as_mut_ptr(), events) }, 0);
+        }
     }
 
     /// Sends SIGHUP and returns the log line with the result of the reload.
@@ -363,7 +389,7 @@ impl Broker {
                 return line.clone();
             }
             assert!(Instant::now() < deadline, "no word of the reload:\n{}", lines.join("\n"));
-            std::thread::yield_now();
+            std::thread::sleep(Duration::from_millis(5));
         }
     }
 
@@ -454,7 +480,7 @@ impl Broker {
                 return value;
             }
             assert!(Instant::now() < deadline, "{name} stays at {value}");
-            std::thread::sleep(Duration::from_millis(10));
+            std::thread::sleep(crate::POLL);
         }
     }
 

@@ -7,34 +7,36 @@ use bifro_core::message::QoS;
 use bifro_core::timing::LINK_IDLE;
 use bifro_mqtt::packet::Packet;
 use bifro_mqtt::reason::Reason;
-use bifro_tests::PATIENCE;
 use bifro_tests::api::USERS_LISTENER;
 use bifro_tests::client::Client;
 use bifro_tests::cluster::LONG_QUEUES;
+use bifro_tests::foreign::checkout;
 use bifro_tests::http::metric_values;
-use bifro_tests::process::{RANGES, binaries};
+use bifro_tests::process::{RANGES, binaries, unpin};
+use bifro_tests::{PATIENCE, POLL};
 use serde_json::Value;
 use std::path::Path;
 use std::process::Command;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-/// Namespaces and addresses are there once, for one test at a time.
-static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
-
 /// So many nodes, each in a namespace of its own. They end with this.
-pub(crate) struct Network(
-    u32,
-    #[expect(dead_code, reason = "held until the nodes have ended")] MutexGuard<'static, ()>,
-);
+pub(crate) struct Network {
+    nodes: u32,
+    /// The names of namespaces are shared by the whole machine.
+    name: String,
+}
 
 impl Network {
     /// None without root: said, not failed.
     pub(crate) fn up(nodes: u32) -> Option<Self> {
-        if !is_root("network namespaces") {
+        static NEXT: AtomicU32 = AtomicU32::new(0);
+        if !own_network() {
             return None;
         }
-        let network = Self(nodes, ONE_AT_A_TIME.lock().unwrap_or_else(PoisonError::into_inner));
+        let network =
+            Self { nodes, name: format!("t{:x}-{}-", std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed)) };
         network.script(&["up", &nodes.to_string()]);
         network.wait_for(|_| nodes as usize, |_| 0);
         Some(network)
@@ -42,7 +44,8 @@ impl Network {
 
     fn command(&self, program: impl AsRef<Path>) -> Command {
         let mut command = Command::new(program.as_ref());
-        command.env("BIFRO_CLUSTER", "bfrtest").env("BIFRO_CLUSTER_NETWORK", "10.78.0");
+        unpin(&mut command);
+        command.env("BIFRO_CLUSTER", &self.name).env("BIFRO_CLUSTER_NETWORK", "10.78.0");
         command.env("BIFRO_URING", binaries().join("bifro-uring")).env("BIFROCTL", binaries().join("bifroctl"));
         let for_users = USERS_LISTENER.replace("127.0.0.1:0", "0.0.0.0:1884");
         command.env("BIFRO_CLUSTER_SETTINGS", format!("{LONG_QUEUES}[store]\nranges = {RANGES}\n{for_users}"));
@@ -50,7 +53,7 @@ impl Network {
     }
 
     pub(crate) fn script(&self, arguments: &[&str]) {
-        let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../scripts/cluster.sh");
+        let script = checkout().join("scripts/cluster.sh");
         let output = self.command(script).args(arguments).output().expect("the script runs");
         assert!(output.status.success(), "{arguments:?}: {}", String::from_utf8_lossy(&output.stderr));
     }
@@ -64,7 +67,7 @@ impl Network {
 
     /// What `bifroctl` prints on the machine of node `number`.
     pub(crate) fn ctl(&self, number: u32, arguments: &[&str]) -> String {
-        let (namespace, admin) = (format!("bfrtest{number}"), format!("10.78.0.{number}:9091"));
+        let (namespace, admin) = (format!("{}{number}", self.name), format!("10.78.0.{number}:9091"));
         let mut command = self.command("ip");
         command.args(["netns", "exec", &namespace]).arg(binaries().join("bifroctl"));
         let output = command.args(arguments).args(["--admin", &admin]).output().expect("ip runs");
@@ -72,32 +75,39 @@ impl Network {
         String::from_utf8(output.stdout).expect("it prints text")
     }
 
-    /// How many members node `number` sees with this status. One that is on probation after many cuts is not back yet.
-    fn count(&self, number: u32, status: &str) -> usize {
+    /// How many members node `number` sees alive, and how many dead. One that is on probation is neither.
+    fn count(&self, number: u32) -> [usize; 2] {
         let page: Value = serde_json::from_str(&self.ctl(number, &["cluster", "--json"])).expect("it prints JSON");
-        page["nodes"]
-            .as_array()
-            .expect("a list")
-            .iter()
-            .filter(|node| node["status"] == status && node["state"] != "shut_out")
-            .count()
+        let nodes = || page["nodes"].as_array().expect("a list").iter().filter(|node| node["state"] != "shut_out");
+        ["alive", "dead"].map(|status| nodes().filter(|node| node["status"] == status).count())
     }
 
     /// Waits until every node sees so many alive and so many dead.
     pub(crate) fn wait_for(&self, alive: impl Fn(u32) -> usize, dead: impl Fn(u32) -> usize) -> Duration {
         let start = Instant::now();
-        for number in 1..=self.0 {
+        for number in 1..=self.nodes {
             loop {
-                let seen = (self.count(number, "alive"), self.count(number, "dead"));
-                if seen == (alive(number), dead(number)) {
+                let seen = self.count(number);
+                if seen == [alive(number), dead(number)] {
                     break;
                 }
-                assert!(start.elapsed() < 4 * PATIENCE, "node {number} sees {} alive and {} dead", seen.0, seen.1);
-                std::thread::sleep(Duration::from_millis(50));
+                assert!(start.elapsed() < 4 * PATIENCE, "node {number} sees {} alive and {} dead", seen[0], seen[1]);
+                std::thread::sleep(4 * POLL);
             }
         }
         start.elapsed()
     }
+}
+
+/// Gives this thread, and the threads and processes that it starts, a network of their own.
+pub(crate) fn own_network() -> bool {
+    if !is_root("network namespaces") {
+        return false;
+    }
+    // SAFETY: it takes no pointers, and changes only this thread.
+    assert_eq!(unsafe { libc::unshare(libc::CLONE_NEWNET) }, 0);
+    assert!(Command::new("ip").args(["link", "set", "lo", "up"]).status().expect("ip runs").success());
+    true
 }
 
 /// Whether this process may do everything; if not, says what is skipped for that.
@@ -127,7 +137,7 @@ impl Network {
     /// The sum of a metric over all nodes.
     fn sum(&self, name: &str) -> f64 {
         let address = |number| format!("10.78.0.{number}:9091").parse().expect("an address");
-        (1..=self.0).flat_map(|number| metric_values(address(number), "/metrics", name)).sum()
+        (1..=self.nodes).flat_map(|number| metric_values(address(number), "/metrics", name)).sum()
     }
 
     /// Waits until every range has a leader and all its replicas.
@@ -146,7 +156,7 @@ impl Network {
     /// Waits until every node has these retained messages.
     fn wait_for_retained(&self, wanted: &[&str]) {
         let start = Instant::now();
-        for number in 1..=self.0 {
+        for number in 1..=self.nodes {
             loop {
                 let mut client = self.client(number, "finder");
                 client.subscribe("#", QoS::AtMostOnce);
@@ -166,7 +176,7 @@ impl Network {
 
     /// What is published on one node is received on all others.
     fn publish_to_all(&self, number: u32) {
-        let others = (1..=self.0).filter(|&other| other != number);
+        let others = (1..=self.nodes).filter(|&other| other != number);
         let mut subscribers: Vec<_> = others.map(|other| self.client(other, "subscriber")).collect();
         for subscriber in &mut subscribers {
             subscriber.subscribe("to/all", QoS::AtLeastOnce);
@@ -182,6 +192,12 @@ impl Network {
 impl Drop for Network {
     fn drop(&mut self) {
         self.script(&["down"]);
+        let dir = checkout().join("target").join(&self.name);
+        if std::thread::panicking() {
+            eprintln!("the logs of the nodes are in {}", dir.display());
+        } else {
+            let _ = std::fs::remove_dir_all(dir);
+        }
     }
 }
 

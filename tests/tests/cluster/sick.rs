@@ -1,7 +1,7 @@
 //! A node that runs but does not work. The others go on without it, and all say who is at fault and why.
 
 use super::departures::bifroctl;
-use super::partitions::is_root;
+use super::partitions::own_network;
 use super::replication::{leave_sessions, publish, resume, until_replicated};
 use bifro_core::client::Version;
 use bifro_mqtt::reason::Reason;
@@ -15,17 +15,6 @@ const SESSIONS: u32 = 16;
 
 fn run(program: &str, arguments: &[&str]) {
     assert!(Command::new(program).args(arguments).status().expect("the program runs").success(), "{arguments:?}");
-}
-
-/// Gives this thread, and the processes that it starts, a loopback network of their own.
-fn own_network() -> bool {
-    if !is_root("network namespaces") {
-        return false;
-    }
-    // SAFETY: it takes no pointers, and changes only this thread.
-    assert_eq!(unsafe { libc::unshare(libc::CLONE_NEWNET) }, 0);
-    run("ip", &["link", "set", "lo", "up"]);
-    true
 }
 
 fn close_port(port: u16) {

@@ -11,7 +11,6 @@ fn a_connection_that_is_reset_before_its_connect_is_read_puts_nobody_out() {
     let broker = Broker::start(1, "");
     let mut living = Client::connect(broker.tcp(), Version::V5, "meter");
     broker.signal(libc::SIGSTOP);
-    std::thread::sleep(std::time::Duration::from_millis(200));
     for _ in 0..10 {
         let dead = socket2::Socket::from(std::net::TcpStream::connect(broker.tcp()).expect("the kernel takes it"));
         dead.send(&ConnectOptions::new(Version::V5, "meter").encode()).expect("an open socket");
@@ -29,7 +28,6 @@ fn what_clients_have_sent_before_they_connect_again_is_read_first() {
     reader.subscribe("t", QoS::AtMostOnce);
     let clients: Vec<_> = (0..100).map(|n| Client::connect(broker.tcp(), Version::V5, &format!("c{n}"))).collect();
     broker.signal(libc::SIGSTOP);
-    std::thread::sleep(std::time::Duration::from_millis(200));
     // The listener is the first that the kernel tells of.
     let _first = Client::open(broker.tcp(), Version::V5);
     for mut client in clients {
