@@ -10,17 +10,9 @@ use bifro_core::message::QoS::AtLeastOnce;
 use bifro_tests::cluster::{cluster_with, id};
 use bifro_tests::process::{Crashed, binaries};
 use bifro_tests::release::{released, three, until_served};
-use bifro_tests::{Broker, Client, PATIENCE};
+use bifro_tests::{Broker, Client, PATIENCE, until};
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
-
-fn until(what: &str, is_done: impl Fn() -> bool) {
-    let deadline = Instant::now() + 3 * PATIENCE;
-    while !is_done() {
-        assert!(Instant::now() < deadline, "never: {what}");
-        std::thread::sleep(Duration::from_millis(50));
-    }
-}
+use std::time::Instant;
 
 fn until_healed(node: &Broker) {
     until("all ranges are well", || {

@@ -1,14 +1,16 @@
 //! Draining a node while the cluster keeps serving, and removing a dead node.
 
-use super::replication::{payload, replicated, resume, until_replicated};
+use super::kills::Curtain;
+use super::replication::{payload, replicated, resume, sum, until_replicated};
+use super::storm::until_traffic;
 use bifro_core::client::Version;
 use bifro_core::message::QoS;
 use bifro_core::timing::{PLACEMENT_INTERVAL, VOTERS_KEPT_FOR};
 use bifro_mqtt::packet::Packet;
 use bifro_mqtt::reason::Reason;
 use bifro_tests::client::{Client, ConnectOptions};
-use bifro_tests::cluster::{LONG_QUEUES, SECRET, begin, free_address, id, page, wait_for};
-use bifro_tests::{Broker, PATIENCE};
+use bifro_tests::cluster::{LONG_QUEUES, SECRET, begin, cluster_with_ids, free_address, id, page, wait_for};
+use bifro_tests::{Broker, PATIENCE, until};
 use std::collections::HashSet;
 use std::net::{SocketAddr, TcpStream};
 use std::process::Command;
@@ -33,10 +35,6 @@ pub(crate) fn told_of(by: &Broker, id: &str, field: &str) -> String {
     let page = page(by);
     let nodes = page["nodes"].as_array().expect("a list");
     nodes.iter().find(|node| node["id"] == *id).map_or_else(String::new, |node| node[field].to_string())
-}
-
-fn sum(nodes: &[&Broker], name: &str) -> f64 {
-    nodes.iter().map(|node| node.metric(name)).sum()
 }
 
 /// Publishes until it is told to stop, on whichever node takes it. Returns what was acknowledged.
@@ -80,9 +78,7 @@ fn connect(nodes: &[SocketAddr], at: &mut usize, name: &str) -> Client {
 
 #[test]
 fn a_node_is_drained_under_load_and_stopped_and_nothing_acknowledged_is_lost() {
-    let addresses: Vec<SocketAddr> = (0..4).map(|_| free_address()).collect();
-    let start = |&address| begin(address, &addresses[..1], LONG_QUEUES, SECRET).until_ready();
-    let mut nodes: Vec<Broker> = addresses.iter().map(start).collect();
+    let mut nodes = cluster_with_ids(&[1, 2, 3, 4], LONG_QUEUES);
     until_replicated(&nodes);
     let (mut sleeper, _) = resume(&nodes[0], "sleeper");
     sleeper.subscribe("q/#", QoS::AtLeastOnce);
@@ -93,6 +89,7 @@ fn a_node_is_drained_under_load_and_stopped_and_nothing_acknowledged_is_lost() {
     let mut guest = Client::connect(nodes[1].tcp(), Version::V5, "guest");
     let stop = AtomicBool::new(false);
     let acknowledged = std::thread::scope(|scope| {
+        let curtain = Curtain(&stop);
         let publishers: Vec<_> = (0..4)
             .map(|n| {
                 let (stop, mut addresses) = (&stop, addresses.clone());
@@ -100,7 +97,7 @@ fn a_node_is_drained_under_load_and_stopped_and_nothing_acknowledged_is_lost() {
                 scope.spawn(move || publish_until(stop, &format!("p{n}"), &addresses))
             })
             .collect();
-        std::thread::sleep(Duration::from_millis(500));
+        until_traffic(&nodes);
         let start = Instant::now();
         let (done, told) = node(&nodes[0], "drain", &going);
         eprintln!("drained in {:?}: {told}", start.elapsed());
@@ -113,8 +110,8 @@ fn a_node_is_drained_under_load_and_stopped_and_nothing_acknowledged_is_lost() {
         assert_eq!(late.login(&ConnectOptions::new(Version::V5, "late")).err(), Some(Reason::USE_ANOTHER_SERVER));
         drop(late);
         let stopped = gone.stop();
-        std::thread::sleep(Duration::from_millis(500));
-        stop.store(true, Ordering::Relaxed);
+        until_traffic(&nodes);
+        drop(curtain);
         drop(stopped);
         publishers.into_iter().flat_map(|publisher| publisher.join().expect("it publishes")).collect::<HashSet<_>>()
     });
@@ -144,8 +141,8 @@ fn draining_outlives_a_restart_and_can_be_called_off() {
     assert!(table.contains(" draining "), "{table}");
     assert!(node(&nodes[1], "undrain", &going).0);
     nodes.push(back);
+    until("it has its replicas again", || sum(&nodes, "bifro_ranges_held") == 24.0);
     until_replicated(&nodes);
-    assert_eq!(sum(&nodes.iter().collect::<Vec<_>>(), "bifro_ranges_held"), 24.0);
     Client::connect(nodes[2].tcp(), Version::V5, "welcome").disconnect();
 }
 
@@ -167,10 +164,11 @@ fn a_drained_node_that_is_removed_ends() {
     assert!(!done && told.contains("ask another one"), "{told}");
 }
 
-/// Well before the grace of a minute is over.
+/// It does not wait for the eviction.
 #[test]
 fn the_replicas_of_a_removed_node_are_made_again_and_it_may_come_back_as_a_newcomer() {
-    let mut nodes = replicated(4);
+    let mut nodes = cluster_with_ids(&[1, 2, 3, 4], "eviction_grace_s = 3600\n");
+    until_replicated(&nodes);
     let (mut client, _) = resume(&nodes[0], "kept");
     client.subscribe("kept", QoS::AtLeastOnce);
     client.disconnect();
@@ -183,7 +181,6 @@ fn the_replicas_of_a_removed_node_are_made_again_and_it_may_come_back_as_a_newco
     }
     assert!(!node(&nodes[0], "remove", "somebody").0);
     assert!(!node(&nodes[0], "remove", "n1").0);
-    let start = Instant::now();
     // Ranges that it led have other leaders a moment after it is known to be dead.
     nodes[0].wait_for_metric("bifro_ranges_unled", |unled| unled == 0.0);
     let (done, told) = node(&nodes[0], "remove", &gone);
@@ -193,9 +190,7 @@ fn the_replicas_of_a_removed_node_are_made_again_and_it_may_come_back_as_a_newco
         node.wait_for_metric("bifro_cluster_addresses_lost", |lost| lost == 0.0);
     }
     until_replicated(&nodes);
-    eprintln!("the replicas of the removed node are made again after {:?}", start.elapsed());
-    assert!(start.elapsed() < Duration::from_secs(30));
-    assert_eq!(sum(&nodes.iter().collect::<Vec<_>>(), "bifro_ranges_held"), 24.0);
+    until("its replicas are made again", || sum(&nodes, "bifro_ranges_held") == 24.0);
     let mut publisher = Client::connect(nodes[0].tcp(), Version::V5, "p");
     assert_eq!(publisher.publish_acked("kept", b"without it"), Reason::SUCCESS);
     nodes.push(crashed.restart());
@@ -203,12 +198,7 @@ fn the_replicas_of_a_removed_node_are_made_again_and_it_may_come_back_as_a_newco
         wait_for(node, &["alive", "alive", "alive", "alive"]);
     }
     until_replicated(&nodes);
-    let all: Vec<&Broker> = nodes.iter().collect();
-    let deadline = Instant::now() + 3 * PATIENCE;
-    while sum(&all, "bifro_ranges_held") != 24.0 {
-        assert!(Instant::now() < deadline, "{} replicas, not 24", sum(&all, "bifro_ranges_held"));
-        std::thread::sleep(Duration::from_millis(100));
-    }
+    until("surplus replicas are gone", || sum(&nodes, "bifro_ranges_held") == 24.0);
     let (mut client, present) = resume(&nodes[3], "kept");
     assert!(present);
     assert_eq!(payload(&mut client), "without it");

@@ -1,13 +1,12 @@
 //! QoS 2 publishes whose client loses its node before PUBREC and resends them to another node.
 
-use super::replication::{payload, resume, until_replicated};
+use super::replication::{payload, replicated, resume};
 use bifro_core::client::Version;
 use bifro_core::message::QoS;
 use bifro_mqtt::codec::AckKind;
 use bifro_mqtt::packet::{Packet, PacketId, Publish, PublishProperties};
-use bifro_tests::Broker;
 use bifro_tests::client::Client;
-use bifro_tests::cluster::cluster_on;
+use bifro_tests::{Broker, until};
 use std::time::{Duration, Instant};
 
 /// Says again what was published as `packet_id`, and goes through the rest of the exchange.
@@ -35,8 +34,7 @@ fn listener(node: &Broker, id: &str) -> Client {
 #[test]
 fn what_a_client_repeats_on_another_node_comes_once_to_connections_without_a_session() {
     for dup in [true, false] {
-        let mut nodes = cluster_on(3, 2);
-        until_replicated(&nodes);
+        let mut nodes = replicated(3);
         let mut listeners: Vec<Client> = (0..6).map(|n| listener(&nodes[1 + n % 2], &format!("l{n}"))).collect();
         let (mut publisher, _) = resume(&nodes[0], "p");
         repeat(&mut publisher, false, PacketId::MIN, "t", b"first");
@@ -67,6 +65,16 @@ fn payloads(client: &mut Client, patience: Duration) -> Vec<String> {
     texts.map(|text| String::from_utf8(text).expect("a text")).collect()
 }
 
+/// The messages of all members: at least `count`, and any copies that follow within a second.
+fn at_least(count: usize, members: &mut [Client]) -> Vec<String> {
+    let (mut all, mut complete_at) = (Vec::new(), None);
+    until(&format!("the members have {count} messages"), || {
+        all.extend(members.iter_mut().flat_map(|member| payloads(member, Duration::ZERO)));
+        all.len() >= count && complete_at.get_or_insert_with(Instant::now).elapsed() > Duration::from_secs(1)
+    });
+    all
+}
+
 /// Publishes that a node of two shards has under way for a client.
 const UNDER_WAY: usize = 12;
 
@@ -75,8 +83,7 @@ const UNDER_WAY: usize = 12;
 /// until the publisher's node dies.
 #[test]
 fn what_a_client_repeats_on_another_node_comes_to_one_member_of_a_group() {
-    let mut nodes = cluster_on(3, 2);
-    until_replicated(&nodes);
+    let mut nodes = replicated(3);
     let mut members: Vec<Client> =
         (0..4).map(|n| Client::connect(nodes[1].tcp(), Version::V5, &format!("m{n}"))).collect();
     members.extend((0..4).map(|n| resume(&nodes[1], &format!("s{n}")).0));
@@ -103,15 +110,13 @@ fn what_a_client_repeats_on_another_node_comes_to_one_member_of_a_group() {
     for (text, packet_id) in texts.iter().zip(&packet_ids) {
         repeat(&mut publisher, packet_id.get() % 2 == 0, *packet_id, "t", text.as_bytes());
     }
-    let late = members.iter_mut().flat_map(|member| payloads(member, Duration::from_secs(1)));
+    let late = at_least(UNDER_WAY.saturating_sub(early.len()), &mut members);
     let mut all: Vec<usize> = early.iter().cloned().chain(late).map(|text| text.parse().expect("a number")).collect();
     all.sort_unstable();
     assert_eq!(all, (0..UNDER_WAY).collect::<Vec<_>>(), "{} of them early", early.len());
     // The identifiers are free.
     repeat(&mut publisher, false, packet_ids[0], "t", b"0");
-    let next: Vec<String> =
-        members.iter_mut().flat_map(|member| payloads(member, Duration::from_millis(300))).collect();
-    assert_eq!(next, ["0"]);
+    assert_eq!(at_least(1, &mut members), ["0"]);
 }
 
 /// [MQTT5-4.8.2-5]: the publisher's node dies together with members that received some messages and have no session. A
@@ -132,8 +137,7 @@ fn what_no_dead_member_had_goes_to_the_others() {
 /// The node dies as soon as one of its members has a message, or else when all have been `silent` for a time. Returns
 /// the messages of all members, sorted. A group with a persistent member must get each message once in either case.
 fn members_die_with_the_publishers(silent: Option<Duration>) -> Vec<usize> {
-    let mut nodes = cluster_on(3, 2);
-    until_replicated(&nodes);
+    let mut nodes = replicated(3);
     let member = |n: usize| {
         let mut member = Client::connect(nodes[n / 2].tcp(), Version::V5, &format!("m{n}"));
         member.subscribe("$share/g/t", QoS::ExactlyOnce);
@@ -179,9 +183,10 @@ fn members_die_with_the_publishers(silent: Option<Duration>) -> Vec<usize> {
         assert!(present);
         repeat(&mut publisher, true, packet_id, "t", n.to_string().as_bytes());
     }
-    let late = members[2..].iter_mut().flat_map(|member| payloads(member, Duration::from_secs(1)));
+    let owed = silent.map_or(0, |_| UNDER_WAY.saturating_sub(early.iter().flatten().count()));
+    let late = at_least(owed, &mut members[2..]);
     let all = numbers(early.into_iter().flatten().chain(late));
-    let kept = payloads(&mut resume(&nodes[0], "keeper").0, Duration::from_secs(1));
+    let kept = at_least(UNDER_WAY, &mut [resume(&nodes[0], "keeper").0]);
     assert_eq!(numbers(kept), (0..UNDER_WAY).collect::<Vec<_>>(), "the group with a persistent member");
     all
 }

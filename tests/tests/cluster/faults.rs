@@ -4,12 +4,12 @@
 use super::partitions::is_root;
 use super::ranges::range;
 use super::replication::{leave_sessions, publish, until_replicated};
-use super::storm::{Clients, addresses_of, moved, under};
+use super::storm::{Clients, addresses_of, moved, under, until_traffic};
 use bifro_core::client::Version;
 use bifro_tests::client::Client;
 use bifro_tests::cluster::{LONG_QUEUES, SECRET, begin, free_address, id, node, page, table, wait_for};
 use bifro_tests::process::{RANGES, fresh_dir};
-use bifro_tests::{Broker, PATIENCE};
+use bifro_tests::{Broker, PATIENCE, until};
 use serde_json::Value;
 use std::fs::File;
 use std::io::Write;
@@ -227,10 +227,11 @@ fn sessions_live_on_nodes_whose_clocks_are_minutes_apart() {
     assert_ne!(minute_of(&fast), minute_of(&nodes[0].wait_for_log("ready", |line| line.contains("\"ready\""))));
     let addresses = addresses_of(&nodes);
     under(&addresses, 1, Clients::Anywhere, |_| {
-        std::thread::sleep(Duration::from_secs(2));
+        until_traffic(&nodes);
         // The leaders go to nodes with other clocks, and this one, come back, has the right one as before.
         let killed = nodes.remove(0).crash();
-        std::thread::sleep(Duration::from_secs(4));
+        until_replicated(&nodes);
+        until_traffic(&nodes);
         nodes.insert(0, killed.restart());
         moved(&addresses, &nodes, 0);
         until_replicated(&nodes);
@@ -268,6 +269,12 @@ int clock_gettime(clockid_t id, struct timespec *time) {
 }
 "#;
 
+/// Waits until a fourth node is evicted, and these three have its replicas.
+fn until_replaced(nodes: &[Broker]) {
+    wait_for(&nodes[0], &["alive", "alive", "alive", "evicted"]);
+    until("each has every range", || nodes.iter().all(|node| node.metric("bifro_ranges_held") == f64::from(RANGES)));
+}
+
 /// A dead node is replaced at the same address by one with an empty directory. After the eviction its replicas are
 /// rebuilt, and the cluster survives another failure.
 #[test]
@@ -279,14 +286,14 @@ fn a_node_replaced_with_an_empty_disk_takes_the_place_of_the_one_that_died() {
     all_alive(&nodes);
     let addresses = addresses_of(&nodes);
     under(&addresses, 1, Clients::Anywhere, |_| {
-        std::thread::sleep(Duration::from_secs(1));
+        until_traffic(&nodes);
         drop(nodes.remove(2).crash());
         nodes.push(node(bind[2], &bind, grace, SECRET));
         moved(&addresses, &nodes, 2);
-        std::thread::sleep(Duration::from_secs(6));
+        until_replaced(&nodes);
         until_replicated(&nodes);
         let killed = nodes.remove(0).crash();
-        std::thread::sleep(Duration::from_secs(3));
+        until_traffic(&nodes);
         nodes.insert(0, killed.restart());
         moved(&addresses, &nodes, 0);
         until_replicated(&nodes);
@@ -303,13 +310,13 @@ fn a_node_that_comes_back_with_an_old_disk_after_its_eviction_harms_nobody() {
     all_alive(&nodes);
     let addresses = addresses_of(&nodes);
     under(&addresses, 1, Clients::Anywhere, |_| {
-        std::thread::sleep(Duration::from_secs(1));
+        until_traffic(&nodes);
         let away = nodes.remove(1).crash();
-        std::thread::sleep(Duration::from_secs(6));
+        until_replaced(&nodes);
         until_replicated(&nodes);
         nodes.insert(1, away.restart());
         moved(&addresses, &nodes, 1);
-        std::thread::sleep(Duration::from_secs(2));
-        until_replicated(&nodes);
+        all_alive(&nodes);
+        until_traffic(&nodes);
     });
 }

@@ -1,12 +1,13 @@
 //! A cluster of several nodes and shards with many sessions in it.
 
+use super::replication::replicated;
 use bifro_core::client::Version;
 use bifro_core::message::QoS;
 use bifro_mqtt::packet::Packet;
 use bifro_mqtt::reason::Reason;
 use bifro_tests::Broker;
 use bifro_tests::client::{Client, ConnectOptions};
-use bifro_tests::cluster::{cluster_on, wait_for};
+use bifro_tests::cluster::wait_for;
 use std::net::SocketAddr;
 
 /// With [`BROADCASTS`], several times what a shard stores before it waits for its log.
@@ -26,8 +27,7 @@ fn payload_of(client: &mut Client) -> Vec<u8> {
 
 #[test]
 fn a_burst_of_broadcasts_is_stored_in_order_for_all_absent_sessions_and_outlives_a_node() {
-    let mut nodes = cluster_on(3, 2);
-    nodes.iter().for_each(|node| _ = node.wait_for_metric("bifro_ranges_moving", |moving| moving == 0.0));
+    let mut nodes = replicated(3);
     std::thread::scope(|scope| {
         for (first, node) in nodes.iter().map(Broker::tcp).cycle().take(12).enumerate() {
             scope.spawn(move || {
@@ -62,8 +62,7 @@ fn a_burst_of_broadcasts_is_stored_in_order_for_all_absent_sessions_and_outlives
 
 #[test]
 fn qos_0_goes_on_while_no_range_has_a_leader() {
-    let mut nodes = cluster_on(3, 2);
-    nodes.iter().for_each(|node| _ = node.wait_for_metric("bifro_ranges_moving", |moving| moving == 0.0));
+    let mut nodes = replicated(3);
     let mut subscriber = Client::connect(nodes[0].tcp(), Version::V5, "s");
     subscriber.subscribe("talk/#", QoS::AtLeastOnce);
     let mut publisher = Client::connect(nodes[0].tcp(), Version::V5, "p");

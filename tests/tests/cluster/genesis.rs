@@ -9,7 +9,7 @@ use bifro_mqtt::packet::Packet;
 use bifro_tests::client::Client;
 use bifro_tests::cluster::{SECRET, begin, cluster, cluster_id, free_address, id, node, page, table, wait_for};
 use bifro_tests::process::Crashed;
-use bifro_tests::{Broker, PATIENCE};
+use bifro_tests::{Broker, until};
 use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
@@ -21,7 +21,7 @@ fn three() -> [SocketAddr; 3] {
 }
 
 /// What a file of the data directory says after this word.
-fn field(dir: &Path, file: &str, name: &str) -> String {
+pub(super) fn field(dir: &Path, file: &str, name: &str) -> String {
     let text = std::fs::read_to_string(dir.join("data").join(file)).expect("the file is there");
     let line = text.lines().find_map(|line| line.strip_prefix(&format!("{name} ")).map(str::to_owned));
     line.unwrap_or_else(|| panic!("no {name} in {text}"))
@@ -261,11 +261,7 @@ fn a_node_that_keeps_nothing_acknowledges_nothing_while_the_stored_sessions_are_
     wait_for(&guest, &["alive", "dead"]);
     publisher.publish("t", b"for nobody", QoS::AtLeastOnce, false);
     assert!(matches!(publisher.recv().packet(), Packet::PubAck(ack) if ack.reason.is_error()));
-    let deadline = std::time::Instant::now() + PATIENCE;
-    while bifro_tests::http::get(guest.address("admin"), "/readyz").status != 503 {
-        assert!(std::time::Instant::now() < deadline, "it is ready although it can serve nobody");
-        std::thread::sleep(PLACEMENT_INTERVAL);
-    }
+    until("it is not ready", || bifro_tests::http::get(guest.address("admin"), "/readyz").status == 503);
 }
 
 #[test]

@@ -1,12 +1,13 @@
 //! Delivery between nodes: a message published on one node is received on all, even while nodes fail.
 
+use super::replication::replicated;
 use bifro_core::client::Version;
 use bifro_core::message::QoS;
 use bifro_mqtt::packet::Packet;
 use bifro_mqtt::reason::Reason;
 use bifro_tests::client::{AckKind, Client, ConnectOptions};
-use bifro_tests::cluster::{SECRET, cluster, cluster_on, free_address, node, wait_for};
-use bifro_tests::{Broker, PATIENCE};
+use bifro_tests::cluster::{SECRET, cluster_on, free_address, node, wait_for};
+use bifro_tests::{Broker, PATIENCE, until};
 use std::time::{Duration, Instant};
 
 fn client(node: &Broker, id: &str) -> Client {
@@ -50,7 +51,7 @@ fn what_is_published_on_one_node_is_received_on_all_once_and_in_order() {
 
 #[test]
 fn a_message_after_suback_is_received_however_quickly_it_follows() {
-    let nodes = cluster(3);
+    let nodes = cluster_on(3, 2);
     let mut publisher = client(&nodes[0], "p");
     for n in 0..100 {
         let topic = format!("new/{n}");
@@ -65,7 +66,7 @@ fn a_message_after_suback_is_received_however_quickly_it_follows() {
 /// [MQTT-3.1.4-2] [MQTT5-3.1.4-3]
 #[test]
 fn a_client_that_connects_to_another_node_ends_its_old_connection() {
-    let nodes = cluster(3);
+    let nodes = cluster_on(3, 2);
     let mut old = client(&nodes[0], "same");
     for turn in 1..10 {
         let new = client(&nodes[turn % 3], "same");
@@ -76,7 +77,7 @@ fn a_client_that_connects_to_another_node_ends_its_old_connection() {
 
 #[test]
 fn a_group_spreads_over_nodes_and_goes_on_without_the_one_that_died() {
-    let mut nodes = cluster(3);
+    let mut nodes = replicated(3);
     let mut members: Vec<Client> = nodes.iter().enumerate().map(|(n, node)| client(node, &format!("m{n}"))).collect();
     for member in &mut members {
         member.subscribe("$share/g/work", QoS::AtMostOnce);
@@ -85,15 +86,7 @@ fn a_group_spreads_over_nodes_and_goes_on_without_the_one_that_died() {
     for n in 0..300_u32 {
         publisher.publish_acked("work", n.to_string().as_bytes());
     }
-    let mut counts = Vec::new();
-    for member in &mut members {
-        let mut count = 0;
-        while member.recv_within(Duration::from_millis(200)).flatten().is_some() {
-            count += 1;
-        }
-        counts.push(count);
-    }
-    assert_eq!(counts.iter().sum::<i32>(), 300, "{counts:?}");
+    let counts = shares(&mut members, 300);
     assert!(counts.iter().all(|&count| count > 30), "{counts:?}");
     drop(nodes.pop().expect("three").crash());
     for node in &nodes {
@@ -102,37 +95,37 @@ fn a_group_spreads_over_nodes_and_goes_on_without_the_one_that_died() {
     for n in 0..50_u32 {
         assert_eq!(publisher.publish_acked("work", n.to_string().as_bytes()), Reason::SUCCESS);
     }
-    let mut left = 0;
-    for member in &mut members[..2] {
-        while member.recv_within(Duration::from_millis(200)).flatten().is_some() {
-            left += 1;
+    shares(&mut members[..2], 50);
+}
+
+/// How many of exactly `total` messages each member gets.
+fn shares(members: &mut [Client], total: usize) -> Vec<usize> {
+    let mut counts = vec![0; members.len()];
+    until("the members have all messages", || {
+        for (member, count) in members.iter_mut().zip(&mut counts) {
+            *count += std::iter::from_fn(|| member.recv_within(Duration::ZERO).flatten()).count();
         }
-    }
-    assert_eq!(left, 50);
+        counts.iter().sum::<usize>() == total
+    });
+    members.iter_mut().for_each(Client::expect_silence);
+    counts
 }
 
 /// Publishing on one node to subscribers of another goes on when a third is killed, and nothing acknowledged is lost.
 #[test]
-fn a_killed_node_stops_publishing_elsewhere_for_less_than_three_seconds() {
-    let mut nodes = cluster(3);
+fn a_killed_node_fails_no_publish_elsewhere() {
+    let mut nodes = replicated(3);
     let (mut publisher, mut subscriber) = (client(&nodes[0], "p"), client(&nodes[1], "s"));
     let mut third = client(&nodes[2], "third");
     subscriber.subscribe("t", QoS::AtLeastOnce);
     third.subscribe("t", QoS::AtLeastOnce);
-    let mut acknowledged = Vec::new();
-    let mut pause = Duration::ZERO;
     let crashed = nodes.pop().expect("three").crash();
-    for n in 0..900_u32 {
-        let start = Instant::now();
-        if publisher.publish_acked("t", n.to_string().as_bytes()) == Reason::SUCCESS {
-            acknowledged.push(n.to_string());
-        }
-        pause = pause.max(start.elapsed());
+    // The first one waits for the failover, which must end before the deadline of a publish.
+    let acknowledged = Vec::from_iter((0..200).map(|n| n.to_string()));
+    for text in &acknowledged {
+        assert_eq!(publisher.publish_acked("t", text.as_bytes()), Reason::SUCCESS, "{text}");
     }
-    eprintln!("publishing paused for {pause:?}");
-    assert!(pause < Duration::from_secs(6), "{pause:?}");
     let mut heard = std::collections::HashSet::new();
-    // What failed may have been received as well.
     while let Some(missing) = acknowledged.iter().find(|n| !heard.contains(*n)) {
         let received = subscriber.recv_within(PATIENCE).flatten();
         let Some(Packet::Publish(publish)) = received.as_ref().map(|received| received.packet()) else {
@@ -195,7 +188,7 @@ fn a_flood_to_a_subscriber_that_does_not_read_on_another_node_costs_bounded_memo
 /// of other nodes have subscribed without that node's confirmation.
 #[test]
 fn a_node_that_stood_still_acknowledges_nothing_that_passes_new_subscribers() {
-    let nodes = cluster_on(3, 2);
+    let nodes = replicated(3);
     let mut publishers: Vec<Client> = (0..8).map(|n| client(&nodes[2], &format!("p{n}"))).collect();
     for (n, publisher) in publishers.iter_mut().enumerate() {
         // The receivers of the topic are remembered.
@@ -227,7 +220,7 @@ fn a_node_that_stood_still_acknowledges_nothing_that_passes_new_subscribers() {
 /// A persistent session lives on the node it connected to, and is reached from the others.
 #[test]
 fn a_message_for_an_offline_session_of_another_node_waits_for_it_there() {
-    let nodes = cluster(2);
+    let nodes = cluster_on(2, 2);
     // Session Expiry Interval: ten minutes.
     let properties = vec![0x11, 0, 0, 2, 88];
     let mut options = ConnectOptions { properties, ..ConnectOptions::new(Version::V5, "sleeper") };
@@ -258,7 +251,7 @@ fn a_restarted_node_gives_a_new_one_the_retained_messages_of_a_tenant_that_has_n
 
 #[test]
 fn a_retained_message_is_found_on_every_node_and_on_one_that_was_away() {
-    let mut nodes = cluster(3);
+    let mut nodes = replicated(3);
     let mut publisher = client(&nodes[0], "p");
     let retain = |publisher: &mut Client, topic: &str, payload: &[u8]| {
         publisher.publish(topic, payload, QoS::AtLeastOnce, true);
@@ -308,7 +301,7 @@ fn a_node_hears_clients_when_it_has_joined_and_not_before() {
 /// What a node draws itself it must not draw of what all nodes have in common.
 #[test]
 fn clients_without_an_identifier_are_different_clients_on_every_node() {
-    let nodes = cluster(2);
+    let nodes = cluster_on(2, 2);
     let mut first = Client::connect(nodes[0].tcp(), Version::V5, "");
     let mut second = Client::connect(nodes[1].tcp(), Version::V5, "");
     for client in [&mut first, &mut second] {

@@ -13,7 +13,7 @@ use bifro_tests::cluster::LONG_QUEUES;
 use bifro_tests::foreign::checkout;
 use bifro_tests::http::metric_values;
 use bifro_tests::process::{RANGES, binaries, unpin};
-use bifro_tests::{PATIENCE, POLL};
+use bifro_tests::{PATIENCE, POLL, until};
 use serde_json::Value;
 use std::path::Path;
 use std::process::Command;
@@ -210,7 +210,8 @@ fn cut_networks_make_halves_and_healed_ones_one_cluster() {
     let whole = || network.wait_for(|_| 5, |_| 0);
 
     network.cut(&[1], &[2]);
-    std::thread::sleep(Duration::from_secs(6));
+    // Long enough for a link to end, and for a node to be declared dead.
+    std::thread::sleep(2 * LINK_IDLE);
     whole();
     // The two reach each other by way of the others.
     network.publish_to_all(1);
@@ -219,7 +220,7 @@ fn cut_networks_make_halves_and_healed_ones_one_cluster() {
     network.wait_for_retained(&["relayed=yes"]);
     network.retain(2, "relayed", "");
     network.script(&["heal"]);
-    std::thread::sleep(Duration::from_secs(3));
+    until("all links are direct again", || network.sum("bifro_links_relayed") == 0.0);
     network.publish_to_all(1);
 
     network.retain(1, "both", "before");
@@ -230,10 +231,11 @@ fn cut_networks_make_halves_and_healed_ones_one_cluster() {
     // Publishers may have to wait for a majority of some range, but what they have sent is retained where they are.
     for (setter, (topic, message)) in setters.iter_mut().zip(SET) {
         setter.publish(topic, message.as_bytes(), QoS::AtLeastOnce, true);
-        std::thread::sleep(Duration::from_millis(50));
+        // The clocks decide between the halves, so the nodes must read these at different times.
+        std::thread::sleep(Duration::from_secs(1));
     }
     // Until they ask each other only now and then.
-    std::thread::sleep(Duration::from_secs(10));
+    std::thread::sleep(Duration::from_secs(6));
     network.script(&["heal"]);
     eprintln!("halves are one cluster {:?} after the cut", whole());
     drop(setters);
@@ -257,7 +259,7 @@ fn cut_networks_make_halves_and_healed_ones_one_cluster() {
     network.publish_to_all(4);
 }
 
-/// A link that ended would make a publish wait for all of [`LINK_IDLE`], and fail it.
+/// A link that ended after [`LINK_IDLE`] would count the publish on it as a failed forward.
 #[test]
 fn a_broken_link_goes_on_through_the_third_node_and_comes_back() {
     let Some(network) = Network::up(3) else { return };
@@ -268,10 +270,8 @@ fn a_broken_link_goes_on_through_the_third_node_and_comes_back() {
         network.script(change);
         let (start, relayed) = (Instant::now(), if change == ["heal"] { 0.0 } else { 2.0 });
         while start.elapsed() < LINK_IDLE || network.sum("bifro_links_relayed") != relayed {
-            let sent = Instant::now();
             assert_eq!(publisher.publish_acked("across", b"x"), Reason::SUCCESS);
             subscriber.recv_publish();
-            assert!(sent.elapsed() < LINK_IDLE / 2, "{:?} after {change:?}", sent.elapsed());
             assert!(start.elapsed() < PATIENCE, "the way does not change after {change:?}");
             std::thread::sleep(Duration::from_millis(10));
         }

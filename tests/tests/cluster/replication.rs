@@ -1,42 +1,46 @@
 //! Persistent sessions survive the failure of any node: no acknowledged message is lost, and clients resume elsewhere.
 
+use super::genesis::field;
 use bifro_core::client::Version;
 use bifro_core::message::QoS;
 use bifro_mqtt::packet::Packet;
 use bifro_mqtt::reason::Reason;
 use bifro_tests::client::{Client, ConnectOptions};
-use bifro_tests::cluster::{cluster, ranges, wait_for};
-use bifro_tests::{Broker, PATIENCE};
+use bifro_tests::cluster::{cluster_of, ranges, wait_for};
+use bifro_tests::process::DEFAULT_RANGES;
+use bifro_tests::{Broker, PATIENCE, until};
+use std::borrow::Borrow;
 use std::collections::HashSet;
 use std::time::{Duration, Instant};
 
 /// Waits until every range has a leader that all nodes know, and all its replicas where they belong.
-pub(crate) fn until_replicated<N: std::borrow::Borrow<Broker>>(nodes: &[N]) {
-    let nodes: Vec<&Broker> = nodes.iter().map(N::borrow).collect();
-    for node in &nodes {
-        node.wait_for_metric("bifro_ranges_unled", |unled| unled == 0.0);
-    }
-    // A leader looks at once where its range's replicas belong, when it hears of a node.
+pub(crate) fn until_replicated<N: Borrow<Broker>>(nodes: &[N]) {
+    // No page says that a leader has looked at a change of the members. It does so as soon as it hears of it.
     std::thread::sleep(Duration::from_millis(300));
-    let start = Instant::now();
-    loop {
-        let sum = |name: &str| nodes.iter().map(|node| node.metric(name)).sum::<f64>();
-        if (sum("bifro_ranges_led"), sum("bifro_ranges_moving")) == (ranges(), 0.0) {
-            return;
-        }
-        assert!(
-            start.elapsed() < 3 * PATIENCE,
-            "{} led, {} moving",
-            sum("bifro_ranges_led"),
-            sum("bifro_ranges_moving")
-        );
-        std::thread::sleep(Duration::from_millis(50));
-    }
+    until_placed(nodes, ranges());
 }
 
+fn until_placed<N: Borrow<Broker>>(nodes: &[N], ranges: f64) {
+    until("every range has a leader", || sum(nodes, "bifro_ranges_unled") == 0.0);
+    until("no range moves", || sum(nodes, "bifro_ranges_moving") == 0.0 && sum(nodes, "bifro_ranges_led") == ranges);
+}
+
+/// The sum of a metric over these nodes.
+pub(crate) fn sum<N: Borrow<Broker>>(nodes: &[N], name: &str) -> f64 {
+    nodes.iter().map(|node| node.borrow().metric(name)).sum()
+}
+
+/// Nodes with two shards each, and all replicas in place.
 pub(crate) fn replicated(count: usize) -> Vec<Broker> {
-    let nodes = cluster(count);
-    until_replicated(&nodes);
+    replicated_with(count, "")
+}
+
+/// As [`replicated`], with more configuration.
+pub(crate) fn replicated_with(count: usize, extra: &str) -> Vec<Broker> {
+    let nodes = cluster_of(count, 2, extra);
+    let ranges = field(&nodes[0].dir, "CLUSTER", "ranges").parse().expect("a number");
+    until("all replicas exist", || sum(&nodes, "bifro_ranges_held") >= ranges * count.min(3) as f64);
+    until_placed(&nodes, ranges);
     nodes
 }
 
@@ -64,11 +68,17 @@ pub(crate) fn resume(node: &Broker, id: &str) -> (Client, bool) {
 
 /// Sessions s0, s1... of clients that connected to the node, subscribed to q/0, q/1... and are away.
 pub(crate) fn leave_sessions(node: &Broker, count: u32) {
-    for turn in 0..count {
+    const AT_ONCE: usize = 8;
+    let leave = |turn| {
         let (mut client, _) = resume(node, &format!("s{turn}"));
         client.subscribe(&format!("q/{turn}"), QoS::AtLeastOnce);
         client.disconnect();
-    }
+    };
+    std::thread::scope(|scope| {
+        for first in (0..count).take(AT_ONCE) {
+            scope.spawn(move || (first..count).step_by(AT_ONCE).for_each(leave));
+        }
+    });
 }
 
 pub(crate) fn payload(client: &mut Client) -> String {
@@ -133,7 +143,7 @@ fn a_publish_is_acknowledged_as_soon_as_a_follower_has_it() {
 
 #[test]
 fn a_session_outlives_the_node_of_its_client_and_the_node_that_led_it() {
-    let mut nodes = replicated(3);
+    let mut nodes = replicated_with(3, DEFAULT_RANGES);
     leave_sessions(&nodes[0], 16);
     let mut publisher = Client::connect(nodes[0].tcp(), Version::V5, "p");
     for turn in 0..16 {
@@ -194,7 +204,7 @@ fn every_node_is_killed_in_turn_and_no_acknowledged_message_is_lost() {
 /// All at once, which leaves nobody who remembers anything but the disks.
 #[test]
 fn all_nodes_are_killed_at_once_and_every_session_is_there_again() {
-    let nodes = replicated(3);
+    let nodes = replicated_with(3, DEFAULT_RANGES);
     for turn in 0..8 {
         let (mut client, _) = resume(&nodes[turn % 3], &format!("s{turn}"));
         client.subscribe(&format!("q/{turn}"), QoS::AtLeastOnce);
@@ -203,10 +213,11 @@ fn all_nodes_are_killed_at_once_and_every_session_is_there_again() {
     for turn in 0..8 {
         assert_eq!(publisher.publish_acked(&format!("q/{turn}"), b"kept"), Reason::SUCCESS);
     }
+    let ranges = sum(&nodes, "bifro_ranges_held") / 3.0;
     let killed: Vec<_> = nodes.into_iter().map(Broker::crash).collect();
     let begun: Vec<_> = killed.into_iter().map(|node| node.begin_again()).collect();
     let nodes: Vec<_> = begun.into_iter().map(Broker::until_ready).collect();
-    until_replicated(&nodes);
+    until_placed(&nodes, ranges);
     for turn in 0..8 {
         let (mut client, present) = resume(&nodes[(turn + 1) % 3], &format!("s{turn}"));
         assert!(present, "s{turn}");
@@ -217,7 +228,7 @@ fn all_nodes_are_killed_at_once_and_every_session_is_there_again() {
 /// A client of MQTT 3.1.1 cannot be told that a publish has failed, so it does not fail: it waits for the next leader.
 #[test]
 fn a_publisher_hears_nothing_of_the_death_of_a_leader_but_a_pause() {
-    let mut nodes = replicated(3);
+    let mut nodes = replicated_with(3, DEFAULT_RANGES);
     leave_sessions(&nodes[2], 8);
     let mut publisher = Client::connect(nodes[1].tcp(), Version::V311, "p");
     let (mut killed, mut worst) = (None, Duration::ZERO);

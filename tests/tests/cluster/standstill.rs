@@ -3,10 +3,10 @@
 //!
 //! `BIFRO_STANDSTILL_SECONDS` sets the length of the second pause (default 10). With 60 the node is evicted.
 
-use super::replication::until_replicated;
-use super::storm::{Clients, addresses_of, under};
+use super::replication::{replicated_with, until_replicated};
+use super::storm::{Clients, addresses_of, under, until_traffic};
 use bifro_tests::Broker;
-use bifro_tests::cluster::{LONG_QUEUES, cluster_with, wait_for};
+use bifro_tests::cluster::{LONG_QUEUES, wait_for};
 use std::time::{Duration, Instant};
 
 /// The node that leads most ranges, and how many.
@@ -18,12 +18,11 @@ fn leader(nodes: &[Broker]) -> (&Broker, u32) {
 #[test]
 fn sessions_live_through_a_leader_that_stands_still_for_a_second_and_for_ten() {
     // What is published meanwhile waits for the clients of the node, and is more than a session may have by default.
-    let nodes = cluster_with(3, LONG_QUEUES);
-    until_replicated(&nodes);
+    let nodes = replicated_with(3, LONG_QUEUES);
     let long = std::env::var("BIFRO_STANDSTILL_SECONDS").map_or(10, |text| text.parse().expect("a number of seconds"));
     let seen = under(&addresses_of(&nodes), 1, Clients::Anywhere, |_| {
         for seconds in [1, long] {
-            std::thread::sleep(Duration::from_secs(1));
+            until_traffic(&nodes);
             let (node, led) = leader(&nodes);
             assert!(led > 0);
             node.signal(libc::SIGSTOP);
@@ -40,7 +39,7 @@ fn sessions_live_through_a_leader_that_stands_still_for_a_second_and_for_ten() {
                 start.elapsed()
             );
         }
-        std::thread::sleep(Duration::from_secs(1));
+        until_traffic(&nodes);
     });
     for sent in seen.iter().filter(|sent| sent.messages > 0) {
         eprintln!("{sent:?}");

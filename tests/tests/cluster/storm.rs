@@ -1,13 +1,13 @@
 //! Nodes are killed, stopped and restarted repeatedly while clients publish and receive on all of them. Then the
 //! messages are counted. `BIFRO_STORM_ROUNDS` makes the test longer.
 
-use super::replication::{kept, until_replicated};
+use super::replication::{kept, replicated_with, sum, until_replicated};
 use bifro_core::message::QoS;
 use bifro_core::rng::Prng;
 use bifro_mqtt::packet::Packet;
-use bifro_tests::Broker;
 use bifro_tests::client::{AckKind, Client, ConnectOptions};
-use bifro_tests::cluster::{LONG_QUEUES, cluster_with};
+use bifro_tests::cluster::LONG_QUEUES;
+use bifro_tests::{Broker, until};
 use std::collections::{BTreeMap, HashSet};
 use std::net::{SocketAddr, TcpStream};
 use std::ops::Range;
@@ -198,11 +198,17 @@ pub(crate) fn under(addresses: &Addresses, seed: u64, clients: Clients, weather:
     })
 }
 
+/// Waits until these nodes have got more messages from publishers that wait for each answer.
+pub(crate) fn until_traffic(nodes: &[Broker]) {
+    let received = || sum(nodes, "bifro_publishes_received_total");
+    let before = received();
+    until("the publishers go on", || received() >= before + 50.0);
+}
+
 /// Three nodes, and where they are.
 fn three() -> (Vec<Broker>, Addresses) {
     // What is published while a client asks a node that stands still is more than a session may have by default.
-    let nodes = cluster_with(3, LONG_QUEUES);
-    until_replicated(&nodes);
+    let nodes = replicated_with(3, LONG_QUEUES);
     let addresses = addresses_of(&nodes);
     (nodes, addresses)
 }
@@ -253,7 +259,7 @@ fn a_rolling_restart_loses_nothing_and_disconnects_each_client_once() {
     let mut down = Vec::new();
     let seen = under(&addresses, 1, Clients::AtHome, |_| {
         for at in 0..3 {
-            std::thread::sleep(Duration::from_secs(1));
+            until_traffic(&nodes);
             let since = Instant::now();
             let ended = nodes.remove(at).stop();
             nodes.insert(at, ended.restart());

@@ -1,12 +1,12 @@
 //! Users, usage, quotas and the deletion of a tenant, while nodes fail.
 
 use super::partitions::Network;
-use super::replication::{kept, until_replicated};
+use super::replication::{kept, replicated_with, until_replicated};
 use bifro_core::client::Version;
 use bifro_core::message::QoS;
 use bifro_mqtt::reason::Reason;
 use bifro_tests::api::{Api, Device, USERS_LISTENER};
-use bifro_tests::cluster::{cluster_with, id, wait_for};
+use bifro_tests::cluster::{id, wait_for};
 use bifro_tests::process::Crashed;
 use bifro_tests::{Broker, Client, ConnectOptions, PATIENCE};
 use serde_json::{Value, json};
@@ -21,9 +21,7 @@ fn door(node: &Broker) -> SocketAddr {
 }
 
 fn three_nodes() -> Vec<Broker> {
-    let nodes = cluster_with(3, USERS_LISTENER);
-    until_replicated(&nodes);
-    nodes
+    replicated_with(3, USERS_LISTENER)
 }
 
 #[test]

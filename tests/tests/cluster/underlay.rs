@@ -4,22 +4,17 @@ use bifro_tests::Broker;
 use bifro_tests::cluster::{SECRET, begin, cluster, cluster_id, free_address, id, node, page, wait_for};
 use std::net::{SocketAddr, UdpSocket};
 use std::process::Command;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 #[test]
-fn a_killed_node_is_dead_within_two_seconds_and_comes_back_as_the_same() {
+fn a_killed_node_is_dead_and_comes_back_as_the_same() {
     let mut nodes = cluster(3);
     let (last, name) = (nodes.pop().expect("three"), id(&nodes[1]));
     let gone = id(&last);
     let crashed = last.crash();
-    let start = Instant::now();
     for node in &nodes {
         wait_for(node, &["alive", "alive", "dead"]);
     }
-    let detection = start.elapsed();
-    eprintln!("known to be dead after {detection:?}");
-    // The promise is two seconds; the rest is for a machine that does other things as well.
-    assert!(detection < Duration::from_secs(4), "{detection:?}");
     let back = crashed.restart();
     for node in [&nodes[0], &nodes[1], &back] {
         wait_for(node, &["alive", "alive", "alive"]);

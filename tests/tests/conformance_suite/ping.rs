@@ -25,8 +25,8 @@ fn silence_of_one_and_a_half_keep_alives_ends_the_connection() {
     at_once(&ALL, |version| {
         let mut options = ConnectOptions::new(version, &name("silent"));
         options.keep_alive = 1;
-        let (mut client, _) = Client::connect_with(broker().tcp(), &options);
-        let start = Instant::now();
+        let (address, start) = (broker().tcp(), Instant::now());
+        let (mut client, _) = Client::connect_with(address, &options);
         client.expect_disconnect(Reason::KEEP_ALIVE_TIMEOUT);
         let after = start.elapsed();
         assert!(after > Duration::from_millis(1400) && after < Duration::from_secs(4), "{version:?} after {after:?}");

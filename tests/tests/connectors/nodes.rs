@@ -3,10 +3,11 @@
 use bifro_core::client::Version;
 use bifro_tests::api::Api;
 use bifro_tests::cluster::{self, SECRET};
-use bifro_tests::{Broker, Client, PATIENCE};
+use bifro_tests::{Broker, Client};
 use serde_json::{Value, json};
 use std::net::{SocketAddr, TcpListener};
-use std::time::{Duration, Instant};
+
+pub(crate) use bifro_tests::until;
 
 const LISTENER: &str = "[[listener]]\nprotocol = \"tcp\"\nbind = \"127.0.0.1:0\"\nauth = [\"anonymous\"]\n";
 
@@ -88,15 +89,6 @@ pub(crate) fn until_empty(node: &Broker, name: &str) -> Value {
 /// The dead letters of a queue, as `GET /queue/messages` shows them.
 pub(crate) fn dead_letters(node: &Broker, name: &str) -> Vec<Value> {
     Api::of(node).list("/queue/messages", &json!({ "name": name, "dead": true }))
-}
-
-/// Waits for any other condition.
-pub(crate) fn until(what: &str, mut is_met: impl FnMut() -> bool) {
-    let began = Instant::now();
-    while !is_met() {
-        assert!(began.elapsed() < 3 * PATIENCE, "waited in vain until {what}");
-        std::thread::sleep(Duration::from_millis(20));
-    }
 }
 
 /// The items of a JSON array.

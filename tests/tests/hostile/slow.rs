@@ -8,6 +8,7 @@ use bifro_mqtt::packet::Packet;
 use bifro_mqtt::reason::Reason;
 use bifro_tests::client::Stream;
 use bifro_tests::{Client, ConnectOptions};
+use std::io::ErrorKind::{Interrupted, WouldBlock};
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpStream};
 use std::time::{Duration, Instant};
@@ -32,8 +33,9 @@ fn row_19_a_connect_byte_by_byte_is_closed_at_the_deadline_and_not_later() {
             // A read that times out sets the pace; one that does not is the end.
             streams.retain_mut(|stream| {
                 let sent = stream.write_all(&[*byte]).is_ok();
+                // The SIGCHLD of another test's child can interrupt the read.
                 let open =
-                    matches!(stream.read(&mut [0; 16]), Err(error) if error.kind() == std::io::ErrorKind::WouldBlock);
+                    stream.read(&mut [0; 16]).is_err_and(|error| matches!(error.kind(), WouldBlock | Interrupted));
                 sent && open
             });
             if streams.is_empty() {

@@ -24,10 +24,12 @@ use self::record::Record;
 use self::rumqtt::{Part, Peer, Version};
 use super::partitions::Network;
 use super::replication::until_replicated;
+use super::storm::until_traffic;
+use bifro_core::timing::LINK_IDLE;
 use bifro_tests::cluster::{LONG_QUEUES, SECRET, free_address, table, wait_for};
 use bifro_tests::foreign::python_with_paho;
 use bifro_tests::history::{Guarantee, Promise};
-use bifro_tests::{Broker, PATIENCE};
+use bifro_tests::{Broker, PATIENCE, until};
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
@@ -101,7 +103,7 @@ impl Clients {
         let mut peers = vec![subscriber(Version::V311, 1, 1), subscriber(Version::V5, 2, 3)];
         let mut clients = Self { record: record.clone(), nodes, peers: Vec::new(), wanderers: Vec::new(), paho };
         clients.wander(2);
-        until("all are subscribed", PATIENCE, || record.subscribed() == AUDIENCES.len());
+        until("all are subscribed", || record.subscribed() == AUDIENCES.len());
         let publisher = |version, node: usize, stream: Stream| {
             Peer::start(version, nodes[node], &format!("rp{}", stream.number), Part::Publisher { stream }, &record)
         };
@@ -123,15 +125,21 @@ impl Clients {
         self.wanderers.push(Peer::start(Version::V5, self.nodes[node], "wanderer", part, &self.record));
     }
 
+    /// Waits until every publisher has got another acknowledgement.
+    fn until_all_publish(&self) {
+        let acknowledged = || self.record.acknowledged_by_stream();
+        until("every publisher has begun", || acknowledged().len() == STREAMS.len());
+        let before = acknowledged();
+        until("every publisher goes on", || {
+            self.paho.hurry();
+            acknowledged().iter().zip(&before).all(|((_, now), (_, then))| now > then)
+        });
+    }
+
     /// Publishers end, and what is missing comes; then everything is counted.
     fn finish(self) {
+        self.until_all_publish();
         let Self { record, peers, wanderers, paho, .. } = self;
-        let before = record.acknowledged_by_stream();
-        let more = || record.acknowledged_by_stream().iter().zip(&before).all(|((_, now), (_, then))| now > then);
-        until("every publisher goes on", 2 * PATIENCE, || {
-            paho.hurry();
-            before.len() == STREAMS.len() && more()
-        });
         record.end_publishing();
         // What stays unanswered is not promised to anybody.
         let deadline = Instant::now() + PATIENCE;
@@ -146,15 +154,6 @@ impl Clients {
         paho.end();
         peers.into_iter().chain(wanderers).for_each(Peer::end);
         record.expect_kept(&promises());
-    }
-}
-
-#[track_caller]
-fn until(what: &str, patience: Duration, is_so: impl Fn() -> bool) {
-    let start = Instant::now();
-    while !is_so() {
-        assert!(start.elapsed() < patience, "not in {patience:?}: {what}");
-        std::thread::sleep(Duration::from_millis(20));
     }
 }
 
@@ -176,10 +175,11 @@ fn foreign_clients_live_through_the_death_of_every_node() {
     until_replicated(&nodes);
     let mut clients = Clients::start(&python, listen);
     for at in 0..3 {
-        std::thread::sleep(Duration::from_secs(1));
+        until_traffic(&nodes);
         let killed = nodes.remove(at).crash();
         clients.wander((at + 1) % 3);
-        std::thread::sleep(Duration::from_secs(3));
+        until_replicated(&nodes);
+        until_traffic(&nodes);
         nodes.insert(at, killed.restart());
         until_replicated(&nodes);
     }
@@ -195,11 +195,12 @@ fn foreign_clients_live_through_a_partition_that_heals() {
     let mut clients = Clients::start(&python, listen);
     // Whoever wanders is on a node that is cut off then, and goes to one that is not.
     for (cut_off, others) in [(3, [1, 2]), (1, [2, 3])] {
-        std::thread::sleep(Duration::from_secs(1));
+        clients.until_all_publish();
         network.cut(&[cut_off], &others);
-        std::thread::sleep(Duration::from_secs(2));
+        network.wait_for(|node| if node == cut_off { 1 } else { 2 }, |node| if node == cut_off { 2 } else { 1 });
         clients.wander(others[0] as usize - 1);
-        std::thread::sleep(Duration::from_secs(4));
+        // The cut outlasts the links.
+        std::thread::sleep(LINK_IDLE);
         network.script(&["heal"]);
         network.wait_for(|_| 3, |_| 0);
         network.wait_for_replicas();

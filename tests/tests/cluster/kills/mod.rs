@@ -23,7 +23,7 @@ const KILLS_PER_ROUND: u64 = 10;
 const LEAVERS_PER_KILL: u64 = 2;
 
 /// Tells threads to end when it is dropped, which a failure does too.
-struct Curtain<'a>(&'a AtomicBool);
+pub(super) struct Curtain<'a>(pub(super) &'a AtomicBool);
 
 impl Drop for Curtain<'_> {
     fn drop(&mut self) {
