@@ -37,6 +37,10 @@ export class Tab {
   static async open(browser, origin, artifacts) {
     const context = await browser.newContext({ viewport: WIDE, timezoneId: "Asia/Kolkata", colorScheme: "light" });
     context.setDefaultTimeout(PATIENCE_MS);
+    await context.addInitScript(() => {
+      window["handledUrl"] = location.href;
+      addEventListener("hashchange", ({ newURL }) => (window["handledUrl"] = newURL));
+    });
     return new Tab(await context.newPage(), origin, artifacts);
   }
 
@@ -69,8 +73,16 @@ export class Tab {
     [this.noted, this.forgiven] = [[], []];
   }
 
-  go(page = "", parameters = {}) {
-    return this.page.goto(`${this.origin}/#/${page}?${new URLSearchParams(parameters)}`);
+  async go(page = "", parameters = {}) {
+    const response = await this.page.goto(`${this.origin}/#/${page}?${new URLSearchParams(parameters)}`);
+    await this.drawn();
+    return response;
+  }
+
+  /** Waits until the page shows its new address or size. Before that, a locator would find the old content. */
+  async drawn() {
+    await until("the page to follow its URL", () => this.page.evaluate(() => window["handledUrl"] === location.href));
+    await this.page.evaluate(() => new Promise((done) => requestAnimationFrame(() => requestAnimationFrame(done))));
   }
 
   async signIn(key) {
@@ -92,7 +104,10 @@ export class Tab {
   async confirm(warning, verb, outcome) {
     const dialog = this.page.getByRole("dialog");
     await this.sees(warning, dialog);
+    const question = await dialog.elementHandle();
     await Promise.all([this.sees(outcome, this.page.locator(".toast")), this.button(verb, dialog).click()]);
+    // An earlier action may have left the same outcome on the page.
+    await question?.waitForElementState("hidden");
   }
 
   async download(button = "Download CSV") {
@@ -106,6 +121,7 @@ export class Tab {
 
   /** Nothing sticks out of the page, no row has grown, and no text has become an element. */
   async checkLayout(name) {
+    await this.drawn();
     const found = await this.page.evaluate(() => ({
       overflow: document.documentElement.scrollWidth - document.documentElement.clientWidth,
       grownRows: [...document.querySelectorAll(".long tbody tr:not([aria-hidden])")].filter(

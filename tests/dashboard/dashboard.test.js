@@ -373,11 +373,11 @@ await step("hours of status do not grow the tab", async (context) => {
   };
   const weights = [await after(2), await after(60), await after(60)];
   context.diagnostic(`after 2 minutes, 1 hour and 2 hours: ${JSON.stringify(weights)}`);
-  assert.ok(
-    weights[2].kib < weights[1].kib + 400 &&
-      weights[2].nodes <= weights[1].nodes + 20 &&
-      weights[2].listeners <= weights[1].listeners,
-  );
+  // One collection may leave garbage behind. A leak outlasts all of them.
+  await until("the tab to weigh as much as an hour before", async () => {
+    const [{ kib, nodes, listeners }, before] = [await other.weigh(), weights[1]];
+    return kib < before.kib + 400 && nodes <= before.nodes + 20 && listeners <= before.listeners;
+  });
   assert.deepEqual(other.faults, []);
   await other.page.context().close();
 });

@@ -54,5 +54,7 @@ async function hostile() {
 }
 
 process.on("disconnect", () => process.exit());
-await Promise.all([characters(), hostile(), crowd()]);
+// Beside the crowd, a client with a wrong password could be refused for another cause.
+await Promise.all([characters(), hostile()]);
+await crowd();
 process.send?.("ready");

@@ -32,7 +32,11 @@ async function connected(password = secret, user = DEVICE) {
 }
 
 const disconnected = (socket) => until("the client to be disconnected", () => socket.destroyed);
-const open = (name) => page.locator(".tabs").getByRole("link", { name }).click();
+
+async function open(name) {
+  await page.locator(".tabs").getByRole("link", { name }).click();
+  await tab.drawn();
+}
 
 /** Opens a question and fills its fields. @param {Record<string, string>} [fields] by their labels */
 async function begin(button, fields = {}, within = page.locator("main")) {
