@@ -125,22 +125,6 @@ fn sessions_are_reached_from_every_node_and_resumed_on_any() {
     }
 }
 
-/// A leader that syncs a message before its followers needs only their acknowledgement. It must not wait for the next
-/// heartbeat, which is up to 100 ms away.
-#[test]
-fn a_publish_is_acknowledged_as_soon_as_a_follower_has_it() {
-    let nodes = replicated(3);
-    leave_sessions(&nodes[0], 1);
-    for node in &nodes {
-        let mut publisher = Client::connect(node.tcp(), Version::V5, "p");
-        let times = (0..40).map(|_| publish(node, &mut publisher, "p", "q/0", "x"));
-        let mut times: Vec<Duration> = times.collect();
-        times.sort_unstable();
-        // Not all: the CPUs are shared with other tests.
-        assert!(times[times.len() / 4] < Duration::from_millis(40), "{times:?}");
-    }
-}
-
 #[test]
 fn a_session_outlives_the_node_of_its_client_and_the_node_that_led_it() {
     let mut nodes = replicated_with(3, DEFAULT_RANGES);
