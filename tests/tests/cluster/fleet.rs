@@ -13,6 +13,8 @@ use std::net::SocketAddr;
 /// With [`BROADCASTS`], several times what a shard stores before it waits for its log.
 const DEVICES: usize = 2_000;
 const BROADCASTS: u8 = 64;
+/// Devices that subscribe together, so that they share a sync.
+const AT_ONCE: usize = 60;
 
 fn device(node: SocketAddr, n: usize) -> Client {
     let options = ConnectOptions { clean: false, ..ConnectOptions::new(Version::V311, &format!("device-{n}")) };
@@ -29,9 +31,9 @@ fn payload_of(client: &mut Client) -> Vec<u8> {
 fn a_burst_of_broadcasts_is_stored_in_order_for_all_absent_sessions_and_outlives_a_node() {
     let mut nodes = replicated(3);
     std::thread::scope(|scope| {
-        for (first, node) in nodes.iter().map(Broker::tcp).cycle().take(12).enumerate() {
+        for (first, node) in nodes.iter().map(Broker::tcp).cycle().take(AT_ONCE).enumerate() {
             scope.spawn(move || {
-                for n in (first..DEVICES).step_by(12) {
+                for n in (first..DEVICES).step_by(AT_ONCE) {
                     let mut device = device(node, n);
                     assert_eq!(device.subscribe("all", QoS::AtLeastOnce), 1);
                     device.disconnect();

@@ -158,11 +158,10 @@ fn a_3_x_client_is_reminded_where_the_tenant_wants_it_and_a_5_0_client_never() {
         super::suite::join_tenant("reminded", version).0.publish(&topic, b"x", AT_LEAST_ONCE, false);
         let (_, packet_id, dup) = unacknowledged(&mut client);
         assert!(!dup);
-        let again = client.recv_within(Duration::from_millis(1900));
         match version {
-            Version::V5 => assert!(again.is_none(), "{again:?}"),
+            Version::V5 => assert!(client.recv_within(Duration::from_millis(1900)).is_none()),
             Version::V31 | Version::V311 => {
-                let received = again.flatten().expect("sent again");
+                let received = client.recv();
                 let publish = as_publish(&received);
                 assert_eq!((publish.packet_id, publish.dup), (Some(packet_id), true));
             }

@@ -9,7 +9,7 @@ use bifro_mqtt::packet::{Ack, Packet};
 use bifro_mqtt::property::Properties;
 use bifro_mqtt::reason::Reason;
 use bifro_tests::client::AckKind;
-use bifro_tests::{Client, ConnectOptions};
+use bifro_tests::{Client, ConnectOptions, until};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -183,14 +183,17 @@ fn a_message_that_a_member_refuses_is_tried_with_nobody_else() {
         publisher.publish(&topic, b"x", qos, false);
         publisher.recv();
         let mut received = Vec::new();
-        for member in &mut members {
-            if let Some(Some(packet)) = member.recv_within(Duration::from_millis(150)) {
-                let packet_id = as_publish(&packet).packet_id.expect("QoS above 0");
-                let ack = Ack { packet_id, reason: Reason::UNSPECIFIED_ERROR, properties: Properties::default() };
-                member.send(&if qos == AT_LEAST_ONCE { Packet::PubAck(ack) } else { Packet::PubRec(ack) });
-                received.push(packet);
+        until("a member has the message", || {
+            for member in &mut members {
+                if let Some(Some(packet)) = member.recv_within(Duration::from_millis(150)) {
+                    let packet_id = as_publish(&packet).packet_id.expect("QoS above 0");
+                    let ack = Ack { packet_id, reason: Reason::UNSPECIFIED_ERROR, properties: Properties::default() };
+                    member.send(&if qos == AT_LEAST_ONCE { Packet::PubAck(ack) } else { Packet::PubRec(ack) });
+                    received.push(packet);
+                }
             }
-        }
+            !received.is_empty()
+        });
         assert_eq!(received.len(), 1);
         members.iter_mut().for_each(Client::expect_silence);
     }

@@ -218,16 +218,9 @@ fn retain_as_published_is_a_matter_of_each_subscription() {
 #[test]
 fn retain_handling_decides_whether_retained_messages_are_sent() {
     let topic = name("handling/");
-    anybody(Version::V5).publish_with(&topic, b"kept", AT_LEAST_ONCE, true, &[]);
     let mut client = anybody(Version::V5);
-    // Waits until the retained message is there.
-    loop {
-        client.subscribe(&topic, AT_MOST_ONCE);
-        if client.recv_within(std::time::Duration::from_millis(20)).is_some() {
-            break;
-        }
-    }
-    client.unsubscribe(&topic);
+    client.publish(&topic, b"kept", AT_LEAST_ONCE, true);
+    client.recv();
     for (handling, exists, sent) in
         [(1, false, true), (1, true, false), (0, true, true), (2, true, false), (0, true, true)]
     {

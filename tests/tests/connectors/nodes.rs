@@ -1,6 +1,8 @@
 //! Nodes with queues: starting them, publishing to them, and watching their queues.
 
 use bifro_core::client::Version;
+use bifro_core::message::QoS;
+use bifro_mqtt::packet::Packet;
 use bifro_tests::api::Api;
 use bifro_tests::cluster::{self, SECRET};
 use bifro_tests::{Broker, Client};
@@ -10,6 +12,9 @@ use std::net::{SocketAddr, TcpListener};
 pub(crate) use bifro_tests::until;
 
 const LISTENER: &str = "[[listener]]\nprotocol = \"tcp\"\nbind = \"127.0.0.1:0\"\nauth = [\"anonymous\"]\n";
+
+/// Publishes that are sent together, so that they share a sync.
+const WINDOW: usize = 16;
 
 /// A node with two shards, `toml` in its configuration, and `files` beside it. Its queues take messages.
 pub(crate) fn one(toml: &str, files: &[(&str, &[u8])]) -> Broker {
@@ -63,9 +68,13 @@ pub(crate) fn free_address() -> SocketAddr {
 /// Publishes topics with their payloads in order, with QoS 1, as the client `publisher`. Each must be acknowledged.
 pub(crate) fn publish<T: AsRef<str>, P: AsRef<[u8]>>(node: &Broker, messages: impl IntoIterator<Item = (T, P)>) {
     let mut client = Client::connect(node.tcp(), Version::V5, "publisher");
-    for (topic, payload) in messages {
-        let reason = client.publish_acked(topic.as_ref(), payload.as_ref());
-        assert!(!reason.is_error(), "{}: {reason:?}", topic.as_ref());
+    let mut messages = messages.into_iter().peekable();
+    while messages.peek().is_some() {
+        let send = |(topic, payload): (T, P)| client.publish(topic.as_ref(), payload.as_ref(), QoS::AtLeastOnce, false);
+        for _ in Vec::from_iter(messages.by_ref().take(WINDOW).map(send)) {
+            let answer = client.recv();
+            assert!(matches!(answer.packet(), Packet::PubAck(ack) if !ack.reason.is_error()), "{answer:?}");
+        }
     }
     client.disconnect();
 }

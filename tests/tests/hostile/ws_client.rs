@@ -98,6 +98,7 @@ impl WsClient {
                 Ok(0) => return Ok(None),
                 Ok(n) => self.raw.extend_from_slice(&chunk[..n]),
                 Err(error) if matches!(error.kind(), io::ErrorKind::ConnectionReset) => return Ok(None),
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) => return Err(error),
             }
         }
