@@ -15,8 +15,9 @@ use bifro_tests::http::metric_values;
 use bifro_tests::process::{RANGES, binaries, unpin};
 use bifro_tests::{PATIENCE, POLL, until};
 use serde_json::Value;
+use std::io::Write;
 use std::path::Path;
-use std::process::Command;
+use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -58,11 +59,20 @@ impl Network {
         assert!(output.status.success(), "{arguments:?}: {}", String::from_utf8_lossy(&output.stderr));
     }
 
-    /// Cuts every node of one list off from every one of the other.
+    /// Cuts every node of one list off from every one of the other. It happens at once, because a node that lost its
+    /// links before the rest of its side would be shut out.
     pub(crate) fn cut(&self, one: &[u32], other: &[u32]) {
-        for (a, b) in one.iter().flat_map(|a| other.iter().map(move |b| (a, b))) {
-            self.script(&["cut", &a.to_string(), &b.to_string()]);
+        let sides = one.iter().map(|node| (node, other)).chain(other.iter().map(|node| (node, one)));
+        let mut batches = Vec::from_iter(sides.map(|(node, peers)| {
+            let mut ip = Command::new("ip");
+            ip.args(["-n", &format!("{}{node}", self.name), "-batch", "-"]).stdin(Stdio::piped());
+            (ip.spawn().expect("ip runs"), peers)
+        }));
+        for (ip, peers) in &mut batches {
+            let routes = String::from_iter(peers.iter().map(|peer| format!("route add blackhole 10.78.0.{peer}/32\n")));
+            ip.stdin.take().expect("piped").write_all(routes.as_bytes()).expect("ip reads");
         }
+        batches.into_iter().for_each(|(mut ip, _)| assert!(ip.wait().expect("ip ends").success()));
     }
 
     /// What `bifroctl` prints on the machine of node `number`.
