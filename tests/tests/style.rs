@@ -55,9 +55,11 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
             "bifro-cluster",
             "bifro-api-types",
             "bifro-connect",
+            "bifro-plugins",
         ],
     ),
     ("cmd/manuals", &[]),
+    ("cmd/plugins", &["bifro-api-types", "bifro-connect", "bifro-core", "bifro-mqtt", "bifro-net"]),
     ("cmd/api-types", &["bifro-core"]),
     ("cmd/connect", &["bifro-api-types", "bifro-core", "bifro-mqtt"]),
     (
@@ -83,22 +85,27 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
     ),
 ];
 
-/// The modules of `bifro-node`, the lowest first. Each may use only those before it, so there is no import circle.
-const NODE_MODULES: [&str; 18] = [
+/// The modules of `bifro-plugins` and `bifro-node`, the lowest first. Each may use only those before it.
+const NODE_MODULES: &[&str] = &[
+    "beat",
+    "clock",
     "turns",
     "auth",
     "disk",
     "journal",
-    "spares",
     "acl",
+    "logging",
+    "directory",
+    "accounts",
+    "selection",
+    "message",
+    "reports",
+    "spares",
     "config",
     "cli",
     "signals",
     "selfcheck",
-    "logging",
     "tenants",
-    "directory",
-    "accounts",
     "cells",
     "api",
     "admin",
@@ -323,7 +330,8 @@ fn every_crate_of_the_workspace_has_its_place() {
 fn the_modules_of_a_node_use_only_those_below_them() {
     let mut found = Vec::new();
     for source in rust_files() {
-        let Some(module) = source.path.strip_prefix("cmd/src/").and_then(|path| path.split(['/', '.']).next()) else {
+        let path = ["cmd/src/", "cmd/plugins/src/"].iter().find_map(|sources| source.path.strip_prefix(sources));
+        let Some(module) = path.and_then(|path| path.split(['/', '.']).next()) else {
             continue;
         };
         let Some(rank) = NODE_MODULES.iter().position(|known| *known == module) else {

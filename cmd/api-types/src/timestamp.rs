@@ -23,6 +23,7 @@ impl Timestamp {
     }
 
     /// Zero if `earlier` is later.
+    #[inline]
     pub const fn since(self, earlier: Self) -> Duration {
         Duration::from_millis(self.0.saturating_sub(earlier.0))
     }

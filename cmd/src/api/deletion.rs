@@ -258,5 +258,6 @@ pub(super) async fn forget(api: &Api, tenant: &str) {
     // A shard that does not answer in time still runs the command.
     let _ = api.local.shards.ask_all(SHARD_TIMEOUT, |reply| AdminCommand::ResetTraffic(tenant.into(), reply)).await;
     api.meter.forget(tenant);
-    api.history.forget(tenant);
+    lock(&api.history.changes).forget(tenant);
+    api.local.reporter.forget(tenant);
 }

@@ -13,6 +13,7 @@ use bifro_core::ports::PortError;
 use bifro_core::settings::Resource;
 use bifro_net::broker::TenantRegistry;
 use bifro_net::clock::Clock;
+use bifro_plugins::reports::Reporter;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
@@ -36,6 +37,7 @@ pub(super) struct Local {
     pub(super) clock: ClusterClock,
     pub(super) shards: Shards,
     pub(super) metrics: Arc<ApiMetrics>,
+    pub(super) reporter: Arc<Reporter>,
     started: Instant,
     process: OnceLock<Process>,
 }
@@ -45,6 +47,7 @@ impl Local {
         Self {
             shards: Shards::new(state.shards.clone(), state.metrics.len()),
             clock: ClusterClock::new(clock),
+            reporter: Arc::new(Reporter::new(ClusterClock::new(clock), state.events.clone())),
             metrics: Arc::default(),
             started: Instant::now(),
             process: OnceLock::new(),

@@ -12,7 +12,6 @@ mod access;
 mod accounts;
 mod audit;
 mod authorization;
-pub(crate) mod clock;
 pub(crate) mod cluster;
 mod connection;
 mod cursors;
@@ -26,7 +25,6 @@ pub(crate) mod files;
 mod guard;
 mod local;
 mod locate;
-mod message;
 mod metrics;
 mod pace;
 pub(crate) mod problem;
@@ -43,6 +41,7 @@ mod usage;
 mod walk;
 mod webhooks;
 
+pub(crate) use bifro_plugins::clock;
 #[cfg(test)]
 pub(crate) use connection::CONNECTION_DEADLINE;
 pub(crate) use connection::Connection;
@@ -61,12 +60,13 @@ use crate::config::Loaded;
 use crate::directory::Directory;
 use crate::tenants::Policies;
 use bifro_core::config::StoreDurability;
-use bifro_core::event::Event;
-use bifro_net::broker::TenantRegistry;
+use bifro_core::ids::{NodeId, ShardId};
+use bifro_net::broker::{EventSink, TenantRegistry};
 use bifro_net::clock::Clock;
+use bifro_plugins::{lock, message};
 use local::Local;
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 /// How long a start or a stop waits for a web service, or for other nodes.
@@ -207,15 +207,14 @@ impl Api {
         }
     }
 
-    /// Takes note of an event. Runs on the shards.
-    pub(crate) fn note(&self, event: &Event) {
-        self.history.refusals.note(&self.local, event);
-        self.history.reconnects.note(event);
-        self.quotas.note(event);
-        self.sys.note(event);
-        if let Some(webhooks) = &self.webhooks {
-            webhooks.note(event);
-        }
+    /// Names this node in its events. Call it before the shards start.
+    pub(crate) fn identify(&self, node: NodeId, nonce: u64) {
+        self.local.reporter.process.get_or_init(|| (node, nonce));
+    }
+
+    pub(crate) fn event_sink(&self, shard: ShardId) -> EventSink {
+        let sys = self.sys.clone();
+        self.local.reporter.clone().sink(shard, Box::new(move |tenant| sys.note_subscriber(tenant)))
     }
 
     pub(crate) const fn accounts(&self) -> &Arc<Accounts> {
@@ -253,9 +252,4 @@ impl Api {
     pub(crate) fn sessions_unled(&self) -> Option<u64> {
         lock(&self.history.recording).sessions_of(&self.state().unled())
     }
-}
-
-/// Everything behind these locks stays valid if a holder panics.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

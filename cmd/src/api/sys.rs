@@ -12,10 +12,10 @@ use bifro_api_types::streams::{Kind, StreamEvent};
 use bifro_api_types::tenants::{Figures, Totals};
 use bifro_core::admin::Reply;
 use bifro_core::config::AdminConfig;
-use bifro_core::event::{Event, EventKind};
 use bifro_core::tenant::DEFAULT_TENANT;
 use bifro_mqtt::topic::{SYS_PREFIX, check_name};
 use bifro_net::broker::AdminCommand;
+use bifro_plugins::reports::as_level;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use std::collections::{BTreeMap, HashMap};
@@ -50,11 +50,6 @@ struct History {
     clients_max: u64,
     /// For each counter: its last value, and its averages per minute.
     loads: HashMap<&'static str, (u64, [f64; WINDOWS.len()])>,
-}
-
-/// A client id must stay one level of a topic, or a client could choose whom a message seems to be about.
-pub(super) fn as_level(client_id: &str) -> String {
-    client_id.replace('%', "%25").replace('/', "%2F").replace('+', "%2B").replace('#', "%23")
 }
 
 impl History {
@@ -174,11 +169,8 @@ impl Sys {
         self.config.sys_tenants.iter().any(names)
     }
 
-    pub(super) fn note(&self, event: &Event) {
-        if event.kind == EventKind::SubAcked
-            && event.topic.as_deref().is_some_and(|filter| filter.contains(SYS_PREFIX))
-            && let Some(tenant) = event.tenant().filter(|tenant| self.serves(tenant))
-        {
+    pub(super) fn note_subscriber(&self, tenant: &str) {
+        if self.serves(tenant) {
             lock(&self.wanted).insert(tenant.to_owned(), true);
             self.has_new_subscriber.notify_one();
         }

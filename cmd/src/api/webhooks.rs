@@ -2,18 +2,18 @@
 
 use super::clock;
 use super::local::Local;
-use super::streams::{self, Spec, Stamped, Streams, Tap};
+use super::streams::{Spec, Stamped, Streams, Tap};
 use crate::auth::LoadError;
 use crate::auth::http_client::{CallError, Caller, parse_proxy, parse_url};
 use bifro_api_types::streams::StreamEvent;
 use bifro_connect::Signer;
 use bifro_core::config::AdminConfig;
-use bifro_core::event::{Event, EventKind};
+use bifro_core::event::EventKind;
 use reqwest::{Method, Response, Url};
 use serde_json::json;
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::mpsc;
 
@@ -83,26 +83,23 @@ pub(super) struct Webhooks {
     pub(super) local: Arc<Local>,
     pub(super) service: Service,
     pub(super) config: AdminConfig,
-    /// The kinds of the log's events that are sent.
-    kinds: Vec<EventKind>,
-    tap: OnceLock<Arc<Tap>>,
     is_sending: AtomicBool,
     requests: AtomicU64,
 }
 
 impl Webhooks {
     pub(super) fn new(local: Arc<Local>, service: Service, config: &AdminConfig) -> Self {
-        let is_wanted = |kind: &EventKind| config.events.iter().any(|name| name == kind.name());
-        let kinds = EventKind::ALL.iter().copied().filter(is_wanted).collect();
-        let (tap, is_sending, requests) = Default::default();
-        Self { local, service, config: config.clone(), kinds, tap, is_sending, requests }
+        let (is_sending, requests) = Default::default();
+        Self { local, service, config: config.clone(), is_sending, requests }
     }
 
     pub(super) fn start(self: &Arc<Self>, streams: &Streams) {
         if let Some(url) = self.service.events_url.clone() {
             let (tap, events) = streams.lasting_tap(Spec::Presence { tenant: None });
+            let is_wanted = |kind: &EventKind| self.config.events.iter().any(|name| name == kind.name());
+            let kinds = EventKind::ALL.iter().copied().filter(is_wanted).collect();
             // A node starts once.
-            let _ = self.tap.set(tap);
+            let _ = self.local.reporter.webhook.set((tap, kinds));
             tokio::spawn(self.clone().send_events(url, events));
         }
     }
@@ -111,18 +108,14 @@ impl Webhooks {
         format!("{:016x}-{}", self.local.nonce(), self.requests.fetch_add(1, Ordering::Relaxed))
     }
 
-    pub(super) fn note(&self, event: &Event) {
-        if self.kinds.contains(&event.kind)
-            && let Some(tap) = self.tap.get()
-        {
-            tap.offer(&self.local, || streams::logged(&self.local, event));
-        }
+    fn tap(&self) -> Option<&Tap> {
+        self.local.reporter.webhook.get().map(|(tap, _)| &**tap)
     }
 
     /// Returns when no event waits.
     pub(super) async fn flush(&self) {
-        let has_events = |tap: &Arc<Tap>| !tap.is_empty() || self.is_sending.load(Ordering::Relaxed);
-        while self.tap.get().is_some_and(has_events) {
+        let has_events = |tap: &Tap| !tap.is_empty() || self.is_sending.load(Ordering::Relaxed);
+        while self.tap().is_some_and(has_events) {
             tokio::time::sleep(BATCH_DELAY / 10).await;
         }
     }
@@ -139,7 +132,7 @@ impl Webhooks {
                 stamped.event.kind.is_some() || self.config.events.iter().any(|name| name == stamped.event.event.name())
             };
             let events: Vec<_> = waiting.filter(|stamped| is_wanted(stamped)).map(|stamped| stamped.event).collect();
-            let dropped = self.tap.get().map_or(0, |tap| tap.take_dropped());
+            let dropped = self.tap().map_or(0, |tap| tap.take_dropped());
             self.local.metrics.webhook_events_dropped.add(dropped);
             if !events.is_empty() || dropped > 0 {
                 self.deliver(&url, &events, dropped).await;

@@ -1,56 +1,8 @@
-//! Liveness and readiness. A node is live while no shard has stalled. It is ready when it knows its cluster, its
-//! listeners are up, it is not draining and it reaches enough of its cluster ([`super::reach`]). Shards and the main
-//! thread write these cells, and the admin thread reads them.
+//! Readiness. A node is ready when it knows its cluster, its listeners are up, it is not draining and it reaches enough
+//! of its cluster ([`super::reach`]).
 
 use super::reach::Reach;
-use bifro_core::time::Instant;
-use bifro_net::clock::Clock;
-use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
-use std::time::Duration;
-
-/// One shard's heartbeat. Its loop beats at least once a second, busy or idle, so the beats stop if it hangs or misses
-/// a wake-up.
-#[derive(Debug)]
-#[repr(align(128))]
-pub struct ShardBeat {
-    clock: Clock,
-    start: Instant,
-    /// Microseconds from `start` to the last beat.
-    last_us: AtomicU64,
-}
-
-impl Default for ShardBeat {
-    fn default() -> Self {
-        Self::new(Clock::start())
-    }
-}
-
-impl ShardBeat {
-    pub(crate) fn new(clock: Clock) -> Self {
-        Self { clock, start: clock.now(), last_us: AtomicU64::new(0) }
-    }
-
-    /// The shard is alive.
-    pub fn beat(&self) {
-        self.beat_at(self.clock.now());
-    }
-
-    /// Like [`Self::beat`], for a shard that has just read the same clock.
-    pub(crate) fn beat_at(&self, now: Instant) {
-        self.last_us.store(now.as_micros().saturating_sub(self.start.as_micros()).max(1), Ordering::Relaxed);
-    }
-
-    /// Time since the last beat. Zero before the first, because a shard may take long to recover its data.
-    pub fn silence(&self) -> Duration {
-        let last = self.last();
-        if last.is_zero() { Duration::ZERO } else { self.clock.now().since(self.start + last) }
-    }
-
-    /// The time of the last beat since the shard was created; zero if there was none.
-    pub fn last(&self) -> Duration {
-        Duration::from_micros(self.last_us.load(Ordering::Relaxed))
-    }
-}
+use std::sync::atomic::{AtomicU8, Ordering};
 
 /// The phase of the node's life, which determines its readiness.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

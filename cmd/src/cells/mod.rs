@@ -7,11 +7,12 @@ mod health;
 mod reach;
 mod shards;
 
+pub use bifro_plugins::beat::ShardBeat;
 pub use certificates::{CertificateCell, Terms, now_s};
 pub(crate) use certificates::{load_tls, warn};
 pub use cluster::ClusterCell;
 pub(crate) use cluster::traffic;
-pub use health::{Phase, Readiness, ShardBeat};
+pub use health::{Phase, Readiness};
 pub use shards::ShardsCell;
 
 use crate::logging::EventLog;

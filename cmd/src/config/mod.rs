@@ -10,8 +10,8 @@ mod document;
 mod environment;
 mod error;
 mod keys;
-mod lines;
 pub mod memory;
+mod origins;
 mod overrides;
 mod print;
 pub(crate) mod queues;
@@ -23,10 +23,10 @@ mod tenants;
 #[cfg(test)]
 mod tests;
 
+pub use crate::logging::Lines;
 pub use bounds::bound;
 pub use environment::Environment;
 pub use error::{ConfigError, ConfigErrors};
-pub use lines::Lines;
 pub use queues::QueuesConfig;
 pub use reload::{Reload, diff};
 
@@ -182,7 +182,7 @@ impl Loaded {
             return Err(ConfigErrors(broken));
         }
         let names_ranges = document.entries().iter().any(|one| one.path == "store.ranges");
-        let lines = Lines::new(&document);
+        let lines = Lines::new(document.lines(), document.variables());
         let mut loaded = Self {
             config,
             auth,

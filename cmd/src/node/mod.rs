@@ -41,9 +41,7 @@ use crate::tenants::Policies;
 use bifro_cluster::Underlay;
 use bifro_core::ids::{NodeId, ShardId};
 use bifro_core::metrics::ShardMetrics;
-use bifro_net::broker::{
-    BrokerParts, BrokerSettings, Command, EventSink, Shard, ShardMessage, ShardParts, TenantRegistry,
-};
+use bifro_net::broker::{BrokerParts, BrokerSettings, Command, Shard, ShardMessage, ShardParts, TenantRegistry};
 use bifro_net::clock::Clock;
 use bifro_net::cores::{self, Executors, ExecutorsConfig, spawn_executors};
 use bifro_net::limiter::Descriptors;
@@ -147,6 +145,7 @@ fn run_logged(loaded: Loaded, shards: u16, logging: &Arc<Logging>) -> Result<(),
     api.attach_storage(storage.cells());
     let nonce = member.as_ref().map_or_else(random, |member| Ok(member.nonce()))?;
     let node = member.as_ref().map_or(NodeId(0), cluster::Member::node);
+    api.identify(node, nonce);
     let settings = Arc::new(broker_settings(&loaded, shards, connections_fit, storage.seed(), nonce)?);
     certificates::watch(&loaded, &settings, &state.certificates, &admin)?;
     let auth = AuthPlane::new(&loaded.auth, &loaded.auth_chains(), admin.runtime().clone())?;
@@ -158,7 +157,7 @@ fn run_logged(loaded: Loaded, shards: u16, logging: &Arc<Logging>) -> Result<(),
     let links = member.as_mut().map(cluster::Member::take_links).unwrap_or_default();
     let (seeds, senders) = seeds(&loaded, metrics, beats, sockets, links);
     state.shards.show(senders.clone());
-    let common = Common { settings, auth, acl, tenants, storage: storage.clone(), api: api.clone(), clock, logging };
+    let common = Common { settings, auth, acl, tenants, storage: storage.clone(), api: api.clone(), clock };
     let executors = spawn_shards(&loaded, shards, backend, seeds, common.clone())?;
     stalls::start(stalls::watched(beats, &executors, &senders), loaded.config.admin.stall_s, logging.clone())?;
     let Common { settings, auth, tenants, .. } = common;
@@ -338,7 +337,7 @@ fn seeds(
 
 /// What all shards are given.
 #[derive(Clone)]
-struct Common<'a> {
+struct Common {
     settings: Arc<BrokerSettings>,
     auth: AuthPlane,
     acl: Arc<AclAuthorizer>,
@@ -346,7 +345,6 @@ struct Common<'a> {
     storage: Arc<Storage>,
     api: Arc<Api>,
     clock: Clock,
-    logging: &'a Logging,
 }
 
 fn io_settings(loaded: &Loaded, shards: u16, backend: Backend) -> (ExecutorsConfig, RingConfig) {
@@ -368,13 +366,12 @@ fn spawn_shards(
     shards: u16,
     backend: Backend,
     seeds: Vec<ShardSeed>,
-    common: Common<'_>,
+    common: Common,
 ) -> Result<Executors, StartError> {
     let (executors, ring) = io_settings(loaded, shards, backend);
     // A shard's parts cannot be shared, so each shard takes its own out of the list.
     let seeds: Mutex<Vec<Option<ShardSeed>>> = Mutex::new(seeds.into_iter().map(Some).collect());
-    let Common { settings, auth, acl, tenants, storage, api, clock, logging } = common;
-    let events = logging.events().clone();
+    let Common { settings, auth, acl, tenants, storage, api, clock } = common;
     let start = move |shard: ShardId| {
         let seed = seeds.lock().unwrap_or_else(PoisonError::into_inner)[shard.index()].take();
         let seed = seed.expect("each shard is started once");
@@ -383,7 +380,7 @@ fn spawn_shards(
             // A full mailbox drops the answer; the client's CONNECT deadline then ends the attempt.
             let _ = sender.send(Command::Auth { req, outcome });
         });
-        let (events, api, beat) = (events.clone(), api.clone(), seed.beat.clone());
+        let (events, beat) = (api.event_sink(shard), seed.beat.clone());
         let authenticator = Box::new(auth.for_shard(shard, reply));
         let (settings, authorizer, tenants, storage) =
             (settings.clone(), acl.clone(), tenants.clone(), storage.clone());
@@ -397,13 +394,9 @@ fn spawn_shards(
             });
             let Some(services) = storage.services(shard, metrics.clone(), wake, clock.now(), &tenants) else { return };
             let ring = Ring::new(ring).unwrap_or_else(|error| panic!("the network ring cannot be made: {error}"));
-            let events: EventSink = Arc::new(move |event| {
-                events.log_event(shard.index(), event);
-                api.note(event);
-            });
             let parts = ShardParts {
                 broker: BrokerParts { shard, settings, metrics, events, services, authenticator, authorizer, tenants },
-                beat: Box::new(move |now| beat.beat_at(now)),
+                beat: beat.for_shard(),
                 mesh,
                 inlet,
                 links,

@@ -1,13 +1,13 @@
 //! `bifroctl pub` and `bifroctl sub` against a scripted broker.
 
 use super::broker::{Broker, Peer, ack, because, nothing, packet_id};
+use super::temp_file;
 use super::{Run, bifroctl, is_refused};
 use bifro_core::client::Version;
 use bifro_core::message::QoS;
 use bifro_mqtt::packet::{Disconnect, Packet};
 use bifro_mqtt::property::{Properties, PropertyId};
 use bifro_mqtt::reason::Reason;
-use bifro_node::auth::testing::TempFile;
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::sync::Arc;
@@ -69,7 +69,7 @@ fn a_message_is_published_at_every_qos_and_version() {
 
 #[test]
 fn the_payload_comes_from_where_it_is_said_to_come() {
-    let file = TempFile::new("from file\n");
+    let file = temp_file("from file\n");
     let path = file.path().display().to_string();
     for (source, expected) in [
         (&["-s"][..], &["line 1\nline 2"][..]),
@@ -98,7 +98,7 @@ fn credentials_and_client_id_stand_in_connect() {
             other => panic!("unexpected {other:?}"),
         })
     });
-    let password = TempFile::new("s3cret\n");
+    let password = temp_file("s3cret\n");
     let path = password.path().display().to_string();
     let args = ["pub", "-V", "3.1.1", "-t", "a", "-n", "-u", "alice", "--password-file", &path, "-i", "c7"];
     assert!(run(&broker.port, &args).error().contains("connection lost while waiting for CONNACK"));
@@ -261,7 +261,8 @@ fn an_idle_subscription_is_kept_alive_as_the_broker_asks() {
 }
 
 /// A server's side of TLS with a certificate for 127.0.0.1, and the certificate in PEM.
-fn tls_server() -> (impl FnOnce(TcpStream) -> rustls::StreamOwned<rustls::ServerConnection, TcpStream>, TempFile) {
+fn tls_server()
+-> (impl FnOnce(TcpStream) -> rustls::StreamOwned<rustls::ServerConnection, TcpStream>, tempfile::NamedTempFile) {
     let certified = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).expect("a certificate");
     let key = rustls::pki_types::PrivateKeyDer::Pkcs8(certified.signing_key.serialize_der().into());
     let config = rustls::ServerConfig::builder_with_provider(Arc::new(bifro_net::stage::tls::classical_provider()))
@@ -271,7 +272,7 @@ fn tls_server() -> (impl FnOnce(TcpStream) -> rustls::StreamOwned<rustls::Server
         .with_single_cert(vec![certified.cert.der().clone()], key)
         .expect("a matching key");
     let connection = rustls::ServerConnection::new(Arc::new(config)).expect("a connection");
-    (move |socket| rustls::StreamOwned::new(connection, socket), TempFile::new(&certified.cert.pem()))
+    (move |socket| rustls::StreamOwned::new(connection, socket), temp_file(&certified.cert.pem()))
 }
 
 #[test]
@@ -296,7 +297,7 @@ fn tls_is_trusted_by_authority_or_on_demand_and_not_otherwise() {
         assert!(error.contains("no TLS connection") && error.contains(problem), "{error}");
         assert!(broker.finish(), "nothing was said to a stranger");
     }
-    let garbage = TempFile::new("garbage");
+    let garbage = temp_file("garbage");
     let path = garbage.path().display().to_string();
     let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
     let port = listener.local_addr().expect("bound").port().to_string();

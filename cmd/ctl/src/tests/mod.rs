@@ -6,12 +6,12 @@ mod messages;
 mod passwords;
 
 use super::{Cli, Console, CtlError};
-use bifro_node::auth::testing::TempFile;
 use clap::Parser;
 use std::fs;
 use std::io;
 use std::os::unix::fs::PermissionsExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
+use tempfile::{NamedTempFile, TempDir};
 
 /// What a run of the tool left behind.
 struct Run {
@@ -46,22 +46,14 @@ fn is_refused(args: &[&str]) -> bool {
     Cli::try_parse_from(std::iter::once("bifroctl").chain(args.iter().copied())).is_err()
 }
 
-/// A directory that is gone after the test.
-struct TempDir(PathBuf);
-
-impl TempDir {
-    fn new() -> Self {
-        let unique = TempFile::new("");
-        let path = unique.path().with_extension("d");
-        fs::create_dir(&path).expect("the temporary directory is writable");
-        Self(path)
-    }
+fn temp_dir() -> TempDir {
+    tempfile::tempdir().expect("the temporary directory is writable")
 }
 
-impl Drop for TempDir {
-    fn drop(&mut self) {
-        let _ = fs::remove_dir_all(&self.0);
-    }
+fn temp_file(content: &str) -> NamedTempFile {
+    let file = NamedTempFile::new().expect("the temporary directory is writable");
+    fs::write(&file, content).expect("it is ours");
+    file
 }
 
 fn mode(path: impl AsRef<Path>) -> u32 {

@@ -1,21 +1,48 @@
 //! `bifroctl passwd`, checked with the providers that read what it writes.
 
-use super::{TempDir, bifroctl, is_refused, mode};
+use super::{TempDir, bifroctl, is_refused, mode, temp_dir};
 use crate::CtlError;
+use bifro_core::client::{Transport, Version};
+use bifro_core::ids::{ReqId, ShardId};
+use bifro_core::plugin::{AuthOutcome, AuthRequest, Authenticator};
+use bifro_core::time::Instant;
 use bifro_node::auth::config::{PasswordFileConfig, ScramConfig};
-use bifro_node::auth::testing::{Plane, granted, password_request};
-use bifro_node::auth::{AuthConfig, ProviderKind};
+use bifro_node::auth::{AuthConfig, AuthPlane, ProviderKind};
 use std::fs;
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::Path;
+use std::sync::{Arc, mpsc};
+use std::time::Duration;
+
+/// Panics if the provider cannot load its file.
+fn log_in(config: &AuthConfig, provider: ProviderKind, user: &str, password: &str) -> AuthOutcome {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
+    let plane = AuthPlane::new(config, &[vec![provider]], runtime.handle().clone()).expect("the file is valid");
+    let request = AuthRequest {
+        listener: 0,
+        version: Version::V5,
+        transport: Transport::Tcp,
+        peer: Some(([127, 0, 0, 1], 40_000).into()),
+        elsewhere: None,
+        client_id: "c".into(),
+        username: Some(user.into()),
+        password: Some(password.as_bytes().into()),
+        certificate: None,
+        enhanced: None,
+    };
+    let (sender, outcomes) = mpsc::channel();
+    let mut shard = plane.for_shard(ShardId(0), Arc::new(move |_, outcome| drop(sender.send(outcome))));
+    let at_once = shard.start(ReqId(1), request, Instant::from_micros(1));
+    at_once.unwrap_or_else(|| outcomes.recv_timeout(Duration::from_secs(60)).expect("every login is answered"))
+}
 
 fn file_in(dir: &TempDir) -> String {
-    dir.0.join("users").display().to_string()
+    dir.path().join("users").display().to_string()
 }
 
 #[test]
 fn an_added_user_can_log_in_and_a_deleted_one_is_gone() {
-    let (dir, users) = (TempDir::new(), |dir: &TempDir| fs::read_to_string(file_in(dir)).expect("it exists"));
+    let (dir, users) = (temp_dir(), |dir: &TempDir| fs::read_to_string(file_in(dir)).expect("it exists"));
     let file = file_in(&dir);
     let run = bifroctl(&["passwd", "add", &file, "alice", "--tenant", "acme"], b"", &["wonderland", "wonderland"]);
     run.result.expect("added");
@@ -24,8 +51,8 @@ fn an_added_user_can_log_in_and_a_deleted_one_is_gone() {
     assert!(users(&dir).starts_with("acme/alice:$argon2id$"));
     let password_file = PasswordFileConfig { path: file.clone().into(), cache_ttl_s: 0, cache_entries_max: 1 };
     let config = AuthConfig { password_file: Some(password_file), ..AuthConfig::default() };
-    let mut plane = Plane::new(&config, &[ProviderKind::PasswordFile]);
-    assert_eq!(granted(plane.ask(password_request("acme/alice", "wonderland"))).tenant.as_deref(), Some("acme"));
+    let outcome = log_in(&config, ProviderKind::PasswordFile, "acme/alice", "wonderland");
+    assert!(matches!(&outcome, AuthOutcome::Granted(grant) if grant.tenant.as_deref() == Some("acme")), "{outcome:?}");
     bifroctl(&["passwd", "delete", &file, "acme/alice"], b"", &[]).result.expect("deleted");
     assert_eq!(users(&dir), "");
     let error = bifroctl(&["passwd", "delete", &file, "acme/alice"], b"", &[]).error();
@@ -34,14 +61,14 @@ fn an_added_user_can_log_in_and_a_deleted_one_is_gone() {
 
 #[test]
 fn a_scram_credential_is_one_that_the_provider_reads_and_verify_knows() {
-    let dir = TempDir::new();
+    let dir = temp_dir();
     let file = file_in(&dir);
     let add = ["passwd", "add", &file, "alice", "--scram", "--iterations", "4096", "--password-stdin"];
     bifroctl(&add, b"pencil\n", &[]).result.expect("added");
     let text = fs::read_to_string(&file).expect("it exists");
     assert!(text.starts_with("alice:4096:") && !text.contains("pencil"), "{text}");
     let config = AuthConfig { scram: Some(ScramConfig { path: file.clone().into() }), ..AuthConfig::default() };
-    Plane::new(&config, &[ProviderKind::Scram]);
+    log_in(&config, ProviderKind::Scram, "alice", "pencil");
     bifroctl(&["passwd", "verify", &file, "alice"], b"", &["pencil"]).result.expect("right");
     let wrong = bifroctl(&["passwd", "verify", &file, "alice"], b"", &["pen"]);
     assert!(matches!(wrong.result, Err(CtlError::WrongPassword { .. })));
@@ -52,7 +79,7 @@ fn a_scram_credential_is_one_that_the_provider_reads_and_verify_knows() {
 
 #[test]
 fn verify_tells_right_from_wrong_from_unknown() {
-    let dir = TempDir::new();
+    let dir = temp_dir();
     let file = file_in(&dir);
     bifroctl(&["passwd", "add", &file, "bob", "--password-stdin"], b"builder\r\nignored", &[]).result.expect("added");
     bifroctl(&["passwd", "verify", &file, "bob", "--password-stdin"], b"builder", &[]).result.expect("right");
@@ -64,8 +91,8 @@ fn verify_tells_right_from_wrong_from_unknown() {
 
 #[test]
 fn a_change_keeps_comments_order_links_and_permissions() {
-    let dir = TempDir::new();
-    let (real, link) = (dir.0.join("real"), file_in(&dir));
+    let dir = temp_dir();
+    let (real, link) = (dir.path().join("real"), file_in(&dir));
     fs::write(&real, "# staff\n\n").expect("writable");
     symlink(&real, &link).expect("a link");
     fs::set_permissions(&real, fs::Permissions::from_mode(0o644)).expect("ours");
@@ -77,12 +104,12 @@ fn a_change_keeps_comments_order_links_and_permissions() {
     assert_eq!(logins, ["# staff", "", "alice", "bob"]);
     assert_eq!(mode(&real), 0o640, "others lose what they had");
     assert!(fs::symlink_metadata(&link).expect("it exists").is_symlink());
-    assert_eq!(fs::read_dir(&dir.0).expect("ours").count(), 2, "nothing is left behind");
+    assert_eq!(fs::read_dir(dir.path()).expect("ours").count(), 2, "nothing is left behind");
 }
 
 #[test]
 fn a_failed_change_leaves_the_file_as_it_was() {
-    let dir = TempDir::new();
+    let dir = temp_dir();
     let file = file_in(&dir);
     bifroctl(&["passwd", "add", &file, "alice", "--password-stdin"], b"x\n", &[]).result.expect("added");
     let before = fs::read_to_string(&file).expect("it exists");
@@ -100,15 +127,15 @@ fn a_failed_change_leaves_the_file_as_it_was() {
     fs::write(&file, format!("{before}garbage\n")).expect("writable");
     let malformed = bifroctl(&["passwd", "add", &file, "bob", "--password-stdin"], b"x\n", &[]);
     assert!(malformed.error().contains(":2: "), "{}", malformed.error());
-    assert_eq!(fs::read_dir(&dir.0).expect("ours").count(), 1, "nothing is left behind");
+    assert_eq!(fs::read_dir(dir.path()).expect("ours").count(), 1, "nothing is left behind");
 }
 
 #[test]
 fn two_changes_at_once_are_one_too_many() {
-    let dir = TempDir::new();
-    fs::write(dir.0.join(".users.edit"), "").expect("writable");
+    let dir = temp_dir();
+    fs::write(dir.path().join(".users.edit"), "").expect("writable");
     let busy = bifroctl(&["passwd", "add", &file_in(&dir), "alice", "--password-stdin"], b"x\n", &[]);
     assert!(busy.error().contains(".users.edit: exists"), "{}", busy.error());
-    assert!(dir.0.join(".users.edit").exists(), "it is the other's");
+    assert!(dir.path().join(".users.edit").exists(), "it is the other's");
     assert!(!Path::new(&file_in(&dir)).exists());
 }

@@ -100,7 +100,7 @@ impl Changes {
         push(&mut self.requests, What::Request { by, key_tenant, request, subject });
     }
 
-    pub(super) fn forget(&mut self, tenant: &str) {
+    pub(in crate::api) fn forget(&mut self, tenant: &str) {
         self.requests.retain(|change| !is_by(change, tenant));
     }
 

@@ -3,7 +3,6 @@
 use crate::api::calls::Call;
 use crate::api::cluster::nodes;
 use crate::api::figures::Count;
-use crate::api::refusals::is_refusal;
 use crate::api::shards::SHARD_TIMEOUT;
 use crate::api::{Api, clock, lock};
 use bifro_api_types::ranges::Leaderless;
@@ -12,6 +11,7 @@ use bifro_api_types::{Problem, Timestamp};
 use bifro_core::admin::StoreCommand;
 use bifro_core::ids::{RangeId, RangeIdx, RangeKind};
 use bifro_net::broker::AdminCommand;
+use bifro_plugins::reports::refusals::is_refusal;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;

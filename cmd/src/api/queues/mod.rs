@@ -10,7 +10,6 @@ mod admission;
 pub(super) mod catalog;
 mod inlet;
 mod partitions;
-mod presence;
 mod readers;
 pub(super) mod status;
 mod upkeep;
@@ -32,9 +31,10 @@ use bifro_api_types::Problem;
 use bifro_api_types::queues::DeclaredIn;
 use bifro_connect::Fault;
 use bifro_core::config::StoreDurability;
-use bifro_core::queue::QueueSelector;
+use bifro_core::queue::{PRESENCE_PREFIX, QueueSelector};
 use bifro_core::ranges::Placement;
 use bifro_net::broker::{AdminCommand, QueueHooks};
+use bifro_plugins::reports::Hooks;
 use catalog::Catalog;
 use futures_util::{StreamExt, stream};
 use partitions::Led;
@@ -74,7 +74,7 @@ pub(super) struct Queues {
     file: Mutex<Arc<BTreeMap<QueueKey, Definition>>>,
     pub(super) runs_connectors: bool,
     catalog: Mutex<Arc<Catalog>>,
-    /// What the shards were told of [`presence::tenants`], if anything.
+    /// What the shards were told of [`presence_tenants`], if anything.
     hooks: tokio::sync::Mutex<Option<Option<BTreeSet<String>>>>,
     placement: OnceLock<Placement>,
     declarers: super::accounts::Writers,
@@ -160,11 +160,18 @@ pub(super) async fn on_connector_thread<T: Send + 'static>(
     outcome.map_err(|_| Problem::unavailable("the connector has failed: see the log"))
 }
 
+/// The tenants that have a queue for presence events. `None` if there is no queue at all.
+fn presence_tenants(catalog: &Catalog) -> Option<BTreeSet<String>> {
+    let wants = |filters: &[String]| filters.iter().any(|filter| filter.starts_with(PRESENCE_PREFIX));
+    let wanting = catalog.declared().filter(|(_, declared)| wants(&declared.shape.terms.filters));
+    catalog.declared().next().map(|_| wanting.map(|(key, _)| key.tenant.clone()).collect())
+}
+
 /// Tells the shards whether there are queues, and for which tenants they publish presence events.
 async fn install_hooks(api: &Api, catalog: &Catalog) {
-    let (mut told, tenants) = (api.queues.hooks.lock().await, presence::tenants(catalog));
+    let (mut told, tenants) = (api.queues.hooks.lock().await, presence_tenants(catalog));
     if told.as_ref() != Some(&tenants) {
-        let hooks = tenants.clone().map(|it| Arc::new(presence::Hooks(api.local.clone(), it)) as Arc<dyn QueueHooks>);
+        let hooks = tenants.clone().map(|it| Arc::new(Hooks(api.local.reporter.clone(), it)) as Arc<dyn QueueHooks>);
         if api.local.shards.ask_all(SHARD_TIMEOUT, |reply| AdminCommand::Queues(hooks.clone(), reply)).await.is_ok() {
             *told = Some(tenants);
         }

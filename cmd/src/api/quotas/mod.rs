@@ -10,7 +10,6 @@ mod division;
 use super::calls::Call;
 use super::{Api, lock};
 use bifro_api_types::Problem;
-use bifro_core::event::{Event, Setting};
 use bifro_core::ids::{NodeId, TenantIdx};
 use bifro_core::settings::{RATE_PART_SCALE, Resource};
 use bifro_core::tenant::TenantCtx;
@@ -52,7 +51,6 @@ type Parts = BTreeMap<String, Vec<(usize, u64)>>;
 #[derive(Debug, Default)]
 pub(super) struct Quotas {
     own: Mutex<Own>,
-    refused: Notify,
     asked: Notify,
     divisions: Mutex<Divisions>,
 }
@@ -112,15 +110,6 @@ impl Own {
         );
         all.retain(|name, claims| self.reported.get(name) != Some(claims));
         all
-    }
-}
-
-impl Quotas {
-    /// Runs on the shards.
-    pub(super) fn note(&self, event: &Event) {
-        if matches!(event.setting, Some(Setting::Tenant(key)) if key.starts_with("quota.")) {
-            self.refused.notify_one();
-        }
     }
 }
 
@@ -218,7 +207,7 @@ async fn report(api: Arc<Api>) {
             let _ = api.call(&coordinator, AskForRound {}).await;
         }
         tokio::time::sleep(rest).await;
-        let _ = tokio::time::timeout(INTERVAL, api.quotas.refused.notified()).await;
+        let _ = tokio::time::timeout(INTERVAL, api.local.reporter.quota_reached.notified()).await;
     }
 }
 

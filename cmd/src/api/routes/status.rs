@@ -98,7 +98,7 @@ impl Call for Examine {
         let counted = Count { tenants: self.tenant.iter().cloned().collect() }.run(api).await?;
         let (figures, totals) = counted.in_scope();
         let (connects, dropped) = totals.map(|totals| (totals.connects, totals.dropped)).unzip();
-        let mut reconnecting = api.history.reconnects.list(tenant, at);
+        let mut reconnecting = api.local.reporter.reconnects.list(tenant, at);
         keep_most_restless(&mut reconnecting);
         let (quotas, refusals) = (quotas_in_use(api, tenant), recorder::recent_refusals(api));
         let mut queues = Vec::from_iter(api.partitions().iter().filter_map(PartitionStatus::trouble));

@@ -188,7 +188,8 @@ impl Merger {
     }
 
     fn pass(&mut self, from: Process, time: u64, item: Item, out: &mut Vec<StreamEvent>) {
-        let notice = |kind| StreamEvent { node: from.0.to_string(), ..event::now(&self.api.local, kind, None) };
+        let notice =
+            |kind| StreamEvent { node: from.0.to_string(), ..event::now(&self.api.local.reporter, kind, None) };
         match item {
             Item::Event(event) => match &event.connection {
                 Some(connection) => {

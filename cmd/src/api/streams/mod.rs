@@ -6,24 +6,27 @@
 //! A shard never waits: what does not fit is counted, and readers are told how much they have missed. A feed lives as
 //! long as somebody polls it, so a shard's observers disappear with the last reader, or with the reader's node.
 
-mod event;
 mod feed;
 mod hub;
 mod presence;
 mod reader;
 mod ring;
-mod tap;
 
-pub(super) use event::{Stamped, logged, of_loss, of_presence};
+pub(super) use bifro_plugins::reports::{Spec, Stamped, Tap};
 pub(super) use feed::calls;
 pub(super) use reader::{STREAMS_MAX, respond};
-pub(super) use tap::Tap;
 
 use super::local::Local;
-use serde::{Deserialize, Serialize};
+use super::lock;
+use super::shards::SHARD_TIMEOUT;
+use bifro_net::broker::{AdminCommand, Observer, Observers};
+use bifro_plugins::reports::Taps;
+use bifro_plugins::reports::event;
+use futures_util::future::join_all;
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
+use tokio::sync::mpsc;
 
 /// Headers of a response with server-sent events. The second keeps nginx from buffering.
 pub(super) const EVENT_STREAM_HEADERS: [(&str, &str); 2] =
@@ -31,47 +34,6 @@ pub(super) const EVENT_STREAM_HEADERS: [(&str, &str); 2] =
 
 /// How often a hub polls each node.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-
-/// What a stream is about.
-#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub(super) enum Spec {
-    Presence {
-        tenant: Option<String>,
-    },
-    Trace {
-        tenant: Option<String>,
-        client_id: String,
-        #[serde(rename = "with_strangers")]
-        with_unauthenticated: bool,
-    },
-    Tail {
-        tenant: String,
-        filter: String,
-    },
-}
-
-impl Spec {
-    fn tenant(&self) -> Option<&str> {
-        match self {
-            Self::Presence { tenant } | Self::Trace { tenant, .. } => tenant.as_deref(),
-            Self::Tail { tenant, .. } => Some(tenant),
-        }
-    }
-
-    const fn is_presence(&self) -> bool {
-        matches!(self, Self::Presence { .. })
-    }
-
-    /// How long a hub goes on without readers, so that one can resume.
-    const fn linger(&self) -> Duration {
-        Duration::from_secs(if self.is_presence() { 60 } else { 5 })
-    }
-
-    /// How long a feed goes on without polls, so that a hub can catch up after a cut.
-    const fn lease(&self) -> Duration {
-        Duration::from_secs(if self.is_presence() { 600 } else { 5 })
-    }
-}
 
 /// The streams of a node.
 #[derive(Debug)]
@@ -89,5 +51,31 @@ impl Streams {
     pub(super) fn new(local: Arc<Local>) -> Self {
         let (lasting, feeds, hubs, readers) = Default::default();
         Self { local, lasting, feeds, hubs, readers }
+    }
+
+    /// A tap for the life of the process. It takes effect with [`Self::start`].
+    pub(super) fn lasting_tap(&self, spec: Spec) -> (Arc<Tap>, mpsc::Receiver<Box<Stamped>>) {
+        let (tap, events) = Tap::new(spec);
+        lock(&self.lasting).push(tap.clone());
+        (tap, events)
+    }
+
+    /// Gives the shards the present taps. Returns whether all have taken them.
+    async fn install_taps(&self) -> bool {
+        let mut all = lock(&self.lasting).clone();
+        all.extend(lock(&self.feeds).values().map(|feed| feed.tap.clone()));
+        let install = |shard| {
+            let those = |is_wanted: fn(&Spec) -> bool| {
+                let taps: Vec<_> = all.iter().filter(|tap| is_wanted(&tap.spec)).cloned().collect();
+                (!taps.is_empty())
+                    .then(|| Arc::new(Taps { reporter: self.local.reporter.clone(), shard, taps }) as Arc<dyn Observer>)
+            };
+            let (packets, messages) =
+                (those(|spec| matches!(spec, Spec::Trace { .. })), those(|spec| matches!(spec, Spec::Tail { .. })));
+            let observers = Observers { presence: those(Spec::is_presence), packets, messages };
+            self.local.shards.ask(shard, SHARD_TIMEOUT, |reply| AdminCommand::Observe(observers, reply))
+        };
+        let asked: Vec<_> = self.local.shards.all().map(install).collect();
+        join_all(asked).await.iter().all(Result::is_ok)
     }
 }

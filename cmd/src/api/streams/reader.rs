@@ -41,7 +41,11 @@ impl Reader {
     fn dropped(&self, next: u64, count: Option<u64>, reason: &str) -> String {
         self.hub.frame(
             next,
-            &StreamEvent { count, reason: Some(reason.to_owned()), ..event::now(&self.api.local, Kind::Dropped, None) },
+            &StreamEvent {
+                count,
+                reason: Some(reason.to_owned()),
+                ..event::now(&self.api.local.reporter, Kind::Dropped, None)
+            },
         )
     }
 
@@ -128,8 +132,9 @@ pub(in crate::api) async fn respond(
     let (resumed, news) = (resumed.filter(|&next| next <= end), hub.unanswered.subscribe());
     let mut reader = Reader { api: api.clone(), who, connection, news, next: resumed.unwrap_or(end), hub };
     let unanswered = reader.news.wait_for(Option::is_some).await.ok().and_then(|news| news.clone()).unwrap_or_default();
-    let mut first =
-        reader.hub.frame(reader.next, &StreamEvent { unanswered, ..event::now(&api.local, Kind::Started, None) });
+    let mut first = reader
+        .hub
+        .frame(reader.next, &StreamEvent { unanswered, ..event::now(&api.local.reporter, Kind::Started, None) });
     if last_id.is_some() && resumed.is_none() {
         first +=
             &reader.dropped(end, None, "the stream cannot be resumed: it was on another node, or ended too long ago");

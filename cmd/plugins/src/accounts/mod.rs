@@ -1,0 +1,141 @@
+//! Users, their access rules, and the usage of tenants. Every node has all of it, in memory and in a journal.
+//!
+//! The newest version of an [`Entry`] wins, so nodes agree whatever the order of writes. A deletion is an entry too,
+//! and is never forgotten. So no node can bring a user back, however long it was away.
+//!
+//! Readers take the current [`Book`] without a lock. A writer changes a copy on a thread of its own, and then replaces
+//! the book. So shards never wait, and neither does the admin thread.
+//!
+//! These entries are apart from the [directory](crate::directory), because nodes of release 0.2 copy all of that.
+
+mod access;
+mod book;
+mod differences;
+mod entry;
+pub mod sheet;
+#[cfg(test)]
+mod tests;
+
+pub use access::check_rules;
+pub use book::{Book, Consequences, Summary, USAGE_DAYS, day_of};
+pub use differences::{Differences, Runs};
+pub use entry::{Entry, Key};
+
+use crate::auth::LoadError;
+use crate::auth::users::{StoredUser, UserSource};
+use crate::journal::{Draft, Journal, Journaled};
+use arc_swap::ArcSwap;
+use bifro_api_types::Timestamp;
+use futures_util::future::BoxFuture;
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::time::{Duration, Instant};
+use tokio::sync::watch;
+
+/// The name of the journal in the data directory.
+const FILE: &str = "accounts.jsonl";
+/// How long a login waits while the node fetches what it has missed.
+const CATCH_UP_WAIT: Duration = Duration::from_secs(8);
+
+#[derive(Debug)]
+pub struct Accounts {
+    book: ArcSwap<Book>,
+    /// None on a node without a disk.
+    journal: Option<Journal>,
+    writer: Arc<tokio::sync::Mutex<()>>,
+    opened_at: Instant,
+    /// Until this many milliseconds after `opened_at`, the node cannot have missed a change.
+    current_for_ms: AtomicU64,
+    /// Signals that the node has all changes that it can get.
+    caught_up: watch::Sender<()>,
+    is_in_use: AtomicBool,
+}
+
+impl Accounts {
+    pub fn open(data_dir: Option<&Path>, now: Timestamp) -> Result<Self, LoadError> {
+        let mut book = Book::default();
+        let take = |entry: Entry| _ = book.merge(&entry, now, &mut Consequences::default());
+        let journal = data_dir.map(|dir| Journal::open(dir.join(FILE), take)).transpose()?;
+        Ok(Self {
+            book: ArcSwap::from_pointee(book),
+            journal,
+            writer: Arc::default(),
+            opened_at: Instant::now(),
+            current_for_ms: AtomicU64::new(u64::MAX),
+            caught_up: watch::Sender::new(()),
+            is_in_use: AtomicBool::new(false),
+        })
+    }
+
+    pub fn book(&self) -> Arc<Book> {
+        self.book.load_full()
+    }
+
+    pub const fn has_disk(&self) -> bool {
+        self.journal.is_some()
+    }
+
+    /// Whether a listener of this node has the provider `users`.
+    pub fn is_in_use(&self) -> bool {
+        self.is_in_use.load(Relaxed)
+    }
+
+    /// The node has all changes that it can get. Logins go on without a question for `lease`.
+    pub fn confirm(&self, lease: Duration) {
+        self.current_for_ms.store((self.opened_at.elapsed() + lease).as_millis() as u64, Relaxed);
+        self.caught_up.send_replace(());
+    }
+
+    /// The node may have missed changes. Logins wait for the next [`Self::confirm`].
+    pub fn doubt(&self) {
+        self.current_for_ms.store(0, Relaxed);
+    }
+
+    /// Puts entries in force and saves them. Returns what follows from the new ones, and whether they are on a disk.
+    /// After a failure, the next call saves them too.
+    pub async fn merge(self: &Arc<Self>, mut entries: Vec<Entry>, now: Timestamp) -> (Consequences, io::Result<bool>) {
+        let (accounts, turn) = (self.clone(), self.writer.clone().lock_owned().await);
+        let merging = tokio::task::spawn_blocking(move || {
+            let (mut book, mut consequences) = (Book::clone(&accounts.book()), Consequences::default());
+            book.outdated(now).iter().for_each(|entry| book.remove(entry));
+            entries.retain(|entry| book.merge(entry, now, &mut consequences));
+            accounts.book.store(Arc::new(book.clone()));
+            let saved = accounts.journal().map_or(Ok(false), |journal| journal.save(&*accounts, &entries, book.len()));
+            drop(turn);
+            (consequences, saved)
+        });
+        merging.await.unwrap_or_else(|panic| (Consequences::default(), Err(panic.into())))
+    }
+}
+
+impl Journaled for Accounts {
+    fn journal(&self) -> Option<&Journal> {
+        self.journal.as_ref()
+    }
+
+    fn write_all(&self, draft: &mut Draft<'_>) -> io::Result<()> {
+        self.book().starting_at("").try_for_each(|entry| draft.add(entry))
+    }
+}
+
+impl UserSource for Accounts {
+    fn user(&self, tenant: &str, user: &str) -> Option<StoredUser> {
+        Some(self.book.load()).filter(|book| book.total().users > 0)?.user(tenant, user)
+    }
+
+    fn catching_up(&self) -> Option<BoxFuture<'static, bool>> {
+        if (self.opened_at.elapsed().as_millis() as u64) < self.current_for_ms.load(Relaxed) {
+            return None;
+        }
+        let mut caught_up = self.caught_up.subscribe();
+        Some(Box::pin(
+            async move { matches!(tokio::time::timeout(CATCH_UP_WAIT, caught_up.changed()).await, Ok(Ok(()))) },
+        ))
+    }
+
+    fn set_in_use(&self, is_in_use: bool) {
+        self.is_in_use.store(is_in_use, Relaxed);
+    }
+}

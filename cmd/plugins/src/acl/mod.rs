@@ -1,0 +1,202 @@
+//! Access rules: who may publish and subscribe where. Checks run on the shards, from memory and without blocking. They
+//! allocate only for topics longer than a few hundred bytes.
+//!
+//! Rules are checked in this order: the platform's for the tenant, the client's own (from its token or the HTTP
+//! service), those of its user, roles and tenant, and the file's. The first rule that applies decides, but a tenant
+//! cannot allow what a rule of the file denies. If there are rules but none applies, access is denied. With no rules
+//! and no file, it is allowed. The platform's rules alone do not close anything that they do not name.
+//!
+//! **Subscriptions.** A rule applies to a filter that its pattern covers as a whole. A deny that merely overlaps it
+//! gives [`Verdict::Partly`], and each delivery is then checked by its topic name. An allow that merely overlaps turns
+//! a denial into [`Verdict::Beyond`].
+//!
+//! **Fail closed.** An allow follows MQTT's matching: a leading wildcard does not match topics that start with `$`. In
+//! a deny, `#` matches everything. A name that is unsafe to substitute disables an allow and widens a deny; see
+//! `pattern`.
+
+mod doubts;
+mod file;
+mod index;
+mod lists;
+mod pattern;
+#[cfg(test)]
+mod tests;
+
+pub(crate) use self::lists::{ClientRules, RuleList, RuleSource};
+
+use self::file::RuleFile;
+use self::pattern::{Relation, relation};
+use crate::auth::LoadError;
+use bifro_core::client::ClientInfo;
+use bifro_core::plugin::{Action, Authorizer, Effect, Rule, Verdict};
+use serde::{Deserialize, Serialize};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+/// `[acl]`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct AclConfig {
+    /// The file with access rules; at most 16 MiB and 100,000 rules. Default: none, clients without rules of their own
+    /// may do everything. A file without rules denies everything.
+    pub file: Option<PathBuf>,
+}
+
+impl AclConfig {
+    /// Makes a relative path relative to `base`, the directory of the configuration file.
+    pub fn resolve_paths(&mut self, base: &Path) {
+        if let Some(path) = &mut self.file {
+            *path = base.join(&*path);
+        }
+    }
+}
+
+/// The loaded access rules. They are immutable, so shards share them without a lock. A reload creates a new value.
+#[derive(Debug, Default)]
+pub struct AclAuthorizer {
+    file: Option<RuleFile>,
+    path: PathBuf,
+    lists: Option<Arc<dyn RuleSource>>,
+}
+
+impl AclAuthorizer {
+    /// Loads the file, if there is one.
+    ///
+    /// # Errors
+    /// [`LoadError`], with file and line; the caller keeps the authorizer it has, or does not start.
+    pub fn load(config: &AclConfig) -> Result<Self, LoadError> {
+        let path = config.file.clone().unwrap_or_default();
+        Ok(Self { file: config.file.as_deref().map(RuleFile::load).transpose()?, path, lists: None })
+    }
+
+    /// Adds the rules that the management API keeps.
+    pub fn with(self, lists: Arc<dyn RuleSource>) -> Self {
+        Self { lists: Some(lists), ..self }
+    }
+
+    /// Which rule decides on a topic, for operators. Takes as long as [`Authorizer::check`].
+    pub fn explain(&self, client: &ClientInfo, action: Action, topic: &str) -> Option<String> {
+        let (lists, path) = (self.lists_of(client), self.path.display());
+        let check = Check { client, action, topic, partly: false, reaches: false };
+        Some(match self.decide(&lists, check).1 {
+            Decider::Own(rule) => {
+                format!("the client's own rule for {:?}, from its token or authentication service", rule.pattern)
+            }
+            Decider::List(list, place) => list.describe(place),
+            Decider::File(line) => format!("{path}:{line}"),
+            Decider::None if lists.is_closed => "no rule of the user, its roles or the tenant allows it".to_owned(),
+            Decider::None if self.file.is_some() => format!("{path}: no rule allows it"),
+            Decider::None if client.rules.is_empty() => return None,
+            Decider::None => {
+                "the client's own rules, from its token or authentication service, do not allow it".to_owned()
+            }
+        })
+    }
+
+    fn lists_of(&self, client: &ClientInfo) -> ClientRules {
+        self.lists.as_ref().and_then(|lists| lists.rules_of(client)).unwrap_or_default()
+    }
+
+    fn decide<'a>(&self, lists: &'a ClientRules, mut check: Check<'a>) -> (Verdict, Decider<'a>) {
+        let in_list = |check: &mut Check<'_>, list: &'a Arc<RuleList>| {
+            check.search(&list.rules).map(|(place, effect)| (effect, Decider::List(list, place)))
+        };
+        let in_file = |check: &mut Check<'_>| {
+            let file = self.file.as_ref()?;
+            check.search(file).map(|(place, effect)| (effect, Decider::File(file.line_of(place))))
+        };
+        let client = check.client;
+        let found = lists.platform.as_ref().and_then(|list| in_list(&mut check, list));
+        let found = found.or_else(|| {
+            client.rules.iter().find(|rule| check.applies(rule)).map(|rule| (rule.effect, Decider::Own(rule)))
+        });
+        let found = found.or_else(|| match lists.own.iter().find_map(|list| in_list(&mut check, list)) {
+            Some(allowed @ (Effect::Allow, _)) => {
+                in_file(&mut check).filter(|(effect, _)| *effect == Effect::Deny).or(Some(allowed))
+            }
+            other => other.or_else(|| in_file(&mut check)),
+        });
+        let is_open = self.file.is_none() && client.rules.is_empty() && !lists.is_closed;
+        let (effect, decider) = found.unwrap_or((if is_open { Effect::Allow } else { Effect::Deny }, Decider::None));
+        (check.verdict(effect), decider)
+    }
+
+    /// Reads a file only to see whether it could be used.
+    ///
+    /// # Errors
+    /// [`LoadError`], with file and line.
+    pub fn check_file(path: &Path) -> Result<(), LoadError> {
+        RuleFile::load(path).map(drop)
+    }
+}
+
+impl Authorizer for AclAuthorizer {
+    fn check(&self, client: &ClientInfo, action: Action, topic: &str) -> Verdict {
+        self.decide(&self.lists_of(client), Check { client, action, topic, partly: false, reaches: false }).0
+    }
+}
+
+/// The rule that has decided.
+enum Decider<'a> {
+    Own(&'a Rule),
+    /// With its place in the list.
+    List(&'a RuleList, u32),
+    /// Its line.
+    File(usize),
+    None,
+}
+
+/// The state of one permission check.
+struct Check<'a> {
+    client: &'a ClientInfo,
+    action: Action,
+    topic: &'a str,
+    /// A deny overlapped the filter.
+    partly: bool,
+    /// An allow overlapped the filter.
+    reaches: bool,
+}
+
+impl Check<'_> {
+    /// The verdict if the rule that covers the whole filter, or topic, has this effect.
+    const fn verdict(&self, effect: Effect) -> Verdict {
+        match effect {
+            Effect::Allow if self.partly => Verdict::Partly,
+            Effect::Allow => Verdict::Allowed,
+            Effect::Deny if self.reaches => Verdict::Beyond,
+            Effect::Deny => Verdict::Denied,
+        }
+    }
+
+    /// How `rule` relates to the checked action and topic.
+    fn relation_to(&self, rule: &Rule) -> Relation {
+        if rule.action.is_some_and(|action| action != self.action) {
+            return Relation::Disjoint;
+        }
+        relation(rule, self.client, self.topic)
+    }
+
+    /// Whether `rule` decides.
+    fn applies(&mut self, rule: &Rule) -> bool {
+        let relation = self.relation_to(rule);
+        self.partly |= relation == Relation::Overlaps && rule.effect == Effect::Deny;
+        self.reaches |= relation == Relation::Overlaps && rule.effect == Effect::Allow;
+        relation == Relation::Covers
+    }
+
+    /// The place and the effect of the rule that decides. The result equals that of trying the rules in order.
+    fn search(&mut self, rules: &RuleFile) -> Option<(u32, Effect)> {
+        let covers = |rule: &Rule| self.relation_to(rule) == Relation::Covers;
+        let found = rules.first_covering(self.client, self.topic, covers).map(|(place, rule)| (place, rule.effect));
+        if self.topic.contains(['+', '#']) {
+            // Earlier rules may have another effect on a part of the filter.
+            let (end, effect) = (found.map_or(u32::MAX, |(place, _)| place), found.map(|(_, effect)| effect));
+            let overlaps = |rule: &Rule| self.relation_to(rule) == Relation::Overlaps;
+            let [denies, allows] = [Effect::Deny, Effect::Allow].map(|other| {
+                effect != Some(other) && rules.has_overlapping(self.client, self.topic, end, other, overlaps)
+            });
+            (self.partly, self.reaches) = (self.partly || denies, self.reaches || allows);
+        }
+        found
+    }
+}

@@ -1,0 +1,359 @@
+//! One authentication step on its way through a listener's providers.
+//!
+//! ```text
+//!   start ──► provider 0 ──NotMine──► provider 1 ──NotMine──► … ──► exhausted: refused
+//!                │ Now: answered on the shard
+//!                └ Later: on the hash pool or the admin runtime; continues there, answers by the reply handle
+//! ```
+//!
+//! Invariants: a step is answered exactly once; a failure of any kind (panic, lost runtime, full queue) is an answer,
+//! and it is `Unavailable`; nothing but [`Answer::NotMine`] ever reaches the next provider.
+
+use super::client_id::ClientIdRule;
+use super::config::ProviderKind;
+use super::pool::{HashPool, Slot};
+use super::users::UserSource;
+use bifro_core::ids::ReqId;
+use bifro_core::plugin::{AuthOutcome, AuthRequest, Grant, Refusal};
+use bifro_core::tenant::{DEFAULT_TENANT, TenantCtx};
+use bifro_core::time::{Calendar, Instant};
+use bifro_net::broker::TenantRegistry;
+use std::fmt;
+use std::future::Future;
+use std::pin::Pin;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+
+/// Logged for a listener whose chain is empty: at the start, and for each client that it refuses.
+pub const NO_PROVIDER: &str = "no authentication is configured: set BIFRO_AUTH__PASSWORD_FILE__PATH=FILE to \
+    admit its users, or BIFRO_AUTH__ANONYMOUS__LOOPBACK_ONLY=false to admit everybody";
+
+/// Receives asynchronous answers. Called from any thread, once per request.
+pub type Reply = Arc<dyn Fn(ReqId, AuthOutcome) + Send + Sync>;
+
+/// A provider's result for one step.
+#[derive(Debug)]
+pub(super) enum Answer {
+    /// The client is authenticated.
+    Granted(Box<Grant>),
+    /// The exchange needs another step.
+    Continue {
+        /// For the client.
+        data: Box<[u8]>,
+        /// For the next step.
+        state: Box<[u8]>,
+    },
+    /// The client is refused, and the chain ends.
+    Refused(Refusal),
+    /// This provider does not handle the step; try the next one.
+    NotMine,
+    /// This provider is ready now; ask it once more.
+    Again,
+}
+
+/// How a provider produces its answer.
+pub(super) enum Attempt {
+    /// Immediately.
+    Now(Answer),
+    /// By a computation that is too slow for a shard. It runs in this slot of the hash pool.
+    Compute(Slot, Box<dyn FnOnce() -> Answer + Send>),
+    /// By a future on the admin runtime. The future must have its own timeout.
+    Wait(Pin<Box<dyn Future<Output = Answer> + Send>>),
+}
+
+/// One way to authenticate.
+pub(super) trait Provider: Send + Sync + fmt::Debug {
+    /// Begins a step. Runs on shards, so it must not block.
+    fn attempt(self: Arc<Self>, call: &Arc<Call>) -> Attempt;
+
+    /// Whether it supports this method of enhanced authentication.
+    fn supports_method(&self, _method: &str) -> bool {
+        false
+    }
+}
+
+/// The parts of a running node that providers consult.
+#[derive(Debug)]
+pub(super) struct Tenancy {
+    pub(super) users: Arc<dyn UserSource>,
+    pub(super) registry: Arc<TenantRegistry>,
+}
+
+/// A step and what is known about it, shared by everything that works on it.
+#[derive(Debug)]
+pub(super) struct Call {
+    /// The step.
+    pub(super) request: AuthRequest,
+    now: Instant,
+    calendar: Calendar,
+    taken: std::time::Instant,
+    tenancy: Option<Arc<Tenancy>>,
+    has_waited: AtomicBool,
+    abandoned: AtomicBool,
+    explanation: Mutex<String>,
+}
+
+impl Call {
+    /// A step that begins at `now`.
+    pub(super) fn new(request: AuthRequest, now: Instant) -> Self {
+        let (calendar, taken) = (Calendar::default(), std::time::Instant::now());
+        let (has_waited, abandoned, explanation) = Default::default();
+        Self { request, now, calendar, taken, tenancy: None, has_waited, abandoned, explanation }
+    }
+
+    /// Sets the users and tenants of the node.
+    pub(super) fn within(self, tenancy: Option<Arc<Tenancy>>) -> Self {
+        Self { tenancy, ..self }
+    }
+
+    /// The users that the management API keeps.
+    pub(super) fn users(&self) -> Option<&dyn UserSource> {
+        Some(&*self.tenancy.as_ref()?.users)
+    }
+
+    /// A tenant that is known to have users. The node remembers each name, so never pass one that a client has made up.
+    pub(super) fn tenant(&self, name: &str) -> Option<Arc<TenantCtx>> {
+        self.tenancy.as_ref()?.registry.intern(&name.into())
+    }
+
+    /// True only once, so that [`Answer::Again`] cannot loop.
+    pub(super) fn waits_first_time(&self) -> bool {
+        !self.has_waited.swap(true, Ordering::Relaxed)
+    }
+
+    /// Sets the calendar for checking dates in credentials.
+    pub(super) fn dated_by(self, calendar: Calendar) -> Self {
+        Self { calendar, ..self }
+    }
+
+    /// The current time, on any thread.
+    pub(super) fn now(&self) -> Instant {
+        self.now + self.taken.elapsed()
+    }
+
+    /// The wall-clock time for checking credentials. Cache lifetimes use [`Self::now`].
+    pub(super) fn date(&self) -> Instant {
+        self.calendar.date(self.now())
+    }
+
+    /// Records why the current provider returns [`Answer::Refused`] or [`Answer::NotMine`], and what to change. The
+    /// text is logged after the provider's name, so keep it short and free of secrets.
+    pub(super) fn explain(&self, why: impl Into<String>) {
+        *self.explanation.lock().unwrap_or_else(PoisonError::into_inner) = why.into();
+    }
+
+    fn take_explanation(&self) -> String {
+        std::mem::take(&mut *self.explanation.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    /// Marks the step as cancelled.
+    pub(super) fn abandon(&self) {
+        self.abandoned.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether the step was cancelled.
+    pub(super) fn is_abandoned(&self) -> bool {
+        self.abandoned.load(Ordering::Relaxed)
+    }
+}
+
+/// The providers of one listener, in the order in which they are asked.
+#[derive(Debug, Default)]
+pub(super) struct Chain {
+    /// The providers.
+    pub(super) providers: Vec<Arc<dyn Provider>>,
+    /// Which client ids an authenticated user may use.
+    pub(super) client_id: ClientIdRule,
+    /// The kind of each provider.
+    pub(super) kinds: Vec<ProviderKind>,
+}
+
+/// Where slow work goes.
+#[derive(Clone, Debug)]
+pub(super) struct Engines {
+    /// For CPU-bound work.
+    pub(super) pool: Arc<HashPool>,
+    /// For I/O.
+    pub(super) runtime: tokio::runtime::Handle,
+}
+
+/// A step in progress.
+pub(super) struct Run {
+    chain: Arc<Chain>,
+    next: usize,
+    call: Arc<Call>,
+    guard: ReplyGuard,
+    engines: Engines,
+    /// The providers' explanations so far.
+    reasons: String,
+}
+
+/// Guarantees a reply: dropping it unused refuses the client.
+struct ReplyGuard {
+    req: ReqId,
+    reply: Option<Reply>,
+}
+
+impl ReplyGuard {
+    /// Sends nothing, because the caller returns the answer directly.
+    fn disarm(mut self) {
+        self.reply = None;
+    }
+
+    fn send(mut self, outcome: AuthOutcome) {
+        if let Some(reply) = self.reply.take() {
+            reply(self.req, outcome);
+        }
+    }
+}
+
+impl Drop for ReplyGuard {
+    fn drop(&mut self) {
+        if let Some(reply) = self.reply.take() {
+            reply(self.req, AuthOutcome::Refused(Refusal::Unavailable, "a provider has failed".into()));
+        }
+    }
+}
+
+enum Progress {
+    Done(ReplyGuard, AuthOutcome),
+    Moved,
+}
+
+impl Run {
+    /// A step at the head of `chain`.
+    pub(super) fn new(chain: Arc<Chain>, call: Arc<Call>, req: ReqId, reply: Reply, engines: Engines) -> Self {
+        Self { chain, next: 0, call, guard: ReplyGuard { req, reply: Some(reply) }, engines, reasons: String::new() }
+    }
+
+    /// Starts on the shard. `None` means that the reply handle will be called.
+    pub(super) fn start(self) -> Option<AuthOutcome> {
+        match self.advance() {
+            Progress::Done(guard, outcome) => {
+                guard.disarm();
+                Some(outcome)
+            }
+            Progress::Moved => None,
+        }
+    }
+
+    /// Continues on another thread, with the answer of an asynchronous provider.
+    fn resume(mut self, answer: Answer) {
+        let progress = match self.decide(answer) {
+            Some(outcome) => Progress::Done(self.guard, outcome),
+            None => self.advance(),
+        };
+        if let Progress::Done(guard, outcome) = progress {
+            guard.send(outcome);
+        }
+    }
+
+    /// Tries the providers in order until one decides or continues asynchronously.
+    fn advance(mut self) -> Progress {
+        while let Some(provider) = self.chain.providers.get(self.next) {
+            self.next += 1;
+            match Arc::clone(provider).attempt(&self.call) {
+                Attempt::Now(answer) => {
+                    if let Some(outcome) = self.decide(answer) {
+                        return Progress::Done(self.guard, outcome);
+                    }
+                }
+                Attempt::Compute(slot, work) => {
+                    let pool = Arc::clone(&self.engines.pool);
+                    pool.submit(slot, move || {
+                        if !self.call.is_abandoned() {
+                            self.resume(work());
+                        }
+                    });
+                    return Progress::Moved;
+                }
+                Attempt::Wait(work) => {
+                    let runtime = self.engines.runtime.clone();
+                    // The task is not joined. Every provider has a timeout, and if the runtime drops the task, its
+                    // guard replies.
+                    drop(runtime.spawn(async move {
+                        let answer = work.await;
+                        self.resume(answer);
+                    }));
+                    return Progress::Moved;
+                }
+            }
+        }
+        let refusal = exhausted(&self.chain, &self.call.request);
+        let unknown = "no provider of the listener knows the client";
+        self.note(if self.chain.providers.is_empty() { NO_PROVIDER } else { unknown });
+        Progress::Done(self.guard, AuthOutcome::Refused(refusal, self.reasons.into()))
+    }
+
+    /// Converts the last provider's answer to an outcome. `None` means that the next provider is tried.
+    fn decide(&mut self, answer: Answer) -> Option<AuthOutcome> {
+        let refusal = match answer {
+            Answer::Granted(grant) if changes_identity(&self.call.request, &grant) => {
+                self.call.explain("the client has become another user");
+                Refusal::NotAuthorized
+            }
+            Answer::Granted(grant) if !self.chain.client_id.admits(&self.call.request, &grant.user) => {
+                self.call.explain(format!("{:?} may not have this client id: see auth.client_id", grant.user));
+                Refusal::ClientId
+            }
+            Answer::Granted(grant) if self.is_disabled(&grant) => {
+                self.call.explain("the user is disabled");
+                Refusal::NotAuthorized
+            }
+            Answer::Granted(grant) => return Some(AuthOutcome::Granted(grant)),
+            Answer::Continue { data, state } => return Some(AuthOutcome::Continue { data: Some(data), state }),
+            Answer::Refused(refusal) => refusal,
+            Answer::Again => {
+                self.next -= 1;
+                return None;
+            }
+            Answer::NotMine => {
+                self.note_explanation("");
+                return None;
+            }
+        };
+        self.note_explanation("refuses the client");
+        Some(AuthOutcome::Refused(refusal, std::mem::take(&mut self.reasons).into()))
+    }
+
+    /// A user that the API has disabled stays out, whichever other provider knows it too.
+    fn is_disabled(&self, grant: &Grant) -> bool {
+        let users = self.call.users().filter(|_| self.chain.kinds.get(self.next - 1) != Some(&ProviderKind::Users));
+        let tenant = grant.tenant.as_deref().unwrap_or(DEFAULT_TENANT);
+        users.and_then(|users| users.user(tenant, &grant.user)).is_some_and(|user| user.disabled.is_some())
+    }
+
+    /// Records the last provider's explanation, or `otherwise` if it gave none.
+    fn note_explanation(&mut self, otherwise: &str) {
+        let explanation = self.call.take_explanation();
+        let explanation = if explanation.is_empty() { otherwise } else { &explanation };
+        if let Some(kind) = self.chain.kinds.get(self.next - 1).filter(|_| !explanation.is_empty()) {
+            self.note(&format!("auth.{kind}: {explanation}"));
+        }
+    }
+
+    fn note(&mut self, reason: &str) {
+        if !self.reasons.is_empty() {
+            self.reasons.push_str("; ");
+        }
+        self.reasons.push_str(reason);
+    }
+}
+
+/// Re-authentication must not hand a session to another tenant or user.
+fn changes_identity(request: &AuthRequest, grant: &Grant) -> bool {
+    let session = request.enhanced.as_ref().and_then(|enhanced| enhanced.reauthenticates.as_ref());
+    let tenant = grant.tenant.as_deref().unwrap_or(DEFAULT_TENANT);
+    session.is_some_and(|client| client.user != grant.user || *client.tenant != *tenant)
+}
+
+/// The refusal of a client that no provider knows.
+fn exhausted(chain: &Chain, request: &AuthRequest) -> Refusal {
+    match &request.enhanced {
+        Some(enhanced) if !chain.providers.iter().any(|provider| provider.supports_method(&enhanced.method)) => {
+            Refusal::BadMethod // [MQTT5-4.12.0-1]
+        }
+        None if request.username.is_none() && request.password.is_none() => Refusal::NotAuthorized,
+        _ => Refusal::BadCredentials,
+    }
+}

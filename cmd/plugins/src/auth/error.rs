@@ -1,0 +1,81 @@
+//! Errors in loading authentication or access rules. After an error the previous configuration stays in use, or the
+//! node does not start. Nothing is ever partly loaded.
+
+use super::config::ProviderKind;
+use bifro_net::files::FileFault;
+use std::io;
+use std::path::{Path, PathBuf};
+
+/// A configuration of `[auth]` or `[acl]`, or a file it names, is not usable. Each message says where and what to do.
+#[derive(Debug, thiserror::Error)]
+pub enum LoadError {
+    /// A file cannot be read or is not text.
+    #[error(transparent)]
+    File(#[from] FileFault),
+    /// One line of a file is wrong, so none of it is used.
+    #[error("{path}:{line}: {problem}")]
+    Line {
+        /// The file.
+        path: PathBuf,
+        /// The line, from 1.
+        line: usize,
+        /// What is wrong with it, and what would be right.
+        problem: String,
+    },
+    /// A file as a whole is wrong.
+    #[error("{path}: {problem}")]
+    Content {
+        /// The file.
+        path: PathBuf,
+        /// What is wrong with it, and what would be right.
+        problem: String,
+    },
+    /// A configuration key has an invalid value.
+    #[error("configuration key {key}: {problem}")]
+    Setting {
+        /// The key, with its section.
+        key: String,
+        /// What is wrong with it, and what would be right.
+        problem: String,
+    },
+    /// A listener names a provider that is not configured.
+    #[error(
+        "listener {listener}: `auth` names \"{provider}\", but there is no [auth.{provider}]; add the section or remove the \
+         name"
+    )]
+    NotConfigured {
+        /// Index of the listener.
+        listener: usize,
+        /// The provider.
+        provider: ProviderKind,
+    },
+    /// The system's source of randomness failed.
+    #[error("the system gives no random numbers; check that getrandom(2) is permitted")]
+    Random,
+    /// Threads could not be started.
+    #[error("password threads cannot be started ({0}); check the limit on processes")]
+    Threads(#[source] io::Error),
+}
+
+impl LoadError {
+    pub fn setting(key: impl Into<String>, problem: impl Into<String>) -> Self {
+        Self::Setting { key: key.into(), problem: problem.into() }
+    }
+
+    /// The same problem under another key. Errors about files stay as they are.
+    pub(super) fn under(self, key: String) -> Self {
+        match self {
+            Self::Setting { problem, .. } => Self::Setting { key, problem },
+            other => other,
+        }
+    }
+
+    /// A problem in one line of a file.
+    pub fn line(path: &Path, line: usize, problem: impl Into<String>) -> Self {
+        Self::Line { path: path.to_owned(), line, problem: problem.into() }
+    }
+
+    pub fn content(path: &Path, problem: impl Into<String>) -> Self {
+        Self::Content { path: path.to_owned(), problem: problem.into() }
+    }
+}

@@ -1,0 +1,275 @@
+//! Outgoing HTTP, for webhooks and key sets. Runs on the admin runtime only.
+//!
+//! No redirects, and no proxies from the environment: credentials go where the configuration says, and nowhere else.
+
+use super::error::LoadError;
+use bifro_net::stage::tls::PemFile;
+use reqwest::{Client, Proxy, RequestBuilder, Response, Url};
+use rustls::client::WantsClientCert;
+use rustls::{CertificateError, ClientConfig, ConfigBuilder, RootCertStore};
+use std::error::Error;
+use std::io::{self, ErrorKind};
+use std::net::IpAddr;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+/// Why a call failed.
+#[derive(Debug, thiserror::Error)]
+pub enum CallError {
+    /// No connection, or no complete answer.
+    #[error("{}", cause(.0))]
+    Transport(#[from] reqwest::Error),
+    /// No connection to the proxy, or none from there to the service.
+    #[error("no connection through the proxy: {}", cause(.0))]
+    Proxy(reqwest::Error),
+    /// The request timed out.
+    #[error("no answer within {} ms", .0.as_millis())]
+    Slow(Duration),
+    /// The request timed out while it was still queued.
+    #[error("not sent within {} ms: too many calls are in progress, and none of them ends", .0.as_millis())]
+    Busy(Duration),
+    /// An unexpected status.
+    #[error("answered with status {0}")]
+    Status(u16),
+    /// A body beyond the limit.
+    #[error("answered with more than {0} bytes")]
+    TooLarge(usize),
+    /// An invalid body.
+    #[error("sent an unexpected answer: {0}")]
+    Content(String),
+}
+
+/// Describes the innermost error. The outer ones only say that a request failed.
+pub fn cause(error: &reqwest::Error) -> String {
+    if error.is_timeout() {
+        return "no answer in time".to_owned();
+    }
+    let cause = innermost(error);
+    match tls_error(cause) {
+        Some(rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer)) => {
+            format!("{cause}; name the CA of its certificate in ca_file")
+        }
+        _ => cause.to_string(),
+    }
+}
+
+/// Whether TLS has failed. With TLS 1.3, a client learns only after the handshake that its certificate is refused.
+pub fn is_tls_failure(error: &reqwest::Error) -> bool {
+    tls_error(innermost(error)).is_some()
+}
+
+/// An I/O error does not give the error that it wraps as its source.
+fn tls_error<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a rustls::Error> {
+    error.downcast_ref().or_else(|| tls_error(error.downcast_ref::<io::Error>()?.get_ref()?))
+}
+
+fn innermost<'a>(error: &'a (dyn Error + 'static)) -> &'a (dyn Error + 'static) {
+    let mut innermost = error;
+    while let Some(source) = innermost.source() {
+        innermost = source;
+    }
+    innermost
+}
+
+/// The HTTP client for one service. Connections are pooled. If the service closes one just as a request is sent, the
+/// request is retried once on a new connection.
+#[derive(Debug)]
+pub struct Caller {
+    pooled: Client,
+    fresh: Client,
+    has_proxy: bool,
+}
+
+impl Caller {
+    /// Trusts the CAs in `ca_file`, or else the public web CAs.
+    ///
+    /// # Errors
+    /// [`LoadError`] about the file, or about `key` if no client can be made.
+    pub fn new(key: &'static str, ca_file: Option<&Path>, timeout: Duration) -> Result<Self, LoadError> {
+        Self::through(None, key, ca_file, timeout)
+    }
+
+    /// Like [`Self::new`], but all requests go through `proxy` if there is one.
+    pub fn through(
+        proxy: Option<&Proxy>,
+        key: &'static str,
+        ca_file: Option<&Path>,
+        timeout: Duration,
+    ) -> Result<Self, LoadError> {
+        Self::with_tls(proxy, key, &trusting(key, ca_file)?.with_no_client_auth(), timeout)
+    }
+
+    /// Like [`Self::new`], with a client certificate.
+    ///
+    /// # Errors
+    /// [`LoadError`] about one of the files.
+    pub fn with_certificate(
+        ca_file: Option<&Path>,
+        cert_file: &Path,
+        key_file: &Path,
+        timeout: Duration,
+    ) -> Result<Self, LoadError> {
+        let (chain, key) = (PemFile::read(cert_file)?.certificates()?, PemFile::read(key_file)?.private_key()?);
+        let misfit = |error| {
+            LoadError::setting(
+                "key_file",
+                format!("{} is not the key of {} ({error})", key_file.display(), cert_file.display()),
+            )
+        };
+        let tls = trusting("ca_file", ca_file)?.with_client_auth_cert(chain, key).map_err(misfit)?;
+        Self::with_tls(None, "cert_file", &tls, timeout)
+    }
+
+    fn with_tls(
+        proxy: Option<&Proxy>,
+        key: &'static str,
+        tls: &ClientConfig,
+        timeout: Duration,
+    ) -> Result<Self, LoadError> {
+        let client = |idle_max: usize| {
+            proxy
+                .cloned()
+                .into_iter()
+                .fold(Client::builder().no_proxy(), reqwest::ClientBuilder::proxy)
+                .tls_backend_preconfigured(tls.clone())
+                .redirect(reqwest::redirect::Policy::none())
+                .timeout(timeout)
+                .pool_max_idle_per_host(idle_max)
+                .user_agent("bifro-uring")
+                .build()
+                .map_err(|error| LoadError::setting(key, error.to_string()))
+        };
+        Ok(Self { pooled: client(usize::MAX)?, fresh: client(0)?, has_proxy: proxy.is_some() })
+    }
+
+    /// Sends the request that `request` builds.
+    ///
+    /// # Errors
+    /// [`CallError::Transport`] or [`CallError::Proxy`].
+    pub async fn send(&self, request: impl Fn(&Client) -> RequestBuilder) -> Result<Response, CallError> {
+        match request(&self.pooled).send().await {
+            Err(error) if was_closed(&error) => Ok(request(&self.fresh).send().await?),
+            Err(error) if self.has_proxy && error.is_connect() => Err(CallError::Proxy(error)),
+            sent => Ok(sent?),
+        }
+    }
+}
+
+/// Whether an established connection was closed before the response.
+fn was_closed(error: &reqwest::Error) -> bool {
+    let cause = innermost(error);
+    let is_broken = |error: &io::Error| {
+        matches!(error.kind(), ErrorKind::ConnectionReset | ErrorKind::BrokenPipe | ErrorKind::UnexpectedEof)
+    };
+    !error.is_connect()
+        && (cause.downcast_ref::<hyper::Error>().is_some_and(hyper::Error::is_incomplete_message)
+            || cause.downcast_ref().is_some_and(is_broken))
+}
+
+/// Parses an `http` or `https` URL. Rejects credentials, which would appear in logs. Warns about plain HTTP to another
+/// machine.
+///
+/// # Errors
+/// [`LoadError::Setting`] for `key`.
+pub fn parse_url(key: &'static str, text: &str) -> Result<Url, LoadError> {
+    let url = Url::parse(text).map_err(|error| LoadError::setting(key, format!("not a URL ({error})")))?;
+    if !matches!(url.scheme(), "http" | "https") {
+        return Err(LoadError::setting(key, format!("has the scheme {:?}, but must be http or https", url.scheme())));
+    }
+    if !url.username().is_empty() || url.password().is_some() {
+        return Err(LoadError::setting(key, "holds credentials; put them into a header"));
+    }
+    let is_local = url.host_str().is_some_and(|host| {
+        let address = host.trim_matches(['[', ']']).parse::<IpAddr>();
+        host == "localhost" || address.is_ok_and(|address| address.is_loopback())
+    });
+    if url.scheme() == "http" && !is_local {
+        tracing::warn!(
+            key,
+            url = redacted(&url),
+            "plain HTTP to another machine: an attacker on the network can decide who is admitted"
+        );
+    }
+    Ok(url)
+}
+
+/// Parses the URL of an HTTP proxy, if there is one. Rejects credentials, which `--print-config` would show.
+pub fn parse_proxy(key: &str, text: Option<&str>) -> Result<Option<Proxy>, LoadError> {
+    let Some(text) = text else { return Ok(None) };
+    let is_valid = |url: &Url| url.scheme() == "http" && url.username().is_empty() && url.password().is_none();
+    match Url::parse(text).ok().filter(is_valid).and_then(|url| Proxy::all(url).ok()) {
+        Some(proxy) => Ok(Some(proxy)),
+        None => Err(LoadError::setting(key, "must be http://HOST:PORT, without credentials")),
+    }
+}
+
+/// The URL for the log, without its query, which may hold a secret.
+pub(super) fn redacted(url: &Url) -> &str {
+    url.as_str().split('?').next().unwrap_or_default()
+}
+
+/// Reads the body of a 2xx response, up to `bytes_max`.
+///
+/// # Errors
+/// [`CallError`].
+pub async fn body(mut response: Response, bytes_max: usize) -> Result<Vec<u8>, CallError> {
+    if !response.status().is_success() {
+        return Err(CallError::Status(response.status().as_u16()));
+    }
+    let mut body = Vec::new();
+    while let Some(chunk) = response.chunk().await? {
+        if body.len() + chunk.len() > bytes_max {
+            return Err(CallError::TooLarge(bytes_max));
+        }
+        body.extend_from_slice(&chunk);
+    }
+    Ok(body)
+}
+
+fn trusting(
+    key: &'static str,
+    ca_file: Option<&Path>,
+) -> Result<ConfigBuilder<ClientConfig, WantsClientCert>, LoadError> {
+    let builder = ClientConfig::builder_with_provider(Arc::new(bifro_net::stage::tls::classical_provider()));
+    let builder =
+        builder.with_safe_default_protocol_versions().map_err(|error| LoadError::setting(key, error.to_string()))?;
+    Ok(builder.with_root_certificates(roots(ca_file)?))
+}
+
+fn roots(ca_file: Option<&Path>) -> Result<RootCertStore, LoadError> {
+    match ca_file {
+        Some(path) => Ok(PemFile::read(path)?.authorities()?),
+        None => Ok(webpki_roots::TLS_SERVER_ROOTS.iter().cloned().collect()),
+    }
+}
+
+/// Minimum seconds between log lines about a failing service.
+const LOG_INTERVAL_S: u64 = 10;
+
+/// Counts failures, and logs them at a limited rate.
+#[derive(Debug, Default)]
+pub(super) struct FailureLog {
+    count: AtomicU64,
+    logged_at_s: AtomicU64,
+}
+
+impl FailureLog {
+    /// Counts a failure of `service` at `unix_s`.
+    pub(super) fn note(&self, unix_s: u64, service: &str, error: &CallError) {
+        let count = self.count.fetch_add(1, Ordering::Relaxed) + 1;
+        let logged_at_s = self.logged_at_s.load(Ordering::Relaxed);
+        let is_due = unix_s.abs_diff(logged_at_s) >= LOG_INTERVAL_S;
+        if is_due
+            && self.logged_at_s.compare_exchange(logged_at_s, unix_s, Ordering::Relaxed, Ordering::Relaxed).is_ok()
+        {
+            tracing::warn!(url = service, count, %error, "authentication service failed; clients are refused meanwhile");
+        }
+    }
+
+    /// Failures since the start.
+    pub(super) fn count(&self) -> u64 {
+        self.count.load(Ordering::Relaxed)
+    }
+}

@@ -1,0 +1,136 @@
+//! The bans in force. The index is a persistent map, so each shard has its own copy without a lock, and a change copies
+//! only a few nodes of the tree.
+
+use super::Record;
+use bifro_api_types::Timestamp;
+use bifro_api_types::bans::{Ban, BanKind};
+use bifro_core::admin::Selection;
+use bifro_core::client::ClientInfo;
+use bifro_net::broker::Bans;
+use ipnet::IpNet;
+use rpds::HashTrieMapSync as Map;
+use serde::Deserialize;
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+/// The beginning of the records' keys. Tenant, kind and value follow.
+pub const RECORDS: &str = bifro_api_types::backup::BAN_RECORDS;
+
+fn read(record: &Record) -> Option<Ban> {
+    record.key.starts_with(RECORDS).then(|| Ban::deserialize(&record.value).ok())?
+}
+
+pub fn in_force(record: &Record, now: Timestamp) -> Option<Ban> {
+    read(record).filter(|ban| ban.until.is_none_or(|until| until > now))
+}
+
+/// Reads an address or a network.
+pub fn network(text: &str) -> Option<IpNet> {
+    let single = || text.parse::<IpAddr>().ok().map(|address| address.to_canonical().into());
+    text.parse::<IpNet>().ok().or_else(single).map(|network| network.trunc())
+}
+
+/// The bans of one tenant, or those of all. The values say why, for the log.
+#[derive(Clone, Debug, Default)]
+struct Scope {
+    client_ids: Map<String, String>,
+    users: Map<String, String>,
+    networks: Map<IpNet, String>,
+    /// The lengths that networks have, or have had.
+    prefix_lengths: BTreeSet<u8>,
+}
+
+impl Scope {
+    fn is_empty(&self) -> bool {
+        self.client_ids.is_empty() && self.users.is_empty() && self.networks.is_empty()
+    }
+
+    fn find(&self, client_id: &str, user: Option<&str>, address: Option<IpAddr>) -> Option<&str> {
+        let in_network = |&length| self.networks.get(&IpNet::new(address?.to_canonical(), length).ok()?.trunc());
+        let by_name = self.client_ids.get(client_id).or_else(|| self.users.get(user?));
+        by_name.or_else(|| self.prefix_lengths.iter().find_map(in_network)).map(String::as_str)
+    }
+}
+
+/// The bans by tenant. The empty name stands for all tenants.
+#[derive(Clone, Debug, Default)]
+pub struct BanIndex(Map<String, Scope>);
+
+impl BanIndex {
+    fn change(&mut self, tenant: Option<String>, change: impl FnOnce(&mut Scope)) {
+        let tenant = tenant.unwrap_or_default();
+        let mut scope = self.0.get(&tenant).cloned().unwrap_or_default();
+        change(&mut scope);
+        if scope.is_empty() {
+            self.0.remove_mut(&tenant);
+        } else {
+            self.0.insert_mut(tenant, scope);
+        }
+    }
+}
+
+impl Bans for BanIndex {
+    fn before_authentication(&self, client_id: &str, address: Option<IpAddr>) -> Option<&str> {
+        self.0.get("")?.find(client_id, None, address)
+    }
+
+    fn of_client(&self, client: &ClientInfo) -> Option<&str> {
+        let address = client.peer.map(|peer| peer.ip);
+        let find = |tenant: &str| self.0.get(tenant)?.find(&client.client_id, Some(&client.user), address);
+        find(&client.tenant).or_else(|| find(""))
+    }
+}
+
+impl Selection for BanIndex {
+    fn has_client(&self, client: &ClientInfo) -> bool {
+        self.of_client(client).is_some()
+    }
+}
+
+/// Keeps the index in step with the records and the time.
+#[derive(Debug, Default)]
+pub(super) struct BanTable {
+    index: BanIndex,
+    /// When bans end, with the keys of their records.
+    ends: BTreeSet<(Timestamp, String)>,
+}
+
+impl BanTable {
+    pub(super) fn index(&self) -> Option<BanIndex> {
+        (!self.index.0.is_empty()).then(|| self.index.clone())
+    }
+
+    /// Does nothing unless the record is a ban in force.
+    pub(super) fn add(&mut self, record: &Record, now: Timestamp) {
+        let Some(Ban { tenant, kind, value, until, reason, .. }) = in_force(record, now) else { return };
+        self.ends.extend(until.map(|until| (until, record.key.clone())));
+        let until = until.map(|until| format!(" until {until}")).unwrap_or_default();
+        let why = format!("banned{until}{}", reason.map(|reason| format!(": {reason}")).unwrap_or_default());
+        self.index.change(tenant, |scope| match (kind, network(&value)) {
+            (BanKind::ClientId, _) => scope.client_ids.insert_mut(value, why),
+            (BanKind::User, _) => scope.users.insert_mut(value, why),
+            (BanKind::Address, Some(network)) => {
+                scope.prefix_lengths.insert(network.prefix_len());
+                scope.networks.insert_mut(network, why);
+            }
+            (BanKind::Address, None) => {}
+        });
+    }
+
+    pub(super) fn remove(&mut self, record: &Record) {
+        let Some(Ban { tenant, kind, value, until, .. }) = read(record) else { return };
+        if let Some(until) = until {
+            self.ends.remove(&(until, record.key.clone()));
+        }
+        self.index.change(tenant, |scope| match kind {
+            BanKind::ClientId => _ = scope.client_ids.remove_mut(&value),
+            BanKind::User => _ = scope.users.remove_mut(&value),
+            BanKind::Address => _ = network(&value).map(|network| scope.networks.remove_mut(&network)),
+        });
+    }
+
+    /// The keys of the records whose bans have ended. The caller removes them.
+    pub(super) fn take_ended(&mut self, now: Timestamp) -> Vec<String> {
+        self.ends.extract_if(..(Timestamp(now.0 + 1), String::new()), |_| true).map(|(_, key)| key).collect()
+    }
+}

@@ -1,0 +1,82 @@
+//! API keys as they are stored, and their index by tenant and name.
+
+use super::Record;
+use bifro_api_types::Timestamp;
+use bifro_api_types::keys::Role;
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// A key as it is kept.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct StoredKey {
+    pub name: String,
+    pub role: Role,
+    pub tenant: Option<String>,
+    /// SHA-256 of the whole key, which is random enough to need no slow hash.
+    pub hash: String,
+    pub created_at: Timestamp,
+    pub created_by: String,
+}
+
+impl StoredKey {
+    pub const RECORDS: &str = bifro_api_types::backup::KEY_RECORDS;
+
+    pub fn record(id: &str) -> String {
+        [Self::RECORDS, id].concat()
+    }
+
+    /// The id and the key, if the record is a key that is not revoked.
+    pub fn of(record: &Record) -> Option<(&str, Self)> {
+        Some((record.key.strip_prefix(Self::RECORDS)?, Self::deserialize(&record.value).ok()?))
+    }
+
+    pub const fn is_cluster_admin(&self) -> bool {
+        matches!((self.role, &self.tenant), (Role::Admin, None))
+    }
+}
+
+/// The keys that are not revoked.
+#[derive(Debug, Default)]
+pub struct KeyIndex {
+    /// The name and the id of each key. Two nodes may have given the same name to two keys.
+    by_tenant: BTreeMap<Option<String>, BTreeSet<(String, String)>>,
+    pub count: usize,
+    pub cluster_admins: usize,
+    /// There is a record of a key, even if it is revoked or this release cannot read it.
+    pub has_history: bool,
+}
+
+impl KeyIndex {
+    pub(super) fn add(&mut self, record: &Record) {
+        self.has_history |= record.key.starts_with(StoredKey::RECORDS);
+        let Some((id, key)) = StoredKey::of(record) else { return };
+        self.count += 1;
+        self.cluster_admins += usize::from(key.is_cluster_admin());
+        self.by_tenant.entry(key.tenant).or_default().insert((key.name, id.to_owned()));
+    }
+
+    pub(super) fn remove(&mut self, record: &Record) {
+        let Some((id, key)) = StoredKey::of(record) else { return };
+        self.count -= 1;
+        self.cluster_admins -= usize::from(key.is_cluster_admin());
+        if self
+            .by_tenant
+            .get_mut(&key.tenant)
+            .is_some_and(|keys| keys.remove(&(key.name, id.to_owned())) && keys.is_empty())
+        {
+            self.by_tenant.remove(&key.tenant);
+        }
+    }
+
+    /// Whether the tenant of `key`, or the cluster, has a key of that name.
+    pub fn has_name_of(&self, key: &StoredKey) -> bool {
+        let next =
+            self.by_tenant.get(&key.tenant).and_then(|keys| keys.range((key.name.clone(), String::new())..).next());
+        next.is_some_and(|(name, _)| *name == key.name)
+    }
+
+    /// The ids of a tenant's keys.
+    pub fn ids_of(&self, tenant: &str) -> BTreeSet<String> {
+        self.by_tenant.get(&Some(tenant.to_owned())).into_iter().flatten().map(|(_, id)| id.clone()).collect()
+    }
+}

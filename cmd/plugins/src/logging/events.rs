@@ -1,0 +1,233 @@
+//! Typed events: each kind has a level, which operators can change at run time, and counters, whether it is logged or
+//! not.
+//!
+//! A line names the client, its address, the event, and the limit or rule that applied ([`Reasons`]). Repeated events
+//! are only counted ([`Repeats`]), except at debug and trace level, where every line matters.
+
+use super::reasons::Reasons;
+use super::repeats::{Repeated, Repeats, WINDOW};
+use crate::acl::AclAuthorizer;
+use bifro_core::config::{LogConfig, LogLevel};
+use bifro_core::event::{Event, EventKind};
+use std::net::SocketAddr;
+use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::time::Instant;
+
+const KINDS: usize = EventKind::ALL.len();
+
+/// One shard's counters, on cache lines of their own.
+#[derive(Debug)]
+#[repr(align(128))]
+struct Stripe([AtomicU64; KINDS]);
+
+/// Where events go.
+#[derive(Debug)]
+pub struct EventLog {
+    levels: [AtomicU8; KINDS],
+    stripes: Box<[Stripe]>,
+    reasons: RwLock<Arc<Reasons>>,
+    repeats: Mutex<Repeats>,
+}
+
+impl EventLog {
+    /// For `shards` shards, with the levels of `config`.
+    pub fn new(shards: usize, config: &LogConfig) -> Self {
+        let stripe = || Stripe([const { AtomicU64::new(0) }; KINDS]);
+        let log = Self {
+            levels: [const { AtomicU8::new(0) }; KINDS],
+            stripes: std::iter::repeat_with(stripe).take(shards.max(1)).collect(),
+            reasons: RwLock::default(),
+            repeats: Mutex::default(),
+        };
+        log.apply(config);
+        log
+    }
+
+    /// Applies the configured levels.
+    pub fn apply(&self, config: &LogConfig) {
+        for &kind in EventKind::ALL {
+            let level = config.events.get(kind.name()).copied().unwrap_or(default_level(kind));
+            self.levels[kind as usize].store(level as u8, Ordering::Relaxed);
+        }
+    }
+
+    /// Counts and, if its level says so, logs an event. `shard` picks the counters; any number is fine.
+    pub fn log_event(&self, shard: usize, event: &Event) {
+        let kind = event.kind as usize;
+        self.stripes[shard % self.stripes.len()].0[kind].fetch_add(1, Ordering::Relaxed);
+        let level = self.levels[kind].load(Ordering::Relaxed);
+        if !is_written(level) {
+            return;
+        }
+        let is_counted = level <= LogLevel::Info as u8;
+        if !is_counted || self.repeats.lock().unwrap_or_else(PoisonError::into_inner).admit(Instant::now(), event) {
+            self.write_line(level, event, &event.detail);
+        }
+    }
+
+    /// Logs the counts of repeated events whose [`WINDOW`] has ended. Call it about once a second.
+    pub fn tell_repeated(&self, now: Instant) {
+        let due = self.repeats.lock().unwrap_or_else(PoisonError::into_inner).due(now);
+        for Repeated { sample, count } in due {
+            let separator = if sample.detail.is_empty() { "" } else { " " };
+            let detail = format!("{}{separator}(and {count} more in {} s)", sample.detail, WINDOW.as_secs());
+            self.write_line(self.levels[sample.kind as usize].load(Ordering::Relaxed), &sample, &detail);
+        }
+    }
+
+    /// Sets the configuration that log lines refer to.
+    pub fn explain_with(&self, reasons: Reasons) {
+        *self.reasons.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(reasons);
+    }
+
+    /// The access rules in force.
+    pub fn acl(&self) -> Arc<AclAuthorizer> {
+        self.reasons.read().unwrap_or_else(PoisonError::into_inner).acl.clone()
+    }
+
+    fn write_line(&self, level: u8, event: &Event, detail: &str) {
+        self.describe(event, |line| log_at(level, &Line { detail, ..line }));
+    }
+
+    /// Passes the fields of an event's log line to `read`.
+    pub(crate) fn describe<R>(&self, event: &Event, read: impl FnOnce(Line<'_>) -> R) -> R {
+        let reasons = Arc::clone(&self.reasons.read().unwrap_or_else(PoisonError::into_inner));
+        read(Line::new(event, &reasons))
+    }
+
+    /// How often each kind has happened.
+    pub fn counts(&self) -> impl Iterator<Item = (EventKind, u64)> {
+        let sum = |kind: usize| self.stripes.iter().map(|stripe| stripe.0[kind].load(Ordering::Relaxed)).sum();
+        EventKind::ALL.iter().map(move |&kind| (kind, sum(kind as usize)))
+    }
+}
+
+/// By default, connects, disconnects and failures are logged, but not individual packets.
+const fn default_level(kind: EventKind) -> LogLevel {
+    use EventKind as E;
+    match kind {
+        E::AuthError
+        | E::ServerBusy
+        | E::InboxTransientError
+        | E::Overflowed
+        | E::WillDistError
+        | E::PubDistError
+        | E::OversizePublish
+        | E::MsgRetainedError
+        | E::MatchRetainError
+        | E::ListenerPaused => LogLevel::Warn,
+        E::PingReq
+        | E::Probed
+        | E::WillDisted
+        | E::PubAcked
+        | E::PubReced
+        | E::MsgRetained
+        | E::RetainMsgCleared
+        | E::RetainMsgMatched
+        | E::Pushed
+        | E::Dropped
+        | E::Confirmed
+        | E::SubAcked
+        | E::UnsubAcked
+        | E::MqttSessionStart
+        | E::MqttSessionStop => LogLevel::Debug,
+        _ => LogLevel::Info,
+    }
+}
+
+/// Client-supplied text is truncated to this many bytes.
+const SHOWN_BYTES_MAX: usize = 256;
+
+pub fn shown(text: &str) -> &str {
+    &text[..text.floor_char_boundary(SHOWN_BYTES_MAX)]
+}
+
+/// An unauthenticated user name for the log. It is hidden if it looks like a JSON Web Token, which is a secret.
+pub fn shown_claim(user: &str) -> &str {
+    if user.contains("eyJ") && user.contains('.') || user.starts_with("eyJ") { "(a token)" } else { shown(user) }
+}
+
+/// The fields of a log line.
+pub(crate) struct Line<'e> {
+    event: &'e Event,
+    pub(crate) tenant: Option<&'e str>,
+    pub(crate) client_id: Option<&'e str>,
+    pub(crate) user: Option<&'e str>,
+    pub(crate) peer: Option<SocketAddr>,
+    listener: Option<&'e str>,
+    pub(crate) topic: Option<&'e str>,
+    pub(crate) decided_by: Option<String>,
+    pub(crate) detail: &'e str,
+}
+
+impl<'e> Line<'e> {
+    fn new(event: &'e Event, reasons: &'e Reasons) -> Self {
+        let (client, unauthenticated) = (event.client.as_deref(), event.unauthenticated.as_deref());
+        let claims = unauthenticated.and_then(|unauthenticated| unauthenticated.user.as_deref());
+        Self {
+            event,
+            tenant: event.tenant(),
+            client_id: event.client_id().map(shown),
+            user: client.map(|client| shown(&client.user)).or(claims.map(shown_claim)),
+            peer: client.map_or_else(|| unauthenticated?.peer, |client| client.peer.map(SocketAddr::from)),
+            listener: unauthenticated.and_then(|unauthenticated| reasons.listener(unauthenticated.listener)),
+            topic: event.topic.as_deref().map(shown),
+            decided_by: reasons.behind(event),
+            detail: &event.detail,
+        }
+    }
+}
+
+/// Client-supplied text is always a field, never the message: fields are quoted and escaped, so that a client id with a
+/// line break cannot forge a line.
+macro_rules! log_line {
+    ($level:ident, $line:expr) => {{
+        let line: &Line<'_> = $line;
+        tracing::event!(
+            target: "bifro::event",
+            tracing::Level::$level,
+            kind = line.event.kind.name(),
+            tenant = line.tenant,
+            client_id = line.client_id,
+            user = line.user,
+            peer = line.peer.map(tracing::field::display),
+            listener = line.listener,
+            topic = line.topic,
+            qos = line.event.qos.map(|qos| qos as u8),
+            dropped = line.event.dropped.map(tracing::field::debug),
+            decided_by = line.decided_by.as_deref(),
+            detail = line.detail,
+        );
+    }};
+}
+
+const ERROR: u8 = LogLevel::Error as u8;
+const WARN: u8 = LogLevel::Warn as u8;
+const INFO: u8 = LogLevel::Info as u8;
+const DEBUG: u8 = LogLevel::Debug as u8;
+const TRACE: u8 = LogLevel::Trace as u8;
+
+/// Whether the log's filter lets any line of this level through. If not, an event takes no lock and is not explained.
+fn is_written(level: u8) -> bool {
+    let level = match level {
+        ERROR => tracing::Level::ERROR,
+        WARN => tracing::Level::WARN,
+        INFO => tracing::Level::INFO,
+        DEBUG => tracing::Level::DEBUG,
+        TRACE => tracing::Level::TRACE,
+        _ => return false,
+    };
+    level <= tracing::level_filters::LevelFilter::current()
+}
+
+fn log_at(level: u8, line: &Line<'_>) {
+    match level {
+        ERROR => log_line!(ERROR, line),
+        WARN => log_line!(WARN, line),
+        INFO => log_line!(INFO, line),
+        DEBUG => log_line!(DEBUG, line),
+        TRACE => log_line!(TRACE, line),
+        _ => {}
+    }
+}

@@ -1,0 +1,77 @@
+//! What the shards report to the API: refusals, reconnects, and the events of streams, webhooks and queues.
+
+pub mod event;
+mod presence;
+pub mod reconnects;
+pub mod refusals;
+mod tap;
+
+pub use event::Stamped;
+pub use presence::{Hooks, as_level};
+pub use tap::{Spec, Tap, Taps};
+
+use crate::clock::ClusterClock;
+use crate::logging::EventLog;
+use bifro_core::event::{EventKind, Setting};
+use bifro_core::ids::{NodeId, ShardId};
+use bifro_mqtt::topic::SYS_PREFIX;
+use bifro_net::broker::EventSink;
+use std::sync::{Arc, OnceLock};
+use tokio::sync::Notify;
+
+/// Takes the events of all shards of a node.
+#[derive(Debug)]
+pub struct Reporter {
+    clock: ClusterClock,
+    log: Arc<EventLog>,
+    /// The node and the nonce of its process. Set it before the shards start.
+    pub process: OnceLock<(NodeId, u64)>,
+    pub refusals: refusals::Refusals,
+    pub reconnects: reconnects::Reconnects,
+    /// A quota has refused something.
+    pub quota_reached: Notify,
+    /// The tap of `admin.events_url`, and the kinds of the log's events that go to it.
+    pub webhook: OnceLock<(Arc<Tap>, Vec<EventKind>)>,
+}
+
+impl Reporter {
+    pub fn new(clock: ClusterClock, log: Arc<EventLog>) -> Self {
+        let (process, refusals, reconnects, quota_reached, webhook) = Default::default();
+        Self { clock, log, process, refusals, reconnects, quota_reached, webhook }
+    }
+
+    fn node(&self) -> NodeId {
+        self.process.get().map_or(NodeId(0), |process| process.0)
+    }
+
+    fn nonce(&self) -> u64 {
+        self.process.get().map_or(0, |process| process.1)
+    }
+
+    /// Drops what the next owner of a tenant's name could see.
+    pub fn forget(&self, tenant: &str) {
+        self.refusals.forget(tenant);
+        self.reconnects.forget(tenant);
+    }
+
+    /// Where a shard's events go. `wants_sys` gets the tenant of each new subscriber to `$SYS`.
+    pub fn sink(self: Arc<Self>, shard: ShardId, wants_sys: Box<dyn Fn(&str) + Send + Sync>) -> EventSink {
+        Arc::new(move |event| {
+            self.log.log_event(shard.index(), event);
+            self.refusals.note(&self, event);
+            self.reconnects.note(event);
+            if matches!(event.setting, Some(Setting::Tenant(key)) if key.starts_with("quota.")) {
+                self.quota_reached.notify_one();
+            }
+            if event.kind == EventKind::SubAcked
+                && event.topic.as_deref().is_some_and(|filter| filter.contains(SYS_PREFIX))
+                && let Some(tenant) = event.tenant()
+            {
+                wants_sys(tenant);
+            }
+            if let Some((tap, _)) = self.webhook.get().filter(|(_, kinds)| kinds.contains(&event.kind)) {
+                tap.offer(&self, || event::logged(&self, event));
+            }
+        })
+    }
+}
