@@ -5,6 +5,7 @@
 
 use crate::{Backoff, Fault, Sink};
 use bifro_core::queue::{Entries, Entry, PartitionOp, PartitionOutcome, Position};
+use futures_util::future::BoxFuture;
 use std::convert::Infallible;
 use std::time::Duration;
 
@@ -23,7 +24,7 @@ const REASON_CHARACTERS_MAX: usize = 1_000;
 /// A partition, as its reader reaches it.
 pub trait Partition: Sync {
     /// `None` if there was no answer in time. Every operation of a reader may be repeated.
-    fn run(&self, op: PartitionOp) -> impl Future<Output = Option<PartitionOutcome>> + Send;
+    fn run(&self, op: PartitionOp) -> BoxFuture<'_, Option<PartitionOutcome>>;
 
     /// Shows the current fault to operators, or that there is none.
     fn report(&self, fault: Option<Fault>);
@@ -37,7 +38,7 @@ pub struct Deposed;
 ///
 /// # Errors
 /// If the partition does not answer or has moved.
-pub async fn claim(partition: &impl Partition) -> Result<u64, Deposed> {
+pub async fn claim(partition: &dyn Partition) -> Result<u64, Deposed> {
     match partition.run(PartitionOp::Claim).await {
         Some(PartitionOutcome::Claimed(epoch)) => Ok(epoch),
         _ => Err(Deposed),
@@ -49,7 +50,7 @@ pub async fn claim(partition: &impl Partition) -> Result<u64, Deposed> {
 /// # Errors
 /// If the reader is deposed.
 pub async fn commit(
-    partition: &impl Partition,
+    partition: &dyn Partition,
     epoch: u64,
     upto: Option<Position>,
     dead: &[Entry<'_>],
@@ -72,11 +73,19 @@ pub async fn commit(
     }
 }
 
-/// Carries the backlog to the sink.
+/// Carries the backlog to the sink. The future is boxed, so that it is compiled and optimised in this crate.
 ///
 /// # Errors
 /// When the reader is deposed. Nothing else ends it.
-pub async fn read(partition: &impl Partition, epoch: u64, sink: &mut dyn Sink) -> Result<Infallible, Deposed> {
+pub fn read<'a>(
+    partition: &'a dyn Partition,
+    epoch: u64,
+    sink: &'a mut dyn Sink,
+) -> BoxFuture<'a, Result<Infallible, Deposed>> {
+    Box::pin(read_batches(partition, epoch, sink))
+}
+
+async fn read_batches(partition: &dyn Partition, epoch: u64, sink: &mut dyn Sink) -> Result<Infallible, Deposed> {
     let (mut backoff, mut is_held) = (Backoff::default(), false);
     loop {
         let batch = match partition.run(PartitionOp::Next(epoch)).await {
@@ -108,7 +117,7 @@ pub async fn read(partition: &impl Partition, epoch: u64, sink: &mut dyn Sink) -
 /// Writes and commits a batch. It returns at a fault, and the batch is read again. So the reader notices if it is
 /// deposed, or if the backlog was purged.
 async fn write(
-    partition: &impl Partition,
+    partition: &dyn Partition,
     epoch: u64,
     sink: &mut dyn Sink,
     (entries, positions): (&[Entry<'_>], &[Position]),

@@ -19,6 +19,7 @@ use bifro_api_types::queues::QueueState;
 use bifro_connect::{Context, Deposed, Fault, Inlet, Partition, Sink};
 use bifro_core::ids::{NodeId, keyed_hash};
 use bifro_core::queue::{PartitionOp, PartitionOutcome};
+use futures_util::future::BoxFuture;
 use futures_util::{StreamExt, stream};
 use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
@@ -97,13 +98,15 @@ impl Link {
 }
 
 impl Partition for Link {
-    async fn run(&self, op: PartitionOp) -> Option<PartitionOutcome> {
-        let has_letters = matches!(&op, PartitionOp::Commit(.., letters) if letters.iter().next().is_some());
-        let outcome = self.api.call(&self.leader, OnPartition(self.partition.clone(), op)).await.ok();
-        if has_letters && matches!(outcome, Some(PartitionOutcome::Done(_))) {
-            self.log_dead_letter();
-        }
-        outcome
+    fn run(&self, op: PartitionOp) -> BoxFuture<'_, Option<PartitionOutcome>> {
+        Box::pin(async move {
+            let has_letters = matches!(&op, PartitionOp::Commit(.., letters) if letters.iter().next().is_some());
+            let outcome = self.api.call(&self.leader, OnPartition(self.partition.clone(), op)).await.ok();
+            if has_letters && matches!(outcome, Some(PartitionOutcome::Done(_))) {
+                self.log_dead_letter();
+            }
+            outcome
+        })
     }
 
     fn report(&self, fault: Option<Fault>) {
