@@ -60,28 +60,42 @@ pub struct Description {
 impl Description {
     /// `name` is in camel case, and `doc` has the lines of a doc comment.
     pub(crate) fn add<E: Endpoint>(&mut self, tag: &str, name: &str, doc: &[&str]) {
+        let (answer, route) = (E::Answer::describe(&mut self.schemas), (E::METHOD, E::PATH, E::ACCESS));
+        self.add_route(route, (tag, name, doc), E::Request::describe, &answer);
+    }
+
+    /// Not generic, because it would be compiled once for each route.
+    fn add_route(
+        &mut self,
+        (method, path, access): (http::Method, &str, Access),
+        (tag, name, doc): (&str, &str, &[&str]),
+        describe_request: fn(&mut Self, &mut Value),
+        answer: &str,
+    ) {
         let mut paragraphs = doc.split(|line| line.is_empty()).map(|lines| lines.concat().trim().to_owned());
-        let media_type = match E::PATH {
+        let media_type = match path {
             path if path.starts_with("/streams/") => "text/event-stream",
             "/usage.csv" => "text/csv",
             _ => "application/json",
         };
+        let problem = Problem::describe(&mut self.schemas);
         let mut operation = json!({
             "operationId": snake_case(name),
             "tags": [tag],
             "summary": paragraphs.next(),
-            "description": paragraphs.chain([needs(E::ACCESS).to_owned()]).collect::<Vec<_>>().join(" "),
+            "description": paragraphs.chain([needs(access).to_owned()]).collect::<Vec<_>>().join(" "),
             "responses": {
-                "200": { "description": "Done.", "content": self.content::<E::Answer>(media_type) },
-                "default": { "description": "Not done.", "content": self.content::<Problem>("application/problem+json") },
+                "200": { "description": "Done.", "content": content(media_type, answer) },
+                "default": { "description": "Not done.", "content": content("application/problem+json", &problem) },
             },
         });
-        E::Request::describe(self, &mut operation);
-        self.paths[[PREFIX, E::PATH].concat()][E::METHOD.as_str().to_lowercase()] = operation;
+        describe_request(self, &mut operation);
+        self.paths[[PREFIX, path].concat()][method.as_str().to_lowercase()] = operation;
     }
 
-    pub(crate) fn content<T: Described>(&mut self, media_type: &str) -> Value {
-        json!({ media_type: { "schema": { "$ref": format!("#/components/schemas/{}", T::describe(&mut self.schemas)) } } })
+    pub(crate) fn set_body(&mut self, operation: &mut Value, describe: fn(&mut Schemas) -> String) {
+        let content = content("application/json", &describe(&mut self.schemas));
+        operation["requestBody"] = json!({ "required": true, "content": content });
     }
 
     pub(crate) fn set_parameters(operation: &mut Value, parameters: &[Parameter]) {
@@ -89,6 +103,10 @@ impl Description {
             operation["parameters"] = json!(parameters);
         }
     }
+}
+
+fn content(media_type: &str, schema: &str) -> Value {
+    json!({ media_type: { "schema": { "$ref": format!("#/components/schemas/{schema}") } } })
 }
 
 const fn needs(access: Access) -> &'static str {

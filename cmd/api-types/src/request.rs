@@ -1,11 +1,11 @@
 //! The three shapes of a request. Anything unknown or malformed is an error that names the field.
 
 use crate::Problem;
-use crate::openapi::Description;
+use crate::openapi::{Described, Description};
 use http::StatusCode;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
+use serde_json::Value;
 use utoipa::{IntoParams, ToSchema};
 
 /// Items on a page, by default.
@@ -131,7 +131,7 @@ impl<T: Serialize + DeserializeOwned + ToSchema> Request for Body<T> {
     }
 
     fn describe(description: &mut Description, operation: &mut Value) {
-        operation["requestBody"] = json!({ "required": true, "content": description.content::<T>("application/json") });
+        description.set_body(operation, <T as Described>::describe);
     }
 }
 

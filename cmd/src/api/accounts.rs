@@ -9,6 +9,7 @@
 use super::calls::{Call, Member};
 use super::files::refill::check_source;
 use super::replication::{self, FROZEN_AFTER};
+use super::tasks::spawn;
 use super::{Api, clock, deletion};
 use crate::accounts::{Book, Differences, Entry, Key, Runs, Summary};
 use crate::auth::users::UserSource;
@@ -254,7 +255,7 @@ pub(super) async fn start(api: &Arc<Api>) {
     let mut watch = Watch { compared: BTreeSet::new(), may_be_behind: true, failing_since: None };
     watch.look(api).await;
     let (watched, comparing) = (api.clone(), api.clone());
-    tokio::spawn(async move {
+    spawn(async move {
         loop {
             let slept_at = Instant::now();
             tokio::time::sleep(WATCH_INTERVAL).await;
@@ -264,7 +265,7 @@ pub(super) async fn start(api: &Arc<Api>) {
             watch.look(&watched).await;
         }
     });
-    tokio::spawn(async move {
+    spawn(async move {
         for round in 0_usize.. {
             tokio::time::sleep(COMPARE_INTERVAL).await;
             let others = comparing.peers.others();
@@ -299,7 +300,7 @@ impl Watch {
         for member in &new {
             if !self.may_be_behind || gives_up {
                 let (api, member) = (api.clone(), member.clone());
-                tokio::spawn(async move { compare(&api, &member).await });
+                spawn(async move { _ = compare(&api, &member).await });
             } else if compare(api, member).await {
                 // A suspension or a ban is in the directory.
                 replication::compare(api, member).await;

@@ -2,6 +2,7 @@
 //! travels as its name, a line break and JSON, so that releases can add calls and fields.
 
 use super::local::Local;
+use super::tasks::join_all;
 use super::{
     Api, accounts, cluster, dashboard, deletion, detours, figures, locate, queues, quotas, refusals, replication,
     routes, streams, sys, usage, walk,
@@ -11,10 +12,10 @@ use bifro_cluster::{CALL_BYTES_MAX, CallHandler};
 use bifro_core::ids::NodeId;
 use bifro_core::roles::Roles;
 use bifro_swim::{Announcement, Status};
-use futures_util::future::{BoxFuture, join_all};
+use futures_util::future::BoxFuture;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use serde_json::value::RawValue;
+use serde_json::value::{RawValue, to_raw_value};
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -35,6 +36,19 @@ pub(super) trait Call: Listed + Serialize + DeserializeOwned + Clone + Send + Sy
 pub(super) trait Listed {
     /// Its name between nodes.
     const NAME: &str;
+}
+
+/// A call of any type, so that the code that sends calls is compiled once.
+pub(super) struct Encoded {
+    pub(super) name: String,
+    pub(super) call: Box<RawValue>,
+    pub(super) within: Duration,
+}
+
+impl Encoded {
+    pub(super) fn of<C: Call>(call: C) -> Self {
+        Self { name: C::NAME.to_owned(), call: to_raw_value(&call).expect("calls are JSON"), within: C::TIMEOUT }
+    }
 }
 
 /// The name of a call, and the function that serves its JSON.
@@ -75,14 +89,15 @@ pub(super) struct Member {
 /// The nodes that can be called.
 #[derive(Debug)]
 pub(super) struct Peers {
-    local: Arc<Local>,
+    pub(super) local: Arc<Local>,
+    pub(super) detours: detours::Detours,
     /// How long an absent node counts as missing.
     eviction_grace: Duration,
 }
 
 impl Peers {
-    pub(super) const fn new(local: Arc<Local>, eviction_grace: Duration) -> Self {
-        Self { local, eviction_grace }
+    pub(super) fn new(local: Arc<Local>, eviction_grace: Duration) -> Self {
+        Self { local, detours: detours::Detours::default(), eviction_grace }
     }
 
     /// Whether no other node is running or expected to return.
@@ -150,18 +165,16 @@ impl Peers {
         self.members_in_any_state().0.into_iter().filter(|member| member.remote.is_some()).collect()
     }
 
-    /// Sends a call directly.
-    pub(super) async fn send<A: DeserializeOwned>(
+    /// Sends a call directly, and returns the JSON of its outcome.
+    pub(super) async fn send(
         &self,
         to: &Announcement,
-        name: &str,
-        call: &RawValue,
-        within: Duration,
-    ) -> Result<A, Problem> {
+        Encoded { name, call, within }: Encoded,
+    ) -> Result<Vec<u8>, Problem> {
         let handle = self.local.state.cluster.handle().expect("only a member of a cluster knows other nodes");
         let request = within_limit([name.as_bytes(), b"\n", call.get().as_bytes()].concat())?;
         match handle.call(to.clone(), request, within).await {
-            Some(answer) => serde_json::from_slice(&answer).unwrap_or_else(|error| Err(unreadable(&error))),
+            Some(answer) => Ok(answer),
             None => {
                 self.local.metrics.calls_unanswered.add(1);
                 Err(Problem::unavailable(format!("{} does not answer", to.id)))
@@ -191,7 +204,7 @@ impl Api {
     /// Runs a call on a node.
     pub(super) async fn call<C: Call>(self: &Arc<Self>, member: &Member, call: C) -> Result<C::Answer, Problem> {
         match &member.remote {
-            Some(remote) => detours::call(self, remote, call).await,
+            Some(remote) => read_answer(detours::call(&self.peers, remote, Encoded::of(call)).await),
             None => call.run(self).await,
         }
     }
@@ -252,6 +265,10 @@ pub(super) fn serve<'a, C: Call>(api: &'a Arc<Api>, json: &'a [u8]) -> BoxFuture
         let call: C = serde_json::from_slice(json).map_err(|error| unreadable(&error))?;
         within_limit(to_json(&call.run(api).await))
     })
+}
+
+pub(super) fn read_answer<A: DeserializeOwned>(sent: Result<Vec<u8>, Problem>) -> Result<A, Problem> {
+    serde_json::from_slice(&sent?).unwrap_or_else(|error| Err(unreadable(&error)))
 }
 
 fn to_json(value: &impl Serialize) -> Vec<u8> {

@@ -13,6 +13,7 @@ use super::calls::{Answers, Call};
 use super::routes::{erase_queues, erase_retained, operate, scan_range};
 use super::selector::session_key;
 use super::shards::SHARD_TIMEOUT;
+use super::tasks::{join_all, spawn};
 use super::walk::{self, Part, no_leader};
 use super::{Api, accounts, clock, lock, replication};
 use crate::accounts::Key;
@@ -25,7 +26,6 @@ use bifro_api_types::{Problem, Unanswered};
 use bifro_core::admin::{SLICE_WORK, Scan, Selection, SessionOp, SessionOutcome};
 use bifro_core::client::ClientInfo;
 use bifro_net::broker::AdminCommand;
-use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
@@ -94,7 +94,7 @@ impl Erasure<'_> {
 pub(super) async fn erase_user(api: &Arc<Api>, tenant: String, user: String) -> Option<Unanswered> {
     let (api, mut last) = (api.clone(), Problem::unavailable("it is under way"));
     let (report, mut problems) = tokio::sync::mpsc::unbounded_channel();
-    tokio::spawn(async move {
+    spawn(async move {
         while let Err(problem) =
             erase_sessions(&Erasure { api: &api, tenant: &tenant, user: Some(&user), mark: 0 }).await
         {
@@ -136,7 +136,7 @@ fn resume(api: &Arc<Api>, tenant: String) -> watch::Receiver<TenantDeletion> {
         let (api, tenant, (report, progress)) =
             (api.clone(), tenant.clone(), watch::channel(TenantDeletion::default()));
         let mark = api.directory.version_of(&mark_of(&tenant));
-        tokio::spawn(async move {
+        spawn(async move {
             let unanswered = loop {
                 match erase(&Erasure { api: &api, tenant: &tenant, user: None, mark }).await {
                     Ok(unanswered) => break unanswered,

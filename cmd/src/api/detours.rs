@@ -3,14 +3,14 @@
 //! A call is sent only once, because it may have had its effect. So its way is tested first. That happens only while
 //! the shards of this node use a relay: they notice a broken connection long before a call would.
 
-use super::calls::{Call, Listed, Peers};
+use super::calls::{Call, Encoded, Peers, read_answer};
 use super::{Api, lock};
 use bifro_api_types::Problem;
 use bifro_core::ids::NodeId;
 use bifro_swim::Announcement;
-use futures_util::future::select_ok;
+use futures_util::future::{BoxFuture, select_ok};
 use serde::{Deserialize, Serialize};
-use serde_json::value::{RawValue, to_raw_value};
+use serde_json::value::RawValue;
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -53,7 +53,7 @@ impl Call for Forward {
         let id = NodeId(self.to);
         let to = api.peers.others().into_iter().find(|member| member.id == id).and_then(|member| member.remote);
         let to = to.ok_or_else(|| Problem::unavailable(format!("{id} is dead, or cut off")))?;
-        api.peers.send(&to, &self.name, &self.call, self.within).await
+        read_answer(api.peers.send(&to, Encoded { name: self.name, call: self.call, within: self.within }).await)
     }
 }
 
@@ -62,40 +62,39 @@ impl Call for Forward {
 pub(super) struct Detours(Mutex<HashMap<NodeId, (Instant, Option<Announcement>)>>);
 
 /// Runs a call on another node.
-pub(super) async fn call<C: Call>(api: &Api, to: &Announcement, call: C) -> Result<C::Answer, Problem> {
-    send(&api.peers, third_node(api, to).await.as_ref(), to, call).await
+pub(super) fn call<'a>(
+    peers: &'a Peers,
+    to: &'a Announcement,
+    call: Encoded,
+) -> BoxFuture<'a, Result<Vec<u8>, Problem>> {
+    Box::pin(async move { send(peers, third_node(peers, to).await.as_ref(), to, call).await })
 }
 
-async fn send<C: Call>(
-    peers: &Peers,
-    via: Option<&Announcement>,
-    to: &Announcement,
-    call: C,
-) -> Result<C::Answer, Problem> {
-    let call = to_raw_value(&call).expect("calls are JSON");
-    let Some(via) = via else { return peers.send(to, C::NAME, &call, C::TIMEOUT).await };
-    let forward = Forward { to: to.id.0, name: C::NAME.to_owned(), call, within: C::TIMEOUT };
+async fn send(peers: &Peers, via: Option<&Announcement>, to: &Announcement, call: Encoded) -> Result<Vec<u8>, Problem> {
+    let Some(via) = via else { return peers.send(to, call).await };
+    let Encoded { name, call, within } = call;
+    let forward = Encoded::of(Forward { to: to.id.0, name, call, within });
     // The third node must give up first, so that the error names the right node.
-    peers.send(via, Forward::NAME, &to_raw_value(&forward).expect("calls are JSON"), C::TIMEOUT + HEAD_START).await
+    peers.send(via, Encoded { within: within + HEAD_START, ..forward }).await
 }
 
 /// `None` if the direct way answers first, or if no way answers.
-async fn third_node(api: &Api, to: &Announcement) -> Option<Announcement> {
-    if api.state().metrics.iter().all(|shard| shard.links_relayed.read() == 0) {
+async fn third_node(peers: &Peers, to: &Announcement) -> Option<Announcement> {
+    if peers.local.state.metrics.iter().all(|shard| shard.links_relayed.read() == 0) {
         return None;
     }
-    lock(&api.detours.0).retain(|_, (tested_at, _)| tested_at.elapsed() < WAY_KEPT_FOR);
-    if let Some((_, via)) = lock(&api.detours.0).get(&to.id) {
+    lock(&peers.detours.0).retain(|_, (tested_at, _)| tested_at.elapsed() < WAY_KEPT_FOR);
+    if let Some((_, via)) = lock(&peers.detours.0).get(&to.id) {
         return via.clone();
     }
-    let thirds = api.peers.others().into_iter().filter(|member| member.id != to.id).map(|member| member.remote);
+    let thirds = peers.others().into_iter().filter(|member| member.id != to.id).map(|member| member.remote);
     let tests = select_ok((0..).zip([None].into_iter().chain(thirds)).map(|(nth, via)| {
         Box::pin(async move {
             tokio::time::sleep(HEAD_START * nth).await;
-            send(&api.peers, via.as_ref(), to, Ping {}).await.map(|()| via)
+            read_answer(send(peers, via.as_ref(), to, Encoded::of(Ping {})).await).map(|()| via)
         })
     }));
     let via = tokio::time::timeout(Ping::TIMEOUT, tests).await.ok().and_then(|first| first.ok()?.0);
-    lock(&api.detours.0).insert(to.id, (Instant::now(), via.clone()));
+    lock(&peers.detours.0).insert(to.id, (Instant::now(), via.clone()));
     via
 }

@@ -3,6 +3,7 @@
 use super::clock::{self, STEP_US};
 use super::local::Local;
 use super::shards::{DISCONNECTED_PER_TURN, SHARD_TIMEOUT};
+use super::tasks::spawn;
 use crate::accounts::Consequences;
 use crate::directory::{Directory, PLANS, Record, SETTINGS, bans};
 use crate::tenants::Overrides;
@@ -66,7 +67,7 @@ impl Enforcer {
     /// Gives the shards the stored bans, and from then on follows the time.
     pub(super) async fn start(self: &Arc<Self>) {
         self.enforce_bans().await;
-        tokio::spawn(self.clone().follow_clock());
+        spawn(self.clone().follow_clock());
     }
 
     /// Puts in force what these new records have changed.

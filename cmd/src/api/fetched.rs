@@ -4,6 +4,7 @@
 //! after a restart while the service is down.
 
 use super::enforcement::Enforcer;
+use super::tasks::spawn;
 use super::webhooks::Webhooks;
 use crate::auth::LoadError;
 use crate::auth::http_client::body as read_body;
@@ -76,7 +77,7 @@ impl Fetched {
     /// Waits a moment for the first answer.
     pub(super) async fn start(self, enforcer: Arc<Enforcer>) {
         let (fetched, first) = oneshot::channel();
-        tokio::spawn(self.follow(enforcer, fetched));
+        spawn(self.follow(enforcer, fetched));
         let _ = tokio::time::timeout(super::PATIENCE, first).await;
     }
 

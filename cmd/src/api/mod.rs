@@ -37,6 +37,7 @@ mod selector;
 mod shards;
 mod streams;
 mod sys;
+mod tasks;
 mod usage;
 mod walk;
 mod webhooks;
@@ -68,6 +69,7 @@ use local::Local;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
+use tasks::spawn;
 
 /// How long a start or a stop waits for a web service, or for other nodes.
 const PATIENCE: Duration = Duration::from_secs(2);
@@ -78,7 +80,6 @@ pub(crate) struct Api {
     local: Arc<Local>,
     /// The other nodes.
     peers: calls::Peers,
-    detours: detours::Detours,
     intents: cluster::intents::Intents,
     /// The records that all nodes share.
     directory: Arc<Directory>,
@@ -135,7 +136,6 @@ impl Api {
             (loaded.config.cluster.is_some(), fetched.as_ref().map(|it| it.saved.clone() as _));
         Ok(Arc::new(Self {
             files: files::Files::open(data_dir, is_in_cluster, [directory.clone(), accounts.clone()], saved)?,
-            detours: detours::Detours::default(),
             intents: cluster::intents::Intents::default(),
             peers: calls::Peers::new(local.clone(), Duration::from_secs(eviction_grace_s.into())),
             enforcer: Arc::new(enforcement::Enforcer::new(local.clone(), directory.clone())),
@@ -188,8 +188,8 @@ impl Api {
         quotas::start(&self).await;
         queues::start(&self).await;
         deletion::start(&self);
-        tokio::spawn(usage::measure(self.clone()));
-        tokio::spawn(dashboard::recorder::record(self));
+        spawn(usage::measure(self.clone()));
+        spawn(dashboard::recorder::record(self));
     }
 
     /// Saves the usage, here and on the other nodes.

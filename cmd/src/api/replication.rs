@@ -6,12 +6,12 @@
 
 use super::calls::{Call, Member};
 use super::files::refill::check_source;
+use super::tasks::{join_all, spawn};
 use super::{Api, clock, lock, queues};
 use crate::cells::Phase;
 use crate::directory::Record;
 use axum::http::StatusCode;
 use bifro_api_types::{Problem, Unanswered};
-use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
@@ -141,8 +141,8 @@ pub(super) async fn start(api: &Arc<Api>) {
         // A failure to save is logged.
         let _ = write(api, vec![record]).await;
     }
-    tokio::spawn(compare_in_turn(api.clone()));
-    tokio::spawn(catch_up_after_freezes(api.clone()));
+    spawn(compare_in_turn(api.clone()));
+    spawn(catch_up_after_freezes(api.clone()));
 }
 
 async fn compare_in_turn(api: Arc<Api>) {
@@ -169,7 +169,7 @@ async fn catch_up_after_freezes(api: Arc<Api>) {
 
 async fn catch_up_briefly(api: &Arc<Api>) {
     // On its own task, because a merge must not be cancelled halfway.
-    let _ = tokio::time::timeout(CATCH_UP_WAIT, tokio::spawn(compare_with_all(api.clone()))).await;
+    let _ = tokio::time::timeout(CATCH_UP_WAIT, spawn(compare_with_all(api.clone()))).await;
 }
 
 async fn compare_with_all(api: Arc<Api>) {

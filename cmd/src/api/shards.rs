@@ -1,11 +1,11 @@
 //! Commands to the shards of this node.
 
 use super::pace::Pacer;
+use super::tasks::join_all;
 use crate::cells::ShardsCell;
 use bifro_api_types::Problem;
 use bifro_core::admin::{Reply, Scan, Slice};
 use bifro_net::broker::{AdminCommand, ClientAction, ClientReport, Command};
-use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 use tokio::sync::oneshot;
@@ -58,13 +58,10 @@ impl Shards {
         within: Duration,
         command: F,
     ) -> impl Future<Output = Result<T, Problem>> + use<T, F> {
-        let (answer, answered) = oneshot::channel();
+        let (reply, answer) = reply_of(shard, within);
         // A command that is not taken drops its reply.
-        self.tell(shard, command(Reply::new(move |value| drop(answer.send(value)))));
-        async move {
-            let answer = tokio::time::timeout(within, answered).await.ok().and_then(Result::ok);
-            answer.ok_or_else(|| Problem::unavailable(format!("shard {shard} has not answered: try again")))
-        }
+        self.tell(shard, command(reply));
+        answer
     }
 
     /// The answers of all shards.
@@ -129,4 +126,13 @@ impl Shards {
         }
         outcome
     }
+}
+
+/// A reply, and the future of its value. It is compiled once for each type of answer, and not for each command.
+fn reply_of<T: Send + 'static>(shard: usize, within: Duration) -> (Reply<T>, impl Future<Output = Result<T, Problem>>) {
+    let (answer, answered) = oneshot::channel();
+    (Reply::new(move |value| drop(answer.send(value))), async move {
+        let answer = tokio::time::timeout(within, answered).await.ok().and_then(Result::ok);
+        answer.ok_or_else(|| Problem::unavailable(format!("shard {shard} has not answered: try again")))
+    })
 }

@@ -6,6 +6,7 @@
 use super::calls::Call;
 use super::local::Local;
 use super::streams::Spec;
+use super::tasks::spawn;
 use super::{Api, figures, lock, message};
 use bifro_api_types::Problem;
 use bifro_api_types::streams::{Kind, StreamEvent};
@@ -213,11 +214,11 @@ impl Sys {
 /// Starts the tasks that `[admin]` asks for.
 pub(super) fn start(api: &Arc<Api>) {
     if api.sys.config.sys_interval_s > 0 {
-        tokio::spawn(ask_for_statistics(api.clone()));
+        spawn(ask_for_statistics(api.clone()));
     }
     if api.sys.config.sys_client_events {
         let (sys, (_, mut events)) = (api.sys.clone(), api.streams.lasting_tap(Spec::Presence { tenant: None }));
-        tokio::spawn(async move {
+        spawn(async move {
             while let Some(stamped) = events.recv().await {
                 sys.publish_presence(&stamped.event);
             }

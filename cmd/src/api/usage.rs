@@ -5,6 +5,7 @@
 
 use super::accounts::{self, Merge};
 use super::calls::Call;
+use super::tasks::spawn;
 use super::{Api, clock, figures, lock};
 use crate::accounts::{Book, Key, day_of};
 use bifro_api_types::Problem;
@@ -196,7 +197,7 @@ pub(super) async fn measure(api: Arc<Api>) {
             saved_at = Instant::now();
             let api = api.clone();
             // Apart, because it waits for other nodes.
-            tokio::spawn(async move { save(&api, &api.local.registry.all(), ended).await });
+            spawn(async move { save(&api, &api.local.registry.all(), ended).await });
         }
     }
 }

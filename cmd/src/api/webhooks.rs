@@ -3,6 +3,7 @@
 use super::clock;
 use super::local::Local;
 use super::streams::{Spec, Stamped, Streams, Tap};
+use super::tasks::spawn;
 use crate::auth::LoadError;
 use crate::auth::http_client::{CallError, Caller, parse_proxy, parse_url};
 use bifro_api_types::streams::StreamEvent;
@@ -100,7 +101,7 @@ impl Webhooks {
             let kinds = EventKind::ALL.iter().copied().filter(is_wanted).collect();
             // A node starts once.
             let _ = self.local.reporter.webhook.set((tap, kinds));
-            tokio::spawn(self.clone().send_events(url, events));
+            spawn(self.clone().send_events(url, events));
         }
     }
 

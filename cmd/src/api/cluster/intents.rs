@@ -7,11 +7,11 @@
 //! Both requests could be refused. To avoid that, one node normally [decides](decide) on all, one after the other.
 
 use crate::api::calls::Call;
+use crate::api::tasks::join_all;
 use crate::api::{Api, lock};
 use crate::cells::Phase;
 use bifro_api_types::Problem;
 use bifro_core::ids::NodeId;
-use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};

@@ -4,6 +4,7 @@ use crate::api::calls::Call;
 use crate::api::cluster::nodes;
 use crate::api::figures::Count;
 use crate::api::shards::SHARD_TIMEOUT;
+use crate::api::tasks::spawn;
 use crate::api::{Api, clock, lock};
 use bifro_api_types::ranges::Leaderless;
 use bifro_api_types::status::{RefusalCount, Sample};
@@ -104,7 +105,7 @@ pub(in crate::api) async fn record(api: Arc<Api>) {
         if last_step.replace(step) != Some(step) {
             take_reading(&api, Timestamp(step * STEP_MS)).await;
             // Apart, because it waits for others.
-            tokio::spawn(record_ranges(api.clone(), step));
+            spawn(record_ranges(api.clone(), step));
         }
         let (nodes, leaderless) = (nodes::page(&api.state().cluster).nodes, leaderless(&api));
         {

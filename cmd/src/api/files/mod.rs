@@ -10,6 +10,7 @@ pub(super) mod refill;
 pub(crate) mod salvage;
 
 use super::Api;
+use super::tasks::spawn;
 use crate::auth::LoadError;
 use crate::disk::SALVAGE;
 use crate::journal::{Journal, Journaled};
@@ -112,7 +113,7 @@ pub(super) async fn start(api: &Arc<Api>) {
     refill::run(api).await;
     check(api.clone()).await;
     let api = api.clone();
-    tokio::spawn(async move {
+    spawn(async move {
         for step in (0..CHECKS_PER_COMPACTION).cycle() {
             tokio::time::sleep(CHECK_INTERVAL).await;
             check(api.clone()).await;

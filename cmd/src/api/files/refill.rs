@@ -2,6 +2,7 @@
 //! admits no client, refuses requests, and is no source for other nodes.
 
 use crate::api::calls::Member;
+use crate::api::tasks::join_all;
 use crate::api::{Api, PATIENCE, accounts, replication};
 use crate::cells::Phase;
 use crate::disk::SALVAGE;
@@ -10,7 +11,6 @@ use axum::http::StatusCode;
 use bifro_api_types::Problem;
 use bifro_core::roles::Roles;
 use bifro_store::host::StorageCells;
-use futures_util::future::join_all;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -46,7 +46,7 @@ fn is_source(member: &Member) -> bool {
 
 async fn refill<F>(api: &Api, owner: Arc<dyn Journaled>, fetch: impl Fn(Member) -> F)
 where
-    F: Future<Output = Result<(), Problem>>,
+    F: Future<Output = Result<(), Problem>> + Send,
 {
     if owner.damage().is_none() {
         return;

@@ -22,6 +22,7 @@ pub(super) use upkeep::establish;
 
 use super::calls::Served;
 use super::shards::SHARD_TIMEOUT;
+use super::tasks::spawn;
 use super::{Api, lock, replication};
 use crate::auth::LoadError;
 use crate::cells::Phase;
@@ -207,7 +208,7 @@ pub(super) async fn start(api: &Arc<Api>) {
             break;
         }
     }
-    tokio::spawn(run_rounds(api.clone()));
+    spawn(run_rounds(api.clone()));
 }
 
 fn log_taken_names(catalog: &Catalog, file: &BTreeMap<QueueKey, Definition>) {

@@ -8,6 +8,7 @@ use super::catalog::Catalog;
 use super::readers::Link;
 use crate::api::calls::Call;
 use crate::api::shards::SHARD_TIMEOUT;
+use crate::api::tasks::{join_all, spawn};
 use crate::api::{Api, lock};
 use bifro_api_types::{Problem, Timestamp};
 use bifro_connect::{Fault, Sink};
@@ -17,7 +18,7 @@ use bifro_core::queue::{Entries, Entry, EntryId};
 use bifro_mqtt::property::{PropertyId, PropertyWriter};
 use bifro_mqtt::reason::Reason;
 use bifro_net::broker::{AdminCommand, Assignment, Worked};
-use futures_util::future::{BoxFuture, join_all};
+use futures_util::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex};
@@ -121,7 +122,7 @@ pub(super) async fn run(api: &Arc<Api>, catalog: &Catalog) {
             tracing::warn!(tenant = key.tenant, queue = key.name, "{QOS_0}");
         }
         let api = api.clone();
-        tokio::spawn(async move { drop(api.call_all(AnnounceWorkers(node, here.into_iter().collect())).await) });
+        spawn(async move { drop(api.call_all(AnnounceWorkers(node, here.into_iter().collect())).await) });
     }
 }
 

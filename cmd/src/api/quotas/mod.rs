@@ -8,6 +8,7 @@
 mod division;
 
 use super::calls::Call;
+use super::tasks::spawn;
 use super::{Api, lock};
 use bifro_api_types::Problem;
 use bifro_core::ids::{NodeId, TenantIdx};
@@ -168,8 +169,8 @@ pub(super) async fn start(api: &Arc<Api>) {
         return;
     }
     api.local.registry.set_nodes(count_nodes(api));
-    tokio::spawn(report(api.clone()));
-    tokio::spawn(coordinate(api.clone()));
+    spawn(report(api.clone()));
+    spawn(coordinate(api.clone()));
     let divided = async {
         let mut first = None;
         loop {

@@ -34,14 +34,15 @@ pub(super) use sessions::{operate, scan_range};
 use super::access::Permissions;
 use super::calls::Served;
 use super::{Api, Connection, problem};
+use axum::Router;
 use axum::extract::{Request, State};
 use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodFilter, MethodRouter, any, get, on};
-use axum::{Json, Router};
 use bifro_api_types::keys::Principal;
 use bifro_api_types::request::Request as _;
-use bifro_api_types::{Endpoint, PREFIX, Problem, openapi};
+use bifro_api_types::{Access, Endpoint, PREFIX, Problem, openapi};
+use futures_util::future::BoxFuture;
 use std::sync::{Arc, LazyLock};
 
 static DESCRIPTION: LazyLock<String> = LazyLock::new(|| format!("{:#}\n", openapi::describe()));
@@ -50,6 +51,10 @@ type Answer<T> = Result<T, Problem>;
 
 /// A path with the handler of one method.
 type Route = (&'static str, MethodRouter<Arc<Api>>);
+
+/// Decodes a query and a body, and begins to answer.
+type Handler = dyn Fn(Arc<Api>, Principal, &str, &[u8], Transport) -> Answer<Responding> + Send + Sync;
+type Responding = BoxFuture<'static, Answer<Response>>;
 
 /// What a handler may need of HTTP itself.
 struct Transport {
@@ -64,34 +69,43 @@ where
 {
     serve_raw(
         route,
-        move |api, who, request, _| async move { Ok(Json(handler(api, who, request).await?).into_response()) },
+        move |api, who, request, _| async move { json(serde_json::to_vec(&handler(api, who, request).await?)) },
     )
+}
+
+fn json(body: serde_json::Result<Vec<u8>>) -> Answer<Response> {
+    let body = body.map_err(|error| Problem::new(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))?;
+    Ok(([(header::CONTENT_TYPE, "application/json")], body).into_response())
 }
 
 /// Serves a route with a handler that makes the response itself: a stream, or an answer with a cookie.
 fn serve_raw<E: Endpoint, H, F>(_: E, handler: H) -> Route
 where
-    H: Fn(Arc<Api>, Principal, E::Request, Transport) -> F + Copy + Send + Sync + 'static,
+    H: Fn(Arc<Api>, Principal, E::Request, Transport) -> F + Send + Sync + 'static,
     F: Future<Output = Answer<Response>> + Send + 'static,
 {
-    let respond = move |api, request: Request| async move {
-        let (mut parts, body) = request.into_parts();
-        let who: Principal = parts.extensions.remove().expect("the guard adds it");
-        who.require(E::ACCESS)?;
-        // The guard has read the body, within its limit.
-        let body = axum::body::to_bytes(body, usize::MAX).await.unwrap_or_default();
-        let request = E::Request::decode(parts.uri.query().unwrap_or_default(), &body)?;
-        let connection = parts.extensions.remove().expect("the server adds it");
-        handler(api, who, request, Transport { headers: parts.headers, connection }).await
-    };
-    let method = MethodFilter::try_from(E::METHOD).expect("a method of HTTP");
-    (
-        E::PATH,
-        on(
-            method,
-            move |State(api), request| async move { respond(api, request).await.unwrap_or_else(problem::response) },
-        ),
-    )
+    let handler: Arc<Handler> = Arc::new(move |api, who, query, body, transport| {
+        Ok(Box::pin(handler(api, who, E::Request::decode(query, body)?, transport)))
+    });
+    (E::PATH, method_router(E::METHOD, E::ACCESS, handler))
+}
+
+/// Not generic, so that axum's machinery is compiled once for all routes.
+fn method_router(method: Method, access: Access, handler: Arc<Handler>) -> MethodRouter<Arc<Api>> {
+    on(MethodFilter::try_from(method).expect("a method of HTTP"), move |State(api), request| async move {
+        respond(api, request, access, handler).await.unwrap_or_else(problem::response)
+    })
+}
+
+async fn respond(api: Arc<Api>, request: Request, access: Access, handler: Arc<Handler>) -> Answer<Response> {
+    let (mut parts, body) = request.into_parts();
+    let who: Principal = parts.extensions.remove().expect("the guard adds it");
+    who.require(access)?;
+    // The guard has read the body, within its limit.
+    let body = axum::body::to_bytes(body, usize::MAX).await.unwrap_or_default();
+    let connection = parts.extensions.remove().expect("the server adds it");
+    let transport = Transport { headers: parts.headers, connection };
+    handler(api, who, parts.uri.query().unwrap_or_default(), &body, transport)?.await
 }
 
 fn routes() -> impl Iterator<Item = Route> {

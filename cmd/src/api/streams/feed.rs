@@ -4,6 +4,7 @@ use super::ring::Ring;
 use super::{POLL_INTERVAL, Spec, Stamped, Streams, Tap};
 use crate::api::calls::Call;
 use crate::api::local::Local;
+use crate::api::tasks::spawn;
 use crate::api::walk::PAGE_BYTES;
 use crate::api::{Api, lock};
 use bifro_api_types::Problem;
@@ -132,7 +133,7 @@ impl Streams {
             lock(&self.feeds).insert(PRESENCE, Feed::new(&self.local, PRESENCE, FIRST_LEASE));
         }
         let (streams, mut is_current) = (self.clone(), self.install_taps().await);
-        tokio::spawn(async move {
+        spawn(async move {
             loop {
                 tokio::time::sleep(SWEEP_INTERVAL).await;
                 let ended = lock(&streams.feeds).extract_if(|_, feed| feed.ends_at <= Instant::now()).count();

@@ -8,6 +8,7 @@ use super::presence::Tracker;
 use super::ring::Ring;
 use super::{POLL_INTERVAL, Spec, event};
 use crate::api::calls::Member;
+use crate::api::tasks::spawn;
 use crate::api::{Api, lock};
 use axum::body::Bytes;
 use bifro_api_types::streams::{Kind, StreamEvent};
@@ -277,7 +278,7 @@ pub(super) fn find_or_start(api: &Arc<Api>, spec: Spec) -> Arc<Hub> {
             unanswered: watch::Sender::new(None),
         });
         let (sources, waiting, ends, tracker) = Default::default();
-        tokio::spawn(
+        spawn(
             Merger { api: api.clone(), spec: spec.clone(), began, sources, waiting, arrivals: 0, ends, tracker }
                 .run(hub.clone()),
         );
