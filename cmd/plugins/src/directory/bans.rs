@@ -8,13 +8,16 @@ use bifro_core::admin::Selection;
 use bifro_core::client::ClientInfo;
 use bifro_net::broker::Bans;
 use ipnet::IpNet;
-use rpds::HashTrieMapSync as Map;
 use serde::Deserialize;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
+use std::sync::Arc;
 
 /// The beginning of the records' keys. Tenant, kind and value follow.
 pub const RECORDS: &str = bifro_api_types::backup::BAN_RECORDS;
+
+/// A change copies one chunk of 32 entries.
+type Map<K, V> = immutable_chunkmap::map::Map<K, V, 32>;
 
 fn read(record: &Record) -> Option<Ban> {
     record.key.starts_with(RECORDS).then(|| Ban::deserialize(&record.value).ok())?
@@ -33,38 +36,36 @@ pub fn network(text: &str) -> Option<IpNet> {
 /// The bans of one tenant, or those of all. The values say why, for the log.
 #[derive(Clone, Debug, Default)]
 struct Scope {
-    client_ids: Map<String, String>,
-    users: Map<String, String>,
-    networks: Map<IpNet, String>,
+    client_ids: Map<Arc<str>, Arc<str>>,
+    users: Map<Arc<str>, Arc<str>>,
+    networks: Map<IpNet, Arc<str>>,
     /// The lengths that networks have, or have had.
     prefix_lengths: BTreeSet<u8>,
 }
 
 impl Scope {
     fn is_empty(&self) -> bool {
-        self.client_ids.is_empty() && self.users.is_empty() && self.networks.is_empty()
+        self.client_ids.len() + self.users.len() + self.networks.len() == 0
     }
 
     fn find(&self, client_id: &str, user: Option<&str>, address: Option<IpAddr>) -> Option<&str> {
         let in_network = |&length| self.networks.get(&IpNet::new(address?.to_canonical(), length).ok()?.trunc());
         let by_name = self.client_ids.get(client_id).or_else(|| self.users.get(user?));
-        by_name.or_else(|| self.prefix_lengths.iter().find_map(in_network)).map(String::as_str)
+        by_name.or_else(|| self.prefix_lengths.iter().find_map(in_network)).map(|why| &**why)
     }
 }
 
 /// The bans by tenant. The empty name stands for all tenants.
 #[derive(Clone, Debug, Default)]
-pub struct BanIndex(Map<String, Scope>);
+pub struct BanIndex(Map<Arc<str>, Scope>);
 
 impl BanIndex {
     fn change(&mut self, tenant: Option<String>, change: impl FnOnce(&mut Scope)) {
-        let tenant = tenant.unwrap_or_default();
-        let mut scope = self.0.get(&tenant).cloned().unwrap_or_default();
-        change(&mut scope);
+        let tenant = Arc::<str>::from(tenant.unwrap_or_default());
+        let scope = self.0.get_or_default_cow(tenant.clone());
+        change(scope);
         if scope.is_empty() {
-            self.0.remove_mut(&tenant);
-        } else {
-            self.0.insert_mut(tenant, scope);
+            self.0.remove_cow(&tenant);
         }
     }
 }
@@ -97,7 +98,7 @@ pub(super) struct BanTable {
 
 impl BanTable {
     pub(super) fn index(&self) -> Option<BanIndex> {
-        (!self.index.0.is_empty()).then(|| self.index.clone())
+        (self.index.0.len() > 0).then(|| self.index.clone())
     }
 
     /// Does nothing unless the record is a ban in force.
@@ -107,11 +108,11 @@ impl BanTable {
         let until = until.map(|until| format!(" until {until}")).unwrap_or_default();
         let why = format!("banned{until}{}", reason.map(|reason| format!(": {reason}")).unwrap_or_default());
         self.index.change(tenant, |scope| match (kind, network(&value)) {
-            (BanKind::ClientId, _) => scope.client_ids.insert_mut(value, why),
-            (BanKind::User, _) => scope.users.insert_mut(value, why),
+            (BanKind::ClientId, _) => _ = scope.client_ids.insert_cow(value.into(), why.into()),
+            (BanKind::User, _) => _ = scope.users.insert_cow(value.into(), why.into()),
             (BanKind::Address, Some(network)) => {
                 scope.prefix_lengths.insert(network.prefix_len());
-                scope.networks.insert_mut(network, why);
+                scope.networks.insert_cow(network, why.into());
             }
             (BanKind::Address, None) => {}
         });
@@ -123,9 +124,9 @@ impl BanTable {
             self.ends.remove(&(until, record.key.clone()));
         }
         self.index.change(tenant, |scope| match kind {
-            BanKind::ClientId => _ = scope.client_ids.remove_mut(&value),
-            BanKind::User => _ = scope.users.remove_mut(&value),
-            BanKind::Address => _ = network(&value).map(|network| scope.networks.remove_mut(&network)),
+            BanKind::ClientId => _ = scope.client_ids.remove_cow(&Arc::<str>::from(value)),
+            BanKind::User => _ = scope.users.remove_cow(&Arc::<str>::from(value)),
+            BanKind::Address => _ = network(&value).map(|network| scope.networks.remove_cow(&network)),
         });
     }
 
