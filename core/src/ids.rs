@@ -215,6 +215,11 @@ pub fn publisher_key(seed: u64, tenant_name: &str, client_id: &str) -> Publisher
 /// Tells publisher keys apart from other uses of [`keyed_hash`] with the same seed.
 const PUBLISHER_SALT: u64 = 0x7075_626c_6973_6865;
 
+/// Two lower-case digits for each byte.
+pub fn hex(bytes: &[u8]) -> alloc::string::String {
+    bytes.iter().map(|byte| alloc::format!("{byte:02x}")).collect()
+}
+
 /// A keyed 64-bit hash of several length-prefixed byte strings. It is stable across platforms and releases, because
 /// placement depends on it. Not cryptographic.
 pub fn keyed_hash(seed: u64, parts: &[&[u8]]) -> u64 {

@@ -5,6 +5,7 @@
 
 use super::Console;
 use super::error::CtlError;
+use bifro_core::ids::hex;
 use bifro_net::links::tls::SERVER_NAME;
 use bifro_net::links::{Certificates, ClusterPem};
 use bifro_net::stage::tls::PemFile;
@@ -94,7 +95,7 @@ fn make_ca(console: &mut Console<'_>, destination: &Destination, days: u32) -> R
     let key = KeyPair::generate()?;
     // Two CAs with one name would be hard to tell apart in a log.
     let digest = digest(&SHA256, key.public_key_raw());
-    let mark: String = digest.as_ref().iter().take(4).map(|byte| format!("{byte:02x}")).collect();
+    let mark = hex(&digest.as_ref()[..4]);
     let mut params = params(days, &format!("bifro-uring cluster CA {mark}"));
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];

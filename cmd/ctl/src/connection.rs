@@ -138,7 +138,7 @@ impl Connection {
                 Ok(())
             }
             Some(Some(Handshake { refusal: Some((reason, detail)), .. })) => {
-                Err(self.refused("the connection", from_v3(reason, self.version), detail))
+                Err(self.refused("the connection", Reason::of_connack(reason), detail))
             }
             Some(None) => Err(self.protocol("the first packet is not CONNACK")),
             None => Err(CtlError::Timeout { server: self.server.clone(), doing: "waiting for CONNACK" }),
@@ -330,21 +330,6 @@ impl Handshake {
 fn reason_detail(properties: &Properties<'_>) -> Option<String> {
     let reference = || properties.server_reference().map(|reference| format!("use {reference}"));
     properties.reason_string().map(str::to_owned).or_else(reference)
-}
-
-/// The reason that a CONNACK return code of MQTT 3.1.1 stands for (its table 3.1).
-const fn from_v3(reason: Reason, version: Version) -> Reason {
-    if matches!(version, Version::V5) {
-        return reason;
-    }
-    match reason.0 {
-        1 => Reason::UNSUPPORTED_PROTOCOL_VERSION,
-        2 => Reason::CLIENT_IDENTIFIER_NOT_VALID,
-        3 => Reason::SERVER_UNAVAILABLE,
-        4 => Reason::BAD_USER_NAME_OR_PASSWORD,
-        5 => Reason::NOT_AUTHORIZED,
-        _ => reason,
-    }
 }
 
 /// MQTT gives strings and passwords two bytes for their length.

@@ -143,6 +143,18 @@ impl Reason {
         }
     }
 
+    /// The reason that the code in a CONNACK of any version stands for. MQTT 5 has no codes 1 to 5 there.
+    pub const fn of_connack(code: Self) -> Self {
+        match code.0 {
+            1 => Self::UNSUPPORTED_PROTOCOL_VERSION,
+            2 => Self::CLIENT_IDENTIFIER_NOT_VALID,
+            3 => Self::SERVER_UNAVAILABLE,
+            4 => Self::BAD_USER_NAME_OR_PASSWORD,
+            5 => Self::NOT_AUTHORIZED,
+            _ => code,
+        }
+    }
+
     /// The CONNACK return code of MQTT 3.x that comes closest [MQTT-3.2.2-4].
     pub const fn to_v3_connack(self) -> u8 {
         match self {

@@ -252,15 +252,7 @@ impl Dialer {
 
     fn welcome(&self, ack: &ConnAck<'_>, version: Version) -> Result<Welcome, Refusal> {
         let properties = &ack.properties;
-        // The return codes of MQTT 3.1.1 are in its table 3.1.
-        let reason = match ack.reason.0 {
-            UNACCEPTABLE_VERSION => Reason::UNSUPPORTED_PROTOCOL_VERSION,
-            2 => Reason::CLIENT_IDENTIFIER_NOT_VALID,
-            3 => Reason::SERVER_UNAVAILABLE,
-            4 => Reason::BAD_USER_NAME_OR_PASSWORD,
-            5 => Reason::NOT_AUTHORIZED,
-            _ => ack.reason,
-        };
+        let reason = Reason::of_connack(ack.reason);
         let refusal = format!("{} refuses the connection ({})", self.address, explain(reason, properties));
         let standing = |remedy| Err(Fault::Standing(format!("{refusal}: {remedy}")).into());
         let keep_alive_s = properties.server_keep_alive().filter(|&seconds| seconds > 0).unwrap_or(KEEP_ALIVE_S);

@@ -3,6 +3,7 @@
 use super::time::unambiguous;
 use crate::ConfigError;
 use crate::template::{Template, Value};
+use bifro_core::ids::hex;
 use bifro_core::queue::Entry;
 use serde_json::value::RawValue;
 use std::borrow::Cow;
@@ -89,7 +90,7 @@ impl Column {
         let Some(bytes) = self.cell(form, entry)? else { return Ok("NULL".to_owned()) };
         Ok(match as_text(&bytes) {
             Some(text) => format!("'{}'", text.replace('\'', "''")),
-            None => format!("'\\x{}'", String::from_iter(bytes.iter().map(|byte| format!("{byte:02x}")))),
+            None => format!("'\\x{}'", hex(&bytes)),
         })
     }
 }

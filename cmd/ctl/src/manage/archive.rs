@@ -5,6 +5,7 @@
 
 use crate::error::CtlError;
 use bifro_api_types::backup::{BAN_RECORDS, KEY_RECORDS, RULE_RECORDS, USAGE_RECORDS, USER_RECORDS};
+use bifro_core::ids::hex;
 use ring::digest::{Context, SHA256};
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
@@ -45,7 +46,7 @@ fn chain(before: &str, data: &RawValue) -> String {
     let mut digest = Context::new(&SHA256);
     digest.update(before.as_bytes());
     digest.update(data.get().as_bytes());
-    digest.finish().as_ref().iter().map(|byte| format!("{byte:02x}")).collect()
+    hex(digest.finish().as_ref())
 }
 
 /// What a backup holds.

@@ -9,6 +9,7 @@ use crate::directory::{Directory, Record};
 use bifro_api_types::keys::{CreatedKey, Key, KeyQuery, NewKey, Principal, route};
 use bifro_api_types::request::{Body, Nothing, Paged, Query};
 use bifro_api_types::{Changed, Page, Problem, Timestamp};
+use bifro_core::ids::hex;
 use ring::rand::{SystemRandom, generate};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -86,7 +87,7 @@ async fn add_key(
     }
     let random = generate::<[u8; 40]>(&SystemRandom::new())
         .map_err(|_| Problem::unavailable("the system gives no random numbers"))?;
-    let digits: String = random.expose().iter().map(|byte| format!("{byte:02x}")).collect();
+    let digits = hex(&random.expose());
     let (id, secret) = digits.split_at(16);
     let key = format!("bfk_{id}_{secret}");
     let stored = StoredKey { name, role, tenant, hash: hash(&key), created_at: clock::now(), created_by: who.name };
