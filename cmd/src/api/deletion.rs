@@ -234,7 +234,7 @@ impl Call for EraseSessions {
     async fn run(self, api: &Arc<Api>) -> Result<Self::Answer, Problem> {
         let scan =
             Scan { selection: Arc::new(self.clone()), from: self.from, limit: SLICE_WORK, lists_subscriptions: false };
-        let slice = scan_range(api, self.part, scan).await?;
+        let slice = scan_range(&api.local, self.part, scan).await?;
         // The caller may have been frozen since it has asked.
         if self.user.is_none() && !api.local.policies.is_deleting(&self.tenant) {
             return Err(Problem::unavailable(format!("{} does not know of the deletion yet", api.local.node())));
@@ -242,7 +242,7 @@ impl Call for EraseSessions {
         let erasing = slice.items.iter().map(|session| {
             let (client_id, user) = (session.client.client_id.to_string(), Some(session.client.user.to_string()));
             let key = session_key(&api.local, &ClientName { tenant: self.tenant.clone(), client_id, user });
-            operate(api, &key, &SessionOp::Erase)
+            operate(&api.local, &key, &SessionOp::Erase)
         });
         for outcome in join_all(erasing.collect::<Vec<_>>()).await {
             if matches!(outcome?, SessionOutcome::Elsewhere) {

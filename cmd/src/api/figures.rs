@@ -3,6 +3,7 @@
 use super::calls::Call;
 use super::local::Local;
 use super::{Api, usage};
+use crate::accounts::Accounts;
 use bifro_api_types::tenants::{Figures, Totals};
 use bifro_api_types::{Problem, Unanswered};
 use bifro_core::metrics::{ShardMetrics, TenantTraffic};
@@ -57,19 +58,23 @@ impl Call for Count {
             .iter()
             .map(|tenant| of_tenant(&api.local, tenant))
             .fold(Figures::default(), Figures::plus);
-        Ok(Counted { all, totals, tenants: self.tenants.iter().map(|name| of_name(api, name)).collect() })
+        Ok(Counted {
+            all,
+            totals,
+            tenants: self.tenants.iter().map(|name| of_name(&api.local, &api.accounts, name)).collect(),
+        })
     }
 }
 
 /// The figures of a tenant on this node, with the traffic before its last start.
-pub(super) fn of_name(api: &Api, name: &str) -> Figures {
-    let running = api.local.registry.find(name).map(|tenant| of_tenant(&api.local, &tenant));
-    usage::with_earlier(api, name, running.unwrap_or_default())
+pub(super) fn of_name(local: &Local, accounts: &Accounts, name: &str) -> Figures {
+    let running = local.registry.find(name).map(|tenant| of_tenant(local, &tenant));
+    usage::with_earlier(local, accounts, name, running.unwrap_or_default())
 }
 
 /// The keys of a tenant's quotas against which the use of all nodes counts together.
-pub(super) fn summed_quotas(api: &Api, tenant: &str) -> Vec<String> {
-    let is_of_cluster = api.local.policies.policy(tenant).0.quota_scope == QuotaScope::Cluster;
+pub(super) fn summed_quotas(local: &Local, tenant: &str) -> Vec<String> {
+    let is_of_cluster = local.policies.policy(tenant).0.quota_scope == QuotaScope::Cluster;
     let summed = Resource::ALL.iter().filter(|resource| is_of_cluster && !resource.is_on_every_node());
     summed.map(|resource| format!("quota.{}", resource.key())).collect()
 }
@@ -104,6 +109,9 @@ pub(super) async fn count(api: &Arc<Api>, tenants: Vec<String>) -> (Counted, Vec
         tenants: sum.tenants.into_iter().zip(node.tenants).map(|(sum, node)| sum.join(node)).collect(),
     };
     let mut sum = nodes.fold(none, join);
-    sum.tenants.iter_mut().zip(&tenants).for_each(|(sum, name)| *sum = usage::with_absent(api, name, *sum, &answered));
+    sum.tenants
+        .iter_mut()
+        .zip(&tenants)
+        .for_each(|(sum, name)| *sum = usage::with_absent(&api.accounts, name, *sum, &answered));
     (sum, unanswered)
 }

@@ -1,7 +1,8 @@
 //! What every request goes through, except those for probes, metrics and the dashboard's files.
 
 use super::access::{Permissions, is_local};
-use super::connection::CONNECTION_DEADLINE;
+use super::connection::{CONNECTION_DEADLINE, Turns};
+use super::local::Local;
 use super::{Api, Connection, lock, problem, replication};
 use crate::journal::Journaled;
 use crate::turns::Turn;
@@ -58,7 +59,7 @@ pub(crate) async fn guard(State(api): State<Arc<Api>>, mut request: Request, nex
     let written = tokio::spawn(async move {
         let (parts, body) = request.into_parts();
         let (method, uri) = (parts.method.clone(), parts.uri.clone());
-        let read = read_body(&api, &who, &parts, body).await;
+        let read = read_body(&api.local, &api.turns, &who, &parts, body).await;
         let body = read.as_ref().map(|(body, _)| body.clone()).unwrap_or_default();
         let allowed = read.as_ref().map_err(Problem::clone).and(allowed);
         let response = run(allowed, Request::from_parts(parts, body.clone().into()), next).await;
@@ -111,18 +112,23 @@ async fn run(allowed: Result<(), Problem>, request: Request, next: Next) -> Resp
 }
 
 /// Returns the body, and its room among all bodies.
-async fn read_body(api: &Api, who: &Principal, parts: &Parts, body: Body) -> Result<(Bytes, Option<Turn>), Problem> {
+async fn read_body(
+    local: &Local,
+    turns: &Turns,
+    who: &Principal,
+    parts: &Parts,
+    body: Body,
+) -> Result<(Bytes, Option<Turn>), Problem> {
     let is_restore =
         parts.uri.path().strip_prefix(PREFIX) == Some("/restore") && who.require(Access::ClusterAdmin).is_ok();
     let most = if is_restore { RESTORED_BYTES_MAX } else { BODY_BYTES_MAX };
     let announced = body.size_hint().upper().map_or(most, |bytes| bytes.min(most as u64) as usize);
-    let room = api
-        .turns
+    let room = turns
         .reserve_body(announced, who.tenant.as_deref())
         .await
-        .inspect_err(|_| api.metrics().requests_refused.add(1))?;
+        .inspect_err(|_| local.metrics.requests_refused.add(1))?;
     let Ok(Ok(bytes)) = tokio::time::timeout(CONNECTION_DEADLINE, axum::body::to_bytes(body, most)).await else {
-        api.metrics().requests_too_large.add(1);
+        local.metrics.requests_too_large.add(1);
         let detail = format!("the body is incomplete, or larger than {} MiB: send less at once", most >> 20);
         return Err(Problem::new(StatusCode::PAYLOAD_TOO_LARGE, detail));
     };

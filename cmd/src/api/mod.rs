@@ -144,7 +144,7 @@ impl Api {
             freshness: replication::Freshness::default(),
             meter: usage::Meter::default(),
             quotas: quotas::Quotas::default(),
-            queues: queues::Queues::new(loaded)?,
+            queues: queues::Queues::new(loaded, local.clone(), directory.clone())?,
             deletions: deletion::Deletions::default(),
             access: access::Access::new(access::file_key(config)?, directory.clone(), local.policies.clone()),
             audit: audit::Audit::new(data_dir),

@@ -5,9 +5,10 @@
 
 use super::accounts::{self, Merge};
 use super::calls::Call;
+use super::local::Local;
 use super::tasks::spawn;
 use super::{Api, clock, figures, lock};
-use crate::accounts::{Book, Key, day_of};
+use crate::accounts::{Accounts, Book, Key, day_of};
 use bifro_api_types::Problem;
 use bifro_api_types::tenants::Figures;
 use bifro_core::settings::Resource;
@@ -73,10 +74,10 @@ impl Meter {
 }
 
 /// This node's total for a tenant, and the traffic that is not in it yet.
-fn unsaved(api: &Api, book: &Book, tenant: &str, counted: Traffic) -> (Traffic, Traffic) {
-    let key = Key::Total { tenant, node: &api.local.node().to_string() }.text();
+fn unsaved(local: &Local, book: &Book, tenant: &str, counted: Traffic) -> (Traffic, Traffic) {
+    let key = Key::Total { tenant, node: &local.node().to_string() }.text();
     let total: Total = book.entry(&key).and_then(|entry| entry.value()).unwrap_or_default();
-    let saved = if total.process == api.local.nonce() { total.counted } else { Traffic::default() };
+    let saved = if total.process == local.nonce() { total.counted } else { Traffic::default() };
     (total.traffic, std::array::from_fn(|at| counted[at].saturating_sub(saved[at])))
 }
 
@@ -85,14 +86,14 @@ fn with_traffic(figures: Figures, [messages_received, messages_sent, bytes_recei
 }
 
 /// Adds the traffic of this node's earlier processes to the figures of the running one.
-pub(super) fn with_earlier(api: &Api, tenant: &str, figures: Figures) -> Figures {
-    let (saved, new) = unsaved(api, &api.accounts.book(), tenant, traffic_of(&figures));
+pub(super) fn with_earlier(local: &Local, accounts: &Accounts, tenant: &str, figures: Figures) -> Figures {
+    let (saved, new) = unsaved(local, &accounts.book(), tenant, traffic_of(&figures));
     with_traffic(figures, sum(saved, new))
 }
 
 /// Adds the traffic of the nodes that have not `answered`.
-pub(super) fn with_absent(api: &Api, tenant: &str, figures: Figures, answered: &[String]) -> Figures {
-    let (book, prefix) = (api.accounts.book(), Key::Total { tenant, node: "" }.text());
+pub(super) fn with_absent(accounts: &Accounts, tenant: &str, figures: Figures, answered: &[String]) -> Figures {
+    let (book, prefix) = (accounts.book(), Key::Total { tenant, node: "" }.text());
     let absent =
         book.below(&prefix, "").filter(|entry| !answered.iter().any(|node| *node == entry.text()[prefix.len()..]));
     with_traffic(
@@ -135,7 +136,7 @@ async fn save(api: &Arc<Api>, tenants: &[Arc<TenantCtx>], day: u32) {
         let (book, now, mut entries) = (api.accounts.book(), clock::now(), Vec::new());
         for of in tenants.iter().filter(|tenant| !api.local.policies.is_deleting(&tenant.name)) {
             let (tenant, counted) = (&*of.name, traffic_of(&figures::of_tenant(&api.local, of)));
-            let (saved, new @ [a, b, c, d]) = unsaved(api, &book, tenant, counted);
+            let (saved, new @ [a, b, c, d]) = unsaved(&api.local, &book, tenant, counted);
             let sampled = &mut *lock(&api.meter.sampled);
             let own = sampled.entry(of.name.clone()).or_default();
             own.saved_at = Some(Instant::now());

@@ -4,7 +4,7 @@
 //! another leader, so a cursor survives that.
 
 use super::Api;
-use super::calls::{Call, Member};
+use super::calls::{Call, Member, Peers};
 use super::shards::SHARD_TIMEOUT;
 use bifro_api_types::request::Paging;
 use bifro_api_types::{Page, Problem, Unanswered};
@@ -173,7 +173,7 @@ pub(super) async fn page<T: Item, C: Call<Answer = Found<T>>>(
 ) -> Result<Page<T>, Problem> {
     let first = (Part::Shard { node: 0, shard: 0 }, Offset::default());
     let (mut position, limit) = (api.cursors.read(name, paging.cursor.as_deref())?.unwrap_or(first), paging.limit());
-    let node = node.map(|node| find_node(api, node)).transpose()?;
+    let node = node.map(|node| find_node(&api.peers, node)).transpose()?;
     api.local.shards.pace().await;
     let mut layout = read_layout(api).await;
     let (began, mut items, mut bytes, mut missing) = (Instant::now(), Vec::new(), 0, Vec::new());
@@ -222,11 +222,11 @@ pub(super) async fn page<T: Item, C: Call<Answer = Found<T>>>(
     Ok(Page { items, next_cursor: next.map(|position| api.cursors.write(name, &position)), unanswered: missing })
 }
 
-fn find_node(api: &Api, name: &str) -> Result<bifro_core::ids::NodeId, Problem> {
+fn find_node(peers: &Peers, name: &str) -> Result<bifro_core::ids::NodeId, Problem> {
     let id =
         name.parse().map_err(|_| Problem::invalid("node", "this is not a node id: `bifroctl cluster` shows them"))?;
     let unknown = || Problem::not_found(format!("the cluster has no node {id}")).at("node");
-    api.peers.knows(id).then_some(id).ok_or_else(unknown)
+    peers.knows(id).then_some(id).ok_or_else(unknown)
 }
 
 #[cfg(test)]

@@ -41,7 +41,14 @@ pub(crate) async fn page(api: &Arc<Api>) -> RangesPage {
 pub(super) async fn reported(api: &Arc<Api>) -> RangesPage {
     let Reports { replicas, silent } = gather(api.state()).await;
     let (ranges, silent) = (pages(replicas), silent.iter().map(ToString::to_string).collect());
-    RangesPage { ranges, silent, leaderless: leaderless(api), survives: None, moving: None, leaving: Vec::new() }
+    RangesPage {
+        ranges,
+        silent,
+        leaderless: leaderless(&api.local, &api.history),
+        survives: None,
+        moving: None,
+        leaving: Vec::new(),
+    }
 }
 
 /// Asks every node of the cluster, or this one alone.

@@ -1,8 +1,10 @@
 //! Records the last hour of this node, whether or not anybody watches: an operator opens the page after the event.
 
+use super::History;
 use crate::api::calls::Call;
 use crate::api::cluster::nodes;
 use crate::api::figures::Count;
+use crate::api::local::Local;
 use crate::api::shards::SHARD_TIMEOUT;
 use crate::api::tasks::spawn;
 use crate::api::{Api, clock, lock};
@@ -107,7 +109,7 @@ pub(in crate::api) async fn record(api: Arc<Api>) {
             // Apart, because it waits for others.
             spawn(record_ranges(api.clone(), step));
         }
-        let (nodes, leaderless) = (nodes::page(&api.state().cluster).nodes, leaderless(&api));
+        let (nodes, leaderless) = (nodes::page(&api.state().cluster).nodes, leaderless(&api.local, &api.history));
         {
             let mut changes = lock(&api.history.changes);
             changes.see_nodes(&nodes);
@@ -121,7 +123,7 @@ async fn take_reading(api: &Arc<Api>, at: Timestamp) {
     let Ok(counted) = Count { tenants: Vec::new() }.run(api).await else { return };
     let (all, connects) = (counted.all, counted.totals.connects);
     let counters = [all.messages_received, all.messages_sent, all.bytes_received, all.bytes_sent, connects];
-    let refusals = refusal_counts(api).map(|(_, count)| count).collect();
+    let refusals = refusal_counts(&api.local).map(|(_, count)| count).collect();
     let readings = &mut lock(&api.history.recording).readings;
     // The clock may have been set back.
     readings.retain(|reading| reading.at < at && at.0 - reading.at.0 <= HOUR as u64 * STEP_MS);
@@ -145,23 +147,23 @@ async fn record_ranges(api: Arc<Api>, turn: u64) {
     }
 }
 
-pub(in crate::api) fn leaderless(api: &Api) -> Option<Leaderless> {
-    let (_, longest) = api.state().storage.get()?.unled_for(LEADERLESS)?;
-    let unled = api.state().unled();
+pub(in crate::api) fn leaderless(local: &Local, history: &History) -> Option<Leaderless> {
+    let (_, longest) = local.state.storage.get()?.unled_for(LEADERLESS)?;
+    let unled = local.state.unled();
     Some(Leaderless {
         ranges: unled.iter().map(ToString::to_string).collect(),
         for_s: longest.as_secs(),
-        sessions: lock(&api.history.recording).sessions_of(&unled),
+        sessions: lock(&history.recording).sessions_of(&unled),
     })
 }
 
-fn refusal_counts(api: &Api) -> impl Iterator<Item = (&'static str, u64)> {
-    api.state().events.counts().filter(|(kind, _)| is_refusal(*kind)).map(|(kind, count)| (kind.name(), count))
+fn refusal_counts(local: &Local) -> impl Iterator<Item = (&'static str, u64)> {
+    local.state.events.counts().filter(|(kind, _)| is_refusal(*kind)).map(|(kind, count)| (kind.name(), count))
 }
 
 /// The causes for which this node has refused somebody in the last hour.
-pub(in crate::api) fn recent_refusals(api: &Api) -> BTreeMap<String, RefusalCount> {
-    let readings = &lock(&api.history.recording).readings;
+pub(in crate::api) fn recent_refusals(local: &Local, history: &History) -> BTreeMap<String, RefusalCount> {
+    let readings = &lock(&history.recording).readings;
     let count = |(at, (kind, now)): (usize, (&str, u64))| {
         let since = |steps: usize| {
             let then = readings.get(readings.len().saturating_sub(steps + 1));
@@ -170,7 +172,7 @@ pub(in crate::api) fn recent_refusals(api: &Api) -> BTreeMap<String, RefusalCoun
         let count = RefusalCount { last_minute: since(MINUTE), last_hour: since(HOUR) };
         (count.last_hour > 0).then(|| (kind.to_owned(), count))
     };
-    refusal_counts(api).enumerate().filter_map(count).collect()
+    refusal_counts(local).enumerate().filter_map(count).collect()
 }
 
 #[cfg(test)]

@@ -2,6 +2,7 @@
 //! admits no client, refuses requests, and is no source for other nodes.
 
 use crate::api::calls::Member;
+use crate::api::local::Local;
 use crate::api::tasks::join_all;
 use crate::api::{Api, PATIENCE, accounts, replication};
 use crate::cells::Phase;
@@ -89,7 +90,7 @@ impl Api {
                 break;
             }
             warn(&self, attempt);
-            pause(&self).await;
+            pause(&self.local).await;
         }
         self.state().storage.get().inspect(|cells| cells.set_lacks_settings(false));
     }
@@ -104,7 +105,7 @@ pub(super) async fn run(api: &Arc<Api>) {
         if api.files.damage().next().is_none() {
             return;
         }
-        pause(api).await;
+        pause(&api.local).await;
     }
 }
 
@@ -120,8 +121,8 @@ fn warn(api: &Api, attempt: u32) {
 }
 
 /// Waits for the next attempt, or ends the process if it was told to stop.
-async fn pause(api: &Api) {
-    if api.state().readiness.phase() == Phase::Draining {
+async fn pause(local: &Local) {
+    if local.state.readiness.phase() == Phase::Draining {
         tracing::info!("told to end before the node was ready");
         // The shards hand over their ranges meanwhile. To return would admit clients.
         tokio::time::sleep(PATIENCE).await;

@@ -28,7 +28,7 @@ impl Call for WeighQueue {
 
     async fn run(self, api: &Arc<Api>) -> Result<(u64, u64), Problem> {
         let shape = self.0.shape().map_err(|error| Problem::invalid(&error.key, error.problem))?;
-        let led = Led::read(api, QueueKey::of(&shape).into()).await?;
+        let led = Led::read(&api.queues, QueueKey::of(&shape).into()).await?;
         let partitions = shape.partitions().map(|id| PartitionKey { tenant: shape.tenant.clone(), id });
         let wanted = partitions.filter(|partition| led.is_home_of(partition)).count() * shape.terms.filters.len();
         let present = led.partitions.values().map(|report| report.terms.filters.len()).sum();

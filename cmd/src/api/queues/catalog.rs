@@ -8,10 +8,11 @@
 //! Until a node is removed, only that node withdraws its declaration, so a queue goes on while the node is away. A
 //! withdrawn declaration is `false`. Of several declarations of one queue, the newest holds.
 
-use crate::api::{Api, clock};
+use crate::api::clock;
+use crate::api::local::Local;
 use crate::config::queues::{Definition, Shape, files_of};
 use crate::config::secrets;
-use crate::directory::{REMEMBERED_FOR, Record};
+use crate::directory::{Directory, REMEMBERED_FOR, Record};
 use bifro_api_types::queues::DeclaredIn;
 use bifro_core::ids::NodeId;
 use bifro_core::queue::QueueSelector;
@@ -89,9 +90,9 @@ pub(in crate::api) struct Catalog {
 }
 
 impl Known {
-    fn of(api: &Api, mut records: Vec<&Record>, stamp: u64) -> Self {
+    fn of(local: &Local, mut records: Vec<&Record>, stamp: u64) -> Self {
         // What a node has declared while it was alone does not hold in a cluster, and the other way round.
-        let is_alone = api.state().seeds.is_none();
+        let is_alone = local.state.seeds.is_none();
         let counts = |author: &str| author.parse().map_or(true, |node: NodeId| (node == NodeId(0)) == is_alone);
         let mut known = Self { stamp, ..Self::default() };
         records.sort_by_key(|record| record.written_at());
@@ -113,9 +114,9 @@ impl Known {
 
 impl Catalog {
     /// The catalog as of now. Only queues whose records have changed are parsed again.
-    pub(super) fn renewed(&self, api: &Api) -> Self {
-        let digest = Some(api.directory.digest());
-        let queues = api.directory.read(RECORDS, "", |all| {
+    pub(super) fn renewed(&self, local: &Local, directory: &Directory) -> Self {
+        let digest = Some(directory.digest());
+        let queues = directory.read(RECORDS, "", |all| {
             let mut records = BTreeMap::<_, Vec<_>>::new();
             for (key, record) in all.filter_map(|record| Some((QueueKey::parse(&record.key)?.0, record))) {
                 records.entry(key).or_default().push(record);
@@ -123,7 +124,7 @@ impl Catalog {
             let renew = |(key, records): (QueueKey, Vec<&Record>)| {
                 let stamp = records.iter().fold(0, |stamp, record| stamp ^ record.digest());
                 let kept = self.queues.get(&key).filter(|known| known.stamp == stamp).cloned();
-                (key, kept.unwrap_or_else(|| Arc::new(Known::of(api, records, stamp))))
+                (key, kept.unwrap_or_else(|| Arc::new(Known::of(local, records, stamp))))
             };
             records.into_iter().map(renew).collect()
         });
@@ -151,22 +152,27 @@ impl Catalog {
     }
 
     /// The records that make this node's declarations equal to its file, and withdraw those of removed nodes.
-    pub(super) fn differences(&self, api: &Api, file: &BTreeMap<QueueKey, Definition>) -> Vec<Record> {
-        let (me, removed) = (api.local.node().to_string(), removed_nodes(api));
+    pub(super) fn differences(
+        &self,
+        local: &Local,
+        directory: &Directory,
+        file: &BTreeMap<QueueKey, Definition>,
+    ) -> Vec<Record> {
+        let (me, removed) = (local.node().to_string(), removed_nodes(local));
         let all = self.queues.iter().flat_map(|(key, known)| known.authors.iter().map(move |author| (key, author)));
         let gone = all.filter(|(key, author)| removed.contains(author) || **author == me && !file.contains_key(key));
         let withdrawn = gone.map(|(key, author)| withdrawal(key.record(author)));
         let free = file.iter().filter(|(key, definition)| !self.is_name_taken(key, definition));
         let changed = free.filter_map(|(key, definition)| {
             let (record, shown) = (key.record(&me), without_secrets(definition));
-            (api.directory.get(&record).as_ref() != Some(&shown)).then(|| Record::new(record, &shown, None))
+            (directory.get(&record).as_ref() != Some(&shown)).then(|| Record::new(record, &shown, None))
         });
         withdrawn.chain(changed).collect()
     }
 }
 
-pub(super) fn removed_nodes(api: &Api) -> Vec<String> {
-    let view = api.state().cluster.view();
+pub(super) fn removed_nodes(local: &Local) -> Vec<String> {
+    let view = local.state.cluster.view();
     let removed = view.iter().flat_map(|view| &view.members).filter(|it| it.status == bifro_swim::Status::Removed);
     removed.map(|member| member.announcement.id.to_string()).collect()
 }

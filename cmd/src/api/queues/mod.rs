@@ -21,6 +21,7 @@ pub(super) use partitions::{PartitionKey, change, operate};
 pub(super) use upkeep::establish;
 
 use super::calls::Served;
+use super::local::Local;
 use super::shards::SHARD_TIMEOUT;
 use super::tasks::spawn;
 use super::{Api, lock, replication};
@@ -28,6 +29,7 @@ use crate::auth::LoadError;
 use crate::cells::Phase;
 use crate::config::Loaded;
 use crate::config::queues::Definition;
+use crate::directory::Directory;
 use bifro_api_types::Problem;
 use bifro_api_types::queues::DeclaredIn;
 use bifro_connect::Fault;
@@ -69,8 +71,9 @@ pub(super) fn calls() -> Vec<Served> {
 }
 
 /// What a node keeps for queues.
-#[derive(Default)]
 pub(super) struct Queues {
+    pub(super) local: Arc<Local>,
+    pub(super) directory: Arc<Directory>,
     /// What this node's file declares.
     file: Mutex<Arc<BTreeMap<QueueKey, Definition>>>,
     pub(super) runs_connectors: bool,
@@ -90,9 +93,25 @@ pub(super) struct Queues {
 }
 
 impl Queues {
-    pub(super) fn new(loaded: &Loaded) -> Result<Self, LoadError> {
+    pub(super) fn new(loaded: &Loaded, local: Arc<Local>, directory: Arc<Directory>) -> Result<Self, LoadError> {
         Self::check(loaded)?;
-        let queues = Self { runs_connectors: loaded.config.roles.connector, ..Self::default() };
+        let (file, catalog, hooks, placement, declarers, readers, workers, conditions, statuses, wake) =
+            Default::default();
+        let queues = Self {
+            runs_connectors: loaded.config.roles.connector,
+            local,
+            directory,
+            file,
+            catalog,
+            hooks,
+            placement,
+            declarers,
+            readers,
+            workers,
+            conditions,
+            statuses,
+            wake,
+        };
         queues.set_file(loaded);
         Ok(queues)
     }
@@ -119,46 +138,64 @@ impl Queues {
     pub(super) fn statuses(&self) -> Arc<[Status]> {
         lock(&self.statuses).clone()
     }
+
+    /// The catalog as of now.
+    pub(super) fn catalog(&self) -> Arc<Catalog> {
+        let mut catalog = lock(&self.catalog);
+        if catalog.digest != Some(self.directory.digest()) {
+            *catalog = Arc::new(catalog.renewed(&self.local, &self.directory));
+        }
+        catalog.clone()
+    }
+
+    /// The definition with its secrets, if this node may read the queue.
+    pub(super) fn own_definition(&self, key: &QueueKey) -> Option<Definition> {
+        let catalog = self.catalog();
+        let declared = catalog.get(key).filter(|_| self.local.state.readiness.phase() != Phase::Draining)?;
+        match &declared.definition {
+            Definition::Connector(config) if config.paused || !self.runs_connectors => None,
+            Definition::Connector(_) if self.directory.missing_consent(&key.tenant, &key.name).is_some() => None,
+            Definition::Connector(_) if declared.declared_in == DeclaredIn::File => self.own_file(key),
+            definition => Some(definition.clone()),
+        }
+    }
+
+    /// What this node's file declares, unless a newer declaration differs.
+    pub(super) fn own_file(&self, key: &QueueKey) -> Option<Definition> {
+        let (catalog, own) = (self.catalog(), lock(&self.file).get(key).cloned()?);
+        catalog::is_alike(&catalog.get(key)?.definition, &own).then_some(own)
+    }
+
+    /// Runs a task on the threads of connectors.
+    pub(super) async fn on_connector_thread<T: Send + 'static>(
+        &self,
+        task: impl Future<Output = T> + Send + 'static,
+    ) -> Result<T, Problem> {
+        let outcome = self.readers.runtime(&self.local).spawn(task).await;
+        outcome.map_err(|_| Problem::unavailable("the connector has failed: see the log"))
+    }
+
+    /// Tells the shards whether there are queues, and for which tenants they publish presence events.
+    async fn install_hooks(&self, catalog: &Catalog) {
+        let (mut told, tenants) = (self.hooks.lock().await, presence_tenants(catalog));
+        if told.as_ref() != Some(&tenants) {
+            let hooks =
+                tenants.clone().map(|it| Arc::new(Hooks(self.local.reporter.clone(), it)) as Arc<dyn QueueHooks>);
+            if self
+                .local
+                .shards
+                .ask_all(SHARD_TIMEOUT, |reply| AdminCommand::Queues(hooks.clone(), reply))
+                .await
+                .is_ok()
+            {
+                *told = Some(tenants);
+            }
+        }
+    }
 }
 
 pub(super) fn random() -> u64 {
     bifro_store::host::random().expect("the kernel has given random numbers at the start")
-}
-
-/// The catalog as of now.
-pub(super) fn catalog(api: &Api) -> Arc<Catalog> {
-    let mut catalog = lock(&api.queues.catalog);
-    if catalog.digest != Some(api.directory.digest()) {
-        *catalog = Arc::new(catalog.renewed(api));
-    }
-    catalog.clone()
-}
-
-/// The definition with its secrets, if this node may read the queue.
-pub(super) fn own_definition(api: &Api, key: &QueueKey) -> Option<Definition> {
-    let catalog = catalog(api);
-    let declared = catalog.get(key).filter(|_| api.state().readiness.phase() != Phase::Draining)?;
-    match &declared.definition {
-        Definition::Connector(config) if config.paused || !api.queues.runs_connectors => None,
-        Definition::Connector(_) if api.directory.missing_consent(&key.tenant, &key.name).is_some() => None,
-        Definition::Connector(_) if declared.declared_in == DeclaredIn::File => own_file(api, key),
-        definition => Some(definition.clone()),
-    }
-}
-
-/// What this node's file declares, unless a newer declaration differs.
-pub(super) fn own_file(api: &Api, key: &QueueKey) -> Option<Definition> {
-    let (catalog, own) = (catalog(api), lock(&api.queues.file).get(key).cloned()?);
-    catalog::is_alike(&catalog.get(key)?.definition, &own).then_some(own)
-}
-
-/// Runs a task on the threads of connectors.
-pub(super) async fn on_connector_thread<T: Send + 'static>(
-    api: &Api,
-    task: impl Future<Output = T> + Send + 'static,
-) -> Result<T, Problem> {
-    let outcome = api.queues.readers.runtime(api).spawn(task).await;
-    outcome.map_err(|_| Problem::unavailable("the connector has failed: see the log"))
 }
 
 /// The tenants that have a queue for presence events. `None` if there is no queue at all.
@@ -168,21 +205,10 @@ fn presence_tenants(catalog: &Catalog) -> Option<BTreeSet<String>> {
     catalog.declared().next().map(|_| wanting.map(|(key, _)| key.tenant.clone()).collect())
 }
 
-/// Tells the shards whether there are queues, and for which tenants they publish presence events.
-async fn install_hooks(api: &Api, catalog: &Catalog) {
-    let (mut told, tenants) = (api.queues.hooks.lock().await, presence_tenants(catalog));
-    if told.as_ref() != Some(&tenants) {
-        let hooks = tenants.clone().map(|it| Arc::new(Hooks(api.local.reporter.clone(), it)) as Arc<dyn QueueHooks>);
-        if api.local.shards.ask_all(SHARD_TIMEOUT, |reply| AdminCommand::Queues(hooks.clone(), reply)).await.is_ok() {
-            *told = Some(tenants);
-        }
-    }
-}
-
 /// Makes this node's declarations equal to its file. Returns the queues of the file.
 async fn declare_file(api: &Arc<Api>) -> Arc<BTreeMap<QueueKey, Definition>> {
     let file = lock(&api.queues.file).clone();
-    let records = catalog(api).differences(api, &file);
+    let records = api.queues.catalog().differences(&api.local, &api.directory, &file);
     if !records.is_empty()
         && let Err(Problem { detail: problem, .. }) = replication::write(api, records).await
     {
@@ -194,7 +220,7 @@ async fn declare_file(api: &Arc<Api>) -> Arc<BTreeMap<QueueKey, Definition>> {
 /// Returns when the queues of the file get messages, or after some seconds. Call it before clients are admitted.
 pub(super) async fn start(api: &Arc<Api>) {
     let file = declare_file(api).await;
-    install_hooks(api, &catalog(api)).await;
+    api.queues.install_hooks(&api.queues.catalog()).await;
     let mut outcomes = stream::iter(Vec::from_iter(file.keys().map(async |key| (key, establish(api, key).await))))
         .buffer_unordered(upkeep::AT_ONCE);
     while let Some((QueueKey { tenant, name: queue }, outcome)) = outcomes.next().await {
@@ -224,13 +250,13 @@ fn log_taken_names(catalog: &Catalog, file: &BTreeMap<QueueKey, Definition>) {
 async fn run_rounds(api: Arc<Api>) {
     let (mut file, mut known) = (Arc::default(), None);
     while api.state().readiness.phase() != Phase::Draining {
-        let now = Some((catalog(&api).digest, catalog::removed_nodes(&api)));
+        let now = Some((api.queues.catalog().digest, catalog::removed_nodes(&api.local)));
         let is_reloaded = !Arc::ptr_eq(&file, &lock(&api.queues.file));
         if known != now || is_reloaded {
             (known, file) = (now, declare_file(&api).await);
         }
         if is_reloaded {
-            log_taken_names(&catalog(&api), &file);
+            log_taken_names(&api.queues.catalog(), &file);
         }
         let is_idle = round(&api).await;
         let rest = (REST_PER_PARTITION * api.queues.statuses().len() as u32).min(REST_MAX);
@@ -243,12 +269,12 @@ async fn run_rounds(api: Arc<Api>) {
 
 /// Returns true if there is nothing to look after.
 async fn round(api: &Arc<Api>) -> bool {
-    let catalog = catalog(api);
-    install_hooks(api, &catalog).await;
-    let Ok(led) = Led::read(api, QueueSelector::default()).await else { return false };
+    let catalog = api.queues.catalog();
+    api.queues.install_hooks(&catalog).await;
+    let Ok(led) = Led::read(&api.queues, QueueSelector::default()).await else { return false };
     workers::run(api, &catalog).await;
     readers::run(api, &catalog, &led).await;
-    let statuses = led.partitions.iter().map(|(key, report)| Status::of(api, &catalog, key, report));
+    let statuses = led.partitions.iter().map(|(key, report)| Status::of(&api.queues, &catalog, key, report));
     *lock(&api.queues.statuses) = statuses.collect();
     if upkeep::run(api, &catalog, &led).await {
         api.queues.wake.notify_one();

@@ -1,7 +1,7 @@
 //! Operations on partitions, on this node and on others.
 
-use super::QueueKey;
 use super::status::Status;
+use super::{QueueKey, Queues};
 use crate::api::Api;
 use crate::api::calls::{Call, Member};
 use crate::api::shards::{SHARD_TIMEOUT, WRITE_TIMEOUT};
@@ -47,10 +47,10 @@ pub(super) struct Led {
 }
 
 impl Led {
-    pub(super) async fn read(api: &Api, which: QueueSelector) -> Result<Self, Problem> {
+    pub(super) async fn read(queues: &Queues, which: QueueSelector) -> Result<Self, Problem> {
         let command = |reply| AdminCommand::Store(StoreCommand::Partitions(which.clone(), reply));
-        let shards = api.local.shards.ask_all(SHARD_TIMEOUT, command).await?;
-        let placement = *api.queues.placement.get_or_init(|| shards[0].placement);
+        let shards = queues.local.shards.ask_all(SHARD_TIMEOUT, command).await?;
+        let placement = *queues.placement.get_or_init(|| shards[0].placement);
         let ranges = shards.iter().flat_map(|shard| shard.served.iter().copied()).collect();
         let keyed = |it: PartitionReport| (PartitionKey { tenant: it.tenant.to_string(), id: it.id.clone() }, it);
         let partitions = shards.into_iter().flat_map(|shard| shard.partitions).map(keyed).collect();
@@ -75,7 +75,7 @@ impl Call for OnPartition {
         let Self(partition, op) = self;
         let placement = match api.queues.placement.get() {
             Some(placement) => *placement,
-            None => Led::read(api, partition.queue().into()).await?.placement,
+            None => Led::read(&api.queues, partition.queue().into()).await?.placement,
         };
         if matches!(op, PartitionOp::Declare(..) | PartitionOp::Restore(..)) {
             api.enforcer.introduce(&partition.tenant).await?;
@@ -96,7 +96,7 @@ impl Call for ChangePartition {
     type Answer = PartitionOutcome;
 
     async fn run(self, api: &Arc<Api>) -> Result<PartitionOutcome, Problem> {
-        let (Self(call, revision), catalog) = (self, super::catalog(api));
+        let (Self(call, revision), catalog) = (self, api.queues.catalog());
         let key = call.0.queue();
         if catalog.get(&key).is_some() && catalog.revision(&key) > revision {
             return Err(Problem::conflict(super::OVERTAKEN));
@@ -113,7 +113,7 @@ impl Call for IsLeading {
     type Answer = bool;
 
     async fn run(self, api: &Arc<Api>) -> Result<bool, Problem> {
-        Ok(Led::read(api, self.0.queue().into()).await?.is_home_of(&self.0))
+        Ok(Led::read(&api.queues, self.0.queue().into()).await?.is_home_of(&self.0))
     }
 }
 

@@ -10,6 +10,7 @@ use super::partitions::{Led, OnPartition, PartitionKey};
 use super::status::Condition;
 use super::workers::WorkerSink;
 use crate::api::calls::{Call, Member};
+use crate::api::local::Local;
 use crate::api::{Api, lock};
 use crate::config::queues::Definition;
 use crate::config::secrets;
@@ -138,10 +139,10 @@ pub(super) struct Readers {
 
 impl Readers {
     /// The threads start with the first reader, and end with the process.
-    pub(super) fn runtime(&self, api: &Api) -> &Handle {
+    pub(super) fn runtime(&self, local: &Local) -> &Handle {
         self.runtime.get_or_init(|| {
             let mut builder = tokio::runtime::Builder::new_multi_thread();
-            builder.worker_threads(api.local.shards.all().len().div_ceil(SHARDS_PER_THREAD)).thread_name("connector");
+            builder.worker_threads(local.shards.all().len().div_ceil(SHARDS_PER_THREAD)).thread_name("connector");
             Box::leak(Box::new(builder.enable_all().build().expect("a thread can be started"))).handle().clone()
         })
     }
@@ -206,7 +207,7 @@ impl Call for RunReader {
     type Answer = Option<Condition>;
 
     async fn run(self, api: &Arc<Api>) -> Result<Option<Condition>, Problem> {
-        let Some(definition) = super::own_definition(api, &self.partition.queue()) else { return Ok(None) };
+        let Some(definition) = api.queues.own_definition(&self.partition.queue()) else { return Ok(None) };
         let (readers, leader) = (&api.queues.readers, NodeId(self.leader));
         let mut running = lock(&readers.running);
         if let Some(reader) = running.get_mut(&self.partition)
@@ -223,7 +224,8 @@ impl Call for RunReader {
         let link =
             Arc::new(Link { api: api.clone(), partition: self.partition.clone(), leader, faults, letter_logged_at });
         running.remove(&self.partition);
-        let (task, condition) = (readers.runtime(api).spawn(read(link.clone(), definition.clone())), link.condition());
+        let (task, condition) =
+            (readers.runtime(&api.local).spawn(read(link.clone(), definition.clone())), link.condition());
         running.insert(self.partition, Reader { link, definition, chosen_at: Instant::now(), task });
         Ok(Some(condition))
     }
@@ -264,7 +266,7 @@ pub(super) async fn run(api: &Arc<Api>, catalog: &Catalog, led: &Led) {
     *lock(&api.queues.conditions) = conditions;
     api.metrics().rows_skipped.set(api.queues.readers.rows_skipped.load(Relaxed));
     lock(&api.queues.readers.running).retain(|partition, reader| {
-        let is_current = super::own_definition(api, &partition.queue()).as_ref() == Some(&reader.definition);
+        let is_current = api.queues.own_definition(&partition.queue()).as_ref() == Some(&reader.definition);
         let is_remote = reader.link.leader.remote.is_some();
         is_current && (reader.chosen_at >= began || is_remote && reader.chosen_at.elapsed() < LEASE)
     });

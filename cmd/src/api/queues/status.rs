@@ -1,9 +1,9 @@
 //! What operators see of queues.
 
-use super::QueueKey;
 use super::catalog::{Catalog, Declared};
 use super::partitions::{Led, PartitionKey};
 use super::workers::QOS_0;
+use super::{QueueKey, Queues};
 use crate::api::calls::Call;
 use crate::api::walk::{ELECTION, RETRY_PAUSE, no_leader};
 use crate::api::{Api, clock, lock};
@@ -55,13 +55,13 @@ pub(crate) struct Status {
 }
 
 impl Status {
-    pub(super) fn of(api: &Api, catalog: &Catalog, key: &PartitionKey, report: &PartitionReport) -> Self {
-        let condition = lock(&api.queues.conditions).get(key).cloned();
+    pub(super) fn of(queues: &Queues, catalog: &Catalog, key: &PartitionKey, report: &PartitionReport) -> Self {
+        let condition = lock(&queues.conditions).get(key).cloned();
         let Condition { reader, state, problem } = condition.unwrap_or(Condition::idle(QueueState::Waiting, None));
         let PartitionReport { backlog, dead_letters, dropped, refused, .. } = *report;
         let shown = QueuePartition {
             index: key.id.share.index,
-            node: api.local.node().to_string(),
+            node: queues.local.node().to_string(),
             reader: reader.map(|node| NodeId(node).to_string()),
             state,
             problem,
@@ -107,9 +107,9 @@ impl Call for ReportPartitions {
     type Answer = (Vec<u16>, Vec<Status>);
 
     async fn run(self, api: &Arc<Api>) -> Result<Self::Answer, Problem> {
-        let led = Led::read(api, self.0).await?;
-        let catalog = super::catalog(api);
-        let partitions = led.partitions.iter().map(|(key, report)| Status::of(api, &catalog, key, report));
+        let led = Led::read(&api.queues, self.0).await?;
+        let catalog = api.queues.catalog();
+        let partitions = led.partitions.iter().map(|(key, report)| Status::of(&api.queues, &catalog, key, report));
         Ok((led.ranges.iter().map(|range| range.0).collect(), partitions.collect()))
     }
 }
@@ -124,7 +124,7 @@ pub(in crate::api) struct Survey {
 }
 
 pub(in crate::api) async fn survey(api: &Arc<Api>, which: QueueSelector) -> Survey {
-    let catalog = super::catalog(api);
+    let catalog = api.queues.catalog();
     let declared = catalog.declared().map(|(key, _)| key).filter(|key| which.has(&key.tenant, &key.name));
     let mut queues: BTreeMap<_, _> = declared.map(|key| (key.clone(), Vec::new())).collect();
     let (nodes, unanswered) = api.call_all(ReportPartitions(which)).await.split();
@@ -160,7 +160,7 @@ pub(in crate::api) async fn survey_whole(
 /// The name of a queue that would refuse a message now. The queue of `sender` does not get it.
 pub(super) async fn full_queue(api: &Arc<Api>, sender: &QueueKey, topic: &str) -> Option<String> {
     let which = QueueSelector { tenant: Some(sender.tenant.clone()), name: None };
-    let (found, catalog) = (survey(api, which).await.queues, super::catalog(api));
+    let (found, catalog) = (survey(api, which).await.queues, api.queues.catalog());
     let wants = |terms: &Terms| !terms.drops_oldest && terms.filters.iter().any(|it| filter_matches(it, topic));
     let refuses = |status: &Status| status.key.id.share.has(topic) && status.shown.bytes >= status.shown.bytes_max;
     let mut full = found.into_iter().filter(|(key, partitions)| key != sender && partitions.iter().any(refuses));
@@ -174,13 +174,13 @@ fn incomplete(declared: &Declared, partitions: &[Status]) -> Option<String> {
     Some(format!("{missing} partitions have no leader, or are not made yet: see `bifroctl range list`"))
 }
 
-pub(in crate::api) fn show(api: &Api, key: &QueueKey, partitions: &[Status], unanswered: &[Unanswered]) -> Queue {
-    let catalog = super::catalog(api);
+pub(in crate::api) fn show(queues: &Queues, key: &QueueKey, partitions: &[Status], unanswered: &[Unanswered]) -> Queue {
+    let catalog = queues.catalog();
     let (declared, shown) = (catalog.get(key), partitions.iter().map(|status| &status.shown));
     let sum = |of: fn(&QueuePartition) -> u64| shown.clone().map(of).sum();
     let missing = declared.and_then(|it| incomplete(it, partitions)).map(|why| (QueueState::Unavailable, Some(why)));
     let worst = shown.clone().map(|partition| (partition.state, partition.problem.clone())).chain(missing).max();
-    let ((state, problem), workers) = (worst.unwrap_or_default(), api.queues.workers.of(key));
+    let ((state, problem), workers) = (worst.unwrap_or_default(), queues.workers.of(key));
     let warnings = [
         (declared.is_none(), UNDECLARED),
         (workers.iter().any(|worker| !worker.acknowledges), QOS_0),

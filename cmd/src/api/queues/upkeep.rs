@@ -51,8 +51,8 @@ impl Call for DeclareQueue {
     type Answer = Vec<u8>;
 
     async fn run(self, api: &Arc<Api>) -> Result<Vec<u8>, Problem> {
-        let catalog = super::catalog(api);
-        super::install_hooks(api, &catalog).await;
+        let catalog = api.queues.catalog();
+        api.queues.install_hooks(&catalog).await;
         let Some(known) = catalog.queues.get(&self.0).filter(|known| known.revision >= self.1) else {
             return Ok(Vec::new());
         };
@@ -61,7 +61,7 @@ impl Call for DeclareQueue {
             declare(api, partition.clone(), terms.clone()).await?;
             declare(api, partition.clone(), terms).await.map(|()| partition.id.share.index)
         };
-        let led = Led::read(api, self.0.into()).await?;
+        let led = Led::read(&api.queues, self.0.into()).await?;
         let declared = join_all(Vec::from_iter(wanted(known, &led).map(declare))).await;
         api.queues.wake.notify_one();
         declared.into_iter().collect()
@@ -70,7 +70,7 @@ impl Call for DeclareQueue {
 
 /// Returns when all partitions of a queue have its terms, so that it gets every message from now on.
 pub(in crate::api) async fn establish(api: &Arc<Api>, key: &QueueKey) -> Result<(), Problem> {
-    let (catalog, began, mut done) = (super::catalog(api), Instant::now(), BTreeSet::new());
+    let (catalog, began, mut done) = (api.queues.catalog(), Instant::now(), BTreeSet::new());
     let known = catalog.queues.get(key).map(Arc::as_ref);
     let Some(Known { declared: Some(declared), revision, .. }) = known else { return Ok(()) };
     loop {

@@ -7,6 +7,7 @@ use super::QueueKey;
 use super::catalog::Catalog;
 use super::readers::Link;
 use crate::api::calls::Call;
+use crate::api::local::Local;
 use crate::api::shards::SHARD_TIMEOUT;
 use crate::api::tasks::{join_all, spawn};
 use crate::api::{Api, lock};
@@ -162,7 +163,7 @@ impl Progress {
 }
 
 /// An MQTT 5 worker gets the id, the sender and the time as user properties.
-fn message_of(api: &Api, entry: &Entry<'_>) -> Arc<Message> {
+fn message_of(local: &Local, entry: &Entry<'_>) -> Arc<Message> {
     let (id, time) = (entry.id.to_string(), Timestamp(entry.received_at_us / 1_000).to_string());
     let added =
         [("bifro-id", &*id), ("bifro-time", &time), ("bifro-client-id", entry.client_id), ("bifro-user", entry.user)];
@@ -172,7 +173,7 @@ fn message_of(api: &Api, entry: &Entry<'_>) -> Arc<Message> {
         let value = &value[..value.floor_char_boundary(u16::MAX.into())];
         PropertyWriter::new(&mut properties).pair(PropertyId::UserProperty, name, value);
     }
-    let expiry_at = entry.expires_at_us.map(|at| api.local.clock.instant(Timestamp(at / 1_000)));
+    let expiry_at = entry.expires_at_us.map(|at| local.clock.instant(Timestamp(at / 1_000)));
     let (Entry { topic, payload, qos, .. }, publisher) = (*entry, PublisherKey::NOBODY);
     MessageView { topic, properties: &properties, payload, sender: &[], qos, retain: false, expiry_at, publisher }
         .to_message()
@@ -192,7 +193,7 @@ impl Call for Work {
                     conn,
                     tenant: queue.tenant.as_str().into(),
                     queue: queue.name.as_str().into(),
-                    messages: entries.iter().map(|entry| message_of(api, &entry)).collect(),
+                    messages: entries.iter().map(|entry| message_of(&api.local, &entry)).collect(),
                     report: Box::new(move |at, fate| _ = sender.send((at, fate))),
                 };
                 api.local.shards.tell(shard, AdminCommand::Assign(assignment));
@@ -208,7 +209,7 @@ impl Call for Work {
         let is_over = tokio::time::timeout(WORK_WAIT, collect).await.is_ok();
         if !is_over {
             lock(open).insert(number, (Instant::now(), reports));
-            if let Some(declared) = super::catalog(api).get(&queue) {
+            if let Some(declared) = api.queues.catalog().get(&queue) {
                 api.local.shards.tell(shard, AdminCommand::DismissIfSilent(conn, declared.shape.ack_timeout));
             }
         }

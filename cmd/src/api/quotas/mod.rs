@@ -7,7 +7,8 @@
 
 mod division;
 
-use super::calls::Call;
+use super::calls::{Call, Peers};
+use super::local::Local;
 use super::tasks::spawn;
 use super::{Api, lock};
 use bifro_api_types::Problem;
@@ -100,15 +101,13 @@ impl Own {
     }
 
     /// The claims that the coordinator does not have. They are empty for a tenant that has none any more.
-    fn news(&mut self, api: &Api, coordinator: u64) -> BTreeMap<String, Claims> {
+    fn news(&mut self, local: &Local, coordinator: u64) -> BTreeMap<String, Claims> {
         if std::mem::replace(&mut self.coordinator, coordinator) != coordinator {
             self.reported.clear();
         }
         let now = Instant::now();
         let mut all: BTreeMap<_, _> = self.reported.keys().map(|name| (name.clone(), Claims::new())).collect();
-        all.extend(
-            api.local.registry.divided().iter().map(|tenant| (tenant.name.to_string(), self.claims(tenant, now))),
-        );
+        all.extend(local.registry.divided().iter().map(|tenant| (tenant.name.to_string(), self.claims(tenant, now))));
         all.retain(|name, claims| self.reported.get(name) != Some(claims));
         all
     }
@@ -139,7 +138,7 @@ impl Call for Round {
         if self.wants_all {
             own.reported.clear();
         }
-        let mut news = own.news(api, self.coordinator);
+        let mut news = own.news(&api.local, self.coordinator);
         // This node may not know yet that the tenant's quotas hold for the cluster.
         for name in self.parts.into_keys().filter(|name| !own.reported.contains_key(name)) {
             news.entry(name).or_default();
@@ -168,7 +167,7 @@ pub(super) async fn start(api: &Arc<Api>) {
     if api.state().seeds.is_none() {
         return;
     }
-    api.local.registry.set_nodes(count_nodes(api));
+    api.local.registry.set_nodes(count_nodes(&api.peers));
     spawn(report(api.clone()));
     spawn(coordinate(api.clone()));
     let divided = async {
@@ -192,16 +191,16 @@ pub(super) async fn start(api: &Arc<Api>) {
     let _ = tokio::time::timeout(START_WAIT, divided).await;
 }
 
-fn count_nodes(api: &Api) -> u64 {
-    let (live, dead) = api.peers.members();
+fn count_nodes(peers: &Peers) -> u64 {
+    let (live, dead) = peers.members();
     (live.len() + dead.len()) as u64
 }
 
 async fn report(api: Arc<Api>) {
     loop {
         let (began, coordinator) = (Instant::now(), api.peers.members().0.swap_remove(0));
-        api.local.registry.set_nodes(count_nodes(&api));
-        let has_news = !lock(&api.quotas.own).news(&api, coordinator.nonce).is_empty();
+        api.local.registry.set_nodes(count_nodes(&api.peers));
+        let has_news = !lock(&api.quotas.own).news(&api.local, coordinator.nonce).is_empty();
         let rest = INTERVAL_MIN.max(began.elapsed() * REST);
         if has_news {
             // The news stays until a round has fetched it.

@@ -12,6 +12,7 @@ use super::{Answer, Route, serve};
 use crate::accounts::{Book, Key};
 use crate::api::access::Permissions;
 use crate::api::calls::Call;
+use crate::api::local::Local;
 use crate::api::queues::QueueKey;
 use crate::api::selector::{self, session_key};
 use crate::api::tasks::join_all;
@@ -19,7 +20,7 @@ use crate::api::usage::SaveUsage;
 use crate::api::walk::{self, PAGE_BYTES, PAGE_TIME, Part, no_leader};
 use crate::api::{Api, clock, message};
 use crate::directory::keys::StoredKey;
-use crate::directory::{self, PLANS, Record, SETTINGS, bans};
+use crate::directory::{self, Directory, PLANS, Record, SETTINGS, bans};
 use bifro_api_types::Problem;
 use bifro_api_types::backup::{BackupPage, BackupQuery, Entry, FORMAT, Queued, route};
 use bifro_api_types::clients::{ClientName, Selector};
@@ -115,7 +116,7 @@ impl Call for ExportSessions {
         let (Self(part, SessionOffset { at, queue: mut begun, tenant }), mut entries) = (self, Entries::new());
         let (selector, mut from) = (Selector { tenant, ..Selector::default() }, Some(at));
         while let Some(at) = from {
-            let slice = scan_range(api, part, selector::scan(&selector, at, READ_AT_ONCE, true)).await?;
+            let slice = scan_range(&api.local, part, selector::scan(&selector, at, READ_AT_ONCE, true)).await?;
             let first = slice.items.first().map(|session| session.slot);
             if let Some(gone) = begun.take_if(|begun| first != Some(Slot { index: at, generation: begun.generation })) {
                 entries.push(Entry::Ended { session: gone.session }, 0);
@@ -125,7 +126,7 @@ impl Call for ExportSessions {
                 if entries.is_full() {
                     return Ok((entries.all, Some(SessionOffset { at, queue: begun, tenant: None })));
                 }
-                if let Some(rest) = export_session(api, session, begun.take(), &mut entries).await? {
+                if let Some(rest) = export_session(&api.local, session, begun.take(), &mut entries).await? {
                     return Ok((entries.all, Some(SessionOffset { at, queue: Some(rest), tenant: None })));
                 }
             }
@@ -137,19 +138,19 @@ impl Call for ExportSessions {
 
 /// Adds a session, or the rest of one. Returns where it goes on if the page is full.
 async fn export_session(
-    api: &Api,
+    local: &Local,
     session: SessionReport,
     begun: Option<QueueOffset>,
     entries: &mut Entries,
 ) -> Result<Option<QueueOffset>, Problem> {
     let client = identity_of(&session.client);
     let (name, name_bytes) = (client.name(), client.text_bytes());
-    let key = session_key(&api.local, &name);
+    let key = session_key(local, &name);
     let mut offset = begun.unwrap_or_else(|| {
         // Only its connection knows how long a connected session may last.
         let longest = Some(key.tenant.settings.session_expiry_max_s)
             .filter(|&seconds| session.is_connected && seconds < u32::MAX);
-        let left = session.expires_at.map(|at| at.since(api.local.clock.now()).as_secs() + 1);
+        let left = session.expires_at.map(|at| at.since(local.clock.now()).as_secs() + 1);
         entries.push(Entry::Session { client, expires_in_s: left.or(longest.map(u64::from)) }, name_bytes);
         QueueOffset {
             session: name.clone(),
@@ -163,8 +164,8 @@ async fn export_session(
         if entries.is_full() {
             return Ok(Some(offset));
         }
-        let peek = operate(api, &key, &SessionOp::Peek(InboxSeq(offset.from), offset.left.min(READ_AT_ONCE)));
-        let Slice { items, next } = match (peek.await?, operate(api, &key, &SessionOp::Report).await?) {
+        let peek = operate(local, &key, &SessionOp::Peek(InboxSeq(offset.from), offset.left.min(READ_AT_ONCE)));
+        let Slice { items, next } = match (peek.await?, operate(local, &key, &SessionOp::Report).await?) {
             (SessionOutcome::Queue(slice), SessionOutcome::Report(still)) if still.slot == session.slot => slice,
             (SessionOutcome::Elsewhere, _) | (_, SessionOutcome::Elsewhere) => return Err(no_leader()),
             _ => {
@@ -173,7 +174,7 @@ async fn export_session(
             }
         };
         let kept = items.iter().filter(|queued| queued.qos != QoS::AtMostOnce).map(|queued| Queued {
-            message: show_queued(api, queued, usize::MAX),
+            message: show_queued(local, queued, usize::MAX),
             subscription_ids: queued.subscription_ids.to_vec(),
             check: queued.check_delivery,
         });
@@ -198,7 +199,7 @@ async fn export_retained(
     api: &Arc<Api>,
     from: ExportRetained,
 ) -> Result<(Vec<Entry>, Option<ExportRetained>), Problem> {
-    let retain_nodes = retain_nodes(api)?;
+    let retain_nodes = retain_nodes(&api.peers)?;
     let asked: Vec<_> =
         retain_nodes[..=retain_nodes.len() / 2].iter().map(|retain_node| api.call(retain_node, from.clone())).collect();
     let pages = join_all(asked).await.into_iter().collect::<Result<Vec<_>, _>>()?;
@@ -239,22 +240,27 @@ async fn export_sessions(
 }
 
 /// A page of the records below `prefix`, and the key of the next.
-fn export_records(api: &Api, prefix: &str, from: &str, is_wanted: fn(&str) -> bool) -> (Vec<Entry>, Option<String>) {
-    let (records, next) = api.directory.read(prefix, from, directory::page);
+fn export_records(
+    directory: &Directory,
+    prefix: &str,
+    from: &str,
+    is_wanted: fn(&str) -> bool,
+) -> (Vec<Entry>, Option<String>) {
+    let (records, next) = directory.read(prefix, from, directory::page);
     (records.into_iter().filter(|record| is_wanted(&record.key)).map(entry).collect(), next)
 }
 
 /// A page of the settings of one tenant, or of all plans and tenants.
 fn export_settings(
-    api: &Api,
+    directory: &Directory,
     from: &str,
     only: Option<&str>,
     is_wanted: fn(&str) -> bool,
 ) -> (Vec<Entry>, Option<String>) {
     if only.is_some() || from >= SETTINGS {
-        return export_records(api, &below(SETTINGS, only), from, is_wanted);
+        return export_records(directory, &below(SETTINGS, only), from, is_wanted);
     }
-    let (entries, next) = export_records(api, PLANS, from, is_wanted);
+    let (entries, next) = export_records(directory, PLANS, from, is_wanted);
     (entries, next.or_else(|| Some(SETTINGS.to_owned())))
 }
 
@@ -310,7 +316,7 @@ impl Call for ExportRetained {
         for tenant in tenants.iter().map(|tenant| &*tenant.name) {
             let mut from = Some(if tenant == self.tenant { self.topic.clone() } else { "".into() });
             while let Some(topic) = from {
-                let slice = scan_retained(api, tenant, None, topic, READ_AT_ONCE).await?;
+                let slice = scan_retained(&api.local, tenant, None, topic, READ_AT_ONCE).await?;
                 for (retained, version) in slice.items {
                     let view = retained.message.view();
                     let at = Self { tenant: tenant.to_owned(), topic: view.topic.into() };
@@ -333,7 +339,7 @@ impl Call for ExportRetained {
 async fn export(api: &Arc<Api>, position: Position, only: Option<&str>) -> Answer<(Vec<Entry>, Option<Position>)> {
     Ok(match position {
         Position::Tenants(from) => {
-            let (entries, rest) = export_settings(api, &from, only, |key| !is_quota(key));
+            let (entries, rest) = export_settings(&api.directory, &from, only, |key| !is_quota(key));
             let first = Position::Sessions(Part::Range { range: 0, node: None }, SessionOffset::default());
             (entries, Some(rest.map_or(first, Position::Tenants)))
         }
@@ -346,7 +352,7 @@ async fn export(api: &Arc<Api>, position: Position, only: Option<&str>) -> Answe
             (entries, Some(rest.map_or(Position::Queues(QueueKey::default()), Position::Retained)))
         }
         Position::Queues(from) => {
-            let (entries, rest) = export_declarations(api, &from, only);
+            let (entries, rest) = export_declarations(&api.queues, &from, only);
             (entries, Some(rest.map_or(Position::QueueEntries(None), Position::Queues)))
         }
         Position::QueueEntries(offset) => {
@@ -354,7 +360,7 @@ async fn export(api: &Arc<Api>, position: Position, only: Option<&str>) -> Answe
             (entries, Some(if rest.is_some() { Position::QueueEntries(rest) } else { Position::Quotas(String::new()) }))
         }
         Position::Quotas(from) => {
-            let (entries, rest) = export_settings(api, &from, only, is_quota);
+            let (entries, rest) = export_settings(&api.directory, &from, only, is_quota);
             (entries, Some(rest.map_or(Position::Accounts(String::new()), Position::Quotas)))
         }
         Position::Accounts(from) => {
@@ -362,7 +368,7 @@ async fn export(api: &Arc<Api>, position: Position, only: Option<&str>) -> Answe
             (entries, Some(rest.map_or(Position::Bans(String::new()), Position::Accounts)))
         }
         Position::Bans(from) => {
-            let (entries, rest) = export_records(api, &below(bans::RECORDS, only), &from, |_| true);
+            let (entries, rest) = export_records(&api.directory, &below(bans::RECORDS, only), &from, |_| true);
             // The keys of one tenant would lock everybody else out of a cluster that has no keys.
             (entries, rest.map(Position::Bans).or(only.is_none().then_some(Position::Keys)))
         }

@@ -5,7 +5,7 @@ use super::{Answer, Route, serve};
 use crate::api::access::Permissions;
 use crate::api::{Api, clock, replication};
 use crate::directory::bans::{RECORDS, in_force, network};
-use crate::directory::{REMEMBERED_FOR, Record};
+use crate::directory::{Directory, REMEMBERED_FOR, Record};
 use bifro_api_types::bans::{Ban, BanKind, BanQuery, BansQuery, NewBan, route};
 use bifro_api_types::keys::Principal;
 use bifro_api_types::request::{Body, Paged, Query};
@@ -61,9 +61,9 @@ async fn list_bans(api: Arc<Api>, who: Principal, Paged(query, paging): Paged<Ba
     })
 }
 
-fn check_unlocked(api: &Api, who: &Principal, key: &str) -> Result<(), Problem> {
+fn check_unlocked(directory: &Directory, who: &Principal, key: &str) -> Result<(), Problem> {
     let holds = |ban: Ban| ban.locked && ban.until.is_none_or(|until| until > clock::now());
-    if who.tenant.is_some() && api.directory.get(key).is_some_and(holds) {
+    if who.tenant.is_some() && directory.get(key).is_some_and(holds) {
         return Err(Problem::forbidden(
             "a key for the whole cluster has made this ban, and only such a key can change it",
         ));
@@ -82,7 +82,7 @@ async fn add_ban(api: Arc<Api>, who: Principal, Body(new): Body<NewBan>) -> Answ
         (_, Some(0)) => return Err(Problem::invalid("duration_s", "at least 1; leave it out for a ban without end")),
         (until, seconds) => until.or(seconds.map(|seconds| now.after(Duration::from_secs(seconds)))),
     };
-    check_unlocked(&api, &who, &key)?;
+    check_unlocked(&api.directory, &who, &key)?;
     let (kind, reason, locked) = (new.kind, new.reason, who.tenant.is_none());
     let ban = Ban { tenant, kind, value, until, reason, created_at: now, created_by: who.name, locked };
     // It is remembered like a deletion, because it may have replaced a longer ban.
@@ -96,6 +96,6 @@ async fn remove_ban(api: Arc<Api>, who: Principal, Query(query): Query<BanQuery>
         let scope = tenant.map_or_else(|| "all tenants".to_owned(), |tenant| format!("the tenant {tenant:?}"));
         return Err(Problem::not_found(format!("there is no such ban of {value:?} for {scope}")));
     }
-    check_unlocked(&api, &who, &key)?;
+    check_unlocked(&api.directory, &who, &key)?;
     Ok(Changed::of(1, replication::write(&api, vec![Record::deletion(key, clock::now()).by(who.tenant)]).await?))
 }

@@ -5,7 +5,7 @@ use super::queues::{check_author, declare, delete, find, invalid, missing, named
 use super::{Answer, Route, serve};
 use crate::api::access::Permissions;
 use crate::api::calls::Call;
-use crate::api::queues::{self, QueueKey, status};
+use crate::api::queues::{self, QueueKey, Queues, status};
 use crate::api::{Api, clock, message, replication};
 use crate::config::queues::Definition;
 use crate::config::secrets;
@@ -38,12 +38,12 @@ pub(super) fn routes() -> Vec<Route> {
 }
 
 /// As it is declared: without secrets if that is in a file.
-pub(super) fn declared(api: &Api, key: &QueueKey) -> Option<ConnectorConfig> {
-    queues::catalog(api).get(key)?.definition.connector().cloned()
+pub(super) fn declared(queues: &Queues, key: &QueueKey) -> Option<ConnectorConfig> {
+    queues.catalog().get(key)?.definition.connector().cloned()
 }
 
-fn shown(api: &Api, key: &QueueKey, queue: Queue) -> Option<Connector> {
-    Some(Connector { config: secrets::hide(&declared(api, key)?), queue })
+fn shown(queues: &Queues, key: &QueueKey, queue: Queue) -> Option<Connector> {
+    Some(Connector { config: secrets::hide(&declared(queues, key)?), queue })
 }
 
 async fn list_connectors(
@@ -51,20 +51,21 @@ async fn list_connectors(
     who: Principal,
     Paged(query, paging): Paged<QueuesQuery>,
 ) -> Answer<Page<Connector>> {
-    page(&api, who.checked_scope(query.tenant)?, &paging, |key, queue| shown(&api, key, queue)).await
+    page(&api, who.checked_scope(query.tenant)?, &paging, |key, queue| shown(&api.queues, key, queue)).await
 }
 
 async fn show_connector(api: Arc<Api>, who: Principal, Query(query): Query<QueueName>) -> Answer<Connector> {
     let key = named(&who, query.tenant, query.name)?;
-    declared(&api, &key).ok_or_else(|| missing("connector", &key))?;
+    declared(&api.queues, &key).ok_or_else(|| missing("connector", &key))?;
     let (partitions, unanswered) = find(&api, &key).await?;
-    shown(&api, &key, status::show(&api, &key, &partitions, &unanswered)).ok_or_else(|| missing("connector", &key))
+    shown(&api.queues, &key, status::show(&api.queues, &key, &partitions, &unanswered))
+        .ok_or_else(|| missing("connector", &key))
 }
 
 /// Fills in the tenant, and the secrets that are sent as they were shown.
-fn complete(api: &Api, who: &Principal, mut config: ConnectorConfig) -> Answer<ConnectorConfig> {
+fn complete(queues: &Queues, who: &Principal, mut config: ConnectorConfig) -> Answer<ConnectorConfig> {
     let key = named(who, config.tenant.take(), config.name.clone())?;
-    if let Some(before) = declared(api, &key) {
+    if let Some(before) = declared(queues, &key) {
         secrets::reveal(&mut config, &before);
     }
     secrets::check_revealed(&config).map_err(invalid)?;
@@ -75,11 +76,11 @@ async fn set_connector(api: Arc<Api>, who: Principal, Body(config): Body<Connect
     let key = named(&who, config.tenant.clone(), config.name.clone())?;
     let consent = api.directory.missing_consent(&key.tenant, &key.name).filter(|_| !config.paused);
     // In a copy, even the connector of a file must be resumed. That leaves its declaration as it is.
-    let only_resumes = consent.is_some() && declared(&api, &key).is_some_and(|it| secrets::hide(&it) == config);
+    let only_resumes = consent.is_some() && declared(&api.queues, &key).is_some_and(|it| secrets::hide(&it) == config);
     let mut changed = Changed::of(1, Vec::new());
     if !only_resumes {
-        check_author(&api, &key)?;
-        changed = declare(&api, &who, Definition::Connector(complete(&api, &who, config)?.into())).await?;
+        check_author(&api.queues, &key)?;
+        changed = declare(&api, &who, Definition::Connector(complete(&api.queues, &who, config)?.into())).await?;
     }
     match consent {
         Some(record) => Ok(Changed::of(1, replication::write(&api, vec![record]).await?)),
@@ -90,7 +91,7 @@ async fn set_connector(api: Arc<Api>, who: Principal, Body(config): Body<Connect
 async fn delete_connector(api: Arc<Api>, who: Principal, Query(query): Query<QueueDeletion>) -> Answer<Changed> {
     let key = named(&who, query.tenant, query.name)?;
     // What is left of a connector that is no longer declared may be deleted too.
-    if queues::catalog(&api).get(&key).is_some_and(|declared| declared.definition.connector().is_none()) {
+    if api.queues.catalog().get(&key).is_some_and(|declared| declared.definition.connector().is_none()) {
         return Err(missing("connector", &key));
     }
     delete(&api, &who, &key, query.force).await
@@ -111,7 +112,7 @@ impl Call for TryConnector {
 
     async fn run(self, api: &Arc<Api>) -> Result<Option<TrialResult>, Problem> {
         let Self { key, config, sample, is_sample_made_up } = self;
-        let config = config.or_else(|| queues::own_file(api, &key)?.connector().cloned());
+        let config = config.or_else(|| api.queues.own_file(&key)?.connector().cloned());
         let Some(config) = config.filter(|_| api.queues.runs_connectors) else { return Ok(None) };
         let target = secrets::check_revealed(&config).and_then(|()| bifro_connect::target(&config)).map_err(invalid)?;
         let node = api.local.node().to_string();
@@ -134,7 +135,7 @@ impl Call for TryConnector {
             };
             TrialResult { node, target_problem, sample: shown.and_then(Result::ok), sample_problem, is_sample_made_up }
         };
-        queues::on_connector_thread(api, trial).await.map(Some)
+        api.queues.on_connector_thread(trial).await.map(Some)
     }
 }
 
@@ -152,13 +153,13 @@ fn just_received(entry: Entry<'_>) -> Entry<'_> {
 async fn test_connector(api: Arc<Api>, who: Principal, Body(trial): Body<ConnectorTrial>) -> Answer<TrialResult> {
     let (key, config, is_in_file) = match (trial.connector, trial.config) {
         (None, Some(config)) => {
-            let config = complete(&api, &who, config)?;
+            let config = complete(&api.queues, &who, config)?;
             (QueueKey::of(&Definition::Connector(config.clone().into()).check().map_err(invalid)?), config, false)
         }
         (Some(name), None) => {
             let key = named(&who, name.tenant, name.name)?;
-            let is_in_file = queues::catalog(&api).get(&key).is_some_and(|it| it.declared_in == DeclaredIn::File);
-            let config = declared(&api, &key).ok_or_else(|| missing("connector", &key))?;
+            let is_in_file = api.queues.catalog().get(&key).is_some_and(|it| it.declared_in == DeclaredIn::File);
+            let config = declared(&api.queues, &key).ok_or_else(|| missing("connector", &key))?;
             (key, config, is_in_file)
         }
         _ => return Err(Problem::invalid("connector", "give either connector or config")),

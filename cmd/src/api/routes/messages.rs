@@ -4,6 +4,7 @@ use super::{Answer, Route, serve};
 use crate::api::Api;
 use crate::api::access::Permissions;
 use crate::api::calls::Call;
+use crate::api::local::Local;
 use crate::api::message::{self, publisher};
 use crate::api::shards::{SHARD_TIMEOUT, WRITE_TIMEOUT};
 use bifro_api_types::Problem;
@@ -52,9 +53,9 @@ impl Call for CountReceivers {
 }
 
 /// Checks a message, and names its publisher.
-pub(super) fn prepare(api: &Api, who: &Principal, new: NewMessage) -> Result<(Client, Arc<Message>), Problem> {
+pub(super) fn prepare(local: &Local, who: &Principal, new: NewMessage) -> Result<(Client, Arc<Message>), Problem> {
     let tenant = who.tenant(new.tenant.clone())?;
-    let message = message::build(new, &api.local.policies.policy(&tenant).0, api.local.clock.now())?;
+    let message = message::build(new, &local.policies.policy(&tenant).0, local.clock.now())?;
     Ok((publisher(&tenant, &who.name, message.view().topic), message))
 }
 
@@ -89,7 +90,7 @@ async fn deliver(api: &Arc<Api>, messages: &[(Client, Arc<Message>)]) -> Vec<Rec
 }
 
 async fn publish(api: Arc<Api>, who: Principal, Body(new): Body<NewMessage>) -> Answer<Receipt> {
-    let mut receipt = deliver(&api, &[prepare(&api, &who, new)?]).await.remove(0);
+    let mut receipt = deliver(&api, &[prepare(&api.local, &who, new)?]).await.remove(0);
     receipt.problem.take().map_or(Ok(receipt), Err)
 }
 
@@ -97,7 +98,8 @@ async fn publish_batch(api: Arc<Api>, who: Principal, Body(batch): Body<Batch>) 
     if batch.messages.len() > BATCH_MAX {
         return Err(Problem::invalid("messages", format!("a batch has at most {BATCH_MAX} messages: send several")));
     }
-    let prepare = |(at, new)| prepare(&api, &who, new).map_err(|problem| problem.within(&format!("messages[{at}]")));
+    let prepare =
+        |(at, new)| prepare(&api.local, &who, new).map_err(|problem| problem.within(&format!("messages[{at}]")));
     let messages: Vec<_> = batch.messages.into_iter().enumerate().map(prepare).collect::<Result<_, _>>()?;
     let receipts = deliver(&api, &messages).await;
     Ok(Receipts { failed: receipts.iter().filter(|receipt| receipt.problem.is_some()).count(), receipts })

@@ -7,7 +7,7 @@ use super::{Answer, connectors};
 use crate::api::Api;
 use crate::api::queues::catalog::{BY_API, RECORDS, without_secrets};
 use crate::api::queues::status::survey_whole;
-use crate::api::queues::{self, PartitionKey, QueueKey, operate};
+use crate::api::queues::{self, PartitionKey, QueueKey, Queues, operate};
 use crate::config::queues::Definition;
 use crate::config::secrets;
 use crate::directory::Record;
@@ -31,11 +31,15 @@ pub(super) struct LogOffset {
 }
 
 /// A page of what the API has declared, without secrets, and the queue at which the next page begins.
-pub(super) fn export_declarations(api: &Api, from: &QueueKey, only: Option<&str>) -> (Vec<Entry>, Option<QueueKey>) {
-    let catalog = queues::catalog(api);
+pub(super) fn export_declarations(
+    queues: &Queues,
+    from: &QueueKey,
+    only: Option<&str>,
+) -> (Vec<Entry>, Option<QueueKey>) {
+    let catalog = queues.catalog();
     let keys =
         catalog.queues.range(from..).map(|(key, _)| key).filter(|key| only.is_none_or(|only| key.tenant == only));
-    let mut declared = keys.filter_map(|key| Some((key, api.directory.get::<Definition>(&key.record(BY_API))?)));
+    let mut declared = keys.filter_map(|key| Some((key, queues.directory.get::<Definition>(&key.record(BY_API))?)));
     let entry = |(key, definition): (&QueueKey, _)| Entry::Record {
         key: key.record(BY_API),
         value: json!(without_secrets(&definition)),
@@ -91,14 +95,14 @@ pub(super) fn is_declaration(record: &str) -> bool {
 }
 
 /// The record that restores a declaration. A connector that exists keeps its secrets.
-pub(super) fn restored_declaration(api: &Api, record: String, value: &Value) -> Answer<Record> {
+pub(super) fn restored_declaration(queues: &Queues, record: String, value: &Value) -> Answer<Record> {
     let mut definition =
         Definition::deserialize(value).map_err(|error| Problem::invalid("value", error.to_string()))?;
     let key = QueueKey::of(&definition.shape().map_err(|error| super::queues::invalid(error).within("value"))?);
     if key.record(BY_API) != record {
         return Err(Problem::invalid("key", "this is not the key of the queue in the value"));
     }
-    if let (Definition::Connector(config), Some(before)) = (&mut definition, connectors::declared(api, &key)) {
+    if let (Definition::Connector(config), Some(before)) = (&mut definition, connectors::declared(queues, &key)) {
         secrets::reveal(config, &before);
     }
     Ok(Record::new(record, &definition, None))

@@ -5,7 +5,7 @@ use super::{Answer, Route, serve};
 use crate::api::Api;
 use crate::api::message::show_entry;
 use crate::api::queues::status::Status;
-use crate::api::queues::{self, PartitionKey, change, operate};
+use crate::api::queues::{PartitionKey, change, operate};
 use bifro_api_types::keys::Principal;
 use bifro_api_types::queues::{QueueEntry, QueueLog, QueueName, QueueState, route};
 use bifro_api_types::request::{Body, Paged, Query};
@@ -87,7 +87,7 @@ async fn purge_queue(api: Arc<Api>, who: Principal, Query(query): Query<QueueLog
 /// Stops at the letters that there were at its start, because a replayed message may come back at once.
 async fn replay_queue(api: Arc<Api>, who: Principal, Body(name): Body<QueueName>) -> Answer<Changed> {
     let (key, began, mut count) = (named(&who, name.tenant, name.name)?, Instant::now(), 0);
-    let drops_oldest = queues::catalog(&api).get(&key).is_some_and(|declared| declared.shape.terms.drops_oldest);
+    let drops_oldest = api.queues.catalog().get(&key).is_some_and(|declared| declared.shape.terms.drops_oldest);
     for partition in find_own(&api, &who, &key).await? {
         let Status { shown, tails: [_, end], .. } = &partition;
         while let Some(mut letters) = read(&api, &partition.key, LogKind::DeadLetters, Position::default()).await?

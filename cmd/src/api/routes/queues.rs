@@ -4,7 +4,7 @@ use super::{Answer, Route, serve};
 use crate::api::access::Permissions;
 use crate::api::queues::catalog::{BY_API, withdrawal};
 use crate::api::queues::status::{self, Status, Survey, survey, survey_whole};
-use crate::api::queues::{self, QueueKey, change};
+use crate::api::queues::{self, QueueKey, Queues, change};
 use crate::api::{Api, replication};
 use crate::config::queues::{Definition, check_queue_name};
 use crate::directory::Record;
@@ -71,7 +71,8 @@ pub(super) async fn page<T>(
 ) -> Answer<Page<T>> {
     let from: QueueKey = api.cursors.read("queues", paging.cursor.as_deref())?.unwrap_or_default();
     let Survey { queues, unanswered, .. } = survey(api, QueueSelector { tenant, name: None }).await;
-    let mut all = queues.range(from..).filter_map(|(key, it)| Some((key, item(key, status::show(api, key, it, &[]))?)));
+    let mut all =
+        queues.range(from..).filter_map(|(key, it)| Some((key, item(key, status::show(&api.queues, key, it, &[]))?)));
     let items = all.by_ref().take(paging.limit()).map(|(_, item)| item).collect();
     Ok(Page { items, next_cursor: all.next().map(|(key, _)| api.cursors.write("queues", key)), unanswered })
 }
@@ -83,12 +84,12 @@ async fn list_queues(api: Arc<Api>, who: Principal, Paged(query, paging): Paged<
 async fn show_queue(api: Arc<Api>, who: Principal, Query(query): Query<QueueName>) -> Answer<Queue> {
     let key = named(&who, query.tenant, query.name)?;
     let (partitions, unanswered) = find(&api, &key).await?;
-    Ok(for_key(&who, status::show(&api, &key, &partitions, &unanswered)))
+    Ok(for_key(&who, status::show(&api.queues, &key, &partitions, &unanswered)))
 }
 
 /// The API does not change what a file declares.
-pub(super) fn check_author(api: &Api, key: &QueueKey) -> Answer<()> {
-    let catalog = queues::catalog(api);
+pub(super) fn check_author(queues: &Queues, key: &QueueKey) -> Answer<()> {
+    let catalog = queues.catalog();
     match catalog.queues.get(key).and_then(|known| known.authors.iter().find(|author| *author != BY_API)) {
         Some(node) => Err(Problem::conflict(format!("the configuration file of {node} declares it: change it there"))),
         None => Ok(()),
@@ -96,13 +97,13 @@ pub(super) fn check_author(api: &Api, key: &QueueKey) -> Answer<()> {
 }
 
 /// Whether the API may replace what is declared now.
-fn check_replacement(api: &Api, who: &Principal, key: &QueueKey, new: &Definition) -> Answer<()> {
-    check_author(api, key)?;
-    let catalog = queues::catalog(api);
+fn check_replacement(queues: &Queues, who: &Principal, key: &QueueKey, new: &Definition) -> Answer<()> {
+    check_author(queues, key)?;
+    let catalog = queues.catalog();
     let Some(old) = catalog.get(key) else {
         let own = catalog.declared().filter(|(other, _)| other.tenant == key.tenant).count();
         if catalog.declared().count() >= QUEUES_MAX || who.tenant.is_some() && own >= TENANTS_QUEUES_MAX {
-            api.metrics().records_refused.add(1);
+            queues.local.metrics.records_refused.add(1);
             return Err(Problem::conflict(format!(
                 "a cluster has at most {QUEUES_MAX} queues, and the keys of a tenant make at most {TENANTS_QUEUES_MAX}"
             )));
@@ -147,8 +148,8 @@ pub(super) async fn declare(api: &Arc<Api>, who: &Principal, definition: Definit
         Some(_) => survey_whole(api, key.clone().into()).await?.remove(&key),
         None => None,
     };
-    check_replacement(api, who, &key, &definition)?;
-    found.map_or(Ok(()), |partitions| check_owner(api, who, &key, &partitions))?;
+    check_replacement(&api.queues, who, &key, &definition)?;
+    found.map_or(Ok(()), |partitions| check_owner(&api.queues, who, &key, &partitions))?;
     let unanswered = send_stamped(api, records).await?;
     queues::establish(api, &key).await.map_err(|problem| Problem {
         detail: format!("the queue is declared, but does not get all its messages yet: {}", problem.detail),
@@ -164,17 +165,17 @@ async fn set_queue(api: Arc<Api>, who: Principal, Body(mut config): Body<QueueCo
 
 /// Only the platform decides what a connector delivers. A queue that is not declared may have been a connector, unless
 /// its newest record shows that the API has deleted it.
-fn check_owner(api: &Api, who: &Principal, key: &QueueKey, partitions: &[Status]) -> Answer<()> {
+fn check_owner(queues: &Queues, who: &Principal, key: &QueueKey, partitions: &[Status]) -> Answer<()> {
     if who.tenant.is_none() {
         return Ok(());
     }
-    let catalog = queues::catalog(api);
+    let catalog = queues.catalog();
     if partitions.iter().any(|partition| partition.revision > catalog.revision(key)) {
         return Err(Problem::unavailable("this node does not have the newest declaration of the queue yet: try again"));
     }
     let is_platforms = catalog.queues.get(key).is_none_or(|known| match &known.declared {
         Some(declared) => declared.definition.connector().is_some(),
-        None => known.revision > api.directory.version_of(&key.record(BY_API)),
+        None => known.revision > queues.directory.version_of(&key.record(BY_API)),
     });
     if is_platforms {
         return Err(Problem::forbidden("this queue belongs to the platform: it needs a key for the whole cluster"));
@@ -185,7 +186,7 @@ fn check_owner(api: &Api, who: &Principal, key: &QueueKey, partitions: &[Status]
 /// As [`find_whole`], for a request that changes what the queue holds.
 pub(super) async fn find_own(api: &Arc<Api>, who: &Principal, key: &QueueKey) -> Answer<Vec<Status>> {
     let partitions = find_whole(api, key).await?;
-    check_owner(api, who, key, &partitions)?;
+    check_owner(&api.queues, who, key, &partitions)?;
     Ok(partitions)
 }
 
@@ -203,7 +204,7 @@ pub(super) async fn on_each(api: &Arc<Api>, partitions: &[Status], op: Partition
 /// `force` also withdraws the declarations of nodes that are down.
 pub(super) async fn delete(api: &Arc<Api>, who: &Principal, key: &QueueKey, force: bool) -> Answer<Changed> {
     let declaring_nodes = || {
-        let authors = queues::catalog(api).queues.get(key).map(|known| known.authors.clone());
+        let authors = api.queues.catalog().queues.get(key).map(|known| known.authors.clone());
         authors.into_iter().flatten().filter(|author| author != BY_API)
     };
     let withdrawn = declaring_nodes().chain([BY_API.to_owned()]);
@@ -247,7 +248,7 @@ async fn delete_queue(api: Arc<Api>, who: Principal, Query(query): Query<QueueDe
 
 /// Deletes the queues of a tenant that is being deleted. Returns the number of their entries.
 pub(in crate::api) async fn erase_queues(api: &Arc<Api>, tenant: &str) -> Answer<usize> {
-    let catalog = queues::catalog(api);
+    let catalog = api.queues.catalog();
     let known = catalog.queues.iter().filter(|(key, _)| key.tenant == tenant);
     let by_api = known.filter(|(_, known)| known.authors.iter().any(|author| author == BY_API));
     let records: Vec<_> = by_api.map(|(key, _)| withdrawal(key.record(BY_API))).collect();
@@ -255,7 +256,7 @@ pub(in crate::api) async fn erase_queues(api: &Arc<Api>, tenant: &str) -> Answer
         replication::write(api, records).await?;
     }
     let found = survey_whole(api, QueueSelector { tenant: Some(tenant.to_owned()), name: None }).await?;
-    let catalog = queues::catalog(api);
+    let catalog = api.queues.catalog();
     let mut erased = 0;
     for (key, partitions) in found {
         // A queue that a file declares would be made again at once.

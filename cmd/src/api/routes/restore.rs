@@ -7,6 +7,7 @@ use super::sessions::operate;
 use super::{Answer, Route, serve};
 use crate::accounts::{self, Book, Key};
 use crate::api::calls::Call;
+use crate::api::local::Local;
 use crate::api::selector::session_key;
 use crate::api::tasks::join_all;
 use crate::api::walk::{self, no_leader};
@@ -41,18 +42,18 @@ pub(super) fn routes() -> Vec<Route> {
 }
 
 /// The operation that restores an entry, if it is about a session.
-fn restoring(api: &Api, entry: &Entry) -> Result<Option<(ClientName, SessionOp)>, Problem> {
+fn restoring(local: &Local, entry: &Entry) -> Result<Option<(ClientName, SessionOp)>, Problem> {
     Ok(Some(match entry {
         Entry::Session { client, expires_in_s } => {
             let expires_at =
-                expires_in_s.map(|seconds| api.local.clock.now() + Duration::from_secs(seconds.min(u32::MAX.into())));
+                expires_in_s.map(|seconds| local.clock.now() + Duration::from_secs(seconds.min(u32::MAX.into())));
             (client.name(), SessionOp::Create(client_of(client)?, expires_at))
         }
         Entry::Messages { session, place, messages } => {
             let rebuilt = messages.iter().map(|queued| {
                 check_ids(&queued.subscription_ids)?;
                 let (message, subscription_ids) =
-                    (message::rebuild(&api.local.clock, &queued.message)?, queued.subscription_ids[..].into());
+                    (message::rebuild(&local.clock, &queued.message)?, queued.subscription_ids[..].into());
                 let (qos, retain) = (message.view().qos, message.view().retain);
                 Ok(InboxMessage { seq: None, message, qos, retain, subscription_ids, check_delivery: queued.check })
             });
@@ -92,7 +93,7 @@ impl Call for Import {
 
     async fn run(self, api: &Arc<Api>) -> Result<Vec<usize>, Problem> {
         let operations: Vec<_> =
-            self.0.iter().filter_map(|entry| restoring(api, entry).transpose()).collect::<Result<_, _>>()?;
+            self.0.iter().filter_map(|entry| restoring(&api.local, entry).transpose()).collect::<Result<_, _>>()?;
         for tenant in operations.iter().map(|(name, _)| &name.tenant).collect::<BTreeSet<_>>() {
             api.enforcer.introduce(tenant).await?;
         }
@@ -100,7 +101,10 @@ impl Call for Import {
         for chunk in operations.chunks(SENT_AT_ONCE) {
             outcomes.extend(
                 join_all(
-                    chunk.iter().map(|(name, op)| operate(api, &session_key(&api.local, name), op)).collect::<Vec<_>>(),
+                    chunk
+                        .iter()
+                        .map(|(name, op)| operate(&api.local, &session_key(&api.local, name), op))
+                        .collect::<Vec<_>>(),
                 )
                 .await,
             );
@@ -156,7 +160,7 @@ async fn restore(api: Arc<Api>, _: Principal, Body(page): Body<RestoredPage>) ->
             )),
             Entry::Queue(queued) => restore_entries(&api, queued).await.map_err(within)?,
             Entry::Record { key, value, .. } if is_declaration(&key) => {
-                records.push(restored_declaration(&api, key, &value).map_err(within)?);
+                records.push(restored_declaration(&api.queues, key, &value).map_err(within)?);
             }
             Entry::Record { key, value, .. } if !IN_DIRECTORY.iter().any(|prefix| key.starts_with(prefix)) => {
                 accounts.extend(account_of(&book, &key, &value).map_err(within)?);
@@ -174,7 +178,7 @@ async fn restore(api: Arc<Api>, _: Principal, Body(page): Body<RestoredPage>) ->
         restore_sessions(&api, sessions).await?;
     }
     for chunk in retained.chunks(SENT_AT_ONCE) {
-        retain(&api, chunk.to_vec()).await?;
+        retain(&api.local, chunk.to_vec()).await?;
     }
     if !accounts.is_empty() {
         crate::api::accounts::write(&api, accounts).await?;

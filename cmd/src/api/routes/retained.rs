@@ -4,8 +4,9 @@ use super::messages::prepare;
 use super::{Answer, Route, serve};
 use crate::api::Api;
 use crate::api::access::Permissions;
-use crate::api::calls::{Call, Member};
+use crate::api::calls::{Call, Member, Peers};
 use crate::api::deletion::Erasure;
+use crate::api::local::Local;
 use crate::api::message::{self, PREVIEW_BYTES};
 use crate::api::selector::ANY_TOPIC;
 use crate::api::shards::WRITE_TIMEOUT;
@@ -60,7 +61,7 @@ impl Call for ReadRetained {
         let (began, mut items, mut bytes, mut next) = (Instant::now(), Vec::new(), 0, Some(self.from.into()));
         while let Some(from) = next.take_if(|_| items.len() < self.limit && began.elapsed() < PAGE_TIME) {
             let slice =
-                scan_retained(api, &self.tenant, self.filter.as_deref(), from, self.limit - items.len()).await?;
+                scan_retained(&api.local, &self.tenant, self.filter.as_deref(), from, self.limit - items.len()).await?;
             next = slice.next;
             for (RetainedMessage { message, publisher }, _) in slice.items {
                 let message = message::show(&api.local.clock, &message.view(), self.payload_bytes_max);
@@ -81,21 +82,19 @@ impl Call for ReadRetained {
 
 /// One slice of this node's copy, sorted and without gaps.
 pub(super) async fn scan_retained(
-    api: &Api,
+    local: &Local,
     tenant: &str,
     filter: Option<&str>,
     from: Box<str>,
     limit: usize,
 ) -> Result<Slice<Versioned, Box<str>>, Problem> {
-    let Some(tenant) = api.local.registry.find(tenant) else { return Ok(Slice { items: Vec::new(), next: None }) };
-    api.local.shards.pace().await;
+    let Some(tenant) = local.registry.find(tenant) else { return Ok(Slice { items: Vec::new(), next: None }) };
+    local.shards.pace().await;
     let scan = &RetainedScan { tenant: tenant.idx, filter: filter.map(Box::from), from, limit };
     let ask =
-        |shard| api.local.shards.slice(shard, |reply| AdminCommand::Store(StoreCommand::Retained(scan.clone(), reply)));
-    let slices = join_all(api.local.shards.all().map(ask).collect::<Vec<_>>())
-        .await
-        .into_iter()
-        .collect::<Result<Vec<_>, _>>()?;
+        |shard| local.shards.slice(shard, |reply| AdminCommand::Store(StoreCommand::Retained(scan.clone(), reply)));
+    let slices =
+        join_all(local.shards.all().map(ask).collect::<Vec<_>>()).await.into_iter().collect::<Result<Vec<_>, _>>()?;
     let next = slices.iter().filter_map(|slice| slice.next.clone()).min();
     let mut items: Vec<_> = slices.into_iter().flat_map(|slice| slice.items).collect();
     items.retain(|item| next.as_deref().is_none_or(|next| item.0.message.view().topic < next));
@@ -104,8 +103,8 @@ pub(super) async fn scan_retained(
 }
 
 /// The live nodes that have a copy of the retained messages, this one first.
-pub(super) fn retain_nodes(api: &Api) -> Result<Vec<Member>, Problem> {
-    let mut retain_nodes: Vec<_> = api.peers.members().0.into_iter().filter(|member| member.keeps_retained).collect();
+pub(super) fn retain_nodes(peers: &Peers) -> Result<Vec<Member>, Problem> {
+    let mut retain_nodes: Vec<_> = peers.members().0.into_iter().filter(|member| member.keeps_retained).collect();
     retain_nodes.sort_by_key(|member| member.remote.is_some());
     if retain_nodes.is_empty() {
         Err(Problem::unavailable("no live node has the role retain"))
@@ -116,7 +115,7 @@ pub(super) fn retain_nodes(api: &Api) -> Result<Vec<Member>, Problem> {
 
 /// Runs a call on the first of them that answers.
 async fn call_retain_node<C: Call>(api: &Arc<Api>, call: C) -> Result<C::Answer, Problem> {
-    let retain_nodes = retain_nodes(api)?;
+    let retain_nodes = retain_nodes(&api.peers)?;
     let mut outcome = api.call(&retain_nodes[0], call.clone()).await;
     for retain_node in &retain_nodes[1..] {
         if outcome.as_ref().is_err_and(Problem::is_temporary) {
@@ -127,24 +126,23 @@ async fn call_retain_node<C: Call>(api: &Arc<Api>, call: C) -> Result<C::Answer,
 }
 
 /// Stores messages, or clears their topics if they are empty.
-pub(super) async fn retain(api: &Api, messages: Vec<(Client, Arc<Message>)>) -> Result<(), Problem> {
-    let send = |(client, message)| {
-        api.local.shards.ask(0, WRITE_TIMEOUT, |reply| AdminCommand::Retain(client, message, reply))
-    };
+pub(super) async fn retain(local: &Local, messages: Vec<(Client, Arc<Message>)>) -> Result<(), Problem> {
+    let send =
+        |(client, message)| local.shards.ask(0, WRITE_TIMEOUT, |reply| AdminCommand::Retain(client, message, reply));
     let sent: Vec<_> = messages.iter().cloned().map(send).collect();
     let mut outcomes = join_all(sent).await.into_iter().zip(messages);
-    outcomes.try_for_each(|(outcome, (client, _))| outcome?.map_err(|error| api.local.refused(&client.tenant, error)))
+    outcomes.try_for_each(|(outcome, (client, _))| outcome?.map_err(|error| local.refused(&client.tenant, error)))
 }
 
-async fn clear_retained(api: &Api, by: &str, tenant: &str, found: &[Retained]) -> Result<(), Problem> {
+async fn clear_retained(local: &Local, by: &str, tenant: &str, found: &[Retained]) -> Result<(), Problem> {
     let empty = |topic: &str| (message::publisher(tenant, by, topic), message::plain(topic, &[]));
-    retain(api, found.iter().map(|retained| empty(&retained.message.topic)).collect()).await
+    retain(local, found.iter().map(|retained| empty(&retained.message.topic)).collect()).await
 }
 
 /// Clears all that any node has of a tenant. Returns how many messages it has found.
 pub(in crate::api) async fn erase_retained(api: &Arc<Api>, erasure: &Erasure<'_>) -> Answer<usize> {
     let (tenant, mut count) = (erasure.tenant, 0);
-    for node in retain_nodes(api)? {
+    for node in retain_nodes(&api.peers)? {
         let mut next = Some(String::new());
         while let Some(from) = next {
             let read = ReadRetained {
@@ -159,7 +157,7 @@ pub(in crate::api) async fn erase_retained(api: &Arc<Api>, erasure: &Erasure<'_>
             if !erasure.goes_on().await? {
                 return Ok(0);
             }
-            clear_retained(api, "", tenant, &found).await?;
+            clear_retained(&api.local, "", tenant, &found).await?;
             count += found.len();
         }
     }
@@ -226,7 +224,7 @@ async fn delete_matching(api: Arc<Api>, who: Principal, Query(query): Query<Dele
         let found;
         (found, next) = call_retain_node(&api, read).await?;
         if !dry_run {
-            clear_retained(&api, &who.name, &tenant, &found).await?;
+            clear_retained(&api.local, &who.name, &tenant, &found).await?;
         }
         count += found.len();
         topics.extend(found.into_iter().map(|retained| retained.message.topic).take(10 - topics.len()));
@@ -240,15 +238,15 @@ async fn read_retained(api: Arc<Api>, who: Principal, Query(query): Query<TopicQ
 
 async fn set_retained(api: Arc<Api>, who: Principal, Body(mut new): Body<NewMessage>) -> Answer<Changed> {
     new.retain = true;
-    let (client, message) = prepare(&api, &who, new)?;
+    let (client, message) = prepare(&api.local, &who, new)?;
     if message.payload().is_empty() {
         return Err(Problem::invalid("payload", "MQTT retains no empty message: use DELETE"));
     }
-    retain(&api, vec![(client, message)]).await.map(|()| Changed::of(1, Vec::new()))
+    retain(&api.local, vec![(client, message)]).await.map(|()| Changed::of(1, Vec::new()))
 }
 
 async fn delete_retained(api: Arc<Api>, who: Principal, Query(query): Query<TopicQuery>) -> Answer<Changed> {
     let tenant = who.tenant(query.tenant)?;
     let found = find_retained(&api, &tenant, query.topic, 0).await?;
-    clear_retained(&api, &who.name, &tenant, &[found]).await.map(|()| Changed::of(1, Vec::new()))
+    clear_retained(&api.local, &who.name, &tenant, &[found]).await.map(|()| Changed::of(1, Vec::new()))
 }

@@ -4,6 +4,7 @@ use super::clients::disconnect;
 use super::{Answer, Route, serve};
 use crate::api::Api;
 use crate::api::calls::Call;
+use crate::api::local::Local;
 use crate::api::message::{self, PREVIEW_BYTES, qos};
 use crate::api::selector::{self, ANY_TOPIC, address_of, session_key};
 use crate::api::shards::WRITE_TIMEOUT;
@@ -69,51 +70,49 @@ pub(super) fn ambiguous() -> Problem {
     Problem::conflict("several users have this client id: name the user").at("user")
 }
 
-fn shown_session(api: &Api, report: &SessionReport) -> Session {
+fn shown_session(local: &Local, report: &SessionReport) -> Session {
     Session {
         tenant: report.client.tenant.to_string(),
         client_id: report.client.client_id.to_string(),
         user: report.client.user.to_string(),
         address: address_of(&report.client),
         protocol: report.client.version.into(),
-        node: api.local.node().to_string(),
+        node: local.node().to_string(),
         connected: report.is_connected,
-        expires_at: report.expires_at.map(|at| api.local.clock.date(at)),
+        expires_at: report.expires_at.map(|at| local.clock.date(at)),
         subscriptions: report.subscription_count,
         queued: report.queued,
         queued_bytes: report.queued_bytes,
-        oldest_at: report.oldest_at.map(|at| api.local.clock.date(at)),
+        oldest_at: report.oldest_at.map(|at| local.clock.date(at)),
     }
 }
 
 /// A queued message as it would be delivered.
-pub(super) fn show_queued(api: &Api, queued: &InboxMessage, bytes_max: usize) -> ShownMessage {
+pub(super) fn show_queued(local: &Local, queued: &InboxMessage, bytes_max: usize) -> ShownMessage {
     let mut view = queued.message.view();
     (view.qos, view.retain) = (queued.qos, queued.retain);
-    message::show(&api.local.clock, &view, bytes_max)
+    message::show(&local.clock, &view, bytes_max)
 }
 
 /// One slice of the sessions of a range that this node serves.
-pub(in crate::api) async fn scan_range(api: &Api, part: Part, scan: Scan) -> Result<Slice<SessionReport>, Problem> {
+pub(in crate::api) async fn scan_range(local: &Local, part: Part, scan: Scan) -> Result<Slice<SessionReport>, Problem> {
     let Part::Range { range, .. } = part else { return Err(Problem::invalid("cursor", "it is of another list")) };
-    api.local.shards.pace().await;
+    local.shards.pace().await;
     let command = |reply| AdminCommand::Store(StoreCommand::Sessions(RangeIdx(range), scan, reply));
-    api.local.shards.slice(usize::from(range) % api.local.shards.all().len(), command).await?.ok_or_else(no_leader)
+    local.shards.slice(usize::from(range) % local.shards.all().len(), command).await?.ok_or_else(no_leader)
 }
 
 /// Sends an operation to the shards at once. The future gives the outcome of the one that serves the session.
 pub(in crate::api) fn operate(
-    api: &Api,
+    local: &Local,
     key: &SessionKey,
     op: &SessionOp,
 ) -> impl Future<Output = Result<SessionOutcome, Problem>> + use<> {
     let ask = |shard| {
         let (key, op) = (key.clone(), op.clone());
-        api.local
-            .shards
-            .ask(shard, WRITE_TIMEOUT, move |reply| AdminCommand::Store(StoreCommand::Session(key, op, reply)))
+        local.shards.ask(shard, WRITE_TIMEOUT, move |reply| AdminCommand::Store(StoreCommand::Session(key, op, reply)))
     };
-    let asked: Vec<_> = api.local.shards.all().map(ask).collect();
+    let asked: Vec<_> = local.shards.all().map(ask).collect();
     async {
         let mut outcome = Ok(SessionOutcome::Elsewhere);
         for answer in asked {
@@ -164,11 +163,13 @@ impl Call for ListSessions {
 
     async fn run(self, api: &Arc<Api>) -> Result<Found<Session>, Problem> {
         let Self(selector, step) = self;
-        let slice = scan_range(api, step.part, selector::scan(&selector, step.from.at, step.limit, false)).await?;
+        let slice =
+            scan_range(&api.local, step.part, selector::scan(&selector, step.from.at, step.limit, false)).await?;
         Ok(step.collect(slice, |report| {
             (
                 report.slot.index,
-                selector::has_state(&selector, report.is_connected, report.queued).then(|| shown_session(api, &report)),
+                selector::has_state(&selector, report.is_connected, report.queued)
+                    .then(|| shown_session(&api.local, &report)),
             )
         }))
     }
@@ -201,7 +202,7 @@ impl Call for OnSession {
             }
         };
         loop {
-            return Ok(Some(match operate(api, &key, &op).await? {
+            return Ok(Some(match operate(&api.local, &key, &op).await? {
                 SessionOutcome::Elsewhere => return Ok(None),
                 SessionOutcome::Refused(error) => return Err(api.local.refused(&key.tenant.name, error)),
                 SessionOutcome::Ambiguous => return Err(ambiguous()),
@@ -214,9 +215,9 @@ impl Call for OnSession {
                 }
                 SessionOutcome::Missing => Outcome::Missing,
                 SessionOutcome::Connected => Outcome::Connected,
-                SessionOutcome::Report(report) => Outcome::Report(Box::new(shown_session(api, &report))),
+                SessionOutcome::Report(report) => Outcome::Report(Box::new(shown_session(&api.local, &report))),
                 SessionOutcome::Queue(Slice { items, next }) => {
-                    let shown = items.iter().map(|queued| show_queued(api, queued, PREVIEW_BYTES));
+                    let shown = items.iter().map(|queued| show_queued(&api.local, queued, PREVIEW_BYTES));
                     Outcome::Queue(shown.collect(), next.map(|seq| seq.0))
                 }
             }));

@@ -6,6 +6,7 @@ use crate::api::calls::Call;
 use crate::api::cluster::nodes;
 use crate::api::dashboard::recorder;
 use crate::api::figures::Count;
+use crate::api::local::Local;
 use crate::api::streams::EVENT_STREAM_HEADERS;
 use crate::api::{Api, Connection, PartitionStatus, clock, lock};
 use axum::body::Body;
@@ -50,10 +51,10 @@ fn keep_fullest(quotas: &mut Vec<QuotaUse>) {
 }
 
 /// Gives each quota that holds for the whole cluster the use of all nodes.
-fn sum_over_cluster(api: &Api, quotas: &mut [QuotaUse]) {
+fn sum_over_cluster(local: &Local, quotas: &mut [QuotaUse]) {
     quotas.sort_by(|one, other| (&one.tenant, &one.key).cmp(&(&other.tenant, &other.key)));
     for nodes in quotas.chunk_by_mut(|one, other| (&one.tenant, &one.key) == (&other.tenant, &other.key)) {
-        if nodes.len() > 1 && crate::api::figures::summed_quotas(api, &nodes[0].tenant).contains(&nodes[0].key) {
+        if nodes.len() > 1 && crate::api::figures::summed_quotas(local, &nodes[0].tenant).contains(&nodes[0].key) {
             (nodes[0].used, nodes[0].node) = (nodes.iter().map(|node| node.used).sum(), "all".to_owned());
         }
     }
@@ -100,7 +101,8 @@ impl Call for Examine {
         let (connects, dropped) = totals.map(|totals| (totals.connects, totals.dropped)).unzip();
         let mut reconnecting = api.local.reporter.reconnects.list(tenant, at);
         keep_most_restless(&mut reconnecting);
-        let (quotas, refusals) = (quotas_in_use(api, tenant), recorder::recent_refusals(api));
+        let (quotas, refusals) =
+            (quotas_in_use(&api.local, tenant), recorder::recent_refusals(&api.local, &api.history));
         let mut queues = Vec::from_iter(api.partitions().iter().filter_map(PartitionStatus::trouble));
         queues.retain(|queue| tenant.is_none_or(|only| only == queue.tenant));
         keep_worst(&mut queues);
@@ -111,16 +113,15 @@ impl Call for Examine {
     }
 }
 
-fn quotas_in_use(api: &Api, only: Option<&str>) -> Vec<QuotaUse> {
-    let tenants =
-        only.map_or_else(|| api.local.registry.all(), |name| api.local.registry.find(name).into_iter().collect());
+fn quotas_in_use(local: &Local, only: Option<&str>) -> Vec<QuotaUse> {
+    let tenants = only.map_or_else(|| local.registry.all(), |name| local.registry.find(name).into_iter().collect());
     let mut quotas = Vec::new();
     for tenant in tenants {
         for &resource in Resource::ALL.iter().filter(|resource| !resource.is_rate()) {
             let (used, limit) = (tenant.quota.used(resource), tenant.quota.limit(resource));
             if used > 0 && limit > 0 {
                 let (tenant, key) = (tenant.name.to_string(), format!("quota.{}", resource.key()));
-                quotas.push(QuotaUse { tenant, key, node: api.local.node().to_string(), used, limit });
+                quotas.push(QuotaUse { tenant, key, node: local.node().to_string(), used, limit });
             }
         }
     }
@@ -149,7 +150,7 @@ async fn status(api: &Arc<Api>, who: &Principal) -> Status {
     }
     let mut reconnecting: Vec<_> = series.into_values().filter(|one| one.connects >= RECONNECTS_MIN).collect();
     keep_most_restless(&mut reconnecting);
-    sum_over_cluster(api, &mut quotas);
+    sum_over_cluster(&api.local, &mut quotas);
     keep_fullest(&mut quotas);
     keep_worst(&mut queues);
     let nodes = nodes::page(&api.state().cluster).nodes;
@@ -163,7 +164,11 @@ async fn status(api: &Arc<Api>, who: &Principal) -> Status {
         reconnecting,
         queues,
         changed_at,
-        cluster: who.tenant.is_none().then(|| ClusterStatus { nodes, leaderless: recorder::leaderless(api), refusals }),
+        cluster: who.tenant.is_none().then(|| ClusterStatus {
+            nodes,
+            leaderless: recorder::leaderless(&api.local, &api.history),
+            refusals,
+        }),
         unanswered,
     }
 }

@@ -73,7 +73,7 @@ impl Call for ListSubscriptions {
         let scan = selector::scan(&selector, step.from.at, step.limit, true);
         let only_if = |is_wanted: bool, all| if is_wanted { all } else { Vec::new() };
         let Part::Shard { shard, .. } = step.part else {
-            return Ok(step.collect(scan_range(api, step.part, scan).await?, |session| {
+            return Ok(step.collect(scan_range(&api.local, step.part, scan).await?, |session| {
                 let all = only_if(
                     selector::has_state(&selector, session.is_connected, session.queued),
                     session.subscriptions,

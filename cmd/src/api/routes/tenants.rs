@@ -1,8 +1,10 @@
 //! Tenants: their figures, their settings and quotas, and their life from creation to deletion.
 
 use super::{Answer, Route, serve};
+use crate::accounts::Accounts;
 use crate::api::access::Permissions;
 use crate::api::calls::Call;
+use crate::api::local::Local;
 use crate::api::{Api, clock, deletion, figures, replication, usage};
 use crate::directory::{Record, SETTINGS, bans};
 use crate::tenants::{CREATED_AT, Overrides, flatten};
@@ -60,7 +62,9 @@ impl Call for ListTenants {
             Some(only) => [only.clone()].into(),
             None => {
                 // The registry never forgets a name.
-                let is_left = |name: &str| book.gone_at(name) == 0 || figures::of_name(api, name) != Figures::default();
+                let is_left = |name: &str| {
+                    book.gone_at(name) == 0 || figures::of_name(&api.local, &api.accounts, name) != Figures::default()
+                };
                 let met = api.local.registry.all();
                 let met = met.iter().map(|tenant| &*tenant.name).filter(|name| is_wanted(name) && is_left(name));
                 let with_users = book.tenants().filter(|name| is_wanted(name));
@@ -72,22 +76,25 @@ impl Call for ListTenants {
             let used = |&resource: &Resource| {
                 Some((format!("quota.{}", resource.key()), tenant.as_ref()?.quota.used(resource)))
             };
-            (OnNode { figures: figures::of_name(api, &name), name }, Resource::ALL.iter().filter_map(used).collect())
+            (
+                OnNode { figures: figures::of_name(&api.local, &api.accounts, &name), name },
+                Resource::ALL.iter().filter_map(used).collect(),
+            )
         };
         Ok(names.into_iter().take(self.limit).map(report).collect())
     }
 }
 
 /// Completes the figures that the nodes in `answered` have given.
-fn shown(api: &Api, name: String, figures: Figures, answered: &[String]) -> Tenant {
-    let policies = &api.local.policies;
+fn shown(local: &Local, accounts: &Accounts, name: String, figures: Figures, answered: &[String]) -> Tenant {
+    let policies = &local.policies;
     let state = match policies.is_suspended(&name) {
         true if policies.is_deleting(&name) => TenantState::Deleting,
         true => TenantState::Suspended,
         false => TenantState::Active,
     };
-    let (plan, users) = (policies.plan_of(&name), api.accounts.book().summary(&name).users);
-    Tenant { figures: usage::with_absent(api, &name, figures, answered), name, state, plan, users }
+    let (plan, users) = (policies.plan_of(&name), accounts.book().summary(&name).users);
+    Tenant { figures: usage::with_absent(accounts, &name, figures, answered), name, state, plan, users }
 }
 
 async fn list_tenants(
@@ -102,7 +109,8 @@ async fn list_tenants(
     for (OnNode { name, figures }, _) in nodes.flatten() {
         joined.entry(name).and_modify(|sum| *sum = sum.join(figures)).or_insert(figures);
     }
-    let mut tenants = joined.into_iter().map(|(name, figures)| shown(&api, name, figures, &answered));
+    let mut tenants =
+        joined.into_iter().map(|(name, figures)| shown(&api.local, &api.accounts, name, figures, &answered));
     let items = tenants.by_ref().take(paging.limit()).collect();
     Ok(Page { items, next_cursor: tenants.next().map(|next| api.cursors.write("tenants", &next.name)), unanswered })
 }
@@ -111,7 +119,7 @@ async fn show_tenant(api: Arc<Api>, who: Principal, Query(query): Query<TenantQu
     let name = who.tenant(query.tenant)?;
     let answers = api.call_all(ListTenants { from: String::new(), only: Some(name.clone()), limit: 1 }).await;
     let (answered, (nodes, unanswered)) = (answers.nodes(), answers.split());
-    let (nodes, summed) = (Vec::from_iter(nodes.flatten()), figures::summed_quotas(&api, &name));
+    let (nodes, summed) = (Vec::from_iter(nodes.flatten()), figures::summed_quotas(&api.local, &name));
     let setting = |(key, value, source): (String, _, &str)| {
         let by_node = nodes.iter().filter_map(|(_, used)| used.get(&key).copied());
         let used = if summed.contains(&key) { by_node.sum() } else { by_node.max().unwrap_or(0) };
@@ -119,13 +127,13 @@ async fn show_tenant(api: Arc<Api>, who: Principal, Query(query): Query<TenantQu
     };
     let settings = api.local.policies.explain(&name).into_iter().map(setting).collect();
     let figures = nodes.iter().fold(Figures::default(), |sum, (tenant, _)| sum.join(tenant.figures));
-    let Tenant { name, figures, state, plan, users } = shown(&api, name, figures, &answered);
+    let Tenant { name, figures, state, plan, users } = shown(&api.local, &api.accounts, name, figures, &answered);
     Ok(TenantDetails { name, figures, state, plan, users, settings, unanswered })
 }
 
 /// All settings of a tenant or a plan, once these changes are made.
-pub(super) fn changed_settings(api: &Api, mut all: Overrides, changes: &Overrides) -> Result<Overrides, Problem> {
-    let known = api.local.policies.explain("");
+pub(super) fn changed_settings(local: &Local, mut all: Overrides, changes: &Overrides) -> Result<Overrides, Problem> {
+    let known = local.policies.explain("");
     let is_known = |key: &String| known.iter().any(|(known, ..)| known == key);
     if let Some((key, _)) =
         changes.iter().find(|(key, value)| value.is_null() && !is_known(key) && !all.contains_key(*key))
@@ -153,7 +161,7 @@ fn checked_records(api: &Api, tenant: &str, changes: Overrides) -> Result<Vec<Re
     if policies.is_deleting(tenant) {
         return Err(Problem::conflict("the tenant is being deleted: repeat the deletion until it is done"));
     }
-    let all = changed_settings(api, api.enforcer.overrides_of(SETTINGS, tenant), &changes)?;
+    let all = changed_settings(&api.local, api.enforcer.overrides_of(SETTINGS, tenant), &changes)?;
     policies.check_set(tenant, all).map_err(|(key, problem)| Problem::invalid(&key, problem).within("settings"))?;
     match changes.get("plan").and_then(Value::as_str) {
         Some(plan) if !plan.is_empty() && !policies.plans().contains_key(plan) => {

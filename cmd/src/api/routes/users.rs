@@ -4,6 +4,8 @@ use super::user_writer::{Change, generate, in_row, missing, write};
 use super::{Answer, Route, serve};
 use crate::accounts::{Entry, Key, sheet};
 use crate::api::access::Permissions;
+use crate::api::connection::Turns;
+use crate::api::local::Local;
 use crate::api::{Api, clock, deletion};
 use crate::auth::hash::hash_password;
 use crate::auth::users::{DisabledBy, StoredUser, is_generated};
@@ -79,9 +81,9 @@ async fn show_user(api: Arc<Api>, who: Principal, Query(query): Query<UserQuery>
 }
 
 /// Replaces the password of a row with its hash.
-async fn hash(api: &Api, tenant: &str, row: &mut UserRow) -> Result<(), Problem> {
+async fn hash(turns: &Turns, tenant: &str, row: &mut UserRow) -> Result<(), Problem> {
     let Some(password) = row.password.take() else { return Ok(()) };
-    let _turn = api.turns.hashes.take(&tenant.into(), 1).await;
+    let _turn = turns.hashes.take(&tenant.into(), 1).await;
     let hashed = tokio::task::spawn_blocking(move || hash_password(password.as_bytes()).ok()).await.ok().flatten();
     row.password_hash =
         Some(hashed.ok_or_else(|| Problem::unavailable("the password could not be hashed: try again"))?);
@@ -101,9 +103,9 @@ async fn write_user(api: &Arc<Api>, who: &Principal, change: UserChange, is_new:
     if keep_old > KEEP_OLD_MAX || keep_old_s.is_some() && !has_password && !generate_secret {
         return Err(Problem::invalid("keep_old_s", "this needs a new password, and is at most 366 days"));
     }
-    hash(api, tenant, &mut row).await?;
+    hash(&api.turns, tenant, &mut row).await?;
     let secret = (generate_secret || is_new && !has_password).then(|| generate(&mut row)).transpose()?;
-    check_not_in_file(api, who, tenant, name)?;
+    check_not_in_file(&api.local, who, tenant, name)?;
     let (notice, change) = (notice(api, tenant), Change::One { row, keep_old, is_new });
     let unanswered = write(api, who, tenant, change).await?.unanswered;
     let login = if tenant == DEFAULT_TENANT { name.clone() } else { format!("{tenant}/{name}") };
@@ -126,8 +128,8 @@ fn notice(api: &Api, tenant: &str) -> Option<String> {
 }
 
 /// Otherwise a customer could give itself the sessions and the rights of a user that the platform has set up.
-fn check_not_in_file(api: &Api, who: &Principal, tenant: &str, user: &str) -> Result<(), Problem> {
-    if who.tenant.is_some() && api.local.auth().is_some_and(|auth| auth.has_in_file(tenant, user)) {
+fn check_not_in_file(local: &Local, who: &Principal, tenant: &str, user: &str) -> Result<(), Problem> {
+    if who.tenant.is_some() && local.auth().is_some_and(|auth| auth.has_in_file(tenant, user)) {
         return Err(
             Problem::conflict(format!("the platform has a user {user:?} in a file: choose another name")).at("user")
         );
@@ -179,8 +181,8 @@ fn checked_rows(users: Vec<UserRow>, csv: Option<String>) -> Result<Vec<UserRow>
 async fn import_users(api: Arc<Api>, who: Principal, Body(import): Body<UserImport>) -> Answer<UsersImported> {
     let (tenant, mut rows) = (&who.tenant(import.tenant)?, checked_rows(import.users, import.csv)?);
     for (at, row) in rows.iter_mut().enumerate() {
-        check_not_in_file(&api, &who, tenant, &row.user).map_err(in_row(at, row.line))?;
-        hash(&api, tenant, row).await?;
+        check_not_in_file(&api.local, &who, tenant, &row.user).map_err(in_row(at, row.line))?;
+        hash(&api.turns, tenant, row).await?;
     }
     let (notice, generate_secrets, dry_run) = (notice(&api, tenant), import.generate_secrets, import.dry_run);
     Ok(UsersImported { notice, ..write(&api, &who, tenant, Change::Many { rows, generate_secrets, dry_run }).await? })
