@@ -75,13 +75,15 @@ pub struct Member {
     pub duties: Duties,
 }
 
-/// What replica placement needs to know about nodes that are down.
+/// What is known about nodes that are down.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Away {
     /// Members whose address now belongs to another live node, so they cannot return there.
     pub replaced: Vec<NodeId>,
     /// Members that do not answer, and are not declared dead yet.
     pub suspected: Vec<NodeId>,
+    /// Nodes that have stopped as planned.
+    pub left: Vec<NodeId>,
     /// Nodes known not to return. Set only shortly after startup, while this process may not have met all members.
     pub gone: Option<Vec<NodeId>>,
 }

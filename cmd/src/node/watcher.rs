@@ -63,6 +63,7 @@ fn away(view: &View, is_young: bool) -> Away {
     Away {
         replaced: ids(&is_replaced),
         suspected: ids(&|member| member.status == Status::Suspect),
+        left: ids(&|member| member.status == Status::Left),
         gone: is_young.then(|| ids(&|member| !belongs(member))),
     }
 }
@@ -178,6 +179,7 @@ mod tests {
         let nodes = seen(vec![member(2, Status::Left), member(3, Status::Dead), member(4, Status::Alive)], GRACE);
         assert_eq!(nodes.hosts(), [1, 2, 3, 4].map(NodeId));
         assert_eq!(nodes.others.iter().map(|node| node.id).collect::<Vec<_>>(), [NodeId(4)], "nobody else lives");
+        assert_eq!(nodes.away.left, [NodeId(2)]);
         let evicted = [Status::Left, Status::Dead].map(|status| Peer { evicted: true, ..member(2, status) });
         for evicted in evicted {
             assert_eq!(seen(vec![evicted], GRACE).hosts(), [NodeId(1)]);

@@ -78,7 +78,10 @@ impl Gaps {
     pub(super) fn set_nodes(&mut self, now: Instant, before: &Nodes, nodes: &Nodes, routed: Routed) {
         for gone in before.others.iter().filter(|node| nodes.get(node.idx).is_none()) {
             self.peers.entry(gone.idx).or_default().routed = routed;
-            self.await_report(now, gone.idx);
+            // A node that has left routes nothing more. If this shard was absent before, it is awaited already.
+            if !nodes.away.left.contains(&gone.id) {
+                self.await_report(now, gone.idx);
+            }
         }
         for new in nodes.others.iter().filter(|node| before.get(node.idx).is_none()) {
             let peer = self.peers.entry(new.idx).or_default();
@@ -212,6 +215,10 @@ mod tests {
 
     /// Whether node 0 assumes a gap after the last node has gone. Before that, the `silent` nodes granted no leases.
     fn assumes_gap(roles: &[Roles], silent: &[u16], knows_ranges_afterwards: bool) -> bool {
+        assumes_gap_after(roles, silent, knows_ranges_afterwards, |_| {})
+    }
+
+    fn assumes_gap_after(roles: &[Roles], silent: &[u16], knows_ranges: bool, change: fn(&mut Nodes)) -> bool {
         let member = |(id, &roles)| Member { id: NodeId(id), duties: Duties { roles, ..Duties::default() } };
         let (members, address) = (Vec::from_iter((0..).zip(roles).map(member)), ([127, 0, 0, 1], 1).into());
         let node = |&Member { id, duties }| Node {
@@ -226,6 +233,7 @@ mod tests {
         let before = Nodes { others: members[1..].iter().map(node).collect(), members, ..Nodes::alone(NodeId(0)) };
         let mut after = before.clone();
         after.others.pop();
+        change(&mut after);
         let during = ClusterView {
             is_replicated: true,
             are_ranges_led: false,
@@ -240,7 +248,7 @@ mod tests {
         let (mut gaps, now) = (Gaps::default(), Instant::default());
         assert_eq!(gaps.check_awaited(now, &before, &during), None);
         gaps.set_nodes(now, &before, &after, Routed::default());
-        let later = ClusterView { are_ranges_known: knows_ranges_afterwards, unsynced: &[], ..during };
+        let later = ClusterView { are_ranges_known: knows_ranges, unsynced: &[], ..during };
         assert_eq!(gaps.check_awaited(now + REPORTS_AWAITED_FOR / 2, &after, &later), None);
         gaps.check_awaited(now + REPORTS_AWAITED_FOR, &after, &later).is_some()
     }
@@ -250,6 +258,14 @@ mod tests {
         assert!(assumes_gap(&[Roles::INBOX; 3], &[1, 2], true));
         assert!(!assumes_gap(&[Roles::INBOX; 3], &[2], true));
         assert!(!assumes_gap(&[Roles::INBOX; 5], &[3, 4], true));
+    }
+
+    #[test]
+    fn a_node_that_has_left_is_a_gap_only_if_this_one_was_absent_before() {
+        let all_leave = |nodes: &mut Nodes| (nodes.others, nodes.away.left) = (vec![], vec![NodeId(1), NodeId(2)]);
+        assert!(!assumes_gap_after(&[Roles::INBOX; 3], &[], false, all_leave));
+        assert!(assumes_gap_after(&[Roles::INBOX; 3], &[1, 2], false, all_leave));
+        assert!(assumes_gap_after(&[Roles::INBOX; 3], &[], false, |nodes| nodes.others.clear()));
     }
 
     #[test]

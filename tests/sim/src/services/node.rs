@@ -213,7 +213,8 @@ impl Process {
         belonging.sort_unstable_by_key(|member| member.id);
         let gone = members.iter().filter(|member| !belongs(member)).map(|member| member.announcement.id);
         let gone = (now < self.met_at).then(|| gone.collect());
-        let away = Away { gone, ..Away::default() };
+        let left = members.iter().filter(|member| member.status == Status::Left).map(|member| member.announcement.id);
+        let away = Away { gone, left: left.collect(), ..Away::default() };
         let zone = |member: &Belonging| (member.id, ((member.id.0 - 100) as usize % ZONES).to_string().into());
         let spread = Spread { zones: belonging.iter().filter(|_| has_zones).map(zone).collect(), ..Spread::default() };
         let nodes = Nodes { state, others, members: belonging, away, spread, ..Nodes::alone(me) };
