@@ -45,3 +45,6 @@ pub const DELIVERED_MAX: usize = if cfg!(test) { 4 } else { 65_536 };
 /// A rate of a quota slows publishers down, but only those on its own node. If it is exceeded by this much all the
 /// same, further messages are refused or dropped.
 pub const RATE_DEBT_MAX: core::time::Duration = core::time::Duration::from_secs(10);
+
+/// Bytes a retained message costs beyond the message itself: its entry and its place in the index.
+pub const RETAINED_OVERHEAD_BYTES: u64 = 128;

@@ -2,7 +2,8 @@
 
 use super::{QuotaLimits, Resource};
 use crate::event::Setting;
-use crate::limits::{INBOX_OVERHEAD_BYTES, RATE_DEBT_MAX};
+use crate::limits::{INBOX_OVERHEAD_BYTES, RATE_DEBT_MAX, RETAINED_OVERHEAD_BYTES};
+use crate::message::Message;
 use crate::time::Instant;
 use core::sync::atomic::Ordering::Relaxed;
 use core::sync::atomic::{AtomicBool, AtomicU32, AtomicU64};
@@ -239,6 +240,14 @@ impl Quota {
             account.charge(amount, now);
         }
         account.note(is_admitted)
+    }
+
+    /// As [`Self::borrow`], for both rates of retained messages. Clearing a topic is free.
+    pub fn borrow_retained(&self, message: &Message, now: Instant) -> bool {
+        let bytes = message.footprint_bytes() as u64 + RETAINED_OVERHEAD_BYTES;
+        message.payload().is_empty()
+            || self.borrow(Resource::TotalRetainedMessagesPerSeconds, 1, now)
+                && self.borrow(Resource::TotalRetainedBytesPerSecond, bytes, now)
     }
 
     /// How long it takes until the bucket of a rate has room again. `None` if it has room.

@@ -89,9 +89,6 @@ pub const CHUNKS_REMOVED_PER_STEP_MAX: u64 = if cfg!(test) { 4 } else { BATCH_CH
 /// limit it refuses publishers.
 pub const DROPPING_EXCESS_BYTES_MAX: u64 = 64 << 20;
 
-/// Bytes a retained message costs beyond the message itself: its entry and its place in the index.
-pub const RETAINED_OVERHEAD_BYTES: u64 = 128;
-
 const _: () = assert!(TAKEOVERS_WAITING_MAX > 0, "somebody must be able to wait");
 const _: () =
     assert!(SESSIONS_EXPIRED_PER_CALL_MAX > 0 && RETAINED_EXPIRED_PER_CALL_MAX > 0, "timers must make progress");

@@ -102,7 +102,7 @@ impl Broker {
         message: &Arc<Message>,
         reply: Reply<Result<(), PortError>>,
     ) {
-        let tenant = self.intern_tenant(&client.tenant);
+        let tenant = self.intern_tenant(&client.tenant).filter(|of| of.quota.borrow_retained(message, self.now));
         let Some(tenant) = tenant.filter(|of| message.payload().is_empty() || !self.clients.budget.is_exhausted(of))
         else {
             return reply.send(Err(PortError::QuotaExceeded));

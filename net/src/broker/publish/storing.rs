@@ -87,8 +87,11 @@ impl Router {
         let part = self.open_part(&mut publish.ack, driver);
         let mut retaining =
             Retaining { tenant, client: client.clone(), message: message.clone(), publish: part, place: None };
+        // A will counts towards the rates, but they do not refuse it: nobody would send it again.
+        let is_admitted =
+            driver.tenant(tenant).quota.borrow_retained(message, driver.now()) || matches!(scope, Scope::Errand);
         // An empty payload clears the topic, which frees memory.
-        if driver.is_memory_exhausted(tenant) && !message.payload().is_empty() {
+        if !is_admitted || driver.is_memory_exhausted(tenant) && !message.payload().is_empty() {
             self.retained(&retaining, Err(PortError::QuotaExceeded), driver);
             return self.submit(publish, scope, driver);
         }

@@ -174,6 +174,23 @@ fn a_will_goes_before_the_messages_of_the_next_connection() {
 }
 
 #[test]
+fn at_the_debt_limit_of_its_tenant_a_will_is_retained_and_a_publish_is_not() {
+    let mut node = four_shards();
+    let old = node.connect_with_will(0, &[], &[]);
+    node.settle();
+    let limits = QuotaLimits { total_retained_messages_per_second: 1, ..QuotaLimits::default() };
+    node.registry.all().iter().for_each(|tenant| tenant.quota.set_limits(&limits));
+    (1..=20).for_each(|n| node.retain(old, "count", &n.to_string()));
+    // A connection that is taken over is not slowed down.
+    let new = node.client(1, "device");
+    for (topic, expected) in [("count", "count=10"), ("state", "state=gone")] {
+        node.subscribe(new, topic, AtMostOnce);
+        node.settle();
+        assert_eq!(node.messages(new), [expected]);
+    }
+}
+
+#[test]
 fn an_end_waits_only_so_long_and_its_disconnect_still_counts() {
     let mut node = four_shards();
     let (watcher, device) = (node.watcher(1), node.connect_with_will(0, &[], &[]));

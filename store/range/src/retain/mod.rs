@@ -22,12 +22,13 @@ pub use versions::{Replica, Version};
 use crate::changes::Changes;
 use crate::deadlines::Deadlines;
 use crate::key::{ReplyTo, TenantKey};
-use crate::limits::{RETAINED_EXPIRED_PER_CALL_MAX, RETAINED_EXPIRY_GRAIN, RETAINED_OVERHEAD_BYTES};
+use crate::limits::{RETAINED_EXPIRED_PER_CALL_MAX, RETAINED_EXPIRY_GRAIN};
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use bifro_core::client::Client;
 use bifro_core::ids::{NodeId, TenantIdx};
+use bifro_core::limits::RETAINED_OVERHEAD_BYTES;
 use bifro_core::message::Message;
 use bifro_core::ports::{PortError, RetainedMessage};
 use bifro_core::settings::{Quota, Resource};
@@ -160,7 +161,7 @@ impl RetainTable {
     /// [MQTT-3.3.1-11] [MQTT5-3.3.1-6] [MQTT5-3.3.1-7].
     ///
     /// # Errors
-    /// [`PortError::QuotaExceeded`] if a quota or rate of the tenant is used up; then nothing has changed.
+    /// [`PortError::QuotaExceeded`] if a quota of the tenant is used up; then nothing has changed.
     pub fn set(
         &mut self,
         now: Instant,
@@ -176,11 +177,6 @@ impl RetainTable {
             return Ok(());
         }
         let bytes = retained_bytes(message);
-        let within_rates = tenant.quota.borrow(Resource::TotalRetainedMessagesPerSeconds, 1, now)
-            && tenant.quota.borrow(Resource::TotalRetainedBytesPerSecond, bytes, now);
-        if !within_rates {
-            return Err(PortError::QuotaExceeded);
-        }
         let of = self.tenant_mut(tenant);
         let old_bytes = of.topics.entry(view.topic).map(|(old, _)| retained_bytes(old));
         if !take_space(&of.quota, old_bytes, bytes) {

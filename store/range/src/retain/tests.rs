@@ -191,17 +191,6 @@ fn topics_and_space_beyond_the_quota_are_refused_and_change_nothing() {
 }
 
 #[test]
-fn setting_far_beyond_the_rate_is_refused_until_the_next_second() {
-    let limits = QuotaLimits { total_retained_messages_per_second: 1, ..QuotaLimits::default() };
-    let mut retain = Driven::with(TenantSettings::default(), &limits);
-    (0..bifro_core::limits::RATE_DEBT_MAX.as_secs()).for_each(|_| retain.set("a", "1").unwrap());
-    assert_eq!(retain.set("a", "2"), Err(PortError::QuotaExceeded));
-    retain.now = at(1);
-    retain.set("a", "3").unwrap();
-    assert_eq!(retain.find("a"), ["a=3"]);
-}
-
-#[test]
 fn an_answer_stays_within_the_tenants_limits() {
     let by_count = TenantSettings { retained_matches_max: 2, ..TenantSettings::default() };
     let bytes = message("a", "x", None).footprint_bytes() as u64;
