@@ -15,6 +15,9 @@ use std::time::Duration;
 /// The minimum interval between warnings that the log stalls or refuses entries, across all ranges.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
+/// How often the shard looks at a batch that is not durable. If it is late by as much again, it has not been running.
+const STALL_CHECK_INTERVAL: Duration = Duration::from_millis(500);
+
 /// A batch that was submitted to the log.
 struct Submitted {
     token: Token,
@@ -39,6 +42,7 @@ pub(super) struct Log {
     submitted: VecDeque<Submitted>,
     /// The oldest submitted batch is overdue.
     is_stalled: bool,
+    stall_checked_at: Instant,
     stall_warned_at: Option<Instant>,
     /// The disk space state last reported by the log. Timers use this copy, so that they change only during a call.
     reported_space: Space,
@@ -59,6 +63,7 @@ impl Log {
             writes: Vec::new(),
             submitted: VecDeque::new(),
             is_stalled: false,
+            stall_checked_at: Instant::default(),
             stall_warned_at: None,
             events: Vec::new(),
             fetches: HashMap::new(),
@@ -151,13 +156,18 @@ impl Log {
         }
     }
 
-    /// When the disk counts as stalled, unless the oldest batch becomes durable first.
-    fn stalls_at(&self) -> Option<Instant> {
-        self.submitted.front().map(|first| first.at + LOG_STALLED_AFTER)
+    fn next_stall_check(&self) -> Option<Instant> {
+        let since = self.submitted.front().filter(|_| !self.is_stalled)?.at;
+        Some((since.max(self.stall_checked_at) + STALL_CHECK_INTERVAL).min(since + LOG_STALLED_AFTER))
     }
 
     pub(super) fn detect_stall(&mut self, now: Instant) {
-        let is_stalled = self.stalls_at().is_some_and(|at| at <= now);
+        // A freeze also stops the thread that writes, so that time says nothing about the disk.
+        if self.next_stall_check().is_some_and(|at| at + STALL_CHECK_INTERVAL < now) {
+            self.submitted.iter_mut().for_each(|batch| batch.at = now);
+        }
+        self.stall_checked_at = now;
+        let is_stalled = self.submitted.front().is_some_and(|first| first.at + LOG_STALLED_AFTER <= now);
         if is_stalled && self.stall_warned_at.is_none_or(|at| now.since(at) >= WARNING_INTERVAL) {
             self.stall_warned_at = Some(now);
             tracing::warn!("the disk has not confirmed a write for {} s: check the disk", LOG_STALLED_AFTER.as_secs());
@@ -165,10 +175,10 @@ impl Log {
         self.is_stalled = is_stalled;
     }
 
-    /// When a refused append is retried, or the disk counts as stalled.
+    /// When a refused append is retried, or the disk is checked for a stall.
     pub(super) fn next_timeout(&self, ranges: &BTreeMap<RangeId, HostedRange>) -> Option<Instant> {
         let retries = self.refused.iter().filter_map(|id| Some(ranges.get(id)?.refused?.retry_at));
-        earlier(retries.min(), self.stalls_at().filter(|_| !self.is_stalled))
+        earlier(retries.min(), self.next_stall_check())
     }
 }
 

@@ -257,3 +257,20 @@ fn two_nodes_cannot_have_one_directory() {
     let said = second.expect_err("refused").to_string();
     assert!(said.contains("in use by process"), "{said}");
 }
+
+#[test]
+fn the_time_of_a_freeze_does_not_count_as_a_stall_of_the_disk() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let mut rig = Rig::open(&dir, config());
+    let (log, woke_at) = (&mut rig.host.log, rig.now + Duration::from_secs(60));
+    // Nobody polls the log, so this batch stays unconfirmed.
+    log.drop_before(A, 1);
+    log.submit(rig.now);
+    let mut now = woke_at;
+    log.detect_stall(now);
+    while !log.is_stalled() {
+        now = log.next_timeout(&BTreeMap::new()).expect("a check is due");
+        log.detect_stall(now);
+    }
+    assert_eq!(now.since(woke_at), bifro_core::timing::LOG_STALLED_AFTER);
+}
