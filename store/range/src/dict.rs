@@ -251,10 +251,21 @@ impl OwnerTable {
     /// Removes all connections of a dead node.
     pub fn remove_node(&mut self, now: Instant, node: NodeIdx, effects: &mut Vec<DictEffect>) {
         self.losses.mark_lost(now, node);
+        self.remove_where(now, |conn| conn.node == node, effects);
+    }
+
+    /// All owners and waiters.
+    pub fn conns(&self) -> impl Iterator<Item = ConnRef> {
+        let waiters = self.takeovers.values().flat_map(|takeover| &takeover.waiting);
+        self.owners.iter().map(|owned| owned.conn).chain(waiters.map(|waiter| waiter.conn))
+    }
+
+    /// Removes connections that will never unregister.
+    pub fn remove_where(&mut self, now: Instant, is_gone: impl Fn(ConnRef) -> bool, effects: &mut Vec<DictEffect>) {
         for takeover in self.takeovers.values_mut() {
-            takeover.waiting.retain(|waiter| waiter.conn.node != node);
+            takeover.waiting.retain(|waiter| !is_gone(waiter.conn));
         }
-        let gone = self.owners.iter().filter(|owned| owned.conn.node == node);
+        let gone = self.owners.iter().filter(|owned| is_gone(owned.conn));
         let mut gone: Vec<_> = gone.map(|owned| (owned.key().to_key(), owned.conn)).collect();
         // Any order is correct, but it must be deterministic.
         gone.sort_unstable_by_key(|(_, conn)| *conn);

@@ -39,6 +39,9 @@ impl Backlog {
             cx.out.send_remote(via, None, &Remote::RoutesSynced);
         }
         self.conns.by_ref().take(STEP).for_each(|conn| dict.resend(cx, self.node, conn));
+        if self.conns.len() == 0 {
+            dict.finish_sync(cx, self.node);
+        }
         self.conns.len() > 0
     }
 }

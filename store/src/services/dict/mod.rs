@@ -22,9 +22,10 @@ use bifro_core::settings::SessionOwner;
 use bifro_core::tenant::TenantCtx;
 use bifro_core::time::Instant;
 use bifro_range::dict::{DictEffect, OwnerTable};
-use hashbrown::HashMap;
+use hashbrown::{HashMap, HashSet};
 use registrations::Registration;
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 /// A message between the session dicts of two shards.
@@ -47,6 +48,19 @@ pub enum DictMessage {
     /// A link from `peer` to the local shard `at` has come up or gone down. That shard broadcasts this before it
     /// forwards a request from the link, so every request can be answered.
     Link { peer: Peer, at: ShardId, is_up: bool },
+    /// The peer has repeated all its registrations over that link, except those of its `kicked` connections.
+    Synced { peer: Peer, at: ShardId, kicked: Arc<[ConnRef]> },
+}
+
+/// A link from a peer. Unregistrations may have been lost before it came up.
+struct Link {
+    /// The peer's connections from that time, until they register again.
+    doubted: HashSet<ConnRef>,
+    is_synced: bool,
+}
+
+const fn links_of(peer: Peer) -> RangeInclusive<(Peer, ShardId)> {
+    (peer, ShardId(0))..=(peer, ShardId(u16::MAX))
 }
 
 /// One shard's part of the session dict.
@@ -56,7 +70,7 @@ pub(crate) struct DictService {
     /// The registration of each connection of this shard, kept so that it can be resent. Empty outside a cluster.
     registrations: HashMap<Slot, Registration>,
     /// The local shards with a link from each peer. There are two while a direct link replaces a relayed one.
-    links: BTreeSet<(Peer, ShardId)>,
+    links: BTreeMap<(Peer, ShardId), Link>,
     /// Until then, `owners` may lack registrations that a membership change has moved here.
     incomplete_until: Instant,
 }
@@ -66,7 +80,7 @@ impl DictService {
         Self {
             owners: OwnerTable::new(),
             registrations: HashMap::new(),
-            links: BTreeSet::new(),
+            links: BTreeMap::new(),
             incomplete_until: Instant::default(),
         }
     }
@@ -90,9 +104,11 @@ impl DictService {
         let mut effects = Vec::new();
         match message {
             DictMessage::Register { req: Some(req), conn, tenant, client } => {
+                self.confirm(conn);
                 self.owners.register(now, tenant, &client, conn, req, &mut effects);
             }
             DictMessage::Register { req: None, conn, tenant, client } => {
+                self.confirm(conn);
                 self.owners.reregister(tenant, &client, conn, &mut effects);
             }
             DictMessage::Unregister { conn, tenant, client } => {
@@ -113,14 +129,38 @@ impl DictService {
             DictMessage::Kick { conn } => {
                 cx.out.send_remote(Via::From(conn.node, conn.shard), None, &Remote::Kick { conn: conn.into() });
             }
-            DictMessage::Link { peer, at, is_up: true } => _ = self.links.insert((peer, at)),
+            DictMessage::Link { peer, at, is_up: true } => {
+                let doubted = self.owners.conns().filter(|conn| (conn.node, conn.shard) == (peer.node, peer.shard));
+                self.links.insert((peer, at), Link { doubted: doubted.collect(), is_synced: false });
+            }
             DictMessage::Link { peer, at, is_up: false } => {
-                if self.links.remove(&(peer, at)) {
+                if self.links.remove(&(peer, at)).is_some() {
                     self.release_if_gone(cx, now, peer.node);
+                    self.release_doubted(now, peer, &mut effects);
                 }
+            }
+            DictMessage::Synced { peer, at, kicked } => {
+                kicked.iter().for_each(|&conn| self.confirm(conn));
+                self.links.entry((peer, at)).and_modify(|link| link.is_synced = true);
+                self.release_doubted(now, peer, &mut effects);
             }
         }
         self.send_effects(cx, effects);
+    }
+
+    fn confirm(&mut self, conn: ConnRef) {
+        for (_, link) in self.links.range_mut(links_of(Peer { node: conn.node, shard: conn.shard })) {
+            link.doubted.remove(&conn);
+        }
+    }
+
+    /// Releases the client ids that a peer has not registered again. While it has two links, either may be outdated.
+    fn release_doubted(&mut self, now: Instant, peer: Peer, effects: &mut Vec<DictEffect>) {
+        let mut links = self.links.range_mut(links_of(peer));
+        if let (Some((_, Link { doubted, is_synced: true })), None) = (links.next(), links.next()) {
+            let gone = std::mem::take(doubted);
+            self.owners.remove_where(now, |conn| gone.contains(&conn), effects);
+        }
     }
 
     fn send_effects(&self, cx: &mut Context, effects: Vec<DictEffect>) {
@@ -136,7 +176,7 @@ impl DictService {
             // Reply over the peer's link, because this node may not have an outgoing one yet. Of two links only the
             // peer knows which it uses. If there is none, the peer registers again over the next.
             let peer = Peer { node: conn.node, shard: conn.shard };
-            for &(_, at) in self.links.range((peer, ShardId(0))..=(peer, ShardId(u16::MAX))) {
+            for (&(_, at), _) in self.links.range(links_of(peer)) {
                 cx.out.send(at, message.clone());
             }
         }
@@ -155,7 +195,7 @@ impl DictService {
     /// A node has died or left, and its links to this shard have ended.
     pub(crate) fn remove_node(&mut self, cx: &mut Context, now: Instant, node: NodeIdx) {
         let here = cx.layout.shard;
-        for &(peer, _) in self.links.iter().filter(|(peer, at)| peer.node == node && *at == here) {
+        for &(peer, _) in self.links.keys().filter(|(peer, at)| peer.node == node && *at == here) {
             announce_link(cx, peer, false);
         }
         self.release_if_gone(cx, now, node);
@@ -164,7 +204,7 @@ impl DictService {
     /// Releases the client ids of a dead node's connections, once no shard has a link from it. If this shard learns
     /// late of the death, the node may be back, and have registered them again over a new link to another shard.
     fn release_if_gone(&mut self, cx: &mut Context, now: Instant, node: NodeIdx) {
-        if cx.links.nodes().get(node).is_some() || self.links.iter().any(|(peer, _)| peer.node == node) {
+        if cx.links.nodes().get(node).is_some() || self.links.keys().any(|(peer, _)| peer.node == node) {
             return;
         }
         let mut effects = Vec::new();
@@ -203,6 +243,11 @@ pub(crate) fn receive_remote(cx: &mut Context, via: Via, tenant: Option<TenantId
         (Via::From(node, _), Some(tenant), Remote::Unregister { conn, client_id }) => {
             let (conn, client) = (conn.of(node), remote_client(cx, tenant, &client_id));
             send_to_table(cx, tenant, client, |client| DictMessage::Unregister { conn, tenant, client });
+            true
+        }
+        (Via::From(node, shard), None, Remote::ClientIdsSynced { kicked }) => {
+            let kicked = kicked.into_iter().map(|conn| conn.of(node)).collect();
+            cx.out.broadcast(DictMessage::Synced { peer: Peer { node, shard }, at: cx.layout.shard, kicked });
             true
         }
         (Via::To(_), None, Remote::Registered { conn, req }) => {

@@ -96,6 +96,13 @@ impl DictService {
         }
     }
 
+    /// Tells a node that all registrations have been sent again.
+    pub(crate) fn finish_sync(&self, cx: &mut Context, node: NodeIdx) {
+        let kicked = self.conns_where(|registration| registration.node == node && registration.is_kicked);
+        let kicked = kicked.into_iter().map(|slot| cx.layout.conn(slot).into()).collect();
+        cx.out.send_remote(Via::To(node), None, &Remote::ClientIdsSynced { kicked });
+    }
+
     /// Moves registrations to the nodes that are responsible after a membership change.
     pub(crate) fn nodes_changed(&mut self, cx: &mut Context, now: Instant) {
         self.incomplete_until = now + REGISTRATIONS_MOVED_AFTER;

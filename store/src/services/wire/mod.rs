@@ -107,6 +107,8 @@ pub(crate) enum Remote {
     Release { range: u16 },
     /// The sender is about to end, and must get no range.
     Stops,
+    /// The sender has repeated all its registrations over this link, except those of its `kicked` connections.
+    ClientIdsSynced { kicked: Vec<Conn> },
 }
 
 /// The part of the services that handles a [`Remote`].
@@ -129,7 +131,11 @@ impl Remote {
     /// The oldest link that carries the message. Senders of new inbox requests check the link themselves.
     pub(crate) const fn needs(&self) -> LinkVersion {
         match self {
-            Self::Hold { .. } | Self::Settled { .. } | Self::Release { .. } | Self::Stops => LinkVersion::RELAYS,
+            Self::Hold { .. }
+            | Self::Settled { .. }
+            | Self::Release { .. }
+            | Self::Stops
+            | Self::ClientIdsSynced { .. } => LinkVersion::RELAYS,
             _ => LinkVersion::ENVELOPES,
         }
     }
@@ -147,9 +153,11 @@ impl Remote {
 
     pub(crate) const fn recipient(&self) -> Recipient {
         match self {
-            Self::Register { .. } | Self::Registered { .. } | Self::Kick { .. } | Self::Unregister { .. } => {
-                Recipient::Dict
-            }
+            Self::Register { .. }
+            | Self::Registered { .. }
+            | Self::Kick { .. }
+            | Self::Unregister { .. }
+            | Self::ClientIdsSynced { .. } => Recipient::Dict,
             Self::Add { .. }
             | Self::Added { .. }
             | Self::Remove { .. }

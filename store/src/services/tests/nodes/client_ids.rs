@@ -73,6 +73,28 @@ fn a_kick_that_a_link_has_lost_takes_the_next_link_wherever_that_arrives() {
 }
 
 #[test]
+fn a_new_link_releases_a_client_id_only_if_its_connection_has_ended() {
+    for seed in 0..24 {
+        let (has_ended, is_kicked) = (seed & 1 == 0, seed & 2 == 0);
+        let mut cluster = Cluster::new(seed, 2);
+        let (id, key) = (cluster.id_managed_by(1), (0, 0, 1));
+        cluster.connect(0, 0, 1, &id);
+        cluster.run_until_idle();
+        let next = cluster.connect(1, 0, 2, &id);
+        if is_kicked {
+            cluster.run_until_idle();
+        }
+        cluster.cut(key);
+        if has_ended {
+            cluster.disconnect(0, 0, 1, &id);
+        }
+        cluster.link(key);
+        cluster.run_until_idle();
+        assert_eq!(cluster.completed(1).iter().any(registered(next)), has_ended, "seed {seed}");
+    }
+}
+
+#[test]
 fn an_answer_takes_the_link_of_the_question_for_there_may_be_no_other_yet() {
     for seed in 0..20 {
         let mut cluster = Cluster::new(seed, 3);
