@@ -53,6 +53,19 @@ impl InboxTable {
         }
     }
 
+    /// Ends that period for the owners whose process, named by its nonce, has died. Their wills are due.
+    pub fn stop_expecting(&mut self, now: Instant, has_died: impl Fn(u64) -> bool) {
+        for slot in self.slots() {
+            let Some(inbox) = self.inboxes.occupant_mut(slot) else { continue };
+            if let Presence::Expected { until: Some(until), terms } = &mut inbox.presence
+                && terms.connection.as_ref().is_some_and(|connection| has_died(connection.nonce))
+            {
+                *until = now;
+                self.set_deadline(slot);
+            }
+        }
+    }
+
     /// Reattaches a connection that knows this leader by `announcement`. The messages it already has are not pushed
     /// again.
     pub fn reattach(

@@ -118,11 +118,6 @@ impl InboxService {
         self.terms[cx.layout.local(range)] = Some(term);
     }
 
-    /// Starts the grace period in which the owners of a range's sessions may reattach.
-    pub(crate) fn expect_owners(&mut self, cx: &Context, now: Instant, range: RangeIdx) {
-        self.ranges[cx.layout.local(range)].machine.expect_owners(now);
-    }
-
     /// Drops the table of a leadership that has ended, and releases its publishers.
     pub(crate) fn retire(&mut self, cx: &mut Context, range: RangeIdx) {
         let at = cx.layout.local(range);

@@ -69,6 +69,7 @@ use cleanup::Cleanup;
 use coverage::Coverage;
 use holds::Holds;
 use lifecycle::Lifecycle;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use table::LeaderTable;
 
@@ -85,6 +86,8 @@ pub(crate) struct Leaderships {
     pub(crate) holds: Holds,
     /// When transfers and holds are next checked, if there are any.
     check_at: Instant,
+    /// The nonces of the processes that this shard has seen die. No range waits for their connections.
+    dead: BTreeSet<u64>,
 }
 
 impl Leaderships {
@@ -106,6 +109,7 @@ impl Leaderships {
             balancer: Balancer::default(),
             holds: Holds::default(),
             check_at: Instant::default(),
+            dead: BTreeSet::new(),
         }
     }
 
@@ -272,7 +276,8 @@ impl Leaderships {
         match message {
             LeadershipMessage::Leads { range, term } => {
                 if from == cx.layout.shard {
-                    inbox.expect_owners(cx, now, range);
+                    inbox.table_mut(cx, range).expect_owners(now);
+                    inbox.table_mut(cx, range).stop_expecting(now, |nonce| self.dead.contains(&nonce));
                 }
                 self.table.add(cx, now, inbox, range, NodeIdx::HERE, term);
                 self.announcer.announce(cx, self.table.changes(), range, term);
@@ -343,6 +348,9 @@ impl Leaderships {
         for range in self.lifecycle.ranges_with_table(cx.layout) {
             inbox.call(cx, dist, range, |table, _, effects| {
                 table.lose_owners(now, is_lost, may_reattach, effects);
+                if !may_reattach {
+                    table.stop_expecting(now, |nonce| self.dead.contains(&nonce));
+                }
             });
         }
     }
@@ -387,6 +395,12 @@ impl Leaderships {
     pub(crate) fn set_nodes(&mut self, now: Instant, before: &Nodes, nodes: &Nodes) {
         self.balancer.set_nodes(now, before, nodes);
         self.table.set_nodes(nodes);
+        self.dead.extend(before.others.iter().map(|node| node.nonce));
+        nodes.others.iter().for_each(|node| _ = self.dead.remove(&node.nonce));
+        // Without a majority, this node may be the one that is cut off.
+        if 2 * (nodes.others.len() + 1) <= nodes.members.len() {
+            self.dead.clear();
+        }
     }
 
     /// A node has died. Its routes are removed once no shard here uses its announcements.

@@ -57,6 +57,15 @@ fn the_next_leader_or_process_repeats_a_will_until_it_is_finished() {
 }
 
 #[test]
+fn the_next_leader_does_not_wait_for_a_connection_whose_process_has_died() {
+    let mut kept = next_leader(&connected(0, 0, false));
+    kept.table.stop_expecting(kept.now, |nonce| nonce == SECOND.nonce);
+    assert!(after(&mut kept, Duration::ZERO).is_empty());
+    kept.table.stop_expecting(kept.now, |nonce| nonce == FIRST.nonce);
+    assert_eq!(after(&mut kept, Duration::ZERO), WILL);
+}
+
+#[test]
 fn a_new_connection_waits_for_the_will_of_a_lost_one_but_not_for_its_own() {
     for (expiry_s, is_clean) in [(0, true), (100, true), (100, false)] {
         let mut kept = next_leader(&connected(expiry_s, 0, false));
