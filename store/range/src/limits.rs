@@ -26,8 +26,9 @@ pub const REMOVED_PER_STEP_MAX: usize = if cfg!(test) { 16 } else { 1_024 };
 /// Sessions, subscriptions and messages that one step frees of the table of a past leadership.
 pub const RETIRED_PER_STEP_MAX: usize = if cfg!(test) { 4 } else { 8_192 };
 
-/// QoS 2 messages that an ended session offers to its shared groups at one time. After a crash, each costs an inquiry.
-pub const HANDED_BACK_QOS2_MAX: usize = if cfg!(test) { 2 } else { 16 };
+/// QoS 2 messages that an ended session offers to its shared groups at one time. A batch costs several disk writes in
+/// a row, whatever its size. After a crash, each of its messages costs an inquiry.
+pub const HANDED_BACK_QOS2_MAX: usize = if cfg!(test) { 2 } else { 128 };
 
 /// The pause between deletion steps. Without it, many steps would wait for one disk write and be applied in one turn.
 pub const REMOVAL_PAUSE: Duration = Duration::from_millis(2);
