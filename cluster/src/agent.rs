@@ -20,7 +20,7 @@ use bifro_core::ranges::{RangeAnswer, RangeCommand};
 use bifro_core::rng::Prng;
 use bifro_core::roles::{Duties, Roles};
 use bifro_core::time::{Instant, earlier};
-use bifro_core::timing::ADMIN_QUERY_TIMEOUT;
+use bifro_core::timing::{ADMIN_QUERY_TIMEOUT, SEED_CALL_INTERVAL};
 use bifro_health::{Monitor, Vitals};
 use bifro_net::clock::Clock;
 use bifro_swim::{
@@ -41,8 +41,6 @@ const REQUESTS: usize = 16;
 const BATCH: usize = 1_024;
 /// How often the view is published without an event.
 const VIEW_INTERVAL: Duration = Duration::from_secs(1);
-/// How often a missing seed is called. If it has lost its disk, it must hear of this cluster before it founds another.
-const SEED_CALL_INTERVAL: Duration = Duration::from_millis(250);
 /// The longest time this node spends announcing that it leaves.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long the last messages get to arrive before connections are closed.

@@ -6,6 +6,7 @@ use crate::links::{Asked, Links};
 use crate::seeds::{look_up, of_family};
 use bifro_core::ids::{ClusterId, NodeId};
 use bifro_core::rng::Prng;
+use bifro_core::timing::SEED_LISTENS_FOR;
 use bifro_genesis::{ClusterGenesis, Config, Draft, Effect, Ledger, Question, Reply, Seat, Waiting};
 use bifro_net::clock::Clock;
 use bifro_swim::Peer;
@@ -20,9 +21,6 @@ const FIRST_WARNING: Duration = Duration::from_secs(2);
 const WARNING_INTERVAL: Duration = Duration::from_secs(5);
 /// The interval at which an unchanged warning is repeated.
 const WARNING_REPEAT: Duration = Duration::from_secs(60);
-/// How long empty seeds wait for a call from a cluster that lives on without them. Members call a missing seed all the
-/// time, and QUIC pauses for at most 1.2 s during one attempt.
-const LISTEN: Duration = Duration::from_millis(1_500);
 /// Capacity of the queue of replies.
 const REPLIES: usize = 256;
 /// An arbitrary sleep time for when no timeout is pending.
@@ -113,8 +111,11 @@ impl Founder {
             }
         }
         // A node without seeds founds the cluster alone, at once.
-        let (names, listen) =
-            if names.is_empty() { (vec![at.advertised.to_string()], Duration::ZERO) } else { (names, LISTEN) };
+        let (names, listen) = if names.is_empty() {
+            (vec![at.advertised.to_string()], Duration::ZERO)
+        } else {
+            (names, SEED_LISTENS_FOR)
+        };
         let clock = Clock::start();
         let machine = bifro_genesis::Founding::new(
             Config { listen, ..Config::default() },

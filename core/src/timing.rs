@@ -1,5 +1,7 @@
 //! Times of a cluster that depend on each other. Their relations are asserted at the end.
 
+pub mod api;
+
 use core::time::Duration;
 
 /// An idle link sends a keep-alive this often.
@@ -148,6 +150,53 @@ pub const ADMIN_QUERY_TIMEOUT: Duration = Duration::from_millis(700);
 /// An admin command is given up after this time. The node may have to write to a slow disk first.
 pub const ADMIN_COMMAND_TIMEOUT: Duration = Duration::from_secs(3);
 
+/// A link that has had no acknowledgement for this long looks for a relay. A false alarm costs only a few probes.
+pub const LINK_OVERDUE: Duration = Duration::from_millis(80);
+
+/// Time between the probes of a search for a relay. The direct way may be this much slower than a relay, and still win.
+pub const RELAY_SEARCH_ROUND: Duration = Duration::from_millis(40);
+
+/// The longest delay before a link is dialled again.
+pub const REDIAL_MAX: Duration = Duration::from_secs(1);
+
+/// A node with this usual delay lets leases run out, which stops publishers on all nodes.
+pub const DELAY_LATE: Duration = Duration::from_millis(500);
+
+/// How long a connection that was kicked may take to close its session. Then the successor is admitted anyway, and the
+/// inbox's epoch fences the old connection off.
+pub const TAKEOVER_DEADLINE: Duration = Duration::from_secs(5);
+
+/// How often members call a missing seed. If it has lost its disk, it must hear of them before it founds a cluster.
+pub const SEED_CALL_INTERVAL: Duration = Duration::from_millis(250);
+
+/// How long empty seeds wait for such a call.
+pub const SEED_LISTENS_FOR: Duration = Duration::from_millis(1_500);
+
+/// A replica that hears of no leader campaigns after this time at least, and after twice this time at most.
+pub const ELECTION_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// A range that has a majority usually has a new leader after this time.
+pub const FAILOVER: Duration = ELECTION_TIMEOUT.saturating_mul(2);
+
+/// How long a node that stops waits for its sessions and wills to be stored, while most nodes with replicas run.
+pub const DETACH_TIMEOUT_WITH_MAJORITY: Duration = Duration::from_secs(10);
+
+/// A range that has had no leader for this long is reported as an outage.
+pub const OUTAGE_AFTER: Duration = Duration::from_secs(5);
+
+/// The longest pause between the chunks of a snapshot, even after a huge message.
+pub const CHUNK_PAUSE_MAX: Duration = Duration::from_secs(5);
+
+/// The receiver of a snapshot gives up when no chunk has come for this long.
+pub const SNAPSHOT_IDLE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// An offered snapshot that is unused for this long is dropped, because it keeps old files alive. A later request gets
+/// `NoSnapshot`, and Raft requests a new one.
+pub const OFFER_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// A transfer waits this long at most for a pause between other transfers.
+pub const TRANSFER_QUEUED_MAX: Duration = Duration::from_secs(1);
+
 const _: () = {
     assert!(LINK_KEEP_ALIVE.as_millis() * 3 <= LINK_IDLE.as_millis(), "two keep-alives may be lost");
     assert!(LINK_LEASE.as_millis() >= 2 * LINK_IDLE.as_millis(), "both ends know by then");
@@ -160,7 +209,6 @@ const _: () = {
         "the last lease of a replaced leader is over by then"
     );
     assert!(PRESENCE_WAIT_MAX.as_millis() < REATTACH_WITHIN.as_millis(), "an owner detaches before it counts as lost");
-    assert!(LINK_IDLE.as_millis() < REATTACH_WITHIN.as_millis(), "an owner notices the end of its link in time");
     assert!(LINK_LEASE.as_millis() < CLIENT_IDS_SYNCED_AFTER.as_millis(), "a broken sync is noticed by then");
     assert!(LINK_LEASE.as_millis() < RETAIN_NODE_SILENCE_MAX.as_millis(), "a broken link is replaced by then");
     assert!(PLACEMENT_INTERVAL.as_millis() < LEADERS_BALANCED_AFTER.as_millis(), "replicas move before leaders");
@@ -170,4 +218,29 @@ const _: () = {
     assert!(REMOVAL_QUERY_INTERVAL.as_millis() * 3 <= REMOVAL_SILENCE.as_millis(), "two queries may be lost");
     assert!(ADMIN_COMMAND_RETRY.as_millis() * 3 <= ADMIN_QUERY_TIMEOUT.as_millis(), "two datagrams may be lost");
     assert!(ADMIN_QUERY_TIMEOUT.as_millis() <= ADMIN_COMMAND_TIMEOUT.as_millis(), "a query is made of commands");
+    assert!(
+        3 * (LINK_OVERDUE.as_millis() + RELAY_SEARCH_ROUND.as_millis()) + 2 * ROUTE_LEASE_RENEWAL.as_millis()
+            < ROUTE_LEASE.as_millis(),
+        "a relay takes over before a lease ends, although QUIC doubles the time between its retransmissions"
+    );
+    assert!(
+        DELAY_LATE.as_millis() + ROUTE_LEASE_RENEWAL.as_millis() < ROUTE_LEASE.as_millis(),
+        "late before leases end"
+    );
+    assert!(
+        LINK_IDLE.as_millis() + REDIAL_MAX.as_millis() < REATTACH_WITHIN.as_millis(),
+        "an owner links again in time"
+    );
+    assert!(TAKEN_OVER_WAIT_MAX.as_millis() < TAKEOVER_DEADLINE.as_millis(), "the old connection ends first");
+    assert!(SEED_CALL_INTERVAL.as_millis() + 1_200 < SEED_LISTENS_FOR.as_millis(), "QUIC may pause a call for 1.2 s");
+    assert!(FAILOVER.as_millis() < PRESENCE_WAIT_MAX.as_millis(), "a presence event outlasts a failover");
+    assert!(FAILOVER.as_millis() < WILL_AWAITED_MAX.as_millis(), "a will outlasts a failover");
+    assert!(FAILOVER.as_millis() < OUTAGE_AFTER.as_millis(), "a failover is not an outage");
+    assert!(LINK_IDLE.as_millis() + FAILOVER.as_millis() < INBOX_ORPHANED_MAX.as_millis(), "clients stay connected");
+    assert!(
+        LINK_IDLE.as_millis() + FAILOVER.as_millis() < DETACH_TIMEOUT_WITH_MAJORITY.as_millis(),
+        "a leader may fail"
+    );
+    assert!(2 * CHUNK_PAUSE_MAX.as_millis() <= SNAPSHOT_IDLE_TIMEOUT.as_millis(), "a pause is not a silence");
+    assert!(SNAPSHOT_IDLE_TIMEOUT.as_millis() < OFFER_IDLE_TIMEOUT.as_millis(), "the receiver gives up first");
 };

@@ -3,14 +3,15 @@
 //! This also keeps a sick witness quiet, because all nodes look equally bad to it.
 
 use crate::limits::{
-    DELAY_CALM, DELAY_LATE, DELAY_SLOW, FRESH_ROUNDS, GAPS, LOST, OUTLIER_FACTOR, PATIENCE_FACTORS, PAUSED_ROUNDS,
-    SILENT_ROUNDS, SILENT_ROUNDS_ALONE, SYNC_SLOW, UNSYNCED_ROUNDS,
+    DELAY_CALM, DELAY_SLOW, FRESH_ROUNDS, GAPS, LOST, OUTLIER_FACTOR, PATIENCE_FACTORS, PAUSED_ROUNDS, SILENT_ROUNDS,
+    SILENT_ROUNDS_ALONE, SYNC_SLOW, UNSYNCED_ROUNDS,
 };
 use crate::message::Pulse;
 use crate::probes::Evidence;
 use crate::verdict::Cause;
 use crate::vitals::History;
 use alloc::vec::Vec;
+use bifro_core::timing::DELAY_LATE;
 use core::time::Duration;
 
 /// How the other nodes are doing.

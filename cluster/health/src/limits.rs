@@ -1,6 +1,5 @@
 //! Thresholds. Times are given for rounds of [`ROUND_MIN`].
 
-use bifro_core::timing::{ROUTE_LEASE, ROUTE_LEASE_RENEWAL};
 use core::ops::Range;
 use core::time::Duration;
 
@@ -44,8 +43,6 @@ pub const OUTLIER_FACTOR: u32 = 5;
 pub const DELAY_CALM: Duration = Duration::from_millis(20);
 /// An outlier with this usual delay is slow.
 pub const DELAY_SLOW: Duration = Duration::from_millis(40);
-/// A node with this usual delay lets leases run out, which stops publishers on all nodes.
-pub const DELAY_LATE: Duration = Duration::from_millis(500);
 /// An outlier whose usual sync takes this long is slow.
 pub const SYNC_SLOW: Duration = Duration::from_millis(100);
 /// An outlier that its CPU quota has paused in this many rounds of the window is slow.
@@ -67,9 +64,5 @@ pub const ALONE_AFTER: Duration = Duration::from_millis(1_500);
 
 const _: () = {
     assert!(STILL_ROUNDS + 2 <= SILENT_ROUNDS, "a witness knows by then whether the shard or its port is at fault");
-    assert!(
-        DELAY_LATE.as_millis() + ROUTE_LEASE_RENEWAL.as_millis() < ROUTE_LEASE.as_millis(),
-        "a node is late before most of its leases run out"
-    );
     assert!(PROBATION_MAX.as_secs() < RELAPSE_WITHIN.as_secs(), "a fault after the longest probation is a relapse");
 };

@@ -6,6 +6,7 @@ use super::error::CtlError;
 use super::server::Server;
 use bifro_api_types::request::{Encoded, Request};
 use bifro_api_types::{Endpoint as Route, PREFIX, Problem};
+use bifro_core::timing::api::CTL_TIMEOUT;
 use bifro_node::auth::http_client::{CallError, Caller, cause, is_tls_failure};
 use clap::Args;
 use reqwest::{Method, Response, Url};
@@ -13,8 +14,6 @@ use serde::Deserialize;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// How long a node may be silent. It ends a request after 15 s itself, and a stream has a heartbeat.
-const TIMEOUT: Duration = Duration::from_secs(20);
 /// The endpoint if none is named.
 const DEFAULT_URL: &str = "127.0.0.1:9091";
 /// Bytes of an answer at most: a page of a backup with the largest message.
@@ -133,8 +132,9 @@ impl Endpoint {
     }
 
     fn wait<T>(&self, step: impl Future<Output = Result<T, CallError>>) -> Result<T, CtlError> {
-        let outcome = self.runtime.block_on(async { tokio::time::timeout(TIMEOUT, step).await });
-        outcome.map_err(|_| self.fault(format!("does not answer within {TIMEOUT:?}")))?.map_err(|error| match error {
+        let outcome = self.runtime.block_on(async { tokio::time::timeout(CTL_TIMEOUT, step).await });
+        outcome.map_err(|_| self.fault(format!("does not answer within {CTL_TIMEOUT:?}")))?.map_err(|error| match error
+        {
             CallError::Transport(error) if is_tls_failure(&error) => {
                 CtlError::Tls { server: self.server.clone(), problem: cause(&error) }
             }

@@ -6,6 +6,7 @@ use bifro_core::config::LogConfig;
 use bifro_core::event::{Event, EventKind};
 use bifro_core::settings::{Quota, QuotaLimits, Resource};
 use bifro_core::tenant::TenantName;
+use bifro_core::timing::api::REQUEST_DEADLINE;
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::time::Instant;
@@ -48,7 +49,7 @@ fn endpoint(state: AdminState) -> AdminHandle {
 
 fn connect(admin: &AdminHandle) -> TcpStream {
     let stream = TcpStream::connect(admin.address().expect("switched on")).expect("it listens");
-    stream.set_read_timeout(Some(api::CONNECTION_DEADLINE * 2)).expect("a timeout");
+    stream.set_read_timeout(Some(REQUEST_DEADLINE * 2)).expect("a timeout");
     stream
 }
 
@@ -257,7 +258,7 @@ fn slow_clients_are_cut_off_while_others_are_served() {
         let _ = stream.read_to_end(&mut answer);
         assert!(!answer.starts_with(b"HTTP/1.1 200"));
     }
-    assert!(begun.elapsed() < api::CONNECTION_DEADLINE);
+    assert!(begun.elapsed() < REQUEST_DEADLINE);
 }
 
 #[test]

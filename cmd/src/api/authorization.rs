@@ -2,7 +2,6 @@
 
 use super::local::Local;
 use super::selector::address_of;
-use super::shards::SHARD_TIMEOUT;
 use super::walk::RETRY_PAUSE;
 use super::webhooks::Webhooks;
 use crate::auth::http_client::{CallError, body};
@@ -12,6 +11,7 @@ use bifro_api_types::clients::Protocol;
 use bifro_core::client::Client;
 use bifro_core::ids::{ShardId, Slot};
 use bifro_core::plugin::Action;
+use bifro_core::timing::api::SHARD_TIMEOUT;
 use bifro_mqtt::session::Question;
 use bifro_net::broker::{AdminCommand, Decisions, TopicService};
 use reqwest::{Method, Url};

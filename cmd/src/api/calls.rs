@@ -11,6 +11,7 @@ use bifro_api_types::{Problem, Unanswered};
 use bifro_cluster::{CALL_BYTES_MAX, CallHandler};
 use bifro_core::ids::NodeId;
 use bifro_core::roles::Roles;
+use bifro_core::timing::api::{CALL_TIMEOUT, LONG_CALL_TIMEOUT};
 use bifro_swim::{Announcement, Status};
 use futures_util::future::BoxFuture;
 use serde::Serialize;
@@ -23,7 +24,7 @@ use std::time::Duration;
 /// A request to one node.
 pub(super) trait Call: Listed + Serialize + DeserializeOwned + Clone + Send + Sync + 'static {
     /// How long the caller waits for another node.
-    const TIMEOUT: Duration = Duration::from_secs(3);
+    const TIMEOUT: Duration = CALL_TIMEOUT;
     /// Whether a node serves it while it starts, when it has no clients to report yet.
     const IS_SERVED_EARLY: bool = false;
 
@@ -47,6 +48,7 @@ pub(super) struct Encoded {
 
 impl Encoded {
     pub(super) fn of<C: Call>(call: C) -> Self {
+        const { assert!(C::TIMEOUT.as_millis() <= LONG_CALL_TIMEOUT.as_millis(), "a call ends before its request") };
         Self { name: C::NAME.to_owned(), call: to_raw_value(&call).expect("calls are JSON"), within: C::TIMEOUT }
     }
 }

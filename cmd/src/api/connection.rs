@@ -6,16 +6,14 @@ use crate::config::ADMIN_CONNECTIONS_MAX;
 use crate::turns::{FairTurns, Turn};
 use axum::http::StatusCode;
 use bifro_api_types::Problem;
+use bifro_core::timing::api::{REQUEST_DEADLINE, TURN_WAIT_MAX};
 use futures_util::future::OptionFuture;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout};
 
-/// Time limit for a whole request, including the response.
-pub(crate) const CONNECTION_DEADLINE: Duration = Duration::from_secs(15);
 /// Requests that run at one time, and those that may wait for their turn.
 const RUNNING_MAX: usize = 64;
 const WAITING_MAX: usize = 320;
@@ -23,8 +21,6 @@ const WAITING_MAX: usize = 320;
 /// always has room.
 const TENANTS_RUNNING_MAX: u64 = 32;
 const TENANTS_WAITING_MAX: u64 = 192;
-/// How long a request waits for its turn, or for room for its body.
-const WAIT_MAX: Duration = Duration::from_secs(10);
 /// Bytes of the large bodies of one tenant, or of the platform. A body of a restore may be larger, and uses all of it.
 const BODIES_BYTES_MAX: usize = 96 << 20;
 /// Bodies up to this size never wait, so a slow upload cannot hold back a ban.
@@ -55,7 +51,7 @@ impl Connection {
     pub(crate) fn new(peer: SocketAddr, own: Option<SocketAddr>) -> Self {
         let is_from_this_machine =
             peer.ip().to_canonical().is_loopback() || own.is_some_and(|own| own.ip() == peer.ip());
-        let lease = Mutex::new((Instant::now() + CONNECTION_DEADLINE, None));
+        let lease = Mutex::new((Instant::now() + REQUEST_DEADLINE, None));
         Self { peer, is_from_this_machine, is_admitted: false.into(), is_stream: false.into(), lease }
     }
 
@@ -71,7 +67,7 @@ impl Connection {
     /// Renews the deadline of a stream. Streams have a limit of their own, so the place goes to the next request.
     pub(super) fn keep_streaming(&self) {
         self.is_stream.store(true, Ordering::Relaxed);
-        *lock(&self.lease) = (Instant::now() + CONNECTION_DEADLINE, None);
+        *lock(&self.lease) = (Instant::now() + REQUEST_DEADLINE, None);
     }
 
     pub(crate) async fn expired(&self) {
@@ -127,9 +123,9 @@ impl Turns {
             let own = OptionFuture::from(tenant.as_ref().map(|tenant| self.tenants_running.take(tenant, 1))).await;
             Some((self.running.clone().acquire_owned().await.ok()?, own))
         };
-        let turn = timeout(WAIT_MAX, place).await.ok().flatten();
+        let turn = timeout(TURN_WAIT_MAX, place).await.ok().flatten();
         connection.is_admitted.store(turn.is_some(), Ordering::Relaxed);
-        *lock(&connection.lease) = (Instant::now() + CONNECTION_DEADLINE, Some(turn.ok_or_else(busy)?));
+        *lock(&connection.lease) = (Instant::now() + REQUEST_DEADLINE, Some(turn.ok_or_else(busy)?));
         Ok(())
     }
 
@@ -139,7 +135,7 @@ impl Turns {
             return Ok(None);
         }
         let (tenant, counted) = (tenant.unwrap_or_default().into(), bytes.min(BODIES_BYTES_MAX) as u64);
-        timeout(WAIT_MAX, self.body_bytes.take(&tenant, counted)).await.map(Some).map_err(|_| {
+        timeout(TURN_WAIT_MAX, self.body_bytes.take(&tenant, counted)).await.map(Some).map_err(|_| {
             Problem::unavailable(format!(
                 "a node takes {} MiB of request bodies at once: try again",
                 BODIES_BYTES_MAX >> 20
@@ -149,7 +145,7 @@ impl Turns {
 
     pub(super) async fn begin_ranking(&self, tenant: Option<&str>) -> Result<Turn, Problem> {
         let busy = |_| Problem::unavailable(format!("a node makes {RANKINGS_MAX} rankings at once: try again"));
-        timeout(WAIT_MAX / 2, self.rankings.take(&tenant.unwrap_or_default().into(), 1)).await.map_err(busy)
+        timeout(TURN_WAIT_MAX / 2, self.rankings.take(&tenant.unwrap_or_default().into(), 1)).await.map_err(busy)
     }
 }
 

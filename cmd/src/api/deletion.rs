@@ -12,7 +12,6 @@
 use super::calls::{Answers, Call};
 use super::routes::{erase_queues, erase_retained, operate, scan_range};
 use super::selector::session_key;
-use super::shards::SHARD_TIMEOUT;
 use super::tasks::{join_all, spawn};
 use super::walk::{self, Part, no_leader};
 use super::{Api, accounts, clock, lock, replication};
@@ -25,6 +24,7 @@ use bifro_api_types::tenants::TenantDeletion;
 use bifro_api_types::{Problem, Unanswered};
 use bifro_core::admin::{SLICE_WORK, Scan, Selection, SessionOp, SessionOutcome};
 use bifro_core::client::ClientInfo;
+use bifro_core::timing::api::{LONG_CALL_TIMEOUT, SHARD_TIMEOUT, WORK_TIMEOUT};
 use bifro_net::broker::AdminCommand;
 use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
@@ -32,8 +32,6 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// How long a request waits for the end of the deletion.
-const ANSWER_WAIT: Duration = Duration::from_secs(8);
 /// How long the deletion of a user waits for the end of its sessions.
 const USER_WAIT: Duration = Duration::from_secs(3);
 /// The pause after a step has failed, and before the check that nothing has come late.
@@ -120,7 +118,7 @@ pub(super) async fn delete(api: &Arc<Api>, tenant: String) -> Result<TenantDelet
         replication::write(api, vec![Record::new(mark_of(&tenant), &true, None)]).await?;
     }
     let mut progress = resume(api, tenant);
-    let _ = tokio::time::timeout(ANSWER_WAIT, progress.wait_for(|progress| progress.done)).await;
+    let _ = tokio::time::timeout(WORK_TIMEOUT, progress.wait_for(|progress| progress.done)).await;
     Ok(progress.borrow().clone())
 }
 
@@ -227,7 +225,7 @@ impl Selection for EraseSessions {
 }
 
 impl Call for EraseSessions {
-    const TIMEOUT: Duration = Duration::from_secs(12);
+    const TIMEOUT: Duration = LONG_CALL_TIMEOUT;
     /// Their number, and where the range goes on.
     type Answer = (usize, Option<u32>);
 

@@ -2,7 +2,7 @@
 
 use super::clock::{self, STEP_US};
 use super::local::Local;
-use super::shards::{DISCONNECTED_PER_TURN, SHARD_TIMEOUT};
+use super::shards::DISCONNECTED_PER_TURN;
 use super::tasks::spawn;
 use crate::accounts::Consequences;
 use crate::directory::{Directory, PLANS, Record, SETTINGS, bans};
@@ -10,6 +10,7 @@ use crate::tenants::Overrides;
 use bifro_api_types::Problem;
 use bifro_core::admin::{SLICE_WORK, Scan, Selection};
 use bifro_core::client::ClientInfo;
+use bifro_core::timing::api::SHARD_TIMEOUT;
 use bifro_mqtt::reason::Reason;
 use bifro_net::broker::{AdminCommand, ClientAction, Disconnection, RevokedUsers};
 use std::collections::BTreeSet;

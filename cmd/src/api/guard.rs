@@ -1,7 +1,7 @@
 //! What every request goes through, except those for probes, metrics and the dashboard's files.
 
 use super::access::{Permissions, is_local};
-use super::connection::{CONNECTION_DEADLINE, Turns};
+use super::connection::Turns;
 use super::local::Local;
 use super::{Api, Connection, lock, problem, replication};
 use crate::journal::Journaled;
@@ -14,6 +14,7 @@ use axum::middleware::Next;
 use axum::response::Response;
 use bifro_api_types::keys::Principal;
 use bifro_api_types::{Access, PREFIX, Problem};
+use bifro_core::timing::api::REQUEST_DEADLINE;
 use std::sync::Arc;
 
 /// Bytes of a request's body: the largest payload of a cluster as base64, and some room.
@@ -127,7 +128,7 @@ async fn read_body(
         .reserve_body(announced, who.tenant.as_deref())
         .await
         .inspect_err(|_| local.metrics.requests_refused.add(1))?;
-    let Ok(Ok(bytes)) = tokio::time::timeout(CONNECTION_DEADLINE, axum::body::to_bytes(body, most)).await else {
+    let Ok(Ok(bytes)) = tokio::time::timeout(REQUEST_DEADLINE, axum::body::to_bytes(body, most)).await else {
         local.metrics.requests_too_large.add(1);
         let detail = format!("the body is incomplete, or larger than {} MiB: send less at once", most >> 20);
         return Err(Problem::new(StatusCode::PAYLOAD_TOO_LARGE, detail));

@@ -5,11 +5,12 @@
 use super::Api;
 use super::calls::{Answers, Call};
 use super::selector::session_key;
-use super::shards::{Position, SHARD_TIMEOUT};
+use super::shards::Position;
 use bifro_api_types::Problem;
 use bifro_api_types::clients::ClientName;
 use bifro_core::admin::{ConnectionPlace, StoreCommand};
 use bifro_core::ids::NodeId;
+use bifro_core::timing::api::SHARD_TIMEOUT;
 use bifro_net::broker::AdminCommand;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;

@@ -43,8 +43,6 @@ mod walk;
 mod webhooks;
 
 pub(crate) use bifro_plugins::clock;
-#[cfg(test)]
-pub(crate) use connection::CONNECTION_DEADLINE;
 pub(crate) use connection::Connection;
 pub(crate) use dashboard::cookie::TOKEN_HEADER;
 pub(crate) use dashboard::files as dashboard_files;

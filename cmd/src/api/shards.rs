@@ -5,15 +5,12 @@ use super::tasks::join_all;
 use crate::cells::ShardsCell;
 use bifro_api_types::Problem;
 use bifro_core::admin::{Reply, Scan, Slice};
+use bifro_core::timing::api::SHARD_TIMEOUT;
 use bifro_net::broker::{AdminCommand, ClientAction, ClientReport, Command};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 use tokio::sync::oneshot;
 
-/// How long a shard may take for a command that needs no disk and no other node.
-pub(super) const SHARD_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long it may take for one that does. The HTTP connection has a little longer.
-pub(super) const WRITE_TIMEOUT: Duration = Duration::from_secs(8);
 /// Clients that a shard disconnects in one turn.
 pub(super) const DISCONNECTED_PER_TURN: usize = 128;
 

@@ -5,10 +5,11 @@
 
 use super::Api;
 use super::calls::{Call, Member, Peers};
-use super::shards::SHARD_TIMEOUT;
 use bifro_api_types::request::Paging;
 use bifro_api_types::{Page, Problem, Unanswered};
 use bifro_core::admin::{Slice, StoreCommand};
+use bifro_core::timing::FAILOVER;
+use bifro_core::timing::api::SHARD_TIMEOUT;
 use bifro_net::broker::AdminCommand;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -19,8 +20,7 @@ use std::time::{Duration, Instant};
 pub(super) const PAGE_TIME: Duration = Duration::from_secs(3);
 /// After this many bytes of text a page ends.
 pub(super) const PAGE_BYTES: usize = 2 << 20;
-/// How long a range may be without a leader before it is left out, and the pause between attempts.
-pub(super) const ELECTION: Duration = Duration::from_secs(2);
+/// The pause between attempts while a range has no leader.
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
 calls! { ListParts = "survey" }
@@ -202,7 +202,7 @@ pub(super) async fn page<T: Item, C: Call<Answer = Found<T>>>(
                     None => passed = Some(part),
                 }
             }
-            Err(_) if matches!(part, Part::Range { .. }) && began.elapsed() < ELECTION => {
+            Err(_) if matches!(part, Part::Range { .. }) && began.elapsed() < FAILOVER => {
                 tokio::time::sleep(RETRY_PAUSE).await;
                 layout = read_layout(api).await;
             }

@@ -8,13 +8,12 @@ use super::AdminState;
 use bifro_cluster::View;
 use bifro_core::ids::NodeId;
 use bifro_core::roles::Roles;
+use bifro_core::timing::OUTAGE_AFTER;
 use bifro_swim::{Member, Status};
 use std::collections::BTreeSet;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-/// How long a range may be without a leader before that counts: an election takes less.
-const LEADERLESS: Duration = Duration::from_secs(5);
 /// How long a starting node waits for the last leaders if no node is missing. Then it takes the loss as lasting.
 const FIRST_LEADERS: Duration = Duration::from_secs(60);
 
@@ -58,7 +57,7 @@ impl Holders {
     }
 }
 
-/// Ranges that have been without a leader for [`LEADERLESS`].
+/// Ranges that have been without a leader for [`OUTAGE_AFTER`].
 #[derive(Clone, Copy, Debug)]
 struct Outage {
     unled: usize,
@@ -105,7 +104,7 @@ impl AdminState {
     /// Why clients should go to another node, or wait. `None` if they can be served here.
     pub(crate) fn why_out_of_reach(&self) -> Option<String> {
         let (cells, view) = (self.storage.get()?, self.cluster.handle()?.view.get());
-        let (unled, longest) = cells.unled_for(LEADERLESS)?;
+        let (unled, longest) = cells.unled_for(OUTAGE_AFTER)?;
         let replaced = self.readiness.reach.replaced();
         let holders = Holders::count(&view, replaced.as_ref());
         let (ranges, unseen) = (cells.ranges(), view.unseen.len());
@@ -142,7 +141,7 @@ mod tests {
 
     fn outage(present: usize, missing: usize) -> Outage {
         let holders = Holders { present, missing };
-        Outage { unled: 3, ranges: 8, longest: LEADERLESS, holders, unseen: 0, is_starting: false }
+        Outage { unled: 3, ranges: 8, longest: OUTAGE_AFTER, holders, unseen: 0, is_starting: false }
     }
 
     #[test]

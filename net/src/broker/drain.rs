@@ -6,6 +6,7 @@ use super::publish::Event;
 use super::{Broker, Mutation, RingOp, ShardMessage};
 use bifro_core::nodes::Nodes;
 use bifro_core::time::Instant;
+use bifro_core::timing::DETACH_TIMEOUT_WITH_MAJORITY;
 use bifro_mqtt::reason::Reason;
 use std::ops::Range;
 use std::time::Duration;
@@ -20,8 +21,6 @@ pub(super) const STEP: Duration = Duration::from_millis(10);
 /// How long to wait after the last connection has closed for session state and wills to be stored. The wait is short
 /// because the leaders of the inboxes may be gone too.
 const DETACH_TIMEOUT: Duration = Duration::from_secs(1);
-/// The same while most nodes with replicas run. It outlasts the failure of one of them, and the elections after it.
-const DETACH_TIMEOUT_WITH_MAJORITY: Duration = Duration::from_secs(10);
 
 /// Ending all sessions of a shard within a deadline.
 #[derive(Debug)]

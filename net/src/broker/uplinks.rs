@@ -17,6 +17,7 @@ use bifro_core::ids::NodeIdx;
 use bifro_core::nodes::{Node, Nodes};
 use bifro_core::ports::Via;
 use bifro_core::time::{Instant, earlier};
+use bifro_core::timing::REDIAL_MAX;
 use bytes::{Buf, Bytes};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -24,7 +25,6 @@ use std::time::Duration;
 
 /// Delay before a link is dialled again. It doubles with each failure, up to the maximum.
 const REDIAL_MIN: Duration = Duration::from_millis(50);
-const REDIAL_MAX: Duration = Duration::from_secs(1);
 
 /// Bytes of messages that may wait here. More stay in QUIC, whose flow control slows the sender.
 const ARRIVED_BYTES: usize = 1 << 20;

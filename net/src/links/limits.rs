@@ -1,6 +1,6 @@
 //! The limits of links. Those that can be set at run time are also fields of [`LinkLimits`].
 
-use bifro_core::timing::{ROUTE_LEASE, ROUTE_LEASE_RENEWAL};
+use bifro_core::timing::{LINK_IDLE, LINK_KEEP_ALIVE};
 use std::time::Duration;
 
 /// Maximum queued bytes of a link, over all lanes. Further messages are refused; urgent ones only if their own lane has
@@ -41,20 +41,12 @@ pub const REASON_CHARS: usize = 256;
 
 /// Time allowed for the handshake and the proof of the secret.
 pub const HANDSHAKE: Duration = Duration::from_secs(5);
-/// Interval of keep-alive packets on an idle link.
-pub const KEEP_ALIVE: Duration = bifro_core::timing::LINK_KEEP_ALIVE;
-/// A link is closed when nothing has been received for this long.
-pub const IDLE: Duration = bifro_core::timing::LINK_IDLE;
 /// The assumed round-trip time before the first measurement. Nodes are close to each other, and a lost handshake packet
 /// should not cost a second.
 pub const INITIAL_RTT: Duration = Duration::from_millis(50);
 /// Delay before sending again after the socket's send buffer was full.
 pub const BLOCKED: Duration = Duration::from_millis(1);
 
-/// A link that has had no acknowledgement for this long looks for a relay. A false alarm costs only a few probes.
-pub const OVERDUE: Duration = Duration::from_millis(80);
-/// Time between the probes of a search for a relay. The direct way may be this much slower than a relay, and still win.
-pub const SEARCH_ROUND: Duration = Duration::from_millis(40);
 /// Nodes that one round of a search tries as relays.
 pub const RELAYS_PER_ROUND: usize = 3;
 /// Time between two probes of the direct way while a relay is in use.
@@ -62,11 +54,6 @@ pub const DIRECT_PROBE_INTERVAL: Duration = Duration::from_millis(250);
 /// A relay is given up when so many of these probes in a row were answered. A way with heavy loss seldom achieves that.
 pub const DIRECT_ANSWERS: u32 = 8;
 
-const _: () = assert!(
-    3 * (OVERDUE.as_millis() + SEARCH_ROUND.as_millis()) + 2 * ROUTE_LEASE_RENEWAL.as_millis()
-        < ROUTE_LEASE.as_millis(),
-    "a relay takes over before a lease ends, although QUIC doubles the time between its retransmissions"
-);
 const _: () =
     assert!(SEND_BATCH_BYTES < 1 << 16 && DATAGRAM_BYTES as usize <= SEND_BATCH_BYTES, "UDP's length has 16 bits");
 const _: () = assert!(MESSAGE_BYTES < QUEUED_BYTES, "a message fits the queue");
@@ -87,9 +74,9 @@ pub struct LinkLimits {
     pub read_bytes_per_turn: usize,
     /// See [`HANDSHAKE`].
     pub handshake: Duration,
-    /// See [`KEEP_ALIVE`].
+    /// See [`LINK_KEEP_ALIVE`].
     pub keep_alive: Duration,
-    /// See [`IDLE`]. The shorter value of the two ends applies.
+    /// See [`LINK_IDLE`]. The shorter value of the two ends applies.
     pub idle: Duration,
 }
 
@@ -101,8 +88,8 @@ impl Default for LinkLimits {
             unproven_links: UNPROVEN_LINKS,
             read_bytes_per_turn: READ_BYTES_PER_TURN,
             handshake: HANDSHAKE,
-            keep_alive: KEEP_ALIVE,
-            idle: IDLE,
+            keep_alive: LINK_KEEP_ALIVE,
+            idle: LINK_IDLE,
         }
     }
 }

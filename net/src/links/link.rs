@@ -15,11 +15,12 @@
 
 use super::hello;
 use super::lane::{Blocks, Incoming, Lane};
-use super::limits::{LINK_WINDOW_BYTES, OVERDUE};
+use super::limits::LINK_WINDOW_BYTES;
 use super::relay::Place;
 use super::secret::End;
 use super::{LinkCounters, LinkEvent, LinkId, LinkVersion, LinksConfig, tls, version};
 use bifro_core::ids::ClusterId;
+use bifro_core::timing::LINK_OVERDUE;
 use bytes::Bytes;
 use quinn_proto::{
     Connection, ConnectionError, Dir, Event, ReadError, ReadableError, Side, StreamEvent, StreamId, VarInt,
@@ -193,7 +194,7 @@ impl Link {
         let frames = self.connection.stats().frame_tx;
         let asked = frames.crypto + frames.ping + frames.stream;
         if std::mem::replace(&mut self.asked, asked) != asked {
-            self.overdue_at.get_or_insert(now + OVERDUE);
+            self.overdue_at.get_or_insert(now + LINK_OVERDUE);
         }
     }
 

@@ -1,5 +1,6 @@
 //! The settings of a group, and the relations between them that safety depends on.
 
+use bifro_core::timing::ELECTION_TIMEOUT;
 use core::time::Duration;
 
 /// Settings of a group. All replicas of a group must agree on `election_timeout` and `clock_drift_percent`. The others
@@ -45,7 +46,7 @@ pub struct Config {
 impl Config {
     /// The broker's defaults. A dead leader is detected within 2 s.
     pub const DEFAULT: Self = Self {
-        election_timeout: Duration::from_millis(1_000),
+        election_timeout: ELECTION_TIMEOUT,
         heartbeat: Duration::from_millis(100),
         quiesce_after: Some(Duration::from_secs(5)),
         lease_reads: true,

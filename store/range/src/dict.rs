@@ -22,13 +22,14 @@ mod loss;
 use self::loss::Losses;
 use crate::deadlines::Deadlines;
 use crate::key::{TenantKey, TenantKeyRef};
-use crate::limits::{TAKEOVER_DEADLINE, TAKEOVERS_WAITING_MAX};
+use crate::limits::TAKEOVERS_WAITING_MAX;
 use alloc::collections::{BTreeSet, VecDeque};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use bifro_core::client::{Client, ClientInfo, UNKNOWN_USER};
 use bifro_core::ids::{ConnRef, NodeIdx, ReqId, TenantIdx};
 use bifro_core::time::{Instant, earlier};
+use bifro_core::timing::TAKEOVER_DEADLINE;
 use core::hash::{Hash, Hasher};
 use hashbrown::{Equivalent, HashMap, HashSet};
 

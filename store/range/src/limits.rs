@@ -3,11 +3,6 @@
 use bifro_core::limits::{BEHIND_MESSAGES_MAX, INBOX_PUSH_WINDOW};
 use core::time::Duration;
 
-/// How long a connection that was kicked may take to close its session. At the limit the successor is admitted anyway;
-/// the inbox's epoch fences the old one off.
-pub const TAKEOVER_DEADLINE: Duration = Duration::from_secs(5);
-const _: () = assert!(bifro_core::timing::TAKEN_OVER_WAIT_MAX.as_millis() < TAKEOVER_DEADLINE.as_millis());
-
 /// Connections that may wait for one client id. At the limit, the oldest waiter is kicked without becoming the owner.
 /// Its successors would have kicked it immediately anyway.
 pub const TAKEOVERS_WAITING_MAX: usize = 1_024;

@@ -80,7 +80,7 @@ use crate::fatal::Fatal;
 use crate::kv::{FjallBase, FjallConfig, KvEngine, SpaceLimits};
 use crate::wal::{GroupId, RecoveredGroup, Wal, WalConfig, WalEntry};
 use bifro_core::ids::RangeId;
-use bifro_core::timing::STORAGE_RETRY;
+use bifro_core::timing::{SNAPSHOT_IDLE_TIMEOUT, STORAGE_RETRY};
 use bifro_genesis::ClusterGenesis;
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -125,7 +125,7 @@ impl Default for Replication {
             chunk_bytes: 512 << 10,
             chunk_pause: Duration::from_millis(10),
             chunk_timeout: Duration::from_secs(1),
-            transfer_idle_timeout: Duration::from_secs(10),
+            transfer_idle_timeout: SNAPSHOT_IDLE_TIMEOUT,
         }
     }
 }

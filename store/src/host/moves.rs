@@ -6,13 +6,12 @@ use super::cells::StorageCells;
 use super::offers::Reading;
 use crate::kv::KvSnapshot;
 use bifro_core::time::Instant;
+use bifro_core::timing::CHUNK_PAUSE_MAX;
 use std::sync::Arc;
 use std::time::Duration;
 
 /// Snapshots that a shard sends to learners at one time. Each keeps old files and log entries alive until it is done.
 pub(super) const MOVES_MAX: usize = 4;
-/// The longest pause between chunks, even after a huge message. A receiver gives up after twice this time.
-const PAUSE_MAX: Duration = Duration::from_secs(5);
 
 /// A shard's share of the node's limit, and the requests for chunks that wait for it.
 pub(super) struct Moves {
@@ -40,7 +39,7 @@ impl Moves {
     }
 
     pub(super) fn next_timeout(&self) -> Option<Instant> {
-        (!self.waiting.is_empty()).then(|| self.released_at + self.pause.min(PAUSE_MAX))
+        (!self.waiting.is_empty()).then(|| self.released_at + self.pause.min(CHUNK_PAUSE_MAX))
     }
 
     /// The requests that may be served now.

@@ -11,13 +11,10 @@ use super::shard::Host;
 use crate::kv::{KvError, KvSnapshot, Pair, SpaceId};
 use bifro_core::ids::{NodeId, RangeId};
 use bifro_core::time::{Instant, earlier};
+use bifro_core::timing::OFFER_IDLE_TIMEOUT;
 use bifro_raft::{Group, Index, LogId};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::Duration;
-
-/// An offer that is unused for this long is dropped, because a snapshot keeps old files of the base alive. A later
-/// request gets `NoSnapshot`, and Raft requests a new one.
-const OFFER_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// How often a range that waits for other moves looks again, in case their receivers have fallen silent.
 const MOVE_RETRY: Duration = Duration::from_secs(1);

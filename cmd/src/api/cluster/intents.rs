@@ -12,6 +12,7 @@ use crate::api::{Api, lock};
 use crate::cells::Phase;
 use bifro_api_types::Problem;
 use bifro_core::ids::NodeId;
+use bifro_core::timing::api::DRAIN_STARTED_WITHIN;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -21,8 +22,6 @@ calls! { Intend = "intend" }
 
 /// How long a stop stays reserved. A forgotten reservation blocks other maintenance for so long.
 pub(super) const STOP_RESERVED_FOR: Duration = Duration::from_secs(300);
-/// Longer than a request can take to start a drain.
-const DRAIN_STARTED_WITHIN: Duration = Duration::from_secs(20);
 
 /// Why a node must not be relied on. Of several reasons, the last in this list counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

@@ -11,6 +11,7 @@ use bifro_api_types::ranges::{BEHIND, RangePage, RangesPage, ReplicaPage};
 use bifro_cluster::Handle;
 use bifro_core::ids::{NodeId, RangeId, RangeKind};
 use bifro_core::ranges::{Held, RangeAnswer, RangeCommand, ReplicaReport};
+use bifro_core::timing::api::TRANSFER_TIMEOUT;
 use bifro_swim::{AdminCommand, Status};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -19,8 +20,6 @@ use tokio::sync::oneshot;
 
 /// How long this node's shards may take to answer.
 const TIMEOUT: Duration = Duration::from_secs(2);
-/// How long a leadership transfer may take, and the polling interval.
-const ELECTION: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The replica reports of the nodes that answered.
 #[derive(Default)]
@@ -189,7 +188,7 @@ pub(crate) async fn transfer_leadership(state: &AdminState, range: &str, node: &
     }
     send_command(&handle, leader, RangeCommand::Lead(range, to)).await?;
     let start = tokio::time::Instant::now();
-    while start.elapsed() < ELECTION {
+    while start.elapsed() < TRANSFER_TIMEOUT {
         if leader_of(state, range).await == Ok(to) {
             return Ok(format!("{range} is led by {to}, until a node joins or leaves"));
         }

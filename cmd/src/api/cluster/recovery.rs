@@ -13,11 +13,10 @@ use bifro_cluster::{Handle, View};
 use bifro_core::ids::{NodeId, RangeId, RangeKind};
 use bifro_core::ranges::{RangeCommand, ReplicaReport};
 use bifro_core::roles::Roles;
+use bifro_core::timing::api::WORK_TIMEOUT;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// How long to wait for the ranges to serve again, and the polling interval.
-const TIMEOUT: Duration = Duration::from_secs(8);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The name that selects every range without a majority.
 const ALL: &str = "all";
@@ -184,7 +183,7 @@ async fn until_served(state: &AdminState, handle: &Handle, recoveries: &[Recover
         if waiting.is_empty() {
             return Ok(());
         }
-        if start.elapsed() > TIMEOUT {
+        if start.elapsed() > WORK_TIMEOUT {
             let (me, ranges) = (handle.view.get().me.id, waiting.join(", "));
             return Err(Problem::conflict(format!(
                 "{ranges} are recovered, but {me} sees no leader for them yet: check `bifroctl range list`"

@@ -5,7 +5,6 @@ use crate::api::calls::Call;
 use crate::api::cluster::nodes;
 use crate::api::figures::Count;
 use crate::api::local::Local;
-use crate::api::shards::SHARD_TIMEOUT;
 use crate::api::tasks::spawn;
 use crate::api::{Api, clock, lock};
 use bifro_api_types::ranges::Leaderless;
@@ -13,6 +12,8 @@ use bifro_api_types::status::{RefusalCount, Sample};
 use bifro_api_types::{Problem, Timestamp};
 use bifro_core::admin::StoreCommand;
 use bifro_core::ids::{RangeId, RangeIdx, RangeKind};
+use bifro_core::timing::FAILOVER;
+use bifro_core::timing::api::SHARD_TIMEOUT;
 use bifro_net::broker::AdminCommand;
 use bifro_plugins::reports::refusals::is_refusal;
 use serde::{Deserialize, Serialize};
@@ -27,8 +28,6 @@ const STEP_MS: u64 = 10_000;
 /// The steps of a minute, and of an hour.
 const MINUTE: usize = 6;
 const HOUR: usize = 360;
-/// A range counts as leaderless after this time. An election takes less.
-const LEADERLESS: Duration = Duration::from_secs(2);
 
 calls! { ListLed = "list_led" }
 
@@ -148,7 +147,7 @@ async fn record_ranges(api: Arc<Api>, turn: u64) {
 }
 
 pub(in crate::api) fn leaderless(local: &Local, history: &History) -> Option<Leaderless> {
-    let (_, longest) = local.state.storage.get()?.unled_for(LEADERLESS)?;
+    let (_, longest) = local.state.storage.get()?.unled_for(FAILOVER)?;
     let unled = local.state.unled();
     Some(Leaderless {
         ranges: unled.iter().map(ToString::to_string).collect(),

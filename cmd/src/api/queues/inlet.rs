@@ -3,13 +3,13 @@
 use super::readers::{Link, Part};
 use super::status::full_queue;
 use crate::api::message;
-use crate::api::shards::WRITE_TIMEOUT;
 use bifro_api_types::Timestamp;
 use bifro_connect::{Backoff, CONNECTOR_CLIENT_PREFIX, Fault, Inlet};
 use bifro_core::client::{Client, ClientInfo};
 use bifro_core::message::{Message, MessageView, QoS};
 use bifro_core::queue::{Entry, connector_key};
 use bifro_core::settings::TenantSettings;
+use bifro_core::timing::api::WORK_TIMEOUT;
 use bifro_mqtt::session::Published;
 use bifro_mqtt::topic::{TopicLimits, check_name};
 use bifro_net::broker::{AdminCommand, TenantPolicy};
@@ -67,7 +67,7 @@ impl Publisher {
         let (local, partition) = (&self.link.api.local, &self.link.partition);
         let shard = connector_key(&partition.id.queue).0 as usize % local.shards.all().len();
         let send = |(client, message)| {
-            local.shards.ask(shard, WRITE_TIMEOUT, |reply| AdminCommand::Publish(client, message, reply))
+            local.shards.ask(shard, WORK_TIMEOUT, |reply| AdminCommand::Publish(client, message, reply))
         };
         let outcomes = join_all(Vec::from_iter(messages.iter().cloned().map(send))).await;
         let done = outcomes.iter().take_while(|outcome| matches!(outcome, Ok(Published::Done { .. }))).count();

@@ -22,7 +22,6 @@ pub(super) use upkeep::establish;
 
 use super::calls::Served;
 use super::local::Local;
-use super::shards::SHARD_TIMEOUT;
 use super::tasks::spawn;
 use super::{Api, lock, replication};
 use crate::auth::LoadError;
@@ -36,6 +35,7 @@ use bifro_connect::Fault;
 use bifro_core::config::StoreDurability;
 use bifro_core::queue::{PRESENCE_PREFIX, QueueSelector};
 use bifro_core::ranges::Placement;
+use bifro_core::timing::api::{QUEUE_REST_MAX, SHARD_TIMEOUT};
 use bifro_net::broker::{AdminCommand, QueueHooks};
 use bifro_plugins::reports::Hooks;
 use catalog::Catalog;
@@ -53,9 +53,6 @@ const IDLE_ROUND: Duration = Duration::from_secs(10);
 
 /// A round visits every partition that this node leads. With thousands of them, rounds are rarer, whatever happens.
 const REST_PER_PARTITION: Duration = Duration::from_micros(500);
-
-/// It is well below the time for which other nodes remember readers and workers.
-const REST_MAX: Duration = Duration::from_secs(4);
 
 pub(super) const NEEDS_READER: &str =
     "no live node can run the connector: one needs roles.connector, and the newest declaration in its file";
@@ -259,7 +256,7 @@ async fn run_rounds(api: Arc<Api>) {
             log_taken_names(&api.queues.catalog(), &file);
         }
         let is_idle = round(&api).await;
-        let rest = (REST_PER_PARTITION * api.queues.statuses().len() as u32).min(REST_MAX);
+        let rest = (REST_PER_PARTITION * api.queues.statuses().len() as u32).min(QUEUE_REST_MAX);
         tokio::time::sleep(rest).await;
         let left = if is_idle { IDLE_ROUND } else { ROUND.saturating_sub(rest) };
         let _ = tokio::time::timeout(left, api.queues.wake.notified()).await;

@@ -4,13 +4,14 @@ use super::status::Status;
 use super::{QueueKey, Queues};
 use crate::api::Api;
 use crate::api::calls::{Call, Member};
-use crate::api::shards::{SHARD_TIMEOUT, WRITE_TIMEOUT};
-use crate::api::walk::{ELECTION, RETRY_PAUSE, no_leader};
+use crate::api::walk::{RETRY_PAUSE, no_leader};
 use bifro_api_types::Problem;
 use bifro_core::admin::StoreCommand;
 use bifro_core::ids::RangeIdx;
 use bifro_core::queue::{PartitionId, PartitionOp, PartitionOutcome, PartitionReport, QueueSelector};
 use bifro_core::ranges::Placement;
+use bifro_core::timing::FAILOVER;
+use bifro_core::timing::api::{SHARD_TIMEOUT, WORK_TIMEOUT};
 use bifro_net::broker::AdminCommand;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
@@ -68,7 +69,7 @@ impl Led {
 pub(super) struct OnPartition(pub(super) PartitionKey, pub(super) PartitionOp);
 
 impl Call for OnPartition {
-    const TIMEOUT: Duration = WRITE_TIMEOUT.saturating_add(Duration::from_secs(1));
+    const TIMEOUT: Duration = WORK_TIMEOUT.saturating_add(Duration::from_secs(1));
     type Answer = PartitionOutcome;
 
     async fn run(self, api: &Arc<Api>) -> Result<PartitionOutcome, Problem> {
@@ -83,7 +84,7 @@ impl Call for OnPartition {
         let Some(tenant) = api.local.registry.find(&partition.tenant) else { return Ok(PartitionOutcome::Missing) };
         let shard = partition.range(placement).index() % api.local.shards.all().len();
         let command = |reply| AdminCommand::Store(StoreCommand::Partition(tenant, partition.id, op, reply));
-        api.local.shards.ask(shard, WRITE_TIMEOUT, command).await
+        api.local.shards.ask(shard, WORK_TIMEOUT, command).await
     }
 }
 
@@ -152,7 +153,7 @@ async fn call_leader(
     call: impl Call<Answer = PartitionOutcome>,
 ) -> Result<PartitionOutcome, Problem> {
     let began = Instant::now();
-    while began.elapsed() < ELECTION {
+    while began.elapsed() < FAILOVER {
         if let Some(leader) = find_leader(api, partition).await {
             match api.call(&leader, call.clone()).await? {
                 PartitionOutcome::Elsewhere => {}

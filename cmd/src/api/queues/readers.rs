@@ -20,6 +20,7 @@ use bifro_api_types::queues::QueueState;
 use bifro_connect::{Context, Deposed, Fault, Inlet, Partition, Sink};
 use bifro_core::ids::{NodeId, keyed_hash};
 use bifro_core::queue::{PartitionOp, PartitionOutcome};
+use bifro_core::timing::api::READER_CHOSEN_FOR;
 use futures_util::future::BoxFuture;
 use futures_util::{StreamExt, stream};
 use serde::{Deserialize, Serialize};
@@ -29,9 +30,6 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
-
-/// How long a reader goes on after another node has last chosen it.
-const LEASE: Duration = Duration::from_secs(10);
 
 /// How often a reader logs that it makes dead letters.
 const LETTER_LOG_INTERVAL: Duration = Duration::from_secs(60);
@@ -268,6 +266,6 @@ pub(super) async fn run(api: &Arc<Api>, catalog: &Catalog, led: &Led) {
     lock(&api.queues.readers.running).retain(|partition, reader| {
         let is_current = api.queues.own_definition(&partition.queue()).as_ref() == Some(&reader.definition);
         let is_remote = reader.link.leader.remote.is_some();
-        is_current && (reader.chosen_at >= began || is_remote && reader.chosen_at.elapsed() < LEASE)
+        is_current && (reader.chosen_at >= began || is_remote && reader.chosen_at.elapsed() < READER_CHOSEN_FOR)
     });
 }

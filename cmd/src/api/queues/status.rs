@@ -5,13 +5,14 @@ use super::partitions::{Led, PartitionKey};
 use super::workers::QOS_0;
 use super::{QueueKey, Queues};
 use crate::api::calls::Call;
-use crate::api::walk::{ELECTION, RETRY_PAUSE, no_leader};
+use crate::api::walk::{RETRY_PAUSE, no_leader};
 use crate::api::{Api, clock, lock};
 use bifro_api_types::queues::{DeclaredIn, Queue, QueuePartition, QueueState};
 use bifro_api_types::status::{QueueTrouble, TroubledQueue};
 use bifro_api_types::{Problem, Timestamp, Unanswered};
 use bifro_core::ids::NodeId;
 use bifro_core::queue::{PartitionReport, Position, QueueSelector, Terms};
+use bifro_core::timing::FAILOVER;
 use bifro_mqtt::topic::filter_matches;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -150,7 +151,7 @@ pub(in crate::api) async fn survey_whole(
         if found.is_whole {
             return Ok(found.queues);
         }
-        if began.elapsed() >= ELECTION {
+        if began.elapsed() >= FAILOVER {
             return Err(no_leader());
         }
         tokio::time::sleep(RETRY_PAUSE).await;

@@ -8,7 +8,6 @@ use super::catalog::Catalog;
 use super::readers::Link;
 use crate::api::calls::Call;
 use crate::api::local::Local;
-use crate::api::shards::SHARD_TIMEOUT;
 use crate::api::tasks::{join_all, spawn};
 use crate::api::{Api, lock};
 use bifro_api_types::{Problem, Timestamp};
@@ -16,6 +15,7 @@ use bifro_connect::{Fault, Sink};
 use bifro_core::ids::{PublisherKey, Slot};
 use bifro_core::message::{Message, MessageView};
 use bifro_core::queue::{Entries, Entry, EntryId};
+use bifro_core::timing::api::{SHARD_TIMEOUT, WORKERS_ANNOUNCE_INTERVAL, WORKERS_REMEMBERED_FOR};
 use bifro_mqtt::property::{PropertyId, PropertyWriter};
 use bifro_mqtt::reason::Reason;
 use bifro_net::broker::{AdminCommand, Assignment, Worked};
@@ -28,10 +28,6 @@ use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 
 /// Entries that a partition hands out at once, for each worker.
 const ENTRIES_PER_WORKER: usize = 64;
-
-/// How often a node repeats its workers to the others, and how long they remember them.
-const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(2);
-const REMEMBERED_FOR: Duration = Duration::from_secs(10);
 
 /// How long one call waits for a worker.
 const WORK_WAIT: Duration = Duration::from_secs(1);
@@ -95,8 +91,8 @@ impl Call for AnnounceWorkers {
 /// One round: finds the workers of this node, and announces them if that is due.
 pub(super) async fn run(api: &Arc<Api>, catalog: &Catalog) {
     let (Workers { known, open }, node) = (&api.queues.workers, api.local.node().0);
-    lock(known).retain(|_, (at, _)| at.elapsed() < REMEMBERED_FOR);
-    lock(open).retain(|_, (at, _)| at.elapsed() < REMEMBERED_FOR);
+    lock(known).retain(|_, (at, _)| at.elapsed() < WORKERS_REMEMBERED_FOR);
+    lock(open).retain(|_, (at, _)| at.elapsed() < WORKERS_REMEMBERED_FOR);
     let Ok(shards) = api.local.shards.ask_all(SHARD_TIMEOUT, AdminCommand::Workers).await else { return };
     let mut here = ByQueue::new();
     for (shard, report) in shards.into_iter().enumerate().flat_map(|(at, all)| all.into_iter().map(move |it| (at, it)))
@@ -114,7 +110,7 @@ pub(super) async fn run(api: &Arc<Api>, catalog: &Catalog) {
         }
     }
     let is_due = match lock(known).get(&node) {
-        Some((at, before)) => *before != here || !here.is_empty() && at.elapsed() >= ANNOUNCE_INTERVAL,
+        Some((at, before)) => *before != here || !here.is_empty() && at.elapsed() >= WORKERS_ANNOUNCE_INTERVAL,
         None => !here.is_empty(),
     };
     if is_due {

@@ -17,6 +17,7 @@ use bifro_api_types::keys::Principal;
 use bifro_api_types::request::{Body, Paged, Query, check_limit};
 use bifro_api_types::{Changed, Page, Problem, Unanswered};
 use bifro_core::admin::SLICE_WORK;
+use bifro_core::timing::api::LONG_CALL_TIMEOUT;
 use bifro_mqtt::reason::Reason;
 use bifro_net::broker::{AdminCommand, ClientAction, ClientReport, Disconnection};
 use serde::{Deserialize, Serialize};
@@ -188,7 +189,7 @@ struct DisconnectClients {
 }
 
 impl Call for DisconnectClients {
-    const TIMEOUT: Duration = Duration::from_secs(12);
+    const TIMEOUT: Duration = LONG_CALL_TIMEOUT;
     type Answer = usize;
 
     async fn run(self, api: &Arc<Api>) -> Result<usize, Problem> {

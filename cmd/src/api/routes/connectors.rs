@@ -15,15 +15,13 @@ use bifro_api_types::queues::{DeclaredIn, Queue, QueueDeletion, QueueName, Queue
 use bifro_api_types::request::{Body, Paged, Query};
 use bifro_api_types::{Changed, Page, Problem};
 use bifro_core::queue::{Entries, Entry, LogKind, Position};
+use bifro_core::timing::api::WORK_TIMEOUT;
 use bifro_mqtt::topic::filter_matches;
 use bifro_net::broker::TenantPolicy;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
-
-/// How long a trial waits for the target. The HTTP connection has a little longer.
-const PROBE_TIMEOUT: Duration = Duration::from_secs(8);
 
 calls! { TryConnector = "try_connector" }
 
@@ -107,7 +105,7 @@ struct TryConnector {
 }
 
 impl Call for TryConnector {
-    const TIMEOUT: Duration = PROBE_TIMEOUT.saturating_add(Duration::from_secs(1));
+    const TIMEOUT: Duration = WORK_TIMEOUT.saturating_add(Duration::from_secs(1));
     type Answer = Option<TrialResult>;
 
     async fn run(self, api: &Arc<Api>) -> Result<Option<TrialResult>, Problem> {
@@ -117,10 +115,10 @@ impl Call for TryConnector {
         let target = secrets::check_revealed(&config).and_then(|()| bifro_connect::target(&config)).map_err(invalid)?;
         let node = api.local.node().to_string();
         let trial = async move {
-            let (entry, deadline) = (sample.iter().next(), Instant::now() + PROBE_TIMEOUT);
+            let (entry, deadline) = (sample.iter().next(), Instant::now() + WORK_TIMEOUT);
             let target_problem = match timeout_at(deadline, target.probe()).await {
                 Ok(outcome) => outcome.err().map(|fault| fault.to_string()),
-                Err(_) => Some(format!("the target has not answered within {} s", PROBE_TIMEOUT.as_secs())),
+                Err(_) => Some(format!("the target has not answered within {} s", WORK_TIMEOUT.as_secs())),
             };
             let shown = entry.as_ref().map(|entry| target.sample(entry));
             let sample_problem = match entry.zip(shown.clone()) {

@@ -6,13 +6,13 @@ use crate::api::access::Permissions;
 use crate::api::calls::Call;
 use crate::api::local::Local;
 use crate::api::message::{self, publisher};
-use crate::api::shards::{SHARD_TIMEOUT, WRITE_TIMEOUT};
 use bifro_api_types::Problem;
 use bifro_api_types::keys::Principal;
 use bifro_api_types::messages::{Batch, NewMessage, Receipt, Receipts, route};
 use bifro_api_types::request::Body;
 use bifro_core::client::Client;
 use bifro_core::message::Message;
+use bifro_core::timing::api::{SHARD_TIMEOUT, WORK_TIMEOUT};
 use bifro_mqtt::session::Published;
 use bifro_net::broker::{AdminCommand, TenantPolicy};
 use futures_util::future::join_all;
@@ -72,7 +72,7 @@ async fn deliver(api: &Arc<Api>, messages: &[(Client, Arc<Message>)]) -> Vec<Rec
         sum.1.extend(groups);
     }
     let send = |(client, message): (Client, Arc<Message>)| {
-        api.local.shards.ask(0, WRITE_TIMEOUT, |reply| AdminCommand::Publish(client, message, reply))
+        api.local.shards.ask(0, WORK_TIMEOUT, |reply| AdminCommand::Publish(client, message, reply))
     };
     let outcomes = join_all(messages.iter().cloned().map(send).collect::<Vec<_>>()).await;
     let receipt = |(message, outcome): (&(Client, _), _)| Receipt {

@@ -11,11 +11,9 @@ use bifro_api_types::queues::{QueueEntry, QueueLog, QueueName, QueueState, route
 use bifro_api_types::request::{Body, Paged, Query};
 use bifro_api_types::{Changed, Page, Problem};
 use bifro_core::queue::{Batch, Entries, Entry, LogKind, PartitionOp, PartitionOutcome, Position};
+use bifro_core::timing::api::WORK_TIMEOUT;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
-
-/// How long one request replays dead letters.
-const REPLAY_TIME: Duration = Duration::from_secs(8);
+use std::time::Instant;
 
 pub(super) fn routes() -> Vec<Route> {
     vec![
@@ -96,7 +94,7 @@ async fn replay_queue(api: Arc<Api>, who: Principal, Body(name): Body<QueueName>
             if drops_oldest && shown.bytes + end.bytes.saturating_sub(letters.from.bytes) > shown.bytes_max {
                 return Err(Problem::conflict("the queue would drop messages to make room: raise max_mib first"));
             }
-            if began.elapsed() >= REPLAY_TIME {
+            if began.elapsed() >= WORK_TIMEOUT {
                 return Err(Problem::unavailable(format!("{count} dead letters are replayed: try again for the rest")));
             }
             letters.chunks.truncate((end.chunk - letters.from.chunk) as usize);

@@ -21,6 +21,7 @@ use bifro_api_types::request::Body;
 use bifro_api_types::{Changed, Problem};
 use bifro_core::admin::{SessionOp, SessionOutcome};
 use bifro_core::ports::InboxMessage;
+use bifro_core::timing::api::LONG_CALL_TIMEOUT;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::collections::BTreeSet;
@@ -88,7 +89,7 @@ async fn restore_sessions(api: &Arc<Api>, entries: Vec<Entry>) -> Result<(), Pro
 struct Import(Vec<Entry>);
 
 impl Call for Import {
-    const TIMEOUT: Duration = Duration::from_secs(12);
+    const TIMEOUT: Duration = LONG_CALL_TIMEOUT;
     type Answer = Vec<usize>;
 
     async fn run(self, api: &Arc<Api>) -> Result<Vec<usize>, Problem> {

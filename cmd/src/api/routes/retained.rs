@@ -9,7 +9,6 @@ use crate::api::deletion::Erasure;
 use crate::api::local::Local;
 use crate::api::message::{self, PREVIEW_BYTES};
 use crate::api::selector::ANY_TOPIC;
-use crate::api::shards::WRITE_TIMEOUT;
 use crate::api::tasks::join_all;
 use crate::api::walk::{PAGE_BYTES, PAGE_TIME};
 use bifro_api_types::keys::Principal;
@@ -21,6 +20,7 @@ use bifro_core::admin::{RetainedScan, Slice, StoreCommand, Versioned};
 use bifro_core::client::Client;
 use bifro_core::message::Message;
 use bifro_core::ports::RetainedMessage;
+use bifro_core::timing::api::WORK_TIMEOUT;
 use bifro_mqtt::topic::{check_filter, check_name};
 use bifro_net::broker::AdminCommand;
 use serde::{Deserialize, Serialize};
@@ -128,7 +128,7 @@ async fn call_retain_node<C: Call>(api: &Arc<Api>, call: C) -> Result<C::Answer,
 /// Stores messages, or clears their topics if they are empty.
 pub(super) async fn retain(local: &Local, messages: Vec<(Client, Arc<Message>)>) -> Result<(), Problem> {
     let send =
-        |(client, message)| local.shards.ask(0, WRITE_TIMEOUT, |reply| AdminCommand::Retain(client, message, reply));
+        |(client, message)| local.shards.ask(0, WORK_TIMEOUT, |reply| AdminCommand::Retain(client, message, reply));
     let sent: Vec<_> = messages.iter().cloned().map(send).collect();
     let mut outcomes = join_all(sent).await.into_iter().zip(messages);
     outcomes.try_for_each(|(outcome, (client, _))| outcome?.map_err(|error| local.refused(&client.tenant, error)))

@@ -7,8 +7,7 @@ use crate::api::calls::Call;
 use crate::api::local::Local;
 use crate::api::message::{self, PREVIEW_BYTES, qos};
 use crate::api::selector::{self, ANY_TOPIC, address_of, session_key};
-use crate::api::shards::WRITE_TIMEOUT;
-use crate::api::walk::{self, ELECTION, Found, Item, Over, PageRequest, Part, RETRY_PAUSE, no_leader};
+use crate::api::walk::{self, Found, Item, Over, PageRequest, Part, RETRY_PAUSE, no_leader};
 use bifro_api_types::clients::{ClientName, ClientQuery, Disconnect, Selector};
 use bifro_api_types::keys::Principal;
 use bifro_api_types::messages::ShownMessage;
@@ -18,6 +17,8 @@ use bifro_api_types::{Changed, Page, Problem};
 use bifro_core::admin::{Scan, SessionKey, SessionOp, SessionOutcome, SessionReport, Slice, StoreCommand};
 use bifro_core::ids::{InboxSeq, RangeIdx};
 use bifro_core::ports::{InboxMessage, SubOptions};
+use bifro_core::timing::FAILOVER;
+use bifro_core::timing::api::WORK_TIMEOUT;
 use bifro_mqtt::topic::ParsedFilter;
 use bifro_net::broker::AdminCommand;
 use futures_util::StreamExt;
@@ -110,7 +111,7 @@ pub(in crate::api) fn operate(
 ) -> impl Future<Output = Result<SessionOutcome, Problem>> + use<> {
     let ask = |shard| {
         let (key, op) = (key.clone(), op.clone());
-        local.shards.ask(shard, WRITE_TIMEOUT, move |reply| AdminCommand::Store(StoreCommand::Session(key, op, reply)))
+        local.shards.ask(shard, WORK_TIMEOUT, move |reply| AdminCommand::Store(StoreCommand::Session(key, op, reply)))
     };
     let asked: Vec<_> = local.shards.all().map(ask).collect();
     async {
@@ -144,7 +145,7 @@ pub(super) async fn on_session(api: &Arc<Api>, name: &ClientName, op: Op) -> Res
                 Err(refusal) => return Err(refusal),
             }
         }
-        if is_missing || began.elapsed() >= ELECTION {
+        if is_missing || began.elapsed() >= FAILOVER {
             return if is_missing { Ok(Outcome::Missing) } else { Err(problem) };
         }
         tokio::time::sleep(RETRY_PAUSE).await;
@@ -180,7 +181,7 @@ impl Call for ListSessions {
 struct OnSession(ClientName, Op);
 
 impl Call for OnSession {
-    const TIMEOUT: Duration = WRITE_TIMEOUT;
+    const TIMEOUT: Duration = WORK_TIMEOUT;
     type Answer = Option<Outcome>;
 
     async fn run(self, api: &Arc<Api>) -> Result<Option<Outcome>, Problem> {

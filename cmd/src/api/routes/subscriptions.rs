@@ -6,7 +6,7 @@ use super::{Answer, Route, serve};
 use crate::api::calls::Call;
 use crate::api::locate::Located;
 use crate::api::message::qos;
-use crate::api::shards::{Position, WRITE_TIMEOUT};
+use crate::api::shards::Position;
 use crate::api::walk::{self, Found, Item, Over, PageRequest, Part};
 use crate::api::{Api, selector};
 use bifro_api_types::clients::{ClientName, ClientQuery, Selector};
@@ -17,6 +17,7 @@ use bifro_api_types::subscriptions::{NewSubscription, Subscription, Subscription
 use bifro_api_types::{Changed, Page, Problem};
 use bifro_core::admin::{self, SLICE_WORK};
 use bifro_core::client::Client;
+use bifro_core::timing::api::WORK_TIMEOUT;
 use bifro_mqtt::reason::Reason;
 use bifro_mqtt::topic::{ParsedFilter, TopicLimits};
 use bifro_net::broker::{AdminCommand, ClientAction, SubscriptionChange, TenantPolicy};
@@ -116,7 +117,7 @@ struct ChangeConnected {
 }
 
 impl Call for ChangeConnected {
-    const TIMEOUT: Duration = WRITE_TIMEOUT;
+    const TIMEOUT: Duration = WORK_TIMEOUT;
     type Answer = Option<u8>;
 
     async fn run(self, api: &Arc<Api>) -> Result<Option<u8>, Problem> {
@@ -133,11 +134,7 @@ impl Call for ChangeConnected {
             None => SubscriptionChange::Remove(self.filter.into()),
         };
         Ok(Some(
-            api.local
-                .shards
-                .ask(shard, WRITE_TIMEOUT, |reply| AdminCommand::Subscription(slot, change, reply))
-                .await?
-                .0,
+            api.local.shards.ask(shard, WORK_TIMEOUT, |reply| AdminCommand::Subscription(slot, change, reply)).await?.0,
         ))
     }
 }

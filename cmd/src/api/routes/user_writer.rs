@@ -11,6 +11,7 @@ use bifro_api_types::Problem;
 use bifro_api_types::keys::Principal;
 use bifro_api_types::rules::RuleScope;
 use bifro_api_types::users::{GeneratedSecret, UserRow, UsersImported};
+use bifro_core::timing::api::LONG_CALL_TIMEOUT;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use std::time::Duration;
@@ -36,7 +37,7 @@ pub(super) async fn write(api: &Arc<Api>, who: &Principal, tenant: &str, change:
 }
 
 impl Call for WriteUsers {
-    const TIMEOUT: Duration = Duration::from_secs(12);
+    const TIMEOUT: Duration = LONG_CALL_TIMEOUT;
     const IS_SERVED_EARLY: bool = true;
     type Answer = Option<UsersImported>;
 

@@ -18,8 +18,8 @@ pub(super) use reader::{STREAMS_MAX, respond};
 
 use super::local::Local;
 use super::lock;
-use super::shards::SHARD_TIMEOUT;
 use super::tasks::join_all;
+use bifro_core::timing::api::SHARD_TIMEOUT;
 use bifro_net::broker::{AdminCommand, Observer, Observers};
 use bifro_plugins::reports::Taps;
 use bifro_plugins::reports::event;

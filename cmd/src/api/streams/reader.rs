@@ -9,10 +9,10 @@ use axum::response::{IntoResponse, Response};
 use bifro_api_types::keys::Principal;
 use bifro_api_types::streams::{Kind, StreamEvent};
 use bifro_api_types::{Problem, Unanswered};
+use bifro_core::timing::api::STREAM_HEARTBEAT;
 use futures_util::{StreamExt, stream};
 use std::convert::Infallible;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::sync::watch;
 
 /// Open streams of a node, and of these the ones with keys of one tenant.
@@ -22,8 +22,6 @@ const TENANT_STREAMS_MAX: usize = 8;
 const TENANTS_STREAMS_MAX: usize = 48;
 /// Hubs outlive their readers for a while, so there may be this many for each stream.
 const HUBS_PER_STREAM: usize = 4;
-/// A stream without events gets a comment this often, so that both ends notice a dead connection.
-const HEARTBEAT: Duration = Duration::from_secs(5);
 /// Bytes that are written at once, roughly.
 const CHUNK_BYTES: usize = 64 << 10;
 
@@ -65,7 +63,7 @@ impl Reader {
     /// The server asks for more only when it could write, so a reader that has stalled runs into its deadline.
     async fn next_chunk(mut self) -> Option<(Bytes, Self)> {
         self.connection.keep_streaming();
-        let heartbeat = tokio::time::Instant::now() + HEARTBEAT;
+        let heartbeat = tokio::time::Instant::now() + STREAM_HEARTBEAT;
         while self.api.access.still_admits(&self.who) {
             let chunk = self.read();
             if !chunk.is_empty() {

@@ -21,9 +21,10 @@ mod tests;
 
 pub(super) use header::{HEADER_BYTES, Header, Hop, Kind, Place};
 
-use super::limits::{DIRECT_ANSWERS, DIRECT_PROBE_INTERVAL, IDLE, RELAYS_PER_ROUND, SEARCH_ROUND};
+use super::limits::{DIRECT_ANSWERS, DIRECT_PROBE_INTERVAL, RELAYS_PER_ROUND};
 use bifro_core::nodes::Node;
 use bifro_core::rng::Prng;
+use bifro_core::timing::{LINK_IDLE, RELAY_SEARCH_ROUND};
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
 use std::time::Instant;
@@ -123,7 +124,7 @@ impl Ways {
     fn search(&mut self, now: Instant, peer: Place, kind: Kind) {
         let is_searching = self.ways.get(&peer).is_some_and(|way| !matches!(way.stage, Stage::Relayed { .. }));
         if !is_searching && self.nodes.len() > 1 && self.node(peer).is_some() {
-            let (relay, stage) = (self.relay_to(peer), Stage::Searching { kind, until: now + IDLE });
+            let (relay, stage) = (self.relay_to(peer), Stage::Searching { kind, until: now + LINK_IDLE });
             self.ways.insert(peer, Way { relay, stage, token: self.rng.next_u64(), due: now });
         }
     }
@@ -143,7 +144,9 @@ impl Ways {
             (Stage::Searching { .. } | Stage::Found(_), via) if via.is_none() || via == way.relay => {
                 self.choose(now, header.from, via);
             }
-            (Stage::Searching { .. }, Some(relay)) => (way.stage, way.due) = (Stage::Found(relay), now + SEARCH_ROUND),
+            (Stage::Searching { .. }, Some(relay)) => {
+                (way.stage, way.due) = (Stage::Found(relay), now + RELAY_SEARCH_ROUND)
+            }
             (Stage::Relayed { answers, is_awaited: true }, None) => {
                 way.stage = Stage::Relayed { answers: answers + 1, is_awaited: false };
                 if answers + 1 == DIRECT_ANSWERS {
@@ -176,7 +179,7 @@ impl Ways {
             match stage {
                 Stage::Searching { until, .. } if until <= now => self.choose(now, peer, relay),
                 Stage::Searching { kind, .. } => {
-                    way.due = now + SEARCH_ROUND;
+                    way.due = now + RELAY_SEARCH_ROUND;
                     self.send_round(Header { kind, ..direct }, relay, token);
                 }
                 Stage::Found(relay) => self.choose(now, peer, Some(relay)),

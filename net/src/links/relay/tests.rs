@@ -61,7 +61,7 @@ impl Bench {
 fn a_peer_that_answers_on_all_ways_or_on_none_keeps_its_way() {
     for answers in [true, false] {
         let mut bench = Bench::overdue(4);
-        assert_eq!(bench.run(IDLE, |_| answers), []);
+        assert_eq!(bench.run(LINK_IDLE, |_| answers), []);
         assert_eq!(bench.ways.next_timeout(), None, "the search ends");
     }
 }
@@ -69,7 +69,7 @@ fn a_peer_that_answers_on_all_ways_or_on_none_keeps_its_way() {
 #[test]
 fn a_relay_takes_over_after_one_round_and_until_the_direct_way_is_steady() {
     let mut bench = Bench::overdue(2);
-    assert_eq!(bench.run(SEARCH_ROUND, |via| via.is_some()), [Some(place(2))]);
+    assert_eq!(bench.run(RELAY_SEARCH_ROUND, |via| via.is_some()), [Some(place(2))]);
     let mut lossy = (1..).map(|nth| nth % DIRECT_ANSWERS != 0);
     assert_eq!(bench.run(DIRECT_PROBE_INTERVAL * DIRECT_ANSWERS * 3, |_| lossy.next() == Some(true)), []);
     assert_eq!(bench.run(DIRECT_PROBE_INTERVAL * DIRECT_ANSWERS, |_| true), [None]);
@@ -80,7 +80,7 @@ fn the_one_relay_that_works_is_found_and_is_replaced_when_it_fails() {
     let mut bench = Bench::overdue(9);
     for relay in [3, 9].map(place) {
         bench.ways.handle_overdue(bench.now, PEER);
-        assert_eq!(bench.run(IDLE, |via| via == Some(relay)), [Some(relay)]);
+        assert_eq!(bench.run(LINK_IDLE, |via| via == Some(relay)), [Some(relay)]);
     }
     bench.ways.set_nodes(&nodes(8));
     assert_eq!((bench.ways.pop_effect(), bench.ways.relay_to(PEER)), (Some(Effect::Changed(PEER)), None));
@@ -91,7 +91,7 @@ fn an_answer_with_another_token_changes_nothing() {
     let mut bench = Bench::overdue(2);
     let answer = Header { kind: Kind::Answer, from: PEER, via: Some(place(2)), to: place(0) };
     bench.ways.handle_answer(bench.now, answer, 0);
-    assert_eq!(bench.run(IDLE, |_| false), []);
+    assert_eq!(bench.run(LINK_IDLE, |_| false), []);
 }
 
 #[test]

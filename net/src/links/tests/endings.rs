@@ -1,6 +1,7 @@
 //! How links end: by either side's will, by silence, for want of anybody to answer.
 
 use super::*;
+use bifro_core::timing::{LINK_IDLE, LINK_KEEP_ALIVE};
 use std::net::UdpSocket;
 
 /// What a turn takes where time matters.
@@ -66,7 +67,7 @@ fn a_peer_that_vanishes_is_noticed_within_the_idle_timeout() {
     let downs = two.downs();
     assert_eq!((downs.len(), downs[0].0, downs[0].1), (1, at_two, true));
     assert!(downs[0].2.contains("silent for too long"), "{downs:?}");
-    assert!(took <= limits::IDLE + 2 * TURN, "{took:?}");
+    assert!(took <= LINK_IDLE + 2 * TURN, "{took:?}");
 }
 
 /// What waited in the socket while this end stood still shows nothing of who lives now: the peer may have given it up
@@ -76,7 +77,7 @@ fn a_link_that_was_over_while_its_end_stood_still_is_not_revived_by_what_has_arr
     let (mut pair, at_one, at_two) = Pair::linked(config(1, "secret"), config(2, "secret"));
     pair.one.links.send(at_one, Lane::Control, b"sent while it stood still").expect("up");
     pair.one.turn();
-    pair.two.pace(limits::IDLE + TURN);
+    pair.two.pace(LINK_IDLE + TURN);
     pair.two.turn();
     let downs = pair.two.downs();
     assert_eq!(downs.iter().map(|(link, ..)| *link).collect::<Vec<_>>(), [at_two]);
@@ -89,10 +90,10 @@ fn a_quiet_link_outlives_the_idle_timeout() {
     pair.one.pace(TURN);
     pair.two.pace(TURN);
     let (since, before) = (pair.one.now(), pair.one.links.counters().datagrams_sent);
-    pair.until("three timeouts", |pair| pair.one.now().since(since) > 3 * limits::IDLE);
+    pair.until("three timeouts", |pair| pair.one.now().since(since) > 3 * LINK_IDLE);
     assert!(pair.one.downs().is_empty() && pair.two.downs().is_empty());
     let datagrams = pair.one.links.counters().datagrams_sent - before;
-    let keep_alives = 3 * limits::IDLE.as_millis() / limits::KEEP_ALIVE.as_millis();
+    let keep_alives = 3 * LINK_IDLE.as_millis() / LINK_KEEP_ALIVE.as_millis();
     assert!(u128::from(datagrams) < 4 * keep_alives, "{datagrams} to say nothing");
     pair.one.links.send(at_one, Lane::Control, b"still here").expect("up");
     pair.until("heard", |pair| !pair.two.received(Lane::Control).is_empty());
@@ -104,7 +105,7 @@ fn dialling_nobody_goes_down_by_silence_or_within_the_deadline() {
     let gone = UdpSocket::bind(("127.0.0.1", 0)).expect("bind").local_addr().expect("bound");
     let hour = Duration::from_secs(3600);
     for address in [silent.local_addr().expect("bound"), gone] {
-        for (idle, expected) in [(limits::IDLE, limits::IDLE), (hour, limits::HANDSHAKE)] {
+        for (idle, expected) in [(LINK_IDLE, LINK_IDLE), (hour, limits::HANDSHAKE)] {
             let mut config = config(1, "secret");
             config.limits.idle = idle;
             let mut one = End::new(config);
@@ -149,5 +150,5 @@ fn a_slow_peer_that_vanishes_is_noticed_as_soon_as_any_other() {
     let Pair { one, mut two } = pair;
     drop(one);
     let took = until_down(&mut two);
-    assert!(took <= limits::IDLE + 2 * TURN, "{took:?}");
+    assert!(took <= LINK_IDLE + 2 * TURN, "{took:?}");
 }

@@ -4,7 +4,7 @@ use super::*;
 use crate::links::relay::{Header, Kind, Place};
 use bifro_core::ids::NodeIdx;
 use bifro_core::nodes::Node;
-use bifro_core::timing::{ROUTE_LEASE, ROUTE_LEASE_RENEWAL};
+use bifro_core::timing::{LINK_IDLE, ROUTE_LEASE, ROUTE_LEASE_RENEWAL};
 use std::net::UdpSocket;
 
 const TURN: Duration = Duration::from_millis(1);
@@ -98,12 +98,12 @@ fn a_link_moves_to_a_relay_within_a_lease_and_back_and_loses_nothing() {
             took += net.until(|ends| !ends[to].received(Lane::Urgent).is_empty());
         }
         assert!(took < ROUTE_LEASE - ROUTE_LEASE_RENEWAL, "{took:?} with {is_heard:?} and {backlog} messages");
-        net.pass(2 * limits::IDLE);
+        net.pass(2 * LINK_IDLE);
         assert!(net.ends[1].received(Lane::Control) == messages);
         assert_eq!(net.ends.each_ref().map(|end| end.links.counters().shards_relayed), [1, 1, 0]);
         net.is_heard = [true; 2];
         net.until(|ends| ends.iter().all(|end| end.links.counters().shards_relayed == 0));
-        net.pass(2 * limits::IDLE);
+        net.pass(2 * LINK_IDLE);
         assert!(net.ends.iter().all(|end| end.downs().is_empty()));
     }
 }

@@ -5,6 +5,7 @@ use super::*;
 use crate::links::limits::UNPROVEN_WINDOW_BYTES;
 use bifro_core::ids::ClusterId;
 use bifro_core::rng::Prng;
+use bifro_core::timing::LINK_IDLE;
 use std::net::UdpSocket;
 
 #[test]
@@ -72,7 +73,7 @@ fn callers_that_prove_nothing_are_bounded_and_sent_away_in_time() {
     let mut strict = config(2, "secret");
     strict.limits.unproven_links = 2;
     // Sooner than they are given up for being silent.
-    strict.limits.handshake = limits::IDLE / 2;
+    strict.limits.handshake = LINK_IDLE / 2;
     let mut two = End::new(strict);
     // Time stands still until all have called.
     two.pace(Duration::ZERO);

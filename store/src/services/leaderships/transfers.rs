@@ -22,13 +22,9 @@ use crate::services::mutation::Mutation;
 use crate::services::ranges::inbox_id;
 use bifro_core::ids::{NodeId, RangeIdx};
 use bifro_core::time::Instant;
-use bifro_core::timing::{LEADERS_BALANCED_AFTER, TRANSFER_PREPARED_WITHIN};
+use bifro_core::timing::{LEADERS_BALANCED_AFTER, TRANSFER_PREPARED_WITHIN, TRANSFER_QUEUED_MAX};
 use bifro_core::version::LinkVersion;
 use std::collections::BTreeMap;
-use std::time::Duration;
-
-/// A transfer waits this long at most for a pause between other transfers.
-const QUEUED_MAX: Duration = Duration::from_secs(1);
 
 /// How much a transfer is needed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -80,7 +76,7 @@ pub(crate) struct Transfers {
 impl Transfers {
     /// Queues a transfer. One that is under way keeps its heir.
     pub(crate) fn begin(&mut self, now: Instant, range: RangeIdx, heir: NodeId, urgency: Urgency) {
-        let (stage, deadline) = (Stage::Queued, now + QUEUED_MAX);
+        let (stage, deadline) = (Stage::Queued, now + TRANSFER_QUEUED_MAX);
         let new = Transfer { range, heir, urgency, stage, deadline, round: 0, awaited: 0, dropped: 0 };
         let transfer = self.open.entry(range).or_insert(new);
         transfer.urgency = transfer.urgency.max(urgency);

@@ -3,7 +3,8 @@
 //! Time-outs work as in quinn-proto: the idle timer restarts when something is read, and at the first send after that.
 
 use bifro_core::time::Instant;
-use bifro_net::links::limits::{HANDSHAKE, IDLE, KEEP_ALIVE};
+use bifro_core::timing::{LINK_IDLE, LINK_KEEP_ALIVE};
+use bifro_net::links::limits::HANDSHAKE;
 use bifro_net::links::{Hello, Lane, LinkCounters, LinkEvent, LinkId, LinkVersion, SendError, Transport};
 use bytes::Bytes;
 use std::collections::{BTreeMap, VecDeque};
@@ -121,7 +122,7 @@ impl Endpoint {
             Some(Parcel::Run(lane, run)) => self.events.push(LinkEvent::Messages { link, lane, run }),
         }
         if end.is_up {
-            (end.expires_at, end.has_sent) = (self.now + IDLE, false);
+            (end.expires_at, end.has_sent) = (self.now + LINK_IDLE, false);
         }
     }
 }
@@ -173,14 +174,15 @@ impl Transport for Endpoint {
             while let Some((&link, _)) = self.ends.iter().find(|(_, end)| end.expires_at <= now) {
                 self.end(link, "timed out");
             }
-            self.expires_at = self.ends.values().map(|end| end.expires_at).fold(now + IDLE.min(HANDSHAKE), Ord::min);
+            self.expires_at =
+                self.ends.values().map(|end| end.expires_at).fold(now + LINK_IDLE.min(HANDSHAKE), Ord::min);
         }
         events.append(&mut self.events);
     }
 
     fn transmit(&mut self, now: Instant) {
         if self.ping_at <= now {
-            self.ping_at = now + KEEP_ALIVE;
+            self.ping_at = now + LINK_KEEP_ALIVE;
             let up = self.ends.iter().filter(|(_, end)| end.is_up);
             self.outputs.extend(up.map(|(&link, _)| LinkOutput::Note(link, Note::Ping)));
         }
@@ -188,7 +190,7 @@ impl Transport for Endpoint {
             if let LinkOutput::Parcel(link, _) | LinkOutput::Note(link, _) = output
                 && let Some(end) = self.ends.get_mut(link).filter(|end| end.is_up && !end.has_sent)
             {
-                (end.expires_at, end.has_sent) = (now + IDLE, true);
+                (end.expires_at, end.has_sent) = (now + LINK_IDLE, true);
             }
         }
     }
