@@ -12,11 +12,11 @@ pub const LINK_IDLE: Duration = Duration::from_secs(3);
 
 /// After this time, both ends know that a link has ended. The second end notices within [`LINK_IDLE`], and its shard
 /// may need as long again to react.
-pub const LINK_LEASE: Duration = Duration::from_secs(6);
+pub const LINK_LAPSE: Duration = Duration::from_secs(6);
 
 /// After a QoS 2 publish is forgotten, copies from the publisher's earlier connection are refused for this long. They
 /// can be in flight until the end of a link is noticed, which takes less than half of this.
-pub const ORIGINS_FENCED_FOR: Duration = Duration::from_secs(2 * LINK_LEASE.as_secs());
+pub const ORIGINS_FENCED_FOR: Duration = Duration::from_secs(2 * LINK_LAPSE.as_secs());
 
 /// A lease on another shard's routes lasts this long from its request. Without a renewal, that node is unsynced.
 pub const ROUTE_LEASE: Duration = Duration::from_millis(900);
@@ -199,7 +199,7 @@ pub const TRANSFER_QUEUED_MAX: Duration = Duration::from_secs(1);
 
 const _: () = {
     assert!(LINK_KEEP_ALIVE.as_millis() * 3 <= LINK_IDLE.as_millis(), "two keep-alives may be lost");
-    assert!(LINK_LEASE.as_millis() >= 2 * LINK_IDLE.as_millis(), "both ends know by then");
+    assert!(LINK_LAPSE.as_millis() >= 2 * LINK_IDLE.as_millis(), "both ends know by then");
     assert!(ROUTE_LEASE.as_millis() * 11 <= ROUTE_LEASE_OVER.as_millis() * 10, "clocks may differ by a tenth");
     assert!(ROUTE_LEASE_RENEWAL.as_millis() * 3 < ROUTE_LEASE.as_millis(), "two renewals may be late");
     assert!(ROUTE_LEASE_RENEWAL.as_millis() < ROUTE_LEASE_STALE.as_millis(), "a healthy range needs no vouches");
@@ -209,8 +209,8 @@ const _: () = {
         "the last lease of a replaced leader is over by then"
     );
     assert!(PRESENCE_WAIT_MAX.as_millis() < REATTACH_WITHIN.as_millis(), "an owner detaches before it counts as lost");
-    assert!(LINK_LEASE.as_millis() < CLIENT_IDS_SYNCED_AFTER.as_millis(), "a broken sync is noticed by then");
-    assert!(LINK_LEASE.as_millis() < RETAIN_NODE_SILENCE_MAX.as_millis(), "a broken link is replaced by then");
+    assert!(LINK_LAPSE.as_millis() < CLIENT_IDS_SYNCED_AFTER.as_millis(), "a broken sync is noticed by then");
+    assert!(LINK_LAPSE.as_millis() < RETAIN_NODE_SILENCE_MAX.as_millis(), "a broken link is replaced by then");
     assert!(PLACEMENT_INTERVAL.as_millis() < LEADERS_BALANCED_AFTER.as_millis(), "replicas move before leaders");
     assert!(FANOUT_REPORT_INTERVAL.as_millis() * 3 < FANOUT_REPORT_LASTS.as_millis(), "two reports may be late");
     assert!(TRANSFER_PREPARED_WITHIN.as_millis() <= TRANSFER_HOLD_MAX.as_millis(), "the leader gives up first");

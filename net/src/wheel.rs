@@ -24,7 +24,7 @@ const NIL: u32 = u32::MAX;
 
 /// A scheduled key, or a free place in the table; lists are threaded through `next`.
 #[derive(Clone, Copy, Debug)]
-struct Entry<K> {
+struct Scheduled<K> {
     /// Tick at which it fires.
     tick: u64,
     key: K,
@@ -32,7 +32,7 @@ struct Entry<K> {
 }
 
 // 24 bytes with a slot as the key.
-const _: () = assert!(size_of::<Entry<bifro_core::ids::Slot>>() <= 24);
+const _: () = assert!(size_of::<Scheduled<bifro_core::ids::Slot>>() <= 24);
 
 /// One level: the heads of its lists and which are not empty.
 #[derive(Clone, Copy, Debug)]
@@ -51,7 +51,7 @@ pub struct Wheel<K> {
     levels: Box<[Level; LEVELS]>,
     /// Entries that were due when scheduled.
     due: u32,
-    entries: Vec<Entry<K>>,
+    entries: Vec<Scheduled<K>>,
     free: u32,
     len: usize,
 }
@@ -94,7 +94,7 @@ impl<K: Copy> Wheel<K> {
     /// At 2^32 - 1 entries.
     pub fn schedule(&mut self, key: K, at: Instant) {
         let micros = at.as_micros().saturating_sub(self.origin.as_micros());
-        let entry = Entry { tick: micros.div_ceil(self.tick_micros), key, next: NIL };
+        let entry = Scheduled { tick: micros.div_ceil(self.tick_micros), key, next: NIL };
         let index = if self.free == NIL {
             let index = u32::try_from(self.entries.len()).expect("fewer than 2^32 timers");
             assert!(index != NIL);

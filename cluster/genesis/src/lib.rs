@@ -1,7 +1,7 @@
 //! Founds a cluster, without I/O: all nodes agree on one permanent [`ClusterGenesis`].
 //!
 //! Source: Lamport, "Paxos Made Simple" (cited as Paxos). The nodes in the static seed list are the acceptors and
-//! proposers, and every node is a learner. A decision needs a majority of the list, so two sides of a partition never
+//! proposers, and every node is a learner. A decision needs a majority of the list, so two sides of a split never
 //! create two clusters. A proposer may crash at any point: the next one finds any value that may have been decided.
 //!
 //! ```text

@@ -25,9 +25,9 @@
 //!
 //! Table exchanges also carry *records*: small versioned texts that are replicated to all nodes.
 //!
-//! # Partition healing
+//! # Healing a split
 //! Dead members, and seeds that are not members, are retried indefinitely, with backoff up to
-//! [`Config::heal_interval_max`]. If two sides of a partition have declared each other dead, the first successful retry
+//! [`Config::heal_interval_max`]. If two sides of a split have declared each other dead, the first successful retry
 //! merges them: each node that learns of its own death refutes it.
 #![no_std]
 extern crate alloc;

@@ -42,7 +42,7 @@ pub struct BackupPage {
     pub format: u32,
     /// Objects with one field each: `session`, `messages`, `subscriptions`, `ended`, `retained`, `queue` or `record`.
     #[schema(value_type = Vec<serde_json::Value>)]
-    pub entries: Vec<Entry>,
+    pub entries: Vec<BackupEntry>,
     /// None on the last page.
     pub next_cursor: Option<String>,
 }
@@ -54,12 +54,12 @@ pub struct RestoredPage {
     #[schema(minimum = 1, maximum = 1)]
     pub format: u32,
     #[schema(value_type = Vec<serde_json::Value>)]
-    pub entries: Vec<Entry>,
+    pub entries: Vec<BackupEntry>,
 }
 
-/// How the key of an [`Entry::Record`] begins if the record is an API key.
+/// How the key of a [`BackupEntry::Record`] begins if the record is an API key.
 pub const KEY_RECORDS: &str = "key/";
-/// How the key of an [`Entry::Record`] begins if the record is a ban.
+/// How the key of a [`BackupEntry::Record`] begins if the record is a ban.
 pub const BAN_RECORDS: &str = "ban/";
 
 /// The same for a user, a list of rules, and the figures of usage.
@@ -70,7 +70,7 @@ pub const USAGE_RECORDS: [&str; 2] = ["total/", "usage/"];
 /// An entry. Those of a session come in this order, so that a restored one gets no new message before its old ones.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
-pub enum Entry {
+pub enum BackupEntry {
     /// A session, and the seconds that it has left.
     Session {
         client: Identity,
@@ -104,7 +104,7 @@ pub enum Entry {
     },
 }
 
-impl Entry {
+impl BackupEntry {
     /// The tenant of a session or a message.
     pub fn tenant(&self) -> Option<&str> {
         match self {

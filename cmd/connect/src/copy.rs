@@ -3,7 +3,7 @@
 
 use crate::{Fault, Sink};
 use bifro_api_types::connectors::{ConnectorConfig, ConnectorKind};
-use bifro_core::queue::{Entry, EntryId};
+use bifro_core::queue::{EntryId, PartitionEntry};
 use futures_util::future::BoxFuture;
 
 /// A random number that all nodes of one copy share.
@@ -27,9 +27,9 @@ impl CopyMark {
 struct Marked(u64, Box<dyn Sink>);
 
 impl Sink for Marked {
-    fn write<'a>(&'a mut self, entries: &'a [Entry<'a>]) -> BoxFuture<'a, Result<usize, Fault>> {
+    fn write<'a>(&'a mut self, entries: &'a [PartitionEntry<'a>]) -> BoxFuture<'a, Result<usize, Fault>> {
         let mark = |id: EntryId| EntryId { incarnation: id.incarnation ^ self.0, ..id };
-        let marked = Vec::from_iter(entries.iter().map(|entry| Entry { id: mark(entry.id), ..*entry }));
+        let marked = Vec::from_iter(entries.iter().map(|entry| PartitionEntry { id: mark(entry.id), ..*entry }));
         Box::pin(async move { self.1.write(&marked).await })
     }
 }

@@ -4,7 +4,7 @@
 //! bad entry is written before that step is durable, so a position that the target stores never skips an entry.
 
 use crate::{Backoff, Fault, Sink};
-use bifro_core::queue::{Entries, Entry, PartitionOp, PartitionOutcome, Position};
+use bifro_core::queue::{Entries, PartitionEntry, PartitionOp, PartitionOutcome, Position};
 use futures_util::future::BoxFuture;
 use std::convert::Infallible;
 use std::time::Duration;
@@ -53,7 +53,7 @@ pub async fn commit(
     partition: &dyn Partition,
     epoch: u64,
     upto: Option<Position>,
-    dead: &[Entry<'_>],
+    dead: &[PartitionEntry<'_>],
 ) -> Result<(), Deposed> {
     let (mut backoff, dead) = (Backoff::default(), Entries::from_iter(dead.iter().copied()));
     loop {
@@ -120,7 +120,7 @@ async fn write(
     partition: &dyn Partition,
     epoch: u64,
     sink: &mut dyn Sink,
-    (entries, positions): (&[Entry<'_>], &[Position]),
+    (entries, positions): (&[PartitionEntry<'_>], &[Position]),
     mut at_once: usize,
     backoff: &mut Backoff,
 ) -> Result<Option<Fault>, Deposed> {
@@ -138,7 +138,7 @@ async fn write(
             }
             Err(Fault::Bad(reason) | Fault::BadAmong(reason)) => {
                 let reason = &String::from_iter(reason.chars().take(REASON_CHARACTERS_MAX));
-                commit(partition, epoch, Some(positions[done]), &[Entry { reason, ..rest[0] }]).await?;
+                commit(partition, epoch, Some(positions[done]), &[PartitionEntry { reason, ..rest[0] }]).await?;
                 done += 1;
             }
             Err(fault) => return Ok(Some(fault)),

@@ -1,7 +1,7 @@
 //! What a kind of connector implements, and what it is given.
 
 use bifro_api_types::connectors::ConnectorConfig;
-use bifro_core::queue::Entry;
+use bifro_core::queue::PartitionEntry;
 use futures_util::future::BoxFuture;
 use std::sync::Arc;
 use std::time::Duration;
@@ -58,7 +58,7 @@ pub trait Target: Send + Sync {
     fn probe(&self) -> BoxFuture<'_, Result<(), Fault>>;
 
     /// Why the target would refuse an entry, if it can say so without keeping it.
-    fn rehearse<'a>(&'a self, _: &'a Entry<'a>) -> BoxFuture<'a, Option<String>> {
+    fn rehearse<'a>(&'a self, _: &'a PartitionEntry<'a>) -> BoxFuture<'a, Option<String>> {
         Box::pin(async { None })
     }
 
@@ -66,7 +66,7 @@ pub trait Target: Send + Sync {
     ///
     /// # Errors
     /// Why it would become a dead letter.
-    fn sample(&self, entry: &Entry<'_>) -> Result<String, String>;
+    fn sample(&self, entry: &PartitionEntry<'_>) -> Result<String, String>;
 }
 
 /// Writes the entries of one partition. The [reader](crate::read) commits, retries and keeps dead letters.
@@ -76,7 +76,7 @@ pub trait Sink: Send {
     ///
     /// It returns as soon as the target has been silent for `timeout_s`. After a fault it connects anew, unless an
     /// entry was the cause. The future may be dropped at any time, but only together with the sink.
-    fn write<'a>(&'a mut self, entries: &'a [Entry<'a>]) -> BoxFuture<'a, Result<usize, Fault>>;
+    fn write<'a>(&'a mut self, entries: &'a [PartitionEntry<'a>]) -> BoxFuture<'a, Result<usize, Fault>>;
 }
 
 /// What a sink is given.
@@ -98,10 +98,10 @@ pub const CONNECTOR_CLIENT_PREFIX: &str = "$connector/";
 /// Takes the messages that a connector brings in.
 pub trait Inlet: Send + Sync {
     /// Publishes messages in order, and returns when each is acknowledged or is a dead letter. It retries for as long
-    /// as that takes. An entry that has a [`reason`](Entry::reason) becomes a dead letter at once.
+    /// as that takes. An entry that has a [`reason`](PartitionEntry::reason) becomes a dead letter at once.
     ///
     /// Ids, senders and times of receipt are ignored. The messages do not enter the connector's own queue.
-    fn publish<'a>(&'a self, entries: &'a [Entry<'a>]) -> BoxFuture<'a, ()>;
+    fn publish<'a>(&'a self, entries: &'a [PartitionEntry<'a>]) -> BoxFuture<'a, ()>;
 }
 
 /// How long the target of a connector may be silent.

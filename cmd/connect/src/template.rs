@@ -5,7 +5,7 @@
 use crate::ConfigError;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use bifro_core::queue::Entry;
+use bifro_core::queue::PartitionEntry;
 use bifro_mqtt::property::Properties;
 use serde_json::value::RawValue;
 use std::borrow::Cow;
@@ -122,7 +122,7 @@ impl Field {
     }
 
     /// `None` if the message has no such value.
-    fn value<'a>(&'a self, entry: &Entry<'a>) -> Result<Option<Value<'a>>, String> {
+    fn value<'a>(&'a self, entry: &PartitionEntry<'a>) -> Result<Option<Value<'a>>, String> {
         let (text, properties) = (|text: &'a str| Value::Text(text.into()), Properties::new(entry.properties));
         let time = UNIX_EPOCH + Duration::from_micros(entry.received_at_us);
         Ok(Some(match self {
@@ -174,7 +174,7 @@ fn json_value<'a>(payload: &'a [u8], path: &[Box<str>]) -> Result<Option<Value<'
 }
 
 impl Placeholder {
-    fn value<'a>(&'a self, entry: &Entry<'a>) -> Result<Value<'a>, String> {
+    fn value<'a>(&'a self, entry: &PartitionEntry<'a>) -> Result<Value<'a>, String> {
         let missing = || format!("the message has no value for ${{{0}}}; ${{{0}?}} would allow that", self.name);
         self.field.value(entry)?.or(self.is_optional.then_some(Value::Null)).ok_or_else(missing)
     }
@@ -225,7 +225,7 @@ impl Template {
     /// Appends the text as it is, and each value as `encode` writes it.
     pub(crate) fn render(
         &self,
-        entry: &Entry<'_>,
+        entry: &PartitionEntry<'_>,
         out: &mut Vec<u8>,
         encode: impl Fn(&Value<'_>, &mut Vec<u8>) -> Result<(), String>,
     ) -> Result<(), String> {
@@ -275,7 +275,7 @@ impl Template {
     }
 
     /// An MQTT topic. Only `${topic}` may have levels. Otherwise a publisher could choose where its message goes.
-    pub(crate) fn render_topic(&self, entry: &Entry<'_>) -> Result<String, String> {
+    pub(crate) fn render_topic(&self, entry: &PartitionEntry<'_>) -> Result<String, String> {
         let mut topic = String::new();
         for piece in &self.0 {
             match piece {
@@ -294,7 +294,7 @@ impl Template {
     }
 
     /// The whole template as one value. A single placeholder keeps its type, and anything else is text.
-    pub(crate) fn value<'a>(&'a self, entry: &Entry<'a>) -> Result<Value<'a>, String> {
+    pub(crate) fn value<'a>(&'a self, entry: &PartitionEntry<'a>) -> Result<Value<'a>, String> {
         match &self.0[..] {
             [Piece::Placeholder(only)] => only.value(entry),
             [Piece::Text(only)] => Ok(Value::Text(only.into())),
@@ -307,7 +307,7 @@ impl Template {
     }
 
     /// Appends JSON. A value between quotes is escaped, and any other becomes a JSON value.
-    pub(crate) fn render_json(&self, entry: &Entry<'_>, out: &mut Vec<u8>) -> Result<(), String> {
+    pub(crate) fn render_json(&self, entry: &PartitionEntry<'_>, out: &mut Vec<u8>) -> Result<(), String> {
         for piece in &self.0 {
             let (value, is_quoted) = match piece {
                 Piece::Text(text) => (Value::Json(text.into()), false),
@@ -355,7 +355,7 @@ impl Body {
     }
 
     /// The template `${payload}` costs no copy.
-    pub(crate) fn render<'a>(&'a self, entry: &Entry<'a>) -> Result<Cow<'a, [u8]>, String> {
+    pub(crate) fn render<'a>(&'a self, entry: &PartitionEntry<'a>) -> Result<Cow<'a, [u8]>, String> {
         let mut out = Vec::new();
         match &self.template.0[..] {
             [Piece::Placeholder(Placeholder { field: Field::Payload, .. })] => return Ok(entry.payload.into()),
@@ -365,7 +365,7 @@ impl Body {
         Ok(out.into())
     }
 
-    fn render_text(&self, entry: &Entry<'_>, out: &mut Vec<u8>) -> Result<(), String> {
+    fn render_text(&self, entry: &PartitionEntry<'_>, out: &mut Vec<u8>) -> Result<(), String> {
         for (piece, delimiters) in self.template.0.iter().zip(&self.delimiters) {
             match piece {
                 Piece::Text(text) => out.extend_from_slice(text.as_bytes()),
@@ -390,7 +390,8 @@ mod tests {
     use super::*;
 
     fn body(template: &str, topic: &str, payload: &[u8]) -> Result<String, String> {
-        let entry = Entry { client_id: "c\"1", received_at_us: 1_500_000, ..Entry::new(topic, payload) };
+        let entry =
+            PartitionEntry { client_id: "c\"1", received_at_us: 1_500_000, ..PartitionEntry::new(topic, payload) };
         let body = Body::parse(template, "acme").map_err(|error| error.problem)?;
         body.render(&entry).map(|bytes| String::from_utf8_lossy(&bytes).into_owned())
     }

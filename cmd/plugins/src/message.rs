@@ -11,7 +11,7 @@ use bifro_core::client::{Client, ClientInfo, Transport, Version};
 use bifro_core::ids::PublisherKey;
 use bifro_core::message::{Message, MessageView, QoS};
 use bifro_core::plugin::{Action, Effect, Rule};
-use bifro_core::queue::Entry;
+use bifro_core::queue::PartitionEntry;
 use bifro_core::settings::TenantSettings;
 use bifro_core::time::Instant;
 use bifro_mqtt::property::{Properties, PropertyId, PropertyWriter};
@@ -182,8 +182,8 @@ pub fn rebuild(clock: &ClusterClock, shown: &ShownMessage) -> Result<Arc<Message
 }
 
 /// Shows an entry of a queue.
-pub fn show_entry(clock: &ClusterClock, partition: u8, entry: &Entry<'_>) -> QueueEntry {
-    let Entry { topic, properties, payload, qos, retain, .. } = *entry;
+pub fn show_entry(clock: &ClusterClock, partition: u8, entry: &PartitionEntry<'_>) -> QueueEntry {
+    let PartitionEntry { topic, properties, payload, qos, retain, .. } = *entry;
     let view =
         MessageView { topic, properties, payload, sender: &[], qos, retain, expiry_at: None, publisher: OPERATOR };
     let expires_at = entry.expires_at_us.map(|at| Timestamp(at / 1_000));

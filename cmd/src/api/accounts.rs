@@ -11,7 +11,7 @@ use super::files::refill::check_source;
 use super::replication::{self, FROZEN_AFTER};
 use super::tasks::spawn;
 use super::{Api, clock, deletion};
-use crate::accounts::{Book, Differences, Entry, Key, Runs, Summary};
+use crate::accounts::{AccountEntry, Book, Differences, Key, Runs, Summary};
 use crate::auth::users::UserSource;
 use crate::cells::Phase;
 use axum::http::StatusCode;
@@ -38,7 +38,7 @@ calls! { Merge = "merge_accounts", Digest = "digest_accounts", Compare = "compar
 
 /// Gives a node entries. It answers when they are in force, and tells whether they are on a disk.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) struct Merge(pub(super) Vec<Entry>);
+pub(super) struct Merge(pub(super) Vec<AccountEntry>);
 
 impl Call for Merge {
     const TIMEOUT: Duration = Duration::from_secs(6);
@@ -165,7 +165,7 @@ impl<'a> Writing<'a> {
     }
 
     /// Checks the limits. Entries that add no user and no list always pass.
-    pub(super) fn check(&self, entries: &[Entry]) -> Result<(), Problem> {
+    pub(super) fn check(&self, entries: &[AccountEntry]) -> Result<(), Problem> {
         let (mut added_users, mut added_bytes) = (0, 0);
         for entry in entries {
             let (before, now) =
@@ -188,21 +188,21 @@ impl<'a> Writing<'a> {
         Err(Problem::conflict(detail))
     }
 
-    pub(super) async fn commit(self, entries: Vec<Entry>) -> Result<Vec<Unanswered>, Problem> {
+    pub(super) async fn commit(self, entries: Vec<AccountEntry>) -> Result<Vec<Unanswered>, Problem> {
         self.check(&entries)?;
         write(self.api, entries).await
     }
 }
 
 /// Gives entries to the other live nodes. Returns for each that has answered whether it has a disk.
-pub(super) async fn spread(api: &Arc<Api>, entries: &[Entry]) -> (Vec<bool>, Vec<Unanswered>) {
+pub(super) async fn spread(api: &Arc<Api>, entries: &[AccountEntry]) -> (Vec<bool>, Vec<Unanswered>) {
     let (saved, unanswered) =
         api.call_some(|node| (node != api.local.node()).then(|| Merge(entries.to_vec()))).await.split();
     (saved.collect(), unanswered)
 }
 
 /// Writes entries on all live nodes. The others, which it returns, fetch them later.
-pub(super) async fn write(api: &Arc<Api>, entries: Vec<Entry>) -> Result<Vec<Unanswered>, Problem> {
+pub(super) async fn write(api: &Arc<Api>, entries: Vec<AccountEntry>) -> Result<Vec<Unanswered>, Problem> {
     if api.state().readiness.phase() == Phase::Draining {
         return Err(Problem::unavailable("the node is stopping: use another node"));
     }

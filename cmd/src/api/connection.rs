@@ -41,7 +41,7 @@ pub(crate) struct Connection {
     is_admitted: AtomicBool,
     is_stream: AtomicBool,
     /// When it is closed, and its place among the [`RUNNING_MAX`].
-    lease: Mutex<(Instant, Option<Place>)>,
+    turn: Mutex<(Instant, Option<Place>)>,
 }
 
 /// A place among all requests, and among those of tenants.
@@ -51,8 +51,8 @@ impl Connection {
     pub(crate) fn new(peer: SocketAddr, own: Option<SocketAddr>) -> Self {
         let is_from_this_machine =
             peer.ip().to_canonical().is_loopback() || own.is_some_and(|own| own.ip() == peer.ip());
-        let lease = Mutex::new((Instant::now() + REQUEST_DEADLINE, None));
-        Self { peer, is_from_this_machine, is_admitted: false.into(), is_stream: false.into(), lease }
+        let turn = Mutex::new((Instant::now() + REQUEST_DEADLINE, None));
+        Self { peer, is_from_this_machine, is_admitted: false.into(), is_stream: false.into(), turn }
     }
 
     /// Whether it counts against the limits of the API.
@@ -67,11 +67,11 @@ impl Connection {
     /// Renews the deadline of a stream. Streams have a limit of their own, so the place goes to the next request.
     pub(super) fn keep_streaming(&self) {
         self.is_stream.store(true, Ordering::Relaxed);
-        *lock(&self.lease) = (Instant::now() + REQUEST_DEADLINE, None);
+        *lock(&self.turn) = (Instant::now() + REQUEST_DEADLINE, None);
     }
 
     pub(crate) async fn expired(&self) {
-        let deadline = || lock(&self.lease).0;
+        let deadline = || lock(&self.turn).0;
         while Instant::now() < deadline() {
             tokio::time::sleep_until(deadline()).await;
         }
@@ -125,7 +125,7 @@ impl Turns {
         };
         let turn = timeout(TURN_WAIT_MAX, place).await.ok().flatten();
         connection.is_admitted.store(turn.is_some(), Ordering::Relaxed);
-        *lock(&connection.lease) = (Instant::now() + REQUEST_DEADLINE, Some(turn.ok_or_else(busy)?));
+        *lock(&connection.turn) = (Instant::now() + REQUEST_DEADLINE, Some(turn.ok_or_else(busy)?));
         Ok(())
     }
 

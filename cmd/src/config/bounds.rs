@@ -55,7 +55,7 @@ pub fn bound(pattern: &str) -> Option<(i64, i64)> {
 
 /// Every number of the file that is out of its range.
 pub(super) fn check(document: &Document<'_>) -> Vec<ConfigError> {
-    let outside = |entry: &super::document::Entry| {
+    let outside = |entry: &super::document::KeyInFile| {
         let value = entry.integer?;
         let (low, high) = bound(&entry.pattern)?;
         let allowed = i128::from(low)..=i128::from(high);

@@ -1,7 +1,7 @@
 //! A parsed configuration that remembers the line or variable of each key.
 //!
 //! Two indexes over the same text: the tree, from which sections are taken out and deserialised, and the flat list of
-//! [`Entry`]s, by which spans become keys and keys become lines.
+//! [`KeyInFile`]s, by which spans become keys and keys become lines.
 
 use super::environment::Override;
 use super::error::{ConfigError, ConfigErrors};
@@ -13,7 +13,7 @@ use toml::de::{DeTable, DeValue};
 
 /// One key of the file, tables included.
 #[derive(Clone, Debug)]
-pub(super) struct Entry {
+pub(super) struct KeyInFile {
     /// Where in the configuration, as an operator would write it: `listener[0].backlog`, `tenant.acme.quota`.
     pub(super) path: String,
     /// The path without array indexes and tenant names: `listener.backlog`, `tenant_defaults.quota`.
@@ -29,7 +29,7 @@ pub(super) struct Document<'t> {
     file: String,
     text: &'t str,
     tree: DeTable<'t>,
-    entries: Vec<Entry>,
+    entries: Vec<KeyInFile>,
     overrides: Overrides<'t>,
 }
 
@@ -64,14 +64,14 @@ impl<'t> Document<'t> {
     }
 
     /// Every key of the file.
-    pub(super) fn entries(&self) -> &[Entry] {
+    pub(super) fn entries(&self) -> &[KeyInFile] {
         &self.entries
     }
 
     /// Every key's path and line, in the order of the file.
     pub(super) fn lines(&self) -> impl Iterator<Item = (&str, u32)> {
-        let is_in_file = |entry: &&Entry| (1..=self.text.len()).contains(&entry.key_span.end);
-        let mut entries: Vec<&Entry> = self.entries.iter().filter(is_in_file).collect();
+        let is_in_file = |entry: &&KeyInFile| (1..=self.text.len()).contains(&entry.key_span.end);
+        let mut entries: Vec<&KeyInFile> = self.entries.iter().filter(is_in_file).collect();
         entries.sort_unstable_by_key(|entry| entry.key_span.start);
         let (mut line, mut at) = (1, 0);
         entries.into_iter().map(move |entry| {
@@ -90,7 +90,7 @@ impl<'t> Document<'t> {
     }
 
     /// Every entry with the offset at which its value ends, in ascending order.
-    pub(super) fn value_ends(&self) -> Vec<(usize, &Entry)> {
+    pub(super) fn value_ends(&self) -> Vec<(usize, &KeyInFile)> {
         let mut ends: Vec<_> = self.entries.iter().map(|entry| (entry.value_span.end, entry)).collect();
         ends.sort_unstable_by_key(|(end, _)| *end);
         ends
@@ -196,9 +196,9 @@ impl<'t> Document<'t> {
     }
 
     /// The innermost entry whose key or value contains `span`.
-    fn key_at(&self, span: &Range<usize>) -> Option<&Entry> {
+    fn key_at(&self, span: &Range<usize>) -> Option<&KeyInFile> {
         let covers = |range: &Range<usize>| range.start <= span.start && span.end <= range.end && !span.is_empty();
-        let innermost = |entry: &&Entry| {
+        let innermost = |entry: &&KeyInFile| {
             [&entry.key_span, &entry.value_span]
                 .into_iter()
                 .filter(|range| covers(range))
@@ -226,7 +226,7 @@ fn lookalike(text: &str, line: Option<usize>) -> String {
     line.chars().find(is_one).map(hint).unwrap_or_default()
 }
 
-fn index(table: &DeTable<'_>, path: &str, pattern: &str, entries: &mut Vec<Entry>) {
+fn index(table: &DeTable<'_>, path: &str, pattern: &str, entries: &mut Vec<KeyInFile>) {
     for (key, value) in table.iter() {
         let name = key.get_ref();
         let join = |parent: &str| if parent.is_empty() { name.to_string() } else { format!("{parent}.{name}") };
@@ -241,7 +241,7 @@ fn index_value(
     path: String,
     pattern: &str,
     key_span: Range<usize>,
-    entries: &mut Vec<Entry>,
+    entries: &mut Vec<KeyInFile>,
 ) {
     let integer = match value.get_ref() {
         DeValue::Integer(integer) => i128::from_str_radix(integer.as_str(), integer.radix()).ok(),
@@ -257,5 +257,5 @@ fn index_value(
         }
         _ => {}
     }
-    entries.push(Entry { path, pattern: pattern.to_owned(), integer, key_span, value_span });
+    entries.push(KeyInFile { path, pattern: pattern.to_owned(), integer, key_span, value_span });
 }

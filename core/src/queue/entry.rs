@@ -35,7 +35,7 @@ impl fmt::Display for EntryId {
 
 /// A message in a queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Entry<'a> {
+pub struct PartitionEntry<'a> {
     /// Its id.
     pub id: EntryId,
     /// When the queue has stored it, in microseconds since 1970.
@@ -62,7 +62,7 @@ pub struct Entry<'a> {
     pub is_incoming: bool,
 }
 
-impl<'a> Entry<'a> {
+impl<'a> PartitionEntry<'a> {
     /// An entry with QoS 1, and without id, sender, dates and properties.
     pub const fn new(topic: &'a str, payload: &'a [u8]) -> Self {
         Self {
@@ -146,7 +146,7 @@ impl Entries {
     pub fn checked(bytes: Vec<u8>) -> Option<Self> {
         let mut rest = &bytes[..];
         while !rest.is_empty() {
-            Entry::read(&mut rest)?;
+            PartitionEntry::read(&mut rest)?;
         }
         Some(Self(bytes))
     }
@@ -162,14 +162,14 @@ impl Entries {
     }
 
     /// The entries, in order.
-    pub fn iter(&self) -> impl Iterator<Item = Entry<'_>> {
+    pub fn iter(&self) -> impl Iterator<Item = PartitionEntry<'_>> {
         let mut rest = &self.0[..];
-        core::iter::from_fn(move || Entry::read(&mut rest))
+        core::iter::from_fn(move || PartitionEntry::read(&mut rest))
     }
 }
 
-impl<'a> FromIterator<Entry<'a>> for Entries {
-    fn from_iter<I: IntoIterator<Item = Entry<'a>>>(entries: I) -> Self {
+impl<'a> FromIterator<PartitionEntry<'a>> for Entries {
+    fn from_iter<I: IntoIterator<Item = PartitionEntry<'a>>>(entries: I) -> Self {
         let mut bytes = Vec::new();
         entries.into_iter().for_each(|entry| entry.write(&mut bytes));
         Self(bytes)
@@ -193,7 +193,7 @@ impl<'de> Deserialize<'de> for Entries {
 mod tests {
     use super::*;
 
-    const FULL: Entry<'static> = Entry {
+    const FULL: PartitionEntry<'static> = PartitionEntry {
         id: EntryId { incarnation: 0xab, number: 7 },
         received_at_us: 1,
         expires_at_us: Some(2),
@@ -204,7 +204,7 @@ mod tests {
         retain: true,
         reason: "why",
         is_incoming: true,
-        ..Entry::new("a/b", &[0, 255])
+        ..PartitionEntry::new("a/b", &[0, 255])
     };
 
     #[test]

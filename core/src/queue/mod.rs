@@ -6,7 +6,7 @@
 mod entry;
 mod layout;
 
-pub use entry::{Entries, Entry, EntryId};
+pub use entry::{Entries, EntryId, PartitionEntry};
 pub use layout::{FIRST_QUEUE_SUBSCRIPTION, KEY_LEVEL_MAX, PARTITIONS_MAX, PartitionId, Share};
 
 use crate::ids::{PublisherKey, keyed_hash};
@@ -61,12 +61,12 @@ pub struct Batch {
 
 impl Batch {
     /// Each entry, with the place behind it.
-    pub fn iter(&self) -> impl Iterator<Item = (Entry<'_>, Position)> {
+    pub fn iter(&self) -> impl Iterator<Item = (PartitionEntry<'_>, Position)> {
         let mut at = self.from;
         core::iter::from_fn(move || {
             let chunk = self.chunks.get((at.chunk - self.from.chunk) as usize)?.as_bytes();
             let mut rest = chunk.get(at.offset as usize..)?;
-            let entry = Entry::read(&mut rest)?;
+            let entry = PartitionEntry::read(&mut rest)?;
             let end = (chunk.len() - rest.len()) as u64;
             (at.messages, at.bytes) = (at.messages + 1, at.bytes + end - at.offset);
             (at.chunk, at.offset) = if rest.is_empty() { (at.chunk + 1, 0) } else { (at.chunk, end) };

@@ -1,7 +1,7 @@
 //! Subscribing and unsubscribing. A persistent session's subscriptions are in its inbox. Those of other sessions are in
 //! the shard's fan-out table, and dist has one route for each filter in that table.
 
-use super::clients::fanout::{Entry, Route, Subscriber};
+use super::clients::fanout::{LocalFilter, Route, Subscriber};
 use super::completion::{Awaited, Requests};
 use bifro_core::ids::{ReqId, Slot, TenantIdx};
 use bifro_core::ports::{GroupName, PortError, Receiver, SubOptions};
@@ -74,7 +74,7 @@ impl Requests<'_> {
         subscriber: Subscriber,
     ) -> Slot {
         let req = self.services.next_id();
-        let entry = Entry {
+        let entry = LocalFilter {
             tenant,
             filter: Rc::from(filter),
             group: group.clone().map(Rc::new),
@@ -140,7 +140,7 @@ impl Requests<'_> {
     }
 
     /// Removes the route of an entry that has lost its last subscriber.
-    fn end_entry(&mut self, place: Slot, left: Option<Entry>) {
+    fn end_entry(&mut self, place: Slot, left: Option<LocalFilter>) {
         if let Some(entry) = left {
             let receiver = Receiver::Live { shard: self.clients.shard, slot: place };
             let group = entry.group.as_deref();
@@ -184,7 +184,7 @@ impl Requests<'_> {
     }
 
     /// The entry that a connection lists at `at`.
-    fn listed(&self, slot: Slot, at: usize) -> Option<(Slot, &Entry)> {
+    fn listed(&self, slot: Slot, at: usize) -> Option<(Slot, &LocalFilter)> {
         let place = self.clients.fanout().place(self.clients.conns.get(slot)?.subs.get(at)?.entry)?;
         Some((place, self.clients.fanout().entry(place)?))
     }

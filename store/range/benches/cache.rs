@@ -15,7 +15,7 @@ fn topic(n: u32) -> String {
 
 fn remember(cache: &mut MatchCache, name: &str) {
     let key = TenantKeyRef { tenant: TENANT, name };
-    cache.ask(key, ReqId(1), Spread { partitions: 1, seed: 0 });
+    cache.ask(key, ReqId(1), Spread { sections: 1, seed: 0 });
     cache.answered(TENANT, ShardId(0), Answer::empty(name.into()));
 }
 

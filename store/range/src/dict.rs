@@ -1,4 +1,4 @@
-//! The session dictionary of one partition: one owner per tenant, client id and user [MQTT-3.1.4-2] [MQTT5-3.1.4-3].
+//! The session dictionary of one shard: one owner per tenant, client id and user [MQTT-3.1.4-2] [MQTT5-3.1.4-3].
 //!
 //! ```text
 //!             register                     register (other)
@@ -7,7 +7,7 @@
 //!       └──────────────────┘    └────────────────────────────────┘
 //!            A unregisters        A unregisters, or times out: B owns, and is kicked at once if C waits
 //! ```
-//! Two partitioned nodes may both grant the same client id. When they reconnect, the newer connection keeps it, as far
+//! Two separated nodes may both grant the same client id. When they reconnect, the newer connection keeps it, as far
 //! as the order is known (`loss.rs`).
 //!
 //! The first user of a client id is keyed by that id. Any other user is keyed by [`ClientInfo::id_of_user`], which the

@@ -1,13 +1,13 @@
 //! The state machines of dist, inbox, retain and session dict, without I/O.
 //!
-//! Each machine is the whole state of one service on one partition. A call takes `now` and a request, changes the state
-//! and appends effects, which the caller executes. Nothing here reads a clock or iterates over a hash table to decide
-//! an order, so equal inputs give equal effects.
+//! Each machine is the whole state of one service in one range or shard. A call takes `now` and a request, changes the
+//! state and appends effects, which the caller executes. Nothing here reads a clock or iterates over a hash table to
+//! decide an order, so equal inputs give equal effects.
 //!
-//! | machine | owns | partitioned by |
+//! | machine | owns | divided by |
 //! |---|---|---|
 //! | [`dict::OwnerTable`] | who owns a client id, who waits for it | tenant, client id |
-//! | [`dist::RoutePartition`] | routes, and which shards have asked for matches | tenant, levels before a wildcard |
+//! | [`dist::RouteSection`] | routes, and which shards have asked for matches | tenant, levels before a wildcard |
 //! | [`dist::MatchCache`] | one shard's cached matches | nothing: one per shard |
 //! | [`inbox::InboxTable`] | persistent sessions | tenant, client id |
 //! | [`retain::RetainTable`] | retained messages | tenant, topic |

@@ -119,11 +119,11 @@ pub const CACHE_FREED_PER_ANSWER: usize = 4;
 
 const _: () = assert!(CACHE_FREED_PER_ANSWER > 1, "more must go than come");
 
-/// Levels at the start of a filter with wildcards that choose its partition. It bounds the questions of one lookup.
+/// Levels at the start of a filter with wildcards that choose its section. It bounds the questions of one lookup.
 pub const PREFIX_LEVELS_MAX: usize = 8;
 
-/// Bytes of the filters and receivers of one prefix that a partition copies to a match cache. With more, the cache asks
-/// that partition for every topic under the prefix.
+/// Bytes of the filters and receivers of one prefix that a section copies to a match cache. With more, the cache asks
+/// that section for every topic under the prefix.
 pub const SUMMARY_BYTES_MAX: usize = 16 << 10;
 
 /// Bytes of all summaries of prefixes in one match cache.

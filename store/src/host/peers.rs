@@ -97,8 +97,8 @@ impl Host {
     }
 
     /// Whether this node leads a range, and no other node can have been elected by `now`.
-    pub fn has_lease(&self, now: Instant, range: RangeId) -> bool {
-        self.multi.group(range).is_some_and(|group| group.has_lease(now))
+    pub fn has_leader_lease(&self, now: Instant, range: RangeId) -> bool {
+        self.multi.group(range).is_some_and(|group| group.has_leader_lease(now))
             && self.ranges.get(&range).is_some_and(HostedRange::is_known_to_lead)
     }
 

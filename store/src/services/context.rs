@@ -85,7 +85,7 @@ pub(crate) struct Layout {
 impl Layout {
     /// How routes are spread over the shards.
     pub(crate) const fn spread(&self) -> Spread {
-        Spread { partitions: self.shards, seed: self.seed }
+        Spread { sections: self.shards, seed: self.seed }
     }
 
     /// The range of a client id or topic. It hashes the tenant's name, because its index differs in the next process.

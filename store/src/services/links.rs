@@ -1,7 +1,7 @@
 //! The other nodes, and this shard's links to and from them.
 //!
 //! ```text
-//!                   link up             link down          LINK_LEASE later
+//!                   link up             link down          LINK_LAPSE later
 //! new node ─► Down ─────────► Up ─────────────────► Down ──────────────────► Lapsed
 //!                             ▲──────── link up ──────┴─────────────────────────┘
 //! ```
@@ -11,7 +11,7 @@ use bifro_core::nodes::Nodes;
 use bifro_core::ports::Via;
 use bifro_core::roles::Roles;
 use bifro_core::time::Instant;
-use bifro_core::timing::LINK_LEASE;
+use bifro_core::timing::LINK_LAPSE;
 use bifro_core::version::LinkVersion;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -115,7 +115,7 @@ impl Links {
         let new: NodeList = all.filter(|node| !self.outgoing.contains_key(node)).collect();
         self.outgoing.extend(new.iter().map(|&node| (node, false)));
         self.met_at.extend(new.iter().map(|&node| (node, now)));
-        self.lapses.extend(new.iter().map(|&node| (node, now + LINK_LEASE)));
+        self.lapses.extend(new.iter().map(|&node| (node, now + LINK_LAPSE)));
         new
     }
 
@@ -168,7 +168,7 @@ impl Links {
     pub(crate) fn set_down(&mut self, now: Instant, node: NodeIdx) {
         if let Some(is_up) = self.outgoing.get_mut(&node) {
             *is_up = false;
-            self.lapses.insert(node, now + LINK_LEASE);
+            self.lapses.insert(node, now + LINK_LAPSE);
         }
     }
 

@@ -7,14 +7,14 @@
 pub enum Mutation {
     /// Publishes are routed without a lease on the routes of each range.
     RouteWithoutLease,
-    /// A node that has lost its quorum routes publishes until its leases end.
+    /// A node that has lost its coalition routes publishes until its leases end.
     RouteWhileCutOff,
     /// One node that vouches for the routes of a range is taken as enough.
-    VouchWithoutQuorum,
+    VouchWithoutCoalition,
     /// A leader grants leases without asking whether its term is current.
     GrantWithoutVoters,
-    /// A leader confirms a subscription that no quorum has.
-    ConfirmWithoutQuorum,
+    /// A leader confirms a subscription that no coalition has.
+    ConfirmWithoutCoalition,
     /// A leader confirms a subscription before the other nodes have its route.
     ConfirmOnLeader,
     /// Answers do not wait until their changes are committed and durable.
@@ -27,7 +27,7 @@ pub enum Mutation {
     StoreWithoutNote,
     /// A QoS 2 step is confirmed to a connection that has lost its session.
     ConfirmStepsOfOthers,
-    /// A leader without a lease pushes and answers without a write.
+    /// A leader without its leader lease pushes and answers without a write.
     GoAheadWithoutLease,
     /// A QoS 2 message is pushed before it is durable.
     SendQos2Ahead,
@@ -49,9 +49,9 @@ impl Mutation {
     pub const ALL: [Self; 18] = [
         Self::RouteWithoutLease,
         Self::RouteWhileCutOff,
-        Self::VouchWithoutQuorum,
+        Self::VouchWithoutCoalition,
         Self::GrantWithoutVoters,
-        Self::ConfirmWithoutQuorum,
+        Self::ConfirmWithoutCoalition,
         Self::ConfirmOnLeader,
         Self::AnswerAtOnce,
         Self::SubscribeAlone,

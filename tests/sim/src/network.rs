@@ -18,7 +18,7 @@ pub(crate) struct Network {
 }
 
 /// The links that a cut affects: one or both directions of a pair, all links to and/or from a node, or those between
-/// two sides of a partition.
+/// two sides of a split.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Cut {
     node: usize,

@@ -53,7 +53,7 @@ impl Options {
 pub enum Kind {
     /// Batches are lost, duplicated, reordered, some by seconds.
     Loss,
-    /// Links are cut, in one direction or both, or the cluster is partitioned.
+    /// Links are cut, in one direction or both, or the cluster is split.
     Cuts,
     /// Links hold batches back and then release them all at once.
     Clogs,

@@ -69,7 +69,7 @@ fn known_seed(name: &str) -> u64 {
         "ConfirmOnLeader" | "AdmitWhileDraining" => 2,
         "StoreWithoutNote" | "RetryNewestFirst" => 3,
         "ConfirmLostInsertions" | "AcknowledgeInsteadOfRetry" => 4,
-        "ConfirmWithoutQuorum" | "NumberErrandsAnew" => 5,
+        "ConfirmWithoutCoalition" | "NumberErrandsAnew" => 5,
         "StopWithConnections" => 6,
         "DropDeclinedOffers" => 7,
         "SendQos2Ahead" | "AnswerBeforeDeletions" | "SkipInquiry" => 8,
@@ -84,9 +84,9 @@ fn known_seed(name: &str) -> u64 {
 fn script(name: &str) -> Option<services::Script> {
     match name {
         "RouteWithoutLease"
-        | "VouchWithoutQuorum"
+        | "VouchWithoutCoalition"
         | "GrantWithoutVoters"
-        | "ConfirmWithoutQuorum"
+        | "ConfirmWithoutCoalition"
         | "ConfirmOnLeader" => Some(services::Script::BeyondACut),
         "HideGaps" | "RouteWhileCutOff" => Some(services::Script::TakenForDead),
         "SubscribeAlone" => Some(services::Script::BeyondAHiccup),

@@ -2,7 +2,7 @@
 
 use crate::ConfigError;
 use crate::template::Template;
-use bifro_core::queue::Entry;
+use bifro_core::queue::PartitionEntry;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, percent_encode};
 use reqwest::Url;
 
@@ -45,7 +45,7 @@ impl Address {
     }
 
     /// The URL for an entry, without credentials.
-    pub(super) fn render(&self, entry: &Entry<'_>) -> Result<Url, String> {
+    pub(super) fn render(&self, entry: &PartitionEntry<'_>) -> Result<Url, String> {
         let mut rest = Vec::new();
         self.rest.render(entry, &mut rest, |value, out| {
             out.extend(percent_encode(value.as_bytes(), ENCODED).flat_map(str::bytes));
@@ -70,7 +70,7 @@ mod tests {
     use super::*;
 
     fn url(template: &str, topic: &str, payload: &[u8]) -> Result<String, String> {
-        Address::parse(template, "t").unwrap().render(&Entry::new(topic, payload)).map(String::from)
+        Address::parse(template, "t").unwrap().render(&PartitionEntry::new(topic, payload)).map(String::from)
     }
 
     #[test]

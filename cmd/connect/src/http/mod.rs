@@ -11,7 +11,7 @@ use crate::template::{Body, Template};
 use crate::{ConfigError, Context, Fault, Signer, Sink, Target};
 use address::Address;
 use bifro_api_types::connectors::ConnectorConfig;
-use bifro_core::queue::Entry;
+use bifro_core::queue::PartitionEntry;
 use client::Client;
 use futures_util::future::BoxFuture;
 use reqwest::header::{AUTHORIZATION, HeaderName, HeaderValue};
@@ -112,7 +112,7 @@ impl Target for Service {
         Box::pin(async { Client::new(self)?.probe(&self.address).await })
     }
 
-    fn sample(&self, entry: &Entry<'_>) -> Result<String, String> {
+    fn sample(&self, entry: &PartitionEntry<'_>) -> Result<String, String> {
         Ok(self.request(std::slice::from_ref(entry))?.describe(self))
     }
 }

@@ -5,7 +5,7 @@ use crate::{HIDDEN, hide_in_path};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bifro_api_types::messages::{MessageProperties, UserProperty};
-use bifro_core::queue::Entry;
+use bifro_core::queue::PartitionEntry;
 use bifro_mqtt::property::Properties;
 use percent_encoding::{AsciiSet, CONTROLS, percent_encode};
 use reqwest::Url;
@@ -63,7 +63,7 @@ struct Message<'a> {
 }
 
 impl<'a> Message<'a> {
-    fn new(entry: &Entry<'a>, tenant: &'a str) -> Self {
+    fn new(entry: &PartitionEntry<'a>, tenant: &'a str) -> Self {
         // As in the API: JSON would spend six bytes on each control character.
         let is_text = |text: &&str| text.bytes().all(|byte| byte >= b' ' || b"\t\n\r".contains(&byte));
         let payload = str::from_utf8(entry.payload).ok().filter(is_text);
@@ -86,7 +86,7 @@ impl<'a> Message<'a> {
 
 impl Service {
     /// The request for the first entry, and for as many of the next ones as fit into a batch.
-    pub(super) fn request(&self, entries: &[Entry<'_>]) -> Result<Request, String> {
+    pub(super) fn request(&self, entries: &[PartitionEntry<'_>]) -> Result<Request, String> {
         let first = &entries[0];
         let (url, headers) = (self.address.render(first)?, self.headers(first)?);
         if self.batch == 1 {
@@ -107,7 +107,7 @@ impl Service {
         Ok(Request { id: format!("{}_{}", first.id, entries[count - 1].id), url, headers, body, entries: count })
     }
 
-    fn body<'a>(&'a self, entry: &Entry<'a>) -> Result<Cow<'a, [u8]>, String> {
+    fn body<'a>(&'a self, entry: &PartitionEntry<'a>) -> Result<Cow<'a, [u8]>, String> {
         let Some(body) = &self.body else {
             let message = Message::new(entry, crate::target::tenant(&self.config));
             return Ok(serde_json::to_vec(&message).expect("it has only texts and numbers").into());
@@ -120,7 +120,7 @@ impl Service {
     }
 
     /// The body as one item of a JSON array.
-    fn item<'a>(&'a self, entry: &Entry<'a>) -> Result<Cow<'a, [u8]>, String> {
+    fn item<'a>(&'a self, entry: &PartitionEntry<'a>) -> Result<Cow<'a, [u8]>, String> {
         let body = self.body(entry)?;
         if !self.has_json_body() {
             serde_json::from_slice::<&RawValue>(&body)
@@ -129,7 +129,7 @@ impl Service {
         Ok(body)
     }
 
-    fn headers(&self, entry: &Entry<'_>) -> Result<HeaderMap, String> {
+    fn headers(&self, entry: &PartitionEntry<'_>) -> Result<HeaderMap, String> {
         let is_json = self.batch > 1 || self.has_json_body();
         let content_type = if is_json { "application/json" } else { "application/octet-stream" };
         let mut headers = HeaderMap::from_iter([(CONTENT_TYPE, HeaderValue::from_static(content_type))]);
@@ -167,8 +167,11 @@ mod tests {
     use bifro_core::queue::EntryId;
     use serde_json::json;
 
-    fn entries<'a>(payloads: &[&'a [u8]]) -> Vec<Entry<'a>> {
-        let entry = |(number, payload)| Entry { id: EntryId { incarnation: 1, number }, ..Entry::new("t", payload) };
+    fn entries<'a>(payloads: &[&'a [u8]]) -> Vec<PartitionEntry<'a>> {
+        let entry = |(number, payload)| PartitionEntry {
+            id: EntryId { incarnation: 1, number },
+            ..PartitionEntry::new("t", payload)
+        };
         (0..).zip(payloads.iter().copied()).map(entry).collect()
     }
 

@@ -3,7 +3,7 @@
 
 use super::{Client, Service};
 use crate::{Fault, Sink};
-use bifro_core::queue::{Entry, EntryId, Share};
+use bifro_core::queue::{EntryId, PartitionEntry, Share};
 use futures_util::future::{BoxFuture, join_all};
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -42,7 +42,7 @@ struct Singles {
 
 impl Singles {
     /// Distributes the entries that are not settled, and forgets settled ones that have left the queue.
-    fn lanes<'a>(&mut self, window: &'a [Entry<'a>]) -> [Vec<&'a Entry<'a>>; LANES] {
+    fn lanes<'a>(&mut self, window: &'a [PartitionEntry<'a>]) -> [Vec<&'a PartitionEntry<'a>>; LANES] {
         let level = self.service.config.partition_by.as_deref().and_then(|by| by.strip_prefix("topic.")?.parse().ok());
         let share = Share { partitions: 1, key_level: level.unwrap_or(0), index: 0 };
         self.settled = window.iter().filter_map(|entry| self.settled.remove_entry(&entry.id)).collect();
@@ -55,7 +55,7 @@ impl Singles {
     }
 
     /// Runs the lanes. Afterwards the first entry is settled, or there is a fault.
-    async fn round(&mut self, window: &[Entry<'_>]) -> Result<(), Fault> {
+    async fn round(&mut self, window: &[PartitionEntry<'_>]) -> Result<(), Fault> {
         let (client, lanes) = (take_client(&mut self.client, &self.service)?, self.lanes(window));
         let (began, has_failed) = (Instant::now(), AtomicBool::new(false));
         let outcomes = join_all(lanes.iter().map(|lane| run(&self.service, &client, lane, began, &has_failed))).await;
@@ -79,7 +79,7 @@ impl Singles {
 async fn run(
     service: &Service,
     client: &Client,
-    lane: &[&Entry<'_>],
+    lane: &[&PartitionEntry<'_>],
     began: Instant,
     has_failed: &AtomicBool,
 ) -> Vec<(EntryId, Result<(), Fault>)> {
@@ -99,7 +99,7 @@ async fn run(
 }
 
 impl Sink for Singles {
-    fn write<'a>(&'a mut self, entries: &'a [Entry<'a>]) -> BoxFuture<'a, Result<usize, Fault>> {
+    fn write<'a>(&'a mut self, entries: &'a [PartitionEntry<'a>]) -> BoxFuture<'a, Result<usize, Fault>> {
         Box::pin(async move {
             while !self.settled.contains_key(&entries[0].id) {
                 self.fault.take().map_or(Ok(()), Err)?;
@@ -120,7 +120,7 @@ struct Batches {
 }
 
 impl Sink for Batches {
-    fn write<'a>(&'a mut self, entries: &'a [Entry<'a>]) -> BoxFuture<'a, Result<usize, Fault>> {
+    fn write<'a>(&'a mut self, entries: &'a [PartitionEntry<'a>]) -> BoxFuture<'a, Result<usize, Fault>> {
         Box::pin(async move {
             let repeated = self.unanswered.filter(|(first, _)| *first == entries[0].id);
             let entries = repeated.and_then(|(_, length)| entries.get(..length)).unwrap_or(entries);

@@ -9,7 +9,7 @@ pub(crate) use client::client_id;
 
 use crate::{ConfigError, Context, Fault, Sink, Target};
 use bifro_api_types::connectors::ConnectorConfig;
-use bifro_core::queue::Entry;
+use bifro_core::queue::PartitionEntry;
 use client::{Access, Client};
 use futures_util::future::BoxFuture;
 use record::{Incoming, Outgoing};
@@ -49,7 +49,7 @@ impl Target for KafkaTarget {
         })
     }
 
-    fn sample(&self, entry: &Entry<'_>) -> Result<String, String> {
+    fn sample(&self, entry: &PartitionEntry<'_>) -> Result<String, String> {
         self.outgoing.sample(entry)
     }
 }
@@ -90,10 +90,10 @@ mod tests {
     #[test]
     fn a_sample_hides_the_values_of_configured_headers() {
         let target = configured(json!({ "topic": "t.${topic.1}", "headers": { "token": "secret" } })).unwrap();
-        let sample = target.sample(&Entry { client_id: "c", ..Entry::new("a/b", b"21") }).unwrap();
+        let sample = target.sample(&PartitionEntry { client_id: "c", ..PartitionEntry::new("a/b", b"21") }).unwrap();
         let id = "0000000000000000-0000000000000000";
         let headers = format!("bifro-id: {id}\nmqtt-topic: a/b\nmqtt-client-id: c\ntoken: ********");
         assert_eq!(sample, format!("topic t.a, key a/b\n{headers}\n\n21"));
-        assert!(target.sample(&Entry::new("ä/b", b"")).unwrap_err().contains("does not allow"));
+        assert!(target.sample(&PartitionEntry::new("ä/b", b"")).unwrap_err().contains("does not allow"));
     }
 }

@@ -5,7 +5,7 @@ use crate::target::tenant;
 use crate::template::{Body, Template, Value};
 use bifro_api_types::connectors::ConnectorConfig;
 use bifro_core::message::QoS;
-use bifro_core::queue::Entry;
+use bifro_core::queue::PartitionEntry;
 use bifro_mqtt::property::{Properties, PropertyId, PropertyWriter};
 use bytes::{Bytes, BytesMut};
 use krafka::{ConsumerRecord, Record};
@@ -73,13 +73,13 @@ impl Outgoing {
         })
     }
 
-    pub(super) fn topic(&self, entry: &Entry<'_>) -> Result<String, String> {
+    pub(super) fn topic(&self, entry: &PartitionEntry<'_>) -> Result<String, String> {
         let topic = self.topic.value(entry)?.as_text()?.to_owned();
         check_topic(&topic).map(|()| topic)
     }
 
     /// Fails with the reason for a dead letter.
-    pub(super) fn record(&self, entry: &Entry<'_>, buffer: &mut BytesMut) -> Result<Record, String> {
+    pub(super) fn record(&self, entry: &PartitionEntry<'_>, buffer: &mut BytesMut) -> Result<Record, String> {
         let mut record = Record::new(self.topic(entry)?, share(buffer, &self.body.render(entry)?));
         record.timestamp = Some((entry.received_at_us / 1_000).cast_signed());
         write!(buffer, "{}", entry.id).expect("the buffer grows");
@@ -102,7 +102,7 @@ impl Outgoing {
         Ok(record)
     }
 
-    pub(super) fn sample(&self, entry: &Entry<'_>) -> Result<String, String> {
+    pub(super) fn sample(&self, entry: &PartitionEntry<'_>) -> Result<String, String> {
         let record = self.record(entry, &mut BytesMut::new())?;
         let text = |bytes: &Option<Bytes>| String::from_utf8_lossy(bytes.as_deref().unwrap_or(b"(none)")).into_owned();
         let headers = String::from_iter(record.headers.iter().map(|(name, value)| {
@@ -168,20 +168,20 @@ impl Incoming {
     }
 
     /// The topic of `entry` is still that of the record.
-    fn mqtt_topic(&self, record: &ConsumerRecord, entry: &Entry<'_>) -> Result<String, String> {
+    fn mqtt_topic(&self, record: &ConsumerRecord, entry: &PartitionEntry<'_>) -> Result<String, String> {
         if record.headers.iter().any(|(name, value)| name == VIA && value.as_deref() == Some(self.group.as_bytes())) {
             return Err("this is a loop: another connector has sent the message back, so narrow its filters".to_owned());
         }
         Ok(self.topic.value(entry)?.as_text()?.to_owned())
     }
 
-    pub(super) fn entry<'a>(&self, record: &'a ConsumerRecord, parts: &'a Parts) -> Entry<'a> {
-        Entry {
+    pub(super) fn entry<'a>(&self, record: &'a ConsumerRecord, parts: &'a Parts) -> PartitionEntry<'a> {
+        PartitionEntry {
             received_at_us: record.timestamp.clamp(0, TIME_MS_MAX).cast_unsigned() * 1_000,
             properties: &parts.properties,
             qos: self.qos,
             reason: &parts.reason,
-            ..Entry::new(&parts.topic, record.value.as_deref().unwrap_or_default())
+            ..PartitionEntry::new(&parts.topic, record.value.as_deref().unwrap_or_default())
         }
     }
 }

@@ -7,7 +7,7 @@ use super::KafkaTarget;
 use super::client::{Client, fault};
 use super::record::RECORD_BYTES_MAX;
 use crate::{Fault, Sink};
-use bifro_core::queue::Entry;
+use bifro_core::queue::PartitionEntry;
 use bytes::BytesMut;
 use futures_util::future::BoxFuture;
 use krafka::admin::{AdminClient, ConfigResource, DescribeConfigsOptions};
@@ -52,7 +52,7 @@ impl KafkaSink {
 }
 
 impl Sink for KafkaSink {
-    fn write<'a>(&'a mut self, entries: &'a [Entry<'a>]) -> BoxFuture<'a, Result<usize, Fault>> {
+    fn write<'a>(&'a mut self, entries: &'a [PartitionEntry<'a>]) -> BoxFuture<'a, Result<usize, Fault>> {
         Box::pin(async move {
             let mut connection = match self.connection.take() {
                 Some(connection) => connection,
@@ -101,8 +101,8 @@ impl Connection {
     }
 
     /// The records of the first entries. They end before one that fails or no longer fits into a batch.
-    async fn prepare(&mut self, target: &KafkaTarget, entries: &[Entry<'_>]) -> Result<Vec<Record>, Fault> {
-        let mut buffer = BytesMut::with_capacity(entries.iter().map(Entry::bytes).sum());
+    async fn prepare(&mut self, target: &KafkaTarget, entries: &[PartitionEntry<'_>]) -> Result<Vec<Record>, Fault> {
+        let mut buffer = BytesMut::with_capacity(entries.iter().map(PartitionEntry::bytes).sum());
         let (mut records, mut bytes) = (Vec::with_capacity(entries.len()), 0);
         for entry in entries {
             let record = match target.outgoing.record(entry, &mut buffer) {

@@ -4,7 +4,7 @@ use super::mapping::Mapping;
 use crate::Inlet;
 use bifro_core::ids::keyed_hash;
 use bifro_core::message::QoS;
-use bifro_core::queue::{Entries, Entry};
+use bifro_core::queue::{Entries, PartitionEntry};
 use bifro_mqtt::codec::{AckKind, encode_ack};
 use bifro_mqtt::packet::{PacketId, Publish};
 use std::collections::HashMap;
@@ -66,13 +66,13 @@ impl Arrivals {
         }
         if is_wanted {
             let topic = mapping.local_topic(publish.topic);
-            let entry = Entry {
+            let entry = PartitionEntry {
                 expires_at_us: publish.properties.message_expiry.map(|left_s| now_us + u64::from(left_s) * 1_000_000),
                 properties: &publish.properties.forward(),
                 qos: publish.qos,
                 retain: publish.retain && mapping.retain,
                 reason: if topic.is_some() { "" } else { "its topic does not begin with remote_prefix" },
-                ..Entry::new(topic.as_deref().unwrap_or(publish.topic), publish.payload)
+                ..PartitionEntry::new(topic.as_deref().unwrap_or(publish.topic), publish.payload)
             };
             entry.write(&mut self.waiting);
         }

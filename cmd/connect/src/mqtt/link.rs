@@ -9,7 +9,7 @@ use super::window::{Blame, Window};
 use super::wire::{Transfer, Wire};
 use super::{Bridge, now_us};
 use crate::{Backoff, CONNECTOR_CLIENT_PREFIX, Context, Fault, Sink, target};
-use bifro_core::queue::{Entry, EntryId};
+use bifro_core::queue::{EntryId, PartitionEntry};
 use bifro_mqtt::codec::{AckKind, DecodeError};
 use bifro_mqtt::packet::{Disconnect, Packet};
 use bifro_mqtt::reason::Reason;
@@ -75,7 +75,7 @@ pub(super) fn open(bridge: Arc<Bridge>, context: Context) -> BridgeSink {
 
 impl BridgeSink {
     /// An application may copy properties into its answer, so only what a connector has brought back is a loop.
-    fn outgoing(&self, entry: &Entry<'_>) -> Result<Message, String> {
+    fn outgoing(&self, entry: &PartitionEntry<'_>) -> Result<Message, String> {
         let is_by_connector = entry.client_id.starts_with(CONNECTOR_CLIENT_PREFIX) || entry.client_id == self.client_id;
         if is_by_connector && has_returned(entry) {
             return Err("this is a loop: the message has come back, so use one bridge for both directions".to_owned());
@@ -85,7 +85,7 @@ impl BridgeSink {
 }
 
 impl Sink for BridgeSink {
-    fn write<'a>(&'a mut self, entries: &'a [Entry<'a>]) -> BoxFuture<'a, Result<usize, Fault>> {
+    fn write<'a>(&'a mut self, entries: &'a [PartitionEntry<'a>]) -> BoxFuture<'a, Result<usize, Fault>> {
         Box::pin(async move {
             let replaces = self.offered.iter().zip(entries).any(|(id, entry)| *id != entry.id);
             if replaces {

@@ -5,7 +5,7 @@ use crate::template::{Body, Template};
 use crate::{ConfigError, target};
 use bifro_api_types::connectors::ConnectorConfig;
 use bifro_core::message::QoS;
-use bifro_core::queue::Entry;
+use bifro_core::queue::PartitionEntry;
 use bifro_mqtt::property::{Properties, PropertyId, PropertyValue, PropertyWriter};
 use bifro_mqtt::topic::{TopicLimits, check_filter, check_name, filter_matches, filters_overlap};
 
@@ -64,7 +64,7 @@ fn check_incoming(incoming: &[String], remote_prefix: &str) -> Result<(), Config
 }
 
 /// Whether a message has gone out before, from the same partition.
-pub(super) fn has_returned(entry: &Entry<'_>) -> bool {
+pub(super) fn has_returned(entry: &PartitionEntry<'_>) -> bool {
     let incarnation = |id: &str| u64::from_str_radix(id.split_once('-')?.0, 16).ok();
     let mut properties = Properties::new(entry.properties).user_properties();
     properties.any(|(name, id)| name == ID_PROPERTY && incarnation(id) == Some(entry.id.incarnation))
@@ -109,7 +109,7 @@ impl Mapping {
     }
 
     /// Fails with the reason for a dead letter.
-    pub(super) fn outgoing(&self, entry: &Entry<'_>) -> Result<Message, String> {
+    pub(super) fn outgoing(&self, entry: &PartitionEntry<'_>) -> Result<Message, String> {
         let topic = self.far_topic(entry)?;
         check_name(&topic, &ANY_TOPIC).map_err(|error| format!("its topic on the far side is not valid: {error}"))?;
         Ok(Message {
@@ -122,7 +122,7 @@ impl Mapping {
         })
     }
 
-    fn far_topic(&self, entry: &Entry<'_>) -> Result<String, String> {
+    fn far_topic(&self, entry: &PartitionEntry<'_>) -> Result<String, String> {
         if let Some(template) = &self.topic {
             return template.render_topic(entry);
         }
@@ -130,7 +130,7 @@ impl Mapping {
         Ok([&self.remote_prefix, rest].concat())
     }
 
-    fn properties(&self, entry: &Entry<'_>) -> Vec<u8> {
+    fn properties(&self, entry: &PartitionEntry<'_>) -> Vec<u8> {
         let mut block = Vec::with_capacity(entry.properties.len() + 64);
         let mut writer = PropertyWriter::new(&mut block);
         for (id, value) in Properties::new(entry.properties).iter() {
@@ -197,12 +197,13 @@ mod tests {
     #[test]
     fn values_stay_one_level_of_the_topic() {
         let mapping = mapping(serde_json::json!({ "topic": "e/${payload}/${topic}" })).unwrap();
-        let topic = |payload: &[u8]| mapping.outgoing(&Entry::new("a/b", payload)).map(|message| message.topic);
+        let topic =
+            |payload: &[u8]| mapping.outgoing(&PartitionEntry::new("a/b", payload)).map(|message| message.topic);
         assert_eq!(topic(b"'..\"").unwrap(), "e/'..\"/a/b");
         for payload in [&b"a/b"[..], b"#", b"+", b"\0", b"\xff"] {
             assert!(topic(payload).is_err(), "{payload:?}");
         }
         let both = "a/b";
-        assert!(mapping.outgoing(&Entry::new(both, both.as_bytes())).is_err(), "a payload is never the topic");
+        assert!(mapping.outgoing(&PartitionEntry::new(both, both.as_bytes())).is_err(), "a payload is never the topic");
     }
 }

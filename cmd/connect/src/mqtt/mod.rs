@@ -18,7 +18,7 @@ mod wire;
 use crate::{ConfigError, Context, Fault, Sink, Target};
 use bifro_api_types::connectors::ConnectorConfig;
 use bifro_core::ids::keyed_hash;
-use bifro_core::queue::Entry;
+use bifro_core::queue::PartitionEntry;
 use dial::{Dialer, Session};
 use futures_util::future::BoxFuture;
 use mapping::Mapping;
@@ -62,7 +62,7 @@ impl Target for Bridge {
         })
     }
 
-    fn sample(&self, entry: &Entry<'_>) -> Result<String, String> {
+    fn sample(&self, entry: &PartitionEntry<'_>) -> Result<String, String> {
         let message = self.mapping.outgoing(entry)?;
         let (qos, retained) = (message.qos as u8, if message.retain { ", retained" } else { "" });
         Ok(format!("PUBLISH {} (QoS {qos}{retained})\n\n{}", message.topic, String::from_utf8_lossy(&message.payload)))

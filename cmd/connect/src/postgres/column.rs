@@ -4,7 +4,7 @@ use super::time::unambiguous;
 use crate::ConfigError;
 use crate::template::{Template, Value};
 use bifro_core::ids::hex;
-use bifro_core::queue::Entry;
+use bifro_core::queue::PartitionEntry;
 use serde_json::value::RawValue;
 use std::borrow::Cow;
 
@@ -49,11 +49,11 @@ impl Column {
     }
 
     /// Fails with the reason for a dead letter.
-    pub(super) fn cell<'a>(&'a self, form: Form, entry: &Entry<'a>) -> Result<Cell<'a>, String> {
+    pub(super) fn cell<'a>(&'a self, form: Form, entry: &PartitionEntry<'a>) -> Result<Cell<'a>, String> {
         self.encode(form, entry).map_err(|reason| format!("column {}: {reason}", self.quoted))
     }
 
-    fn encode<'a>(&'a self, form: Form, entry: &Entry<'a>) -> Result<Cell<'a>, String> {
+    fn encode<'a>(&'a self, form: Form, entry: &PartitionEntry<'a>) -> Result<Cell<'a>, String> {
         let bytes: Cow<'_, [u8]> = if self.builds_json && matches!(form, Form::Json | Form::Array | Form::Times) {
             let mut json = Vec::new();
             self.template.render_json(entry, &mut json)?;
@@ -85,7 +85,7 @@ impl Column {
     }
 
     /// The value for people. The column's type is not known here.
-    pub(super) fn sample(&self, entry: &Entry<'_>) -> Result<String, String> {
+    pub(super) fn sample(&self, entry: &PartitionEntry<'_>) -> Result<String, String> {
         let form = if self.builds_json { Form::Json } else { Form::Bytes };
         let Some(bytes) = self.cell(form, entry)? else { return Ok("NULL".to_owned()) };
         Ok(match as_text(&bytes) {

@@ -5,7 +5,7 @@
 use super::column::{Cell, Form};
 use super::{Postgres, faults};
 use crate::Fault;
-use bifro_core::queue::Entry;
+use bifro_core::queue::PartitionEntry;
 use tokio_postgres::types::{ToSql, Type};
 use tokio_postgres::{Client, Error};
 
@@ -114,7 +114,7 @@ impl Insert {
 
     async fn try_uniform_columns(&self, client: &Client, target: &Postgres) -> Result<(), Fault> {
         let unfit = |reason| Fault::Standing(format!("{reason}: a template in columns does not fit its column's type"));
-        let entry = Entry { received_at_us: TRIAL_TIME_US, ..Entry::new("", &[]) };
+        let entry = PartitionEntry { received_at_us: TRIAL_TIME_US, ..PartitionEntry::new("", &[]) };
         let mut rows = Rows { incarnation: 0, numbers: vec![0], columns: Vec::new() };
         for (column, &form) in target.columns.iter().zip(&self.forms) {
             rows.columns.push(vec![if column.is_uniform { column.cell(form, &entry).map_err(unfit)? } else { None }]);
@@ -126,7 +126,7 @@ impl Insert {
     }
 
     /// Renders entries of one incarnation, up to the first bad one. Fails if that is the first of all.
-    pub(super) fn rows<'a>(&self, target: &'a Postgres, entries: &[Entry<'a>]) -> Result<Rows<'a>, String> {
+    pub(super) fn rows<'a>(&self, target: &'a Postgres, entries: &[PartitionEntry<'a>]) -> Result<Rows<'a>, String> {
         let (mut numbers, mut columns) = (Vec::new(), vec![Vec::new(); self.forms.len()]);
         for entry in entries {
             let mut parts = target.columns.iter().zip(&self.forms).zip(&mut columns);

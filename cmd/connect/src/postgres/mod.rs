@@ -13,7 +13,7 @@ mod time;
 
 use crate::{ConfigError, Context, Fault, Sink, Target};
 use bifro_api_types::connectors::ConnectorConfig;
-use bifro_core::queue::Entry;
+use bifro_core::queue::PartitionEntry;
 use column::Column;
 use futures_util::future::BoxFuture;
 use server::Server;
@@ -75,7 +75,7 @@ fn quoted(key: &str, name: &str) -> Result<String, ConfigError> {
 }
 
 impl Postgres {
-    async fn try_rows(&self, entries: &[Entry<'_>]) -> Result<(), Fault> {
+    async fn try_rows(&self, entries: &[PartitionEntry<'_>]) -> Result<(), Fault> {
         tokio::time::timeout(self.timeout, session::probe(self, entries)).await.map_err(|_| self.silence())?
     }
 
@@ -94,11 +94,11 @@ impl Target for Postgres {
         Box::pin(self.try_rows(&[]))
     }
 
-    fn rehearse<'a>(&'a self, entry: &'a Entry<'a>) -> BoxFuture<'a, Option<String>> {
+    fn rehearse<'a>(&'a self, entry: &'a PartitionEntry<'a>) -> BoxFuture<'a, Option<String>> {
         Box::pin(async { self.try_rows(std::slice::from_ref(entry)).await.err().map(|fault| fault.to_string()) })
     }
 
-    fn sample(&self, entry: &Entry<'_>) -> Result<String, String> {
+    fn sample(&self, entry: &PartitionEntry<'_>) -> Result<String, String> {
         let lines = self.columns.iter().map(|column| Ok(format!("\n  {} = {}", column.quoted, column.sample(entry)?)));
         Ok(format!("a row of {}:{}", self.table, lines.collect::<Result<String, String>>()?))
     }
@@ -113,7 +113,7 @@ struct Writer {
 }
 
 impl Writer {
-    async fn write_run(&mut self, entries: &[Entry<'_>]) -> Result<usize, Fault> {
+    async fn write_run(&mut self, entries: &[PartitionEntry<'_>]) -> Result<usize, Fault> {
         let mut session = match self.session.take().filter(Session::is_open) {
             Some(session) => session,
             None => Session::open(&self.target).await?,
@@ -130,9 +130,11 @@ impl Writer {
 }
 
 impl Sink for Writer {
-    fn write<'a>(&'a mut self, entries: &'a [Entry<'a>]) -> BoxFuture<'a, Result<usize, Fault>> {
+    fn write<'a>(&'a mut self, entries: &'a [PartitionEntry<'a>]) -> BoxFuture<'a, Result<usize, Fault>> {
         // One position must cover all rows. After a restore, a batch may have several incarnations and repeated ids.
-        let rises = |a: &Entry<'_>, b: &Entry<'_>| a.id.incarnation == b.id.incarnation && a.id.number < b.id.number;
+        let rises = |a: &PartitionEntry<'_>, b: &PartitionEntry<'_>| {
+            a.id.incarnation == b.id.incarnation && a.id.number < b.id.number
+        };
         let run = entries[..entries.len().min(self.rows_max)].chunk_by(rises).next().unwrap_or_default();
         Box::pin(async move {
             tokio::time::timeout(self.target.timeout, self.write_run(run)).await.map_err(|_| self.target.silence())?
@@ -179,6 +181,6 @@ mod tests {
         let columns = [("a\"b", "${topic}"), ("none", "${topic.2?}"), ("raw", "${payload}")];
         let target = target(&config("postgresql://u@db/d", Some("s.T"), &columns)).unwrap();
         let expected = "a row of \"s\".\"T\":\n  \"a\"\"b\" = 'it''s'\n  \"none\" = NULL\n  \"raw\" = '\\x00ff'";
-        assert_eq!(target.sample(&Entry::new("it's", &[0, 255])).unwrap(), expected);
+        assert_eq!(target.sample(&PartitionEntry::new("it's", &[0, 255])).unwrap(), expected);
     }
 }

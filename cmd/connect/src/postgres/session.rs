@@ -4,7 +4,7 @@ use super::insert::{Insert, Rows};
 use super::server::Connection;
 use super::{DEFAULT_COLUMNS, DEFAULT_TABLE, Postgres, faults};
 use crate::{Context, Fault};
-use bifro_core::queue::Entry;
+use bifro_core::queue::PartitionEntry;
 use futures_util::future::join3;
 use std::time::{Duration, Instant};
 use tokio_postgres::types::Type;
@@ -51,7 +51,7 @@ async fn create(client: &Client, table: &str, columns: &str) -> Result<(), Error
 }
 
 /// Does all that a write does, and takes it back.
-pub(super) async fn probe(target: &Postgres, entries: &[Entry<'_>]) -> Result<(), Fault> {
+pub(super) async fn probe(target: &Postgres, entries: &[PartitionEntry<'_>]) -> Result<(), Fault> {
     let Session { connection: Connection { ref client, .. }, ref insert, .. } = Session::begin(target).await?;
     insert.write(client, &insert.rows(target, entries).map_err(Fault::Standing)?).await.map_err(faults::of)?;
     client.batch_execute("ROLLBACK").await.map_err(faults::of)
@@ -87,7 +87,7 @@ impl Session {
         &mut self,
         target: &Postgres,
         context: &Context,
-        entries: &[Entry<'_>],
+        entries: &[PartitionEntry<'_>],
     ) -> Result<usize, Fault> {
         if self.fitted_at.elapsed() > FIT_AGE_MAX {
             self.refit(target, None).await?;

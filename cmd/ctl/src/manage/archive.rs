@@ -82,7 +82,7 @@ impl Contents {
     pub(super) fn count(&mut self, page: &str) -> serde_json::Result<()> {
         #[derive(Deserialize)]
         #[serde(rename_all = "snake_case")]
-        enum Entry {
+        enum Counted {
             Session(IgnoredAny),
             Messages { messages: Vec<IgnoredAny> },
             Subscriptions { subscriptions: Vec<IgnoredAny> },
@@ -93,24 +93,24 @@ impl Contents {
         }
         #[derive(Deserialize)]
         struct Page {
-            entries: Vec<Entry>,
+            entries: Vec<Counted>,
         }
         for entry in serde_json::from_str::<Page>(page)?.entries {
             match entry {
-                Entry::Session(_) => self.sessions += 1,
-                Entry::Messages { messages } => self.queued += messages.len(),
-                Entry::Subscriptions { subscriptions } => self.subscriptions += subscriptions.len(),
-                Entry::Ended(_) => self.sessions = self.sessions.saturating_sub(1),
-                Entry::Queue { count } => self.queued += count,
-                Entry::Retained(_) => self.retained += 1,
-                Entry::Record { key } if key.starts_with(KEY_RECORDS) => self.keys += 1,
-                Entry::Record { key } if key.starts_with(BAN_RECORDS) => self.bans += 1,
-                Entry::Record { key } if key.starts_with(USER_RECORDS) => self.users += 1,
-                Entry::Record { key } if key.starts_with(RULE_RECORDS) => self.rule_lists += 1,
-                Entry::Record { key } if USAGE_RECORDS.iter().any(|prefix| key.starts_with(prefix)) => {
+                Counted::Session(_) => self.sessions += 1,
+                Counted::Messages { messages } => self.queued += messages.len(),
+                Counted::Subscriptions { subscriptions } => self.subscriptions += subscriptions.len(),
+                Counted::Ended(_) => self.sessions = self.sessions.saturating_sub(1),
+                Counted::Queue { count } => self.queued += count,
+                Counted::Retained(_) => self.retained += 1,
+                Counted::Record { key } if key.starts_with(KEY_RECORDS) => self.keys += 1,
+                Counted::Record { key } if key.starts_with(BAN_RECORDS) => self.bans += 1,
+                Counted::Record { key } if key.starts_with(USER_RECORDS) => self.users += 1,
+                Counted::Record { key } if key.starts_with(RULE_RECORDS) => self.rule_lists += 1,
+                Counted::Record { key } if USAGE_RECORDS.iter().any(|prefix| key.starts_with(prefix)) => {
                     self.usage_figures += 1
                 }
-                Entry::Record { .. } => self.settings += 1,
+                Counted::Record { .. } => self.settings += 1,
             }
         }
         Ok(())

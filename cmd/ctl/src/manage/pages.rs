@@ -1,6 +1,6 @@
 //! Cuts the pages of a backup into requests that pass a proxy with default settings.
 
-use bifro_api_types::backup::{Entry, KEY_RECORDS, RestoredPage};
+use bifro_api_types::backup::{BackupEntry, KEY_RECORDS, RestoredPage};
 use serde::Serialize;
 
 /// Bytes of the entries in one request. By default, nginx refuses a body above 1 MiB.
@@ -21,19 +21,20 @@ pub(super) fn grouped<T: Serialize>(items: impl IntoIterator<Item = T>) -> Vec<V
     groups
 }
 
-fn split_entry(entry: Entry) -> Vec<Entry> {
-    let Entry::Messages { session, mut place, messages } = entry else { return vec![entry] };
+fn split_entry(entry: BackupEntry) -> Vec<BackupEntry> {
+    let BackupEntry::Messages { session, mut place, messages } = entry else { return vec![entry] };
     let part = |messages: Vec<_>| {
         let first = place;
         place += messages.len();
-        Entry::Messages { session: session.clone(), place: first, messages }
+        BackupEntry::Messages { session: session.clone(), place: first, messages }
     };
     grouped(messages).into_iter().map(part).collect()
 }
 
 pub(super) fn split(page: RestoredPage) -> Vec<RestoredPage> {
     // A restore that began without a key cannot go on once one exists, so all keys go together.
-    if page.entries.iter().any(|entry| matches!(entry, Entry::Record { key, .. } if key.starts_with(KEY_RECORDS))) {
+    if page.entries.iter().any(|entry| matches!(entry, BackupEntry::Record { key, .. } if key.starts_with(KEY_RECORDS)))
+    {
         return vec![page];
     }
     let parts = grouped(page.entries.into_iter().flat_map(split_entry));

@@ -1,6 +1,6 @@
 //! Checks lists of rules, and finds those that belong to a client.
 
-use super::entry::Entry;
+use super::entry::AccountEntry;
 use super::{Accounts, sheet};
 use crate::acl::{ClientRules, RuleList, RuleSource};
 use bifro_api_types::Problem;
@@ -33,7 +33,7 @@ pub fn check_rules(NewRules { scope, name, rules, .. }: &NewRules) -> Result<(us
 }
 
 /// Parses the rules of an entry. Rules that this release cannot read deny everything.
-pub(super) fn list_of(entry: &Entry, scope: RuleScope, name: &str) -> RuleList {
+pub(super) fn list_of(entry: &AccountEntry, scope: RuleScope, name: &str) -> RuleList {
     let owner = match scope {
         RuleScope::Platform => "the platform's rules".to_owned(),
         RuleScope::User => format!("the rules of the user {name:?}"),

@@ -1,6 +1,6 @@
 //! All entries at one moment, with their indexes. A copy costs nothing, and a change copies only a few tree nodes.
 
-use super::entry::{Entry, Key};
+use super::entry::{AccountEntry, Key};
 use crate::acl::RuleList;
 use crate::auth::users::StoredUser;
 use bifro_api_types::Timestamp;
@@ -42,7 +42,7 @@ pub struct Summary {
 
 impl Summary {
     /// What an entry adds to the summary of its tenant.
-    pub fn of(entry: &Entry) -> Self {
+    pub fn of(entry: &AccountEntry) -> Self {
         let (live, bytes) = (u64::from(!entry.is_deleted()), entry.bytes() as u64 + ENTRY_OVERHEAD_BYTES);
         match entry.key() {
             Some(Key::User { .. }) => Self { users: live, bytes, ..Self::default() },
@@ -81,8 +81,8 @@ pub struct Consequences {
 
 #[derive(Clone, Default)]
 pub struct Book {
-    entries: Set<Entry, CHUNK>,
-    lists: Map<Entry, Arc<RuleList>, CHUNK>,
+    entries: Set<AccountEntry, CHUNK>,
+    lists: Map<AccountEntry, Arc<RuleList>, CHUNK>,
     tenants: Map<TenantName, Summary, CHUNK>,
     /// The sum of all tenants.
     total: Summary,
@@ -120,7 +120,7 @@ impl Book {
     }
 
     /// A deleted entry is returned too.
-    pub fn entry(&self, key: &str) -> Option<&Entry> {
+    pub fn entry(&self, key: &str) -> Option<&AccountEntry> {
         self.entries.get(key.as_bytes())
     }
 
@@ -133,12 +133,12 @@ impl Book {
     }
 
     /// The entries from a key on, deleted ones included.
-    pub fn starting_at<'a>(&'a self, from: &'a str) -> impl Iterator<Item = &'a Entry> {
+    pub fn starting_at<'a>(&'a self, from: &'a str) -> impl Iterator<Item = &'a AccountEntry> {
         self.entries.range::<[u8], _>((Included(from.as_bytes()), Unbounded))
     }
 
     /// The entries whose keys begin with `prefix`, from `from` on, deleted ones included.
-    pub fn below<'a>(&'a self, prefix: &'a str, from: &'a str) -> impl Iterator<Item = &'a Entry> {
+    pub fn below<'a>(&'a self, prefix: &'a str, from: &'a str) -> impl Iterator<Item = &'a AccountEntry> {
         self.starting_at(from.max(prefix))
             .take_while(|&entry| Borrow::<[u8]>::borrow(entry).starts_with(prefix.as_bytes()))
     }
@@ -151,29 +151,29 @@ impl Book {
         [Key::of_rules(tenant)].into_iter().chain(others.map(Key::text)).collect()
     }
 
-    fn all_of(&self, tenant: &str, now: Timestamp) -> Vec<Entry> {
+    fn all_of(&self, tenant: &str, now: Timestamp) -> Vec<AccountEntry> {
         Self::prefixes_of(tenant, now).iter().flat_map(|prefix| self.below(prefix, "").cloned()).collect()
     }
 
     /// The version at which a tenant was last deleted, or 0.
     pub fn gone_at(&self, tenant: &str) -> u64 {
-        self.entry(&Key::Gone(tenant).text()).map_or(0, Entry::version)
+        self.entry(&Key::Gone(tenant).text()).map_or(0, AccountEntry::version)
     }
 
     /// An entry whose version is above all that it is to replace.
-    pub fn stamp(&self, key: Key<'_>, value: &impl Serialize, now: Timestamp) -> Entry {
+    pub fn stamp(&self, key: Key<'_>, value: &impl Serialize, now: Timestamp) -> AccountEntry {
         let text = key.text();
         let before = match key {
-            Key::Gone(tenant) => self.all_of(tenant, now).iter().map(Entry::version).max(),
-            _ => self.entry(&text).map(Entry::version),
+            Key::Gone(tenant) => self.all_of(tenant, now).iter().map(AccountEntry::version).max(),
+            _ => self.entry(&text).map(AccountEntry::version),
         };
         // Only one node writes a figure, so a counter is enough. Then a deletion that the node has missed voids it.
         let now = if matches!(key, Key::Total { .. } | Key::Usage { .. }) { 0 } else { now.0 };
-        Entry::new(&text, now.max(before.unwrap_or(0).max(self.gone_at(key.tenant())) + 1), value)
+        AccountEntry::new(&text, now.max(before.unwrap_or(0).max(self.gone_at(key.tenant())) + 1), value)
     }
 
     /// Takes an entry if it is newer than what is known. Returns whether it was.
-    pub(super) fn merge(&mut self, entry: &Entry, now: Timestamp, consequences: &mut Consequences) -> bool {
+    pub(super) fn merge(&mut self, entry: &AccountEntry, now: Timestamp, consequences: &mut Consequences) -> bool {
         let (key, before) = (entry.key(), self.entries.get::<[u8]>(entry.borrow()).cloned());
         let is_outdated = matches!(key, Some(Key::Usage { day, .. }) if day + USAGE_DAYS <= day_of(now));
         let is_void = key.is_some_and(|key| entry.version() <= self.gone_at(key.tenant()));
@@ -204,12 +204,12 @@ impl Book {
     }
 
     /// The usage of the days that are no longer kept.
-    pub(super) fn outdated(&self, now: Timestamp) -> Vec<Entry> {
+    pub(super) fn outdated(&self, now: Timestamp) -> Vec<AccountEntry> {
         let first_kept = Key::of_day((day_of(now) + 1).saturating_sub(USAGE_DAYS));
         self.below("usage/", "").take_while(|entry| *entry.text() < *first_kept).cloned().collect()
     }
 
-    pub(super) fn remove(&mut self, entry: &Entry) {
+    pub(super) fn remove(&mut self, entry: &AccountEntry) {
         self.entries.remove_cow(entry);
         if Summary::of(entry).lists > 0 {
             self.lists.remove_cow(entry);
@@ -217,7 +217,7 @@ impl Book {
         self.count(entry, u64::wrapping_sub);
     }
 
-    fn count(&mut self, entry: &Entry, op: fn(u64, u64) -> u64) {
+    fn count(&mut self, entry: &AccountEntry, op: fn(u64, u64) -> u64) {
         self.digest ^= entry.digest();
         let part = Summary::of(entry);
         let Some(tenant) = entry.key().map(Key::tenant).filter(|_| part.bytes > 0) else { return };

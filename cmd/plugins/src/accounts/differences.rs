@@ -3,7 +3,7 @@
 //! The node that asks cuts its entries into runs, and sends a digest of each. The other node answers with its entries
 //! in the runs whose digests differ. A question and an answer are both bounded, so a comparison may take many.
 
-use super::{Book, Entry};
+use super::{AccountEntry, Book};
 use serde::{Deserialize, Serialize};
 
 /// Entries in a run, and runs in a question.
@@ -23,7 +23,7 @@ pub struct Runs {
 /// The entries of the runs that differ.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct Differences {
-    pub entries: Vec<Entry>,
+    pub entries: Vec<AccountEntry>,
     /// The key at which the comparison goes on.
     pub next: Option<String>,
 }

@@ -90,9 +90,9 @@ impl<'a> Key<'a> {
 
 /// A key, a version and a value in JSON. Entries compare by their keys alone.
 #[derive(Clone)]
-pub struct Entry(Arc<[u8]>);
+pub struct AccountEntry(Arc<[u8]>);
 
-impl Entry {
+impl AccountEntry {
     /// `None` if the key is too long.
     fn of_json(key: &str, version: u64, json: &str) -> Option<Self> {
         let length = u16::try_from(key.len()).ok()?.to_le_bytes();
@@ -146,49 +146,49 @@ impl Entry {
     }
 }
 
-impl Borrow<[u8]> for Entry {
+impl Borrow<[u8]> for AccountEntry {
     #[inline]
     fn borrow(&self) -> &[u8] {
         self.parts().0
     }
 }
 
-impl Ord for Entry {
+impl Ord for AccountEntry {
     fn cmp(&self, other: &Self) -> Ordering {
         self.parts().0.cmp(other.parts().0)
     }
 }
 
-impl PartialOrd for Entry {
+impl PartialOrd for AccountEntry {
     fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
         Some(self.cmp(other))
     }
 }
 
-impl PartialEq for Entry {
+impl PartialEq for AccountEntry {
     fn eq(&self, other: &Self) -> bool {
         self.parts().0 == other.parts().0
     }
 }
 
-impl Eq for Entry {}
+impl Eq for AccountEntry {}
 
 /// Without the value, which may be a hash.
-impl fmt::Debug for Entry {
+impl fmt::Debug for AccountEntry {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:?}@{}", self.text(), self.version())
     }
 }
 
 /// `[key, version, value]`, on disk and between nodes.
-impl Serialize for Entry {
+impl Serialize for AccountEntry {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let value: &RawValue = serde_json::from_slice(self.parts().1).map_err(serde::ser::Error::custom)?;
         (self.text(), self.version(), value).serialize(serializer)
     }
 }
 
-impl<'de> Deserialize<'de> for Entry {
+impl<'de> Deserialize<'de> for AccountEntry {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let (key, version, value) = <(String, u64, Box<RawValue>)>::deserialize(deserializer)?;
         Self::of_json(&key, version, value.get()).ok_or_else(|| serde::de::Error::custom("a key is too long"))

@@ -1,7 +1,7 @@
 //! Users, their access rules, and the usage of tenants. Every node has all of it, in memory and in a journal.
 //!
-//! The newest version of an [`Entry`] wins, so nodes agree whatever the order of writes. A deletion is an entry too,
-//! and is never forgotten. So no node can bring a user back, however long it was away.
+//! The newest version of an [`AccountEntry`] wins, so nodes agree whatever the order of writes. A deletion is an entry
+//! too, and is never forgotten. So no node can bring a user back, however long it was away.
 //!
 //! Readers take the current [`Book`] without a lock. A writer changes a copy on a thread of its own, and then replaces
 //! the book. So shards never wait, and neither does the admin thread.
@@ -19,7 +19,7 @@ mod tests;
 pub use access::check_rules;
 pub use book::{Book, Consequences, Summary, USAGE_DAYS, day_of};
 pub use differences::{Differences, Runs};
-pub use entry::{Entry, Key};
+pub use entry::{AccountEntry, Key};
 
 use crate::auth::LoadError;
 use crate::auth::users::{StoredUser, UserSource};
@@ -56,7 +56,7 @@ pub struct Accounts {
 impl Accounts {
     pub fn open(data_dir: Option<&Path>, now: Timestamp) -> Result<Self, LoadError> {
         let mut book = Book::default();
-        let take = |entry: Entry| _ = book.merge(&entry, now, &mut Consequences::default());
+        let take = |entry: AccountEntry| _ = book.merge(&entry, now, &mut Consequences::default());
         let journal = data_dir.map(|dir| Journal::open(dir.join(FILE), take)).transpose()?;
         Ok(Self {
             book: ArcSwap::from_pointee(book),
@@ -82,9 +82,9 @@ impl Accounts {
         self.is_in_use.load(Relaxed)
     }
 
-    /// The node has all changes that it can get. Logins go on without a question for `lease`.
-    pub fn confirm(&self, lease: Duration) {
-        self.current_for_ms.store((self.opened_at.elapsed() + lease).as_millis() as u64, Relaxed);
+    /// The node has all changes that it can get. Logins go on without a question for `period`.
+    pub fn confirm(&self, period: Duration) {
+        self.current_for_ms.store((self.opened_at.elapsed() + period).as_millis() as u64, Relaxed);
         self.caught_up.send_replace(());
     }
 
@@ -95,7 +95,11 @@ impl Accounts {
 
     /// Puts entries in force and saves them. Returns what follows from the new ones, and whether they are on a disk.
     /// After a failure, the next call saves them too.
-    pub async fn merge(self: &Arc<Self>, mut entries: Vec<Entry>, now: Timestamp) -> (Consequences, io::Result<bool>) {
+    pub async fn merge(
+        self: &Arc<Self>,
+        mut entries: Vec<AccountEntry>,
+        now: Timestamp,
+    ) -> (Consequences, io::Result<bool>) {
         let (accounts, turn) = (self.clone(), self.writer.clone().lock_owned().await);
         let merging = tokio::task::spawn_blocking(move || {
             let (mut book, mut consequences) = (Book::clone(&accounts.book()), Consequences::default());

@@ -17,7 +17,7 @@ fn user(hash: &str, roles: &[&str]) -> StoredUser {
     }
 }
 
-fn write(book: &mut Book, key: Key<'_>, value: &impl serde::Serialize) -> (Entry, Consequences) {
+fn write(book: &mut Book, key: Key<'_>, value: &impl serde::Serialize) -> (AccountEntry, Consequences) {
     let (entry, mut consequences) = (book.stamp(key, value, NOW), Consequences::default());
     assert!(book.merge(&entry, NOW, &mut consequences));
     (entry, consequences)
@@ -81,7 +81,7 @@ fn a_deleted_tenant_leaves_nothing_and_no_old_entry_returns() {
     write(&mut book, Key::User { tenant: "t2", name: "u" }, &user("h", &[]));
     assert_eq!(write(&mut book, Key::Gone("t"), &true).1.gone, ["t".to_owned()].into());
     assert!(!old.iter().any(|entry| book.merge(entry, NOW, &mut Consequences::default())));
-    assert_eq!(Vec::from_iter(book.starting_at("").map(Entry::text)), ["gone/t", "user/t2/u"]);
+    assert_eq!(Vec::from_iter(book.starting_at("").map(AccountEntry::text)), ["gone/t", "user/t2/u"]);
     assert!(book.summary("t") == Summary::default() && book.list("t", RuleScope::Role, "r").is_none());
     write(&mut book, Key::User { tenant: "t", name: "u" }, &user("next owner", &[]));
 }

@@ -28,7 +28,7 @@ const COSTS_MAX: usize = 16;
 
 /// One user of the file.
 #[derive(Debug)]
-struct Entry {
+struct FileUser {
     tenant: Option<TenantName>,
     user: Box<str>,
     hash: Arc<PasswordHash>,
@@ -37,7 +37,7 @@ struct Entry {
 /// The provider.
 #[derive(Debug)]
 pub(super) struct PasswordFile {
-    entries: HashMap<Box<str>, Entry>,
+    entries: HashMap<Box<str>, FileUser>,
     decoys: Decoys,
     verified: AnswerCache<()>,
     ttl: Duration,
@@ -141,7 +141,7 @@ impl Provider for PasswordFile {
 }
 
 /// The users, and one hash of each distinct cost.
-type Entries = (HashMap<Box<str>, Entry>, Vec<Arc<PasswordHash>>);
+type Entries = (HashMap<Box<str>, FileUser>, Vec<Arc<PasswordHash>>);
 
 fn read_entries(path: &Path) -> Result<Entries, LoadError> {
     let (mut entries, mut costs) = (HashMap::new(), Vec::<Arc<PasswordHash>>::new());
@@ -155,7 +155,7 @@ fn read_entries(path: &Path) -> Result<Entries, LoadError> {
         if costs.len() < COSTS_MAX && !costs.iter().any(|known| known.cost() == hash.cost()) {
             costs.push(Arc::clone(&hash));
         }
-        let entry = Entry { tenant: name.tenant.map(TenantName::from), user: name.user.into(), hash };
+        let entry = FileUser { tenant: name.tenant.map(TenantName::from), user: name.user.into(), hash };
         if entries.insert(login.into(), entry).is_some() {
             return Err(fail(format!("{login:?} appears a second time; keep one of the lines")));
         }

@@ -59,7 +59,7 @@ impl Spec {
     }
 
     /// How long a feed goes on without polls, so that a hub can catch up after a cut.
-    pub const fn lease(&self) -> Duration {
+    pub const fn lifetime(&self) -> Duration {
         Duration::from_secs(if self.is_presence() { 600 } else { 5 })
     }
 }

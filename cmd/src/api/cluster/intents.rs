@@ -2,7 +2,7 @@
 //!
 //! A request first leaves its *intent* on the node that is to go. Then it reads the intents of all nodes, and only then
 //! their loads and replicas. It relies on no node that has an intent or does not answer. Of two requests, at least one
-//! sees the other, also in a partition. An intent has no other effect, and ends with its node's process.
+//! sees the other, also in a split. An intent has no other effect, and ends with its node's process.
 //!
 //! Both requests could be refused. To avoid that, one node normally [decides](decide) on all, one after the other.
 

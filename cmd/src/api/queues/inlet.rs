@@ -7,7 +7,7 @@ use bifro_api_types::Timestamp;
 use bifro_connect::{Backoff, CONNECTOR_CLIENT_PREFIX, Fault, Inlet};
 use bifro_core::client::{Client, ClientInfo};
 use bifro_core::message::{Message, MessageView, QoS};
-use bifro_core::queue::{Entry, connector_key};
+use bifro_core::queue::{PartitionEntry, connector_key};
 use bifro_core::settings::TenantSettings;
 use bifro_core::timing::api::WORK_TIMEOUT;
 use bifro_mqtt::session::Published;
@@ -37,8 +37,8 @@ impl Publisher {
     }
 
     /// The message, or why the tenant cannot take it.
-    fn prepare(&self, entry: &Entry<'_>, settings: &TenantSettings) -> Result<(Client, Arc<Message>), String> {
-        let Entry { topic, properties, payload, .. } = *entry;
+    fn prepare(&self, entry: &PartitionEntry<'_>, settings: &TenantSettings) -> Result<(Client, Arc<Message>), String> {
+        let PartitionEntry { topic, properties, payload, .. } = *entry;
         if !entry.reason.is_empty() {
             return Err(entry.reason.to_owned());
         }
@@ -88,14 +88,14 @@ impl Publisher {
         full.map(|name| Fault::passing(format!("what comes in waits, because the queue {name:?} is full")))
     }
 
-    async fn publish_all(&self, entries: &[Entry<'_>]) {
+    async fn publish_all(&self, entries: &[PartitionEntry<'_>]) {
         let settings = self.link.api.local.policies.policy(&self.link.partition.tenant).0;
         let mut messages = Vec::with_capacity(entries.len());
         for entry in entries {
             match self.prepare(entry, &settings) {
                 Ok(message) => messages.push(message),
                 Err(reason) => {
-                    let letter = Entry { reason: &reason, is_incoming: true, ..*entry };
+                    let letter = PartitionEntry { reason: &reason, is_incoming: true, ..*entry };
                     if bifro_connect::commit(&*self.link, self.epoch, None, &[letter]).await.is_err() {
                         // The reader ends, and its successor gets the message again.
                         return std::future::pending().await;
@@ -121,7 +121,7 @@ impl Publisher {
 }
 
 impl Inlet for Publisher {
-    fn publish<'a>(&'a self, entries: &'a [Entry<'a>]) -> BoxFuture<'a, ()> {
+    fn publish<'a>(&'a self, entries: &'a [PartitionEntry<'a>]) -> BoxFuture<'a, ()> {
         Box::pin(self.publish_all(entries))
     }
 }

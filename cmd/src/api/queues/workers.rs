@@ -14,7 +14,7 @@ use bifro_api_types::{Problem, Timestamp};
 use bifro_connect::{Fault, Sink};
 use bifro_core::ids::{PublisherKey, Slot};
 use bifro_core::message::{Message, MessageView};
-use bifro_core::queue::{Entries, Entry, EntryId};
+use bifro_core::queue::{Entries, EntryId, PartitionEntry};
 use bifro_core::timing::api::{SHARD_TIMEOUT, WORKERS_ANNOUNCE_INTERVAL, WORKERS_REMEMBERED_FOR};
 use bifro_mqtt::property::{PropertyId, PropertyWriter};
 use bifro_mqtt::reason::Reason;
@@ -159,7 +159,7 @@ impl Progress {
 }
 
 /// An MQTT 5 worker gets the id, the sender and the time as user properties.
-fn message_of(local: &Local, entry: &Entry<'_>) -> Arc<Message> {
+fn message_of(local: &Local, entry: &PartitionEntry<'_>) -> Arc<Message> {
     let (id, time) = (entry.id.to_string(), Timestamp(entry.received_at_us / 1_000).to_string());
     let added =
         [("bifro-id", &*id), ("bifro-time", &time), ("bifro-client-id", entry.client_id), ("bifro-user", entry.user)];
@@ -170,7 +170,7 @@ fn message_of(local: &Local, entry: &Entry<'_>) -> Arc<Message> {
         PropertyWriter::new(&mut properties).pair(PropertyId::UserProperty, name, value);
     }
     let expiry_at = entry.expires_at_us.map(|at| local.clock.instant(Timestamp(at / 1_000)));
-    let (Entry { topic, payload, qos, .. }, publisher) = (*entry, PublisherKey::NOBODY);
+    let (PartitionEntry { topic, payload, qos, .. }, publisher) = (*entry, PublisherKey::NOBODY);
     MessageView { topic, properties: &properties, payload, sender: &[], qos, retain: false, expiry_at, publisher }
         .to_message()
 }
@@ -228,7 +228,7 @@ impl WorkerSink {
     }
 
     /// Returns when the worker has finished or is gone.
-    async fn assign(&self, worker: Worker, entries: &[Entry<'_>]) -> Vec<(EntryId, Worked)> {
+    async fn assign(&self, worker: Worker, entries: &[PartitionEntry<'_>]) -> Vec<(EntryId, Worked)> {
         let (api, queue, mut fates) = (&self.link.api, self.link.partition.queue(), Vec::new());
         let mut work =
             Work { number: super::random(), queue, worker, entries: Some(entries.iter().copied().collect()) };
@@ -246,7 +246,7 @@ impl WorkerSink {
         fates
     }
 
-    async fn write_some(&mut self, entries: &[Entry<'_>]) -> Result<usize, Fault> {
+    async fn write_some(&mut self, entries: &[PartitionEntry<'_>]) -> Result<usize, Fault> {
         while !self.fates.contains_key(&entries[0].id) {
             let workers = self.link.api.queues.workers.of(&self.link.partition.queue());
             if workers.is_empty() {
@@ -277,7 +277,7 @@ impl WorkerSink {
 }
 
 impl Sink for WorkerSink {
-    fn write<'a>(&'a mut self, entries: &'a [Entry<'a>]) -> BoxFuture<'a, Result<usize, Fault>> {
+    fn write<'a>(&'a mut self, entries: &'a [PartitionEntry<'a>]) -> BoxFuture<'a, Result<usize, Fault>> {
         Box::pin(self.write_some(entries))
     }
 }

@@ -22,7 +22,7 @@ use crate::api::{Api, clock, message};
 use crate::directory::keys::StoredKey;
 use crate::directory::{self, Directory, PLANS, Record, SETTINGS, bans};
 use bifro_api_types::Problem;
-use bifro_api_types::backup::{BackupPage, BackupQuery, Entry, FORMAT, Queued, route};
+use bifro_api_types::backup::{BackupEntry, BackupPage, BackupQuery, FORMAT, Queued, route};
 use bifro_api_types::clients::{ClientName, Selector};
 use bifro_api_types::keys::Principal;
 use bifro_api_types::request::Query;
@@ -83,7 +83,7 @@ struct QueueOffset {
 
 /// The entries of a page.
 #[derive(Debug)]
-struct Entries<T = Entry> {
+struct Entries<T = BackupEntry> {
     all: Vec<T>,
     bytes: usize,
     began: Instant,
@@ -110,7 +110,7 @@ struct ExportSessions(Part, SessionOffset);
 
 impl Call for ExportSessions {
     const TIMEOUT: Duration = Duration::from_secs(10);
-    type Answer = (Vec<Entry>, Option<SessionOffset>);
+    type Answer = (Vec<BackupEntry>, Option<SessionOffset>);
 
     async fn run(self, api: &Arc<Api>) -> Result<Self::Answer, Problem> {
         let (Self(part, SessionOffset { at, queue: mut begun, tenant }), mut entries) = (self, Entries::new());
@@ -119,7 +119,7 @@ impl Call for ExportSessions {
             let slice = scan_range(&api.local, part, selector::scan(&selector, at, READ_AT_ONCE, true)).await?;
             let first = slice.items.first().map(|session| session.slot);
             if let Some(gone) = begun.take_if(|begun| first != Some(Slot { index: at, generation: begun.generation })) {
-                entries.push(Entry::Ended { session: gone.session }, 0);
+                entries.push(BackupEntry::Ended { session: gone.session }, 0);
             }
             for session in slice.items {
                 let at = session.slot.index;
@@ -151,7 +151,7 @@ async fn export_session(
         let longest = Some(key.tenant.settings.session_expiry_max_s)
             .filter(|&seconds| session.is_connected && seconds < u32::MAX);
         let left = session.expires_at.map(|at| at.since(local.clock.now()).as_secs() + 1);
-        entries.push(Entry::Session { client, expires_in_s: left.or(longest.map(u64::from)) }, name_bytes);
+        entries.push(BackupEntry::Session { client, expires_in_s: left.or(longest.map(u64::from)) }, name_bytes);
         QueueOffset {
             session: name.clone(),
             generation: session.slot.generation,
@@ -169,7 +169,7 @@ async fn export_session(
             (SessionOutcome::Queue(slice), SessionOutcome::Report(still)) if still.slot == session.slot => slice,
             (SessionOutcome::Elsewhere, _) | (_, SessionOutcome::Elsewhere) => return Err(no_leader()),
             _ => {
-                entries.push(Entry::Ended { session: name }, name_bytes);
+                entries.push(BackupEntry::Ended { session: name }, name_bytes);
                 return Ok(None);
             }
         };
@@ -183,13 +183,13 @@ async fn export_session(
         (offset.from, offset.left) = next.map_or((0, 0), |next| (next.0, offset.left.saturating_sub(items.len())));
         if !messages.is_empty() {
             let bytes: usize = messages.iter().map(|queued| queued.message.text_bytes() + OVERHEAD_BYTES).sum();
-            entries.push(Entry::Messages { session: name.clone(), place, messages }, name_bytes + bytes);
+            entries.push(BackupEntry::Messages { session: name.clone(), place, messages }, name_bytes + bytes);
         }
     }
     if !session.subscriptions.is_empty() {
         let bytes: usize = session.subscriptions.iter().map(|(filter, _)| filter.len() + OVERHEAD_BYTES / 2).sum();
         let subscriptions = session.subscriptions.into_iter().map(subscribed_of).collect();
-        entries.push(Entry::Subscriptions { session: name, subscriptions }, name_bytes + bytes);
+        entries.push(BackupEntry::Subscriptions { session: name, subscriptions }, name_bytes + bytes);
     }
     Ok(None)
 }
@@ -198,7 +198,7 @@ async fn export_session(
 async fn export_retained(
     api: &Arc<Api>,
     from: ExportRetained,
-) -> Result<(Vec<Entry>, Option<ExportRetained>), Problem> {
+) -> Result<(Vec<BackupEntry>, Option<ExportRetained>), Problem> {
     let retain_nodes = retain_nodes(&api.peers)?;
     let asked: Vec<_> =
         retain_nodes[..=retain_nodes.len() / 2].iter().map(|retain_node| api.call(retain_node, from.clone())).collect();
@@ -216,7 +216,7 @@ async fn export_sessions(
     from: Part,
     offset: SessionOffset,
     only: Option<&str>,
-) -> Answer<(Vec<Entry>, Position)> {
+) -> Answer<(Vec<BackupEntry>, Position)> {
     let retained = Position::Retained(ExportRetained { tenant: only.unwrap_or_default().to_owned(), topic: "".into() });
     let layout = walk::read_layout(api).await;
     // Without replicas, a silent node has sessions that no other has.
@@ -225,7 +225,10 @@ async fn export_sessions(
     }
     // The range has become empty.
     if let Some(gone) = offset.queue.clone().filter(|_| !layout.parts.contains_key(&from)) {
-        return Ok((vec![Entry::Ended { session: gone.session }], Position::Sessions(from, SessionOffset::default())));
+        return Ok((
+            vec![BackupEntry::Ended { session: gone.session }],
+            Position::Sessions(from, SessionOffset::default()),
+        ));
     }
     let mut parts = layout.parts.range(from..);
     let Some((&part, member)) = parts.next() else {
@@ -245,7 +248,7 @@ fn export_records(
     prefix: &str,
     from: &str,
     is_wanted: fn(&str) -> bool,
-) -> (Vec<Entry>, Option<String>) {
+) -> (Vec<BackupEntry>, Option<String>) {
     let (records, next) = directory.read(prefix, from, directory::page);
     (records.into_iter().filter(|record| is_wanted(&record.key)).map(entry).collect(), next)
 }
@@ -256,7 +259,7 @@ fn export_settings(
     from: &str,
     only: Option<&str>,
     is_wanted: fn(&str) -> bool,
-) -> (Vec<Entry>, Option<String>) {
+) -> (Vec<BackupEntry>, Option<String>) {
     if only.is_some() || from >= SETTINGS {
         return export_records(directory, &below(SETTINGS, only), from, is_wanted);
     }
@@ -269,7 +272,7 @@ fn below(prefix: &str, tenant: Option<&str>) -> String {
 }
 
 /// A page of users, rules and usage, and the key of the next.
-async fn export_accounts(api: &Arc<Api>, from: &str, only: Option<&str>) -> (Vec<Entry>, Option<String>) {
+async fn export_accounts(api: &Arc<Api>, from: &str, only: Option<&str>) -> (Vec<BackupEntry>, Option<String>) {
     if from.is_empty() {
         api.call_all(SaveUsage(only.map(str::to_owned))).await;
     }
@@ -283,7 +286,7 @@ async fn export_accounts(api: &Arc<Api>, from: &str, only: Option<&str>) -> (Vec
         if let Some(value) =
             stored.value().filter(|_| !stored.is_deleted() && !matches!(stored.key(), Some(Key::Gone(_))))
         {
-            entries.push(Entry::Record { key: stored.text().to_owned(), value, forget_at: None }, stored.bytes());
+            entries.push(BackupEntry::Record { key: stored.text().to_owned(), value, forget_at: None }, stored.bytes());
         }
     }
     (entries.all, None)
@@ -293,8 +296,8 @@ fn is_quota(key: &str) -> bool {
     key.rsplit('/').next().is_some_and(|setting| setting.starts_with("quota."))
 }
 
-fn entry(Record { key, value, forget_at, .. }: Record) -> Entry {
-    Entry::Record { key, value, forget_at }
+fn entry(Record { key, value, forget_at, .. }: Record) -> BackupEntry {
+    BackupEntry::Record { key, value, forget_at }
 }
 
 /// Reads a page of the retained messages, from this tenant and topic on.
@@ -307,7 +310,7 @@ struct ExportRetained {
 impl Call for ExportRetained {
     const TIMEOUT: Duration = Duration::from_secs(10);
     /// Each entry comes with its place and its version.
-    type Answer = (Vec<(Self, (u64, u64), Entry)>, Option<Self>);
+    type Answer = (Vec<(Self, (u64, u64), BackupEntry)>, Option<Self>);
 
     async fn run(self, api: &Arc<Api>) -> Result<Self::Answer, Problem> {
         let (mut tenants, mut entries) = (api.local.registry.all(), Entries::new());
@@ -326,7 +329,7 @@ impl Call for ExportRetained {
                     let (publisher, message) =
                         (identity_of(&retained.publisher), message::show(&api.local.clock, &view, usize::MAX));
                     let bytes = publisher.text_bytes() + message.text_bytes();
-                    entries.push((at, version, Entry::Retained { publisher, message }), bytes);
+                    entries.push((at, version, BackupEntry::Retained { publisher, message }), bytes);
                 }
                 from = slice.next;
             }
@@ -336,7 +339,11 @@ impl Call for ExportRetained {
 }
 
 /// A page, and where the backup goes on. With `only`, it may still have sessions and messages of other tenants.
-async fn export(api: &Arc<Api>, position: Position, only: Option<&str>) -> Answer<(Vec<Entry>, Option<Position>)> {
+async fn export(
+    api: &Arc<Api>,
+    position: Position,
+    only: Option<&str>,
+) -> Answer<(Vec<BackupEntry>, Option<Position>)> {
     Ok(match position {
         Position::Tenants(from) => {
             let (entries, rest) = export_settings(&api.directory, &from, only, |key| !is_quota(key));

@@ -14,7 +14,7 @@ use bifro_api_types::keys::Principal;
 use bifro_api_types::queues::{DeclaredIn, Queue, QueueDeletion, QueueName, QueuesQuery};
 use bifro_api_types::request::{Body, Paged, Query};
 use bifro_api_types::{Changed, Page, Problem};
-use bifro_core::queue::{Entries, Entry, LogKind, Position};
+use bifro_core::queue::{Entries, LogKind, PartitionEntry, Position};
 use bifro_core::timing::api::WORK_TIMEOUT;
 use bifro_mqtt::topic::filter_matches;
 use bifro_net::broker::TenantPolicy;
@@ -144,8 +144,8 @@ async fn first_entry(api: &Arc<Api>, key: &QueueKey) -> Option<Entries> {
     Some(batch.iter().take(1).map(|(entry, _)| entry).collect())
 }
 
-fn just_received(entry: Entry<'_>) -> Entry<'_> {
-    Entry { received_at_us: clock::now().0 * 1_000, client_id: "sample-device", ..entry }
+fn just_received(entry: PartitionEntry<'_>) -> PartitionEntry<'_> {
+    PartitionEntry { received_at_us: clock::now().0 * 1_000, client_id: "sample-device", ..entry }
 }
 
 async fn test_connector(api: Arc<Api>, who: Principal, Body(trial): Body<ConnectorTrial>) -> Answer<TrialResult> {
@@ -167,8 +167,8 @@ async fn test_connector(api: Arc<Api>, who: Principal, Body(trial): Body<Connect
             let message = message::build(new, &api.local.policies.policy(&key.tenant).0, api.local.clock.now());
             let message = message.map_err(|problem| problem.within("message"))?;
             let view = message.view();
-            let entry = Entry::new(view.topic, view.payload);
-            let entry = Entry { properties: view.properties, qos: view.qos, retain: view.retain, ..entry };
+            let entry = PartitionEntry::new(view.topic, view.payload);
+            let entry = PartitionEntry { properties: view.properties, qos: view.qos, retain: view.retain, ..entry };
             Some(Entries::from_iter([just_received(entry)]))
         }
         None => first_entry(&api, &key).await,
@@ -176,7 +176,7 @@ async fn test_connector(api: Arc<Api>, who: Principal, Body(trial): Body<Connect
     let is_sample_made_up = real.is_none();
     let sample = real.unwrap_or_else(|| {
         let topic = config.filters.first().map(|filter| filter.replace(['+', '#'], "sample"));
-        topic.iter().map(|topic| just_received(Entry::new(topic, br#"{"value":21.5}"#))).collect()
+        topic.iter().map(|topic| just_received(PartitionEntry::new(topic, br#"{"value":21.5}"#))).collect()
     });
     let call = TryConnector { key, config: (!is_in_file).then_some(config), sample, is_sample_made_up };
     let mut members = api.peers.members().0;

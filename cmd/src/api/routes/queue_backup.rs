@@ -12,7 +12,7 @@ use crate::config::queues::Definition;
 use crate::config::secrets;
 use crate::directory::Record;
 use bifro_api_types::Problem;
-use bifro_api_types::backup::{Entry, QueuedEntries};
+use bifro_api_types::backup::{BackupEntry, QueuedEntries};
 use bifro_core::queue::{LogKind, PartitionId, PartitionOp, Position, QueueSelector};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -35,12 +35,12 @@ pub(super) fn export_declarations(
     queues: &Queues,
     from: &QueueKey,
     only: Option<&str>,
-) -> (Vec<Entry>, Option<QueueKey>) {
+) -> (Vec<BackupEntry>, Option<QueueKey>) {
     let catalog = queues.catalog();
     let keys =
         catalog.queues.range(from..).map(|(key, _)| key).filter(|key| only.is_none_or(|only| key.tenant == only));
     let mut declared = keys.filter_map(|key| Some((key, queues.directory.get::<Definition>(&key.record(BY_API))?)));
-    let entry = |(key, definition): (&QueueKey, _)| Entry::Record {
+    let entry = |(key, definition): (&QueueKey, _)| BackupEntry::Record {
         key: key.record(BY_API),
         value: json!(without_secrets(&definition)),
         forget_at: None,
@@ -68,14 +68,14 @@ pub(super) async fn export_entries(
     api: &Arc<Api>,
     offset: Option<LogOffset>,
     only: Option<&str>,
-) -> Answer<(Vec<Entry>, Option<LogOffset>)> {
+) -> Answer<(Vec<BackupEntry>, Option<LogOffset>)> {
     if let Some(log) = offset.clone().filter(|log| log.from.messages < log.end.messages)
         && let Some(batch) = read(api, &log.partition, log.kind, log.from).await?
     {
         let (mut from, PartitionKey { tenant, id }) = (batch.from, &log.partition);
         let entries = batch.iter().inspect(|(_, behind)| from = *behind).map(|(entry, _)| entry).collect();
         let (tenant, partition, count) = (tenant.clone(), id.to_string(), from.messages - batch.from.messages);
-        let entry = Entry::Queue(QueuedEntries { tenant, partition, log: log.kind, count, entries });
+        let entry = BackupEntry::Queue(QueuedEntries { tenant, partition, log: log.kind, count, entries });
         return Ok((vec![entry], Some(LogOffset { from, ..log })));
     }
     // A survey of all queues is costly, so it comes last.

@@ -10,7 +10,7 @@ use bifro_api_types::keys::Principal;
 use bifro_api_types::queues::{QueueEntry, QueueLog, QueueName, QueueState, route};
 use bifro_api_types::request::{Body, Paged, Query};
 use bifro_api_types::{Changed, Page, Problem};
-use bifro_core::queue::{Batch, Entries, Entry, LogKind, PartitionOp, PartitionOutcome, Position};
+use bifro_core::queue::{Batch, Entries, LogKind, PartitionEntry, PartitionOp, PartitionOutcome, Position};
 use bifro_core::timing::api::WORK_TIMEOUT;
 use std::sync::Arc;
 use std::time::Instant;
@@ -111,7 +111,7 @@ async fn skip_first(api: &Arc<Api>, partition: &Status) -> Answer<u64> {
     let PartitionOutcome::Claimed(epoch) = change(api, partition, PartitionOp::Claim).await? else { return Ok(0) };
     let batch = read(api, &partition.key, LogKind::Backlog, Position::default()).await?.unwrap_or_default();
     let Some((entry, behind)) = batch.iter().next() else { return Ok(0) };
-    let letter = Entries::from_iter([Entry { reason: "an operator has skipped it", ..entry }]);
+    let letter = Entries::from_iter([PartitionEntry { reason: "an operator has skipped it", ..entry }]);
     match change(api, partition, PartitionOp::Commit(epoch, Some(behind), letter)).await? {
         PartitionOutcome::Done(count) => Ok(count),
         _ => Err(Problem::unavailable("the reader has started again: try again")),

@@ -14,7 +14,7 @@ use crate::api::walk::{self, no_leader};
 use crate::api::{Api, clock, message, replication};
 use crate::directory::keys::StoredKey;
 use crate::directory::{PLANS, Record, SETTINGS, bans};
-use bifro_api_types::backup::{Entry, FORMAT, RestoredPage, route};
+use bifro_api_types::backup::{BackupEntry, FORMAT, RestoredPage, route};
 use bifro_api_types::clients::ClientName;
 use bifro_api_types::keys::Principal;
 use bifro_api_types::request::Body;
@@ -43,14 +43,14 @@ pub(super) fn routes() -> Vec<Route> {
 }
 
 /// The operation that restores an entry, if it is about a session.
-fn restoring(local: &Local, entry: &Entry) -> Result<Option<(ClientName, SessionOp)>, Problem> {
+fn restoring(local: &Local, entry: &BackupEntry) -> Result<Option<(ClientName, SessionOp)>, Problem> {
     Ok(Some(match entry {
-        Entry::Session { client, expires_in_s } => {
+        BackupEntry::Session { client, expires_in_s } => {
             let expires_at =
                 expires_in_s.map(|seconds| local.clock.now() + Duration::from_secs(seconds.min(u32::MAX.into())));
             (client.name(), SessionOp::Create(client_of(client)?, expires_at))
         }
-        Entry::Messages { session, place, messages } => {
+        BackupEntry::Messages { session, place, messages } => {
             let rebuilt = messages.iter().map(|queued| {
                 check_ids(&queued.subscription_ids)?;
                 let (message, subscription_ids) =
@@ -60,17 +60,17 @@ fn restoring(local: &Local, entry: &Entry) -> Result<Option<(ClientName, Session
             });
             (session.clone(), SessionOp::Append(*place, rebuilt.collect::<Result<_, Problem>>()?))
         }
-        Entry::Subscriptions { session, subscriptions } => {
+        BackupEntry::Subscriptions { session, subscriptions } => {
             let all = subscriptions.iter().map(subscription_of).collect::<Result<_, _>>()?;
             (session.clone(), SessionOp::Subscribe(all))
         }
-        Entry::Ended { session } => (session.clone(), SessionOp::End),
-        Entry::Retained { .. } | Entry::Queue(_) | Entry::Record { .. } => return Ok(None),
+        BackupEntry::Ended { session } => (session.clone(), SessionOp::End),
+        BackupEntry::Retained { .. } | BackupEntry::Queue(_) | BackupEntry::Record { .. } => return Ok(None),
     }))
 }
 
 /// Every node that has ranges gets all entries, and applies those of the ranges that it leads.
-async fn restore_sessions(api: &Arc<Api>, entries: Vec<Entry>) -> Result<(), Problem> {
+async fn restore_sessions(api: &Arc<Api>, entries: Vec<BackupEntry>) -> Result<(), Problem> {
     let (layout, count) = (walk::read_layout(api).await, entries.len());
     if layout.parts.values().any(Option::is_none) {
         return Err(walk::no_leader());
@@ -86,7 +86,7 @@ async fn restore_sessions(api: &Arc<Api>, entries: Vec<Entry>) -> Result<(), Pro
 
 /// Gives a node entries about sessions. It answers with the indexes of those that it has applied.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-struct Import(Vec<Entry>);
+struct Import(Vec<BackupEntry>);
 
 impl Call for Import {
     const TIMEOUT: Duration = LONG_CALL_TIMEOUT;
@@ -133,7 +133,7 @@ impl Call for Import {
 }
 
 /// The entry that restores a user, a list of rules or a figure. A figure that the cluster has stays, so it never falls.
-fn account_of(book: &Book, key: &str, value: &Value) -> Result<Option<accounts::Entry>, Problem> {
+fn account_of(book: &Book, key: &str, value: &Value) -> Result<Option<accounts::AccountEntry>, Problem> {
     match Key::parse(key).filter(|_| key.len() <= KEY_BYTES_MAX) {
         None | Some(Key::Gone(_)) => {
             Err(Problem::invalid("key", "this is not a setting, a user, a list of rules, a ban or a key"))
@@ -155,18 +155,18 @@ async fn restore(api: Arc<Api>, _: Principal, Body(page): Body<RestoredPage>) ->
     for (at, entry) in page.entries.into_iter().enumerate() {
         let within = |problem: Problem| problem.within(&format!("entries[{at}]"));
         match entry {
-            Entry::Retained { publisher, message } => retained.push((
+            BackupEntry::Retained { publisher, message } => retained.push((
                 client_of(&publisher).map_err(within)?,
                 message::rebuild(&api.local.clock, &message).map_err(within)?,
             )),
-            Entry::Queue(queued) => restore_entries(&api, queued).await.map_err(within)?,
-            Entry::Record { key, value, .. } if is_declaration(&key) => {
+            BackupEntry::Queue(queued) => restore_entries(&api, queued).await.map_err(within)?,
+            BackupEntry::Record { key, value, .. } if is_declaration(&key) => {
                 records.push(restored_declaration(&api.queues, key, &value).map_err(within)?);
             }
-            Entry::Record { key, value, .. } if !IN_DIRECTORY.iter().any(|prefix| key.starts_with(prefix)) => {
+            BackupEntry::Record { key, value, .. } if !IN_DIRECTORY.iter().any(|prefix| key.starts_with(prefix)) => {
                 accounts.extend(account_of(&book, &key, &value).map_err(within)?);
             }
-            Entry::Record { key, value, forget_at } => {
+            BackupEntry::Record { key, value, forget_at } => {
                 let is_revoked_here = key.starts_with(StoredKey::RECORDS) && api.directory.deleted_at(&key).is_some();
                 if !is_revoked_here {
                     records.push(Record::new(key, &value, forget_at));

@@ -1,7 +1,7 @@
 //! Makes changes of users, on the [writer](at_writer) of their tenant. Their passwords are hashed already.
 
 use super::Answer;
-use crate::accounts::{Entry, Key};
+use crate::accounts::{AccountEntry, Key};
 use crate::api::accounts::{Writing, at_writer};
 use crate::api::calls::Call;
 use crate::api::{Api, clock};
@@ -63,7 +63,7 @@ impl Call for WriteUsers {
     }
 }
 
-fn one(writing: &Writing<'_>, who: &Principal, row: UserRow, keep_old: Duration, is_new: bool) -> Answer<Entry> {
+fn one(writing: &Writing<'_>, who: &Principal, row: UserRow, keep_old: Duration, is_new: bool) -> Answer<AccountEntry> {
     let (Writing { tenant, book, .. }, name) = (writing, &row.user.clone());
     let before = match (book.user(tenant, name), is_new) {
         (Some(_), true) => return Err(Problem::conflict(format!("the tenant has a user {name:?} already")).at("user")),
@@ -79,7 +79,7 @@ async fn many(
     rows: Vec<UserRow>,
     generate_secrets: bool,
     outcome: &mut UsersImported,
-) -> Answer<Vec<Entry>> {
+) -> Answer<Vec<AccountEntry>> {
     let mut entries = Vec::new();
     for (at, mut row) in rows.into_iter().enumerate() {
         let (name, here) = (row.user.clone(), in_row(at, row.line));
@@ -102,7 +102,7 @@ async fn many(
 }
 
 /// The entries that delete a user and its rules.
-fn deletions(Writing { tenant, book, .. }: &Writing<'_>, who: &Principal, name: &str) -> Answer<Vec<Entry>> {
+fn deletions(Writing { tenant, book, .. }: &Writing<'_>, who: &Principal, name: &str) -> Answer<Vec<AccountEntry>> {
     let user = book.user(tenant, name).ok_or_else(|| missing(tenant, name))?;
     if who.tenant.is_some() && user.disabled == Some(DisabledBy::Platform) {
         return Err(locked());

@@ -2,7 +2,7 @@
 
 use super::user_writer::{Change, generate, in_row, missing, write};
 use super::{Answer, Route, serve};
-use crate::accounts::{Entry, Key, sheet};
+use crate::accounts::{AccountEntry, Key, sheet};
 use crate::api::access::Permissions;
 use crate::api::connection::Turns;
 use crate::api::local::Local;
@@ -37,7 +37,7 @@ pub(super) fn routes() -> Vec<Route> {
     ]
 }
 
-fn shown(entry: &Entry, with_hash: bool) -> Option<User> {
+fn shown(entry: &AccountEntry, with_hash: bool) -> Option<User> {
     let (Key::User { tenant, name }, StoredUser { hash, old, roles, disabled }) = (entry.key()?, entry.value()?) else {
         return None;
     };

@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
 
 /// How long a node of a cluster records presence after its start, before any hub has learned of the node.
-const FIRST_LEASE: Duration = Duration::from_secs(60);
+const FIRST_LIFETIME: Duration = Duration::from_secs(60);
 /// How often feeds without polls are ended.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 /// One feed of presence serves all tenants.
@@ -35,14 +35,14 @@ pub(super) struct Feed {
 }
 
 impl Feed {
-    fn new(local: &Local, spec: Spec, lease: Duration) -> Self {
+    fn new(local: &Local, spec: Spec, lifetime: Duration) -> Self {
         let ((tap, queue), id) = (Tap::new(spec), local.clock.now().as_micros());
         Self {
             id,
             tap,
             queue,
             recent: Ring::default(),
-            ends_at: Instant::now() + lease,
+            ends_at: Instant::now() + lifetime,
             polled_at: None,
             is_installed: false,
         }
@@ -72,7 +72,7 @@ pub(super) struct Mark {
     next: u64,
 }
 
-/// Asks a node for events, and renews the lease of their feed.
+/// Asks a node for events, and extends the lifetime of their feed.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(in crate::api) struct Poll {
     pub(super) spec: Spec,
@@ -101,8 +101,8 @@ impl Call for Poll {
         };
         let (polled, is_installed) = {
             let mut feeds = lock(&api.streams.feeds);
-            let feed = feeds.entry(key.clone()).or_insert_with(|| Feed::new(&api.local, key.clone(), key.lease()));
-            (feed.ends_at, feed.polled_at) = (Instant::now() + key.lease(), Some(Instant::now()));
+            let feed = feeds.entry(key.clone()).or_insert_with(|| Feed::new(&api.local, key.clone(), key.lifetime()));
+            (feed.ends_at, feed.polled_at) = (Instant::now() + key.lifetime(), Some(Instant::now()));
             let now = api.local.clock.now().as_micros();
             let mut is_drained = feed.fill();
             while self.from.is_none() && !is_drained {
@@ -130,7 +130,7 @@ impl Streams {
     /// Installs the taps, and from then on removes those that nobody polls.
     pub(in crate::api) async fn start(self: &Arc<Self>) {
         if self.local.state.cluster.handle().is_some() {
-            lock(&self.feeds).insert(PRESENCE, Feed::new(&self.local, PRESENCE, FIRST_LEASE));
+            lock(&self.feeds).insert(PRESENCE, Feed::new(&self.local, PRESENCE, FIRST_LIFETIME));
         }
         let (streams, mut is_current) = (self.clone(), self.install_taps().await);
         spawn(async move {

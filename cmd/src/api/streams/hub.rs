@@ -114,7 +114,7 @@ impl Merger {
         let is_absent = |(id, nonce): Process| !members.iter().any(|member| (member.id, member.nonce) == (id, nonce));
         for process in self.sources.keys().copied().filter(|&process| is_absent(process)).collect::<Vec<_>>() {
             let source = self.sources.entry(process).or_default();
-            let is_gone = now - source.heard_at > self.spec.lease().as_micros() as u64
+            let is_gone = now - source.heard_at > self.spec.lifetime().as_micros() as u64
                 || members.iter().any(|member| member.id == process.0);
             if !std::mem::replace(&mut source.is_lost, true) {
                 self.queue(process, now, Item::Lost);

@@ -70,11 +70,11 @@ pub(super) struct OutboundAliases {
     clock: u32,
     candidates: [u32; CANDIDATES],
     next_candidate: u8,
-    entries: Vec<Entry>,
+    entries: Vec<AliasedTopic>,
 }
 
 #[derive(Debug)]
-struct Entry {
+struct AliasedTopic {
     topic: Box<str>,
     used: u32,
 }
@@ -128,9 +128,9 @@ impl OutboundAliases {
         let at = usize::from(chosen.alias) - 1;
         let used = self.clock;
         match self.entries.get_mut(at) {
-            Some(entry) if chosen.sets => *entry = Entry { topic: topic.into(), used },
+            Some(entry) if chosen.sets => *entry = AliasedTopic { topic: topic.into(), used },
             Some(entry) => entry.used = used,
-            None => self.entries.push(Entry { topic: topic.into(), used }),
+            None => self.entries.push(AliasedTopic { topic: topic.into(), used }),
         }
     }
 
@@ -158,7 +158,8 @@ impl OutboundAliases {
 
     /// Bytes on the heap, roughly.
     pub(super) fn memory_bytes(&self) -> usize {
-        self.entries.capacity() * size_of::<Entry>() + self.entries.iter().map(|entry| entry.topic.len()).sum::<usize>()
+        self.entries.capacity() * size_of::<AliasedTopic>()
+            + self.entries.iter().map(|entry| entry.topic.len()).sum::<usize>()
     }
 }
 

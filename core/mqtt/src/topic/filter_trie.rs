@@ -33,7 +33,7 @@ pub(super) struct FilterTrie<V> {
     edges: IdTable,
     edge_hasher: DefaultHashBuilder,
     symbols: Symbols,
-    entries: Arena<Entry<V>>,
+    entries: Arena<FilterValues<V>>,
 }
 
 /// A prefix of filters; absent ids are [`NONE`].
@@ -44,9 +44,9 @@ struct Node {
     symbol: u32,
     /// The child by `+`.
     plus: u32,
-    /// Entry of the filter that ends here.
+    /// FilterValues of the filter that ends here.
     exact: u32,
-    /// Entry of the filter that ends here with `/#`.
+    /// FilterValues of the filter that ends here with `/#`.
     multi: u32,
     /// Number of children in the edge table.
     literals: u32,
@@ -63,7 +63,7 @@ impl Node {
 }
 
 #[derive(Clone, Debug)]
-struct Entry<V> {
+struct FilterValues<V> {
     node: u32,
     values: Values<V>,
 }
@@ -125,7 +125,7 @@ impl<V> FilterTrie<V> {
         let at = &mut self.nodes[node];
         let slot = if multi { &mut at.multi } else { &mut at.exact };
         if *slot == NONE {
-            *slot = self.entries.insert(Entry { node, values: Values::new() });
+            *slot = self.entries.insert(FilterValues { node, values: Values::new() });
         }
         self.entries[*slot].values.push(value);
     }

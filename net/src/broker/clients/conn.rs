@@ -77,7 +77,7 @@ impl PauseReasons {
 /// The location of a transient session's subscription in the fan-out table.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct SubRef {
-    /// Entry of the fan-out table.
+    /// LocalFilter of the fan-out table.
     pub(crate) entry: u32,
     /// Index among the entry's subscribers.
     pub(crate) position: u32,

@@ -48,7 +48,7 @@ pub(crate) enum Route {
 
 /// A filter with subscribers on this shard.
 #[derive(Debug)]
-pub(crate) struct Entry {
+pub(crate) struct LocalFilter {
     pub(crate) tenant: TenantIdx,
     /// Without share prefix.
     pub(crate) filter: Rc<str>,
@@ -60,7 +60,7 @@ pub(crate) struct Entry {
 #[derive(Debug, Default)]
 struct Place {
     generation: u32,
-    entry: Option<Entry>,
+    entry: Option<LocalFilter>,
 }
 
 /// A delivery merged from several subscriptions of one connection.
@@ -119,12 +119,12 @@ impl FanoutTable {
         self.subscriptions
     }
 
-    pub(crate) fn entry(&self, slot: Slot) -> Option<&Entry> {
+    pub(crate) fn entry(&self, slot: Slot) -> Option<&LocalFilter> {
         let place = self.places.get(slot.index as usize).filter(|place| place.generation == slot.generation)?;
         place.entry.as_ref()
     }
 
-    pub(crate) fn entry_mut(&mut self, slot: Slot) -> Option<&mut Entry> {
+    pub(crate) fn entry_mut(&mut self, slot: Slot) -> Option<&mut LocalFilter> {
         let place = self.places.get_mut(slot.index as usize).filter(|place| place.generation == slot.generation)?;
         place.entry.as_mut()
     }
@@ -146,7 +146,7 @@ impl FanoutTable {
     }
 
     /// Creates an entry. The caller must add its first subscriber before any other use of the table.
-    pub(crate) fn create(&mut self, entry: Entry) -> Slot {
+    pub(crate) fn create(&mut self, entry: LocalFilter) -> Slot {
         let index = self.free.pop().unwrap_or_else(|| {
             self.places.push(Place::default());
             u32::try_from(self.places.len() - 1).expect("fewer than 2^32 filters fit in memory")
@@ -185,7 +185,7 @@ impl FanoutTable {
     }
 
     /// Removes `conn` from an entry. Returns the entry if that was its last subscriber: its route is to be removed.
-    pub(crate) fn unsubscribe(&mut self, conns: &mut ConnTable, slot: Slot, conn: Slot) -> Option<Entry> {
+    pub(crate) fn unsubscribe(&mut self, conns: &mut ConnTable, slot: Slot, conn: Slot) -> Option<LocalFilter> {
         let (at, _) = self.listed(conns, slot, conn)?;
         self.remove(conns, conn, at)
     }
@@ -203,7 +203,7 @@ impl FanoutTable {
     }
 
     /// Removes the subscription of `conn` at index `at`, like [`FanoutTable::unsubscribe`].
-    pub(crate) fn remove(&mut self, conns: &mut ConnTable, conn: Slot, at: usize) -> Option<Entry> {
+    pub(crate) fn remove(&mut self, conns: &mut ConnTable, conn: Slot, at: usize) -> Option<LocalFilter> {
         let subs = &mut conns.get_mut(conn)?.subs;
         let SubRef { entry: index, position } = subs.swap_remove(at);
         let moved = subs.get(at).copied();

@@ -54,7 +54,7 @@ enum Stage {
 
 /// What stands in a line. See [`super::barrier`] for barriers.
 #[derive(Debug)]
-enum Entry {
+enum InLine {
     Message(Waiting),
     /// A barrier of a connection of this shard.
     Barrier,
@@ -66,9 +66,9 @@ enum Entry {
 
 #[derive(Debug, Default)]
 struct Line {
-    entries: VecDeque<(u64, Entry)>,
+    entries: VecDeque<(u64, InLine)>,
     /// Ready entries that wait for a transfer. Forwarded ones pass them.
-    held: VecDeque<(u64, Entry)>,
+    held: VecDeque<(u64, InLine)>,
     /// Connections that go on when the line is empty.
     watchers: SmallVec<[Slot; 1]>,
 }
@@ -119,20 +119,20 @@ impl Lines {
     /// The publishes that wait here, except those that are held.
     fn publishes(&self) -> impl Iterator<Item = ReqId> {
         let lined_up = self.lines.values().flat_map(|line| &line.entries).filter_map(|(_, entry)| match entry {
-            Entry::Message(waiting) => waiting.ack.id(),
-            Entry::ForwardedBarrier(id) => Some(*id),
-            Entry::Barrier | Entry::SentBarrier(_) => None,
+            InLine::Message(waiting) => waiting.ack.id(),
+            InLine::ForwardedBarrier(id) => Some(*id),
+            InLine::Barrier | InLine::SentBarrier(_) => None,
         });
         lined_up.chain(self.stalled.values().filter_map(|waiting| waiting.ack.id()))
     }
 
-    fn push(&mut self, publisher: PublisherKey, entry: Entry) -> Place {
+    fn push(&mut self, publisher: PublisherKey, entry: InLine) -> Place {
         self.last_number += 1;
         self.lines.entry(publisher).or_default().entries.push_back((self.last_number, entry));
         Place(publisher, self.last_number)
     }
 
-    fn get_mut(&mut self, Place(publisher, number): Place) -> Option<&mut Entry> {
+    fn get_mut(&mut self, Place(publisher, number): Place) -> Option<&mut InLine> {
         let entries = &mut self.lines.get_mut(&publisher)?.entries;
         let at = entries.binary_search_by_key(&number, |(number, _)| *number).ok()?;
         Some(&mut entries[at].1)
@@ -142,7 +142,7 @@ impl Lines {
     fn is_timed(&mut self, place: Place) -> bool {
         matches!(
             self.get_mut(place),
-            Some(Entry::SentBarrier(_) | Entry::Message(Waiting { stage: Stage::Retaining, .. }))
+            Some(InLine::SentBarrier(_) | InLine::Message(Waiting { stage: Stage::Retaining, .. }))
         )
     }
 
@@ -150,7 +150,7 @@ impl Lines {
     pub(super) fn validate(&self) {
         let entries = self.lines.values().flat_map(|line| line.entries.iter().chain(&line.held));
         let bytes = entries.map(|(_, entry)| match entry {
-            Entry::Message(waiting) => waiting.message.footprint_bytes() as u64,
+            InLine::Message(waiting) => waiting.message.footprint_bytes() as u64,
             _ => 0,
         });
         let stalled = self.stalled.values().map(|waiting| waiting.message.footprint_bytes() as u64);
@@ -162,7 +162,7 @@ impl Lines {
     }
 }
 
-impl Entry {
+impl InLine {
     const fn is_forwarded(&self) -> bool {
         match self {
             Self::Message(waiting) => waiting.scope.is_forwarded(),
@@ -259,7 +259,7 @@ impl Router {
             let Some((place, waiting)) = self.lines.stalled.pop_first() else { return };
             let entries = &mut self.lines.lines.entry(place.0).or_default().entries;
             let at = entries.partition_point(|(number, _)| *number < place.1);
-            entries.insert(at, (place.1, Entry::Message(waiting)));
+            entries.insert(at, (place.1, InLine::Message(waiting)));
             self.look_up(place, None, driver);
         }
     }
@@ -285,12 +285,12 @@ impl Router {
         let (tenant, message, ack, scope) = (publish.tenant, publish.message(), publish.ack, scope.clone());
         self.lines.bytes += message.footprint_bytes() as u64;
         let waiting = Waiting { tenant, message, ack, scope, stage: Stage::Retaining };
-        self.lines.push(publish.view.publisher, Entry::Message(waiting))
+        self.lines.push(publish.view.publisher, InLine::Message(waiting))
     }
 
     /// Lookups of retained messages find the message at this place now, or they never will.
     pub(super) fn handle_visible(&mut self, place: Place, driver: &mut impl Driver) {
-        if let Some(Entry::Message(Waiting { tenant, message, stage: Stage::Retaining, .. })) =
+        if let Some(InLine::Message(Waiting { tenant, message, stage: Stage::Retaining, .. })) =
             self.lines.get_mut(place)
         {
             let cached = driver.cached_matches(*tenant, message.topic());
@@ -299,7 +299,7 @@ impl Router {
     }
 
     fn look_up(&mut self, place: Place, cached: Option<Rc<Matches>>, driver: &mut impl Driver) {
-        let Some(Entry::Message(waiting)) = self.lines.get_mut(place) else { return };
+        let Some(InLine::Message(waiting)) = self.lines.get_mut(place) else { return };
         if cached.is_some() || !waiting.trusts_matches(driver) {
             waiting.stage = Stage::Matched(cached.filter(|_| waiting.trusts_matches(driver)));
             return self.advance_line(place.0, driver);
@@ -312,11 +312,11 @@ impl Router {
     /// The receivers of the message at this place are found.
     pub(super) fn line_matched(&mut self, place: Place, matches: &Rc<Matches>, driver: &mut impl Driver) {
         let Some(Line { entries, .. }) = self.lines.lines.get_mut(&place.0) else { return };
-        if let Some((_, Entry::Message(waiting))) = entries.pop_front_if(|(number, _)| *number == place.1) {
+        if let Some((_, InLine::Message(waiting))) = entries.pop_front_if(|(number, _)| *number == place.1) {
             let matches = waiting.trusts_matches(driver).then_some(matches);
             self.leave_line(place, waiting, matches, driver);
             self.advance_line(place.0, driver);
-        } else if let Some(Entry::Message(waiting)) = self.lines.get_mut(place) {
+        } else if let Some(InLine::Message(waiting)) = self.lines.get_mut(place) {
             waiting.stage = Stage::Matched(waiting.trusts_matches(driver).then(|| matches.clone()));
         }
     }
@@ -328,15 +328,15 @@ impl Router {
         forwarded: Option<ReqId>,
         driver: &mut impl Driver,
     ) {
-        self.lines.push(publisher, forwarded.map_or(Entry::Barrier, Entry::ForwardedBarrier));
+        self.lines.push(publisher, forwarded.map_or(InLine::Barrier, InLine::ForwardedBarrier));
         self.advance_line(publisher, driver);
     }
 
     /// The barrier that a line has sent has all its answers, or is given up. Stalled messages may be back ahead of it.
     pub(super) fn barrier_passed(&mut self, publisher: PublisherKey, driver: &mut impl Driver) {
         let Some(line) = self.lines.lines.get_mut(&publisher) else { return };
-        let at = line.entries.iter().position(|(_, entry)| matches!(entry, Entry::SentBarrier(_)));
-        if let Some((_, Entry::SentBarrier(id))) = at.and_then(|at| line.entries.remove(at)) {
+        let at = line.entries.iter().position(|(_, entry)| matches!(entry, InLine::SentBarrier(_)));
+        if let Some((_, InLine::SentBarrier(id))) = at.and_then(|at| line.entries.remove(at)) {
             self.pending.remove(&id);
             self.advance_line(publisher, driver);
         }
@@ -351,23 +351,28 @@ impl Router {
                 return;
             }
             match line.entries.pop_front_if(|(_, entry)| entry.is_ready()) {
-                None | Some((_, Entry::SentBarrier(_))) => return,
-                Some((number, Entry::Message(mut waiting))) => {
+                None | Some((_, InLine::SentBarrier(_))) => return,
+                Some((number, InLine::Message(mut waiting))) => {
                     let Stage::Matched(found) = &mut waiting.stage else { continue };
                     let found = found.take();
                     // The cache may know a newer subscriber, which has got the messages before this one.
                     let matches = driver.cached_matches(waiting.tenant, waiting.message.topic()).or(found);
                     self.leave_line(Place(publisher, number), waiting, matches.as_ref(), driver);
                 }
-                Some((_, Entry::ForwardedBarrier(id))) => self.send_barrier(publisher, id, false, driver),
-                Some(barrier @ (_, Entry::Barrier)) if !line.held.is_empty() => line.held.push_back(barrier),
-                Some((number, Entry::Barrier)) if self.trails.is_fresh(publisher, driver.now()) => {
+                Some((_, InLine::ForwardedBarrier(id))) => self.send_barrier(publisher, id, false, driver),
+                Some(barrier @ (_, InLine::Barrier)) if !line.held.is_empty() => line.held.push_back(barrier),
+                Some((number, InLine::Barrier)) if self.trails.is_fresh(publisher, driver.now()) => {
                     let id = self.enter(Waiter::Barrier(publisher), None, driver);
-                    self.lines.lines.entry(publisher).or_default().entries.push_front((number, Entry::SentBarrier(id)));
+                    self.lines
+                        .lines
+                        .entry(publisher)
+                        .or_default()
+                        .entries
+                        .push_front((number, InLine::SentBarrier(id)));
                     self.lines.deadlines.push_back((driver.now() + LINE_WAIT_MAX, Place(publisher, number)));
                     self.send_barrier(publisher, id, true, driver);
                 }
-                Some((_, Entry::Barrier)) => {}
+                Some((_, InLine::Barrier)) => {}
             }
         }
     }
@@ -398,12 +403,12 @@ impl Router {
             self.lines.holding += 1;
             self.transfers.publishers.push(publisher);
         }
-        held.push_back((number, Entry::Message(waiting)));
+        held.push_back((number, InLine::Message(waiting)));
     }
 
     /// Returns the held entries of a line to their places, unless the first still has to wait.
     pub(super) fn release_line(&mut self, publisher: PublisherKey, driver: &mut impl Driver) {
-        if let Some((_, Entry::Message(Waiting { stage: Stage::Matched(Some(matches)), ack, .. }))) =
+        if let Some((_, InLine::Message(Waiting { stage: Stage::Matched(Some(matches)), ack, .. }))) =
             self.lines.lines[&publisher].held.front()
             && self.meets_transfer(matches, *ack, driver)
         {
@@ -426,7 +431,7 @@ impl Router {
             self.lines.deadlines.pop_front();
             self.metrics.order_timeouts.add(is_timed.into());
             match self.lines.get_mut(place) {
-                Some(Entry::SentBarrier(_)) => self.barrier_passed(place.0, driver),
+                Some(InLine::SentBarrier(_)) => self.barrier_passed(place.0, driver),
                 _ => self.handle_visible(place, driver),
             }
         }

@@ -30,7 +30,7 @@ impl Group {
         self.advance(now);
         let waiting = self.confirmed_reads.len();
         let committed = self.log.committed();
-        let certain = self.has_lease(self.now) || self.is_planted(Mutation::ReadWithoutQuorum);
+        let certain = self.has_leader_lease(self.now) || self.is_planted(Mutation::ReadWithoutQuorum);
         let State::Leader(leader) = &mut self.state else {
             return Err(ReadError::NotLeader { leader: self.leader });
         };
@@ -50,7 +50,7 @@ impl Group {
     }
 
     /// Whether this replica leads, and no other can have been elected by `now`.
-    pub fn has_lease(&self, now: Instant) -> bool {
+    pub fn has_leader_lease(&self, now: Instant) -> bool {
         let State::Leader(leader) = &self.state else { return false };
         if self.members.current().is_sole_voter(self.identity.node) {
             return true;

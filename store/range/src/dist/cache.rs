@@ -168,8 +168,8 @@ impl MatchCache {
         area.asked += 1;
         let key = topic.to_key();
         let mut questions = Questions::new();
-        questions.push((spread.partition_of(topic.tenant, topic.name), Question::first(&key.name)));
-        let has_parts = spread.partitions > 1 && prefixes(topic.name).next().is_some();
+        questions.push((spread.section_of(topic.tenant, topic.name), Question::first(&key.name)));
+        let has_parts = spread.sections > 1 && prefixes(topic.name).next().is_some();
         let parts = has_parts.then(|| self.ask_prefixes(&key, id, spread, &mut questions));
         self.asked.insert(key, Lookup { waiting: WaitingRequests::from_buf([req]), parts });
         questions
@@ -184,7 +184,7 @@ impl MatchCache {
                 merge_matching(&mut known, filters, &key.name);
                 continue;
             }
-            let owner = spread.partition_of(key.tenant, prefix);
+            let owner = spread.section_of(key.tenant, prefix);
             let at = questions.iter().position(|(asked, _)| *asked == owner).unwrap_or_else(|| {
                 questions.push((owner, Question::further(&key.name)));
                 questions.len() - 1
@@ -197,11 +197,11 @@ impl MatchCache {
         Box::new(Parts::new(questions.iter().map(|(asked, _)| *asked), known))
     }
 
-    /// Takes a partition's answer. The last answer of a lookup caches the topic, unless the lookup is outdated.
+    /// Takes a section's answer. The last answer of a lookup caches the topic, unless the lookup is outdated.
     ///
     /// # Panics
     /// If this cache has not asked for it.
-    pub fn answered(&mut self, tenant: TenantIdx, partition: ShardId, answer: Answer) -> Progress {
+    pub fn answered(&mut self, tenant: TenantIdx, section: ShardId, answer: Answer) -> Progress {
         let Answer { topic, mut matches, overflows, summaries } = answer;
         let (id, key) = (self.area(tenant), TenantKey { tenant, name: topic });
         let area = &mut self.areas[id];
@@ -211,7 +211,7 @@ impl MatchCache {
         let Lookup { waiting, mut parts } = self.asked.remove(&key).expect("a lookup is open until its last answer");
         if parts.is_none() && !overflows.is_empty() {
             area.merging.insert(&key.name, ());
-            parts = Some(Box::new(Parts::new([partition].into_iter(), Matches::default())));
+            parts = Some(Box::new(Parts::new([section].into_iter(), Matches::default())));
         }
         if let Some(open) = &mut parts {
             let questions = open.add(&key.name, &matches, &overflows);

@@ -1,4 +1,4 @@
-//! The questions and answers of a lookup, and how the answers of several partitions become one.
+//! The questions and answers of a lookup, and how the answers of several sections become one.
 
 use super::summaries::Summary;
 use alloc::boxed::Box;
@@ -13,21 +13,21 @@ use smallvec::SmallVec;
 /// Requests that one lookup serves.
 pub type WaitingRequests = SmallVec<[ReqId; 1]>;
 
-/// Questions that the caller must send, each to its partition.
+/// Questions that the caller must send, each to its section.
 pub type Questions = SmallVec<[(ShardId, Question); 1]>;
 
-/// Asks a partition for its receivers of a topic.
+/// Asks a section for its receivers of a topic.
 #[derive(Debug)]
 pub struct Question {
     pub(super) topic: Arc<str>,
-    /// It goes to the partition of the topic. Only that one answers for the filters that every partition has.
+    /// It goes to the section of the topic. Only that one answers for the filters that every section has.
     pub(super) is_first: bool,
     /// The lengths of the topic's prefixes whose summaries are wanted too.
     pub(super) prefixes: Vec<usize>,
 }
 
 impl Question {
-    /// For the partition of the topic.
+    /// For the section of the topic.
     pub(super) fn first(topic: &Arc<str>) -> Self {
         Self { topic: topic.clone(), is_first: true, prefixes: Vec::new() }
     }
@@ -38,19 +38,19 @@ impl Question {
     }
 }
 
-/// A partition's answer to a [`Question`].
+/// A section's answer to a [`Question`].
 #[derive(Debug)]
 pub struct Answer {
     pub(super) topic: Arc<str>,
     pub(super) matches: Matches,
-    /// Partitions that keep further receivers of a crowded filter.
+    /// Sections that keep further receivers of a crowded filter.
     pub(super) overflows: Vec<ShardId>,
     /// By the length of the prefix.
     pub(super) summaries: Vec<(usize, Summary)>,
 }
 
 impl Answer {
-    /// The answer of a partition without routes to a question without prefixes.
+    /// The answer of a section without routes to a question without prefixes.
     pub fn empty(topic: Arc<str>) -> Self {
         Self { topic, matches: Matches::default(), overflows: Vec::new(), summaries: Vec::new() }
     }
@@ -61,7 +61,7 @@ impl Answer {
 pub enum Progress {
     /// More answers are needed. There may be new questions.
     Open(Questions),
-    /// All partitions have answered.
+    /// All sections have answered.
     Done {
         /// The receivers of the topic.
         matches: Rc<Matches>,
@@ -88,7 +88,7 @@ impl Parts {
         Self { awaited: asked.len(), asked, merged, late: WaitingRequests::new() }
     }
 
-    /// Takes one partition's answer. Returns the questions for the overflow shards that were not asked yet.
+    /// Takes one section's answer. Returns the questions for the overflow shards that were not asked yet.
     pub(super) fn add(&mut self, topic: &Arc<str>, matches: &Matches, overflows: &[ShardId]) -> Questions {
         merge(&mut self.merged, matches);
         let mut questions = Questions::new();

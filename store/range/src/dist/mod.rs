@@ -1,25 +1,25 @@
 //! Routes from topic filters to receivers, and the match caches that must never contradict them.
 //!
 //! # Where a route is
-//! - A filter without wildcards is *owned* by the partition of the whole filter.
-//! - A filter with wildcards is owned by the partition of its *prefix*, the levels before the first wildcard. If it
-//!   begins with a wildcard, every partition has it, and only the partition of the topic answers for it. Else one
-//!   lookup could find a new route in another partition, and the next lookup miss it.
+//! - A filter without wildcards is *owned* by the section of the whole filter.
+//! - A filter with wildcards is owned by the section of its *prefix*, the levels before the first wildcard. If it
+//!   begins with a wildcard, every section has it, and only the section of the topic answers for it. Else one
+//!   lookup could find a new route in another section, and the next lookup miss it.
 //! - If a filter is *crowded* with receivers, its owner hands further persistent sessions back to the shards that add
 //!   them. The owner records these *overflow shards*, and names them in its answers.
 //!
-//! So a *lookup* asks the partitions of the topic and of its prefixes, then any overflow shards, and merges the
+//! So a *lookup* asks the sections of the topic and of its prefixes, then any overflow shards, and merges the
 //! answers. Many topics share a prefix such as `devices`, whose owner would take part in all their lookups. Therefore
 //! an owner also sends a *summary* of the prefix: its few filters with their receivers, most often none. The cache
 //! keeps the summary and uses it instead of asking again.
 //!
 //! # How a publish after SUBACK always matches
-//! There are three parties: a *partition* P, a *cache* C on each publishing shard, and the requester that adds a route.
+//! There are three parties: a *section* P, a *cache* C on each publishing shard, and the requester that adds a route.
 //! Each pair communicates over an ordered channel. Call an answer or a summary a *part*.
 //!
 //! 1. P handles one request at a time. It makes parts from its current routes, and marks C as interested.
 //! 2. On *add*, P stores the route and asks every interested C to *forget* the filter. It answers when all have
-//!    acknowledged. If every partition needs the route, all of them must answer. If the filter is crowded, the owner
+//!    acknowledged. If every section needs the route, all of them must answer. If the filter is crowded, the owner
 //!    stores the overflow shard and the overflow shard stores the route. Both follow this step, and both must answer.
 //! 3. In one step, C removes the topics that the filter matches and the summary of its prefix, marks the open lookups
 //!    of those topics as *outdated*, and acknowledges.
@@ -27,7 +27,7 @@
 //!    Later ones get the next lookup. So no request waits for more than two, however often the routes change.
 //!
 //! Suppose a client on C's shard publishes to a matching topic after the SUBACK. Every lookup of that topic uses a part
-//! from the filter's owner, or from the topic's partition if all have the route. It also uses a part from the overflow
+//! from the filter's owner, or from the topic's section if all have the route. It also uses a part from the overflow
 //! shard, if the owner's part names one; a summary never stands for a prefix that has overflow shards. So the route is
 //! missed only through an *old* part, which P made before it stored the route or the overflow shard. But then C was
 //! marked as interested. It received *forget* after that part, because channels are ordered, and before the SUBACK,
@@ -51,9 +51,9 @@
 mod cache;
 mod lookup;
 mod packed;
-mod partition;
 mod room;
 mod routes;
+mod section;
 mod spread;
 mod summaries;
 #[cfg(test)]
@@ -62,7 +62,7 @@ mod tests;
 pub use cache::MatchCache;
 pub use lookup::{Answer, Progress, Question, Questions, WaitingRequests};
 pub use packed::{BUCKETS, PackedRoute, RouteSet, difference, digest_of, records};
-pub use partition::{DistEffect, RoutePartition};
+pub use section::{DistEffect, RouteSection};
 pub use spread::Spread;
 
 use alloc::boxed::Box;

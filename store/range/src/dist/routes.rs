@@ -1,4 +1,4 @@
-//! One tenant's routes in one partition.
+//! One tenant's routes in one section.
 
 use super::RouteFilter;
 use super::spread::prefix_of;

@@ -1,34 +1,34 @@
-//! Which partition owns a filter, and which partitions a topic concerns.
+//! Which section owns a filter, and which sections a topic concerns.
 
 use crate::limits::PREFIX_LEVELS_MAX;
 use bifro_core::ids::{ShardId, TenantIdx, keyed_hash};
 
-/// Maps filters, topics and prefixes to the partitions of a node. It is the same on all shards of that node.
+/// Maps filters, topics and prefixes to the sections of a node. It is the same on all shards of that node.
 #[derive(Clone, Copy, Debug)]
 pub struct Spread {
-    /// The number of partitions: one for each shard.
-    pub partitions: u16,
+    /// The number of sections: one for each shard.
+    pub sections: u16,
     /// The secret key of the hash.
     pub seed: u64,
 }
 
 impl Spread {
-    /// The partition of a topic or a prefix.
-    pub fn partition_of(self, tenant: TenantIdx, name: &str) -> ShardId {
-        if self.partitions == 1 {
+    /// The section of a topic or a prefix.
+    pub fn section_of(self, tenant: TenantIdx, name: &str) -> ShardId {
+        if self.sections == 1 {
             return ShardId(0);
         }
         let hash = keyed_hash(self.seed, &[&tenant.0.to_le_bytes(), name.as_bytes()]);
-        ShardId((hash % u64::from(self.partitions)) as u16)
+        ShardId((hash % u64::from(self.sections)) as u16)
     }
 
-    /// The partition that owns a filter. None if the filter begins with a wildcard, so that all partitions need it.
+    /// The section that owns a filter. None if the filter begins with a wildcard, so that all sections need it.
     pub fn owner_of(self, tenant: TenantIdx, filter: &str) -> Option<ShardId> {
-        if self.partitions == 1 {
+        if self.sections == 1 {
             return Some(ShardId(0));
         }
         let name = if first_wildcard(filter).is_some() { prefix_of(filter)? } else { filter };
-        Some(self.partition_of(tenant, name))
+        Some(self.section_of(tenant, name))
     }
 }
 

@@ -20,7 +20,7 @@ pub(super) enum Summary {
 }
 
 #[derive(Debug)]
-struct Entry {
+struct CachedSummary {
     /// The summary is valid only as long as its tenant's area has this epoch.
     epoch: u64,
     summary: Summary,
@@ -30,10 +30,10 @@ struct Entry {
 /// used returns to the young one, so the prefixes of single devices never displace a prefix that many topics share.
 #[derive(Debug, Default)]
 pub(super) struct Summaries {
-    young: HashMap<TenantKey, Entry>,
+    young: HashMap<TenantKey, CachedSummary>,
     /// The size of all that entered `young`, including what was removed since.
     young_bytes: usize,
-    old: HashMap<TenantKey, Entry>,
+    old: HashMap<TenantKey, CachedSummary>,
 }
 
 impl Summaries {
@@ -53,7 +53,7 @@ impl Summaries {
         }
         self.young_bytes += bytes;
         self.old.remove(&prefix);
-        self.young.insert(prefix, Entry { epoch, summary });
+        self.young.insert(prefix, CachedSummary { epoch, summary });
     }
 
     pub(super) fn remove(&mut self, prefix: TenantKeyRef<'_>) {

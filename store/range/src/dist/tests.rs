@@ -1,4 +1,4 @@
-//! Exact effects of partition and cache; how they work together is tested over all shards in bifro-store.
+//! Exact effects of section and cache; how they work together is tested over all shards in bifro-store.
 
 mod spreading;
 
@@ -14,7 +14,7 @@ use bifro_core::ids::{NodeIdx, RangeIdx, ReqId, ShardId, Slot, TenantIdx};
 use bifro_core::ports::{Matches, PortError, Receiver};
 
 const TENANT: TenantIdx = TenantIdx(0);
-const ALONE: Spread = Spread { partitions: 1, seed: 0 };
+const ALONE: Spread = Spread { sections: 1, seed: 0 };
 
 fn live(shard: u16, index: u32) -> Receiver {
     Receiver::Live { shard: ShardId(shard), slot: Slot { index, generation: 0 } }
@@ -53,41 +53,41 @@ fn shape(matches: &Matches) -> String {
 }
 
 struct Driven {
-    partition: RoutePartition,
+    section: RouteSection,
 }
 
 impl Default for Driven {
     fn default() -> Self {
-        Self { partition: RoutePartition::new(ALONE) }
+        Self { section: RouteSection::new(ALONE) }
     }
 }
 
 impl Driven {
-    fn run(&mut self, call: impl FnOnce(&mut RoutePartition, &mut Vec<DistEffect>)) -> Vec<String> {
+    fn run(&mut self, call: impl FnOnce(&mut RouteSection, &mut Vec<DistEffect>)) -> Vec<String> {
         let mut effects = vec![];
-        call(&mut self.partition, &mut effects);
-        self.partition.validate();
+        call(&mut self.section, &mut effects);
+        self.section.validate();
         effects.iter().map(line).collect()
     }
 
     fn add(&mut self, token: u32, full: &str, receiver: Receiver) -> Vec<String> {
         let route = Arc::new(RouteFilter::parse(full));
-        self.run(|partition, effects| partition.add(ShardId(0), token, TENANT, &route, receiver, 2, effects))
+        self.run(|section, effects| section.add(ShardId(0), token, TENANT, &route, receiver, 2, effects))
     }
 
     fn remove(&mut self, full: &str, receiver: Receiver) -> Vec<String> {
         let route = Arc::new(RouteFilter::parse(full));
-        self.run(|partition, effects| partition.remove(TENANT, &route, receiver, effects))
+        self.run(|section, effects| section.remove(TENANT, &route, receiver, effects))
     }
 
     fn matched(&mut self, shard: u16, topic: &str) -> Vec<String> {
-        self.run(|partition, effects| {
-            partition.match_topic(ShardId(shard), TENANT, Question::first(&topic.into()), effects);
+        self.run(|section, effects| {
+            section.match_topic(ShardId(shard), TENANT, Question::first(&topic.into()), effects);
         })
     }
 
     fn forgotten(&mut self, shard: u16, ack: u32, interested: bool) -> Vec<String> {
-        self.run(|partition, effects| partition.forgotten(ShardId(shard), TENANT, ack, interested, effects))
+        self.run(|section, effects| section.forgotten(ShardId(shard), TENANT, ack, interested, effects))
     }
 }
 
@@ -95,7 +95,7 @@ impl Driven {
 fn a_route_nobody_has_asked_about_is_added_at_once() {
     let mut dist = Driven::default();
     assert_eq!(dist.add(5, "a/b", live(0, 1)), ["added 0 5 Ok(())"]);
-    assert_eq!(dist.partition.routes(), 1);
+    assert_eq!(dist.section.routes(), 1);
     assert_eq!(dist.matched(0, "a/b"), ["matched 0 a/b L0:[1]"]);
 }
 
@@ -108,7 +108,7 @@ fn a_route_is_added_when_every_interested_cache_has_forgotten() {
     assert_eq!(dist.matched(3, "a/b"), ["matched 3 a/b L0:[1]"], "matches have it before it is confirmed");
     assert_eq!(dist.forgotten(2, 0, true), [""; 0]);
     assert_eq!(dist.forgotten(1, 0, true), ["added 0 5 Ok(())"]);
-    assert_eq!(dist.partition.adding(), 0);
+    assert_eq!(dist.section.adding(), 0);
 }
 
 #[test]
@@ -128,7 +128,7 @@ fn adding_what_is_there_adds_nothing_but_still_waits_for_the_caches() {
     dist.matched(1, "a");
     assert_eq!(dist.add(1, "a", live(0, 1)), ["forget 1 a Some(0)"]);
     assert_eq!(dist.add(2, "a", live(0, 1)), ["forget 1 a Some(1)"]);
-    assert_eq!(dist.partition.routes(), 1);
+    assert_eq!(dist.section.routes(), 1);
 }
 
 #[test]
@@ -139,7 +139,7 @@ fn removal_is_told_and_not_waited_for() {
     assert_eq!(dist.remove("a/#", live(0, 1)), ["forget 1 a/# None"]);
     assert_eq!(dist.remove("a/#", live(0, 1)), [""; 0], "once");
     assert_eq!(dist.matched(1, "a"), ["matched 1 a "]);
-    assert_eq!(dist.partition.routes(), 0);
+    assert_eq!(dist.section.routes(), 0);
 }
 
 #[test]
@@ -184,9 +184,9 @@ fn a_group_is_known_by_filter_name_and_order_and_has_a_limit() {
     assert_eq!(dist.add(6, "$share/g/a", live(0, 1)), ["added 0 6 Ok(())"], "a member already");
     // By filter; within a filter by name, the plain group before the ordered one.
     assert_eq!(dist.matched(0, "a"), ["matched 0 a Gg:2 Gg:1 Gh:1 Gg:1"]);
-    let members = dist.partition.match_group(TENANT, &RouteFilter::parse("$share/g/a"));
+    let members = dist.section.match_group(TENANT, &RouteFilter::parse("$share/g/a"));
     assert_eq!(members.unwrap().members, [live(0, 1), inbox(1, 2, 0)]);
-    assert!(dist.partition.match_group(TENANT, &RouteFilter::parse("$share/none/a")).is_none());
+    assert!(dist.section.match_group(TENANT, &RouteFilter::parse("$share/none/a")).is_none());
     dist.remove("$share/g/a", live(0, 1));
     assert_eq!(dist.add(7, "$share/g/a", live(0, 7)).len(), 1);
 }
@@ -209,15 +209,15 @@ fn caches_ask_again_when_a_member_comes_or_goes_and_only_then() {
     dist.matched(1, "a");
     let route = Arc::new(RouteFilter::parse(full));
     let mut mark = |member, is_away| {
-        let effects = dist.run(|partition, effects| partition.mark(TENANT, &route, member, is_away, effects));
-        (effects.len(), dist.partition.match_group(TENANT, &route).unwrap().away.clone())
+        let effects = dist.run(|section, effects| section.mark(TENANT, &route, member, is_away, effects));
+        (effects.len(), dist.section.match_group(TENANT, &route).unwrap().away.clone())
     };
     assert_eq!(mark(other, true), (1, vec![1]));
     assert_eq!(mark(other, true), (0, vec![1]));
     assert_eq!(mark(inbox(5, 5, 5), true), (0, vec![1]), "no member");
     assert_eq!(mark(one, true), (1, vec![0, 1]));
     assert_eq!(mark(one, false), (1, vec![1]));
-    let away = |dist: &Driven| dist.partition.match_group(TENANT, &route).unwrap().away.clone();
+    let away = |dist: &Driven| dist.section.match_group(TENANT, &route).unwrap().away.clone();
     dist.remove(full, one);
     assert_eq!(away(&dist), [0], "the places behind it have changed");
     dist.add(3, full, live(0, 1));
@@ -347,7 +347,7 @@ fn topics_with_the_same_receivers_share_them() {
     let mut taken = Vec::new();
     for topic in ["fleet/1", "fleet/2", "fleet/3", "fleet/3/x", "other"] {
         let mut effects = Vec::new();
-        dist.partition.match_topic(ShardId(0), TENANT, Question::first(&topic.into()), &mut effects);
+        dist.section.match_topic(ShardId(0), TENANT, Question::first(&topic.into()), &mut effects);
         let Some(DistEffect::Matched { answer, .. }) = effects.pop() else { panic!("{topic} is answered") };
         ask(&mut cache, topic, 0);
         finish(&mut cache, *answer);
@@ -388,6 +388,6 @@ fn a_refusal_leaves_no_trace() {
     let route = Arc::new(RouteFilter::parse("$share/g/a"));
     let refused = dist.run(|p, effects| p.add(ShardId(0), 1, TENANT, &route, live(0, 1), 0, effects));
     assert_eq!(refused, [format!("added 0 1 {:?}", Err::<(), _>(PortError::QuotaExceeded))]);
-    assert_eq!(dist.partition.routes(), 0);
+    assert_eq!(dist.section.routes(), 0);
     assert_eq!(dist.matched(0, "a"), ["matched 0 a "]);
 }

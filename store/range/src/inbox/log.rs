@@ -12,7 +12,7 @@ use crate::limits::{CHUNK_BYTES, CHUNKS_REMOVED_PER_STEP_MAX};
 use crate::record::{Reader, RecordError, Writer};
 use alloc::vec::Vec;
 use bifro_core::ids::Slot;
-use bifro_core::queue::{Batch, Entries, Entry, LogKind, LogState, Position};
+use bifro_core::queue::{Batch, Entries, LogKind, LogState, PartitionEntry, Position};
 
 #[derive(Debug)]
 pub(super) struct Log {
@@ -36,7 +36,7 @@ impl Log {
         key
     }
 
-    pub(super) fn append(&mut self, entry: &Entry<'_>, changes: &mut Changes) {
+    pub(super) fn append(&mut self, entry: &PartitionEntry<'_>, changes: &mut Changes) {
         if self.state.messages() == 0 {
             self.state.oldest_at_us = entry.received_at_us;
         }

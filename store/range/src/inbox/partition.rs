@@ -21,7 +21,7 @@ use bifro_core::event::{Event, EventKind, Setting};
 use bifro_core::ids::{PublisherKey, Slot};
 use bifro_core::message::{MessageView, QoS};
 use bifro_core::overflow::QueueLimit;
-use bifro_core::queue::{Entry, EntryId, LogKind, PRESENCE_PREFIX, PartitionId, Share, connector_key};
+use bifro_core::queue::{EntryId, LogKind, PRESENCE_PREFIX, PartitionEntry, PartitionId, Share, connector_key};
 use bifro_core::settings::{Quota, Resource};
 use bifro_core::time::Instant;
 use smallvec::SmallVec;
@@ -309,7 +309,7 @@ impl InboxTable {
         let MessageView { topic, properties, payload, qos, retain, .. } = *message;
         let received_at_us = calendar.date(now).as_micros();
         let expires_at_us = message.expiry_at.map(|at| calendar.date(at).as_micros());
-        let entry = Entry {
+        let entry = PartitionEntry {
             received_at_us,
             expires_at_us,
             client_id,
@@ -317,12 +317,12 @@ impl InboxTable {
             properties,
             qos,
             retain,
-            ..Entry::new(topic, payload)
+            ..PartitionEntry::new(topic, payload)
         };
         for &slot in takers {
             let Some(partition) = self.partitions.change(now, slot) else { continue };
             let id = partition.take_id(received_at_us);
-            partition.backlog.append(&Entry { id, ..entry }, changes);
+            partition.backlog.append(&PartitionEntry { id, ..entry }, changes);
             partition.wake(effects);
             partition.trim(slot, changes, effects);
         }

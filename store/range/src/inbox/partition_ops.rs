@@ -18,7 +18,7 @@ use bifro_core::ids::Slot;
 use bifro_core::message::QoS;
 use bifro_core::ports::SubOptions;
 use bifro_core::queue::{
-    Batch, Entries, Entry, LogKind, PartitionId, PartitionOp, PartitionOutcome, PartitionReport, Position,
+    Batch, Entries, LogKind, PartitionEntry, PartitionId, PartitionOp, PartitionOutcome, PartitionReport, Position,
     QueueSelector, Terms,
 };
 use bifro_core::tenant::TenantCtx;
@@ -299,7 +299,7 @@ impl Partition {
                 self.dead_letters.append(&letter, changes);
             } else {
                 let id = self.take_id(now_us);
-                self.backlog.append(&Entry { id, reason: "", ..letter }, changes);
+                self.backlog.append(&PartitionEntry { id, reason: "", ..letter }, changes);
                 replayed += 1;
             }
         }

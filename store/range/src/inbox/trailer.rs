@@ -15,11 +15,11 @@ const IS_REPORTED: u64 = 1;
 const IS_BEGUN: u64 = 2;
 
 /// An entry in a record's list of messages in flight. It has room for 63 bits.
-type Entry = (NonZeroU16, bool, InboxSeq);
+type InFlightField = (NonZeroU16, bool, InboxSeq);
 
 /// Three entries for a connection, one for flags, and last the [first unused number](super::numbers). Leading parts are
 /// left out if they say nothing.
-pub(super) fn entries(inbox: &Inbox) -> impl ExactSizeIterator<Item = Entry> + use<> {
+pub(super) fn entries(inbox: &Inbox) -> impl ExactSizeIterator<Item = InFlightField> + use<> {
     let farewell = &inbox.activity.farewell;
     let (connection, flags) = match &inbox.presence {
         Presence::Attached(_, _, terms) | Presence::Expected { terms, .. } => {
@@ -44,7 +44,7 @@ pub(super) fn entries(inbox: &Inbox) -> impl ExactSizeIterator<Item = Entry> + u
 }
 
 /// Takes a record's list of messages in flight, with its [`entries`]. Returns the first unused number.
-pub(super) fn restore(inbox: &mut Inbox, mut in_flight: Vec<Entry>) -> InboxSeq {
+pub(super) fn restore(inbox: &mut Inbox, mut in_flight: Vec<InFlightField>) -> InboxSeq {
     let mut pop =
         || in_flight.pop_if(|(_, _, seq)| seq.is_ticket()).map(|(_, _, seq)| seq.0 - InboxSeq::FIRST_TICKET.0);
     let (first_unused, flags) = (InboxSeq(pop().unwrap_or(0)), pop().unwrap_or(0));

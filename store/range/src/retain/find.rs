@@ -1,6 +1,6 @@
 //! Searches retained messages, with limits on the result size and on the steps per call.
 
-use super::{Entry, RetainEffect, RetainTable};
+use super::{Metadata, RetainEffect, RetainTable};
 use crate::key::ReplyTo;
 use crate::limits::{RETAINED_FIND_STEPS_MAX, RETAINED_PART_BYTES};
 use alloc::boxed::Box;
@@ -119,7 +119,7 @@ impl RetainTable {
     ) -> Option<Box<str>> {
         let (topics, end) = (&self.tenants.get(&scan.tenant)?.topics, found.len() + most);
         let mut next = None;
-        let mut visit = |message: &Arc<Message>, entry: &Entry| {
+        let mut visit = |message: &Arc<Message>, entry: &Metadata| {
             if found.len() == end {
                 next = Some(message.topic().into());
                 return ControlFlow::Break(());

@@ -1,4 +1,4 @@
-//! Retained messages of one partition: the last one per topic [MQTT-3.3.1-5] [MQTT5-3.3.1-5].
+//! Retained messages of one range: the last one per topic [MQTT-3.3.1-5] [MQTT5-3.3.1-5].
 //!
 //! Invariants: a topic has at most one retained message; a removed message releases exactly
 //! the quota that it acquired. Expired messages are never returned, and the timer removes them.
@@ -74,7 +74,7 @@ pub enum RetainEffect {
 
 /// What is known of a retained message. The message itself is the entry's key, so its topic is stored once.
 #[derive(Debug)]
-struct Entry {
+struct Metadata {
     publisher: Client,
     version: Version,
     /// When the expiry timer removes the message.
@@ -84,9 +84,9 @@ struct Entry {
 }
 
 // The tree's nodes are a third empty, which multiplies this.
-const _: () = assert!(size_of::<Entry>() <= 40);
+const _: () = assert!(size_of::<Metadata>() <= 40);
 
-impl Entry {
+impl Metadata {
     fn retained(&self, message: &Arc<Message>) -> RetainedMessage {
         RetainedMessage { message: message.clone(), publisher: self.publisher.clone() }
     }
@@ -94,11 +94,11 @@ impl Entry {
 
 #[derive(Debug)]
 struct TenantRetained {
-    topics: TopicTree<Entry, Arc<Message>>,
+    topics: TopicTree<Metadata, Arc<Message>>,
     quota: Arc<Quota>,
 }
 
-/// The retained messages of one partition.
+/// The retained messages of one range.
 #[derive(Debug, Default)]
 pub struct RetainTable {
     tenants: BTreeMap<TenantIdx, TenantRetained>,
@@ -229,7 +229,7 @@ impl RetainTable {
             .or_insert_with(|| TenantRetained { topics: TopicTree::default(), quota: tenant.quota.clone() })
     }
 
-    fn entry(&self, tenant: TenantIdx, topic: &str) -> Option<(&Arc<Message>, &Entry)> {
+    fn entry(&self, tenant: TenantIdx, topic: &str) -> Option<(&Arc<Message>, &Metadata)> {
         self.tenants.get(&tenant)?.topics.entry(topic)
     }
 

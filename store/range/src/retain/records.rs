@@ -2,7 +2,7 @@
 //! processes.
 
 use super::versions::{Version, is_cleared};
-use super::{Entry, RetainTable, retained_bytes, round_up};
+use super::{Metadata, RetainTable, retained_bytes, round_up};
 use crate::changes::Changes;
 use crate::key::TenantKey;
 use crate::record::{Reader, RecordError, Writer, read_client, read_message, write_client, write_message};
@@ -80,7 +80,7 @@ impl RetainTable {
         let RetainedMessage { message, publisher } = retained;
         let deadline = message.expiry_at().map(round_up);
         self.digests.toggle(&publisher, message.topic(), version);
-        let entry = Entry { publisher, version, deadline, has_loaded_dates };
+        let entry = Metadata { publisher, version, deadline, has_loaded_dates };
         let old = self.tenant_mut(tenant).topics.replace(message.clone(), entry);
         if let Some((_, old)) = &old {
             self.digests.toggle(&old.publisher, message.topic(), old.version);

@@ -1,4 +1,4 @@
-//! Leaders and their gates, under partitions and crashes.
+//! Leaders and their gates, under cuts and crashes.
 
 use super::super::frame::{self, Part};
 use super::cluster::{Cluster, RANGE};

@@ -12,7 +12,7 @@ fn small() -> Cluster {
     })
 }
 
-/// Partitions a follower until the leader has compacted past the end of its log. Returns that follower.
+/// Cuts off a follower until the leader has compacted past the end of its log. Returns that follower.
 fn leave_behind(cluster: &mut Cluster) -> usize {
     cluster.write(0..5, 200);
     let leader = cluster.await_leader();

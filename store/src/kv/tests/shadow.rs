@@ -9,7 +9,7 @@ const SPACE: SpaceId = SpaceId(3);
 
 /// One entry of the log.
 #[derive(Clone, Debug)]
-enum Entry {
+enum Operation {
     Put(Vec<u8>, Vec<u8>),
     Delete(Vec<u8>),
 }
@@ -20,7 +20,7 @@ struct Run {
     engine: KvEngine,
     shard: KvShard,
     space: KvSpace,
-    log: Vec<Entry>,
+    log: Vec<Operation>,
     /// What the space must contain.
     shadow: BTreeMap<Vec<u8>, Vec<u8>>,
     next_request: u64,
@@ -43,14 +43,14 @@ impl Run {
     fn write(&mut self) {
         let key = self.key();
         let entry = if self.rng.below(3) == 0 {
-            Entry::Delete(key)
+            Operation::Delete(key)
         } else {
-            Entry::Put(key, vec![b'v'; self.rng.below(200) as usize])
+            Operation::Put(key, vec![b'v'; self.rng.below(200) as usize])
         };
         self.log.push(entry.clone());
         match &entry {
-            Entry::Put(key, value) => drop(self.shadow.insert(key.clone(), value.clone())),
-            Entry::Delete(key) => drop(self.shadow.remove(key)),
+            Operation::Put(key, value) => drop(self.shadow.insert(key.clone(), value.clone())),
+            Operation::Delete(key) => drop(self.shadow.remove(key)),
         }
         apply(&mut self.space, &entry, self.log.len() as u64);
     }
@@ -131,10 +131,10 @@ impl Run {
     }
 }
 
-fn apply(space: &mut KvSpace, entry: &Entry, index: u64) {
+fn apply(space: &mut KvSpace, entry: &Operation, index: u64) {
     match entry {
-        Entry::Put(key, value) => space.put(key, value),
-        Entry::Delete(key) => space.delete(key),
+        Operation::Put(key, value) => space.put(key, value),
+        Operation::Delete(key) => space.delete(key),
     }
     space.set_applied(index);
 }

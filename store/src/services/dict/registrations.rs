@@ -1,7 +1,7 @@
 //! Registers the connections of this shard at the nodes that are responsible for their client ids.
 //!
 //! The responsible node can change when nodes join or leave. Each shard then registers its connections at the new node.
-//! After a network partition, or while nodes disagree about membership, two connections can have the same id. Both
+//! After a network split, or while nodes disagree about membership, two connections can have the same id. Both
 //! register at the responsible node, which kicks one of them.
 
 use super::{DictMessage, DictService, send_to_table};

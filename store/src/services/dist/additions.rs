@@ -1,4 +1,4 @@
-//! Adds and removes routes. An addition completes when all its partitions and all other nodes have confirmed it.
+//! Adds and removes routes. An addition completes when all its sections and all other nodes have confirmed it.
 
 use super::{DistMessage, DistService, Route, RouteKey};
 use crate::services::context::Context;
@@ -45,7 +45,7 @@ pub(crate) struct Added {
 pub(super) struct Addition {
     requester: Requester,
     route: Route,
-    awaited_partitions: usize,
+    awaited_sections: usize,
     awaited_nodes: NodeList,
     /// The first refusal, if any.
     result: Result<(), PortError>,
@@ -53,7 +53,7 @@ pub(super) struct Addition {
 
 impl Addition {
     fn is_complete(&self) -> bool {
-        self.awaited_partitions == 0 && self.awaited_nodes.is_empty()
+        self.awaited_sections == 0 && self.awaited_nodes.is_empty()
     }
 }
 
@@ -62,17 +62,16 @@ impl Addition {
 pub(super) struct Additions(Slab<Addition>);
 
 impl Additions {
-    /// Sends a route to its partitions.
+    /// Sends a route to its sections.
     pub(super) fn begin(&mut self, cx: &mut Context, requester: Requester, route: Route) -> &mut Addition {
         let token = self.next_token();
         let is_admitted = matches!(requester, Requester::Copy { .. });
-        let partitions = route.partitions(&cx.layout);
-        let awaited_partitions = partitions.len();
-        for partition in partitions {
-            cx.out.send(partition, DistMessage::AddRoute { token, route: route.clone(), is_admitted });
+        let sections = route.sections(&cx.layout);
+        let awaited_sections = sections.len();
+        for section in sections {
+            cx.out.send(section, DistMessage::AddRoute { token, route: route.clone(), is_admitted });
         }
-        let addition =
-            Addition { requester, route, awaited_partitions, awaited_nodes: NodeList::new(), result: Ok(()) };
+        let addition = Addition { requester, route, awaited_sections, awaited_nodes: NodeList::new(), result: Ok(()) };
         self.0.vacant_entry().insert(addition)
     }
 
@@ -164,18 +163,18 @@ impl DistService {
     /// Lets an addition wait for its overflow shard too.
     pub(super) fn await_overflow(&mut self, token: u32) {
         if let Some(addition) = self.additions.0.get_mut(token as usize) {
-            addition.awaited_partitions += 1;
+            addition.awaited_sections += 1;
         }
     }
 
-    pub(super) fn partition_answered(
+    pub(super) fn section_answered(
         &mut self,
         cx: &mut Context,
         token: u32,
         result: Result<(), PortError>,
     ) -> Option<Added> {
         let addition = self.additions.0.get_mut(token as usize)?;
-        addition.awaited_partitions -= 1;
+        addition.awaited_sections -= 1;
         addition.result = addition.result.and(result);
         self.try_complete(cx, token)
     }
@@ -186,7 +185,7 @@ impl DistService {
         }
         let Addition { requester, route, result, .. } = self.additions.0.remove(token as usize);
         if result.is_err() {
-            // Other partitions or nodes may have accepted the route. The removal follows the addition on the same
+            // Other sections or nodes may have accepted the route. The removal follows the addition on the same
             // channels.
             self.remove_route(cx, &route);
         }

@@ -1,6 +1,6 @@
 //! Answers match requests in the order in which they were made.
 //!
-//! Two topics are looked up in different partitions, and either may finish first. Messages are routed when their
+//! Two topics are looked up in different sections, and either may finish first. Messages are routed when their
 //! answer comes, so without this order one client's messages to new topics would overtake each other.
 
 use bifro_core::ids::ReqId;

@@ -4,7 +4,7 @@
 //! resend are removed. If the next link arrives at another shard, as a relayed one may, that shard imports the routes
 //! anew, and this one drops them.
 //!
-//! Dropped routes leave the partitions in steps, because a dead node may have had millions. One that is still there
+//! Dropped routes leave the sections in steps, because a dead node may have had millions. One that is still there
 //! costs a needless frame, or a retry for a shared group that has no other member.
 
 use super::{Route, RouteKey, sort_key};
@@ -20,7 +20,7 @@ use hashbrown::HashMap;
 use hashbrown::hash_map::IntoKeys;
 use std::collections::{BTreeMap, VecDeque};
 
-/// Dropped routes that one turn removes from the partitions.
+/// Dropped routes that one turn removes from the sections.
 const REMOVED_PER_TURN: usize = 2_048;
 
 /// A filter and a member number.
@@ -32,7 +32,7 @@ type Routes = HashMap<Import, u32>;
 #[derive(Debug, Default)]
 struct PeerRoutes {
     routes: Routes,
-    /// Routes of the current link that are not in all partitions yet.
+    /// Routes of the current link that are not in all sections yet.
     adding: usize,
     /// The peer has sent all its routes over the current link.
     is_complete: bool,
@@ -46,7 +46,7 @@ pub(crate) struct Imports {
     peers: BTreeMap<Peer, PeerRoutes>,
     /// Peers without a link, and when to check whether another shard has them now.
     checks: BTreeMap<Peer, Instant>,
-    /// Routes that no longer count, and are still in the partitions.
+    /// Routes that no longer count, and are still in the sections.
     dropped: VecDeque<(Peer, IntoKeys<Import, u32>)>,
 }
 
@@ -91,7 +91,7 @@ impl Imports {
         self.remove_dropped(cx);
     }
 
-    /// Removes the next dropped routes from the partitions, but none that their peer has sent again since.
+    /// Removes the next dropped routes from the sections, but none that their peer has sent again since.
     fn remove_dropped(&mut self, cx: &mut Context) {
         let Some((peer, dropped)) = self.dropped.front_mut() else { return };
         let is_gone = |route: &_| self.peers.get(peer).is_none_or(|imported| !imported.routes.contains_key(route));
@@ -105,7 +105,7 @@ impl Imports {
         }
     }
 
-    /// Returns the route for the partitions; none if the peer is unknown.
+    /// Returns the route for the sections; none if the peer is unknown.
     pub(super) fn add(&mut self, cx: &Context, peer: Peer, key: RouteKey, nth: u32) -> Option<Route> {
         let imported = self.peers.get_mut(&peer)?;
         imported.routes.insert((key.clone(), nth), cx.links.generation(peer));
@@ -113,7 +113,7 @@ impl Imports {
         Some(route_of(cx, peer, key, nth))
     }
 
-    /// Confirms a route that is now in all its partitions, unless the peer has reconnected since it sent the route.
+    /// Confirms a route that is now in all its sections, unless the peer has reconnected since it sent the route.
     pub(crate) fn confirm(
         &mut self,
         cx: &mut Context,

@@ -1,4 +1,4 @@
-//! Messages between the route partitions and match caches of a node.
+//! Messages between the route sections and match caches of a node.
 
 use super::Route;
 use bifro_core::ids::TenantIdx;
@@ -9,11 +9,11 @@ use std::sync::Arc;
 /// A message between the dist services of two shards.
 #[derive(Debug)]
 pub enum DistMessage {
-    /// Adds a route to the receiver's partition. Answered by `RouteAdded`. No limit applies to one that `is_admitted`.
+    /// Adds a route to the receiver's section. Answered by `RouteAdded`. No limit applies to one that `is_admitted`.
     AddRoute { token: u32, route: Route, is_admitted: bool },
-    /// The partition has the route and no cache contradicts it, or the route is refused.
+    /// The section has the route and no cache contradicts it, or the route is refused.
     RouteAdded { token: u32, result: Result<(), PortError> },
-    /// Removes a route from the receiver's partition.
+    /// Removes a route from the receiver's section.
     RemoveRoute(Route),
     /// The filter is crowded, so the shard that adds the route keeps it. The owner's `RouteAdded` follows.
     KeepRoute { token: u32, route: Route },
@@ -27,8 +27,8 @@ pub enum DistMessage {
     Forget { tenant: TenantIdx, route: Arc<RouteFilter>, ack: Option<u32> },
     /// The cache is invalidated. It is `interested` if it has or awaits other topics of this tenant.
     Forgotten { tenant: TenantIdx, ack: u32, interested: bool },
-    /// Requests a partition's receivers of a topic. Answered by `TopicMatched`.
+    /// Requests a section's receivers of a topic. Answered by `TopicMatched`.
     MatchTopic { tenant: TenantIdx, question: Question },
-    /// That partition's receivers.
+    /// That section's receivers.
     TopicMatched { tenant: TenantIdx, answer: Box<Answer> },
 }

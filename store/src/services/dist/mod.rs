@@ -1,6 +1,6 @@
 //! Dist, the routing table from topic filters to subscribers.
 //!
-//! Each shard has one partition of the node's routes, and a cache of matches for its own publishers.
+//! Each shard has one section of the node's routes, and a cache of matches for its own publishers.
 //! [`bifro_range::dist`] explains where a route is, and why a cache never misses a subscription after its SUBACK.
 //!
 //! # Why a publish after SUBACK matches on every node
@@ -33,7 +33,7 @@ use bifro_core::metrics::ShardMetrics;
 use bifro_core::ports::{Matches, Receiver};
 use bifro_core::time::Instant;
 use bifro_range::TenantKeyRef;
-use bifro_range::dist::{Answer, DistEffect, MatchCache, Progress, Questions, RouteFilter, RoutePartition};
+use bifro_range::dist::{Answer, DistEffect, MatchCache, Progress, Questions, RouteFilter, RouteSection};
 use bifro_range::inbox::InboxRoute;
 use exports::Exports;
 use imports::Imports;
@@ -41,7 +41,7 @@ use ranges::Ranges;
 use std::rc::Rc;
 use std::sync::Arc;
 
-/// Memory of a route in its partition and at its receiver, without the filter.
+/// Memory of a route in its section and at its receiver, without the filter.
 const ROUTE_BYTES: usize = 300;
 /// Copies of the filter that a route keeps in memory.
 const FILTER_COPIES: usize = 4;
@@ -70,22 +70,22 @@ impl From<InboxRoute<'_>> for Route {
 }
 
 impl Route {
-    /// Removes the route from the partitions of this node. Other nodes keep it.
+    /// Removes the route from the sections of this node. Other nodes keep it.
     pub(crate) fn remove_here(&self, cx: &mut Context) {
-        for partition in self.partitions(&cx.layout) {
-            cx.out.send(partition, DistMessage::RemoveRoute(self.clone()));
+        for section in self.sections(&cx.layout) {
+            cx.out.send(section, DistMessage::RemoveRoute(self.clone()));
         }
     }
 
-    /// Notifies the partitions whether the client of this group member is disconnected.
+    /// Notifies the sections whether the client of this group member is disconnected.
     pub(crate) fn mark(&self, cx: &mut Context, is_away: bool) {
-        for partition in self.partitions(&cx.layout) {
-            cx.out.send(partition, DistMessage::Mark { route: self.clone(), is_away });
+        for section in self.sections(&cx.layout) {
+            cx.out.send(section, DistMessage::Mark { route: self.clone(), is_away });
         }
     }
 
-    /// The shards whose partitions need the route.
-    fn partitions(&self, layout: &Layout) -> impl ExactSizeIterator<Item = ShardId> + use<> {
+    /// The shards whose sections need the route.
+    fn sections(&self, layout: &Layout) -> impl ExactSizeIterator<Item = ShardId> + use<> {
         match layout.spread().owner_of(self.tenant, &self.filter.filter) {
             Some(ShardId(owner)) => (owner..owner + 1).map(ShardId),
             None => (0..layout.shards).map(ShardId),
@@ -103,7 +103,7 @@ impl Route {
 
 /// One shard's part of dist.
 pub(crate) struct DistService {
-    partition: RoutePartition,
+    section: RouteSection,
     cache: MatchCache,
     answers: Answers,
     additions: Additions,
@@ -117,7 +117,7 @@ pub(crate) struct DistService {
 impl DistService {
     pub(crate) fn new(layout: &Layout) -> Self {
         Self {
-            partition: RoutePartition::new(layout.spread()),
+            section: RouteSection::new(layout.spread()),
             cache: MatchCache::new(MATCH_CACHE_BYTES_MAX),
             answers: Answers::default(),
             additions: Additions::default(),
@@ -181,7 +181,7 @@ impl DistService {
         found
     }
 
-    /// Asks the topic's partitions, unless an earlier request for the topic is still open.
+    /// Asks the topic's sections, unless an earlier request for the topic is still open.
     pub(crate) fn request_matches(&mut self, cx: &mut Context, req: ReqId, tenant: TenantIdx, topic: &str) {
         self.answers.expect(req);
         let questions = self.cache.ask(TenantKeyRef { tenant, name: topic }, req, cx.layout.spread());
@@ -195,37 +195,36 @@ impl DistService {
         match message {
             DistMessage::AddRoute { token, route, is_admitted } => {
                 let Route { tenant, filter, receiver } = &route;
-                let is_owned_for_another = from != cx.layout.shard && route.partitions(&cx.layout).len() == 1;
-                if is_owned_for_another
-                    && self.partition.hand_over(from, token, *tenant, filter, *receiver, &mut effects)
+                let is_owned_for_another = from != cx.layout.shard && route.sections(&cx.layout).len() == 1;
+                if is_owned_for_another && self.section.hand_over(from, token, *tenant, filter, *receiver, &mut effects)
                 {
                     cx.out.send(from, DistMessage::KeepRoute { token, route });
                 } else {
-                    self.add_to_partition(cx, from, token, &route, is_admitted, &mut effects);
+                    self.add_to_section(cx, from, token, &route, is_admitted, &mut effects);
                 }
             }
             DistMessage::KeepRoute { token, route } => {
                 self.await_overflow(token);
-                if !self.add_to_partition(cx, cx.layout.shard, token, &route, true, &mut effects) {
+                if !self.add_to_section(cx, cx.layout.shard, token, &route, true, &mut effects) {
                     cx.out.send(from, DistMessage::Released { tenant: route.tenant, route: route.filter });
                 }
             }
-            DistMessage::RouteAdded { token, result } => return self.partition_answered(cx, token, result),
+            DistMessage::RouteAdded { token, result } => return self.section_answered(cx, token, result),
             DistMessage::RemoveRoute(route) => {
-                if !self.remove_from_partition(cx, &route, &mut effects)
-                    && self.partition.has_overflow(from, route.tenant, &route.filter)
+                if !self.remove_from_section(cx, &route, &mut effects)
+                    && self.section.has_overflow(from, route.tenant, &route.filter)
                 {
                     cx.out.send(from, DistMessage::RemoveKept(route));
                 }
             }
             DistMessage::RemoveKept(route) => {
-                if self.remove_from_partition(cx, &route, &mut effects) {
+                if self.remove_from_section(cx, &route, &mut effects) {
                     cx.out.send(from, DistMessage::Released { tenant: route.tenant, route: route.filter });
                 }
             }
-            DistMessage::Released { tenant, route } => self.partition.released(from, tenant, &route),
+            DistMessage::Released { tenant, route } => self.section.released(from, tenant, &route),
             DistMessage::Mark { route, is_away } => {
-                self.partition.mark(route.tenant, &route.filter, route.receiver, is_away, &mut effects);
+                self.section.mark(route.tenant, &route.filter, route.receiver, is_away, &mut effects);
             }
             DistMessage::Forget { tenant, route, ack } => {
                 let interested = self.cache.forget(tenant, &route.filter);
@@ -234,10 +233,10 @@ impl DistService {
                 }
             }
             DistMessage::Forgotten { tenant, ack, interested } => {
-                self.partition.forgotten(from, tenant, ack, interested, &mut effects);
+                self.section.forgotten(from, tenant, ack, interested, &mut effects);
             }
             DistMessage::MatchTopic { tenant, question } => {
-                let steps = self.partition.match_topic(from, tenant, question, &mut effects);
+                let steps = self.section.match_topic(from, tenant, question, &mut effects);
                 cx.tenants.get(tenant).inspect(|tenant| tenant.quota.note_match(steps));
             }
             DistMessage::TopicMatched { tenant, answer } => self.take_answer(cx, from, tenant, *answer),
@@ -247,7 +246,7 @@ impl DistService {
     }
 
     /// Returns whether the route is new.
-    fn add_to_partition(
+    fn add_to_section(
         &mut self,
         cx: &Context,
         requester: ShardId,
@@ -258,18 +257,18 @@ impl DistService {
     ) -> bool {
         let limit = cx.tenants.get(route.tenant).map_or(0, |tenant| tenant.settings.shared_group_members_max);
         let members_max = if is_admitted { u32::MAX } else { limit };
-        let before = self.partition.routes();
-        self.partition.add(requester, token, route.tenant, &route.filter, route.receiver, members_max, effects);
-        let added = self.partition.routes() - before;
+        let before = self.section.routes();
+        self.section.add(requester, token, route.tenant, &route.filter, route.receiver, members_max, effects);
+        let added = self.section.routes() - before;
         count_route_bytes(cx, route.tenant, 0, route.bytes() * added);
         added > 0
     }
 
     /// Returns whether the route was there.
-    fn remove_from_partition(&mut self, cx: &Context, route: &Route, effects: &mut Vec<DistEffect>) -> bool {
-        let before = self.partition.routes();
-        self.partition.remove(route.tenant, &route.filter, route.receiver, effects);
-        let removed = before - self.partition.routes();
+    fn remove_from_section(&mut self, cx: &Context, route: &Route, effects: &mut Vec<DistEffect>) -> bool {
+        let before = self.section.routes();
+        self.section.remove(route.tenant, &route.filter, route.receiver, effects);
+        let removed = before - self.section.routes();
         count_route_bytes(cx, route.tenant, route.bytes() * removed, 0);
         removed > 0
     }
@@ -295,20 +294,20 @@ impl DistService {
 
     pub(crate) fn update_metrics(&self, metrics: &ShardMetrics) {
         metrics.match_cache_bytes.set(self.cache.bytes() as u64);
-        metrics.routes.set(self.partition.routes());
+        metrics.routes.set(self.section.routes());
     }
 
     #[cfg(any(test, feature = "simulation"))]
     pub(crate) fn validate(&self, cx: &Context) {
-        self.partition.validate();
+        self.section.validate();
         self.cache.validate();
         self.exports.validate();
         self.validate_additions(cx);
     }
 
     #[cfg(test)]
-    pub(crate) const fn partition(&self) -> &RoutePartition {
-        &self.partition
+    pub(crate) const fn section(&self) -> &RouteSection {
+        &self.section
     }
 
     #[cfg(feature = "simulation")]
@@ -326,8 +325,8 @@ fn count_route_bytes(cx: &Context, tenant: TenantIdx, removed: u64, added: u64) 
 }
 
 fn send_questions(cx: &mut Context, tenant: TenantIdx, questions: Questions) {
-    for (partition, question) in questions {
-        cx.out.send(partition, DistMessage::MatchTopic { tenant, question });
+    for (section, question) in questions {
+        cx.out.send(section, DistMessage::MatchTopic { tenant, question });
     }
 }
 

@@ -29,7 +29,7 @@ pub(super) fn may_go_ahead(cx: &Context, now: Instant, range: RangeIdx) -> bool 
     if !cx.links.is_clustered() || cx.is_planted(Mutation::GoAheadWithoutLease) {
         return true;
     }
-    host.has_lease(now, inbox_id(range))
+    host.has_leader_lease(now, inbox_id(range))
 }
 
 impl InboxService {

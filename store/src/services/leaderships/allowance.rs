@@ -11,7 +11,7 @@ const TRANSFER_SHARE: usize = 16;
 /// them.
 const TRANSFERRED_SESSIONS_MAX: u64 = 1_024;
 
-/// A shard fills new replicas of this many ranges at one time. A learner counts for the quorum of routes, so a failure
+/// A shard fills new replicas of this many ranges at one time. A learner counts for a coalition, so a failure
 /// must not find most ranges with one.
 const FILLING_MAX: usize = 12;
 

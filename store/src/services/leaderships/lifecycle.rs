@@ -1,7 +1,7 @@
 //! The stages between winning an election and serving a range.
 //!
 //! ```text
-//!            elected,         previous end         all records        end of          the partitions
+//!            elected,         previous end         all records        end of          the sections
 //!          log applied      seen by all shards        read           the turn         have the routes
 //! Following ─────────► Waiting ──────────► Loading ─────────► Loaded ────────► Opening ────────────► Leading
 //! ```

@@ -1,7 +1,7 @@
 //! Tracks the leader of each inbox range and handles leader changes.
 //!
 //! # Why no publish misses a range that changes its leader
-//! A leader *announces* "this node leads range r in term t" once its partitions have the routes of the range. The
+//! A leader *announces* "this node leads range r in term t" once its sections have the routes of the range. The
 //! announcement goes to all shards of its node. Each passes it on, back over the links that arrive there. It is valid
 //! as long as that link and that node. A publish that matches a route of r goes to the announced leader, or waits for
 //! one. That node matches it again, and stores it in the ranges that it has announced.
@@ -253,7 +253,7 @@ impl Leaderships {
         inbox.install(cx, dist, range, table, effects);
     }
 
-    /// The copy of a range's routes is in the partitions.
+    /// The copy of a range's routes is in the sections.
     pub(crate) fn routes_added(&mut self, cx: &mut Context, inbox: &mut InboxService, range: RangeIdx, term: u64) {
         if !self.lifecycle.try_lead(cx, range, term) {
             return;

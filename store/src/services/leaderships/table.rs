@@ -19,7 +19,7 @@ use smallvec::SmallVec;
 use std::sync::Arc;
 
 #[derive(Clone, Debug)]
-struct Entry {
+struct Announcements {
     /// At most one for each node.
     announced: SmallVec<[Leader; 2]>,
     newest_term: u64,
@@ -27,7 +27,7 @@ struct Entry {
     known_then: NodeIdx,
 }
 
-impl Entry {
+impl Announcements {
     fn leader(&self) -> Option<Leader> {
         let counts = |leader: &&Leader| leader.term >= self.newest_term || leader.node > self.known_then;
         self.announced.iter().filter(counts).max().copied()
@@ -41,7 +41,7 @@ impl Entry {
 /// The announced leaders of all inbox ranges.
 pub(crate) struct LeaderTable {
     /// One entry for each range.
-    entries: Vec<Entry>,
+    entries: Vec<Announcements>,
     /// What the driver needs of each entry.
     leads: Vec<Lead>,
     /// Counts the changes of the entries.
@@ -58,7 +58,7 @@ impl LeaderTable {
         if let Some(cells) = &cells {
             (0..ranges).for_each(|range| cells.set_unled(inbox_id(RangeIdx(range)), true));
         }
-        let entry = Entry { announced: SmallVec::new(), newest_term: 0, known_then: NodeIdx::HERE };
+        let entry = Announcements { announced: SmallVec::new(), newest_term: 0, known_then: NodeIdx::HERE };
         let entries = vec![entry; ranges.into()];
         let (leads, unled) = (vec![Lead::default(); ranges.into()], ranges.into());
         Self { entries, leads, changes: 0, latest_process: NodeIdx::HERE, announcements: 0, unled, cells }
@@ -96,7 +96,7 @@ impl LeaderTable {
 
     /// The leaderships that this node has announced, oldest first: the version, the range and the term of each.
     pub(super) fn led_here(&self) -> Vec<(u64, RangeIdx, u64)> {
-        let one = |(range, entry): (RangeIdx, &Entry)| {
+        let one = |(range, entry): (RangeIdx, &Announcements)| {
             Some((self.leads[range.index()].announced_here?, range, entry.announced_by(NodeIdx::HERE)?.term))
         };
         let mut led: Vec<_> = self.iter().filter_map(one).collect();
@@ -190,7 +190,7 @@ impl LeaderTable {
         }
     }
 
-    fn iter(&self) -> impl Iterator<Item = (RangeIdx, &Entry)> {
+    fn iter(&self) -> impl Iterator<Item = (RangeIdx, &Announcements)> {
         (0..).map(RangeIdx).zip(&self.entries)
     }
 

@@ -41,7 +41,7 @@ impl LeaseCells {
 
 /// For each range, when the node's lease on its routes ends. Written by the range's shard, read by all.
 ///
-/// A later time is published only after the partitions and caches have all routes that the lease covers.
+/// A later time is published only after the sections and caches have all routes that the lease covers.
 #[derive(Clone, Debug)]
 pub(crate) struct RangeCells(Arc<[AtomicU64]>);
 

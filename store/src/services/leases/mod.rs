@@ -114,18 +114,18 @@ impl Leases {
         &self.unsynced
     }
 
-    /// Whether this node has just lost its quorum. Its leases on ranges may still run, but it must not use them: it
+    /// Whether this node has just lost its coalition. Its leases on ranges may still run, but it must not use them: it
     /// would acknowledge messages without the healthy nodes, which would then have to disconnect their subscribers.
     #[inline]
     pub(crate) const fn is_cut_off(&self) -> bool {
         self.cut_off_until.is_some()
     }
 
-    pub(crate) fn lose_quorum(&mut self, now: Instant) {
+    pub(crate) fn lose_coalition(&mut self, now: Instant) {
         self.cut_off_until = Some(now + EARLIER_LEASES_OVER);
     }
 
-    pub(crate) const fn regain_quorum(&mut self) {
+    pub(crate) const fn regain_coalition(&mut self) {
         self.cut_off_until = None;
     }
 

@@ -21,10 +21,10 @@ impl RangeServices {
             leaderships.set_nodes(now, &before, nodes);
         }
         if let Some(mut ranges) = self.dist.ranges(&mut self.cx) {
-            if ranges.is_quorum(nodes) {
-                self.leases.regain_quorum();
-            } else if ranges.is_quorum(&before) && !self.cx.is_planted(Mutation::RouteWhileCutOff) {
-                self.leases.lose_quorum(now);
+            if ranges.is_coalition(nodes) {
+                self.leases.regain_coalition();
+            } else if ranges.is_coalition(&before) && !self.cx.is_planted(Mutation::RouteWhileCutOff) {
+                self.leases.lose_coalition(now);
             }
         }
         for gone in before.others.iter().filter(|node| nodes.get(node.idx).is_none()) {

@@ -124,7 +124,7 @@ fn a_route_outlives_the_leadership() {
     leaderships.as_mut().expect("it is clustered").step_down(cx, inbox, dist, RangeIdx(0));
     alone.services.run_local(alone.now);
     assert!(!alone.services.cluster().are_ranges_led);
-    assert_eq!(alone.services.dist.partition().routes(), 1);
+    assert_eq!(alone.services.dist.section().routes(), 1);
     assert!(alone.services.dist.exports().keys().is_empty(), "it belongs to the range, not to the node");
 }
 

@@ -258,7 +258,7 @@ fn the_sessions_of_a_crowded_filter_are_not_missed_and_leave_nothing_behind() {
         world.check_all();
         let route = RouteFilter::parse(CROWDED[which]);
         for (services, shard) in world.sim.shards.iter().flat_map(|one| (0..5).map(move |shard| (one, shard))) {
-            assert!(!services.dist.partition().has_overflow(ShardId(shard), TENANT, &route), "seed {seed}");
+            assert!(!services.dist.section().has_overflow(ShardId(shard), TENANT, &route), "seed {seed}");
         }
     }
 }
@@ -283,7 +283,7 @@ fn no_shard_of_sixteen_has_more_than_one_and_a_half_shares_of_the_routes_or_look
             }
         }
         assert_eq!(fleet.receivers(&format!("{root}/all")), DEVICES as usize + 1);
-        let routes: Vec<u64> = fleet.sim.shards.iter().map(|services| services.dist.partition().routes()).collect();
+        let routes: Vec<u64> = fleet.sim.shards.iter().map(|services| services.dist.section().routes()).collect();
         assert_eq!(routes.iter().sum::<u64>(), 3 * u64::from(DEVICES) + 2, "no route is copied");
         assert!(fleet.questions.iter().sum::<u64>() < 3 * 3 * u64::from(DEVICES), "{:?}", fleet.questions);
         for counts in [&routes, &fleet.questions] {
@@ -296,7 +296,7 @@ fn no_shard_of_sixteen_has_more_than_one_and_a_half_shares_of_the_routes_or_look
 /// Drives the shards without the checks of [`Sim::call`], whose cost grows with the routes.
 struct Fleet {
     sim: Sim,
-    /// The questions that each partition got from other shards.
+    /// The questions that each section got from other shards.
     questions: Vec<u64>,
 }
 
@@ -354,9 +354,9 @@ fn group(name: &str) -> GroupName {
     GroupName { name: name.into(), ordered: false }
 }
 
-/// Two members race for one place in a group that every partition has: at most one gets it, and all partitions agree.
+/// Two members race for one place in a group that every section has: at most one gets it, and all sections agree.
 #[test]
-fn a_group_is_never_larger_than_allowed_and_partitions_agree_on_it() {
+fn a_group_is_never_larger_than_allowed_and_sections_agree_on_it() {
     for seed in 0..50 {
         let settings = TenantSettings { shared_group_members_max: 1, ..TenantSettings::default() };
         let mut sim = Sim::with(seed, 4, settings, &QuotaLimits::default());

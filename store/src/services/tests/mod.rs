@@ -157,7 +157,7 @@ impl Sim {
         assert_eq!(self.gauge(|m| m.routes.read()), 0, "routes");
         for services in &self.shards {
             assert!(!services.dist.is_adding() && services.retain.is_idle() && services.dict.is_empty());
-            assert_eq!(services.dist.partition().adding(), 0);
+            assert_eq!(services.dist.section().adding(), 0);
         }
     }
 }

@@ -13,7 +13,7 @@ use bifro_core::ids::NodeId;
 use bifro_core::nodes::{Away, Member, Node, Nodes};
 use bifro_core::ports::{GroupName, Receiver};
 use bifro_core::roles::Duties;
-use bifro_core::timing::{LINK_LEASE, ROUTE_LEASE_OVER};
+use bifro_core::timing::{LINK_LAPSE, ROUTE_LEASE_OVER};
 use bifro_core::traffic::Traffic;
 use bifro_core::version::LinkVersion;
 use bifro_mqtt::topic::filter_matches;
@@ -398,7 +398,7 @@ fn a_publish_after_suback_matches_on_every_node_whatever_becomes_of_the_links() 
                     if let Some(key) = unnoticed.take() {
                         cluster.notice(key);
                         if cluster.pick(2) == 0 {
-                            cluster.advance(LINK_LEASE.as_secs());
+                            cluster.advance(LINK_LAPSE.as_secs());
                         }
                         cluster.link(key);
                     }
@@ -461,7 +461,7 @@ fn a_subscriber_waits_for_a_node_that_cannot_be_reached_until_it_dies_or_the_lea
     cluster.run_until_idle();
     assert!(!cluster.completed(0).iter().any(added(req)), "node 1 still holds a lease");
     cluster.notice(key);
-    cluster.advance(LINK_LEASE.as_secs());
+    cluster.advance(LINK_LAPSE.as_secs());
     assert!(cluster.completed(0).iter().any(added(req)), "node 1 knows that it does not know");
     assert_eq!(cluster.reached_in_the_end(1, "b"), [0]);
     assert_eq!(cluster.nodes[1].shards[0].cluster().unsynced, [idx(0)]);

@@ -24,10 +24,10 @@ pub(super) fn acknowledged_messages_outlive_a_kill(simulation: &mut Simulation) 
     let spared = simulation.world.report.spared;
     assert!(spared > 0, "every message for a prompt client is written");
     if simulation.nodes.len() > 1 {
-        // The range goes quiet, and its lease ends.
+        // The range goes quiet, and its leader lease ends.
         simulation.run_for(2 * STABILISATION);
         simulation.publish_and_pause(&pair);
-        assert_eq!(simulation.world.report.spared, spared, "a leader without a lease answers without a write");
+        assert_eq!(simulation.world.report.spared, spared, "a leader without its leader lease answers without a write");
     }
 
     for publisher in [0, IGNORED] {

@@ -33,13 +33,13 @@ const DEPENDS: &str = "ACL left out in part: whether it overlaps a publishClient
 
 /// An ACL, or the intersection of two.
 #[derive(Clone, Debug)]
-struct Entry {
+struct Clause {
     allow: bool,
     filter: String,
     at: Location,
 }
 
-impl Entry {
+impl Clause {
     /// Here, a leading wildcard matches `$` topics in a deny, but not in an allow.
     fn reaches_dollar_topics(&self) -> bool {
         !self.allow && self.filter.starts_with(['+', '#'])
@@ -98,9 +98,9 @@ pub(super) enum Placeholders {
 /// The ACLs of one role, each list in the order in which mosquitto checks it.
 #[derive(Debug)]
 pub(super) struct RoleAcls {
-    send: Vec<Entry>,
-    receive: Vec<Entry>,
-    subscribe: Vec<Entry>,
+    send: Vec<Clause>,
+    receive: Vec<Clause>,
+    subscribe: Vec<Clause>,
     forbids_wildcards: bool,
     at: Location,
 }
@@ -160,7 +160,7 @@ impl RoleAcls {
         } else if kind == "subscribepattern" && placeholders == Placeholders::Literal && topic == "#" {
             report.note(&at, NO_DOLLAR);
         }
-        let entry = Entry { allow: acl.allow, filter, at };
+        let entry = Clause { allow: acl.allow, filter, at };
         // mosquitto refuses all other writes to `$SYS`, whatever the file says.
         let writes_sys = kind == "publishclientsend" && topic.starts_with("$SYS");
         let entry = if writes_sys { entry.within(BRIDGE_STATE, report) } else { Some(entry) };
@@ -191,8 +191,8 @@ fn filter_of(topic: &str, placeholders: Placeholders) -> (String, bool) {
 /// Our rules for the two actions.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Rules {
-    publish: Vec<Entry>,
-    subscribe: Vec<Entry>,
+    publish: Vec<Clause>,
+    subscribe: Vec<Clause>,
 }
 
 impl Rules {
@@ -202,7 +202,7 @@ impl Rules {
         for role in roles {
             wildcard_ban = wildcard_ban.or(role.forbids_wildcards.then_some(&role.at));
             let is_usable =
-                |entry: &&Entry| wildcard_ban.is_none() || !(entry.allow && entry.filter.contains(['+', '#']));
+                |entry: &&Clause| wildcard_ban.is_none() || !(entry.allow && entry.filter.contains(['+', '#']));
             subscribe.extend(role.subscribe.iter().filter(is_usable).cloned());
         }
         let mut receive: Vec<_> = roles.iter().flat_map(|role| &role.receive).collect();
@@ -247,20 +247,20 @@ impl Rules {
     /// The lines of the rules. `condition` is empty, or ends with a blank.
     pub(super) fn render(&self, condition: &str) -> Vec<String> {
         let publish = self.publish.iter().map(|entry| ("publish", entry));
-        let line = |(action, entry): (&str, &Entry)| {
+        let line = |(action, entry): (&str, &Clause)| {
             format!("{} {action} {condition}{}", if entry.allow { "allow" } else { "deny" }, quote(&entry.filter))
         };
         publish.chain(self.subscribe.iter().map(|entry| ("subscribe", entry))).map(line).collect()
     }
 }
 
-fn fixed(allow: bool, filter: &str, at: &Location) -> Entry {
-    Entry { allow, filter: filter.to_owned(), at: at.clone() }
+fn fixed(allow: bool, filter: &str, at: &Location) -> Clause {
+    Clause { allow, filter: filter.to_owned(), at: at.clone() }
 }
 
 /// Leaves out the entries that an earlier one covers.
-fn reachable(entries: impl IntoIterator<Item = Entry>, report: &mut Report) -> Vec<Entry> {
-    let mut kept = Vec::<Entry>::new();
+fn reachable(entries: impl IntoIterator<Item = Clause>, report: &mut Report) -> Vec<Clause> {
+    let mut kept = Vec::<Clause>::new();
     for entry in entries {
         if kept.iter().any(|earlier| filter_covers(&earlier.filter, &entry.filter)) {
             continue;

@@ -1,31 +1,31 @@
-//! Lookups that need several partitions, answered one part at a time.
+//! Lookups that need several sections, answered one part at a time.
 
 use super::super::spread::prefix_of;
 use super::*;
 use crate::limits::{FILTER_RECEIVERS_CROWDED, PREFIX_LEVELS_MAX, SUMMARIES_BYTES_MAX, SUMMARY_BYTES_MAX};
 
-/// So many partitions that the names of these tests never share one.
-const WIDE: Spread = Spread { partitions: u16::MAX, seed: 1 };
+/// So many sections that the names of these tests never share one.
+const WIDE: Spread = Spread { sections: u16::MAX, seed: 1 };
 
-/// One cache, and the partitions that it has needed so far.
+/// One cache, and the sections that it has needed so far.
 struct Node {
     cache: MatchCache,
-    partitions: hashbrown::HashMap<ShardId, RoutePartition>,
+    sections: hashbrown::HashMap<ShardId, RouteSection>,
 }
 
 impl Node {
     fn new() -> Self {
-        Self { cache: MatchCache::new(usize::MAX), partitions: hashbrown::HashMap::new() }
+        Self { cache: MatchCache::new(usize::MAX), sections: hashbrown::HashMap::new() }
     }
 
-    fn partition(&mut self, shard: ShardId) -> &mut RoutePartition {
-        self.partitions.entry(shard).or_insert_with(|| RoutePartition::new(WIDE))
+    fn section(&mut self, shard: ShardId) -> &mut RouteSection {
+        self.sections.entry(shard).or_insert_with(|| RouteSection::new(WIDE))
     }
 
     fn add_on(&mut self, shard: ShardId, full: &str, receiver: Receiver) {
         let (route, mut effects) = (Arc::new(RouteFilter::parse(full)), vec![]);
-        self.partition(shard).add(ShardId(0), 0, TENANT, &route, receiver, 9, &mut effects);
-        self.partition(shard).validate();
+        self.section(shard).add(ShardId(0), 0, TENANT, &route, receiver, 9, &mut effects);
+        self.section(shard).validate();
         if matches!(effects[0], DistEffect::Forget { .. }) {
             self.cache.forget(TENANT, &route.filter);
         }
@@ -42,7 +42,7 @@ impl Node {
 
     fn answer(&mut self, (shard, question): (ShardId, Question)) -> Progress {
         let mut effects = vec![];
-        self.partition(shard).match_topic(ShardId(0), TENANT, question, &mut effects);
+        self.section(shard).match_topic(ShardId(0), TENANT, question, &mut effects);
         let Some(DistEffect::Matched { answer, .. }) = effects.pop() else { panic!("it is answered") };
         self.cache.answered(TENANT, shard, *answer)
     }
@@ -63,7 +63,7 @@ impl Node {
 #[test]
 fn a_filter_belongs_to_the_levels_before_its_first_wildcard() {
     for (filter, name) in [("a/b", "a/b"), ("a/b/#", "a/b"), ("a/+/c/#", "a"), ("/+", ""), ("a//#", "a/")] {
-        assert_eq!(WIDE.owner_of(TENANT, filter), Some(WIDE.partition_of(TENANT, name)), "{filter}");
+        assert_eq!(WIDE.owner_of(TENANT, filter), Some(WIDE.section_of(TENANT, name)), "{filter}");
     }
     assert!(["#", "+", "+/a"].iter().all(|filter| WIDE.owner_of(TENANT, filter).is_none()));
 }
@@ -94,7 +94,7 @@ fn merged_answers_are_sorted_and_name_each_receiver_once() {
         node.add(full, receiver);
     }
     for name in ["a", "a/b", "a/b/c"] {
-        node.add_on(WIDE.partition_of(TENANT, name), "$share/g/#", live(1, 2));
+        node.add_on(WIDE.section_of(TENANT, name), "$share/g/#", live(1, 2));
     }
     assert_eq!(node.look_up("a/b/c"), (3, "L0:[2, 4] L2:[9] I0:[(8, 0)] I1:[(3, 0), (3, 1)] Gg:1 Gh:1".into()));
 }
@@ -102,9 +102,9 @@ fn merged_answers_are_sorted_and_name_each_receiver_once() {
 #[test]
 fn a_lookup_does_not_find_a_new_route_that_the_next_one_would_miss() {
     let mut node = Node::new();
-    node.add_on(WIDE.partition_of(TENANT, "a"), "+/b", live(0, 1));
-    assert_eq!(node.look_up("a/b"), (2, String::new()), "the partition of the topic has not got it yet");
-    node.add_on(WIDE.partition_of(TENANT, "a/b"), "+/b", live(0, 1));
+    node.add_on(WIDE.section_of(TENANT, "a"), "+/b", live(0, 1));
+    assert_eq!(node.look_up("a/b"), (2, String::new()), "the section of the topic has not got it yet");
+    node.add_on(WIDE.section_of(TENANT, "a/b"), "+/b", live(0, 1));
     assert_eq!(node.look_up("a/b").1, "L0:[1]");
 }
 
@@ -179,10 +179,10 @@ fn another_filter_does_not_outdate_a_lookup() {
 
 #[test]
 fn a_crowded_filter_hands_sessions_over_and_names_their_overflow_shard() {
-    let (mut node, owner, overflow) = (Node::new(), WIDE.partition_of(TENANT, "a"), ShardId(7));
+    let (mut node, owner, overflow) = (Node::new(), WIDE.section_of(TENANT, "a"), ShardId(7));
     let route = Arc::new(RouteFilter::parse("a/#"));
     let hand_over =
-        |node: &mut Node, receiver| node.partition(owner).hand_over(overflow, 0, TENANT, &route, receiver, &mut vec![]);
+        |node: &mut Node, receiver| node.section(owner).hand_over(overflow, 0, TENANT, &route, receiver, &mut vec![]);
     for index in 0..FILTER_RECEIVERS_CROWDED as u32 {
         assert!(!hand_over(&mut node, inbox(1, index, 0)));
         node.add("a/#", inbox(1, index, 0));
@@ -195,6 +195,6 @@ fn a_crowded_filter_hands_sessions_over_and_names_their_overflow_shard() {
         let (asked, found) = node.look_up(topic);
         assert!(asked == questions && found.ends_with("I7:[(0, 0)]"), "{topic}: {asked} {found}");
     }
-    node.partition(owner).released(overflow, TENANT, &route);
+    node.section(owner).released(overflow, TENANT, &route);
     assert_eq!(node.look_up("a/3").0, 2);
 }

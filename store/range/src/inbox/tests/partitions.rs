@@ -9,7 +9,7 @@ use bifro_core::ports::{Origin, PortError};
 use bifro_core::queue::PartitionOp::{self, Claim, Clear, Close, Commit, Declare, Delete, Next, Prune, Read, Replay};
 use bifro_core::queue::PartitionOutcome::{self, Done, Fenced, Full, Missing};
 use bifro_core::queue::{
-    Batch, Entries, Entry, LogKind, PartitionId, Position, QueueSelector, Share, Terms, connector_key,
+    Batch, Entries, LogKind, PartitionEntry, PartitionId, Position, QueueSelector, Share, Terms, connector_key,
 };
 
 /// The size of an entry with a payload of three bytes.
@@ -243,7 +243,7 @@ fn a_dead_letter_is_kept_once_and_replayed_as_a_new_entry() {
     let bury = |rig: &mut Rig| {
         let batch = rig.next();
         let (entry, behind) = batch.iter().next().unwrap();
-        (entry.id, Commit(rig.epoch, Some(behind), Entries::from_iter([Entry { reason: "bad", ..entry }])))
+        (entry.id, Commit(rig.epoch, Some(behind), Entries::from_iter([PartitionEntry { reason: "bad", ..entry }])))
     };
     rig.publish(0..1);
     let (id, commit) = bury(&mut rig);

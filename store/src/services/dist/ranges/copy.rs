@@ -1,6 +1,6 @@
-//! The copy of a range's routes, and its way into the partitions.
+//! The copy of a range's routes, and its way into the sections.
 //!
-//! A route counts only when it is in its partitions and no cache contradicts it. Partitions answer in any order. So
+//! A route counts only when it is in its sections and no cache contradicts it. Sections answer in any order. So
 //! changes are grouped into *steps*, and what follows from a step happens after all earlier steps.
 
 use super::Env;
@@ -61,7 +61,7 @@ impl Tenants {
 pub(super) struct Copy {
     range: RangeIdx,
     routes: RouteSet,
-    /// For each step that has ended, its routes that are not in their partitions yet.
+    /// For each step that has ended, its routes that are not in their sections yet.
     steps: VecDeque<(usize, Then)>,
     /// The number of the first of `steps`.
     first_step: u32,
@@ -80,7 +80,7 @@ impl Copy {
         &self.routes
     }
 
-    /// For the leader, whose table changes the partitions itself.
+    /// For the leader, whose table changes the sections itself.
     pub(super) const fn routes_mut(&mut self) -> &mut RouteSet {
         &mut self.routes
     }
@@ -144,7 +144,7 @@ impl Copy {
         self.steps[step.wrapping_sub(self.first_step) as usize].0 -= 1;
     }
 
-    /// What follows from the oldest step, if all its routes are in their partitions.
+    /// What follows from the oldest step, if all its routes are in their sections.
     pub(super) fn pop_step(&mut self) -> Option<Then> {
         let (_, then) = self.steps.pop_front_if(|(open, _)| *open == 0)?;
         self.first_step = self.first_step.wrapping_add(1);

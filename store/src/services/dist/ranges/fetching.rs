@@ -1,7 +1,7 @@
 //! Fetches the buckets in which a copy differs from that of another node.
 //!
 //! A node that starts has to fetch everything. So only a few fetches run at a time, and each asks for its next buckets
-//! when the last ones are in the partitions. That keeps turns short and links free.
+//! when the last ones are in the sections. That keeps turns short and links free.
 
 use super::copy::{Surplus, Then};
 use super::notes::Request;

@@ -4,11 +4,11 @@
 //! asks its voters as often as leases are renewed. Without a recent answer of a majority, it begins no stream and
 //! grants no lease. That bounds the time for which its successor has to wait.
 
+use super::coalition::{NodeIds, Replicas};
 use super::copy::{Surplus, Then};
 use super::holders::Holders;
 use super::notes::{Item, Reply, Report};
 use super::post::{Post, Sender};
-use super::quorum::{NodeIds, Replicas};
 use super::{Env, RELEASE_INTERVAL, Range, RangeEvent, Role, Subscribed};
 use crate::services::context::Context;
 use crate::services::dist::Route;
@@ -35,7 +35,7 @@ struct Watcher {
     asks_with: Option<u64>,
     /// Its request for a lease, until that is granted.
     renews_at: Option<u64>,
-    /// The last change that is in its partitions.
+    /// The last change that is in its sections.
     installed: Option<u64>,
     /// When the last question was asked to which it has answered that the term is current.
     current_at: Option<Instant>,
@@ -273,7 +273,7 @@ impl Range {
         } else {
             return false;
         };
-        env.common.quorum.is_reached_by(&counted) || env.cx.is_planted(Mutation::ConfirmWithoutQuorum)
+        env.common.coalition.is_reached_by(&counted) || env.cx.is_planted(Mutation::ConfirmWithoutCoalition)
     }
 }
 

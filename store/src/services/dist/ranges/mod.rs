@@ -9,12 +9,12 @@
 //! subscription that was confirmed. A lease has one of two sources:
 //! - The leader grants it to a copy that has all confirmed changes. It does so only if a majority of the voters has
 //!   just said that there is no later term.
-//! - If the leader grants nothing, a [`quorum`] of nodes *vouches* for the copy ([`vouching`]).
+//! - If the leader grants nothing, a [`coalition`] of nodes *vouches* for the copy ([`vouching`]).
 //!
-//! SUBACK waits until these nodes have the route in their partitions:
+//! SUBACK waits until these nodes have the route in their sections:
 //! 1. Each node to which this leader has granted a lease that may still run.
-//! 2. A quorum. It shares a node with every quorum that vouches. If that node had the route when it vouched, it has
-//!    passed it on. If not, it names the holder of the lease when it confirms the route, and rule 1 includes that
+//! 2. A coalition. It shares a node with every coalition that vouches. If that node had the route when it vouched, it
+//!    has passed it on. If not, it names the holder of the lease when it confirms the route, and rule 1 includes that
 //!    holder.
 //! 3. All members, for as long as a lease may run that this leader cannot know of: one from an earlier leader, or one
 //!    that a node had vouched for before it restarted.
@@ -22,13 +22,13 @@
 //! Rule 3 costs nothing after a planned transfer. The leader of the term before names all nodes for which it would have
 //! waited by rule 1, unless it was still bound by rule 3 itself. It grants no more, and no leader came between the two.
 
+mod coalition;
 mod copy;
 mod fetching;
 mod holders;
 mod leading;
 mod notes;
 mod post;
-mod quorum;
 mod vouching;
 mod watching;
 
@@ -48,12 +48,12 @@ use bifro_core::time::Instant;
 use bifro_core::timing::{ROUTE_LEASE, ROUTE_LEASE_RENEWAL, ROUTE_LEASE_STALE};
 use bifro_range::ReplyTo;
 use bifro_range::inbox::InboxTable;
+use coalition::Coalition;
 use copy::{Copy, Tenants, Then};
 use fetching::Fetches;
 use holders::Holders;
 use leading::{Leading, Legacy};
 use post::{Post, Sender};
-use quorum::Quorum;
 use std::collections::VecDeque;
 use std::time::Duration;
 use vouching::Vouch;
@@ -68,7 +68,7 @@ pub(crate) type Subscribed = (ReplyTo, Result<ports::Subscribed, PortError>);
 /// What the caller must pass on.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum RangeEvent {
-    /// The routes of this node's new leadership are in its partitions.
+    /// The routes of this node's new leadership are in its sections.
     Opened { range: RangeIdx, term: u64 },
     /// No node can miss the subscription any more.
     Confirmed(Subscribed),
@@ -94,7 +94,7 @@ struct Range {
     term: u64,
     /// The start of the last lease that a leader has granted.
     granted_at: Option<Instant>,
-    /// The start of the last lease that a quorum has vouched for.
+    /// The start of the last lease that a coalition has vouched for.
     vouched_at: Option<Instant>,
     /// The copy has had a lease, so it has all routes that this node has ever confirmed, also in an earlier process.
     is_based: bool,
@@ -109,7 +109,7 @@ struct Common {
     /// The start of the turn.
     now: Instant,
     post: Post,
-    quorum: Quorum,
+    coalition: Coalition,
     fetches: Fetches,
     tenants: Tenants,
     cells: RangeCells,
@@ -157,7 +157,7 @@ impl RangeRoutes {
         let common = Common {
             now: Instant::default(),
             post: Post::default(),
-            quorum: Quorum::new(layout.ranges),
+            coalition: Coalition::new(layout.ranges),
             fetches: Fetches::default(),
             tenants: Tenants::new(find_tenant),
             cells,
@@ -204,7 +204,7 @@ pub(crate) struct Ranges<'a> {
 }
 
 impl Ranges<'_> {
-    /// Calls a range, and then does what no longer waits for the partitions.
+    /// Calls a range, and then does what no longer waits for the sections.
     fn call<T>(&mut self, idx: RangeIdx, call: impl FnOnce(&mut Range, &mut Env<'_>) -> T) -> T {
         let range = &mut self.ranges[self.env.cx.layout.local(idx)];
         let result = call(range, &mut self.env);
@@ -229,10 +229,10 @@ impl Ranges<'_> {
         !self.env.common.fetches.is_empty()
     }
 
-    /// Whether this node and its live peers are a [`quorum`].
-    pub(crate) fn is_quorum(&mut self, nodes: &Nodes) -> bool {
+    /// Whether this node and its live peers are a [`coalition`].
+    pub(crate) fn is_coalition(&mut self, nodes: &Nodes) -> bool {
         let live: Vec<_> = nodes.others.iter().map(|node| node.id).chain([nodes.me]).collect();
-        self.env.common.quorum.is_reached_by(&live)
+        self.env.common.coalition.is_reached_by(&live)
     }
 
     /// Lets the leases of this node run out. It goes on confirming routes.
@@ -270,7 +270,7 @@ impl Ranges<'_> {
         match message {
             RangeMessage::Requests { sender, notes } => self.requests.push((sender, notes)),
             RangeMessage::Replies { peer, notes } => post::send_replies(self.env.cx, peer, notes),
-            RangeMessage::Replicas { range, replicas } => self.env.common.quorum.set(range, replicas),
+            RangeMessage::Replicas { range, replicas } => self.env.common.coalition.set(range, replicas),
             RangeMessage::Leased => {}
         }
     }
@@ -324,7 +324,7 @@ impl Ranges<'_> {
         });
     }
 
-    /// The table of a range has added or removed a route. The caller changes the partitions.
+    /// The table of a range has added or removed a route. The caller changes the sections.
     pub(super) fn change(&mut self, range: RangeIdx, route: &Route, is_added: bool) {
         self.call(range, |range, env| range.change(env, route, is_added));
     }
@@ -334,7 +334,7 @@ impl Ranges<'_> {
         self.call(range, |range, env| range.hold(env, answer));
     }
 
-    /// A route of this step is in all its partitions.
+    /// A route of this step is in all its sections.
     pub(crate) fn route_added(&mut self, range: RangeIdx, step: u32) {
         self.call(range, |range, _| range.copy.route_added(step));
     }
@@ -381,7 +381,7 @@ impl Range {
         }
     }
 
-    /// A leader has granted the lease that was requested at `at`. It counts when the copy is in the partitions.
+    /// A leader has granted the lease that was requested at `at`. It counts when the copy is in the sections.
     fn take_grant(&mut self, at: Instant) {
         self.granted_at = self.granted_at.max(Some(at));
         self.copy.end_step(Then::Granted { at });

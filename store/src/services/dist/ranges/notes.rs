@@ -2,7 +2,7 @@
 //!
 //! Times are in microseconds. Only the node that has set one reads it, and the other sends it back.
 
-use super::quorum::Replicas;
+use super::coalition::Replicas;
 use crate::services::wire::is_filter;
 use bifro_range::dist::{BUCKETS, PackedRoute, records};
 use rkyv::{Archive, Deserialize, Serialize};
@@ -30,7 +30,7 @@ pub enum Request {
 /// What a watcher tells its leader.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum Report {
-    /// All routes up to this change are in the partitions. The sender has vouched for `holders`.
+    /// All routes up to this change are in the sections. The sender has vouched for `holders`.
     Installed { seq: u64, holders: Vec<u64> },
     /// Asks for a lease. Answered by `Granted`, as soon as the leader may grant one.
     Renew { at: u64 },

@@ -4,8 +4,8 @@
 //! home shard ── its link ──► shard where that link arrives ──► home shard
 //! ```
 
+use super::coalition::Replicas;
 use super::notes::{Note, Reply, Report, Request};
-use super::quorum::Replicas;
 use crate::services::context::Context;
 use crate::services::links::Peer;
 use crate::services::wire::Remote;

@@ -2,14 +2,14 @@
 //!
 //! A node then *polls* the others. One that gets no grants either vouches: it shows its copy, and records the poller as
 //! a holder. The poller adds the routes that it lacks. It removes none, because it cannot know which copy is newer.
-//! With a quorum of vouches it has a lease.
+//! With a coalition of vouches it has a lease.
 //!
 //! A node that still gets grants does not vouch. The leader lives then, and the poller would hold up every SUBACK.
 
+use super::coalition::NodeIds;
 use super::copy::Then;
 use super::notes::{Reply, Request};
 use super::post::Sender;
-use super::quorum::NodeIds;
 use super::{Env, Range, Role};
 use crate::services::mutation::Mutation;
 use bifro_core::ids::{NodeId, NodeIdx};
@@ -71,17 +71,18 @@ impl Range {
         }
     }
 
-    /// The partitions have all routes of a node that vouches.
+    /// The sections have all routes of a node that vouches.
     pub(super) fn count_vouch(&mut self, env: &mut Env<'_>, vouch: Vouch) {
         self.vouches.retain(|other| other.node != vouch.node);
         let at = self.vouches.partition_point(|other| other.at >= vouch.at);
         self.vouches.insert(at, vouch);
-        // The lease counts from the oldest poll that the quorum needs. Polls that would not extend it are not counted.
+        // The lease counts from the oldest poll that the coalition needs. Polls that would not extend it are not
+        // counted.
         let mut nodes = NodeIds::new();
         let polls = self.vouches.chunk_by(|one, next| one.at == next.at);
         let last = polls.take_while(|poll| Some(poll[0].at) > self.vouched_at).find(|poll| {
             nodes.extend(poll.iter().map(|vouch| vouch.node));
-            env.common.quorum.is_reached_by(&nodes) || env.cx.is_planted(Mutation::VouchWithoutQuorum)
+            env.common.coalition.is_reached_by(&nodes) || env.cx.is_planted(Mutation::VouchWithoutCoalition)
         });
         if let Some(at) = last.map(|poll| poll[0].at) {
             self.vouched_at = Some(at);

@@ -7,10 +7,10 @@
 //! A watch lasts as long as the leader's announcement, so no part of its stream is lost. If the copies differ all the
 //! same, the next grant shows it, and a new watch begins.
 
+use super::coalition::Replicas;
 use super::copy::Then;
 use super::fetching::Purpose;
 use super::notes::{Item, Report, Request};
-use super::quorum::Replicas;
 use super::{Env, Range, RangeMessage, Role};
 use crate::services::inbox::Leader;
 use crate::services::ranges::inbox_id;
@@ -31,7 +31,7 @@ pub(super) struct Watch {
     stage: Stage,
     /// The last change that has arrived.
     received: u64,
-    /// The last change that is in the partitions.
+    /// The last change that is in the sections.
     installed: u64,
 }
 
@@ -131,7 +131,7 @@ impl Range {
         }
     }
 
-    /// The differing buckets are in the partitions.
+    /// The differing buckets are in the sections.
     pub(super) fn set_in_step(&mut self, env: &mut Env<'_>) {
         let Role::Watching(watch) = &mut self.role else { return };
         watch.stage = Stage::InStep;
@@ -154,7 +154,7 @@ impl Range {
 
     /// Tells all shards if the replicas have changed.
     pub(super) fn set_replicas(&self, env: &mut Env<'_>, replicas: Replicas) {
-        if env.common.quorum.replicas(self.idx) != Some(&replicas) {
+        if env.common.coalition.replicas(self.idx) != Some(&replicas) {
             env.cx.out.broadcast(RangeMessage::Replicas { range: self.idx, replicas });
         }
     }

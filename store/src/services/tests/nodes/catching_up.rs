@@ -168,7 +168,7 @@ fn a_node_that_wakes_from_a_freeze_does_not_trust_links_that_seem_to_be_up() {
     let mut cluster = Cluster::settled(2, 3);
     cluster.kill(2);
     cluster.retain_all(0, "new");
-    cluster.nodes.iter_mut().for_each(|node| node.now = node.now + LINK_LEASE);
+    cluster.nodes.iter_mut().for_each(|node| node.now = node.now + LINK_LAPSE);
     cluster.lives[2] = true;
     let req = cluster.find(2);
     // Its view is as before the freeze.

@@ -67,7 +67,7 @@ fn a_publisher_does_not_wait_for_a_node_that_dies_or_whose_link_has_lapsed() {
     cluster.run_until_idle();
     assert!(!cluster.completed(0).iter().any(set(req)));
     keys.iter().for_each(|&key| cluster.notice(key));
-    cluster.advance(LINK_LEASE.as_secs());
+    cluster.advance(LINK_LAPSE.as_secs());
     assert!(cluster.completed(0).iter().any(set(req)));
     let req = cluster.retain(2, 0, "b", "x");
     // Messages in flight to the node are lost with it.

@@ -98,7 +98,7 @@ fn whatever_becomes_of_the_node_that_is_asked_another_one_answers() {
             }
         }
         cluster.run_until_idle();
-        cluster.advance(LINK_LEASE.as_secs());
+        cluster.advance(LINK_LAPSE.as_secs());
         let completed = cluster.completed(1);
         assert!(completed.iter().any(set(kept)), "seed {seed}");
         let found = completed.iter().find_map(|completion| match completion {

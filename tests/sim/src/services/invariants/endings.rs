@@ -283,7 +283,7 @@ impl Accounts {
 
     fn check_retained(&self, mark: Mark, findings: &mut Findings) {
         let value = self.retained.get(&mark.topic);
-        // On two sides of a partition the clocks decide, and the simulated clocks are minutes apart.
+        // On two sides of a split the clocks decide, and the simulated clocks are minutes apart.
         let is_ordered = |old: Mark| self.is_calm(mark) || self.has_one_clock && self.fate(old) != Fate::Open;
         if value.is_none_or(|&old| old < mark && is_ordered(old)) {
             self.blame(findings, "retained", mark, || format!("is newer than the retained value {value:?}"));

@@ -12,7 +12,7 @@ use super::super::messages::{Mark, TOPICS};
 use super::super::queues::{Bound, FILTERS, Report};
 use super::delivery::Delivery;
 use crate::queue::Moment;
-use bifro_core::queue::{Batch, Entry, EntryId, PartitionOp, PartitionReport, Position, Share};
+use bifro_core::queue::{Batch, EntryId, PartitionEntry, PartitionOp, PartitionReport, Position, Share};
 use bifro_mqtt::topic::filter_matches;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -144,7 +144,7 @@ impl Ledger {
         repeated
     }
 
-    fn add(&mut self, index: usize, place: u64, entry: &Entry<'_>) {
+    fn add(&mut self, index: usize, place: u64, entry: &PartitionEntry<'_>) {
         let (id, mark) = (entry.id, Mark::of(entry.payload));
         assert_eq!(entry.topic, TOPICS[mark.topic as usize], "{mark:?} has another topic");
         assert_eq!(self.home(mark), Some(index), "{mark:?} is in the wrong partition");
@@ -165,7 +165,7 @@ impl Ledger {
     pub(crate) fn write(
         &mut self,
         index: usize,
-        entries: &[(Entry<'_>, Position)],
+        entries: &[(PartitionEntry<'_>, Position)],
         delivery: &Delivery,
         report: &mut Report,
     ) -> usize {

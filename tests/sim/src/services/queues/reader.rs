@@ -7,7 +7,7 @@ use super::super::links::Place;
 use super::QueueEvent;
 use super::calls::Attempt;
 use crate::options::within;
-use bifro_core::queue::{Batch, Entries, Entry, PartitionOp, PartitionOutcome};
+use bifro_core::queue::{Batch, Entries, PartitionEntry, PartitionOp, PartitionOutcome};
 use std::time::Duration;
 
 /// How long a reader waits for an outcome before it repeats the operation.
@@ -168,7 +168,7 @@ impl Simulation {
             queues.report.lost_writes += 1;
             return self.read_again(id);
         }
-        let letter = (written == 0).then_some(Entry { reason: REASON, ..rest[0].0 });
+        let letter = (written == 0).then_some(PartitionEntry { reason: REASON, ..rest[0].0 });
         let passed = written.max(1);
         queues.report.partial += u64::from(passed < rest.len());
         let commit = PartitionOp::Commit(reader.epoch, Some(rest[passed - 1].1), Entries::from_iter(letter));

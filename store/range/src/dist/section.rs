@@ -1,4 +1,4 @@
-//! The routes of one partition, and the caches that depend on them.
+//! The routes of one section, and the caches that depend on them.
 
 use super::routes::RouteTable;
 use super::{Answer, Question, RouteFilter, Spread};
@@ -11,11 +11,11 @@ use bifro_core::ports::{PortError, Receiver};
 use hashbrown::HashMap;
 use slab::Slab;
 
-/// A message from a partition to a shard.
+/// A message from a section to a shard.
 #[derive(Debug)]
 pub enum DistEffect {
     /// Invalidate all that depends on the filter. If `ack` is set, answer with
-    /// [`RoutePartition::forgotten`].
+    /// [`RouteSection::forgotten`].
     Forget {
         /// The shard of the cache.
         shard: ShardId,
@@ -26,13 +26,13 @@ pub enum DistEffect {
         /// Identifies the route addition.
         ack: Option<u32>,
     },
-    /// The route is in place in this partition, and no cache contradicts it.
+    /// The route is in place in this section, and no cache contradicts it.
     Added {
         /// The requester.
         shard: ShardId,
         /// The requester's id for the addition.
         token: u32,
-        /// On an error, the partition has not stored the route.
+        /// On an error, the section has not stored the route.
         result: Result<(), PortError>,
     },
     /// The answer to a match.
@@ -41,19 +41,19 @@ pub enum DistEffect {
         shard: ShardId,
         /// Tenant.
         tenant: TenantIdx,
-        /// What this partition knows of the topic.
+        /// What this section knows of the topic.
         answer: Box<Answer>,
     },
 }
 
 #[derive(Debug)]
-struct TenantPartition {
+struct TenantSection {
     routes: RouteTable,
     /// Shards that may cache or await a match of this tenant. Sorted, so that effects are deterministic.
     interested: BTreeSet<ShardId>,
 }
 
-impl TenantPartition {
+impl TenantSection {
     /// Invalidates a route's topics in all interested caches, without acknowledgements.
     fn forget(&self, tenant: TenantIdx, route: &Arc<RouteFilter>, effects: &mut Vec<DistEffect>) {
         let forget = |&shard| DistEffect::Forget { shard, tenant, route: route.clone(), ack: None };
@@ -69,20 +69,20 @@ struct Adding {
     unacknowledged: usize,
 }
 
-/// One partition of all tenants' routes.
+/// One section of all tenants' routes.
 #[derive(Debug)]
-pub struct RoutePartition {
-    /// A partition that is alone is never asked for summaries.
+pub struct RouteSection {
+    /// A section that is alone is never asked for summaries.
     has_summaries: bool,
-    tenants: HashMap<TenantIdx, TenantPartition>,
+    tenants: HashMap<TenantIdx, TenantSection>,
     adding: Slab<Adding>,
     routes: u64,
 }
 
-impl RoutePartition {
-    /// A partition without routes.
+impl RouteSection {
+    /// A section without routes.
     pub fn new(spread: Spread) -> Self {
-        Self { has_summaries: spread.partitions > 1, tenants: HashMap::new(), adding: Slab::new(), routes: 0 }
+        Self { has_summaries: spread.sections > 1, tenants: HashMap::new(), adding: Slab::new(), routes: 0 }
     }
 
     /// Routes held.
@@ -141,14 +141,14 @@ impl RoutePartition {
 
     /// Whether `shard` may keep receivers of this route's filter.
     pub fn has_overflow(&self, shard: ShardId, tenant: TenantIdx, route: &RouteFilter) -> bool {
-        let has_overflow = |partition: &TenantPartition| partition.routes.has_overflow(&route.filter, shard);
+        let has_overflow = |section: &TenantSection| section.routes.has_overflow(&route.filter, shard);
         route.group.is_none() && self.tenants.get(&tenant).is_some_and(has_overflow)
     }
 
     /// Records that `shard` has removed a route that it was handed, or was handed one that it had already.
     pub fn released(&mut self, shard: ShardId, tenant: TenantIdx, route: &RouteFilter) {
-        if let Some(partition) = self.tenants.get_mut(&tenant) {
-            partition.routes.release(&route.filter, shard);
+        if let Some(section) = self.tenants.get_mut(&tenant) {
+            section.routes.release(&route.filter, shard);
             self.drop_if_idle(tenant);
         }
     }
@@ -162,15 +162,15 @@ impl RoutePartition {
         route: &Arc<RouteFilter>,
         effects: &mut Vec<DistEffect>,
     ) {
-        let partition = &self.tenants[&tenant];
-        if partition.interested.is_empty() {
+        let section = &self.tenants[&tenant];
+        if section.interested.is_empty() {
             effects.push(DistEffect::Added { shard, token, result: Ok(()) });
             return;
         }
-        let unacknowledged = partition.interested.len();
+        let unacknowledged = section.interested.len();
         let ack = u32::try_from(self.adding.insert(Adding { shard, token, unacknowledged }))
             .expect("fewer than 2^32 routes are being added");
-        effects.extend(partition.interested.iter().map(|&shard| DistEffect::Forget {
+        effects.extend(section.interested.iter().map(|&shard| DistEffect::Forget {
             shard,
             tenant,
             route: route.clone(),
@@ -186,12 +186,12 @@ impl RoutePartition {
         receiver: Receiver,
         effects: &mut Vec<DistEffect>,
     ) {
-        let Some(partition) = self.tenants.get_mut(&tenant) else { return };
-        if !partition.routes.remove(route, receiver) {
+        let Some(section) = self.tenants.get_mut(&tenant) else { return };
+        if !section.routes.remove(route, receiver) {
             return;
         }
         self.routes -= 1;
-        partition.forget(tenant, route, effects);
+        section.forget(tenant, route, effects);
         self.drop_if_idle(tenant);
     }
 
@@ -204,9 +204,9 @@ impl RoutePartition {
         is_away: bool,
         effects: &mut Vec<DistEffect>,
     ) {
-        let Some(partition) = self.tenants.get_mut(&tenant) else { return };
-        if partition.routes.mark(route, member, is_away) {
-            partition.forget(tenant, route, effects);
+        let Some(section) = self.tenants.get_mut(&tenant) else { return };
+        if section.routes.mark(route, member, is_away) {
+            section.forget(tenant, route, effects);
         }
     }
 
@@ -220,8 +220,8 @@ impl RoutePartition {
         interested: bool,
         effects: &mut Vec<DistEffect>,
     ) {
-        if !interested && let Some(partition) = self.tenants.get_mut(&tenant) {
-            partition.interested.remove(&shard);
+        if !interested && let Some(section) = self.tenants.get_mut(&tenant) {
+            section.interested.remove(&shard);
             self.drop_if_idle(tenant);
         }
         let Some(adding) = self.adding.get_mut(ack as usize) else { return };
@@ -241,7 +241,7 @@ impl RoutePartition {
         effects: &mut Vec<DistEffect>,
     ) -> usize {
         let Question { topic, is_first, prefixes } = question;
-        let TenantPartition { routes, interested } = self.tenant(tenant);
+        let TenantSection { routes, interested } = self.tenant(tenant);
         interested.insert(shard);
         let (matches, overflows, steps) = routes.matches(&topic, is_first);
         let summaries = prefixes.into_iter().map(|length| (length, routes.summary(&topic[..length]))).collect();
@@ -265,18 +265,18 @@ impl RoutePartition {
     /// # Panics
     /// If one does not hold.
     pub fn validate(&self) {
-        self.tenants.values().for_each(|partition| partition.routes.validate());
-        assert_eq!(self.routes, self.tenants.values().map(|partition| partition.routes.len()).sum::<u64>());
+        self.tenants.values().for_each(|section| section.routes.validate());
+        assert_eq!(self.routes, self.tenants.values().map(|section| section.routes.len()).sum::<u64>());
         assert!(self.adding.iter().all(|(_, adding)| adding.unacknowledged > 0), "an open addition waits for a cache");
     }
 
-    fn tenant(&mut self, tenant: TenantIdx) -> &mut TenantPartition {
-        let new = || TenantPartition { routes: RouteTable::new(self.has_summaries), interested: BTreeSet::new() };
+    fn tenant(&mut self, tenant: TenantIdx) -> &mut TenantSection {
+        let new = || TenantSection { routes: RouteTable::new(self.has_summaries), interested: BTreeSet::new() };
         self.tenants.entry(tenant).or_insert_with(new)
     }
 
     fn drop_if_idle(&mut self, tenant: TenantIdx) {
-        let idle = |partition: &TenantPartition| partition.routes.is_empty() && partition.interested.is_empty();
+        let idle = |section: &TenantSection| section.routes.is_empty() && section.interested.is_empty();
         if self.tenants.get(&tenant).is_some_and(idle) {
             self.tenants.remove(&tenant);
         }

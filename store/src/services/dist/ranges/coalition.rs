@@ -1,7 +1,7 @@
 //! Which sets of nodes may speak for the cluster.
 //!
-//! A set is a *quorum* if it has a majority of the replicas of more than half of the ranges. Two quorums then have a
-//! majority of the same range, so they share a node. Nodes without replicas do not count.
+//! A set is a *coalition* if it has a majority of the replicas of more than half of the ranges. Two coalitions then
+//! have a majority of the same range, so they share a node. Nodes without replicas do not count.
 //!
 //! A majority of all nodes would not do: the smaller side of a cut could add nodes until it has one. But it cannot move
 //! the replicas of a range without a majority of them. A set must have a majority before and after the change that a
@@ -45,14 +45,14 @@ impl Replicas {
 
 /// The replicas of all ranges.
 #[derive(Debug)]
-pub(super) struct Quorum {
+pub(super) struct Coalition {
     /// None until a leader of the range has been heard.
     ranges: Vec<Option<Replicas>>,
     /// The last questions, sorted, with their answers. Every subscription and every vouch asks, and most ask the same.
     last: VecDeque<(NodeIds, bool)>,
 }
 
-impl Quorum {
+impl Coalition {
     pub(super) fn new(ranges: u16) -> Self {
         Self { ranges: vec![None; ranges.into()], last: VecDeque::new() }
     }
@@ -84,10 +84,10 @@ impl Quorum {
 mod tests {
     use super::*;
 
-    fn quorum(ranges: &[Membership]) -> Quorum {
-        let mut quorum = Quorum::new(ranges.len() as u16);
-        (0..).zip(ranges).for_each(|(range, members)| quorum.set(RangeIdx(range), members.into()));
-        quorum
+    fn coalition(ranges: &[Membership]) -> Coalition {
+        let mut coalition = Coalition::new(ranges.len() as u16);
+        (0..).zip(ranges).for_each(|(range, members)| coalition.set(RangeIdx(range), members.into()));
+        coalition
     }
 
     fn nodes(bits: u32) -> Vec<NodeId> {
@@ -100,21 +100,21 @@ mod tests {
     }
 
     #[test]
-    fn any_three_of_five_nodes_are_a_quorum_and_no_two_are() {
-        let mut quorum = quorum(&three_of_five());
+    fn any_three_of_five_nodes_are_a_coalition_and_no_two_are() {
+        let mut coalition = coalition(&three_of_five());
         for bits in 0..32_u32 {
-            assert_eq!(quorum.is_reached_by(&nodes(bits)), bits.count_ones() >= 3, "{bits:b}");
+            assert_eq!(coalition.is_reached_by(&nodes(bits)), bits.count_ones() >= 3, "{bits:b}");
         }
     }
 
     #[test]
-    fn the_smaller_side_of_a_cut_does_not_become_a_quorum_by_adding_nodes() {
+    fn the_smaller_side_of_a_cut_does_not_become_a_coalition_by_adding_nodes() {
         let (small, grown) = (nodes(0b11), nodes(0b1110_0011));
         let mut ranges = three_of_five();
         for members in ranges.iter_mut().filter(|members| Replicas::from(&**members).has_majority(&small)) {
             *members = Membership::new(nodes(0b1110_0000), []);
         }
-        assert!(!quorum(&ranges).is_reached_by(&grown));
+        assert!(!coalition(&ranges).is_reached_by(&grown));
     }
 
     #[test]
@@ -122,19 +122,19 @@ mod tests {
         let learning = Membership::new(nodes(0b0111), nodes(0b1000));
         let joint = Membership { outgoing: nodes(0b0111), ..Membership::new(nodes(0b1110), []) };
         for members in [learning, joint] {
-            let mut quorum = quorum(&[members]);
-            assert!(!quorum.is_reached_by(&nodes(0b0011)) && !quorum.is_reached_by(&nodes(0b1100)));
-            assert!(quorum.is_reached_by(&nodes(0b1110)));
+            let mut coalition = coalition(&[members]);
+            assert!(!coalition.is_reached_by(&nodes(0b0011)) && !coalition.is_reached_by(&nodes(0b1100)));
+            assert!(coalition.is_reached_by(&nodes(0b1110)));
         }
     }
 
     #[test]
     fn a_range_whose_replicas_are_unknown_counts_for_nobody() {
-        let mut quorum = Quorum::new(2);
+        let mut coalition = Coalition::new(2);
         let members = Membership::single(NodeId(0));
-        quorum.set(RangeIdx(0), (&members).into());
-        assert!(!quorum.is_reached_by(&nodes(1)));
-        quorum.set(RangeIdx(1), (&members).into());
-        assert!(quorum.is_reached_by(&nodes(1)));
+        coalition.set(RangeIdx(0), (&members).into());
+        assert!(!coalition.is_reached_by(&nodes(1)));
+        coalition.set(RangeIdx(1), (&members).into());
+        assert!(coalition.is_reached_by(&nodes(1)));
     }
 }
