@@ -108,7 +108,8 @@ def retained_come_first(model: Model, outcome: Outcome, session: Session) -> Ite
     for place, (_, sending) in enumerate(arrivals):
         places.setdefault(sending, place)
     for change in session.changes:
-        marker = next((sending for got, sending in arrivals if not got.retain and _follows(change, sending)), None)
+        own = ((at, it) for at, (got, it) in enumerate(arrivals) if not got.retain and _follows(change, it))
+        marker_at, marker = next(own, (0, None))
         for topic, choices in retained_owed(model, change).items():
             first = min((places[sending] for sending in choices if sending in places), default=None)
             if first is None:
@@ -117,7 +118,7 @@ def retained_come_first(model: Model, outcome: Outcome, session: Session) -> Ite
                     rule = "retained-newer"
                 text = f"{session.client} got no retained message of {topic} for step {change.step + 1}"
                 yield Finding(rule, text, True, tuple(choices))
-            elif marker and places[marker] < first:
+            elif marker and marker_at < first:
                 text = f"{session.client} got its own {marker.message.name} before the retained message of {topic}"
                 yield Finding("retained-late", text, False, (marker,))
 

@@ -106,6 +106,10 @@ class Rules(TestCase):
         model = stored(Subscribe("S", "t/#", 1), Wait("S"), pub("S", "marker", topic="t/b"))
         self.assert_rules(model, {"m1* marker": "", "marker m1*": "retained-late"})
 
+    def test_the_retained_copy_of_a_marker_is_no_marker(self) -> None:
+        model = stored(Subscribe("S", "t/#", 1), Wait("S"), pub("S", "marker", topic="t/b", retain=True))
+        self.assert_rules(model, {"marker* m1* marker": "retained-wrong"})  # too few topics for pages
+
     def test_a_resumed_session_gets_its_retained_messages(self) -> None:
         model = stored(Subscribe("S", "t/#", 1), Wait("S"), Drop("S"))
         self.assert_rules(model, {"m1*|": "", "m1*": "", "": "retained-missing-after-resume"})
