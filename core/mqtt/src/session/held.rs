@@ -1,6 +1,7 @@
 //! Live messages that wait behind [retained](super::retained) ones, and the topics of those that have gone ahead.
 
 use super::queue::Queued;
+use crate::topic::filter_matches;
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
@@ -81,6 +82,13 @@ impl Held {
         self.messages.iter().enumerate().map(|(at, queued)| {
             (Position { arrival: self.first_arrival + at as u64, seq: queued.seq }, queued.message.topic())
         })
+    }
+
+    /// The first arrival, from `from` on, that is behind all messages that match `filter` and have the retain flag.
+    pub(super) fn arrival_behind_retained(&self, from: u64, filter: &str) -> u64 {
+        let is_retained =
+            |it: &Queued| is_value(it) && it.message.retain() && filter_matches(filter, it.message.topic());
+        self.messages.iter().rposition(is_retained).map_or(from, |last| from.max(self.first_arrival + last as u64 + 1))
     }
 
     pub(super) fn push(&mut self, queued: Queued) {

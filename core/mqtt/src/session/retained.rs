@@ -12,6 +12,7 @@ use super::in_flight::Outbound;
 use super::lookups::{Behind, Lookup, Lookups, Page};
 use super::queue::Queued;
 use super::requests::{PendingFilter, Requests};
+use super::subscriptions::split_filter;
 use super::{Cx, Effect, Outbox, Session, Token};
 use crate::codec::Fanout;
 use alloc::boxed::Box;
@@ -62,6 +63,8 @@ impl Session {
         lookups.is_holding = true;
         // Without a cut, whatever an inbox has pushed so far may be older than the subscription.
         let arrival = if self.inbox.is_some() && cut.is_none() { lookups.held.next_arrival() } else { arrival };
+        // A held value may have come through a subscription that has ended, and then its successor is only in the page.
+        let arrival = lookups.held.arrival_behind_retained(arrival, split_filter(&full).0);
         let since = Position { arrival, seq: cut.map(|cut| cut.seq) };
         let lookup = Lookup { full, rest: None, since, options: Some(options), is_unsubscribed: false };
         let is_only = lookups.open().next().is_none() && !lookups.has_found;

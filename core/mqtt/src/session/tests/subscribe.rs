@@ -282,6 +282,22 @@ fn a_retained_message_that_went_ahead_before_the_page_was_asked_for_is_not_left_
 }
 
 #[test]
+fn a_value_that_arrives_before_suback_does_not_follow_a_newer_one_from_the_page() {
+    for seq in [None, Some(InboxSeq(0))] {
+        let (mut rig, _) = Rig::resumed(V5, TenantSettings::default(), present());
+        rig.subscribe(1, &[("t", 0)]);
+        let old = MessageView { retain: true, ..message("t", "old", AtMostOnce).view() }.to_message();
+        let mut lines = rig.inbox(vec![InboxMessage { seq, message: old, ..inbox_message(0, AtMostOnce, "") }]);
+        let cut = Cut { seq: InboxSeq(0), has_backlog: false, has_qos0: false };
+        lines.extend(rig.step(|session, cx, out| session.handle_subscribed(cx, Token(0), Ok(Some(cut)), out)).1);
+        let page = vec![retained("t", "new", AtMostOnce, &rig)];
+        lines.extend(found(&mut rig, 1, page));
+        lines.retain(|line| line.starts_with("PUBLISH"));
+        assert_eq!(lines, ["PUBLISH t old q0", "PUBLISH t new q0 retain"], "{seq:?}");
+    }
+}
+
+#[test]
 fn a_lookup_ends_with_a_subscription_that_an_operator_has_ended() {
     let mut rig = v5();
     rig.subscribe(1, &[("a", 1)]);
