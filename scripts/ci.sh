@@ -222,10 +222,10 @@ epoll() {
     run_tests --test broker -- conformance_suite:: durable::
 }
 
-# The second run checks the planted mistakes.
+# The second run checks the planted mistakes and the micro-benchmarks.
 clippy() {
     cargo clippy --workspace --all-targets --locked --quiet -- -D warnings &&
-        cargo clippy --workspace --all-targets --features bifro-sim/mutations --locked --quiet -- -D warnings
+        cargo clippy --workspace --all-targets --all-features --locked --quiet -- -D warnings
 }
 
 # Real brokers, killed, stopped and started again under load, with the binaries of the test build.

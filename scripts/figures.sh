@@ -8,7 +8,8 @@
 set -eu
 cd "$(dirname "$0")/.."
 cargo build --quiet --release --locked >&2
+cargo build --quiet --release --locked --workspace --bin figures >&2
 # shellcheck disable=SC3045 # dash and bash have it
 ulimit -n "$(ulimit -Hn)"
 export BIFRO_BINARIES="${CARGO_TARGET_DIR:-target}/release"
-exec cargo run --quiet --release --locked -p bifro-tests --example figures -- "$@"
+exec "$BIFRO_BINARIES/figures" "$@"

@@ -5,7 +5,7 @@
 # It builds the test programs with the feature `mutations`. Do not run other tests meanwhile.
 set -euo pipefail
 cd "$(dirname "$0")/.."
-cargo build --quiet --locked --workspace --bins --examples --features bifro-sim/mutations
+cargo build --quiet --locked --workspace --bins --features bifro-sim/mutations
 export BIFRO_BINARIES=${CARGO_TARGET_DIR:-target}/debug BIFRO_PLANTED=AnswerUnwritten
 
 # finds PATTERN COMMAND...: the command must fail, and print a line that matches.

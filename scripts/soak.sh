@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Real brokers under load for minutes or hours, restarted in all ways: see tests/examples/soak/main.rs.
+# Real brokers under load for minutes or hours, restarted in all ways: see bench/tools/src/bin/soak/main.rs.
 #
 #   scripts/soak.sh [--minutes M] [--cluster] [--seed S]
 #
@@ -8,7 +8,7 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 if [ -z "${BIFRO_BINARIES:-}" ]; then
     cargo build --quiet --release --locked
-    cargo build --quiet --release --locked -p bifro-tests --example soak
+    cargo build --quiet --release --locked --workspace --bin soak
     BIFRO_BINARIES=${CARGO_TARGET_DIR:-target}/release
 fi
 export BIFRO_BINARIES BIFRO_BUILT=1
@@ -19,4 +19,4 @@ if [ -n "$library" ]; then
     echo +0 >"$clock"
     export LD_PRELOAD="$library" FAKETIME_TIMESTAMP_FILE="$clock" FAKETIME_DONT_FAKE_MONOTONIC=1 FAKETIME_CACHE_DURATION=1
 fi
-"$BIFRO_BINARIES/examples/soak" "$@"
+"$BIFRO_BINARIES/soak" "$@"

@@ -27,7 +27,7 @@ const FILE_LINES_TARGET: usize = 600;
 /// Files above the target.
 const LONG_FILES: usize = 0;
 
-/// Each crate with the workspace crates it may depend on. Nothing depends on tests, bench or the root.
+/// Each crate with the workspace crates it may depend on. The product depends on neither tests nor bench.
 const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
     ("core", &[]),
     ("core/mqtt", &["bifro-core"]),
@@ -68,6 +68,10 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
     ),
     ("bench", &["bifro-core", "bifro-manuals", "bifro-mqtt"]),
     ("bench/limit", &["bifro-core", "bifro-mqtt", "bifro-net"]),
+    (
+        "bench/tools",
+        &["bifro-core", "bifro-mqtt", "bifro-net", "bifro-raft", "bifro-range", "bifro-store", "bifro-tests"],
+    ),
     ("tests", &["bifro-core", "bifro-mqtt", "bifro-raft", "bifro-range", "bifro-net", "bifro-store"]),
     ("tests/torture", &["bifro-core", "bifro-raft", "bifro-range", "bifro-store"]),
     (

@@ -110,7 +110,7 @@ fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let update = arguments.iter().any(|argument| argument == "--update");
     let keep = arguments.iter().position(|argument| argument == "--keep").and_then(|at| arguments.get(at + 1));
-    let record = Path::new(env!("CARGO_MANIFEST_DIR")).join("../bench/instructions.toml");
+    let record = Path::new(env!("CARGO_MANIFEST_DIR")).join("../instructions.toml");
     let before: BTreeMap<String, u64> = toml::from_str(&std::fs::read_to_string(&record).unwrap_or_default())
         .unwrap_or_else(|error| panic!("{}: {error}", record.display()));
     let counted: Vec<_> = BROKERS.iter().flat_map(|(store, ways)| count(store, ways, keep.map(Path::new))).collect();

@@ -1,5 +1,5 @@
 //! Measures the log and the KV engine on the disk that holds DIR:
-//! `cargo run --release -p bifro-store --example storage [DIR]`.
+//! `cargo run --release -p bifro-tools --bin storage [DIR]`.
 
 use bifro_store::data_dir::DataDir;
 use bifro_store::fatal::exit_process;
