@@ -300,7 +300,6 @@ impl Broker {
     }
 }
 
-#[cfg(any(test, feature = "simulation"))]
 impl Broker {
     /// Checks the invariants after a turn.
     ///

@@ -266,7 +266,6 @@ impl Remotes {
         });
     }
 
-    #[cfg(any(test, feature = "simulation"))]
     pub(super) fn validate(&self) {
         let all: usize = self.links.values().map(Link::capacity).sum();
         assert_eq!(self.bytes(), all as u64, "every link is counted once");

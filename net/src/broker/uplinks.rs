@@ -393,7 +393,6 @@ impl<T: Transport> Uplinks<T> {
     }
 }
 
-#[cfg(any(test, feature = "simulation"))]
 impl<T: Transport> Uplinks<T> {
     /// Checks the invariants after a turn.
     ///

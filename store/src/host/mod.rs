@@ -54,7 +54,6 @@ mod report;
 mod restore;
 mod scan;
 mod shard;
-#[cfg(feature = "simulation")]
 mod simulated;
 mod standby;
 #[cfg(test)]
@@ -71,7 +70,6 @@ pub use reads::ReadDone;
 pub use repair::{Repair, Repaired};
 pub use scan::ScanMetrics;
 pub use shard::Host;
-#[cfg(feature = "simulation")]
 pub use simulated::Disk;
 pub use standby::StandbyKeys;
 
@@ -230,7 +228,6 @@ impl Node {
     /// Blocks until the storage may have made progress. Used only before the shard runs, when the wake callback given
     /// to [`Host::open`] must unpark this thread.
     fn wait(&self) {
-        #[cfg(feature = "simulation")]
         if self.is_simulated() {
             assert!(self.step(), "whoever waits for the storage has asked it for something");
             return;
@@ -240,7 +237,6 @@ impl Node {
 
     /// The time elapsed since `since`. Always zero in the simulator.
     fn waited(&self, since: std::time::Instant) -> Duration {
-        #[cfg(feature = "simulation")]
         if self.is_simulated() {
             return Duration::ZERO;
         }

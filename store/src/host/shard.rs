@@ -34,6 +34,7 @@ const JOINED_BYTES: usize = 1 << 20;
 pub struct Host {
     pub(super) genesis: Genesis,
     pub(super) replication: Replication,
+    pub(crate) is_simulated: bool,
     pub(super) multi: Multi,
     pub(super) log: Log,
     pub(super) kv: KvShard,
@@ -117,6 +118,7 @@ impl Host {
         let mut replication = node.replication.clone();
         replication.raft = Config { proposal_bytes_max: PROPOSAL_BYTES_MAX, ..replication.raft };
         Self {
+            is_simulated: node.is_simulated(),
             genesis: node.genesis().clone(),
             replication,
             multi: Multi::default(),

@@ -244,7 +244,6 @@ impl JobRunner {
     }
 
     /// Whether a job waits.
-    #[cfg(feature = "simulation")]
     pub fn has_jobs(&self) -> bool {
         let Queues { reads, commits, transfers, .. } = &*self.queues;
         [reads, commits, transfers].into_iter().any(|queue| !queue.jobs.is_empty())

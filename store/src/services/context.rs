@@ -49,6 +49,10 @@ impl Context {
         }
     }
 
+    pub(crate) fn is_simulated(&self) -> bool {
+        self.host.as_ref().is_some_and(|host| host.is_simulated)
+    }
+
     /// Whether the disk is so full that new messages must be refused. Operations that free space are still allowed.
     pub(crate) fn is_short_of_space(&self) -> bool {
         self.host.as_ref().is_some_and(|host| host.space() == Space::Short)

@@ -220,7 +220,6 @@ impl Links {
         };
     }
 
-    #[cfg(any(test, feature = "simulation"))]
     pub(crate) fn validate(&self) {
         assert_eq!(self.outgoing.len(), self.nodes.others.len(), "each live node has a link");
         assert!(self.outgoing.keys().all(|&node| self.nodes.get(node).is_some()), "no dead node has a link");
@@ -230,7 +229,6 @@ impl Links {
         );
     }
 
-    #[cfg(feature = "simulation")]
     pub(crate) fn describe(&self) -> String {
         format!("links up {:?}, lapses {:?}, arrivals {:?}", self.outgoing, self.lapses, self.arrivals)
     }

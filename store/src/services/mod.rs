@@ -72,13 +72,6 @@ pub struct RangeServices {
     turn: router::Turn,
 }
 
-/// Sorts what came out of a hash table, in the simulator only. Any order is correct, but runs must be repeatable.
-fn sort_for_replay<T, K: Ord>(items: &mut [T], key: impl Fn(&T) -> K) {
-    if cfg!(feature = "simulation") {
-        items.sort_by_cached_key(key);
-    }
-}
-
 /// The key of an open operation in its slab, as messages carry it.
 fn token_of(key: usize) -> u32 {
     u32::try_from(key).expect("fewer than 2^32 operations are open")

@@ -55,7 +55,7 @@ impl Syncs {
         self.cancel(node);
         self.0.push_back(Backlog {
             node,
-            routes: Some(dist.exports().keys().into_iter()),
+            routes: Some(dist.exports().keys(cx).into_iter()),
             conns: dict.registered_at(node).into_iter(),
         });
         self.step(cx, dist, dict);
@@ -78,7 +78,6 @@ impl Syncs {
         }
     }
 
-    #[cfg(any(test, feature = "simulation"))]
     pub(crate) fn validate(&self, cx: &Context) {
         assert!(self.0.iter().all(|backlog| cx.links.is_up(backlog.node)), "a sync ends with its link");
     }

@@ -36,7 +36,6 @@ mod scan;
 mod shared;
 mod space;
 mod spans;
-#[cfg(feature = "simulation")]
 mod stepped;
 mod sums;
 mod tail;
@@ -50,7 +49,6 @@ pub use metrics::WalMetrics;
 pub use port::{Token, WalEvent, WalPort};
 pub(crate) use remains::Remains;
 pub use space::{Space, disk_bytes, free_bytes};
-#[cfg(feature = "simulation")]
 pub use stepped::MemoryLog;
 pub(crate) use witness::WITNESS;
 
@@ -93,7 +91,6 @@ pub struct Wal {
     log: Option<Arc<Log>>,
     witness: Option<Arc<Witness>>,
     /// The simulator's replacement for the threads.
-    #[cfg(feature = "simulation")]
     steps: Option<stepped::Steps>,
 }
 
@@ -178,14 +175,7 @@ impl Wal {
     }
 
     fn without_threads(shared: Arc<Shared>) -> Self {
-        Self {
-            shared,
-            threads: Vec::new(),
-            log: None,
-            witness: None,
-            #[cfg(feature = "simulation")]
-            steps: None,
-        }
+        Self { shared, threads: Vec::new(), log: None, witness: None, steps: None }
     }
 
     fn start(&mut self, name: &str, run: impl FnOnce() + Send + 'static) -> std::io::Result<()> {
@@ -210,7 +200,6 @@ impl Wal {
         let caller = std::thread::current();
         let mut port = self.port(Arc::new(move || caller.unpark()));
         assert!(port.read(0, group, range, bytes_max), "a fresh port has no reads outstanding");
-        #[cfg(feature = "simulation")]
         self.answer_reads();
         let mut events = Vec::new();
         loop {

@@ -117,7 +117,6 @@ impl Budget {
 
     /// # Panics
     /// If the bytes charged to connections differ from `held_bytes`.
-    #[cfg(any(test, feature = "simulation"))]
     pub(crate) fn validate(&self, held_bytes: u64) {
         assert_eq!(self.held_bytes, held_bytes);
         assert_eq!(self.by_tenant.iter().map(|holding| holding.held_bytes).sum::<u64>(), held_bytes);

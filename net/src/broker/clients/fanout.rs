@@ -267,7 +267,6 @@ impl FanoutTable {
 
     /// # Panics
     /// If an invariant of this module is broken.
-    #[cfg(any(test, feature = "simulation"))]
     pub(crate) fn validate(&self, conns: &ConnTable) {
         let (mut subscriptions, mut bytes) = (0, 0);
         for index in 0..u32::try_from(self.places.len()).expect("fewer than 2^32") {

@@ -356,7 +356,6 @@ impl Clients {
     }
 
     /// Panics if an invariant is broken at the end of a turn.
-    #[cfg(any(test, feature = "simulation"))]
     pub(super) fn validate(&self) {
         let live = || (0..self.conns.bound()).filter_map(|index| self.conns.get(self.conns.at(index)?));
         assert_eq!(live().count(), self.conns.len());

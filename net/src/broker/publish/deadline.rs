@@ -57,7 +57,6 @@ impl Deadlines {
         self.queue.push_back((at, id));
     }
 
-    #[cfg(any(test, feature = "simulation"))]
     pub(super) fn validate(&self, pending: &ByRequest<Pending>) {
         assert!(self.queue.iter().is_sorted_by_key(|(at, _)| at));
         let timed = self.queue.iter().map(|(_, id)| id).chain(&self.overdue).filter(|id| pending.contains_key(*id));

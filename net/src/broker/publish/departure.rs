@@ -47,7 +47,6 @@ impl Departures {
         self.early.clear();
     }
 
-    #[cfg(any(test, feature = "simulation"))]
     pub(super) fn is_empty(&self) -> bool {
         self.waiting.is_empty()
     }

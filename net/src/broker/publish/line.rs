@@ -146,7 +146,6 @@ impl Lines {
         )
     }
 
-    #[cfg(any(test, feature = "simulation"))]
     pub(super) fn validate(&self) {
         let entries = self.lines.values().flat_map(|line| line.entries.iter().chain(&line.held));
         let bytes = entries.map(|(_, entry)| match entry {

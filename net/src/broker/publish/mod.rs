@@ -147,13 +147,11 @@ impl Router {
     }
 
     /// Whether no publish is under way.
-    #[cfg(any(test, feature = "simulation"))]
     pub(super) fn is_idle(&self) -> bool {
         self.pending.is_empty() && self.held.is_empty() && self.departures.is_empty() && self.queued_bytes() == 0
     }
 
     /// Panics if an invariant is broken.
-    #[cfg(any(test, feature = "simulation"))]
     pub(super) fn validate(&self) {
         for (publish, pending) in &self.pending {
             assert!(pending.parts > 0, "{publish:?} waits for nothing");

@@ -132,7 +132,6 @@ impl Outboxes {
         }
     }
 
-    #[cfg(any(test, feature = "simulation"))]
     pub(super) fn validate(&self) {
         let parcels = self.parcels.values();
         assert_eq!(self.bytes, parcels.clone().map(|parcel| parcel.message.footprint_bytes() as u64).sum::<u64>());

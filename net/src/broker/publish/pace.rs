@@ -28,7 +28,6 @@ pub(super) struct Held {
     insertions: HashMap<ReqId, PublishRef>,
 }
 
-#[cfg(any(test, feature = "simulation"))]
 impl Held {
     pub(super) fn is_empty(&self) -> bool {
         self.publishes.is_empty() && self.insertions.is_empty()

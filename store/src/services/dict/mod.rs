@@ -220,7 +220,6 @@ impl DictService {
         }
     }
 
-    #[cfg(any(test, feature = "simulation"))]
     pub(crate) fn validate(&self, cx: &Context) {
         self.owners.validate();
         self.registrations.values().for_each(|registration| registration.validate(cx));

@@ -6,7 +6,6 @@
 
 use super::{DictMessage, DictService, send_to_table};
 use crate::services::context::Context;
-use crate::services::sort_for_replay;
 use crate::services::wire::Remote;
 use bifro_core::client::Client;
 use bifro_core::ids::{ConnRef, NodeIdx, ReqId, Slot, TenantIdx};
@@ -49,7 +48,6 @@ impl Registration {
         }
     }
 
-    #[cfg(any(test, feature = "simulation"))]
     pub(super) fn validate(&self, cx: &Context) {
         assert_eq!(self.node, responsible(cx, &self.client), "a client id is registered at the responsible node");
     }
@@ -117,7 +115,7 @@ impl DictService {
     fn conns_where(&self, is_wanted: impl Fn(&Registration) -> bool) -> Vec<Slot> {
         let wanted = self.registrations.iter().filter(|(_, registration)| is_wanted(registration));
         let mut conns: Vec<_> = wanted.map(|(&slot, _)| slot).collect();
-        sort_for_replay(&mut conns, |slot| *slot);
+        conns.sort_unstable();
         conns
     }
 }

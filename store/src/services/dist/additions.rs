@@ -79,7 +79,6 @@ impl Additions {
         token_of(self.0.vacant_key())
     }
 
-    #[cfg(feature = "simulation")]
     pub(super) fn describe(&self) -> String {
         format!("additions {}, first {:?}", self.0.len(), self.0.iter().take(4).collect::<Vec<_>>())
     }
@@ -192,7 +191,6 @@ impl DistService {
         Some(Added { requester, result })
     }
 
-    #[cfg(any(test, feature = "simulation"))]
     pub(super) fn validate_additions(&self, cx: &Context) {
         for (_, addition) in &self.additions.0 {
             assert!(!addition.is_complete(), "{addition:?} waits for nothing");

@@ -3,9 +3,8 @@
 //! All plain subscribers of a filter are exported as one route. Each member of a shared group is a route of its own.
 //! Members are only numbered, so the highest number is removed when any member leaves.
 
-use super::{Route, RouteKey, sort_key};
+use super::{Route, RouteKey, sort_for_replay};
 use crate::services::context::Context;
-use crate::services::sort_for_replay;
 use crate::services::wire::Remote;
 use bifro_core::ids::NodeIdx;
 use bifro_core::ports::{Receiver, Via};
@@ -46,9 +45,9 @@ impl Exports {
         self.0.contains_key(key)
     }
 
-    pub(crate) fn keys(&self) -> Vec<RouteKey> {
+    pub(crate) fn keys(&self, cx: &Context) -> Vec<RouteKey> {
         let mut keys: Vec<_> = self.0.keys().cloned().collect();
-        sort_for_replay(&mut keys, sort_key);
+        sort_for_replay(cx, &mut keys, |key| (key, 0));
         keys
     }
 
@@ -62,7 +61,6 @@ impl Exports {
         }
     }
 
-    #[cfg(any(test, feature = "simulation"))]
     pub(super) fn validate(&self) {
         assert!(self.0.values().all(|receivers| !receivers.is_empty()), "an exported filter has a receiver");
     }

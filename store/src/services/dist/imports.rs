@@ -7,11 +7,10 @@
 //! Dropped routes leave the sections in steps, because a dead node may have had millions. One that is still there
 //! costs a needless frame, or a retry for a shared group that has no other member.
 
-use super::{Route, RouteKey, sort_key};
+use super::{Route, RouteKey, sort_for_replay};
 use crate::services::context::Context;
 use crate::services::leases::Leases;
 use crate::services::links::Peer;
-use crate::services::sort_for_replay;
 use crate::services::wire::Remote;
 use bifro_core::ports::Receiver;
 use bifro_core::time::Instant;
@@ -96,7 +95,7 @@ impl Imports {
         let Some((peer, dropped)) = self.dropped.front_mut() else { return };
         let is_gone = |route: &_| self.peers.get(peer).is_none_or(|imported| !imported.routes.contains_key(route));
         let mut routes: Vec<_> = dropped.take(REMOVED_PER_TURN).filter(is_gone).collect();
-        sort_for_replay(&mut routes, |(key, nth)| (sort_key(key), *nth));
+        sort_for_replay(cx, &mut routes, |(key, nth)| (key, *nth));
         for (key, nth) in routes {
             route_of(cx, *peer, key, nth).remove_here(cx);
         }

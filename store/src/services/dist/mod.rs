@@ -49,9 +49,14 @@ const FILTER_COPIES: usize = 4;
 /// A tenant's filter, with its group if it has one.
 pub(crate) type RouteKey = (TenantIdx, Arc<RouteFilter>);
 
-/// A total order of route keys.
-fn sort_key((tenant, filter): &RouteKey) -> impl Ord + use<> {
-    (tenant.0, filter.filter.clone(), filter.group.as_ref().map(|group| (group.name.clone(), group.ordered)))
+/// Sorts routes that came out of a hash table, in the simulator only. Any order is correct, but runs must be repeatable.
+fn sort_for_replay<T>(cx: &Context, routes: &mut [T], key: impl Fn(&T) -> (&RouteKey, u32)) {
+    if cx.is_simulated() {
+        routes.sort_by_cached_key(|route| {
+            let ((tenant, filter), nth) = key(route);
+            (tenant.0, filter.filter.clone(), filter.group.as_ref().map(|it| (it.name.clone(), it.ordered)), nth)
+        });
+    }
 }
 
 /// One receiver of one filter.
@@ -297,7 +302,6 @@ impl DistService {
         metrics.routes.set(self.section.routes());
     }
 
-    #[cfg(any(test, feature = "simulation"))]
     pub(crate) fn validate(&self, cx: &Context) {
         self.section.validate();
         self.cache.validate();
@@ -310,7 +314,6 @@ impl DistService {
         &self.section
     }
 
-    #[cfg(feature = "simulation")]
     pub(crate) fn describe(&self) -> String {
         let ranges = self.ranges.as_ref().map(|ranges| ranges.describe()).unwrap_or_default();
         format!("{}; {ranges}", self.additions.describe())

@@ -20,7 +20,6 @@
 use super::request::RequestKey;
 use super::{Caller, InboxAnswer, InboxRequest, LeaderRequest};
 use crate::services::context::Context;
-use crate::services::sort_for_replay;
 use bifro_core::ids::{NodeIdx, RangeIdx, ReqId, Slot};
 use bifro_core::ports::{Completion, PortError};
 use bifro_core::time::Instant;
@@ -184,7 +183,7 @@ impl InboxClient {
             leader.send(cx, now, range, request.clone());
         }
         let mut affected: Vec<_> = affected.collect();
-        sort_for_replay(&mut affected, |(slot, _)| **slot);
+        affected.sort_unstable_by_key(|(slot, _)| **slot);
         if let Some(held) = self.held.get_mut(&range) {
             *held = Held { unsent: BTreeSet::new(), moved: affected.iter().map(|(slot, _)| **slot).collect() };
         }
@@ -240,7 +239,7 @@ impl InboxClient {
              from this node"
         );
         let mut lost: Vec<_> = self.attachments.extract_if(|_, (range, _)| due.contains(range)).collect();
-        sort_for_replay(&mut lost, |(slot, _)| *slot);
+        lost.sort_unstable_by_key(|(slot, _)| *slot);
         for (slot, _) in lost {
             cx.out.complete(Completion::InboxLost { conn: cx.layout.conn(slot) });
         }
@@ -251,7 +250,6 @@ impl InboxClient {
         });
     }
 
-    #[cfg(any(test, feature = "simulation"))]
     pub(super) fn validate(&self) {
         let is_led = |range: &RangeIdx| self.leader(*range).is_some();
         assert!(!self.leaderless.keys().any(is_led), "a range with a leader is not given up");

@@ -142,7 +142,6 @@ impl Fanouts {
         }
     }
 
-    #[cfg(any(test, feature = "simulation"))]
     pub(super) fn validate(&self) {
         assert_eq!(self.waiting_bytes, self.waiting.iter().map(|(_, one)| queued_bytes(&one.message)).sum::<u64>());
         assert_eq!(self.waiting.len(), self.publishers.values().sum::<usize>());

@@ -244,7 +244,6 @@ impl InboxService {
         }
     }
 
-    #[cfg(any(test, feature = "simulation"))]
     pub(crate) fn validate(&self) {
         assert!(self.effects.is_empty(), "all effects are carried out or held");
         assert!(!self.has_resumptions_to_start(), "a resumption starts within the call that causes it");

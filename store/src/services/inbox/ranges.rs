@@ -54,7 +54,6 @@ pub(super) const fn figures(table: &InboxTable) -> [u64; 6] {
 }
 
 impl InboxService {
-    #[cfg(feature = "simulation")]
     pub(crate) const fn ranges(&self) -> &crate::services::ranges::RangeSet<InboxTable, 6> {
         &self.ranges
     }

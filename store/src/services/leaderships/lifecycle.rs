@@ -19,7 +19,6 @@ use crate::kv::Pair;
 use crate::services::context::{Context, Layout};
 use crate::services::inbox::InboxService;
 use crate::services::ranges::{TERM_MAX, first_seq, inbox_id};
-use crate::services::sort_for_replay;
 use bifro_core::ids::RangeIdx;
 use bifro_core::ports::Completion;
 use bifro_core::tenant::{TenantCtx, TenantName};
@@ -125,7 +124,7 @@ impl Lifecycle {
             *stage = Stage::Loaded { term, loader };
             self.loaded.insert(range);
             let mut tenants: Vec<_> = tenants.into_values().collect();
-            sort_for_replay(&mut tenants, |tenant| tenant.idx.0);
+            tenants.sort_unstable_by_key(|tenant| tenant.idx.0);
             for tenant in tenants {
                 cx.out.complete(Completion::TenantFound { name: tenant.name.clone() });
             }
@@ -197,7 +196,6 @@ impl Lifecycle {
         cx.metrics.ranges_led.set(self.ranges_led(cx.layout).count() as u64);
     }
 
-    #[cfg(feature = "simulation")]
     pub(super) fn describe(&self) -> String {
         format!("stages {:?}", self.stages)
     }

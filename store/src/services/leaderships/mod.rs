@@ -448,7 +448,6 @@ impl Leaderships {
         self.balancer.handle_timeout(cx, now, inbox, dist, self.table.unled(), self.lifecycle.ranges_led(cx.layout));
     }
 
-    #[cfg(any(test, feature = "simulation"))]
     pub(crate) fn validate(&self, cx: &Context, inbox: &InboxService) {
         self.table.validate();
         let served = cx.layout.local_ranges().filter(|&range| inbox.serves(cx, range));
@@ -457,7 +456,6 @@ impl Leaderships {
         assert!(!open.any(|range| self.cleanup.is_ending(range)), "a leadership ends before the next one begins");
     }
 
-    #[cfg(feature = "simulation")]
     pub(crate) fn describe(&self) -> String {
         format!("unled {:?}, {}", self.table.unled_ranges().collect::<Vec<_>>(), self.lifecycle.describe())
     }

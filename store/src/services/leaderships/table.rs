@@ -194,12 +194,10 @@ impl LeaderTable {
         (0..).map(RangeIdx).zip(&self.entries)
     }
 
-    #[cfg(any(test, feature = "simulation"))]
     pub(super) fn unled_ranges(&self) -> impl Iterator<Item = RangeIdx> {
         self.iter().filter(|(_, entry)| entry.leader().is_none()).map(|(range, _)| range)
     }
 
-    #[cfg(any(test, feature = "simulation"))]
     pub(super) fn validate(&self) {
         assert_eq!(self.unled, self.unled_ranges().count(), "ranges without a leader are counted");
     }

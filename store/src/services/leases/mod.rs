@@ -283,7 +283,6 @@ impl Leases {
         self.held.values().filter(|lease| lease.is_synced).map(|lease| lease.until).min().unwrap_or(Instant::NEVER)
     }
 
-    #[cfg(any(test, feature = "simulation"))]
     pub(crate) fn validate(&self, links: &Links) {
         assert_eq!(self.until, self.first_expiry(), "the published expiry is that of the first lease");
         assert!(self.held.is_empty() || self.renew_at.is_some(), "leases are renewed");

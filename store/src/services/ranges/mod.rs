@@ -109,13 +109,11 @@ impl<M: Machine> Range<M> {
     }
 
     /// Whether an effect is held although its changes are durable.
-    #[cfg(feature = "simulation")]
     pub(crate) fn is_releasable(&self, host: &Host) -> bool {
         self.held.front().is_some_and(|(gate, _)| *gate <= host.applied(self.id()))
     }
 
     /// How many effects wait.
-    #[cfg(feature = "simulation")]
     pub(crate) fn held_count(&self) -> usize {
         self.held.len()
     }

@@ -83,7 +83,6 @@ impl<M: Machine, const N: usize> RangeSet<M, N> {
     }
 
     /// Checks each machine, and that sums and timers agree with the machines.
-    #[cfg(any(test, feature = "simulation"))]
     pub(crate) fn validate(&self, validate_machine: impl Fn(&M)) {
         for (at, (range, counted)) in self.ranges.iter().zip(&self.counted).enumerate() {
             validate_machine(&range.machine);

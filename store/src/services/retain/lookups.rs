@@ -142,7 +142,6 @@ impl Lookups {
         self.0.get_mut(&req).filter(|lookup| lookup.retain_node == Some(node))
     }
 
-    #[cfg(any(test, feature = "simulation"))]
     pub(super) fn validate(&self, links: &crate::services::links::Links) {
         let mut retain_nodes = self.0.values().filter_map(|lookup| lookup.retain_node);
         assert!(retain_nodes.all(|node| links.is_up(node)), "a lookup fails over when its link ends");

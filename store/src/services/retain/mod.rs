@@ -216,7 +216,6 @@ impl RetainService {
         }
     }
 
-    #[cfg(any(test, feature = "simulation"))]
     pub(crate) fn validate(&self, cx: &Context) {
         assert!(self.effects.is_empty(), "all effects are carried out or held");
         self.ranges.validate(RetainTable::validate);

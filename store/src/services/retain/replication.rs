@@ -120,7 +120,6 @@ impl Replication {
         }
     }
 
-    #[cfg(any(test, feature = "simulation"))]
     pub(super) fn validate(&self, links: &Links) {
         for (_, change) in &self.outgoing {
             assert!(!change.awaited.is_empty(), "a confirmed change is forgotten");

@@ -94,7 +94,6 @@ impl Searches {
         }
     }
 
-    #[cfg(any(test, feature = "simulation"))]
     pub(super) fn validate(&self) {
         assert!(self.0.values().all(|search| search.awaited > 0), "an open search waits for a range");
     }

@@ -23,7 +23,6 @@ impl RangeServices {
     }
 
     /// Work that the last turn could have done, and has left for a next turn that may not come soon.
-    #[cfg(feature = "simulation")]
     pub fn overlooked(&self) -> Option<&'static str> {
         let host = self.cx.host.as_ref()?;
         if self.inbox.ranges().all().iter().any(|range| range.is_releasable(host)) {
@@ -36,7 +35,6 @@ impl RangeServices {
     }
 
     /// A dump of what this shard waits for, for debugging.
-    #[cfg(feature = "simulation")]
     pub fn describe(&self) -> String {
         let leaderships = self.leaderships.as_ref().map(|leaderships| leaderships.describe()).unwrap_or_default();
         let (links, dist) = (self.cx.links.describe(), self.dist.describe());

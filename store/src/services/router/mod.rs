@@ -5,7 +5,6 @@
 
 mod admin;
 mod cluster;
-#[cfg(any(test, feature = "simulation"))]
 mod inspect;
 mod open;
 mod ports;

@@ -1,14 +1,12 @@
 //! All shards of a node in one thread, with a queue between each pair. A seed decides which queue delivers next, so
 //! every order that the mesh allows occurs for some seed.
 
-#[cfg(feature = "simulation")]
 mod leadership;
 mod matching;
 mod nodes;
 mod retained;
 mod sessions;
 mod single;
-#[cfg(feature = "simulation")]
 mod succession;
 mod takeover;
 

@@ -4,7 +4,6 @@ mod basics;
 mod damage;
 mod faults;
 mod rewritten;
-#[cfg(feature = "simulation")]
 mod stepped;
 
 use super::*;

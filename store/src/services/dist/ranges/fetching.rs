@@ -14,9 +14,11 @@ use std::collections::VecDeque;
 /// Fetches of a shard that run at one time. The others wait.
 const RUNNING_MAX: usize = 2;
 
-/// A reply ends with the bucket that reaches this size: about a thousand routes. The simulator has few routes, and
-/// other events must come between its steps too.
-const REPLY_BYTES: usize = if cfg!(feature = "simulation") { 128 } else { 64 << 10 };
+/// A reply ends with the bucket that reaches this size: about a thousand routes.
+const REPLY_BYTES: usize = 64 << 10;
+
+/// The simulator has few routes, and other events must come between its steps too.
+const SIMULATED_REPLY_BYTES: usize = 128;
 
 /// Why buckets are fetched.
 #[derive(Debug)]
@@ -96,12 +98,13 @@ impl Fetches {
 
 impl Range {
     /// The first of these buckets, as many as fit into a reply.
-    pub(super) fn first_buckets(&self, numbers: &[u8]) -> Vec<Vec<u8>> {
+    pub(super) fn first_buckets(&self, env: &Env<'_>, numbers: &[u8]) -> Vec<Vec<u8>> {
+        let bytes_max = if env.cx.is_simulated() { SIMULATED_REPLY_BYTES } else { REPLY_BYTES };
         let mut bytes = 0;
         let buckets = numbers.iter().map(|&number| self.copy.routes().bucket(number));
         buckets
             .take_while(|bucket| {
-                let has_room = bytes < REPLY_BYTES;
+                let has_room = bytes < bytes_max;
                 bytes += bucket.len();
                 has_room
             })

@@ -185,7 +185,6 @@ impl RangeRoutes {
         self.common.events.pop_front()
     }
 
-    #[cfg(feature = "simulation")]
     pub(super) fn describe(&self) -> String {
         let one = |Range { idx, role, granted_at, is_based, holders, vouches, copy, .. }: &Range| {
             let digest = copy.routes().digest();
@@ -346,7 +345,7 @@ impl Range {
             Request::Watch { watch, term, digest } => self.add_watcher(env, sender, watch, term, digest),
             Request::Watcher { watch, report } => self.handle_report(env, sender, watch, report),
             Request::Fetch { fetch, buckets } => {
-                let buckets = self.first_buckets(&buckets);
+                let buckets = self.first_buckets(env, &buckets);
                 env.common.post.reply(sender, self.idx, Reply::Buckets { fetch, buckets });
             }
             Request::Poll { at, digest } => self.vouch(env, sender, at, digest),
