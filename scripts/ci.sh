@@ -10,7 +10,6 @@
 #   CARGO_TARGET_DIR      where it builds (default: target). Keep it between runs: dependencies seldom change.
 #   BIFRO_FUZZ_SECONDS    how long each fuzzer runs (default: 60)
 #   BIFRO_SOAK_MINUTES    how long brokers are restarted under load
-#   BIFRO_CI_SECONDS      the caller's time limit. A step that might exceed it is left out.
 #
 # Every step runs even if an earlier one failed. The exit code says whether all passed. The summary names each
 # test and step that was skipped. If CI is set, a skip fails the run unless .ci/may-skip lists it.
@@ -24,38 +23,15 @@ export RUST_BACKTRACE=1
 export CARGO_INCREMENTAL=0
 
 readonly PAHO_VERSION=2.2.0
-# If more tests fail, none is run again.
-readonly RETRIED_MAX=5
-
-# Test programs that start brokers. Only their tests are run a second time.
-readonly PROCESS_TESTS='bench|cluster|conformance_suite|connectors|documents|durable|hostile|node|shards|tls_clients'
 
 # Steps run in two processes, so their results meet in files.
 results=$(mktemp -d)
 trap 'rm -rf "$results"' EXIT
 
-# Whether a step would end in time on a slow machine. The tests run in any case.
-has_time_for() {
-    local seconds
-    case $1 in
-        build | test) return 0 ;;
-        release) seconds=1800 ;;
-        clients | clippy | mutations) seconds=900 ;;
-        # It needs the release build.
-        instructions) grep -qs SKIPPED "$results/release.log" && seconds=1800 || seconds=450 ;;
-        *) seconds=450 ;;
-    esac
-    [ -z "${BIFRO_CI_SECONDS:-}" ] || [ $((SECONDS + seconds)) -le "$BIFRO_CI_SECONDS" ]
-}
-
 # step NAME COMMAND...: runs a command under a heading and takes its time.
 step() {
     local name=$1 begin=$SECONDS outcome=ok
     shift
-    if ! has_time_for "$name"; then
-        echo "SKIPPED $name: no time left" >"$results/$name.log"
-        return
-    fi
     printf '\n=== %s: %s\n' "$name" "$*"
     # No pipeline, because a step may export variables.
     if ! "$@" > >(tee "$results/$name.log") 2>&1; then
@@ -196,22 +172,9 @@ torture() {
         "$CARGO_TARGET_DIR/debug/bifro-torture" --minutes 0.5 --nodes 3 --damage --aim any
 }
 
-# run_tests [ARGUMENT...]: README's test command. Tests of running brokers depend on time, and a CI machine may stall
-# for seconds. So a test that fails is run once more, alone, and is reported.
+# run_tests [ARGUMENT...]: README's test command.
 run_tests() {
-    local log=$results/tests programs retried
-    cargo test --workspace --locked --no-fail-fast "$@" 2>&1 | tee "$log" && return 0
-    # A test program ends with the names of its failed tests, indented, below the line "failures:".
-    mapfile -t retried < <(awk '/^failures:$/ { on = 1; next } on && /^    [^ ]+$/ { print $1; next } { on = 0 }' "$log")
-    programs=$(grep -cE "^error: test failed, to rerun .*--test ($PROCESS_TESTS)\b" "$log")
-    # Each program that failed must start brokers, and must have named its tests, which one that crashed has not.
-    if [ ${#retried[@]} -eq 0 ] || [ ${#retried[@]} -gt $RETRIED_MAX ] ||
-        [ "$programs" -ne "$(grep -cE '^error: (doc)?test failed' "$log")" ] ||
-        [ "$programs" -ne "$(grep -c '^test result: FAILED' "$log")" ]; then
-        return 1
-    fi
-    echo "${#retried[@]} tests were run a second time: ${retried[*]}" | tee -a "$results/summary"
-    cargo test --workspace --locked --quiet --no-fail-fast --tests -- --test-threads 1 --exact "${retried[@]}"
+    cargo test --workspace --locked --no-fail-fast "$@"
 }
 
 # Conformance and durability once more, with io_uring refused by a seccomp filter.
@@ -264,9 +227,6 @@ dashboard() {
         as_root apt-get install -y -qq --no-install-recommends chromium fonts-dejavu-core fonts-liberation || return 1
     fi
     local -x BIFRO_BINARIES="$CARGO_TARGET_DIR/debug" BIFRO_ARTIFACTS="${BIFRO_ARTIFACTS:-$CARGO_TARGET_DIR/artifacts}"
-    tests/dashboard/run.sh && return 0
-    # It is one test of running brokers, and gets the same second run as those.
-    echo "the dashboard's test was run a second time" | tee -a "$results/summary"
     tests/dashboard/run.sh
 }
 
