@@ -105,6 +105,19 @@ document() {
     RUSTDOCFLAGS="-D warnings -A rustdoc::private_intra_doc_links" cargo doc --workspace --no-deps --document-private-items --locked --quiet
 }
 
+crates_with_features() {
+    cargo tree --locked --prefix none --format '{p} {f}' "$@" | sed 's/ (\*)$//' | sort -u
+}
+
+# README's two commands share their build only if the tests turn on no further feature of a crate.
+features() {
+    local built tested
+    built=$(crates_with_features --edges no-dev) && tested=$(crates_with_features --workspace) || return 1
+    grep -vxF "$tested" <<<"$built" || return 0
+    echo "the tests compile these crates again: find the feature with \`cargo tree --workspace -e features -i CRATE\`"
+    return 1
+}
+
 # cargo-deny takes minutes to build, so it is used where it is installed; licences.py is always there.
 licences() {
     python3 scripts/licences.py || return 1
@@ -249,6 +262,7 @@ run_step() {
         clippy) step clippy clippy ;;
         unit) step unit cargo test --workspace --locked --quiet --lib --test style --test conformance ;;
         doc) step doc document ;;
+        features) step features features ;;
         licences) step licences licences ;;
         advisories) step advisories advisories ;;
         simulate) step simulate simulate ;;
@@ -281,7 +295,7 @@ run_steps() {
 
 # Tests of running brokers mostly wait. Steps that only compute use that time, at the lowest priority.
 run_all() {
-    run_steps format licences advisories lint build
+    run_steps format features licences advisories lint build
     (
         renice -n 19 -p $BASHPID >/dev/null
         run_steps simulate clippy doc mutations fuzz release

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# A cluster on this machine, to play with: build with `cargo build --release` first.
+# A cluster on this machine, to play with: build with `cargo build` first.
 #
 #   scripts/cluster.sh up N          start nodes 1 to N: as root each in a network namespace of its own, else on loopback ports
 #   scripts/cluster.sh up N --roles  the same with independent workloads: node 1 is a seed only, 2 to 4 store, the others, 5 and 6 if N is 6,
@@ -17,7 +17,7 @@
 #   scripts/cluster.sh statefulset   run the Helm chart's pods as Kubernetes would, on 10.78.0: see its --help
 #
 # Node I: MQTT on 10.77.0.I:1883 and admin on 10.77.0.I:9091, or on loopback MQTT on port 18830+I and admin on 19090+I.
-# Everything is below target/cluster. BIFRO_URING and BIFROCTL name other binaries than those in target/release; BIFRO_CLUSTER names
+# Everything is below target/cluster. BIFRO_URING and BIFROCTL name other binaries than those that were built last; BIFRO_CLUSTER names
 # another cluster than "cluster", which needs another BIFRO_CLUSTER_NETWORK than 10.77.0. BIFRO_CLUSTER_SETTINGS are lines that every node.toml has
 # besides.
 set -euo pipefail
@@ -25,8 +25,10 @@ cd "$(dirname "$0")/.."
 
 readonly NAME=${BIFRO_CLUSTER:-cluster}
 readonly STATE=$PWD/target/$NAME
-readonly BROKER=${BIFRO_URING:-$PWD/target/release/bifro-uring}
-readonly CTL=${BIFROCTL:-$PWD/target/release/bifroctl}
+built=$PWD/target/release
+[[ target/debug/bifro-uring -nt $built/bifro-uring ]] && built=$PWD/target/debug
+readonly BROKER=${BIFRO_URING:-$built/bifro-uring}
+readonly CTL=${BIFROCTL:-$built/bifroctl}
 ROLES=
 readonly BRIDGE=$NAME-br NETWORK=${BIFRO_CLUSTER_NETWORK:-10.77.0}
 
@@ -146,7 +148,7 @@ up() {
         "") ;;
         *) fail "$2 is no option of up" ;;
     esac
-    [[ -x $BROKER && -x $CTL ]] || fail "build first: cargo build --release"
+    [[ -x $BROKER && -x $CTL ]] || fail "build first: cargo build"
     down 2>/dev/null || true
     rm -rf "$STATE"
     mkdir -p "$STATE"

@@ -55,9 +55,7 @@ pub fn binaries() -> PathBuf {
                 cargo.env_remove(name);
             }
         }
-        // Tests and binaries together, as `cargo test` resolves them: with other features everything would be built
-        // twice.
-        cargo.args(["build", "--quiet", "--locked", "--workspace", "--bins", "--tests"]);
+        cargo.args(["build", "--quiet", "--locked", "--workspace", "--exclude", "bifro-tools", "--bins"]);
         if profile.ends_with("release") {
             cargo.arg("--release");
         }

@@ -473,6 +473,9 @@ fn announce(
         tracing::info!(protocol = "cluster", address = %underlay.address(), "listening");
     }
     warn_of_empty_chains(loaded);
+    if cfg!(debug_assertions) {
+        tracing::info!("this build is not fully optimised: for production or benchmarks, use `cargo build --release`");
+    }
     let version = env!("CARGO_PKG_VERSION");
     tracing::info!(version, io = backend.name(), shards, connections_fit, configuration = %loaded.source, "ready");
 }

@@ -8,8 +8,8 @@ case "$name $*" in
         package=$(sed -n 's/.* -p \([^ ]*\).*/\1/p' <<< "$*")
         sources=$CHECKOUT/cmd/programs/bin
         [ -z "$package" ] || sources=$(dirname "$(grep -l "^name = \"$package\"$" "$CHECKOUT"/*/Cargo.toml)")/src/bin
-        mkdir -p target/release
-        for source in "$sources"/*.rs; do ln -sf "$(realpath "$0")" "target/release/$(basename "$source" .rs)"; done
+        mkdir -p target/debug
+        for source in "$sources"/*.rs; do ln -sf "$(realpath "$0")" "target/debug/$(basename "$source" .rs)"; done
         ;;
     "cargo test "*) ;;
     bifro-uring*--check-config*) exec "$BUILT/$name" "$@" ;;
