@@ -125,7 +125,10 @@ fn a_route_outlives_the_leadership() {
     alone.services.run_local(alone.now);
     assert!(!alone.services.cluster().are_ranges_led);
     assert_eq!(alone.services.dist.section().routes(), 1);
-    assert!(alone.services.dist.exports().keys(&alone.services.cx).is_empty(), "it belongs to the range, not to the node");
+    assert!(
+        alone.services.dist.exports().keys(&alone.services.cx).is_empty(),
+        "it belongs to the range, not to the node"
+    );
 }
 
 #[test]
