@@ -19,7 +19,7 @@
 # Node I: MQTT on 10.77.0.I:1883 and admin on 10.77.0.I:9091, or on loopback MQTT on port 18830+I and admin on 19090+I.
 # Everything is below target/cluster. BIFRO_URING and BIFROCTL name other binaries than those that were built last; BIFRO_CLUSTER names
 # another cluster than "cluster", which needs another BIFRO_CLUSTER_NETWORK than 10.77.0. BIFRO_CLUSTER_SETTINGS are lines that every node.toml has
-# besides.
+# besides. With BIFRO_CLUSTER_ATTACHED=1, the nodes stay in the session of the caller.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -108,7 +108,8 @@ END
 launch() {
     local i=$1
     [ -d "$STATE/n$i" ] || fail "there is no node $i"
-    local command=(setsid "$BROKER" --cores 1 --config node.toml)
+    local command=("$BROKER" --cores 1 --config node.toml)
+    if [ -z "${BIFRO_CLUSTER_ATTACHED:-}" ]; then command=(setsid "${command[@]}"); fi
     if in_namespaces; then command=(ip netns exec "$NAME$i" "${command[@]}"); fi
     # Each of these programs becomes the next one: the process id is the broker's.
     (cd "$STATE/n$i" && exec "${command[@]}" >> log 2>&1 < /dev/null) &

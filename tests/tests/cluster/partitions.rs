@@ -46,6 +46,8 @@ impl Network {
     fn command(&self, program: impl AsRef<Path>) -> Command {
         let mut command = Command::new(program.as_ref());
         unpin(&mut command);
+        // Linux may share the CPUs by session. Each detached node would then get as much as all other tests together.
+        command.env("BIFRO_CLUSTER_ATTACHED", "1");
         command.env("BIFRO_CLUSTER", &self.name).env("BIFRO_CLUSTER_NETWORK", "10.78.0");
         command.env("BIFRO_URING", binaries().join("bifro-uring")).env("BIFROCTL", binaries().join("bifroctl"));
         let for_users = USERS_LISTENER.replace("127.0.0.1:0", "0.0.0.0:1884");
