@@ -40,3 +40,5 @@ mod upgrade;
 mod votes;
 mod wills;
 mod zones;
+
+pub(crate) use partitions::is_root;

@@ -36,6 +36,9 @@ fn text(path: &Path) -> &str {
 impl Disk {
     /// None where this process may not mount: then there is nothing to be shown.
     pub(crate) fn sized(size: &str) -> Option<Self> {
+        if !crate::cluster::is_root("loop devices") {
+            return None;
+        }
         let dir = fresh_dir("power");
         let disk = Self { image: dir.join("disk-0"), dir, generation: 0 };
         std::fs::create_dir(disk.mount_point()).expect("a directory");
