@@ -248,16 +248,6 @@ impl JobRunner {
         let Queues { reads, commits, transfers, .. } = &*self.queues;
         [reads, commits, transfers].into_iter().any(|queue| !queue.jobs.is_empty())
     }
-
-    /// Runs the oldest waiting commit or drop, past reads that wait. False if there is none.
-    pub fn step_commit(&self) -> bool {
-        let job = self.queues.commits.jobs.pop();
-        let found = job.is_some();
-        if let Some(job) = job {
-            job.run(&*self.base);
-        }
-        found
-    }
 }
 
 impl Drop for JobRunner {
