@@ -49,7 +49,7 @@ const FILTER_COPIES: usize = 4;
 /// A tenant's filter, with its group if it has one.
 pub(crate) type RouteKey = (TenantIdx, Arc<RouteFilter>);
 
-/// Sorts routes that came out of a hash table, in the simulator only. Any order is correct, but runs must be repeatable.
+/// Sorts routes from a hash table, in the simulator only. Any order is correct, but runs must be repeatable.
 fn sort_for_replay<T>(cx: &Context, routes: &mut [T], key: impl Fn(&T) -> (&RouteKey, u32)) {
     if cx.is_simulated() {
         routes.sort_by_cached_key(|route| {
