@@ -15,8 +15,6 @@ use bytes::Bytes;
 use smallvec::SmallVec;
 use std::collections::BTreeMap;
 
-/// Queued bytes at which a node counts as behind. Connections that send more than their share then wait.
-const NODE_BEHIND_BYTES: usize = 1 << 20;
 /// Bytes that may wait for one node on one shard. Further messages are dropped or refused.
 const NODE_QUEUE_BYTES: usize = 16 << 20;
 
@@ -212,11 +210,6 @@ impl Remotes {
     /// Whether anything waits to be sent over a link that this shard has opened.
     pub(super) fn has_requests(&self) -> bool {
         self.active_outgoing().any(|to| !to.batch.is_empty())
-    }
-
-    /// Whether a node is slow to take what is sent to it.
-    pub(super) fn is_node_behind(&self) -> bool {
-        self.active_outgoing().any(|to| to.batch.queued() > NODE_BEHIND_BYTES)
     }
 
     /// The version of a link. Newer frames and fields must not be sent over it.

@@ -12,7 +12,7 @@ mod relaying;
 
 use super::Broker;
 use super::shard::{HEARTBEAT, TURN_WORK};
-use crate::links::{Hello, Lane, LinkEvent, LinkId, LinkVersion, Transport};
+use crate::links::{Hello, Lane, LinkEvent, LinkId, LinkVersion, Links, Transport};
 use bifro_core::ids::NodeIdx;
 use bifro_core::nodes::{Node, Nodes};
 use bifro_core::ports::Via;
@@ -28,6 +28,9 @@ const REDIAL_MIN: Duration = Duration::from_millis(50);
 
 /// Bytes of messages that may wait here. More stay in QUIC, whose flow control slows the sender.
 const ARRIVED_BYTES: usize = 1 << 20;
+
+/// Queued bytes at which a node counts as behind. Connections that send more than their share then wait.
+const NODE_BEHIND_BYTES: usize = 1 << 20;
 
 /// A warning is logged after this many failed dials in a row.
 const FAILURES_REPORTED: u32 = 2;
@@ -391,9 +394,7 @@ impl<T: Transport> Uplinks<T> {
             }
         }
     }
-}
 
-impl<T: Transport> Uplinks<T> {
     /// Checks the invariants after a turn.
     ///
     /// # Panics
@@ -422,6 +423,13 @@ impl<T: Transport> Uplinks<T> {
                 assert_eq!(self.paths.get(link), Some(via), "the link of a direct path is up");
             }
         }
+    }
+}
+
+impl Uplinks<Links> {
+    /// Whether a node is slow to take what is sent to it.
+    pub(super) fn is_node_behind(&self) -> bool {
+        self.dials.values().filter_map(|dial| dial.link).any(|link| self.links.queued_bytes(link) > NODE_BEHIND_BYTES)
     }
 }
 

@@ -8,6 +8,7 @@
 
 use super::{Shard, TURN_WORK};
 use crate::broker::clients::conn::PauseReasons;
+use crate::broker::uplinks::Uplinks;
 use crate::ring::BufferId;
 use bifro_core::ids::{Slot, TenantIdx};
 use bifro_core::lanes::Lanes;
@@ -140,7 +141,8 @@ impl Shard {
     /// Serves the input that waits. Returns true if a buffer was served.
     pub(super) fn handle_postponed(&mut self) -> bool {
         let Shares { bulk, small, bulk_waits, .. } = &mut self.shares;
-        *bulk_waits = !bulk.is_empty() && (self.mesh.is_peer_behind() || self.broker.remotes.is_node_behind());
+        let is_node_behind = || self.uplinks.as_ref().is_some_and(Uplinks::is_node_behind);
+        *bulk_waits = !bulk.is_empty() && (self.mesh.is_peer_behind() || is_node_behind());
         let (serves_small, serves_bulk) = (!small.is_empty(), !bulk.is_empty() && !*bulk_waits);
         if serves_small {
             self.serve_queue(false, self.broker.clients.work + TENANT_WORK);
