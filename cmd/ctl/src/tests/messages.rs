@@ -254,7 +254,7 @@ fn an_idle_subscription_is_kept_alive_as_the_broker_asks() {
             peer.send(&Packet::PingResp);
         }
         peer.publish("a", b"after", QoS::AtMostOnce, 1, false);
-        peer.next(|packet| matches!(packet, Packet::Disconnect(_)))
+        std::iter::from_fn(|| peer.next(|packet| matches!(packet, Packet::Disconnect(_)))).last()
     });
     assert_eq!(run(&broker.port, &["sub", "-t", "a", "-C", "1"]).output, "after\n");
     assert_eq!(broker.finish(), Some(true));
