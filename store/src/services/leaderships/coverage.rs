@@ -3,7 +3,6 @@
 //! A range is known while the node has a lease on its routes.
 
 use crate::services::leases::RangeCells;
-use bifro_core::ids::RangeIdx;
 use bifro_core::time::Instant;
 
 /// This shard's latest reading of the leases on ranges.
@@ -29,8 +28,7 @@ impl Coverage {
         self.until.is_none_or(|until| until <= now)
     }
 
-    pub(super) fn read(&mut self, now: Instant, ranges: u16) {
-        let mut all = (0..ranges).map(|range| self.cells.until(RangeIdx(range)));
-        self.until = all.try_fold(Instant::NEVER, |first, until| (until > now).then(|| first.min(until)));
+    pub(super) fn read(&mut self, now: Instant) {
+        self.until = self.cells.all().try_fold(Instant::NEVER, |first, until| (until > now).then(|| first.min(until)));
     }
 }

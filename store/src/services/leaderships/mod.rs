@@ -134,7 +134,7 @@ impl Leaderships {
             local.for_each(|range| ranges.set_leader(range, self.table.leader(range)));
         }
         if has_changed || self.coverage.is_stale(now) {
-            self.coverage.read(now, cx.layout.ranges);
+            self.coverage.read(now);
         }
     }
 

@@ -46,8 +46,8 @@ impl LeaseCells {
 pub(crate) struct RangeCells(Arc<[AtomicU64]>);
 
 impl RangeCells {
-    pub(crate) fn until(&self, range: RangeIdx) -> Instant {
-        Instant::from_micros(self.0[range.index()].load(Ordering::Acquire))
+    pub(crate) fn all(&self) -> impl Iterator<Item = Instant> {
+        self.0.iter().map(|until| Instant::from_micros(until.load(Ordering::Acquire)))
     }
 
     /// Returns when the lease would have ended otherwise.
