@@ -223,7 +223,7 @@ fn a_base_with_more_spaces_than_fjall_has_places_for_jobs_opens() {
     for (applied, value) in (1..).zip(["in the last level", "in level 0", "in an older journal"]) {
         base.inner.flush(|_| true, 0).expect("flushed");
         while base.inner.database.outstanding_flushes() > 0 {
-            std::thread::yield_now();
+            std::thread::sleep(std::time::Duration::from_millis(10));
         }
         for space in SPACES.map(SpaceId) {
             let changes = [(value, Some("")), ("key", Some(value))];

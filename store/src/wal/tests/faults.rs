@@ -136,7 +136,7 @@ impl SmallDisk {
         let size = format!("size={bytes}");
         let mut mount = std::process::Command::new("mount");
         mount.args(["-t", "tmpfs", "-o", &size, "tmpfs"]).arg(dir.path());
-        mount.output().is_ok_and(|output| output.status.success()).then_some(Self(dir))
+        mount.output().is_ok_and(|output| output.status.success()).then(|| Self(dir))
     }
 }
 
