@@ -89,7 +89,7 @@ fn getting_started_works_as_typed() {
 #[test]
 fn a_customers_life_works_as_typed() {
     const PAGE: &str = "docs/tenants.md";
-    let Some(seen) = follow(PAGE, r#"cargo build; PATH="$PWD/target/debug:$PATH""#) else { return };
+    let Some(seen) = follow(PAGE, r#"cargo build --locked; PATH="$PWD/target/debug:$PATH""#) else { return };
     let text = fs::read_to_string(root().join(PAGE)).expect("there is such a page");
     let shown = parts(&text).1.into_iter().filter(|(language, _)| *language == "text").flat_map(|(_, lines)| lines);
     let mut lines = seen.lines();
