@@ -5,9 +5,10 @@ use super::replication::{leave_sessions, publish, replicated};
 use bifro_core::client::Version;
 use bifro_core::message::QoS;
 use bifro_tests::Broker;
+use bifro_tests::api::Api;
 use bifro_tests::client::Client;
 use bifro_tests::cluster::id;
-use serde_json::Value;
+use serde_json::{Value, json};
 use std::time::{Duration, Instant};
 
 /// `bifroctl range` by way of a node.
@@ -39,6 +40,25 @@ fn until_well(by: &Broker) -> Vec<Value> {
         assert!(Instant::now() < deadline, "{ranges:?}");
         std::thread::sleep(Duration::from_millis(100));
     }
+}
+
+#[test]
+fn a_publish_counts_each_session_once_while_leaders_move() {
+    let nodes = replicated(3);
+    leave_sessions(&nodes[0], 1);
+    let (api, ranges) = (Api::of(&nodes[0]), until_well(&nodes[0]));
+    std::thread::scope(|scope| {
+        let mover = scope.spawn(|| {
+            for (node, range) in nodes.iter().flat_map(|node| ranges.iter().map(move |range| (node, range))) {
+                let lead = json!({ "range": text(range, "range"), "node": id(node) });
+                Api::of(node).until("POST /ranges/lead", &lead, |_| true);
+            }
+        });
+        while !mover.is_finished() {
+            let receipt = api.until("POST /publish", &json!({ "topic": "q/0" }), |it| !it["receivers"].is_null());
+            assert_eq!(receipt["receivers"], 1);
+        }
+    });
 }
 
 #[test]

@@ -24,7 +24,7 @@ use std::time::Duration;
 /// Messages in a batch at most.
 const BATCH_MAX: usize = 1_000;
 
-calls! { CountReceivers = "count_receivers" }
+calls! { CountReceivers = "count_all_receivers", CountLedReceivers = "count_receivers" }
 
 pub(super) fn routes() -> Vec<Route> {
     vec![serve(route::Publish, publish), serve(route::PublishBatch, publish_batch)]
@@ -36,20 +36,54 @@ struct CountReceivers(Vec<(String, String)>);
 
 impl Call for CountReceivers {
     const TIMEOUT: Duration = Duration::from_secs(1);
-    /// For each pair: sessions, and the ids of shared groups.
-    type Answer = Vec<(u64, Vec<u64>)>;
+    /// For each pair, the fields of [`bifro_net::broker::Receivers`].
+    type Answer = Vec<(u64, u64, u64, Vec<u64>)>;
 
     async fn run(self, api: &Arc<Api>) -> Result<Self::Answer, Problem> {
         let count = async |(tenant, topic): &(String, String)| {
             let command = |reply| AdminCommand::Receivers(tenant.as_str().into(), topic.as_str().into(), reply);
-            let shards = api.local.shards.ask_all(SHARD_TIMEOUT, command).await?;
-            Ok((
-                shards.iter().map(|shard| shard.sessions).sum(),
-                shards.into_iter().flat_map(|shard| shard.groups).collect(),
-            ))
+            let mut shards = api.local.shards.ask_all(SHARD_TIMEOUT, command).await?;
+            let (clean, first) = (shards.iter().map(|shard| shard.clean).sum(), shards.swap_remove(0));
+            Ok((clean, first.persistent, first.led, first.groups))
         };
         join_all(self.0.iter().map(count).collect::<Vec<_>>()).await.into_iter().collect()
     }
+}
+
+/// The call of 0.3. The sum of its answers misses the sessions of a range whose leader is changing.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct CountLedReceivers(CountReceivers);
+
+impl Call for CountLedReceivers {
+    const TIMEOUT: Duration = CountReceivers::TIMEOUT;
+    /// For each pair: sessions, and the ids of shared groups.
+    type Answer = Vec<(u64, Vec<u64>)>;
+
+    async fn run(self, api: &Arc<Api>) -> Result<Self::Answer, Problem> {
+        Ok(self.0.run(api).await?.into_iter().map(|(clean, _, led, groups)| (clean + led, groups)).collect())
+    }
+}
+
+/// The number of receivers for each pair. `None` if a node has not answered.
+async fn count_receivers(api: &Arc<Api>, call: CountReceivers) -> Option<Vec<u64>> {
+    let mut sums = vec![(0_u64, 0_u64, BTreeSet::<u64>::new()); call.0.len()];
+    let (nodes, unanswered) = api.call_all(call.clone()).await.split();
+    let mut nodes: Vec<_> = nodes.collect();
+    if unanswered.iter().any(|node| !node.older_release) {
+        return None;
+    }
+    if !unanswered.is_empty() {
+        let (older, unanswered) = api.call_all(CountLedReceivers(call)).await.split();
+        let older = unanswered.is_empty().then_some(older)?;
+        nodes = older.map(|node| node.into_iter().map(|(own, groups)| (own, 0, 0, groups)).collect()).collect();
+    }
+    for node in nodes {
+        for (sum, (own, persistent, _, groups)) in sums.iter_mut().zip(node) {
+            (sum.0, sum.1) = (sum.0 + own, persistent.max(sum.1));
+            sum.2.extend(groups);
+        }
+    }
+    Some(sums.into_iter().map(|(own, persistent, groups)| own + persistent + groups.len() as u64).collect())
 }
 
 /// Checks a message, and names its publisher.
@@ -64,22 +98,14 @@ async fn deliver(api: &Arc<Api>, messages: &[(Client, Arc<Message>)]) -> Vec<Rec
     let target =
         |(client, message): &(Client, Arc<Message>)| (client.tenant.to_string(), message.view().topic.to_owned());
     let targets: Vec<_> = messages.iter().map(target).collect::<BTreeSet<_>>().into_iter().collect();
-    let (nodes, unanswered) = api.call_all(CountReceivers(targets.clone())).await.split();
-    let mut receivers: BTreeMap<_, (u64, BTreeSet<u64>)> = BTreeMap::new();
-    for (target, (sessions, groups)) in nodes.flat_map(|node| targets.iter().zip(node)) {
-        let sum = receivers.entry(target).or_default();
-        sum.0 += sessions;
-        sum.1.extend(groups);
-    }
+    let counts = count_receivers(api, CountReceivers(targets.clone())).await.unwrap_or_default();
+    let receivers: BTreeMap<_, _> = targets.into_iter().zip(counts).collect();
     let send = |(client, message): (Client, Arc<Message>)| {
         api.local.shards.ask(0, WORK_TIMEOUT, |reply| AdminCommand::Publish(client, message, reply))
     };
     let outcomes = join_all(messages.iter().cloned().map(send).collect::<Vec<_>>()).await;
     let receipt = |(message, outcome): (&(Client, _), _)| Receipt {
-        receivers: receivers
-            .get(&target(message))
-            .filter(|_| unanswered.is_empty())
-            .map(|(sessions, groups)| sessions + groups.len() as u64),
+        receivers: receivers.get(&target(message)).copied(),
         problem: match outcome {
             Ok(Published::Done { .. }) => None,
             Ok(Published::Failed(error)) => Some(api.local.refused(&message.0.tenant, error)),

@@ -16,11 +16,15 @@ use bifro_core::tenant::TenantName;
 use bifro_mqtt::session::Published;
 use std::sync::Arc;
 
-/// One shard's share of the receivers of a topic. The shares of all shards of all nodes add up to the whole.
+/// One shard's share of the receivers of a topic.
 #[derive(Debug, Default)]
 pub struct Receivers {
-    /// Sessions with a subscription outside a shared group.
-    pub sessions: u64,
+    /// Its clean sessions with a subscription outside a shared group.
+    pub clean: u64,
+    /// The same for the persistent sessions of the whole cluster.
+    pub persistent: u64,
+    /// Those of `persistent` whose range this node leads.
+    pub led: u64,
     /// Ids of shared groups. Other nodes may report the same ones.
     pub groups: Vec<u64>,
 }
@@ -65,15 +69,19 @@ impl Requests<'_> {
         let own =
             matches.live.iter().filter(|(shard, _)| *shard == self.clients.shard).flat_map(|(_, places)| places.iter());
         let entries = own.filter_map(|&place| self.clients.fanout().entry(place));
-        let connections = distinct(entries.flat_map(|entry| &entry.subscribers).map(|subscriber| subscriber.conn));
+        let clean = distinct(entries.flat_map(|entry| &entry.subscribers).map(|subscriber| subscriber.conn));
         if self.clients.shard != ShardId(0) {
-            return Receivers { sessions: connections, groups: Vec::new() };
+            return Receivers { clean, ..Receivers::default() };
         }
         let cluster = self.services.peek().cluster();
-        let led_here = matches.inboxes.iter().filter(|(range, _)| cluster.lead(*range).node == Some(NodeIdx::HERE));
-        let inboxes = led_here.map(|(_, places)| distinct(places.iter().map(|(inbox, _)| *inbox)));
+        let (mut persistent, mut led) = (0, 0);
+        for (range, places) in &matches.inboxes {
+            let inboxes = distinct(places.iter().map(|(inbox, _)| *inbox));
+            persistent += inboxes;
+            led += if cluster.lead(*range).node == Some(NodeIdx::HERE) { inboxes } else { 0 };
+        }
         let groups = matches.groups.iter().map(|group| group_id(&group.filter, &group.group)).collect();
-        Receivers { sessions: connections + inboxes.sum::<u64>(), groups }
+        Receivers { clean, persistent, led, groups }
     }
 }
 
