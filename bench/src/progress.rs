@@ -3,7 +3,7 @@
 use crate::check::Findings;
 use hdrhistogram::Histogram;
 use std::sync::Mutex;
-use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use std::time::Instant;
 
 /// The phase of a run. Only the coordinating thread advances it.
@@ -46,6 +46,8 @@ pub struct CoreProgress {
     pub disconnects: AtomicU64,
     /// Times a publisher's stalled window was reopened.
     pub stalls: AtomicU64,
+    /// It has seen [`Phase::Drain`], so the counts of its publishers are final.
+    is_draining: AtomicBool,
 }
 
 /// What the threads of a run share.
@@ -98,6 +100,16 @@ impl Progress {
             self.start_ns.store(self.now_ns(), Ordering::Release);
         }
         self.phase.store(phase as u8, Ordering::Release);
+    }
+
+    /// A core calls this between its publishes.
+    pub fn follow_phase(&self, core: usize) {
+        self.cores[core].is_draining.store(self.phase() >= Phase::Drain, Ordering::Release);
+    }
+
+    /// Whether some core may still publish.
+    pub fn is_publishing(&self) -> bool {
+        !self.publishers.is_empty() && self.cores.iter().any(|core| !core.is_draining.load(Ordering::Acquire))
     }
 
     /// When the load began, in nanoseconds since the run did.

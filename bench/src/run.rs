@@ -181,7 +181,7 @@ impl Run<'_> {
     /// Waits until everything published is received, or nothing comes any more.
     fn drain(&mut self, plan: &Plan) {
         let (mut last, mut since) = (0, Instant::now());
-        while missing(&self.progress, plan) > 0 && since.elapsed() < QUIET {
+        while (self.progress.is_publishing() || missing(&self.progress, plan) > 0) && since.elapsed() < QUIET {
             let received = self.progress.total(|core| &core.received);
             if received != last {
                 (last, since) = (received, Instant::now());

@@ -160,6 +160,7 @@ async fn supervise(core: &Rc<Core>, plan: &Plan, options: &LoadOptions) {
     let pause = Duration::from_millis(if cores > 1 { 1 } else { 10 });
     while core.progress.phase() != Phase::Stop {
         monoio::time::sleep(pause).await;
+        core.progress.follow_phase(core.index);
         core.open_stalled_windows();
         if cores > 1 {
             wake_publishers(core);
