@@ -68,7 +68,7 @@ DIFFERENCES = (
     Difference(
         "An MQTT 5 connection is taken over.",
         "The connection is closed.",
-        "The client receives DISCONNECT with 0x8E before the connection is closed.",
+        "The client first receives DISCONNECT with 0x8E.",
         explains_ours=_is_told_of_takeover,
     ),
     Difference(
