@@ -30,7 +30,7 @@ impl Session {
         let Attached { present, subscriptions, received_qos2, in_flight, lookups, .. } = attached;
         self.resume_lookups(lookups);
         if present {
-            self.restore_in_flight(in_flight, connecting.first_packet_id);
+            self.restore_in_flight(in_flight, connecting.first_packet_id, out);
         }
         if self.has_durable_inbox() {
             self.outbound.get_or_insert_default().reserve_ids();
@@ -82,11 +82,16 @@ impl Session {
 
     /// PUBLISHes wait in the queue with their identifiers, since the client's Receive Maximum may be smaller now;
     /// PUBRELs are in flight at once.
-    fn restore_in_flight(&mut self, in_flight: Vec<ports::InFlight>, first_packet_id: u16) {
+    fn restore_in_flight(&mut self, in_flight: Vec<ports::InFlight>, first_packet_id: u16, out: &mut Outbox<'_>) {
         let outbound = self.outbound.get_or_insert_default();
         outbound.start_ids_at(first_packet_id);
         for ports::InFlight { packet_id, released, message } in in_flight {
             let InboxMessage { seq, message, qos, retain, subscription_ids, check_delivery } = message;
+            // The last connection has got it, and has ended without a report. QoS 0 is never repeated.
+            if qos == QoS::AtMostOnce {
+                out.commit(seq);
+                continue;
+            }
             if released {
                 outbound.in_flight.push_back(InFlight { packet_id, awaits: Awaits::Completion, seq, kept: None });
                 continue;

@@ -32,6 +32,13 @@ fn what_was_in_flight_is_sent_again_in_order_right_after_connack() {
 }
 
 #[test]
+fn qos0_that_a_lost_connection_has_got_is_not_sent_again() {
+    let in_flight = vec![in_flight(1, false, 1, QoS::AtMostOnce), in_flight(2, false, 2, AtLeastOnce)];
+    let (_, lines) = Rig::resumed(V311, TenantSettings::default(), Attached { in_flight, ..present() });
+    assert_eq!(lines, ["CONNACK present 00", "PUBLISH t x q1 #2 dup", "commit [1]"]);
+}
+
+#[test]
 fn a_pubrel_whose_pubcomp_may_be_lost_with_the_last_connection_is_no_error() {
     for (present, expected) in [(true, "PUBCOMP 7 00"), (false, "PUBCOMP 7 92")] {
         let (mut rig, _) = Rig::resumed(V5, TenantSettings::default(), Attached { present, ..self::present() });
