@@ -52,9 +52,13 @@ async function fails(verb, error) {
 
 async function takeSecret() {
   const shown = await dialog.locator(".secret").innerText();
-  await tab.button("Close", dialog).click();
-  await dialog.waitFor({ state: "detached" });
-  assert.ok(!(await page.content()).includes(shown), "a secret is shown only once");
+  // No frame is drawn between the click and the look, as on a busy machine.
+  const content = await tab.button("Close", dialog).evaluate(async (/** @type {HTMLElement} */ button) => {
+    button.click();
+    await Promise.resolve();
+    return document.documentElement.outerHTML;
+  });
+  assert.ok(!content.includes(shown), "a secret is shown only once");
   return shown;
 }
 

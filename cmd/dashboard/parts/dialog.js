@@ -2,7 +2,7 @@
 // question does not take it away.
 
 import { short } from "../format.js";
-import { html, useEffect, useLayoutEffect, useRef, useState } from "../preact.js";
+import { html, useLayoutEffect, useRef, useState } from "../preact.js";
 import { Failure, Text, asId } from "./basics.js";
 
 const NOTICE_MS = 8_000;
@@ -58,7 +58,11 @@ export function useSubmit(/** @type {(fields: Record<string, any>) => Promise<un
 function Dialog({ question: { title, body, verb, isHarmless, run }, onClose }) {
   const dialog = useRef(/** @type {HTMLDialogElement | null} */ (null));
   useLayoutEffect(() => dialog.current?.showModal(), []);
-  const close = () => dialog.current?.close();
+  const close = () => {
+    dialog.current?.close();
+    // The event "close" waits for the next frame. Until then a secret would stay in the document.
+    onClose();
+  };
   const { isBusy, problem, onSubmit } = useSubmit(async (fields) => {
     if (run) notify(await run(fields));
     close();
@@ -91,7 +95,8 @@ export function Dialogs() {
     addEventListener("hashchange", () => setQuestion(null), ended);
     return () => ended.abort();
   }, []);
-  useEffect(() => {
+  // A plain effect would run a frame later, and the timer of the last notice could remove this one.
+  useLayoutEffect(() => {
     const timer = notice.text ? setTimeout(setNotice, NOTICE_MS, { text: "" }) : 0;
     return () => clearTimeout(timer);
   }, [notice]);
