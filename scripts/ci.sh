@@ -329,6 +329,8 @@ if [ -e "$results/failed" ]; then
         printf '\n=== the end of %s, which failed\n' "$name"
         # Cargo goes on after a failed test program, so the end of its output may not show the cause.
         grep -aE -B 3 -A 8 ' panicked at |^error: test failed|^Caused by:' "$results/$name.log" | tail -n 120
+        # So does a step with several programs of Node.js. Each ends with the errors of its failed tests.
+        grep -aF -A 30 'failing tests:' "$results/$name.log" | head -n 120
         tail -n 40 "$results/$name.log"
     done <"$results/failed"
 fi
