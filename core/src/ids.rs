@@ -113,7 +113,7 @@ impl core::str::FromStr for RangeId {
 }
 
 /// The index of a range of persistent sessions, dense from zero. The services map it to a shard.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct RangeIdx(pub u16);
 
 impl RangeIdx {

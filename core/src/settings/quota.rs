@@ -2,6 +2,7 @@
 
 use super::{QuotaLimits, Resource};
 use crate::event::Setting;
+use crate::ids::RangeIdx;
 use crate::limits::{INBOX_OVERHEAD_BYTES, RATE_DEBT_MAX, RETAINED_OVERHEAD_BYTES};
 use crate::message::Message;
 use crate::time::Instant;
@@ -27,7 +28,17 @@ const PUBLISH_RATES: [Resource; 5] = [
 /// The rates that slow subscribers down.
 const LOOKUP_RATES: [Resource; 2] = [Resource::TotalRetainMatchPerSeconds, Resource::TotalRetainMatchBytesPerSecond];
 
+/// The level that changes with each stored message.
+const QUEUED: Resource = Resource::TotalPersistentSessionSpaceBytes;
+
+/// A part of [`QUEUED`] on a cache line of its own. It wraps, and only the sum with the account has a meaning.
 #[derive(Debug, Default)]
+#[repr(align(64))]
+struct Stripe(AtomicU64);
+
+/// Each has its own cache line, so that a write does not slow down the shards that read another limit.
+#[derive(Debug, Default)]
+#[repr(align(64))]
 struct Account {
     /// 0 = unlimited.
     limit: AtomicU64,
@@ -100,6 +111,8 @@ impl Account {
 #[derive(Debug, Default)]
 pub struct Quota {
     accounts: [Account; Resource::ALL.len()],
+    /// Ranges are dealt to these as they are to shards, so few shards write to the same one.
+    queued: [Stripe; 16],
     /// One of [`PUBLISH_RATES`] or [`LOOKUP_RATES`] has a limit.
     slows_clients: AtomicBool,
     /// The memory of subscriptions and their routes.
@@ -176,7 +189,39 @@ impl Quota {
 
     /// What is in use; for rates the count of the last second that saw any.
     pub fn used(&self, resource: Resource) -> u64 {
-        self.of(resource).used.load(Relaxed)
+        self.with_stripes(resource, self.of(resource).used.load(Relaxed))
+    }
+
+    fn with_stripes(&self, resource: Resource, used: u64) -> u64 {
+        if resource != QUEUED {
+            return used;
+        }
+        let sum = self.queued.iter().fold(used, |sum, stripe| sum.wrapping_add(stripe.0.load(Relaxed)));
+        // The loads may see a release without its reservation.
+        sum.cast_signed().max(0).cast_unsigned()
+    }
+
+    /// Where a range counts its queued bytes. `None` under a limit, which is exact only with a single counter.
+    fn stripe(&self, range: RangeIdx) -> Option<&AtomicU64> {
+        (self.limit(QUEUED) == 0).then(|| &self.queued[usize::from(range.0) % self.queued.len()].0)
+    }
+
+    /// As [`Self::acquire`], for a message that a session of `range` queues.
+    pub fn acquire_queued(&self, range: RangeIdx, bytes: u64) -> bool {
+        let Some(stripe) = self.stripe(range) else { return self.acquire(QUEUED, bytes) };
+        replace(stripe, 0, bytes);
+        true
+    }
+
+    /// As [`Self::release`], for such messages.
+    pub fn release_queued(&self, range: RangeIdx, bytes: u64) {
+        replace(self.stripe(range).unwrap_or(&self.of(QUEUED).used), bytes, 0);
+    }
+
+    /// Whether [`Self::acquire`] would succeed. It reserves nothing.
+    pub fn has_room(&self, resource: Resource, amount: u64) -> bool {
+        let account = self.of(resource);
+        account.note(account.level_max().is_none_or(|most| self.used(resource).saturating_add(amount) <= most))
     }
 
     /// All that was spent of a rate while it had a limit.
@@ -187,8 +232,11 @@ impl Quota {
     /// Reserves `amount` of a level, or returns false and reserves nothing. Undo it with [`Quota::release`].
     pub fn acquire(&self, resource: Resource, amount: u64) -> bool {
         debug_assert!(!resource.is_rate());
+        if amount == 0 {
+            return self.has_room(resource, 0);
+        }
         let account = self.of(resource);
-        let before = account.used.fetch_add(amount, Relaxed);
+        let before = self.with_stripes(resource, account.used.fetch_add(amount, Relaxed));
         let is_admitted = account.level_max().is_none_or(|most| before.saturating_add(amount) <= most);
         if !is_admitted {
             account.used.fetch_sub(amount, Relaxed);
@@ -211,7 +259,7 @@ impl Quota {
     /// Gives back `amount` of a level.
     pub fn release(&self, resource: Resource, amount: u64) {
         debug_assert!(!resource.is_rate());
-        self.of(resource).used.fetch_sub(amount, Relaxed);
+        replace(&self.of(resource).used, amount, 0);
     }
 
     /// Spends `amount` of a rate, or returns false and spends nothing. An empty bucket takes any amount.
@@ -422,5 +470,17 @@ mod tests {
         assert_eq!(quota.match_steps(), 7_000);
         (0..30).for_each(|_| quota.note_match(1));
         assert_eq!(quota.match_steps(), 0);
+    }
+
+    #[test]
+    fn ranges_count_queued_bytes_apart_and_a_new_limit_sees_them_all() {
+        let quota = Quota::new(&QuotaLimits::default());
+        assert!((0..16).all(|range| quota.acquire_queued(RangeIdx(range), 10)));
+        assert_eq!(quota.queued.each_ref().map(|stripe| stripe.0.load(Relaxed)), [10; 16]);
+        quota.set_limits(&QuotaLimits { total_persistent_session_space_bytes: 165, ..QuotaLimits::default() });
+        quota.release_queued(RangeIdx(3), 10);
+        assert_eq!([16, 15].map(|bytes| quota.has_room(QUEUED, bytes)), [false, true]);
+        assert_eq!([16, 15, 1].map(|bytes| quota.acquire_queued(RangeIdx(0), bytes)), [false, true, false]);
+        assert_eq!(quota.used(QUEUED), 165);
     }
 }

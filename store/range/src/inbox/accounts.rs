@@ -30,7 +30,7 @@ use crate::dist::RouteFilter;
 use crate::record::{RecordError, Writer, write_client, write_message};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
-use bifro_core::ids::{InboxSeq, Slot};
+use bifro_core::ids::{InboxSeq, RangeIdx, Slot};
 use bifro_core::message::{Message, QoS};
 use bifro_core::origins::{Note, OriginKey, Origins, Seen, note_of, origin_key};
 use bifro_core::ports::{FutureWill, Given, Origin, SubOptions};
@@ -124,6 +124,7 @@ pub(super) struct SharedMessage {
 /// The totals and pending record changes of a table.
 #[derive(Debug, Default)]
 pub(super) struct Accounts {
+    pub(super) range: RangeIdx,
     /// Converts between monotonic time and the dates in records.
     pub(super) calendar: Calendar,
     pub(super) totals: Totals,

@@ -113,7 +113,7 @@ impl InboxTable {
             return None;
         }
         let delivery = inbox.merge(&[place], message).filter(|delivery| delivery.qos != QoS::AtMostOnce)?;
-        if inbox.renew_numbers(&mut self.accounts) || !inbox.reserve(bytes) {
+        if inbox.renew_numbers(&mut self.accounts) || !inbox.reserve(bytes, &self.accounts) {
             return None;
         }
         let (message, shared) = delivery.of(message);

@@ -156,7 +156,7 @@ impl InboxTable {
                 continue;
             }
             let Some(inbox) = self.inboxes.occupant_mut(*slot) else { continue };
-            if inbox.reserve(bytes) {
+            if inbox.reserve(bytes, &self.accounts) {
                 continue;
             }
             for (earlier, _) in &deliveries[..index] {
@@ -248,7 +248,7 @@ impl Inbox {
         }
         let bytes = queued_bytes(message);
         let mut room = self.make_room(now, settings, bytes, accounts, effects);
-        if room.is_ok() && qos == QoS::AtMostOnce && !self.reserve(bytes) {
+        if room.is_ok() && qos == QoS::AtMostOnce && !self.reserve(bytes, accounts) {
             room = Err(QueueLimit::TenantSpace);
         }
         if let Err(limit) = room {

@@ -276,9 +276,8 @@ impl InboxTable {
             let bytes = (message.topic.len() + message.payload.len()) as u64;
             let limit = if partition.is_full() && !Mutation::IgnoreBound.is_planted() {
                 &Setting::Node("max_mib")
-            } else if owner.quota.acquire(SPACE, bytes) {
+            } else if owner.quota.has_room(SPACE, bytes) {
                 // The logs are charged when they are sealed.
-                owner.quota.release(SPACE, bytes);
                 takers.push(slot);
                 continue;
             } else {

@@ -257,7 +257,7 @@ impl Inbox {
     /// Queues a message for this session alone, if the tenant's quota allows it. It stays in memory, because it may be
     /// in flight.
     pub(super) fn adopt(&mut self, now: Instant, message: InboxMessage, accounts: &mut Accounts) -> Option<InboxSeq> {
-        if !self.reserve(queued_bytes(&message.message)) {
+        if !self.reserve(queued_bytes(&message.message), accounts) {
             return None;
         }
         let stored = accounts.place_message(&message.message, 1);
@@ -346,8 +346,8 @@ impl Inbox {
     }
 
     /// Reserves `bytes` of the tenant's space for a message about to be stored.
-    pub(super) fn reserve(&mut self, bytes: u64) -> bool {
-        let admitted = self.quota.acquire(Resource::TotalPersistentSessionSpaceBytes, bytes);
+    pub(super) fn reserve(&mut self, bytes: u64, accounts: &Accounts) -> bool {
+        let admitted = self.quota.acquire_queued(accounts.range, bytes);
         if admitted {
             self.activity.to_mut().charged += bytes;
         }
@@ -368,7 +368,7 @@ impl Inbox {
         let bytes = self.queue.bytes();
         assert!(self.activity.charged >= bytes, "nothing is stored that was not reserved");
         let Some(activity) = self.activity.get_mut() else { return };
-        self.quota.release(Resource::TotalPersistentSessionSpaceBytes, activity.charged - bytes);
+        self.quota.release_queued(accounts.range, activity.charged - bytes);
         activity.charged = bytes;
         let counted = Counted { messages: self.queue.len() as u64, bytes, resident_bytes: self.queue.resident_bytes() };
         let before = core::mem::replace(&mut activity.counted, counted);

@@ -109,7 +109,7 @@ impl InboxTable {
             index: Index::default(),
             deadlines: Deadlines::default(),
             last_epoch: 0,
-            accounts: Accounts::default(),
+            accounts: Accounts { range, ..Accounts::default() },
             redated: Vec::new(),
             dates_read_by: None,
             is_replicated: false,
