@@ -142,8 +142,8 @@ metric_cells! {
         dropped_permission: Counter, "Messages not delivered because permission was refused or revoked.";
         slow_disconnects: Counter, "Connections closed because their peer stopped reading.";
         write_buffer_bytes: Gauge, "Bytes waiting in write buffers.";
-        memory_budget_bytes: Gauge, "Memory budget of the shard.";
-        memory_used_bytes: Gauge, "Memory counted against the budget of the shard.";
+        memory_budget_bytes: Gauge, "The shard's part of the memory budget.";
+        memory_used_bytes: Gauge, "Memory of the shard that counts against the budget.";
         receive_paused: Gauge, "Connections whose reading is paused by back-pressure.";
         match_cache_hits: Counter, "Publishes matched from the cache.";
         match_cache_misses: Counter, "Publishes whose topic was not in the match cache.";

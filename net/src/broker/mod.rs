@@ -56,6 +56,7 @@ pub use admin::{
     AdminCommand, Bans, ClientAction, ClientReport, Decisions, Disconnection, Receivers, SubscriptionChange,
     TopicService,
 };
+pub use clients::budget::StoredMemory;
 pub use clients::conn::{RingOp, Traffic};
 pub use clients::observers::{Observed, Observer, Observers};
 pub use command::{Command, RangeReply, Reload};
@@ -205,6 +206,7 @@ impl Broker {
         self.gaps.begin_turn(now, self.now, &self.nodes);
         self.set_now(now);
         self.clients.work = 0;
+        self.clients.budget.exchange(&self.settings.stored);
         self.router.begin_turn();
         self.services.begin_turn(now);
         self.run_effects();
@@ -246,7 +248,8 @@ impl Broker {
         }
         self.requests().continue_leaving();
         self.resume_sessions();
-        self.clients.budget.observe(self.router.queued_bytes() + self.remotes.bytes() + mesh_bytes, &self.metrics);
+        let moving_bytes = self.router.queued_bytes() + self.remotes.bytes() + mesh_bytes;
+        self.clients.budget.observe(moving_bytes, &self.metrics, &self.settings.stored);
         self.clients.resume_starved();
         self.advance_pace();
         loop {

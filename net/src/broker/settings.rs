@@ -1,5 +1,6 @@
 //! The part of the configuration that the broker needs.
 
+use super::StoredMemory;
 use crate::limiter::ConnLimiter;
 use crate::stage::ListenerStages;
 use bifro_core::client::Transport;
@@ -21,6 +22,8 @@ pub struct BrokerSettings {
     pub publish_deadline: Duration,
     /// Memory budget of one shard in bytes.
     pub shard_budget_bytes: u64,
+    /// Lets a shard store more than its part of the budget.
+    pub stored: StoredMemory,
     /// Bytes one connection may have served per turn before others get their share.
     pub turn_bytes_per_conn: usize,
     /// Clients redirected per second, over all shards, while the node is being drained.

@@ -1,5 +1,8 @@
 //! The shard's memory budget, and what happens as it fills.
 //!
+//! Transit memory counts on the shard that holds it. What is stored counts in equal parts on all shards, because one
+//! shard may store most of it, such as the routes of a popular filter.
+//!
 //! - *Relaxed*, below 50 %: connections may buffer up to the configured high-water mark.
 //! - *Tight*, from 50 %: the mark shrinks to [`TIGHT_HIGH_WATER_BYTES`], so slow QoS 0 subscribers lose messages
 //!   earlier.
@@ -19,9 +22,41 @@ use bifro_core::limits::INBOX_OVERHEAD_BYTES;
 use bifro_core::metrics::ShardMetrics;
 use bifro_core::settings::Resource;
 use bifro_core::tenant::TenantCtx;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 /// High-water mark of a connection while the budget is tight, in bytes.
 pub(crate) const TIGHT_HIGH_WATER_BYTES: usize = 64 << 10;
+
+/// A shard reports what it stores when that has changed by one such part of its budget. So few turns write.
+const REPORT_PARTS: u64 = 512;
+
+/// What all shards of a node store, as they have last reported it.
+#[derive(Debug, Default)]
+#[repr(align(128))]
+pub struct StoredMemory {
+    all_bytes: AtomicU64,
+    queued_bytes: AtomicU64,
+}
+
+/// This shard's part of a sum in [`StoredMemory`].
+#[derive(Debug)]
+struct Part {
+    bytes: u64,
+    reported_bytes: u64,
+}
+
+impl Part {
+    const EMPTY: Self = Self { bytes: 0, reported_bytes: 0 };
+
+    /// Reports a change of more than `step_bytes`, and returns the sum of the node.
+    fn exchange(&mut self, sum: &AtomicU64, step_bytes: u64) -> u64 {
+        if self.bytes.abs_diff(self.reported_bytes) > step_bytes {
+            sum.fetch_add(self.bytes.wrapping_sub(self.reported_bytes), Relaxed);
+            self.reported_bytes = self.bytes;
+        }
+        sum.load(Relaxed) - self.reported_bytes + self.bytes
+    }
+}
 
 /// What one tenant has on this shard.
 #[derive(Clone, Copy, Debug, Default)]
@@ -42,8 +77,12 @@ pub(crate) struct Budget {
     /// Messages in transit, such as those that wait for a match or for room in the mesh.
     moving_bytes: u64,
     /// Inboxes, retained messages, changes not yet on disk, subscriptions, routes and the match cache.
-    stored_bytes: u64,
+    stored: Part,
     /// The part of that which is queued in inboxes.
+    queued: Part,
+    /// What the node stores, divided by its shards.
+    stored_bytes: u64,
+    /// What is queued on the whole node.
     queued_bytes: u64,
     /// Bytes published since messages began to pile up in transit. It tells whose they are.
     published_bytes: Option<u64>,
@@ -59,6 +98,8 @@ impl Budget {
             shards: shards as u64,
             held_bytes: 0,
             moving_bytes: 0,
+            stored: Part::EMPTY,
+            queued: Part::EMPTY,
             stored_bytes: 0,
             queued_bytes: 0,
             published_bytes: None,
@@ -93,14 +134,14 @@ impl Budget {
     }
 
     /// Records the bytes in transit and in storage. Called once per turn.
-    pub(crate) fn observe(&mut self, moving_bytes: u64, metrics: &ShardMetrics) {
+    pub(crate) fn observe(&mut self, moving_bytes: u64, metrics: &ShardMetrics, node: &StoredMemory) {
         self.moving_bytes = moving_bytes;
         if moving_bytes >= self.budget_bytes / 16 {
             self.published_bytes.get_or_insert(0);
         } else if self.published_bytes.take().is_some() {
             self.by_tenant.iter_mut().for_each(|holding| holding.published_bytes = 0);
         }
-        self.queued_bytes = metrics.inbox_resident_bytes.read();
+        self.queued.bytes = metrics.inbox_resident_bytes.read();
         let stored = [
             &metrics.retained_bytes,
             &metrics.retained_cleared_bytes,
@@ -110,9 +151,17 @@ impl Budget {
             &metrics.route_bytes,
         ];
         let sessions = metrics.inboxes.read() * INBOX_OVERHEAD_BYTES;
-        self.stored_bytes = stored.map(|bytes| bytes.read()).iter().sum::<u64>() + sessions + self.queued_bytes;
+        self.stored.bytes = stored.map(|bytes| bytes.read()).iter().sum::<u64>() + sessions + self.queued.bytes;
+        self.exchange(node);
         metrics.write_buffer_bytes.set(self.held_bytes);
-        metrics.memory_used_bytes.set(self.used_bytes());
+        metrics.memory_used_bytes.set(self.transit_bytes() + self.stored.bytes);
+    }
+
+    /// Tells the other shards what this one stores, and learns what they store.
+    pub(crate) fn exchange(&mut self, node: &StoredMemory) {
+        let step_bytes = self.budget_bytes / REPORT_PARTS;
+        self.stored_bytes = self.stored.exchange(&node.all_bytes, step_bytes) / self.shards;
+        self.queued_bytes = self.queued.exchange(&node.queued_bytes, step_bytes);
     }
 
     /// # Panics
@@ -138,9 +187,9 @@ impl Budget {
         own.held_bytes + moving.map_or(self.moving_bytes, |bytes| bytes as u64)
     }
 
-    /// A tenant's part of [`Self::used_bytes`]. A hash spreads what is stored evenly over the shards.
+    /// A tenant's part of [`Self::used_bytes`].
     fn used_bytes_of(&self, tenant: &TenantCtx) -> u64 {
-        let queued = tenant.quota.used(Resource::TotalPersistentSessionSpaceBytes).min(self.queued_bytes * self.shards);
+        let queued = tenant.quota.used(Resource::TotalPersistentSessionSpaceBytes).min(self.queued_bytes);
         self.transit_bytes_of(tenant) + (tenant.quota.resting_bytes() + queued) / self.shards
     }
 
@@ -213,18 +262,18 @@ mod tests {
     #[test]
     fn levels_follow_the_table() {
         let (metrics, only) = (ShardMetrics::default(), &tenant(0));
-        let mut budget = Budget::new(1000 << 20, 1 << 20, 1);
+        let (mut budget, node) = (Budget::new(1000 << 20, 1 << 20, 1), StoredMemory::default());
         let mut accounted = 0;
         budget.recount(only.idx, &mut accounted, 499 << 20);
         assert_eq!(budget.high_water_bytes(), 1 << 20);
         budget.recount(only.idx, &mut accounted, 500 << 20);
         assert_eq!(budget.high_water_bytes(), TIGHT_HIGH_WATER_BYTES);
         assert!(!budget.is_starved(only));
-        budget.observe(250 << 20, &metrics);
+        budget.observe(250 << 20, &metrics, &node);
         assert!(budget.is_starved(only) && !budget.is_exhausted(only));
         metrics.inbox_resident_bytes.set(150 << 20);
         metrics.inboxes.set((100 << 20) / INBOX_OVERHEAD_BYTES);
-        budget.observe(250 << 20, &metrics);
+        budget.observe(250 << 20, &metrics, &node);
         assert!(budget.is_exhausted(only));
         budget.recount(only.idx, &mut accounted, 0);
         assert!(budget.is_relieved(only), "what is stored does not hold publishers back");
@@ -233,24 +282,38 @@ mod tests {
     #[test]
     fn messages_in_transit_count_against_the_tenant_that_has_published_them() {
         let (metrics, loud, quiet) = (ShardMetrics::default(), &tenant(1), &tenant(2));
-        let mut budget = Budget::new(1_000, 1, 1);
-        budget.observe(100, &metrics);
+        let (mut budget, node) = (Budget::new(1_000, 1, 1), StoredMemory::default());
+        budget.observe(100, &metrics, &node);
         budget.note_publish(loud.idx, 690);
         budget.note_publish(quiet.idx, 10);
-        budget.observe(800, &metrics);
+        budget.observe(800, &metrics, &node);
         assert_eq!([loud, quiet].map(|tenant| budget.is_starved(tenant)), [true, false]);
     }
 
     #[test]
     fn what_is_stored_counts_against_its_tenant() {
         let (metrics, loud, quiet) = (ShardMetrics::default(), &tenant(1), &tenant(2));
-        let mut budget = Budget::new(1_000, 1, 2);
+        let (mut budget, node) = (Budget::new(1_000, 1, 2), StoredMemory::default());
         loud.quota.recount(Resource::TotalRetainMessageSpaceBytes, 0, 2_000);
-        metrics.retained_bytes.set(1_000);
-        budget.observe(0, &metrics);
+        metrics.retained_bytes.set(2_000);
+        budget.observe(0, &metrics, &node);
         assert_eq!([loud, quiet].map(|tenant| budget.is_exhausted(tenant)), [true, false]);
-        metrics.retained_bytes.set(1_250);
-        budget.observe(0, &metrics);
+        metrics.retained_bytes.set(2_500);
+        budget.observe(0, &metrics, &node);
         assert!(budget.is_exhausted(quiet) && budget.is_exhausted_for_all());
+    }
+
+    #[test]
+    fn one_shard_may_store_the_budget_of_the_node_and_then_all_are_exhausted() {
+        let (metrics, node, only) = (ShardMetrics::default(), StoredMemory::default(), &tenant(0));
+        let [mut owner, mut other] = [(); 2].map(|()| Budget::new(10_000, 1, 16));
+        for (bytes, is_exhausted) in [(159_000, false), (160_000, true), (1_000, false), (1_010, false)] {
+            only.quota.recount_filters(metrics.route_bytes.read(), bytes);
+            metrics.route_bytes.set(bytes);
+            owner.observe(0, &metrics, &node);
+            other.exchange(&node);
+            assert_eq!([&owner, &other].map(|shard| shard.is_exhausted(only)), [is_exhausted; 2], "{bytes}");
+        }
+        assert_eq!(node.all_bytes.load(Relaxed), 1_000, "a small change writes nothing that shards share");
     }
 }

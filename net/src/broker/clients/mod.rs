@@ -5,7 +5,7 @@
 
 pub(super) mod activity;
 mod backpressure;
-mod budget;
+pub(super) mod budget;
 pub(super) mod burst;
 pub(super) mod conn;
 mod delivery;

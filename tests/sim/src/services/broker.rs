@@ -58,6 +58,7 @@ pub(super) fn settings(shards: u16, seed: u64, nonce: u64) -> BrokerSettings {
         stall_deadline: Duration::from_secs(30),
         publish_deadline: PUBLISH_DEADLINE,
         shard_budget_bytes: 1 << 30,
+        stored: Default::default(),
         turn_bytes_per_conn: 64 << 10,
         drain_per_s: 20,
         seed,

@@ -197,6 +197,7 @@ impl Bench {
             stall_deadline: Duration::ZERO,
             publish_deadline: DEADLINE,
             shard_budget_bytes: 0,
+            stored: Default::default(),
             turn_bytes_per_conn: 0,
             drain_per_s: 100,
             seed: 0,
