@@ -20,7 +20,7 @@ mod index;
 mod lists;
 mod pattern;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 
 pub(crate) use self::lists::{ClientRules, RuleList, RuleSource};
 

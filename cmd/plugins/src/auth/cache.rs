@@ -16,10 +16,14 @@ use std::time::Duration;
 /// The HMAC of a request's fields.
 pub(super) type CacheKey = [u8; 32];
 
+/// A large cache has several parts, so that shards seldom wait for each other, and never for a large table to grow.
+const PART_ENTRIES_MIN: usize = 1_024;
+const PARTS_MAX: usize = 64;
+
 /// Answers by [`CacheKey`].
 pub(super) struct AnswerCache<V> {
     key: hmac::Key,
-    generations: Mutex<Generations<V>>,
+    parts: Vec<Mutex<Generations<V>>>,
     generation_max: usize,
 }
 
@@ -35,8 +39,13 @@ impl<V: Clone> AnswerCache<V> {
     /// [`LoadError::Random`].
     pub(super) fn new(entries_max: u32) -> Result<Self, LoadError> {
         let key = hmac::Key::generate(hmac::HMAC_SHA256, &SystemRandom::new()).map_err(|_| LoadError::Random)?;
-        let generations = Mutex::new(Generations { young: HashMap::new(), old: HashMap::new() });
-        Ok(Self { key, generations, generation_max: (entries_max as usize).div_ceil(2) })
+        let count = (entries_max as usize / PART_ENTRIES_MIN).clamp(1, PARTS_MAX);
+        let part = |_| Mutex::new(Generations { young: HashMap::new(), old: HashMap::new() });
+        Ok(Self {
+            key,
+            parts: (0..count).map(part).collect(),
+            generation_max: (entries_max as usize / count).div_ceil(2),
+        })
     }
 
     /// The key for these fields. Field boundaries matter, and an absent field differs from an empty one.
@@ -54,7 +63,7 @@ impl<V: Clone> AnswerCache<V> {
 
     /// The cached answer for `key`, unless it has expired.
     pub(super) fn answer(&self, key: &CacheKey, now: Instant) -> Option<V> {
-        let generations = self.lock();
+        let generations = self.lock(key);
         let (until, value) = generations.young.get(key).or_else(|| generations.old.get(key))?;
         (now < *until).then(|| value.clone())
     }
@@ -64,16 +73,18 @@ impl<V: Clone> AnswerCache<V> {
         if ttl.is_zero() {
             return;
         }
-        let mut generations = self.lock();
+        let mut generations = self.lock(&key);
         if generations.young.len() >= self.generation_max {
             generations.old = mem::take(&mut generations.young);
         }
         generations.young.insert(key, (now + ttl, value));
     }
 
-    fn lock(&self) -> MutexGuard<'_, Generations<V>> {
+    fn lock(&self, key: &CacheKey) -> MutexGuard<'_, Generations<V>> {
         // Every critical section leaves the maps valid, so poisoning can be ignored.
-        self.generations.lock().unwrap_or_else(PoisonError::into_inner)
+        self.parts[usize::from(u16::from_le_bytes([key[0], key[1]])) % self.parts.len()]
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -110,14 +121,13 @@ mod tests {
 
     #[test]
     fn the_number_of_answers_is_bounded() {
-        let cache = AnswerCache::new(100).expect("randomness");
+        let cache = AnswerCache::new(3_300).expect("randomness");
         let now = Instant::from_micros(0);
         for n in 0..10_000_u32 {
             cache.remember(cache.key(&[Some(&n.to_be_bytes())]), n, TTL, now);
         }
-        let generations = cache.lock();
-        assert!(generations.young.len() + generations.old.len() <= 100);
-        drop(generations);
+        let is_known = |n: &u32| cache.answer(&cache.key(&[Some(&n.to_be_bytes())]), now).is_some();
+        assert!((1_650..=3_300).contains(&(0..10_000).filter(is_known).count()));
         let last = cache.key(&[Some(&9_999_u32.to_be_bytes())]);
         assert_eq!(cache.answer(&last, now), Some(9_999));
     }

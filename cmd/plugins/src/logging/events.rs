@@ -10,7 +10,7 @@ use crate::acl::AclAuthorizer;
 use bifro_core::config::{LogConfig, LogLevel};
 use bifro_core::event::{Event, EventKind};
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::Instant;
 
@@ -19,7 +19,11 @@ const KINDS: usize = EventKind::ALL.len();
 /// One shard's counters, on cache lines of their own.
 #[derive(Debug)]
 #[repr(align(128))]
-struct Stripe([AtomicU64; KINDS]);
+struct Stripe {
+    all: [AtomicU64; KINDS],
+    /// Events of a flood that [`Repeats`] has not counted yet.
+    flood: [AtomicU64; KINDS],
+}
 
 /// Where events go.
 #[derive(Debug)]
@@ -28,17 +32,21 @@ pub struct EventLog {
     stripes: Box<[Stripe]>,
     reasons: RwLock<Arc<Reasons>>,
     repeats: Mutex<Repeats>,
+    /// A copy of [`Repeats::is_flooded`], so that a fleet connects without that lock.
+    is_flooded: [AtomicBool; KINDS],
 }
 
 impl EventLog {
     /// For `shards` shards, with the levels of `config`.
     pub fn new(shards: usize, config: &LogConfig) -> Self {
-        let stripe = || Stripe([const { AtomicU64::new(0) }; KINDS]);
+        let zeros = || [const { AtomicU64::new(0) }; KINDS];
+        let stripe = || Stripe { all: zeros(), flood: zeros() };
         let log = Self {
             levels: [const { AtomicU8::new(0) }; KINDS],
             stripes: std::iter::repeat_with(stripe).take(shards.max(1)).collect(),
             reasons: RwLock::default(),
             repeats: Mutex::default(),
+            is_flooded: [const { AtomicBool::new(false) }; KINDS],
         };
         log.apply(config);
         log
@@ -55,20 +63,44 @@ impl EventLog {
     /// Counts and, if its level says so, logs an event. `shard` picks the counters; any number is fine.
     pub fn log_event(&self, shard: usize, event: &Event) {
         let kind = event.kind as usize;
-        self.stripes[shard % self.stripes.len()].0[kind].fetch_add(1, Ordering::Relaxed);
+        let stripe = &self.stripes[shard % self.stripes.len()];
+        stripe.all[kind].fetch_add(1, Ordering::Relaxed);
         let level = self.levels[kind].load(Ordering::Relaxed);
         if !is_written(level) {
             return;
         }
         let is_counted = level <= LogLevel::Info as u8;
-        if !is_counted || self.repeats.lock().unwrap_or_else(PoisonError::into_inner).admit(Instant::now(), event) {
+        if !is_counted || self.admit(stripe, event) {
             self.write_line(level, event, &event.detail);
         }
     }
 
+    /// Whether an event gets a line; else it is counted.
+    fn admit(&self, stripe: &Stripe, event: &Event) -> bool {
+        let is_flooded = &self.is_flooded[event.kind as usize];
+        if event.client.is_some() && is_flooded.load(Ordering::Relaxed) {
+            stripe.flood[event.kind as usize].fetch_add(1, Ordering::Relaxed);
+            return false;
+        }
+        let mut repeats = self.repeats.lock().unwrap_or_else(PoisonError::into_inner);
+        let is_admitted = repeats.admit(Instant::now(), event);
+        if repeats.is_flooded(event.kind) {
+            is_flooded.store(true, Ordering::Relaxed);
+        }
+        is_admitted
+    }
+
     /// Logs the counts of repeated events whose [`WINDOW`] has ended. Call it about once a second.
     pub fn tell_repeated(&self, now: Instant) {
-        let due = self.repeats.lock().unwrap_or_else(PoisonError::into_inner).due(now);
+        let mut repeats = self.repeats.lock().unwrap_or_else(PoisonError::into_inner);
+        for &kind in EventKind::ALL {
+            if self.is_flooded[kind as usize].swap(false, Ordering::Relaxed) {
+                let counts = self.stripes.iter().map(|stripe| stripe.flood[kind as usize].swap(0, Ordering::Relaxed));
+                repeats.count_flood(kind, counts.sum());
+            }
+        }
+        let due = repeats.due(now);
+        drop(repeats);
         for Repeated { sample, count } in due {
             let separator = if sample.detail.is_empty() { "" } else { " " };
             let detail = format!("{}{separator}(and {count} more in {} s)", sample.detail, WINDOW.as_secs());
@@ -98,7 +130,7 @@ impl EventLog {
 
     /// How often each kind has happened.
     pub fn counts(&self) -> impl Iterator<Item = (EventKind, u64)> {
-        let sum = |kind: usize| self.stripes.iter().map(|stripe| stripe.0[kind].load(Ordering::Relaxed)).sum();
+        let sum = |kind: usize| self.stripes.iter().map(|stripe| stripe.all[kind].load(Ordering::Relaxed)).sum();
         EventKind::ALL.iter().map(move |&kind| (kind, sum(kind as usize)))
     }
 }
@@ -229,5 +261,26 @@ fn log_at(level: u8, line: &Line<'_>) {
         DEBUG => log_line!(DEBUG, line),
         TRACE => log_line!(TRACE, line),
         _ => {}
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::acl::tests::client;
+
+    #[test]
+    fn a_fleet_is_counted_without_the_lock_and_nobody_is_missing_from_the_sum() {
+        let (log, start) = (EventLog::new(2, &LogConfig::default()), Instant::now());
+        let gets_line = |n: &usize| {
+            let event = Event::of(EventKind::ClientConnected, Some(&client("u", &n.to_string()).into()), "");
+            log.admit(&log.stripes[n % 2], &event)
+        };
+        assert_eq!((0..5_001).filter(gets_line).count(), 1_000);
+        assert_eq!(log.stripes[1].flood[EventKind::ClientConnected as usize].load(Ordering::Relaxed), 2_000);
+        log.tell_repeated(start);
+        let due = log.repeats.lock().expect("nothing has panicked").due(Instant::now() + WINDOW);
+        assert_eq!(Vec::from_iter(due.iter().map(|repeated| repeated.count)), [4_001]);
+        assert!(gets_line(&0), "the flood is over");
     }
 }

@@ -78,6 +78,17 @@ impl Repeats {
         false
     }
 
+    /// Whether further clients are only counted, until the next call of [`Self::due`].
+    pub(super) fn is_flooded(&self, kind: EventKind) -> bool {
+        self.lines[kind as usize] >= CLIENTS_MAX
+            && self.subjects.get(&self.hasher.hash_one(kind)).is_some_and(|rest| rest.sample.is_some())
+    }
+
+    /// Adds the events that were counted elsewhere during a flood.
+    pub(super) fn count_flood(&mut self, kind: EventKind, count: u64) {
+        self.subjects.entry(self.hasher.hash_one(kind)).and_modify(|rest| rest.count += count);
+    }
+
     /// The summaries of the windows that have ended by `now`.
     pub(super) fn due(&mut self, now: Instant) -> Vec<Repeated> {
         let mut due = Vec::new();

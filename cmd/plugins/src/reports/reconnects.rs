@@ -19,7 +19,7 @@ const PAUSE: Duration = Duration::from_secs(30);
 /// Connections in a series from which a node knows the client's name. Before that nothing is allocated.
 const NAMED_FROM: u64 = 3;
 
-#[derive(Clone, Debug, Default)]
+#[derive(Debug, Default)]
 struct Slot {
     holder: u64,
     votes: u64,
@@ -33,12 +33,12 @@ struct Slot {
 #[derive(Debug)]
 pub struct Reconnects {
     hasher: RandomState,
-    slots: Mutex<Vec<Slot>>,
+    slots: Vec<Mutex<Slot>>,
 }
 
 impl Default for Reconnects {
     fn default() -> Self {
-        Self { hasher: RandomState::new(), slots: Mutex::new(vec![Slot::default(); SLOTS]) }
+        Self { hasher: RandomState::new(), slots: (0..SLOTS).map(|_| Mutex::default()).collect() }
     }
 }
 
@@ -56,8 +56,7 @@ impl Reconnects {
     fn count(&self, tenant: &str, client_id: &str, now: Timestamp) {
         let holder = self.hasher.hash_one((tenant, client_id));
         // A shard does not wait. The clients of interest come again.
-        let Ok(mut slots) = self.slots.try_lock() else { return };
-        let slot = &mut slots[holder as usize % SLOTS];
+        let Ok(mut slot) = self.slots[holder as usize % SLOTS].try_lock() else { return };
         if slot.votes == 0 || now.since(slot.last) >= PAUSE {
             *slot = Slot { holder, first: now, ..Slot::default() };
         }
@@ -72,8 +71,8 @@ impl Reconnects {
     }
 
     pub fn forget(&self, tenant: &str) {
-        let is_of_tenant = |slot: &&mut Slot| slot.name.as_ref().is_some_and(|name| name.0 == tenant);
-        lock(&self.slots).iter_mut().filter(is_of_tenant).for_each(|slot| *slot = Slot::default());
+        let is_of_tenant = |slot: &Slot| slot.name.as_ref().is_some_and(|name| name.0 == tenant);
+        self.slots.iter().map(lock).filter(|slot| is_of_tenant(slot)).for_each(|mut slot| *slot = Slot::default());
     }
 
     /// The clients of one tenant or of all, in no order.
@@ -87,7 +86,7 @@ impl Reconnects {
                 since: slot.first,
             })
         };
-        lock(&self.slots).iter().filter_map(found).collect()
+        self.slots.iter().filter_map(|slot| found(&lock(slot))).collect()
     }
 }
 
