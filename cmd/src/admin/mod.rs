@@ -1,4 +1,4 @@
-//! The admin thread, which serves HTTP to operators away from the shards. Outgoing calls of plugins share its runtime.
+//! The admin thread, which serves HTTP to operators away from the shards.
 //!
 //! | module | job |
 //! |---|---|
@@ -76,7 +76,7 @@ impl AdminHandle {
         self.tls.as_ref()
     }
 
-    /// The thread's runtime, for outgoing HTTP. Tasks on it must not block.
+    /// The thread's runtime. Tasks on it must not block.
     pub const fn runtime(&self) -> &tokio::runtime::Handle {
         &self.runtime
     }

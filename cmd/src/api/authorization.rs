@@ -27,7 +27,7 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 /// Bytes of an answer at most: enough for the most filters in a packet.
 const ANSWER_BYTES_MAX: usize = 1 << 20;
 
-/// Passes the questions of the shards to the admin thread.
+/// Passes the questions of the shards to the webhook threads.
 #[derive(Debug)]
 struct Asker {
     authorizer: Arc<Authorizer>,
@@ -44,7 +44,7 @@ impl TopicService for Asker {
 pub(super) async fn start(webhooks: &Arc<Webhooks>) {
     let Some(url) = webhooks.service.authorization_url.clone() else { return };
     let authorizer = Authorizer { webhooks: webhooks.clone(), url, turns: FairTurns::new(REQUESTS_MAX) };
-    let asker = Arc::new(Asker { authorizer: Arc::new(authorizer), runtime: tokio::runtime::Handle::current() });
+    let asker = Arc::new(Asker { authorizer: Arc::new(authorizer), runtime: webhooks.local.webhook_runtime().clone() });
     let Local { shards, state, .. } = &*webhooks.local;
     while shards.ask_all(SHARD_TIMEOUT, |reply| AdminCommand::Authorize(asker.clone(), reply)).await.is_err() {
         // A shard that has ended is not going to serve anybody.
@@ -55,7 +55,7 @@ pub(super) async fn start(webhooks: &Arc<Webhooks>) {
     }
 }
 
-/// Runs on the admin thread.
+/// Runs on the webhook threads.
 #[derive(Debug)]
 struct Authorizer {
     webhooks: Arc<Webhooks>,
@@ -68,8 +68,8 @@ impl Authorizer {
         let Local { shards, metrics, .. } = &*self.webhooks.local;
         let answer =
             tokio::time::timeout(TIMEOUT, self.ask(&client, &question)).await.unwrap_or(Err(CallError::Slow(TIMEOUT)));
-        metrics.authorization_requests.add(1);
-        metrics.authorization_failures.add(answer.is_err().into());
+        metrics.authorization_requests.add_shared(1);
+        metrics.authorization_failures.add_shared(answer.is_err().into());
         let allowed = answer.map_err(|error| format!("admin.authorization_url: {error}").into());
         let valid_for = Duration::from_secs(self.webhooks.config.authorization_cache_s.into());
         let decisions = Decisions { slot, question, allowed, valid_for };

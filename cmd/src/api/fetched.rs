@@ -94,7 +94,7 @@ impl Fetched {
                 Err(error) => Err(error.to_string()),
             };
             if let Err(error) = applied {
-                webhooks.local.metrics.webhook_failures.add(1);
+                webhooks.local.metrics.webhook_failures.add_shared(1);
                 tracing::warn!(
                     error,
                     "admin.tenants_url returned unusable settings; the current ones stay in their place"

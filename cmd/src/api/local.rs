@@ -3,6 +3,7 @@
 use super::ApiMetrics;
 use super::clock::ClusterClock;
 use super::shards::Shards;
+use super::tasks::start_threads;
 use crate::auth::AuthPlane;
 use crate::cells::AdminState;
 use crate::tenants::Policies;
@@ -16,6 +17,10 @@ use bifro_net::clock::Clock;
 use bifro_plugins::reports::Reporter;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
+use tokio::runtime::Handle;
+
+/// Shards for each thread that calls web services.
+const SHARDS_PER_WEBHOOK_THREAD: usize = 2;
 
 /// What is known once the node's shards run.
 #[derive(Debug)]
@@ -40,6 +45,7 @@ pub(super) struct Local {
     pub(super) reporter: Arc<Reporter>,
     started: Instant,
     process: OnceLock<Process>,
+    webhook_runtime: OnceLock<Handle>,
 }
 
 impl Local {
@@ -51,6 +57,7 @@ impl Local {
             metrics: Arc::default(),
             started: Instant::now(),
             process: OnceLock::new(),
+            webhook_runtime: OnceLock::new(),
             state,
             registry,
             policies,
@@ -78,6 +85,12 @@ impl Local {
 
     pub(super) fn auth(&self) -> Option<&AuthPlane> {
         self.process.get().map(|process| &process.auth)
+    }
+
+    /// The threads that call web services for logins, permissions and events.
+    pub(super) fn webhook_runtime(&self) -> &Handle {
+        let count = self.shards.all().len().div_ceil(SHARDS_PER_WEBHOOK_THREAD);
+        self.webhook_runtime.get_or_init(|| start_threads("webhook", count))
     }
 
     /// Copies the load of authentication into the metrics.

@@ -215,6 +215,10 @@ impl Api {
         self.local.reporter.clone().sink(shard, Box::new(move |tenant| sys.note_subscriber(tenant)))
     }
 
+    pub(crate) fn webhook_runtime(&self) -> tokio::runtime::Handle {
+        self.local.webhook_runtime().clone()
+    }
+
     pub(crate) const fn accounts(&self) -> &Arc<Accounts> {
         &self.accounts
     }

@@ -1,7 +1,14 @@
 //! Runs futures in boxes. Otherwise the schedulers of tokio and futures are compiled again for each type of future.
 
 use futures_util::future::{self, BoxFuture};
+use tokio::runtime::{Builder, Handle};
 use tokio::task::JoinHandle;
+
+/// Starts threads that end with the process.
+pub(super) fn start_threads(name: &str, count: usize) -> Handle {
+    let runtime = Builder::new_multi_thread().worker_threads(count).thread_name(name).enable_all().build();
+    Box::leak(Box::new(runtime.expect("a thread can be started"))).handle().clone()
+}
 
 pub(super) fn spawn(task: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {
     tokio::spawn(Box::pin(task) as BoxFuture<'static, ()>)

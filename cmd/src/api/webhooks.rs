@@ -136,7 +136,10 @@ impl Webhooks {
             let dropped = self.tap().map_or(0, |tap| tap.take_dropped());
             self.local.metrics.webhook_events_dropped.add(dropped);
             if !events.is_empty() || dropped > 0 {
-                self.deliver(&url, &events, dropped).await;
+                let (webhooks, url) = (self.clone(), url.clone());
+                let delivery = async move { webhooks.deliver(&url, &events, dropped).await };
+                // A panic has been reported already.
+                let _ = self.local.webhook_runtime().spawn(delivery).await;
             }
             self.is_sending.store(false, Ordering::Relaxed);
         }
@@ -164,7 +167,7 @@ impl Webhooks {
     async fn post(&self, url: &Url, body: &str) -> bool {
         let (id, mut pause) = (self.next_id(), RETRY_PAUSES.0);
         while let Err(error) = self.service.send(Method::POST, url, &id, body).await {
-            self.local.metrics.webhook_failures.add(1);
+            self.local.metrics.webhook_failures.add_shared(1);
             if matches!(error, CallError::Status(413)) {
                 return false;
             }

@@ -458,7 +458,7 @@ fn providers_are_checked_with_the_listeners_that_name_them() {
     }
     let loaded = load(&(listener("scram") + "[auth.scram]\npath = \"scram\"")).expect("in order");
     assert_eq!(loaded.auth_chains(), [[ProviderKind::Scram]]);
-    assert_refused("[auth]\nhash_threads = 0", ":2: auth.hash_threads: ");
+    assert_refused("[auth]\nhash_threads = 65", ":2: auth.hash_threads: ");
     assert_refused("[auth.password_file]", ":1: auth.password_file: missing field `path`");
     assert_refused("[auth.password]", ":1: auth.password: unknown field `password`");
     assert_refused("[acl]\nfiles = \"x\"", ":2: acl.files: unknown field `files`");

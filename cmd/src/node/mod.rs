@@ -28,7 +28,7 @@ pub use salvage::salvage;
 use crate::acl::AclAuthorizer;
 use crate::admin::{self, AdminHandle};
 use crate::api::{self, Api};
-use crate::auth::AuthPlane;
+use crate::auth::{AuthConfig, AuthPlane};
 use crate::cells::{AdminState, CertificateCell, ClusterCell, Phase, Readiness, Registered, ShardBeat, ShardsCell};
 use crate::config;
 use crate::config::Loaded;
@@ -148,7 +148,7 @@ fn run_logged(loaded: Loaded, shards: u16, logging: &Arc<Logging>) -> Result<(),
     api.identify(node, nonce);
     let settings = Arc::new(broker_settings(&loaded, shards, connections_fit, storage.seed(), nonce)?);
     certificates::watch(&loaded, &settings, &state.certificates, &admin)?;
-    let auth = AuthPlane::new(&loaded.auth, &loaded.auth_chains(), admin.runtime().clone())?;
+    let auth = AuthPlane::new(&auth_config(&loaded, shards), &loaded.auth_chains(), api.webhook_runtime())?;
     let auth = auth.attached(api.accounts().clone(), tenants.clone());
     let sockets = loaded.config.listener.iter().map(|listener| listeners::open(listener, shards));
     let sockets = sockets.collect::<Result<Vec<_>, _>>()?;
@@ -281,6 +281,12 @@ pub fn shard_count(loaded: &Loaded) -> u16 {
         0 => cores::recommended_shards(),
         cores => cores,
     }
+}
+
+fn auth_config(loaded: &Loaded, shards: u16) -> AuthConfig {
+    let (cores, budget_bytes) =
+        (shards.min(cores::recommended_shards()), config::memory::budget_bytes(&loaded.config.node));
+    AuthConfig { hash_threads: loaded.auth.hash_threads_for(cores, budget_bytes), ..loaded.auth.clone() }
 }
 
 fn broker_settings(

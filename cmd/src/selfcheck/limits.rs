@@ -8,7 +8,9 @@ const ADDRESS_SPACE_MIB_MIN: u64 = 4 << 10;
 
 /// Far above the size at which the storage engines begin a new file.
 const FILE_MIB_MIN: u64 = 4 << 10;
-/// Threads of a node besides its shards, with room for those that come and go.
+/// A shard, glommio's helper, and the shard's part of the threads for passwords, webhooks and connectors.
+const THREADS_PER_SHARD: u64 = 4;
+/// The other threads of a node, with room for those that come and go.
 const OTHER_THREADS: u64 = 32;
 
 /// Keeps glibc from reserving 64 MiB of addresses for each thread, where addresses are scarce. Its allocator serves
@@ -23,7 +25,7 @@ pub(crate) fn spare_address_space() {
 /// Warns of a small address space, too few threads, or a limit on the size of files.
 pub fn warning(shards: u64) -> Option<String> {
     let (mib, threads) = (address_space_bytes() >> 20, raise_to_hard(libc::RLIMIT_NPROC).unwrap_or(u64::MAX));
-    let needed = shards + OTHER_THREADS;
+    let needed = THREADS_PER_SHARD * shards + OTHER_THREADS;
     if threads < needed {
         return Some(format!(
             "RLIMIT_NPROC is {threads}, and a node may need {needed} threads; raise it. Shell: `ulimit -u`. systemd: LimitNPROC="

@@ -140,7 +140,6 @@ fn row_30_zero_where_it_would_divide_or_mean_nothing_is_refused() {
         ("[tenant_defaults]", "inbox_messages_max"),
         ("[tenant_defaults]", "inbox_bytes_max"),
         ("[tenant.acme]", "receive_maximum"),
-        ("[auth]", "hash_threads"),
         ("[auth]", "hash_queue_max"),
     ];
     for (table, key) in keys {

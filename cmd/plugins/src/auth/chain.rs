@@ -3,7 +3,7 @@
 //! ```text
 //!   start ──► provider 0 ──NotMine──► provider 1 ──NotMine──► … ──► exhausted: refused
 //!                │ Now: answered on the shard
-//!                └ Later: on the hash pool or the admin runtime; continues there, answers by the reply handle
+//!                └ Later: on the hash pool or the webhook threads; continues there, answers by the reply handle
 //! ```
 //!
 //! Invariants: a step is answered exactly once; a failure of any kind (panic, lost runtime, full queue) is an answer,
@@ -57,7 +57,7 @@ pub(super) enum Attempt {
     Now(Answer),
     /// By a computation that is too slow for a shard. It runs in this slot of the hash pool.
     Compute(Slot, Box<dyn FnOnce() -> Answer + Send>),
-    /// By a future on the admin runtime. The future must have its own timeout.
+    /// By a future on the webhook threads. The future must have its own timeout.
     Wait(Pin<Box<dyn Future<Output = Answer> + Send>>),
 }
 

@@ -49,8 +49,8 @@ impl fmt::Display for ProviderKind {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct AuthConfig {
-    /// Threads that verify passwords; each needs the memory of one Argon2 run (19 MiB by default). Default 2, 1 to 64.
-    /// Read at start only.
+    /// Threads that verify passwords; each needs the memory of one Argon2 run (19 MiB by default). At most 64.
+    /// Default 0: see [`Self::hash_threads_for`]. Read at start only.
     pub hash_threads: u16,
     /// Maximum passwords queued or being verified; further clients get 0x88 (3.x: 3). Default 1,024, 1 to 65,536. Read
     /// at start only.
@@ -77,7 +77,7 @@ pub struct AuthConfig {
 impl Default for AuthConfig {
     fn default() -> Self {
         Self {
-            hash_threads: 2,
+            hash_threads: 0,
             hash_queue_max: 1_024,
             client_id: ClientIdRule::Any,
             anonymous: AnonymousConfig::default(),
@@ -358,13 +358,22 @@ mod defaults {
 }
 
 impl AuthConfig {
+    /// The threads that verify passwords. Unless configured, they leave half of the cores to connected clients, and
+    /// need less than a tenth of the memory budget. But there are at least two.
+    pub fn hash_threads_for(&self, cores: u16, budget_bytes: u64) -> u16 {
+        match self.hash_threads {
+            0 => u64::from(cores / 2).min(budget_bytes / (256 << 20)).clamp(2, 64) as u16,
+            threads => threads,
+        }
+    }
+
     /// Checks every bound and exclusion; touches no file.
     ///
     /// # Errors
     /// [`LoadError::Setting`], naming the key.
     pub fn check(&self) -> Result<(), LoadError> {
         const DAY_S: u32 = 86_400;
-        within("auth.hash_threads", self.hash_threads.into(), 1, 64)?;
+        within("auth.hash_threads", self.hash_threads.into(), 0, 64)?;
         within("auth.hash_queue_max", self.hash_queue_max, 1, 65_536)?;
         tenant("auth.anonymous.tenant", self.anonymous.tenant.as_deref())?;
         if let Some(file) = &self.password_file {

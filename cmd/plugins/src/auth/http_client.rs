@@ -1,4 +1,4 @@
-//! Outgoing HTTP, for webhooks and key sets. Runs on the admin runtime only.
+//! Outgoing HTTP, for webhooks and key sets. It never runs on a shard.
 //!
 //! No redirects, and no proxies from the environment: credentials go where the configuration says, and nowhere else.
 

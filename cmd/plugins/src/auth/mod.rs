@@ -1,7 +1,7 @@
 //! Authentication providers, and the chains in which listeners try them.
 //!
 //! [`AuthPlane`] is shared by the process and reloaded as a whole; each shard uses it through a [`ShardAuthenticator`].
-//! Nothing slow runs on a shard: passwords are verified on dedicated threads, and HTTP runs on the admin runtime. The
+//! Nothing slow runs on a shard: passwords are verified on dedicated threads, and HTTP runs on the webhook threads. The
 //! chain is documented in `chain`, each provider in its module, every configuration key in [`config`].
 //!
 //! Invariant: any failure refuses the client. `anonymous` applies only on listeners that name it, and only to clients
@@ -111,7 +111,7 @@ impl AuthPlane {
         runtime: tokio::runtime::Handle,
     ) -> Result<Self, LoadError> {
         config.check()?;
-        let pool = Arc::new(HashPool::start(config.hash_threads, config.hash_queue_max as usize)?);
+        let pool = Arc::new(HashPool::start(config.hash_threads_for(1, 0), config.hash_queue_max as usize)?);
         let engines = Engines { pool, runtime };
         let providers = Providers::load(config, listeners, &engines, None)?;
         let shared = Shared { current: RwLock::new(Arc::new(providers)), engines, tenancy: OnceLock::new() };

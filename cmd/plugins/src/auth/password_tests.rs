@@ -214,3 +214,10 @@ fn work_for_clients_that_have_gone_is_skipped_but_still_answered() {
     assert_eq!(answered, pending);
     granted(plane.ask(password_request("alice", "wonderland")));
 }
+
+#[test]
+fn the_threads_follow_cores_and_memory_unless_they_are_configured() {
+    let threads = |(cores, gib): (u16, u64)| AuthConfig::default().hash_threads_for(cores, gib << 30);
+    assert_eq!([(1, 8), (16, 8), (16, 1), (256, 99)].map(threads), [2, 8, 4, 64]);
+    assert_eq!(AuthConfig { hash_threads: 1, ..AuthConfig::default() }.hash_threads_for(16, 8 << 30), 1);
+}

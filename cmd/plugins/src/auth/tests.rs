@@ -208,7 +208,7 @@ fn configuration_with_unknown_keys_or_values_out_of_bounds_is_refused() {
     assert!(parse("[password_file]\npath = 'x'\ncache_ttl = 3").is_err());
     assert!(parse("[password_file]").is_err(), "a path is needed");
     for (text, key) in [
-        ("hash_threads = 0", "auth.hash_threads"),
+        ("hash_threads = 65", "auth.hash_threads"),
         ("hash_queue_max = 0", "auth.hash_queue_max"),
         ("[http]\nurl = 'http://127.0.0.1/'\nconcurrency_max = 0", "auth.http.concurrency_max"),
         ("[http]\nurl = 'http://127.0.0.1/'\ntimeout_ms = 0", "auth.http.timeout_ms"),

@@ -11,6 +11,7 @@ use super::status::Condition;
 use super::workers::WorkerSink;
 use crate::api::calls::{Call, Member};
 use crate::api::local::Local;
+use crate::api::tasks::start_threads;
 use crate::api::{Api, lock};
 use crate::config::queues::Definition;
 use crate::config::secrets;
@@ -25,7 +26,6 @@ use futures_util::future::BoxFuture;
 use futures_util::{StreamExt, stream};
 use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 use tokio::runtime::Handle;
@@ -131,18 +131,12 @@ impl Drop for Reader {
 pub(super) struct Readers {
     running: Mutex<HashMap<PartitionKey, Reader>>,
     runtime: OnceLock<Handle>,
-    /// A metric has only one writer, and readers have several threads.
-    rows_skipped: AtomicU64,
 }
 
 impl Readers {
     /// The threads start with the first reader, and end with the process.
     pub(super) fn runtime(&self, local: &Local) -> &Handle {
-        self.runtime.get_or_init(|| {
-            let mut builder = tokio::runtime::Builder::new_multi_thread();
-            builder.worker_threads(local.shards.all().len().div_ceil(SHARDS_PER_THREAD)).thread_name("connector");
-            Box::leak(Box::new(builder.enable_all().build().expect("a thread can be started"))).handle().clone()
-        })
+        self.runtime.get_or_init(|| start_threads("connector", local.shards.all().len().div_ceil(SHARDS_PER_THREAD)))
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -169,7 +163,7 @@ fn open(link: &Arc<Link>, epoch: u64, config: &ConnectorConfig) -> Result<Box<dy
         cluster: cluster ^ copy.map_or(0, |copy| copy.0),
         inlet,
         report: Arc::new(move |fault| link.set_fault(Part::Target, fault)),
-        skipped: Arc::new(move |count| _ = api.queues.readers.rows_skipped.fetch_add(count, Relaxed)),
+        skipped: Arc::new(move |count| api.metrics().rows_skipped.add_shared(count)),
     }))
 }
 
@@ -262,7 +256,6 @@ pub(super) async fn run(api: &Arc<Api>, catalog: &Catalog, led: &Led) {
     let choices: Vec<_> = led.partitions.keys().map(choice).collect();
     let conditions = stream::iter(choices).buffer_unordered(super::upkeep::AT_ONCE).collect().await;
     *lock(&api.queues.conditions) = conditions;
-    api.metrics().rows_skipped.set(api.queues.readers.rows_skipped.load(Relaxed));
     lock(&api.queues.readers.running).retain(|partition, reader| {
         let is_current = api.queues.own_definition(&partition.queue()).as_ref() == Some(&reader.definition);
         let is_remote = reader.link.leader.remote.is_some();

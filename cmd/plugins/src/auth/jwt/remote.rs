@@ -1,4 +1,4 @@
-//! A key set behind a URL: fetched by a task of the admin runtime, at intervals and when a token names an unknown key.
+//! A key set behind a URL: fetched by a background task, at intervals and when a token names an unknown key.
 //! With `issuer_url`, each fetch first asks the issuer where the set is, so a set that moves is followed.
 //!
 //! Invariants: fetched keys stay in use until a later fetch succeeds. Tokens trigger at most one fetch per
