@@ -98,8 +98,14 @@ impl FairTurns {
 
     /// One turn, if it is free.
     pub fn try_take(&self, tenant: &TenantName) -> Option<Turn> {
+        self.try_take_many(tenant, 1)
+    }
+
+    /// As [`Self::try_take`], for an amount. One that exceeds the budget takes the budget.
+    pub fn try_take_many(&self, tenant: &TenantName, amount: u64) -> Option<Turn> {
         let state = &mut *self.lock();
-        state.admits(tenant, 1).then(|| self.give(state, tenant.clone(), 1))
+        let amount = amount.min(state.budget).max(1);
+        state.admits(tenant, amount).then(|| self.give(state, tenant.clone(), amount))
     }
 
     /// Waits for `amount`, which is at least 1 and at most the budget.

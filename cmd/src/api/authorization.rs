@@ -4,7 +4,7 @@ use super::local::Local;
 use super::selector::address_of;
 use super::walk::RETRY_PAUSE;
 use super::webhooks::Webhooks;
-use crate::auth::http_client::{CallError, body};
+use crate::auth::http_client::{CallError, CallQueue, body};
 use crate::cells::Phase;
 use crate::turns::FairTurns;
 use bifro_api_types::clients::Protocol;
@@ -23,6 +23,8 @@ use std::time::Duration;
 /// Requests under way for one tenant. Small tenants can have a quarter more. Further ones wait.
 const REQUESTS_MAX: u64 = 48;
 /// How long a client waits for an answer, its turn included.
+const WAIT_MAX: Duration = Duration::from_secs(60);
+/// How long the service may take to answer.
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// Bytes of an answer at most: enough for the most filters in a packet.
 const ANSWER_BYTES_MAX: usize = 1 << 20;
@@ -43,7 +45,8 @@ impl TopicService for Asker {
 /// Makes the shards ask, if there is a URL. Returns only when all of them do, so that no client is served without.
 pub(super) async fn start(webhooks: &Arc<Webhooks>) {
     let Some(url) = webhooks.service.authorization_url.clone() else { return };
-    let authorizer = Authorizer { webhooks: webhooks.clone(), url, turns: FairTurns::new(REQUESTS_MAX) };
+    let queue = CallQueue::new(FairTurns::new(REQUESTS_MAX), TIMEOUT);
+    let authorizer = Authorizer { webhooks: webhooks.clone(), url, queue };
     let asker = Arc::new(Asker { authorizer: Arc::new(authorizer), runtime: webhooks.local.webhook_runtime().clone() });
     let Local { shards, state, .. } = &*webhooks.local;
     while shards.ask_all(SHARD_TIMEOUT, |reply| AdminCommand::Authorize(asker.clone(), reply)).await.is_err() {
@@ -60,14 +63,15 @@ pub(super) async fn start(webhooks: &Arc<Webhooks>) {
 struct Authorizer {
     webhooks: Arc<Webhooks>,
     url: Url,
-    turns: FairTurns,
+    queue: CallQueue,
 }
 
 impl Authorizer {
     async fn decide(self: Arc<Self>, shard: ShardId, slot: Slot, client: Client, question: Question) {
         let Local { shards, metrics, .. } = &*self.webhooks.local;
-        let answer =
-            tokio::time::timeout(TIMEOUT, self.ask(&client, &question)).await.unwrap_or(Err(CallError::Slow(TIMEOUT)));
+        // The box keeps a question small while it waits.
+        let queued = self.queue.run(&client.tenant, async { Box::pin(self.ask(&client, &question)).await });
+        let answer = tokio::time::timeout(WAIT_MAX, queued).await.unwrap_or(Err(CallError::Slow(WAIT_MAX)));
         metrics.authorization_requests.add_shared(1);
         metrics.authorization_failures.add_shared(answer.is_err().into());
         let allowed = answer.map_err(|error| format!("admin.authorization_url: {error}").into());
@@ -80,7 +84,6 @@ impl Authorizer {
     }
 
     async fn ask(&self, client: &Client, Question { action, topics }: &Question) -> Result<Vec<bool>, CallError> {
-        let _turn = self.turns.take(&client.tenant, 1).await;
         let request = json!({
             "tenant": &*client.tenant, "client_id": client.client_id, "user": client.user, "address": address_of(client),
             "protocol": Protocol::from(client.version), "topics": topics,

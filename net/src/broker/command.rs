@@ -1,5 +1,6 @@
 //! Commands from the rest of the process to a shard.
 
+use super::completion::Awaited;
 use super::revocation::RevokedUsers;
 use super::{AdminCommand, Broker};
 use bifro_core::admin::Reply;
@@ -60,6 +61,9 @@ impl Broker {
     pub fn handle_command(&mut self, command: Command) {
         match command {
             Command::Auth { req, outcome } => {
+                if let Some(&Awaited::Auth(slot)) = self.services.requests.get(&req) {
+                    self.clients.end_login_wait(slot);
+                }
                 self.handle_auth(req, outcome);
                 self.run_effects();
             }

@@ -147,6 +147,8 @@ impl Broker {
         let req = self.requests().await_answer(slot, Awaited::Auth(slot));
         if let Some(outcome) = self.authenticator.start(req, request, self.now) {
             self.handle_auth(req, outcome);
+        } else {
+            self.clients.begin_login_wait(slot);
         }
     }
 

@@ -28,6 +28,9 @@ use std::sync::{Arc, Mutex, PoisonError};
 pub const NO_PROVIDER: &str = "no authentication is configured: set BIFRO_AUTH__PASSWORD_FILE__PATH=FILE to \
     admit its users, or BIFRO_AUTH__ANONYMOUS__LOOPBACK_ONLY=false to admit everybody";
 
+/// A login takes one more place in a queue for this many bytes, so that the places limit the memory too.
+const PLACE_BYTES: usize = 4 << 10;
+
 /// Receives asynchronous answers. Called from any thread, once per request.
 pub type Reply = Arc<dyn Fn(ReqId, AuthOutcome) + Send + Sync>;
 
@@ -114,6 +117,14 @@ impl Call {
     /// A tenant that is known to have users. The node remembers each name, so never pass one that a client has made up.
     pub(super) fn tenant(&self, name: &str) -> Option<Arc<TenantCtx>> {
         self.tenancy.as_ref()?.registry.intern(&name.into())
+    }
+
+    /// How many places it takes in a queue.
+    pub(super) fn places(&self) -> u64 {
+        let AuthRequest { client_id, username, password, certificate, .. } = &self.request;
+        let fields = [username.as_deref().map(str::as_bytes), password.as_deref(), certificate.as_deref()];
+        let bytes = client_id.len() + fields.into_iter().flatten().map(<[u8]>::len).sum::<usize>();
+        1 + (bytes / PLACE_BYTES) as u64
     }
 
     /// True only once, so that [`Answer::Again`] cannot loop.

@@ -52,7 +52,7 @@ pub struct AuthConfig {
     /// Threads that verify passwords; each needs the memory of one Argon2 run (19 MiB by default). At most 64.
     /// Default 0: see [`Self::hash_threads_for`]. Read at start only.
     pub hash_threads: u16,
-    /// Maximum passwords queued or being verified; further clients get 0x88 (3.x: 3). Default 1,024, 1 to 65,536. Read
+    /// Maximum passwords queued or being verified; further clients get 0x88 (3.x: 3). Default 16,384, 1 to 65,536. Read
     /// at start only.
     pub hash_queue_max: u32,
     /// Which client ids a user may connect with.
@@ -78,7 +78,7 @@ impl Default for AuthConfig {
     fn default() -> Self {
         Self {
             hash_threads: 0,
-            hash_queue_max: 1_024,
+            hash_queue_max: 16_384,
             client_id: ClientIdRule::Any,
             anonymous: AnonymousConfig::default(),
             password_file: None,
@@ -256,13 +256,13 @@ pub struct HttpConfig {
     /// Headers to send along, for example `Authorization`.
     #[serde(default)]
     pub headers: BTreeMap<String, Secret>,
-    /// Milliseconds until an answer must be complete, waiting included. Default 5,000, 100 to 60,000.
+    /// Milliseconds until an answer must be complete. Default 5,000, 100 to 60,000.
     #[serde(default = "defaults::http_timeout_ms")]
     pub timeout_ms: u32,
     /// Maximum concurrent requests. Default 64, 1 to 4,096.
     #[serde(default = "defaults::http_concurrency_max")]
     pub concurrency_max: u32,
-    /// Maximum queued requests; further clients get 0x88 (3.x: 3). Default 4,096, at most 65,536.
+    /// Maximum queued requests; further clients get 0x88 (3.x: 3). Default 16,384, at most 65,536.
     #[serde(default = "defaults::http_queue_max")]
     pub queue_max: u32,
     /// Seconds an `allow` is remembered for the same credentials. Default 10, 0 = off, at most 86,400.
@@ -335,7 +335,7 @@ mod defaults {
         64
     }
     pub(super) const fn http_queue_max() -> u32 {
-        4_096
+        16_384
     }
     pub(super) const fn http_cache_ttl_s() -> u32 {
         10

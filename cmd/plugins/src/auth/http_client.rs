@@ -3,6 +3,8 @@
 //! No redirects, and no proxies from the environment: credentials go where the configuration says, and nowhere else.
 
 use super::error::LoadError;
+use crate::turns::FairTurns;
+use bifro_core::tenant::TenantName;
 use bifro_net::stage::tls::PemFile;
 use reqwest::{Client, Proxy, RequestBuilder, Response, Url};
 use rustls::client::WantsClientCert;
@@ -14,6 +16,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
+use tokio::time::timeout;
 
 /// Why a call failed.
 #[derive(Debug, thiserror::Error)]
@@ -27,9 +30,9 @@ pub enum CallError {
     /// The request timed out.
     #[error("no answer within {} ms", .0.as_millis())]
     Slow(Duration),
-    /// The request timed out while it was still queued.
-    #[error("not sent within {} ms: too many calls are in progress, and none of them ends", .0.as_millis())]
-    Busy(Duration),
+    /// The request was not sent.
+    #[error("the client has left")]
+    Abandoned,
     /// An unexpected status.
     #[error("answered with status {0}")]
     Status(u16),
@@ -157,6 +160,45 @@ impl Caller {
     }
 }
 
+/// The calls that wait for one service. A service that is only busy makes them slower, and fails none.
+#[derive(Debug)]
+pub struct CallQueue {
+    turns: FairTurns,
+    timeout: Duration,
+    answers: AtomicU64,
+}
+
+impl CallQueue {
+    pub const fn new(turns: FairTurns, timeout: Duration) -> Self {
+        Self { turns, timeout, answers: AtomicU64::new(0) }
+    }
+
+    /// Runs `call` in its turn.
+    ///
+    /// # Errors
+    /// Its own, or [`CallError::Slow`] if it exceeds the timeout, or if no call at all succeeds for that long.
+    pub async fn run<T>(
+        &self,
+        tenant: &TenantName,
+        call: impl Future<Output = Result<T, CallError>>,
+    ) -> Result<T, CallError> {
+        let mut queued = std::pin::pin!(async {
+            let _turn = self.turns.take(tenant, 1).await;
+            let answer = timeout(self.timeout, call).await.map_err(|_| CallError::Slow(self.timeout))??;
+            self.answers.fetch_add(1, Ordering::Relaxed);
+            Ok(answer)
+        });
+        loop {
+            let answers = self.answers.load(Ordering::Relaxed);
+            match timeout(self.timeout, &mut queued).await {
+                Ok(outcome) => return outcome,
+                Err(_) if self.answers.load(Ordering::Relaxed) == answers => return Err(CallError::Slow(self.timeout)),
+                Err(_) => {}
+            }
+        }
+    }
+}
+
 /// Whether an established connection was closed before the response.
 fn was_closed(error: &reqwest::Error) -> bool {
     let cause = innermost(error);
@@ -271,5 +313,28 @@ impl FailureLog {
     /// Failures since the start.
     pub(super) fn count(&self) -> u64 {
         self.count.load(Ordering::Relaxed)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use futures_util::FutureExt;
+
+    #[tokio::test]
+    async fn a_call_waits_beyond_its_timeout_only_while_the_service_answers() {
+        const TIMEOUT: Duration = Duration::from_millis(10);
+        let (turns, loud, quiet) = (FairTurns::new(4), "loud".into(), "quiet".into());
+        let queue = CallQueue::new(turns.clone(), TIMEOUT);
+        let call = |tenant| Box::pin(queue.run(tenant, async { Ok(()) }));
+        let (held, mut waiting) = (turns.take(&loud, 4).await, call(&loud));
+        for _ in 0..3 {
+            assert!(waiting.as_mut().now_or_never().is_none());
+            call(&quiet).await.expect("a small tenant has room");
+            tokio::time::sleep(TIMEOUT).await;
+        }
+        assert!(matches!(call(&loud).await, Err(CallError::Slow(_))));
+        drop(held);
+        waiting.await.expect("it has kept its place");
     }
 }

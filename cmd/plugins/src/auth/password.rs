@@ -129,6 +129,10 @@ impl Provider for PasswordFile {
                 call.explain("has no such user");
                 return Answer::NotMine;
             };
+            // A fleet may share one password, which an earlier job has verified meanwhile.
+            if self.verified.answer(&key, call.now()).is_some() {
+                return self.grant(username);
+            }
             if !entry.hash.is_of(password) {
                 call.explain("has another password for this user");
                 return Answer::Refused(Refusal::BadCredentials);

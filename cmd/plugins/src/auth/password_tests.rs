@@ -221,3 +221,22 @@ fn the_threads_follow_cores_and_memory_unless_they_are_configured() {
     assert_eq!([(1, 8), (16, 8), (16, 1), (256, 99)].map(threads), [2, 8, 4, 64]);
     assert_eq!(AuthConfig { hash_threads: 1, ..AuthConfig::default() }.hash_threads_for(16, 8 << 30), 1);
 }
+
+#[test]
+fn a_fleet_fits_into_the_queue_but_few_huge_passwords_do() {
+    let provider = provider(&users(), AuthConfig::default().hash_queue_max as usize);
+    let queued = |password: &str| {
+        let attempts = std::iter::repeat_with(|| provider.clone().attempt(&call("alice", password)));
+        Vec::from_iter(attempts.take_while(|attempt| matches!(attempt, Attempt::Compute(..)))).len()
+    };
+    assert_eq!([queued("short"), queued(&"x".repeat(62_000))], [16_384, 1_024]);
+}
+
+#[test]
+fn a_password_that_was_verified_during_the_wait_is_not_hashed_again() {
+    let provider = provider(&users(), 1);
+    let Attempt::Compute(_, work) = provider.clone().attempt(&call("alice", "cached")) else { panic!("it is new") };
+    // The hash would refuse this password.
+    provider.verified.remember(provider.verified.key(&[Some(b"alice"), Some(b"cached")]), (), provider.ttl, NOW);
+    assert!(matches!(work(), Answer::Granted(_)));
+}

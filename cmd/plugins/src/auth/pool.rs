@@ -84,8 +84,8 @@ impl HashPool {
     }
 
     /// A slot, or none if the tenant has used up its share.
-    pub(super) fn reserve(&self, tenant: &str) -> Option<Slot> {
-        let slot = self.slots.try_take(&tenant.into());
+    pub(super) fn reserve(&self, tenant: &str, places: u64) -> Option<Slot> {
+        let slot = self.slots.try_take_many(&tenant.into(), places);
         self.refused.fetch_add(slot.is_none().into(), Ordering::Relaxed);
         slot
     }
@@ -96,7 +96,7 @@ impl HashPool {
             call.explain("the password was not checked: the tenant's quota.total_connect_per_second is reached");
             return Err(Refusal::Rate);
         }
-        self.reserve(tenant.unwrap_or_default()).ok_or_else(|| {
+        self.reserve(tenant.unwrap_or_default(), call.places()).ok_or_else(|| {
             call.explain("too many passwords wait to be verified: auth.hash_queue_max is reached, more auth.hash_threads would help");
             Refusal::Unavailable
         })
@@ -135,7 +135,7 @@ mod tests {
     fn a_tenant_that_fills_the_queue_delays_another_by_one_job() {
         let (pool, (done, order)) = (HashPool::start(0, 8).expect("no threads"), channel());
         for tenant in ["loud", "quiet"] {
-            while let Some(slot) = pool.reserve(tenant) {
+            while let Some(slot) = pool.reserve(tenant, 1) {
                 let done = done.clone();
                 pool.submit(slot, move || done.send(tenant).expect("the test waits"));
             }
@@ -151,17 +151,17 @@ mod tests {
         let pool = HashPool::start(1, 2).expect("threads");
         let (release, gate) = channel::<()>();
         let (done, finished) = channel::<()>();
-        let slot = pool.reserve("a").expect("first slot");
+        let slot = pool.reserve("a", 1).expect("first slot");
         let first_done = done.clone();
         pool.submit(slot, move || {
             let _ = gate.recv();
             let _ = first_done.send(());
         });
-        let second = pool.reserve("a").expect("second slot");
-        assert!(pool.reserve("a").is_none(), "one runs, one is reserved");
+        let second = pool.reserve("a", 1).expect("second slot");
+        assert!(pool.reserve("a", 1).is_none(), "one runs, one is reserved");
         assert_eq!((pool.taken(), pool.refused()), (2, 1));
         drop(second);
-        let again = pool.reserve("a").expect("a slot given back");
+        let again = pool.reserve("a", 1).expect("a slot given back");
         pool.submit(again, move || {
             let _ = done.send(());
         });
@@ -174,14 +174,14 @@ mod tests {
     fn a_panic_costs_neither_thread_nor_slot() {
         let pool = HashPool::start(1, 1).expect("threads");
         let (done, finished) = channel::<()>();
-        let slot = pool.reserve("a").expect("slot");
+        let slot = pool.reserve("a", 1).expect("slot");
         pool.submit(slot, move || {
             let _keeps_channel_open = done;
             panic!("as the test wants");
         });
         assert!(finished.recv().is_err(), "the job is gone");
         let slot = loop {
-            match pool.reserve("a") {
+            match pool.reserve("a", 1) {
                 Some(slot) => break slot,
                 None => thread::yield_now(),
             }

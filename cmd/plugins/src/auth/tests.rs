@@ -66,7 +66,7 @@ fn run_on(providers: Vec<Arc<dyn Provider>>, request: AuthRequest, runtime: toki
 
 fn compute(work: impl FnOnce() -> Answer + Send + 'static) -> Attempt {
     let pool = HashPool::start(1, 1).expect("threads");
-    Attempt::Compute(pool.reserve("default").expect("a free pool"), Box::new(work))
+    Attempt::Compute(pool.reserve("default", 1).expect("a free pool"), Box::new(work))
 }
 
 #[test]

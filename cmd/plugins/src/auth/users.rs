@@ -159,6 +159,10 @@ impl Users {
     }
 
     fn verify(&self, login: &Login<'_>, user: &StoredUser) -> Answer {
+        // A fleet may share one password, which an earlier job has verified meanwhile.
+        if let Some((_, until)) = login.hashes(user).find(|(hash, _)| self.is_known(hash, login)) {
+            return login.answer(user, Some(until));
+        }
         let is_right = |hash| PasswordHash::parse(hash).is_ok_and(|hash| hash.is_of(login.password));
         let matched = login.hashes(user).find(|(hash, _)| is_right(hash));
         if let Some((hash, _)) = matched {

@@ -22,7 +22,7 @@ use super::chain::{Answer, Attempt, Call, Provider};
 use super::config::HttpConfig;
 use super::error::LoadError;
 use super::grant::{close_rules, push_rule};
-use super::http_client::{self, CallError, Caller, FailureLog};
+use super::http_client::{self, CallError, CallQueue, Caller, FailureLog};
 use super::name::check_user;
 use super::permissions::{self, Permission};
 use crate::turns::FairTurns;
@@ -38,7 +38,6 @@ use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::Instant;
 
 /// Largest answer, in bytes.
 const ANSWER_BYTES_MAX: usize = 64 << 10;
@@ -48,11 +47,9 @@ pub(super) struct Webhook {
     caller: Caller,
     url: Url,
     headers: HeaderMap,
-    timeout: Duration,
     /// Calls under way or waiting.
     admitted: FairTurns,
-    /// Calls under way.
-    turns: FairTurns,
+    queue: CallQueue,
     capacity: usize,
     cache: AnswerCache<Arc<Decision>>,
     ttl: Duration,
@@ -138,9 +135,8 @@ impl Webhook {
             caller: Caller::through(proxy.as_ref(), "auth.http.url", config.ca_file.as_deref(), timeout)?,
             url: http_client::parse_url("auth.http.url", &config.url)?,
             headers: headers(config)?,
-            timeout,
             admitted: FairTurns::new(capacity as u64),
-            turns: FairTurns::capped(config.concurrency_max.into()),
+            queue: CallQueue::new(FairTurns::capped(config.concurrency_max.into()), timeout),
             capacity,
             cache: AnswerCache::new(config.cache_entries_max)?,
             ttl: Duration::from_secs(config.cache_ttl_s.into()),
@@ -160,13 +156,17 @@ impl Webhook {
     }
 
     async fn ask(&self, call: &Call, key: CacheKey) -> Answer {
-        let asked = self.call(&call.request).await;
-        match asked {
+        let asked = async {
+            // The box keeps a call small while it waits.
+            if call.is_abandoned() { Err(CallError::Abandoned) } else { Box::pin(self.call(&call.request)).await }
+        };
+        match self.queue.run(&claimed_tenant(&call.request), asked).await {
             Ok(decision) => {
                 let decision = Arc::new(decision);
                 self.cache.remember(key, Arc::clone(&decision), self.ttl_of(&decision), call.now());
                 decision.to_answer(call)
             }
+            Err(CallError::Abandoned) => Answer::Refused(Refusal::Unavailable),
             Err(error) => {
                 let place = http_client::redacted(&self.url);
                 call.explain(format!("{place}: {error}"));
@@ -177,16 +177,10 @@ impl Webhook {
     }
 
     async fn call(&self, request: &AuthRequest) -> Result<Decision, CallError> {
-        let deadline = Instant::now() + self.timeout;
-        let turn = tokio::time::timeout_at(deadline, self.turns.take(&claimed_tenant(request), 1)).await;
-        let Ok(_turn) = turn else { return Err(CallError::Busy(self.timeout)) };
         let question = Question::of(request);
-        let asked = async {
-            let post =
-                |client: &reqwest::Client| client.post(self.url.clone()).headers(self.headers.clone()).json(&question);
-            Decision::read(self.caller.send(post).await?, request).await
-        };
-        tokio::time::timeout_at(deadline, asked).await.unwrap_or(Err(CallError::Slow(self.timeout)))
+        let post =
+            |client: &reqwest::Client| client.post(self.url.clone()).headers(self.headers.clone()).json(&question);
+        Decision::read(self.caller.send(post).await?, request).await
     }
 
     fn ttl_of(&self, decision: &Decision) -> Duration {
@@ -226,16 +220,13 @@ impl Provider for Webhook {
         if let Some(decision) = self.cache.answer(&key, call.now()) {
             return Attempt::Now(decision.to_answer(call));
         }
-        let Some(permit) = self.admitted.try_take(&claimed_tenant(&call.request)) else {
+        let Some(permit) = self.admitted.try_take_many(&claimed_tenant(&call.request), call.places()) else {
             call.explain(format!("{} calls are waiting already: see auth.http.queue_max", self.capacity));
             return Attempt::Now(Answer::Refused(Refusal::Unavailable));
         };
         let call = Arc::clone(call);
         Attempt::Wait(Box::pin(async move {
             let _permit = permit;
-            if call.is_abandoned() {
-                return Answer::Refused(Refusal::Unavailable);
-            }
             self.ask(&call, key).await
         }))
     }

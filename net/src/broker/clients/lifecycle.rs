@@ -8,13 +8,18 @@ use crate::stage::Pipeline;
 use bifro_core::event::{Event, EventKind, Setting};
 use bifro_core::ids::Slot;
 use bifro_core::settings::Resource;
-use bifro_core::time::Calendar;
+use bifro_core::time::{Calendar, Instant};
 use bifro_mqtt::session::{Origin, Session};
 use std::net::SocketAddr;
 use std::time::Duration;
 
 /// How long a connection whose session is over may take to read its last bytes.
 const LINGER: Duration = Duration::from_secs(3);
+
+/// How much longer a CONNECT may take while its login waits for other threads. A full queue of passwords needs minutes.
+const LOGIN_WAIT_MAX: Duration = Duration::from_secs(300);
+/// How long the rest of that CONNECT may take at least.
+const AFTER_LOGIN_MIN: Duration = Duration::from_secs(20);
 
 impl Clients {
     /// A connection was accepted and admitted.
@@ -74,6 +79,25 @@ impl Clients {
     pub(crate) fn schedule(&mut self, slot: Slot) {
         if let Some(at) = self.conns.get_mut(slot).and_then(|conn| conn.next_alarm()) {
             self.wheel.schedule(slot, at);
+        }
+    }
+
+    /// A client is not to blame for the time that its login waits in a queue.
+    pub(crate) fn begin_login_wait(&mut self, slot: Slot) {
+        self.move_connect_deadline(slot, |at| at + LOGIN_WAIT_MAX);
+    }
+
+    pub(crate) fn end_login_wait(&mut self, slot: Slot) {
+        let earliest = self.now + AFTER_LOGIN_MIN;
+        self.move_connect_deadline(slot, |at| earliest.max(at - LOGIN_WAIT_MAX));
+    }
+
+    fn move_connect_deadline(&mut self, slot: Slot, moved: impl FnOnce(Instant) -> Instant) {
+        if let Some(conn) = self.conns.get_mut(slot)
+            && let Deadline::Connect(at) = conn.activity.deadline
+        {
+            conn.activity.to_mut().deadline = Deadline::Connect(moved(at));
+            self.schedule(slot);
         }
     }
 

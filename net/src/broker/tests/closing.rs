@@ -98,6 +98,23 @@ fn who_says_nothing_is_closed_at_the_connect_deadline() {
 }
 
 #[test]
+fn a_login_waits_in_its_queue_beyond_the_connect_deadline_but_not_for_ever() {
+    let mut node = Node::new(Setup::default());
+    let [served, forgotten] = ["later-1", "later-2"].map(|id| {
+        let client = node.accept(0, Version::V5);
+        node.send(client, &connect(Version::V5, id, &[], 0));
+        node.settle();
+        client
+    });
+    node.advance(Duration::from_secs(305));
+    let req = *node.brokers[0].services.requests.keys().min().expect("both wait");
+    node.command(|| Command::Auth { req, outcome: AuthOutcome::Granted(Box::default()) });
+    node.advance(Duration::from_secs(10));
+    assert_eq!(node.hear(served), ["CONNACK 0x00 SUCCESS"]);
+    assert_eq!([served, forgotten].map(|client| node.is_open(client)), [true, false]);
+}
+
+#[test]
 fn a_refused_upgrade_is_answered_before_the_socket_is_closed() {
     let ws = WsConfig { paths: vec!["/mqtt".into()], ..WsConfig::default() };
     let stages = ListenerStages { ws: Some(Arc::new(ws)), ..ListenerStages::default() };
