@@ -72,6 +72,17 @@ pub enum RetainEffect {
     },
 }
 
+/// A topic has got a message and had none, or the reverse.
+#[derive(Debug)]
+pub struct TopicChange {
+    /// Tenant.
+    pub tenant: TenantIdx,
+    /// The message that was added or removed.
+    pub message: Arc<Message>,
+    /// Whether the topic has a message now.
+    pub is_added: bool,
+}
+
 /// What is known of a retained message. The message itself is the entry's key, so its topic is stored once.
 #[derive(Debug)]
 struct Metadata {
@@ -116,6 +127,7 @@ pub struct RetainTable {
     digests: Digests,
     /// The pending record changes. `None` if the table is not durable.
     changes: Option<Changes>,
+    topic_changes: Vec<TopicChange>,
     /// Converts between monotonic time and the dates in versions and records.
     calendar: Calendar,
     /// Topics whose records must be rewritten after a clock change.
@@ -195,9 +207,16 @@ impl RetainTable {
         self.messages == 0 && self.cleared.is_empty()
     }
 
-    /// Whether there are messages of a tenant.
-    pub fn has_any(&self, tenant: TenantIdx) -> bool {
-        self.tenants.contains_key(&tenant)
+    /// The topics that have a message.
+    pub fn topics(&self) -> impl Iterator<Item = (TenantIdx, &str)> {
+        self.tenants
+            .iter()
+            .flat_map(|(&tenant, of)| of.topics.entries_from("").map(move |(it, _)| (tenant, it.topic())))
+    }
+
+    /// Takes the changes of [`RetainTable::topics`], in order. Call it after each change and each timeout.
+    pub fn take_topic_changes(&mut self) -> Vec<TopicChange> {
+        core::mem::take(&mut self.topic_changes)
     }
 
     /// When [`RetainTable::handle_timeout`] must be called next. Immediately if a search or a record rewrite is
@@ -245,6 +264,7 @@ impl RetainTable {
         self.digests.toggle(&entry.publisher, topic, entry.version);
         self.messages -= 1;
         self.bytes -= bytes;
+        self.topic_changes.push(TopicChange { tenant, message: message.clone(), is_added: false });
         if let Some(changes) = &mut self.changes {
             records::delete(changes, &RetainedMessage { message, publisher: entry.publisher });
         }

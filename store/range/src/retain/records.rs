@@ -2,7 +2,7 @@
 //! processes.
 
 use super::versions::{Version, is_cleared};
-use super::{Metadata, RetainTable, retained_bytes, round_up};
+use super::{Metadata, RetainTable, TopicChange, retained_bytes, round_up};
 use crate::changes::Changes;
 use crate::key::TenantKey;
 use crate::record::{Reader, RecordError, Writer, read_client, read_message, write_client, write_message};
@@ -84,6 +84,8 @@ impl RetainTable {
         let old = self.tenant_mut(tenant).topics.replace(message.clone(), entry);
         if let Some((_, old)) = &old {
             self.digests.toggle(&old.publisher, message.topic(), old.version);
+        } else {
+            self.topic_changes.push(TopicChange { tenant: tenant.idx, message: message.clone(), is_added: true });
         }
         let key = || TenantKey { tenant: tenant.idx, name: message.topic().into() };
         if !self.cleared.is_empty() {

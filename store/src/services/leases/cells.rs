@@ -9,6 +9,7 @@
 //! A reading is checked against the start of each turn, and that time is taken after the turn's input was read from
 //! the kernel. So a message published after a SUBACK is routed by leases that were valid after that SUBACK.
 
+use crate::services::retain::Summaries;
 use bifro_core::ids::{RangeIdx, ShardId};
 use bifro_core::time::Instant;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -29,13 +30,19 @@ struct Cell {
 pub struct LeaseCells {
     shards: Box<[Cell]>,
     ranges: OnceLock<RangeCells>,
+    /// The shards also publish which retained topics they may have.
+    pub(crate) retained: Summaries,
 }
 
 impl LeaseCells {
     /// One cell for each shard.
     pub fn new(shards: u16) -> Arc<Self> {
         let empty = |_| Cell { until: AtomicU64::new(Instant::NEVER.as_micros()), losses: AtomicU64::new(0) };
-        Arc::new(Self { shards: (0..shards).map(empty).collect(), ranges: OnceLock::new() })
+        Arc::new(Self {
+            shards: (0..shards).map(empty).collect(),
+            ranges: OnceLock::new(),
+            retained: Summaries::new(shards),
+        })
     }
 }
 

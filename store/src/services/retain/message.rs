@@ -1,5 +1,6 @@
 //! Messages to and from the ranges of retained messages on a node.
 
+use super::branches::Reach;
 use crate::services::links::Peer;
 use bifro_core::ids::{RangeIdx, ReqId, TenantIdx};
 use bifro_core::ports::{PortError, RetainedMessage};
@@ -45,8 +46,8 @@ pub enum RetainMessage {
     Wanted { peer: Peer, tenant: TenantIdx, topics: Vec<String> },
     /// Searches one range, in a later turn if `is_later`. Answered by `Found`.
     Find { req: ReqId, range: RangeIdx, find: Box<Find>, is_later: bool },
-    /// Searches all ranges of a shard. Answered by one or more `Found`.
-    FindAll { req: ReqId, find: Box<Find> },
-    /// The answer of one range, or of several `ranges` that have nothing.
+    /// Searches all ranges of a shard that can have a match. Answered by one or more `Found`.
+    FindAll { req: ReqId, reach: Reach, find: Box<Find> },
+    /// The answer of one range, or of several `ranges` that have no more than these messages.
     Found { req: ReqId, ranges: usize, messages: Vec<RetainedMessage>, reached: Reached },
 }

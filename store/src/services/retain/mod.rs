@@ -1,12 +1,15 @@
 //! Retained messages.
 //!
-//! A topic's message is in one range, so a filter with wildcards [`searches`] all ranges. In a cluster, each node with
-//! the retain role is a *retain node*: it has all messages, and [`replication`] keeps the copies equal. A node without
-//! the role sends [`lookups`] to a retain node, which [serves them](requests).
+//! A topic's message is in one range. [`searches`] ask the shards whose [`summary`] may have a match, and each of these
+//! finds the ranges in its index of [`branches`].
+//!
+//! In a cluster, each node with the retain role is a *retain node*: it has all messages, and [`replication`] keeps the
+//! copies equal. A node without the role sends [`lookups`] to a retain node, which [serves them](requests).
 //!
 //! Retain nodes that meet make [`comparisons`], in [`steps`]. Meanwhile, searches may have to wait for [`freshness`].
 //! The loss of a node causes [`repeats`].
 
+mod branches;
 mod comparisons;
 mod freshness;
 mod lookups;
@@ -18,10 +21,12 @@ mod replication;
 mod requests;
 mod searches;
 mod steps;
+mod summary;
 
 #[cfg(test)]
 pub(super) use comparisons::{STEP_BYTES, STEP_TOPICS};
 pub(crate) use message::RetainMessage;
+pub(crate) use summary::Summaries;
 
 use super::context::{Context, Layout};
 use super::ranges::RangeSet;
@@ -36,6 +41,7 @@ use bifro_core::tenant::TenantCtx;
 use bifro_core::time::Instant;
 use bifro_range::ReplyTo;
 use bifro_range::retain::{FindLimits, RetainEffect, RetainTable};
+use branches::Branches;
 use comparisons::Comparison;
 use freshness::Freshness;
 use lookups::{Lookups, Operation};
@@ -43,7 +49,7 @@ use message::Progress;
 use ranges::SearchBudget;
 use replication::Replication;
 use requests::{RemoteRequests, remote_request_of};
-use searches::Searches;
+use searches::{Page, Searches};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use steps::Steps;
@@ -54,6 +60,8 @@ pub(super) const RELEASED_PER_TURN: usize = if cfg!(test) { 2 } else { 64 };
 /// One shard's part of the retain service.
 pub(crate) struct RetainService {
     ranges: RangeSet<RetainTable, 3>,
+    branches: Branches,
+    summaries: Summaries,
     budget: SearchBudget,
     searches: Searches,
     replication: Replication,
@@ -74,9 +82,11 @@ pub(crate) struct RetainService {
 }
 
 impl RetainService {
-    pub(crate) fn new(layout: &Layout) -> Self {
+    pub(crate) fn new(layout: &Layout, summaries: Summaries) -> Self {
         Self {
             ranges: RangeSet::new(layout.local_ranges().map(|range| (range, RetainTable::new())), ranges::figures),
+            branches: Branches::new(layout.seed, summaries.of(layout.shard).clone()),
+            summaries,
             budget: SearchBudget::default(),
             searches: Searches::default(),
             replication: Replication::default(),
@@ -111,7 +121,7 @@ impl RetainService {
 
     pub(crate) fn find(&mut self, cx: &mut Context, now: Instant, req: ReqId, tenant: &TenantCtx, filter: &str) {
         if cx.links.has_role(Roles::RETAIN) {
-            self.searches.start(cx, req, tenant, filter, FindLimits::of(&tenant.settings));
+            self.start_search(cx, now, req, tenant, filter, FindLimits::of(&tenant.settings));
         } else {
             self.lookups.start(cx, now, req, tenant.idx, Operation::Find(filter.into()));
         }
@@ -205,20 +215,26 @@ impl RetainService {
                 cx.out.send_remote(peer.via(), Some(tenant), &Remote::Want { topics });
             }
             RetainMessage::Find { req, range, find, is_later } => self.search(cx, now, to(req), range, *find, is_later),
-            RetainMessage::FindAll { req, find } => self.search_all(cx, now, to(req), &find),
+            RetainMessage::FindAll { req, reach, find } => self.search_all(cx, now, to(req), reach, &find),
             RetainMessage::Found { req, ranges, messages, reached } => {
-                let Some(page) = self.searches.handle_found(cx, req, ranges, messages, reached) else { return };
-                match remote_request_of(req) {
-                    Some(key) => self.requests.answer_search(cx, now, key, page),
-                    None => cx.out.complete(Completion::Retained { req, messages: page.messages, rest: page.rest }),
+                if let Some(page) = self.searches.handle_found(cx, req, ranges, messages, reached) {
+                    self.answer_search(cx, now, req, page);
                 }
             }
+        }
+    }
+
+    fn answer_search(&mut self, cx: &mut Context, now: Instant, req: ReqId, page: Page) {
+        match remote_request_of(req) {
+            Some(key) => self.requests.answer_search(cx, now, key, page),
+            None => cx.out.complete(Completion::Retained { req, messages: page.messages, rest: page.rest }),
         }
     }
 
     pub(crate) fn validate(&self, cx: &Context) {
         assert!(self.effects.is_empty(), "all effects are carried out or held");
         self.ranges.validate(RetainTable::validate);
+        self.branches.validate(self.ranges.all().iter().map(|range| (range.idx, &range.machine)));
         self.searches.validate();
         self.replication.validate(&cx.links);
         self.lookups.validate(&cx.links);

@@ -1,5 +1,6 @@
 //! Reads and writes the retain ranges of this shard, and carries out their effects.
 
+use super::branches::Reach;
 use super::{RetainMessage, RetainService};
 use crate::host::{Host, HostError};
 use crate::services::context::Context;
@@ -53,8 +54,8 @@ pub(super) struct SearchBudget {
 }
 
 impl SearchBudget {
-    /// Returns whether a range with this many topics may be searched now.
-    fn spend(&mut self, now: Instant, topics: u64) -> bool {
+    /// Returns whether this many topics of a range may be searched now.
+    fn spend(&mut self, now: Instant, topics: u32) -> bool {
         if self.turn != now {
             *self = Self { turn: now, spent: 0 };
         }
@@ -82,7 +83,9 @@ impl RetainService {
     ) -> Result<(), HostError> {
         let table = &mut self.ranges[cx.layout.local(range)].machine;
         *table = RetainTable::durable();
-        host.for_each(RangeId::of(RangeKind::Retain, range), |_, record| table.load(record, find_tenant))
+        host.for_each(RangeId::of(RangeKind::Retain, range), |_, record| table.load(record, find_tenant))?;
+        self.branches.follow(range, table);
+        Ok(())
     }
 
     pub(crate) fn doubt_clock(&mut self, until: Instant) {
@@ -177,23 +180,24 @@ impl RetainService {
         });
     }
 
-    /// Searches all ranges here. Empty ranges share one answer, because most filters match nothing and some clients
-    /// subscribe to thousands.
-    pub(super) fn search_all(&mut self, cx: &mut Context, now: Instant, to: ReplyTo, find: &Find) {
-        let mut empty = 0;
-        for at in 0..self.ranges.all().len() {
-            let range = &self.ranges[at];
-            if range.machine.has_any(find.tenant) {
-                let is_later = !self.budget.spend(now, range.machine.messages());
-                self.search(cx, now, to, range.idx, find.clone(), is_later);
+    /// Searches the ranges here that can have a match. All ranges that are done at once share one answer.
+    pub(super) fn search_all(&mut self, cx: &mut Context, now: Instant, to: ReplyTo, reach: Reach, find: &Find) {
+        let (mut done, mut messages) = (self.ranges.all().len(), Vec::new());
+        for (range, topics) in self.branches.ranges(reach) {
+            let table = &mut self.ranges[cx.layout.local(range)].machine;
+            if self.budget.spend(now, topics) {
+                table.find(now, to, find.clone(), &mut self.effects);
             } else {
-                empty += 1;
+                table.find_later(to, find.clone());
+            }
+            match self.effects.pop_if(|effect| matches!(effect, RetainEffect::Found { reached: Reached::End, .. })) {
+                Some(RetainEffect::Found { messages: found, .. }) => messages.extend(found),
+                _ => done -= 1,
             }
         }
-        if empty > 0 {
-            let found =
-                RetainMessage::Found { req: to.req, ranges: empty, messages: Vec::new(), reached: Reached::End };
-            cx.out.send(to.shard, found);
+        self.carry_out(cx);
+        if done > 0 {
+            cx.out.send(to.shard, RetainMessage::Found { req: to.req, ranges: done, messages, reached: Reached::End });
         }
     }
 
@@ -206,6 +210,7 @@ impl RetainService {
     ) {
         let range = &mut self.ranges[cx.layout.local(range)];
         call(&mut range.machine, cx, &mut self.effects);
+        self.branches.follow(range.idx, &mut range.machine);
         if let Some(host) = &cx.host {
             range.gate(host, &mut self.effects);
         }
@@ -215,7 +220,10 @@ impl RetainService {
     /// Reads a range. The effects do not wait: a message that a crash undoes was never acknowledged, and with a full
     /// disk the wait would not end.
     fn read(&mut self, cx: &mut Context, range: RangeIdx, call: impl FnOnce(&mut RetainTable, &mut Vec<RetainEffect>)) {
-        call(&mut self.ranges[cx.layout.local(range)].machine, &mut self.effects);
+        let table = &mut self.ranges[cx.layout.local(range)].machine;
+        call(table, &mut self.effects);
+        // The timer removes expired messages.
+        self.branches.follow(range, table);
         self.carry_out(cx);
     }
 

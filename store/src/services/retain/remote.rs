@@ -89,17 +89,19 @@ impl RetainService {
             Remote::FindRetained { req, filter } if is_filter(&filter) => {
                 let req = self.requests.admit(peer, tenant.idx, req, &filter);
                 let limits = FindLimits::of(&tenant.settings).within_bytes(REQUEST_BYTES_MAX);
-                self.searches.start(cx, req, &tenant, &filter, limits);
+                self.start_search(cx, now, req, &tenant, &filter, limits);
             }
             _ => return false,
         }
         true
     }
 
-    /// Takes the nodes that have no valid lease. Call it before a search is handled, and after leases have changed.
+    /// Takes the nodes that have no valid lease. Call it before a search is begun or handled, and before the effects of
+    /// any call are drained, because it also tells the other shards whether this one is fresh.
     #[inline]
     pub(crate) fn follow_leases(&mut self, cx: &Context, now: Instant, unsynced: &[NodeIdx]) {
         self.freshness.follow_leases(&cx.links, now, unsynced);
+        self.summaries.of(cx.layout.shard).set_fresh_at(self.freshness.fresh_at());
     }
 
     /// Nodes may have become impaired, or become retain nodes.

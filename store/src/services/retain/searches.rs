@@ -1,14 +1,17 @@
 //! Searches across the retain ranges of this node.
 //!
-//! A filter with wildcards first asks all ranges at once, for a few messages each. If no range has more, the result is
-//! sorted by topic. Otherwise it is too large to sort: the search starts over and reads range after range, in pages.
+//! A filter with wildcards first asks all ranges that can have a match, for a few messages each. If no range has more,
+//! the result is sorted by topic. Otherwise it is too large to sort: the search starts over and reads range after
+//! range, in pages.
 
-use super::RetainMessage;
-use crate::services::context::Context;
+use super::branches::Reach;
+use super::{RetainMessage, RetainService};
+use crate::services::context::{Context, Layout};
 use bifro_core::event::{Event, EventKind, Setting};
-use bifro_core::ids::{RangeIdx, ReqId, ShardId, TenantIdx};
+use bifro_core::ids::{RangeIdx, ReqId, TenantIdx};
 use bifro_core::ports::{Completion, RetainedMessage, RetainedRest};
 use bifro_core::tenant::TenantCtx;
+use bifro_core::time::Instant;
 use bifro_range::retain::{Find, FindLimits, Reached};
 use hashbrown::HashMap;
 use std::sync::Arc;
@@ -34,19 +37,35 @@ pub(super) struct Page {
 #[derive(Debug, Default)]
 pub(super) struct Searches(HashMap<ReqId, Search>);
 
-impl Searches {
-    pub(super) fn start(&mut self, cx: &mut Context, req: ReqId, tenant: &TenantCtx, filter: &str, limits: FindLimits) {
+impl RetainService {
+    pub(super) fn start_search(
+        &mut self,
+        cx: &mut Context,
+        now: Instant,
+        req: ReqId,
+        tenant: &TenantCtx,
+        filter: &str,
+        limits: FindLimits,
+    ) {
+        let reach = Reach::of(&cx.layout, tenant, filter);
+        let shards = self.summaries.shards_to_ask(&cx.layout, now, reach);
+        if shards.is_empty() {
+            return self.answer_search(cx, now, req, Page::default());
+        }
         let find = Find { tenant: tenant.idx, filter: filter.into(), from: "".into(), limits, most: PAGE_MESSAGES };
         if !has_wildcard(filter) || cx.layout.ranges == 1 {
-            return self.ask_range(cx, req, cx.layout.range_of(tenant, filter), find, false);
+            return self.searches.ask_range(cx, req, cx.layout.range_of(tenant, filter), find, false);
         }
         let find = Find { most: FIRST_PAGE_MESSAGES, ..find };
-        self.0.insert(req, Search::new(&find, None, cx.layout.ranges.into()));
-        for shard in 0..cx.layout.shards.min(cx.layout.ranges) {
-            cx.out.send(ShardId(shard), RetainMessage::FindAll { req, find: Box::new(find.clone()) });
+        let ranges = shards.iter().map(|&shard| Layout { shard, ..cx.layout }.local_ranges().count()).sum();
+        self.searches.0.insert(req, Search::new(&find, None, ranges));
+        for shard in shards {
+            cx.out.send(shard, RetainMessage::FindAll { req, reach, find: Box::new(find.clone()) });
         }
     }
+}
 
+impl Searches {
     /// Asks for the next page. The range reads it in its next turn.
     pub(super) fn resume(
         &mut self,

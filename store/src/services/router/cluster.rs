@@ -134,7 +134,10 @@ impl RangeServices {
                 self.dist.ranges(cx).is_some_and(|mut ranges| ranges.receive_replies(node, notes))
             }
             (Recipient::Inbox, .., Remote::Inbox(message)) => inbox::receive_remote(cx, now, via, tenant, message),
-            (Recipient::Retain, .., message) => self.retain.receive_remote(cx, now, via, tenant, message),
+            (Recipient::Retain, .., message) => {
+                self.retain.follow_leases(cx, now, self.leases.unsynced());
+                self.retain.receive_remote(cx, now, via, tenant, message)
+            }
             (Recipient::Leaderships, _, None, message) => {
                 if let Some(leaderships) = &mut self.leaderships {
                     leaderships.receive_remote(cx, now, &mut self.inbox, via, &message);

@@ -182,7 +182,11 @@ impl RangeServices {
         self
     }
 
-    fn new(Placement { shard, shards, metrics, cells }: Placement, ranges: u16, seed: u64) -> Self {
+    pub(in crate::services) fn new(
+        Placement { shard, shards, metrics, cells }: Placement,
+        ranges: u16,
+        seed: u64,
+    ) -> Self {
         assert!(shard.0 < shards, "{shard:?} is not one of {shards} shards");
         let layout = Layout { shard, shards, ranges, seed };
         Self {
@@ -190,7 +194,7 @@ impl RangeServices {
             dict: DictService::new(),
             dist: DistService::new(&layout),
             inbox: InboxService::new(&layout),
-            retain: RetainService::new(&layout),
+            retain: RetainService::new(&layout, cells.retained.clone()),
             leases: Leases::new(shard, cells),
             syncs: Syncs::default(),
             leaderships: None,

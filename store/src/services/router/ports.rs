@@ -92,6 +92,7 @@ impl RangeServices {
     /// Finds the retained messages that match `filter` (without prefix), within the tenant's limits. A small result is
     /// sorted by topic. A large one comes in pages.
     pub fn find(&mut self, now: Instant, req: ReqId, tenant: &TenantCtx, filter: &str) {
+        self.retain.follow_leases(&self.cx, now, self.leases.unsynced());
         self.retain.find(&mut self.cx, now, req, tenant, filter);
         self.run_local(now);
     }

@@ -47,6 +47,10 @@ impl Sim {
     }
 
     fn with(seed: u64, shards: u16, settings: TenantSettings, limits: &QuotaLimits) -> Self {
+        Self::divided(seed, (shards, shards), settings, limits)
+    }
+
+    fn divided(seed: u64, (shards, ranges): (u16, u16), settings: TenantSettings, limits: &QuotaLimits) -> Self {
         let quota = Arc::new(Quota::new(limits));
         let tenant = Arc::new(TenantCtx { idx: TENANT, name: "t".into(), settings, quota });
         let metrics: Vec<Arc<ShardMetrics>> = (0..shards).map(|_| Arc::default()).collect();
@@ -54,7 +58,7 @@ impl Sim {
         let services = |shard: u16| {
             let metrics = metrics[shard as usize].clone();
             let placement = Placement { shard: ShardId(shard), shards, metrics, cells: cells.clone() };
-            let mut services = RangeServices::volatile(placement, seed);
+            let mut services = RangeServices::new(placement, ranges, seed);
             services.set_tenant(tenant.clone());
             services
         };

@@ -25,6 +25,69 @@ fn find(sim: &mut Sim, shard: ShardId, filter: &str) -> Vec<String> {
     found.expect("answered").iter().map(|retained| line(&retained.message)).collect()
 }
 
+/// A node with as many ranges as one with storage has.
+fn with_many_ranges(shards: u16) -> Sim {
+    let mut sim = Sim::divided(1, (shards, 256), TenantSettings::default(), &QuotaLimits::default());
+    (0..shards).for_each(|shard| sim.call(ShardId(shard), |_, _, _| {}));
+    sim
+}
+
+/// The messages between shards that a search causes.
+fn cost(sim: &mut Sim, filter: &str, matches: usize) -> usize {
+    sim.run_until_idle();
+    sim.trace.clear();
+    assert_eq!(find(sim, ShardId(0), filter).len(), matches, "{filter}");
+    sim.trace.iter().filter(|line| line.contains('→')).count()
+}
+
+#[test]
+fn a_search_asks_only_shards_that_can_have_a_match() {
+    const DEVICES: usize = 300;
+    let mut sim = with_many_ranges(16);
+    (0..DEVICES).for_each(|n| set(&mut sim, ShardId(1), &format!("dev/{n}/status"), "on"));
+    for (filter, matches) in [("dev/ID/cmd/#", 0), ("dev/ID/config", 0), ("all/ID/#", 0), ("dev/ID/+", 1)] {
+        let sent: usize = (0..DEVICES).map(|n| cost(&mut sim, &filter.replace("ID", &n.to_string()), matches)).sum();
+        assert!(sent < (2 * matches + 1) * DEVICES, "{filter}: {sent}");
+    }
+    assert_eq!(cost(&mut sim, "dev/+/status", DEVICES), 2 * 15, "one answer for all ranges of a shard");
+    (0..DEVICES).for_each(|n| set(&mut sim, ShardId(1), &format!("dev/{n}/status"), ""));
+    assert_eq!(cost(&mut sim, "#", 0), 0);
+}
+
+#[test]
+fn searches_for_few_topics_do_not_use_up_a_turn_beside_many_topics() {
+    let mut sim = with_many_ranges(1);
+    (0..300).for_each(|n| set(&mut sim, ShardId(0), &format!("dev/{n}/status"), "on"));
+    // The time stands still, so they share one budget.
+    (0..300).for_each(|n| assert_eq!(find(&mut sim, ShardId(0), &format!("dev/{n}/#")).len(), 1));
+}
+
+#[test]
+fn the_index_hides_no_match_with_empty_levels_parents_or_deep_topics() {
+    let mut sim = with_many_ranges(4);
+    let mut model = bifro_mqtt::topic::TopicTree::new();
+    let name = |sim: &mut Sim, levels: &[&str]| {
+        let levels: Vec<_> = (0..=sim.pick(3)).map(|_| levels[sim.pick(levels.len())]).collect();
+        ["", "1/2/3/4/5/6/7/"][sim.pick(2)].to_owned() + &levels.join("/")
+    };
+    for _ in 0..600 {
+        let (topic, payload) = (name(&mut sim, &["a", "$b", ""]), ["", "x"][sim.pick(2)]);
+        let filter = name(&mut sim, &["a", "$b", "", "+"]) + ["", "/#"][sim.pick(2)];
+        if topic.is_empty() || filter.is_empty() {
+            continue;
+        }
+        set(&mut sim, ShardId(1), &topic, payload);
+        model.insert(&topic, payload);
+        let mut expected = Vec::new();
+        model.for_each_match(&filter, |topic, payload| {
+            expected.extend((!payload.is_empty()).then(|| format!("{topic}=x")));
+            std::ops::ControlFlow::Continue(())
+        });
+        assert_eq!(find(&mut sim, ShardId(0), &filter), expected, "{filter}");
+        sim.advance(1);
+    }
+}
+
 /// Models a client that subscribes to thousands of filters at once.
 #[test]
 fn searches_beyond_what_a_turn_has_time_for_are_answered_later() {

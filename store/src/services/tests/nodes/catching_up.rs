@@ -128,6 +128,21 @@ fn a_node_that_is_back_from_a_cut_answers_with_current_messages_only() {
 }
 
 #[test]
+fn a_node_that_is_back_does_not_trust_summaries_that_lack_new_topics() {
+    for seed in 0..12 {
+        let mut cluster = Cluster::new(seed, 3);
+        cluster.pass(RETAIN_NODES_MET_WITHIN);
+        cluster.isolate(2);
+        cluster.retain_all(0, "new");
+        cluster.announce_nodes();
+        cluster.link_all(2);
+        for answer in cluster.search_throughout(2) {
+            assert_eq!(answer, all("new"), "seed {seed}");
+        }
+    }
+}
+
+#[test]
 fn a_node_that_has_just_started_waits_for_the_retain_nodes_that_it_has_not_met() {
     let mut cluster = Cluster::settled(1, 3);
     cluster.isolate(2);
@@ -165,19 +180,22 @@ fn searches_that_have_waited_are_begun_a_few_in_each_turn() {
 
 #[test]
 fn a_node_that_wakes_from_a_freeze_does_not_trust_links_that_seem_to_be_up() {
-    let mut cluster = Cluster::settled(2, 3);
-    cluster.kill(2);
-    cluster.retain_all(0, "new");
-    cluster.nodes.iter_mut().for_each(|node| node.now = node.now + LINK_LAPSE);
-    cluster.lives[2] = true;
-    let req = cluster.find(2);
-    // Its view is as before the freeze.
-    cluster.announce_nodes();
-    cluster.run_until_idle();
-    assert_eq!(cluster.found(2, req), None);
-    cluster.link_all(2);
-    cluster.run_until_idle();
-    assert_eq!(cluster.found(2, req), Some(all("new")));
+    for had_topics in [true, false] {
+        let mut cluster = if had_topics { Cluster::settled(2, 3) } else { Cluster::new(2, 3) };
+        cluster.pass(RETAIN_NODES_MET_WITHIN);
+        cluster.kill(2);
+        cluster.retain_all(0, "new");
+        cluster.nodes.iter_mut().for_each(|node| node.now = node.now + LINK_LAPSE);
+        cluster.lives[2] = true;
+        let req = cluster.find(2);
+        // Its view is as before the freeze.
+        cluster.announce_nodes();
+        cluster.run_until_idle();
+        assert_eq!(cluster.found(2, req), None);
+        cluster.link_all(2);
+        cluster.run_until_idle();
+        assert_eq!(cluster.found(2, req), Some(all("new")));
+    }
 }
 
 #[test]
