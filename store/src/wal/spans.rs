@@ -1,9 +1,9 @@
 //! Which indexes each group's log holds, as of what is written and what is being merged.
 
 use super::batch::GroupId;
-use std::collections::HashMap;
+use hashbrown::HashMap;
 
-/// A group's log.
+/// A group's log. The default means the same as no log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Span {
     /// First index; meaningless if empty.
@@ -27,7 +27,8 @@ pub(super) enum Verdict {
 #[derive(Debug, Default)]
 pub(super) struct Spans {
     groups: HashMap<GroupId, Span>,
-    before: HashMap<GroupId, Option<Span>>,
+    /// What each change has replaced, oldest first.
+    before: Vec<(GroupId, Span)>,
 }
 
 impl Spans {
@@ -44,9 +45,9 @@ impl Spans {
     }
 
     fn change(&mut self, group: GroupId) -> &mut Span {
-        let before = self.groups.get(&group).copied();
-        self.before.entry(group).or_insert(before);
-        self.groups.entry(group).or_default()
+        let span = self.groups.entry(group).or_default();
+        self.before.push((group, *span));
+        span
     }
 
     pub(super) fn append(&mut self, group: GroupId, from: u64, count: u64) {
@@ -68,26 +69,17 @@ impl Spans {
     }
 
     pub(super) fn delete(&mut self, group: GroupId) {
-        *self.change(group) = Span::default();
+        self.before.extend(self.groups.remove(&group).map(|span| (group, span)));
     }
 
     /// The write succeeded.
     pub(super) fn commit(&mut self) {
-        for (group, _) in self.before.drain() {
-            if self.groups.get(&group) == Some(&Span::default()) {
-                self.groups.remove(&group);
-            }
-        }
+        self.before.clear();
     }
 
     /// The write failed, or is built again.
     pub(super) fn roll_back(&mut self) {
-        for (group, before) in self.before.drain() {
-            match before {
-                Some(span) => self.groups.insert(group, span),
-                None => self.groups.remove(&group),
-            };
-        }
+        self.groups.extend(self.before.drain(..).rev());
     }
 }
 
@@ -126,6 +118,8 @@ mod tests {
         let mut spans = spans(1, 4);
         spans.compact(GROUP, 100);
         assert_eq!(spans.check(GROUP, 100), Verdict::Fits);
+        spans.append(GROUP, 100, 1);
+        spans.delete(GROUP);
         spans.roll_back();
         assert_eq!(spans.check(GROUP, 100), Verdict::Hole, "the write failed");
     }

@@ -20,6 +20,9 @@ use std::time::{Duration, Instant};
 /// How often the writer refreshes the free space: while it is ample, and while it is short.
 const REFRESH_INTERVALS: (Duration, Duration) = (Duration::from_secs(2), Duration::from_millis(100));
 
+/// After a larger write, the buffers are freed instead of being used again.
+const REUSED_BYTES: usize = 1 << 20;
+
 /// A batch being written.
 struct Taken {
     lane: Arc<Lane>,
@@ -170,11 +173,17 @@ impl Writer {
         self.gauge.wrote(bytes as u64);
         self.publish_space();
         self.report();
+        if bytes > REUSED_BYTES {
+            self.merged = LogBatch::default();
+        }
     }
 
     /// Builds the engine's batch from what was taken; without appends if there is no space for any.
     fn merge(&mut self, appends: bool) -> Merged {
-        self.merged = LogBatch::default();
+        // A successful write has emptied the batch and left its buffers.
+        if !self.merged.is_empty() {
+            self.merged = LogBatch::default();
+        }
         self.spans.roll_back();
         self.refused.clear();
         let mut counted = Merged::default();

@@ -25,7 +25,7 @@ pub(crate) fn read_message(reader: &mut Reader<'_>) -> Result<Arc<Message>, Reco
 }
 
 /// Reads a message without copying it.
-pub(super) fn read_view<'a>(reader: &mut Reader<'a>) -> Result<MessageView<'a>, RecordError> {
+pub(crate) fn read_view<'a>(reader: &mut Reader<'a>) -> Result<MessageView<'a>, RecordError> {
     let topic = reader.str()?;
     // `MessageView::to_message` assumes this.
     if topic.is_empty() || topic.len() > usize::from(u16::MAX) {

@@ -182,16 +182,15 @@ impl RetainTable {
         message: &Arc<Message>,
     ) -> Result<(), PortError> {
         let view = message.view();
-        let version = self.next_version(now, tenant.idx, view.topic);
+        let (old_bytes, seen) =
+            self.entry(tenant.idx, view.topic).map(|(old, entry)| (retained_bytes(old), entry.version)).unzip();
+        let version = self.next_version(now, seen.or_else(|| self.cleared_version(tenant.idx, view.topic)));
         let retained = RetainedMessage { message: message.clone(), publisher: publisher.clone() };
         if view.payload.is_empty() || view.expiry_at.is_some_and(|at| at <= now) {
             self.clear(tenant.idx, retained, version);
             return Ok(());
         }
-        let bytes = retained_bytes(message);
-        let of = self.tenant_mut(tenant);
-        let old_bytes = of.topics.entry(view.topic).map(|(old, _)| retained_bytes(old));
-        if !take_space(&of.quota, old_bytes, bytes) {
+        if !take_space(&self.tenant_mut(tenant).quota, old_bytes, retained_bytes(message)) {
             self.drop_if_idle(tenant.idx);
             return Err(PortError::QuotaExceeded);
         }

@@ -10,20 +10,31 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use bifro_core::ids::keyed_hash;
 use bifro_core::ports::RetainedMessage;
+use bifro_core::settings::Resource;
 use bifro_core::tenant::TenantCtx;
 use bifro_core::time::Calendar;
 
 /// The longest topic that appears in full in its key. The base requires keys under 64 KiB.
 const KEY_TOPIC_BYTES_MAX: usize = 4_096;
 
+/// Room for the lengths and numbers in a key or a record.
+const FIELD_BYTES: usize = 48;
+
 /// Writes the record of a topic's message. An empty payload is a tombstone.
 pub(super) fn put(changes: &mut Changes, calendar: Calendar, retained: &RetainedMessage, version: Version) {
-    changes.put(&key_of(retained), false, |out| {
+    let key = key_of(retained);
+    changes.reserve(key.len() + usual_bytes(retained));
+    changes.put(&key, false, |out| {
         let mut writer = Writer::dated(out, calendar);
         write_client(&mut writer, &retained.publisher);
         write_message(&mut writer, &retained.message);
         version.write(&mut writer);
     });
+}
+
+/// Room for a record or a replica, unless its publisher has access rules.
+pub(super) fn usual_bytes(RetainedMessage { message, publisher }: &RetainedMessage) -> usize {
+    message.footprint_bytes() + publisher.tenant.len() + publisher.user.len() + publisher.client_id.len() + FIELD_BYTES
 }
 
 /// Deletes a topic's record.
@@ -33,8 +44,8 @@ pub(super) fn delete(changes: &mut Changes, retained: &RetainedMessage) {
 
 /// The length-prefixed tenant and topic. A long topic is truncated and followed by a hash of the whole.
 fn key_of(retained: &RetainedMessage) -> Vec<u8> {
-    let topic = retained.message.topic().as_bytes();
-    let mut key = Vec::new();
+    let topic = retained.message.topic_bytes();
+    let mut key = Vec::with_capacity(retained.publisher.tenant.len() + topic.len() + FIELD_BYTES);
     let mut writer = Writer::begin(&mut key);
     writer.bytes(retained.publisher.tenant.as_bytes());
     if topic.len() <= KEY_TOPIC_BYTES_MAX {
@@ -63,10 +74,22 @@ impl RetainTable {
             self.add_tombstone(tenant.idx, retained, version);
             return Ok(());
         }
-        let bytes = retained_bytes(&retained.message);
-        self.force_charge(&tenant, retained.message.topic(), bytes);
-        self.put(&tenant, retained, version, true);
+        self.put_unchecked(&tenant, retained, version, true);
         Ok(())
+    }
+
+    /// Stores a message, and charges it to the quotas even beyond their limits.
+    pub(super) fn put_unchecked(
+        &mut self,
+        tenant: &TenantCtx,
+        retained: RetainedMessage,
+        version: Version,
+        has_loaded_dates: bool,
+    ) {
+        let (messages, bytes) = (self.messages, self.bytes);
+        self.put(tenant, retained, version, has_loaded_dates);
+        tenant.quota.recount(Resource::TotalRetainTopics, messages, self.messages);
+        tenant.quota.recount(Resource::TotalRetainMessageSpaceBytes, bytes, self.bytes);
     }
 
     /// Stores a message that is already charged to the quota.
@@ -78,17 +101,17 @@ impl RetainTable {
         has_loaded_dates: bool,
     ) {
         let RetainedMessage { message, publisher } = retained;
-        let deadline = message.expiry_at().map(round_up);
-        self.digests.toggle(&publisher, message.topic(), version);
+        let (topic, deadline) = (message.topic(), message.expiry_at().map(round_up));
+        self.digests.toggle(&publisher, topic, version);
         let entry = Metadata { publisher, version, deadline, has_loaded_dates };
         let old = self.tenant_mut(tenant).topics.replace(message.clone(), entry);
         if let Some((_, old)) = &old {
-            self.digests.toggle(&old.publisher, message.topic(), old.version);
+            self.digests.toggle(&old.publisher, topic, old.version);
         } else {
             self.topic_changes.push(TopicChange { tenant: tenant.idx, message: message.clone(), is_added: true });
         }
-        let key = || TenantKey { tenant: tenant.idx, name: message.topic().into() };
-        if !self.cleared.is_empty() {
+        let key = || TenantKey { tenant: tenant.idx, name: topic.into() };
+        if old.is_none() && !self.cleared.is_empty() {
             self.take_tombstone(&key());
         }
         if let Some(at) = old.as_ref().and_then(|(_, old)| old.deadline) {

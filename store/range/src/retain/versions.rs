@@ -12,14 +12,11 @@ use crate::key::{TenantKey, TenantKeyRef};
 use crate::limits::{
     RETAINED_CLEARED_BUDGET_PARTS, RETAINED_CLEARED_BYTES_MAX, RETAINED_CLEARED_FOR, RETAINED_CLEARED_MAX,
 };
-use crate::record::{
-    Reader, RecordError, Writer, read_client, read_message, to_local_clock, write_client, write_message,
-};
+use crate::record::{Reader, RecordError, Writer, read_client, read_view, to_local_clock, write_client, write_message};
 use alloc::vec::Vec;
 use bifro_core::ids::{NodeId, TenantIdx};
 use bifro_core::message::MessageView;
 use bifro_core::ports::RetainedMessage;
-use bifro_core::settings::Resource;
 use bifro_core::tenant::TenantCtx;
 use bifro_core::time::Instant;
 
@@ -71,7 +68,7 @@ pub struct Replica {
 impl Replica {
     /// Encodes the replica together with `now`, because the receiver's clock may differ.
     pub fn encode(&self, now: Instant) -> Vec<u8> {
-        let mut bytes = Vec::new();
+        let mut bytes = Vec::with_capacity(records::usual_bytes(&self.retained));
         let mut writer = Writer::begin(&mut bytes);
         write_client(&mut writer, &self.retained.publisher);
         write_message(&mut writer, &self.retained.message);
@@ -86,11 +83,11 @@ impl Replica {
     /// If the bytes are not exactly one replica.
     pub fn decode(bytes: &[u8], now: Instant) -> Result<Self, RecordError> {
         let mut reader = Reader::new(bytes)?;
-        let (publisher, message) = (read_client(&mut reader)?, read_message(&mut reader)?);
+        let (publisher, view) = (read_client(&mut reader)?, read_view(&mut reader)?);
         let version = Version::read(&mut reader)?;
         let sent_at = reader.instant()?;
         reader.finish()?;
-        let message = to_local_clock(message.view(), sent_at, now);
+        let message = to_local_clock(view, sent_at, now);
         Ok(Self { retained: RetainedMessage { message, publisher }, version })
     }
 }
@@ -109,12 +106,16 @@ impl RetainTable {
     /// The version of a topic's message or tombstone, if it has one.
     pub fn version(&self, tenant: TenantIdx, topic: &str) -> Option<Version> {
         let held = self.entry(tenant, topic).map(|(_, entry)| entry.version);
-        held.or_else(|| self.cleared.get(&TenantKeyRef { tenant, name: topic }).map(|cleared| cleared.version))
+        held.or_else(|| self.cleared_version(tenant, topic))
     }
 
-    /// The version of a message that is published here now.
-    pub(super) fn next_version(&self, now: Instant, tenant: TenantIdx, topic: &str) -> Version {
-        let seen = self.version(tenant, topic).unwrap_or(Version::OLDEST);
+    pub(super) fn cleared_version(&self, tenant: TenantIdx, topic: &str) -> Option<Version> {
+        self.cleared.get(&TenantKeyRef { tenant, name: topic }).map(|cleared| cleared.version)
+    }
+
+    /// The version of a message that is published here now, and replaces the version `seen`.
+    pub(super) fn next_version(&self, now: Instant, seen: Option<Version>) -> Version {
+        let seen = seen.unwrap_or(Version::OLDEST);
         Version { at: self.calendar.date(now).as_micros().max(seen.at + 1), node: self.me.unwrap_or(NodeId(0)) }
     }
 
@@ -146,19 +147,10 @@ impl RetainTable {
             self.clear(tenant.idx, retained, version);
             return;
         }
-        let bytes = retained_bytes(&message);
-        self.force_charge(tenant, view.topic, bytes);
         if let Some(changes) = &mut self.changes {
             records::put(changes, self.calendar, &retained, version);
         }
-        self.put(tenant, retained, version, false);
-    }
-
-    /// Charges a topic's message to the quotas, even beyond their limits.
-    pub(super) fn force_charge(&self, tenant: &TenantCtx, topic: &str, bytes: u64) {
-        let held = self.entry(tenant.idx, topic).map(|(held, _)| retained_bytes(held));
-        tenant.quota.recount(Resource::TotalRetainTopics, u64::from(held.is_some()), 1);
-        tenant.quota.recount(Resource::TotalRetainMessageSpaceBytes, held.unwrap_or(0), bytes);
+        self.put_unchecked(tenant, retained, version, false);
     }
 
     /// Removes a topic's message, and leaves a tombstone if the table is replicated.

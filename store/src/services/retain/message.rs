@@ -29,7 +29,7 @@ pub enum RetainMessage {
     /// The message is stored and replicated, or it is refused.
     SetDone { req: ReqId, result: Result<(), PortError> },
     /// Stores another node's message or deletion, if it is newer. With `req`, it is answered by `Merged`.
-    Merge { req: Option<ReqId>, range: RangeIdx, tenant: TenantIdx, replica: Box<Replica> },
+    Merge { req: Option<ReqId>, range: RangeIdx, tenant: TenantIdx, replica: Replica },
     /// The merge is durable.
     Merged { req: ReqId },
     /// The digests of a peer's range `theirs`, from its link of this `generation`. `Differing` answers, if need be.

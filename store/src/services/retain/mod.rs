@@ -176,7 +176,7 @@ impl RetainService {
             },
             RetainMessage::Merge { req, range, tenant, replica } => self.write(cx, range, |table, cx, effects| {
                 if let Some(tenant) = cx.tenants.get(tenant) {
-                    table.merge(now, tenant, *replica);
+                    table.merge(now, tenant, replica);
                 }
                 effects.extend(req.map(|req| RetainEffect::Merged { to: to(req) }));
             }),

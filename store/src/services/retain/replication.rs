@@ -22,7 +22,8 @@ struct Outgoing {
     /// None once only impaired nodes are awaited. The entry stays, so that a late answer cannot hit a reused token.
     to: Option<ReplyTo>,
     tenant: TenantIdx,
-    replica: Vec<u8>,
+    /// The [`Remote::Retain`], for the next link.
+    message: Remote,
     awaited: NodeList,
 }
 
@@ -56,8 +57,9 @@ impl Replication {
         if awaited.is_empty() {
             return cx.out.send(to.shard, RetainMessage::SetDone { req: to.req, result: Ok(()) });
         }
-        let key = self.outgoing.insert(Outgoing { to: Some(to), tenant, replica: replica.clone(), awaited });
-        cx.out.send_to_nodes(&healthy, tenant, &Remote::Retain { token: Some(token_of(key)), replica });
+        let message = Remote::Retain { token: Some(token_of(self.outgoing.vacant_key())), replica };
+        cx.out.send_to_nodes(&healthy, tenant, &message);
+        self.outgoing.insert(Outgoing { to: Some(to), tenant, message, awaited });
     }
 
     /// Stops waiting for `nodes` to store a change. Answers the publisher once no healthy node is awaited.
@@ -82,9 +84,8 @@ impl Replication {
     }
 
     pub(super) fn resend(&self, cx: &mut Context, node: NodeIdx) {
-        for (key, change) in self.outgoing.iter().filter(|(_, change)| change.awaited.contains(&node)) {
-            let message = Remote::Retain { token: Some(token_of(key)), replica: change.replica.clone() };
-            cx.out.send_remote(Via::To(node), Some(change.tenant), &message);
+        for (_, change) in self.outgoing.iter().filter(|(_, change)| change.awaited.contains(&node)) {
+            cx.out.send_remote(Via::To(node), Some(change.tenant), &change.message);
         }
     }
 
@@ -108,7 +109,7 @@ impl Replication {
         let range = cx.layout.range_of(tenant, replica.retained.message.topic());
         let generation = cx.links.generation(peer);
         let req = token.map(|token| ReqId(self.incoming.insert(Incoming { peer, generation, token }) as u64));
-        let merge = RetainMessage::Merge { req, range, tenant: tenant.idx, replica: Box::new(replica) };
+        let merge = RetainMessage::Merge { req, range, tenant: tenant.idx, replica };
         cx.out.send_to_range(range, merge);
     }
 
