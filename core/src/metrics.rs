@@ -214,6 +214,7 @@ metric_cells! {
         forwards_failed: Counter, "Messages that could not be handed to another node, or whose node did not answer.";
         link_sent_bytes: Counter, "Bytes sent to other nodes.";
         link_received_bytes: Counter, "Bytes received from other nodes.";
+        link_sent_datagrams: Counter, "UDP datagrams that the links have sent to other nodes.";
         drained: Counter, "Sessions told to go to another node, because this one is being drained.";
         redirected: Counter, "Clients sent to another node, because of a traffic rule of their tenant.";
         auth_failures: Counter, "Authentications refused.";

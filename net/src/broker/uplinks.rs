@@ -217,6 +217,7 @@ impl<T: Transport> Uplinks<T> {
         let counters = self.links.counters();
         broker.metrics.link_sent_bytes.set(counters.bytes_sent);
         broker.metrics.link_received_bytes.set(counters.bytes_received);
+        broker.metrics.link_sent_datagrams.set(counters.datagrams_sent);
         broker.metrics.link_forwarded_bytes.set(counters.bytes_forwarded);
         broker.metrics.links_relayed.set(counters.shards_relayed);
     }
