@@ -216,6 +216,11 @@ growth() {
     build && BIFRO_BINARIES="$CARGO_TARGET_DIR/debug" scripts/growth.sh --cluster --short subscriptions
 }
 
+# One operation of a device must not need more steps inside the broker than are recorded.
+counts() {
+    build && BIFRO_BINARIES="$CARGO_TARGET_DIR/debug" scripts/counts.py
+}
+
 # Real client libraries, with the binaries of the test build. The suite installs them.
 clients() {
     build || return 1
@@ -269,6 +274,7 @@ run_step() {
         mutations) step mutations mutations ;;
         soak) step soak soak ;;
         growth) step growth growth ;;
+        counts) step counts counts ;;
         lint) step lint lint ;;
         clients-quick) step clients-quick clients --quick ;;
         clients) step clients clients ;;
@@ -305,7 +311,7 @@ run_all() {
     run_steps test clients dashboard epoll packaging openapi differential torture soak
     wait $background
     cat "$results/background"
-    run_steps growth instructions
+    run_steps growth counts instructions
 }
 
 step tools install_tools

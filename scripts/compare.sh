@@ -3,6 +3,11 @@
 # by side on this machine (bench/compare.toml). Arguments go to `bifro-bench compare`, for example:
 #   scripts/compare.sh --tls --only pair-q0-w100 --json result.json
 #   scripts/compare.sh --config bench/durable.toml      persistent sessions, on one node and on three
+#   scripts/compare.sh --config bench/devices.toml      what devices do all day, on 1 and 3 nodes with 1 and 16 shards
+#   scripts/compare.sh --config bench/devices.toml --only boot --setups old:3x4,3x4,mosquitto --old PROGRAM
+#   scripts/compare.sh --help                           the other files and options
+#
+# BIFRO_BINARIES names a directory with binaries that are built already. Then nothing is built or installed.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -24,6 +29,8 @@ install_mosquitto() {
     as_root apt-get install -y -qq --no-install-recommends mosquitto
 }
 
-[ -x /usr/sbin/mosquitto ] || install_mosquitto
-cargo build --release --locked --quiet -p bifro-uring -p bifro-bench -p bifro-limit
-"${CARGO_TARGET_DIR:-target}/release/bifro-bench" compare "$@"
+if [ -z "${BIFRO_BINARIES:-}" ]; then
+    [ -x /usr/sbin/mosquitto ] || install_mosquitto
+    cargo build --release --locked --quiet -p bifro-uring -p bifro-bench -p bifro-limit
+fi
+"${BIFRO_BINARIES:-${CARGO_TARGET_DIR:-target}/release}/bifro-bench" compare "$@"

@@ -1,6 +1,6 @@
 #!/bin/sh
 # Measures the figures of docs/performance.md, and prints them as a Markdown table:
-#   scripts/figures.sh [syscalls] [isolation] [straggler] [idle] [memory] [cores] [queued] [durable] [api] [users]
+#   scripts/figures.sh [syscalls] [isolation] [straggler] [idle] [memory] [queued] [durable] [api] [users]
 #                      [cluster] [ranges] [replicated] [forwarding] [rolling] [upgrade]
 # isolation:tenants measures only the noisy neighbours, and isolation:NAME one of them: uploads, hanging, filters,
 # passwords, service, retained, queues, wildcards, flood or api.

@@ -53,6 +53,11 @@ fn source_of(target: SocketAddr, number: u64) -> Option<Ipv4Addr> {
     (address.is_loopback() && block > 0).then(|| Ipv4Addr::new(127, 0, 0, (1 + block % SOURCES) as u8))
 }
 
+/// A connection number that takes the next source address with each `turn`. A closed connection blocks its port.
+pub(crate) const fn rotating(turn: u64) -> u64 {
+    (1 + turn % SOURCES) * PORTS_PER_SOURCE
+}
+
 /// Connects to `target` as connection `number` of this process.
 ///
 /// # Errors

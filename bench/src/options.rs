@@ -1,5 +1,6 @@
 //! The command line.
 
+use crate::devices::DevicesOptions;
 use crate::fleet::FleetOptions;
 use bifro_core::client::Version;
 use bifro_core::message::QoS;
@@ -10,7 +11,7 @@ use std::time::Duration;
 
 /// Loads an MQTT broker, checks every message, compares brokers. Exits with 1 when a check fails.
 #[derive(Debug, Parser)]
-#[command(name = "bifro-bench", version)]
+#[command(name = "bifro-bench", version, args_override_self = true)]
 pub struct Cli {
     /// What to do.
     #[command(subcommand)]
@@ -41,7 +42,20 @@ pub enum Command {
     Mix(MixOptions),
     /// Many devices with persistent sessions: what they cost, and what clients notice when nodes fail.
     Fleet(FleetOptions),
+    /// What devices do all day, with MQTT 3.1.1 and QoS 1, and what one operation costs the broker.
+    ///
+    /// Rates and latencies are those of whole operations. Every acknowledged message and every will must arrive, in
+    /// order at each receiver. With --target-admin, no node may be shut out. Persistent sessions and retained values
+    /// stay in the broker; their names begin with `bench-`.
+    Devices(DevicesOptions),
     /// Starts brokers in turn and compares them.
+    ///
+    /// Run it in the root of the repository. These files for --config compare setups, and print Markdown:
+    ///   bench/devices.toml   what devices do all day, with all brokers on one CPU
+    ///   bench/public.toml    the loads of published benchmarks
+    ///   bench/scaling.toml   the speed-up with a CPU for each shard; the generator takes half of the machine
+    ///   bench/storm.toml     15,000 devices boot at once, and then lose their connections at once
+    #[command(verbatim_doc_comment)]
     Compare(CompareOptions),
     /// A peer that speaks just enough MQTT to show how fast the generator is.
     Sink(SinkOptions),
@@ -144,6 +158,9 @@ pub struct LoadOptions {
     /// Process whose CPU time and memory are recorded; several are summed.
     #[arg(long = "target-pid")]
     pub target_pids: Vec<u32>,
+    /// Admin address of a bifro-uring node, for messages between shards, wake-ups and datagrams; several are summed.
+    #[arg(long = "target-admin")]
+    pub target_admins: Vec<SocketAddr>,
     /// Writes the result as JSON.
     #[arg(long)]
     pub json: Option<PathBuf>,
@@ -217,6 +234,9 @@ pub struct FanoutOptions {
     /// Subscribers.
     #[arg(long, default_value_t = 1000)]
     pub subscribers: u32,
+    /// Gives each publisher a topic of its own. Every subscriber takes all of them.
+    #[arg(long)]
+    pub own_topics: bool,
     /// Options common to all loads.
     #[command(flatten)]
     pub load: LoadOptions,
@@ -315,13 +335,30 @@ pub struct CompareOptions {
     /// Brokers to run, comma-separated; defaults to all.
     #[arg(long, value_delimiter = ',')]
     pub brokers: Vec<String>,
+    /// Setups to run instead of the file's brokers, comma-separated: NODESxSHARDS such as 3x16, old:NODESxSHARDS,
+    /// flashmq (from PATH) or mosquitto.
+    #[arg(long, value_delimiter = ',')]
+    pub setups: Vec<String>,
+    /// The program of the setups that begin with `old:`.
+    #[arg(long)]
+    pub old: Option<PathBuf>,
+    /// Further options for every scenario, such as "--devices 9000 --busy 8000".
+    #[arg(long, allow_hyphen_values = true)]
+    pub with: Option<String>,
+    /// CPUs of the brokers, comma-separated, instead of the file's.
+    #[arg(long, value_delimiter = ',')]
+    pub broker_cpus: Option<Vec<usize>>,
+    /// CPUs of the generator, comma-separated, instead of the file's.
+    #[arg(long, value_delimiter = ',')]
+    pub generator_cpus: Option<Vec<usize>>,
     /// Rounds; each starts every broker once.
     #[arg(long)]
     pub rounds: Option<u32>,
     /// Seconds to measure.
     #[arg(long)]
     pub duration: Option<f64>,
-    /// Runs the scenarios through TLS, with the brokers that have a `tls_port`, and the first also without.
+    /// Runs the scenarios through TLS, with the brokers that have a `tls_port`, and the first also without, unless
+    /// it is a setup.
     #[arg(long)]
     pub tls: bool,
     /// Also counts the brokers' system calls, in a run of its own under strace.

@@ -56,13 +56,20 @@ pub fn pair(options: &PairOptions) -> Plan {
     Plan { clients: subscribers.chain(publishers).collect(), copies: vec![1; options.pairs as usize] }
 }
 
-/// All clients publish or subscribe to one topic.
+/// Every subscriber gets the messages of all publishers.
 pub fn fanout(options: &FanoutOptions) -> Plan {
     let seed = options.load.seed;
-    let topic = format!("bench/{seed}/fanout");
-    let subscribers =
-        (0..options.subscribers).map(|i| subscriber(("fanout", seed), i, topic.clone(), 0..options.publishers, false));
-    let publishers = (0..options.publishers).map(|i| publisher(("fanout", seed), i, topic.clone()));
+    let topics: Vec<String> = if options.own_topics {
+        (0..options.publishers).map(|i| format!("bench/{seed}/fanout/{i}")).collect()
+    } else {
+        vec![format!("bench/{seed}/fanout")]
+    };
+    let subscribers = (0..options.subscribers).map(|i| ClientPlan {
+        filters: topics.clone(),
+        ..subscriber(("fanout", seed), i, String::new(), 0..options.publishers, false)
+    });
+    let publishers =
+        (0..options.publishers).map(|i| publisher(("fanout", seed), i, topics[i as usize % topics.len()].clone()));
     let copies = vec![u64::from(options.subscribers); options.publishers as usize];
     Plan { clients: subscribers.chain(publishers).collect(), copies }
 }
@@ -152,7 +159,8 @@ pub fn mix(weights: &Weights, publishers: u32, load: &LoadOptions) -> Plan {
         plan.absorb(pair(&PairOptions { pairs: share(weights.pair), new_topics: false, load: load.clone() }));
     }
     if share(weights.fanout) > 0 {
-        plan.absorb(fanout(&FanoutOptions { publishers: share(weights.fanout), subscribers: 10, load: load.clone() }));
+        let publishers = share(weights.fanout);
+        plan.absorb(fanout(&FanoutOptions { publishers, subscribers: 10, own_topics: false, load: load.clone() }));
     }
     if share(weights.fanin) > 0 {
         let members = share(weights.fanin).div_ceil(10);

@@ -1,5 +1,7 @@
 //! Process statistics and settings: CPU time, memory, the descriptor limit and CPU affinity.
 
+use std::collections::BTreeMap;
+use std::path::PathBuf;
 use std::{fs, io};
 
 /// CPU time and memory of a process.
@@ -15,15 +17,8 @@ pub struct Usage {
 
 /// The usage of process `pid`; `None` once it has exited.
 pub fn usage(pid: u32) -> Option<Usage> {
-    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    // SAFETY: sysconf takes no pointers.
-    let ticks_per_s = unsafe { libc::sysconf(libc::_SC_CLK_TCK) } as f64;
     let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
-    Some(Usage {
-        cpu_s: cpu_ticks(&stat)? as f64 / ticks_per_s,
-        rss_bytes: field_kib(&status, "VmRSS:")? * 1024,
-        pss_bytes: 0,
-    })
+    Some(Usage { cpu_s: cpu_s(pid)?, rss_bytes: field_kib(&status, "VmRSS:")? * 1024, pss_bytes: 0 })
 }
 
 /// As [`usage`], plus the proportional set, for which the kernel must walk the page tables.
@@ -43,11 +38,42 @@ pub fn of_all(pids: &[u32], usage: impl Fn(u32) -> Option<Usage>) -> Usage {
     })
 }
 
-/// utime + stime of a line of `/proc/PID/stat`. The name in parentheses may hold spaces.
-fn cpu_ticks(stat: &str) -> Option<u64> {
-    let (_, behind_name) = stat.rsplit_once(')')?;
-    let mut fields = behind_name.split_whitespace().skip(11);
-    Some(fields.next()?.parse::<u64>().ok()? + fields.next()?.parse::<u64>().ok()?)
+/// Reads the CPU clock of a process. The ticks in `/proc` are too coarse for an idle broker.
+fn cpu_s(pid: u32) -> Option<f64> {
+    let (mut clock, mut time) = (0, libc::timespec { tv_sec: 0, tv_nsec: 0 });
+    // SAFETY: both variables outlive the calls.
+    let is_read = unsafe {
+        libc::clock_getcpuclockid(pid.try_into().ok()?, &raw mut clock) == 0
+            && libc::clock_gettime(clock, &raw mut time) == 0
+    };
+    is_read.then(|| time.tv_sec as f64 + time.tv_nsec as f64 / 1e9)
+}
+
+/// For each thread of the processes: its name without a number, and its CPU time in nanoseconds.
+pub(crate) fn threads(pids: &[u32]) -> BTreeMap<PathBuf, (String, u64)> {
+    let read = |dir: PathBuf| {
+        let name = fs::read_to_string(dir.join("comm")).ok()?;
+        let name = name.trim_end_matches(|c: char| !c.is_alphabetic()).to_owned();
+        let ns = fs::read_to_string(dir.join("schedstat")).ok()?.split(' ').next()?.parse().ok()?;
+        Some((dir, (name, ns)))
+    };
+    let tasks = pids.iter().flat_map(|pid| fs::read_dir(format!("/proc/{pid}/task"))).flatten();
+    tasks.filter_map(|task| read(task.ok()?.path())).collect()
+}
+
+/// The CPUs that this thread may use, with the threads of each physical core side by side.
+pub(crate) fn allowed_cpus() -> Vec<usize> {
+    // SAFETY: a cpu_set_t of zeros is an empty set; it outlives the calls, and no index is beyond its size.
+    let mut cpus: Vec<usize> = unsafe {
+        let mut set: libc::cpu_set_t = std::mem::zeroed();
+        libc::sched_getaffinity(0, size_of::<libc::cpu_set_t>(), &raw mut set);
+        (0..libc::CPU_SETSIZE as usize).filter(|&cpu| libc::CPU_ISSET(cpu, &set)).collect()
+    };
+    cpus.sort_by_cached_key(|cpu| {
+        let siblings = fs::read_to_string(format!("/sys/devices/system/cpu/cpu{cpu}/topology/thread_siblings_list"));
+        siblings.ok()?.split([',', '-', '\n']).next()?.parse::<usize>().ok()
+    });
+    cpus
 }
 
 fn field_kib(text: &str, name: &str) -> Option<u64> {
@@ -91,14 +117,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_with_spaces_and_parentheses_does_not_shift_the_fields() {
-        let stat = "12 (a b) c) S 1 2 3 4 5 6 7 8 9 10 30 12 0 0 20 0 1";
-        assert_eq!(cpu_ticks(stat), Some(42));
-    }
-
-    #[test]
     fn this_process_has_memory() {
         let usage = usage_with_pss(std::process::id()).expect("we live");
-        assert!(usage.rss_bytes > 0 && usage.cpu_s >= 0.0);
+        assert!(usage.rss_bytes > 0 && usage.cpu_s > 0.0);
     }
 }

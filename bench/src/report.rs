@@ -1,6 +1,7 @@
 //! The result of a run: what is printed, written as JSON, and decides the exit code.
 
 use crate::check::Findings;
+use crate::meter::{COUNTS, Cost};
 use crate::proc::Usage;
 use hdrhistogram::Histogram;
 use serde::{Deserialize, Serialize};
@@ -26,6 +27,9 @@ pub struct Sample {
 pub struct Latency {
     /// Values recorded.
     pub count: u64,
+    /// Mean.
+    #[serde(default)]
+    pub mean_us: f64,
     /// Median.
     pub p50_us: f64,
     /// 90th percentile.
@@ -48,6 +52,7 @@ impl From<&Histogram<u64>> for Latency {
         let at = |percentile| histogram.value_at_percentile(percentile) as f64 / 1000.0;
         Self {
             count: histogram.len(),
+            mean_us: histogram.mean() / 1000.0,
             p50_us: at(50.0),
             p90_us: at(90.0),
             p99_us: at(99.0),
@@ -90,6 +95,12 @@ pub struct Report {
     /// The share of all messages of the run that the broker wrote to its disk, where `compare` can tell.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub synced_percent: Option<f64>,
+    /// What one operation has cost the target.
+    #[serde(default)]
+    pub cost: Cost,
+    /// What else a reader should know.
+    #[serde(default)]
+    pub notes: Vec<String>,
     /// The target before the run.
     pub target_before: Usage,
     /// The target at the end of the measured time.
@@ -108,6 +119,16 @@ impl Report {
     /// Whether all checks passed.
     pub fn is_good(&self) -> bool {
         self.failures.is_empty()
+    }
+
+    /// Microseconds of the target's CPU time for one operation.
+    pub(crate) fn cpu_us(&self) -> Option<f64> {
+        (self.received_per_cpu_s > 0.0).then(|| 1e6 / self.received_per_cpu_s)
+    }
+
+    /// Whether an operation is a second without load.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.scenario == "devices idle"
     }
 
     /// Records the failed checks. Duplicates are allowed at QoS 1.
@@ -148,6 +169,14 @@ impl Report {
             rows.push(("per CPU second", grouped(self.received_per_cpu_s)));
             rows.push(("RSS per connection", format!("{:.0} B", self.rss_per_connection)));
         }
+        if let Some(us) = self.cpu_us().filter(|_| !self.cost.threads_us.is_empty()) {
+            rows.push(("one operation", format!("{} µs: {}", figure(us), self.cost.shares())));
+        }
+        for count in COUNTS {
+            let value = self.cost.counts.get(count.key);
+            rows.extend(value.map(|&value| ("one operation", format!("{} {}", figure(value), count.title))));
+        }
+        rows.extend(self.notes.iter().map(|note| ("note", note.clone())));
         let found = &self.findings;
         rows.push((
             "checked",
@@ -172,6 +201,16 @@ impl Report {
             let _ = writeln!(table, "{name:<20}{value}");
         }
         table
+    }
+}
+
+/// A number with about three significant digits.
+pub(crate) fn figure(number: f64) -> String {
+    match number {
+        0.0 | 100.0.. => grouped(number),
+        10.0.. => format!("{number:.1}"),
+        0.1.. => format!("{number:.2}"),
+        _ => format!("{number:.4}"),
     }
 }
 

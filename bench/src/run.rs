@@ -1,6 +1,7 @@
 //! Coordinates a run: starts the workers, advances the phases, takes samples and assembles the report.
 
 use crate::check::Findings;
+use crate::meter;
 use crate::options::LoadOptions;
 use crate::plan::Plan;
 use crate::proc::{self, Usage};
@@ -17,7 +18,7 @@ const TICK: Duration = Duration::from_millis(20);
 /// Ticks between two samples.
 const TICKS_PER_SAMPLE: u32 = 10;
 
-/// How long all clients may take to connect, besides a millisecond each.
+/// How long the next client may take to connect.
 const RAMP_MAX: Duration = Duration::from_secs(30);
 
 /// After this long without a message, the missing ones count as lost.
@@ -59,7 +60,13 @@ pub fn run(
     if run.ramp(plan.clients.len() as u64) {
         run.progress.enter(Phase::WarmUp);
         run.pass(Duration::from_secs_f64(options.warm_up.max(0.0)));
-        run.measure(&mut report);
+        let progress = run.progress.clone();
+        match meter::measure(options, || progress.total(|core| &core.received) as f64, || run.measure(&mut report)) {
+            Ok(cost) => report.cost = cost,
+            Err(error) => report.failures.push(error.to_string()),
+        }
+        run.progress.enter(Phase::Drain);
+        report.target_after = proc::of_all(&options.target_pids, proc::usage_with_pss);
         run.drain(plan);
     }
     run.progress.enter(Phase::Stop);
@@ -99,16 +106,20 @@ fn join(workers: Vec<JoinHandle<std::io::Result<CoreResult>>>) -> std::io::Resul
 impl Run<'_> {
     /// Waits for all clients; false if some could not connect.
     fn ramp(&mut self, clients: u64) -> bool {
-        let deadline = Instant::now() + RAMP_MAX + Duration::from_millis(clients);
+        let (mut last, mut since) = (0, Instant::now());
         loop {
             let failed = self.progress.total(|core| &core.disconnects);
             if failed > 0 || self.is_stopped() {
                 return false;
             }
-            if self.progress.total(|core| &core.ready) == clients {
+            let ready = self.progress.total(|core| &core.ready);
+            if ready == clients {
                 return true;
             }
-            if Instant::now() > deadline {
+            if ready != last {
+                (last, since) = (ready, Instant::now());
+            }
+            if since.elapsed() > RAMP_MAX {
                 self.progress.fail("not all clients were connected in time".to_owned());
                 self.progress.cores[0].disconnects.fetch_add(1, Ordering::Relaxed);
                 return false;
@@ -168,14 +179,12 @@ impl Run<'_> {
         let published = (self.progress.total(|core| &core.published) - published) as f64;
         let after = self.target();
         let own_after = proc::usage(std::process::id()).unwrap_or_default();
-        self.progress.enter(Phase::Drain);
         report.received_per_s = received / report.measured_s;
         report.published_per_s = published / report.measured_s;
         report.generator_cpus = (own_after.cpu_s - own_before.cpu_s) / report.measured_s;
         let target_cpu_s = after.cpu_s - before.cpu_s;
         report.target_cpus = target_cpu_s / report.measured_s;
         report.received_per_cpu_s = if target_cpu_s > 0.0 { received / target_cpu_s } else { 0.0 };
-        report.target_after = proc::of_all(&self.options.target_pids, proc::usage_with_pss);
     }
 
     /// Waits until everything published is received, or nothing comes any more.

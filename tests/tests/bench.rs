@@ -89,7 +89,12 @@ fn through_tls_websocket_and_both() {
     for (protocol, transport) in
         [("tls", format!("--tls {trust}")), ("ws", "--ws".to_owned()), ("wss", "--tls --ws --insecure".to_owned())]
     {
-        for load in ["pair --pairs 4 --qos 2 --payload 70000 --window 4", "conn --churn --connections 4", "takeover"] {
+        for load in [
+            "pair --pairs 4 --qos 2 --payload 70000 --window 4",
+            "conn --churn --connections 4",
+            "takeover",
+            "devices boot --devices 4 --turns 1",
+        ] {
             let run = bench(broker.address(protocol), &format!("{load} {transport}"));
             assert_eq!(run.code, Some(0), "{protocol}, {load}:\n{}", run.text);
         }
@@ -123,6 +128,7 @@ fn two_cores_and_persistent_sessions() {
 #[test]
 fn fan_out_fan_in_and_wildcards() {
     assert_received("fanout --publishers 2 --subscribers 50 --window 20 --seed 4");
+    assert_received("fanout --publishers 3 --own-topics --subscribers 5 --window 20 --seed 41");
     assert_received("fanin --publishers 10 --members 3 --window 20 --qos 1 --seed 4");
     assert_received("tree --publishers 32 --subscribers 12 --window 20 --seed 4");
 }
@@ -155,6 +161,16 @@ fn retained_messages_sessions_and_takeovers() {
     }
     let json = assert_good("takeover --seed 10");
     assert!(json["connections"].as_u64() > Some(2), "{json}");
+}
+
+#[test]
+fn every_message_of_a_load_of_devices_is_checked() {
+    let loads =
+        [("telemetry", 3), ("commands", 3), ("state", 3), ("request", 6), ("wake", 3), ("boot", 6), ("storm", 2)];
+    for ((load, of_each), seed) in loads.into_iter().zip(300..) {
+        let json = assert_good(&format!("devices {load} --devices 30 --busy 8 --turns 2 --cores 2 --seed {seed}"));
+        assert_eq!(json["findings"]["received"], 30 * of_each, "{load}");
+    }
 }
 
 #[test]
@@ -241,6 +257,14 @@ fn a_broker_that_loses_duplicates_or_reorders_is_found() {
     let sink = Sink::start(&binary, &[]);
     let run = bench(sink.address, "pair --pairs 2 --rate 1000 --qos 1");
     assert_eq!(run.code, Some(0), "without a fault:\n{}", run.text);
+}
+
+#[test]
+fn a_storm_fails_if_acknowledged_messages_do_not_arrive() {
+    // The sink knows no shared subscriptions.
+    let sink = Sink::start(&binaries().join("bifro-bench"), &[]);
+    let run = bench(sink.address, "devices storm --devices 5 --patience 10");
+    assert!(run.code == Some(1) && run.text.contains("5 messages were lost"), "{}", run.text);
 }
 
 #[test]

@@ -5,7 +5,7 @@ use bifro_bench::options::{Cli, Command, LoadOptions};
 use bifro_bench::plan::{self, Plan};
 use bifro_bench::report::{Report, grouped};
 use bifro_bench::run::{Body, run};
-use bifro_bench::{compare, fleet, idle, page, sink, stages, worker};
+use bifro_bench::{compare, devices, fleet, idle, page, sink, stages, worker};
 use std::error::Error;
 use std::io::{IsTerminal, Write};
 use std::process::ExitCode;
@@ -53,6 +53,7 @@ fn execute(command: Command) -> Result<bool, Box<dyn Error>> {
             }
             Ok(report.is_good())
         }
+        Command::Devices(options) => conclude(&devices::run(&options, &*stop_flag()?)?, &options.load),
         Command::Compare(options) => {
             let stop = stop_flag()?;
             signal_hook::flag::register(signal_hook::consts::SIGTERM, stop.clone())?;

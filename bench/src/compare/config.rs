@@ -5,9 +5,10 @@ use crate::options::CompareOptions;
 use serde::Deserialize;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::net::SocketAddr;
+use std::net::{SocketAddr, TcpListener};
 use std::num::NonZeroU8;
 use std::ops::Range;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// The configuration file.
@@ -22,12 +23,26 @@ pub struct Config {
     pub duration_s: f64,
     /// Seconds of load before measuring.
     pub warm_up_s: f64,
-    /// CPU of the broker.
+    /// CPUs of the brokers. The default is all, or one half with `own_cpus`.
+    #[serde(default)]
     pub broker_cpus: Vec<usize>,
-    /// CPUs of the generator.
+    /// CPUs of the generator. The default is all, or the other half with `own_cpus`.
+    #[serde(default)]
     pub generator_cpus: Vec<usize>,
+    /// Each node of a setup gets one of the brokers' CPUs for each shard, and no other.
+    #[serde(default)]
+    pub own_cpus: bool,
+    /// Setups, as for `--setups`. They replace the brokers, and the result is in Markdown.
+    #[serde(default)]
+    pub setups: Vec<String>,
+    /// Further tables for the configuration of bifro-uring in the setups.
+    #[serde(default)]
+    pub settings: String,
+    /// The first port of the setups' block. It keeps other comparisons out of the block.
+    #[serde(skip)]
+    pub(super) port_claim: Option<Arc<TcpListener>>,
     /// Brokers; ratios are to the first.
-    #[serde(rename = "broker")]
+    #[serde(default, rename = "broker")]
     pub brokers: Vec<Broker>,
     /// Scenarios.
     #[serde(rename = "scenario")]
@@ -38,6 +53,10 @@ pub struct Config {
 }
 
 impl Config {
+    pub(super) fn has_setups(&self) -> bool {
+        !self.setups.is_empty()
+    }
+
     pub(super) fn repeats_of(&self, scenario: &Scenario) -> u32 {
         scenario.repeats.or(self.repeats).unwrap_or(1)
     }
@@ -54,6 +73,14 @@ impl Config {
     }
 
     fn apply(&mut self, options: &CompareOptions) -> Result<(), String> {
+        self.tls = options.tls;
+        if !options.setups.is_empty() {
+            self.setups.clone_from(&options.setups);
+        }
+        if self.has_setups() {
+            self.brokers.clear();
+            self.add_setups(options.old.as_deref())?;
+        }
         choose("scenario", &mut self.scenarios, |scenario| &scenario.name, &options.only)?;
         choose("broker", &mut self.brokers, |broker| &broker.name, &options.brokers)?;
         self.rounds = options.rounds.unwrap_or(self.rounds);
@@ -61,7 +88,20 @@ impl Config {
             self.duration_s = duration_s;
             self.scenarios.iter_mut().for_each(|scenario| scenario.duration_s = None);
         }
-        self.tls = options.tls;
+        if let Some(more) = &options.with {
+            self.scenarios.iter_mut().for_each(|scenario| scenario.run += &format!(" {more}"));
+        }
+        let allowed = crate::proc::allowed_cpus();
+        for (list, chosen) in
+            [(&mut self.broker_cpus, &options.broker_cpus), (&mut self.generator_cpus, &options.generator_cpus)]
+        {
+            let Some(chosen) = chosen else { continue };
+            if let Some(cpu) = chosen.iter().find(|cpu| !allowed.contains(cpu)) {
+                return Err(format!("CPU {cpu} is not available"));
+            }
+            list.clone_from(chosen);
+        }
+        self.divide_cpus(&allowed);
         for scenario in &self.scenarios {
             if self.rounds == 0 || self.repeats_of(scenario) == 0 {
                 return Err("`rounds` and `repeats` must be at least 1".into());
@@ -106,7 +146,7 @@ fn choose<T>(kind: &str, items: &mut Vec<T>, name: fn(&T) -> &String, chosen: &[
 /// How to start a broker. In command and configuration `{port}`, `{tls_port}`, `{admin_port}`, `{node}`, `{dir}` (a
 /// fresh directory), `{config}` (its configuration file) and `{bin}` (the directory of this program) are replaced. The
 /// directory holds `cert.pem` and `key.pem`, a self-signed certificate for P-256, and `secret` for a cluster.
-#[derive(Clone, Debug, Deserialize)]
+#[derive(Clone, Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Broker {
     /// Its name.
@@ -130,18 +170,24 @@ pub struct Broker {
     /// It is driven without TLS in any case.
     #[serde(skip)]
     pub is_plain: bool,
+    /// The `{cluster_port}` of each node, if this is the cluster of a setup.
+    #[serde(skip)]
+    pub(super) cluster_ports: Vec<u16>,
 }
 
 impl Broker {
     /// Why it cannot take part.
-    pub(super) fn obstacle(&self, tls: bool) -> Option<String> {
+    pub(super) fn obstacle(&self, config: &Config) -> Option<String> {
         let program = self.command.first().map_or("", String::as_str);
         // Joining an absolute path gives that path.
         let path = std::env::var_os("PATH").unwrap_or_default();
         if self.optional && !std::env::split_paths(&path).any(|dir| dir.join(program).is_file()) {
             return Some(format!("there is no `{program}` in PATH"));
         }
-        (tls && self.tls_port.is_none()).then(|| "it has no tls_port".to_owned())
+        if self.nodes().any(|node| config.cpus_of(self, node).is_none()) {
+            return Some(format!("it needs a CPU for each shard, and the brokers have {}", config.broker_cpus.len()));
+        }
+        (config.tls && self.tls_port.is_none()).then(|| "it has no tls_port".to_owned())
     }
 
     pub(super) fn nodes(&self) -> Range<u16> {
@@ -150,6 +196,10 @@ impl Broker {
 
     pub(super) fn address(&self, node: u16, tls: bool) -> SocketAddr {
         ([127, 0, 0, 1], self.tls_port.filter(|_| tls).unwrap_or(self.port).saturating_add(node)).into()
+    }
+
+    pub(super) fn admin_addresses(&self) -> Vec<SocketAddr> {
+        self.nodes().filter_map(|node| self.admin_address(node)).collect()
     }
 
     pub(super) fn admin_address(&self, node: u16) -> Option<SocketAddr> {
@@ -202,8 +252,15 @@ mod tests {
             config.brokers.iter().map(|broker| broker.name.as_str()).collect::<Vec<_>>(),
             ["bifro-uring", "flashmq", "mosquitto", "limit"]
         );
-        let durable: Config = toml::from_str(include_str!("../../durable.toml")).expect("valid");
-        for scenario in config.scenarios.iter().chain(&durable.scenarios) {
+        let others = [
+            include_str!("../../durable.toml"),
+            include_str!("../../devices.toml"),
+            include_str!("../../public.toml"),
+            include_str!("../../scaling.toml"),
+            include_str!("../../storm.toml"),
+        ];
+        let others = others.map(|text| toml::from_str::<Config>(text).expect("valid"));
+        for scenario in others.iter().chain([&config]).flat_map(|config| &config.scenarios) {
             let words = ["bifro-bench"].into_iter().chain(scenario.run.split_whitespace());
             assert!(<crate::options::Cli as clap::Parser>::try_parse_from(words).is_ok(), "{}", scenario.name);
         }

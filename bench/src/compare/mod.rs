@@ -2,14 +2,16 @@
 //! Runs alternate the brokers, so that background load affects all of them alike.
 
 mod config;
+mod markdown;
 mod processes;
+mod setups;
 mod table;
 
 pub use config::{Broker, Config, Scenario};
 pub use table::median;
 
 use crate::options::CompareOptions;
-use crate::report::{Report, grouped};
+use crate::report::{Report, figure, grouped};
 use processes::{Running, count_system_calls};
 use serde::Serialize;
 use std::collections::BTreeMap;
@@ -127,8 +129,9 @@ pub fn compare_until(
     let mut config = Config::read(options)?;
     let mut results = Results::new();
     let mut table = String::new();
+    let whole = config.clone();
     config.brokers.retain(|broker| {
-        let Some(obstacle) = broker.obstacle(options.tls) else { return true };
+        let Some(obstacle) = broker.obstacle(&whole) else { return true };
         let _ = writeln!(table, "{} is LEFT OUT: {obstacle}", broker.name);
         false
     });
@@ -136,7 +139,7 @@ pub fn compare_until(
     if config.scenarios.is_empty() || config.brokers.is_empty() {
         return Err(CompareError::Nothing);
     }
-    if config.tls {
+    if config.tls && !config.has_setups() {
         config.brokers.push(Broker { name: PLAIN.to_owned(), is_plain: true, ..config.brokers[0].clone() });
     }
     if let Some(path) = &options.json {
@@ -153,11 +156,14 @@ pub fn compare_until(
         for round in 1..=config.rounds {
             run_round(&config, scenario, stop, |broker, report| {
                 let (rate, failures) = (grouped(report.received_per_s), report.failures.join("; "));
-                on_progress(&format!("{} round {round} {}: {rate} /s {failures}", scenario.name, broker.name));
+                let cpu = report.cpu_us().map(|us| format!(", {} µs each", figure(us))).unwrap_or_default();
+                on_progress(&format!("{} round {round} {}: {rate} /s{cpu} {failures}", scenario.name, broker.name));
                 of_scenario.entry(broker.name.clone()).or_default().push(report);
             })?;
         }
-        table::put_scenario(&mut table, &config, scenario, of_scenario);
+        if !config.has_setups() {
+            table::put_scenario(&mut table, &config, scenario, of_scenario);
+        }
         for broker in config.brokers.iter().filter(|_| options.syscalls) {
             let calls = count_system_calls(&config, broker, scenario)?;
             let _ = writeln!(table, "{:<24}{calls:>16.3} system calls per message", broker.name);
@@ -166,6 +172,9 @@ pub fn compare_until(
     if let Some(path) = &options.json {
         let text = serde_json::to_vec_pretty(&Outcome { results: &results }).map_err(io::Error::other);
         text.and_then(|text| fs::write(path, text)).map_err(failed(format!("{}", path.display())))?;
+    }
+    if config.has_setups() {
+        table += &markdown::tables(&config, &results);
     }
     let is_good = results.values().flat_map(BTreeMap::values).flatten().all(Report::is_good);
     Ok(Comparison { table, is_good })
@@ -185,7 +194,7 @@ fn run_round(
         let running = match started.entry(broker.port) {
             Entry::Occupied(running) => running.into_mut(),
             Entry::Vacant(place) => {
-                let running = place.insert(Running::start(broker, &config.broker_cpus, config.tls)?);
+                let running = place.insert(Running::start(config, broker)?);
                 std::thread::sleep(Duration::from_secs_f64(scenario.settle_s));
                 running
             }
@@ -194,7 +203,13 @@ fn run_round(
         if stop.load(Ordering::Relaxed) {
             return Err(CompareError::Interrupted);
         }
-        on_report(broker, report?);
+        match report {
+            // One cell must not cost the results of all others.
+            Err(error) if config.has_setups() => {
+                on_report(broker, Report { failures: vec![error.to_string()], ..Report::default() });
+            }
+            report => on_report(broker, report?),
+        }
         if repeats == 1 {
             started.clear();
         }

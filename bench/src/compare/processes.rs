@@ -1,12 +1,13 @@
 //! Starts and ends the processes of a comparison: brokers, the generator and strace.
 
 use super::{Broker, CompareError, Config, Scenario, failed};
+use crate::meter::{Metrics, get};
 use crate::proc::pin;
 use crate::report::Report;
 use serde::Deserialize;
 use std::fs;
 use std::hash::{BuildHasher, RandomState};
-use std::io::{self, Read, Write};
+use std::io;
 use std::net::{SocketAddr, TcpStream};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
@@ -16,7 +17,13 @@ use std::time::{Duration, Instant};
 /// Log lines shown when a broker exits unexpectedly.
 const LOG_LINES: usize = 20;
 
-/// How long a broker may take to listen, and to end.
+/// How long a broker may take to start. Dozens of shards may share one busy CPU.
+const START_WAIT: Duration = Duration::from_secs(120);
+
+/// Gauges that are 0 on all nodes once a cluster has formed.
+const FORMING: [&str; 3] = ["bifro_ranges_unled", "bifro_ranges_moving", "bifro_nodes_unheard"];
+
+/// How long a broker may take to end.
 const BROKER_WAIT: Duration = Duration::from_secs(15);
 
 /// The processes of a running broker.
@@ -25,12 +32,19 @@ pub(super) struct Running {
 }
 
 impl Running {
-    pub(super) fn start(broker: &Broker, cpus: &[usize], tls: bool) -> Result<Self, CompareError> {
+    pub(super) fn start(config: &Config, broker: &Broker) -> Result<Self, CompareError> {
         let secret = format!("{:032x}", RandomState::new().hash_one(0));
-        let start = |node| Node::start(broker, node, cpus, tls, &secret);
+        let start = |node| Node::start(config, broker, node, &secret);
         let mut nodes: Vec<Node> = broker.nodes().map(start).collect::<Result<_, _>>()?;
         for (number, node) in broker.nodes().zip(&mut nodes) {
-            node.wait_until_listening(broker, broker.address(number, tls), broker.admin_address(number))?;
+            node.wait_until_listening(broker, broker.address(number, config.tls), broker.admin_address(number))?;
+        }
+        let deadline = Instant::now() + START_WAIT;
+        while !broker.cluster_ports.is_empty() && !has_formed(broker) {
+            if Instant::now() > deadline {
+                return Err(failed(format!("the start of {}", broker.name))(io::ErrorKind::TimedOut.into()));
+            }
+            std::thread::sleep(Duration::from_millis(200));
         }
         Ok(Self { nodes })
     }
@@ -42,14 +56,17 @@ impl Running {
         broker: &Broker,
         scenario: &Scenario,
     ) -> Result<Report, CompareError> {
-        let before = writes_spared(broker);
+        let before = scenario.is_persistent().then(|| writes_spared(broker)).flatten();
         let report = drive(config, broker, scenario, self);
         self.nodes.iter_mut().try_for_each(|node| node.check_alive(broker, &scenario.name))?;
-        let report = report?;
-        let spared = writes_spared(broker).zip(before).map(|(after, before)| after - before);
+        let mut report = report?;
+        if !report.is_good() {
+            let logs = self.nodes.iter().map(Node::end_of_log).enumerate().filter(|(_, log)| !log.is_empty());
+            report.notes.extend(logs.map(|(node, log)| format!("the log of node {node} ends with:\n{log}")));
+        }
+        let spared = before.and_then(|before| Some(writes_spared(broker)? - before));
         let received = report.findings.received.max(1) as f64;
-        let synced_percent =
-            spared.filter(|_| scenario.is_persistent()).map(|spared| 100.0 * (1.0 - spared / received));
+        let synced_percent = spared.map(|spared| 100.0 * (1.0 - spared / received));
         Ok(Report { synced_percent, ..report })
     }
 }
@@ -58,10 +75,14 @@ impl Running {
 struct Node {
     child: Child,
     dir: PathBuf,
+    stop_signal: i32,
 }
 
 impl Node {
-    fn start(broker: &Broker, node: u16, cpus: &[usize], tls: bool, secret: &str) -> Result<Self, CompareError> {
+    fn start(config: &Config, broker: &Broker, node: u16, secret: &str) -> Result<Self, CompareError> {
+        let (tls, cpus) = (config.tls, config.cpus_of(broker, node).unwrap_or_default().to_vec());
+        // An orderly stop of a cluster takes longer than a measurement.
+        let stop_signal = if config.has_setups() { libc::SIGKILL } else { libc::SIGTERM };
         // Otherwise another server would get the load, and the figures would be its own.
         if let Some(taken) = [broker.address(node, false), broker.address(node, tls)].into_iter().find(is_listening) {
             return Err(CompareError::PortTaken(broker.name.clone(), taken.port()));
@@ -76,6 +97,7 @@ impl Node {
             ("{port}", broker.address(node, false).port().to_string()),
             ("{tls_port}", broker.address(node, true).port().to_string()),
             ("{admin_port}", broker.admin_address(node).map_or(0, |address| address.port()).to_string()),
+            ("{cluster_port}", broker.cluster_ports.get(usize::from(node)).unwrap_or(&0).to_string()),
             ("{node}", node.to_string()),
             ("{bin}", bin.display().to_string()),
             ("{dir}", dir.display().to_string()),
@@ -88,10 +110,9 @@ impl Node {
         let mut command = Command::new(fs::canonicalize(&program).unwrap_or_else(|_| program.clone().into()));
         command.args(broker.command.iter().skip(1).map(|argument| fill(argument))).current_dir(&dir);
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log);
-        let cpus = cpus.to_vec();
         // SAFETY: between fork and exec only sched_setaffinity is called, on memory the child has its own copy of.
         unsafe { command.pre_exec(move || pin(&cpus)) };
-        Ok(Self { child: command.spawn().map_err(failed(program))?, dir })
+        Ok(Self { child: command.spawn().map_err(failed(program))?, dir, stop_signal })
     }
 
     /// With an `admin` address, it also waits until the node is ready.
@@ -101,7 +122,7 @@ impl Node {
         address: SocketAddr,
         admin: Option<SocketAddr>,
     ) -> Result<(), CompareError> {
-        let deadline = Instant::now() + BROKER_WAIT;
+        let deadline = Instant::now() + START_WAIT;
         while !is_listening(&address) || admin.is_some_and(|admin| get(admin, "/readyz").is_none()) {
             self.check_alive(broker, "its start")?;
             if Instant::now() > deadline {
@@ -112,39 +133,34 @@ impl Node {
         Ok(())
     }
 
-    fn check_alive(&mut self, broker: &Broker, during: &str) -> Result<(), CompareError> {
-        let Ok(Some(status)) = self.child.try_wait() else { return Ok(()) };
+    fn end_of_log(&self) -> String {
         let log = fs::read_to_string(self.dir.join("log")).unwrap_or_default();
         let lines: Vec<&str> = log.lines().collect();
-        let log = lines[lines.len().saturating_sub(LOG_LINES)..].join("\n");
+        lines[lines.len().saturating_sub(LOG_LINES)..].join("\n")
+    }
+
+    fn check_alive(&mut self, broker: &Broker, during: &str) -> Result<(), CompareError> {
+        let Ok(Some(status)) = self.child.try_wait() else { return Ok(()) };
+        let log = self.end_of_log();
         Err(CompareError::Ended { broker: broker.name.clone(), scenario: during.to_owned(), status, log })
     }
 }
 
 impl Drop for Node {
     fn drop(&mut self) {
-        end(&mut self.child, libc::SIGTERM);
+        end(&mut self.child, self.stop_signal);
         let _ = fs::remove_dir_all(&self.dir);
     }
 }
 
-/// The answer to an HTTP request, if it has the status 200.
-fn get(address: SocketAddr, path: &str) -> Option<String> {
-    let (mut stream, mut answer) = (TcpStream::connect(address).ok()?, String::new());
-    stream.set_read_timeout(Some(BROKER_WAIT)).ok()?;
-    stream.write_all(format!("GET {path} HTTP/1.0\r\nHost: {address}\r\n\r\n").as_bytes()).ok()?;
-    stream.read_to_string(&mut answer).ok()?;
-    (answer.split(' ').nth(1) == Some("200")).then_some(answer)
+fn has_formed(broker: &Broker) -> bool {
+    let metrics = Metrics::read(&broker.admin_addresses());
+    metrics.is_ok_and(|metrics| FORMING.iter().all(|gauge| metrics.sum(gauge) <= Some(0.0)))
 }
 
 /// The messages that the nodes have not written so far. `None` if the broker does not tell.
 fn writes_spared(broker: &Broker) -> Option<f64> {
-    let of_node = |node| {
-        let metrics = get(broker.admin_address(node)?, "/metrics")?;
-        let lines = metrics.lines().filter(|line| line.starts_with("bifro_inbox_writes_spared_total"));
-        lines.map(|line| line.rsplit(' ').next()?.parse::<f64>().ok()).sum::<Option<f64>>()
-    };
-    broker.nodes().map(of_node).sum()
+    Metrics::read(&broker.admin_addresses()).ok()?.sum("bifro_inbox_writes_spared_total")
 }
 
 fn is_listening(address: &SocketAddr) -> bool {
@@ -159,7 +175,7 @@ fn write_certificate(dir: &Path) -> io::Result<()> {
 
 /// System calls of `broker` per message received in `scenario`: a run of its own, since tracing slows the broker down.
 pub(super) fn count_system_calls(config: &Config, broker: &Broker, scenario: &Scenario) -> Result<f64, CompareError> {
-    let running = Running::start(broker, &config.broker_cpus, config.tls)?;
+    let running = Running::start(config, broker)?;
     let summary = running.nodes[0].dir.join("strace");
     let mut strace = Command::new("strace");
     strace.args(["-c", "-f", "-o"]).arg(&summary);
@@ -208,6 +224,7 @@ fn drive(config: &Config, broker: &Broker, scenario: &Scenario, running: &Runnin
         command.args(["--tls", "--insecure"]);
     }
     if !scenario.is_fleet() {
+        command.args(broker.admin_addresses().iter().map(|admin| format!("--target-admin={admin}")));
         command.args(["--cores", &cpus.len().to_string(), "--cpus", &cpus.join(",")]);
         command.args(["--duration", &scenario.duration_s.unwrap_or(config.duration_s).to_string()]);
         command.args(["--warm-up", &scenario.warm_up_s.unwrap_or(config.warm_up_s).to_string()]);

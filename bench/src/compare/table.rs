@@ -33,7 +33,7 @@ pub fn median(values: &[f64]) -> f64 {
 }
 
 /// The range of a few values, or the middle half of many, whose extremes say little.
-fn spread(values: &[f64]) -> (f64, f64) {
+pub(super) fn spread(values: &[f64]) -> (f64, f64) {
     let mut sorted = values.to_vec();
     sorted.sort_by(f64::total_cmp);
     let cut = if sorted.len() < QUARTILES_FROM { 0 } else { sorted.len() / 4 };

@@ -10,7 +10,6 @@
 mod api;
 mod cluster;
 mod connectors;
-mod cores;
 mod cpus;
 mod durable;
 mod flow;
@@ -66,13 +65,12 @@ fn selected_rows(group: &str) -> Vec<String> {
 
 fn main() {
     let wanted: Vec<String> = std::env::args().skip(1).collect();
-    let all: [(&str, Measure); 18] = [
+    let all: [(&str, Measure); 17] = [
         ("syscalls", syscalls::measure),
         ("isolation", isolation::measure),
         ("straggler", straggler::measure),
         ("idle", idle::measure),
         ("memory", memory::measure),
-        ("cores", cores::measure),
         ("queued", durable::queued),
         ("durable", durable::measure),
         ("connectors", connectors::measure),
