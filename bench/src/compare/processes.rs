@@ -75,6 +75,7 @@ impl Running {
 struct Node {
     child: Child,
     dir: PathBuf,
+    address: SocketAddr,
     stop_signal: i32,
 }
 
@@ -112,7 +113,12 @@ impl Node {
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log);
         // SAFETY: between fork and exec only sched_setaffinity is called, on memory the child has its own copy of.
         unsafe { command.pre_exec(move || pin(&cpus)) };
-        Ok(Self { child: command.spawn().map_err(failed(program))?, dir, stop_signal })
+        Ok(Self {
+            child: command.spawn().map_err(failed(program))?,
+            dir,
+            address: broker.address(node, tls),
+            stop_signal,
+        })
     }
 
     /// With an `admin` address, it also waits until the node is ready.
@@ -149,6 +155,11 @@ impl Node {
 impl Drop for Node {
     fn drop(&mut self) {
         end(&mut self.child, self.stop_signal);
+        // The kernel closes the sockets of a ring some time after its process has ended. The next run needs the ports.
+        let deadline = Instant::now() + BROKER_WAIT;
+        while is_listening(&self.address) && Instant::now() < deadline {
+            std::thread::sleep(Duration::from_millis(10));
+        }
         let _ = fs::remove_dir_all(&self.dir);
     }
 }
