@@ -144,8 +144,9 @@ fn shrink_receive_buffer(stream: &TcpStream) {
 
 #[test]
 fn row_29_answers_that_are_never_read_do_not_gather_without_end() {
-    // On a busy machine the flood touches all receive buffers. By default those alone take the 16 MiB checked below.
-    let mut arena = Arena::on_one_shard("[limits]\nwrite_high_water_bytes = 65536\nring_buffer_bytes = 4096\n");
+    // On a busy machine a flood fills all receive buffers before it is paused, and its connection keeps a copy of them.
+    // Few buffers keep that input from counting as answers.
+    let mut arena = Arena::on_one_shard("[limits]\nwrite_high_water_bytes = 65536\nring_buffers = 32\n");
     let pubrels: Vec<u8> = [0x62, 2, 0, 1].repeat(16_384);
     let pings = PINGREQ.repeat(32_768);
     let limit = 24 << 20;
