@@ -222,6 +222,7 @@ pub fn hex(bytes: &[u8]) -> alloc::string::String {
 
 /// A keyed 64-bit hash of several length-prefixed byte strings. It is stable across platforms and releases, because
 /// placement depends on it. Not cryptographic.
+#[inline]
 pub fn keyed_hash(seed: u64, parts: &[&[u8]]) -> u64 {
     let mut state = crate::rng::mix(seed);
     for part in parts {
@@ -231,9 +232,8 @@ pub fn keyed_hash(seed: u64, parts: &[&[u8]]) -> u64 {
             state = crate::rng::mix(state.wrapping_add(0x9e37_79b9_7f4a_7c15) ^ u64::from_le_bytes(*word));
         }
         if !rest.is_empty() {
-            let mut word = [0; 8];
-            word[..rest.len()].copy_from_slice(rest);
-            state = crate::rng::mix(state.wrapping_add(0x9e37_79b9_7f4a_7c15) ^ u64::from_le_bytes(word));
+            let word = rest.iter().rfold(0, |word, byte| word << 8 | u64::from(*byte));
+            state = crate::rng::mix(state.wrapping_add(0x9e37_79b9_7f4a_7c15) ^ word);
         }
     }
     state

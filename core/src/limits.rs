@@ -9,7 +9,7 @@ pub const PERMISSION_CACHE_ENTRIES_MAX: usize = 256;
 /// Longest topic in the permission cache, in bytes. Longer topics are checked every time, to bound memory.
 pub const PERMISSION_CACHE_TOPIC_BYTES_MAX: usize = 256;
 
-/// The size of a shard's match cache, enough for a million topics or so. At the limit, the oldest entries are dropped.
+/// The size of a shard's match cache, enough for 16 million receivers. At the limit, the cache is emptied.
 pub const MATCH_CACHE_BYTES_MAX: usize = 256 << 20;
 
 /// The match cache is also limited to the shard's memory budget divided by this.

@@ -25,7 +25,6 @@ use crate::round::Standing;
 use crate::tenant::TenantName;
 use crate::version::LinkVersion;
 use alloc::boxed::Box;
-use alloc::rc::Rc;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
@@ -45,7 +44,7 @@ pub struct SubOptions {
 }
 
 /// A `$share` or `$oshare` group a subscription belongs to.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct GroupName {
     /// The ShareName.
     pub name: Box<str>,
@@ -133,13 +132,6 @@ pub enum Completion {
         req: ReqId,
         /// Refusal, if any; then there is no route.
         result: Result<(), PortError>,
-    },
-    /// `request_matches` is done. It carries the answer, because the cache may have dropped it already.
-    Matched {
-        /// The request.
-        req: ReqId,
-        /// The answer.
-        matches: Rc<Matches>,
     },
     /// `attach` is done.
     Attached {

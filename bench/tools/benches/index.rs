@@ -1,6 +1,7 @@
 //! The index of filters with a million of them: ordinary topics hot and cold, and the worst a tenant may do to it.
 
-use bifro_mqtt::topic::FilterIndex;
+use bifro_core::ids::TenantIdx;
+use bifro_mqtt::topic::{FilterIndex, Root, Search};
 use criterion::{BatchSize, Criterion, Throughput};
 use std::hint::black_box;
 
@@ -20,19 +21,24 @@ fn topic(n: u32) -> String {
     format!("building/{}/{}/{}/temperature", n / 1000, n / 50 % 20, n % 50)
 }
 
+fn set(index: &mut FilterIndex<u32>, filter: &str, is_there: bool) {
+    index.update(Root::new(1, TenantIdx(0)), filter, |_| is_there);
+}
+
+fn matches(index: &FilterIndex<u32>, topic: &str) -> usize {
+    let mut count = 0;
+    Search::new(Root::new(1, TenantIdx(0)), topic).run(std::iter::repeat(index), |_| count += 1);
+    count
+}
+
 fn matching(criterion: &mut Criterion) {
-    let mut index = FilterIndex::new();
+    let mut index = FilterIndex::default();
     for n in 0..FILTERS {
-        index.insert(&filter(n), n);
+        set(&mut index, &filter(n), true);
     }
     let mut group = criterion.benchmark_group("index/1M filters");
     group.throughput(Throughput::Elements(1));
     let hot = topic(123_456);
-    let matches = |index: &FilterIndex<u32>, topic: &str| {
-        let mut count = 0_usize;
-        index.for_each_match(topic, |_| count += 1);
-        count
-    };
     group.bench_function("match, one topic again and again", |b| {
         b.iter(|| black_box(matches(&index, black_box(&hot))));
     });
@@ -45,12 +51,13 @@ fn matching(criterion: &mut Criterion) {
         });
     });
     let mut n = FILTERS;
-    group.bench_function("insert and remove a wildcard filter", |b| {
+    group.bench_function("insert and remove a wildcard filter beside a snapshot", |b| {
         b.iter(|| {
             n += 1;
             let filter = format!("building/{}/+/{n}/temperature", n % 1000);
-            index.insert(&filter, n);
-            black_box(index.remove(&filter, |_| true));
+            let _snapshot = index.clone();
+            set(&mut index, &filter, true);
+            set(&mut index, &filter, false);
         });
     });
     group.finish();
@@ -59,23 +66,14 @@ fn matching(criterion: &mut Criterion) {
 /// Filters `+/a/+/a/…` and `a/+/a/+/…` in all mixtures: every level of `a/a/a/…` branches.
 fn adversarial(criterion: &mut Criterion) {
     const LEVELS: u32 = 12;
-    let mut index = FilterIndex::new();
+    let mut index = FilterIndex::default();
     for mixture in 0..1_u32 << LEVELS {
         let levels: Vec<&str> = (0..LEVELS).map(|level| if mixture >> level & 1 == 1 { "+" } else { "a" }).collect();
-        index.insert(&levels.join("/"), mixture);
+        set(&mut index, &levels.join("/"), true);
     }
     let topic = vec!["a"; LEVELS as usize].join("/");
     let mut group = criterion.benchmark_group("index/4096 filters that all match");
-    group.bench_function("match", |b| {
-        b.iter(|| {
-            let mut count = 0_usize;
-            index.for_each_match(black_box(&topic), |_| count += 1);
-            black_box(count)
-        });
-    });
-    group.bench_function("match within 1,000 nodes", |b| {
-        b.iter(|| black_box(index.for_each_match_within(black_box(&topic), 1_000, |_| {})));
-    });
+    group.bench_function("match", |b| b.iter(|| black_box(matches(&index, black_box(&topic)))));
     group.finish();
 }
 
@@ -86,8 +84,8 @@ fn building(criterion: &mut Criterion) {
     group.throughput(Throughput::Elements(SOME.into()));
     group.bench_function("10,000 filters", |b| {
         b.iter_batched_ref(
-            FilterIndex::new,
-            |index| filters.iter().zip(0_u32..).for_each(|(filter, n)| index.insert(filter, n)),
+            FilterIndex::default,
+            |index| filters.iter().for_each(|filter| set(index, filter, true)),
             BatchSize::LargeInput,
         );
     });

@@ -12,7 +12,7 @@ use bifro_net::broker::TenantRegistry;
 use bifro_net::clock::Clock;
 use bifro_store::fatal::exit_process;
 use bifro_store::host::{HostError, Node, NodeDir, Repaired};
-use bifro_store::services::{LeaseCells, Placement, RangeServices};
+use bifro_store::services::{Cells, Placement, RangeServices};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -78,7 +78,7 @@ fn load(loaded: &Loaded, dir: NodeDir, cluster: ClusterGenesis) -> Result<(), Ho
     let node = Node::open(dir, cluster, config, exit_process())?;
     let tenants = TenantRegistry::new(Arc::new(Policies::of(loaded)));
     let tenant = |name: &str| tenants.intern(&TenantName::from(name)).unwrap_or_else(|| tenants.all()[0].clone());
-    let placement = Placement { shard: ShardId(0), shards: 1, metrics: Arc::default(), cells: LeaseCells::new(1) };
+    let placement = Placement { shard: ShardId(0), shards: 1, metrics: Arc::default(), cells: Cells::new(1) };
     let (thread, now) = (std::thread::current(), Clock::start().now());
     RangeServices::durable(placement, &node, Arc::new(move || thread.unpark()), exit_process(), now, &tenant).map(drop)
 }

@@ -15,7 +15,7 @@ use bifro_net::broker::{Gate, TenantRegistry};
 use bifro_store::fatal::{Wake, exit_process};
 use bifro_store::host::{HostError, Node, NodeDir, Repair, Replication, StorageCells, StoreConfig, random};
 use bifro_store::kv::{FjallConfig, SpaceLimits, files_cached};
-use bifro_store::services::{FindTenant, LeaseCells, Placement, RangeServices};
+use bifro_store::services::{Cells, FindTenant, Placement, RangeServices};
 use bifro_store::wal::{Durability, WalConfig, disk_bytes};
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -57,7 +57,7 @@ pub(super) struct Storage {
     member: Option<NodeId>,
     roles: Roles,
     ack_wait: Duration,
-    leases: Arc<LeaseCells>,
+    shard_cells: Cells,
     pub(super) gate: Arc<Gate>,
     recovery: Recovery,
 }
@@ -127,7 +127,7 @@ impl Storage {
             member,
             roles,
             ack_wait: Duration::from_millis(loaded.config.store.ack_wait_ms.into()),
-            leases: LeaseCells::new(shards),
+            shard_cells: Cells::new(shards),
             gate: Arc::new(Gate::new(shards.into())),
             recovery: Recovery::new(shards),
         })
@@ -157,7 +157,7 @@ impl Storage {
         now: Instant,
         tenants: &Arc<TenantRegistry>,
     ) -> Option<RangeServices> {
-        let placement = Placement { shard, shards: self.shards, metrics, cells: self.leases.clone() };
+        let placement = Placement { shard, shards: self.shards, metrics, cells: self.shard_cells.clone() };
         let tenants = tenants.clone();
         let tenant: FindTenant = Arc::new(move |name| {
             // A tenant beyond the limit is accounted to the default tenant; its clients are refused anyway.

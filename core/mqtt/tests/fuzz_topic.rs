@@ -2,10 +2,11 @@
 //! at scale. `BIFRO_FUZZ_SECONDS` (default 1) is how long each fuzzer runs, `BIFRO_FUZZ_SEED` (default 1) what it
 //! begins with, `BIFRO_TOPIC_SCALE` (default 20,000) how many filters the cost is measured with.
 
+use bifro_core::ids::TenantIdx;
 use bifro_core::rng::Prng;
 use bifro_mqtt::topic::{
-    FilterIndex, ParsedFilter, TopicError, TopicLimits, TopicTree, check_filter, check_name, filter_covers,
-    filter_matches, filters_overlap,
+    FilterIndex, ParsedFilter, Root, Search, TopicError, TopicLimits, TopicTree, check_filter, check_name,
+    filter_covers, filter_matches, filters_overlap,
 };
 use std::collections::BTreeMap;
 use std::hint::black_box;
@@ -75,55 +76,27 @@ fn filter(rng: &mut Prng) -> String {
 #[test]
 fn the_filter_index_agrees_with_a_list() {
     fuzz(|rng| {
-        let (mut index, mut list): (FilterIndex<u64>, Vec<(String, u64)>) = (FilterIndex::new(), Vec::new());
-        let grow = 2 + rng.below(3);
+        let (mut index, mut list) = (FilterIndex::<String>::default(), Vec::new());
+        let (root, grow) = (Root::new(rng.next_u64(), TenantIdx(0)), 2 + rng.below(3));
         for _ in 0..rng.below(200) {
-            match rng.below(6) {
-                n if n < grow => {
-                    let (filter, value) = (filter(rng), rng.below(4));
-                    index.insert(&filter, value);
-                    list.push((filter, value));
-                }
-                5 => {
-                    let (filter, value) = (filter(rng), rng.below(4));
-                    let place = list.iter().position(|(f, v)| *f == filter && *v == value);
-                    let expected = place.map(|place| list.swap_remove(place).1);
-                    assert_eq!(index.remove(&filter, |&v| v == value), expected);
-                }
-                _ if !list.is_empty() => {
-                    let (filter, value) = list.swap_remove(below(rng, list.len()));
-                    assert_eq!(index.remove(&filter, |&v| v == value), Some(value));
-                }
-                _ => {}
-            }
-            ask_index(&index, &list, &topic(rng), below(rng, 20));
+            let is_there = rng.below(6) < grow;
+            let is_any = is_there || list.is_empty() || rng.below(3) == 0;
+            let filter = if is_any { filter(rng) } else { list.swap_remove(below(rng, list.len())) };
+            index.update(root, &filter, |value| {
+                value.clone_from(&filter);
+                is_there
+            });
+            list.retain(|other| *other != filter);
+            list.extend(is_there.then_some(filter));
+            list.sort();
+            let (topic, mut found) = (topic(rng), Vec::new());
+            Search::new(root, &topic).run(std::iter::repeat(&index), |filter| found.push(filter));
+            found.sort();
+            assert_eq!(found, Vec::from_iter(list.iter().filter(|filter| filter_matches(filter, &topic))), "{topic:?}");
         }
-        let mut stored: Vec<(String, u64)> =
-            index.iter().flat_map(|(filter, values)| values.iter().map(move |&v| (filter.to_string(), v))).collect();
-        stored.sort();
-        list.sort();
-        assert_eq!(stored, list);
-        for (filter, value) in list {
-            assert_eq!(index.remove(&filter, |&v| v == value), Some(value));
-        }
-        assert_eq!((index.len(), index.filters(), index.nodes()), (0, 0, 0), "nothing is left behind");
+        list.iter().for_each(|filter| index.update(root, filter, |_| false));
+        assert!(index.is_empty(), "nothing is left behind");
     });
-}
-
-fn ask_index(index: &FilterIndex<u64>, list: &[(String, u64)], topic: &str, budget: usize) {
-    assert_eq!(index.len(), list.len());
-    let mut expected: Vec<u64> =
-        list.iter().filter(|(filter, _)| filter_matches(filter, topic)).map(|(_, value)| *value).collect();
-    expected.sort_unstable();
-    let mut found = Vec::new();
-    let visited = index.for_each_match(topic, |&value| found.push(value));
-    assert!(visited <= index.nodes() + 1);
-    found.sort_unstable();
-    assert_eq!(found, expected, "{topic:?}");
-    match index.for_each_match_within(topic, budget, |value| assert!(expected.contains(value))) {
-        Ok(nodes) => assert_eq!(nodes, visited),
-        Err(spent) => assert!(spent.visited <= budget.max(1) && visited > budget),
-    }
 }
 
 #[test]
@@ -256,30 +229,31 @@ fn measure(what: &str, asked: &[String], mut ask: impl FnMut(&str) -> usize) {
 fn measure_routes(route: impl Fn(usize) -> String) {
     let (scale, asked) = (scale(), asked());
     let before = resident_bytes();
-    let mut index = FilterIndex::new();
+    let (mut index, root) = (FilterIndex::<[u64; 2]>::default(), Root::new(1, TenantIdx(0)));
     let (mut total, mut slowest) = (Duration::ZERO, Duration::ZERO);
     for n in 0..scale {
         let filter = route(n);
         let begin = Instant::now();
-        index.insert(&filter, [n as u64, 0]);
+        index.update(root, &filter, |_| true);
         let took = begin.elapsed();
         (total, slowest) = (total + took, slowest.max(took));
     }
     let memory = resident_bytes().saturating_sub(before) / scale;
     let each = total.as_nanos() / scale as u128;
-    eprintln!("{}: insert {each} ns, slowest {slowest:?}; {memory} bytes each, {} nodes", route(1), index.nodes());
+    eprintln!("{}: insert {each} ns, slowest {slowest:?}; {memory} bytes each", route(1));
     measure("  match", &asked, |topic| {
         let mut found = 0;
-        let visited = index.for_each_match(topic, |value| found += usize::from(black_box(value[1]) == 0));
-        assert!(visited <= 16, "the routes of other devices are not looked at");
+        let steps = Search::new(root, topic)
+            .run(std::iter::repeat(&index), |value| found += usize::from(black_box(value[1]) == 0));
+        assert!(steps <= 24, "the routes of other devices are not looked at");
         found
     });
     let start = Instant::now();
     for n in 0..scale {
-        assert!(index.remove(&route(n), |value| value[0] == n as u64).is_some());
+        index.update(root, &route(n), |_| false);
     }
     eprintln!("  remove {} ns", start.elapsed().as_nanos() / scale as u128);
-    assert_eq!((index.len(), index.nodes()), (0, 0));
+    assert!(index.is_empty());
 }
 
 #[test]

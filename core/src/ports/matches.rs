@@ -41,7 +41,7 @@ pub enum Receiver {
 }
 
 /// A group that matched, with all its members.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct GroupMatch {
     /// Which group.
     pub group: GroupName,
@@ -102,21 +102,28 @@ impl Matches {
 
     /// Whether the partition of a queue is among the receivers.
     pub fn has_queue(&self) -> bool {
-        let mut places = self.inboxes.iter().flat_map(|(_, places)| places.iter());
-        places.any(|&(_, subscription)| Share::of_subscription(subscription).is_some())
+        self.shares().next().is_some()
+    }
+
+    /// The shares of the partitions among the receivers.
+    pub fn shares(&self) -> impl Iterator<Item = Share> {
+        let places = self.inboxes.iter().flat_map(|(_, places)| places.iter());
+        places.filter_map(|&(_, subscription)| Share::of_subscription(subscription))
     }
 
     /// Leaves out the partitions that do not get `topic`. All partitions of a queue subscribe to the same filters.
-    pub fn choose_partitions(&mut self, topic: &str) {
-        if !self.has_queue() {
-            return;
-        }
+    #[must_use]
+    pub fn with_partitions_of(&self, topic: &str) -> Self {
         let is_meant = |(_, number): &(Slot, u32)| Share::of_subscription(*number).is_none_or(|share| share.has(topic));
-        for (_, places) in &mut self.inboxes {
-            if !places.iter().all(is_meant) {
-                *places = places.iter().copied().filter(is_meant).collect();
-            }
+        let chosen = self.inboxes.iter().filter(|(_, places)| places.iter().any(is_meant)).map(|(range, places)| {
+            let are_all = places.iter().all(is_meant);
+            (*range, if are_all { places.clone() } else { places.iter().copied().filter(is_meant).collect() })
+        });
+        Self {
+            live: self.live.clone(),
+            inboxes: chosen.collect(),
+            nodes: self.nodes.clone(),
+            groups: self.groups.clone(),
         }
-        self.inboxes.retain(|(_, places)| !places.is_empty());
     }
 }

@@ -43,7 +43,12 @@ impl Share {
 
     /// Whether the partition gets the messages of this topic.
     pub fn has(self, topic: &str) -> bool {
-        keyed_hash(0, &[self.key(topic).as_bytes()]) % u64::from(self.partitions) == u64::from(self.index)
+        self.index_of(topic) == self.index
+    }
+
+    /// The partition of this layout that gets the messages of a topic.
+    pub fn index_of(self, topic: &str) -> u8 {
+        (keyed_hash(0, &[self.key(topic).as_bytes()]) % u64::from(self.partitions)) as u8
     }
 
     /// The numbers that the partition gives its subscriptions. They contain the share, so that each node can tell from

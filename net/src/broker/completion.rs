@@ -3,7 +3,7 @@
 use super::clients::Clients;
 use super::ending::LastStep;
 use super::publish::{Departure, Event, HandedBack};
-use super::{Broker, Mutation, Receivers};
+use super::{Broker, Mutation};
 use bifro_core::admin::Reply;
 use bifro_core::client::Client;
 use bifro_core::ids::{ConnRef, ReqId, Slot, TenantIdx};
@@ -50,8 +50,6 @@ pub(super) enum Awaited {
     Released(Slot, PacketId),
     /// An operator sets a retained message.
     OperatorRetain(Reply<Result<(), PortError>>),
-    /// An operator counts the receivers of a topic.
-    OperatorMatches(Reply<Receivers>),
 }
 
 /// The services, and the requests that sessions have open with them.
@@ -80,8 +78,8 @@ impl Port {
         &self.services
     }
 
-    pub(super) fn cached_matches(&mut self, tenant: TenantIdx, topic: &str) -> Option<Rc<Matches>> {
-        self.services.matches(tenant, topic)
+    pub(super) fn matches(&mut self, tenant: TenantIdx, topic: &str, work: &mut usize) -> Rc<Matches> {
+        self.services.matches(tenant, topic, work)
     }
 
     pub(super) const fn next_id(&mut self) -> ReqId {
@@ -258,7 +256,6 @@ impl Broker {
                 let _ = self.intern_tenant(&name);
             }
             Completion::RouteAdded { req, result } => self.requests().handle_route_added(req, result),
-            Completion::Matched { req, matches } => self.handle_matched(req, &matches),
             Completion::Attached { req, result } => self.handle_attached(req, result),
             Completion::AskAgain { req } => self.requests().attach_again(req),
             Completion::Detached { req } => self.handle_detached(req),
@@ -289,13 +286,6 @@ impl Broker {
                 self.route(Event::HandedBack(HandedBack { tenant, filter, group, message, stored: Some(stored) }));
             }
             Completion::Event(event) => self.clients.report(event),
-        }
-    }
-
-    fn handle_matched(&mut self, req: ReqId, matches: &Rc<Matches>) {
-        match self.services.requests.remove(&req) {
-            Some(Awaited::OperatorMatches(reply)) => reply.send(self.requests().count_receivers(matches)),
-            _ => self.route(Event::Matched(req, matches)),
         }
     }
 

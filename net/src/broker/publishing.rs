@@ -103,11 +103,6 @@ impl ShardDriver<'_> {
     fn ask(&mut self, req: ReqId, request: ServiceRequest<'_>) {
         let (services, now) = (self.services.ask(), self.clients.now);
         match request {
-            ServiceRequest::Matches { tenant, topic } => {
-                // Any shard may do the search, so the last ones tell its cost. A step costs as much as a delivery.
-                self.clients.work += self.clients.tenants.ctx(tenant).quota.match_steps() as usize;
-                services.request_matches(now, req, tenant, topic);
-            }
             ServiceRequest::FinishErrand(errand) => services.finish_errand(now, req, errand),
             ServiceRequest::PauseErrand(errand) => services.pause_errand(errand),
             ServiceRequest::Retain { tenant, client, message } => {
@@ -178,8 +173,8 @@ impl Driver for ShardDriver<'_> {
         self.services.peek().cluster()
     }
 
-    fn cached_matches(&mut self, tenant: TenantIdx, topic: &str) -> Option<Rc<Matches>> {
-        self.services.cached_matches(tenant, topic)
+    fn matches(&mut self, tenant: TenantIdx, topic: &str) -> Rc<Matches> {
+        self.services.matches(tenant, topic, &mut self.clients.work)
     }
 
     fn connected(&self, conn: Slot) -> Option<Version> {

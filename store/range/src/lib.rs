@@ -7,7 +7,7 @@
 //! | machine | owns | divided by |
 //! |---|---|---|
 //! | [`dict::OwnerTable`] | who owns a client id, who waits for it | tenant, client id |
-//! | [`dist::RouteSection`] | routes, and which shards have asked for matches | tenant, levels before a wildcard |
+//! | [`dist::RouteSection`] | routes | tenant, levels before a wildcard |
 //! | [`dist::MatchCache`] | one shard's cached matches | nothing: one per shard |
 //! | [`inbox::InboxTable`] | persistent sessions | tenant, client id |
 //! | [`retain::RetainTable`] | retained messages | tenant, topic |

@@ -100,37 +100,11 @@ const _: () = assert!(RETAINED_FIND_STEPS_MAX > 0, "a search must make progress"
 /// this one has been sent.
 pub const RETAINED_PART_BYTES: usize = if cfg!(test) { 4 << 20 } else { 256 << 10 };
 
-/// The size up to which a match cache takes every topic, about 150,000 of them. Beyond it, the cache grows only when
-/// topics are needed again after their eviction.
-pub const CACHE_ROOM_BYTES_MIN: usize = 32 << 20;
+/// Bytes of the topics in a match cache, about 10,000 of them. At the limit, all are dropped.
+pub const CACHE_TOPICS_BYTES_MAX: usize = 1 << 20;
 
-/// A match cache notes one in this many evicted topics, to learn whether they are needed again.
-pub const CACHE_EVICTED_PER_SAMPLE: usize = 64;
-
-/// Evicted topics that a match cache notes. They stand for more topics than the largest cache holds. At the limit, all
-/// are forgotten.
-pub const CACHE_SAMPLES_MAX: usize = 28_000;
-
-/// Topics that the match cache visits to invalidate a filter. Beyond this, it invalidates all of the tenant's topics.
-pub const CACHE_FORGET_STEPS_MAX: usize = if cfg!(test) { 8 } else { 4_096 };
-
-/// Invalidated topics that the match cache frees with each answer it stores.
-pub const CACHE_FREED_PER_ANSWER: usize = 4;
-
-const _: () = assert!(CACHE_FREED_PER_ANSWER > 1, "more must go than come");
-
-/// Levels at the start of a filter with wildcards that choose its section. It bounds the questions of one lookup.
-pub const PREFIX_LEVELS_MAX: usize = 8;
-
-/// Bytes of the filters and receivers of one prefix that a section copies to a match cache. With more, the cache asks
-/// that section for every topic under the prefix.
-pub const SUMMARY_BYTES_MAX: usize = 16 << 10;
-
-/// Bytes of all summaries of prefixes in one match cache.
-pub const SUMMARIES_BYTES_MAX: usize = 512 << 10;
-
-/// Receivers of one filter from which on it is crowded: further persistent sessions stay on their own shards.
-pub const FILTER_RECEIVERS_CROWDED: usize = 64;
+/// Sets of receivers up to this size are quick to make again, so a match cache drops them with its topics.
+pub const CACHE_SMALL_SET_BYTES: usize = 4 << 10;
 
 /// Bytes of one encoded command or record. A packet is under 256 MiB, and its metadata (identity, topic, rules) is far
 /// smaller. Longer input is rejected unread.

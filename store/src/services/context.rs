@@ -13,7 +13,6 @@ use bifro_core::ranges::Placement;
 use bifro_core::settings::Resource;
 use bifro_core::tenant::TenantCtx;
 use bifro_core::timing::ACK_WAIT;
-use bifro_range::dist::Spread;
 use bifro_range::inbox::AckWait;
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -87,9 +86,10 @@ pub(crate) struct Layout {
 }
 
 impl Layout {
-    /// How routes are spread over the shards.
-    pub(crate) const fn spread(&self) -> Spread {
-        Spread { sections: self.shards, seed: self.seed }
+    /// The shard whose section has the filters of a prefix.
+    pub(crate) const fn owner_of(&self, prefix: u64) -> ShardId {
+        // The index uses the highest bits.
+        ShardId((prefix as u32 % self.shards as u32) as u16)
     }
 
     /// The range of a client id or topic. It hashes the tenant's name, because its index differs in the next process.

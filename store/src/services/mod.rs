@@ -47,11 +47,10 @@ mod wire;
 #[cfg(feature = "mutations")]
 pub use bifro_range::inbox::Mutation as QueueMutation;
 pub use leaderships::FindTenant;
-pub use leases::LeaseCells;
 pub use message::Message;
 #[cfg(feature = "mutations")]
 pub use mutation::Mutation;
-pub use router::Placement;
+pub use router::{Cells, Placement};
 
 /// All services of one shard.
 ///

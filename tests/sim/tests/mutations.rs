@@ -90,7 +90,7 @@ fn script(name: &str) -> Option<services::Script> {
         | "ConfirmOnLeader" => Some(services::Script::BeyondACut),
         "HideGaps" | "RouteWhileCutOff" => Some(services::Script::TakenForDead),
         "SubscribeAlone" => Some(services::Script::BeyondAHiccup),
-        "PassLookups" | "PassSubscribe" | "RouteBeforeRetaining" => Some(services::Script::InOrder),
+        "PassLine" | "PassSubscribe" | "RouteBeforeRetaining" => Some(services::Script::InOrder),
         "OweOneRange" | "AcknowledgeForDeadNodes" => Some(services::Script::OneOfThree),
         "GoAheadWithoutLease"
         | "AnswerUnwritten"

@@ -1,221 +1,204 @@
 //! A map from filters to values, queried by topic name: finds the subscribers of a publish.
 //!
-//! Filters without wildcards, the vast majority, live in one hash map: they cost a publish one lookup however many
-//! there are. Filters with wildcards live in a trie over levels (`filter_trie.rs`).
+//! The filters form a tree of levels, but no node points to another. A node is found by the hash of the levels that
+//! lead to it, its *path*. The levels before the first wildcard are a filter's *prefix*. They need no nodes, because a
+//! search tries each prefix of its topic. So `a/b/c` and `a/b/#` are one item each, and `a/+/c` adds *passages* at `a`
+//! and `a/+`, which tell a search to go on.
 //!
-//! **Cost of a match.** One hash lookup for the exact filters, plus a walk over the trie level by level. Every trie
-//! node has one parent, hence is visited at most once, and only if its path matches the topic's beginning. So the cost
-//! is O(bytes of the topic + nodes visited), and the nodes visited are at most those stored: `+/+/…` filters of all 2^k
-//! shapes cost 2^k only if 2^k filters are stored. [`FilterIndex::for_each_match_within`] bounds it further. Nothing
-//! recurses: neither matching nor dropping uses stack per level. The order in which values are found is determined by
-//! the sequence of operations alone, not by hash seeds.
+//! This has two uses. Filters can be divided among several indexes by their prefixes, and an index is cloned in
+//! constant time, so other threads can search a snapshot of it.
 //!
-//! Filters come without share prefix and should have passed [`check_filter`](super::check_filter).
+//! A search visits each node at most once, and only if its path matches the topic's beginning. So `+/+/…` filters of
+//! all 2^k shapes cost 2^k steps only if all are stored. Nothing recurses over levels. Hashes only find candidates:
+//! [`filter_matches`] decides.
 
-use super::arena::Arena;
-use super::filter_trie::{FilterTrie, Values};
-use alloc::borrow::Cow;
+use super::hash_trie::HashTrie;
+use super::{HASH, PLUS, filter_matches};
 use alloc::boxed::Box;
-use bifro_core::id_table::{IdTable, fold};
-use core::fmt;
-use core::hash::BuildHasher;
-use hashbrown::DefaultHashBuilder;
+use alloc::sync::Arc;
+use bifro_core::ids::{TenantIdx, keyed_hash};
+use smallvec::SmallVec;
 
-/// A match was given up because it would have visited more nodes than allowed.
+/// Stands for `+` among the hashes of levels.
+const ANY_LEVEL: u64 = 0x2b2b_2b2b_2b2b_2b2b;
+
+/// The path that is one level longer.
+const fn extend(path: u64, level: u64) -> u64 {
+    (path ^ level).wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(32)
+}
+
+/// The start of one tenant's paths. With one seed, no two tenants have the same.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct BudgetSpent {
-    /// Nodes the match had visited when it stopped.
-    pub visited: usize,
+pub struct Root(u64);
+
+impl Root {
+    /// `seed` is secret, so that clients cannot choose filters with equal paths.
+    pub fn new(seed: u64, tenant: TenantIdx) -> Self {
+        Self(keyed_hash(seed ^ u64::from(tenant.0), &[]))
+    }
+
+    fn level(self, text: &[u8]) -> u64 {
+        keyed_hash(self.0, &[text])
+    }
+
+    /// The hashes of a filter's levels without a last `#`. `None` stands for `+`.
+    fn levels(self, filter: &str) -> impl Iterator<Item = Option<u64>> {
+        let stem = filter.strip_suffix("/#").or((filter != HASH).then_some(filter));
+        stem.into_iter().flat_map(split).map(move |text| (text != PLUS.as_bytes()).then(|| self.level(text)))
+    }
+
+    /// The path of a filter's prefix.
+    pub fn prefix_of(self, filter: &str) -> u64 {
+        self.levels(filter).map_while(|level| level).fold(self.0, extend)
+    }
+
+    /// The path of a filter, and those of its passages.
+    fn paths(self, filter: &str) -> (u64, SmallVec<[u64; 8]>) {
+        let (mut path, mut passages) = (self.0, SmallVec::new());
+        for level in self.levels(filter) {
+            if level.is_none() || !passages.is_empty() {
+                passages.push(path);
+            }
+            path = extend(path, level.unwrap_or(ANY_LEVEL));
+        }
+        (path, passages)
+    }
 }
 
-impl fmt::Display for BudgetSpent {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "matching given up after {} nodes", self.visited)
-    }
+fn split(text: &str) -> impl Iterator<Item = &[u8]> {
+    text.as_bytes().split(|byte| *byte == b'/')
 }
 
-impl core::error::Error for BudgetSpent {}
-
-/// A multimap from filters to values. Equal values under one filter are kept as often as they were inserted.
-#[derive(Clone, Debug)]
-pub struct FilterIndex<V> {
-    hasher: DefaultHashBuilder,
-    exact_table: IdTable,
-    exact: Arena<Exact<V>>,
-    trie: FilterTrie<V>,
-    /// Number of values.
-    len: usize,
+/// A topic that is prepared for a search.
+#[derive(Debug)]
+pub struct Search<'t> {
+    root: Root,
+    topic: &'t str,
+    levels: SmallVec<[u64; 8]>,
 }
 
-/// A filter without wildcards; its values are never empty.
-#[derive(Clone, Debug)]
-struct Exact<V> {
-    filter: Box<str>,
-    hash: u32,
-    values: Values<V>,
-}
-
-fn has_wildcard(filter: &str) -> bool {
-    filter.bytes().any(|byte| byte == b'+' || byte == b'#')
-}
-
-impl<V> FilterIndex<V> {
-    /// An empty index.
-    pub fn new() -> Self {
-        Self {
-            hasher: DefaultHashBuilder::default(),
-            exact_table: IdTable::default(),
-            exact: Arena::new(),
-            trie: FilterTrie::new(),
-            len: 0,
-        }
+impl<'t> Search<'t> {
+    /// Hashes the levels of the topic.
+    pub fn new(root: Root, topic: &'t str) -> Self {
+        Self { root, topic, levels: split(topic).map(|text| root.level(text)).collect() }
     }
 
-    /// Number of values.
-    pub const fn len(&self) -> usize {
-        self.len
+    /// The paths of the topic's prefixes, from the empty one to the whole topic.
+    #[inline]
+    pub fn prefixes(&self) -> impl Iterator<Item = u64> {
+        let mut levels = self.levels.iter();
+        core::iter::successors(Some(self.root.0), move |path| Some(extend(*path, *levels.next()?)))
     }
 
-    /// No value at all.
-    pub const fn is_empty(&self) -> bool {
-        self.len == 0
-    }
-
-    /// Number of distinct filters.
-    pub const fn filters(&self) -> usize {
-        self.exact.len() + self.trie.filters()
-    }
-
-    /// Number of trie nodes, the upper bound of what a match visits (plus one for the root).
-    pub const fn nodes(&self) -> usize {
-        self.trie.nodes()
-    }
-
-    /// Adds a value under a filter.
-    pub fn insert(&mut self, filter: &str, value: V) {
-        self.len += 1;
-        if has_wildcard(filter) {
-            return self.trie.insert(filter, value);
-        }
-        let hash = self.hash(filter);
-        let id = self.find_exact(filter, hash).unwrap_or_else(|| {
-            let id = self.exact.insert(Exact { filter: filter.into(), hash, values: Values::new() });
-            self.exact_table.insert(hash, id);
-            id
-        });
-        self.exact[id].values.push(value);
-    }
-
-    /// Removes the first value under the filter that `is_it` picks; the filter is removed with its last value. Linear
-    /// in the filter's values, whose order changes.
-    pub fn remove(&mut self, filter: &str, is_it: impl FnMut(&V) -> bool) -> Option<V> {
-        let removed =
-            if has_wildcard(filter) { self.trie.remove(filter, is_it) } else { self.remove_exact(filter, is_it) };
-        self.len -= usize::from(removed.is_some());
-        removed
-    }
-
-    /// The values stored under exactly this filter; empty if it is absent.
-    pub fn get(&self, filter: &str) -> &[V] {
-        if has_wildcard(filter) {
-            return self.trie.values(filter);
-        }
-        self.find_exact(filter, self.hash(filter)).map_or(&[], |id| &self.exact[id].values)
-    }
-
-    /// The values under exactly this filter, to change in place.
-    pub fn get_mut(&mut self, filter: &str) -> &mut [V] {
-        if has_wildcard(filter) {
-            return self.trie.values_mut(filter);
-        }
-        match self.find_exact(filter, self.hash(filter)) {
-            Some(id) => &mut self.exact[id].values,
-            None => &mut [],
-        }
-    }
-
-    /// Passes every value whose filter matches `topic` to `found`. Returns the number of trie nodes visited.
-    pub fn for_each_match(&self, topic: &str, found: impl FnMut(&V)) -> usize {
-        match self.for_each_match_within(topic, usize::MAX, found) {
-            Ok(visited) | Err(BudgetSpent { visited }) => visited,
-        }
-    }
-
-    /// As [`FilterIndex::for_each_match`], without the filters that begin with a wildcard.
-    pub fn for_each_prefixed_match(&self, topic: &str, found: impl FnMut(&V)) -> usize {
-        match self.visit(topic, true, usize::MAX, found) {
-            Ok(visited) | Err(BudgetSpent { visited }) => visited,
-        }
-    }
-
-    /// As [`FilterIndex::for_each_match`], but visits `nodes_max` trie nodes at most, for work that must fit a turn.
-    ///
-    /// # Errors
-    /// The budget is spent. The values found so far match, but others may be missing. The caller must not acknowledge
-    /// the message, but refuse it or retry with a larger budget.
-    pub fn for_each_match_within(
+    /// Calls `found` for each filter that matches, and returns the steps that this took. `indexes` has one index for
+    /// each of the [prefixes](Self::prefixes).
+    pub fn run<'i, V: Clone + 'i>(
         &self,
-        topic: &str,
-        nodes_max: usize,
-        found: impl FnMut(&V),
-    ) -> Result<usize, BudgetSpent> {
-        self.visit(topic, false, nodes_max, found)
-    }
-
-    fn visit(
-        &self,
-        topic: &str,
-        skips_leading_wildcards: bool,
-        nodes_max: usize,
-        mut found: impl FnMut(&V),
-    ) -> Result<usize, BudgetSpent> {
-        if let Some(id) = self.find_exact(topic, self.hash(topic)) {
-            self.exact[id].values.iter().for_each(&mut found);
+        indexes: impl Iterator<Item = &'i FilterIndex<V>>,
+        mut found: impl FnMut(&'i V),
+    ) -> usize {
+        let (mut open, mut steps) = (SmallVec::<[(u64, usize); 8]>::new(), 0);
+        for (start, (prefix, index)) in self.prefixes().zip(indexes).enumerate() {
+            let mut next = Some((prefix, start));
+            while let Some((path, depth)) = next {
+                steps += 1;
+                for item in index.0.get(path) {
+                    match (item, self.levels.get(depth)) {
+                        (Item::Passage(_), Some(&level)) => {
+                            open.push((extend(path, ANY_LEVEL), depth + 1));
+                            if depth > start {
+                                open.push((extend(path, level), depth + 1));
+                            }
+                        }
+                        (Item::Filter(filter), rest) if rest.is_none() || filter.text.ends_with(HASH) => {
+                            steps += depth;
+                            if filter.is(self.root, self.topic) || filter.matches(self.root, self.topic) {
+                                found(&filter.value);
+                            }
+                        }
+                        _ => {}
+                    }
+                }
+                next = open.pop();
+            }
         }
-        if self.trie.filters() == 0 {
-            return Ok(0);
-        }
-        self.trie.for_each_match(topic, skips_leading_wildcards, nodes_max, found)
-    }
-
-    /// Every filter with its values. Filters with wildcards are rebuilt as strings, so this is not for the data path.
-    pub fn iter(&self) -> impl Iterator<Item = (Cow<'_, str>, &[V])> {
-        let exact = self.exact.iter().map(|(_, exact)| (Cow::Borrowed(&*exact.filter), &exact.values[..]));
-        exact.chain(self.trie.iter().map(|(filter, values)| (Cow::Owned(filter), values)))
-    }
-
-    fn hash(&self, filter: &str) -> u32 {
-        fold(self.hasher.hash_one(filter))
-    }
-
-    fn find_exact(&self, filter: &str, hash: u32) -> Option<u32> {
-        self.exact_table.find(hash, |id| *self.exact[id].filter == *filter)
-    }
-
-    fn remove_exact(&mut self, filter: &str, is_it: impl FnMut(&V) -> bool) -> Option<V> {
-        let id = self.find_exact(filter, self.hash(filter))?;
-        let exact = &mut self.exact[id];
-        let place = exact.values.iter().position(is_it)?;
-        let value = exact.values.swap_remove(place);
-        if exact.values.is_empty() {
-            let exact = self.exact.remove(id);
-            self.exact_table.remove(exact.hash, id);
-        }
-        Some(value)
-    }
-
-    /// Checks the invariants of all parts.
-    #[cfg(test)]
-    pub(super) fn validate(&self) {
-        self.trie.validate();
-        assert_eq!(self.exact.len(), self.exact_table.len());
-        assert_eq!(self.iter().map(|(_, values)| values.len()).sum::<usize>(), self.len);
-        assert!(self.iter().all(|(_, values)| !values.is_empty()));
+        steps
     }
 }
+
+#[derive(Clone, Debug)]
+struct Filter<V> {
+    root: Root,
+    text: Box<str>,
+    value: V,
+}
+
+impl<V> Filter<V> {
+    fn is(&self, root: Root, text: &str) -> bool {
+        self.root == root && *self.text == *text
+    }
+
+    fn matches(&self, root: Root, topic: &str) -> bool {
+        self.root == root && filter_matches(&self.text, topic)
+    }
+}
+
+#[derive(Clone, Debug)]
+enum Item<V> {
+    Filter(Arc<Filter<V>>),
+    /// This many filters go on beyond the path.
+    Passage(u64),
+}
+
+/// The filters of any number of tenants, without share prefixes. Each has one value.
+#[derive(Clone, Debug)]
+pub struct FilterIndex<V>(HashTrie<Item<V>>);
 
 impl<V> Default for FilterIndex<V> {
     fn default() -> Self {
-        Self::new()
+        Self(HashTrie::Empty)
+    }
+}
+
+impl<V: Clone + Default> FilterIndex<V> {
+    /// Whether it holds no filter, and no memory.
+    pub const fn is_empty(&self) -> bool {
+        matches!(self.0, HashTrie::Empty)
+    }
+
+    /// Changes the value of a filter. A new filter has the default value. `change` returns whether the filter stays.
+    pub fn update(&mut self, root: Root, text: &str, change: impl FnOnce(&mut V) -> bool) {
+        let (path, passages) = root.paths(text);
+        let mut added = 0;
+        let is_it = |item: &Item<V>| matches!(item, Item::Filter(filter) if filter.is(root, text));
+        self.0.update(path, is_it, |item| {
+            let (mut filter, was_there) = match item {
+                Some(Item::Filter(filter)) => (filter, true),
+                _ => (Arc::new(Filter { root, text: text.into(), value: V::default() }), false),
+            };
+            let stays = change(&mut Arc::make_mut(&mut filter).value);
+            added = i64::from(stays) - i64::from(was_there);
+            stays.then_some(Item::Filter(filter))
+        });
+        if added != 0 {
+            passages.into_iter().for_each(|path| self.count_passage(path, added));
+        }
+    }
+
+    fn count_passage(&mut self, path: u64, added: i64) {
+        let is_it = |item: &Item<V>| matches!(item, Item::Passage(_));
+        self.0.update(path, is_it, |item| {
+            let before = if let Some(Item::Passage(filters)) = item { filters } else { 0 };
+            before.checked_add_signed(added).filter(|filters| *filters > 0).map(Item::Passage)
+        });
+    }
+
+    /// Visits all filters with their values.
+    pub fn for_each<'a>(&'a self, mut visit: impl FnMut(&'a str, &'a V)) {
+        self.0.for_each(&mut |item| {
+            if let Item::Filter(filter) = item {
+                visit(&filter.text, &filter.value);
+            }
+        });
     }
 }

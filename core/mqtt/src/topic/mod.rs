@@ -4,28 +4,26 @@
 //! - [`filter`]: what a well-formed filter is, and the `$share` and `$oshare` prefixes.
 //! - [`relation`]: does a filter match a name, cover or overlap another filter. The definition the indexes are tested
 //!   against.
-//! - [`filter_index`]: filters → values, queried by topic name. For routes and subscriptions.
-//! - [`topic_tree`]: topic names → values, queried by filter. For retained messages and match caches.
+//! - [`filter_index`]: filters → values, queried by topic name. For routes.
+//! - [`topic_tree`]: topic names → values, queried by filter. For retained messages.
 //!
 //! **Levels.** Both kinds of string are split at every `/`; empty levels are levels, comparison is byte by byte,
 //! nothing is normalised [MQTT-4.7.3-4] [MQTT5-4.7.3-4]. `+` is a wildcard only as a whole level, `#` only as the whole
 //! last level; anywhere else they are ordinary characters to [`relation`] and to the indexes, which are therefore total
 //! functions and agree on every input, well-formed or not. [`name`] and [`filter`] reject malformed input.
 
-mod arena;
 pub mod filter;
 pub mod filter_index;
-mod filter_trie;
+mod hash_trie;
 pub mod name;
 pub mod relation;
 mod seek;
-mod symbols;
 #[cfg(test)]
 mod tests;
 pub mod topic_tree;
 
 pub use filter::{ParsedFilter, check_filter};
-pub use filter_index::{BudgetSpent, FilterIndex};
+pub use filter_index::{FilterIndex, Root, Search};
 pub use name::{TopicError, TopicLimits, check_name};
 pub use relation::{filter_covers, filter_matches, filters_overlap};
 pub use topic_tree::{HasTopic, TopicTree};
@@ -40,8 +38,8 @@ const HASH: &str = "#";
 
 /// Takes the first level off `rest`: the level, and what follows its separator, or none if it was the last level.
 fn split_level(rest: &str) -> (&str, Option<&str>) {
-    match rest.split_once('/') {
-        Some((level, rest)) => (level, Some(rest)),
+    match rest.bytes().position(|byte| byte == b'/') {
+        Some(end) => (&rest[..end], Some(&rest[end + 1..])),
         None => (rest, None),
     }
 }

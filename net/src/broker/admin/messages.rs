@@ -55,17 +55,12 @@ impl Requests<'_> {
         if !self.services.peek().cluster().are_receivers_known() {
             return;
         }
-        match self.services.cached_matches(tenant, topic) {
-            Some(matches) => reply.send(self.count_receivers(&matches)),
-            None => {
-                let req = self.services.expect(Awaited::OperatorMatches(reply));
-                self.services.ask().request_matches(self.clients.now, req, tenant, topic);
-            }
-        }
+        let matches = self.services.matches(tenant, topic, &mut self.clients.work);
+        reply.send(self.count_receivers(&matches));
     }
 
     /// Each shard counts its own connections. The first also counts what all shards see.
-    pub(in crate::broker) fn count_receivers(&self, matches: &Matches) -> Receivers {
+    fn count_receivers(&self, matches: &Matches) -> Receivers {
         let own =
             matches.live.iter().filter(|(shard, _)| *shard == self.clients.shard).flat_map(|(_, places)| places.iter());
         let entries = own.filter_map(|&place| self.clients.fanout().entry(place));

@@ -54,10 +54,6 @@ pub(crate) enum Effect<'a> {
 /// A call of the port method with the same name; see [`bifro_core::ports`].
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum ServiceRequest<'a> {
-    Matches {
-        tenant: TenantIdx,
-        topic: &'a str,
-    },
     Retain {
         tenant: TenantIdx,
         client: &'a Client,
@@ -146,8 +142,8 @@ pub(crate) trait Driver {
     /// The cluster as the services see it.
     fn cluster(&self) -> ClusterView<'_>;
 
-    /// The receivers of a topic, if they are in the cache.
-    fn cached_matches(&mut self, tenant: TenantIdx, topic: &str) -> Option<Rc<Matches>>;
+    /// The receivers of a topic.
+    fn matches(&mut self, tenant: TenantIdx, topic: &str) -> Rc<Matches>;
 
     /// The protocol version of a connection; `None` once its session has ended.
     fn connected(&self, conn: Slot) -> Option<Version>;

@@ -1,7 +1,6 @@
 //! What goes into the [`Router`], and which of its parts handles it.
 
 use super::errand::Principal;
-use super::line::Place;
 use super::pending::{Ack, Waiter};
 use super::redelivery::HandedBack;
 use super::shared::Offer;
@@ -13,9 +12,8 @@ use bifro_core::client::Client;
 use bifro_core::ids::{NodeIdx, PublisherKey, RangeIdx, ReqId, ShardId, Slot, TenantIdx};
 use bifro_core::message::{MessageView, QoS};
 use bifro_core::nodes::Nodes;
-use bifro_core::ports::{Attached, Given, Matches, PortError, Via};
+use bifro_core::ports::{Attached, Given, PortError, Via};
 use bifro_mqtt::session::PublishToken;
-use std::rc::Rc;
 
 /// Something that has happened.
 #[derive(Debug)]
@@ -46,8 +44,6 @@ pub(crate) enum Event<'a> {
     /// Answers [`Effect::WaitFor`].
     CaughtUp(PublishRef),
 
-    /// The services have found the receivers of a topic.
-    Matched(ReqId, &'a Rc<Matches>),
     /// A range answers an inquiry.
     Found { req: ReqId, groups: &'a [u64], given: &'a [Given] },
     /// Lookups find the message that this request retains.
@@ -91,10 +87,6 @@ pub(super) enum Awaited {
     Part(ReqId),
     /// One part of this publish: a range stores it.
     Insertion(ReqId, RangeIdx),
-    /// The receivers of the message at this place.
-    Line(Place),
-    /// The receivers of this publish, which waits in an outbox.
-    Parcel(ReqId),
     /// A persistent member takes a message or declines.
     Member(Offer),
     /// The publisher's inbox notes that the member at this place gets the message.
@@ -132,7 +124,6 @@ impl Router {
             }
             Event::Blocked(conn) => self.release_all(conn, driver),
             Event::CaughtUp(publish) => self.caught_up(publish, driver),
-            Event::Matched(req, matches) => self.handle_matched(req, matches, driver),
             Event::Found { req, groups, given } => self.range_found(req, groups, given, driver),
             Event::Visible(req) => {
                 if let Some(&Awaited::Retain(Retaining { place: Some(place), .. })) = self.requests.get(&req) {
@@ -182,14 +173,6 @@ impl Router {
         !self.lines.is_empty() || !self.errands.is_empty()
     }
 
-    fn handle_matched(&mut self, req: ReqId, matches: &Rc<Matches>, driver: &mut impl Driver) {
-        match self.requests.remove(&req) {
-            Some(Awaited::Line(place)) => self.line_matched(place, matches, driver),
-            Some(Awaited::Parcel(id)) => self.parcel_matched(id, matches, driver),
-            _ => {}
-        }
-    }
-
     fn handle_completed(&mut self, req: ReqId, result: Result<(), PortError>, driver: &mut impl Driver) {
         match self.requests.remove(&req) {
             Some(Awaited::Insertion(publish, range)) if result == Err(PortError::Unavailable) => {
@@ -199,7 +182,7 @@ impl Router {
             Some(Awaited::Member(offer)) => self.member_answered(offer, result, driver),
             Some(Awaited::Given(place, offer)) => self.give_noted(place, offer, result, driver),
             Some(Awaited::Retain(retaining)) => self.retained(&retaining, result, driver),
-            Some(Awaited::Line(_) | Awaited::Parcel(_)) | None => {}
+            None => {}
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Keeps the messages of one publisher in order, across topics.
 //!
-//! A message waits while its receivers are looked up. The later messages of its publisher wait behind it, in a *line*,
-//! and their lookups run ahead. Usually no publisher has a line, and that costs one branch.
+//! If a message has to wait, the later messages of its publisher wait behind it, in a *line*. Usually no publisher has
+//! a line, and that costs one branch. The receivers of a message are looked up when it leaves the line.
 //!
 //! A retained message first waits until every lookup of retained messages would find it. Only then are its receivers
 //! looked up. So a new subscriber gets it either live or as a retained message, and never keeps the value before it.
@@ -12,23 +12,21 @@
 //! A line *holds* its messages during a planned [transfer](super::transfers). It waits for no leader that has failed:
 //! that is the job of an [outbox](super::outbox).
 
-use super::event::Awaited;
 use super::pending::{Ack, Waiter};
 use super::routing::{Publish, Scope};
-use super::{Driver, Effect, Router, ServiceRequest};
+use super::{Driver, Effect, Router};
 use crate::broker::Mutation;
 use bifro_core::ids::{NodeIdx, PublisherKey, ReqId, ShardId, Slot, TenantIdx};
 use bifro_core::message::Message;
-use bifro_core::ports::{ClusterView, Matches};
+use bifro_core::ports::ClusterView;
 use bifro_core::time::Instant;
 use bifro_core::timing::LINE_WAIT_MAX;
 use hashbrown::HashMap;
 use smallvec::SmallVec;
 use std::collections::{BTreeMap, VecDeque};
-use std::rc::Rc;
 use std::sync::Arc;
 
-/// Stalled messages that are looked up again in one turn.
+/// Stalled messages that return to their lines in one turn.
 const RESUMED_PER_TURN: usize = 1_024;
 
 /// A place in the line of a publisher. Numbers rise, and are never used again.
@@ -41,15 +39,8 @@ struct Waiting {
     message: Arc<Message>,
     ack: Ack,
     scope: Scope,
-    stage: Stage,
-}
-
-#[derive(Debug)]
-enum Stage {
-    Retaining,
-    Matching,
-    /// `None` if some receivers were unknown, and the message must not miss them.
-    Matched(Option<Rc<Matches>>),
+    /// It waits until lookups of retained messages find it.
+    is_retaining: bool,
 }
 
 /// What stands in a line. See [`super::barrier`] for barriers.
@@ -142,7 +133,7 @@ impl Lines {
     fn is_timed(&mut self, place: Place) -> bool {
         matches!(
             self.get_mut(place),
-            Some(InLine::SentBarrier(_) | InLine::Message(Waiting { stage: Stage::Retaining, .. }))
+            Some(InLine::SentBarrier(_) | InLine::Message(Waiting { is_retaining: true, .. }))
         )
     }
 
@@ -170,7 +161,7 @@ impl InLine {
     }
 
     const fn is_ready(&self) -> bool {
-        !matches!(self, Self::SentBarrier(_) | Self::Message(Waiting { stage: Stage::Retaining | Stage::Matching, .. }))
+        !matches!(self, Self::SentBarrier(_) | Self::Message(Waiting { is_retaining: true, .. }))
     }
 }
 
@@ -179,7 +170,7 @@ impl Router {
     #[inline]
     pub(crate) fn has_line(&self, publisher: PublisherKey) -> bool {
         let lines = &self.lines.lines;
-        !lines.is_empty() && lines.contains_key(&publisher) && !Mutation::PassLookups.is_planted()
+        !lines.is_empty() && lines.contains_key(&publisher) && !Mutation::PassLine.is_planted()
     }
 
     /// Returns false if the publisher has no line. Otherwise [`Effect::Resume`] follows when the line is empty.
@@ -191,33 +182,19 @@ impl Router {
         true
     }
 
-    /// Routes a new message now if its receivers are cached and nothing waits ahead of it.
+    /// Routes a new message now if its receivers are known and nothing waits ahead of it.
     #[inline]
     pub(super) fn submit(&mut self, publish: &mut Publish<'_>, scope: &Scope, driver: &mut impl Driver) {
         let last = Place(publish.view.publisher, u64::MAX);
         let may_go = scope.is_prompt(publish.view.qos) || !self.must_stall(last, scope, driver);
-        match driver.cached_matches(publish.tenant, publish.view.topic) {
-            Some(matches)
-                if may_go
-                    && !self.has_line(publish.view.publisher)
-                    && !self.meets_transfer(&matches, publish.ack, driver) =>
-            {
-                self.dispatch(publish, scope, &matches, driver);
+        if may_go && !self.has_line(publish.view.publisher) {
+            let matches = driver.matches(publish.tenant, publish.view.topic);
+            if !self.meets_transfer(&matches, publish.ack, driver) {
+                return self.dispatch(publish, scope, &matches, driver);
             }
-            cached => self.wait_in_line(publish, scope, cached, driver),
         }
-    }
-
-    #[inline(never)]
-    fn wait_in_line(
-        &mut self,
-        publish: &mut Publish<'_>,
-        scope: &Scope,
-        cached: Option<Rc<Matches>>,
-        driver: &mut impl Driver,
-    ) {
-        let place = self.line_up(publish, scope, driver);
-        self.look_up(place, cached, driver);
+        self.line_up(publish, scope, false, driver);
+        self.advance_line(publish.view.publisher, driver);
     }
 
     /// Whether a message that is not prompt has to step out of its line.
@@ -249,7 +226,7 @@ impl Router {
         self.lines.has_stalled() && cluster.are_receivers_known()
     }
 
-    /// Returns stalled messages to their places, and looks them up.
+    /// Returns stalled messages to their places.
     pub(super) fn resume_stalled(&mut self, driver: &mut impl Driver) {
         if !self.can_resume(&driver.cluster()) {
             return;
@@ -259,7 +236,7 @@ impl Router {
             let entries = &mut self.lines.lines.entry(place.0).or_default().entries;
             let at = entries.partition_point(|(number, _)| *number < place.1);
             entries.insert(at, (place.1, InLine::Message(waiting)));
-            self.look_up(place, None, driver);
+            self.advance_line(place.0, driver);
         }
     }
 
@@ -270,7 +247,7 @@ impl Router {
         scope: &Scope,
         driver: &mut impl Driver,
     ) -> Place {
-        let place = self.line_up(publish, scope, driver);
+        let place = self.line_up(publish, scope, true, driver);
         self.lines.deadlines.push_back((driver.now() + LINE_WAIT_MAX, place));
         if Mutation::RouteBeforeRetaining.is_planted() {
             self.handle_visible(place, driver);
@@ -278,45 +255,28 @@ impl Router {
         place
     }
 
-    fn line_up(&mut self, publish: &mut Publish<'_>, scope: &Scope, driver: &mut impl Driver) -> Place {
+    #[inline(never)]
+    fn line_up(
+        &mut self,
+        publish: &mut Publish<'_>,
+        scope: &Scope,
+        is_retaining: bool,
+        driver: &mut impl Driver,
+    ) -> Place {
         self.make_pending(&mut publish.ack, driver);
         self.restart_deadline(publish.ack, scope, None);
         let (tenant, message, ack, scope) = (publish.tenant, publish.message(), publish.ack, scope.clone());
         self.lines.bytes += message.footprint_bytes() as u64;
-        let waiting = Waiting { tenant, message, ack, scope, stage: Stage::Retaining };
+        let waiting = Waiting { tenant, message, ack, scope, is_retaining };
         self.lines.push(publish.view.publisher, InLine::Message(waiting))
     }
 
     /// Lookups of retained messages find the message at this place now, or they never will.
     pub(super) fn handle_visible(&mut self, place: Place, driver: &mut impl Driver) {
-        if let Some(InLine::Message(Waiting { tenant, message, stage: Stage::Retaining, .. })) =
-            self.lines.get_mut(place)
+        if let Some(InLine::Message(waiting)) = self.lines.get_mut(place)
+            && std::mem::take(&mut waiting.is_retaining)
         {
-            let cached = driver.cached_matches(*tenant, message.topic());
-            self.look_up(place, cached, driver);
-        }
-    }
-
-    fn look_up(&mut self, place: Place, cached: Option<Rc<Matches>>, driver: &mut impl Driver) {
-        let Some(InLine::Message(waiting)) = self.lines.get_mut(place) else { return };
-        if cached.is_some() || !waiting.trusts_matches(driver) {
-            waiting.stage = Stage::Matched(cached.filter(|_| waiting.trusts_matches(driver)));
-            return self.advance_line(place.0, driver);
-        }
-        waiting.stage = Stage::Matching;
-        let (tenant, message) = (waiting.tenant, waiting.message.clone());
-        self.ask(ServiceRequest::Matches { tenant, topic: message.topic() }, Awaited::Line(place), driver);
-    }
-
-    /// The receivers of the message at this place are found.
-    pub(super) fn line_matched(&mut self, place: Place, matches: &Rc<Matches>, driver: &mut impl Driver) {
-        let Some(Line { entries, .. }) = self.lines.lines.get_mut(&place.0) else { return };
-        if let Some((_, InLine::Message(waiting))) = entries.pop_front_if(|(number, _)| *number == place.1) {
-            let matches = waiting.trusts_matches(driver).then_some(matches);
-            self.leave_line(place, waiting, matches, driver);
             self.advance_line(place.0, driver);
-        } else if let Some(InLine::Message(waiting)) = self.lines.get_mut(place) {
-            waiting.stage = Stage::Matched(waiting.trusts_matches(driver).then(|| matches.clone()));
         }
     }
 
@@ -351,13 +311,7 @@ impl Router {
             }
             match line.entries.pop_front_if(|(_, entry)| entry.is_ready()) {
                 None | Some((_, InLine::SentBarrier(_))) => return,
-                Some((number, InLine::Message(mut waiting))) => {
-                    let Stage::Matched(found) = &mut waiting.stage else { continue };
-                    let found = found.take();
-                    // The cache may know a newer subscriber, which has got the messages before this one.
-                    let matches = driver.cached_matches(waiting.tenant, waiting.message.topic()).or(found);
-                    self.leave_line(Place(publisher, number), waiting, matches.as_ref(), driver);
-                }
+                Some((number, InLine::Message(waiting))) => self.leave_line(Place(publisher, number), waiting, driver),
                 Some((_, InLine::ForwardedBarrier(id))) => self.send_barrier(publisher, id, false, driver),
                 Some(barrier @ (_, InLine::Barrier)) if !line.held.is_empty() => line.held.push_back(barrier),
                 Some((number, InLine::Barrier)) if self.trails.is_fresh(publisher, driver.now()) => {
@@ -376,18 +330,18 @@ impl Router {
         }
     }
 
-    fn leave_line(&mut self, place: Place, waiting: Waiting, matches: Option<&Rc<Matches>>, driver: &mut impl Driver) {
+    fn leave_line(&mut self, place: Place, waiting: Waiting, driver: &mut impl Driver) {
         let Waiting { tenant, ref message, ack, ref scope, .. } = waiting;
         let is_behind_held =
             self.lines.holding > 0 && self.lines.lines.get(&place.0).is_some_and(|line| !line.held.is_empty());
-        if !scope.is_forwarded() && (is_behind_held || matches.is_some_and(|it| self.meets_transfer(it, ack, driver))) {
-            return self.hold_in_line(place, Waiting { stage: Stage::Matched(matches.cloned()), ..waiting });
+        let matches = &driver.matches(tenant, message.topic());
+        if !scope.is_forwarded() && (is_behind_held || self.meets_transfer(matches, ack, driver)) {
+            return self.hold_in_line(place, waiting);
         }
-        let may_go = scope.is_prompt(message.qos()) || !self.must_stall(place, scope, driver);
-        let Some(matches) = matches.filter(|_| may_go) else {
+        if !scope.is_prompt(message.qos()) && self.must_stall(place, scope, driver) {
             self.lines.stalled.insert(place, waiting);
             return;
-        };
+        }
         self.lines.bytes -= message.footprint_bytes() as u64;
         if !self.drop_if_abandoned(ack, driver) {
             self.restart_deadline(ack, scope, Some(driver.now()));
@@ -407,9 +361,9 @@ impl Router {
 
     /// Returns the held entries of a line to their places, unless the first still has to wait.
     pub(super) fn release_line(&mut self, publisher: PublisherKey, driver: &mut impl Driver) {
-        if let Some((_, InLine::Message(Waiting { stage: Stage::Matched(Some(matches)), ack, .. }))) =
+        if let Some((_, InLine::Message(Waiting { tenant, message, ack, .. }))) =
             self.lines.lines[&publisher].held.front()
-            && self.meets_transfer(matches, *ack, driver)
+            && self.meets_transfer(&driver.matches(*tenant, message.topic()), *ack, driver)
         {
             return self.transfers.publishers.push(publisher);
         }
@@ -434,13 +388,5 @@ impl Router {
                 _ => self.handle_visible(place, driver),
             }
         }
-    }
-}
-
-impl Waiting {
-    /// Whether the receivers that are found now are enough for this message.
-    fn trusts_matches(&self, driver: &impl Driver) -> bool {
-        let are_known = driver.cluster().are_receivers_known() || Mutation::RouteUnsynced.is_planted();
-        are_known || self.scope.is_prompt(self.message.view().qos)
     }
 }

@@ -3,7 +3,7 @@
 //! | file | job |
 //! |---|---|
 //! | [`routing`] | hands a message to its receivers |
-//! | [`mod@line`], [`barrier`] | the order of one publisher's messages, while their receivers are looked up |
+//! | [`mod@line`], [`barrier`] | the order of one publisher's messages, while one of them waits |
 //! | [`outbox`], [`resending`] | messages whose destination has no leader, or has not answered |
 //! | [`transfers`] | holds messages while a range changes its leader as planned |
 //! | [`shards`], [`nodes`] | receivers on other shards and other nodes |

@@ -22,7 +22,6 @@ use bifro_core::origins::group_id;
 use bifro_core::ports::{GroupMatch, Matches, PortError};
 use bifro_core::time::Instant;
 use std::collections::{BTreeMap, BTreeSet};
-use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -48,14 +47,6 @@ impl Destination {
     }
 }
 
-/// The search for the present receivers of a waiting message.
-#[derive(Debug)]
-pub(super) enum Lookup {
-    Needed,
-    Open,
-    Found(Rc<Matches>),
-}
-
 /// A message that waits in some outboxes.
 #[derive(Debug)]
 pub(super) struct Parcel {
@@ -63,7 +54,6 @@ pub(super) struct Parcel {
     pub(super) message: Arc<Message>,
     /// Their number. Each is a part of the publish.
     pub(super) outboxes: u32,
-    pub(super) lookup: Lookup,
 }
 
 /// The outboxes of a shard that are not empty.
@@ -113,7 +103,7 @@ impl Outboxes {
         let is_new = self.queues.entry(to).or_default().insert((message.publisher(), id));
         let parcel = self.parcels.entry(id).or_insert_with(|| {
             self.bytes += message.footprint_bytes() as u64;
-            Parcel { tenant, message, outboxes: 0, lookup: Lookup::Needed }
+            Parcel { tenant, message, outboxes: 0 }
         });
         parcel.outboxes += u32::from(is_new);
         is_new

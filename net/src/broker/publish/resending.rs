@@ -1,14 +1,11 @@
 //! Empties the [outboxes](super::outbox), as far as their destinations can take messages again.
 
-use super::event::Awaited;
-use super::outbox::{Destination, Lookup, Parcel, RETRY_INTERVAL};
+use super::outbox::{Destination, Parcel, RETRY_INTERVAL};
 use super::pending::Ack;
 use super::routing::{Publish, Scope, in_ranges};
-use super::{Driver, Router, ServiceRequest};
+use super::{Driver, Router};
 use crate::broker::Mutation;
 use bifro_core::ids::{NodeIdx, ReqId};
-use bifro_core::ports::Matches;
-use std::rc::Rc;
 use std::time::Duration;
 
 /// Requests that the outboxes make in one turn.
@@ -68,9 +65,6 @@ impl Router {
         for id in self.waiting_for(to) {
             if self.drop_if_abandoned(Ack::Pending(id), driver) {
                 self.outboxes.remove(to, id);
-            } else if let Some(Parcel { lookup: lookup @ Lookup::Found(_), .. }) = self.outboxes.parcels.get_mut(&id) {
-                // A group may have got a member that needs no leader.
-                *lookup = Lookup::Needed;
             }
         }
     }
@@ -112,7 +106,7 @@ impl Router {
             }
             return is_next;
         }
-        let Some(matches) = self.present_receivers(id, work, driver) else { return false };
+        let matches = driver.matches(publish.tenant, publish.view.topic);
         let group = matches.groups.iter().find(|group| Destination::of(publish.tenant, group) == to);
         let group = group.filter(|group| !group.members.is_empty());
         let is_at_rest = self.pending[&id].parts == self.outboxes.parcels[&id].outboxes;
@@ -139,28 +133,6 @@ impl Router {
             (_, None) => self.group_has_ended(id, driver),
         }
         true
-    }
-
-    /// `None` while they are being looked up.
-    fn present_receivers(&mut self, id: ReqId, work: &mut Work, driver: &mut impl Driver) -> Option<Rc<Matches>> {
-        let parcel = self.outboxes.parcels.get_mut(&id)?;
-        match (driver.cached_matches(parcel.tenant, parcel.message.topic()), &parcel.lookup) {
-            (None, Lookup::Found(matches)) => Some(matches.clone()),
-            (None, Lookup::Needed) => {
-                (parcel.lookup, work.requests) = (Lookup::Open, work.requests + 1);
-                let (tenant, message) = (parcel.tenant, parcel.message.clone());
-                self.ask(ServiceRequest::Matches { tenant, topic: message.topic() }, Awaited::Parcel(id), driver);
-                None
-            }
-            (cached, _) => cached,
-        }
-    }
-
-    pub(super) fn parcel_matched(&mut self, id: ReqId, matches: &Rc<Matches>, driver: &impl Driver) {
-        let Some(parcel) = self.outboxes.parcels.get_mut(&id) else { return };
-        let is_whole = driver.cluster().are_receivers_known();
-        parcel.lookup = if is_whole { Lookup::Found(matches.clone()) } else { Lookup::Needed };
-        self.outboxes.due_at = driver.now();
     }
 }
 

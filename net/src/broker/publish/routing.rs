@@ -1,7 +1,6 @@
 //! Hands a message to its receivers: connections, inboxes, shared groups and other nodes.
 //!
-//! Receivers come from the match cache. On a miss the message waits in the [line](super::line) of its publisher. A
-//! message from another node is never forwarded to a third.
+//! A message from another node is never forwarded to a third.
 
 use super::exactly_once::Exchange;
 use super::outbox::Destination;

@@ -39,7 +39,7 @@ use bifro_mqtt::packet::{
 use bifro_mqtt::property::Properties;
 use bifro_mqtt::reason::Reason;
 use bifro_mqtt::wire::Wire;
-use bifro_store::services::{LeaseCells, Placement, RangeServices};
+use bifro_store::services::{Cells, Placement, RangeServices};
 use std::collections::{BTreeMap, VecDeque};
 use std::num::NonZeroU16;
 use std::sync::Arc;
@@ -177,7 +177,7 @@ impl Node {
         });
         let registry = Arc::new(TenantRegistry::new(Arc::new(OnePolicy(setup.tenant))));
         let now = Instant::from_micros(1_700_000_000_000_000);
-        let cells = LeaseCells::new(setup.shards);
+        let cells = Cells::new(setup.shards);
         let broker = |shard| {
             let metrics = Arc::new(ShardMetrics::default());
             let placement = Placement {

@@ -1,4 +1,4 @@
-//! Adds and removes routes. An addition completes when all its sections and all other nodes have confirmed it.
+//! Adds and removes routes. An addition completes when its owner and all other nodes have confirmed it.
 
 use super::{DistMessage, DistService, Route, RouteKey};
 use crate::services::context::Context;
@@ -45,15 +45,14 @@ pub(crate) struct Added {
 pub(super) struct Addition {
     requester: Requester,
     route: Route,
-    awaited_sections: usize,
     awaited_nodes: NodeList,
-    /// The first refusal, if any.
-    result: Result<(), PortError>,
+    /// The answer of the owner.
+    result: Option<Result<(), PortError>>,
 }
 
 impl Addition {
     fn is_complete(&self) -> bool {
-        self.awaited_sections == 0 && self.awaited_nodes.is_empty()
+        self.result.is_some() && self.awaited_nodes.is_empty()
     }
 }
 
@@ -62,16 +61,12 @@ impl Addition {
 pub(super) struct Additions(Slab<Addition>);
 
 impl Additions {
-    /// Sends a route to its sections.
+    /// Sends a route to its owner.
     pub(super) fn begin(&mut self, cx: &mut Context, requester: Requester, route: Route) -> &mut Addition {
         let token = self.next_token();
         let is_admitted = matches!(requester, Requester::Copy { .. });
-        let sections = route.sections(&cx.layout);
-        let awaited_sections = sections.len();
-        for section in sections {
-            cx.out.send(section, DistMessage::AddRoute { token, route: route.clone(), is_admitted });
-        }
-        let addition = Addition { requester, route, awaited_sections, awaited_nodes: NodeList::new(), result: Ok(()) };
+        cx.out.send(route.owner(&cx.layout), DistMessage::AddRoute { token, route: route.clone(), is_admitted });
+        let addition = Addition { requester, route, awaited_nodes: NodeList::new(), result: None };
         self.0.vacant_entry().insert(addition)
     }
 
@@ -159,33 +154,21 @@ impl DistService {
         self.try_complete(cx, token)
     }
 
-    /// Lets an addition wait for its overflow shard too.
-    pub(super) fn await_overflow(&mut self, token: u32) {
-        if let Some(addition) = self.additions.0.get_mut(token as usize) {
-            addition.awaited_sections += 1;
-        }
-    }
-
-    pub(super) fn section_answered(
+    pub(super) fn owner_answered(
         &mut self,
         cx: &mut Context,
         token: u32,
         result: Result<(), PortError>,
     ) -> Option<Added> {
-        let addition = self.additions.0.get_mut(token as usize)?;
-        addition.awaited_sections -= 1;
-        addition.result = addition.result.and(result);
+        self.additions.0.get_mut(token as usize)?.result = Some(result);
         self.try_complete(cx, token)
     }
 
     fn try_complete(&mut self, cx: &mut Context, token: u32) -> Option<Added> {
-        if !self.additions.0[token as usize].is_complete() {
-            return None;
-        }
-        let Addition { requester, route, result, .. } = self.additions.0.remove(token as usize);
+        let result = self.additions.0.get(token as usize).filter(|addition| addition.is_complete())?.result?;
+        let Addition { requester, route, .. } = self.additions.0.remove(token as usize);
         if result.is_err() {
-            // Other sections or nodes may have accepted the route. The removal follows the addition on the same
-            // channels.
+            // Other nodes may have accepted the route. The removal follows the addition on the same links.
             self.remove_route(cx, &route);
         }
         Some(Added { requester, result })

@@ -9,7 +9,6 @@
 //! A reading is checked against the start of each turn, and that time is taken after the turn's input was read from
 //! the kernel. So a message published after a SUBACK is routed by leases that were valid after that SUBACK.
 
-use crate::services::retain::Summaries;
 use bifro_core::ids::{RangeIdx, ShardId};
 use bifro_core::time::Instant;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -27,28 +26,22 @@ struct Cell {
 
 /// Shared memory in which each shard of a node publishes when its route leases expire.
 #[derive(Debug)]
-pub struct LeaseCells {
+pub(crate) struct LeaseCells {
     shards: Box<[Cell]>,
     ranges: OnceLock<RangeCells>,
-    /// The shards also publish which retained topics they may have.
-    pub(crate) retained: Summaries,
 }
 
 impl LeaseCells {
     /// One cell for each shard.
-    pub fn new(shards: u16) -> Arc<Self> {
+    pub(crate) fn new(shards: u16) -> Arc<Self> {
         let empty = |_| Cell { until: AtomicU64::new(Instant::NEVER.as_micros()), losses: AtomicU64::new(0) };
-        Arc::new(Self {
-            shards: (0..shards).map(empty).collect(),
-            ranges: OnceLock::new(),
-            retained: Summaries::new(shards),
-        })
+        Arc::new(Self { shards: (0..shards).map(empty).collect(), ranges: OnceLock::new() })
     }
 }
 
 /// For each range, when the node's lease on its routes ends. Written by the range's shard, read by all.
 ///
-/// A later time is published only after the sections and caches have all routes that the lease covers.
+/// A later time is published only after all shards find the routes that the lease covers.
 #[derive(Clone, Debug)]
 pub(crate) struct RangeCells(Arc<[AtomicU64]>);
 

@@ -26,7 +26,7 @@
 mod cells;
 mod grants;
 
-pub use cells::LeaseCells;
+pub(crate) use cells::LeaseCells;
 pub(crate) use cells::RangeCells;
 pub(crate) use grants::Grants;
 

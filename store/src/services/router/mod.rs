@@ -9,7 +9,7 @@ mod inspect;
 mod open;
 mod ports;
 
-pub use open::Placement;
+pub use open::{Cells, Placement};
 
 use super::dist::{Added, RangeEvent, Requester};
 use super::leases::LeaseMessage;
@@ -113,6 +113,8 @@ impl RangeServices {
         if !self.turn.is_touched && self.turn.is_recovered {
             return false;
         }
+        // Confirmed routes give work to the steps below.
+        self.publish_routes(now);
         if let Some(leaderships) = self.leaderships.as_mut().filter(|leaderships| leaderships.has_transfers()) {
             leaderships.advance_holds(&mut self.cx, now, &mut self.inbox);
             self.run_local(now);
@@ -149,9 +151,17 @@ impl RangeServices {
         }
         self.inbox.forget_answered(&self.cx);
         self.update_metrics();
-        self.turn.is_touched = self.has_loaded();
+        let has_new_routes = !self.dist.table.is_published();
+        self.turn.is_touched = self.has_loaded() || has_new_routes;
         self.turn.ranges_due_at = self.ranges_timeout();
-        !self.cx.out.is_empty()
+        !self.cx.out.is_empty() || has_new_routes
+    }
+
+    fn publish_routes(&mut self, now: Instant) {
+        while !self.dist.table.is_published() {
+            self.dist.publish(&mut self.cx);
+            self.run_local(now);
+        }
     }
 
     /// Whether [`Self::poll`] would find nothing. Call it after announcing a park and before parking.
@@ -182,7 +192,7 @@ impl RangeServices {
 
     /// Sets the shard's memory budget. The match cache keeps to a part of it.
     pub fn set_memory_budget(&mut self, bytes: u64) {
-        self.dist.set_memory_budget(bytes);
+        self.dist.table.set_memory_budget(bytes);
         self.retain.set_memory_budget(bytes);
     }
 
@@ -439,7 +449,6 @@ impl RangeServices {
         let metrics = &*self.cx.metrics;
         self.inbox.update_metrics(metrics);
         self.retain.update_metrics(&self.cx);
-        self.dist.update_metrics(metrics);
         metrics.store_stalled.set(self.cx.host.as_ref().is_some_and(Host::is_stalled).into());
         if let Some(leaderships) = &self.leaderships {
             metrics.ranges_unled.set(leaderships.table().unled() as u64);

@@ -5,14 +5,14 @@ use crate::fatal::{Fatal, Wake};
 use crate::host::{Host, HostError, Node, StorageCells};
 use crate::services::context::{Context, Layout};
 use crate::services::dict::DictService;
-use crate::services::dist::{DistService, RangeRoutes};
+use crate::services::dist::{DistService, RangeRoutes, RouteCells};
 use crate::services::inbox::InboxService;
 use crate::services::leaderships::{Leaderships, first_leader, founding};
-use crate::services::leases::Leases;
+use crate::services::leases::{LeaseCells, Leases};
 use crate::services::ranges::inbox_id;
-use crate::services::retain::RetainService;
+use crate::services::retain::{RetainService, Summaries};
 use crate::services::sync::Syncs;
-use crate::services::{FindTenant, LeaseCells, RangeServices};
+use crate::services::{FindTenant, RangeServices};
 use bifro_core::ids::{NodeId, RangeId, RangeKind, ShardId};
 use bifro_core::metrics::ShardMetrics;
 use bifro_core::nodes::{Member, Nodes};
@@ -36,7 +36,22 @@ pub struct Placement {
     /// This shard's metrics.
     pub metrics: Arc<ShardMetrics>,
     /// Shared by all shards of the node.
-    pub cells: Arc<LeaseCells>,
+    pub cells: Cells,
+}
+
+/// Memory in which each shard of a node publishes what the others read without asking it.
+#[derive(Clone, Debug)]
+pub struct Cells {
+    leases: Arc<LeaseCells>,
+    routes: Arc<RouteCells>,
+    retained: Summaries,
+}
+
+impl Cells {
+    /// For a node with this many shards.
+    pub fn new(shards: u16) -> Self {
+        Self { leases: LeaseCells::new(shards), routes: RouteCells::new(shards), retained: Summaries::new(shards) }
+    }
 }
 
 impl RangeServices {
@@ -192,10 +207,10 @@ impl RangeServices {
         Self {
             cx: Context::new(layout, metrics),
             dict: DictService::new(),
-            dist: DistService::new(&layout),
+            dist: DistService::new(&layout, cells.routes),
             inbox: InboxService::new(&layout),
-            retain: RetainService::new(&layout, cells.retained.clone()),
-            leases: Leases::new(shard, cells),
+            retain: RetainService::new(&layout, cells.retained),
+            leases: Leases::new(shard, cells.leases),
             syncs: Syncs::default(),
             leaderships: None,
             turn: Turn { is_touched: true, ..Turn::default() },

@@ -39,8 +39,8 @@ impl RangeServices {
 
 /// Routes: topic filters to receivers.
 impl RangeServices {
-    /// Adds a route. `filter` has no `$share` prefix. Completes with [`Completion::RouteAdded`] once no cache of any
-    /// shard contradicts the route.
+    /// Adds a route. `filter` has no `$share` prefix. Completes with [`Completion::RouteAdded`] once every shard
+    /// finds the route.
     pub fn add_route(
         &mut self,
         now: Instant,
@@ -55,7 +55,7 @@ impl RangeServices {
         self.run_local(now);
     }
 
-    /// Removes a route. There is no completion, and caches are invalidated soon after.
+    /// Removes a route. There is no completion, and other shards may find it for a moment longer.
     pub fn remove_route(
         &mut self,
         now: Instant,
@@ -69,15 +69,10 @@ impl RangeServices {
         self.run_local(now);
     }
 
-    /// The receivers of a topic, if they are in this shard's cache.
-    pub fn matches(&mut self, tenant: TenantIdx, topic: &str) -> Option<Rc<Matches>> {
-        self.dist.matches(&self.cx, tenant, topic)
-    }
-
-    /// Asks for the receivers of a topic; completes with [`Completion::Matched`].
-    pub fn request_matches(&mut self, now: Instant, req: ReqId, tenant: TenantIdx, topic: &str) {
-        self.dist.request_matches(&mut self.cx, req, tenant, topic);
-        self.run_local(now);
+    /// The receivers of a topic. The steps of a search, each about as dear as a delivery, are added to `work`.
+    #[inline]
+    pub fn matches(&mut self, tenant: TenantIdx, topic: &str, work: &mut usize) -> Rc<Matches> {
+        self.dist.table.matches(&self.cx, tenant, topic, work)
     }
 }
 

@@ -33,7 +33,7 @@ impl Alone {
         let config = StoreConfig { wal, kv, space, replication: Replication::default() };
         let fatal: Fatal = Arc::new(|reason| panic!("{reason}"));
         let storage = Node::simulated(ME, genesis, &Disk::default(), config, fatal.clone()).expect("nothing is wrong");
-        let placement = Placement { shard: ShardId(0), shards: 1, metrics: Arc::default(), cells: LeaseCells::new(1) };
+        let placement = Placement { shard: ShardId(0), shards: 1, metrics: Arc::default(), cells: Cells::new(1) };
         let (now, found) = (Instant::from_micros(1_000_000), tenant.clone());
         let services = RangeServices::clustered(
             placement,
@@ -124,7 +124,7 @@ fn a_route_outlives_the_leadership() {
     leaderships.as_mut().expect("it is clustered").step_down(cx, inbox, dist, RangeIdx(0));
     alone.services.run_local(alone.now);
     assert!(!alone.services.cluster().are_ranges_led);
-    assert_eq!(alone.services.dist.section().routes(), 1);
+    assert_eq!(alone.services.dist.table.section().count(), 1);
     assert!(
         alone.services.dist.exports().keys(&alone.services.cx).is_empty(),
         "it belongs to the range, not to the node"

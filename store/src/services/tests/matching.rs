@@ -1,11 +1,8 @@
 //! A publish after SUBACK always matches, whatever the order of messages between shards.
 
 use super::*;
-use crate::services::dist::DistMessage;
-use bifro_core::ports::{GroupName, Matches, PortError, Receiver};
+use bifro_core::ports::{GroupName, PortError, Receiver};
 use bifro_mqtt::topic::filter_matches;
-use bifro_range::dist::RouteFilter;
-use bifro_range::limits::FILTER_RECEIVERS_CROWDED;
 use std::collections::BTreeSet;
 
 const TOPICS: [&str; 7] = ["a/1", "a/2", "b/1", "b", "c/d/e", "c/d/f", "$SYS/x"];
@@ -25,13 +22,8 @@ struct World {
     sim: Sim,
     routes: Vec<(Route, State)>,
     adding: BTreeMap<ReqId, Receiver>,
-    /// Publishes that wait for their matches: topic, and who had a SUBACK when they began.
-    publishing: BTreeMap<ReqId, (&'static str, Vec<Receiver>)>,
     next_slot: u32,
     published: usize,
-    /// What clients choose from. The fewer there are, the more they race.
-    topics: &'static [&'static str],
-    filters: &'static [&'static str],
 }
 
 fn all(matches: &Matches) -> BTreeSet<Receiver> {
@@ -61,24 +53,11 @@ fn home(receiver: Receiver) -> ShardId {
 
 impl World {
     fn new(seed: u64, shards: u16) -> Self {
-        Self {
-            sim: Sim::new(seed, shards),
-            routes: vec![],
-            adding: BTreeMap::new(),
-            publishing: BTreeMap::new(),
-            next_slot: 0,
-            published: 0,
-            topics: &TOPICS,
-            filters: &FILTERS,
-        }
+        Self { sim: Sim::new(seed, shards), routes: vec![], adding: BTreeMap::new(), next_slot: 0, published: 0 }
     }
 
     fn subscribe(&mut self) {
-        let (filter, is_persistent) = (self.filters[self.sim.pick(self.filters.len())], self.sim.pick(2) == 0);
-        self.subscribe_to(filter, is_persistent);
-    }
-
-    fn subscribe_to(&mut self, filter: &'static str, is_persistent: bool) {
+        let (filter, is_persistent) = (FILTERS[self.sim.pick(FILTERS.len())], self.sim.pick(2) == 0);
         self.next_slot += 1;
         let (shard, slot) = (self.sim.any_shard(), slot(self.next_slot));
         let receiver = if is_persistent { inbox(shard, slot) } else { Receiver::Live { shard, slot } };
@@ -106,9 +85,6 @@ impl World {
         }
         let index = self.sim.pick(self.routes.len());
         let ((filter, receiver), _) = self.routes.swap_remove(index);
-        for (_, expected) in self.publishing.values_mut() {
-            expected.retain(|&other| other != receiver);
-        }
         let shard = home(receiver);
         self.sim.call(shard, |services, now, tenant| services.remove_route(now, tenant.idx, filter, None, receiver));
     }
@@ -116,14 +92,7 @@ impl World {
     fn publish(&mut self, shard: ShardId, topic: &'static str) {
         let expected = self.confirmed(topic);
         self.published += 1;
-        match self.sim.call(shard, |services, _, tenant| services.matches(tenant.idx, topic)) {
-            Some(matches) => check(&expected, &all(&matches), topic),
-            None => {
-                let req = self.sim.req();
-                self.publishing.insert(req, (topic, expected));
-                self.sim.call(shard, |services, now, tenant| services.request_matches(now, req, tenant.idx, topic));
-            }
-        }
+        check(&expected, &all(&self.sim.matches(shard, topic)), topic);
     }
 
     fn confirmed(&self, topic: &str) -> Vec<Receiver> {
@@ -143,10 +112,6 @@ impl World {
                         *state = State::Confirmed;
                     }
                 }
-                Completion::Matched { req, matches, .. } => {
-                    let (topic, expected) = self.publishing.remove(&req).expect("asked for once");
-                    check(&expected, &all(&matches), topic);
-                }
                 other => panic!("nobody asked for {other:?}"),
             }
         }
@@ -157,7 +122,7 @@ impl World {
             0 | 1 => self.subscribe(),
             2 => self.unsubscribe(),
             3..=5 => {
-                let (shard, topic) = (self.sim.any_shard(), self.topics[self.sim.pick(self.topics.len())]);
+                let (shard, topic) = (self.sim.any_shard(), TOPICS[self.sim.pick(TOPICS.len())]);
                 self.publish(shard, topic);
             }
             6 => self.subscribe_again(),
@@ -168,38 +133,18 @@ impl World {
         self.listen();
     }
 
-    /// Delivers more than clients cause, so that subscriptions are confirmed while lookups are open. One pair of shards
-    /// is held up meanwhile, which keeps the lookups that need it half answered.
-    fn race(&mut self) {
-        let slow = (self.sim.any_shard(), self.sim.any_shard());
-        let mut held = VecDeque::new();
-        for _ in 0..80 {
-            if self.sim.pick(7) == 0 {
-                self.act();
-            } else {
-                self.sim.step();
-                self.listen();
-            }
-            held.extend(self.sim.mesh.remove(&slow).unwrap_or_default());
-        }
-        self.sim.mesh.insert(slow, held);
-    }
-
     fn run_until_idle(&mut self) {
         self.sim.run_until_idle();
         self.listen();
-        assert!(self.adding.is_empty() && self.publishing.is_empty(), "everybody was answered");
+        assert!(self.adding.is_empty(), "everybody was answered");
     }
 
     /// Checks that, with no messages in flight, every shard matches exactly the existing routes, cached or not.
     fn check_all(&mut self) {
         for shard in 0..self.sim.shards.len() as u16 {
-            for &topic in self.topics {
-                self.publish(ShardId(shard), topic);
-                self.run_until_idle();
-                let found = self.sim.call(ShardId(shard), |services, _, tenant| services.matches(tenant.idx, topic));
+            for topic in TOPICS {
                 let exact: BTreeSet<Receiver> = self.confirmed(topic).into_iter().collect();
-                assert_eq!(all(&found.expect("remembered")), exact, "{topic} on {shard}");
+                assert_eq!(all(&self.sim.matches(ShardId(shard), topic)), exact, "{topic} on {shard}");
             }
         }
     }
@@ -226,116 +171,55 @@ fn a_publish_after_the_suback_matches_under_all_interleavings() {
     assert!(published > 5_000, "the test publishes at all: {published}");
 }
 
+/// Subscribes, and delivers all that follows. Returns the number of messages between shards.
+fn subscribe(sim: &mut Sim, filter: &str, device: u32) -> usize {
+    let (shard, req) = (sim.any_shard(), sim.req());
+    let receiver = inbox(shard, slot(device));
+    sim.call(shard, |services, now, tenant| services.add_route(now, req, tenant, filter, None, receiver));
+    std::iter::from_fn(|| sim.step().then_some(())).count()
+}
+
 #[test]
-fn a_subscription_between_two_partial_answers_is_not_missed() {
-    for seed in 0..150 {
-        let mut world = World::new(seed, 2 + (seed % 4) as u16);
-        (world.topics, world.filters) = (&["c/d/e", "c/d/f"], &["c/#", "c/+/e", "c/d/+", "c/d/e", "+/d/f"]);
-        (0..12).for_each(|_| world.race());
-        world.run_until_idle();
-        world.check_all();
-    }
-}
-
-/// The filter is nearly crowded at the start, so overflow shards come and go during the races.
-#[test]
-fn the_sessions_of_a_crowded_filter_are_not_missed_and_leave_nothing_behind() {
-    const CROWDED: [&str; 3] = ["b", "b/1", "b/#"];
-    for seed in 0..60 {
-        let (mut world, which) = (World::new(seed, 2 + (seed % 4) as u16), seed as usize % CROWDED.len());
-        (world.topics, world.filters) = (&["b", "b/1"], &CROWDED[which..=which]);
-        (1..FILTER_RECEIVERS_CROWDED).for_each(|_| world.subscribe_to(CROWDED[which], true));
-        world.run_until_idle();
-        (0..12).for_each(|_| world.race());
-        world.run_until_idle();
-        world.check_all();
-        assert_eq!(world.sim.gauge(|metrics| metrics.routes.read()), world.routes.len() as u64, "each is held once");
-        while !world.routes.is_empty() {
-            world.unsubscribe();
-        }
-        world.run_until_idle();
-        world.sim.assert_nothing_used();
-        world.check_all();
-        let route = RouteFilter::parse(CROWDED[which]);
-        for (services, shard) in world.sim.shards.iter().flat_map(|one| (0..5).map(move |shard| (one, shard))) {
-            assert!(!services.dist.section().has_overflow(ShardId(shard), TENANT, &route), "seed {seed}");
-        }
-    }
-}
-
-/// A fleet of persistent sessions under one prefix, and a backend that listens to all of them.
-#[test]
-fn no_shard_of_sixteen_has_more_than_one_and_a_half_shares_of_the_routes_or_lookups() {
-    const SHARDS: u16 = 16;
-    const DEVICES: u32 = 2_000;
-    for (seed, root) in [(1, "devices"), (2, "acme/site/devices")] {
-        let mut fleet = Fleet::new(seed, SHARDS);
-        for device in 0..DEVICES {
-            for filter in [format!("{root}/{device}/cmd"), format!("{root}/{device}/config/#"), format!("{root}/all")] {
-                fleet.subscribe(&filter, device);
-            }
-        }
-        fleet.subscribe(&format!("{root}/#"), DEVICES);
-        fleet.subscribe(&format!("{root}/+/status"), DEVICES + 1);
-        for device in 0..DEVICES {
-            for leaf in ["cmd", "config/led", "status"] {
-                assert_eq!(fleet.receivers(&format!("{root}/{device}/{leaf}")), 2, "{leaf} of {device}");
-            }
-        }
-        assert_eq!(fleet.receivers(&format!("{root}/all")), DEVICES as usize + 1);
-        let routes: Vec<u64> = fleet.sim.shards.iter().map(|services| services.dist.section().routes()).collect();
-        assert_eq!(routes.iter().sum::<u64>(), 3 * u64::from(DEVICES) + 2, "no route is copied");
-        assert!(fleet.questions.iter().sum::<u64>() < 3 * 3 * u64::from(DEVICES), "{:?}", fleet.questions);
-        for counts in [&routes, &fleet.questions] {
-            let (most, sum) = (counts.iter().max().expect("there are shards"), counts.iter().sum::<u64>());
-            assert!(2 * most * u64::from(SHARDS) <= 3 * sum, "{root}: {counts:?}");
-        }
-    }
-}
-
-/// Drives the shards without the checks of [`Sim::call`], whose cost grows with the routes.
-struct Fleet {
-    sim: Sim,
-    /// The questions that each section got from other shards.
-    questions: Vec<u64>,
-}
-
-impl Fleet {
-    fn new(seed: u64, shards: u16) -> Self {
-        Self { sim: Sim::new(seed, shards), questions: vec![0; shards.into()] }
-    }
-
-    fn subscribe(&mut self, filter: &str, device: u32) {
-        let (shard, req, sim) = (self.sim.any_shard(), self.sim.req(), &mut self.sim);
-        sim.shards[shard.index()].add_route(sim.now, req, &sim.tenant, filter, None, inbox(shard, slot(device)));
-        assert!(matches!(self.complete(shard), Completion::RouteAdded { result: Ok(()), .. }));
-    }
-
-    fn receivers(&mut self, topic: &str) -> usize {
-        let (shard, req) = (self.sim.any_shard(), self.sim.req());
-        self.sim.shards[shard.index()].request_matches(self.sim.now, req, TENANT, topic);
-        let Completion::Matched { matches, .. } = self.complete(shard) else { panic!("{topic} is not matched") };
-        all(&matches).len()
-    }
-
-    /// Delivers all that follows from a request on `shard`.
-    fn complete(&mut self, shard: ShardId) -> Completion {
-        let (mut busy, mut out) = (VecDeque::from([shard]), Out::default());
-        while let Some(from) = busy.pop_front() {
-            self.sim.shards[from.index()].drain(&mut out);
-            for (to, message) in out.sends.drain(..) {
-                self.questions[to.index()] +=
-                    u64::from(matches!(message, Message::Dist(DistMessage::MatchTopic { .. })));
-                self.sim.shards[to.index()].receive(self.sim.now, from, message);
-                busy.push_back(to);
-            }
-        }
-        out.completions.pop().expect("the request is answered")
+fn a_subscription_costs_two_messages_and_a_search_none_on_any_number_of_shards() {
+    let mut sim = Sim::new(1, 64);
+    for (filter, receivers) in ["a/1", "a/+", "+/1", "#"].into_iter().zip(1..) {
+        assert!(subscribe(&mut sim, filter, receivers as u32) <= 2, "{filter}");
+        assert!((0..64).all(|shard| all(&sim.matches(ShardId(shard), "a/1")).len() == receivers));
+        assert!(sim.shards.iter().all(|services| services.cx.out.is_empty()));
     }
 }
 
 #[test]
-fn after_everybody_has_left_no_route_and_no_interest_is_left_behind() {
+fn a_search_during_the_turn_of_the_owner_is_not_remembered() {
+    let mut sim = Sim::new(1, 2);
+    let layout = sim.shards[0].cx.layout;
+    let owner = layout.owner_of(bifro_mqtt::topic::Root::new(layout.seed, TENANT).prefix_of("a"));
+    let (other, req) = (ShardId(1 - owner.0), sim.req());
+    assert!(sim.matches(owner, "a").is_empty());
+    for index in 1..=2 {
+        sim.shards[owner.index()].add_route(sim.now, req, &sim.tenant, "a", None, inbox(owner, slot(index)));
+        assert_eq!([owner, other].map(|shard| all(&sim.matches(shard, "a")).len()), [index as usize, 0]);
+        assert!(sim.shards[owner.index()].cx.out.is_empty(), "not confirmed before it is published");
+    }
+    sim.call(owner, |_, _, _| ());
+    assert_eq!((sim.take_completed().len(), all(&sim.matches(other, "a")).len()), (2, 2));
+}
+
+#[test]
+fn no_shard_of_sixteen_has_more_than_one_and_a_half_shares_of_the_routes_of_a_fleet() {
+    const DEVICES: u32 = 1_000;
+    let mut sim = Sim::new(1, 16);
+    for device in 0..DEVICES {
+        subscribe(&mut sim, &format!("acme/devices/{device}/cmd"), device);
+        subscribe(&mut sim, &format!("acme/devices/{device}/config/#"), device);
+    }
+    let routes = Vec::from_iter(sim.metrics.iter().map(|metrics| metrics.routes.read()));
+    assert_eq!(routes.iter().sum::<u64>(), 2 * u64::from(DEVICES), "no route is copied");
+    assert!(routes.iter().all(|routes| 16 * routes <= 3 * u64::from(DEVICES)), "{routes:?}");
+}
+
+#[test]
+fn after_everybody_has_left_no_route_is_left_behind() {
     for seed in 0..20 {
         let mut world = World::new(seed, 3);
         for _ in 0..100 {
@@ -354,9 +238,9 @@ fn group(name: &str) -> GroupName {
     GroupName { name: name.into(), ordered: false }
 }
 
-/// Two members race for one place in a group that every section has: at most one gets it, and all sections agree.
+/// Two members race for one place in a group.
 #[test]
-fn a_group_is_never_larger_than_allowed_and_sections_agree_on_it() {
+fn a_group_is_never_larger_than_allowed_and_shards_agree_on_it() {
     for seed in 0..50 {
         let settings = TenantSettings { shared_group_members_max: 1, ..TenantSettings::default() };
         let mut sim = Sim::with(seed, 4, settings, &QuotaLimits::default());
@@ -375,15 +259,9 @@ fn a_group_is_never_larger_than_allowed_and_sections_agree_on_it() {
             })
             .collect();
         let admitted = results.iter().filter(|result| result.is_ok()).count();
-        assert!(results.len() == 2 && admitted <= 1, "seed {seed}: {results:?}");
+        assert!(results.len() == 2 && admitted == 1, "seed {seed}: {results:?}");
         for shard in 0..4 {
-            let req = sim.req();
-            sim.call(ShardId(shard), |services, now, tenant| {
-                services.request_matches(now, req, tenant.idx, &format!("{shard}/x"));
-            });
-            sim.run_until_idle();
-            let completed = sim.take_completed();
-            let [(_, Completion::Matched { matches, .. })] = &completed[..] else { panic!("{completed:?}") };
+            let matches = sim.matches(ShardId(shard), &format!("{shard}/x"));
             assert_eq!(matches.groups.iter().map(|g| g.members.len()).sum::<usize>(), admitted, "seed {seed}");
         }
     }

@@ -15,12 +15,13 @@ use bifro_core::client::{Client, ClientInfo, Transport, Version};
 use bifro_core::ids::{ConnRef, NodeIdx, PublisherKey, RangeIdx, ReqId, ShardId, Slot, TenantIdx};
 use bifro_core::message::{Message as Published, MessageView, QoS};
 use bifro_core::metrics::ShardMetrics;
-use bifro_core::ports::{AttachTerms, Completion, Out, RemoteSend, SubOptions, Via};
+use bifro_core::ports::{AttachTerms, Completion, Matches, Out, RemoteSend, SubOptions, Via};
 use bifro_core::rng::Prng;
 use bifro_core::settings::{Quota, QuotaLimits, Resource, TenantSettings};
 use bifro_core::tenant::TenantCtx;
 use bifro_core::time::Instant;
 use std::collections::{BTreeMap, VecDeque};
+use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -54,7 +55,7 @@ impl Sim {
         let quota = Arc::new(Quota::new(limits));
         let tenant = Arc::new(TenantCtx { idx: TENANT, name: "t".into(), settings, quota });
         let metrics: Vec<Arc<ShardMetrics>> = (0..shards).map(|_| Arc::default()).collect();
-        let cells = LeaseCells::new(shards);
+        let cells = Cells::new(shards);
         let services = |shard: u16| {
             let metrics = metrics[shard as usize].clone();
             let placement = Placement { shard: ShardId(shard), shards, metrics, cells: cells.clone() };
@@ -94,8 +95,10 @@ impl Sim {
         let services = &mut self.shards[shard.index()];
         services.begin_turn(self.now);
         let result = call(services, self.now, &self.tenant);
-        services.end_turn(self.now);
         let mut out = Out::default();
+        while services.end_turn(self.now) {
+            services.drain(&mut out);
+        }
         services.drain(&mut out);
         services.validate();
         for (to, message) in out.sends {
@@ -109,6 +112,10 @@ impl Sim {
             self.completed.push_back((shard, completion));
         }
         result
+    }
+
+    fn matches(&mut self, shard: ShardId, topic: &str) -> Rc<Matches> {
+        self.shards[shard.index()].matches(TENANT, topic, &mut 0)
     }
 
     /// Delivers one message of one pair; false if there is none.
@@ -159,7 +166,7 @@ impl Sim {
         assert_eq!(self.gauge(|m| m.routes.read()), 0, "routes");
         for services in &self.shards {
             assert!(!services.dist.is_adding() && services.retain.is_idle() && services.dict.is_empty());
-            assert_eq!(services.dist.section().adding(), 0);
+            assert!(services.dist.table.is_published());
         }
     }
 }

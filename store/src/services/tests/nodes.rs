@@ -269,24 +269,16 @@ impl Cluster {
     }
 
     /// The nodes that a publish on this shard goes to, because they have subscribers or are unsynced.
-    fn reached(&mut self, node: usize, shard: ShardId, topic: &str) -> Option<(Vec<usize>, bool)> {
-        let matches = self.call(node, shard, |services, _, tenant| services.matches(tenant.idx, topic))?;
+    fn reached(&mut self, node: usize, shard: ShardId, topic: &str) -> (Vec<usize>, bool) {
+        let matches = self.call(node, shard, |services, _, tenant| services.matches(tenant.idx, topic, &mut 0));
         let unsynced = self.nodes[node].shards[shard.index()].cluster().unsynced;
         let reached = matches.nodes.iter().chain(unsynced).map(|&node| index(node)).collect();
-        Some((reached, !matches.live.is_empty()))
+        (reached, !matches.live.is_empty())
     }
 
-    /// As [`Self::reached`], once all answers have arrived.
+    /// As [`Self::reached`], on the first shard, sorted.
     fn reached_in_the_end(&mut self, node: usize, topic: &str) -> Vec<usize> {
-        if self.reached(node, ShardId(0), topic).is_none() {
-            let req = self.nodes[node].req();
-            let ask = |services: &mut RangeServices, now, tenant: &TenantCtx| {
-                services.request_matches(now, req, tenant.idx, topic);
-            };
-            self.call(node, ShardId(0), ask);
-            self.run_until_idle();
-        }
-        let mut reached = self.reached(node, ShardId(0), topic).expect("it has been asked for").0;
+        let mut reached = self.reached(node, ShardId(0), topic).0;
         reached.sort_unstable();
         reached.dedup();
         reached
@@ -356,7 +348,7 @@ fn check_all_publishers(cluster: &mut Cluster, confirmed: &Confirmed) {
     for node in (0..cluster.nodes.len()).filter(|&node| cluster.lives[node]).collect::<Vec<_>>() {
         for shard in (0..cluster.nodes[node].shards.len() as u16).map(ShardId) {
             for topic in TOPICS {
-                let Some((reached, is_live)) = cluster.reached(node, shard, topic) else { continue };
+                let (reached, is_live) = cluster.reached(node, shard, topic);
                 for (at, _, filter, _) in confirmed.iter().filter(|(_, _, filter, _)| filter_matches(filter, topic)) {
                     let found = if *at == node { is_live } else { reached.contains(at) };
                     assert!(found, "{topic} published on {node} misses {filter} on {at}, which has its SUBACK");
@@ -405,10 +397,8 @@ fn a_publish_after_suback_matches_on_every_node_whatever_becomes_of_the_links() 
                 }
                 6..=8 => {
                     let (node, topic) = (cluster.pick(3), TOPICS[cluster.pick(TOPICS.len())]);
-                    let (req, shard) = (cluster.nodes[node].req(), cluster.nodes[node].any_shard());
-                    cluster.call(node, shard, |services, now, tenant| {
-                        services.request_matches(now, req, tenant.idx, topic);
-                    });
+                    let shard = cluster.nodes[node].any_shard();
+                    cluster.reached(node, shard, topic);
                 }
                 _ => {
                     for _ in 0..10 {
@@ -505,16 +495,7 @@ fn a_group_has_its_members_of_all_nodes_on_each() {
     cluster.subscribe(0, 0, "a/1", Some(&group), 9);
     cluster.run_until_idle();
     let members = |cluster: &mut Cluster| {
-        let req = cluster.nodes[1].req();
-        cluster.call(1, ShardId(0), |services, now, tenant| {
-            services.request_matches(now, req, tenant.idx, "a/1");
-        });
-        cluster.run_until_idle();
-        let matched = cluster.completed(1).into_iter().find_map(|completion| match completion {
-            Completion::Matched { req: of, matches, .. } if of == req => Some(matches),
-            _ => None,
-        });
-        matched.expect("an answer").groups.first().map_or_else(Vec::new, |group| group.members.clone())
+        cluster.nodes[1].matches(ShardId(0), "a/1").groups.first().map_or_else(Vec::new, |group| group.members.clone())
     };
     let of =
         |node, shard, nth| Receiver::Remote { node: idx(node), shard: ShardId(shard), nth, importer: ShardId(shard) };

@@ -60,8 +60,6 @@ struct World {
     next_conn: u32,
     /// Requests of devices.
     asked: BTreeMap<ReqId, usize>,
-    /// Publishes that wait for matches or for inboxes, with how many inboxes have to answer.
-    publishing: BTreeMap<ReqId, (usize, Arc<Published>)>,
     inserting: BTreeMap<ReqId, (usize, String)>,
     /// The messages acknowledged to the publisher, per device.
     accepted: Vec<BTreeSet<String>>,
@@ -77,7 +75,6 @@ impl World {
             devices,
             next_conn: 0,
             asked: BTreeMap::new(),
-            publishing: BTreeMap::new(),
             inserting: BTreeMap::new(),
             published: 0,
         }
@@ -133,9 +130,12 @@ impl World {
         }
         self.published += 1;
         let message = message(topic, &format!("{topic} {}", self.published), QoS::AtLeastOnce);
-        let (shard, req) = (self.sim.any_shard(), self.sim.req());
-        self.publishing.insert(req, (index, message));
-        self.sim.call(shard, |services, now, tenant| services.request_matches(now, req, tenant.idx, topic));
+        let shard = self.sim.any_shard();
+        let matches = self.sim.matches(shard, topic);
+        assert!(matches.is_empty() || matches.inboxes.len() == 1);
+        for (to, places) in &matches.inboxes {
+            self.insert(shard, index, &message, *to, places);
+        }
     }
 
     fn insert(&mut self, shard: ShardId, index: usize, message: &Arc<Published>, to: RangeIdx, places: &InboxPlaces) {
@@ -191,13 +191,6 @@ impl World {
                 Completion::Detached { req } => {
                     let index = self.asked.remove(&req).expect("asked");
                     self.devices[index].phase = Phase::Away;
-                }
-                Completion::Matched { req, matches, .. } => {
-                    let (index, message) = self.publishing.remove(&req).expect("asked");
-                    assert!(matches.is_empty() || matches.inboxes.len() == 1);
-                    for (to, places) in &matches.inboxes {
-                        self.insert(shard, index, &message, *to, places);
-                    }
                 }
                 Completion::Inserted { req, result } => {
                     let (index, payload) = self.inserting.remove(&req).expect("asked");

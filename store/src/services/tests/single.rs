@@ -43,8 +43,7 @@ fn every_request_is_completed_within_its_call() {
     assert!(matches!(completed, Completion::InboxSubscribed { result: Ok(answer), .. } if !answer.existed));
     let completed = one.done(|s, now, req, _, tenant| s.add_route(now, req, tenant, "+/b", Some(&group), listener));
     assert!(matches!(completed, Completion::RouteAdded { result: Ok(()), .. }));
-    let completed = one.done(|s, now, req, _, tenant| s.request_matches(now, req, tenant.idx, "a/b"));
-    let Completion::Matched { matches, .. } = completed else { panic!("{completed:?}") };
+    let matches = one.sim.matches(ShardId(0), "a/b");
     assert_eq!((matches.inboxes.len(), matches.groups[0].members.len()), (1, 1));
     let completed = one.done(|s, now, req, client, tenant| s.set(now, req, tenant, client, &published));
     assert!(matches!(completed, Completion::RetainSet { result: Ok(()), .. }));

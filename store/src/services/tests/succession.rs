@@ -38,7 +38,7 @@ fn start(at: usize, now: Instant) -> (RangeServices, Node) {
     let config = StoreConfig { wal, kv, space, replication: Replication::default() };
     let fatal: Fatal = Arc::new(|reason| panic!("{reason}"));
     let storage = Node::simulated(IDS[at], genesis, &Disk::default(), config, fatal.clone()).expect("nothing is wrong");
-    let placement = Placement { shard: ShardId(0), shards: 1, metrics: Arc::default(), cells: LeaseCells::new(1) };
+    let placement = Placement { shard: ShardId(0), shards: 1, metrics: Arc::default(), cells: Cells::new(1) };
     let no_tenant = Arc::new(|_: &str| unreachable!("there are no sessions"));
     let services = RangeServices::clustered(placement, &storage, Arc::new(|| {}), fatal, now, no_tenant);
     let mut services = services.expect("nothing is wrong");

@@ -22,7 +22,7 @@ use bifro_net::links::LinkVersion;
 use bifro_store::fatal::{Fatal, Wake};
 use bifro_store::host::{Disk, Node as Storage, Replication, StoreConfig};
 use bifro_store::kv::{FjallConfig, SpaceLimits};
-use bifro_store::services::{LeaseCells, Placement, RangeServices};
+use bifro_store::services::{Cells, Placement, RangeServices};
 use bifro_store::wal::WalConfig;
 use bifro_swim::{Announcement, Config, Health, Incarnation, Member, Peer, Status, Swim};
 use std::collections::BTreeMap;
@@ -125,7 +125,7 @@ impl Node {
         let tenants = Arc::new(TenantRegistry::new(Arc::new(Unrestricted)));
         let settings = Arc::new(broker::settings(self.shards, cluster.seed, boot));
         let (events, losses) = loss_sink();
-        let cells = LeaseCells::new(self.shards);
+        let cells = Cells::new(self.shards);
         let shards = (0..self.shards).map(ShardId).map(|shard| {
             let metrics = Arc::<ShardMetrics>::default();
             let placement = Placement { shard, shards: self.shards, metrics: metrics.clone(), cells: cells.clone() };

@@ -173,9 +173,12 @@ impl<'a> Device<'a> {
     /// Matches the client's topic. The only receiver must be its session, if it has one.
     async fn receivers(&self) -> Result<Rc<Matches>, String> {
         let expected = usize::from(self.history.queue.is_some());
-        match self.ask(|s, now, req, tenant| s.request_matches(now, req, tenant.idx, &self.client.client_id)).await? {
-            Completion::Matched { matches, .. } if matches.inboxes.len() == expected => Ok(matches),
-            answer => Err(format!("{expected} sessions must have subscribed: {answer:?}")),
+        // The removal of a route has no answer. Its owner has it after a turn.
+        let turn = self.shards.borrow_mut().ask_for_turn();
+        until(|| (self.shards.borrow().turns >= turn).then_some(())).await;
+        match self.shards.borrow_mut().matches(self.conn.shard, &self.client.client_id) {
+            matches if matches.inboxes.len() == expected => Ok(matches),
+            matches => Err(format!("{expected} sessions must have subscribed: {matches:?}")),
         }
     }
 

@@ -4,14 +4,15 @@ use super::history::Numbered;
 use crate::seat::time;
 use bifro_core::client::Client;
 use bifro_core::ids::{ConnRef, RangeIdx, ReqId, ShardId, Slot, TenantIdx};
-use bifro_core::ports::{Completion, InboxMessage, InboxOwner, Out};
+use bifro_core::ports::{Completion, InboxMessage, InboxOwner, Matches, Out};
 use bifro_core::settings::{Quota, QuotaLimits, TenantSettings};
 use bifro_core::tenant::TenantCtx;
 use bifro_core::time::Instant;
 use bifro_store::fatal::{Fatal, Wake};
 use bifro_store::host::{HostError, Node};
-use bifro_store::services::{LeaseCells, Message, Placement, RangeServices};
+use bifro_store::services::{Cells, Message, Placement, RangeServices};
 use std::collections::{HashMap, VecDeque};
+use std::rc::Rc;
 use std::sync::Arc;
 
 /// A node's services, stepped by one thread.
@@ -22,6 +23,8 @@ pub struct Shards {
     tenant: Arc<TenantCtx>,
     began: std::time::Instant,
     last_req: u64,
+    pub(super) turns: u64,
+    awaited_turn: u64,
     pub(super) answers: HashMap<ReqId, Completion>,
     pub(super) pushed: HashMap<ConnRef, VecDeque<InboxMessage>>,
     pub(super) acknowledging: HashMap<ConnRef, Acknowledging>,
@@ -57,7 +60,7 @@ impl Shards {
     /// The storage is refused.
     pub fn open(node: &Node, shards: u16, wake: &Wake, fatal: &Fatal) -> Result<Self, HostError> {
         let tenant = tenant();
-        let (cells, began) = (LeaseCells::new(shards), std::time::Instant::now());
+        let (cells, began) = (Cells::new(shards), std::time::Instant::now());
         let open = |shard| {
             let placement = Placement { shard: ShardId(shard), shards, metrics: Arc::default(), cells: cells.clone() };
             let mut services =
@@ -68,7 +71,18 @@ impl Shards {
         let services = (0..shards).map(open).collect::<Result<_, HostError>>()?;
         let mesh = (0..shards).map(|_| Vec::new()).collect();
         let (answers, pushed, acknowledging) = Default::default();
-        Ok(Self { services, mesh, tenant, began, last_req: 0, answers, pushed, acknowledging })
+        Ok(Self {
+            services,
+            mesh,
+            tenant,
+            began,
+            last_req: 0,
+            turns: 0,
+            awaited_turn: 0,
+            answers,
+            pushed,
+            acknowledging,
+        })
     }
 
     pub(super) fn count(&self) -> usize {
@@ -90,9 +104,20 @@ impl Shards {
         ReqId(self.last_req)
     }
 
+    pub(super) fn matches(&mut self, shard: ShardId, topic: &str) -> Rc<Matches> {
+        self.services[shard.index()].matches(self.tenant.idx, topic, &mut 0)
+    }
+
+    /// The number of the next turn, which counts as work.
+    pub(super) const fn ask_for_turn(&mut self) -> u64 {
+        self.awaited_turn = self.turns + 1;
+        self.awaited_turn
+    }
+
     /// A turn of each shard. False if none had anything to do.
     pub(super) fn turn(&mut self) -> bool {
-        let mut worked = false;
+        self.turns += 1;
+        let mut worked = self.turns == self.awaited_turn;
         for (shard, services) in (0..).map(ShardId).zip(&mut self.services) {
             let (now, mut out) = (time(self.began), Out::default());
             services.begin_turn(now);
@@ -106,7 +131,7 @@ impl Shards {
             if services.next_timeout().is_some_and(|at| at <= now) {
                 services.handle_timeout(now);
             }
-            services.end_turn(now);
+            worked |= services.end_turn(now);
             services.drain(&mut out);
             worked |= !out.is_empty();
             for (to, message) in out.sends {
@@ -117,7 +142,6 @@ impl Shards {
                     Completion::Attached { req, .. }
                     | Completion::Detached { req }
                     | Completion::InboxSubscribed { req, .. }
-                    | Completion::Matched { req, .. }
                     | Completion::Inserted { req, .. }
                     | Completion::RetainSet { req, .. }
                     | Completion::Retained { req, .. } => drop(self.answers.insert(req, completion)),

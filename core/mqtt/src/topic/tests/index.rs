@@ -2,41 +2,61 @@
 
 use super::super::*;
 use super::{LEVELS, any_filter, any_topic, filters, on_a_small_stack, topics};
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::collections::BTreeSet;
 use alloc::string::String;
-use alloc::vec;
 use alloc::vec::Vec;
+use bifro_core::ids::TenantIdx;
 use proptest::prelude::*;
 
-fn matched<V: Clone + Ord>(index: &FilterIndex<V>, topic: &str) -> Vec<V> {
-    let mut found = Vec::new();
-    index.for_each_match(topic, |value| found.push(value.clone()));
-    found.sort();
-    found
+fn root(tenant: u32) -> Root {
+    Root::new(7, TenantIdx(tenant))
+}
+
+/// Filters that are their own values, divided among three indexes by their prefixes.
+#[derive(Clone, Default)]
+struct Divided([FilterIndex<String>; 3]);
+
+impl Divided {
+    fn of(filters: &[String]) -> Self {
+        let mut index = Self::default();
+        filters.iter().for_each(|filter| index.set(0, filter, true));
+        index
+    }
+
+    fn set(&mut self, tenant: u32, filter: &str, is_there: bool) {
+        self.0[(root(tenant).prefix_of(filter) % 3) as usize].update(root(tenant), filter, |value| {
+            *value = filter.into();
+            is_there
+        });
+    }
+
+    /// The filters, sorted, and the steps.
+    fn search(&self, tenant: u32, topic: &str) -> (Vec<&str>, usize) {
+        let (search, mut found) = (Search::new(root(tenant), topic), Vec::new());
+        let indexes = search.prefixes().map(|prefix| &self.0[(prefix % 3) as usize]);
+        let steps = search.run(indexes, |filter| found.push(filter.as_str()));
+        found.sort_unstable();
+        (found, steps)
+    }
+
+    fn assert_empty_without(mut self, filters: &[String]) {
+        filters.iter().for_each(|filter| self.set(0, filter, false));
+        assert!(self.0.iter().all(FilterIndex::is_empty), "removal leaves nothing behind");
+    }
+}
+
+fn matching<'a>(filters: impl IntoIterator<Item = &'a String>, topic: &str) -> Vec<&'a str> {
+    let found = filters.into_iter().map(String::as_str).filter(|filter| filter_matches(filter, topic));
+    Vec::from_iter(BTreeSet::from_iter(found))
 }
 
 #[test]
-fn values_are_found_changed_and_removed_under_their_filter() {
-    let mut index = FilterIndex::new();
-    assert!(index.is_empty() && index.get("a").is_empty() && matched(&index, "a").is_empty());
-    for (filter, value) in [("a/b", 1), ("a/+", 2), ("a/#", 3), ("a/+", 4), ("#", 5), ("a/b", 6)] {
-        index.insert(filter, value);
-    }
-    assert_eq!((index.len(), index.filters()), (6, 4));
-    assert_eq!(matched(&index, "a/b"), [1, 2, 3, 4, 5, 6]);
-    assert_eq!(matched(&index, "a"), [3, 5]);
-    assert_eq!(matched(&index, "$a"), [0; 0]);
-    assert_eq!((index.get("a/+"), index.get("a/b"), index.get("a")), (&[2, 4][..], &[1, 6][..], &[][..]));
-    index.get_mut("a/+").iter_mut().chain([&mut 0]).for_each(|value| *value *= 10);
-    assert_eq!(index.remove("a/+", |&value| value == 2), None);
-    assert_eq!(index.remove("a/+", |&value| value == 20), Some(20));
-    assert_eq!(index.remove("b/+", |_| true), None);
-    assert_eq!(index.remove("b", |_| true), None);
-    assert_eq!(matched(&index, "a/b"), [1, 3, 5, 6, 40]);
-    let all: BTreeMap<String, Vec<i32>> = index.iter().map(|(f, values)| (f.into_owned(), values.to_vec())).collect();
-    let expected = [("#", vec![5]), ("a/#", vec![3]), ("a/+", vec![40]), ("a/b", vec![1, 6])];
-    assert_eq!(all, expected.map(|(filter, values)| (filter.into(), values)).into());
-    index.validate();
+fn a_tenant_finds_and_removes_only_its_own_filters() {
+    let mut index = Divided::of(&["#", "a/+", "a/b"].map(String::from));
+    index.set(1, "a/#", true);
+    index.set(1, "a/+", false);
+    assert_eq!(index.search(0, "a/b").0, ["#", "a/+", "a/b"]);
+    assert_eq!(index.search(1, "a/b").0, ["a/#"]);
 }
 
 /// Every filter of up to three levels against every topic of up to four: hidden dollar topics [MQTT-4.7.2-1]
@@ -44,166 +64,71 @@ fn values_are_found_changed_and_removed_under_their_filter() {
 /// nothing normalised [MQTT-4.7.3-4] [MQTT5-4.7.3-4].
 #[test]
 fn all_small_filters_match_all_small_topics_as_defined() {
-    let filters: BTreeSet<String> = filters(LEVELS, 3).into_iter().collect();
-    let mut index = FilterIndex::new();
-    for filter in &filters {
-        index.insert(filter, filter.clone());
-    }
-    index.validate();
+    let filters = filters(LEVELS, 3);
+    let index = Divided::of(&filters);
     for topic in topics(LEVELS, 4) {
-        let expected: Vec<String> = filters.iter().filter(|filter| filter_matches(filter, &topic)).cloned().collect();
-        assert_eq!(matched(&index, &topic), expected, "{topic}");
+        assert_eq!(index.search(0, &topic).0, matching(&filters, &topic), "{topic}");
     }
-    for filter in &filters {
-        assert_eq!(index.get(filter), core::slice::from_ref(filter));
-        assert_eq!(index.remove(filter, |_| true).as_ref(), Some(filter));
-    }
-    index.validate();
-    assert_eq!((index.len(), index.filters(), index.nodes()), (0, 0, 0), "removal leaves nothing behind");
+    index.assert_empty_without(&filters);
 }
 
 proptest! {
     #[test]
-    fn any_sequence_of_changes_agrees_with_a_list(
-        changes in prop::collection::vec((any_filter(), 0u8..3, any::<bool>()), 0..60),
-        topics in prop::collection::vec(any_topic(), 8),
+    fn each_clone_keeps_the_filters_of_its_moment(
+        changes in prop::collection::vec((any_filter(), any::<bool>()), 0..120),
+        topics in prop::collection::vec(any_topic(), 4),
     ) {
-        let (mut index, mut list) = (FilterIndex::new(), Vec::new());
-        for (filter, value, add) in changes {
-            if add {
-                index.insert(&filter, value);
-                list.push((filter, value));
-            } else {
-                let place = list.iter().position(|(f, v)| *f == filter && *v == value);
-                prop_assert_eq!(index.remove(&filter, |&v| v == value), place.map(|place| list.remove(place).1));
+        let (mut index, mut set, mut clones) = (Divided::default(), BTreeSet::new(), Vec::new());
+        for (filter, is_there) in changes {
+            index.set(0, &filter, is_there);
+            _ = if is_there { set.insert(filter) } else { set.remove(&filter) };
+            clones.push((index.clone(), set.clone()));
+        }
+        index.assert_empty_without(&Vec::from_iter(set));
+        for (index, set) in clones {
+            for topic in &topics {
+                prop_assert_eq!(index.search(0, topic).0, matching(&set, topic));
             }
-            index.validate();
-            prop_assert_eq!(index.len(), list.len());
         }
-        for topic in topics {
-            let mut expected: Vec<u8> =
-                list.iter().filter(|(filter, _)| filter_matches(filter, &topic)).map(|(_, value)| *value).collect();
-            expected.sort_unstable();
-            prop_assert_eq!(matched(&index, &topic), expected);
-        }
-        for (filter, value) in list {
-            prop_assert_eq!(index.remove(&filter, |&v| v == value), Some(value));
-        }
-        prop_assert_eq!((index.nodes(), index.filters(), index.len()), (0, 0, 0));
     }
-}
-
-/// Filters of all 2^levels shapes of `a` and `+`.
-fn all_shapes(levels: u32) -> Vec<String> {
-    let shape = |bits: u32| -> Vec<&str> { (0..levels).map(|i| if bits >> i & 1 == 1 { "+" } else { "a" }).collect() };
-    (0..1 << levels).map(|bits| shape(bits).join("/")).collect()
-}
-
-/// Hostile input 27: the worst set of filters costs a match exactly the nodes it has, however long the topic is.
-#[test]
-fn no_match_visits_a_node_twice_whatever_the_filters_and_topic() {
-    let mut index = FilterIndex::new();
-    for filter in all_shapes(10) {
-        index.insert(&filter, ());
-        index.insert(&[&filter, "#"].join("/"), ());
-    }
-    assert_eq!(index.nodes(), (1 << 11) - 2, "shapes share their prefixes");
-    let mut found = 0;
-    let visited = index.for_each_match(&["a"].repeat(10).join("/"), |()| found += 1);
-    assert_eq!((visited, found), (index.nodes() + 1, 2 << 10), "each node once, the root too");
-    found = 0;
-    let visited = index.for_each_match(&["a"].repeat(1_024).join("/"), |()| found += 1);
-    assert_eq!((visited, found), (index.nodes() + 1, 1 << 10));
-}
-
-/// Hostile input 27.
-#[test]
-fn plus_filters_of_every_length_cost_one_node_per_level() {
-    let mut index = FilterIndex::new();
-    for levels in 1..=1_024 {
-        index.insert(&["+"].repeat(levels).join("/"), levels);
-        index.insert(&["+"].repeat(levels).join("/").replacen('+', "a", 1), levels);
-    }
-    assert_eq!(index.nodes(), 2 * 1_024);
-    let visited = index.for_each_match(&["a"].repeat(1_024).join("/"), |_| ());
-    assert_eq!(visited, 2 * 1_024 + 1);
-    assert_eq!(index.for_each_match("x", |_| ()), 2);
 }
 
 #[test]
-fn a_spent_budget_is_an_error_and_never_overdrawn() {
-    let mut index = FilterIndex::new();
-    for filter in all_shapes(8) {
-        index.insert(&filter, filter.clone());
-    }
-    let topic = ["a"].repeat(8).join("/");
-    let all = index.nodes() + 1;
-    for nodes_max in 0..all {
-        let mut found = 0;
-        let spent = index.for_each_match_within(&topic, nodes_max, |filter| {
-            assert!(filter_matches(filter, &topic));
-            found += 1;
-        });
-        assert!(spent.is_err_and(|spent| spent.visited <= nodes_max.max(1)), "{nodes_max}");
-        assert!(found < 256);
-    }
-    assert_eq!(index.for_each_match_within(&topic, all, |_| ()), Ok(all));
-    assert_eq!(index.for_each_match_within("b", 2, |_| ()), Ok(2), "the budget is for what is reached");
+fn no_search_visits_a_node_twice_whatever_the_filters_and_topic() {
+    let shape = |bits: u32| Vec::from_iter((0..10).map(|at| if bits >> at & 1 == 1 { "+" } else { "a" })).join("/");
+    let index = Divided::of(&Vec::from_iter((0..1 << 10).map(shape)));
+    let nodes = (1 << 11) - 1;
+    let (found, steps) = index.search(0, &["a"; 10].join("/"));
+    assert_eq!((found.len(), steps), (1 << 10, nodes + (10 << 10)), "and each filter is compared once");
+    assert_eq!(index.search(0, &["a"; 1_010].join("/")), (Vec::new(), nodes + 1_000));
 }
 
-/// Hostile inputs 20 and 27: 65,536 levels go in, match, come out and are dropped without a stack frame each.
+#[test]
+fn plus_filters_of_every_length_cost_a_few_steps_per_level() {
+    let index = Divided::of(&Vec::from_iter((1..=1_024).map(|levels| ["+"].repeat(levels).join("/"))));
+    assert_eq!(index.search(0, &["a"; 1_024].join("/")).1, 4 * 1_024);
+    assert_eq!(index.search(0, "x").1, 4);
+}
+
+/// 65,536 levels go in, match, come out and are dropped without a stack frame each.
 #[test]
 fn the_deepest_filters_take_no_stack() {
     on_a_small_stack(|| {
-        let slashes = "/".repeat(65_535);
-        let pluses = ["+"].repeat(32_768).join("/");
-        let mut index = FilterIndex::new();
-        for filter in [&slashes, &pluses, &(slashes.clone() + "#"), &(pluses.clone() + "/#")] {
-            index.insert(filter, ());
-        }
-        let mut found = 0;
-        index.for_each_match(&slashes, |()| found += 1);
-        assert_eq!(found, 3);
-        assert!(index.remove(&pluses, |()| true).is_some());
-        assert_eq!(index.iter().count(), 3);
-        drop(index.clone());
-        for filter in [slashes.clone(), slashes + "#", pluses + "/#"] {
-            assert!(index.remove(&filter, |()| true).is_some());
-        }
-        assert_eq!(index.nodes(), 0);
+        let (slashes, pluses) = ("/".repeat(65_535), ["+"].repeat(32_768).join("/"));
+        let filters = [slashes.clone(), pluses.clone(), slashes + "#", pluses + "/#"];
+        let index = Divided::of(&filters);
+        assert_eq!(index.search(0, &filters[0]).0.len(), 3);
+        index.clone().assert_empty_without(&filters);
     });
 }
 
-/// Hostile input 20: as many filters as one packet can carry.
 #[test]
-fn sixty_four_thousand_filters_come_and_go() {
-    let mut index = FilterIndex::new();
-    let filter = |n: u32| if n.is_multiple_of(2) { std::format!("f/{n}") } else { std::format!("f/{n}/+") };
-    for n in 0..65_536 {
-        index.insert(&filter(n), n);
+fn a_search_does_not_look_at_the_filters_of_other_devices() {
+    for shape in ["f/N/x", "f/N/+", "f/N/#", "+/N/x", "+/N/#"] {
+        let filters = Vec::from_iter((0..65_536).map(|n| shape.replace('N', &std::format!("{n}"))));
+        let index = Divided::of(&filters);
+        assert_eq!(index.search(0, "f/401/x"), Divided::of(&filters[401..=401]).search(0, "f/401/x"));
+        assert_eq!(index.search(0, "f/401/x").0, [&filters[401]]);
+        index.assert_empty_without(&filters);
     }
-    assert_eq!((matched(&index, "f/400"), matched(&index, "f/401/x")), (vec![400], vec![401]));
-    assert!(index.for_each_match("f/401/x", |_| ()) <= 4, "other filters are not looked at");
-    for n in (0..65_536).rev() {
-        assert_eq!(index.remove(&filter(n), |_| true), Some(n));
-    }
-    index.validate();
-    assert_eq!((index.len(), index.nodes()), (0, 0));
-}
-
-#[test]
-fn equal_operations_find_values_in_equal_order() {
-    let build = || {
-        let mut index = FilterIndex::new();
-        for (n, filter) in filters(LEVELS, 3).iter().enumerate() {
-            index.insert(filter, n);
-        }
-        let mut order = Vec::new();
-        for topic in topics(LEVELS, 3) {
-            index.for_each_match(&topic, |&n| order.push(n));
-        }
-        order.extend(index.iter().map(|(_, values)| values[0]));
-        order
-    };
-    assert_eq!(build(), build(), "hash seeds differ, the order does not");
 }

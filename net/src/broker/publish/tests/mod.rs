@@ -12,7 +12,7 @@ use super::outbox::RETRY_INTERVAL;
 use super::*;
 use crate::broker::frames::ForwardError;
 use crate::links::LinkVersion;
-use bifro_core::client::Version;
+use bifro_core::client::{ClientInfo, Transport, Version};
 use bifro_core::ids::{NodeId, PublisherKey, RangeIdx, ReqId, Slot, TenantIdx};
 use bifro_core::message::{MessageView, QoS};
 use bifro_core::nodes::Nodes;
@@ -40,7 +40,7 @@ struct Recorder {
     last_id: u64,
     tenant: TenantCtx,
     cluster: ClusterView<'static>,
-    cached: Option<Rc<Matches>>,
+    receivers: Rc<Matches>,
     connected: Option<Version>,
     is_repeated: bool,
     owns_inbox: bool,
@@ -69,7 +69,6 @@ fn describe(effect: Effect<'_>) -> String {
         Effect::Resume(_) => "resume".into(),
         Effect::Detach(departure) => format!("detach with {:?}", departure.state.received_qos2),
         Effect::Ask(ReqId(id), request) => match request {
-            ServiceRequest::Matches { topic, .. } => format!("#{id} match {topic}"),
             ServiceRequest::FinishErrand(_) => format!("#{id} delete errand"),
             ServiceRequest::PauseErrand(_) => "pause errand".into(),
             ServiceRequest::Retain { message, .. } => format!("#{id} retain {}", text(message.payload())),
@@ -130,8 +129,8 @@ impl Driver for Recorder {
         self.cluster
     }
 
-    fn cached_matches(&mut self, _: TenantIdx, _: &str) -> Option<Rc<Matches>> {
-        self.cached.clone()
+    fn matches(&mut self, _: TenantIdx, _: &str) -> Rc<Matches> {
+        self.receivers.clone()
     }
 
     fn connected(&self, _: Slot) -> Option<Version> {
@@ -222,7 +221,7 @@ impl Bench {
                 unsynced: &[],
                 inbox_ranges: 2,
             },
-            cached: Some(Rc::new(receivers)),
+            receivers: Rc::new(receivers),
             connected: Some(Version::V5),
             is_repeated: false,
             owns_inbox: true,
@@ -255,8 +254,20 @@ impl Bench {
         self.handle(Event::Request(CALLER, NodeRequest::Forward(&forward)))
     }
 
-    fn matched(&mut self, req: u64, matches: Matches) -> Vec<String> {
-        self.handle(Event::Matched(ReqId(req), &Rc::new(matches)))
+    /// Publishes the retained message `r` with QoS 0. Later messages wait behind it until it is visible.
+    fn retain(&mut self) -> Vec<String> {
+        let client = Arc::new(ClientInfo {
+            tenant: "t".into(),
+            user: "".into(),
+            client_id: "c".into(),
+            version: Version::V5,
+            transport: Transport::Tcp,
+            peer: None,
+            rules: [].into(),
+            expires_at: None,
+        });
+        let view = &MessageView { retain: true, ..view("r", QoS::AtMostOnce) };
+        self.handle(Event::Publish { tenant: TENANT, view, retain_for: Some(&client), waiter: None })
     }
 
     fn complete(&mut self, req: u64, result: Result<(), PortError>) -> Vec<String> {

@@ -54,18 +54,12 @@ fn a_range_without_a_leader_holds_back_no_other_receiver_and_collects_no_qos_0()
 }
 
 #[test]
-fn messages_leave_an_outbox_in_order_while_lookups_run_ahead() {
+fn messages_leave_an_outbox_in_order() {
     let mut bench = Bench::new(in_inbox());
     bench.set_leads(&[HERE, NOBODY]);
     assert_eq!([bench.publish(1, AtLeastOnce), bench.publish(2, AtLeastOnce)], [NOTHING; 2]);
-    bench.driver.cached = None;
     bench.set_leads(&[HERE, HERE]);
-    assert_eq!(bench.handle(Event::Timeout), ["#3 match t", "#4 match t"]);
-    assert_eq!(
-        [bench.matched(4, in_inbox()), bench.handle(Event::Timeout), bench.matched(3, in_inbox())],
-        [NOTHING; 3]
-    );
-    assert_eq!(bench.handle(Event::Timeout), ["#5 insert m1", "#6 insert m2"]);
+    assert_eq!(bench.handle(Event::Timeout), ["#3 insert m1", "#4 insert m2"]);
 }
 
 #[test]
@@ -107,8 +101,7 @@ fn a_forwarded_message_keeps_its_place_while_routes_are_unknown_and_has_a_deadli
     bench.driver.cluster.are_ranges_known = false;
     assert_eq!([bench.forwarded(Some(origin())), bench.wait(3 * DEADLINE)], [NOTHING; 2]);
     bench.driver.cluster.are_ranges_known = true;
-    assert_eq!(bench.handle(Event::Timeout), ["#2 match t"]);
-    assert_eq!(bench.matched(2, in_inbox()), ["#3 insert f once"]);
+    assert_eq!(bench.handle(Event::Timeout), ["#2 insert f once"]);
     assert_eq!(bench.wait(DEADLINE).last().unwrap(), "reply Done(Err(Port(Unavailable)))");
 }
 
@@ -143,13 +136,13 @@ fn a_node_that_declines_is_not_asked_again_for_its_other_members() {
 fn a_forwarded_message_is_not_stored_in_a_leadership_that_its_sender_did_not_know() {
     const NEW: Lead = Lead { node: Some(NodeIdx::HERE), announced_here: Some(1) };
     let mut bench = Bench::new(in_inbox());
-    bench.driver.cached = None;
-    assert_eq!(bench.forwarded(None), ["#2 match t"]);
+    bench.driver.cluster.are_ranges_known = false;
+    assert_eq!(bench.forwarded(None), NOTHING);
+    bench.driver.cluster.are_ranges_known = true;
     bench.set_leads(&[THERE, NEW]);
     bench.driver.followed = 1;
-    assert_eq!(bench.matched(2, in_inbox()), ["reply Done(Ok(()))"]);
-    bench.driver.cached = Some(Rc::new(in_inbox()));
-    assert_eq!(bench.forwarded(None), ["#4 insert f"]);
+    assert_eq!(bench.handle(Event::Timeout), ["reply Done(Ok(()))"]);
+    assert_eq!(bench.forwarded(None), ["#3 insert f"]);
 }
 
 #[test]

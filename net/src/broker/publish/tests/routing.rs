@@ -33,11 +33,8 @@ fn messages_wait_in_order_until_all_receivers_are_known() {
     assert_eq!(bench.publish(3, AtMostOnce), ["deliver m3", "#0 node: forward m3"], "nor behind QoS 1");
     assert_eq!(bench.wait(RETRY_INTERVAL), NOTHING);
     bench.driver.cluster.unsynced = &[];
-    assert_eq!(bench.wait(RETRY_INTERVAL), ["#2 match t"]);
     assert_eq!(bench.publish(4, AtLeastOnce), NOTHING);
-    assert_eq!(bench.publish(5, AtMostOnce), NOTHING);
-    let delivered = ["deliver m2", "ack m2", "deliver m4", "ack m4", "deliver m5"];
-    assert_eq!(bench.matched(2, on_shard(0)), delivered);
+    assert_eq!(bench.wait(RETRY_INTERVAL), ["deliver m2", "ack m2", "deliver m4", "ack m4"]);
 }
 
 #[test]
@@ -51,47 +48,29 @@ fn messages_of_several_topics_keep_their_order_when_a_lease_is_late() {
     assert_eq!([publish_to(&mut bench, "a", "m1"), publish_to(&mut bench, "b", "m2")], [NOTHING; 2]);
     bench.driver.cluster.are_ranges_known = true;
     assert_eq!(publish_to(&mut bench, "c", "m3"), NOTHING);
-    assert_eq!(bench.handle(Event::Timeout), ["#1 match a", "#2 match b", "#3 match c"]);
-    assert_eq!(publish_to(&mut bench, "d", "m4"), NOTHING);
-    assert_eq!([bench.matched(3, on_shard(0)), bench.matched(2, on_shard(0))], [NOTHING; 2]);
-    assert_eq!(bench.matched(1, on_shard(0)), ["deliver m1", "deliver m2", "deliver m3", "deliver m4"]);
+    assert_eq!(bench.handle(Event::Timeout), ["deliver m1", "deliver m2", "deliver m3"]);
     assert!(bench.router.is_idle());
 }
 
 #[test]
-fn a_lookup_serves_only_qos_0_unless_all_ranges_are_known_at_its_start_and_its_end() {
-    for (at_start, at_end) in [(false, false), (false, true), (true, false)] {
-        let mut bench = Bench::new(Matches::default());
-        bench.router.nodes.clear();
-        (bench.driver.cached, bench.driver.cluster.are_ranges_known) = (None, at_start);
-        assert_eq!(bench.publish(1, AtMostOnce), ["#1 match t"]);
-        assert_eq!(bench.publish(2, AtLeastOnce), ["#3 match t"][..at_start.into()]);
-        bench.driver.cluster.are_ranges_known = at_end;
-        let mut effects = bench.matched(1, on_shard(0));
-        if at_start {
-            effects.extend(bench.matched(3, on_shard(0)));
-        }
-        assert_eq!(bench.router.metrics.publishes_unled.read(), u64::from(!at_end));
-        bench.driver.cluster.are_ranges_known = true;
-        effects.extend(bench.wait(RETRY_INTERVAL));
-        let again = 3 + u64::from(at_start);
-        assert_eq!(effects, ["deliver m1", &format!("#{again} match t")]);
-        assert_eq!(bench.matched(again, on_shard(0)), ["deliver m2", "ack m2"]);
-        assert!(bench.router.is_idle());
-    }
+fn only_qos_0_leaves_a_line_while_some_ranges_are_unknown() {
+    let mut bench = Bench::new(on_shard(0));
+    assert_eq!([bench.retain(), bench.publish(1, AtLeastOnce)], [&["#1 retain r"][..], &[]]);
+    bench.driver.cluster.are_ranges_known = false;
+    bench.router.nodes.clear();
+    assert_eq!(bench.handle(Event::Visible(ReqId(1))), ["deliver r"]);
+    assert_eq!(bench.router.metrics.publishes_unled.read(), 1);
+    bench.driver.cluster.are_ranges_known = true;
+    assert_eq!(bench.wait(RETRY_INTERVAL), ["deliver m1", "ack m1"]);
 }
 
 #[test]
-fn messages_leave_their_line_in_order_while_lookups_run_ahead() {
-    let mut bench = Bench::new(on_shard(0));
-    let cached = bench.driver.cached.take();
-    assert_eq!([bench.publish(1, AtMostOnce), bench.publish(2, AtMostOnce)], [["#1 match t"], ["#2 match t"]]);
-    bench.driver.cached = cached;
-    assert_eq!(bench.publish(3, AtMostOnce), NOTHING);
+fn messages_leave_their_line_in_order_for_the_receivers_of_that_moment() {
+    let mut bench = Bench::new(Matches::default());
+    assert_eq!([bench.retain(), bench.publish(1, AtMostOnce)], [&["#1 retain r"][..], &[]]);
     assert!(bench.router.watch_line(PublisherKey(1), CONN) && !bench.router.watch_line(PublisherKey(2), CONN));
-    bench.driver.cached = None;
-    assert_eq!(bench.matched(2, on_shard(0)), NOTHING);
-    assert_eq!(bench.matched(1, on_shard(0)), ["deliver m1", "deliver m2", "deliver m3", "resume"]);
+    bench.driver.receivers = Rc::new(on_shard(0));
+    assert_eq!(bench.handle(Event::Visible(ReqId(1))), ["deliver r", "deliver m1", "resume"]);
     assert!(bench.router.is_idle());
 }
 

@@ -11,11 +11,12 @@ fn messages_of_any_qos_wait_in_order_with_all_that_their_publisher_sends_later()
     let mut bench = Bench::new(in_inbox());
     bench.driver.cluster.transfers = &[RANGE];
     assert_eq!([bench.publish(1, AtMostOnce), bench.publish(2, AtLeastOnce)], [NOTHING; 2]);
-    bench.driver.cached = None;
-    assert_eq!(bench.publish(3, AtMostOnce), ["#2 match t"]);
-    assert_eq!([bench.matched(2, on_shard(0)), bench.wait(MOMENT)], [NOTHING; 2]);
+    bench.driver.receivers = Rc::new(on_shard(0));
+    assert_eq!(bench.publish(3, AtMostOnce), NOTHING);
+    bench.driver.receivers = Rc::new(in_inbox());
+    assert_eq!(bench.wait(MOMENT), NOTHING);
     bench.driver.cluster.transfers = &[];
-    assert_eq!(bench.wait(MOMENT), ["#3 insert m1", "#4 insert m2", "deliver m3"]);
+    assert_eq!(bench.wait(MOMENT), ["#2 insert m1", "#3 insert m2", "#4 insert m3"]);
     assert_eq!(bench.router.queued_bytes(), 0);
 }
 
@@ -41,14 +42,13 @@ fn the_leader_waits_for_open_messages_but_not_for_held_ones() {
 }
 
 #[test]
-fn a_forwarded_message_passes_held_ones_and_the_leader_waits_for_its_lookup() {
+fn a_forwarded_message_passes_held_ones_and_the_leader_waits_for_it() {
     let mut bench = Bench::new(in_inbox());
     bench.driver.cluster.transfers = &[RANGE];
     assert_eq!(bench.publish(1, AtMostOnce), NOTHING);
-    bench.driver.cached = None;
-    assert_eq!(bench.forwarded(None), ["#2 match t"]);
+    assert_eq!([bench.retain(), bench.forwarded(None)], [&["#1 retain r"][..], &[]]);
     assert_eq!(bench.handle(Event::SettleRange(RANGE, 7)), NOTHING);
-    assert_eq!(bench.matched(2, in_inbox()), ["#3 insert f"]);
+    assert_eq!(bench.handle(Event::Visible(ReqId(1))), ["#3 insert f"]);
     assert_eq!(bench.complete(3, Ok(())), ["reply Done(Ok(()))"]);
     assert_eq!(bench.wait(MOMENT), ["settled 7"]);
 }

@@ -1,6 +1,6 @@
 //! The copy of a range's routes, and its way into the sections.
 //!
-//! A route counts only when it is in its sections and no cache contradicts it. Sections answer in any order. So
+//! A route counts only when its section has published it. Sections answer in any order. So
 //! changes are grouped into *steps*, and what follows from a step happens after all earlier steps.
 
 use super::Env;

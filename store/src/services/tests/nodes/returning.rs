@@ -116,8 +116,9 @@ fn a_node_is_synced_also_on_a_shard_that_learns_late_of_its_return() {
 #[test]
 fn routes_sent_after_a_return_are_not_removed_with_the_old_ones() {
     let mut cluster = two_nodes(0);
-    let is_local =
-        |topic: &String| cluster.nodes[1].shards[0].cx.layout.spread().section_of(TENANT, topic) == ShardId(0);
+    let layout = cluster.nodes[1].shards[0].cx.layout;
+    let root = bifro_mqtt::topic::Root::new(layout.seed, TENANT);
+    let is_local = |topic: &String| layout.owner_of(root.prefix_of(topic)) == ShardId(0);
     let topic = (0..).map(|n| format!("t{n}")).find(is_local).expect("half of them are");
     cluster.subscribe(0, 0, &topic, None, 1);
     cluster.run_until_idle();
