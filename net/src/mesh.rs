@@ -1,5 +1,6 @@
 //! Messaging between shards: one bounded lock-free queue per ordered pair, and a bell per shard that wakes it when it
-//! is parked.
+//! is parked. A queue takes memory only for its messages, and each shard has a list of the queues that have some for
+//! it. So a turn costs nothing for the pairs that are silent.
 //!
 //! A full queue never blocks a turn: what does not fit waits, in order, in a list local to the sender
 //! ([`MeshEnd::overflow_len`] counts it, the owner's memory budget bounds it). Two shards with both queues full
@@ -7,13 +8,13 @@
 //!
 //! No wake-up is lost, because both sides write before they read, with a sequentially consistent fence in between:
 //! - message: the sender pushes, then checks the receiver's parked flag; the receiver sets the flag, then checks its
-//!   queues;
+//!   list. A queue gets onto the list in the same way, with its `is_listed` flag;
 //! - room: a sender that has overflow or waits for a slow receiver sets the pair's `starved` flag, then checks the
 //!   queue; the receiver pops, and checks the flag once it has caught up ([`CAUGHT_UP`]).
 
 use crate::ring::Waker;
 use bifro_core::ids::ShardId;
-use crossbeam_queue::ArrayQueue;
+use crossbeam_queue::{ArrayQueue, SegQueue};
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering, fence};
 use std::sync::{Arc, OnceLock};
@@ -59,21 +60,54 @@ impl Bell {
     }
 }
 
+/// A set of shards. Beyond 63 shards, several share a bit. The last bit is free for the caller.
+pub type ShardBits = u64;
+
+/// The bit of a shard.
+pub const fn bit_of(shard: ShardId) -> ShardBits {
+    1 << (shard.0 % 63)
+}
+
 /// The queue from one shard to another.
 #[derive(Debug)]
 struct Lane<M> {
-    queue: ArrayQueue<M>,
+    queue: SegQueue<M>,
+    /// The sender keeps to it.
+    capacity: usize,
+    /// The sender is on the receiver's list.
+    is_listed: AtomicBool,
     /// The sender has overflow or waits for the receiver to catch up, and wants to be woken when it has.
     starved: AtomicBool,
 }
 
 impl<M> Lane<M> {
+    fn room(&self) -> usize {
+        self.capacity - self.queue.len()
+    }
+
     fn is_behind(&self) -> bool {
-        self.queue.len() > BEHIND.min(self.queue.capacity() / 2)
+        self.queue.len() > BEHIND.min(self.capacity / 2)
     }
 
     fn has_caught_up(&self) -> bool {
-        self.queue.len() <= CAUGHT_UP.min(self.queue.capacity() / 4)
+        self.queue.len() <= CAUGHT_UP.min(self.capacity / 4)
+    }
+}
+
+/// The lanes that lead to one shard.
+#[derive(Debug)]
+struct Incoming<M> {
+    /// By sender.
+    lanes: Box<[Lane<M>]>,
+    /// The senders whose lanes may have messages, in the order in which they are served.
+    list: ArrayQueue<ShardId>,
+}
+
+impl<M> Incoming<M> {
+    fn enlist(&self, sender: ShardId) {
+        if !self.lanes[sender.index()].is_listed.swap(true, Ordering::SeqCst) {
+            self.list.push(sender).expect("no sender is listed twice");
+        }
     }
 }
 
@@ -81,6 +115,8 @@ impl<M> Lane<M> {
 #[derive(Debug)]
 struct Outgoing<M> {
     overflow: VecDeque<M>,
+    /// The queue has room for at least this many messages.
+    room: usize,
     bell: Bell,
     /// Something was pushed since the last flush.
     touched: bool,
@@ -90,13 +126,13 @@ struct Outgoing<M> {
 #[derive(Debug)]
 pub struct MeshEnd<M> {
     shard: ShardId,
-    /// All lanes, the one from `a` to `b` at `a * shards + b`.
-    lanes: Arc<[Lane<M>]>,
+    /// By receiver, as is `outgoing`.
+    incoming: Arc<[Incoming<M>]>,
     outgoing: Vec<Outgoing<M>>,
+    /// The receivers that are touched or have overflow.
+    unflushed: Vec<ShardId>,
     /// Messages in all overflow lists.
     overflow_len: usize,
-    /// Peer the next drain starts with.
-    next_peer: usize,
 }
 
 /// The capacity of each queue on a node with `shards` shards, if two shards would have `of_two`. More shards divide the
@@ -105,25 +141,29 @@ pub fn lane_capacity(shards: u16, of_two: usize) -> usize {
     (2 * of_two / usize::from(shards.max(1))).max(2 * BEHIND).min(of_two)
 }
 
-/// Makes the ends for `shards` shards. Every pair of shards gets a queue of `capacity` messages, allocated at once:
-/// `shards² × capacity × size_of::<M>()` bytes in all.
+/// Makes the ends for `shards` shards. Every pair of shards gets a queue of `capacity` messages.
 ///
 /// # Panics
 /// If `shards` or `capacity` is zero.
 pub fn mesh<M: Send>(shards: u16, capacity: usize) -> Vec<MeshEnd<M>> {
-    assert!(shards > 0);
+    assert!(shards > 0 && capacity > 0);
     let count = usize::from(shards);
     let parked: Arc<[Parked]> = (0..count).map(|_| Parked::default()).collect();
-    let lane = || Lane { queue: ArrayQueue::new(capacity), starved: AtomicBool::new(false) };
-    let lanes: Arc<[Lane<M>]> = (0..count * count).map(|_| lane()).collect();
-    let outgoing =
-        |to| Outgoing { overflow: VecDeque::new(), bell: Bell { shards: parked.clone(), shard: to }, touched: false };
+    let lane = |_| Lane { queue: SegQueue::new(), capacity, is_listed: false.into(), starved: false.into() };
+    let incoming: Arc<[_]> =
+        (0..count).map(|_| Incoming { lanes: (0..count).map(lane).collect(), list: ArrayQueue::new(count) }).collect();
+    let outgoing = |to| Outgoing {
+        overflow: VecDeque::new(),
+        room: 0,
+        bell: Bell { shards: parked.clone(), shard: to },
+        touched: false,
+    };
     let end = |shard: ShardId| MeshEnd {
         shard,
-        lanes: lanes.clone(),
+        incoming: incoming.clone(),
         outgoing: (0..shards).map(|to| outgoing(ShardId(to))).collect(),
         overflow_len: 0,
-        next_peer: 0,
+        unflushed: Vec::new(),
     };
     (0..shards).map(|shard| end(ShardId(shard))).collect()
 }
@@ -147,71 +187,66 @@ impl<M: Send> MeshEnd<M> {
         self.outgoing[self.shard.index()].bell.clone()
     }
 
-    /// Sends without ever blocking; `to` may be this shard itself. The peer is woken by the next [`Self::flush`].
+    /// Sends without ever blocking; `to` may be this shard itself. The peer gets it with the next [`Self::flush`].
     ///
     /// # Panics
     /// If there is no such shard.
     pub fn send(&mut self, to: ShardId, message: M) {
-        let lane = self.shard.index() * self.outgoing.len() + to.index();
-        let outgoing = &mut self.outgoing[to.index()];
-        let rest = if outgoing.overflow.is_empty() { self.lanes[lane].queue.push(message) } else { Err(message) };
-        match rest {
-            Ok(()) => outgoing.touched = true,
-            Err(message) => {
-                outgoing.overflow.push_back(message);
-                self.overflow_len += 1;
-            }
+        let (lane, outgoing) = (&self.incoming[to.index()].lanes[self.shard.index()], &mut self.outgoing[to.index()]);
+        if !outgoing.touched && outgoing.overflow.is_empty() {
+            self.unflushed.push(to);
+            outgoing.room = lane.room();
+        }
+        if outgoing.room > 0 {
+            lane.queue.push(message);
+            (outgoing.room, outgoing.touched) = (outgoing.room - 1, true);
+        } else {
+            outgoing.overflow.push_back(message);
+            self.overflow_len += 1;
         }
     }
 
     /// Moves overflow to queues that have room, and wakes parked peers that have new messages. Call it once per turn.
     pub fn flush(&mut self) {
-        let first = self.shard.index() * self.outgoing.len();
-        for (to, outgoing) in self.outgoing.iter_mut().enumerate() {
-            let lane = &self.lanes[first + to];
-            while let Some(message) = outgoing.overflow.pop_front() {
-                if let Err(message) = lane.queue.push(message) {
-                    outgoing.overflow.push_front(message);
-                    break;
-                }
-                self.overflow_len -= 1;
-                outgoing.touched = true;
-                if outgoing.overflow.is_empty() {
-                    // Otherwise each pair of shards would keep the memory of its largest burst.
-                    outgoing.overflow.shrink_to(lane.queue.capacity());
-                }
-            }
-            if std::mem::take(&mut outgoing.touched) && to != self.shard.index() {
+        self.unflushed.retain(|to| {
+            let (incoming, outgoing) = (&self.incoming[to.index()], &mut self.outgoing[to.index()]);
+            let lane = &incoming.lanes[self.shard.index()];
+            let moved = if outgoing.overflow.is_empty() { 0 } else { lane.room().min(outgoing.overflow.len()) };
+            outgoing.overflow.drain(..moved).for_each(|message| lane.queue.push(message));
+            self.overflow_len -= moved;
+            if std::mem::take(&mut outgoing.touched) || moved > 0 {
+                incoming.enlist(self.shard);
                 outgoing.bell.ring();
             }
-        }
+            if outgoing.overflow.is_empty() {
+                // Otherwise each pair of shards would keep the memory of its largest burst.
+                outgoing.overflow.shrink_to(BEHIND);
+            }
+            !outgoing.overflow.is_empty()
+        });
     }
 
     /// Takes at most `max` messages, a few from each peer in turn, and appends them to `out`.
     pub fn drain(&mut self, max: usize, out: &mut Vec<(ShardId, M)>) {
-        let peers = self.outgoing.len();
-        let end = out.len() + max;
-        let mut idle = 0;
-        while idle < peers && out.len() < end {
-            let peer = self.next_peer;
-            self.next_peer = (peer + 1) % peers;
-            idle = if self.drain_peer(peer, DRAIN_CHUNK.min(end - out.len()), out) { 0 } else { idle + 1 };
+        let (incoming, end) = (&self.incoming[self.shard.index()], out.len() + max);
+        while out.len() < end
+            && !incoming.list.is_empty()
+            && let Some(from) = incoming.list.pop()
+        {
+            let (lane, chunk) = (&incoming.lanes[from.index()], DRAIN_CHUNK.min(end - out.len()));
+            out.extend(std::iter::from_fn(|| lane.queue.pop()).take(chunk).map(|message| (from, message)));
+            lane.is_listed.store(false, Ordering::Release);
+            fence(Ordering::SeqCst);
+            if !lane.queue.is_empty() {
+                incoming.enlist(from);
+            }
+            if lane.starved.load(Ordering::Relaxed)
+                && lane.has_caught_up()
+                && lane.starved.swap(false, Ordering::SeqCst)
+            {
+                self.outgoing[from.index()].bell.ring();
+            }
         }
-    }
-
-    /// True if the peer had anything.
-    fn drain_peer(&self, peer: usize, max: usize, out: &mut Vec<(ShardId, M)>) -> bool {
-        let lane = &self.lanes[peer * self.outgoing.len() + self.shard.index()];
-        if lane.queue.is_empty() {
-            return false;
-        }
-        let from = self.outgoing[peer].bell.shard;
-        out.extend(std::iter::from_fn(|| lane.queue.pop()).take(max).map(|message| (from, message)));
-        fence(Ordering::SeqCst);
-        if lane.starved.load(Ordering::Relaxed) && lane.has_caught_up() && lane.starved.swap(false, Ordering::SeqCst) {
-            self.outgoing[peer].bell.ring();
-        }
-        true
     }
 
     /// Messages that wait in this end for room in a queue.
@@ -219,35 +254,39 @@ impl<M: Send> MeshEnd<M> {
         self.overflow_len
     }
 
-    /// Whether any peer has a backlog of messages from this shard.
-    pub fn is_peer_behind(&self) -> bool {
-        let first = self.shard.index() * self.outgoing.len();
-        self.overflow_len > 0 || self.lanes[first..first + self.outgoing.len()].iter().any(Lane::is_behind)
+    fn lane_to(&self, to: ShardId) -> &Lane<M> {
+        &self.incoming[to.index()].lanes[self.shard.index()]
+    }
+
+    fn peers_behind(&self) -> impl Iterator<Item = ShardId> {
+        let is_behind = |to: &&Outgoing<M>| !to.overflow.is_empty() || self.lane_to(to.bell.shard).is_behind();
+        self.outgoing.iter().filter(is_behind).map(|to| to.bell.shard)
+    }
+
+    /// The peers that have a backlog of messages from this shard.
+    pub fn behind(&self) -> ShardBits {
+        self.peers_behind().fold(0, |bits, to| bits | bit_of(to))
     }
 
     /// Announces that this shard is about to park. Returns false, and withdraws the announcement, if there is work: a
-    /// message is waiting, overflow can move, or `waits_for_peers` is set and all peers have caught up. After true,
-    /// check every [`Inlet`] once more, park, then call [`Self::unpark`].
+    /// message is waiting, overflow can move, or one of the `awaited` peers is not behind. After true, check every
+    /// [`Inlet`] once more, park, then call [`Self::unpark`].
     ///
     /// # Panics
     /// If no waker was set.
-    pub fn prepare_park(&mut self, waits_for_peers: bool) -> bool {
+    pub fn prepare_park(&mut self, awaited: ShardBits) -> bool {
         let parked = self.outgoing[self.shard.index()].bell.parked();
         assert!(parked.waker.get().is_some(), "nobody could wake this shard");
         parked.flag.store(true, Ordering::SeqCst);
-        let (own, peers) = (self.shard.index(), self.outgoing.len());
-        let lanes = &self.lanes[own * peers..(own + 1) * peers];
-        for (lane, outgoing) in lanes.iter().zip(&self.outgoing) {
-            if !outgoing.overflow.is_empty() || (waits_for_peers && lane.is_behind()) {
-                lane.starved.store(true, Ordering::SeqCst);
-            }
+        let ask_for_bell = |to| self.lane_to(to).starved.store(true, Ordering::SeqCst);
+        self.unflushed.iter().copied().for_each(ask_for_bell);
+        if awaited != 0 {
+            self.peers_behind().for_each(ask_for_bell);
         }
         fence(Ordering::SeqCst);
-        let inbox = (0..peers).any(|peer| !self.lanes[peer * peers + own].queue.is_empty());
-        let room = self.overflow_len > 0
-            && lanes.iter().zip(&self.outgoing).any(|(lane, out)| !out.overflow.is_empty() && !lane.queue.is_full());
-        let caught_up = waits_for_peers && !self.is_peer_behind();
-        let stays_awake = inbox || room || caught_up;
+        let stays_awake = !self.incoming[self.shard.index()].list.is_empty()
+            || self.unflushed.iter().any(|&to| self.lane_to(to).room() > 0)
+            || awaited != 0 && awaited & !self.behind() != 0;
         if stays_awake {
             self.unpark();
         }

@@ -212,6 +212,11 @@ impl Remotes {
         self.active_outgoing().any(|to| !to.batch.is_empty())
     }
 
+    /// The size of what waits there.
+    pub(super) fn request_bytes(&self) -> usize {
+        self.active_outgoing().map(|to| to.batch.queued()).sum()
+    }
+
     /// The version of a link. Newer frames and fields must not be sent over it.
     pub(super) fn link_version(&self, via: Via) -> LinkVersion {
         self.links.get(&via).and_then(|link| link.version).unwrap_or(LinkVersion::ENVELOPES)

@@ -471,10 +471,7 @@ impl Shard {
     }
 
     async fn park(&mut self) -> io::Result<()> {
-        if !self
-            .mesh
-            .prepare_park(self.shares.bulk_waits && !self.uplinks.as_ref().is_some_and(Uplinks::is_node_behind))
-        {
+        if !self.mesh.prepare_park(self.shares.awaited) {
             return Ok(());
         }
         if self.inlet.is_empty() && self.broker.services().is_quiet() {

@@ -31,7 +31,7 @@ where
 
 /// Sleeps unless there is something to do, then fills the inbox.
 async fn turn<M: Send>(end: &mut MeshEnd<M>, ring: &mut Ring, inbox: &mut Vec<(ShardId, M)>) {
-    if end.prepare_park(false) {
+    if end.prepare_park(0) {
         ring.park(None).await.expect("park");
         end.unpark();
     }
@@ -110,17 +110,17 @@ fn whoever_waits_for_a_peer_to_catch_up_is_woken_and_never_far_ahead() {
             if end.shard().0 == 0 {
                 let mut sent = 0;
                 while sent < MESSAGES {
-                    let waits = end.is_peer_behind();
+                    let waits = end.behind() != 0;
                     if !waits {
                         (sent..sent + BURST).for_each(|number| end.send(ShardId(1), number));
                         sent += BURST;
                         end.flush();
-                    } else if end.prepare_park(true) {
+                    } else if end.prepare_park(bit_of(ShardId(1))) {
                         ring.park(None).await.expect("park");
                         end.unpark();
                     }
                     ring.turn(&mut Vec::new()).expect("turn");
-                    assert!(end.lanes[1].queue.len() <= BEHIND + BURST as usize);
+                    assert!(end.lane_to(ShardId(1)).queue.len() <= BEHIND + BURST as usize);
                 }
                 sleeps.fetch_add(ring.counters().sleeps, Ordering::Relaxed);
                 return;
@@ -188,7 +188,7 @@ fn an_inlet_wakes_its_parked_shard_and_refuses_when_full() {
             inlet.attach(end.bell());
             let mut expected = 0;
             while expected < MESSAGES {
-                if end.prepare_park(false) {
+                if end.prepare_park(0) {
                     if inlet.is_empty() {
                         ring.park(None).await.expect("park");
                     }
@@ -215,6 +215,8 @@ fn draining_serves_every_peer_however_much_one_has_sent() {
     }
     ends[1].send(ShardId(2), 7);
     ends[2].send(ShardId(2), 8);
+    ends.iter_mut().for_each(MeshEnd::flush);
+    assert_eq!([ends[0].behind(), ends[1].behind()], [bit_of(ShardId(2)), 0]);
     let mut out = Vec::new();
     ends[2].drain(80, &mut out);
     assert_eq!(out.len(), 80);
@@ -231,6 +233,7 @@ fn overflow_keeps_the_order_and_is_counted() {
     for number in 0..5 {
         ends[0].send(ShardId(1), number);
     }
+    ends[0].flush();
     assert_eq!(ends[0].overflow_len(), 3);
     let mut out = Vec::new();
     ends[1].drain(1, &mut out);

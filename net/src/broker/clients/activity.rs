@@ -30,6 +30,8 @@ pub(crate) struct Activity {
     pub(crate) is_bulk: bool,
     /// The tenant in whose lane they wait. That is the default tenant if the first came before CONNECT was accepted.
     pub(crate) lane: TenantIdx,
+    /// Where its last input from the bulk queue has sent messages. This is kept for the next flood.
+    pub(crate) sends_to: crate::mesh::ShardBits,
     /// The next PUBLISH waits until then; see [`super::throttle`].
     pub(crate) throttled_until: Option<Instant>,
     pub(super) has_waited: bool,
@@ -77,6 +79,7 @@ const IDLE: Activity = Activity {
     postponed: 0,
     is_bulk: false,
     lane: TenantIdx(0),
+    sends_to: 0,
     throttled_until: None,
     has_waited: false,
     awaited: None,
@@ -142,6 +145,7 @@ impl Empty for Activity {
             postponed: 0,
             is_bulk: _,
             lane: _,
+            sends_to: 0,
             throttled_until: None,
             has_waited: _,
             awaited: None,

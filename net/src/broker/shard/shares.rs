@@ -3,12 +3,14 @@
 //! Received bytes are handled at once, unless their connection or their tenant has had its share of the turn. Then they
 //! are postponed, and tenants are served in turn. A tenant has a share only on a shard that has served several.
 //!
-//! Large input waits in the *bulk queue*. That queue also waits while another shard or node is behind, because all
-//! connections share the way there. Small input, such as an acknowledgement, never waits for that.
+//! Large input waits in the *bulk queue*. There it also waits while a shard or node that its connection has just sent
+//! to is behind, because all connections share the way there. Small input, such as an acknowledgement, never does.
 
 use super::{Shard, TURN_WORK};
+use crate::broker::Broker;
 use crate::broker::clients::conn::PauseReasons;
 use crate::broker::uplinks::Uplinks;
+use crate::mesh::{ShardBits, bit_of};
 use crate::ring::BufferId;
 use bifro_core::ids::{Slot, TenantIdx};
 use bifro_core::lanes::Lanes;
@@ -29,6 +31,9 @@ const SLICE_BYTES: u32 = 4 << 10;
 /// The same for a tenant whose filters make each new topic costly.
 const COSTLY_SLICE_BYTES: u32 = 128;
 
+/// Stands for all other nodes in a set of shards.
+const NODES: ShardBits = 1 << 63;
+
 /// A received buffer, and how much of it has been handled.
 pub(super) struct Input {
     slot: Slot,
@@ -45,8 +50,8 @@ pub(super) struct Shares {
     small: Lanes<TenantIdx, Input>,
     /// The buffer in which the last turn used up its budget. It comes before newer input.
     pub(super) unfinished: Option<Input>,
-    /// The bulk queue is waiting for another shard or node to catch up.
-    pub(super) bulk_waits: bool,
+    /// The shards that are behind while the bulk queue is not empty.
+    pub(super) awaited: ShardBits,
     /// By tenant: the number of a turn, and the tenant's work in that turn.
     work: Vec<(u32, usize)>,
 }
@@ -140,33 +145,56 @@ impl Shard {
 
     /// Serves the input that waits. Returns true if a buffer was served.
     pub(super) fn handle_postponed(&mut self) -> bool {
-        let Shares { bulk, small, bulk_waits, .. } = &mut self.shares;
-        let is_node_behind = || self.uplinks.as_ref().is_some_and(Uplinks::is_node_behind);
-        *bulk_waits = !bulk.is_empty() && (self.mesh.is_peer_behind() || is_node_behind());
-        let (serves_small, serves_bulk) = (!small.is_empty(), !bulk.is_empty() && !*bulk_waits);
-        if serves_small {
-            self.serve_queue(false, self.broker.clients.work + TENANT_WORK);
+        self.shares.awaited = 0;
+        let has_served = !self.shares.small.is_empty() && self.serve_queue(false, 0, TENANT_WORK);
+        if self.shares.bulk.is_empty() {
+            return has_served;
         }
-        if serves_bulk {
-            self.serve_queue(true, self.broker.clients.work + BULK_WORK);
-        }
-        serves_small || serves_bulk
+        self.shares.awaited = self.mesh.behind();
+        let nodes = if self.uplinks.as_ref().is_some_and(Uplinks::is_node_behind) { NODES } else { 0 };
+        self.serve_queue(true, self.shares.awaited | nodes, BULK_WORK) || has_served
     }
 
-    fn serve_queue(&mut self, is_bulk: bool, work_max: usize) {
-        while self.broker.clients.work < work_max
+    /// Passes over the connections that send to those who are `behind`. Returns true if a buffer was served.
+    fn serve_queue(&mut self, is_bulk: bool, behind: ShardBits, work: usize) -> bool {
+        let (start, mut left) = (self.broker.clients.work, Vec::new());
+        while self.broker.clients.work < start + work
             && let Some(input) = self.shares.queue(is_bulk).pop()
         {
             let slot = input.slot;
-            if let Some(rest) = self.serve(input, work_max) {
-                return self.shares.queue(is_bulk).put_back(rest.tenant, rest);
+            if self.broker.clients.conns.get(slot).is_some_and(|conn| conn.activity.sends_to & behind != 0) {
+                left.push(input);
+                continue;
             }
+            let (rest, sends_to) = self.serve_and_watch(input, start + work);
+            let is_finished = rest.is_none();
+            left.extend(rest);
             let Some(conn) = self.broker.clients.conns.get_mut(slot) else { continue };
-            conn.activity.to_mut().postponed -= 1;
-            if conn.activity.postponed == 0 {
+            let activity = conn.activity.to_mut();
+            activity.postponed -= u32::from(is_finished);
+            // A part of a large message sends nothing.
+            if is_bulk && sends_to != 0 {
+                activity.sends_to = sends_to;
+            }
+            if activity.postponed == 0 {
                 self.broker.clients.unpause(slot, PauseReasons::TURN);
                 self.broker.end_if_drained(slot);
             }
         }
+        left.into_iter().rev().for_each(|input| self.shares.queue(is_bulk).put_back(input.tenant, input));
+        self.broker.clients.work > start
+    }
+
+    /// As [`Self::serve`]. Also returns where the input has sent messages. Those that wait may go anywhere.
+    fn serve_and_watch(&mut self, input: Input, work_max: usize) -> (Option<Input>, ShardBits) {
+        let levels = |of: &Broker| (of.router.queued_bytes(), of.remotes.request_bytes());
+        let (sent, (queued, requested)) = (self.broker.to_peers.len(), levels(&self.broker));
+        let rest = self.serve(input, work_max);
+        let beyond = match levels(&self.broker) {
+            (now, _) if now > queued => ShardBits::MAX,
+            (_, now) if now > requested => NODES,
+            _ => 0,
+        };
+        (rest, self.broker.to_peers[sent..].iter().fold(beyond, |bits, (to, _)| bits | bit_of(*to)))
     }
 }
