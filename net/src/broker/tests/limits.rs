@@ -246,8 +246,8 @@ fn a_turn_counts_what_it_delivers_so_that_it_can_be_bounded() {
         let subscriber = node.client(0, &format!("s{n}"));
         node.subscribed(subscriber, "t", QoS::AtMostOnce);
     }
-    // Within a burst of QoS 0, a quarter of the later deliveries counts.
-    for (is_qos1, expected) in [(true, 10 * 50), (false, 50 + 9 * 12)] {
+    // The first search takes three steps. Within a burst of QoS 0, a quarter of the later deliveries counts.
+    for (is_qos1, expected) in [(true, 3 + 10 * 50), (false, 50 + 9 * 12)] {
         (1..=10).for_each(|n| node.publish(publisher, "t", b"x", is_qos1.then_some(n)));
         node.turn(0);
         assert_eq!(node.brokers[0].clients.work, expected);
