@@ -18,9 +18,9 @@ fn run(seeds: std::ops::Range<u64>, options: &Options) -> Report {
 fn three_nodes_keep_their_promises_and_everything_that_can_happen_does() {
     let mut report = run(10..16, &Options::new(3, 1));
     assert_eq!(report.episodes, 6);
-    // About one seed in seven has an outage that outlasts the deadline of a publish.
+    // Some things need several seeds, such as an orderly stop, or an outage that outlasts the deadline of a publish.
     for seed in 16..60 {
-        if report.refused == 0 {
+        if report.counts().iter().any(|&(what, count)| count == 0 && what != "lost zones") {
             report.add(&run(seed..seed + 1, &Options::new(3, 1)));
         }
     }
