@@ -65,17 +65,17 @@ const SERVICES_SEEDS: u64 = 120;
 /// messages between shards or nodes shifts these seeds, and `--nocapture` shows the new ones.
 fn known_seed(name: &str) -> u64 {
     match name {
-        "PassSubscribe" | "AnswerAtOnce" | "SkipNoting" | "IgnoreKicks" | "ForwardWithoutOrigin" => 1,
-        "ConfirmOnLeader" | "AdmitWhileDraining" => 2,
-        "StoreWithoutNote" | "RetryNewestFirst" => 3,
-        "ConfirmLostInsertions" | "AcknowledgeInsteadOfRetry" => 4,
-        "ConfirmWithoutCoalition" | "NumberErrandsAnew" => 5,
-        "StopWithConnections" => 6,
-        "DropDeclinedOffers" => 7,
-        "SendQos2Ahead" | "AnswerBeforeDeletions" | "SkipInquiry" => 8,
-        "RouteBeforeRetaining" | "RouteUnsynced" | "AcknowledgeLostForwards" => 9,
-        "AcknowledgeAtDeadline" => 13,
-        "GrantWithoutVoters" | "OvertakeRetries" | "DeliverRepetitions" | "GiveWithoutNote" => 18,
+        "PassSubscribe" | "SkipNoting" | "IgnoreKicks" | "AcknowledgeAtDeadline" | "SendQos2Ahead" => 1,
+        "AnswerAtOnce" | "AdmitWhileDraining" => 2,
+        "StoreWithoutNote" | "ForwardWithoutOrigin" | "ConfirmStepsOfOthers" => 3,
+        "RetryNewestFirst" | "AcknowledgeInsteadOfRetry" => 4,
+        "NumberErrandsAnew" => 5,
+        "StopWithConnections" | "ConfirmOnLeader" => 6,
+        "DropDeclinedOffers" | "ConfirmWithoutCoalition" => 7,
+        "RouteBeforeRetaining" | "RouteUnsynced" => 9,
+        "ConfirmLostInsertions" => 12,
+        "OvertakeRetries" | "DeliverRepetitions" | "GiveWithoutNote" => 18,
+        "GrantWithoutVoters" => 26,
         _ => 0,
     }
 }
@@ -129,14 +129,14 @@ fn every_mistake_planted_in_the_services_is_found() {
 const fn finder(mutation: QueueMutation) -> (&'static str, u64) {
     match mutation {
         QueueMutation::SkipFence => ("a fenced reader commits", 3),
-        QueueMutation::CommitAtOnce => ("a commit is undone", 13),
+        QueueMutation::CommitAtOnce => ("a commit is undone", 4),
         QueueMutation::CommitToTail | QueueMutation::DropDeadLetters => ("was acknowledged, and is lost", 1),
         QueueMutation::LeaveChunkOpen => ("entry of a queue", 6),
         QueueMutation::AcknowledgeWhenFull => ("drops instead of refusing", 4),
         QueueMutation::IgnoreBound => ("a full partition has taken more", 4),
         QueueMutation::NumberByClock => ("names two entries", 3),
         QueueMutation::QueueWithoutNote => ("is queued a second time", 4),
-        QueueMutation::RepeatDeadLetters => ("is a dead letter a second time", 12),
+        QueueMutation::RepeatDeadLetters => ("is a dead letter a second time", 18),
     }
 }
 
