@@ -2,7 +2,6 @@
 
 use super::*;
 use QoS::ExactlyOnce;
-use bifro_core::client::{ClientInfo, Transport};
 use bifro_core::ids::ConnRef;
 use bifro_core::ports::DetachState;
 use bifro_mqtt::packet::PacketId;
@@ -71,19 +70,9 @@ fn a_session_detaches_with_the_exchanges_that_succeeded() {
     assert_eq!(bench.publish(8, ExactlyOnce), ["#6 note packet 8"]);
     bench.driver.connected = None;
     assert_eq!(bench.complete(3, Ok(())), ["ack m7"]);
-    let client = ClientInfo {
-        tenant: "t".into(),
-        user: "".into(),
-        client_id: "c".into(),
-        version: Version::V5,
-        transport: Transport::Tcp,
-        peer: None,
-        rules: [].into(),
-        expires_at: None,
-    };
     let departure = Departure {
         conn: ConnRef { node: NodeIdx::HERE, shard: ShardId(0), slot: CONN },
-        client: client.into(),
+        client: client(),
         tenant: TENANT,
         inbox: (RangeIdx(0), CONN),
         epoch: 1,

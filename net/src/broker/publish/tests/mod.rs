@@ -256,18 +256,8 @@ impl Bench {
 
     /// Publishes the retained message `r` with QoS 0. Later messages wait behind it until it is visible.
     fn retain(&mut self) -> Vec<String> {
-        let client = Arc::new(ClientInfo {
-            tenant: "t".into(),
-            user: "".into(),
-            client_id: "c".into(),
-            version: Version::V5,
-            transport: Transport::Tcp,
-            peer: None,
-            rules: [].into(),
-            expires_at: None,
-        });
         let view = &MessageView { retain: true, ..view("r", QoS::AtMostOnce) };
-        self.handle(Event::Publish { tenant: TENANT, view, retain_for: Some(&client), waiter: None })
+        self.handle(Event::Publish { tenant: TENANT, view, retain_for: Some(&client()), waiter: None })
     }
 
     fn complete(&mut self, req: u64, result: Result<(), PortError>) -> Vec<String> {
@@ -291,6 +281,19 @@ impl Bench {
 fn view(payload: &str, qos: QoS) -> MessageView<'_> {
     let (payload, publisher) = (payload.as_bytes(), PublisherKey(1));
     MessageView { topic: "t", properties: &[], payload, sender: &[], qos, retain: false, expiry_at: None, publisher }
+}
+
+fn client() -> Arc<ClientInfo> {
+    Arc::new(ClientInfo {
+        tenant: "t".into(),
+        user: "".into(),
+        client_id: "c".into(),
+        version: Version::V5,
+        transport: Transport::Tcp,
+        peer: None,
+        rules: [].into(),
+        expires_at: None,
+    })
 }
 
 fn origin() -> Origin {
