@@ -60,7 +60,7 @@ pub(super) struct Exchange {
     /// Some receiver may have it.
     is_handed_out: bool,
     /// A part was lost, so `holders` is not complete.
-    is_in_doubt: bool,
+    pub(super) is_in_doubt: bool,
 }
 
 impl Exchange {

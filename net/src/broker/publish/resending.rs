@@ -6,6 +6,7 @@ use super::routing::{Publish, Scope, in_ranges};
 use super::{Driver, Router};
 use crate::broker::Mutation;
 use bifro_core::ids::{NodeIdx, ReqId};
+use bifro_core::inquiry::Groups;
 use std::time::Duration;
 
 /// Requests that the outboxes make in one turn.
@@ -128,7 +129,13 @@ impl Router {
             (Destination::Range(range), _) => {
                 self.insert_into_inboxes(publish, &in_ranges(&matches, &[range]), |_| true, driver);
             }
-            (Destination::All, _) => self.hand_out(publish, &Scope::Errand, &matches, driver),
+            (Destination::All, _) => {
+                // While the message waited here, a group may have got it from its own outbox.
+                if let Some(exchange) = self.exchange(id).filter(|exchange| exchange.is_in_doubt) {
+                    exchange.groups = Groups::Unknown;
+                }
+                self.hand_out(publish, &Scope::Errand, &matches, driver);
+            }
             (_, Some(group)) => self.offer_again(publish, group, driver),
             (_, None) => self.group_has_ended(id, driver),
         }
