@@ -362,7 +362,7 @@ pub struct ListenerConfig {
     /// Longest packet taken before authentication has succeeded, in bytes.
     #[serde(default = "listener_default::pre_auth_packet_bytes_max")]
     pub pre_auth_packet_bytes_max: u32,
-    /// Connections the kernel keeps waiting for accept, per shard.
+    /// Connections the kernel keeps waiting for accept, per shard. The kernel cuts it to `net.core.somaxconn`.
     #[serde(default = "listener_default::backlog")]
     pub backlog: u32,
     /// Path of the WebSocket endpoint; `ws` and `wss` only. Default: `/mqtt`, and `/` for clients that have not been
@@ -401,7 +401,7 @@ mod listener_default {
         64 << 10
     }
     pub(super) const fn backlog() -> u32 {
-        1_024
+        65_535
     }
 }
 

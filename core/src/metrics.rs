@@ -124,6 +124,7 @@ metric_cells! {
         connections_refused: Counter, "Connections closed by a listener limit before any byte was read.";
         connects_accepted: Counter, "CONNECT packets answered with success.";
         connects_refused: Counter, "CONNECT packets answered with a refusal.";
+        connects_waiting: Gauge, "Clients that have logged in, and wait for their turn because many connect at once.";
         disconnects: Counter, "Sessions ended, for whatever reason.";
         protocol_violations: Counter, "Connections closed because the peer broke the protocol.";
         received_bytes: Counter, "Bytes received from clients.";

@@ -42,6 +42,36 @@ impl Broker {
         !is_stopped
     }
 
+    /// The tenant admits a client. It takes over its client id now, or when its [turn](super::arrivals) has come.
+    pub(super) fn arrive(&mut self, slot: Slot) {
+        let Some(tenant) = self.clients.conns.get(slot).map(|conn| conn.session.tenant()) else { return };
+        if !self.admit(slot, Stage::Accepted) {
+            return;
+        }
+        if self.arrivals.arrive(self.now, tenant, slot) {
+            self.register(slot);
+        } else {
+            self.clients.begin_queue_wait(slot);
+        }
+    }
+
+    /// Goes on with the clients whose turn has come.
+    pub(super) fn admit_waiting(&mut self) {
+        if self.arrivals.waiting_count() == 0 {
+            return;
+        }
+        while let Some(slot) =
+            self.arrivals.pop_due(self.now, |slot| self.clients.conns.get(slot).is_some_and(|conn| !conn.closing))
+        {
+            self.clients.end_queue_wait(slot);
+            // The node may have been frozen meanwhile, or its traffic rules may have changed.
+            if self.admit(slot, Stage::Accepted) {
+                self.register(slot);
+            }
+        }
+        self.metrics.connects_waiting.set(self.arrivals.waiting_count());
+    }
+
     /// A node that is joining or shut out can serve nobody, and its clients should find another node at once.
     fn refuse_unless_working(&mut self, slot: Slot) -> bool {
         let is_refused = !self.nodes.state.works();

@@ -62,7 +62,7 @@ impl Broker {
         match command {
             Command::Auth { req, outcome } => {
                 if let Some(&Awaited::Auth(slot)) = self.services.requests.get(&req) {
-                    self.clients.end_login_wait(slot);
+                    self.clients.end_queue_wait(slot);
                 }
                 self.handle_auth(req, outcome);
                 self.run_effects();

@@ -58,7 +58,7 @@ impl Broker {
         match effect {
             Effect::Authenticate(request) => self.authenticate(slot, *request),
             Effect::Identify(identity) => self.identify(slot, &identity),
-            Effect::Register => self.register(slot),
+            Effect::Register => self.arrive(slot),
             Effect::Attach(terms) => self.requests().attach(slot, Awaited::Attach(slot), terms),
             Effect::Discard => {
                 self.clients.scope_publisher_to_user(slot);
@@ -134,6 +134,7 @@ impl Broker {
 
     fn session_event(&mut self, slot: Slot, event: Report) {
         if event.kind == EventKind::ClientConnected {
+            self.arrivals.note_connected(self.now, slot);
             self.workers.resume(&self.clients, slot);
             self.publish_presence(slot, None);
         }
@@ -148,7 +149,7 @@ impl Broker {
         if let Some(outcome) = self.authenticator.start(req, request, self.now) {
             self.handle_auth(req, outcome);
         } else {
-            self.clients.begin_login_wait(slot);
+            self.clients.begin_queue_wait(slot);
         }
     }
 
@@ -174,11 +175,8 @@ impl Broker {
         self.clients.identify(slot, &tenant, key);
     }
 
-    fn register(&mut self, slot: Slot) {
+    pub(super) fn register(&mut self, slot: Slot) {
         let Some((client, tenant)) = self.clients.identity(slot) else { return };
-        if !self.admit(slot, Stage::Accepted) {
-            return;
-        }
         let req = self.requests().await_answer(slot, Awaited::Register(slot));
         let conn = self.clients.conn_ref(slot);
         self.services.ask().register(self.now, req, conn, &client, self.clients.tenants.ctx(tenant));
@@ -211,6 +209,7 @@ impl Broker {
 
     fn session_closed(&mut self, slot: Slot, closed: Closed) {
         self.metrics.disconnects.add(1);
+        self.arrivals.remove(slot);
         match closed {
             Closed::Refused(_) => self.metrics.connects_refused.add(1),
             Closed::Violation(_) => self.metrics.protocol_violations.add(1),

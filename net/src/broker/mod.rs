@@ -20,6 +20,7 @@
 
 mod admin;
 mod admission;
+mod arrivals;
 mod clients;
 mod clocks;
 mod command;
@@ -131,6 +132,7 @@ pub struct Broker {
     remotes: Remotes,
     services: Port,
     authenticator: Box<dyn Authenticator>,
+    arrivals: arrivals::Arrivals,
     /// Messages for other shards, handed to the mesh once per turn.
     to_peers: Vec<(ShardId, ShardMessage)>,
     /// The nodes of the cluster, and which tenants each one serves.
@@ -172,6 +174,7 @@ impl Broker {
             clients,
             remotes: Remotes::default(),
             services: Port::new(services),
+            arrivals: arrivals::Arrivals::new(settings.shards),
             settings,
             metrics,
             authenticator,
@@ -248,6 +251,7 @@ impl Broker {
         }
         self.requests().continue_leaving();
         self.resume_sessions();
+        self.admit_waiting();
         let moving_bytes = self.router.queued_bytes() + self.remotes.bytes() + mesh_bytes;
         self.clients.budget.observe(moving_bytes, &self.metrics, &self.settings.stored);
         self.clients.resume_starved();
@@ -264,7 +268,8 @@ impl Broker {
             }
         }
         self.route(publish::Event::EndOfTurn);
-        let cluster = self.services().cluster();
+        let cluster = self.services.peek().cluster();
+        self.arrivals.note_leaders(self.now, cluster.are_ranges_led);
         self.metrics.nodes_unheard.set(cluster.unsynced.len() as u64);
         self.metrics.routes_unknown.set((!cluster.are_ranges_known).into());
         self.clients.count_tally();
@@ -298,7 +303,7 @@ impl Broker {
         let is_polling = self.is_draining() || self.is_evacuating() || !self.clients.starved.is_empty();
         let drain = is_polling.then_some(self.now + drain::STEP);
         let clients = earlier(self.clients.wheel.next(), self.clients.slow.next_timeout());
-        let clients = earlier(clients, self.endings.next_timeout());
+        let clients = earlier(clients, earlier(self.endings.next_timeout(), self.arrivals.next_timeout()));
         earlier(earlier(clients, drain), earlier(self.router.next_timeout(), self.services().next_timeout()))
     }
 }

@@ -16,10 +16,10 @@ use std::time::Duration;
 /// How long a connection whose session is over may take to read its last bytes.
 const LINGER: Duration = Duration::from_secs(3);
 
-/// How much longer a CONNECT may take while its login waits for other threads. A full queue of passwords needs minutes.
-const LOGIN_WAIT_MAX: Duration = Duration::from_secs(300);
+/// How much longer a CONNECT may take while it waits for its login or its turn. A large fleet needs minutes.
+const QUEUE_WAIT_MAX: Duration = Duration::from_secs(300);
 /// How long the rest of that CONNECT may take at least.
-const AFTER_LOGIN_MIN: Duration = Duration::from_secs(20);
+const AFTER_QUEUE_MIN: Duration = Duration::from_secs(20);
 
 impl Clients {
     /// A connection was accepted and admitted.
@@ -82,14 +82,14 @@ impl Clients {
         }
     }
 
-    /// A client is not to blame for the time that its login waits in a queue.
-    pub(crate) fn begin_login_wait(&mut self, slot: Slot) {
-        self.move_connect_deadline(slot, |at| at + LOGIN_WAIT_MAX);
+    /// A client is not to blame for the time that its CONNECT waits in a queue.
+    pub(crate) fn begin_queue_wait(&mut self, slot: Slot) {
+        self.move_connect_deadline(slot, |at| at + QUEUE_WAIT_MAX);
     }
 
-    pub(crate) fn end_login_wait(&mut self, slot: Slot) {
-        let earliest = self.now + AFTER_LOGIN_MIN;
-        self.move_connect_deadline(slot, |at| earliest.max(at - LOGIN_WAIT_MAX));
+    pub(crate) fn end_queue_wait(&mut self, slot: Slot) {
+        let earliest = self.now + AFTER_QUEUE_MIN;
+        self.move_connect_deadline(slot, |at| earliest.max(at - QUEUE_WAIT_MAX));
     }
 
     fn move_connect_deadline(&mut self, slot: Slot, moved: impl FnOnce(Instant) -> Instant) {

@@ -11,6 +11,7 @@ mod limits;
 mod nodes;
 mod order;
 mod overdue;
+mod overload;
 mod pace;
 mod progress;
 mod retained;
