@@ -104,6 +104,11 @@ impl Round {
         if self.remote_offers > REMOTE_OFFERS_FOR_READY { self.threshold.max(Standing::Busy) } else { self.threshold }
     }
 
+    /// Ends the search for a member that is ready.
+    pub fn accept_busy(&mut self) {
+        self.threshold = self.threshold.max(Standing::Busy).min(self.limit);
+    }
+
     /// Records that the current member has declined, and advances to the next. Returns true if a new round begins.
     ///
     /// # Errors

@@ -8,8 +8,8 @@
 //! So a DISCONNECT that has arrived always counts [MQTT-3.14.4-3]. The detach passes the [will](super::wills) to the
 //! range, so the will follows the connection's messages.
 //!
-//! A wait ends after [`ENDING_WAIT_MAX`] without progress. A connection that is taken over has [`TAKEN_OVER_WAIT_MAX`]
-//! in all, because its client may still be sending.
+//! A wait ends after [`ENDING_WAIT_MAX`] without progress, or later if all publishes are slow. A connection that is
+//! taken over has [`TAKEN_OVER_WAIT_MAX`] in all, because its client may still be sending.
 
 use super::Broker;
 use super::clients::Clients;
@@ -37,6 +37,8 @@ pub(super) enum LastStep {
 #[derive(Debug)]
 struct Deadline {
     at: Instant,
+    /// When it has last made progress.
+    since: Instant,
     slot: Slot,
     /// The publishes that it had handled at the last look.
     publishes: u64,
@@ -126,7 +128,7 @@ impl Endings {
     fn expect_progress(&mut self, clients: &Clients, slot: Slot, latest: Option<Instant>) {
         let Some(conn) = clients.conns.get(slot).filter(|conn| !conn.closing) else { return };
         let (at, publishes) = (clients.now + ENDING_WAIT_MAX, conn.traffic.publishes_received);
-        self.deadlines.push_back(Deadline { at, slot, publishes, latest });
+        self.deadlines.push_back(Deadline { at, since: clients.now, slot, publishes, latest });
     }
 }
 
@@ -231,12 +233,15 @@ impl Broker {
     pub(super) fn expire_endings(&mut self) {
         let now = self.now;
         let is_over = |conns: &ConnTable, slot| conns.get(slot).is_none_or(|conn| conn.closing);
-        while let Some(Deadline { slot, publishes, latest, .. }) =
+        while let Some(deadline @ Deadline { since, slot, publishes, latest, .. }) =
             self.endings.deadlines.pop_front_if(|next| next.at <= now || is_over(&self.clients.conns, next.slot))
         {
-            let goes_on = self.clients.conns.get(slot).is_some_and(|conn| conn.traffic.publishes_received != publishes);
-            if goes_on && latest.is_none_or(|latest| now < latest) {
+            let Some(conn) = self.clients.conns.get(slot).filter(|conn| !conn.closing) else { continue };
+            let has_time = latest.is_none_or(|latest| now < latest);
+            if has_time && conn.traffic.publishes_received != publishes {
                 self.endings.expect_progress(&self.clients, slot, latest);
+            } else if has_time && self.router.is_load_to_blame(now, since) {
+                self.endings.deadlines.push_back(Deadline { at: now + ENDING_WAIT_MAX, ..deadline });
             } else {
                 self.hurry(slot);
             }

@@ -1,7 +1,7 @@
 //! Publishes that are not taken over in time.
 //!
 //! A fan-out that makes progress is not late, however long it takes. Else its publisher would repeat it, and add to
-//! the load that has delayed it.
+//! the load that has delayed it. For the same reason, a publish is not late while the others succeed almost as slowly.
 //!
 //! A forwarded publish does not expire while it waits for its receivers. Its sender would retry it, behind the later
 //! ones that still wait here. Nor does an [errand](super::errand).
@@ -32,6 +32,10 @@ use std::time::Duration;
 const CLOSE_INTERVAL: Duration = Duration::from_millis(100);
 /// Deadlines of finished publishes are swept out when they outnumber the others by this much.
 const STALE_DEADLINES_MAX: usize = 1_024;
+/// A publish may take this many times as long as the successful ones usually do.
+const OUTLIER_FACTOR: u32 = 16;
+/// The usual time follows about this many publishes.
+const USUAL_OF: u64 = 64;
 
 #[derive(Debug, Default)]
 pub(super) struct Deadlines {
@@ -43,6 +47,10 @@ pub(super) struct Deadlines {
     close_at: Instant,
     /// Refused publishes of MQTT 3 clients, by connection.
     refused: HashMap<Slot, Vec<ReqId>>,
+    /// A moving average of the time that successful publishes have taken, in microseconds.
+    usual_us: u64,
+    /// When the last of them has succeeded.
+    succeeded_at: Instant,
 }
 
 impl Deadlines {
@@ -55,6 +63,12 @@ impl Deadlines {
             self.queue.retain(|(_, id)| pending.contains_key(id));
         }
         self.queue.push_back((at, id));
+    }
+
+    /// All receivers have taken a publish over that began at `since`.
+    pub(super) fn note_success(&mut self, now: Instant, since: Instant) {
+        let took_us = now.as_micros().saturating_sub(since.as_micros());
+        (self.usual_us, self.succeeded_at) = ((self.usual_us * (USUAL_OF - 1) + took_us) / USUAL_OF, now);
     }
 
     pub(super) fn validate(&self, pending: &ByRequest<Pending>) {
@@ -71,24 +85,34 @@ fn mqtt3_connection(waiter: Waiter, driver: &impl Driver) -> Option<Slot> {
 }
 
 impl Router {
+    /// Whether load explains a wait that began at `since`: publishes still succeed, and are slow too.
+    pub(crate) fn is_load_to_blame(&self, now: Instant, since: Instant) -> bool {
+        let Deadlines { usual_us, succeeded_at, .. } = self.deadlines;
+        now.since(succeeded_at) < self.settings.publish_deadline
+            && now.since(since) < Duration::from_micros(usual_us) * OUTLIER_FACTOR
+    }
+
     pub(super) fn expire_due(&mut self, driver: &mut impl Driver) {
-        let now = driver.now();
+        let (now, deadline) = (driver.now(), self.settings.publish_deadline);
         let mut left = HashSet::new();
         while let Some((_, id)) =
             self.deadlines.queue.pop_front_if(|(at, id)| *at <= now || !self.pending.contains_key(id))
         {
-            let Some(Pending { waiter, exchange, progress_at, .. }) = self.pending.get(&id) else { continue };
+            let Some(Pending { waiter, exchange, since, progress_at, failed, .. }) = self.pending.get(&id) else {
+                continue;
+            };
             let is_client_waiting = matches!(waiter, Waiter::Session(..)) && !waiter.has_left(driver);
             let goes_on = match self.errands.get(&id) {
                 Some(errand) => !errand.is_abandoned(driver),
-                None => progress_at.is_none_or(|at| now.since(at) < self.settings.publish_deadline),
+                None if failed.is_none() && self.is_load_to_blame(now, *since) => true,
+                None => progress_at.is_none_or(|at| now.since(at) < deadline),
             };
             if goes_on {
-                self.deadlines.queue.push_back((now + self.settings.publish_deadline, id));
+                self.deadlines.queue.push_back((now + deadline, id));
             } else if mqtt3_connection(*waiter, driver).is_some() {
                 self.deadlines.overdue.push_back(id);
             } else if is_client_waiting && exchange.as_ref().is_some_and(|exchange| exchange.must_not_fail()) {
-                self.deadlines.queue.push_back((now + self.settings.publish_deadline, id));
+                self.deadlines.queue.push_back((now + deadline, id));
             } else {
                 if let (Waiter::Session(conn, _), false) = (*waiter, is_client_waiting) {
                     left.insert(conn);

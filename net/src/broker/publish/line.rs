@@ -72,8 +72,8 @@ pub(super) struct Lines {
     /// The number of lines that hold entries.
     holding: usize,
     pub(super) last_number: u64,
-    /// Places that wait for a disk or another node, and until when. May also hold places that have gone on.
-    deadlines: VecDeque<(Instant, Place)>,
+    /// Places that wait for a disk or another node: until when, and since when. May also hold places that have gone on.
+    deadlines: VecDeque<(Instant, Instant, Place)>,
     bytes: u64,
 }
 
@@ -96,7 +96,7 @@ impl Lines {
     }
 
     pub(super) fn next_timeout(&self) -> Option<Instant> {
-        self.deadlines.front().map(|(at, _)| *at)
+        self.deadlines.front().map(|(at, ..)| *at)
     }
 
     /// Whether a forwarded message with this number or a lower one waits in a line.
@@ -127,6 +127,10 @@ impl Lines {
         let entries = &mut self.lines.get_mut(&publisher)?.entries;
         let at = entries.binary_search_by_key(&number, |(number, _)| *number).ok()?;
         Some(&mut entries[at].1)
+    }
+
+    fn limit_wait(&mut self, now: Instant, since: Instant, place: Place) {
+        self.deadlines.push_back((now + LINE_WAIT_MAX, since, place));
     }
 
     /// Whether a place still waits for a disk or another node.
@@ -248,7 +252,7 @@ impl Router {
         driver: &mut impl Driver,
     ) -> Place {
         let place = self.line_up(publish, scope, true, driver);
-        self.lines.deadlines.push_back((driver.now() + LINE_WAIT_MAX, place));
+        self.lines.limit_wait(driver.now(), driver.now(), place);
         if Mutation::RouteBeforeRetaining.is_planted() {
             self.handle_visible(place, driver);
         }
@@ -322,7 +326,7 @@ impl Router {
                         .or_default()
                         .entries
                         .push_front((number, InLine::SentBarrier(id)));
-                    self.lines.deadlines.push_back((driver.now() + LINE_WAIT_MAX, Place(publisher, number)));
+                    self.lines.limit_wait(driver.now(), driver.now(), Place(publisher, number));
                     self.send_barrier(publisher, id, true, driver);
                 }
                 Some((_, InLine::Barrier)) => {}
@@ -374,14 +378,18 @@ impl Router {
         self.advance_line(publisher, driver);
     }
 
-    /// Lets those go on that have waited for [`LINE_WAIT_MAX`].
+    /// Lets those go on that have waited for [`LINE_WAIT_MAX`], unless everything is slow.
     pub(super) fn expire_lines(&mut self, driver: &mut impl Driver) {
-        while let Some(&(at, place)) = self.lines.deadlines.front() {
+        while let Some(&(at, since, place)) = self.lines.deadlines.front() {
             let is_timed = self.lines.is_timed(place);
             if is_timed && driver.now() < at {
                 return;
             }
             self.lines.deadlines.pop_front();
+            if is_timed && self.is_load_to_blame(driver.now(), since) {
+                self.lines.limit_wait(driver.now(), since, place);
+                continue;
+            }
             self.metrics.order_timeouts.add(is_timed.into());
             match self.lines.get_mut(place) {
                 Some(InLine::SentBarrier(_)) => self.barrier_passed(place.0, driver),

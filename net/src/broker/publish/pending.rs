@@ -177,6 +177,10 @@ impl Router {
             return;
         }
         let Some(pending) = self.pending.remove(&id) else { return };
+        // An errand has no deadline, and may have waited through an outage.
+        if pending.failed.is_none() && !matches!(pending.waiter, Waiter::Errand) {
+            self.deadlines.note_success(driver.now(), pending.since);
+        }
         match pending.failed {
             None if pending.behind > 0 => self.hold(id, pending, driver),
             None => self.answer(id, &pending, Ok(()), driver),

@@ -22,8 +22,13 @@ use bifro_core::inquiry::{Groups, Holder};
 use bifro_core::message::{Message, QoS};
 use bifro_core::ports::{ClusterView, Given, GroupMatch, GroupName, Matches, Origin, PortError, Receiver};
 use bifro_core::round::{Round, Standing};
+use bifro_core::time::Instant;
 use std::num::NonZeroU64;
 use std::sync::Arc;
+use std::time::Duration;
+
+/// After this time, a busy member will do. Asking takes so long only on busy shards, and would add to their load.
+const READY_SOUGHT_FOR: Duration = Duration::from_millis(20);
 
 /// The group that another node offers a message to, and the worst standing with which a member takes it.
 #[derive(Debug)]
@@ -45,6 +50,7 @@ pub(super) struct Offer {
     /// Set for an exchange.
     pub(super) origin: Option<Box<Origin>>,
     round: Round,
+    since: Instant,
     terms: Terms,
     /// Other nodes that have declined in this round, for all their members.
     declined: Vec<(NodeIdx, Standing)>,
@@ -208,9 +214,9 @@ impl Router {
             Box::new(exchange.hand_out().for_group(&group))
         });
         let (tenant, message, publish) = (*tenant, publish.message(), part.map(|id| self.own(id)));
-        let (declined, has_met_others, giver) = (Vec::new(), false, None);
+        let (since, declined, has_met_others, giver) = (driver.now(), Vec::new(), false, None);
         self.offer(
-            Offer { tenant, message, group, publish, origin, round, terms, declined, has_met_others, giver },
+            Offer { tenant, message, group, publish, origin, round, since, terms, declined, has_met_others, giver },
             driver,
         );
     }
@@ -220,6 +226,9 @@ impl Router {
         let is_forwarded = matches!(offer.terms, Terms::Forwarded(_));
         if !is_forwarded && any_in_transfer(offer.ranges(), driver) {
             return self.transfers.hold_offer(offer);
+        }
+        if driver.now().since(offer.since) > READY_SOUGHT_FOR {
+            offer.round.accept_busy();
         }
         loop {
             let (at, worst) = (offer.round.at(), offer.round.threshold());

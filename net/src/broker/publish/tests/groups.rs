@@ -26,6 +26,16 @@ fn if_no_member_is_ready_the_best_one_gets_the_message() {
 }
 
 #[test]
+fn the_search_for_a_ready_member_ends_if_answers_are_slow() {
+    let members = [0, 1, 2].map(|subscription| Receiver::Inbox { range: RangeIdx(1), inbox: CONN, subscription });
+    let mut bench = Bench::new(group(&members));
+    assert_eq!(bench.publish(1, QoS::AtLeastOnce), ["#2 offer if Ready"]);
+    assert_eq!(bench.complete(2, Err(PortError::Declined(Standing::Busy))), ["#3 offer if Ready"]);
+    bench.wait(Duration::from_millis(21));
+    assert_eq!(bench.complete(3, Err(PortError::Declined(Standing::Busy))), ["#4 offer if Busy"]);
+}
+
+#[test]
 fn a_connection_gets_an_exchange_only_after_the_publishers_inbox_has_noted_it() {
     let mut bench = Bench::new(group(&[LIVE]));
     assert_eq!(bench.publish(7, QoS::ExactlyOnce), ["#4 note member"]);

@@ -154,6 +154,31 @@ fn an_mqtt_3_client_is_closed_at_the_deadline_of_a_refused_publish() {
     assert_eq!(bench.wait(DEADLINE / 2), ["close: unanswered", "refuse m1: Unavailable", "refuse m2: Unavailable"]);
 }
 
+/// The first publish gets no answer. Returns after how many deadlines it fails, if in each of the first `rounds` other
+/// publishes succeed after `usual`.
+fn deadlines_until_failure(usual: Duration, rounds: u32) -> u32 {
+    let mut bench = Bench::new(in_inbox());
+    bench.publish(1, AtLeastOnce);
+    let fails_in = |round: &u32| {
+        let mut insertions = Vec::new();
+        for n in 2..if *round <= rounds { 500 } else { 0 } {
+            bench.publish(n, AtLeastOnce);
+            insertions.push(bench.driver.last_id);
+        }
+        assert_eq!(bench.wait(usual), NOTHING);
+        insertions.into_iter().for_each(|req| assert_eq!(bench.complete(req, Ok(())).len(), 1));
+        bench.wait(DEADLINE - usual) == ["refuse m1: Unavailable"]
+    };
+    (1..20).find(fails_in).expect("no publish waits for ever")
+}
+
+#[test]
+fn a_publish_gets_more_time_only_while_the_others_succeed_slowly() {
+    assert_eq!(deadlines_until_failure(DEADLINE / 100, 20), 1, "the others are fast");
+    assert_eq!(deadlines_until_failure(DEADLINE / 4, 20), 4, "16 times the usual time");
+    assert_eq!(deadlines_until_failure(DEADLINE / 4, 1), 2, "the others no longer succeed");
+}
+
 #[test]
 fn a_publish_does_not_expire_while_its_fan_out_makes_progress() {
     let reports: [(Matches, fn() -> Event<'static>); 2] = [
