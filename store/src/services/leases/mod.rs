@@ -41,6 +41,12 @@ use cells::CellView;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+/// When leases of any kind are renewed next. All use the same moments, so that they share wake-ups and datagrams. So do
+/// the other nodes, as far as their clocks agree.
+pub(crate) fn next_renewal(now: Instant) -> Instant {
+    now.next_tick(ROUTE_LEASE_RENEWAL)
+}
+
 /// Whether this node has the routes of a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SyncState {
@@ -177,7 +183,7 @@ impl Leases {
     }
 
     pub(crate) fn peer_up(&mut self, cx: &mut Context, now: Instant, peer: Peer) {
-        self.renew_at.get_or_insert(now + ROUTE_LEASE_RENEWAL);
+        self.renew_at.get_or_insert(next_renewal(now));
         if self.held.insert(peer, Lease::default()).is_some() {
             // The end of the previous link was not reported.
             self.report(cx, peer, SyncState::Unsynced);
@@ -213,7 +219,7 @@ impl Leases {
         if self.renew_at.is_none_or(|at| at > now) {
             return;
         }
-        self.renew_at = (!self.held.is_empty()).then_some(now + ROUTE_LEASE_RENEWAL);
+        self.renew_at = (!self.held.is_empty()).then_some(next_renewal(now));
         for peer in self.held.keys().filter(|_| !self.is_retiring) {
             cx.out.send_remote(peer.via(), None, &Remote::RenewLease { at: now.as_micros() });
         }

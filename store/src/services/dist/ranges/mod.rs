@@ -40,7 +40,7 @@ use super::additions::Additions;
 use crate::services::FindTenant;
 use crate::services::context::{Context, Layout};
 use crate::services::inbox::Leader;
-use crate::services::leases::RangeCells;
+use crate::services::leases::{RangeCells, next_renewal};
 use bifro_core::ids::{NodeIdx, RangeIdx};
 use bifro_core::nodes::Nodes;
 use bifro_core::ports::{self, PortError};
@@ -249,7 +249,7 @@ impl Ranges<'_> {
         if *self.renew_at > now {
             return;
         }
-        *self.renew_at = now + ROUTE_LEASE_RENEWAL;
+        *self.renew_at = next_renewal(now);
         for idx in self.env.cx.layout.local_ranges() {
             self.call(idx, Range::renew);
         }
