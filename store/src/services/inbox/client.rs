@@ -74,6 +74,8 @@ pub(crate) struct InboxClient {
     /// Requests that have not been answered yet.
     pending: BTreeMap<RequestKey, (RangeIdx, InboxRequest)>,
     attachments: HashMap<Slot, (RangeIdx, Attachment)>,
+    /// The same connections by range, so that a change of leader looks only at its own.
+    attached: Vec<BTreeSet<Slot>>,
     /// Ranges that lost their leader or got a request without one, each with its deadline. `None` once it has passed.
     leaderless: BTreeMap<RangeIdx, Option<Instant>>,
     held: BTreeMap<RangeIdx, Held>,
@@ -85,6 +87,7 @@ impl InboxClient {
             leaders: vec![None; ranges.into()],
             pending: BTreeMap::new(),
             attachments: HashMap::new(),
+            attached: vec![BTreeSet::new(); ranges.into()],
             leaderless: BTreeMap::new(),
             held: BTreeMap::new(),
         }
@@ -142,6 +145,7 @@ impl InboxClient {
                     && let InboxAnswer::Attached { result: Ok(_), .. } = answer
                 {
                     self.attachments.insert(conn.slot, (range, Attachment::Confirmed));
+                    self.attached[range.index()].insert(conn.slot);
                 }
                 true
             }
@@ -162,7 +166,7 @@ impl InboxClient {
 
     /// Returns false if the connection has lost its inbox already.
     pub(super) fn detach(&mut self, conn: Slot) -> bool {
-        self.attachments.remove(&conn).is_some()
+        self.attachments.remove(&conn).is_some_and(|(range, _)| self.attached[range.index()].remove(&conn))
     }
 
     pub(super) fn set_leader(&mut self, cx: &mut Context, now: Instant, range: RangeIdx, leader: Option<Leader>) {
@@ -172,24 +176,26 @@ impl InboxClient {
             refuse_step(cx, req);
             false
         });
-        let affected =
-            self.attachments.iter_mut().filter(|(_, (of, state))| *of == range && *state != Attachment::Moved);
+        let mut affected = Vec::new();
+        for &slot in &self.attached[range.index()] {
+            if let Some((_, state)) = self.attachments.get_mut(&slot).filter(|(_, state)| *state != Attachment::Moved) {
+                *state = if leader.is_some() { Attachment::Moved } else { Attachment::Orphaned };
+                affected.push(slot);
+            }
+        }
         let Some(leader) = leader else {
             self.leaderless.insert(range, Some(now + INBOX_ORPHANED_MAX));
-            return affected.for_each(|(_, (_, state))| *state = Attachment::Orphaned);
+            return;
         };
         self.leaderless.remove(&range);
         for (_, request) in self.pending.values().filter(|(of, _)| *of == range) {
             leader.send(cx, now, range, request.clone());
         }
-        let mut affected: Vec<_> = affected.collect();
-        affected.sort_unstable_by_key(|(slot, _)| **slot);
-        if let Some(held) = self.held.get_mut(&range) {
-            *held = Held { unsent: BTreeSet::new(), moved: affected.iter().map(|(slot, _)| **slot).collect() };
-        }
-        for (&slot, (_, state)) in affected {
-            *state = Attachment::Moved;
+        for &slot in &affected {
             cx.out.complete(Completion::InboxMoved { conn: cx.layout.conn(slot) });
+        }
+        if let Some(held) = self.held.get_mut(&range) {
+            *held = Held { unsent: BTreeSet::new(), moved: affected };
         }
     }
 
@@ -238,9 +244,8 @@ impl InboxClient {
             "no leader for too long: check that a majority of the nodes with their replicas is alive, and reachable \
              from this node"
         );
-        let mut lost: Vec<_> = self.attachments.extract_if(|_, (range, _)| due.contains(range)).collect();
-        lost.sort_unstable_by_key(|(slot, _)| *slot);
-        for (slot, _) in lost {
+        for slot in due.iter().flat_map(|range| std::mem::take(&mut self.attached[range.index()])) {
+            self.attachments.remove(&slot);
             cx.out.complete(Completion::InboxLost { conn: cx.layout.conn(slot) });
         }
         self.pending.retain(|_, (range, request)| {
@@ -257,6 +262,8 @@ impl InboxClient {
             let has_deadline = matches!(self.leaderless.get(range), Some(Some(_)));
             assert!(has_deadline || request.connect_req().is_none(), "no CONNECT waits without a deadline");
         }
+        assert!(self.attachments.iter().all(|(slot, (range, _))| self.attached[range.index()].contains(slot)));
+        assert_eq!(self.attachments.len(), self.attached.iter().map(BTreeSet::len).sum::<usize>());
         for (range, state) in self.attachments.values().filter(|(_, state)| *state != Attachment::Moved) {
             assert_eq!(*state == Attachment::Orphaned, !is_led(range), "orphaned means that there is no leader");
         }

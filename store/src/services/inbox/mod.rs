@@ -158,6 +158,11 @@ impl InboxService {
         self.return_paths.remove_node(node);
     }
 
+    /// The shard where a peer's latest requests for the ranges here have arrived.
+    pub(crate) fn return_path(&self, peer: Peer) -> Option<ShardId> {
+        self.return_paths.get(peer)
+    }
+
     /// Whether this node serves a range of this shard.
     pub(crate) fn serves(&self, cx: &Context, range: RangeIdx) -> bool {
         self.client.is_none() || self.terms[cx.layout.local(range)].is_some()

@@ -24,9 +24,9 @@ pub enum LeadershipMessage {
     Forgotten { node: NodeIdx },
     /// The link from one shard of a node has ended. Without `shard`, the node has died.
     OwnersLost { node: NodeIdx, shard: Option<ShardId> },
-    /// The sender's ranges wait for the connections of a peer whose link to the shard `ended_at` has ended. A shard
-    /// with another link from that peer announces these ranges again, so that the connections reattach.
-    OwnersExpected { peer: Peer, ended_at: ShardId },
+    /// The sender's ranges wait for the connections of a peer, because its earlier link has ended. The receiver has its
+    /// new link, and announces these ranges again, so that the connections reattach.
+    OwnersExpected { peer: Peer },
     /// To all shards: broadcasts wait to be stored on some shard of the cluster.
     FansOut,
     /// To all shards: another node is reading standbys or fetching routes.

@@ -313,15 +313,14 @@ impl Leaderships {
             LeadershipMessage::Forgotten { node } => self.cleanup.handle_forgotten(cx, dist, node),
             LeadershipMessage::OwnersLost { node, shard } => {
                 self.lose_owners(cx, now, inbox, dist, (node, shard));
+                let Some(peer) = shard.map(|shard| Peer { node, shard }) else { return inbox.remove_node(node) };
                 // A link that has replaced this one at another shard may have reattached those owners already.
-                if let Some(shard) = shard {
-                    cx.out.broadcast(LeadershipMessage::OwnersExpected { peer: Peer { node, shard }, ended_at: from });
-                } else {
-                    inbox.remove_node(node);
+                if let Some(at) = inbox.return_path(peer).filter(|&at| at != from) {
+                    cx.out.send(at, LeadershipMessage::OwnersExpected { peer });
                 }
             }
-            LeadershipMessage::OwnersExpected { peer, ended_at } => {
-                if ended_at != cx.layout.shard && self.announcer.has_peer(peer) {
+            LeadershipMessage::OwnersExpected { peer } => {
+                if self.announcer.has_peer(peer) {
                     let mut led = self.table.led_here();
                     led.retain(|&(_, range, _)| cx.layout.home(range) == from);
                     self.announcer.add_peer(cx, peer, led);

@@ -203,9 +203,14 @@ fn ranges_are_announced_again_over_a_link_that_has_moved_when_the_old_one_ends()
         cluster.call(1, ShardId(1), |services, now, _| services.receive(now, ShardId(0), leads));
     }
     relay_link(&mut cluster);
+    let (caller, range) = (Caller { node: idx(0), shard: ShardId(0), announcement: 2 }, RangeIdx(0));
+    let request = InboxRequest::Discard { req: ReqId(1), tenant: TENANT, client: client("c") };
+    let relayed = Message::Inbox(Envelope::ToLeader(Box::new(LeaderRequest { caller, range, term: 1, request })));
+    cluster.call(1, ShardId(0), |services, now, _| services.receive(now, ShardId(1), relayed));
     cluster.call(1, ShardId(0), |services, now, _| services.link_down(now, Via::From(idx(0), ShardId(0))));
     settle_shards(&mut cluster);
-    assert_eq!([0, 1].map(|range| times_sent(&cluster, &Remote::Leads { range, term: 1 }.encode())), [1, 1]);
+    let announced = [0, 1].map(|range| times_sent(&cluster, &Remote::Leads { range, term: 1 }.encode()));
+    assert_eq!(announced, [1, 0], "nothing has come over the new link for the shard of range 1");
 }
 
 /// Otherwise the first pushes after a reattach would be dropped, and later ones delivered.
