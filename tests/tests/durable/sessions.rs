@@ -38,6 +38,27 @@ fn a_queue_of_two_thousand_messages_is_there_after_the_kill_whole_and_in_order()
 }
 
 #[test]
+fn a_repeated_subscription_is_written_only_if_it_changes_or_is_owed_a_retained_message() {
+    let (broker, options) = (Broker::start(2, ""), persistent(V311, "device"));
+    let connect = || Client::connect_with(broker.tcp(), &options).0;
+    let is_written = |device: &mut Client, filter, qos| {
+        let before = broker.metric("bifro_wal_appended_entries_total");
+        device.subscribe(filter, qos);
+        broker.metric("bifro_wal_appended_entries_total") > before
+    };
+    let written =
+        [AtMostOnce, AtMostOnce, AtLeastOnce, AtLeastOnce].map(|qos| is_written(&mut connect(), "cmd/#", qos));
+    assert_eq!(written, [true, false, true, false]);
+    let mut device = connect();
+    device.publish("config/a", b"kept", AtLeastOnce, true);
+    device.recv();
+    for _ in 0..2 {
+        assert!(is_written(&mut device, "config/#", AtLeastOnce));
+        assert_eq!(payload(&device.recv()), "kept");
+    }
+}
+
+#[test]
 fn retained_messages_stay_and_cleared_ones_stay_cleared() {
     let broker = Broker::start(2, "");
     let mut client = Client::connect(broker.tcp(), V5, "writer");

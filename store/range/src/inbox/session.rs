@@ -20,7 +20,6 @@ use bifro_core::message::Message;
 use bifro_core::overflow::Overflow;
 use bifro_core::ports::{
     Attached, ConnectionId, FutureWill, Given, InFlight, InHand, InboxMessage, OpenLookup, PortError, Receiver,
-    SubOptions,
 };
 use bifro_core::settings::{Quota, Resource};
 use bifro_core::sparse::{Empty, Sparse};
@@ -438,13 +437,5 @@ impl Inbox {
     pub(super) fn mark_again(&mut self, range: RangeIdx, effects: &mut Vec<InboxEffect>) {
         self.is_marked_away = false;
         self.mark(range, effects);
-    }
-
-    /// Replaces the options of a subscription in place: no message between the old and the new is missed
-    /// [MQTT-3.8.4-3] [MQTT5-3.8.4-3] [MQTT5-3.8.4-4].
-    pub(super) fn replace_options(&mut self, full: &str, options: SubOptions) -> Option<&mut Subscription> {
-        let subscription = self.subscriptions.find_mut(full)?;
-        subscription.options = options;
-        Some(subscription)
     }
 }

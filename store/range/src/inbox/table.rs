@@ -21,7 +21,7 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use bifro_core::client::{Client, ClientInfo};
 use bifro_core::event::{Event, EventKind};
-use bifro_core::ids::{ConnRef, InboxSeq, RangeIdx, Slot, publisher_key};
+use bifro_core::ids::{ConnRef, InboxSeq, RangeIdx, Slot, TenantIdx, publisher_key};
 use bifro_core::pace::Pace;
 use bifro_core::ports::{
     AttachTerms, Attached, ConnectionId, DetachState, PortError, Receiver, SubOptions, Subscribed,
@@ -380,13 +380,17 @@ impl InboxTable {
             return;
         };
         let cut = Some(inbox.queue.cut());
-        if let Some(subscription) = inbox.replace_options(full, options) {
+        if let Some(subscription) = inbox.subscriptions.find_mut(full) {
+            // In place, so that no message is missed [MQTT-3.8.4-3] [MQTT5-3.8.4-3] [MQTT5-3.8.4-4].
+            let has_changed = core::mem::replace(&mut subscription.options, options) != options;
             let subscribed = Subscribed { existed: true, cut };
             match &mut subscription.route {
                 Route::Added => effects.push(InboxEffect::Subscribed { to, result: Ok(subscribed) }),
                 Route::Pending(waiting) => waiting.push((to, subscribed)),
             }
-            self.put_subscription(owner.inbox, full, wants_retained);
+            if has_changed || wants_retained {
+                self.put_subscription(owner.inbox, full, wants_retained);
+            }
             return;
         }
         let route = Arc::new(RouteFilter::parse(full));
@@ -412,6 +416,12 @@ impl InboxTable {
                 effects.push(InboxEffect::Subscribed { to, result: Err(refusal) });
             }
         }
+    }
+
+    /// The tenant of a session, if it has this subscription and the route is in place.
+    pub fn tenant_if_routed(&self, owner: OwnerRef, full: &str) -> Option<TenantIdx> {
+        let inbox = self.inboxes.occupant(owner.inbox)?;
+        matches!(inbox.subscriptions.find(full)?.1.route, Route::Added).then_some(inbox.tenant)
     }
 
     /// The answer to [`InboxEffect::AddRoute`]. A refusal ends the subscription.

@@ -35,6 +35,7 @@ use super::dist::DistService;
 use super::links::Peer;
 use super::mutation::Mutation;
 use super::ranges::RangeSet;
+use super::retain::Summaries;
 use bifro_core::ids::{NodeIdx, RangeIdx, ReqId, ShardId, Slot};
 use bifro_core::ports::{Completion, DetachState, InHand, InboxOwner};
 use bifro_core::time::{Calendar, Instant};
@@ -53,6 +54,7 @@ pub(crate) struct InboxService {
     /// None without replication.
     client: Option<Box<InboxClient>>,
     return_paths: envelope::ReturnPaths,
+    retained: Summaries,
     resumptions: Resumptions,
     fanouts: fanout::Fanouts,
     /// Oldest first.
@@ -70,7 +72,7 @@ pub(crate) struct InboxService {
 }
 
 impl InboxService {
-    pub(crate) fn new(layout: &Layout) -> Self {
+    pub(crate) fn new(layout: &Layout, retained: Summaries) -> Self {
         let tables = layout.local_ranges().map(|range| (range, InboxTable::new(range, layout.seed)));
         Self {
             ranges: RangeSet::new(tables, ranges::figures),
@@ -78,6 +80,7 @@ impl InboxService {
             stepped_from: layout.local_ranges().map(|_| None).collect(),
             client: None,
             return_paths: envelope::ReturnPaths::default(),
+            retained,
             resumptions: Resumptions::default(),
             fanouts: fanout::Fanouts::default(),
             unwritten: VecDeque::new(),
@@ -211,8 +214,15 @@ impl InboxService {
         dist: &mut DistService,
         caller: Caller,
         range: RangeIdx,
-        request: InboxRequest,
+        mut request: InboxRequest,
     ) {
+        // Many devices subscribe again after each CONNECT. If no retained message matches now, a later one arrives
+        // through the route that exists. So nothing is owed, and the subscription may need no write.
+        if let InboxRequest::Subscribe { owner, filter, wants_retained: wants_retained @ true, .. } = &mut request
+            && let Some(tenant) = self.table(cx, range).tenant_if_routed(*owner, filter)
+        {
+            *wants_retained = self.retained.may_match(cx, now, tenant, filter);
+        }
         if cx.is_planted(Mutation::AnswerBeforeDeletions) && matches!(request, InboxRequest::Commit { .. }) {
             request.apply(&mut self.ranges[cx.layout.local(range)].machine, cx, now, caller, &mut self.effects);
             return self.carry_out(cx, dist, range);

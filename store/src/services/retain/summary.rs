@@ -16,9 +16,10 @@
 //!   and the owner publishes its state before it confirms that step.
 
 use super::branches::{Branch, Counts, Reach};
-use crate::services::context::Layout;
+use crate::services::context::{Context, Layout};
 use arc_swap::ArcSwap;
-use bifro_core::ids::{RangeIdx, ShardId, keyed_hash};
+use bifro_core::ids::{RangeIdx, ShardId, TenantIdx, keyed_hash};
+use bifro_core::roles::Roles;
 use bifro_core::time::Instant;
 use smallvec::SmallVec;
 use std::sync::Arc;
@@ -111,6 +112,12 @@ impl Summaries {
 
     pub(super) fn of(&self, shard: ShardId) -> &Arc<Summary> {
         &self.0[shard.index()]
+    }
+
+    /// False only if a search for this filter would find nothing.
+    pub(crate) fn may_match(&self, cx: &Context, now: Instant, tenant: TenantIdx, filter: &str) -> bool {
+        let Some(tenant) = cx.tenants.get(tenant).filter(|_| cx.links.has_role(Roles::RETAIN)) else { return true };
+        !self.shards_to_ask(&cx.layout, now, Reach::of(&cx.layout, tenant, filter)).is_empty()
     }
 
     /// The shards that a search has to ask.

@@ -208,7 +208,7 @@ impl RangeServices {
             cx: Context::new(layout, metrics),
             dict: DictService::new(),
             dist: DistService::new(&layout, cells.routes),
-            inbox: InboxService::new(&layout),
+            inbox: InboxService::new(&layout, cells.retained.clone()),
             retain: RetainService::new(&layout, cells.retained),
             leases: Leases::new(shard, cells.leases),
             syncs: Syncs::default(),
