@@ -82,9 +82,14 @@ impl Descriptors {
         self.most
     }
 
+    /// How many are left.
+    pub fn free(&self) -> u64 {
+        self.most.saturating_sub(self.used.load(Ordering::Relaxed))
+    }
+
     /// Whether one is left.
     pub fn has_room(&self) -> bool {
-        self.used.load(Ordering::Relaxed) < self.most
+        self.free() > 0
     }
 }
 

@@ -8,11 +8,11 @@ mod shares;
 use super::clients::conn::RingOp;
 use super::opening::{Gate, Opening};
 use super::uplinks::Uplinks;
-use super::{Broker, BrokerParts, Command, ShardMessage};
+use super::{Broker, BrokerParts, BrokerSettings, Command, ShardMessage};
 use crate::clock::Clock;
 use crate::links::{Hello, Links};
 use crate::mesh::{Inlet, MeshEnd};
-use crate::ring::{Event as RingEvent, Ring};
+use crate::ring::{ACCEPTS_MANY, Event as RingEvent, Ring};
 use crate::stage::proxy::ProxyError;
 use bifro_core::event::{Event, EventKind, Setting, Unauthenticated};
 use bifro_core::ids::{ShardId, Slot};
@@ -425,7 +425,12 @@ impl Shard {
 
     /// Pauses the listener once connections use up their share of descriptors. New clients wait in its backlog.
     fn keep_reserve(&mut self, listener: u16) {
-        let descriptors = self.broker.settings.listeners[usize::from(listener)].limiter.descriptors();
+        let BrokerSettings { shards, listeners, .. } = &*self.broker.settings;
+        let settings = &listeners[usize::from(listener)];
+        let descriptors = settings.limiter.descriptors();
+        // The reserve covers only small batches. Many TLS handshakes in one turn would delay the connected clients.
+        let under_way = 2 * u64::from(ACCEPTS_MANY) * u64::from(*shards) * listeners.len() as u64;
+        self.ring.accept_many(listener, descriptors.free() > under_way && settings.stages.tls.is_none());
         if !descriptors.has_room() && self.ring.pause_accept(listener) {
             let detail =
                 format!("{} connections are open, as many as the limit of open files allows", descriptors.most());

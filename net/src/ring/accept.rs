@@ -10,6 +10,9 @@ use std::os::fd::{AsRawFd, OwnedFd};
 /// Maximum number of connections accepted from one listening socket in a turn.
 pub const ACCEPTS: u32 = 8;
 
+/// The same after [`Ring::accept_many`]. The connections of one turn share a sync of the log.
+pub const ACCEPTS_MANY: u32 = 32;
+
 /// Maximum number of extra rounds of completions that a turn collects after an accept.
 const CATCH_UPS_MAX: usize = 64;
 
@@ -19,6 +22,7 @@ pub(super) struct Acceptor {
     /// `None` once the listener is closed.
     socket: Option<Socket>,
     listener: u16,
+    accepts_max: u32,
     /// A poll is in flight.
     armed: bool,
     /// The turn in which the poll was queued.
@@ -40,6 +44,7 @@ impl Ring {
         self.acceptors.push(Acceptor {
             socket: Some(socket),
             listener,
+            accepts_max: ACCEPTS,
             armed: false,
             armed_in: 0,
             paused: false,
@@ -64,6 +69,13 @@ impl Ring {
                 self.acceptors[index].paused = false;
                 self.arm_accept(next_index(index));
             }
+        }
+    }
+
+    /// Chooses whether a listener takes up to [`ACCEPTS_MANY`] connections in a turn.
+    pub fn accept_many(&mut self, listener: u16, is_wanted: bool) {
+        for acceptor in self.acceptors.iter_mut().filter(|acceptor| acceptor.listener == listener) {
+            acceptor.accepts_max = if is_wanted { ACCEPTS_MANY } else { ACCEPTS };
         }
     }
 
@@ -98,7 +110,7 @@ impl Ring {
         // Even on an empty backlog, `accept4` allocates and frees a socket. So accept several connections only if the
         // poll completed immediately.
         let has_backlog = self.turns == acceptor.armed_in + 1;
-        for _ in 0..if has_backlog { ACCEPTS } else { 1 } {
+        for _ in 0..if has_backlog { acceptor.accepts_max } else { 1 } {
             match socket.accept() {
                 Ok((fd, peer)) => events.push(Event::Accepted { listener, fd: fd.into(), peer: peer.as_socket() }),
                 Err(error) if is_transient(&error) => break,

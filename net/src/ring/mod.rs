@@ -35,7 +35,7 @@ mod watch;
 #[cfg(test)]
 mod tests;
 
-pub use accept::ACCEPTS;
+pub use accept::{ACCEPTS, ACCEPTS_MANY};
 pub use buffers::BufferId;
 pub use listener::{listener_tcp, listener_unix};
 pub use outflow::Outflow;

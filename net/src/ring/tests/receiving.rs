@@ -212,6 +212,24 @@ fn without_descriptors_accepting_stops_and_goes_on_when_resumed() {
 }
 
 #[test]
+fn a_turn_takes_a_bounded_batch_from_the_backlog() {
+    for config in small_rings() {
+        for (is_many, expected) in [(false, ACCEPTS), (true, ACCEPTS_MANY)] {
+            let mut bench = Bench::new(config);
+            bench.ring.accept_many(0, is_many);
+            let clients: Vec<_> = (0..100).map(|_| TcpStream::connect(bench.addr).expect("it listens")).collect();
+            let (mut events, mut largest) = (Vec::new(), 0);
+            while events.len() < clients.len() {
+                let before = events.len();
+                bench.ring.turn(&mut events).expect("a turn");
+                largest = largest.max(events.len() - before);
+            }
+            assert_eq!(largest, expected as usize);
+        }
+    }
+}
+
+#[test]
 fn nobody_is_accepted_after_listening_stopped() {
     for small in small_rings() {
         let mut bench = Bench::new(small);
