@@ -13,7 +13,7 @@ from collections import Counter
 from collections.abc import Iterator
 from pathlib import Path
 
-from .brokers import MOSQUITTO, SETUPS, BrokerError, Brokers
+from .brokers import LARGE_SETUPS, MOSQUITTO, SETUPS, BrokerError, Brokers
 from .generator import generate
 from .model import Model
 from .player import Target
@@ -37,7 +37,8 @@ def _arguments() -> argparse.Namespace:
     seeds.add_argument("--first-seed", type=int, help="the seed of the first script (default: a random one)")
     seeds.add_argument("--seed", type=int, help="play only this script, until it fails or the time is over")
     names = [*SETUPS, "mosquitto"]
-    parser.add_argument("--setups", nargs="+", choices=names, default=names, help="default: all; mosquitto always runs")
+    setups_help = "default: all but those with 16 shards; mosquitto always runs"
+    parser.add_argument("--setups", nargs="+", choices=[*names, *LARGE_SETUPS], default=names, help=setups_help)
     parser.add_argument("--shrink-seconds", type=float, default=20, help="for each fault; 0 = do not (default: 20)")
     parser.add_argument(
         "--rules", nargs="+", metavar="RULE", help="shrink and print only these; the others are counted"
@@ -61,7 +62,8 @@ class _Search:
     async def run(self, brokers: Brokers, seconds: float) -> None:
         mosquitto = brokers.start_mosquitto()
         program = Path(os.environ["BIFRO_BINARIES"]).resolve() / "bifro-uring"
-        targets = [brokers.start_ours(program, name) for name in SETUPS if name in self._arguments.setups]
+        names = [name for name in SETUPS | LARGE_SETUPS if name in self._arguments.setups]
+        targets = [brokers.start_ours(program, name) for name in names]
         deadline = time.monotonic() + seconds
         running: set[asyncio.Task[None]] = set()
 

@@ -20,7 +20,6 @@ from .player import Target
 
 MOSQUITTO = Path("/usr/sbin/mosquitto")
 START_TIMEOUT_S = 120
-RANGES = 8
 # They count what only a failure or an overloaded machine causes, and what the promises do not cover.
 DISTURBANCES = ("bifro_publishes_unled_total", "bifro_transfers_overdue_total", "bifro_order_timeouts_total")
 
@@ -31,9 +30,12 @@ T = TypeVar("T")
 class Setup:
     nodes: int
     shards: int
+    ranges: int = 8
 
 
 SETUPS = {"one-shard": Setup(1, 1), "four-shards": Setup(1, 4), "three-nodes": Setup(3, 2)}
+# These run only if they are named, because a small machine needs all its time for them.
+LARGE_SETUPS = {"sixteen-shards": Setup(1, 16, ranges=256), "three-by-sixteen": Setup(3, 16, ranges=256)}
 
 
 class BrokerError(Exception):
@@ -123,11 +125,11 @@ def _metric(admin_port: int, name: str) -> float:
     return sum(float(line.split()[-1]) for line in lines if line.startswith((f"{name} ", f"{name}{{")))
 
 
-def _leaders(admin_port: int) -> dict[str, str] | None:
+def _leaders(admin_port: int, count: int) -> dict[str, str] | None:
     """The leader of each range of sessions, once all have one."""
     ranges = json.loads(_request(admin_port, "/api/v1/ranges"))["ranges"]
     leaders = {one["range"]: one["leader"] for one in ranges if one["kind"] == "inbox" and one["leader"]}
-    return leaders if len(leaders) == RANGES else None
+    return leaders if len(leaders) == count else None
 
 
 class Brokers(ExitStack):
@@ -186,11 +188,11 @@ max_queued_messages 10000
         return Target("mosquitto", (port,), awaits_close=True)
 
     def start_ours(self, program: Path, name: str) -> Target:
-        setup = SETUPS[name]
+        setup = (SETUPS | LARGE_SETUPS)[name]
         tables = self._cluster_tables(setup) if setup.nodes > 1 else [""]
         configuration = f"""
 node = {{ cores = {setup.shards}, pin = false }}
-store = {{ ranges = {RANGES}, disk_reserve_mib = 0 }}
+store = {{ ranges = {setup.ranges}, disk_reserve_mib = 0 }}
 admin = {{ bind = "{HOST}:0" }}
 log = {{ format = "json" }}
 listener = [{{ protocol = "tcp", bind = "{HOST}:0" }}]
@@ -200,7 +202,7 @@ listener = [{{ protocol = "tcp", bind = "{HOST}:0" }}]
         ports = [self._await_node(node, setup) for node in nodes]
         self._admin_ports[name] = [of_node["admin"] for of_node in ports]
         if setup.nodes > 1:
-            nodes[0].wait_for("leaders", lambda: _leaders(ports[0]["admin"]))
+            nodes[0].wait_for("leaders", lambda: _leaders(ports[0]["admin"], setup.ranges))
         return Target(name, tuple(of_node["tcp"] for of_node in ports))
 
     def _cluster_tables(self, setup: Setup) -> list[str]:

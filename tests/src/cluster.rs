@@ -25,13 +25,19 @@ pub fn ranges() -> f64 {
 /// # Panics
 /// If there is none left.
 pub fn free_address() -> SocketAddr {
+    free_address_for(2)
+}
+
+/// As [`free_address`], for at least two shards.
+fn free_address_for(shards: u16) -> SocketAddr {
     static GIVEN: AtomicU32 = AtomicU32::new(0);
     let triples = u32::from(PORTS.end - PORTS.start) / 3;
     // The process id gives concurrent test runs different starting points.
     let choice =
         |given: u32| PORTS.start + 3 * u16::try_from((std::process::id() + given) % triples).unwrap_or_default();
-    let is_free = |port: &u16| (0..3).all(|shard| UdpSocket::bind(("127.0.0.1", port + shard)).is_ok());
-    let given = std::iter::repeat_with(|| GIVEN.fetch_add(1, Ordering::Relaxed)).take(100);
+    let taken = shards / 3 + 1;
+    let is_free = |port: &u16| (0..3 * taken).all(|shard| UdpSocket::bind(("127.0.0.1", port + shard)).is_ok());
+    let given = std::iter::repeat_with(|| GIVEN.fetch_add(taken.into(), Ordering::Relaxed)).take(100);
     let port = given.map(choice).find(is_free).expect("free ports");
     SocketAddr::from(([127, 0, 0, 1], port))
 }
@@ -78,7 +84,7 @@ pub fn cluster_with(count: usize, extra: &str) -> Vec<Broker> {
     cluster_of(count, 1, extra)
 }
 
-/// As [`cluster`], with nodes of at most two shards, and all shards linked.
+/// As [`cluster`], with nodes of this many shards, and all shards linked.
 ///
 /// # Panics
 /// If they do not know each other in time.
@@ -91,7 +97,7 @@ pub fn cluster_on(count: usize, cores: u16) -> Vec<Broker> {
 /// # Panics
 /// If the nodes do not know each other in time.
 pub fn cluster_of(count: usize, cores: u16, extra: &str) -> Vec<Broker> {
-    let addresses: Vec<SocketAddr> = (0..count).map(|_| free_address()).collect();
+    let addresses: Vec<SocketAddr> = (0..count).map(|_| free_address_for(cores)).collect();
     let node = |&address: &SocketAddr| begin_on(cores, address, &addresses[..1], extra, SECRET).until_ready();
     until_linked(addresses.iter().map(node).collect(), cores)
 }

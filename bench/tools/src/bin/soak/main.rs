@@ -2,9 +2,9 @@
 //! changing core counts, clock jumps and, in a cluster, long outages of one node. A model of each session tracks the
 //! acknowledged messages.
 //!
-//! `soak [--minutes M] [--cluster] [--seed S]`, as `scripts/soak.sh` builds and runs it. It prints a line per restart
-//! and fails if anything was lost, duplicated or reordered, if a start was refused, or if memory, disk, open files,
-//! the time to start or the longest pause grow without bound.
+//! `soak [--minutes M] [--cluster] [--shards N] [--seed S]`, as `scripts/soak.sh` builds and runs it. It prints a line
+//! per restart and fails if anything was lost, duplicated or reordered, if a start was refused, or if memory, disk,
+//! open files, the time to start or the longest pause grow without bound.
 
 mod clients;
 mod model;
@@ -20,12 +20,15 @@ use std::time::Duration;
 struct Plan {
     time: Duration,
     nodes: usize,
+    /// Without it, a node has one or two shards, chosen anew at each restart.
+    shards: Option<u16>,
     seed: u64,
 }
 
 impl Plan {
     fn of(mut arguments: impl Iterator<Item = String>) -> Result<Self, String> {
-        let mut plan = Self { time: Duration::from_secs(180), nodes: 1, seed: u64::from(std::process::id()) };
+        let seed = u64::from(std::process::id());
+        let mut plan = Self { time: Duration::from_secs(180), nodes: 1, shards: None, seed };
         while let Some(argument) = arguments.next() {
             let mut number = || {
                 let text = arguments.next().unwrap_or_default();
@@ -34,8 +37,11 @@ impl Plan {
             match argument.as_str() {
                 "--minutes" => plan.time = Duration::from_secs(60 * number()?),
                 "--seed" => plan.seed = number()?,
+                "--shards" => plan.shards = Some(u16::try_from(number()?).map_err(|_| "too many shards")?),
                 "--cluster" => plan.nodes = 3,
-                _ => return Err(format!("unknown: {argument}; soak [--minutes M] [--cluster] [--seed S]")),
+                _ => {
+                    return Err(format!("unknown: {argument}; soak [--minutes M] [--cluster] [--shards N] [--seed S]"));
+                }
             }
         }
         Ok(plan)

@@ -8,7 +8,7 @@ use bifro_core::message::QoS;
 use bifro_core::rng::Prng;
 use bifro_mqtt::packet::Packet;
 use bifro_tests::client::ConnectOptions;
-use bifro_tests::cluster::{LONG_QUEUES, cluster_with};
+use bifro_tests::cluster::{LONG_QUEUES, cluster_of};
 use bifro_tests::curve::{Curve, Line};
 use bifro_tests::process::DEFAULT_RANGES;
 use bifro_tests::repeater::Repeater;
@@ -120,7 +120,10 @@ pub(crate) fn weather(fleet: &Fleet, plan: Plan) -> Result<Curve, String> {
     let queues = format!("{LONG_QUEUES}inbox_bytes_max = {}\nmqtt_3_qos2_send_maximum = 64\n", 1_u64 << 30);
     // All clients share one busy thread, so they seldom acknowledge within the default time.
     let config = format!("{DEFAULT_RANGES}ack_wait_ms = 50\n{queues}");
-    let mut nodes = if plan.nodes == 1 { vec![Broker::start(2, &config)] } else { cluster_with(plan.nodes, &config) };
+    let mut nodes = match plan.nodes {
+        1 => vec![Broker::start(plan.shards.unwrap_or(2), &config)],
+        count => cluster_of(count, plan.shards.unwrap_or(1), &config),
+    };
     settle(&nodes)?;
     let mut kept = Kept::begin(&nodes[0]);
     (0..).zip(&nodes).for_each(|(at, node)| fleet.set(at, Some(node.tcp())));
@@ -134,7 +137,7 @@ pub(crate) fn weather(fleet: &Fleet, plan: Plan) -> Result<Curve, String> {
         // The other nodes continue without this one, sometimes for a gigabyte of traffic.
         let is_long = curve.restarts() % LONG_ABSENCE_EVERY == 2;
         let absence = if is_long { (1 << 30, plan.time / 10) } else { (64 << 20, Duration::from_secs(3)) };
-        let start = restart(&mut nodes, at, absence, fleet, &mut rng);
+        let start = restart(&mut nodes, at, plan.shards, absence, fleet, &mut rng);
         settle(&nodes)?;
         kept.check(&nodes[rng.below(plan.nodes as u64) as usize]);
         curve.push(Line {
@@ -176,6 +179,7 @@ fn disturb(nodes: &[Broker], rng: &mut Prng) {
 fn restart(
     nodes: &mut Vec<Broker>,
     at: usize,
+    shards: Option<u16>,
     (most, patience): (u64, Duration),
     fleet: &Fleet,
     rng: &mut Prng,
@@ -192,7 +196,7 @@ fn restart(
         }
     }
     let begun = Instant::now();
-    let node = ended.restart_on(1 + u16::try_from(rng.below(2)).expect("one or two"));
+    let node = ended.restart_on(shards.unwrap_or_else(|| 1 + u16::from(rng.below(2) == 1)));
     let start = begun.elapsed();
     fleet.set(at, Some(node.tcp()));
     nodes.insert(at, node);
