@@ -15,6 +15,7 @@
 
 use super::by_request::ByRequest;
 use super::event::Awaited;
+use super::latency::Latency;
 use super::pending::{Ack, Pending, Waiter};
 use super::routing::Scope;
 use super::{Driver, Effect, NodeReply, Router};
@@ -32,10 +33,6 @@ use std::time::Duration;
 const CLOSE_INTERVAL: Duration = Duration::from_millis(100);
 /// Deadlines of finished publishes are swept out when they outnumber the others by this much.
 const STALE_DEADLINES_MAX: usize = 1_024;
-/// A publish may take this many times as long as the successful ones usually do.
-const OUTLIER_FACTOR: u32 = 16;
-/// The usual time follows about this many publishes.
-const USUAL_OF: u64 = 64;
 
 #[derive(Debug, Default)]
 pub(super) struct Deadlines {
@@ -47,10 +44,7 @@ pub(super) struct Deadlines {
     close_at: Instant,
     /// Refused publishes of MQTT 3 clients, by connection.
     refused: HashMap<Slot, Vec<ReqId>>,
-    /// A moving average of the time that successful publishes have taken, in microseconds.
-    usual_us: u64,
-    /// When the last of them has succeeded.
-    succeeded_at: Instant,
+    pub(super) latency: Latency,
 }
 
 impl Deadlines {
@@ -63,12 +57,6 @@ impl Deadlines {
             self.queue.retain(|(_, id)| pending.contains_key(id));
         }
         self.queue.push_back((at, id));
-    }
-
-    /// All receivers have taken a publish over that began at `since`.
-    pub(super) fn note_success(&mut self, now: Instant, since: Instant) {
-        let took_us = now.as_micros().saturating_sub(since.as_micros());
-        (self.usual_us, self.succeeded_at) = ((self.usual_us * (USUAL_OF - 1) + took_us) / USUAL_OF, now);
     }
 
     pub(super) fn validate(&self, pending: &ByRequest<Pending>) {
@@ -87,9 +75,7 @@ fn mqtt3_connection(waiter: Waiter, driver: &impl Driver) -> Option<Slot> {
 impl Router {
     /// Whether load explains a wait that began at `since`: publishes still succeed, and are slow too.
     pub(crate) fn is_load_to_blame(&self, now: Instant, since: Instant) -> bool {
-        let Deadlines { usual_us, succeeded_at, .. } = self.deadlines;
-        now.since(succeeded_at) < self.settings.publish_deadline
-            && now.since(since) < Duration::from_micros(usual_us) * OUTLIER_FACTOR
+        self.deadlines.latency.is_slow_now(now, since, self.settings.publish_deadline)
     }
 
     pub(super) fn expire_due(&mut self, driver: &mut impl Driver) {
@@ -104,7 +90,7 @@ impl Router {
             let is_client_waiting = matches!(waiter, Waiter::Session(..)) && !waiter.has_left(driver);
             let goes_on = match self.errands.get(&id) {
                 Some(errand) => !errand.is_abandoned(driver),
-                None if failed.is_none() && self.is_load_to_blame(now, *since) => true,
+                None if failed.is_none() && self.deadlines.latency.was_slow(now, *since, deadline) => true,
                 None => progress_at.is_none_or(|at| now.since(at) < deadline),
             };
             if goes_on {

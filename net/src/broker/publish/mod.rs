@@ -10,7 +10,7 @@
 //! | [`storing`] | persistent sessions and retained messages |
 //! | [`shared`], [`choice`], [`redelivery`] | shared groups |
 //! | [`pending`] | counts the answers, then answers the publisher |
-//! | [`deadline`], [`pace`] | an answer is late, or held back |
+//! | [`deadline`], [`latency`], [`pace`] | an answer is late, or held back |
 //! | [`errand`] | wills and other messages that the broker publishes itself |
 //! | [`exactly_once`], [`numbered`], [`delivered`], [`inquiry`], [`departure`] | QoS 2 across crashes |
 //!
@@ -29,6 +29,7 @@ mod errand;
 mod event;
 mod exactly_once;
 mod inquiry;
+mod latency;
 mod line;
 mod message;
 mod nodes;

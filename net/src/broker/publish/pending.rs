@@ -179,7 +179,7 @@ impl Router {
         let Some(pending) = self.pending.remove(&id) else { return };
         // An errand has no deadline, and may have waited through an outage.
         if pending.failed.is_none() && !matches!(pending.waiter, Waiter::Errand) {
-            self.deadlines.note_success(driver.now(), pending.since);
+            self.deadlines.latency.note_success(driver.now(), pending.since, self.settings.publish_deadline);
         }
         match pending.failed {
             None if pending.behind > 0 => self.hold(id, pending, driver),
