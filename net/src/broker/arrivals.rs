@@ -6,11 +6,15 @@
 //! So a shard works on a *window* of CONNECTs, from their login to their CONNACK. The others wait, and tenants take
 //! turns. The window grows while CONNECTs are answered promptly, and shrinks when they are not. What a device does
 //! after CONNACK is not counted, but it delays the next CONNECTs, and so slows the admission down too.
+//!
+//! A client that closes its connection stops waiting. Else its packets would follow those of its next connection, which
+//! may have a shorter wait on another shard.
 
-use bifro_core::ids::{Slot, TenantIdx};
+use bifro_core::ids::{PublisherKey, Slot, TenantIdx};
 use bifro_core::lanes::Lanes;
 use bifro_core::time::Instant;
 use bifro_core::timing::OUTAGE_AFTER;
+use hashbrown::HashMap;
 use std::collections::VecDeque;
 use std::time::Duration;
 
@@ -29,11 +33,11 @@ const COUNTED_FOR: Duration = Duration::from_secs(2);
 pub(super) struct Arrivals {
     window: usize,
     window_min: usize,
-    /// The CONNECTs in the window and when each has entered it, oldest first.
-    open: VecDeque<(Instant, Slot)>,
-    /// May also hold connections that have ended.
-    waiting: Lanes<TenantIdx, Slot>,
-    waiting_count: u64,
+    /// The CONNECTs in the window, oldest first: when each has entered it, and its client id.
+    open: VecDeque<(Instant, Slot, PublisherKey)>,
+    waiting: HashMap<Slot, PublisherKey>,
+    /// The order of `waiting`. May also hold connections that wait no longer.
+    turns: Lanes<TenantIdx, Slot>,
     /// Since when some range has had no leader.
     unled_since: Option<Instant>,
 }
@@ -41,37 +45,55 @@ pub(super) struct Arrivals {
 impl Arrivals {
     pub(super) fn new(shards: u16) -> Self {
         let window = (NODE_WINDOW_MIN / usize::from(shards)).max(WINDOW_MIN);
-        let (open, waiting) = Default::default();
-        Self { window, window_min: window, open, waiting, waiting_count: 0, unled_since: None }
+        let (open, waiting, turns) = Default::default();
+        Self { window, window_min: window, open, waiting, turns, unled_since: None }
     }
 
-    pub(super) const fn waiting_count(&self) -> u64 {
-        self.waiting_count
+    pub(super) fn waiting_count(&self) -> u64 {
+        self.waiting.len() as u64
+    }
+
+    pub(super) fn is_waiting(&self, slot: Slot) -> bool {
+        self.waiting.contains_key(&slot)
+    }
+
+    /// Whether [`Self::pop_due`] has anything to look at.
+    pub(super) fn has_turns(&self) -> bool {
+        !self.turns.is_empty()
     }
 
     /// A client has logged in. Returns false if it has to wait for [`Self::pop_due`].
-    pub(super) fn arrive(&mut self, now: Instant, tenant: TenantIdx, slot: Slot) -> bool {
-        let may_enter = self.waiting.is_empty() && self.has_room(now);
+    pub(super) fn arrive(&mut self, now: Instant, tenant: TenantIdx, slot: Slot, client_id: PublisherKey) -> bool {
+        let may_enter = self.turns.is_empty() && self.has_room(now);
         if may_enter {
-            self.open.push_back((now, slot));
+            self.enter(now, slot, client_id);
         } else {
-            self.waiting.push(tenant, slot);
-            self.waiting_count += 1;
+            self.waiting.insert(slot, client_id);
+            self.turns.push(tenant, slot);
         }
         may_enter
     }
 
-    /// Lets the next client that `is_there` into the window, if it has room.
-    pub(super) fn pop_due(&mut self, now: Instant, is_there: impl Fn(Slot) -> bool) -> Option<Slot> {
+    /// Lets the next client into the window, if it has room.
+    pub(super) fn pop_due(&mut self, now: Instant) -> Option<Slot> {
         while self.has_room(now) {
-            let slot = self.waiting.pop()?;
-            self.waiting_count -= 1;
-            if is_there(slot) {
-                self.open.push_back((now, slot));
+            let Some(slot) = self.turns.pop() else {
+                self.waiting.shrink_to_fit();
+                break;
+            };
+            if let Some(client_id) = self.waiting.remove(&slot) {
+                self.enter(now, slot, client_id);
                 return Some(slot);
             }
         }
         None
+    }
+
+    /// Connections with one client id are served one after the other. Together they take one place.
+    fn enter(&mut self, now: Instant, slot: Slot, client_id: PublisherKey) {
+        if self.open.iter().all(|&(.., other)| other != client_id) {
+            self.open.push_back((now, slot, client_id));
+        }
     }
 
     /// A client has its CONNACK.
@@ -84,10 +106,11 @@ impl Arrivals {
         }
     }
 
-    /// Takes a connection out of the window. Returns when it had entered.
+    /// Forgets a connection. Returns when it had entered the window.
     pub(super) fn remove(&mut self, slot: Slot) -> Option<Instant> {
-        let at = self.open.iter().position(|(_, open)| *open == slot)?;
-        self.open.remove(at).map(|(since, _)| since)
+        self.waiting.remove(&slot);
+        let at = self.open.iter().position(|&(_, open, _)| open == slot)?;
+        self.open.remove(at).map(|(since, ..)| since)
     }
 
     /// Call it in each turn.
@@ -100,11 +123,11 @@ impl Arrivals {
     pub(super) fn next_timeout(&self) -> Option<Instant> {
         let is_full = self.open.len() >= self.window;
         let room_at = || if is_full { self.open[0].0 + COUNTED_FOR } else { Instant::default() };
-        (!self.waiting.is_empty()).then(room_at)
+        self.has_turns().then(room_at)
     }
 
     fn has_room(&mut self, now: Instant) -> bool {
-        while self.open.pop_front_if(|(since, _)| *since + COUNTED_FOR <= now).is_some() {
+        while self.open.pop_front_if(|(since, ..)| *since + COUNTED_FOR <= now).is_some() {
             self.shrink();
         }
         // In an outage, any CONNECT may wait for a will that cannot be published. That says nothing about the load.
@@ -126,21 +149,25 @@ mod tests {
         Slot { index, generation: 0 }
     }
 
+    fn arrive(arrivals: &mut Arrivals, tenant: u32, n: u32) -> bool {
+        arrivals.arrive(START, TenantIdx(tenant), slot(n), PublisherKey(n.into()))
+    }
+
     /// A shard of a large node, at which this many clients of one tenant have arrived.
     fn crowded(clients: u32) -> Arrivals {
         let mut arrivals = Arrivals::new(64);
-        let entered = (0..clients).filter(|&n| arrivals.arrive(START, TenantIdx(1), slot(n))).count();
+        let entered = (0..clients).filter(|&n| arrive(&mut arrivals, 1, n)).count();
         assert_eq!(entered, WINDOW_MIN);
         arrivals
     }
 
     fn due(arrivals: &mut Arrivals, now: Instant) -> Vec<u32> {
-        std::iter::from_fn(|| arrivals.pop_due(now, |_| true)).map(|slot| slot.index).collect()
+        std::iter::from_fn(|| arrivals.pop_due(now)).map(|slot| slot.index).collect()
     }
 
     /// Answers all CONNECTs in the window at `now`. Returns how many enter then.
     fn answer_all(arrivals: &mut Arrivals, now: Instant) -> usize {
-        for (_, slot) in arrivals.open.clone() {
+        for (_, slot, _) in arrivals.open.clone() {
             arrivals.note_connected(now, slot);
         }
         due(arrivals, now).len()
@@ -161,7 +188,7 @@ mod tests {
     fn the_window_does_not_grow_while_nobody_waits() {
         let mut arrivals = Arrivals::new(1);
         for n in 0..1_000 {
-            assert!(arrivals.arrive(START, TenantIdx(1), slot(n)));
+            assert!(arrive(&mut arrivals, 1, n));
             arrivals.note_connected(START, slot(n));
         }
         assert_eq!((arrivals.window, arrivals.next_timeout()), (NODE_WINDOW_MIN, None));
@@ -170,9 +197,9 @@ mod tests {
     #[test]
     fn tenants_take_turns_and_each_keeps_its_order() {
         let mut arrivals = crowded(100);
-        assert!(!arrivals.arrive(START, TenantIdx(2), slot(500)));
+        assert!(!arrive(&mut arrivals, 2, 500));
         (0..4).for_each(|n| _ = arrivals.remove(slot(n)));
-        assert!(!arrivals.arrive(START, TenantIdx(1), slot(100)), "nobody passes those who wait");
+        assert!(!arrive(&mut arrivals, 1, 100), "nobody passes those who wait");
         assert_eq!(arrivals.next_timeout(), Some(Instant::default()));
         assert_eq!(due(&mut arrivals, START), [16, 500, 17, 18]);
     }
@@ -180,9 +207,17 @@ mod tests {
     #[test]
     fn clients_that_have_given_up_take_no_room() {
         let mut arrivals = crowded(100);
-        arrivals.remove(slot(0));
-        assert_eq!(arrivals.pop_due(START, |slot| slot.index >= 90), Some(slot(90)));
-        assert_eq!(arrivals.waiting_count(), 9);
+        (15..90).for_each(|n| _ = arrivals.remove(slot(n)));
+        assert_eq!((due(&mut arrivals, START), arrivals.waiting_count()), (vec![90], 9));
+    }
+
+    #[test]
+    fn connections_with_one_client_id_take_one_place() {
+        let mut arrivals = crowded(16);
+        assert!((100..1_000).all(|n| !arrivals.arrive(START, TenantIdx(1), slot(n), PublisherKey(100))));
+        assert!(!arrive(&mut arrivals, 1, 1_000));
+        (0..2).for_each(|n| _ = arrivals.remove(slot(n)));
+        assert_eq!(due(&mut arrivals, START), Vec::from_iter(100..=1_000));
     }
 
     #[test]

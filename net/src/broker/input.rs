@@ -158,7 +158,8 @@ impl Broker {
                 return bytes.len();
             }
             if !conn.session.wants_packets() {
-                let reads_on = conn.session.is_asking() && bytes.len() - at < PARTIAL_SPARED_BYTES;
+                let awaits_decision = conn.session.is_asking() || self.arrivals.is_waiting(slot);
+                let reads_on = awaits_decision && bytes.len() - at < PARTIAL_SPARED_BYTES;
                 self.clients.pause(slot, if reads_on { PauseReasons::DECISION } else { PauseReasons::SESSION });
                 return at;
             }

@@ -45,3 +45,19 @@ fn a_device_that_has_given_up_waiting_does_not_take_over_its_next_connection() {
     assert_eq!((node.hear(again), node.is_open(again)), (ACCEPTED.map(String::from).to_vec(), true));
     assert_eq!((node.hear(devices[999]), node.is_open(devices[999])), (vec![], false));
 }
+
+/// Otherwise its messages could follow those of its next connection, and close that one.
+#[test]
+fn a_device_that_has_published_and_left_is_served_at_once() {
+    let (mut node, devices) = stalled_with_devices(1_000);
+    let of_first_shard = (0..1_000).find(|&n| node.hear(devices[n]) == ACCEPTED).expect("some are answered");
+    let device = node.accept(0, Version::V5);
+    node.send(device, &connect(Version::V5, &format!("d{of_first_shard}"), &[], 0));
+    node.publish(device, "t", b"old", None);
+    node.settle();
+    assert!(node.hear(device).is_empty());
+    node.end(device);
+    node.settle();
+    assert_eq!(node.hear(device), ACCEPTED);
+    assert!(node.metrics(0).connects_waiting.read() > 0);
+}
