@@ -65,17 +65,19 @@ const SERVICES_SEEDS: u64 = 120;
 /// messages between shards or nodes shifts these seeds, and `--nocapture` shows the new ones.
 fn known_seed(name: &str) -> u64 {
     match name {
-        "PassSubscribe" | "SkipNoting" | "IgnoreKicks" | "AcknowledgeAtDeadline" | "SendQos2Ahead" => 1,
-        "AnswerAtOnce" | "AdmitWhileDraining" => 2,
-        "StoreWithoutNote" | "ForwardWithoutOrigin" | "ConfirmStepsOfOthers" => 3,
-        "RetryNewestFirst" | "AcknowledgeInsteadOfRetry" => 4,
-        "NumberErrandsAnew" => 5,
-        "StopWithConnections" | "ConfirmOnLeader" => 6,
-        "DropDeclinedOffers" | "ConfirmWithoutCoalition" => 7,
-        "RouteBeforeRetaining" | "RouteUnsynced" => 9,
-        "ConfirmLostInsertions" => 12,
-        "OvertakeRetries" | "DeliverRepetitions" | "GiveWithoutNote" => 18,
-        "GrantWithoutVoters" => 26,
+        "SkipNoting" | "IgnoreKicks" | "AcknowledgeAtDeadline" | "ForwardWithoutOrigin" => 1,
+        "AnswerAtOnce" => 2,
+        "StoreWithoutNote" | "ConfirmStepsOfOthers" => 3,
+        "RetryNewestFirst" | "AcknowledgeInsteadOfRetry" | "ConfirmLostInsertions" => 4,
+        "RouteWithoutLease" | "VouchWithoutCoalition" => 4,
+        "NumberErrandsAnew" | "ConfirmOnLeader" => 5,
+        "StopWithConnections" => 6,
+        "DropDeclinedOffers" | "GrantWithoutVoters" => 7,
+        "RouteUnsynced" => 9,
+        "SkipInquiry" => 16,
+        "DeliverRepetitions" => 18,
+        "OvertakeRetries" => 19,
+        "ConfirmWithoutCoalition" => 25,
         _ => 0,
     }
 }
@@ -98,6 +100,7 @@ fn script(name: &str) -> Option<services::Script> {
         | "SendQos2Ahead"
         | "OvertakeHeldPushes" => Some(services::Script::AheadOfTheDisk),
         "ConfirmStepsOfOthers" => Some(services::Script::LateSteps),
+        "AcknowledgeLostForwards" => Some(services::Script::BrokenLink),
         "TransferUnprepared" => Some(services::Script::Maintenance),
         "SkipUnledRanges" => Some(services::Script::TwoOfFive),
         _ => None,
@@ -129,13 +132,13 @@ fn every_mistake_planted_in_the_services_is_found() {
 const fn finder(mutation: QueueMutation) -> (&'static str, u64) {
     match mutation {
         QueueMutation::SkipFence => ("a fenced reader commits", 3),
-        QueueMutation::CommitAtOnce => ("a commit is undone", 4),
+        QueueMutation::CommitAtOnce => ("a commit is undone", 40),
         QueueMutation::CommitToTail | QueueMutation::DropDeadLetters => ("was acknowledged, and is lost", 1),
         QueueMutation::LeaveChunkOpen => ("entry of a queue", 6),
         QueueMutation::AcknowledgeWhenFull => ("drops instead of refusing", 4),
         QueueMutation::IgnoreBound => ("a full partition has taken more", 4),
         QueueMutation::NumberByClock => ("names two entries", 3),
-        QueueMutation::QueueWithoutNote => ("is queued a second time", 4),
+        QueueMutation::QueueWithoutNote => ("is queued a second time", 1),
         QueueMutation::RepeatDeadLetters => ("is a dead letter a second time", 18),
     }
 }

@@ -114,6 +114,11 @@ fn late_steps_of_an_earlier_connection_repeat_no_message() {
 }
 
 #[test]
+fn messages_under_way_on_a_link_that_breaks_are_sent_again() {
+    assert!(run(0..2, &Options { script: Some(Script::BrokenLink), ..Options::new(3, 1) }).acknowledged > 0);
+}
+
+#[test]
 fn only_the_side_that_has_missed_messages_disconnects_its_subscribers() {
     assert!(run(0..4, &Options { script: Some(Script::TakenForDead), ..Options::new(3, 1) }).acknowledged > 0);
 }

@@ -164,6 +164,14 @@ impl Simulation {
         }
     }
 
+    /// Ends all links that a node has dialled, at both ends. What they hold is lost.
+    pub(super) fn close_links_of(&mut self, node: usize) {
+        let dialled = self.links.iter().filter(|(_, link)| link.ends[0].is_some_and(|end| end.node == node));
+        for link in Vec::from_iter(dialled.map(|(link, _)| *link)) {
+            (0..2).for_each(|way| self.note_arrives(link, way, Note::Close));
+        }
+    }
+
     fn deliver_link_input(&mut self, to: Place, input: LinkInput) {
         if let LinkInput::Called(_)
         | LinkInput::Parcel(_, Parcel::Answer | Parcel::Greet(_))

@@ -52,11 +52,13 @@ pub enum Script {
     Maintenance,
     /// A node is cut off during a QoS 2 publish, and returns before the client repeats it elsewhere. It comes once.
     LateSteps,
+    /// A node loses its links with messages under way. All nodes stay alive, and the subscriber gets every message.
+    BrokenLink,
 }
 
 impl Script {
     /// Every script, with its name on the command line.
-    pub const ALL: [(Self, &'static str); 11] = [
+    pub const ALL: [(Self, &'static str); 12] = [
         (Self::OneOfThree, "one-of-three"),
         (Self::Restarts, "restarts"),
         (Self::TwoOfFive, "two-of-five"),
@@ -68,6 +70,7 @@ impl Script {
         (Self::SickNode, "sick-node"),
         (Self::Maintenance, "maintenance"),
         (Self::LateSteps, "late-steps"),
+        (Self::BrokenLink, "broken-link"),
     ];
 
     /// Its name on the command line.
@@ -87,7 +90,7 @@ impl Script {
             Self::BeyondACut => (5, 10),
             Self::BeyondAHiccup => (3, 1),
             Self::SickNode => (if seed.is_multiple_of(2) { 3 } else { 5 }, 10),
-            Self::TakenForDead | Self::InOrder | Self::LateSteps => (3, 6),
+            Self::TakenForDead | Self::InOrder | Self::LateSteps | Self::BrokenLink => (3, 6),
             Self::AheadOfTheDisk => (if seed % 4 == 3 { 1 } else { 3 }, 1),
         };
         let has_one_clock = self == Self::Maintenance && seed % 3 != 2;
@@ -107,6 +110,7 @@ impl Script {
             Self::TakenForDead => nodes_take_each_other_for_dead(simulation),
             Self::Maintenance => super::maintenance::nobody_notices(simulation, seed % 4 == 2),
             Self::LateSteps => steps_of_an_earlier_connection_come_late(simulation),
+            Self::BrokenLink => link_breaks_under_messages(simulation),
             Self::InOrder => super::order::packets_take_effect_in_order(simulation),
             Self::AheadOfTheDisk => super::ahead::acknowledged_messages_outlive_a_kill(simulation),
         }
@@ -191,6 +195,25 @@ fn leader_of_several_ranges_dies(simulation: &mut Simulation) {
     for (mark, _) in sent {
         assert!(simulation.acknowledged_at(conn, mark).is_some(), "{mark:?} is not acknowledged");
         assert!(sessions.iter().all(|&session| simulation.has_received(session, mark)), "a session misses {mark:?}");
+        simulation.world.report.acknowledged += 1;
+    }
+}
+
+fn link_breaks_under_messages(simulation: &mut Simulation) {
+    let channel = Channel::of("c");
+    let subscriber = simulation.subscribe(1, Login::transient(ConnId(0)), channel);
+    let mut senders = [simulation.sender(0, channel)];
+    simulation.run_for(Duration::from_secs(1));
+    let until = simulation.now() + 4 * PACE;
+    (1..3).for_each(|to| simulation.world.network.cut(0, to, until));
+    simulation.publish_for(&mut senders, 2 * PACE);
+    simulation.close_links_of(0);
+    simulation.publish_for(&mut senders, 4 * PACE);
+    simulation.run_for(STABILISATION);
+    let [Sender { conn, sent, .. }] = senders;
+    for (mark, _) in sent {
+        assert!(simulation.acknowledged_at(conn, mark).is_some(), "{mark:?} is not acknowledged");
+        assert!(simulation.has_received(subscriber, mark), "{mark:?} was acknowledged, and never came");
         simulation.world.report.acknowledged += 1;
     }
 }
