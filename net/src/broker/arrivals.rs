@@ -1,4 +1,4 @@
-//! Lets a fleet that reconnects in at the rate at which the cluster serves it, in the order of arrival.
+//! Admits a reconnecting fleet in the order of arrival, and only as fast as the cluster serves it.
 //!
 //! Without this, all its devices would be under way at once. Each message between shards would then wait behind
 //! thousands of others, until leases run out and the publishes of connected clients time out.
