@@ -130,6 +130,7 @@ metric_cells! {
         received_bytes: Counter, "Bytes received from clients.";
         sent_bytes: Counter, "Bytes sent to clients.";
         packets_received: Counter, "MQTT packets received.";
+        publishes_deferred: Counter, "Times that a publish has waited for the answer to an earlier one of its client, because the shard has too many under way.";
         publishes_received: Counter, "PUBLISH packets received.";
         publishes_sent: Counter, "PUBLISH packets sent.";
         publishes_unmatched: Counter, "Messages published that nobody had subscribed to.";

@@ -2,7 +2,6 @@
 
 use super::Broker;
 use super::admin::Bans;
-use super::clients::conn::{Conn, PauseReasons};
 use super::mutation::Mutation;
 use bifro_core::client::Client;
 use bifro_core::event::EventKind;
@@ -43,21 +42,14 @@ impl Broker {
         !is_stopped
     }
 
-    /// The tenant admits a client. It takes over its client id now, or when its [turn](super::arrivals) has come.
+    /// A client owns its client id. It gets its session now, or when its [turn](super::arrivals) has come.
     pub(super) fn arrive(&mut self, slot: Slot) {
-        if !self.admit(slot, Stage::Accepted) {
-            return;
+        let Some(conn) = self.clients.conns.get(slot) else { return };
+        if self.arrivals.arrive(self.now, conn.session.tenant(), slot) {
+            self.clients.with_session(slot, |session, cx, out| session.handle_registered(cx, out));
+        } else {
+            self.clients.begin_queue_wait(slot);
         }
-        let Some(Conn { session, activity, paused, .. }) = self.clients.conns.get(slot) else { return };
-        if activity.ending.ended || self.arrivals.arrive(self.now, session.tenant(), slot, session.publisher_key()) {
-            return self.register(slot);
-        }
-        // Only by reading on does the shard notice that the client gives up.
-        if paused.has(PauseReasons::SESSION) {
-            self.clients.pause(slot, PauseReasons::DECISION);
-            self.clients.unpause(slot, PauseReasons::SESSION);
-        }
-        self.clients.begin_queue_wait(slot);
     }
 
     /// Goes on with the clients whose turn has come.
@@ -66,27 +58,14 @@ impl Broker {
             return;
         }
         while let Some(slot) = self.arrivals.pop_due(self.now) {
-            self.end_wait(slot);
+            self.clients.end_queue_wait(slot);
+            let is_open = self.clients.conns.get(slot).is_some_and(|conn| !conn.closing);
+            // The node may have been frozen meanwhile, or its traffic rules may have changed.
+            if is_open && self.admit(slot, Stage::Accepted) {
+                self.clients.with_session(slot, |session, cx, out| session.handle_registered(cx, out));
+            }
         }
         self.metrics.connects_waiting.set(self.arrivals.waiting_count());
-    }
-
-    /// A client has sent its last packet. If it waits for its turn, it goes on now.
-    pub(super) fn admit_out_of_turn(&mut self, slot: Slot) {
-        if self.arrivals.is_waiting(slot) {
-            self.arrivals.remove(slot);
-            self.end_wait(slot);
-            self.run_effects();
-        }
-    }
-
-    fn end_wait(&mut self, slot: Slot) {
-        self.clients.end_queue_wait(slot);
-        let is_open = self.clients.conns.get(slot).is_some_and(|conn| !conn.closing);
-        // The node may have been frozen meanwhile, or its traffic rules may have changed.
-        if is_open && self.admit(slot, Stage::Accepted) {
-            self.register(slot);
-        }
     }
 
     /// A node that is joining or shut out can serve nobody, and its clients should find another node at once.

@@ -3,18 +3,18 @@
 //! Without this, all its devices would be under way at once. Each message between shards would then wait behind
 //! thousands of others, until leases run out and the publishes of connected clients time out.
 //!
-//! So a shard works on a *window* of CONNECTs, from their login to their CONNACK. The others wait, and tenants take
-//! turns. The window grows while CONNECTs are answered promptly, and shrinks when they are not. What a device does
-//! after CONNACK is not counted, but it delays the next CONNECTs, and so slows the admission down too.
+//! So a shard works on a *window* of CONNECTs, from the request for their session to their CONNACK. The others wait,
+//! and tenants take turns. The window grows while CONNECTs are answered promptly, and shrinks when they are not. What a
+//! device does after CONNACK is not counted, but it delays the next CONNECTs, and so slows the admission down too.
 //!
-//! A client that closes its connection stops waiting. Else its packets would follow those of its next connection, which
-//! may have a shorter wait on another shard.
+//! A client takes its client id before it waits, which is cheap. So if it gives up and connects again, on any shard or
+//! node, the new connection closes the waiting one. The old CONNECT can never take over the new one.
 
-use bifro_core::ids::{PublisherKey, Slot, TenantIdx};
+use bifro_core::ids::{Slot, TenantIdx};
 use bifro_core::lanes::Lanes;
 use bifro_core::time::Instant;
 use bifro_core::timing::OUTAGE_AFTER;
-use hashbrown::HashMap;
+use hashbrown::HashSet;
 use std::collections::VecDeque;
 use std::time::Duration;
 
@@ -25,17 +25,17 @@ const WINDOW_MIN: usize = 16;
 const WINDOW_MAX: usize = 1_024;
 /// A CONNECT that is answered within this time is prompt. A healthy cluster needs a few milliseconds.
 const PROMPT: Duration = Duration::from_millis(100);
-/// After this time, a CONNECT probably waits for a failover or for an older connection. It leaves the window.
+/// After this time, a CONNECT probably waits for a failover. It leaves the window.
 const COUNTED_FOR: Duration = Duration::from_secs(2);
 
-/// The clients of a shard that have logged in and have no CONNACK yet.
+/// The clients of a shard that own their client id and have no CONNACK yet.
 #[derive(Debug)]
 pub(super) struct Arrivals {
     window: usize,
     window_min: usize,
-    /// The CONNECTs in the window, oldest first: when each has entered it, and its client id.
-    open: VecDeque<(Instant, Slot, PublisherKey)>,
-    waiting: HashMap<Slot, PublisherKey>,
+    /// The CONNECTs in the window, and when each has entered it. Oldest first.
+    open: VecDeque<(Instant, Slot)>,
+    waiting: HashSet<Slot>,
     /// The order of `waiting`. May also hold connections that wait no longer.
     turns: Lanes<TenantIdx, Slot>,
     /// Since when some range has had no leader.
@@ -53,22 +53,18 @@ impl Arrivals {
         self.waiting.len() as u64
     }
 
-    pub(super) fn is_waiting(&self, slot: Slot) -> bool {
-        self.waiting.contains_key(&slot)
-    }
-
     /// Whether [`Self::pop_due`] has anything to look at.
     pub(super) fn has_turns(&self) -> bool {
         !self.turns.is_empty()
     }
 
-    /// A client has logged in. Returns false if it has to wait for [`Self::pop_due`].
-    pub(super) fn arrive(&mut self, now: Instant, tenant: TenantIdx, slot: Slot, client_id: PublisherKey) -> bool {
+    /// Returns false if the client has to wait for [`Self::pop_due`].
+    pub(super) fn arrive(&mut self, now: Instant, tenant: TenantIdx, slot: Slot) -> bool {
         let may_enter = self.turns.is_empty() && self.has_room(now);
         if may_enter {
-            self.enter(now, slot, client_id);
+            self.open.push_back((now, slot));
         } else {
-            self.waiting.insert(slot, client_id);
+            self.waiting.insert(slot);
             self.turns.push(tenant, slot);
         }
         may_enter
@@ -81,19 +77,12 @@ impl Arrivals {
                 self.waiting.shrink_to_fit();
                 break;
             };
-            if let Some(client_id) = self.waiting.remove(&slot) {
-                self.enter(now, slot, client_id);
+            if self.waiting.remove(&slot) {
+                self.open.push_back((now, slot));
                 return Some(slot);
             }
         }
         None
-    }
-
-    /// Connections with one client id are served one after the other. Together they take one place.
-    fn enter(&mut self, now: Instant, slot: Slot, client_id: PublisherKey) {
-        if self.open.iter().all(|&(.., other)| other != client_id) {
-            self.open.push_back((now, slot, client_id));
-        }
     }
 
     /// A client has its CONNACK.
@@ -109,8 +98,8 @@ impl Arrivals {
     /// Forgets a connection. Returns when it had entered the window.
     pub(super) fn remove(&mut self, slot: Slot) -> Option<Instant> {
         self.waiting.remove(&slot);
-        let at = self.open.iter().position(|&(_, open, _)| open == slot)?;
-        self.open.remove(at).map(|(since, ..)| since)
+        let at = self.open.iter().position(|&(_, open)| open == slot)?;
+        self.open.remove(at).map(|(since, _)| since)
     }
 
     /// Call it in each turn.
@@ -127,7 +116,7 @@ impl Arrivals {
     }
 
     fn has_room(&mut self, now: Instant) -> bool {
-        while self.open.pop_front_if(|(since, ..)| *since + COUNTED_FOR <= now).is_some() {
+        while self.open.pop_front_if(|(since, _)| *since + COUNTED_FOR <= now).is_some() {
             self.shrink();
         }
         // In an outage, any CONNECT may wait for a will that cannot be published. That says nothing about the load.
@@ -150,7 +139,7 @@ mod tests {
     }
 
     fn arrive(arrivals: &mut Arrivals, tenant: u32, n: u32) -> bool {
-        arrivals.arrive(START, TenantIdx(tenant), slot(n), PublisherKey(n.into()))
+        arrivals.arrive(START, TenantIdx(tenant), slot(n))
     }
 
     /// A shard of a large node, at which this many clients of one tenant have arrived.
@@ -167,7 +156,7 @@ mod tests {
 
     /// Answers all CONNECTs in the window at `now`. Returns how many enter then.
     fn answer_all(arrivals: &mut Arrivals, now: Instant) -> usize {
-        for (_, slot, _) in arrivals.open.clone() {
+        for (_, slot) in arrivals.open.clone() {
             arrivals.note_connected(now, slot);
         }
         due(arrivals, now).len()
@@ -209,15 +198,6 @@ mod tests {
         let mut arrivals = crowded(100);
         (15..90).for_each(|n| _ = arrivals.remove(slot(n)));
         assert_eq!((due(&mut arrivals, START), arrivals.waiting_count()), (vec![90], 9));
-    }
-
-    #[test]
-    fn connections_with_one_client_id_take_one_place() {
-        let mut arrivals = crowded(16);
-        assert!((100..1_000).all(|n| !arrivals.arrive(START, TenantIdx(1), slot(n), PublisherKey(100))));
-        assert!(!arrive(&mut arrivals, 1, 1_000));
-        (0..2).for_each(|n| _ = arrivals.remove(slot(n)));
-        assert_eq!(due(&mut arrivals, START), Vec::from_iter(100..=1_000));
     }
 
     #[test]

@@ -233,7 +233,7 @@ impl Broker {
             Completion::Registered { req } => {
                 if let Some(Awaited::Register(slot)) = self.services.requests.remove(&req) {
                     self.clients.handshake_answered(slot);
-                    self.clients.with_session(slot, |session, cx, out| session.handle_registered(cx, out));
+                    self.arrive(slot);
                 }
             }
             Completion::Kick { .. } if Mutation::IgnoreKicks.is_planted() => {}

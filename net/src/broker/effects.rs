@@ -58,7 +58,7 @@ impl Broker {
         match effect {
             Effect::Authenticate(request) => self.authenticate(slot, *request),
             Effect::Identify(identity) => self.identify(slot, &identity),
-            Effect::Register => self.arrive(slot),
+            Effect::Register => self.register(slot),
             Effect::Attach(terms) => self.requests().attach(slot, Awaited::Attach(slot), terms),
             Effect::Discard => {
                 self.clients.scope_publisher_to_user(slot);
@@ -175,7 +175,10 @@ impl Broker {
         self.clients.identify(slot, &tenant, key);
     }
 
-    pub(super) fn register(&mut self, slot: Slot) {
+    fn register(&mut self, slot: Slot) {
+        if !self.admit(slot, Stage::Accepted) {
+            return;
+        }
         let Some((client, tenant)) = self.clients.identity(slot) else { return };
         let req = self.requests().await_answer(slot, Awaited::Register(slot));
         let conn = self.clients.conn_ref(slot);

@@ -201,7 +201,6 @@ impl Broker {
         let Some(conn) = self.clients.conns.get_mut(slot) else { return };
         conn.activity.to_mut().ending.ended = true;
         self.end_if_drained(slot);
-        self.admit_out_of_turn(slot);
         if self.clients.conns.get(slot).is_some_and(|conn| conn.activity.ending.is_taken_over) {
             // A busy client would never be drained if it could go on sending.
             self.clients.pause(slot, PauseReasons::ENDED);

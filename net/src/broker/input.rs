@@ -5,7 +5,7 @@
 //! the decoder has checked, plus what the kernel received before reading was paused. Only the header of an oversized
 //! PUBLISH is decoded; the rest is discarded as it arrives.
 
-use super::clients::conn::PauseReasons;
+use super::clients::conn::{Conn, PauseReasons};
 use super::{Broker, greeting, publish};
 use crate::limiter::ConnRefusal;
 use bifro_core::event::{Event, EventKind};
@@ -17,6 +17,9 @@ use bifro_mqtt::reason::Reason;
 
 /// An incomplete packet up to this size never closes its connection, even when memory is short.
 const PARTIAL_SPARED_BYTES: usize = 16 << 10;
+
+/// The first byte of a PUBLISH with QoS 1 or 2, with any other flags.
+const ACKNOWLEDGED_PUBLISHES: [u8; 8] = [0x32, 0x33, 0x34, 0x35, 0x3a, 0x3b, 0x3c, 0x3d];
 
 impl Broker {
     /// Handles bytes from the network.
@@ -158,8 +161,7 @@ impl Broker {
                 return bytes.len();
             }
             if !conn.session.wants_packets() {
-                let awaits_decision = conn.session.is_asking() || self.arrivals.is_waiting(slot);
-                let reads_on = awaits_decision && bytes.len() - at < PARTIAL_SPARED_BYTES;
+                let reads_on = conn.session.is_asking() && bytes.len() - at < PARTIAL_SPARED_BYTES;
                 self.clients.pause(slot, if reads_on { PauseReasons::DECISION } else { PauseReasons::SESSION });
                 return at;
             }
@@ -167,6 +169,9 @@ impl Broker {
                 (conn.session.decode_options(), conn.session.tenant(), conn.session.publisher_key());
             let may_wait = conn.session.is_subscribing();
             if self.clients.tenants.ctx(tenant).quota.slows_clients() && self.clients.throttle(slot, bytes[at]) {
+                return at;
+            }
+            if self.router.is_crowded() && self.defer_publish(slot, bytes[at]) {
                 return at;
             }
             let handled = match decode_publish(&bytes[at..], &options) {
@@ -183,6 +188,27 @@ impl Broker {
             };
             at += length;
         }
+    }
+
+    /// Returns whether the packet that begins with `first` is a publish that must wait for the answer to an earlier
+    /// one. That answer resumes the connection.
+    #[inline(never)]
+    fn defer_publish(&mut self, slot: Slot, first: u8) -> bool {
+        let may_wait = |conn: &Conn| {
+            let ending = &conn.activity.ending;
+            conn.session.owes_acknowledgement() && !ending.is_taken_over && !ending.is_overdue
+        };
+        // A range without a leader fills the window, but that is no overload.
+        let waits = ACKNOWLEDGED_PUBLISHES.contains(&first)
+            && self.clients.conns.get(slot).is_some_and(may_wait)
+            && self.services().cluster().are_ranges_led;
+        if waits {
+            self.metrics.publishes_deferred.add(1);
+            self.clients.pause(slot, PauseReasons::SESSION);
+            // It may wait for an acknowledgement that is held back for a slow subscriber.
+            self.clients.mark_dirty(slot);
+        }
+        waits
     }
 
     /// Stops reading if many bytes wait behind an earlier packet.

@@ -34,6 +34,15 @@ impl Latency {
         (self.peaks_us[0], self.succeeded_at) = (self.peaks_us[0].max(self.usual_us), now);
     }
 
+    /// One of several receivers has taken a publish over. A sudden overload shows here first, because it may be long
+    /// until a whole publish succeeds. A quick answer says nothing: the publish takes as long as its slowest receiver.
+    #[inline]
+    pub(super) fn note_answer(&mut self, now: Instant, since: Instant, deadline: Duration) {
+        if now.since(since) > Duration::from_micros(self.usual_us) {
+            self.note_success(now, since, deadline);
+        }
+    }
+
     /// Whether publishes are so slow at this moment that they explain a wait.
     pub(super) fn is_slow_now(&self, now: Instant, since: Instant, deadline: Duration) -> bool {
         self.is_recent(now, deadline) && now.since(since) < Duration::from_micros(self.usual_us) * OUTLIER_FACTOR
@@ -78,6 +87,16 @@ mod tests {
             latency.was_slow(at(second), at(second) - DEADLINE, DEADLINE)
         });
         assert_eq!(explained, [true, true, true, true, false]);
+    }
+
+    #[test]
+    fn slow_answers_explain_a_wait_before_any_publish_has_succeeded_and_quick_ones_change_nothing() {
+        let mut latency = Latency::default();
+        (0..500).for_each(|_| latency.note_answer(at(4), at(4), DEADLINE));
+        assert!(!latency.was_slow(at(5), at(0), DEADLINE));
+        (0..10).for_each(|_| latency.note_answer(at(4), at(0), DEADLINE));
+        (0..500).for_each(|_| latency.note_answer(at(4), at(4), DEADLINE));
+        assert!(latency.was_slow(at(5), at(0), DEADLINE) && latency.is_slow_now(at(5), at(0), DEADLINE));
     }
 
     #[test]

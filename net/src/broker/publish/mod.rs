@@ -11,6 +11,7 @@
 //! | [`shared`], [`choice`], [`redelivery`] | shared groups |
 //! | [`pending`] | counts the answers, then answers the publisher |
 //! | [`deadline`], [`latency`], [`pace`] | an answer is late, or held back |
+//! | [`window`] | how many publishes are under way at once |
 //! | [`errand`] | wills and other messages that the broker publishes itself |
 //! | [`exactly_once`], [`numbered`], [`delivered`], [`inquiry`], [`departure`] | QoS 2 across crashes |
 //!
@@ -46,6 +47,7 @@ mod storing;
 #[cfg(test)]
 mod tests;
 mod transfers;
+mod window;
 
 pub(super) use departure::Departure;
 pub(super) use effect::{Driver, Effect, LinkState, Qos2Publish, ServiceRequest};
@@ -82,6 +84,7 @@ pub(super) struct Router {
     rng: Prng,
     /// Publishes whose publisher waits for an answer.
     pending: ByRequest<pending::Pending>,
+    window: window::Window,
     deadlines: deadline::Deadlines,
     lines: line::Lines,
     trails: barrier::Trails,
@@ -107,6 +110,7 @@ impl Router {
         Self {
             shard,
             answers: (0..settings.shards).map(|_| shards::Answers::default()).collect(),
+            window: window::Window::new(settings.shards),
             settings,
             metrics,
             rng,
@@ -133,6 +137,12 @@ impl Router {
 
     pub(super) const fn routed(&self) -> Routed {
         self.routed
+    }
+
+    /// Whether the [`window`] is full.
+    #[inline]
+    pub(super) fn is_crowded(&self) -> bool {
+        self.window.is_full(self.pending.len())
     }
 
     /// When [`Event::Timeout`] is due.

@@ -166,7 +166,12 @@ impl Router {
         if let (Some(exchange), Err(error)) = (&mut pending.exchange, result) {
             exchange.part_failed(error);
         }
+        // An errand has no deadline, and may have waited through an outage.
+        let is_timed = pending.failed.is_none() && !matches!(pending.waiter, Waiter::Errand);
         if pending.parts > 0 {
+            if is_timed {
+                self.deadlines.latency.note_answer(driver.now(), pending.since, self.settings.publish_deadline);
+            }
             return;
         }
         let has_failed = pending.failed.is_some();
@@ -177,9 +182,9 @@ impl Router {
             return;
         }
         let Some(pending) = self.pending.remove(&id) else { return };
-        // An errand has no deadline, and may have waited through an outage.
-        if pending.failed.is_none() && !matches!(pending.waiter, Waiter::Errand) {
+        if is_timed && pending.failed.is_none() {
             self.deadlines.latency.note_success(driver.now(), pending.since, self.settings.publish_deadline);
+            self.window.note_success(driver.now().since(pending.since), self.pending.len());
         }
         match pending.failed {
             None if pending.behind > 0 => self.hold(id, pending, driver),
