@@ -95,12 +95,14 @@ impl Gaps {
         self.awaited.entry(node).or_insert(Awaited { until: now + REPORTS_AWAITED_FOR, absent_at: None })
     }
 
-    /// Notes a freeze: no turn since `turned_at`, for so long that all leases have expired.
-    pub(super) fn begin_turn(&mut self, now: Instant, turned_at: Instant, nodes: &Nodes) {
-        if now.since(turned_at) > ROUTE_LEASE && !nodes.others.is_empty() {
+    /// Returns true after a freeze: no turn since `turned_at`, for so long that all leases have expired.
+    pub(super) fn begin_turn(&mut self, now: Instant, turned_at: Instant, nodes: &Nodes) -> bool {
+        let was_frozen = now.since(turned_at) > ROUTE_LEASE && !nodes.others.is_empty();
+        if was_frozen {
             self.woke_at = Some(now);
             nodes.others.iter().for_each(|node| self.await_report(now, node.idx).absent_at = Some(now));
         }
+        was_frozen
     }
 
     /// Returns the end of a gap that must be assumed now.

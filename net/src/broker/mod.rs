@@ -206,12 +206,15 @@ impl Broker {
 
     /// Begins a turn.
     pub fn begin_turn(&mut self, now: Instant) {
-        self.gaps.begin_turn(now, self.now, &self.nodes);
+        let was_frozen = self.gaps.begin_turn(now, self.now, &self.nodes);
         self.set_now(now);
         self.clients.work = 0;
         self.clients.budget.exchange(&self.settings.stored);
         self.router.begin_turn();
         self.services.begin_turn(now);
+        if was_frozen {
+            self.clients.close_unanswered();
+        }
         self.run_effects();
     }
 

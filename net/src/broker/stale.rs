@@ -5,6 +5,7 @@
 //! through the freeze, it closes its connection. It was not acknowledged, and a client that is still there repeats it.
 
 use super::clients::Clients;
+use super::clients::conn::Conn;
 use bifro_core::ids::Slot;
 use bifro_core::time::Instant;
 use bifro_core::timing::STALE_INPUT_READ_WITHIN;
@@ -26,9 +27,25 @@ impl Clients {
         let doubted_for = if is_ending { ENDING_DOUBTED_FOR } else { STALE_INPUT_READ_WITHIN };
         let is_stale = conn.traffic.since < woke_at + BACKLOG_ACCEPTED_WITHIN && self.now < woke_at + doubted_for;
         if is_stale {
-            self.metrics.connections_stale.add(1);
-            self.close(slot, Reason::SERVER_BUSY);
+            self.close_stale(slot);
         }
         is_stale
+    }
+
+    /// Closes the connections whose CONNECT was read before the freeze, and has no answer yet.
+    #[cold]
+    pub(super) fn close_unanswered(&mut self) {
+        let is_unanswered =
+            |conn: &Conn| !conn.closing && !conn.session.is_connected() && !conn.session.wants_packets();
+        for place in 0..self.conns.bound() {
+            if let Some(slot) = self.conns.at(place).filter(|slot| self.conns.get(*slot).is_some_and(is_unanswered)) {
+                self.close_stale(slot);
+            }
+        }
+    }
+
+    fn close_stale(&mut self, slot: Slot) {
+        self.metrics.connections_stale.add(1);
+        self.close(slot, Reason::SERVER_BUSY);
     }
 }

@@ -72,3 +72,19 @@ fn a_peer_that_does_not_return_is_a_gap_only_after_a_freeze() {
         assert_eq!(cluster.nodes[0].is_open(who), !was_frozen);
     }
 }
+
+#[test]
+fn a_connect_that_has_no_answer_when_a_freeze_ends_closes_its_connection() {
+    let mut cluster = Cluster::new(2);
+    let connected = cluster.client(0, 0, "connected");
+    let node = &mut cluster.nodes[0];
+    let (silent, waiting) = (node.accept(0, Version::V5), node.accept(0, Version::V5));
+    node.send(waiting, &connect(Version::V5, "waiting", &[], 0));
+    node.turn(0);
+    assert!(node.hear(waiting).is_empty());
+    node.now = node.now + Duration::from_secs(2);
+    cluster.settle();
+    let node = &cluster.nodes[0];
+    assert_eq!([connected, silent, waiting].map(|who| node.is_open(who)), [true, true, false]);
+    assert_eq!(node.metrics(0).connections_stale.read(), 1);
+}
