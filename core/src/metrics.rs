@@ -170,7 +170,10 @@ metric_cells! {
         store_held_bytes: Gauge, "Bytes of changes in memory that are not in the key-value base yet.";
         store_stalled: Gauge, "Shards whose writes the log has not confirmed for 3 s: its disk stalls.";
         retained_messages: Gauge, "Retained messages held.";
+        ranges_recounted: Counter, "Loads of a range that had to read and count its backlogs, as after release 0.3 has led it.";
         retained_bytes: Gauge, "Bytes of retained messages held.";
+        retained_resident_bytes: Gauge, "Bytes of retained messages that are in memory. Payloads that are not in use may be only on disk.";
+        retained_disk_reads: Counter, "Retained payloads that were read from the disk because they were not in memory.";
         retained_cleared_bytes: Gauge, "Memory for the records of deleted retained messages.";
         retained_unsynced_links: Gauge, "Links over which this node has not finished giving its retained messages to a live node.";
         routes: Gauge, "Routes held.";

@@ -43,6 +43,6 @@ pub struct Session {
     /// Messages in its queue, those in flight included.
     pub queued: usize,
     pub queued_bytes: u64,
-    /// When the oldest was queued. None if that was before the node began to lead the range.
+    /// When the oldest was queued. None if it has waited on disk behind others, or is older than the range's leader.
     pub oldest_at: Option<Timestamp>,
 }

@@ -344,10 +344,9 @@ impl Quota {
         replace(&self.unsent_bytes, counted, held);
     }
 
-    /// The memory of retained messages, persistent sessions without their queues, and subscriptions.
+    /// The memory of persistent sessions without their queues, and of subscriptions.
     pub fn resting_bytes(&self) -> u64 {
-        let sessions = self.used(Resource::TotalPersistentSessions) * INBOX_OVERHEAD_BYTES;
-        self.used(Resource::TotalRetainMessageSpaceBytes) + sessions + self.filter_bytes.load(Relaxed)
+        self.used(Resource::TotalPersistentSessions) * INBOX_OVERHEAD_BYTES + self.filter_bytes.load(Relaxed)
     }
 
     /// The bytes of queued and retained messages.

@@ -256,7 +256,11 @@ impl Broker {
         self.resume_sessions();
         self.admit_waiting();
         let moving_bytes = self.router.queued_bytes() + self.remotes.bytes() + mesh_bytes;
-        self.clients.budget.observe(moving_bytes, &self.metrics, &self.settings.stored);
+        self.clients.budget.observe(
+            (moving_bytes, self.services().standby_bytes()),
+            &self.metrics,
+            &self.settings.stored,
+        );
         self.clients.resume_starved();
         self.advance_pace();
         loop {

@@ -19,6 +19,7 @@ pub struct Changes {
     bytes: Vec<u8>,
     /// How many of the bytes need no entry of their own, and until when.
     postponed: Option<(usize, Instant)>,
+    batch: u16,
 }
 
 /// One change.
@@ -43,7 +44,7 @@ pub enum Change<'a> {
 impl Changes {
     /// An empty buffer.
     pub const fn new() -> Self {
-        Self { bytes: Vec::new(), postponed: None }
+        Self { bytes: Vec::new(), postponed: None, batch: 0 }
     }
 
     /// Whether there are no changes.
@@ -111,7 +112,12 @@ impl Changes {
 
     /// Takes the encoded changes and leaves the buffer empty.
     pub fn take(&mut self) -> Vec<u8> {
-        core::mem::take(self).bytes
+        core::mem::replace(self, Self { batch: self.batch.wrapping_add(1), ..Self::new() }).bytes
+    }
+
+    /// How often the changes have been taken. It wraps around.
+    pub const fn batch(&self) -> u16 {
+        self.batch
     }
 
     /// The changes in `bytes`, in order. The iterator ends after the first error.

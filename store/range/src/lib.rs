@@ -26,5 +26,6 @@ pub mod limits;
 pub mod record;
 pub mod retain;
 mod slots;
+pub mod span;
 
 pub use key::{ReplyTo, TenantKey, TenantKeyRef};

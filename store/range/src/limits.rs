@@ -31,6 +31,9 @@ pub const REMOVAL_PAUSE: Duration = Duration::from_millis(2);
 /// The pause between expiry scans of a full queue, per queued message. A few hundred times the cost of the scan.
 pub const EXPIRY_SEARCH_PAUSE: Duration = Duration::from_micros(10);
 
+/// The same on disk: the pause between two sweeps of a queue, for each message that the first has read and kept.
+pub const EXPIRY_SWEEP_PAUSE: Duration = Duration::from_millis(1);
+
 /// How long an expired message may stay in the queue of an absent session. Such a queue is scanned at most this often.
 pub const EXPIRED_KEPT_MAX: Duration = Duration::from_secs(60);
 
@@ -55,6 +58,9 @@ pub const RETAINED_EXPIRY_GRAIN: Duration = Duration::from_secs(1);
 /// Bytes a queued message costs beyond the message itself, which it may share with other inboxes: its entry in the
 /// queue.
 pub const QUEUED_OVERHEAD_BYTES: u64 = 128;
+
+/// Bytes of memory that a session needs for all its paged-out messages.
+pub const PAGED_OUT_OVERHEAD_BYTES: u64 = 640;
 
 /// Messages of one session that may wait in memory. Further ones are paged out. Backpressure on publishers usually
 /// keeps a queue below this.
@@ -99,6 +105,9 @@ const _: () = assert!(RETAINED_FIND_STEPS_MAX > 0, "a search must make progress"
 /// Bytes of retained messages in one page of results, unless a single message is larger. The next page is read when
 /// this one has been sent.
 pub const RETAINED_PART_BYTES: usize = if cfg!(test) { 4 << 20 } else { 256 << 10 };
+
+/// A retained payload of up to this size stays in memory. Paging it out would save too little.
+pub const RETAINED_PINNED_BYTES_MAX: usize = 64;
 
 /// Bytes of the topics in a match cache, about 10,000 of them. At the limit, all are dropped.
 pub const CACHE_TOPICS_BYTES_MAX: usize = 1 << 20;

@@ -5,10 +5,12 @@
 
 use super::change::Change;
 use super::shard::Host;
-use super::standby::Standby;
-use crate::kv::{KvError, Outcome, Page, Scan};
-use bifro_core::ids::{RangeId, RangeKind};
-use bifro_range::inbox::UNLOADED_KEYS;
+use super::standby::{Standby, StandbyKeys};
+use crate::kv::{KvError, Outcome, Page, Priority, Scan};
+use bifro_core::ids::RangeId;
+use bifro_range::inbox::LoadTerms;
+use bifro_range::span::Span;
+use std::collections::VecDeque;
 
 /// The maximum number of pairs and bytes in a page.
 pub(super) const LOAD_PAGE: (usize, usize) = (4_096, 4 << 20);
@@ -16,32 +18,74 @@ pub(super) const LOAD_PAGE: (usize, usize) = (4_096, 4 << 20);
 /// Ranges that are read at one time. The others wait, so that a node that has won many elections keeps its turns short.
 const LOADS_MAX: usize = 2;
 
-/// The key at which a load ends. The backlogs of queues stay on the disk.
-pub(super) fn end_of_load(range: RangeId) -> Option<Vec<u8>> {
-    matches!(range.parts(), Some((RangeKind::Inbox, _))).then(|| UNLOADED_KEYS.to_vec())
+/// Spans in one page.
+const SPANS_MAX: usize = 1_024;
+
+/// The keys that a load has not read yet: spans that do not overlap, in order.
+#[derive(Debug)]
+pub(super) struct Unread {
+    spans: VecDeque<Span>,
+    /// Where the page that is being read ends at the latest.
+    page_end: Option<Vec<u8>>,
+}
+
+impl Unread {
+    pub(super) fn new(spans: Vec<Span>) -> Self {
+        Self { spans: spans.into(), page_end: None }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.spans.is_empty()
+    }
+
+    /// The scans of the next page. They stop at the borders of a standby, because its records have another source.
+    pub(super) fn next_scans(&mut self, standby: Option<&StandbyKeys>) -> Vec<Scan> {
+        let mut borders = standby.into_iter().flat_map(|keys| [keys.start, keys.end]);
+        let border = borders.find(|border| self.spans.front().is_some_and(|first| **border > *first.from));
+        let before = self.spans.iter().take_while(|span| border.is_none_or(|border| *span.from < *border));
+        let cut = |Span { from, to }: &Span| {
+            let to = to.as_deref().into_iter().chain(border).min().map(<[u8]>::to_vec);
+            Scan::of(Span { from: from.clone(), to }, LOAD_PAGE)
+        };
+        let scans: Vec<Scan> = before.take(SPANS_MAX).map(cut).collect();
+        self.page_end = scans.last().and_then(|last| last.to.clone());
+        scans
+    }
+
+    /// That page has been read, up to `next` if it has ended early.
+    pub(super) fn advance(&mut self, next: Option<Vec<u8>>) {
+        let Some(next) = next.or(self.page_end.take()) else { return self.spans.clear() };
+        while self.spans.pop_front_if(|span| span.to.as_ref().is_some_and(|to| *to <= next)).is_some() {}
+        if let Some(first) = self.spans.front_mut().filter(|first| first.from < next) {
+            first.from = next;
+        }
+    }
 }
 
 /// A load in progress.
 #[derive(Debug)]
 pub(super) struct Load {
-    /// First key of the next page.
-    from: Vec<u8>,
-    /// Where that page ends at the latest, because the records from there on have another source.
-    to: Option<Vec<u8>>,
-    /// The pending read of that page from the base.
+    unread: Unread,
+    /// The pending read of the next page from the base.
     request: Option<u64>,
     /// The owner has not taken the previous page yet.
     is_untaken: bool,
 }
 
 impl Host {
-    /// Starts to load a range that this node leads. The pages arrive as [`Change::Loaded`]. The owner must not record
-    /// changes for the range meanwhile.
+    /// What a load of a range must know, if this node leads it.
+    pub fn load_terms(&self, range: RangeId) -> Option<LoadTerms> {
+        let hosted = self.ranges.get(&range)?;
+        Some(LoadTerms { changed_in: hosted.changed_in.0, leads_in: hosted.leadership()?.0 })
+    }
+
+    /// Starts to load `spans` of a range that this node leads. They must be in order and must not overlap.
+    /// The pages arrive as [`Change::Loaded`]. The owner must not record changes for the range meanwhile.
     ///
     /// If the leadership ends, the load stops and only [`Change::Follows`] is reported. Does nothing on a follower.
-    pub fn begin_load(&mut self, range: RangeId) {
+    pub fn begin_load(&mut self, range: RangeId, spans: Vec<Span>) {
         let Some(hosted) = self.ranges.get_mut(&range).filter(|hosted| hosted.is_known_to_lead()) else { return };
-        hosted.load = Some(Load { from: Vec::new(), to: None, request: None, is_untaken: false });
+        hosted.load = Some(Load { unread: Unread::new(spans), request: None, is_untaken: false });
         self.loading.insert(range);
     }
 
@@ -77,21 +121,22 @@ impl Host {
                 continue;
             }
             let standby = range.standby.as_ref().filter(|standby| standby.is_warm());
-            let mut borders = standby.map(Standby::keys).into_iter().flat_map(|keys| [keys.start, keys.end]);
-            load.to = borders.find(|border| **border > *load.from).map(<[u8]>::to_vec).or_else(|| end_of_load(id));
-            let (limit, bytes_max) = LOAD_PAGE;
-            let scan = Scan { from: load.from.clone(), to: load.to.clone(), limit, bytes_max };
-            if let Some(standby) = standby.filter(|standby| standby.keys().contains(&&*scan.from)) {
-                let page = standby.page(&scan.from);
+            let scans = load.unread.next_scans(standby.map(Standby::keys));
+            if let Some(standby) =
+                standby.filter(|it| scans.first().is_some_and(|first| it.keys().contains(&&*first.from)))
+            {
+                let page = standby.page(&scans[0]);
+                load.unread.page_end.clone_from(&scans[0].to);
                 self.kv.metrics().standby_records_loaded.add(page.pairs.len() as u64);
                 self.deliver_page(id, Ok(page));
             } else if range.space.is_all_hot() {
-                let page = range.space.scan_buffer(&scan);
+                let page = range.space.scan_buffer(&scans);
                 self.deliver_page(id, Ok(page));
             } else {
                 self.last_request += 1;
                 // If too many reads are in progress, retry in the next turn.
-                load.request = range.space.scan(self.last_request, scan).then_some(self.last_request);
+                load.request =
+                    range.space.scan(self.last_request, scans.into(), Priority::Urgent).then_some(self.last_request);
             }
         }
     }
@@ -122,9 +167,10 @@ impl Host {
                 Change::LoadFailed { range: id, error }
             }
             Ok(Page { pairs, next }) => {
-                let next = next.or_else(|| range.load.take()?.to.filter(|to| to != UNLOADED_KEYS));
-                let is_last = next.is_none();
-                range.load = next.map(|from| Load { from, to: None, request: None, is_untaken: true });
+                let Some(load) = &mut range.load else { return };
+                load.unread.advance(next);
+                (load.request, load.is_untaken) = (None, true);
+                let is_last = range.load.take_if(|load| load.unread.is_empty()).is_some();
                 Change::Loaded { range: id, pairs, is_last }
             }
         };

@@ -66,7 +66,7 @@ pub use error::HostError;
 pub use frame::split as split_frame;
 pub use genesis::{Genesis, LedgerFile, NodeDir, random};
 pub use range::Gate;
-pub use reads::ReadDone;
+pub use reads::{Read, ReadDone, References};
 pub use repair::{Repair, Repaired};
 pub use scan::ScanMetrics;
 pub use shard::Host;

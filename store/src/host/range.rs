@@ -51,6 +51,8 @@ pub(super) struct HostedRange {
     applied: Gate,
     /// The last entry applied.
     applied_id: LogId,
+    /// No entry of a later term has changed the records.
+    pub(super) changed_in: Term,
     /// The applied membership and the entry that set it. Checkpoints store this one, because it cannot be rolled back.
     members: (LogId, Membership),
     /// Since when no leader is known. `None` if one is known, or if the role has not changed since startup.
@@ -93,6 +95,7 @@ impl HostedRange {
             proposed: VecDeque::new(),
             applied: start,
             applied_id: checkpoint.last,
+            changed_in: checkpoint.last.term,
             members: (checkpoint.last, checkpoint.membership),
             leaderless_since: None,
             hard_state,
@@ -229,6 +232,7 @@ impl HostedRange {
                 Change::Delete { key } => self.space.delete(key),
             }
         }
+        self.changed_in = id.term;
         self.mark_applied(id);
         Ok(())
     }
@@ -250,7 +254,7 @@ impl HostedRange {
     /// Replaces the space with an installed snapshot.
     pub(super) fn install(&mut self, space: KvSpace, meta: &SnapshotMeta) {
         self.space = space;
-        self.applied_id = meta.last;
+        (self.applied_id, self.changed_in) = (meta.last, meta.last.term);
         self.members = (meta.last, meta.membership.clone());
     }
 

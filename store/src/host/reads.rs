@@ -1,12 +1,40 @@
 //! Reads of records that a machine's owner requests while this node leads.
 
 use super::shard::Host;
-use crate::kv::{KvError, Page, Pair, Scan};
+use crate::kv::{KvError, Page, Pair, Priority, Scan};
 use bifro_core::ids::RangeId;
+use bifro_range::span::Span;
 use std::collections::{HashMap, VecDeque};
+use std::sync::Arc;
 
-/// The maximum number of concurrent base reads per shard. Further reads wait. Reads served from memory do not count.
-const READS_MAX: usize = 64;
+/// The maximum number of concurrent base reads per shard, by [`Priority`]. Further reads wait. Reads served from memory
+/// do not count.
+const READS_MAX: [usize; 2] = [64, 4];
+
+/// Takes the key and the value of a record, and adds the keys that it refers to.
+pub type References = fn(&[u8], &[u8], &mut Vec<Span>);
+
+/// What to read.
+#[derive(Debug)]
+pub struct Read {
+    /// Comes back in [`ReadDone`].
+    pub token: u64,
+    /// The keys, in the order in which they are wanted.
+    pub spans: Vec<Span>,
+    /// Pairs and bytes at which the page ends.
+    pub limits: (usize, usize),
+    /// How soon it is needed.
+    pub priority: Priority,
+    /// If set, the records that the page refers to are read next, within the same limit of bytes.
+    pub references: Option<References>,
+}
+
+impl Read {
+    /// An urgent read of records that refer to nothing.
+    pub const fn new(token: u64, spans: Vec<Span>, limits: (usize, usize)) -> Self {
+        Self { token, spans, limits, priority: Priority::Urgent, references: None }
+    }
+}
 
 /// The answer to [`Host::read`].
 #[derive(Debug)]
@@ -16,41 +44,63 @@ pub struct ReadDone {
     /// The token of the request.
     pub token: u64,
     /// The records.
-    pub pairs: Vec<Pair>,
+    pub page: Page,
+    /// The first of those that they refer to.
+    pub referenced: Vec<Pair>,
 }
 
 struct Wanted {
-    range: RangeId,
-    token: u64,
-    scan: Scan,
+    /// `None` if the leadership has ended since the read began.
+    range: Option<RangeId>,
+    read: Read,
+    /// Set while the records that it refers to are read.
+    page: Option<Page>,
 }
 
 /// The owner's reads on one shard.
 #[derive(Default)]
 pub(super) struct Reads {
-    waiting: VecDeque<Wanted>,
-    /// Reads in progress, by request. `None` if the leadership has ended since.
-    in_flight: HashMap<u64, Option<(RangeId, u64)>>,
+    /// By priority.
+    waiting: [VecDeque<Wanted>; 2],
+    running: [usize; 2],
+    /// Reads in progress, by request.
+    in_flight: HashMap<u64, Wanted>,
     done: Vec<ReadDone>,
 }
 
 impl Reads {
     /// Cancels the reads of a range whose leadership has ended.
     pub(super) fn forget(&mut self, range: RangeId) {
-        self.waiting.retain(|wanted| wanted.range != range);
+        self.waiting.iter_mut().for_each(|waiting| waiting.retain(|wanted| wanted.range != Some(range)));
         self.done.retain(|done| done.range != range);
-        for of in self.in_flight.values_mut().filter(|of| of.is_some_and(|(of, _)| of == range)) {
-            *of = None;
+        self.in_flight.values_mut().for_each(|wanted| _ = wanted.range.take_if(|of| *of == range));
+    }
+
+    /// Answers a read, or has it go on with the records that the page refers to.
+    fn finish(&mut self, range: RangeId, Wanted { mut read, page: first, .. }: Wanted, page: Page) {
+        read.spans.clear();
+        if let Some(references) = read.references.take() {
+            page.pairs.iter().for_each(|(key, value)| references(key, value, &mut read.spans));
         }
+        if read.spans.is_empty() {
+            let (page, referenced) = match first {
+                Some(first) => (first, page.pairs),
+                None => (page, Vec::new()),
+            };
+            return self.done.push(ReadDone { range, token: read.token, page, referenced });
+        }
+        read.limits.0 = usize::MAX;
+        self.waiting[read.priority as usize].push_front(Wanted { range: Some(range), read, page: Some(page) });
     }
 }
 
 impl Host {
     /// Requests applied records of a range that this node leads. [`Host::take_reads`] returns the result, unless the
     /// leadership ends first. A read error in the base ends the process.
-    pub fn read(&mut self, range: RangeId, token: u64, scan: Scan) {
-        self.reads.waiting.push_back(Wanted { range, token, scan });
-        self.drive_reads();
+    pub fn read(&mut self, range: RangeId, read: Read) {
+        let priority = read.priority;
+        self.reads.waiting[priority as usize].push_back(Wanted { range: Some(range), read, page: None });
+        self.drive_reads(priority);
     }
 
     /// Takes the completed results of [`Host::read`].
@@ -58,22 +108,29 @@ impl Host {
         std::mem::take(&mut self.reads.done)
     }
 
-    fn drive_reads(&mut self) {
-        while self.reads.in_flight.len() < READS_MAX {
-            let Some(Wanted { range: id, token, scan }) = self.reads.waiting.pop_front() else { return };
-            let Some(range) = self.ranges.get_mut(&id) else { continue };
+    /// Whether [`Host::take_reads`] has any.
+    pub fn has_reads(&self) -> bool {
+        !self.reads.done.is_empty()
+    }
+
+    fn drive_reads(&mut self, priority: Priority) {
+        let lane = priority as usize;
+        while self.reads.running[lane] < READS_MAX[lane] {
+            let Some(wanted) = self.reads.waiting[lane].pop_front() else { return };
+            let Some((id, range)) = wanted.range.and_then(|id| Some((id, self.ranges.get_mut(&id)?))) else { continue };
+            let Read { spans, limits, .. } = &wanted.read;
+            let scans: Arc<[Scan]> = spans.iter().map(|span| Scan::of(span.clone(), *limits)).collect();
             if range.space.is_all_hot() {
-                let pairs = range.space.scan_buffer(&scan).pairs;
-                self.reads.done.push(ReadDone { range: id, token, pairs });
+                self.reads.finish(id, wanted, range.space.scan_buffer(&scans));
                 continue;
             }
             self.last_request += 1;
-            if range.space.scan(self.last_request, scan.clone()) {
-                self.reads.in_flight.insert(self.last_request, Some((id, token)));
-            } else {
+            if !range.space.scan(self.last_request, scans, priority) {
                 // The range is at its limit of concurrent reads.
-                return self.reads.waiting.push_front(Wanted { range: id, token, scan });
+                return self.reads.waiting[lane].push_front(wanted);
             }
+            self.reads.running[lane] += 1;
+            self.reads.in_flight.insert(self.last_request, wanted);
         }
     }
 
@@ -84,13 +141,14 @@ impl Host {
 
     /// Handles the result of one of the owner's reads.
     pub(super) fn handle_owners_read(&mut self, request: u64, page: Result<Page, KvError>) {
-        if let Some((range, token)) = self.reads.in_flight.remove(&request).flatten() {
-            match page {
-                Ok(Page { pairs, .. }) => self.reads.done.push(ReadDone { range, token, pairs }),
-                Err(error) => self.fail(range, &error),
-            }
+        let Some(wanted) = self.reads.in_flight.remove(&request) else { return };
+        self.reads.running[wanted.read.priority as usize] -= 1;
+        match (wanted.range, page) {
+            (Some(range), Ok(page)) => self.reads.finish(range, wanted, page),
+            (Some(range), Err(error)) => self.fail(range, &error),
+            (None, _) => {}
         }
-        self.drive_reads();
+        [Priority::Urgent, Priority::Background].into_iter().for_each(|priority| self.drive_reads(priority));
     }
 
     /// Ends the process because a range's records cannot be read.

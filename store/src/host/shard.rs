@@ -4,7 +4,7 @@ use super::change::Change;
 use super::checkpoints::Checkpoints;
 use super::error::HostError;
 use super::frame::FrameWriter;
-use super::load::{LOAD_PAGE, end_of_load};
+use super::load::Unread;
 use super::log::Log;
 use super::moves::Moves;
 use super::offers::Offering;
@@ -16,12 +16,13 @@ use super::restore::{Found, Replica, restore};
 use super::standby::Standbys;
 use super::{Genesis, Node, Replication};
 use crate::fatal::{Fatal, Wake};
-use crate::kv::{KvDone, KvShard, Scan, SpaceId};
+use crate::kv::{KvDone, KvShard, SpaceId};
 use crate::wal::{Space, WalPort};
 use bifro_core::ids::{NodeId, RangeId};
 use bifro_core::time::{Instant, earlier};
 use bifro_raft::{Config, Effect, LogId, Membership, Multi, ProposeError, Role};
 use bifro_range::record::RecordError;
+use bifro_range::span::Span;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The maximum size of one entry's changes. A turn of a shard changes far less.
@@ -164,8 +165,8 @@ impl Host {
         }
     }
 
-    /// Visits every record of a range in key order. Like [`Host::recover`], it blocks, so call it before the shard
-    /// runs.
+    /// Visits the records of a range in `spans`, as [`Host::begin_load`] does. Like [`Host::recover`], it blocks, so
+    /// call it before the shard runs.
     ///
     /// # Errors
     /// If the base fails, or `take` rejects a record.
@@ -175,17 +176,16 @@ impl Host {
     pub fn for_each(
         &self,
         range: RangeId,
+        spans: Vec<Span>,
         mut take: impl FnMut(&[u8], &[u8]) -> Result<(), RecordError>,
     ) -> Result<(), HostError> {
-        let mut from = Some(Vec::new());
-        while let Some(first) = from {
-            let (limit, bytes_max) = LOAD_PAGE;
-            let scan = Scan { from: first, to: end_of_load(range), limit, bytes_max };
-            let page = self.kv.scan_now(&self.ranges[&range].space, &scan)?;
+        let mut unread = Unread::new(spans);
+        while !unread.is_empty() {
+            let page = self.kv.scan_now(&self.ranges[&range].space, &unread.next_scans(None))?;
             for (key, value) in &page.pairs {
                 take(key, value).map_err(|source| HostError::Record { range, key: key.to_vec(), source })?;
             }
-            from = page.next;
+            unread.advance(page.next);
         }
         Ok(())
     }
@@ -286,7 +286,11 @@ impl Host {
     /// Ends the turn: proposes what was recorded, and hands the turn's writes to the log as one batch.
     pub fn end_turn(&mut self, now: Instant) {
         for range in std::mem::take(&mut self.unproposed) {
-            self.propose(now, range);
+            if self.awaits_checkpoint(range) {
+                self.unproposed.insert(range);
+            } else {
+                self.propose(now, range);
+            }
         }
         self.drive(now);
     }

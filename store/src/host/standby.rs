@@ -14,7 +14,7 @@
 use super::load::LOAD_PAGE;
 use super::packed::PackedMap;
 use super::shard::Host;
-use crate::kv::{KvError, KvMetrics, Page, Scan};
+use crate::kv::{KvError, KvMetrics, Page, Priority, Scan};
 use bifro_core::ids::RangeId;
 use bifro_range::changes::Change;
 use std::collections::{BTreeMap, BTreeSet};
@@ -64,10 +64,11 @@ impl Standby {
         }
     }
 
-    /// A page of a load. It has no successor if it reaches the end of the standby.
-    pub(super) fn page(&self, from: &[u8]) -> Page {
+    /// A page of a load. It has no successor if it reaches the end of the scan or of the standby.
+    pub(super) fn page(&self, Scan { from, to, .. }: &Scan) -> Page {
         let ((limit, bytes_max), mut page, mut bytes) = (LOAD_PAGE, Page::default(), 0);
-        for (key, value) in self.records.iter_from(from) {
+        for (key, value) in self.records.iter_from(from).take_while(|(key, _)| to.as_deref().is_none_or(|to| *key < to))
+        {
             if page.pairs.len() == limit || bytes >= bytes_max {
                 page.next = Some(key.to_vec());
                 break;
@@ -114,6 +115,11 @@ impl Host {
         self.restart_standby(range);
     }
 
+    /// The size of all standbys.
+    pub fn standby_bytes(&self) -> u64 {
+        self.kv.standby_bytes()
+    }
+
     /// Whether some standby is still being read, or some log replayed.
     pub fn is_warming(&self) -> bool {
         !self.standbys.warming.is_empty() || self.replay_due().is_some()
@@ -148,11 +154,12 @@ impl Host {
         let (from, (limit, bytes_max)) = (standby.unread.clone().unwrap_or_default(), STANDBY_PAGE);
         let scan = Scan { from, to: Some(standby.keys.end.to_vec()), limit, bytes_max };
         if space.is_all_hot() {
-            standby.add_page(space.scan_buffer(&scan));
+            standby.add_page(space.scan_buffer(&[scan]));
         } else {
             self.last_request += 1;
             // If too many reads are in progress, retry in the next turn.
-            standby.request = space.scan(self.last_request, scan).then_some(self.last_request);
+            standby.request =
+                space.scan(self.last_request, [scan].into(), Priority::Urgent).then_some(self.last_request);
         }
     }
 

@@ -16,6 +16,7 @@ use crate::fatal::Wake;
 use crate::wal::{Durability, Space};
 use bifro_core::time::Instant;
 use bifro_raft::Membership;
+use bifro_range::span::Span;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
@@ -102,7 +103,7 @@ impl Rig {
 
     fn records(&mut self, range: RangeId) -> Records {
         let mut records = Records::new();
-        let took = self.host.for_each(range, |key, value| {
+        let took = self.host.for_each(range, vec![Span::ALL], |key, value| {
             assert!(records.insert(key.to_vec(), value.to_vec()).is_none(), "each key once");
             Ok(())
         });

@@ -51,7 +51,7 @@ impl Node {
             // A page may be empty because its records are deleted.
             let mut from = Some(Vec::new());
             while let Some(key) = from {
-                let page = host.kv.scan_now(&host.ranges[&range].space, &Scan { from: key, ..first.clone() })?;
+                let page = host.kv.scan_now(&host.ranges[&range].space, &[Scan { from: key, ..first.clone() }])?;
                 if !page.pairs.is_empty() {
                     return Ok(false);
                 }

@@ -4,6 +4,8 @@
 //! loses no commit that has returned. [`super::conformance`] tests this contract.
 
 use super::error::KvError;
+pub use bifro_range::span::Pair;
+use bifro_range::span::Span;
 use std::fmt;
 
 /// A key-value space: the data of one range replica.
@@ -44,9 +46,6 @@ pub struct Commit<'a> {
     pub rests: bool,
 }
 
-/// A key and its value.
-pub type Pair = (Box<[u8]>, Box<[u8]>);
-
 /// A key range to read, and the limits of one page.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Scan {
@@ -61,6 +60,16 @@ pub struct Scan {
 }
 
 impl Scan {
+    /// The keys of a span, with the limits of pairs and bytes.
+    pub fn of(Span { from, to }: Span, (limit, bytes_max): (usize, usize)) -> Self {
+        Self { from, to, limit, bytes_max }
+    }
+
+    /// Whether `from` is the only key that can be in it.
+    pub(super) fn is_one_key(&self) -> bool {
+        self.to.as_ref().and_then(|to| to.strip_suffix(&[0])) == Some(&self.from)
+    }
+
     /// Whether the range holds `key`.
     pub fn contains(&self, key: &[u8]) -> bool {
         key >= self.from.as_slice() && self.to.as_ref().is_none_or(|to| key < to.as_slice())

@@ -1,11 +1,13 @@
 //! The blocking side of the engine: jobs for the base, and their runner.
 //!
-//! Reads, commits and transfers each have a thread, so no read waits for a checkpoint. In the simulator, jobs wait for
-//! [`JobRunner::step`].
+//! Urgent reads have several threads, and wait for nothing else. Commits have one, and transfers share one with the
+//! reads in the background. In the simulator, jobs wait for [`JobRunner::step`].
 
 use super::base::{Commit, KvBase, KvInstall, KvView, Page, Scan, SpaceId};
 use super::error::KvError;
+use super::scans;
 use super::snapshot::KvSnapshot;
+use super::space::Priority;
 use super::transfer::{InstallStep, Transfer, install_piece, read_piece};
 use super::write_buffer::WriteBuffer;
 use crate::fatal::{Fatal, Wake, panic_message};
@@ -13,7 +15,7 @@ use crate::parker::Parker;
 use crossbeam_queue::SegQueue;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
@@ -25,8 +27,7 @@ pub(super) struct Lane {
 
 /// What is to be done for a space.
 pub(super) enum Work {
-    Get { request: u64, key: Vec<u8> },
-    Scan { request: u64, scan: Scan },
+    Scan { request: u64, scans: Arc<[Scan]>, priority: Priority },
     Commit { buffer: Arc<WriteBuffer>, applied: u64, meta: Arc<[u8]>, rests: bool, view: Option<u64> },
     Drop,
     ReadSnapshot { request: u64, snapshot: KvSnapshot, from: Vec<u8>, bytes_max: usize },
@@ -66,8 +67,7 @@ impl KvDone {
 pub(super) type RequestedView = (u64, Box<dyn KvView>);
 
 pub(super) enum Answer {
-    Got { request: u64, result: Result<Option<Box<[u8]>>, KvError> },
-    Scanned { request: u64, result: Result<Page, KvError> },
+    Scanned { request: u64, result: Result<Vec<Page>, KvError> },
     Committed { result: Result<Option<RequestedView>, KvError>, took: Duration, is_rested: bool },
     Dropped { result: Result<(), KvError> },
     Transfer(Transfer),
@@ -76,9 +76,13 @@ pub(super) enum Answer {
 impl Job {
     fn queue<'a>(&self, queues: &'a Queues) -> &'a Queue {
         match self.work {
-            Work::Get { .. } | Work::Scan { .. } => &queues.reads,
+            Work::Scan { priority: Priority::Urgent, .. } => {
+                &queues.reads[queues.reads_begun.fetch_add(1, Ordering::Relaxed) % queues.reads.len()]
+            }
             Work::Commit { .. } | Work::Drop => &queues.commits,
-            Work::ReadSnapshot { .. } | Work::Install { .. } | Work::Abandon { .. } => &queues.transfers,
+            Work::Scan { .. } | Work::ReadSnapshot { .. } | Work::Install { .. } | Work::Abandon { .. } => {
+                &queues.transfers
+            }
         }
     }
 
@@ -87,9 +91,8 @@ impl Job {
         // Loaded before the read, so the result is at least this new.
         let mut seen = commits.load(Ordering::Acquire);
         let answer = match work {
-            Work::Get { request, key } => Answer::Got { request, result: guarded(base, || base.get(space, &key)) },
-            Work::Scan { request, scan } => {
-                Answer::Scanned { request, result: guarded(base, || base.scan(space, &scan)) }
+            Work::Scan { request, scans, .. } => {
+                Answer::Scanned { request, result: guarded(base, || scans::read(base, space, &scans)) }
             }
             Work::Commit { buffer, applied, meta, rests, view } => {
                 let started = Instant::now();
@@ -163,7 +166,9 @@ struct Queue {
 /// What runner and engine share.
 #[derive(Default)]
 struct Queues {
-    reads: Queue,
+    /// At least one. They take turns.
+    reads: Vec<Queue>,
+    reads_begun: AtomicUsize,
     commits: Queue,
     transfers: Queue,
     /// Counts the beginnings and the ends of the committer's jobs: odd while it is at one.
@@ -174,6 +179,16 @@ struct Queues {
     /// The runners have ended, so the watchdog may end too.
     stopped: AtomicBool,
 }
+
+impl Queues {
+    /// Reads first, transfers last.
+    fn all(&self) -> impl Iterator<Item = &Queue> {
+        self.reads.iter().chain([&self.commits, &self.transfers])
+    }
+}
+
+/// Threads for urgent reads: one for each core, within these bounds. A disk serves several reads at once.
+const READERS: (usize, usize) = (4, 32);
 
 /// Runs jobs, on threads of its own or step by step. Dropping it finishes what is queued.
 pub struct JobRunner {
@@ -186,16 +201,24 @@ pub struct JobRunner {
 impl JobRunner {
     /// Without threads: [`Self::step`] runs the jobs.
     pub(super) fn stepped(base: Arc<dyn KvBase>) -> Self {
-        Self { queues: Arc::default(), base, threads: Vec::new(), watchdog: None }
+        Self::new(base, 1)
     }
 
-    /// Starts a thread each for reads, commits and transfers, and a watchdog.
+    fn new(base: Arc<dyn KvBase>, readers: usize) -> Self {
+        let queues = Queues { reads: (0..readers).map(|_| Queue::default()).collect(), ..Queues::default() };
+        Self { queues: Arc::new(queues), base, threads: Vec::new(), watchdog: None }
+    }
+
+    /// Starts a thread for each queue, and a watchdog.
     ///
     /// # Errors
     /// If a thread cannot be spawned.
     pub(super) fn threads(base: Arc<dyn KvBase>, fatal: Fatal) -> std::io::Result<Self> {
-        let mut runner = Self::stepped(base);
-        runner.start("kv-reader", |queues| &queues.reads)?;
+        let readers = std::thread::available_parallelism().map_or(1, usize::from).clamp(READERS.0, READERS.1);
+        let mut runner = Self::new(base, readers);
+        for reader in 0..readers {
+            runner.start("kv-reader", move |queues| &queues.reads[reader])?;
+        }
         runner.start("kv-committer", |queues| &queues.commits)?;
         runner.start("kv-transfer", |queues| &queues.transfers)?;
         let (queues, base) = (runner.queues.clone(), runner.base.clone());
@@ -204,7 +227,7 @@ impl JobRunner {
         Ok(runner)
     }
 
-    fn start(&mut self, name: &str, queue: fn(&Queues) -> &Queue) -> std::io::Result<()> {
+    fn start(&mut self, name: &str, queue: impl FnOnce(&Queues) -> &Queue + Send + 'static) -> std::io::Result<()> {
         let (queues, base) = (self.queues.clone(), self.base.clone());
         let run = move || {
             let queue = queue(&queues);
@@ -234,8 +257,7 @@ impl JobRunner {
     /// Runs the oldest waiting job, reads first, transfers last. False if there is none. With threads there mostly is
     /// none.
     pub fn step(&self) -> bool {
-        let Queues { reads, commits, transfers, .. } = &*self.queues;
-        let job = [reads, commits, transfers].into_iter().find_map(|queue| queue.jobs.pop());
+        let job = self.queues.all().find_map(|queue| queue.jobs.pop());
         let found = job.is_some();
         if let Some(job) = job {
             job.run(&*self.base);
@@ -245,17 +267,14 @@ impl JobRunner {
 
     /// Whether a job waits.
     pub fn has_jobs(&self) -> bool {
-        let Queues { reads, commits, transfers, .. } = &*self.queues;
-        [reads, commits, transfers].into_iter().any(|queue| !queue.jobs.is_empty())
+        self.queues.all().any(|queue| !queue.jobs.is_empty())
     }
 }
 
 impl Drop for JobRunner {
     fn drop(&mut self) {
         self.queues.stopping.store(true, Ordering::Release);
-        self.queues.reads.parker.ring();
-        self.queues.commits.parker.ring();
-        self.queues.transfers.parker.ring();
+        self.queues.all().for_each(|queue| queue.parker.ring());
         for thread in self.threads.drain(..) {
             // Jobs catch their own panics, and no caller is left to report another to.
             let _ended = thread.join();

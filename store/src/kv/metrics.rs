@@ -9,6 +9,7 @@ bifro_core::metric_cells! {
         kv_cold_reads_again: Counter, "Reads repeated because a checkpoint finished meanwhile.";
         kv_corruptions: Counter, "Reads that found a damaged record.";
         kv_checkpoints: Counter, "Checkpoints finished.";
+        kv_writes_delayed: Counter, "Turns in which a range has held its changes back, because its checkpoints have fallen behind.";
         kv_checkpoint_failures: Counter, "Checkpoints that failed; each is tried again.";
         kv_checkpoint_keys: Counter, "Keys written by checkpoints.";
         kv_checkpoint_bytes: Counter, "Bytes of write buffers that checkpoints have written.";

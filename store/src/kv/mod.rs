@@ -10,7 +10,7 @@
 //! - Every record has a checksum over its key and value, verified at every read: [`KvError::Corrupt`].
 //!
 //! ```text
-//! shard: KvSpace (active, frozen) ── jobs ──► reader, committer, transfer thread ──► KvBase: FjallBase | MemoryBase
+//! shard: KvSpace (active, frozen) ── jobs ──► readers, committer, transfer thread ─► KvBase: FjallBase | MemoryBase
 //!          ▲                                             │
 //!          └── complete(KvDone) ◄── KvShard::poll ◄──────┘ and a wake
 //! ```
@@ -33,6 +33,7 @@ mod metrics;
 mod reclaim;
 mod record;
 mod room;
+mod scans;
 mod snapshot;
 mod space;
 mod transfer;
@@ -48,7 +49,7 @@ pub use memory::MemoryBase;
 pub(crate) use mend::Mending;
 pub use metrics::KvMetrics;
 pub use snapshot::KvSnapshot;
-pub use space::{Hot, KvSpace, Outcome, SpaceLimits};
+pub use space::{Hot, KvSpace, Outcome, Priority, SpaceLimits};
 pub use transfer::{InstallStep, Transfer};
 
 use crate::fatal::{Fatal, Wake};
@@ -132,9 +133,9 @@ impl KvShard {
     ///
     /// # Errors
     /// An error of the base.
-    pub fn scan_now(&self, space: &KvSpace, scan: &Scan) -> Result<Page, KvError> {
-        let page = self.base.scan(space.id(), scan).inspect_err(|error| self.base.report(error))?;
-        Ok(merge::merge(space.layers(), page, scan))
+    pub fn scan_now(&self, space: &KvSpace, scans: &[Scan]) -> Result<Page, KvError> {
+        let pages = scans::read(&*self.base, space.id(), scans).inspect_err(|error| self.base.report(error))?;
+        Ok(scans::join(space.layers(), pages, scans))
     }
 
     /// Removes a space from the base, after its queued jobs. Discard their results. Do not reopen the id before
@@ -156,6 +157,10 @@ impl KvShard {
     /// The limits of each space.
     pub const fn limits(&self) -> &SpaceLimits {
         &self.limits
+    }
+
+    pub(crate) fn standby_bytes(&self) -> u64 {
+        self.metrics.standby_bytes.read()
     }
 
     /// This shard's metrics.

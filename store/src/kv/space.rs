@@ -2,7 +2,7 @@
 //! elsewhere.
 //!
 //! ```text
-//!   put, delete ─► active buffer           lookup, get, scan: active, then frozen, then base
+//!   put, delete ─► active buffer           lookup, scan: active, then frozen, then base
 //!                      │ checkpoint: freeze
 //!                      ▼
 //!                  frozen buffer  ── commit with applied index, on the committer ──► base
@@ -17,8 +17,8 @@
 use super::base::{Page, Scan, SpaceId, SpaceState};
 use super::error::KvError;
 use super::jobs::{Answer, Job, JobQueue, KvDone, Lane, RequestedView, Work};
-use super::merge::merge;
 use super::metrics::KvMetrics;
+use super::scans;
 use super::snapshot::KvSnapshot;
 use super::write_buffer::WriteBuffer;
 use std::collections::HashMap;
@@ -29,7 +29,7 @@ use std::sync::atomic::AtomicU64;
 #[derive(Clone, Debug)]
 pub struct SpaceLimits {
     /// Size of the active write buffer at which [`KvSpace::wants_checkpoint`] is true. Later writes are still accepted,
-    /// since the log already has them. The owner holds proposals back at twice this size.
+    /// since the log already has them.
     pub buffer_bytes: usize,
     /// Reads of the base that may be outstanding; at the limit further ones are refused.
     pub reads_max: usize,
@@ -48,19 +48,21 @@ pub enum Hot<'a> {
     Found(&'a [u8]),
     /// It is not there.
     Absent,
-    /// The base must be asked: [`KvSpace::get`].
+    /// The base must be asked: [`KvSpace::scan`].
     Cold,
+}
+
+/// How soon a read is needed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Priority {
+    /// Somebody waits for it.
+    Urgent,
+    /// It takes turns with snapshots, and delays no urgent read.
+    Background,
 }
 
 /// The result of a finished job.
 pub enum Outcome {
-    /// Answers [`KvSpace::get`].
-    Got {
-        /// The caller's request id.
-        request: u64,
-        /// The value at this moment.
-        value: Option<Box<[u8]>>,
-    },
     /// Answers [`KvSpace::scan`].
     Scanned {
         /// The caller's request id.
@@ -97,10 +99,7 @@ struct Frozen {
 }
 
 /// A read that waits for the base.
-enum Read {
-    Get(Vec<u8>),
-    Scan(Scan),
-}
+type Read = (Arc<[Scan]>, Priority);
 
 /// A space. Owned by one shard; no call blocks.
 pub struct KvSpace {
@@ -222,6 +221,11 @@ impl KvSpace {
         self.active.bytes() >= self.limits.buffer_bytes && !self.is_checkpointing()
     }
 
+    /// Whether the active layer has reached its limit again before the checkpoint of the last one has ended.
+    pub fn is_overrun(&self) -> bool {
+        self.active.bytes() >= self.limits.buffer_bytes && self.is_checkpointing()
+    }
+
     /// Whether the last checkpoint came from [`Self::rest`], so that another would reclaim nothing.
     pub const fn is_rested(&self) -> bool {
         self.is_rested
@@ -250,8 +254,8 @@ impl KvSpace {
 
     /// Scans memory only. The result is complete if the base has no keys in the range: before the first checkpoint, or
     /// above all checkpointed keys.
-    pub fn scan_buffer(&self, scan: &Scan) -> Page {
-        merge(self.layers(), Page::default(), scan)
+    pub fn scan_buffer(&self, scans: &[Scan]) -> Page {
+        scans::join(self.layers(), scans.iter().map(|_| Page::default()), scans)
     }
 
     /// Whether the base is empty, so that [`Self::scan_buffer`] is complete.
@@ -263,34 +267,21 @@ impl KvSpace {
         [Some(&self.active), self.frozen.as_ref().map(|frozen| &*frozen.buffer)]
     }
 
-    /// Asks for a key's value; [`Outcome::Got`] answers. False if too many reads are outstanding, or the request's
-    /// number is.
-    pub fn get(&mut self, request: u64, key: Vec<u8>) -> bool {
-        self.ask(request, Read::Get(key))
-    }
-
-    /// Asks for a page; [`Outcome::Scanned`] answers. False if too many reads are outstanding, or the request's number
+    /// Asks for one page with the pairs of these scans, in their order; [`Outcome::Scanned`] answers. The limits of a
+    /// scan count the pairs of the earlier ones too. False if too many reads are outstanding, or the request's number
     /// is.
-    pub fn scan(&mut self, request: u64, scan: Scan) -> bool {
-        self.ask(request, Read::Scan(scan))
-    }
-
-    fn ask(&mut self, request: u64, read: Read) -> bool {
+    pub fn scan(&mut self, request: u64, scans: Arc<[Scan]>, priority: Priority) -> bool {
         if self.reads.len() >= self.limits.reads_max || self.reads.contains_key(&request) {
             return false;
         }
         self.metrics.kv_cold_reads.add(1);
-        self.push_read(request, &read);
-        self.reads.insert(request, read);
+        self.ask(request, (scans, priority));
         true
     }
 
-    fn push_read(&self, request: u64, read: &Read) {
-        let work = match read {
-            Read::Get(key) => Work::Get { request, key: key.clone() },
-            Read::Scan(scan) => Work::Scan { request, scan: scan.clone() },
-        };
-        self.push(work);
+    fn ask(&mut self, request: u64, (scans, priority): Read) {
+        self.push(Work::Scan { request, scans: scans.clone(), priority });
+        self.reads.insert(request, (scans, priority));
     }
 
     fn push(&self, work: Work) {
@@ -338,7 +329,6 @@ impl KvSpace {
         assert_eq!(done.space, self.id);
         let is_stale = done.commits < self.commits_seen;
         match done.answer {
-            Answer::Got { request, result } => self.complete_get(request, result, is_stale),
             Answer::Scanned { request, result } => self.complete_scan(request, result, is_stale),
             Answer::Committed { result, took, is_rested } => {
                 self.is_rested = is_rested && result.is_ok();
@@ -350,38 +340,17 @@ impl KvSpace {
         }
     }
 
-    fn complete_get(&mut self, request: u64, result: Result<Option<Box<[u8]>>, KvError>, is_stale: bool) -> Outcome {
-        let Some(Read::Get(key)) = self.reads.remove(&request) else {
-            unreachable!("the jobs answer what was asked, once");
-        };
-        let value = match self.lookup(&key) {
-            Hot::Found(value) => Some(Box::from(value)),
-            Hot::Absent => None,
-            Hot::Cold if is_stale => return self.ask_again(request, Read::Get(key)),
-            Hot::Cold => match result {
-                Ok(value) => value,
-                Err(error) => return self.failed_read(request, error),
-            },
-        };
-        Outcome::Got { request, value }
-    }
-
-    fn complete_scan(&mut self, request: u64, result: Result<Page, KvError>, is_stale: bool) -> Outcome {
-        let Some(Read::Scan(scan)) = self.reads.remove(&request) else {
-            unreachable!("the jobs answer what was asked, once");
-        };
+    fn complete_scan(&mut self, request: u64, result: Result<Vec<Page>, KvError>, is_stale: bool) -> Outcome {
+        let read = self.reads.remove(&request).expect("the jobs answer what was asked, once");
         match result {
-            Ok(_) if is_stale => self.ask_again(request, Read::Scan(scan)),
-            Ok(base) => Outcome::Scanned { request, page: merge(self.layers(), base, &scan) },
+            Ok(_) if is_stale => {
+                self.metrics.kv_cold_reads_again.add(1);
+                self.ask(request, read);
+                Outcome::Again
+            }
+            Ok(pages) => Outcome::Scanned { request, page: scans::join(self.layers(), pages, &read.0) },
             Err(error) => self.failed_read(request, error),
         }
-    }
-
-    fn ask_again(&mut self, request: u64, read: Read) -> Outcome {
-        self.metrics.kv_cold_reads_again.add(1);
-        self.push_read(request, &read);
-        self.reads.insert(request, read);
-        Outcome::Again
     }
 
     fn failed_read(&self, request: u64, error: KvError) -> Outcome {

@@ -135,7 +135,11 @@ impl Tenants {
     /// The default tenant always exists, so it counts only if it is in use.
     fn has_other_than(&self, tenant: TenantIdx) -> bool {
         let is_in_use = |other: &TenantCtx| {
-            other.idx != TenantIdx(0) || other.quota.used(Resource::TotalConnections) + other.quota.resting_bytes() > 0
+            other.idx != TenantIdx(0)
+                || other.quota.used(Resource::TotalConnections)
+                    + other.quota.resting_bytes()
+                    + other.quota.stored_bytes()
+                    > 0
         };
         self.0.iter().flatten().any(|other| other.idx != tenant && is_in_use(other))
     }

@@ -41,12 +41,14 @@ pub enum Mutation {
     TransferUnprepared,
     /// A connection does not wait for the will of the one before it.
     AttachBeforeWill,
+    /// A retained payload leaves the memory before a read can find its record.
+    PageOutUnapplied,
 }
 
 #[cfg(feature = "mutations")]
 impl Mutation {
     /// All mutations.
-    pub const ALL: [Self; 18] = [
+    pub const ALL: [Self; 19] = [
         Self::RouteWithoutLease,
         Self::RouteWhileCutOff,
         Self::VouchWithoutCoalition,
@@ -65,6 +67,7 @@ impl Mutation {
         Self::AnswerBeforeDeletions,
         Self::TransferUnprepared,
         Self::AttachBeforeWill,
+        Self::PageOutUnapplied,
     ];
 
     /// The mutation that `BIFRO_PLANTED` names, for tests that run real programs.

@@ -65,18 +65,18 @@ const SERVICES_SEEDS: u64 = 120;
 /// messages between shards or nodes shifts these seeds, and `--nocapture` shows the new ones.
 fn known_seed(name: &str) -> u64 {
     match name {
-        "SkipNoting" | "IgnoreKicks" | "AcknowledgeAtDeadline" | "ForwardWithoutOrigin" => 1,
+        "SkipNoting" | "TransferUnprepared" => 1,
         "AnswerAtOnce" => 2,
         "StoreWithoutNote" | "ConfirmStepsOfOthers" => 3,
         "RetryNewestFirst" | "AcknowledgeInsteadOfRetry" | "ConfirmLostInsertions" => 4,
-        "RouteWithoutLease" | "VouchWithoutCoalition" => 4,
-        "NumberErrandsAnew" | "ConfirmOnLeader" => 5,
-        "StopWithConnections" => 6,
-        "DropDeclinedOffers" | "GrantWithoutVoters" => 7,
-        "RouteUnsynced" => 9,
-        "SkipInquiry" => 16,
+        "RouteWithoutLease" | "VouchWithoutCoalition" | "AdmitWhileDraining" => 4,
+        "ConfirmOnLeader" => 5,
+        "StopWithConnections" | "OvertakeRetries" | "IgnoreKicks" => 6,
+        "DropDeclinedOffers" | "SkipInquiry" => 7,
+        "GrantWithoutVoters" => 8,
+        "PageOutUnapplied" => 10,
         "DeliverRepetitions" => 18,
-        "OvertakeRetries" => 19,
+        "AcknowledgeAtDeadline" => 21,
         "ConfirmWithoutCoalition" => 25,
         _ => 0,
     }
@@ -132,8 +132,9 @@ fn every_mistake_planted_in_the_services_is_found() {
 const fn finder(mutation: QueueMutation) -> (&'static str, u64) {
     match mutation {
         QueueMutation::SkipFence => ("a fenced reader commits", 3),
-        QueueMutation::CommitAtOnce => ("a commit is undone", 40),
-        QueueMutation::CommitToTail | QueueMutation::DropDeadLetters => ("was acknowledged, and is lost", 1),
+        QueueMutation::CommitAtOnce => ("a commit is undone", 7),
+        QueueMutation::CommitToTail => ("was acknowledged, and is lost", 4),
+        QueueMutation::DropDeadLetters => ("was acknowledged, and is lost", 7),
         QueueMutation::LeaveChunkOpen => ("entry of a queue", 6),
         QueueMutation::AcknowledgeWhenFull => ("drops instead of refusing", 4),
         QueueMutation::IgnoreBound => ("a full partition has taken more", 4),

@@ -1,6 +1,6 @@
 //! A subscriber ends with the newest retained values, whichever node fails.
 
-use super::replication::{replicated, until_replicated};
+use super::replication::{replicated, replicated_with, until_replicated};
 use bifro_core::client::Version::{V5, V311};
 use bifro_core::message::QoS::AtLeastOnce;
 use bifro_mqtt::packet::Packet;
@@ -51,6 +51,19 @@ fn the_sessions_of_a_killed_node_get_the_retained_messages_that_they_have_not_ac
     let mut served = persistent(&nodes[1], "served");
     assert_eq!(topic_and_value(&served.recv_publish()).1, "new");
     served.expect_silence();
+}
+
+#[test]
+fn a_returning_node_gets_the_values_that_the_others_have_on_disk_only() {
+    let mut nodes = replicated_with(3, "[node]\nmemory_budget_mib = 64\n");
+    let away = nodes.remove(2).crash();
+    nodes.iter().for_each(|node| _ = wait_for(node, &["alive", "alive", "dead"]));
+    let (mut device, value) = (Client::connect(nodes[0].tcp(), V5, "device"), |n: u32| format!("{n:050000}"));
+    (0..600).for_each(|n| retain(&mut device, &format!("r/{n}"), &value(n)));
+    let back = away.restart();
+    back.wait_for_metric("bifro_retained_messages", |count| count == 600.0);
+    assert!(nodes.iter().any(|node| node.metric("bifro_retained_disk_reads_total") > 0.0));
+    (0..600).step_by(57).for_each(|n| assert!(value_at(&back, &format!("r/{n}")) == value(n), "{n}"));
 }
 
 #[test]

@@ -2,6 +2,7 @@
 //! default storage.
 
 mod ahead;
+mod backlogs;
 mod damage;
 mod deadline;
 mod kill_loop;

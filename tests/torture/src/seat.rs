@@ -9,6 +9,7 @@ use bifro_core::rng::Prng;
 use bifro_core::time::Instant;
 use bifro_raft::Membership;
 use bifro_range::changes::Changes;
+use bifro_range::span::Span;
 use bifro_store::host::{Change, Gate, Host, Node};
 use bifro_store::kv::Pair;
 use std::collections::{BTreeMap, VecDeque};
@@ -148,7 +149,7 @@ impl<'a> Seat<'a> {
                 Change::Leads { range, .. } => {
                     let owned = self.ranges.get_mut(&range).expect("one of these");
                     owned.loaded.clear();
-                    self.host.begin_load(range);
+                    self.host.begin_load(range, vec![Span::ALL]);
                 }
                 Change::Follows { range, .. } => {
                     let owned = self.ranges.get_mut(&range).expect("one of these");

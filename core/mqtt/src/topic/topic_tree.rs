@@ -138,12 +138,10 @@ impl<V, K: HasTopic> TopicTree<V, K> {
         self.topics.is_empty()
     }
 
-    /// Sets the key and value of a topic and returns the previous ones.
-    pub fn replace(&mut self, key: K, value: V) -> Option<(K, V)> {
-        // An insertion would keep the old key.
-        let previous = self.remove_entry(key.topic());
-        self.topics.insert(ByTopic(key), value);
-        previous
+    /// Adds a topic that the tree does not have. To replace one, remove it first: the tree would keep the old key.
+    pub fn add(&mut self, key: K, value: V) {
+        let previous = self.topics.insert(ByTopic(key), value);
+        debug_assert!(previous.is_none(), "the topic is new");
     }
 
     /// The value of a topic.

@@ -20,7 +20,6 @@ use bifro_core::fair;
 use bifro_core::ids::TenantIdx;
 use bifro_core::limits::INBOX_OVERHEAD_BYTES;
 use bifro_core::metrics::ShardMetrics;
-use bifro_core::settings::Resource;
 use bifro_core::tenant::TenantCtx;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
@@ -35,7 +34,7 @@ const REPORT_PARTS: u64 = 512;
 #[repr(align(128))]
 pub struct StoredMemory {
     all_bytes: AtomicU64,
-    queued_bytes: AtomicU64,
+    message_bytes: AtomicU64,
 }
 
 /// This shard's part of a sum in [`StoredMemory`].
@@ -76,14 +75,14 @@ pub(crate) struct Budget {
     held_bytes: u64,
     /// Messages in transit, such as those that wait for a match or for room in the mesh.
     moving_bytes: u64,
-    /// Inboxes, retained messages, changes not yet on disk, subscriptions, routes and the match cache.
+    /// Inboxes, standbys, retained messages, changes not yet on disk, subscriptions, routes and the match cache.
     stored: Part,
-    /// The part of that which is queued in inboxes.
-    queued: Part,
+    /// The part of that which is queued or retained messages.
+    messages: Part,
     /// What the node stores, divided by its shards.
     stored_bytes: u64,
-    /// What is queued on the whole node.
-    queued_bytes: u64,
+    /// The memory of those messages on the whole node.
+    message_bytes: u64,
     /// Bytes published since messages began to pile up in transit. It tells whose they are.
     published_bytes: Option<u64>,
     by_tenant: Vec<Holding>,
@@ -99,9 +98,9 @@ impl Budget {
             held_bytes: 0,
             moving_bytes: 0,
             stored: Part::EMPTY,
-            queued: Part::EMPTY,
+            messages: Part::EMPTY,
             stored_bytes: 0,
-            queued_bytes: 0,
+            message_bytes: 0,
             published_bytes: None,
             by_tenant: Vec::new(),
         }
@@ -134,24 +133,28 @@ impl Budget {
     }
 
     /// Records the bytes in transit and in storage. Called once per turn.
-    pub(crate) fn observe(&mut self, moving_bytes: u64, metrics: &ShardMetrics, node: &StoredMemory) {
+    pub(crate) fn observe(
+        &mut self,
+        (moving_bytes, standby_bytes): (u64, u64),
+        metrics: &ShardMetrics,
+        node: &StoredMemory,
+    ) {
         self.moving_bytes = moving_bytes;
         if moving_bytes >= self.budget_bytes / 16 {
             self.published_bytes.get_or_insert(0);
         } else if self.published_bytes.take().is_some() {
             self.by_tenant.iter_mut().for_each(|holding| holding.published_bytes = 0);
         }
-        self.queued.bytes = metrics.inbox_resident_bytes.read();
+        self.messages.bytes = metrics.inbox_resident_bytes.read() + metrics.retained_resident_bytes.read();
         let stored = [
-            &metrics.retained_bytes,
             &metrics.retained_cleared_bytes,
             &metrics.store_held_bytes,
             &metrics.match_cache_bytes,
             &metrics.subscription_bytes,
             &metrics.route_bytes,
         ];
-        let sessions = metrics.inboxes.read() * INBOX_OVERHEAD_BYTES;
-        self.stored.bytes = stored.map(|bytes| bytes.read()).iter().sum::<u64>() + sessions + self.queued.bytes;
+        let sessions = metrics.inboxes.read() * INBOX_OVERHEAD_BYTES + standby_bytes;
+        self.stored.bytes = stored.map(|bytes| bytes.read()).iter().sum::<u64>() + sessions + self.messages.bytes;
         self.exchange(node);
         metrics.write_buffer_bytes.set(self.held_bytes);
         metrics.memory_used_bytes.set(self.transit_bytes() + self.stored.bytes);
@@ -161,7 +164,7 @@ impl Budget {
     pub(crate) fn exchange(&mut self, node: &StoredMemory) {
         let step_bytes = self.budget_bytes / REPORT_PARTS;
         self.stored_bytes = self.stored.exchange(&node.all_bytes, step_bytes) / self.shards;
-        self.queued_bytes = self.queued.exchange(&node.queued_bytes, step_bytes);
+        self.message_bytes = self.messages.exchange(&node.message_bytes, step_bytes);
     }
 
     /// # Panics
@@ -189,8 +192,8 @@ impl Budget {
 
     /// A tenant's part of [`Self::used_bytes`].
     fn used_bytes_of(&self, tenant: &TenantCtx) -> u64 {
-        let queued = tenant.quota.used(Resource::TotalPersistentSessionSpaceBytes).min(self.queued_bytes);
-        self.transit_bytes_of(tenant) + (tenant.quota.resting_bytes() + queued) / self.shards
+        let messages = tenant.quota.stored_bytes().min(self.message_bytes);
+        self.transit_bytes_of(tenant) + (tenant.quota.resting_bytes() + messages) / self.shards
     }
 
     /// Asked for every message, so it does not divide.
@@ -252,7 +255,7 @@ impl Budget {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use bifro_core::settings::{Quota, QuotaLimits, TenantSettings};
+    use bifro_core::settings::{Quota, QuotaLimits, Resource, TenantSettings};
 
     fn tenant(idx: u32) -> TenantCtx {
         let quota = Quota::new(&QuotaLimits::default()).into();
@@ -269,11 +272,11 @@ mod tests {
         budget.recount(only.idx, &mut accounted, 500 << 20);
         assert_eq!(budget.high_water_bytes(), TIGHT_HIGH_WATER_BYTES);
         assert!(!budget.is_starved(only));
-        budget.observe(250 << 20, &metrics, &node);
+        budget.observe((250 << 20, 0), &metrics, &node);
         assert!(budget.is_starved(only) && !budget.is_exhausted(only));
         metrics.inbox_resident_bytes.set(150 << 20);
         metrics.inboxes.set((100 << 20) / INBOX_OVERHEAD_BYTES);
-        budget.observe(250 << 20, &metrics, &node);
+        budget.observe((250 << 20, 0), &metrics, &node);
         assert!(budget.is_exhausted(only));
         budget.recount(only.idx, &mut accounted, 0);
         assert!(budget.is_relieved(only), "what is stored does not hold publishers back");
@@ -283,10 +286,10 @@ mod tests {
     fn messages_in_transit_count_against_the_tenant_that_has_published_them() {
         let (metrics, loud, quiet) = (ShardMetrics::default(), &tenant(1), &tenant(2));
         let (mut budget, node) = (Budget::new(1_000, 1, 1), StoredMemory::default());
-        budget.observe(100, &metrics, &node);
+        budget.observe((100, 0), &metrics, &node);
         budget.note_publish(loud.idx, 690);
         budget.note_publish(quiet.idx, 10);
-        budget.observe(800, &metrics, &node);
+        budget.observe((800, 0), &metrics, &node);
         assert_eq!([loud, quiet].map(|tenant| budget.is_starved(tenant)), [true, false]);
     }
 
@@ -295,11 +298,11 @@ mod tests {
         let (metrics, loud, quiet) = (ShardMetrics::default(), &tenant(1), &tenant(2));
         let (mut budget, node) = (Budget::new(1_000, 1, 2), StoredMemory::default());
         loud.quota.recount(Resource::TotalRetainMessageSpaceBytes, 0, 2_000);
-        metrics.retained_bytes.set(2_000);
-        budget.observe(0, &metrics, &node);
+        metrics.retained_resident_bytes.set(2_000);
+        budget.observe((0, 0), &metrics, &node);
         assert_eq!([loud, quiet].map(|tenant| budget.is_exhausted(tenant)), [true, false]);
-        metrics.retained_bytes.set(2_500);
-        budget.observe(0, &metrics, &node);
+        metrics.retained_resident_bytes.set(2_500);
+        budget.observe((0, 0), &metrics, &node);
         assert!(budget.is_exhausted(quiet) && budget.is_exhausted_for_all());
     }
 
@@ -310,7 +313,7 @@ mod tests {
         for (bytes, is_exhausted) in [(159_000, false), (160_000, true), (1_000, false), (1_010, false)] {
             only.quota.recount_filters(metrics.route_bytes.read(), bytes);
             metrics.route_bytes.set(bytes);
-            owner.observe(0, &metrics, &node);
+            owner.observe((0, 0), &metrics, &node);
             other.exchange(&node);
             assert_eq!([&owner, &other].map(|shard| shard.is_exhausted(only)), [is_exhausted; 2], "{bytes}");
         }

@@ -1,11 +1,11 @@
 //! State shared by all inboxes of a table: their totals, and the changes to their stored records.
 //!
-//! The records of a range, in the order of their keys, which is the order in which they are loaded:
+//! The records of a range, in the order of their keys:
 //!
 //! | key | value |
 //! |---|---|
 //! | counter | generation of the newest session |
-//! | message, number | a message that several sessions have queued |
+//! | message, number | a message that several sessions have queued: it is [shared](super::shared) |
 //! | session, slot | client, epoch, expiry, will, messages in flight at the detach, the [`trailer`] |
 //! | subscription, slot, subscription | filter and options |
 //! | queued, slot, sequence | delivery options; the message itself, if no other session has it |
@@ -16,18 +16,23 @@
 //! | origin, number, 0 | for a numbered message: the process about to deliver it, or 0 if it is stored here; the date |
 //! | partition, slot | the bound, the reader's epoch and the positions of a queue's partition |
 //! | lookups, slot | retained messages that the session is still owed; only during a [transfer](super::transfer) |
+//! | transferred, slot, sequence | a queued message of QoS 0; only during a transfer |
 //! | chunk, slot, log, number | entries of that partition; not loaded |
 //!
-//! A message of QoS 0 has a record only during a transfer.
+//! The [summaries](super::summaries) of the queues come last.
 
-use super::queue::{Queued, Resident, SharedSources, Stored};
+use super::paging::Fetches;
+use super::queue::{Queued, Resident, Stored};
+use super::queued_record::write_queued;
 use super::session::{Inbox, Presence, Terms};
+use super::shared::{Readers, SharedMessages};
 use super::subscriptions::Subscription;
+use super::summaries::Summaries;
 use super::table::Totals;
 use super::trailer;
 use crate::changes::Changes;
-use crate::dist::RouteFilter;
 use crate::record::{RecordError, Writer, write_client, write_message};
+use crate::span::Span;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use bifro_core::ids::{InboxSeq, RangeIdx, Slot};
@@ -38,7 +43,6 @@ use bifro_core::time::{Calendar, Instant};
 use bifro_core::timing::NUMBERS_KEPT_FOR;
 use core::ops::Range;
 use core::time::Duration;
-use hashbrown::HashMap;
 use smallvec::SmallVec;
 
 /// First byte of a key.
@@ -56,12 +60,13 @@ pub(super) enum Kind {
     Given = 9,
     Partition = 10,
     Lookups = 11,
+    Transferred = 12,
     Chunk = 255,
 }
 
 impl Kind {
     /// Those that are loaded.
-    const ALL: [Self; 11] = [
+    const ALL: [Self; 12] = [
         Self::Counter,
         Self::Message,
         Self::Session,
@@ -73,7 +78,13 @@ impl Kind {
         Self::Given,
         Self::Partition,
         Self::Lookups,
+        Self::Transferred,
     ];
+
+    /// All keys of this kind.
+    pub(super) fn keys(self) -> Span {
+        Span::new(&[self as u8], &[self as u8 + 1])
+    }
 
     /// # Errors
     /// If `byte` is not a known kind.
@@ -85,9 +96,6 @@ impl Kind {
 
 /// The keys of sessions and subscriptions. They are most of a range's records, and unlike queues they rarely change.
 pub const SESSION_KEYS: Range<&[u8]> = &[Kind::Session as u8]..&[Kind::Queued as u8];
-
-/// The records from this key on are not loaded into a table: they are the backlogs of queues.
-pub const UNLOADED_KEYS: &[u8] = &[Kind::Chunk as u8];
 
 pub(super) type Key = SmallVec<[u8; 24]>;
 
@@ -103,6 +111,12 @@ pub(super) fn key(kind: Kind, of: Option<Slot>, last: &[u8]) -> Key {
     key
 }
 
+/// The keys of a session's queued messages with these sequence numbers.
+pub fn queued_keys(of: Slot, seqs: Range<InboxSeq>) -> Span {
+    let [from, to] = [seqs.start, seqs.end].map(|seq| key(Kind::Queued, Some(of), &seq.0.to_be_bytes()));
+    Span::new(&from, &to)
+}
+
 /// The sequence number in the key of a queued message.
 ///
 /// # Errors
@@ -110,15 +124,6 @@ pub(super) fn key(kind: Kind, of: Option<Slot>, last: &[u8]) -> Key {
 pub(super) fn place_of_queued(of: Slot, key: &[u8]) -> Result<InboxSeq, RecordError> {
     let place = key.strip_prefix(&*self::key(Kind::Queued, Some(of), &[])).and_then(|place| place.try_into().ok());
     place.map(|place| InboxSeq(u64::from_be_bytes(place))).ok_or(RecordError::Value("key of a queued message"))
-}
-
-/// A message that several sessions have queued.
-#[derive(Debug)]
-pub(super) struct SharedMessage {
-    /// The number of those sessions.
-    pub(super) readers: u32,
-    /// One copy stays in memory even while their queue entries are paged out.
-    pub(super) message: Arc<Message>,
 }
 
 /// The totals and pending record changes of a table.
@@ -130,9 +135,9 @@ pub(super) struct Accounts {
     pub(super) totals: Totals,
     /// `None` if the table is not durable.
     pub(super) changes: Option<Changes>,
-    /// Messages that several sessions have queued.
-    pub(super) shared: HashMap<u64, SharedMessage>,
-    pub(super) last_shared: u64,
+    pub(super) shared: SharedMessages,
+    pub(super) summaries: Summaries,
+    pub(super) fetches: Fetches,
     /// QoS 2 publishes that are in these inboxes and may be repeated.
     pub(super) origins: Origins,
 }
@@ -192,84 +197,64 @@ impl Accounts {
         if receivers <= 1 {
             return Stored::Inline;
         }
-        self.last_shared += 1;
-        let number = self.last_shared;
+        self.shared.last += 1;
+        let number = self.shared.last;
         changes.put(&key(Kind::Message, None, &number.to_be_bytes()), true, |out| {
             write_message(&mut Writer::dated(out, self.calendar), message);
         });
-        self.share(number, message);
+        self.shared.restore(number, 0);
         Stored::Shared(number)
     }
 
-    /// Registers a shared message, with no readers yet.
-    pub(super) fn share(&mut self, number: u64, message: &Arc<Message>) {
-        self.totals.resident_bytes += message.footprint_bytes() as u64;
-        self.shared.insert(number, SharedMessage { readers: 0, message: message.clone() });
-    }
-
-    pub(super) fn shared_message(&self, number: u64) -> Option<Arc<Message>> {
-        self.shared.get(&number).map(|shared| shared.message.clone())
-    }
-
-    /// Counts a session that has queued a shared message.
-    pub(super) fn count_reader(&mut self, number: u64) {
-        self.shared.get_mut(&number).expect("it was placed").readers += 1;
+    /// Counts the sessions that have a message, if it is shared.
+    #[inline]
+    pub(super) fn count_readers(&mut self, stored: Stored, by: Readers) {
+        if let (Stored::Shared(number), Some(changes)) = (stored, &mut self.changes) {
+            self.shared.count(number, by, self.fetches.last(), changes);
+        }
     }
 
     /// Deletes a shared message if no session has queued it after all.
     pub(super) fn release_place(&mut self, stored: Stored) {
-        if let Stored::Shared(number) = stored
-            && self.shared.get(&number).is_some_and(|shared| shared.readers == 0)
-        {
-            self.delete_message(number);
+        if stored.shared_number().is_some_and(|number| self.shared.readers(number) == Some(Readers::NONE)) {
+            self.count_readers(stored, Readers::NONE);
         }
     }
 
-    fn delete_message(&mut self, number: u64) {
-        if let Some(shared) = self.shared.remove(&number) {
-            self.totals.resident_bytes -= shared.message.footprint_bytes() as u64;
-        }
-        if let Some(changes) = &mut self.changes {
-            changes.delete(&key(Kind::Message, None, &number.to_be_bytes()));
-        }
-    }
-
+    /// Writes the record of a message that stays in memory.
     pub(super) fn put_queued(&mut self, slot: Slot, seq: InboxSeq, queued: &Queued) {
-        if let Some(resident) = queued.resident.as_deref().filter(|_| queued.stored != Stored::Nowhere) {
-            self.put_resident(slot, seq, resident, queued.stored);
-        }
+        self.put_message(&key(Kind::Queued, Some(slot), &seq.0.to_be_bytes()), &queued.resident, queued.stored);
+        self.count_readers(queued.stored, Readers::new(1, 0));
     }
 
-    pub(super) fn put_resident(&mut self, slot: Slot, seq: InboxSeq, resident: &Resident, stored: Stored) {
+    pub(super) fn put_paged_out(&mut self, slot: Slot, seq: InboxSeq, resident: &Resident, stored: Stored) {
+        self.put_message(&key(Kind::Queued, Some(slot), &seq.0.to_be_bytes()), resident, stored);
+        self.count_readers(stored, Readers::new(0, 1));
+    }
+
+    pub(super) fn put_message(&mut self, key: &[u8], resident: &Resident, stored: Stored) {
         let Some(changes) = &mut self.changes else { return };
         if stored == Stored::Inline {
             changes.reserve(resident.message.message.footprint_bytes());
         }
-        let key = key(Kind::Queued, Some(slot), &seq.0.to_be_bytes());
         // Each transfer writes a QoS 0 message again.
         let is_fresh = is_kept(resident.message.qos);
-        changes.put(&key, is_fresh, |out| write_queued(&mut Writer::dated(out, self.calendar), resident, stored));
-        if let Stored::Shared(number) = stored {
-            self.count_reader(number);
-        }
+        changes.put(key, is_fresh, |out| write_queued(&mut Writer::dated(out, self.calendar), resident, stored));
     }
 
     pub(super) fn delete_queued(&mut self, slot: Slot, seq: InboxSeq, queued: &Queued) {
-        let Some(changes) = &mut self.changes else { return };
-        if queued.stored == Stored::Nowhere {
-            return;
-        }
+        let Some(changes) = self.changes.as_mut().filter(|_| queued.stored != Stored::Nowhere) else { return };
         changes.delete(&key(Kind::Queued, Some(slot), &seq.0.to_be_bytes()));
         if queued.held {
             changes.delete(&key(Kind::Held, Some(slot), &seq.0.to_be_bytes()));
         }
-        if let Stored::Shared(number) = queued.stored {
-            let shared = self.shared.get_mut(&number).expect("a queued message is counted");
-            shared.readers -= 1;
-            if shared.readers == 0 {
-                self.delete_message(number);
-            }
-        }
+        self.count_readers(queued.stored, Readers::new(-1, 0));
+    }
+
+    pub(super) fn delete_paged_out(&mut self, slot: Slot, seq: InboxSeq, stored: Stored) {
+        let Some(changes) = &mut self.changes else { return };
+        changes.delete(&key(Kind::Queued, Some(slot), &seq.0.to_be_bytes()));
+        self.count_readers(stored, Readers::new(0, -1));
     }
 
     pub(super) fn put_held(&mut self, slot: Slot, seq: InboxSeq) {
@@ -405,39 +390,6 @@ fn write_options(writer: &mut Writer<'_>, options: &SubOptions, is_owed: bool) {
         | u8::from(check_deliveries) << 2
         | u8::from(is_owed) << 3);
     writer.u32(subscription_id.map_or(0, core::num::NonZeroU32::get));
-}
-
-fn write_queued(writer: &mut Writer<'_>, Resident { message, shared }: &Resident, stored: Stored) {
-    let counts = [message.subscription_ids.len(), shared.len()];
-    let is_plain = counts == [0, 0];
-    let is_shared = matches!(stored, Stored::Shared(_));
-    writer.u8(message.qos as u8);
-    writer.u8(u8::from(message.retain)
-        | u8::from(message.check_delivery) << 1
-        | u8::from(is_shared) << 2
-        | u8::from(is_plain) << 3);
-    if !is_plain {
-        writer.count(counts[0]);
-        message.subscription_ids.iter().for_each(|id| writer.u32(id.get()));
-        write_sources(writer, shared);
-    }
-    match stored {
-        Stored::Shared(number) => writer.u64(number),
-        Stored::Inline | Stored::Nowhere => write_message(writer, &message.message),
-    }
-}
-
-fn write_sources(writer: &mut Writer<'_>, sources: &SharedSources) {
-    writer.count(sources.len());
-    for source in sources {
-        let RouteFilter { filter, group } = &**source;
-        writer.bytes(filter.as_bytes());
-        writer.u8(u8::from(group.is_some()));
-        if let Some(group) = group {
-            writer.bytes(group.name.as_bytes());
-            writer.u8(u8::from(group.ordered));
-        }
-    }
 }
 
 /// Whether a message of this QoS is written to disk.

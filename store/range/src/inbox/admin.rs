@@ -1,14 +1,13 @@
 //! What an operator sees of persistent sessions, and does to them.
 
-use super::accounts::{Kind, key, place_of_queued};
 use super::effect::InboxEffect;
-use super::load::read_queued;
+use super::paging::Fetched;
 use super::queue::{Queued, Stage};
 use super::session::{Inbox, Presence};
 use super::table::{InboxTable, OwnerRef};
 use crate::key::ReplyTo;
 use crate::limits::REMOVED_PER_STEP_MAX;
-use crate::record::{Reader, RecordError};
+use crate::record::RecordError;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use bifro_core::admin::{Scan, SessionKey, SessionOp, SessionOutcome, SessionReport, Slice, Subscription};
@@ -18,6 +17,7 @@ use bifro_core::ports::{InboxMessage, PortError};
 use bifro_core::settings::{Resource, SessionOwner};
 use bifro_core::tenant::TenantCtx;
 use bifro_core::time::Instant;
+use core::ops::Range;
 
 /// Bytes of messages at which a peek stops.
 const PEEKED_BYTES: usize = 1 << 20;
@@ -78,7 +78,9 @@ impl InboxTable {
             (SessionOp::Create(client, expires_at), _) => self.create(now, &key.tenant, &client, expires_at, effects),
             (_, Err(outcome)) => outcome,
             (SessionOp::Report, Ok((inbox, _))) => SessionOutcome::Report(Box::new(inbox.report(Vec::new()))),
-            (SessionOp::Peek(from, limit), Ok((inbox, _))) => SessionOutcome::Queue(inbox.peek(from, limit, &[])),
+            (SessionOp::Peek(from, limit), Ok((inbox, _))) => {
+                SessionOutcome::Queue(inbox.peek(from, limit, Vec::new(), from..from))
+            }
             (SessionOp::End, Ok((_, owner))) if self.accounts.is_durable() => {
                 self.expire_now(now, owner.inbox, effects);
                 SessionOutcome::Changed(1)
@@ -106,37 +108,30 @@ impl InboxTable {
         }
     }
 
-    /// The keys of the records that a peek needs, from the first to the exclusive end. `None` if it needs none.
-    pub fn keys_to_peek(&self, slot: Slot, from: InboxSeq, limit: usize) -> Option<(Vec<u8>, Vec<u8>)> {
+    /// The paged-out messages that a peek needs, for [`queued_keys`](super::queued_keys). `None` if it needs none.
+    pub fn needed_to_peek(&self, slot: Slot, from: InboxSeq, limit: usize) -> Option<Range<InboxSeq>> {
         let queue = &self.inboxes.occupant(slot)?.queue;
-        let (first, _) = queue.iter_from(from).take(limit).find(|(_, queued)| queued.resident.is_none())?;
-        let place = |seq: InboxSeq| key(Kind::Queued, Some(slot), &seq.0.to_be_bytes()).to_vec();
-        Some((place(first), place(queue.end())))
+        let needed = from.max(queue.paged_out().first()?)..queue.paged_out().to;
+        let mut in_front = queue.iter_from(from).take_while(|(seq, _)| *seq < needed.start);
+        (!needed.is_empty() && in_front.nth(limit).is_none()).then_some(needed)
     }
 
-    /// Reads a queue with the help of `records`. It stops at a paged-out message that is not among them.
+    /// Reads a queue with the help of a page of the `needed` records. It stops at a paged-out message that is not among
+    /// them.
     ///
     /// # Errors
     /// If a record cannot be decoded.
-    pub fn peek<'a>(
+    pub fn peek(
         &self,
         slot: Slot,
         from: InboxSeq,
         limit: usize,
-        records: impl Iterator<Item = (&'a [u8], &'a [u8])>,
+        (needed, page): (Range<InboxSeq>, Fetched<'_>),
     ) -> Result<SessionOutcome, RecordError> {
         let Some(inbox) = self.inboxes.occupant(slot) else { return Ok(SessionOutcome::Missing) };
-        let mut read = Vec::new();
-        for (key, value) in records {
-            let seq = place_of_queued(slot, key)?;
-            // A message that has left the queue meanwhile may have taken its shared payload along.
-            if inbox.queue.is_paged_out(seq) {
-                let mut value = Reader::dated(value, self.accounts.calendar)?;
-                let (resident, _) = read_queued(&mut value, seq, |number| self.accounts.shared_message(number))?;
-                read.push(InboxMessage { seq: Some(seq), ..resident.message });
-            }
-        }
-        Ok(SessionOutcome::Queue(inbox.peek(from, limit, &read)))
+        let (found, end) = inbox.decode(page, needed.end, self.accounts.calendar)?;
+        let read = found.into_iter().map(|found| found.resident.message).collect();
+        Ok(SessionOutcome::Queue(inbox.peek(from, limit, read, needed.start..end)))
     }
 
     /// Ends a session, and tells its owner.
@@ -147,7 +142,8 @@ impl InboxTable {
         self.end(now, slot, effects);
     }
 
-    /// Messages in flight stay, because the client may have their packet identifiers.
+    /// Messages in flight stay, because the client may have their packet identifiers. Those on disk are paged in for
+    /// the next step.
     fn clear(&mut self, slot: Slot, below: InboxSeq, effects: &mut Vec<InboxEffect>) -> SessionOutcome {
         let Some(inbox) = self.inboxes.occupant_mut(slot) else { return SessionOutcome::Missing };
         let below = below.min(inbox.queue.end());
@@ -155,10 +151,17 @@ impl InboxTable {
         let waiting = inbox.queue.iter().take_while(|(seq, _)| *seq < below).filter(is_waiting);
         let dropped: Vec<InboxSeq> = waiting.map(|(seq, _)| seq).take(REMOVED_PER_STEP_MAX).collect();
         dropped.iter().for_each(|&seq| inbox.remove(seq, &mut self.accounts));
+        let is_on_disk = inbox.queue.paged_out().first().is_some_and(|first| first < below);
+        if is_on_disk {
+            inbox.fetch_page(true, &mut self.accounts, effects);
+        } else {
+            inbox.page_out(&mut self.accounts);
+        }
         inbox.end_overflow(false, effects);
         inbox.update_accounts(&mut self.accounts);
+        self.set_deadline(slot);
         self.release_pace(slot, effects);
-        SessionOutcome::Cleared(dropped.len(), (dropped.len() == REMOVED_PER_STEP_MAX).then_some(below))
+        SessionOutcome::Cleared(dropped.len(), (is_on_disk || dropped.len() == REMOVED_PER_STEP_MAX).then_some(below))
     }
 
     fn subscribe_all(
@@ -228,10 +231,12 @@ impl InboxTable {
         let mut new = messages.into_iter().skip(present);
         let count = new.len();
         let is_complete = new.all(|message| {
-            inbox.adopt(now, message, &mut self.accounts).inspect(|&seq| inbox.page_out_last(seq)).is_some()
+            let placed = inbox.place_alone(message, &mut self.accounts);
+            placed.map(|(resident, stored)| inbox.enqueue(now, resident, stored, &mut self.accounts)).is_some()
         });
         inbox.push(now, &mut self.accounts, effects);
         inbox.update_accounts(&mut self.accounts);
+        self.set_deadline(slot);
         if is_complete { SessionOutcome::Changed(count) } else { SessionOutcome::Refused(PortError::QuotaExceeded) }
     }
 }
@@ -249,24 +254,36 @@ impl Inbox {
             expires_at: if let Presence::Detached { expires_at, .. } = self.presence { expires_at } else { None },
             queued: self.queue.len(),
             queued_bytes: self.queue.bytes(),
-            oldest_at: self.queue.iter().next().and_then(|(_, queued)| queued.queued_at()),
+            oldest_at: self.queue.oldest_at(),
             subscription_count: self.subscriptions.len(),
             subscriptions,
         }
     }
 
-    /// `read` has paged-out messages, in order. Messages for which the client has sent PUBREC are left out.
-    fn peek(&self, from: InboxSeq, limit: usize, read: &[InboxMessage]) -> Slice<InboxMessage, InboxSeq> {
-        let (mut items, mut bytes) = (Vec::new(), 0);
-        for (seq, queued) in self.queue.iter_from(from).filter(|(_, queued)| !queued.held) {
-            let paged_in = || read.binary_search_by_key(&Some(seq), |message| message.seq).ok().map(|at| &read[at]);
-            let message = queued.resident.as_ref().map(|resident| &resident.message).or_else(paged_in);
-            let Some(message) = message.filter(|_| items.len() < limit && bytes < PEEKED_BYTES) else {
-                return Slice { items, next: Some(seq) };
-            };
+    /// `items` are the paged-out messages among `covered`. Messages for which the client has sent PUBREC are left out.
+    fn peek(
+        &self,
+        from: InboxSeq,
+        limit: usize,
+        mut items: Vec<InboxMessage>,
+        covered: Range<InboxSeq>,
+    ) -> Slice<InboxMessage, InboxSeq> {
+        let paged_out = self.queue.paged_out();
+        let first =
+            Some(from.max(paged_out.from)).map(|first| if covered.contains(&first) { covered.end } else { first });
+        let unread = first.filter(|first| *first < paged_out.to);
+        let in_memory = self.queue.iter_from(from).filter(|(_, queued)| !queued.held).take(limit + 1);
+        items.extend(in_memory.map(|(_, queued)| queued.resident.message.clone()));
+        items.retain(|message| unread.is_none() || message.seq < unread);
+        items.sort_unstable_by_key(|message| message.seq);
+        let mut bytes = 0;
+        let fits = |message: &&InboxMessage| {
+            let before = bytes;
             bytes += message.message.footprint_bytes();
-            items.push(message.clone());
-        }
-        Slice { items, next: None }
+            before < PEEKED_BYTES
+        };
+        let shown = items.iter().take(limit).take_while(fits).count();
+        let next = items.drain(shown..).next().map_or(unread, |message| message.seq);
+        Slice { items, next }
     }
 }

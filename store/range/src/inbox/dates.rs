@@ -24,6 +24,9 @@ impl InboxTable {
             return;
         }
         let (slots, read_by) = (self.slots(), self.dates_read_by.take().unwrap_or(before));
+        for slot in &slots {
+            self.inboxes.occupant_mut(*slot).into_iter().for_each(|inbox| inbox.queue.end_calendar(before));
+        }
         let has = |slot: &Slot, is_loaded: bool| {
             self.inboxes.occupant(*slot).is_some_and(|inbox| inbox.has_loaded_dates == is_loaded && inbox.has_dates())
         };

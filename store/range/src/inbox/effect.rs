@@ -2,12 +2,13 @@
 
 use crate::dist::RouteFilter;
 use crate::key::ReplyTo;
+use crate::span::Span;
 use alloc::boxed::Box;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use bifro_core::client::Client;
 use bifro_core::event::Event;
-use bifro_core::ids::{ConnRef, Slot, TenantIdx};
+use bifro_core::ids::{ConnRef, TenantIdx};
 use bifro_core::message::Message;
 use bifro_core::ports::{Attached, ConnectionId, Given, InboxMessage, PortError, Receiver, StoredErrand, Subscribed};
 
@@ -97,16 +98,17 @@ pub enum InboxEffect {
         /// The messages, in order.
         messages: Vec<InboxMessage>,
     },
-    /// Read the records in `from..to`, limited by [`INBOX_FETCH_MESSAGES_MAX`](crate::limits::INBOX_FETCH_MESSAGES_MAX)
-    /// and [`INBOX_FETCH_BYTES_MAX`](crate::limits::INBOX_FETCH_BYTES_MAX), and pass them to
-    /// [`InboxTable::fetched`](super::InboxTable::fetched).
+    /// Read the records of a span and those that they [refer to](super::referenced_by), and pass them to
+    /// [`InboxTable::fetched`](super::InboxTable::fetched). The limits are
+    /// [`INBOX_FETCH_MESSAGES_MAX`](crate::limits::INBOX_FETCH_MESSAGES_MAX) and
+    /// [`INBOX_FETCH_BYTES_MAX`](crate::limits::INBOX_FETCH_BYTES_MAX).
     Fetch {
-        /// The inbox.
-        inbox: Slot,
-        /// First key.
-        from: Vec<u8>,
-        /// The exclusive end key.
-        to: Vec<u8>,
+        /// Names the fetch within its table.
+        id: u64,
+        /// The keys.
+        span: Span,
+        /// Somebody waits for it.
+        is_urgent: bool,
     },
     /// Read the chunks of a queue's log in `first..end`, limited by
     /// [`BATCH_CHUNKS_MAX`](crate::limits::BATCH_CHUNKS_MAX) and [`BATCH_BYTES_MAX`](crate::limits::BATCH_BYTES_MAX),

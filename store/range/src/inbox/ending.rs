@@ -76,6 +76,7 @@ impl InboxTable {
         Arc::make_mut(&mut inbox.client).user = format!("{REMAINS}{}", slot.index).into();
         (inbox.is_apart, inbox.epoch) = (true, epoch);
         inbox.presence = Presence::Detached { expires_at: Some(until), will: None };
+        inbox.update_accounts(&mut self.accounts);
         self.index.insert(inbox);
         self.set_deadline(slot);
         self.put_detached(slot);

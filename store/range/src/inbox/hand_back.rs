@@ -43,7 +43,7 @@ impl InboxTable {
             let mut remains = Inbox::new(slot, tenant, client, publisher, quota, 0, presence);
             for (message, shared) in owed {
                 let stored = self.accounts.place_message(&message.message, 1);
-                remains.store(now, message, shared, stored, &mut self.accounts);
+                remains.store(now, Resident { message, shared }, stored, &mut self.accounts);
             }
             remains.recount();
             remains.update_accounts(&mut self.accounts);
@@ -55,9 +55,9 @@ impl InboxTable {
 }
 
 impl Inbox {
-    /// Whether a batch is on offer. The next step of the deletion waits for it.
+    /// Whether a batch is being read or is on offer. The next step of the deletion waits for it.
     pub(super) fn is_handing_back(&self) -> bool {
-        self.has_ended() && self.on_offer().next().is_some()
+        self.has_ended() && (self.is_paging_in() || self.on_offer().next().is_some())
     }
 
     /// What is left of that batch.
@@ -72,7 +72,7 @@ impl Inbox {
     pub(super) fn recall_messages(&mut self, accounts: &mut Accounts, effects: &mut Vec<InboxEffect>) {
         let begun = self.queue.iter().filter(|(_, queued)| queued.stage != Stage::Waiting);
         let begun = begun.take(self.queue.outstanding()).filter(|(_, queued)| queued.qos == QoS::ExactlyOnce);
-        let is_shared = |queued: &Queued| queued.resident.as_ref().is_some_and(|it| !it.shared.is_empty());
+        let is_shared = |queued: &Queued| !queued.resident.shared.is_empty();
         let mut unconfirmed = 0;
         for (seq, is_owed) in begun.map(|(seq, it)| (seq, !it.held && is_shared(it))).collect::<Vec<_>>() {
             unconfirmed += usize::from(is_owed);
@@ -100,7 +100,7 @@ impl Inbox {
         // After a load, marked messages count as in flight.
         self.activity.to_mut().in_flight.clear();
         self.rewind();
-        let batch: Vec<_> = self.queue.iter().map(|(seq, _)| seq).take(REMOVED_PER_STEP_MAX).collect();
+        let batch: Vec<_> = self.queue.front().map(|(seq, _)| seq).take(REMOVED_PER_STEP_MAX).collect();
         let mut qos2 = 0;
         for seq in batch {
             let queued = self.queue.entry(seq).expect("it was just listed");
@@ -123,12 +123,15 @@ impl Inbox {
                 }
             }
         }
+        if self.queue.front().next().is_none() {
+            self.fetch_page(false, accounts, effects);
+        }
     }
 }
 
-/// The message, if another member should get it. Messages from shared groups are never paged out.
+/// The message, if another member should get it.
 fn owed_to_groups(queued: &Queued, now: Instant) -> Option<&Resident> {
-    let resident = queued.resident.as_deref().filter(|resident| !resident.shared.is_empty())?;
+    let resident = Some(&*queued.resident).filter(|resident| !resident.shared.is_empty())?;
     let lasts = resident.message.message.expiry_at().is_none_or(|at| at > now);
     (lasts && queued.qos != QoS::AtMostOnce).then_some(resident)
 }

@@ -59,11 +59,9 @@ impl Inbox {
 
     /// The topics of the queued messages from `first` on. `None` if they are too many, or not all in memory.
     fn topics_from(&self, first: InboxSeq) -> Option<BTreeSet<Box<str>>> {
-        let mut topics = BTreeSet::new();
-        for (count, (_, queued)) in self.queue.iter_from(first).enumerate() {
-            let resident = queued.resident.as_ref().filter(|_| count < INBOX_RESIDENT_MAX)?;
-            topics.insert(resident.message.message.topic().into());
-        }
-        Some(topics)
+        let newer = self.queue.iter_from(first).map(|(_, queued)| queued.resident.message.message.topic().into());
+        let are_known =
+            self.queue.paged_out().first().is_none() && self.queue.iter_from(first).nth(INBOX_RESIDENT_MAX).is_none();
+        are_known.then(|| newer.collect())
     }
 }

@@ -233,7 +233,7 @@ impl Inbox {
         if qos == QoS::AtMostOnce {
             match self.presence {
                 Presence::Attached(conn, announcement, _) if self.passes_qos0() => {
-                    let oldest = self.queue.evict_oldest_qos0().and_then(|queued| queued.resident);
+                    let oldest = self.queue.evict_oldest_qos0().map(|queued| queued.resident);
                     let Some(oldest) = oldest else {
                         effects.push(InboxEffect::Push { conn, announcement, messages: vec![inbox_message] });
                         return;
@@ -258,10 +258,7 @@ impl Inbox {
         if qos != QoS::AtMostOnce {
             self.write_unwritten(accounts, effects);
         }
-        let seq = self.store(now, inbox_message, shared, stored, accounts);
-        if stored != Stored::Nowhere {
-            self.page_out_last(seq);
-        }
+        self.enqueue(now, Resident { message: inbox_message, shared }, stored, accounts);
         self.queue.begin_silence(now);
         self.push(now, accounts, effects);
     }
@@ -301,13 +298,18 @@ impl Inbox {
         effects: &mut Vec<InboxEffect>,
     ) -> Result<(), QueueLimit> {
         if self.limit(settings, bytes).is_some() {
-            self.purge_expired(now, accounts);
+            self.purge_expired(now, accounts, effects);
+            // Expired messages on disk make room a moment later. Until then, the queue may be twice as long.
+            let (messages, used) = (self.queue.len() / 2, self.queue.bytes() / 2);
+            if self.is_sweep_due(now) && QueueLimit::reached(settings, messages, used, bytes).is_none() {
+                return Ok(());
+            }
         }
         // Nothing makes room for a message that is larger than the queue.
         let may_drop = settings.qos0_drop_oldest && bytes <= settings.inbox_bytes_max;
         while let Some(limit) = self.limit(settings, bytes) {
             let evicted = if may_drop { self.queue.evict_oldest_qos0() } else { None };
-            let Some(evicted) = evicted.and_then(|evicted| evicted.resident) else { return Err(limit) };
+            let Some(evicted) = evicted.map(|evicted| evicted.resident) else { return Err(limit) };
             self.overflow(settings, limit, &evicted.message, accounts, effects);
         }
         Ok(())

@@ -1,17 +1,26 @@
-//! Rebuilds a table from its records. The caller passes them in key order, and a final call restores the sessions.
+//! Rebuilds a table from its records. The loader names the keys that it needs, step by step:
+//!
+//! 1. all but the messages;
+//! 2. the queued messages that the [summaries](super::summaries) do not cover;
+//! 3. the shared messages among those that stay in memory.
 
-use super::accounts::Kind;
+use super::accounts::{Kind, SESSION_KEYS};
 use super::effect::InboxEffect;
+use super::load_queues::{QueueLoader, was_attached};
 use super::numbers;
+use super::paging::read_readers;
 use super::partition::{Owner, Partition};
-use super::queue::{Queued, Resident, SharedSources, Stage, Stored};
+use super::queue::{Queued, Resident, Stage, Stored};
+use super::queued_record::{Envelope, read_qos};
 use super::retired::Retired;
 use super::session::{Inbox, Presence, Terms};
+use super::summaries::{self, MARK, Mark, READERS, SUMMARY, Summary};
 use super::table::InboxTable;
 use super::trailer;
 use super::transfer::read_lookups;
 use crate::dist::RouteFilter;
 use crate::record::{Reader, RecordError, read_client, read_message};
+use crate::span::Span;
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
@@ -19,23 +28,41 @@ use alloc::vec::Vec;
 use bifro_core::client::split_id;
 use bifro_core::ids::{InboxSeq, Slot, publisher_key};
 use bifro_core::limits::INBOX_PUSH_WINDOW;
-use bifro_core::message::{Message, QoS};
 use bifro_core::origins::Note;
-use bifro_core::ports::{FutureWill, Given, GroupName, InboxMessage, Receiver, SubOptions};
+use bifro_core::ports::{FutureWill, Given, Receiver, SubOptions};
 use bifro_core::settings::Resource;
 use bifro_core::tenant::TenantCtx;
 use bifro_core::time::Instant;
 use core::num::{NonZeroU16, NonZeroU32};
 use core::time::Duration;
-use hashbrown::HashMap;
-use smallvec::SmallVec;
+
+/// The Raft terms that a load needs to know.
+#[derive(Clone, Copy, Debug)]
+pub struct LoadTerms {
+    /// No leader of a later term has changed the records.
+    pub changed_in: u64,
+    /// The term of the leader that loads them.
+    pub leads_in: u64,
+}
+
+/// The next step of a load.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Step {
+    Sessions,
+    Queues,
+    SharedMessages,
+    End,
+}
 
 /// Builds a table from its records.
 #[derive(Debug)]
 pub struct Loader {
     table: InboxTable,
     last_generation: u32,
-    messages: HashMap<u64, Arc<Message>>,
+    changed_in: u64,
+    step: Step,
+    has_recounted: bool,
+    queues: QueueLoader,
     /// Each with its first unused number.
     sessions: Vec<(Slot, InboxSeq)>,
     /// See [`super::transfer`].
@@ -59,12 +86,59 @@ impl<'a> Key<'a> {
     fn seq(&mut self) -> Result<InboxSeq, RecordError> {
         Ok(InboxSeq(u64::from_be_bytes(self.take()?)))
     }
+
+    const fn finish(self) -> Result<(), RecordError> {
+        if self.0.is_empty() { Ok(()) } else { Err(RecordError::Trailing) }
+    }
 }
 
 impl Loader {
     /// Loads into `table`, which must be empty.
-    pub fn new(table: InboxTable) -> Self {
-        Self { table, last_generation: 0, messages: HashMap::new(), sessions: Vec::new(), transferred: BTreeMap::new() }
+    pub fn new(mut table: InboxTable, LoadTerms { changed_in, leads_in }: LoadTerms) -> Self {
+        table.accounts.summaries.term = leads_in;
+        let (last_generation, queues, sessions, transferred) = Default::default();
+        Self {
+            table,
+            last_generation,
+            changed_in,
+            step: Step::Sessions,
+            has_recounted: false,
+            queues,
+            sessions,
+            transferred,
+        }
+    }
+
+    /// The keys whose records [`Self::load`] must get next, in order. Empty when [`Self::finish`] is due. Do not call
+    /// it again then.
+    ///
+    /// # Errors
+    /// If a record refers to a missing session or message.
+    pub fn next_keys(&mut self) -> Result<Vec<Span>, RecordError> {
+        let table = &mut self.table;
+        let spans;
+        (spans, self.step) = match self.step {
+            Step::Sessions => {
+                let sessions = Span::new(SESSION_KEYS.start, SESSION_KEYS.end);
+                let others = Span::new(&[Kind::Received as u8], &[Kind::Chunk as u8]);
+                let summaries = Span::new(&summaries::key_of(MARK, &[]), &summaries::key_of(READERS, &[]));
+                ([Kind::Counter.keys(), sessions, others, summaries].into(), Step::Queues)
+            }
+            Step::Queues => match table.accounts.summaries.mark {
+                Some(Mark { term, shared_below }) if term >= self.changed_in => {
+                    table.accounts.shared.last = shared_below;
+                    (self.queues.trust_summaries(table)?, Step::SharedMessages)
+                }
+                None if self.sessions.is_empty() => (Vec::new(), Step::SharedMessages),
+                _ => (self.queues.distrust_summaries(table), Step::SharedMessages),
+            },
+            Step::SharedMessages => (self.queues.payload_keys(), Step::End),
+            Step::End => {
+                self.has_recounted = self.queues.has_paged_out;
+                return core::mem::take(&mut self.queues).finish(table).map(|()| Vec::new());
+            }
+        };
+        if spans.is_empty() { self.next_keys() } else { Ok(spans) }
     }
 
     /// Loads the next record. `tenant` finds a tenant by its name.
@@ -77,6 +151,9 @@ impl Loader {
         value: &[u8],
         tenant: impl FnOnce(&str) -> Arc<TenantCtx>,
     ) -> Result<(), RecordError> {
+        if let Some(key) = key.strip_prefix(&summaries::PREFIX) {
+            return self.summary(Key(key), Reader::dated(value, self.table.accounts.calendar)?);
+        }
         let (&kind, numbers) = key.split_first().ok_or(RecordError::Truncated)?;
         let kind = Kind::of(kind)?;
         let earlier = self.table.dates_read_by.filter(|_| matches!(kind, Kind::Session));
@@ -86,7 +163,7 @@ impl Loader {
             Kind::Counter => self.last_generation = value.u32()?,
             Kind::Message => {
                 let number = u64::from_be_bytes(key.take()?);
-                self.messages.insert(number, read_message(&mut value)?);
+                self.queues.message(number, read_message(&mut value)?);
             }
             Kind::Session => self.session(key.slot()?, &mut value, tenant)?,
             Kind::Subscription => {
@@ -95,16 +172,20 @@ impl Loader {
             }
             Kind::Queued => {
                 let (slot, seq) = (key.slot()?, key.seq()?);
-                self.queued(slot, seq, &mut value)?;
+                let inbox = self.table.inboxes.occupant_mut(slot).ok_or(RecordError::Value("session"))?;
+                self.queues.queued(inbox, seq, &mut value)?;
+            }
+            Kind::Transferred => {
+                let (slot, seq) = (key.slot()?, key.seq()?);
+                let resident = Envelope::read(&mut value)?.with(seq, read_message(&mut value)?);
+                self.table.delete_transferred(&super::accounts::key(kind, Some(slot), &seq.0.to_be_bytes()));
+                self.transferred.entry(slot).or_default().push((seq, resident));
             }
             Kind::Received => {
                 let (slot, packet_id) = (key.slot()?, u16::from_be_bytes(key.take()?));
                 self.inbox(slot)?.activity.to_mut().received_qos2.push(packet_id);
             }
-            Kind::Held => {
-                let (slot, seq) = (key.slot()?, key.seq()?);
-                self.inbox(slot)?.queue.hold(seq);
-            }
+            Kind::Held => _ = self.queues.held.insert((key.slot()?, key.seq()?)),
             Kind::Origin => {
                 let slot = key.slot()?;
                 let (range, packet_id) = (u16::from_be_bytes(key.take()?), u16::from_be_bytes(key.take()?));
@@ -125,10 +206,22 @@ impl Loader {
                 self.table.partitions.restore(slot, Partition::read(slot, owner, &mut value)?);
             }
         }
-        if !key.0.is_empty() {
-            return Err(RecordError::Trailing);
+        key.finish().and(value.finish())
+    }
+
+    fn summary(&mut self, mut key: Key<'_>, mut value: Reader<'_>) -> Result<(), RecordError> {
+        match key.take()? {
+            [MARK] => self.table.accounts.summaries.mark = Some(Mark::read(&mut value)?),
+            [SUMMARY] => _ = self.queues.summaries.insert(key.slot()?, Summary::read(&mut value)?),
+            [READERS] => _ = self.queues.readers.insert(u64::from_be_bytes(key.take()?), read_readers(&mut value)?),
+            _ => return Err(RecordError::Value("kind of key")),
         }
-        value.finish()
+        key.finish().and(value.finish())
+    }
+
+    /// Whether it has read and counted backlogs, for lack of valid summaries.
+    pub const fn has_recounted(&self) -> bool {
+        self.has_recounted
     }
 
     /// Gives up the load. The records so far have been charged to their tenants' quotas.
@@ -206,34 +299,6 @@ impl Loader {
         }
     }
 
-    fn queued(&mut self, slot: Slot, seq: InboxSeq, value: &mut Reader<'_>) -> Result<(), RecordError> {
-        let (resident, stored) = read_queued(value, seq, |number| self.messages.get(&number).cloned())?;
-        if resident.message.qos == QoS::AtMostOnce {
-            self.table.delete_transferred(&super::accounts::key(Kind::Queued, Some(slot), &seq.0.to_be_bytes()));
-            self.transferred.entry(slot).or_default().push((seq, resident));
-            return Ok(());
-        }
-        if let Stored::Shared(number) = stored {
-            let accounts = &mut self.table.accounts;
-            if !accounts.shared.contains_key(&number) {
-                accounts.share(number, &resident.message.message);
-            }
-            accounts.count_reader(number);
-        }
-        let Resident { message, shared } = resident;
-        let is_exactly_once = message.qos == QoS::ExactlyOnce;
-        let inbox = self.inbox(slot)?;
-        let was_attached = matches!(inbox.presence, Presence::Expected { .. });
-        let is_early = inbox.queue.len() < INBOX_PUSH_WINDOW && (was_attached || is_exactly_once);
-        let may_be_in_flight = is_early || inbox.activity.in_flight.iter().any(|(_, _, one)| *one == seq);
-        inbox.queue.put(seq, None, message, shared, stored);
-        inbox.queue.inherit();
-        if !may_be_in_flight {
-            inbox.queue.page_out(seq);
-        }
-        Ok(())
-    }
-
     /// Restores the sessions after the last record, and emits their routes. The timer handles wills and expiry.
     ///
     /// `first` is the lowest sequence number for new messages. It must exceed those of all earlier leaders, so that an
@@ -242,28 +307,30 @@ impl Loader {
     ///
     /// With `first`, the caller takes the routes from [`InboxTable::routes`]. Without it, effects add them.
     pub fn finish(self, now: Instant, first: Option<InboxSeq>, effects: &mut Vec<InboxEffect>) -> InboxTable {
-        let Self { mut table, last_generation, messages, sessions, mut transferred } = self;
+        let Self { mut table, last_generation, sessions, mut transferred, .. } = self;
         let range = table.range();
         (table.is_replicated, table.leadership) = (first.is_some(), first.unwrap_or_default().0);
         table.accounts.forget_old_numbers(now);
         table.inboxes.restored(last_generation);
-        table.accounts.last_shared = messages.keys().copied().max().unwrap_or(0);
         for (slot, first_unused) in sessions {
             let Some(inbox) = table.inboxes.occupant_mut(slot) else { continue };
-            let was_attached = matches!(inbox.presence, Presence::Expected { .. });
+            let was_attached = was_attached(inbox);
             inbox.has_loaded_dates = !was_attached && !inbox.has_ended();
             if inbox.has_ended() {
                 // Its date may be from a clock that is ahead.
                 inbox.presence = Presence::Detached { expires_at: Some(now), will: None };
             }
             inbox.restore(if was_attached { PushHistory::Unknown } else { PushHistory::Record });
-            if let Some(messages) = transferred.remove(&slot) {
-                inbox.take_transferred(messages);
+            // Only now, because they are never in flight.
+            for (seq, resident) in transferred.remove(&slot).into_iter().flatten() {
+                inbox.queue.restore(seq, resident, Stored::Nowhere);
             }
+            inbox.queue.inherit();
             inbox.queue.skip_to(numbers::leap(inbox.queue.end().max(first_unused), first.unwrap_or_default()));
             if first.is_none() {
                 inbox.give_up_owner(now);
             }
+            inbox.page_out(&mut table.accounts);
             inbox.recount();
             inbox.update_accounts(&mut table.accounts);
             if first.is_some() {
@@ -280,8 +347,6 @@ impl Loader {
             }
             table.set_deadline(slot);
         }
-        // A shared message is deleted in the same log entry as its last reader, so a crash cannot orphan it.
-        debug_assert!(messages.keys().all(|number| table.accounts.shared.contains_key(number)));
         table
     }
 }
@@ -303,7 +368,6 @@ impl Inbox {
     pub(super) fn restore(&mut self, history: PushHistory) {
         self.restore_in_flight(history);
         self.rewind();
-        self.queue.page_out_all();
     }
 
     /// Marks messages that may have reached the client to be resent with the same packet identifier [MQTT-4.4.0-1].
@@ -331,41 +395,8 @@ impl Inbox {
             used.push(seq.packet_id());
             is_fresh
         };
-        self.queue.iter().take(INBOX_PUSH_WINDOW).take_while(fresh).count()
+        self.queue.front().take(INBOX_PUSH_WINDOW).take_while(fresh).count()
     }
-}
-
-/// Decodes the record of a queued message. `shared` looks up a message that several sessions have queued.
-///
-/// # Errors
-/// If the record is malformed, or its shared message is missing.
-pub(super) fn read_queued(
-    value: &mut Reader<'_>,
-    seq: InboxSeq,
-    shared: impl FnOnce(u64) -> Option<Arc<Message>>,
-) -> Result<(Resident, Stored), RecordError> {
-    let qos = read_qos(value)?;
-    let flags = value.u8()?;
-    let (mut subscription_ids, mut sources) = (SmallVec::new(), SharedSources::new());
-    if flags & 8 == 0 {
-        for _ in 0..value.count()? {
-            subscription_ids.push(NonZeroU32::new(value.u32()?).ok_or(RecordError::Value("subscription id"))?);
-        }
-        sources = read_sources(value)?;
-    }
-    let (message, stored) = if flags & 4 == 0 {
-        (read_message(value)?, Stored::Inline)
-    } else {
-        let number = value.u64()?;
-        (shared(number).ok_or(RecordError::Value("number of a message"))?, Stored::Shared(number))
-    };
-    let (retain, check_delivery) = (flags & 1 != 0, flags & 2 != 0);
-    let message = InboxMessage { seq: Some(seq), message, qos, retain, subscription_ids, check_delivery };
-    Ok((Resident { message, shared: sources }, stored))
-}
-
-fn read_qos(value: &mut Reader<'_>) -> Result<QoS, RecordError> {
-    QoS::from_bits(value.u8()?).ok_or(RecordError::Value("QoS"))
 }
 
 /// Also returns whether the subscription is [owed](super::owed) retained messages.
@@ -404,15 +435,4 @@ fn read_presence(value: &mut Reader<'_>) -> Result<Presence, RecordError> {
         }
         _ => Err(RecordError::Value("presence")),
     }
-}
-
-fn read_sources(value: &mut Reader<'_>) -> Result<SharedSources, RecordError> {
-    let mut sources = SharedSources::new();
-    for _ in 0..value.count()? {
-        let filter = value.str()?.into();
-        let group =
-            if value.flag()? { Some(GroupName { name: value.str()?.into(), ordered: value.flag()? }) } else { None };
-        sources.push(Arc::new(RouteFilter { filter, group }));
-    }
-    Ok(sources)
 }

@@ -1,66 +1,112 @@
-//! Pages queued messages out of memory, and fetches them from the range's records shortly before the owner needs them.
+//! Keeps the end of a long queue on disk only, and fetches it from there page by page.
 //!
 //! ```text
-//!  stored ──► resident ──push──► pushed ──commit──► gone
-//!               │  ▲
-//!      page out │  │ fetch: less than a window of resident messages precedes it
-//!               ▼  │
-//!            paged out
+//!   oldest │ in flight │ waiting in memory │ paged out: counted in a summary          │ newest
+//!                                          ▲ fetch, when less than a window waits before it
 //! ```
-//! A message is paged out if the session has no owner, or if enough messages precede it ([`INBOX_RESIDENT_MAX`],
-//! [`INBOX_RESIDENT_BYTES_MAX`]). Messages without a record (QoS 0) and messages from shared groups never are. The
-//! queue keeps the sequence number, size, QoS and expiry of a paged-out message. A session has at most one fetch in
-//! progress.
+//! A new message is paged out if the session has no owner, if an older one is paged out, or if enough wait in memory
+//! ([`INBOX_RESIDENT_MAX`], [`INBOX_RESIDENT_BYTES_MAX`]). Messages without a record (QoS 0) never are.
 //!
-//! Like any effect, [`InboxEffect::Fetch`] runs only when all earlier changes are durable and applied. So the records
-//! of all messages paged out by then exist.
+//! A session has at most one fetch in progress. It pages messages in, or it *sweeps*: it deletes the expired ones.
+//! Like any effect, [`InboxEffect::Fetch`] runs only when all earlier changes are durable and applied. So it finds all
+//! messages that were paged out by then, and none that was deleted.
 
-use super::accounts::{Kind, key, place_of_queued};
+use super::accounts::{Accounts, Kind, key, place_of_queued, queued_keys};
 use super::effect::InboxEffect;
-use super::load::read_queued;
+use super::paged_out::{Fetch, Sweep};
+use super::queue::{Resident, Stored};
+use super::queued_bytes;
+use super::queued_record::Envelope;
 use super::session::{Inbox, Presence};
+use super::shared::Readers;
+use super::summaries::key_of_readers;
 use super::table::InboxTable;
 use crate::limits::{INBOX_RESIDENT_BYTES_MAX, INBOX_RESIDENT_MAX};
-use crate::record::{Reader, RecordError};
+use crate::record::{Reader, RecordError, read_message};
+use crate::span::Pair;
+use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use bifro_core::ids::{InboxSeq, Slot};
 use bifro_core::limits::INBOX_PUSH_WINDOW;
-use bifro_core::time::Instant;
+use bifro_core::time::{Calendar, Instant, earlier};
+use hashbrown::HashMap;
+
+/// The fetches of a table that have no answer yet.
+#[derive(Debug, Default)]
+pub(super) struct Fetches {
+    last: u64,
+    open: BTreeMap<u64, Slot>,
+}
+
+impl Fetches {
+    pub(super) fn begin(&mut self, inbox: Slot) -> u64 {
+        self.last += 1;
+        self.open.insert(self.last, inbox);
+        self.last
+    }
+
+    pub(super) const fn last(&self) -> u64 {
+        self.last
+    }
+
+    pub(super) fn oldest(&self) -> Option<u64> {
+        self.open.keys().next().copied()
+    }
+}
+
+/// One page of a queue's records.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Fetched<'a> {
+    /// In the order of their keys.
+    pub records: &'a [Pair],
+    /// The key at which the next page begins, unless the page has reached the end of its span.
+    pub next: Option<&'a [u8]>,
+    /// The first of the records that these [refer to](super::referenced_by).
+    pub referenced: &'a [Pair],
+}
+
+/// A paged-out message that has been read.
+pub(super) struct Found {
+    pub(super) seq: InboxSeq,
+    pub(super) resident: Resident,
+    stored: Stored,
+    /// For a shared message: its record of readers.
+    readers: Option<i32>,
+}
 
 impl InboxTable {
-    /// The answer to [`InboxEffect::Fetch`]: records, in the order of their keys.
+    /// The answer to [`InboxEffect::Fetch`].
     ///
     /// # Errors
-    /// If a record cannot be decoded, or the first requested one is missing. The range is damaged then.
-    pub fn fetched<'a>(
+    /// If a record cannot be decoded, or is missing. The range is damaged then.
+    pub fn fetched(
         &mut self,
         now: Instant,
-        inbox: Slot,
-        records: impl Iterator<Item = (&'a [u8], &'a [u8])>,
+        id: u64,
+        page: Fetched<'_>,
         effects: &mut Vec<InboxEffect>,
     ) -> Result<(), RecordError> {
-        if self.partitions.all.contains_key(&inbox) {
-            return self.trim_fetched(now, inbox, records, effects);
+        let Some(slot) = self.accounts.fetches.open.remove(&id) else { return Ok(()) };
+        if self.partitions.all.contains_key(&slot) {
+            return self.trim_fetched(now, slot, page.records.iter().map(|(key, value)| (&**key, &**value)), effects);
         }
-        let Some(inbox) = self.inboxes.occupant_mut(inbox) else { return Ok(()) };
-        let Some(wanted) = inbox.activity.to_mut().fetching.take() else { return Ok(()) };
-        if !inbox.has_owner() {
+        let Some(inbox) = self.inboxes.occupant_mut(slot) else { return Ok(()) };
+        let Some(Fetch { from, to, sweep, .. }) = inbox.queue.paged_out_mut().and_then(|it| it.fetch.take()) else {
             return Ok(());
+        };
+        let (found, end) = inbox.decode(page, to, self.accounts.calendar)?;
+        if end <= from {
+            return Err(RecordError::Value("missing: a shared message"));
         }
-        for (key, value) in records {
-            let seq = place_of_queued(inbox.slot, key)?;
-            if inbox.queue.is_paged_out(seq) {
-                let mut value = Reader::dated(value, self.accounts.calendar)?;
-                let (resident, _) = read_queued(&mut value, seq, |number| self.accounts.shared_message(number))?;
-                value.finish()?;
-                inbox.queue.page_in(seq, resident);
-            }
-        }
-        if inbox.queue.is_paged_out(wanted) {
-            return Err(RecordError::Value("missing: a queued message"));
+        match sweep {
+            None => inbox.page_in(found, end, &mut self.accounts)?,
+            Some(sweep) => inbox.sweep_page(now, sweep, found, end, &mut self.accounts, effects)?,
         }
         inbox.push(now, &mut self.accounts, effects);
+        inbox.end_overflow(false, effects);
         inbox.update_accounts(&mut self.accounts);
+        self.set_deadline(slot);
+        self.advance_pace(slot, effects);
         Ok(())
     }
 }
@@ -70,24 +116,179 @@ impl Inbox {
         matches!(self.presence, Presence::Attached(..))
     }
 
-    /// Prefetches paged-out messages so that the owner need not wait for them. The session must have an owner.
-    pub(super) fn fetch(&mut self, effects: &mut Vec<InboxEffect>) {
-        if self.activity.fetching.is_some() {
-            return;
-        }
-        let is_full = self.queue.resident_bytes() > INBOX_RESIDENT_BYTES_MAX;
-        let Some(first) = self.queue.next_paged_out(if is_full { 1 } else { INBOX_PUSH_WINDOW }) else { return };
-        self.activity.to_mut().fetching = Some(first);
-        let place = |seq: u64| key(Kind::Queued, Some(self.slot), &seq.to_be_bytes()).to_vec();
-        effects.push(InboxEffect::Fetch { inbox: self.slot, from: place(first.0), to: place(self.queue.end().0) });
+    /// Whether the next message with a record is paged out at once.
+    pub(super) fn is_paging_out(&self, bytes: u64) -> bool {
+        let waiting = self.queue.resident_waiting();
+        let is_crowded =
+            waiting >= INBOX_RESIDENT_MAX || self.queue.resident_bytes() + bytes > INBOX_RESIDENT_BYTES_MAX;
+        !self.has_owner() || self.queue.paged_out().first().is_some() || is_crowded && waiting > 0
     }
 
-    /// Pages out the newest message if there is no owner, or if too much is waiting in memory.
-    pub(super) fn page_out_last(&mut self, last: InboxSeq) {
-        let waiting = self.queue.resident_waiting();
-        let is_crowded = waiting > INBOX_RESIDENT_MAX || self.queue.resident_bytes() > INBOX_RESIDENT_BYTES_MAX;
-        if !self.has_owner() || is_crowded && waiting > 1 {
-            self.queue.page_out(last);
+    /// Pages out what waits in memory, if the client is absent.
+    pub(super) fn page_out(&mut self, accounts: &mut Accounts) {
+        if !matches!(self.presence, Presence::Detached { .. }) || self.has_ended() {
+            return;
+        }
+        let mut is_any = false;
+        self.queue.page_out_all(|stored| {
+            is_any = true;
+            accounts.count_readers(stored, Readers::new(-1, 1));
+        });
+        if is_any || self.is_paging_in() {
+            self.cancel_fetch(accounts);
         }
     }
+
+    pub(super) fn is_paging_in(&self) -> bool {
+        self.queue.paged_out().fetch.is_some_and(|fetch| fetch.sweep.is_none())
+    }
+
+    /// Pages in before the owner has to wait.
+    #[inline]
+    pub(super) fn prefetch(&mut self, accounts: &mut Accounts, effects: &mut Vec<InboxEffect>) {
+        if self.queue.paged_out().first().is_some() && !self.is_paging_in() {
+            let ahead = if self.queue.resident_bytes() > INBOX_RESIDENT_BYTES_MAX { 1 } else { INBOX_PUSH_WINDOW };
+            if !self.queue.has_waiting_in_front(ahead) {
+                self.fetch_page(true, accounts, effects);
+            }
+        }
+    }
+
+    /// Begins to page in the oldest paged-out messages. A sweep gives way.
+    pub(super) fn fetch_page(&mut self, is_urgent: bool, accounts: &mut Accounts, effects: &mut Vec<InboxEffect>) {
+        if let Some(from) = self.queue.paged_out().first().filter(|_| !self.is_paging_in()) {
+            self.cancel_fetch(accounts);
+            self.fetch(from, None, is_urgent, accounts, effects);
+        }
+    }
+
+    /// Whether paged-out messages may have expired, and are about to be deleted.
+    pub(super) fn is_sweep_due(&self, now: Instant) -> bool {
+        self.queue.paged_out().sweep_at().is_some_and(|at| at <= now)
+    }
+
+    pub(super) fn sweep(&mut self, now: Instant, accounts: &mut Accounts, effects: &mut Vec<InboxEffect>) {
+        let paged_out = self.queue.paged_out();
+        if self.is_sweep_due(now) && paged_out.fetch.is_none() {
+            self.fetch(paged_out.from, Some(Sweep::default()), false, accounts, effects);
+        }
+    }
+
+    fn fetch(
+        &mut self,
+        from: InboxSeq,
+        sweep: Option<Sweep>,
+        is_urgent: bool,
+        accounts: &mut Accounts,
+        effects: &mut Vec<InboxEffect>,
+    ) {
+        self.queue.forget_deleted_holes();
+        let (Some(paged_out), Some(changes)) = (self.queue.paged_out_mut(), &mut accounts.changes) else { return };
+        changes.hasten();
+        let (id, to) = (accounts.fetches.begin(self.slot), paged_out.to);
+        paged_out.fetch = Some(Fetch { id, from, to, sweep });
+        effects.push(InboxEffect::Fetch { id, span: queued_keys(self.slot, from..to), is_urgent });
+    }
+
+    fn cancel_fetch(&mut self, accounts: &mut Accounts) {
+        if let Some(Fetch { id, .. }) = self.queue.paged_out_mut().and_then(|paged_out| paged_out.fetch.take()) {
+            accounts.fetches.open.remove(&id);
+        }
+    }
+
+    /// The paged-out messages in a page that was read up to `to`, and the number below which none is left out.
+    pub(super) fn decode(
+        &self,
+        page: Fetched<'_>,
+        to: InboxSeq,
+        calendar: Calendar,
+    ) -> Result<(Vec<Found>, InboxSeq), RecordError> {
+        let referenced: HashMap<&[u8], &[u8]> = page.referenced.iter().map(|(key, value)| (&**key, &**value)).collect();
+        let mut found = Vec::with_capacity(page.records.len());
+        for (place, value) in page.records {
+            let seq = place_of_queued(self.slot, place)?;
+            if !self.queue.paged_out().contains(seq) {
+                continue;
+            }
+            let calendar = self.queue.calendar_of(seq).unwrap_or(calendar);
+            let mut value = Reader::dated(value, calendar)?;
+            let (envelope, mut message) = Envelope::read_whole(&mut value)?;
+            value.finish()?;
+            let (stored, mut readers) = (envelope.stored, None);
+            if let Stored::Shared(number) = stored {
+                let value = |key: &[u8]| referenced.get(key).map(|value| Reader::dated(value, calendar)).transpose();
+                readers = value(&key_of_readers(number))?.as_mut().map(read_readers).transpose()?;
+                message =
+                    value(&key(Kind::Message, None, &number.to_be_bytes()))?.as_mut().map(read_message).transpose()?;
+            }
+            let Some(message) = message else { return Ok((found, seq)) };
+            found.push(Found { seq, resident: envelope.with(seq, message), stored, readers });
+        }
+        Ok((found, page.next.map_or(Ok(to), |next| place_of_queued(self.slot, next))?))
+    }
+
+    fn page_in(&mut self, found: Vec<Found>, end: InboxSeq, accounts: &mut Accounts) -> Result<(), RecordError> {
+        for Found { seq, mut resident, stored, readers } in found {
+            if let Stored::Shared(number) = stored {
+                restore_readers(number, readers, accounts)?;
+                resident.message.message = accounts.shared.intern(number, resident.message.message);
+            }
+            self.queue.page_in(seq, resident, stored)?;
+            accounts.count_readers(stored, Readers::new(1, -1));
+        }
+        self.queue.begin_paged_out_at(end)
+    }
+
+    /// Deletes the expired messages of a page, and goes on unless all later ones last.
+    fn sweep_page(
+        &mut self,
+        now: Instant,
+        mut sweep: Sweep,
+        found: Vec<Found>,
+        end: InboxSeq,
+        accounts: &mut Accounts,
+        effects: &mut Vec<InboxEffect>,
+    ) -> Result<(), RecordError> {
+        let Some(paged_out) = self.queue.paged_out_mut() else { return Ok(()) };
+        let (mut first_kept, mut is_over) = ((sweep.kept > 0).then_some(paged_out.from), end >= paged_out.to);
+        for Found { seq, resident, stored, readers } in found {
+            let message = &resident.message.message;
+            if message.expiry_at().is_some_and(|at| at <= now) {
+                if let Stored::Shared(number) = stored {
+                    restore_readers(number, readers, accounts)?;
+                }
+                paged_out.take(queued_bytes(message))?;
+                accounts.delete_paged_out(self.slot, seq, stored);
+                accounts.totals.dropped_expired += 1;
+                continue;
+            }
+            first_kept.get_or_insert(seq);
+            sweep =
+                Sweep { earliest: earlier(sweep.earliest, message.expiry_at()), kept: sweep.kept.saturating_add(1) };
+            let later = paged_out.expiries.earliest_after(message.expiry_at());
+            if later.is_none_or(|at| at > now) {
+                (sweep.earliest, is_over) = (earlier(sweep.earliest, later), true);
+                break;
+            }
+        }
+        if is_over {
+            paged_out.end_sweep(now, sweep);
+        }
+        self.queue.begin_paged_out_at(first_kept.unwrap_or(end))?;
+        if !is_over {
+            self.fetch(end, Some(sweep), false, accounts, effects);
+        }
+        Ok(())
+    }
+}
+
+pub(super) fn read_readers(value: &mut Reader<'_>) -> Result<i32, RecordError> {
+    i32::try_from(value.u32()?).map_err(|_| RecordError::Value("number of readers"))
+}
+
+/// Makes sure that a shared message is counted in memory, with at least one reader that has it paged out.
+fn restore_readers(number: u64, recorded: Option<i32>, accounts: &mut Accounts) -> Result<(), RecordError> {
+    accounts.shared.restore(number, recorded.unwrap_or(0));
+    let is_counted = accounts.shared.readers(number).is_some_and(|readers| readers.paged_out > 0);
+    is_counted.then_some(()).ok_or(RecordError::Value("number of readers"))
 }

@@ -7,12 +7,14 @@ use super::accounts::{Kind, key};
 use super::effect::InboxEffect;
 use super::log::Log;
 use super::mutation::Mutation;
+use super::paging::Fetches;
 use super::session::Inbox;
 use super::table::InboxTable;
 use crate::changes::Changes;
 use crate::key::ReplyTo;
 use crate::limits::{DROPPING_EXCESS_BYTES_MAX, REMOVAL_PAUSE};
 use crate::record::{Reader, RecordError, Writer};
+use crate::span::Span;
 use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -134,12 +136,22 @@ impl Partition {
     }
 
     /// Starts to drop the oldest entries, if that is due.
-    pub(super) fn trim(&mut self, slot: Slot, changes: &mut Changes, effects: &mut Vec<InboxEffect>) {
+    pub(super) fn trim(
+        &mut self,
+        slot: Slot,
+        changes: &mut Changes,
+        fetches: &mut Fetches,
+        effects: &mut Vec<InboxEffect>,
+    ) {
         if self.must_drop_above(self.bytes_max) && !self.is_trimming {
             self.backlog.seal(changes);
             let (from, to) = self.backlog.keys(self.backlog.state.head);
             self.is_trimming = true;
-            effects.push(InboxEffect::Fetch { inbox: slot, from, to });
+            effects.push(InboxEffect::Fetch {
+                id: fetches.begin(slot),
+                span: Span { from, to: Some(to) },
+                is_urgent: true,
+            });
         }
     }
 
@@ -220,11 +232,15 @@ pub(super) type Takers = SmallVec<[Slot; 2]>;
 impl InboxTable {
     /// Whether there are changes for the storage, including those that [`Self::seal`] adds.
     pub fn has_changes(&self) -> bool {
-        self.accounts.changes.as_ref().is_some_and(Changes::is_due) || !self.partitions.changed.is_empty()
+        self.accounts.changes.as_ref().is_some_and(Changes::is_due)
+            || !self.partitions.changed.is_empty()
+            || self.has_summaries_to_seal()
     }
 
-    /// Adds the open chunks and the records of changed partitions to the changes. Call it before they are taken.
+    /// Adds the open chunks, the records of changed partitions and the summaries to the changes. Call it before they
+    /// are taken.
     pub fn seal(&mut self) {
+        self.seal_summaries();
         let (Partitions { all, changed, sweep_at, changed_at }, Some(changes)) =
             (&mut self.partitions, &mut self.accounts.changes)
         else {
@@ -323,7 +339,7 @@ impl InboxTable {
             let id = partition.take_id(received_at_us);
             partition.backlog.append(&PartitionEntry { id, ..entry }, changes);
             partition.wake(effects);
-            partition.trim(slot, changes, effects);
+            partition.trim(slot, changes, &mut self.accounts.fetches, effects);
         }
     }
 
@@ -354,7 +370,7 @@ impl InboxTable {
                 partition.dropped += partition.backlog.consume(behind);
             }
         }
-        partition.trim(slot, changes, effects);
+        partition.trim(slot, changes, &mut self.accounts.fetches, effects);
         Ok(())
     }
 }

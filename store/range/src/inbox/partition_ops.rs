@@ -159,7 +159,7 @@ impl InboxTable {
         if let (Some(partition), Some(changes)) = (self.partitions.change(now, slot), &mut self.accounts.changes) {
             (partition.bytes_max, partition.drops_oldest) = (terms.bytes_max, terms.drops_oldest);
             partition.revision = terms.revision;
-            partition.trim(slot, changes, effects);
+            partition.trim(slot, changes, &mut self.accounts.fetches, effects);
         }
         if let Some(inbox) = self.inboxes.occupant_mut(slot) {
             inbox.subscriptions.number_from(*id.share.subscriptions().start());
@@ -254,7 +254,7 @@ impl InboxTable {
             }
         };
         partition.wake(effects);
-        partition.trim(slot, changes, effects);
+        partition.trim(slot, changes, &mut self.accounts.fetches, effects);
         outcome
     }
 }

@@ -2,19 +2,23 @@
 //!
 //! A message that is not needed soon is *paged out*: it exists only on disk until it is fetched ([`super::paging`]).
 
+mod border;
+
+use super::paged_out::PagedOut;
 use super::queued_bytes;
 use crate::dist::RouteFilter;
-use crate::limits::{EXPIRED_KEPT_MAX, EXPIRY_SEARCH_PAUSE, QUEUED_OVERHEAD_BYTES};
+use crate::limits::{EXPIRED_KEPT_MAX, EXPIRY_SEARCH_PAUSE, PAGED_OUT_OVERHEAD_BYTES};
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use bifro_core::ids::InboxSeq;
-use bifro_core::message::{MessageView, QoS};
+use bifro_core::message::QoS;
 use bifro_core::pace::Backlog;
 use bifro_core::ports::{Cut, InHand, InboxMessage};
 use bifro_core::sparse::{Empty, Sparse};
-use bifro_core::time::{Instant, earlier};
+use bifro_core::time::{Calendar, Instant, earlier};
+use core::ops::Range;
 use smallvec::SmallVec;
 
 /// The shared groups through which a message came; empty for most.
@@ -43,20 +47,26 @@ pub(super) enum Stored {
     Shared(u64),
 }
 
-/// The part of a queued message that can be paged out.
+impl Stored {
+    pub(super) const fn shared_number(self) -> Option<u64> {
+        if let Self::Shared(number) = self { Some(number) } else { None }
+    }
+}
+
+/// A queued message as its record has it.
 #[derive(Debug)]
 pub(super) struct Resident {
     pub(super) message: InboxMessage,
     pub(super) shared: SharedSources,
 }
 
+/// A queued message in memory.
 #[derive(Debug)]
 pub(super) struct Queued {
-    /// `None` while paged out.
-    pub(super) resident: Option<Box<Resident>>,
+    pub(super) resident: Box<Resident>,
     pub(super) stored: Stored,
     expiry_at: Option<Instant>,
-    /// When it was queued, in seconds of [`Instant`]; 0 if it was loaded.
+    /// When it was queued, in seconds of [`Instant`]; 0 if that is not known.
     queued_s: u32,
     /// The size charged for the message.
     bytes: u32,
@@ -66,29 +76,6 @@ pub(super) struct Queued {
     pub(super) held: bool,
 }
 
-/// A summary of a queue's paged-out messages.
-#[derive(Debug, Default)]
-struct PagedOut {
-    count: usize,
-    /// The memory saved.
-    bytes: u64,
-    /// No message below this sequence number is paged out.
-    from: u64,
-}
-
-impl PagedOut {
-    fn add(&mut self, seq: InboxSeq, queued: &Queued) {
-        self.from = if self.count == 0 { seq.0 } else { self.from.min(seq.0) };
-        self.count += 1;
-        self.bytes += queued.saved_bytes();
-    }
-
-    fn remove(&mut self, queued: &Queued) {
-        self.count -= 1;
-        self.bytes -= queued.saved_bytes();
-    }
-}
-
 /// The queue. Most absent sessions have an empty one, which keeps only its count.
 #[derive(Debug, Default)]
 pub(super) struct Queue {
@@ -96,8 +83,7 @@ pub(super) struct Queue {
     pub(super) content: Sparse<Content>,
 }
 
-/// Invariants: no entry below `cursor` waits; `waiting`, `waiting_qos0`, `paged_out` and `bytes` count what `entries`
-/// holds.
+/// Invariants: no entry below `cursor` waits; `waiting`, `waiting_qos0` and `bytes` count what `entries` holds.
 #[derive(Debug, Default)]
 pub(super) struct Content {
     entries: BTreeMap<InboxSeq, Queued>,
@@ -105,9 +91,11 @@ pub(super) struct Content {
     cursor: u64,
     /// Messages below this sequence number were dated by an earlier process or leader.
     inherited: InboxSeq,
+    /// Messages whose records were written before the clock was set, and the calendar of that time.
+    dated: Vec<(Range<InboxSeq>, Calendar)>,
     waiting: usize,
     pub(super) waiting_qos0: BTreeSet<InboxSeq>,
-    paged_out: PagedOut,
+    paged_out: Sparse<PagedOut>,
     bytes: u64,
     /// The earliest time for the next full scan for expired messages.
     expiry_hint: Option<Instant>,
@@ -122,9 +110,10 @@ impl Empty for Content {
         entries: BTreeMap::new(),
         cursor: 0,
         inherited: InboxSeq(0),
+        dated: Vec::new(),
         waiting: 0,
         waiting_qos0: BTreeSet::new(),
-        paged_out: PagedOut { count: 0, bytes: 0, from: 0 },
+        paged_out: Sparse::new(),
         bytes: 0,
         expiry_hint: None,
         silent_since: None,
@@ -132,32 +121,51 @@ impl Empty for Content {
     };
 
     fn is_empty(&self) -> bool {
-        self.entries.is_empty()
+        self.entries.is_empty() && self.paged_out.is_empty()
     }
 }
 
 impl Queue {
-    /// The sequence number of the first waiting message, or else of the next one to be stored.
+    /// No message below this sequence number waits. It is that of the next one to be stored if none does.
     pub(super) fn first_waiting(&self) -> InboxSeq {
+        self.first_waiting_entry().into_iter().chain(self.paged_out().first()).min().unwrap_or(self.end())
+    }
+
+    fn first_waiting_entry(&self) -> Option<InboxSeq> {
         let mut rest = self.content.entries.range(InboxSeq(self.content.cursor)..);
-        let first = rest.find(|(_, queued)| queued.stage == Stage::Waiting);
-        first.map_or(InboxSeq(self.next), |(&seq, _)| seq)
+        rest.find(|(_, queued)| queued.stage == Stage::Waiting).map(|(&seq, _)| seq)
     }
 
     /// Where a subscription that is made now begins.
     pub(super) fn cut(&self) -> Cut {
         // The numbers leap at a new leader, and the session waits until it has had the message before the cut.
         let last = self.content.entries.iter().rfind(|(_, queued)| queued.stage == Stage::Waiting);
+        let end = last.map(|(seq, _)| InboxSeq(seq.0 + 1)).max(self.paged_out().first().map(|_| self.paged_out().to));
         Cut {
-            seq: last.map_or(self.end(), |(seq, _)| InboxSeq(seq.0 + 1)),
-            has_backlog: last.is_some(),
+            seq: end.unwrap_or(self.end()),
+            has_backlog: end.is_some(),
             has_qos0: !self.content.waiting_qos0.is_empty(),
         }
     }
 
     /// Notes that the messages queued so far were dated by an earlier process or leader.
     pub(super) fn inherit(&mut self) {
-        self.content.to_mut().inherited = self.end();
+        if let Some(content) = self.content.get_mut() {
+            content.inherited = InboxSeq(self.next);
+        }
+    }
+
+    /// The clock has been set. The messages that this table has written keep their remaining lifetime.
+    pub(super) fn end_calendar(&mut self, calendar: Calendar) {
+        let end = self.end();
+        let Some(content) = self.content.get_mut().filter(|content| !content.is_empty()) else { return };
+        let first = content.dated.last().map_or(content.inherited, |(seqs, _)| seqs.end);
+        content.dated.extend((first < end).then_some((first..end, calendar)));
+    }
+
+    /// The calendar of a message's record, unless it is the current one.
+    pub(super) fn calendar_of(&self, seq: InboxSeq) -> Option<Calendar> {
+        self.content.dated.iter().find(|(seqs, _)| seqs.contains(&seq)).map(|(_, calendar)| *calendar)
     }
 
     /// Frees the memory of an empty queue.
@@ -170,28 +178,26 @@ impl Queue {
         self.next = self.next.max(first.0);
     }
 
+    #[inline]
     pub(super) fn len(&self) -> usize {
-        self.content.entries.len()
+        self.content.entries.len() + self.paged_out().messages
     }
 
+    #[inline]
     pub(super) fn bytes(&self) -> u64 {
-        self.content.bytes
+        self.content.bytes + self.paged_out().bytes
     }
 
     /// Bytes that are in memory.
+    #[inline]
     pub(super) fn resident_bytes(&self) -> u64 {
-        self.content.bytes - self.content.paged_out.bytes
+        self.content.bytes + u64::from(self.content.paged_out.is_allocated()) * PAGED_OUT_OVERHEAD_BYTES
     }
 
     /// The client's backlog, including pushed messages.
     pub(super) fn backlog(&self) -> Backlog {
-        let messages = self.content.entries.len();
-        Backlog {
-            messages,
-            bytes: self.content.bytes,
-            taken: self.next - messages as u64,
-            silent_since: self.content.silent_since,
-        }
+        let (messages, bytes) = (self.len(), self.bytes());
+        Backlog { messages, bytes, taken: self.next - messages as u64, silent_since: self.content.silent_since }
     }
 
     /// The client has acknowledged a message, or has connected.
@@ -215,7 +221,7 @@ impl Queue {
 
     /// Whether any message is waiting, so that a newer one must queue behind it.
     pub(super) fn has_backlog(&self) -> bool {
-        self.content.waiting > 0
+        self.content.waiting > 0 || self.content.paged_out.is_allocated()
     }
 
     pub(super) fn entry(&self, seq: InboxSeq) -> Option<&Queued> {
@@ -232,7 +238,7 @@ impl Queue {
         queued.is_some_and(|queued| !core::mem::replace(&mut queued.held, true))
     }
 
-    /// All messages in sequence order.
+    /// The messages in memory, in sequence order.
     pub(super) fn iter(&self) -> impl Iterator<Item = (InboxSeq, &Queued)> {
         self.content.entries.iter().map(|(&seq, queued)| (seq, queued))
     }
@@ -242,21 +248,29 @@ impl Queue {
         self.content.entries.range(from..).map(|(&seq, queued)| (seq, queued))
     }
 
-    /// Removes the oldest message.
+    /// As [`Self::iter`], up to the first message that is paged out.
+    pub(super) fn front(&self) -> impl Iterator<Item = (InboxSeq, &Queued)> {
+        let end = self.paged_out().first().unwrap_or(self.end());
+        self.iter().take_while(move |(seq, _)| *seq < end)
+    }
+
+    /// When the oldest message was queued, if that is known.
+    pub(super) fn oldest_at(&self) -> Option<Instant> {
+        let seconds = self.front().next().map_or(self.paged_out().first_queued_s, |(_, queued)| queued.queued_s);
+        (seconds > 0).then(|| Instant::from_micros(u64::from(seconds) * 1_000_000))
+    }
+
+    /// Removes the oldest message in memory.
     pub(super) fn pop_first(&mut self) -> Option<(InboxSeq, Queued)> {
         let seq = *self.content.entries.first_key_value()?.0;
         Some((seq, self.remove(seq)?))
     }
 
-    pub(super) fn store(
-        &mut self,
-        now: Instant,
-        message: InboxMessage,
-        shared: SharedSources,
-        stored: Stored,
-    ) -> InboxSeq {
-        let seq = InboxSeq(self.next);
-        self.put(seq, Some(now), message, shared, stored);
+    /// Appends a message that stays in memory.
+    pub(super) fn store(&mut self, now: Instant, resident: Resident, stored: Stored) -> InboxSeq {
+        let seq = self.end();
+        self.put(seq, Queued::new(seconds(Some(now)), resident, stored));
+        self.keep_out_of_paged_out(seq, stored);
         seq
     }
 
@@ -274,25 +288,23 @@ impl Queue {
     ) -> (InboxSeq, InboxMessage) {
         let seq = self.end();
         message.seq = Some(seq);
-        let queued = Queued::new(Some(now), Resident { message: message.clone(), shared }, Stored::Nowhere);
+        let queued = Queued::new(seconds(Some(now)), Resident { message: message.clone(), shared }, Stored::Nowhere);
         self.append(seq, Queued { stage: Stage::Pushed, ..queued }).cursor = seq.0 + 1;
         (seq, message)
     }
 
-    /// Adds a message with the given sequence number. Unless that is the highest, call [`Self::skip_to`] and
-    /// [`Self::rewind`] afterwards.
-    pub(super) fn put(
-        &mut self,
-        seq: InboxSeq,
-        at: Option<Instant>,
-        mut message: InboxMessage,
-        shared: SharedSources,
-        stored: Stored,
-    ) {
-        message.seq = Some(seq);
-        let is_qos0 = message.qos == QoS::AtMostOnce;
-        let content = self.append(seq, Queued::new(at, Resident { message, shared }, stored));
-        content.waiting += 1;
+    /// Adds a loaded message that stays in memory.
+    pub(super) fn restore(&mut self, seq: InboxSeq, resident: Resident, stored: Stored) {
+        self.put(seq, Queued::new(0, resident, stored));
+        self.keep_out_of_paged_out(seq, stored);
+    }
+
+    /// Adds a waiting message.
+    fn put(&mut self, seq: InboxSeq, mut queued: Queued) {
+        queued.resident.message.seq = Some(seq);
+        let is_qos0 = queued.qos == QoS::AtMostOnce;
+        let content = self.append(seq, queued);
+        (content.waiting, content.cursor) = (content.waiting + 1, content.cursor.min(seq.0));
         if is_qos0 {
             content.waiting_qos0.insert(seq);
         }
@@ -300,7 +312,7 @@ impl Queue {
 
     #[inline]
     fn append(&mut self, seq: InboxSeq, queued: Queued) -> &mut Content {
-        self.next = seq.0 + 1;
+        self.next = self.next.max(seq.0 + 1);
         let content = self.content.to_mut();
         content.bytes += u64::from(queued.bytes);
         content.expiry_hint = earlier(content.expiry_hint, queued.expiry_at);
@@ -319,8 +331,7 @@ impl Queue {
         expired: &mut Vec<(InboxSeq, Queued)>,
     ) {
         while self.content.waiting > 0 && self.outstanding() < window {
-            let mut rest = self.content.entries.range(InboxSeq(self.content.cursor)..);
-            let found = rest.find(|(_, queued)| queued.stage == Stage::Waiting).map(|(&seq, _)| seq);
+            let found = self.first_waiting_entry().filter(|seq| self.paged_out().first().is_none_or(|end| *seq < end));
             let Some(seq) = found.filter(|seq| self.has_own_packet_id(*seq)) else { break };
             let content = self.content.to_mut();
             let Some(queued) = content.entries.get_mut(&seq) else { break };
@@ -329,10 +340,9 @@ impl Queue {
                 expired.extend(self.remove(seq).map(|queued| (seq, queued)));
                 continue;
             }
-            let Some(resident) = &queued.resident else { break };
             content.cursor = seq.0 + 1;
             queued.stage = Stage::Pushed;
-            messages.push(resident.message.clone());
+            messages.push(queued.resident.message.clone());
             content.waiting -= 1;
             content.waiting_qos0.remove(&seq);
         }
@@ -343,9 +353,6 @@ impl Queue {
         content.lost.retain(|lost| *lost != seq);
         let queued = content.entries.remove(&seq)?;
         content.bytes -= u64::from(queued.bytes);
-        if queued.resident.is_none() {
-            content.paged_out.remove(&queued);
-        }
         if queued.stage == Stage::Waiting {
             content.waiting -= 1;
             content.waiting_qos0.remove(&seq);
@@ -360,18 +367,17 @@ impl Queue {
         self.remove(seq)
     }
 
-    /// When [`Self::purge_expired`] is due if nothing else asks for it.
+    /// When [`Self::purge_expired`] or a sweep is due, if nothing else asks for it.
     pub(super) fn purge_at(&self) -> Option<Instant> {
-        self.content.expiry_hint.map(|hint| hint + EXPIRED_KEPT_MAX)
+        let sweep_at = self.paged_out().sweep_at().filter(|_| self.paged_out().fetch.is_none());
+        earlier(self.content.expiry_hint, sweep_at).map(|hint| hint + EXPIRED_KEPT_MAX)
     }
 
-    /// Removes waiting messages that have expired [MQTT5-3.3.2-5]. These are usually the oldest. The rest is scanned
-    /// only if a message may have expired, and less often for longer queues.
+    /// Removes the expired messages that wait in memory [MQTT5-3.3.2-5]. These are usually the oldest. The rest is
+    /// scanned only if a message may have expired, and less often for longer queues.
     pub(super) fn purge_expired(&mut self, now: Instant, expired: &mut Vec<(InboxSeq, Queued)>) {
-        let mut oldest = self.first_waiting();
-        while self.entry(oldest).is_some_and(|queued| is_expired(queued, now)) {
+        while let Some(oldest) = self.first_waiting_entry().filter(|seq| is_expired(&self.content.entries[seq], now)) {
             expired.extend(self.remove(oldest).map(|queued| (oldest, queued)));
-            oldest = self.first_waiting();
         }
         if self.content.expiry_hint.is_none_or(|hint| hint > now) {
             return;
@@ -384,7 +390,7 @@ impl Queue {
             expired.extend(self.remove(seq).map(|queued| (seq, queued)));
         }
         let later = |queued: &Queued| queued.expiry_at.filter(|&at| at > now);
-        let not_before = now + EXPIRY_SEARCH_PAUSE * u32::try_from(self.len()).unwrap_or(u32::MAX);
+        let not_before = now + EXPIRY_SEARCH_PAUSE * u32::try_from(self.content.entries.len()).unwrap_or(u32::MAX);
         self.content.to_mut().expiry_hint =
             self.content.entries.values().filter_map(later).min().map(|first| first.max(not_before));
     }
@@ -416,61 +422,6 @@ impl Queue {
             content.waiting -= 1;
             content.waiting_qos0.remove(&seq);
         }
-    }
-
-    /// Messages that wait and are in memory.
-    pub(super) fn resident_waiting(&self) -> usize {
-        self.content.waiting.saturating_sub(self.content.paged_out.count)
-    }
-
-    /// Pages out a waiting message, if it can be restored from its record.
-    pub(super) fn page_out(&mut self, seq: InboxSeq) {
-        let Some(content) = self.content.get_mut() else { return };
-        if let Some(queued) = content.entries.get_mut(&seq)
-            && queued.try_page_out()
-        {
-            content.paged_out.add(seq, queued);
-        }
-    }
-
-    /// Pages out all waiting messages that allow it.
-    pub(super) fn page_out_all(&mut self) {
-        let Some(content) = self.content.get_mut() else { return };
-        let resident = content.entries.len() - content.paged_out.count;
-        for (&seq, queued) in content.entries.iter_mut().filter(|(_, queued)| queued.resident.is_some()).take(resident)
-        {
-            if queued.try_page_out() {
-                content.paged_out.add(seq, queued);
-            }
-        }
-    }
-
-    /// Restores a paged-out message. Does nothing if it was removed meanwhile.
-    pub(super) fn page_in(&mut self, seq: InboxSeq, mut resident: Resident) {
-        let Some(content) = self.content.get_mut() else { return };
-        let Some(queued) = content.entries.get_mut(&seq).filter(|queued| queued.resident.is_none()) else { return };
-        let view = resident.message.message.view();
-        if seq >= content.inherited && view.expiry_at != queued.expiry_at {
-            // The clock was set after the record was written. The message keeps its remaining lifetime.
-            resident.message.message = MessageView { expiry_at: queued.expiry_at, ..view }.to_message();
-        }
-        queued.resident = Some(Box::new(resident));
-        content.paged_out.remove(queued);
-    }
-
-    /// Whether a message is paged out.
-    pub(super) fn is_paged_out(&self, seq: InboxSeq) -> bool {
-        self.content.entries.get(&seq).is_some_and(|queued| queued.resident.is_none())
-    }
-
-    /// The first paged-out message, if fewer than `ahead` messages wait before it.
-    pub(super) fn next_paged_out(&mut self, ahead: usize) -> Option<InboxSeq> {
-        let content = self.content.get_mut().filter(|content| content.paged_out.count > 0)?;
-        let mut rest = content.entries.range(InboxSeq(content.paged_out.from)..);
-        let seq = rest.find(|(_, queued)| queued.resident.is_none()).map(|(&seq, _)| seq)?;
-        content.paged_out.from = seq.0;
-        let before = content.entries.range(InboxSeq(content.cursor.min(seq.0))..seq);
-        (before.filter(|(_, queued)| queued.stage == Stage::Waiting).take(ahead).count() < ahead).then_some(seq)
     }
 
     /// The next sequence number to assign.
@@ -516,40 +467,27 @@ impl Queue {
             self.content.bytes,
             self.content.entries.values().map(|queued| u64::from(queued.bytes)).sum::<u64>()
         );
-        let paged_out: Vec<_> = self.content.entries.iter().filter(|(_, queued)| queued.resident.is_none()).collect();
-        assert_eq!(self.content.paged_out.count, paged_out.len());
-        assert_eq!(self.content.paged_out.bytes, paged_out.iter().map(|(_, queued)| queued.saved_bytes()).sum::<u64>());
-        assert!(paged_out.iter().all(|(seq, queued)| waits(queued) && seq.0 >= self.content.paged_out.from));
+        let paged_out = self.paged_out();
+        assert_eq!(self.content.paged_out.is_allocated(), !paged_out.is_empty());
+        assert!(paged_out.to <= self.end() && paged_out.holes.is_sorted());
+        let mut behind = self.iter().skip(self.front().count()).filter(|(_, queued)| queued.stored != Stored::Nowhere);
+        assert!(behind.all(|(seq, _)| paged_out.holes.contains(&seq)), "a record is paged out or in memory");
         let qos0 = self.content.entries.iter().filter(|(_, queued)| waits(queued) && queued.qos == QoS::AtMostOnce);
         assert!(qos0.map(|(seq, _)| seq).eq(self.content.waiting_qos0.iter()));
     }
 }
 
 impl Queued {
-    fn new(at: Option<Instant>, resident: Resident, stored: Stored) -> Self {
+    fn new(queued_s: u32, resident: Resident, stored: Stored) -> Self {
         let InboxMessage { ref message, qos, .. } = resident.message;
         let bytes = u32::try_from(queued_bytes(message)).expect("a message has less than 4 GiB");
-        let (expiry_at, queued_s) = (message.expiry_at(), at.map_or(0, |at| at.as_unix_secs() as u32));
-        let resident = Some(Box::new(resident));
+        let (expiry_at, resident) = (message.expiry_at(), Box::new(resident));
         Self { resident, stored, expiry_at, queued_s, bytes, qos, stage: Stage::Waiting, held: false }
     }
+}
 
-    /// When it was queued, if this table did that.
-    pub(super) fn queued_at(&self) -> Option<Instant> {
-        (self.queued_s > 0).then(|| Instant::from_micros(u64::from(self.queued_s) * 1_000_000))
-    }
-
-    /// Drops the message from memory if it is waiting and has a record. Messages from shared groups are kept, because
-    /// they are handed back if the session ends.
-    fn try_page_out(&mut self) -> bool {
-        let is_idle = self.stage == Stage::Waiting && self.stored != Stored::Nowhere;
-        is_idle && self.resident.take_if(|resident| resident.shared.is_empty()).is_some()
-    }
-
-    /// The memory saved while the message is paged out.
-    fn saved_bytes(&self) -> u64 {
-        u64::from(self.bytes) - QUEUED_OVERHEAD_BYTES
-    }
+fn seconds(at: Option<Instant>) -> u32 {
+    at.map_or(0, |at| at.as_unix_secs() as u32)
 }
 
 fn is_expired(queued: &Queued, now: Instant) -> bool {

@@ -17,7 +17,7 @@ impl Retired {
         let mut budget = RETIRED_PER_STEP_MAX;
         while budget > 0 {
             let Some(last) = table.inboxes.bound().checked_sub(1) else {
-                return table.accounts.shared.extract_if(|_, _| true).take(budget).count() < budget;
+                return table.accounts.shared.free_some(budget) < budget;
             };
             if let Some(inbox) = table.inboxes.at_mut(last) {
                 budget -= inbox.free_some(budget);

@@ -3,9 +3,10 @@
 use super::accounts::{Accounts, is_kept};
 use super::ahead::Ahead;
 use super::effect::InboxEffect;
-use super::queue::{Queue, Queued, SharedSources, Stored};
+use super::queue::{Queue, Queued, Resident, SharedSources, Stored};
 use super::queued_bytes;
 use super::subscriptions::{Route, Subscription, Subscriptions};
+use super::summaries::Summary;
 use super::will::Farewell;
 use alloc::borrow::Cow;
 use alloc::boxed::Box;
@@ -123,8 +124,8 @@ pub(super) struct Activity {
     pub(super) lookups: Vec<OpenLookup>,
     /// The places of the subscriptions that are [owed](super::owed) retained messages. Some may have ended.
     pub(super) owed: BTreeSet<u32>,
-    /// The first message of the fetch in progress.
-    pub(super) fetching: Option<InboxSeq>,
+    /// The summary that the session has, or gets at the end of the turn.
+    pub(super) summary: Option<Summary>,
     /// Set while the queue is full and drops messages.
     pub(super) overflow: Option<Box<Overflow>>,
     /// Bytes charged to the tenant's quota. Between calls, this equals the size of the queue.
@@ -142,7 +143,7 @@ impl Empty for Activity {
         in_flight: Vec::new(),
         lookups: Vec::new(),
         owed: BTreeSet::new(),
-        fetching: None,
+        summary: None,
         overflow: None,
         charged: 0,
         farewell: Farewell::NONE,
@@ -157,7 +158,7 @@ impl Empty for Activity {
             in_flight,
             lookups,
             owed,
-            fetching,
+            summary,
             overflow,
             charged,
             farewell,
@@ -166,7 +167,7 @@ impl Empty for Activity {
         } = self;
         let has_exchanges = !received_qos2.is_empty() || !given.is_empty() || !in_flight.is_empty();
         let has_queue =
-            ahead.is_allocated() || fetching.is_some() || overflow.is_some() || *charged != 0 || counted.messages != 0;
+            ahead.is_allocated() || summary.is_some() || overflow.is_some() || *charged != 0 || counted.messages != 0;
         !has_exchanges && !has_queue && *farewell == Farewell::NONE && lookups.is_empty() && owed.is_empty()
     }
 }
@@ -233,7 +234,7 @@ impl Inbox {
     pub(super) fn resumed(&self, range: RangeIdx, durable: bool) -> Box<Attached> {
         let in_flight = self.activity.in_flight.iter().filter_map(|&(packet_id, released, seq)| {
             let queued = self.queue.entry(seq)?;
-            let message = queued.resident.as_ref()?.message.clone();
+            let message = queued.resident.message.clone();
             Some(InFlight { packet_id, released: released || queued.held, message })
         });
         Box::new(Attached {
@@ -256,28 +257,41 @@ impl Inbox {
     /// Queues a message for this session alone, if the tenant's quota allows it. It stays in memory, because it may be
     /// in flight.
     pub(super) fn adopt(&mut self, now: Instant, message: InboxMessage, accounts: &mut Accounts) -> Option<InboxSeq> {
-        if !self.reserve(queued_bytes(&message.message), accounts) {
-            return None;
-        }
-        let stored = accounts.place_message(&message.message, 1);
-        Some(self.store(now, message, SharedSources::new(), stored, accounts))
+        let (resident, stored) = self.place_alone(message, accounts)?;
+        Some(self.store(now, resident, stored, accounts))
     }
 
-    /// Appends a message to the queue, and writes its record if it must be durable.
+    /// Reserves the tenant's space for a message that only this session gets.
+    pub(super) fn place_alone(&mut self, message: InboxMessage, accounts: &mut Accounts) -> Option<(Resident, Stored)> {
+        let stored = accounts.place_message(&message.message, 1);
+        let is_admitted = self.reserve(queued_bytes(&message.message), accounts);
+        is_admitted.then(|| (Resident { message, shared: SharedSources::new() }, stored))
+    }
+
+    /// Appends a message to the queue, and pages it out unless it is needed soon.
+    #[inline]
+    pub(super) fn enqueue(&mut self, now: Instant, resident: Resident, stored: Stored, accounts: &mut Accounts) {
+        let (InboxMessage { message, qos, .. }, seq) = (&resident.message, self.queue.end());
+        let bytes = queued_bytes(message);
+        if is_kept(*qos) && stored != Stored::Nowhere && self.is_paging_out(bytes) {
+            self.queue.put_paged_out(seq, Some(now), bytes, message.expiry_at());
+            accounts.put_paged_out(self.slot, seq, &resident, stored);
+        } else {
+            self.store(now, resident, stored, accounts);
+        }
+    }
+
+    /// Appends a message that stays in memory, and writes its record if it must be durable.
     pub(super) fn store(
         &mut self,
         now: Instant,
-        message: InboxMessage,
-        shared: SharedSources,
+        resident: Resident,
         stored: Stored,
         accounts: &mut Accounts,
     ) -> InboxSeq {
-        let stored = if is_kept(message.qos) { stored } else { Stored::Nowhere };
-        let seq = self.queue.store(now, message, shared, stored);
-        if stored == Stored::Nowhere {
-            return seq;
-        }
-        if let Some(queued) = self.queue.entry(seq) {
+        let stored = if is_kept(resident.message.qos) { stored } else { Stored::Nowhere };
+        let seq = self.queue.store(now, resident, stored);
+        if let Some(queued) = (stored != Stored::Nowhere).then(|| self.queue.entry(seq)).flatten() {
             accounts.put_queued(self.slot, seq, queued);
         }
         seq
@@ -319,13 +333,15 @@ impl Inbox {
         if !messages.is_empty() {
             effects.push(InboxEffect::Push { conn, announcement, messages });
         }
-        self.fetch(effects);
+        self.prefetch(accounts, effects);
     }
 
-    pub(super) fn purge_expired(&mut self, now: Instant, accounts: &mut Accounts) {
+    /// Removes the expired messages in memory, and begins to sweep the others.
+    pub(super) fn purge_expired(&mut self, now: Instant, accounts: &mut Accounts, effects: &mut Vec<InboxEffect>) {
         let mut expired = Vec::new();
         self.queue.purge_expired(now, &mut expired);
         self.drop_expired(&expired, accounts);
+        self.sweep(now, accounts, effects);
     }
 
     /// Counts expired messages that were removed from the queue, and deletes their records.
@@ -360,9 +376,12 @@ impl Inbox {
         self.quota.recount(Resource::TotalPersistentSessionSpaceBytes, before, bytes);
     }
 
-    /// Releases reserved quota and memory that the queue does not use, and updates the totals. Call it after every
-    /// change of the queue.
+    /// Releases reserved quota and memory that the queue does not use, and updates the totals and the summary. Call
+    /// it after every change of the queue, and when the session has become absent.
     pub(super) fn update_accounts(&mut self, accounts: &mut Accounts) {
+        if accounts.is_durable() {
+            self.update_summary(&mut accounts.summaries);
+        }
         let totals = &mut accounts.totals;
         let bytes = self.queue.bytes();
         assert!(self.activity.charged >= bytes, "nothing is stored that was not reserved");

@@ -66,7 +66,7 @@ pub struct Totals {
     pub messages: u64,
     /// Bytes of messages queued, see [`queued_bytes`](super::queued_bytes).
     pub bytes: u64,
-    /// The part of `bytes` that is in memory. A paged-out message counts only with its queue entry.
+    /// The memory that the queues need.
     pub resident_bytes: u64,
     /// Messages dropped so far because a queue was full.
     pub dropped_full: u64,
@@ -329,7 +329,6 @@ impl InboxTable {
                     (state.expiry_s != u32::MAX).then(|| now + Duration::from_secs(u64::from(state.expiry_s)));
                 let will = state.will.map(|(delay, will)| (now + delay, will));
                 inbox.presence = Presence::Detached { expires_at, will };
-                inbox.queue.page_out_all();
                 inbox.update_accounts(&mut self.accounts);
                 self.fire_and_write(now, owner.inbox, effects);
             }
@@ -522,13 +521,21 @@ impl InboxTable {
             inbox.queue.validate();
             if self.accounts.is_durable() {
                 inbox.validate_ahead();
+                assert_eq!(inbox.activity.summary, inbox.needed_summary(), "a session has the summary that it needs");
             }
             sessions += u64::from(inbox.is_counted());
             messages += inbox.queue.len() as u64;
             bytes += inbox.queue.bytes();
             resident += inbox.queue.resident_bytes();
         }
-        resident += self.accounts.shared.values().map(|shared| shared.message.footprint_bytes() as u64).sum::<u64>();
+        let mut readers = BTreeMap::new();
+        let queued = self.inboxes.iter().flat_map(|inbox| inbox.queue.iter());
+        queued
+            .filter_map(|(_, it)| it.stored.shared_number())
+            .for_each(|number| *readers.entry(number).or_default() += 1);
+        assert_eq!(readers, self.accounts.shared.in_memory().collect());
+        let summaries = self.inboxes.iter().filter(|inbox| inbox.activity.summary.is_some());
+        assert_eq!(summaries.count(), self.accounts.summaries.count);
         let found = Totals { inboxes: sessions, messages, bytes, resident_bytes: resident, ..self.accounts.totals };
         assert_eq!(self.accounts.totals, found);
     }

@@ -32,7 +32,7 @@ impl InboxTable {
             let Some(slot) = self.deadlines.pop_due(now) else { return };
             if let Some(inbox) = self.inboxes.occupant_mut(slot) {
                 inbox.deadline = None;
-                held += inbox.queue.len() + inbox.subscriptions.len();
+                held += inbox.queue.len() - inbox.queue.paged_out().messages + inbox.subscriptions.len();
             }
             self.fire_and_write(now, slot, effects);
         }
@@ -56,11 +56,12 @@ impl InboxTable {
                 return self.end(now, slot, effects);
             }
         }
+        inbox.page_out(&mut self.accounts);
         if inbox.purge_at().is_some_and(|at| at <= now) {
-            inbox.purge_expired(now, &mut self.accounts);
+            inbox.purge_expired(now, &mut self.accounts, effects);
             inbox.end_overflow(false, effects);
-            inbox.update_accounts(&mut self.accounts);
         }
+        inbox.update_accounts(&mut self.accounts);
         inbox.mark(range, effects);
         if matches!(inbox.presence, Presence::Detached { .. }) && !inbox.owes_farewell(now) {
             self.wake(slot, effects);

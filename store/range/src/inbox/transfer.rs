@@ -4,7 +4,7 @@
 //! alone: the next leader takes them back into memory, and deletes the records before it answers anybody.
 
 use super::accounts::{Key, Kind, key};
-use super::queue::{Resident, Stored};
+use super::queue::Stored;
 use super::queued_bytes;
 use super::session::{Activity, Inbox};
 use super::table::InboxTable;
@@ -57,12 +57,12 @@ impl InboxTable {
         for inbox in sessions(true).chain(sessions(false)).filter(|inbox| !inbox.has_ended()) {
             let (waiting, before) = (&inbox.queue.content.waiting_qos0, written.len());
             for &seq in waiting {
-                let resident = inbox.queue.entry(seq).and_then(|queued| queued.resident.as_deref());
-                let resident = resident.expect("QoS 0 is never paged out");
+                let resident = &inbox.queue.entry(seq).expect("QoS 0 is never paged out").resident;
                 let Some(left) = room.checked_sub(queued_bytes(&resident.message.message)) else { break };
                 room = left;
-                self.accounts.put_resident(inbox.slot, seq, resident, Stored::Inline);
-                written.push(key(Kind::Queued, Some(inbox.slot), &seq.0.to_be_bytes()));
+                let key = key(Kind::Transferred, Some(inbox.slot), &seq.0.to_be_bytes());
+                self.accounts.put_message(&key, resident, Stored::Inline);
+                written.push(key);
             }
             dropped += (waiting.len() - (written.len() - before)) as u64;
             let is_owed = !inbox.activity.lookups.is_empty();
@@ -87,19 +87,6 @@ impl InboxTable {
         if let Some(changes) = &mut self.accounts.changes {
             changes.delete(key);
         }
-    }
-}
-
-impl Inbox {
-    /// Takes the QoS 0 messages that the last leader has written. Call it after [`Self::restore`], because they are
-    /// never in flight.
-    pub(super) fn take_transferred(&mut self, messages: Vec<(InboxSeq, Resident)>) {
-        let end = self.queue.end();
-        for (seq, Resident { message, shared }) in messages {
-            self.queue.put(seq, None, message, shared, Stored::Nowhere);
-        }
-        self.queue.skip_to(end);
-        self.rewind();
     }
 }
 

@@ -4,7 +4,8 @@
 //! stays and the date is rewritten. For a message loaded from its record the reverse applies, as with
 //! [sessions](crate::inbox).
 
-use super::{RetainTable, records, round_up};
+use super::cache::Place;
+use super::{RetainEffect, RetainTable, records, round_up};
 use crate::key::TenantKey;
 use crate::limits::RETAINED_REDATED_PER_CALL_MAX;
 use alloc::vec::Vec;
@@ -33,7 +34,7 @@ impl RetainTable {
             if let Some(at) = entry.deadline {
                 self.deadlines.set(at, key);
             }
-            topics.replace(message, entry);
+            topics.add(message, entry);
         }
     }
 
@@ -55,12 +56,18 @@ impl RetainTable {
     }
 
     /// Rewrites the next batch of records that a clock change has outdated.
-    pub(super) fn redate(&mut self) {
+    pub(super) fn redate(&mut self, effects: &mut Vec<RetainEffect>) {
         let left = self.redated.len().saturating_sub(RETAINED_REDATED_PER_CALL_MAX);
-        for key in self.redated.split_off(left) {
-            let entry = self.tenants.get(&key.tenant).and_then(|of| of.topics.entry(&key.name));
-            if let (Some((message, entry)), Some(changes)) = (entry, &mut self.changes) {
-                records::put(changes, self.calendar, &entry.retained(message), entry.version);
+        for TenantKey { tenant, name } in self.redated.split_off(left) {
+            let Some(replica) = self.replica(tenant, &name) else { continue };
+            let entry = self.tenants.get_mut(&tenant).and_then(|of| of.topics.get_mut(&name));
+            let (Some(entry), Some(changes)) = (entry, &mut self.changes) else { continue };
+            if entry.place.get().is_paged_out() {
+                entry.place.set(Place::Outdated);
+                effects.push(RetainEffect::Outdated { tenant, replica });
+            } else {
+                records::put(changes, self.calendar, &replica.retained, replica.version);
+                entry.batch = changes.batch();
             }
         }
     }

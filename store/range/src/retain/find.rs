@@ -49,7 +49,10 @@ impl FindLimits {
 
     /// Deducts one message from the limits. Returns false if it does not fit.
     pub fn admit(&mut self, retained: &RetainedMessage) -> bool {
-        let bytes = retained.message.footprint_bytes() as u64;
+        self.admit_bytes(retained.message.footprint_bytes() as u64)
+    }
+
+    fn admit_bytes(&mut self, bytes: u64) -> bool {
         if self.messages == 0 || bytes > self.bytes {
             return false;
         }
@@ -73,6 +76,8 @@ pub struct Find {
     pub limits: FindLimits,
     /// The maximum number of messages per answer. Fewer are returned if they are large.
     pub most: usize,
+    /// If there are more than that, the answer has none.
+    pub is_all_or_none: bool,
 }
 
 /// Where a search has stopped.
@@ -151,13 +156,13 @@ impl RetainTable {
                     return ControlFlow::Continue(());
                 }
                 let is_part = messages.len() >= find.most || (*bytes >= RETAINED_PART_BYTES && !messages.is_empty());
-                let retained = entry.retained(message);
-                if is_part || !find.limits.admit(&retained) {
+                if is_part || !find.limits.admit_bytes(entry.footprint_bytes.into()) {
                     reached = if is_part { Reached::Topic(message.topic().into()) } else { Reached::Limits };
                     return ControlFlow::Break(());
                 }
-                *bytes += message.footprint_bytes();
-                messages.push(retained);
+                *bytes += entry.footprint_bytes as usize;
+                entry.note_use();
+                messages.push(entry.retained(message));
                 ControlFlow::Continue(())
             })
         });
@@ -166,7 +171,13 @@ impl RetainTable {
                 find.from = bookmark.into();
                 self.finds.push_back(search);
             }
-            _ => effects.push(RetainEffect::Found { to: search.to, messages: search.messages, reached }),
+            _ => {
+                if find.is_all_or_none && matches!(reached, Reached::Topic(_)) {
+                    messages.clear();
+                }
+                let Search { to, find: Find { tenant, .. }, messages, .. } = search;
+                effects.push(RetainEffect::Found { to, tenant, messages, reached });
+            }
         }
     }
 }

@@ -3,6 +3,7 @@
 //! Invariants: a topic has at most one retained message; a removed message releases exactly
 //! the quota that it acquired. Expired messages are never returned, and the timer removes them.
 
+mod cache;
 mod dates;
 mod digests;
 mod find;
@@ -26,7 +27,7 @@ use crate::limits::{RETAINED_EXPIRED_PER_CALL_MAX, RETAINED_EXPIRY_GRAIN};
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
-use bifro_core::client::Client;
+use bifro_core::client::{self, Client, ClientInfo, Transport};
 use bifro_core::ids::{NodeId, TenantIdx};
 use bifro_core::limits::RETAINED_OVERHEAD_BYTES;
 use bifro_core::message::Message;
@@ -35,6 +36,8 @@ use bifro_core::settings::{Quota, Resource};
 use bifro_core::tenant::TenantCtx;
 use bifro_core::time::{Calendar, Instant, earlier};
 use bifro_mqtt::topic::TopicTree;
+use cache::{Cache, Place, Sums};
+use core::cell::Cell;
 use hashbrown::HashMap;
 
 /// An effect of a [`RetainTable`].
@@ -65,10 +68,19 @@ pub enum RetainEffect {
     Found {
         /// The requester.
         to: ReplyTo,
-        /// The matching messages within the limits, in topic order.
+        /// Tenant.
+        tenant: TenantIdx,
+        /// The matching messages within the limits, in topic order. Some may be [paged out](RetainTable::paged_out).
         messages: Vec<RetainedMessage>,
         /// Where the search has stopped.
         reached: Reached,
+    },
+    /// Page this message in, so that its record is rewritten.
+    Outdated {
+        /// Tenant.
+        tenant: TenantIdx,
+        /// The stand-in.
+        replica: Replica,
     },
 }
 
@@ -92,12 +104,22 @@ struct Metadata {
     deadline: Option<Instant>,
     /// The message was loaded from its record, so the expiry date there is authoritative.
     has_loaded_dates: bool,
+    place: Cell<Place>,
+    /// Of the whole message, also while it is paged out.
+    footprint_bytes: u32,
+    /// The [batch](Changes::batch) that has written its record last.
+    batch: u16,
 }
 
 // The tree's nodes are a third empty, which multiplies this.
 const _: () = assert!(size_of::<Metadata>() <= 40);
 
 impl Metadata {
+    /// As [`retained_bytes`].
+    fn bytes(&self) -> u64 {
+        u64::from(self.footprint_bytes) + RETAINED_OVERHEAD_BYTES
+    }
+
     fn retained(&self, message: &Arc<Message>) -> RetainedMessage {
         RetainedMessage { message: message.clone(), publisher: self.publisher.clone() }
     }
@@ -107,6 +129,24 @@ impl Metadata {
 struct TenantRetained {
     topics: TopicTree<Metadata, Arc<Message>>,
     quota: Arc<Quota>,
+    /// Stands in for the publishers of paged-out messages. Only its tenant is true.
+    nobody: Client,
+}
+
+impl TenantRetained {
+    fn new(tenant: &TenantCtx) -> Self {
+        let nobody = ClientInfo {
+            tenant: tenant.name.clone(),
+            user: "".into(),
+            client_id: "".into(),
+            version: client::Version::V5,
+            transport: Transport::Tcp,
+            peer: None,
+            rules: [].into(),
+            expires_at: None,
+        };
+        Self { topics: TopicTree::default(), quota: tenant.quota.clone(), nobody: Arc::new(nobody) }
+    }
 }
 
 /// The retained messages of one range.
@@ -125,6 +165,7 @@ pub struct RetainTable {
     /// The table's part of the memory budget for them, if there is a budget.
     cleared_budget_bytes: Option<u64>,
     digests: Digests,
+    cache: Cache,
     /// The pending record changes. `None` if the table is not durable.
     changes: Option<Changes>,
     topic_changes: Vec<TopicChange>,
@@ -183,7 +224,7 @@ impl RetainTable {
     ) -> Result<(), PortError> {
         let view = message.view();
         let (old_bytes, seen) =
-            self.entry(tenant.idx, view.topic).map(|(old, entry)| (retained_bytes(old), entry.version)).unzip();
+            self.entry(tenant.idx, view.topic).map(|(_, entry)| (entry.bytes(), entry.version)).unzip();
         let version = self.next_version(now, seen.or_else(|| self.cleared_version(tenant.idx, view.topic)));
         let retained = RetainedMessage { message: message.clone(), publisher: publisher.clone() };
         if view.payload.is_empty() || view.expiry_at.is_some_and(|at| at <= now) {
@@ -229,7 +270,7 @@ impl RetainTable {
 
     /// Removes up to [`RETAINED_EXPIRED_PER_CALL_MAX`] expired messages, and continues the oldest search.
     pub fn handle_timeout(&mut self, now: Instant, effects: &mut Vec<RetainEffect>) {
-        self.redate();
+        self.redate(effects);
         for _ in 0..RETAINED_EXPIRED_PER_CALL_MAX {
             let Some(key) = self.deadlines.pop_due(now) else { break };
             if !self.postpone_removal(now, &key) {
@@ -243,8 +284,7 @@ impl RetainTable {
     }
 
     fn tenant_mut(&mut self, tenant: &TenantCtx) -> &mut TenantRetained {
-        (self.tenants.entry(tenant.idx))
-            .or_insert_with(|| TenantRetained { topics: TopicTree::default(), quota: tenant.quota.clone() })
+        self.tenants.entry(tenant.idx).or_insert_with(|| TenantRetained::new(tenant))
     }
 
     fn entry(&self, tenant: TenantIdx, topic: &str) -> Option<(&Arc<Message>, &Metadata)> {
@@ -254,7 +294,8 @@ impl RetainTable {
     fn remove(&mut self, tenant: TenantIdx, topic: &str) {
         let Some(of) = self.tenants.get_mut(&tenant) else { return };
         let Some((message, entry)) = of.topics.remove_entry(topic) else { return };
-        let bytes = retained_bytes(&message);
+        let bytes = entry.bytes();
+        self.cache.sums.remove(&message, &entry);
         if let Some(at) = entry.deadline {
             self.deadlines.clear(at, TenantKey { tenant, name: topic.into() });
         }
@@ -281,16 +322,17 @@ impl RetainTable {
     /// # Panics
     /// If one does not hold.
     pub fn validate(&self) {
-        let (mut messages, mut bytes) = (0, 0);
+        let (mut messages, mut bytes, mut sums) = (0, 0, Sums::default());
         for of in self.tenants.values() {
             assert!(!of.topics.is_empty());
-            for (message, _) in of.topics.entries_from("") {
-                assert!(!message.payload().is_empty());
+            for (message, entry) in of.topics.entries_from("") {
+                assert_eq!(message.payload().is_empty(), entry.place.get().is_paged_out());
                 messages += 1;
-                bytes += retained_bytes(message);
+                bytes += entry.bytes();
+                sums.add(message, entry);
             }
         }
-        assert_eq!((self.messages, self.bytes), (messages, bytes));
+        assert_eq!((self.messages, self.bytes, self.cache.sums), (messages, bytes, sums));
         for key in self.cleared.keys() {
             assert!(self.entry(key.tenant, &key.name).is_none(), "{key:?} was cleared and has a message");
         }

@@ -43,7 +43,7 @@ pub(super) fn delete(changes: &mut Changes, retained: &RetainedMessage) {
 }
 
 /// The length-prefixed tenant and topic. A long topic is truncated and followed by a hash of the whole.
-fn key_of(retained: &RetainedMessage) -> Vec<u8> {
+pub(super) fn key_of(retained: &RetainedMessage) -> Vec<u8> {
     let topic = retained.message.topic_bytes();
     let mut key = Vec::with_capacity(retained.publisher.tenant.len() + topic.len() + FIELD_BYTES);
     let mut writer = Writer::begin(&mut key);
@@ -103,8 +103,17 @@ impl RetainTable {
         let RetainedMessage { message, publisher } = retained;
         let (topic, deadline) = (message.topic(), message.expiry_at().map(round_up));
         self.digests.toggle(&publisher, topic, version);
-        let entry = Metadata { publisher, version, deadline, has_loaded_dates };
-        let old = self.tenant_mut(tenant).topics.replace(message.clone(), entry);
+        let old = self.tenant_mut(tenant).topics.remove_entry(topic);
+        old.iter().for_each(|(message, old)| self.cache.sums.remove(message, old));
+        let place =
+            self.place_for(tenant.idx, &message, old.as_ref().is_some_and(|(_, old)| old.place.get().is_cached()));
+        let footprint_bytes = u32::try_from(message.footprint_bytes()).expect("a message has less than 4 GiB");
+        // A loaded record is applied already.
+        let batch = self.changes.as_ref().map_or(0, Changes::batch).wrapping_sub(has_loaded_dates.into());
+        let entry =
+            Metadata { publisher, version, deadline, has_loaded_dates, place: place.into(), footprint_bytes, batch };
+        self.cache.sums.add(&message, &entry);
+        self.tenant_mut(tenant).topics.add(message.clone(), entry);
         if let Some((_, old)) = &old {
             self.digests.toggle(&old.publisher, topic, old.version);
         } else {
@@ -121,6 +130,6 @@ impl RetainTable {
             self.deadlines.set(at, key());
         }
         self.messages += u64::from(old.is_none());
-        self.bytes = self.bytes - old.map_or(0, |(old, _)| retained_bytes(&old)) + retained_bytes(&message);
+        self.bytes = self.bytes - old.map_or(0, |(_, old)| old.bytes()) + retained_bytes(&message);
     }
 }

@@ -84,6 +84,22 @@ impl Driven {
         self.write()
     }
 
+    fn page_out_all(&mut self, unapplied: u64) -> u64 {
+        (0..20).for_each(|_| _ = self.table.page_out_next(unapplied));
+        self.check();
+        self.table.cached_bytes()
+    }
+
+    fn record_of(&self, topic: &str) -> Option<Vec<u8>> {
+        self.records.get(&self.table.paged_out(TenantIdx(0), topic)?.0.from).cloned()
+    }
+
+    fn page_in(&mut self, topic: &str) -> Option<RetainedMessage> {
+        let replica = self.table.page_in(TenantIdx(0), topic, self.record_of(topic).as_deref()).expect("it is intact");
+        self.write();
+        replica.map(|replica| replica.retained)
+    }
+
     /// Everything held, by topic.
     fn held(&self) -> Vec<(alloc::string::String, Vec<u8>, Option<Instant>)> {
         let mut held: Vec<_> = (self.table.tenants.values().flat_map(|of| of.topics.entries_from("")))
@@ -180,6 +196,59 @@ fn a_table_that_is_not_durable_writes_nothing() {
     assert_eq!((driven.set(1, "a", b"x", None), driven.set(2, "a", b"", None)), (0, 0));
 }
 
+const LARGE: [u8; 4_000] = [7; 4_000];
+
+#[test]
+fn a_payload_is_paged_out_once_a_read_would_find_it_and_comes_back_with_its_publisher() {
+    let mut driven = Driven::new();
+    driven.set(1, "small", b"x", None);
+    driven.set(1, "large", &LARGE, None);
+    let bytes = driven.table.bytes();
+    assert!(driven.page_out_all(1) > 4_000, "its batch is not applied");
+    assert_eq!((driven.page_out_all(0), driven.table.resident_bytes()), (0, bytes - 4_000));
+    assert!(driven.table.page_in(TenantIdx(0), "large", None).is_err(), "a missing record is damage");
+    let RetainedMessage { message, publisher } = driven.page_in("large").expect("it is retained");
+    assert_eq!((message.payload(), &publisher.client_id), (&LARGE[..], &tests::publisher().client_id));
+    assert_eq!(driven.table.resident_bytes(), bytes);
+}
+
+#[test]
+fn a_payload_in_use_outlasts_newer_ones() {
+    let mut driven = Driven::new();
+    for topic in ["a", "b", "c", "a"] {
+        driven.set(1, topic, &LARGE, None);
+    }
+    (0..3).for_each(|_| assert!(driven.table.page_out_next(0)));
+    assert_eq!(["a", "b", "c"].map(|topic| driven.record_of(topic).is_some()), [false, true, true]);
+}
+
+#[test]
+fn a_read_that_was_overtaken_gives_the_newer_state() {
+    for newer in [&b"newer"[..], b""] {
+        let mut driven = Driven::new();
+        driven.set(1, "a", &LARGE, None);
+        driven.page_out_all(0);
+        let record = driven.record_of("a");
+        driven.set(2, "a", newer, None);
+        let found = driven.table.page_in(TenantIdx(0), "a", record.as_deref()).expect("it is intact");
+        assert_eq!(found.as_ref().map_or(&[][..], |it| it.retained.message.payload()), newer);
+    }
+}
+
+#[test]
+fn a_paged_out_message_keeps_its_lifetime_when_the_clock_is_set() {
+    let (mut driven, mut effects) = (Driven::new(), Vec::new());
+    driven.set(1, "a", &LARGE, Some(9));
+    driven.page_out_all(0);
+    driven.table.set_calendar(Calendar::ahead_by(50_000_000));
+    driven.table.handle_timeout(at(2), &mut effects);
+    assert!(matches!(effects[..], [RetainEffect::Outdated { .. }]));
+    assert_eq!(driven.page_in("a").and_then(|it| it.message.expiry_at()), Some(at(9)));
+    assert_eq!(driven.recovered().held()[0].2, Some(at(59)));
+    driven.page_out_all(0);
+    assert_eq!((driven.expire(9), driven.records.len()), (1, 0));
+}
+
 fn steps() -> impl Strategy<Value = Vec<(u8, u8, Option<u64>)>> {
     prop::collection::vec((0_u8..6, 0_u8..4, prop::option::of(1_u64..40)), 1..40)
 }
@@ -195,10 +264,15 @@ proptest! {
             for driven in [&mut whole, &mut other] {
                 match topic {
                     0 => driven.expire(now),
-                    _ => driven.set(now, &alloc::format!("a/{topic}"), &alloc::vec![7; payload.into()], expiry),
+                    _ => driven.set(now, &alloc::format!("a/{topic}"), &LARGE[..usize::from(payload) * 40], expiry),
                 };
             }
-            prop_assert_eq!(whole.held(), other.held());
+            other.page_out_all(0);
+            if payload == 0 {
+                (1..6).for_each(|topic| drop(other.page_in(&alloc::format!("a/{topic}"))));
+                prop_assert_eq!(whole.held(), other.held());
+            }
+            prop_assert_eq!(whole.table.bytes(), other.table.bytes());
             prop_assert_eq!(&whole.records, &other.records);
         }
     }

@@ -85,7 +85,14 @@ impl Driven {
 
     fn search(&self, filter: &str) -> Find {
         let limits = FindLimits::of(&self.tenant.settings);
-        Find { tenant: TenantIdx(0), filter: filter.into(), from: "".into(), limits, most: usize::MAX }
+        Find {
+            tenant: TenantIdx(0),
+            filter: filter.into(),
+            from: "".into(),
+            limits,
+            most: usize::MAX,
+            is_all_or_none: false,
+        }
     }
 
     fn timeout(&mut self, secs: u64) -> Vec<String> {

@@ -66,9 +66,14 @@ pub struct Replica {
 }
 
 impl Replica {
+    /// About the size of its encoding.
+    pub fn usual_bytes(&self) -> usize {
+        records::usual_bytes(&self.retained)
+    }
+
     /// Encodes the replica together with `now`, because the receiver's clock may differ.
     pub fn encode(&self, now: Instant) -> Vec<u8> {
-        let mut bytes = Vec::with_capacity(records::usual_bytes(&self.retained));
+        let mut bytes = Vec::with_capacity(self.usual_bytes());
         let mut writer = Writer::begin(&mut bytes);
         write_client(&mut writer, &self.retained.publisher);
         write_message(&mut writer, &self.retained.message);
@@ -124,7 +129,7 @@ impl RetainTable {
         self.version(tenant, topic).is_none_or(|known| known < version)
     }
 
-    /// A topic's message or tombstone, for another node.
+    /// A topic's message or tombstone, for another node. The message may be [paged out](Self::paged_out).
     pub fn replica(&self, tenant: TenantIdx, topic: &str) -> Option<Replica> {
         let held = self.entry(tenant, topic);
         let held = held.map(|(message, entry)| Replica { retained: entry.retained(message), version: entry.version });

@@ -13,6 +13,7 @@ use bifro_core::ids::NodeId;
 use bifro_core::rng::Prng;
 use bifro_core::time::Instant;
 use bifro_raft::{Config, Group, Membership};
+use bifro_range::span::Span;
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
@@ -258,7 +259,7 @@ impl Cluster {
 impl Seat {
     fn records(&self) -> Records {
         let mut records = Records::new();
-        let took = self.host.for_each(RANGE, |key, value| {
+        let took = self.host.for_each(RANGE, vec![Span::ALL], |key, value| {
             records.insert(key.to_vec(), value.to_vec());
             Ok(())
         });
@@ -274,7 +275,7 @@ impl Seat {
                     assert!(self.held.is_empty() && !self.is_ready, "a leadership begins from nothing");
                     self.loaded.clear();
                     self.expected = acknowledged.clone();
-                    self.host.begin_load(range);
+                    self.host.begin_load(range, vec![Span::ALL]);
                 }
                 Change::Follows { .. } => {
                     self.is_ready = false;

@@ -3,19 +3,23 @@
 use super::cluster::{Cluster, RANGE, STANDBY_KEYS};
 use super::random::{disturb, settle};
 use super::*;
+use crate::kv::Scan;
 use bifro_core::rng::Prng;
 use bifro_range::changes::Changes;
+use bifro_range::span::Span;
+
+const ALL: Scan = Scan { from: Vec::new(), to: None, limit: 0, bytes_max: 0 };
 
 /// Checks a warm standby against its space.
 pub(super) fn assert_standby_is_current(host: &Host, id: RangeId) {
     let mut stored = Vec::new();
-    let took = host.for_each(id, |key, value| {
+    let took = host.for_each(id, vec![Span::ALL], |key, value| {
         stored.extend(STANDBY_KEYS.contains(&key).then(|| (key.into(), value.into())));
         Ok(())
     });
     took.expect("readable");
     let standby = host.ranges[&id].standby.as_ref().expect("every replica has one");
-    assert!(standby.page(&[]).pairs == stored, "the standby differs from its space");
+    assert!(standby.page(&ALL).pairs == stored, "the standby differs from its space");
 }
 
 /// Sets and deletes keys below, inside and above the standby's.
@@ -79,7 +83,7 @@ fn checkpointed(dir: &tempfile::TempDir) -> Rig {
 }
 
 fn load(rig: &mut Rig) -> Records {
-    rig.host.begin_load(A);
+    rig.host.begin_load(A, vec![Span::ALL]);
     let mut loaded = Records::new();
     loop {
         rig.turn_until(|rig| !rig.host.changes.is_empty());
@@ -145,7 +149,7 @@ fn a_standby_larger_than_a_page_is_loaded_in_several() {
     let gate = (0..count).map(|nth| rig.record(A, &[number(30), number(nth)].concat(), Some(b""))).last();
     rig.wait(A, gate.expect("more than none"));
     let standby = rig.host.ranges[&A].standby.as_ref().expect("kept");
-    assert_eq!(standby.page(STANDBY_KEYS.start).pairs.len(), load::LOAD_PAGE.0);
+    assert_eq!(standby.page(&ALL).pairs.len(), load::LOAD_PAGE.0);
     assert_eq!(load(&mut rig), rig.records(A));
     assert_eq!(figure(&rig, "standby_records_loaded"), count);
 }

@@ -8,6 +8,7 @@ mod shadow;
 
 use super::*;
 use crate::data_dir::DataDir;
+use bifro_range::span::Span;
 use std::path::Path;
 
 fn fjall(dir: &Path) -> FjallBase {
@@ -93,13 +94,16 @@ fn reads_are_bounded_and_a_request_in_use_is_refused() {
     conformance::commit(&base, SpaceId(1), &[("k", Some("v"))], 1).expect("committed");
     let (engine, shard) = stepped(Arc::new(base));
     let mut space = shard.open(SpaceId(1)).expect("opened");
+    let ask = |space: &mut KvSpace, request| {
+        space.scan(request, [Scan::of(Span::only(b"k"), (1, 1))].into(), Priority::Urgent)
+    };
     for request in 0..4 {
-        assert!(space.get(request, b"k".to_vec()));
+        assert!(ask(&mut space, request));
     }
-    assert!(!space.get(0, b"k".to_vec()) && !space.get(4, b"k".to_vec()));
+    assert!(!ask(&mut space, 0) && !ask(&mut space, 4));
     let got = complete(&engine, &shard, &mut space);
-    assert!(matches!(got, Outcome::Got { request: 0, value: Some(value) } if *value == *b"v"));
-    assert!(space.get(4, b"k".to_vec()));
+    assert!(matches!(got, Outcome::Scanned { request: 0, page } if *page.pairs[0].1 == *b"v"));
+    assert!(ask(&mut space, 4));
 }
 
 #[test]

@@ -57,14 +57,17 @@ impl Run {
 
     fn ask(&mut self) {
         self.next_request += 1;
-        let from = self.key();
-        if self.rng.below(2) == 0 {
-            self.space.get(self.next_request, from);
-        } else {
-            let to = (self.rng.below(2) == 0).then(|| self.key());
-            self.space
-                .scan(self.next_request, Scan { from, to, limit: 1 + self.rng.below(9) as usize, bytes_max: 500 });
-        }
+        let mut scan = || {
+            let from = self.key();
+            let span = match self.rng.below(3) {
+                0 => Span::only(&from),
+                1 => Span { from, to: None },
+                _ => Span::new(&from, &self.key()),
+            };
+            Scan::of(span, (1 + self.rng.below(9) as usize, 500))
+        };
+        let scans = [scan(), scan()];
+        self.space.scan(self.next_request, scans.into(), Priority::Background);
     }
 
     /// Runs one job, if there is one, and takes in what is done.
@@ -74,7 +77,6 @@ impl Run {
         self.shard.poll(&mut done);
         for done in done {
             match self.space.complete(done) {
-                Outcome::Got { .. } => self.answered += 1,
                 Outcome::Scanned { page, .. } => {
                     self.answered += 1;
                     for (key, value) in &page.pairs {
@@ -106,7 +108,11 @@ impl Run {
         loop {
             self.next_request += 1;
             let request = self.next_request;
-            while !self.space.scan(request, Scan { from: from.clone(), to: None, limit: 7, bytes_max: 1000 }) {
+            while !self.space.scan(
+                request,
+                [Scan { from: from.clone(), to: None, limit: 7, bytes_max: 1000 }].into(),
+                Priority::Urgent,
+            ) {
                 self.step();
             }
             let page = loop {

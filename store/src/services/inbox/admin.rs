@@ -3,24 +3,24 @@
 //! They do not travel to a leader as a client's requests do: the admin thread asks the node that serves the range. If
 //! the leadership ends first, the reply is dropped, and the admin thread asks again.
 
+use super::ranges::fetch;
 use super::{Caller, InboxAnswer, InboxService};
-use crate::kv::Scan;
+use crate::kv::Priority;
 use crate::services::context::Context;
 use crate::services::dist::DistService;
-use crate::services::ranges::inbox_id;
 use bifro_core::admin::{Reply, ServedRanges, SessionKey, SessionOp, SessionOutcome};
 use bifro_core::ids::{InboxSeq, NodeIdx, RangeIdx, ReqId, Slot};
 use bifro_core::ports::PortError;
 use bifro_core::time::Instant;
-use bifro_range::inbox::InboxEffect;
-use bifro_range::limits::INBOX_FETCH_BYTES_MAX;
+use bifro_range::inbox::{Fetched, InboxEffect, queued_keys};
 use bifro_range::record::RecordError;
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 /// Marks the operator in a [`Caller`]. No shard counts that many leaders.
 pub(super) const OPERATOR: u32 = u32::MAX;
 
-/// Marks a peek in the upper half of a read's token. No session has that index.
+/// Marks a peek in the upper half of a read's token. No fetch has so high a number.
 pub(super) const PEEK: u32 = u32::MAX;
 
 /// What a command waits for.
@@ -29,7 +29,7 @@ enum Awaited {
     /// Its change to be durable, and this many answers that say so.
     Answers(usize, SessionOutcome),
     /// Records of paged-out messages.
-    Records { inbox: Slot, from: InboxSeq, limit: usize },
+    Records { inbox: Slot, from: InboxSeq, limit: usize, needed: Range<InboxSeq> },
 }
 
 /// The commands that have no answer yet.
@@ -138,24 +138,18 @@ impl InboxService {
             Ok(inbox) => inbox,
             Err(outcome) => return reply.send(outcome),
         };
-        let (Some((first, end)), Some(host)) = (table.keys_to_peek(inbox, from, limit), &mut cx.host) else {
-            return reply.send(table.peek(inbox, from, limit, std::iter::empty()).expect("no record, no damage"));
+        let Some(needed) = table.needed_to_peek(inbox, from, limit) else {
+            return reply.send(table.peek(inbox, from, limit, Default::default()).expect("no record, no damage"));
         };
-        let id = self.commands.next_id();
-        self.commands.open.insert(id, (range, Awaited::Records { inbox, from, limit }, reply));
-        let scan = Scan { from: first, to: Some(end), limit, bytes_max: INBOX_FETCH_BYTES_MAX };
-        host.read(inbox_id(range), u64::from(PEEK) << 32 | u64::from(id), scan);
+        let (id, span) = (self.commands.next_id(), queued_keys(inbox, needed.clone()));
+        self.commands.open.insert(id, (range, Awaited::Records { inbox, from, limit, needed }, reply));
+        fetch(cx, range, u64::from(PEEK) << 32 | u64::from(id), span, limit, Priority::Urgent);
     }
 
     /// Answers a peek with the records that were read for it.
-    pub(super) fn peeked<'a>(
-        &mut self,
-        cx: &Context,
-        id: u32,
-        records: impl Iterator<Item = (&'a [u8], &'a [u8])>,
-    ) -> Result<(), RecordError> {
-        if let Some((range, Awaited::Records { inbox, from, limit }, reply)) = self.commands.open.remove(&id) {
-            reply.send(self.table(cx, range).peek(inbox, from, limit, records)?);
+    pub(super) fn peeked(&mut self, cx: &Context, id: u32, page: Fetched<'_>) -> Result<(), RecordError> {
+        if let Some((range, Awaited::Records { inbox, from, limit, needed }, reply)) = self.commands.open.remove(&id) {
+            reply.send(self.table(cx, range).peek(inbox, from, limit, (needed, page))?);
         }
         Ok(())
     }

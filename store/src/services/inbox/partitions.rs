@@ -4,7 +4,8 @@
 //! first, they are answered with [`PartitionOutcome::Elsewhere`], and may still take effect.
 
 use super::{Caller, InboxAnswer, InboxService};
-use crate::kv::{Pair, Scan};
+use crate::host::Read;
+use crate::kv::Pair;
 use crate::services::context::Context;
 use crate::services::dist::DistService;
 use crate::services::ranges::inbox_id;
@@ -17,6 +18,7 @@ use bifro_range::ReplyTo;
 use bifro_range::inbox::{Mutation, Pending};
 use bifro_range::limits::{BATCH_BYTES_MAX, BATCH_CHUNKS_MAX};
 use bifro_range::record::RecordError;
+use bifro_range::span::Span;
 use std::collections::BTreeMap;
 
 /// Marks these operations in a [`Caller`], and their reads in the upper half of a token.
@@ -56,9 +58,9 @@ impl Operations {
 
 /// Reads chunks for the operation of `to`.
 pub(super) fn read_chunks(cx: &mut Context, range: RangeIdx, to: ReplyTo, first: Vec<u8>, end: Vec<u8>) {
-    let scan = Scan { from: first, to: Some(end), limit: BATCH_CHUNKS_MAX, bytes_max: BATCH_BYTES_MAX };
+    let (token, span) = (u64::from(PARTITION) << 32 | to.req.0, Span { from: first, to: Some(end) });
     if let Some(host) = &mut cx.host {
-        host.read(inbox_id(range), u64::from(PARTITION) << 32 | to.req.0, scan);
+        host.read(inbox_id(range), Read::new(token, vec![span], (BATCH_CHUNKS_MAX, BATCH_BYTES_MAX)));
     }
 }
 

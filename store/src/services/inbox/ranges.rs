@@ -4,21 +4,22 @@ use super::admin::PEEK;
 use super::insertion::{refuse_unled, send_caught_up, send_inserted};
 use super::partitions::{PARTITION, read_chunks};
 use super::{Caller, Envelope, InboxAnswer, InboxService};
-use crate::host::{Gate, Host, HostError, ReadDone};
-use crate::kv::Scan;
+use crate::host::{Gate, Host, HostError, Read, ReadDone};
+use crate::kv::Priority;
 use crate::services::context::Context;
 use crate::services::dist::{DistService, Requester, Route};
 use crate::services::mutation::Mutation;
-use crate::services::ranges::{Machine, inbox_id, inbox_range};
-use bifro_core::ids::{RangeIdx, RangeKind, Slot};
+use crate::services::ranges::{Machine, inbox_id};
+use bifro_core::ids::{RangeIdx, RangeKind};
 use bifro_core::metrics::ShardMetrics;
 use bifro_core::ports::{Completion, PortError, Receiver, Subscribed};
 use bifro_core::tenant::TenantCtx;
 use bifro_core::time::{Calendar, Instant, earlier};
 use bifro_range::ReplyTo;
 use bifro_range::changes::Changes;
-use bifro_range::inbox::{InboxEffect, InboxTable, Loader, Retired, Totals};
+use bifro_range::inbox::{Fetched, InboxEffect, InboxTable, Loader, Retired, Totals, referenced_by};
 use bifro_range::limits::{INBOX_FETCH_BYTES_MAX, INBOX_FETCH_MESSAGES_MAX};
+use bifro_range::span::Span;
 use std::sync::Arc;
 
 impl Machine for InboxTable {
@@ -81,8 +82,18 @@ impl InboxService {
         range: RangeIdx,
         find_tenant: &dyn Fn(&str) -> Arc<TenantCtx>,
     ) -> Result<(), HostError> {
-        let mut loader = Loader::new(InboxTable::durable(range, cx.layout.seed));
-        host.for_each(inbox_id(range), |key, value| loader.load(key, value, find_tenant))?;
+        let id = inbox_id(range);
+        let terms = host.load_terms(id).ok_or(HostError::Member { range: id })?;
+        let mut loader = Loader::new(InboxTable::durable(range, cx.layout.seed), terms);
+        loop {
+            let spans =
+                loader.next_keys().map_err(|source| HostError::Record { range: id, key: Vec::new(), source })?;
+            if spans.is_empty() {
+                break;
+            }
+            host.for_each(id, spans, |key, value| loader.load(key, value, find_tenant))?;
+        }
+        cx.metrics.ranges_recounted.add(loader.has_recounted().into());
         self.ranges[cx.layout.local(range)].machine = loader.finish(now, None, &mut self.effects);
         self.recovered.extend(self.effects.drain(..).map(|effect| (range, effect)));
         Ok(())
@@ -245,23 +256,25 @@ impl InboxService {
         self.carry_out(cx, dist, range);
     }
 
-    /// Gives the inboxes the messages that were read from disk for them.
-    pub(crate) fn take_fetched(&mut self, cx: &mut Context, now: Instant, dist: &mut DistService) {
-        while let Some(reads) = cx.host.as_mut().map(Host::take_reads).filter(|reads| !reads.is_empty()) {
-            for ReadDone { range: id, token, pairs } in reads {
-                let Some(range) = inbox_range(id) else { continue };
-                let inbox = Slot { index: (token >> 32) as u32, generation: token as u32 };
-                let records = pairs.iter().map(|(key, value)| (&**key, &**value));
-                let mut result = Ok(());
-                match inbox {
-                    Slot { index: PEEK, generation: command } => result = self.peeked(cx, command, records),
-                    Slot { index: PARTITION, generation: operation } => result = self.chunks_read(cx, operation, pairs),
-                    _ => self.call(cx, dist, range, |table, _, out| result = table.fetched(now, inbox, records, out)),
-                }
-                if let (Err(error), Some(host)) = (result, &cx.host) {
-                    host.fail(id, &error);
-                }
-            }
+    /// Takes records that were read from disk for a range.
+    pub(crate) fn take_read(
+        &mut self,
+        cx: &mut Context,
+        now: Instant,
+        dist: &mut DistService,
+        range: RangeIdx,
+        read: ReadDone,
+    ) {
+        let ReadDone { range: id, token, page, referenced } = read;
+        let fetched = Fetched { records: &page.pairs, next: page.next.as_deref(), referenced: &referenced };
+        let mut result = Ok(());
+        match (token >> 32) as u32 {
+            PEEK => result = self.peeked(cx, token as u32, fetched),
+            PARTITION => result = self.chunks_read(cx, token as u32, page.pairs),
+            _ => self.call(cx, dist, range, |table, _, out| result = table.fetched(now, token, fetched, out)),
+        }
+        if let (Err(error), Some(host)) = (result, &cx.host) {
+            host.fail(id, &error);
         }
     }
 
@@ -324,7 +337,10 @@ impl InboxService {
             InboxEffect::Inserted { to, result } => send_inserted(cx, to, result),
             InboxEffect::Behind { to } => cx.out.send(to.shard, Envelope::Behind { req: to.req }),
             InboxEffect::CaughtUp { to } => send_caught_up(cx, to),
-            InboxEffect::Fetch { inbox, from, to } => fetch(cx, range, inbox, from, to),
+            InboxEffect::Fetch { id, span, is_urgent } => {
+                let priority = if is_urgent { Priority::Urgent } else { Priority::Background };
+                fetch(cx, range, id, span, INBOX_FETCH_MESSAGES_MAX, priority);
+            }
             InboxEffect::ReadChunks { to, first, end } => read_chunks(cx, range, to, first, end),
             InboxEffect::AddRoute { tenant, route: filter, receiver } => {
                 if let Receiver::Inbox { inbox, subscription, .. } = receiver {
@@ -356,10 +372,10 @@ impl InboxService {
     }
 }
 
-fn fetch(cx: &mut Context, range: RangeIdx, inbox: Slot, from: Vec<u8>, to: Vec<u8>) {
-    let scan = Scan { from, to: Some(to), limit: INBOX_FETCH_MESSAGES_MAX, bytes_max: INBOX_FETCH_BYTES_MAX };
-    let token = u64::from(inbox.index) << 32 | u64::from(inbox.generation);
+/// Reads queued messages, and the shared messages that they refer to.
+pub(super) fn fetch(cx: &mut Context, range: RangeIdx, token: u64, span: Span, most: usize, priority: Priority) {
+    let read = Read::new(token, vec![span], (most, INBOX_FETCH_BYTES_MAX));
     if let Some(host) = &mut cx.host {
-        host.read(inbox_id(range), token, scan);
+        host.read(inbox_id(range), Read { priority, references: Some(referenced_by), ..read });
     }
 }

@@ -7,7 +7,8 @@
 //! ```
 //! A new term leads back to `Following` from any stage. Each leadership builds a new table from the committed records.
 //! Nothing that an earlier table held is used. The host has the records of sessions and subscriptions in memory, so
-//! only queues and unfinished exchanges are read from the disk.
+//! only unfinished exchanges, the summaries of queues and messages that may be in flight are read from the
+//! disk.
 //!
 //! A node that has followed the last leader has the routes already. One that has just started adds them all, so ranges
 //! open a few at a time. Else the turns would last longer than a heartbeat may wait, and the elections that follow
@@ -97,17 +98,21 @@ impl Lifecycle {
     pub(super) fn begin_load(&mut self, cx: &mut Context, inbox: &mut InboxService, range: RangeIdx) {
         let stage = &mut self.stages[cx.layout.local(range)];
         let Stage::Waiting { term } = *stage else { return };
-        let table = inbox.table_to_load(cx, range);
-        *stage = Stage::Loading { term, loader: Box::new(Loader::new(table)), tenants: HashMap::new() };
-        if let Some(host) = &mut cx.host {
-            host.begin_load(inbox_id(range));
-        }
+        let Some(terms) = cx.host.as_ref().and_then(|host| host.load_terms(inbox_id(range))) else { return };
+        let loader = Box::new(Loader::new(inbox.table_to_load(cx, range), terms));
+        *stage = Stage::Loading { term, loader, tenants: HashMap::new() };
+        self.load(cx, range, &[], true);
     }
 
-    /// Loads the next records of a range.
+    /// Loads the next records of a range. After the last of those that were asked for, it asks for the next ones.
     pub(super) fn load(&mut self, cx: &mut Context, range: RangeIdx, pairs: &[Pair], is_last: bool) {
         let stage = &mut self.stages[cx.layout.local(range)];
-        let Stage::Loading { loader, tenants, .. } = stage else { return };
+        let Stage::Loading { term, loader, tenants } = stage else { return };
+        let Some(host) = &mut cx.host else { return };
+        if host.load_terms(inbox_id(range)).is_none_or(|terms| terms.leads_in != *term) {
+            // The leadership has ended, and the host is about to say so.
+            return;
+        }
         let mut find = |name: &str| match tenants.get(name) {
             Some(tenant) => tenant.clone(),
             None => {
@@ -120,7 +125,15 @@ impl Lifecycle {
                 return self.fail(&format!("a record of {} cannot be read (key {key:02x?}): {error}", inbox_id(range)));
             }
         }
-        if is_last && let Stage::Loading { term, loader, tenants } = std::mem::take(stage) {
+        if !is_last {
+            return;
+        }
+        match loader.next_keys() {
+            Err(error) => return self.fail(&format!("{} cannot be read: {error}", inbox_id(range))),
+            Ok(spans) if !spans.is_empty() => return host.begin_load(inbox_id(range), spans),
+            Ok(_) => cx.metrics.ranges_recounted.add(loader.has_recounted().into()),
+        }
+        if let Stage::Loading { term, loader, tenants } = std::mem::take(stage) {
             *stage = Stage::Loaded { term, loader };
             self.loaded.insert(range);
             let mut tenants: Vec<_> = tenants.into_values().collect();

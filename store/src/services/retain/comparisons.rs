@@ -16,6 +16,7 @@
 //! those without storage do, still converge: they offer everything.
 
 use super::RetainService;
+use super::paging::{Item, Purpose};
 use crate::services::context::Context;
 use crate::services::wire::{Offer, Remote};
 use bifro_core::ids::{NodeIdx, RangeIdx, TenantIdx};
@@ -56,6 +57,7 @@ impl RetainService {
         let ranges = self.ranges.all().iter().filter(|range| are_retain_nodes && !range.machine.is_empty());
         let comparison = Comparison { ranges: ranges.map(|range| range.idx).collect(), ..Comparison::default() };
         self.compared.remove(&node);
+        self.paging.cancel_step(node);
         self.comparisons.insert(node, comparison);
         self.send_step(cx, now, node);
     }
@@ -77,14 +79,29 @@ impl RetainService {
         }
     }
 
+    /// Begins the next step, with the messages that the node wants.
     pub(super) fn send_step(&mut self, cx: &mut Context, now: Instant, node: NodeIdx) {
-        let Some(mut comparison) = self.comparisons.remove(&node) else { return };
-        let via = Via::To(node);
-        let mut bytes = 0;
+        let (mut items, mut bytes) = (Vec::new(), 0);
         while bytes < STEP_BYTES
-            && let Some((tenant, topic)) = comparison.wanted.pop_front()
+            && let Some((tenant, topic)) = self.comparisons.get_mut(&node).and_then(|it| it.wanted.pop_front())
         {
-            bytes += self.send_replica(cx, now, node, tenant, &topic);
+            let range = cx.tenants.get(tenant).map(|tenant| cx.layout.range_of(tenant, &topic));
+            let table = range.filter(|&range| cx.layout.home(range) == cx.layout.shard).map(|it| self.table(cx, it));
+            let Some((table, replica)) = table.and_then(|it| Some((it, it.replica(tenant, &topic)?))) else { continue };
+            bytes += replica.usual_bytes() + table.paged_out(tenant, &topic).map_or(0, |(_, bytes)| bytes);
+            items.push(Item { tenant, replica: Some(replica) });
+        }
+        self.answer_with(cx, now, items, Purpose::Step(node));
+    }
+
+    /// Sends a step whose messages are in memory now.
+    pub(super) fn finish_step(&mut self, cx: &mut Context, now: Instant, node: NodeIdx, items: Vec<Item>) {
+        let Some(mut comparison) = self.comparisons.remove(&node) else { return };
+        let (via, mut bytes) = (Via::To(node), 0);
+        for Item { tenant, replica } in items {
+            let Some(replica) = replica.map(|replica| replica.encode(now)) else { continue };
+            bytes += replica.len();
+            cx.out.send_remote(via, Some(tenant), &Remote::Retain { token: None, replica });
         }
         if !comparison.listings.is_empty() {
             self.send_offers(cx, via, &mut comparison.listings, bytes);
@@ -127,16 +144,5 @@ impl RetainService {
         for (tenant, offers) in offers {
             cx.out.send_remote(via, Some(tenant), &Remote::Offer { offers });
         }
-    }
-
-    /// Returns the bytes sent.
-    fn send_replica(&self, cx: &mut Context, now: Instant, node: NodeIdx, tenant: TenantIdx, topic: &str) -> usize {
-        let range = cx.tenants.get(tenant).map(|tenant| cx.layout.range_of(tenant, topic));
-        let range = range.filter(|&range| cx.layout.home(range) == cx.layout.shard);
-        let Some(replica) = range.and_then(|range| self.table(cx, range).replica(tenant, topic)) else { return 0 };
-        let replica = replica.encode(now);
-        let bytes = replica.len();
-        cx.out.send_remote(Via::To(node), Some(tenant), &Remote::Retain { token: None, replica });
-        bytes
     }
 }

@@ -1,7 +1,7 @@
 //! Retained messages.
 //!
 //! A topic's message is in one range. [`searches`] ask the shards whose [`summary`] may have a match, and each of these
-//! finds the ranges in its index of [`branches`].
+//! finds the ranges in its index of [`branches`]. Payloads that are not in use are on disk only ([`paging`]).
 //!
 //! In a cluster, each node with the retain role is a *retain node*: it has all messages, and [`replication`] keeps the
 //! copies equal. A node without the role sends [`lookups`] to a retain node, which [serves them](requests).
@@ -14,6 +14,7 @@ mod comparisons;
 mod freshness;
 mod lookups;
 mod message;
+mod paging;
 mod ranges;
 mod remote;
 mod repeats;
@@ -46,6 +47,7 @@ use comparisons::Comparison;
 use freshness::Freshness;
 use lookups::{Lookups, Operation};
 use message::Progress;
+use paging::Paging;
 use ranges::SearchBudget;
 use replication::Replication;
 use requests::{RemoteRequests, remote_request_of};
@@ -59,10 +61,11 @@ pub(super) const RELEASED_PER_TURN: usize = if cfg!(test) { 2 } else { 64 };
 
 /// One shard's part of the retain service.
 pub(crate) struct RetainService {
-    ranges: RangeSet<RetainTable, 3>,
+    ranges: RangeSet<RetainTable, 5>,
     branches: Branches,
     summaries: Summaries,
     budget: SearchBudget,
+    paging: Paging,
     searches: Searches,
     replication: Replication,
     lookups: Lookups,
@@ -88,6 +91,7 @@ impl RetainService {
             branches: Branches::new(layout.seed, summaries.of(layout.shard).clone()),
             summaries,
             budget: SearchBudget::default(),
+            paging: Paging::default(),
             searches: Searches::default(),
             replication: Replication::default(),
             lookups: Lookups::default(),
@@ -174,7 +178,7 @@ impl RetainService {
                 Some(key) => self.requests.answer_set(cx, key, result),
                 None => cx.out.complete(Completion::RetainSet { req, result }),
             },
-            RetainMessage::Merge { req, range, tenant, replica } => self.write(cx, range, |table, cx, effects| {
+            RetainMessage::Merge { req, range, tenant, replica } => self.write(cx, now, range, |table, cx, effects| {
                 if let Some(tenant) = cx.tenants.get(tenant) {
                     table.merge(now, tenant, replica);
                 }
@@ -253,7 +257,7 @@ impl RetainService {
     pub(crate) fn has_nothing_open(&self) -> bool {
         let is_compared = self.comparisons.is_empty() && self.steps.is_empty();
         let is_answered = self.searches.is_empty() && self.lookups.is_empty() && self.requests.is_empty();
-        is_compared && is_answered && self.replication.is_empty()
+        is_compared && is_answered && self.replication.is_empty() && self.paging.is_empty()
     }
 }
 

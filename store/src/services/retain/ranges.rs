@@ -1,19 +1,21 @@
 //! Reads and writes the retain ranges of this shard, and carries out their effects.
 
 use super::branches::Reach;
+use super::paging::{Item, Purpose};
 use super::{RetainMessage, RetainService};
 use crate::host::{Host, HostError};
 use crate::services::context::Context;
 use crate::services::ranges::{Machine, RangeSet};
-use bifro_core::admin::{RetainedScan, Slice, Versioned};
-use bifro_core::ids::{RangeId, RangeIdx, RangeKind, TenantIdx};
+use bifro_core::admin::{Reply, RetainedScan, Slice, Versioned};
+use bifro_core::ids::{NodeId, RangeId, RangeIdx, RangeKind, TenantIdx};
 use bifro_core::ports::{PortError, RetainedMessage};
 use bifro_core::tenant::TenantCtx;
 use bifro_core::time::{Calendar, Instant};
 use bifro_range::ReplyTo;
 use bifro_range::changes::Changes;
 use bifro_range::limits::RETAINED_FIND_STEPS_MAX;
-use bifro_range::retain::{Find, Reached, RetainEffect, RetainTable};
+use bifro_range::retain::{Find, Reached, RetainEffect, RetainTable, Version};
+use bifro_range::span::Span;
 use std::sync::Arc;
 
 /// Topics that searches of all ranges may visit in one turn. The remaining ranges are searched later.
@@ -27,6 +29,12 @@ const LISTED_MIN: usize = 4;
 
 /// Topics that a slice looks at, in all ranges of a shard together.
 const LISTED_STEPS: usize = 4_096;
+
+/// Bytes that a slice reads from the disk, on one shard.
+const LISTED_BYTES: usize = 1 << 20;
+
+/// Bytes of payloads that a range keeps of those that it loads at the start.
+const LOADED_CACHE_BYTES: u64 = 64 << 10;
 
 impl Machine for RetainTable {
     type Effect = RetainEffect;
@@ -42,8 +50,12 @@ impl Machine for RetainTable {
     }
 }
 
-pub(super) fn figures(table: &RetainTable) -> [u64; 3] {
-    [table.messages(), table.bytes(), table.cleared_bytes()]
+pub(super) fn figures(table: &RetainTable) -> [u64; 5] {
+    [table.messages(), table.bytes(), table.cleared_bytes(), table.resident_bytes(), table.cached_bytes()]
+}
+
+fn has_paged_out(messages: &[RetainedMessage]) -> bool {
+    messages.iter().any(|retained| retained.message.payload().is_empty())
 }
 
 /// How much of [`SEARCHED_PER_TURN`] is spent.
@@ -65,7 +77,7 @@ impl SearchBudget {
 }
 
 impl RetainService {
-    pub(crate) const fn ranges(&self) -> &RangeSet<RetainTable, 3> {
+    pub(crate) const fn ranges(&self) -> &RangeSet<RetainTable, 5> {
         &self.ranges
     }
 
@@ -83,9 +95,13 @@ impl RetainService {
     ) -> Result<(), HostError> {
         let table = &mut self.ranges[cx.layout.local(range)].machine;
         *table = RetainTable::durable();
-        host.for_each(RangeId::of(RangeKind::Retain, range), |_, record| table.load(record, find_tenant))?;
-        self.branches.follow(range, table);
-        Ok(())
+        host.for_each(RangeId::of(RangeKind::Retain, range), vec![Span::ALL], |_, record| {
+            table.load(record, find_tenant)?;
+            while table.cached_bytes() > LOADED_CACHE_BYTES && table.page_out_next(0) {}
+            // The list of new topics would keep their payloads.
+            self.branches.follow(range, table);
+            Ok(())
+        })
     }
 
     pub(crate) fn doubt_clock(&mut self, until: Instant) {
@@ -98,7 +114,7 @@ impl RetainService {
 
     pub(crate) fn handle_timeout(&mut self, cx: &mut Context, now: Instant) {
         for range in self.ranges.due(now) {
-            self.read(cx, range, |table, effects| table.handle_timeout(now, effects));
+            self.read(cx, now, range, |table, effects| table.handle_timeout(now, effects));
         }
     }
 
@@ -108,29 +124,50 @@ impl RetainService {
     }
 
     /// Carries out the effects whose changes are durable now.
-    pub(crate) fn release(&mut self, cx: &mut Context, range: RangeIdx) {
+    pub(crate) fn release(&mut self, cx: &mut Context, now: Instant, range: RangeIdx) {
         let Some(host) = &cx.host else { return };
         self.ranges[cx.layout.local(range)].release(host, &mut self.effects);
-        self.carry_out(cx);
+        self.carry_out(cx, now);
     }
 
     pub(crate) fn update_metrics(&mut self, cx: &Context) {
         let metrics = &cx.metrics;
-        let [messages, bytes, cleared_bytes] = self.ranges.sums();
+        let [messages, bytes, cleared_bytes, resident_bytes, _] = self.ranges.sums();
         metrics.retained_messages.set(messages);
         metrics.retained_bytes.set(bytes);
+        metrics.retained_resident_bytes.set(resident_bytes);
         metrics.retained_cleared_bytes.set(cleared_bytes);
         metrics.retained_unsynced_links.set(cx.links.nodes().others.len().saturating_sub(self.compared.len()) as u64);
     }
 
     /// One slice of an operator's list. Topics are spread evenly, so a few from each range make a run without gaps.
-    pub(crate) fn list(&self, cx: &Context, now: Instant, scan: &RetainedScan) -> Slice<Versioned, Box<str>> {
+    pub(crate) fn list(
+        &mut self,
+        cx: &mut Context,
+        now: Instant,
+        scan: &RetainedScan,
+        reply: Reply<Slice<Versioned, Box<str>>>,
+    ) {
         let ranges = self.ranges.all();
         let most = 2 * scan.limit / usize::from(cx.layout.ranges) + LISTED_MIN;
         let steps = most.max(LISTED_STEPS / ranges.len().max(1));
         let mut items = Vec::new();
-        let next = ranges.iter().filter_map(|range| range.machine.list(now, scan, (most, steps), &mut items)).min();
-        Slice { items, next }
+        let mut next = ranges.iter().filter_map(|range| range.machine.list(now, scan, (most, steps), &mut items)).min();
+        items.retain(|(it, _)| next.as_deref().is_none_or(|next| it.message.topic() < next));
+        items.sort_unstable_by(|(one, _), (other, _)| one.message.topic_bytes().cmp(other.message.topic_bytes()));
+        let (tenant, mut bytes) = (cx.tenants.get(scan.tenant), 0);
+        let is_beyond = |(retained, _): &Versioned| {
+            let (topic, before) = (retained.message.topic(), bytes);
+            let paged_out =
+                tenant.and_then(|it| self.table(cx, cx.layout.range_of(it, topic)).paged_out(it.idx, topic));
+            bytes += paged_out.map_or(0, |(_, bytes)| bytes);
+            before >= LISTED_BYTES
+        };
+        if let Some(end) = items.iter().position(is_beyond) {
+            next = items.drain(end..).next().map(|(retained, _)| retained.message.topic().into());
+        }
+        let item = |(retained, (at, node))| Item::new(scan.tenant, retained, Version { at, node: NodeId(node) });
+        self.answer_with(cx, now, items.into_iter().map(item).collect(), Purpose::List(next, reply));
     }
 
     pub(super) fn store(
@@ -142,7 +179,7 @@ impl RetainService {
         tenant: TenantIdx,
         RetainedMessage { message, publisher }: &RetainedMessage,
     ) {
-        self.write(cx, range, |table, cx, effects| {
+        self.write(cx, now, range, |table, cx, effects| {
             let result = match cx.tenants.get(tenant) {
                 None => Err(PortError::Unavailable),
                 Some(_) if !message.payload().is_empty() && cx.is_short_of_space_for(tenant) => {
@@ -174,7 +211,7 @@ impl RetainService {
         find: Find,
         is_later: bool,
     ) {
-        self.read(cx, range, |table, effects| match is_later {
+        self.read(cx, now, range, |table, effects| match is_later {
             true => table.find_later(to, find),
             false => table.find(now, to, find, effects),
         });
@@ -190,12 +227,13 @@ impl RetainService {
             } else {
                 table.find_later(to, find.clone());
             }
-            match self.effects.pop_if(|effect| matches!(effect, RetainEffect::Found { reached: Reached::End, .. })) {
+            let is_done = |effect: &mut RetainEffect| matches!(effect, RetainEffect::Found { reached: Reached::End, messages, .. } if !has_paged_out(messages));
+            match self.effects.pop_if(is_done) {
                 Some(RetainEffect::Found { messages: found, .. }) => messages.extend(found),
                 _ => done -= 1,
             }
         }
-        self.carry_out(cx);
+        self.carry_out(cx, now);
         if done > 0 {
             cx.out.send(to.shard, RetainMessage::Found { req: to.req, ranges: done, messages, reached: Reached::End });
         }
@@ -205,6 +243,7 @@ impl RetainService {
     pub(super) fn write(
         &mut self,
         cx: &mut Context,
+        now: Instant,
         range: RangeIdx,
         call: impl FnOnce(&mut RetainTable, &Context, &mut Vec<RetainEffect>),
     ) {
@@ -214,31 +253,46 @@ impl RetainService {
         if let Some(host) = &cx.host {
             range.gate(host, &mut self.effects);
         }
-        self.carry_out(cx);
+        self.carry_out(cx, now);
     }
 
     /// Reads a range. The effects do not wait: a message that a crash undoes was never acknowledged, and with a full
     /// disk the wait would not end.
-    fn read(&mut self, cx: &mut Context, range: RangeIdx, call: impl FnOnce(&mut RetainTable, &mut Vec<RetainEffect>)) {
+    fn read(
+        &mut self,
+        cx: &mut Context,
+        now: Instant,
+        range: RangeIdx,
+        call: impl FnOnce(&mut RetainTable, &mut Vec<RetainEffect>),
+    ) {
         let table = &mut self.ranges[cx.layout.local(range)].machine;
         call(table, &mut self.effects);
         // The timer removes expired messages.
         self.branches.follow(range, table);
-        self.carry_out(cx);
+        self.carry_out(cx, now);
     }
 
-    fn carry_out(&mut self, cx: &mut Context) {
-        for effect in self.effects.drain(..) {
+    fn carry_out(&mut self, cx: &mut Context, now: Instant) {
+        let mut effects = std::mem::take(&mut self.effects);
+        for effect in effects.drain(..) {
             match effect {
                 RetainEffect::Changed { to, tenant, replica } => self.replication.start(cx, to, tenant, replica),
                 RetainEffect::Merged { to } => cx.out.send(to.shard, RetainMessage::Merged { req: to.req }),
                 RetainEffect::Set { to, result } => {
                     cx.out.send(to.shard, RetainMessage::SetDone { req: to.req, result });
                 }
-                RetainEffect::Found { to, messages, reached } => {
+                RetainEffect::Found { to, tenant, messages, reached } if has_paged_out(&messages) => {
+                    let items = messages.into_iter().map(|retained| Item::new(tenant, retained, Version::OLDEST));
+                    self.answer_with(cx, now, items.collect(), Purpose::Search(to, reached));
+                }
+                RetainEffect::Found { to, messages, reached, .. } => {
                     cx.out.send(to.shard, RetainMessage::Found { req: to.req, ranges: 1, messages, reached });
+                }
+                RetainEffect::Outdated { tenant, replica } => {
+                    self.answer_with(cx, now, vec![Item { tenant, replica: Some(replica) }], Purpose::Redate);
                 }
             }
         }
+        self.effects = effects;
     }
 }

@@ -18,8 +18,9 @@ impl RetainService {
         self.ranges.change_all(|table| table.replicate(me));
     }
 
-    /// Divides the shard's memory budget among its ranges, for their tombstones.
+    /// Divides the shard's memory budget among its ranges, for their tombstones. The cached payloads share one part.
     pub(crate) fn set_memory_budget(&mut self, bytes: u64) {
+        self.paging.set_memory_budget(bytes);
         let ranges = self.ranges.all().len() as u64;
         self.ranges.change_all(|table| table.set_memory_budget(bytes / ranges));
     }
@@ -128,6 +129,7 @@ impl RetainService {
 
     pub(crate) fn link_down(&mut self, cx: &mut Context, now: Instant, node: NodeIdx) {
         self.comparisons.remove(&node);
+        self.paging.cancel_step(node);
         self.compared.remove(&node);
         self.lookups.fail_over(cx, now, node);
     }

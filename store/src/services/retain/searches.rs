@@ -1,8 +1,8 @@
 //! Searches across the retain ranges of this node.
 //!
-//! A filter with wildcards first asks all ranges that can have a match, for a few messages each. If no range has more,
-//! the result is sorted by topic. Otherwise it is too large to sort: the search starts over and reads range after
-//! range, in pages.
+//! A filter with wildcards first asks all ranges that can have a match, for a few messages each. If no range has more
+//! and the result is small, it is sorted by topic. Otherwise the search starts over and reads range after range, in
+//! pages.
 
 use super::branches::Reach;
 use super::{RetainMessage, RetainService};
@@ -18,6 +18,9 @@ use std::sync::Arc;
 
 /// Messages that each range returns when all are asked at once.
 const FIRST_PAGE_MESSAGES: usize = 32;
+
+/// The largest result that is sorted. A slow subscriber keeps all of it in memory, but only one page of a larger one.
+const SORTED_BYTES_MAX: usize = 1 << 20;
 
 /// Messages in a page of a single range.
 const PAGE_MESSAGES: usize = 512;
@@ -52,11 +55,18 @@ impl RetainService {
         if shards.is_empty() {
             return self.answer_search(cx, now, req, Page::default());
         }
-        let find = Find { tenant: tenant.idx, filter: filter.into(), from: "".into(), limits, most: PAGE_MESSAGES };
+        let find = Find {
+            tenant: tenant.idx,
+            filter: filter.into(),
+            from: "".into(),
+            limits,
+            most: PAGE_MESSAGES,
+            is_all_or_none: false,
+        };
         if !has_wildcard(filter) || cx.layout.ranges == 1 {
             return self.searches.ask_range(cx, req, cx.layout.range_of(tenant, filter), find, false);
         }
-        let find = Find { most: FIRST_PAGE_MESSAGES, ..find };
+        let find = Find { most: FIRST_PAGE_MESSAGES, is_all_or_none: true, ..find };
         let ranges = shards.iter().map(|&shard| Layout { shard, ..cx.layout }.local_ranges().count()).sum();
         self.searches.0.insert(req, Search::new(&find, None, ranges));
         for shard in shards {
@@ -77,7 +87,13 @@ impl Searches {
     ) {
         let (from, limits) = (rest.topic.clone(), FindLimits::new(rest.within));
         let range = RangeIdx(rest.range.0.min(cx.layout.ranges - 1));
-        self.ask_range(cx, req, range, Find { tenant, filter, from, limits, most: PAGE_MESSAGES }, true);
+        self.ask_range(
+            cx,
+            req,
+            range,
+            Find { tenant, filter, from, limits, most: PAGE_MESSAGES, is_all_or_none: false },
+            true,
+        );
     }
 
     fn ask_range(&mut self, cx: &mut Context, req: ReqId, range: RangeIdx, find: Find, is_later: bool) {
@@ -145,10 +161,14 @@ impl Search {
         Self { tenant, filter, limits, range, awaited, messages: Vec::new(), has_more: false, is_limited: false }
     }
 
+    fn found_bytes(&self) -> usize {
+        self.messages.iter().map(|retained| retained.message.footprint_bytes()).sum()
+    }
+
     /// All answers are in. Returns where the search continues.
     fn advance(&mut self, reached: Reached, ranges: u16) -> Option<Cursor> {
         match (self.range, reached) {
-            (None, _) if self.has_more => {
+            (None, _) if self.has_more || self.found_bytes() > SORTED_BYTES_MAX => {
                 self.messages.clear();
                 Some((RangeIdx(0), "".into()))
             }

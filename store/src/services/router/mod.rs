@@ -100,7 +100,7 @@ impl RangeServices {
         let has_worked = self.cx.host.as_mut().is_some_and(|host| host.poll(now));
         if has_worked {
             self.release_durable(now);
-            self.inbox.take_fetched(&mut self.cx, now, &mut self.dist);
+            self.take_reads(now);
             self.follow_host();
             self.run_local(now);
         }
@@ -122,7 +122,7 @@ impl RangeServices {
         if let Some(leaderships) = &mut self.leaderships {
             leaderships.open_loaded(&mut self.cx, now, &mut self.inbox, &mut self.dist);
         }
-        self.inbox.take_fetched(&mut self.cx, now, &mut self.dist);
+        self.take_reads(now);
         if let Some(host) = &mut self.cx.host {
             host.catch_up(now);
         }
@@ -150,11 +150,12 @@ impl RangeServices {
             self.run_local(now);
         }
         self.inbox.forget_answered(&self.cx);
+        self.retain.trim_cache(&self.cx);
         self.update_metrics();
-        let has_new_routes = !self.dist.table.is_published();
-        self.turn.is_touched = self.has_loaded() || has_new_routes;
+        let has_more = !self.dist.table.is_published() || self.cx.host.as_ref().is_some_and(Host::has_reads);
+        self.turn.is_touched = self.has_loaded() || has_more;
         self.turn.ranges_due_at = self.ranges_timeout();
-        !self.cx.out.is_empty() || has_new_routes
+        !self.cx.out.is_empty() || has_more
     }
 
     fn publish_routes(&mut self, now: Instant) {
@@ -190,10 +191,17 @@ impl RangeServices {
         self.cx.tenants.set(tenant);
     }
 
-    /// Sets the shard's memory budget. The match cache keeps to a part of it.
+    /// Bytes of the records that this shard keeps in memory, so that it can become their leader quickly.
+    pub fn standby_bytes(&self) -> u64 {
+        self.cx.host.as_ref().map_or(0, Host::standby_bytes)
+    }
+
+    /// Sets the shard's memory budget. The match cache, the retained payloads and the write buffers each keep to a part
+    /// of it.
     pub fn set_memory_budget(&mut self, bytes: u64) {
         self.dist.table.set_memory_budget(bytes);
         self.retain.set_memory_budget(bytes);
+        self.cx.host.iter_mut().for_each(|host| host.set_memory_budget(bytes));
     }
 
     /// Sets the calendar for stored dates. Until the first call, dates equal `now`.
@@ -295,7 +303,10 @@ impl RangeServices {
             StoreCommand::Connections(key, reply) => {
                 reply.send(self.dict.find(cx, now, &key).filter(|_| self.leases.unsynced().is_empty()));
             }
-            StoreCommand::Retained(scan, reply) => reply.send(self.retain.list(cx, now, &scan)),
+            StoreCommand::Retained(scan, reply) => {
+                self.retain.list(cx, now, &scan, reply);
+                self.run_local(now);
+            }
             StoreCommand::Partitions(which, reply) => reply.send(self.inbox.served_partitions(cx, &which)),
             StoreCommand::Partition(tenant, id, op, reply) => {
                 self.inbox.operate(cx, now, &mut self.dist, (&tenant, &id), op, reply);
@@ -423,10 +434,25 @@ impl RangeServices {
         for (kind, range) in self.turn.reached.drain(..).filter_map(RangeId::parts) {
             match kind {
                 RangeKind::Inbox => self.inbox.release(&mut self.cx, &mut self.dist, range),
-                RangeKind::Retain => self.retain.release(&mut self.cx, range),
+                RangeKind::Retain => self.retain.release(&mut self.cx, now, range),
             }
         }
         self.run_local(now);
+    }
+
+    /// Gives the ranges the records that were read from disk for them.
+    fn take_reads(&mut self, now: Instant) {
+        while let Some(reads) = self.cx.host.as_mut().map(Host::take_reads).filter(|reads| !reads.is_empty()) {
+            for read in reads {
+                match read.range.parts() {
+                    Some((RangeKind::Inbox, range)) => {
+                        self.inbox.take_read(&mut self.cx, now, &mut self.dist, range, read)
+                    }
+                    Some((RangeKind::Retain, range)) => self.retain.take_read(&mut self.cx, now, range, &read),
+                    None => {}
+                }
+            }
+        }
     }
 
     fn follow_host(&mut self) {

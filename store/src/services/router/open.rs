@@ -160,6 +160,13 @@ impl RangeServices {
         self
     }
 
+    /// Keeps no retained payload in memory that could be on disk only. For the simulator, which has few.
+    #[must_use]
+    pub const fn without_retained_cache(mut self) -> Self {
+        self.retain.disable_cache();
+        self
+    }
+
     /// From now on, inbox ranges are wherever their announced leaders are.
     pub(in crate::services) fn follow_leaders(&mut self, tenant: FindTenant, fatal: Fatal, cells: Arc<StorageCells>) {
         let layout = self.cx.layout;

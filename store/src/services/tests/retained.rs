@@ -174,6 +174,13 @@ fn a_search_over_all_shards_is_ordered_by_topic_and_cut_to_the_limits() {
 }
 
 #[test]
+fn a_few_large_messages_of_many_ranges_come_in_pages() {
+    let (mut sim, payload) = (with_many_ranges(4), "x".repeat(100_000));
+    (0..40).for_each(|n| set(&mut sim, ShardId(0), &format!("t/{n}"), &payload));
+    assert!((1..10).contains(&find(&mut sim, ShardId(1), "t/#").len()));
+}
+
+#[test]
 fn quotas_hold_over_all_shards() {
     let limits = QuotaLimits { total_retain_topics: 10, ..QuotaLimits::default() };
     let mut sim = Sim::with(7, 4, TenantSettings::default(), &limits);

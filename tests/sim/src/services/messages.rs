@@ -46,7 +46,9 @@ pub(crate) struct Mark {
 
 impl Mark {
     pub(crate) fn payload(self) -> impl Iterator<Item = u8> {
-        [self.publisher, self.topic, self.seq, self.once.into()].into_iter().flat_map(u32::to_le_bytes)
+        // A shorter retained payload is never paged out.
+        let padding = std::iter::repeat_n(0, if self.is_retained() { 16 } else { 0 });
+        [self.publisher, self.topic, self.seq, self.once.into()].into_iter().chain(padding).flat_map(u32::to_le_bytes)
     }
 
     /// The message with this payload.

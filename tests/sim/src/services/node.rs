@@ -132,6 +132,7 @@ impl Node {
             let (wake, registry): (Wake, _) = (Arc::new(|| {}), tenants.clone());
             let find = Arc::new(move |name: &str| registry.intern(&name.into()).expect("there are few tenants"));
             let services = RangeServices::clustered(placement, &storage, wake, fatal.clone(), now, find);
+            let services = services.map(|all| if id.0.is_multiple_of(2) { all.without_retained_cache() } else { all });
             let parts = BrokerParts {
                 shard,
                 settings: settings.clone(),

@@ -66,7 +66,8 @@ fn a_memory_quota_bounds_unfinished_uploads() {
 fn retained_messages_that_fill_the_memory_leave_room_for_a_small_tenant() {
     let (broker, loud, quiet) = loud_and_quiet("");
     let mut client = loud.connect(broker.tcp()).expect("there is room");
-    let stored = (0..2_000).find(|n| retain(&mut client, &n.to_string(), &[0; 64 << 10]) == Reason::QUOTA_EXCEEDED);
+    // Topics stay in memory. Payloads would go to the disk.
+    let stored = (0..2_000).find(|n| retain(&mut client, &format!("{n:060000}"), b"x") == Reason::QUOTA_EXCEEDED);
     assert!(stored.is_some_and(|stored| stored > 700), "one tenant gets the whole budget: {stored:?}");
     does_everything(&broker, &quiet);
 }

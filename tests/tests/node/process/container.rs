@@ -108,9 +108,10 @@ fn limits_of_the_control_group_size_the_node() {
 fn a_node_whose_budget_is_full_of_retained_messages_fits_into_a_small_container() {
     let broker =
         Broker::start_with(2, &format!("{LISTENER}[node]\nmemory_budget_mib = 307\n{}", process::DEFAULT_RANGES), &[]);
-    let (mut client, payload) = (Client::connect(broker.tcp(), Version::V5, "filler"), vec![7; 100_000]);
-    let is_full = (0..4_000).any(|topic| {
-        client.publish(&format!("t/{topic}"), &payload, QoS::AtLeastOnce, true);
+    let (mut client, payload) = (Client::connect(broker.tcp(), Version::V5, "filler"), vec![7; 60_000]);
+    // The topics fill the budget, and the payloads fill their cache.
+    let is_full = (0..6_000).any(|topic| {
+        client.publish(&format!("t/{topic:060000}"), &payload, QoS::AtLeastOnce, true);
         matches!(client.recv().packet(), Packet::PubAck(ack) if ack.reason.is_error())
     });
     let resident_mib = broker.resident_bytes() >> 20;

@@ -9,6 +9,7 @@ use bifro_core::ids::RangeId;
 use bifro_core::rng::Prng;
 use bifro_raft::Membership;
 use bifro_range::changes::Changes;
+use bifro_range::span::Span;
 use bifro_store::host::{Host, Node, StoreConfig};
 use std::fs;
 use std::path::PathBuf;
@@ -127,7 +128,7 @@ impl<'a> Rig<'a> {
     /// The values of a spare range, in key order.
     pub(super) fn values(&self, spare: usize) -> Checked<Vec<Vec<u8>>> {
         let mut values = Vec::new();
-        self.seat.host.for_each(self.spare(spare), |_, value| {
+        self.seat.host.for_each(self.spare(spare), vec![Span::ALL], |_, value| {
             values.push(value.to_vec());
             Ok(())
         })?;

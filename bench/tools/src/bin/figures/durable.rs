@@ -28,9 +28,9 @@ pub(crate) fn measure() -> Vec<Row> {
     vec![subscribing(), amplification("consumed at once", true), amplification("consumed later", false)]
 }
 
-/// A million messages in a hundred thousand sessions, then ten million.
+/// A million messages in a hundred thousand sessions, then ten million, then fifty.
 pub(crate) fn queued() -> Vec<Row> {
-    let (sessions, rounds) = choose((100_000, vec![10, 90]), (2_000, vec![10]));
+    let (sessions, rounds) = choose((100_000, vec![10, 90, 400]), (2_000, vec![10]));
     let mut broker = start();
     let began = Instant::now();
     make_sessions(&broker, sessions);
@@ -39,21 +39,16 @@ pub(crate) fn queued() -> Vec<Row> {
         format!("{sessions} persistent sessions made: CONNECT, SUBSCRIBE, DISCONNECT, all of them durable"),
         format!("{made:.0}/s"),
     )];
+    broker = restart(broker, &format!("{sessions} sessions without messages"), &mut rows);
     let mut queued = 0;
     for each in rounds {
         let rate = publish(&broker, sessions, each);
         queued += each;
         let total = u64::from(sessions) * u64::from(queued);
-        let before = broker.resident_bytes() >> 20;
-        let crashed = broker.crash();
-        let began = Instant::now();
-        broker = crashed.restart();
-        let recovered = began.elapsed();
         let what = format!("{total} messages in {sessions} sessions");
-        assert_eq!(broker.metric("bifro_inbox_messages") as u64, total, "nothing is lost");
         rows.push(Row::new(format!("{what}: publishing"), format!("{rate:.0}/s")));
-        rows.push(Row::new(format!("{what}: resident memory"), format!("{before} MiB")));
-        rows.push(Row::new(format!("{what}: start after kill -9"), format!("{recovered:.1?}")));
+        broker = restart(broker, &what, &mut rows);
+        assert_eq!(broker.metric("bifro_inbox_messages") as u64, total, "nothing is lost");
         let waits = first_messages(&broker, sessions);
         rows.push(Row::new(
             format!("{what}: a returning session's first message, CONNECT included"),
@@ -61,6 +56,32 @@ pub(crate) fn queued() -> Vec<Row> {
         ));
     }
     rows
+}
+
+/// Two million retained messages of 4 kB, with a budget that holds a small part of them.
+pub(crate) fn retained() -> Vec<Row> {
+    let count = choose(2_000_000, 100_000);
+    let broker = Broker::start(2, &format!("{DEFAULT_RANGES}[node]\nmemory_budget_mib = 1024\n"));
+    let (what, mut rows) = (format!("{count} retained messages of 4 kB"), Vec::new());
+    let broker = restart(broker, "no retained messages", &mut rows);
+    let began = Instant::now();
+    send_all(broker.tcp(), (0..count).map(|n| format!("dev/{n}/state")), &[b'x'; 4_000], (QoS::AtLeastOnce, true));
+    let rate = f64::from(count) / began.elapsed().as_secs_f64();
+    rows.push(Row::new(format!("{what}: publishing"), format!("{rate:.0}/s")));
+    let broker = restart(broker, &what, &mut rows);
+    assert_eq!(broker.metric("bifro_retained_messages"), f64::from(count), "nothing is lost");
+    rows
+}
+
+/// Kills and starts the broker, and notes the time and the memory.
+fn restart(broker: Broker, what: &str, rows: &mut Vec<Row>) -> Broker {
+    let before = broker.resident_bytes() >> 20;
+    let (crashed, began) = (broker.crash(), Instant::now());
+    let broker = crashed.restart();
+    rows.push(Row::new(format!("{what}: start after kill -9"), format!("{:.1?}", began.elapsed())));
+    let memory = format!("{before} MiB, and {} MiB after that start", broker.resident_bytes() >> 20);
+    rows.push(Row::new(format!("{what}: resident memory"), memory));
+    broker
 }
 
 fn start() -> Broker {
@@ -98,7 +119,15 @@ fn publish(broker: &Broker, sessions: u32, each: u32) -> f64 {
 }
 
 pub(crate) fn publish_all(address: SocketAddr, topics: impl Iterator<Item = String>, qos: QoS) -> u64 {
-    let payload = [b'x'; PAYLOAD_BYTES];
+    send_all(address, topics, &[b'x'; PAYLOAD_BYTES], (qos, false))
+}
+
+fn send_all(
+    address: SocketAddr,
+    topics: impl Iterator<Item = String>,
+    payload: &[u8],
+    (qos, retain): (QoS, bool),
+) -> u64 {
     let mut swarm = Swarm::new(address);
     let mut keys = Vec::new();
     for n in 0..PUBLISHERS {
@@ -109,7 +138,7 @@ pub(crate) fn publish_all(address: SocketAddr, topics: impl Iterator<Item = Stri
     let mut send = |sender: &mut Sender| match topics.next() {
         Some(topic) => {
             let id = sender.packet_id();
-            sender.publish(&topic, &payload, qos, Some(id), false);
+            sender.publish(&topic, payload, qos, Some(id), retain);
             true
         }
         None => false,

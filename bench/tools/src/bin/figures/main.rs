@@ -65,13 +65,14 @@ fn selected_rows(group: &str) -> Vec<String> {
 
 fn main() {
     let wanted: Vec<String> = std::env::args().skip(1).collect();
-    let all: [(&str, Measure); 17] = [
+    let all: [(&str, Measure); 18] = [
         ("syscalls", syscalls::measure),
         ("isolation", isolation::measure),
         ("straggler", straggler::measure),
         ("idle", idle::measure),
         ("memory", memory::measure),
         ("queued", durable::queued),
+        ("retained", durable::retained),
         ("durable", durable::measure),
         ("connectors", connectors::measure),
         ("backlog", connectors::backlog),

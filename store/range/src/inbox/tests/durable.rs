@@ -1,26 +1,22 @@
 //! Durable inboxes: exact record changes, and sessions that survive a restart.
 
 mod ahead;
+mod backlogs;
 mod ending;
 mod exchanges;
 mod owed;
 mod transfer;
 mod wills;
 
+use super::disk::{Page, Records};
 use super::*;
 use crate::changes::{Change, Changes};
-use crate::inbox::accounts::{Kind, key};
-use crate::inbox::load::read_queued;
-use crate::inbox::queue::Resident;
-use crate::limits::INBOX_FETCH_MESSAGES_MAX;
-use crate::record::Reader;
+use crate::span::Span;
 use alloc::collections::BTreeMap;
 use bifro_core::ports::{FutureWill, InHand, Left, Origin};
 use core::num::NonZeroU16;
 use core::time::Duration;
 use proptest::prelude::*;
-
-type Records = BTreeMap<Vec<u8>, Vec<u8>>;
 
 /// Origins name a publisher's inbox, which may be anywhere.
 fn origin(packet_id: u16) -> Origin {
@@ -45,6 +41,11 @@ pub(super) struct Kept {
     /// Pushed to live owners and not committed.
     pub(super) pushed: BTreeMap<String, Vec<InboxMessage>>,
     pub(super) fetches: u32,
+    /// If set, fetches wait here: each with what it would have read at once.
+    delayed: Option<Vec<(u64, Span, Page)>>,
+    term: u64,
+    /// The records of messages that its load has read.
+    pub(super) messages_loaded: usize,
     /// Those that the table has begun.
     errands: Vec<bifro_core::ports::StoredErrand>,
 }
@@ -60,6 +61,9 @@ impl Kept {
             owners: BTreeMap::new(),
             pushed: BTreeMap::new(),
             fetches: 0,
+            delayed: None,
+            term: 0,
+            messages_loaded: 0,
             errands: vec![],
         }
     }
@@ -76,11 +80,10 @@ impl Kept {
 
     pub(super) fn loaded_into(&self, table: InboxTable, first: Option<InboxSeq>) -> (Self, Vec<String>) {
         let tenant = tenant(self.tenant.settings.inbox_messages_max);
-        let mut kept = Self { records: self.records.clone(), now: self.now, tenant, ..Self::new() };
-        let mut loader = Loader::new(table);
-        for (key, value) in &self.records {
-            loader.load(key, value, |_| kept.tenant.clone()).expect("written by the table");
-        }
+        let mut kept =
+            Self { records: self.records.clone(), now: self.now, tenant, term: self.term + 1, ..Self::new() };
+        let mut loader = Loader::new(table, LoadTerms { changed_in: self.term, leads_in: kept.term });
+        kept.messages_loaded = disk::load(&mut loader, &self.records, &kept.tenant);
         let mut effects = vec![];
         kept.table = loader.finish(self.now, first, &mut effects);
         let lines = effects.iter().map(line).collect();
@@ -132,34 +135,45 @@ impl Kept {
                 InboxEffect::WillDue { stored: Some(stored), .. }
                 | InboxEffect::OwnerLost { stored, .. }
                 | InboxEffect::Redeliver { stored, .. } => self.errands.push(stored),
-                InboxEffect::Fetch { inbox, from, to } => fetches.push((inbox, from, to)),
+                InboxEffect::Fetch { id, span, .. } => fetches.push((id, span)),
                 _ => {}
             }
         }
         self.write();
-        for (inbox, from, to) in fetches {
+        for (id, span) in fetches {
             self.fetches += 1;
-            let found = self.records.range(from..to).take(INBOX_FETCH_MESSAGES_MAX);
-            let found = found.map(|(key, value)| (&**key, &**value));
-            self.table.fetched(self.now, inbox, found, &mut more).expect("written by the table");
+            let page = Page::read(&self.records, &span);
+            match &mut self.delayed {
+                Some(delayed) => delayed.push((id, span, page)),
+                None => self.table.fetched(self.now, id, page.fetched(), &mut more).expect("written by the table"),
+            }
         }
-        if !more.is_empty() {
+        if !more.is_empty() || self.table.has_changes() {
             self.carry_out(more);
         }
     }
 
     fn write(&mut self) {
+        let is_due = self.table.has_changes();
+        self.table.seal();
         let bytes = self.table.changes().map(Changes::take).unwrap_or_default();
+        assert!(!is_due || !bytes.is_empty(), "effects would wait for a write that never comes");
         for change in Changes::read(&bytes) {
             match change.expect("just written") {
                 Change::Put { key, value, fresh } => {
                     let before = self.records.insert(key.to_vec(), value.to_vec());
                     assert!(!fresh || before.is_none(), "what is said to be fresh is");
                 }
-                Change::Delete { key } => assert!(self.records.remove(key).is_some(), "only what is there is deleted"),
+                Change::Delete { key } => {
+                    assert!(
+                        self.records.remove(key).is_some() || disk::is_summary(key),
+                        "only what is there is deleted"
+                    );
+                }
             }
         }
         self.table.validate();
+        disk::check(&self.table, &self.records);
         let Totals { inboxes, bytes, .. } = self.table.totals();
         assert_eq!(self.tenant.quota.used(Resource::TotalPersistentSessions), inboxes);
         assert_eq!(self.tenant.quota.used(Resource::TotalPersistentSessionSpaceBytes), bytes);
@@ -237,13 +251,17 @@ impl Kept {
                 let slot = inbox.slot;
                 let subscriptions: Vec<_> =
                     inbox.subscriptions.iter().map(|(place, entry)| (place, &*entry.full, entry.options)).collect();
-                let queue: Vec<_> = (inbox.queue.iter())
-                    .filter(|(_, queued)| queued.qos != QoS::AtMostOnce)
-                    .map(|(seq, queued)| {
-                        let at_rest = self.at_rest(slot, seq);
-                        let Resident { message, shared } = queued.resident.as_deref().unwrap_or(&at_rest);
-                        let sources: Vec<_> = shared.iter().map(|source| source.filter.clone()).collect();
-                        (seq.0, message.qos, message.message.payload().to_vec(), queued.held, queued.stored, sources)
+                let queue: Vec<_> = (disk::queue_of(&self.records, slot).into_iter())
+                    .map(|(seq, stored, at_rest)| {
+                        let queued = inbox.queue.entry(seq);
+                        let message = queued.map_or(&at_rest, |queued| &queued.resident.message);
+                        (
+                            seq.0,
+                            message.qos,
+                            message.message.payload().to_vec(),
+                            queued.is_some_and(|it| it.held),
+                            stored,
+                        )
                     })
                     .collect();
                 let mut received = inbox.activity.received_qos2.clone();
@@ -252,20 +270,8 @@ impl Kept {
             })
             .collect();
         lines.sort();
-        let origins = self.table.accounts.origins.noted();
-        let shared = self.table.accounts.shared.iter();
-        let mut shared: Vec<_> = shared.map(|(number, shared)| (*number, shared.readers)).collect();
-        shared.sort_unstable();
-        lines.push(format!("{origins:?} {shared:?}"));
+        lines.push(format!("{:?}", self.table.accounts.origins.noted()));
         lines
-    }
-
-    /// Decodes the record of a queued message.
-    fn at_rest(&self, slot: Slot, seq: InboxSeq) -> Resident {
-        let key = key(Kind::Queued, Some(slot), &seq.0.to_be_bytes());
-        let mut value = Reader::new(&self.records[&*key]).expect("written by the table");
-        let shared = |number| self.table.accounts.shared_message(number);
-        read_queued(&mut value, seq, shared).expect("written by the table").0
     }
 
     /// Records by the first byte of their keys.

@@ -116,14 +116,12 @@ fn a_load_that_is_given_up_gives_the_quotas_back() {
     led.insert(&message("m", QoS::AtLeastOnce));
     let changes = led.table.changes().expect("durable").take();
     let puts = Changes::read(&changes).filter_map(|change| match change.expect("just written") {
-        Change::Put { key, value, .. } => Some((key, value)),
+        Change::Put { key, value, .. } => Some((key.to_vec(), value.to_vec())),
         Change::Delete { .. } => None,
     });
-    let (next, mut loader) = (Driven::new(), Loader::new(InboxTable::durable(RangeIdx(0), SEED)));
+    let (next, mut loader) = (Driven::new(), Loader::new(InboxTable::durable(RangeIdx(0), SEED), FIRST_TERM));
     let tenant = Arc::new(TenantCtx { quota: next.tenant.quota.clone(), ..Driven::new().tenant });
-    for (key, value) in puts.collect::<alloc::collections::BTreeMap<_, _>>() {
-        loader.load(key, value, |_| tenant.clone()).expect("written by the table");
-    }
+    disk::load(&mut loader, &puts.collect(), &tenant);
     assert_eq!(next.used(Resource::TotalSharedSubscriptions), 1);
     let mut retired = loader.abandon();
     while !retired.free_some() {}
@@ -182,7 +180,7 @@ fn what_waits_behind_messages_that_are_being_fetched_was_not_in_flight() {
         led.table.lose_owners(at(3), |_| true, false, effects);
     });
     insert(&mut led, "rests");
-    assert_eq!(push_lines(&attach(&mut led)), ["attached present=true", "fetch for 0.1"]);
+    assert_eq!(push_lines(&attach(&mut led)), ["attached present=true", "fetch"]);
     insert(&mut led, "waits behind it");
     led.run(|led, effects| led.table.lose_owners(at(4), |_| true, true, effects));
     let effects = attach(&mut led);
@@ -255,7 +253,7 @@ fn messages_of_two_leaders_with_one_packet_identifier_are_not_both_outstanding()
             subscription_ids: smallvec::SmallVec::new(),
             check_delivery: false,
         };
-        queue.put(InboxSeq(seq), None, message, smallvec::SmallVec::new(), stored);
+        queue.restore(InboxSeq(seq), queue::Resident { message, shared: smallvec::SmallVec::new() }, stored);
     };
     let again = 5 * u64::from(InboxSeq::PACKET_IDS);
     for seq in [0, 1, again - 1, again] {

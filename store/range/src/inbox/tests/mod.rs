@@ -1,6 +1,7 @@
 //! Exact effects of the inbox machine, driven without any other.
 
 mod dates;
+mod disk;
 mod durable;
 mod leadership;
 mod lifecycle;
@@ -31,6 +32,7 @@ use bifro_core::tenant::TenantCtx;
 use bifro_core::time::Instant;
 
 const SEED: u64 = 7;
+const FIRST_TERM: LoadTerms = LoadTerms { changed_in: 0, leads_in: 1 };
 const TO: ReplyTo = ReplyTo { node: NodeIdx::HERE, shard: ShardId(1), announcement: 0, req: ReqId(1) };
 
 const QOS0: SubOptions = SubOptions {
@@ -99,7 +101,8 @@ fn line(effect: &InboxEffect) -> String {
             });
             format!("push {} {}", conn.slot.index, each.collect::<Vec<_>>().join(" "))
         }
-        InboxEffect::Fetch { inbox, .. } => format!("fetch for {inbox}"),
+        InboxEffect::Fetch { is_urgent: true, .. } => "fetch".into(),
+        InboxEffect::Fetch { .. } => "fetch in the background".into(),
         InboxEffect::ReadChunks { .. } => "read chunks".into(),
         InboxEffect::Lost { conn, .. } => format!("lost {}", conn.slot.index),
         InboxEffect::AddRoute { route, .. } => format!("add route {}", route.filter),

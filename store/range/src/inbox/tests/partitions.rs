@@ -60,9 +60,9 @@ impl Rig {
                 InboxEffect::AddRoute { receiver: Receiver::Inbox { inbox, subscription, .. }, .. } => {
                     self.table.route_added(inbox, subscription, Ok(()), &mut more);
                 }
-                InboxEffect::Fetch { inbox, from, to } => {
-                    let records = self.records.range(from..to).take(3).map(|(key, value)| (&**key, &**value));
-                    self.table.fetched(self.now, inbox, records, &mut more).unwrap();
+                InboxEffect::Fetch { id, span, .. } => {
+                    let page = disk::Page::read(&self.records, &span);
+                    self.table.fetched(self.now, id, page.fetched(), &mut more).unwrap();
                 }
                 InboxEffect::ReadChunks { first, end, .. } => {
                     read.extend(self.records.range(first..end).map(|(key, value)| (key.clone(), value.clone())));
@@ -121,10 +121,8 @@ impl Rig {
 
     fn restart(&mut self) {
         self.table = InboxTable::durable(RangeIdx(0), SEED);
-        let mut loader = Loader::new(InboxTable::durable(RangeIdx(0), SEED));
-        for (key, value) in self.records.range(..UNLOADED_KEYS.to_vec()) {
-            loader.load(key, value, |_| self.tenant.clone()).unwrap();
-        }
+        let mut loader = Loader::new(InboxTable::durable(RangeIdx(0), SEED), FIRST_TERM);
+        disk::load(&mut loader, &self.records, &self.tenant);
         self.table = loader.finish(self.now, Some(InboxSeq(1)), &mut vec![]);
     }
 

@@ -2,7 +2,7 @@
 
 use super::durable::Kept;
 use super::*;
-use crate::limits::QUEUED_OVERHEAD_BYTES;
+use crate::limits::PAGED_OUT_OVERHEAD_BYTES;
 use bifro_core::limits::INBOX_PUSH_WINDOW;
 
 impl Kept {
@@ -24,11 +24,12 @@ fn what_nobody_waits_for_is_not_in_memory_and_comes_from_the_records_in_order() 
     let payload = |n: u32| format!("{n:0>200}");
     (0..20).for_each(|n| drop(kept.insert(&payload(n), QoS::AtLeastOnce, None)));
     let totals = kept.table.totals();
-    assert_eq!(totals.resident_bytes, before + 20 * QUEUED_OVERHEAD_BYTES, "twenty places, no message");
+    assert_eq!(totals.resident_bytes, before + PAGED_OUT_OVERHEAD_BYTES, "a summary, no message");
     assert!(totals.bytes > 20 * 200, "quotas count all of it");
     let (mut kept, _) = kept.recovered();
     assert_eq!(kept.table.totals().resident_bytes, totals.resident_bytes, "nor after a start");
-    assert_eq!(kept.attach(1, false), ["attached present=true", "fetch for 0.1"], "the answer does not wait");
+    assert_eq!(kept.messages_loaded, 0);
+    assert_eq!(kept.attach(1, false), ["attached present=true", "fetch"], "the answer does not wait");
     let pushed: Vec<_> = kept.pushed["c1"].iter().map(|m| String::from_utf8(m.message.payload().to_vec())).collect();
     assert_eq!(pushed, (0..20).map(|n| Ok(payload(n))).collect::<Vec<_>>());
     assert_eq!(kept.fetches, 7, "three at a time");
@@ -79,8 +80,8 @@ fn a_record_that_is_missing_is_damage() {
     let mut effects = vec![];
     let terms = AttachTerms { clean_start: false, expiry_s: 100, will: None };
     kept.table.attach(kept.now, TO, conn(1), &client("c1"), &kept.tenant.clone(), terms, &mut effects);
-    let Some(InboxEffect::Fetch { inbox, .. }) = effects.pop() else { panic!("a fetch") };
-    assert!(kept.table.fetched(kept.now, inbox, core::iter::empty(), &mut effects).is_err());
+    let Some(InboxEffect::Fetch { id, .. }) = effects.pop() else { panic!("a fetch") };
+    assert!(kept.table.fetched(kept.now, id, Fetched::default(), &mut effects).is_err());
 }
 
 #[test]

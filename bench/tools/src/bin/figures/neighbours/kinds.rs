@@ -171,10 +171,11 @@ fn log_in(site: &Site, noise: &Noise, devices: usize, password: &str) {
 
 /// Small messages take the room that large ones leave.
 fn retain(site: &Site, noise: &Noise) {
-    let picture = vec![b'r'; 100_000];
+    // Topics stay in memory. Payloads would go to the disk.
+    let name = "r".repeat(60_000);
     Crowd::of(site, noise, 6).run(|device, sender| {
-        let topic = format!("picture/{}/{}", device.number, device.steps);
-        let publish = message(&topic, &picture[..[100_000, 5_000][device.number % 2]], sender.packet_id());
+        let topic = format!("{}/{}/{}", device.number, device.steps, &name[..[60_000, 5_000][device.number % 2]]);
+        let publish = message(&topic, b"r", sender.packet_id());
         sender.packet(&Packet::Publish(Publish { retain: true, ..publish }));
         Step::Asked
     });

@@ -1,7 +1,7 @@
 //! Sessions that cannot be deleted in one step: large ones, and those that hand messages back.
 
 use super::*;
-use crate::limits::{REMOVAL_PAUSE, REMOVED_PER_STEP_MAX};
+use crate::limits::{INBOX_FETCH_MESSAGES_MAX, REMOVAL_PAUSE, REMOVED_PER_STEP_MAX};
 use bifro_core::ports::ErrandKind;
 
 const STEP: u64 = REMOVED_PER_STEP_MAX as u64;
@@ -24,7 +24,10 @@ fn left(kept: &Kept) -> (u64, u64, u64) {
 fn step(kept: &mut Kept) {
     kept.now = kept.now + REMOVAL_PAUSE;
     let lines = kept.run(|kept, effects| kept.table.handle_timeout(kept.now, effects));
-    assert!(lines.iter().all(|line| line.starts_with("remove route")), "{lines:?}");
+    assert!(
+        lines.iter().all(|line| line.starts_with("remove route") || line == "fetch in the background"),
+        "{lines:?}"
+    );
 }
 
 #[test]
@@ -33,8 +36,12 @@ fn a_large_session_ends_at_once_and_is_removed_in_steps() {
     let lines = kept.attach(1, true);
     assert_eq!(lines[REMOVED_PER_STEP_MAX..], ["event mqtt_session_stop", "attached present=false"]);
     assert_eq!(kept.insert("for nobody", QoS::AtLeastOnce, None), ["inserted Ok(())"]);
-    for expected in [(1, 2 * STEP, 3 * STEP), (1, STEP, 3 * STEP), (1, 0, 2 * STEP), (1, 0, STEP)] {
+    for expected in [(1, 2 * STEP, 3 * STEP), (1, STEP, 3 * STEP)] {
         assert_eq!(left(&kept), expected);
+        step(&mut kept);
+    }
+    for messages in (1..=3 * STEP).rev().step_by(INBOX_FETCH_MESSAGES_MAX) {
+        assert_eq!(left(&kept), (1, 0, messages));
         step(&mut kept);
     }
     assert_eq!((left(&kept), kept.table.next_timeout()), ((1, 0, 0), None));
@@ -49,7 +56,7 @@ fn another_process_removes_the_rest_and_gives_it_to_nobody() {
     let (mut kept, _) = kept.recovered();
     assert_eq!(left(&kept), (0, 2 * STEP, 3 * STEP));
     assert_eq!(kept.attach(1, false), ["attached present=false"]);
-    (0..4).for_each(|_| step(&mut kept));
+    (0..2 + 3 * REMOVED_PER_STEP_MAX / INBOX_FETCH_MESSAGES_MAX).for_each(|_| step(&mut kept));
     assert_eq!((left(&kept), kept.records.len()), ((1, 0, 0), 2));
     assert_eq!(kept.tenant.quota.used(Resource::TotalPersistentSubscriptions), 0);
 }
@@ -73,9 +80,13 @@ fn ended_member(qos: QoS, messages: u64) -> (Kept, Slot, Vec<String>) {
     kept.attach(1, false);
     kept.subscribe(1, "$share/g/a/b", QOS2);
     let slot = kept.owner(1).expect("it is attached").inbox;
-    kept.detach(1, 100);
+    // QoS 2 is handed back only if the client has not got it.
+    if qos == QoS::ExactlyOnce {
+        kept.detach(1, 100);
+    }
     (0..messages).for_each(|n| drop(kept.insert(&format!("{n}"), qos, None)));
     let mut lines = kept.attach(1, true);
+    lines.extend(taken(&mut kept, slot, 0..0));
     lines.retain(|line| line.starts_with("redeliver"));
     (kept, slot, lines)
 }

@@ -1,0 +1,192 @@
+//! Keeps only the payloads in use in memory. The others are *paged out*: the table has a stand-in with the topic and
+//! the expiry, and the record has the rest.
+//!
+//! Searches and [`RetainTable::replica`] return such stand-ins. They have an empty payload. The caller reads the
+//! [key](RetainTable::paged_out) of each, and gets the message from [`RetainTable::page_in`].
+//!
+//! Payloads leave in the order in which they came, but one that has been used gets a second chance.
+
+use super::versions::{Replica, Version};
+use super::{Metadata, RetainTable, records};
+use crate::changes::Changes;
+use crate::key::TenantKey;
+use crate::limits::RETAINED_PINNED_BYTES_MAX;
+use crate::record::{Reader, RecordError, read_client, read_view};
+use crate::span::Span;
+use alloc::collections::VecDeque;
+use bifro_core::ids::TenantIdx;
+use bifro_core::message::{Message, MessageView};
+use bifro_core::ports::RetainedMessage;
+
+/// Where the payload of a message is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Place {
+    /// In memory for good, because it is small or has no record.
+    Pinned,
+    Cached,
+    /// Cached, and read or replaced since it was last passed over.
+    Used,
+    PagedOut,
+    /// Paged out, and its record must be rewritten because the clock was set.
+    Outdated,
+}
+
+impl Place {
+    pub(super) const fn is_cached(self) -> bool {
+        matches!(self, Self::Cached | Self::Used)
+    }
+
+    pub(super) const fn is_paged_out(self) -> bool {
+        matches!(self, Self::PagedOut | Self::Outdated)
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Cache {
+    /// The cached topics, oldest first. May also hold topics that were cleared, and so a topic twice.
+    order: VecDeque<TenantKey>,
+    pub(super) sums: Sums,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Sums {
+    cached: usize,
+    cached_bytes: u64,
+    paged_out_bytes: u64,
+}
+
+impl Sums {
+    pub(super) fn add(&mut self, message: &Message, entry: &Metadata) {
+        let Self { cached, cached_bytes, paged_out_bytes } = Self::of(message, entry);
+        self.cached += cached;
+        self.cached_bytes += cached_bytes;
+        self.paged_out_bytes += paged_out_bytes;
+    }
+
+    pub(super) fn remove(&mut self, message: &Message, entry: &Metadata) {
+        let Self { cached, cached_bytes, paged_out_bytes } = Self::of(message, entry);
+        self.cached -= cached;
+        self.cached_bytes -= cached_bytes;
+        self.paged_out_bytes -= paged_out_bytes;
+    }
+
+    fn of(message: &Message, entry: &Metadata) -> Self {
+        let is_cached = entry.place.get().is_cached();
+        Self {
+            cached: is_cached.into(),
+            cached_bytes: if is_cached { entry.footprint_bytes.into() } else { 0 },
+            paged_out_bytes: u64::from(entry.footprint_bytes) - message.footprint_bytes() as u64,
+        }
+    }
+}
+
+impl Metadata {
+    pub(super) fn note_use(&self) {
+        if self.place.get() == Place::Cached {
+            self.place.set(Place::Used);
+        }
+    }
+}
+
+impl RetainTable {
+    /// Bytes of the messages that could be paged out.
+    pub const fn cached_bytes(&self) -> u64 {
+        self.cache.sums.cached_bytes
+    }
+
+    /// The part of [`Self::bytes`] that is in memory.
+    pub const fn resident_bytes(&self) -> u64 {
+        self.bytes - self.cache.sums.paged_out_bytes
+    }
+
+    /// The place for a new message. Enters its topic into the cache, unless it replaces one that `was_cached`.
+    pub(super) fn place_for(&mut self, tenant: TenantIdx, message: &Message, was_cached: bool) -> Place {
+        if self.changes.is_none() || message.payload().len() <= RETAINED_PINNED_BYTES_MAX {
+            return Place::Pinned;
+        }
+        if was_cached {
+            return Place::Used;
+        }
+        if self.cache.order.len() > 2 * self.cache.sums.cached + self.messages as usize / 8 {
+            self.forget_cleared_topics();
+        }
+        self.cache.order.push_back(TenantKey { tenant, name: message.topic().into() });
+        Place::Cached
+    }
+
+    #[cold]
+    fn forget_cleared_topics(&mut self) {
+        let all = self.tenants.iter().flat_map(|(tenant, of)| of.topics.entries_from("").map(move |it| (*tenant, it)));
+        let cached = all.filter(|(_, (_, entry))| entry.place.get().is_cached());
+        self.cache.order = cached.map(|(tenant, (it, _))| TenantKey { tenant, name: it.topic().into() }).collect();
+    }
+
+    /// Looks at the payload whose turn it is, and pages it out unless it is in use. A read would not find the changes
+    /// of the last `unapplied` batches that were taken, so their payloads stay. Returns false if nothing has changed.
+    pub fn page_out_next(&mut self, unapplied: u64) -> bool {
+        let Some(key) = self.cache.order.pop_front() else { return false };
+        let Some(of) = self.tenants.get_mut(&key.tenant) else { return true };
+        let Some((_, entry)) = of.topics.entry(&key.name).filter(|(_, it)| it.place.get().is_cached()) else {
+            return true;
+        };
+        let age = self.changes.as_ref().map_or(0, Changes::batch).wrapping_sub(entry.batch);
+        let was_used = entry.place.replace(Place::Cached) == Place::Used;
+        if was_used || u64::from(age) <= unapplied {
+            self.cache.order.push_back(key);
+            return was_used;
+        }
+        let Some((message, mut entry)) = of.topics.remove_entry(&key.name) else { return true };
+        self.cache.sums.remove(&message, &entry);
+        let stand_in = MessageView { properties: &[], payload: &[], sender: &[], ..message.view() }.to_message();
+        (entry.publisher, entry.place) = (of.nobody.clone(), Place::PagedOut.into());
+        self.cache.sums.add(&stand_in, &entry);
+        of.topics.add(stand_in, entry);
+        true
+    }
+
+    /// The key and the size of a topic's message, if it is paged out.
+    pub fn paged_out(&self, tenant: TenantIdx, topic: &str) -> Option<(Span, usize)> {
+        let (stand_in, entry) = self.entry(tenant, topic).filter(|(_, entry)| entry.place.get().is_paged_out())?;
+        Some((Span::only(&records::key_of(&entry.retained(stand_in))), entry.footprint_bytes as usize))
+    }
+
+    /// Takes the record that was read for a topic. Returns what the topic has now, which may be newer.
+    ///
+    /// # Errors
+    /// If the record is malformed or missing. The range is damaged then.
+    pub fn page_in(
+        &mut self,
+        tenant: TenantIdx,
+        topic: &str,
+        record: Option<&[u8]>,
+    ) -> Result<Option<Replica>, RecordError> {
+        const MISSING: RecordError = RecordError::Value("missing: a retained message");
+        if let Some((stand_in, entry)) = self.entry(tenant, topic).filter(|(_, it)| it.place.get().is_paged_out()) {
+            let mut reader = Reader::dated(record.ok_or(MISSING)?, self.calendar)?;
+            let (publisher, view) = (read_client(&mut reader)?, read_view(&mut reader)?);
+            // The record's date may be of another calendar.
+            let message = MessageView { expiry_at: stand_in.expiry_at(), ..view }.to_message();
+            if Version::read(&mut reader)? != entry.version
+                || message.footprint_bytes() != entry.footprint_bytes as usize
+            {
+                return Err(MISSING);
+            }
+            self.restore(tenant, RetainedMessage { message, publisher });
+        }
+        Ok(self.replica(tenant, topic))
+    }
+
+    fn restore(&mut self, tenant: TenantIdx, retained: RetainedMessage) {
+        let place = self.place_for(tenant, &retained.message, false);
+        let Some(topics) = self.tenants.get_mut(&tenant).map(|of| &mut of.topics) else { return };
+        let Some((stand_in, mut entry)) = topics.remove_entry(retained.message.topic()) else { return };
+        self.cache.sums.remove(&stand_in, &entry);
+        if let (Place::Outdated, Some(changes)) = (entry.place.replace(place), &mut self.changes) {
+            records::put(changes, self.calendar, &retained, entry.version);
+            entry.batch = changes.batch();
+        }
+        entry.publisher = retained.publisher;
+        self.cache.sums.add(&retained.message, &entry);
+        topics.add(retained.message, entry);
+    }
+}

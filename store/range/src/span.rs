@@ -1,0 +1,31 @@
+//! What the machines want to read of their records, and what they get.
+
+use alloc::boxed::Box;
+use alloc::vec::Vec;
+
+/// A key and its value.
+pub type Pair = (Box<[u8]>, Box<[u8]>);
+
+/// Consecutive keys.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Span {
+    /// The first key.
+    pub from: Vec<u8>,
+    /// The key after the last. `None` if the span has no end.
+    pub to: Option<Vec<u8>>,
+}
+
+impl Span {
+    /// Every key.
+    pub const ALL: Self = Self { from: Vec::new(), to: None };
+
+    /// The keys in `from..to`.
+    pub fn new(from: &[u8], to: &[u8]) -> Self {
+        Self { from: from.to_vec(), to: Some(to.to_vec()) }
+    }
+
+    /// One key.
+    pub fn only(key: &[u8]) -> Self {
+        Self { from: key.to_vec(), to: Some([key, &[0]].concat()) }
+    }
+}
