@@ -52,21 +52,25 @@ pub(super) struct Cache {
 pub(super) struct Sums {
     cached: usize,
     cached_bytes: u64,
+    /// What the cached topics use in [`Cache::order`].
+    order_bytes: u64,
     paged_out_bytes: u64,
 }
 
 impl Sums {
     pub(super) fn add(&mut self, message: &Message, entry: &Metadata) {
-        let Self { cached, cached_bytes, paged_out_bytes } = Self::of(message, entry);
+        let Self { cached, cached_bytes, order_bytes, paged_out_bytes } = Self::of(message, entry);
         self.cached += cached;
         self.cached_bytes += cached_bytes;
+        self.order_bytes += order_bytes;
         self.paged_out_bytes += paged_out_bytes;
     }
 
     pub(super) fn remove(&mut self, message: &Message, entry: &Metadata) {
-        let Self { cached, cached_bytes, paged_out_bytes } = Self::of(message, entry);
+        let Self { cached, cached_bytes, order_bytes, paged_out_bytes } = Self::of(message, entry);
         self.cached -= cached;
         self.cached_bytes -= cached_bytes;
+        self.order_bytes -= order_bytes;
         self.paged_out_bytes -= paged_out_bytes;
     }
 
@@ -75,6 +79,7 @@ impl Sums {
         Self {
             cached: is_cached.into(),
             cached_bytes: if is_cached { entry.footprint_bytes.into() } else { 0 },
+            order_bytes: if is_cached { (size_of::<TenantKey>() + message.topic_bytes().len()) as u64 } else { 0 },
             paged_out_bytes: u64::from(entry.footprint_bytes) - message.footprint_bytes() as u64,
         }
     }
@@ -94,9 +99,9 @@ impl RetainTable {
         self.cache.sums.cached_bytes
     }
 
-    /// The part of [`Self::bytes`] that is in memory.
+    /// The part of [`Self::bytes`] that is in memory, and the cache's own memory.
     pub const fn resident_bytes(&self) -> u64 {
-        self.bytes - self.cache.sums.paged_out_bytes
+        self.bytes - self.cache.sums.paged_out_bytes + self.cache.sums.order_bytes
     }
 
     /// The place for a new message. Enters its topic into the cache, unless it replaces one that `was_cached`.

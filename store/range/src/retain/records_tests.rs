@@ -209,7 +209,8 @@ fn a_payload_is_paged_out_once_a_read_would_find_it_and_comes_back_with_its_publ
     assert!(driven.table.page_in(TenantIdx(0), "large", None).is_err(), "a missing record is damage");
     let RetainedMessage { message, publisher } = driven.page_in("large").expect("it is retained");
     assert_eq!((message.payload(), &publisher.client_id), (&LARGE[..], &tests::publisher().client_id));
-    assert_eq!(driven.table.resident_bytes(), bytes);
+    let place_in_cache = size_of::<crate::key::TenantKey>() + "large".len();
+    assert_eq!(driven.table.resident_bytes(), bytes + place_in_cache as u64);
 }
 
 #[test]
