@@ -87,15 +87,18 @@ const WAYS: &[Way] = &[
 ];
 
 /// Persistent sessions on a disk, with `store.ack_wait_ms` so long that no message is written.
+///
+/// The key-value engine may write a table meanwhile, which counts as 1.5 million instructions. The runs are long
+/// enough that this adds less than 3 %.
 const SPARED: &[Way] = &[
     Way { name: "spared_w100", windows: 50, per_window: WINDOW as usize, prepare: persistent::<WINDOW> },
-    Way { name: "spared_w1", windows: 300, per_window: 1, prepare: persistent::<1> },
+    Way { name: "spared_w1", windows: 1_500, per_window: 1, prepare: persistent::<1> },
 ];
 
 /// The same without a wait, so that every message is written.
 const WRITTEN: &[Way] = &[
     Way { name: "written_w100", windows: 50, per_window: WINDOW as usize, prepare: persistent::<WINDOW> },
-    Way { name: "written_w1", windows: 300, per_window: 1, prepare: persistent::<1> },
+    Way { name: "written_w1", windows: 1_500, per_window: 1, prepare: persistent::<1> },
     Way { name: "backlog", windows: 50, per_window: WINDOW as usize, prepare: stored },
 ];
 

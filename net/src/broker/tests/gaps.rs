@@ -76,15 +76,17 @@ fn a_peer_that_does_not_return_is_a_gap_only_after_a_freeze() {
 #[test]
 fn a_connect_that_has_no_answer_when_a_freeze_ends_closes_its_connection() {
     let mut cluster = Cluster::new(2);
-    let connected = cluster.client(0, 0, "connected");
-    let node = &mut cluster.nodes[0];
-    let (silent, waiting) = (node.accept(0, Version::V5), node.accept(0, Version::V5));
-    node.send(waiting, &connect(Version::V5, "waiting", &[], 0));
-    node.turn(0);
+    cluster.client(1, 0, "wanted");
+    let connected = cluster.client(1, 1, "connected");
+    let node = &mut cluster.nodes[1];
+    let (silent, waiting) = (node.accept(1, Version::V5), node.accept(1, Version::V5));
+    // The shard that has the client id does not answer.
+    node.deaf = Some(0);
+    node.send(waiting, &connect(Version::V5, "wanted", &[], 0));
+    node.settle();
     assert!(node.hear(waiting).is_empty());
     node.now = node.now + Duration::from_secs(2);
-    cluster.settle();
-    let node = &cluster.nodes[0];
+    node.settle();
     assert_eq!([connected, silent, waiting].map(|who| node.is_open(who)), [true, true, false]);
-    assert_eq!(node.metrics(0).connections_stale.read(), 1);
+    assert_eq!(node.metrics(1).connections_stale.read(), 1);
 }

@@ -177,7 +177,14 @@ fn a_search_over_all_shards_is_ordered_by_topic_and_cut_to_the_limits() {
 fn a_few_large_messages_of_many_ranges_come_in_pages() {
     let (mut sim, payload) = (with_many_ranges(4), "x".repeat(100_000));
     (0..40).for_each(|n| set(&mut sim, ShardId(0), &format!("t/{n}"), &payload));
-    assert!((1..10).contains(&find(&mut sim, ShardId(1), "t/#").len()));
+    sim.run_until_idle();
+    sim.take_completed();
+    let req = sim.req();
+    sim.call(ShardId(1), |services, now, tenant| services.find(now, req, tenant, "t/#"));
+    // Each range that has no match costs a turn.
+    (0..256).for_each(|_| sim.advance(0));
+    let [(_, Completion::Retained { messages, rest, .. })] = &sim.take_completed()[..] else { panic!("one page") };
+    assert!((1..10).contains(&messages.len()) && rest.is_some(), "{} messages", messages.len());
 }
 
 #[test]

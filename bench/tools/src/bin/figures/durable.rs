@@ -28,9 +28,9 @@ pub(crate) fn measure() -> Vec<Row> {
     vec![subscribing(), amplification("consumed at once", true), amplification("consumed later", false)]
 }
 
-/// A million messages in a hundred thousand sessions, then ten million, then fifty.
+/// A million messages in a hundred thousand sessions, then ten million.
 pub(crate) fn queued() -> Vec<Row> {
-    let (sessions, rounds) = choose((100_000, vec![10, 90, 400]), (2_000, vec![10]));
+    let (sessions, rounds) = choose((100_000, vec![10, 90]), (2_000, vec![10]));
     let mut broker = start();
     let began = Instant::now();
     make_sessions(&broker, sessions);
