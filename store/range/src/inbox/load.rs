@@ -1,7 +1,7 @@
 //! Rebuilds a table from its records. The loader names the keys that it needs, step by step:
 //!
 //! 1. all but the messages;
-//! 2. the queued messages that the [summaries](super::summaries) do not cover;
+//! 2. the queued messages that the [summaries] do not cover;
 //! 3. the shared messages among those that stay in memory.
 
 use super::accounts::{Kind, SESSION_KEYS};
