@@ -257,7 +257,8 @@ impl Broker {
         self.admit_waiting();
         let moving_bytes = self.router.queued_bytes() + self.remotes.bytes() + mesh_bytes;
         self.clients.budget.observe(
-            (moving_bytes, self.services().standby_bytes()),
+            moving_bytes,
+            self.services().standby_bytes(),
             &self.metrics,
             &self.settings.stored,
         );

@@ -135,7 +135,8 @@ impl Budget {
     /// Records the bytes in transit and in storage. Called once per turn.
     pub(crate) fn observe(
         &mut self,
-        (moving_bytes, standby_bytes): (u64, u64),
+        moving_bytes: u64,
+        standby_bytes: u64,
         metrics: &ShardMetrics,
         node: &StoredMemory,
     ) {
@@ -272,11 +273,11 @@ mod tests {
         budget.recount(only.idx, &mut accounted, 500 << 20);
         assert_eq!(budget.high_water_bytes(), TIGHT_HIGH_WATER_BYTES);
         assert!(!budget.is_starved(only));
-        budget.observe((250 << 20, 0), &metrics, &node);
+        budget.observe(250 << 20, 0, &metrics, &node);
         assert!(budget.is_starved(only) && !budget.is_exhausted(only));
         metrics.inbox_resident_bytes.set(150 << 20);
         metrics.inboxes.set((100 << 20) / INBOX_OVERHEAD_BYTES);
-        budget.observe((250 << 20, 0), &metrics, &node);
+        budget.observe(250 << 20, 0, &metrics, &node);
         assert!(budget.is_exhausted(only));
         budget.recount(only.idx, &mut accounted, 0);
         assert!(budget.is_relieved(only), "what is stored does not hold publishers back");
@@ -286,10 +287,10 @@ mod tests {
     fn messages_in_transit_count_against_the_tenant_that_has_published_them() {
         let (metrics, loud, quiet) = (ShardMetrics::default(), &tenant(1), &tenant(2));
         let (mut budget, node) = (Budget::new(1_000, 1, 1), StoredMemory::default());
-        budget.observe((100, 0), &metrics, &node);
+        budget.observe(100, 0, &metrics, &node);
         budget.note_publish(loud.idx, 690);
         budget.note_publish(quiet.idx, 10);
-        budget.observe((800, 0), &metrics, &node);
+        budget.observe(800, 0, &metrics, &node);
         assert_eq!([loud, quiet].map(|tenant| budget.is_starved(tenant)), [true, false]);
     }
 
@@ -299,10 +300,10 @@ mod tests {
         let (mut budget, node) = (Budget::new(1_000, 1, 2), StoredMemory::default());
         loud.quota.recount(Resource::TotalRetainMessageSpaceBytes, 0, 2_000);
         metrics.retained_resident_bytes.set(2_000);
-        budget.observe((0, 0), &metrics, &node);
+        budget.observe(0, 0, &metrics, &node);
         assert_eq!([loud, quiet].map(|tenant| budget.is_exhausted(tenant)), [true, false]);
         metrics.retained_resident_bytes.set(2_500);
-        budget.observe((0, 0), &metrics, &node);
+        budget.observe(0, 0, &metrics, &node);
         assert!(budget.is_exhausted(quiet) && budget.is_exhausted_for_all());
     }
 
@@ -313,7 +314,7 @@ mod tests {
         for (bytes, is_exhausted) in [(159_000, false), (160_000, true), (1_000, false), (1_010, false)] {
             only.quota.recount_filters(metrics.route_bytes.read(), bytes);
             metrics.route_bytes.set(bytes);
-            owner.observe((0, 0), &metrics, &node);
+            owner.observe(0, 0, &metrics, &node);
             other.exchange(&node);
             assert_eq!([&owner, &other].map(|shard| shard.is_exhausted(only)), [is_exhausted; 2], "{bytes}");
         }

@@ -227,7 +227,10 @@ impl RetainService {
             } else {
                 table.find_later(to, find.clone());
             }
-            let is_done = |effect: &mut RetainEffect| matches!(effect, RetainEffect::Found { reached: Reached::End, messages, .. } if !has_paged_out(messages));
+            let is_done = |effect: &mut RetainEffect| match effect {
+                RetainEffect::Found { reached: Reached::End, messages, .. } => !has_paged_out(messages),
+                _ => false,
+            };
             match self.effects.pop_if(is_done) {
                 Some(RetainEffect::Found { messages: found, .. }) => messages.extend(found),
                 _ => done -= 1,

@@ -55,14 +55,7 @@ impl RetainService {
         if shards.is_empty() {
             return self.answer_search(cx, now, req, Page::default());
         }
-        let find = Find {
-            tenant: tenant.idx,
-            filter: filter.into(),
-            from: "".into(),
-            limits,
-            most: PAGE_MESSAGES,
-            is_all_or_none: false,
-        };
+        let find = find_page(tenant.idx, filter.into(), "".into(), limits);
         if !has_wildcard(filter) || cx.layout.ranges == 1 {
             return self.searches.ask_range(cx, req, cx.layout.range_of(tenant, filter), find, false);
         }
@@ -87,13 +80,7 @@ impl Searches {
     ) {
         let (from, limits) = (rest.topic.clone(), FindLimits::new(rest.within));
         let range = RangeIdx(rest.range.0.min(cx.layout.ranges - 1));
-        self.ask_range(
-            cx,
-            req,
-            range,
-            Find { tenant, filter, from, limits, most: PAGE_MESSAGES, is_all_or_none: false },
-            true,
-        );
+        self.ask_range(cx, req, range, find_page(tenant, filter, from, limits), true);
     }
 
     fn ask_range(&mut self, cx: &mut Context, req: ReqId, range: RangeIdx, find: Find, is_later: bool) {
@@ -206,6 +193,10 @@ impl Search {
             rest: next.map(|(range, topic)| Box::new(RetainedRest { range, topic, within: limits.left() })),
         }
     }
+}
+
+const fn find_page(tenant: TenantIdx, filter: Arc<str>, from: Box<str>, limits: FindLimits) -> Find {
+    Find { tenant, filter, from, limits, most: PAGE_MESSAGES, is_all_or_none: false }
 }
 
 fn has_wildcard(filter: &str) -> bool {
