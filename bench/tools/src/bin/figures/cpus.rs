@@ -5,7 +5,19 @@ use std::time::Duration;
 
 /// User and system time of a process.
 pub(crate) fn cpu_of(pid: u32) -> Duration {
-    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).expect("the process lives");
+    cpu_in(&std::fs::read_to_string(format!("/proc/{pid}/stat")).expect("the process lives"))
+}
+
+/// The name of each thread of a process, and its user and system time.
+pub(crate) fn cpu_of_threads(pid: u32) -> Vec<(String, Duration)> {
+    let read = |thread: std::fs::DirEntry| {
+        let [name, stat] = ["comm", "stat"].map(|file| std::fs::read_to_string(thread.path().join(file)).ok());
+        Some((name?.trim().to_owned(), cpu_in(&stat?)))
+    };
+    std::fs::read_dir(format!("/proc/{pid}/task")).expect("the process lives").flatten().filter_map(read).collect()
+}
+
+fn cpu_in(stat: &str) -> Duration {
     // The fields after the name, which is in parentheses: 14 and 15 of all are user and system time in ticks.
     let fields: Vec<&str> = stat.rsplit(')').next().expect("a last part").split_whitespace().collect();
     let ticks: u64 = [11, 12].iter().map(|&at| fields[at].parse::<u64>().expect("a number")).sum();

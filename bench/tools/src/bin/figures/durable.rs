@@ -3,7 +3,7 @@
 use crate::{Row, choose};
 use bifro_core::client::Version;
 use bifro_core::message::QoS;
-use bifro_mqtt::packet::{Disconnect, Packet};
+use bifro_mqtt::packet::{Disconnect, Packet, Publish, PublishProperties};
 use bifro_mqtt::property::Properties;
 use bifro_mqtt::reason::Reason;
 use bifro_tests::load::{Incoming, Sender, Swarm};
@@ -12,7 +12,7 @@ use bifro_tests::{Broker, Client, ConnectOptions};
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-const PAYLOAD_BYTES: usize = 256;
+pub(crate) const PAYLOAD_BYTES: usize = 256;
 /// Sessions connected at a time during setup.
 const BATCH: u32 = 500;
 /// The number of publishers, and the maximum that each has in flight.
@@ -20,7 +20,7 @@ const PUBLISHERS: usize = 16;
 const WINDOW: usize = 500;
 const SETTINGS: &str = "[tenant_defaults]\ninbox_messages_max = 1000000\n";
 
-fn away(n: u32) -> ConnectOptions {
+pub(crate) fn away(n: u32) -> ConnectOptions {
     ConnectOptions { clean: false, ..ConnectOptions::new(Version::V311, &format!("away-{n}")) }
 }
 
@@ -65,7 +65,7 @@ pub(crate) fn retained() -> Vec<Row> {
     let (what, mut rows) = (format!("{count} retained messages of 4 kB"), Vec::new());
     let broker = restart(broker, "no retained messages", &mut rows);
     let began = Instant::now();
-    send_all(broker.tcp(), (0..count).map(|n| format!("dev/{n}/state")), &[b'x'; 4_000], (QoS::AtLeastOnce, true));
+    send_all(broker.tcp(), (0..count).map(|n| format!("dev/{n}/state")), 4_000, (QoS::AtLeastOnce, true));
     let rate = f64::from(count) / began.elapsed().as_secs_f64();
     rows.push(Row::new(format!("{what}: publishing"), format!("{rate:.0}/s")));
     let broker = restart(broker, &what, &mut rows);
@@ -119,13 +119,14 @@ fn publish(broker: &Broker, sessions: u32, each: u32) -> f64 {
 }
 
 pub(crate) fn publish_all(address: SocketAddr, topics: impl Iterator<Item = String>, qos: QoS) -> u64 {
-    send_all(address, topics, &[b'x'; PAYLOAD_BYTES], (qos, false))
+    send_all(address, topics, PAYLOAD_BYTES, (qos, false))
 }
 
-fn send_all(
+/// Each payload begins with the number of its message. Returns how many were acknowledged.
+pub(crate) fn send_all(
     address: SocketAddr,
     topics: impl Iterator<Item = String>,
-    payload: &[u8],
+    payload_bytes: usize,
     (qos, retain): (QoS, bool),
 ) -> u64 {
     let mut swarm = Swarm::new(address);
@@ -133,12 +134,14 @@ fn send_all(
     for n in 0..PUBLISHERS {
         keys.push(swarm.connect(&ConnectOptions::new(Version::V311, &format!("publisher-{n}"))));
     }
-    let mut topics = topics.peekable();
+    let (mut topics, mut payload) = ((0_u64..).zip(topics).peekable(), vec![b'x'; payload_bytes]);
     let (mut sent, mut acknowledged, mut exhausted) = (0_u64, 0_u64, topics.peek().is_none());
     let mut send = |sender: &mut Sender| match topics.next() {
-        Some(topic) => {
-            let id = sender.packet_id();
-            sender.publish(&topic, payload, qos, Some(id), retain);
+        Some((number, topic)) => {
+            payload[..8].copy_from_slice(&number.to_be_bytes());
+            let (topic, payload, packet_id) = (&*topic, &*payload, Some(sender.packet_id()));
+            let properties = PublishProperties::default();
+            sender.packet(&Packet::Publish(Publish { dup: false, qos, retain, topic, packet_id, properties, payload }));
             true
         }
         None => false,
@@ -252,7 +255,7 @@ fn amplification(how: &str, at_once: bool) -> Row {
 }
 
 /// Bytes that the process has sent to the storage layer (`/proc/PID/io`).
-fn written_bytes(broker: &Broker) -> u64 {
+pub(crate) fn written_bytes(broker: &Broker) -> u64 {
     let text = std::fs::read_to_string(format!("/proc/{}/io", broker.pid())).expect("the broker lives");
     let line = text.lines().find_map(|line| line.strip_prefix("write_bytes: ")).expect("it counts");
     line.parse().expect("a number")

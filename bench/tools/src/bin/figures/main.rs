@@ -8,6 +8,7 @@
 //! `isolation:tenants` measures only the rows about noisy neighbours, and `isolation:NAME` only one of them.
 
 mod api;
+mod backlogs;
 mod cluster;
 mod connectors;
 mod cpus;
@@ -65,7 +66,7 @@ fn selected_rows(group: &str) -> Vec<String> {
 
 fn main() {
     let wanted: Vec<String> = std::env::args().skip(1).collect();
-    let all: [(&str, Measure); 18] = [
+    let all: [(&str, Measure); 21] = [
         ("syscalls", syscalls::measure),
         ("isolation", isolation::measure),
         ("straggler", straggler::measure),
@@ -73,6 +74,9 @@ fn main() {
         ("memory", memory::measure),
         ("queued", durable::queued),
         ("retained", durable::retained),
+        ("drained", backlogs::drained),
+        ("failover", backlogs::failover),
+        ("replaced", backlogs::replaced),
         ("durable", durable::measure),
         ("connectors", connectors::measure),
         ("backlog", connectors::backlog),
