@@ -1,5 +1,6 @@
 //! Limits of the service machines, each with its reason and what happens at it.
 
+use crate::span::Priority;
 use bifro_core::limits::{BEHIND_MESSAGES_MAX, INBOX_PUSH_WINDOW};
 use core::time::Duration;
 
@@ -72,6 +73,14 @@ pub const INBOX_RESIDENT_BYTES_MAX: u64 = if cfg!(test) { 40_000 } else { 1 << 2
 
 /// Paged-out messages read by one fetch.
 pub const INBOX_FETCH_MESSAGES_MAX: usize = if cfg!(test) { 3 } else { 2 * INBOX_PUSH_WINDOW };
+/// The same for a client that has no message yet. If a whole fleet returns, each of its devices is served soon.
+pub const INBOX_FIRST_FETCH_MESSAGES_MAX: usize = if cfg!(test) { 3 } else { 8 };
+
+/// The one of these two limits that applies.
+pub const fn fetch_messages_max(priority: Priority) -> usize {
+    if matches!(priority, Priority::Urgent) { INBOX_FIRST_FETCH_MESSAGES_MAX } else { INBOX_FETCH_MESSAGES_MAX }
+}
+
 /// Bytes read by one fetch, beside [`INBOX_FETCH_MESSAGES_MAX`]. A larger message is fetched alone.
 pub const INBOX_FETCH_BYTES_MAX: usize = 256 << 10;
 

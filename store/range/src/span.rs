@@ -29,3 +29,19 @@ impl Span {
         Self { from: key.to_vec(), to: Some([key, &[0]].concat()) }
     }
 }
+
+/// How soon a read is needed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Priority {
+    /// A client has nothing until it is answered.
+    Urgent,
+    /// A further page of a backlog. Only a few are read at a time, so that they crowd nobody out.
+    Bulk,
+    /// It takes turns with snapshots, and delays no other read.
+    Background,
+}
+
+impl Priority {
+    /// The most urgent first.
+    pub const ALL: [Self; 3] = [Self::Urgent, Self::Bulk, Self::Background];
+}

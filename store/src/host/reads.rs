@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 /// The maximum number of concurrent base reads per shard, by [`Priority`]. Further reads wait. Reads served from memory
 /// do not count.
-const READS_MAX: [usize; 2] = [64, 4];
+const READS_MAX: [usize; Priority::ALL.len()] = [64, 8, 4];
 
 /// Takes the key and the value of a record, and adds the keys that it refers to.
 pub type References = fn(&[u8], &[u8], &mut Vec<Span>);
@@ -61,8 +61,8 @@ struct Wanted {
 #[derive(Default)]
 pub(super) struct Reads {
     /// By priority.
-    waiting: [VecDeque<Wanted>; 2],
-    running: [usize; 2],
+    waiting: [VecDeque<Wanted>; Priority::ALL.len()],
+    running: [usize; Priority::ALL.len()],
     /// Reads in progress, by request.
     in_flight: HashMap<u64, Wanted>,
     done: Vec<ReadDone>,
@@ -148,7 +148,7 @@ impl Host {
             (Some(range), Err(error)) => self.fail(range, &error),
             (None, _) => {}
         }
-        [Priority::Urgent, Priority::Background].into_iter().for_each(|priority| self.drive_reads(priority));
+        Priority::ALL.into_iter().for_each(|priority| self.drive_reads(priority));
     }
 
     /// Ends the process because a range's records cannot be read.

@@ -7,11 +7,11 @@ use super::base::{Commit, KvBase, KvInstall, KvView, Page, Scan, SpaceId};
 use super::error::KvError;
 use super::scans;
 use super::snapshot::KvSnapshot;
-use super::space::Priority;
 use super::transfer::{InstallStep, Transfer, install_piece, read_piece};
 use super::write_buffer::WriteBuffer;
 use crate::fatal::{Fatal, Wake, panic_message};
 use crate::parker::Parker;
+use bifro_range::span::Priority;
 use crossbeam_queue::SegQueue;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -76,7 +76,7 @@ pub(super) enum Answer {
 impl Job {
     fn queue<'a>(&self, queues: &'a Queues) -> &'a Queue {
         match self.work {
-            Work::Scan { priority: Priority::Urgent, .. } => {
+            Work::Scan { priority: Priority::Urgent | Priority::Bulk, .. } => {
                 &queues.reads[queues.reads_begun.fetch_add(1, Ordering::Relaxed) % queues.reads.len()]
             }
             Work::Commit { .. } | Work::Drop => &queues.commits,

@@ -42,6 +42,7 @@ mod unflushed;
 mod write_buffer;
 
 pub use base::{Change, Commit, KvBase, KvInstall, KvView, Page, Pair, Scan, SpaceId, SpaceState};
+pub use bifro_range::span::Priority;
 pub use error::KvError;
 pub use fjall_base::{FjallBase, FjallConfig, files_cached};
 pub use jobs::{JobRunner, KvDone};
@@ -49,7 +50,7 @@ pub use memory::MemoryBase;
 pub(crate) use mend::Mending;
 pub use metrics::KvMetrics;
 pub use snapshot::KvSnapshot;
-pub use space::{Hot, KvSpace, Outcome, Priority, SpaceLimits};
+pub use space::{Hot, KvSpace, Outcome, SpaceLimits};
 pub use transfer::{InstallStep, Transfer};
 
 use crate::fatal::{Fatal, Wake};

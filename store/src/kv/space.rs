@@ -21,6 +21,7 @@ use super::metrics::KvMetrics;
 use super::scans;
 use super::snapshot::KvSnapshot;
 use super::write_buffer::WriteBuffer;
+use bifro_range::span::Priority;
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -50,15 +51,6 @@ pub enum Hot<'a> {
     Absent,
     /// The base must be asked: [`KvSpace::scan`].
     Cold,
-}
-
-/// How soon a read is needed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Priority {
-    /// Somebody waits for it.
-    Urgent,
-    /// It takes turns with snapshots, and delays no urgent read.
-    Background,
 }
 
 /// The result of a finished job.

@@ -8,6 +8,7 @@ use super::table::{InboxTable, OwnerRef};
 use crate::key::ReplyTo;
 use crate::limits::REMOVED_PER_STEP_MAX;
 use crate::record::RecordError;
+use crate::span::Priority;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use bifro_core::admin::{Scan, SessionKey, SessionOp, SessionOutcome, SessionReport, Slice, Subscription};
@@ -153,7 +154,7 @@ impl InboxTable {
         dropped.iter().for_each(|&seq| inbox.remove(seq, &mut self.accounts));
         let is_on_disk = inbox.queue.paged_out().first().is_some_and(|first| first < below);
         if is_on_disk {
-            inbox.fetch_page(true, &mut self.accounts, effects);
+            inbox.fetch_page(Priority::Bulk, &mut self.accounts, effects);
         } else {
             inbox.page_out(&mut self.accounts);
         }

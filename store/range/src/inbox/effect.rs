@@ -2,7 +2,7 @@
 
 use crate::dist::RouteFilter;
 use crate::key::ReplyTo;
-use crate::span::Span;
+use crate::span::{Priority, Span};
 use alloc::boxed::Box;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -100,15 +100,15 @@ pub enum InboxEffect {
     },
     /// Read the records of a span and those that they [refer to](super::referenced_by), and pass them to
     /// [`InboxTable::fetched`](super::InboxTable::fetched). The limits are
-    /// [`INBOX_FETCH_MESSAGES_MAX`](crate::limits::INBOX_FETCH_MESSAGES_MAX) and
+    /// [`fetch_messages_max`](crate::limits::fetch_messages_max) and
     /// [`INBOX_FETCH_BYTES_MAX`](crate::limits::INBOX_FETCH_BYTES_MAX).
     Fetch {
         /// Names the fetch within its table.
         id: u64,
         /// The keys.
         span: Span,
-        /// Somebody waits for it.
-        is_urgent: bool,
+        /// How soon it is needed.
+        priority: Priority,
     },
     /// Read the chunks of a queue's log in `first..end`, limited by
     /// [`BATCH_CHUNKS_MAX`](crate::limits::BATCH_CHUNKS_MAX) and [`BATCH_BYTES_MAX`](crate::limits::BATCH_BYTES_MAX),

@@ -10,6 +10,7 @@ use super::queue::{Queued, Resident, Stage};
 use super::session::{Inbox, Presence};
 use super::table::{InboxTable, OwnerRef};
 use crate::limits::{HANDED_BACK_QOS2_MAX, REMOVED_PER_STEP_MAX};
+use crate::span::Priority;
 use alloc::format;
 use alloc::vec::Vec;
 use bifro_core::event::{Event, EventKind};
@@ -124,7 +125,7 @@ impl Inbox {
             }
         }
         if self.queue.front().next().is_none() {
-            self.fetch_page(false, accounts, effects);
+            self.fetch_page(Priority::Background, accounts, effects);
         }
     }
 }

@@ -23,7 +23,7 @@ use super::summaries::key_of_readers;
 use super::table::InboxTable;
 use crate::limits::{INBOX_RESIDENT_BYTES_MAX, INBOX_RESIDENT_MAX};
 use crate::record::{Reader, RecordError, read_message};
-use crate::span::Pair;
+use crate::span::{Pair, Priority};
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use bifro_core::ids::{InboxSeq, Slot};
@@ -149,16 +149,17 @@ impl Inbox {
         if self.queue.paged_out().first().is_some() && !self.is_paging_in() {
             let ahead = if self.queue.resident_bytes() > INBOX_RESIDENT_BYTES_MAX { 1 } else { INBOX_PUSH_WINDOW };
             if !self.queue.has_waiting_in_front(ahead) {
-                self.fetch_page(true, accounts, effects);
+                let has_nothing = self.queue.outstanding() == 0;
+                self.fetch_page(if has_nothing { Priority::Urgent } else { Priority::Bulk }, accounts, effects);
             }
         }
     }
 
     /// Begins to page in the oldest paged-out messages. A sweep gives way.
-    pub(super) fn fetch_page(&mut self, is_urgent: bool, accounts: &mut Accounts, effects: &mut Vec<InboxEffect>) {
+    pub(super) fn fetch_page(&mut self, priority: Priority, accounts: &mut Accounts, effects: &mut Vec<InboxEffect>) {
         if let Some(from) = self.queue.paged_out().first().filter(|_| !self.is_paging_in()) {
             self.cancel_fetch(accounts);
-            self.fetch(from, None, is_urgent, accounts, effects);
+            self.fetch(from, None, priority, accounts, effects);
         }
     }
 
@@ -170,7 +171,7 @@ impl Inbox {
     pub(super) fn sweep(&mut self, now: Instant, accounts: &mut Accounts, effects: &mut Vec<InboxEffect>) {
         let paged_out = self.queue.paged_out();
         if self.is_sweep_due(now) && paged_out.fetch.is_none() {
-            self.fetch(paged_out.from, Some(Sweep::default()), false, accounts, effects);
+            self.fetch(paged_out.from, Some(Sweep::default()), Priority::Background, accounts, effects);
         }
     }
 
@@ -178,7 +179,7 @@ impl Inbox {
         &mut self,
         from: InboxSeq,
         sweep: Option<Sweep>,
-        is_urgent: bool,
+        priority: Priority,
         accounts: &mut Accounts,
         effects: &mut Vec<InboxEffect>,
     ) {
@@ -187,7 +188,7 @@ impl Inbox {
         changes.hasten();
         let (id, to) = (accounts.fetches.begin(self.slot), paged_out.to);
         paged_out.fetch = Some(Fetch { id, from, to, sweep });
-        effects.push(InboxEffect::Fetch { id, span: queued_keys(self.slot, from..to), is_urgent });
+        effects.push(InboxEffect::Fetch { id, span: queued_keys(self.slot, from..to), priority });
     }
 
     fn cancel_fetch(&mut self, accounts: &mut Accounts) {
@@ -276,7 +277,7 @@ impl Inbox {
         }
         self.queue.begin_paged_out_at(first_kept.unwrap_or(end))?;
         if !is_over {
-            self.fetch(end, Some(sweep), false, accounts, effects);
+            self.fetch(end, Some(sweep), Priority::Background, accounts, effects);
         }
         Ok(())
     }

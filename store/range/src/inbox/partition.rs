@@ -14,7 +14,7 @@ use crate::changes::Changes;
 use crate::key::ReplyTo;
 use crate::limits::{DROPPING_EXCESS_BYTES_MAX, REMOVAL_PAUSE};
 use crate::record::{Reader, RecordError, Writer};
-use crate::span::Span;
+use crate::span::{Priority, Span};
 use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -150,7 +150,7 @@ impl Partition {
             effects.push(InboxEffect::Fetch {
                 id: fetches.begin(slot),
                 span: Span { from, to: Some(to) },
-                is_urgent: true,
+                priority: Priority::Bulk,
             });
         }
     }

@@ -18,7 +18,7 @@ use bifro_core::time::{Calendar, Instant, earlier};
 use bifro_range::ReplyTo;
 use bifro_range::changes::Changes;
 use bifro_range::inbox::{Fetched, InboxEffect, InboxTable, Loader, Retired, Totals, referenced_by};
-use bifro_range::limits::{INBOX_FETCH_BYTES_MAX, INBOX_FETCH_MESSAGES_MAX};
+use bifro_range::limits::{INBOX_FETCH_BYTES_MAX, fetch_messages_max};
 use bifro_range::span::Span;
 use std::sync::Arc;
 
@@ -337,9 +337,8 @@ impl InboxService {
             InboxEffect::Inserted { to, result } => send_inserted(cx, to, result),
             InboxEffect::Behind { to } => cx.out.send(to.shard, Envelope::Behind { req: to.req }),
             InboxEffect::CaughtUp { to } => send_caught_up(cx, to),
-            InboxEffect::Fetch { id, span, is_urgent } => {
-                let priority = if is_urgent { Priority::Urgent } else { Priority::Background };
-                fetch(cx, range, id, span, INBOX_FETCH_MESSAGES_MAX, priority);
+            InboxEffect::Fetch { id, span, priority } => {
+                fetch(cx, range, id, span, fetch_messages_max(priority), priority)
             }
             InboxEffect::ReadChunks { to, first, end } => read_chunks(cx, range, to, first, end),
             InboxEffect::AddRoute { tenant, route: filter, receiver } => {

@@ -14,6 +14,7 @@ mod users;
 
 use super::*;
 use crate::key::ReplyTo;
+use crate::span::Priority;
 use alloc::borrow::ToOwned;
 use alloc::boxed::Box;
 use alloc::format;
@@ -101,7 +102,8 @@ fn line(effect: &InboxEffect) -> String {
             });
             format!("push {} {}", conn.slot.index, each.collect::<Vec<_>>().join(" "))
         }
-        InboxEffect::Fetch { is_urgent: true, .. } => "fetch".into(),
+        InboxEffect::Fetch { priority: Priority::Urgent, .. } => "fetch".into(),
+        InboxEffect::Fetch { priority: Priority::Bulk, .. } => "fetch more".into(),
         InboxEffect::Fetch { .. } => "fetch in the background".into(),
         InboxEffect::ReadChunks { .. } => "read chunks".into(),
         InboxEffect::Lost { conn, .. } => format!("lost {}", conn.slot.index),

@@ -77,6 +77,17 @@ impl Kept {
     }
 }
 
+#[test]
+fn only_the_first_page_of_a_client_that_returns_is_urgent() {
+    let mut kept = Kept::absent(1, "t", 100);
+    numbers(9).iter().for_each(|payload| kept.insert_until(payload, None));
+    kept.delayed = Some(vec![]);
+    assert_eq!(kept.attach(0, false).last().expect("effects"), "fetch");
+    let (id, _, page) = kept.delayed.as_mut().and_then(Vec::pop).expect("a fetch");
+    let lines = kept.run(|kept, effects| kept.table.fetched(kept.now, id, page.fetched(), effects).expect("intact"));
+    assert_eq!(lines.last().expect("effects"), "fetch more");
+}
+
 fn numbers(count: u64) -> Vec<String> {
     (0..count).map(|n| format!("{n}")).collect()
 }
