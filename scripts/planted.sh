@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Shows that the storage torture and the soak find a planted mistake: a message that goes ahead of the disk is
 # acknowledged, although it is neither written nor consumed. Each of them must fail, and report a lost message.
+# The torture must also notice a start that ignores the applied index in a table.
 #
 # It builds the test programs with the feature `mutations`. Do not run other tests meanwhile.
 set -euo pipefail
@@ -20,5 +21,6 @@ finds() {
 
 # This seed goes through the services.
 finds 'is lost|which is not message' "$BIFRO_BINARIES/bifro-torture" --minutes 5 --seed 3
+BIFRO_PLANTED=IgnoreStateOfTable finds 'is there' "$BIFRO_BINARIES/bifro-torture" --minutes 5 --seed 1 --aim journal
 finds ': lost, ' scripts/soak.sh --minutes 5
 finds ': lost, ' scripts/soak.sh --minutes 10 --cluster

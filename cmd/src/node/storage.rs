@@ -32,6 +32,9 @@ const WRITE_BUFFER_BYTES_MIN: usize = 64 << 10;
 /// What the key-value engine holds in memory until it writes tables, as a fraction of the budget, and its bounds.
 const UNFLUSHED_SHARE: u64 = 16;
 const UNFLUSHED_BYTES: (u64, u64) = (8 << 20, 128 << 20);
+/// A shard that fills backlogs keeps less than half a committer busy. With two, one can wait for the disk.
+const SHARDS_PER_COMMITTER: u16 = 2;
+const COMMITTERS_MIN: usize = 2;
 /// The fraction of the budget for applied log entries that all ranges together keep in memory, for peers that lag.
 const TAILS_SHARE: u64 = 16;
 /// The log size above which old files are purged, as a fraction of the disk, and its bounds. The log keeps half as much
@@ -281,8 +284,8 @@ pub(super) fn store_config(loaded: &Loaded, ranges: u16) -> StoreConfig {
     };
     let reserve_bytes = u64::from(store.disk_reserve_mib) << 20;
     let budget = memory::budget_bytes(&loaded.config.node);
-    // Each range of either kind has a write buffer that fills, and one that is being written.
-    let buffers = 4 * u64::from(ranges);
+    // Each range of either kind has a write buffer. Larger ones make fewer tables, and so fewer compactions.
+    let buffers = 2 * u64::from(ranges);
     let changes = (u64::from(store.checkpoint_mib) << 20).min(budget / CHANGES_SHARE);
     let disk = disk_bytes(Path::new(&loaded.config.node.data_dir)).unwrap_or(u64::MAX);
     let purge_bytes = (disk / LOG_SHARE).clamp(LOG_BYTES.0, LOG_BYTES.1);
@@ -300,6 +303,7 @@ pub(super) fn store_config(loaded: &Loaded, ranges: u16) -> StoreConfig {
         kv: FjallConfig {
             cache_bytes: (budget / CACHE_SHARE).clamp(CACHE_BYTES.0, CACHE_BYTES.1),
             journal_bytes: (budget / UNFLUSHED_SHARE).clamp(UNFLUSHED_BYTES.0, UNFLUSHED_BYTES.1),
+            committers: usize::from(super::shard_count(loaded) / SHARDS_PER_COMMITTER).max(COMMITTERS_MIN),
             reserve_bytes: reserve_bytes / 4,
             files_max: files_cached(selfcheck::descriptors()),
             ..FjallConfig::default()

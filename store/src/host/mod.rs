@@ -196,6 +196,7 @@ impl Node {
         if inspected.is_none() && !groups.is_empty() {
             return Err(HostError::Damage(format!("{} is damaged: it is missing", data.join("kv").display())));
         }
+        let committers = config.kv.committers;
         let (base, mut replayed) = std::thread::scope(|scope| {
             let replay = scope.spawn(|| wal.replay(&dir.data, &groups));
             (FjallBase::open_inspected(&dir.data, config.kv, inspected, false), replay.join().unwrap_or_default())
@@ -205,7 +206,7 @@ impl Node {
             let what = format!("{} is damaged: the log of {range} does not continue its checkpoint", data.display());
             return Err(HostError::Damage(what));
         }
-        let kv = KvEngine::new(Arc::new(base.clone()), fatal).map_err(HostError::Threads)?;
+        let kv = KvEngine::new(Arc::new(base.clone()), committers, fatal).map_err(HostError::Threads)?;
         let recovered = groups.into_iter().map(|group| {
             let entries = replayed.remove(&group.group).unwrap_or_default();
             (group.group, (group, entries))

@@ -5,14 +5,15 @@
 //! keyspace "catalog"                 space id (8, big-endian) ─► state record with the generation
 //! keyspace "s<space>.<generation>"   key ─► value with checksum
 //! ```
-//! A checkpoint is one fjall batch over both keyspaces, so data and applied index cannot part, and is the only thing
-//! that is synced. An installed snapshot fills a keyspace of the next generation and then changes the catalog. What the
-//! catalog does not name is left over from a crash and dropped at the next start.
+//! A small checkpoint is one synced fjall batch over both keyspaces, so data and applied index cannot part. A large one
+//! is a [table](super::tables). An installed snapshot fills a keyspace of the next generation and then changes the
+//! catalog. What the catalog does not name is left over from a crash and dropped at the next start.
 
 use super::base::{Commit, KvBase, KvInstall, KvView, Page, Pair, Scan, SpaceId, SpaceState};
 use super::error::KvError;
 use super::flushing::CHANGE_BYTES;
 use super::journal::Journals;
+use super::tables::{self, STATE_KEY};
 use super::unflushed::Unflushed;
 use super::{complaint, inspect, keyspaces, record, room};
 use crate::data_dir::DataDir;
@@ -22,7 +23,7 @@ use fjall::compaction::Leveled;
 use fjall::config::BlockSizePolicy;
 use fjall::{Database, Keyspace, KeyspaceCreateOptions, LsmError, PersistMode, Readable, Snapshot};
 use lsm_tree::AnyTree;
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::io;
 use std::ops::Bound;
 use std::path::{Path, PathBuf};
@@ -34,8 +35,12 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
 pub struct FjallConfig {
     /// Block cache of all spaces together.
     pub cache_bytes: u64,
-    /// Bytes of checkpoints that gather in fjall's journal and in memory until all spaces are flushed to tables.
+    /// Bytes of checkpoints after which all spaces are flushed to tables.
     pub journal_bytes: u64,
+    /// A checkpoint with this many bytes of values skips the journal.
+    pub table_bytes_min: usize,
+    /// Threads that write checkpoints, and compact their tables.
+    pub committers: usize,
     /// Memtable of one space, flushed when it is reached.
     pub memtable_bytes: u64,
     /// Files of tables that are kept open at most; at least 10.
@@ -49,6 +54,8 @@ impl Default for FjallConfig {
         Self {
             cache_bytes: 64 << 20,
             journal_bytes: 128 << 20,
+            table_bytes_min: 32 << 10,
+            committers: 2,
             memtable_bytes: 16 << 20,
             files_max: files_cached(u64::MAX),
             reserve_bytes: 128 << 20,
@@ -56,14 +63,15 @@ impl Default for FjallConfig {
     }
 }
 
-/// Threads for flushes and compaction. With more than one, fjall (3.1) reserves the first for flushes. That thread
-/// requeues every compaction it receives, and so spins on a whole core while the others compact.
+/// Threads for what goes through the journal. With more than one, fjall (3.1) reserves the first for flushes. That
+/// thread requeues every compaction it receives, and so spins on a whole core while the others compact.
 const WORKERS: usize = 1;
 
-/// Level-0 tables that trigger a compaction. Writes for many sessions span all keys, so each compaction rewrites the
-/// whole next level: with fjall's default of 4, that is a quarter of the work of queueing ten million messages. The
-/// number varies by space, so that spaces do not all compact at once.
-const TABLES_MERGED: [u8; 7] = [7, 8, 9, 10, 11, 12, 13];
+/// Level-0 tables that trigger a [compaction](super::compaction). With fjall's default of 4, compactions are a quarter
+/// of the work of queueing ten million messages. The number varies by space, so that spaces do not all compact at once.
+pub(super) const fn tables_merged(generation: u64) -> u8 {
+    7 + (generation % 7) as u8
+}
 
 /// The block size of tables. Queues are read sequentially, and a start reads everything.
 const BLOCK_BYTES: u32 = 16 << 10;
@@ -79,7 +87,7 @@ pub(super) const RESTING_RESERVE: u64 = 4;
 /// Where a space's data is.
 #[derive(Clone)]
 pub(super) struct Place {
-    generation: u64,
+    pub(super) generation: u64,
     pub(super) data: Keyspace,
     pub(super) state: SpaceState,
     /// Nothing has been written since the space's last idle checkpoint.
@@ -100,7 +108,9 @@ pub(super) struct Inner {
     pub(super) path: PathBuf,
     pub(super) config: FjallConfig,
     /// Bytes written since all spaces were flushed.
-    pub(super) journaled: AtomicU64,
+    pub(super) written: AtomicU64,
+    /// Bytes of the checkpoints that are being written.
+    committing_bytes: AtomicUsize,
     pub(super) places: RwLock<HashMap<SpaceId, Place>>,
     next_generation: AtomicU64,
     /// Trees of deleted keyspaces that may still have files open.
@@ -209,7 +219,7 @@ impl FjallBase {
         database.persist(PersistMode::SyncAll).map_err(complaint::failed)?;
         database.supervisor.seqno.fetch_max(next_number);
         let catalog = database.keyspace("catalog", KeyspaceCreateOptions::default).map_err(complaint::failed)?;
-        let journaled = AtomicU64::new(database.journal_disk_space().map_err(complaint::failed)?);
+        let written = AtomicU64::new(database.journal_disk_space().map_err(complaint::failed)?);
         let inner = Inner {
             database,
             catalog,
@@ -217,7 +227,8 @@ impl FjallBase {
             alarm: OnceLock::new(),
             path,
             config,
-            journaled,
+            written,
+            committing_bytes: AtomicUsize::default(),
             places: RwLock::default(),
             deleted: Mutex::default(),
             views: Arc::default(),
@@ -225,6 +236,35 @@ impl FjallBase {
         };
         inner.recover(forgets_lost)?;
         Ok(Self { inner: Arc::new(inner) })
+    }
+
+    /// Writes a checkpoint for which there is room.
+    fn write(&self, space: SpaceId, commit: Commit<'_>) -> Result<(), KvError> {
+        let mut place = match self.inner.place(space) {
+            Some(place) => place,
+            None => self.inner.fresh_place(space)?,
+        };
+        let changes = Vec::from_iter(commit.changes);
+        place.state.is_inhabited |= changes.iter().any(|(_, value)| value.is_some());
+        place.state.applied = commit.applied;
+        place.state.meta = commit.meta.to_vec();
+        place.rests = commit.rests;
+        let mut batch = self.inner.database.batch();
+        if self.inner.prefers_table(space, &place, &changes) {
+            tables::write(space, &place, &changes)?;
+            self.inner.commit_place(space, place.clone(), batch)?;
+            self.compact_tables(space, &place)?;
+        } else {
+            for &(key, value) in &changes {
+                match value {
+                    Some(value) => batch.insert(&place.data, key, record::seal(key, value)),
+                    None => batch.remove(&place.data, key),
+                }
+            }
+            self.inner.commit_place(space, place, batch)?;
+        }
+        let bytes = changes.iter().map(|(key, value)| CHANGE_BYTES + key.len() + value.map_or(0, <[u8]>::len));
+        self.inner.note_written(CHANGE_BYTES + commit.meta.len() + bytes.sum::<usize>())
     }
 }
 
@@ -245,7 +285,7 @@ impl Place {
 impl Inner {
     /// Reads the catalog and drops keyspaces it does not name.
     fn recover(&self, forgets_lost: bool) -> Result<(), KvError> {
-        let (mut places, mut named) = (HashMap::new(), HashSet::new());
+        let (mut places, mut named) = (BTreeMap::new(), HashSet::new());
         for guard in self.catalog.iter() {
             let (key, sealed) = guard.into_inner().map_err(|error| classify(SpaceId(0), b"catalog", error))?;
             let id = <[u8; 8]>::try_from(&*key).map_err(|_| KvError::Corrupt {
@@ -275,7 +315,14 @@ impl Inner {
             }
         }
         self.next_generation.store(highest + 1, Ordering::Relaxed);
-        *self.places.write().unwrap_or_else(PoisonError::into_inner) = places;
+        self.places.write().unwrap_or_else(PoisonError::into_inner).extend(places.clone());
+        for (space, place) in places {
+            match self.adopt_state_of_table(space, place) {
+                // The repair reads all records next, and gives the space up.
+                Err(error) if forgets_lost && error.is_damage() => {}
+                adopted => adopted?,
+            }
+        }
         Ok(())
     }
 
@@ -290,8 +337,7 @@ impl Inner {
         let options = || {
             let options = KeyspaceCreateOptions::default().manual_journal_persist(true);
             let options = options.data_block_size_policy(BlockSizePolicy::all(BLOCK_BYTES));
-            let merged = TABLES_MERGED[generation_of(name).unwrap_or(0) as usize % TABLES_MERGED.len()];
-            let compaction = Leveled::default().with_l0_threshold(merged);
+            let compaction = Leveled::default().with_l0_threshold(tables_merged(generation_of(name).unwrap_or(0)));
             options.max_memtable_size(self.config.memtable_bytes).compaction_strategy(Arc::new(compaction))
         };
         self.database.keyspace(name, options).map_err(complaint::failed)
@@ -342,6 +388,9 @@ fn page(space: SpaceId, scan: &Scan, pairs: fjall::Iter) -> Result<Page, KvError
     let (mut page, mut bytes) = (Page::default(), 0);
     for guard in pairs {
         let (key, sealed) = guard.into_inner().map_err(|error| unread(space, &scan.from, error))?;
+        if *key == *STATE_KEY {
+            continue;
+        }
         if page.pairs.len() >= scan.limit.max(1) || bytes >= scan.bytes_max && !page.pairs.is_empty() {
             page.next = Some(key.to_vec());
             break;
@@ -405,30 +454,12 @@ impl KvBase for FjallBase {
     }
 
     fn commit(&self, space: SpaceId, commit: Commit<'_>) -> Result<(), KvError> {
-        let reserve = self.inner.config.reserve_bytes / if commit.rests { RESTING_RESERVE } else { 1 };
-        self.inner.check_room(commit.bytes, reserve)?;
-        let mut place = match self.inner.place(space) {
-            Some(place) => place,
-            None => self.inner.fresh_place(space)?,
-        };
-        let mut batch = self.inner.database.batch();
-        let mut bytes = CHANGE_BYTES + commit.meta.len();
-        for (key, value) in commit.changes {
-            bytes += CHANGE_BYTES + key.len() + value.map_or(0, <[u8]>::len);
-            match value {
-                Some(value) => {
-                    place.state.is_inhabited = true;
-                    batch.insert(&place.data, key, record::seal(key, value));
-                }
-                None => batch.remove(&place.data, key),
-            }
-        }
-        place.state.applied = commit.applied;
-        place.state.meta = commit.meta.to_vec();
-        place.rests = commit.rests;
-        self.inner.commit_place(space, place, batch)?;
-        self.inner.note_journaled(bytes)?;
-        if commit.rests { self.reclaim(space) } else { Ok(()) }
+        let (bytes, rests) = (commit.bytes, commit.rests);
+        let reserve = self.inner.config.reserve_bytes / if rests { RESTING_RESERVE } else { 1 };
+        let others = self.inner.committing_bytes.fetch_add(bytes, Ordering::Relaxed);
+        let written = self.inner.check_room(others + bytes, reserve).and_then(|()| self.write(space, commit));
+        self.inner.committing_bytes.fetch_sub(bytes, Ordering::Relaxed);
+        written.and_then(|()| if rests { self.reclaim(space) } else { Ok(()) })
     }
 
     fn is_reclaim_postponed(&self, space: SpaceId) -> bool {
@@ -500,7 +531,7 @@ impl KvInstall for FjallInstall {
             batch.insert(&place.data, &**key, record::seal(key, value));
         }
         batch.commit().map_err(complaint::failed)?;
-        self.inner.note_journaled(bytes + pairs.len() * CHANGE_BYTES)
+        self.inner.note_written(bytes + pairs.len() * CHANGE_BYTES)
     }
 
     fn finish(mut self: Box<Self>, applied: u64, meta: &[u8]) -> Result<(), KvError> {

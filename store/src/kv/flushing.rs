@@ -4,6 +4,8 @@
 //! fjall (3.1) begins a new journal, and looks at the size of the old ones, only when it flushes a memtable. Hundreds
 //! of spaces that fill evenly have gigabytes in memory before the first one is full. So all are flushed whenever
 //! [`journal_bytes`](super::FjallConfig::journal_bytes) have been written.
+//!
+//! [Tables](super::tables) count too, because only a flush lets fjall delete the files that compactions have replaced.
 
 use super::complaint;
 use super::error::KvError;
@@ -19,16 +21,16 @@ const WAITING_MAX: usize = 320;
 /// How often the worker is polled.
 const POLL: Duration = Duration::from_millis(5);
 
-/// What a change takes in the journal beside its key and value.
-pub(super) const CHANGE_BYTES: usize = 25;
+/// What a change takes in a memtable beside its key and value. In the journal it takes less.
+pub(super) const CHANGE_BYTES: usize = 112;
 
 impl Inner {
-    /// Counts bytes written to the journal, and flushes all spaces at the limit.
-    pub(super) fn note_journaled(&self, bytes: usize) -> Result<(), KvError> {
-        if self.journaled.fetch_add(bytes as u64, Ordering::Relaxed) + (bytes as u64) < self.config.journal_bytes {
+    /// Counts written bytes, and flushes all spaces at the limit.
+    pub(super) fn note_written(&self, bytes: usize) -> Result<(), KvError> {
+        if self.written.fetch_add(bytes as u64, Ordering::Relaxed) + (bytes as u64) < self.config.journal_bytes {
             return Ok(());
         }
-        self.journaled.store(0, Ordering::Relaxed);
+        self.written.store(0, Ordering::Relaxed);
         self.flush(|_| true, 0)
     }
 

@@ -1,7 +1,7 @@
 //! The blocking side of the engine: jobs for the base, and their runner.
 //!
-//! Urgent reads have several threads, and wait for nothing else. Commits have one, and transfers share one with the
-//! reads in the background. In the simulator, jobs wait for [`JobRunner::step`].
+//! Reads for clients have several threads, and wait for nothing else. Commits have several too, and a space always uses the
+//! same one. Transfers share one with the reads in the background. In the simulator, jobs wait for [`JobRunner::step`].
 
 use super::base::{Commit, KvBase, KvInstall, KvView, Page, Scan, SpaceId};
 use super::error::KvError;
@@ -79,7 +79,7 @@ impl Job {
             Work::Scan { priority: Priority::Urgent | Priority::Bulk, .. } => {
                 &queues.reads[queues.reads_begun.fetch_add(1, Ordering::Relaxed) % queues.reads.len()]
             }
-            Work::Commit { .. } | Work::Drop => &queues.commits,
+            Work::Commit { .. } | Work::Drop => &queues.commits[self.space.0 as usize % queues.commits.len()],
             Work::Scan { .. } | Work::ReadSnapshot { .. } | Work::Install { .. } | Work::Abandon { .. } => {
                 &queues.transfers
             }
@@ -136,21 +136,23 @@ const LONG: Duration = Duration::from_secs(30);
 
 /// Polls the base for failure. Once its worker has died, a commit may block forever, and an idle node would not notice.
 fn watch(queues: &Queues, base: &dyn KvBase, fatal: &Fatal) {
-    let (mut job, mut since, mut patience) = (0, Instant::now(), LONG);
+    let mut jobs = vec![(0, Instant::now(), LONG); queues.commits.len()];
     while !queues.stopped.load(Ordering::Acquire) {
         if let Err(error) = guarded(base, || base.check()) {
             return fatal(&format!("{error}; {}", error.advice()));
         }
-        let current = queues.committing.load(Ordering::Relaxed);
-        if current != job {
-            (job, since, patience) = (current, Instant::now(), LONG);
-        } else if current % 2 == 1 && since.elapsed() >= patience {
-            patience *= 2;
-            tracing::warn!(
-                seconds = since.elapsed().as_secs(),
-                "a checkpoint takes very long, so the log and the memory use grow: the disk is slow or does not \
-                 respond"
-            );
+        for (queue, (job, since, patience)) in queues.commits.iter().zip(&mut jobs) {
+            let current = queue.progress.load(Ordering::Relaxed);
+            if current != *job {
+                (*job, *since, *patience) = (current, Instant::now(), LONG);
+            } else if current % 2 == 1 && since.elapsed() >= *patience {
+                *patience *= 2;
+                tracing::warn!(
+                    seconds = since.elapsed().as_secs(),
+                    "a checkpoint takes very long, so the log and the memory use grow: the disk is slow or does not \
+                     respond"
+                );
+            }
         }
         queues.watch.sleep(WATCH_INTERVAL, || queues.stopped.load(Ordering::Acquire));
     }
@@ -161,6 +163,8 @@ fn watch(queues: &Queues, base: &dyn KvBase, fatal: &Fatal) {
 struct Queue {
     jobs: SegQueue<Job>,
     parker: Parker,
+    /// Counts the beginnings and the ends of jobs: odd while the runner is at one.
+    progress: AtomicU64,
 }
 
 /// What runner and engine share.
@@ -169,10 +173,9 @@ struct Queues {
     /// At least one. They take turns.
     reads: Vec<Queue>,
     reads_begun: AtomicUsize,
-    commits: Queue,
+    /// At least one.
+    commits: Vec<Queue>,
     transfers: Queue,
-    /// Counts the beginnings and the ends of the committer's jobs: odd while it is at one.
-    committing: AtomicU64,
     watch: Parker,
     /// Each runner ends when its queue is empty.
     stopping: AtomicBool,
@@ -183,11 +186,11 @@ struct Queues {
 impl Queues {
     /// Reads first, transfers last.
     fn all(&self) -> impl Iterator<Item = &Queue> {
-        self.reads.iter().chain([&self.commits, &self.transfers])
+        self.reads.iter().chain(&self.commits).chain([&self.transfers])
     }
 }
 
-/// Threads for urgent reads: one for each core, within these bounds. A disk serves several reads at once.
+/// Threads for the reads of clients: one for each core, within these bounds. A disk serves several reads at once.
 const READERS: (usize, usize) = (4, 32);
 
 /// Runs jobs, on threads of its own or step by step. Dropping it finishes what is queued.
@@ -201,11 +204,12 @@ pub struct JobRunner {
 impl JobRunner {
     /// Without threads: [`Self::step`] runs the jobs.
     pub(super) fn stepped(base: Arc<dyn KvBase>) -> Self {
-        Self::new(base, 1)
+        Self::new(base, 1, 1)
     }
 
-    fn new(base: Arc<dyn KvBase>, readers: usize) -> Self {
-        let queues = Queues { reads: (0..readers).map(|_| Queue::default()).collect(), ..Queues::default() };
+    fn new(base: Arc<dyn KvBase>, readers: usize, committers: usize) -> Self {
+        let [reads, commits] = [readers, committers].map(|count| (0..count).map(|_| Queue::default()).collect());
+        let queues = Queues { reads, commits, ..Queues::default() };
         Self { queues: Arc::new(queues), base, threads: Vec::new(), watchdog: None }
     }
 
@@ -213,13 +217,15 @@ impl JobRunner {
     ///
     /// # Errors
     /// If a thread cannot be spawned.
-    pub(super) fn threads(base: Arc<dyn KvBase>, fatal: Fatal) -> std::io::Result<Self> {
+    pub(super) fn threads(base: Arc<dyn KvBase>, committers: usize, fatal: Fatal) -> std::io::Result<Self> {
         let readers = std::thread::available_parallelism().map_or(1, usize::from).clamp(READERS.0, READERS.1);
-        let mut runner = Self::new(base, readers);
+        let mut runner = Self::new(base, readers, committers);
         for reader in 0..readers {
             runner.start("kv-reader", move |queues| &queues.reads[reader])?;
         }
-        runner.start("kv-committer", |queues| &queues.commits)?;
+        for committer in 0..committers {
+            runner.start("kv-committer", move |queues| &queues.commits[committer])?;
+        }
         runner.start("kv-transfer", |queues| &queues.transfers)?;
         let (queues, base) = (runner.queues.clone(), runner.base.clone());
         let watch = move || watch(&queues, &*base, &fatal);
@@ -233,10 +239,9 @@ impl JobRunner {
             let queue = queue(&queues);
             loop {
                 while let Some(job) = queue.jobs.pop() {
-                    let commits = u64::from(std::ptr::eq(queue, &queues.commits));
-                    queues.committing.fetch_add(commits, Ordering::Relaxed);
+                    queue.progress.fetch_add(1, Ordering::Relaxed);
                     job.run(&*base);
-                    queues.committing.fetch_add(commits, Ordering::Relaxed);
+                    queue.progress.fetch_add(1, Ordering::Relaxed);
                 }
                 if queues.stopping.load(Ordering::Acquire) {
                     return;

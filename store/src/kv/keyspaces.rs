@@ -28,7 +28,7 @@ pub(super) const CURRENT: &str = "current";
 /// Jobs that fjall may find when it opens; its queue has 1,000 places.
 const JOBS_MAX: usize = 960;
 /// fjall's target size of a table.
-const TABLE_BYTES: u64 = 64 << 20;
+pub(super) const TABLE_BYTES: u64 = 64 << 20;
 
 pub(super) fn folder(path: &Path, id: u64) -> PathBuf {
     path.join(ALL).join(id.to_string())

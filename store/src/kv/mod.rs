@@ -2,7 +2,7 @@
 //!
 //! - The Raft log is the write buffer's log: nothing is synced here but checkpoints, and after a crash the log is
 //!   replayed from [`KvSpace::applied`] on.
-//! - A checkpoint freezes the write buffer and commits it with its applied index as one atomic, synced batch on another
+//! - A checkpoint freezes the write buffer and commits it with its applied index, atomically and synced, on another
 //!   thread; only [`Outcome::Checkpointed`] lets the log be compacted.
 //! - A key that comes and goes between two checkpoints ([`KvSpace::put_new`], then [`KvSpace::delete`]) never reaches
 //!   the base.
@@ -10,13 +10,14 @@
 //! - Every record has a checksum over its key and value, verified at every read: [`KvError::Corrupt`].
 //!
 //! ```text
-//! shard: KvSpace (active, frozen) ── jobs ──► readers, committer, transfer thread ─► KvBase: FjallBase | MemoryBase
+//! shard: KvSpace (active, frozen) ── jobs ──► readers, committers, transfer thread ─► KvBase: FjallBase | MemoryBase
 //!          ▲                                             │
 //!          └── complete(KvDone) ◄── KvShard::poll ◄──────┘ and a wake
 //! ```
 //! [`conformance`] is what a base must do, as code. The example `storage` measures what a checkpoint costs.
 
 mod base;
+mod compaction;
 mod complaint;
 pub mod conformance;
 mod error;
@@ -36,6 +37,7 @@ mod room;
 mod scans;
 mod snapshot;
 mod space;
+mod tables;
 mod transfer;
 mod trees;
 mod unflushed;
@@ -69,8 +71,8 @@ impl KvEngine {
     ///
     /// # Errors
     /// If a thread cannot be spawned.
-    pub fn new(base: Arc<dyn KvBase>, fatal: Fatal) -> std::io::Result<Self> {
-        Ok(Self { runner: JobRunner::threads(base.clone(), fatal)?, base })
+    pub fn new(base: Arc<dyn KvBase>, committers: usize, fatal: Fatal) -> std::io::Result<Self> {
+        Ok(Self { runner: JobRunner::threads(base.clone(), committers, fatal)?, base })
     }
 
     /// Without threads, for the simulator: [`Self::runner`] steps.

@@ -16,7 +16,7 @@ use std::sync::{Arc, PoisonError};
 const HELD_BYTES_MIN: u64 = 128 << 10;
 /// A space is compacted if it holds at least this many times its live data.
 const LEFT_SHARE: u64 = 4;
-/// Limit on the live data that is rewritten, because checkpoints of other spaces wait meanwhile.
+/// Limit on the live data that is rewritten, because the committer's other spaces wait meanwhile.
 const LIVE_BYTES_MAX: u64 = 64 << 20;
 /// A larger memtable of an idle space is always flushed, to free its memory.
 const MEMTABLE_BYTES_MAX: u64 = 1 << 20;
@@ -50,7 +50,7 @@ impl Inner {
 }
 
 impl FjallBase {
-    /// Runs on the committer thread, after the checkpoint of an idle space.
+    /// Runs on the space's committer, after the checkpoint of an idle space.
     pub(super) fn reclaim(&self, space: SpaceId) -> Result<(), KvError> {
         match self.compact(space) {
             // The checkpoint is durable, so the data can stay where it is. A later read reports any corruption.

@@ -5,7 +5,7 @@
 //!   put, delete ─► active buffer           lookup, scan: active, then frozen, then base
 //!                      │ checkpoint: freeze
 //!                      ▼
-//!                  frozen buffer  ── commit with applied index, on the committer ──► base
+//!                  frozen buffer  ── commit with applied index, on a committer ────► base
 //!                      │ committed: dropped, the log may be compacted
 //!                      ▼
 //!                    (gone)

@@ -35,7 +35,7 @@ mod leaderships;
 mod leases;
 mod links;
 mod message;
-mod mutation;
+pub(crate) mod mutation;
 mod ranges;
 mod retain;
 mod router;

@@ -43,11 +43,13 @@ pub enum Mutation {
     AttachBeforeWill,
     /// A retained payload leaves the memory before a read can find its record.
     PageOutUnapplied,
+    /// A start ignores the state that a checkpoint has written into its table.
+    IgnoreStateOfTable,
 }
 
 #[cfg(feature = "mutations")]
 impl Mutation {
-    /// All mutations.
+    /// All mutations that the simulator can find. It has no files.
     pub const ALL: [Self; 19] = [
         Self::RouteWithoutLease,
         Self::RouteWhileCutOff,
@@ -73,7 +75,8 @@ impl Mutation {
     /// The mutation that `BIFRO_PLANTED` names, for tests that run real programs.
     pub(crate) fn from_environment() -> Option<Self> {
         let name = std::env::var("BIFRO_PLANTED").ok()?;
-        Some(Self::ALL.into_iter().find(|it| format!("{it:?}") == name).expect("BIFRO_PLANTED names a mutation"))
+        let mut all = Self::ALL.into_iter().chain([Self::IgnoreStateOfTable]);
+        Some(all.find(|it| format!("{it:?}") == name).expect("BIFRO_PLANTED names a mutation"))
     }
 }
 

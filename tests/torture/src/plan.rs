@@ -84,6 +84,8 @@ pub struct Life {
     pub buffer_bytes: usize,
     /// Changes of a range that the base gathers before it writes a table.
     pub memtable_bytes: u64,
+    /// A checkpoint of this size skips the journal.
+    pub table_bytes_min: usize,
 }
 
 /// One process.
@@ -129,6 +131,7 @@ impl Life {
             buffer_bytes: pick(&mut rng, &[8 << 10, 64 << 10, 512 << 10, 4 << 20]),
             memtable_bytes: pick(&mut rng, &[64 << 10, 1 << 20, 16 << 20]),
             clients: if options.nodes == 1 && seed.is_multiple_of(3) { 3 + rng.below(40) as usize } else { 0 },
+            table_bytes_min: pick(&mut rng, &[1, 32 << 10, 32 << 10, usize::MAX]),
         };
         match options.scenario {
             Some(scenario) => scenario.adapt(life),
@@ -154,6 +157,7 @@ impl Life {
             },
             kv: FjallConfig {
                 memtable_bytes: self.memtable_bytes,
+                table_bytes_min: self.table_bytes_min,
                 journal_bytes: 4 * self.memtable_bytes,
                 reserve_bytes: 8 << 20,
                 ..FjallConfig::default()

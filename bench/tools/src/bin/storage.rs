@@ -88,7 +88,7 @@ fn checkpoint(root: &Path) -> String {
     let dir = fresh(root);
     let data = DataDir::open(&dir).expect("a data directory");
     let base = FjallBase::open(&data, FjallConfig::default()).expect("the base opens");
-    let engine = KvEngine::new(Arc::new(base), exit_process()).expect("threads");
+    let engine = KvEngine::new(Arc::new(base), FjallConfig::default().committers, exit_process()).expect("threads");
     let (ring, woken) = channel();
     let shard = engine.shard(
         Arc::new(move || {

@@ -13,10 +13,14 @@ fn tables(dir: &Path, found: &mut Vec<std::path::PathBuf>) {
 /// was of no consequence; but it never answers with a wrong value.
 #[test]
 fn no_flipped_byte_on_disk_becomes_a_wrong_value() {
+    [usize::MAX, 1].into_iter().for_each(flip_bytes);
+}
+
+fn flip_bytes(table_bytes_min: usize) {
     let dir = tempfile::tempdir().expect("a directory");
     let keys = || (0..200_u64).map(|number| format!("key-{number:05}"));
     {
-        let base = fjall(dir.path());
+        let base = open(dir.path(), table_bytes_min);
         let (keys, value): (Vec<String>, String) = (keys().collect(), "v".repeat(100));
         let changes: Vec<_> = keys.iter().map(|key| (key.as_str(), Some(value.as_str()))).collect();
         conformance::commit(&base, SpaceId(1), &changes, 5).expect("committed");

@@ -5,15 +5,21 @@ mod journal;
 mod keyspaces;
 mod resting;
 mod shadow;
+mod tables;
 
 use super::*;
 use crate::data_dir::DataDir;
 use bifro_range::span::Span;
 use std::path::Path;
 
+/// A base whose checkpoints all go through the journal.
 fn fjall(dir: &Path) -> FjallBase {
+    open(dir, usize::MAX)
+}
+
+fn open(dir: &Path, table_bytes_min: usize) -> FjallBase {
     let data = DataDir::open(dir).expect("the directory is free");
-    FjallBase::open(&data, FjallConfig { reserve_bytes: 0, ..FjallConfig::default() }).expect("opened")
+    FjallBase::open(&data, FjallConfig { table_bytes_min, reserve_bytes: 0, ..FjallConfig::default() }).expect("opened")
 }
 
 #[test]

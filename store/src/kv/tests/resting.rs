@@ -49,8 +49,12 @@ fn has_deleted_files_open(dir: &std::path::Path) -> bool {
 
 #[test]
 fn an_emptied_space_gives_back_all_but_what_is_left() {
+    [usize::MAX, 1].into_iter().for_each(empty_a_space);
+}
+
+fn empty_a_space(table_bytes_min: usize) {
     let dir = tempfile::tempdir().expect("a directory");
-    let base = fjall(dir.path());
+    let base = open(dir.path(), table_bytes_min);
     for part in 0..8 {
         commit(&base, part * 100..part * 100 + 100, Some(&[7; 100_000]), part.into(), false);
     }
@@ -102,7 +106,8 @@ fn a_small_space_is_compacted_in_place_and_pins_no_journal() {
 
 fn flushing_at(dir: &std::path::Path, journal_bytes: u64) -> FjallBase {
     let data = crate::data_dir::DataDir::open(dir).expect("a data directory");
-    FjallBase::open(&data, FjallConfig { journal_bytes, reserve_bytes: 0, ..FjallConfig::default() }).expect("it opens")
+    let config = FjallConfig { journal_bytes, table_bytes_min: usize::MAX, reserve_bytes: 0, ..FjallConfig::default() };
+    FjallBase::open(&data, config).expect("it opens")
 }
 
 #[test]
@@ -198,7 +203,7 @@ fn a_worker_that_ends_while_the_engine_stops_is_noticed() {
 fn watched(base: &FjallBase) -> (KvEngine, Receiver<String>) {
     let (said, heard) = std::sync::mpsc::channel();
     let fatal: Fatal = Arc::new(move |reason| drop(said.send(reason.to_owned())));
-    (KvEngine::new(Arc::new(base.clone()), fatal).expect("threads"), heard)
+    (KvEngine::new(Arc::new(base.clone()), 1, fatal).expect("threads"), heard)
 }
 
 fn assert_failure_is_heard(heard: &Receiver<String>) {

@@ -77,7 +77,10 @@ impl Scenario {
             Self::Counters => (2, 4 << 20, 512 << 10, life.memtable_bytes),
         };
         let (purge_bytes, purge_interval) = (2 * log_file_bytes, Duration::from_millis(3));
-        Life { steps, log_file_bytes, purge_bytes, purge_interval, buffer_bytes, memtable_bytes, clients: 0, ..life }
+        // Only what goes through the journal is flushed.
+        let table_bytes_min = if self == Self::FailedFlush { usize::MAX } else { life.table_bytes_min };
+        let life = Life { steps, log_file_bytes, purge_bytes, purge_interval, clients: 0, ..life };
+        Life { buffer_bytes, memtable_bytes, table_bytes_min, ..life }
     }
 
     /// The fault of one process. The scenario schedules it after the start, so no start may be refused.

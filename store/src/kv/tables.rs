@@ -1,0 +1,77 @@
+//! Writes a large checkpoint straight into a table.
+//!
+//! fjall's journal would repeat what the Raft log has already, and one lock and one worker serve all its writers. So a
+//! committer writes the table itself, and then runs the [compactions](super::compaction) that are due.
+//!
+//! The table holds the space's new state too, under [`STATE_KEY`], so that data and applied index cannot part. The
+//! catalog gets the state afterwards, or at the next start.
+//!
+//! That record is never deleted. fjall replays the batches of its journals that are newer than every record in the
+//! tables. So without the record, a key that a table has deleted could come back after a compaction.
+
+use super::base::{Change, SpaceId, SpaceState};
+use super::error::KvError;
+use super::fjall_base::{Inner, Place, classify};
+use super::{complaint, record};
+use crate::services::mutation::Mutation;
+use crate::wal::free_bytes;
+use bifro_core::ids::{RangeId, RangeKind};
+use fjall::{AbstractTree, Keyspace};
+
+/// It follows all keys of ranges, and scans skip it. Release 0.3 ends the load of sessions before it.
+pub(super) const STATE_KEY: &[u8] = b"\xff\xffstate";
+
+/// One compaction writes at most about this much, because a larger keyspace has several levels.
+const COMPACTION_BYTES_MAX: u64 = 1 << 30;
+
+/// Release 0.3 would take the state for a damaged retained message.
+fn may_hold_state(space: SpaceId) -> bool {
+    !matches!(RangeId(space.0).parts(), Some((RangeKind::Retain, _)))
+}
+
+impl Inner {
+    /// Whether these changes should skip the journal. A table needs several syncs, and brings a compaction nearer.
+    pub(super) fn prefers_table(&self, space: SpaceId, place: &Place, changes: &[Change<'_>]) -> bool {
+        let bytes: usize = changes.iter().filter_map(|(_, value)| value.map(<[u8]>::len)).sum();
+        // All committers may compact at once. On a disk without room for that, fjall's one worker does it.
+        let compacted = place.data.tree.disk_space().min(COMPACTION_BYTES_MAX) * self.config.committers as u64;
+        bytes >= self.config.table_bytes_min
+            && may_hold_state(space)
+            && free_bytes(&self.path).is_ok_and(|free| free >= self.config.reserve_bytes + compacted)
+    }
+
+    /// Completes a checkpoint whose table was written just before a crash.
+    pub(super) fn adopt_state_of_table(&self, space: SpaceId, mut place: Place) -> Result<(), KvError> {
+        match state_of_table(space, &place.data)? {
+            _ if Mutation::from_environment() == Some(Mutation::IgnoreStateOfTable) => Ok(()),
+            Some(state) if state.applied > place.state.applied => {
+                place.state = state;
+                self.commit_place(space, place, self.database.batch())
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+/// Adds the changes and the place's state to its keyspace, as one. They are durable when it returns.
+pub(super) fn write(space: SpaceId, place: &Place, changes: &[Change<'_>]) -> Result<(), KvError> {
+    let write = || {
+        // `Keyspace::start_ingestion` would lock the journal for all syncs, against other writers of this keyspace.
+        // There are none.
+        let mut table = place.data.tree.ingestion()?;
+        for &(key, value) in changes {
+            match value {
+                Some(value) => table.write(key, record::seal(key, value))?,
+                None => table.write_tombstone(key)?,
+            }
+        }
+        table.write(STATE_KEY, record::seal(STATE_KEY, &record::seal_state(space, place.generation, &place.state)))?;
+        table.finish()
+    };
+    write().map_err(|error| complaint::failed(error.into()))
+}
+
+fn state_of_table(space: SpaceId, data: &Keyspace) -> Result<Option<SpaceState>, KvError> {
+    let sealed = data.get(STATE_KEY).map_err(|error| classify(space, STATE_KEY, error))?;
+    sealed.map(|sealed| Ok(record::open_state(space, record::open(space, STATE_KEY, &sealed)?)?.1)).transpose()
+}
