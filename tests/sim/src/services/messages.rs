@@ -45,10 +45,12 @@ pub(crate) struct Mark {
 }
 
 impl Mark {
+    /// Without these, a retained payload would be too short to be paged out.
+    pub(crate) const PADDING_BYTES: usize = 64;
+
     pub(crate) fn payload(self) -> impl Iterator<Item = u8> {
-        // A shorter retained payload is never paged out.
-        let padding = std::iter::repeat_n(0, if self.is_retained() { 16 } else { 0 });
-        [self.publisher, self.topic, self.seq, self.once.into()].into_iter().chain(padding).flat_map(u32::to_le_bytes)
+        let padding = std::iter::repeat_n(0, if self.is_retained() { Self::PADDING_BYTES } else { 0 });
+        [self.publisher, self.topic, self.seq, self.once.into()].into_iter().flat_map(u32::to_le_bytes).chain(padding)
     }
 
     /// The message with this payload.

@@ -17,7 +17,7 @@ use bifro_mqtt::topic::filter_matches;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// No simulated entry is larger. The last entry that a log takes may exceed its bound.
-const ENTRY_BYTES_MAX: u64 = 128;
+const ENTRY_BYTES_MAX: u64 = 128 + Mark::PADDING_BYTES as u64;
 
 /// The target refuses one message in so many, until it was seen among the dead letters.
 const BAD_ONE_IN: u32 = 10;
