@@ -9,22 +9,39 @@ use super::error::KvError;
 use super::fjall_base::{FjallBase, Place, classify, tables_merged};
 use super::keyspaces::TABLE_BYTES;
 use fjall::AbstractTree;
+use lsm_tree::Table;
 use lsm_tree::compaction::PullDown;
+use std::collections::HashSet;
 use std::sync::Arc;
 
 /// A larger keyspace would keep its committer busy for too long. It gets fjall's strategy, which merges part by part.
 const MERGED_WHOLE_BYTES_MAX: u64 = 256 << 20;
 
+/// With this many runs in level 0, the committer waits until it can merge them. From 30 on, fjall would block the next
+/// batch, and nobody would start the compaction that it waits for.
+const RUNS_MAX: usize = 16;
+
 impl FjallBase {
     pub(super) fn compact_tables(&self, space: SpaceId, place: &Place) -> Result<(), KvError> {
-        let unread_below = self.inner.database.supervisor.snapshot_tracker.get_seqno_safe_to_gc();
-        match compact(place, unread_below).map_err(|error| classify(space, b"", error.into())) {
-            // The checkpoint is durable all the same.
-            Err(error) if error.is_damage() => {
-                self.report(&error);
-                Ok(())
+        let tree = &place.data.tree;
+        loop {
+            let before = tree.current_version();
+            let unread_below = self.inner.database.supervisor.snapshot_tracker.get_seqno_safe_to_gc();
+            match compact(place, unread_below).map_err(|error| classify(space, b"", error.into())) {
+                // The checkpoint is durable all the same.
+                Err(error) if error.is_damage() => {
+                    self.report(&error);
+                    return Ok(());
+                }
+                compacted => compacted?,
             }
-            compacted => compacted,
+            let kept: HashSet<_> = tree.current_version().iter_tables().map(Table::id).collect();
+            let replaced = before.iter_tables().filter(|table| !kept.contains(&table.id()));
+            self.inner.note_written(replaced.map(|table| table.metadata.file_size).sum::<u64>() as usize)?;
+            if tree.l0_run_count() < RUNS_MAX {
+                return Ok(());
+            }
+            self.inner.pause_for_worker()?;
         }
     }
 }

@@ -5,7 +5,8 @@
 //! of spaces that fill evenly have gigabytes in memory before the first one is full. So all are flushed whenever
 //! [`journal_bytes`](super::FjallConfig::journal_bytes) have been written.
 //!
-//! [Tables](super::tables) count too, because only a flush lets fjall delete the files that compactions have replaced.
+//! [Tables](super::tables) count too, when they are written and when a compaction replaces them. Only a flush lets
+//! fjall delete their files.
 
 use super::complaint;
 use super::error::KvError;
@@ -61,10 +62,15 @@ impl Inner {
 
     fn wait_for_worker(&self, is_done: impl Fn() -> bool) -> Result<(), KvError> {
         while !is_done() {
-            // Fails if the worker has ended.
-            self.database.persist(PersistMode::Buffer).map_err(complaint::failed)?;
-            std::thread::sleep(POLL);
+            self.pause_for_worker()?;
         }
+        Ok(())
+    }
+
+    /// Fails if the worker has ended.
+    pub(super) fn pause_for_worker(&self) -> Result<(), KvError> {
+        self.database.persist(PersistMode::Buffer).map_err(complaint::failed)?;
+        std::thread::sleep(POLL);
         Ok(())
     }
 }

@@ -1,7 +1,8 @@
 //! The blocking side of the engine: jobs for the base, and their runner.
 //!
-//! Reads for clients have several threads, and wait for nothing else. Commits have several too, and a space always uses the
-//! same one. Transfers share one with the reads in the background. In the simulator, jobs wait for [`JobRunner::step`].
+//! Reads for clients have several threads, and wait for nothing else. Commits have several too, and a space always uses
+//! the same one. Transfers share one with the reads in the background. In the simulator, jobs wait for
+//! [`JobRunner::step`].
 
 use super::base::{Commit, KvBase, KvInstall, KvView, Page, Scan, SpaceId};
 use super::error::KvError;

@@ -17,6 +17,7 @@ use crate::services::mutation::Mutation;
 use crate::wal::free_bytes;
 use bifro_core::ids::{RangeId, RangeKind};
 use fjall::{AbstractTree, Keyspace};
+use std::fs::File;
 
 /// It follows all keys of ranges, and scans skip it. Release 0.3 ends the load of sessions before it.
 pub(super) const STATE_KEY: &[u8] = b"\xff\xffstate";
@@ -45,6 +46,8 @@ impl Inner {
         match state_of_table(space, &place.data)? {
             _ if Mutation::from_environment() == Some(Mutation::IgnoreStateOfTable) => Ok(()),
             Some(state) if state.applied > place.state.applied => {
+                // The process may have been killed before it had synced the name of the table's version.
+                File::open(place.data.path())?.sync_all()?;
                 place.state = state;
                 self.commit_place(space, place, self.database.batch())
             }

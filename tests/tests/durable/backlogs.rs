@@ -94,21 +94,22 @@ fn a_publisher_that_is_faster_than_the_checkpoints_is_not_refused() {
     }
 }
 
-/// The previous release changes the queues, but not their summaries.
+/// The previous release reads tables that have skipped the journal. It changes the queues, but not their summaries.
 #[test]
 fn a_backlog_outlasts_the_way_back_and_is_counted_again_once() {
     let Some(previous) = released() else { return };
-    let broker = Broker::start(1, "[store]\nranges = 1\n");
+    let broker = Broker::start(1, "[store]\nranges = 1\ncheckpoint_mib = 16\n");
     ["early", "late"].iter().for_each(|id| leave(&broker, id, "t"));
-    publish(&broker, 0..20, |_| "t".into(), false);
+    publish(&broker, 0..200, |_| "t".into(), false);
+    broker.wait_for_metric("bifro_kv_checkpoints_total", |checkpoints| checkpoints > 0.0);
     let broker = broker.crash().restart_as(&previous);
-    drain(&broker, "early", 0..20);
-    publish(&broker, 20..30, |_| "t".into(), false);
+    drain(&broker, "early", 0..200);
+    publish(&broker, 200..210, |_| "t".into(), false);
     let broker = broker.stop().restart_as(&binaries().join("bifro-uring"));
-    assert_eq!(["bifro_inbox_messages", "bifro_ranges_recounted_total"].map(|name| broker.metric(name)), [40.0, 1.0]);
-    publish(&broker, 30..31, |_| "t".into(), false);
+    assert_eq!(["bifro_inbox_messages", "bifro_ranges_recounted_total"].map(|name| broker.metric(name)), [220.0, 1.0]);
+    publish(&broker, 210..211, |_| "t".into(), false);
     let broker = broker.crash().restart();
-    assert_eq!(["bifro_inbox_messages", "bifro_ranges_recounted_total"].map(|name| broker.metric(name)), [42.0, 0.0]);
-    drain(&broker, "early", 20..31);
-    drain(&broker, "late", 0..31);
+    assert_eq!(["bifro_inbox_messages", "bifro_ranges_recounted_total"].map(|name| broker.metric(name)), [222.0, 0.0]);
+    drain(&broker, "early", 200..211);
+    drain(&broker, "late", 0..211);
 }

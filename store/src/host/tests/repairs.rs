@@ -20,7 +20,8 @@ fn small() -> StoreConfig {
         purge_interval: Duration::from_millis(5),
         ..WalConfig::default()
     };
-    let kv = FjallConfig { journal_bytes: 40 << 10, ..FjallConfig::default() };
+    // `filled` reaches this once.
+    let kv = FjallConfig { journal_bytes: 48 << 10, ..FjallConfig::default() };
     StoreConfig { wal, kv, space: SpaceLimits { buffer_bytes: 6_000, ..SpaceLimits::default() }, ..config() }
 }
 

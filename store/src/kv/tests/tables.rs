@@ -125,3 +125,15 @@ fn new_tables_are_merged_without_the_older_data() {
     fill(48..56);
     assert_eq!(oldest().1, 1, "no level was free");
 }
+
+#[test]
+fn the_files_that_a_compaction_replaces_count_towards_their_deletion() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let config = FjallConfig { journal_bytes: 1_200_000, reserve_bytes: 0, ..FjallConfig::default() };
+    let base = FjallBase::open(&DataDir::open(dir.path()).expect("free"), config).expect("opened");
+    let is_flushed = || base.inner.catalog.tree.active_memtable().size() == 0;
+    for round in 1..=8 {
+        commit(&base, &[(&round.to_string(), Some(&"x".repeat(100_000)))], round);
+        assert_eq!(is_flushed(), round == 8, "{round}");
+    }
+}
