@@ -1,6 +1,7 @@
 //! Runs each subcommand of the load generator briefly against the real broker, expecting no loss, duplicates or
 //! reordering. Also checks that the generator detects faults injected into its own sink.
 
+use bifro_tests::cluster::free_address;
 use bifro_tests::process::{Broker, binaries, fresh_dir};
 use bifro_tests::tls::Authority;
 use serde_json::Value;
@@ -185,8 +186,7 @@ fn the_page_is_written() {
 
 #[test]
 fn a_broker_that_is_not_there_is_a_failure_that_says_so() {
-    let nobody = std::net::TcpListener::bind("127.0.0.1:0").and_then(|socket| socket.local_addr()).expect("a port");
-    let run = bench(nobody, "pair --pairs 1");
+    let run = bench(free_address(), "pair --pairs 1");
     assert_eq!(run.code, Some(1), "{}", run.text);
     assert!(run.text.contains("refused"), "{}", run.text);
 }
@@ -284,8 +284,7 @@ fn the_limit_passes_the_checks_of_the_loads_that_are_compared() {
 
 /// A comparison by TLS of the connect scenario, in `dir`. Returns its command, and the port of the broker.
 fn comparison(dir: &Path, rounds: &str) -> (Command, u16) {
-    let sockets = [(); 2].map(|()| std::net::TcpListener::bind("127.0.0.1:0").expect("a free port"));
-    let ports = sockets.map(|socket| socket.local_addr().expect("it is bound").port());
+    let ports = [(); 2].map(|()| free_address().port());
     // SAFETY: it has no arguments.
     let cpus = format!("[{}]", unsafe { libc::sched_getcpu() });
     let config = include_str!("../../bench/compare.toml")

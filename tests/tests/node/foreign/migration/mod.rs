@@ -11,7 +11,7 @@ use bifro_tests::foreign::{is_here, on_path};
 use bifro_tests::process::{binaries, fresh_dir};
 use bifro_tests::tls::Authority;
 use std::fs;
-use std::net::{SocketAddr, TcpListener};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -22,10 +22,9 @@ fn has_mosquitto() -> bool {
     is_here("mosquitto", on_path("mosquitto") || Path::new(DEBIAN_MOSQUITTO).exists())
 }
 
-/// mosquitto cannot listen on port 0, so the system chooses its ports beforehand.
+/// mosquitto cannot listen on port 0, so its ports are chosen beforehand.
 fn free_addresses<const N: usize>() -> [SocketAddr; N] {
-    let sockets = [(); N].map(|()| TcpListener::bind("127.0.0.1:0").expect("a free port"));
-    sockets.map(|socket| socket.local_addr().expect("it is bound"))
+    [(); N].map(|()| bifro_tests::cluster::free_address())
 }
 
 /// The result of a `bifroctl` command.
