@@ -156,6 +156,11 @@ pub trait KvBase: Send + Sync {
         Ok(())
     }
 
+    /// The memory that the base used at the last [`Self::check`]. It does not block.
+    fn resident_bytes(&self) -> u64 {
+        0
+    }
+
     /// Is told of each error before a shard is, so that damage starts a repair wherever it shows.
     fn report(&self, _error: &KvError) {}
 

@@ -11,7 +11,7 @@
 
 use super::base::{Commit, KvBase, KvInstall, KvView, Page, Pair, Scan, SpaceId, SpaceState};
 use super::error::KvError;
-use super::flushing::CHANGE_BYTES;
+use super::flushing::{CHANGE_BYTES, resident_bytes};
 use super::journal::Journals;
 use super::tables::{self, STATE_KEY};
 use super::unflushed::Unflushed;
@@ -109,6 +109,8 @@ pub(super) struct Inner {
     pub(super) config: FjallConfig,
     /// Bytes written since all spaces were flushed.
     pub(super) written: AtomicU64,
+    /// See [`KvBase::resident_bytes`].
+    resident_bytes: AtomicU64,
     /// Bytes of the checkpoints that are being written.
     committing_bytes: AtomicUsize,
     pub(super) places: RwLock<HashMap<SpaceId, Place>>,
@@ -228,6 +230,7 @@ impl FjallBase {
             path,
             config,
             written,
+            resident_bytes: AtomicU64::default(),
             committing_bytes: AtomicUsize::default(),
             places: RwLock::default(),
             deleted: Mutex::default(),
@@ -245,12 +248,13 @@ impl FjallBase {
             None => self.inner.fresh_place(space)?,
         };
         let changes = Vec::from_iter(commit.changes);
+        let prefers_table = self.inner.prefers_table(space, &place, &changes);
         place.state.is_inhabited |= changes.iter().any(|(_, value)| value.is_some());
         place.state.applied = commit.applied;
         place.state.meta = commit.meta.to_vec();
         place.rests = commit.rests;
         let mut batch = self.inner.database.batch();
-        if self.inner.prefers_table(space, &place, &changes) {
+        if prefers_table {
             tables::write(space, &place, &changes)?;
             self.inner.commit_place(space, place.clone(), batch)?;
             self.compact_tables(space, &place)?;
@@ -480,7 +484,13 @@ impl KvBase for FjallBase {
         );
         places.iter().for_each(|(unflushed, data)| unflushed.note(data));
         self.inner.catalog_unflushed.note(&self.inner.catalog);
+        let trees: u64 = places.iter().map(|(_, data)| resident_bytes(data)).sum();
+        self.inner.resident_bytes.store(trees + self.inner.database.cache_size(), Ordering::Relaxed);
         Ok(())
+    }
+
+    fn resident_bytes(&self) -> u64 {
+        self.inner.resident_bytes.load(Ordering::Relaxed)
     }
 
     fn report(&self, error: &KvError) {

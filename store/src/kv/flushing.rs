@@ -25,14 +25,27 @@ const POLL: Duration = Duration::from_millis(5);
 /// What a change takes in a memtable beside its key and value. In the journal it takes less.
 pub(super) const CHANGE_BYTES: usize = 112;
 
+/// The memory of a keyspace: its memtables, and the filters and indexes that are not in the cache. fjall frees a
+/// flushed memtable only at the next flush.
+pub(super) fn resident_bytes(keyspace: &Keyspace) -> u64 {
+    let tree = &keyspace.tree;
+    let memtables = tree.get_version_history_lock().memtable_size_sum();
+    memtables + (tree.pinned_filter_size() + tree.pinned_block_index_size()) as u64
+}
+
 impl Inner {
-    /// Counts written bytes, and flushes all spaces at the limit.
+    /// Counts written bytes, and flushes all spaces at the limit. It waits for the previous flush first, because
+    /// memtables would pile up behind a busy worker.
     pub(super) fn note_written(&self, bytes: usize) -> Result<(), KvError> {
-        if self.written.fetch_add(bytes as u64, Ordering::Relaxed) + (bytes as u64) < self.config.journal_bytes {
+        let is_due = |written| written >= self.config.journal_bytes;
+        if !is_due(self.written.fetch_add(bytes as u64, Ordering::Relaxed) + bytes as u64) {
             return Ok(());
         }
-        self.written.store(0, Ordering::Relaxed);
-        self.flush(|_| true, 0)
+        // Another committer may be first.
+        let is_begun = || !is_due(self.written.load(Ordering::Relaxed));
+        self.wait_for_worker(|| is_begun() || self.database.outstanding_flushes() == 0)?;
+        let reset = self.written.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |it| is_due(it).then_some(0));
+        if reset.is_ok() { self.flush(|_| true, 0) } else { Ok(()) }
     }
 
     /// Schedules a flush of the chosen spaces and of the catalog, for memtables larger than `above_bytes`.

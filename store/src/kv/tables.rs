@@ -8,6 +8,10 @@
 //!
 //! That record is never deleted. fjall replays the batches of its journals that are newer than every record in the
 //! tables. So without the record, a key that a table has deleted could come back after a compaction.
+//!
+//! Release 0.3 would take that record for a damaged retained message. So tables of retained messages lack it, and hold
+//! no deletions. A crash can leave such a table ahead of the catalog. The start then applies log entries again that the
+//! table has already, which is harmless: none of them calls a key [new](super::KvSpace::put_new).
 
 use super::base::{Change, SpaceId, SpaceState};
 use super::error::KvError;
@@ -25,7 +29,6 @@ pub(super) const STATE_KEY: &[u8] = b"\xff\xffstate";
 /// One compaction writes at most about this much, because a larger keyspace has several levels.
 const COMPACTION_BYTES_MAX: u64 = 1 << 30;
 
-/// Release 0.3 would take the state for a damaged retained message.
 fn may_hold_state(space: SpaceId) -> bool {
     !matches!(RangeId(space.0).parts(), Some((RangeKind::Retain, _)))
 }
@@ -36,8 +39,10 @@ impl Inner {
         let bytes: usize = changes.iter().filter_map(|(_, value)| value.map(<[u8]>::len)).sum();
         // All committers may compact at once. On a disk without room for that, fjall's one worker does it.
         let compacted = place.data.tree.disk_space().min(COMPACTION_BYTES_MAX) * self.config.committers as u64;
+        // The deletions in the log would be skipped if the catalog called the space empty.
+        let needs_state = || !place.state.is_inhabited || changes.iter().any(|(_, value)| value.is_none());
         bytes >= self.config.table_bytes_min
-            && may_hold_state(space)
+            && (may_hold_state(space) || !needs_state())
             && free_bytes(&self.path).is_ok_and(|free| free >= self.config.reserve_bytes + compacted)
     }
 
@@ -68,7 +73,10 @@ pub(super) fn write(space: SpaceId, place: &Place, changes: &[Change<'_>]) -> Re
                 None => table.write_tombstone(key)?,
             }
         }
-        table.write(STATE_KEY, record::seal(STATE_KEY, &record::seal_state(space, place.generation, &place.state)))?;
+        if may_hold_state(space) {
+            let state = record::seal_state(space, place.generation, &place.state);
+            table.write(STATE_KEY, record::seal(STATE_KEY, &state))?;
+        }
         table.finish()
     };
     write().map_err(|error| complaint::failed(error.into()))

@@ -36,16 +36,36 @@ fn a_base_that_writes_tables_keeps_its_promises_over_restarts() {
 }
 
 #[test]
-fn only_small_checkpoints_and_retained_messages_go_through_the_journal() {
+fn only_small_checkpoints_go_through_the_journal() {
     let dir = tempfile::tempdir().expect("a directory");
     let base = open(dir.path(), 8);
     commit(&base, &[("a", Some("small"))], 1);
     commit(&base, &[("b", Some("a large value"))], 2);
-    let retained = SpaceId(RangeId::of(RangeKind::Retain, RangeIdx(0)).0);
-    conformance::commit(&base, retained, &[("c", Some("a retained value"))], 1).expect("committed");
-    let found = ["small", "a large value", "a retained value"].map(|text| journal_has(dir.path(), text));
-    assert_eq!(found, [true, false, true]);
+    assert_eq!(["small", "a large value"].map(|text| journal_has(dir.path(), text)), [true, false]);
     assert_eq!(keys(&base), ["a", "b"]);
+}
+
+#[test]
+fn retained_messages_get_a_table_without_a_state_unless_they_are_the_first_or_come_with_a_deletion() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let (base, space) = (tabled(dir.path()), SpaceId(RangeId::of(RangeKind::Retain, RangeIdx(0)).0));
+    let checkpoints = [&[("a", Some("first"))][..], &[("b", Some("second"))], &[("b", None), ("c", Some("third"))]];
+    for (applied, changes) in (1..).zip(checkpoints) {
+        conformance::commit(&base, space, changes, applied).expect("committed");
+    }
+    assert_eq!(["first", "second", "third"].map(|text| journal_has(dir.path(), text)), [true, false, true]);
+    drop(base);
+    let data = tabled(dir.path()).inner.place(space).expect("there").data;
+    assert_eq!(Vec::from_iter(data.iter().map(|pair| pair.key().expect("read").to_vec())), [b"a", b"c"]);
+}
+
+#[test]
+fn the_base_counts_what_is_in_no_table_yet_as_its_memory() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let base = open(dir.path(), usize::MAX);
+    commit(&base, &[("a", Some(&"x".repeat(1_000_000)))], 1);
+    base.check().expect("it works");
+    assert!((1_000_000..1_100_000).contains(&base.resident_bytes()), "{}", base.resident_bytes());
 }
 
 #[test]
