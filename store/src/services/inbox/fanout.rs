@@ -4,7 +4,9 @@
 //! than [`WINDOW_SESSIONS`] sessions not yet durable. So a turn stays short, and the work goes at the pace of the disk
 //! and of a majority. The others wait here in order, and their publishers are told that the queue moves.
 //!
-//! An insertion into one session goes ahead, unless its publisher has one waiting for the same range.
+//! A large message is a fan-out too, because each range of a broadcast stores its own copy. It counts as many sessions.
+//!
+//! Any other insertion goes ahead, unless its publisher has one waiting for the same range.
 
 use super::{Envelope, Insertion};
 use crate::host::{Gate, Host};
@@ -17,11 +19,17 @@ use bifro_range::inbox::queued_bytes;
 use hashbrown::HashMap;
 use hashbrown::hash_map::Entry;
 use std::collections::{BTreeMap, VecDeque};
+use std::hash::Hash;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Sessions that fan-outs may have written to before these writes are durable: about 10 ms of work. At the limit, the
 /// next fan-out waits.
 const WINDOW_SESSIONS: usize = 8_192;
+
+/// A message of this size is large. It counts as one more session for each [`SESSION_BYTES`], so 2 MiB fill the window.
+const LARGE_BYTES: u64 = 64 << 10;
+const SESSION_BYTES: u64 = 256;
 
 /// Bytes of the fan-outs that wait. At the limit the oldest runs at once, beyond the window. That slows down publishers
 /// of QoS 0, who wait for no answer.
@@ -43,6 +51,8 @@ struct Written {
 pub(super) struct Fanouts {
     waiting: VecDeque<(ReplyTo, Insertion)>,
     waiting_bytes: u64,
+    /// The number of waiting insertions of each large message, by its address. It counts once in `waiting_bytes`.
+    large: HashMap<usize, usize>,
     /// The number of waiting insertions of each publisher and range.
     publishers: HashMap<(RangeIdx, PublisherKey), usize>,
     written: Vec<Written>,
@@ -67,12 +77,13 @@ impl Fanouts {
         if self.waiting.is_empty() && self.has_room() || insertion.worst.is_some() {
             return false;
         }
-        insertion.places.len() > 1 || self.publishers.contains_key(&publisher_of(insertion))
+        sessions_of(insertion) > 1 || self.publishers.contains_key(&publisher_of(insertion))
     }
 
     pub(super) fn push(&mut self, to: ReplyTo, insertion: Insertion) {
-        self.waiting_bytes += queued_bytes(&insertion.message);
-        *self.publishers.entry(publisher_of(&insertion)).or_default() += 1;
+        let is_counted = large_of(&insertion).is_some_and(|message| count_up(&mut self.large, message) > 1);
+        self.waiting_bytes += if is_counted { SESSION_BYTES } else { queued_bytes(&insertion.message) };
+        count_up(&mut self.publishers, publisher_of(&insertion));
         self.waiting.push_back((to, insertion));
     }
 
@@ -133,20 +144,46 @@ impl Fanouts {
     }
 
     fn uncount(&mut self, insertion: &Insertion) {
-        self.waiting_bytes -= queued_bytes(&insertion.message);
-        if let Entry::Occupied(mut count) = self.publishers.entry(publisher_of(insertion)) {
-            *count.get_mut() -= 1;
-            if *count.get() == 0 {
-                count.remove();
-            }
-        }
+        let stays = large_of(insertion).is_some_and(|message| count_down(&mut self.large, message) > 0);
+        self.waiting_bytes -= if stays { SESSION_BYTES } else { queued_bytes(&insertion.message) };
+        count_down(&mut self.publishers, publisher_of(insertion));
     }
 
     pub(super) fn validate(&self) {
-        assert_eq!(self.waiting_bytes, self.waiting.iter().map(|(_, one)| queued_bytes(&one.message)).sum::<u64>());
+        let mut large = HashMap::new();
+        let bytes = self.waiting.iter().map(|(_, one)| match large_of(one) {
+            Some(message) if count_up(&mut large, message) > 1 => SESSION_BYTES,
+            _ => queued_bytes(&one.message),
+        });
+        assert_eq!(self.waiting_bytes, bytes.sum::<u64>());
+        assert_eq!(self.large, large);
         assert_eq!(self.waiting.len(), self.publishers.values().sum::<usize>());
         assert_eq!(self.written_sessions, self.written.iter().map(|written| written.sessions).sum::<usize>());
     }
+}
+
+/// What an insertion counts as in the window. With more than one session, it is a fan-out.
+#[inline]
+pub(super) fn sessions_of(insertion: &Insertion) -> usize {
+    let is_large = large_of(insertion).is_some() && insertion.worst.is_none();
+    insertion.places.len() + if is_large { (queued_bytes(&insertion.message) / SESSION_BYTES) as usize } else { 0 }
+}
+
+#[inline]
+fn large_of(Insertion { message, .. }: &Insertion) -> Option<usize> {
+    (queued_bytes(message) >= LARGE_BYTES).then(|| Arc::as_ptr(message).addr())
+}
+
+/// Returns the new count.
+fn count_up<K: Eq + Hash>(counts: &mut HashMap<K, usize>, key: K) -> usize {
+    *counts.entry(key).and_modify(|count| *count += 1).or_insert(1)
+}
+
+/// Returns the new count.
+fn count_down<K: Eq + Hash>(counts: &mut HashMap<K, usize>, key: K) -> usize {
+    let Entry::Occupied(mut count) = counts.entry(key) else { return 0 };
+    *count.get_mut() -= 1;
+    if *count.get() == 0 { count.remove() } else { *count.get() }
 }
 
 fn publisher_of(insertion: &Insertion) -> (RangeIdx, PublisherKey) {
@@ -220,6 +257,20 @@ mod tests {
         let (mut fanouts, payload) = (full(), vec![0; WAITING_BYTES_MAX as usize / 2]);
         (1..=2).for_each(|req| fanouts.push(to(req), insertion(1, 1, 2, &payload)));
         assert_eq!(due(&mut fanouts), [1]);
+    }
+
+    #[test]
+    fn a_large_broadcast_fills_the_window_with_one_range_and_counts_once_while_it_waits() {
+        let (mut fanouts, first) = (Fanouts::default(), insertion(0, 1, 1, &vec![0; 2 << 20]));
+        fanouts.count_written(first.range, Gate(1), sessions_of(&first));
+        for range in 1..100 {
+            let next = Insertion { message: first.message.clone(), ..insertion(range, 1, 1, b"") };
+            assert!(fanouts.holds_back(&next));
+            fanouts.push(to(range.into()), next);
+        }
+        assert_eq!(due(&mut fanouts), [0; 0]);
+        fanouts.settle(None);
+        assert_eq!((due(&mut fanouts).len(), fanouts.waiting_bytes), (99, 0));
     }
 
     #[test]

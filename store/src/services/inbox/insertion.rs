@@ -3,6 +3,7 @@
 //! The driver forwards a publish to the node that leads the range, so an insertion never leaves its node. Unlike a
 //! request, it is not repeated for the next leader: it fails, and the driver retries the publish in order.
 
+use super::fanout::sessions_of;
 use super::{Envelope, InboxService};
 use crate::services::context::Context;
 use crate::services::dist::DistService;
@@ -113,9 +114,9 @@ impl InboxService {
             Some(_) => refuse_for_space(to, message, effects),
             None => effects.push(InboxEffect::Inserted { to, result: Err(PortError::Unavailable) }),
         });
-        if places.len() > 1 {
+        if let sessions @ 2.. = sessions_of(insertion) {
             let gate = self.next_gate(cx, *range);
-            self.fanouts.count_written(*range, gate, places.len());
+            self.fanouts.count_written(*range, gate, sessions);
         }
     }
 
