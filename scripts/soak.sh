@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Real brokers under load for minutes or hours, restarted in all ways: see bench/tools/src/bin/soak/main.rs.
 #
-#   scripts/soak.sh [--minutes M] [--cluster] [--shards N] [--seed S]
+#   scripts/soak.sh [--minutes M] [--cluster] [--shards N] [--seed S] [--releases]
 #
 # With libfaketime installed the clocks jump as well. BIFRO_BINARIES names a directory with binaries that are built already.
 set -euo pipefail

@@ -2,9 +2,9 @@
 //! changing core counts, clock jumps and, in a cluster, long outages of one node. A model of each session tracks the
 //! acknowledged messages.
 //!
-//! `soak [--minutes M] [--cluster] [--shards N] [--seed S]`, as `scripts/soak.sh` builds and runs it. It prints a line
-//! per restart and fails if anything was lost, duplicated or reordered, if a start was refused, or if memory, disk,
-//! open files, the time to start or the longest pause grow without bound.
+//! `soak [--minutes M] [--cluster] [--shards N] [--seed S] [--releases]`, as `scripts/soak.sh` builds and runs it. It
+//! prints a line per restart and fails if anything was lost, duplicated or reordered, if a start was refused, or if
+//! memory, disk, open files, the time to start or the longest pause grow without bound.
 
 mod clients;
 mod model;
@@ -15,6 +15,8 @@ use clients::Fleet;
 use std::process::ExitCode;
 use std::time::Duration;
 
+const USAGE: &str = "soak [--minutes M] [--cluster] [--shards N] [--seed S] [--releases]";
+
 /// The command-line options.
 #[derive(Clone, Copy, Debug)]
 struct Plan {
@@ -23,12 +25,14 @@ struct Plan {
     /// Without it, a node has one or two shards, chosen anew at each restart.
     shards: Option<u16>,
     seed: u64,
+    /// After an orderly stop, a node often returns with the previous release. So its data is migrated again and again.
+    changes_releases: bool,
 }
 
 impl Plan {
     fn of(mut arguments: impl Iterator<Item = String>) -> Result<Self, String> {
         let seed = u64::from(std::process::id());
-        let mut plan = Self { time: Duration::from_secs(180), nodes: 1, shards: None, seed };
+        let mut plan = Self { time: Duration::from_secs(180), nodes: 1, shards: None, seed, changes_releases: false };
         while let Some(argument) = arguments.next() {
             let mut number = || {
                 let text = arguments.next().unwrap_or_default();
@@ -39,9 +43,8 @@ impl Plan {
                 "--seed" => plan.seed = number()?,
                 "--shards" => plan.shards = Some(u16::try_from(number()?).map_err(|_| "too many shards")?),
                 "--cluster" => plan.nodes = 3,
-                _ => {
-                    return Err(format!("unknown: {argument}; soak [--minutes M] [--cluster] [--shards N] [--seed S]"));
-                }
+                "--releases" => plan.changes_releases = true,
+                _ => return Err(format!("unknown: {argument}; {USAGE}")),
             }
         }
         Ok(plan)

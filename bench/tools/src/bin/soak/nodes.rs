@@ -11,10 +11,12 @@ use bifro_tests::client::ConnectOptions;
 use bifro_tests::cluster::{LONG_QUEUES, cluster_of};
 use bifro_tests::curve::{Curve, Line};
 use bifro_tests::process::DEFAULT_RANGES;
+use bifro_tests::release::released;
 use bifro_tests::repeater::Repeater;
 use bifro_tests::{Broker, Client};
 use std::collections::BTreeMap;
 use std::path::Path;
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 /// Sessions that have one message and are left alone until the end.
@@ -124,6 +126,7 @@ pub(crate) fn weather(fleet: &Fleet, plan: Plan) -> Result<Curve, String> {
         1 => vec![Broker::start(plan.shards.unwrap_or(2), &config)],
         count => cluster_of(count, plan.shards.unwrap_or(1), &config),
     };
+    let previous = plan.changes_releases.then(|| released().ok_or("the previous release is missing")).transpose()?;
     settle(&nodes)?;
     let mut kept = Kept::begin(&nodes[0]);
     (0..).zip(&nodes).for_each(|(at, node)| fleet.set(at, Some(node.tcp())));
@@ -137,7 +140,7 @@ pub(crate) fn weather(fleet: &Fleet, plan: Plan) -> Result<Curve, String> {
         // The other nodes continue without this one, sometimes for a gigabyte of traffic.
         let is_long = curve.restarts() % LONG_ABSENCE_EVERY == 2;
         let absence = if is_long { (1 << 30, plan.time / 10) } else { (64 << 20, Duration::from_secs(3)) };
-        let start = restart(&mut nodes, at, plan.shards, absence, fleet, &mut rng);
+        let start = restart(&mut nodes, at, (plan.shards, previous.as_deref()), absence, fleet, &mut rng);
         settle(&nodes)?;
         kept.check(&nodes[rng.below(plan.nodes as u64) as usize]);
         curve.push(Line {
@@ -174,19 +177,20 @@ fn disturb(nodes: &[Broker], rng: &mut Prng) {
     }
 }
 
-/// Stops a node in a random way and restarts it, possibly with a different core count and clock. In a cluster it stays
-/// down for `most` bytes of traffic, or for `patience`. Returns the startup time.
+/// Stops a node in a random way and restarts it, possibly with a different core count, clock and release. In a cluster
+/// it stays down for `most` bytes of traffic, or for `patience`. Returns the startup time.
 fn restart(
     nodes: &mut Vec<Broker>,
     at: usize,
-    shards: Option<u16>,
+    (shards, previous): (Option<u16>, Option<&Path>),
     (most, patience): (u64, Duration),
     fleet: &Fleet,
     rng: &mut Prng,
 ) -> Duration {
     fleet.set(at, None);
     let node = nodes.remove(at);
-    let ended = if rng.below(2) == 0 { node.stop() } else { node.crash() };
+    let is_orderly = rng.below(2) == 0;
+    let ended = if is_orderly { node.stop() } else { node.crash() };
     if nodes.is_empty() {
         jump(rng);
     } else {
@@ -196,7 +200,11 @@ fn restart(
         }
     }
     let begun = Instant::now();
-    let node = ended.restart_on(shards.unwrap_or_else(|| 1 + u16::from(rng.below(2) == 1)));
+    let shards = shards.unwrap_or_else(|| 1 + u16::from(rng.below(2) == 1));
+    let node = match previous.filter(|_| is_orderly && rng.below(2) == 0) {
+        Some(previous) => Broker::launch(Command::new(previous), shards, ended.dir).until_ready(),
+        None => ended.restart_on(shards),
+    };
     let start = begun.elapsed();
     fleet.set(at, Some(node.tcp()));
     nodes.insert(at, node);
