@@ -167,6 +167,7 @@ metric_cells! {
         inbox_writes_spared: Counter, "QoS 1 messages for persistent sessions that were not written, because their client acknowledged them first.";
         inbox_bytes: Gauge, "Bytes of messages queued in persistent sessions.";
         inbox_resident_bytes: Gauge, "Bytes of queued messages that are in memory. Messages for offline sessions are only on disk.";
+        inboxes_receiving: Gauge, "Connected sessions with more than 8 KiB of queued messages. They share a sixteenth of the memory budget for their backlogs.";
         store_held_bytes: Gauge, "Bytes of changes in memory that are not in the key-value base yet.";
         store_stalled: Gauge, "Shards whose writes the log has not confirmed for 3 s: its disk stalls.";
         retained_messages: Gauge, "Retained messages held.";

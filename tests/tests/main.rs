@@ -14,3 +14,4 @@ mod shards;
 #[expect(dead_code, reason = "telling test code from other code is for the tests of style")]
 mod sources;
 mod tls_clients;
+mod way_back;

@@ -258,7 +258,7 @@ impl Broker {
         let moving_bytes = self.router.queued_bytes() + self.remotes.bytes() + mesh_bytes;
         self.clients.budget.observe(
             moving_bytes,
-            self.services().standby_bytes(),
+            self.services().storage_bytes(),
             &self.metrics,
             &self.settings.stored,
         );

@@ -1,6 +1,5 @@
 //! Limits of the service machines, each with its reason and what happens at it.
 
-use crate::span::Priority;
 use bifro_core::limits::{BEHIND_MESSAGES_MAX, INBOX_PUSH_WINDOW};
 use core::time::Duration;
 
@@ -67,19 +66,24 @@ pub const PAGED_OUT_OVERHEAD_BYTES: u64 = 640;
 /// keeps a queue below this.
 pub const INBOX_RESIDENT_MAX: usize = if cfg!(test) { 2 } else { BEHIND_MESSAGES_MAX + 2 * INBOX_PUSH_WINDOW };
 
-/// Bytes of one session's messages in memory, including pushed ones. Beyond this, messages are paged out and not
-/// prefetched.
+/// Bytes of one session's messages in memory, including pushed ones. Beyond this, messages are paged out, and are paged
+/// in only to be pushed.
 pub const INBOX_RESIDENT_BYTES_MAX: u64 = if cfg!(test) { 40_000 } else { 1 << 20 };
+
+/// The backlogs that sessions are receiving may use the memory budget divided by this. Their connections hold copies.
+pub const PAGED_IN_BUDGET_PARTS: u64 = 16;
+
+/// While the queues in memory use more than the budget divided by this, absent clients lose QoS 0 messages. Otherwise
+/// these could fill the budget, and the node would refuse everybody.
+pub const OFFLINE_QOS0_BUDGET_PARTS: u64 = 3;
+
+/// The smallest [allowance](crate::inbox::Allowance) of a session. It holds a first page of small messages.
+pub const INBOX_ALLOWANCE_BYTES_MIN: u64 = if cfg!(test) { 500 } else { 8 << 10 };
 
 /// Paged-out messages read by one fetch.
 pub const INBOX_FETCH_MESSAGES_MAX: usize = if cfg!(test) { 3 } else { 2 * INBOX_PUSH_WINDOW };
 /// The same for a client that has no message yet. If a whole fleet returns, each of its devices is served soon.
 pub const INBOX_FIRST_FETCH_MESSAGES_MAX: usize = if cfg!(test) { 3 } else { 8 };
-
-/// The one of these two limits that applies.
-pub const fn fetch_messages_max(priority: Priority) -> usize {
-    if matches!(priority, Priority::Urgent) { INBOX_FIRST_FETCH_MESSAGES_MAX } else { INBOX_FETCH_MESSAGES_MAX }
-}
 
 /// Bytes read by one fetch, beside [`INBOX_FETCH_MESSAGES_MAX`]. A larger message is fetched alone.
 pub const INBOX_FETCH_BYTES_MAX: usize = 256 << 10;

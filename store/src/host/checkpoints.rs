@@ -3,9 +3,6 @@
 //! A range is checkpointed when it has changed a lot, when the log needs its space, or when a periodic round over all
 //! ranges reaches it. Without the rounds, an idle range would keep long-consumed messages in the log, the base and
 //! memory, and a full disk would stay full.
-//!
-//! If the checkpoints fall behind and the write buffers fill their part of the memory budget, a range proposes more
-//! only as its checkpoints end. So its publishers slow down, and are not refused for lack of memory.
 
 use super::log::Log;
 use super::range::HostedRange;
@@ -29,9 +26,6 @@ const LOW_SPACE_PACE: Pace = Pace { round: Duration::from_secs(5), step: Duratio
 /// hundreds of ranges, each limit fits only a few large messages, so a single busy range would otherwise write messages
 /// to the base just before they are consumed.
 const BORROW_SHARE: usize = 8;
-
-/// The write buffers may use the memory budget divided by this.
-const BUDGET_PARTS: u64 = 4;
 
 struct Pace {
     round: Duration,
@@ -65,12 +59,11 @@ pub(super) struct Checkpoints {
     round: Round,
     /// The total size of all write buffers. `None` if it must be recomputed because the engine has completed a job.
     buffer_bytes: Option<usize>,
-    buffer_bytes_max: u64,
 }
 
 impl Checkpoints {
     pub(super) const fn new(now: Instant) -> Self {
-        Self { candidates: BTreeSet::new(), round: Round::new(now), buffer_bytes: None, buffer_bytes_max: u64::MAX }
+        Self { candidates: BTreeSet::new(), round: Round::new(now), buffer_bytes: None }
     }
 
     /// The range may be due for a checkpoint.
@@ -134,21 +127,6 @@ impl Checkpoints {
 }
 
 impl Host {
-    /// Sets the shard's memory budget.
-    pub const fn set_memory_budget(&mut self, bytes: u64) {
-        self.checkpoints.buffer_bytes_max = bytes / BUDGET_PARTS;
-    }
-
-    /// Whether a range must wait for the end of its checkpoint before it proposes more.
-    pub(super) fn awaits_checkpoint(&mut self, id: RangeId) -> bool {
-        let waits = self.ranges.get(&id).is_some_and(|range| range.space.is_overrun())
-            && self.checkpoints.buffer_bytes(&self.ranges) as u64 > self.checkpoints.buffer_bytes_max;
-        if waits {
-            self.kv.metrics().kv_writes_delayed.add(1);
-        }
-        waits
-    }
-
     /// Handles a completed job of the engine. Returns the outcome if the job was a read.
     pub(super) fn complete(&mut self, now: Instant, id: RangeId, done: KvDone) -> Option<Outcome> {
         self.checkpoints.buffer_bytes = None;
@@ -169,8 +147,10 @@ impl Host {
             }
             return None;
         };
+        let before = range.space.buffer_bytes();
         match range.space.complete(done) {
             Outcome::Checkpointed { applied, snapshot } => {
+                self.throttle.note_freed(before - range.space.buffer_bytes());
                 range.checkpoint_at = Instant::default();
                 self.checkpoints.consider(id);
                 self.compact(id, Index(applied));

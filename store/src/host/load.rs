@@ -76,7 +76,8 @@ impl Host {
     /// What a load of a range must know, if this node leads it.
     pub fn load_terms(&self, range: RangeId) -> Option<LoadTerms> {
         let hosted = self.ranges.get(&range)?;
-        Some(LoadTerms { changed_in: hosted.changed_in.0, leads_in: hosted.leadership()?.0 })
+        let (changed_in, leads_in) = (hosted.changed_in.0, hosted.leadership()?.0);
+        Some(LoadTerms { changed_in, leads_in, ignores_summaries: self.ignores_summaries })
     }
 
     /// Starts to load `spans` of a range that this node leads. They must be in order and must not overlap.

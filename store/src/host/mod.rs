@@ -58,6 +58,7 @@ mod simulated;
 mod standby;
 #[cfg(test)]
 mod tests;
+mod throttle;
 mod unused;
 
 pub use cells::StorageCells;
@@ -136,6 +137,7 @@ pub struct Node {
     genesis: Genesis,
     space: SpaceLimits,
     replication: Replication,
+    ignores_summaries: bool,
     /// The groups recovered from the log at startup, with their first entries. Each host takes out its own.
     recovered: Mutex<HashMap<GroupId, (RecoveredGroup, Vec<WalEntry>)>>,
     cells: Arc<StorageCells>,
@@ -213,7 +215,15 @@ impl Node {
         });
         let (cells, recovered) = (Arc::new(StorageCells::new(wal.metrics())), Mutex::new(recovered.collect()));
         let (space, replication) = (config.space, config.replication);
-        Ok(Self { scan: None, base: Some(base), genesis, space, replication, recovered, cells, kv, wal, dir: None })
+        let (scan, base, dir, ignores_summaries) = (None, Some(base), None, false);
+        Ok(Self { scan, base, genesis, space, replication, ignores_summaries, recovered, cells, kv, wal, dir })
+    }
+
+    /// Treats the summaries of queues as release 0.3 does, so that the next leader must migrate its ranges. For the
+    /// simulator and the torture.
+    #[must_use]
+    pub fn ignoring_summaries(self, ignores_summaries: bool) -> Self {
+        Self { ignores_summaries, ..self }
     }
 
     /// The identity of the node and its cluster.

@@ -14,21 +14,28 @@ use super::refills::Refills;
 use super::removal::{Absent, Removals};
 use super::restore::{Found, Replica, restore};
 use super::standby::Standbys;
+use super::throttle::Throttle;
 use super::{Genesis, Node, Replication};
 use crate::fatal::{Fatal, Wake};
 use crate::kv::{KvDone, KvShard, SpaceId};
 use crate::wal::{Space, WalPort};
 use bifro_core::ids::{NodeId, RangeId};
 use bifro_core::time::{Instant, earlier};
-use bifro_raft::{Config, Effect, LogId, Membership, Multi, ProposeError, Role};
+use bifro_raft::{Config, Effect, Group, LogId, Membership, Multi, ProposeError, Role};
 use bifro_range::record::RecordError;
 use bifro_range::span::Span;
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 /// The maximum size of one entry's changes. A turn of a shard changes far less.
 const PROPOSAL_BYTES_MAX: usize = 256 << 20;
 /// Queued batches are joined into entries of about this size.
 const JOINED_BYTES: usize = 1 << 20;
+/// How often the memory of the engines is added up. It takes a visit to each range.
+const MEASURE_INTERVAL: Duration = Duration::from_millis(500);
+/// The engines count as at most the memory budget divided by this. They are set up to need less, but a start may replay
+/// the journals of a larger budget. Only further writes free that memory, so it must not make the node refuse them.
+const ENGINE_BUDGET_PARTS: u64 = 4;
 
 /// The replicas of one shard, owned by that shard. Only [`Host::recover`] and [`Host::for_each`] block, and they are
 /// called before the shard runs.
@@ -36,11 +43,16 @@ pub struct Host {
     pub(super) genesis: Genesis,
     pub(super) replication: Replication,
     pub(crate) is_simulated: bool,
+    pub(super) ignores_summaries: bool,
     pub(super) multi: Multi,
     pub(super) log: Log,
     pub(super) kv: KvShard,
     pub(super) ranges: BTreeMap<RangeId, HostedRange>,
     pub(super) checkpoints: Checkpoints,
+    pub(super) throttle: Throttle,
+    /// When [`KvMetrics::engine_bytes`](crate::kv::KvMetrics::engine_bytes) is measured again.
+    measure_at: Instant,
+    engine_bytes_max: u64,
     pub(super) removals: Removals,
     pub(super) refills: Refills,
     pub(super) standbys: Standbys,
@@ -120,6 +132,7 @@ impl Host {
         replication.raft = Config { proposal_bytes_max: PROPOSAL_BYTES_MAX, ..replication.raft };
         Self {
             is_simulated: node.is_simulated(),
+            ignores_summaries: node.ignores_summaries,
             genesis: node.genesis().clone(),
             replication,
             multi: Multi::default(),
@@ -127,6 +140,9 @@ impl Host {
             kv,
             ranges: BTreeMap::new(),
             checkpoints: Checkpoints::new(now),
+            throttle: Throttle::new(),
+            measure_at: now,
+            engine_bytes_max: u64::MAX,
             removals: Removals::default(),
             refills: Refills::default(),
             standbys: Standbys::default(),
@@ -239,6 +255,17 @@ impl Host {
         (waiting.sum::<usize>() + self.checkpoints.buffer_bytes(&self.ranges)) as u64
     }
 
+    /// Sets the shard's memory budget.
+    pub const fn set_memory_budget(&mut self, bytes: u64) {
+        self.throttle.set_memory_budget(bytes);
+        self.engine_bytes_max = bytes / ENGINE_BUDGET_PARTS;
+    }
+
+    /// What the standbys and the engines count against the shard's memory budget.
+    pub fn resident_bytes(&self) -> u64 {
+        self.kv.resident_bytes(self.engine_bytes_max)
+    }
+
     /// When [`Host::poll`] must be called next, even without a wake-up.
     pub fn next_timeout(&self) -> Option<Instant> {
         let storage =
@@ -285,12 +312,12 @@ impl Host {
 
     /// Ends the turn: proposes what was recorded, and hands the turn's writes to the log as one batch.
     pub fn end_turn(&mut self, now: Instant) {
-        for range in std::mem::take(&mut self.unproposed) {
-            if self.awaits_checkpoint(range) {
-                self.unproposed.insert(range);
-            } else {
-                self.propose(now, range);
-            }
+        for range in self.take_proposing() {
+            self.propose(now, range);
+        }
+        if self.measure_at <= now {
+            self.measure_at = now + MEASURE_INTERVAL;
+            self.kv.measure_engines(self.multi.groups().map(Group::tail_bytes).sum());
         }
         self.drive(now);
     }

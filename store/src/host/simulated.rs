@@ -39,6 +39,7 @@ impl Node {
             genesis: Genesis::new(node, cluster),
             space,
             replication,
+            ignores_summaries: false,
             recovered,
             cells,
             kv,

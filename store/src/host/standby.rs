@@ -115,11 +115,6 @@ impl Host {
         self.restart_standby(range);
     }
 
-    /// The size of all standbys.
-    pub fn standby_bytes(&self) -> u64 {
-        self.kv.standby_bytes()
-    }
-
     /// Whether some standby is still being read, or some log replayed.
     pub fn is_warming(&self) -> bool {
         !self.standbys.warming.is_empty() || self.replay_due().is_some()

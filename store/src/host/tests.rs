@@ -10,6 +10,7 @@ mod reborn;
 mod repairs;
 mod snapshots;
 mod standby;
+mod throttle;
 
 use super::*;
 use crate::fatal::Wake;

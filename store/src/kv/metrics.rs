@@ -18,6 +18,7 @@ bifro_core::metric_cells! {
         moving_sent_bytes: Gauge, "Of these, the bytes of snapshots that are not installed yet.";
         replicas_refilling: Gauge, "Replicas that have lost data, and do not vote until their leaders have refilled them.";
         standby_bytes: Gauge, "Bytes of the sessions and subscriptions that replicas keep in memory, ready to lead.";
+        engine_bytes: Gauge, "Memory of the storage engines: recent log entries, caches, and changes that are in no table yet.";
         standbys_cold: Gauge, "Replicas that have not read their sessions and subscriptions into memory yet.";
         standby_records_loaded: Counter, "Records that new leaders took from memory instead of the disk.";
     }

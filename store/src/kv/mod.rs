@@ -59,11 +59,13 @@ use crate::fatal::{Fatal, Wake};
 use crossbeam_queue::SegQueue;
 use jobs::{JobQueue, Lane};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 /// The engine of a node: a base and its job runner. Dropped after the shards; finishes queued jobs first.
 pub struct KvEngine {
     base: Arc<dyn KvBase>,
     runner: JobRunner,
+    shards: Arc<AtomicU64>,
 }
 
 impl KvEngine {
@@ -72,12 +74,12 @@ impl KvEngine {
     /// # Errors
     /// If a thread cannot be spawned.
     pub fn new(base: Arc<dyn KvBase>, committers: usize, fatal: Fatal) -> std::io::Result<Self> {
-        Ok(Self { runner: JobRunner::threads(base.clone(), committers, fatal)?, base })
+        Ok(Self { runner: JobRunner::threads(base.clone(), committers, fatal)?, base, shards: Arc::default() })
     }
 
     /// Without threads, for the simulator: [`Self::runner`] steps.
     pub fn stepped(base: Arc<dyn KvBase>) -> Self {
-        Self { runner: JobRunner::stepped(base.clone()), base }
+        Self { runner: JobRunner::stepped(base.clone()), base, shards: Arc::default() }
     }
 
     /// The job runner.
@@ -107,7 +109,8 @@ impl KvEngine {
     pub fn shard(&self, wake: Wake, limits: SpaceLimits) -> KvShard {
         let lane = Arc::new(Lane { done: SegQueue::new(), wake });
         let (base, queue) = (self.base.clone(), self.runner.queue());
-        KvShard { base, queue, lane, limits, metrics: Arc::default() }
+        self.shards.fetch_add(1, Ordering::Relaxed);
+        KvShard { base, queue, lane, limits, shards: self.shards.clone(), metrics: Arc::default() }
     }
 }
 
@@ -117,6 +120,8 @@ pub struct KvShard {
     queue: JobQueue,
     lane: Arc<Lane>,
     limits: SpaceLimits,
+    /// How many share the base.
+    shards: Arc<AtomicU64>,
     metrics: Arc<KvMetrics>,
 }
 
@@ -162,8 +167,15 @@ impl KvShard {
         &self.limits
     }
 
-    pub(crate) fn standby_bytes(&self) -> u64 {
-        self.metrics.standby_bytes.read()
+    /// Counts the shard's log entries in memory. It also counts an equal part of the base.
+    pub(crate) fn measure_engines(&self, entry_bytes: usize) {
+        let base_bytes = self.base.resident_bytes() / self.shards.load(Ordering::Relaxed);
+        self.metrics.engine_bytes.set(entry_bytes as u64 + base_bytes);
+    }
+
+    /// The memory of the standbys, and of the engines up to `engine_bytes_max`.
+    pub(crate) fn resident_bytes(&self, engine_bytes_max: u64) -> u64 {
+        self.metrics.standby_bytes.read() + self.metrics.engine_bytes.read().min(engine_bytes_max)
     }
 
     /// This shard's metrics.

@@ -14,6 +14,7 @@ use bifro_core::settings::Resource;
 use bifro_core::tenant::TenantCtx;
 use bifro_core::timing::ACK_WAIT;
 use bifro_range::inbox::AckWait;
+use bifro_range::inbox::LoadTerms;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
@@ -69,6 +70,11 @@ impl Context {
     #[inline]
     pub(crate) fn is_planted(&self, mutation: Mutation) -> bool {
         cfg!(feature = "mutations") && self.mutation == Some(mutation)
+    }
+
+    /// The terms as a planted mistake sees them.
+    pub(crate) fn planted_in(&self, terms: LoadTerms) -> LoadTerms {
+        if self.is_planted(Mutation::TrustOldSummaries) { LoadTerms { changed_in: 0, ..terms } } else { terms }
     }
 }
 

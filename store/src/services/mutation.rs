@@ -43,6 +43,8 @@ pub enum Mutation {
     AttachBeforeWill,
     /// A retained payload leaves the memory before a read can find its record.
     PageOutUnapplied,
+    /// A load trusts the summaries of queues although release 0.3 has changed these queues.
+    TrustOldSummaries,
     /// A start ignores the state that a checkpoint has written into its table.
     IgnoreStateOfTable,
 }
@@ -50,7 +52,7 @@ pub enum Mutation {
 #[cfg(feature = "mutations")]
 impl Mutation {
     /// All mutations that the simulator can find. It has no files.
-    pub const ALL: [Self; 19] = [
+    pub const ALL: [Self; 20] = [
         Self::RouteWithoutLease,
         Self::RouteWhileCutOff,
         Self::VouchWithoutCoalition,
@@ -70,6 +72,7 @@ impl Mutation {
         Self::TransferUnprepared,
         Self::AttachBeforeWill,
         Self::PageOutUnapplied,
+        Self::TrustOldSummaries,
     ];
 
     /// The mutation that `BIFRO_PLANTED` names, for tests that run real programs.

@@ -2,7 +2,7 @@
 //! default storage.
 
 mod ahead;
-mod backlogs;
+pub(crate) mod backlogs;
 mod damage;
 mod deadline;
 mod kill_loop;

@@ -99,6 +99,8 @@ pub struct Step {
     pub batches: u64,
     /// The fault to inject.
     pub faults: Faults,
+    /// It changes the queues of sessions as release 0.3 does. So the fault of the next process meets the migration.
+    pub is_older_release: bool,
     /// Decides the rest.
     pub seed: u64,
 }
@@ -202,14 +204,15 @@ impl Life {
         let after = 1 + rng.below(if at_sync { calls_max } else { 4 * calls_max });
         let faults = Faults { target, at_sync, after, fault };
         let (shards, seed) = (1 + rng.below(3) as usize, rng.next_u64());
+        let step = Step { shards, rounds: 1, batches, faults, is_older_release: seed.is_multiple_of(4), seed };
         if let Some(scenario) = self.scenario {
-            return Step { shards: 1, rounds: 1, batches, faults: scenario.faults(&mut rng), seed };
+            return Step { shards: 1, faults: scenario.faults(&mut rng), ..step };
         }
         if let Some(target) = self.aim {
             let syncs = if matches!(target, Target::Any | Target::Append) { 60 } else { 6 };
             let faults = Faults { target, at_sync: true, after: 1 + rng.below(syncs), fault };
-            return Step { shards, rounds: 1, batches: batches.min(200), faults, seed };
+            return Step { batches: batches.min(200), faults, ..step };
         }
-        Step { shards, rounds: if self.power_cuts.is_some() { 1 } else { 1 + rng.below(3) }, batches, faults, seed }
+        Step { rounds: if self.power_cuts.is_some() { 1 } else { 1 + rng.below(3) }, ..step }
     }
 }

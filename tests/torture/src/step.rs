@@ -115,6 +115,7 @@ fn open_and_work(root: &Path, shared: &Shared, step: &Step, round: u64) {
         let dir = root.join(number.to_string());
         open(&dir, &shared.life, shared.life.config(), fatal.clone())
             .unwrap_or_else(|error| end(REFUSED, &chain(&error)))
+            .ignoring_summaries(step.is_older_release)
     };
     let nodes: Vec<Node> = (0..shared.life.nodes).map(open).collect();
     std::thread::scope(|scope| {

@@ -40,9 +40,11 @@ impl Session {
         lookups.is_first_page_behind() && !self.blocks_inbox(lookups)
     }
 
-    /// Whether the inbox may be waiting for the client to read or acknowledge.
+    /// Whether the inbox may be waiting for the client to read or acknowledge. When memory is short, a backlog on disk
+    /// waits for every message.
     fn blocks_inbox(&self, lookups: &Lookups) -> bool {
-        let is_full = |outbound: &Outbound| outbound.in_flight.len() + lookups.held.stored() >= INBOX_PUSH_WINDOW;
+        let window = if self.has_durable_inbox() { 1 } else { INBOX_PUSH_WINDOW };
+        let is_full = |outbound: &Outbound| outbound.in_flight.len() + lookups.held.stored() >= window;
         self.outbound.as_deref().is_some_and(|outbound| !outbound.is_clear() || is_full(outbound))
     }
 
@@ -270,10 +272,13 @@ impl Session {
     }
 
     /// Nothing was pushed or acknowledged for [`BACKLOG_SILENCE_MAX`]. The backlog has ended, unless the inbox waits
-    /// for the client.
+    /// for the client, or for messages that are held here.
     pub(super) fn handle_silent_backlog(&mut self, cx: &Cx<'_>, out: &mut Outbox<'_>) {
-        if self.requests.as_deref().is_some_and(|requests| !self.blocks_inbox(&requests.lookups)) {
-            self.pass_backlog(cx, Some(InboxSeq(u64::MAX)), out);
+        let is_idle = self.outbound.as_deref().is_none_or(|it| it.is_clear() && it.in_flight.is_empty());
+        match self.requests.as_deref().map(|requests| &requests.lookups) {
+            Some(lookups) if !self.blocks_inbox(lookups) => self.pass_backlog(cx, Some(InboxSeq(u64::MAX)), out),
+            Some(lookups) if is_idle => self.send_ahead(cx, lookups.held.len(), out),
+            _ => {}
         }
         self.continue_retained(cx, out);
     }

@@ -75,7 +75,8 @@ pub(crate) struct Budget {
     held_bytes: u64,
     /// Messages in transit, such as those that wait for a match or for room in the mesh.
     moving_bytes: u64,
-    /// Inboxes, standbys, retained messages, changes not yet on disk, subscriptions, routes and the match cache.
+    /// Inboxes, standbys, retained messages, changes not yet on disk, the storage engines, subscriptions, routes and
+    /// the match cache.
     stored: Part,
     /// The part of that which is queued or retained messages.
     messages: Part,
@@ -136,7 +137,7 @@ impl Budget {
     pub(crate) fn observe(
         &mut self,
         moving_bytes: u64,
-        standby_bytes: u64,
+        storage_bytes: u64,
         metrics: &ShardMetrics,
         node: &StoredMemory,
     ) {
@@ -154,7 +155,7 @@ impl Budget {
             &metrics.subscription_bytes,
             &metrics.route_bytes,
         ];
-        let sessions = metrics.inboxes.read() * INBOX_OVERHEAD_BYTES + standby_bytes;
+        let sessions = metrics.inboxes.read() * INBOX_OVERHEAD_BYTES + storage_bytes;
         self.stored.bytes = stored.map(|bytes| bytes.read()).iter().sum::<u64>() + sessions + self.messages.bytes;
         self.exchange(node);
         metrics.write_buffer_bytes.set(self.held_bytes);

@@ -21,6 +21,7 @@
 //!
 //! The [summaries](super::summaries) of the queues come last.
 
+use super::allowance::Allowance;
 use super::paging::Fetches;
 use super::queue::{Queued, Resident, Stored};
 use super::queued_record::write_queued;
@@ -138,6 +139,7 @@ pub(super) struct Accounts {
     pub(super) shared: SharedMessages,
     pub(super) summaries: Summaries,
     pub(super) fetches: Fetches,
+    pub(super) allowance: Allowance,
     /// QoS 2 publishes that are in these inboxes and may be repeated.
     pub(super) origins: Origins,
 }

@@ -99,9 +99,7 @@ pub enum InboxEffect {
         messages: Vec<InboxMessage>,
     },
     /// Read the records of a span and those that they [refer to](super::referenced_by), and pass them to
-    /// [`InboxTable::fetched`](super::InboxTable::fetched). The limits are
-    /// [`fetch_messages_max`](crate::limits::fetch_messages_max) and
-    /// [`INBOX_FETCH_BYTES_MAX`](crate::limits::INBOX_FETCH_BYTES_MAX).
+    /// [`InboxTable::fetched`](super::InboxTable::fetched). [`Allowance::page`](super::Allowance::page) has the limits.
     Fetch {
         /// Names the fetch within its table.
         id: u64,

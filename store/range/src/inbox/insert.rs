@@ -1,6 +1,7 @@
 //! Inserts a published message into the matching inboxes.
 
 use super::accounts::Accounts;
+use super::allowance::Allowance;
 use super::effect::InboxEffect;
 use super::mutation::Mutation;
 use super::partition::Takers;
@@ -232,7 +233,7 @@ impl Inbox {
         let (inbox_message, shared) = delivery.of(message);
         if qos == QoS::AtMostOnce {
             match self.presence {
-                Presence::Attached(conn, announcement, _) if self.passes_qos0() => {
+                Presence::Attached(conn, announcement, _) if self.passes_qos0(accounts.allowance) => {
                     let oldest = self.queue.evict_oldest_qos0().map(|queued| queued.resident);
                     let Some(oldest) = oldest else {
                         effects.push(InboxEffect::Push { conn, announcement, messages: vec![inbox_message] });
@@ -248,6 +249,9 @@ impl Inbox {
         }
         let bytes = queued_bytes(message);
         let mut room = self.make_room(now, settings, bytes, accounts, effects);
+        if room.is_ok() && qos == QoS::AtMostOnce && !self.may_grow_in_memory(accounts) {
+            room = self.make_room_in_memory(settings, bytes, accounts, effects);
+        }
         if room.is_ok() && qos == QoS::AtMostOnce && !self.reserve(bytes, accounts) {
             room = Err(QueueLimit::TenantSpace);
         }
@@ -263,10 +267,10 @@ impl Inbox {
         self.push(now, accounts, effects);
     }
 
-    /// Whether QoS 0 bypasses the queue, oldest message first. It does if there is no backlog, or if the push window is
-    /// full, so that it would have to wait for acknowledgements.
-    fn passes_qos0(&self) -> bool {
-        !self.queue.has_backlog() || self.queue.outstanding() >= INBOX_PUSH_WINDOW
+    /// Whether QoS 0 bypasses the queue, oldest message first. It does if there is no backlog, or if the backlog
+    /// waits for acknowledgements.
+    fn passes_qos0(&self, allowance: Allowance) -> bool {
+        !self.queue.has_backlog() || self.queue.outstanding() >= INBOX_PUSH_WINDOW || self.is_paused(allowance)
     }
 
     /// How ready the inbox is for a message of `bytes`. An owner that may still reattach counts as connected.
@@ -311,6 +315,32 @@ impl Inbox {
             let evicted = if may_drop { self.queue.evict_oldest_qos0() } else { None };
             let Some(evicted) = evicted.map(|evicted| evicted.resident) else { return Err(limit) };
             self.overflow(settings, limit, &evicted.message, accounts, effects);
+        }
+        Ok(())
+    }
+
+    fn may_grow_in_memory(&self, accounts: &Accounts) -> bool {
+        self.has_owner()
+            || !accounts.is_durable()
+            || accounts.allowance.lets_offline_queue_grow(self.queue.resident_bytes())
+    }
+
+    /// Drops the oldest `bytes` of QoS 0 messages.
+    ///
+    /// # Errors
+    /// If that is not allowed, or there are too few.
+    fn make_room_in_memory(
+        &mut self,
+        settings: &TenantSettings,
+        bytes: u64,
+        accounts: &mut Accounts,
+        effects: &mut Vec<InboxEffect>,
+    ) -> Result<(), QueueLimit> {
+        let rest = self.queue.resident_bytes().checked_sub(bytes).filter(|_| settings.qos0_drop_oldest);
+        let rest = rest.ok_or(QueueLimit::Memory)?;
+        while self.queue.resident_bytes() > rest {
+            let evicted = self.queue.evict_oldest_qos0().ok_or(QueueLimit::Memory)?;
+            self.overflow(settings, QueueLimit::Memory, &evicted.resident.message, accounts, effects);
         }
         Ok(())
     }

@@ -36,13 +36,15 @@ use bifro_core::time::Instant;
 use core::num::{NonZeroU16, NonZeroU32};
 use core::time::Duration;
 
-/// The Raft terms that a load needs to know.
+/// What a load needs to know of the range's leaders.
 #[derive(Clone, Copy, Debug)]
 pub struct LoadTerms {
     /// No leader of a later term has changed the records.
     pub changed_in: u64,
     /// The term of the leader that loads them.
     pub leads_in: u64,
+    /// It neither reads nor writes the [summaries], as release 0.3. For tests of the migration.
+    pub ignores_summaries: bool,
 }
 
 /// The next step of a load.
@@ -94,8 +96,8 @@ impl<'a> Key<'a> {
 
 impl Loader {
     /// Loads into `table`, which must be empty.
-    pub fn new(mut table: InboxTable, LoadTerms { changed_in, leads_in }: LoadTerms) -> Self {
-        table.accounts.summaries.term = leads_in;
+    pub fn new(mut table: InboxTable, LoadTerms { changed_in, leads_in, ignores_summaries }: LoadTerms) -> Self {
+        (table.accounts.summaries.term, table.accounts.summaries.are_ignored) = (leads_in, ignores_summaries);
         let (last_generation, queues, sessions, transferred) = Default::default();
         Self {
             table,
@@ -125,7 +127,9 @@ impl Loader {
                 ([Kind::Counter.keys(), sessions, others, summaries].into(), Step::Queues)
             }
             Step::Queues => match table.accounts.summaries.mark {
-                Some(Mark { term, shared_below }) if term >= self.changed_in => {
+                Some(Mark { term, shared_below })
+                    if term >= self.changed_in && !table.accounts.summaries.are_ignored =>
+                {
                     table.accounts.shared.last = shared_below;
                     (self.queues.trust_summaries(table)?, Step::SharedMessages)
                 }

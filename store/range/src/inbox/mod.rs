@@ -20,6 +20,7 @@
 mod accounts;
 mod admin;
 mod ahead;
+mod allowance;
 mod commit;
 mod dates;
 mod effect;
@@ -59,6 +60,7 @@ mod will;
 
 pub use accounts::{SESSION_KEYS, queued_keys};
 pub use ahead::{AckWait, PushedAhead};
+pub use allowance::Allowance;
 pub use effect::InboxEffect;
 pub use load::{LoadTerms, Loader};
 pub use mutation::Mutation;

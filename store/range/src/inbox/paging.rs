@@ -5,13 +5,15 @@
 //!                                          ▲ fetch, when less than a window waits before it
 //! ```
 //! A new message is paged out if the session has no owner, if an older one is paged out, or if enough wait in memory
-//! ([`INBOX_RESIDENT_MAX`], [`INBOX_RESIDENT_BYTES_MAX`]). Messages without a record (QoS 0) never are.
+//! ([`INBOX_RESIDENT_MAX`], [`INBOX_RESIDENT_BYTES_MAX`]). Messages without a record (QoS 0) never are. Paging in
+//! pauses while the session has used up its [`Allowance`].
 //!
 //! A session has at most one fetch in progress. It pages messages in, or it *sweeps*: it deletes the expired ones.
 //! Like any effect, [`InboxEffect::Fetch`] runs only when all earlier changes are durable and applied. So it finds all
 //! messages that were paged out by then, and none that was deleted.
 
 use super::accounts::{Accounts, Kind, key, place_of_queued, queued_keys};
+use super::allowance::Allowance;
 use super::effect::InboxEffect;
 use super::paged_out::{Fetch, Sweep};
 use super::queue::{Resident, Stored};
@@ -75,6 +77,12 @@ pub(super) struct Found {
 }
 
 impl InboxTable {
+    /// Sets the allowance of each session. It is unlimited at first.
+    #[inline]
+    pub const fn set_allowance(&mut self, allowance: Allowance) {
+        self.accounts.allowance = allowance;
+    }
+
     /// The answer to [`InboxEffect::Fetch`].
     ///
     /// # Errors
@@ -146,13 +154,18 @@ impl Inbox {
     /// Pages in before the owner has to wait.
     #[inline]
     pub(super) fn prefetch(&mut self, accounts: &mut Accounts, effects: &mut Vec<InboxEffect>) {
-        if self.queue.paged_out().first().is_some() && !self.is_paging_in() {
+        if self.queue.paged_out().first().is_some() && !self.is_paging_in() && !self.is_paused(accounts.allowance) {
             let ahead = if self.queue.resident_bytes() > INBOX_RESIDENT_BYTES_MAX { 1 } else { INBOX_PUSH_WINDOW };
             if !self.queue.has_waiting_in_front(ahead) {
                 let has_nothing = self.queue.outstanding() == 0;
                 self.fetch_page(if has_nothing { Priority::Urgent } else { Priority::Bulk }, accounts, effects);
             }
         }
+    }
+
+    /// Whether nothing is paged in until the client acknowledges a message.
+    pub(super) fn is_paused(&self, allowance: Allowance) -> bool {
+        allowance.is_used_up_by(self.queue.resident_bytes()) && self.queue.outstanding() > 0
     }
 
     /// Begins to page in the oldest paged-out messages. A sweep gives way.

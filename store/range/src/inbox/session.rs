@@ -8,6 +8,7 @@ use super::queued_bytes;
 use super::subscriptions::{Route, Subscription, Subscriptions};
 use super::summaries::Summary;
 use super::will::Farewell;
+use crate::limits::INBOX_ALLOWANCE_BYTES_MIN;
 use alloc::borrow::Cow;
 use alloc::boxed::Box;
 use alloc::collections::BTreeSet;
@@ -81,6 +82,7 @@ struct Counted {
     messages: u64,
     bytes: u64,
     resident_bytes: u64,
+    is_receiving: bool,
 }
 
 #[derive(Debug)]
@@ -148,7 +150,7 @@ impl Empty for Activity {
         charged: 0,
         farewell: Farewell::NONE,
         ahead: Sparse::new(),
-        counted: Counted { messages: 0, bytes: 0, resident_bytes: 0 },
+        counted: Counted { messages: 0, bytes: 0, resident_bytes: 0, is_receiving: false },
     };
 
     fn is_empty(&self) -> bool {
@@ -383,21 +385,28 @@ impl Inbox {
             self.update_summary(&mut accounts.summaries);
         }
         let totals = &mut accounts.totals;
-        let bytes = self.queue.bytes();
+        let (bytes, is_receiving) = (self.queue.bytes(), self.is_receiving());
         assert!(self.activity.charged >= bytes, "nothing is stored that was not reserved");
         let Some(activity) = self.activity.get_mut() else { return };
         self.quota.release_queued(accounts.range, activity.charged - bytes);
         activity.charged = bytes;
-        let counted = Counted { messages: self.queue.len() as u64, bytes, resident_bytes: self.queue.resident_bytes() };
+        let (messages, resident_bytes) = (self.queue.len() as u64, self.queue.resident_bytes());
+        let counted = Counted { messages, bytes, resident_bytes, is_receiving };
         let before = core::mem::replace(&mut activity.counted, counted);
         totals.messages = totals.messages - before.messages + counted.messages;
         totals.bytes = totals.bytes - before.bytes + counted.bytes;
         totals.resident_bytes = totals.resident_bytes - before.resident_bytes + counted.resident_bytes;
+        totals.receiving = totals.receiving - u64::from(before.is_receiving) + u64::from(is_receiving);
         // A connected client's queue runs empty all the time.
         if !self.has_owner() {
             self.queue.trim();
             self.activity.trim();
         }
+    }
+
+    /// See [`Totals::receiving`](super::Totals::receiving).
+    pub(super) fn is_receiving(&self) -> bool {
+        self.queue.bytes() > INBOX_ALLOWANCE_BYTES_MIN && !matches!(self.presence, Presence::Detached { .. })
     }
 
     /// Acquires the tenant's quota for one subscription.

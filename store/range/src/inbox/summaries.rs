@@ -83,6 +83,8 @@ impl Summary {
 pub(super) struct Summaries {
     /// The term of this leader.
     pub(super) term: u64,
+    /// See [`LoadTerms::ignores_summaries`](super::LoadTerms::ignores_summaries).
+    pub(super) are_ignored: bool,
     /// As it is stored.
     pub(super) mark: Option<Mark>,
     /// Sessions that have a summary.
@@ -127,7 +129,8 @@ impl InboxTable {
     #[inline]
     pub(super) fn has_summaries_to_seal(&self) -> bool {
         let (summaries, shared) = (&self.accounts.summaries, &self.accounts.shared);
-        !summaries.changed.is_empty() || shared.has_changes() || summaries.is_mark_outdated(shared.last)
+        let are_outdated = !summaries.changed.is_empty() || summaries.is_mark_outdated(shared.last);
+        are_outdated && !summaries.are_ignored || shared.has_changes()
     }
 
     /// Writes what has changed of these records.
@@ -135,6 +138,9 @@ impl InboxTable {
         let accounts = &mut self.accounts;
         let (Some(changes), summaries) = (&mut accounts.changes, &mut accounts.summaries) else { return };
         accounts.shared.seal(accounts.fetches.last(), accounts.fetches.oldest(), changes);
+        if summaries.are_ignored {
+            return summaries.changed.clear();
+        }
         while let Some(slot) = summaries.changed.pop_first() {
             let key = key_of(SUMMARY, &[&slot.index.to_be_bytes(), &slot.generation.to_be_bytes()]);
             match self.inboxes.occupant(slot).and_then(|inbox| Some((inbox.activity.summary?, &inbox.queue))) {

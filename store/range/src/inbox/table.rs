@@ -68,6 +68,8 @@ pub struct Totals {
     pub bytes: u64,
     /// The memory that the queues need.
     pub resident_bytes: u64,
+    /// Sessions that have or expect a client, and more messages than the smallest [allowance](super::Allowance) holds.
+    pub receiving: u64,
     /// Messages dropped so far because a queue was full.
     pub dropped_full: u64,
     /// Messages dropped so far because they expired.
@@ -513,7 +515,7 @@ impl InboxTable {
     /// If one does not hold.
     pub fn validate(&self) {
         assert_eq!(self.index.len(), self.inboxes.len());
-        let (mut sessions, mut messages, mut bytes, mut resident) = (0, 0, 0, 0);
+        let (mut sessions, mut messages, mut bytes, mut resident_bytes) = (0, 0, 0, 0);
         for inbox in self.inboxes.iter() {
             let found = self.index.find(&self.inboxes, inbox.tenant, &inbox.id());
             assert_eq!(found.map(|found| found.slot), Some(inbox.slot));
@@ -526,7 +528,7 @@ impl InboxTable {
             sessions += u64::from(inbox.is_counted());
             messages += inbox.queue.len() as u64;
             bytes += inbox.queue.bytes();
-            resident += inbox.queue.resident_bytes();
+            resident_bytes += inbox.queue.resident_bytes();
         }
         let mut readers = BTreeMap::new();
         let queued = self.inboxes.iter().flat_map(|inbox| inbox.queue.iter());
@@ -536,7 +538,8 @@ impl InboxTable {
         assert_eq!(readers, self.accounts.shared.in_memory().collect());
         let summaries = self.inboxes.iter().filter(|inbox| inbox.activity.summary.is_some());
         assert_eq!(summaries.count(), self.accounts.summaries.count);
-        let found = Totals { inboxes: sessions, messages, bytes, resident_bytes: resident, ..self.accounts.totals };
+        let receiving = self.inboxes.iter().filter(|inbox| inbox.is_receiving()).count() as u64;
+        let found = Totals { inboxes: sessions, messages, bytes, resident_bytes, receiving, ..self.accounts.totals };
         assert_eq!(self.accounts.totals, found);
     }
 }

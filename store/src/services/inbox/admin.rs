@@ -5,7 +5,7 @@
 
 use super::ranges::fetch;
 use super::{Caller, InboxAnswer, InboxService};
-use crate::kv::Priority;
+use crate::host::Read;
 use crate::services::context::Context;
 use crate::services::dist::DistService;
 use bifro_core::admin::{Reply, ServedRanges, SessionKey, SessionOp, SessionOutcome};
@@ -13,6 +13,7 @@ use bifro_core::ids::{InboxSeq, NodeIdx, RangeIdx, ReqId, Slot};
 use bifro_core::ports::PortError;
 use bifro_core::time::Instant;
 use bifro_range::inbox::{Fetched, InboxEffect, queued_keys};
+use bifro_range::limits::INBOX_FETCH_BYTES_MAX;
 use bifro_range::record::RecordError;
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -143,7 +144,7 @@ impl InboxService {
         };
         let (id, span) = (self.commands.next_id(), queued_keys(inbox, needed.clone()));
         self.commands.open.insert(id, (range, Awaited::Records { inbox, from, limit, needed }, reply));
-        fetch(cx, range, u64::from(PEEK) << 32 | u64::from(id), span, limit, Priority::Urgent);
+        fetch(cx, range, Read::new(u64::from(PEEK) << 32 | u64::from(id), vec![span], (limit, INBOX_FETCH_BYTES_MAX)));
     }
 
     /// Answers a peek with the records that were read for it.

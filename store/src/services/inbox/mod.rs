@@ -39,14 +39,17 @@ use super::retain::Summaries;
 use bifro_core::ids::{NodeIdx, RangeIdx, ReqId, ShardId, Slot};
 use bifro_core::ports::{Completion, DetachState, InHand, InboxOwner};
 use bifro_core::time::{Calendar, Instant};
-use bifro_range::inbox::{InboxEffect, InboxTable, OwnerRef, Retired};
+use bifro_range::inbox::{Allowance, InboxEffect, InboxTable, OwnerRef, Retired};
 use client::InboxClient;
 use resumption::Resumptions;
 use std::collections::VecDeque;
 
 /// One shard's part of the inbox service.
 pub(crate) struct InboxService {
-    ranges: RangeSet<InboxTable, 6>,
+    ranges: RangeSet<InboxTable, 7>,
+    /// The shard's memory budget, and what each session may use of it.
+    budget_bytes: u64,
+    allowance: Allowance,
     /// For each range here, the term in which this node serves it. Unused without replication.
     terms: Vec<Option<u64>>,
     /// For each range, the calendar before a step forward, until this node next loads the range.
@@ -76,6 +79,8 @@ impl InboxService {
         let tables = layout.local_ranges().map(|range| (range, InboxTable::new(range, layout.seed)));
         Self {
             ranges: RangeSet::new(tables, ranges::figures),
+            budget_bytes: u64::MAX,
+            allowance: Allowance::default(),
             terms: layout.local_ranges().map(|_| None).collect(),
             stepped_from: layout.local_ranges().map(|_| None).collect(),
             client: None,

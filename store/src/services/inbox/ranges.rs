@@ -5,7 +5,6 @@ use super::insertion::{refuse_unled, send_caught_up, send_inserted};
 use super::partitions::{PARTITION, read_chunks};
 use super::{Caller, Envelope, InboxAnswer, InboxService};
 use crate::host::{Gate, Host, HostError, Read, ReadDone};
-use crate::kv::Priority;
 use crate::services::context::Context;
 use crate::services::dist::{DistService, Requester, Route};
 use crate::services::mutation::Mutation;
@@ -17,9 +16,7 @@ use bifro_core::tenant::TenantCtx;
 use bifro_core::time::{Calendar, Instant, earlier};
 use bifro_range::ReplyTo;
 use bifro_range::changes::Changes;
-use bifro_range::inbox::{Fetched, InboxEffect, InboxTable, Loader, Retired, Totals, referenced_by};
-use bifro_range::limits::{INBOX_FETCH_BYTES_MAX, fetch_messages_max};
-use bifro_range::span::Span;
+use bifro_range::inbox::{Allowance, Fetched, InboxEffect, InboxTable, Loader, Retired, Totals, referenced_by};
 use std::sync::Arc;
 
 impl Machine for InboxTable {
@@ -49,18 +46,22 @@ impl Machine for InboxTable {
     }
 }
 
-pub(super) const fn figures(table: &InboxTable) -> [u64; 6] {
-    let Totals { inboxes, messages, bytes, resident_bytes, dropped_full, dropped_expired } = table.totals();
-    [inboxes, messages, bytes, resident_bytes, dropped_full, dropped_expired]
+pub(super) const fn figures(table: &InboxTable) -> [u64; 7] {
+    let Totals { inboxes, messages, bytes, resident_bytes, receiving, dropped_full, dropped_expired } = table.totals();
+    [inboxes, messages, bytes, resident_bytes, receiving, dropped_full, dropped_expired]
 }
 
 impl InboxService {
-    pub(crate) const fn ranges(&self) -> &crate::services::ranges::RangeSet<InboxTable, 6> {
+    pub(crate) const fn ranges(&self) -> &crate::services::ranges::RangeSet<InboxTable, 7> {
         &self.ranges
     }
 
     pub(crate) fn table(&self, cx: &Context, range: RangeIdx) -> &InboxTable {
         &self.ranges[cx.layout.local(range)].machine
+    }
+
+    pub(crate) const fn set_memory_budget(&mut self, bytes: u64) {
+        self.budget_bytes = bytes;
     }
 
     /// For changes that have no effects.
@@ -83,7 +84,7 @@ impl InboxService {
         find_tenant: &dyn Fn(&str) -> Arc<TenantCtx>,
     ) -> Result<(), HostError> {
         let id = inbox_id(range);
-        let terms = host.load_terms(id).ok_or(HostError::Member { range: id })?;
+        let terms = cx.planted_in(host.load_terms(id).ok_or(HostError::Member { range: id })?);
         let mut loader = Loader::new(InboxTable::durable(range, cx.layout.seed), terms);
         loop {
             let spans =
@@ -221,6 +222,7 @@ impl InboxService {
         call: impl FnOnce(&mut InboxTable, &Context, &mut Vec<InboxEffect>),
     ) {
         let range = &mut self.ranges[cx.layout.local(idx)];
+        range.machine.set_allowance(self.allowance);
         call(&mut range.machine, cx, &mut self.effects);
         let answers_at_once = cx.is_planted(Mutation::AnswerAtOnce);
         if let Some(host) = &mut cx.host {
@@ -279,7 +281,9 @@ impl InboxService {
     }
 
     pub(crate) fn update_metrics(&mut self, metrics: &ShardMetrics) {
-        let [inboxes, messages, bytes, resident_bytes, full, expired] = self.ranges.sums();
+        let [inboxes, messages, bytes, resident_bytes, receiving, full, expired] = self.ranges.sums();
+        self.allowance = Allowance::of(self.budget_bytes, Totals { resident_bytes, receiving, ..Totals::default() });
+        metrics.inboxes_receiving.set(receiving);
         metrics.inboxes.set(inboxes);
         metrics.fanouts_waiting.set(self.fanouts.len() as u64);
         metrics.inbox_messages.set(messages);
@@ -338,7 +342,7 @@ impl InboxService {
             InboxEffect::Behind { to } => cx.out.send(to.shard, Envelope::Behind { req: to.req }),
             InboxEffect::CaughtUp { to } => send_caught_up(cx, to),
             InboxEffect::Fetch { id, span, priority } => {
-                fetch(cx, range, id, span, fetch_messages_max(priority), priority)
+                fetch(cx, range, Read { priority, ..Read::new(id, vec![span], self.allowance.page(priority)) });
             }
             InboxEffect::ReadChunks { to, first, end } => read_chunks(cx, range, to, first, end),
             InboxEffect::AddRoute { tenant, route: filter, receiver } => {
@@ -372,9 +376,8 @@ impl InboxService {
 }
 
 /// Reads queued messages, and the shared messages that they refer to.
-pub(super) fn fetch(cx: &mut Context, range: RangeIdx, token: u64, span: Span, most: usize, priority: Priority) {
-    let read = Read::new(token, vec![span], (most, INBOX_FETCH_BYTES_MAX));
+pub(super) fn fetch(cx: &mut Context, range: RangeIdx, read: Read) {
     if let Some(host) = &mut cx.host {
-        host.read(inbox_id(range), Read { priority, references: Some(referenced_by), ..read });
+        host.read(inbox_id(range), Read { references: Some(referenced_by), ..read });
     }
 }

@@ -17,7 +17,7 @@ use hashbrown::HashMap;
 use std::collections::BTreeMap;
 
 /// The payloads in memory may use the budget divided by this.
-const CACHE_BUDGET_PARTS: u64 = 4;
+const CACHE_BUDGET_PARTS: u64 = 8;
 /// Payloads that one turn looks at, to page them out.
 const PAGED_OUT_PER_TURN: usize = 8_192;
 

@@ -191,14 +191,15 @@ impl RangeServices {
         self.cx.tenants.set(tenant);
     }
 
-    /// Bytes of the records that this shard keeps in memory, so that it can become their leader quickly.
-    pub fn standby_bytes(&self) -> u64 {
-        self.cx.host.as_ref().map_or(0, Host::standby_bytes)
+    /// See [`Host::resident_bytes`].
+    pub fn storage_bytes(&self) -> u64 {
+        self.cx.host.as_ref().map_or(0, Host::resident_bytes)
     }
 
-    /// Sets the shard's memory budget. The match cache, the retained payloads and the write buffers each keep to a part
-    /// of it.
+    /// Sets the shard's memory budget. The match cache, the backlogs that are being delivered, the retained payloads
+    /// and the write buffers each keep to a part of it.
     pub fn set_memory_budget(&mut self, bytes: u64) {
+        self.inbox.set_memory_budget(bytes);
         self.dist.table.set_memory_budget(bytes);
         self.retain.set_memory_budget(bytes);
         self.cx.host.iter_mut().for_each(|host| host.set_memory_budget(bytes));

@@ -120,8 +120,11 @@ impl Node {
         let (now, id, index) = (self.clock.read(world.queue.now()), self.id, (self.id.0 - 100) as usize);
         let fatal: Fatal = Arc::new(move |reason| panic!("{id} must not go on: {reason}"));
         let config = config(&world.settings);
+        // During an upgrade, a range is led by both releases in turn.
+        let is_older = world.link_version < LinkVersion::NEWEST && boot.is_multiple_of(2);
         let storage = Storage::simulated(id, cluster.clone(), &self.disk, config, fatal.clone())
-            .unwrap_or_else(|error| panic!("{id} does not start: {error}"));
+            .unwrap_or_else(|error| panic!("{id} does not start: {error}"))
+            .ignoring_summaries(is_older);
         let tenants = Arc::new(TenantRegistry::new(Arc::new(Unrestricted)));
         let settings = Arc::new(broker::settings(self.shards, cluster.seed, boot));
         let (events, losses) = loss_sink();

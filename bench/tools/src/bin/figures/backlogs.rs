@@ -227,7 +227,5 @@ fn busiest_storage_thread(broker: &Broker) -> String {
 }
 
 fn peak_mib(broker: &Broker) -> u64 {
-    let status = std::fs::read_to_string(format!("/proc/{}/status", broker.pid())).expect("the broker lives");
-    let kib = status.lines().find_map(|line| line.strip_prefix("VmHWM:")?.trim().strip_suffix(" kB")?.parse().ok());
-    kib.map(|kib: u64| kib >> 10).expect("it has memory")
+    broker.peak_resident_bytes() >> 20
 }

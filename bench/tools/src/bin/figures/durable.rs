@@ -28,9 +28,9 @@ pub(crate) fn measure() -> Vec<Row> {
     vec![subscribing(), amplification("consumed at once", true), amplification("consumed later", false)]
 }
 
-/// A million messages in a hundred thousand sessions, then ten million.
+/// Ten million messages in a hundred thousand sessions, then fifty million.
 pub(crate) fn queued() -> Vec<Row> {
-    let (sessions, rounds) = choose((100_000, vec![10, 90]), (2_000, vec![10]));
+    let (sessions, rounds) = choose((100_000, vec![100, 400]), (2_000, vec![10]));
     let mut broker = start();
     let began = Instant::now();
     make_sessions(&broker, sessions);
@@ -75,11 +75,12 @@ pub(crate) fn retained() -> Vec<Row> {
 
 /// Kills and starts the broker, and notes the time and the memory.
 fn restart(broker: Broker, what: &str, rows: &mut Vec<Row>) -> Broker {
-    let before = broker.resident_bytes() >> 20;
+    let (before, peak) = (broker.resident_bytes() >> 20, broker.peak_resident_bytes() >> 20);
     let (crashed, began) = (broker.crash(), Instant::now());
     let broker = crashed.restart();
     rows.push(Row::new(format!("{what}: start after kill -9"), format!("{:.1?}", began.elapsed())));
-    let memory = format!("{before} MiB, and {} MiB after that start", broker.resident_bytes() >> 20);
+    let memory =
+        format!("{before} MiB, {peak} MiB at the peak, and {} MiB after that start", broker.resident_bytes() >> 20);
     rows.push(Row::new(format!("{what}: resident memory"), memory));
     broker
 }

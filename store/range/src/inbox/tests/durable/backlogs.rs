@@ -1,6 +1,7 @@
 //! Backlogs that are on disk only: their expiry, their summaries, and fetches that take time.
 
 use super::*;
+use crate::limits::PAGED_IN_BUDGET_PARTS;
 use bifro_core::admin::{SessionKey, SessionOp, SessionOutcome};
 
 impl Kept {
@@ -28,6 +29,10 @@ impl Kept {
     /// Connects, and acknowledges everything.
     fn drain(&mut self, who: u32) -> Vec<String> {
         self.attach(who, false);
+        self.acknowledge_all(who)
+    }
+
+    fn acknowledge_all(&mut self, who: u32) -> Vec<String> {
         let mut payloads = vec![];
         while let Some(first) = self.pushed.get(&name(who)).and_then(|pushed| pushed.first()) {
             payloads.push(String::from_utf8_lossy(first.message.payload()).into_owned());
@@ -86,6 +91,35 @@ fn only_the_first_page_of_a_client_that_returns_is_urgent() {
     let (id, _, page) = kept.delayed.as_mut().and_then(Vec::pop).expect("a fetch");
     let lines = kept.run(|kept, effects| kept.table.fetched(kept.now, id, page.fetched(), effects).expect("intact"));
     assert_eq!(lines.last().expect("effects"), "fetch more");
+}
+
+/// For one of two sessions that receive a backlog.
+fn allowance(bytes: u64) -> Allowance {
+    Allowance::of(2 * bytes * PAGED_IN_BUDGET_PARTS, Totals { receiving: 2, ..Totals::default() })
+}
+
+#[test]
+fn a_session_pages_in_only_its_allowance_but_always_one_page() {
+    let payloads = Vec::from_iter((0..30).map(|n| format!("{n:01000}")));
+    for (receiving, pushed) in [(1, 30), (4, 9), (1_000, 3)] {
+        let mut kept = Kept::absent(1, "t", 100);
+        payloads.iter().for_each(|payload| kept.insert_until(payload, None));
+        kept.table.set_allowance(allowance(40_000 / receiving));
+        assert_eq!(kept.table.totals().receiving, 0);
+        kept.attach(0, false);
+        assert_eq!((kept.pushed[&name(0)].len(), kept.table.totals().receiving), (pushed, 1));
+        assert!(kept.acknowledge_all(0) == payloads, "all arrive, in order");
+    }
+}
+
+#[test]
+fn qos_0_passes_a_backlog_that_has_used_up_its_allowance() {
+    let mut kept = Kept::absent(1, "t", 100);
+    numbers(9).iter().for_each(|payload| kept.insert_until(payload, None));
+    kept.table.set_allowance(allowance(0));
+    kept.attach(0, false);
+    kept.insert("live", QoS::AtMostOnce, None);
+    assert_eq!(kept.acknowledge_all(0)[..5], ["0", "1", "2", "live", "3"]);
 }
 
 fn numbers(count: u64) -> Vec<String> {
@@ -220,6 +254,7 @@ proptest! {
             let mut dump = vec![];
             let mut lead = |kept: &mut Kept| {
                 kept.delayed = Some(vec![]);
+                kept.table.set_allowance(allowance(20_000 / steps.len() as u64));
                 steps.iter().for_each(|one| slow_step(kept, *one));
                 dump = kept.dump();
             };

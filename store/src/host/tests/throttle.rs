@@ -1,0 +1,74 @@
+//! Proposals while the checkpoints are behind. The storage is simulated, so a test decides when each one ends.
+
+use super::*;
+use bifro_core::ids::{ClusterId, NodeId};
+
+const RANGES: u64 = 20;
+const VALUE: [u8; 10_000] = [7; 10_000];
+
+/// Each value asks for a checkpoint, and `values` of them fill the part of the budget for write buffers.
+fn rig(values: u64) -> Rig {
+    let (me, now, fatal): (_, _, Fatal) = (NodeId(1), Instant::from_micros(1_000_000), Arc::new(|why| panic!("{why}")));
+    let cluster = ClusterGenesis { cluster: ClusterId(1), seed: 1, ranges: 1, founders: vec![me] };
+    let config = StoreConfig { space: SpaceLimits { buffer_bytes: 1_000, ..SpaceLimits::default() }, ..config() };
+    let node = Node::simulated(me, cluster, &Disk::default(), config, fatal.clone()).expect("it never fails");
+    let ranges = (1..=RANGES).map(|range| (RangeId(range), Membership::single(me)));
+    let mut host = Host::open(&node, ranges, wake(), fatal, now).expect("the disk is empty");
+    host.recover(&node, now);
+    host.take_changes();
+    host.set_memory_budget(4 * values * VALUE.len() as u64);
+    Rig { host, node, fatal: Arc::default(), now }
+}
+
+/// Writes the log, but no checkpoint. Returns the ranges that still have changes to propose.
+fn waiting(rig: &mut Rig) -> Vec<u64> {
+    rig.turn();
+    while rig.node.begin_write() {
+        rig.node.finish_write();
+        rig.turn();
+    }
+    rig.host.unproposed.iter().map(|range| range.0).collect()
+}
+
+fn write(rig: &mut Rig, ranges: impl IntoIterator<Item = u64>, key: u8) -> Vec<u64> {
+    ranges.into_iter().for_each(|range| _ = rig.record(RangeId(range), &[key], Some(&VALUE)));
+    waiting(rig)
+}
+
+fn finish_checkpoints(rig: &mut Rig, count: usize) {
+    for _ in 0..count {
+        assert!(rig.node.do_job());
+        waiting(rig);
+    }
+}
+
+#[test]
+fn behind_many_checkpoints_all_ranges_take_turns_as_these_end() {
+    let mut rig = rig(2);
+    assert_eq!(write(&mut rig, 1..=16, 0), [0; 0]);
+    assert_eq!(write(&mut rig, 18..=20, 0), [19, 20]);
+    assert_eq!(write(&mut rig, [17], 0), [17, 19, 20]);
+    finish_checkpoints(&mut rig, 4);
+    assert_eq!(waiting(&mut rig), [17, 20], "four checkpoints pay for one value");
+    finish_checkpoints(&mut rig, 8);
+    assert_eq!(waiting(&mut rig), [0; 0]);
+    assert!(figure(&rig, "kv_writes_delayed") > 0);
+}
+
+#[test]
+fn a_checkpoint_pays_for_more_while_the_buffers_have_room() {
+    let mut rig = rig(24);
+    assert_eq!(write(&mut rig, 1..=16, 0), [0; 0]);
+    assert_eq!(write(&mut rig, 17..=20, 0), [19, 20]);
+    finish_checkpoints(&mut rig, 1);
+    assert_eq!(waiting(&mut rig), [0; 0]);
+}
+
+#[test]
+fn one_busy_range_holds_up_no_other() {
+    let mut rig = rig(1);
+    assert_eq!([0, 1, 2, 3].map(|key| write(&mut rig, [1], key)), [vec![], vec![], vec![], vec![1]]);
+    assert_eq!(write(&mut rig, [2], 0), [1]);
+    finish_checkpoints(&mut rig, 1);
+    assert_eq!(waiting(&mut rig), [0; 0]);
+}
