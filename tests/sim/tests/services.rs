@@ -119,6 +119,11 @@ fn messages_under_way_on_a_link_that_breaks_are_sent_again() {
 }
 
 #[test]
+fn backlogs_stay_whole_while_both_releases_lead_in_turn() {
+    assert!(run(0..2, &Options { script: Some(Script::Upgrade), ..Options::new(3, 1) }).acknowledged > 0);
+}
+
+#[test]
 fn only_the_side_that_has_missed_messages_disconnects_its_subscribers() {
     assert!(run(0..4, &Options { script: Some(Script::TakenForDead), ..Options::new(3, 1) }).acknowledged > 0);
 }

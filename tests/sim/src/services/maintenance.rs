@@ -92,7 +92,7 @@ fn check_streams(simulation: &Simulation, readers: &[ConnId], members: &[ConnId]
 }
 
 /// As `bifroctl range lead` does. Nodes that the command does not concern refuse it.
-fn move_a_leader(simulation: &mut Simulation) {
+pub(super) fn move_a_leader(simulation: &mut Simulation) {
     let range = RangeId::of(RangeKind::Inbox, RangeIdx(simulation.world.rng.below(6) as u16));
     let command = RangeCommand::Lead(range, simulation.nodes[simulation.world.rng.below(3) as usize].id);
     for node in 0..simulation.nodes.len() {

@@ -39,6 +39,7 @@ mod scripts;
 mod shard;
 mod sick;
 mod subscriber;
+mod upgrade;
 
 pub use options::{Kind, Options};
 pub use queues::{Bound, Report as QueueReport};

@@ -4,6 +4,7 @@
 use super::broker::{self, Unrestricted};
 use super::cluster::World;
 use super::options::{Settings, ZONES};
+use super::scripts::Script;
 use super::shard::Shard;
 use crate::clock::Clock;
 use crate::queue::Moment;
@@ -121,10 +122,10 @@ impl Node {
         let fatal: Fatal = Arc::new(move |reason| panic!("{id} must not go on: {reason}"));
         let config = config(&world.settings);
         // During an upgrade, a range is led by both releases in turn.
-        let is_older = world.link_version < LinkVersion::NEWEST && boot.is_multiple_of(2);
+        let is_upgrade = world.link_version < LinkVersion::NEWEST || world.options.script == Some(Script::Upgrade);
         let storage = Storage::simulated(id, cluster.clone(), &self.disk, config, fatal.clone())
             .unwrap_or_else(|error| panic!("{id} does not start: {error}"))
-            .ignoring_summaries(is_older);
+            .ignoring_summaries(is_upgrade && boot.is_multiple_of(2));
         let tenants = Arc::new(TenantRegistry::new(Arc::new(Unrestricted)));
         let settings = Arc::new(broker::settings(self.shards, cluster.seed, boot));
         let (events, losses) = loss_sink();

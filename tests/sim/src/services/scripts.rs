@@ -54,11 +54,13 @@ pub enum Script {
     LateSteps,
     /// A node loses its links with messages under way. All nodes stay alive, and the subscriber gets every message.
     BrokenLink,
+    /// Leaders move between nodes that keep the summaries of queues and nodes that do not. Backlogs stay whole.
+    Upgrade,
 }
 
 impl Script {
     /// Every script, with its name on the command line.
-    pub const ALL: [(Self, &'static str); 12] = [
+    pub const ALL: [(Self, &'static str); 13] = [
         (Self::OneOfThree, "one-of-three"),
         (Self::Restarts, "restarts"),
         (Self::TwoOfFive, "two-of-five"),
@@ -71,6 +73,7 @@ impl Script {
         (Self::Maintenance, "maintenance"),
         (Self::LateSteps, "late-steps"),
         (Self::BrokenLink, "broken-link"),
+        (Self::Upgrade, "upgrade"),
     ];
 
     /// Its name on the command line.
@@ -90,7 +93,7 @@ impl Script {
             Self::BeyondACut => (5, 10),
             Self::BeyondAHiccup => (3, 1),
             Self::SickNode => (if seed.is_multiple_of(2) { 3 } else { 5 }, 10),
-            Self::TakenForDead | Self::InOrder | Self::LateSteps | Self::BrokenLink => (3, 6),
+            Self::TakenForDead | Self::InOrder | Self::LateSteps | Self::BrokenLink | Self::Upgrade => (3, 6),
             Self::AheadOfTheDisk => (if seed % 4 == 3 { 1 } else { 3 }, 1),
         };
         let has_one_clock = self == Self::Maintenance && seed % 3 != 2;
@@ -111,6 +114,7 @@ impl Script {
             Self::Maintenance => super::maintenance::nobody_notices(simulation, seed % 4 == 2),
             Self::LateSteps => steps_of_an_earlier_connection_come_late(simulation),
             Self::BrokenLink => link_breaks_under_messages(simulation),
+            Self::Upgrade => super::upgrade::backlogs_stay_whole(simulation),
             Self::InOrder => super::order::packets_take_effect_in_order(simulation),
             Self::AheadOfTheDisk => super::ahead::acknowledged_messages_outlive_a_kill(simulation),
         }
