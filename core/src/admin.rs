@@ -219,6 +219,8 @@ pub struct ServedPartitions {
     pub served: Vec<RangeIdx>,
     /// Their partitions.
     pub partitions: Vec<PartitionReport>,
+    /// Whether the disk is close to refusing messages.
+    pub is_space_low: bool,
 }
 
 /// An operator's command to the services of a shard.

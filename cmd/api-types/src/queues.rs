@@ -55,7 +55,7 @@ pub struct QueueConfig {
     /// The key within which messages keep their order: `topic` (the default), or one level such as `topic.2`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub partition_by: Option<String>,
-    /// The bound of the backlog. Each partition gets an equal part. Default: 4096.
+    /// The bound of the backlog. Default: 4096.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_mib: Option<u32>,
     #[serde(default)]
@@ -108,6 +108,7 @@ pub struct QueuePartition {
     pub problem: Option<String>,
     pub messages: u64,
     pub bytes: u64,
+    /// Its part of `max_mib`, which grows if the other partitions have less.
     pub bytes_max: u64,
     /// When the oldest message of the backlog was received.
     pub oldest_at: Option<Timestamp>,
@@ -118,6 +119,18 @@ pub struct QueuePartition {
     pub dropped: u64,
     /// Publishes that it has refused since its leader has last changed.
     pub refused: u64,
+    /// Messages that have expired before their delivery.
+    #[serde(default)]
+    pub expired: u64,
+    /// Messages that a connector has left out.
+    #[serde(default)]
+    pub left_out: u64,
+    /// Delivered messages that are kept for a replay.
+    #[serde(default)]
+    pub kept: u64,
+    /// Their bytes.
+    #[serde(default)]
+    pub kept_bytes: u64,
 }
 
 /// A queue with its backlog. The numbers are sums over its partitions.
@@ -144,6 +157,14 @@ pub struct Queue {
     pub received: u64,
     pub dropped: u64,
     pub refused: u64,
+    #[serde(default)]
+    pub expired: u64,
+    #[serde(default)]
+    pub left_out: u64,
+    #[serde(default)]
+    pub kept: u64,
+    #[serde(default)]
+    pub kept_bytes: u64,
     /// The connected clients that have subscribed to `$queue/NAME`.
     pub workers: usize,
     pub partitions: Vec<QueuePartition>,

@@ -161,6 +161,11 @@ impl Entries {
         &self.0
     }
 
+    /// Changes the entry that begins at `offset`. The incarnation follows its format and its flags.
+    pub(super) fn set_incarnation(&mut self, offset: usize, incarnation: u64) {
+        self.0[offset + 2..][..size_of::<u64>()].copy_from_slice(&incarnation.to_le_bytes());
+    }
+
     /// The entries, in order.
     pub fn iter(&self) -> impl Iterator<Item = PartitionEntry<'_>> {
         let mut rest = &self.0[..];

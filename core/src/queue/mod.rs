@@ -5,14 +5,19 @@
 
 mod entry;
 mod layout;
+mod note;
+mod pool;
 
 pub use entry::{Entries, EntryId, PartitionEntry};
 pub use layout::{FIRST_QUEUE_SUBSCRIPTION, KEY_LEVEL_MAX, PARTITIONS_MAX, PartitionId, Share};
+pub use note::{NOTE_ITEMS_MAX, Note, Settlement};
+pub use pool::{Pool, Stake, Usage};
 
 use crate::ids::{PublisherKey, keyed_hash};
 use crate::tenant::TenantName;
 use alloc::boxed::Box;
 use alloc::string::String;
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
@@ -73,6 +78,16 @@ impl Batch {
             Some((entry, at))
         })
     }
+
+    /// Gives each entry the incarnation that follows from its ordinal and its present incarnation.
+    pub fn set_incarnations(&mut self, new: impl Fn(u64, u64) -> u64) {
+        let mut next = self.from;
+        let starts = self.iter().map(|(entry, behind)| (core::mem::replace(&mut next, behind), entry.id.incarnation));
+        for (at, old) in Vec::from_iter(starts) {
+            let chunk = &mut self.chunks[(at.chunk - self.from.chunk) as usize];
+            chunk.set_incarnation(at.offset as usize, new(at.messages, old));
+        }
+    }
 }
 
 /// What a partition accepts.
@@ -80,10 +95,13 @@ impl Batch {
 pub struct Terms {
     /// Topic filters.
     pub filters: Vec<String>,
-    /// A log is full when it has this many bytes.
+    /// The partition's equal share of the queue's bound. It may also use what the others leave.
     pub bytes_max: u64,
     /// A full backlog drops its oldest entries. Otherwise it refuses new ones.
     pub drops_oldest: bool,
+    /// For how many seconds delivered entries are kept.
+    #[serde(default)]
+    pub keep_s: u32,
     /// Terms with a lower revision are outdated. Terms with revision 0 always apply.
     pub revision: u64,
 }
@@ -107,14 +125,42 @@ pub enum PartitionOp {
     /// For the reader with this epoch: remove the backlog up to a place, and add these dead letters in the same step.
     /// Without a place, only the dead letters are added.
     Commit(u64, Option<Position>, Entries),
+    /// As [`Self::Claim`], for a reader that wants the [`Note`].
+    Resume,
+    /// Answered as [`Self::Resume`], but the reader stays.
+    Peek,
+    /// As [`Self::Next`], from a place on, or from the head if that is later. It includes settled entries.
+    Ahead(u64, Position),
+    /// For a reader: store its progress.
+    Settle(Box<Settlement>),
     /// Read a log from a place on, or from its beginning if that is later.
     Read(LogKind, Position),
-    /// Empty a log.
+    /// Empty a log. The kept entries end with the backlog.
     Clear(LogKind),
     /// Move the dead letters of a batch to the backlog, as new entries. Does nothing unless they are the first ones.
     Replay(Batch),
     /// Append entries of a backup with their ids. A missing partition is created with this incarnation.
     Restore(LogKind, Entries, u64),
+    /// Read the kept entries and then the backlog, from a place on. Some that were received before this time, in
+    /// microseconds since 1970, are skipped.
+    ReadKept(Position, u64),
+    /// Deliver the entries from a place on again, with new ids. The reader is fenced off.
+    Rewind {
+        /// The place.
+        to: Position,
+        /// When the entry at that place was received.
+        oldest_at_us: u64,
+        /// A repetition has the same token, and no effect.
+        token: u64,
+    },
+    /// Append entries of another queue while there is room. Their ids rise, so a repetition is skipped. The answer
+    /// counts those too.
+    Copy(Entries),
+    /// End the kept entries.
+    Forget,
+    /// Share room through this pool, and drop the oldest entries if that is due. Only within a node.
+    #[serde(skip)]
+    Join(Arc<Pool>),
 }
 
 /// The outcome of a [`PartitionOp`].
@@ -134,7 +180,9 @@ pub enum PartitionOutcome {
     Done(u64),
     /// Answers [`PartitionOp::Claim`] with the reader's epoch.
     Claimed(u64),
-    /// Answers [`PartitionOp::Next`] and [`PartitionOp::Read`].
+    /// Answers [`PartitionOp::Resume`] with the reader's epoch, and the note of the last reader.
+    Resumed(u64, Box<Note>),
+    /// Answers a read.
     Batch(Box<Batch>),
 }
 
@@ -194,4 +242,28 @@ pub struct PartitionReport {
     pub dropped: u64,
     /// Publishes that it has refused under this leader.
     pub refused: u64,
+    /// Entries of the backlog that are settled, and wait for an earlier one.
+    pub settled: u64,
+    /// The sum of [`Settlement::expired`].
+    pub expired: u64,
+    /// The sum of [`Settlement::left_out`].
+    pub left_out: u64,
+    /// The place before the kept entries, which end at the head of the backlog.
+    pub kept_from: Position,
+    /// The bytes that the backlog may have now.
+    pub room: u64,
+    /// Whether it has [joined](PartitionOp::Join) a pool under this leader.
+    pub is_pooled: bool,
+}
+
+impl PartitionReport {
+    /// The entries that are kept after their delivery.
+    pub const fn kept_messages(&self) -> u64 {
+        self.backlog.head.messages - self.kept_from.messages
+    }
+
+    /// What it stores.
+    pub const fn usage(&self) -> Usage {
+        [self.backlog.bytes(), self.dead_letters.bytes(), self.backlog.head.bytes - self.kept_from.bytes]
+    }
 }

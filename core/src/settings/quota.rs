@@ -119,6 +119,8 @@ pub struct Quota {
     filter_bytes: AtomicU64,
     /// The part of the session memory that waits to be sent to clients.
     unsent_bytes: AtomicU64,
+    /// See [`Quota::kept_bytes`].
+    kept_bytes: AtomicU64,
     /// See [`Quota::match_steps`].
     match_steps: AtomicU32,
     /// See [`Quota::logins`].
@@ -342,6 +344,16 @@ impl Quota {
     /// Replaces `counted` with `held` in the part of the session memory that waits to be sent.
     pub fn recount_unsent(&self, counted: u64, held: u64) {
         replace(&self.unsent_bytes, counted, held);
+    }
+
+    /// Replaces `counted` with `held` in [`Self::kept_bytes`].
+    pub fn recount_kept(&self, counted: u64, held: u64) {
+        replace(&self.kept_bytes, counted, held);
+    }
+
+    /// The messages that queues keep after their delivery. They use what a limit leaves, and never count against it.
+    pub fn kept_bytes(&self) -> u64 {
+        self.kept_bytes.load(Relaxed)
     }
 
     /// The memory of persistent sessions without their queues, and of subscriptions.

@@ -104,6 +104,25 @@ pub const CHUNKS_REMOVED_PER_STEP_MAX: u64 = if cfg!(test) { 4 } else { BATCH_CH
 /// limit it refuses publishers.
 pub const DROPPING_EXCESS_BYTES_MAX: u64 = 64 << 20;
 
+/// This fraction of a queue's room is reserved for new messages, whatever is kept or other partitions hold.
+pub const RESERVE_DIVISOR: u64 = 8;
+
+/// Kept entries end in steps of this fraction of their time or their room.
+pub const KEPT_SEGMENTS: u64 = 32;
+
+/// Such steps that a partition stores. At the limit, the last step grows.
+pub const KEPT_SEGMENTS_MAX: usize = 256;
+
+/// How often the kept entries of an idle partition are checked for their age and their room.
+pub const KEPT_REVIEW_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Unfinished replays of a partition, of which each begins behind the one before. One more is refused.
+pub const REPLAYS_MAX: usize = 16;
+
+/// Partitions of other queues whose last copied entry a partition remembers. If the copy from a forgotten one is
+/// repeated, its entries come again with the same ids.
+pub const COPIES_REMEMBERED_MAX: usize = 128;
+
 const _: () = assert!(TAKEOVERS_WAITING_MAX > 0, "somebody must be able to wait");
 const _: () =
     assert!(SESSIONS_EXPIRED_PER_CALL_MAX > 0 && RETAINED_EXPIRED_PER_CALL_MAX > 0, "timers must make progress");

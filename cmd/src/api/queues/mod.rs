@@ -9,7 +9,9 @@
 mod admission;
 pub(super) mod catalog;
 mod inlet;
+pub(super) mod older;
 mod partitions;
+mod pools;
 mod readers;
 pub(super) mod status;
 mod upkeep;
@@ -43,6 +45,7 @@ use futures_util::{StreamExt, stream};
 use partitions::Led;
 use status::{Condition, Status};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 use tokio::sync::Notify;
@@ -63,8 +66,8 @@ pub(super) const NEEDS_DISK: &str =
 pub(super) const OVERTAKEN: &str = "another request has changed the queue in the meantime: check it, and try again";
 
 pub(super) fn calls() -> Vec<Served> {
-    [admission::calls(), partitions::calls(), readers::calls(), status::calls(), upkeep::calls(), workers::calls()]
-        .concat()
+    let of_partitions = [older::calls(), partitions::calls(), pools::calls(), status::calls(), upkeep::calls()];
+    [of_partitions.concat(), admission::calls(), readers::calls(), workers::calls()].concat()
 }
 
 /// What a node keeps for queues.
@@ -73,11 +76,14 @@ pub(super) struct Queues {
     pub(super) directory: Arc<Directory>,
     /// What this node's file declares.
     file: Mutex<Arc<BTreeMap<QueueKey, Definition>>>,
+    /// Some of that is held back.
+    awaits_upgrade: AtomicBool,
     pub(super) runs_connectors: bool,
     catalog: Mutex<Arc<Catalog>>,
     /// What the shards were told of [`presence_tenants`], if anything.
     hooks: tokio::sync::Mutex<Option<Option<BTreeSet<String>>>>,
     placement: OnceLock<Placement>,
+    pools: pools::Pools,
     declarers: super::accounts::Writers,
     readers: readers::Readers,
     workers: workers::Workers,
@@ -99,9 +105,11 @@ impl Queues {
             local,
             directory,
             file,
+            awaits_upgrade: false.into(),
             catalog,
             hooks,
             placement,
+            pools: pools::Pools::default(),
             declarers,
             readers,
             workers,
@@ -205,7 +213,13 @@ fn presence_tenants(catalog: &Catalog) -> Option<BTreeSet<String>> {
 /// Makes this node's declarations equal to its file. Returns the queues of the file.
 async fn declare_file(api: &Arc<Api>) -> Arc<BTreeMap<QueueKey, Definition>> {
     let file = lock(&api.queues.file).clone();
-    let records = api.queues.catalog().differences(&api.local, &api.directory, &file);
+    let mut records = api.queues.catalog().differences(&api.local, &api.directory, &file);
+    let held_back = older::hold_back(api, &mut records).await;
+    if !api.queues.awaits_upgrade.swap(held_back.is_some(), Relaxed)
+        && let Some(Problem { detail: problem, .. }) = held_back
+    {
+        tracing::error!(problem, "a queue or connector of the configuration is not declared until the upgrade ends");
+    }
     if !records.is_empty()
         && let Err(Problem { detail: problem, .. }) = replication::write(api, records).await
     {
@@ -249,7 +263,7 @@ async fn run_rounds(api: Arc<Api>) {
     while api.state().readiness.phase() != Phase::Draining {
         let now = Some((api.queues.catalog().digest, catalog::removed_nodes(&api.local)));
         let is_reloaded = !Arc::ptr_eq(&file, &lock(&api.queues.file));
-        if known != now || is_reloaded {
+        if known != now || is_reloaded || api.queues.awaits_upgrade.load(Relaxed) {
             (known, file) = (now, declare_file(&api).await);
         }
         if is_reloaded {
@@ -269,6 +283,7 @@ async fn round(api: &Arc<Api>) -> bool {
     let catalog = api.queues.catalog();
     api.queues.install_hooks(&catalog).await;
     let Ok(led) = Led::read(&api.queues, QueueSelector::default()).await else { return false };
+    pools::run(api, &led).await;
     workers::run(api, &catalog).await;
     readers::run(api, &catalog, &led).await;
     let statuses = led.partitions.iter().map(|(key, report)| Status::of(&api.queues, &catalog, key, report));

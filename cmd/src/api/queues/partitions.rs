@@ -45,6 +45,7 @@ pub(super) struct Led {
     placement: Placement,
     pub(super) ranges: BTreeSet<RangeIdx>,
     pub(super) partitions: BTreeMap<PartitionKey, PartitionReport>,
+    pub(super) is_space_low: bool,
 }
 
 impl Led {
@@ -53,9 +54,10 @@ impl Led {
         let shards = queues.local.shards.ask_all(SHARD_TIMEOUT, command).await?;
         let placement = *queues.placement.get_or_init(|| shards[0].placement);
         let ranges = shards.iter().flat_map(|shard| shard.served.iter().copied()).collect();
+        let is_space_low = shards.iter().any(|shard| shard.is_space_low);
         let keyed = |it: PartitionReport| (PartitionKey { tenant: it.tenant.to_string(), id: it.id.clone() }, it);
         let partitions = shards.into_iter().flat_map(|shard| shard.partitions).map(keyed).collect();
-        Ok(Self { placement, ranges, partitions })
+        Ok(Self { placement, ranges, partitions, is_space_low })
     }
 
     /// Whether the partition belongs here, even if it does not exist yet.

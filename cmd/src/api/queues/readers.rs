@@ -6,7 +6,7 @@
 
 use super::catalog::Catalog;
 use super::inlet::Publisher;
-use super::partitions::{Led, OnPartition, PartitionKey};
+use super::partitions::{Led, PartitionKey};
 use super::status::Condition;
 use super::workers::WorkerSink;
 use crate::api::calls::{Call, Member};
@@ -99,8 +99,12 @@ impl Link {
 impl Partition for Link {
     fn run(&self, op: PartitionOp) -> BoxFuture<'_, Option<PartitionOutcome>> {
         Box::pin(async move {
-            let has_letters = matches!(&op, PartitionOp::Commit(.., letters) if letters.iter().next().is_some());
-            let outcome = self.api.call(&self.leader, OnPartition(self.partition.clone(), op)).await.ok();
+            let has_letters = match &op {
+                PartitionOp::Commit(.., letters) => letters.iter().next().is_some(),
+                PartitionOp::Settle(settlement) => settlement.dead.iter().next().is_some(),
+                _ => false,
+            };
+            let outcome = super::older::run_on(&self.api, &self.leader, &self.partition, op).await.ok();
             if has_letters && matches!(outcome, Some(PartitionOutcome::Done(_))) {
                 self.log_dead_letter();
             }

@@ -53,6 +53,16 @@ pub(crate) struct Status {
     pub(in crate::api) tails: [Position; 2],
     /// The revision of its queue in the leader's catalog.
     pub(in crate::api) revision: u64,
+    /// The bytes that its backlog may have now.
+    #[serde(default)]
+    pub(in crate::api) room: u64,
+}
+
+/// Divides the queue's bound in proportion to the backlogs, so that the fullest partition is as full as the queue.
+fn part_of_bound(PartitionReport { id, terms, backlog, room, .. }: &PartitionReport) -> u64 {
+    let (own, bound) = (u128::from(backlog.bytes()), u128::from(terms.bytes_max) * u128::from(id.share.partitions));
+    let part = (own * bound).checked_div(own + bound - u128::from(*room)).unwrap_or(0);
+    terms.bytes_max.max(part as u64).min(*room)
 }
 
 impl Status {
@@ -60,15 +70,20 @@ impl Status {
         let condition = lock(&queues.conditions).get(key).cloned();
         let Condition { reader, state, problem } = condition.unwrap_or(Condition::idle(QueueState::Waiting, None));
         let PartitionReport { backlog, dead_letters, dropped, refused, .. } = *report;
+        let [.., kept_bytes] = report.usage();
         let shown = QueuePartition {
             index: key.id.share.index,
             node: queues.local.node().to_string(),
             reader: reader.map(|node| NodeId(node).to_string()),
             state,
             problem,
-            messages: backlog.messages(),
+            messages: backlog.messages().saturating_sub(report.settled),
             bytes: backlog.bytes(),
-            bytes_max: report.terms.bytes_max,
+            bytes_max: part_of_bound(report),
+            expired: report.expired,
+            left_out: report.left_out,
+            kept: report.kept_messages(),
+            kept_bytes,
             oldest_at: (backlog.messages() > 0).then_some(Timestamp(backlog.oldest_at_us / 1_000)),
             dead_letters: dead_letters.messages(),
             received: backlog.tail.messages,
@@ -76,7 +91,7 @@ impl Status {
             refused,
         };
         let revision = catalog.revision(&key.queue());
-        Self { key: key.clone(), shown, tails: [backlog.tail, dead_letters.tail], revision }
+        Self { key: key.clone(), shown, tails: [backlog.tail, dead_letters.tail], revision, room: report.room }
     }
 
     /// Its tenant and its queue.
@@ -205,6 +220,10 @@ pub(in crate::api) fn show(queues: &Queues, key: &QueueKey, partitions: &[Status
         received: sum(|partition| partition.received),
         dropped: sum(|partition| partition.dropped),
         refused: sum(|partition| partition.refused),
+        expired: sum(|partition| partition.expired),
+        left_out: sum(|partition| partition.left_out),
+        kept: sum(|partition| partition.kept),
+        kept_bytes: sum(|partition| partition.kept_bytes),
         workers: workers.len(),
         partitions: shown.clone().cloned().collect(),
         unanswered: unanswered.to_vec(),

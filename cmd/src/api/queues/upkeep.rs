@@ -37,9 +37,14 @@ fn wanted<'a>(known: &'a Known, led: &'a Led) -> impl Iterator<Item = (Partition
     })
 }
 
-async fn declare(api: &Arc<Api>, partition: PartitionKey, terms: Terms) -> Result<(), Problem> {
+async fn declare(api: &Arc<Api>, led: &Led, partition: PartitionKey, terms: Terms) -> Result<(), Problem> {
     let op = PartitionOp::Declare(terms, super::random());
-    OnPartition(partition, op).run(api).await.and_then(check).map(drop)
+    let is_new = !led.partitions.contains_key(&partition);
+    check(OnPartition(partition.clone(), op).run(api).await?)?;
+    if is_new {
+        super::pools::join(api, partition).await;
+    }
+    Ok(())
 }
 
 /// Declares the partitions of a queue that a node leads, if it knows this revision. It answers with their indexes.
@@ -56,12 +61,12 @@ impl Call for DeclareQueue {
         let Some(known) = catalog.queues.get(&self.0).filter(|known| known.revision >= self.1) else {
             return Ok(Vec::new());
         };
+        let led = Led::read(&api.queues, self.0.into()).await?;
         let declare = async |(partition, terms): (PartitionKey, Terms)| {
             // The second declaration removes old filters, now that the new ones are in place.
-            declare(api, partition.clone(), terms.clone()).await?;
-            declare(api, partition.clone(), terms).await.map(|()| partition.id.share.index)
+            declare(api, &led, partition.clone(), terms.clone()).await?;
+            declare(api, &led, partition.clone(), terms).await.map(|()| partition.id.share.index)
         };
-        let led = Led::read(&api.queues, self.0.into()).await?;
         let declared = join_all(Vec::from_iter(wanted(known, &led).map(declare))).await;
         api.queues.wake.notify_one();
         declared.into_iter().collect()
@@ -106,7 +111,7 @@ async fn retire(api: &Arc<Api>, catalog: &Catalog, partition: &PartitionKey, rep
             let terms = Terms { bytes_max: declared.shape.terms.bytes_max, ..report.terms.clone() };
             PartitionOp::Declare(terms, super::random())
         }
-        _ if is_closed && report.backlog.messages() + report.dead_letters.messages() > 0 => return,
+        _ if is_closed && report.usage().iter().any(|&bytes| bytes > 0) => return,
         _ if is_closed => PartitionOp::Prune,
         // The partitions of the new layout take over first.
         _ if establish(api, &key).await.is_ok() => PartitionOp::Close,
@@ -127,7 +132,7 @@ pub(super) async fn run(api: &Arc<Api>, catalog: &Catalog, led: &Led) -> bool {
             .is_none_or(|report| report.terms.revision <= terms.revision && report.terms != *terms)
     };
     let due = catalog.queues.values().flat_map(|known| wanted(known, led)).filter(is_due);
-    let declarations: Vec<_> = due.map(|(partition, terms)| declare(api, partition, terms)).collect();
+    let declarations: Vec<_> = due.map(|(partition, terms)| declare(api, led, partition, terms)).collect();
     let outcomes: Vec<_> = stream::iter(declarations).buffer_unordered(AT_ONCE).collect().await;
     let retirements: Vec<_> = led.partitions.iter().map(|(key, report)| retire(api, catalog, key, report)).collect();
     stream::iter(retirements).buffer_unordered(AT_ONCE).count().await;

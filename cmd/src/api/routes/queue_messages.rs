@@ -87,11 +87,11 @@ async fn replay_queue(api: Arc<Api>, who: Principal, Body(name): Body<QueueName>
     let (key, began, mut count) = (named(&who, name.tenant, name.name)?, Instant::now(), 0);
     let drops_oldest = api.queues.catalog().get(&key).is_some_and(|declared| declared.shape.terms.drops_oldest);
     for partition in find_own(&api, &who, &key).await? {
-        let Status { shown, tails: [_, end], .. } = &partition;
+        let Status { shown, tails: [_, end], room, .. } = &partition;
         while let Some(mut letters) = read(&api, &partition.key, LogKind::DeadLetters, Position::default()).await?
             && letters.from.chunk < end.chunk
         {
-            if drops_oldest && shown.bytes + end.bytes.saturating_sub(letters.from.bytes) > shown.bytes_max {
+            if drops_oldest && shown.bytes + end.bytes.saturating_sub(letters.from.bytes) > shown.bytes_max.max(*room) {
                 return Err(Problem::conflict("the queue would drop messages to make room: raise max_mib first"));
             }
             if began.elapsed() >= WORK_TIMEOUT {

@@ -4,7 +4,7 @@ use super::{Answer, Route, serve};
 use crate::api::access::Permissions;
 use crate::api::queues::catalog::{BY_API, withdrawal};
 use crate::api::queues::status::{self, Status, Survey, survey, survey_whole};
-use crate::api::queues::{self, QueueKey, Queues, change};
+use crate::api::queues::{self, QueueKey, Queues, change, older};
 use crate::api::{Api, replication};
 use crate::config::queues::{Definition, check_queue_name};
 use crate::directory::Record;
@@ -142,6 +142,7 @@ pub(super) async fn declare(api: &Arc<Api>, who: &Principal, definition: Definit
         return Err(Problem::conflict(queues::NEEDS_DISK));
     }
     let records = stamped(api, who, [Record::new(key.record(BY_API), &definition, None)])?;
+    older::check(api, &definition).await?;
     let _turn = queues::admit(api, &key.tenant, &definition).await?;
     // A declaration takes over the backlog that is left under its name.
     let found = match who.tenant {

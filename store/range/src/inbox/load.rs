@@ -10,6 +10,7 @@ use super::load_queues::{QueueLoader, was_attached};
 use super::numbers;
 use super::paging::read_readers;
 use super::partition::{Owner, Partition};
+use super::partition_annex::{self, KEPT, PROGRESS};
 use super::queue::{Queued, Resident, Stage, Stored};
 use super::queued_record::{Envelope, read_qos};
 use super::retired::Retired;
@@ -124,7 +125,7 @@ impl Loader {
                 let sessions = Span::new(SESSION_KEYS.start, SESSION_KEYS.end);
                 let others = Span::new(&[Kind::Received as u8], &[Kind::Chunk as u8]);
                 let summaries = Span::new(&summaries::key_of(MARK, &[]), &summaries::key_of(READERS, &[]));
-                ([Kind::Counter.keys(), sessions, others, summaries].into(), Step::Queues)
+                ([Kind::Counter.keys(), sessions, others, summaries, partition_annex::keys()].into(), Step::Queues)
             }
             Step::Queues => match table.accounts.summaries.mark {
                 Some(Mark { term, shared_below })
@@ -218,6 +219,7 @@ impl Loader {
             [MARK] => self.table.accounts.summaries.mark = Some(Mark::read(&mut value)?),
             [SUMMARY] => _ = self.queues.summaries.insert(key.slot()?, Summary::read(&mut value)?),
             [READERS] => _ = self.queues.readers.insert(u64::from_be_bytes(key.take()?), read_readers(&mut value)?),
+            [kind @ (PROGRESS | KEPT)] => self.table.partitions.load_annex(kind, key.slot()?, &mut value)?,
             _ => return Err(RecordError::Value("kind of key")),
         }
         key.finish().and(value.finish())

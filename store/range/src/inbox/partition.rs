@@ -8,11 +8,13 @@ use super::effect::InboxEffect;
 use super::log::Log;
 use super::mutation::Mutation;
 use super::paging::Fetches;
+use super::partition_annex::{self, Progress};
+use super::partition_room::SPACE;
 use super::session::Inbox;
 use super::table::InboxTable;
 use crate::changes::Changes;
 use crate::key::ReplyTo;
-use crate::limits::{DROPPING_EXCESS_BYTES_MAX, REMOVAL_PAUSE};
+use crate::limits::{KEPT_REVIEW_INTERVAL, REMOVAL_PAUSE};
 use crate::record::{Reader, RecordError, Writer};
 use crate::span::{Priority, Span};
 use alloc::collections::BTreeMap;
@@ -23,17 +25,20 @@ use bifro_core::event::{Event, EventKind, Setting};
 use bifro_core::ids::{PublisherKey, Slot};
 use bifro_core::message::{MessageView, QoS};
 use bifro_core::overflow::QueueLimit;
-use bifro_core::queue::{EntryId, LogKind, PRESENCE_PREFIX, PartitionEntry, PartitionId, Share, connector_key};
-use bifro_core::settings::{Quota, Resource};
-use bifro_core::time::Instant;
+use bifro_core::queue::{
+    EntryId, LogKind, PRESENCE_PREFIX, PartitionEntry, PartitionId, Position, Share, Stake, connector_key,
+};
+use bifro_core::settings::Quota;
+use bifro_core::time::{Instant, earlier};
 use smallvec::SmallVec;
-
-const SPACE: Resource = Resource::TotalPersistentSessionSpaceBytes;
 
 #[derive(Debug)]
 pub(super) struct Partition {
     pub(super) backlog: Log,
     pub(super) dead_letters: Log,
+    pub(super) progress: Progress,
+    pub(super) stake: Stake,
+    /// Its equal share of the queue's bound.
     pub(super) bytes_max: u64,
     pub(super) drops_oldest: bool,
     pub(super) revision: u64,
@@ -47,8 +52,8 @@ pub(super) struct Partition {
     pub(super) owner: Option<Owner>,
     /// The reader that waits for an entry.
     pub(super) waiter: Option<ReplyTo>,
-    /// The oldest entries are being read, so that they can be dropped.
-    is_trimming: bool,
+    /// The oldest entries are being read from here, so that they can be dropped.
+    trimming_from: Option<Position>,
     /// Its record is out of date.
     is_changed: bool,
 }
@@ -58,20 +63,27 @@ pub(super) struct Partition {
 pub(super) struct Owner {
     pub(super) id: PartitionId,
     connector: PublisherKey,
-    quota: Arc<Quota>,
+    pub(super) quota: Arc<Quota>,
     charged: u64,
+    /// Its part of [`Quota::kept_bytes`].
+    pub(super) kept: u64,
 }
 
 impl Owner {
     pub(super) fn of(inbox: &Inbox) -> Option<Self> {
         let id = PartitionId::parse(&inbox.client.user).filter(|_| inbox.is_partition())?;
-        Some(Self { connector: connector_key(&id.queue), id, quota: inbox.quota.clone(), charged: 0 })
+        Some(Self { connector: connector_key(&id.queue), id, quota: inbox.quota.clone(), charged: 0, kept: 0 })
+    }
+
+    pub(super) fn charge(&mut self, bytes: u64, kept: u64) {
+        self.quota.recount(SPACE, core::mem::replace(&mut self.charged, bytes), bytes);
+        self.quota.recount_kept(core::mem::replace(&mut self.kept, kept), kept);
     }
 }
 
 impl Drop for Owner {
     fn drop(&mut self) {
-        self.quota.release(SPACE, self.charged);
+        self.charge(0, 0);
     }
 }
 
@@ -86,6 +98,8 @@ impl Partition {
         Self {
             backlog: Log::new(slot, LogKind::Backlog),
             dead_letters: Log::new(slot, LogKind::DeadLetters),
+            progress: Progress::default(),
+            stake: Stake::default(),
             bytes_max: 0,
             drops_oldest: false,
             revision: 0,
@@ -95,7 +109,7 @@ impl Partition {
             refused: 0,
             owner,
             waiter: None,
-            is_trimming: false,
+            trimming_from: None,
             is_changed: false,
         }
     }
@@ -105,21 +119,6 @@ impl Partition {
             LogKind::Backlog => &mut self.backlog,
             LogKind::DeadLetters => &mut self.dead_letters,
         }
-    }
-
-    /// Whether the backlog takes no more. That does not depend on the next message, so a small one cannot overtake a
-    /// large one, and any size fits at some time.
-    pub(super) const fn is_full(&self) -> bool {
-        match self.drops_oldest {
-            true => self.must_drop_above(self.bytes_max.saturating_add(DROPPING_EXCESS_BYTES_MAX)),
-            false => self.backlog.state.bytes() >= self.bytes_max,
-        }
-    }
-
-    /// Whether the oldest entry must go, so that the backlog shrinks to `bytes`. The newest entry always stays, or a
-    /// message that is larger than the bound could never be read.
-    const fn must_drop_above(&self, bytes: u64) -> bool {
-        self.drops_oldest && self.backlog.state.bytes() > bytes && self.backlog.state.messages() > 1
     }
 
     /// Numbers follow the clock. So none is used twice if the range goes back to older data, and a target that has
@@ -143,10 +142,10 @@ impl Partition {
         fetches: &mut Fetches,
         effects: &mut Vec<InboxEffect>,
     ) {
-        if self.must_drop_above(self.bytes_max) && !self.is_trimming {
+        if self.drops_oldest && self.must_drop_above(self.room(LogKind::Backlog)) && self.trimming_from.is_none() {
             self.backlog.seal(changes);
             let (from, to) = self.backlog.keys(self.backlog.state.head);
-            self.is_trimming = true;
+            self.trimming_from = Some(self.backlog.state.head);
             effects.push(InboxEffect::Fetch {
                 id: fetches.begin(slot),
                 span: Span { from, to: Some(to) },
@@ -155,14 +154,7 @@ impl Partition {
         }
     }
 
-    fn charge(&mut self) {
-        if let Some(Owner { quota, charged, .. }) = &mut self.owner {
-            let bytes = self.backlog.state.bytes() + self.dead_letters.state.bytes();
-            quota.recount(SPACE, core::mem::replace(charged, bytes), bytes);
-        }
-    }
-
-    const fn is_swept(&self) -> bool {
+    fn is_swept(&self) -> bool {
         self.backlog.is_swept() && self.dead_letters.is_swept()
     }
 
@@ -184,7 +176,6 @@ impl Partition {
         partition.drops_oldest = value.flag()?;
         partition.backlog = Log::read(slot, LogKind::Backlog, value)?;
         partition.dead_letters = Log::read(slot, LogKind::DeadLetters, value)?;
-        partition.charge();
         Ok(partition)
     }
 }
@@ -194,15 +185,16 @@ impl Partition {
 pub(super) struct Partitions {
     pub(super) all: BTreeMap<Slot, Partition>,
     changed: Vec<Slot>,
-    /// When consumed chunks are deleted next.
+    /// When consumed chunks are deleted next, or kept entries are checked.
     pub(super) sweep_at: Option<Instant>,
     /// The time of the last change.
     changed_at: Instant,
 }
 
 impl Partitions {
-    pub(super) fn restore(&mut self, slot: Slot, partition: Partition) {
-        if !partition.is_swept() {
+    pub(super) fn restore(&mut self, slot: Slot, mut partition: Partition) {
+        partition.recount();
+        if !partition.is_swept() || partition.owner.is_none() || partition.backlog.kept.first().is_some() {
             self.sweep_at = Some(Instant::default());
         }
         self.all.insert(slot, partition);
@@ -218,11 +210,19 @@ impl Partitions {
         Some(partition)
     }
 
-    pub(super) fn handle_timeout(&mut self, now: Instant) {
-        if self.sweep_at.take_if(|at| *at <= now).is_some() {
-            let unswept = self.all.iter().filter(|(_, partition)| !partition.is_swept()).map(|(slot, _)| *slot);
-            unswept.collect::<Vec<_>>().into_iter().for_each(|slot| _ = self.change(now, slot));
+    pub(super) fn handle_timeout(&mut self, now: Instant, now_us: u64) {
+        if self.sweep_at.take_if(|at| *at <= now).is_none() {
+            return;
         }
+        let mut due = Vec::new();
+        for (slot, partition) in &mut self.all {
+            if partition.shrink_kept(now_us) || !partition.is_swept() || partition.owner.is_none() {
+                due.push(*slot);
+            } else if partition.backlog.kept.first().is_some() {
+                self.sweep_at = Some(now + KEPT_REVIEW_INTERVAL);
+            }
+        }
+        due.into_iter().for_each(|slot| _ = self.change(now, slot));
     }
 }
 
@@ -249,7 +249,8 @@ impl InboxTable {
         for slot in changed.drain(..) {
             let Some(partition) = all.get_mut(&slot) else { continue };
             partition.is_changed = false;
-            partition.charge();
+            partition.recount();
+            partition.shrink_kept(self.accounts.calendar.date(*changed_at).as_micros());
             for log in [&mut partition.backlog, &mut partition.dead_letters] {
                 if !Mutation::LeaveChunkOpen.is_planted() {
                     log.seal(changes);
@@ -258,13 +259,17 @@ impl InboxTable {
             }
             let key = key(Kind::Partition, Some(slot), &[]);
             if !partition.is_swept() {
-                sweep_at.get_or_insert(*changed_at + REMOVAL_PAUSE);
+                *sweep_at = earlier(*sweep_at, Some(*changed_at + REMOVAL_PAUSE));
+            } else if partition.backlog.kept.first().is_some() {
+                sweep_at.get_or_insert(*changed_at + KEPT_REVIEW_INTERVAL);
             } else if partition.owner.is_none() {
                 changes.delete(&key);
+                partition_annex::delete(slot, changes);
                 all.remove(&slot);
                 continue;
             }
             changes.put(&key, false, |out| partition.write(&mut Writer::begin(out)));
+            partition.write_annex(slot, changes);
         }
     }
 
@@ -355,19 +360,20 @@ impl InboxTable {
         let (Some(partition), Some(changes)) = (self.partitions.change(now, slot), &mut self.accounts.changes) else {
             return Ok(());
         };
-        partition.is_trimming = false;
-        let (state, kept_max) = (partition.backlog.state, partition.bytes_max - partition.bytes_max / 16);
-        // The reader may have moved the head meanwhile.
+        let from = partition.trimming_from.take();
+        let (state, room) = (partition.backlog.state, partition.room(LogKind::Backlog));
+        // The reader or a replay may have moved the head meanwhile.
         let (first, _) = partition.backlog.keys(state.head);
         let mut records = records.skip_while(|(key, _)| **key < *first).peekable();
-        if partition.must_drop_above(partition.bytes_max) && records.peek().is_some() {
+        if partition.must_drop_above(room) && from.is_some_and(|from| from <= state.head) && records.peek().is_some() {
             let batch = partition.backlog.batch(state.head, records.map(|(key, value)| (key, value.to_vec())))?;
             for (entry, behind) in batch.iter() {
                 partition.backlog.state.oldest_at_us = entry.received_at_us;
-                if !partition.must_drop_above(kept_max) {
+                if !partition.must_drop_above(room - room / 16) {
                     break;
                 }
-                partition.dropped += partition.backlog.consume(behind);
+                partition.backlog.consume(behind);
+                partition.dropped += u64::from(!partition.progress.note.is_settled(behind.messages - 1));
             }
         }
         partition.trim(slot, changes, &mut self.accounts.fetches, effects);

@@ -5,7 +5,6 @@ use super::mutation::Mutation;
 use super::partition::{Owner, Partition};
 use super::session::Presence;
 use super::table::{InboxTable, OwnerRef};
-use crate::changes::Changes;
 use crate::key::ReplyTo;
 use crate::record::RecordError;
 use alloc::boxed::Box;
@@ -18,8 +17,7 @@ use bifro_core::ids::Slot;
 use bifro_core::message::QoS;
 use bifro_core::ports::SubOptions;
 use bifro_core::queue::{
-    Batch, Entries, LogKind, PartitionEntry, PartitionId, PartitionOp, PartitionOutcome, PartitionReport, Position,
-    QueueSelector, Terms,
+    Batch, LogKind, PartitionId, PartitionOp, PartitionOutcome, PartitionReport, Position, QueueSelector, Stake, Terms,
 };
 use bifro_core::tenant::TenantCtx;
 use bifro_core::time::Instant;
@@ -68,11 +66,23 @@ impl InboxTable {
             which.has(tenant, &id.queue).then(|| PartitionReport {
                 tenant: tenant.clone(),
                 id: id.clone(),
-                terms: Terms { filters: self.filters(*slot), bytes_max, drops_oldest, revision },
+                terms: Terms {
+                    filters: self.filters(*slot),
+                    bytes_max,
+                    drops_oldest,
+                    keep_s: partition.backlog.kept.keep_s(),
+                    revision,
+                },
                 backlog: partition.backlog.state,
                 dead_letters: partition.dead_letters.state,
                 dropped,
                 refused,
+                settled: partition.progress.note.settled(),
+                expired: partition.progress.expired,
+                left_out: partition.progress.left_out,
+                kept_from: partition.backlog.first(),
+                room: partition.room(LogKind::Backlog),
+                is_pooled: partition.stake.is_pooled(),
             })
         })
     }
@@ -105,12 +115,31 @@ impl InboxTable {
             (None, _) => return done(to, PartitionOutcome::Missing, effects),
         };
         let partition = &self.partitions.all[&slot];
-        let is_empty = partition.backlog.state.messages() + partition.dead_letters.state.messages() == 0;
+        let Partition { backlog, dead_letters, .. } = partition;
+        let is_empty = backlog.first() == backlog.state.tail && dead_letters.state.messages() == 0;
+        let in_backlog = |from| Reading { slot, kind: LogKind::Backlog, from };
         let is_fenced = |epoch| epoch != partition.epoch && !Mutation::SkipFence.is_planted();
         let outcome = match op {
-            PartitionOp::Next(epoch) | PartitionOp::Commit(epoch, ..) if is_fenced(epoch) => PartitionOutcome::Fenced,
-            PartitionOp::Next(_) => return self.read(to, slot, None, effects),
-            PartitionOp::Read(kind, from) => return self.read(to, slot, Some((kind, from)), effects),
+            PartitionOp::Next(epoch) | PartitionOp::Ahead(epoch, _) | PartitionOp::Commit(epoch, ..)
+                if is_fenced(epoch) =>
+            {
+                PartitionOutcome::Fenced
+            }
+            PartitionOp::Settle(settlement) if is_fenced(settlement.epoch) => PartitionOutcome::Fenced,
+            PartitionOp::Next(_) => return self.read_or_wait(to, in_backlog(backlog.state.head), effects),
+            PartitionOp::Ahead(_, from) => {
+                return self.read_or_wait(to, in_backlog(backlog.waiting_from(from)), effects);
+            }
+            PartitionOp::Read(kind, from) => {
+                let from = [backlog, dead_letters][kind as usize].waiting_from(from);
+                return self.read(to, Reading { slot, kind, from }, effects);
+            }
+            PartitionOp::ReadKept(from, since_us) => {
+                let first = backlog.kept.first_since(since_us).unwrap_or(backlog.state.head);
+                return self.read(to, in_backlog(backlog.stored_from(from).max(first)), effects);
+            }
+            PartitionOp::Peek => PartitionOutcome::Resumed(partition.epoch, partition.progress.note.clone().into()),
+            PartitionOp::Join(pool) => self.join_pool(slot, Stake::new(pool), effects),
             PartitionOp::Declare(terms, _) if (1..partition.revision).contains(&terms.revision) => {
                 PartitionOutcome::Done(0)
             }
@@ -159,6 +188,7 @@ impl InboxTable {
         if let (Some(partition), Some(changes)) = (self.partitions.change(now, slot), &mut self.accounts.changes) {
             (partition.bytes_max, partition.drops_oldest) = (terms.bytes_max, terms.drops_oldest);
             partition.revision = terms.revision;
+            partition.backlog.kept.set_keep_s(terms.keep_s, self.accounts.calendar.date(now).as_micros());
             partition.trim(slot, changes, &mut self.accounts.fetches, effects);
         }
         if let Some(inbox) = self.inboxes.occupant_mut(slot) {
@@ -181,33 +211,39 @@ impl InboxTable {
         }
     }
 
-    /// Reads a log from a place on. Without a place, it reads the backlog for the reader.
-    fn read(
-        &mut self,
-        to: ReplyTo,
-        slot: Slot,
-        place: Option<(LogKind, Position)>,
-        effects: &mut Vec<InboxEffect>,
-    ) -> Pending {
+    fn join_pool(&mut self, slot: Slot, stake: Stake, effects: &mut Vec<InboxEffect>) -> PartitionOutcome {
+        if let (Some(partition), Some(changes)) = (self.partitions.all.get_mut(&slot), &mut self.accounts.changes) {
+            partition.stake = stake;
+            partition.recount();
+            partition.trim(slot, changes, &mut self.accounts.fetches, effects);
+        }
+        PartitionOutcome::Done(0)
+    }
+
+    fn read(&mut self, to: ReplyTo, reading: Reading, effects: &mut Vec<InboxEffect>) -> Pending {
+        let Reading { slot, kind, from } = reading;
         let (Some(partition), Some(changes)) = (self.partitions.all.get_mut(&slot), &mut self.accounts.changes) else {
             return done(to, PartitionOutcome::Missing, effects);
         };
-        let (kind, from) = place.unwrap_or((LogKind::Backlog, Position::default()));
         let log = partition.log(kind);
-        log.seal(changes);
-        // A place of an earlier partition with this name may be anywhere.
-        let from = if log.has_before(from) { from } else { log.state.head };
-        if from.messages < log.state.tail.messages {
-            let (first, end) = log.keys(from);
-            effects.push(InboxEffect::ReadChunks { to, first, end });
-            return Pending::Chunks(Reading { slot, kind, from });
-        }
-        if place.is_some() {
+        if from.messages == log.state.tail.messages {
             return done(to, nothing(from), effects);
         }
-        partition.wake(effects);
-        partition.waiter = Some(to);
-        Pending::Answers(1, nothing(from))
+        log.seal(changes);
+        let (first, end) = log.keys(from);
+        effects.push(InboxEffect::ReadChunks { to, first, end });
+        Pending::Chunks(reading)
+    }
+
+    fn read_or_wait(&mut self, to: ReplyTo, reading: Reading, effects: &mut Vec<InboxEffect>) -> Pending {
+        match self.partitions.all.get_mut(&reading.slot) {
+            Some(partition) if reading.from.messages == partition.backlog.state.tail.messages => {
+                partition.wake(effects);
+                partition.waiter = Some(to);
+                Pending::Answers(1, nothing(reading.from))
+            }
+            _ => self.read(to, reading, effects),
+        }
     }
 
     /// The answer to [`InboxEffect::ReadChunks`]: records, in the order of their keys.
@@ -237,13 +273,20 @@ impl InboxTable {
             return PartitionOutcome::Missing;
         };
         let outcome = match op {
-            PartitionOp::Claim => {
-                // An epoch is not used again if the range goes back to older data, or the partition is made anew.
-                partition.epoch = now_us.max(partition.epoch + 1);
-                PartitionOutcome::Claimed(partition.epoch)
+            PartitionOp::Claim => PartitionOutcome::Claimed(partition.fence(now_us)),
+            PartitionOp::Resume => {
+                PartitionOutcome::Resumed(partition.fence(now_us), partition.progress.note.clone().into())
             }
+            PartitionOp::Settle(settlement) => return partition.settle(now_us, *settlement, changes),
             PartitionOp::Commit(_, upto, dead) => return partition.commit(now_us, upto, &dead, changes),
-            PartitionOp::Clear(kind) => PartitionOutcome::Done(partition.log(kind).clear(changes)),
+            PartitionOp::Clear(kind) => PartitionOutcome::Done(partition.clear(kind, changes)),
+            PartitionOp::Rewind { to, oldest_at_us, token } => partition.rewind(now_us, to, oldest_at_us, token),
+            PartitionOp::Copy(entries) => partition.copy(&entries, changes),
+            PartitionOp::Forget => {
+                let count = partition.backlog.state.head.messages - partition.backlog.first().messages;
+                partition.backlog.kept.clear();
+                PartitionOutcome::Done(count)
+            }
             PartitionOp::Replay(letters) => partition.replay(now_us, &letters, changes),
             PartitionOp::Restore(kind, entries, _) => {
                 PartitionOutcome::Done(entries.iter().map(|it| partition.log(kind).append(&it, changes)).count() as u64)
@@ -256,53 +299,5 @@ impl InboxTable {
         partition.wake(effects);
         partition.trim(slot, changes, &mut self.accounts.fetches, effects);
         outcome
-    }
-}
-
-impl Partition {
-    fn commit(
-        &mut self,
-        now_us: u64,
-        upto: Option<Position>,
-        dead: &Entries,
-        changes: &mut Changes,
-    ) -> PartitionOutcome {
-        // A repetition, or the entries were dropped meanwhile.
-        if upto.is_some_and(|upto| !self.backlog.has_before(upto)) && !Mutation::RepeatDeadLetters.is_planted() {
-            return PartitionOutcome::Done(0);
-        }
-        for (nth, mut letter) in dead.iter().enumerate() {
-            if nth == 0 && self.dead_letters.state.bytes() >= self.bytes_max {
-                if Mutation::DropDeadLetters.is_planted() {
-                    break;
-                }
-                return PartitionOutcome::Full;
-            }
-            if letter.is_incoming {
-                (letter.id, letter.received_at_us) = (self.take_id(now_us), now_us);
-            }
-            self.dead_letters.append(&letter, changes);
-        }
-        if Mutation::CommitToTail.is_planted() {
-            return PartitionOutcome::Done(self.backlog.clear(changes));
-        }
-        PartitionOutcome::Done(upto.map_or(0, |upto| self.backlog.consume(upto)))
-    }
-
-    /// It may exceed the bound, because the reader of a full backlog may be waiting for room among the dead letters. A
-    /// letter that came from the target was never in the backlog, so it stays a dead letter.
-    fn replay(&mut self, now_us: u64, letters: &Batch, changes: &mut Changes) -> PartitionOutcome {
-        let (mut replayed, is_first) = (0, letters.from == self.dead_letters.state.head);
-        for (letter, behind) in letters.iter().filter(|_| is_first) {
-            self.dead_letters.consume(behind);
-            if letter.is_incoming {
-                self.dead_letters.append(&letter, changes);
-            } else {
-                let id = self.take_id(now_us);
-                self.backlog.append(&PartitionEntry { id, reason: "", ..letter }, changes);
-                replayed += 1;
-            }
-        }
-        PartitionOutcome::Done(replayed)
     }
 }

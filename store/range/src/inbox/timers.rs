@@ -22,7 +22,7 @@ impl InboxTable {
     pub fn handle_timeout(&mut self, now: Instant, effects: &mut Vec<InboxEffect>) {
         self.redate(now);
         self.hasten_deletions(now);
-        self.partitions.handle_timeout(now);
+        self.partitions.handle_timeout(now, self.accounts.calendar.date(now).as_micros());
         self.release_stalled(now, effects);
         let mut held = 0;
         for _ in 0..SESSIONS_EXPIRED_PER_CALL_MAX {

@@ -68,7 +68,8 @@ impl InboxService {
     pub(crate) fn served_partitions(&self, cx: &Context, which: &QueueSelector) -> ServedPartitions {
         let served: Vec<_> = cx.layout.local_ranges().filter(|&range| self.serves(cx, range)).collect();
         let partitions = served.iter().flat_map(|&range| self.table(cx, range).partitions(which)).collect();
-        ServedPartitions { placement: cx.layout.placement(), served, partitions }
+        let is_space_low = cx.host.as_ref().is_some_and(|host| host.spare_bytes().is_some());
+        ServedPartitions { placement: cx.layout.placement(), served, partitions, is_space_low }
     }
 
     pub(crate) fn operate(
@@ -84,13 +85,14 @@ impl InboxService {
         if !self.serves_here(cx, range) {
             return reply.send(PartitionOutcome::Elsewhere);
         }
-        if matches!(op, PartitionOp::Restore(..)) && cx.is_short_of_space() {
+        if matches!(op, PartitionOp::Restore(..) | PartitionOp::Copy(_)) && cx.is_short_of_space() {
             return reply.send(PartitionOutcome::Full);
         }
         self.operations.last = self.operations.last.wrapping_add(1);
         let caller = Caller { node: NodeIdx::HERE, shard: cx.layout.shard, announcement: PARTITION };
         let (to, mut effects) = (caller.reply_to(ReqId(self.operations.last.into())), Vec::new());
-        let is_hasty = Mutation::CommitAtOnce.is_planted() && matches!(op, PartitionOp::Commit(..));
+        let is_hasty =
+            Mutation::CommitAtOnce.is_planted() && matches!(op, PartitionOp::Commit(..) | PartitionOp::Settle(_));
         let pending = self.ranges[cx.layout.local(range)].machine.operate(now, to, tenant, id, op, &mut effects);
         match pending {
             Pending::Answers(_, outcome) if is_hasty => reply.send(outcome),

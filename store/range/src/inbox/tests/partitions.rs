@@ -1,5 +1,9 @@
 //! The partitions of queues: what they take, what their reader sees, and what survives a restart.
 
+mod kept;
+mod notes;
+mod room;
+
 use super::*;
 use crate::changes::{Change, Changes};
 use crate::limits::DROPPING_EXCESS_BYTES_MAX;
@@ -9,7 +13,8 @@ use bifro_core::ports::{Origin, PortError};
 use bifro_core::queue::PartitionOp::{self, Claim, Clear, Close, Commit, Declare, Delete, Next, Prune, Read, Replay};
 use bifro_core::queue::PartitionOutcome::{self, Done, Fenced, Full, Missing};
 use bifro_core::queue::{
-    Batch, Entries, LogKind, PartitionEntry, PartitionId, Position, QueueSelector, Share, Terms, connector_key,
+    Batch, Entries, LogKind, PartitionEntry, PartitionId, PartitionReport, Position, QueueSelector, Share, Terms,
+    connector_key,
 };
 
 /// The size of an entry with a payload of three bytes.
@@ -20,6 +25,7 @@ struct Rig {
     table: InboxTable,
     tenant: Arc<TenantCtx>,
     records: BTreeMap<Vec<u8>, Vec<u8>>,
+    share: Share,
     now: Instant,
     epoch: u64,
     /// The answers that the table has given.
@@ -27,17 +33,35 @@ struct Rig {
 }
 
 fn terms(entries_max: u64, drops_oldest: bool) -> Terms {
-    Terms { filters: vec!["a/#".into(), "+/b".into()], bytes_max: entries_max * ENTRY_BYTES, drops_oldest, revision: 5 }
+    Terms {
+        filters: vec!["a/#".into(), "+/b".into()],
+        bytes_max: entries_max * ENTRY_BYTES,
+        drops_oldest,
+        keep_s: 0,
+        revision: 5,
+    }
 }
 
 fn payloads(batch: &Batch) -> Vec<u32> {
     batch.iter().map(|(entry, _)| str::from_utf8(entry.payload).unwrap().parse().unwrap()).collect()
 }
 
+/// The place behind this many entries of a batch.
+fn behind(batch: &Batch, entries: usize) -> Position {
+    batch.iter().take(entries).last().map_or(batch.from, |(_, behind)| behind)
+}
+
 impl Rig {
     fn new(terms: Terms) -> Self {
+        Self::one_of(1, terms)
+    }
+
+    /// The partition that gets the messages of these tests.
+    fn one_of(partitions: u8, terms: Terms) -> Self {
+        let first = Share { partitions, key_level: 0, index: 0 };
+        let share = Share { index: first.index_of("a/b"), ..first };
         let (table, tenant) = (InboxTable::durable(RangeIdx(0), SEED), Arc::new(Driven::new().tenant));
-        let mut rig = Self { table, tenant, records: BTreeMap::new(), now: at(1), epoch: 0, answers: 0 };
+        let mut rig = Self { table, tenant, records: BTreeMap::new(), share, now: at(1), epoch: 0, answers: 0 };
         assert_eq!(rig.run(Declare(terms, 9)), Done(0));
         let PartitionOutcome::Claimed(epoch) = rig.run(Claim) else { panic!("it exists") };
         Self { epoch, ..rig }
@@ -51,7 +75,9 @@ impl Rig {
                 Change::Put { key, value, fresh } => {
                     assert!(self.records.insert(key.into(), value.into()).is_none() || !fresh);
                 }
-                Change::Delete { key } => assert!(self.records.remove(key).is_some()),
+                Change::Delete { key } => {
+                    assert!(self.records.remove(key).is_some() || key[0] != u8::MAX || disk::is_summary(key))
+                }
             }
         }
         let (mut more, mut read) = (vec![], vec![]);
@@ -79,7 +105,7 @@ impl Rig {
     }
 
     fn run(&mut self, op: PartitionOp) -> PartitionOutcome {
-        let id = PartitionId { queue: "q".into(), share: Share { partitions: 1, key_level: 0, index: 0 } };
+        let id = PartitionId { queue: "q".into(), share: self.share };
         let mut effects = vec![];
         let pending = self.table.operate(self.now, TO, &self.tenant, &id, op, &mut effects);
         let records = self.settle(effects);
@@ -124,6 +150,41 @@ impl Rig {
         let mut loader = Loader::new(InboxTable::durable(RangeIdx(0), SEED), FIRST_TERM);
         disk::load(&mut loader, &self.records, &self.tenant);
         self.table = loader.finish(self.now, Some(InboxSeq(1)), &mut vec![]);
+    }
+
+    fn report(&self) -> PartitionReport {
+        self.table.partitions(&QueueSelector::default()).next().unwrap()
+    }
+
+    fn wait_until(&mut self, end: Instant) {
+        while let Some(due) = self.table.next_timeout().filter(|due| *due <= end) {
+            self.now = self.now.max(due);
+            self.table.handle_timeout(self.now, &mut vec![]);
+            self.settle(vec![]);
+        }
+        self.now = end;
+    }
+
+    /// Commits the whole backlog, and returns it.
+    fn drain(&mut self) -> Batch {
+        let batch = self.next();
+        self.run(Commit(self.epoch, batch.iter().last().map(|(_, behind)| behind), Entries::default()));
+        batch
+    }
+
+    fn resume(&mut self) -> bifro_core::queue::Note {
+        let PartitionOutcome::Resumed(epoch, note) = self.run(PartitionOp::Resume) else { panic!("it exists") };
+        self.epoch = epoch;
+        *note
+    }
+
+    /// Lets a leader act that ignores the newer records, as release 0.3 does.
+    fn under_older_release(&mut self, act: impl FnOnce(&mut Self)) {
+        let ignored = Vec::from_iter(self.records.extract_if(.., |key, _| disk::is_summary(key)));
+        self.restart();
+        act(self);
+        self.records.extend(ignored);
+        self.restart();
     }
 
     fn used(&self) -> u64 {
@@ -172,6 +233,16 @@ fn a_new_reader_fences_the_old_one_off() {
 }
 
 #[test]
+fn a_wrong_place_is_not_taken_for_damage() {
+    let mut rig = Rig::new(terms(100, false));
+    rig.publish(0..3);
+    let place = behind(&rig.next(), 1);
+    for wrong in [Position { offset: 7, ..place }, Position { offset: 999, ..place }, Position { chunk: 1, ..place }] {
+        assert_eq!(rig.batch(Read(LogKind::Backlog, wrong)).from, Position::default());
+    }
+}
+
+#[test]
 fn a_reader_waits_until_there_is_an_entry() {
     let mut rig = Rig::new(terms(100, false));
     let before = rig.answers;
@@ -185,7 +256,7 @@ fn a_full_backlog_refuses_and_drops_only_qos_0() {
     let mut rig = Rig::new(terms(3, false));
     assert_eq!(rig.publish(0..5), 3);
     assert_eq!(rig.insert(&[message("009", QoS::AtMostOnce)], None), [Ok(())]);
-    let report = rig.table.partitions(&QueueSelector::default()).next().unwrap();
+    let report = rig.report();
     assert_eq!((report.refused, report.dropped, payloads(&rig.next())), (2, 1, vec![0, 1, 2]));
     assert_eq!((rig.run(Clear(LogKind::Backlog)), rig.publish(5..6)), (Done(3), 1));
 }
@@ -203,8 +274,7 @@ fn the_quota_of_the_tenant_bounds_a_backlog() {
 fn a_backlog_can_drop_its_oldest_entries() {
     let mut rig = Rig::new(terms(16, true));
     assert_eq!(rig.publish(0..100), 100);
-    let (kept, dropped) =
-        (payloads(&rig.next()), rig.table.partitions(&QueueSelector::default()).next().unwrap().dropped);
+    let (kept, dropped) = (payloads(&rig.next()), rig.report().dropped);
     assert_eq!(kept, Vec::from_iter(dropped as u32..100));
     assert!((15..=16).contains(&kept.len()), "{kept:?}");
 }
@@ -217,7 +287,7 @@ fn the_newest_entry_stays_even_if_it_is_larger_than_the_bound() {
         assert_eq!(rig.insert(&[message(&large, QoS::AtLeastOnce)], None), [Ok(())]);
         assert_eq!(payloads(&rig.next()), [7]);
         assert_eq!(rig.publish(8..9), 1, "it does not block the partition");
-        let report = rig.table.partitions(&QueueSelector::default()).next().unwrap();
+        let report = rig.report();
         assert_eq!((report.backlog.messages(), report.dropped), (1, 4));
     }
 }
@@ -263,7 +333,7 @@ fn an_old_filter_goes_only_when_the_new_one_is_in_place() {
     let mut rig = Rig::new(terms(9, false));
     let mut declare = |filter: &str, revision| {
         rig.run(Declare(Terms { filters: vec![filter.into()], revision, ..terms(9, false) }, 0));
-        rig.table.partitions(&QueueSelector::default()).next().unwrap().terms.filters.join(" ")
+        rig.report().terms.filters.join(" ")
     };
     assert_eq!([declare("#", 6), declare("#", 6), declare("outdated", 5)], ["# +/b a/#", "#", "#"]);
 }
@@ -274,9 +344,6 @@ fn a_deleted_partition_leaves_no_record_that_an_older_release_would_refuse() {
     (0..20).for_each(|number| assert_eq!(rig.publish(number..number + 1), 1));
     assert_eq!([rig.run(Close), rig.run(Prune), rig.run(Delete), rig.run(Claim)], [Done(0), Full, Done(20), Missing]);
     rig.restart();
-    while let Some(due) = rig.table.next_timeout() {
-        rig.table.handle_timeout(due.max(rig.now), &mut vec![]);
-        rig.settle(vec![]);
-    }
+    rig.wait_until(at(2));
     assert_eq!((Vec::from_iter(rig.records.into_keys()), rig.tenant.quota.stored_bytes()), (vec![vec![1]], 0));
 }

@@ -222,7 +222,10 @@ impl Ledger {
     pub(crate) fn reported(&mut self, index: usize, report: &PartitionReport) {
         let PartitionReport { terms, backlog, dead_letters, dropped, .. } = report;
         let bytes = dead_letters.bytes().max(if terms.drops_oldest { 0 } else { backlog.bytes() });
-        assert!(bytes < terms.bytes_max + ENTRY_BYTES_MAX, "a full partition has taken more: {report:?}");
+        assert!(
+            bytes < terms.bytes_max * u64::from(report.id.share.partitions) + ENTRY_BYTES_MAX,
+            "a full partition has taken more: {report:?}"
+        );
         assert!(terms.drops_oldest || *dropped == 0, "a full partition drops instead of refusing: {report:?}");
         self.models[index].dropped = *dropped;
     }

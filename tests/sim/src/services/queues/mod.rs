@@ -100,8 +100,13 @@ impl Queues {
         let bound = bound.unwrap_or(Bound::Roomy);
         let terms = Terms {
             filters: FILTERS.map(String::from).into(),
-            bytes_max: if bound == Bound::Roomy { 1 << 30 } else { pick(&mut rng, &[256, 1_024]) },
+            bytes_max: if bound == Bound::Roomy {
+                1 << 30
+            } else {
+                pick(&mut rng, &[256, 1_024]) / u64::from(partitions)
+            },
             drops_oldest: bound == Bound::DropsOldest,
+            keep_s: 0,
             revision: 1,
         };
         Self {
@@ -210,7 +215,7 @@ impl Simulation {
     /// Nothing is purged before it was read, so the ledger has all dead letters.
     fn attend_dead_letters(&mut self, place: Place, index: usize, report: &PartitionReport) {
         let letters = report.dead_letters;
-        if letters.bytes() >= report.terms.bytes_max && self.queues.ledger.has_letters_before(index, letters.tail) {
+        if letters.bytes() >= report.room && self.queues.ledger.has_letters_before(index, letters.tail) {
             self.operate(None, place, index, PartitionOp::Clear(LogKind::DeadLetters));
         } else if letters.messages() > 0 {
             self.operate(None, place, index, PartitionOp::Read(LogKind::DeadLetters, Position::default()));

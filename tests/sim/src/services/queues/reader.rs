@@ -118,7 +118,7 @@ impl Simulation {
         let (id, latency) = (attempt.reader, self.world.weather.client);
         let reader = self.reader(id);
         match outcome {
-            PartitionOutcome::Claimed(epoch) => {
+            PartitionOutcome::Claimed(epoch) | PartitionOutcome::Resumed(epoch, _) => {
                 reader.epoch = epoch;
                 self.read_again(id);
             }

@@ -1,0 +1,100 @@
+//! The two records that a partition has besides its own, once it needs them: its [`Progress`], and what it
+//! [keeps](super::kept).
+//!
+//! Their keys follow those of the [summaries](super::summaries), so release 0.3 ignores them. It only moves the head
+//! forward, deletes chunks and deletes partitions. The load drops what that has outdated.
+
+use super::accounts::Key;
+use super::partition::{Partition, Partitions};
+use super::summaries::{READERS, key_of};
+use crate::changes::Changes;
+use crate::record::{Reader, RecordError, Writer};
+use crate::span::Span;
+use alloc::vec::Vec;
+use bifro_core::ids::Slot;
+use bifro_core::queue::{EntryId, Note};
+
+pub(super) const PROGRESS: u8 = READERS + 1;
+pub(super) const KEPT: u8 = READERS + 2;
+
+/// The keys of all these records.
+pub(super) fn keys() -> Span {
+    Span::new(&key_of(PROGRESS, &[]), &key_of(KEPT + 1, &[]))
+}
+
+fn key(kind: u8, slot: Slot) -> Key {
+    key_of(kind, &[&slot.index.to_be_bytes(), &slot.generation.to_be_bytes()])
+}
+
+/// How far the reader has come, and the copies from other queues.
+#[derive(Debug, Default)]
+pub(super) struct Progress {
+    /// The epoch and the serial of the last settlement.
+    pub(super) settlement: (u64, u64),
+    pub(super) note: Note,
+    pub(super) expired: u64,
+    pub(super) left_out: u64,
+    /// The last entry of each recent copy. The most recent is last.
+    pub(super) copied: Vec<EntryId>,
+    /// Its record is out of date.
+    pub(super) is_changed: bool,
+}
+
+impl Progress {
+    fn write(&self, writer: &mut Writer<'_>) {
+        let Self { settlement: (epoch, serial), note, expired, left_out, copied, .. } = self;
+        [epoch, serial, expired, left_out].into_iter().for_each(|number| writer.u64(*number));
+        writer.count(note.runs().len());
+        note.runs().flat_map(|run| [run.start, run.end]).for_each(|number| writer.u64(number));
+        writer.count(note.counts().len());
+        for (ordinal, count) in note.counts() {
+            writer.u64(ordinal);
+            writer.u32(count);
+        }
+        writer.count(copied.len());
+        copied.iter().flat_map(|id| [id.incarnation, id.number]).for_each(|number| writer.u64(number));
+    }
+
+    fn read(value: &mut Reader<'_>) -> Result<Self, RecordError> {
+        let settlement = (value.u64()?, value.u64()?);
+        let mut progress = Self { settlement, expired: value.u64()?, left_out: value.u64()?, ..Self::default() };
+        for _ in 0..value.count()? {
+            progress.note.settle_run(value.u64()?..value.u64()?);
+        }
+        for _ in 0..value.count()? {
+            progress.note.set_deliveries(value.u64()?, value.u32()?);
+        }
+        for _ in 0..value.count()? {
+            progress.copied.push(EntryId { incarnation: value.u64()?, number: value.u64()? });
+        }
+        Ok(progress)
+    }
+}
+
+impl Partition {
+    pub(super) fn write_annex(&mut self, slot: Slot, changes: &mut Changes) {
+        if core::mem::take(&mut self.progress.is_changed) {
+            changes.put(&key(PROGRESS, slot), false, |out| self.progress.write(&mut Writer::begin(out)));
+        }
+        if core::mem::take(&mut self.backlog.kept.is_changed) {
+            changes.put(&key(KEPT, slot), false, |out| self.backlog.kept.write(&mut Writer::begin(out)));
+        }
+    }
+}
+
+pub(super) fn delete(slot: Slot, changes: &mut Changes) {
+    [PROGRESS, KEPT].into_iter().for_each(|kind| changes.delete(&key(kind, slot)));
+}
+
+impl Partitions {
+    /// A record without a partition gets a deleted one, whose sweep removes the record.
+    pub(super) fn load_annex(&mut self, kind: u8, slot: Slot, value: &mut Reader<'_>) -> Result<(), RecordError> {
+        let mut partition = self.all.remove(&slot).unwrap_or_else(|| Partition::new(slot, None, 0));
+        match kind {
+            PROGRESS => partition.progress = Progress::read(value)?,
+            _ => partition.backlog.read_kept(value)?,
+        }
+        self.restore(slot, partition);
+        Ok(())
+    }
+}
