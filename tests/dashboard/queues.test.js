@@ -38,7 +38,13 @@ await step("the list shows which queue is held and why, and which is filling up"
   await cluster.call("PUT", "/queue", { name: "jobs", filters: ["jobs/#"], partitions: 1, max_mib: 1 });
   await cluster.call("PUT", "/queue", { name: "idle", filters: ["idle/#"] });
   const url = `http://127.0.0.1:${port}/in`;
-  await cluster.call("PUT", "/connector", { name: "hook", kind: "http", filters: ["telemetry/#"], url });
+  await cluster.call("PUT", "/connector", {
+    name: "hook",
+    kind: "http",
+    filters: ["telemetry/#"],
+    url,
+    keep_s: 86_400,
+  });
   for (let round = 0; round < 8; round++) await publish("jobs/a", "x".repeat(65_536));
   await publish(`telemetry/${MARKUP}`, MARKUP);
   (await attempt(second.mqtt, "worker"))?.write(subscribe("$queue/idle", 1));
@@ -79,6 +85,7 @@ await step("a viewer and the key of a tenant cannot replay what a connector has 
     await other.go("queue", { name: "hook" });
     await other.sees("Dead letters1", other.card("Summary"));
     assert.equal(await other.button("Replay").count(), 0);
+    assert.equal(await other.button("Send again").count(), 0);
     assert.deepEqual(other.faults, []);
     await other.page.context().close();
   }
@@ -91,6 +98,30 @@ await step("a replay delivers the dead letters", async () => {
   await tab.sees(/0 dead letters/, tab.card("Dead letters"));
   await untilQueue("hook", ({ messages }) => messages === 0);
   assert.deepEqual(target.payloads, [MARKUP]);
+});
+
+await step("the last hour is sent again", async () => {
+  await cluster.call("DELETE", "/queue/messages?name=hook");
+  for (const payload of ["one", "two"]) await publish("telemetry/a", payload);
+  await untilQueue("hook", ({ kept }) => kept === 2);
+  await tab.sees("Messages2", tab.card("Kept for a replay"));
+  target.payloads = [];
+  await tab.button("Send again").click();
+  await page.getByLabel("Messages received in").selectOption("the last hour");
+  await tab.inspect("queue-replay");
+  await tab.confirm("new ids", "Send again", "Replayed 2 messages");
+  await untilQueue("hook", ({ messages }) => messages === 0);
+  assert.deepEqual(target.payloads, ["one", "two"]);
+});
+
+await step("kept messages are copied to a new queue, from a chosen time on", async () => {
+  await cluster.call("PUT", "/queue", { name: "audit", filters: ["telemetry/#"] });
+  await tab.button("Send again").click();
+  await page.getByLabel("Messages received in").selectOption("0");
+  await page.getByLabel("Since (local time)").fill("2020-01-01T00:00");
+  await page.getByLabel("Copy to another").fill("audit");
+  await tab.confirm("new ids", "Send again", "Replayed 2 messages");
+  await untilQueue("audit", ({ messages }) => messages === 2);
 });
 
 cluster.stop();

@@ -77,6 +77,9 @@ pub struct ConnectorConfig {
     pub max_mib: Option<u32>,
     #[serde(default)]
     pub when_full: WhenFull,
+    /// For how many seconds delivered messages are kept for a replay, while `max_mib` has room. Default: 0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub keep_s: Option<u32>,
 
     /// How long the target may be silent. Default: 30.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -168,6 +171,7 @@ impl ConnectorConfig {
             partition_by: self.partition_by.clone(),
             max_mib: self.max_mib,
             when_full: self.when_full,
+            keep_s: self.keep_s,
             ack_timeout_s: None,
         }
     }

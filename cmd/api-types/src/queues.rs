@@ -20,10 +20,14 @@ endpoints! {
     DeleteQueue: DELETE "/queue", Admin, Query<QueueDeletion> => Changed;
     /// Read the backlog or the dead letters of a queue, partition by partition. Nothing is consumed.
     ReadQueue: GET "/queue/messages", Operator, Paged<QueueLog> => Page<QueueEntry>;
-    /// Drop the backlog or the dead letters of a queue.
+    /// Drop the backlog and the kept messages of a queue, or its dead letters.
     PurgeQueue: DELETE "/queue/messages", Admin, Query<QueueLog> => Changed;
     /// Move the dead letters of a queue to the end of its backlog. They get new ids.
     ReplayQueue: POST "/queue/replay", Operator, Body<QueueName> => Changed;
+    /// Send the kept messages of a queue again, or copy them and its backlog to another queue. They get new ids.
+    ///
+    /// Repeat the request with the same `id` until the answer has `done`. That is also safe after a failure.
+    ReplayKept: POST "/queue/replay/kept", Operator, Body<KeptReplay> => ReplayProgress;
     /// Give up the first message of each partition that is held or retrying. It becomes a dead letter.
     SkipMessage: POST "/queue/skip", Operator, Body<QueueName> => Changed;
 }
@@ -60,6 +64,9 @@ pub struct QueueConfig {
     pub max_mib: Option<u32>,
     #[serde(default)]
     pub when_full: WhenFull,
+    /// For how many seconds delivered messages are kept for a replay, while `max_mib` has room. Default: 0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub keep_s: Option<u32>,
     /// A worker that acknowledges nothing for this long is disconnected. Default: 60.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ack_timeout_s: Option<u32>,
@@ -229,4 +236,34 @@ pub struct QueueLog {
     /// The dead letters instead of the backlog.
     #[serde(default)]
     pub dead: bool,
+}
+
+/// Which kept messages are sent again, and where.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct KeptReplay {
+    /// Default: the key's tenant, or `default`.
+    pub tenant: Option<String>,
+    /// The queue or connector that has kept them.
+    pub name: String,
+    /// Those that were received from this time on.
+    pub since: Timestamp,
+    /// With `into`: only those that were received before this time.
+    pub until: Option<Timestamp>,
+    /// Another queue or connector of the tenant. It gets those that match its filters.
+    pub into: Option<String>,
+    /// Any text that no other replay has had. Default: a random one.
+    pub id: Option<String>,
+}
+
+/// How far a replay has come.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct ReplayProgress {
+    pub id: String,
+    /// The messages that it has queued so far.
+    pub count: u64,
+    /// When the oldest was received. If that is much later than `since`, older messages may no longer be kept.
+    pub oldest_at: Option<Timestamp>,
+    /// Whether all are queued.
+    pub done: bool,
 }

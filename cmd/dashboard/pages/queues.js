@@ -1,14 +1,14 @@
-// The queues of workers and connectors; one queue with its partitions and dead letters.
+// The queues of workers and connectors; one queue with its partitions, dead letters and kept messages.
 
 import { send } from "../api.js";
 import { bytes, count, duration, number, short } from "../format.js";
 import { useAnswer, useWho } from "../hooks.js";
-import { Badge, Card, Facts, Failure, Unanswered, asId, asTime, nothing, tenantLink } from "../parts/basics.js";
+import { Badge, Card, Facts, Failure, Field, Unanswered, asId, asTime, nothing, tenantLink } from "../parts/basics.js";
 import { ask } from "../parts/dialog.js";
 import { List, TenantSearch } from "../parts/list.js";
 import { messageLink } from "../parts/message.js";
 import { TENANT, Table, column } from "../parts/table.js";
-import { html } from "../preact.js";
+import { html, useState } from "../preact.js";
 import { href } from "../route.js";
 
 const POLL_MS = 3_000;
@@ -85,6 +85,58 @@ function askToReplay(queue, onDone) {
   });
 }
 
+const PERIODS = [
+  [3_600, "the last hour"],
+  [86_400, "the last 24 hours"],
+  [604_800, "the last 7 days"],
+  [0, "the time since …"],
+];
+
+function Period() {
+  const [isCustom, setCustom] = useState(false);
+  return html`
+    <${Field} label="Messages received in">
+      <select name="seconds" onChange=${({ target }) => setCustom(target.value === "0")}>
+        ${PERIODS.map(([value, name]) => html`<option value=${value}>${name}</option>`)}
+      </select>
+    <//>
+    ${isCustom && html`<${Field} label="Since (local time)"><input name="time" type="datetime-local" required /><//>`}
+  `;
+}
+
+function askToReplayKept(queue, onDone) {
+  const now = Date.now();
+  ask({
+    title: "Send kept messages again?",
+    body: html`
+      <p>They get new ids, so their receiver handles them a second time. Newer messages wait behind them.</p>
+      <${Period} />
+      <${Field} label="Copy to another queue or connector (optional)"><input name="into" autocomplete="off" /><//>
+    `,
+    verb: "Send again",
+    run: async ({ seconds, time, into }) => {
+      const since = new Date(time ?? now - seconds * 1000).toISOString();
+      // After a failure, the same answers continue the same replay.
+      const request = { ...queue, since, into: into || null, id: `${now} ${since}` };
+      for (;;) {
+        const progress = await send("post", "/queue/replay/kept", request).finally(onDone);
+        if (progress.done) return `Replayed ${count(progress.count, "message")}.`;
+      }
+    },
+  });
+}
+
+/** @param {{ queue: Schema<"Queue">, onReplay: false | (() => void) }} _ */
+function Kept({ queue: { kept = 0, kept_bytes = 0, config }, onReplay }) {
+  const facts = [
+    ["Messages", number(kept)],
+    ["Size", bytes(kept_bytes)],
+    ["Kept for", duration(config?.keep_s ?? 0)],
+  ];
+  const replay = onReplay && html`<button onClick=${onReplay}>Send again</button>`;
+  return html`<${Card} title="Kept for a replay" actions=${replay}><${Facts} facts=${facts} /><//>`;
+}
+
 export function Queue({ parameters: { tenant, name } }) {
   const [who, query] = [useWho(), { tenant, name }];
   const { answer: queue, problem, reload } = useAnswer("/queue", query, { everyMs: POLL_MS });
@@ -95,16 +147,20 @@ export function Queue({ parameters: { tenant, name } }) {
     ["Filters", asId(queue.config?.filters.join(", "))],
     ...FIGURES.map(({ name, cell }) => [name, cell(queue)]),
     ["Refused or dropped", count(queue.refused + queue.dropped, "message")],
+    ["Expired or left out", count((queue.expired ?? 0) + (queue.left_out ?? 0), "message")],
   ];
   // Only the platform decides what a connector delivers.
-  const mayReplay = who.mayOperate && queue.dead_letters > 0 && !(queue.connector && who.tenant);
-  const replay = mayReplay && html`<button onClick=${() => askToReplay(query, reload)}>Replay</button>`;
+  const mayReplay = who.mayOperate && !(queue.connector && who.tenant);
+  const keeps = Boolean(queue.config?.keep_s || queue.kept);
+  const replay =
+    mayReplay && queue.dead_letters > 0 && html`<button onClick=${() => askToReplay(query, reload)}>Replay</button>`;
   const [letters, version] = [{ ...query, dead: true }, queue.dead_letters > 0];
   return html`
     <${Failure} problem=${problem} />
     <${Unanswered} of=${queue.unanswered} />
     <${Failure} problem=${queue.problem && { message: queue.problem }} />
     <${Card} title="Summary"><${Facts} facts=${facts} /><//>
+    ${keeps && html`<${Kept} queue=${queue} onReplay=${mayReplay && (() => askToReplayKept(query, reload))} />`}
     <${Card} title="Partitions"><${Table} label="All partitions" columns=${PARTITIONS} rows=${queue.partitions} /><//>
     ${
       who.mayOperate &&

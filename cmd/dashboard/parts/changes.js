@@ -24,6 +24,7 @@ const REQUESTS = {
   "DELETE /queue": ["deleted the queue", "queues"],
   "DELETE /queue/messages": ["purged the queue", "queues"],
   "POST /queue/replay": ["replayed the dead letters of", "queues"],
+  "POST /queue/replay/kept": ["replayed kept messages of", "queues"],
   "POST /queue/skip": ["skipped a message of", "queues"],
   "PUT /connector": ["set the connector", "queues"],
   "DELETE /connector": ["deleted the connector", "queues"],

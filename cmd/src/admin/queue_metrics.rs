@@ -14,19 +14,23 @@ const LISTED_MAX: usize = 1_000;
 
 type Column = (&'static str, &'static str, fn(&PartitionStatus) -> f64);
 
-const GAUGES: [Column; 7] = [
+const GAUGES: [Column; 9] = [
     ("messages", "Messages in the backlog of a queue's partition", |it| it.shown.messages as f64),
     ("bytes", "Bytes of these messages", |it| it.shown.bytes as f64),
     ("limit_bytes", "The partition's part of max_mib", |it| it.shown.bytes_max as f64),
     ("lag_seconds", "Age of the oldest message of the backlog", |it| it.lag_ms() as f64 / 1e3),
     ("dead_letters", "Dead letters of the partition", |it| it.shown.dead_letters as f64),
+    ("kept_messages", "Delivered messages that are kept for a replay", |it| it.shown.kept as f64),
+    ("kept_bytes", "Bytes of the kept messages", |it| it.shown.kept_bytes as f64),
     ("held", "1 while an error that needs a repair stops delivery", |it| (it.shown.state == QueueState::Held).into()),
     ("retrying", "1 while a passing error stops delivery", |it| (it.shown.state == QueueState::Retrying).into()),
 ];
 
-const COUNTERS: [Column; 3] = [
+const COUNTERS: [Column; 5] = [
     ("received", "Messages that the partition has stored", |it| it.shown.received as f64),
     ("dropped", "Messages that the partition has dropped because it was full", |it| it.shown.dropped as f64),
+    ("expired", "Messages that have expired before their delivery", |it| it.shown.expired as f64),
+    ("left_out", "Messages that the connector has left out", |it| it.shown.left_out as f64),
     ("refused", "Publishes that the partition has refused because it was full", |it| it.shown.refused as f64),
 ];
 

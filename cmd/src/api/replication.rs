@@ -34,8 +34,9 @@ pub(super) struct Freshness {
 }
 
 impl Freshness {
-    fn was_frozen(&self) -> bool {
-        lock(&self.ran_at).is_some_and(|ran_at| ran_at.elapsed() > FROZEN_AFTER)
+    /// When a freeze began after which the node has not caught up yet.
+    fn frozen_at(&self) -> Option<Instant> {
+        lock(&self.ran_at).filter(|ran_at| ran_at.elapsed() > FROZEN_AFTER)
     }
 
     /// False while this node may lack keys and revocations from the time when it was down.
@@ -44,9 +45,13 @@ impl Freshness {
     }
 }
 
+fn notice_freeze(api: &Api) -> bool {
+    api.freshness.frozen_at().inspect(|&at| api.queues.note_thaw(at)).is_some()
+}
+
 /// Lets the node catch up before it checks a key. Otherwise a revoked key could be used to make a new key.
 pub(super) async fn until_current(api: &Arc<Api>) {
-    while api.freshness.was_frozen() {
+    while notice_freeze(api) {
         tokio::time::sleep(FROZEN_AFTER / 50).await;
     }
     if !api.freshness.has_compared() && lock(&api.freshness.ran_at).is_some() {
@@ -68,6 +73,7 @@ impl Call for Merge {
     type Answer = ();
 
     async fn run(self, api: &Arc<Api>) -> Result<(), Problem> {
+        notice_freeze(api);
         let new = api.directory.merge(self.records, clock::now());
         if new.is_empty() {
             return Ok(());
@@ -161,7 +167,7 @@ async fn catch_up_after_freezes(api: Arc<Api>) {
     loop {
         *lock(&api.freshness.ran_at) = Some(Instant::now());
         tokio::time::sleep(FROZEN_AFTER / 2).await;
-        if api.freshness.was_frozen() {
+        if notice_freeze(&api) {
             catch_up_briefly(&api).await;
         }
     }

@@ -125,7 +125,7 @@ impl Definition {
             filters: BTreeSet::from_iter(&config.filters).into_iter().cloned().collect(),
             bytes_max: (u64::from(max_mib) << 20) / u64::from(partitions),
             drops_oldest: config.when_full == WhenFull::DropOldest,
-            keep_s: 0,
+            keep_s: config.keep_s.unwrap_or(0),
             revision: 0,
         };
         let (first, ack_timeout) =

@@ -11,4 +11,5 @@ mod postgres;
 mod proxy;
 mod queues;
 mod releases;
+mod replay;
 mod workers;

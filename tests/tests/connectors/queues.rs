@@ -57,6 +57,32 @@ fn a_full_queue_refuses_and_never_acknowledges() {
 }
 
 #[test]
+fn one_key_has_as_much_room_as_many() {
+    let (node, payload) = (nodes::one(&format!("{JOBS}max_mib = 1\n"), &[]), [b'7'; 20_000]);
+    let mut client = Client::connect(node.tcp(), Version::V5, "new");
+    for keys in [1, 100] {
+        let taken =
+            (0..100).filter(|nth| client.publish_acked(&format!("jobs/{}", nth % keys), &payload) == Reason::SUCCESS);
+        assert_eq!(taken.count(), 53, "with {keys} keys");
+        until_queue(&node, "jobs", |queue| queue["full_percent"] == 100);
+        Api::of(&node).ok("DELETE /queue/messages", &json!({ "name": "jobs" }));
+    }
+}
+
+#[test]
+fn partitions_on_different_nodes_share_one_bound() {
+    let nodes = nodes::three(&format!("{JOBS}max_mib = 1\npartitions = 16\nwhen_full = \"drop_oldest\"\n"), &[]);
+    let is_spread = |all: &[serde_json::Value]| all.iter().any(|it| it["node"] != all[0]["node"]);
+    until_queue(&nodes[0], "jobs", |queue| is_spread(items(&queue["partitions"])));
+    publish(&nodes[0], (0..100).map(|_| ("jobs/a", [b'7'; 10_000])));
+    until_queue(&nodes[0], "jobs", |queue| queue["messages"] == 100);
+    publish(&nodes[0], (0..200).map(|key| (format!("jobs/{key}"), [b'7'; 10_000])));
+    until_queue(&nodes[0], "jobs", |queue| {
+        queue["received"] == 300 && (1 << 19..=1 << 20).contains(&number(queue, "bytes"))
+    });
+}
+
+#[test]
 fn a_full_queue_can_drop_and_count_its_oldest_messages() {
     let node = nodes::one(&format!("{JOBS}max_mib = 1\npartitions = 1\nwhen_full = \"drop_oldest\"\n"), &[]);
     publish(&node, (0..300).map(|number| ("jobs/a", format!("{number:010000}"))));
@@ -135,9 +161,19 @@ fn a_tenant_cannot_take_over_a_backlog_that_has_left_the_file() {
     assert_eq!(messages(&tenant, "default"), 0);
 }
 
-/// The requests begin one after another, so that the node freezes with them at different steps.
 #[test]
 fn late_requests_of_a_tenant_leave_a_connector_of_the_same_name_alone() {
+    let url = format!("http://{}/", nodes::free_address());
+    late_requests_leave_alone("PUT /connector", json!({ "kind": "http", "url": url }));
+}
+
+#[test]
+fn late_requests_leave_a_newer_queue_of_the_same_name_alone() {
+    late_requests_leave_alone("PUT /queue", json!({}));
+}
+
+/// The requests begin one after another, so that the node freezes with them at different steps, or before them.
+fn late_requests_leave_alone(route: &str, mut newer: serde_json::Value) {
     let nodes = nodes::three("", &[]);
     let admin = Api::of(&nodes[0]).with_new_key("root", "admin", None);
     let tenant = Api { address: nodes[1].address("admin"), ..admin.with_new_key("own", "admin", Some("default")) };
@@ -157,14 +193,14 @@ fn late_requests_of_a_tenant_leave_a_connector_of_the_same_name_alone() {
         std::thread::sleep(Duration::from_micros(500));
         connection
     };
-    let connections = Vec::from_iter(names.iter().enumerate().map(send));
+    let mut connections = Vec::from_iter(names[..9].iter().enumerate().map(send));
     nodes[1].signal(libc::SIGSTOP);
+    connections.extend(names[9..].iter().enumerate().map(send));
     [0, 2].iter().for_each(|&at| _ = cluster::wait_for(&nodes[at], &["alive", "alive", "dead"]));
-    let url = format!("http://{}/", nodes::free_address());
     for name in &names {
         until("the queue is gone", || matches!(admin.call("DELETE /queue", &forced(name)).0, 200 | 404));
-        let connector = json!({ "tenant": "default", "name": name, "kind": "http", "filters": ["jobs/#"], "url": url });
-        admin.until("PUT /connector", &connector, |_| true);
+        (newer["name"], newer["filters"]) = (json!(name), json!(["jobs/#"]));
+        admin.until(route, &newer, |_| true);
     }
     publish(&nodes[0], jobs(0..3));
 
@@ -177,7 +213,8 @@ fn late_requests_of_a_tenant_leave_a_connector_of_the_same_name_alone() {
         let shown = admin.until("GET /queue", &json!({ "tenant": "default", "name": name }), |queue| {
             queue["state"] != "unavailable"
         });
-        assert!(shown["connector"] == "http" && shown["messages"] == 3, "{shown}");
+        assert!(shown["connector"] == newer["kind"] && shown["messages"] == 3, "{shown}");
+        assert_eq!(shown["config"]["filters"], newer["filters"]);
     }
 }
 
@@ -235,6 +272,36 @@ fn a_backup_has_queues_with_their_messages_and_ids() {
     assert!(Api::of(&new).ctl(&["restore", &file], 1).contains("messages in the queue"));
     publish(&new, jobs(300..310));
     work(&mut [worker(&new, Version::V5, "worker")], 310);
+}
+
+#[test]
+fn a_restore_adds_only_what_a_queue_lacks() {
+    let (old, new) = (nodes::one(JOBS, &[]), nodes::one("", &[]));
+    let files = [0..100, 100..300].map(|numbers| {
+        let file = old.dir.join(numbers.end.to_string()).to_string_lossy().into_owned();
+        publish(&old, numbers.map(|number| ("jobs/a", format!("{number:08000}"))));
+        Api::of(&old).ctl(&["backup", &file], 0);
+        file
+    });
+    let restore = |node: &Broker, nth: usize| {
+        Api::of(node).ctl(&["restore", &files[nth], "--force"], 0);
+        messages(&Api::of(node), "default")
+    };
+    assert_eq!([restore(&new, 0), restore(&new, 1), restore(&new, 1), restore(&old, 1)], [100, 300, 300, 300]);
+    Api::of(&old).ok("DELETE /queue/messages", &json!({ "name": "jobs" }));
+    assert_eq!([restore(&old, 0), restore(&new.crash().restart(), 0)], [100, 300]);
+}
+
+#[test]
+fn the_file_of_a_new_node_holds_only_when_it_is_changed() {
+    let (seeds, outdated) = ([cluster::free_address()], JOBS.replace("jobs/#", "old/#"));
+    let first = cluster::node(seeds[0], &seeds, JOBS, SECRET);
+    let joined = cluster::node(cluster::free_address(), &seeds, &outdated, SECRET);
+    for node in [&first, &joined] {
+        assert_eq!(until_state(node, "jobs", "waiting", "different ways")["config"]["filters"], json!(["jobs/#"]));
+    }
+    reconfigure(&joined, "old/#", "new/#");
+    until_queue(&first, "jobs", |queue| queue["config"]["filters"] == json!(["new/#"]));
 }
 
 #[test]

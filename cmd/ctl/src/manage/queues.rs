@@ -1,15 +1,17 @@
 //! `bifroctl queue`.
 
 use super::text::{Column, Table, fields};
-use super::{Done, Shell, flag};
+use super::{Done, Progress, Shell, flag, seconds};
 use crate::error::CtlError;
+use bifro_api_types::Timestamp;
 use bifro_api_types::queues::{
-    Queue, QueueConfig, QueueDeletion, QueueEntry, QueueLog, QueueName, QueuePartition, QueuesQuery, WhenFull, route,
+    KeptReplay, Queue, QueueConfig, QueueDeletion, QueueEntry, QueueLog, QueueName, QueuePartition, QueuesQuery,
+    WhenFull, route,
 };
 use bifro_api_types::request::{Body, Query};
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 const QUEUES: &[Column<Queue>] = &[
     ("TENANT", |row| json!(row.tenant)),
@@ -32,6 +34,7 @@ const PARTITIONS: &[Column<QueuePartition>] = &[
     ("MESSAGES", |row| json!(row.messages)),
     ("BYTES", |row| json!(row.bytes)),
     ("OLDEST", |row| json!(row.oldest_at)),
+    ("KEPT", |row| json!(row.kept)),
     ("DEAD", |row| json!(row.dead_letters)),
     ("PROBLEM", |row| json!(row.problem)),
 ];
@@ -92,7 +95,7 @@ enum QueueCommand {
         #[arg(long, value_name = "N")]
         limit: Option<usize>,
     },
-    /// Drop the backlog or the dead letters.
+    /// Drop the backlog and the kept messages, or the dead letters.
     Purge {
         #[command(flatten)]
         log: Log,
@@ -100,11 +103,8 @@ enum QueueCommand {
         #[arg(long)]
         yes: bool,
     },
-    /// Move the dead letters to the end of the backlog.
-    Replay {
-        /// The queue.
-        name: String,
-    },
+    /// Move the dead letters to the end of the backlog. With --since, send kept messages again instead.
+    Replay(Replay),
     /// Move the first message of each partition that is held or retrying to the dead letters.
     Skip {
         /// The queue.
@@ -131,6 +131,9 @@ struct Keys {
     /// What it does at the bound. Default: refuse.
     #[arg(long, value_parser = ["refuse", "drop_oldest"])]
     when_full: Option<String>,
+    /// Keep delivered messages for a replay: seconds, or a duration such as 7d. Default: 0.
+    #[arg(long, value_name = "DURATION", value_parser = seconds)]
+    keep_s: Option<u64>,
     /// A worker that acknowledges nothing for so many seconds is disconnected. Default: 60.
     #[arg(long, value_name = "N")]
     ack_timeout_s: Option<u32>,
@@ -152,6 +155,56 @@ struct Log {
     /// The dead letters instead of the backlog.
     #[arg(long)]
     dead: bool,
+}
+
+#[derive(Debug, Args)]
+struct Replay {
+    /// The queue or connector.
+    name: String,
+    /// The messages received since then: an age such as 1h, or a time such as 2030-01-31T18:00:00Z.
+    #[arg(long, value_name = "TIME", value_parser = past_time)]
+    since: Option<Timestamp>,
+    /// Copy them to this queue or connector, if they match its filters.
+    #[arg(long, value_name = "NAME", requires = "since")]
+    into: Option<String>,
+    /// Copy only those received before then.
+    #[arg(long, value_name = "TIME", value_parser = past_time, requires = "into")]
+    until: Option<Timestamp>,
+    /// Continue the interrupted replay that has this id.
+    #[arg(long, requires = "since")]
+    id: Option<String>,
+}
+
+/// A bare number is refused, because it could be an age, a year or a Unix time.
+fn past_time(text: &str) -> Result<Timestamp, String> {
+    match humantime::parse_duration(text) {
+        Ok(age) => Ok(Timestamp(0).after(UNIX_EPOCH.elapsed().unwrap_or_default().saturating_sub(age))),
+        Err(_) => text.parse().map_err(|expected| format!("{expected}, or an age such as 90m or 1d")),
+    }
+}
+
+impl Replay {
+    fn run(&self, shell: &mut Shell<'_, '_>, tenant: Option<String>) -> Done {
+        let (name, into) = (self.name.clone(), self.into.clone());
+        let Some(since) = self.since else {
+            return shell.change(route::ReplayQueue, Body(QueueName { tenant, name }), "dead letters replayed");
+        };
+        let id =
+            self.id.clone().unwrap_or_else(|| format!("{:x}", UNIX_EPOCH.elapsed().unwrap_or_default().as_nanos()));
+        // A wrong address, key or name is reported at once.
+        shell.endpoint.send(route::ShowQueue, &Query(QueueName { tenant: tenant.clone(), name: name.clone() }))?;
+        let mut progress = Progress::new(shell.console.notes);
+        progress.note(&format!("if this is interrupted, continue with --since {since} --id {id}"));
+        let request = Body(KeptReplay { tenant, name, since, until: self.until, into, id: Some(id) });
+        loop {
+            let answer = shell.persist(route::ReplayKept, &request)?;
+            if answer.done {
+                let oldest = answer.oldest_at.map(|at| format!(", received since {at}")).unwrap_or_default();
+                return shell.report(&answer, &format!("messages replayed: {}{oldest}", answer.count));
+            }
+            Progress::new(shell.console.notes).note(&format!("so far: {} messages", answer.count));
+        }
+    }
 }
 
 impl Deletion {
@@ -187,9 +240,7 @@ impl QueueArgs {
                 let count = if log.dead { dead_letters } else { messages };
                 Err(CtlError::Usage(format!("the queue {name:?} has {count} {what}; add --yes to drop them")))
             }
-            QueueCommand::Replay { name } => {
-                shell.change(route::ReplayQueue, Body(named(name)), "dead letters replayed")
-            }
+            QueueCommand::Replay(replay) => replay.run(shell, tenant()),
             QueueCommand::Skip { name } => shell.change(route::SkipMessage, Body(named(name)), "messages skipped"),
         }
     }
@@ -203,6 +254,7 @@ fn set(shell: &mut Shell<'_, '_>, queue: QueueName, keys: &Keys) -> Done {
     };
     let old = old.as_ref();
     let when_full: Option<WhenFull> = keys.when_full.as_deref().map(|text| flag("when-full", text)).transpose()?;
+    let keep_s = keys.keep_s.map(|seconds| seconds.try_into().unwrap_or(u32::MAX));
     let config = QueueConfig {
         name: queue.name,
         tenant: queue.tenant,
@@ -211,6 +263,7 @@ fn set(shell: &mut Shell<'_, '_>, queue: QueueName, keys: &Keys) -> Done {
         partition_by: keys.partition_by.clone().or_else(|| old?.partition_by.clone()),
         max_mib: keys.max_mib.or_else(|| old?.max_mib),
         when_full: when_full.or_else(|| Some(old?.when_full)).unwrap_or_default(),
+        keep_s: keep_s.or_else(|| old?.keep_s).filter(|&seconds| seconds > 0),
         ack_timeout_s: keys.ack_timeout_s.or_else(|| old?.ack_timeout_s),
     };
     shell.change(route::SetQueue, Body(config), "queues set")

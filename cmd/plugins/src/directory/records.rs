@@ -45,6 +45,11 @@ impl Record {
         Self::new(key, &Value::Null, Some(now.after(REMEMBERED_FOR)))
     }
 
+    /// Moves the time in its version back. Only the first record of a key may do that.
+    pub const fn date_before(&mut self, written_at: u64) {
+        self.version.0 = written_at.saturating_sub(1);
+    }
+
     /// The time in its version.
     pub const fn written_at(&self) -> u64 {
         self.version.0

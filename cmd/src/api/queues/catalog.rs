@@ -151,6 +151,17 @@ impl Catalog {
         filed.connector().is_some() && self.get(key).is_some_and(is_apis_queue)
     }
 
+    /// A new node may start with an old file. So its first declaration counts as older than those of other files.
+    pub(super) fn give_way(&self, directory: &Directory, records: &mut [Record]) {
+        for record in records.iter_mut().filter(|record| directory.version_of(&record.key) == 0) {
+            let Some((key, _)) = QueueKey::parse(&record.key) else { continue };
+            let nodes = self.queues.get(&key).into_iter().flat_map(|known| &known.authors).filter(|it| *it != BY_API);
+            if let Some(oldest) = nodes.map(|node| directory.version_of(&key.record(node))).min() {
+                record.date_before(oldest);
+            }
+        }
+    }
+
     /// The records that make this node's declarations equal to its file, and withdraw those of removed nodes.
     pub(super) fn differences(
         &self,

@@ -7,19 +7,25 @@
 //! differs. So a change of leader, a restart and a change of the configuration need no code of their own.
 
 mod admission;
+mod bookmarks;
 pub(super) mod catalog;
 mod inlet;
 pub(super) mod older;
 mod partitions;
 mod pools;
 mod readers;
+mod replay;
+mod restore;
 pub(super) mod status;
+mod thaw;
 mod upkeep;
 mod workers;
 
 pub(super) use admission::admit;
 pub(super) use catalog::QueueKey;
-pub(super) use partitions::{PartitionKey, change, operate};
+pub(super) use partitions::{PartitionKey, change, note_of, read};
+pub(super) use replay::Replay;
+pub(super) use restore::restore;
 pub(super) use upkeep::establish;
 
 use super::calls::Served;
@@ -30,16 +36,17 @@ use crate::auth::LoadError;
 use crate::cells::Phase;
 use crate::config::Loaded;
 use crate::config::queues::Definition;
-use crate::directory::Directory;
+use crate::directory::{Directory, Record};
 use bifro_api_types::Problem;
 use bifro_api_types::queues::DeclaredIn;
 use bifro_connect::Fault;
 use bifro_core::config::StoreDurability;
-use bifro_core::queue::{PRESENCE_PREFIX, QueueSelector};
+use bifro_core::queue::{LogKind, PRESENCE_PREFIX, QueueSelector};
 use bifro_core::ranges::Placement;
 use bifro_core::timing::api::{QUEUE_REST_MAX, SHARD_TIMEOUT};
 use bifro_net::broker::{AdminCommand, QueueHooks};
 use bifro_plugins::reports::Hooks;
+use bookmarks::Bookmarks;
 use catalog::Catalog;
 use futures_util::{StreamExt, stream};
 use partitions::Led;
@@ -84,6 +91,10 @@ pub(super) struct Queues {
     hooks: tokio::sync::Mutex<Option<Option<BTreeSet<String>>>>,
     placement: OnceLock<Placement>,
     pools: pools::Pools,
+    replays: Bookmarks<replay::WalkKey, replay::Walk>,
+    /// By log, and by the revision of its queue.
+    restores: Bookmarks<(PartitionKey, LogKind, u64), restore::Index>,
+    thaw: Mutex<Option<thaw::Thaw>>,
     declarers: super::accounts::Writers,
     readers: readers::Readers,
     workers: workers::Workers,
@@ -110,6 +121,9 @@ impl Queues {
             hooks,
             placement,
             pools: pools::Pools::default(),
+            replays: Bookmarks::new(),
+            restores: Bookmarks::new(),
+            thaw: Mutex::default(),
             declarers,
             readers,
             workers,
@@ -221,11 +235,19 @@ async fn declare_file(api: &Arc<Api>) -> Arc<BTreeMap<QueueKey, Definition>> {
         tracing::error!(problem, "a queue or connector of the configuration is not declared until the upgrade ends");
     }
     if !records.is_empty()
-        && let Err(Problem { detail: problem, .. }) = replication::write(api, records).await
+        && let Err(Problem { detail: problem, .. }) = write_declarations(api, records).await
     {
         tracing::error!(problem, "the queues of the configuration cannot be declared");
     }
     file
+}
+
+async fn write_declarations(api: &Arc<Api>, mut records: Vec<Record>) -> Result<(), Problem> {
+    replication::stamp(api, &mut records)?;
+    if api.state().readiness.is_starting() {
+        api.queues.catalog().give_way(&api.directory, &mut records);
+    }
+    replication::send(api, records).await.map(drop)
 }
 
 /// Returns when the queues of the file get messages, or after some seconds. Call it before clients are admitted.

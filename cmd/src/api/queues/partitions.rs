@@ -8,7 +8,9 @@ use crate::api::walk::{RETRY_PAUSE, no_leader};
 use bifro_api_types::Problem;
 use bifro_core::admin::StoreCommand;
 use bifro_core::ids::RangeIdx;
-use bifro_core::queue::{PartitionId, PartitionOp, PartitionOutcome, PartitionReport, QueueSelector};
+use bifro_core::queue::{
+    Batch, LogKind, Note, PartitionId, PartitionOp, PartitionOutcome, PartitionReport, Position, QueueSelector,
+};
 use bifro_core::ranges::Placement;
 use bifro_core::timing::FAILOVER;
 use bifro_core::timing::api::{SHARD_TIMEOUT, WORK_TIMEOUT};
@@ -132,12 +134,45 @@ async fn find_leader(api: &Arc<Api>, partition: &PartitionKey) -> Option<Member>
 }
 
 /// Runs an operator's operation on whichever node leads the partition.
-pub(in crate::api) async fn operate(
+pub(super) async fn operate(
     api: &Arc<Api>,
     partition: &PartitionKey,
     op: PartitionOp,
 ) -> Result<PartitionOutcome, Problem> {
-    call_leader(api, partition, OnPartition(partition.clone(), op)).await
+    let op = &op;
+    let call = |leader| async move {
+        let outcome = super::older::run_on(api, &leader, partition, op.clone()).await?;
+        // It may have taken effect, so the caller must compare again.
+        if matches!(op, PartitionOp::Restore(..)) { check(outcome) } else { Ok(outcome) }
+    };
+    check(call_leader(api, partition, call).await?)
+}
+
+/// Entries of a log from a place on. `None` at its end.
+pub(in crate::api) async fn read(
+    api: &Arc<Api>,
+    partition: &PartitionKey,
+    kind: LogKind,
+    mut from: Position,
+) -> Result<Option<Batch>, Problem> {
+    loop {
+        match operate(api, partition, PartitionOp::Read(kind, from)).await? {
+            PartitionOutcome::Batch(batch) if !batch.chunks.is_empty() => return Ok(Some(*batch)),
+            // The reader has consumed what was to be read.
+            PartitionOutcome::Batch(batch) if batch.from != from => from = batch.from,
+            _ => return Ok(None),
+        }
+    }
+}
+
+/// Tells which entries of a log are settled, and so no longer count as part of it.
+pub(in crate::api) async fn note_of(api: &Arc<Api>, partition: &PartitionKey, kind: LogKind) -> Result<Note, Problem> {
+    if kind == LogKind::Backlog
+        && let PartitionOutcome::Resumed(_, note) = operate(api, partition, PartitionOp::Peek).await?
+    {
+        return Ok(*note);
+    }
+    Ok(Note::default())
 }
 
 /// As [`operate`], for a change. A request can be delayed for any time, so its queue's name may be in use again.
@@ -146,20 +181,26 @@ pub(in crate::api) async fn change(
     found: &Status,
     op: PartitionOp,
 ) -> Result<PartitionOutcome, Problem> {
-    call_leader(api, &found.key, ChangePartition(OnPartition(found.key.clone(), op), found.revision)).await
+    check(try_change(api, found, op).await?)
 }
 
-async fn call_leader(
+/// As [`change`], but a refusal is an outcome.
+pub(super) async fn try_change(api: &Arc<Api>, found: &Status, op: PartitionOp) -> Result<PartitionOutcome, Problem> {
+    let call = &ChangePartition(OnPartition(found.key.clone(), op), found.revision);
+    call_leader(api, &found.key, |leader| async move { api.call(&leader, call.clone()).await }).await
+}
+
+async fn call_leader<F: Future<Output = Result<PartitionOutcome, Problem>>>(
     api: &Arc<Api>,
     partition: &PartitionKey,
-    call: impl Call<Answer = PartitionOutcome>,
+    call: impl Fn(Member) -> F,
 ) -> Result<PartitionOutcome, Problem> {
     let began = Instant::now();
     while began.elapsed() < FAILOVER {
         if let Some(leader) = find_leader(api, partition).await {
-            match api.call(&leader, call.clone()).await? {
+            match call(leader).await? {
                 PartitionOutcome::Elsewhere => {}
-                outcome => return check(outcome),
+                outcome => return Ok(outcome),
             }
         }
         tokio::time::sleep(RETRY_PAUSE).await;

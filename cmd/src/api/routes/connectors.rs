@@ -1,10 +1,10 @@
 //! Connectors: declare, list, try and delete them.
 
-use super::queue_messages::read;
 use super::queues::{check_author, declare, delete, find, invalid, missing, named, page};
 use super::{Answer, Route, serve};
 use crate::api::access::Permissions;
 use crate::api::calls::Call;
+use crate::api::queues::read;
 use crate::api::queues::{self, QueueKey, Queues, status};
 use crate::api::{Api, clock, message, replication};
 use crate::config::queues::Definition;

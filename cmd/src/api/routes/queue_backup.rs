@@ -2,18 +2,17 @@
 //!
 //! Entries keep their ids. So a target that stores its position skips those that it has written since the backup.
 
-use super::queue_messages::read;
 use super::{Answer, connectors};
 use crate::api::Api;
 use crate::api::queues::catalog::{BY_API, RECORDS, without_secrets};
 use crate::api::queues::status::survey_whole;
-use crate::api::queues::{self, PartitionKey, QueueKey, Queues, operate};
+use crate::api::queues::{self, PartitionKey, QueueKey, Queues, note_of, older, read};
 use crate::config::queues::Definition;
 use crate::config::secrets;
 use crate::directory::Record;
 use bifro_api_types::Problem;
 use bifro_api_types::backup::{BackupEntry, QueuedEntries};
-use bifro_core::queue::{LogKind, PartitionId, PartitionOp, Position, QueueSelector};
+use bifro_core::queue::{Entries, LogKind, PartitionId, Position, QueueSelector};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::sync::Arc;
@@ -73,8 +72,11 @@ pub(super) async fn export_entries(
         && let Some(batch) = read(api, &log.partition, log.kind, log.from).await?
     {
         let (mut from, PartitionKey { tenant, id }) = (batch.from, &log.partition);
-        let entries = batch.iter().inspect(|(_, behind)| from = *behind).map(|(entry, _)| entry).collect();
-        let (tenant, partition, count) = (tenant.clone(), id.to_string(), from.messages - batch.from.messages);
+        let note = note_of(api, &log.partition, log.kind).await?;
+        let all = batch.iter().inspect(|(_, behind)| from = *behind);
+        let open = all.filter(|(_, behind)| !note.is_settled(behind.messages - 1));
+        let entries = Entries::from_iter(open.map(|(entry, _)| entry));
+        let (tenant, partition, count) = (tenant.clone(), id.to_string(), entries.iter().count() as u64);
         let entry = BackupEntry::Queue(QueuedEntries { tenant, partition, log: log.kind, count, entries });
         return Ok((vec![entry], Some(LogOffset { from, ..log })));
     }
@@ -95,16 +97,17 @@ pub(super) fn is_declaration(record: &str) -> bool {
 }
 
 /// The record that restores a declaration. A connector that exists keeps its secrets.
-pub(super) fn restored_declaration(queues: &Queues, record: String, value: &Value) -> Answer<Record> {
+pub(super) async fn restored_declaration(api: &Arc<Api>, record: String, value: &Value) -> Answer<Record> {
     let mut definition =
         Definition::deserialize(value).map_err(|error| Problem::invalid("value", error.to_string()))?;
     let key = QueueKey::of(&definition.shape().map_err(|error| super::queues::invalid(error).within("value"))?);
     if key.record(BY_API) != record {
         return Err(Problem::invalid("key", "this is not the key of the queue in the value"));
     }
-    if let (Definition::Connector(config), Some(before)) = (&mut definition, connectors::declared(queues, &key)) {
+    if let (Definition::Connector(config), Some(before)) = (&mut definition, connectors::declared(&api.queues, &key)) {
         secrets::reveal(config, &before);
     }
+    older::check(api, &definition).await?;
     Ok(Record::new(record, &definition, None))
 }
 
@@ -113,5 +116,5 @@ pub(super) async fn restore_entries(api: &Arc<Api>, queued: QueuedEntries) -> An
     let id =
         PartitionId::parse(&partition).ok_or_else(|| Problem::invalid("partition", "there is no such partition"))?;
     bifro_core::tenant::check_name(&tenant).map_err(|problem| Problem::invalid("tenant", problem))?;
-    operate(api, &PartitionKey { tenant, id }, PartitionOp::Restore(log, entries, queues::random())).await.map(drop)
+    queues::restore(api, &PartitionKey { tenant, id }, log, &entries).await
 }

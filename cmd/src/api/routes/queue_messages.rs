@@ -2,15 +2,16 @@
 
 use super::queues::{find_own, find_whole, named, on_each};
 use super::{Answer, Route, serve};
-use crate::api::Api;
 use crate::api::message::show_entry;
 use crate::api::queues::status::Status;
-use crate::api::queues::{PartitionKey, change, operate};
+use crate::api::queues::{PartitionKey, QueueKey, Replay, change, note_of, older, random, read};
+use crate::api::{Api, clock};
+use crate::config::queues::Shape;
 use bifro_api_types::keys::Principal;
-use bifro_api_types::queues::{QueueEntry, QueueLog, QueueName, QueueState, route};
+use bifro_api_types::queues::{KeptReplay, QueueEntry, QueueLog, QueueName, QueueState, ReplayProgress, route};
 use bifro_api_types::request::{Body, Paged, Query};
-use bifro_api_types::{Changed, Page, Problem};
-use bifro_core::queue::{Batch, Entries, LogKind, PartitionEntry, PartitionOp, PartitionOutcome, Position};
+use bifro_api_types::{Changed, Page, Problem, Timestamp};
+use bifro_core::queue::{Entries, LogKind, PartitionEntry, PartitionOp, PartitionOutcome, Position};
 use bifro_core::timing::api::WORK_TIMEOUT;
 use std::sync::Arc;
 use std::time::Instant;
@@ -20,25 +21,9 @@ pub(super) fn routes() -> Vec<Route> {
         serve(route::ReadQueue, read_queue),
         serve(route::PurgeQueue, purge_queue),
         serve(route::ReplayQueue, replay_queue),
+        serve(route::ReplayKept, replay_kept),
         serve(route::SkipMessage, skip_message),
     ]
-}
-
-/// Entries of a log from a place on. `None` at its end.
-pub(super) async fn read(
-    api: &Arc<Api>,
-    partition: &PartitionKey,
-    kind: LogKind,
-    mut from: Position,
-) -> Answer<Option<Batch>> {
-    loop {
-        match operate(api, partition, PartitionOp::Read(kind, from)).await? {
-            PartitionOutcome::Batch(batch) if !batch.chunks.is_empty() => return Ok(Some(*batch)),
-            // The reader has consumed what was to be read.
-            PartitionOutcome::Batch(batch) if batch.from != from => from = batch.from,
-            _ => return Ok(None),
-        }
-    }
 }
 
 const fn log_of(query: &QueueLog) -> LogKind {
@@ -55,6 +40,7 @@ async fn read_queue(api: Arc<Api>, who: Principal, Paged(query, paging): Paged<Q
             Some((first, from)) if partition == first => *from,
             _ => Position::default(),
         };
+        let note = note_of(&api, partition, kind).await?;
         while from < tails[kind as usize]
             && let Some(batch) = read(&api, partition, kind, from).await?
         {
@@ -63,7 +49,9 @@ async fn read_queue(api: Arc<Api>, who: Principal, Paged(query, paging): Paged<Q
                     let next_cursor = Some(api.cursors.write("queue_messages", &(partition, from)));
                     return Ok(Page { items, next_cursor, unanswered: Vec::new() });
                 }
-                items.push(show_entry(&api.local.clock, partition.id.share.index, &entry));
+                if !note.is_settled(behind.messages - 1) {
+                    items.push(show_entry(&api.local.clock, partition.id.share.index, &entry));
+                }
                 from = behind;
             }
         }
@@ -106,14 +94,47 @@ async fn replay_queue(api: Arc<Api>, who: Principal, Body(name): Body<QueueName>
     Ok(Changed::of(count, Vec::new()))
 }
 
+async fn find_target(api: &Arc<Api>, who: &Principal, key: &QueueKey) -> Answer<(Shape, Vec<Status>)> {
+    let Some(shape) = api.queues.catalog().get(key).map(|declared| declared.shape.clone()) else {
+        let detail = format!("the tenant has no queue or connector {:?}: declare it first", key.name);
+        return Err(Problem::not_found(detail).at("into"));
+    };
+    Ok((shape, find_own(api, who, key).await?))
+}
+
+async fn replay_kept(api: Arc<Api>, who: Principal, Body(request): Body<KeptReplay>) -> Answer<ReplayProgress> {
+    let KeptReplay { tenant, name, since, until, into, id } = request;
+    let key = named(&who, tenant, name)?;
+    if since > clock::now() || until.is_some_and(|until| until <= since) {
+        return Err(Problem::invalid("since", "it must be in the past, and before `until`"));
+    }
+    let (target, sources) = match into.filter(|into| *into != key.name) {
+        Some(name) => {
+            (Some(find_target(&api, &who, &QueueKey { name, ..key.clone() }).await?), find_whole(&api, &key).await?)
+        }
+        None if until.is_some() => return Err(Problem::invalid("until", "it needs another queue in `into`")),
+        None => (None, find_own(&api, &who, &key).await?),
+    };
+    if target.is_none() && api.queues.catalog().get(&key).is_none_or(|declared| declared.shape.terms.keep_s == 0) {
+        return Err(Problem::conflict("the queue keeps no delivered messages: declare it with keep_s"));
+    }
+    older::require_upgrade(&api, "a replay").await?;
+    let micros = |at: Timestamp| at.0.saturating_mul(1_000);
+    let id = id.unwrap_or_else(|| format!("{:016x}", random()));
+    Replay { id, received_us: micros(since)..until.map_or(u64::MAX, micros), sources, target }.advance(&api).await
+}
+
 /// Does what a reader does with a bad message. That deposes the real reader, which starts again in the next round.
 async fn skip_first(api: &Arc<Api>, partition: &Status) -> Answer<u64> {
     let PartitionOutcome::Claimed(epoch) = change(api, partition, PartitionOp::Claim).await? else { return Ok(0) };
     let batch = read(api, &partition.key, LogKind::Backlog, Position::default()).await?.unwrap_or_default();
-    let Some((entry, behind)) = batch.iter().next() else { return Ok(0) };
+    let note = note_of(api, &partition.key, LogKind::Backlog).await?;
+    let Some((entry, behind)) = batch.iter().find(|(_, behind)| !note.is_settled(behind.messages - 1)) else {
+        return Ok(0);
+    };
     let letter = Entries::from_iter([PartitionEntry { reason: "an operator has skipped it", ..entry }]);
     match change(api, partition, PartitionOp::Commit(epoch, Some(behind), letter)).await? {
-        PartitionOutcome::Done(count) => Ok(count),
+        PartitionOutcome::Done(count) => Ok(count.min(1)),
         _ => Err(Problem::unavailable("the reader has started again: try again")),
     }
 }

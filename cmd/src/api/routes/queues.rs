@@ -142,13 +142,16 @@ pub(super) async fn declare(api: &Arc<Api>, who: &Principal, definition: Definit
         return Err(Problem::conflict(queues::NEEDS_DISK));
     }
     let records = stamped(api, who, [Record::new(key.record(BY_API), &definition, None)])?;
+    let thaw = api.queues.recent_thaw();
     older::check(api, &definition).await?;
     let _turn = queues::admit(api, &key.tenant, &definition).await?;
     // A declaration takes over the backlog that is left under its name.
-    let found = match who.tenant {
-        Some(_) => survey_whole(api, key.clone().into()).await?.remove(&key),
-        None => None,
+    let found = match (&who.tenant, &thaw) {
+        (Some(_), _) => survey_whole(api, key.clone().into()).await?.remove(&key),
+        (None, Some(_)) => survey(api, key.clone().into()).await.queues.remove(&key),
+        (None, None) => None,
     };
+    thaw.map_or(Ok(()), |thaw| thaw.check(&api.queues, &key, found.as_deref().unwrap_or_default()))?;
     check_replacement(&api.queues, who, &key, &definition)?;
     found.map_or(Ok(()), |partitions| check_owner(&api.queues, who, &key, &partitions))?;
     let unanswered = send_stamped(api, records).await?;
@@ -186,7 +189,8 @@ fn check_owner(queues: &Queues, who: &Principal, key: &QueueKey, partitions: &[S
 
 /// As [`find_whole`], for a request that changes what the queue holds.
 pub(super) async fn find_own(api: &Arc<Api>, who: &Principal, key: &QueueKey) -> Answer<Vec<Status>> {
-    let partitions = find_whole(api, key).await?;
+    let (thaw, partitions) = (api.queues.recent_thaw(), find_whole(api, key).await?);
+    thaw.map_or(Ok(()), |thaw| thaw.check(&api.queues, key, &partitions))?;
     check_owner(&api.queues, who, key, &partitions)?;
     Ok(partitions)
 }
@@ -238,7 +242,9 @@ pub(super) async fn delete(api: &Arc<Api>, who: &Principal, key: &QueueKey, forc
         return Err(problem);
     }
     if !force {
-        let _ = on_each(api, &partitions, PartitionOp::Prune).await;
+        for op in [PartitionOp::Forget, PartitionOp::Prune] {
+            let _ = on_each(api, &partitions, op).await;
+        }
     }
     Ok(Changed::of(1, unanswered))
 }

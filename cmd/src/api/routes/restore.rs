@@ -161,7 +161,7 @@ async fn restore(api: Arc<Api>, _: Principal, Body(page): Body<RestoredPage>) ->
             )),
             BackupEntry::Queue(queued) => restore_entries(&api, queued).await.map_err(within)?,
             BackupEntry::Record { key, value, .. } if is_declaration(&key) => {
-                records.push(restored_declaration(&api.queues, key, &value).map_err(within)?);
+                records.push(restored_declaration(&api, key, &value).await.map_err(within)?);
             }
             BackupEntry::Record { key, value, .. } if !IN_DIRECTORY.iter().any(|prefix| key.starts_with(prefix)) => {
                 accounts.extend(account_of(&book, &key, &value).map_err(within)?);

@@ -48,6 +48,31 @@ fn outages_lose_and_repeat_nothing() {
     outages::run(&mut server, QoS::ExactlyOnce);
 }
 
+#[test]
+fn each_replay_writes_each_row_once_more() {
+    let Some(server) = Server::new() else { return };
+    server.sql(&format!("{GATED}; {OPEN_GATE}"));
+    let node = nodes::one(&connector(&server.url("admin"), &format!("keep_s = 3600\n{READINGS}")), &[]);
+    publish_numbers(&node, 0..40);
+    until_empty(&node, NAME);
+    server.sql("DELETE FROM gate");
+    Api::of(&node).ctl(&["queue", "replay", NAME, "--since", "1h"], 0);
+    publish_numbers(&node, 40..50);
+    until_waiting(&server, "PgSleep");
+    let crashed = node.crash();
+    server.sql(OPEN_GATE);
+    let node = crashed.restart();
+    until_empty(&node, NAME);
+    assert_eq!(server.sql(COUNT), "90|50");
+
+    let mut second = config(&server.url("admin"), json!({ "table": "readings", "columns": { "value": "${payload}" } }));
+    (second["name"], second["partitions"]) = (json!("second"), json!(3));
+    Api::of(&node).ok("PUT /connector", &second);
+    Api::of(&node).ctl(&["queue", "replay", NAME, "--since", "1h", "--into", "second"], 0);
+    until_empty(&node, "second");
+    assert_eq!(server.sql(COUNT), "140|50");
+}
+
 /// If the answer to a commit is lost, the batch is sent again and makes no second row.
 #[test]
 fn a_lost_answer_makes_one_row() {
@@ -117,17 +142,17 @@ fn a_restored_backup_repeats_and_skips_nothing() {
     until_empty(&old, NAME);
     assert_eq!(server.sql(COUNT), "70|70");
 
-    // Its batches have the old entries twice, with new ones between and behind them.
+    // Its batches have the old entries once, with new ones behind them.
     let new = nodes::one(&toml, &[]);
     Api::of(&new).ctl(&["restore", &backup], 0);
     publish_numbers(&new, 70..80);
     Api::of(&new).ctl(&["restore", &backup, "--force"], 0);
     publish_numbers(&new, 80..90);
-    until_queue(&new, NAME, |queue| queue["messages"] == 120);
+    until_queue(&new, NAME, |queue| queue["messages"] == 70);
     reconfigure(&new, "paused = true", "");
     until_empty(&new, NAME);
     assert_eq!(server.sql(COUNT), "90|90");
-    new.wait_for_metric("bifro_api_rows_skipped_total", |skipped| skipped == 100.0);
+    new.wait_for_metric("bifro_api_rows_skipped_total", |skipped| skipped == 50.0);
 }
 
 /// The positions of a deleted connector do not hide the messages of a new one with the same name.

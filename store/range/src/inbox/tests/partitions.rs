@@ -6,6 +6,7 @@ mod room;
 
 use super::*;
 use crate::changes::{Change, Changes};
+use crate::inbox::accounts::Kind;
 use crate::limits::DROPPING_EXCESS_BYTES_MAX;
 use alloc::collections::BTreeMap;
 use alloc::string::ToString;
@@ -76,7 +77,9 @@ impl Rig {
                     assert!(self.records.insert(key.into(), value.into()).is_none() || !fresh);
                 }
                 Change::Delete { key } => {
-                    assert!(self.records.remove(key).is_some() || key[0] != u8::MAX || disk::is_summary(key))
+                    // A deleted partition removes all its records, even those that it has never had.
+                    let may_be_absent = key[0] == Kind::Partition as u8 || disk::is_summary(key);
+                    assert!(self.records.remove(key).is_some() || may_be_absent);
                 }
             }
         }
