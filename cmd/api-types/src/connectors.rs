@@ -133,6 +133,9 @@ pub struct ConnectorConfig {
     /// postgres: a template for each column.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub columns: BTreeMap<String, String>,
+    /// postgres: the columns of a unique key. A record updates the row that has its key.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub upsert: Vec<String>,
 
     /// kafka: a template for the key of a record.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -143,6 +146,18 @@ pub struct ConnectorConfig {
     /// kafka: a template for the MQTT topic of what comes in.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub incoming_topic: Option<String>,
+    /// kafka: `none`, `gzip`, `snappy` or `lz4`. Default: `none`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub compression: Option<String>,
+    /// kafka: whether an empty payload becomes a record without a value. Default: false.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tombstones: Option<bool>,
+    /// kafka: whether the properties of MQTT 5 become headers. Default: false.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub properties: Option<bool>,
+    /// kafka: `earliest` or `latest`, the place where a new consumer group begins. Default: `earliest`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub start: Option<String>,
 
     /// mqtt: `5` or `3.1.1`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -156,6 +171,18 @@ pub struct ConnectorConfig {
     /// mqtt: whether retained messages stay retained. Default: true.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retain: Option<bool>,
+    /// mqtt: the most messages that go out in a second. Default: no limit.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rate: Option<u32>,
+    /// mqtt: the protocol name to offer in the TLS handshake.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub alpn: Option<String>,
+    /// mqtt: the address to use while `url` fails.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub fallback_url: Option<String>,
+    /// mqtt: a topic on the far side that gets `online`, and `offline` as the will.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub status_topic: Option<String>,
 }
 
 impl ConnectorConfig {

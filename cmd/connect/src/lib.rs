@@ -53,7 +53,7 @@ pub fn target(config: &ConnectorConfig) -> Result<Arc<dyn Target>, ConfigError> 
 
 /// Refuses the keys of other kinds.
 fn check_keys(config: &ConnectorConfig) -> Result<(), ConfigError> {
-    let keys: [(&str, bool, &[ConnectorKind]); 19] = [
+    let keys: [(&str, bool, &[ConnectorKind]); 28] = [
         ("incoming", !config.incoming.is_empty(), &[Kafka, Mqtt]),
         ("partitions", config.partitions.is_some_and(|count| count != 1), &[Http, Kafka, Postgres]),
         ("body", config.body.is_some(), &[Http, Kafka, Mqtt]),
@@ -73,6 +73,15 @@ fn check_keys(config: &ConnectorConfig) -> Result<(), ConfigError> {
         ("local_prefix", config.local_prefix.is_some(), &[Mqtt]),
         ("remote_prefix", config.remote_prefix.is_some(), &[Mqtt]),
         ("retain", config.retain.is_some(), &[Mqtt]),
+        ("upsert", !config.upsert.is_empty(), &[Postgres]),
+        ("compression", config.compression.is_some(), &[Kafka]),
+        ("tombstones", config.tombstones.is_some(), &[Kafka]),
+        ("properties", config.properties.is_some(), &[Kafka]),
+        ("start", config.start.is_some(), &[Kafka]),
+        ("rate", config.rate.is_some(), &[Mqtt]),
+        ("alpn", config.alpn.is_some(), &[Mqtt]),
+        ("fallback_url", config.fallback_url.is_some(), &[Mqtt]),
+        ("status_topic", config.status_topic.is_some(), &[Mqtt]),
     ];
     match keys.into_iter().find(|(_, is_set, kinds)| *is_set && !kinds.contains(&config.kind)) {
         Some((key, ..)) => Err(ConfigError::new(key, format!("the kind {} has no such key", config.kind.name()))),
