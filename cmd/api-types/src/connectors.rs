@@ -30,6 +30,7 @@ pub enum ConnectorKind {
     #[default]
     Http,
     Kafka,
+    Local,
     Mqtt,
     Postgres,
 }
@@ -39,6 +40,7 @@ impl ConnectorKind {
         match self {
             Self::Http => "http",
             Self::Kafka => "kafka",
+            Self::Local => "local",
             Self::Mqtt => "mqtt",
             Self::Postgres => "postgres",
         }
@@ -51,7 +53,8 @@ impl ConnectorKind {
 pub struct ConnectorConfig {
     pub name: String,
     pub kind: ConnectorKind,
-    /// The address of the target.
+    /// The address of the target. The kind `local` has none.
+    #[serde(default)]
     pub url: String,
     /// Default: `default`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -65,6 +68,15 @@ pub struct ConnectorConfig {
     /// Keep the messages in the queue, and do not contact the target.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub paused: bool,
+    /// A condition in CEL, such as `json.temperature > 30`. Other records are left out.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub when: Option<String>,
+    /// An array such as `json.readings`, or `senml`. Each element becomes a record.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub each: Option<String>,
+    /// How long a record that fails while others pass is retried, before it becomes a dead letter. Default: 60.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub hold_s: Option<u32>,
 
     /// As for a queue. A bridge has one partition.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -101,25 +113,31 @@ pub struct ConnectorConfig {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key_file: Option<String>,
 
-    /// http, kafka, mqtt: a template for what is sent.
+    /// http, kafka, local, mqtt: a template for what is sent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub body: Option<String>,
     /// http, kafka: templates of further headers. Their values count as secrets.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub headers: BTreeMap<String, String>,
-    /// kafka, mqtt: a template for the target's topic.
+    /// kafka, local, mqtt: a template for the target's topic.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub topic: Option<String>,
-    /// kafka, mqtt: the highest QoS (mqtt), or the QoS of what comes in (kafka).
+    /// kafka, local, mqtt: the highest QoS (mqtt), or the QoS of what is published here.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub qos: Option<u8>,
     /// kafka, mqtt: the name under which the target knows the connector. For Kafka it is also the consumer group.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub client_id: Option<String>,
 
-    /// http: messages in one request. With more than 1, the body is a JSON array. Default: 1.
+    /// http: records in one request. With more than 1, the body is a JSON array, or lines. Default: 1.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub batch: Option<u32>,
+    /// http: how long a record may wait for its batch to fill. Default: 0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub linger_ms: Option<u32>,
+    /// http: `lines` for one line per record, or `influx` for InfluxDB's line protocol.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub format: Option<String>,
     /// http: the secret that signs requests.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub secret: Option<String>,
@@ -168,7 +186,7 @@ pub struct ConnectorConfig {
     /// mqtt: what replaces it on the far side.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub remote_prefix: Option<String>,
-    /// mqtt: whether retained messages stay retained. Default: true.
+    /// mqtt: whether retained messages stay retained. Default: true. local: whether to retain. Default: false.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retain: Option<bool>,
     /// mqtt: the most messages that go out in a second. Default: no limit.
@@ -220,6 +238,12 @@ pub struct ConnectorTrial {
     pub config: Option<ConnectorConfig>,
     /// The sample. Default: the first message of the backlog, or else one that matches the first filter.
     pub message: Option<NewMessage>,
+    /// The client id of the sender of `message`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub client_id: Option<String>,
+    /// Its user.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub user: Option<String>,
 }
 
 /// The outcome of a trial.
@@ -233,6 +257,9 @@ pub struct TrialResult {
     pub sample: Option<String>,
     /// Why the sample would not reach the target.
     pub sample_problem: Option<String>,
+    /// `when` or `each` gives no record for the sample.
+    #[serde(default)]
+    pub is_sample_left_out: bool,
     /// No sample was given, and the backlog has none. So a problem of the sample may mean nothing.
     pub is_sample_made_up: bool,
 }

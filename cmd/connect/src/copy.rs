@@ -1,9 +1,8 @@
 //! A cluster that was started from copied data directories has the ids of its original. A target would take the two
 //! for one, and skip the original's messages or end its sessions. So the copy changes every id that a target sees.
 
-use crate::{Fault, Sink};
+use crate::{Fault, Lane, Outcome, Record, Sink};
 use bifro_api_types::connectors::{ConnectorConfig, ConnectorKind};
-use bifro_core::queue::{EntryId, PartitionEntry};
 use futures_util::future::BoxFuture;
 
 /// A random number that all nodes of one copy share.
@@ -18,7 +17,7 @@ impl CopyMark {
         config.client_id = id.map(|id| format!("{id}copy{:08x}", self.0 >> 32));
     }
 
-    /// Gives the entries of a sink their own ids.
+    /// Gives the records of a sink their own ids.
     pub fn wrap(self, sink: Box<dyn Sink>) -> Box<dyn Sink> {
         Box::new(Marked(self.0, sink))
     }
@@ -27,10 +26,18 @@ impl CopyMark {
 struct Marked(u64, Box<dyn Sink>);
 
 impl Sink for Marked {
-    fn write<'a>(&'a mut self, entries: &'a [PartitionEntry<'a>]) -> BoxFuture<'a, Result<usize, Fault>> {
-        let mark = |id: EntryId| EntryId { incarnation: id.incarnation ^ self.0, ..id };
-        let marked = Vec::from_iter(entries.iter().map(|entry| PartitionEntry { id: mark(entry.id), ..*entry }));
-        Box::pin(async move { self.1.write(&marked).await })
+    fn write<'a>(
+        &'a mut self,
+        records: &'a [Record<'a>],
+        outcomes: &'a mut [Outcome],
+    ) -> BoxFuture<'a, Result<(), Fault>> {
+        let mut marked = records.to_vec();
+        marked.iter_mut().for_each(|record| record.id.incarnation ^= self.0);
+        Box::pin(async move { self.1.write(&marked, outcomes).await })
+    }
+
+    fn lane(&self, message: &Record<'_>) -> Lane {
+        self.1.lane(message)
     }
 }
 

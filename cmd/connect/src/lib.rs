@@ -1,33 +1,44 @@
 //! Connectors. They run on threads of their own, because client libraries need tokio and shards must not block.
 //!
 //! ```text
-//! partition ──batch──► reader ──entries──► sink of a kind ──► target
-//!     ▲──────commit──────┘                      └──► inlet: messages that come in
+//! partition ──batch──► driver ──records──► sink of a kind ──► target
+//!     ▲──────settle──────┘                      └──► inlet: messages that come in
 //! ```
 //! A kind implements [`Target`] and [`Sink`], and is listed in [`target()`].
 
 mod backoff;
 mod copy;
 mod credentials;
+mod driver;
 mod http;
+mod json;
 mod kafka;
+mod local;
 mod mqtt;
+mod partition;
 mod postgres;
-mod reader;
+mod record;
+mod select;
 mod signer;
 mod target;
 mod template;
+mod time;
+mod trial;
 
 pub use backoff::Backoff;
 pub use copy::CopyMark;
 pub use credentials::{HIDDEN, check_files, hide_in_path};
+pub use driver::{Plan, read};
 pub use http::read_properties;
-pub use reader::{Deposed, Partition, claim, commit, read};
+pub use partition::{Deposed, Partition, claim, store};
+pub use record::{Decoded, Record, RecordId};
+pub use select::Selection;
 pub use signer::Signer;
-pub use target::{CONNECTOR_CLIENT_PREFIX, ConfigError, Context, Fault, Inlet, Sink, Target};
+pub use target::{CONNECTOR_CLIENT_PREFIX, ConfigError, Context, Fault, Inlet, Lane, Outcome, Sink, Target};
+pub use trial::{Preview, preview, rehearse};
 
 use bifro_api_types::connectors::ConnectorConfig;
-use bifro_api_types::connectors::ConnectorKind::{self, Http, Kafka, Mqtt, Postgres};
+use bifro_api_types::connectors::ConnectorKind::{self, Http, Kafka, Local, Mqtt, Postgres};
 use std::sync::Arc;
 
 /// Checks the keys of a connector, except those of its queue.
@@ -43,7 +54,14 @@ pub fn target(config: &ConnectorConfig) -> Result<Arc<dyn Target>, ConfigError> 
     if config.timeout_s.is_some_and(|seconds| !(1..=3_600).contains(&seconds)) {
         return Err(ConfigError::new("timeout_s", "allowed is 1 to 3600"));
     }
+    if config.hold_s.is_some_and(|seconds| seconds > 86_400) {
+        return Err(ConfigError::new("hold_s", "allowed is 0 to 86400"));
+    }
+    Selection::new(config)?;
+    check_elements(config)?;
     match config.kind {
+        Local => local::target(config),
+        _ if config.url.is_empty() => Err(ConfigError::new("url", "name the address of the target")),
         Http => http::target(config),
         Kafka => kafka::target(config),
         Mqtt => mqtt::target(config),
@@ -51,17 +69,38 @@ pub fn target(config: &ConnectorConfig) -> Result<Arc<dyn Target>, ConfigError> 
     }
 }
 
+/// Refuses templates that name an element when there is no array.
+fn check_elements(config: &ConnectorConfig) -> Result<(), ConfigError> {
+    let ConnectorConfig { url, body, topic, key, headers, columns, .. } = config;
+    let mut templates =
+        [body, topic, key].into_iter().flatten().chain([url]).chain(headers.values()).chain(columns.values());
+    let names_elements = |text: &String| template::Template::parse("", text, "").is_ok_and(|it| it.names_elements());
+    if config.each.is_none() && templates.any(names_elements) {
+        return Err(ConfigError::new("each", "${item} and ${index} need an array, such as each = \"json.readings\""));
+    }
+    Ok(())
+}
+
 /// Refuses the keys of other kinds.
 fn check_keys(config: &ConnectorConfig) -> Result<(), ConfigError> {
-    let keys: [(&str, bool, &[ConnectorKind]); 28] = [
+    const REMOTE: &[ConnectorKind] = &[Http, Kafka, Mqtt, Postgres];
+    let keys: [(&str, bool, &[ConnectorKind]); _] = [
+        ("url", !config.url.is_empty(), REMOTE),
+        ("user", config.user.is_some(), REMOTE),
+        ("password", config.password.is_some(), REMOTE),
+        ("password_file", config.password_file.is_some(), REMOTE),
+        ("ca_file", config.ca_file.is_some(), REMOTE),
+        ("cert_file", config.cert_file.is_some(), REMOTE),
         ("incoming", !config.incoming.is_empty(), &[Kafka, Mqtt]),
-        ("partitions", config.partitions.is_some_and(|count| count != 1), &[Http, Kafka, Postgres]),
-        ("body", config.body.is_some(), &[Http, Kafka, Mqtt]),
+        ("partitions", config.partitions.is_some_and(|count| count != 1), &[Http, Kafka, Postgres, Local]),
+        ("body", config.body.is_some(), &[Http, Kafka, Mqtt, Local]),
         ("headers", !config.headers.is_empty(), &[Http, Kafka]),
-        ("topic", config.topic.is_some(), &[Kafka, Mqtt]),
-        ("qos", config.qos.is_some(), &[Kafka, Mqtt]),
+        ("topic", config.topic.is_some(), &[Kafka, Mqtt, Local]),
+        ("qos", config.qos.is_some(), &[Kafka, Mqtt, Local]),
         ("client_id", config.client_id.is_some(), &[Kafka, Mqtt]),
         ("batch", config.batch.is_some(), &[Http]),
+        ("linger_ms", config.linger_ms.is_some(), &[Http]),
+        ("format", config.format.is_some(), &[Http]),
         ("secret", config.secret.is_some(), &[Http]),
         ("secret_file", config.secret_file.is_some(), &[Http]),
         ("table", config.table.is_some(), &[Postgres]),
@@ -72,7 +111,7 @@ fn check_keys(config: &ConnectorConfig) -> Result<(), ConfigError> {
         ("version", config.version.is_some(), &[Mqtt]),
         ("local_prefix", config.local_prefix.is_some(), &[Mqtt]),
         ("remote_prefix", config.remote_prefix.is_some(), &[Mqtt]),
-        ("retain", config.retain.is_some(), &[Mqtt]),
+        ("retain", config.retain.is_some(), &[Mqtt, Local]),
         ("upsert", !config.upsert.is_empty(), &[Postgres]),
         ("compression", config.compression.is_some(), &[Kafka]),
         ("tombstones", config.tombstones.is_some(), &[Kafka]),

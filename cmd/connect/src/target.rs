@@ -1,24 +1,28 @@
 //! What a kind of connector implements, and what it is given.
 
+use crate::Record;
 use bifro_api_types::connectors::ConnectorConfig;
 use bifro_core::queue::PartitionEntry;
 use futures_util::future::BoxFuture;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Why entries were not written. The text is for operators: it names the cause and the remedy, and no secret.
+/// The longest pause that a target can ask for.
+const ASKED_PAUSE_MAX: Duration = Duration::from_secs(3_600);
+
+/// Why records were not written. The text is for operators: it names the cause and the remedy, and no secret.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Fault {
     /// It usually passes by itself. The target may have named a pause.
     #[error("{0}")]
     Passing(String, Option<Duration>),
-    /// Somebody must repair it. The queue is held until then.
+    /// Somebody must repair it.
     #[error("{0}")]
     Standing(String),
-    /// The first entry that was not written can never be written. It becomes a dead letter.
+    /// The record can never be written. Its message becomes a dead letter.
     #[error("{0}")]
     Bad(String),
-    /// One of the entries that were not written is bad, and the target does not say which.
+    /// The target has refused a group of records, and does not say which is the cause. The driver halves the group.
     #[error("{0}")]
     BadAmong(String),
 }
@@ -28,6 +32,38 @@ impl Fault {
     pub fn passing(reason: impl Into<String>) -> Self {
         Self::Passing(reason.into(), None)
     }
+
+    pub(crate) fn asked_pause(&self) -> Duration {
+        if let Self::Passing(_, Some(asked)) = self { ASKED_PAUSE_MAX.min(*asked) } else { Duration::ZERO }
+    }
+}
+
+/// What a write has done with a record.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Outcome {
+    /// Nothing is known. The record is offered again.
+    Open,
+    /// The target has it for good.
+    Written,
+    /// The record may be the cause. A passing or standing fault holds its lane, and other lanes go on.
+    Refused(Fault),
+}
+
+impl From<Result<(), Fault>> for Outcome {
+    fn from(result: Result<(), Fault>) -> Self {
+        result.map_or_else(Self::Refused, |()| Self::Written)
+    }
+}
+
+/// The messages of a lane are written in order. So they all wait while one of them fails.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Lane {
+    /// One lane for each key of the queue.
+    Key,
+    /// One lane for each name at the target, such as a topic.
+    Named(String),
+    /// The whole partition is one lane.
+    Only,
 }
 
 /// A key of the configuration is wrong.
@@ -57,26 +93,35 @@ pub trait Target: Send + Sync {
     /// Connects and checks what can be checked, without writing a message and without disturbing open sinks.
     fn probe(&self) -> BoxFuture<'_, Result<(), Fault>>;
 
-    /// Why the target would refuse an entry, if it can say so without keeping it.
-    fn rehearse<'a>(&'a self, _: &'a PartitionEntry<'a>) -> BoxFuture<'a, Option<String>> {
+    /// Why the target would refuse a record, if it can say so without keeping it.
+    fn rehearse<'a>(&'a self, _: &'a Record<'a>) -> BoxFuture<'a, Option<String>> {
         Box::pin(async { None })
     }
 
-    /// An entry as it would be written, for people and without secrets.
+    /// A record as it would be written, for people and without secrets.
     ///
     /// # Errors
     /// Why it would become a dead letter.
-    fn sample(&self, entry: &PartitionEntry<'_>) -> Result<String, String>;
+    fn sample(&self, record: &Record<'_>) -> Result<String, String>;
 }
 
-/// Writes the entries of one partition. The [reader](crate::read) commits, retries and keeps dead letters.
+/// Writes the records of one partition. The [driver](crate::read) selects, retries and keeps dead letters.
 pub trait Sink: Send {
-    /// Writes some of `entries`, which are never empty, from the first on. Returns how many the target now has for
-    /// good: at least one. If the first cannot be written, returns why.
+    /// Writes some of `records`, which are never empty, and sets their outcomes. An error is a fault of the whole
+    /// target, for which no record is blamed. The outcomes count in that case too.
     ///
-    /// It returns as soon as the target has been silent for `timeout_s`. After a fault it connects anew, unless an
-    /// entry was the cause. The future may be dropped at any time, but only together with the sink.
-    fn write<'a>(&'a mut self, entries: &'a [PartitionEntry<'a>]) -> BoxFuture<'a, Result<usize, Fault>>;
+    /// It returns as soon as the target has been silent for `timeout_s`. After a fault it connects anew, unless a
+    /// record was the cause. The future may be dropped at any time, but only together with the sink.
+    fn write<'a>(
+        &'a mut self,
+        records: &'a [Record<'a>],
+        outcomes: &'a mut [Outcome],
+    ) -> BoxFuture<'a, Result<(), Fault>>;
+
+    /// The lane of a whole message. It must be the same each time.
+    fn lane(&self, _: &Record<'_>) -> Lane {
+        Lane::Key
+    }
 }
 
 /// What a sink is given.
@@ -84,7 +129,8 @@ pub trait Sink: Send {
 pub struct Context {
     /// The same on all nodes of a cluster, and different between clusters. It makes default client ids unique.
     pub cluster: u64,
-    /// Set for the one sink in the cluster that brings messages in, if the connector has `incoming`.
+    /// Set for the one sink in the cluster that brings messages in, if the connector has `incoming`. Also set for each
+    /// sink of the kind `local`.
     pub inlet: Option<Arc<dyn Inlet>>,
     /// Reports the fault of a sink's own task, or its end. The reader reports the faults of writes.
     pub report: Arc<dyn Fn(Option<Fault>) + Send + Sync>,
@@ -97,6 +143,12 @@ pub const CONNECTOR_CLIENT_PREFIX: &str = "$connector/";
 
 /// Takes the messages that a connector brings in.
 pub trait Inlet: Send + Sync {
+    /// Checks a message against the tenant's limits.
+    ///
+    /// # Errors
+    /// Why it would become a dead letter.
+    fn check(&self, entry: &PartitionEntry<'_>) -> Result<(), String>;
+
     /// Publishes messages in order, and returns when each is acknowledged or is a dead letter. It retries for as long
     /// as that takes. An entry that has a [`reason`](PartitionEntry::reason) becomes a dead letter at once.
     ///

@@ -5,6 +5,9 @@ use bifro_connect::{ConfigError, HIDDEN, hide_in_path};
 
 /// Hides the password, tokens and the query. A password may contain any character, so it ends at the last `@`.
 fn hide_in_url(url: &str) -> String {
+    if url.is_empty() {
+        return String::new();
+    }
     let is_scheme = |(scheme, _): &(&str, &str)| scheme.bytes().all(|byte| byte.is_ascii_alphanumeric());
     let Some((scheme, rest)) = url.split_once("://").filter(is_scheme) else { return HIDDEN.to_owned() };
     let (credentials, place) = match rest.rsplit_once('@') {

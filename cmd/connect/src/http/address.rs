@@ -1,13 +1,9 @@
 //! The URL of a service. Its path and query are a template, so no message can choose the host.
 
-use crate::ConfigError;
-use crate::template::Template;
-use bifro_core::queue::PartitionEntry;
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, percent_encode};
+use crate::template::{ENCODED_IN_URLS, Template};
+use crate::{ConfigError, HIDDEN, Record, hide_in_path};
+use percent_encoding::{percent_decode_str, percent_encode};
 use reqwest::Url;
-
-/// All but the unreserved characters of RFC 3986.
-const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 
 pub(super) struct Address {
     /// Scheme, host and port.
@@ -44,11 +40,21 @@ impl Address {
         self.rest.is_constant()
     }
 
-    /// The URL for an entry, without credentials.
-    pub(super) fn render(&self, entry: &PartitionEntry<'_>) -> Result<Url, String> {
+    /// The parts that may be secrets: the user, long segments of the path, and the values in the query.
+    pub(super) fn secrets(&self) -> Vec<String> {
+        let rest = self.rest.outline(" ");
+        let (path, query) = rest.split_once('?').unwrap_or((&rest, ""));
+        let tokens = path.split('/').filter(|segment| hide_in_path(&format!("/{segment}")).contains(HIDDEN));
+        let values = query.split('&').map(|pair| pair.split_once('=').map_or(pair, |(_, value)| value));
+        let decoded = tokens.chain(values).map(|text| percent_decode_str(text).decode_utf8_lossy().into_owned());
+        decoded.chain(self.user.clone()).collect()
+    }
+
+    /// The URL for a record, without credentials.
+    pub(super) fn render(&self, record: &Record<'_>) -> Result<Url, String> {
         let mut rest = Vec::new();
-        self.rest.render(entry, &mut rest, |value, out| {
-            out.extend(percent_encode(value.as_bytes(), ENCODED).flat_map(str::bytes));
+        self.rest.render(record, &mut rest, |value, out| {
+            out.extend(percent_encode(value.as_bytes(), ENCODED_IN_URLS).flat_map(str::bytes));
             Ok(())
         })?;
         let rest = String::from_utf8_lossy(&rest);
@@ -68,9 +74,14 @@ fn has_dot_segment(rest: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::Decoded;
+    use bifro_core::queue::PartitionEntry;
 
     fn url(template: &str, topic: &str, payload: &[u8]) -> Result<String, String> {
-        Address::parse(template, "t").unwrap().render(&PartitionEntry::new(topic, payload)).map(String::from)
+        Address::parse(template, "t")
+            .unwrap()
+            .render(&Decoded::new(PartitionEntry::new(topic, payload)).whole())
+            .map(String::from)
     }
 
     #[test]

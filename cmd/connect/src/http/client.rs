@@ -1,13 +1,15 @@
 //! Sends requests, and classifies what comes of them.
 //!
 //! No redirects, and no proxies from the environment: credentials go where the configuration says, and nowhere else.
-//! A fault never quotes an answer, because that may repeat the secrets of the request.
 
+use super::excerpt::Secrets;
 use super::request::Request;
 use super::{Address, Service};
 use crate::{Fault, Signer, credentials};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
 use reqwest::StatusCode;
-use reqwest::header::RETRY_AFTER;
+use reqwest::header::{CONTENT_TYPE, RETRY_AFTER};
 use std::error::Error;
 use std::time::{Duration, Instant, SystemTime};
 
@@ -17,12 +19,24 @@ const ANSWER_BYTES_MAX: usize = 64 << 10;
 /// After this time, names are resolved and files are read again even without a fault.
 const LIFETIME: Duration = Duration::from_secs(300);
 
+/// A client is kept this long although requests fail, so that one failing key does not cost a connection each time.
+const LIFETIME_MIN: Duration = Duration::from_secs(1);
+
+/// Why a request has failed.
+pub(super) enum Failure {
+    /// Any other request would have failed too.
+    Service(Fault),
+    /// Its URL or its content may be the cause.
+    Request(Fault),
+}
+
 /// Connections to a service, with the credentials as they were when it was made.
 pub(super) struct Client {
     pool: reqwest::Client,
     basic: Option<(String, Option<String>)>,
     signer: Option<Signer>,
     has_constant_head: bool,
+    secrets: Secrets,
     made_at: Instant,
 }
 
@@ -39,11 +53,23 @@ impl Client {
         let password = credentials::password(&service.config)?.or_else(|| service.address.password.clone());
         let basic = service.user().map(|user| (user.to_owned(), password));
         let (signer, has_constant_head) = (signer(service)?, service.has_constant_head());
-        Ok(Self { pool, basic, signer, has_constant_head, made_at: Instant::now() })
+        let mut secrets = service.address.secrets();
+        let headers = service.headers.iter().filter(|(name, _)| name != CONTENT_TYPE);
+        secrets.extend(headers.map(|(_, value)| value.outline(" ")));
+        if let Some((user, password)) = &basic {
+            let password = password.clone().unwrap_or_default();
+            secrets.extend([STANDARD.encode(format!("{user}:{password}")), password]);
+        }
+        let secrets = Secrets::new(secrets.iter().map(String::as_str));
+        Ok(Self { pool, basic, signer, has_constant_head, secrets, made_at: Instant::now() })
     }
 
     pub(super) fn is_fresh(&self) -> bool {
         self.made_at.elapsed() < LIFETIME
+    }
+
+    pub(super) fn is_new(&self) -> bool {
+        self.made_at.elapsed() < LIFETIME_MIN
     }
 
     /// Any answer will do. Only a POST could show more, and the service would take that for a message.
@@ -51,7 +77,7 @@ impl Client {
         self.pool.head(&address.origin).send().await.map(drop).map_err(failure)
     }
 
-    pub(super) async fn post(&self, Request { id, url, headers, body, .. }: Request) -> Result<(), Fault> {
+    pub(super) async fn post(&self, Request { id, url, headers, body }: Request) -> Result<(), Failure> {
         let time = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs().to_string();
         let mut post = self.pool.post(url).headers(headers).header("idempotency-key", &id);
         post = post.header("webhook-id", &id).header("webhook-timestamp", &time);
@@ -61,15 +87,21 @@ impl Client {
         if let Some((user, password)) = &self.basic {
             post = post.basic_auth(user, password.as_ref());
         }
-        let mut answer = post.body(body).send().await.map_err(failure)?;
-        let mut bytes = 0;
-        while bytes < ANSWER_BYTES_MAX
+        let mut answer = post.body(body).send().await.map_err(|error| match (error.is_connect(), failure(error)) {
+            (true, fault) | (_, fault @ Fault::Standing(_)) => Failure::Service(fault),
+            (false, fault) => Failure::Request(fault),
+        })?;
+        let mut text = Vec::new();
+        while text.len() < ANSWER_BYTES_MAX
             && let Ok(Some(chunk)) = answer.chunk().await
         {
-            bytes += chunk.len();
+            text.extend_from_slice(&chunk);
+        }
+        if answer.status().is_success() {
+            return Ok(());
         }
         let pause = answer.headers().get(RETRY_AFTER).and_then(|value| pause(value.to_str().ok()?, SystemTime::now()));
-        verdict(answer.status(), pause, self.has_constant_head)
+        Err(verdict(answer.status(), &self.secrets.excerpt(&text), pause, self.has_constant_head))
     }
 }
 
@@ -90,19 +122,23 @@ fn pause(value: &str, now: SystemTime) -> Option<Duration> {
     value.parse().ok().map(Duration::from_secs).or_else(until_date)
 }
 
-fn verdict(status: StatusCode, pause: Option<Duration>, has_constant_head: bool) -> Result<(), Fault> {
-    let answered = || format!("the service has answered {status}");
-    let standing = |remedy| Fault::Standing(format!("{}: {remedy}", answered()));
-    Err(match status.as_u16() {
-        200..300 => return Ok(()),
-        408 | 429 | 500..600 => Fault::Passing(answered(), pause),
-        400 | 413 | 415 | 422 => Fault::Bad(answered()),
-        // The URL or a header is too long. One message with a long topic must not hold the queue for ever.
-        414 | 431 if !has_constant_head => Fault::Bad(answered()),
-        300..400 => standing("redirects are not followed, so put the final address into url"),
-        401 | 403 => standing("check user, password, secret and headers"),
-        _ => standing("check url, and that the service takes POST there"),
-    })
+fn verdict(status: StatusCode, excerpt: &str, pause: Option<Duration>, has_constant_head: bool) -> Failure {
+    let quoted = if excerpt.is_empty() { String::new() } else { format!(" ({excerpt})") };
+    let answered = format!("the service has answered {status}{quoted}");
+    let standing = |remedy| Fault::Standing(format!("{answered}: {remedy}"));
+    match status.as_u16() {
+        408 | 429 | 503 => Failure::Service(Fault::Passing(answered, pause)),
+        500..600 if pause.is_some() => Failure::Service(Fault::Passing(answered, pause)),
+        500..600 => Failure::Request(Fault::passing(answered)),
+        400 | 413 | 415 | 422 => Failure::Request(Fault::Bad(answered)),
+        // The URL or a header is too long.
+        414 | 431 if !has_constant_head => Failure::Request(Fault::Bad(answered)),
+        401 if has_constant_head => Failure::Service(standing("check user, password, secret and headers")),
+        401 | 403 => Failure::Request(standing("check user, password, secret and headers")),
+        409 => Failure::Request(standing("if the service has this id already, it should answer 2xx")),
+        300..400 => Failure::Request(standing("redirects are not followed, so put the final address into url")),
+        _ => Failure::Request(standing("check url, and that the service takes POST there")),
+    }
 }
 
 /// Describes the innermost error. The outer ones only say that a request has failed.
@@ -138,17 +174,23 @@ mod tests {
 
     #[test]
     fn each_status_has_its_kind_of_fault() {
-        let kind =
-            |status, has_constant_head| match verdict(StatusCode::from_u16(status).unwrap(), None, has_constant_head) {
-                Ok(()) => "written",
-                Err(Fault::Passing(..)) => "passing",
-                Err(Fault::Standing(_)) => "standing",
-                Err(Fault::Bad(_) | Fault::BadAmong(_)) => "bad",
-            };
+        let kind = |status, has_constant_head| match verdict(
+            StatusCode::from_u16(status).unwrap(),
+            "",
+            None,
+            has_constant_head,
+        ) {
+            Failure::Service(Fault::Passing(..)) => "all wait",
+            Failure::Service(_) => "all are held",
+            Failure::Request(Fault::Passing(..)) => "passing",
+            Failure::Request(Fault::Standing(_)) => "standing",
+            Failure::Request(_) => "bad",
+        };
         for (expected, statuses) in [
-            ("written", &[200, 202, 204][..]),
-            ("passing", &[408, 429, 500, 503]),
-            ("standing", &[301, 307, 401, 403, 404, 405, 409, 414, 431]),
+            ("all wait", &[408, 429, 503][..]),
+            ("all are held", &[401]),
+            ("passing", &[500, 502, 504]),
+            ("standing", &[301, 307, 403, 404, 405, 409, 414, 431]),
             ("bad", &[400, 413, 415, 422]),
         ] {
             assert!(statuses.iter().all(|&status| kind(status, true) == expected), "{expected}");

@@ -1,24 +1,27 @@
-//! The kind `http`: one POST for each message, or for each batch of them.
+//! The kind `http`: one POST for each record, or for each batch of them.
 
 mod address;
 mod client;
+mod excerpt;
 mod request;
 mod sink;
 
 pub use request::read_properties;
 
-use crate::template::{Body, Template};
-use crate::{ConfigError, Context, Fault, Signer, Sink, Target};
+use crate::template::{Body, Points, Template};
+use crate::{ConfigError, Context, Fault, Record, Signer, Sink, Target};
 use address::Address;
 use bifro_api_types::connectors::ConnectorConfig;
-use bifro_core::queue::PartitionEntry;
 use client::Client;
 use futures_util::future::BoxFuture;
 use reqwest::header::{AUTHORIZATION, HeaderName, HeaderValue};
 use std::sync::{Arc, Once};
 
-/// Messages in one request at most.
+/// Records in one request at most.
 const BATCH_MAX: u32 = 10_000;
+
+/// The longest time that a record may wait for its batch to fill.
+const LINGER_MS_MAX: u32 = 60_000;
 
 /// Headers that the connector or its HTTP client sets.
 const OWN_HEADERS: [&str; 8] = [
@@ -32,12 +35,22 @@ const OWN_HEADERS: [&str; 8] = [
     "webhook-timestamp",
 ];
 
+/// What is sent for a record.
+enum Content {
+    /// A JSON object with all that is known of it.
+    Envelope,
+    Body(Body),
+    Points(Points),
+}
+
 /// A web service, and what it is sent.
 struct Service {
     config: ConnectorConfig,
     address: Address,
     headers: Vec<(HeaderName, Template)>,
-    body: Option<Body>,
+    content: Content,
+    /// Each record ends with a line end. Otherwise a batch is a JSON array.
+    has_lines: bool,
     batch: usize,
     /// Secrets are read again after each fault, but their form deserves only one warning.
     warning: Once,
@@ -59,12 +72,25 @@ impl Service {
             }
             Signer::parse(secret).map_err(|problem| ConfigError::new("secret", format!("it {problem}")))?;
         }
+        match config.linger_ms {
+            Some(_) if batch == 1 => return Err(ConfigError::new("linger_ms", "it needs a batch of more than 1")),
+            Some(..=LINGER_MS_MAX) | None => {}
+            Some(_) => return Err(ConfigError::new("linger_ms", format!("allowed is 0 to {LINGER_MS_MAX}"))),
+        }
+        let content = match (config.format.as_deref(), config.body.as_deref()) {
+            (Some("influx"), body) => Content::Points(Points::parse(body.unwrap_or_default(), tenant)?),
+            (Some("lines") | None, Some(body)) => Content::Body(Body::parse(body, tenant)?),
+            (Some("lines") | None, None) => Content::Envelope,
+            (Some(_), _) => return Err(ConfigError::new("format", "allowed are \"lines\" and \"influx\"")),
+        };
+        let is_text = matches!(&content, Content::Body(body) if !body.may_be_json());
         let headers = config.headers.iter().map(|(name, value)| header(name, value, tenant));
         let service = Self {
             config: config.clone(),
             address: Address::parse(&config.url, tenant)?,
             headers: headers.collect::<Result<_, _>>()?,
-            body: config.body.as_deref().map(|text| Body::parse(text, tenant)).transpose()?,
+            content,
+            has_lines: config.format.is_some() || batch > 1 && is_text,
             batch: batch as usize,
             warning: Once::new(),
         };
@@ -105,15 +131,15 @@ fn header(name: &str, value: &str, tenant: &str) -> Result<(HeaderName, Template
 
 impl Target for Service {
     fn open(self: Arc<Self>, _: Context) -> Box<dyn Sink> {
-        sink::open(self)
+        Box::new(sink::Poster::new(self))
     }
 
     fn probe(&self) -> BoxFuture<'_, Result<(), Fault>> {
         Box::pin(async { Client::new(self)?.probe(&self.address).await })
     }
 
-    fn sample(&self, entry: &PartitionEntry<'_>) -> Result<String, String> {
-        Ok(self.request(std::slice::from_ref(entry))?.describe(self))
+    fn sample(&self, record: &Record<'_>) -> Result<String, String> {
+        Ok(self.request(record)?.describe(self))
     }
 }
 
@@ -138,6 +164,11 @@ mod tests {
             (json!({ "url": "http://service.test${topic}" }), "url"),
             (json!({ "url": "http://service.test/a/../b?hush" }), "url"),
             (json!({ "batch": 0 }), "batch"),
+            (json!({ "linger_ms": 5 }), "linger_ms"),
+            (json!({ "batch": 2, "linger_ms": 60_001 }), "linger_ms"),
+            (json!({ "format": "yaml" }), "format"),
+            (json!({ "format": "influx" }), "body"),
+            (json!({ "format": "influx", "body": "air,room=${topic}" }), "body"),
             (json!({ "batch": 2, "url": "http://service.test/${topic}" }), "batch"),
             (json!({ "batch": 2, "headers": { "a": "${topic}" } }), "batch"),
             (json!({ "headers": { "a b": "hush" } }), "headers.a b"),

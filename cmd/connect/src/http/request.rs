@@ -1,11 +1,10 @@
-//! Turns entries into a request. Errors are the reasons of dead letters.
+//! Turns records into a request. Errors are the reasons of dead letters.
 
-use super::Service;
-use crate::{HIDDEN, hide_in_path};
+use super::{Content, Service};
+use crate::{Fault, HIDDEN, Outcome, Record, hide_in_path};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bifro_api_types::messages::{MessageProperties, UserProperty};
-use bifro_core::queue::PartitionEntry;
 use bifro_mqtt::property::Properties;
 use percent_encoding::{AsciiSet, CONTROLS, percent_encode};
 use reqwest::Url;
@@ -23,13 +22,11 @@ const ENCODED_IN_HEADERS: &AsciiSet = &CONTROLS.add(b'%').add(b'"').add(b'\\');
 
 /// A POST without credentials and signature.
 pub(super) struct Request {
-    /// The same when the same entries are sent again.
+    /// The same when the same records are sent again.
     pub(super) id: String,
     pub(super) url: Url,
     pub(super) headers: HeaderMap,
     pub(super) body: Vec<u8>,
-    /// How many entries it carries.
-    pub(super) entries: usize,
 }
 
 /// Properties as the API and the default body show them.
@@ -63,79 +60,111 @@ struct Message<'a> {
 }
 
 impl<'a> Message<'a> {
-    fn new(entry: &PartitionEntry<'a>, tenant: &'a str) -> Self {
+    fn new(record: &Record<'a>, tenant: &'a str) -> Self {
         // As in the API: JSON would spend six bytes on each control character.
         let is_text = |text: &&str| text.bytes().all(|byte| byte >= b' ' || b"\t\n\r".contains(&byte));
-        let payload = str::from_utf8(entry.payload).ok().filter(is_text);
+        let payload = str::from_utf8(record.payload).ok().filter(is_text);
         Self {
-            id: entry.id.to_string(),
-            time: humantime::format_rfc3339_micros(UNIX_EPOCH + Duration::from_micros(entry.received_at_us))
+            id: record.id.to_string(),
+            time: humantime::format_rfc3339_micros(UNIX_EPOCH + Duration::from_micros(record.received_at_us))
                 .to_string(),
             tenant,
-            client_id: entry.client_id,
-            user: entry.user,
-            topic: entry.topic,
-            qos: entry.qos as u8,
-            retain: entry.retain,
-            properties: read_properties(Properties::new(entry.properties)),
+            client_id: record.client_id,
+            user: record.user,
+            topic: record.topic,
+            qos: record.qos as u8,
+            retain: record.retain,
+            properties: read_properties(Properties::new(record.properties)),
             payload,
-            payload_base64: payload.is_none().then(|| STANDARD.encode(entry.payload)),
+            payload_base64: payload.is_none().then(|| STANDARD.encode(record.payload)),
         }
     }
 }
 
 impl Service {
-    /// The request for the first entry, and for as many of the next ones as fit into a batch.
-    pub(super) fn request(&self, entries: &[PartitionEntry<'_>]) -> Result<Request, String> {
-        let first = &entries[0];
-        let (url, headers) = (self.address.render(first)?, self.headers(first)?);
-        if self.batch == 1 {
-            let body = self.body(first)?.into_owned();
-            return Ok(Request { id: first.id.to_string(), url, headers, body, entries: 1 });
-        }
-        let (mut body, mut count) = ([b"[", &*self.item(first)?].concat(), 1);
-        // An entry that cannot be rendered ends the batch, and then is the first of the next one.
-        for item in entries.iter().take(self.batch).skip(1).map_while(|entry| self.item(entry).ok()) {
-            if body.len() + item.len() + ",]".len() > BATCH_BYTES_MAX {
+    /// The request for one record.
+    pub(super) fn request(&self, record: &Record<'_>) -> Result<Request, String> {
+        let (url, headers, item) = (self.address.render(record)?, self.headers(record)?, self.item(record)?);
+        let id = if self.batch == 1 { record.id.to_string() } else { format!("{0}_{0}", record.id) };
+        let body = if self.has_arrays() { [b"[", &*item, b"]"].concat() } else { item.into_owned() };
+        Ok(Request { id, url, headers, body })
+    }
+
+    /// The request for as many records as fit into a batch, and their indexes. Refuses those that cannot be rendered.
+    pub(super) fn batch_request(
+        &self,
+        records: &[Record<'_>],
+        outcomes: &mut [Outcome],
+    ) -> Option<(Request, Vec<usize>)> {
+        let mut refuse = |at: usize, reason| outcomes[at] = Outcome::Refused(Fault::Bad(reason));
+        let mut rest = records.iter().enumerate();
+        let (first, mut request) =
+            rest.find_map(|(at, it)| Some((at, self.request(it).map_err(|why| refuse(at, why)).ok()?)))?;
+        let items = rest.filter_map(|(at, it)| Some((at, self.item(it).map_err(|why| refuse(at, why)).ok()?)));
+        let (mut members, body) = (vec![first], &mut request.body);
+        for (at, item) in items.take(self.batch - 1) {
+            if body.len() + item.len() >= BATCH_BYTES_MAX {
                 break;
             }
-            body.push(b',');
+            let bracket = body.pop_if(|_| self.has_arrays());
+            body.extend(bracket.map(|_| b','));
             body.extend_from_slice(&item);
-            count += 1;
+            body.extend(bracket);
+            members.push(at);
         }
-        body.push(b']');
-        Ok(Request { id: format!("{}_{}", first.id, entries[count - 1].id), url, headers, body, entries: count })
+        request.id = format!("{}_{}", records[first].id, records[*members.last()?].id);
+        Some((request, members))
     }
 
-    fn body<'a>(&'a self, entry: &PartitionEntry<'a>) -> Result<Cow<'a, [u8]>, String> {
-        let Some(body) = &self.body else {
-            let message = Message::new(entry, crate::target::tenant(&self.config));
-            return Ok(serde_json::to_vec(&message).expect("it has only texts and numbers").into());
+    const fn has_arrays(&self) -> bool {
+        self.batch > 1 && !self.has_lines
+    }
+
+    const fn has_json_body(&self) -> bool {
+        match &self.content {
+            Content::Envelope => true,
+            Content::Body(body) => body.is_json(),
+            Content::Points(_) => false,
+        }
+    }
+
+    /// What a record adds to a request.
+    fn item<'a>(&'a self, record: &Record<'a>) -> Result<Cow<'a, [u8]>, String> {
+        let mut item = match &self.content {
+            Content::Envelope => {
+                let message = Message::new(record, crate::target::tenant(&self.config));
+                serde_json::to_vec(&message).expect("it has only texts and numbers").into()
+            }
+            Content::Body(body) => body.render(record)?,
+            Content::Points(points) => return points.render(record).map(Cow::Owned),
         };
-        body.render(entry)
-    }
-
-    fn has_json_body(&self) -> bool {
-        self.body.as_ref().is_none_or(|body| body.is_json())
-    }
-
-    /// The body as one item of a JSON array.
-    fn item<'a>(&'a self, entry: &PartitionEntry<'a>) -> Result<Cow<'a, [u8]>, String> {
-        let body = self.body(entry)?;
-        if !self.has_json_body() {
-            serde_json::from_slice::<&RawValue>(&body)
-                .map_err(|error| format!("the body is not JSON, which a batch needs: {error}"))?;
+        let check_json = |bytes: &[u8]| serde_json::from_slice::<&RawValue>(bytes).map(drop);
+        if self.has_lines {
+            let (line, is_line_end) = (item.to_mut(), |byte: &u8| b"\r\n".contains(byte));
+            line.pop_if(|last| *last == b'\n');
+            // In JSON, a line end is only white space.
+            if line.iter().any(is_line_end) && check_json(line).is_ok() {
+                line.retain(|byte| !is_line_end(byte));
+            }
+            line.push(b'\n');
+        } else if self.has_arrays() && !self.has_json_body() {
+            check_json(&item)
+                .map_err(|error| format!("the body is not JSON ({error}): for text, set format = \"lines\""))?;
         }
-        Ok(body)
+        Ok(item)
     }
 
-    fn headers(&self, entry: &PartitionEntry<'_>) -> Result<HeaderMap, String> {
-        let is_json = self.batch > 1 || self.has_json_body();
-        let content_type = if is_json { "application/json" } else { "application/octet-stream" };
+    fn headers(&self, record: &Record<'_>) -> Result<HeaderMap, String> {
+        let content_type = match (self.has_lines, self.has_arrays() || self.has_json_body()) {
+            (true, true) => "application/x-ndjson",
+            (true, false) => "text/plain; charset=utf-8",
+            (false, true) => "application/json",
+            (false, false) => "application/octet-stream",
+        };
         let mut headers = HeaderMap::from_iter([(CONTENT_TYPE, HeaderValue::from_static(content_type))]);
         for (name, template) in &self.headers {
             let mut text = Vec::new();
-            template.render(entry, &mut text, |value, out| {
+            template.render(record, &mut text, |value, out| {
                 out.extend(percent_encode(value.as_bytes(), ENCODED_IN_HEADERS).flat_map(str::bytes));
                 Ok(())
             })?;
@@ -164,27 +193,42 @@ impl Request {
 mod tests {
     use super::super::tests::service;
     use super::*;
-    use bifro_core::queue::EntryId;
+    use crate::Decoded;
+    use bifro_core::queue::{EntryId, PartitionEntry};
     use serde_json::json;
 
-    fn entries<'a>(payloads: &[&'a [u8]]) -> Vec<PartitionEntry<'a>> {
+    fn entries<'a>(payloads: &[&'a [u8]]) -> Vec<Decoded<'a>> {
         let entry = |(number, payload)| PartitionEntry {
             id: EntryId { incarnation: 1, number },
             ..PartitionEntry::new("t", payload)
         };
-        (0..).zip(payloads.iter().copied()).map(entry).collect()
+        (0..).zip(payloads.iter().copied()).map(entry).map(Decoded::new).collect()
     }
 
     #[test]
-    fn a_batch_ends_at_its_limits_and_before_a_bad_entry() {
+    fn a_batch_ends_at_its_limits_and_leaves_out_bad_records() {
         let service = service(json!({ "batch": 3, "body": "${payload}" })).unwrap();
         let large = vec![b'1'; BATCH_BYTES_MAX];
         let entries = entries(&[b"1", b"{}", b"3", b"4", b"5,6", b"7", &large, b"9"]);
-        let request = |from: usize| service.request(&entries[from..]);
-        let first = request(0).unwrap();
-        assert_eq!((&*first.body, first.id), (&b"[1,{},3]"[..], format!("{}_{}", entries[0].id, entries[2].id)));
-        assert_eq!([3, 5, 6].map(|from| request(from).unwrap().entries), [1; 3]);
-        assert!(request(4).is_err_and(|reason| reason.contains("not JSON")));
+        let (records, mut outcomes) = (Vec::from_iter(entries.iter().map(Decoded::whole)), vec![Outcome::Open; 8]);
+        let mut request = |from: usize| service.batch_request(&records[from..], &mut outcomes[from..]).unwrap();
+        let (first, _) = request(0);
+        assert_eq!((&*first.body, first.id), (&b"[1,{},3]"[..], format!("{}_{}", records[0].id, records[2].id)));
+        assert_eq!([3, 4, 6].map(|from| request(from).1), [vec![0, 2], vec![1], vec![0]]);
+        assert!(matches!(&outcomes[4], Outcome::Refused(Fault::Bad(reason)) if reason.contains("not JSON")));
+    }
+
+    #[test]
+    fn each_record_is_one_line() {
+        let entries = entries(&[b"{\r\n\"v\":1}\n", b"{\"v\":2}"]);
+        let records = Vec::from_iter(entries.iter().map(Decoded::whole));
+        for (keys, expected) in [
+            (json!({ "batch": 9, "body": "${payload}", "format": "lines" }), "{\"v\":1}\n{\"v\":2}\n"),
+            (json!({ "batch": 9, "body": "air v=${json.v}" }), "air v=1\nair v=2\n"),
+        ] {
+            let (request, _) = service(keys).unwrap().batch_request(&records, &mut []).unwrap();
+            assert_eq!(request.body, expected.as_bytes());
+        }
     }
 
     #[test]
@@ -194,9 +238,9 @@ mod tests {
         let service = service(keys).unwrap();
         let expected = "POST http://a.test/t?********\nidempotency-key: 0000000000000001-0000000000000000\n\
                         content-type: application/octet-stream\nk: ********\n\n21.5";
-        assert_eq!(service.request(&entries(&[b"21.5"])).unwrap().describe(&service), expected);
+        assert_eq!(service.request(&entries(&[b"21.5"])[0].whole()).unwrap().describe(&service), expected);
         let chat = super::super::tests::service(json!({ "url": "http://a.test/hooks/hushhushhushhushhush" })).unwrap();
-        let sample = chat.request(&entries(&[b"1"])).unwrap().describe(&chat);
+        let sample = chat.request(&entries(&[b"1"])[0].whole()).unwrap().describe(&chat);
         assert!(sample.starts_with("POST http://a.test/hooks/********\n"), "{sample}");
     }
 }

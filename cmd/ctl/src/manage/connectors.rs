@@ -74,6 +74,12 @@ struct Trial {
     /// The payload of the sample.
     #[arg(long, requires = "topic", default_value = r#"{"value":21.5}"#, allow_hyphen_values = true)]
     payload: String,
+    /// The client id of the sample's sender.
+    #[arg(long, requires = "topic", value_name = "CLIENT_ID")]
+    from_client: Option<String>,
+    /// The user of the sample's sender.
+    #[arg(long, requires = "topic", value_name = "USER")]
+    from_user: Option<String>,
 }
 
 impl ConnectorArgs {
@@ -138,7 +144,9 @@ impl ConnectorArgs {
         for config in configs {
             let name = config.as_ref().map_or(subject, |config| &config.name).clone();
             let (connector, message) = (config.is_none().then(|| self.named(&name)), trial.sample());
-            let result = shell.call(route::TestConnector, Body(ConnectorTrial { connector, config, message }))?;
+            let (client_id, user) = (trial.from_client.clone(), trial.from_user.clone());
+            let result = shell
+                .call(route::TestConnector, Body(ConnectorTrial { connector, config, message, client_id, user }))?;
             let mut line = json!(result);
             line["name"] = json!(name);
             shell.report(&line, &describe(&name, &result))?;
@@ -166,13 +174,14 @@ impl Trial {
 }
 
 fn describe(name: &str, result: &TrialResult) -> String {
-    let TrialResult { node, target_problem, sample, sample_problem, is_sample_made_up } = result;
+    let TrialResult { node, target_problem, sample, sample_problem, is_sample_left_out, is_sample_made_up } = result;
     let mut lines = vec![match target_problem {
         Some(problem) => format!("{name}: node {node} cannot use the target: {problem}"),
         None => format!("{name}: the target is ready for node {node}"),
     }];
     lines.extend(sample_problem.iter().map(|problem| format!("{name}: the sample would not arrive: {problem}")));
-    if *is_sample_made_up && sample_problem.is_some() {
+    lines.extend(is_sample_left_out.then(|| format!("{name}: the sample would be left out by `when` or `each`")));
+    if *is_sample_made_up && (sample_problem.is_some() || *is_sample_left_out) {
         lines.push(format!("{name}: that sample is made up: try a real one with --topic and --payload"));
     }
     if let Some(sample) = sample {

@@ -7,7 +7,7 @@ use bifro_api_types::Timestamp;
 use bifro_connect::{Backoff, CONNECTOR_CLIENT_PREFIX, Fault, Inlet};
 use bifro_core::client::{Client, ClientInfo};
 use bifro_core::message::{Message, MessageView, QoS};
-use bifro_core::queue::{PartitionEntry, connector_key};
+use bifro_core::queue::{PartitionEntry, PartitionOp, connector_key};
 use bifro_core::settings::TenantSettings;
 use bifro_core::timing::api::WORK_TIMEOUT;
 use bifro_mqtt::session::Published;
@@ -31,6 +31,17 @@ fn sender(link: &Link, topic: &str) -> Client {
     Arc::new(ClientInfo { client_id, ..(*message::publisher(&link.partition.tenant, "", topic)).clone() })
 }
 
+fn check(entry: &PartitionEntry<'_>, settings: &TenantSettings) -> Result<(), String> {
+    if !entry.reason.is_empty() {
+        return Err(entry.reason.to_owned());
+    }
+    check_name(entry.topic, &TopicLimits::of(settings)).map_err(|error| format!("the topic is not valid: {error}"))?;
+    if entry.payload.len() > settings.payload_bytes_max as usize {
+        return Err(format!("the payload exceeds the tenant's payload_bytes_max of {}", settings.payload_bytes_max));
+    }
+    Ok(())
+}
+
 impl Publisher {
     pub(super) fn new(link: Arc<Link>, epoch: u64) -> Self {
         Self { sender: sender(&link, ""), link, epoch }
@@ -39,16 +50,7 @@ impl Publisher {
     /// The message, or why the tenant cannot take it.
     fn prepare(&self, entry: &PartitionEntry<'_>, settings: &TenantSettings) -> Result<(Client, Arc<Message>), String> {
         let PartitionEntry { topic, properties, payload, .. } = *entry;
-        if !entry.reason.is_empty() {
-            return Err(entry.reason.to_owned());
-        }
-        check_name(topic, &TopicLimits::of(settings)).map_err(|error| format!("the topic is not valid: {error}"))?;
-        if payload.len() > settings.payload_bytes_max as usize {
-            return Err(format!(
-                "the payload exceeds the tenant's payload_bytes_max of {}",
-                settings.payload_bytes_max
-            ));
-        }
+        check(entry, settings)?;
         let view = MessageView {
             topic,
             properties,
@@ -96,7 +98,8 @@ impl Publisher {
                 Ok(message) => messages.push(message),
                 Err(reason) => {
                     let letter = PartitionEntry { reason: &reason, is_incoming: true, ..*entry };
-                    if bifro_connect::commit(&*self.link, self.epoch, None, &[letter]).await.is_err() {
+                    let commit = PartitionOp::Commit(self.epoch, None, [letter].into_iter().collect());
+                    if bifro_connect::store(&*self.link, commit).await.is_err() {
                         // The reader ends, and its successor gets the message again.
                         return std::future::pending().await;
                     }
@@ -121,6 +124,10 @@ impl Publisher {
 }
 
 impl Inlet for Publisher {
+    fn check(&self, entry: &PartitionEntry<'_>) -> Result<(), String> {
+        check(entry, &self.link.api.local.policies.policy(&self.link.partition.tenant).0)
+    }
+
     fn publish<'a>(&'a self, entries: &'a [PartitionEntry<'a>]) -> BoxFuture<'a, ()> {
         Box::pin(self.publish_all(entries))
     }

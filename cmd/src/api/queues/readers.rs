@@ -16,9 +16,9 @@ use crate::api::{Api, lock};
 use crate::config::queues::Definition;
 use crate::config::secrets;
 use bifro_api_types::Problem;
-use bifro_api_types::connectors::ConnectorConfig;
+use bifro_api_types::connectors::{ConnectorConfig, ConnectorKind};
 use bifro_api_types::queues::QueueState;
-use bifro_connect::{Context, Deposed, Fault, Inlet, Partition, Sink};
+use bifro_connect::{Context, Deposed, Fault, Inlet, Partition, Plan, Sink};
 use bifro_core::ids::{NodeId, keyed_hash};
 use bifro_core::queue::{PartitionOp, PartitionOutcome};
 use bifro_core::timing::api::READER_CHOSEN_FOR;
@@ -159,7 +159,8 @@ fn open(link: &Arc<Link>, epoch: u64, config: &ConnectorConfig) -> Result<Box<dy
     }
     let target = secrets::check_revealed(&config).and_then(|()| bifro_connect::target(&config));
     let target = target.map_err(|error| Fault::Standing(error.to_string()))?;
-    let brings_in = link.partition.id.share.index == 0 && !config.incoming.is_empty();
+    let brings_in =
+        config.kind == ConnectorKind::Local || link.partition.id.share.index == 0 && !config.incoming.is_empty();
     let inlet = brings_in.then(|| Arc::new(Publisher::new(link.clone(), epoch)) as Arc<dyn Inlet>);
     let cluster = link.api.queues.placement.get().map_or(0, |placement| keyed_hash(placement.seed, &[b"connectors"]));
     let (link, api) = (link.clone(), link.api.clone());
@@ -172,17 +173,18 @@ fn open(link: &Arc<Link>, epoch: u64, config: &ConnectorConfig) -> Result<Box<dy
 }
 
 async fn read(link: Arc<Link>, definition: Definition) -> Result<(), Deposed> {
-    let epoch = bifro_connect::claim(&*link).await?;
+    let (epoch, note) = bifro_connect::claim(&*link).await?;
     let sink = match definition.connector() {
         Some(config) => open(&link, epoch, config),
         None => Ok(Box::new(WorkerSink::new(link.clone())) as _),
     };
-    match sink {
-        Ok(mut sink) => {
+    let plan = Plan::new(&definition.connector().cloned().unwrap_or_default(), link.partition.id.share);
+    match sink.and_then(|sink| Ok((sink, plan.map_err(|error| Fault::Standing(error.to_string()))?))) {
+        Ok((mut sink, plan)) => {
             if let Some(copy) = link.api.directory.copy_mark() {
                 sink = copy.wrap(sink);
             }
-            bifro_connect::read(&*link, epoch, &mut *sink).await.map(|never| match never {})
+            bifro_connect::read(&*link, (epoch, note), &plan, &mut *sink).await.map(|never| match never {})
         }
         Err(fault) => {
             link.report(Some(fault));

@@ -11,7 +11,7 @@ use crate::api::local::Local;
 use crate::api::tasks::{join_all, spawn};
 use crate::api::{Api, lock};
 use bifro_api_types::{Problem, Timestamp};
-use bifro_connect::{Fault, Sink};
+use bifro_connect::{Fault, Outcome, Record, Sink};
 use bifro_core::ids::{PublisherKey, Slot};
 use bifro_core::message::{Message, MessageView};
 use bifro_core::queue::{Entries, EntryId, PartitionEntry};
@@ -277,7 +277,21 @@ impl WorkerSink {
 }
 
 impl Sink for WorkerSink {
-    fn write<'a>(&'a mut self, entries: &'a [PartitionEntry<'a>]) -> BoxFuture<'a, Result<usize, Fault>> {
-        Box::pin(self.write_some(entries))
+    fn write<'a>(
+        &'a mut self,
+        records: &'a [Record<'a>],
+        outcomes: &'a mut [Outcome],
+    ) -> BoxFuture<'a, Result<(), Fault>> {
+        Box::pin(async move {
+            let id =
+                |it: &Record<'_>| bifro_core::queue::EntryId { incarnation: it.id.incarnation, number: it.id.number };
+            let entries = Vec::from_iter(records.iter().map(|it| PartitionEntry { id: id(it), ..**it }));
+            match self.write_some(&entries).await {
+                Ok(written) => outcomes[..written].fill(Outcome::Written),
+                Err(fault @ Fault::Bad(_)) => outcomes[0] = Outcome::Refused(fault),
+                Err(fault) => return Err(fault),
+            }
+            Ok(())
+        })
     }
 }

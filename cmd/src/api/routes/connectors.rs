@@ -14,6 +14,7 @@ use bifro_api_types::keys::Principal;
 use bifro_api_types::queues::{DeclaredIn, Queue, QueueDeletion, QueueName, QueuesQuery};
 use bifro_api_types::request::{Body, Paged, Query};
 use bifro_api_types::{Changed, Page, Problem};
+use bifro_connect::{Preview, Selection, preview, rehearse};
 use bifro_core::queue::{Entries, LogKind, PartitionEntry, Position};
 use bifro_core::timing::api::WORK_TIMEOUT;
 use bifro_mqtt::topic::filter_matches;
@@ -113,25 +114,25 @@ impl Call for TryConnector {
         let config = config.or_else(|| api.queues.own_file(&key)?.connector().cloned());
         let Some(config) = config.filter(|_| api.queues.runs_connectors) else { return Ok(None) };
         let target = secrets::check_revealed(&config).and_then(|()| bifro_connect::target(&config)).map_err(invalid)?;
-        let node = api.local.node().to_string();
+        let (node, selection) = (api.local.node().to_string(), Selection::new(&config).map_err(invalid)?);
         let trial = async move {
             let (entry, deadline) = (sample.iter().next(), Instant::now() + WORK_TIMEOUT);
             let target_problem = match timeout_at(deadline, target.probe()).await {
                 Ok(outcome) => outcome.err().map(|fault| fault.to_string()),
                 Err(_) => Some(format!("the target has not answered within {} s", WORK_TIMEOUT.as_secs())),
             };
-            let shown = entry.as_ref().map(|entry| target.sample(entry));
-            let sample_problem = match entry.zip(shown.clone()) {
-                Some((entry, _)) if !config.filters.iter().any(|filter| filter_matches(filter, entry.topic)) => {
+            let Preview { records, problem } = entry.map(|it| preview(&*target, &selection, it)).unwrap_or_default();
+            let sample_problem = match entry {
+                Some(entry) if !config.filters.iter().any(|filter| filter_matches(filter, entry.topic)) => {
                     Some(format!("no filter matches the topic {:?}", entry.topic))
                 }
-                Some((_, Err(reason))) => Some(reason),
-                Some((entry, _)) if target_problem.is_none() => {
-                    timeout_at(deadline, target.rehearse(&entry)).await.unwrap_or_default()
+                Some(entry) if target_problem.is_none() && problem.is_none() => {
+                    timeout_at(deadline, rehearse(&*target, &selection, entry)).await.unwrap_or_default()
                 }
-                _ => None,
+                _ => problem,
             };
-            TrialResult { node, target_problem, sample: shown.and_then(Result::ok), sample_problem, is_sample_made_up }
+            let is_sample_left_out = entry.is_some() && records.is_none() && sample_problem.is_none();
+            TrialResult { node, target_problem, sample: records, sample_problem, is_sample_left_out, is_sample_made_up }
         };
         api.queues.on_connector_thread(trial).await.map(Some)
     }
@@ -167,9 +168,11 @@ async fn test_connector(api: Arc<Api>, who: Principal, Body(trial): Body<Connect
             let message = message::build(new, &api.local.policies.policy(&key.tenant).0, api.local.clock.now());
             let message = message.map_err(|problem| problem.within("message"))?;
             let view = message.view();
-            let entry = PartitionEntry::new(view.topic, view.payload);
+            let entry = just_received(PartitionEntry::new(view.topic, view.payload));
             let entry = PartitionEntry { properties: view.properties, qos: view.qos, retain: view.retain, ..entry };
-            Some(Entries::from_iter([just_received(entry)]))
+            let (client_id, user) =
+                (trial.client_id.as_deref().unwrap_or(entry.client_id), &trial.user.unwrap_or_default());
+            Some(Entries::from_iter([PartitionEntry { client_id, user, ..entry }]))
         }
         None => first_entry(&api, &key).await,
     };

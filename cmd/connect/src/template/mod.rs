@@ -2,76 +2,32 @@
 //!
 //! A template never decides how a value is encoded by what the value contains. Whoever renders it names the encoding.
 
-use crate::ConfigError;
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
-use bifro_core::queue::PartitionEntry;
-use bifro_mqtt::property::Properties;
+mod conversion;
+mod field;
+mod influx;
+
+pub(crate) use conversion::ENCODED_IN_URLS;
+pub(crate) use field::{Field, Value};
+pub(crate) use influx::Points;
+
+use crate::json::take_path;
+use crate::{ConfigError, Record};
+use conversion::Conversion;
 use serde_json::value::RawValue;
 use std::borrow::Cow;
-use std::collections::HashMap;
-use std::time::{Duration, UNIX_EPOCH};
 
 const NAMES: &str = "id, time, time_ms, tenant, client_id, user, topic, topic.N, qos, retain, payload, payload_base64, \
-                     json, json.FIELD, content_type and property.NAME";
+                     json, json.FIELD, item, item.FIELD, index, content_type and property.NAME";
 
 /// These divide the values of a text body, if its template has them.
 const SEPARATORS: &[u8] = b",;|&=<>\t";
-
-/// What a placeholder stands for.
-#[derive(Clone, Debug, PartialEq, Eq)]
-enum Field {
-    Id,
-    Time,
-    TimeMs,
-    Tenant(Box<str>),
-    ClientId,
-    User,
-    Topic,
-    /// Counted from 1.
-    Level(usize),
-    Qos,
-    Retain,
-    Payload,
-    PayloadBase64,
-    Json(Vec<Box<str>>),
-    ContentType,
-    Property(Box<str>),
-}
-
-/// The value of a placeholder.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Value<'a> {
-    /// JSON's null, or an optional placeholder without a value.
-    Null,
-    Text(Cow<'a, str>),
-    /// The payload, which may be any bytes.
-    Bytes(&'a [u8]),
-    /// A number, a boolean, an array or an object, as JSON.
-    Json(Cow<'a, str>),
-}
-
-impl Value<'_> {
-    /// The value without any encoding. Null is empty.
-    pub(crate) fn as_bytes(&self) -> &[u8] {
-        match self {
-            Self::Null => &[],
-            Self::Text(text) | Self::Json(text) => text.as_bytes(),
-            Self::Bytes(bytes) => bytes,
-        }
-    }
-
-    /// The same as text.
-    pub(crate) fn as_text(&self) -> Result<&str, String> {
-        str::from_utf8(self.as_bytes()).map_err(|_| "the payload is not UTF-8: use ${payload_base64}".to_owned())
-    }
-}
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Placeholder {
     /// As it was written, for messages.
     name: Box<str>,
     field: Field,
+    conversion: Option<Conversion>,
     /// It ends with `?`, so a missing value is null instead of an error.
     is_optional: bool,
     /// In a JSON template, it stands between quotes.
@@ -90,93 +46,41 @@ enum Piece {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Template(Vec<Piece>);
 
-impl Field {
-    fn parse(name: &str, tenant: &str) -> Option<Self> {
-        Some(match name.split_once('.') {
-            Some(("topic", level)) => Self::Level(level.parse().ok().filter(|&level| level > 0)?),
-            Some(("json", path)) => Self::Json(path.split('.').map(Box::from).collect()),
-            Some(("property", name)) => Self::Property(name.into()),
-            Some(_) => return None,
-            None => match name {
-                "id" => Self::Id,
-                "time" => Self::Time,
-                "time_ms" => Self::TimeMs,
-                "tenant" => Self::Tenant(tenant.into()),
-                "client_id" => Self::ClientId,
-                "user" => Self::User,
-                "topic" => Self::Topic,
-                "qos" => Self::Qos,
-                "retain" => Self::Retain,
-                "payload" => Self::Payload,
-                "payload_base64" => Self::PayloadBase64,
-                "json" => Self::Json(Vec::new()),
-                "content_type" => Self::ContentType,
-                _ => return None,
-            },
-        })
-    }
-
-    /// Whether a publisher can choose the characters of the value.
-    const fn is_free_text(&self) -> bool {
-        !matches!(self, Self::Id | Self::Time | Self::TimeMs | Self::Tenant(_) | Self::PayloadBase64)
-    }
-
-    /// `None` if the message has no such value.
-    fn value<'a>(&'a self, entry: &PartitionEntry<'a>) -> Result<Option<Value<'a>>, String> {
-        let (text, properties) = (|text: &'a str| Value::Text(text.into()), Properties::new(entry.properties));
-        let time = UNIX_EPOCH + Duration::from_micros(entry.received_at_us);
-        Ok(Some(match self {
-            Self::Id => Value::Text(entry.id.to_string().into()),
-            Self::Time => Value::Text(humantime::format_rfc3339_micros(time).to_string().into()),
-            Self::TimeMs => Value::Json((entry.received_at_us / 1_000).to_string().into()),
-            Self::Tenant(tenant) => text(tenant),
-            Self::ClientId => text(entry.client_id),
-            Self::User => text(entry.user),
-            Self::Topic => text(entry.topic),
-            Self::Level(level) => return Ok(entry.topic.split('/').nth(level - 1).map(text)),
-            Self::Qos => Value::Json(["0", "1", "2"][entry.qos as usize].into()),
-            Self::Retain => Value::Json(if entry.retain { "true" } else { "false" }.into()),
-            Self::Payload => Value::Bytes(entry.payload),
-            Self::PayloadBase64 => Value::Text(STANDARD.encode(entry.payload).into()),
-            Self::Json(path) => return json_value(entry.payload, path),
-            Self::ContentType => return Ok(properties.content_type().map(text)),
-            Self::Property(wanted) => {
-                return Ok(properties.user_properties().find(|(name, _)| *name == &**wanted).map(|it| text(it.1)));
-            }
-        }))
-    }
-}
-
-/// Numbers stay as they are written, so that none loses digits.
-fn json_value<'a>(payload: &'a [u8], path: &[Box<str>]) -> Result<Option<Value<'a>>, String> {
-    let not_json = |error| format!("the payload is not JSON: {error}");
-    let mut value: &RawValue = serde_json::from_slice(payload).map_err(not_json)?;
-    for step in path {
-        let inner = match value.get().as_bytes() {
-            [b'{', ..] => {
-                serde_json::from_str::<HashMap<String, &RawValue>>(value.get()).map(|mut it| it.remove(&**step))
-            }
-            [b'[', ..] => serde_json::from_str::<Vec<&RawValue>>(value.get())
-                .map(|items| step.parse().ok().and_then(|at: usize| items.get(at).copied())),
-            _ => Ok(None),
-        };
-        let Some(inner) = inner.map_err(not_json)? else { return Ok(None) };
-        value = inner;
-    }
-    Ok(Some(match value.get() {
-        "null" => Value::Null,
-        // The whole payload stays JSON, even if it is a string.
-        text if text.starts_with('"') && !path.is_empty() => {
-            Value::Text(serde_json::from_str::<String>(text).map_err(not_json)?.into())
-        }
-        other => Value::Json(other.into()),
-    }))
-}
-
 impl Placeholder {
-    fn value<'a>(&'a self, entry: &PartitionEntry<'a>) -> Result<Value<'a>, String> {
+    /// Takes a placeholder and its `}` off the front of `text`.
+    fn take(text: &mut &str, tenant: &str, is_quoted: bool) -> Result<Self, String> {
+        let (source, is_raw) = text.strip_prefix("raw.").map_or((*text, false), |rest| (rest, true));
+        // A quoted key may contain `}`.
+        let mut rest = source.trim_start_matches(char::is_alphabetic);
+        take_path(&mut rest);
+        *text = rest.split_once('}').ok_or("a `${` lacks its `}`")?.1;
+        let whole = &source[..source.len() - text.len() - 1];
+        let plain = whole.strip_suffix('?').unwrap_or(whole);
+        let converted =
+            plain.rsplit_once('|').and_then(|(name, it)| Some((name.trim(), Conversion::parse(it.trim())?)));
+        let (name, conversion) = converted.map_or((whole, None), |(name, conversion)| (name, Some(conversion)));
+        let (name, is_optional) = name.strip_suffix('?').map_or((name, plain != whole), |name| (name, true));
+        let field = Field::parse(name, tenant).ok_or_else(|| format!("${{{name}}} is unknown: there are {NAMES}"))?;
+        Ok(Self { name: name.into(), field, conversion, is_optional, is_quoted, is_raw })
+    }
+
+    fn blame(&self, problem: impl std::fmt::Display) -> String {
+        format!("${{{}}}: {problem}", self.name)
+    }
+
+    fn value<'a>(&'a self, record: &Record<'a>) -> Result<Value<'a>, String> {
         let missing = || format!("the message has no value for ${{{0}}}; ${{{0}?}} would allow that", self.name);
-        self.field.value(entry)?.or(self.is_optional.then_some(Value::Null)).ok_or_else(missing)
+        let value = self.field.value(record).map_err(|problem| self.blame(problem))?;
+        let value = value.or(self.is_optional.then_some(Value::Null)).ok_or_else(missing)?;
+        match self.conversion {
+            Some(conversion) => conversion.apply(value).map_err(|problem| self.blame(problem)),
+            None => Ok(value),
+        }
+    }
+
+    /// Whether a text body must check that the value stays in its place.
+    const fn needs_check(&self) -> bool {
+        self.field.is_free_text() && !self.is_raw && self.conversion.is_none()
     }
 }
 
@@ -204,14 +108,11 @@ impl Template {
                 text = after;
                 continue;
             }
-            let (name, rest) = after.split_once('}').ok_or_else(|| ConfigError::new(key, "a `${` lacks its `}`"))?;
-            let (name, is_optional) = name.strip_suffix('?').map_or((name, false), |name| (name, true));
-            let (name, is_raw) = name.strip_prefix("raw.").map_or((name, false), |name| (name, true));
-            let unknown = || ConfigError::new(key, format!("${{{name}}} is unknown: there are {NAMES}"));
-            let field = Field::parse(name, tenant).ok_or_else(unknown)?;
+            text = after;
+            let placeholder =
+                Placeholder::take(&mut text, tenant, is_quoted).map_err(|it| ConfigError::new(key, it))?;
             pieces.extend((!before.is_empty()).then(|| Piece::Text(before.to_owned())));
-            pieces.push(Piece::Placeholder(Placeholder { name: name.into(), field, is_optional, is_quoted, is_raw }));
-            text = rest;
+            pieces.push(Piece::Placeholder(placeholder));
         }
         pieces.extend((!text.is_empty()).then(|| Piece::Text(text.to_owned())));
         Ok(Self(pieces))
@@ -222,10 +123,22 @@ impl Template {
         self.0.iter().all(|piece| matches!(piece, Piece::Text(_)))
     }
 
+    /// Whether it needs the key `each`.
+    pub(crate) fn names_elements(&self) -> bool {
+        self.0
+            .iter()
+            .any(|it| matches!(it, Piece::Placeholder(Placeholder { field: Field::Item(_) | Field::Index, .. })))
+    }
+
+    /// The text, with `value` in place of each placeholder.
+    pub(crate) fn outline(&self, value: &str) -> String {
+        self.0.iter().map(|piece| if let Piece::Text(text) = piece { text } else { value }).collect()
+    }
+
     /// Appends the text as it is, and each value as `encode` writes it.
     pub(crate) fn render(
         &self,
-        entry: &PartitionEntry<'_>,
+        record: &Record<'_>,
         out: &mut Vec<u8>,
         encode: impl Fn(&Value<'_>, &mut Vec<u8>) -> Result<(), String>,
     ) -> Result<(), String> {
@@ -234,7 +147,7 @@ impl Template {
                 out.extend_from_slice(text.as_bytes());
                 Ok(())
             }
-            Piece::Placeholder(placeholder) => encode(&placeholder.value(entry)?, out),
+            Piece::Placeholder(placeholder) => encode(&placeholder.value(record)?, out),
         })
     }
 
@@ -252,7 +165,7 @@ impl Template {
         let has_single_quote =
             |pieces: &[Piece]| pieces.iter().any(|it| matches!(it, Piece::Text(text) if text.contains('\'')));
         let of_piece = |(at, piece): (usize, &Piece)| match piece {
-            Piece::Placeholder(it) if it.field.is_free_text() && !it.is_raw && !is_one_value => {
+            Piece::Placeholder(it) if it.needs_check() && !is_one_value => {
                 let mut bytes = b"\r\n".to_vec();
                 if it.is_quoted || !separators.is_empty() {
                     bytes.extend(b"\"\\");
@@ -275,13 +188,13 @@ impl Template {
     }
 
     /// An MQTT topic. Only `${topic}` may have levels. Otherwise a publisher could choose where its message goes.
-    pub(crate) fn render_topic(&self, entry: &PartitionEntry<'_>) -> Result<String, String> {
+    pub(crate) fn render_topic(&self, record: &Record<'_>) -> Result<String, String> {
         let mut topic = String::new();
         for piece in &self.0 {
             match piece {
                 Piece::Text(text) => topic.push_str(text),
                 Piece::Placeholder(placeholder) => {
-                    let value = placeholder.value(entry)?;
+                    let value = placeholder.value(record)?;
                     let text = value.as_text()?;
                     if text.contains('/') && placeholder.field != Field::Topic {
                         return Err("a value for one level of the topic contains /".to_owned());
@@ -294,24 +207,24 @@ impl Template {
     }
 
     /// The whole template as one value. A single placeholder keeps its type, and anything else is text.
-    pub(crate) fn value<'a>(&'a self, entry: &PartitionEntry<'a>) -> Result<Value<'a>, String> {
+    pub(crate) fn value<'a>(&'a self, record: &Record<'a>) -> Result<Value<'a>, String> {
         match &self.0[..] {
-            [Piece::Placeholder(only)] => only.value(entry),
+            [Piece::Placeholder(only)] => only.value(record),
             [Piece::Text(only)] => Ok(Value::Text(only.into())),
             _ => {
                 let mut text = Vec::new();
-                self.render(entry, &mut text, |value, out| value.as_text().map(|text| out.extend(text.bytes())))?;
+                self.render(record, &mut text, |value, out| value.as_text().map(|text| out.extend(text.bytes())))?;
                 Ok(Value::Text(String::from_utf8(text).expect("all pieces are text").into()))
             }
         }
     }
 
     /// Appends JSON. A value between quotes is escaped, and any other becomes a JSON value.
-    pub(crate) fn render_json(&self, entry: &PartitionEntry<'_>, out: &mut Vec<u8>) -> Result<(), String> {
+    pub(crate) fn render_json(&self, record: &Record<'_>, out: &mut Vec<u8>) -> Result<(), String> {
         for piece in &self.0 {
             let (value, is_quoted) = match piece {
                 Piece::Text(text) => (Value::Json(text.into()), false),
-                Piece::Placeholder(placeholder) => (placeholder.value(entry)?, placeholder.is_quoted),
+                Piece::Placeholder(placeholder) => (placeholder.value(record)?, placeholder.is_quoted),
             };
             match value {
                 Value::Null if !is_quoted => out.extend_from_slice(b"null"),
@@ -339,11 +252,7 @@ impl Body {
     pub(crate) fn parse(text: &str, tenant: &str) -> Result<Self, ConfigError> {
         let (template, is_json) = (Template::parse("body", text, tenant)?, text.trim_start().starts_with(['{', '[']));
         if is_json {
-            let shape = template.0.iter().map(|piece| match piece {
-                Piece::Text(text) => text.as_str(),
-                Piece::Placeholder(_) => "null",
-            });
-            serde_json::from_str::<&RawValue>(&shape.collect::<String>()).map_err(|error| {
+            serde_json::from_str::<&RawValue>(&template.outline("null")).map_err(|error| {
                 ConfigError::new("body", format!("it begins like JSON, but is not JSON around its values: {error}"))
             })?;
         }
@@ -354,23 +263,30 @@ impl Body {
         self.is_json
     }
 
+    /// Whether some values make it JSON, as they can with `${payload}`.
+    pub(crate) fn may_be_json(&self) -> bool {
+        self.is_json || serde_json::from_str::<&RawValue>(&self.template.outline("1")).is_ok()
+    }
+
     /// The template `${payload}` costs no copy.
-    pub(crate) fn render<'a>(&'a self, entry: &PartitionEntry<'a>) -> Result<Cow<'a, [u8]>, String> {
+    pub(crate) fn render<'a>(&'a self, record: &Record<'a>) -> Result<Cow<'a, [u8]>, String> {
         let mut out = Vec::new();
         match &self.template.0[..] {
-            [Piece::Placeholder(Placeholder { field: Field::Payload, .. })] => return Ok(entry.payload.into()),
-            _ if self.is_json => self.template.render_json(entry, &mut out)?,
-            _ => self.render_text(entry, &mut out)?,
+            [Piece::Placeholder(Placeholder { field: Field::Payload, conversion: None, .. })] => {
+                return Ok(record.payload.into());
+            }
+            _ if self.is_json => self.template.render_json(record, &mut out)?,
+            _ => self.render_text(record, &mut out)?,
         }
         Ok(out.into())
     }
 
-    fn render_text(&self, entry: &PartitionEntry<'_>, out: &mut Vec<u8>) -> Result<(), String> {
+    fn render_text(&self, record: &Record<'_>, out: &mut Vec<u8>) -> Result<(), String> {
         for (piece, delimiters) in self.template.0.iter().zip(&self.delimiters) {
             match piece {
                 Piece::Text(text) => out.extend_from_slice(text.as_bytes()),
                 Piece::Placeholder(placeholder) => {
-                    let (name, value) = (&placeholder.name, placeholder.value(entry)?);
+                    let (name, value) = (&placeholder.name, placeholder.value(record)?);
                     if let Some(&byte) = delimiters.iter().find(|byte| value.as_bytes().contains(byte)) {
                         return Err(format!(
                             "${{{name}}} contains {:?}, a separator of the body; ${{raw.{name}}} would allow that",
@@ -388,12 +304,14 @@ impl Body {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::Decoded;
+    use bifro_core::queue::PartitionEntry;
 
     fn body(template: &str, topic: &str, payload: &[u8]) -> Result<String, String> {
         let entry =
             PartitionEntry { client_id: "c\"1", received_at_us: 1_500_000, ..PartitionEntry::new(topic, payload) };
         let body = Body::parse(template, "acme").map_err(|error| error.problem)?;
-        body.render(&entry).map(|bytes| String::from_utf8_lossy(&bytes).into_owned())
+        body.render(&Decoded::new(entry).whole()).map(|bytes| String::from_utf8_lossy(&bytes).into_owned())
     }
 
     #[test]

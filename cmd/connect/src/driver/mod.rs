@@ -1,0 +1,229 @@
+//! The reader of a connector's partition: read, decode, select, write, classify, settle. All kinds share it.
+//!
+//! A message leaves the queue only after the target has its records, or in the step that makes it a dead letter. What a
+//! write has decided is durable before the next write begins.
+
+mod lanes;
+mod round;
+#[cfg(test)]
+mod tests;
+
+use crate::partition::store;
+use crate::{Backoff, ConfigError, Deposed, Fault, Outcome, Partition, Record, Selection, Sink};
+use bifro_api_types::connectors::ConnectorConfig;
+use bifro_core::queue::{Batch, Note, PartitionOp, PartitionOutcome, Position, Settlement, Share};
+use futures_util::future::BoxFuture;
+use round::{Progress, Round};
+use std::convert::Infallible;
+use std::time::{Duration, SystemTime};
+use tokio::time::{Instant, sleep, sleep_until, timeout_at};
+
+/// The pause after a small batch, so that a busy queue is written in large ones.
+const GATHER: Duration = Duration::from_millis(5);
+
+/// Entries from which on a batch is not small.
+const LARGE_BATCH: u64 = 512;
+
+/// How often a lingering reader looks whether its batch is full.
+const LINGER_STEP: Duration = Duration::from_millis(100);
+
+/// How often a reader that makes no progress turns to its partition. So it notices a skip, a purge or a successor.
+const ATTENTION: Duration = Duration::from_secs(1);
+
+/// Each write in a row that achieves nothing adds this to the pause, which spares a target that fails in all lanes.
+const VAIN_PAUSE_STEP: Duration = Duration::from_millis(2);
+const VAIN_PAUSE_MAX: Duration = Duration::from_millis(250);
+
+/// What the driver needs to know of a declaration.
+pub struct Plan {
+    selection: Selection,
+    share: Share,
+    patience: Duration,
+    /// How long a record waits for a batch to fill.
+    linger: Duration,
+    batch: usize,
+}
+
+impl Plan {
+    /// The plan for the partition with this share.
+    ///
+    /// # Errors
+    /// If `each` or `when` is wrong.
+    pub fn new(config: &ConnectorConfig, share: Share) -> Result<Self, ConfigError> {
+        Ok(Self {
+            selection: Selection::new(config)?,
+            share,
+            patience: Duration::from_secs(config.hold_s.unwrap_or(60).into()),
+            linger: Duration::from_millis(config.linger_ms.unwrap_or(0).into()),
+            batch: config.batch.unwrap_or(1) as usize,
+        })
+    }
+}
+
+/// Carries the backlog to the sink. The future is boxed, so that it is compiled and optimised in this crate.
+///
+/// # Errors
+/// When the reader is deposed. Nothing else ends it.
+pub fn read<'a>(
+    partition: &'a dyn Partition,
+    (epoch, note): (u64, Note),
+    plan: &'a Plan,
+    sink: &'a mut dyn Sink,
+) -> BoxFuture<'a, Result<Infallible, Deposed>> {
+    let driver = Driver {
+        partition,
+        epoch,
+        plan,
+        sink,
+        progress: Progress::new(plan, note),
+        serial: 0,
+        stored_head: Position::default(),
+        at_once: usize::MAX,
+        outage: None,
+        backoff: Backoff::default(),
+        vain_pause: Duration::ZERO,
+        linger_until: None,
+    };
+    Box::pin(driver.run())
+}
+
+/// Waits for entries from `place` on, and returns them with that place. They begin later if the head has moved.
+async fn fetch(partition: &dyn Partition, epoch: u64, place: Position) -> Result<(Position, Box<Batch>), Deposed> {
+    loop {
+        match partition.run(PartitionOp::Ahead(epoch, place)).await {
+            Some(PartitionOutcome::Batch(batch)) if batch.iter().next().is_some() => return Ok((place, batch)),
+            Some(PartitionOutcome::Batch(_)) => {}
+            Some(_) => return Err(Deposed),
+            None => sleep(GATHER).await,
+        }
+    }
+}
+
+struct Driver<'a> {
+    partition: &'a dyn Partition,
+    epoch: u64,
+    plan: &'a Plan,
+    sink: &'a mut dyn Sink,
+    progress: Progress,
+    serial: u64,
+    stored_head: Position,
+    /// Records in a write at most. It is halved when a group is refused as a whole, and doubled after progress.
+    at_once: usize,
+    /// The fault of the whole target in the last write.
+    outage: Option<Fault>,
+    backoff: Backoff,
+    vain_pause: Duration,
+    linger_until: Option<Instant>,
+}
+
+impl Driver<'_> {
+    /// New messages and held lanes take turns.
+    async fn run(mut self) -> Result<Infallible, Deposed> {
+        let (partition, epoch) = (self.partition, self.epoch);
+        let mut news = Box::pin(fetch(partition, epoch, Position::default()));
+        loop {
+            let retry_at = self.progress.lanes.next_retry(Instant::now()).map(|(at, _)| at);
+            tokio::select! {
+                biased;
+                fetched = &mut news, if !self.progress.lanes.is_full() => {
+                    self.round(fetched?).await?;
+                    news.set(fetch(partition, epoch, self.progress.lanes.front()));
+                }
+                () = sleep_until(retry_at.unwrap_or_else(Instant::now)), if retry_at.is_some() => {}
+            }
+            let now = Instant::now();
+            if let Some((_, place)) = self.progress.lanes.next_retry(now).filter(|&(at, _)| at <= now) {
+                let reached = self.round(fetch(partition, epoch, place).await?).await?;
+                self.progress.lanes.pass_turn(reached);
+            }
+        }
+    }
+
+    /// Works on a batch. Returns how far it has come.
+    async fn round(&mut self, (asked, batch): (Position, Box<Batch>)) -> Result<Position, Deposed> {
+        if batch.from > asked {
+            self.progress.lanes.drop_before(Instant::now(), batch.from);
+            self.stored_head = self.stored_head.max(batch.from);
+        }
+        self.progress.lanes.begin(Instant::now(), batch.from);
+        let (messages, end) = self.progress.open_messages(self.plan, &batch);
+        let mut round = Round::new(self.plan, self.sink, &mut self.progress, &messages, end);
+        let pause = match self.linger(&round.records) {
+            Some(pause) => pause,
+            None => self.deliver(&mut round).await?,
+        };
+        self.settle(&mut round).await?;
+        let reached = round.finish(&mut self.progress);
+        let is_small = end.messages - batch.from.messages < LARGE_BATCH;
+        self.pause(if is_small { pause.max(GATHER) } else { pause }).await?;
+        Ok(reached)
+    }
+
+    /// How long to wait before these records are read again, if they should wait for more.
+    fn linger(&mut self, records: &[Record<'_>]) -> Option<Duration> {
+        let (until, now) = (self.linger_until.take(), Instant::now());
+        let first = records.first().filter(|_| records.len() < self.plan.batch)?;
+        let age = (SystemTime::UNIX_EPOCH + Duration::from_micros(first.received_at_us)).elapsed().unwrap_or_default();
+        let until = until.unwrap_or(now + self.plan.linger.saturating_sub(age));
+        self.linger_until = (now < until).then_some(until);
+        self.linger_until.map(|until| LINGER_STEP.min(until - now))
+    }
+
+    /// Writes while that achieves something. Returns the pause before the next round.
+    async fn deliver(&mut self, round: &mut Round<'_>) -> Result<Duration, Deposed> {
+        let mut progress_at = Instant::now();
+        while !round.records.is_empty() && progress_at.elapsed() < ATTENTION {
+            let records = &round.records[..round.offered(&self.progress.lanes).min(self.at_once)];
+            let mut outcomes = vec![Outcome::Open; records.len()];
+            self.outage = self.sink.write(records, &mut outcomes).await.err();
+            let half = reopen_group(&mut outcomes);
+            let has_progress = round.apply(Instant::now(), &mut self.progress.lanes, outcomes) > 0;
+            self.at_once = half.unwrap_or(self.at_once.saturating_mul(if has_progress { 2 } else { 1 }));
+            self.settle(round).await?;
+            if has_progress {
+                (progress_at, self.vain_pause) = (Instant::now(), Duration::ZERO);
+                self.backoff.reset();
+            }
+            if let Some(fault) = &self.outage {
+                return Ok(self.backoff.pause().max(fault.asked_pause()));
+            }
+            if !has_progress && half.is_none() {
+                self.vain_pause = VAIN_PAUSE_MAX.min(self.vain_pause + VAIN_PAUSE_STEP);
+                sleep(self.vain_pause).await;
+            }
+        }
+        Ok(Duration::ZERO)
+    }
+
+    /// Stores what the round has achieved, and shows what is wrong.
+    async fn settle(&mut self, round: &mut Round<'_>) -> Result<(), Deposed> {
+        if let Some(settlement) = round.settle(&mut self.progress, self.stored_head) {
+            (self.serial, self.stored_head) = (self.serial + 1, settlement.upto);
+            let settlement = Settlement { epoch: self.epoch, serial: self.serial, ..settlement };
+            store(self.partition, PartitionOp::Settle(settlement.into())).await?;
+        }
+        let outage = self.outage.clone().filter(|_| !round.records.is_empty());
+        self.partition.report(outage.or_else(|| self.progress.lanes.fault()));
+        Ok(())
+    }
+
+    async fn pause(&mut self, pause: Duration) -> Result<(), Deposed> {
+        let until = Instant::now() + pause;
+        while Instant::now() + 2 * ATTENTION < until {
+            sleep(2 * ATTENTION).await;
+            timeout_at(until, fetch(self.partition, self.epoch, self.stored_head)).await.ok().transpose()?;
+        }
+        if !pause.is_zero() {
+            sleep_until(until).await;
+        }
+        Ok(())
+    }
+}
+
+/// Opens the records again that were refused as a group. Returns half their number.
+fn reopen_group(outcomes: &mut [Outcome]) -> Option<usize> {
+    let group = Vec::from_iter(outcomes.iter_mut().filter(|it| matches!(it, Outcome::Refused(Fault::BadAmong(_)))));
+    let half = Some(group.len() / 2).filter(|&half| half > 0)?;
+    group.into_iter().for_each(|outcome| *outcome = Outcome::Open);
+    Some(half)
+}

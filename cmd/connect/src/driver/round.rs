@@ -1,0 +1,237 @@
+//! A *round*: the messages of one read, from their selection to their settlement. No I/O and no clock.
+
+use super::Plan;
+use super::lanes::Lanes;
+use crate::{Decoded, Fault, Lane, Outcome, Record, Sink};
+use bifro_core::ids::keyed_hash;
+use bifro_core::queue::{Batch, Entries, Note, PartitionEntry, Position, Settlement};
+use std::collections::{BTreeMap, BTreeSet};
+use std::mem::take;
+use tokio::time::Instant;
+
+/// Records from which on a round takes no further message.
+const RECORDS_MAX: usize = 8_192;
+
+/// Characters of a dead letter's reason. It may quote the target's answer.
+const REASON_CHARACTERS_MAX: usize = 1_000;
+
+/// What outlasts a round. Only the note also outlasts the reader.
+pub(super) struct Progress {
+    pub(super) lanes: Lanes,
+    note: Note,
+    /// The messages of which only some records have an outcome.
+    begun: BTreeMap<Position, Tally>,
+}
+
+/// The outcomes of a message's records.
+#[derive(Default)]
+struct Tally {
+    written: BTreeSet<u32>,
+    bad: BTreeSet<u32>,
+    /// The first bad record's index and reason.
+    reason: Option<(Option<u32>, String)>,
+}
+
+impl Tally {
+    fn add(&mut self, item: Option<u32>, outcome: Result<(), String>) {
+        match outcome {
+            Ok(()) => self.written.extend(item),
+            Err(reason) => {
+                self.bad.extend(item);
+                self.reason.get_or_insert((item, reason));
+            }
+        }
+    }
+
+    fn has(&self, item: Option<u32>) -> bool {
+        item.is_some_and(|index| self.written.contains(&index) || self.bad.contains(&index))
+    }
+}
+
+/// An entry that was open when it was read.
+pub(super) struct Message<'a> {
+    place: Position,
+    entry: PartitionEntry<'a>,
+    decoded: Decoded<'a>,
+    only: Option<BTreeSet<u32>>,
+}
+
+impl Progress {
+    pub(super) fn new(plan: &Plan, note: Note) -> Self {
+        Self { lanes: Lanes::new(plan.patience), note, begun: BTreeMap::new() }
+    }
+
+    /// The open messages of a batch, and the place behind the batch.
+    pub(super) fn open_messages<'a>(&self, plan: &Plan, batch: &'a Batch) -> (Vec<Message<'a>>, Position) {
+        let (mut messages, mut place, head) = (Vec::new(), batch.from, self.lanes.head());
+        for (entry, behind) in batch.iter() {
+            if place >= head && !self.note.is_settled(place.messages) {
+                let (decoded, only) = plan.selection.unmark(entry);
+                messages.push(Message { place, entry, decoded, only });
+            }
+            place = behind;
+        }
+        (messages, place)
+    }
+}
+
+struct Slot<'a> {
+    message: &'a Message<'a>,
+    lane: u64,
+    /// Its records without an outcome. `None` if its lane is not admitted.
+    open: Option<usize>,
+    tally: Tally,
+}
+
+pub(super) struct Round<'a> {
+    plan: &'a Plan,
+    slots: Vec<Slot<'a>>,
+    end: Position,
+    /// What the sink is offered.
+    pub(super) records: Vec<Record<'a>>,
+    /// The slot of each record.
+    owners: Vec<usize>,
+    /// Slots that are complete, and not yet in a settlement.
+    complete: Vec<usize>,
+    left_out: u64,
+}
+
+impl<'a> Round<'a> {
+    pub(super) fn new(
+        plan: &'a Plan,
+        sink: &dyn Sink,
+        progress: &mut Progress,
+        messages: &'a [Message<'a>],
+        end: Position,
+    ) -> Self {
+        let (slots, records, owners, complete) = Default::default();
+        let mut round = Self { plan, slots, end, records, owners, complete, left_out: 0 };
+        let mut selected = Vec::new();
+        for (at, message) in messages.iter().enumerate() {
+            if round.records.len() >= RECORDS_MAX {
+                round.end = message.place;
+                break;
+            }
+            let lane = match sink.lane(&message.decoded.whole()) {
+                Lane::Key => keyed_hash(0, &[plan.share.key(message.entry.topic).as_bytes()]),
+                Lane::Named(name) => keyed_hash(1, &[name.as_bytes()]),
+                Lane::Only => 0,
+            };
+            let mut slot = Slot { message, lane, open: None, tally: Tally::default() };
+            if progress.lanes.admits(lane) {
+                slot.tally = progress.begun.remove(&message.place).unwrap_or_default();
+                plan.selection.select(&message.decoded, message.only.as_ref(), &mut selected);
+                round.left_out += u64::from(selected.is_empty());
+                for (record, verdict) in selected.drain(..) {
+                    match verdict {
+                        _ if slot.tally.has(record.id.item) => {}
+                        Ok(()) => round.records.push(record),
+                        Err(_) => slot.tally.add(record.id.item, verdict),
+                    }
+                }
+                slot.open = Some(round.records.len() - round.owners.len());
+                round.owners.resize(round.records.len(), at);
+                round.complete.extend((slot.open == Some(0)).then_some(at));
+            }
+            round.slots.push(slot);
+        }
+        round
+    }
+
+    /// How many records the next write may have. A suspect goes alone, so that it spoils no batch.
+    pub(super) fn offered(&self, lanes: &Lanes) -> usize {
+        match self.owners.first().map(|&owner| &self.slots[owner]) {
+            Some(first) if lanes.is_suspect(first.lane) => self.owners.partition_point(|&it| it == self.owners[0]),
+            _ => self.records.len(),
+        }
+    }
+
+    /// Takes the outcomes of the first records. Returns how many of them are final.
+    pub(super) fn apply(&mut self, now: Instant, lanes: &mut Lanes, outcomes: Vec<Outcome>) -> usize {
+        let (mut outcomes, mut finals) = (outcomes.into_iter(), 0);
+        for (record, owner) in take(&mut self.records).into_iter().zip(take(&mut self.owners)) {
+            let slot = &mut self.slots[owner];
+            let (lane, place) = (slot.lane, slot.message.place);
+            let outcome = match outcomes.next().unwrap_or(Outcome::Open) {
+                // What has overtaken a failed record is written again later, so that the last record stays the last.
+                _ if !lanes.admits(lane) => continue,
+                Outcome::Open => {
+                    self.records.push(record);
+                    self.owners.push(owner);
+                    continue;
+                }
+                Outcome::Written => {
+                    lanes.pass(lane, place);
+                    Ok(())
+                }
+                Outcome::Refused(Fault::Bad(reason) | Fault::BadAmong(reason)) => {
+                    lanes.release(lane);
+                    Err(reason)
+                }
+                Outcome::Refused(fault) if lanes.fail(now, lane, place, &fault) => {
+                    Err(format!("it has failed while other messages passed: {fault}"))
+                }
+                Outcome::Refused(_) => continue,
+            };
+            slot.tally.add(record.id.item, outcome);
+            slot.open = slot.open.map(|open| open - 1);
+            self.complete.extend((slot.open == Some(0)).then_some(owner));
+            finals += 1;
+        }
+        // A sink may have left a record open before one that has failed.
+        let open = take(&mut self.records).into_iter().zip(take(&mut self.owners));
+        (self.records, self.owners) = open.filter(|&(_, owner)| lanes.admits(self.slots[owner].lane)).unzip();
+        finals
+    }
+
+    /// What the partition must store, unless nothing has changed since its head was `stored_head`.
+    pub(super) fn settle(&mut self, progress: &mut Progress, stored_head: Position) -> Option<Settlement> {
+        let mut open = self.slots.iter().filter(|slot| slot.open != Some(0));
+        progress.lanes.advance(open.clone().map(|slot| (slot.lane, slot.message.place)), self.end);
+        let (upto, mut dead) = (progress.lanes.head(), Vec::new());
+        if self.complete.is_empty() && upto <= stored_head {
+            return None;
+        }
+        for slot in take(&mut self.complete).into_iter().map(|at| &self.slots[at]) {
+            if slot.message.place >= upto {
+                progress.note.settle(slot.message.place.messages);
+            }
+            self.write_letter(slot, &mut dead);
+        }
+        progress.note.forget_before(upto.messages);
+        progress.begun = progress.begun.split_off(&upto);
+        let oldest = open.next().map(|slot| slot.message).filter(|message| message.place == upto);
+        Some(Settlement {
+            upto,
+            oldest_at_us: oldest.map(|message| message.entry.received_at_us),
+            note: progress.note.stored(),
+            dead: Entries::stored(dead),
+            left_out: take(&mut self.left_out),
+            ..Settlement::default()
+        })
+    }
+
+    /// A message with bad records becomes one dead letter.
+    fn write_letter(&self, Slot { message, tally, .. }: &Slot<'_>, out: &mut Vec<u8>) {
+        let Some((item, reason)) = &tally.reason else { return };
+        let mut reason = String::from_iter(reason.chars().take(REASON_CHARACTERS_MAX));
+        let mut marked = None;
+        if let Some(index) = item {
+            reason = format!("element {index}: {reason}");
+            marked = (!tally.written.is_empty()).then(|| self.plan.selection.mark(&message.decoded, &tally.bad));
+        }
+        let properties = marked.as_deref().unwrap_or(message.entry.properties);
+        PartitionEntry { reason: &reason, properties, ..message.entry }.write(out);
+    }
+
+    /// Ends the round. Returns the place up to which it has tried all that it could.
+    pub(super) fn finish(self, progress: &mut Progress) -> Position {
+        let reached = self.owners.first().map_or(self.end, |&owner| self.slots[owner].message.place);
+        for Slot { message, open, tally, .. } in self.slots {
+            if open != Some(0) && !(tally.written.is_empty() && tally.bad.is_empty()) {
+                progress.begun.insert(message.place, tally);
+            }
+        }
+        reached
+    }
+}

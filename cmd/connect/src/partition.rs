@@ -1,0 +1,55 @@
+//! How a reader claims its partition, and changes it.
+
+use crate::{Backoff, Fault};
+use bifro_core::queue::{Note, PartitionOp, PartitionOutcome};
+use futures_util::future::BoxFuture;
+
+/// A partition, as its reader reaches it.
+pub trait Partition: Sync {
+    /// `None` if there was no answer in time. Every operation of a reader may be repeated.
+    fn run(&self, op: PartitionOp) -> BoxFuture<'_, Option<PartitionOutcome>>;
+
+    /// Shows the current fault to operators, or that there is none.
+    fn report(&self, fault: Option<Fault>);
+}
+
+/// The reader has lost its partition: to another reader, to another leader, or because it was deleted.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Deposed;
+
+/// Becomes the reader of a partition, and returns the epoch and the last reader's note.
+///
+/// # Errors
+/// If the partition does not answer or has moved.
+pub async fn claim(partition: &dyn Partition) -> Result<(u64, Note), Deposed> {
+    match partition.run(PartitionOp::Resume).await {
+        Some(PartitionOutcome::Resumed(epoch, note)) => Ok((epoch, *note)),
+        _ => Err(Deposed),
+    }
+}
+
+/// Repeats a change until it is durable. Waits while its dead letters have no room.
+///
+/// # Errors
+/// If the reader is deposed.
+pub async fn store(partition: &dyn Partition, change: PartitionOp) -> Result<(), Deposed> {
+    let (mut backoff, mut was_full) = (Backoff::default(), false);
+    loop {
+        match partition.run(change.clone()).await {
+            Some(PartitionOutcome::Done(_)) => {
+                if was_full {
+                    partition.report(None);
+                }
+                return Ok(());
+            }
+            Some(PartitionOutcome::Full) => {
+                was_full = true;
+                let reason = "there is no room for more dead letters: replay or purge them, or raise max_mib";
+                partition.report(Some(Fault::Standing(reason.to_owned())));
+            }
+            Some(_) => return Err(Deposed),
+            None => {}
+        }
+        tokio::time::sleep(backoff.pause()).await;
+    }
+}

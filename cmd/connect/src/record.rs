@@ -1,0 +1,111 @@
+//! A *record* is what a sink writes: a whole message, or one element of an array in it.
+
+use crate::json::{Document, Json};
+use bifro_core::queue::{EntryId, PartitionEntry};
+use std::fmt;
+use std::ops::Deref;
+use std::sync::OnceLock;
+
+/// Bytes at most that one value of a message may have in all the message's records together.
+const REPEATED_BYTES_MAX: usize = 16 << 20;
+
+/// A message whose payload is parsed when that is first needed, and only once.
+#[derive(Debug)]
+pub struct Decoded<'a> {
+    entry: PartitionEntry<'a>,
+    json: OnceLock<Result<Document, String>>,
+    senml: OnceLock<Result<Document, String>>,
+}
+
+fn root(parsed: &Result<Document, String>) -> Result<Json<'_>, String> {
+    parsed.as_ref().map(Document::root).map_err(String::clone)
+}
+
+impl<'a> Decoded<'a> {
+    /// Parses nothing yet.
+    pub const fn new(entry: PartitionEntry<'a>) -> Self {
+        Self { entry, json: OnceLock::new(), senml: OnceLock::new() }
+    }
+
+    /// The message as one record.
+    pub const fn whole(&self) -> Record<'_> {
+        let PartitionEntry { id: EntryId { incarnation, number }, payload, .. } = self.entry;
+        Record { id: RecordId { incarnation, number, item: None }, payload, message: self, item: None, siblings: 1 }
+    }
+
+    /// A record for each element of an array.
+    pub(crate) fn elements(&'a self, array: Json<'a>) -> impl Iterator<Item = Record<'a>> {
+        let (id, siblings) = (self.whole().id, array.members().len());
+        (0..).zip(array.members()).map(move |(index, item)| Record {
+            id: RecordId { item: Some(index), ..id },
+            payload: item.raw().as_bytes(),
+            message: self,
+            item: Some(item),
+            siblings,
+        })
+    }
+
+    pub(crate) fn json(&self) -> Result<Json<'_>, String> {
+        root(self.json.get_or_init(|| Document::parse(self.entry.payload)))
+    }
+
+    /// The payload as a resolved SenML pack.
+    pub(crate) fn senml(&self) -> Result<Json<'_>, String> {
+        root(self.senml.get_or_init(|| crate::select::senml::resolve(self.json()?, self.entry.received_at_us)))
+    }
+}
+
+/// Names a record for good.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
+pub struct RecordId {
+    /// See [`EntryId::incarnation`].
+    pub incarnation: u64,
+    /// See [`EntryId::number`].
+    pub number: u64,
+    /// The index of the element.
+    pub item: Option<u32>,
+}
+
+impl fmt::Display for RecordId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        EntryId { incarnation: self.incarnation, number: self.number }.fmt(f)?;
+        self.item.map_or(Ok(()), |index| write!(f, "-{index}"))
+    }
+}
+
+/// It has its own id and payload. All other fields are those of its message.
+#[derive(Clone, Copy, Debug)]
+pub struct Record<'a> {
+    /// Its id.
+    pub id: RecordId,
+    /// The element as JSON, or else the message's payload.
+    pub payload: &'a [u8],
+    pub(crate) message: &'a Decoded<'a>,
+    pub(crate) item: Option<Json<'a>>,
+    /// The length of the array.
+    siblings: usize,
+}
+
+impl Record<'_> {
+    /// Checks the size of something that each record of the message repeats.
+    pub(crate) fn check_repeated(&self, bytes: usize) -> Result<(), String> {
+        check_repeated(bytes, self.siblings)
+    }
+}
+
+/// Keeps a small message from growing into gigabytes.
+pub(crate) fn check_repeated(bytes: usize, elements: usize) -> Result<(), String> {
+    if elements > 1 && bytes * elements > REPEATED_BYTES_MAX {
+        let limit = REPEATED_BYTES_MAX >> 20;
+        return Err(format!("{elements} records would each repeat {bytes} bytes: the limit is {limit} MiB in all"));
+    }
+    Ok(())
+}
+
+impl<'a> Deref for Record<'a> {
+    type Target = PartitionEntry<'a>;
+
+    fn deref(&self) -> &Self::Target {
+        &self.message.entry
+    }
+}

@@ -1,0 +1,136 @@
+//! Which records a message gives: the keys `each` and `when`.
+
+mod condition;
+pub(crate) mod senml;
+#[cfg(test)]
+mod tests;
+
+use crate::json::{Json, Path, take_path};
+use crate::record::check_repeated;
+use crate::{ConfigError, Decoded, Record};
+use bifro_api_types::connectors::ConnectorConfig;
+use bifro_core::queue::PartitionEntry;
+use bifro_mqtt::property::{Properties, PropertyId, PropertyValue, PropertyWriter};
+use condition::Condition;
+use std::collections::BTreeSet;
+
+/// Elements of the array at most. All their indexes fit into [`ELEMENTS_PROPERTY`].
+const ELEMENTS_MAX: usize = 10_000;
+
+/// Bytes of `each` and of `when` at most.
+const SOURCE_BYTES_MAX: usize = 4_096;
+
+/// The first user property of a dead letter that is only partly undelivered, such as `json.values:3,7`. A replay of the
+/// letter gives only these elements.
+const ELEMENTS_PROPERTY: &str = "bifro-elements";
+
+enum Array {
+    At(Path),
+    Senml,
+}
+
+/// The default gives each message as one record.
+#[derive(Default)]
+pub struct Selection {
+    /// With its source.
+    each: Option<(String, Array)>,
+    when: Option<Condition>,
+}
+
+/// A record that is wanted, or one for which the condition fails with a reason.
+pub(crate) type Selected<'a> = (Record<'a>, Result<(), String>);
+
+fn check_array(name: &str, value: Json<'_>) -> Result<(), String> {
+    match value.members().len() {
+        _ if !value.is_array() => Err(format!("each: {name} is not an array")),
+        ..=ELEMENTS_MAX => Ok(()),
+        count => Err(format!("each: {name} has {count} elements, and the limit is {ELEMENTS_MAX}")),
+    }
+}
+
+fn array(source: &str) -> Result<Array, ConfigError> {
+    match source.strip_prefix("json").map(|mut rest| (take_path(&mut rest), rest)) {
+        Some((path, "")) => Ok(Array::At(path)),
+        _ if source == "senml" => Ok(Array::Senml),
+        _ => Err(ConfigError::new("each", "name an array, such as \"json\" or \"json.readings\", or write \"senml\"")),
+    }
+}
+
+fn property(value: &str) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    PropertyWriter::new(&mut bytes).pair(PropertyId::UserProperty, ELEMENTS_PROPERTY, value);
+    bytes
+}
+
+impl Selection {
+    /// The selection of a connector.
+    ///
+    /// # Errors
+    /// If `each` or `when` is wrong.
+    pub fn new(config: &ConnectorConfig) -> Result<Self, ConfigError> {
+        for (key, source) in [("each", &config.each), ("when", &config.when)] {
+            if source.as_ref().is_some_and(|it| it.len() > SOURCE_BYTES_MAX || it.contains('\0')) {
+                return Err(ConfigError::new(key, format!("it can have {SOURCE_BYTES_MAX} bytes, and no NUL")));
+            }
+        }
+        let each = config.each.as_ref().map(|source| Ok((source.clone(), array(source)?))).transpose()?;
+        let when = config.when.as_ref().map(|source| Condition::parse(source, each.is_some())).transpose();
+        Ok(Self { each, when: when.map_err(|problem| ConfigError::new("when", problem))? })
+    }
+
+    /// Takes [`ELEMENTS_PROPERTY`] off an entry. Returns its indexes, unless they are those of another array.
+    pub(crate) fn unmark<'a>(&self, entry: PartitionEntry<'a>) -> (Decoded<'a>, Option<BTreeSet<u32>>) {
+        let Some((_, PropertyValue::Pair(ELEMENTS_PROPERTY, value))) = Properties::new(entry.properties).iter().next()
+        else {
+            return (Decoded::new(entry), None);
+        };
+        let list = self.each.as_ref().and_then(|(source, _)| value.strip_prefix(source)?.strip_prefix(':'));
+        let only = list.and_then(|list| list.split(',').map(|index| index.parse().ok()).collect());
+        (Decoded::new(PartitionEntry { properties: &entry.properties[property(value).len()..], ..entry }), only)
+    }
+
+    /// The properties of a dead letter for some elements of a message.
+    pub(crate) fn mark(&self, message: &Decoded<'_>, elements: &BTreeSet<u32>) -> Vec<u8> {
+        let source = self.each.as_ref().map_or("", |(source, _)| source);
+        let list = Vec::from_iter(elements.iter().map(u32::to_string)).join(",");
+        [&property(&format!("{source}:{list}")), message.whole().properties].concat()
+    }
+
+    /// Appends the records of a message. If there are none, the message is left out.
+    pub(crate) fn select<'a>(
+        &self,
+        message: &'a Decoded<'a>,
+        only: Option<&BTreeSet<u32>>,
+        out: &mut Vec<Selected<'a>>,
+    ) {
+        let mut budget = condition::READ_BYTES_MAX;
+        let mut test = |record: Record<'a>| self.when.as_ref().map_or(Ok(true), |it| it.test(&record, &mut budget));
+        let mut add = |record, verdict: Result<bool, String>| {
+            if verdict != Ok(false) {
+                out.push((record, verdict.map(drop)));
+            }
+        };
+        let whole = message.whole();
+        let Some((source, array)) = &self.each else { return add(whole, test(whole)) };
+        match find(message, source, array) {
+            Ok(array) => {
+                let is_wanted = |it: &Record<'_>| only.zip(it.id.item).is_none_or(|(only, at)| only.contains(&at));
+                message.elements(array).filter(is_wanted).for_each(|record| add(record, test(record)));
+            }
+            // A message that the condition rules out needs no array.
+            Err(_) if test(whole) == Ok(false) => {}
+            Err(reason) => add(whole, Err(reason)),
+        }
+    }
+}
+
+fn find<'a>(message: &'a Decoded<'_>, source: &str, array: &Array) -> Result<Json<'a>, String> {
+    let missing = || format!("each: the message has no {source}");
+    let array = match array {
+        Array::At(path) => message.json()?.at(path).ok_or_else(missing)?,
+        Array::Senml => message.senml()?,
+    };
+    check_array(source, array)?;
+    let whole = message.whole();
+    check_repeated(whole.bytes() - whole.payload.len(), array.members().len()).map(|()| array)
+}

@@ -1,0 +1,74 @@
+//! SenML (RFC 8428). A base field applies to all later records of a pack, so a record means little until it is resolved.
+
+use crate::json::{Document, Json};
+use crate::record::check_repeated;
+use serde_json::value::{RawValue, to_raw_value};
+use std::collections::BTreeMap;
+
+/// A smaller time counts from now (section 4.5.3).
+const ABSOLUTE_SECONDS_MIN: f64 = (1 << 28) as f64;
+
+const BASE_FIELDS: [&str; 6] = ["bn", "bt", "bu", "bv", "bs", "bver"];
+const VALUE_FIELDS: [&str; 5] = ["v", "vs", "vb", "vd", "s"];
+
+type Bases<'a> = BTreeMap<&'a str, Json<'a>>;
+type Fields<'a> = BTreeMap<&'a str, Box<RawValue>>;
+
+/// The pack with a full name, time, unit and value in each record (section 4.6).
+pub(crate) fn resolve(pack: Json<'_>, received_at_us: u64) -> Result<Document, String> {
+    super::check_array("the payload", pack)?;
+    let (mut bases, mut records) = (Bases::new(), Vec::new());
+    for (index, record) in pack.members().enumerate() {
+        let is_base = |field: &Json<'_>| BASE_FIELDS.contains(&field.key());
+        for base in record.members().filter(is_base) {
+            check_repeated(base.raw().len(), pack.members().len())?;
+            bases.insert(base.key(), base);
+        }
+        if !record.is_object() || !record.members().all(|field| is_base(&field)) {
+            let fields = fields(record, &bases, received_at_us as f64 / 1e6);
+            records.push(fields.map_err(|problem| format!("SenML record {index}: {problem}"))?);
+        }
+    }
+    Document::parse(&serde_json::to_vec(&records).expect("the keys are text"))
+}
+
+fn fields<'a>(record: Json<'a>, bases: &Bases<'a>, now: f64) -> Result<Fields<'a>, String> {
+    let (base, own) = (|key| bases.get(key).copied(), |key| record.member(key));
+    if VALUE_FIELDS.iter().all(|key| own(key).is_none()) {
+        return Err(format!("it has none of the fields {}", VALUE_FIELDS.join(", ")));
+    }
+    let mut fields = Fields::new();
+    for field in record.members().filter(|field| !BASE_FIELDS.contains(&field.key())) {
+        let key = field.key();
+        if key.ends_with('_') {
+            return Err(format!("the field {key} changes its meaning in an unknown way"));
+        }
+        let json = field.checked().map_err(|problem| format!("{key}: {problem}"))?;
+        fields.insert(key, RawValue::from_string(json.to_owned()).map_err(|error| error.to_string())?);
+    }
+    let mut set = |key, value: serde_json::Value| fields.insert(key, to_raw_value(&value).expect("it is JSON"));
+    set("n", (text(base("bn"))? + &text(own("n"))?).into());
+    let time = sum(base("bt"), own("t"))?;
+    set("t", if time < ABSOLUTE_SECONDS_MIN { now + time } else { time }.into());
+    if let unit @ Some(_) = own("u").or(base("bu")) {
+        set("u", text(unit)?.into());
+    }
+    for (base_key, key) in [("bv", "v"), ("bs", "s")] {
+        if base(base_key).and(own(key)).is_some() {
+            set(key, sum(base(base_key), own(key))?.into());
+        }
+    }
+    Ok(fields)
+}
+
+fn text(field: Option<Json<'_>>) -> Result<String, String> {
+    let Some(field) = field else { return Ok(String::new()) };
+    field.string()?.map(String::from).ok_or_else(|| format!("{} is not text", field.key()))
+}
+
+fn sum(base: Option<Json<'_>>, own: Option<Json<'_>>) -> Result<f64, String> {
+    base.into_iter().chain(own).try_fold(0.0, |sum, field| {
+        let sum = field.raw().parse().ok().map(|number: f64| sum + number);
+        sum.filter(|sum| sum.is_finite()).ok_or_else(|| format!("{} is not a number", field.key()))
+    })
+}
