@@ -70,6 +70,8 @@ install_packages() {
     command -v mvn >/dev/null || missing+=(maven)
     command -v java >/dev/null || missing+=(default-jre-headless)
     compgen -G '/usr/lib/postgresql/*/bin/initdb' >/dev/null || missing+=(postgresql)
+    command -v pgbouncer >/dev/null || [ -x /usr/sbin/pgbouncer ] || missing+=(pgbouncer)
+    command -v influxd >/dev/null || missing+=(influxdb)
     command -v mkfs.ext4 >/dev/null || missing+=(e2fsprogs)
     python3 -c 'import ensurepip, venv' 2>/dev/null || missing+=(python3 python3-venv)
     [ ${#missing[@]} -eq 0 ] && return 0

@@ -54,7 +54,7 @@ pub(crate) fn password(config: &ConnectorConfig) -> Result<Option<String>, Fault
     }
 }
 
-fn certificates(key: &str, file: &str) -> Result<Vec<CertificateDer<'static>>, Fault> {
+pub(crate) fn certificates(key: &str, file: &str) -> Result<Vec<CertificateDer<'static>>, Fault> {
     let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(read(key, file)?.as_bytes()).collect();
     all.ok().filter(|all| !all.is_empty()).ok_or_else(|| wrong(key, file, "it has no certificate in PEM format"))
 }

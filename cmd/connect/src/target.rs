@@ -33,6 +33,19 @@ impl Fault {
         Self::Passing(reason.into(), None)
     }
 
+    /// One fault for several hosts or topics. It is standing if one of them needs a repair.
+    pub(crate) fn of_all(faults: &[Self]) -> Self {
+        let text = Vec::from_iter(faults.iter().map(Self::to_string)).join("; ");
+        if faults.iter().any(|it| matches!(it, Self::Standing(_))) { Self::Standing(text) } else { Self::passing(text) }
+    }
+
+    /// Says where it has happened.
+    pub(crate) fn at(mut self, place: &str) -> Self {
+        let (Self::Passing(text, _) | Self::Standing(text) | Self::Bad(text) | Self::BadAmong(text)) = &mut self;
+        *text = format!("{place}: {text}");
+        self
+    }
+
     pub(crate) fn asked_pause(&self) -> Duration {
         if let Self::Passing(_, Some(asked)) = self { ASKED_PAUSE_MAX.min(*asked) } else { Duration::ZERO }
     }
@@ -136,6 +149,8 @@ pub struct Context {
     pub report: Arc<dyn Fn(Option<Fault>) + Send + Sync>,
     /// Counts entries that the target has accepted without storing them, because it knew their ids.
     pub skipped: Arc<dyn Fn(u64) + Send + Sync>,
+    /// Counts what the target has lost after a write, or has deleted before it was read.
+    pub missed: Arc<dyn Fn(u64) + Send + Sync>,
 }
 
 /// The sender of what a connector brings in has this prefix and the connector's name as its client id.

@@ -23,6 +23,7 @@ metric_cells! {
         password_checks: Gauge, "Passwords that wait to be checked, or are being checked.";
         password_checks_refused: Counter, "Logins refused because auth.hash_queue_max was reached.";
         login_calls: Gauge, "Calls to auth.http that wait or are under way.";
+        records_missed: Counter, "Messages that PostgreSQL lost after their commit, and records that Kafka deleted before a connector read them.";
         rows_skipped: Counter, "Messages that made no row in PostgreSQL: their ids were written before, or a trigger took them.";
         streams: Gauge, "Open streams of events.";
         streams_refused: Counter, "Streams refused because too many are open.";

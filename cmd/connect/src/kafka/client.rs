@@ -3,17 +3,22 @@
 use crate::target::{tenant, timeout};
 use crate::{ConfigError, Fault, credentials};
 use bifro_api_types::connectors::ConnectorConfig;
+use futures_util::future::select_ok;
 use krafka::admin::{AdminClient, DescribeTopicsOptions, TopicDescription};
 use krafka::auth::{AuthConfig, TlsConfig};
 use krafka::error::ErrorCode;
 use krafka::{Kafka, KrafkaError};
 use std::time::Duration;
+use tokio::net::TcpStream;
 
 /// Bytes of a client id at most.
 const ID_BYTES_MAX: usize = 1_000;
 
 /// How long a topic may be unknown before it counts as missing. Kafka may be creating it.
 const TOPIC_WAIT_MAX: Duration = Duration::from_secs(3);
+
+const DENIED: &str = "permission denied";
+const MISSING: &str = "it does not exist: create it in Kafka";
 
 /// Makes the settings of a SASL mechanism from user and password.
 type Mechanism = fn(String, String) -> AuthConfig;
@@ -110,7 +115,30 @@ impl Client {
             .allow_auto_create_topics(may_create)
             .connect_timeout(self.timeout)
             .request_timeout(self.timeout);
-        self.ask("cannot connect", builder.connect()).await
+        let kafka = self.ask("cannot connect", builder.connect()).await?;
+        self.check_advertised(&kafka).await.map(|()| kafka)
+    }
+
+    /// After the first contact, a client uses the addresses that Kafka advertises. These are often wrong.
+    async fn check_advertised(&self, kafka: &Kafka) -> Result<(), Fault> {
+        let brokers = async {
+            // Only a consumer shows what the first contact has answered.
+            let consumer = kafka.consumer_without_group().metrics_push(false).build().await?;
+            let metadata = consumer.fetch_metadata(None).await?;
+            consumer.close().await.map(|()| metadata.brokers)
+        };
+        let brokers = self.ask("cannot connect", brokers).await?;
+        let mut addresses = Vec::from_iter(brokers.iter().map(|broker| broker.address().to_owned()));
+        if addresses.is_empty() || self.servers.split(',').any(|server| addresses.iter().any(|it| it == server)) {
+            return Ok(());
+        }
+        addresses.sort();
+        let any = select_ok(addresses.iter().cloned().map(TcpStream::connect).map(Box::pin));
+        if let Ok(Ok(_)) = tokio::time::timeout(self.timeout, any).await {
+            return Ok(());
+        }
+        let (addresses, remedy) = (addresses.join(", "), "correct advertised.listeners in Kafka");
+        Err(Fault::Standing(format!("Kafka answers, but advertises {addresses}, which cannot be reached: {remedy}")))
     }
 
     /// Waits for an answer until the timeout. `what` begins the text of a fault.
@@ -137,10 +165,20 @@ impl Client {
         };
         let description = self.ask(&format!("topic {topic}"), described).await?;
         if description.authorized_operations.is_some_and(|allowed| allowed & (1 << access as u8) == 0) {
-            return Err(Fault::Standing(format!("topic {topic}: permission denied: allow {access:?} in Kafka's ACLs")));
+            return Err(Fault::Standing(format!("topic {topic}: {DENIED}: allow {access:?} in Kafka's ACLs")));
         }
         Ok(description)
     }
+}
+
+/// Whether the fault says that a topic does not exist.
+pub(super) fn is_missing(fault: &Fault) -> bool {
+    matches!(fault, Fault::Standing(text) if text.ends_with(MISSING))
+}
+
+/// Whether other topics may work in spite of a fault in a write.
+pub(super) fn is_about_topic(fault: &Fault) -> bool {
+    is_missing(fault) || matches!(fault, Fault::Standing(text) if text.contains(DENIED))
 }
 
 /// Classifies an error. `what` begins the text.
@@ -155,9 +193,9 @@ pub(super) fn fault(what: &str, error: &KrafkaError) -> Fault {
         _ => return standing(&error.to_string()),
     };
     match code {
-        ErrorCode::UnknownTopicOrPartition => standing("it does not exist: create it in Kafka"),
+        ErrorCode::UnknownTopicOrPartition => standing(MISSING),
         ErrorCode::TopicAuthorizationFailed | ErrorCode::GroupAuthorizationFailed => {
-            standing(&format!("permission denied ({code:?}): allow this user in Kafka's ACLs"))
+            standing(&format!("{DENIED} ({code:?}): allow this user in Kafka's ACLs"))
         }
         ErrorCode::UnknownMemberId => standing("other consumers use this group: choose another client_id"),
         ErrorCode::MessageTooLarge | ErrorCode::RecordListTooLarge => {

@@ -7,9 +7,8 @@ mod source;
 
 pub(crate) use client::client_id;
 
-use crate::{ConfigError, Context, Fault, Sink, Target};
+use crate::{ConfigError, Context, Fault, Record, Sink, Target};
 use bifro_api_types::connectors::ConnectorConfig;
-use bifro_core::queue::PartitionEntry;
 use client::{Access, Client};
 use futures_util::future::BoxFuture;
 use record::{Incoming, Outgoing};
@@ -29,7 +28,7 @@ pub(crate) fn target(config: &ConnectorConfig) -> Result<Arc<dyn Target>, Config
 
 impl Target for KafkaTarget {
     fn open(self: Arc<Self>, context: Context) -> Box<dyn Sink> {
-        let source = context.inlet.map(|inlet| tokio::spawn(source::run(self.clone(), inlet, context.report)));
+        let source = context.inlet.clone().map(|inlet| tokio::spawn(source::run(self.clone(), inlet, context)));
         Box::new(sink::KafkaSink::new(self, source))
     }
 
@@ -49,14 +48,16 @@ impl Target for KafkaTarget {
         })
     }
 
-    fn sample(&self, entry: &PartitionEntry<'_>) -> Result<String, String> {
-        self.outgoing.sample(entry)
+    fn sample(&self, record: &Record<'_>) -> Result<String, String> {
+        self.outgoing.sample(record)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::Decoded;
+    use bifro_core::queue::PartitionEntry;
     use serde_json::{Value, json};
 
     fn configured(keys: Value) -> Result<Arc<dyn Target>, ConfigError> {
@@ -80,6 +81,8 @@ mod tests {
             (json!({ "headers": { "bifro-id": "secret" } }), "headers.bifro-id"),
             (json!({ "incoming": ["a/#"] }), "incoming"),
             (json!({ "incoming": ["a"], "qos": 3 }), "qos"),
+            (json!({ "incoming": ["a"], "start": "now" }), "start"),
+            (json!({ "compression": "zip" }), "compression"),
         ] {
             let error = configured(keys).err().unwrap();
             assert!(error.key == wrong && !error.problem.contains("secret"), "{error}");
@@ -90,10 +93,11 @@ mod tests {
     #[test]
     fn a_sample_hides_the_values_of_configured_headers() {
         let target = configured(json!({ "topic": "t.${topic.1}", "headers": { "token": "secret" } })).unwrap();
-        let sample = target.sample(&PartitionEntry { client_id: "c", ..PartitionEntry::new("a/b", b"21") }).unwrap();
+        let show = |entry| target.sample(&Decoded::new(entry).whole());
+        let sample = show(PartitionEntry { client_id: "c", ..PartitionEntry::new("a/b", b"21") }).unwrap();
         let id = "0000000000000000-0000000000000000";
         let headers = format!("bifro-id: {id}\nmqtt-topic: a/b\nmqtt-client-id: c\ntoken: ********");
         assert_eq!(sample, format!("topic t.a, key a/b\n{headers}\n\n21"));
-        assert!(target.sample(&PartitionEntry::new("ä/b", b"")).unwrap_err().contains("does not allow"));
+        assert!(show(PartitionEntry::new("ä/b", b"")).unwrap_err().contains("does not allow"));
     }
 }

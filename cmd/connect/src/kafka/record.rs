@@ -1,19 +1,22 @@
-//! Turns entries into records, and records into entries.
+//! Makes Kafka's records from ours, and turns those that come in into entries.
 
-use crate::ConfigError;
 use crate::target::tenant;
 use crate::template::{Body, Template, Value};
+use crate::{ConfigError, Decoded, Record};
 use bifro_api_types::connectors::ConnectorConfig;
 use bifro_core::message::QoS;
 use bifro_core::queue::PartitionEntry;
 use bifro_mqtt::property::{Properties, PropertyId, PropertyWriter};
 use bytes::{Bytes, BytesMut};
-use krafka::{ConsumerRecord, Record};
+use krafka::{Compression, ConsumerRecord};
 use std::fmt::Write;
 
 const ID: &str = "bifro-id";
 const MQTT_TOPIC: &str = "mqtt-topic";
 const MQTT_CLIENT_ID: &str = "mqtt-client-id";
+const MQTT_CONTENT_TYPE: &str = "mqtt-content-type";
+const MQTT_RESPONSE_TOPIC: &str = "mqtt-response-topic";
+const MQTT_CORRELATION_DATA: &str = "mqtt-correlation-data";
 
 /// A user property and a header for each source that a message has passed. It reveals loops of several connectors.
 const VIA: &str = "bifro-via";
@@ -49,6 +52,9 @@ pub(super) struct Outgoing {
     key: Template,
     body: Body,
     headers: Vec<(String, Template)>,
+    pub(super) compression: Compression,
+    makes_tombstones: bool,
+    passes_properties: bool,
 }
 
 impl Outgoing {
@@ -70,25 +76,36 @@ impl Outgoing {
             key: Template::parse("key", config.key.as_deref().unwrap_or("${topic}"), tenant)?,
             body: Body::parse(config.body.as_deref().unwrap_or("${payload}"), tenant)?,
             headers: headers.collect::<Result<_, _>>()?,
+            compression: match config.compression.as_deref() {
+                None | Some("none") => Compression::None,
+                Some("gzip") => Compression::Gzip,
+                Some("snappy") => Compression::Snappy,
+                Some("lz4") => Compression::Lz4,
+                Some(_) => return Err(ConfigError::new("compression", "allowed are none, gzip, snappy and lz4")),
+            },
+            makes_tombstones: config.tombstones.unwrap_or(false),
+            passes_properties: config.properties.unwrap_or(false),
         })
     }
 
-    pub(super) fn topic(&self, entry: &PartitionEntry<'_>) -> Result<String, String> {
+    pub(super) fn topic(&self, entry: &Record<'_>) -> Result<String, String> {
         let topic = self.topic.value(entry)?.as_text()?.to_owned();
         check_topic(&topic).map(|()| topic)
     }
 
     /// Fails with the reason for a dead letter.
-    pub(super) fn record(&self, entry: &PartitionEntry<'_>, buffer: &mut BytesMut) -> Result<Record, String> {
-        let mut record = Record::new(self.topic(entry)?, share(buffer, &self.body.render(entry)?));
+    pub(super) fn record(&self, entry: &Record<'_>, buffer: &mut BytesMut) -> Result<krafka::Record, String> {
+        let mut record = krafka::Record::new(self.topic(entry)?, Bytes::new());
+        let is_tombstone = self.makes_tombstones && entry.payload.is_empty();
+        record.value = if is_tombstone { None } else { Some(share(buffer, &self.body.render(entry)?)) };
         record.timestamp = Some((entry.received_at_us / 1_000).cast_signed());
         write!(buffer, "{}", entry.id).expect("the buffer grows");
         record = record
             .header(ID, buffer.split().freeze())
             .header(MQTT_TOPIC, share(buffer, entry.topic.as_bytes()))
             .header(MQTT_CLIENT_ID, share(buffer, entry.client_id.as_bytes()));
-        for (_, source) in Properties::new(entry.properties).user_properties().filter(|(name, _)| *name == VIA) {
-            record = record.header(VIA, share(buffer, source.as_bytes()));
+        for (name, value) in self.properties(Properties::new(entry.properties)) {
+            record = record.header(name, share(buffer, value));
         }
         let mut unless_null = |value: Value<'_>| (value != Value::Null).then(|| share(buffer, value.as_bytes()));
         record.key = unless_null(self.key.value(entry)?);
@@ -102,7 +119,23 @@ impl Outgoing {
         Ok(record)
     }
 
-    pub(super) fn sample(&self, entry: &PartitionEntry<'_>) -> Result<String, String> {
+    /// The properties that become headers. A publisher cannot imitate a header that consumers trust.
+    fn properties<'a>(&self, all: Properties<'a>) -> impl Iterator<Item = (&'a str, &'a [u8])> {
+        let is_reserved = |name: &str| {
+            name == ID || name.starts_with("mqtt-") || self.headers.iter().any(|(configured, _)| configured == name)
+        };
+        let standard = [
+            (MQTT_CONTENT_TYPE, all.content_type().map(str::as_bytes)),
+            (MQTT_RESPONSE_TOPIC, all.response_topic().map(str::as_bytes)),
+            (MQTT_CORRELATION_DATA, all.correlation_data()),
+        ];
+        all.user_properties()
+            .filter_map(move |(name, value)| (!is_reserved(name)).then_some((name, value.as_bytes())))
+            .chain(standard.into_iter().filter_map(|(name, value)| Some((name, value?))))
+            .filter(|(name, _)| self.passes_properties || *name == VIA)
+    }
+
+    pub(super) fn sample(&self, entry: &Record<'_>) -> Result<String, String> {
         let record = self.record(entry, &mut BytesMut::new())?;
         let text = |bytes: &Option<Bytes>| String::from_utf8_lossy(bytes.as_deref().unwrap_or(b"(none)")).into_owned();
         let headers = String::from_iter(record.headers.iter().map(|(name, value)| {
@@ -116,6 +149,8 @@ impl Outgoing {
 /// What comes in, and how it is published.
 pub(super) struct Incoming {
     pub(super) topics: Vec<String>,
+    /// The old records of a topic that the group has never read are left out.
+    pub(super) starts_at_end: bool,
     topic: Template,
     qos: QoS,
     group: String,
@@ -142,6 +177,11 @@ impl Incoming {
         let qos = QoS::from_bits(config.qos.unwrap_or(1));
         Ok(Self {
             topics: config.incoming.clone(),
+            starts_at_end: match config.start.as_deref() {
+                None | Some("earliest") => false,
+                Some("latest") => true,
+                Some(_) => return Err(ConfigError::new("start", "allowed are earliest and latest")),
+            },
             topic: Template::parse("incoming_topic", topic, tenant(config))?,
             qos: qos.ok_or_else(|| ConfigError::new("qos", "allowed are 0, 1 and 2"))?,
             group: group.to_owned(),
@@ -172,7 +212,7 @@ impl Incoming {
         if record.headers.iter().any(|(name, value)| name == VIA && value.as_deref() == Some(self.group.as_bytes())) {
             return Err("this is a loop: another connector has sent the message back, so narrow its filters".to_owned());
         }
-        Ok(self.topic.value(entry)?.as_text()?.to_owned())
+        Ok(self.topic.value(&Decoded::new(*entry).whole())?.as_text()?.to_owned())
     }
 
     pub(super) fn entry<'a>(&self, record: &'a ConsumerRecord, parts: &'a Parts) -> PartitionEntry<'a> {

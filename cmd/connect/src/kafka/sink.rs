@@ -1,19 +1,18 @@
-//! Writes entries with an idempotent producer.
+//! Writes records with an idempotent producer.
 //!
 //! The producer goes on with the next batch of a partition after one has failed, which would break the order. So a
 //! write is never larger than one batch that its topics accept, and each partition takes its share whole or not at all.
 
 use super::KafkaTarget;
-use super::client::{Client, fault};
+use super::client::{Access, Client, fault, is_about_topic, is_missing};
 use super::record::RECORD_BYTES_MAX;
-use crate::{Fault, Sink};
-use bifro_core::queue::PartitionEntry;
+use crate::{Fault, Lane, Outcome, Record, Sink};
 use bytes::BytesMut;
 use futures_util::future::BoxFuture;
 use krafka::admin::{AdminClient, ConfigResource, DescribeConfigsOptions};
 use krafka::error::ErrorCode;
 use krafka::producer::{Acks, Producer};
-use krafka::{CloseOptions, KrafkaError, Record};
+use krafka::{CloseOptions, KrafkaError};
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,12 +28,19 @@ const BATCH_BYTES_DEFAULT: usize = 1 << 20;
 /// Topics whose limits a connection remembers.
 const TOPICS_MAX: usize = 4_096;
 
+/// Enough to send the request at which Kafka may create a topic.
+const CREATION_REQUEST_TIME: Duration = Duration::from_millis(50);
+
+/// Records for Kafka, each with its index in the write.
+type Batch = Vec<(usize, krafka::Record)>;
+
 pub(super) struct KafkaSink {
     target: Arc<KafkaTarget>,
     connection: Option<Connection>,
-    /// Entries in a write at most. What follows a failed entry may have been written, and is written again. So this
-    /// falls to 1 after a fault, and doubles after a success.
+    /// Records in a write at most. It falls to 1 after a fault and doubles after a success, which suits a slow network.
     window: usize,
+    /// A topic was missing or denied. From then on topics are looked up first, because the producer waits for them.
+    is_wary: bool,
     source: Option<JoinHandle<()>>,
 }
 
@@ -47,33 +53,85 @@ struct Connection {
 
 impl KafkaSink {
     pub(super) const fn new(target: Arc<KafkaTarget>, source: Option<JoinHandle<()>>) -> Self {
-        Self { target, connection: None, window: 1, source }
+        Self { target, connection: None, window: 1, is_wary: false, source }
+    }
+
+    /// Renders as many records as fit into a batch, and refuses those that cannot be sent.
+    async fn prepare(
+        &mut self,
+        connection: &mut Connection,
+        records: &[Record<'_>],
+        outcomes: &mut [Outcome],
+    ) -> Result<Batch, Fault> {
+        let KafkaTarget { client, outgoing, .. } = &*self.target;
+        let mut buffer = BytesMut::with_capacity(records.iter().take(self.window).map(|it| it.payload.len()).sum());
+        let (mut batch, mut bytes, mut refused) = (Batch::new(), 0, HashMap::new());
+        for (at, (record, outcome)) in records.iter().zip(outcomes).enumerate() {
+            let record = match outgoing.record(record, &mut buffer) {
+                Ok(record) => record,
+                Err(reason) => {
+                    *outcome = Outcome::Refused(Fault::Bad(reason));
+                    continue;
+                }
+            };
+            let limit = match refused.get(&record.topic) {
+                Some(fault) => Err(Fault::clone(fault)),
+                None => connection.batch_limit(client, &record.topic, self.is_wary).await,
+            };
+            match limit {
+                Ok(bytes_max) => {
+                    bytes += record.estimated_size();
+                    // Kafka itself decides about a single record.
+                    if bytes > bytes_max && !batch.is_empty() || batch.len() == self.window {
+                        break;
+                    }
+                    batch.push((at, record));
+                }
+                Err(fault) if is_about_topic(&fault) && outgoing.only_topic.is_none() => {
+                    (*outcome, self.is_wary) = (Outcome::Refused(fault.clone()), true);
+                    refused.insert(record.topic, fault);
+                }
+                Err(fault) => return Err(fault),
+            }
+        }
+        Ok(batch)
+    }
+
+    async fn write_batch(&mut self, records: &[Record<'_>], outcomes: &mut [Outcome]) -> Result<(), Fault> {
+        let mut connection = match self.connection.take() {
+            Some(connection) => connection,
+            None => Connection::open(&self.target).await?,
+        };
+        let batch = self.prepare(&mut connection, records, outcomes).await?;
+        let window = std::mem::replace(&mut self.window, 1).max(2 * batch.len());
+        let (outgoing, mut is_healthy, mut result) = (&self.target.outgoing, true, Ok(()));
+        for (at, answer) in connection.send(batch).await.map_err(|error| fault("cannot write", &error))? {
+            let what = || format!("topic {}", outgoing.topic(&records[at]).unwrap_or_default());
+            match answer.map_err(|error| fault(&what(), &error)) {
+                answer @ (Ok(()) | Err(Fault::BadAmong(_))) => outcomes[at] = answer.into(),
+                Err(fault) if is_about_topic(&fault) && outgoing.only_topic.is_none() => {
+                    (outcomes[at], self.is_wary, is_healthy) = (Outcome::Refused(fault), true, false);
+                }
+                Err(fault) => result = result.and(Err(fault)),
+            }
+        }
+        result?;
+        (self.window, self.connection) = (window, is_healthy.then_some(connection));
+        Ok(())
     }
 }
 
 impl Sink for KafkaSink {
-    fn write<'a>(&'a mut self, entries: &'a [PartitionEntry<'a>]) -> BoxFuture<'a, Result<usize, Fault>> {
-        Box::pin(async move {
-            let mut connection = match self.connection.take() {
-                Some(connection) => connection,
-                None => Connection::open(&self.target.client).await?,
-            };
-            let entries = &entries[..entries.len().min(self.window)];
-            let records = match connection.prepare(&self.target, entries).await {
-                Ok(records) => records,
-                Err(fault) => {
-                    self.connection = matches!(fault, Fault::Bad(_)).then_some(connection);
-                    return Err(fault);
-                }
-            };
-            let mut written = 0;
-            let fault = connection.send(records, &mut written).await.err().map(|error| {
-                fault(&format!("topic {}", self.target.outgoing.topic(&entries[written]).unwrap_or_default()), &error)
-            });
-            self.window = if fault.is_some() { 1 } else { self.window.max(2 * written) };
-            self.connection = matches!(fault, None | Some(Fault::Bad(_) | Fault::BadAmong(_))).then_some(connection);
-            fault.filter(|_| written == 0).map_or(Ok(written), Err)
-        })
+    fn write<'a>(
+        &'a mut self,
+        records: &'a [Record<'a>],
+        outcomes: &'a mut [Outcome],
+    ) -> BoxFuture<'a, Result<(), Fault>> {
+        Box::pin(self.write_batch(records, outcomes))
+    }
+
+    fn lane(&self, message: &Record<'_>) -> Lane {
+        self.target.outgoing.topic(message).map_or(Lane::Key, Lane::Named)
     }
 }
 
@@ -84,12 +142,13 @@ impl Drop for KafkaSink {
 }
 
 impl Connection {
-    async fn open(client: &Client) -> Result<Self, Fault> {
+    async fn open(KafkaTarget { client, outgoing, .. }: &KafkaTarget) -> Result<Self, Fault> {
         let kafka = client.connect(true).await?;
         let builder = kafka
             .producer()
             .idempotent(true)
             .acks(Acks::All)
+            .compression(outgoing.compression)
             .linger(LINGER)
             .batch_size(RECORD_BYTES_MAX)
             .buffer_memory(RECORD_BYTES_MAX)
@@ -100,33 +159,17 @@ impl Connection {
         Ok(Self { producer, admin: kafka.admin(), batch_bytes: HashMap::new() })
     }
 
-    /// The records of the first entries. They end before one that fails or no longer fits into a batch.
-    async fn prepare(&mut self, target: &KafkaTarget, entries: &[PartitionEntry<'_>]) -> Result<Vec<Record>, Fault> {
-        let mut buffer = BytesMut::with_capacity(entries.iter().map(PartitionEntry::bytes).sum());
-        let (mut records, mut bytes) = (Vec::with_capacity(entries.len()), 0);
-        for entry in entries {
-            let record = match target.outgoing.record(entry, &mut buffer) {
-                Ok(record) => record,
-                Err(reason) if records.is_empty() => return Err(Fault::Bad(reason)),
-                Err(_) => break,
-            };
-            let bytes_max = match self.batch_bytes.get(&record.topic) {
-                Some(&known) => known,
-                None if records.is_empty() => self.learn(&target.client, &record.topic).await?,
-                None => break,
-            };
-            bytes += record.estimated_size();
-            // Kafka itself decides about a single record.
-            if bytes > bytes_max && !records.is_empty() {
-                break;
-            }
-            records.push(record);
-        }
-        Ok(records)
-    }
-
     /// Checks that a topic exists, and returns the largest batch that it accepts.
-    async fn learn(&mut self, client: &Client, topic: &str) -> Result<usize, Fault> {
+    async fn batch_limit(&mut self, client: &Client, topic: &str, is_wary: bool) -> Result<usize, Fault> {
+        if let Some(&known) = self.batch_bytes.get(topic) {
+            return Ok(known);
+        }
+        if is_wary && let Err(fault) = client.describe(&self.admin, topic, Access::Write).await {
+            if is_missing(&fault) {
+                _ = tokio::time::timeout(CREATION_REQUEST_TIME, self.producer.partitions_for(topic)).await;
+            }
+            return Err(fault);
+        }
         let what = format!("topic {topic}");
         let found = async {
             loop {
@@ -148,24 +191,23 @@ impl Connection {
         Ok(limit)
     }
 
-    /// Sends all records at once, and counts those that Kafka has acknowledged before the first that fails.
-    async fn send(&mut self, records: Vec<Record>, written: &mut usize) -> krafka::Result<()> {
-        let (count, bytes) = (records.len(), records.iter().map(Record::estimated_size).sum::<usize>());
-        let mut deliveries = Vec::with_capacity(count);
-        for record in records {
-            deliveries.push(self.producer.enqueue(record).await?);
+    /// Sends all records at once, and returns Kafka's answer for each.
+    async fn send(&mut self, batch: Batch) -> krafka::Result<Vec<(usize, krafka::Result<()>)>> {
+        let (count, bytes) = (batch.len(), batch.iter().map(|(_, record)| record.estimated_size()).sum::<usize>());
+        let (mut deliveries, mut answers) = (Vec::with_capacity(count), Vec::with_capacity(count));
+        for (at, record) in batch {
+            deliveries.push((at, self.producer.enqueue(record).await?));
         }
         self.producer.flush().await?;
-        for delivery in deliveries {
+        for (at, delivery) in deliveries {
             let outcome = delivery.await;
             if count > 1 && matches!(outcome, Err(KrafkaError::Broker { code: ErrorCode::MessageTooLarge, .. })) {
                 // A limit is lower than was known. The producer has already tried a quarter.
                 self.batch_bytes.values_mut().for_each(|limit| *limit = (bytes / 8).min(*limit));
             }
-            _ = outcome?;
-            *written += 1;
+            answers.push((at, outcome.map(drop)));
         }
-        Ok(())
+        Ok(answers)
     }
 }
 

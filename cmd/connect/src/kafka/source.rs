@@ -4,12 +4,12 @@
 //! reader need not wait until Kafka gives up a dead member.
 
 use super::KafkaTarget;
-use super::client::{Access, Client, fault};
-use crate::{Backoff, Fault, Inlet};
+use super::client::{Access, Client, fault, is_missing};
+use crate::{Backoff, Context, Fault, Inlet};
 use krafka::admin::{AdminClient, ListOffsetsOptions, OffsetSpec};
 use krafka::consumer::{AutoOffsetReset, Consumer, IsolationLevel, TopicPartition};
-use krafka::{ConsumerRecord, Kafka};
-use std::collections::HashMap;
+use krafka::{ConsumerRecord, Kafka, KrafkaError};
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -27,32 +27,35 @@ const SURVEY_INTERVAL: Duration = Duration::from_secs(3);
 
 type Offsets = HashMap<TopicPartition, i64>;
 
-/// The id and the number of partitions of each topic. The id changes if a topic is created again.
-type Layout = Vec<([u8; 16], i32)>;
+/// It changes if a topic is created again.
+type TopicId = [u8; 16];
+
+/// The id and the number of partitions of each topic that can be read.
+type Layout = HashMap<String, (TopicId, i32)>;
 
 struct Source {
     target: Arc<KafkaTarget>,
     inlet: Arc<dyn Inlet>,
-    report: Arc<dyn Fn(Option<Fault>) + Send + Sync>,
+    context: Context,
     backoff: Backoff,
-    /// As of the last connection.
-    layout: Layout,
+    /// As each topic was last read.
+    ids: HashMap<String, TopicId>,
+    /// Topics that were missing. All their records are newer than the connector.
+    awaited: HashSet<String>,
+    /// Why topics are left out.
+    faults: Vec<Fault>,
     /// The next record of each partition.
     offsets: Offsets,
     /// Published records are not committed yet. The next connection begins with that, so they do not come in again.
     owes_commit: bool,
 }
 
-pub(super) async fn run(
-    target: Arc<KafkaTarget>,
-    inlet: Arc<dyn Inlet>,
-    report: Arc<dyn Fn(Option<Fault>) + Send + Sync>,
-) {
-    let (backoff, offsets) = (Backoff::default(), Offsets::new());
-    let mut source = Source { target, inlet, report, backoff, layout: Layout::new(), offsets, owes_commit: false };
+pub(super) async fn run(target: Arc<KafkaTarget>, inlet: Arc<dyn Inlet>, context: Context) {
+    let (backoff, ids, awaited, faults, offsets) = Default::default();
+    let mut source = Source { target, inlet, context, backoff, ids, awaited, faults, offsets, owes_commit: false };
     loop {
         if let Err(fault) = source.read().await {
-            (source.report)(Some(fault));
+            (source.context.report)(Some(fault));
         }
         tokio::time::sleep(source.backoff.pause()).await;
     }
@@ -74,28 +77,67 @@ impl Source {
         let kafka = self.target.client.connect(false).await?;
         let admin = kafka.admin();
         let layout = self.survey(&admin).await?;
-        self.rewind_new_topics(&layout);
-        if self.owes_commit {
-            self.commit(&admin).await?;
-        }
-        self.offsets = committed(&self.target.client, &admin).await?;
-        self.offsets.retain(|partition, _| self.target.incoming.topics.contains(&partition.topic));
+        self.find_offsets(&admin, &layout).await?;
+        self.commit(&admin).await?;
         let consumer = self.target.client.ask("cannot start the consumer", self.consumer(&kafka, &layout)).await?;
         let outcome = self.consume(&consumer, &admin, &layout).await;
         _ = self.target.client.ask("cannot close the consumer", consumer.close()).await;
         outcome
     }
 
-    /// A topic that was created again is read from its beginning. The old offsets would skip its first records.
-    fn rewind_new_topics(&mut self, layout: &Layout) {
-        let before = std::mem::replace(&mut self.layout, layout.clone());
-        for ((topic, &(id, partitions)), (old_id, _)) in self.target.incoming.topics.iter().zip(layout).zip(before) {
-            if id != old_id {
-                self.offsets.retain(|partition, _| partition.topic != *topic);
-                self.offsets.extend((0..partitions).map(|at| (TopicPartition::new(topic, at), 0)));
-                self.owes_commit = true;
-            }
+    /// Decides where each partition goes on.
+    async fn find_offsets(&mut self, admin: &AdminClient, layout: &Layout) -> Result<(), Fault> {
+        let (mut stored, group) = (committed(&self.target.client, admin).await?, &self.target.client.id);
+        let firsts = self.list(admin, layout, OffsetSpec::Earliest).await?;
+        let ends = self.list(admin, layout, OffsetSpec::Latest).await?;
+        let owes_commit = std::mem::replace(&mut self.owes_commit, true);
+        stored.extend(self.offsets.drain().filter(|_| owes_commit));
+        let known: HashSet<_> = stored.keys().map(|it| &it.topic).chain(&self.awaited).collect();
+        for (place, first) in firsts {
+            let (topic, partition, end) = (&place.topic, place.partition, ends.get(&place).copied().unwrap_or(first));
+            let offset = match stored.get(&place).copied() {
+                // The offsets of the old topic would skip the first records of the new one.
+                _ if self.ids.get(topic).zip(layout.get(topic)).is_some_and(|(old, (id, _))| old != id) => first,
+                None if self.target.incoming.starts_at_end && !known.contains(topic) => end,
+                None => first,
+                Some(offset) if offset < first => {
+                    let count = first.abs_diff(offset);
+                    tracing::warn!(
+                        group,
+                        topic,
+                        partition,
+                        count,
+                        "Kafka has deleted unread records: keep them longer"
+                    );
+                    (self.context.missed)(count);
+                    first
+                }
+                Some(offset) if offset > end => {
+                    tracing::warn!(group, topic, partition, "Kafka's log ends before the offset, so it is read again");
+                    first
+                }
+                Some(offset) => offset,
+            };
+            self.offsets.insert(place, offset);
         }
+        self.ids.extend(layout.iter().map(|(topic, (id, _))| (topic.clone(), *id)));
+        Ok(())
+    }
+
+    /// Asks the leaders of all partitions for an offset.
+    async fn list(&self, admin: &AdminClient, layout: &Layout, which: OffsetSpec) -> Result<Offsets, Fault> {
+        let mut offsets = Offsets::new();
+        for (topic, &(_, partitions)) in layout {
+            let asked = Vec::from_iter((0..partitions).map(|at| (TopicPartition::new(topic, at), which)));
+            let listed = async {
+                for (partition, answer) in admin.list_offsets(asked, ListOffsetsOptions::default()).await? {
+                    offsets.insert(partition, answer?.offset);
+                }
+                Ok(())
+            };
+            self.target.client.ask(&format!("topic {topic}"), listed).await?;
+        }
+        Ok(offsets)
     }
 
     async fn consumer(&self, kafka: &Kafka, layout: &Layout) -> krafka::Result<Consumer> {
@@ -103,14 +145,14 @@ impl Source {
             .consumer_without_group()
             .enable_auto_commit(false)
             .initial_offsets(&self.offsets)
-            .auto_offset_reset(AutoOffsetReset::Earliest)
+            .auto_offset_reset(AutoOffsetReset::None)
             .isolation_level(IsolationLevel::ReadCommitted)
             .max_poll_records(RECORDS_MAX)
             .fetch_max_bytes(FETCH_BYTES_MAX)
             .fetch_max_wait(FETCH_WAIT)
             .metrics_push(false);
         let consumer = builder.build().await?;
-        for (topic, &(_, partitions)) in self.target.incoming.topics.iter().zip(layout) {
+        for (topic, &(_, partitions)) in layout {
             consumer.assign(topic, Vec::from_iter(0..partitions)).await?;
         }
         Ok(consumer)
@@ -120,50 +162,54 @@ impl Source {
         loop {
             let surveyed_at = Instant::now();
             while surveyed_at.elapsed() < SURVEY_INTERVAL {
-                let records = consumer.poll(FETCH_WAIT).await.map_err(|error| fault("cannot read", &error))?;
-                if !records.is_empty() {
-                    self.publish(&records).await;
+                match consumer.poll(FETCH_WAIT).await {
+                    Ok(records) if records.is_empty() => {}
+                    Ok(records) => self.publish(&records).await,
+                    // An offset is no longer in the log. The next connection counts what is lost.
+                    Err(KrafkaError::NoOffset { .. }) => return Ok(()),
+                    Err(error) => return Err(fault("cannot read", &error)),
+                }
+                // The consumer's position also passes aborted records and the markers of transactions.
+                for (place, offset) in &mut self.offsets {
+                    let position = consumer.position(&place.topic, place.partition).await.unwrap_or(*offset);
+                    self.owes_commit |= std::mem::replace(offset, position) != position;
+                }
+                if self.owes_commit {
                     self.commit(admin).await?;
                 }
             }
             if self.survey(admin).await? != *layout {
                 return Ok(());
             }
+            // This finds a leader that is silent.
+            self.list(admin, layout, OffsetSpec::Latest).await?;
             // Kafka forgets the offsets of a group without members some days after their last commit.
             self.commit(admin).await?;
         }
     }
 
-    /// Checks that all topics may be read and that their leaders answer.
-    async fn survey(&self, admin: &AdminClient) -> Result<Layout, Fault> {
-        let (client, mut layout) = (&self.target.client, Layout::new());
+    /// Finds the topics that exist and may be read. Fails if there is none.
+    async fn survey(&mut self, admin: &AdminClient) -> Result<Layout, Fault> {
+        let mut layout = Layout::new();
+        self.faults.clear();
         for topic in &self.target.incoming.topics {
-            let description = client.describe(admin, topic, Access::Read).await?;
-            let count = description.partitions.len() as i32;
-            let ends = Vec::from_iter((0..count).map(|at| (TopicPartition::new(topic, at), OffsetSpec::Latest)));
-            let listed = async {
-                admin
-                    .list_offsets(ends, ListOffsetsOptions::default())
-                    .await?
-                    .into_values()
-                    .try_for_each(|it| it.map(drop))
-            };
-            client.ask(&format!("topic {topic}"), listed).await?;
-            layout.push((description.topic_id, count));
+            match self.target.client.describe(admin, topic, Access::Read).await {
+                Ok(found) => _ = layout.insert(topic.clone(), (found.topic_id, found.partitions.len() as i32)),
+                Err(fault @ Fault::Standing(_)) => {
+                    self.awaited.extend(is_missing(&fault).then(|| topic.clone()));
+                    self.faults.push(fault);
+                }
+                Err(fault) => return Err(fault),
+            }
         }
-        Ok(layout)
+        if layout.is_empty() { Err(Fault::of_all(&self.faults)) } else { Ok(layout) }
     }
 
-    async fn publish(&mut self, records: &[ConsumerRecord]) {
+    async fn publish(&self, records: &[ConsumerRecord]) {
         let incoming = &self.target.incoming;
         let parts = Vec::from_iter(records.iter().map(|record| incoming.parts(record)));
         let entries = Vec::from_iter(records.iter().zip(&parts).map(|(record, parts)| incoming.entry(record, parts)));
         self.inlet.publish(&entries).await;
-        let runs = records.chunk_by(|a, b| a.partition == b.partition && a.topic == b.topic);
-        for last in runs.filter_map(<[_]>::last) {
-            self.offsets.insert(TopicPartition::new(&*last.topic, last.partition), last.offset + 1);
-        }
-        self.owes_commit = true;
     }
 
     async fn commit(&mut self, admin: &AdminClient) -> Result<(), Fault> {
@@ -175,7 +221,7 @@ impl Source {
         client.ask(&format!("group {}", client.id), committed).await?;
         self.owes_commit = false;
         self.backoff.reset();
-        (self.report)(None);
+        (self.context.report)((!self.faults.is_empty()).then(|| Fault::of_all(&self.faults)));
         Ok(())
     }
 }

@@ -49,22 +49,21 @@ impl Arrivals {
         self.waiting.len() + self.waiting_acks.len() < WAITING_BYTES_MAX
     }
 
-    /// Takes a message. Returns false if no filter of `incoming` matches it: then it is only acknowledged.
-    pub(super) fn receive(&mut self, publish: &Publish<'_>, mapping: &Mapping, now_us: u64) -> bool {
-        let is_wanted = mapping.wants(publish.topic);
+    /// Takes a message. If no filter of `incoming` matches it, it is only acknowledged.
+    pub(super) fn receive(&mut self, publish: &Publish<'_>, mapping: &Mapping, now_us: u64) {
         match publish.packet_id {
             Some(id) if publish.qos == QoS::ExactlyOnce => {
                 encode_ack(AckKind::PubRec, id, &mut self.waiting_acks);
                 // [MQTT-4.3.3-2] [MQTT5-4.3.3-10]
                 let hash = keyed_hash(0, &[publish.topic.as_bytes(), publish.payload]);
                 if self.unreleased.insert(id, hash) == Some(hash) {
-                    return is_wanted;
+                    return;
                 }
             }
             Some(id) => encode_ack(AckKind::PubAck, id, &mut self.waiting_acks),
             None => {}
         }
-        if is_wanted {
+        if mapping.wants(publish.topic) {
             let topic = mapping.local_topic(publish.topic);
             let entry = PartitionEntry {
                 expires_at_us: publish.properties.message_expiry.map(|left_s| now_us + u64::from(left_s) * 1_000_000),
@@ -76,7 +75,6 @@ impl Arrivals {
             };
             entry.write(&mut self.waiting);
         }
-        is_wanted
     }
 
     /// Takes a PUBREL.

@@ -7,7 +7,7 @@ use bifro_api_types::connectors::ConnectorConfig;
 use bifro_core::client::Version;
 use bifro_core::message::QoS;
 use bifro_mqtt::codec::DecodeError;
-use bifro_mqtt::packet::{ConnAck, Connect, Packet};
+use bifro_mqtt::packet::{ConnAck, Connect, Packet, Will};
 use bifro_mqtt::property::{Properties, PropertyId, PropertyWriter};
 use bifro_mqtt::reason::Reason;
 use rustls::pki_types::ServerName;
@@ -68,6 +68,8 @@ pub(super) struct Welcome {
     pub(super) has_session: bool,
     /// It is certainly the session of the last connection.
     pub(super) has_subscriptions: bool,
+    /// The far side supports Subscription Identifiers.
+    pub(super) has_identifiers: bool,
     pub(super) qos: QoS,
     pub(super) retain: bool,
     pub(super) packet_bytes: usize,
@@ -112,11 +114,12 @@ fn fits_a_packet(text: &str) -> bool {
 }
 
 impl Dialer {
-    pub(super) fn new(config: &ConnectorConfig) -> Result<Self, ConfigError> {
-        let wrong = || ConfigError::new("url", "write mqtt://HOST:PORT, or mqtts://HOST:PORT for TLS");
-        let url = reqwest::Url::parse(&config.url).map_err(|_| wrong())?;
+    /// `key` is the key that has `url`.
+    pub(super) fn new(config: &ConnectorConfig, key: &str, url: &str) -> Result<Self, ConfigError> {
+        let wrong = || ConfigError::new(key, "write mqtt://HOST:PORT, or mqtts://HOST:PORT for TLS");
+        let url = reqwest::Url::parse(url).map_err(|_| wrong())?;
         if !url.username().is_empty() || url.password().is_some() {
-            return Err(ConfigError::new("url", "put the credentials into the keys user and password"));
+            return Err(ConfigError::new(key, "put the credentials into the keys user and password"));
         }
         let is_bare = matches!(url.path(), "" | "/") && url.query().is_none() && url.fragment().is_none();
         let host = url.host_str().filter(|_| is_bare).ok_or_else(wrong)?;
@@ -126,8 +129,11 @@ impl Dialer {
             "mqtts" => (Some(name.map_err(|_| wrong())?), 8883),
             _ => return Err(wrong()),
         };
-        if tls_name.is_none() && (config.ca_file.is_some() || config.cert_file.is_some()) {
-            return Err(ConfigError::new("url", "certificates are used only with mqtts://"));
+        if tls_name.is_none() && (config.ca_file.is_some() || config.cert_file.is_some() || config.alpn.is_some()) {
+            return Err(ConfigError::new(key, "certificates and alpn are used only with mqtts://"));
+        }
+        if config.alpn.as_ref().is_some_and(|name| name.is_empty() || name.len() > u8::MAX.into()) {
+            return Err(ConfigError::new("alpn", "allowed are 1 to 255 bytes"));
         }
         let dialects: &[Dialect] = match config.version.as_deref() {
             None => &[Dialect::V5, Dialect::Flagged, Dialect::Plain],
@@ -153,7 +159,7 @@ impl Dialer {
         let (timeout, address) = (target::timeout(&bridge.config), &self.address);
         let (mut dialects, mut unclear, mut is_second_round) = (self.dialects.iter(), None, false);
         while let Some(&dialect) = dialects.next() {
-            let attempt = tokio::time::timeout(timeout, self.attempt(&bridge.config, session, dialect)).await;
+            let attempt = tokio::time::timeout(timeout, self.attempt(bridge, session, dialect)).await;
             match attempt.map_err(|_| Fault::passing(format!("{address} has not answered within timeout_s")))? {
                 // The far side may only just have started, and accept the better dialect now.
                 Ok((wire, _)) if unclear.is_some() && !is_second_round => {
@@ -185,10 +191,18 @@ impl Dialer {
 
     async fn attempt(
         &self,
-        config: &ConnectorConfig,
+        bridge: &Bridge,
         session: &mut Session,
         dialect: Dialect,
     ) -> Result<(Wire, Welcome), Refusal> {
+        let (config, status) = (&bridge.config, bridge.mapping.status.as_ref());
+        let will = status.filter(|_| session.is_persistent).map(|online| Will {
+            topic: &online.topic,
+            payload: b"offline",
+            qos: online.qos,
+            retain: online.retain,
+            properties: Properties::default(),
+        });
         let password = credentials::password(config)?;
         if password.as_ref().is_some_and(|password| password.len() > u16::MAX.into()) {
             return Err(Fault::Standing("the password is longer than the 65535 bytes of MQTT".to_owned()).into());
@@ -206,7 +220,7 @@ impl Dialer {
             keep_alive: KEEP_ALIVE_S,
             properties: Properties::new(&properties),
             client_id: &session.client_id,
-            will: None,
+            will,
             username: config.user.as_deref(),
             password: password.as_deref().map(str::as_bytes),
         }));
@@ -233,7 +247,9 @@ impl Dialer {
         let stream: Box<dyn Stream> = match self.tls_name.clone() {
             None => Box::new(tcp),
             Some(name) => {
-                let connector = TlsConnector::from(Arc::new(credentials::tls(config)?));
+                let mut tls = credentials::tls(config)?;
+                tls.alpn_protocols.extend(config.alpn.clone().map(String::into_bytes));
+                let connector = TlsConnector::from(Arc::new(tls));
                 Box::new(connector.connect(name, tcp).await.map_err(|error| self.broken(&error))?)
             }
         };
@@ -243,7 +259,7 @@ impl Dialer {
     fn broken(&self, error: &io::Error) -> Refusal {
         match error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>()) {
             Some(error) => Refusal::Other(Fault::Standing(format!(
-                "TLS with {} has failed ({error}): check the host name, ca_file and cert_file",
+                "TLS with {} has failed ({error}): check the host name, ca_file, cert_file and alpn",
                 self.address
             ))),
             None => Refusal::Unclear(error.kind().to_string()),
@@ -261,6 +277,8 @@ impl Dialer {
                 version,
                 has_session: ack.session_present,
                 has_subscriptions: ack.session_present,
+                has_identifiers: version == Version::V5
+                    && properties.subscription_identifier_available() != Some(false),
                 qos: properties.maximum_qos().unwrap_or(QoS::ExactlyOnce),
                 retain: properties.retain_available().unwrap_or(true),
                 packet_bytes: properties.maximum_packet_size().unwrap_or(u32::MAX).min(PACKET_BYTES_MAX) as usize,
@@ -269,6 +287,8 @@ impl Dialer {
             }),
             Reason::UNSUPPORTED_PROTOCOL_VERSION => Err(Refusal::Dialect),
             Reason::CLIENT_IDENTIFIER_NOT_VALID => standing("set client_id"),
+            Reason::RETAIN_NOT_SUPPORTED => standing("set retain = false, or remove status_topic"),
+            Reason::QOS_NOT_SUPPORTED => standing("set qos = 0, or remove status_topic"),
             Reason::SERVER_MOVED => standing("change url"),
             Reason::BAD_USER_NAME_OR_PASSWORD
             | Reason::NOT_AUTHORIZED

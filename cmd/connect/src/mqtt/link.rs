@@ -3,18 +3,18 @@
 use super::arrivals::Arrivals;
 use super::dial::{Session, Welcome, explain};
 use super::mapping::has_returned;
-use super::message::Message;
+use super::message::{Head, Message};
+use super::pace::Pace;
 use super::subscriptions::Subscriptions;
-use super::window::{Blame, Window};
+use super::window::{Blame, Offer, STATUS_ID, Window};
 use super::wire::{Transfer, Wire};
 use super::{Bridge, now_us};
-use crate::{Backoff, CONNECTOR_CLIENT_PREFIX, Context, Fault, Sink, target};
-use bifro_core::queue::{EntryId, PartitionEntry};
+use crate::{Backoff, CONNECTOR_CLIENT_PREFIX, Context, Fault, Lane, Outcome, Record, Sink, target};
+use bifro_core::message::QoS;
 use bifro_mqtt::codec::{AckKind, DecodeError};
 use bifro_mqtt::packet::{Disconnect, Packet};
 use bifro_mqtt::reason::Reason;
 use futures_util::future::BoxFuture;
-use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -33,25 +33,19 @@ const STABLE: Duration = Duration::from_secs(10);
 
 /// A call of [`Sink::write`].
 struct Write {
-    /// The window's messages are no longer the first of the backlog, because these were purged or dropped.
-    replaces: bool,
-    /// The entries that the window does not have yet.
-    messages: Vec<Result<Message, String>>,
+    offers: Vec<Offer>,
     caller: Caller,
 }
 
 struct Caller {
-    entries: usize,
     since: Instant,
-    reply: oneshot::Sender<Result<usize, Fault>>,
+    reply: oneshot::Sender<Result<Vec<Result<(), Fault>>, Fault>>,
 }
 
 pub(super) struct BridgeSink {
     bridge: Arc<Bridge>,
     client_id: String,
     writes: mpsc::Sender<Write>,
-    /// The entries in the window. The reader offers them again after a fault, and their exchanges go on.
-    offered: VecDeque<EntryId>,
     /// Dropping it ends the link.
     _task: JoinSet<()>,
 }
@@ -61,6 +55,8 @@ pub(super) fn open(bridge: Arc<Bridge>, context: Context) -> BridgeSink {
     let client_id = bridge.client_id(context.cluster);
     let link = Link {
         window: Window::default(),
+        pace: Pace::new(bridge.config.rate, Instant::now()),
+        is_on_fallback: false,
         arrivals: Arrivals::new(context.inlet.clone()),
         subscriptions: Subscriptions::new(&bridge.mapping),
         timeout: target::timeout(&bridge.config),
@@ -70,12 +66,12 @@ pub(super) fn open(bridge: Arc<Bridge>, context: Context) -> BridgeSink {
         caller: None,
     };
     task.spawn(link.run());
-    BridgeSink { bridge, client_id, writes, offered: VecDeque::new(), _task: task }
+    BridgeSink { bridge, client_id, writes, _task: task }
 }
 
 impl BridgeSink {
     /// An application may copy properties into its answer, so only what a connector has brought back is a loop.
-    fn outgoing(&self, entry: &PartitionEntry<'_>) -> Result<Message, String> {
+    fn outgoing(&self, entry: &Record<'_>) -> Result<Message, String> {
         let is_by_connector = entry.client_id.starts_with(CONNECTOR_CLIENT_PREFIX) || entry.client_id == self.client_id;
         if is_by_connector && has_returned(entry) {
             return Err("this is a loop: the message has come back, so use one bridge for both directions".to_owned());
@@ -85,26 +81,23 @@ impl BridgeSink {
 }
 
 impl Sink for BridgeSink {
-    fn write<'a>(&'a mut self, entries: &'a [PartitionEntry<'a>]) -> BoxFuture<'a, Result<usize, Fault>> {
+    fn write<'a>(
+        &'a mut self,
+        records: &'a [Record<'a>],
+        outcomes: &'a mut [Outcome],
+    ) -> BoxFuture<'a, Result<(), Fault>> {
         Box::pin(async move {
-            let replaces = self.offered.iter().zip(entries).any(|(id, entry)| *id != entry.id);
-            if replaces {
-                self.offered.clear();
-            }
-            let new = entries.get(self.offered.len()..).unwrap_or_default();
-            self.offered.extend(new.iter().map(|entry| entry.id));
-            let messages = new.iter().map(|entry| self.outgoing(entry)).collect();
+            let offers = records.iter().map(|record| (record.id, self.outgoing(record))).collect();
             let (reply, answer) = oneshot::channel();
-            let caller = Caller { entries: entries.len(), since: Instant::now(), reply };
-            _ = self.writes.send(Write { replaces, messages, caller }).await;
-            let outcome = answer.await.unwrap_or_else(|_| Err(Fault::passing("the bridge has stopped")));
-            match outcome {
-                Ok(written) => _ = self.offered.drain(..written),
-                Err(Fault::Bad(_)) => _ = self.offered.pop_front(),
-                Err(_) => {}
-            }
-            outcome
+            _ = self.writes.send(Write { offers, caller: Caller { since: Instant::now(), reply } }).await;
+            let results = answer.await.map_err(|_| Fault::passing("the bridge has stopped"))??;
+            outcomes.iter_mut().zip(results).for_each(|(outcome, result)| *outcome = result.into());
+            Ok(())
         })
+    }
+
+    fn lane(&self, message: &Record<'_>) -> Lane {
+        self.bridge.mapping.far_topic(message).map_or(Lane::Key, Lane::Named)
     }
 }
 
@@ -138,7 +131,10 @@ impl Loss {
                 Fault::passing(format!("{text}: if this lasts, another client has this client_id")),
             ),
             Reason::NOT_AUTHORIZED => {
-                Self(Blame::Nobody, Fault::Standing(format!("{text}: check the permissions there")))
+                Self(Blame::Denial, Fault::Standing(format!("{text}: check the permissions there")))
+            }
+            Reason::MESSAGE_RATE_TOO_HIGH => {
+                Self(Blame::Nobody, Fault::passing(format!("{text}: set or lower `rate`")))
             }
             _ => Self(Blame::Nobody, Fault::passing(text)),
         }
@@ -154,6 +150,8 @@ struct Connection {
     unanswered_since: Option<Instant>,
     /// When the last acknowledgement came, or none was due.
     progress_at: Instant,
+    /// The status message is in flight. Others wait, so that it needs no place in the window.
+    is_announcing: bool,
 }
 
 struct Link {
@@ -163,53 +161,93 @@ struct Link {
     writes: mpsc::Receiver<Write>,
     caller: Option<Caller>,
     window: Window,
+    pace: Pace,
+    /// The last connection went to `fallback_url`.
+    is_on_fallback: bool,
     arrivals: Arrivals,
     subscriptions: Subscriptions,
 }
 
 impl Link {
     async fn run(mut self) {
-        let (bridge, mut backoff) = (self.bridge.clone(), Backoff::default());
-        let mut session = Session::new(bridge.client_id(self.context.cluster), true);
+        let mut sessions = [(); 2].map(|()| Session::new(self.bridge.client_id(self.context.cluster), true));
+        let mut backoff = Backoff::default();
         loop {
-            let fault = match bridge.dialer.dial(&bridge, &mut session).await {
-                Err(fault) => fault,
-                Ok((wire, far)) => {
-                    let since = Instant::now();
-                    let Err(Loss(blame, fault)) = self.serve(wire, far).await;
-                    self.window.disconnected(blame, &fault.to_string());
-                    if since.elapsed() >= STABLE {
-                        backoff.reset();
-                    }
-                    fault
-                }
-            };
+            let fault = self.connect_and_serve(&mut sessions, &mut backoff).await;
             (self.context.report)(Some(fault.clone()));
             let mut pause = std::pin::pin!(tokio::time::sleep(backoff.pause()));
             loop {
                 self.answer(Some(&fault));
                 tokio::select! {
                     biased;
-                    Some(write) = self.writes.recv() => { self.accept(write); }
+                    Some(write) = self.writes.recv() => self.accept(write),
                     () = &mut pause => break,
                 }
             }
         }
     }
 
-    /// Returns whether the connection must be replaced.
-    fn accept(&mut self, write: Write) -> bool {
-        let has_orphans = write.replaces && self.window.clear();
-        self.window.offer(write.messages);
+    /// Uses `url`. While that fails, it uses `fallback_url` and keeps trying `url`.
+    async fn connect_and_serve(&mut self, [first, second]: &mut [Session; 2], backoff: &mut Backoff) -> Fault {
+        let (bridge, interval) = (self.bridge.clone(), self.timeout);
+        let dialed = match (bridge.dialer.dial(&bridge, first).await, &bridge.fallback) {
+            (Ok(dialed), _) => dialed,
+            (Err(fault), None) => return fault,
+            (Err(fault), Some(fallback)) => {
+                let spare = match fallback.dial(&bridge, second).await {
+                    Ok(spare) => spare,
+                    Err(other) => return Fault::of_all(&[fault, other]),
+                };
+                tracing::warn!(connector = bridge.config.name, problem = %fault, "the bridge uses fallback_url");
+                let regained = async {
+                    loop {
+                        tokio::time::sleep(interval).await;
+                        if let Ok(dialed) = bridge.dialer.dial(&bridge, first).await {
+                            break dialed;
+                        }
+                    }
+                };
+                let dialed = tokio::select! {
+                    fault = self.serve_until_lost(spare, true, backoff) => return fault,
+                    dialed = regained => dialed,
+                };
+                self.window.disconnected(Blame::Nobody, "");
+                dialed
+            }
+        };
+        self.serve_until_lost(dialed, false, backoff).await
+    }
+
+    async fn serve_until_lost(
+        &mut self,
+        (wire, mut far): (Wire, Welcome),
+        is_fallback: bool,
+        backoff: &mut Backoff,
+    ) -> Fault {
+        if std::mem::replace(&mut self.is_on_fallback, is_fallback) != is_fallback {
+            far.has_subscriptions = false;
+            self.window.moved();
+            self.arrivals.connected(false);
+        }
+        let since = Instant::now();
+        let Err(Loss(blame, fault)) = self.serve(wire, far).await;
+        self.window.disconnected(blame, &fault.to_string());
+        if since.elapsed() >= STABLE {
+            backoff.reset();
+        }
+        fault
+    }
+
+    fn accept(&mut self, write: Write) {
+        self.window.offer(write.offers);
         self.caller = Some(write.caller);
-        has_orphans
     }
 
     /// Ends the current write if it has an outcome. Progress comes before a fault.
     fn answer(&mut self, fault: Option<&Fault>) {
         let Some(caller) = self.caller.take() else { return };
         let is_due = fault.is_some() || caller.since.elapsed() >= COMMIT_INTERVAL;
-        match self.window.outcome(caller.entries, is_due).or_else(|| fault.cloned().map(Err)) {
+        match self.window.outcome(is_due).or_else(|| fault.cloned().map(Err)) {
             Some(outcome) => _ = caller.reply.send(outcome),
             None => self.caller = Some(caller),
         }
@@ -223,17 +261,24 @@ impl Link {
         self.subscriptions.send(&bridge.mapping, &far, now, &mut wire.unsent);
         self.window.connected(&far, &mut wire.unsent);
         (self.context.report)(self.subscriptions.fault());
-        let mut connection = Connection { wire, far, pinged_at: now, unanswered_since: None, progress_at: now };
+        let is_announcing = announce(&bridge, &far, &mut wire)?;
+        let mut connection =
+            Connection { wire, far, pinged_at: now, unanswered_since: None, progress_at: now, is_announcing };
         let mut ticks = tokio::time::interval(TICK);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             self.read_packets(&mut connection)?;
-            if !self.window.awaits_answers() && !self.subscriptions.awaits_answers() {
-                connection.progress_at = Instant::now();
+            let now = Instant::now();
+            if !connection.is_announcing {
+                if !self.window.awaits_answers() && !self.subscriptions.awaits_answers() {
+                    connection.progress_at = now;
+                }
+                if self.caller.is_some() {
+                    self.window.send(&far, &mut self.pace, now, now_us(), &mut connection.wire.unsent);
+                }
             }
-            self.window.send(&far, now_us(), &mut connection.wire.unsent);
             self.answer(None);
-            let may_read = self.arrivals.has_room();
+            let (may_read, paced_until) = (self.arrivals.has_room(), self.pace.waits_until(now));
             tokio::select! {
                 moved = connection.wire.transfer(may_read) => match moved {
                     Ok(Transfer::Received) => connection.unanswered_since = None,
@@ -243,9 +288,8 @@ impl Link {
                     Err(error) => return Err(Loss::unexplained(format!("the connection is lost: {}", error.kind()))),
                 },
                 acks = self.arrivals.publish() => connection.wire.unsent.extend(acks),
-                Some(write) = self.writes.recv() => if self.accept(write) {
-                    return Err(Loss(Blame::Nobody, Fault::passing("messages in flight were removed from the queue")));
-                },
+                Some(write) = self.writes.recv() => self.accept(write),
+                () = tokio::time::sleep_until(paced_until.unwrap_or(now).into()), if paced_until.is_some() => {}
                 _ = ticks.tick() => self.tick(&mut connection)?,
             }
         }
@@ -256,15 +300,20 @@ impl Link {
         while let Some((packet, out)) = connection.wire.packet().map_err(Loss::malformed)? {
             let mut is_progress = false;
             match packet {
+                Packet::PubAck(ack) if ack.packet_id == STATUS_ID => {
+                    connection.is_announcing = false;
+                    if ack.reason.is_error() {
+                        let (connector, problem) = (&self.bridge.config.name, explain(ack.reason, &ack.properties));
+                        tracing::warn!(connector, problem, "the far side refuses status_topic: allow it there");
+                    }
+                }
                 Packet::PubAck(ack) => is_progress = self.window.acknowledged(AckKind::PubAck, &ack, out),
                 Packet::PubRec(ack) => is_progress = self.window.acknowledged(AckKind::PubRec, &ack, out),
                 Packet::PubComp(ack) => is_progress = self.window.acknowledged(AckKind::PubComp, &ack, out),
                 // The bridge allows no topic aliases.
                 Packet::Publish(publish) if !publish.topic.is_empty() => {
-                    let is_wanted = self.arrivals.receive(&publish, mapping, now_us);
-                    if !is_wanted || self.subscriptions.is_suspect(&publish) {
-                        self.subscriptions.end_cause_of(publish.topic, mapping, connection.far.version, now, out);
-                    }
+                    self.arrivals.receive(&publish, mapping, now_us);
+                    self.subscriptions.end_removed(&publish, mapping, connection.far.version, now, out);
                 }
                 Packet::PubRel(ack) => self.arrivals.release(ack.packet_id, out),
                 Packet::SubAck(ack) => {
@@ -296,7 +345,9 @@ impl Link {
             return Err(Loss::unexplained("the far side has not answered within timeout_s"));
         }
         if now > connection.progress_at + self.timeout {
-            return Err(Loss::unexplained("the far side has not acknowledged within timeout_s"));
+            return Err(Loss::unexplained(
+                "the far side has not acknowledged within timeout_s: if it has a rate limit, set `rate`",
+            ));
         }
         if now >= connection.pinged_at + self.timeout.min(connection.far.keep_alive / 2) {
             connection.pinged_at = now;
@@ -306,6 +357,16 @@ impl Link {
         self.subscriptions.send(&self.bridge.mapping, &connection.far, now, &mut connection.wire.unsent);
         Ok(())
     }
+}
+
+/// Sends the status message, if there is one. Returns whether an acknowledgement is due.
+fn announce(bridge: &Bridge, far: &Welcome, wire: &mut Wire) -> Result<bool, Loss> {
+    let Some(status) = &bridge.mapping.status else { return Ok(false) };
+    let qos = status.qos.min(far.qos);
+    let packet_id = (qos > QoS::AtMostOnce).then_some(STATUS_ID);
+    let unfit = |reason| Loss(Blame::Nobody, Fault::Standing(format!("status_topic: {reason}")));
+    status.encode(Head { qos, packet_id, dup: false, left_us: None }, far, &mut wire.unsent).map_err(unfit)?;
+    Ok(packet_id.is_some())
 }
 
 impl Connection {

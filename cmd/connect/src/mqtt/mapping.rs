@@ -2,7 +2,7 @@
 
 use super::message::Message;
 use crate::template::{Body, Template};
-use crate::{ConfigError, target};
+use crate::{ConfigError, Record, target};
 use bifro_api_types::connectors::ConnectorConfig;
 use bifro_core::message::QoS;
 use bifro_core::queue::PartitionEntry;
@@ -30,6 +30,8 @@ pub(super) struct Mapping {
     pub(super) retain: bool,
     /// A filter of `incoming` that can match what goes out.
     pub(super) echo: Option<String>,
+    /// The first message of each connection. The will has the same topic.
+    pub(super) status: Option<Message>,
 }
 
 fn prefix(key: &str, prefix: Option<&String>) -> Result<String, ConfigError> {
@@ -96,6 +98,11 @@ impl Mapping {
         }
         let qos =
             QoS::from_bits(config.qos.unwrap_or(2)).ok_or_else(|| ConfigError::new("qos", "allowed is 0 to 2"))?;
+        let retain = config.retain.unwrap_or(true);
+        let status = config.status_topic.clone().map(|topic| {
+            check_name(&topic, &ANY_TOPIC).map_err(|error| ConfigError::new("status_topic", error.to_string()))?;
+            Ok(Message { topic, payload: "online".into(), qos: qos.min(QoS::AtLeastOnce), retain, ..Message::NONE })
+        });
         Ok(Self {
             local_prefix,
             remote_prefix,
@@ -103,13 +110,14 @@ impl Mapping {
             body: config.body.as_ref().map(|text| Body::parse(text, tenant)).transpose()?,
             incoming: config.incoming.clone(),
             qos,
-            retain: config.retain.unwrap_or(true),
+            retain,
+            status: status.transpose()?,
             echo: config.incoming.iter().find(|it| outgoing.iter().any(|out| filters_overlap(it, out))).cloned(),
         })
     }
 
     /// Fails with the reason for a dead letter.
-    pub(super) fn outgoing(&self, entry: &PartitionEntry<'_>) -> Result<Message, String> {
+    pub(super) fn outgoing(&self, entry: &Record<'_>) -> Result<Message, String> {
         let topic = self.far_topic(entry)?;
         check_name(&topic, &ANY_TOPIC).map_err(|error| format!("its topic on the far side is not valid: {error}"))?;
         Ok(Message {
@@ -122,7 +130,7 @@ impl Mapping {
         })
     }
 
-    fn far_topic(&self, entry: &PartitionEntry<'_>) -> Result<String, String> {
+    pub(super) fn far_topic(&self, entry: &Record<'_>) -> Result<String, String> {
         if let Some(template) = &self.topic {
             return template.render_topic(entry);
         }
@@ -130,7 +138,7 @@ impl Mapping {
         Ok([&self.remote_prefix, rest].concat())
     }
 
-    fn properties(&self, entry: &PartitionEntry<'_>) -> Vec<u8> {
+    fn properties(&self, entry: &Record<'_>) -> Vec<u8> {
         let mut block = Vec::with_capacity(entry.properties.len() + 64);
         let mut writer = PropertyWriter::new(&mut block);
         for (id, value) in Properties::new(entry.properties).iter() {
@@ -162,6 +170,7 @@ impl Mapping {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::Decoded;
 
     fn mapping(keys: serde_json::Value) -> Result<Mapping, ConfigError> {
         let mut config = serde_json::json!({ "name": "b", "kind": "mqtt", "url": "mqtt://far" });
@@ -180,6 +189,7 @@ mod tests {
             (serde_json::json!({ "topic": "a/#" }), "topic"),
             (serde_json::json!({ "filters": ["$SYS/presence/#"] }), "filters"),
             (serde_json::json!({ "qos": 3 }), "qos"),
+            (serde_json::json!({ "status_topic": "a/+" }), "status_topic"),
         ] {
             assert_eq!(mapping(keys).unwrap_err().key, key);
         }
@@ -197,13 +207,12 @@ mod tests {
     #[test]
     fn values_stay_one_level_of_the_topic() {
         let mapping = mapping(serde_json::json!({ "topic": "e/${payload}/${topic}" })).unwrap();
-        let topic =
-            |payload: &[u8]| mapping.outgoing(&PartitionEntry::new("a/b", payload)).map(|message| message.topic);
+        let topic = |payload: &[u8]| {
+            mapping.outgoing(&Decoded::new(PartitionEntry::new("a/b", payload)).whole()).map(|message| message.topic)
+        };
         assert_eq!(topic(b"'..\"").unwrap(), "e/'..\"/a/b");
         for payload in [&b"a/b"[..], b"#", b"+", b"\0", b"\xff"] {
             assert!(topic(payload).is_err(), "{payload:?}");
         }
-        let both = "a/b";
-        assert!(mapping.outgoing(&PartitionEntry::new(both, both.as_bytes())).is_err(), "a payload is never the topic");
     }
 }

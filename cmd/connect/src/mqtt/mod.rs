@@ -11,14 +11,14 @@ mod dial;
 mod link;
 mod mapping;
 mod message;
+mod pace;
 mod subscriptions;
 mod window;
 mod wire;
 
-use crate::{ConfigError, Context, Fault, Sink, Target};
+use crate::{ConfigError, Context, Fault, Record, Sink, Target};
 use bifro_api_types::connectors::ConnectorConfig;
 use bifro_core::ids::keyed_hash;
-use bifro_core::queue::PartitionEntry;
 use dial::{Dialer, Session};
 use futures_util::future::BoxFuture;
 use mapping::Mapping;
@@ -28,11 +28,17 @@ use std::time::{SystemTime, UNIX_EPOCH};
 struct Bridge {
     config: ConnectorConfig,
     dialer: Dialer,
+    fallback: Option<Dialer>,
     mapping: Mapping,
 }
 
 pub(crate) fn target(config: &ConnectorConfig) -> Result<Arc<dyn Target>, ConfigError> {
-    Ok(Arc::new(Bridge { config: config.clone(), dialer: Dialer::new(config)?, mapping: Mapping::new(config)? }))
+    if config.rate == Some(0) {
+        return Err(ConfigError::new("rate", "it must be at least 1: remove the key for no limit"));
+    }
+    let dialer = Dialer::new(config, "url", &config.url)?;
+    let fallback = config.fallback_url.as_ref().map(|url| Dialer::new(config, "fallback_url", url)).transpose()?;
+    Ok(Arc::new(Bridge { config: config.clone(), dialer, fallback, mapping: Mapping::new(config)? }))
 }
 
 fn now_us() -> u64 {
@@ -56,13 +62,14 @@ impl Target for Bridge {
         Box::pin(async {
             // The bridge's own id would end the bridge's connection.
             let mut session = Session::new(format!("bifrotest{:014x}", now_us()), false);
-            let (wire, _) = self.dialer.dial(self, &mut session).await?;
-            wire.close().await;
+            for dialer in std::iter::once(&self.dialer).chain(&self.fallback) {
+                dialer.dial(self, &mut session).await?.0.close().await;
+            }
             Ok(())
         })
     }
 
-    fn sample(&self, entry: &PartitionEntry<'_>) -> Result<String, String> {
+    fn sample(&self, entry: &Record<'_>) -> Result<String, String> {
         let message = self.mapping.outgoing(entry)?;
         let (qos, retained) = (message.qos as u8, if message.retain { ", retained" } else { "" });
         Ok(format!("PUBLISH {} (QoS {qos}{retained})\n\n{}", message.topic, String::from_utf8_lossy(&message.payload)))

@@ -1,10 +1,14 @@
 //! The subscriptions of the far side's session: making those of `incoming`, and ending all others. No I/O.
 //!
 //! A SUBSCRIBE may fetch retained messages, so it is sent only if this sink has not seen it granted in this session.
+//!
+//! MQTT cannot list subscriptions, and a new session would lose what the far side has queued. So a removed filter is
+//! found by its next message: the Subscription Identifier is a hash of the filter. Without identifiers, a message that
+//! `incoming` does not match ends every filter that can be its cause.
 
 use super::dial::{Welcome, explain};
 use super::mapping::{INCOMING_MAX, Mapping};
-use super::window::QOS_1_IDS;
+use super::window::STATUS_ID;
 use crate::Fault;
 use bifro_core::client::Version;
 use bifro_core::ids::keyed_hash;
@@ -12,14 +16,14 @@ use bifro_mqtt::codec::encode;
 use bifro_mqtt::packet::{
     Packet, PacketId, Publish, SubAck, Subscribe, SubscribeFilter, SubscribeFilters, Unsubscribe, UnsubscribeFilters,
 };
-use bifro_mqtt::property::Properties;
+use bifro_mqtt::property::{Properties, PropertyId, PropertyWriter};
 use bifro_mqtt::reason::Reason;
 use bifro_mqtt::topic::filter_matches;
 use std::collections::HashSet;
 use std::time::{Duration, Instant};
 
 /// The packet identifier for the first filter. The others follow.
-const FIRST_SUBSCRIBE_ID: u16 = QOS_1_IDS.end;
+const FIRST_SUBSCRIBE_ID: u16 = STATUS_ID.get() + 1;
 
 const FIRST_UNSUBSCRIBE_ID: u16 = FIRST_SUBSCRIBE_ID + INCOMING_MAX as u16;
 
@@ -32,8 +36,11 @@ const LEVELS_MAX: usize = 10;
 /// And if it has no more `+` than this. A search then names fewer than 1,000 filters.
 const PLUSES_MAX: usize = 3;
 
-/// Topics that are searched because a message has come twice. Many devices repeat their payloads.
-const SUSPECTS_MAX: usize = 256;
+/// Some hosted brokers disconnect a client that names more levels. A guess has more only if its topic has.
+const SAFE_LEVELS: usize = 8;
+
+/// The largest Subscription Identifier.
+const IDENTIFIER_MAX: u64 = 268_435_455;
 
 /// Filters in one UNSUBSCRIBE. Some brokers take no more.
 const FILTERS_IN_PACKET: usize = 8;
@@ -55,9 +62,12 @@ pub(super) struct Subscriptions {
     asked_at: Option<Instant>,
     searched_at: Option<Instant>,
     unsubacks_due: usize,
-    /// A hash of the last message, and the topics that have been searched.
-    last: u64,
-    searched: HashSet<String>,
+    /// Those of `incoming`.
+    identifiers: HashSet<u32>,
+}
+
+fn identifier(filter: &str) -> u32 {
+    (1 + keyed_hash(0, &[filter.as_bytes()]) % IDENTIFIER_MAX) as u32
 }
 
 /// The filters that match a topic, within the limits above.
@@ -84,11 +94,12 @@ fn filters_for(topic: &str) -> Vec<String> {
 impl Subscriptions {
     pub(super) fn new(mapping: &Mapping) -> Self {
         let filters = vec![(Stage::Due, None); mapping.incoming.len()];
-        Self { filters, asked_at: None, searched_at: None, unsubacks_due: 0, last: 0, searched: HashSet::new() }
+        let identifiers = mapping.incoming.iter().map(|filter| identifier(filter)).collect();
+        Self { filters, asked_at: None, searched_at: None, unsubacks_due: 0, identifiers }
     }
 
     pub(super) fn connected(&mut self, are_kept: bool) {
-        (self.asked_at, self.unsubacks_due, self.last) = (None, 0, 0);
+        (self.asked_at, self.unsubacks_due) = (None, 0);
         for (stage, _) in self.filters.iter_mut().filter(|(stage, _)| !are_kept || *stage == Stage::Asked) {
             *stage = Stage::Due;
         }
@@ -113,6 +124,10 @@ impl Subscriptions {
         for (((stage, _), filter), packet_id) in self.filters.iter_mut().zip(&mapping.incoming).zip(ids) {
             if *stage == Stage::Due {
                 *stage = Stage::Asked;
+                let mut block = Vec::new();
+                if far.has_identifiers {
+                    PropertyWriter::new(&mut block).varint(PropertyId::SubscriptionIdentifier, identifier(filter));
+                }
                 let filter = SubscribeFilter {
                     filter,
                     qos: far.qos,
@@ -120,7 +135,7 @@ impl Subscriptions {
                     retain_as_published: is_v5,
                     retain_handling: if is_v5 { RETAINED_IF_NEW } else { 0 },
                 };
-                let (properties, filters) = (Properties::default(), SubscribeFilters::encode([filter], &mut scratch));
+                let (properties, filters) = (Properties::new(&block), SubscribeFilters::encode([filter], &mut scratch));
                 encode(&Packet::Subscribe(Subscribe { packet_id, properties, filters }), far.version, out);
             }
         }
@@ -141,23 +156,10 @@ impl Subscriptions {
         };
     }
 
-    /// Whether a message may be a second copy, for a removed filter that overlaps a current one.
-    pub(super) fn is_suspect(&mut self, publish: &Publish<'_>) -> bool {
-        let hash = keyed_hash(0, &[publish.topic.as_bytes(), publish.payload]);
-        std::mem::replace(&mut self.last, hash) == hash
-            && !publish.dup
-            && self.searched.len() < SUSPECTS_MAX
-            && !self.searched.contains(publish.topic)
-            && self.filters.iter().all(|(stage, _)| *stage == Stage::Granted)
-    }
-
-    /// Ends the subscriptions that match a topic, except those of `incoming`.
-    ///
-    /// MQTT cannot list subscriptions, and a new session would lose what the far side has queued. So this names each
-    /// filter that can be the cause.
-    pub(super) fn end_cause_of(
+    /// Ends the subscriptions that have caused a message, if `incoming` no longer has them.
+    pub(super) fn end_removed(
         &mut self,
-        topic: &str,
+        publish: &Publish<'_>,
         mapping: &Mapping,
         version: Version,
         now: Instant,
@@ -166,10 +168,21 @@ impl Subscriptions {
         if self.unsubacks_due > 0 || self.searched_at.is_some_and(|at| now < at + PAUSE) {
             return;
         }
+        let named = publish.properties.all.subscription_ids().map(u32::from);
+        let removed = Vec::from_iter(named.filter(|it| !self.identifiers.contains(it)));
+        let must_guess = !publish.properties.has_subscription_ids && !mapping.wants(publish.topic);
+        // A removed filter may stand in for the wider one that replaces it, until that is granted.
+        let stands_in = || mapping.wants(publish.topic) && self.filters.iter().any(|it| it.0 != Stage::Granted);
+        if removed.is_empty() && !must_guess || stands_in() {
+            return;
+        }
         self.searched_at = Some(now);
-        self.searched.extend(mapping.wants(topic).then(|| topic.to_owned()));
-        let mut causes = filters_for(topic);
-        causes.retain(|filter| !mapping.incoming.contains(filter));
+        let (mut causes, levels) = (filters_for(publish.topic), |text: &str| text.split('/').count());
+        if must_guess {
+            causes.retain(|filter| levels(filter) <= SAFE_LEVELS.max(levels(publish.topic)));
+        } else {
+            causes.retain(|filter| removed.contains(&identifier(filter)));
+        }
         let (ids, mut scratch) = ((FIRST_UNSUBSCRIBE_ID..=u16::MAX).filter_map(PacketId::new), Vec::new());
         for (filters, packet_id) in causes.chunks(FILTERS_IN_PACKET).zip(ids) {
             let filters = UnsubscribeFilters::encode(filters.iter().map(String::as_str), &mut scratch);

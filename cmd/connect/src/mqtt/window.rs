@@ -10,7 +10,8 @@
 
 use super::dial::{Welcome, explain};
 use super::message::{Head, Message};
-use crate::Fault;
+use super::pace::Pace;
+use crate::{Fault, RecordId};
 use bifro_core::message::QoS;
 use bifro_mqtt::codec::{AckKind, encode_ack};
 use bifro_mqtt::packet::{Ack, PacketId};
@@ -18,12 +19,16 @@ use bifro_mqtt::reason::Reason;
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::mem::take;
 use std::ops::Range;
+use std::time::Instant;
 
 /// The packet identifiers of QoS 2.
 const QOS_2_IDS: Range<u16> = 1..257;
 
-/// Those of QoS 1. Subscriptions have the rest.
-pub(super) const QOS_1_IDS: Range<u16> = QOS_2_IDS.end..60_000;
+/// Those of QoS 1.
+const QOS_1_IDS: Range<u16> = QOS_2_IDS.end..60_000;
+
+/// That of the status message. Subscriptions have the rest.
+pub(super) const STATUS_ID: PacketId = PacketId::new(QOS_1_IDS.end).expect("it is not 0");
 
 /// Messages in flight at most.
 const IN_FLIGHT_MAX: usize = 1_024;
@@ -34,14 +39,17 @@ const QOS_2_IN_FLIGHT_UNSAID: usize = 20;
 /// Bytes that wait for the socket, from which on no more messages are encoded.
 const UNSENT_BYTES_MAX: usize = 256 << 10;
 
+/// Remembered records at most that the reader has not asked for again. They pile up only after purges.
+const UNTOLD_MAX: usize = 16_384;
+
 /// Strikes that make a suspect.
 const STRIKES_OF_SUSPECT: u32 = 4;
 
-/// Refusals without a cause from which on each is a strike. They take minutes, since they usually mean "not now".
-const VAGUE_REFUSALS_MAX: u32 = 60;
-
 /// A few suspects of this size fill a batch, so one can be bad although no other message has passed.
 const LARGE_BYTES: usize = 128 << 10;
+
+/// A record with its message, or with the reason why it is bad.
+pub(super) type Offer = (RecordId, Result<Message, String>);
 
 /// What the end of a connection says about the messages in flight.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,6 +59,8 @@ pub(super) enum Blame {
     Unknown,
     /// It has named a fault of a message.
     Message,
+    /// It has named a missing permission.
+    Denial,
     /// Another connection has used the session.
     Takeover,
 }
@@ -62,29 +72,33 @@ enum Stage {
     Acknowledged,
     /// It was sent with QoS 0, or has expired.
     Gone,
-    /// It waits until the reader tries again.
+    /// The far side takes nothing for now. It waits until the reader tries again.
     Refused,
-    Bad(String),
+    /// The far side does not take this message or its topic. The reader decides what follows.
+    Failed(Fault),
 }
 
 #[derive(Debug)]
 struct Slot {
+    /// `None` if its result is void, and only its exchange must end.
+    record: Option<RecordId>,
+    /// It belongs to the current write. The reader may turn to other records while exchanges are open.
+    is_offered: bool,
     message: Message,
     stage: Stage,
     /// It stays across connections for as long as the far side has the session.
     packet_id: Option<PacketId>,
     has_pubrec: bool,
     strikes: u32,
-    vague_refusals: u32,
 }
 
 impl Slot {
-    fn new(message: Result<Message, String>) -> Self {
+    fn new((record, message): Offer) -> Self {
         let (message, stage) = match message {
             Ok(message) => (message, Stage::Waiting),
-            Err(reason) => (Message::NONE, Stage::Bad(reason)),
+            Err(reason) => (Message::NONE, Stage::Failed(Fault::Bad(reason))),
         };
-        Self { message, stage, packet_id: None, has_pubrec: false, strikes: 0, vague_refusals: 0 }
+        Self { record: Some(record), is_offered: true, message, stage, packet_id: None, has_pubrec: false, strikes: 0 }
     }
 
     const fn is_written(&self) -> bool {
@@ -101,8 +115,12 @@ pub(super) struct Window {
     slots: VecDeque<Slot>,
     /// Slots that have ever left the front.
     left: usize,
-    /// Those of them that the reader has not been told about.
-    written: usize,
+    /// What became of those that the reader has not been told about.
+    results: Vec<Result<(), Fault>>,
+    /// The topics that the reader will hold because of these results.
+    held_topics: HashSet<String>,
+    /// Records that were written while they were not offered.
+    untold: HashSet<RecordId>,
     /// No slot before this one is waiting.
     next: usize,
     /// The slot of each packet identifier, plus `left`.
@@ -121,59 +139,90 @@ pub(super) struct Window {
 }
 
 impl Window {
-    /// Adds messages, or the reasons why they are bad. The reader is back, so refused ones are tried again.
-    pub(super) fn offer(&mut self, messages: Vec<Result<Message, String>>) {
-        self.slots.extend(messages.into_iter().map(Slot::new));
+    /// Begins a write. Records that the window already has go on where they are, and refused ones are tried again.
+    pub(super) fn offer(&mut self, offers: Vec<Offer>) {
+        let mut old = Vec::from_iter(self.slots.drain(..).map(Some));
+        let places: HashMap<_, _> = old.iter().flatten().enumerate().map(|(at, slot)| (slot.record, at)).collect();
+        for offer in offers {
+            let (known, is_written) = (places.get(&Some(offer.0)), self.untold.remove(&offer.0));
+            let slot = known.and_then(|&at| old[at].take()).unwrap_or_else(|| Slot::new(offer));
+            self.slots.push_back(Slot {
+                is_offered: true,
+                stage: if is_written { Stage::Gone } else { slot.stage },
+                ..slot
+            });
+        }
+        let is_untouched = |slot: &Slot| slot.stage == Stage::Waiting && slot.packet_id.is_none();
+        for slot in old.into_iter().flatten().rev().skip_while(is_untouched) {
+            self.slots.push_front(Slot { is_offered: false, ..slot });
+        }
+        if self.untold.len() > UNTOLD_MAX {
+            self.untold.clear();
+        }
+        self.owners = self.slots.iter().enumerate().filter_map(|(at, slot)| Some((slot.packet_id?, at))).collect();
+        (self.left, self.next) = (0, 0);
         if take(&mut self.is_refusal_told) {
             (self.refusal, self.allowed) = (None, 1);
-            self.repeat_behind(|_, slot| slot.stage == Stage::Refused);
         }
-    }
-
-    /// Forgets all messages. Returns whether exchanges were open, which only a new connection ends.
-    pub(super) fn clear(&mut self) -> bool {
-        let old = take(self);
-        (self.allowed, self.releasing) = (1, old.releasing);
-        !old.owners.is_empty()
+        if self.refusal.is_none() {
+            self.repeat_behind(|_, slot| slot.stage == Stage::Refused && slot.is_offered);
+        }
     }
 
     pub(super) fn awaits_answers(&self) -> bool {
         self.in_flight > 0 || !self.releasing.is_empty()
     }
 
-    /// The answer to a write of `count` entries, once there is one. With `is_due`, any progress is an answer.
-    pub(super) fn outcome(&mut self, count: usize, is_due: bool) -> Option<Result<usize, Fault>> {
-        while self.slots.front().is_some_and(Slot::is_written) {
-            self.pop();
-            self.written += 1;
+    /// The answer to the write, once there is one: the results of its first records. With `is_due`, one is enough.
+    pub(super) fn outcome(&mut self, is_due: bool) -> Option<Result<Vec<Result<(), Fault>>, Fault>> {
+        while let Some(Slot { record, is_offered, message, stage, .. }) = self.pop_settled() {
+            let Some(record) = record else { continue };
+            match stage {
+                Stage::Failed(Fault::Bad(_)) => {}
+                Stage::Failed(_) | Stage::Refused => _ = self.held_topics.insert(message.topic),
+                _ if is_offered || self.held_topics.contains(&message.topic) => {}
+                _ => _ = self.untold.insert(record),
+            }
+            if is_offered {
+                self.results.push(if let Stage::Failed(fault) = stage { Err(fault) } else { Ok(()) });
+            }
         }
-        let bad = self.slots.front().and_then(|slot| if let Stage::Bad(why) = &slot.stage { Some(why) } else { None });
-        let refusal = self.refusal.as_ref().filter(|_| self.in_flight == 0);
-        if self.written > 0 {
-            let told = self.written.min(count);
-            (is_due || told == count || bad.is_some() || refusal.is_some()).then(|| {
-                self.written -= told;
-                Ok(told)
-            })
-        } else if let Some(reason) = bad.cloned() {
-            self.pop();
-            Some(Err(Fault::Bad(reason)))
-        } else {
+        let refusal = self.refusal.clone().filter(|_| self.in_flight == 0);
+        if self.results.is_empty() {
             self.is_refusal_told = refusal.is_some();
-            refusal.cloned().map(Err)
+            return refusal.map(Err);
         }
+        (is_due || self.slots.is_empty() || refusal.is_some() || !self.held_topics.is_empty()).then(|| {
+            // What has overtaken a held message must be sent again behind it.
+            let held = take(&mut self.held_topics);
+            self.slots.iter_mut().filter(|slot| held.contains(&slot.message.topic)).for_each(|slot| slot.record = None);
+            Ok(take(&mut self.results))
+        })
     }
 
-    fn pop(&mut self) {
-        self.slots.pop_front();
+    fn pop_settled(&mut self) -> Option<Slot> {
+        self.slots.front().filter(|slot| match slot.stage {
+            Stage::Waiting | Stage::InFlight => false,
+            Stage::Refused => !slot.is_offered,
+            Stage::Acknowledged | Stage::Gone | Stage::Failed(_) => true,
+        })?;
         (self.left, self.next) = (self.left + 1, self.next.saturating_sub(1));
+        self.slots.pop_front()
+    }
+
+    /// The next connection goes to another address, whose session may know nothing of the open exchanges.
+    pub(super) fn moved(&mut self) {
+        self.forget_ids(|_| true);
     }
 
     /// Begins a connection. `far.qos` is the highest QoS that will be sent.
     pub(super) fn connected(&mut self, far: &Welcome, out: &mut Vec<u8>) {
         // mosquitto passes a message on only at its PUBREL, so PUBREC counts for nothing once the session is lost.
         self.forget_ids(|slot| {
-            !far.has_session || far.qos == QoS::AtMostOnce || slot.is_qos_2() && far.qos < QoS::ExactlyOnce
+            slot.record.is_none()
+                || !far.has_session
+                || far.qos == QoS::AtMostOnce
+                || slot.is_qos_2() && far.qos < QoS::ExactlyOnce
         });
         self.allowed = 1;
         if far.has_session && far.qos == QoS::ExactlyOnce {
@@ -190,8 +239,13 @@ impl Window {
         if let Some(at) = oldest.filter(|_| matches!(blame, Blame::Unknown | Blame::Message)) {
             let is_named = blame == Blame::Message && self.in_flight == 1 && self.slots[at].strikes > 0;
             if self.strike(at) || is_named {
-                self.settle(at, Stage::Bad(format!("the far side fails at this message every time: {cause}")));
+                let reason = format!("the far side fails at this message every time: {cause}");
+                self.settle(at, Stage::Failed(Fault::Bad(reason)));
             }
+        }
+        if let Some(at) = oldest.filter(|_| blame == Blame::Denial && self.in_flight == 1) {
+            let text = format!("at a message on {:?}, {cause}", self.slots[at].message.topic);
+            self.settle(at, Stage::Failed(Fault::Standing(text)));
         }
         if blame == Blame::Takeover {
             self.forget_ids(|slot| !slot.has_pubrec);
@@ -238,7 +292,7 @@ impl Window {
     }
 
     /// Encodes as many messages as the limits allow.
-    pub(super) fn send(&mut self, far: &Welcome, now_us: u64, out: &mut Vec<u8>) {
+    pub(super) fn send(&mut self, far: &Welcome, pace: &mut Pace, now: Instant, now_us: u64, out: &mut Vec<u8>) {
         let in_flight_max = far.receive_maximum.map_or(IN_FLIGHT_MAX, usize::from).min(IN_FLIGHT_MAX);
         let qos_2_max = far.receive_maximum.map_or(QOS_2_IN_FLIGHT_UNSAID, |_| QOS_2_IDS.len());
         while self.refusal.is_none()
@@ -246,9 +300,14 @@ impl Window {
             && self.in_flight < self.allowed.min(in_flight_max)
             && self.qos_2_in_flight < qos_2_max
             && out.len() < UNSENT_BYTES_MAX
+            && pace.waits_until(now).is_none()
             && let Some(at) = self.choose(far)
         {
+            let bytes = out.len();
             self.send_one(at, far, now_us, out);
+            if out.len() > bytes {
+                pace.sent(now);
+            }
         }
     }
 
@@ -281,7 +340,7 @@ impl Window {
         let slot = &self.slots[at];
         let (earlier_id, left_us) = (slot.packet_id, slot.message.expires_at_us.map(|at| at.saturating_sub(now_us)));
         let qos = match earlier_id {
-            None if left_us == Some(0) => return self.settle(at, Stage::Gone),
+            None if left_us == Some(0) || slot.record.is_none() => return self.settle(at, Stage::Gone),
             None => slot.message.qos.min(far.qos),
             Some(_) if slot.is_qos_2() => QoS::ExactlyOnce,
             Some(_) => QoS::AtLeastOnce,
@@ -297,7 +356,7 @@ impl Window {
             None => {
                 let head = Head { qos, packet_id, dup: earlier_id.is_some(), left_us };
                 if let Err(reason) = slot.message.encode(head, far, out) {
-                    return self.settle(at, Stage::Bad(reason));
+                    return self.settle(at, Stage::Failed(Fault::Bad(reason)));
                 }
             }
         }
@@ -368,24 +427,18 @@ impl Window {
         let (topic, why) = (&self.slots[at].message.topic, explain(ack.reason, &ack.properties));
         let text = format!("the far side refuses a message on {topic:?} ({why})");
         let fault = match ack.reason {
-            Reason::TOPIC_NAME_INVALID | Reason::PAYLOAD_FORMAT_INVALID => return self.settle(at, Stage::Bad(text)),
+            Reason::TOPIC_NAME_INVALID | Reason::PAYLOAD_FORMAT_INVALID => Fault::Bad(text),
             Reason::NOT_AUTHORIZED => Fault::Standing(format!("{text}: allow the bridge to publish there")),
-            Reason::QUOTA_EXCEEDED => Fault::passing(text),
-            Reason::PACKET_IDENTIFIER_IN_USE => {
-                if self.slots[at].is_qos_2() && self.releasing.insert(ack.packet_id) {
+            Reason::QUOTA_EXCEEDED | Reason::PACKET_IDENTIFIER_IN_USE => {
+                let is_in_use = ack.reason == Reason::PACKET_IDENTIFIER_IN_USE && self.slots[at].is_qos_2();
+                if is_in_use && self.releasing.insert(ack.packet_id) {
                     encode_ack(AckKind::PubRel, ack.packet_id, out);
                 }
-                Fault::passing(text)
+                self.refusal.get_or_insert(Fault::passing(text));
+                return self.settle(at, Stage::Refused);
             }
-            _ => {
-                self.slots[at].vague_refusals += 1;
-                if self.slots[at].vague_refusals >= VAGUE_REFUSALS_MAX && self.strike(at) {
-                    return self.settle(at, Stage::Bad(text));
-                }
-                Fault::passing(text)
-            }
+            _ => Fault::passing(text),
         };
-        self.settle(at, Stage::Refused);
-        self.refusal.get_or_insert(fault);
+        self.settle(at, Stage::Failed(fault));
     }
 }

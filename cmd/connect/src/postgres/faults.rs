@@ -1,28 +1,94 @@
 //! Which kind of fault an error of the server or of the connection is.
 
+use super::Postgres;
 use crate::Fault;
+use serde::Deserialize;
 use std::error::Error as _;
+use std::time::Duration;
 use tokio_postgres::Error;
-use tokio_postgres::error::DbError;
 
-/// The fault for an error that no entry has caused.
+/// The errors that a row can cause. A code that ends in 000 stands for its class: data, constraints, the check option
+/// of a view, and limits. The others are a trigger's exception, row security, and what some types say about a value.
+pub(super) const ROW_CODES: [&str; 8] = ["22000", "23000", "44000", "54000", "P0001", "42501", "42601", "XX000"];
+
+pub(super) const FILL_COLUMN: &str = "add it to columns, or give it a default";
+
+/// How PgBouncer words a refused login. All its errors have the code of a protocol violation.
+const POOLER_REFUSALS: [&str; 6] =
+    ["authentication failed", "no such", "not allowed", "login rejected", "SSL required", "unsupported startup"];
+
+/// The error of one row. A name that the server does not give is empty.
+#[derive(Deserialize)]
+pub(super) struct RowError {
+    /// The index of the record.
+    pub(super) place: usize,
+    code: String,
+    message: String,
+    constraint: String,
+    column: String,
+    /// The index of a column whose value does not fit its type.
+    culprit: Option<usize>,
+}
+
+impl RowError {
+    /// A bad record, or a standing fault if the table can be the cause as well.
+    pub(super) fn fault(&self, target: &Postgres) -> Fault {
+        let text = text(&self.code, &self.message);
+        let culprit = self.culprit.and_then(|at| target.columns.get(at)).filter(|_| self.code != "42501");
+        if let Some(column) = culprit {
+            return Fault::Bad(format!("column {}: {text}", column.quoted));
+        }
+        let is_doubtful = match &*self.code {
+            // Without a constraint, the table has no partition for the row.
+            "23514" => self.constraint.is_empty(),
+            "23502" => !target.has_column(&self.column),
+            // A sequence is used up, a permission is missing, or the server or a trigger has a bug.
+            code => matches!(code, "2200H" | "42501" | "42601") || code.starts_with("XX"),
+        };
+        if is_doubtful { of_answer(&self.code, &self.message) } else { Fault::Bad(text) }
+    }
+}
+
+/// Whether it is worth trying the rows of a failed write one by one.
+pub(super) fn may_blame_row(error: &Error) -> bool {
+    error.code().is_some_and(|code| ROW_CODES.iter().any(|it| code.code().starts_with(it.trim_end_matches("000"))))
+}
+
+pub(super) async fn within<T>(time: Duration, work: impl Future<Output = Result<T, Fault>>) -> Result<T, Fault> {
+    let silence =
+        |_| Fault::passing(format!("PostgreSQL has not answered in {time:.0?}: check the server and the network"));
+    tokio::time::timeout(time, work).await.map_err(silence)?
+}
+
+/// The fault for an error that no record has caused.
 pub(super) fn of(error: Error) -> Fault {
-    let Some(answer) = error.as_db_error() else { return of_connection(&error) };
-    let remedy = match answer.code().code() {
+    error
+        .as_db_error()
+        .map_or_else(|| of_connection(&error), |answer| of_answer(answer.code().code(), answer.message()))
+}
+
+fn of_answer(code: &str, message: &str) -> Fault {
+    let text = text(code, message);
+    let remedy = match code {
+        "08P01" if POOLER_REFUSALS.iter().any(|words| message.contains(words)) => {
+            "check url, the user and the password against the pooler's settings"
+        }
         // Too many connections, no memory, a lock, and a transaction that was idle for too long.
-        "53300" | "53200" | "55P03" | "25P03" => return Fault::passing(text(answer)),
+        "53300" | "53200" | "55P03" | "25P03" => return Fault::passing(text),
         // A broken connection, a conflict between transactions, and a server that starts, stops or cancels.
-        code if matches!(class(answer), "08" | "40" | "57") && code != "08004" => return Fault::passing(text(answer)),
+        _ if matches!(code.get(..2), Some("08" | "40" | "57")) && code != "08004" => return Fault::passing(text),
         "28000" | "28P01" => "check the user, the password and pg_hba.conf",
         "3D000" => "create the database, or correct url",
         "3F000" | "42P01" => "create the table, or correct the key table",
-        "42501" => "grant INSERT on the table; bifro_positions needs SELECT, INSERT and UPDATE, or must be creatable",
+        "42501" => "grant INSERT; upsert and bifro_positions also need SELECT and UPDATE; a missing table needs CREATE",
+        "42P10" => "create a unique index on the columns of upsert",
+        "23502" => FILL_COLUMN,
         "25006" => "url must name a primary server that accepts writes",
         "53100" => "make room on the server's disk",
         "23514" => "create the partition, or a default partition",
         _ => "repair the database, or correct the keys table and columns",
     };
-    Fault::Standing(format!("{}: {remedy}", text(answer)))
+    Fault::Standing(format!("{text}: {remedy}"))
 }
 
 fn of_connection(error: &Error) -> Fault {
@@ -35,32 +101,6 @@ fn of_connection(error: &Error) -> Fault {
     }
 }
 
-/// Whether the values of a row can have caused this answer to an insert.
-pub(super) fn blames_row(answer: &DbError) -> bool {
-    match answer.code().code() {
-        _ if answer.table() == Some("bifro_positions") => false,
-        // A sequence is used up.
-        "2200H" => false,
-        // Without a constraint, the table has no partition for the row.
-        "23514" => answer.constraint().is_some(),
-        // A value is too large for an index, unless the server has run out of transaction ids.
-        "54000" => !answer.routine().is_some_and(|routine| routine.starts_with("GetNew")),
-        // A value is nested too deeply, or a trigger has raised an exception.
-        "54001" | "P0001" => true,
-        // Data, constraints, and the check option of a view.
-        _ => matches!(class(answer), "22" | "23" | "44"),
-    }
-}
-
-/// Some types, such as tsvector and those of PostGIS, refuse a value with a code that also has other meanings.
-pub(super) fn may_blame_value(answer: &DbError) -> bool {
-    matches!(answer.code().code(), "42601" | "XX000")
-}
-
-fn class(answer: &DbError) -> &str {
-    answer.code().code().get(..2).unwrap_or_default()
-}
-
-pub(super) fn text(answer: &DbError) -> String {
-    format!("PostgreSQL: {} (SQLSTATE {})", answer.message(), answer.code().code())
+pub(super) fn text(code: &str, message: &str) -> String {
+    format!("PostgreSQL: {message} (SQLSTATE {code})")
 }

@@ -1,164 +1,194 @@
-//! The statement that writes a batch, made to fit the table as it is now.
+//! The statements that write a batch, made to fit the table as it is now.
 //!
 //! Each column travels as one parameter, an array of byte strings. The server converts them to the column's type.
+//! No statement is prepared under a name, so a pooler may give each transaction to another server process.
 
-use super::column::{Cell, Form};
-use super::{Postgres, faults};
-use crate::Fault;
+use super::Postgres;
+use super::column::{Cell, Column, Form};
+use super::faults::{self, RowError};
+use super::positions::PREVIOUS;
+use super::table::Table;
+use crate::{Decoded, Fault, Record};
 use bifro_core::queue::PartitionEntry;
+use futures_util::future::join;
 use tokio_postgres::types::{ToSql, Type};
 use tokio_postgres::{Client, Error};
-
-/// The columns of a table. Their types have no lengths, and domains are replaced by their base types, because a cast to
-/// `varchar(n)` would cut a value. The insert then checks the length.
-const DESCRIBE: &str = "
-    WITH RECURSIVE typed AS (
-        SELECT attrelid, attname, atttypid, attnotnull, atthasdef OR attidentity <> '' AS has_default
-        FROM pg_attribute WHERE attrelid = $1::regclass AND attnum > 0 AND NOT attisdropped
-        UNION ALL
-        SELECT attrelid, attname, typbasetype, attnotnull OR typnotnull, has_default OR typdefault IS NOT NULL
-        FROM typed JOIN pg_type ON oid = atttypid WHERE typtype = 'd')
-    SELECT attname AS name, format_type(atttypid, -1) AS type, typcategory = 'A' AS is_array,
-        EXISTS (
-            WITH RECURSIVE parts (part) AS (
-                SELECT atttypid UNION SELECT greatest(typelem, typbasetype) FROM parts JOIN pg_type ON oid = part)
-            SELECT FROM parts JOIN pg_type ON oid = part
-            WHERE typname ~ '^(date|timestamp|timestamptz|(date|ts|tstz)(multi)?range)$') AS has_times,
-        attnotnull AND NOT has_default AS needs_value,
-        EXISTS (SELECT FROM pg_trigger WHERE tgrelid = attrelid AND tgtype & 7 = 7) AS has_before_insert_trigger,
-        (pg_identify_object('pg_class'::regclass, attrelid, 0)).identity AS table_name
-    FROM typed JOIN pg_type ON oid = atttypid WHERE typtype <> 'd'";
-
-/// Locks and advances the position. `previous` is a column, because `RETURNING` shows only new values.
-const ADVANCE: &str = "
-    INSERT INTO bifro_positions AS stored (table_name, incarnation, number, previous, written_at)
-    VALUES ($1, $2, $3, -1, now())
-    ON CONFLICT (table_name, incarnation)
-    DO UPDATE SET previous = stored.number, number = greatest(stored.number, $3), written_at = now()
-    RETURNING previous";
 
 /// A time of receipt with as many digits as real ones have.
 const TRIAL_TIME_US: u64 = 1_800_000_000_000_000;
 
-/// Entries as parameters.
+/// Records as parameters.
+#[derive(Default)]
 pub(super) struct Rows<'a> {
-    incarnation: u64,
+    pub(super) incarnation: String,
+    /// For each row, the number of its message and the index of its record.
     numbers: Vec<i64>,
+    places: Vec<i64>,
     columns: Vec<Vec<Cell<'a>>>,
+    /// The indexes of the records that give no row, with the reasons.
+    pub(super) refused: Vec<(usize, String)>,
 }
 
-impl Rows<'_> {
-    pub(super) const fn count(&self) -> usize {
-        self.numbers.len()
+pub(super) struct Insert {
+    pub(super) table: Table,
+    /// Inserts all new rows.
+    bulk: String,
+    /// Only converts the values.
+    conversion: String,
+    /// Declares a cursor over the new rows, for the two loops.
+    cursor: String,
+    /// One statement cannot update a row twice, so an upsert needs a loop.
+    upsert_loop: Option<String>,
+    /// Gives each row a subtransaction, and collects the errors.
+    sifting_loop: String,
+}
+
+fn listed(items: impl Iterator<Item = String>) -> String {
+    Vec::from_iter(items).join(", ")
+}
+
+fn on_conflict(target: &Postgres) -> String {
+    let (keys, others): (Vec<&Column>, Vec<_>) = target.columns.iter().partition(|column| column.is_key);
+    let updates = listed(others.iter().map(|column| format!("{0} = excluded.{0}", column.quoted)));
+    match listed(keys.iter().map(|column| column.quoted.clone())) {
+        keys if keys.is_empty() => keys,
+        keys if updates.is_empty() => format!("ON CONFLICT ({keys}) DO NOTHING"),
+        keys => format!("ON CONFLICT ({keys}) DO UPDATE SET {updates}"),
     }
 }
 
-#[derive(PartialEq, Eq)]
-pub(super) struct Insert {
-    /// With its schema, as `bifro_positions` names it.
-    table_name: String,
-    forms: Vec<Form>,
-    statement: String,
-    /// Takes the same parameters, and only converts the values.
-    conversion: String,
+/// Runs `step` for each row of the cursor. A block has no parameters and no result, so a local setting has its errors.
+fn each_row(step: &str) -> String {
+    let block = format!(
+        "#variable_conflict use_column
+        DECLARE source refcursor := 'bifro_batch'; bifro_row record; errors json[] := '{{}}';
+            rule text; field text; culprit int;
+        BEGIN
+            LOOP FETCH source INTO bifro_row; EXIT WHEN NOT FOUND; {step} END LOOP;
+            PERFORM set_config('bifro.errors', to_json(errors)::text, true);
+        END"
+    );
+    format!("DO E'{}'", block.replace('\\', "\\\\").replace('\'', "''"))
+}
+
+/// The server's errors about a value do not name its column. So the values are converted once more, one by one.
+fn sifting_step(insert: &str, table: &Table, values: &[String]) -> String {
+    let trials = table.types.iter().zip(values).enumerate();
+    let trials =
+        trials.map(|(at, (it, value))| format!("culprit := {at}; DECLARE x {} := {value}; BEGIN END;", it.full));
+    let (trials, caught) = (String::from_iter(trials), faults::ROW_CODES.join("' OR SQLSTATE '"));
+    format!(
+        "BEGIN {insert} EXCEPTION WHEN SQLSTATE '{caught}' THEN
+            GET STACKED DIAGNOSTICS rule = CONSTRAINT_NAME, field = COLUMN_NAME;
+            BEGIN {trials} culprit := NULL; EXCEPTION WHEN OTHERS THEN END;
+            errors := errors || json_build_object('place', bifro_row.place, 'code', SQLSTATE,
+                'message', left(SQLERRM, 500), 'constraint', rule, 'column', field, 'culprit', culprit);
+        END;"
+    )
 }
 
 impl Insert {
-    /// Reads the catalogue, and fails if the table would refuse every row.
-    ///
-    /// A trigger may fill a column that has no template, unless the server has just found it NULL: `null_column`.
-    pub(super) async fn fit(client: &Client, target: &Postgres, null_column: Option<&str>) -> Result<Self, Fault> {
-        let table = &target.table;
-        let found = client.query_typed(DESCRIBE, &[(&table, Type::TEXT)]).await.map_err(faults::of)?;
-        for row in found.iter().filter(|row| row.get("needs_value")) {
-            let name: &str = row.get("name");
-            let may_be_filled = row.get("has_before_insert_trigger") && null_column != Some(name);
-            if !may_be_filled && !target.columns.iter().any(|column| column.name == name) {
-                let remedy = "add it to columns, or give it a default";
-                return Err(Fault::Standing(format!("the column \"{name}\" of {table} is NOT NULL: {remedy}")));
-            }
-        }
-        let (mut forms, mut values) = (Vec::new(), Vec::new());
-        for (at, column) in target.columns.iter().enumerate() {
-            let row = found.iter().find(|row| row.get::<_, &str>("name") == column.name).ok_or_else(|| {
-                Fault::Standing(format!("{table} has no column {}: add it, or correct columns", column.quoted))
-            })?;
-            let type_name: &str = row.get("type");
-            forms.push(match type_name {
-                "bytea" => Form::Bytes,
-                "json" | "jsonb" => Form::Json,
-                _ if row.get("has_times") && row.get("is_array") => Form::Times,
-                _ if row.get("has_times") => Form::Time,
-                _ if row.get("is_array") => Form::Array,
-                _ => Form::Text,
-            });
-            let converted = format!("convert_from(c{at}, 'UTF8')::{type_name}");
-            values.push(if forms[at] == Form::Bytes { format!("c{at}") } else { converted });
-        }
-        let insert = Self::new(target, found[0].get("table_name"), forms, &values);
+    /// Fails if the table would refuse every row.
+    pub(super) async fn fit(client: &Client, target: &Postgres, table: Table) -> Result<Self, Fault> {
+        let values = Vec::from_iter(table.types.iter().enumerate().map(|(at, it)| match it.form {
+            Form::Bytes => format!("bifro_row.c{at}"),
+            _ => format!("convert_from(bifro_row.c{at}, 'UTF8')::{}", it.base),
+        }));
+        let arrays = listed((0..values.len()).map(|at| format!("unnest(${}) AS c{at}", at + 5)));
+        let all = format!("(SELECT unnest($3) AS number, unnest($4) AS place, {arrays}) AS bifro_row");
+        let (new, row) = (format!("{all} WHERE number > ({PREVIOUS})"), values.join(", "));
+        let into =
+            format!("INSERT INTO {} ({})", target.table, listed(target.columns.iter().map(|it| it.quoted.clone())));
+        let one = format!("{into} VALUES ({row}) {};", on_conflict(target));
+        let insert = Self {
+            bulk: format!("{into} SELECT {row} FROM {new} {}", on_conflict(target)),
+            conversion: format!("SELECT count(ROW({row})) FROM {all}"),
+            cursor: format!("DECLARE bifro_batch NO SCROLL CURSOR FOR SELECT * FROM {new}"),
+            upsert_loop: target.upserts().then(|| each_row(&one)),
+            sifting_loop: format!("SET CONSTRAINTS ALL IMMEDIATE; {}", each_row(&sifting_step(&one, &table, &values))),
+            table,
+        };
         insert.try_uniform_columns(client, target).await?;
+        // Even without rows, this needs the permissions and the unique index.
+        insert.execute(client, &insert.bulk, &insert.rows(target, &[])).await.map_err(faults::of)?;
         Ok(insert)
-    }
-
-    fn new(target: &Postgres, table_name: String, forms: Vec<Form>, values: &[String]) -> Self {
-        let list = |item: &dyn Fn(usize) -> String| Vec::from_iter((0..values.len()).map(item)).join(", ");
-        let (arrays, aliases) = (list(&|at| format!("${}", at + 5)), list(&|at| format!("c{at}")));
-        let batch = format!("unnest($4, {arrays}) WITH ORDINALITY AS batch (number, {aliases}, place)");
-        let (table, names, row) = (&target.table, list(&|at| target.columns[at].quoted.clone()), values.join(", "));
-        let statement = format!(
-            "WITH advanced AS ({ADVANCE}) INSERT INTO {table} ({names}) \
-             SELECT {row} FROM {batch} WHERE number > (SELECT previous FROM advanced) ORDER BY place"
-        );
-        Self { table_name, forms, statement, conversion: format!("SELECT count(ROW({row})) FROM {batch}") }
     }
 
     async fn try_uniform_columns(&self, client: &Client, target: &Postgres) -> Result<(), Fault> {
         let unfit = |reason| Fault::Standing(format!("{reason}: a template in columns does not fit its column's type"));
-        let entry = PartitionEntry { received_at_us: TRIAL_TIME_US, ..PartitionEntry::new("", &[]) };
-        let mut rows = Rows { incarnation: 0, numbers: vec![0], columns: Vec::new() };
-        for (column, &form) in target.columns.iter().zip(&self.forms) {
-            rows.columns.push(vec![if column.is_uniform { column.cell(form, &entry).map_err(unfit)? } else { None }]);
+        let message = Decoded::new(PartitionEntry { received_at_us: TRIAL_TIME_US, ..PartitionEntry::new("", &[]) });
+        let (record, mut rows) = (message.whole(), Rows::default());
+        for (column, it) in target.columns.iter().zip(&self.table.types) {
+            rows.columns.push(vec![if column.is_uniform {
+                column.cell(it.form, &record).map_err(unfit)?
+            } else {
+                None
+            }]);
         }
-        self.convert(client, &rows).await.map_err(|error| match error.as_db_error() {
-            Some(answer) if faults::blames_row(answer) => unfit(faults::text(answer)),
+        self.execute(client, &self.conversion, &rows).await.map(drop).map_err(|error| match error.as_db_error() {
+            Some(answer) if faults::may_blame_row(&error) => {
+                unfit(faults::text(answer.code().code(), answer.message()))
+            }
             _ => faults::of(error),
         })
     }
 
-    /// Renders entries of one incarnation, up to the first bad one. Fails if that is the first of all.
-    pub(super) fn rows<'a>(&self, target: &'a Postgres, entries: &[PartitionEntry<'a>]) -> Result<Rows<'a>, String> {
-        let (mut numbers, mut columns) = (Vec::new(), vec![Vec::new(); self.forms.len()]);
-        for entry in entries {
-            let mut parts = target.columns.iter().zip(&self.forms).zip(&mut columns);
-            match parts.try_for_each(|((column, &form), cells)| column.cell(form, entry).map(|it| cells.push(it))) {
-                Ok(()) => numbers.push(entry.id.number.cast_signed()),
-                Err(reason) if numbers.is_empty() => return Err(reason),
-                Err(_) => break,
+    /// Renders records of one incarnation.
+    pub(super) fn rows<'a>(&self, target: &'a Postgres, records: &[Record<'a>]) -> Rows<'a> {
+        let incarnation = format!("{:016x}", records.first().map_or(0, |record| record.id.incarnation));
+        let columns = target.columns.iter().map(|_| Vec::with_capacity(records.len())).collect();
+        let mut rows = Rows { incarnation, columns, ..Rows::default() };
+        for (place, record) in records.iter().enumerate() {
+            let mut parts = target.columns.iter().zip(&self.table.types).zip(&mut rows.columns);
+            match parts.try_for_each(|((column, it), cells)| column.cell(it.form, record).map(|cell| cells.push(cell)))
+            {
+                Ok(()) => {
+                    rows.numbers.push(record.id.number.cast_signed());
+                    rows.places.push(place as i64);
+                }
+                Err(reason) => {
+                    rows.columns.iter_mut().for_each(|cells| cells.truncate(rows.numbers.len()));
+                    rows.refused.push((place, reason));
+                }
             }
         }
-        columns.iter_mut().for_each(|cells| cells.truncate(numbers.len()));
-        Ok(Rows { incarnation: entries.first().map_or(0, |entry| entry.id.incarnation), numbers, columns })
+        rows
     }
 
-    /// Returns the number of new rows.
-    pub(super) async fn write(&self, client: &Client, rows: &Rows<'_>) -> Result<u64, Error> {
-        self.execute(client, &self.statement, rows).await
+    /// Writes all new rows, or fails. Returns how many rows were inserted, unless it is an upsert.
+    pub(super) async fn write(&self, client: &Client, rows: &Rows<'_>) -> Result<Option<u64>, Error> {
+        match &self.upsert_loop {
+            Some(block) => self.run_loop(client, block, rows).await.map(|()| None),
+            None => self.execute(client, &self.bulk, rows).await.map(Some),
+        }
     }
 
-    pub(super) async fn convert(&self, client: &Client, rows: &Rows<'_>) -> Result<(), Error> {
-        self.execute(client, &self.conversion, rows).await.map(drop)
+    /// Writes the new rows that the server accepts, and returns the errors of the others.
+    pub(super) async fn sift(&self, client: &Client, rows: &Rows<'_>) -> Result<Vec<RowError>, Fault> {
+        let errors = client.query_typed_one("SELECT current_setting('bifro.errors')", &[]);
+        let (ran, errors) = join(self.run_loop(client, &self.sifting_loop, rows), errors).await;
+        serde_json::from_str(ran.and(errors).map_err(faults::of)?.get(0))
+            .map_err(|error| Fault::Standing(format!("PostgreSQL's list of refused rows is malformed: {error}")))
     }
 
-    /// The statement is not prepared under a name, so a pooler may give each transaction to another server process.
+    async fn run_loop(&self, client: &Client, block: &str, rows: &Rows<'_>) -> Result<(), Error> {
+        let (declared, ran) = join(self.execute(client, &self.cursor, rows), client.batch_execute(block)).await;
+        declared.and(ran)
+    }
+
     async fn execute(&self, client: &Client, sql: &str, rows: &Rows<'_>) -> Result<u64, Error> {
-        let (incarnation, last) = (format!("{:016x}", rows.incarnation), rows.numbers.last().unwrap_or(&-1));
         let mut parameters: Vec<(&(dyn ToSql + Sync), Type)> = vec![
-            (&self.table_name, Type::TEXT),
-            (&incarnation, Type::TEXT),
-            (last, Type::INT8),
+            (&self.table.name, Type::TEXT),
+            (&rows.incarnation, Type::TEXT),
             (&rows.numbers, Type::INT8_ARRAY),
+            (&rows.places, Type::INT8_ARRAY),
         ];
         parameters.extend(rows.columns.iter().map(|cells| (cells as _, Type::BYTEA_ARRAY)));
-        client.execute_typed(sql, &parameters).await
+        let result = client.execute_typed(sql, &parameters).await;
+        if result.as_ref().is_err_and(|error| error.code().is_none()) {
+            // The parameters may have been too large to send. A commit that follows must not advance the position.
+            _ = client.batch_execute("ROLLBACK").await;
+        }
+        result
     }
 }

@@ -1,17 +1,15 @@
 //! The transactions on one connection: creating the tables, and writing batches.
 
 use super::insert::{Insert, Rows};
+use super::positions::{self, Positions};
 use super::server::Connection;
+use super::table::Table;
 use super::{DEFAULT_COLUMNS, DEFAULT_TABLE, Postgres, faults};
-use crate::{Context, Fault};
-use bifro_core::queue::PartitionEntry;
-use futures_util::future::join3;
+use crate::{Fault, Record};
+use futures_util::future::{join, join3, join4};
 use std::time::{Duration, Instant};
 use tokio_postgres::types::Type;
 use tokio_postgres::{Client, Error};
-
-const POSITION_COLUMNS: &str = "table_name text, incarnation text, number bigint NOT NULL, previous bigint NOT NULL, \
-                                written_at timestamptz NOT NULL, PRIMARY KEY (table_name, incarnation)";
 
 /// The advisory lock under which tables are created: "bifro" in ASCII. `IF NOT EXISTS` alone fails in a race.
 const CREATION_LOCK: i64 = 0x62_69_66_72_6f;
@@ -24,6 +22,26 @@ pub(super) struct Session {
     connection: Connection,
     insert: Insert,
     fitted_at: Instant,
+    /// The server has refused rows of the last write, so the next write does not try all rows at once.
+    expects_errors: bool,
+}
+
+/// What a transaction has done with the first `count` records.
+pub(super) struct Written {
+    pub(super) count: usize,
+    /// The position before it.
+    pub(super) previous: i64,
+    /// Indexes of records, with the reasons.
+    pub(super) refused: Vec<(usize, String)>,
+    /// New rows, if the server has counted them. A trigger may take a row.
+    pub(super) inserted: Option<u64>,
+}
+
+/// The end of a transaction that has tried the rows one by one.
+enum Sifted {
+    Committed(Written),
+    /// It was rolled back, because the record at this index may not be to blame for its fault.
+    Doubt(usize, Fault),
 }
 
 /// Begins a transaction. Its settings are local, so that they do not reach other users of a pooler.
@@ -50,94 +68,133 @@ async fn create(client: &Client, table: &str, columns: &str) -> Result<(), Error
     client.batch_execute(&sql).await
 }
 
+fn last_number(records: &[Record<'_>]) -> i64 {
+    records.last().map_or(-1, |record| record.id.number.cast_signed())
+}
+
 /// Does all that a write does, and takes it back.
-pub(super) async fn probe(target: &Postgres, entries: &[PartitionEntry<'_>]) -> Result<(), Fault> {
-    let Session { connection: Connection { ref client, .. }, ref insert, .. } = Session::begin(target).await?;
-    insert.write(client, &insert.rows(target, entries).map_err(Fault::Standing)?).await.map_err(faults::of)?;
-    client.batch_execute("ROLLBACK").await.map_err(faults::of)
+pub(super) async fn probe(target: &Postgres, connection: Connection, records: &[Record<'_>]) -> Result<(), Fault> {
+    let session = Session::begin(target, connection).await?;
+    // With its own incarnation, a record that was already written would not be tried.
+    let (client, mut rows) = (&session.connection.client, session.insert.rows(target, records));
+    "trial".clone_into(&mut rows.incarnation);
+    session.positions().advance(&rows.incarnation, last_number(records)).await.map_err(faults::of)?;
+    let errors = if records.is_empty() { Vec::new() } else { session.insert.sift(client, &rows).await? };
+    client.batch_execute("ROLLBACK").await.map_err(faults::of)?;
+    let unrendered = rows.refused.pop().map(|(_, reason)| Fault::Bad(reason));
+    unrendered.or_else(|| errors.first().map(|error| error.fault(target))).map_or(Ok(()), Err)
 }
 
 impl Session {
-    pub(super) async fn open(target: &Postgres) -> Result<Self, Fault> {
-        let session = Self::begin(target).await?;
+    pub(super) async fn open(target: &Postgres, connection: Connection) -> Result<Self, Fault> {
+        let session = Self::begin(target, connection).await?;
         session.connection.client.batch_execute("COMMIT").await.map_err(faults::of)?;
         Ok(session)
     }
 
-    /// Connects, and creates what is missing in a transaction that stays open.
-    async fn begin(target: &Postgres) -> Result<Self, Fault> {
-        let connection = target.server.connect().await?;
+    /// Creates what is missing, in a transaction that stays open.
+    async fn begin(target: &Postgres, connection: Connection) -> Result<Self, Fault> {
         let client = &connection.client;
         client.batch_execute(&begin(target)).await.map_err(faults::of)?;
-        create(client, "bifro_positions", POSITION_COLUMNS).await.map_err(faults::of)?;
+        create(client, positions::TABLE, positions::COLUMNS).await.map_err(faults::of)?;
         if target.creates_table {
             let columns = DEFAULT_COLUMNS.map(|(name, type_name, _)| format!("{name} {type_name} NOT NULL"));
             create(client, DEFAULT_TABLE, &columns.join(", ")).await.map_err(faults::of)?;
         }
-        let insert = Insert::fit(client, target, None).await?;
-        Ok(Self { connection, insert, fitted_at: Instant::now() })
+        let insert = Insert::fit(client, target, Table::describe(client, target).await?).await?;
+        Ok(Self { connection, insert, fitted_at: Instant::now(), expects_errors: false })
     }
 
     pub(super) fn is_open(&self) -> bool {
         !self.connection.client.is_closed()
     }
 
-    /// Writes entries of one incarnation whose numbers rise, up to the first that cannot be rendered.
-    pub(super) async fn write(
-        &mut self,
-        target: &Postgres,
-        context: &Context,
-        entries: &[PartitionEntry<'_>],
-    ) -> Result<usize, Fault> {
-        if self.fitted_at.elapsed() > FIT_AGE_MAX {
-            self.refit(target, None).await?;
-        }
+    pub(super) fn positions(&self) -> Positions<'_> {
+        Positions { client: &self.connection.client, table_name: &self.insert.table.name }
+    }
+
+    /// Writes whole messages of one incarnation whose numbers rise. After a fault, the session must be dropped.
+    pub(super) async fn write(&mut self, target: &Postgres, mut records: &[Record<'_>]) -> Result<Written, Fault> {
         loop {
-            let (fault, null_column) = match self.insert.rows(target, entries) {
-                Err(reason) => (Fault::Bad(reason), None),
-                Ok(rows) => match self.commit(target, &rows).await {
-                    Ok(inserted) => {
-                        (context.skipped)((rows.count() as u64).saturating_sub(inserted));
-                        return Ok(rows.count());
-                    }
-                    Err(error) => {
-                        let column = error.as_db_error().and_then(|answer| answer.column()).map(str::to_owned);
-                        (self.classify(error, &rows).await, column)
-                    }
+            let rows = self.insert.rows(target, records);
+            // Before a record becomes a dead letter, make sure that a change of the table is not the cause.
+            let may_refuse = self.expects_errors || !rows.refused.is_empty();
+            if (may_refuse || self.fitted_at.elapsed() > FIT_AGE_MAX) && self.refit(target).await? {
+                continue;
+            }
+            if !self.expects_errors {
+                match self.write_all(target, records, rows).await {
+                    Err(error) if faults::may_blame_row(&error) => self.expects_errors = true,
+                    written => return written.map_err(faults::of),
+                }
+                continue;
+            }
+            match self.sift(target, records, rows).await? {
+                Sifted::Committed(written) => return Ok(written),
+                Sifted::Doubt(at, fault) => match records.partition_point(|it| it.id.number < records[at].id.number) {
+                    0 => return Err(fault),
+                    before => records = &records[..before],
                 },
-            };
-            // Before an entry becomes a dead letter, make sure that a change of the table is not the cause.
-            let is_final = matches!((&fault, entries), (Fault::Bad(_), _) | (Fault::BadAmong(_), [_]));
-            if !is_final || !self.refit(target, null_column.as_deref()).await? {
-                return Err(fault);
             }
         }
     }
 
-    /// Returns whether the statement has changed.
-    async fn refit(&mut self, target: &Postgres, null_column: Option<&str>) -> Result<bool, Fault> {
-        let insert = Insert::fit(&self.connection.client, target, null_column).await?;
-        let has_changed = insert != self.insert;
-        (self.insert, self.fitted_at) = (insert, Instant::now());
+    /// Returns whether the table has changed.
+    async fn refit(&mut self, target: &Postgres) -> Result<bool, Fault> {
+        let table = Table::describe(&self.connection.client, target).await?;
+        let has_changed = table != self.insert.table;
+        if has_changed {
+            self.insert = Insert::fit(&self.connection.client, target, table).await?;
+        }
+        self.fitted_at = Instant::now();
         Ok(has_changed)
     }
 
     /// Sends the whole transaction at once. So the server does not wait for the reader while the position is locked.
-    /// After an error, `COMMIT` rolls back.
-    async fn commit(&self, target: &Postgres, rows: &Rows<'_>) -> Result<u64, Error> {
-        let (client, begin) = (&self.connection.client, begin(target));
-        let (begun, written, committed) =
-            join3(client.batch_execute(&begin), self.insert.write(client, rows), client.batch_execute("COMMIT")).await;
-        begun.and(written).and_then(|inserted| committed.map(|()| inserted))
+    async fn write_all(&self, target: &Postgres, records: &[Record<'_>], rows: Rows<'_>) -> Result<Written, Error> {
+        let (client, positions, begin) = (&self.connection.client, self.positions(), begin(target));
+        let (begun, previous, inserted, committed) = join4(
+            client.batch_execute(&begin),
+            positions.advance(&rows.incarnation, last_number(records)),
+            self.insert.write(client, &rows),
+            self.commit(records, &rows),
+        )
+        .await;
+        let (previous, inserted) = (begun.and(previous)?, inserted?);
+        committed.map(|()| Written { count: records.len(), previous, refused: rows.refused, inserted })
     }
 
-    async fn classify(&self, error: Error, rows: &Rows<'_>) -> Fault {
-        let Some(answer) = error.as_db_error() else { return faults::of(error) };
-        let is_bad = if faults::may_blame_value(answer) {
-            self.insert.convert(&self.connection.client, rows).await.is_err_and(|again| again.code() == error.code())
-        } else {
-            faults::blames_row(answer)
-        };
-        if is_bad { Fault::BadAmong(faults::text(answer)) } else { faults::of(error) }
+    /// An error that the table can have caused is blamed on its records only if most rows behind them pass. So a few
+    /// late rows do not turn a backlog into dead letters when the partition for a new month is missing.
+    async fn sift(&mut self, target: &Postgres, records: &[Record<'_>], mut rows: Rows<'_>) -> Result<Sifted, Fault> {
+        let (client, positions, begin) = (&self.connection.client, self.positions(), begin(target));
+        let advance = positions.advance(&rows.incarnation, last_number(records));
+        let (begun, previous, errors) =
+            join3(client.batch_execute(&begin), advance, self.insert.sift(client, &rows)).await;
+        let (previous, errors) = (begun.and(previous).map_err(faults::of)?, errors?);
+        let mut doubts = Vec::new();
+        for error in errors.iter().filter(|error| error.place < records.len()) {
+            let fault = error.fault(target);
+            rows.refused.push((error.place, fault.to_string()));
+            doubts.extend((!matches!(fault, Fault::Bad(_))).then_some((error.place, fault)));
+        }
+        if let Some((first, fault)) = doubts.first().cloned()
+            && records.len() - first <= doubts.len() + rows.refused.iter().filter(|(at, _)| *at >= first).count()
+        {
+            client.batch_execute("ROLLBACK").await.map_err(faults::of)?;
+            return Ok(Sifted::Doubt(first, fault));
+        }
+        self.commit(records, &rows).await.map_err(faults::of)?;
+        self.expects_errors = !errors.is_empty();
+        Ok(Sifted::Committed(Written { count: records.len(), previous, refused: rows.refused, inserted: None }))
+    }
+
+    /// After an error, `COMMIT` rolls back.
+    async fn commit(&self, records: &[Record<'_>], rows: &Rows<'_>) -> Result<(), Error> {
+        let (positions, ids) = (self.positions(), rows.refused.iter().map(|(at, _)| records[*at].id));
+        let refused = ids.map(|id| (id.to_string(), id.number.cast_signed())).unzip();
+        let (remembered, committed) =
+            join(positions.remember(&rows.incarnation, refused), self.connection.client.batch_execute("COMMIT")).await;
+        remembered.and(committed)
     }
 }

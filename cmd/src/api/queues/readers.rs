@@ -163,11 +163,12 @@ fn open(link: &Arc<Link>, epoch: u64, config: &ConnectorConfig) -> Result<Box<dy
         config.kind == ConnectorKind::Local || link.partition.id.share.index == 0 && !config.incoming.is_empty();
     let inlet = brings_in.then(|| Arc::new(Publisher::new(link.clone(), epoch)) as Arc<dyn Inlet>);
     let cluster = link.api.queues.placement.get().map_or(0, |placement| keyed_hash(placement.seed, &[b"connectors"]));
-    let (link, api) = (link.clone(), link.api.clone());
+    let (link, api, counter) = (link.clone(), link.api.clone(), link.api.clone());
     Ok(target.open(Context {
         cluster: cluster ^ copy.map_or(0, |copy| copy.0),
         inlet,
         report: Arc::new(move |fault| link.set_fault(Part::Target, fault)),
+        missed: Arc::new(move |count| counter.metrics().records_missed.add_shared(count)),
         skipped: Arc::new(move |count| api.metrics().rows_skipped.add_shared(count)),
     }))
 }

@@ -9,7 +9,7 @@ use bifro_mqtt::property::Properties;
 use bifro_mqtt::reason::Reason;
 use bifro_tests::client::AckKind;
 use bifro_tests::{Client, Received};
-use std::net::{SocketAddr, TcpListener};
+use std::net::{SocketAddr, TcpListener, TcpStream};
 
 pub(super) struct Mock(TcpListener);
 
@@ -32,14 +32,19 @@ impl Mock {
         self.0.local_addr().unwrap()
     }
 
-    /// The next connection, whose CONNECT is not answered yet.
-    pub(super) fn accept(&self) -> Peer {
+    /// The next connection, unread.
+    pub(super) fn stream(&self) -> TcpStream {
         let mut accepted = None;
         until("the bridge connects", || {
             accepted = self.0.accept().ok();
             accepted.is_some()
         });
-        let stream = accepted.unwrap().0;
+        accepted.unwrap().0
+    }
+
+    /// The next connection, whose CONNECT is not answered yet.
+    pub(super) fn accept(&self) -> Peer {
+        let stream = self.stream();
         stream.set_nodelay(true).unwrap();
         let mut client = Client::over(Box::new(stream), Version::V5);
         let mut peer = Peer { hello: client.recv(), client, pings: 0 };

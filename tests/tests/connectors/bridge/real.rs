@@ -216,9 +216,10 @@ fn a_removed_filter_that_overlaps_the_new_one_stops_making_copies() {
     let mut here = watch(node.tcp(), "#");
     send_all(far.address, &["in/a=first", "in/b=end"]);
     assert!(!before(&mut here, "in/b=end").is_empty());
-    far.until_logged("Sending UNSUBACK to bifro", 2);
+    far.until_logged("Sending UNSUBACK to bifro", 1);
     send_all(far.address, &["in/a=once", "in/b=end"]);
     assert_eq!(before(&mut here, "in/b=end"), ["in/a=once"]);
+    assert_eq!(far.logged("Received UNSUBSCRIBE"), 1, "only the removed filter is named");
 }
 
 /// One bridge for each direction makes a loop, which ends in its second round.
@@ -249,4 +250,37 @@ fn what_comes_in_waits_for_room_without_repetitions() {
     Api::of(&node).ok("DELETE /queue/messages", &json!({ "name": "full" }));
     nodes::until_queue(&node, "full", |queue| queue["received"] == 2);
     until_empty(&node, NAME);
+}
+
+#[test]
+fn a_denied_topic_holds_only_itself() {
+    let Some(far) = Mosquitto::start("acl_file acl", &[("acl", "topic readwrite a/+/data\n")]) else { return };
+    let (node, mut there) = (edge(far.address, "filters = ['a/#']\npaused = true"), watch(far.address, "a/+/data"));
+    let topic = |n| format!("a/{}/{}", n % 10, if n % 10 == 3 { "debug" } else { "data" });
+    nodes::publish(&node, (0..200).map(|n| (topic(n), n.to_string())).chain([(topic(0), "end".to_owned())]));
+    reconfigure(&node, "paused = true", "");
+    let permitted = Vec::from_iter((0..200).filter(|n| n % 10 != 3).map(|n| format!("{}={n}", topic(n))));
+    assert_eq!(before(&mut there, "a/0/data=end"), permitted);
+    until_state(&node, NAME, "held", "a/3/debug");
+}
+
+/// The status follows the bridge: its will marks the address that it has left.
+#[test]
+fn the_second_address_is_used_while_the_first_fails() {
+    let [Some(first), Some(second)] = [(); 2].map(|()| Mosquitto::start("", &[])) else { return };
+    let (proxy, mut watchers) = (Proxy::to(first.address), [&first, &second].map(|far| watch(far.address, "#")));
+    proxy.cut();
+    let keys = "filters = ['a']\nincoming = ['in']\nstatus_topic = 'state'\ntimeout_s = 2";
+    let node = edge(proxy.address, &format!("{keys}\nfallback_url = 'mqtt://{}'", second.address));
+    for (far, watcher) in [&first, &second].into_iter().zip(&mut watchers).rev() {
+        let status = watcher.recv_publish();
+        assert_eq!((&*text(&status), publish_in(&status).retain), ("state=online", true));
+        far.until_logged(SUBSCRIBED, 1);
+        send(node.tcp(), "a=1", ExactlyOnce, false, &[]);
+        before(watcher, "a=1");
+        proxy.mend();
+    }
+    before(&mut watchers[1], "state=offline");
+    let _crashed = node.crash();
+    before(&mut watchers[0], "state=offline");
 }

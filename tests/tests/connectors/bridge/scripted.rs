@@ -306,3 +306,62 @@ fn one_closed_connection_does_not_lower_the_version() {
     send_all(node.tcp(), &["a/b=1"]);
     assert_eq!((peer.hello().version, text(&peer.next())), (Version::V5, "a/b=1".to_owned()));
 }
+
+#[test]
+fn a_backlog_goes_out_no_faster_than_the_rate() {
+    let far = Mock::new();
+    let node = edge(far.address(), &format!("{OUT}\nqos = 1\nrate = 20"));
+    nodes::publish(&node, (0..32).map(|n| ("a/b", n.to_string())));
+    let began = Instant::now();
+    let mut peer = far.welcome(false);
+    for n in 0..32 {
+        let received = peer.next();
+        assert_eq!(text(&received), format!("a/b={n}"));
+        peer.acknowledge(&received, Reason::SUCCESS);
+    }
+    assert!(began.elapsed() >= Duration::from_millis(1_500));
+}
+
+/// This far side sends no Subscription Identifiers.
+#[test]
+fn only_an_unwanted_message_ends_subscriptions() {
+    let far = Mock::new();
+    let _node = edge(far.address(), "incoming = ['a/#']");
+    let mut peer = far.welcome(false);
+    peer.answer_subscription(1);
+    for id in 1..4 {
+        peer.deliver("a/b", b"same", AtLeastOnce, id, false);
+        peer.expect_ack(AckKind::PubAck, id);
+    }
+    peer.deliver("b", b"", AtLeastOnce, 4, false);
+    assert!(matches!(peer.next().packet(), Packet::Unsubscribe(it) if it.filters.iter().any(|filter| filter == "b/#")));
+}
+
+#[test]
+fn a_topic_that_is_denied_with_a_disconnect_holds_only_itself() {
+    let far = Mock::new();
+    let node = edge(far.address(), &format!("{OUT}\nqos = 1"));
+    send_all(node.tcp(), &["a/denied=", "a/good="]);
+    let has_passed = |_| {
+        let mut peer = far.welcome(true);
+        let is_good = text(&peer.next()) == "a/good=";
+        peer.client.send_bytes(&[0xe0, 1, Reason::NOT_AUTHORIZED.0]);
+        is_good
+    };
+    assert!((0..5).any(has_passed));
+}
+
+#[test]
+fn alpn_is_offered_in_the_handshake() {
+    let far = Mock::new();
+    let _node =
+        nodes::one(&connector(far.address(), &format!("{OUT}\nalpn = 'x-hub'")).replace("mqtt:", "mqtts:"), &[]);
+    let (mut stream, mut acceptor) = (far.stream(), rustls::server::Acceptor::default());
+    let accepted = loop {
+        assert!(acceptor.read_tls(&mut stream).unwrap() > 0);
+        if let Some(accepted) = acceptor.accept().unwrap() {
+            break accepted;
+        }
+    };
+    assert_eq!(Vec::from_iter(accepted.client_hello().alpn().unwrap()), [b"x-hub"]);
+}

@@ -31,6 +31,8 @@ pub(super) struct Kafka {
     pub(super) secure: SocketAddr,
     /// For SASL without TLS.
     pub(super) login: SocketAddr,
+    /// An open listener, and the unused address that it advertises.
+    pub(super) astray: [SocketAddr; 2],
     /// Leads to another open listener, which advertises the proxy's address.
     pub(super) proxy: Proxy,
     pub(super) authority: Authority,
@@ -67,13 +69,14 @@ impl Kafka {
     }
 
     fn new(creates_topics: bool) -> Self {
-        let [open, secure, login, hidden, controller] = [(); 5].map(|()| free_address());
+        let [open, secure, login, hidden, controller, astray, unused] = [(); 7].map(|()| free_address());
         let (dir, proxy, authority) = (process::fresh_dir("kafka"), Proxy::to(hidden), Authority::new("Kafka's CA"));
         let identity = authority.issue("kafka", &["127.0.0.1"], false);
         let (direct, proxied) = (format!("OPEN://{open},SECURE://{secure},LOGIN://{login}"), proxy.address);
         let mut settings = format!(
-            "{}\nlisteners={direct},PROXIED://{hidden},CONTROLLER://{controller}\n\
-             advertised.listeners={direct},PROXIED://{proxied}\ncontroller.quorum.voters=1@{controller}\n\
+            "{}\nlisteners={direct},PROXIED://{hidden},ASTRAY://{astray},CONTROLLER://{controller}\n\
+             advertised.listeners={direct},PROXIED://{proxied},ASTRAY://{unused}\n\
+             controller.quorum.voters=1@{controller}\n\
              num.partitions={PARTITIONS}\nauto.create.topics.enable={creates_topics}\n",
             include_str!("server.properties")
         );
@@ -89,7 +92,8 @@ impl Kafka {
         std::fs::write(dir.join("server.properties"), settings).unwrap();
         std::fs::write(dir.join("server.pem"), identity.key + &identity.certificate).unwrap();
         std::fs::write(dir.join("ca.pem"), authority.pem()).unwrap();
-        let kafka = Self { open, secure, login, proxy, authority, dir, child: Mutex::default() };
+        let kafka =
+            Self { open, secure, login, astray: [astray, unused], proxy, authority, dir, child: Mutex::default() };
         let users = [256, 512].map(|bits| format!("--add-scram=SCRAM-SHA-{bits}=[name=app,password={PASSWORD}]"));
         let mut format = kafka.java("kafka.tools.StorageTool");
         format.args(["format", "-t", "AAAAAAAAAAAAAAAAAAAAAg", "-c", "server.properties"]).args(users);
@@ -188,6 +192,13 @@ impl Kafka {
             records.sort_by_key(|record| (record.partition, record.offset));
             Ok(records)
         })
+    }
+
+    /// The code of the compression in the first batch that a topic has on disk.
+    pub(super) fn codec(&self, topic: &str) -> u8 {
+        const ATTRIBUTES_LOW_BYTE: usize = 22;
+        let log = |at| std::fs::read(self.dir.join(format!("data/{topic}-{at}/{:020}.log", 0))).unwrap();
+        (0..PARTITIONS).flat_map(log).nth(ATTRIBUTES_LOW_BYTE).unwrap() & 7
     }
 
     /// The sum of the offsets that a group has committed.

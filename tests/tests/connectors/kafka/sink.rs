@@ -5,10 +5,12 @@ use super::{connector, login};
 use crate::connectors::nodes::{self, dead_letters, publish, reconfigure, until_empty, until_state};
 use crate::connectors::outages::{self, Arrival};
 use crate::connectors::proxy::Proxy;
+use bifro_core::client::Version;
 use bifro_core::message::QoS;
-use bifro_tests::Broker;
+use bifro_mqtt::property::{PropertyId, PropertyWriter};
 use bifro_tests::api::Api;
 use bifro_tests::tls::Authority;
+use bifro_tests::{Broker, Client};
 use krafka::ConsumerRecord;
 use krafka::admin::{AclOperation, AclResourceType};
 use serde_json::json;
@@ -208,4 +210,65 @@ fn certificates_and_passwords_are_read_again() {
     let records = kafka.read("secure");
     assert!(records.len() == 3 && mechanisms.iter().all(|name| values(&records).contains(name)), "{records:?}");
     assert!(!node.log_lines().iter().any(|line| line.contains(PASSWORD) || line.contains("outdated")));
+}
+
+#[test]
+fn compression_tombstones_and_properties_are_used_only_if_asked_for() {
+    let Some(kafka) = Kafka::shared() else { return };
+    let codecs = ["none", "gzip", "snappy", "lz4"];
+    let toml = codecs.map(|name| {
+        kafka.create(name, &[]);
+        let keys = format!("{ALL}compression = '{name}'\ntombstones = true\nproperties = true\nbody = '${{json.t}}'");
+        connector(name, kafka.open, if name == "none" { ALL } else { &keys })
+    });
+    let (node, mut properties) = (nodes::one(&toml.concat(), &[]), Vec::new());
+    PropertyWriter::new(&mut properties)
+        .pair(PropertyId::UserProperty, "unit", "K")
+        .pair(PropertyId::UserProperty, "mqtt-client-id", "another")
+        .str(PropertyId::ContentType, "json")
+        .str(PropertyId::ResponseTopic, "back")
+        .binary(PropertyId::CorrelationData, b"\xff");
+    let mut client = Client::connect(node.tcp(), Version::V5, "device");
+    client.publish_with("a", br#"{"t":1}"#, QoS::AtLeastOnce, false, &properties);
+    client.recv();
+    publish(&node, [("a", "")]);
+    let passed = [
+        ("unit", &b"K"[..]),
+        ("mqtt-content-type", b"json"),
+        ("mqtt-response-topic", b"back"),
+        ("mqtt-correlation-data", b"\xff"),
+    ];
+    for (code, name) in (0..).zip(codecs) {
+        until_empty(&node, name);
+        let (records, is_asked) = (kafka.read(name), code > 0);
+        let headers = records[0].headers[3..].iter().map(|(name, value)| (&**name, value.as_deref().unwrap()));
+        assert_eq!(Vec::from_iter(headers), if is_asked { &passed[..] } else { &[] });
+        assert_eq!((kafka.codec(name), records[1].value.is_none()), (code, is_asked));
+    }
+}
+
+#[test]
+fn a_missing_or_denied_topic_holds_only_itself() {
+    let Some(kafka) = Kafka::shared() else { return };
+    kafka.allow(AclResourceType::Topic, "lane.denied", AclOperation::Describe);
+    ["lane.good", "lane.denied"].into_iter().for_each(|topic| kafka.create(topic, &[]));
+    let keys = format!("{ALL}partitions = 1\ntopic = 'lane.${{topic}}'\n{}", login("plain"));
+    let (node, topics) = (nodes::one(&connector("lanes", kafka.login, &keys), &[]), ["denied", "missing", "good"]);
+    publish(&node, ["1", "2"].into_iter().flat_map(|payload| topics.map(|topic| (topic, payload))));
+    nodes::until("the good topic has all", || kafka.read("lane.good").len() == 2);
+    until_state(&node, "lanes", "held", "topic lane.");
+    kafka.create("lane.missing", &[]);
+    kafka.allow(AclResourceType::Topic, "lane.denied", AclOperation::Write);
+    until_empty(&node, "lanes");
+    for topic in topics {
+        assert_eq!(values(&kafka.read(&format!("lane.{topic}"))), ["1", "2"], "{topic}");
+    }
+}
+
+#[test]
+fn a_wrong_advertised_address_is_named() {
+    let Some(&Kafka { astray: [listener, advertised], .. }) = Kafka::shared() else { return };
+    let node = nodes::one(&connector("astray", listener, ALL), &[]);
+    publish(&node, [("a", "1")]);
+    until_state(&node, "astray", "held", &format!("advertises {advertised}"));
 }

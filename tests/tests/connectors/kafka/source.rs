@@ -10,6 +10,7 @@ use bifro_tests::api::Api;
 use bifro_tests::{Broker, Client, PATIENCE, cluster};
 use krafka::Record;
 use krafka::admin::{AclOperation, AclResourceType};
+use krafka::consumer::TopicPartition;
 use serde_json::json;
 use std::ops::Range;
 use std::time::Instant;
@@ -56,6 +57,7 @@ fn records_become_messages() {
         _ = producer.send(record(b"a", b"aborted")).await?;
         producer.abort().await
     });
+    until("the offset passes the aborted record and its marker", || kafka.committed("bifro.default.orders") == 5);
     kafka.write([record(b"gone", b"").without_value()]);
 
     let received = client.recv_publishes(2);
@@ -181,4 +183,39 @@ fn a_topic_that_is_created_again_is_read_from_its_beginning() {
         let entries = Api::of(&node).list("/queue/messages", &json!({ "name": "kept" }));
         (30..100).all(|number| entries.iter().any(|it| it["message"]["payload"] == *number.to_string()))
     });
+}
+
+/// Only what was there at first is left out: not what comes during a pause, or in a topic that is created later.
+#[test]
+fn a_source_starts_at_the_end_once_and_a_missing_topic_holds_only_itself() {
+    let Some(kafka) = Kafka::shared() else { return };
+    kafka.create("news", &[]);
+    kafka.write(numbered("news", 100..110));
+    let keys = format!("incoming = ['news.later', 'news']\nstart = 'latest'\npaused = false\n{KEPT}");
+    let node = nodes::one(&connector("news", kafka.open, &keys), &[]);
+    until_state(&node, "news", "held", "topic news.later: it does not exist");
+    reconfigure(&node, "paused = false", "paused = true");
+    until_state(&node, "news", "paused", "");
+    kafka.write(numbered("news", 0..10));
+    reconfigure(&node, "paused = true", "");
+    assert_kept(&node, 10);
+    kafka.create("news.later", &[]);
+    kafka.write(numbered("news.later", 10..20));
+    assert_kept(&node, 20);
+    until_state(&node, "news", "running", "");
+}
+
+#[test]
+fn records_that_kafka_has_deleted_unread_are_counted() {
+    let Some(kafka) = Kafka::shared() else { return };
+    kafka.create("brief", &[]);
+    kafka.write([9, 9, 9, 9, 0].map(|number| Record::new("brief", number.to_string()).partition(0)));
+    kafka.with(async |kafka| {
+        let (admin, at) = (kafka.admin(), |offset| [(TopicPartition::new("brief", 0), offset)]);
+        admin.alter_consumer_group_offsets("bifro.default.brief", at(1), Default::default()).await?;
+        admin.delete_records(at(4), Default::default()).await
+    });
+    let node = nodes::one(&connector("brief", kafka.open, &format!("incoming = ['brief']\n{KEPT}")), &[]);
+    assert_kept(&node, 1);
+    node.wait_for_metric("bifro_api_records_missed_total", |missed| missed == 3.0);
 }

@@ -5,6 +5,8 @@ use super::{NAME, config, connector, problem};
 use crate::connectors::nodes::{self, publish, until_empty, until_state};
 use bifro_tests::tls::Authority;
 use serde_json::json;
+use std::net::TcpListener;
+use std::process::Command;
 
 /// An error that would hit every row holds the queue, makes no dead letter, and ends with its repair.
 #[test]
@@ -120,4 +122,53 @@ fn changed_files_are_read_again() {
     assert_eq!(server.sql("SELECT count(*) FROM mqtt_messages"), "2");
     let shown = format!("{queue}{}", node.log_lines().concat());
     assert!(["first secret", "second secret", "url-secret"].iter().all(|secret| !shown.contains(secret)), "{shown}");
+}
+
+#[test]
+fn a_silent_host_is_passed_over_and_each_cause_is_named() {
+    let Some(server) = Server::new() else { return };
+    server.sql("CREATE ROLE writer LOGIN SUPERUSER; ALTER ROLE writer SET default_transaction_read_only = on");
+    let silent = TcpListener::bind("127.0.0.1:0").unwrap();
+    let hosts = format!("{},{}", silent.local_addr().unwrap(), server.proxy.address);
+    let url = format!("postgres://writer@{hosts}/postgres?target_session_attrs=primary&connect_timeout=1");
+    let node = nodes::one(&connector(&url, ""), &[]);
+    publish(&node, [("t/a", "1")]);
+    let queue = until_state(&node, NAME, "retrying", "does not allow writes");
+    assert!(queue["problem"].as_str().unwrap().contains("has not answered in 1s"), "{queue}");
+    server.sql("ALTER ROLE writer RESET ALL");
+    until_empty(&node, NAME);
+    assert_eq!(server.sql("SELECT count(*) FROM mqtt_messages"), "1");
+}
+
+/// Such certificates are their own CA or have no extensions. Issuer, time and name are still checked.
+#[test]
+fn certificates_from_plain_openssl_commands_are_verified() {
+    let Some(mut server) = Server::new() else { return };
+    let node = nodes::one("", &[]);
+    let request = "req -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=localhost";
+    for line in [
+        &format!("{request}/O=CA -x509 -keyout ca.key -out ca"),
+        &format!("{request}/O=CA -x509 -keyout namesake.key -out namesake"),
+        &format!("{request} -keyout db.key -out request"),
+        "x509 -req -in request -CA ca -CAkey ca.key -set_serial 1 -out db",
+        "x509 -req -in request -CA ca -CAkey ca.key -set_serial 2 -out expired -days 0",
+    ] {
+        let output = Command::new("openssl").args(line.split(' ')).current_dir(&node.dir).output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+    }
+    let (port, read) = (server.proxy.address.port(), |name| std::fs::read_to_string(node.dir.join(name)).unwrap());
+    let trial = |host: &str, query: &str| {
+        let query = query.replace("cert=", &format!("cert={}/", node.dir.display()));
+        problem(&node, &config(&format!("postgres://admin@{host}:{port}/postgres?{query}"), json!({})))
+    };
+    for (name, key, version) in [("ca", "ca.key", "1.3"), ("db", "db.key", "1.3"), ("db", "db.key", "1.2")] {
+        server.present(&read(name), &read(key), &format!("ssl_max_protocol_version = 'TLSv{version}'"));
+        assert_eq!(trial("127.0.0.1", "sslmode=require"), "");
+        assert_eq!(trial("127.0.0.1", "sslmode=verify-ca&sslrootcert=ca"), "");
+        assert_eq!(trial("localhost", "sslmode=verify-full&sslrootcert=ca"), "");
+        assert!(trial("127.0.0.1", "sslmode=verify-full&sslrootcert=ca").contains("NotValidForName"));
+        assert!(trial("localhost", "sslmode=prefer&sslrootcert=namesake").contains("invalid peer certificate"));
+    }
+    server.present(&read("expired"), &read("db.key"), "");
+    nodes::until("it has expired", || trial("localhost", "sslrootcert=ca").to_lowercase().contains("expired"));
 }

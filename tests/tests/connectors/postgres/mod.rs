@@ -2,6 +2,7 @@
 
 mod access;
 mod once;
+mod pooler;
 mod rows;
 mod server;
 

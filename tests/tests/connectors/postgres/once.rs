@@ -195,3 +195,66 @@ fn a_copied_cluster_starts_paused_and_hides_no_row_of_its_original() {
     let copy_of_copy = copy.stop().begin_with(&["--as-new-cluster", "second"]).until_ready();
     until_state(&copy_of_copy, NAME, "paused", "is a copy");
 }
+
+/// A trigger sees each element once and in order. After a restore, nothing is applied again and no dead letter is lost.
+#[test]
+fn each_record_of_an_upsert_takes_effect_once() {
+    let Some(server) = Server::new() else { return };
+    server.sql(
+        r#"CREATE TABLE latest (source text, "it's\" int CHECK ("it's\" > 0)); CREATE TABLE history (n serial, new text);
+        CREATE FUNCTION note() RETURNS trigger LANGUAGE plpgsql AS
+            'BEGIN INSERT INTO history VALUES (DEFAULT, NEW::text); RETURN NULL; END';
+        CREATE TRIGGER note AFTER INSERT OR UPDATE ON latest FOR EACH ROW EXECUTE FUNCTION note()"#,
+    );
+    let keys = r#"table = 'latest'
+        upsert = ['source']
+        each = 'json'
+        columns = { source = '${item.0}', "it's\\" = '${item.1}' }"#;
+    let toml = connector(&server.url("admin"), keys);
+    let old = nodes::one(&toml, &[]);
+    let payloads = [r#"[["a",1],["b",2],["a",3]]"#, r#"[["b",4],["b",-5]]"#, "[[null,6]]"];
+    publish(&old, payloads.map(|payload| ("t/a", payload)));
+    until_state(&old, NAME, "held", "create a unique index");
+    let backup = back_up(&old);
+    server.sql("CREATE UNIQUE INDEX ON latest (source)");
+    assert_eq!(until_empty(&old, NAME)["dead_letters"], 2);
+    for payload in [r#"[["a",7]]"#, r#"[["a",8],["a",9]]"#] {
+        publish(&old, [("t/a", payload)]);
+        until_empty(&old, NAME);
+    }
+
+    let new = nodes::one(&toml, &[]);
+    Api::of(&new).ctl(&["restore", &backup], 0);
+    until_queue(&new, NAME, |queue| queue["dead_letters"] == 2 && queue["messages"] == 0);
+    assert_eq!(server.sql("TABLE latest ORDER BY 1"), "a|9\nb|4");
+    server.sql(r#"ALTER TABLE latest DROP CONSTRAINT "latest_it's\_check""#);
+    Api::of(&new).ok("POST /queue/replay", &json!({ "name": NAME }));
+    server.until_sql("SELECT string_agg(new, '' ORDER BY n) FROM history", "(a,1)(b,2)(a,3)(b,4)(a,7)(a,8)(a,9)(b,-5)");
+}
+
+#[test]
+fn a_position_that_went_back_is_reported() {
+    let Some(server) = Server::new() else { return };
+    let node = nodes::one(&connector(&server.url("admin"), "partitions = 1"), &[]);
+    publish_numbers(&node, 0..10);
+    until_empty(&node, NAME);
+    server.sql("UPDATE bifro_positions SET number = number - 3");
+    server.proxy.close_all();
+    publish_numbers(&node, 10..11);
+    node.wait_for_metric("bifro_api_records_missed_total", |missed| missed == 3.0);
+    node.wait_for_log("the cause", |line| line.contains("has lost committed messages"));
+}
+
+#[test]
+fn old_refusals_are_deleted_and_old_positions_stay() {
+    let Some(server) = Server::new() else { return };
+    server.sql("CREATE TABLE readings (value int)");
+    let node = nodes::one(&connector(&server.url("admin"), READINGS), &[]);
+    publish_numbers(&node, 0..1);
+    until_empty(&node, NAME);
+    server.sql("INSERT INTO bifro_positions VALUES ('t', 'a', 2, 1, '2001-01-01'), ('t', 'a-1', 1, -1, '2001-01-01')");
+    publish(&node, [("t/a", "text")]);
+    assert_eq!(until_empty(&node, NAME)["dead_letters"], 1);
+    assert_eq!(server.sql("SELECT incarnation FROM bifro_positions WHERE table_name = 't'"), "a");
+    assert_eq!(server.sql("SELECT count(*) FROM bifro_positions WHERE incarnation LIKE '%-%'"), "1");
+}

@@ -80,10 +80,10 @@ fn a_bad_message_does_not_stop_its_batch() {
     let bad: [(&[u8], &str); 11] = [
         (br#"{"n":-1}"#, "violates check constraint"),
         (br#"{"n":0}"#, "duplicate key"),
-        (br#"{"n":"x"}"#, "invalid input syntax"),
+        (br#"{"n":"1x"}"#, "column \"n\": PostgreSQL: invalid input syntax"),
         (b"{}", "not-null constraint"),
-        (br#"{"n":99,"short":"abcd"}"#, "too long"),
-        (br#"{"n":99,"code":"abcd"}"#, "too long"),
+        (br#"{"n":99,"short":"abcd"}"#, "column \"short\": PostgreSQL: value too long"),
+        (br#"{"n":99,"code":"abcd"}"#, "column \"code\": PostgreSQL: value too long"),
         (br#"{"n":99,"words":"'open"}"#, "tsvector"),
         (br#"{"n":99,"short":"\u0000"}"#, "NUL"),
         (b"\"\xff\"", "not JSON"),
@@ -166,4 +166,31 @@ fn a_unix_time_inside_text_or_a_nested_type_is_never_read_as_a_date() {
     assert_eq!(until_empty(&node, NAME)["dead_letters"], bad.len());
     let rows = server.sql("SELECT one, list[1], lower(span) FROM times");
     assert_eq!(rows, "2027-01-15 08:01:42.25|2027-01-15 08:01:42|2027-01-15 00:00:00");
+}
+
+#[test]
+fn a_whole_number_fits_an_integer_in_any_notation() {
+    let Some(server) = Server::new() else { return };
+    server.sql("CREATE TABLE counts (one bigint, list int8[])");
+    let keys = "table = 'counts'\ncolumns = { one = '${json.0}', list = '${json}' }";
+    let node = nodes::one(&connector(&server.url("admin"), keys), &[]);
+    publish(&node, ["[21.0,3e2]", "[21.5]", "[\"off\"]", "[9007199254740993.0]"].map(|payload| ("t/a", payload)));
+    assert_eq!(until_empty(&node, NAME)["dead_letters"], 2);
+    assert_eq!(server.sql("TABLE counts ORDER BY 1"), "21|{21,300}\n9007199254740993|{9007199254740993}");
+}
+
+#[test]
+fn a_row_without_a_table_partition_is_blamed_only_when_most_others_pass() {
+    let Some(server) = Server::new() else { return };
+    server
+        .sql("CREATE TABLE days (day int) PARTITION BY LIST (day); CREATE TABLE d PARTITION OF days FOR VALUES IN (1)");
+    let keys = "paused = true\ntable = 'days'\ncolumns.day = '${payload}'";
+    let node = nodes::one(&connector(&server.url("admin"), keys), &[]);
+    publish(&node, ["1", "2", "1", "2"].map(|day| ("t/a", day)));
+    reconfigure(&node, "paused = true", "");
+    assert_eq!(nodes::until_state(&node, NAME, "held", "no partition")["dead_letters"], 0);
+    assert_eq!(server.sql("SELECT count(*) FROM days"), "1");
+    publish(&node, [("t/a", "1"); 2]);
+    assert_eq!(until_empty(&node, NAME)["dead_letters"], 2);
+    assert_eq!(server.sql("SELECT count(*) FROM days"), "4");
 }

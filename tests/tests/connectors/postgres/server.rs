@@ -57,7 +57,8 @@ impl Server {
         Some(server)
     }
 
-    fn command(&self, program: &str) -> Command {
+    /// A program of PostgreSQL, or one with an absolute path.
+    pub(super) fn command(&self, program: &str) -> Command {
         let mut command = Command::new(self.programs.join(program));
         command.env_clear().env("PGDATA", &self.dir).current_dir(&self.dir).stdin(Stdio::null());
         if let Some(user) = other_user() {
@@ -66,7 +67,7 @@ impl Server {
         command
     }
 
-    fn write(&self, name: &str, text: &str) {
+    pub(super) fn write(&self, name: &str, text: &str) {
         let file = self.dir.join(name);
         fs::write(&file, text).unwrap();
         fs::set_permissions(&file, Permissions::from_mode(0o600)).unwrap();
@@ -96,10 +97,15 @@ impl Server {
 
     /// Restarts with TLS. Client certificates must come from `clients`.
     pub(super) fn use_tls(&mut self, identity: &Identity, clients: &Authority) {
-        self.write("server.crt", &identity.certificate);
-        self.write("server.key", &identity.key);
         self.write("clients.crt", &clients.pem());
-        self.write("postgresql.auto.conf", "ssl = on\nssl_ca_file = 'clients.crt'\n");
+        self.present(&identity.certificate, &identity.key, "ssl_ca_file = 'clients.crt'");
+    }
+
+    /// Restarts with a certificate and one more setting.
+    pub(super) fn present(&mut self, certificate: &str, key: &str, setting: &str) {
+        self.write("server.crt", certificate);
+        self.write("server.key", key);
+        self.write("postgresql.auto.conf", &format!("ssl = on\n{setting}\n"));
         self.stop(libc::SIGINT);
         self.start();
     }
