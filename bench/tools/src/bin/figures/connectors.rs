@@ -17,13 +17,13 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 const TOPICS: u64 = 1_000;
-const ROUNDS: usize = 3;
+pub(crate) const ROUNDS: usize = 3;
 
 fn publish(address: SocketAddr, count: u64) {
     publish_all(address, (0..count).map(|n| format!("telemetry/{}", n % TOPICS)), QoS::AtLeastOnce);
 }
 
-fn until(what: &str, patience: Duration, is_met: impl Fn() -> bool) {
+pub(crate) fn until(what: &str, patience: Duration, is_met: impl Fn() -> bool) {
     let began = Instant::now();
     while !is_met() {
         assert!(began.elapsed() < patience, "waited in vain until {what}");
@@ -31,7 +31,7 @@ fn until(what: &str, patience: Duration, is_met: impl Fn() -> bool) {
     }
 }
 
-fn queue(broker: &Broker, field: &str) -> u64 {
+pub(crate) fn queue(broker: &Broker, field: &str) -> u64 {
     let queue = Api::of(broker).until("GET /queue", &json!({ "name": "out" }), |it| it["state"] != "unavailable");
     queue[field].as_u64().expect("a number")
 }
@@ -73,7 +73,7 @@ fn of_mosquitto(hub: &Broker, count: u64) -> [f64; 2] {
     rates
 }
 
-fn row(what: &str, mut rounds: Vec<[f64; 2]>) -> Row {
+pub(crate) fn row(what: &str, mut rounds: Vec<[f64; 2]>) -> Row {
     rounds.sort_by(|one, other| one[0].total_cmp(&other[0]));
     let ([lowest, _], [cpu, real], [highest, _]) = (rounds[0], rounds[ROUNDS / 2], rounds[ROUNDS - 1]);
     Row::new(what, format!("{cpu:.0} [{lowest:.0} to {highest:.0}] per second of CPU time, {real:.0}/s"))

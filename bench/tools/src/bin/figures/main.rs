@@ -10,6 +10,7 @@
 mod api;
 mod backlogs;
 mod cluster;
+mod columns;
 mod connectors;
 mod cpus;
 mod durable;
@@ -66,7 +67,7 @@ fn selected_rows(group: &str) -> Vec<String> {
 
 fn main() {
     let wanted: Vec<String> = std::env::args().skip(1).collect();
-    let all: [(&str, Measure); 21] = [
+    let all: [(&str, Measure); 22] = [
         ("syscalls", syscalls::measure),
         ("isolation", isolation::measure),
         ("straggler", straggler::measure),
@@ -79,6 +80,7 @@ fn main() {
         ("replaced", backlogs::replaced),
         ("durable", durable::measure),
         ("connectors", connectors::measure),
+        ("columns", columns::measure),
         ("backlog", connectors::backlog),
         ("api", api::measure),
         ("users", users::measure),
