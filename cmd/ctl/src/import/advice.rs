@@ -79,7 +79,7 @@ const OPTIONS: &[(Scope, &str, &str)] = &[
     (
         Bridge,
         "notification_topic notifications_local_only",
-        "the state is not published on a topic; see `bifroctl connector` and the metrics",
+        "set `status_topic` in the connector; it gets online and offline instead of 1 and 0",
     ),
     (
         Bridge,
@@ -89,7 +89,7 @@ const OPTIONS: &[(Scope, &str, &str)] = &[
     (Bridge, "keepalive_interval", "Keep Alive is 60 s; timeout_s sets how long the far side may be silent"),
     (Bridge, "try_private", "not needed: the bridge flag is tried, and dropped if the far side refuses it"),
     (Bridge, "bridge_attempt_unsubscribe", "not needed: a subscription that `incoming` lacks is always ended"),
-    (Bridge, "bridge_alpn", "a connector sends no ALPN; use a port of the far side that needs none, such as 8883"),
+    (Bridge, "bridge_alpn", "set `alpn` in the connector"),
     (Bridge, "bridge_*", "a connector has no such setting; check that the far side accepts it without"),
     (
         Global,

@@ -207,14 +207,14 @@ fn shared_keys(
         line.note(report, "the session is always persistent, so the far side queues messages for the bridge");
     }
     if let Some(line) = section.enabled("notifications")? {
-        line.note(report, "the state is not published on a topic; see `bifroctl connector` and the metrics");
+        line.note(report, "set `status_topic` in the connector; it gets online and offline instead of 1 and 0");
     }
     Ok((keys, ca))
 }
 
 fn url(line: &Directive, uses_tls: bool, report: &mut Report) -> Result<String, LoadError> {
     if line.value.split_ascii_whitespace().nth(1).is_some_and(|word| !word.starts_with('#')) {
-        line.note(report, "only the first address is imported; for failover, use a host name with several addresses");
+        line.note(report, "only the first address is imported; set `fallback_url` in the connector for a second one");
     }
     // As in mosquitto, the last colon begins the port, and the default port is the same with TLS.
     let (host, port) = match line.word().rsplit_once(':') {
