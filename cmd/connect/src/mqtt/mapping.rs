@@ -214,5 +214,8 @@ mod tests {
         for payload in [&b"a/b"[..], b"#", b"+", b"\0", b"\xff"] {
             assert!(topic(payload).is_err(), "{payload:?}");
         }
+        let both = "a/b";
+        let message = Decoded::new(PartitionEntry::new(both, both.as_bytes()));
+        assert!(mapping.outgoing(&message.whole()).is_err(), "a payload is never the topic");
     }
 }

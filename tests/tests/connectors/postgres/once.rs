@@ -201,7 +201,8 @@ fn a_copied_cluster_starts_paused_and_hides_no_row_of_its_original() {
 fn each_record_of_an_upsert_takes_effect_once() {
     let Some(server) = Server::new() else { return };
     server.sql(
-        r#"CREATE TABLE latest (source text, "it's\" int CHECK ("it's\" > 0)); CREATE TABLE history (n serial, new text);
+        r#"CREATE TABLE latest (source text, "it's\" int CHECK ("it's\" > 0));
+        CREATE TABLE history (n serial, new text);
         CREATE FUNCTION note() RETURNS trigger LANGUAGE plpgsql AS
             'BEGIN INSERT INTO history VALUES (DEFAULT, NEW::text); RETURN NULL; END';
         CREATE TRIGGER note AFTER INSERT OR UPDATE ON latest FOR EACH ROW EXECUTE FUNCTION note()"#,
