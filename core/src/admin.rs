@@ -236,6 +236,8 @@ pub enum StoreCommand {
     Partitions(QueueSelector, Reply<ServedPartitions>),
     /// Operate on one partition. The shard must know the tenant.
     Partition(Arc<TenantCtx>, PartitionId, PartitionOp, Reply<PartitionOutcome>),
+    /// A command about the jobs of workers.
+    Jobs(crate::jobs::JobCommand),
     /// Look a client id up in the shard's part of the session dict, whatever its user. The answer is `None` if that
     /// part may be incomplete.
     Connections(SessionKey, Reply<Option<Vec<ConnectionPlace>>>),

@@ -16,6 +16,7 @@ pub mod fair;
 pub mod id_table;
 pub mod ids;
 pub mod inquiry;
+pub mod jobs;
 pub mod lanes;
 pub mod limits;
 pub mod message;

@@ -184,6 +184,9 @@ metric_cells! {
         dropped_presence: Counter, "Presence events that some receiver has missed, because it had no room or no leader.";
         dropped_handed_back: Counter, "Messages that a member of a shared group has left behind, and no other member has taken.";
         outbox_messages: Gauge, "Messages that wait for a leader or a link.";
+        jobs_sent: Counter, "Jobs given to the workers of queues.";
+        jobs_retried: Counter, "Those of them that a worker had been given before, and had not finished.";
+        jobs_crowded: Counter, "Times that a partition had a free worker, but could read no further because too many jobs wait for their keys.";
         wills_published: Counter, "Wills published.";
         takeovers: Counter, "Sessions kicked by another connection with their client id.";
         links: Gauge, "Links of this shard to other nodes.";

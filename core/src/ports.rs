@@ -18,7 +18,7 @@ pub use inbox::{
 pub use matches::{GroupMatch, InboxPlaces, LivePlaces, Matches, Receiver};
 
 use crate::client::Client;
-use crate::ids::{ConnRef, NodeIdx, RangeIdx, ReqId, ShardId, TenantIdx};
+use crate::ids::{ConnRef, NodeIdx, RangeIdx, ReqId, ShardId, Slot, TenantIdx};
 use crate::message::{Message, QoS};
 use crate::plugin::Authorizer;
 use crate::round::Standing;
@@ -299,6 +299,10 @@ pub enum Completion {
         /// Where it stays until `finish_errand`.
         stored: StoredErrand,
     },
+    /// Jobs for a worker on this shard.
+    Jobs(crate::jobs::Handout),
+    /// This connection must close, because it does not answer its jobs.
+    WorkerHangs(Slot),
     /// Something an operator may want to know.
     Event(crate::event::Event),
 }

@@ -218,6 +218,9 @@ impl ConnectorConfig {
             when_full: self.when_full,
             keep_s: self.keep_s,
             ack_timeout_s: None,
+            max_deliveries: None,
+            retry_delay_ms: None,
+            jobs_per_worker: None,
         }
     }
 }

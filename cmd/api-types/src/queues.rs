@@ -67,9 +67,18 @@ pub struct QueueConfig {
     /// For how many seconds delivered messages are kept for a replay, while `max_mib` has room. Default: 0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub keep_s: Option<u32>,
-    /// A worker that acknowledges nothing for this long is disconnected. Default: 60.
+    /// The time that a worker has for a job. Default: 60.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ack_timeout_s: Option<u32>,
+    /// A job that fails so often becomes a dead letter. Default: 5.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub max_deliveries: Option<u32>,
+    /// The pause before the first retry of a job. It doubles up to six times. Default: 1000.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub retry_delay_ms: Option<u32>,
+    /// The most jobs that a worker has at once. Default: 64.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub jobs_per_worker: Option<u16>,
 }
 
 /// Where a queue is declared.

@@ -5,6 +5,7 @@ use super::error::{ConfigError, ConfigErrors};
 use bifro_api_types::connectors::ConnectorConfig;
 use bifro_api_types::queues::{QueueConfig, WhenFull};
 use bifro_connect::ConfigError as KeyError;
+use bifro_core::jobs::JobTerms;
 use bifro_core::limits::TOPIC_LEVELS_HARD_MAX;
 use bifro_core::queue::{KEY_LEVEL_MAX, PARTITIONS_MAX, PartitionId, Share, Terms};
 use bifro_core::tenant::{DEFAULT_TENANT, check_name};
@@ -36,7 +37,7 @@ pub(crate) struct Shape {
     pub(crate) first: Share,
     /// Without a revision.
     pub(crate) terms: Terms,
-    pub(crate) ack_timeout: Duration,
+    pub(crate) jobs: JobTerms,
 }
 
 impl Shape {
@@ -80,6 +81,19 @@ fn check_filters(filters: &[String]) -> Result<(), KeyError> {
     })
 }
 
+/// The defaults of keys that release 0.3 does not know are not written into `config`.
+fn job_terms(config: &mut QueueConfig) -> Result<JobTerms, KeyError> {
+    let ack_timeout_s = *config.ack_timeout_s.get_or_insert(60);
+    let (deliveries_max, window) = (config.max_deliveries.unwrap_or(5), config.jobs_per_worker.unwrap_or(64));
+    let counts =
+        [("ack_timeout_s", ack_timeout_s), ("max_deliveries", deliveries_max), ("jobs_per_worker", window.into())];
+    if let Some((key, _)) = counts.iter().find(|(_, count)| *count == 0) {
+        return Err(KeyError::new(key, "it must be at least 1"));
+    }
+    let retry_delay = Duration::from_millis(config.retry_delay_ms.unwrap_or(1_000).into());
+    Ok(JobTerms { ack_timeout: Duration::from_secs(ack_timeout_s.into()), deliveries_max, retry_delay, window })
+}
+
 impl Definition {
     pub(crate) fn connector(&self) -> Option<&ConnectorConfig> {
         match self {
@@ -110,7 +124,7 @@ impl Definition {
         let tenant = config.tenant.get_or_insert_with(|| DEFAULT_TENANT.to_owned()).clone();
         let partitions = *config.partitions.get_or_insert(4);
         let max_mib = *config.max_mib.get_or_insert(4_096);
-        let ack_timeout_s = *config.ack_timeout_s.get_or_insert(60);
+        let jobs = job_terms(&mut config)?;
         let key_level = key_level(config.partition_by.get_or_insert_with(|| "topic".to_owned()))?;
         check_queue_name(&config.name)?;
         check_name(&tenant).map_err(|problem| KeyError::new("tenant", problem))?;
@@ -118,8 +132,8 @@ impl Definition {
         if !(1..=PARTITIONS_MAX).contains(&partitions) {
             return Err(KeyError::new("partitions", format!("allowed is 1 to {PARTITIONS_MAX}")));
         }
-        if let Some((key, _)) = [("max_mib", max_mib), ("ack_timeout_s", ack_timeout_s)].iter().find(|it| it.1 == 0) {
-            return Err(KeyError::new(key, "it must be at least 1"));
+        if max_mib == 0 {
+            return Err(KeyError::new("max_mib", "it must be at least 1"));
         }
         let terms = Terms {
             filters: BTreeSet::from_iter(&config.filters).into_iter().cloned().collect(),
@@ -128,9 +142,8 @@ impl Definition {
             keep_s: config.keep_s.unwrap_or(0),
             revision: 0,
         };
-        let (first, ack_timeout) =
-            (Share { partitions, key_level, index: 0 }, Duration::from_secs(ack_timeout_s.into()));
-        Ok(Shape { tenant, config, first, terms, ack_timeout })
+        let first = Share { partitions, key_level, index: 0 };
+        Ok(Shape { tenant, config, first, terms, jobs })
     }
 }
 
@@ -203,6 +216,11 @@ mod tests {
             (format!("{HOOK}{HOOK}"), 7, "connector[1].name"),
             ("[[queue]]\nname = \"a/b\"\nfilters = [\"x\"]".to_owned(), 2, "queue[0].name"),
             ("[[queue]]\nname = \"q\"\nfilters = [\n\"x\",\n\"a/#/b\"]".to_owned(), 5, "queue[0].filters[1]"),
+            (
+                "[[queue]]\nname = \"q\"\nfilters = [\"x\"]\njobs_per_worker = 0".to_owned(),
+                4,
+                "queue[0].jobs_per_worker",
+            ),
             (many, 3, "queue[0].filters"),
         ] {
             let errors = Loaded::parse(&text, Source::Defaults).expect_err(&text).0;

@@ -109,7 +109,7 @@ impl Note {
 }
 
 /// A reader's progress. A partition applies all of it, or nothing.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Settlement {
     /// The epoch of the reader.
     pub epoch: u64,

@@ -70,6 +70,7 @@ impl Broker {
             Command::Reload(reload) => {
                 self.clients.authorizer = reload.authorizer.clone();
                 self.share_policy();
+                self.workers.review_all();
                 for tenant in &reload.tenants {
                     self.services.ask().set_tenant(tenant.clone());
                     self.clients.tenants.set(tenant.clone());

@@ -285,6 +285,8 @@ impl Broker {
             Completion::Redeliver { tenant, filter, group, message, stored } => {
                 self.route(Event::HandedBack(HandedBack { tenant, filter, group, message, stored: Some(stored) }));
             }
+            Completion::Jobs(handout) => self.send_jobs(handout),
+            Completion::WorkerHangs(slot) => self.dismiss_worker(slot),
             Completion::Event(event) => self.clients.report(event),
         }
     }

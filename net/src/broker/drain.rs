@@ -95,9 +95,12 @@ impl Broker {
         if has_connections || !self.services.peek().is_handed_over() {
             return false;
         }
-        // Wait for session state and wills to be stored.
+        // Wait for session state, wills and the results of jobs to be stored.
         let is_detaching = self.services.requests.values().any(|awaited| matches!(awaited, Awaited::Leave { .. }));
-        if (is_detaching || self.router.has_unrepeatable() || self.endings.has_last_steps())
+        if (is_detaching
+            || self.router.has_unrepeatable()
+            || self.endings.has_last_steps()
+            || self.services.peek().has_workers())
             && drain.may_wait(self.now, &self.nodes)
         {
             return false;

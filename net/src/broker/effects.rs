@@ -6,9 +6,10 @@ use super::completion::{Awaited, Requests};
 use super::ending::LastStep;
 use super::publish::{Departure, Event, HandedBack};
 use super::subscriptions::Subscription;
-use super::{Broker, ShardMessage, Worked};
+use super::{Broker, ShardMessage};
 use bifro_core::event::{Event as Report, EventKind};
 use bifro_core::ids::{InboxSeq, ReqId, Slot, publisher_key};
+use bifro_core::jobs::Fate;
 use bifro_core::plugin::AuthRequest;
 use bifro_core::ports::{AttachTerms, DetachState, InboxOwner, Origin};
 use bifro_core::queue::WORKER_PREFIX;
@@ -67,12 +68,12 @@ impl Broker {
                 }
             }
             Effect::Subscribe { token, full, filter, group, options, .. } => {
-                if full.starts_with(WORKER_PREFIX) && self.clients.conns.get(slot).is_some() {
-                    self.workers.add(slot);
+                if !filter.starts_with(WORKER_PREFIX) || self.admit_worker(slot, token, &filter, group.is_some()) {
+                    self.requests().subscribe(slot, Subscription { token, full, filter, group, options });
                 }
-                self.requests().subscribe(slot, Subscription { token, full, filter, group, options });
             }
             Effect::Unsubscribe { token, full, filter, group } => {
+                self.workers.review_if_known(slot);
                 self.requests().unsubscribe(slot, token, &full, &filter, group.as_ref());
             }
             Effect::Applied(code) => self.admin.subscription_changed(slot, code),
@@ -92,8 +93,7 @@ impl Broker {
                 self.requests().with_inbox(slot, |services, now, owner| services.hand_back(now, req, owner, seqs));
             }
             Effect::CommitRetained => self.requests().with_inbox(slot, RangeServices::commit_retained),
-            Effect::TooLarge(ticket) => self.workers.finish(self.now, slot, &mut vec![ticket], Worked::TooLarge),
-            Effect::Declined(seq, code) => self.workers.finish(self.now, slot, &mut vec![seq], Worked::Declined(code)),
+            Effect::JobEnded(ticket, fate) => self.finish_jobs(slot, std::iter::once(ticket), fate),
             Effect::Reattach(in_hand) => {
                 self.metrics.inboxes_moved.add(1);
                 self.requests().with_inbox(slot, |services, now, owner| services.reattach(now, owner, in_hand));
@@ -126,7 +126,7 @@ impl Broker {
     }
 
     fn commit(&mut self, slot: Slot, mut done: Vec<InboxSeq>) {
-        self.workers.finish(self.now, slot, &mut done, Worked::Taken);
+        self.finish_jobs(slot, done.extract_if(.., |seq| seq.is_ticket()), Fate::Done);
         if !done.is_empty() {
             self.requests().with_inbox(slot, |services, now, owner| services.commit(now, owner, done));
         }
@@ -135,7 +135,7 @@ impl Broker {
     fn session_event(&mut self, slot: Slot, event: Report) {
         if event.kind == EventKind::ClientConnected {
             self.arrivals.note_connected(self.now, slot);
-            self.workers.resume(&self.clients, slot);
+            self.resume_worker(slot);
             self.publish_presence(slot, None);
         }
         self.clients.report(event);
@@ -237,7 +237,7 @@ impl Broker {
             self.clients.leaving.push_back(slot);
         }
         self.admin.abandon_changes(slot);
-        self.workers.remove(slot);
+        self.remove_worker(slot, closed);
         self.publish_presence(slot, Some(closed));
         self.clients.observe_end(slot, closed);
         self.clients.begin_closing(slot);

@@ -72,7 +72,7 @@ pub use settings::{BrokerSettings, ListenerSettings};
 pub use shard::{HEARTBEAT, Shard, ShardParts};
 pub use tenants::{TenantPolicy, TenantRegistry};
 pub use uplinks::Uplinks;
-pub use workers::{Assignment, Worked, WorkerReport};
+pub use workers::{Assignment, OlderCommand, WorkerReport};
 
 use bifro_core::event::Event;
 use bifro_core::ids::{NodeId, ShardId, Slot};
@@ -266,6 +266,7 @@ impl Broker {
         self.advance_pace();
         loop {
             self.run_effects();
+            self.enrol_workers();
             // An answer of the services may lead to a new request, which must not wait for the next turn.
             if self.services.end_turn(self.now) {
                 continue;

@@ -10,6 +10,8 @@
 //! | [`dist::RouteSection`] | routes | tenant, levels before a wildcard |
 //! | [`dist::MatchCache`] | one shard's cached matches | nothing: one per shard |
 //! | [`inbox::InboxTable`] | persistent sessions | tenant, client id |
+//! | [`jobs::Dispatcher`] | the unfinished jobs of a partition | partition |
+//! | [`jobs::Crew`] | workers, and the jobs that they have | nothing: one per shard |
 //! | [`retain::RetainTable`] | retained messages | tenant, topic |
 #![no_std]
 extern crate alloc;
@@ -21,6 +23,7 @@ mod deadlines;
 pub mod dict;
 pub mod dist;
 pub mod inbox;
+pub mod jobs;
 mod key;
 pub mod limits;
 pub mod record;

@@ -6,6 +6,7 @@
 use super::dict::DictMessage;
 use super::dist::{DistMessage, RangeMessage};
 use super::inbox::Envelope;
+use super::jobs::JobMessage;
 use super::leaderships::LeadershipMessage;
 use super::leases::LeaseMessage;
 use super::retain::RetainMessage;
@@ -21,6 +22,8 @@ pub enum Message {
     Range(RangeMessage),
     /// For the inbox service.
     Inbox(Envelope),
+    /// For the job service.
+    Job(JobMessage),
     /// For the retain service.
     Retain(RetainMessage),
     /// For leadership tracking.
@@ -44,6 +47,7 @@ wrap!(
     Dist(DistMessage),
     Range(RangeMessage),
     Inbox(Envelope),
+    Job(JobMessage),
     Retain(RetainMessage),
     Leadership(LeadershipMessage),
     Lease(LeaseMessage)

@@ -7,6 +7,7 @@
 //! |---|---|
 //! | `leaderships` | who leads which inbox range; the start and the end of this node's leaderships |
 //! | `sync` | what is still to be sent over links that have just come up |
+//! | `jobs` | the workers of queues, and the dispatchers of the partitions here |
 //! | `inbox` | persistent sessions, and open requests to their leaders |
 //! | `retain` | retained messages, their replication, and searches |
 //! | `dict` | the owners of client ids |
@@ -31,6 +32,7 @@ mod context;
 mod dict;
 mod dist;
 mod inbox;
+mod jobs;
 mod leaderships;
 mod leases;
 mod links;
@@ -63,6 +65,7 @@ pub struct RangeServices {
     dict: dict::DictService,
     dist: dist::DistService,
     inbox: inbox::InboxService,
+    jobs: jobs::JobService,
     retain: retain::RetainService,
     leases: leases::Leases,
     syncs: sync::Syncs,

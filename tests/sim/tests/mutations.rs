@@ -104,6 +104,8 @@ fn script(name: &str) -> Option<services::Script> {
         "AcknowledgeLostForwards" => Some(services::Script::BrokenLink),
         "TransferUnprepared" => Some(services::Script::Maintenance),
         "SkipUnledRanges" => Some(services::Script::TwoOfFive),
+        "IgnoreHeldJobs" | "LeaveKeysFree" => Some(services::Script::WorkersInMaintenance),
+        "SettleSuspects" => Some(services::Script::Workers),
         _ => None,
     }
 }
@@ -141,6 +143,9 @@ const fn finder(mutation: QueueMutation) -> (&'static str, u64) {
         QueueMutation::IgnoreBound => ("a full partition has taken more", 4),
         QueueMutation::NumberByClock => ("names two entries", 3),
         QueueMutation::QueueWithoutNote => ("is queued a second time", 1),
+        QueueMutation::IgnoreHeldJobs => ("a job is repeated", 0),
+        QueueMutation::SettleSuspects => ("no worker has finished it", 0),
+        QueueMutation::LeaveKeysFree => ("a key is with two workers", 0),
         QueueMutation::RepeatDeadLetters => ("is a dead letter a second time", 18),
     }
 }
@@ -150,7 +155,8 @@ fn every_mistake_planted_in_queues_is_found_by_its_invariant() {
     let is_missed = |&mutation: &QueueMutation| {
         let (words, known) = finder(mutation);
         let (bound, queue_mutation) = (services::Bound::of(known), Some(mutation));
-        let options = services::Options { has_queue: true, queue_mutation, ..services::Options::new(3, 1) };
+        let script = script(&format!("{mutation:?}"));
+        let options = services::Options { has_queue: true, queue_mutation, script, ..services::Options::new(3, 1) };
         let seeds = std::iter::once(known).chain(0..SERVICES_SEEDS).filter(|&seed| services::Bound::of(seed) == bound);
         let mut failures = seeds.filter_map(|seed| services::simulate(seed, &options).err());
         let found = failures.find(|failure| failure.violation.contains(words));

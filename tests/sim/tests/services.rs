@@ -47,6 +47,17 @@ fn a_full_queue_neither_starves_a_publisher_nor_reorders_its_messages() {
 }
 
 #[test]
+fn workers_finish_all_good_jobs_through_failures_and_repeat_none_in_maintenance() {
+    for script in [Script::Workers, Script::WorkersInMaintenance] {
+        let (options, mut total) = (Options { script: Some(script), ..Options::new(3, 1) }, QueueReport::default());
+        for seed in 0..2 {
+            total.add(&simulate(seed, &options).unwrap_or_else(|failure| panic!("{failure}")).queue);
+        }
+        assert!(total.moves > 0 && total.dead_letters > 0, "{total}");
+    }
+}
+
+#[test]
 fn five_nodes_keep_their_promises() {
     assert_eq!(run(0..1, &Options::new(5, 1)).episodes, 1);
 }

@@ -3,9 +3,8 @@
 use super::nodes::{self, dead_letters, items, number, publish, until_empty, until_queue};
 use bifro_core::client::Version;
 use bifro_core::message::QoS;
-use bifro_mqtt::codec::AckKind;
-use bifro_mqtt::packet::Packet;
-use bifro_mqtt::property::{PropertyId, PropertyWriter};
+use bifro_mqtt::packet::{Ack, Packet};
+use bifro_mqtt::property::{Properties, PropertyId, PropertyWriter};
 use bifro_mqtt::reason::Reason;
 use bifro_tests::api::Api;
 use bifro_tests::client::Received;
@@ -52,8 +51,7 @@ pub(crate) fn work(workers: &mut [Client], count: usize) -> Vec<usize> {
                     assert!(latest.insert(topic, number) < Some(number), "{number} is late");
                 }
                 *taken += 1;
-                let Packet::Publish(publish) = received.packet() else { unreachable!() };
-                worker.ack(AckKind::PubAck, publish.packet_id.unwrap());
+                answer(worker, &received, 0);
             }
         }
     }
@@ -62,6 +60,23 @@ pub(crate) fn work(workers: &mut [Client], count: usize) -> Vec<usize> {
 
 fn has_text(received: &Received, text: &str) -> bool {
     received.bytes().windows(text.len()).any(|window| window == text.as_bytes())
+}
+
+fn is_delivery(received: &Received, nth: u8) -> bool {
+    has_text(received, &format!("bifro-delivery\0\x01{nth}"))
+}
+
+/// Sends PUBACK. A `code` other than 0 needs MQTT 5.
+fn answer(client: &mut Client, received: &Received, code: u8) {
+    let Packet::Publish(publish) = received.packet() else { panic!("not a PUBLISH: {received:?}") };
+    let (packet_id, properties) = (publish.packet_id.unwrap(), Properties::default());
+    client.send(&Packet::PubAck(Ack { packet_id, reason: Reason(code), properties }));
+}
+
+/// The node that leads the first partition.
+fn leader_of_jobs(nodes: &[Broker]) -> usize {
+    let queue = until_queue(&nodes[0], "jobs", |queue| queue["state"] != "unavailable");
+    nodes.iter().position(|node| queue["partitions"][0]["node"] == cluster::id(node)).unwrap()
 }
 
 #[test]
@@ -134,12 +149,12 @@ fn a_worker_that_acknowledges_nothing_is_disconnected() {
 fn jobs_go_on_when_the_node_of_a_worker_and_of_a_partition_is_killed() {
     let mut nodes = nodes::three(JOBS, &[]);
     publish(&nodes[0], jobs(0..300));
-    let leader = until_queue(&nodes[0], "jobs", |queue| queue["messages"] == 300)["partitions"][0]["node"].clone();
-    let victim = nodes.remove(nodes.iter().position(|node| leader == cluster::id(node)).unwrap());
+    let victim = nodes.remove(leader_of_jobs(&nodes));
     let mut doomed = worker(&victim, Version::V5, "doomed");
     job(&doomed.recv());
     let _crashed = victim.crash();
-    work(&mut [worker(&nodes[0], Version::V5, "heir")], 300);
+    let mut heirs = [worker(&nodes[0], Version::V5, "heir")];
+    work(&mut heirs, 300);
     until_empty(&nodes[1], "jobs");
 }
 
@@ -200,16 +215,14 @@ fn a_purge_also_ends_the_batch_of_the_reader() {
 
 /// Each node's worker has a turn, so the code also travels between nodes.
 #[test]
-fn a_job_that_a_worker_refuses_is_a_dead_letter_with_the_code() {
-    let nodes = nodes::three(&format!("{JOBS}partitions = 1\n"), &[]);
+fn a_job_that_a_worker_refuses_is_retried_and_then_a_dead_letter_with_the_code() {
+    let nodes = nodes::three(&format!("{JOBS}partitions = 1\nmax_deliveries = 2\nretry_delay_ms = 1\n"), &[]);
     for (node, code) in nodes.iter().zip([0x80, 0x97, 0x99]) {
         let mut client = worker(node, Version::V5, "picky");
         publish(node, jobs(0..3));
-        for answer in [0x00, code, 0x10] {
+        for _ in 0..4 {
             let received = client.recv();
-            let Packet::Publish(publish) = received.packet() else { panic!("not a PUBLISH: {received:?}") };
-            let [high, low] = publish.packet_id.unwrap().get().to_be_bytes();
-            client.send_bytes(&[0x40, 3, high, low, answer]);
+            answer(&mut client, &received, [0x00, code, 0x10][job(&received).1 as usize]);
         }
         until_empty(node, "jobs");
         client.disconnect();
@@ -219,4 +232,139 @@ fn a_job_that_a_worker_refuses_is_a_dead_letter_with_the_code() {
     for (letter, code) in letters.iter().zip(["0x80", "0x97", "0x99"]) {
         assert!(letter["message"]["payload"] == "1" && letter["reason"].as_str().unwrap().ends_with(code), "{letter}");
     }
+}
+
+#[test]
+fn a_job_that_ends_its_workers_is_the_only_dead_letter() {
+    let node = nodes::one(&format!("{JOBS}max_deliveries = 3\nretry_delay_ms = 1\n"), &[]);
+    publish(&node, jobs(0..100));
+    let mut done = BTreeSet::new();
+    for nth in 1..=4 {
+        let mut client = worker(&node, Version::V311, "fragile");
+        while nth < 4 || done.len() < 99 {
+            let received = client.recv();
+            if job(&received).1 == 13 {
+                break;
+            }
+            done.insert(job(&received).1);
+            answer(&mut client, &received, 0);
+        }
+        client.send_bytes(&[0xE0, 0]);
+        while client.try_recv().is_some() {}
+    }
+    until_queue(&node, "jobs", |queue| queue["messages"] == 0);
+    let [letter] = &dead_letters(&node, "jobs")[..] else { panic!("not one dead letter") };
+    assert_eq!(letter["message"]["payload"], "13");
+    assert_eq!(letter["reason"], "in delivery 3, a worker has disconnected while it had only this job");
+}
+
+#[test]
+fn a_missing_acknowledgement_times_out_although_a_later_one_has_come() {
+    let node = nodes::one(&format!("{JOBS}partitions = 1\nack_timeout_s = 2\nretry_delay_ms = 1\n"), &[]);
+    publish(&node, jobs(0..2));
+    let mut client = worker(&node, Version::V5, "forgetful");
+    assert_eq!([job(&client.recv()).1, job(&client.recv_publish()).1], [0, 1]);
+    let again = client.recv_publish();
+    assert!(job(&again).1 == 0 && is_delivery(&again, 2), "{again:?}");
+    assert_eq!(until_empty(&node, "jobs")["dead_letters"], 0);
+    assert_eq!(["sent", "retried"].map(|what| node.metric(&format!("bifro_jobs_{what}_total"))), [3.0, 1.0]);
+}
+
+#[test]
+fn a_busy_worker_holds_up_only_its_own_job() {
+    let node = nodes::one(&format!("{JOBS}jobs_per_worker = 1\n"), &[]);
+    publish(&node, (0..200).map(|number| (format!("jobs/{number}"), number.to_string())));
+    let mut busy = worker(&node, Version::V311, "busy");
+    job(&busy.recv());
+    assert_eq!(work(&mut [worker(&node, Version::V311, "free")], 199), [199]);
+    until_queue(&node, "jobs", |queue| queue["messages"] == 1);
+    busy.expect_silence();
+}
+
+#[test]
+fn skip_gives_up_the_job_that_is_retried_and_not_an_older_one() {
+    let node = nodes::one(&format!("{JOBS}partitions = 1\nretry_delay_ms = 600000\n"), &[]);
+    publish(&node, jobs(0..2));
+    let mut client = worker(&node, Version::V5, "worker");
+    let [slow, bad] = [client.recv(), client.recv()];
+    answer(&mut client, &bad, 0x99);
+    nodes::until_state(&node, "jobs", "retrying", "0x99");
+    publish(&node, jobs(11..12));
+    client.expect_silence();
+    assert_eq!(Api::of(&node).ok("POST /queue/skip", &json!({ "name": "jobs" }))["count"], 1);
+    assert_eq!(dead_letters(&node, "jobs")[0]["message"]["payload"], "1");
+    assert_eq!(job(&client.recv_publish()).1, 11);
+    answer(&mut client, &slow, 0);
+    assert_eq!(until_empty(&node, "jobs")["dead_letters"], 1);
+}
+
+/// The worker's node dies too, so only the partition can know.
+#[test]
+fn the_count_of_deliveries_and_finished_jobs_survive_a_failover() {
+    let mut nodes = nodes::three(&format!("{JOBS}partitions = 1\nretry_delay_ms = 1\n"), &[]);
+    publish(&nodes[0], jobs(0..2));
+    let victim = nodes.remove(leader_of_jobs(&nodes));
+    let mut doomed = worker(&victim, Version::V5, "doomed");
+    for (received, code) in [(doomed.recv(), 0x80), (doomed.recv(), 0)] {
+        answer(&mut doomed, &received, code);
+    }
+    until_queue(&victim, "jobs", |queue| queue["messages"] == 1);
+    // When this is acknowledged, the earlier changes of the partition are durable.
+    publish(&victim, jobs(10..11));
+    let _crashed = victim.crash();
+    let received = worker(&nodes[0], Version::V5, "heir").recv_publishes(2);
+    assert_eq!(Vec::from_iter(received.iter().map(|it| job(it).1)), [0, 10]);
+    assert!(is_delivery(&received[0], 2), "{received:?}");
+}
+
+#[test]
+fn a_planned_change_of_leader_repeats_no_job() {
+    let mut nodes = nodes::three(&format!("{JOBS}partitions = 1\n"), &[]);
+    publish(&nodes[0], jobs(0..4));
+    let leader = nodes.remove(leader_of_jobs(&nodes));
+    let mut client = worker(&nodes[0], Version::V5, "worker");
+    let held = [(); 4].map(|()| client.recv());
+    answer(&mut client, &held[2], 0);
+    let _stopped = leader.stop();
+    publish(&nodes[1], jobs(4..5));
+    assert_eq!(job(&client.recv_publish()).1, 4);
+    [0, 1, 3].into_iter().for_each(|nth| answer(&mut client, &held[nth], 0));
+    until_empty(&nodes[1], "jobs");
+    client.expect_silence();
+}
+
+#[test]
+fn a_node_that_stops_stores_the_last_acknowledgements() {
+    let node = nodes::one(JOBS, &[]);
+    publish(&node, jobs(0..100));
+    let mut client = worker(&node, Version::V5, "worker");
+    client.recv_publishes(100);
+    client.unsubscribe("$queue/jobs");
+    until_queue(&node.stop().restart(), "jobs", |queue| queue["received"] == 100 && queue["messages"] == 0);
+}
+
+#[test]
+fn a_subscription_that_names_a_queue_and_would_get_no_job_is_refused() {
+    let keys = "name = \"out\"\nkind = \"http\"\nfilters = [\"t\"]\npaused = true";
+    let node = nodes::one(&format!("{JOBS}[[connector]]\n{keys}\nurl = \"http://{}\"\n", nodes::free_address()), &[]);
+    for (version, refusal) in [(Version::V5, 0x8F), (Version::V311, 0x80)] {
+        let mut client = Client::connect(node.tcp(), version, "mistaken");
+        for filter in ["$queue/jobs/#", "$queue/jobs/jobs/1", "$queue/out", "$share/group/$queue/jobs"] {
+            assert_eq!(client.subscribe(filter, QoS::AtLeastOnce), refusal, "{filter}");
+        }
+        assert_eq!(client.subscribe("$queue/other/#", QoS::AtLeastOnce), 1);
+    }
+    node.wait_for_log("the remedy", |line| line.contains("subscribe to $queue/NAME"));
+}
+
+#[test]
+fn an_expired_job_is_counted() {
+    let node = nodes::one(JOBS, &[]);
+    let message = json!({ "topic": "jobs/0", "payload": "9", "qos": 1, "expiry_s": 1 });
+    Api::of(&node).ok("POST /publish", &message);
+    publish(&node, jobs(0..1));
+    until_queue(&node, "jobs", |queue| number(queue, "lag_ms") > 1_100);
+    let mut client = worker(&node, Version::V5, "late");
+    assert_eq!(job(&client.recv_publish()).1, 0);
+    assert_eq!(until_empty(&node, "jobs")["expired"], 1);
 }

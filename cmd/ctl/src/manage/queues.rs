@@ -134,9 +134,18 @@ struct Keys {
     /// Keep delivered messages for a replay: seconds, or a duration such as 7d. Default: 0.
     #[arg(long, value_name = "DURATION", value_parser = seconds)]
     keep_s: Option<u64>,
-    /// A worker that acknowledges nothing for so many seconds is disconnected. Default: 60.
+    /// The seconds that a worker has for a job. Default: 60.
     #[arg(long, value_name = "N")]
     ack_timeout_s: Option<u32>,
+    /// A job that fails so often becomes a dead letter. Default: 5.
+    #[arg(long, value_name = "N")]
+    max_deliveries: Option<u32>,
+    /// The pause before the first retry of a job. It doubles up to six times. Default: 1000.
+    #[arg(long, value_name = "N")]
+    retry_delay_ms: Option<u32>,
+    /// The most jobs that a worker has at once. Default: 64.
+    #[arg(long, value_name = "N")]
+    jobs_per_worker: Option<u16>,
 }
 
 #[derive(Debug, Args)]
@@ -265,6 +274,9 @@ fn set(shell: &mut Shell<'_, '_>, queue: QueueName, keys: &Keys) -> Done {
         when_full: when_full.or_else(|| Some(old?.when_full)).unwrap_or_default(),
         keep_s: keep_s.or_else(|| old?.keep_s).filter(|&seconds| seconds > 0),
         ack_timeout_s: keys.ack_timeout_s.or_else(|| old?.ack_timeout_s),
+        max_deliveries: keys.max_deliveries.or_else(|| old?.max_deliveries),
+        retry_delay_ms: keys.retry_delay_ms.or_else(|| old?.retry_delay_ms),
+        jobs_per_worker: keys.jobs_per_worker.or_else(|| old?.jobs_per_worker),
     };
     shell.change(route::SetQueue, Body(config), "queues set")
 }

@@ -1,7 +1,7 @@
 //! Queues and connectors on a node. The partitions themselves are in the ranges; see [`bifro_core::queue`].
 //!
 //! ```text
-//! file, API ─► catalog ─► upkeep: declares partitions ─► readers: one for each partition ─► a connector, or workers
+//! file, API ─► catalog ─► upkeep: declares partitions ─► readers: one for each partition ─► a connector
 //! ```
 //! All of it happens in rounds. Each round reads the catalog and the partitions that this node leads, and repairs what
 //! differs. So a change of leader, a restart and a change of the configuration need no code of their own.
@@ -27,6 +27,7 @@ pub(super) use partitions::{PartitionKey, change, note_of, read};
 pub(super) use replay::Replay;
 pub(super) use restore::restore;
 pub(super) use upkeep::establish;
+pub(super) use workers::skip_job;
 
 use super::calls::Served;
 use super::local::Local;
@@ -74,7 +75,7 @@ pub(super) const OVERTAKEN: &str = "another request has changed the queue in the
 
 pub(super) fn calls() -> Vec<Served> {
     let of_partitions = [older::calls(), partitions::calls(), pools::calls(), status::calls(), upkeep::calls()];
-    [of_partitions.concat(), admission::calls(), readers::calls(), workers::calls()].concat()
+    [of_partitions.concat(), admission::calls(), readers::calls(), workers::calls(), workers::older::calls()].concat()
 }
 
 /// What a node keeps for queues.
@@ -194,8 +195,9 @@ impl Queues {
         outcome.map_err(|_| Problem::unavailable("the connector has failed: see the log"))
     }
 
-    /// Tells the shards whether there are queues, and for which tenants they publish presence events.
+    /// Tells the shards which queues there are, and for which tenants they publish presence events.
     async fn install_hooks(&self, catalog: &Catalog) {
+        workers::install(self).await;
         let (mut told, tenants) = (self.hooks.lock().await, presence_tenants(catalog));
         if told.as_ref() != Some(&tenants) {
             let hooks =

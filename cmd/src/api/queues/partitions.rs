@@ -101,13 +101,19 @@ impl Call for ChangePartition {
     type Answer = PartitionOutcome;
 
     async fn run(self, api: &Arc<Api>) -> Result<PartitionOutcome, Problem> {
-        let (Self(call, revision), catalog) = (self, api.queues.catalog());
-        let key = call.0.queue();
-        if catalog.get(&key).is_some() && catalog.revision(&key) > revision {
-            return Err(Problem::conflict(super::OVERTAKEN));
-        }
+        let Self(call, revision) = self;
+        check_revision(api, &call.0.queue(), revision)?;
         call.run(api).await
     }
+}
+
+/// Refuses a request if its queue was declared after this revision.
+pub(super) fn check_revision(api: &Api, key: &QueueKey, revision: u64) -> Result<(), Problem> {
+    let catalog = api.queues.catalog();
+    if catalog.get(key).is_some() && catalog.revision(key) > revision {
+        return Err(Problem::conflict(super::OVERTAKEN));
+    }
+    Ok(())
 }
 
 /// Asks a node whether it serves the range of a partition.
@@ -190,7 +196,7 @@ pub(super) async fn try_change(api: &Arc<Api>, found: &Status, op: PartitionOp) 
     call_leader(api, &found.key, |leader| async move { api.call(&leader, call.clone()).await }).await
 }
 
-async fn call_leader<F: Future<Output = Result<PartitionOutcome, Problem>>>(
+pub(super) async fn call_leader<F: Future<Output = Result<PartitionOutcome, Problem>>>(
     api: &Arc<Api>,
     partition: &PartitionKey,
     call: impl Fn(Member) -> F,

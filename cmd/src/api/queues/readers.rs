@@ -8,7 +8,7 @@ use super::catalog::Catalog;
 use super::inlet::Publisher;
 use super::partitions::{Led, PartitionKey};
 use super::status::Condition;
-use super::workers::WorkerSink;
+use super::workers;
 use crate::api::calls::{Call, Member};
 use crate::api::local::Local;
 use crate::api::tasks::start_threads;
@@ -174,12 +174,9 @@ fn open(link: &Arc<Link>, epoch: u64, config: &ConnectorConfig) -> Result<Box<dy
 }
 
 async fn read(link: Arc<Link>, definition: Definition) -> Result<(), Deposed> {
+    let Some(config) = definition.connector() else { return workers::older::read(&link).await };
     let (epoch, note) = bifro_connect::claim(&*link).await?;
-    let sink = match definition.connector() {
-        Some(config) => open(&link, epoch, config),
-        None => Ok(Box::new(WorkerSink::new(link.clone())) as _),
-    };
-    let plan = Plan::new(&definition.connector().cloned().unwrap_or_default(), link.partition.id.share);
+    let (sink, plan) = (open(&link, epoch, config), Plan::new(config, link.partition.id.share));
     match sink.and_then(|sink| Ok((sink, plan.map_err(|error| Fault::Standing(error.to_string()))?))) {
         Ok((mut sink, plan)) => {
             if let Some(copy) = link.api.directory.copy_mark() {
@@ -240,8 +237,11 @@ async fn choose(api: &Arc<Api>, catalog: &Catalog, partition: &PartitionKey, mut
             return Condition::idle(QueueState::Paused, Some(PAUSED_IN_COPY.to_owned()));
         }
         Some(Some(_)) => {}
-        Some(None) if !api.queues.workers.of(&key).is_empty() => members.retain(|member| member.remote.is_none()),
-        Some(None) | None => return Condition::idle(QueueState::Waiting, None),
+        Some(None) => match workers::condition(&api.queues, partition) {
+            Some(condition) => return condition,
+            None => members.retain(|member| member.remote.is_none()),
+        },
+        None => return Condition::idle(QueueState::Waiting, None),
     }
     let (before, name) =
         (lock(&api.queues.conditions).get(partition).and_then(|it| it.reader), partition.id.to_string());

@@ -199,7 +199,7 @@ pub(in crate::api) fn show(queues: &Queues, key: &QueueKey, partitions: &[Status
     let ((state, problem), workers) = (worst.unwrap_or_default(), queues.workers.of(key));
     let warnings = [
         (declared.is_none(), UNDECLARED),
-        (workers.iter().any(|worker| !worker.acknowledges), QOS_0),
+        (workers.has_qos_0, QOS_0),
         (catalog.queues.get(key).is_some_and(|known| known.is_disputed), DISPUTED),
     ];
     let problem = problem.or_else(|| warnings.iter().find(|(applies, _)| *applies).map(|it| it.1.to_owned()));
@@ -224,7 +224,7 @@ pub(in crate::api) fn show(queues: &Queues, key: &QueueKey, partitions: &[Status
         left_out: sum(|partition| partition.left_out),
         kept: sum(|partition| partition.kept),
         kept_bytes: sum(|partition| partition.kept_bytes),
-        workers: workers.len(),
+        workers: workers.count,
         partitions: shown.clone().cloned().collect(),
         unanswered: unanswered.to_vec(),
     }

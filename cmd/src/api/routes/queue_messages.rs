@@ -4,7 +4,7 @@ use super::queues::{find_own, find_whole, named, on_each};
 use super::{Answer, Route, serve};
 use crate::api::message::show_entry;
 use crate::api::queues::status::Status;
-use crate::api::queues::{PartitionKey, QueueKey, Replay, change, note_of, older, random, read};
+use crate::api::queues::{PartitionKey, QueueKey, Replay, change, note_of, older, random, read, skip_job};
 use crate::api::{Api, clock};
 use crate::config::queues::Shape;
 use bifro_api_types::keys::Principal;
@@ -142,7 +142,9 @@ async fn skip_first(api: &Arc<Api>, partition: &Status) -> Answer<u64> {
 async fn skip_message(api: Arc<Api>, who: Principal, Body(name): Body<QueueName>) -> Answer<Changed> {
     let (key, mut count) = (named(&who, name.tenant, name.name)?, 0);
     for partition in find_own(&api, &who, &key).await? {
-        if matches!(partition.shown.state, QueueState::Held | QueueState::Retrying) {
+        if let Some(skipped) = skip_job(&api, &partition).await? {
+            count += skipped;
+        } else if matches!(partition.shown.state, QueueState::Held | QueueState::Retrying) {
             count += skip_first(&api, &partition).await?;
         }
     }

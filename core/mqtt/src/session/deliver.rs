@@ -17,6 +17,7 @@ use alloc::vec::Vec;
 use bifro_core::client::Version;
 use bifro_core::event::{DropReason, EventKind, Setting};
 use bifro_core::ids::InboxSeq;
+use bifro_core::jobs::{Failure, Fate};
 use bifro_core::limits::CONGESTED_QOS0_BYTES_MAX;
 use bifro_core::message::QoS;
 use bifro_core::overflow::QueueLimit;
@@ -332,9 +333,12 @@ impl Session {
         out: &mut Outbox<'_>,
     ) -> Delivered {
         out.tally.dropped(reason);
-        match delivery.seq {
-            Some(seq) if seq.is_ticket() && reason == DropReason::Oversize => out.effects.push(Effect::TooLarge(seq)),
-            seq => out.commit(seq),
+        match (delivery.seq.filter(|seq| seq.is_ticket()), reason) {
+            (Some(job), DropReason::Oversize) => {
+                out.effects.push(Effect::JobEnded(job, Fate::Failed(Failure::TooLarge)))
+            }
+            (Some(job), DropReason::Expired) => out.effects.push(Effect::JobEnded(job, Fate::Expired)),
+            _ => out.commit(delivery.seq),
         }
         if let Some(requests) = self.requests.as_deref_mut() {
             requests.lookups.held.note_dropped(topic);

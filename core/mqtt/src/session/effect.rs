@@ -9,6 +9,7 @@ use alloc::vec::Vec;
 use bifro_core::client::{Client, Transport};
 use bifro_core::event::{DropReason, Event};
 use bifro_core::ids::InboxSeq;
+use bifro_core::jobs::Fate;
 use bifro_core::message::Message;
 use bifro_core::plugin::{AuthRequest, Authorizer};
 use bifro_core::ports::{AttachTerms, DetachState, GroupName, InHand, RetainedRest, SubOptions};
@@ -185,10 +186,8 @@ pub enum Effect {
     HandBack(Vec<InboxSeq>),
     /// Tell the durable inbox that the client has the retained messages of all its subscriptions.
     CommitRetained,
-    /// The message with this ticket is larger than the worker takes.
-    TooLarge(InboxSeq),
-    /// The worker has answered the message with this ticket with an error code.
-    Declined(InboxSeq, Reason),
+    /// The delivery of the job with this ticket has ended without success.
+    JobEnded(InboxSeq, Fate),
     /// Report the received messages to the inbox's new leader.
     Reattach(InHand),
     /// PUBREC has arrived for a message of a durable inbox: store that in the inbox, then call

@@ -7,6 +7,7 @@ use crate::packet::{Ack, PacketId};
 use crate::reason::Reason;
 use bifro_core::client::Version;
 use bifro_core::event::EventKind;
+use bifro_core::jobs::{Failure, Fate};
 
 impl Session {
     /// PUBACK: a QoS 1 message is complete [MQTT-4.3.2-1] [MQTT5-4.3.2-3], whatever its reason [MQTT5-4.4.0-2].
@@ -113,7 +114,9 @@ impl Session {
         outbound.silent_since = Some(cx.now);
         match message.seq {
             // The delivery is over, but the queue must keep the message.
-            Some(seq) if reason.is_error() && seq.is_ticket() => out.effects.push(Effect::Declined(seq, reason)),
+            Some(seq) if reason.is_error() && seq.is_ticket() => {
+                out.effects.push(Effect::JobEnded(seq, Fate::Failed(Failure::Refused(reason.0))));
+            }
             seq => out.commit(seq),
         }
         if cx.tenant.settings.debug_mode {

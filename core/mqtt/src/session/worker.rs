@@ -8,16 +8,22 @@ use super::{Cx, Outbox, Session};
 use crate::codec::Fanout;
 use alloc::sync::Arc;
 use bifro_core::ids::InboxSeq;
+use bifro_core::jobs::Offer;
 use bifro_core::message::{Message, QoS};
 use bifro_core::plugin::Verdict;
 use bifro_core::queue::WORKER_PREFIX;
 
 impl Session {
-    /// The names of the queues that the client has subscribed to, and may read.
-    pub fn queues(&self) -> impl Iterator<Item = &str> {
-        let all = self.subscriptions.iter().flat_map(|table| table.iter());
-        let allowed = all.filter(|subscription| !subscription.options.check_deliveries);
-        allowed.filter_map(|subscription| subscription.full.strip_prefix(WORKER_PREFIX))
+    /// The queues that the client has subscribed to, and may read.
+    pub fn offers(&self, cx: &Cx<'_>) -> impl Iterator<Item = Offer> {
+        self.subscriptions().filter_map(move |(full, options)| {
+            let queue = full.strip_prefix(WORKER_PREFIX).filter(|_| self.may_work(cx, full))?.into();
+            Some(Offer { queue, window: self.send_window, acknowledges: options.qos != QoS::AtMostOnce })
+        })
+    }
+
+    fn may_work(&self, cx: &Cx<'_>, full: &str) -> bool {
+        self.is_connected() && self.subscribe_verdict(cx, full) == Verdict::Allowed
     }
 
     /// Delivers messages with the tickets from `first` on, through the subscription `full`. Returns false, and does
@@ -31,8 +37,7 @@ impl Session {
         out: &mut Outbox<'_>,
     ) -> bool {
         let subscription = self.subscriptions.as_deref().and_then(|table| table.find(full));
-        let is_allowed = self.is_connected() && self.subscribe_verdict(cx, full) == Verdict::Allowed;
-        let Some(options) = subscription.map(|it| it.options).filter(|_| is_allowed) else { return false };
+        let Some(options) = subscription.map(|it| it.options).filter(|_| self.may_work(cx, full)) else { return false };
         // QoS 2 would bind a message to this client, and another worker must be able to take over.
         let (qos, subscription_ids) = (options.qos.min(QoS::AtLeastOnce), options.subscription_id.as_slice());
         for (ticket, message) in (first.0..).zip(messages) {

@@ -201,7 +201,7 @@ impl Model {
                 assert!(self.persistent && self.registers == 1, "an inbox is left before the client id is given up");
                 assert!(state.in_flight.len() <= 64);
             }
-            Effect::TooLarge(_) | Effect::Declined(..) => unreachable!("the model assigns no work"),
+            Effect::JobEnded(..) => unreachable!("the model assigns no work"),
             Effect::Commit(done) | Effect::HandBack(done) => assert!(self.persistent && !done.is_empty()),
             Effect::CommitRetained => assert!(self.persistent),
             Effect::Reattach(_) => assert!(self.persistent),

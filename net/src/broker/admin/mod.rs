@@ -8,10 +8,11 @@ pub use connections::{ClientAction, ClientReport, Disconnection, SubscriptionCha
 pub use decisions::{Decisions, TopicService};
 pub use messages::Receivers;
 
-use super::{Assignment, Broker, Observers, QueueHooks, RevokedUsers, WorkerReport};
+use super::{Broker, Observers, OlderCommand, QueueHooks, RevokedUsers};
 use bifro_core::admin::{Reply, Scan, Slice, StoreCommand};
 use bifro_core::client::{Client, ClientInfo};
 use bifro_core::ids::{ReqId, Slot};
+use bifro_core::jobs::JobCatalog;
 use bifro_core::message::Message;
 use bifro_core::ports::PortError;
 use bifro_core::tenant::TenantName;
@@ -63,12 +64,10 @@ pub enum AdminCommand {
     Observe(Observers, Reply<()>),
     /// From now on there are queues, or none.
     Queues(Option<Arc<dyn QueueHooks>>, Reply<()>),
-    /// Report the workers of queues.
-    Workers(Reply<Vec<WorkerReport>>),
-    /// Give messages to a worker.
-    Assign(Assignment),
-    /// Disconnect a worker if it has acknowledged nothing for this long.
-    DismissIfSilent(Slot, std::time::Duration),
+    /// The declared queues have changed.
+    JobCatalog(Arc<JobCatalog>, Reply<()>),
+    /// Serve workers as release 0.3 does.
+    OlderWorkers(OlderCommand),
     /// A command for the services.
     Store(StoreCommand),
 }
@@ -124,11 +123,11 @@ impl Broker {
                 self.set_queue_hooks(hooks);
                 reply.send(());
             }
-            AdminCommand::Workers(reply) => reply.send(self.workers.list(&self.clients)),
-            AdminCommand::Assign(assignment) => self.workers.assign(&mut self.clients, assignment),
-            AdminCommand::DismissIfSilent(conn, timeout) => {
-                self.workers.dismiss_if_silent(&mut self.clients, conn, timeout)
+            AdminCommand::JobCatalog(catalog, reply) => {
+                self.set_job_catalog(catalog);
+                reply.send(());
             }
+            AdminCommand::OlderWorkers(command) => self.serve_older(command),
             AdminCommand::Store(command) => self.services.ask().administer(self.now, command),
         }
         self.run_effects();

@@ -24,6 +24,12 @@ pub enum Mutation {
     DropDeadLetters,
     /// A repeated commit adds its dead letters again.
     RepeatDeadLetters,
+    /// A new dispatcher hands out the jobs that workers still have.
+    IgnoreHeldJobs,
+    /// The jobs of a worker that has ended count as done.
+    SettleSuspects,
+    /// A job that is with a worker does not bind its key.
+    LeaveKeysFree,
 }
 
 #[cfg(feature = "mutations")]
@@ -34,7 +40,7 @@ std::thread_local! {
 #[cfg(feature = "mutations")]
 impl Mutation {
     /// All of them.
-    pub const ALL: [Self; 10] = [
+    pub const ALL: [Self; 13] = [
         Self::SkipFence,
         Self::CommitAtOnce,
         Self::CommitToTail,
@@ -45,6 +51,9 @@ impl Mutation {
         Self::QueueWithoutNote,
         Self::DropDeadLetters,
         Self::RepeatDeadLetters,
+        Self::IgnoreHeldJobs,
+        Self::SettleSuspects,
+        Self::LeaveKeysFree,
     ];
 
     /// Plants a mistake, or none, in all partitions of this thread.

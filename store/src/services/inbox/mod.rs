@@ -176,6 +176,11 @@ impl InboxService {
         self.client.is_none() || self.terms[cx.layout.local(range)].is_some()
     }
 
+    /// The term in which it does so. Without replication, that is 0.
+    pub(crate) fn term(&self, cx: &Context, range: RangeIdx) -> Option<u64> {
+        if self.client.is_none() { Some(0) } else { self.terms[cx.layout.local(range)] }
+    }
+
     pub(crate) fn handle(
         &mut self,
         cx: &mut Context,

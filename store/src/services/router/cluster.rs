@@ -48,6 +48,8 @@ impl RangeServices {
         cx.links.remove_node(node);
         self.syncs.cancel(node);
         self.leases.remove_node(cx, node);
+        self.jobs.link_down(cx, now, node);
+        self.jobs.lose_peers(cx, |peer| peer.node == node);
         self.dict.remove_node(cx, now, node);
         if let Some(mut ranges) = self.dist.ranges(cx) {
             ranges.remove_node(node);
@@ -71,6 +73,7 @@ impl RangeServices {
             return;
         }
         self.leases.refresh(&self.cx.links);
+        self.jobs.link_up(&mut self.cx, now, node);
         let removed = self.dist.resend_additions(&mut self.cx, node);
         self.release_additions(removed, &[node]);
         self.retain.resend_changes(&mut self.cx, node);
@@ -80,6 +83,7 @@ impl RangeServices {
 
     pub(super) fn handle_link_down(&mut self, now: Instant, node: NodeIdx) {
         self.cx.links.set_down(now, node);
+        self.jobs.link_down(&mut self.cx, now, node);
         self.leases.refresh(&self.cx.links);
         self.syncs.cancel(node);
         if let Some(mut ranges) = self.dist.ranges(&mut self.cx) {
@@ -93,6 +97,7 @@ impl RangeServices {
 
     pub(super) fn handle_peer_up(&mut self, now: Instant, peer: Peer, version: LinkVersion) {
         self.cx.links.accept(peer);
+        self.jobs.lose_peers(&mut self.cx, |other| other == peer);
         self.retain.peer_up(&mut self.cx, peer, version);
         dict::announce_link(&mut self.cx, peer, true);
         self.dist.imports_mut().peer_up(peer);
@@ -107,6 +112,7 @@ impl RangeServices {
             leaderships.peer_down(&mut self.cx, peer);
         }
         dict::announce_link(&mut self.cx, peer, false);
+        self.jobs.lose_peers(&mut self.cx, |other| other == peer);
         self.retain.peer_down(&mut self.cx, peer);
         self.dist.imports_mut().peer_down(now, peer);
         self.leases.peer_down(&mut self.cx, peer);
@@ -134,6 +140,7 @@ impl RangeServices {
                 self.dist.ranges(cx).is_some_and(|mut ranges| ranges.receive_replies(node, notes))
             }
             (Recipient::Inbox, .., Remote::Inbox(message)) => inbox::receive_remote(cx, now, via, tenant, message),
+            (Recipient::Jobs, .., message) => self.jobs.receive_remote(cx, now, via, tenant, message),
             (Recipient::Retain, .., message) => {
                 self.retain.follow_leases(cx, now, self.leases.unsynced());
                 self.retain.receive_remote(cx, now, via, tenant, message)

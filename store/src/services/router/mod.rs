@@ -6,12 +6,14 @@
 mod admin;
 mod cluster;
 mod inspect;
+mod jobs;
 mod open;
 mod ports;
 
 pub use open::{Cells, Placement};
 
 use super::dist::{Added, RangeEvent, Requester};
+use super::leaderships::LeadershipMessage;
 use super::leases::LeaseMessage;
 use super::links::Peer;
 use super::mutation::Mutation;
@@ -81,6 +83,7 @@ impl RangeServices {
         }
         self.inbox.handle_timeout(&mut self.cx, now, &mut self.dist);
         self.retain.handle_timeout(&mut self.cx, now);
+        self.jobs.with_crew(&mut self.cx, |crew| crew.handle_timeout(now));
         self.run_local(now);
     }
 
@@ -127,6 +130,7 @@ impl RangeServices {
             host.catch_up(now);
         }
         self.release_durable(now);
+        self.advance_jobs(now);
         self.inbox.settle_fanouts(&self.cx);
         if let Some(leaderships) = self.leaderships.as_mut().filter(|leaderships| leaderships.is_transferring()) {
             leaderships.advance_transfers(&mut self.cx, now, &mut self.inbox, &mut self.dist);
@@ -200,6 +204,7 @@ impl RangeServices {
     /// and the write buffers each keep to a part of it.
     pub fn set_memory_budget(&mut self, bytes: u64) {
         self.inbox.set_memory_budget(bytes);
+        self.jobs.dispatchers.set_memory_budget(bytes);
         self.dist.table.set_memory_budget(bytes);
         self.retain.set_memory_budget(bytes);
         self.cx.host.iter_mut().for_each(|host| host.set_memory_budget(bytes));
@@ -310,7 +315,12 @@ impl RangeServices {
             }
             StoreCommand::Partitions(which, reply) => reply.send(self.inbox.served_partitions(cx, &which)),
             StoreCommand::Partition(tenant, id, op, reply) => {
+                self.jobs.dispatchers.notice(cx, &tenant, &id, &op);
                 self.inbox.operate(cx, now, &mut self.dist, (&tenant, &id), op, reply);
+                self.run_local(now);
+            }
+            StoreCommand::Jobs(command) => {
+                self.jobs.dispatchers.administer(cx, command);
                 self.run_local(now);
             }
             StoreCommand::Session(key, op, reply) => {
@@ -388,11 +398,17 @@ impl RangeServices {
                 }
             }
             Message::Inbox(envelope) => self.inbox.handle(cx, now, &mut self.dist, from, envelope),
+            Message::Job(message) => self.jobs.handle(cx, now, message),
             Message::Retain(message) => {
                 self.retain.follow_leases(cx, now, self.leases.unsynced());
                 self.retain.handle(cx, now, from, message);
             }
             Message::Leadership(message) => {
+                if from == cx.layout.shard
+                    && matches!(message, LeadershipMessage::Leads { .. } | LeadershipMessage::Ends { .. })
+                {
+                    self.jobs.dispatchers.review_all();
+                }
                 if let Some(leaderships) = &mut self.leaderships {
                     leaderships.handle(cx, now, &mut self.inbox, &mut self.dist, from, message);
                 }
@@ -466,9 +482,9 @@ impl RangeServices {
         self.leaderships.as_ref().is_some_and(|leaderships| leaderships.has_loaded())
     }
 
-    /// The first timeout of a range or of the host.
+    /// The first timeout of a range, of jobs or of the host.
     fn ranges_timeout(&self) -> Option<Instant> {
-        let host = self.cx.host.as_ref().and_then(Host::next_timeout);
+        let host = earlier(self.cx.host.as_ref().and_then(Host::next_timeout), self.jobs.next_timeout());
         earlier(host, earlier(self.inbox.next_timeout(&self.cx), self.retain.ranges().next_timeout()))
     }
 

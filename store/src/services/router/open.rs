@@ -7,6 +7,7 @@ use crate::services::context::{Context, Layout};
 use crate::services::dict::DictService;
 use crate::services::dist::{DistService, RangeRoutes, RouteCells};
 use crate::services::inbox::InboxService;
+use crate::services::jobs::JobService;
 use crate::services::leaderships::{Leaderships, first_leader, founding};
 use crate::services::leases::{LeaseCells, Leases};
 use crate::services::ranges::inbox_id;
@@ -216,6 +217,7 @@ impl RangeServices {
             dict: DictService::new(),
             dist: DistService::new(&layout, cells.routes),
             inbox: InboxService::new(&layout, cells.retained.clone()),
+            jobs: JobService::default(),
             retain: RetainService::new(&layout, cells.retained),
             leases: Leases::new(shard, cells.leases),
             syncs: Syncs::default(),

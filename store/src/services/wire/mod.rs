@@ -109,6 +109,10 @@ pub(crate) enum Remote {
     Stops,
     /// The sender has repeated all its registrations over this link, except those of its `kicked` connections.
     ClientIdsSynced { kicked: Vec<Conn> },
+    /// A [`bifro_range::jobs::FromWorker`] about the sender's worker with this number.
+    FromWorker { number: u64, bytes: Vec<u8> },
+    /// Back: a [`bifro_range::jobs::ToWorker`].
+    ToWorker { bytes: Vec<u8> },
 }
 
 /// The part of the services that handles a [`Remote`].
@@ -118,6 +122,7 @@ pub(crate) enum Recipient {
     Dist,
     Ranges,
     Inbox,
+    Jobs,
     Retain,
     Leaderships,
     Host,
@@ -135,7 +140,9 @@ impl Remote {
             | Self::Settled { .. }
             | Self::Release { .. }
             | Self::Stops
-            | Self::ClientIdsSynced { .. } => LinkVersion::RELAYS,
+            | Self::ClientIdsSynced { .. }
+            | Self::FromWorker { .. }
+            | Self::ToWorker { .. } => LinkVersion::RELAYS,
             _ => LinkVersion::ENVELOPES,
         }
     }
@@ -166,6 +173,7 @@ impl Remote {
             | Self::LeaseGranted { .. } => Recipient::Dist,
             Self::RangeRequests { .. } | Self::RangeReplies { .. } => Recipient::Ranges,
             Self::Inbox(_) => Recipient::Inbox,
+            Self::FromWorker { .. } | Self::ToWorker { .. } => Recipient::Jobs,
             Self::Retain { .. }
             | Self::Retained { .. }
             | Self::Offer { .. }

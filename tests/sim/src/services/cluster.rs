@@ -236,7 +236,7 @@ impl Simulation {
         (0..groups.len()).for_each(|index| world.queue.at(Moment(1), Event::Subscriber { index }));
         (0..publishers).for_each(|index| world.queue.at(Moment(2), Event::Publisher { index }));
         (0..listeners).for_each(|index| world.queue.at(Moment(3), Event::Listener { index }));
-        let bound = world.options.has_queue.then_some(Bound::of(seed));
+        let bound = world.options.has_queue.then_some(world.options.script.map_or(Bound::of(seed), |_| Bound::Roomy));
         if bound.is_some() {
             world.queue.at(Moment(4), Event::Queue(Box::new(QueueEvent::Round)));
         }

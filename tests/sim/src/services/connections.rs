@@ -14,6 +14,7 @@ pub(crate) enum ClientKey {
     Publisher(usize),
     Listener(usize),
     Reader(usize),
+    Worker(usize),
     Actor(Actor),
     /// See [`super::scripts`].
     Script,
@@ -111,6 +112,7 @@ impl Simulation {
         match client {
             ClientKey::Script => self.script_receives(id, what),
             ClientKey::Actor(actor) => self.actor_receives(actor, id, &what),
+            ClientKey::Worker(index) => self.worker_receives(index, id, &what),
             ClientKey::Reader(node) => self.reader_receives(node, &what),
             ClientKey::Subscriber(index) => self.subscriber_receives(index, id, what),
             ClientKey::Publisher(index) => self.publisher_receives(index, id, &what),

@@ -12,8 +12,8 @@ pub(crate) const TOPICS: [&str; 7] = ["a/1", "a/2", "b/1", "b/x/y", "c", "r/1", 
 pub(crate) const RETAINED_FROM: usize = 5;
 
 /// The filters that clients subscribe to.
-pub(crate) const FILTERS: [&str; 10] =
-    ["a/1", "a/+", "b/#", "+/1", "#", "c", "b/x/y", "r/+", "$share/mixed/#", "$share/sessions/+/1"];
+pub(crate) const FILTERS: [&str; 11] =
+    ["a/1", "a/+", "b/#", "+/1", "#", "c", "b/x/y", "r/+", "$share/mixed/#", "$share/sessions/+/1", "$queue/q"];
 
 /// The filter `#`.
 pub(crate) const EVERYTHING: usize = 4;
@@ -22,6 +22,9 @@ pub(crate) const EVERYTHING: usize = 4;
 pub(crate) const GROUPS_FROM: usize = 8;
 pub(crate) const MIXED: usize = GROUPS_FROM;
 pub(crate) const SESSIONS: usize = GROUPS_FROM + 1;
+
+/// The filter of workers.
+pub(crate) const JOBS: usize = 10;
 
 /// A filter without its `$share` prefix.
 pub(crate) fn filter_of(filter: usize) -> &'static str {
@@ -114,6 +117,8 @@ pub(crate) enum ToServer {
     Unsubscribe(usize),
     /// PUBACK, or PUBREC if `once` is set.
     Acknowledge { packet_id: u16, once: bool },
+    /// PUBACK with an error code.
+    Refuse { packet_id: u16 },
     /// PUBCOMP.
     Complete { packet_id: u16 },
     /// PUBLISH with QoS 0.

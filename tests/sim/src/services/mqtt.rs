@@ -124,6 +124,9 @@ impl Mqtt {
             }
             ToServer::Acknowledge { packet_id, once: false } => Packet::PubAck(ack(packet_id)),
             ToServer::Acknowledge { packet_id, once: true } => Packet::PubRec(ack(packet_id)),
+            ToServer::Refuse { packet_id } => {
+                Packet::PubAck(Ack { reason: Reason::UNSPECIFIED_ERROR, ..ack(packet_id) })
+            }
             ToServer::Release { packet_id } => Packet::PubRel(ack(packet_id)),
             ToServer::Complete { packet_id } => Packet::PubComp(ack(packet_id)),
             ToServer::Disconnect => Packet::Disconnect(Disconnect { reason: Reason::SUCCESS, properties }),

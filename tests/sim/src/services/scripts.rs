@@ -56,11 +56,15 @@ pub enum Script {
     BrokenLink,
     /// Leaders move between nodes that keep the summaries of queues and nodes that do not. Backlogs stay whole.
     Upgrade,
+    /// Random episodes with the workers of a queue. Some jobs are refused, never answered, or end their worker.
+    Workers,
+    /// Leaders move while workers have jobs. No job is repeated, and each bad one keeps its count of deliveries.
+    WorkersInMaintenance,
 }
 
 impl Script {
     /// Every script, with its name on the command line.
-    pub const ALL: [(Self, &'static str); 13] = [
+    pub const ALL: [(Self, &'static str); 15] = [
         (Self::OneOfThree, "one-of-three"),
         (Self::Restarts, "restarts"),
         (Self::TwoOfFive, "two-of-five"),
@@ -74,6 +78,8 @@ impl Script {
         (Self::LateSteps, "late-steps"),
         (Self::BrokenLink, "broken-link"),
         (Self::Upgrade, "upgrade"),
+        (Self::Workers, "workers"),
+        (Self::WorkersInMaintenance, "workers-in-maintenance"),
     ];
 
     /// Its name on the command line.
@@ -81,10 +87,12 @@ impl Script {
         Self::ALL.iter().find(|(script, _)| *script == self).expect("every script has a name").1
     }
 
-    /// A cluster without clients.
+    /// The cluster of the script. Most scripts make their own clients.
     pub(super) fn cluster(self, seed: u64, options: &Options) -> Simulation {
         let (nodes, ranges) = match self {
             Self::Restarts => [(3, 6), (4, 12), (3, 1), (3, 96)][seed as usize % 4],
+            Self::Workers => ([3, 3, 4, 1][seed as usize % 4], 3),
+            Self::WorkersInMaintenance => (3, 6),
             Self::TwoOfFive => (5, 40),
             Self::OneOfThree => (3, 12),
             Self::Maintenance => (3 + seed as usize % 2, 6),
@@ -97,8 +105,15 @@ impl Script {
             Self::AheadOfTheDisk => (if seed % 4 == 3 { 1 } else { 3 }, 1),
         };
         let has_one_clock = self == Self::Maintenance && seed % 3 != 2;
-        let settings = Settings { has_one_clock, ..Settings::without_clients(seed, ranges) };
-        Simulation::with_settings(seed, Options { nodes, ..options.clone() }, settings)
+        let publishers = if self == Self::Workers { 2 } else { 0 };
+        let settings =
+            Settings { has_one_clock, publishers, has_endings: false, ..Settings::without_clients(seed, ranges) };
+        let has_queue = matches!(self, Self::Workers | Self::WorkersInMaintenance);
+        let mut simulation = Simulation::with_settings(seed, Options { nodes, has_queue, ..options.clone() }, settings);
+        if has_queue {
+            simulation.add_workers(self == Self::WorkersInMaintenance);
+        }
+        simulation
     }
 
     pub(super) fn run(self, seed: u64, simulation: &mut Simulation) {
@@ -115,6 +130,8 @@ impl Script {
             Self::LateSteps => steps_of_an_earlier_connection_come_late(simulation),
             Self::BrokenLink => link_breaks_under_messages(simulation),
             Self::Upgrade => super::upgrade::backlogs_stay_whole(simulation),
+            Self::Workers => simulation.run(),
+            Self::WorkersInMaintenance => simulation.workers_notice_no_maintenance(seed % 2 == 1),
             Self::InOrder => super::order::packets_take_effect_in_order(simulation),
             Self::AheadOfTheDisk => super::ahead::acknowledged_messages_outlive_a_kill(simulation),
         }

@@ -27,6 +27,7 @@ mod rolling;
 mod straggler;
 mod syscalls;
 mod users;
+mod workers;
 
 use std::time::Duration;
 
@@ -67,7 +68,7 @@ fn selected_rows(group: &str) -> Vec<String> {
 
 fn main() {
     let wanted: Vec<String> = std::env::args().skip(1).collect();
-    let all: [(&str, Measure); 22] = [
+    let all: [(&str, Measure); 23] = [
         ("syscalls", syscalls::measure),
         ("isolation", isolation::measure),
         ("straggler", straggler::measure),
@@ -82,6 +83,7 @@ fn main() {
         ("connectors", connectors::measure),
         ("columns", columns::measure),
         ("backlog", connectors::backlog),
+        ("workers", workers::measure),
         ("api", api::measure),
         ("users", users::measure),
         ("cluster", cluster::measure),

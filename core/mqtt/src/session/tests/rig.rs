@@ -441,8 +441,7 @@ fn line(effect: &Effect, shows_events: bool) -> Option<String> {
             format!("find retained [{}] {filter} from {}", token.0, rest.topic)
         }
         Effect::PublishWill(will) => format!("will {} q{}", will.topic(), will.view().qos as u8),
-        Effect::Declined(ticket, reason) => format!("declined {} {reason:?}", ticket.0),
-        Effect::TooLarge(ticket) => format!("too large {}", ticket.0),
+        Effect::JobEnded(ticket, fate) => format!("job {} {fate:?}", ticket.0),
         Effect::CommitRetained => "commit retained".into(),
         Effect::Commit(done) => format!("commit {:?}", done.iter().map(|seq| seq.0).collect::<Vec<_>>()),
         Effect::Detach { state, .. } => {

@@ -3,6 +3,7 @@
 pub(crate) mod delivery;
 pub(crate) mod endings;
 pub(crate) mod groups;
+pub(crate) mod jobs;
 pub(crate) mod liveness;
 pub(crate) mod owners;
 pub(crate) mod queue;

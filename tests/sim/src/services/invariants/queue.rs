@@ -95,7 +95,7 @@ impl Ledger {
     }
 
     /// Whether a message was first published after its partition was declared.
-    fn is_promised(&self, mark: Mark, delivery: &Delivery) -> bool {
+    pub(crate) fn is_promised(&self, mark: Mark, delivery: &Delivery) -> bool {
         let since = self.home(mark).and_then(|index| self.models[index].declared_at);
         since.is_some() && since <= delivery.published_at(mark)
     }

@@ -99,6 +99,10 @@ impl Simulation {
             (PartitionOp::Clear(_), PartitionOutcome::Done(entries)) => report.purged += entries,
             (PartitionOp::Replay(_), PartitionOutcome::Done(entries)) => report.replayed += entries,
             (PartitionOp::Read(..), PartitionOutcome::Batch(letters)) => {
+                if let Some(workers) = &mut queues.workers {
+                    report.dead_letters += workers.jobs.read_letters(letters);
+                    return;
+                }
                 report.dead_letters += ledger.read_letters(index, letters);
                 if ledger.bound == Bound::Roomy {
                     self.operate(None, place, index, PartitionOp::Replay((**letters).clone()));

@@ -4,12 +4,14 @@
 mod calls;
 mod reader;
 mod report;
+mod workers;
 
 pub use report::Report;
 
 use super::cluster::{Event, Simulation};
 use super::invariants::queue::Ledger;
 use super::links::Place;
+use super::messages::{ConnId, Mark};
 use crate::options::{around, pick};
 use crate::queue::Moment;
 use bifro_core::admin::{Reply, ServedPartitions, StoreCommand};
@@ -28,6 +30,8 @@ use reader::Reader;
 use std::collections::BTreeMap;
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
+
+const NAME: &str = "q";
 
 /// Sorted. Two of them overlap, and some topics match none.
 pub(crate) const FILTERS: [&str; 3] = ["+/1", "a/+", "b/#"];
@@ -67,6 +71,10 @@ pub(crate) enum QueueEvent {
     Request(Attempt, Place, usize, PartitionOp),
     /// Its outcome arrives at the reader.
     Outcome(Attempt, PartitionOutcome),
+    /// A worker connects, unless it is connected.
+    Worker(usize),
+    /// A worker has spent its time on a job.
+    Worked { index: usize, conn: ConnId, mark: Mark, packet_id: u16 },
 }
 
 #[derive(Debug)]
@@ -86,6 +94,8 @@ pub(crate) struct Queues {
     terms: Terms,
     partitions: Vec<Partition>,
     readers: BTreeMap<u64, Reader>,
+    /// A queue with workers has no readers.
+    workers: Option<workers::Workers>,
     target_down_until: Moment,
     answers: (mpsc::Sender<Answer>, mpsc::Receiver<Answer>),
     rng: Prng,
@@ -96,7 +106,7 @@ impl Queues {
         let (partitions, key_level) = (bound.map_or(0, |_| 2 + rng.below(3) as u8), rng.below(3) as u8);
         let shares = Vec::from_iter((0..partitions).map(|index| Share { partitions, key_level, index }));
         let partition =
-            |&share| Partition { id: PartitionId { queue: "q".into(), share }, seen: None, refused: BTreeMap::new() };
+            |&share| Partition { id: PartitionId { queue: NAME.into(), share }, seen: None, refused: BTreeMap::new() };
         let bound = bound.unwrap_or(Bound::Roomy);
         let terms = Terms {
             filters: FILTERS.map(String::from).into(),
@@ -115,6 +125,7 @@ impl Queues {
             ledger: Ledger::new(bound, &shares),
             terms,
             readers: BTreeMap::new(),
+            workers: None,
             target_down_until: Moment(0),
             answers: mpsc::channel(),
             rng,
@@ -152,6 +163,8 @@ impl Simulation {
             QueueEvent::Step(attempt) => self.step(attempt),
             QueueEvent::Request(attempt, place, index, op) => self.operate(Some(attempt), place, index, op),
             QueueEvent::Outcome(attempt, outcome) => self.outcome_arrives(attempt, outcome),
+            QueueEvent::Worker(index) => self.worker_acts(index),
+            QueueEvent::Worked { index, conn, mark, packet_id } => self.worker_finishes(index, conn, mark, packet_id),
         }
     }
 
@@ -176,6 +189,7 @@ impl Simulation {
             let Some(boot) = of.process.as_ref().filter(|_| of.frozen_until <= now).map(|it| it.boot) else { continue };
             for place in (0..of.shards).map(|shard| Place { node, boot, shard }) {
                 self.command(place, AdminCommand::Queues(Some(Arc::new(NoPresence)), Reply::new(drop)));
+                self.install_catalog(place);
                 let reply = self.reply(move |served| Answer::Served(place, served));
                 self.command(place, AdminCommand::Store(StoreCommand::Partitions(QueueSelector::default(), reply)));
             }
@@ -196,7 +210,9 @@ impl Simulation {
             }
             if let Some(report) = report {
                 self.note_report(place, index, report);
-                self.choose_reader(place, index);
+                if self.queues.workers.is_none() {
+                    self.choose_reader(place, index);
+                }
                 self.attend_dead_letters(place, index, report);
             }
         }
@@ -229,7 +245,12 @@ impl Simulation {
             Some((_, report)) => Some(format!("the backlog has not drained: {report:?}")),
             None => Some(format!("no node has the partition {}", partition.id)),
         };
-        let Queues { partitions, ledger, .. } = &self.queues;
-        partitions.iter().find_map(left).or_else(|| ledger.missing(&self.checks.delivery))
+        let (Queues { partitions, ledger, workers, .. }, delivery) = (&self.queues, &self.checks.delivery);
+        partitions.iter().find_map(left).or_else(|| match workers {
+            Some(workers) => {
+                workers.jobs.missing(delivery.all_acknowledged().filter(|&it| ledger.is_promised(it, delivery)))
+            }
+            None => ledger.missing(delivery),
+        })
     }
 }

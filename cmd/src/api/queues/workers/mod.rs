@@ -1,0 +1,145 @@
+//! What the API has to do with workers: it tells the shards which queues there are, and shows how their jobs are doing.
+//! The shards hand out the jobs.
+
+pub(super) mod older;
+
+use super::catalog::Catalog;
+use super::partitions::{PartitionKey, call_leader, check, check_revision};
+use super::status::{Condition, Status};
+use super::{QueueKey, Queues};
+use crate::api::calls::Call;
+use crate::api::{Api, lock};
+use bifro_api_types::Problem;
+use bifro_api_types::queues::QueueState;
+use bifro_core::admin::StoreCommand;
+use bifro_core::jobs::{Consumer, JobCatalog, JobCommand, JobReport, Trouble};
+use bifro_core::queue::PartitionOutcome;
+use bifro_core::timing::api::SHARD_TIMEOUT;
+use bifro_net::broker::AdminCommand;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+
+calls! { SkipJob = "skip_job" }
+
+pub(super) const QOS_0: &str =
+    "a worker has subscribed with QoS 0, so what it has not handled is lost when it ends: use QoS 1";
+
+const LETTERS_FULL: &str = "there is no room for more dead letters: replay or purge them, or raise max_mib";
+
+/// The workers of a queue, on all nodes.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Staff {
+    pub(super) count: usize,
+    pub(super) has_qos_0: bool,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Workers {
+    /// The digest of the catalog that the shards have, and whether they hand out jobs.
+    installed: tokio::sync::Mutex<(Option<u64>, bool)>,
+    /// As of the last round.
+    staff: Mutex<BTreeMap<QueueKey, Staff>>,
+    troubles: Mutex<BTreeMap<PartitionKey, Trouble>>,
+    older: older::Workers,
+}
+
+impl Workers {
+    pub(super) fn of(&self, queue: &QueueKey) -> Staff {
+        lock(&self.staff).get(queue).copied().unwrap_or_default()
+    }
+}
+
+/// Gives the shards the catalog, if it has changed.
+pub(super) async fn install(queues: &Queues) {
+    let mut installed = queues.workers.installed.lock().await;
+    let (catalog, dispatches) = (queues.catalog(), !older::is_needed(queues));
+    if *installed == (catalog.digest, dispatches) {
+        return;
+    }
+    let copy_mark = queues.directory.copy_mark().map_or(0, |mark| mark.0);
+    let mut jobs = JobCatalog { queues: BTreeMap::new(), dispatches, copy_mark };
+    for (QueueKey { tenant, name }, it) in catalog.declared() {
+        let consumer = it.definition.connector().map_or(Consumer::Workers(it.shape.jobs), |_| Consumer::Connector);
+        jobs.queues.entry(tenant.clone()).or_default().insert(name.clone(), consumer);
+    }
+    let jobs = Arc::new(jobs);
+    if queues.local.shards.ask_all(SHARD_TIMEOUT, |reply| AdminCommand::JobCatalog(jobs.clone(), reply)).await.is_ok() {
+        *installed = (catalog.digest, dispatches);
+    }
+}
+
+/// One round: asks the shards for their workers and troubles.
+pub(super) async fn run(api: &Arc<Api>, catalog: &Catalog) {
+    let command = |reply| AdminCommand::Store(StoreCommand::Jobs(JobCommand::Report(reply)));
+    let Ok(shards) = api.local.shards.ask_all(SHARD_TIMEOUT, command).await else { return };
+    let (mut staff, mut all_troubles, workers) = (BTreeMap::new(), BTreeMap::new(), &api.queues.workers);
+    for JobReport { tenant, queue, workers: count, has_qos_0, troubles } in shards.into_iter().flatten() {
+        let keyed = |(id, trouble)| (PartitionKey { tenant: tenant.to_string(), id }, trouble);
+        all_troubles.extend(troubles.into_iter().map(keyed));
+        staff.insert(QueueKey { tenant: tenant.to_string(), name: queue.to_string() }, Staff { count, has_qos_0 });
+    }
+    if older::is_needed(&api.queues) {
+        staff = older::run(api, catalog).await;
+    }
+    for (key, _) in staff.iter().filter(|(key, now)| now.has_qos_0 && !workers.of(key).has_qos_0) {
+        tracing::warn!(tenant = key.tenant, queue = key.name, "{QOS_0}");
+    }
+    *lock(&workers.staff) = staff;
+    let mut before = lock(&workers.troubles);
+    for (key, _) in
+        all_troubles.iter().filter(|&(key, now)| *now == Trouble::LettersFull && before.get(key) != Some(now))
+    {
+        tracing::error!(tenant = key.tenant, queue = key.id.queue, "{LETTERS_FULL}");
+    }
+    *before = all_troubles;
+}
+
+/// How a partition that this node leads is doing. `None` if it needs [the reader of release 0.3](older::read).
+pub(super) fn condition(queues: &Queues, partition: &PartitionKey) -> Option<Condition> {
+    let (state, problem) = match lock(&queues.workers.troubles).get(partition) {
+        Some(Trouble::LettersFull) => (QueueState::Held, Some(LETTERS_FULL.to_owned())),
+        Some(Trouble::Retrying(Some(failure))) => (QueueState::Retrying, Some(format!("a job is retried: {failure}"))),
+        Some(Trouble::Retrying(None)) => (QueueState::Retrying, Some("a job is retried".to_owned())),
+        None if queues.workers.of(&partition.queue()).count == 0 => {
+            return Some(Condition::idle(QueueState::Waiting, None));
+        }
+        None if older::is_needed(queues) => return None,
+        None => (QueueState::Running, None),
+    };
+    Some(Condition { reader: Some(queues.local.node().0), state, problem })
+}
+
+/// A [`JobCommand::Skip`], unless the queue was declared after this revision.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct SkipJob(PartitionKey, u64);
+
+impl Call for SkipJob {
+    type Answer = PartitionOutcome;
+
+    async fn run(self, api: &Arc<Api>) -> Result<PartitionOutcome, Problem> {
+        check_revision(api, &self.0.queue(), self.1)?;
+        let Some(tenant) = api.local.registry.find(&self.0.tenant) else { return Ok(PartitionOutcome::Done(0)) };
+        let skip =
+            |reply| AdminCommand::Store(StoreCommand::Jobs(JobCommand::Skip(tenant.idx, self.0.id.clone(), reply)));
+        let outcomes = api.local.shards.ask_all(SHARD_TIMEOUT, skip).await?;
+        match outcomes.into_iter().find(|outcome| *outcome != PartitionOutcome::Done(0)) {
+            // A repetition might skip a second job.
+            Some(PartitionOutcome::Elsewhere) => Err(Problem::unavailable("the leader has changed: check the queue")),
+            outcome => Ok(outcome.unwrap_or(PartitionOutcome::Done(0))),
+        }
+    }
+}
+
+/// Gives up the oldest job of a partition that is being retried. Returns 1 or 0, or `None` if the
+/// shards do not hand out this queue.
+pub(in crate::api) async fn skip_job(api: &Arc<Api>, found: &Status) -> Result<Option<u64>, Problem> {
+    let is_for_workers =
+        api.queues.catalog().get(&found.key.queue()).is_some_and(|it| it.definition.connector().is_none());
+    if !is_for_workers || older::is_needed(&api.queues) {
+        return Ok(None);
+    }
+    let call = &SkipJob(found.key.clone(), found.revision);
+    let outcome = call_leader(api, &found.key, |leader| async move { api.call(&leader, call.clone()).await }).await?;
+    Ok(Some((check(outcome)? == PartitionOutcome::Done(1)).into()))
+}

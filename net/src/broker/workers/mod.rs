@@ -1,0 +1,189 @@
+//! Connections with a subscription to `$queue/NAME`. This module is between their sessions and the shard's crew, which
+//! decides what they get and when.
+
+mod older;
+
+pub use older::{Assignment, OlderCommand, WorkerReport};
+
+use super::Broker;
+use bifro_core::event::{Event, EventKind};
+use bifro_core::ids::{InboxSeq, PublisherKey, Slot};
+use bifro_core::jobs::{Consumer, Fate, Handout, JobCatalog, Offer};
+use bifro_core::message::{Message, MessageView};
+use bifro_core::queue::{EntryId, PartitionEntry, WORKER_PREFIX};
+use bifro_core::time::{Calendar, Instant};
+use bifro_mqtt::property::{PropertyId, PropertyWriter};
+use bifro_mqtt::reason::Reason;
+use bifro_mqtt::session::{Closed, Token};
+use std::collections::BTreeSet;
+use std::fmt::{Display, Write};
+use std::sync::Arc;
+use std::time::{Duration, UNIX_EPOCH};
+
+/// What a shard keeps for workers.
+#[derive(Default)]
+pub(super) struct Workers {
+    catalog: Arc<JobCatalog>,
+    /// The connections that have had such a subscription. There may be no such queue.
+    candidates: BTreeSet<Slot>,
+    /// Those whose offers the crew may not know yet.
+    changed: BTreeSet<Slot>,
+    older: older::Assignments,
+    // Buffers for the properties of a job.
+    properties: Vec<u8>,
+    text: String,
+}
+
+impl Workers {
+    /// A connection has ended a subscription.
+    pub(super) fn review_if_known(&mut self, slot: Slot) {
+        self.changed.extend(self.candidates.get(&slot));
+    }
+
+    fn review(&mut self, slot: Slot) {
+        self.candidates.insert(slot);
+        self.changed.insert(slot);
+    }
+
+    /// Queues or permissions have changed.
+    pub(super) fn review_all(&mut self) {
+        self.changed.clone_from(&self.candidates);
+    }
+
+    /// Why a subscription that names a queue would never get its jobs.
+    fn objection(&self, tenant: &str, filter: &str, is_shared: bool) -> Option<&'static str> {
+        let mut levels = filter.strip_prefix(WORKER_PREFIX)?.split('/');
+        Some(match self.catalog.consumer(tenant, levels.next()?)? {
+            Consumer::Connector => "a connector reads this queue: declare another queue for workers",
+            _ if levels.next().is_some() => "a worker cannot filter a queue: subscribe to $queue/NAME",
+            _ if is_shared => "the workers of a queue share it already: subscribe to $queue/NAME",
+            Consumer::Workers(_) => return None,
+        })
+    }
+
+    /// An MQTT 5 worker gets the id, the sender, the time and the number of the delivery as user properties.
+    fn message_of(&mut self, calendar: Calendar, entry: &PartitionEntry<'_>, delivery: u32) -> Arc<Message> {
+        let Self { catalog, properties, text, .. } = self;
+        let id = EntryId { incarnation: entry.id.incarnation ^ catalog.copy_mark, ..entry.id };
+        let time = humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_micros(entry.received_at_us));
+        let added: [(_, &dyn Display); 5] = [
+            ("bifro-id", &id),
+            ("bifro-time", &time),
+            ("bifro-client-id", &entry.client_id),
+            ("bifro-user", &entry.user),
+            ("bifro-delivery", &delivery),
+        ];
+        entry.properties.clone_into(properties);
+        // Even an empty one is added, so that the last of each name is never the publisher's.
+        for (name, value) in added {
+            text.clear();
+            // Only a time after the year 9999 fails, and stays empty.
+            let _ = write!(text, "{value}");
+            let value = &text[..text.floor_char_boundary(u16::MAX.into())];
+            PropertyWriter::new(properties).pair(PropertyId::UserProperty, name, value);
+        }
+        let expiry_at = entry.expires_at_us.map(|at| calendar.moment(Instant::from_micros(at)));
+        let (PartitionEntry { topic, payload, qos, .. }, publisher) = (*entry, PublisherKey::NOBODY);
+        MessageView { topic, properties, payload, sender: &[], qos, retain: false, expiry_at, publisher }.to_message()
+    }
+}
+
+impl Broker {
+    pub(super) fn set_job_catalog(&mut self, catalog: Arc<JobCatalog>) {
+        self.services.ask().set_job_catalog(catalog.clone());
+        self.workers.catalog = catalog;
+        self.workers.review_all();
+    }
+
+    /// A session subscribes to a filter that begins with `$queue/`. Returns false if that is refused.
+    pub(super) fn admit_worker(&mut self, slot: Slot, token: Token, filter: &str, is_shared: bool) -> bool {
+        let is_refused = self.clients.with_session(slot, |session, cx, out| {
+            if session.is_connected() {
+                self.workers.review(slot);
+            }
+            let objection = self.workers.objection(&cx.tenant.name, filter, is_shared);
+            objection.is_some_and(|detail| session.refuse_filter(cx, token, detail, out))
+        });
+        is_refused != Some(true)
+    }
+
+    /// A client has connected, and may have resumed the subscription of a worker.
+    pub(super) fn resume_worker(&mut self, slot: Slot) {
+        let session = self.session(slot).filter(|session| session.is_connected());
+        if session.is_some_and(|session| session.subscriptions().any(|(full, _)| full.starts_with(WORKER_PREFIX))) {
+            self.workers.review(slot);
+        }
+    }
+
+    /// Tells the crew of changed workers. A new one waits for its SUBACK, which some clients expect before any job.
+    #[inline]
+    pub(super) fn enrol_workers(&mut self) {
+        if self.workers.changed.is_empty() {
+            return;
+        }
+        let is_ready = |slot: &Slot| self.clients.conns.get(*slot).is_none_or(|conn| !conn.session.is_subscribing());
+        for slot in Vec::from_iter(self.workers.changed.extract_if(.., is_ready)) {
+            self.set_offers(slot);
+        }
+    }
+
+    fn set_offers(&mut self, slot: Slot) {
+        let found = self.clients.with_session(slot, |session, cx, _| {
+            let with_terms = |offer: Offer| {
+                let terms = self.workers.catalog.terms(&cx.tenant.name, &offer.queue)?;
+                Some((Offer { window: offer.window.min(terms.window), ..offer }, terms.ack_timeout))
+            };
+            (session.tenant(), session.offers(cx).filter_map(with_terms).collect())
+        });
+        if let Some((tenant, offers)) = found.filter(|_| self.workers.candidates.contains(&slot)) {
+            self.services.ask().with_crew(self.now, |crew| crew.set_offers(self.now, slot, tenant, offers));
+        }
+    }
+
+    pub(super) fn send_jobs(&mut self, Handout { conn, queue, first, jobs }: Handout) {
+        let message_of = |(delivery, entry): &(u32, Arc<[u8]>)| {
+            let entry = PartitionEntry::read(&mut &**entry).expect("an entry is checked when it reaches a node");
+            self.workers.message_of(self.clocks.agreed(), &entry, *delivery)
+        };
+        let messages = Vec::from_iter(jobs.iter().map(message_of));
+        if !self.deliver_jobs(conn, &queue, first, &messages) {
+            // Otherwise the jobs would come back at once.
+            self.set_offers(conn);
+            self.finish_jobs(conn, (first.0..).map(InboxSeq).take(jobs.len()), Fate::Returned);
+        }
+    }
+
+    /// Returns false if the connection no longer works for the queue.
+    fn deliver_jobs(&mut self, slot: Slot, queue: &str, first: InboxSeq, messages: &[Arc<Message>]) -> bool {
+        self.clients.work += messages.len();
+        let full = [WORKER_PREFIX, queue].concat();
+        self.clients.with_session(slot, |session, cx, out| session.deliver_work(cx, &full, first, messages, out))
+            == Some(true)
+    }
+
+    /// The deliveries with these tickets have ended.
+    #[inline]
+    pub(super) fn finish_jobs(&mut self, slot: Slot, tickets: impl Iterator<Item = InboxSeq>, fate: Fate) {
+        if self.workers.candidates.contains(&slot) {
+            let tickets = tickets.filter(|&ticket| !self.workers.older.finish(self.now, slot, ticket, fate));
+            self.services.ask().with_crew(self.now, |crew| crew.finish(self.now, slot, tickets, fate));
+        }
+    }
+
+    /// Disconnects a worker that hangs, so that it does not handle jobs after another one has.
+    pub(super) fn dismiss_worker(&mut self, slot: Slot) {
+        let detail = "the worker has not acknowledged its jobs within the queue's ack_timeout_s";
+        let event = Event::of(EventKind::ByServer, None, detail);
+        self.clients.with_session(slot, |session, cx, out| session.put_out(cx, Reason::QUOTA_EXCEEDED, event, out));
+    }
+
+    pub(super) fn remove_worker(&mut self, slot: Slot, closed: Closed) {
+        if self.workers.candidates.remove(&slot) {
+            self.workers.changed.remove(&slot);
+            self.workers.older.remove(slot);
+            let own_reasons = [Reason::SERVER_SHUTTING_DOWN, Reason::USE_ANOTHER_SERVER, Reason::SERVER_BUSY];
+            let are_innocent = matches!(closed, Closed::Server(reason) if own_reasons.contains(&reason));
+            self.services.ask().with_crew(self.now, |crew| crew.close(self.now, slot, are_innocent));
+        }
+    }
+}

@@ -1,0 +1,264 @@
+//! The workers of one shard.
+//!
+//! ```text
+//!  subscribes          unsubscribes, or disconnects            all its deliveries are confirmed
+//! ───────────► active ─────────────────────────────► retired ─────────────────────────────────► gone
+//! ```
+//! A retired worker offers a window of 0. So a new dispatcher still greets it, and learns what it has done.
+
+use super::desk::{Desk, Task};
+use super::limits::{DEADLINE_TICK, FATES_KEPT_FOR};
+use super::{DispatcherRef, FromWorker, JobRef, Order, ToWorker};
+use alloc::collections::BTreeMap;
+use alloc::vec;
+use alloc::vec::Vec;
+use bifro_core::ids::{InboxSeq, NodeIdx, Slot, TenantIdx};
+use bifro_core::jobs::{Failure, Fate, Handout, Offer};
+use bifro_core::queue::Share;
+use bifro_core::time::{Instant, earlier};
+use core::time::Duration;
+
+/// What a [`Crew`] asks of its driver.
+#[derive(Debug, PartialEq, Eq)]
+pub enum CrewEffect {
+    /// Send a message about the worker with this number to all nodes.
+    Announce(TenantIdx, u64, FromWorker),
+    /// The same, to one node.
+    Tell(NodeIdx, u64, FromWorker),
+    /// Send jobs to a client. Answer with [`Crew::finish`].
+    Send(Handout),
+    /// Close a connection that has stopped answering.
+    Dismiss(Slot),
+}
+
+/// A partition that has greeted a worker.
+#[derive(Debug)]
+struct Source {
+    node: NodeIdx,
+    dispatcher: DispatcherRef,
+    /// What may not be durable yet.
+    fates: BTreeMap<JobRef, Fate>,
+}
+
+#[derive(Debug)]
+struct Worker {
+    conn: Slot,
+    tenant: TenantIdx,
+    offer: Offer,
+    ack_timeout: Duration,
+    sources: BTreeMap<Share, Source>,
+    /// Set when it is retired and has no job left.
+    kept_until: Option<Instant>,
+}
+
+/// Passes jobs from dispatchers to the connections of a shard, and their fates back.
+#[derive(Debug, Default)]
+pub struct Crew {
+    workers: BTreeMap<u64, Worker>,
+    desks: BTreeMap<Slot, Desk>,
+    last_number: u64,
+    /// No deadline is earlier.
+    check_at: Option<Instant>,
+    effects: Vec<CrewEffect>,
+}
+
+impl Crew {
+    /// Takes the effects of the calls so far.
+    pub fn effects(&mut self) -> impl Iterator<Item = CrewEffect> {
+        self.effects.drain(..)
+    }
+
+    /// All workers, for a node that knows none of them.
+    pub fn offers(&self) -> impl Iterator<Item = (TenantIdx, u64, &Offer)> {
+        self.workers.iter().map(|(&number, worker)| (worker.tenant, number, &worker.offer))
+    }
+
+    /// Sets the queues that a connection works for, each with its `ack_timeout`.
+    pub fn set_offers(&mut self, now: Instant, conn: Slot, tenant: TenantIdx, offers: Vec<(Offer, Duration)>) {
+        let desk = self.desks.entry(conn).or_default();
+        let mut before = core::mem::take(&mut desk.workers);
+        for (offer, ack_timeout) in offers {
+            let known = before.extract_if(.., |number| self.workers[number].offer.queue == offer.queue).next();
+            self.last_number += u64::from(known.is_none());
+            let number = known.unwrap_or(self.last_number);
+            let old = self.workers.remove(&number);
+            if old.as_ref().is_none_or(|old| old.offer != offer) {
+                self.effects.push(CrewEffect::Announce(tenant, number, FromWorker::Offers(offer.clone())));
+            }
+            let sources = old.map(|old| old.sources).unwrap_or_default();
+            self.workers.insert(number, Worker { conn, tenant, offer, ack_timeout, sources, kept_until: None });
+            desk.workers.push(number);
+        }
+        before.into_iter().for_each(|number| self.retire(now, number));
+        self.send(now, conn);
+    }
+
+    /// A connection has ended. If the broker has ended it for its own reasons, its jobs `are_innocent`.
+    pub fn close(&mut self, now: Instant, conn: Slot, are_innocent: bool) {
+        self.clear_desk(now, conn, (!are_innocent).then_some(Failure::Crashed));
+    }
+
+    /// The deliveries with these tickets have ended.
+    pub fn finish(&mut self, now: Instant, conn: Slot, tickets: impl IntoIterator<Item = InboxSeq>, fate: Fate) {
+        for ticket in tickets {
+            if let Some(task) = self.desks.get_mut(&conn).and_then(|desk| desk.finish(now, ticket)) {
+                self.end_delivery(now, conn, &task, fate);
+            }
+        }
+        self.send(now, conn);
+    }
+
+    /// Takes an order from a dispatcher on `node`.
+    pub fn handle_order(&mut self, now: Instant, node: NodeIdx, message: ToWorker) {
+        let ToWorker { worker: number, from, share, order } = message;
+        let Some(worker) = self.workers.get_mut(&number) else { return };
+        let Worker { conn, ack_timeout, offer: Offer { window, .. }, .. } = *worker;
+        let source = worker.sources.entry(share).or_insert(Source { node, dispatcher: from, fates: BTreeMap::new() });
+        if from < source.dispatcher {
+            return;
+        }
+        let is_its = |task: &Task| (task.worker, task.share) == (number, share);
+        match order {
+            Order::Greet => {
+                (source.node, source.dispatcher) = (node, from);
+                let mut reports = Vec::from_iter(source.fates.iter().map(|(&job, &fate)| (job, Some(fate))));
+                if let Some(desk) = self.desks.get_mut(&conn) {
+                    desk.take_waiting(is_its);
+                    reports.extend(desk.sent().filter(|task| is_its(task)).map(|task| (task.job.id, None)));
+                }
+                let answer = FromWorker::Reports { to: from, are_all: true, reports };
+                self.effects.push(CrewEffect::Tell(node, number, answer));
+            }
+            Order::Take(jobs) => {
+                let tasks = jobs.into_iter().map(|job| Task { worker: number, share, job, window, ack_timeout });
+                match self.desks.get_mut(&conn).filter(|_| window > 0) {
+                    Some(desk) => tasks.for_each(|task| desk.push(task)),
+                    None => tasks.for_each(|task| self.report(&task, Fate::Returned)),
+                }
+            }
+            // A suspect would never get a busy worker to itself if it moved on.
+            Order::Recall => self.return_waiting(conn, |task| is_its(task) && !task.job.is_suspect),
+            Order::Forget(jobs) => {
+                jobs.iter().for_each(|job| _ = source.fates.remove(job));
+                self.remove_if_done(now, number);
+            }
+        }
+        self.send(now, conn);
+    }
+
+    /// The link to a node has ended. Its dispatchers give the unsent jobs to other workers.
+    pub fn link_down(&mut self, now: Instant, node: NodeIdx) {
+        for desk in self.desks.values_mut() {
+            desk.take_waiting(|task| self.workers[&task.worker].sources[&task.share].node == node);
+        }
+        Vec::from_iter(self.desks.keys().copied()).into_iter().for_each(|conn| self.send(now, conn));
+    }
+
+    /// When [`Self::handle_timeout`] is due.
+    pub const fn next_timeout(&self) -> Option<Instant> {
+        self.check_at
+    }
+
+    /// Ends the deliveries that are overdue.
+    pub fn handle_timeout(&mut self, now: Instant) {
+        if self.check_at.take_if(|at| *at <= now).is_none() {
+            return;
+        }
+        for conn in Vec::from_iter(self.desks.keys().copied()) {
+            while let Some(desk) = self.desks.get_mut(&conn).filter(|it| it.deadline().is_some_and(|at| at <= now)) {
+                if let Some(task) = desk.take_overdue() {
+                    self.end_delivery(now, conn, &task, Fate::Failed(Failure::Overdue));
+                } else {
+                    self.effects.push(CrewEffect::Dismiss(conn));
+                    self.clear_desk(now, conn, Some(Failure::Overdue));
+                }
+            }
+            self.send(now, conn);
+        }
+        Vec::from_iter(self.workers.keys().copied()).into_iter().for_each(|number| self.remove_if_done(now, number));
+    }
+
+    fn check_by(&mut self, deadline: Option<Instant>) {
+        self.check_at = earlier(self.check_at, deadline.map(|at| at.next_tick(DEADLINE_TICK)));
+    }
+
+    fn send(&mut self, now: Instant, conn: Slot) {
+        let Some(desk) = self.desks.get_mut(&conn) else { return };
+        while let Some((ticket, Task { worker, job, .. })) = desk.send_next(now) {
+            let (queue, job) = (&self.workers[worker].offer.queue, (job.id.delivery, job.entry.clone()));
+            match self.effects.last_mut() {
+                Some(CrewEffect::Send(last)) if last.conn == conn && last.queue == *queue => last.jobs.push(job),
+                _ => {
+                    let handout = Handout { conn, queue: queue.clone(), first: ticket, jobs: vec![job] };
+                    self.effects.push(CrewEffect::Send(handout));
+                }
+            }
+        }
+        let deadline = desk.deadline();
+        self.check_by(deadline);
+    }
+
+    fn end_delivery(&mut self, now: Instant, conn: Slot, task: &Task, fate: Fate) {
+        self.report(task, fate);
+        if matches!(fate, Fate::Failed(_)) {
+            // Some of them may have the same key, and must wait for the retry.
+            self.return_waiting(conn, |other| (other.worker, other.share) == (task.worker, task.share));
+        }
+        self.remove_if_done(now, task.worker);
+    }
+
+    fn return_waiting(&mut self, conn: Slot, is_meant: impl Fn(&Task) -> bool) {
+        let Some(desk) = self.desks.get_mut(&conn) else { return };
+        desk.take_waiting(is_meant).iter().for_each(|task| self.report(task, Fate::Returned));
+    }
+
+    fn report(&mut self, task: &Task, fate: Fate) {
+        let source = self.workers.get_mut(&task.worker).and_then(|worker| worker.sources.get_mut(&task.share));
+        let Source { node, dispatcher, fates } = source.expect("a worker stays while it has jobs");
+        if fate != Fate::Returned {
+            fates.insert(task.job.id, fate);
+        }
+        let report = (task.job.id, Some(fate));
+        for effect in self.effects.iter_mut().rev() {
+            let CrewEffect::Tell(at, worker, FromWorker::Reports { to, reports, .. }) = effect else { break };
+            if (*at, *worker, *to) == (*node, task.worker, *dispatcher) {
+                return reports.push(report);
+            }
+        }
+        let reports = FromWorker::Reports { to: *dispatcher, are_all: false, reports: vec![report] };
+        self.effects.push(CrewEffect::Tell(*node, task.worker, reports));
+    }
+
+    /// Ends all work of a connection. Only a job that it has alone is blamed for the `failure`.
+    fn clear_desk(&mut self, now: Instant, conn: Slot, failure: Option<Failure>) {
+        let Some(desk) = self.desks.get_mut(&conn) else { return };
+        let is_alone = desk.sent().len() == 1;
+        let fate = failure.map_or(Fate::Returned, |it| if is_alone { Fate::Failed(it) } else { Fate::Suspected });
+        core::mem::take(&mut desk.workers).into_iter().for_each(|number| self.retire(now, number));
+        let sent = Vec::from_iter(self.desks.remove(&conn).into_iter().flat_map(Desk::into_sent));
+        sent.iter().for_each(|task| self.report(task, fate));
+        sent.iter().for_each(|task| self.remove_if_done(now, task.worker));
+    }
+
+    fn retire(&mut self, now: Instant, number: u64) {
+        let Some(Worker { conn, tenant, offer, .. }) = self.workers.get_mut(&number) else { return };
+        offer.window = 0;
+        self.effects.push(CrewEffect::Announce(*tenant, number, FromWorker::Offers(offer.clone())));
+        let conn = *conn;
+        self.return_waiting(conn, |task| task.worker == number);
+        self.remove_if_done(now, number);
+    }
+
+    fn remove_if_done(&mut self, now: Instant, number: u64) {
+        let Some(worker) = self.workers.get_mut(&number).filter(|worker| worker.offer.window == 0) else { return };
+        if self.desks.get(&worker.conn).is_some_and(|desk| desk.sent().any(|task| task.worker == number)) {
+            return;
+        }
+        let kept_until = *worker.kept_until.get_or_insert(now + FATES_KEPT_FOR);
+        if now < kept_until && worker.sources.values().any(|source| !source.fates.is_empty()) {
+            return self.check_by(Some(kept_until));
+        }
+        self.effects.push(CrewEffect::Announce(worker.tenant, number, FromWorker::Gone(worker.offer.queue.clone())));
+        self.workers.remove(&number);
+    }
+}

@@ -1,0 +1,50 @@
+//! The limits and times of jobs.
+
+use bifro_core::queue::NOTE_ITEMS_MAX;
+use bifro_core::timing::{FAILOVER, LINK_IDLE};
+use core::time::Duration;
+
+/// Unfinished jobs that a dispatcher has in memory. The note of its partition has room for as many. At this limit,
+/// later jobs wait on disk, whatever their keys are.
+pub const OPEN_JOBS_MAX: usize = NOTE_ITEMS_MAX;
+
+/// The bytes of these jobs, unless the memory budget allows less. The last job may exceed the limit.
+pub const OPEN_BYTES_MAX: usize = 16 << 20;
+
+/// Jobs that a dispatcher opens in one step, and keys that it hands out. The shard's clients come before the next step.
+pub(super) const STEP_MAX: usize = 256;
+
+/// Bytes of dead letters at which a commit is full. The rest go into the next one.
+pub(super) const LETTER_BYTES_MAX: usize = 1 << 20;
+
+/// Jobs that a partition gives to a worker whose pace it does not know yet.
+pub(super) const FIRST_WINDOW: u16 = 8;
+
+/// A worker's window shrinks if a job takes this many times as long as usual, and longer than [`SLOW_FROM`].
+pub(super) const SLOW_FACTOR: u32 = 4;
+
+/// Shorter delays are noise of the network and the scheduler.
+pub(super) const SLOW_FROM: Duration = Duration::from_millis(20);
+
+/// The pause before a retry doubles this often.
+pub(super) const DOUBLINGS_MAX: u32 = 6;
+
+/// The time between two commits. Jobs that end in it are repeated only if both leader and worker's node fail.
+pub(super) const COMMIT_INTERVAL: Duration = Duration::from_millis(20);
+
+/// The pause before dead letters that had no room are tried again.
+pub(super) const LETTERS_RETRY: Duration = Duration::from_secs(1);
+
+/// A job that has waited this long for a busy worker may move to another one.
+pub(super) const RECALL_AFTER: Duration = Duration::from_millis(100);
+
+/// How long a new dispatcher waits for the answers to its greeting. A silent link has ended by then.
+pub(super) const GREETING_TIMEOUT: Duration = LINK_IDLE;
+
+/// How long a crew remembers the deliveries of a worker that has left, if no dispatcher confirms them.
+pub(super) const FATES_KEPT_FOR: Duration = Duration::from_secs(60);
+
+/// Deadlines are rounded up to this, because a crew checks all its workers together.
+pub(super) const DEADLINE_TICK: Duration = Duration::from_millis(100);
+
+const _: () = assert!(LINK_IDLE.as_millis() + FAILOVER.as_millis() < FATES_KEPT_FOR.as_millis(), "a leader may fail");

@@ -1,0 +1,133 @@
+//! The workers as one dispatcher sees them, and which of them gets the next job.
+//!
+//! Each job that a worker has binds a key, and later jobs of that key fill the dispatcher's memory. So a slow worker
+//! must have few. Its window halves when a job takes much longer than usual, and otherwise grows with each job.
+
+use super::WorkerRef;
+use super::limits::{FIRST_WINDOW, RECALL_AFTER, SLOW_FACTOR, SLOW_FROM};
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::vec::Vec;
+use bifro_core::queue::PARTITIONS_MAX;
+use bifro_core::time::Instant;
+use core::time::Duration;
+
+/// The usual time of a job is an average over about this many.
+const AVERAGED_JOBS: u32 = 64;
+
+#[derive(Debug, Default)]
+struct Member {
+    /// The window that the worker has offered, and the one that its pace allows.
+    offered: u16,
+    window: u16,
+    jobs: usize,
+    suspects: usize,
+    /// Among workers with equally many jobs, the lowest turn is next.
+    turn: u64,
+    has_answered: bool,
+    /// When it last got a job, if its crew may not have sent all of them.
+    given_at: Option<Instant>,
+}
+
+impl Member {
+    fn room(&self) -> usize {
+        let is_open = self.has_answered && self.suspects == 0;
+        if is_open { usize::from(self.window.min(self.offered)).saturating_sub(self.jobs) } else { 0 }
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Pool {
+    members: BTreeMap<WorkerRef, Member>,
+    /// The members with room, by their jobs and their turn.
+    free: BTreeSet<(usize, u64, WorkerRef)>,
+    given: u64,
+    usual: Option<Duration>,
+}
+
+impl Pool {
+    pub(super) fn workers(&self) -> impl Iterator<Item = WorkerRef> {
+        self.members.keys().copied()
+    }
+
+    pub(super) fn has(&self, worker: WorkerRef) -> bool {
+        self.members.contains_key(&worker)
+    }
+
+    pub(super) fn have_all_answered(&self) -> bool {
+        self.members.values().all(|member| member.has_answered)
+    }
+
+    /// The free worker with the fewest jobs, and how many more it takes.
+    pub(super) fn next_free(&self) -> Option<(WorkerRef, usize)> {
+        self.free.first().map(|&(.., worker)| (worker, self.members[&worker].room()))
+    }
+
+    /// Adds or changes a worker. Each `partition` of a queue begins with another one.
+    pub(super) fn offer(&mut self, worker: WorkerRef, window: u16, partition: u8) {
+        let turn = (self.members.len() as u64).wrapping_sub(partition.into()) % u64::from(PARTITIONS_MAX);
+        self.members.entry(worker).or_insert(Member { window: FIRST_WINDOW, turn, ..Member::default() });
+        self.change(worker, |member| member.offered = window);
+    }
+
+    pub(super) fn remove(&mut self, worker: WorkerRef) {
+        self.change(worker, |member| member.offered = 0);
+        self.members.remove(&worker);
+    }
+
+    pub(super) fn note_answer(&mut self, worker: WorkerRef) {
+        self.change(worker, |member| member.has_answered = true);
+    }
+
+    pub(super) fn give(&mut self, now: Instant, worker: WorkerRef, is_suspect: bool) {
+        self.given += 1;
+        let turn = u64::from(PARTITIONS_MAX) + self.given;
+        self.change(worker, |member| {
+            member.jobs += 1;
+            member.suspects += usize::from(is_suspect);
+            (member.turn, member.given_at) = (turn, Some(now));
+        });
+    }
+
+    pub(super) fn take_back(&mut self, worker: WorkerRef, is_suspect: bool) {
+        self.change(worker, |member| {
+            member.jobs -= 1;
+            member.suspects -= usize::from(is_suspect);
+            member.given_at.take_if(|_| member.jobs == 0);
+        });
+    }
+
+    /// A worker has finished a job this long after it was given.
+    pub(super) fn note_pace(&mut self, worker: WorkerRef, took: Duration) {
+        let usual = self.usual.unwrap_or(took);
+        self.usual = Some((usual * (AVERAGED_JOBS - 1) + took) / AVERAGED_JOBS);
+        let is_slow = took > SLOW_FROM.max(usual * SLOW_FACTOR);
+        self.change(worker, |member| {
+            let window = if is_slow { member.window / 2 } else { member.window.saturating_add(1) };
+            member.window = window.min(member.offered).max(1);
+        });
+    }
+
+    pub(super) fn may_have_unsent(&self) -> bool {
+        self.members.values().any(|member| member.given_at.is_some())
+    }
+
+    /// The workers that should return their unsent jobs, because another one has none.
+    pub(super) fn recall(&mut self, now: Instant) -> Vec<WorkerRef> {
+        let has_idle = self.free.first().is_some_and(|&(jobs, ..)| jobs == 0);
+        let is_due = |at: &mut Instant| has_idle && *at + RECALL_AFTER <= now;
+        self.members.iter_mut().filter_map(|(&worker, it)| it.given_at.take_if(is_due).map(|_| worker)).collect()
+    }
+
+    fn change(&mut self, worker: WorkerRef, change: impl FnOnce(&mut Member)) {
+        let Some(member) = self.members.get_mut(&worker) else { return };
+        self.free.remove(&(member.jobs, member.turn, worker));
+        change(member);
+        if member.room() > 0 {
+            self.free.insert((member.jobs, member.turn, worker));
+        }
+    }
+
+    pub(super) fn jobs(&self) -> usize {
+        self.members.values().map(|member| member.jobs).sum()
+    }
+}

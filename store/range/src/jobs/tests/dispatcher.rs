@@ -1,0 +1,222 @@
+//! A job is written as its ordinal. `#2` follows in its second delivery, and `!` if it is a suspect.
+
+use super::*;
+use crate::jobs::limits::{OPEN_BYTES_MAX, OPEN_JOBS_MAX, STEP_MAX};
+use alloc::format;
+use alloc::string::{String, ToString};
+use bifro_core::jobs::{JobTerms, Trouble};
+use bifro_core::queue::{Batch, Note, Position, Settlement};
+use core::time::Duration;
+
+const SECOND: Duration = Duration::from_secs(1);
+const TERMS: JobTerms = JobTerms { ack_timeout: SECOND, deliveries_max: 3, retry_delay: SECOND, window: 64 };
+
+const fn worker(number: u64) -> WorkerRef {
+    WorkerRef { site: Site::here(ShardId(0)), number }
+}
+
+fn describe(effect: &DispatcherEffect) -> String {
+    let job = |Job { id, is_suspect, .. }: &Job| {
+        let again = if id.delivery > 1 { format!("#{}", id.delivery) } else { String::new() };
+        format!(" {}{again}{}", id.ordinal, if *is_suspect { "!" } else { "" })
+    };
+    match effect {
+        DispatcherEffect::Read(_, from) => format!("read {}", from.messages),
+        DispatcherEffect::Tell(to, Order::Take(jobs)) => {
+            format!("w{} takes{}", to.number, String::from_iter(jobs.iter().map(job)))
+        }
+        DispatcherEffect::Tell(to, Order::Forget(jobs)) => {
+            format!("w{} forgets {:?}", to.number, Vec::from_iter(jobs.iter().map(|id| id.ordinal)))
+        }
+        DispatcherEffect::Tell(to, order) => format!("w{} {order:?}", to.number),
+        DispatcherEffect::Commit(Settlement { upto, note, dead, expired, .. }) => {
+            let mut text = format!("commit {}", upto.messages);
+            text.extend(note.runs().map(|run| format!(", settled {run:?}")));
+            text.extend(note.counts().map(|(ordinal, count)| format!(", {ordinal} had {count}")));
+            text.extend(dead.iter().map(|letter| format!(", dead {}: {}", letter.topic, letter.reason)));
+            text.extend((*expired > 0).then(|| format!(", {expired} expired")));
+            text
+        }
+    }
+}
+
+struct Rig {
+    dispatcher: Dispatcher,
+    now: Instant,
+    bytes_max: usize,
+    steps: usize,
+}
+
+impl Rig {
+    /// Its workers have these windows, and have not answered the greeting yet.
+    fn greeting(note: Note, windows: &[u16]) -> Self {
+        let mut dispatcher = Dispatcher::new(at(0), SHARE, TERMS, 1, note);
+        (0..).zip(windows).for_each(|(number, &window)| dispatcher.handle_offer(worker(number), window));
+        let mut rig = Self { dispatcher, now: at(0), bytes_max: OPEN_BYTES_MAX, steps: 0 };
+        let greetings = (0..windows.len()).map(|number| format!("w{number} Greet"));
+        assert_eq!(rig.advance(0), Vec::from_iter(["read 0".to_string()].into_iter().chain(greetings)));
+        rig
+    }
+
+    fn new(windows: &[u16], keys: &str) -> Self {
+        let mut rig = Self::greeting(Note::default(), windows);
+        (0..windows.len() as u64).for_each(|number| rig.answer(number, &[]));
+        rig.read(keys);
+        rig
+    }
+
+    /// The backlog has one job for each letter, which is its key.
+    fn read(&mut self, keys: &str) {
+        let entries = (0..keys.len()).map(|nth| PartitionEntry::new(&keys[nth..=nth], b"")).collect();
+        self.dispatcher.handle_batch(Batch { from: Position::default(), chunks: vec![entries] });
+    }
+
+    fn answer(&mut self, number: u64, reports: &[Report]) {
+        self.dispatcher.handle_reports(self.now, worker(number), true, reports);
+    }
+
+    fn report(&mut self, number: u64, job: JobRef, fate: Fate) -> &mut Self {
+        self.dispatcher.handle_reports(self.now, worker(number), false, &[(job, Some(fate))]);
+        self
+    }
+
+    fn committed(&mut self, had_room: bool) -> &mut Self {
+        self.dispatcher.handle_committed(self.now, had_room);
+        self
+    }
+
+    fn advance(&mut self, ms: u64) -> Vec<String> {
+        let mut effects = Vec::new();
+        self.now = at(ms);
+        loop {
+            self.dispatcher.advance(self.now, self.bytes_max, true, &mut effects);
+            self.dispatcher.validate();
+            self.steps += 1;
+            if self.dispatcher.next_timeout().is_none_or(|due| due > self.now) {
+                break;
+            }
+        }
+        effects.iter().map(describe).collect()
+    }
+}
+
+#[test]
+fn a_free_worker_gets_the_next_job_whose_key_is_free() {
+    let mut rig = Rig::new(&[1, 1], "aabcd");
+    assert_eq!(rig.advance(0), ["read 5", "w0 takes 0", "w1 takes 2"]);
+    assert_eq!(rig.report(1, id(2, 1), Fate::Done).advance(1), ["w1 takes 3", "commit 0, settled 2..3"]);
+    assert_eq!(rig.report(1, id(3, 1), Fate::Expired).advance(2), ["w1 takes 4"]);
+    assert_eq!(rig.report(1, id(4, 1), Fate::Done).committed(true).advance(3), ["w1 forgets [2]"]);
+    assert_eq!(rig.report(0, id(0, 1), Fate::Done).advance(21), ["w0 takes 1", "commit 1, settled 2..5, 1 expired"]);
+}
+
+#[test]
+fn a_key_is_bound_only_while_it_has_jobs_out() {
+    let mut rig = Rig::new(&[2, 2], "aaa");
+    assert_eq!(rig.advance(0), ["read 3", "w0 takes 0 1"]);
+    assert_eq!(rig.report(0, id(0, 1), Fate::Done).advance(0), ["commit 1"]);
+    assert_eq!(rig.report(0, id(1, 1), Fate::Done).advance(0), ["w1 takes 2"]);
+}
+
+#[test]
+fn a_refused_job_holds_only_its_key_pauses_ever_longer_and_becomes_a_dead_letter() {
+    let mut rig = Rig::new(&[1], "aab");
+    assert_eq!(rig.advance(0), ["read 3", "w0 takes 0"]);
+    assert_eq!(rig.report(0, id(0, 1), REFUSED).advance(0), ["w0 takes 2", "commit 0, 0 had 1"]);
+    assert_eq!(rig.dispatcher.trouble(), Some(Trouble::Retrying(Some(Failure::Refused(0x80)))));
+    assert_eq!(rig.report(0, id(2, 1), Fate::Done).advance(999), NOTHING);
+    assert_eq!(rig.advance(1_000), ["w0 takes 0#2"]);
+    assert_eq!(rig.report(0, id(0, 2), REFUSED).advance(2_999), NOTHING);
+    assert_eq!(rig.advance(3_000), ["w0 takes 0#3"]);
+    let commit = "commit 1, settled 2..3, dead a: in delivery 3, a worker has refused it with the reason code 0x80";
+    assert_eq!(
+        rig.report(0, id(0, 3), REFUSED).committed(true).advance(3_000),
+        ["w0 forgets [0]", "w0 takes 1", commit]
+    );
+    assert_eq!(rig.dispatcher.trouble(), None);
+}
+
+#[test]
+fn suspects_go_alone_and_none_is_given_up_for_a_suspicion() {
+    let mut rig = Rig::new(&[2], "abc");
+    rig.dispatcher.set_terms(JobTerms { deliveries_max: 1, ..TERMS });
+    assert_eq!(rig.advance(0), ["read 3", "w0 takes 0 1"]);
+    rig.report(0, id(0, 1), Fate::Suspected).report(0, id(1, 1), Fate::Suspected);
+    assert_eq!(rig.advance(0), ["w0 takes 0#2!", "commit 0, 0 had 1, 1 had 1"]);
+    assert_eq!(rig.report(0, id(0, 2), Fate::Done).advance(0), ["w0 takes 1#2!"]);
+    assert_eq!(rig.report(0, id(1, 2), Fate::Failed(Failure::Crashed)).advance(0), ["w0 takes 2"]);
+    assert!(rig.dispatcher.is_dying(1));
+}
+
+#[test]
+fn a_new_dispatcher_goes_on_from_the_note_and_the_answers_of_the_workers() {
+    let mut note = Note::default();
+    note.set_deliveries(0, 1);
+    note.settle(1);
+    let mut rig = Rig::greeting(note, &[4, 0]);
+    let of_another_partition = JobRef { stamp: 9, ..id(5, 1) };
+    rig.answer(0, &[(id(0, 1), Some(REFUSED)), (id(2, 1), Some(Fate::Done)), (of_another_partition, Some(Fate::Done))]);
+    rig.read("abcdde");
+    assert_eq!(rig.advance(0), ["read 6", "commit 0, settled 1..3, 0 had 1"]);
+    rig.answer(1, &[(id(3, 1), None)]);
+    assert_eq!(rig.advance(0), ["w0 takes 5"]);
+    assert_eq!(rig.report(1, id(3, 1), Fate::Done).advance(0), ["w0 takes 4"]);
+    assert_eq!(rig.advance(1_000), ["w0 takes 0#2!"]);
+}
+
+#[test]
+fn a_silent_worker_delays_the_start_once_and_a_lost_one_is_not_counted_against_its_jobs() {
+    let mut rig = Rig::greeting(Note::default(), &[1, 1]);
+    rig.answer(0, &[]);
+    rig.read("ab");
+    assert_eq!(rig.advance(2_999), ["read 2"]);
+    assert_eq!(rig.advance(3_000), ["w0 takes 0"]);
+    rig.dispatcher.remove_worker(worker(0));
+    rig.answer(1, &[]);
+    assert_eq!(rig.advance(3_000), ["w1 takes 0"]);
+}
+
+#[test]
+fn a_job_that_waits_for_a_busy_worker_moves_to_an_idle_one() {
+    let mut rig = Rig::new(&[1, 1], "a");
+    assert_eq!(rig.advance(0), ["read 1", "w0 takes 0"]);
+    assert_eq!(rig.advance(100), ["w0 Recall"]);
+    assert_eq!(rig.report(0, id(0, 1), Fate::Returned).advance(100), ["w1 takes 0"]);
+}
+
+#[test]
+fn the_window_of_a_slow_worker_shrinks_and_that_of_a_fast_one_grows() {
+    let mut rig = Rig::new(&[64, 64], "abcdefghijklmnopqrstuvwxyz");
+    assert_eq!(rig.advance(0), ["read 26", "w0 takes 0 2 4 6 8 10 12 14", "w1 takes 1 3 5 7 9 11 13 15"]);
+    assert_eq!(rig.report(0, id(0, 1), Fate::Done).advance(500), ["w0 takes 16 17", "commit 1"]);
+    (1..16).step_by(2).for_each(|ordinal| _ = rig.report(1, id(ordinal, 1), Fate::Done));
+    assert_eq!(rig.advance(500), ["w1 takes 18"]);
+}
+
+#[test]
+fn a_skipped_job_stays_while_the_dead_letters_are_full_and_the_others_go_on() {
+    let mut rig = Rig::new(&[2], "ab");
+    assert_eq!(rig.advance(0), ["read 2", "w0 takes 0 1"]);
+    assert_eq!(rig.dispatcher.skip(), None);
+    assert_eq!(rig.report(0, id(1, 1), REFUSED).dispatcher.skip(), Some(1));
+    assert_eq!(rig.advance(0), ["commit 0, settled 1..2, dead b: an operator has skipped it"]);
+    assert_eq!(rig.committed(false).report(0, id(0, 1), Fate::Done).advance(20), ["commit 1, 1 had 1"]);
+    assert_eq!(rig.committed(true).advance(999), ["w0 forgets [1, 0]"]);
+    assert_eq!(rig.dispatcher.trouble(), Some(Trouble::LettersFull));
+    assert_eq!(rig.advance(1_000), ["commit 2, dead b: an operator has skipped it"]);
+    assert_eq!(rig.committed(true).dispatcher.trouble(), None);
+}
+
+#[test]
+fn beyond_the_limits_of_open_jobs_other_keys_wait() {
+    for (open, bytes_max) in [(OPEN_JOBS_MAX, OPEN_BYTES_MAX), (2, 100)] {
+        let mut rig = Rig { bytes_max, steps: 0, ..Rig::new(&[1, 1], &("a".repeat(open) + "b")) };
+        assert_eq!(rig.advance(0), ["w0 takes 0"]);
+        assert_eq!(rig.steps, open.div_ceil(STEP_MAX));
+        assert!(rig.dispatcher.is_crowded(bytes_max));
+        assert_eq!(
+            rig.report(0, id(0, 1), Fate::Done).advance(0),
+            [&format!("w0 takes {open}"), "w1 takes 1", "commit 1"]
+        );
+    }
+}

@@ -1,0 +1,154 @@
+//! Carries jobs between the [dispatchers and crews](bifro_range::jobs) of all shards and nodes.
+//!
+//! ```text
+//! crew ◄── its shard's own link ──► gateway: the shard where that link arrives ◄── mesh ──► dispatcher
+//! ```
+//! All messages between a worker and a dispatcher take this one way, so they keep their order. When the link ends, the
+//! gateway declares its workers lost. The crew announces them again over the next link.
+
+mod dispatchers;
+
+use super::context::Context;
+use super::links::Peer;
+use super::wire::Remote;
+use bifro_core::ids::{NodeIdx, TenantIdx};
+use bifro_core::ports::{Completion, Via};
+use bifro_core::time::{Instant, earlier};
+use bifro_range::jobs::{Crew, CrewEffect, FromWorker, Site, ToWorker, WorkerRef};
+use dispatchers::Dispatchers;
+use std::collections::BTreeMap;
+
+/// A message between the job services of two shards.
+#[derive(Clone, Debug)]
+pub enum JobMessage {
+    /// For the gateway of a site.
+    Order(Site, ToWorker),
+    /// From a gateway. Announcements have a tenant.
+    Worker(Option<TenantIdx>, WorkerRef, FromWorker),
+    /// The link of a site has ended.
+    Lost(Site),
+}
+
+/// One shard's part in the way of jobs.
+#[derive(Default)]
+pub(crate) struct JobService {
+    crew: Crew,
+    pub(crate) dispatchers: Dispatchers,
+    /// The sites whose gateway is this shard.
+    sites: BTreeMap<Peer, Site>,
+    last_link: u32,
+}
+
+impl JobService {
+    /// Calls the crew, and carries out its effects.
+    pub(crate) fn with_crew(&mut self, cx: &mut Context, call: impl FnOnce(&mut Crew)) {
+        call(&mut self.crew);
+        let site = Site::here(cx.layout.shard);
+        for effect in self.crew.effects() {
+            match effect {
+                CrewEffect::Announce(tenant, number, message) => {
+                    cx.out.send_to_nodes(&cx.links.up(), tenant, &to_wire(number, &message));
+                    pass_on(cx, Some(tenant), WorkerRef { site, number }, message);
+                }
+                CrewEffect::Tell(NodeIdx::HERE, number, message) => {
+                    pass_on(cx, None, WorkerRef { site, number }, message)
+                }
+                CrewEffect::Tell(node, number, message) => {
+                    cx.out.send_remote(Via::To(node), None, &to_wire(number, &message));
+                }
+                CrewEffect::Send(handout) => {
+                    cx.metrics.jobs_sent.add(handout.jobs.len() as u64);
+                    cx.metrics
+                        .jobs_retried
+                        .add(handout.jobs.iter().filter(|(delivery, _)| *delivery > 1).count() as u64);
+                    cx.out.complete(Completion::Jobs(handout));
+                }
+                CrewEffect::Dismiss(slot) => cx.out.complete(Completion::WorkerHangs(slot)),
+            }
+        }
+    }
+
+    pub(crate) fn has_workers(&self) -> bool {
+        self.crew.offers().next().is_some()
+    }
+
+    pub(crate) fn handle(&mut self, cx: &mut Context, now: Instant, message: JobMessage) {
+        match message {
+            JobMessage::Order(Site { node: NodeIdx::HERE, .. }, order) => {
+                self.with_crew(cx, |crew| crew.handle_order(now, NodeIdx::HERE, order));
+            }
+            JobMessage::Order(site, order) => {
+                let peer = Peer { node: site.node, shard: site.shard };
+                if self.sites.get(&peer) == Some(&site) {
+                    cx.out.send_remote(peer.via(), None, &Remote::ToWorker { bytes: order.encode() });
+                }
+            }
+            JobMessage::Worker(tenant, worker, message) => self.dispatchers.handle(cx, now, tenant, worker, message),
+            JobMessage::Lost(site) => self.dispatchers.lose(site),
+        }
+    }
+
+    /// Returns false if the message is invalid, or came over the wrong link.
+    pub(crate) fn receive_remote(
+        &mut self,
+        cx: &mut Context,
+        now: Instant,
+        via: Via,
+        tenant: Option<TenantIdx>,
+        message: Remote,
+    ) -> bool {
+        match (via, message) {
+            (Via::To(node), Remote::ToWorker { bytes }) => {
+                let Ok(order) = ToWorker::decode(&bytes) else { return false };
+                self.with_crew(cx, |crew| crew.handle_order(now, node, order));
+            }
+            (Via::From(node, shard), Remote::FromWorker { number, bytes }) => {
+                let Ok(message) = FromWorker::decode(&bytes) else { return false };
+                let site = *self.sites.entry(Peer { node, shard }).or_insert_with(|| {
+                    self.last_link = self.last_link.wrapping_add(1);
+                    Site { node, shard, gateway: cx.layout.shard, link: self.last_link }
+                });
+                pass_on(cx, tenant, WorkerRef { site, number }, message);
+            }
+            _ => return false,
+        }
+        true
+    }
+
+    pub(crate) fn link_up(&mut self, cx: &mut Context, now: Instant, node: NodeIdx) {
+        // The end of the previous link may not have been reported.
+        self.link_down(cx, now, node);
+        for (tenant, number, offer) in self.crew.offers() {
+            cx.out.send_remote(Via::To(node), Some(tenant), &to_wire(number, &FromWorker::Offers(offer.clone())));
+        }
+    }
+
+    pub(crate) fn link_down(&mut self, cx: &mut Context, now: Instant, node: NodeIdx) {
+        self.with_crew(cx, |crew| crew.link_down(now, node));
+    }
+
+    /// The links from some peers have ended, or are replaced.
+    pub(crate) fn lose_peers(&mut self, cx: &mut Context, is_lost: impl Fn(Peer) -> bool) {
+        for (_, site) in self.sites.extract_if(.., |&peer, _| is_lost(peer)) {
+            cx.out.broadcast(JobMessage::Lost(site));
+        }
+    }
+
+    pub(crate) fn next_timeout(&self) -> Option<Instant> {
+        earlier(self.crew.next_timeout(), self.dispatchers.next_timeout())
+    }
+}
+
+fn to_wire(number: u64, message: &FromWorker) -> Remote {
+    Remote::FromWorker { number, bytes: message.encode() }
+}
+
+/// Sends a worker's message to the shards of this node that it is for.
+fn pass_on(cx: &mut Context, tenant: Option<TenantIdx>, worker: WorkerRef, message: FromWorker) {
+    match message {
+        // An earlier process of this node may have had more shards.
+        FromWorker::Reports { to, .. } if to.shard.0 >= cx.layout.shards => {}
+        FromWorker::Reports { to, .. } => cx.out.send(to.shard, JobMessage::Worker(tenant, worker, message)),
+        _ => cx.out.broadcast(JobMessage::Worker(tenant, worker, message)),
+    }
+}
