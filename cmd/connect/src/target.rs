@@ -56,6 +56,8 @@ impl Fault {
 pub enum Outcome {
     /// Nothing is known. The record is offered again.
     Open,
+    /// The sink still waits for the answer. Other lanes go on, and the record is offered again soon.
+    Pending,
     /// The target has it for good.
     Written,
     /// The record may be the cause. A passing or standing fault holds its lane, and other lanes go on.

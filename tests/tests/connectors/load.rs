@@ -14,12 +14,12 @@ use std::time::{Duration, Instant};
 
 const DEVICES: usize = 4;
 
-/// Topics of each device. In each round it publishes the round's number on all of them.
+/// Topics of each device. In each round it publishes `[2 * round, -1, 2 * round + 1]` on all of them.
 const TOPICS: usize = 8;
 
-const PAUSE: Duration = Duration::from_millis(50);
+const PAUSE: Duration = Duration::from_millis(100);
 
-/// A topic, and the number that is the payload.
+/// A topic, and a number.
 pub(crate) type Numbered = (String, u64);
 
 /// Publishes on `load/DEVICE/N` until it is finished or dropped.
@@ -50,10 +50,11 @@ impl Load {
         *self.plan.addresses.lock().unwrap() = nodes.iter().map(Broker::tcp).collect();
     }
 
-    /// Completes the open exchanges, and returns all that was acknowledged.
+    /// Completes the open exchanges, and returns the acknowledged numbers, except -1.
     pub(crate) fn finish(mut self) -> Vec<Numbered> {
         self.plan.has_ended.store(true, Ordering::Relaxed);
-        self.devices.drain(..).flat_map(|device| device.join().unwrap()).collect()
+        let rounds = self.devices.drain(..).flat_map(|device| device.join().unwrap());
+        rounds.flat_map(|(topic, round)| [(topic.clone(), 2 * round), (topic, 2 * round + 1)]).collect()
     }
 }
 
@@ -121,7 +122,8 @@ impl Device {
                 client.ack(AckKind::PubRel, *id);
                 continue;
             }
-            let (dup, qos, text) = (std::mem::replace(was_sent, true), self.plan.qos, number.to_string());
+            let (dup, qos) = (std::mem::replace(was_sent, true), self.plan.qos);
+            let text = format!("[{}, -1, {}]", 2 * *number, 2 * *number + 1);
             let (packet_id, properties, payload) = (Some(*id), PublishProperties::default(), text.as_bytes());
             client.send(&Packet::Publish(Publish { dup, qos, retain: false, topic, packet_id, properties, payload }));
         }

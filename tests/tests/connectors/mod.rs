@@ -5,6 +5,8 @@ mod ctl;
 mod http;
 mod kafka;
 mod load;
+mod local;
+mod manual;
 mod nodes;
 mod outages;
 mod postgres;

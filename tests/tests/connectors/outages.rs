@@ -1,9 +1,10 @@
 //! The scenario that every kind of connector must pass: three nodes under load, while one thing after another fails.
+//! The connector selects from arrays, and at last replays everything through one more outage.
 //!
 //! `BIFRO_CUT_SECONDS=120` makes the cut of the network longer than its 3 s.
 
 use super::load::{Load, Numbered};
-use super::nodes::{self, items, number, until_empty, until_queue};
+use super::nodes::{self, items, number, until_queue};
 use super::proxy::Proxy;
 use bifro_core::message::QoS;
 use bifro_tests::api::Api;
@@ -15,14 +16,16 @@ use std::time::{Duration, Instant};
 /// The name of the connector.
 const NAME: &str = "out";
 
-/// A message as the target has it.
+const KEYS: &str = "filters = ['load/#']\ntimeout_s = 1\neach = 'json'\nwhen = 'item >= 0'\nkeep_s = 3600";
+
+/// A record as the target has it.
 #[derive(Clone, Debug)]
 pub(crate) struct Arrival {
     /// The topic on which it was published.
     pub(crate) topic: String,
     /// A decimal number.
     pub(crate) payload: String,
-    /// The id of its entry.
+    /// Its id.
     pub(crate) id: String,
 }
 
@@ -31,7 +34,7 @@ pub(crate) trait Target {
     /// Whether it must have no message twice if publishers use QoS 2.
     const IS_EXACTLY_ONCE: bool = false;
 
-    /// The keys of `[[connector]]` except `name`, `filters` and `timeout_s`. The `url` leads through the proxy.
+    /// The keys of `[[connector]]` except `name` and [`KEYS`]. The `url` leads through the proxy.
     fn keys(&self) -> String;
     /// The proxy in front of it.
     fn proxy(&self) -> &Proxy;
@@ -50,7 +53,7 @@ pub(crate) trait Target {
 /// Runs the scenario with publishers of this QoS, and checks what has arrived.
 pub(crate) fn run<T: Target>(target: &mut T, qos: QoS) {
     let cut = Duration::from_secs(std::env::var("BIFRO_CUT_SECONDS").map_or(3, |text| text.parse().unwrap()));
-    let toml = format!("[[connector]]\nname = \"{NAME}\"\nfilters = [\"load/#\"]\ntimeout_s = 1\n{}\n", target.keys());
+    let toml = format!("[[connector]]\nname = \"{NAME}\"\n{KEYS}\n{}\n", target.keys());
     let mut nodes = nodes::three(&toml, &[]);
     let (load, began) = (Load::start(&nodes, qos), Instant::now());
     let recover = |node: &Broker, event: &str| {
@@ -90,11 +93,39 @@ pub(crate) fn run<T: Target>(target: &mut T, qos: QoS) {
     recover(&nodes[0], "a move of the leaders");
 
     let acknowledged = load.finish();
-    let queue = until_empty(&nodes[0], NAME);
+    until_drained(&nodes[0]);
+    target.freeze();
+    Api::of(&nodes[0]).ctl(&["queue", "replay", NAME, "--since", "1h"], 0);
+    until_noticed(&nodes[0]);
+    move_leaders(&nodes);
+    target.thaw();
+    let queue = until_drained(&nodes[0]);
     assert_eq!((number(&queue, "dead_letters"), number(&queue, "dropped")), (0, 0), "{queue}");
-    let duplicates = check(&acknowledged, &target.arrivals(), qos);
+    let (first, replayed) = split_replay(target.arrivals());
+    let duplicates = check(&acknowledged, &first, qos) + check(&acknowledged, &replayed, qos);
     eprintln!("{} acknowledged, {} queued, {duplicates} duplicates", acknowledged.len(), queue["received"]);
     assert!(duplicates == 0 || !T::IS_EXACTLY_ONCE || qos != QoS::ExactlyOnce, "{duplicates} duplicates");
+}
+
+/// A replay changes the first part of each id.
+fn split_replay(arrivals: Vec<Arrival>) -> (Vec<Arrival>, Vec<Arrival>) {
+    let mut originals = HashMap::new();
+    arrivals.into_iter().partition(|Arrival { topic, id, .. }| {
+        let incarnation = id.split('-').next().unwrap();
+        originals.entry(topic.clone()).or_insert_with(|| incarnation.to_owned()) == incarnation
+    })
+}
+
+/// Waits until the backlog is gone. It fails if that makes no progress.
+fn until_drained(node: &Broker) -> Value {
+    let mut left = u64::MAX;
+    loop {
+        let queue = until_queue(node, NAME, |queue| queue["state"] == "running" && number(queue, "messages") < left);
+        left = number(&queue, "messages");
+        if left == 0 {
+            return queue;
+        }
+    }
 }
 
 /// Waits until the status shows the outage, both as a fault and as lag.

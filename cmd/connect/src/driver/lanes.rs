@@ -27,9 +27,12 @@ const STRIKES: u32 = 3;
 /// has passed. Otherwise a lane that is busier than all others would never catch up.
 const LETTERS_OF_PROOF: u32 = 3;
 
+/// How often a sink is asked about a pending record.
+const PENDING_PAUSE: Duration = Duration::from_millis(250);
+
 struct Hold {
     place: Position,
-    /// `None` while the lane catches up.
+    /// `None` while the lane catches up, or waits for its first answer.
     fault: Option<Fault>,
     retry_at: Instant,
     backoff: Backoff,
@@ -154,10 +157,16 @@ impl Lanes {
         }
     }
 
+    /// Holds a lane without blame.
+    pub(super) fn wait(&mut self, now: Instant, lane: u64) {
+        let hold = self.holds.entry(lane).or_insert_with(|| Hold::new(now, self.start, self.passes));
+        (hold.retry_at, hold.is_admitted) = (now + PENDING_PAUSE, false);
+    }
+
     /// A record of the message at `place` has failed. Returns whether it is given up. If not, its lane is held.
     pub(super) fn fail(&mut self, now: Instant, lane: u64, place: Position, fault: &Fault) -> bool {
-        self.is_in_doubt |= !self.holds.contains_key(&lane);
         let hold = self.holds.entry(lane).or_insert_with(|| Hold::new(now, self.start, self.passes));
+        self.is_in_doubt |= hold.fault.is_none() && hold.letters == 0;
         if std::mem::replace(&mut hold.passes_seen, self.passes) < self.passes {
             hold.strikes += 1;
             hold.first_strike_at.get_or_insert(now);
@@ -188,6 +197,6 @@ impl Lanes {
             *first = place.min(*first);
         }
         self.front = front;
-        self.holds.retain(|_, hold| hold.fault.is_some() || hold.place < front);
+        self.holds.retain(|_, hold| hold.fault.is_some() || !hold.is_admitted || hold.place < front);
     }
 }

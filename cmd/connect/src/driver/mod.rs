@@ -27,8 +27,11 @@ const LARGE_BATCH: u64 = 512;
 /// How often a lingering reader looks whether its batch is full.
 const LINGER_STEP: Duration = Duration::from_millis(100);
 
-/// How often a reader that makes no progress turns to its partition. So it notices a skip, a purge or a successor.
-const ATTENTION: Duration = Duration::from_secs(1);
+/// After this time a round begins no more writes, so that held lanes and new messages do not wait long for each other.
+const ROUND_TIME: Duration = Duration::from_secs(1);
+
+/// How often a reader turns to its partition in a long pause. So it notices a skip, a purge or a successor.
+const WATCH_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Each write in a row that achieves nothing adds this to the pause, which spares a target that fails in all lanes.
 const VAIN_PAUSE_STEP: Duration = Duration::from_millis(2);
@@ -169,10 +172,10 @@ impl Driver<'_> {
         self.linger_until.map(|until| LINGER_STEP.min(until - now))
     }
 
-    /// Writes while that achieves something. Returns the pause before the next round.
+    /// Writes until the round's records or its time run out. Returns the pause before the next round.
     async fn deliver(&mut self, round: &mut Round<'_>) -> Result<Duration, Deposed> {
-        let mut progress_at = Instant::now();
-        while !round.records.is_empty() && progress_at.elapsed() < ATTENTION {
+        let began = Instant::now();
+        while !round.records.is_empty() && began.elapsed() < ROUND_TIME {
             let records = &round.records[..round.offered(&self.progress.lanes).min(self.at_once)];
             let mut outcomes = vec![Outcome::Open; records.len()];
             self.outage = self.sink.write(records, &mut outcomes).await.err();
@@ -181,7 +184,7 @@ impl Driver<'_> {
             self.at_once = half.unwrap_or(self.at_once.saturating_mul(if has_progress { 2 } else { 1 }));
             self.settle(round).await?;
             if has_progress {
-                (progress_at, self.vain_pause) = (Instant::now(), Duration::ZERO);
+                self.vain_pause = Duration::ZERO;
                 self.backoff.reset();
             }
             if let Some(fault) = &self.outage {
@@ -209,8 +212,8 @@ impl Driver<'_> {
 
     async fn pause(&mut self, pause: Duration) -> Result<(), Deposed> {
         let until = Instant::now() + pause;
-        while Instant::now() + 2 * ATTENTION < until {
-            sleep(2 * ATTENTION).await;
+        while Instant::now() + WATCH_INTERVAL < until {
+            sleep(WATCH_INTERVAL).await;
             timeout_at(until, fetch(self.partition, self.epoch, self.stored_head)).await.ok().transpose()?;
         }
         if !pause.is_zero() {

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::mem::take;
 use tokio::time::Instant;
 
-/// Records from which on a round takes no further message.
+/// Records from which on a round takes no further message. Those that are left out count too.
 const RECORDS_MAX: usize = 8_192;
 
 /// Characters of a dead letter's reason. It may quote the target's answer.
@@ -106,9 +106,9 @@ impl<'a> Round<'a> {
     ) -> Self {
         let (slots, records, owners, complete) = Default::default();
         let mut round = Self { plan, slots, end, records, owners, complete, left_out: 0 };
-        let mut selected = Vec::new();
+        let (mut selected, mut examined) = (Vec::new(), 0);
         for (at, message) in messages.iter().enumerate() {
-            if round.records.len() >= RECORDS_MAX {
+            if examined >= RECORDS_MAX {
                 round.end = message.place;
                 break;
             }
@@ -120,7 +120,7 @@ impl<'a> Round<'a> {
             let mut slot = Slot { message, lane, open: None, tally: Tally::default() };
             if progress.lanes.admits(lane) {
                 slot.tally = progress.begun.remove(&message.place).unwrap_or_default();
-                plan.selection.select(&message.decoded, message.only.as_ref(), &mut selected);
+                examined += plan.selection.select(&message.decoded, message.only.as_ref(), &mut selected);
                 round.left_out += u64::from(selected.is_empty());
                 for (record, verdict) in selected.drain(..) {
                     match verdict {
@@ -160,6 +160,10 @@ impl<'a> Round<'a> {
                     self.owners.push(owner);
                     continue;
                 }
+                Outcome::Pending => {
+                    lanes.wait(now, lane);
+                    continue;
+                }
                 Outcome::Written => {
                     lanes.pass(lane, place);
                     Ok(())
@@ -192,6 +196,7 @@ impl<'a> Round<'a> {
         if self.complete.is_empty() && upto <= stored_head {
             return None;
         }
+        self.complete.sort_unstable();
         for slot in take(&mut self.complete).into_iter().map(|at| &self.slots[at]) {
             if slot.message.place >= upto {
                 progress.note.settle(slot.message.place.messages);

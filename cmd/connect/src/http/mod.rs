@@ -5,6 +5,7 @@ mod client;
 mod excerpt;
 mod request;
 mod sink;
+mod stragglers;
 
 pub use request::read_properties;
 

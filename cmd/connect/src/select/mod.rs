@@ -96,13 +96,13 @@ impl Selection {
         [&property(&format!("{source}:{list}")), message.whole().properties].concat()
     }
 
-    /// Appends the records of a message. If there are none, the message is left out.
+    /// Appends the records of a message. If there are none, the message is left out. Returns how many it has examined.
     pub(crate) fn select<'a>(
         &self,
         message: &'a Decoded<'a>,
         only: Option<&BTreeSet<u32>>,
         out: &mut Vec<Selected<'a>>,
-    ) {
+    ) -> usize {
         let mut budget = condition::READ_BYTES_MAX;
         let mut test = |record: Record<'a>| self.when.as_ref().map_or(Ok(true), |it| it.test(&record, &mut budget));
         let mut add = |record, verdict: Result<bool, String>| {
@@ -111,16 +111,18 @@ impl Selection {
             }
         };
         let whole = message.whole();
-        let Some((source, array)) = &self.each else { return add(whole, test(whole)) };
-        match find(message, source, array) {
-            Ok(array) => {
+        match self.each.as_ref().map(|(source, array)| find(message, source, array)) {
+            None => add(whole, test(whole)),
+            Some(Ok(array)) => {
                 let is_wanted = |it: &Record<'_>| only.zip(it.id.item).is_none_or(|(only, at)| only.contains(&at));
                 message.elements(array).filter(is_wanted).for_each(|record| add(record, test(record)));
+                return array.members().len();
             }
             // A message that the condition rules out needs no array.
-            Err(_) if test(whole) == Ok(false) => {}
-            Err(reason) => add(whole, Err(reason)),
+            Some(Err(_)) if test(whole) == Ok(false) => {}
+            Some(Err(reason)) => add(whole, Err(reason)),
         }
+        1
     }
 }
 

@@ -1,4 +1,4 @@
-//! SenML (RFC 8428). A base field applies to all later records of a pack, so a record means little until it is resolved.
+//! SenML (RFC 8428). A base field applies to all later records of a pack, so records must be resolved.
 
 use crate::json::{Document, Json};
 use crate::record::check_repeated;

@@ -1,1 +1,167 @@
-//! Tests.
+//! Payloads in the shapes that devices send, through `each`, `when` and templates.
+
+use super::*;
+use crate::template::{Body, Points};
+
+const TASMOTA: &str = r#"{"Time":"2026-03-01T12:00:00","SDS0X1":{"PM2.5":7.5,"PM10":12},"AM2301":{"Temperature":nan,
+    "Humidity":null},"ENERGY":{"Power":[40,0,1200]},"a}|\"b":"NaN \\"}"#;
+const ZIGBEE: &str = r#"{"battery":97,"contact":false,"last_seen":"2026-03-01T13:00:00.250+01:00","voltage":"3005",
+    "state":"unavailable","update":{"state":"idle"}}"#;
+const SHELLY: &str = r#"{"src":"plug-1","method":"NotifyStatus","params":{"ts":1772366400.25,"uptime":5120,
+    "switch:0":{"apower":31.0,"errors":["overtemp"]}}}"#;
+const THINGS: &str = r#"{"end_device_ids":{"device_id":"soil-3"},"received_at":"2026-03-01T12:00:00.123456789Z",
+    "uplink_message":{"f_cnt":9007199254740993,"rx_metadata":[{"gateway_ids":{"gateway_id":"roof"},"rssi":-71},
+    {"gateway_ids":{"gateway_id":"barn"},"rssi":-112},{"rssi":"weak"}]}}"#;
+const SENML: &str = r#"[{"bn":"tank:","bt":1.7723664e9,"bu":"Cel","n":"top","v":21.50},{"n":"top","t":-5,"v":21},
+    {"bn":"pump:","bv":100,"bt":0},{"n":"speed","u":"Hz","t":-1,"v":2}]"#;
+
+fn selection(each: &str, when: &str) -> Result<Selection, ConfigError> {
+    let [each, when] = [each, when].map(|text| (!text.is_empty()).then(|| text.to_owned()));
+    Selection::new(&ConnectorConfig { each, when, ..ConnectorConfig::default() })
+}
+
+fn message(payload: &str) -> Decoded<'_> {
+    let entry = PartitionEntry::new("tele/attic", payload.as_bytes());
+    Decoded::new(PartitionEntry { client_id: "c7", received_at_us: 1_800_000_000_000_000, ..entry })
+}
+
+/// The records, with `; ` between them. A bad one is `!` and its reason.
+fn records(payload: &str, each: &str, when: &str, body: &str) -> String {
+    let (message, body, mut selected) = (message(payload), Body::parse(body, "t").unwrap(), Vec::new());
+    selection(each, when).unwrap().select(&message, None, &mut selected);
+    let show = |(record, verdict): Selected<'_>| match verdict.and_then(|()| body.render(&record)) {
+        Ok(bytes) => String::from_utf8_lossy(&bytes).into_owned(),
+        Err(reason) => format!("!{reason}"),
+    };
+    Vec::from_iter(selected.into_iter().map(show)).join("; ")
+}
+
+#[track_caller]
+fn assert_like(found: &str, expected: &str) {
+    assert!(found == expected || expected.contains('!') && found.starts_with(expected), "{found}\nis not\n{expected}");
+}
+
+#[test]
+fn a_clear_value_is_right_and_an_unclear_one_is_named() {
+    for (payload, body, expected) in [
+        (TASMOTA, r#"${json.SDS0X1["PM2.5"]} ${json['SDS0X1'].PM10} ${json.ENERGY.Power.2}"#, "7.5 12 1200"),
+        (TASMOTA, r#"${json["a}|\"b"]}"#, "NaN \\"),
+        (TASMOTA, "[${json.AM2301.Humidity},${json.no?|unix_s},${json.no|unix_s?}]", "[null,null,null]"),
+        (TASMOTA, "${json.AM2301.Temperature?}", "!${json.AM2301.Temperature}: it has NaN"),
+        (TASMOTA, "${json}", "!${json}: it has NaN"),
+        (TASMOTA, "${json.Time|unix_s}", "!${json.Time}: it is neither a Unix time nor a time with a zone"),
+        (TASMOTA, "${json.AM2301.Humidity|number}", "!the message has no value for ${json.AM2301.Humidity}"),
+        (ZIGBEE, "[${json.voltage|number},${json.no?|number}]", "[3005,null]"),
+        (ZIGBEE, "${json.state|number}", "!${json.state}: it is not a number"),
+        (ZIGBEE, "${json.last_seen|unix_ms} ${time|unix_s}", "1772366400250 1800000000"),
+        (SHELLY, "${json.params.ts|rfc3339} ${json.params.switch:0.apower}", "2026-03-01T12:00:00.250000Z 31.0"),
+        (SHELLY, "${json.params.uptime|rfc3339}", "!${json.params.uptime}: the number is not a Unix time"),
+        (THINGS, "${json.received_at|unix_ns} ${json.uplink_message.f_cnt}", "1772366400123456789 9007199254740993"),
+        ("\u{feff}{\"v\":1,\"w\":-Infinity}\r\n\0", "${json.v}", "1"),
+        (r#"{"v":1,"\u0076":2,"a|b":3,"c[0]":4}"#, "${json.v} ${json.a|b} ${json.c[0]}", "2 3 4"),
+        (r#"{"v":1}{"v":2}"#, "${json.v}", "!${json.v}: the payload is not JSON"),
+        (r#"{"v":21,5}"#, "${json.v}", "!${json.v}: the payload is not JSON"),
+        ("a\"<\n", "${payload|csv},${payload|url}", "\"a\"\"<\n\",a%22%3C%0A"),
+        ("a\"<\n", "${payload|xml},${payload|json}", r#"a&#34;&#60;&#10;,"a\"<\n""#),
+    ] {
+        assert_like(&records(payload, "", "", body), expected);
+    }
+}
+
+#[test]
+fn a_condition_selects_leaves_out_or_names_the_field() {
+    for (payload, when, expected) in [
+        (TASMOTA, r#"json.SDS0X1["PM2.5"] > 7 && json.SDS0X1.PM10 * 0.5 == 6 && json.ENERGY.Power[2] > 1e3"#, "yes"),
+        (TASMOTA, "json.AM2301.Temperature > 30", "!when: json.AM2301.Temperature: it has NaN"),
+        (TASMOTA, "json.AM2301.Humidity > 30", ""),
+        (TASMOTA, "json.AM2301.Humidity == null && has(json.Time) && !has(json.a.b)", "yes"),
+        (ZIGBEE, "json.temperature > 30", ""),
+        (ZIGBEE, "json.temperature > 30 || !json.contact", "yes"),
+        (ZIGBEE, "json.voltage > -1 && json.voltage == 3005 && json.voltage == '3005'", "yes"),
+        (ZIGBEE, "json.state > 30", "!when: json.state is `unavailable`"),
+        (ZIGBEE, "json.battery", "!when: json.battery is `97`: the result is neither"),
+        (ZIGBEE, "json.battery in [96, 97] && type(json.state) == string && size(json.update) == 1", "yes"),
+        (SHELLY, "'overtemp' in json.params['switch:0'].errors", "yes"),
+        (THINGS, "json.uplink_message.f_cnt == 9007199254740992", ""),
+        ("31.5", "payload > 30 && json > 30 && qos == 1 && !retain && !has(property.site)", "yes"),
+        ("ON", "payload == 'ON' && topic.startsWith('tele/') && level[2] == 'attic' && client_id == 'c7'", "yes"),
+        ("Online", "json.v > 1 && topic.endsWith('SENSOR')", ""),
+        ("Online", "json.v > 1", "!when: json.v: the payload is not JSON"),
+    ] {
+        assert_like(&records(payload, "", when, "yes"), expected);
+    }
+}
+
+#[test]
+fn each_element_is_a_record() {
+    let (gateways, heard) = ("json.uplink_message.rx_metadata", "${json.end_device_ids.device_id} ${item.rssi}");
+    let resolved = "tank:top 21.50 Cel 1772366400; tank:top 21 Cel 1772366395; pump:speed 102.0 Hz 1799999999";
+    for (payload, each, when, body, expected) in [
+        (TASMOTA, "json.ENERGY.Power", "item > 0", "${index}=${payload}", "0=40; 2=1200"),
+        (THINGS, gateways, "item.rssi > -100", heard, "soil-3 -71; !when: item.rssi is `weak`"),
+        (SENML, "senml", "", "${item.n} ${item.v} ${item.u} ${item.t|unix_s}", resolved),
+        (r#"[{"v":1,"t":"now"}]"#, "senml", "", "", "!SenML record 0: t is not a number"),
+        ("[7]", "json", "", "${id}", "0000000000000000-0000000000000000-0"),
+        ("[]", "json", "", "x", ""),
+        (ZIGBEE, "json.update", "", "x", "!each: json.update is not an array"),
+        (ZIGBEE, "json.values", "item > 0", "x", "!each: the message has no json.values"),
+        (ZIGBEE, "json.values", "has(json.values) && item > 0", "x", ""),
+    ] {
+        assert_like(&records(payload, each, when, body), expected);
+    }
+}
+
+#[test]
+fn limits_are_named() {
+    let wide = |count, bytes| serde_json::json!({ "a": vec![0; count], "s": "x".repeat(bytes) }).to_string();
+    assert_eq!(records(&wide(ELEMENTS_MAX, 0), "json.a", "index == 9999", "${index}"), "9999");
+    assert_like(&records(&wide(ELEMENTS_MAX + 1, 0), "json.a", "", "x"), "!each: json.a has 10001 elements");
+    assert_like(&records(&wide(200, 100_000), "json.a", "", "${json.s}"), "!${json.s}: 200 records would each repeat");
+    assert_like(&records(&wide(100, 100_000), "json.a", "json.s == ''", "x"), "!when: json.s: a condition may read");
+    let deep = format!("{{\"v\":1,\"deep\":{}{}}}", "[".repeat(50_000), "]".repeat(50_000));
+    assert_eq!(records(&deep, "", "json.v == 1", "${json.v}"), "1");
+    assert_like(&records(&deep, "", "size(json.deep) == 1", "x"), "!when: json.deep: it is nested more than");
+    assert_eq!(records("1", "", &format!("json{} > 0", " + 1.0".repeat(22)), "yes"), "yes");
+    assert_eq!(records("99", "", &Vec::from_iter((0..100).map(|n| format!("json == {n}"))).join("||"), "yes"), "yes");
+    for when in
+        ["(".repeat(4_000), "[".repeat(4_000), "1+".repeat(2_000) + "1", "a.".repeat(2_000) + "a", " ".repeat(5_000)]
+    {
+        assert_eq!(selection("", &when).err().unwrap().key, "when");
+    }
+}
+
+#[test]
+fn mistakes_are_found_at_the_declaration() {
+    for (each, when, expected) in [
+        ("readings", "", "each: name an array"),
+        ("", "json.v = 1", "when: at column"),
+        ("", "temperature > 30", "when: temperature is unknown"),
+        ("", "item > 30", "when: item is unknown"),
+        ("", "topic.matches('a')", "when: the function matches is unknown"),
+        ("", "json.a.exists(x, x > 1)", "when: it cannot have loops"),
+    ] {
+        let error = selection(each, when).err().expect(expected).to_string();
+        assert!(error.starts_with(expected), "{error}");
+    }
+}
+
+#[test]
+fn each_place_of_a_point_has_its_escapes() {
+    let line = r#"${json.m},t=${json.t?} f=${json.f?},i=${json.i?}i,s="${json.s?}" ${json.at?}"#;
+    for (payload, expected) in [
+        (
+            r#"{"m":"a b","t":"c,d=e","f":"1.5","i":21.0,"s":"\" \\","at":7}"#,
+            r#"a\ b,t=c\,d\=e f=1.5,i=21i,s="\" \\" 7"#,
+        ),
+        (r#"{"m":"a","t":"","i":-2}"#, "a i=-2i"),
+        (r#"{"m":"a"}"#, "!the message has a value for none"),
+        (r##"{"m":"#a","f":1}"##, "!the measurement cannot"),
+        (r#"{"m":"a","f":"1,g=2"}"#, "!${json.f}: it is not a number"),
+        (r#"{"m":"a","i":21.5}"#, "!${json.i}: it is not a whole number"),
+        (r#"{"m":"a","s":"\nb f=1"}"#, "!${json.s}: the line protocol cannot"),
+        (r#"{"m":"a","t":"b\\","f":1}"#, "!${json.t}: a name or tag cannot"),
+    ] {
+        let point = Points::parse(line, "t").unwrap().render(&message(payload).whole());
+        assert_like(point.map_or_else(|why| format!("!{why}"), |it| String::from_utf8(it).unwrap()).trim(), expected);
+    }
+}

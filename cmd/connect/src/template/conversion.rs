@@ -1,6 +1,7 @@
-//! What can follow `|` in a placeholder: another form of a time, or the escapes of a format.
+//! What can follow `|` in a placeholder: a number, another form of a time, or the escapes of a format.
 
 use super::Value;
+use crate::json::is_number;
 use crate::time;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
 
@@ -9,6 +10,7 @@ pub(crate) const ENCODED_IN_URLS: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').rem
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Conversion {
+    Number,
     Rfc3339,
     /// With the nanoseconds of its unit.
     Unix(u64),
@@ -21,6 +23,7 @@ pub(super) enum Conversion {
 impl Conversion {
     pub(super) fn parse(name: &str) -> Option<Self> {
         Some(match name {
+            "number" => Self::Number,
             "rfc3339" => Self::Rfc3339,
             "unix_s" => Self::Unix(1_000_000_000),
             "unix_ms" => Self::Unix(1_000_000),
@@ -39,6 +42,10 @@ impl Conversion {
         Ok(match (self, &value) {
             (Self::Json, Value::Null) => Value::Json("null".into()),
             (_, Value::Null) => value,
+            (Self::Number, _) => match value.as_text()?.trim() {
+                number if is_number(number) => Value::Json(number.to_owned().into()),
+                _ => return Err("it is not a number".to_owned()),
+            },
             (Self::Rfc3339, _) => text(time::rfc3339(time::nanos(value.as_text()?.trim())?)),
             (Self::Unix(unit), _) => Value::Json((time::nanos(value.as_text()?.trim())? / unit).to_string().into()),
             (Self::Json, Value::Json(json)) => Value::Json(json.replace(['\r', '\n'], " ").into()),

@@ -16,8 +16,8 @@ use conversion::Conversion;
 use serde_json::value::RawValue;
 use std::borrow::Cow;
 
-const NAMES: &str = "id, time, time_ms, tenant, client_id, user, topic, topic.N, qos, retain, payload, payload_base64, \
-                     json, json.FIELD, item, item.FIELD, index, content_type and property.NAME";
+const NAMES: &str = "id, time, time_ms, time_ns, tenant, client_id, user, topic, topic.N, qos, retain, payload, \
+                     payload_base64, json, json.FIELD, item, item.FIELD, index, content_type and property.NAME";
 
 /// These divide the values of a text body, if its template has them.
 const SEPARATORS: &[u8] = b",;|&=<>\t";
@@ -73,6 +73,8 @@ impl Placeholder {
         let value = self.field.value(record).map_err(|problem| self.blame(problem))?;
         let value = value.or(self.is_optional.then_some(Value::Null)).ok_or_else(missing)?;
         match self.conversion {
+            // Some targets would store null as 0.
+            Some(Conversion::Number) if value == Value::Null && !self.is_optional => Err(missing()),
             Some(conversion) => conversion.apply(value).map_err(|problem| self.blame(problem)),
             None => Ok(value),
         }

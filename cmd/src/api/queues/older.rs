@@ -34,6 +34,13 @@ fn new_feature(definition: &Definition) -> Option<String> {
     let lacks = |known: &str, word: &str| known.split(' ').all(|it| it != word);
     let kind = config["kind"].as_str().filter(|kind| lacks(KINDS, kind)).map(|kind| format!("the kind {kind}"));
     kind.or_else(|| config.as_object()?.keys().find(|key| lacks(keys, key)).cloned())
+        .or_else(|| has_new_placeholder(&config.to_string()).then(|| "this form of placeholder".to_owned()))
+}
+
+/// 0.3 would take a conversion or a quoted key for a part of a JSON key, and find no value.
+fn has_new_placeholder(json: &str) -> bool {
+    let mut names = json.split("${").skip(1).filter_map(|rest| rest.split('}').next());
+    names.any(|name| name.starts_with("time_ns") || ["|", "['", "[\\\""].iter().any(|sign| name.contains(sign)))
 }
 
 /// Refuses a feature while a live node runs 0.3.
@@ -122,4 +129,15 @@ async fn translate(
         }
         op => run(op).await?,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn new_placeholders_need_the_upgrade() {
+        let bodies = ["${json.ts|unix_s}", "${json[\"a.b\"]}", "${time_ns}", "${json.time_ns}|[\"${topic}\"]"];
+        assert_eq!(bodies.map(|body| has_new_placeholder(&json!(body).to_string())), [true, true, true, false]);
+    }
 }

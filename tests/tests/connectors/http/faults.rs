@@ -9,6 +9,7 @@ use bifro_tests::api::Api;
 use bifro_tests::tls::Authority;
 use serde_json::json;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Barrier};
 use std::time::{Duration, SystemTime};
 
 /// A message that the service refuses, one that is too large for it, and one that is not the JSON of the template
@@ -78,7 +79,8 @@ fn what_is_written_behind_a_fault_is_not_repeated() {
     until("the other keys have arrived", || service.payloads().len() >= 2);
     let attempts = service.requests().len();
     until("it has tried again", || service.requests().len() > attempts);
-    assert_eq!(until_state(&node, HOOK, "retrying", "500")["messages"], 4);
+    until_state(&node, HOOK, "retrying", "500");
+    nodes::until_queue(&node, HOOK, |queue| queue["messages"] == 2);
     service.answer(|_| 200);
     until_empty(&node, HOOK);
     assert_eq!(service.payloads()[2..], ["0", "3"]);
@@ -157,17 +159,102 @@ fn a_changed_certificate_and_a_changed_address_take_effect() {
 /// A service that does not know one device holds the queue. The operator skips its message, and the others arrive.
 #[test]
 fn a_message_that_holds_the_queue_can_be_skipped() {
+    for (status, state) in [(404, "held"), (500, "retrying")] {
+        let service = Service::new();
+        service.answer(move |request| if request.messages().contains(&json!(3)) { status } else { 200 });
+        let node = nodes::one(&hook(&url(service.address), "paused = true\nbatch = 50\nbody = '${json}'"), &[]);
+        publish(&node, (0..9).map(|n| ("telemetry/a", n.to_string())));
+        reconfigure(&node, "paused = true", "");
+        nodes::until_queue(&node, HOOK, |queue| queue["state"] == state && queue["messages"] == 6);
+        if state == "held" {
+            Api::of(&node).until("GET /status", &json!({}), |status| status["queues"][0]["trouble"] == state);
+        }
+        assert!(Api::of(&node).ctl(&["queue", "skip", HOOK], 0).contains("skipped: 1"));
+        until_empty(&node, HOOK);
+        assert_eq!(json!(service.messages()), json!([0, 1, 2, 4, 5, 6, 7, 8]));
+        assert_eq!(dead_letters(&node, HOOK)[0]["message"]["payload"], "3");
+    }
+}
+
+#[test]
+fn a_skip_ends_the_pause_that_the_service_has_asked_for() {
     let service = Service::new();
-    service.answer(|request| if request.messages().contains(&json!(3)) { 404 } else { 200 });
-    let node = nodes::one(&hook(&url(service.address), "paused = true\nbatch = 50\nbody = '${json}'"), &[]);
-    publish(&node, (0..9).map(|n| ("telemetry/a", n.to_string())));
-    reconfigure(&node, "paused = true", "");
-    nodes::until_queue(&node, HOOK, |queue| queue["state"] == "held" && queue["messages"] == 6);
-    Api::of(&node).until("GET /status", &json!({}), |status| status["queues"][0]["trouble"] == "held");
-    assert!(Api::of(&node).ctl(&["queue", "skip", HOOK], 0).contains("skipped: 1"));
+    service.answer_with_headers(|it| {
+        (if it.json()["payload"] == "1" { 503 } else { 200 }, "retry-after: 3000\r\n".into())
+    });
+    let node = nodes::one(&hook(&url(service.address), ""), &[]);
+    publish(&node, [("telemetry/a", "1"), ("telemetry/a", "2")]);
+    until_state(&node, HOOK, "retrying", "503");
+    Api::of(&node).ctl(&["queue", "skip", HOOK], 0);
     until_empty(&node, HOOK);
-    assert_eq!(json!(service.messages()), json!([0, 1, 2, 4, 5, 6, 7, 8]));
-    assert_eq!(dead_letters(&node, HOOK)[0]["message"]["payload"], "3");
+    assert_eq!(service.payloads(), ["2"]);
+}
+
+/// The refused device has more messages than one read brings. After a restart, what has passed them is not repeated.
+#[test]
+fn one_devices_url_holds_up_only_that_device() {
+    let service = Service::new();
+    service.answer(|request| if request.line.ends_with("/unknown") { 404 } else { 200 });
+    let address = format!("{}/${{topic.2}}", url(service.address));
+    let node = nodes::one(&hook(&address, "partitions = 1\nhold_s = 9000\nbody = '${json.n}'"), &[]);
+    publish(&node, (2..32).map(|n| ("telemetry/unknown", json!({ "n": n, "more": "x".repeat(100_000) }).to_string())));
+    publish(&node, [("telemetry/a", r#"{"n":0}"#)]);
+    nodes::until_queue(&node, HOOK, |queue| queue["state"] == "held" && queue["messages"] == 30);
+    // Its acknowledgement also shows that the settlement is on disk.
+    publish(&node, [("telemetry/unknown", r#"{"n":32}"#)]);
+    let node = node.crash().restart();
+    until_state(&node, HOOK, "held", "404");
+    publish(&node, [("telemetry/a", r#"{"n":1}"#)]);
+    until("the other device passes", || service.messages().len() >= 2);
+    service.answer(|_| 200);
+    assert_eq!(until_empty(&node, HOOK)["dead_letters"], 0);
+    assert_eq!(service.messages(), Vec::from_iter(0..33));
+}
+
+#[test]
+fn a_request_without_an_answer_holds_up_only_its_key() {
+    let (service, gate) = (Service::new(), Arc::new(Barrier::new(2)));
+    let held = gate.clone();
+    service.answer(move |request| {
+        if request.json()["payload"] == "slow" {
+            held.wait();
+        }
+        200
+    });
+    let node = nodes::one(&hook(&url(service.address), "partitions = 1\ntimeout_s = 3600"), &[]);
+    publish(&node, [("telemetry/a", "slow"), ("telemetry/a", "behind")]);
+    for count in 1..=2 {
+        publish(&node, [("telemetry/b", "other")]);
+        until("the other key passes", || service.payloads().len() == count);
+    }
+    gate.wait();
+    until_empty(&node, HOOK);
+    assert_eq!(service.payloads(), ["other", "other", "slow", "behind"]);
+}
+
+#[test]
+fn a_message_is_given_up_only_while_others_pass() {
+    for (batch, status) in [(1, 409), (50, 500)] {
+        let service = Service::new();
+        service.answer(move |_| status);
+        let keys = format!("partitions = 1\nhold_s = 0\nbatch = {batch}\nbody = '${{json}}'");
+        let node = nodes::one(&hook(&url(service.address), &keys), &[]);
+        publish(&node, [("telemetry/a", "1"), ("telemetry/b", "1")]);
+        until("each has failed several times", || service.requests().len() >= 10);
+        service.answer(move |request| if request.messages().contains(&json!(-1)) { status } else { 200 });
+        assert_eq!(until_empty(&node, HOOK)["dead_letters"], 0);
+
+        publish(&node, [("telemetry/a", "-1"), ("telemetry/a", "2")]);
+        until("the key goes on", || {
+            publish(&node, [("telemetry/b", "1")]);
+            service.messages().contains(&json!(2))
+        });
+        let [letter] = &dead_letters(&node, HOOK)[..] else { panic!("not one dead letter") };
+        assert!(
+            letter["message"]["payload"] == "-1" && text(letter, "reason").contains(&status.to_string()),
+            "{letter}"
+        );
+    }
 }
 
 /// A queue that drops its oldest messages must not do so for a replay.

@@ -2,6 +2,8 @@
 
 mod backlog;
 mod faults;
+mod influx;
+mod records;
 mod requests;
 pub(crate) mod service;
 

@@ -1,6 +1,7 @@
 //! The connector to PostgreSQL, with a real server.
 
 mod access;
+mod everyday;
 mod once;
 mod pooler;
 mod rows;

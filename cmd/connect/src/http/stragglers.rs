@@ -1,0 +1,65 @@
+//! Requests whose answers take long. They go on beside later writes, so that a silent URL holds up only its own key.
+
+use super::client::Failure;
+use crate::RecordId;
+use futures_util::future::BoxFuture;
+use std::sync::{Mutex, MutexGuard};
+use std::time::{Duration, Instant};
+use tokio::task::JoinSet;
+
+/// How long a write waits for an answer, if there is room for another straggler.
+const PATIENCE: Duration = Duration::from_secs(2);
+
+/// With more of them, the whole service is slow, and writes wait for it.
+const STRAGGLERS_MAX: usize = 4;
+
+/// An answer that was not asked for in this time belongs to a message that has left the queue.
+const KEPT_FOR: Duration = Duration::from_secs(60);
+
+type Answer = Result<(), Failure>;
+
+struct Straggler {
+    id: RecordId,
+    /// Dropping it ends the request.
+    task: JoinSet<Answer>,
+    asked_at: Instant,
+}
+
+#[derive(Default)]
+pub(super) struct Stragglers(Mutex<Vec<Straggler>>);
+
+impl Stragglers {
+    fn all(&self) -> MutexGuard<'_, Vec<Straggler>> {
+        self.0.lock().expect("a panic ends the sink")
+    }
+
+    pub(super) fn count(&self) -> usize {
+        self.all().len()
+    }
+
+    /// Forgets those that are no longer asked for. By then, their requests have ended.
+    pub(super) fn prune(&self, timeout: Duration) {
+        self.all().retain(|it| it.asked_at.elapsed() < timeout + KEPT_FOR);
+    }
+
+    /// Runs `post`, unless the record's request is open already. `None` while there is no answer.
+    pub(super) async fn answer(&self, id: RecordId, mut post: BoxFuture<'static, Answer>) -> Option<Answer> {
+        {
+            let mut all = self.all();
+            if let Some(at) = all.iter().position(|it| it.id == id) {
+                all[at].asked_at = Instant::now();
+                let answer = all[at].task.try_join_next()?;
+                all.swap_remove(at);
+                return answer.ok();
+            }
+        }
+        match tokio::time::timeout(PATIENCE, &mut post).await {
+            Ok(answer) => Some(answer),
+            Err(_) if self.count() == STRAGGLERS_MAX => Some(post.await),
+            Err(_) => {
+                self.all().push(Straggler { id, task: JoinSet::from_iter([post]), asked_at: Instant::now() });
+                None
+            }
+        }
+    }
+}
