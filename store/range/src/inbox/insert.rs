@@ -320,7 +320,7 @@ impl Inbox {
     }
 
     fn may_grow_in_memory(&self, accounts: &Accounts) -> bool {
-        self.has_owner()
+        !matches!(self.presence, Presence::Detached { .. })
             || !accounts.is_durable()
             || accounts.allowance.lets_offline_queue_grow(self.queue.resident_bytes())
     }

@@ -122,6 +122,20 @@ fn qos_0_passes_a_backlog_that_has_used_up_its_allowance() {
     assert_eq!(kept.acknowledge_all(0)[..5], ["0", "1", "2", "live", "3"]);
 }
 
+#[test]
+fn a_lack_of_memory_drops_no_qos_0_while_a_new_leader_waits_for_the_client() {
+    for (is_connected, kept_messages) in [(true, 1), (false, 0)] {
+        let mut kept = Kept::absent(1, "t", 100);
+        if is_connected {
+            kept.attach(0, false);
+        }
+        let (mut next, _) = kept.loaded(Some(InboxSeq(1 << 40)));
+        next.table.set_allowance(allowance(0));
+        next.insert("live", QoS::AtMostOnce, None);
+        assert_eq!(next.table.totals().messages, kept_messages);
+    }
+}
+
 fn numbers(count: u64) -> Vec<String> {
     (0..count).map(|n| format!("{n}")).collect()
 }
