@@ -23,6 +23,14 @@ const REFRESH_INTERVALS: (Duration, Duration) = (Duration::from_secs(2), Duratio
 /// After a larger write, the buffers are freed instead of being used again.
 const REUSED_BYTES: usize = 1 << 20;
 
+/// Each sync writes at least one block again, and costs CPU time. So on a very fast disk, a writer that never rests
+/// begins only one small write in this time, and lets more batches gather.
+const BUSY_INTERVAL: Duration = Duration::from_millis(1);
+/// With fewer entries in a write, a few clients wait for each sync. A pause would only slow them down.
+const BUSY_ENTRIES_MIN: u64 = 8;
+/// For a write of this size, the cost of the sync no longer matters.
+const SMALL_WRITE_BYTES: usize = 64 << 10;
+
 /// A batch being written.
 struct Taken {
     lane: Arc<Lane>,
@@ -172,7 +180,11 @@ impl Writer {
         metrics.wal_refused_appends.add(self.refused.len() as u64);
         self.gauge.wrote(bytes as u64);
         self.publish_space();
+        let is_busy = counted.entries >= BUSY_ENTRIES_MIN && self.lanes.iter().any(|lane| !lane.submitted.is_empty());
         self.report();
+        if is_busy && bytes < SMALL_WRITE_BYTES && self.shared.config.durability == Durability::Fsync {
+            std::thread::sleep(BUSY_INTERVAL.saturating_sub(started.elapsed()));
+        }
         if bytes > REUSED_BYTES {
             self.merged = LogBatch::default();
         }

@@ -1,7 +1,7 @@
 //! What the backlogs of sessions cost when they are drained, when a node fails, and when a node is replaced.
 
 use crate::cpus::{cpu_of, cpu_of_threads};
-use crate::durable::{PAYLOAD_BYTES, away, make_sessions, send_all, written_bytes};
+use crate::durable::{PAYLOAD_BYTES, away, io_counter, make_sessions, send_all};
 use crate::{Row, choose};
 use bifro_core::client::Version;
 use bifro_core::message::QoS;
@@ -26,20 +26,21 @@ const PATIENCE: Duration = Duration::from_secs(60);
 
 /// One node fills a backlog, and all its sessions return at once with a cold page cache.
 pub(crate) fn drained() -> Vec<Row> {
-    let (sessions, each) = choose((10_000, 200), (1_000, 50));
+    let (sessions, small) = choose((10_000, 200), (1_000, 50));
     let mut rows = Vec::new();
-    for shards in [1, 16] {
+    for (shards, each, bytes) in [(1, small, PAYLOAD_BYTES), (16, small, PAYLOAD_BYTES), (16, 5, 20_000)] {
         let broker = Broker::start(shards, &format!("{DEFAULT_RANGES}{LONG_QUEUES}"));
         make_sessions(&broker, sessions + 1);
-        let (cpu, written) = (cpu_of(broker.pid()), written_bytes(&broker));
-        let count = fill(&broker, sessions, each, PAYLOAD_BYTES);
+        let (cpu, before) = (cpu_of(broker.pid()), written(&broker));
+        let count = fill(&broker, sessions, each, bytes);
         forget_pages(&broker.dir);
         let (first, watch) = watch(broker.tcp(), sessions..sessions + 1, 0, || drain(&broker, sessions, count));
-        let what = format!("{count} messages in {sessions} sessions, {shards} shards");
+        let what = format!("{count} messages of {bytes} B in {sessions} sessions, {shards} shards");
         let mut add = |name: &str, figure| rows.push(Row::new(format!("{what}: {name}"), figure));
         add("CPU time to fill and drain", format!("{:.1?}", cpu_of(broker.pid()) - cpu));
-        let amplification = (written_bytes(&broker) - written) as f64 / (count as usize * PAYLOAD_BYTES) as f64;
-        add("bytes written per byte of payload", format!("{amplification:.2}"));
+        let [files, pages] =
+            [0, 1].map(|at| (written(&broker)[at] - before[at]) as f64 / (count as usize * bytes) as f64);
+        add("bytes per byte of payload: written to files; in changed pages", format!("{files:.2}; {pages:.2}"));
         add("the busiest storage thread", busiest_storage_thread(&broker));
         add("the last session's first message; a bystander's wait", format!("{first:.2?}; {:.2?}", watch.longest));
         add("peak memory", format!("{} MiB", peak_mib(&broker)));
@@ -202,6 +203,11 @@ fn watch<T>(address: SocketAddr, sessions: Range<u32>, first: u64, event: impl F
         is_over.store(true, Ordering::Relaxed);
         (outcome.expect("the event ends"), publisher.join().expect("no publish fails"))
     })
+}
+
+/// The bytes in the broker's calls of `write`, and those of the cached pages that the calls have changed.
+fn written(broker: &Broker) -> [u64; 2] {
+    ["wchar", "write_bytes"].map(|name| io_counter(broker, name))
 }
 
 /// Removes the files from the kernel's page cache.

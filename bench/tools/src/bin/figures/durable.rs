@@ -221,7 +221,7 @@ fn amplification(how: &str, at_once: bool) -> Row {
     let broker = start();
     let (sessions, each) = choose((50, 20_000), (50, 1_000));
     make_sessions(&broker, sessions);
-    let written = written_bytes(&broker);
+    let written = io_counter(&broker, "write_bytes");
     let mut swarm = Swarm::new(broker.tcp());
     if at_once {
         for n in 0..sessions {
@@ -247,7 +247,7 @@ fn amplification(how: &str, at_once: bool) -> Row {
     drop(consumer.join().expect("the consumers got everything"));
     std::thread::sleep(Duration::from_secs(2));
     let log = broker.metric("bifro_wal_write_bytes_total");
-    let all = (written_bytes(&broker) - written) as f64;
+    let all = (io_counter(&broker, "write_bytes") - written) as f64;
     let payload = (total as usize * PAYLOAD_BYTES) as f64;
     Row::new(
         format!("{total} messages of {PAYLOAD_BYTES} B, QoS 1, {how}: bytes written per byte of payload"),
@@ -255,9 +255,9 @@ fn amplification(how: &str, at_once: bool) -> Row {
     )
 }
 
-/// Bytes that the process has sent to the storage layer (`/proc/PID/io`).
-pub(crate) fn written_bytes(broker: &Broker) -> u64 {
+/// A line of `/proc/PID/io`.
+pub(crate) fn io_counter(broker: &Broker, name: &str) -> u64 {
     let text = std::fs::read_to_string(format!("/proc/{}/io", broker.pid())).expect("the broker lives");
-    let line = text.lines().find_map(|line| line.strip_prefix("write_bytes: ")).expect("it counts");
+    let line = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(": ")).expect("it counts");
     line.parse().expect("a number")
 }
