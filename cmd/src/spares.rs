@@ -4,6 +4,7 @@
 
 use crate::disk::{self, SALVAGE};
 use bifro_cluster::identity;
+use bifro_store::data_dir;
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 
@@ -23,7 +24,10 @@ pub(crate) struct Pair {
 fn is_intact(name: &str, text: &str) -> bool {
     match name {
         // Any other text may be from a newer release or another program, and is refused when the directory is opened.
-        FORMAT => text == own_format() || !own_format().starts_with(text.trim_end_matches('\0')),
+        FORMAT => {
+            markers().any(|known| known == text)
+                || !markers().any(|known| known.starts_with(text.trim_end_matches('\0')))
+        }
         identity::FILE | identity::PEERS_FILE => identity::is_intact(text),
         _ => text
             .rsplit_once("check ")
@@ -43,13 +47,15 @@ fn write(path: &Path, text: &str) -> io::Result<()> {
     disk::replace(path, |mut file| file.write_all(text.as_bytes()))
 }
 
-fn own_format() -> String {
-    format!("bifro-uring data format {}\n", bifro_store::data_dir::FORMAT)
+/// The markers of all formats that this release reads, the newest last.
+fn markers() -> impl DoubleEndedIterator<Item = String> {
+    (data_dir::FIRST_FORMAT..=data_dir::FORMAT).map(data_dir::marker_text)
 }
 
 /// The marker has no checksum. A newer release would have changed its spare too.
 fn is_flipped_marker(file: &str, spare: &str) -> bool {
-    spare == own_format() && file.bytes().zip(spare.bytes()).map(|(a, b)| (a ^ b).count_ones()).sum::<u32>() == 1
+    markers().any(|known| known == spare)
+        && file.bytes().zip(spare.bytes()).map(|(a, b)| (a ^ b).count_ones()).sum::<u32>() == 1
 }
 
 impl Pair {
@@ -64,7 +70,7 @@ impl Pair {
         // Without these files, the directory may belong to another program.
         let is_ours = spare.is_some() || has("NODE") || has("CLUSTER");
         let is_damaged = file.is_none() && is_ours && (has(name) || has_data && !is_optional);
-        let spare = spare.or_else(|| (is_damaged && name == FORMAT).then(own_format));
+        let spare = spare.or_else(|| markers().next_back().filter(|_| is_damaged && name == FORMAT));
         Ok(Self { name, path, file, spare, is_damaged })
     }
 
@@ -103,7 +109,7 @@ impl Pair {
 /// The files that are damaged, or missing although the node has data. Changes nothing.
 pub(crate) fn damaged(dir: &Path) -> io::Result<Vec<Pair>> {
     let mut pairs = FILES.into_iter().map(|name| Pair::read(dir, name)).collect::<io::Result<Vec<_>>>()?;
-    let is_foreign = pairs[0].file.as_ref().is_some_and(|marker| marker.trim() != own_format().trim());
+    let is_foreign = pairs[0].file.as_ref().is_some_and(|marker| markers().all(|known| known.trim() != marker.trim()));
     pairs.retain(|pair| pair.is_damaged && !is_foreign);
     Ok(pairs)
 }
@@ -124,6 +130,13 @@ pub(crate) fn check(dir: &Path) -> io::Result<u64> {
         }
     }
     Ok(repairs)
+}
+
+/// Marks the directory with the newest format. The spare comes first, so that a repair never brings the old one back.
+pub(crate) fn raise_format(dir: &Path, format: &data_dir::Format) -> io::Result<()> {
+    let _paused = identity::pause_writes();
+    write(&disk::beside(&dir.join(FORMAT), identity::SPARE), &data_dir::marker_text(data_dir::FORMAT))?;
+    format.set(data_dir::FORMAT)
 }
 
 /// Moves the identity and its replicas into a new subdirectory, which it returns. Keys and users stay.
@@ -172,7 +185,7 @@ mod tests {
             }
             assert_eq!((check(dir).unwrap(), std::fs::read(&path).unwrap()), (1, whole));
         }
-        std::fs::write(dir.join(FORMAT), "bifro-uring data format 2\n").unwrap();
+        std::fs::write(dir.join(FORMAT), "bifro-uring data format 4\n").unwrap();
         std::fs::write(dir.join("NODE"), "of a newer release").unwrap();
         assert!(damaged(dir).unwrap().is_empty());
     }

@@ -10,9 +10,14 @@
 use std::fs::{File, OpenOptions, TryLockError};
 use std::io::{self, Read, Seek, Write};
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
 
-/// The format this version writes. Raised when an older version could misread what is written.
-pub const FORMAT: u32 = 1;
+/// The format of a new directory. Raised when an older version could misread what is written.
+pub const FORMAT: u32 = 2;
+
+/// The format of the releases up to 0.3. A directory keeps it until the operator finishes the upgrade.
+pub const FIRST_FORMAT: u32 = 1;
 
 /// The text before the number in the marker file.
 const FORMAT_PREFIX: &str = "bifro-uring data format ";
@@ -68,11 +73,48 @@ pub enum DataDirError {
     },
 }
 
+/// The contents of the marker file.
+pub fn marker_text(format: u32) -> String {
+    format!("{FORMAT_PREFIX}{format}\n")
+}
+
+/// The format of an open directory. The default is for a node without files.
+#[derive(Debug)]
+pub struct Format {
+    number: AtomicU32,
+    dir: Mutex<Option<PathBuf>>,
+}
+
+impl Default for Format {
+    fn default() -> Self {
+        Self { number: FORMAT.into(), dir: Mutex::default() }
+    }
+}
+
+impl Format {
+    /// Nothing that needs a higher number may be written.
+    pub fn number(&self) -> u32 {
+        self.number.load(Ordering::Acquire)
+    }
+
+    /// Changes the marker. The number changes only when that is durable. Only tests lower it, for an empty directory.
+    ///
+    /// # Errors
+    /// If the marker cannot be written.
+    pub fn set(&self, number: u32) -> io::Result<()> {
+        let dir = self.dir.lock().unwrap_or_else(PoisonError::into_inner);
+        dir.iter().filter(|_| number != self.number()).try_for_each(|dir| write_marker(dir, number))?;
+        self.number.store(number, Ordering::Release);
+        Ok(())
+    }
+}
+
 /// A locked data directory. The lock is released on drop, or when the process exits.
 #[derive(Debug)]
 pub struct DataDir {
     path: PathBuf,
     lock: File,
+    pub(crate) format: Arc<Format>,
 }
 
 impl Drop for DataDir {
@@ -106,11 +148,13 @@ impl DataDir {
             }
             Err(TryLockError::Error(source)) => return Err(io("lock", &lock_path)(source)),
         }
-        check_format(path)?;
+        let format = Arc::new(Format { number: check_format(path)?.into(), dir: Some(path.to_owned()).into() });
+        // A killed process may have renamed the marker without a sync.
+        File::open(path).and_then(|dir| dir.sync_all()).map_err(io("sync", path))?;
         let process = std::process::id();
         lock.set_len(0).and_then(|()| lock.rewind()).map_err(io("write", &lock_path))?;
         writeln!(lock, "{process}").map_err(io("write", &lock_path))?;
-        Ok(Self { path: path.to_owned(), lock })
+        Ok(Self { path: path.to_owned(), lock, format })
     }
 
     /// The path of the directory.
@@ -135,7 +179,7 @@ pub(crate) fn make(path: &Path) -> io::Result<()> {
 }
 
 /// Rejects a foreign or newer format, and marks a new directory. The marker is written and synced before any data.
-fn check_format(path: &Path) -> Result<(), DataDirError> {
+fn check_format(path: &Path) -> Result<u32, DataDirError> {
     let marker = path.join("FORMAT");
     let io = |action| {
         let path = marker.clone();
@@ -143,29 +187,29 @@ fn check_format(path: &Path) -> Result<(), DataDirError> {
     };
     let text = match std::fs::read(&marker) {
         Ok(text) => String::from_utf8_lossy(&text).into_owned(),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return mark(path, &marker).map_err(io("write"))?,
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {
+            if path.join("wal").exists() || path.join("kv").exists() {
+                return Err(DataDirError::Unmarked { path: path.to_owned() });
+            }
+            return write_marker(path, FORMAT).map(|()| FORMAT).map_err(io("write"));
+        }
         Err(error) => return Err(io("read")(error)),
     };
     match text.strip_prefix(FORMAT_PREFIX).and_then(|number| number.trim().parse::<u32>().ok()) {
         Some(found) if found > FORMAT => Err(DataDirError::Newer { path: path.to_owned(), found }),
-        Some(_) => Ok(()),
+        Some(found) => Ok(found),
         None => Err(DataDirError::Foreign { path: path.to_owned(), found: text.chars().take(40).collect() }),
     }
 }
 
-/// Writes the marker into a directory without data. The outer error is an I/O error.
-fn mark(path: &Path, marker: &Path) -> io::Result<Result<(), DataDirError>> {
-    if path.join("wal").exists() || path.join("kv").exists() {
-        return Ok(Err(DataDirError::Unmarked { path: path.to_owned() }));
-    }
+fn write_marker(path: &Path, format: u32) -> io::Result<()> {
     // Rename into place, so that a crash cannot leave a partial marker.
     let draft = path.join("FORMAT.new");
     let mut file = File::create(&draft)?;
-    writeln!(file, "{FORMAT_PREFIX}{FORMAT}")?;
+    file.write_all(marker_text(format).as_bytes())?;
     file.sync_all()?;
-    std::fs::rename(&draft, marker)?;
-    File::open(path)?.sync_all()?;
-    Ok(Ok(()))
+    std::fs::rename(&draft, path.join("FORMAT"))?;
+    File::open(path)?.sync_all()
 }
 
 #[cfg(test)]

@@ -52,6 +52,16 @@ impl Release {
     }
 }
 
+/// Restarts an empty node with the data format of the previous release, as if it had been upgraded.
+///
+/// # Panics
+/// If its directory cannot be written.
+pub fn in_first_format(node: Broker) -> Broker {
+    let stopped = node.stop();
+    std::fs::write(stopped.dir.join("data/FORMAT"), "bifro-uring data format 1\n").expect("the marker is written");
+    stopped.restart()
+}
+
 /// The previous release's [broker](Release::broker).
 pub fn released() -> Option<PathBuf> {
     Release::PREVIOUS.broker()

@@ -17,6 +17,8 @@ endpoints! {
     UndrainNode: POST "/nodes/undrain", ClusterAdmin, Body<NodeName> => Done;
     /// Remove a dead or drained node.
     RemoveNode: POST "/nodes/remove", ClusterAdmin, Body<Removal> => Done;
+    /// Finish an upgrade: all nodes change to the newest data format. Afterwards the previous release cannot start.
+    FinishUpgrade: POST "/nodes/finish-upgrade", ClusterAdmin, Query<Nothing> => Done;
     /// List the traffic rules, and the groups of nodes.
     ListTraffic: GET "/traffic", ClusterViewer, Query<Nothing> => TrafficPage;
     /// Set or remove a traffic rule.

@@ -37,6 +37,9 @@ pub struct RangesPage {
     /// Nodes that are draining, stopping, or reserved for a stop.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub leaving: Vec<String>,
+    /// What is left to do of an upgrade, for people.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub upgrade: Option<String>,
 }
 
 impl RangesPage {

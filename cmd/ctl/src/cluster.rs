@@ -3,10 +3,11 @@
 use super::Console;
 use super::endpoint::Admin;
 use super::error::CtlError;
-use bifro_api_types::cluster::{ClusterPage, LoadPage, NodePage};
+use bifro_api_types::cluster::{ClusterPage, Done, LoadPage, NodePage, route};
 use bifro_api_types::ranges::RangesPage;
+use bifro_api_types::request::{Nothing, Query};
 use bifro_core::roles::Roles;
-use clap::Args;
+use clap::{Args, Subcommand};
 use reqwest::Method;
 use std::collections::BTreeMap;
 
@@ -21,18 +22,31 @@ pub(crate) struct ClusterArgs {
     /// Print the node's response as JSON.
     #[arg(long)]
     json: bool,
+    #[command(subcommand)]
+    command: Option<Command>,
+}
+
+#[derive(Debug, Subcommand)]
+enum Command {
+    /// Change all nodes to the newest data format. After this, you cannot go back to the previous release.
+    FinishUpgrade,
 }
 
 impl ClusterArgs {
     pub(crate) fn run(&self, console: &mut Console<'_>) -> Result<(), CtlError> {
+        if let Some(Command::FinishUpgrade) = self.command {
+            let body = self.admin.open()?.send(route::FinishUpgrade, &Query(Nothing {}))?;
+            let Done { detail } = self.admin.read("outcome", &body)?;
+            return print(console, &format!("{}\n", if self.json { body } else { detail }));
+        }
         let body = self.admin.ask(Method::GET, PAGE)?;
         if self.json {
             return print(console, &format!("{body}\n"));
         }
         print(console, &table(&read(&self.admin, &body)?))?;
-        let RangesPage { survives, moving, .. } = ranges(&self.admin)?;
-        let lines = [survives.map(|it| format!("the cluster {}\n", it.detail)), moving.map(|it| format!("{it}\n"))];
-        print(console, &lines.into_iter().flatten().collect::<String>())
+        let RangesPage { survives, moving, upgrade, .. } = ranges(&self.admin)?;
+        let lines = [survives.map(|it| format!("the cluster {}", it.detail)), moving.map(|it| it.to_string()), upgrade];
+        print(console, &lines.into_iter().flatten().map(|line| line + "\n").collect::<String>())
     }
 }
 

@@ -54,7 +54,7 @@ enum Command {
     Passwd(passwd::PasswdArgs),
     /// Make certificates for the nodes of a cluster.
     Certs(certs::CertsArgs),
-    /// Show the nodes of the cluster.
+    /// Show the nodes of the cluster, or finish an upgrade.
     Cluster(cluster::ClusterArgs),
     /// Drain a node, or remove it from the cluster.
     Node(node::NodeArgs),

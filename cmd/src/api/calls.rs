@@ -70,8 +70,9 @@ macro_rules! calls {
 }
 
 fn all_calls() -> Vec<Served> {
-    let leaving = [cluster::drain::calls(), cluster::intents::calls(), cluster::stop::calls()];
-    let of_cluster = [leaving.concat(), cluster::moving::calls(), dashboard::recorder::calls(), detours::calls()];
+    let maintenance =
+        [cluster::drain::calls(), cluster::intents::calls(), cluster::stop::calls(), cluster::upgrade::calls()];
+    let of_cluster = [maintenance.concat(), cluster::moving::calls(), dashboard::recorder::calls(), detours::calls()];
     let others = [figures::calls(), locate::calls(), refusals::calls(), replication::calls(), streams::calls()];
     let of_tenants = [accounts::calls(), deletion::calls(), queues::calls(), quotas::calls(), usage::calls()];
     [of_cluster.concat(), of_tenants.concat(), others.concat(), routes::calls(), sys::calls(), walk::calls()].concat()

@@ -141,6 +141,13 @@ pub const RETAINED_PART_BYTES: usize = if cfg!(test) { 4 << 20 } else { 256 << 1
 /// A retained payload of up to this size stays in memory. Paging it out would save too little.
 pub const RETAINED_PINNED_BYTES_MAX: usize = 64;
 
+/// From this size of properties and payload on, a start reads only the head of a retained message. For a smaller one,
+/// the second record would cost more than it saves. Never raise it: the stored bodies below it would not be deleted.
+pub const RETAINED_SPLIT_BYTES_MIN: usize = 512;
+
+/// Bytes of retained messages that one step converts to data format 2.
+pub const RETAINED_CONVERTED_BYTES_MAX: u64 = if cfg!(test) { 8_000 } else { 256 << 10 };
+
 /// Bytes of the topics in a match cache, about 10,000 of them. At the limit, all are dropped.
 pub const CACHE_TOPICS_BYTES_MAX: usize = 1 << 20;
 

@@ -1,6 +1,7 @@
 //! Storage metrics, readable from any thread, and what other threads set for the shards.
 
 use super::scan::ScanMetrics;
+use crate::data_dir::Format;
 use crate::kv::KvMetrics;
 use crate::wal::WalMetrics;
 use bifro_core::ids::RangeId;
@@ -16,6 +17,7 @@ use std::time::{Duration, Instant};
 #[derive(Debug, Default)]
 pub struct StorageCells {
     wal: Option<Arc<WalMetrics>>,
+    format: Arc<Format>,
     pub(super) scan: ScanMetrics,
     kv: Mutex<Vec<Arc<KvMetrics>>>,
     /// Inbox ranges without a leader, as seen by one shard, and when they lost it.
@@ -29,8 +31,18 @@ pub struct StorageCells {
 }
 
 impl StorageCells {
-    pub(super) fn new(wal: Arc<WalMetrics>) -> Self {
-        Self { wal: Some(wal), ..Self::default() }
+    pub(super) fn new(wal: Arc<WalMetrics>, format: Arc<Format>) -> Self {
+        Self { wal: Some(wal), format, ..Self::default() }
+    }
+
+    /// The format of the data directory.
+    pub fn format(&self) -> &Format {
+        &self.format
+    }
+
+    /// Ranges that may have records of an earlier format.
+    pub fn ranges_unconverted(&self) -> u64 {
+        self.kv.lock().unwrap_or_else(PoisonError::into_inner).iter().map(|shard| shard.ranges_unconverted.read()).sum()
     }
 
     /// Whether the log refuses new proposals because disk space is low.
@@ -119,6 +131,7 @@ impl StorageCells {
         if let Some(wal) = &self.wal {
             wal.each(&mut visit);
             self.scan.each(&mut visit);
+            visit("data_format", Kind::Gauge, "The format of the data directory.", self.format.number().into());
         }
         // Every shard visits its cells in the same order, so each column is one metric.
         let mut columns: Vec<(&'static str, Kind, &'static str, u64)> = Vec::new();
@@ -143,7 +156,7 @@ mod tests {
 
     #[test]
     fn ranges_without_a_leader_are_counted_from_when_they_lost_it() {
-        let cells = StorageCells::new(Arc::default());
+        let cells = StorageCells::default();
         let range = |nth| RangeId::of(RangeKind::Inbox, RangeIdx(nth));
         assert_eq!(cells.unled_for(Duration::ZERO), None);
         cells.set_unled(range(1), true);

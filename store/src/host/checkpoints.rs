@@ -127,6 +127,16 @@ impl Checkpoints {
 }
 
 impl Host {
+    /// Frees the disk space of a range whose records have all been written again.
+    pub(crate) fn drop_replaced_records(&mut self, id: RangeId) {
+        let Some(range) = self.ranges.get_mut(&id) else { return };
+        range.is_pinning = true;
+        if range.wants_checkpoint() {
+            range.checkpoint();
+        }
+        range.space.compact();
+    }
+
     /// Handles a completed job of the engine. Returns the outcome if the job was a read.
     pub(super) fn complete(&mut self, now: Instant, id: RangeId, done: KvDone) -> Option<Outcome> {
         self.checkpoints.buffer_bytes = None;

@@ -213,7 +213,8 @@ impl Node {
             let entries = replayed.remove(&group.group).unwrap_or_default();
             (group.group, (group, entries))
         });
-        let (cells, recovered) = (Arc::new(StorageCells::new(wal.metrics())), Mutex::new(recovered.collect()));
+        let (cells, recovered) =
+            (Arc::new(StorageCells::new(wal.metrics(), dir.data.format.clone())), Mutex::new(recovered.collect()));
         let (space, replication) = (config.space, config.replication);
         let (scan, base, dir, ignores_summaries) = (None, Some(base), None, false);
         Ok(Self { scan, base, genesis, space, replication, ignores_summaries, recovered, cells, kv, wal, dir })

@@ -15,7 +15,7 @@ use super::removal::{Absent, Removals};
 use super::restore::{Found, Replica, restore};
 use super::standby::Standbys;
 use super::throttle::Throttle;
-use super::{Genesis, Node, Replication};
+use super::{Genesis, Node, Replication, StorageCells};
 use crate::fatal::{Fatal, Wake};
 use crate::kv::{KvDone, KvShard, SpaceId};
 use crate::wal::{Space, WalPort};
@@ -25,6 +25,7 @@ use bifro_raft::{Config, Effect, Group, LogId, Membership, Multi, ProposeError, 
 use bifro_range::record::RecordError;
 use bifro_range::span::Span;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// The maximum size of one entry's changes. A turn of a shard changes far less.
@@ -44,6 +45,7 @@ pub struct Host {
     pub(super) replication: Replication,
     pub(crate) is_simulated: bool,
     pub(super) ignores_summaries: bool,
+    cells: Arc<StorageCells>,
     pub(super) multi: Multi,
     pub(super) log: Log,
     pub(super) kv: KvShard,
@@ -135,6 +137,7 @@ impl Host {
             ignores_summaries: node.ignores_summaries,
             genesis: node.genesis().clone(),
             replication,
+            cells: node.cells(),
             multi: Multi::default(),
             log: Log::new(wal),
             kv,
@@ -227,6 +230,16 @@ impl Host {
     /// Moves the ranges in which gates were reached since the last call into `reached`.
     pub fn take_reached(&mut self, reached: &mut Vec<RangeId>) {
         reached.append(&mut self.reached);
+    }
+
+    /// The format of the data directory.
+    pub(crate) fn format(&self) -> u32 {
+        self.cells.format().number()
+    }
+
+    /// Reports how many ranges of this shard may have records of an earlier format.
+    pub(crate) fn set_unconverted(&self, ranges: usize) {
+        self.kv.metrics().ranges_unconverted.set(ranges as u64);
     }
 
     /// Whether there is disk space for new proposals. Proposals that free space are always allowed.

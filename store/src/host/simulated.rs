@@ -2,6 +2,7 @@
 //! completes, and what survives the end of the process.
 
 use super::{Genesis, HostError, Node, StorageCells, StoreConfig};
+use crate::data_dir::Format;
 use crate::fatal::Fatal;
 use crate::kv::{KvEngine, MemoryBase};
 use crate::wal::{MemoryLog, Wal};
@@ -14,6 +15,7 @@ use std::sync::{Arc, Mutex};
 pub struct Disk {
     log: MemoryLog,
     base: MemoryBase,
+    format: Arc<Format>,
 }
 
 impl Node {
@@ -32,7 +34,10 @@ impl Node {
         let StoreConfig { wal, space, replication, .. } = config;
         let (wal, groups) = Wal::stepped(&disk.log, wal, fatal);
         let recovered = Mutex::new(groups.into_iter().map(|group| (group.group, (group, Vec::new()))).collect());
-        let (kv, cells) = (KvEngine::stepped(Arc::new(disk.base.clone())), Arc::new(StorageCells::new(wal.metrics())));
+        let (kv, cells) = (
+            KvEngine::stepped(Arc::new(disk.base.clone())),
+            Arc::new(StorageCells::new(wal.metrics(), disk.format.clone())),
+        );
         Ok(Self {
             scan: None,
             base: None,

@@ -169,6 +169,14 @@ pub trait KvBase: Send + Sync {
         false
     }
 
+    /// Frees the storage of a space's replaced and deleted records, however few they are. It runs between two commits.
+    ///
+    /// # Errors
+    /// [`KvError::NoSpace`] or an error of the base.
+    fn compact(&self, _space: SpaceId) -> Result<(), KvError> {
+        Ok(())
+    }
+
     /// Removes a space, durably. Removing what is not there is fine.
     ///
     /// # Errors

@@ -13,6 +13,7 @@ use super::base::{Commit, KvBase, KvInstall, KvView, Page, Pair, Scan, SpaceId, 
 use super::error::KvError;
 use super::flushing::{CHANGE_BYTES, resident_bytes};
 use super::journal::Journals;
+use super::reclaim::held_bytes;
 use super::tables::{self, STATE_KEY};
 use super::unflushed::Unflushed;
 use super::{complaint, inspect, keyspaces, record, room};
@@ -464,6 +465,12 @@ impl KvBase for FjallBase {
         let written = self.inner.check_room(others + bytes, reserve).and_then(|()| self.write(space, commit));
         self.inner.committing_bytes.fetch_sub(bytes, Ordering::Relaxed);
         written.and_then(|()| if rests { self.reclaim(space) } else { Ok(()) })
+    }
+
+    fn compact(&self, space: SpaceId) -> Result<(), KvError> {
+        let Some(place) = self.inner.place(space) else { return Ok(()) };
+        self.inner.check_room(held_bytes(&place.data) as usize, self.inner.config.reserve_bytes)?;
+        self.compact_whole(space, &place)
     }
 
     fn is_reclaim_postponed(&self, space: SpaceId) -> bool {

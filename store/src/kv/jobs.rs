@@ -30,6 +30,7 @@ pub(super) struct Lane {
 pub(super) enum Work {
     Scan { request: u64, scans: Arc<[Scan]>, priority: Priority },
     Commit { buffer: Arc<WriteBuffer>, applied: u64, meta: Arc<[u8]>, rests: bool, view: Option<u64> },
+    Compact,
     Drop,
     ReadSnapshot { request: u64, snapshot: KvSnapshot, from: Vec<u8>, bytes_max: usize },
     Install { request: u64, step: InstallStep },
@@ -80,7 +81,9 @@ impl Job {
             Work::Scan { priority: Priority::Urgent | Priority::Bulk, .. } => {
                 &queues.reads[queues.reads_begun.fetch_add(1, Ordering::Relaxed) % queues.reads.len()]
             }
-            Work::Commit { .. } | Work::Drop => &queues.commits[self.space.0 as usize % queues.commits.len()],
+            Work::Commit { .. } | Work::Compact | Work::Drop => {
+                &queues.commits[self.space.0 as usize % queues.commits.len()]
+            }
             Work::Scan { .. } | Work::ReadSnapshot { .. } | Work::Install { .. } | Work::Abandon { .. } => {
                 &queues.transfers
             }
@@ -106,6 +109,12 @@ impl Job {
                 let view = |()| guarded(base, || view.map(|request| Ok((request, base.view(space)?))).transpose());
                 let is_rested = rests && !base.is_reclaim_postponed(space);
                 Answer::Committed { result: result.and_then(view), took: started.elapsed(), is_rested }
+            }
+            Work::Compact => {
+                if let Err(error) = guarded(base, || base.compact(space)) {
+                    tracing::warn!(%space, %error, "replaced records stay on the disk until a later compaction");
+                }
+                return;
             }
             Work::Drop => Answer::Dropped { result: guarded(base, || base.drop_space(space)) },
             Work::ReadSnapshot { request, mut snapshot, from, bytes_max } => {

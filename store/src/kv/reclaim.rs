@@ -52,14 +52,14 @@ impl Inner {
 impl FjallBase {
     /// Runs on the space's committer, after the checkpoint of an idle space.
     pub(super) fn reclaim(&self, space: SpaceId) -> Result<(), KvError> {
-        match self.compact(space) {
+        match self.compact_if_mostly_deleted(space) {
             // The checkpoint is durable, so the data can stay where it is. A later read reports any corruption.
             Err(KvError::Corrupt { .. }) | Ok(()) => self.flush_resting(),
             Err(error) => Err(error),
         }
     }
 
-    fn compact(&self, space: SpaceId) -> Result<(), KvError> {
+    fn compact_if_mostly_deleted(&self, space: SpaceId) -> Result<(), KvError> {
         let Some(place) = self.inner.place(space) else { return Ok(()) };
         place.is_reclaim_postponed.store(false, Ordering::Relaxed);
         let held = held_bytes(&place.data);
@@ -76,12 +76,17 @@ impl FjallBase {
             place.is_reclaim_postponed.store(true, Ordering::Relaxed);
             return Ok(());
         }
+        tracing::debug!(%space, held, "the base gives back what a space held");
+        self.compact_whole(space, &place)
+    }
+
+    pub(super) fn compact_whole(&self, space: SpaceId, place: &Place) -> Result<(), KvError> {
         self.inner.flush_and_wait(&place.data)?;
+        // fjall keeps replaced records until a flush has told it that nobody reads them. Tables need no flush.
+        self.inner.flush_and_wait(&self.inner.catalog)?;
         place.data.major_compact().map_err(|error| classify(space, b"", error))?;
         place.scanned_len.store(0, Ordering::Relaxed);
-        self.touch(space, &place)?;
-        tracing::debug!(%space, held, "the base gives back what a space held");
-        Ok(())
+        self.touch(space, place)
     }
 
     /// Flushes a write that changes nothing. fjall (3.1) keeps a journal until the space's tables have an entry as new

@@ -376,6 +376,11 @@ impl KvSpace {
         Outcome::Checkpointed { applied, snapshot }
     }
 
+    /// Asks for [`KvBase::compact`](super::KvBase::compact) after the running checkpoint. There is no answer.
+    pub fn compact(&self) {
+        self.push(Work::Compact);
+    }
+
     /// Asks for the space's removal from the base.
     pub(super) fn push_drop(&self) {
         self.push(Work::Drop);

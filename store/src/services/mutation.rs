@@ -45,6 +45,8 @@ pub enum Mutation {
     PageOutUnapplied,
     /// A load trusts the summaries of queues although release 0.3 has changed these queues.
     TrustOldSummaries,
+    /// The conversion to data format 2 keeps only the head of a retained message.
+    ConvertWithoutBody,
     /// A start ignores the state that a checkpoint has written into its table.
     IgnoreStateOfTable,
 }
@@ -52,7 +54,7 @@ pub enum Mutation {
 #[cfg(feature = "mutations")]
 impl Mutation {
     /// All mutations that the simulator can find. It has no files.
-    pub const ALL: [Self; 20] = [
+    pub const ALL: [Self; 21] = [
         Self::RouteWithoutLease,
         Self::RouteWhileCutOff,
         Self::VouchWithoutCoalition,
@@ -73,6 +75,7 @@ impl Mutation {
         Self::AttachBeforeWill,
         Self::PageOutUnapplied,
         Self::TrustOldSummaries,
+        Self::ConvertWithoutBody,
     ];
 
     /// The mutation that `BIFRO_PLANTED` names, for tests that run real programs.

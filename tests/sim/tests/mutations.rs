@@ -100,7 +100,7 @@ fn script(name: &str) -> Option<services::Script> {
         | "SendQos2Ahead"
         | "OvertakeHeldPushes" => Some(services::Script::AheadOfTheDisk),
         "ConfirmStepsOfOthers" => Some(services::Script::LateSteps),
-        "TrustOldSummaries" => Some(services::Script::Upgrade),
+        "TrustOldSummaries" | "ConvertWithoutBody" => Some(services::Script::Upgrade),
         "AcknowledgeLostForwards" => Some(services::Script::BrokenLink),
         "TransferUnprepared" => Some(services::Script::Maintenance),
         "SkipUnledRanges" => Some(services::Script::TwoOfFive),

@@ -3,7 +3,7 @@
 use bifro_tests::api::{Api, Device, USERS_LISTENER};
 use bifro_tests::cluster::{SECRET, free_address, id, table};
 use bifro_tests::process::{Crashed, binaries};
-use bifro_tests::release::{released, until_served};
+use bifro_tests::release::{in_first_format, released, until_served};
 use bifro_tests::{Broker, PATIENCE, http};
 use serde_json::json;
 use std::io::{Read, Write};
@@ -284,7 +284,7 @@ fn the_previous_release_reads_and_extends_the_files() {
     let Some(previous) = released() else { return };
     let bind = free_address();
     let config = format!("{USERS_LISTENER}{}", table(bind, &[bind], ""));
-    let node = Broker::start_with(1, &config, &[("cluster.secret", SECRET)]);
+    let node = in_first_format(Broker::start_with(1, &config, &[("cluster.secret", SECRET)]));
     let rights = Rights::set(&node);
     let older = node.stop().restart_as(&previous);
     rights.assert_in_force(&older);

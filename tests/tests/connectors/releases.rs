@@ -16,7 +16,7 @@ use std::process::Command;
 #[test]
 fn release_0_2_refuses_data_with_a_queue_and_opens_it_after_the_deletion() {
     let Some(program) = Release::V0_2.broker() else { return };
-    let node = Broker::start(1, "");
+    let node = release::in_first_format(Broker::start(1, ""));
     Api::of(&node).ok("PUT /queue", &declaration());
     publish(&node, jobs(0..20));
     let stopped = node.stop();

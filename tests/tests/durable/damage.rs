@@ -73,7 +73,7 @@ fn a_directory_of_a_newer_version_or_of_something_else_is_left_alone() {
     let crashed = killed_with(10);
     let marker = crashed.dir.join("data/FORMAT");
     for (text, expected) in
-        [("bifro-uring data format 2\n", "start the newer version"), ("mosquitto\n", "not a data directory")]
+        [("bifro-uring data format 4\n", "start the newer version"), ("mosquitto\n", "not a data directory")]
     {
         std::fs::write(&marker, text).expect("written");
         let said = refusal(&crashed);

@@ -4,6 +4,7 @@ use crate::disk::{Directories, Fault, Faults, Target};
 use crate::payload::Kind;
 use crate::scenario::Scenario;
 use bifro_core::rng::Prng;
+use bifro_store::data_dir::{FIRST_FORMAT, FORMAT};
 use bifro_store::host::{Replication, StoreConfig};
 use bifro_store::kv::{FjallConfig, SpaceLimits};
 use bifro_store::wal::{Durability, WalConfig};
@@ -101,6 +102,8 @@ pub struct Step {
     pub faults: Faults,
     /// It changes the queues of sessions as release 0.3 does. So the fault of the next process meets the migration.
     pub is_older_release: bool,
+    /// The data format. It is raised once in a life, and the next faults meet the conversion.
+    pub format: u32,
     /// Decides the rest.
     pub seed: u64,
 }
@@ -204,7 +207,8 @@ impl Life {
         let after = 1 + rng.below(if at_sync { calls_max } else { 4 * calls_max });
         let faults = Faults { target, at_sync, after, fault };
         let (shards, seed) = (1 + rng.below(3) as usize, rng.next_u64());
-        let step = Step { shards, rounds: 1, batches, faults, is_older_release: seed.is_multiple_of(4), seed };
+        let format = if number < self.steps / 3 { FIRST_FORMAT } else { FORMAT };
+        let step = Step { shards, rounds: 1, batches, faults, format, is_older_release: seed.is_multiple_of(4), seed };
         if let Some(scenario) = self.scenario {
             return Step { shards: 1, faults: scenario.faults(&mut rng), ..step };
         }

@@ -113,9 +113,12 @@ fn open_and_work(root: &Path, shared: &Shared, step: &Step, round: u64) {
     let fatal = exit_on_failure();
     let open = |number: usize| {
         let dir = root.join(number.to_string());
-        open(&dir, &shared.life, shared.life.config(), fatal.clone())
-            .unwrap_or_else(|error| end(REFUSED, &chain(&error)))
-            .ignoring_summaries(step.is_older_release)
+        let node = open(&dir, &shared.life, shared.life.config(), fatal.clone())
+            .unwrap_or_else(|error| end(REFUSED, &chain(&error)));
+        if shared.life.clients > 0 {
+            node.cells().format().set(step.format).unwrap_or_else(|error| end(REFUSED, &chain(&error)));
+        }
+        node.ignoring_summaries(step.is_older_release)
     };
     let nodes: Vec<Node> = (0..shared.life.nodes).map(open).collect();
     std::thread::scope(|scope| {

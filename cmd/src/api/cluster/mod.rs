@@ -10,6 +10,7 @@ pub(crate) mod recovery;
 pub(crate) mod stop;
 mod survival;
 pub(crate) mod traffic;
+pub(super) mod upgrade;
 
 use crate::cells::ClusterCell;
 use bifro_api_types::Problem;

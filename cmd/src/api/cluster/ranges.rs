@@ -1,7 +1,7 @@
 //! What all nodes report about their replicas, and commands to a range.
 
 use super::nodes::find;
-use super::{moving, survival};
+use super::{moving, survival, upgrade};
 use crate::api::Api;
 use crate::api::dashboard::recorder::leaderless;
 use crate::cells::AdminState;
@@ -30,10 +30,11 @@ pub(super) struct Reports {
 
 /// All ranges.
 pub(crate) async fn page(api: &Arc<Api>) -> RangesPage {
-    let (page, leaving) = futures_util::future::join(reported(api), super::intents::Leaving::ask(api)).await;
+    let (page, leaving, upgrade) =
+        futures_util::future::join3(reported(api), super::intents::Leaving::ask(api), upgrade::status(api)).await;
     let view = api.state().cluster.view().filter(|view| view.cluster.is_some());
     let survives = view.map(|view| survival::of(&page, &survival::zones(&view)));
-    RangesPage { survives, moving: moving::of(api, &page).await, leaving: leaving.announced(), ..page }
+    RangesPage { survives, moving: moving::of(api, &page).await, leaving: leaving.announced(), upgrade, ..page }
 }
 
 /// The ranges as their replicas report them, without any judgement.
@@ -47,6 +48,7 @@ pub(super) async fn reported(api: &Arc<Api>) -> RangesPage {
         survives: None,
         moving: None,
         leaving: Vec::new(),
+        upgrade: None,
     }
 }
 

@@ -31,7 +31,7 @@ const CHECKS_PER_COMPACTION: u64 = 24 * 3_600 / CHECK_INTERVAL.as_secs();
 #[derive(Default)]
 pub(super) struct Files {
     /// None on a node without a disk.
-    dir: Option<PathBuf>,
+    pub(super) dir: Option<PathBuf>,
     journals: Vec<Arc<dyn Journaled>>,
     spares_used: AtomicU64,
 }

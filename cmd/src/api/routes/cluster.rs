@@ -3,7 +3,7 @@
 use super::{Answer, Route, serve};
 use crate::api::Api;
 use crate::api::calls::Call;
-use crate::api::cluster::{drain, nodes, ranges, recovery, stop, traffic};
+use crate::api::cluster::{drain, nodes, ranges, recovery, stop, traffic, upgrade};
 use bifro_api_types::cluster::{
     ClusterPage, Done, Listener, NodeName, NodeNames, Removal, TrafficPage, TrafficRule, route,
 };
@@ -23,6 +23,7 @@ pub(super) fn routes() -> Vec<Route> {
         serve(route::ReserveStop, reserve_stop),
         serve(route::UndrainNode, undrain_node),
         serve(route::RemoveNode, remove_node),
+        serve(route::FinishUpgrade, finish_upgrade),
         serve(range_route::ListRanges, list_ranges),
         serve(range_route::LeadRange, lead_range),
         serve(range_route::RecoverRange, recover_range),
@@ -55,6 +56,10 @@ async fn undrain_node(api: Arc<Api>, _: Principal, Body(NodeName { node }): Body
 async fn remove_node(api: Arc<Api>, _: Principal, Body(Removal { node, lost, force }): Body<Removal>) -> Answer<Done> {
     if lost { nodes::remove_lost(api.state(), &node, force).await } else { nodes::remove(api.state(), &node).await }
         .map(done)
+}
+
+async fn finish_upgrade(api: Arc<Api>, _: Principal, _: Query<Nothing>) -> Answer<Done> {
+    upgrade::finish(&api).await.map(done)
 }
 
 async fn list_ranges(api: Arc<Api>, _: Principal, _: Query<Nothing>) -> Answer<RangesPage> {

@@ -104,7 +104,7 @@ impl InboxTable {
         };
         let (found, end) = inbox.decode(page, to, self.accounts.calendar)?;
         if end <= from {
-            return Err(RecordError::Value("missing: a shared message"));
+            return Err(RecordError::Missing("a shared message"));
         }
         match sweep {
             None => inbox.page_in(found, end, &mut self.accounts)?,

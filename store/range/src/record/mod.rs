@@ -14,7 +14,7 @@ mod tests;
 
 pub(crate) use carried::to_local_clock;
 pub use carried::{decode_client, decode_message, encode_client, encode_message};
-pub(crate) use stored::{read_client, read_message, read_view, write_client, write_message};
+pub(crate) use stored::{read_client, read_message, read_view, write_client, write_message, write_view};
 
 use crate::limits::RECORD_BYTES_MAX;
 use alloc::vec::Vec;
@@ -38,6 +38,8 @@ pub enum RecordError {
     Utf8,
     /// The named field has an invalid value.
     Value(&'static str),
+    /// Another record says that this must be stored, but it is not.
+    Missing(&'static str),
 }
 
 impl core::fmt::Display for RecordError {
@@ -49,6 +51,7 @@ impl core::fmt::Display for RecordError {
             Self::Format(format) => write!(f, "in format {format}, this version reads {FORMAT}"),
             Self::Utf8 => f.write_str("a string is not UTF-8"),
             Self::Value(field) => write!(f, "no such {field}"),
+            Self::Missing(what) => write!(f, "{what} is missing"),
         }
     }
 }

@@ -10,7 +10,11 @@ use bifro_core::plugin::{Action, Effect, Rule};
 use core::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 pub(crate) fn write_message(writer: &mut Writer<'_>, message: &Message) {
-    let view = message.view();
+    write_view(writer, message.view());
+}
+
+#[inline]
+pub(crate) fn write_view(writer: &mut Writer<'_>, view: MessageView<'_>) {
     writer.bytes(view.topic.as_bytes());
     writer.bytes(view.properties);
     writer.bytes(view.payload);

@@ -2,18 +2,19 @@
 //! the expiry, and the record has the rest.
 //!
 //! Searches and [`RetainTable::replica`] return such stand-ins. They have an empty payload. The caller reads the
-//! [key](RetainTable::paged_out) of each, and gets the message from [`RetainTable::page_in`].
+//! [keys](RetainTable::paged_out) of each, and gets the message from [`RetainTable::page_in`].
 //!
 //! Payloads leave in the order in which they came, but one that has been used gets a second chance.
 
-use super::versions::{Replica, Version};
-use super::{Metadata, RetainTable, records};
+use super::records::{self, Record};
+use super::versions::Replica;
+use super::{Metadata, RetainEffect, RetainTable};
 use crate::changes::Changes;
 use crate::key::TenantKey;
 use crate::limits::RETAINED_PINNED_BYTES_MAX;
-use crate::record::{Reader, RecordError, read_client, read_view};
-use crate::span::Span;
+use crate::record::RecordError;
 use alloc::collections::VecDeque;
+use alloc::vec::Vec;
 use bifro_core::ids::TenantIdx;
 use bifro_core::message::{Message, MessageView};
 use bifro_core::ports::RetainedMessage;
@@ -27,7 +28,7 @@ pub(super) enum Place {
     /// Cached, and read or replaced since it was last passed over.
     Used,
     PagedOut,
-    /// Paged out, and its record must be rewritten because the clock was set.
+    /// Paged out, and its record must be [rewritten](RetainTable::rewrite).
     Outdated,
 }
 
@@ -83,6 +84,11 @@ impl Sums {
             paged_out_bytes: u64::from(entry.footprint_bytes) - message.footprint_bytes() as u64,
         }
     }
+}
+
+/// What stays in memory of a message that is paged out.
+pub(super) const fn stand_in(view: MessageView<'_>) -> MessageView<'_> {
+    MessageView { properties: &[], payload: &[], sender: &[], ..view }
 }
 
 impl Metadata {
@@ -142,20 +148,23 @@ impl RetainTable {
         }
         let Some((message, mut entry)) = of.topics.remove_entry(&key.name) else { return true };
         self.cache.sums.remove(&message, &entry);
-        let stand_in = MessageView { properties: &[], payload: &[], sender: &[], ..message.view() }.to_message();
+        let stand_in = stand_in(message.view()).to_message();
         (entry.publisher, entry.place) = (of.nobody.clone(), Place::PagedOut.into());
         self.cache.sums.add(&stand_in, &entry);
         of.topics.add(stand_in, entry);
         true
     }
 
-    /// The key and the size of a topic's message, if it is paged out.
-    pub fn paged_out(&self, tenant: TenantIdx, topic: &str) -> Option<(Span, usize)> {
+    /// The keys and the size of a topic's message, if it is paged out. Both keys are read, because the message may get
+    /// or lose its body during the read.
+    pub fn paged_out(&self, tenant: TenantIdx, topic: &str) -> Option<([Vec<u8>; 2], usize)> {
         let (stand_in, entry) = self.entry(tenant, topic).filter(|(_, entry)| entry.place.get().is_paged_out())?;
-        Some((Span::only(&records::key_of(&entry.retained(stand_in))), entry.footprint_bytes as usize))
+        let key = records::key_of(&entry.retained(stand_in));
+        let key_of_body = records::key_of_body(&key);
+        Some(([key, key_of_body], entry.footprint_bytes as usize))
     }
 
-    /// Takes the record that was read for a topic. Returns what the topic has now, which may be newer.
+    /// Takes the records that were read for a topic. Returns what the topic has now, which may be newer.
     ///
     /// # Errors
     /// If the record is malformed or missing. The range is damaged then.
@@ -163,17 +172,18 @@ impl RetainTable {
         &mut self,
         tenant: TenantIdx,
         topic: &str,
-        record: Option<&[u8]>,
+        [record, body]: [Option<&[u8]>; 2],
     ) -> Result<Option<Replica>, RecordError> {
-        const MISSING: RecordError = RecordError::Value("missing: a retained message");
+        const MISSING: RecordError = RecordError::Missing("a retained message");
         if let Some((stand_in, entry)) = self.entry(tenant, topic).filter(|(_, it)| it.place.get().is_paged_out()) {
-            let mut reader = Reader::dated(record.ok_or(MISSING)?, self.calendar)?;
-            let (publisher, view) = (read_client(&mut reader)?, read_view(&mut reader)?);
+            let mut record = Record::read(record.ok_or(MISSING)?, self.calendar)?;
+            if record.absent_bytes > 0 {
+                record = Record::read(body.ok_or(MISSING)?, self.calendar)?;
+            }
+            let Record { publisher, view, version, .. } = record;
             // The record's date may be of another calendar.
             let message = MessageView { expiry_at: stand_in.expiry_at(), ..view }.to_message();
-            if Version::read(&mut reader)? != entry.version
-                || message.footprint_bytes() != entry.footprint_bytes as usize
-            {
+            if version != entry.version || message.footprint_bytes() != entry.footprint_bytes as usize {
                 return Err(MISSING);
             }
             self.restore(tenant, RetainedMessage { message, publisher });
@@ -186,12 +196,26 @@ impl RetainTable {
         let Some(topics) = self.tenants.get_mut(&tenant).map(|of| &mut of.topics) else { return };
         let Some((stand_in, mut entry)) = topics.remove_entry(retained.message.topic()) else { return };
         self.cache.sums.remove(&stand_in, &entry);
-        if let (Place::Outdated, Some(changes)) = (entry.place.replace(place), &mut self.changes) {
-            records::put(changes, self.calendar, &retained, entry.version);
-            entry.batch = changes.batch();
-        }
+        let is_outdated = entry.place.replace(place) == Place::Outdated;
         entry.publisher = retained.publisher;
         self.cache.sums.add(&retained.message, &entry);
-        topics.add(retained.message, entry);
+        topics.add(retained.message.clone(), entry);
+        if is_outdated {
+            self.rewrite(tenant, retained.message.topic(), &mut Vec::new());
+        }
+    }
+
+    /// Writes the records of a message again. One that is paged out is read first.
+    pub(super) fn rewrite(&mut self, tenant: TenantIdx, topic: &str, effects: &mut Vec<RetainEffect>) {
+        let Some(replica) = self.replica(tenant, topic) else { return };
+        let entry = self.tenants.get_mut(&tenant).and_then(|of| of.topics.get_mut(topic));
+        let (Some(entry), Some(changes)) = (entry, &self.changes) else { return };
+        if entry.place.get().is_paged_out() {
+            entry.place.set(Place::Outdated);
+            effects.push(RetainEffect::Outdated { tenant, replica });
+        } else {
+            entry.batch = changes.batch();
+            self.write_records(&replica.retained, replica.version);
+        }
     }
 }

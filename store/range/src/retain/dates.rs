@@ -4,8 +4,7 @@
 //! stays and the date is rewritten. For a message loaded from its record the reverse applies, as with
 //! [sessions](crate::inbox).
 
-use super::cache::Place;
-use super::{RetainEffect, RetainTable, records, round_up};
+use super::{RetainEffect, RetainTable, round_up};
 use crate::key::TenantKey;
 use crate::limits::RETAINED_REDATED_PER_CALL_MAX;
 use alloc::vec::Vec;
@@ -59,16 +58,7 @@ impl RetainTable {
     pub(super) fn redate(&mut self, effects: &mut Vec<RetainEffect>) {
         let left = self.redated.len().saturating_sub(RETAINED_REDATED_PER_CALL_MAX);
         for TenantKey { tenant, name } in self.redated.split_off(left) {
-            let Some(replica) = self.replica(tenant, &name) else { continue };
-            let entry = self.tenants.get_mut(&tenant).and_then(|of| of.topics.get_mut(&name));
-            let (Some(entry), Some(changes)) = (entry, &mut self.changes) else { continue };
-            if entry.place.get().is_paged_out() {
-                entry.place.set(Place::Outdated);
-                effects.push(RetainEffect::Outdated { tenant, replica });
-            } else {
-                records::put(changes, self.calendar, &replica.retained, replica.version);
-                entry.batch = changes.batch();
-            }
+            self.rewrite(tenant, &name, effects);
         }
     }
 }

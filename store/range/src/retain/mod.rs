@@ -4,6 +4,7 @@
 //! the quota that it acquired. Expired messages are never returned, and the timer removes them.
 
 mod cache;
+mod conversion;
 mod dates;
 mod digests;
 mod find;
@@ -18,6 +19,7 @@ mod versions_tests;
 
 pub use digests::{BUCKETS, Bookmark, Digests, bucket_of};
 pub use find::{Find, FindLimits, Reached};
+pub use records::loaded_keys;
 pub use versions::{Replica, Version};
 
 use crate::changes::Changes;
@@ -37,8 +39,10 @@ use bifro_core::tenant::TenantCtx;
 use bifro_core::time::{Calendar, Instant, earlier};
 use bifro_mqtt::topic::TopicTree;
 use cache::{Cache, Place, Sums};
+use conversion::Conversion;
 use core::cell::Cell;
 use hashbrown::HashMap;
+use records::Source;
 
 /// An effect of a [`RetainTable`].
 #[derive(Debug)]
@@ -166,6 +170,7 @@ pub struct RetainTable {
     cleared_budget_bytes: Option<u64>,
     digests: Digests,
     cache: Cache,
+    conversion: Conversion,
     /// The pending record changes. `None` if the table is not durable.
     changes: Option<Changes>,
     topic_changes: Vec<TopicChange>,
@@ -235,10 +240,7 @@ impl RetainTable {
             self.drop_if_idle(tenant.idx);
             return Err(PortError::QuotaExceeded);
         }
-        if let Some(changes) = &mut self.changes {
-            records::put(changes, self.calendar, &retained, version);
-        }
-        self.put(tenant, retained, version, false);
+        self.put(tenant, retained, version, Source::New);
         Ok(())
     }
 
@@ -305,8 +307,9 @@ impl RetainTable {
         self.messages -= 1;
         self.bytes -= bytes;
         self.topic_changes.push(TopicChange { tenant, message: message.clone(), is_added: false });
+        self.delete_body(&message, &entry);
         if let Some(changes) = &mut self.changes {
-            records::delete(changes, &RetainedMessage { message, publisher: entry.publisher });
+            changes.delete(&records::key_of(&RetainedMessage { message, publisher: entry.publisher }));
         }
         self.drop_if_idle(tenant);
     }

@@ -1,14 +1,26 @@
-//! The stored form of the table: one record per topic. Keys hold the tenant's name, because its index differs between
-//! processes.
+//! The stored form of the table. Keys hold the tenant's name, because its index differs between processes.
+//!
+//! | key | value |
+//! |---|---|
+//! | tenant, topic | the whole message with its publisher and version; or its *head* |
+//! | [`BODY`], tenant, topic | the whole message, if the other key has its head |
+//!
+//! A head is a message without properties and payload, followed by their size. A start reads no body, so its time does
+//! not depend on large payloads. Only data format 2 has heads: see [`super::conversion`].
 
-use super::versions::{Version, is_cleared};
-use super::{Metadata, RetainTable, TopicChange, retained_bytes, round_up};
+use super::cache::{Place, stand_in};
+use super::versions::Version;
+use super::{Metadata, RetainTable, TopicChange, round_up};
 use crate::changes::Changes;
 use crate::key::TenantKey;
-use crate::record::{Reader, RecordError, Writer, read_client, read_message, write_client, write_message};
+use crate::limits::RECORD_BYTES_MAX;
+use crate::record::{Reader, RecordError, Writer, read_client, read_view, write_client, write_view};
+use crate::span::Span;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
+use bifro_core::client::Client;
 use bifro_core::ids::keyed_hash;
+use bifro_core::message::{Message, MessageView};
 use bifro_core::ports::RetainedMessage;
 use bifro_core::settings::Resource;
 use bifro_core::tenant::TenantCtx;
@@ -20,16 +32,48 @@ const KEY_TOPIC_BYTES_MAX: usize = 4_096;
 /// Room for the lengths and numbers in a key or a record.
 const FIELD_BYTES: usize = 48;
 
-/// Writes the record of a topic's message. An empty payload is a tombstone.
-pub(super) fn put(changes: &mut Changes, calendar: Calendar, retained: &RetainedMessage, version: Version) {
-    let key = key_of(retained);
-    changes.reserve(key.len() + usual_bytes(retained));
-    changes.put(&key, false, |out| {
-        let mut writer = Writer::dated(out, calendar);
-        write_client(&mut writer, &retained.publisher);
-        write_message(&mut writer, &retained.message);
-        version.write(&mut writer);
-    });
+/// The first byte of a body's key. All other keys begin with a lower one.
+const BODY: u8 = 2;
+
+const _: () = assert!(crate::record::FORMAT < BODY);
+
+/// The keys that a start reads.
+pub fn loaded_keys() -> Span {
+    Span::new(&[], &[BODY])
+}
+
+/// A decoded value.
+pub(super) struct Record<'a> {
+    pub(super) publisher: Client,
+    pub(super) view: MessageView<'a>,
+    pub(super) version: Version,
+    /// The size of the properties and the payload that a head lacks. Zero for a whole message.
+    pub(super) absent_bytes: u32,
+}
+
+impl<'a> Record<'a> {
+    pub(super) fn read(value: &'a [u8], calendar: Calendar) -> Result<Self, RecordError> {
+        let mut reader = Reader::dated(value, calendar)?;
+        let (publisher, view, version) =
+            (read_client(&mut reader)?, read_view(&mut reader)?, Version::read(&mut reader)?);
+        let absent_bytes = if reader.is_at_end() { 0 } else { reader.u32()? };
+        if absent_bytes as usize > RECORD_BYTES_MAX {
+            return Err(RecordError::TooLong);
+        }
+        reader.finish().map(|()| Self { publisher, view, version, absent_bytes })
+    }
+}
+
+/// The size of the properties and the payload.
+pub(super) fn content_bytes(message: &Message) -> usize {
+    message.view().properties.len() + message.payload().len()
+}
+
+impl Metadata {
+    /// As [`content_bytes`], also if `message` is a stand-in.
+    pub(super) fn content_bytes(&self, message: &Message) -> usize {
+        self.footprint_bytes as usize - message.footprint_bytes() + content_bytes(message)
+    }
 }
 
 /// Room for a record or a replica, unless its publisher has access rules.
@@ -37,9 +81,8 @@ pub(super) fn usual_bytes(RetainedMessage { message, publisher }: &RetainedMessa
     message.footprint_bytes() + publisher.tenant.len() + publisher.user.len() + publisher.client_id.len() + FIELD_BYTES
 }
 
-/// Deletes a topic's record.
-pub(super) fn delete(changes: &mut Changes, retained: &RetainedMessage) {
-    changes.delete(&key_of(retained));
+pub(super) fn key_of_body(key: &[u8]) -> Vec<u8> {
+    [&[BODY], key].concat()
 }
 
 /// The length-prefixed tenant and topic. A long topic is truncated and followed by a hash of the whole.
@@ -57,24 +100,56 @@ pub(super) fn key_of(retained: &RetainedMessage) -> Vec<u8> {
     key
 }
 
+/// Where a message that enters the table comes from.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Source {
+    /// From a client or another node. Its records are written.
+    New,
+    /// From a record that lacks this many bytes.
+    Loaded(u32),
+}
+
 impl RetainTable {
-    /// Loads a stored record. It is charged to the quota but never refused.
+    /// Writes the records of a topic's message. An empty payload is a tombstone.
+    pub(super) fn write_records(&mut self, retained: &RetainedMessage, version: Version) {
+        let Some(changes) = &mut self.changes else { return };
+        let (mut key, view, bytes) = (key_of(retained), retained.message.view(), content_bytes(&retained.message));
+        let write = |out: &mut Vec<u8>, view, absent_bytes: Option<usize>| {
+            let mut writer = Writer::dated(out, self.calendar);
+            write_client(&mut writer, &retained.publisher);
+            write_view(&mut writer, view);
+            version.write(&mut writer);
+            absent_bytes.into_iter().for_each(|bytes| writer.count(bytes));
+        };
+        if self.conversion.splits(bytes) {
+            changes.put(&key, false, |out| write(out, stand_in(view), Some(bytes)));
+            key = key_of_body(&key);
+        }
+        changes.reserve(key.len() + usual_bytes(retained));
+        changes.put(&key, false, |out| write(out, view, None));
+    }
+
+    /// Deletes the body of a message that has left the table, if it may have one.
+    pub(super) fn delete_body(&mut self, message: &Arc<Message>, entry: &Metadata) {
+        if let Some(changes) = self.changes.as_mut().filter(|_| self.conversion.splits(entry.content_bytes(message))) {
+            changes.delete(&key_of_body(&key_of(&entry.retained(message))));
+        }
+    }
+
+    /// Loads a record with one of the [`loaded_keys`]. It is charged to the quota but never refused.
     ///
     /// # Errors
     /// If the bytes are not exactly one record; then nothing has changed.
     pub fn load(&mut self, record: &[u8], tenant: impl FnOnce(&str) -> Arc<TenantCtx>) -> Result<(), RecordError> {
-        let mut reader = Reader::dated(record, self.calendar)?;
-        let publisher = read_client(&mut reader)?;
-        let message = read_message(&mut reader)?;
-        let version = Version::read(&mut reader)?;
-        reader.finish()?;
+        let Record { publisher, view, version, absent_bytes } = Record::read(record, self.calendar)?;
         let tenant = tenant(&publisher.tenant);
-        let retained = RetainedMessage { message, publisher };
-        if is_cleared(&retained) {
+        let retained = RetainedMessage { message: view.to_message(), publisher };
+        if view.payload.is_empty() && absent_bytes == 0 {
             self.add_tombstone(tenant.idx, retained, version);
-            return Ok(());
+        } else {
+            self.conversion.note_whole(tenant.idx, view.topic, content_bytes(&retained.message));
+            self.put_unchecked(&tenant, retained, version, Source::Loaded(absent_bytes));
         }
-        self.put_unchecked(&tenant, retained, version, true);
         Ok(())
     }
 
@@ -84,35 +159,43 @@ impl RetainTable {
         tenant: &TenantCtx,
         retained: RetainedMessage,
         version: Version,
-        has_loaded_dates: bool,
+        source: Source,
     ) {
         let (messages, bytes) = (self.messages, self.bytes);
-        self.put(tenant, retained, version, has_loaded_dates);
+        self.put(tenant, retained, version, source);
         tenant.quota.recount(Resource::TotalRetainTopics, messages, self.messages);
         tenant.quota.recount(Resource::TotalRetainMessageSpaceBytes, bytes, self.bytes);
     }
 
     /// Stores a message that is already charged to the quota.
-    pub(super) fn put(
-        &mut self,
-        tenant: &TenantCtx,
-        retained: RetainedMessage,
-        version: Version,
-        has_loaded_dates: bool,
-    ) {
-        let RetainedMessage { message, publisher } = retained;
+    pub(super) fn put(&mut self, tenant: &TenantCtx, retained: RetainedMessage, version: Version, source: Source) {
+        let has_loaded_dates = source != Source::New;
+        if source == Source::New {
+            self.write_records(&retained, version);
+        }
+        let RetainedMessage { message, mut publisher } = retained;
         let (topic, deadline) = (message.topic(), message.expiry_at().map(round_up));
         self.digests.toggle(&publisher, topic, version);
         let old = self.tenant_mut(tenant).topics.remove_entry(topic);
-        old.iter().for_each(|(message, old)| self.cache.sums.remove(message, old));
-        let place =
-            self.place_for(tenant.idx, &message, old.as_ref().is_some_and(|(_, old)| old.place.get().is_cached()));
-        let footprint_bytes = u32::try_from(message.footprint_bytes()).expect("a message has less than 4 GiB");
+        if let Some((replaced, old)) = &old {
+            self.cache.sums.remove(replaced, old);
+            if !self.conversion.splits(content_bytes(&message)) {
+                self.delete_body(replaced, old);
+            }
+        }
+        let mut footprint_bytes = u32::try_from(message.footprint_bytes()).expect("a message has less than 4 GiB");
+        let place = if let Source::Loaded(absent_bytes @ 1..) = source {
+            (footprint_bytes, publisher) = (footprint_bytes + absent_bytes, self.tenant_mut(tenant).nobody.clone());
+            Place::PagedOut
+        } else {
+            self.place_for(tenant.idx, &message, old.as_ref().is_some_and(|(_, old)| old.place.get().is_cached()))
+        };
         // A loaded record is applied already.
         let batch = self.changes.as_ref().map_or(0, Changes::batch).wrapping_sub(has_loaded_dates.into());
         let entry =
             Metadata { publisher, version, deadline, has_loaded_dates, place: place.into(), footprint_bytes, batch };
         self.cache.sums.add(&message, &entry);
+        self.bytes += entry.bytes();
         self.tenant_mut(tenant).topics.add(message.clone(), entry);
         if let Some((_, old)) = &old {
             self.digests.toggle(&old.publisher, topic, old.version);
@@ -130,6 +213,6 @@ impl RetainTable {
             self.deadlines.set(at, key());
         }
         self.messages += u64::from(old.is_none());
-        self.bytes = self.bytes - old.map_or(0, |(_, old)| old.bytes()) + retained_bytes(&message);
+        self.bytes -= old.map_or(0, |(_, old)| old.bytes());
     }
 }

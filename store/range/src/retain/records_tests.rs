@@ -12,6 +12,8 @@ use proptest::prelude::*;
 
 type Records = BTreeMap<Vec<u8>, Vec<u8>>;
 
+const SPLIT_BYTES: usize = 100;
+
 fn at(secs: u64) -> Instant {
     Instant::from_micros(secs * 1_000_000)
 }
@@ -36,7 +38,10 @@ impl Driven {
     /// The table after a restart.
     fn recovered(&self) -> Self {
         let mut driven = Self { records: self.records.clone(), ..Self::new() };
-        for record in self.records.values() {
+        if self.table.conversion.splits(usize::MAX) {
+            driven.table.begin_splitting(SPLIT_BYTES);
+        }
+        for (_, record) in self.records.range(..loaded_keys().to.expect("bodies follow")) {
             driven.table.load(record, |_| driven.tenant.clone()).expect("written by the table");
         }
         driven.check();
@@ -57,7 +62,13 @@ impl Driven {
         for change in Changes::read(&bytes) {
             match change.expect("just written") {
                 Change::Put { key, value, .. } => drop(self.records.insert(key.to_vec(), value.to_vec())),
-                Change::Delete { key } => assert!(self.records.remove(key).is_some(), "only what was there is deleted"),
+                Change::Delete { key } => {
+                    let was_there = self.records.remove(key).is_some();
+                    assert!(
+                        was_there || key[0] != crate::record::FORMAT,
+                        "only a body may be absent when it is deleted"
+                    );
+                }
             }
             changed += 1;
         }
@@ -91,13 +102,26 @@ impl Driven {
     }
 
     fn record_of(&self, topic: &str) -> Option<Vec<u8>> {
-        self.records.get(&self.table.paged_out(TenantIdx(0), topic)?.0.from).cloned()
+        self.records.get(&self.table.paged_out(TenantIdx(0), topic)?.0[0]).cloned()
     }
 
     fn page_in(&mut self, topic: &str) -> Option<RetainedMessage> {
-        let replica = self.table.page_in(TenantIdx(0), topic, self.record_of(topic).as_deref()).expect("it is intact");
+        let (keys, _) = self.table.paged_out(TenantIdx(0), topic).unwrap_or_default();
+        let records = keys.map(|key| self.records.get(&key).map(Vec::as_slice));
+        let replica = self.table.page_in(TenantIdx(0), topic, records).expect("it is intact");
         self.write();
         replica.map(|replica| replica.retained)
+    }
+
+    /// One step of the conversion, with its reads.
+    fn convert(&mut self) {
+        let mut effects = Vec::new();
+        self.table.convert(&mut effects);
+        for effect in effects {
+            let RetainEffect::Outdated { replica, .. } = effect else { panic!("{effect:?}") };
+            self.page_in(replica.retained.message.topic());
+        }
+        self.write();
     }
 
     /// Everything held, by topic.
@@ -206,7 +230,7 @@ fn a_payload_is_paged_out_once_a_read_would_find_it_and_comes_back_with_its_publ
     let bytes = driven.table.bytes();
     assert!(driven.page_out_all(1) > 4_000, "its batch is not applied");
     assert_eq!((driven.page_out_all(0), driven.table.resident_bytes()), (0, bytes - 4_000));
-    assert!(driven.table.page_in(TenantIdx(0), "large", None).is_err(), "a missing record is damage");
+    assert!(driven.table.page_in(TenantIdx(0), "large", [None; 2]).is_err(), "a missing record is damage");
     let RetainedMessage { message, publisher } = driven.page_in("large").expect("it is retained");
     assert_eq!((message.payload(), &publisher.client_id), (&LARGE[..], &tests::publisher().client_id));
     let place_in_cache = size_of::<crate::key::TenantKey>() + "large".len();
@@ -231,7 +255,7 @@ fn a_read_that_was_overtaken_gives_the_newer_state() {
         driven.page_out_all(0);
         let record = driven.record_of("a");
         driven.set(2, "a", newer, None);
-        let found = driven.table.page_in(TenantIdx(0), "a", record.as_deref()).expect("it is intact");
+        let found = driven.table.page_in(TenantIdx(0), "a", [record.as_deref(), None]).expect("it is intact");
         assert_eq!(found.as_ref().map_or(&[][..], |it| it.retained.message.payload()), newer);
     }
 }
@@ -250,11 +274,68 @@ fn a_paged_out_message_keeps_its_lifetime_when_the_clock_is_set() {
     assert_eq!((driven.expire(9), driven.records.len()), (1, 0));
 }
 
+#[test]
+fn a_start_reads_only_the_head_of_a_large_message_and_no_body_is_left_behind() {
+    for (newer, records) in [(&LARGE[..SPLIT_BYTES], 2), (&LARGE[..SPLIT_BYTES - 1], 1), (b"", 0)] {
+        let mut driven = Driven::new();
+        driven.table.begin_splitting(SPLIT_BYTES);
+        assert_eq!(driven.set(1, "a", &LARGE, Some(9)), 2);
+        let mut next = driven.recovered();
+        assert_eq!(
+            (next.table.bytes(), next.held()),
+            (driven.table.bytes(), [("a".into(), Vec::new(), Some(at(9)))].into())
+        );
+        let head = next.record_of("a");
+        assert!(next.table.page_in(TenantIdx(0), "a", [head.as_deref(), None]).is_err(), "a missing body is damage");
+        assert_eq!(next.recovered().page_in("a").expect("it is retained").message.payload(), LARGE);
+        next.set(2, "a", newer, None);
+        assert_eq!(next.records.len(), records);
+    }
+}
+
+#[test]
+fn a_conversion_goes_on_after_each_crash() {
+    let mut driven = Driven::new();
+    ["a", "b", "c", "d", "e"].into_iter().for_each(|topic| _ = driven.set(1, topic, &LARGE, None));
+    driven.table.begin_splitting(SPLIT_BYTES);
+    for records in [7, 9, 10] {
+        assert!(!driven.table.is_converted());
+        driven.page_out_all(0);
+        driven.convert();
+        driven = driven.recovered();
+        assert_eq!(driven.records.len(), records);
+    }
+    assert!(driven.table.is_converted());
+}
+
 fn steps() -> impl Strategy<Value = Vec<(u8, u8, Option<u64>)>> {
     prop::collection::vec((0_u8..6, 0_u8..4, prop::option::of(1_u64..40)), 1..40)
 }
 
 proptest! {
+    #[test]
+    fn a_conversion_among_changes_ends_with_the_records_of_a_new_table(script in steps(), begin in 0_usize..40) {
+        let (mut new, mut old) = (Driven::new(), Driven::new());
+        new.table.begin_splitting(SPLIT_BYTES);
+        for (now, &(topic, payload, expiry)) in (1..).zip(&script) {
+            for driven in [&mut new, &mut old] {
+                driven.expire(now);
+                driven.set(now, &alloc::format!("a/{topic}"), &LARGE[..[0, 80, 100, 4_000][usize::from(payload)]], expiry);
+            }
+            match topic {
+                _ if now == begin as u64 => old.table.begin_splitting(SPLIT_BYTES),
+                0 => old = old.recovered(),
+                1 => old.convert(),
+                _ => _ = old.page_out_all(0),
+            }
+        }
+        old.table.begin_splitting(SPLIT_BYTES);
+        while !old.table.is_converted() {
+            old.convert();
+        }
+        prop_assert_eq!(&old.records, &new.records);
+    }
+
     #[test]
     fn a_table_recovered_at_any_moment_goes_on_like_the_one_that_was_not(script in steps(), crash in 0_usize..40) {
         let (mut whole, mut other) = (Driven::new(), Driven::new());

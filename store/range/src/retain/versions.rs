@@ -7,7 +7,8 @@
 //! Two tables converge by comparing versions ([`RetainTable::walk`], [`RetainTable::is_older`]) and exchanging
 //! newer entries ([`RetainTable::replica`], [`RetainTable::merge`]). Merges may be reordered and repeated.
 
-use super::{RetainTable, records, retained_bytes, round_up};
+use super::records::{self, Source};
+use super::{RetainTable, retained_bytes, round_up};
 use crate::key::{TenantKey, TenantKeyRef};
 use crate::limits::{
     RETAINED_CLEARED_BUDGET_PARTS, RETAINED_CLEARED_BYTES_MAX, RETAINED_CLEARED_FOR, RETAINED_CLEARED_MAX,
@@ -152,10 +153,7 @@ impl RetainTable {
             self.clear(tenant.idx, retained, version);
             return;
         }
-        if let Some(changes) = &mut self.changes {
-            records::put(changes, self.calendar, &retained, version);
-        }
-        self.put_unchecked(tenant, retained, version, false);
+        self.put_unchecked(tenant, retained, version, Source::New);
     }
 
     /// Removes a topic's message, and leaves a tombstone if the table is replicated.
@@ -169,9 +167,7 @@ impl RetainTable {
         // A tombstone needs no payload, properties or expiry.
         let view = MessageView { topic, properties: &[], payload: &[], expiry_at: None, ..retained.message.view() };
         let retained = RetainedMessage { message: view.to_message(), publisher: retained.publisher };
-        if let Some(changes) = &mut self.changes {
-            records::put(changes, self.calendar, &retained, version);
-        }
+        self.write_records(&retained, version);
         self.add_tombstone(tenant, retained, version);
     }
 
@@ -214,7 +210,7 @@ impl RetainTable {
     fn delete_tombstone(&mut self, key: &TenantKey) {
         let Some(cleared) = self.take_tombstone(key) else { return };
         if let Some(changes) = &mut self.changes {
-            records::delete(changes, &cleared.retained);
+            changes.delete(&records::key_of(&cleared.retained));
         }
     }
 
@@ -240,9 +236,4 @@ impl RetainTable {
 /// The size of a tombstone: the clearing message, plus its topic as the key.
 fn cleared_bytes(retained: &RetainedMessage) -> u64 {
     retained_bytes(&retained.message) + retained.message.topic().len() as u64
-}
-
-/// Whether a loaded record is a tombstone.
-pub(super) fn is_cleared(retained: &RetainedMessage) -> bool {
-    retained.message.payload().is_empty()
 }

@@ -11,6 +11,7 @@
 
 mod branches;
 mod comparisons;
+mod conversion;
 mod freshness;
 mod lookups;
 mod message;
@@ -44,6 +45,7 @@ use bifro_range::ReplyTo;
 use bifro_range::retain::{FindLimits, RetainEffect, RetainTable};
 use branches::Branches;
 use comparisons::Comparison;
+use conversion::Conversion;
 use freshness::Freshness;
 use lookups::{Lookups, Operation};
 use message::Progress;
@@ -66,6 +68,7 @@ pub(crate) struct RetainService {
     summaries: Summaries,
     budget: SearchBudget,
     paging: Paging,
+    conversion: Conversion,
     searches: Searches,
     replication: Replication,
     lookups: Lookups,
@@ -92,6 +95,7 @@ impl RetainService {
             summaries,
             budget: SearchBudget::default(),
             paging: Paging::default(),
+            conversion: Conversion::default(),
             searches: Searches::default(),
             replication: Replication::default(),
             lookups: Lookups::default(),

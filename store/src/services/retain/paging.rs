@@ -13,6 +13,7 @@ use bifro_core::ports::RetainedMessage;
 use bifro_core::time::Instant;
 use bifro_range::ReplyTo;
 use bifro_range::retain::{Reached, Replica, Version};
+use bifro_range::span::Span;
 use hashbrown::HashMap;
 use std::collections::BTreeMap;
 
@@ -43,14 +44,17 @@ pub(super) enum Purpose {
     /// A step of the comparison with this node.
     Step(NodeIdx),
     /// Their records are rewritten when they are paged in.
-    Redate,
+    Rewrite,
 }
+
+/// The position of a paged-out item, and its keys.
+type Unread = (usize, [Vec<u8>; 2]);
 
 #[derive(Debug)]
 struct Waiting {
     items: Vec<Item>,
-    /// For each range that has not answered: the positions of its paged-out items, and their keys.
-    unread: BTreeMap<RangeIdx, Vec<(usize, Vec<u8>)>>,
+    /// For each range that has not answered.
+    unread: BTreeMap<RangeIdx, Vec<Unread>>,
     purpose: Purpose,
 }
 
@@ -77,6 +81,10 @@ impl Paging {
     /// Drops the step that waits for a node whose comparison has ended.
     pub(super) fn cancel_step(&mut self, node: NodeIdx) {
         self.waiting.retain(|_, waiting| !matches!(waiting.purpose, Purpose::Step(of) if of == node));
+    }
+
+    pub(super) fn is_rewriting(&self) -> bool {
+        self.waiting.values().any(|waiting| matches!(waiting.purpose, Purpose::Rewrite))
     }
 
     #[cfg(test)]
@@ -121,18 +129,18 @@ impl RetainService {
             let (Some(Replica { retained, .. }), Some(of)) = (replica, cx.tenants.get(*tenant)) else { continue };
             let Some(topic) = retained.message.payload().is_empty().then(|| retained.message.topic()) else { continue };
             let range = cx.layout.range_of(of, topic);
-            if let Some((span, _)) = self.table(cx, range).paged_out(*tenant, topic) {
-                unread.entry(range).or_default().push((at, span.from.clone()));
-                spans.entry(range).or_default().push(span);
+            if let Some((keys, _)) = self.table(cx, range).paged_out(*tenant, topic) {
+                cx.metrics.retained_disk_reads.add(1);
+                spans.entry(range).or_default().extend(keys.iter().map(|key| Span::only(key)));
+                unread.entry(range).or_default().push((at, keys));
             }
         }
         let Some(host) = cx.host.as_mut().filter(|_| !unread.is_empty()) else {
             return self.answer(cx, now, items, purpose);
         };
         self.paging.last_token += 1;
-        let priority = if matches!(purpose, Purpose::Redate) { Priority::Background } else { Priority::Urgent };
+        let priority = if matches!(purpose, Purpose::Rewrite) { Priority::Background } else { Priority::Urgent };
         for (range, spans) in spans {
-            cx.metrics.retained_disk_reads.add(spans.len() as u64);
             // The caller has bounded the sizes.
             let read = Read::new(self.paging.last_token, spans, (usize::MAX, usize::MAX));
             host.read(RangeId::of(RangeKind::Retain, range), Read { priority, ..read });
@@ -142,21 +150,29 @@ impl RetainService {
 
     /// Takes the records that were read from a range.
     pub(crate) fn take_read(&mut self, cx: &mut Context, now: Instant, range: RangeIdx, read: &ReadDone) {
-        let Some(Waiting { items, unread, .. }) = self.paging.waiting.get_mut(&read.token) else { return };
+        let Some(Waiting { items, unread, purpose }) = self.paging.waiting.get_mut(&read.token) else { return };
+        let is_rewrite = matches!(purpose, Purpose::Rewrite);
         let records: HashMap<&[u8], &[u8]> = read.page.pairs.iter().map(|(key, value)| (&**key, &**value)).collect();
         let table = &mut self.ranges[cx.layout.local(range)].machine;
-        for (at, key) in unread.remove(&range).unwrap_or_default() {
+        for (at, keys) in unread.remove(&range).unwrap_or_default() {
             let Item { tenant, replica } = &mut items[at];
             let Some(Replica { retained: stand_in, .. }) = replica.take() else { continue };
-            match (table.page_in(*tenant, stand_in.message.topic(), records.get(&*key).copied()), &cx.host) {
+            let found = keys.each_ref().map(|key| records.get(&**key).copied());
+            match (table.page_in(*tenant, stand_in.message.topic(), found), &cx.host) {
                 (Err(error), Some(host)) => host.fail(read.range, &error),
                 (result, _) => *replica = result.ok().flatten(),
+            }
+            if is_rewrite && cx.is_planted(Mutation::ConvertWithoutBody) {
+                table.changes().into_iter().for_each(|changes| changes.delete(&keys[1]));
             }
         }
         if unread.is_empty()
             && let Some(Waiting { items, purpose, .. }) = self.paging.waiting.remove(&read.token)
         {
             self.answer(cx, now, items, purpose);
+        }
+        if is_rewrite {
+            self.note_rewritten(cx, range);
         }
     }
 
@@ -174,7 +190,7 @@ impl RetainService {
                 reply.send(Slice { items, next });
             }
             Purpose::Step(node) => self.finish_step(cx, now, node, items),
-            Purpose::Redate => {}
+            Purpose::Rewrite => {}
         }
     }
 }

@@ -1,6 +1,7 @@
 //! Reads and writes the retain ranges of this shard, and carries out their effects.
 
 use super::branches::Reach;
+use super::conversion::follow_format;
 use super::paging::{Item, Purpose};
 use super::{RetainMessage, RetainService};
 use crate::host::{Host, HostError};
@@ -10,12 +11,11 @@ use bifro_core::admin::{Reply, RetainedScan, Slice, Versioned};
 use bifro_core::ids::{NodeId, RangeId, RangeIdx, RangeKind, TenantIdx};
 use bifro_core::ports::{PortError, RetainedMessage};
 use bifro_core::tenant::TenantCtx;
-use bifro_core::time::{Calendar, Instant};
+use bifro_core::time::{Calendar, Instant, earlier};
 use bifro_range::ReplyTo;
 use bifro_range::changes::Changes;
 use bifro_range::limits::RETAINED_FIND_STEPS_MAX;
-use bifro_range::retain::{Find, Reached, RetainEffect, RetainTable, Version};
-use bifro_range::span::Span;
+use bifro_range::retain::{Find, Reached, RetainEffect, RetainTable, Version, loaded_keys};
 use std::sync::Arc;
 
 /// Topics that searches of all ranges may visit in one turn. The remaining ranges are searched later.
@@ -95,13 +95,18 @@ impl RetainService {
     ) -> Result<(), HostError> {
         let table = &mut self.ranges[cx.layout.local(range)].machine;
         *table = RetainTable::durable();
-        host.for_each(RangeId::of(RangeKind::Retain, range), vec![Span::ALL], |_, record| {
+        follow_format(table, host);
+        host.for_each(RangeId::of(RangeKind::Retain, range), vec![loaded_keys()], |_, record| {
             table.load(record, find_tenant)?;
             while table.cached_bytes() > LOADED_CACHE_BYTES && table.page_out_next(0) {}
             // The list of new topics would keep their payloads.
             self.branches.follow(range, table);
             Ok(())
-        })
+        })?;
+        if !table.is_converted() {
+            self.conversion.add(host, range);
+        }
+        Ok(())
     }
 
     pub(crate) fn doubt_clock(&mut self, until: Instant) {
@@ -112,7 +117,12 @@ impl RetainService {
         self.ranges.change_all(|table| table.set_calendar(calendar));
     }
 
+    pub(crate) fn ranges_timeout(&self) -> Option<Instant> {
+        earlier(self.ranges.next_timeout(), self.conversion.next_timeout())
+    }
+
     pub(crate) fn handle_timeout(&mut self, cx: &mut Context, now: Instant) {
+        self.convert(cx, now);
         for range in self.ranges.due(now) {
             self.read(cx, now, range, |table, effects| table.handle_timeout(now, effects));
         }
@@ -261,7 +271,7 @@ impl RetainService {
 
     /// Reads a range. The effects do not wait: a message that a crash undoes was never acknowledged, and with a full
     /// disk the wait would not end.
-    fn read(
+    pub(super) fn read(
         &mut self,
         cx: &mut Context,
         now: Instant,
@@ -292,7 +302,7 @@ impl RetainService {
                     cx.out.send(to.shard, RetainMessage::Found { req: to.req, ranges: 1, messages, reached });
                 }
                 RetainEffect::Outdated { tenant, replica } => {
-                    self.answer_with(cx, now, vec![Item { tenant, replica: Some(replica) }], Purpose::Redate);
+                    self.answer_with(cx, now, vec![Item { tenant, replica: Some(replica) }], Purpose::Rewrite);
                 }
             }
         }

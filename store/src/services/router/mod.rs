@@ -485,7 +485,7 @@ impl RangeServices {
     /// The first timeout of a range, of jobs or of the host.
     fn ranges_timeout(&self) -> Option<Instant> {
         let host = earlier(self.cx.host.as_ref().and_then(Host::next_timeout), self.jobs.next_timeout());
-        earlier(host, earlier(self.inbox.next_timeout(&self.cx), self.retain.ranges().next_timeout()))
+        earlier(host, earlier(self.inbox.next_timeout(&self.cx), self.retain.ranges_timeout()))
     }
 
     fn update_metrics(&mut self) {

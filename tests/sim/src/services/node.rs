@@ -20,6 +20,7 @@ use bifro_health::{Monitor, Vitals};
 use bifro_net::broker::{BrokerParts, EventSink, TenantRegistry};
 use bifro_net::links::Hello;
 use bifro_net::links::LinkVersion;
+use bifro_store::data_dir::{FIRST_FORMAT, FORMAT};
 use bifro_store::fatal::{Fatal, Wake};
 use bifro_store::host::{Disk, Node as Storage, Replication, StoreConfig};
 use bifro_store::kv::{FjallConfig, SpaceLimits};
@@ -126,6 +127,8 @@ impl Node {
         let storage = Storage::simulated(id, cluster.clone(), &self.disk, config, fatal.clone())
             .unwrap_or_else(|error| panic!("{id} does not start: {error}"))
             .ignoring_summaries(is_upgrade && boot.is_multiple_of(2));
+        let format = if is_upgrade && self.starts == 0 { FIRST_FORMAT } else { FORMAT };
+        storage.cells().format().set(format).expect("it has no file");
         let tenants = Arc::new(TenantRegistry::new(Arc::new(Unrestricted)));
         let settings = Arc::new(broker::settings(self.shards, cluster.seed, boot));
         let (events, losses) = loss_sink();

@@ -1,9 +1,11 @@
-//! Nodes of both releases lead the ranges in turn, while the backlogs of absent sessions grow.
+//! Nodes of both releases lead the ranges in turn, while the backlogs of absent sessions grow. Then the
+//! upgrade is finished.
 
 use super::cluster::Simulation;
 use super::maintenance::move_a_leader;
-use super::messages::{ConnId, EVERYTHING, Login, Mark, ToClient, ToServer};
+use super::messages::{ConnId, EVERYTHING, Login, Mark, RETAINED_FROM, TOPICS, ToClient, ToServer};
 use super::scripts::{STABILISATION, persistent};
+use bifro_store::data_dir::FORMAT;
 use std::time::Duration;
 
 const SESSIONS: u64 = 4;
@@ -34,4 +36,23 @@ pub(super) fn backlogs_stay_whole(simulation: &mut Simulation) {
         assert_eq!(Vec::from_iter(received), Vec::from_iter(0..MESSAGES), "a backlog is not whole");
     }
     simulation.world.report.acknowledged += u64::from(MESSAGES);
+    retained_messages_are_converted(simulation, publisher);
+}
+
+fn retained_messages_are_converted(simulation: &mut Simulation, publisher: ConnId) {
+    for topic in RETAINED_FROM..TOPICS.len() {
+        let mark = Mark { publisher: publisher.0 as u32, topic: topic as u32, seq: 0, once: false };
+        simulation.send_to_server(publisher, ToServer::Publish(mark));
+    }
+    simulation.run_for(STABILISATION);
+    let cells = Vec::from_iter(simulation.nodes.iter().flat_map(|node| &node.process).map(|it| it.storage.cells()));
+    assert!(cells.iter().all(|node| node.ranges_unconverted() > 0), "a node converts before it is told to");
+    cells.iter().for_each(|node| node.format().set(FORMAT).expect("it has no file"));
+    simulation.run_for(3 * STABILISATION);
+    assert!(cells.iter().all(|node| node.ranges_unconverted() == 0), "the conversion does not end");
+    let before = simulation.world.report.retained;
+    simulation.read_retained();
+    simulation.run_for(STABILISATION);
+    assert_eq!(simulation.compare_retained(), None);
+    assert_eq!(simulation.world.report.retained - before, (TOPICS.len() - RETAINED_FROM) as u64);
 }

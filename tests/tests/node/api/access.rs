@@ -67,8 +67,8 @@ fn no_operation_works_with_a_wrong_key_and_no_viewer_writes() {
             || is_write && names(&["/tenant", "/plan", "/user", "/rules", "/connector", "PUT /queue", "DELETE /queue"]);
         let is_for_operators = is_write || operation == "GET /queue/messages";
         fields["unknown"] = 1.into();
-        // It has no body.
-        let operation = operation.replace("POST /login", "POST /login?unknown=1");
+        let has_no_body = names(&["POST /login", "/finish-upgrade"]);
+        let operation = if has_no_body { operation + "?unknown=1" } else { operation };
         let expected = [is_for_operators || is_for_admins, is_for_admins, false]
             .map(|is_denied| if is_denied { 403 } else { 400 });
         assert_eq!([&viewer, &operator, &admin].map(|api| api.call(&operation, &fields).0), expected, "{operation}");

@@ -7,13 +7,15 @@ use bifro_core::client::Version;
 use bifro_core::message::QoS;
 use bifro_core::rng::Prng;
 use bifro_mqtt::packet::Packet;
+use bifro_tests::api::Api;
 use bifro_tests::client::ConnectOptions;
 use bifro_tests::cluster::{LONG_QUEUES, cluster_of};
 use bifro_tests::curve::{Curve, Line};
 use bifro_tests::process::DEFAULT_RANGES;
-use bifro_tests::release::released;
+use bifro_tests::release::{in_first_format, released};
 use bifro_tests::repeater::Repeater;
 use bifro_tests::{Broker, Client};
+use serde_json::json;
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::process::Command;
@@ -64,7 +66,9 @@ impl Kept {
     fn change(&mut self, node: &Broker, rng: &mut Prng) {
         let mut publisher = Repeater::new(node.tcp(), "keeper");
         for _ in 0..5 {
-            let (topic, value) = (format!("kept/{}", rng.below(RETAINED)), format!("round {}", self.round));
+            let topic = format!("kept/{}", rng.below(RETAINED));
+            // A start keeps the longest values on the disk.
+            let value = format!("round {} ", self.round).repeat([1, 100, 10_000][rng.below(3) as usize]);
             publisher.publish(&topic, value.as_bytes(), true);
             self.retained.insert(topic, value);
         }
@@ -122,11 +126,15 @@ pub(crate) fn weather(fleet: &Fleet, plan: Plan) -> Result<Curve, String> {
     let queues = format!("{LONG_QUEUES}inbox_bytes_max = {}\nmqtt_3_qos2_send_maximum = 64\n", 1_u64 << 30);
     // All clients share one busy thread, so they seldom acknowledge within the default time.
     let config = format!("{DEFAULT_RANGES}ack_wait_ms = 50\n{queues}");
+    let mut previous =
+        plan.changes_releases.then(|| released().ok_or("the previous release is missing")).transpose()?;
     let mut nodes = match plan.nodes {
         1 => vec![Broker::start(plan.shards.unwrap_or(2), &config)],
         count => cluster_of(count, plan.shards.unwrap_or(1), &config),
     };
-    let previous = plan.changes_releases.then(|| released().ok_or("the previous release is missing")).transpose()?;
+    if previous.is_some() {
+        nodes = nodes.into_iter().map(in_first_format).collect();
+    }
     settle(&nodes)?;
     let mut kept = Kept::begin(&nodes[0]);
     (0..).zip(&nodes).for_each(|(at, node)| fleet.set(at, Some(node.tcp())));
@@ -137,6 +145,11 @@ pub(crate) fn weather(fleet: &Fleet, plan: Plan) -> Result<Curve, String> {
         kept.change(&nodes[rng.below(plan.nodes as u64) as usize], &mut rng);
         has_spared |= nodes.iter().any(|node| node.metric("bifro_inbox_writes_spared_total") > 0.0);
         let at = rng.below(plan.nodes as u64) as usize;
+        // The restart meets the conversion. The step fails while a node runs the previous release.
+        let finish = || Api::of(&nodes[at]).call("POST /nodes/finish-upgrade", &json!({})).0 == 200;
+        if previous.take_if(|_| begin.elapsed() > plan.time / 2 && finish()).is_some() {
+            std::thread::sleep(Duration::from_millis(1_000 + rng.below(500)));
+        }
         // The other nodes continue without this one, sometimes for a gigabyte of traffic.
         let is_long = curve.restarts() % LONG_ABSENCE_EVERY == 2;
         let absence = if is_long { (1 << 30, plan.time / 10) } else { (64 << 20, Duration::from_secs(3)) };
@@ -154,6 +167,7 @@ pub(crate) fn weather(fleet: &Fleet, plan: Plan) -> Result<Curve, String> {
             ..Line::default()
         });
     }
+    assert!(previous.is_none() || fleet.has_failed(), "the upgrade was never finished");
     kept.end(&nodes[0]);
     fleet.end();
     // Keep the nodes running until the clients have received everything.

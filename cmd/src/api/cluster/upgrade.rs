@@ -1,0 +1,84 @@
+//! The step that finishes an upgrade: every node changes to the newest data format, which older releases refuse.
+//!
+//! The format concerns only a node's own disk. So the nodes need not agree, and the step can be repeated.
+
+use crate::api::Api;
+use crate::api::calls::{Answers, Call};
+use crate::spares;
+use bifro_api_types::Problem;
+use bifro_store::data_dir::FORMAT;
+use serde::{Deserialize, Serialize};
+use std::sync::Arc;
+use std::time::Duration;
+
+calls! { ReportFormat = "report_format", RaiseFormat = "raise_format" }
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct ReportFormat {}
+
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+struct Progress {
+    format: u32,
+    ranges_unconverted: u64,
+}
+
+impl Call for ReportFormat {
+    const TIMEOUT: Duration = Duration::from_secs(2);
+    type Answer = Option<Progress>;
+
+    async fn run(self, api: &Arc<Api>) -> Result<Self::Answer, Problem> {
+        let storage = api.state().storage.get();
+        Ok(storage
+            .map(|cells| Progress { format: cells.format().number(), ranges_unconverted: cells.ranges_unconverted() }))
+    }
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct RaiseFormat {}
+
+impl Call for RaiseFormat {
+    type Answer = ();
+
+    async fn run(self, api: &Arc<Api>) -> Result<(), Problem> {
+        let older = api.state().storage.get().filter(|cells| cells.format().number() < FORMAT);
+        let (Some(cells), Some(dir)) = (older.cloned(), api.files.dir.clone()) else { return Ok(()) };
+        let raised = tokio::task::spawn_blocking(move || spares::raise_format(&dir, cells.format())).await;
+        raised.unwrap_or_else(|panic| Err(panic.into())).map_err(|error| {
+            Problem::unavailable(format!("{} cannot write its file FORMAT: {error}", api.local.node()))
+        })?;
+        tracing::info!("the upgrade is finished: the data directory has format {FORMAT}, which 0.3 cannot open");
+        Ok(())
+    }
+}
+
+/// What is left of an upgrade, for people.
+pub(super) async fn status(api: &Arc<Api>) -> Option<String> {
+    let (nodes, unanswered) = api.call_all(ReportFormat {}).await.split();
+    let nodes = Vec::from_iter(nodes.flatten());
+    if let Some(older) = unanswered.iter().find(|node| node.older_release) {
+        return Some(format!("the upgrade is in progress: {}", older.reason));
+    }
+    if nodes.iter().any(|node| node.format < FORMAT) {
+        let due = "the upgrade is not finished: when you no longer need the way back to 0.3, run `bifroctl cluster \
+                   finish-upgrade`";
+        return Some(due.to_owned());
+    }
+    let ranges: u64 = nodes.iter().map(|node| node.ranges_unconverted).sum();
+    (ranges > 0).then(|| format!("the nodes are converting their data to format {FORMAT}; ranges left: {ranges}"))
+}
+
+pub(in crate::api) async fn finish(api: &Arc<Api>) -> Result<String, Problem> {
+    if let Some(why) = failures(api.call_all(ReportFormat {}).await) {
+        return Err(Problem::conflict(format!("{why}. Nothing was changed. All nodes must run this release first")));
+    }
+    if let Some(why) = failures(api.call_all(RaiseFormat {}).await) {
+        return Err(Problem::unavailable(format!("{why}. Other nodes may have finished the upgrade: try again")));
+    }
+    Ok(format!(
+        "the upgrade is finished: the running nodes use data format {FORMAT}, and convert older data in the background"
+    ))
+}
+
+fn failures<T>(Answers { unanswered, .. }: Answers<T>) -> Option<String> {
+    unanswered.into_iter().map(|node| node.reason).reduce(|all, one| format!("{all}; {one}"))
+}
