@@ -19,6 +19,7 @@ impl Host {
         let mut batch = Batch::default();
         for (range, part) in parts {
             match part {
+                Part::Raft(message) if self.drops_append(range, &message.body) => {}
                 Part::Raft(message) => {
                     if matches!(message.body, Body::PreVote { .. } | Body::Vote { .. }) {
                         self.refills.note_asked(now, range);

@@ -3,10 +3,13 @@
 //! Each finished checkpoint gives credit for more proposals, and the ranges take turns. The fuller the buffers are, the
 //! less it gives. So publishers get their answers evenly, and slow down step by step. A sudden stop would look like a
 //! failure, and their publishes would time out.
+//!
+//! A follower whose buffers still grow takes no more entries. Its leader then goes on with the other followers, or waits.
 
 use super::range::HostedRange;
 use super::shard::Host;
 use bifro_core::ids::RangeId;
+use bifro_raft::{Body, EntryKind};
 use std::collections::BTreeSet;
 
 /// The write buffers may use the memory budget divided by this. Proposals need credit from half of that on.
@@ -16,6 +19,10 @@ const BUDGET_PARTS: u64 = 4;
 /// although the leaders on other nodes fill them too.
 const GAIN_MAX: f64 = 16.0;
 const GAIN_MIN: f64 = 0.25;
+
+/// Followers take entries until the buffers have this many times their limit. If all disks are equally slow, the
+/// leaders slow down before that.
+const FOLLOWED_SHARE_MAX: f64 = 1.25;
 
 /// Unused credit is kept up to the buffers' limit divided by this.
 const CREDIT_PARTS: f64 = 16.0;
@@ -67,6 +74,19 @@ impl Throttle {
 }
 
 impl Host {
+    /// Whether a message has changes for which a follower has no room. Raft sends them again, as after a loss.
+    pub(super) fn drops_append(&mut self, id: RangeId, body: &Body) -> bool {
+        let Body::Append { entries, .. } = body else { return false };
+        let drops = self.checkpoints.buffer_bytes(&self.ranges) as f64
+            > FOLLOWED_SHARE_MAX * self.throttle.buffer_bytes_max
+            && self.ranges.get(&id).is_some_and(|range| range.space.is_overrun())
+            && entries.iter().any(|entry| matches!(entry.kind, EntryKind::Data(_)));
+        if drops {
+            self.kv.metrics().kv_appends_dropped.add(1);
+        }
+        drops
+    }
+
     /// Takes the ranges that may propose their changes in this turn.
     pub(super) fn take_proposing(&mut self) -> BTreeSet<RangeId> {
         let due = std::mem::take(&mut self.unproposed);

@@ -8,11 +8,15 @@ const VALUE: [u8; 10_000] = [7; 10_000];
 
 /// Each value asks for a checkpoint, and `values` of them fill the part of the budget for write buffers.
 fn rig(values: u64) -> Rig {
-    let (me, now, fatal): (_, _, Fatal) = (NodeId(1), Instant::from_micros(1_000_000), Arc::new(|why| panic!("{why}")));
+    member(NodeId(1), &Membership::single(NodeId(1)), values)
+}
+
+fn member(me: NodeId, members: &Membership, values: u64) -> Rig {
+    let (now, fatal): (_, Fatal) = (Instant::from_micros(1_000_000), Arc::new(|why| panic!("{why}")));
     let cluster = ClusterGenesis { cluster: ClusterId(1), seed: 1, ranges: 1, founders: vec![me] };
     let config = StoreConfig { space: SpaceLimits { buffer_bytes: 1_000, ..SpaceLimits::default() }, ..config() };
     let node = Node::simulated(me, cluster, &Disk::default(), config, fatal.clone()).expect("it never fails");
-    let ranges = (1..=RANGES).map(|range| (RangeId(range), Membership::single(me)));
+    let ranges = (1..=RANGES).map(|range| (RangeId(range), members.clone()));
     let mut host = Host::open(&node, ranges, wake(), fatal, now).expect("the disk is empty");
     host.recover(&node, now);
     host.take_changes();
@@ -71,4 +75,35 @@ fn one_busy_range_holds_up_no_other() {
     assert_eq!(write(&mut rig, [2], 0), [1]);
     finish_checkpoints(&mut rig, 1);
     assert_eq!(waiting(&mut rig), [0; 0]);
+}
+
+/// Lets two nodes talk for some seconds. Only the first one writes checkpoints.
+fn exchange(pair: &mut [Rig; 2]) {
+    for (from, to) in [(0, 1), (1, 0)].into_iter().cycle().take(200) {
+        pair[from].now = pair[from].now + Duration::from_millis(30);
+        while pair[0].node.do_job() {}
+        waiting(&mut pair[from]);
+        pair[from].host.take_changes();
+        for (_, frame) in pair[from].host.take_frames() {
+            pair[to].host.receive(pair[to].now, NodeId(from as u64 + 1), &frame).expect("a host wrote it");
+        }
+    }
+}
+
+#[test]
+fn a_follower_without_room_slows_its_leader_down_and_catches_up() {
+    let (range, members) = (RangeId(1), Membership::new([NodeId(1), NodeId(2)], []));
+    let mut pair = [member(NodeId(1), &members, 100), member(NodeId(2), &members, 2)];
+    pair[0].host.prefer_as_first_leader(pair[0].now, range);
+    exchange(&mut pair);
+    for key in 0..6 {
+        write(&mut pair[0], [1], key);
+        exchange(&mut pair);
+    }
+    let unanswered = |leader: &Rig| leader.host.recorded(range).0 - leader.host.applied(range).0;
+    assert_eq!((pair[1].host.held_bytes() / VALUE.len() as u64, unanswered(&pair[0])), (3, 3));
+    assert!(figure(&pair[1], "kv_appends_dropped") > 0);
+    finish_checkpoints(&mut pair[1], 2);
+    exchange(&mut pair);
+    assert_eq!((unanswered(&pair[0]), pair[0].host.leads(range)), (0, true));
 }
