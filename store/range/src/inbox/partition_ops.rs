@@ -45,6 +45,8 @@ pub struct Reading {
     slot: Slot,
     kind: LogKind,
     from: Position,
+    /// The epoch of the reader. An operator has none.
+    epoch: Option<u64>,
 }
 
 /// Answers when all earlier changes are durable.
@@ -55,6 +57,12 @@ fn done(to: ReplyTo, outcome: PartitionOutcome, effects: &mut Vec<InboxEffect>) 
 
 fn nothing(from: Position) -> PartitionOutcome {
     PartitionOutcome::Batch(Box::new(Batch { from, chunks: Vec::new() }))
+}
+
+impl Partition {
+    fn has_fenced(&self, epoch: u64) -> bool {
+        epoch != self.epoch && !Mutation::SkipFence.is_planted()
+    }
 }
 
 impl InboxTable {
@@ -117,8 +125,8 @@ impl InboxTable {
         let partition = &self.partitions.all[&slot];
         let Partition { backlog, dead_letters, .. } = partition;
         let is_empty = backlog.first() == backlog.state.tail && dead_letters.state.messages() == 0;
-        let in_backlog = |from| Reading { slot, kind: LogKind::Backlog, from };
-        let is_fenced = |epoch| epoch != partition.epoch && !Mutation::SkipFence.is_planted();
+        let in_backlog = |from, epoch| Reading { slot, kind: LogKind::Backlog, from, epoch };
+        let is_fenced = |epoch| partition.has_fenced(epoch);
         let outcome = match op {
             PartitionOp::Next(epoch) | PartitionOp::Ahead(epoch, _) | PartitionOp::Commit(epoch, ..)
                 if is_fenced(epoch) =>
@@ -126,17 +134,19 @@ impl InboxTable {
                 PartitionOutcome::Fenced
             }
             PartitionOp::Settle(settlement) if is_fenced(settlement.epoch) => PartitionOutcome::Fenced,
-            PartitionOp::Next(_) => return self.read_or_wait(to, in_backlog(backlog.state.head), effects),
-            PartitionOp::Ahead(_, from) => {
-                return self.read_or_wait(to, in_backlog(backlog.waiting_from(from)), effects);
+            PartitionOp::Next(epoch) => {
+                return self.read_or_wait(to, in_backlog(backlog.state.head, Some(epoch)), effects);
+            }
+            PartitionOp::Ahead(epoch, from) => {
+                return self.read_or_wait(to, in_backlog(backlog.waiting_from(from), Some(epoch)), effects);
             }
             PartitionOp::Read(kind, from) => {
                 let from = [backlog, dead_letters][kind as usize].waiting_from(from);
-                return self.read(to, Reading { slot, kind, from }, effects);
+                return self.read(to, Reading { slot, kind, from, epoch: None }, effects);
             }
             PartitionOp::ReadKept(from, since_us) => {
                 let first = backlog.kept.first_since(since_us).unwrap_or(backlog.state.head);
-                return self.read(to, in_backlog(backlog.stored_from(from).max(first)), effects);
+                return self.read(to, in_backlog(backlog.stored_from(from).max(first), None), effects);
             }
             PartitionOp::Peek => PartitionOutcome::Resumed(partition.epoch, partition.progress.note.clone().into()),
             PartitionOp::Join(pool) => self.join_pool(slot, Stake::new(pool), effects),
@@ -221,7 +231,7 @@ impl InboxTable {
     }
 
     fn read(&mut self, to: ReplyTo, reading: Reading, effects: &mut Vec<InboxEffect>) -> Pending {
-        let Reading { slot, kind, from } = reading;
+        let Reading { slot, kind, from, .. } = reading;
         let (Some(partition), Some(changes)) = (self.partitions.all.get_mut(&slot), &mut self.accounts.changes) else {
             return done(to, PartitionOutcome::Missing, effects);
         };
@@ -252,10 +262,12 @@ impl InboxTable {
     /// If the first entry is missing. The range is damaged then.
     pub fn chunks_read(
         &mut self,
-        Reading { slot, kind, from }: Reading,
+        Reading { slot, kind, from, epoch }: Reading,
         records: impl Iterator<Item = (impl AsRef<[u8]>, Vec<u8>)>,
     ) -> Result<PartitionOutcome, RecordError> {
         Ok(match self.partitions.all.get_mut(&slot) {
+            // A replay may have begun. With its ids, the old reader would move a target's position past the replay.
+            Some(partition) if epoch.is_some_and(|epoch| partition.has_fenced(epoch)) => PartitionOutcome::Fenced,
             Some(partition) => PartitionOutcome::Batch(Box::new(partition.log(kind).batch(from, records)?)),
             None => PartitionOutcome::Missing,
         })

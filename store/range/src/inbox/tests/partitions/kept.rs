@@ -132,3 +132,17 @@ fn a_copy_goes_on_where_it_has_stopped_and_leaves_room_for_publishers() {
         assert_eq!((rig.run(copy(incarnation, 1)), ids(&rig.drain()).len()), (Done(1), 1));
     }
 }
+
+#[test]
+fn a_read_that_a_replay_has_overtaken_is_fenced() {
+    let mut rig = keeping(100);
+    pass(&mut rig, 0..3);
+    rig.publish(3..4);
+    let (id, mut effects) = (PartitionId { queue: "q".into(), share: rig.share }, vec![]);
+    let op = PartitionOp::Ahead(rig.epoch, Position::default());
+    let pending = rig.table.operate(rig.now, TO, &rig.tenant, &id, op, &mut effects);
+    let Pending::Chunks(reading) = pending else { panic!("an entry waits") };
+    let records = rig.settle(effects);
+    assert_eq!(rig.run(rewind(Position::default(), 1)), Done(3));
+    assert_eq!(rig.table.chunks_read(reading, records.into_iter()).unwrap(), Fenced);
+}
