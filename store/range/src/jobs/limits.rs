@@ -14,6 +14,9 @@ pub const OPEN_BYTES_MAX: usize = 16 << 20;
 /// Jobs that a dispatcher opens in one step, and keys that it hands out. The shard's clients come before the next step.
 pub(super) const STEP_MAX: usize = 256;
 
+/// Bytes of the jobs in one order, unless it has only one. A link between nodes refuses a message above 16 MiB.
+pub(super) const ORDER_BYTES_MAX: usize = 4 << 20;
+
 /// Bytes of dead letters at which a commit is full. The rest go into the next one.
 pub(super) const LETTER_BYTES_MAX: usize = 1 << 20;
 

@@ -12,7 +12,7 @@
 mod storage;
 
 use super::keys::{Claim, Keys};
-use super::limits::{DOUBLINGS_MAX, GREETING_TIMEOUT, RECALL_AFTER, STEP_MAX};
+use super::limits::{DOUBLINGS_MAX, GREETING_TIMEOUT, ORDER_BYTES_MAX, RECALL_AFTER, STEP_MAX};
 use super::pool::Pool;
 use super::{Job, JobRef, Order, Report, WorkerRef};
 use crate::inbox::Mutation;
@@ -215,11 +215,17 @@ impl Dispatcher {
     }
 
     fn hand_out(&mut self, now: Instant) {
-        let mut given = BTreeMap::<_, Vec<_>>::new();
+        let mut given = BTreeMap::<WorkerRef, (Vec<Job>, usize)>::new();
         for _ in 0..STEP_MAX {
             let Some((first, (worker, room))) = self.keys.next_ready().zip(self.pool.next_free()) else { break };
             let Open { key, was_returned: goes_first, .. } = self.jobs[&first];
-            let jobs = given.entry(worker).or_default();
+            let (jobs, bytes) = given.entry(worker).or_default();
+            let first_bytes = self.jobs[&first].entry.len();
+            if !jobs.is_empty() && *bytes + first_bytes > ORDER_BYTES_MAX {
+                self.orders.push((worker, Order::Take(core::mem::take(jobs))));
+                *bytes = 0;
+            }
+            *bytes += first_bytes;
             jobs.push(self.give(now, worker, first, goes_first));
             // A job that has failed may fail again, and no later one should overtake it then.
             let followers = if self.note.deliveries(first) == 0 { room - 1 } else { 0 };
@@ -227,12 +233,17 @@ impl Dispatcher {
                 let Some(next) = self.keys.first_waiting(key).filter(|&it| self.note.deliveries(it) == 0) else {
                     break;
                 };
+                // A key stays within one order, because the crew may return its jobs before the next order arrives.
+                *bytes += self.jobs[&next].entry.len();
+                if *bytes > ORDER_BYTES_MAX {
+                    break;
+                }
                 jobs.push(self.give(now, worker, next, goes_first));
             }
             self.recall_at.get_or_insert(now + RECALL_AFTER);
         }
         self.has_more |= self.keys.next_ready().and(self.pool.next_free()).is_some();
-        self.orders.extend(given.into_iter().map(|(worker, jobs)| (worker, Order::Take(jobs))));
+        self.orders.extend(given.into_iter().map(|(worker, (jobs, _))| (worker, Order::Take(jobs))));
     }
 
     fn give(&mut self, now: Instant, worker: WorkerRef, ordinal: u64, goes_first: bool) -> Job {

@@ -1,7 +1,7 @@
 //! A job is written as its ordinal. `#2` follows in its second delivery, and `!` if it is a suspect.
 
 use super::*;
-use crate::jobs::limits::{OPEN_BYTES_MAX, OPEN_JOBS_MAX, STEP_MAX};
+use crate::jobs::limits::{OPEN_BYTES_MAX, OPEN_JOBS_MAX, ORDER_BYTES_MAX, STEP_MAX};
 use alloc::format;
 use alloc::string::{String, ToString};
 use bifro_core::jobs::{JobTerms, Trouble};
@@ -219,4 +219,14 @@ fn beyond_the_limits_of_open_jobs_other_keys_wait() {
             [&format!("w0 takes {open}"), "w1 takes 1", "commit 1"]
         );
     }
+}
+
+#[test]
+fn large_jobs_go_in_several_orders_and_a_key_stays_in_one() {
+    let mut rig = Rig::greeting(Note::default(), &[8]);
+    rig.answer(0, &[]);
+    let payload = vec![0_u8; ORDER_BYTES_MAX / 3];
+    let entries = ["a", "a", "a", "b", "c", "d"].into_iter().map(|key| PartitionEntry::new(key, &payload)).collect();
+    rig.dispatcher.handle_batch(Batch { from: Position::default(), chunks: vec![entries] });
+    assert_eq!(rig.advance(0), ["read 6", "w0 takes 0 1", "w0 takes 3 4", "w0 takes 5"]);
 }
