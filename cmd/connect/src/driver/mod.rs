@@ -156,6 +156,9 @@ impl Driver<'_> {
             None => self.deliver(&mut round).await?,
         };
         self.settle(&mut round).await?;
+        // A sink may need many records to tell a standing fault from a bad record.
+        let is_held = matches!(self.outage, Some(Fault::Standing(_)));
+        self.progress.resize(self.plan, round.records.is_empty() || is_held || self.linger_until.is_some());
         let reached = round.finish(&mut self.progress);
         let is_small = end.messages - batch.from.messages < LARGE_BATCH;
         self.pause(if is_small { pause.max(GATHER) } else { pause }).await?;

@@ -12,6 +12,9 @@ use tokio::time::Instant;
 /// Records from which on a round takes no further message. Those that are left out count too.
 const RECORDS_MAX: usize = 8_192;
 
+/// Rounds shrink to this size while the target is slow or down, because what a round leaves is selected again.
+const RECORDS_MIN: usize = 256;
+
 /// Characters of a dead letter's reason. It may quote the target's answer.
 const REASON_CHARACTERS_MAX: usize = 1_000;
 
@@ -21,6 +24,7 @@ pub(super) struct Progress {
     note: Note,
     /// The messages of which only some records have an outcome.
     begun: BTreeMap<Position, Tally>,
+    round_size: usize,
 }
 
 /// The outcomes of a message's records.
@@ -58,7 +62,13 @@ pub(super) struct Message<'a> {
 
 impl Progress {
     pub(super) fn new(plan: &Plan, note: Note) -> Self {
-        Self { lanes: Lanes::new(plan.patience), note, begun: BTreeMap::new() }
+        Self { lanes: Lanes::new(plan.patience), note, begun: BTreeMap::new(), round_size: RECORDS_MAX }
+    }
+
+    /// Adapts the size of rounds to whether the target has kept up with the last one.
+    pub(super) fn resize(&mut self, plan: &Plan, has_kept_up: bool) {
+        let size = if has_kept_up { 2 * self.round_size } else { self.round_size / 2 };
+        self.round_size = size.clamp(RECORDS_MIN, RECORDS_MAX).max(plan.batch);
     }
 
     /// The open messages of a batch, and the place behind the batch.
@@ -108,7 +118,7 @@ impl<'a> Round<'a> {
         let mut round = Self { plan, slots, end, records, owners, complete, left_out: 0 };
         let (mut selected, mut examined) = (Vec::new(), 0);
         for (at, message) in messages.iter().enumerate() {
-            if examined >= RECORDS_MAX {
+            if examined >= progress.round_size {
                 round.end = message.place;
                 break;
             }

@@ -169,3 +169,14 @@ fn at_the_limit_of_held_lanes_further_ones_wait() {
     model.run(10, |_| Outcome::Written);
     assert_eq!((model.backlog(), model.written.len()), (0, 2 * (HOLDS_MAX + 10)));
 }
+
+#[test]
+fn rounds_shrink_for_a_slow_target_and_grow_again() {
+    let mut model = Model::new((4_096, usize::MAX));
+    (0..1_000).for_each(|_| model.publish("a"));
+    for (has_kept_up, written) in [(false, 256), (true, 2_000)] {
+        (0..9).for_each(|_| model.progress.resize(&model.plan, has_kept_up));
+        model.run(1, |_| Outcome::Written);
+        assert_eq!(model.written.len(), written);
+    }
+}
