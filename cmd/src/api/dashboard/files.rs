@@ -71,6 +71,14 @@ const FILES: &[(&str, &str)] = files![
 static TAG: LazyLock<String> =
     LazyLock::new(|| format!("\"{}\"", hash(&FILES.iter().map(|(_, text)| *text).collect::<String>())));
 
+/// Empties the lines of our own scripts that are only a comment or a type. Errors still name the right line.
+fn without_comments(name: &str, text: &str) -> String {
+    let is_own_script = name.ends_with(".js") && !name.starts_with("vendor/");
+    let is_comment =
+        |line: &str| line.starts_with("// ") || line.starts_with("/**") && line.find("*/") == Some(line.len() - 2);
+    text.split_inclusive('\n').map(|line| if is_own_script && is_comment(line.trim()) { "\n" } else { line }).collect()
+}
+
 fn with_headers(content_type: &'static str, response: impl IntoResponse) -> Response {
     let headers = [
         (header::CONTENT_TYPE, content_type),
@@ -101,7 +109,11 @@ pub(crate) async fn file(Path(name): Path<String>, headers: HeaderMap) -> Respon
         _ => "text/javascript; charset=utf-8",
     };
     let is_cached = headers.get(header::IF_NONE_MATCH).is_some_and(|tag| tag == TAG.as_str());
-    let (status, body) = if is_cached { (StatusCode::NOT_MODIFIED, "") } else { (StatusCode::OK, *text) };
+    let (status, body) = if is_cached {
+        (StatusCode::NOT_MODIFIED, String::new())
+    } else {
+        (StatusCode::OK, without_comments(&name, text))
+    };
     with_headers(content_type, (status, [(header::ETAG, TAG.as_str())], body))
 }
 
@@ -111,8 +123,15 @@ mod tests {
 
     #[test]
     fn the_page_stays_below_251_kb() {
-        let bytes = INDEX.len() + FILES.iter().map(|(_, text)| text.len()).sum::<usize>();
+        let bytes = INDEX.len() + FILES.iter().map(|(name, text)| without_comments(name, text).len()).sum::<usize>();
         assert!(bytes < 251_000, "{bytes} bytes");
+    }
+
+    #[test]
+    fn only_whole_lines_of_comment_are_left_out() {
+        let (comments, code) = ("// why\n  /** @type {A} */\n", "/** @type {A} */ (a).b(); /* c */\n");
+        assert_eq!(without_comments("a.js", &[comments, code].concat()), ["\n\n", code].concat());
+        assert_eq!(without_comments("vendor/a.js", comments), comments);
     }
 
     /// A module that is found only through an import costs another round trip.
