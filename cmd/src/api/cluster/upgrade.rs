@@ -7,6 +7,7 @@ use crate::api::calls::{Answers, Call};
 use crate::spares;
 use bifro_api_types::Problem;
 use bifro_store::data_dir::FORMAT;
+use bifro_swim::Status;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use std::time::Duration;
@@ -51,13 +52,25 @@ impl Call for RaiseFormat {
     }
 }
 
+/// Names a member that runs 0.3, or that may come back with it.
+pub(in crate::api) fn older_member(api: &Api) -> Option<String> {
+    let view = api.state().cluster.view()?;
+    let mut members = view.members.iter().filter(|member| member.status != Status::Removed);
+    if let Some(older) = members.find(|member| !member.announcement.duties.has_health_monitor()) {
+        let state = if older.status.is_present() { "runs" } else { "is down, and last ran" };
+        return Some(format!("{} {state} an older release", older.announcement.id));
+    }
+    let is_unfinished = api.state().storage.get().is_some_and(|cells| cells.format().number() < FORMAT);
+    let unseen = view.unseen.first().filter(|_| is_unfinished)?;
+    Some(format!("{} has not been reached, and may run an older release", unseen.id))
+}
+
 /// What is left of an upgrade, for people.
 pub(super) async fn status(api: &Arc<Api>) -> Option<String> {
-    let (nodes, unanswered) = api.call_all(ReportFormat {}).await.split();
-    let nodes = Vec::from_iter(nodes.flatten());
-    if let Some(older) = unanswered.iter().find(|node| node.older_release) {
-        return Some(format!("the upgrade is in progress: {}", older.reason));
+    if let Some(older) = older_member(api) {
+        return Some(format!("the upgrade is in progress: {older}"));
     }
+    let nodes = Vec::from_iter(api.call_all(ReportFormat {}).await.split().0.flatten());
     if nodes.iter().any(|node| node.format < FORMAT) {
         let due = "the upgrade is not finished: when you no longer need the way back to 0.3, run `bifroctl cluster \
                    finish-upgrade`";
@@ -68,7 +81,8 @@ pub(super) async fn status(api: &Arc<Api>) -> Option<String> {
 }
 
 pub(in crate::api) async fn finish(api: &Arc<Api>) -> Result<String, Problem> {
-    if let Some(why) = failures(api.call_all(ReportFormat {}).await) {
+    let unanswered = failures(api.call_all(ReportFormat {}).await);
+    if let Some(why) = older_member(api).or(unanswered) {
         return Err(Problem::conflict(format!("{why}. Nothing was changed. All nodes must run this release first")));
     }
     if let Some(why) = failures(api.call_all(RaiseFormat {}).await) {

@@ -230,7 +230,7 @@ fn presence_tenants(catalog: &Catalog) -> Option<BTreeSet<String>> {
 async fn declare_file(api: &Arc<Api>) -> Arc<BTreeMap<QueueKey, Definition>> {
     let file = lock(&api.queues.file).clone();
     let mut records = api.queues.catalog().differences(&api.local, &api.directory, &file);
-    let held_back = older::hold_back(api, &mut records).await;
+    let held_back = older::hold_back(api, &mut records);
     if !api.queues.awaits_upgrade.swap(held_back.is_some(), Relaxed)
         && let Some(Problem { detail: problem, .. }) = held_back
     {

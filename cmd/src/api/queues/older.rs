@@ -1,9 +1,9 @@
 //! What queues need while the cluster has a node of release 0.3.
 
 use super::partitions::{OnPartition, PartitionKey};
-use super::pools::ReportUsage;
 use crate::api::Api;
 use crate::api::calls::{Call, Member};
+use crate::api::cluster::upgrade::older_member;
 use crate::config::queues::Definition;
 use crate::directory::Record;
 use bifro_api_types::Problem;
@@ -43,25 +43,20 @@ fn has_new_placeholder(json: &str) -> bool {
     names.any(|name| name.starts_with("time_ns") || ["|", "['", "[\\\""].iter().any(|sign| name.contains(sign)))
 }
 
-/// Refuses a feature while a live node runs 0.3.
-pub(in crate::api) async fn require_upgrade(api: &Arc<Api>, feature: &str) -> Result<(), Problem> {
-    let answers = api.call_among(api.peers.members_in_any_state(), |_| Some(ReportUsage)).await;
-    match answers.unanswered.into_iter().find(|node| node.older_release) {
-        Some(node) => Err(Problem::conflict(format!("{feature} needs 0.4 on all nodes: {}", node.reason))),
-        None => Ok(()),
-    }
+/// Refuses a feature while a member has 0.3, even one that is down.
+pub(in crate::api) fn require_upgrade(api: &Api, feature: &str) -> Result<(), Problem> {
+    older_member(api).map_or(Ok(()), |why| Err(Problem::conflict(format!("{feature} needs 0.4 on all nodes: {why}"))))
 }
 
-/// Refuses a declaration that a live node could not read.
-pub(in crate::api) async fn check(api: &Arc<Api>, definition: &Definition) -> Result<(), Problem> {
-    let Some(feature) = new_feature(definition) else { return Ok(()) };
-    require_upgrade(api, &feature).await
+/// Refuses a declaration that a member could not read.
+pub(in crate::api) fn check(api: &Api, definition: &Definition) -> Result<(), Problem> {
+    new_feature(definition).map_or(Ok(()), |feature| require_upgrade(api, &feature))
 }
 
 /// Takes such declarations out of the records of a file. Returns the reason if there were any.
-pub(super) async fn hold_back(api: &Arc<Api>, records: &mut Vec<Record>) -> Option<Problem> {
+pub(super) fn hold_back(api: &Api, records: &mut Vec<Record>) -> Option<Problem> {
     let feature_of = |record: &Record| new_feature(&Definition::deserialize(&record.value).ok()?);
-    let problem = require_upgrade(api, &records.iter().find_map(feature_of)?).await.err()?;
+    let problem = require_upgrade(api, &records.iter().find_map(feature_of)?).err()?;
     records.retain(|record| feature_of(record).is_none());
     Some(problem)
 }

@@ -28,7 +28,7 @@ pub(super) struct NodeUsage {
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) struct ReportUsage;
+struct ReportUsage;
 
 impl Call for ReportUsage {
     const IS_SERVED_EARLY: bool = true;

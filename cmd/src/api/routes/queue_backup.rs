@@ -107,7 +107,7 @@ pub(super) async fn restored_declaration(api: &Arc<Api>, record: String, value: 
     if let (Definition::Connector(config), Some(before)) = (&mut definition, connectors::declared(&api.queues, &key)) {
         secrets::reveal(config, &before);
     }
-    older::check(api, &definition).await?;
+    older::check(api, &definition)?;
     Ok(Record::new(record, &definition, None))
 }
 

@@ -118,7 +118,7 @@ async fn replay_kept(api: Arc<Api>, who: Principal, Body(request): Body<KeptRepl
     if target.is_none() && api.queues.catalog().get(&key).is_none_or(|declared| declared.shape.terms.keep_s == 0) {
         return Err(Problem::conflict("the queue keeps no delivered messages: declare it with keep_s"));
     }
-    older::require_upgrade(&api, "a replay").await?;
+    older::require_upgrade(&api, "a replay")?;
     let micros = |at: Timestamp| at.0.saturating_mul(1_000);
     let id = id.unwrap_or_else(|| format!("{:016x}", random()));
     Replay { id, received_us: micros(since)..until.map_or(u64::MAX, micros), sources, target }.advance(&api).await

@@ -143,7 +143,7 @@ pub(super) async fn declare(api: &Arc<Api>, who: &Principal, definition: Definit
     }
     let records = stamped(api, who, [Record::new(key.record(BY_API), &definition, None)])?;
     let thaw = api.queues.recent_thaw();
-    older::check(api, &definition).await?;
+    older::check(api, &definition)?;
     let _turn = queues::admit(api, &key.tenant, &definition).await?;
     // A declaration takes over the backlog that is left under its name.
     let found = match (&who.tenant, &thaw) {
