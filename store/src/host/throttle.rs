@@ -4,7 +4,7 @@
 //! less it gives. So publishers get their answers evenly, and slow down step by step. A sudden stop would look like a
 //! failure, and their publishes would time out.
 //!
-//! A follower whose buffers still grow takes no more entries. Its leader then goes on with the other followers, or waits.
+//! A follower whose buffers still grow takes no more entries. Its leader then goes on without it, or waits.
 
 use super::range::HostedRange;
 use super::shard::Host;

@@ -117,18 +117,23 @@ impl Node {
         }
     }
 
-    /// Starts a process with the unique number `boot`.
-    pub(crate) fn start(&mut self, boot: u64, cluster: &ClusterGenesis, world: &World) {
-        let (now, id, index) = (self.clock.read(world.queue.now()), self.id, (self.id.0 - 100) as usize);
-        let fatal: Fatal = Arc::new(move |reason| panic!("{id} must not go on: {reason}"));
-        let config = config(&world.settings);
+    fn open_storage(&self, boot: u64, cluster: &ClusterGenesis, world: &World, fatal: Fatal) -> Storage {
+        let (id, config) = (self.id, config(&world.settings));
         // During an upgrade, a range is led by both releases in turn.
         let is_upgrade = world.link_version < LinkVersion::NEWEST || world.options.script == Some(Script::Upgrade);
-        let storage = Storage::simulated(id, cluster.clone(), &self.disk, config, fatal.clone())
+        let storage = Storage::simulated(id, cluster.clone(), &self.disk, config, fatal)
             .unwrap_or_else(|error| panic!("{id} does not start: {error}"))
             .ignoring_summaries(is_upgrade && boot.is_multiple_of(2));
         let format = if is_upgrade && self.starts == 0 { FIRST_FORMAT } else { FORMAT };
         storage.cells().format().set(format).expect("it has no file");
+        storage
+    }
+
+    /// Starts a process with the unique number `boot`.
+    pub(crate) fn start(&mut self, boot: u64, cluster: &ClusterGenesis, world: &World) {
+        let (now, id, index) = (self.clock.read(world.queue.now()), self.id, (self.id.0 - 100) as usize);
+        let fatal: Fatal = Arc::new(move |reason| panic!("{id} must not go on: {reason}"));
+        let storage = self.open_storage(boot, cluster, world, fatal.clone());
         let tenants = Arc::new(TenantRegistry::new(Arc::new(Unrestricted)));
         let settings = Arc::new(broker::settings(self.shards, cluster.seed, boot));
         let (events, losses) = loss_sink();
