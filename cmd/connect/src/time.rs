@@ -25,7 +25,10 @@ pub(crate) fn nanos(text: &str) -> Result<u64, String> {
     if text.parse::<f64>().is_ok() {
         return unix_nanos(text);
     }
+    // C's `strftime` writes a zone without its colon.
+    let with_colon = || text.split_at_checked(text.len().checked_sub(2)?).map(|(front, end)| format!("{front}:{end}"));
     let time = OffsetDateTime::parse(text, &Rfc3339)
+        .or_else(|_| OffsetDateTime::parse(&with_colon().unwrap_or_default(), &Rfc3339))
         .map_err(|_| "it is neither a Unix time nor a time with a zone, such as 2026-01-02T03:04:05Z")?;
     time.unix_timestamp_nanos().try_into().map_err(|_| "the time is not between the years 1970 and 2554".to_owned())
 }

@@ -79,7 +79,7 @@ impl Service {
             Some(_) => return Err(ConfigError::new("linger_ms", format!("allowed is 0 to {LINGER_MS_MAX}"))),
         }
         let content = match (config.format.as_deref(), config.body.as_deref()) {
-            (Some("influx"), body) => Content::Points(Points::parse(body.unwrap_or_default(), tenant)?),
+            (Some("influx"), body) => Content::Points(Points::parse(body.unwrap_or_default(), &config.url, tenant)?),
             (Some("lines") | None, Some(body)) => Content::Body(Body::parse(body, tenant)?),
             (Some("lines") | None, None) => Content::Envelope,
             (Some(_), _) => return Err(ConfigError::new("format", "allowed are \"lines\" and \"influx\"")),

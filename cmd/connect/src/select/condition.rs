@@ -31,6 +31,10 @@ const NAMES: &str = "topic, level[N], client_id, user, qos, retain, payload, con
 
 const TYPES: [&str; 8] = ["bool", "bytes", "double", "int", "list", "map", "null_type", "string"];
 
+const ARITHMETIC: [&str; 5] =
+    [operators::ADD, operators::SUBSTRACT, operators::MULTIPLY, operators::DIVIDE, operators::NEGATE];
+const ORDERINGS: [&str; 4] = [operators::LESS, operators::LESS_EQUALS, operators::GREATER, operators::GREATER_EQUALS];
+
 /// A value of the message that the condition uses.
 struct Input {
     /// As in the condition.
@@ -43,7 +47,7 @@ struct Input {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Usage {
     Any,
-    /// It stands beside a number, so a text such as `"21.5"` means a number too.
+    /// It is used like a number, so a text such as `"21.5"` means a number too.
     Number,
     /// It is the argument of `has`.
     Presence,
@@ -92,8 +96,49 @@ fn usage_in(call: &CallExpr) -> Result<Usage, String> {
         let unknown = || format!("the function {} is unknown", call.func_name);
         return ENV.function(&call.func_name).map(|_| Usage::Any).ok_or_else(unknown);
     }
+    if call.func_name == operators::MODULO && call.args.iter().any(may_be_double) {
+        return Err("% needs whole numbers, as in int(json.count) % 2".to_owned());
+    }
+    let is_numeric =
+        !call.args.iter().any(is_text) && ORDERINGS.iter().chain(&ARITHMETIC).any(|it| *it == call.func_name);
+    Ok(if is_numeric || call.args.iter().any(has_number) { Usage::Number } else { Usage::Any })
+}
+
+/// Whether it is a text, or is joined from one.
+fn is_text(part: &IdedExpr) -> bool {
+    let is_literal = |it: &IdedExpr| matches!(it.expr, Expr::Literal(LiteralValue::String(_)));
+    is_literal(part)
+        || matches!(&part.expr, Expr::Call(call) if call.func_name == operators::ADD && call.args.iter().any(is_literal))
+}
+
+/// Whether it is a number, or a list with one.
+fn has_number(part: &IdedExpr) -> bool {
     let is_number = |it: &IdedExpr| matches!(it.expr, Expr::Literal(LiteralValue::Int(_) | LiteralValue::Double(_)));
-    Ok(if call.args.iter().any(is_number) { Usage::Number } else { Usage::Any })
+    is_number(part) || matches!(&part.expr, Expr::List(list) if list.elements.iter().any(is_number))
+}
+
+/// Whether it is a double or a value of the message, or is calculated from one.
+fn may_be_double(part: &IdedExpr) -> bool {
+    let mut parts = vec![part];
+    while let Some(IdedExpr { expr, .. }) = parts.pop() {
+        match expr {
+            Expr::Call(call) if ARITHMETIC.contains(&&*call.func_name) => parts.extend(&call.args),
+            _ if matches!(expr, Expr::Literal(LiteralValue::Double(_))) || as_path(expr).is_some() => return true,
+            _ => {}
+        }
+    }
+    false
+}
+
+/// CEL does not mix integers and doubles in arithmetic. So the `2` in `json.a * 2` becomes `2.0`.
+fn widen_integers(call: &mut CallExpr) {
+    if ARITHMETIC.contains(&&*call.func_name) && call.args.iter().any(may_be_double) {
+        for IdedExpr { expr, .. } in &mut call.args {
+            if let Expr::Literal(LiteralValue::Int(whole)) = expr {
+                *expr = Expr::Literal(LiteralValue::Double((*whole.inner() as f64).into()));
+            }
+        }
+    }
 }
 
 /// Checks an expression, and replaces its paths by variables.
@@ -112,8 +157,15 @@ fn bind(expr: &mut Expr, usage: Usage, depth: u16, has_items: bool, inputs: &mut
     }
     let (usage, parts): (_, Vec<&mut IdedExpr>) = match expr {
         Expr::Literal(_) | Expr::Ident(_) => return Ok(()),
-        Expr::Call(call) => (usage_in(call)?, call.target.as_deref_mut().into_iter().chain(&mut call.args).collect()),
+        Expr::Call(call) => {
+            widen_integers(call);
+            (usage_in(call)?, call.target.as_deref_mut().into_iter().chain(&mut call.args).collect())
+        }
         Expr::List(list) => (Usage::Any, list.elements.iter_mut().collect()),
+        // `json.probe-1.celsius` would be a subtraction, and never true.
+        Expr::Select(select) if matches!(select.operand.expr, Expr::Literal(_)) => {
+            return Err(r#"write a key with a hyphen in brackets, as in json["probe-1"].celsius"#.to_owned());
+        }
         Expr::Select(select) => (Usage::Any, vec![&mut select.operand]),
         Expr::Comprehension(_) => return Err("it cannot have loops: use `each` to test each element".to_owned()),
         Expr::Map(_) | Expr::Struct(_) | Expr::Unspecified => return Err("it cannot build objects".to_owned()),

@@ -115,7 +115,10 @@ impl Selection {
             None => add(whole, test(whole)),
             Some(Ok(array)) => {
                 let is_wanted = |it: &Record<'_>| only.zip(it.id.item).is_none_or(|(only, at)| only.contains(&at));
-                message.elements(array).filter(is_wanted).for_each(|record| add(record, test(record)));
+                for record in message.elements(array).filter(is_wanted) {
+                    let resolved = record.item.filter(|_| matches!(self.each, Some((_, Array::Senml))));
+                    add(record, resolved.map_or(Ok(()), senml::check).and_then(|()| test(record)));
+                }
                 return array.members().len();
             }
             // A message that the condition rules out needs no array.

@@ -14,7 +14,8 @@ const VALUE_FIELDS: [&str; 5] = ["v", "vs", "vb", "vd", "s"];
 type Bases<'a> = BTreeMap<&'a str, Json<'a>>;
 type Fields<'a> = BTreeMap<&'a str, Box<RawValue>>;
 
-/// The pack with a full name, time, unit and value in each record (section 4.6).
+/// The pack with a full name, time, unit and value in each record (section 4.6). A bad record becomes a text with
+/// its problem.
 pub(crate) fn resolve(pack: Json<'_>, received_at_us: u64) -> Result<Document, String> {
     super::check_array("the payload", pack)?;
     let (mut bases, mut records) = (Bases::new(), Vec::new());
@@ -25,11 +26,19 @@ pub(crate) fn resolve(pack: Json<'_>, received_at_us: u64) -> Result<Document, S
             bases.insert(base.key(), base);
         }
         if !record.is_object() || !record.members().all(|field| is_base(&field)) {
-            let fields = fields(record, &bases, received_at_us as f64 / 1e6);
-            records.push(fields.map_err(|problem| format!("SenML record {index}: {problem}"))?);
+            let resolved = match fields(record, &bases, received_at_us as f64 / 1e6) {
+                Ok(fields) => to_raw_value(&fields),
+                Err(problem) => to_raw_value(&format!("SenML record {index}: {problem}")),
+            };
+            records.push(resolved.expect("the keys are text"));
         }
     }
-    Document::parse(&serde_json::to_vec(&records).expect("the keys are text"))
+    Document::parse(&serde_json::to_vec(&records).expect("they are JSON"))
+}
+
+/// Fails for a bad record of a resolved pack.
+pub(super) fn check(record: Json<'_>) -> Result<(), String> {
+    record.string()?.map_or(Ok(()), |problem| Err(problem.into_owned()))
 }
 
 fn fields<'a>(record: Json<'a>, bases: &Bases<'a>, now: f64) -> Result<Fields<'a>, String> {

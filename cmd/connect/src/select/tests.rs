@@ -55,6 +55,7 @@ fn a_clear_value_is_right_and_an_unclear_one_is_named() {
         (ZIGBEE, "${json.state|number}", "!${json.state}: it is not a number"),
         (ZIGBEE, "${json.last_seen|unix_ms} ${time|unix_s}", "1772366400250 1800000000"),
         (SHELLY, "${json.params.ts|rfc3339} ${json.params.switch:0.apower}", "2026-03-01T12:00:00.250000Z 31.0"),
+        ("2026-03-01T13:00:00+0100", "${payload|unix_s}", "1772366400"),
         (SHELLY, "${json.params.uptime|rfc3339}", "!${json.params.uptime}: the number is not a Unix time"),
         (THINGS, "${json.received_at|unix_ns} ${json.uplink_message.f_cnt}", "1772366400123456789 9007199254740993"),
         ("\u{feff}{\"v\":1,\"w\":-Infinity}\r\n\0", "${json.v}", "1"),
@@ -83,6 +84,8 @@ fn a_condition_selects_leaves_out_or_names_the_field() {
         (ZIGBEE, "json.battery in [96, 97] && type(json.state) == string && size(json.update) == 1", "yes"),
         (SHELLY, "'overtemp' in json.params['switch:0'].errors", "yes"),
         (THINGS, "json.uplink_message.f_cnt == 9007199254740992", ""),
+        (r#"{"a":"9","b":"10"}"#, "json.a < json.b && json.a in [8, 9] && json.a + '/' + json.b == '9/10'", "yes"),
+        (ZIGBEE, "json.battery * 2 + 1 == 195 && int(json.battery) % 2 == 1 && size(json.state) + 1 == 12", "yes"),
         ("31.5", "payload > 30 && json > 30 && qos == 1 && !retain && !has(property.site)", "yes"),
         ("ON", "payload == 'ON' && topic.startsWith('tele/') && level[2] == 'attic' && client_id == 'c7'", "yes"),
         ("Online", "json.v > 1 && topic.endsWith('SENSOR')", ""),
@@ -100,7 +103,7 @@ fn each_element_is_a_record() {
         (TASMOTA, "json.ENERGY.Power", "item > 0", "${index}=${payload}", "0=40; 2=1200"),
         (THINGS, gateways, "item.rssi > -100", heard, "soil-3 -71; !when: item.rssi is `weak`"),
         (SENML, "senml", "", "${item.n} ${item.v} ${item.u} ${item.t|unix_s}", resolved),
-        (r#"[{"v":1,"t":"now"}]"#, "senml", "", "", "!SenML record 0: t is not a number"),
+        (r#"[{"v":7},{"v":1,"t":"now"}]"#, "senml", "", "${item.v}", "7; !SenML record 1: t is not a number"),
         ("[7]", "json", "", "${id}", "0000000000000000-0000000000000000-0"),
         ("[]", "json", "", "x", ""),
         (ZIGBEE, "json.update", "", "x", "!each: json.update is not an array"),
@@ -136,6 +139,8 @@ fn mistakes_are_found_at_the_declaration() {
         ("readings", "", "each: name an array"),
         ("", "json.v = 1", "when: at column"),
         ("", "temperature > 30", "when: temperature is unknown"),
+        ("", "json.DS18B20-1.Temperature > 30", "when: write a key with a hyphen"),
+        ("", "json.count % 2 == 0", "when: % needs whole numbers"),
         ("", "item > 30", "when: item is unknown"),
         ("", "topic.matches('a')", "when: the function matches is unknown"),
         ("", "json.a.exists(x, x > 1)", "when: it cannot have loops"),
@@ -150,10 +155,11 @@ fn each_place_of_a_point_has_its_escapes() {
     let line = r#"${json.m},t=${json.t?} f=${json.f?},i=${json.i?}i,s="${json.s?}" ${json.at?}"#;
     for (payload, expected) in [
         (
-            r#"{"m":"a b","t":"c,d=e","f":"1.5","i":21.0,"s":"\" \\","at":7}"#,
-            r#"a\ b,t=c\,d\=e f=1.5,i=21i,s="\" \\" 7"#,
+            r#"{"m":"a b","t":"c,d=e","f":"1.5","i":21.0,"s":"\" \\","at":1772366400.25}"#,
+            r#"a\ b,t=c\,d\=e f=1.5,i=21i,s="\" \\" 1772366400250"#,
         ),
         (r#"{"m":"a","t":"","i":-2}"#, "a i=-2i"),
+        (r#"{"m":"a","f":1,"at":7}"#, "!${json.at}: it is neither a Unix time"),
         (r#"{"m":"a"}"#, "!the message has a value for none"),
         (r##"{"m":"#a","f":1}"##, "!the measurement cannot"),
         (r#"{"m":"a","f":"1,g=2"}"#, "!${json.f}: it is not a number"),
@@ -161,7 +167,7 @@ fn each_place_of_a_point_has_its_escapes() {
         (r#"{"m":"a","s":"\nb f=1"}"#, "!${json.s}: the line protocol cannot"),
         (r#"{"m":"a","t":"b\\","f":1}"#, "!${json.t}: a name or tag cannot"),
     ] {
-        let point = Points::parse(line, "t").unwrap().render(&message(payload).whole());
+        let point = Points::parse(line, "/write?db=a&precision=ms", "t").unwrap().render(&message(payload).whole());
         assert_like(point.map_or_else(|why| format!("!{why}"), |it| String::from_utf8(it).unwrap()).trim(), expected);
     }
 }

@@ -2,7 +2,7 @@
 
 use super::{Piece, Template, Value};
 use crate::json::is_number;
-use crate::{ConfigError, Record};
+use crate::{ConfigError, Record, time};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Role {
@@ -23,7 +23,11 @@ struct Part {
 
 /// The lines of a template.
 #[derive(Debug)]
-pub(crate) struct Points(Vec<Vec<Part>>);
+pub(crate) struct Points {
+    lines: Vec<Vec<Part>>,
+    /// The unit in which the server reads times.
+    unit_ns: u64,
+}
 
 impl Part {
     const fn new(role: Role) -> Self {
@@ -46,7 +50,7 @@ impl Part {
     }
 
     /// Returns false if the part must be left out, because the protocol has no null and no empty tag.
-    fn render(&self, record: &Record<'_>, out: &mut String) -> Result<bool, String> {
+    fn render(&self, record: &Record<'_>, unit_ns: u64, out: &mut String) -> Result<bool, String> {
         for (at, piece) in self.pieces.iter().enumerate() {
             let placeholder = match piece {
                 Piece::Text(text) => {
@@ -73,6 +77,9 @@ impl Part {
                 Role::Field if is_whole_value => number(text.trim()).map(|it| out.push_str(it)),
                 // A suffix such as `i` follows.
                 Role::Field if is_value => integer(text.trim()).map(|it| out.push_str(it)),
+                Role::Time if self.pieces.len() == 1 => time::nanos(text.trim())
+                    .map(|nanos| out.push_str(&(nanos / unit_ns).to_string()))
+                    .map_err(|_| "it is neither a Unix time with 10, 13, 16 or 19 digits nor a time with a zone"),
                 Role::Time => integer(text.trim()).map(|it| out.push_str(it)),
                 Role::Measurement => name(text, ", ", out),
                 Role::Tag | Role::Field => name(text, ", =", out),
@@ -136,17 +143,28 @@ fn parts(line: Template) -> Option<Vec<Part>> {
     (has_field && !is_quoted && parts.iter().all(Part::is_complete)).then_some(parts)
 }
 
+/// The parameter `precision` of the URL, in the spellings of InfluxDB 1 to 3.
+fn unit_ns(url: &str) -> Result<u64, ConfigError> {
+    match url.split(['?', '&']).find_map(|pair| pair.strip_prefix("precision=")) {
+        None | Some("n" | "ns" | "nanosecond" | "auto") => Ok(1),
+        Some("u" | "us" | "microsecond") => Ok(1_000),
+        Some("ms" | "millisecond") => Ok(1_000_000),
+        Some("s" | "second") => Ok(1_000_000_000),
+        Some(_) => Err(ConfigError::new("url", "its precision can be ns, us, ms or s")),
+    }
+}
+
 impl Points {
-    pub(crate) fn parse(text: &str, tenant: &str) -> Result<Self, ConfigError> {
+    pub(crate) fn parse(text: &str, url: &str, tenant: &str) -> Result<Self, ConfigError> {
         let wrong = || ConfigError::new("body", "write each line as MEASUREMENT,TAG=VALUE FIELD=VALUE TIME");
         let line = |line: &str| parts(Template::parse("body", line.trim(), tenant)?).ok_or_else(wrong);
-        text.trim().split('\n').map(line).collect::<Result<_, _>>().map(Self)
+        Ok(Self { lines: text.trim().split('\n').map(line).collect::<Result<_, _>>()?, unit_ns: unit_ns(url)? })
     }
 
     /// A line without any field is left out. At least one line must remain.
     pub(crate) fn render(&self, record: &Record<'_>) -> Result<Vec<u8>, String> {
         let mut out = String::new();
-        for line in &self.0 {
+        for line in &self.lines {
             let (line_start, mut has_field) = (out.len(), false);
             for part in line {
                 let start = out.len();
@@ -156,7 +174,7 @@ impl Points {
                     Role::Field if has_field => ",",
                     Role::Field | Role::Time => " ",
                 });
-                if part.render(record, &mut out)? {
+                if part.render(record, self.unit_ns, &mut out)? {
                     has_field |= part.role == Role::Field;
                 } else {
                     out.truncate(start);
