@@ -72,8 +72,6 @@ pub(super) struct Lanes {
     front: Position,
     /// Where the current round has begun.
     start: Position,
-    /// Holds take turns in the order of their places, from here on. So one read serves many, and none starves.
-    turn: Position,
     /// Records that the target has taken.
     passes: u64,
     /// The latest message among them.
@@ -100,10 +98,9 @@ impl Lanes {
         self.holds.len() >= HOLDS_MAX
     }
 
-    /// When a held lane is tried next, and where the round for it begins.
-    pub(super) fn next_retry(&self, now: Instant) -> Option<(Instant, Position)> {
-        let turns = self.holds.values().map(|hold| (hold.retry_at.max(now), hold.place < self.turn, hold.place));
-        turns.min().map(|(at, _, place)| (at, place.min(self.front)))
+    /// When a held lane is tried next, and where the round for it begins. The lane that has waited longest is first.
+    pub(super) fn next_retry(&self) -> Option<(Instant, Position)> {
+        self.holds.values().map(|hold| (hold.retry_at, hold.place.min(self.front))).min()
     }
 
     /// The fault of the oldest message that fails.
@@ -123,11 +120,19 @@ impl Lanes {
     pub(super) fn begin(&mut self, now: Instant, start: Position) {
         assert!(start <= self.front, "no message is passed over");
         self.start = start;
-        self.holds.values_mut().for_each(|hold| hold.is_admitted = hold.retry_at <= now && hold.place >= start);
+        for hold in self.holds.values_mut() {
+            hold.is_admitted = hold.retry_at <= now && hold.place >= start;
+            if hold.is_admitted && hold.place == start {
+                hold.retry_at = now;
+            }
+        }
     }
 
-    pub(super) const fn pass_turn(&mut self, to: Position) {
-        self.turn = to;
+    /// The round has ended before all records of this lane were tried. Such lanes share their next turn.
+    pub(super) fn pass_turn(&mut self, now: Instant, lane: u64) {
+        if let Some(hold) = self.holds.get_mut(&lane).filter(|hold| hold.fault.is_none()) {
+            hold.retry_at = now;
+        }
     }
 
     pub(super) fn admits(&self, lane: u64) -> bool {

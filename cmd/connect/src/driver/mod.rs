@@ -125,7 +125,7 @@ impl Driver<'_> {
         let (partition, epoch) = (self.partition, self.epoch);
         let mut news = Box::pin(fetch(partition, epoch, Position::default()));
         loop {
-            let retry_at = self.progress.lanes.next_retry(Instant::now()).map(|(at, _)| at);
+            let retry_at = self.progress.lanes.next_retry().map(|(at, _)| at);
             tokio::select! {
                 biased;
                 fetched = &mut news, if !self.progress.lanes.is_full() => {
@@ -135,15 +135,14 @@ impl Driver<'_> {
                 () = sleep_until(retry_at.unwrap_or_else(Instant::now)), if retry_at.is_some() => {}
             }
             let now = Instant::now();
-            if let Some((_, place)) = self.progress.lanes.next_retry(now).filter(|&(at, _)| at <= now) {
-                let reached = self.round(fetch(partition, epoch, place).await?).await?;
-                self.progress.lanes.pass_turn(reached);
+            if let Some((_, place)) = self.progress.lanes.next_retry().filter(|&(at, _)| at <= now) {
+                self.round(fetch(partition, epoch, place).await?).await?;
             }
         }
     }
 
-    /// Works on a batch. Returns how far it has come.
-    async fn round(&mut self, (asked, batch): (Position, Box<Batch>)) -> Result<Position, Deposed> {
+    /// Works on a batch.
+    async fn round(&mut self, (asked, batch): (Position, Box<Batch>)) -> Result<(), Deposed> {
         if batch.from > asked {
             self.progress.lanes.drop_before(Instant::now(), batch.from);
             self.stored_head = self.stored_head.max(batch.from);
@@ -159,10 +158,9 @@ impl Driver<'_> {
         // A sink may need many records to tell a standing fault from a bad record.
         let is_held = matches!(self.outage, Some(Fault::Standing(_)));
         self.progress.resize(self.plan, round.records.is_empty() || is_held || self.linger_until.is_some());
-        let reached = round.finish(&mut self.progress);
+        round.finish(Instant::now(), &mut self.progress);
         let is_small = end.messages - batch.from.messages < LARGE_BATCH;
-        self.pause(if is_small { pause.max(GATHER) } else { pause }).await?;
-        Ok(reached)
+        self.pause(if is_small { pause.max(GATHER) } else { pause }).await
     }
 
     /// How long to wait before these records are read again, if they should wait for more.

@@ -239,14 +239,12 @@ impl<'a> Round<'a> {
         PartitionEntry { reason: &reason, properties, ..message.entry }.write(out);
     }
 
-    /// Ends the round. Returns the place up to which it has tried all that it could.
-    pub(super) fn finish(self, progress: &mut Progress) -> Position {
-        let reached = self.owners.first().map_or(self.end, |&owner| self.slots[owner].message.place);
+    pub(super) fn finish(self, now: Instant, progress: &mut Progress) {
+        self.owners.iter().for_each(|&owner| progress.lanes.pass_turn(now, self.slots[owner].lane));
         for Slot { message, open, tally, .. } in self.slots {
             if open != Some(0) && !(tally.written.is_empty() && tally.bad.is_empty()) {
                 progress.begun.insert(message.place, tally);
             }
         }
-        reached
     }
 }

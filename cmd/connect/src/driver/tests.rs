@@ -51,7 +51,7 @@ impl Model {
     }
 
     /// A round with one write.
-    fn round(&mut self, asked: Position, target: &mut impl FnMut(&Record<'_>) -> Outcome) -> Position {
+    fn round(&mut self, asked: Position, target: &mut impl FnMut(&Record<'_>) -> Outcome) {
         let from = asked.max(self.stored.upto);
         let batch =
             Batch { from, chunks: self.log[from.chunk as usize..].iter().take(self.sizes.0).cloned().collect() };
@@ -76,16 +76,15 @@ impl Model {
             self.dead.extend(settlement.dead.iter().map(|letter| letter.id.number));
             self.stored = settlement;
         }
-        round.finish(&mut self.progress)
+        round.finish(self.now, &mut self.progress);
     }
 
     fn run(&mut self, steps: u32, mut target: impl FnMut(&Record<'_>) -> Outcome) {
         for _ in 0..steps {
             self.now += STEP;
             self.round(self.progress.lanes.front(), &mut target);
-            if let Some((_, place)) = self.progress.lanes.next_retry(self.now).filter(|&(at, _)| at <= self.now) {
-                let reached = self.round(place, &mut target);
-                self.progress.lanes.pass_turn(reached);
+            if let Some((_, place)) = self.progress.lanes.next_retry().filter(|&(at, _)| at <= self.now) {
+                self.round(place, &mut target);
             }
         }
     }
@@ -179,4 +178,15 @@ fn rounds_shrink_for_a_slow_target_and_grow_again() {
         model.run(1, |_| Outcome::Written);
         assert_eq!(model.written.len(), written);
     }
+}
+
+#[test]
+fn a_lane_that_never_catches_up_leaves_turns_to_older_ones() {
+    let mut model = Model::new((10, 2));
+    model.publish("quiet");
+    for step in 0..1_000 {
+        (0..2).for_each(|_| model.publish("busy"));
+        model.run(1, |record| fails_if(step < if record.topic == "busy" { 5 } else { 200 }));
+    }
+    assert_eq!(model.written.iter().filter(|(topic, _)| topic == "quiet").count(), 2);
 }
