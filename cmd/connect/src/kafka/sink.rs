@@ -15,12 +15,15 @@ use krafka::producer::{Acks, Producer};
 use krafka::{CloseOptions, KrafkaError};
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 
 /// Long enough that the producer sends nothing before a write is complete and flushed.
 const LINGER: Duration = Duration::from_millis(500);
+
+/// On a busy machine, a write ends after this time. If it reached [`LINGER`], it would become two batches.
+const ENQUEUE_TIME_MAX: Duration = Duration::from_millis(50);
 
 /// Kafka's default for `max.message.bytes`. It is assumed if the user may not read the settings of a topic.
 const BATCH_BYTES_DEFAULT: usize = 1 << 20;
@@ -103,9 +106,11 @@ impl KafkaSink {
             None => Connection::open(&self.target).await?,
         };
         let batch = self.prepare(&mut connection, records, outcomes).await?;
-        let window = std::mem::replace(&mut self.window, 1).max(2 * batch.len());
+        let (window, prepared) = (std::mem::replace(&mut self.window, 1), batch.len());
+        let answers = connection.send(batch).await.map_err(|error| fault("cannot write", &error))?;
+        let window = if answers.len() < prepared { answers.len() } else { window.max(2 * prepared) };
         let (outgoing, mut is_healthy, mut result) = (&self.target.outgoing, true, Ok(()));
-        for (at, answer) in connection.send(batch).await.map_err(|error| fault("cannot write", &error))? {
+        for (at, answer) in answers {
             let what = || format!("topic {}", outgoing.topic(&records[at]).unwrap_or_default());
             match answer.map_err(|error| fault(&what(), &error)) {
                 answer @ (Ok(()) | Err(Fault::BadAmong(_))) => outcomes[at] = answer.into(),
@@ -191,12 +196,16 @@ impl Connection {
         Ok(limit)
     }
 
-    /// Sends all records at once, and returns Kafka's answer for each.
+    /// Sends the records at once, as many as time allows. Returns Kafka's answer for each of those.
     async fn send(&mut self, batch: Batch) -> krafka::Result<Vec<(usize, krafka::Result<()>)>> {
         let (count, bytes) = (batch.len(), batch.iter().map(|(_, record)| record.estimated_size()).sum::<usize>());
         let (mut deliveries, mut answers) = (Vec::with_capacity(count), Vec::with_capacity(count));
+        let began = Instant::now();
         for (at, record) in batch {
             deliveries.push((at, self.producer.enqueue(record).await?));
+            if began.elapsed() > ENQUEUE_TIME_MAX {
+                break;
+            }
         }
         self.producer.flush().await?;
         for (at, delivery) in deliveries {
