@@ -59,11 +59,11 @@ fn the_recipe_gives_one_point_for_each_good_message() {
     until_empty(&node, "influx");
 
     let values =
-        (0..50).map(Value::from).chain([json!("1e999"), json!("1\nair celsius=99")]).chain((50..100).map(Value::from));
+        (0..50).map(Value::from).chain([json!(true), json!("1\nair celsius=99")]).chain((50..100).map(Value::from));
     publish(&node, values.map(|it| ("sensors/burst", json!({ "temperature": it }).to_string())));
     assert_eq!(until_empty(&node, "influx")["dead_letters"], 2);
     let letters = json!(dead_letters(&node, "influx")).to_string();
-    assert!(letters.contains("unable to parse") && letters.contains("${json.temperature}"), "{letters}");
+    assert_eq!(letters.matches("${json.temperature}: it is not a number").count(), 2, "{letters}");
     let row = |query| json!(nodes::items(&influx.query(query)["results"][0]["series"][0]["values"][0])[1..]);
     assert_eq!(row("SELECT device,celsius,note FROM air LIMIT 1"), json!([device, -1.5, note]));
     assert_eq!(row("SELECT count(celsius),sum(celsius),count(note) FROM air"), json!([101, 4948.5, 1]));

@@ -22,6 +22,7 @@ fn operations(api: &Api, tenant: Option<&str>) -> Vec<(String, Value)> {
         "scope" => json!("tenant"),
         "action" => json!("publish"),
         "rules" => json!([]),
+        "since" => json!("2026-01-01T00:00:00Z"),
         "format" => json!(1),
         "accept_loss" => json!(true),
         _ => json!("zenith-secret"),
