@@ -65,16 +65,16 @@ const SERVICES_SEEDS: u64 = 120;
 /// messages between shards or nodes shifts these seeds, and `--nocapture` shows the new ones.
 fn known_seed(name: &str) -> u64 {
     match name {
-        "SkipNoting" | "TransferUnprepared" => 1,
-        "AnswerAtOnce" => 2,
-        "StoreWithoutNote" | "ConfirmStepsOfOthers" => 3,
-        "RetryNewestFirst" | "AcknowledgeInsteadOfRetry" | "ConfirmLostInsertions" => 4,
+        "TransferUnprepared" | "NumberErrandsAnew" => 1,
+        "AnswerAtOnce" | "SkipNoting" | "PageOutUnapplied" => 2,
+        "StoreWithoutNote" | "ConfirmStepsOfOthers" | "RetryNewestFirst" => 3,
+        "AcknowledgeInsteadOfRetry" | "ConfirmLostInsertions" => 4,
         "RouteWithoutLease" | "VouchWithoutCoalition" | "AdmitWhileDraining" => 4,
         "ConfirmOnLeader" => 5,
-        "StopWithConnections" | "OvertakeRetries" | "IgnoreKicks" => 6,
+        "StopWithConnections" | "IgnoreKicks" => 6,
         "DropDeclinedOffers" | "SkipInquiry" => 7,
         "GrantWithoutVoters" => 8,
-        "PageOutUnapplied" => 10,
+        "OvertakeRetries" => 12,
         "DeliverRepetitions" => 18,
         "AcknowledgeAtDeadline" => 21,
         "ConfirmWithoutCoalition" => 25,
