@@ -30,6 +30,9 @@ const LETTERS_OF_PROOF: u32 = 3;
 /// How often a sink is asked about a pending record.
 const PENDING_PAUSE: Duration = Duration::from_millis(250);
 
+/// Lanes that become due within this time go in the order of their places, so that one read serves many.
+const SHARED_TURN: Duration = Duration::from_secs(1);
+
 struct Hold {
     place: Position,
     /// `None` while the lane catches up, or waits for its first answer.
@@ -98,9 +101,11 @@ impl Lanes {
         self.holds.len() >= HOLDS_MAX
     }
 
-    /// When a held lane is tried next, and where the round for it begins. The lane that has waited longest is first.
-    pub(super) fn next_retry(&self) -> Option<(Instant, Position)> {
-        self.holds.values().map(|hold| (hold.retry_at, hold.place.min(self.front))).min()
+    /// When a held lane is tried next, and where the round for it begins. Those that have waited longest are first.
+    pub(super) fn next_retry(&self, now: Instant) -> Option<(Instant, Position)> {
+        let first = self.holds.values().map(|hold| hold.retry_at).min()?;
+        let due = self.holds.values().filter(|hold| hold.retry_at <= now.clamp(first, first + SHARED_TURN));
+        Some((first, due.map(|hold| hold.place).fold(self.front, Position::min)))
     }
 
     /// The fault of the oldest message that fails.

@@ -125,7 +125,7 @@ impl Driver<'_> {
         let (partition, epoch) = (self.partition, self.epoch);
         let mut news = Box::pin(fetch(partition, epoch, Position::default()));
         loop {
-            let retry_at = self.progress.lanes.next_retry().map(|(at, _)| at);
+            let retry_at = self.progress.lanes.next_retry(Instant::now()).map(|(at, _)| at);
             tokio::select! {
                 biased;
                 fetched = &mut news, if !self.progress.lanes.is_full() => {
@@ -135,7 +135,7 @@ impl Driver<'_> {
                 () = sleep_until(retry_at.unwrap_or_else(Instant::now)), if retry_at.is_some() => {}
             }
             let now = Instant::now();
-            if let Some((_, place)) = self.progress.lanes.next_retry().filter(|&(at, _)| at <= now) {
+            if let Some((_, place)) = self.progress.lanes.next_retry(now).filter(|&(at, _)| at <= now) {
                 self.round(fetch(partition, epoch, place).await?).await?;
             }
         }

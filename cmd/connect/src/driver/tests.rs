@@ -83,7 +83,7 @@ impl Model {
         for _ in 0..steps {
             self.now += STEP;
             self.round(self.progress.lanes.front(), &mut target);
-            if let Some((_, place)) = self.progress.lanes.next_retry().filter(|&(at, _)| at <= self.now) {
+            if let Some((_, place)) = self.progress.lanes.next_retry(self.now).filter(|&(at, _)| at <= self.now) {
                 self.round(place, &mut target);
             }
         }
