@@ -126,8 +126,9 @@ fn import(shell: &mut Shell<'_, '_>, tenant: Option<&str>, file: &Path) -> Done 
         let List { tenant: named, scope, name, rules, .. } =
             serde_json::from_str(&line).map_err(|error| refuse(error.to_string()))?;
         let list = NewRules { tenant: tenant.map(str::to_owned).or(named).or(own.clone()), scope, name, rules };
-        let (_, warnings) = check_rules(&list)
+        let parsed = check_rules(&list)
             .map_err(|problem| refuse(format!("{}: {}", problem.field.unwrap_or_default(), problem.detail)))?;
+        let warnings = parsed.warnings(list.tenant.as_deref().unwrap_or(bifro_core::tenant::DEFAULT_TENANT));
         warnings.iter().for_each(|warning| shell.note(&here(warning)));
         if own.is_some() && list.tenant != own {
             return Err(refuse("this list is for another tenant than the key: name yours with --tenant".to_owned()));

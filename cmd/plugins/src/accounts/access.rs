@@ -10,11 +10,11 @@ use bifro_core::client::ClientInfo;
 /// Bytes of one list of rules.
 const LIST_BYTES_MAX: usize = 256 << 10;
 
-/// Checks a list and its name. Returns the number of its rules, and warnings.
+/// Checks a list and its name.
 ///
 /// # Errors
 /// What is wrong with it.
-pub fn check_rules(NewRules { scope, name, rules, .. }: &NewRules) -> Result<(usize, Vec<String>), Problem> {
+pub fn check_rules(NewRules { scope, name, rules, .. }: &NewRules) -> Result<RuleList, Problem> {
     match (scope, name) {
         (RuleScope::Platform | RuleScope::Tenant, None) => {}
         (RuleScope::User, Some(name)) => sheet::check_name(name).map_err(|problem| problem.at("name"))?,
@@ -27,8 +27,7 @@ pub fn check_rules(NewRules { scope, name, rules, .. }: &NewRules) -> Result<(us
         let detail = format!("a list has at most {} KiB: use `%c`, `%u` and roles", LIST_BYTES_MAX >> 10);
         return Err(Problem::invalid("rules", detail));
     }
-    let list = RuleList::parse(String::new(), rules.clone());
-    list.map(|list| (list.len(), list.warnings()))
+    RuleList::parse(String::new(), rules.clone())
         .map_err(|(line, problem)| Problem::invalid("rules", format!("line {line}: {problem}")))
 }
 
@@ -48,6 +47,10 @@ pub(super) fn list_of(entry: &AccountEntry, scope: RuleScope, name: &str) -> Rul
 }
 
 impl RuleSource for Accounts {
+    fn has_user(&self, client: &ClientInfo) -> bool {
+        self.book.load().user(&client.tenant, &client.user).is_some()
+    }
+
     fn rules_of(&self, client: &ClientInfo) -> Option<ClientRules> {
         let (book, tenant) = (self.book.load(), &*client.tenant);
         let summary = Some(book.summary(tenant)).filter(|summary| summary.lists > 0)?;

@@ -1,7 +1,9 @@
 //! Finds rules that are valid but probably mistaken. A mistaken `deny` leaves access open, so they get a warning. They
 //! are not rejected, because any name or topic is legal.
 
-use super::index::Names;
+use super::index::{Names, has_placeholder};
+use super::pattern::is_placeholder;
+use crate::auth::notes::placeholders;
 
 /// Why a rule with these names (tenant, user, client) and this pattern may never apply.
 pub(super) fn doubt(names: Names<'_>, pattern: &str) -> Option<&'static str> {
@@ -11,8 +13,14 @@ pub(super) fn doubt(names: Names<'_>, pattern: &str) -> Option<&'static str> {
     let is_invisible = |sign| matches!(sign, '\u{ad}' | '\u{200b}'..='\u{200f}' | '\u{2060}' | '\u{feff}');
     Some(if ["user=", "client=", "tenant=", "peer="].iter().any(|name| pattern.starts_with(name)) {
         "its last word is read as the topic filter; end it with `#` for all topics"
-    } else if pattern.contains("${") {
-        "`${…}` is taken literally; write %c for the client id and %u for the user"
+    } else if !placeholders(pattern).all(is_placeholder) {
+        "an unknown `${…}` is taken literally; there are %c, %u, %t, ${claim.NAME} and ${cert_common_name}"
+    } else if names().any(|name| name.contains('*') || name.ends_with(['#', '+']) || has_placeholder(name)) {
+        "names are compared exactly, without wildcards or placeholders; write a rule for each, or use a role"
+    } else if pattern.split('/').any(|level| level == "*") {
+        "`*` is taken literally; the wildcards are + and #"
+    } else if pattern.starts_with("eq ") {
+        "`eq` counts as part of the topic; write it before the quotes"
     } else if pattern.starts_with("$share/") || pattern.starts_with("$oshare/") {
         "rules apply to the filter after the name of the shared group; leave out the prefix"
     } else if texts().any(|text| text.starts_with(['\'', '‘', '“', '„', '”'])) {
@@ -36,7 +44,10 @@ mod tests {
     fn slips_are_named_and_ordinary_rules_are_not() {
         for (user, pattern, expected) in [
             (None, "user=al", "last word"),
-            (None, "s/${username}/#", "%u"),
+            (None, "s/${user}/#", "%u"),
+            (Some("guest*"), "#", "exactly"),
+            (Some("%c"), "#", "exactly"),
+            (None, "s/*", "wildcards"),
             (None, "$share/#", "prefix"),
             (Some("'al'"), "#", "quotes"),
             (None, "“a”", "quotes"),

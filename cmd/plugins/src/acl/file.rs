@@ -8,18 +8,21 @@
 //! Actions are `publish`, `subscribe` (which includes receiving) and `all`. In the filter `%c`, `%u` and `%t` stand for
 //! client id, user and tenant. Values with blanks, and empty ones (`user=""` is anonymous), stand in double quotes;
 //! inside, `\"` and `\\` are a quote and a backslash. A comment starts with `#` at the start of a line.
+//! `eq` before the filter means that filter itself, and not what it matches.
 //!
 //! Rules are indexed by name and by topic (`index.rs`), so that files with a section per tenant, user or device stay
 //! fast.
 
 use super::doubts::doubt;
 use super::index::{Names, RuleIndex};
+use super::pattern::is_placeholder;
 use crate::auth::LoadError;
 use crate::auth::grant::PATTERN_LIMITS;
-use crate::auth::source;
+use crate::auth::{notes, source};
 use bifro_core::client::ClientInfo;
 use bifro_core::plugin::{Action, Effect, Rule};
 use bifro_mqtt::topic::check_filter;
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::path::Path;
 
@@ -32,13 +35,15 @@ const WARNINGS_MAX: usize = 20;
 
 /// One rule of the file.
 #[derive(Debug, PartialEq, Eq)]
-struct FileRule {
+pub(super) struct FileRule {
     user: Option<Box<str>>,
     client: Option<Box<str>>,
     tenant: Option<Box<str>>,
     peer: Option<Network>,
     /// Effect, action and pattern.
-    rule: Rule,
+    pub(super) rule: Rule,
+    /// It has `eq`.
+    pub(super) is_exact: bool,
     /// Its line in the file.
     line: usize,
 }
@@ -55,6 +60,10 @@ struct Network {
 pub(super) struct RuleFile {
     rules: Vec<FileRule>,
     index: RuleIndex,
+    /// The claims and fields of certificates that its patterns name.
+    pub(super) attributes: BTreeSet<Box<str>>,
+    /// See [`FileRule::trusts_name`].
+    pub(super) trusts_names: bool,
 }
 
 impl RuleFile {
@@ -88,6 +97,18 @@ impl RuleFile {
         self.rules.iter().filter_map(|one| Some((one.line, doubt(one.names(), &one.rule.pattern)?))).take(WARNINGS_MAX)
     }
 
+    /// The first rules that are for a tenant which `is_known` rejects: their lines, and the tenant.
+    pub(super) fn strangers(&self, is_known: impl Fn(&str) -> bool) -> impl Iterator<Item = (usize, &str)> {
+        let (named, mut seen) =
+            (self.rules.iter().filter_map(|one| Some((one.line, one.tenant.as_deref()?))), BTreeSet::new());
+        named.filter(move |(_, tenant)| seen.insert(*tenant) && !is_known(tenant)).take(WARNINGS_MAX)
+    }
+
+    /// Whether a rule has `eq` or a `${…}`, which 0.3 does not know.
+    pub(super) fn has_new_syntax(&self) -> bool {
+        self.rules.iter().any(|one| one.is_exact || notes::placeholders(&one.rule.pattern).any(is_placeholder))
+    }
+
     pub(super) fn len(&self) -> usize {
         self.rules.len()
     }
@@ -95,6 +116,8 @@ impl RuleFile {
     fn push(&mut self, rule: FileRule) {
         let place = u32::try_from(self.rules.len()).expect("bounded by RULES_MAX");
         self.index.add(place, rule.names(), &rule.rule, |earlier| &self.rules[earlier as usize].rule);
+        self.attributes.extend(notes::attributes(&rule.rule).map(Box::from));
+        self.trusts_names |= rule.trusts_name();
         self.rules.push(rule);
     }
 
@@ -108,11 +131,11 @@ impl RuleFile {
         &self,
         client: &ClientInfo,
         topic: &str,
-        covers: impl Fn(&Rule) -> bool,
-    ) -> Option<(u32, &Rule)> {
-        let found = self.index.covering(client, topic).into_iter().map(|place| (place, &self.rules[place as usize]));
-        let mut for_client = found.filter(|(_, rule)| rule.is_for(client)).map(|(place, rule)| (place, &rule.rule));
-        for_client.find(|(_, rule)| covers(rule))
+        covers: impl Fn(&FileRule) -> bool,
+    ) -> Option<(u32, &FileRule)> {
+        let mut found =
+            self.index.covering(client, topic).into_iter().map(|place| (place, &self.rules[place as usize]));
+        found.find(|(_, rule)| rule.is_for(client) && covers(rule))
     }
 
     /// Whether a rule for `client` before index `end` has this effect and overlaps `filter` according to `overlaps`.
@@ -122,16 +145,21 @@ impl RuleFile {
         filter: &str,
         end: u32,
         effect: Effect,
-        overlaps: impl Fn(&Rule) -> bool,
+        overlaps: impl Fn(&FileRule) -> bool,
     ) -> bool {
         self.index.has_overlapping(client, filter, end, effect, |place| {
             let rule = &self.rules[place as usize];
-            rule.rule.effect == effect && rule.is_for(client) && overlaps(&rule.rule)
+            rule.rule.effect == effect && rule.is_for(client) && overlaps(rule)
         })
     }
 }
 
 impl FileRule {
+    /// Whether it allows something to a user name in whichever tenant.
+    pub(super) fn trusts_name(&self) -> bool {
+        self.rule.effect == Effect::Allow && self.tenant.is_none() && self.user.is_some()
+    }
+
     fn names(&self) -> Names<'_> {
         [self.tenant.as_deref(), self.user.as_deref(), self.client.as_deref()]
     }
@@ -193,7 +221,8 @@ fn parse_rule(line: &str) -> Result<FileRule, String> {
     let Some(pattern) = words.next_back() else { return Err("no topic filter at the end of the line".to_owned()) };
     check_filter(&pattern, &PATTERN_LIMITS).map_err(|error| format!("{pattern:?} is not a topic filter ({error})"))?;
     let rule = Rule { effect, action, pattern: pattern.into() };
-    let mut parsed = FileRule { user: None, client: None, tenant: None, peer: None, rule, line: 0 };
+    let is_exact = words.as_slice().last().is_some_and(|word| word == "eq") && words.next_back().is_some();
+    let mut parsed = FileRule { user: None, client: None, tenant: None, peer: None, rule, is_exact, line: 0 };
     for word in words {
         let Some((name, value)) = word.split_once('=') else {
             return Err(format!(

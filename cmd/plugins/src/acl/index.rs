@@ -144,8 +144,8 @@ impl Node {
     }
 }
 
-fn has_placeholder(level: &str) -> bool {
-    ["%c", "%u", "%t"].iter().any(|placeholder| level.contains(placeholder))
+pub(super) fn has_placeholder(level: &str) -> bool {
+    ["%c", "%u", "%t", "${"].iter().any(|placeholder| level.contains(placeholder))
 }
 
 /// The first level, and what follows it, if anything does.
@@ -167,7 +167,9 @@ impl Tree {
             *first = place.min(*first);
             let Some(levels) = rest else { return node.exact.push(place) };
             let (level, after) = split_level(levels);
-            if level == "#" || (rule.effect == Effect::Deny && has_placeholder(level)) {
+            // The name of a claim can be a URL, with slashes.
+            let is_cut = level.rsplit_once("${").is_some_and(|(_, name)| !name.contains('}'));
+            if level == "#" || is_cut || (rule.effect == Effect::Deny && has_placeholder(level)) {
                 return node.multi.push(place);
             }
             at = self.child(at, level);

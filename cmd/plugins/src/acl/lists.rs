@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 /// The rules of a user, a role or a tenant.
 #[derive(Debug)]
-pub(crate) struct RuleList {
+pub struct RuleList {
     pub(super) rules: RuleFile,
     /// Whose they are, for messages.
     owner: String,
@@ -28,13 +28,20 @@ impl RuleList {
         Ok(Self { rules, owner, lines })
     }
 
-    pub(crate) fn len(&self) -> usize {
+    pub fn len(&self) -> usize {
         self.rules.len()
     }
 
     /// Names the rules that are valid, but probably mistaken.
-    pub(crate) fn warnings(&self) -> Vec<String> {
-        self.rules.doubts().map(|(line, why)| format!("line {line}: this rule may never apply: {why}")).collect()
+    pub fn warnings(&self, tenant: &str) -> Vec<String> {
+        let others = self.rules.strangers(|named| named == tenant).map(|(line, _)| (line, "it is for another tenant"));
+        let doubts = self.rules.doubts().chain(others);
+        doubts.map(|(line, why)| format!("line {line}: this rule may never apply: {why}")).collect()
+    }
+
+    /// Whether 0.3 would misread it.
+    pub fn has_new_syntax(&self) -> bool {
+        self.rules.has_new_syntax()
     }
 
     pub(super) fn describe(&self, place: u32) -> String {
@@ -57,4 +64,7 @@ pub struct ClientRules {
 pub trait RuleSource: Send + Sync + fmt::Debug {
     /// `None` if the client's tenant has no lists.
     fn rules_of(&self, client: &ClientInfo) -> Option<ClientRules>;
+
+    /// Whether the management API keeps the client's user.
+    fn has_user(&self, client: &ClientInfo) -> bool;
 }

@@ -1,8 +1,8 @@
 //! Access rules: who may publish and subscribe where. Checks run on the shards, from memory and without blocking. They
 //! allocate only for topics longer than a few hundred bytes.
 //!
-//! Rules are checked in this order: the platform's for the tenant, the client's own (from its token or the HTTP
-//! service), those of its user, roles and tenant, and the file's. The first rule that applies decides, but a tenant
+//! Rules are checked in this order: the platform's for the tenant, the client's own (from its token, a web service
+//! or a database), those of its user, roles and tenant, and the file's. The first rule that applies decides, but a tenant
 //! cannot allow what a rule of the file denies. If there are rules but none applies, access is denied. With no rules
 //! and no file, it is allowed. The platform's rules alone do not close anything that they do not name.
 //!
@@ -19,17 +19,20 @@ mod file;
 mod index;
 mod lists;
 mod pattern;
+mod reserved;
 #[cfg(test)]
 pub(crate) mod tests;
 
 pub(crate) use self::lists::{ClientRules, RuleList, RuleSource};
 
-use self::file::RuleFile;
-use self::pattern::{Relation, relation};
-use crate::auth::LoadError;
-use bifro_core::client::ClientInfo;
-use bifro_core::plugin::{Action, Authorizer, Effect, Rule, Verdict};
+use self::file::{FileRule, RuleFile};
+use self::pattern::{Relation, exact_relation, relation};
+use crate::auth::{LoadError, notes};
+use bifro_core::client::{ClientInfo, Transport};
+use bifro_core::plugin::{Action, Attributes, Authorizer, Effect, Rule, Verdict};
+use bifro_core::tenant::DEFAULT_TENANT;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -77,20 +80,36 @@ impl AclAuthorizer {
     /// Which rule decides on a topic, for operators. Takes as long as [`Authorizer::check`].
     pub fn explain(&self, client: &ClientInfo, action: Action, topic: &str) -> Option<String> {
         let (lists, path) = (self.lists_of(client), self.path.display());
-        let check = Check { client, action, topic, partly: false, reaches: false };
+        let check = Check::new(client, action, topic);
         Some(match self.decide(&lists, check).1 {
             Decider::Own(rule) => {
                 format!("the client's own rule for {:?}, from its token or authentication service", rule.pattern)
             }
             Decider::List(list, place) => list.describe(place),
+            Decider::Reserved => "only the broker publishes on this topic".to_owned(),
             Decider::File(line) => format!("{path}:{line}"),
             Decider::None if lists.is_closed => "no rule of the user, its roles or the tenant allows it".to_owned(),
             Decider::None if self.file.is_some() => format!("{path}: no rule allows it"),
-            Decider::None if client.rules.is_empty() => return None,
+            Decider::None if !has_own_rules(client) => return None,
             Decider::None => {
                 "the client's own rules, from its token or authentication service, do not allow it".to_owned()
             }
         })
+    }
+
+    /// Warns of rules in the file that are for a tenant which `is_known` rejects.
+    pub fn warn_of_tenants(&self, is_known: impl Fn(&str) -> bool) {
+        for (line, tenant) in self.file.iter().flat_map(|file| file.strangers(&is_known)) {
+            let why = "has no settings, users or clients on this node; check its spelling";
+            tracing::warn!("{}:{line}: this rule may never apply: the tenant {tenant:?} {why}", self.path.display());
+        }
+    }
+
+    /// Whether a customer can have chosen the client's user name.
+    fn is_named_by_customer(&self, client: &ClientInfo) -> bool {
+        *client.tenant != *DEFAULT_TENANT
+            && (notes::find(client, notes::TENANTS_ISSUER).is_some()
+                || self.lists.as_ref().is_some_and(|lists| lists.has_user(client)))
     }
 
     fn lists_of(&self, client: &ClientInfo) -> ClientRules {
@@ -98,17 +117,23 @@ impl AclAuthorizer {
     }
 
     fn decide<'a>(&self, lists: &'a ClientRules, mut check: Check<'a>) -> (Verdict, Decider<'a>) {
+        if check.action == Action::Publish && reserved::is_reserved(check.topic) {
+            return (Verdict::Denied, Decider::Reserved);
+        }
         let in_list = |check: &mut Check<'_>, list: &'a Arc<RuleList>| {
-            check.search(&list.rules).map(|(place, effect)| (effect, Decider::List(list, place)))
+            check.search(&list.rules, |_| true).map(|(place, effect)| (effect, Decider::List(list, place)))
         };
         let in_file = |check: &mut Check<'_>| {
             let file = self.file.as_ref()?;
-            check.search(file).map(|(place, effect)| (effect, Decider::File(file.line_of(place))))
+            let is_namesake = file.trusts_names && self.is_named_by_customer(check.client);
+            let found = check.search(file, |rule| !(is_namesake && rule.trusts_name()));
+            found.map(|(place, effect)| (effect, Decider::File(file.line_of(place))))
         };
         let client = check.client;
         let found = lists.platform.as_ref().and_then(|list| in_list(&mut check, list));
         let found = found.or_else(|| {
-            client.rules.iter().find(|rule| check.applies(rule)).map(|rule| (rule.effect, Decider::Own(rule)))
+            let own = notes::permissions(&client.rules).find(|&(rule, is_exact)| check.applies(rule, is_exact));
+            own.map(|(rule, _)| (rule.effect, Decider::Own(rule)))
         });
         let found = found.or_else(|| match lists.own.iter().find_map(|list| in_list(&mut check, list)) {
             Some(allowed @ (Effect::Allow, _)) => {
@@ -116,7 +141,7 @@ impl AclAuthorizer {
             }
             other => other.or_else(|| in_file(&mut check)),
         });
-        let is_open = self.file.is_none() && client.rules.is_empty() && !lists.is_closed;
+        let is_open = self.file.is_none() && !has_own_rules(client) && !lists.is_closed;
         let (effect, decider) = found.unwrap_or((if is_open { Effect::Allow } else { Effect::Deny }, Decider::None));
         (check.verdict(effect), decider)
     }
@@ -132,8 +157,42 @@ impl AclAuthorizer {
 
 impl Authorizer for AclAuthorizer {
     fn check(&self, client: &ClientInfo, action: Action, topic: &str) -> Verdict {
-        self.decide(&self.lists_of(client), Check { client, action, topic, partly: false, reaches: false }).0
+        if action == Action::Publish && is_operator(client) {
+            return Verdict::Allowed;
+        }
+        let is_delivery = action == Action::Subscribe;
+        self.decide(&self.lists_of(client), Check { is_delivery, ..Check::new(client, action, topic) }).0
     }
+
+    fn check_filter(&self, client: &ClientInfo, filter: &str) -> Verdict {
+        self.decide(&self.lists_of(client), Check::new(client, Action::Subscribe, filter)).0
+    }
+
+    fn attach(&self, client: &mut ClientInfo, attributes: &[Arc<dyn Attributes>]) {
+        if attributes.is_empty() {
+            return;
+        }
+        let lists = self.lists_of(client);
+        let files = lists.platform.iter().chain(&lists.own).map(|list| &list.rules).chain(&self.file);
+        let mut names = BTreeSet::from_iter(files.flat_map(|file| &file.attributes).map(|name| &**name));
+        names.extend(notes::permissions(&client.rules).flat_map(|(rule, _)| notes::attributes(rule)));
+        names.extend(self.file.as_ref().map(|_| notes::TENANTS_ISSUER));
+        let note = |name| Some(notes::note(name, &attributes.iter().find_map(|source| source.value(name))?));
+        let notes = Vec::from_iter(names.into_iter().filter_map(note));
+        client.rules = std::mem::take(&mut client.rules).into_iter().chain(notes).collect();
+    }
+}
+
+fn has_own_rules(client: &ClientInfo) -> bool {
+    notes::permissions(&client.rules).next().is_some() || notes::find(client, notes::CLOSED).is_some()
+}
+
+/// Whether this is a [`crate::message::publisher`], which rules do not restrict. No login gives such an identity: a
+/// client's own rules always end with a deny or a note.
+pub(crate) fn is_operator(client: &ClientInfo) -> bool {
+    client.peer.is_none()
+        && client.transport == Transport::Tcp
+        && matches!(*client.rules, [Rule { effect: Effect::Allow, action: Some(Action::Publish), .. }])
 }
 
 /// The rule that has decided.
@@ -143,6 +202,7 @@ enum Decider<'a> {
     List(&'a RuleList, u32),
     /// Its line.
     File(usize),
+    Reserved,
     None,
 }
 
@@ -151,13 +211,19 @@ struct Check<'a> {
     client: &'a ClientInfo,
     action: Action,
     topic: &'a str,
+    /// The topic is that of a message for the client, and not a filter.
+    is_delivery: bool,
     /// A deny overlapped the filter.
     partly: bool,
     /// An allow overlapped the filter.
     reaches: bool,
 }
 
-impl Check<'_> {
+impl<'a> Check<'a> {
+    const fn new(client: &'a ClientInfo, action: Action, topic: &'a str) -> Self {
+        Self { client, action, topic, is_delivery: false, partly: false, reaches: false }
+    }
+
     /// The verdict if the rule that covers the whole filter, or topic, has this effect.
     const fn verdict(&self, effect: Effect) -> Verdict {
         match effect {
@@ -169,33 +235,41 @@ impl Check<'_> {
     }
 
     /// How `rule` relates to the checked action and topic.
-    fn relation_to(&self, rule: &Rule) -> Relation {
+    fn relation_to(&self, rule: &Rule, is_exact: bool) -> Relation {
         if rule.action.is_some_and(|action| action != self.action) {
             return Relation::Disjoint;
         }
-        relation(rule, self.client, self.topic)
+        if is_exact {
+            exact_relation(rule, self.topic, self.is_delivery)
+        } else {
+            relation(rule, self.client, self.topic)
+        }
     }
 
     /// Whether `rule` decides.
-    fn applies(&mut self, rule: &Rule) -> bool {
-        let relation = self.relation_to(rule);
+    fn applies(&mut self, rule: &Rule, is_exact: bool) -> bool {
+        let relation = self.relation_to(rule, is_exact);
         self.partly |= relation == Relation::Overlaps && rule.effect == Effect::Deny;
         self.reaches |= relation == Relation::Overlaps && rule.effect == Effect::Allow;
+        // A deny with `eq` stops no delivery, so no part of its filter may be granted.
+        self.reaches &= !(is_exact && relation == Relation::Covers);
         relation == Relation::Covers
     }
 
     /// The place and the effect of the rule that decides. The result equals that of trying the rules in order.
-    fn search(&mut self, rules: &RuleFile) -> Option<(u32, Effect)> {
-        let covers = |rule: &Rule| self.relation_to(rule) == Relation::Covers;
-        let found = rules.first_covering(self.client, self.topic, covers).map(|(place, rule)| (place, rule.effect));
+    fn search(&mut self, rules: &RuleFile, counts: impl Fn(&FileRule) -> bool) -> Option<(u32, Effect)> {
+        let has = |one: &FileRule, relation| counts(one) && self.relation_to(&one.rule, one.is_exact) == relation;
+        let first = rules.first_covering(self.client, self.topic, |one| has(one, Relation::Covers));
+        let found = first.map(|(place, one)| (place, one.rule.effect));
         if self.topic.contains(['+', '#']) {
             // Earlier rules may have another effect on a part of the filter.
             let (end, effect) = (found.map_or(u32::MAX, |(place, _)| place), found.map(|(_, effect)| effect));
-            let overlaps = |rule: &Rule| self.relation_to(rule) == Relation::Overlaps;
+            let overlaps = |one: &FileRule| has(one, Relation::Overlaps);
             let [denies, allows] = [Effect::Deny, Effect::Allow].map(|other| {
                 effect != Some(other) && rules.has_overlapping(self.client, self.topic, end, other, overlaps)
             });
-            (self.partly, self.reaches) = (self.partly || denies, self.reaches || allows);
+            self.partly |= denies;
+            self.reaches = (self.reaches || allows) && !first.is_some_and(|(_, one)| one.is_exact);
         }
         found
     }

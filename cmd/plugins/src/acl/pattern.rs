@@ -1,12 +1,14 @@
 //! How a rule's pattern relates to a topic or filter, for one client.
 //!
-//! `%c`, `%u` and `%t` stand for client id, user and tenant. Clients choose these names, so a name that would change
-//! what the pattern means is never substituted: one that contains `+`, `#` or `/`, an empty one, and at the start of
-//! the pattern one that starts with `$`. An allow with such a name matches nothing; a deny then covers everything below
-//! the level before the name.
+//! `%c`, `%u` and `%t` stand for client id, user and tenant, and `${…}` also for a claim or a field of the certificate.
+//! Clients choose these names, so a name that would change what the pattern means is never substituted: one that
+//! contains `+`, `#` or `/`, an empty or missing one, and at the start of the pattern one that starts with `$`. An allow
+//! with such a name matches nothing; a deny then covers everything below the level before the name.
 
+use crate::auth::notes;
 use bifro_core::client::ClientInfo;
 use bifro_core::plugin::{Effect, Rule};
+use bifro_mqtt::topic::template::is_plain;
 use bifro_mqtt::topic::{filter_covers, filter_matches, filters_overlap};
 use smallvec::SmallVec;
 
@@ -28,13 +30,24 @@ pub(super) enum Relation {
 
 /// How `rule`'s pattern relates to `topic` for `client`.
 pub(super) fn relation(rule: &Rule, client: &ClientInfo, topic: &str) -> Relation {
-    if !rule.pattern.contains('%') {
+    if !rule.pattern.contains(['%', '{']) {
         return compare(&rule.pattern, rule.effect, topic);
     }
     let mut buffer = Buffer::new();
     match substitute(&rule.pattern, rule.effect, client, &mut buffer) {
         Some(pattern) => compare(pattern, rule.effect, topic),
         None => Relation::Disjoint,
+    }
+}
+
+/// As [`relation`], for a rule with `eq`. A subscription that it allows also gets its messages.
+pub(super) fn exact_relation(rule: &Rule, topic: &str, is_delivery: bool) -> Relation {
+    if !rule.pattern.contains(['+', '#']) || is_delivery && rule.effect == Effect::Allow {
+        compare(&rule.pattern, rule.effect, topic)
+    } else if *rule.pattern == *topic {
+        Relation::Covers
+    } else {
+        Relation::Disjoint
     }
 }
 
@@ -57,35 +70,51 @@ fn compare(pattern: &str, effect: Effect, topic: &str) -> Relation {
     }
 }
 
+/// If `text` begins with a placeholder: its value, and the text after it.
+fn placeholder<'a>(text: &'a str, client: &'a ClientInfo) -> Option<(&'a str, &'a str)> {
+    if let Some(rest) = text.strip_prefix('%') {
+        return match rest.split_at_checked(1)? {
+            ("c", rest) => Some((&client.client_id, rest)),
+            ("u", rest) => Some((&client.user, rest)),
+            ("t", rest) => Some((&client.tenant, rest)),
+            _ => None,
+        };
+    }
+    match text.strip_prefix("${")?.split_once('}')? {
+        ("clientid", rest) => Some((&client.client_id, rest)),
+        ("username", rest) => Some((&client.user, rest)),
+        (name, rest) => notes::is_attribute(name).then(|| (notes::find(client, name).unwrap_or_default(), rest)),
+    }
+}
+
+/// Whether `${name}` is a placeholder.
+pub(super) fn is_placeholder(name: &str) -> bool {
+    matches!(name, "clientid" | "username") || notes::is_attribute(name)
+}
+
 /// The pattern with the client's names in it; none if the rule cannot apply to this client.
 fn substitute<'b>(pattern: &str, effect: Effect, client: &ClientInfo, buffer: &'b mut Buffer) -> Option<&'b str> {
-    let mut parts = pattern.split('%');
-    buffer.extend_from_slice(parts.next()?.as_bytes());
-    for part in parts {
-        let name: &str = match part.as_bytes().first() {
-            Some(b'c') => &client.client_id,
-            Some(b'u') => &client.user,
-            Some(b't') => &client.tenant,
-            _ => {
-                // A literal percent sign.
-                buffer.push(b'%');
-                buffer.extend_from_slice(part.as_bytes());
-                continue;
-            }
+    let mut rest = pattern;
+    while let Some(at) = rest.find(['%', '$']) {
+        let Some((name, after)) = placeholder(&rest[at..], client) else {
+            buffer.extend_from_slice(&rest.as_bytes()[..=at]);
+            rest = &rest[at + 1..];
+            continue;
         };
-        let opens_dollar_topics = buffer.is_empty() && name.starts_with('$');
-        if name.is_empty() || name.contains(['+', '#', '/', '\0']) || opens_dollar_topics {
+        buffer.extend_from_slice(&rest.as_bytes()[..at]);
+        if !is_plain(name, buffer.is_empty()) {
             if effect == Effect::Allow {
                 return None;
             }
             let level_start = buffer.iter().rposition(|byte| *byte == b'/').map_or(0, |slash| slash + 1);
             buffer.truncate(level_start);
-            buffer.push(b'#');
+            rest = "#";
             break;
         }
         buffer.extend_from_slice(name.as_bytes());
-        buffer.extend_from_slice(&part.as_bytes()[1..]);
+        rest = after;
     }
+    buffer.extend_from_slice(rest.as_bytes());
     // Made of whole strings, cut at a slash: it is UTF-8.
     std::str::from_utf8(buffer).ok()
 }

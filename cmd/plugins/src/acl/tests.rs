@@ -19,6 +19,7 @@ pub(crate) fn client(user: &str, client_id: &str) -> ClientInfo {
         peer: peer("10.1.2.3"),
         rules: [].into(),
         expires_at: None,
+        credentials: Default::default(),
     }
 }
 
@@ -272,9 +273,9 @@ fn rules_for_others_and_other_topics_are_not_looked_at() {
         let text: Vec<String> = (0..50_000).map(line).collect();
         let acl = acl(&(text.join("\n") + "\nallow all #\n"));
         let looked_at = std::cell::Cell::new(0);
-        let look = |rule: &Rule| {
+        let look = |one: &FileRule| {
             looked_at.set(looked_at.get() + 1);
-            &*rule.pattern == "#"
+            &*one.rule.pattern == "#"
         };
         let file = acl.file.as_ref().expect("it was loaded");
         assert!(file.first_covering(&client("alice", "c"), topic, look).is_some());
@@ -293,16 +294,16 @@ fn rules_for_others_and_other_topics_are_not_looked_at() {
 
 /// What the file means, as the documentation has it: the first rule that applies decides, one after the other.
 fn walked(rules: &[Walked], client: &ClientInfo, action: Action, topic: &str) -> Verdict {
-    let mut check = Check { client, action, topic, partly: false, reaches: false };
+    let mut check = Check::new(client, action, topic);
     let names = [&*client.tenant, &*client.user, &*client.client_id];
     let is_for =
         |wanted: &[Option<&str>; 3]| wanted.iter().zip(names).all(|(wanted, name)| wanted.is_none_or(|w| w == name));
-    let decides = rules.iter().filter(|(wanted, _)| is_for(wanted)).find(|(_, rule)| check.applies(rule));
-    check.verdict(decides.map_or(Effect::Deny, |(_, rule)| rule.effect))
+    let decides = rules.iter().filter(|(wanted, ..)| is_for(wanted)).find(|(_, rule, eq)| check.applies(rule, *eq));
+    check.verdict(decides.map_or(Effect::Deny, |(_, rule, _)| rule.effect))
 }
 
-/// A rule, and the tenant, user and client it is for.
-type Walked = ([Option<&'static str>; 3], Rule);
+/// The tenant, user and client that a rule is for, the rule, and whether it has `eq`.
+type Walked = ([Option<&'static str>; 3], Rule, bool);
 
 /// Names as clients have them, and as they should not.
 const NAMES: [&str; 7] = ["a", "b", "", "$a", "a/b", "+", "#"];
@@ -320,7 +321,7 @@ fn some_levels(rng: &mut Prng, levels: &[&str], last: &[&str]) -> String {
 
 /// One rule in a hundred words: as a line of the file, and as [`walked`] takes it.
 fn some_rule(rng: &mut Prng) -> (String, Walked) {
-    let levels = ["a", "b", "$a", "+", "%u", "%t", ""];
+    let levels = ["a", "b", "$a", "+", "%u", "%t", "${claim.a/b}", "${cert_dns}", ""];
     let pattern = some_levels(rng, &levels, &["a", "b", "$a", "+", "#", "#", "%c", "x%u", ""]);
     let (effect, action) = (pick(rng, &["allow", "deny"]), pick(rng, &["publish", "subscribe", "all", "all"]));
     let mut line = format!("{effect} {action} ");
@@ -332,7 +333,9 @@ fn some_rule(rng: &mut Prng) -> (String, Walked) {
         });
     let effect = if effect == "allow" { Effect::Allow } else { Effect::Deny };
     let action = [("publish", Publish), ("subscribe", Subscribe)].into_iter().find(|(name, _)| *name == action);
-    (line + &format!("\"{pattern}\"\n"), (names, rule(effect, action.map(|(_, action)| action), &pattern)))
+    let eq = pick(rng, &["eq", "", "", ""]);
+    let rule = rule(effect, action.map(|(_, action)| action), &pattern);
+    (line + &format!("{eq} \"{pattern}\"\n"), (names, rule, !eq.is_empty()))
 }
 
 #[test]
@@ -343,11 +346,11 @@ fn rules_that_are_found_say_what_rules_that_are_gone_through_say() {
         let acl = acl(&lines.concat());
         for _ in 0..20 {
             let topic = some_levels(&mut rng, &["a", "b", "$a", "+", ""], &["a", "b", "$a", "+", "#", "xa", ""]);
-            let client = client(pick(&mut rng, &NAMES), pick(&mut rng, &NAMES));
-            for action in [Publish, Subscribe] {
-                let expected = walked(&rules, &client, action, &topic);
-                assert_eq!(acl.check(&client, action, &topic), expected, "seed {seed}: {action:?} {topic}");
-            }
+            let mut client = client(pick(&mut rng, &NAMES), pick(&mut rng, &NAMES));
+            client.rules = ["claim.a/b", "cert_dns"].map(|name| notes::note(name, pick(&mut rng, &NAMES))).into();
+            let found = [acl.check(&client, Publish, &topic), acl.check_filter(&client, &topic)];
+            let expected = [Publish, Subscribe].map(|action| walked(&rules, &client, action, &topic));
+            assert_eq!(found, expected, "seed {seed}: {topic}");
         }
     }
 }

@@ -1,5 +1,6 @@
 //! Permissions that come with credentials, as tokens and the HTTP service write them.
 
+use super::notes;
 use bifro_core::limits::TOPIC_LEVELS_HARD_MAX;
 use bifro_core::plugin::{Action, Effect, Rule};
 use bifro_mqtt::topic::{TopicLimits, check_filter};
@@ -25,17 +26,27 @@ pub(super) fn push_rule(
     action: Option<Action>,
     pattern: &str,
 ) -> Result<(), &'static str> {
-    if rules.len() >= PERMISSIONS_MAX {
+    let pattern = pattern.replace("${clientid}", "%c").replace("${username}", "%u");
+    if effect == Effect::Deny && !notes::placeholders(&pattern).all(notes::is_attribute) {
+        return Err("a deny rule has an unknown placeholder; use ${clientid}, ${username}, ${claim.…} or ${cert_…}");
+    }
+    push(rules, Rule { effect, action, pattern: pattern.into() })
+}
+
+/// Adds a permission for exactly its filter, in which nothing is a placeholder.
+pub(super) fn push_exact(rules: &mut Vec<Rule>, rule: Rule) -> Result<(), &'static str> {
+    rules.push(notes::note(notes::EXACT, ""));
+    push(rules, rule)
+}
+
+fn push(rules: &mut Vec<Rule>, rule: Rule) -> Result<(), &'static str> {
+    if rules.len() >= PERMISSIONS_MAX && notes::permissions(rules).count() >= PERMISSIONS_MAX {
         return Err("lists more permissions than a client may have");
     }
-    let pattern = pattern.replace("${clientid}", "%c").replace("${username}", "%u");
-    if effect == Effect::Deny && pattern.contains("${") {
-        return Err("a deny rule has an unknown placeholder; use ${clientid} or ${username}");
-    }
-    if check_filter(&pattern, &PATTERN_LIMITS).is_err() {
+    if check_filter(&rule.pattern, &PATTERN_LIMITS).is_err() {
         return Err("a permission's topic is not a valid topic filter");
     }
-    rules.push(Rule { effect, action, pattern: pattern.into() });
+    rules.push(rule);
     Ok(())
 }
 

@@ -5,7 +5,7 @@
 //! `qos` and `retain` restrict a rule to some messages, which is not supported here. A `deny` with them applies to all
 //! messages of its topics. An `allow` would permit too much, so it invalidates the list, as does any unknown field.
 
-use super::grant::{close_rules, push_rule};
+use super::grant::{close_rules, push_exact, push_rule};
 use bifro_core::plugin::{Action, Effect, Rule};
 use serde::Deserialize;
 
@@ -58,11 +58,7 @@ impl Permission {
         };
         let is_for_all =
             self.retain.is_none() && self.qos.as_ref().is_none_or(|qos| (0..=2).all(|one| qos.contains(&one)));
-        if effect == Effect::Allow && !is_for_all {
-            return Err(
-                "an allow with qos or retain applies to some messages only, which the broker cannot enforce; leave both out",
-            );
-        }
+        check_enforceable(effect, is_for_all)?;
         let action = match self.action {
             PermissionAction::Publish => Some(Action::Publish),
             PermissionAction::Subscribe => Some(Action::Subscribe),
@@ -70,6 +66,16 @@ impl Permission {
         };
         add(rules, effect, action, &self.topic)
     }
+}
+
+/// Refuses an `allow` that is not for all messages of its topics.
+pub(super) fn check_enforceable(effect: Effect, is_for_all: bool) -> Result<(), &'static str> {
+    if effect == Effect::Allow && !is_for_all {
+        return Err(
+            "an allow with qos or retain applies to some messages only, which the broker cannot enforce; leave both out",
+        );
+    }
+    Ok(())
 }
 
 /// Adds the rule for a topic as EMQX writes it.
@@ -82,14 +88,14 @@ pub(super) fn add(
     action: Option<Action>,
     topic: &str,
 ) -> Result<(), &'static str> {
-    // "eq" means exactly this filter, and a filter with wildcards cannot be published to.
-    match topic.strip_prefix("eq ") {
-        Some(filter) if effect == Effect::Allow && filter.contains(['+', '#']) => match action {
-            Some(Action::Publish) => Ok(()),
-            _ => push_rule(rules, effect, Some(Action::Subscribe), filter),
-        },
-        filter => push_rule(rules, effect, action, filter.unwrap_or(topic)),
-    }
+    let Some(filter) = topic.strip_prefix("eq ") else { return push_rule(rules, effect, action, topic) };
+    // Nobody can publish to a filter with wildcards.
+    let action = match action {
+        _ if !filter.contains(['+', '#']) => action,
+        Some(Action::Publish) => return Ok(()),
+        _ => Some(Action::Subscribe),
+    };
+    push_exact(rules, Rule { effect, action, pattern: filter.into() })
 }
 
 #[cfg(test)]
@@ -103,7 +109,9 @@ mod tests {
             rules.pop().map(|rule| (rule.effect, rule.action, rule.pattern)),
             Some((Effect::Deny, None, "#".into()))
         );
-        Ok(rules.into_iter().map(|rule| (rule.effect, rule.action, rule.pattern.to_string())).collect())
+        let topic = |rule: &Rule, is_exact| [if is_exact { "eq " } else { "" }, &rule.pattern].concat();
+        let permissions = crate::auth::notes::permissions(&rules);
+        Ok(permissions.map(|(rule, is_exact)| (rule.effect, rule.action, topic(rule, is_exact))).collect())
     }
 
     #[test]
@@ -119,8 +127,8 @@ mod tests {
         let rule = |effect, action, pattern: &str| (effect, action, pattern.to_owned());
         let expected = [
             rule(Effect::Allow, Some(Action::Publish), "t/%c"),
-            rule(Effect::Allow, Some(Action::Subscribe), "t/1/#"),
-            rule(Effect::Allow, Some(Action::Subscribe), "t/2/+"),
+            rule(Effect::Allow, Some(Action::Subscribe), "eq t/1/#"),
+            rule(Effect::Allow, Some(Action::Subscribe), "eq t/2/+"),
             rule(Effect::Deny, Some(Action::Publish), "t/4"),
             rule(Effect::Deny, None, "%u/5"),
         ];
@@ -133,7 +141,7 @@ mod tests {
             (r#""permission": "allow", "action": "subscribe", "topic": "t", "qos": [1]"#, "cannot enforce"),
             (r#""permission": "allow", "action": "publish", "topic": "t", "retain": false"#, "cannot enforce"),
             (r#""permission": "allow", "action": "all", "topic": "t", "ipaddr": "10.0.0.1""#, "unknown field `ipaddr`"),
-            (r#""permission": "deny", "action": "all", "topic": "${cert_common_name}/t""#, "placeholder"),
+            (r#""permission": "deny", "action": "all", "topic": "${zone}/t""#, "placeholder"),
             (r#""permission": "allow", "action": "all", "topic": "a/#/b""#, "not a valid topic filter"),
         ] {
             let problem = read(&format!("[{{{permission}}}]")).expect_err("void");

@@ -4,6 +4,7 @@ use super::{Answer, Route, serve};
 use crate::accounts::{Key, check_rules};
 use crate::api::access::Permissions;
 use crate::api::accounts::Writing;
+use crate::api::queues::older::require_upgrade;
 use crate::api::selector::ANY_TOPIC;
 use crate::api::{Api, clock};
 use bifro_api_types::keys::Principal;
@@ -59,7 +60,15 @@ fn key_of<'a>(who: &Principal, tenant: &'a str, scope: RuleScope, name: Option<&
 
 async fn set_rules(api: Arc<Api>, who: Principal, Body(new): Body<NewRules>) -> Answer<RulesChanged> {
     let tenant = &who.tenant(new.tenant.clone())?;
-    let (key, (count, warnings)) = (key_of(&who, tenant, new.scope, new.name.as_deref())?, check_rules(&new)?);
+    let (key, list) = (key_of(&who, tenant, new.scope, new.name.as_deref())?, check_rules(&new)?);
+    if list.has_new_syntax() {
+        require_upgrade(&api, "a rule with `eq` or `${…}`")?;
+    }
+    let (count, mut warnings) = (list.len(), list.warnings(tenant));
+    if who.tenant.is_none() && !api.knows_tenant(tenant) {
+        warnings
+            .push(format!("the tenant {tenant:?} has no settings, users or clients on this node; check its spelling"));
+    }
     let writing = Writing::begin(&api, tenant).await?;
     let entry = writing.book.stamp(key, &new.rules, clock::now());
     Ok(RulesChanged { count, warnings, unanswered: writing.commit(vec![entry]).await? })
@@ -82,7 +91,7 @@ async fn delete_rules(api: Arc<Api>, who: Principal, Query(query): Query<RulesQu
 }
 
 /// Why a client cannot connect at all.
-fn barrier(api: &Api, client: &ClientInfo) -> Option<String> {
+pub(super) fn barrier(api: &Api, client: &ClientInfo) -> Option<String> {
     if api.local.policies.is_suspended(&client.tenant) {
         return Some("the tenant is suspended".to_owned());
     }
@@ -112,12 +121,17 @@ async fn check_access(api: Arc<Api>, who: Principal, Query(query): Query<AccessQ
         peer: ip.map(|ip| Peer { ip, port: 0 }),
         rules: [].into(),
         expires_at: None,
+        credentials: Default::default(),
     };
     if let Some(decided_by) = barrier(&api, &client) {
         return Ok(AccessDecision { allowed: false, partly: false, decided_by });
     }
     let acl = api.state().events.acl();
-    let (allowed, partly) = match acl.check(&client, action, topic) {
+    let verdict = match action {
+        Action::Publish => acl.check(&client, action, topic),
+        Action::Subscribe => acl.check_filter(&client, topic),
+    };
+    let (allowed, partly) = match verdict {
         Verdict::Allowed => (true, false),
         Verdict::Partly => (true, true),
         Verdict::Beyond if !is_shared && api.local.policies.policy(&client.tenant).0.partial_subscription_enabled => {

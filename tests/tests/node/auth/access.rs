@@ -39,7 +39,7 @@ fn broker() -> Broker {
     Broker::start_with(2, CONFIG, &[("acl", ACL.as_bytes()), ("passwords", &passwords)])
 }
 
-fn may_publish(client: &mut Client, topic: &str) -> bool {
+pub(super) fn may_publish(client: &mut Client, topic: &str) -> bool {
     match client.publish_acked(topic, b"x") {
         Reason::NOT_AUTHORIZED => false,
         reason => {
@@ -49,7 +49,7 @@ fn may_publish(client: &mut Client, topic: &str) -> bool {
     }
 }
 
-fn may_subscribe(client: &mut Client, filter: &str) -> bool {
+pub(super) fn may_subscribe(client: &mut Client, filter: &str) -> bool {
     match client.subscribe(filter, QoS::AtMostOnce) {
         0x87 => false,
         0 => {

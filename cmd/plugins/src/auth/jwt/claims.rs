@@ -8,8 +8,9 @@ use super::required;
 use crate::auth::config::JwtConfig;
 use crate::auth::grant::close_rules;
 use crate::auth::name::check_user;
+use crate::auth::notes;
 use crate::auth::permissions::{self, Permission};
-use bifro_core::plugin::{Action, AuthRequest, Effect, Grant, Rule};
+use bifro_core::plugin::{Action, Attributes, AuthRequest, Effect, Grant, Rule};
 use bifro_core::tenant::TenantName;
 use bifro_core::tenant::check_name;
 use bifro_core::time::Instant;
@@ -51,6 +52,32 @@ pub(super) fn to_grant(
     };
     let rules = find(claims, &config.acl_claim)?.map_or(Ok(Vec::new()), rules)?;
     Ok(Grant { tenant, user: user.into(), rules, expires_at, ..Grant::default() })
+}
+
+/// A verified token, as the source of `${claim.NAME}` in rules.
+#[derive(Debug)]
+pub(super) struct Token {
+    claims: Claims,
+    is_of_tenants_issuer: bool,
+}
+
+impl Token {
+    pub(super) const fn new(config: &JwtConfig, claims: Claims) -> Self {
+        Self { claims, is_of_tenants_issuer: config.index.is_some() && config.tenant.is_some() }
+    }
+}
+
+impl Attributes for Token {
+    fn value(&self, name: &str) -> Option<String> {
+        if name == notes::TENANTS_ISSUER {
+            return self.is_of_tenants_issuer.then(String::new);
+        }
+        match find(&self.claims, name.strip_prefix(notes::CLAIM)?).ok()?? {
+            Value::String(text) => Some(text.clone()),
+            Value::Number(number) => Some(number.to_string()),
+            _ => None,
+        }
+    }
 }
 
 /// Finds a claim by its exact name, or else by reading the name as a dotted path.

@@ -122,8 +122,9 @@ impl Jwt {
         };
         match keys.verify(token, &self.algorithms) {
             Ok(claims) => match claims::to_grant(&self.config, &call.request, &claims, call.date()) {
-                Ok(grant) => {
+                Ok(mut grant) => {
                     self.warn_of_audience(&claims);
+                    grant.attributes.push(Arc::new(claims::Token::new(&self.config, claims)));
                     return Answer::Granted(Box::new(grant));
                 }
                 Err(problem) => {

@@ -496,7 +496,7 @@ fn keys_survive_a_failing_issuer_and_a_reload() {
     assert_eq!(refused(plane.ask(unknown)), Refusal::BadCredentials);
     assert_eq!(plane.plane.usage().jwks_failures, 1);
     granted(plane.ask(good.clone()));
-    plane.plane.reload(&config, &[chain]).expect("valid");
+    plane.plane.reload(&config, &[chain], &[]).expect("valid");
     let (_, outcome) = plane.start(good, NOW);
     assert!(outcome.is_some(), "the keys are still there");
 }

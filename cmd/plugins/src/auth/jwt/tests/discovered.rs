@@ -99,7 +99,7 @@ fn keys_survive_a_failing_document_and_a_reload_but_not_a_change_of_issuer() {
     assert!(plane.plane.usage().jwks_failures > 0);
     let mut after_reload = |issuer: &str| {
         let config = config(&format!("issuer_url = '{issuer}'"));
-        plane.plane.reload(&config, &[vec![ProviderKind::Jwt]]).expect("valid");
+        plane.plane.reload(&config, &[vec![ProviderKind::Jwt]], &[]).expect("valid");
         plane.ask(token(issuer, "k", &key))
     };
     granted(after_reload(&site.url));

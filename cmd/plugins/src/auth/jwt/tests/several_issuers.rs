@@ -122,11 +122,11 @@ fn a_reload_adds_and_removes_issuers_and_keeps_fetched_keys() {
     let mut plane = Plane::on(runtime, &auth(&remote), &chains[0]);
     let token = bearer(&sign(Algorithm::EdDSA, Some("k"), &claims_with("iss", json!("remote")), &key));
     granted(plane.ask(token.clone()));
-    plane.plane.reload(&auth(&(acme.table("") + &remote)), &chains).expect("valid");
+    plane.plane.reload(&auth(&(acme.table("") + &remote)), &chains, &[]).expect("valid");
     granted(plane.ask(acme.token_of(json!("acme"))));
     granted(plane.ask(token.clone()));
     assert_eq!(server.fetched(), 1, "the table has moved, and its keys with it");
-    plane.plane.reload(&auth(&acme.table("")), &chains).expect("valid");
+    plane.plane.reload(&auth(&acme.table("")), &chains, &[]).expect("valid");
     assert_eq!(refused(plane.ask(token)), Refusal::BadCredentials);
 }
 

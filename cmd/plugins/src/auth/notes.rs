@@ -1,0 +1,73 @@
+//! What a client keeps from its login besides its rules, such as the values of placeholders.
+//!
+//! Rules are checked again long after a login, on any node: for wills, retained messages and offline sessions. So a
+//! note has the form of a rule, and is stored and sent with the rules. Its pattern is `\0NAME\0VALUE`. No topic contains
+//! U+0000, so a note matches nothing, also in 0.3, and nobody can write one as a permission.
+
+use super::certificate;
+use super::chain::Call;
+use bifro_core::client::ClientInfo;
+use bifro_core::plugin::{Action, Attributes, Effect, Grant, Rule};
+use std::sync::Arc;
+
+/// The next rule is for exactly its filter: EMQX's `eq`.
+pub(crate) const EXACT: &str = "eq";
+/// What no rule allows is denied, even if the client has no rules.
+pub(crate) const CLOSED: &str = "closed";
+/// The token is from an issuer that may belong to a customer.
+pub(crate) const TENANTS_ISSUER: &str = "issuer";
+/// What the database was asked, and a digest of its answer.
+pub const DATABASE: &str = "database";
+/// How the placeholders for claims begin.
+pub(crate) const CLAIM: &str = "claim.";
+
+/// Whether `${name}` stands for a claim, or for a field of the certificate.
+pub(crate) fn is_attribute(name: &str) -> bool {
+    name.starts_with(CLAIM) || certificate::FIELDS.contains(&name)
+}
+
+/// The names of all `${name}` in a pattern.
+pub(crate) fn placeholders(pattern: &str) -> impl Iterator<Item = &str> {
+    pattern.split("${").skip(1).map(|rest| rest.split_once('}').map_or("", |(name, _)| name))
+}
+
+/// The claims and the fields of the certificate that a rule names.
+pub(crate) fn attributes(rule: &Rule) -> impl Iterator<Item = &str> {
+    placeholders(&rule.pattern).filter(|name| is_attribute(name))
+}
+
+pub(crate) fn note(name: &str, value: &str) -> Rule {
+    Rule { effect: Effect::Deny, action: Some(Action::Publish), pattern: format!("\0{name}\0{value}").into() }
+}
+
+/// The value, if `rule` is a note with this name.
+pub fn read<'a>(rule: &'a Rule, name: &str) -> Option<&'a str> {
+    rule.pattern.strip_prefix('\0')?.strip_prefix(name)?.strip_prefix('\0')
+}
+
+pub fn find<'a>(client: &'a ClientInfo, name: &str) -> Option<&'a str> {
+    client.rules.iter().rev().find_map(|rule| read(rule, name))
+}
+
+/// The rules that are not notes, each with whether it is [`EXACT`].
+pub fn permissions(rules: &[Rule]) -> impl Iterator<Item = (&Rule, bool)> {
+    let marks = [false].into_iter().chain(rules.iter().map(|before| read(before, EXACT).is_some()));
+    rules.iter().zip(marks).filter(|(rule, _)| !rule.pattern.starts_with('\0'))
+}
+
+/// Lets rules name the fields of the client's certificate, whichever provider has admitted the client.
+pub(super) fn add_certificate(call: &Arc<Call>, grant: &mut Grant) {
+    if call.request.certificate.is_some() || call.request.enhanced.is_some() {
+        grant.attributes.push(call.clone());
+    }
+}
+
+impl Attributes for Call {
+    fn value(&self, name: &str) -> Option<String> {
+        match self.request.enhanced.as_ref().and_then(|enhanced| enhanced.reauthenticates.as_ref()) {
+            _ if !certificate::FIELDS.contains(&name) => None,
+            Some(before) => find(before, name).map(str::to_owned),
+            None => certificate::field(&self.request, name),
+        }
+    }
+}
