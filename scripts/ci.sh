@@ -71,6 +71,8 @@ install_packages() {
     command -v java >/dev/null || missing+=(default-jre-headless)
     compgen -G '/usr/lib/postgresql/*/bin/initdb' >/dev/null || missing+=(postgresql)
     command -v pgbouncer >/dev/null || [ -x /usr/sbin/pgbouncer ] || missing+=(pgbouncer)
+    command -v mariadb-install-db >/dev/null || missing+=(mariadb-server)
+    command -v haproxy >/dev/null || [ -x /usr/sbin/haproxy ] || missing+=(haproxy)
     command -v influxd >/dev/null || missing+=(influxdb)
     command -v mkfs.ext4 >/dev/null || missing+=(e2fsprogs)
     python3 -c 'import ensurepip, venv' 2>/dev/null || missing+=(python3 python3-venv)

@@ -119,7 +119,8 @@ pub fn cluster_with_ids(ids: &[u64], extra: &str) -> Vec<Broker> {
     until_linked(ids.iter().zip(&addresses).map(node).collect(), 1)
 }
 
-fn until_linked(nodes: Vec<Broker>, cores: u16) -> Vec<Broker> {
+/// Waits until the nodes, with `cores` shards each, are linked with each other.
+pub fn until_linked(nodes: Vec<Broker>, cores: u16) -> Vec<Broker> {
     let count = nodes.len();
     for node in &nodes {
         wait_for(node, &vec!["alive"; count]);

@@ -2,7 +2,7 @@
 
 use crate::request::{Body, Paged, Query};
 use crate::tenants::TenantQuery;
-use crate::{Page, Timestamp, Unanswered};
+use crate::{Changed, Page, Timestamp, Unanswered};
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
@@ -17,6 +17,21 @@ endpoints! {
     ///
     /// Rules that come with a client's token, and `admin.authorization_url`, are not considered.
     CheckAccess: GET "/access/check", Viewer, Query<AccessQuery> => AccessDecision;
+    /// Put changes in the database of `auth.database` in force.
+    ///
+    /// All nodes clear their cache, and disconnect the clients whose password, tenant or rules have changed. A node
+    /// that needs longer, or cannot reach the database, is listed in `unanswered` and continues.
+    RefreshUsers: POST "/users/refresh", ClusterAdmin, Body<Refresh> => Changed;
+}
+
+/// What has changed in the database.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct Refresh {
+    /// Only clients of this tenant are compared with the database. Default: all tenants.
+    pub tenant: Option<String>,
+    /// Only clients of this user are compared. Default: all users.
+    pub user: Option<String>,
 }
 
 /// Whose rules they are. They are checked in this order. Only a key for the whole cluster can change `platform`.

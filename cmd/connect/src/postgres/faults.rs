@@ -61,7 +61,7 @@ pub(super) async fn within<T>(time: Duration, work: impl Future<Output = Result<
 }
 
 /// The fault for an error that no record has caused.
-pub(super) fn of(error: Error) -> Fault {
+pub(crate) fn of(error: Error) -> Fault {
     error
         .as_db_error()
         .map_or_else(|| of_connection(&error), |answer| of_answer(answer.code().code(), answer.message()))
@@ -101,6 +101,6 @@ fn of_connection(error: &Error) -> Fault {
     }
 }
 
-pub(super) fn text(code: &str, message: &str) -> String {
+pub(crate) fn text(code: &str, message: &str) -> String {
     format!("PostgreSQL: {message} (SQLSTATE {code})")
 }

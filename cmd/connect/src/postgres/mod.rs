@@ -4,11 +4,11 @@
 //! batch may be sent any number of times, also by two readers at once.
 
 mod column;
-mod faults;
+pub(crate) mod faults;
 mod insert;
 mod number;
 mod positions;
-mod server;
+pub(crate) mod server;
 mod session;
 mod table;
 mod time;

@@ -13,7 +13,7 @@ use tokio_postgres::config::{LoadBalanceHosts, SslMode, SslNegotiation};
 use tokio_postgres::{Client, Config};
 use tokio_postgres_rustls::MakeRustlsConnect;
 
-pub(super) struct Server {
+pub(crate) struct Server {
     /// Without a host. The library would wait for ever for a host that accepts TCP and then says nothing.
     settings: Config,
     hosts: Vec<(String, u16)>,
@@ -26,8 +26,8 @@ pub(super) struct Server {
 }
 
 /// Dropping it closes the socket, even if the server is silent.
-pub(super) struct Connection {
-    pub(super) client: Client,
+pub(crate) struct Connection {
+    pub(crate) client: Client,
     _driver: JoinSet<Result<(), tokio_postgres::Error>>,
 }
 
@@ -49,7 +49,7 @@ fn ssl_mode(url: &Url, has_ca_file: bool) -> Result<(SslMode, bool), ConfigError
 }
 
 impl Server {
-    pub(super) fn parse(config: &ConnectorConfig) -> Result<Self, ConfigError> {
+    pub(crate) fn parse(config: &ConnectorConfig) -> Result<Self, ConfigError> {
         let (url, mut config) = (Url::parse(&config.url)?, config.clone());
         let (mode, verifies_name) = ssl_mode(&url, config.ca_file.is_some())?;
         config.ca_file = config.ca_file.or(url.sslrootcert.filter(|file| file != "system"));
@@ -74,7 +74,7 @@ impl Server {
     }
 
     /// If all hosts fail, the fault names the cause for each.
-    pub(super) async fn connect(&self) -> Result<Connection, Fault> {
+    pub(crate) async fn connect(&self) -> Result<Connection, Fault> {
         let (mut settings, tls) = (self.settings.clone(), self.tls()?);
         if let Some(password) = credentials::password(&self.config)? {
             settings.password(password);

@@ -4,6 +4,7 @@
 //! Which providers a listener asks, and in which order, is the listener's `auth` list of [`ProviderKind`] names.
 
 use super::client_id::ClientIdRule;
+use super::database::DatabaseConfig;
 use super::error::LoadError;
 use bifro_net::files::resolve;
 use serde::{Deserialize, Serialize};
@@ -25,6 +26,8 @@ pub enum ProviderKind {
     Scram,
     /// JSON Web Tokens, in the password or by enhanced authentication.
     Jwt,
+    /// User name and password against PostgreSQL or MySQL.
+    Database,
     /// An HTTP service decides.
     Http,
     /// The TLS client certificate names the user.
@@ -39,6 +42,7 @@ impl fmt::Display for ProviderKind {
             Self::Users => "users",
             Self::Scram => "scram",
             Self::Jwt => "jwt",
+            Self::Database => "database",
             Self::Http => "http",
             Self::Certificate => "certificate",
         })
@@ -55,6 +59,8 @@ pub struct AuthConfig {
     /// Maximum passwords queued or being verified; further clients get 0x88 (3.x: 3). Default 16,384, 1 to 65,536. Read
     /// at start only.
     pub hash_queue_max: u32,
+    /// Replace the weak hash of a user of the API with Argon2id after a good login. Default false.
+    pub replace_weak_hashes: bool,
     /// Which client ids a user may connect with.
     pub client_id: ClientIdRule,
     /// `[auth.anonymous]`; always present, since a listener must name it to use it.
@@ -68,6 +74,8 @@ pub struct AuthConfig {
     /// `[[auth.jwt_issuer]]`: issuers of tokens besides that of `[auth.jwt]`, or in its place.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub jwt_issuer: Vec<JwtConfig>,
+    /// `[auth.database]`.
+    pub database: Option<DatabaseConfig>,
     /// `[auth.http]`.
     pub http: Option<HttpConfig>,
     /// `[auth.certificate]`.
@@ -79,12 +87,14 @@ impl Default for AuthConfig {
         Self {
             hash_threads: 0,
             hash_queue_max: 16_384,
+            replace_weak_hashes: false,
             client_id: ClientIdRule::Any,
             anonymous: AnonymousConfig::default(),
             password_file: None,
             scram: None,
             jwt: None,
             jwt_issuer: Vec::new(),
+            database: None,
             http: None,
             certificate: None,
         }
@@ -311,6 +321,9 @@ pub struct CertificateConfig {
     pub tenant_from: Option<TenantField>,
     /// Tenant of all certificates. Default: the tenant `default`.
     pub tenant: Option<String>,
+    /// For each tenant, the file with the CAs that sign its certificates. Excludes `tenant` and `tenant_from`.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub tenant_ca: BTreeMap<String, PathBuf>,
     /// Refuse clients without a certificate, instead of asking the next provider. Default false.
     pub required: bool,
 }
@@ -381,6 +394,7 @@ impl AuthConfig {
             within("auth.password_file.cache_entries_max", file.cache_entries_max, 1, 10_000_000)?;
         }
         super::jwt::check_tables(&self.jwt_tables())?;
+        self.database.iter().try_for_each(DatabaseConfig::check)?;
         if let Some(http) = &self.http {
             within("auth.http.timeout_ms", http.timeout_ms, 100, 60_000)?;
             within("auth.http.concurrency_max", http.concurrency_max, 1, 4_096)?;
@@ -408,6 +422,12 @@ impl AuthConfig {
         self.jwt.is_some() || !self.jwt_issuer.is_empty()
     }
 
+    /// The tenants that providers give to all their clients.
+    pub(super) fn tenants(&self) -> impl Iterator<Item = &String> {
+        let of_tokens = self.jwt.iter().chain(&self.jwt_issuer).map(|table| &table.tenant);
+        of_tokens.chain(self.certificate.iter().map(|table| &table.tenant)).chain([&self.anonymous.tenant]).flatten()
+    }
+
     /// `[auth.jwt]` and every `[[auth.jwt_issuer]]`, each knowing its name.
     pub(super) fn jwt_tables(&self) -> Vec<JwtConfig> {
         let listed = self.jwt_issuer.iter().enumerate();
@@ -423,7 +443,9 @@ impl AuthConfig {
         let http = self.http.as_mut().and_then(|http| http.ca_file.as_mut());
         let files =
             [self.password_file.as_mut().map(|file| &mut file.path), self.scram.as_mut().map(|file| &mut file.path)];
-        for path in files.into_iter().flatten().chain(jwt).chain(http) {
+        let issuers = self.certificate.iter_mut().flat_map(|certificate| certificate.tenant_ca.values_mut());
+        let database = self.database.iter_mut().flat_map(DatabaseConfig::paths);
+        for path in files.into_iter().flatten().chain(issuers).chain(jwt).chain(http).chain(database) {
             *path = resolve(base, path);
         }
     }

@@ -42,6 +42,9 @@ pub enum CallError {
     /// An invalid body.
     #[error("sent an unexpected answer: {0}")]
     Content(String),
+    /// A query has failed.
+    #[error("{0}")]
+    Database(String),
 }
 
 /// Describes the innermost error. The outer ones only say that a request failed.

@@ -13,18 +13,22 @@ mod certificate;
 mod chain;
 mod client_id;
 pub mod config;
+mod database;
 pub(crate) mod error;
 pub mod grant;
 pub mod hash;
 pub mod http_client;
 mod jwt;
 pub mod name;
+pub mod notes;
 pub mod password;
 mod permissions;
 mod pool;
 pub mod scram;
 pub mod source;
+mod tenants;
 pub mod users;
+pub mod weak;
 mod webhook;
 
 #[cfg(test)]
@@ -40,18 +44,26 @@ pub use self::users::generate_secret;
 pub use chain::NO_PROVIDER;
 
 use self::chain::{Call, Chain, Engines, Provider, Run, Tenancy};
+use self::database::Database;
+use self::http_client::CallError;
 use self::jwt::Issuers;
 use self::password::PasswordFile;
 use self::pool::HashPool;
 use self::scram::Scram;
+use self::tenants::ListenerTenants;
 use self::users::{UserSource, Users};
+use self::weak::WeakLogins;
 use self::webhook::Webhook;
+use bifro_api_types::users::LoginStep;
+use bifro_core::client::ClientInfo;
+use bifro_core::config::ListenerConfig;
+use bifro_core::credentials::Fingerprint;
 use bifro_core::ids::{ReqId, ShardId};
-use bifro_core::plugin::{AuthOutcome, AuthRequest, Authenticator};
+use bifro_core::plugin::{AuthOutcome, AuthRequest, Authenticator, Refusal};
 use bifro_core::tenant::DEFAULT_TENANT;
 use bifro_core::time::{Calendar, Instant};
 use bifro_net::broker::{RevokedUsers, TenantRegistry};
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::fmt;
 use std::sync::{Arc, OnceLock, PoisonError, RwLock, Weak};
 
@@ -82,6 +94,9 @@ struct Providers {
     scram: Option<Arc<Scram>>,
     jwt: Option<Arc<Issuers>>,
     http: Option<Arc<Webhook>>,
+    database: Option<Arc<Database>>,
+    /// Those that the configuration or a file of users names.
+    tenants: HashSet<Box<str>>,
 }
 
 /// How busy authentication is, for metrics.
@@ -91,10 +106,16 @@ pub struct AuthUsage {
     pub hashes_pending: usize,
     /// Clients refused because `auth.hash_queue_max` was reached, since the start.
     pub hashes_refused: u64,
+    /// Weak hashes that were not replaced because too many waited, since the start.
+    pub weak_hashes_postponed: u64,
     /// Calls of `auth.http` waiting or under way.
     pub http_pending: usize,
     /// Calls of `auth.http` that failed, since the last reload.
     pub http_failures: u64,
+    /// Logins that wait for `auth.database`.
+    pub database_pending: u64,
+    /// Logins that `auth.database` could not answer, since the last reload.
+    pub database_failures: u64,
     /// Failed fetches of the key sets of tokens, each since its settings last changed.
     pub jwks_failures: u64,
 }
@@ -107,13 +128,14 @@ impl AuthPlane {
     /// [`LoadError`]; nothing runs then.
     pub fn new(
         config: &AuthConfig,
-        listeners: &[Vec<ProviderKind>],
+        methods: &[Vec<ProviderKind>],
+        listeners: &[ListenerConfig],
         runtime: tokio::runtime::Handle,
     ) -> Result<Self, LoadError> {
         config.check()?;
         let pool = Arc::new(HashPool::start(config.hash_threads_for(1, 0), config.hash_queue_max as usize)?);
         let engines = Engines { pool, runtime };
-        let providers = Providers::load(config, listeners, &engines, None)?;
+        let providers = Providers::load(config, methods, listeners, &engines, None)?;
         let shared = Shared { current: RwLock::new(Arc::new(providers)), engines, tenancy: OnceLock::new() };
         Ok(Self { shared: Arc::new(shared) })
     }
@@ -130,10 +152,15 @@ impl AuthPlane {
     ///
     /// # Errors
     /// [`LoadError`]; the previous configuration stays in use.
-    pub fn reload(&self, config: &AuthConfig, listeners: &[Vec<ProviderKind>]) -> Result<RevokedUsers, LoadError> {
+    pub fn reload(
+        &self,
+        config: &AuthConfig,
+        methods: &[Vec<ProviderKind>],
+        listeners: &[ListenerConfig],
+    ) -> Result<RevokedUsers, LoadError> {
         config.check()?;
         let before = self.shared.providers();
-        let providers = Providers::load(config, listeners, &self.shared.engines, Some(&before))?;
+        let providers = Providers::load(config, methods, listeners, &self.shared.engines, Some(&before))?;
         let revoked = before.revoked_by(&providers);
         *self.shared.current.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(providers);
         self.shared.report_use_of_users();
@@ -153,11 +180,67 @@ impl AuthPlane {
         }
     }
 
+    /// The lines of the password file and the SCRAM file.
+    pub fn file_lines(&self) -> Vec<Fingerprint> {
+        let Providers { password, scram, .. } = &*self.shared.providers();
+        password.iter().flat_map(|file| file.lines()).chain(scram.iter().flat_map(|file| file.lines())).collect()
+    }
+
+    /// The providers in use that accept credentials which the management API cannot delete.
+    pub fn outside_providers(&self) -> BTreeSet<String> {
+        let providers = self.shared.providers();
+        let kinds = providers.chains.iter().flat_map(|chain| &chain.kinds);
+        let outside = kinds.filter(|kind| !matches!(kind, ProviderKind::Users | ProviderKind::Anonymous));
+        outside.map(ToString::to_string).collect()
+    }
+
     /// Whether the password file or the SCRAM file has this user.
     pub fn has_in_file(&self, tenant: &str, user: &str) -> bool {
         let Providers { password, scram, .. } = &*self.shared.providers();
         let has = |login: &str| password.iter().any(|file| file.has(login)) || scram.iter().any(|file| file.has(login));
         has(&format!("{tenant}/{user}")) || tenant == DEFAULT_TENANT && has(user)
+    }
+
+    /// Whether a listener, a provider or a file of users names this tenant.
+    pub fn names_tenant(&self, tenant: &str) -> bool {
+        self.shared.providers().tenants.contains(tenant)
+    }
+
+    /// Makes all further logins ask the database. Returns false if there is none.
+    pub fn clear_database_cache(&self) -> bool {
+        self.shared.providers().database.as_deref().map(Database::clear_cache).is_some()
+    }
+
+    /// Whether the database has changed the password, tenant or rules with which a client has logged in.
+    ///
+    /// # Errors
+    /// If the database does not answer.
+    pub async fn is_outdated(&self, client: &ClientInfo) -> Result<bool, CallError> {
+        let Some(database) = self.shared.providers().database.clone() else { return Ok(false) };
+        database.is_outdated(client).await
+    }
+
+    /// The logins whose hashes wait to be replaced.
+    pub fn weak_logins(&self) -> Arc<WeakLogins> {
+        self.shared.providers().users.weak.clone()
+    }
+
+    /// Asks the providers of a listener as for a client. Returns also what each of them has said.
+    pub async fn try_login(
+        &self,
+        request: AuthRequest,
+        now: Instant,
+        calendar: Calendar,
+    ) -> (AuthOutcome, Vec<LoginStep>) {
+        let (chain, call) = match self.shared.prepare(request, now, calendar) {
+            Ok((chain, call)) => (chain, Arc::new(call.on_trial())),
+            Err(refusal) => return (refusal, Vec::new()),
+        };
+        let (sender, mut later) = tokio::sync::mpsc::channel(1);
+        let reply = Arc::new(move |_, outcome| _ = sender.try_send(outcome));
+        let at_once = Run::new(chain, call.clone(), ReqId(0), reply, self.shared.engines.clone()).start();
+        let outcome = at_once.or(later.recv().await).expect("a step is answered exactly once");
+        (outcome, call.steps())
     }
 
     /// How busy authentication is.
@@ -167,14 +250,30 @@ impl AuthPlane {
         AuthUsage {
             hashes_pending: pool.taken(),
             hashes_refused: pool.refused(),
+            weak_hashes_postponed: providers.users.weak.postponed(),
             http_pending: providers.http.as_ref().map_or(0, |http| http.pending()),
             http_failures: providers.http.as_ref().map_or(0, |http| http.failures()),
+            database_pending: providers.database.as_deref().map_or(0, Database::pending),
+            database_failures: providers.database.as_deref().map_or(0, Database::failures),
             jwks_failures: providers.jwt.as_ref().map_or(0, |jwt| jwt.failures()),
         }
     }
 }
 
 impl Shared {
+    /// Finds the chain and the tenant of a step.
+    fn prepare(
+        &self,
+        mut request: AuthRequest,
+        now: Instant,
+        calendar: Calendar,
+    ) -> Result<(Arc<Chain>, Call), AuthOutcome> {
+        // A listener without a chain admits nobody: an empty chain is exhausted at once.
+        let chain = self.providers().chains.get(usize::from(request.listener)).cloned().unwrap_or_default();
+        chain.tenants.choose(&mut request).map_err(|why| AuthOutcome::Refused(Refusal::NotAuthorized, why.into()))?;
+        Ok((chain, Call::new(request, now).dated_by(calendar).within(self.tenancy.get().cloned())))
+    }
+
     fn report_use_of_users(&self) {
         let is_in_use = self.providers().chains.iter().any(|chain| chain.kinds.contains(&ProviderKind::Users));
         self.tenancy.get().into_iter().for_each(|tenancy| tenancy.users.set_in_use(is_in_use));
@@ -188,7 +287,8 @@ impl Shared {
 impl Providers {
     fn load(
         config: &AuthConfig,
-        listeners: &[Vec<ProviderKind>],
+        methods: &[Vec<ProviderKind>],
+        listeners: &[ListenerConfig],
         engines: &Engines,
         before: Option<&Self>,
     ) -> Result<Self, LoadError> {
@@ -202,7 +302,10 @@ impl Providers {
         let old_jwt = before.and_then(|before| before.jwt.as_deref());
         let jwt = Issuers::load(&config.jwt_tables(), &engines.runtime, old_jwt)?.map(Arc::new);
         let http = optional(config.http.as_ref(), Webhook::new)?;
-        let certificate = optional(config.certificate.as_ref(), |config| Ok(certificate::Certificate::new(config)))?;
+        let old_database = before.and_then(|before| before.database.as_deref());
+        let database =
+            optional(config.database.as_ref(), |config| Database::new(config, engines.pool.clone(), old_database))?;
+        let certificate = optional(config.certificate.as_ref(), certificate::Certificate::load)?;
         let provider = |kind: ProviderKind, is_alone: bool| -> Option<Arc<dyn Provider>> {
             match kind {
                 ProviderKind::Anonymous => Some(Arc::new(anonymous::Anonymous::new(&config.anonymous, is_alone))),
@@ -210,13 +313,15 @@ impl Providers {
                 ProviderKind::Users => Some(users.clone()),
                 ProviderKind::Scram => scram.clone().map(|provider| provider as _),
                 ProviderKind::Jwt => jwt.clone().map(|provider| provider as _),
+                ProviderKind::Database => database.clone().map(|provider| provider as _),
                 ProviderKind::Http => http.clone().map(|provider| provider as _),
                 ProviderKind::Certificate => certificate.clone().map(|provider| provider as _),
             }
         };
-        let mut chains = Vec::with_capacity(listeners.len());
-        for (listener, kinds) in listeners.iter().enumerate() {
-            let mut chain = Chain { client_id: config.client_id, ..Chain::default() };
+        let mut chains = Vec::with_capacity(methods.len());
+        for (listener, kinds) in methods.iter().enumerate() {
+            let tenants = ListenerTenants::new(listener, listeners, methods);
+            let mut chain = Chain { client_id: config.client_id, tenants, ..Chain::default() };
             for kind in kinds {
                 let missing = LoadError::NotConfigured { listener, provider: *kind };
                 chain.providers.push(provider(*kind, kinds.len() == 1).ok_or(missing)?);
@@ -224,7 +329,13 @@ impl Providers {
             }
             chains.push(Arc::new(chain));
         }
-        Ok(Self { chains, password, users, scram, jwt, http })
+        users.weak.set_enabled(config.replace_weak_hashes);
+        let of_listeners = listeners.iter().flat_map(|it| it.tenant.iter().chain(it.tenant_by_server_name.values()));
+        let mut tenants = HashSet::from_iter(config.tenants().chain(of_listeners).map(|name| name.as_str().into()));
+        let of_passwords = password.iter().flat_map(|file| file.revoked_by(None));
+        let of_files = of_passwords.chain(scram.iter().flat_map(|file| file.revoked_by(None)));
+        tenants.extend(of_files.filter_map(|(tenant, _)| tenant.as_deref().map(Box::from)));
+        Ok(Self { chains, password, users, scram, jwt, http, database, tenants })
     }
 
     /// Users whose credentials are missing or different in `newer`.
@@ -279,10 +390,10 @@ impl ShardAuthenticator {
 
 impl Authenticator for ShardAuthenticator {
     fn start(&mut self, req: ReqId, request: AuthRequest, now: Instant) -> Option<AuthOutcome> {
-        let providers = self.shared.providers();
-        // A listener without a chain admits nobody: an empty chain is exhausted at once.
-        let chain = providers.chains.get(usize::from(request.listener)).cloned().unwrap_or_default();
-        let call = Arc::new(Call::new(request, now).dated_by(self.calendar).within(self.shared.tenancy.get().cloned()));
+        let (chain, call) = match self.shared.prepare(request, now, self.calendar) {
+            Ok((chain, call)) => (chain, Arc::new(call)),
+            Err(refusal) => return Some(refusal),
+        };
         let weak = Arc::downgrade(&call);
         let outcome = Run::new(chain, call, req, Arc::clone(&self.reply), self.shared.engines.clone()).start();
         if outcome.is_none() {

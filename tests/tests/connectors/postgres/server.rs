@@ -23,8 +23,8 @@ const SETTINGS: &str = "listen_addresses = '127.0.0.1'\nunix_socket_directories 
 const ACCESS: &str = "hostssl all certified 127.0.0.1/32 cert\nhost all guarded 127.0.0.1/32 scram-sha-256\n\
                       host all admin,writer 127.0.0.1/32 trust\n";
 
-pub(super) struct Server {
-    pub(super) proxy: Proxy,
+pub(crate) struct Server {
+    pub(crate) proxy: Proxy,
     address: SocketAddr,
     programs: PathBuf,
     dir: PathBuf,
@@ -38,7 +38,7 @@ fn other_user() -> Option<u32> {
 
 impl Server {
     /// `None` if PostgreSQL is not installed.
-    pub(super) fn new() -> Option<Self> {
+    pub(crate) fn new() -> Option<Self> {
         let debian =
             fs::read_dir("/usr/lib/postgresql").into_iter().flatten().flatten().map(|it| it.path().join("bin"));
         let path = std::env::var_os("PATH").unwrap_or_default();
@@ -80,7 +80,7 @@ impl Server {
     }
 
     /// Runs statements as `admin`. Returns the rows as lines, with `|` between the columns.
-    pub(super) fn sql(&self, sql: &str) -> String {
+    pub(crate) fn sql(&self, sql: &str) -> String {
         let output = self.psql(sql);
         assert!(output.status.success(), "{sql}: {}", String::from_utf8_lossy(&output.stderr));
         String::from_utf8(output.stdout).unwrap().trim_end().to_owned()
@@ -96,7 +96,7 @@ impl Server {
     }
 
     /// Restarts with TLS. Client certificates must come from `clients`.
-    pub(super) fn use_tls(&mut self, identity: &Identity, clients: &Authority) {
+    pub(crate) fn use_tls(&mut self, identity: &Identity, clients: &Authority) {
         self.write("clients.crt", &clients.pem());
         self.present(&identity.certificate, &identity.key, "ssl_ca_file = 'clients.crt'");
     }
@@ -128,7 +128,7 @@ impl Server {
     }
 }
 
-fn send(pid: u32, signal: i32) {
+pub(crate) fn send(pid: u32, signal: i32) {
     // SAFETY: kill takes no pointers.
     unsafe { libc::kill(pid.cast_signed(), signal) };
 }

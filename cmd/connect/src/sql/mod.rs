@@ -1,0 +1,142 @@
+//! Prepared queries on PostgreSQL or MySQL, with text for parameters and results. Logins use them.
+//!
+//! A query takes an idle connection or opens one. So the caller limits the connections by its concurrent queries.
+
+mod mysql;
+mod postgres;
+
+use crate::postgres::server::Server as PostgresServer;
+use crate::{ConfigError, credentials};
+use bifro_api_types::connectors::ConnectorConfig;
+use std::fmt;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+/// A connection that was idle for longer is not used again, because a firewall may have forgotten it.
+const IDLE_MAX: Duration = Duration::from_secs(60);
+
+/// The result of a query.
+#[expect(missing_debug_implementations, reason = "it holds password hashes")]
+pub struct Table {
+    /// The names of the columns, in lower case.
+    pub columns: Vec<String>,
+    /// `None` is NULL. A boolean is 0 or 1.
+    pub rows: Vec<Vec<Option<String>>>,
+}
+
+/// Why a query has no result.
+#[derive(Debug, thiserror::Error)]
+pub enum QueryError {
+    /// A parameter or a row is the cause. Queries with other parameters can succeed.
+    #[error("{0}")]
+    Value(String),
+    /// The server, the network or the query is the cause.
+    #[error("{0}")]
+    Failed(String),
+}
+
+impl QueryError {
+    /// The server's own message is left out, because it quotes the value.
+    fn unfit(state: &str) -> Self {
+        Self::Value(format!("a value does not fit its SQL type or character set (SQLSTATE {state})"))
+    }
+
+    fn not_text(column: &str) -> Self {
+        Self::Value(format!("the column {column} is not UTF-8 text, an integer or a boolean: convert it in the query"))
+    }
+
+    fn check_parameters(expected: usize, given: usize) -> Result<(), Self> {
+        let advice = "write parameters only as ${name}, and not within a string or a comment";
+        if expected == given { Ok(()) } else { Err(Self::Failed(advice.to_owned())) }
+    }
+}
+
+enum Server {
+    Postgres(Box<PostgresServer>),
+    MySql(Box<mysql::Server>),
+}
+
+enum Connection {
+    Postgres(Box<postgres::Connection>),
+    MySql(mysql::Connection),
+}
+
+/// A database and its idle connections.
+pub struct Pool {
+    server: Server,
+    /// The server ends a query after this time. Otherwise queries that wait for a lock would use up its connections.
+    timeout: Duration,
+    idle: Mutex<Vec<(Instant, Connection)>>,
+}
+
+impl fmt::Debug for Pool {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Pool").finish_non_exhaustive()
+    }
+}
+
+impl Pool {
+    /// Takes the URL, the credentials and the timeout from `config`. It does not connect yet.
+    ///
+    /// # Errors
+    /// The first key that is wrong.
+    pub fn new(config: &ConnectorConfig) -> Result<Self, ConfigError> {
+        credentials::check(config)?;
+        let server = match config.url.split_once("://") {
+            Some(("postgres" | "postgresql", _)) => Server::Postgres(PostgresServer::parse(config)?.into()),
+            Some(("mysql", _)) => Server::MySql(mysql::Server::parse(config)?.into()),
+            _ => return Err(ConfigError::new("url", "it must begin with postgres:// or mysql://")),
+        };
+        Ok(Self { server, timeout: crate::target::timeout(config), idle: Mutex::default() })
+    }
+
+    /// How a query writes its parameter with this number, counted from 1.
+    pub fn parameter(&self, number: usize) -> String {
+        match self.server {
+            Server::Postgres(_) => format!("${number}"),
+            Server::MySql(_) => "?".to_owned(),
+        }
+    }
+
+    /// Returns the first `rows_max` rows. The query may run twice. Dropping the future closes its connection.
+    ///
+    /// # Errors
+    /// [`QueryError`].
+    pub async fn query(&self, sql: &str, values: &[Option<&str>], rows_max: usize) -> Result<Table, QueryError> {
+        let mut idle = self.take_idle();
+        loop {
+            let (mut connection, is_new) = match idle.take() {
+                Some(connection) => (connection, false),
+                None => (Box::pin(self.connect()).await?, true),
+            };
+            let result = match &mut connection {
+                Connection::Postgres(connection) => connection.query(sql, values, rows_max).await,
+                Connection::MySql(connection) => connection.query(sql, values, rows_max).await,
+            };
+            match result {
+                // The server may have restarted, or a table has changed since the query was prepared.
+                Err(QueryError::Failed(_)) if !is_new => continue,
+                Err(QueryError::Failed(_)) => {}
+                Ok(_) | Err(QueryError::Value(_)) => self.idle().push((Instant::now(), connection)),
+            }
+            return result;
+        }
+    }
+
+    async fn connect(&self) -> Result<Connection, QueryError> {
+        Ok(match &self.server {
+            Server::Postgres(server) => Connection::Postgres(postgres::connect(server, self.timeout).await?.into()),
+            Server::MySql(server) => Connection::MySql(server.connect(self.timeout).await?),
+        })
+    }
+
+    fn take_idle(&self) -> Option<Connection> {
+        let (mut idle, now) = (self.idle(), Instant::now());
+        idle.retain(|(since, _)| now - *since < IDLE_MAX);
+        idle.pop().map(|(_, connection)| connection)
+    }
+
+    fn idle(&self) -> MutexGuard<'_, Vec<(Instant, Connection)>> {
+        self.idle.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

@@ -1,0 +1,103 @@
+//! Queries on PostgreSQL.
+
+use super::{QueryError, Table};
+use crate::postgres::{faults, server};
+use bytes::BytesMut;
+use futures_util::{StreamExt, TryStreamExt};
+use std::collections::HashMap;
+use std::time::Duration;
+use tokio_postgres::types::{Format, FromSql, IsNull, Kind, ToSql, Type, to_sql_checked};
+use tokio_postgres::{Error, Row, Statement};
+
+type Converted<T> = Result<T, Box<dyn std::error::Error + Send + Sync>>;
+
+pub(super) struct Connection {
+    open: server::Connection,
+    prepared: HashMap<String, Statement>,
+}
+
+pub(super) async fn connect(server: &server::Server, timeout: Duration) -> Result<Connection, QueryError> {
+    let open = server.connect().await.map_err(|fault| QueryError::Failed(fault.to_string()))?;
+    open.client.batch_execute(&format!("SET statement_timeout = {}", timeout.as_millis())).await?;
+    Ok(Connection { open, prepared: HashMap::new() })
+}
+
+impl Connection {
+    pub(super) async fn query(
+        &mut self,
+        sql: &str,
+        values: &[Option<&str>],
+        rows_max: usize,
+    ) -> Result<Table, QueryError> {
+        if !self.prepared.contains_key(sql) {
+            self.prepared.insert(sql.to_owned(), self.open.client.prepare(sql).await?);
+        }
+        let statement = &self.prepared[sql];
+        QueryError::check_parameters(statement.params().len(), values.len())?;
+        let values = Vec::from_iter(values.iter().map(|value| value.map(Parameter)));
+        let rows: Vec<_> = self.open.client.query_raw(statement, values).await?.take(rows_max).try_collect().await?;
+        let columns = statement.columns().iter().map(|column| column.name().to_lowercase()).collect();
+        Ok(Table { columns, rows: rows.iter().map(cells).collect::<Result<_, _>>()? })
+    }
+}
+
+fn cells(row: &Row) -> Result<Vec<Option<String>>, QueryError> {
+    let cell = |at: usize| match row.try_get::<_, Option<Cell>>(at) {
+        Ok(cell) => Ok(cell.map(|Cell(text)| text)),
+        Err(_) => Err(QueryError::not_text(row.columns()[at].name())),
+    };
+    (0..row.len()).map(cell).collect()
+}
+
+impl From<Error> for QueryError {
+    fn from(error: Error) -> Self {
+        match error.as_db_error().map(|answer| (answer.code().code(), answer.message())) {
+            Some((state, _)) if state.starts_with("22") => Self::unfit(state),
+            Some((state, message)) => Self::Failed(faults::text(state, message)),
+            None => Self::Failed(faults::of(error).to_string()),
+        }
+    }
+}
+
+/// The server converts it to the type that the query needs, such as `uuid` or `inet`.
+#[derive(Debug)]
+struct Parameter<'a>(&'a str);
+
+impl ToSql for Parameter<'_> {
+    fn to_sql(&self, _: &Type, out: &mut BytesMut) -> Converted<IsNull> {
+        out.extend_from_slice(self.0.as_bytes());
+        Ok(IsNull::No)
+    }
+
+    fn accepts(_: &Type) -> bool {
+        true
+    }
+
+    fn encode_format(&self, _: &Type) -> Format {
+        Format::Text
+    }
+
+    to_sql_checked!();
+}
+
+struct Cell(String);
+
+impl FromSql<'_> for Cell {
+    fn from_sql(of: &Type, raw: &[u8]) -> Converted<Self> {
+        let is_text = <&str as FromSql>::accepts(of) || *of == Type::BYTEA || matches!(of.kind(), Kind::Enum(_));
+        Ok(Self(match *of {
+            Type::BOOL => u8::from(bool::from_sql(of, raw)?).to_string(),
+            Type::INT2 => i16::from_sql(of, raw)?.to_string(),
+            Type::INT4 => i32::from_sql(of, raw)?.to_string(),
+            Type::INT8 => i64::from_sql(of, raw)?.to_string(),
+            // `char(n)` is padded.
+            Type::BPCHAR => str::from_utf8(raw)?.trim_end_matches(' ').to_owned(),
+            _ if is_text => String::from_sql(of, raw)?,
+            _ => return Err("not text".into()),
+        }))
+    }
+
+    fn accepts(_: &Type) -> bool {
+        true
+    }
+}

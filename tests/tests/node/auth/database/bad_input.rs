@@ -1,0 +1,82 @@
+//! Names, rows and queries that are not as they should be.
+
+use super::*;
+use bifro_tests::process::broker_command;
+
+fn keys(columns: &str) -> String {
+    recipe("EMQX").replace("password_hash, salt, is_superuser", columns).replace(" LIMIT 1", "")
+}
+
+on_both!(is_refused_with_its_cause);
+fn is_refused_with_its_cause(database: Database) {
+    database.add_user("ann");
+    names_stay_values(&database);
+    wrong_queries(&database);
+    wrong_rows(&database);
+}
+
+fn names_stay_values(database: &Database) {
+    let broker = database.broker(&recipe("EMQX"));
+    for name in ["' OR '1'='1", "ann' -- ", "ann\\", "'; DROP TABLE mqtt_user; -- ", "%", "${username}", "$1", "?"] {
+        expect_refusal(&broker, name, Reason::BAD_USER_NAME_OR_PASSWORD, "no row for this user");
+    }
+    for name in ["o'neill \"?\"; --", "größe/😀"] {
+        database.add_user(name);
+        connect(&broker, name);
+    }
+}
+
+fn wrong_queries(database: &Database) {
+    for (columns, cause) in [
+        ("password_hash, salt AS slat", "unknown column slat"),
+        ("password_hash, pepper", "pepper"),
+        ("salt", "password_hash is missing"),
+        ("password_hash, salt AS password", "appears twice"),
+    ] {
+        expect_refusal(&database.broker(&keys(columns)), "ann", Reason::SERVER_UNAVAILABLE, cause);
+    }
+    // PostgreSQL's own message would quote the hash.
+    let broker = database.broker(&keys(database.choose("password_hash::int", "password_hash, now() AS salt")));
+    expect_refusal(&broker, "ann", Reason::NOT_AUTHORIZED, database.choose("22P02", "salt is not UTF-8 text"));
+}
+
+fn wrong_rows(database: &Database) {
+    let broker = database.broker(&keys("password_hash, salt, tenant"));
+    let costly = format!("UPDATE mqtt_user SET password_hash = '$2b$31${}'", "a".repeat(53));
+    let many = "INSERT INTO mqtt_acl SELECT * FROM mqtt_acl;".repeat(10);
+    for (change, cause) in [
+        ("INSERT INTO mqtt_user SELECT * FROM mqtt_user", "more than one row"),
+        ("UPDATE mqtt_user SET password_hash = NULL", "password_hash is NULL"),
+        ("UPDATE mqtt_user SET password_hash = 'secret'", "password_hash, read with"),
+        (&costly, "cost"),
+        ("UPDATE mqtt_user SET tenant = NULL", "tenant is NULL"),
+        ("UPDATE mqtt_user SET tenant = '#'", "not a valid name of a tenant"),
+        ("UPDATE mqtt_acl SET topic = NULL", "row 1: topic is NULL"),
+        ("UPDATE mqtt_acl SET permission = 'never'", "allow or deny"),
+        ("UPDATE mqtt_acl SET qos = 1", "cannot enforce"),
+        (&many, "row 1001: lists more permissions"),
+    ] {
+        database.sql(&format!(
+            "DELETE FROM mqtt_user; INSERT INTO mqtt_user VALUES ('ann', '{HASH}', 'salt', false, 'acme');
+             DELETE FROM mqtt_acl; INSERT INTO mqtt_acl VALUES ('ann', 'allow', 'all', '#', NULL, NULL); {change}"
+        ));
+        expect_refusal(&broker, "ann", Reason::NOT_AUTHORIZED, cause);
+    }
+}
+
+#[test]
+fn a_wrong_key_is_named_and_the_password_is_never_shown() {
+    for (flag, url, query, expected) in [
+        ("--check-config", "redis://u:ssw0rd@127.0.0.1", "${username}", "postgres:// or mysql://"),
+        ("--check-config", "mysql://u:1?ssw0rd@127.0.0.1", "${username}", "auth.database.url"),
+        ("--check-config", "mysql://u:ssw0rd@127.0.0.1", "${password}", "no placeholder ${password}"),
+        ("--check-config", "postgres://u:ssw0rd@127.0.0.1", "$1", "finds the user by ${username}"),
+        ("--print-config", "postgres://u:ssw0rd@127.0.0.1", "${username}", "user_query"),
+    ] {
+        let dir =
+            Broker::directory(&format!("[auth.database]\nurl = '{url}'\nuser_query = '{query}'\n{LISTENER}"), &[]);
+        let said = format!("{:?}", broker_command().args([flag, "--config"]).arg(dir.join("node.toml")).output());
+        assert!(said.contains(expected) && !said.contains("ssw0rd"), "{said}");
+        std::fs::remove_dir_all(dir).unwrap();
+    }
+}
