@@ -22,6 +22,8 @@ pub struct JobTerms {
     pub retry_delay: Duration,
     /// The unanswered jobs of one worker at most.
     pub window: u16,
+    /// A worker begins with one job, and gets only as many as it could handle one after the other in a short time.
+    pub is_paced: bool,
 }
 
 /// Who reads a queue.
@@ -83,6 +85,17 @@ pub struct Handout {
     pub jobs: Vec<(u32, Arc<[u8]>)>,
 }
 
+/// How the connection of a worker has ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Departure {
+    /// The broker has ended it for its own reasons.
+    SentAway,
+    /// The client has sent DISCONNECT.
+    Orderly,
+    /// In any other way.
+    Abrupt,
+}
+
 /// How a delivery has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fate {
@@ -92,7 +105,7 @@ pub enum Fate {
     Expired,
     /// The broker has taken the job back. The delivery does not count.
     Returned,
-    /// The worker has ended with several jobs, and any of them may be the cause.
+    /// The worker has ended. The job may be the cause, but that is not certain.
     Suspected,
     /// The job itself has failed.
     Failed(Failure),
@@ -129,6 +142,8 @@ pub enum Trouble {
     Retrying(Option<Failure>),
     /// The dead letters have no room.
     LettersFull,
+    /// A worker is free, but the jobs of busy keys fill the room for reading ahead.
+    Crowded,
 }
 
 /// The workers of a queue in the whole cluster, and its partitions on one shard.

@@ -91,7 +91,8 @@ fn job_terms(config: &mut QueueConfig) -> Result<JobTerms, KeyError> {
         return Err(KeyError::new(key, "it must be at least 1"));
     }
     let retry_delay = Duration::from_millis(config.retry_delay_ms.unwrap_or(1_000).into());
-    Ok(JobTerms { ack_timeout: Duration::from_secs(ack_timeout_s.into()), deliveries_max, retry_delay, window })
+    let ack_timeout = Duration::from_secs(ack_timeout_s.into());
+    Ok(JobTerms { ack_timeout, deliveries_max, retry_delay, window, is_paced: config.jobs_per_worker.is_none() })
 }
 
 impl Definition {

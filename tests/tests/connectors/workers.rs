@@ -20,6 +20,9 @@ pub(crate) fn declaration() -> Value {
     json!({ "name": "jobs", "filters": ["jobs/#"] })
 }
 
+/// Further keys, for a worker that takes several jobs before it answers one.
+const AT_ONCE: &str = "partitions = 1\njobs_per_worker = 8\n";
+
 pub(crate) fn worker(node: &Broker, version: Version, client_id: &str) -> Client {
     let mut client = Client::connect(node.tcp(), version, client_id);
     assert_eq!(client.subscribe("$queue/jobs", QoS::AtLeastOnce), 1);
@@ -258,9 +261,33 @@ fn a_job_that_ends_its_workers_is_the_only_dead_letter() {
     assert_eq!(letter["reason"], "in delivery 3, a worker has disconnected while it had only this job");
 }
 
+/// Before it leaves, the worker waits a moment for a job that it will not do.
+#[test]
+fn a_worker_that_disconnects_after_each_job_makes_no_dead_letter() {
+    let node = nodes::one(&format!("{JOBS}max_deliveries = 1\n"), &[]);
+    publish(&node, jobs(0..20));
+    for _ in 0..20 {
+        let mut client = worker(&node, Version::V311, "once");
+        client.recv_publish();
+        client.recv_within(Duration::from_millis(20));
+        client.send_bytes(&[0xE0, 0]);
+        while client.try_recv().is_some() {}
+    }
+    assert_eq!(until_queue(&node, "jobs", |queue| queue["messages"] == 0)["dead_letters"], 0);
+}
+
+#[test]
+fn a_key_that_fills_the_room_for_open_jobs_is_reported() {
+    let node = nodes::one(&format!("{JOBS}partitions = 1\n"), &[]);
+    publish(&node, (0..170).map(|_| ("jobs/busy", vec![0; 100_000])));
+    let _workers = ["a", "b"].map(|client_id| worker(&node, Version::V5, client_id));
+    nodes::until_state(&node, "jobs", "running", "use more keys");
+    assert!(node.metric("bifro_jobs_crowded_total") > 0.0);
+}
+
 #[test]
 fn a_missing_acknowledgement_times_out_although_a_later_one_has_come() {
-    let node = nodes::one(&format!("{JOBS}partitions = 1\nack_timeout_s = 2\nretry_delay_ms = 1\n"), &[]);
+    let node = nodes::one(&format!("{JOBS}{AT_ONCE}ack_timeout_s = 2\nretry_delay_ms = 1\n"), &[]);
     publish(&node, jobs(0..2));
     let mut client = worker(&node, Version::V5, "forgetful");
     assert_eq!([job(&client.recv()).1, job(&client.recv_publish()).1], [0, 1]);
@@ -272,7 +299,7 @@ fn a_missing_acknowledgement_times_out_although_a_later_one_has_come() {
 
 #[test]
 fn a_busy_worker_holds_up_only_its_own_job() {
-    let node = nodes::one(&format!("{JOBS}jobs_per_worker = 1\n"), &[]);
+    let node = nodes::one(JOBS, &[]);
     publish(&node, (0..200).map(|number| (format!("jobs/{number}"), number.to_string())));
     let mut busy = worker(&node, Version::V311, "busy");
     job(&busy.recv());
@@ -283,7 +310,7 @@ fn a_busy_worker_holds_up_only_its_own_job() {
 
 #[test]
 fn skip_gives_up_the_job_that_is_retried_and_not_an_older_one() {
-    let node = nodes::one(&format!("{JOBS}partitions = 1\nretry_delay_ms = 600000\n"), &[]);
+    let node = nodes::one(&format!("{JOBS}{AT_ONCE}retry_delay_ms = 600000\n"), &[]);
     publish(&node, jobs(0..2));
     let mut client = worker(&node, Version::V5, "worker");
     let [slow, bad] = [client.recv(), client.recv()];
@@ -301,7 +328,7 @@ fn skip_gives_up_the_job_that_is_retried_and_not_an_older_one() {
 /// The worker's node dies too, so only the partition can know.
 #[test]
 fn the_count_of_deliveries_and_finished_jobs_survive_a_failover() {
-    let mut nodes = nodes::three(&format!("{JOBS}partitions = 1\nretry_delay_ms = 1\n"), &[]);
+    let mut nodes = nodes::three(&format!("{JOBS}{AT_ONCE}retry_delay_ms = 1\n"), &[]);
     publish(&nodes[0], jobs(0..2));
     let victim = nodes.remove(leader_of_jobs(&nodes));
     let mut doomed = worker(&victim, Version::V5, "doomed");
@@ -319,7 +346,7 @@ fn the_count_of_deliveries_and_finished_jobs_survive_a_failover() {
 
 #[test]
 fn a_planned_change_of_leader_repeats_no_job() {
-    let mut nodes = nodes::three(&format!("{JOBS}partitions = 1\n"), &[]);
+    let mut nodes = nodes::three(&format!("{JOBS}{AT_ONCE}"), &[]);
     publish(&nodes[0], jobs(0..4));
     let leader = nodes.remove(leader_of_jobs(&nodes));
     let mut client = worker(&nodes[0], Version::V5, "worker");

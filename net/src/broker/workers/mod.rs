@@ -8,7 +8,7 @@ pub use older::{Assignment, OlderCommand, WorkerReport};
 use super::Broker;
 use bifro_core::event::{Event, EventKind};
 use bifro_core::ids::{InboxSeq, PublisherKey, Slot};
-use bifro_core::jobs::{Consumer, Fate, Handout, JobCatalog, Offer};
+use bifro_core::jobs::{Consumer, Departure, Fate, Handout, JobCatalog, Offer};
 use bifro_core::message::{Message, MessageView};
 use bifro_core::queue::{EntryId, PartitionEntry, WORKER_PREFIX};
 use bifro_core::time::{Calendar, Instant};
@@ -131,7 +131,7 @@ impl Broker {
         let found = self.clients.with_session(slot, |session, cx, _| {
             let with_terms = |offer: Offer| {
                 let terms = self.workers.catalog.terms(&cx.tenant.name, &offer.queue)?;
-                Some((Offer { window: offer.window.min(terms.window), ..offer }, terms.ack_timeout))
+                Some((Offer { window: offer.window.min(terms.window), ..offer }, terms))
             };
             (session.tenant(), session.offers(cx).filter_map(with_terms).collect())
         });
@@ -182,8 +182,12 @@ impl Broker {
             self.workers.changed.remove(&slot);
             self.workers.older.remove(slot);
             let own_reasons = [Reason::SERVER_SHUTTING_DOWN, Reason::USE_ANOTHER_SERVER, Reason::SERVER_BUSY];
-            let are_innocent = matches!(closed, Closed::Server(reason) if own_reasons.contains(&reason));
-            self.services.ask().with_crew(self.now, |crew| crew.close(self.now, slot, are_innocent));
+            let departure = match closed {
+                Closed::Server(reason) if own_reasons.contains(&reason) => Departure::SentAway,
+                Closed::ByClient => Departure::Orderly,
+                _ => Departure::Abrupt,
+            };
+            self.services.ask().with_crew(self.now, |crew| crew.close(self.now, slot, departure));
         }
     }
 }

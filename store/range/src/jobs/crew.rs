@@ -13,10 +13,9 @@ use alloc::collections::BTreeMap;
 use alloc::vec;
 use alloc::vec::Vec;
 use bifro_core::ids::{InboxSeq, NodeIdx, Slot, TenantIdx};
-use bifro_core::jobs::{Failure, Fate, Handout, Offer};
+use bifro_core::jobs::{Departure, Failure, Fate, Handout, JobTerms, Offer};
 use bifro_core::queue::Share;
 use bifro_core::time::{Instant, earlier};
-use core::time::Duration;
 
 /// What a [`Crew`] asks of its driver.
 #[derive(Debug, PartialEq, Eq)]
@@ -45,7 +44,7 @@ struct Worker {
     conn: Slot,
     tenant: TenantIdx,
     offer: Offer,
-    ack_timeout: Duration,
+    terms: JobTerms,
     sources: BTreeMap<Share, Source>,
     /// Set when it is retired and has no job left.
     kept_until: Option<Instant>,
@@ -73,11 +72,11 @@ impl Crew {
         self.workers.iter().map(|(&number, worker)| (worker.tenant, number, &worker.offer))
     }
 
-    /// Sets the queues that a connection works for, each with its `ack_timeout`.
-    pub fn set_offers(&mut self, now: Instant, conn: Slot, tenant: TenantIdx, offers: Vec<(Offer, Duration)>) {
+    /// Sets the queues that a connection works for, each with its terms.
+    pub fn set_offers(&mut self, now: Instant, conn: Slot, tenant: TenantIdx, offers: Vec<(Offer, JobTerms)>) {
         let desk = self.desks.entry(conn).or_default();
         let mut before = core::mem::take(&mut desk.workers);
-        for (offer, ack_timeout) in offers {
+        for (offer, terms) in offers {
             let known = before.extract_if(.., |number| self.workers[number].offer.queue == offer.queue).next();
             self.last_number += u64::from(known.is_none());
             let number = known.unwrap_or(self.last_number);
@@ -86,22 +85,27 @@ impl Crew {
                 self.effects.push(CrewEffect::Announce(tenant, number, FromWorker::Offers(offer.clone())));
             }
             let sources = old.map(|old| old.sources).unwrap_or_default();
-            self.workers.insert(number, Worker { conn, tenant, offer, ack_timeout, sources, kept_until: None });
+            self.workers.insert(number, Worker { conn, tenant, offer, terms, sources, kept_until: None });
             desk.workers.push(number);
         }
         before.into_iter().for_each(|number| self.retire(now, number));
         self.send(now, conn);
     }
 
-    /// A connection has ended. If the broker has ended it for its own reasons, its jobs `are_innocent`.
-    pub fn close(&mut self, now: Instant, conn: Slot, are_innocent: bool) {
-        self.clear_desk(now, conn, (!are_innocent).then_some(Failure::Crashed));
+    /// A connection has ended.
+    pub fn close(&mut self, now: Instant, conn: Slot, departure: Departure) {
+        let fate = match departure {
+            Departure::SentAway => Fate::Returned,
+            Departure::Orderly if self.desks.get(&conn).is_some_and(Desk::may_have_had_enough) => Fate::Suspected,
+            Departure::Orderly | Departure::Abrupt => Fate::Failed(Failure::Crashed),
+        };
+        self.clear_desk(now, conn, fate);
     }
 
     /// The deliveries with these tickets have ended.
     pub fn finish(&mut self, now: Instant, conn: Slot, tickets: impl IntoIterator<Item = InboxSeq>, fate: Fate) {
         for ticket in tickets {
-            if let Some(task) = self.desks.get_mut(&conn).and_then(|desk| desk.finish(now, ticket)) {
+            if let Some(task) = self.desks.get_mut(&conn).and_then(|desk| desk.finish(now, ticket, fate)) {
                 self.end_delivery(now, conn, &task, fate);
             }
         }
@@ -112,7 +116,7 @@ impl Crew {
     pub fn handle_order(&mut self, now: Instant, node: NodeIdx, message: ToWorker) {
         let ToWorker { worker: number, from, share, order } = message;
         let Some(worker) = self.workers.get_mut(&number) else { return };
-        let Worker { conn, ack_timeout, offer: Offer { window, .. }, .. } = *worker;
+        let Worker { conn, terms: JobTerms { ack_timeout, is_paced, .. }, offer: Offer { window, .. }, .. } = *worker;
         let source = worker.sources.entry(share).or_insert(Source { node, dispatcher: from, fates: BTreeMap::new() });
         if from < source.dispatcher {
             return;
@@ -130,7 +134,8 @@ impl Crew {
                 self.effects.push(CrewEffect::Tell(node, number, answer));
             }
             Order::Take(jobs) => {
-                let tasks = jobs.into_iter().map(|job| Task { worker: number, share, job, window, ack_timeout });
+                let tasks =
+                    jobs.into_iter().map(|job| Task { worker: number, share, job, window, is_paced, ack_timeout });
                 match self.desks.get_mut(&conn).filter(|_| window > 0) {
                     Some(desk) => tasks.for_each(|task| desk.push(task)),
                     None => tasks.for_each(|task| self.report(&task, Fate::Returned)),
@@ -170,7 +175,7 @@ impl Crew {
                     self.end_delivery(now, conn, &task, Fate::Failed(Failure::Overdue));
                 } else {
                     self.effects.push(CrewEffect::Dismiss(conn));
-                    self.clear_desk(now, conn, Some(Failure::Overdue));
+                    self.clear_desk(now, conn, Fate::Failed(Failure::Overdue));
                 }
             }
             self.send(now, conn);
@@ -194,7 +199,7 @@ impl Crew {
                 }
             }
         }
-        let deadline = desk.deadline();
+        let deadline = desk.deadline().or(desk.trial_at());
         self.check_by(deadline);
     }
 
@@ -229,11 +234,10 @@ impl Crew {
         self.effects.push(CrewEffect::Tell(*node, task.worker, reports));
     }
 
-    /// Ends all work of a connection. Only a job that it has alone is blamed for the `failure`.
-    fn clear_desk(&mut self, now: Instant, conn: Slot, failure: Option<Failure>) {
+    /// Ends all work of a connection. Only a job that it has alone is blamed for a failure.
+    fn clear_desk(&mut self, now: Instant, conn: Slot, fate: Fate) {
         let Some(desk) = self.desks.get_mut(&conn) else { return };
-        let is_alone = desk.sent().len() == 1;
-        let fate = failure.map_or(Fate::Returned, |it| if is_alone { Fate::Failed(it) } else { Fate::Suspected });
+        let fate = if matches!(fate, Fate::Failed(_)) && desk.sent().len() > 1 { Fate::Suspected } else { fate };
         core::mem::take(&mut desk.workers).into_iter().for_each(|number| self.retire(now, number));
         let sent = Vec::from_iter(self.desks.remove(&conn).into_iter().flat_map(Desk::into_sent));
         sent.iter().for_each(|task| self.report(task, fate));

@@ -1,11 +1,19 @@
 //! The jobs of one connection: those that it has, and those that wait for room.
 //!
 //! Many workers handle their jobs one after the other. So the time of a job runs only while it is the oldest.
+//!
+//! **Pace.** Some libraries send no PUBACK while they have jobs to read. So a worker begins with one job, and gets only
+//! as many as it can finish well within the time for one.
+//!
+//! **Trial.** A worker that disconnects after an answer may have planned that, or the next job may have ended it. To
+//! find out, a job to which that happens repeatedly is sent only after the worker has had time to leave.
 
 use super::Job;
+use super::limits::{LEAVING_TIME, STAYING_ANSWERS, STOCK_DIVISOR, STOCK_TIME_MAX, TRIAL_DELIVERY};
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use bifro_core::ids::InboxSeq;
+use bifro_core::jobs::{Failure, Fate};
 use bifro_core::queue::Share;
 use bifro_core::time::Instant;
 use core::time::Duration;
@@ -17,13 +25,22 @@ pub(super) struct Task {
     pub(super) share: Share,
     pub(super) job: Job,
     pub(super) window: u16,
+    pub(super) is_paced: bool,
     pub(super) ack_timeout: Duration,
+}
+
+impl Task {
+    const fn is_on_trial(&self) -> bool {
+        self.job.is_suspect && self.job.id.delivery >= TRIAL_DELIVERY
+    }
 }
 
 #[derive(Debug)]
 struct Sent {
     ticket: InboxSeq,
     at: Instant,
+    /// The jobs that the worker had then, with this one.
+    depth: usize,
     task: Task,
 }
 
@@ -39,6 +56,9 @@ pub(super) struct Desk {
     /// When the client last answered its oldest job.
     advanced_at: Instant,
     newest_answered: Option<InboxSeq>,
+    answers: u64,
+    /// The jobs that its pace allows besides the oldest.
+    stock: usize,
 }
 
 impl Desk {
@@ -64,18 +84,31 @@ impl Desk {
 
     /// Sends the next job if there is room for it, and returns its ticket.
     pub(super) fn send_next(&mut self, now: Instant) -> Option<(InboxSeq, &Task)> {
-        let (oldest, used) = (self.sent.front(), self.sent.len() + self.overdue.len());
+        let (count, may_leave) = (self.sent.len(), self.trial_at().is_some_and(|at| now < at));
         let task = self.waiting.pop_front_if(|next| {
-            oldest.is_none_or(|oldest| !oldest.task.job.is_suspect && !next.job.is_suspect && used < next.window.into())
+            let Some(oldest) = self.sent.front() else { return !may_leave };
+            let has_room = count + self.overdue.len() < next.window.into() && (count <= self.stock || !next.is_paced);
+            has_room && !oldest.task.job.is_suspect && !next.job.is_suspect
         })?;
         let ticket = InboxSeq(InboxSeq::FIRST_TICKET.0 + self.tickets_used);
         self.tickets_used += 1;
-        self.sent.push_back(Sent { ticket, at: now, task });
+        self.sent.push_back(Sent { ticket, at: now, depth: count + 1, task });
         self.sent.back().map(|sent| (ticket, &sent.task))
     }
 
+    /// When the next job is sent, if it only waits for the worker to stay.
+    pub(super) fn trial_at(&self) -> Option<Instant> {
+        let may_leave = self.sent.is_empty() && (1..STAYING_ANSWERS).contains(&self.answers);
+        (may_leave && self.waiting.front()?.is_on_trial()).then(|| self.advanced_at + LEAVING_TIME)
+    }
+
+    /// Whether a worker that disconnects now may just have done as many jobs as it wanted.
+    pub(super) fn may_have_had_enough(&self) -> bool {
+        self.answers > 0 && !self.sent().any(Task::is_on_trial)
+    }
+
     /// Ends a delivery. Returns `None` if it has ended before.
-    pub(super) fn finish(&mut self, now: Instant, ticket: InboxSeq) -> Option<Task> {
+    pub(super) fn finish(&mut self, now: Instant, ticket: InboxSeq, fate: Fate) -> Option<Task> {
         let Ok(at) = self.sent.binary_search_by_key(&ticket, |sent| sent.ticket) else {
             self.overdue.retain(|&overdue| overdue != ticket);
             return None;
@@ -84,7 +117,22 @@ impl Desk {
             self.advanced_at = now;
         }
         self.newest_answered = self.newest_answered.max(Some(ticket));
-        self.sent.remove(at).map(|sent| sent.task)
+        let sent = self.sent.remove(at)?;
+        if matches!(fate, Fate::Done | Fate::Failed(Failure::Refused(_))) {
+            self.note_answer(now, &sent);
+        }
+        Some(sent.task)
+    }
+
+    fn note_answer(&mut self, now: Instant, sent: &Sent) {
+        self.answers += 1;
+        self.stock = (self.stock + 1).min(sent.task.window.into());
+        // A job that was overtaken has not made others wait.
+        if self.newest_answered == Some(sent.ticket) {
+            let time = STOCK_TIME_MAX.min(sent.task.ack_timeout / STOCK_DIVISOR);
+            let fitting = sent.depth as u128 * time.as_micros() / now.since(sent.at).as_micros().max(1);
+            self.stock = self.stock.min(fitting.saturating_sub(1) as usize);
+        }
     }
 
     pub(super) fn deadline(&self) -> Option<Instant> {

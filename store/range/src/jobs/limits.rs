@@ -5,7 +5,7 @@ use bifro_core::timing::{FAILOVER, LINK_IDLE};
 use core::time::Duration;
 
 /// Unfinished jobs that a dispatcher has in memory. The note of its partition has room for as many. At this limit,
-/// later jobs wait on disk, whatever their keys are.
+/// later jobs wait on disk, whatever their keys are. Otherwise a new leader would not know which of them are done.
 pub const OPEN_JOBS_MAX: usize = NOTE_ITEMS_MAX;
 
 /// The bytes of these jobs, unless the memory budget allows less. The last job may exceed the limit.
@@ -28,6 +28,21 @@ pub(super) const SLOW_FACTOR: u32 = 4;
 
 /// Shorter delays are noise of the network and the scheduler.
 pub(super) const SLOW_FROM: Duration = Duration::from_millis(20);
+
+/// A paced worker has jobs for this part of its `ack_timeout`. The rest is for jobs that take longer than expected.
+pub(super) const STOCK_DIVISOR: u32 = 3;
+
+/// And for this time at most, because its pings wait behind its jobs. The usual Keep Alive is a minute.
+pub(super) const STOCK_TIME_MAX: Duration = Duration::from_secs(20);
+
+/// From this delivery on, a suspect is on trial. It has been sent with other jobs, and alone.
+pub(super) const TRIAL_DELIVERY: u32 = 3;
+
+/// How long a worker has for leaving after an answer, before it gets a job that is on trial.
+pub(super) const LEAVING_TIME: Duration = Duration::from_secs(2);
+
+/// After this many answers, a worker is unlikely to leave just before a certain job. So a trial does not wait.
+pub(super) const STAYING_ANSWERS: u64 = 16;
 
 /// The pause before a retry doubles this often.
 pub(super) const DOUBLINGS_MAX: u32 = 6;

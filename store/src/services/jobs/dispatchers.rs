@@ -9,7 +9,7 @@ use crate::services::dist::DistService;
 use crate::services::inbox::InboxService;
 use bifro_core::admin::Reply;
 use bifro_core::ids::{RangeIdx, TenantIdx};
-use bifro_core::jobs::{JobCatalog, JobCommand, JobReport, JobTerms, Offer};
+use bifro_core::jobs::{JobCatalog, JobCommand, JobReport, JobTerms, Offer, Trouble};
 use bifro_core::queue::{LogKind, PartitionId, PartitionOp, PartitionOutcome, QueueSelector, Share};
 use bifro_core::tenant::{TenantCtx, TenantName};
 use bifro_core::time::Instant;
@@ -227,7 +227,10 @@ impl Dispatchers {
 
     fn report(&self, ((tenant, name), queue): (&QueueName, &Queue)) -> JobReport {
         let mut active = queue.workers.values().filter(|offer| offer.window > 0);
-        let trouble = |it: &Running| it.machine.as_ref()?.trouble().map(|trouble| (it.partition.clone(), trouble));
+        let trouble = |it: &Running| {
+            let trouble = it.machine.as_ref()?.trouble().or(it.is_crowded.then_some(Trouble::Crowded))?;
+            Some((it.partition.clone(), trouble))
+        };
         JobReport {
             tenant: tenant.clone(),
             queue: name.clone(),

@@ -27,6 +27,9 @@ pub(super) const QOS_0: &str =
 
 const LETTERS_FULL: &str = "there is no room for more dead letters: replay or purge them, or raise max_mib";
 
+const CROWDED: &str = "so many jobs wait for busy keys that free workers cannot get later ones: \
+                       use more keys or more partitions, or look for a slow worker";
+
 /// The workers of a queue, on all nodes.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Staff {
@@ -101,6 +104,7 @@ pub(super) fn condition(queues: &Queues, partition: &PartitionKey) -> Option<Con
         Some(Trouble::LettersFull) => (QueueState::Held, Some(LETTERS_FULL.to_owned())),
         Some(Trouble::Retrying(Some(failure))) => (QueueState::Retrying, Some(format!("a job is retried: {failure}"))),
         Some(Trouble::Retrying(None)) => (QueueState::Retrying, Some("a job is retried".to_owned())),
+        Some(Trouble::Crowded) => (QueueState::Running, Some(CROWDED.to_owned())),
         None if queues.workers.of(&partition.queue()).count == 0 => {
             return Some(Condition::idle(QueueState::Waiting, None));
         }

@@ -1,10 +1,11 @@
 //! One worker, and dispatchers that are named by their partition and their term.
 
 use super::*;
+use crate::jobs::limits::STAYING_ANSWERS;
 use alloc::format;
 use alloc::string::String;
 use bifro_core::ids::{InboxSeq, NodeIdx, Slot, TenantIdx};
-use core::time::Duration;
+use bifro_core::jobs::Departure;
 
 const CONN: Slot = Slot { index: 1, generation: 1 };
 const NODE: NodeIdx = NodeIdx(1);
@@ -32,12 +33,16 @@ struct Rig(Crew);
 impl Rig {
     /// The worker has a second for each job. The first partition has given it `count` jobs.
     fn new(window: u8, count: u8) -> Self {
+        Self::with(TERMS, window, count)
+    }
+
+    fn with(terms: JobTerms, window: u8, count: u8) -> Self {
         let (mut rig, offer) =
             (Self(Crew::default()), Offer { queue: "q".into(), window: window.into(), acknowledges: true });
-        rig.0.set_offers(at(0), CONN, TenantIdx(0), vec![(offer, Duration::from_secs(1))]);
+        rig.0.set_offers(at(0), CONN, TenantIdx(0), vec![(offer, terms)]);
         assert_eq!(rig.order(0, 1, Order::Greet), [&format!("offers {window}"), "p0t1:"]);
         assert_eq!(rig.order(1, 1, Order::Greet), ["p1t1:"]);
-        let sent = format!("send {:?}", Vec::from_iter(0..count.min(window)));
+        let sent = format!("send {:?}", Vec::from_iter(0..count.min(if terms.is_paced { 1 } else { window })));
         assert_eq!(rig.order(0, 1, Order::Take((0..count).map(job).collect())), [sent]);
         rig
     }
@@ -78,7 +83,7 @@ fn a_suspect_is_alone_among_the_jobs_of_all_partitions() {
     assert_eq!(rig.order(1, 1, Order::Recall), NOTHING);
     assert_eq!(rig.finish(0, 0, Fate::Done), ["p0t1: 0 Done", "send [7]"]);
     assert_eq!(
-        rig.call(|crew| crew.close(at(0), CONN, false)),
+        rig.call(|crew| crew.close(at(0), CONN, Departure::Abrupt)),
         ["offers 0", "p0t1: 1 Returned", "p1t1: 7 Failed(Crashed)"]
     );
 }
@@ -130,5 +135,52 @@ fn a_worker_that_unsubscribes_finishes_its_jobs_and_stays_until_that_is_durable(
 fn a_lost_link_and_a_stop_of_the_broker_blame_no_job() {
     let mut rig = Rig::new(1, 2);
     assert_eq!(rig.call(|crew| crew.link_down(at(0), NODE)), NOTHING);
-    assert_eq!(rig.call(|crew| crew.close(at(0), CONN, true)), ["offers 0", "p0t1: 0 Returned", "gone"]);
+    assert_eq!(rig.call(|crew| crew.close(at(0), CONN, Departure::SentAway)), ["offers 0", "p0t1: 0 Returned", "gone"]);
+}
+
+/// The worker answers only when it has done all jobs that it has.
+#[test]
+fn a_paced_worker_has_no_more_jobs_than_it_can_do_in_time() {
+    for (timeout_s, job_ms, expected) in [(60, 1, 64), (60, 5_000, 4), (60, 35_000, 1), (3, 2_000, 1), (900, 5_000, 4)]
+    {
+        let mut rig = Rig::with(JobTerms { is_paced: true, ack_timeout: timeout_s * SECOND, ..TERMS }, 64, 200);
+        let (mut held, mut most) = (0..1, 0);
+        while !held.is_empty() {
+            let (ms, mut sent) = (held.end * job_ms, held.end);
+            assert_eq!(rig.wait(ms), NOTHING);
+            for effect in held.clone().flat_map(|nth| rig.finish(ms, nth, Fate::Done)) {
+                sent += effect.strip_prefix("send").map_or(0, |jobs| jobs.split(',').count() as u64);
+            }
+            (most, held) = (most.max(sent - held.end), held.end..sent);
+        }
+        assert!(held.end == 200 && (expected / 2..=expected).contains(&most), "{job_ms} ms: {most} jobs");
+    }
+}
+
+#[test]
+fn an_expired_job_says_nothing_about_the_pace_and_an_overtaken_one_does_not_lower_it() {
+    let mut rig = Rig::with(JobTerms { is_paced: true, ..TERMS }, 64, 9);
+    assert_eq!(rig.finish(0, 0, Fate::Expired)[1], "send [1]");
+    assert_eq!(rig.finish(0, 1, Fate::Done)[1], "send [2, 3]");
+    assert_eq!(rig.finish(0, 3, Fate::Done)[1], "send [4, 5]");
+    assert_eq!(rig.finish(900, 2, Fate::Done)[1], "send [6, 7]");
+}
+
+#[test]
+fn a_job_is_blamed_for_a_disconnect_only_if_the_worker_was_not_leaving_anyway() {
+    for (answers, delivery, leaves_at_ms, expected) in [
+        (1, 2, 100, "Suspected"),
+        (1, 3, 1_900, "Returned"),
+        (1, 3, 2_100, "Failed(Crashed)"),
+        (STAYING_ANSWERS, 3, 100, "Failed(Crashed)"),
+    ] {
+        let mut rig = Rig::new(64, answers as u8);
+        (0..answers).for_each(|nth| _ = rig.finish(0, nth, Fate::Done));
+        rig.order(1, 1, Order::Take(vec![Job { id: id(7, delivery), is_suspect: true, ..job(7) }]));
+        rig.wait(leaves_at_ms);
+        let effects = rig.call(|crew| crew.close(at(leaves_at_ms), CONN, Departure::Orderly));
+        assert_eq!(effects, ["offers 0", &format!("p1t1: 7 {expected}")]);
+    }
+    let at_its_first_job = Rig::new(64, 1).call(|crew| crew.close(at(0), CONN, Departure::Orderly));
+    assert_eq!(at_its_first_job, ["offers 0", "p0t1: 0 Failed(Crashed)"]);
 }

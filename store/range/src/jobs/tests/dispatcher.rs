@@ -4,12 +4,8 @@ use super::*;
 use crate::jobs::limits::{OPEN_BYTES_MAX, OPEN_JOBS_MAX, ORDER_BYTES_MAX, STEP_MAX};
 use alloc::format;
 use alloc::string::{String, ToString};
-use bifro_core::jobs::{JobTerms, Trouble};
+use bifro_core::jobs::Trouble;
 use bifro_core::queue::{Batch, Note, Position, Settlement};
-use core::time::Duration;
-
-const SECOND: Duration = Duration::from_secs(1);
-const TERMS: JobTerms = JobTerms { ack_timeout: SECOND, deliveries_max: 3, retry_delay: SECOND, window: 64 };
 
 const fn worker(number: u64) -> WorkerRef {
     WorkerRef { site: Site::here(ShardId(0)), number }

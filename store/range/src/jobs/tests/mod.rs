@@ -7,10 +7,14 @@ use super::*;
 use alloc::vec;
 use alloc::vec::Vec;
 use bifro_core::ids::ShardId;
-use bifro_core::jobs::{Failure, Fate, Offer};
+use bifro_core::jobs::{Failure, Fate, JobTerms, Offer};
 use bifro_core::queue::{Entries, PartitionEntry, Share};
 use bifro_core::time::Instant;
+use core::time::Duration;
 
+const SECOND: Duration = Duration::from_secs(1);
+const TERMS: JobTerms =
+    JobTerms { ack_timeout: SECOND, deliveries_max: 3, retry_delay: SECOND, window: 64, is_paced: false };
 const SHARE: Share = Share { partitions: 2, key_level: 0, index: 0 };
 const REFUSED: Fate = Fate::Failed(Failure::Refused(0x80));
 const NOTHING: [&str; 0] = [];

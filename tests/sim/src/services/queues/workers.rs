@@ -24,6 +24,7 @@ const TERMS: JobTerms = JobTerms {
     deliveries_max: DELIVERIES_MAX,
     retry_delay: Duration::from_millis(10),
     window: 16,
+    is_paced: true,
 };
 
 /// Mean interval between a worker's attempts to connect.
