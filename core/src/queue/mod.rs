@@ -144,6 +144,8 @@ pub enum PartitionOp {
     /// Read the kept entries and then the backlog, from a place on. Some that were received before this time, in
     /// microseconds since 1970, are skipped.
     ReadKept(Position, u64),
+    /// Answered as [`Self::Peek`], with the entries that a replay leaves out: dead letters that were delivered later.
+    PeekRepeats,
     /// Deliver the entries from a place on again, with new ids. The reader is fenced off.
     Rewind {
         /// The place.

@@ -85,6 +85,25 @@ fn a_replay_that_is_repeated_after_a_failover_takes_effect_once() {
 }
 
 #[test]
+fn a_message_comes_once_in_a_replay_however_often_it_was_a_dead_letter() {
+    let (node, service) = (nodes::one("", &[]), Service::new());
+    service.answer(|request| if request.json()["payload"] == "2" { 422 } else { 200 });
+    Api::of(&node).ok("PUT /connector", &hook("jobs", &service));
+    publish(&node, ["1", "2", "3"].map(|payload| ("jobs/a", payload)));
+    for status in [422, 200] {
+        assert_eq!(until_empty(&node, "jobs")["dead_letters"], 1);
+        service.answer(move |_| status);
+        Api::of(&node).ok("POST /queue/replay", &json!({ "name": "jobs" }));
+    }
+    until_empty(&node, "jobs");
+    assert_eq!(replay(&node, &["--since", "1h"]), 3);
+    until_empty(&node, "jobs");
+    assert_eq!(service.payloads(), ["1", "3", "2", "1", "2", "3"]);
+    Api::of(&node).ok("PUT /queue", &json!({ "name": "copy", "filters": ["#"] }));
+    assert_eq!(replay(&node, &["--since", "1h", "--into", "copy"]), 3);
+}
+
+#[test]
 fn a_copy_that_is_larger_than_its_target_waits_for_the_delivery() {
     let (node, service) = (nodes::one(JOBS, &[]), Service::new());
     publish(&node, large_jobs(120));

@@ -12,7 +12,7 @@ use bifro_api_types::queues::{QueueState, ReplayProgress};
 use bifro_api_types::{Problem, Timestamp};
 use bifro_core::ids::keyed_hash;
 use bifro_core::queue::{
-    Batch, Entries, EntryId, PartitionEntry, PartitionId, PartitionOp, PartitionOutcome, Position,
+    Batch, Entries, EntryId, Note, PartitionEntry, PartitionId, PartitionOp, PartitionOutcome, Position,
 };
 use bifro_mqtt::topic::filter_matches;
 use std::collections::{BTreeMap, VecDeque};
@@ -103,7 +103,11 @@ impl Replay {
                     batch.from.messages.saturating_sub(start.messages)
                 )));
             }
-            Some((shape, _)) => self.make_copies(walk, &source.key.id, (&batch, end), shape),
+            Some((shape, _)) => {
+                let answer = operate(api, &source.key, PartitionOp::PeekRepeats).await?;
+                let PartitionOutcome::Resumed(_, repeats) = answer else { return Err(deleted()) };
+                self.make_copies(walk, &source.key.id, (&batch, end), &repeats, shape);
+            }
             None if self.rewind(api, walk, source, &batch).await? => next = end,
             None => {}
         }
@@ -131,11 +135,19 @@ impl Replay {
     }
 
     /// Each pair of partitions has its own incarnation, so that the numbers rise for each reader of the target.
-    fn make_copies(&self, walk: &mut Walk, source: &PartitionId, (batch, end): (&Batch, Position), shape: &Shape) {
+    fn make_copies(
+        &self,
+        walk: &mut Walk,
+        source: &PartitionId,
+        (batch, end): (&Batch, Position),
+        repeats: &Note,
+        shape: &Shape,
+    ) {
         let incarnation = |target: &PartitionId| keyed_hash(self.token(), &[format!("{source}/{target}").as_bytes()]);
         let mut parts = Vec::from_iter(shape.partitions().map(|id| (incarnation(&id), id, Vec::new())));
         for (entry, behind) in batch.iter().take_while(|(_, behind)| behind.messages <= end.messages) {
             if self.received_us.contains(&entry.received_at_us)
+                && !repeats.is_settled(behind.messages - 1)
                 && shape.terms.filters.iter().any(|filter| filter_matches(filter, entry.topic))
             {
                 let (incarnation, _, entries) = &mut parts[usize::from(shape.first.index_of(entry.topic))];

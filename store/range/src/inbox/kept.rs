@@ -4,14 +4,17 @@
 //!
 //! A replay moves the head back. That is one small change, so it needs no room, keeps the order, and a failover finds
 //! it done or not done. Targets skip ids that they know, so replayed entries are read with another incarnation.
+//!
+//! A dead letter that goes back into the backlog is in the log twice. Its second entry is a *repeat*. A replay marks the
+//! delivered repeats as settled, so that each message comes once.
 
-use super::log::{read_position, write_position};
+use super::log::{read_position, read_runs, write_position, write_runs};
 use crate::limits::{KEPT_SEGMENTS, KEPT_SEGMENTS_MAX, REPLAYS_MAX};
 use crate::record::{Reader, RecordError, Writer};
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use bifro_core::ids::keyed_hash;
-use bifro_core::queue::{Batch, Position};
+use bifro_core::queue::{Batch, Note, Position};
 use core::ops::Range;
 
 /// The entries from a place up to the next segment, or up to the head.
@@ -38,6 +41,8 @@ pub(super) struct Kept {
     segments: VecDeque<Segment>,
     /// Where they overlap, the last one holds.
     replays: Vec<Replay>,
+    /// Only its runs are used. When it is full, the oldest run counts as ordinary entries.
+    repeats: Note,
     /// Its record is out of date.
     pub(super) is_changed: bool,
 }
@@ -98,6 +103,28 @@ impl Kept {
         self.segments.clear();
     }
 
+    /// Remembers new repeats. The log has no entry before `first`.
+    pub(super) fn add_repeats(&mut self, ordinals: Range<u64>, first: Position) {
+        if self.keep_s > 0 && !ordinals.is_empty() {
+            let displaced = self.repeats.runs().next().filter(|_| self.repeats.is_full());
+            self.repeats.forget_before(displaced.map_or(0, |run| run.end).max(first.messages));
+            self.repeats.settle_run(ordinals);
+            self.is_changed = true;
+        }
+    }
+
+    /// The repeats that are before the head, or are settled in the reader's note.
+    pub(super) fn delivered_repeats(&self, head: Position, note: &Note) -> Note {
+        let mut found = Note::default();
+        let mut delivered = core::iter::once(0..head.messages).chain(note.runs()).peekable();
+        let mut repeats = self.repeats.runs().peekable();
+        while let Some((a, b)) = delivered.peek().zip(repeats.peek()) {
+            found.settle_run(a.start.max(b.start)..a.end.min(b.end));
+            _ = if a.end < b.end { delivered.next() } else { repeats.next() };
+        }
+        found
+    }
+
     /// The count of a recent replay.
     pub(super) fn replayed_by(&self, token: u64) -> Option<u64> {
         self.replays.iter().find(|replay| replay.token == token).map(|replay| replay.count)
@@ -137,6 +164,7 @@ impl Kept {
         for Replay { token, epoch, ordinals, count } in &self.replays {
             [*token, *epoch, ordinals.start, ordinals.end, *count].into_iter().for_each(|number| writer.u64(number));
         }
+        write_runs(writer, &self.repeats);
     }
 
     /// Leaves out the segments that the log no longer has.
@@ -149,6 +177,9 @@ impl Kept {
         for _ in 0..value.count()? {
             let (token, epoch) = (value.u64()?, value.u64()?);
             kept.replays.push(Replay { token, epoch, ordinals: value.u64()?..value.u64()?, count: value.u64()? });
+        }
+        if !value.is_at_end() {
+            kept.repeats = read_runs(value)?;
         }
         Ok(kept)
     }

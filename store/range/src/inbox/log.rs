@@ -13,7 +13,7 @@ use crate::limits::{CHUNK_BYTES, CHUNKS_REMOVED_PER_STEP_MAX};
 use crate::record::{Reader, RecordError, Writer};
 use alloc::vec::Vec;
 use bifro_core::ids::Slot;
-use bifro_core::queue::{Batch, Entries, LogKind, LogState, PartitionEntry, Position};
+use bifro_core::queue::{Batch, Entries, LogKind, LogState, Note, PartitionEntry, Position};
 
 #[derive(Debug)]
 pub(super) struct Log {
@@ -188,4 +188,17 @@ pub(super) fn write_position(writer: &mut Writer<'_>, Position { messages, bytes
 
 pub(super) fn read_position(value: &mut Reader<'_>) -> Result<Position, RecordError> {
     Ok(Position { messages: value.u64()?, bytes: value.u64()?, chunk: value.u64()?, offset: value.u64()? })
+}
+
+pub(super) fn write_runs(writer: &mut Writer<'_>, note: &Note) {
+    writer.count(note.runs().len());
+    note.runs().flat_map(|run| [run.start, run.end]).for_each(|number| writer.u64(number));
+}
+
+pub(super) fn read_runs(value: &mut Reader<'_>) -> Result<Note, RecordError> {
+    let mut note = Note::default();
+    for _ in 0..value.count()? {
+        note.settle_run(value.u64()?..value.u64()?);
+    }
+    Ok(note)
 }

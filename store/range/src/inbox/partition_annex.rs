@@ -5,6 +5,7 @@
 //! forward, deletes chunks and deletes partitions. The load drops what that has outdated.
 
 use super::accounts::Key;
+use super::log::{read_runs, write_runs};
 use super::partition::{Partition, Partitions};
 use super::summaries::{READERS, key_of};
 use crate::changes::Changes;
@@ -44,8 +45,7 @@ impl Progress {
     fn write(&self, writer: &mut Writer<'_>) {
         let Self { settlement: (epoch, serial), note, expired, left_out, copied, .. } = self;
         [epoch, serial, expired, left_out].into_iter().for_each(|number| writer.u64(*number));
-        writer.count(note.runs().len());
-        note.runs().flat_map(|run| [run.start, run.end]).for_each(|number| writer.u64(number));
+        write_runs(writer, note);
         writer.count(note.counts().len());
         for (ordinal, count) in note.counts() {
             writer.u64(ordinal);
@@ -58,9 +58,7 @@ impl Progress {
     fn read(value: &mut Reader<'_>) -> Result<Self, RecordError> {
         let settlement = (value.u64()?, value.u64()?);
         let mut progress = Self { settlement, expired: value.u64()?, left_out: value.u64()?, ..Self::default() };
-        for _ in 0..value.count()? {
-            progress.note.settle_run(value.u64()?..value.u64()?);
-        }
+        progress.note = read_runs(value)?;
         for _ in 0..value.count()? {
             progress.note.set_deliveries(value.u64()?, value.u32()?);
         }

@@ -78,7 +78,7 @@ impl Partition {
     /// It may exceed the bound, because the reader of a full backlog may be waiting for room among the dead letters. A
     /// letter that came from the target was never in the backlog, so it stays a dead letter.
     pub(super) fn replay(&mut self, now_us: u64, letters: &Batch, changes: &mut Changes) -> PartitionOutcome {
-        let (mut replayed, is_first) = (0, letters.from == self.dead_letters.state.head);
+        let (start, is_first) = (self.backlog.state.tail.messages, letters.from == self.dead_letters.state.head);
         for (letter, behind) in letters.iter().filter(|_| is_first) {
             self.dead_letters.consume(behind);
             if letter.is_incoming {
@@ -86,10 +86,11 @@ impl Partition {
             } else {
                 let id = self.take_id(now_us);
                 self.backlog.append(&PartitionEntry { id, reason: "", ..letter }, changes);
-                replayed += 1;
             }
         }
-        PartitionOutcome::Done(replayed)
+        let (end, first) = (self.backlog.state.tail.messages, self.backlog.first());
+        self.backlog.kept.add_repeats(start..end, first);
+        PartitionOutcome::Done(end - start)
     }
 
     /// All entries up to the tail get new ids, because the target may have some that are not settled yet.
@@ -99,7 +100,9 @@ impl Partition {
         }
         self.recount();
         let (to, state, mut note) = (self.backlog.stored_from(to), self.backlog.state, self.progress.note.clone());
+        let repeats = self.backlog.kept.delivered_repeats(state.head, &note);
         note.forget_from(to.messages);
+        repeats.runs().for_each(|run| note.settle_run(run.start.max(to.messages)..run.end));
         let count = state.head.messages.saturating_sub(to.messages) + self.progress.note.settled() - note.settled();
         let replay = Replay { token, epoch: self.fence(now_us), ordinals: to.messages..state.tail.messages, count };
         if !self.backlog.kept.begin(replay, state.head) {

@@ -149,6 +149,10 @@ impl InboxTable {
                 return self.read(to, in_backlog(backlog.stored_from(from).max(first), None), effects);
             }
             PartitionOp::Peek => PartitionOutcome::Resumed(partition.epoch, partition.progress.note.clone().into()),
+            PartitionOp::PeekRepeats => {
+                let repeats = backlog.kept.delivered_repeats(backlog.state.head, &partition.progress.note);
+                PartitionOutcome::Resumed(partition.epoch, repeats.into())
+            }
             PartitionOp::Join(pool) => self.join_pool(slot, Stake::new(pool), effects),
             PartitionOp::Declare(terms, _) if (1..partition.revision).contains(&terms.revision) => {
                 PartitionOutcome::Done(0)
@@ -178,6 +182,7 @@ impl InboxTable {
             peer: None,
             rules: Box::default(),
             expires_at: None,
+            credentials: Default::default(),
         });
         let slot = self.open(tenant, &client, true, false, Presence::Detached { expires_at: None, will: None });
         self.put_detached(slot);

@@ -2,9 +2,10 @@
 
 use super::notes::settlement;
 use super::*;
+use crate::inbox::kept::Kept;
 use crate::limits::{COPIES_REMEMBERED_MAX, REPLAYS_MAX};
 use PartitionOp::{Copy, Forget, ReadKept, Rewind, Settle};
-use bifro_core::queue::EntryId;
+use bifro_core::queue::{EntryId, NOTE_ITEMS_MAX, Note};
 
 fn keeping(entries_max: u64) -> Rig {
     Rig::new(Terms { keep_s: 64, ..terms(entries_max, false) })
@@ -145,4 +146,31 @@ fn a_read_that_a_replay_has_overtaken_is_fenced() {
     let records = rig.settle(effects);
     assert_eq!(rig.run(rewind(Position::default(), 1)), Done(3));
     assert_eq!(rig.table.chunks_read(reading, records.into_iter()).unwrap(), Fenced);
+}
+
+#[test]
+fn a_replay_leaves_out_the_dead_letters_that_were_delivered_later() {
+    let mut rig = keeping(100);
+    rig.publish(0..4);
+    let batch = rig.next();
+    rig.run(Commit(rig.epoch, Some(behind(&batch, 4)), batch.iter().map(|(entry, _)| entry).collect()));
+    let letters = rig.batch(Read(LogKind::DeadLetters, Position::default()));
+    assert_eq!(rig.run(Replay(letters)), Done(4));
+    let upto = behind(&rig.next(), 1);
+    rig.run(Commit(rig.epoch, Some(upto), Entries::default()));
+    rig.run(Settle(settlement(&rig, 1, [6]).into()));
+    for (token, count) in [(1, 4), (2, 0)] {
+        rig.restart();
+        assert_eq!(rig.run(rewind(Position::default(), token)), Done(count));
+        assert_eq!(Vec::from_iter(rig.resume().runs()), [4..5, 6..7]);
+    }
+}
+
+#[test]
+fn at_the_limit_the_oldest_repeats_are_forgotten() {
+    let (mut kept, end) = (Kept::default(), Position { messages: u64::MAX, ..Position::default() });
+    kept.set_keep_s(1, 0);
+    (0..=NOTE_ITEMS_MAX as u64).for_each(|nth| kept.add_repeats(2 * nth..2 * nth + 1, Position::default()));
+    let repeats = kept.delivered_repeats(end, &Note::default());
+    assert_eq!((repeats.runs().len(), repeats.runs().next()), (NOTE_ITEMS_MAX, Some(2..3)));
 }
