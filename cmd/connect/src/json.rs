@@ -41,9 +41,18 @@ fn quoted_step(text: &str) -> Option<(Box<str>, &str)> {
     Some((strings.next()?.ok()?, inner[strings.byte_offset()..].strip_prefix(']')?))
 }
 
-/// Whether the text is a number as JSON writes it.
-pub(crate) fn is_number(text: &str) -> bool {
-    text.parse::<serde_json::Number>().is_ok()
+/// A decimal number as JSON writes it. Devices also write `+2`, `021.5`, `.5` and `5.`.
+pub(crate) fn as_number(text: &str) -> Option<Cow<'_, str>> {
+    let (text, is_json) = (text.trim(), |text: &str| text.parse::<serde_json::Number>().is_ok());
+    if is_json(text) {
+        return Some(text.into());
+    }
+    text.parse::<f64>().ok()?;
+    let (sign, unsigned) = (if text.starts_with('-') { "-" } else { "" }, text.trim_start_matches(['+', '-', '0']));
+    let (mantissa, exponent) = unsigned.split_at(unsigned.find(['e', 'E']).unwrap_or(unsigned.len()));
+    let zero = if mantissa.is_empty() || mantissa.starts_with('.') { "0" } else { "" };
+    let number = [sign, zero, mantissa.trim_end_matches('.'), exponent].concat();
+    is_json(&number).then(|| number.into())
 }
 
 /// A checked JSON text.

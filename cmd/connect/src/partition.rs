@@ -11,6 +11,24 @@ pub trait Partition: Sync {
 
     /// Shows the current fault to operators, or that there is none.
     fn report(&self, fault: Option<Fault>);
+
+    /// Counts that the reader has reached a limit.
+    fn count(&self, limit: Limit);
+}
+
+/// The limits of a reader that have a metric.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Limit {
+    /// The length of an array.
+    Elements,
+    /// The bytes that all records of a message repeat.
+    RepeatedBytes,
+    /// The depth of a value that a condition reads.
+    Nesting,
+    /// The bytes that a condition reads.
+    ConditionBytes,
+    /// The lanes that are held at once.
+    Holds,
 }
 
 /// The reader has lost its partition: to another reader, to another leader, or because it was deleted.

@@ -1,5 +1,6 @@
 //! A *record* is what a sink writes: a whole message, or one element of an array in it.
 
+use crate::Limit;
 use crate::json::{Document, Json};
 use bifro_core::queue::{EntryId, PartitionEntry};
 use std::fmt;
@@ -15,6 +16,7 @@ pub struct Decoded<'a> {
     entry: PartitionEntry<'a>,
     json: OnceLock<Result<Document, String>>,
     senml: OnceLock<Result<Document, String>>,
+    exceeded: OnceLock<Limit>,
 }
 
 fn root(parsed: &Result<Document, String>) -> Result<Json<'_>, String> {
@@ -24,7 +26,7 @@ fn root(parsed: &Result<Document, String>) -> Result<Json<'_>, String> {
 impl<'a> Decoded<'a> {
     /// Parses nothing yet.
     pub const fn new(entry: PartitionEntry<'a>) -> Self {
-        Self { entry, json: OnceLock::new(), senml: OnceLock::new() }
+        Self { entry, json: OnceLock::new(), senml: OnceLock::new(), exceeded: OnceLock::new() }
     }
 
     /// The message as one record.
@@ -51,7 +53,28 @@ impl<'a> Decoded<'a> {
 
     /// The payload as a resolved SenML pack.
     pub(crate) fn senml(&self) -> Result<Json<'_>, String> {
-        root(self.senml.get_or_init(|| crate::select::senml::resolve(self.json()?, self.entry.received_at_us)))
+        root(self.senml.get_or_init(|| crate::select::senml::resolve(self)))
+    }
+
+    /// Fails with `reason`, and remembers the limit. It is counted with the dead letter, and not with each attempt.
+    pub(crate) fn exceed<T>(&self, limit: Limit, reason: String) -> Result<T, String> {
+        self.exceeded.get_or_init(|| limit);
+        Err(reason)
+    }
+
+    /// The first limit that the message has exceeded.
+    pub(crate) fn exceeded(&self) -> Option<Limit> {
+        self.exceeded.get().copied()
+    }
+
+    /// Keeps a small message from growing into gigabytes.
+    pub(crate) fn check_repeated(&self, bytes: usize, elements: usize) -> Result<(), String> {
+        if elements > 1 && bytes * elements > REPEATED_BYTES_MAX {
+            let limit = REPEATED_BYTES_MAX >> 20;
+            let reason = format!("{elements} records would each repeat {bytes} bytes: the limit is {limit} MiB in all");
+            return self.exceed(Limit::RepeatedBytes, reason);
+        }
+        Ok(())
     }
 }
 
@@ -89,17 +112,8 @@ pub struct Record<'a> {
 impl Record<'_> {
     /// Checks the size of something that each record of the message repeats.
     pub(crate) fn check_repeated(&self, bytes: usize) -> Result<(), String> {
-        check_repeated(bytes, self.siblings)
+        self.message.check_repeated(bytes, self.siblings)
     }
-}
-
-/// Keeps a small message from growing into gigabytes.
-pub(crate) fn check_repeated(bytes: usize, elements: usize) -> Result<(), String> {
-    if elements > 1 && bytes * elements > REPEATED_BYTES_MAX {
-        let limit = REPEATED_BYTES_MAX >> 20;
-        return Err(format!("{elements} records would each repeat {bytes} bytes: the limit is {limit} MiB in all"));
-    }
-    Ok(())
 }
 
 impl<'a> Deref for Record<'a> {

@@ -153,6 +153,8 @@ pub struct Context {
     pub skipped: Arc<dyn Fn(u64) + Send + Sync>,
     /// Counts what the target has lost after a write, or has deleted before it was read.
     pub missed: Arc<dyn Fn(u64) + Send + Sync>,
+    /// Counts batches that are divided because their answer did not come.
+    pub stalled: Arc<dyn Fn(u64) + Send + Sync>,
 }
 
 /// The sender of what a connector brings in has this prefix and the connector's name as its client id.

@@ -17,6 +17,7 @@ const HEAD_BYTES: usize = 2 + 4 * size_of::<u64>() + 6 * size_of::<u32>();
 
 const RETAIN: u8 = 1 << 2;
 const INCOMING: u8 = 1 << 3;
+const PARTIAL: u8 = 1 << 4;
 
 /// Names an entry for good: a repeated delivery has the same id, and so has the entry in a backup.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -60,6 +61,8 @@ pub struct PartitionEntry<'a> {
     pub reason: &'a str,
     /// It is a dead letter that came from a connector's target, and could not be published.
     pub is_incoming: bool,
+    /// A connector has delivered some of its records, and has named the others in the first property.
+    pub is_partial: bool,
 }
 
 impl<'a> PartitionEntry<'a> {
@@ -78,6 +81,7 @@ impl<'a> PartitionEntry<'a> {
             retain: false,
             reason: "",
             is_incoming: false,
+            is_partial: false,
         }
     }
 
@@ -98,7 +102,8 @@ impl<'a> PartitionEntry<'a> {
     pub fn write(&self, out: &mut Vec<u8>) {
         let flag = |is_set: bool, flag: u8| if is_set { flag } else { 0 };
         out.reserve(self.bytes());
-        out.extend([FORMAT, self.qos as u8 | flag(self.retain, RETAIN) | flag(self.is_incoming, INCOMING)]);
+        let flags = flag(self.retain, RETAIN) | flag(self.is_incoming, INCOMING) | flag(self.is_partial, PARTIAL);
+        out.extend([FORMAT, self.qos as u8 | flags]);
         for number in [self.id.incarnation, self.id.number, self.received_at_us, self.expires_at_us.unwrap_or(0)] {
             out.extend_from_slice(&number.to_le_bytes());
         }
@@ -133,6 +138,7 @@ impl<'a> PartitionEntry<'a> {
             retain: flags & RETAIN != 0,
             reason: text(reason)?,
             is_incoming: flags & INCOMING != 0,
+            is_partial: flags & PARTIAL != 0,
         })
     }
 }
@@ -209,6 +215,7 @@ mod tests {
         retain: true,
         reason: "why",
         is_incoming: true,
+        is_partial: true,
         ..PartitionEntry::new("a/b", &[0, 255])
     };
 
@@ -216,7 +223,7 @@ mod tests {
     fn the_encoding_stays_as_it_is() {
         let numbers = [0xab_u64, 7, 1, 2].map(u64::to_le_bytes).concat();
         let lengths = [1_u32, 2, 3, 3, 2, 2].map(u32::to_le_bytes).concat();
-        let expected = [&[1, 0b1110], &numbers[..], &lengths, "cüa/bwhy".as_bytes(), &[1, 1, 0, 255]].concat();
+        let expected = [&[1, 0b1_1110], &numbers[..], &lengths, "cüa/bwhy".as_bytes(), &[1, 1, 0, 255]].concat();
         let entries = Entries::from_iter([FULL]);
         assert_eq!((entries.as_bytes(), FULL.bytes()), (&expected[..], expected.len()));
         assert_eq!(Vec::from_iter(entries.iter()), [FULL]);

@@ -9,7 +9,7 @@ mod round;
 mod tests;
 
 use crate::partition::store;
-use crate::{Backoff, ConfigError, Deposed, Fault, Outcome, Partition, Record, Selection, Sink};
+use crate::{Backoff, ConfigError, Deposed, Fault, Limit, Outcome, Partition, Record, Selection, Sink};
 use bifro_api_types::connectors::ConnectorConfig;
 use bifro_core::queue::{Batch, Note, PartitionOp, PartitionOutcome, Position, Settlement, Share};
 use futures_util::future::BoxFuture;
@@ -130,6 +130,9 @@ impl Driver<'_> {
                 biased;
                 fetched = &mut news, if !self.progress.lanes.is_full() => {
                     self.round(fetched?).await?;
+                    if self.progress.lanes.is_full() {
+                        partition.count(Limit::Holds);
+                    }
                     news.set(fetch(partition, epoch, self.progress.lanes.front()));
                 }
                 () = sleep_until(retry_at.unwrap_or_else(Instant::now)), if retry_at.is_some() => {}
@@ -205,6 +208,7 @@ impl Driver<'_> {
             (self.serial, self.stored_head) = (self.serial + 1, settlement.upto);
             let settlement = Settlement { epoch: self.epoch, serial: self.serial, ..settlement };
             store(self.partition, PartitionOp::Settle(settlement.into())).await?;
+            round.exceeded.drain(..).for_each(|limit| self.partition.count(limit));
         }
         let outage = self.outage.clone().filter(|_| !round.records.is_empty());
         self.partition.report(outage.or_else(|| self.progress.lanes.fault()));

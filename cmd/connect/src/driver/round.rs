@@ -2,7 +2,7 @@
 
 use super::Plan;
 use super::lanes::Lanes;
-use crate::{Decoded, Fault, Lane, Outcome, Record, Sink};
+use crate::{Decoded, Fault, Lane, Limit, Outcome, Record, Sink};
 use bifro_core::ids::keyed_hash;
 use bifro_core::queue::{Batch, Entries, Note, PartitionEntry, Position, Settlement};
 use std::collections::{BTreeMap, BTreeSet};
@@ -104,6 +104,8 @@ pub(super) struct Round<'a> {
     /// Slots that are complete, and not yet in a settlement.
     complete: Vec<usize>,
     left_out: u64,
+    /// The limits that have caused the dead letters of the last settlement.
+    pub(super) exceeded: Vec<Limit>,
 }
 
 impl<'a> Round<'a> {
@@ -115,7 +117,7 @@ impl<'a> Round<'a> {
         end: Position,
     ) -> Self {
         let (slots, records, owners, complete) = Default::default();
-        let mut round = Self { plan, slots, end, records, owners, complete, left_out: 0 };
+        let mut round = Self { plan, slots, end, records, owners, complete, left_out: 0, exceeded: Vec::new() };
         let (mut selected, mut examined) = (Vec::new(), 0);
         for (at, message) in messages.iter().enumerate() {
             if examined >= progress.round_size {
@@ -212,6 +214,7 @@ impl<'a> Round<'a> {
                 progress.note.settle(slot.message.place.messages);
             }
             self.write_letter(slot, &mut dead);
+            self.exceeded.extend(slot.tally.reason.as_ref().and(slot.message.decoded.exceeded()));
         }
         progress.note.forget_before(upto.messages);
         progress.begun = progress.begun.split_off(&upto);
@@ -236,7 +239,8 @@ impl<'a> Round<'a> {
             marked = (!tally.written.is_empty()).then(|| self.plan.selection.mark(&message.decoded, &tally.bad));
         }
         let properties = marked.as_deref().unwrap_or(message.entry.properties);
-        PartitionEntry { reason: &reason, properties, ..message.entry }.write(out);
+        let is_partial = marked.is_some() || message.entry.is_partial;
+        PartitionEntry { reason: &reason, properties, is_partial, ..message.entry }.write(out);
     }
 
     pub(super) fn finish(self, now: Instant, progress: &mut Progress) {

@@ -1,6 +1,7 @@
 //! The kind `http`: one POST for each record, or for each batch of them.
 
 mod address;
+mod batches;
 mod client;
 mod excerpt;
 mod request;
@@ -131,8 +132,8 @@ fn header(name: &str, value: &str, tenant: &str) -> Result<(HeaderName, Template
 }
 
 impl Target for Service {
-    fn open(self: Arc<Self>, _: Context) -> Box<dyn Sink> {
-        Box::new(sink::Poster::new(self))
+    fn open(self: Arc<Self>, context: Context) -> Box<dyn Sink> {
+        Box::new(sink::Poster::new(self, context))
     }
 
     fn probe(&self) -> BoxFuture<'_, Result<(), Fault>> {

@@ -1,14 +1,14 @@
 //! Requests whose answers take long. They go on beside later writes, so that a silent URL holds up only its own key.
 
 use super::client::Failure;
-use crate::RecordId;
+use crate::{Fault, Outcome, RecordId};
 use futures_util::future::BoxFuture;
 use std::sync::{Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
 
 /// How long a write waits for an answer, if there is room for another straggler.
-const PATIENCE: Duration = Duration::from_secs(2);
+pub(super) const PATIENCE: Duration = Duration::from_secs(2);
 
 /// With more of them, the whole service is slow, and writes wait for it.
 const STRAGGLERS_MAX: usize = 4;
@@ -42,8 +42,17 @@ impl Stragglers {
         self.all().retain(|it| it.asked_at.elapsed() < timeout + KEPT_FOR);
     }
 
-    /// Runs `post`, unless the record's request is open already. `None` while there is no answer.
-    pub(super) async fn answer(&self, id: RecordId, mut post: BoxFuture<'static, Answer>) -> Option<Answer> {
+    /// Runs `post`, unless the record's request is open already. Fails if the whole service does.
+    pub(super) async fn outcome(&self, id: RecordId, post: BoxFuture<'static, Answer>) -> Result<Outcome, Fault> {
+        match self.answer(id, post).await {
+            None => Ok(Outcome::Pending),
+            Some(Ok(())) => Ok(Outcome::Written),
+            Some(Err(Failure::Request(fault))) => Ok(Outcome::Refused(fault)),
+            Some(Err(Failure::Service(fault))) => Err(fault),
+        }
+    }
+
+    async fn answer(&self, id: RecordId, mut post: BoxFuture<'static, Answer>) -> Option<Answer> {
         {
             let mut all = self.all();
             if let Some(at) = all.iter().position(|it| it.id == id) {

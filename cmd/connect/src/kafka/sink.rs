@@ -146,6 +146,15 @@ impl Drop for KafkaSink {
     }
 }
 
+/// The first record, and those whose turn comes within [`ENQUEUE_TIME_MAX`] after it.
+fn in_time<T>(records: Vec<T>, mut clock: impl FnMut() -> Instant) -> impl Iterator<Item = T> {
+    let mut began = None;
+    records.into_iter().take_while(move |_| {
+        let now = clock();
+        now - *began.get_or_insert(now) <= ENQUEUE_TIME_MAX
+    })
+}
+
 impl Connection {
     async fn open(KafkaTarget { client, outgoing, .. }: &KafkaTarget) -> Result<Self, Fault> {
         let kafka = client.connect(true).await?;
@@ -200,12 +209,8 @@ impl Connection {
     async fn send(&mut self, batch: Batch) -> krafka::Result<Vec<(usize, krafka::Result<()>)>> {
         let (count, bytes) = (batch.len(), batch.iter().map(|(_, record)| record.estimated_size()).sum::<usize>());
         let (mut deliveries, mut answers) = (Vec::with_capacity(count), Vec::with_capacity(count));
-        let began = Instant::now();
-        for (at, record) in batch {
+        for (at, record) in in_time(batch, Instant::now) {
             deliveries.push((at, self.producer.enqueue(record).await?));
-            if began.elapsed() > ENQUEUE_TIME_MAX {
-                break;
-            }
         }
         self.producer.flush().await?;
         for (at, delivery) in deliveries {
@@ -226,6 +231,22 @@ impl Drop for Connection {
         let (producer, at_once) = (self.producer.clone(), CloseOptions::new().timeout(Duration::ZERO));
         if let Ok(runtime) = Handle::try_current() {
             runtime.spawn(async move { producer.close_with(at_once).await });
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_slow_write_ends_before_the_producer_would_split_it_and_has_at_least_one_record() {
+        for (step, count) in [(Duration::ZERO, 1_000), (LINGER / 100, 11), (LINGER, 1)] {
+            let (start, mut steps) = (Instant::now(), 0..);
+            assert!(
+                in_time(Vec::from_iter(0..1_000), || start + step * steps.next().unwrap()).eq(0..count),
+                "{step:?}"
+            );
         }
     }
 }

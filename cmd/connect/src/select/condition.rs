@@ -3,9 +3,9 @@
 //! Each path such as `json.air.temperature` is replaced by a variable. So only the values that the condition names are
 //! converted, and an error can name them. There are no loops, so the size of these values bounds the cost.
 
-use crate::Record;
-use crate::json::{Json, Path, is_number};
+use crate::json::{Json, Path, as_number};
 use crate::template::{Field, Value as Plain};
+use crate::{Limit, Record};
 use cel::common::ast::{CallExpr, Expr, LiteralValue, operators};
 use cel::parser::PrattParser;
 use cel::{Context, Env, ExecutionError, IdedExpr, Value};
@@ -183,10 +183,10 @@ fn scalar(json: &str) -> Value {
     }
 }
 
-fn convert(json: Json<'_>, depth: u16) -> Result<Value, String> {
-    let inner = |member| convert(member, depth + 1);
+fn convert(record: &Record<'_>, json: Json<'_>, depth: u16) -> Result<Value, String> {
+    let inner = |member| convert(record, member, depth + 1);
     Ok(if depth > DEPTH_MAX {
-        return Err(format!("it is nested more than {DEPTH_MAX} levels deep"));
+        return record.message.exceed(Limit::Nesting, format!("it is nested more than {DEPTH_MAX} levels deep"));
     } else if json.is_array() {
         json.members().map(inner).collect::<Result<Vec<_>, _>>()?.into()
     } else if json.is_object() {
@@ -196,10 +196,12 @@ fn convert(json: Json<'_>, depth: u16) -> Result<Value, String> {
     })
 }
 
-fn spend(budget: &mut usize, bytes: usize) -> Result<(), String> {
+fn spend(record: &Record<'_>, budget: &mut usize, bytes: usize) -> Result<(), String> {
     *budget = budget.saturating_sub(bytes);
     if *budget == 0 {
-        Err(format!("a condition may read {} MiB for one message", READ_BYTES_MAX >> 20))
+        record
+            .message
+            .exceed(Limit::ConditionBytes, format!("a condition may read {} MiB for one message", READ_BYTES_MAX >> 20))
     } else {
         Ok(())
     }
@@ -211,7 +213,7 @@ impl Input {
         match self.field.json(record)? {
             Some(_) if self.usage == Usage::Presence => return Ok(Some(true.into())),
             Some(json) if json.is_array() || json.is_object() => {
-                return spend(budget, json.raw().len()).and_then(|()| convert(json, 1)).map(Some);
+                return spend(record, budget, json.raw().len()).and_then(|()| convert(record, json, 1)).map(Some);
             }
             _ => {}
         }
@@ -220,13 +222,13 @@ impl Input {
             return Ok(Some(plain.is_some().into()));
         }
         let Some(plain) = plain else { return Ok(None) };
-        spend(budget, plain.as_bytes().len())?;
+        spend(record, budget, plain.as_bytes().len())?;
         let text = str::from_utf8(plain.as_bytes()).map_err(|_| "it is not UTF-8")?;
         Ok(match plain {
             Plain::Null => (self.usage == Usage::Any).then_some(Value::Null),
-            Plain::Json(_) if text.starts_with('"') => Some(convert(record.message.json()?, 1)?),
+            Plain::Json(_) if text.starts_with('"') => Some(convert(record, record.message.json()?, 1)?),
             Plain::Json(_) => Some(scalar(text)),
-            _ if self.usage == Usage::Number && is_number(text.trim()) => Some(scalar(text.trim())),
+            _ if self.usage == Usage::Number => Some(as_number(text).map_or_else(|| text.into(), |it| scalar(&it))),
             _ => Some(text.into()),
         })
     }
@@ -252,7 +254,7 @@ impl Condition {
 
     /// The condition is false if its result depends on a missing value. It fails if that value is unclear instead.
     pub(super) fn test(&self, record: &Record<'_>, budget: &mut usize) -> Result<bool, String> {
-        spend(budget, self.source_bytes).map_err(|problem| format!("when: {problem}"))?;
+        spend(record, budget, self.source_bytes).map_err(|problem| format!("when: {problem}"))?;
         let (mut context, mut unclear) = (Context::with_env(ENV.clone()), None);
         for input in &self.inputs {
             match input.read(record, budget) {

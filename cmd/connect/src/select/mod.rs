@@ -6,8 +6,7 @@ pub(crate) mod senml;
 mod tests;
 
 use crate::json::{Json, Path, take_path};
-use crate::record::check_repeated;
-use crate::{ConfigError, Decoded, Record};
+use crate::{ConfigError, Decoded, Limit, Record};
 use bifro_api_types::connectors::ConnectorConfig;
 use bifro_core::queue::PartitionEntry;
 use bifro_mqtt::property::{Properties, PropertyId, PropertyValue, PropertyWriter};
@@ -21,7 +20,7 @@ const ELEMENTS_MAX: usize = 10_000;
 const SOURCE_BYTES_MAX: usize = 4_096;
 
 /// The first user property of a dead letter that is only partly undelivered, such as `json.values:3,7`. A replay of the
-/// letter gives only these elements.
+/// letter gives only these elements. A publisher can use the name too, but cannot set [`PartitionEntry::is_partial`].
 const ELEMENTS_PROPERTY: &str = "bifro-elements";
 
 enum Array {
@@ -40,11 +39,12 @@ pub struct Selection {
 /// A record that is wanted, or one for which the condition fails with a reason.
 pub(crate) type Selected<'a> = (Record<'a>, Result<(), String>);
 
-fn check_array(name: &str, value: Json<'_>) -> Result<(), String> {
+fn check_array(message: &Decoded<'_>, name: &str, value: Json<'_>) -> Result<(), String> {
     match value.members().len() {
         _ if !value.is_array() => Err(format!("each: {name} is not an array")),
         ..=ELEMENTS_MAX => Ok(()),
-        count => Err(format!("each: {name} has {count} elements, and the limit is {ELEMENTS_MAX}")),
+        count => message
+            .exceed(Limit::Elements, format!("each: {name} has {count} elements, and the limit is {ELEMENTS_MAX}")),
     }
 }
 
@@ -80,13 +80,14 @@ impl Selection {
 
     /// Takes [`ELEMENTS_PROPERTY`] off an entry. Returns its indexes, unless they are those of another array.
     pub(crate) fn unmark<'a>(&self, entry: PartitionEntry<'a>) -> (Decoded<'a>, Option<BTreeSet<u32>>) {
-        let Some((_, PropertyValue::Pair(ELEMENTS_PROPERTY, value))) = Properties::new(entry.properties).iter().next()
-        else {
+        let mark = Properties::new(entry.properties).iter().next().filter(|_| entry.is_partial);
+        let Some((_, PropertyValue::Pair(ELEMENTS_PROPERTY, value))) = mark else {
             return (Decoded::new(entry), None);
         };
         let list = self.each.as_ref().and_then(|(source, _)| value.strip_prefix(source)?.strip_prefix(':'));
         let only = list.and_then(|list| list.split(',').map(|index| index.parse().ok()).collect());
-        (Decoded::new(PartitionEntry { properties: &entry.properties[property(value).len()..], ..entry }), only)
+        let properties = &entry.properties[property(value).len()..];
+        (Decoded::new(PartitionEntry { properties, is_partial: false, ..entry }), only)
     }
 
     /// The properties of a dead letter for some elements of a message.
@@ -135,7 +136,7 @@ fn find<'a>(message: &'a Decoded<'_>, source: &str, array: &Array) -> Result<Jso
         Array::At(path) => message.json()?.at(path).ok_or_else(missing)?,
         Array::Senml => message.senml()?,
     };
-    check_array(source, array)?;
+    check_array(message, source, array)?;
     let whole = message.whole();
-    check_repeated(whole.bytes() - whole.payload.len(), array.members().len()).map(|()| array)
+    message.check_repeated(whole.bytes() - whole.payload.len(), array.members().len()).map(|()| array)
 }

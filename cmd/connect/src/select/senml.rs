@@ -1,7 +1,7 @@
 //! SenML (RFC 8428). A base field applies to all later records of a pack, so records must be resolved.
 
+use crate::Decoded;
 use crate::json::{Document, Json};
-use crate::record::check_repeated;
 use serde_json::value::{RawValue, to_raw_value};
 use std::collections::BTreeMap;
 
@@ -16,13 +16,14 @@ type Fields<'a> = BTreeMap<&'a str, Box<RawValue>>;
 
 /// The pack with a full name, time, unit and value in each record (section 4.6). A bad record becomes a text with
 /// its problem.
-pub(crate) fn resolve(pack: Json<'_>, received_at_us: u64) -> Result<Document, String> {
-    super::check_array("the payload", pack)?;
+pub(crate) fn resolve(message: &Decoded<'_>) -> Result<Document, String> {
+    let (pack, received_at_us) = (message.json()?, message.whole().received_at_us);
+    super::check_array(message, "the payload", pack)?;
     let (mut bases, mut records) = (Bases::new(), Vec::new());
     for (index, record) in pack.members().enumerate() {
         let is_base = |field: &Json<'_>| BASE_FIELDS.contains(&field.key());
         for base in record.members().filter(is_base) {
-            check_repeated(base.raw().len(), pack.members().len())?;
+            message.check_repeated(base.raw().len(), pack.members().len())?;
             bases.insert(base.key(), base);
         }
         if !record.is_object() || !record.members().all(|field| is_base(&field)) {

@@ -96,6 +96,26 @@ fn a_condition_selects_leaves_out_or_names_the_field() {
 }
 
 #[test]
+fn a_number_may_have_a_plus_or_be_padded() {
+    for (text, number) in [("+2", "2"), (" 021.5", "21.5"), ("-.5", "-0.5"), ("000", "0"), ("+10.E+02", "10E+02")] {
+        assert_eq!(records(text, "", &format!("payload == {number}"), "${payload|number}"), number);
+    }
+    for text in ["", "+", ".", "+-2", "0-2", "0x10", "1,5", "+inf", "nan", "01e999", "1.2.3"] {
+        assert_eq!(records(text, "", "", "${payload|number}"), "!${payload}: it is not a number", "{text}");
+    }
+}
+
+#[test]
+fn a_publisher_cannot_mark_elements() {
+    let (selection, properties) = (selection("json", "").unwrap(), &property("json:1")[..]);
+    for (is_partial, expected) in [(false, (properties, None)), (true, (&[], Some([1].into())))] {
+        let (message, only) =
+            selection.unmark(PartitionEntry { properties, is_partial, ..PartitionEntry::new("t", b"") });
+        assert_eq!((message.whole().properties, only), expected);
+    }
+}
+
+#[test]
 fn each_element_is_a_record() {
     let (gateways, heard) = ("json.uplink_message.rx_metadata", "${json.end_device_ids.device_id} ${item.rssi}");
     let resolved = "tank:top 21.50 Cel 1772366400; tank:top 21 Cel 1772366395; pump:speed 102.0 Hz 1799999999";
@@ -158,6 +178,7 @@ fn each_place_of_a_point_has_its_escapes() {
             r#"{"m":"a b","t":"c,d=e","f":"1.5","i":21.0,"s":"\" \\","at":1772366400.25}"#,
             r#"a\ b,t=c\,d\=e f=1.5,i=21i,s="\" \\" 1772366400250"#,
         ),
+        (r#"{"m":"a","f":"+021.5","i":"-07"}"#, "a f=21.5,i=-7i"),
         (r#"{"m":"a","t":"","i":-2}"#, "a i=-2i"),
         (r#"{"m":"a","f":1,"at":7}"#, "!${json.at}: it is neither a Unix time"),
         (r#"{"m":"a"}"#, "!the message has a value for none"),

@@ -1,7 +1,7 @@
 //! What can follow `|` in a placeholder: a number, another form of a time, or the escapes of a format.
 
 use super::Value;
-use crate::json::is_number;
+use crate::json::as_number;
 use crate::time;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
 
@@ -42,10 +42,9 @@ impl Conversion {
         Ok(match (self, &value) {
             (Self::Json, Value::Null) => Value::Json("null".into()),
             (_, Value::Null) => value,
-            (Self::Number, _) => match value.as_text()?.trim() {
-                number if is_number(number) => Value::Json(number.to_owned().into()),
-                _ => return Err("it is not a number".to_owned()),
-            },
+            (Self::Number, _) => {
+                Value::Json(as_number(value.as_text()?).ok_or("it is not a number")?.into_owned().into())
+            }
             (Self::Rfc3339, _) => text(time::rfc3339(time::nanos(value.as_text()?.trim())?)),
             (Self::Unix(unit), _) => Value::Json((time::nanos(value.as_text()?.trim())? / unit).to_string().into()),
             (Self::Json, Value::Json(json)) => Value::Json(json.replace(['\r', '\n'], " ").into()),

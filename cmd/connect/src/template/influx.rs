@@ -1,7 +1,7 @@
 //! Templates in InfluxDB's line protocol: `measurement,tag=a field=1,other="b" time`. Each place has its own escapes.
 
 use super::{Piece, Template, Value};
-use crate::json::is_number;
+use crate::json::as_number;
 use crate::{ConfigError, Record, time};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -74,13 +74,13 @@ impl Part {
                     escape(text, "\"\\", out);
                     Ok(())
                 }
-                Role::Field if is_whole_value => number(text.trim()).map(|it| out.push_str(it)),
+                Role::Field if is_whole_value => number(text, out),
                 // A suffix such as `i` follows.
-                Role::Field if is_value => integer(text.trim()).map(|it| out.push_str(it)),
+                Role::Field if is_value => integer(text, out),
                 Role::Time if self.pieces.len() == 1 => time::nanos(text.trim())
                     .map(|nanos| out.push_str(&(nanos / unit_ns).to_string()))
                     .map_err(|_| "it is neither a Unix time with 10, 13, 16 or 19 digits nor a time with a zone"),
-                Role::Time => integer(text.trim()).map(|it| out.push_str(it)),
+                Role::Time => integer(text, out),
                 Role::Measurement => name(text, ", ", out),
                 Role::Tag | Role::Field => name(text, ", =", out),
             };
@@ -103,15 +103,16 @@ fn name(text: &str, special: &str, out: &mut String) -> Result<(), &'static str>
     Ok(())
 }
 
-fn number(text: &str) -> Result<&str, &'static str> {
-    let is_plain = is_number(text) || text.parse::<bool>().is_ok();
-    is_plain.then_some(text).ok_or("it is not a number or a boolean: put a text field between quotes")
+fn number(text: &str, out: &mut String) -> Result<(), &'static str> {
+    let plain = as_number(text).or_else(|| text.trim().parse::<bool>().is_ok().then(|| text.trim().into()));
+    plain.map(|it| out.push_str(&it)).ok_or("it is not a number or a boolean: put a text field between quotes")
 }
 
-fn integer(text: &str) -> Result<&str, &'static str> {
-    let (whole, fraction) = text.split_once('.').unwrap_or((text, ""));
-    let is_whole = is_number(text) && whole.parse::<i128>().is_ok() && fraction.bytes().all(|digit| digit == b'0');
-    is_whole.then_some(whole).ok_or("it is not a whole number")
+fn integer(text: &str, out: &mut String) -> Result<(), &'static str> {
+    let number = as_number(text).unwrap_or_default();
+    let (whole, fraction) = number.split_once('.').unwrap_or((&number, ""));
+    let is_whole = whole.parse::<i128>().is_ok() && fraction.bytes().all(|digit| digit == b'0');
+    is_whole.then(|| out.push_str(whole)).ok_or("it is not a whole number")
 }
 
 fn parts(line: Template) -> Option<Vec<Part>> {

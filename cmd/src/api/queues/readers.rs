@@ -11,6 +11,7 @@ use super::status::Condition;
 use super::workers;
 use crate::api::calls::{Call, Member};
 use crate::api::local::Local;
+use crate::api::metrics::ApiMetrics;
 use crate::api::tasks::start_threads;
 use crate::api::{Api, lock};
 use crate::config::queues::Definition;
@@ -18,8 +19,9 @@ use crate::config::secrets;
 use bifro_api_types::Problem;
 use bifro_api_types::connectors::{ConnectorConfig, ConnectorKind};
 use bifro_api_types::queues::QueueState;
-use bifro_connect::{Context, Deposed, Fault, Inlet, Partition, Plan, Sink};
+use bifro_connect::{Context, Deposed, Fault, Inlet, Limit, Partition, Plan, Sink};
 use bifro_core::ids::{NodeId, keyed_hash};
+use bifro_core::metrics::Cell;
 use bifro_core::queue::{PartitionOp, PartitionOutcome};
 use bifro_core::timing::api::READER_CHOSEN_FOR;
 use futures_util::future::BoxFuture;
@@ -115,6 +117,18 @@ impl Partition for Link {
     fn report(&self, fault: Option<Fault>) {
         self.set_fault(Part::Writes, fault);
     }
+
+    fn count(&self, limit: Limit) {
+        let metrics = self.api.metrics();
+        let counter = match limit {
+            Limit::Elements => &metrics.arrays_too_long,
+            Limit::RepeatedBytes => &metrics.arrays_too_large,
+            Limit::Nesting => &metrics.conditions_too_deep,
+            Limit::ConditionBytes => &metrics.conditions_too_costly,
+            Limit::Holds => &metrics.connectors_crowded,
+        };
+        counter.add_shared(1);
+    }
 }
 
 struct Reader {
@@ -163,13 +177,18 @@ fn open(link: &Arc<Link>, epoch: u64, config: &ConnectorConfig) -> Result<Box<dy
         config.kind == ConnectorKind::Local || link.partition.id.share.index == 0 && !config.incoming.is_empty();
     let inlet = brings_in.then(|| Arc::new(Publisher::new(link.clone(), epoch)) as Arc<dyn Inlet>);
     let cluster = link.api.queues.placement.get().map_or(0, |placement| keyed_hash(placement.seed, &[b"connectors"]));
-    let (link, api, counter) = (link.clone(), link.api.clone(), link.api.clone());
+    let counter = |of: fn(&ApiMetrics) -> &Cell| {
+        let api = link.api.clone();
+        Arc::new(move |count| of(api.metrics()).add_shared(count))
+    };
+    let link = link.clone();
     Ok(target.open(Context {
         cluster: cluster ^ copy.map_or(0, |copy| copy.0),
         inlet,
         report: Arc::new(move |fault| link.set_fault(Part::Target, fault)),
-        missed: Arc::new(move |count| counter.metrics().records_missed.add_shared(count)),
-        skipped: Arc::new(move |count| api.metrics().rows_skipped.add_shared(count)),
+        missed: counter(|metrics| &metrics.records_missed),
+        skipped: counter(|metrics| &metrics.rows_skipped),
+        stalled: counter(|metrics| &metrics.batches_stalled),
     }))
 }
 

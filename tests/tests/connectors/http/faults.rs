@@ -8,8 +8,8 @@ use base64::engine::general_purpose::STANDARD;
 use bifro_tests::api::Api;
 use bifro_tests::tls::Authority;
 use serde_json::json;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Barrier};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::{Arc, Barrier, OnceLock};
 use std::time::{Duration, SystemTime};
 
 /// A message that the service refuses, one that is too large for it, and one that is not the JSON of the template
@@ -230,6 +230,35 @@ fn a_request_without_an_answer_holds_up_only_its_key() {
     gate.wait();
     until_empty(&node, HOOK);
     assert_eq!(service.payloads(), ["other", "other", "slow", "behind"]);
+}
+
+/// A gateway ends the first two requests. No timeout ends the later ones.
+#[test]
+fn a_record_that_stalls_its_batch_is_found_and_then_holds_up_only_its_key() {
+    const GATEWAY_TIMEOUT: Duration = Duration::from_millis(2_100);
+    let (service, repair) = (Service::new(), Arc::new(OnceLock::new()));
+    let (repaired, attempts) = (repair.clone(), AtomicU32::new(0));
+    service.answer(move |request| {
+        if !request.messages().contains(&json!(0)) || repaired.get().is_some() {
+            200
+        } else if attempts.fetch_add(1, Ordering::Relaxed) < 2 {
+            std::thread::sleep(GATEWAY_TIMEOUT);
+            504
+        } else {
+            *repaired.wait()
+        }
+    });
+    let keys = "paused = true\npartitions = 1\ntimeout_s = 3600\nbatch = 50\nbody = '${json}'";
+    let node = nodes::one(&hook(&url(service.address), keys), &[]);
+    publish(&node, [("telemetry/b", "1"), ("telemetry/a", "0"), ("telemetry/a", "9"), ("telemetry/b", "2")]);
+    reconfigure(&node, "paused = true", "");
+    until("the other key passes", || service.messages().len() == 2);
+    publish(&node, [("telemetry/b", "3")]);
+    until("it goes on", || service.messages().len() == 3);
+    repair.set(504).unwrap();
+    assert_eq!(until_empty(&node, HOOK)["dead_letters"], 0);
+    assert_eq!(service.messages(), [1, 2, 3, 0, 9]);
+    assert_eq!(node.metric("bifro_api_batches_stalled_total"), 1.0);
 }
 
 #[test]

@@ -17,7 +17,7 @@ impl Influx {
         // Debian and InfluxData name the switch for usage reports differently.
         let settings = format!(
             "reporting-enabled = false\nreporting-disabled = true\nbind-address = '127.0.0.1:0'\n\
-             [meta]\ndir = 'influx/meta'\n[data]\ndir = 'influx/data'\nwal-dir = 'influx/wal'\n\
+             [meta]\ndir = 'influx/meta'\n[data]\ndir = 'influx/data'\nwal-dir = 'influx/wal'\nmax-values-per-tag = 2\n\
              [monitor]\nstore-enabled = false\n[http]\nbind-address = '{address}'\n"
         );
         std::fs::write(dir.join("influx.conf"), settings).unwrap();
@@ -43,7 +43,7 @@ impl Drop for Influx {
     }
 }
 
-/// InfluxDB refuses a boolean for a number, and still stores the rest of that batch.
+/// InfluxDB refuses the third device, because it allows two values for a tag.
 #[test]
 fn the_recipe_gives_one_point_for_each_good_message() {
     if !is_here("InfluxDB", Command::new("influxd").arg("version").output().is_ok()) {
@@ -64,7 +64,11 @@ fn the_recipe_gives_one_point_for_each_good_message() {
     assert_eq!(until_empty(&node, "influx")["dead_letters"], 2);
     let letters = json!(dead_letters(&node, "influx")).to_string();
     assert_eq!(letters.matches("${json.temperature}: it is not a number").count(), 2, "{letters}");
+    publish(&node, [("sensors/third", r#"{"temperature":7}"#), ("sensors/burst", r#"{"temperature":"+01"}"#)]);
+    assert_eq!(until_empty(&node, "influx")["dead_letters"], 3);
+    let letters = json!(dead_letters(&node, "influx")).to_string();
+    assert!(letters.contains("400 Bad Request") && letters.contains("max-values-per-tag"), "{letters}");
     let row = |query| json!(nodes::items(&influx.query(query)["results"][0]["series"][0]["values"][0])[1..]);
     assert_eq!(row("SELECT device,celsius,note FROM air LIMIT 1"), json!([device, -1.5, note]));
-    assert_eq!(row("SELECT count(celsius),sum(celsius),count(note) FROM air"), json!([101, 4948.5, 1]));
+    assert_eq!(row("SELECT count(celsius),sum(celsius),count(note) FROM air"), json!([102, 4949.5, 1]));
 }
