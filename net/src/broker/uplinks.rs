@@ -35,6 +35,9 @@ const NODE_BEHIND_BYTES: usize = 1 << 20;
 /// A warning is logged after this many failed dials in a row.
 const FAILURES_REPORTED: u32 = 2;
 
+/// Why a link is refused from a node that is new, or was taken for dead.
+const UNKNOWN_NODE: &str = "this node does not know the other node yet";
+
 /// A longer gap between two turns means that the shard has stalled. Other nodes take longer to declare it dead.
 const STALL_THRESHOLD: Duration = HEARTBEAT.saturating_add(Duration::from_millis(100));
 
@@ -239,7 +242,7 @@ impl<T: Transport> Uplinks<T> {
             LinkEvent::Up { link, peer, dialled: false, version } => match self.nodes.find(peer.node, peer.nonce) {
                 Some(node) => self.open(link, Via::From(node.idx, peer.shard), version, broker),
                 // The peer will dial again, and by then membership should know it.
-                None => self.links.close(broker.now, link, "this node does not know the other node yet"),
+                None => self.links.close(broker.now, link, UNKNOWN_NODE),
             },
             LinkEvent::Messages { link, lane, mut run } => {
                 self.arrived_bytes -= run.len();
@@ -276,7 +279,7 @@ impl<T: Transport> Uplinks<T> {
     /// Counts a failed dial. A live node that cannot be dialled needs an operator.
     fn report_failure(&mut self, link: LinkId, reason: &str) {
         let Some((&idx, dial)) = self.dials.iter_mut().find(|(_, dial)| dial.link == Some(link)) else { return };
-        dial.failures += 1;
+        dial.failures = failures_after(dial.failures, reason);
         let node = self.nodes.get(idx).filter(|node| dial.failures == FAILURES_REPORTED && node.shards > 0);
         if let Some(node) = node
             && let Some(endpoint) = node.endpoint(self.me.shard.0 % node.shards)
@@ -437,5 +440,22 @@ impl Uplinks<Links> {
 const fn node_of(via: Via) -> NodeIdx {
     match via {
         Via::To(node) | Via::From(node, _) => node,
+    }
+}
+
+/// The failed dials in a row after one more. A node that does not know this one yet has answered, so its port is open.
+fn failures_after(failures: u32, reason: &str) -> u32 {
+    if reason.contains(UNKNOWN_NODE) { 0 } else { failures + 1 }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_that_was_taken_for_dead_is_not_advised_to_open_ports() {
+        let refused = "closed by peer: this node does not know the other node yet (code 0)";
+        assert_eq!(["timed out", refused, refused].into_iter().fold(0, failures_after), 0);
+        assert_eq!([refused, "timed out", "timed out"].into_iter().fold(0, failures_after), FAILURES_REPORTED);
     }
 }
