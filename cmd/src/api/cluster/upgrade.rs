@@ -4,8 +4,10 @@
 
 use crate::api::Api;
 use crate::api::calls::{Answers, Call};
+use crate::api::local::Local;
 use crate::spares;
 use bifro_api_types::Problem;
+use bifro_core::ids::NodeId;
 use bifro_store::data_dir::FORMAT;
 use bifro_swim::Status;
 use serde::{Deserialize, Serialize};
@@ -52,13 +54,20 @@ impl Call for RaiseFormat {
     }
 }
 
+/// The members that run 0.3, or have last run it.
+pub(in crate::api) fn older_members(local: &Local) -> Vec<(NodeId, Status)> {
+    let view = local.state.cluster.view();
+    let members = view.iter().flat_map(|view| &view.members).filter(|member| member.status != Status::Removed);
+    let older = members.filter(|member| !member.announcement.duties.has_health_monitor());
+    older.map(|member| (member.announcement.id, member.status)).collect()
+}
+
 /// Names a member that runs 0.3, or that may come back with it.
 pub(in crate::api) fn older_member(api: &Api) -> Option<String> {
     let view = api.state().cluster.view()?;
-    let mut members = view.members.iter().filter(|member| member.status != Status::Removed);
-    if let Some(older) = members.find(|member| !member.announcement.duties.has_health_monitor()) {
-        let state = if older.status.is_present() { "runs" } else { "is down, and last ran" };
-        return Some(format!("{} {state} an older release", older.announcement.id));
+    if let Some((id, status)) = older_members(&api.local).first() {
+        let state = if status.is_present() { "runs" } else { "is down, and last ran" };
+        return Some(format!("{id} {state} an older release"));
     }
     let is_unfinished = api.state().storage.get().is_some_and(|cells| cells.format().number() < FORMAT);
     let unseen = view.unseen.first().filter(|_| is_unfinished)?;

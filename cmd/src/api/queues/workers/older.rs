@@ -5,6 +5,7 @@
 
 use super::Staff;
 use crate::api::calls::Call;
+use crate::api::cluster::upgrade::older_members;
 use crate::api::queues::catalog::Catalog;
 use crate::api::queues::readers::Link;
 use crate::api::queues::{QueueKey, Queues, ROUND, random};
@@ -31,11 +32,9 @@ const WORK_WAIT: Duration = Duration::from_secs(1);
 
 calls! { AnnounceWorkers = "announce_workers", Work = "work" }
 
-/// Whether a node of release 0.3 runs.
+/// Whether a node of release 0.3 runs. One that is down has no workers and leads no partition.
 pub(super) fn is_needed(queues: &Queues) -> bool {
-    let view = queues.local.state.cluster.view();
-    let mut members = view.iter().flat_map(|view| &view.members);
-    members.any(|member| member.status.is_present() && !member.announcement.duties.has_health_monitor())
+    older_members(&queues.local).iter().any(|(_, status)| status.is_present())
 }
 
 /// A worker, and where it is connected.
