@@ -2,11 +2,12 @@
 
 mod quota;
 
-pub use quota::{Quota, RATE_PART_SCALE};
+pub use quota::{FanOut, Quota, RATE_PART_SCALE};
 
 use crate::event::Setting;
 use crate::limits::TOPIC_LEVELS_HARD_MAX;
 use alloc::string::String;
+use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
 /// The owner of a session, within its tenant.
@@ -29,6 +30,22 @@ pub enum QuotaScope {
     Node,
     /// For all nodes together.
     Cluster,
+}
+
+/// A subscription that the server makes for each client that connects. The options are those of SUBSCRIBE.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct AutoSubscription {
+    /// The topic filter, with placeholders for the client's names.
+    pub topic: String,
+    /// Maximum QoS.
+    pub qos: u8,
+    /// No Local.
+    pub no_local: bool,
+    /// Retain As Published.
+    pub retain_as_published: bool,
+    /// Retain Handling.
+    pub retain_handling: u8,
 }
 
 /// Behaviour of the broker towards one tenant's clients. Every field is a key of `[tenant_defaults]` and
@@ -70,6 +87,10 @@ pub struct TenantSettings {
     pub shared_subscription_enabled: bool,
     /// Grant subscriptions to filters of which only a part is permitted, and leave out the rest.
     pub partial_subscription_enabled: bool,
+    /// Subscriptions that the server makes at each connect.
+    pub auto_subscribe: Vec<AutoSubscription>,
+    /// Response Information for clients that ask for it, with placeholders for their names; empty = none.
+    pub response_information: String,
     /// Who owns a session.
     pub session_owner: SessionOwner,
     /// Where the tenant's clients are sent instead (Server Reference, at most 65,535 bytes); empty = they stay here.
@@ -167,6 +188,8 @@ impl Default for TenantSettings {
             subscription_identifier_enabled: true,
             shared_subscription_enabled: true,
             partial_subscription_enabled: true,
+            auto_subscribe: Vec::new(),
+            response_information: String::new(),
             session_owner: SessionOwner::User,
             redirect_to: String::new(),
             redirect_permanently: false,

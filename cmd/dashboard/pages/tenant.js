@@ -40,15 +40,18 @@ const SOURCES = {
 /** The keys for which 0 is no limit. */
 const UNLIMITED_AT_ZERO = /^quota\.|^(publish_rate|users)_max$|_per_s_max$|_fanout_|^retained_match/;
 
+const asText = (value) => (Array.isArray(value) ? JSON.stringify(value) : String(value));
+
 /** @param {Pick<Schema<"Setting">, "key" | "value">} setting */
 function shown({ key, value }) {
   if (typeof value === "number") return value === 0 && UNLIMITED_AT_ZERO.test(key) ? "unlimited" : amount(key, value);
-  return asId(String(value));
+  return asId(asText(value));
 }
 
 /** The broker judges the value, as it judges the file. What is no number goes as it was typed, and is refused there. */
 function parsed(text, old) {
   if (typeof old === "boolean") return text === "true";
+  if (Array.isArray(old)) return JSON.parse(text);
   return typeof old === "number" && /^-?\d+$/.test(text.trim()) ? Number(text) : text;
 }
 
@@ -57,7 +60,7 @@ function askToSet(tenant, { key, value: old }, isReset, onDone) {
   const input =
     typeof old === "boolean"
       ? html`<select name="text">${[old, !old].map((value) => html`<option>${String(value)}</option>`)}</select>`
-      : html`<input name="text" defaultValue=${String(old)} autofocus />`;
+      : html`<input name="text" defaultValue=${asText(old)} autofocus />`;
   const effect = isReset ? "This restores the configured value" : "This overrides the configured value";
   ask({
     title: html`${isReset ? "Reset" : "Change"} a setting of ${asId(tenant)}`,

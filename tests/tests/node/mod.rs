@@ -3,6 +3,7 @@
 
 mod api;
 mod auth;
+mod firmware;
 mod foreign;
 mod process;
 mod reload;

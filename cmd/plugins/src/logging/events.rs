@@ -146,6 +146,7 @@ const fn default_level(kind: EventKind) -> LogLevel {
         | E::WillDistError
         | E::PubDistError
         | E::OversizePublish
+        | E::NotDelayed
         | E::MsgRetainedError
         | E::MatchRetainError
         | E::ListenerPaused => LogLevel::Warn,

@@ -30,7 +30,7 @@ async fn list_plans(api: Arc<Api>, _: Principal, Paged(Nothing {}, paging): Page
 }
 
 async fn write_plan(api: &Arc<Api>, plan: &str, changes: Overrides) -> Answer<Changed> {
-    let all = changed_settings(&api.local, api.enforcer.overrides_of(PLANS, plan), &changes)?;
+    let all = changed_settings(api, api.enforcer.overrides_of(PLANS, plan), &changes)?;
     if let Some(tenant) = api.local.policies.on_plan(plan).pop_first().filter(|_| all.is_empty()) {
         return Err(Problem::conflict(format!("the tenant {tenant:?} has this plan: give it another one first")));
     }

@@ -1,6 +1,7 @@
 //! What an operator sees of a session, and does on its behalf.
 
-use super::requests::Request;
+use super::flags::Flag;
+use super::requests::{Request, Requester};
 use super::{Cx, Outbox, Session, Token};
 use crate::packet::SubscribeFilter;
 use crate::reason::Reason;
@@ -14,6 +15,8 @@ pub struct Status {
     pub keep_alive_s: u16,
     /// The Session Expiry Interval in force.
     pub expiry_s: u32,
+    /// Whether CONNECT had Clean Start.
+    pub clean_start: bool,
     /// Whether it has an inbox.
     pub is_persistent: bool,
     /// When the client last sent something.
@@ -39,6 +42,7 @@ impl Session {
         Status {
             keep_alive_s: self.keep_alive_s,
             expiry_s: self.expiry_s,
+            clean_start: self.flags.has(Flag::CleanStart),
             is_persistent: self.is_persistent(),
             last_packet_at: self.last_packet_at,
             in_flight: outbound.map_or(0, |outbound| outbound.in_flight.len()),
@@ -53,14 +57,14 @@ impl Session {
     /// Subscribes as if the client had asked, with its permissions and limits. The session must be connected. The
     /// answer is [`Effect::Applied`](super::Effect::Applied) instead of SUBACK.
     pub fn subscribe_for_operator(&mut self, cx: &Cx<'_>, filter: &SubscribeFilter<'_>, out: &mut Outbox<'_>) {
-        let mut request = Request::new(None, false, 1, Token(self.next_token));
+        let mut request = Request::new(Requester::Operator, false, 1, Token(self.next_token));
         self.subscribe_to(cx, filter, None, 0, &mut request, out);
         self.submit(cx, request, out);
     }
 
     /// As [`Self::subscribe_for_operator`], to end a subscription.
     pub fn unsubscribe_for_operator(&mut self, cx: &Cx<'_>, full: &str, out: &mut Outbox<'_>) {
-        let mut request = Request::new(None, true, 1, Token(self.next_token));
+        let mut request = Request::new(Requester::Operator, true, 1, Token(self.next_token));
         if self.end_subscription(cx, full, out) {
             (request.codes[0], request.issued, request.unanswered) = (Reason::SUCCESS.0, 1, 1);
         }

@@ -5,8 +5,11 @@ use super::{Cx, Outbox, Session};
 use crate::packet::{ConnAck, Packet};
 use crate::property::{Properties, PropertyId, PropertyWriter};
 use crate::reason::Reason;
+use crate::topic::{TopicLimits, check_name};
+use alloc::string::String;
 use alloc::vec::Vec;
 use bifro_core::client::Version;
+use bifro_core::event::Setting;
 
 impl Session {
     /// CONNACK with success. It is the first packet of every connection except for AUTH [MQTT-3.2.0-1] [MQTT5-3.2.0-1].
@@ -25,9 +28,27 @@ impl Session {
         let mut block = Vec::new();
         self.write_capabilities(cx, connecting, &mut block);
         let required = block.len();
-        write_extras(connecting, &mut block);
+        // [MQTT5-3.1.2-28]
+        if connecting.wants_response_information
+            && let Some(information) = self.response_information(cx, connecting, out)
+        {
+            PropertyWriter::new(&mut block).str(PropertyId::ResponseInformation, &information);
+        }
+        for (key, value) in connecting.grant.iter().flat_map(|grant| &grant.user_properties) {
+            PropertyWriter::new(&mut block).pair(PropertyId::UserProperty, key, value);
+        }
         // [MQTT5-3.2.2-20]: optional properties are omitted if the packet would not fit the client.
         self.send_success(session_present, &block, out) || self.send_success(session_present, &block[..required], out)
+    }
+
+    /// What authentication has given, or else the tenant's setting.
+    fn response_information(&self, cx: &Cx<'_>, connecting: &Connecting, out: &mut Outbox<'_>) -> Option<String> {
+        if let Some(granted) = connecting.grant.as_ref().and_then(|grant| grant.response_information.as_deref()) {
+            return Some(granted.into());
+        }
+        let settings = &cx.tenant.settings;
+        let topic = self.fill_in(&settings.response_information, &Setting::Tenant("response_information"), out)?;
+        check_name(&topic, &TopicLimits::of(settings)).is_ok().then_some(topic)
     }
 
     fn send_success(&self, session_present: bool, block: &[u8], out: &mut Outbox<'_>) -> bool {
@@ -75,16 +96,5 @@ impl Session {
                 properties.binary(PropertyId::AuthenticationData, data);
             }
         }
-    }
-}
-
-fn write_extras(connecting: &Connecting, block: &mut Vec<u8>) {
-    let Some(grant) = &connecting.grant else { return };
-    let mut properties = PropertyWriter::new(block);
-    if let Some(information) = grant.response_information.as_deref().filter(|_| connecting.wants_response_information) {
-        properties.str(PropertyId::ResponseInformation, information); // [MQTT5-3.1.2-28]
-    }
-    for (key, value) in &grant.user_properties {
-        properties.pair(PropertyId::UserProperty, key, value);
     }
 }

@@ -113,6 +113,8 @@ fn connecting(cx: &Cx<'_>, origin: &Origin, connect: &Connect<'_>) -> Result<Con
         username: connect.username.map(Into::into),
         password: connect.password.filter(|_| is_enhanced).map(Into::into),
         certificate: origin.certificate.clone().filter(|_| is_enhanced),
+        server_name: origin.server_name.clone().filter(|_| is_enhanced),
+        tenant: None,
         enhanced,
     };
     let expiry_asked_s = match connect.version {
@@ -142,6 +144,7 @@ fn first_step(origin: &Origin, connect: &Connect<'_>, connecting: &Connecting) -
     AuthRequest {
         password: connect.password.map(Into::into),
         certificate: origin.certificate.clone(),
+        server_name: origin.server_name.clone(),
         elsewhere: origin.elsewhere.clone(),
         ..connecting.request.clone()
     }

@@ -11,7 +11,7 @@ use bifro_core::event::{DropReason, Event};
 use bifro_core::ids::InboxSeq;
 use bifro_core::jobs::Fate;
 use bifro_core::message::Message;
-use bifro_core::plugin::{AuthRequest, Authorizer};
+use bifro_core::plugin::{AuthRequest, Authorizer, ClientCertificate};
 use bifro_core::ports::{AttachTerms, DetachState, GroupName, InHand, RetainedRest, SubOptions};
 use bifro_core::tenant::TenantCtx;
 use bifro_core::time::Instant;
@@ -110,8 +110,10 @@ pub struct Origin {
     pub peer: Option<SocketAddr>,
     /// Why `peer` may not be the real client; see [`AuthRequest::elsewhere`].
     pub elsewhere: Option<Box<str>>,
-    /// Leaf certificate (DER) the client proved to own.
-    pub certificate: Option<Box<[u8]>>,
+    /// The certificate that the client proved to own.
+    pub certificate: Option<ClientCertificate>,
+    /// The server name that the client has asked for, in lower case.
+    pub server_name: Option<Box<str>>,
     /// Random bits for an assigned client identifier.
     pub nonce: u128,
     /// Largest packet accepted before the client's tenant is known, in bytes. Bounds memory use before authentication.

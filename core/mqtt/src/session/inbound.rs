@@ -170,7 +170,7 @@ impl Session {
         }
         let checked = match is_too_large {
             true => Err(Denial::Payload(publish.payload.len())),
-            false => self.check_denial(cx, publish, topic),
+            false => self.check_denial(cx, publish, topic, out),
         };
         if let Err(denial) = checked {
             self.deny(cx, denial, (topic, publish.qos), token, out)?;
@@ -303,7 +303,13 @@ impl Session {
     }
 
     #[inline(always)]
-    fn check_denial(&mut self, cx: &Cx<'_>, publish: &Publish<'_>, topic: &str) -> Result<(), Denial> {
+    fn check_denial(
+        &mut self,
+        cx: &Cx<'_>,
+        publish: &Publish<'_>,
+        topic: &str,
+        out: &mut Outbox<'_>,
+    ) -> Result<(), Denial> {
         let settings = &cx.tenant.settings;
         if publish.properties.payload_is_utf8
             && settings.payload_format_validation
@@ -311,7 +317,7 @@ impl Session {
         {
             return Err(Denial::PayloadFormat); // [MQTT5-3.3.2.3.2]
         }
-        if !self.may_publish(cx, topic) {
+        if !self.may_publish(cx, topic, out) {
             return Err(Denial::Permission);
         }
         Ok(())

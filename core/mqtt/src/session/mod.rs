@@ -28,6 +28,7 @@ mod ack_order;
 mod admin;
 mod alias;
 mod auth;
+mod auto_subscribe;
 mod close;
 mod connack;
 mod connect;
@@ -78,7 +79,6 @@ use bifro_core::ids::{InboxSeq, PublisherKey, RangeIdx, Slot, TenantIdx};
 use bifro_core::pace::Backlog;
 use bifro_core::time::Instant;
 use connect::Connecting;
-use core::net::SocketAddr;
 use flags::Flags;
 use in_flight::Outbound;
 use permission::PermissionCache;
@@ -350,13 +350,9 @@ impl Session {
         self.inbound.as_deref().is_some_and(Inbound::has_pending)
     }
 
-    /// Sets the peer details from the PROXY, TLS and WebSocket handshakes. Ignored once CONNECT has arrived.
-    pub fn set_peer(&mut self, peer: Option<SocketAddr>, elsewhere: Option<Box<str>>, certificate: Option<&[u8]>) {
-        if let Stage::Fresh(origin) = &mut self.stage {
-            origin.peer = peer;
-            origin.elsewhere = elsewhere;
-            origin.certificate = certificate.map(Box::from);
-        }
+    /// Where the PROXY, TLS and WebSocket handshakes note what they have learnt. `None` once CONNECT has arrived.
+    pub fn origin_mut(&mut self) -> Option<&mut Origin> {
+        if let Stage::Fresh(origin) = &mut self.stage { Some(origin) } else { None }
     }
 
     /// Bytes of queued messages.

@@ -2,8 +2,10 @@
 //! [`Session::handle_reloaded`](super::Session::handle_reloaded) or a re-authentication clears the cache.
 
 use super::decisions::Decisions;
-use super::{Cx, Session};
+use super::{Cx, Outbox, Session};
 use alloc::boxed::Box;
+use bifro_core::client::Client;
+use bifro_core::event::{Event, EventKind};
 use bifro_core::limits::{PERMISSION_CACHE_ENTRIES_MAX, PERMISSION_CACHE_TOPIC_BYTES_MAX};
 use bifro_core::plugin::{Action, Verdict};
 use hashbrown::HashMap;
@@ -58,23 +60,26 @@ impl Session {
 
     /// May the client publish to this topic name?
     #[inline(always)]
-    pub(super) fn may_publish(&mut self, cx: &Cx<'_>, topic: &str) -> bool {
-        self.may(cx, Action::Publish, topic) && !self.is_ruled_out(Action::Publish, topic)
+    pub(super) fn may_publish(&mut self, cx: &Cx<'_>, topic: &str, out: &mut Outbox<'_>) -> bool {
+        self.may(cx, Action::Publish, topic, |client, topic| warn_if_delayed(client, topic, out))
+            && !self.is_ruled_out(Action::Publish, topic)
     }
 
     /// May the client receive messages of this topic name?
     pub(super) fn may_receive(&mut self, cx: &Cx<'_>, topic: &str) -> bool {
-        self.may(cx, Action::Subscribe, topic)
+        self.may(cx, Action::Subscribe, topic, |_, _| {})
     }
 
-    fn may(&mut self, cx: &Cx<'_>, action: Action, topic: &str) -> bool {
+    /// Calls `on_new` for a topic that is not in the cache, so its work costs later messages nothing.
+    fn may(&mut self, cx: &Cx<'_>, action: Action, topic: &str, on_new: impl FnOnce(&Client, &str)) -> bool {
         // An unauthenticated client has no permissions.
-        let Some(client) = self.client.as_deref() else { return false };
+        let Some(client) = &self.client else { return false };
         let cache = self.permissions.get_or_insert_default();
         if let Some(verdicts) = cache.get_mut(topic) {
             let verdict = verdicts.of(action);
             return *verdict.get_or_insert_with(|| cx.authorizer.check(client, action, topic) == Verdict::Allowed);
         }
+        on_new(client, topic);
         // A topic name is covered as a whole or not at all: `Partly` makes no sense for it, and denies.
         let allowed = cx.authorizer.check(client, action, topic) == Verdict::Allowed;
         if topic.len() > PERMISSION_CACHE_TOPIC_BYTES_MAX {
@@ -85,5 +90,13 @@ impl Session {
         }
         *cache.entries.entry(topic.into()).or_default().of(action) = Some(allowed);
         allowed
+    }
+}
+
+/// EMQX publishes `$delayed/SECONDS/TOPIC` to `TOPIC` later. Here such a command would vanish unnoticed.
+fn warn_if_delayed(client: &Client, topic: &str, out: &mut Outbox<'_>) {
+    if topic.starts_with("$delayed/") {
+        let detail = "the message is not delayed: $delayed/ is an ordinary topic here, so publish it when it is due";
+        out.event(Event::of(EventKind::NotDelayed, Some(client), detail).on(topic));
     }
 }

@@ -3,7 +3,7 @@
 //! The tokens of one request are consecutive, so that a completion finds its filter without search.
 
 use super::lookups::Lookups;
-use super::{Cx, Effect, Outbox, Session, Token};
+use super::{Cx, Effect, Outbox, Session, Token, auto_subscribe};
 use crate::packet::{Packet, PacketId, SubAck};
 use crate::property::Properties;
 use crate::reason::Reason;
@@ -26,11 +26,19 @@ pub(super) struct Requests {
     pub(super) owes_commit: bool,
 }
 
+/// Who has made a request, and gets the answer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Requester {
+    Client(PacketId),
+    Operator,
+    /// See [`auto_subscribe`].
+    Server,
+}
+
 /// One SUBSCRIBE or UNSUBSCRIBE.
 #[derive(Debug)]
 pub(super) struct Request {
-    /// `None` if an operator has made the request.
-    pub(super) packet_id: Option<PacketId>,
+    requester: Requester,
     pub(super) unsubscribes: bool,
     /// One MQTT 5 reason code per filter.
     pub(super) codes: Vec<u8>,
@@ -63,10 +71,10 @@ pub(super) struct PendingFilter {
 
 impl Request {
     /// A request for `count` filters, none of which has succeeded yet.
-    pub(super) fn new(packet_id: Option<PacketId>, unsubscribes: bool, count: usize, first: Token) -> Self {
+    pub(super) fn new(requester: Requester, unsubscribes: bool, count: usize, first: Token) -> Self {
         let code = if unsubscribes { Reason::NO_SUBSCRIPTION_EXISTED } else { Reason::UNSPECIFIED_ERROR };
         let codes = alloc::vec![code.0; count];
-        Self { packet_id, unsubscribes, codes, first, issued: 0, unanswered: 0, filters: Vec::new(), arrival: 0 }
+        Self { requester, unsubscribes, codes, first, issued: 0, unanswered: 0, filters: Vec::new(), arrival: 0 }
     }
 
     fn holds(&self, token: Token) -> Option<usize> {
@@ -83,7 +91,7 @@ impl Requests {
 
     /// A request with this packet identifier is unanswered.
     pub(super) fn holds_id(&self, packet_id: PacketId) -> bool {
-        self.waiting.iter().any(|request| request.packet_id == Some(packet_id))
+        self.waiting.iter().any(|request| request.requester == Requester::Client(packet_id))
     }
 
     /// The request to which a token belongs, and the token's index in it.
@@ -151,7 +159,15 @@ impl Session {
     /// Answers the completed requests in order, and starts their retained lookups.
     pub(super) fn flush_requests(&mut self, cx: &Cx<'_>, out: &mut Outbox<'_>) {
         while let Some(request) = self.requests.as_deref_mut().and_then(Requests::pop_answered) {
-            self.acknowledge(&request, out);
+            match request.requester {
+                Requester::Client(packet_id) => self.acknowledge(packet_id, &request, out),
+                Requester::Operator => out.effects.push(Effect::Applied(Reason(request.codes[0]))),
+                Requester::Server => {
+                    if let Some(violation) = auto_subscribe::failure(&request.codes) {
+                        return self.fail(cx, violation, out);
+                    }
+                }
+            }
             for filter in request.filters {
                 self.conclude(cx, filter, request.arrival, &request.codes, out);
             }
@@ -161,10 +177,7 @@ impl Session {
 
     /// SUBACK or UNSUBACK with the identifier of the request [MQTT-3.8.4-2] [MQTT-3.10.4-4] [MQTT5-3.8.4-2]
     /// [MQTT5-3.10.4-4] and one code per filter, in their order [MQTT-3.8.4-5] [MQTT-3.9.3-1] [MQTT5-3.9.3-1].
-    pub(super) fn acknowledge(&self, request: &Request, out: &mut Outbox<'_>) {
-        let Some(packet_id) = request.packet_id else {
-            return out.effects.push(Effect::Applied(Reason(request.codes[0])));
-        };
+    fn acknowledge(&self, packet_id: PacketId, request: &Request, out: &mut Outbox<'_>) {
         let is_v5 = self.version == Version::V5;
         let mut codes = request.codes.clone();
         if !is_v5 {

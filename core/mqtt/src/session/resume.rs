@@ -78,6 +78,7 @@ impl Session {
         self.resend_released(out);
         self.drain(cx, out);
         self.recheck_subscriptions(cx, out);
+        self.auto_subscribe(cx, out);
     }
 
     /// PUBLISHes wait in the queue with their identifiers, since the client's Receive Maximum may be smaller now;

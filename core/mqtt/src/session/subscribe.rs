@@ -1,7 +1,7 @@
 //! SUBSCRIBE: each filter is checked separately and gets its own code. SUBACK is sent when all are complete.
 
 use super::flags::Flag;
-use super::requests::{PendingFilter, Request};
+use super::requests::{PendingFilter, Request, Requester};
 use super::subscriptions::group_of;
 use super::{Cx, Effect, Outbox, Session, Token, Violation};
 use crate::packet::{Subscribe, SubscribeFilter};
@@ -44,7 +44,7 @@ impl Session {
             return self.fail(cx, Violation::SharedNoLocal, out); // [MQTT5-3.8.3-4]
         }
         let count = subscribe.filters.iter().count();
-        let mut request = Request::new(Some(subscribe.packet_id), false, count, Token(self.next_token));
+        let mut request = Request::new(Requester::Client(subscribe.packet_id), false, count, Token(self.next_token));
         let is_v5 = self.version == Version::V5;
         if count > settings.filters_per_packet_max as usize {
             let setting = &Setting::Tenant("filters_per_packet_max");
@@ -165,7 +165,7 @@ impl Session {
     /// May the client subscribe to `filter`?
     pub(super) fn subscribe_verdict(&self, cx: &Cx<'_>, filter: &str) -> Verdict {
         let Some(client) = self.client.as_deref() else { return Verdict::Denied };
-        cx.authorizer.check(client, Action::Subscribe, filter)
+        cx.authorizer.check_filter(client, filter)
     }
 
     fn spend_subscribe(&self, cx: &Cx<'_>) -> bool {

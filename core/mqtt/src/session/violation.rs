@@ -86,6 +86,10 @@ violations! {
     MemoryQuota: QUOTA_EXCEEDED, ResourceThrottled, "too much session memory in use";
     /// The tenant's persistent sessions are used up.
     PersistentQuota: QUOTA_EXCEEDED, ResourceThrottled, "too many persistent sessions";
+    /// A limit refuses a subscription that the server makes at connect.
+    AutoSubscribeQuota: QUOTA_EXCEEDED, ResourceThrottled, "a subscription of auto_subscribe exceeds a limit";
+    /// A range did not take such a subscription.
+    AutoSubscribeFailed: SERVER_BUSY, ServerBusy, "a subscription of auto_subscribe cannot be made now";
     /// The inbox did not answer.
     InboxUnavailable: SERVER_UNAVAILABLE, InboxTransientError, "the session's inbox cannot be reached";
     /// [MQTT-3.1.0-2] [MQTT5-3.1.0-2]

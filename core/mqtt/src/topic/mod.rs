@@ -4,6 +4,7 @@
 //! - [`filter`]: what a well-formed filter is, and the `$share` and `$oshare` prefixes.
 //! - [`relation`]: does a filter match a name, cover or overlap another filter. The definition the indexes are tested
 //!   against.
+//! - [`template`]: topics and filters with a client's names in them.
 //! - [`filter_index`]: filters → values, queried by topic name. For routes.
 //! - [`topic_tree`]: topic names → values, queried by filter. For retained messages.
 //!
@@ -18,6 +19,7 @@ mod hash_trie;
 pub mod name;
 pub mod relation;
 mod seek;
+pub mod template;
 #[cfg(test)]
 mod tests;
 pub mod topic_tree;

@@ -106,6 +106,7 @@ impl Model {
             peer: None,
             elsewhere: None,
             certificate: None,
+            server_name: None,
             nonce: u128::from(random.next_u64()),
             pre_auth_packet_bytes_max: 65_536,
         };

@@ -76,6 +76,7 @@ impl Rig {
             peer: None,
             elsewhere: None,
             certificate: None,
+            server_name: None,
             nonce: 5,
             pre_auth_packet_bytes_max: 65_536,
         };

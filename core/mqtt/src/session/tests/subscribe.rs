@@ -10,7 +10,7 @@ use bifro_core::ids::{InboxSeq, RangeIdx};
 use bifro_core::message::QoS::{AtLeastOnce, AtMostOnce, ExactlyOnce};
 use bifro_core::message::{MessageView, QoS};
 use bifro_core::ports::{Attached, Cut, InboxMessage, PortError, RetainedMessage, RetainedRest, SubOptions};
-use bifro_core::settings::{QuotaLimits, Resource, TenantSettings};
+use bifro_core::settings::{AutoSubscription, QuotaLimits, Resource, TenantSettings};
 use std::format;
 use std::sync::Arc;
 use std::vec;
@@ -412,4 +412,21 @@ fn a_resumed_session_keeps_what_it_may_not_have_for_now() {
     let joins = "subscribe [3] c of $share/g/c q1 group=g ordered=false check replaces";
     assert_eq!(lines[0], joins, "the inbox keeps all for the next connection");
     assert!(lines[1].starts_with("detach"), "{lines:?}");
+}
+
+#[test]
+fn the_servers_subscription_has_no_suback_and_its_failure_ends_the_connection() {
+    for (result, expected) in [
+        (Ok(None), "find retained [1] to/a"),
+        (Err(PortError::Unavailable), "DISCONNECT 89"),
+        (Err(PortError::QuotaExceeded), "DISCONNECT 97"),
+    ] {
+        let auto_subscribe = vec![AutoSubscription { topic: "to/a".into(), qos: 1, ..AutoSubscription::default() }];
+        let (mut rig, lines) =
+            Rig::resumed(V5, TenantSettings { auto_subscribe, ..TenantSettings::default() }, present());
+        assert!(lines[0].starts_with("CONNACK") && lines[1..] == ["subscribe [0] to/a q1"], "{lines:?}");
+        assert!(rig.session.is_subscribing(), "the client's publishes wait");
+        let lines = rig.step(|session, cx, out| session.handle_subscribed(cx, Token(0), result, out)).1;
+        assert!(lines[0].starts_with(expected), "{lines:?}");
+    }
 }
