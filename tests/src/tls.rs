@@ -45,7 +45,7 @@ pub fn client_config(trusted: &Authority, identity: Option<&Identity>) -> Arc<Cl
     Arc::new(match identity {
         None => builder.with_no_client_auth(),
         Some(identity) => {
-            let chain = vec![CertificateDer::from_pem_slice(identity.certificate.as_bytes()).expect("a certificate")];
+            let chain = CertificateDer::pem_slice_iter(identity.certificate.as_bytes()).flatten().collect();
             let key = PrivateKeyDer::from_pem_slice(identity.key.as_bytes()).expect("a key");
             builder.with_client_auth_cert(chain, key).expect("the key fits the certificate")
         }
@@ -58,10 +58,17 @@ pub fn client_config(trusted: &Authority, identity: Option<&Identity>) -> Arc<Cl
 /// # Errors
 /// When either side refuses the other.
 pub fn dial(address: SocketAddr, config: &Arc<ClientConfig>) -> io::Result<TlsStream> {
-    let mut socket = TcpStream::connect(address)?;
+    handshake(TcpStream::connect(address)?, "localhost", config)
+}
+
+/// As [`dial`], on an open socket and with any server name.
+///
+/// # Errors
+/// When either side refuses the other.
+pub fn handshake(mut socket: TcpStream, name: &str, config: &Arc<ClientConfig>) -> io::Result<TlsStream> {
     socket.set_nodelay(true)?;
     socket.set_read_timeout(Some(crate::PATIENCE))?;
-    let name = ServerName::try_from("localhost").expect("a name");
+    let name = ServerName::try_from(name.to_owned()).expect("a name");
     let mut connection = ClientConnection::new(config.clone(), name).map_err(io::Error::other)?;
     while connection.is_handshaking() {
         connection.complete_io(&mut socket)?;
@@ -85,17 +92,36 @@ pub struct Identity {
     serial: u64,
 }
 
+static SERIAL: AtomicU64 = AtomicU64::new(1);
+
+fn authority_params(name: &str) -> CertificateParams {
+    let mut params = CertificateParams::default();
+    params.distinguished_name.push(DnType::CommonName, name);
+    params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    params
+}
+
 impl Authority {
     /// A new authority.
     ///
     /// # Panics
     /// If no key can be made.
     pub fn new(name: &str) -> Self {
-        let mut params = CertificateParams::default();
-        params.distinguished_name.push(DnType::CommonName, name);
-        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         let key = KeyPair::generate().expect("a key");
-        Self { issuer: CertifiedIssuer::self_signed(params, key).expect("a self-signed authority") }
+        Self { issuer: CertifiedIssuer::self_signed(authority_params(name), key).expect("a self-signed authority") }
+    }
+
+    /// An authority below this one, and its certificate.
+    ///
+    /// # Panics
+    /// If it cannot be made.
+    pub fn intermediate(&self, name: &str) -> (Self, Identity) {
+        let (mut params, serial) = (authority_params(name), SERIAL.fetch_add(1, Ordering::Relaxed));
+        params.serial_number = Some(serial.into());
+        let issuer = CertifiedIssuer::signed_by(params, KeyPair::generate().expect("a key"), &self.issuer);
+        let issuer = issuer.expect("an authority");
+        let identity = Identity { certificate: issuer.pem(), key: issuer.key().serialize_pem(), serial };
+        (Self { issuer }, identity)
     }
 
     /// Its certificate.
@@ -115,7 +141,6 @@ impl Authority {
             params.not_before = rcgen::date_time_ymd(2000, 1, 1);
             params.not_after = rcgen::date_time_ymd(2001, 1, 1);
         }
-        static SERIAL: AtomicU64 = AtomicU64::new(1);
         let serial = SERIAL.fetch_add(1, Ordering::Relaxed);
         params.serial_number = Some(SerialNumber::from(serial));
         let key = KeyPair::generate().expect("a key");

@@ -1,6 +1,7 @@
 //! The certificates that the node presents, and when they expire.
 
 use bifro_core::config::{ClientAuth, TlsConfig, TlsVersion};
+use bifro_net::links::Certificates;
 use bifro_net::stage::tls::{
     self, CertificateSource, ListenerTls, PemFile, Revocation, Term, TlsCell, TlsConfigError, TlsSource,
 };
@@ -18,8 +19,8 @@ use std::time::{SystemTime, UNIX_EPOCH};
 pub enum Terms {
     /// A listener's files, which a reload replaces.
     Live(Arc<TlsCell>),
-    /// Files that are read only at startup.
-    Fixed(Arc<[Term]>),
+    /// The certificate for other nodes.
+    Cluster(Certificates),
 }
 
 /// The node's certificates by listener name. Empty until they are loaded. Clones share it.
@@ -43,7 +44,7 @@ impl CertificateCell {
         self.0.get().into_iter().flatten().map(|(name, terms)| {
             let terms = match terms {
                 Terms::Live(cell) => cell.terms(),
-                Terms::Fixed(terms) => terms.clone(),
+                Terms::Cluster(certificates) => [certificates.term()].into(),
             };
             (name.as_str(), terms)
         })

@@ -1,9 +1,7 @@
 //! Warns of expiring certificates once a day, starting some weeks ahead.
 
-use super::error::StartError;
 use crate::admin::AdminHandle;
 use crate::cells::{CertificateCell, Terms, now_s, warn};
-use crate::config::Loaded;
 use bifro_net::broker::BrokerSettings;
 use bifro_net::links::Certificates;
 use std::time::Duration;
@@ -17,20 +15,15 @@ const ADMIN: &str = "admin";
 
 /// Registers the current certificates for the metric and the daily check. Today's warnings were logged when they were
 /// loaded.
-///
-/// # Errors
-/// The cluster's certificates cannot be read.
 pub(super) fn watch(
-    loaded: &Loaded,
+    nodes: Option<Certificates>,
     settings: &BrokerSettings,
     shown: &CertificateCell,
     admin: &AdminHandle,
-) -> Result<(), StartError> {
+) {
     let listeners = settings.listeners.iter();
     let listeners = listeners.filter_map(|one| Some((one.name.clone(), Terms::Live(one.stages.tls.clone()?))));
-    let files = loaded.config.cluster.as_ref().and_then(|cluster| cluster.tls.as_ref());
-    let nodes = files.map(Certificates::load).transpose()?;
-    let nodes = nodes.map(|certificates| (CLUSTER.to_owned(), Terms::Fixed([certificates.term().clone()].into())));
+    let nodes = nodes.map(|certificates| (CLUSTER.to_owned(), Terms::Cluster(certificates)));
     let endpoint = admin.tls().map(|cell| (ADMIN.to_owned(), Terms::Live(cell.clone())));
     shown.show(listeners.chain(nodes).chain(endpoint).collect());
     let shown = shown.clone();
@@ -41,5 +34,4 @@ pub(super) fn watch(
             warn(shown.remarks(now_s()));
         }
     }));
-    Ok(())
 }

@@ -83,6 +83,7 @@ pub(super) struct Member {
     hello: Hello,
     identity: Identity,
     entrance: Entrance,
+    pub(super) certificates: Option<Certificates>,
     /// The shards' ends of their links to other nodes, by shard.
     links: Vec<Links>,
     shard_ports: ShardPorts,
@@ -120,9 +121,17 @@ impl Member {
         let founding =
             dir.map(|dir| founding(dir, loaded.config.store.ranges, &identity, &timings(config))).transpose()?;
         let (advertise, seeds) = (Some(advertised(config, socket.local_addr()?)?), config.seeds.clone());
-        let place = Place { id: node, nonce: hello.nonce, socket, advertise, seeds, secret, certificates };
+        let place = Place {
+            id: node,
+            nonce: hello.nonce,
+            socket,
+            advertise,
+            seeds,
+            secret,
+            certificates: certificates.clone(),
+        };
         let entrance = Entrance::open(place, founding)?;
-        Ok(Some(Self { config: config.clone(), hello, identity, entrance, links, shard_ports }))
+        Ok(Some(Self { config: config.clone(), hello, identity, entrance, links, shard_ports, certificates }))
     }
 
     /// This node's id.

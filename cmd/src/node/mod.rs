@@ -11,6 +11,7 @@ mod error;
 mod listeners;
 mod notify;
 mod reload;
+mod renewal;
 mod restart;
 mod salvage;
 mod stalls;
@@ -48,6 +49,7 @@ use bifro_net::limiter::Descriptors;
 use bifro_net::links::{Hello, Links};
 use bifro_net::mesh::{Inlet, InletSender, MeshEnd, inlet, lane_capacity, mesh};
 use bifro_net::ring::{Backend, Ring, RingConfig};
+use bifro_plugins::revocations::Rights;
 use bifro_store::fatal::Wake;
 use bifro_store::host::random;
 use listeners::Sockets;
@@ -86,7 +88,7 @@ fn check_files(loaded: &Loaded) -> Result<(), StartError> {
     Api::check(loaded)?;
     admin::load_certificates(&loaded.config.admin)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    AuthPlane::new(&loaded.auth, &loaded.auth_chains(), runtime.handle().clone())?;
+    AuthPlane::new(&loaded.auth, &loaded.auth_chains(), &loaded.config.listener, runtime.handle().clone())?;
     warn_of_empty_chains(loaded);
     Ok(())
 }
@@ -129,7 +131,7 @@ pub fn run(loaded: Loaded) -> Result<(), StartError> {
 
 fn run_logged(loaded: Loaded, shards: u16, logging: &Arc<Logging>) -> Result<(), StartError> {
     let Findings { backend, connections_fit, .. } = check_machine(&loaded, shards)?;
-    let clock = Clock::start();
+    let (clock, renewals) = (Clock::start(), renewal::Renewals::of(&loaded.config));
     let early = signals::start(exit_during_startup(logging.clone()))?;
     let policies = Arc::new(Policies::of(&loaded));
     let tenants = Arc::new(TenantRegistry::new(policies.clone()));
@@ -147,9 +149,11 @@ fn run_logged(loaded: Loaded, shards: u16, logging: &Arc<Logging>) -> Result<(),
     let node = member.as_ref().map_or(NodeId(0), cluster::Member::node);
     api.identify(node, nonce);
     let settings = Arc::new(broker_settings(&loaded, shards, connections_fit, storage.seed(), nonce)?);
-    certificates::watch(&loaded, &settings, &state.certificates, &admin)?;
-    let auth = AuthPlane::new(&auth_config(&loaded, shards), &loaded.auth_chains(), api.webhook_runtime())?;
+    let cluster_tls = member.as_ref().and_then(|member| member.certificates.clone());
+    certificates::watch(cluster_tls.clone(), &settings, &state.certificates, &admin);
+    let auth = auth_plane(&loaded, shards, &api)?;
     let auth = auth.attached(api.accounts().clone(), tenants.clone());
+    api.revocations().set_file_lines(auth.file_lines());
     let sockets = loaded.config.listener.iter().map(|listener| listeners::open(listener, shards));
     let sockets = sockets.collect::<Result<Vec<_>, _>>()?;
     let protocols = loaded.config.listener.iter().map(|listener| listeners::protocol_name(listener.protocol));
@@ -171,9 +175,10 @@ fn run_logged(loaded: Loaded, shards: u16, logging: &Arc<Logging>) -> Result<(),
         senders: senders.clone(),
         admin: state.clone(),
         admin_tls: admin.tls().cloned(),
+        cluster_tls,
+        renewals,
     };
-    let deadline = Duration::from_secs(loaded.config.node.shutdown_deadline_s.into());
-    let _signals = handle_signals(reloader, logging.clone(), readiness.clone(), senders.clone(), &notifier, deadline)?;
+    let _signals = handle_signals(reloader, logging.clone(), readiness.clone(), senders.clone(), &notifier)?;
     drop(early);
     if let Err(error) = storage.wait() {
         executors.join();
@@ -283,10 +288,11 @@ pub fn shard_count(loaded: &Loaded) -> u16 {
     }
 }
 
-fn auth_config(loaded: &Loaded, shards: u16) -> AuthConfig {
+fn auth_plane(loaded: &Loaded, shards: u16, api: &Api) -> Result<AuthPlane, StartError> {
     let (cores, budget_bytes) =
         (shards.min(cores::recommended_shards()), config::memory::budget_bytes(&loaded.config.node));
-    AuthConfig { hash_threads: loaded.auth.hash_threads_for(cores, budget_bytes), ..loaded.auth.clone() }
+    let auth = AuthConfig { hash_threads: loaded.auth.hash_threads_for(cores, budget_bytes), ..loaded.auth.clone() };
+    Ok(AuthPlane::new(&auth, &loaded.auth_chains(), &loaded.config.listener, api.webhook_runtime())?)
 }
 
 fn broker_settings(
@@ -379,6 +385,7 @@ fn spawn_shards(
     // A shard's parts cannot be shared, so each shard takes its own out of the list.
     let seeds: Mutex<Vec<Option<ShardSeed>>> = Mutex::new(seeds.into_iter().map(Some).collect());
     let Common { settings, auth, acl, tenants, storage, api, clock } = common;
+    let rights = Arc::new(Rights { acl, revocations: api.revocations().clone(), settings: settings.clone() });
     let start = move |shard: ShardId| {
         let seed = seeds.lock().unwrap_or_else(PoisonError::into_inner)[shard.index()].take();
         let seed = seed.expect("each shard is started once");
@@ -390,7 +397,7 @@ fn spawn_shards(
         let (events, beat) = (api.event_sink(shard), seed.beat.clone());
         let authenticator = Box::new(auth.for_shard(shard, reply));
         let (settings, authorizer, tenants, storage) =
-            (settings.clone(), acl.clone(), tenants.clone(), storage.clone());
+            (settings.clone(), rights.clone(), tenants.clone(), storage.clone());
         async move {
             let ShardSeed { mesh, inlet, listeners, metrics, links, .. } = seed;
             let (thread, bell) = (std::thread::current(), mesh.bell());
@@ -420,16 +427,19 @@ fn spawn_shards(
 }
 
 fn handle_signals(
-    mut reloader: Reloader,
+    reloader: Reloader,
     logging: Arc<Logging>,
     readiness: Arc<Readiness>,
     senders: Vec<InletSender<Command>>,
     notifier: &Notifier,
-    deadline: Duration,
 ) -> Result<signals::SignalThread, StartError> {
-    let notifier = notifier.clone();
+    let deadline = Duration::from_secs(reloader.loaded.config.node.shutdown_deadline_s.into());
+    let (notifier, reloader) = (notifier.clone(), Arc::new(Mutex::new(reloader)));
+    renewal::start(Arc::downgrade(&reloader))?;
     let act = move |request| match request {
-        Request::Reload => notifier.reloading(|| reloader.reload(&logging)),
+        Request::Reload => {
+            notifier.reloading(|| reloader.lock().unwrap_or_else(PoisonError::into_inner).reload(&logging))
+        }
         Request::Drain => {
             readiness.enter(Phase::Draining);
             notifier.stopping(deadline + DRAIN_TIMEOUT + LOG_TIMEOUT);

@@ -5,6 +5,7 @@
 //! log says which file and line.
 
 use super::listeners::{self, ListenerError};
+use super::renewal::Renewals;
 use crate::acl::AclAuthorizer;
 use crate::api::Api;
 use crate::auth::AuthPlane;
@@ -14,8 +15,10 @@ use crate::logging::Logging;
 use crate::tenants::Policies;
 use bifro_core::config::NodeConfig;
 use bifro_net::broker::{BrokerSettings, Command, Reload, TenantRegistry};
+use bifro_net::links::Certificates;
 use bifro_net::mesh::InletSender;
 use bifro_net::stage::tls::{ListenerTls, TlsCell};
+use bifro_plugins::revocations::Rights;
 use std::error::Error;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -35,6 +38,8 @@ pub(super) struct Reloader {
     pub(super) senders: Vec<InletSender<Command>>,
     pub(super) admin: AdminState,
     pub(super) admin_tls: Option<Arc<TlsCell>>,
+    pub(super) cluster_tls: Option<Certificates>,
+    pub(super) renewals: Renewals,
 }
 
 impl Reloader {
@@ -53,11 +58,13 @@ impl Reloader {
         let new = self.loaded.load_again()?;
         let difference = config::diff(&self.loaded, &new);
         let next = Loaded { config: difference.config, ..new };
+        let renewals = Renewals::of(&next.config);
         let certificates = self.load_certificates(&next.config)?;
         let admin_tls = crate::admin::load_certificates(&next.config.admin)?;
         let acl = Arc::new(AclAuthorizer::load(&next.acl)?.with(self.api.accounts().clone()));
         // The last step that can fail; it changes nothing if it does.
-        let revoked = Arc::new(self.auth.reload(&next.auth, &next.auth_chains())?);
+        let revoked = Arc::new(self.auth.reload(&next.auth, &next.auth_chains(), &next.config.listener)?);
+        self.api.revocations().set_file_lines(self.auth.file_lines());
         for (index, certificate) in certificates {
             if let Some(cell) = &self.settings.listeners[index].stages.tls {
                 cell.replace(certificate);
@@ -66,11 +73,13 @@ impl Reloader {
         if let Some((cell, certificates)) = self.admin_tls.as_ref().zip(admin_tls) {
             cell.replace(certificates);
         }
+        self.renewals.note_reload(renewals);
         let updating = self.policies.set_file(&next);
         let tenants = self.tenants.reload(self.policies.clone());
         logging.apply(&next.config.log);
         logging.events().explain_with(listeners::reasons(&next, acl.clone()).with(self.policies.clone()));
-        let reload = Arc::new(Reload { authorizer: acl, tenants, revoked });
+        let rights = Rights { acl, revocations: self.api.revocations().clone(), settings: self.settings.clone() };
+        let reload = Arc::new(Reload { authorizer: Arc::new(rights), tenants, revoked });
         for sender in &self.senders {
             send(sender, || Command::Reload(reload.clone()));
         }
@@ -82,6 +91,7 @@ impl Reloader {
             storage.set_move_limit(next.config.store.move_bytes_per_s());
         }
         self.api.reload_queues(&next);
+        self.api.warn_of_rules();
         wait_for_shards(&reload);
         self.loaded = next;
         Ok(difference.needs_restart)

@@ -3,6 +3,7 @@
 use super::Broker;
 use super::admin::Bans;
 use super::mutation::Mutation;
+use super::revocation::end_if_distrusted;
 use bifro_core::client::Client;
 use bifro_core::event::EventKind;
 use bifro_core::ids::Slot;
@@ -29,6 +30,8 @@ impl Broker {
                 let address = request.peer.map(|peer| peer.ip());
                 self.refuse_unless_working(slot)
                     || self.refuse_if_draining(slot)
+                    // A handshake uses the revocation lists from when the connection was opened.
+                    || end_if_distrusted(&mut self.clients, slot)
                     || self.refuse_if_banned(slot, |bans| bans.before_authentication(&request.client_id, address))
             }
             Stage::Authenticated(client) => {

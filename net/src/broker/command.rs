@@ -38,6 +38,8 @@ pub enum Command {
     },
     /// Settings or permissions have changed.
     Reload(Arc<Reload>),
+    /// A listener has new CAs or revocation lists.
+    ReviewCertificates,
     /// Other nodes have come or gone.
     Nodes(Arc<Nodes>),
     /// An admin command for this shard's ranges.
@@ -77,6 +79,7 @@ impl Broker {
                 }
                 self.revocation.begin(&self.services, &reload.revoked);
             }
+            Command::ReviewCertificates => self.revocation.begin(&self.services, &Arc::default()),
             Command::Nodes(nodes) => self.set_nodes(&nodes),
             Command::Ranges { command, reply } => {
                 reply.send(self.services.ask().operate(self.now, command));

@@ -1,4 +1,5 @@
-//! Applies a reload to all sessions, and ends those of users whom it has deleted or given a new password.
+//! Applies a reload to all sessions, and ends those of users whom it has deleted or given a new password, and
+//! those whose certificates are no longer trusted.
 //!
 //! The scan of connections after a reload ends them one by one. A client that authenticated after the reload was
 //! checked against the new files, and stays. An authentication in progress during the reload may have used the old
@@ -6,8 +7,11 @@
 
 use super::clients::Clients;
 use super::completion::{Awaited, Port};
+use bifro_core::event::EventKind;
 use bifro_core::ids::{ReqId, Slot};
 use bifro_core::tenant::TenantName;
+use bifro_mqtt::reason::Reason;
+use bifro_mqtt::session::Expulsion;
 use hashbrown::{HashMap, HashSet};
 use std::sync::Arc;
 
@@ -35,6 +39,16 @@ fn end_if_among(users: &[Arc<RevokedUsers>], clients: &mut Clients, slot: Slot) 
     if users.iter().filter_map(|users| users.get(&client.tenant)).any(|users| users.contains(&client.user)) {
         clients.with_session(slot, |session, cx, out| session.end_revoked(cx, out));
     }
+}
+
+/// Ends a session whose certificate its listener no longer trusts. Returns whether it did.
+pub(super) fn end_if_distrusted(clients: &mut Clients, slot: Slot) -> bool {
+    let objection = clients.conns.get(slot).and_then(|conn| conn.staged.as_ref()?.pipeline.objection());
+    let Some(detail) = objection else { return false };
+    let (reason, kind) = (Reason::NOT_AUTHORIZED, EventKind::NotAuthorizedClient);
+    let expulsion = Expulsion { reason, kind, detail, server_reference: None, publishes_will: false };
+    clients.with_session(slot, |session, cx, out| session.expel(cx, &expulsion, out));
+    true
 }
 
 impl Revocation {
@@ -76,6 +90,7 @@ impl Revocation {
         let end = start.saturating_add(RELOADS_PER_TURN).min(clients.conns.bound());
         for index in start..end {
             let Some(slot) = clients.conns.at(index) else { continue };
+            end_if_distrusted(clients, slot);
             if !self.admitted.contains(&slot) {
                 end_if_among(&self.users, clients, slot);
             }

@@ -1,4 +1,4 @@
-//! Node certificates from `[cluster.tls]`, read once at startup.
+//! Node certificates from `[cluster.tls]`. The node's own can be renewed while it runs; the CAs are read once.
 //!
 //! Both ends of a connection present a certificate. It must be issued by the cluster's CA for this purpose and for the
 //! name [`SERVER_NAME`], and be currently valid. All nodes use that name, since their addresses change. It excludes
@@ -11,15 +11,15 @@ use crate::files::FileFault;
 use crate::stage::tls::{PemFile, Term};
 use bifro_core::config::ClusterTlsConfig;
 use rustls::client::danger::ServerCertVerifier;
-use rustls::client::{WebPkiServerVerifier, verify_server_name};
+use rustls::client::{ResolvesClientCert, WebPkiServerVerifier, verify_server_name};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use rustls::server::{ParsedCertificate, VerifierBuilderError, WebPkiClientVerifier};
-use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use rustls::server::{ClientHello, ParsedCertificate, ResolvesServerCert, VerifierBuilderError, WebPkiClientVerifier};
+use rustls::sign::CertifiedKey;
 use rustls::{CertificateError, DistinguishedName, InconsistentKeys, RootCertStore, SignatureScheme};
 use std::fmt;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, PoisonError, RwLock};
 use x509_parser::time::ASN1Time;
 
 /// The contents of the files in `[cluster.tls]`.
@@ -45,12 +45,38 @@ pub struct CertificateFault {
     pub problem: String,
 }
 
-/// A node's certificate, key and trusted CAs. Cheap to clone.
+/// A node's certificate, key and trusted CAs. Clones share them.
 #[derive(Clone)]
 pub struct Certificates {
     authorities: Arc<RootCertStore>,
-    identity: Arc<CertifiedKey>,
-    term: Term,
+    ca: Arc<PemFile>,
+    identity: Arc<Identity>,
+}
+
+/// The certificate that new connections get, with its validity period.
+#[derive(Debug)]
+pub(super) struct Identity(RwLock<(Arc<CertifiedKey>, Term)>);
+
+impl Identity {
+    fn current(&self) -> (Arc<CertifiedKey>, Term) {
+        self.0.read().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+}
+
+impl ResolvesServerCert for Identity {
+    fn resolve(&self, _: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        Some(self.current().0)
+    }
+}
+
+impl ResolvesClientCert for Identity {
+    fn resolve(&self, _: &[&[u8]], _: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
+        Some(self.current().0)
+    }
+
+    fn has_certs(&self) -> bool {
+        true
+    }
 }
 
 impl fmt::Debug for Certificates {
@@ -65,8 +91,27 @@ impl Certificates {
     /// # Errors
     /// Names the first unusable file and the reason.
     pub fn load(files: &ClusterTlsConfig) -> Result<Self, CertificateFault> {
+        Self::load_under(read("ca", &files.ca)?, files)
+    }
+
+    /// Reads the certificate and the key again. They must suit the CAs in force, which the other nodes have too.
+    ///
+    /// # Errors
+    /// As [`Self::load`].
+    pub fn load_renewed(&self, files: &ClusterTlsConfig) -> Result<Self, CertificateFault> {
+        let name = format!("{} as it was when the node started", self.ca.name);
+        Self::load_under(PemFile { name, bytes: self.ca.bytes.clone() }, files)
+    }
+
+    /// Presents the certificate of `renewed` from now on.
+    pub fn renew(&self, renewed: &Self) {
+        let current = renewed.identity.current();
+        *self.identity.0.write().unwrap_or_else(PoisonError::into_inner) = current;
+    }
+
+    fn load_under(ca: PemFile, files: &ClusterTlsConfig) -> Result<Self, CertificateFault> {
         Self::new(&ClusterPem {
-            ca: read("ca", &files.ca)?,
+            ca,
             certificate: read("certificate", &files.certificate)?,
             key: read("key", &files.key)?,
         })
@@ -106,17 +151,19 @@ impl Certificates {
             Err(error) => return Err(fault("certificate", &pem.certificate, error.to_string())),
         }
         let term = Term::of(&pem.certificate, &identity.cert[0]).map_err(of("certificate"))?;
-        Ok(Self { authorities: Arc::new(authorities), identity: Arc::new(identity), term })
+        let identity = Arc::new(Identity(RwLock::new((Arc::new(identity), term))));
+        Ok(Self { authorities: Arc::new(authorities), ca: Arc::new(pem.ca.clone()), identity })
     }
 
     /// The validity period of the node's certificate.
-    pub const fn term(&self) -> &Term {
-        &self.term
+    pub fn term(&self) -> Term {
+        self.identity.current().1
     }
 
     /// Verifies the node's own certificate as a peer would, both as server and as client.
     fn check(&self) -> Result<(), rustls::Error> {
-        let (leaf, intermediates) = self.identity.cert.split_first().ok_or(rustls::Error::NoCertificatesPresented)?;
+        let (own, _) = self.identity.current();
+        let (leaf, intermediates) = own.cert.split_first().ok_or(rustls::Error::NoCertificatesPresented)?;
         let builder = |error: VerifierBuilderError| rustls::Error::General(error.to_string());
         let (server, client) = (self.server_verifier().map_err(builder)?, self.client_verifier().map_err(builder)?);
         let now = UnixTime::now();
@@ -126,8 +173,8 @@ impl Certificates {
     }
 
     /// Presents the certificate, both as server and as client.
-    pub(super) fn resolver(&self) -> Arc<SingleCertAndKey> {
-        Arc::new(SingleCertAndKey::from(self.identity.clone()))
+    pub(super) fn resolver(&self) -> Arc<Identity> {
+        self.identity.clone()
     }
 
     /// Verifies the nodes that this one dials.

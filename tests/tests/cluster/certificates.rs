@@ -85,6 +85,18 @@ fn nodes_of_one_ca_are_a_cluster_without_a_secret() {
 }
 
 #[test]
+fn a_nodes_certificate_is_renewed_without_a_restart_unless_its_peers_would_refuse_it() {
+    let (ca, address) = (Ca::new(), free_address());
+    let node = begin(address, address, TLS, &ca.issue("n1")).until_ready();
+    for (files, said) in [(Ca::new().issue("n1"), "when the node started"), (ca.issue("n2"), "files are in force")] {
+        for (name, content) in files {
+            std::fs::write(node.dir.join(name), content).expect("it is the test's");
+        }
+        node.wait_for_log(said, |line| line.contains(said));
+    }
+}
+
+#[test]
 fn a_node_of_another_ca_stays_outside_and_both_say_why() {
     let (ours, other) = (Ca::new(), Ca::new());
     let nodes = cluster(&ours);

@@ -91,6 +91,16 @@ fn certificates_of_one_ca_come_up_without_a_secret_and_with_one() {
 }
 
 #[test]
+fn a_renewed_certificate_is_presented_by_both_ends_without_a_restart() {
+    let ca = Ca::new();
+    let expired = [(); 2].map(|()| ca.holder(Wanted { years: (2000, 2001), ..NODE }));
+    let mut pair = Pair::new(with(1, "", Some(expired[0].clone())), with(2, "", Some(expired[1].clone())));
+    expired.iter().for_each(|certificates| certificates.renew(&ca.node()));
+    pair.one.dial(pair.two.links.local_addr());
+    pair.until("up at both ends", |pair| !pair.one.ups().is_empty() && !pair.two.ups().is_empty());
+}
+
+#[test]
 fn a_certificate_does_not_stand_for_the_secret() {
     let ca = Ca::new();
     let mut pair = Pair::new(with(1, "secret", Some(ca.node())), with(2, "another", Some(ca.node())));

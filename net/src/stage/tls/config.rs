@@ -5,8 +5,10 @@ use super::names::CertificatesByName;
 use super::pem::PemFile;
 use super::term::Term;
 use super::tickets::{TicketSecret, Tickets};
+use super::trust::{Reliance, Trust};
 use super::{RECORD_PLAIN_BYTES, chain, clients, suites};
 use crate::files::FileFault;
+use bifro_core::credentials::Fingerprint;
 use rustls::crypto::{CryptoProvider, ring};
 use rustls::server::NoServerSessionStorage;
 use rustls::sign::CertifiedKey;
@@ -103,6 +105,8 @@ pub(super) struct Offer {
     /// The same without that group. The groups of a rustls configuration cannot be changed later.
     pub(super) without_p384: Arc<ServerConfig>,
     pub(super) record_bytes: usize,
+    /// `None` if clients are not asked for certificates.
+    pub(super) trust: Option<Trust>,
 }
 
 /// A listener's TLS as loaded.
@@ -154,9 +158,21 @@ impl TlsCell {
         Arc::clone(&self.0.read().unwrap_or_else(PoisonError::into_inner).terms)
     }
 
+    /// Whether a revocation list in use has the certificate with this [`fingerprint`](super::fingerprint).
+    pub fn revokes(&self, certificate: Fingerprint) -> bool {
+        let tls = self.0.read().unwrap_or_else(PoisonError::into_inner);
+        tls.offer.trust.as_ref().is_some_and(|trust| trust.revokes(certificate))
+    }
+
+    /// See [`Trust::objection`].
+    pub(super) fn objection(&self, reliance: &Reliance) -> Option<&'static str> {
+        self.0.read().unwrap_or_else(PoisonError::into_inner).offer.trust.as_ref()?.objection(reliance)
+    }
+
     /// Replaces the configuration for new connections.
     pub fn replace(&self, tls: ListenerTls) {
-        *self.0.write().unwrap_or_else(PoisonError::into_inner) = tls;
+        // Long revocation lists are freed after the lock is released, because shards wait for it.
+        let _old = std::mem::replace(&mut *self.0.write().unwrap_or_else(PoisonError::into_inner), tls);
     }
 }
 
@@ -204,6 +220,12 @@ pub fn load(source: &TlsSource) -> Result<ListenerTls, TlsConfigError> {
         with_p384: Arc::clone(&config),
         without_p384: configure(Arc::new(cheap))?,
         record_bytes: source.record_bytes_max.unwrap_or(usize::MAX).clamp(*RECORD_BYTES.start(), *RECORD_BYTES.end()),
+        trust: match &source.client_auth {
+            ClientAuth::Off => None,
+            ClientAuth::Optional(file) | ClientAuth::Required(file) => {
+                Some(Trust::new(file, &source.revocation.lists)?)
+            }
+        },
     });
     let ticket_secret = gives_tickets.then(|| TicketSecret::new(&private_keys));
     Ok(ListenerTls { config, offer, ticket_secret, terms: terms.into(), doubts })

@@ -1,6 +1,6 @@
 //! A look at the ClientHello, which must be taken before rustls gets its configuration.
 //!
-//! Nothing is checked here. What is found only selects among cipher suites, groups and record sizes.
+//! Nothing is checked here. What is found only selects among cipher suites, groups, record sizes and tenants.
 
 use super::RECORD_PLAIN_BYTES;
 use super::records::HANDSHAKE;
@@ -15,6 +15,7 @@ pub(super) const HELLO_RECORDS_MAX: usize = 32;
 const HEAD_BYTES: usize = 4 + 2 + 32;
 
 // Extensions (RFC 8446, 4.2; RFC 8449).
+const SERVER_NAME: u16 = 0;
 const MAX_FRAGMENT_LENGTH: u16 = 1;
 const SUPPORTED_GROUPS: u16 = 10;
 const RECORD_SIZE_LIMIT: u16 = 28;
@@ -58,6 +59,11 @@ impl<'a> Hello<'a> {
         let suites = field::<2>(&mut rest);
         let _compression = field::<1>(&mut rest);
         Self { suites, extensions: field::<2>(&mut rest) }
+    }
+
+    /// The host name that the client asks for (RFC 6066, 3).
+    pub(super) fn server_name(&self) -> &'a [u8] {
+        field::<2>(&mut field::<2>(&mut self.extension(SERVER_NAME)).strip_prefix(&[0]).unwrap_or_default())
     }
 
     /// The cipher suites, in the client's order.

@@ -17,6 +17,7 @@ mod refusals;
 mod suites;
 mod term;
 mod tickets;
+mod trust;
 #[cfg(target_arch = "x86_64")]
 mod x25519;
 
@@ -30,11 +31,14 @@ pub use config::{
 pub use pem::{PEM_BYTES_MAX, PemFile};
 pub use suites::classical_provider;
 pub use term::Term;
+pub use trust::{Authorities, fingerprint};
 
-use crate::stage::StageError;
+use crate::stage::{Introduction, StageError, server_name};
+use bifro_core::plugin::ClientCertificate;
 use config::Offer;
 use hello::Hello;
 use records::{HEADER_BYTES, RECORDS_WITHOUT_DATA_MAX, Received, Records};
+use rustls::pki_types::CertificateDer;
 use rustls::server::{ServerConnectionData, UnbufferedServerConnection};
 use rustls::unbuffered::{ConnectionState, EncodeError, EncryptError, WriteTraffic};
 use rustls::{AlertDescription, HandshakeKind, ProtocolVersion, ServerConfig};
@@ -42,6 +46,7 @@ use std::fmt;
 use std::sync::Arc;
 use thiserror::Error;
 use tickets::Tickets;
+use trust::Reliance;
 
 /// So much input at once suggests that the peer fills its records.
 const BULK_BYTES: usize = 4 << 10;
@@ -125,9 +130,19 @@ impl Layer {
     }
 }
 
+/// What is kept from the start of a session until [`TlsSession::introduce`].
+struct Opening {
+    listener: Arc<TlsCell>,
+    offer: Arc<Offer>,
+    server_name: Option<Box<str>>,
+}
+
 /// One connection's TLS.
 pub(super) struct TlsSession {
     layer: Layer,
+    opening: Option<Box<Opening>>,
+    /// Set if the client has a certificate.
+    verified: Option<Box<(Arc<TlsCell>, Reliance)>>,
     /// Set until the handshake has chosen a version, if the listener gives out tickets.
     tickets: Option<Arc<Tickets>>,
     /// Input that is not yet consumed.
@@ -160,11 +175,13 @@ enum Progress {
 
 impl TlsSession {
     /// A server session under the listener's current configuration, which it keeps for its whole life.
-    pub(super) fn new(listener: &TlsCell) -> Self {
+    pub(super) fn new(listener: &Arc<TlsCell>) -> Self {
         let (offer, tickets) = listener.for_handshake();
         let record_bytes = u16::try_from(offer.record_bytes).expect("within RECORD_BYTES");
         Self {
-            layer: Layer::Fresh(offer),
+            layer: Layer::Fresh(Arc::clone(&offer)),
+            opening: Some(Box::new(Opening { listener: Arc::clone(listener), offer, server_name: None })),
+            verified: None,
             tickets,
             pending: Vec::new(),
             record_bytes,
@@ -192,6 +209,9 @@ impl TlsSession {
                 Layer::Fresh(offer) => {
                     let Some(message) = hello::join(input) else { break Ok(()) };
                     let hello = Hello::read(&message);
+                    if let Some(opening) = &mut self.opening {
+                        opening.server_name = server_name(hello.server_name());
+                    }
                     let record_bytes = hello.record_bytes().unwrap_or(usize::MAX).min(offer.record_bytes);
                     self.record_bytes = u16::try_from(record_bytes).expect("within RECORD_BYTES");
                     self.layer = Layer::begin(offer, self.tickets.clone(), &hello, record_bytes);
@@ -357,15 +377,31 @@ impl TlsSession {
         self.peer_closed
     }
 
-    /// DER of the leaf certificate the client has proven to own.
-    pub(super) fn client_certificate(&self) -> Option<&[u8]> {
+    /// What the handshake has shown of the client. Call it once, before [`Self::take_over_records`].
+    pub(super) fn introduce(&mut self) -> Introduction {
+        let Some(opening) = self.opening.take() else { return Introduction::default() };
+        let Opening { listener, offer, server_name } = *opening;
+        let chain = self.client_chain();
+        let certificate = chain.and_then(<[_]>::first).map(|leaf| ClientCertificate::Der(leaf.as_ref().into()));
+        self.verified =
+            offer.trust.as_ref().zip(chain).map(|(trust, chain)| Box::new((listener, trust.reliance(chain))));
+        Introduction { server_name, certificate }
+    }
+
+    /// Why the listener no longer trusts the client's certificate, if so.
+    pub(super) fn objection(&self) -> Option<&'static str> {
+        self.verified.as_deref().and_then(|(listener, reliance)| listener.objection(reliance))
+    }
+
+    /// The certificate that the client has proven to own, and its intermediates.
+    fn client_chain(&self) -> Option<&[CertificateDer<'static>]> {
         let connection = self.rustls().filter(|connection| !connection.is_handshaking())?;
         // A ticket proves nothing: whoever has the listener's key can seal one. Listeners that ask for certificates
         // accept no tickets.
         if connection.handshake_kind() == Some(HandshakeKind::Resumed) {
             return None;
         }
-        connection.peer_certificates()?.first().map(AsRef::as_ref)
+        connection.peer_certificates()
     }
 
     /// Sends what rustls has queued, in particular an alert. A failed session must not be driven further, or it would

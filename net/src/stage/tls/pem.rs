@@ -112,6 +112,11 @@ impl PemFile {
     fn sections<T: PemObject>(&self, wanted: &str) -> Result<Vec<T>, FileFault> {
         let found = T::pem_slice_iter(&self.bytes).collect::<Result<Vec<_>, _>>();
         let found = found.map_err(|error| self.fault(format!("has no {wanted} in PEM: {}", unreadable(&error))))?;
+        // The parser would take the start of a BEGIN line for a comment.
+        let last_line = self.bytes.rsplit(|&byte| byte == b'\n').next().unwrap_or_default();
+        if !last_line.is_empty() && b"-----BEGIN ".starts_with(last_line) {
+            return Err(self.fault("ends within a BEGIN line; check that the whole file was copied"));
+        }
         if !found.is_empty() {
             return Ok(found);
         }

@@ -263,7 +263,8 @@ fn a_ticket_that_names_a_client_certificate_yields_none() {
     config.send_tls13_tickets = 1;
     let config = Arc::new(config);
     let mut forger = pipeline(&stages);
-    let offer = Offer { with_p384: config.clone(), without_p384: config, record_bytes: RECORD_PLAIN_BYTES };
+    let offer =
+        Offer { with_p384: config.clone(), without_p384: config, record_bytes: RECORD_PLAIN_BYTES, trust: None };
     forger.tls.as_mut().expect("a TLS stage").layer = Layer::Fresh(Arc::new(offer));
     let config = authority.client(Some(&device), &TLS13);
     TlsClient::new(config.clone(), "localhost").converse(&mut forger, usize::MAX).expect("no error");
@@ -432,5 +433,11 @@ proptest! {
         let mut client = TlsClient::new(authority.client(None, version), "localhost");
         client.write(&plain);
         prop_assert_eq!(client.converse(&mut server, step).expect("no error"), plain);
+    }
+}
+
+impl crate::stage::Pipeline {
+    fn client_certificate(&self) -> Option<&[u8]> {
+        Some(self.tls.as_ref()?.client_chain()?.first()?)
     }
 }

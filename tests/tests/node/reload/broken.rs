@@ -46,11 +46,11 @@ fn a_broken_file_of_each_kind_changes_nothing_and_is_named() {
     assert_eq!(alice.subscribe("area/#", QoS::AtMostOnce), 0);
     // What must not come into force with the broken file.
     let renewed = site.authority.issue("renewed", &["localhost"], false);
-    let tempting: [(&str, String); 3] = [
-        ("acl", "allow all #\n".to_owned()),
-        ("server.pem", renewed.certificate.clone()),
-        ("server.key", renewed.key.clone()),
-    ];
+    // Under their old names, these two would come into force without a reload.
+    site.write("renewed.pem", &renewed.certificate);
+    site.write("renewed.key", &renewed.key);
+    let config = std::fs::read_to_string(site.broker.dir.join("node.toml")).expect("a file");
+    let tempting = [("acl", "allow all #\n".to_owned()), ("node.toml", config.replace("server.", "renewed."))];
     for Breakage { file, content, says } in breakages(&site) {
         let good: Vec<_> = ["acl", "passwords", "server.pem", "server.key", "node.toml"]
             .map(|name| (name, std::fs::read_to_string(site.broker.dir.join(name)).expect("a file")))
@@ -58,8 +58,8 @@ fn a_broken_file_of_each_kind_changes_nothing_and_is_named() {
             .collect();
         let tls_is_broken = file.starts_with("server.");
         for (name, content) in &tempting {
-            let is_half_of_the_pair = name.starts_with("server.") && tls_is_broken;
-            if *name != file && !is_half_of_the_pair {
+            let avoids_the_file = *name == "node.toml" && tls_is_broken;
+            if *name != file && !avoids_the_file {
                 site.write(name, content);
             }
         }

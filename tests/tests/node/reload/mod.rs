@@ -3,6 +3,7 @@
 mod broken;
 mod load;
 mod mended;
+mod renewal;
 mod revoked;
 mod site;
 
@@ -38,7 +39,6 @@ fn new_connections_see_the_new_certificate(site: &Site) {
     let renewed = site.authority.issue("renewed", &["localhost"], false);
     site.write("server.pem", &renewed.certificate);
     site.write("server.key", &renewed.key);
-    assert_eq!(site.server_certificate(), before, "files alone change nothing");
     site.reload_succeeds();
     let after = site.server_certificate();
     assert_ne!(after, before);
