@@ -137,7 +137,7 @@ fn row_28_a_request_that_is_no_upgrade_to_mqtt_gets_the_status_for_it() {
         ("an old version", get("/mqtt", &upgrade("Version: 13", "Version: 8")), 426),
         ("no key", get("/mqtt", &upgrade("Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n", "")), 400),
         ("HTTP/1.0", format!("GET /mqtt HTTP/1.0\r\n{UPGRADE}{mqtt}\r\n"), 400),
-        ("a head without end", get("/mqtt", &format!("X: {}\r\n", "x".repeat(20_000))), 431),
+        ("a head without end", get("/mqtt", &format!("X: {}\r\n", "x".repeat(66_000))), 431),
         ("no HTTP", "\u{10}\u{c}mqtt, surely\r\n\r\n".to_owned(), 400),
     ];
     for (name, request, status) in cases {

@@ -14,8 +14,9 @@ use tungstenite::handshake::machine::TryParse;
 use tungstenite::handshake::server::{Request, create_response, write_response};
 use tungstenite::http::{HeaderMap, HeaderValue, header::SEC_WEBSOCKET_PROTOCOL};
 
-/// Longest upgrade request, in bytes; a longer one is refused with status 431.
-pub const UPGRADE_BYTES_MAX: usize = 8 << 10;
+/// Longest upgrade request, in bytes; a longer one is refused with status 431. Browsers send all cookies of the site,
+/// and a single sign-on can fill several of 4 KiB each.
+pub const UPGRADE_BYTES_MAX: usize = 64 << 10;
 
 const METHOD: &[u8] = b"GET ";
 
@@ -47,7 +48,7 @@ pub enum UpgradeRefusal {
     #[error("no known subprotocol offered")]
     Subprotocol,
     /// More than [`UPGRADE_BYTES_MAX`], or too many headers.
-    #[error("request too long")]
+    #[error("the request has more than {UPGRADE_BYTES_MAX} bytes or too many headers: check the cookies of the site")]
     TooLong,
 }
 
