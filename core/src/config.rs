@@ -321,6 +321,8 @@ pub enum AuthMethod {
     Scram,
     /// JSON Web Token as password.
     Jwt,
+    /// Users and rules in PostgreSQL or MySQL.
+    Database,
     /// A web service is asked.
     Http,
     /// The client certificate names the user.
@@ -347,6 +349,15 @@ pub struct ListenerConfig {
     /// Authentication chain. Only local listeners may omit it; they then admit anonymous clients.
     #[serde(default)]
     pub auth: Vec<AuthMethod>,
+    /// The tenant of all clients that `tenant_by_server_name` does not cover.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tenant: Option<String>,
+    /// The tenant for each server name that clients ask for (SNI).
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub tenant_by_server_name: BTreeMap<String, String>,
+    /// Credentials that name no tenant are valid in every tenant of the listener.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub tenants_share_credentials: bool,
     /// Open connections at most, over all shards.
     #[serde(default = "listener_default::connections_max")]
     pub connections_max: u32,
@@ -379,6 +390,9 @@ pub struct ListenerConfig {
     /// Networks whose PROXY header is believed; connections from elsewhere are closed when `proxy_protocol` is on.
     #[serde(default)]
     pub proxy_trusted: Vec<Cidr>,
+    /// The proxies verify client certificates, and report the Common Name in the PROXY header.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub proxy_certificate: bool,
     /// Networks whose `X-Forwarded-For` header is believed; `ws` and `wss` only.
     #[serde(default)]
     pub trust_forwarded_for: Vec<Cidr>,
@@ -416,6 +430,9 @@ impl ListenerConfig {
             path: None,
             mode: listener_default::mode(),
             auth: Vec::new(),
+            tenant: None,
+            tenant_by_server_name: BTreeMap::new(),
+            tenants_share_credentials: false,
             connections_max: listener_default::connections_max(),
             connections_per_ip_max: 0,
             connects_per_s_max: 0,
@@ -426,6 +443,7 @@ impl ListenerConfig {
             ws_origins: Vec::new(),
             proxy_protocol: false,
             proxy_trusted: Vec::new(),
+            proxy_certificate: false,
             trust_forwarded_for: Vec::new(),
             tls: None,
         }
@@ -439,6 +457,11 @@ impl ListenerConfig {
             auth: alloc::vec![AuthMethod::Anonymous],
             ..Self::new(protocol)
         }
+    }
+
+    /// Whether the listener, or a proxy in front of it, verifies client certificates.
+    pub fn verifies_clients(&self) -> bool {
+        self.proxy_certificate || self.tls.as_ref().is_some_and(|tls| tls.client_auth != ClientAuth::Off)
     }
 
     /// Only this machine can reach the listener.

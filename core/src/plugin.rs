@@ -3,11 +3,13 @@
 //! Both fail closed: an error, a timeout or an unreadable source denies.
 
 use crate::client::{Client, ClientInfo, Transport, Version};
+use crate::credentials::Credentials;
 use crate::ids::ReqId;
 use crate::tenant::TenantName;
 use crate::time::{Calendar, Instant};
 use alloc::boxed::Box;
 use alloc::string::String;
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::net::SocketAddr;
 
@@ -59,6 +61,26 @@ pub trait Authorizer: Send + Sync + core::fmt::Debug {
     /// May `client` do `action` on `topic`? `topic` is a topic filter for subscriptions (without any `$share` prefix)
     /// and a topic name for publishing and for deliveries.
     fn check(&self, client: &ClientInfo, action: Action, topic: &str) -> Verdict;
+
+    /// May `client` subscribe to `filter`? A rule can allow a filter and its messages, but no narrower filter.
+    fn check_filter(&self, client: &ClientInfo, filter: &str) -> Verdict {
+        self.check(client, Action::Subscribe, filter)
+    }
+
+    /// Gives a client that has just logged in those attributes that its rules need.
+    fn attach(&self, _client: &mut ClientInfo, _attributes: &[Arc<dyn Attributes>]) {}
+
+    /// Why the login of `client` no longer holds, if this node knows that for certain. A revocation closes open
+    /// connections, so this is asked only for what outlives them: wills, and absent members of shared groups.
+    fn revocation(&self, _client: &ClientInfo) -> Option<&'static str> {
+        None
+    }
+}
+
+/// Verified facts about a client, such as the claims of its token.
+pub trait Attributes: Send + Sync + core::fmt::Debug {
+    /// The value of the placeholder `${name}`.
+    fn value(&self, name: &str) -> Option<String>;
 }
 
 /// The input to an authentication chain, from CONNECT or a later AUTH packet.
@@ -80,10 +102,38 @@ pub struct AuthRequest {
     pub username: Option<Box<str>>,
     /// Password, if sent; any bytes.
     pub password: Option<Box<[u8]>>,
-    /// The client's leaf certificate (DER), if it presented one that the listener's CA verified.
-    pub certificate: Option<Box<[u8]>>,
+    /// The client's certificate, if it presented one that was verified.
+    pub certificate: Option<ClientCertificate>,
+    /// The server name that the client has asked for (SNI), in lower case.
+    pub server_name: Option<Box<str>>,
+    /// The tenant, if the listener or the server name decides it. The [`Authenticator`] sets it for its providers.
+    pub tenant: Option<TenantName>,
     /// Enhanced authentication [MQTT5-4.12], if the client asked for it.
     pub enhanced: Option<EnhancedAuth>,
+}
+
+/// What is known of a verified client certificate.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ClientCertificate {
+    /// The listener has verified this leaf certificate.
+    Der(Box<[u8]>),
+    /// A trusted proxy has verified a certificate with this Common Name.
+    CommonName(Box<str>),
+}
+
+impl ClientCertificate {
+    /// The whole certificate, if it is known.
+    pub fn der(&self) -> Option<&[u8]> {
+        if let Self::Der(der) = self { Some(der) } else { None }
+    }
+
+    /// All that is known, for the keys of caches.
+    pub fn as_bytes(&self) -> &[u8] {
+        match self {
+            Self::Der(der) => der,
+            Self::CommonName(name) => name.as_bytes(),
+        }
+    }
 }
 
 /// One step of an enhanced authentication exchange.
@@ -124,8 +174,12 @@ pub struct Grant {
     pub user: Box<str>,
     /// Rules for this client.
     pub rules: Vec<Rule>,
+    /// What placeholders in rules can stand for.
+    pub attributes: Vec<Arc<dyn Attributes>>,
     /// The date at which the credentials expire.
     pub expires_at: Option<Instant>,
+    /// The parts of this login that can be revoked.
+    pub credentials: Credentials,
     /// Response Information for the client [MQTT5-3.2.2.3.15].
     pub response_information: Option<Box<str>>,
     /// User properties for the CONNACK.

@@ -48,6 +48,7 @@ impl Fixture {
             peer: None,
             elsewhere: None,
             certificate: None,
+            server_name: None,
             nonce: 1,
             pre_auth_packet_bytes_max: 65_536,
         };

@@ -1,7 +1,7 @@
 //! Turns a listener's `auth` list into the providers that it asks.
 
 use crate::auth::{AuthConfig, ProviderKind};
-use bifro_core::config::{AuthMethod, ClientAuth, ListenerConfig};
+use bifro_core::config::{AuthMethod, ListenerConfig};
 
 /// The providers of `listener`, in the order in which they are asked.
 pub(super) fn of(listener: &ListenerConfig, auth: &AuthConfig) -> Vec<ProviderKind> {
@@ -11,6 +11,7 @@ pub(super) fn of(listener: &ListenerConfig, auth: &AuthConfig) -> Vec<ProviderKi
         AuthMethod::Users => vec![ProviderKind::Users],
         AuthMethod::Scram => vec![ProviderKind::Scram],
         AuthMethod::Jwt => vec![ProviderKind::Jwt],
+        AuthMethod::Database => vec![ProviderKind::Database],
         AuthMethod::Http => vec![ProviderKind::Http],
         AuthMethod::Certificate => vec![ProviderKind::Certificate],
         AuthMethod::Configured => configured(listener, auth),
@@ -19,12 +20,12 @@ pub(super) fn of(listener: &ListenerConfig, auth: &AuthConfig) -> Vec<ProviderKi
 }
 
 fn configured(listener: &ListenerConfig, auth: &AuthConfig) -> Vec<ProviderKind> {
-    let verifies_clients = listener.tls.as_ref().is_some_and(|tls| tls.client_auth != ClientAuth::Off);
     let providers = [
-        (ProviderKind::Certificate, auth.certificate.is_some() && verifies_clients),
+        (ProviderKind::Certificate, auth.certificate.is_some() && listener.verifies_clients()),
         (ProviderKind::Scram, auth.scram.is_some()),
         (ProviderKind::PasswordFile, auth.password_file.is_some()),
         (ProviderKind::Jwt, auth.has_jwt()),
+        (ProviderKind::Database, auth.database.is_some()),
         (ProviderKind::Http, auth.http.is_some()),
         // Loopback is not trusted here: sidecars and port forwarders bring remote clients into a container that way.
         (ProviderKind::Anonymous, !auth.anonymous.loopback_only),

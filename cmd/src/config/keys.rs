@@ -96,7 +96,10 @@ impl Keys {
                 }
                 (Kind::Table, table) if table.ends_with(".required_claims") => (Segment::named(part), Kind::Text),
                 (Kind::Table, "log.events") => (Segment::Key(key), Kind::Text),
-                (Kind::Table, "connector.columns") => (Segment::named(part), Kind::Text),
+                (
+                    Kind::Table,
+                    "connector.columns" | "listener.tenant_by_server_name" | "auth.certificate.tenant_ca",
+                ) => (Segment::named(part), Kind::Text),
                 // Their values are secrets.
                 (Kind::Table, "auth.http.headers" | "connector.headers") => {
                     let (name, kind) =

@@ -70,6 +70,9 @@ fn with_live_keys(mut config: NodeConfig, new: &NodeConfig) -> NodeConfig {
         if place(ours) == place(theirs) {
             ours.auth.clone_from(&theirs.auth);
             ours.tls.clone_from(&theirs.tls);
+            ours.tenant.clone_from(&theirs.tenant);
+            ours.tenant_by_server_name.clone_from(&theirs.tenant_by_server_name);
+            ours.tenants_share_credentials = theirs.tenants_share_credentials;
         }
     }
     config

@@ -2,16 +2,22 @@
 //!
 //! A key that would do nothing is an error too: an operator who sets it expects something to happen.
 
+use super::chains;
 use super::document::Document;
 use super::error::ConfigError;
 use super::memory::BUDGET_MIB_MIN;
-use crate::auth::AuthConfig;
+use crate::auth::config::CertificateField;
+use crate::auth::grant::PATTERN_LIMITS;
+use crate::auth::{AuthConfig, ProviderKind};
 use bifro_core::config::address::split_host_port;
 use bifro_core::config::{
     AdminConfig, AuthMethod, ClientAuth, ClusterConfig, ListenerConfig, NodeConfig, Protocol, TenantConfig, TlsConfig,
 };
 use bifro_core::event::EventKind;
+use bifro_core::settings::AutoSubscription;
+use bifro_core::tenant;
 use bifro_core::traffic::Place;
+use bifro_mqtt::topic::{ParsedFilter, check_name, template};
 use bifro_net::stage::tls::RECORD_BYTES;
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -50,6 +56,7 @@ pub(super) fn check(document: &Document<'_>, config: &NodeConfig, auth: &AuthCon
         check_place(&mut report, &at, listener);
         check_websocket(&mut report, &at, listener);
         check_auth(&mut report, &at, listener, auth);
+        check_tenant_choice(&mut report, &at, listener);
         check_proxy(&mut report, &at, listener);
         check_tls(&mut report, &at, listener);
     }
@@ -212,6 +219,7 @@ fn check_auth(report: &mut Report<'_, '_>, at: &str, listener: &ListenerConfig, 
         AuthMethod::PasswordFile if auth.password_file.is_none() => Some("password_file"),
         AuthMethod::Scram if auth.scram.is_none() => Some("scram"),
         AuthMethod::Jwt if !auth.has_jwt() => Some("jwt"),
+        AuthMethod::Database if auth.database.is_none() => Some("database"),
         AuthMethod::Http if auth.http.is_none() => Some("http"),
         AuthMethod::Certificate if auth.certificate.is_none() => Some("certificate"),
         _ => None,
@@ -219,11 +227,41 @@ fn check_auth(report: &mut Report<'_, '_>, at: &str, listener: &ListenerConfig, 
     if let Some(name) = missing {
         report.refuse(true, &key, format!("names \"{name}\", but there is no [auth.{name}]"));
     }
-    let verified = listener.tls.as_ref().is_some_and(|tls| tls.client_auth != ClientAuth::Off);
     report.refuse(
-        listener.auth.contains(&AuthMethod::Certificate) && !verified,
+        listener.auth.contains(&AuthMethod::Certificate) && !listener.verifies_clients(),
         &key,
-        "\"certificate\" needs tls.client_ca and tls.client_auth = \"optional\" or \"required\"",
+        "\"certificate\" needs tls.client_ca and tls.client_auth = \"optional\" or \"required\", or proxy_certificate",
+    );
+    let needs_more = auth.certificate.as_ref().is_some_and(|it| {
+        it.user != CertificateField::CommonName || it.tenant_from.is_some() || !it.tenant_ca.is_empty()
+    });
+    report.refuse(
+        listener.proxy_certificate && needs_more && chains::of(listener, auth).contains(&ProviderKind::Certificate),
+        &format!("{at}.proxy_certificate"),
+        "a proxy reports only the Common Name, but user, tenant_from or tenant_ca in [auth.certificate] needs more",
+    );
+}
+
+fn check_tenant_choice(report: &mut Report<'_, '_>, at: &str, listener: &ListenerConfig) {
+    if let Some(Err(problem)) = listener.tenant.as_deref().map(tenant::check_name) {
+        report.refuse(true, &format!("{at}.tenant"), problem);
+    }
+    let (key, names) = (format!("{at}.tenant_by_server_name"), &listener.tenant_by_server_name);
+    let learns_names = listener.protocol.is_tls() || listener.proxy_protocol;
+    report.refuse(!names.is_empty() && !learns_names, &key, "only TLS and proxy_protocol carry a server name");
+    let is_label =
+        |it: &str| !it.is_empty() && it.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-' | b'_'));
+    for (name, tenant) in names {
+        let problem = format!("{name:?} must be a host name in lower case, without a port or a wildcard");
+        report.refuse(!name.split('.').all(is_label), &key, problem);
+        if let Err(problem) = tenant::check_name(tenant) {
+            report.refuse(true, &key, problem);
+        }
+    }
+    report.refuse(
+        listener.tenants_share_credentials && listener.tenant.is_none() && names.is_empty(),
+        &format!("{at}.tenants_share_credentials"),
+        "does nothing without tenant or tenant_by_server_name",
     );
 }
 
@@ -232,6 +270,8 @@ fn check_proxy(report: &mut Report<'_, '_>, at: &str, listener: &ListenerConfig)
     let (on, trusted) = (listener.proxy_protocol, !listener.proxy_trusted.is_empty());
     report.refuse(trusted && !on, &key, "does nothing without proxy_protocol = true");
     report.refuse(on && !trusted, &key, "missing: proxy_protocol = true needs the networks of the proxies");
+    let certificate = format!("{at}.proxy_certificate");
+    report.refuse(listener.proxy_certificate && !on, &certificate, "does nothing without proxy_protocol = true");
     let local = listener.protocol == Protocol::Unix;
     report.refuse(on && local, &format!("{at}.proxy_protocol"), "a unix listener has no proxies before it");
 }
@@ -292,4 +332,35 @@ fn check_tenant(report: &mut Report<'_, '_>, at: &str, tenant: &TenantConfig) {
         &format!("{at}.session_expiry_min_s"),
         format!("{low} is above session_expiry_max_s = {high}"),
     );
+    for subscription in &tenant.settings.auto_subscribe {
+        if let Some(problem) = subscription_problem(subscription) {
+            report.refuse(
+                true,
+                &format!("{at}.auto_subscribe"),
+                format!("topic = {:?}: {problem}", subscription.topic),
+            );
+        }
+    }
+    let is_topic = |sample: String| sample.is_empty() || check_name(&sample, &PATTERN_LIMITS).is_ok();
+    report.refuse(
+        !template::sample(&tenant.settings.response_information).is_some_and(is_topic),
+        &format!("{at}.response_information"),
+        "must be a topic without wildcards; the placeholders are %c, %u and %t",
+    );
+}
+
+fn subscription_problem(subscription: &AutoSubscription) -> Option<&'static str> {
+    let Some(sample) = template::sample(&subscription.topic) else {
+        return Some("has an unknown placeholder; use %c, %u or %t");
+    };
+    match ParsedFilter::parse(&sample, &PATTERN_LIMITS) {
+        Err(_) => Some("is not a topic filter"),
+        Ok(parsed) if parsed.group.is_some() && subscription.no_local => {
+            Some("no_local is not for shared subscriptions")
+        }
+        Ok(_) if subscription.qos.max(subscription.retain_handling) > 2 => {
+            Some("qos and retain_handling must be 0 to 2")
+        }
+        Ok(_) => None,
+    }
 }

@@ -1,6 +1,7 @@
 //! The reference file against the code, and mistakes against the messages they must cause.
 
 mod jwt;
+mod listeners;
 
 use super::*;
 use crate::auth::ProviderKind;
@@ -168,6 +169,7 @@ fn what_is_printed_loads_as_the_same() {
         if let Some(http) = &mut loaded.auth.http {
             http.headers.clear();
         }
+        loaded.auth.database.iter_mut().for_each(|database| database.url.0 = "***".to_owned());
         loaded.queues.connector.iter_mut().for_each(|connector| connector.headers.clear());
         let again = load(&loaded.to_toml()).unwrap_or_else(|errors| panic!("{errors}\n{}", loaded.to_toml()));
         assert!(again == loaded, "not what was printed: {}", again.to_toml());

@@ -111,9 +111,13 @@ pub(super) fn settings(
     let tls = listener.tls.as_ref().filter(|_| listener.protocol.is_tls()).map(load_tls).transpose();
     let tls = tls.map_err(|source| ListenerError::Tls { name: name(listener), source })?;
     let stages = ListenerStages {
-        proxy: listener
-            .proxy_protocol
-            .then(|| Arc::new(ProxyConfig { trusted: networks(&listener.proxy_trusted), required: true })),
+        proxy: listener.proxy_protocol.then(|| {
+            Arc::new(ProxyConfig {
+                trusted: networks(&listener.proxy_trusted),
+                required: true,
+                verifies_clients: listener.proxy_certificate,
+            })
+        }),
         tls: tls.map(|config| Arc::new(TlsCell::new(config))),
         ws: listener.protocol.is_websocket().then(|| {
             Arc::new(WsConfig {

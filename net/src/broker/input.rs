@@ -8,12 +8,14 @@
 use super::clients::conn::{Conn, PauseReasons};
 use super::{Broker, greeting, publish};
 use crate::limiter::ConnRefusal;
+use crate::stage::Introduction;
 use bifro_core::event::{Event, EventKind};
 use bifro_core::ids::{PublisherKey, Slot, TenantIdx};
 use bifro_core::settings::Resource;
 use bifro_mqtt::codec::{DecodeError, PLAIN_ACK_BYTES, decode, decode_oversize, decode_publish, plain_pubacks};
 use bifro_mqtt::packet::Packet;
 use bifro_mqtt::reason::Reason;
+use bifro_mqtt::session::Origin;
 
 /// An incomplete packet up to this size never closes its connection, even when memory is short.
 const PARTIAL_SPARED_BYTES: usize = 16 << 10;
@@ -37,8 +39,7 @@ impl Broker {
         if let Some(shaper) = &mut conn.activity.to_mut().shaper
             && shaper.received(bytes.len(), self.now)
         {
-            self.clients.pause(slot, PauseReasons::RATE);
-            self.clients.schedule(slot);
+            self.clients.slow_down(slot, PauseReasons::RATE);
         }
         if has_stages {
             self.receive_staged(slot, bytes);
@@ -58,8 +59,11 @@ impl Broker {
         let mut admitted = true;
         if !was_done && staged.pipeline.handshake_done() {
             let peer = staged.pipeline.peer();
-            let elsewhere = staged.pipeline.take_elsewhere();
-            conn.session.set_peer(peer, elsewhere, staged.pipeline.client_certificate());
+            if let Some(origin) = conn.session.origin_mut() {
+                let Introduction { server_name, certificate } = staged.pipeline.introduce();
+                let elsewhere = staged.pipeline.take_elsewhere();
+                *origin = Origin { peer, elsewhere, server_name, certificate, ..*origin };
+            }
             // Behind a proxy, the limit applies to the client's address.
             let identified = conn.permit.as_mut().zip(peer).map(|(permit, peer)| permit.identify(peer.ip()));
             admitted = identified.is_none_or(|identified| identified.is_ok());

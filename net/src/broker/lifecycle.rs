@@ -37,8 +37,8 @@ impl Broker {
         self.metrics.handshake_failures.add(1);
         // The stage has already written its closing message.
         conn.activity.to_mut().ending.stages_closed = true;
-        if let Some(staged) = &conn.staged {
-            conn.session.set_peer(staged.pipeline.peer(), None, None);
+        if let (Some(staged), Some(origin)) = (&conn.staged, conn.session.origin_mut()) {
+            origin.peer = staged.pipeline.peer();
         }
         // A plain HTTP request to a WebSocket port is treated as a health probe.
         let is_probe = matches!(error, StageError::WebSocket(WsError::Upgrade(UpgradeRefusal::NoUpgrade)));
@@ -77,6 +77,7 @@ impl Broker {
             self.clients.handle_deadline(slot);
             self.run_effects();
         }
+        self.clients.reassure(slot);
         self.clients.handle_shaper(slot);
         self.clients.end_throttle(slot);
         let Some(conn) = self.clients.conns.get(slot) else { return };

@@ -24,6 +24,7 @@ mod fixtures;
 #[cfg(test)]
 mod tests;
 
+use bifro_core::plugin::ClientCertificate;
 use bifro_mqtt::wire::Wire;
 pub use ipnet::IpNet;
 use proxy::{ProxyConfig, ProxyError, ProxyHeader, Source};
@@ -64,6 +65,15 @@ pub enum StageError {
     Closed,
 }
 
+/// What a TLS handshake has shown of a client, here or at a proxy.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct Introduction {
+    /// The server name that it has asked for (SNI), in lower case.
+    pub server_name: Option<Box<str>>,
+    /// Its certificate, if that was verified.
+    pub certificate: Option<ClientCertificate>,
+}
+
 /// The stages of one connection.
 ///
 /// Call [`receive`](Self::receive) with the socket's input and [`send`](Self::send) with the session's output, in any
@@ -71,7 +81,11 @@ pub enum StageError {
 #[derive(Debug)]
 pub struct Pipeline {
     peer: Option<SocketAddr>,
-    proxy: Option<ProxyHeader>,
+    proxy: Option<Box<ProxyHeader>>,
+    /// What the proxy has reported, until [`Self::introduce`].
+    reported: Option<Box<Introduction>>,
+    /// See [`ProxyConfig::verifies_clients`].
+    proxy_verifies_clients: bool,
     tls: Option<TlsSession>,
     ws: Option<WebSocket>,
     /// No application bytes pass any more: failed, closed by us, or closed by the peer.
@@ -91,8 +105,14 @@ impl Pipeline {
     pub fn new(stages: &ListenerStages, peer: Option<SocketAddr>) -> Option<Box<Self>> {
         let pipeline = Self {
             peer: peer.map(canonical),
-            proxy: stages.proxy.as_ref().and_then(|config| ProxyHeader::expect(config, peer.map(|peer| peer.ip()))),
-            tls: stages.tls.as_deref().map(TlsSession::new),
+            proxy: stages
+                .proxy
+                .as_ref()
+                .and_then(|config| ProxyHeader::expect(config, peer.map(|peer| peer.ip())))
+                .map(Box::new),
+            reported: None,
+            proxy_verifies_clients: stages.proxy.as_ref().is_some_and(|config| config.verifies_clients),
+            tls: stages.tls.as_ref().map(TlsSession::new),
             ws: stages.ws.as_ref().map(|config| WebSocket::new(Arc::clone(config))),
             closed: false,
             peer_closed: false,
@@ -193,10 +213,20 @@ impl Pipeline {
         self.ws.as_mut().and_then(WebSocket::take_elsewhere)
     }
 
-    /// DER of the client's own certificate, verified; `None` if there is none. Ask between the handshakes and the
-    /// first [`Self::send`].
-    pub fn client_certificate(&self) -> Option<&[u8]> {
-        self.tls.as_ref().and_then(|tls| tls.client_certificate())
+    /// Who the client is. Call it once, between the handshakes and the first [`Self::send`].
+    pub fn introduce(&mut self) -> Introduction {
+        let own = self.tls.as_mut().map(TlsSession::introduce).unwrap_or_default();
+        let reported = self.reported.take().map(|reported| *reported).unwrap_or_default();
+        Introduction {
+            server_name: reported.server_name.or(own.server_name),
+            // Behind a proxy that ends TLS, a certificate in the listener's own handshake is the proxy's.
+            certificate: if self.proxy_verifies_clients { reported.certificate } else { own.certificate },
+        }
+    }
+
+    /// Why the listener no longer trusts the certificate that it has verified, if so.
+    pub fn objection(&self) -> Option<&'static str> {
+        self.tls.as_ref()?.objection()
     }
 
     /// Every stage is past its handshake: application bytes can flow.
@@ -225,6 +255,7 @@ impl Pipeline {
         let Some((source, used)) = proxy.receive(bytes)? else {
             return Ok(());
         };
+        self.reported = Some(Box::new(proxy.take_reported()));
         match source {
             Source::Client(address) => self.peer = Some(canonical(address)),
             Source::Nameless => self.peer = None,
@@ -282,6 +313,15 @@ impl Pipeline {
 /// An IPv4 address that came through an IPv6 socket is written as IPv4, so that rules and limits see one form.
 fn canonical(address: SocketAddr) -> SocketAddr {
     SocketAddr::new(address.ip().to_canonical(), address.port())
+}
+
+/// The longest name in DNS, as text.
+const SERVER_NAME_BYTES_MAX: usize = 253;
+
+/// A server name as the configuration spells it. `None` if it cannot be a host name.
+fn server_name(sent: &[u8]) -> Option<Box<str>> {
+    let name = std::str::from_utf8(sent.strip_suffix(b".").unwrap_or(sent)).ok()?;
+    (1..=SERVER_NAME_BYTES_MAX).contains(&name.len()).then(|| name.to_ascii_lowercase().into())
 }
 
 /// Whether one of `networks` holds `ip`, in whichever form it is written.

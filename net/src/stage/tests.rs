@@ -12,7 +12,11 @@ use tungstenite::Message;
 const LINE: &[u8] = b"PROXY TCP4 203.0.113.7 192.0.2.1 49153 8883\r\n";
 
 fn proxy(required: bool) -> Option<Arc<ProxyConfig>> {
-    Some(Arc::new(ProxyConfig { trusted: vec!["10.0.0.0/8".parse().expect("a network")], required }))
+    Some(Arc::new(ProxyConfig {
+        trusted: vec!["10.0.0.0/8".parse().expect("a network")],
+        required,
+        verifies_clients: false,
+    }))
 }
 
 #[test]
@@ -42,7 +46,8 @@ fn a_pipeline_that_only_had_a_proxy_header_becomes_passthrough() {
 #[test]
 fn a_loopback_address_told_by_another_machine_is_that_machines() {
     let elsewhere = |trusted: &str, from: &str, header: &[u8]| {
-        let proxy = ProxyConfig { trusted: vec![trusted.parse().expect("a network")], required: true };
+        let proxy =
+            ProxyConfig { trusted: vec![trusted.parse().expect("a network")], required: true, verifies_clients: false };
         let stages = ListenerStages { proxy: Some(Arc::new(proxy)), ..ListenerStages::default() };
         let mut pipeline = Pipeline::new(&stages, peer(from)).expect("a PROXY stage");
         pipeline.receive(header, &mut Vec::new(), &mut Vec::new()).expect("a header");

@@ -17,7 +17,7 @@ use std::time::Duration;
 /// Panics if the provider cannot load its file.
 fn log_in(config: &AuthConfig, provider: ProviderKind, user: &str, password: &str) -> AuthOutcome {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
-    let plane = AuthPlane::new(config, &[vec![provider]], runtime.handle().clone()).expect("the file is valid");
+    let plane = AuthPlane::new(config, &[vec![provider]], &[], runtime.handle().clone()).expect("the file is valid");
     let request = AuthRequest {
         listener: 0,
         version: Version::V5,
@@ -28,6 +28,8 @@ fn log_in(config: &AuthConfig, provider: ProviderKind, user: &str, password: &st
         username: Some(user.into()),
         password: Some(password.as_bytes().into()),
         certificate: None,
+        server_name: None,
+        tenant: None,
         enhanced: None,
     };
     let (sender, outcomes) = mpsc::channel();

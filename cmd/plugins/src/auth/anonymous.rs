@@ -40,7 +40,8 @@ impl Anonymous {
             call.explain(format!("loopback_only admits clients of this machine alone: {why}"));
             return Answer::Refused(Refusal::NotAuthorized);
         }
-        Answer::Granted(Box::new(Grant { tenant: self.tenant.clone(), ..Grant::default() }))
+        let tenant = request.tenant.as_ref().or(self.tenant.as_ref()).cloned();
+        Answer::Granted(Box::new(Grant { tenant, ..Grant::default() }))
     }
 }
 

@@ -1,38 +1,88 @@
-//! Takes the user from the TLS client certificate, which the listener's TLS stage has already verified.
+//! Takes the user from the TLS client certificate, which the listener or a trusted proxy has already verified.
 
 use super::chain::{Answer, Attempt, Call, Provider};
 use super::config::{CertificateConfig, CertificateField, TenantField};
+use super::error::LoadError;
 use super::name::check_user;
-use bifro_core::plugin::{Grant, Refusal};
+use bifro_core::plugin::{AuthRequest, ClientCertificate, Grant, Refusal};
 use bifro_core::tenant::TenantName;
 use bifro_core::tenant::check_name;
 use bifro_core::time::Instant;
+use bifro_net::stage::tls::{Authorities, PemFile};
 use std::sync::Arc;
 use x509_parser::certificate::X509Certificate;
 use x509_parser::extensions::GeneralName;
 use x509_parser::prelude::FromDer;
 use x509_parser::x509::AttributeTypeAndValue;
 
+/// The fields of a certificate that rules and queries can name.
+pub(crate) const FIELDS: [&str; 7] = [
+    "cert_common_name",
+    "cert_subject",
+    "cert_organization",
+    "cert_organizational_unit",
+    "cert_dns",
+    "cert_email",
+    "cert_uri",
+];
+
+/// One of the [`FIELDS`] of the client's certificate. `None` if it is missing or ambiguous. It can be any text.
+pub(crate) fn field(request: &AuthRequest, name: &str) -> Option<String> {
+    let certificate = match request.certificate.as_ref()? {
+        ClientCertificate::Der(der) => X509Certificate::from_der(der).ok()?.1,
+        ClientCertificate::CommonName(common) => return (name == "cert_common_name").then(|| common.to_string()),
+    };
+    match name {
+        "cert_common_name" => user(&certificate, CertificateField::CommonName).ok(),
+        "cert_subject" => Some(certificate.subject().to_string()),
+        "cert_organization" => tenant(&certificate, TenantField::Organization).ok(),
+        "cert_organizational_unit" => tenant(&certificate, TenantField::OrganizationalUnit).ok(),
+        "cert_dns" => user(&certificate, CertificateField::Dns).ok(),
+        "cert_email" => user(&certificate, CertificateField::Email).ok(),
+        "cert_uri" => user(&certificate, CertificateField::Uri).ok(),
+        _ => None,
+    }
+}
+
 /// The provider.
 #[derive(Debug)]
 pub(super) struct Certificate {
     config: CertificateConfig,
+    /// Tenants, each with the CAs that issue its certificates.
+    issuers: Vec<(String, Authorities)>,
 }
 
 impl Certificate {
-    pub(super) fn new(config: &CertificateConfig) -> Self {
-        Self { config: config.clone() }
+    /// # Errors
+    /// `tenant_ca` cannot be used.
+    pub(super) fn load(config: &CertificateConfig) -> Result<Self, LoadError> {
+        let wrong = |problem: String| LoadError::setting("auth.certificate.tenant_ca", problem);
+        if !config.tenant_ca.is_empty() && (config.tenant.is_some() || config.tenant_from.is_some()) {
+            return Err(wrong("cannot be combined with tenant or tenant_from".to_owned()));
+        }
+        let mut issuers = Vec::new();
+        for (tenant, path) in &config.tenant_ca {
+            check_name(tenant).map_err(wrong)?;
+            let authorities = PemFile::read(path).and_then(|file| Authorities::of(&file));
+            issuers.push((tenant.clone(), authorities.map_err(|fault| wrong(fault.to_string()))?));
+        }
+        Ok(Self { config: config.clone(), issuers })
     }
 
     fn answer(&self, call: &Call) -> Answer {
-        let Some(der) = &call.request.certificate else {
-            call.explain("the client has no certificate");
+        let Some(certificate) = &call.request.certificate else {
+            call.explain("the client has no certificate, or a proxy has not verified it");
             return if self.config.required { Answer::Refused(Refusal::NotAuthorized) } else { Answer::NotMine };
         };
         if call.request.enhanced.is_some() {
             return Answer::NotMine;
         }
-        match self.read(der, call.date()) {
+        let grant = match certificate {
+            ClientCertificate::Der(der) => self.read(der, call.date()),
+            // The configuration's rules ensure that no other field is needed.
+            ClientCertificate::CommonName(name) => grant(self.config.tenant.as_deref(), name, None),
+        };
+        match grant {
             Ok(grant) => Answer::Granted(Box::new(grant)),
             Err(problem) => {
                 call.explain(format!("the client certificate: {problem}"));
@@ -53,14 +103,29 @@ impl Certificate {
             return Err("expired, or not valid yet");
         }
         let user = user(&certificate, self.config.user)?;
-        check_user(&user).map_err(|_| "its name is not a valid user name")?;
         let tenant = match self.config.tenant_from {
             Some(field) => Some(tenant(&certificate, field)?),
-            None => self.config.tenant.clone(),
+            None if self.issuers.is_empty() => self.config.tenant.clone(),
+            None => Some(self.tenant_by_issuer(&certificate)?),
         };
         let expires_at = u64::try_from(not_after).ok().and_then(|s| s.checked_mul(1_000_000)).map(Instant::from_micros);
-        Ok(Grant { tenant: tenant.map(TenantName::from), user: user.into(), expires_at, ..Grant::default() })
+        grant(tenant.as_deref(), &user, expires_at)
     }
+
+    fn tenant_by_issuer(&self, certificate: &X509Certificate<'_>) -> Result<String, &'static str> {
+        let mut issuers = self.issuers.iter().filter(|(_, authorities)| authorities.have_issued(certificate));
+        match (issuers.next(), issuers.next()) {
+            (Some((tenant, _)), None) => Ok(tenant.clone()),
+            (Some(_), Some(_)) => Err("tenant_ca lists its CA for more than one tenant"),
+            (None, _) => Err("tenant_ca does not list the CA that has signed it"),
+        }
+    }
+}
+
+fn grant(tenant: Option<&str>, user: &str, expires_at: Option<Instant>) -> Result<Grant, &'static str> {
+    check_user(user).map_err(|_| "its name is not a valid user name")?;
+    tenant.map_or(Ok(()), check_name).map_err(|_| "its name is not a valid tenant name")?;
+    Ok(Grant { tenant: tenant.map(TenantName::from), user: user.into(), expires_at, ..Grant::default() })
 }
 
 impl Provider for Certificate {
@@ -95,13 +160,11 @@ fn tenant(certificate: &X509Certificate<'_>, field: TenantField) -> Result<Strin
         TenantField::Organization => Box::new(subject.iter_organization()),
         TenantField::OrganizationalUnit => Box::new(subject.iter_organizational_unit()),
     };
-    let name = match (names.next(), names.next()) {
-        (Some(name), None) => text(name)?,
-        (Some(_), Some(_)) => return Err("more than one tenant"),
-        (None, _) => return Err("no tenant"),
-    };
-    check_name(&name).map_err(|_| "its name is not a valid tenant name")?;
-    Ok(name)
+    match (names.next(), names.next()) {
+        (Some(name), None) => text(name),
+        (Some(_), Some(_)) => Err("more than one tenant"),
+        (None, _) => Err("no tenant"),
+    }
 }
 
 fn text(value: &AttributeTypeAndValue<'_>) -> Result<String, &'static str> {

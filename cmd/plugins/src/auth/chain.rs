@@ -12,7 +12,9 @@
 use super::client_id::ClientIdRule;
 use super::config::ProviderKind;
 use super::pool::{HashPool, Slot};
+use super::tenants::ListenerTenants;
 use super::users::UserSource;
+use bifro_api_types::users::{LoginStep, ProviderVerdict};
 use bifro_core::ids::ReqId;
 use bifro_core::plugin::{AuthOutcome, AuthRequest, Grant, Refusal};
 use bifro_core::tenant::{DEFAULT_TENANT, TenantCtx};
@@ -52,6 +54,8 @@ pub(super) enum Answer {
     NotMine,
     /// This provider is ready now; ask it once more.
     Again,
+    /// This provider goes on in another way.
+    Then(Box<Attempt>),
 }
 
 /// How a provider produces its answer.
@@ -62,6 +66,12 @@ pub(super) enum Attempt {
     Compute(Slot, Box<dyn FnOnce() -> Answer + Send>),
     /// By a future on the webhook threads. The future must have its own timeout.
     Wait(Pin<Box<dyn Future<Output = Answer> + Send>>),
+}
+
+impl fmt::Debug for Attempt {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Attempt")
+    }
 }
 
 /// One way to authenticate.
@@ -94,6 +104,8 @@ pub(super) struct Call {
     has_waited: AtomicBool,
     abandoned: AtomicBool,
     explanation: Mutex<String>,
+    /// What the providers have said, if an operator tries the login.
+    trial: Option<Mutex<Vec<LoginStep>>>,
 }
 
 impl Call {
@@ -101,12 +113,26 @@ impl Call {
     pub(super) fn new(request: AuthRequest, now: Instant) -> Self {
         let (calendar, taken) = (Calendar::default(), std::time::Instant::now());
         let (has_waited, abandoned, explanation) = Default::default();
-        Self { request, now, calendar, taken, tenancy: None, has_waited, abandoned, explanation }
+        Self { request, now, calendar, taken, tenancy: None, has_waited, abandoned, explanation, trial: None }
     }
 
     /// Sets the users and tenants of the node.
     pub(super) fn within(self, tenancy: Option<Arc<Tenancy>>) -> Self {
         Self { tenancy, ..self }
+    }
+
+    /// Marks a login that an operator tries.
+    pub(super) fn on_trial(self) -> Self {
+        Self { trial: Some(Mutex::default()), ..self }
+    }
+
+    pub(super) const fn is_trial(&self) -> bool {
+        self.trial.is_some()
+    }
+
+    /// What the providers have said in a trial.
+    pub(super) fn steps(&self) -> Vec<LoginStep> {
+        self.trial.as_ref().map(|steps| crate::lock(steps).clone()).unwrap_or_default()
     }
 
     /// The users that the management API keeps.
@@ -122,7 +148,8 @@ impl Call {
     /// How many places it takes in a queue.
     pub(super) fn places(&self) -> u64 {
         let AuthRequest { client_id, username, password, certificate, .. } = &self.request;
-        let fields = [username.as_deref().map(str::as_bytes), password.as_deref(), certificate.as_deref()];
+        let fields =
+            [username.as_deref().map(str::as_bytes), password.as_deref(), certificate.as_ref().map(|it| it.as_bytes())];
         let bytes = client_id.len() + fields.into_iter().flatten().map(<[u8]>::len).sum::<usize>();
         1 + (bytes / PLACE_BYTES) as u64
     }
@@ -175,6 +202,8 @@ pub(super) struct Chain {
     pub(super) providers: Vec<Arc<dyn Provider>>,
     /// Which client ids an authenticated user may use.
     pub(super) client_id: ClientIdRule,
+    /// The tenants that the listener leads to.
+    pub(super) tenants: ListenerTenants,
     /// The kind of each provider.
     pub(super) kinds: Vec<ProviderKind>,
 }
@@ -192,6 +221,8 @@ pub(super) struct Engines {
 pub(super) struct Run {
     chain: Arc<Chain>,
     next: usize,
+    /// How the last provider goes on.
+    sequel: Option<Box<Attempt>>,
     call: Arc<Call>,
     guard: ReplyGuard,
     engines: Engines,
@@ -234,7 +265,15 @@ enum Progress {
 impl Run {
     /// A step at the head of `chain`.
     pub(super) fn new(chain: Arc<Chain>, call: Arc<Call>, req: ReqId, reply: Reply, engines: Engines) -> Self {
-        Self { chain, next: 0, call, guard: ReplyGuard { req, reply: Some(reply) }, engines, reasons: String::new() }
+        Self {
+            chain,
+            next: 0,
+            sequel: None,
+            call,
+            guard: ReplyGuard { req, reply: Some(reply) },
+            engines,
+            reasons: String::new(),
+        }
     }
 
     /// Starts on the shard. `None` means that the reply handle will be called.
@@ -259,11 +298,19 @@ impl Run {
         }
     }
 
+    fn next_attempt(&mut self) -> Option<Attempt> {
+        if let Some(sequel) = self.sequel.take() {
+            return Some(*sequel);
+        }
+        let provider = Arc::clone(self.chain.providers.get(self.next)?);
+        self.next += 1;
+        Some(provider.attempt(&self.call))
+    }
+
     /// Tries the providers in order until one decides or continues asynchronously.
     fn advance(mut self) -> Progress {
-        while let Some(provider) = self.chain.providers.get(self.next) {
-            self.next += 1;
-            match Arc::clone(provider).attempt(&self.call) {
+        while let Some(attempt) = self.next_attempt() {
+            match attempt {
                 Attempt::Now(answer) => {
                     if let Some(outcome) = self.decide(answer) {
                         return Progress::Done(self.guard, outcome);
@@ -298,7 +345,7 @@ impl Run {
 
     /// Converts the last provider's answer to an outcome. `None` means that the next provider is tried.
     fn decide(&mut self, answer: Answer) -> Option<AuthOutcome> {
-        let refusal = match answer {
+        let refusal = match self.confine(answer) {
             Answer::Granted(grant) if changes_identity(&self.call.request, &grant) => {
                 self.call.explain("the client has become another user");
                 Refusal::NotAuthorized
@@ -311,20 +358,41 @@ impl Run {
                 self.call.explain("the user is disabled");
                 Refusal::NotAuthorized
             }
-            Answer::Granted(grant) => return Some(AuthOutcome::Granted(grant)),
+            Answer::Granted(mut grant) => {
+                super::notes::add_certificate(&self.call, &mut grant);
+                let certificate = self.call.request.certificate.as_ref().and_then(|certificate| certificate.der());
+                grant.credentials.certificate = certificate.and_then(bifro_net::stage::tls::fingerprint);
+                self.note_step(ProviderVerdict::Accepted, "");
+                return Some(AuthOutcome::Granted(grant));
+            }
             Answer::Continue { data, state } => return Some(AuthOutcome::Continue { data: Some(data), state }),
             Answer::Refused(refusal) => refusal,
             Answer::Again => {
                 self.next -= 1;
                 return None;
             }
+            Answer::Then(attempt) => {
+                self.sequel = Some(attempt);
+                return None;
+            }
             Answer::NotMine => {
-                self.note_explanation("");
+                self.note_explanation(ProviderVerdict::Passed, "");
                 return None;
             }
         };
-        self.note_explanation("refuses the client");
+        self.note_explanation(ProviderVerdict::Refused, "refuses the client");
         Some(AuthOutcome::Refused(refusal, std::mem::take(&mut self.reasons).into()))
+    }
+
+    /// Keeps a grant within the tenant that the listener has chosen.
+    fn confine(&self, mut answer: Answer) -> Answer {
+        if let (Answer::Granted(grant), Some(&kind)) = (&mut answer, self.chain.kinds.get(self.next - 1))
+            && let Err(why) = self.chain.tenants.confine(kind, &self.call.request, grant)
+        {
+            self.call.explain(why);
+            return Answer::Refused(Refusal::NotAuthorized);
+        }
+        answer
     }
 
     /// A user that the API has disabled stays out, whichever other provider knows it too.
@@ -335,11 +403,18 @@ impl Run {
     }
 
     /// Records the last provider's explanation, or `otherwise` if it gave none.
-    fn note_explanation(&mut self, otherwise: &str) {
+    fn note_explanation(&mut self, verdict: ProviderVerdict, otherwise: &str) {
         let explanation = self.call.take_explanation();
+        self.note_step(verdict, &explanation);
         let explanation = if explanation.is_empty() { otherwise } else { &explanation };
         if let Some(kind) = self.chain.kinds.get(self.next - 1).filter(|_| !explanation.is_empty()) {
             self.note(&format!("auth.{kind}: {explanation}"));
+        }
+    }
+
+    fn note_step(&self, verdict: ProviderVerdict, detail: &str) {
+        if let (Some(steps), Some(kind)) = (&self.call.trial, self.chain.kinds.get(self.next - 1)) {
+            crate::lock(steps).push(LoginStep { provider: kind.to_string(), verdict, detail: detail.to_owned() });
         }
     }
 

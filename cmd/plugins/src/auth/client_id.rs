@@ -2,7 +2,7 @@
 //!
 //! Any user may use an id that the broker assigned. The client needs it to reconnect, and nobody can guess it.
 
-use bifro_core::plugin::AuthRequest;
+use bifro_core::plugin::{AuthRequest, ClientCertificate};
 use serde::{Deserialize, Serialize};
 use x509_parser::certificate::X509Certificate;
 use x509_parser::extensions::GeneralName;
@@ -32,7 +32,10 @@ impl ClientIdRule {
             _ if is_assigned(client_id) => true,
             Self::Username => client_id == user,
             Self::UsernamePrefix => !user.is_empty() && client_id.starts_with(user),
-            Self::Certificate => request.certificate.as_deref().is_some_and(|der| names(der, client_id)),
+            Self::Certificate => request.certificate.as_ref().is_some_and(|certificate| match certificate {
+                ClientCertificate::Der(der) => names(der, client_id),
+                ClientCertificate::CommonName(name) => **name == *client_id,
+            }),
         }
     }
 }
@@ -94,7 +97,7 @@ mod tests {
         let uri = "urn:dev:7".try_into().expect("ASCII");
         params.subject_alt_names = vec![rcgen::SanType::URI(uri)];
         let key = rcgen::KeyPair::generate().expect("a key");
-        let der: Box<[u8]> = params.self_signed(&key).expect("a certificate").der().to_vec().into();
+        let der = ClientCertificate::Der(params.self_signed(&key).expect("a certificate").der().to_vec().into());
         for (client_id, admitted) in [("meter-7", true), ("urn:dev:7", true), ("meter-8", false), ("meter", false)] {
             let request =
                 AuthRequest { client_id: client_id.into(), certificate: Some(der.clone()), ..plain_request() };

@@ -1,9 +1,11 @@
 //! Validates user names, and parses logins.
 //!
 //! A login is `user`, or `tenant/user`: it is what a client sends as its user name, and the key of the credential
-//! files.
+//! files. Where the listener decides the tenant, clients send only `user`.
 
-use bifro_core::tenant;
+use bifro_core::plugin::AuthRequest;
+use bifro_core::tenant::{self, DEFAULT_TENANT};
+use std::borrow::Cow;
 
 /// Longest user name, in bytes: what MQTT can carry.
 const USER_BYTES_MAX: usize = 65_535;
@@ -37,6 +39,23 @@ pub fn parse_login(login: &str) -> Result<Login<'_>, String> {
         return Err(format!("the user name {user:?} must contain neither '/' nor ':'"));
     }
     Ok(Login { tenant, user })
+}
+
+/// The tenant and the user that a client means by `username`.
+pub fn login<'a>(request: &'a AuthRequest, username: &'a str) -> (&'a str, &'a str) {
+    match &request.tenant {
+        Some(tenant) => (tenant, username),
+        None => username.split_once('/').unwrap_or((DEFAULT_TENANT, username)),
+    }
+}
+
+/// The key of `username` in a credential file. The default tenant has two spellings, so `has` looks into the file.
+pub fn file_key<'a>(request: &AuthRequest, username: &'a str, has: impl Fn(&str) -> bool) -> Cow<'a, str> {
+    match request.tenant.as_deref() {
+        None => username.into(),
+        Some(DEFAULT_TENANT) if !username.contains('/') && has(username) => username.into(),
+        Some(tenant) => format!("{tenant}/{username}").into(),
+    }
 }
 
 /// Validates a user name. Wildcards are allowed, because access rules never substitute a name that has them.

@@ -99,7 +99,10 @@ fn an_unknown_user_costs_a_verification_like_some_known_one() {
     let (alice, bob) = (cheap_hash("wonderland"), cheap_hash("builder"));
     let file = TempFile::new(&format!("alice:{alice}\nbob:{bob}\ncarol:{mosquitto}\n"));
     let provider = provider(&file, 8);
-    assert!(matches!(compute(Arc::clone(&provider).attempt(&call("nobody", "wonderland"))), Answer::NotMine));
+    for name in (0..20).map(|number| format!("nobody {number}")) {
+        let run = if provider.decoys.of(&name).is_some_and(PasswordHash::is_cheap) { immediate } else { compute };
+        assert!(matches!(run(Arc::clone(&provider).attempt(&call(&name, "wonderland"))), Answer::NotMine));
+    }
     let cost_of = |user: &str| provider.entries.get(user).expect("in the file").hash.cost();
     let decoy = |number: u32| provider.decoys.of(&format!("nobody {number}")).expect("there are some").cost();
     for user in ["alice", "carol"] {
@@ -142,7 +145,7 @@ fn a_reload_forgets_passwords_that_were_changed() {
     granted(plane.ask(password_request("alice", "wonderland")));
     file.rewrite(&format!("alice:{}\n", cheap_hash("looking-glass")));
     granted(plane.ask(password_request("alice", "wonderland")));
-    plane.plane.reload(&config, &[chain.to_vec()]).expect("the file is valid");
+    plane.plane.reload(&config, &[chain.to_vec()], &[]).expect("the file is valid");
     assert_eq!(refused(plane.ask(password_request("alice", "wonderland"))), Refusal::BadCredentials);
     granted(plane.ask(password_request("alice", "looking-glass")));
 }
@@ -154,11 +157,11 @@ fn a_bad_reload_keeps_what_was_in_force_and_says_where_it_is_bad() {
     let chains = [vec![ProviderKind::PasswordFile]];
     let mut plane = Plane::new(&config, &chains[0]);
     file.rewrite("alice:plain-text-password\n");
-    let error = plane.plane.reload(&config, &chains).expect_err("the file is malformed").to_string();
+    let error = plane.plane.reload(&config, &chains, &[]).expect_err("the file is malformed").to_string();
     assert!(error.contains(":1: ") && error.contains("bifroctl passwd add"), "{error}");
     granted(plane.ask(password_request("alice", "wonderland")));
     std::fs::remove_file(file.path()).expect("it is there");
-    let error = plane.plane.reload(&config, &chains).expect_err("the file is gone").to_string();
+    let error = plane.plane.reload(&config, &chains, &[]).expect_err("the file is gone").to_string();
     assert!(error.contains("cannot be read"), "{error}");
     granted(plane.ask(password_request("acme/bob", "builder")));
 }

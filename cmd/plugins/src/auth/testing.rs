@@ -66,6 +66,8 @@ pub(crate) fn plain_request() -> AuthRequest {
         username: None,
         password: None,
         certificate: None,
+        server_name: None,
+        tenant: None,
         enhanced: None,
     }
 }
@@ -94,6 +96,7 @@ pub(crate) fn again_as(tenant: &str, user: &str, method: &str, data: Option<&[u8
         peer: request.peer.map(Into::into),
         rules: [].into(),
         expires_at: None,
+        credentials: Default::default(),
     };
     if let Some(enhanced) = &mut request.enhanced {
         enhanced.reauthenticates = Some(Arc::new(client));
@@ -150,7 +153,7 @@ impl Plane {
 
     pub(crate) fn on(runtime: Runtime, config: &AuthConfig, chain: &[ProviderKind]) -> Self {
         let plane =
-            AuthPlane::new(config, &[chain.to_vec()], runtime.handle.clone()).expect("the configuration is valid");
+            AuthPlane::new(config, &[chain.to_vec()], &[], runtime.handle.clone()).expect("the configuration is valid");
         let (sender, answers) = channel();
         let sender = Mutex::new(sender);
         let reply = move |req, outcome| {

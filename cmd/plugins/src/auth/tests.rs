@@ -195,7 +195,8 @@ fn a_listener_without_a_chain_admits_nobody() {
 fn a_chain_that_names_what_is_not_configured_is_refused_with_advice() {
     let runtime = Runtime::start();
     let chains = [vec![ProviderKind::Anonymous], vec![ProviderKind::PasswordFile]];
-    let error = AuthPlane::new(&AuthConfig::default(), &chains, runtime.handle.clone()).expect_err("not configured");
+    let error =
+        AuthPlane::new(&AuthConfig::default(), &chains, &[], runtime.handle.clone()).expect_err("not configured");
     let text = error.to_string();
     assert!(text.contains("listener 1") && text.contains("[auth.password_file]"), "{text}");
 }
@@ -246,7 +247,7 @@ fn certificate_plane(certificate: CertificateConfig) -> Plane {
 }
 
 fn with_certificate(der: Box<[u8]>) -> AuthRequest {
-    AuthRequest { certificate: Some(der), ..plain_request() }
+    AuthRequest { certificate: Some(bifro_core::plugin::ClientCertificate::Der(der)), ..plain_request() }
 }
 
 #[test]

@@ -28,7 +28,7 @@ use super::permissions::{self, Permission};
 use crate::turns::FairTurns;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use bifro_core::plugin::{AuthRequest, Effect, Grant, Refusal, Rule};
+use bifro_core::plugin::{AuthRequest, ClientCertificate, Effect, Grant, Refusal, Rule};
 use bifro_core::tenant::{TenantName, check_name, claimed_by};
 use bifro_core::time::Instant as Date;
 use reqwest::header::{HeaderMap, HeaderName, HeaderValue};
@@ -93,6 +93,10 @@ struct Question<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     password_base64: Option<String>,
     certificate: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    cert_common_name: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    tenant: Option<&'a str>,
 }
 
 #[derive(Deserialize)]
@@ -201,14 +205,15 @@ impl Webhook {
             Some(request.client_id.as_bytes()),
             request.username.as_deref().map(str::as_bytes),
             request.password.as_deref(),
-            request.certificate.as_deref(),
+            request.certificate.as_ref().map(ClientCertificate::as_bytes),
+            request.tenant.as_deref().map(str::as_bytes),
         ])
     }
 }
 
-/// Only the service knows the tenant. So calls are shared by the tenant in the user name, and all others count as one.
+/// Calls are shared by the tenant of the listener, or else by that in the user name. All others count as one.
 fn claimed_tenant(request: &AuthRequest) -> TenantName {
-    request.username.as_deref().and_then(claimed_by).unwrap_or_default().into()
+    request.tenant.as_deref().or_else(|| claimed_by(request.username.as_deref()?)).unwrap_or_default().into()
 }
 
 impl Provider for Webhook {
@@ -245,7 +250,9 @@ impl<'a> Question<'a> {
             username: request.username.as_deref(),
             password: text,
             password_base64: password.filter(|_| text.is_none()).map(|bytes| STANDARD.encode(bytes)),
-            certificate: request.certificate.as_deref().map(|der| STANDARD.encode(der)),
+            certificate: request.certificate.as_ref().and_then(ClientCertificate::der).map(|der| STANDARD.encode(der)),
+            cert_common_name: super::certificate::field(request, "cert_common_name"),
+            tenant: request.tenant.as_deref(),
         }
     }
 }

@@ -5,14 +5,15 @@ use crate::accounts::Accounts;
 use crate::api::access::Permissions;
 use crate::api::calls::Call;
 use crate::api::local::Local;
+use crate::api::queues::older;
 use crate::api::{Api, clock, deletion, figures, replication, usage};
 use crate::directory::{Record, SETTINGS, bans};
 use crate::tenants::{CREATED_AT, Overrides, flatten};
 use bifro_api_types::keys::Principal;
 use bifro_api_types::request::{Body, Nothing, Paged, Query};
 use bifro_api_types::tenants::{
-    Figures, NewTenant, Overview, Setting, Tenant, TenantChange, TenantDeletion, TenantDetails, TenantName,
-    TenantQuery, TenantState, route,
+    DeletionQuery, Figures, NewTenant, Overview, Setting, Tenant, TenantChange, TenantDeletion, TenantDetails,
+    TenantName, TenantQuery, TenantState, route,
 };
 use bifro_api_types::{Changed, Page, Problem};
 use bifro_core::settings::Resource;
@@ -132,8 +133,9 @@ async fn show_tenant(api: Arc<Api>, who: Principal, Query(query): Query<TenantQu
 }
 
 /// All settings of a tenant or a plan, once these changes are made.
-pub(super) fn changed_settings(local: &Local, mut all: Overrides, changes: &Overrides) -> Result<Overrides, Problem> {
-    let known = local.policies.explain("");
+pub(super) fn changed_settings(api: &Api, mut all: Overrides, changes: &Overrides) -> Result<Overrides, Problem> {
+    older::check_settings(api, changes)?;
+    let known = api.local.policies.explain("");
     let is_known = |key: &String| known.iter().any(|(known, ..)| known == key);
     if let Some((key, _)) =
         changes.iter().find(|(key, value)| value.is_null() && !is_known(key) && !all.contains_key(*key))
@@ -161,7 +163,7 @@ fn checked_records(api: &Api, tenant: &str, changes: Overrides) -> Result<Vec<Re
     if policies.is_deleting(tenant) {
         return Err(Problem::conflict("the tenant is being deleted: repeat the deletion until it is done"));
     }
-    let all = changed_settings(&api.local, api.enforcer.overrides_of(SETTINGS, tenant), &changes)?;
+    let all = changed_settings(api, api.enforcer.overrides_of(SETTINGS, tenant), &changes)?;
     policies.check_set(tenant, all).map_err(|(key, problem)| Problem::invalid(&key, problem).within("settings"))?;
     match changes.get("plan").and_then(Value::as_str) {
         Some(plan) if !plan.is_empty() && !policies.plans().contains_key(plan) => {
@@ -224,10 +226,12 @@ async fn resume_tenant(api: Arc<Api>, who: Principal, Body(name): Body<TenantNam
     Ok(changed)
 }
 
-async fn delete_tenant(api: Arc<Api>, who: Principal, Query(name): Query<TenantName>) -> Answer<TenantDeletion> {
+async fn delete_tenant(api: Arc<Api>, who: Principal, Query(query): Query<DeletionQuery>) -> Answer<TenantDeletion> {
+    let name = TenantName { tenant: query.tenant };
     // Another request may have finished the deletion.
     let was_deleted = api.accounts.book().gone_at(&name.tenant) != 0;
-    deletion::delete(&api, if was_deleted { name.tenant } else { existing(&api, &who, name).await? }).await
+    let tenant = if was_deleted { name.tenant } else { existing(&api, &who, name).await? };
+    deletion::delete(&api, tenant, query.keep_closed).await
 }
 
 async fn overview(api: Arc<Api>, who: Principal, Query(query): Query<TenantQuery>) -> Answer<Overview> {

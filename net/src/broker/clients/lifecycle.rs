@@ -31,6 +31,7 @@ impl Clients {
             peer,
             elsewhere: None,
             certificate: None,
+            server_name: None,
             nonce: u128::from(self.rng.next_u64()) << 64 | u128::from(self.rng.next_u64()),
             pre_auth_packet_bytes_max: settings.pre_auth_packet_bytes_max,
         };

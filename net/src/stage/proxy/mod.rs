@@ -12,6 +12,7 @@ mod v2;
 #[cfg(test)]
 mod tests;
 
+use super::Introduction;
 use ipnet::IpNet;
 use std::net::{IpAddr, SocketAddr};
 use thiserror::Error;
@@ -35,6 +36,8 @@ pub struct ProxyConfig {
     pub trusted: Vec<IpNet>,
     /// Refuse connections that are not from a proxy or do not begin with a header.
     pub required: bool,
+    /// The proxies end TLS, and the client certificate is the one that they report.
+    pub verifies_clients: bool,
 }
 
 impl ProxyConfig {
@@ -93,6 +96,7 @@ pub(super) enum Source {
 #[derive(Debug)]
 pub(super) struct ProxyHeader {
     held: Vec<u8>,
+    reported: Introduction,
     trusted: bool,
     required: bool,
 }
@@ -101,7 +105,13 @@ impl ProxyHeader {
     /// A collector for a connection from `peer`, or `None` if no header is expected.
     pub(super) fn expect(config: &ProxyConfig, peer: Option<IpAddr>) -> Option<Self> {
         let trusted = config.trusts(peer);
-        (trusted || config.required).then_some(Self { held: Vec::new(), trusted, required: config.required })
+        let (held, reported) = Default::default();
+        (trusted || config.required).then_some(Self { held, reported, trusted, required: config.required })
+    }
+
+    /// What the complete header says about the client's TLS handshake.
+    pub(super) fn take_reported(&mut self) -> Introduction {
+        std::mem::take(&mut self.reported)
     }
 
     /// Consumes bytes until the header is complete. Then returns the source and how many of `bytes` were consumed.
@@ -152,7 +162,7 @@ impl ProxyHeader {
     fn finish(&mut self) -> Result<Source, ProxyError> {
         let held = std::mem::take(&mut self.held);
         if held.starts_with(V2_SIGNATURE) {
-            v2::parse(&held)
+            v2::parse(&held, &mut self.reported)
         } else if held.starts_with(V1_PREFIX) {
             v1::parse(&held)
         } else if self.required {

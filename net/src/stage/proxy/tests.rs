@@ -1,10 +1,12 @@
 //! PROXY headers as proxies, and as attackers, send them.
 
 use super::*;
+use crate::stage::{ListenerStages, Pipeline};
+use bifro_core::plugin::ClientCertificate;
 use proptest::prelude::*;
 
 fn config(required: bool) -> ProxyConfig {
-    ProxyConfig { trusted: vec!["127.0.0.0/8".parse().expect("a network")], required }
+    ProxyConfig { trusted: vec!["127.0.0.0/8".parse().expect("a network")], required, verifies_clients: false }
 }
 
 fn proxy_ip() -> Option<IpAddr> {
@@ -197,4 +199,47 @@ proptest! {
         let bytes = [prefix, &bytes].concat();
         prop_assert_eq!(feed(&bytes, 1), feed(&bytes, 64));
     }
+}
+
+fn tlv(kind: u8, value: &[u8]) -> Vec<u8> {
+    [&[kind][..], &u16::try_from(value.len()).expect("fits").to_be_bytes(), value].concat()
+}
+
+/// What a listener learns from a header with these fields.
+fn introduced(verifies_clients: bool, command: u8, fields: &[u8]) -> Introduction {
+    let proxy = Some(ProxyConfig { verifies_clients, ..config(true) }.into());
+    let stages = ListenerStages { proxy, ..ListenerStages::default() };
+    let mut pipeline = Pipeline::new(&stages, proxy_ip().map(|ip| (ip, 1).into())).expect("a stage");
+    pipeline.receive(&v2(command, 0x11, &[INET, fields].concat()), &mut Vec::new(), &mut Vec::new()).expect("valid");
+    pipeline.introduce()
+}
+
+#[test]
+fn a_common_name_counts_only_if_the_proxy_has_verified_it() {
+    let ssl = |flags: u8, error: u8, rest: &[u8]| tlv(0x20, &[&[flags, 0, 0, 0, error], rest].concat());
+    let name = [tlv(0x21, b"TLSv1.3"), tlv(0x22, b"ann")].concat();
+    for flags in 0..8 {
+        let expected = [3, 5, 7].contains(&flags).then(|| ClientCertificate::CommonName("ann".into()));
+        assert_eq!(introduced(true, 0x21, &ssl(flags, 0, &name)).certificate, expected, "{flags}");
+    }
+    for (what, fields) in [
+        ("an error", ssl(7, 21, &name)),
+        ("no name", ssl(7, 0, b"")),
+        ("two names", ssl(7, 0, &name.repeat(2))),
+        ("no text", ssl(7, 0, &tlv(0x22, b"\xff"))),
+        ("cut off", ssl(7, 0, &name[..name.len() - 1])),
+        ("too short", tlv(0x20, &[7])),
+        ("outside its field", name.clone()),
+    ] {
+        assert_eq!(introduced(true, 0x21, &fields).certificate, None, "{what}");
+    }
+    assert_eq!(introduced(false, 0x21, &ssl(7, 0, &name)).certificate, None, "the listener has not asked for it");
+    assert_eq!(introduced(true, 0x20, &ssl(7, 0, &name)).certificate, None, "the proxy's own connection");
+}
+
+#[test]
+fn a_server_name_has_one_spelling_and_the_length_of_a_host_name() {
+    let name = |sent: &[u8]| introduced(false, 0x21, &tlv(0x02, sent)).server_name;
+    assert_eq!(name(b"MQTT.Example.com.").as_deref(), Some("mqtt.example.com"));
+    assert_eq!([name(b""), name(b"\xff"), name(&[b'a'; 254])], [None, None, None]);
 }

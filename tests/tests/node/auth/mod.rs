@@ -3,11 +3,16 @@
 mod access;
 mod anonymous;
 mod certificate;
+pub(crate) mod database;
+mod haproxy;
 mod jwt;
 mod keys;
+mod listener_tenants;
 mod owners;
 mod password;
 mod reauthentication;
+mod revoked;
+mod rules;
 mod scram;
 mod tenants;
 mod webhook;

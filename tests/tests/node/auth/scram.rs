@@ -87,7 +87,7 @@ impl Exchange {
     }
 }
 
-fn properties(method: &str, data: &[u8]) -> Vec<u8> {
+pub(super) fn properties(method: &str, data: &[u8]) -> Vec<u8> {
     let mut out = Vec::new();
     PropertyWriter::new(&mut out)
         .str(PropertyId::AuthenticationMethod, method)
@@ -111,7 +111,10 @@ pub(super) fn recv_auth(client: &mut Client, reason: Reason) -> Vec<u8> {
 
 /// Connects; returns the client and the CONNACK, whatever it says.
 pub(super) fn connect(broker: &Broker, exchange: &mut Exchange) -> (Client, Received) {
-    let mut client = Client::open(broker.tcp(), Version::V5);
+    connect_over(Client::open(broker.tcp(), Version::V5), exchange)
+}
+
+pub(super) fn connect_over(mut client: Client, exchange: &mut Exchange) -> (Client, Received) {
     let options =
         ConnectOptions { properties: properties(METHOD, &exchange.first()), ..ConnectOptions::new(Version::V5, "c") };
     client.send_bytes(&options.encode());
@@ -121,7 +124,7 @@ pub(super) fn connect(broker: &Broker, exchange: &mut Exchange) -> (Client, Rece
     (client, received)
 }
 
-fn reason(received: &Received) -> Reason {
+pub(super) fn reason(received: &Received) -> Reason {
     let Packet::ConnAck(ack) = received.packet() else { panic!("not a CONNACK: {received:?}") };
     ack.reason
 }

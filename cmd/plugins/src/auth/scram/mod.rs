@@ -20,7 +20,9 @@ use self::file::{Credential, ScramFile};
 use super::chain::{Answer, Attempt, Call, Provider};
 use super::config::ScramConfig;
 use super::error::LoadError;
-use bifro_core::plugin::{EnhancedAuth, Grant, Refusal};
+use super::name::file_key;
+use bifro_core::credentials::{Credentials, Fingerprint, Proof};
+use bifro_core::plugin::{AuthRequest, EnhancedAuth, Grant, Refusal};
 use bifro_core::tenant::TenantName;
 use ring::rand::{SecureRandom, SystemRandom};
 use std::sync::Arc;
@@ -51,14 +53,18 @@ impl Scram {
         self.file.revoked_by(newer.map(|newer| &newer.file))
     }
 
+    pub(super) fn lines(&self) -> impl Iterator<Item = Fingerprint> {
+        self.file.lines()
+    }
+
     pub(super) fn has(&self, login: &str) -> bool {
         self.file.has(login)
     }
 
-    fn answer(&self, enhanced: &EnhancedAuth) -> Answer {
+    fn answer(&self, request: &AuthRequest, enhanced: &EnhancedAuth) -> Answer {
         let message = enhanced.data.as_deref().and_then(|bytes| std::str::from_utf8(bytes).ok());
         let answer = match (&enhanced.state, message) {
-            (None, Some(message)) => self.open(message),
+            (None, Some(message)) => self.open(request, message),
             (Some(state), Some(message)) => self.close(state, message),
             (_, None) => None,
         };
@@ -66,23 +72,24 @@ impl Scram {
     }
 
     /// First step: answers any well-formed message, whether or not the user exists.
-    fn open(&self, message: &str) -> Option<Answer> {
+    fn open(&self, request: &AuthRequest, message: &str) -> Option<Answer> {
         let mut random = [0; NONCE_BYTES];
         if SystemRandom::new().fill(&mut random).is_err() {
             return Some(Answer::Refused(Refusal::Unavailable));
         }
-        self.open_with(message, &exchange::encode(&random))
+        self.open_with(request, message, &exchange::encode(&random))
     }
 
-    fn open_with(&self, message: &str, nonce: &str) -> Option<Answer> {
+    fn open_with(&self, request: &AuthRequest, message: &str, nonce: &str) -> Option<Answer> {
         let first = ClientFirst::parse(message)?;
-        let credential = self.file.credential_or_decoy(&first.user);
+        let user = file_key(request, &first.user, |login| self.has(login)).into_owned();
+        let credential = self.file.credential_or_decoy(&user);
         let opening = Opening {
             gs2_header: first.gs2_header.to_owned(),
             nonce: format!("{}{nonce}", first.nonce),
             client_first_bare: first.bare.to_owned(),
             server_first: String::new(),
-            user: first.user,
+            user,
         };
         let opening = Opening { server_first: server_first(&opening.nonce, &credential), ..opening };
         let state = serde_json::to_vec(&opening).ok()?;
@@ -103,6 +110,7 @@ impl Scram {
         let identity = identity.filter(|_| valid)?;
         let signature = server_signature(&server_key, auth_message.as_bytes());
         Some(Answer::Granted(Box::new(Grant {
+            credentials: Credentials { proof: Proof::File(identity.line(&stored_key)), certificate: None },
             tenant: identity.tenant,
             user: identity.user,
             data: Some(format!("v={signature}").into_bytes().into()),
@@ -114,7 +122,7 @@ impl Scram {
 impl Provider for Scram {
     fn attempt(self: Arc<Self>, call: &Arc<Call>) -> Attempt {
         Attempt::Now(match &call.request.enhanced {
-            Some(enhanced) if self.supports_method(&enhanced.method) => self.answer(enhanced),
+            Some(enhanced) if self.supports_method(&enhanced.method) => self.answer(&call.request, enhanced),
             _ => Answer::NotMine,
         })
     }

@@ -64,7 +64,8 @@ fn client_final(user: &str, password: &str, server_first: &str) -> String {
 #[test]
 fn the_vector_of_rfc_7677_authenticates_both_sides() {
     let scram = provider("user", "pencil");
-    let opening = scram.open_with(&format!("n,,n=user,r={CLIENT_NONCE}"), SERVER_NONCE);
+    let opening =
+        scram.open_with(&crate::auth::testing::plain_request(), &format!("n,,n=user,r={CLIENT_NONCE}"), SERVER_NONCE);
     let Some(Answer::Continue { data, state }) = opening else { panic!("expected a challenge, got {opening:?}") };
     assert_eq!(&*data, format!("r={CLIENT_NONCE}{SERVER_NONCE},s={SALT},i=4096").as_bytes());
     let last = format!("c=biws,r={CLIENT_NONCE}{SERVER_NONCE},p=dHzbZapWIk4jUhN+Ute9ytag9zjfMHgsqmmiz7AndVQ=");
