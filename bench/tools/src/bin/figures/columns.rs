@@ -19,7 +19,7 @@ const COLUMNS: usize = 60;
 /// One of them may be faulty.
 const DEVICES: u64 = 50;
 
-fn sql(url: &str, statements: &str) -> String {
+pub(crate) fn sql(url: &str, statements: &str) -> String {
     let output = Command::new("psql").args(["-XAtq", "-c", statements, url]).output().expect("psql is installed");
     assert!(output.status.success(), "{output:?}");
     String::from_utf8_lossy(&output.stdout).trim().to_owned()

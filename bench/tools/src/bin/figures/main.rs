@@ -19,6 +19,7 @@ mod forwarding;
 mod generator;
 mod idle;
 mod isolation;
+mod logins;
 mod memory;
 mod neighbours;
 mod ranges;
@@ -68,7 +69,7 @@ fn selected_rows(group: &str) -> Vec<String> {
 
 fn main() {
     let wanted: Vec<String> = std::env::args().skip(1).collect();
-    let all: [(&str, Measure); 23] = [
+    let all: [(&str, Measure); _] = [
         ("syscalls", syscalls::measure),
         ("isolation", isolation::measure),
         ("straggler", straggler::measure),
@@ -86,6 +87,7 @@ fn main() {
         ("workers", workers::measure),
         ("api", api::measure),
         ("users", users::measure),
+        ("logins", logins::measure),
         ("cluster", cluster::measure),
         ("ranges", ranges::measure),
         ("replicated", replicated::measure),
