@@ -42,8 +42,8 @@ pub const TURN_BYTES_PER_CONN: usize = 64 << 10;
 /// be delivered again.
 pub const DELIVERED_MAX: usize = if cfg!(test) { 4 } else { 65_536 };
 
-/// A rate of a quota slows publishers down, but only those on its own node. If it is exceeded by this much all the
-/// same, further messages are refused or dropped.
+/// A rate of a quota slows clients down. If it is exceeded by this much all the same, requests that cannot be slowed
+/// down are refused.
 pub const RATE_DEBT_MAX: core::time::Duration = core::time::Duration::from_secs(10);
 
 /// Bytes a retained message costs beyond the message itself: its entry and its place in the index.

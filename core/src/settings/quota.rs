@@ -1,5 +1,9 @@
 //! What a tenant uses of its limits on one node. All shards share these counters.
 
+mod fan_out;
+
+pub use fan_out::FanOut;
+
 use super::{QuotaLimits, Resource};
 use crate::event::Setting;
 use crate::ids::RangeIdx;
@@ -28,6 +32,18 @@ const PUBLISH_RATES: [Resource; 5] = [
 /// The rates that slow subscribers down.
 const LOOKUP_RATES: [Resource; 2] = [Resource::TotalRetainMatchPerSeconds, Resource::TotalRetainMatchBytesPerSecond];
 
+/// The limits that the data of a backup can meet.
+const STORAGE: [Resource; 8] = [
+    Resource::TotalPersistentSessions,
+    Resource::TotalPersistentSessionSpaceBytes,
+    Resource::TotalPersistentSubscriptions,
+    Resource::TotalSharedSubscriptions,
+    Resource::TotalRetainTopics,
+    Resource::TotalRetainMessageSpaceBytes,
+    Resource::TotalRetainedMessagesPerSeconds,
+    Resource::TotalRetainedBytesPerSecond,
+];
+
 /// The level that changes with each stored message.
 const QUEUED: Resource = Resource::TotalPersistentSessionSpaceBytes;
 
@@ -55,21 +71,26 @@ struct Account {
     has_refused: AtomicBool,
     /// See [`Quota::take_demand`].
     has_demand: AtomicBool,
+    /// See [`Quota::waive_storage`].
+    is_waived: AtomicBool,
 }
 
 impl Account {
+    #[inline]
+    fn enforced_limit(&self) -> Option<u64> {
+        Some(self.limit.load(Relaxed)).filter(|&limit| limit != 0 && !self.is_waived.load(Relaxed))
+    }
+
     /// The highest level on this node. `None` if there is no limit.
     #[inline]
     fn level_max(&self) -> Option<u64> {
-        let limit = self.limit.load(Relaxed);
-        (limit != 0).then(|| limit.min(self.part.load(Relaxed)))
+        self.enforced_limit().map(|limit| limit.min(self.part.load(Relaxed)))
     }
 
     /// The rate on this node, in thousandths. `None` if there is no limit.
     #[inline]
     fn rate(&self) -> Option<u64> {
-        let limit = self.limit.load(Relaxed);
-        (limit != 0).then(|| limit.saturating_mul(RATE_PART_SCALE).min(self.part.load(Relaxed)).max(1))
+        self.enforced_limit().map(|limit| limit.saturating_mul(RATE_PART_SCALE).min(self.part.load(Relaxed)).max(1))
     }
 
     /// How long the debt and `more` take to drain.
@@ -94,6 +115,23 @@ impl Account {
             self.used.store(0, Relaxed);
         }
         self.used.fetch_add(amount, Relaxed);
+    }
+
+    /// Drains the bucket of a rate that has a limit, and charges it.
+    #[inline]
+    fn overdraw(&self, amount: u64, now: Instant) {
+        if let Some(rate) = self.rate() {
+            self.owed(rate, 0, now);
+            self.charge(amount, now);
+        }
+    }
+
+    /// How long it takes until the bucket of a rate has room again. `None` if it has room.
+    fn wait(&self, now: Instant) -> Option<Duration> {
+        let wait = self.owed(self.rate()?, 1, now).checked_sub(Duration::from_secs(1)).filter(|wait| !wait.is_zero());
+        let wait = wait.filter(|_| self.debt.load(Relaxed) > 0);
+        self.note(wait.is_none());
+        wait
     }
 
     fn note(&self, is_admitted: bool) -> bool {
@@ -125,6 +163,8 @@ pub struct Quota {
     match_steps: AtomicU32,
     /// See [`Quota::logins`].
     logins: Account,
+    /// See [`Quota::charge_forwarded`].
+    forwarded: [Account; FanOut::ALL.len()],
 }
 
 impl Quota {
@@ -148,8 +188,22 @@ impl Quota {
         }
         self.logins.limit.store(limits.total_connect_per_second, Relaxed);
         self.logins.part.store(WHOLE, Relaxed);
+        for (account, kind) in self.forwarded.iter().zip(FanOut::ALL) {
+            account.limit.store(limits.limit(kind.rate()), Relaxed);
+            account.part.store(WHOLE, Relaxed);
+        }
         self.slows_clients
             .store(PUBLISH_RATES.iter().chain(&LOOKUP_RATES).any(|&rate| limits.limit(rate) != 0), Relaxed);
+    }
+
+    /// Whether it has a limit that [`Self::waive_storage`] lifts.
+    pub fn limits_storage(&self) -> bool {
+        STORAGE.iter().any(|&resource| self.limit(resource) != 0)
+    }
+
+    /// Lifts the limits on stored data, or puts them back in force. The data is still counted.
+    pub fn waive_storage(&self, is_waived: bool) {
+        STORAGE.iter().for_each(|&resource| self.of(resource).is_waived.store(is_waived, Relaxed));
     }
 
     /// Gives this node an equal part of each limit that has none yet. Without `nodes`, it gets the whole limits.
@@ -273,11 +327,7 @@ impl Quota {
     /// Spends `amount` of a rate, even beyond its limit. The next client must then wait for it.
     #[inline]
     pub fn charge(&self, resource: Resource, amount: u64, now: Instant) {
-        let account = self.of(resource);
-        if let Some(rate) = account.rate() {
-            account.owed(rate, 0, now);
-            account.charge(amount, now);
-        }
+        self.of(resource).overdraw(amount, now);
     }
 
     /// As [`Self::charge`], unless the rate is exceeded by [`RATE_DEBT_MAX`] already.
@@ -300,16 +350,6 @@ impl Quota {
                 && self.borrow(Resource::TotalRetainedBytesPerSecond, bytes, now)
     }
 
-    /// How long it takes until the bucket of a rate has room again. `None` if it has room.
-    fn wait(&self, resource: Resource, now: Instant) -> Option<Duration> {
-        let account = self.of(resource);
-        let rate = account.rate()?;
-        let wait = account.owed(rate, 1, now).checked_sub(Duration::from_secs(1)).filter(|wait| !wait.is_zero());
-        let wait = wait.filter(|_| account.debt.load(Relaxed) > 0);
-        account.note(wait.is_none());
-        wait
-    }
-
     /// Whether [`Self::publish_wait`] and [`Self::subscribe_wait`] are worth asking.
     #[inline]
     pub fn slows_clients(&self) -> bool {
@@ -319,6 +359,7 @@ impl Quota {
     /// How long the next PUBLISH must wait, and for which rate.
     pub fn publish_wait(&self, is_retained: bool, now: Instant) -> Option<(Duration, Resource)> {
         self.longest_wait(if is_retained { &PUBLISH_RATES } else { &PUBLISH_RATES[..3] }, now)
+            .or_else(|| self.forwarding_wait(now))
     }
 
     /// The same for the next SUBSCRIBE.
@@ -327,7 +368,7 @@ impl Quota {
     }
 
     fn longest_wait(&self, rates: &[Resource], now: Instant) -> Option<(Duration, Resource)> {
-        rates.iter().filter_map(|&rate| Some((self.wait(rate, now)?, rate))).max_by_key(|(wait, _)| *wait)
+        rates.iter().filter_map(|&rate| Some((self.of(rate).wait(now)?, rate))).max_by_key(|(wait, _)| *wait)
     }
 
     /// Counts a login whose check is costly, at the rate of CONNECTs. It has a bucket of its own, so that wrong

@@ -2,8 +2,9 @@
 
 use bifro_core::ids::TenantIdx;
 use bifro_core::metrics::TenantTraffic;
-use bifro_core::settings::{Quota, QuotaLimits, QuotaScope, TenantSettings};
+use bifro_core::settings::{FanOut, Quota, QuotaLimits, QuotaScope, TenantSettings};
 use bifro_core::tenant::{DEFAULT_TENANT, TenantCtx, TenantName};
+use bifro_core::time::Instant;
 use hashbrown::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -109,6 +110,15 @@ impl TenantRegistry {
     pub fn divided(&self) -> Vec<Arc<TenantCtx>> {
         let inner = self.lock();
         inner.tenants.iter().filter(|tenant| inner.nodes_of(&tenant.settings).is_some()).cloned().collect()
+    }
+
+    /// The rates of fan-out for which other nodes must hold back their publishers.
+    pub fn overdrawn(&self, now: Instant) -> Vec<(String, FanOut)> {
+        let inner = self.lock();
+        let limited = inner.tenants.iter().filter(|tenant| tenant.quota.slows_clients());
+        let rates = limited.flat_map(|tenant| FanOut::ALL.map(|kind| (tenant, kind)));
+        let overdrawn = rates.filter(|(tenant, kind)| tenant.quota.is_overdrawn(*kind, now));
+        overdrawn.map(|(tenant, kind)| (tenant.name.to_string(), kind)).collect()
     }
 
     /// Every tenant, in the order of their ids.

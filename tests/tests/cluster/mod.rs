@@ -30,6 +30,7 @@ mod retained;
 mod roles;
 mod routes;
 mod sick;
+mod slowed;
 mod standstill;
 mod stops;
 mod storm;

@@ -13,7 +13,7 @@ use super::tasks::spawn;
 use super::{Api, lock};
 use bifro_api_types::Problem;
 use bifro_core::ids::{NodeId, TenantIdx};
-use bifro_core::settings::{RATE_PART_SCALE, Resource};
+use bifro_core::settings::{FanOut, RATE_PART_SCALE, Resource};
 use bifro_core::tenant::TenantCtx;
 use division::{Claim, divide};
 use serde::{Deserialize, Serialize};
@@ -43,7 +43,7 @@ const COUNTED_BY_LEADERS: [Resource; 4] = [
     Resource::TotalSharedSubscriptions,
 ];
 
-calls! { Round = "divide_quotas", AskForRound = "ask_for_quotas" }
+calls! { Round = "divide_quotas", AskForRound = "ask_for_quotas", HoldBack = "hold_back_publishers" }
 
 /// A node's claims for one tenant, by the index of the resource, each with its limit.
 type Claims = BTreeMap<usize, (u64, Claim)>;
@@ -162,6 +162,24 @@ impl Call for AskForRound {
     }
 }
 
+/// Tells a node that the caller has delivered more than these rates of tenants allow.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct HoldBack(Vec<(String, FanOut)>);
+
+impl Call for HoldBack {
+    const TIMEOUT: Duration = Duration::from_secs(1);
+    type Answer = ();
+
+    async fn run(self, api: &Arc<Api>) -> Result<(), Problem> {
+        for (name, kind) in self.0 {
+            if let Some(tenant) = api.local.registry.intern(&name.into()) {
+                tenant.quota.hold_back(kind, api.local.clock.now());
+            }
+        }
+        Ok(())
+    }
+}
+
 /// Waits for this node's parts, because the other nodes may use all of a limit. Until then it has equal parts.
 pub(super) async fn start(api: &Arc<Api>) {
     if api.state().seeds.is_none() {
@@ -201,6 +219,12 @@ async fn report(api: Arc<Api>) {
         let (began, coordinator) = (Instant::now(), api.peers.members().0.swap_remove(0));
         api.local.registry.set_nodes(count_nodes(&api.peers));
         let has_news = !lock(&api.quotas.own).news(&api.local, coordinator.nonce).is_empty();
+        let overdrawn = api.local.registry.overdrawn(api.local.clock.now());
+        if !overdrawn.is_empty() {
+            // A silent node must not delay the next request to the others.
+            let api = api.clone();
+            spawn(async move { drop(api.call_all(HoldBack(overdrawn)).await) });
+        }
         let rest = INTERVAL_MIN.max(began.elapsed() * REST);
         if has_news {
             // The news stays until a round has fetched it.

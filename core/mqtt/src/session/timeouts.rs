@@ -29,11 +29,11 @@ impl Session {
             return;
         }
         let is_due = |at: Option<Instant>| at.is_some_and(|at| at <= cx.now);
-        if is_due(self.keep_alive_deadline()) {
-            return self.fail(cx, Violation::KeepAlive, out); // [MQTT-3.1.2-24] [MQTT5-3.1.2-22]
-        }
         if is_due(self.expires_at()) {
             return self.fail(cx, Violation::CredentialsExpired, out);
+        }
+        if is_due(self.keep_alive_deadline()) {
+            return self.fail(cx, Violation::KeepAlive, out); // [MQTT-3.1.2-24] [MQTT5-3.1.2-22]
         }
         if is_due(self.requests.as_deref().and_then(|requests| requests.lookups.backlog_ends_at)) {
             self.handle_silent_backlog(cx, out);
@@ -58,6 +58,11 @@ impl Session {
         self.keep_alive_s == 0 && self.is_held_up() && self.outbound.as_deref().is_some_and(owes)
     }
 
+    /// The Keep Alive in force; 0 = none.
+    pub const fn keep_alive_s(&self) -> u16 {
+        self.keep_alive_s
+    }
+
     /// One and a half Keep Alive after the last packet.
     fn keep_alive_deadline(&self) -> Option<Instant> {
         let keep_alive = Duration::from_secs(self.keep_alive_s.into());
@@ -72,7 +77,8 @@ impl Session {
         true
     }
 
-    fn expires_at(&self) -> Option<Instant> {
+    /// When the credentials expire.
+    pub fn expires_at(&self) -> Option<Instant> {
         self.client.as_deref().and_then(|client| client.expires_at)
     }
 

@@ -84,7 +84,7 @@ impl Broker {
     pub(super) fn publish_for_operator(&mut self, client: &Client, message: &Message, reply: Reply<Published>) {
         let view = &message.view();
         let bytes = (view.topic.len() + view.payload.len()) as u64;
-        let tenant = self.intern_tenant(&client.tenant);
+        let tenant = self.intern_tenant(&client.tenant).filter(|of| of.quota.admits_unpaced(self.now));
         let Some(tenant) = tenant.filter(|of| of.quota.spend(Resource::TotalInboundBytesPerSecond, bytes, self.now))
         else {
             return reply.send(Published::Failed(PortError::QuotaExceeded));

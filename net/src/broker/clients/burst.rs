@@ -46,11 +46,10 @@ impl Clients {
         if self.gathered.target != Some((tenant, place)) || self.gathered.burst.is_full() {
             self.deliver_burst();
         }
-        if self.may_fan_out(tenant, view, subscribers) {
-            let is_first = self.gathered.target.replace((tenant, place)).is_none();
-            self.gathered.burst.push(owned.map_or_else(|| view.to_message(), Arc::clone));
-            self.work += if is_first { subscribers } else { subscribers / DELIVERIES_PER_WORK };
-        }
+        self.charge_fan_out(tenant, view, subscribers);
+        let is_first = self.gathered.target.replace((tenant, place)).is_none();
+        self.gathered.burst.push(owned.map_or_else(|| view.to_message(), Arc::clone));
+        self.work += if is_first { subscribers } else { subscribers / DELIVERIES_PER_WORK };
         true
     }
 

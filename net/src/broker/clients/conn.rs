@@ -206,20 +206,22 @@ impl Conn {
         self.activity.postponed == 0 && !self.paused.has(PauseReasons::BLOCKED)
     }
 
-    /// When the session's next timer is due. `None` while reading is paused, because a keep-alive may be among the
-    /// unread bytes. [`Deadline::Stall`] covers a peer that does not read either.
+    /// When the session's next timer is due. While reading is paused, a keep-alive may be among the unread bytes, so
+    /// only credentials expire. [`Deadline::Stall`] covers a peer that does not read either.
     pub(crate) fn session_due_at(&self) -> Option<Instant> {
-        if self.closing || self.paused.any() {
-            return None;
+        let at = self.session.next_timeout().filter(|_| !self.closing)?;
+        match self.activity.grace_until {
+            _ if self.paused.any() => self.session.expires_at(),
+            Some(until) => earlier(Some(at.max(until)), self.session.expires_at()),
+            None => Some(at),
         }
-        self.session.next_timeout().map(|at| self.activity.grace_until.map_or(at, |until| at.max(until)))
     }
 
     /// Returns the alarm to add to the timer wheel, unless one is already scheduled early enough.
     #[inline]
     pub(crate) fn next_alarm(&mut self) -> Option<Instant> {
         let shaper = self.activity.shaper.as_deref().and_then(|shaper| earlier(shaper.receive_at, shaper.send_at));
-        let waits = earlier(shaper, self.activity.throttled_until);
+        let waits = earlier(earlier(shaper, self.activity.throttled_until), self.activity.reassure_at);
         let next = earlier(earlier(self.session_due_at(), self.activity.deadline.at()), waits)?;
         if self.alarm.is_some_and(|alarm| alarm <= next) {
             return None;

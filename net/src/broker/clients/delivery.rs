@@ -3,7 +3,7 @@
 use super::Clients;
 use super::fanout::Subscriber;
 use bifro_core::client::Client;
-use bifro_core::event::{DropReason, Event, EventKind};
+use bifro_core::event::DropReason;
 use bifro_core::ids::{Slot, TenantIdx};
 use bifro_core::message::{Message, MessageView, QoS};
 use bifro_core::overflow::QueueLimit;
@@ -76,10 +76,9 @@ impl Clients {
         let mut merged = std::mem::take(&mut self.merged);
         self.fanout.merge(places, fanout.view.publisher, &mut merged);
         loop {
-            if self.may_fan_out(tenant, &fanout.view, merged.len()) {
-                for one in &merged {
-                    self.deliver_one(tenant, fanout, one.conn, one.options, &one.ids, None);
-                }
+            self.charge_fan_out(tenant, &fanout.view, merged.len());
+            for one in &merged {
+                self.deliver_one(tenant, fanout, one.conn, one.options, &one.ids, None);
             }
             let Some(payload) = next(self) else { break };
             fanout.follow(payload);
@@ -99,9 +98,8 @@ impl Clients {
         let Some(entry) = self.fanout.entry_mut(place) else { return };
         let subscribers = std::mem::take(&mut entry.subscribers);
         loop {
-            if self.may_fan_out(tenant, &fanout.view, subscribers.len()) {
-                self.deliver_to_each(tenant, fanout, &subscribers);
-            }
+            self.charge_fan_out(tenant, &fanout.view, subscribers.len());
+            self.deliver_to_each(tenant, fanout, &subscribers);
             let Some(payload) = next(self) else { break };
             fanout.follow(payload);
         }
@@ -122,21 +120,10 @@ impl Clients {
     }
 
     #[inline]
-    pub(super) fn may_fan_out(&self, tenant: TenantIdx, view: &MessageView<'_>, subscribers: usize) -> bool {
+    pub(super) fn charge_fan_out(&self, tenant: TenantIdx, view: &MessageView<'_>, subscribers: usize) {
         let bytes = ((view.topic.len() + view.payload.len()) * subscribers) as u64;
         let quota = &self.tenants.ctx(tenant).quota;
-        let is_within = quota.borrow(Resource::TotalTransientFanOutBytesPerSeconds, bytes, self.now);
-        if !is_within {
-            self.report_fan_out(tenant, view.topic);
-        }
-        is_within
-    }
-
-    #[cold]
-    fn report_fan_out(&self, tenant: TenantIdx, topic: &str) {
-        let detail = "a message is dropped for subscribers without a persistent session";
-        let event = Event::of(EventKind::OutOfTenantResource, None, detail).in_tenant(&self.tenants.ctx(tenant).name);
-        self.report(event.on(topic).because_of(Resource::TotalTransientFanOutBytesPerSeconds.setting()));
+        quota.charge(Resource::TotalTransientFanOutBytesPerSeconds, bytes, self.now);
     }
 
     /// How ready the group member at a place of the fan-out table is for a message.

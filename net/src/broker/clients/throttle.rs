@@ -48,9 +48,8 @@ impl Clients {
                 let event = Event::of(EventKind::OutOfTenantResource, conn.session.client(), detail);
                 self.report(event.because_of(rate.setting()));
             }
-            self.schedule(slot);
         }
-        self.pause(slot, PauseReasons::SESSION);
+        self.slow_down(slot, PauseReasons::SESSION);
         true
     }
 

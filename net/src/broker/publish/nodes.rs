@@ -21,6 +21,7 @@ use bifro_core::message::{MessageView, QoS};
 use bifro_core::nodes::Nodes;
 use bifro_core::ports::{Matches, PortError, Receiver};
 use bifro_core::round::Standing;
+use bifro_core::settings::FanOut;
 use bifro_core::time::Instant;
 use hashbrown::HashMap;
 use smallvec::SmallVec;
@@ -110,6 +111,19 @@ pub(super) const fn is_too_large(view: &MessageView<'_>) -> bool {
     view.topic.len() + view.properties.len() + view.payload.len() + view.sender.len() > FORWARD_BYTES_MAX
 }
 
+/// Counts a message once for each kind of subscriber that it has on other nodes.
+#[inline(never)]
+fn charge_forwarded(publish: &Publish<'_>, matches: &Matches, driver: &impl Driver) {
+    let (quota, cluster) = (&driver.tenant(publish.tenant).quota, driver.cluster());
+    let bytes = (publish.view.topic.len() + publish.view.payload.len()) as u64;
+    if !matches.nodes.is_empty() {
+        quota.charge_forwarded(FanOut::Transient, bytes, driver.now());
+    }
+    if matches.inboxes.iter().any(|(range, _)| cluster.lead(*range).node != Some(NodeIdx::HERE)) {
+        quota.charge_forwarded(FanOut::Persistent, bytes, driver.now());
+    }
+}
+
 impl Router {
     pub(super) fn live_nodes(&self) -> SmallVec<[NodeIdx; 2]> {
         self.nodes.keys().copied().collect()
@@ -130,6 +144,9 @@ impl Router {
         let (anonymous, mut view) = (MessageView { sender: &[], ..*publish.view }, publish.view);
         if !view.sender.is_empty() && cluster.are_ranges_known && !matches.has_queue() {
             view = &anonymous;
+        }
+        if !nodes.is_empty() && driver.tenant(publish.tenant).quota.slows_clients() {
+            charge_forwarded(publish, matches, driver);
         }
         for node in nodes {
             let cluster = driver.cluster();

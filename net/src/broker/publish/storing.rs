@@ -170,8 +170,6 @@ fn admit_fanout(
     if exceeds(bytes, tenant.settings.persistent_fanout_bytes_max) {
         return Err((EventKind::PersistentFanoutBytesThrottled, &Setting::Tenant("persistent_fanout_bytes_max")));
     }
-    if !tenant.quota.borrow(Resource::TotalPersistentFanOutBytesPerSeconds, bytes, driver.now()) {
-        return Err((EventKind::OutOfTenantResource, Resource::TotalPersistentFanOutBytesPerSeconds.setting()));
-    }
+    tenant.quota.charge(Resource::TotalPersistentFanOutBytesPerSeconds, bytes, driver.now());
     Ok(())
 }

@@ -138,3 +138,15 @@ fn a_key_set_chooses_the_key_by_its_id_and_the_algorithm_by_the_key() {
         assert_eq!(result.is_ok(), admitted, "{what}: {:?}", result.err());
     }
 }
+
+#[test]
+fn a_token_also_expires_while_its_client_is_slowed_down() {
+    let broker = with_secret();
+    let limit = json!({ "tenant": "acme", "settings": { "quota.total_inbound_bytes_per_second": 1 } });
+    bifro_tests::api::Api::of(&broker).ok("PATCH /tenant", &limit);
+    let token = Signer::secret(SECRET).token(None, &claims(json!({ "exp": in_seconds(4) })));
+    let mut client = super::admitted(broker.tcp(), "c", "meter", &token);
+    (0..2).for_each(|_| _ = client.publish("t", &[0; 600], QoS::AtMostOnce, false));
+    broker.wait_for_metric("bifro_clients_slowed_total", |slowed| slowed > 0.0);
+    client.expect_disconnect(Reason::NOT_AUTHORIZED);
+}
