@@ -235,6 +235,11 @@ impl ConnLimiter {
 }
 
 impl ConnPermit {
+    /// Whether it was given by this limiter.
+    pub(crate) fn is_of(&self, limiter: &Arc<ConnLimiter>) -> bool {
+        Arc::ptr_eq(&self.limiter, limiter)
+    }
+
     /// Moves the connection's count to the client's real address, once it is known from a PROXY header or
     /// `X-Forwarded-For`.
     ///

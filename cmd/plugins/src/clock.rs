@@ -30,7 +30,7 @@ impl ClusterClock {
         self.0.now()
     }
 
-    fn calendar(&self) -> Calendar {
+    pub fn calendar(&self) -> Calendar {
         Calendar::ahead_by(self.0.calendar().ahead_us().saturating_add(CORRECTION_US.load(Ordering::Relaxed)))
     }
 
@@ -47,6 +47,12 @@ impl ClusterClock {
 
     pub fn date(&self, at: Instant) -> Timestamp {
         Timestamp(self.calendar().date(at).as_micros() / 1_000)
+    }
+
+    /// As [`Self::date`], with the same result each time until a clock jumps.
+    pub fn steady_date(&self, at: Instant) -> Timestamp {
+        let has_jumped = self.calendar().ahead_us().unsigned_abs() >= STEP_US;
+        if has_jumped { self.date(at) } else { Timestamp(at.as_micros() / 1_000) }
     }
 
     pub fn instant(&self, date: Timestamp) -> Instant {

@@ -9,13 +9,14 @@ use super::streams::Spec;
 use super::tasks::spawn;
 use super::{Api, figures, lock, message};
 use bifro_api_types::Problem;
-use bifro_api_types::streams::{Kind, StreamEvent};
+use bifro_api_types::streams::StreamEvent;
 use bifro_api_types::tenants::{Figures, Totals};
 use bifro_core::admin::Reply;
+use bifro_core::client::Version;
 use bifro_core::config::AdminConfig;
 use bifro_core::tenant::DEFAULT_TENANT;
 use bifro_mqtt::topic::{SYS_PREFIX, check_name};
-use bifro_net::broker::AdminCommand;
+use bifro_net::broker::{AdminCommand, ConnectionTerms};
 use bifro_plugins::reports::as_level;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -177,26 +178,36 @@ impl Sys {
         }
     }
 
-    fn publish_presence(&self, event: &StreamEvent) {
+    fn publish_presence(&self, event: &StreamEvent, terms: ConnectionTerms) {
         let Some((tenant, client_id)) = event.tenant.as_deref().zip(event.client_id.as_deref()) else { return };
         if !self.serves(tenant) {
             return;
         }
-        let address = event.address.as_deref().and_then(|address| address.parse::<SocketAddr>().ok());
+        let listener = terms.listener.and_then(|index| self.local.listeners().get(index));
+        let socket = |address: &str| address.parse::<SocketAddr>().ok();
+        let version = event.protocol.map(Version::from);
         let mut payload = json!({
             "clientid": client_id,
-            "username": event.user,
-            "ipaddress": address.map(|address| address.ip()),
-            "sockport": address.map(|address| address.port()),
-            "proto_name": "MQTT",
-            "proto_ver": event.protocol.map(|protocol| bifro_core::client::Version::from(protocol) as u8),
+            "username": event.user.as_deref().filter(|user| !user.is_empty()).unwrap_or("undefined"),
+            "ipaddress": event.address.as_deref().and_then(socket).map(|peer| peer.ip()),
+            "sockport": listener.and_then(|(_, address)| socket(address)).map(|own| own.port()),
+            "protocol": "mqtt",
+            "proto_name": if version == Some(Version::V31) { "MQIsdp" } else { "MQTT" },
+            "proto_ver": version.map(|version| version as u8),
+            "connected_at": self.local.clock.steady_date(terms.since).0,
             "ts": event.at.0,
         });
-        let what = if event.event == Kind::Connected { "connected" } else { "disconnected" };
-        payload[format!("{what}_at")] = event.at.0.into();
-        if let Some(reason) = &event.reason {
-            payload["reason"] = reason.as_str().into();
-        }
+        let what = if let Some(reason) = &event.reason {
+            payload["reason"] = as_in_emqx(reason, listener.is_some_and(|(protocol, _)| *protocol == "tls")).into();
+            payload["disconnected_at"] = event.at.0.into();
+            "disconnected"
+        } else {
+            payload["keepalive"] = terms.keep_alive_s.into();
+            payload["clean_start"] = terms.clean_start.into();
+            payload["expiry_interval"] = terms.expiry_s.into();
+            payload["connack"] = 0.into();
+            "connected"
+        };
         let level = as_level(client_id);
         self.publish(tenant, &format!("brokers/{}/clients/{level}/{what}", event.node), &payload.to_string());
     }
@@ -211,6 +222,19 @@ impl Sys {
     }
 }
 
+/// EMQX's word for the end of a connection. For other reasons it uses the name of the reason code too.
+fn as_in_emqx(reason: &str, is_tls: bool) -> &str {
+    match reason {
+        "client" => "normal",
+        "connection_lost" if is_tls => "ssl_closed",
+        "connection_lost" => "tcp_closed",
+        "keep_alive_timeout" => "keepalive_timeout",
+        "session_taken_over" => "takenover",
+        "administrative_action" => "kicked",
+        other => other,
+    }
+}
+
 /// Starts the tasks that `[admin]` asks for.
 pub(super) fn start(api: &Arc<Api>) {
     if api.sys.config.sys_interval_s > 0 {
@@ -220,7 +244,7 @@ pub(super) fn start(api: &Arc<Api>) {
         let (sys, (_, mut events)) = (api.sys.clone(), api.streams.lasting_tap(Spec::Presence { tenant: None }));
         spawn(async move {
             while let Some(stamped) = events.recv().await {
-                sys.publish_presence(&stamped.event);
+                stamped.terms.into_iter().for_each(|terms| sys.publish_presence(&stamped.event, terms));
             }
         });
     }

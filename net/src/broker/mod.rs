@@ -59,7 +59,7 @@ pub use admin::{
 };
 pub use clients::budget::StoredMemory;
 pub use clients::conn::{RingOp, Traffic};
-pub use clients::observers::{Observed, Observer, Observers};
+pub use clients::observers::{ConnectionTerms, Observed, Observer, Observers};
 pub use command::{Command, RangeReply, Reload};
 #[doc(hidden)]
 pub use mutation::Mutation;

@@ -15,6 +15,7 @@ use bifro_mqtt::packet::{Ack, Packet};
 use bifro_mqtt::property::Properties;
 use bifro_mqtt::reason::Reason;
 use bifro_mqtt::session::Closed;
+use bifro_net::broker::ConnectionTerms;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::time::Duration;
@@ -27,6 +28,9 @@ const LISTED_MAX: usize = 32;
 pub struct Stamped {
     pub time: u64,
     pub event: StreamEvent,
+    /// Of a connection that begins or ends. It stays on this node.
+    #[serde(skip)]
+    pub terms: Option<ConnectionTerms>,
 }
 
 fn code_name(code: Reason) -> String {

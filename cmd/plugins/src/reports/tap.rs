@@ -9,7 +9,7 @@ use bifro_core::client::ClientInfo;
 use bifro_mqtt::codec::{DecodeOptions, decode};
 use bifro_mqtt::packet::Packet;
 use bifro_mqtt::topic::filter_matches;
-use bifro_net::broker::{Observed, Observer};
+use bifro_net::broker::{ConnectionTerms, Observed, Observer};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -82,6 +82,10 @@ impl Tap {
 
     /// Makes and queues an event, if there is room.
     pub(super) fn offer(&self, reporter: &Reporter, event: impl FnOnce() -> StreamEvent) {
+        self.offer_with(reporter, None, event);
+    }
+
+    fn offer_with(&self, reporter: &Reporter, terms: Option<ConnectionTerms>, event: impl FnOnce() -> StreamEvent) {
         let time = reporter.clock.now().as_micros();
         let (window, count) = &self.sampled;
         if window.load(Relaxed) != time / WINDOW_US {
@@ -90,7 +94,7 @@ impl Tap {
         }
         let is_sampled = self.spec.is_presence() || count.fetch_add(1, Relaxed) < SAMPLED_MAX;
         match is_sampled.then(|| self.queue.try_reserve().ok()).flatten() {
-            Some(room) => room.send(Box::new(Stamped { time, event: event() })),
+            Some(room) => room.send(Box::new(Stamped { time, event: event(), terms })),
             None => _ = self.dropped.fetch_add(1, Relaxed),
         }
     }
@@ -125,11 +129,15 @@ impl Taps {
         let (reporter, traces) =
             (&*self.reporter, |client: &ClientInfo| tap.traces(Some(&client.tenant), &client.client_id));
         match observed {
-            Observed::Connected(client, slot) => {
-                tap.offer(reporter, || event::of_presence(reporter, client, (self.shard, slot), None));
+            Observed::Connected(client, slot, &terms) => {
+                tap.offer_with(reporter, Some(terms), || {
+                    event::of_presence(reporter, client, (self.shard, slot), None)
+                });
             }
-            Observed::Disconnected(client, slot, closed) => {
-                tap.offer(reporter, || event::of_presence(reporter, client, (self.shard, slot), Some(closed)));
+            Observed::Disconnected(client, slot, &terms, closed) => {
+                tap.offer_with(reporter, Some(terms), || {
+                    event::of_presence(reporter, client, (self.shard, slot), Some(closed))
+                });
             }
             Observed::Received(Some(client), packet) if traces(client) => {
                 tap.offer(reporter, || event::of_packet(reporter, Kind::Received, Some(client), packet));

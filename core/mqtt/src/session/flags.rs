@@ -1,10 +1,12 @@
-//! A session's boolean state, in one byte.
+//! A session's boolean state, as bits.
 
 /// Something that is true of a session or not.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Flag {
     /// A mosquitto bridge: it gets retain flags as published and never its own messages back.
     Bridge,
+    /// CONNECT had Clean Start.
+    CleanStart,
     /// The client asked for a session that outlives its connection.
     AskedToPersist,
     /// The session holds one unit of the tenant's connection quota.
@@ -23,9 +25,9 @@ pub(super) enum Flag {
 
 /// The [`Flag`]s that are set.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Flags(u8);
+pub(super) struct Flags(u16);
 
-const _: () = assert!((Flag::DisconnectsOnExcess as u32) < u8::BITS, "the last flag has a bit");
+const _: () = assert!((Flag::DisconnectsOnExcess as u32) < u16::BITS, "the last flag has a bit");
 
 impl Flags {
     pub(super) const fn has(self, flag: Flag) -> bool {
@@ -33,6 +35,6 @@ impl Flags {
     }
 
     pub(super) const fn set(&mut self, flag: Flag, is_set: bool) {
-        self.0 = self.0 & !(1 << flag as u8) | (is_set as u8) << flag as u8;
+        self.0 = self.0 & !(1 << flag as u8) | (is_set as u16) << flag as u8;
     }
 }

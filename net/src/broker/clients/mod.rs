@@ -40,7 +40,7 @@ use bifro_mqtt::session::{Cx, Effect, Outbox, PublishRequest, Session};
 use budget::Budget;
 use conn::{ConnTable, PauseReasons, RingOp};
 use fanout::FanoutTable;
-use observers::{Observed, Observers};
+use observers::{ConnectionTerms, Observed, Observers};
 use outboxes::Outboxes;
 use shaping::Shaper;
 use std::collections::VecDeque;
@@ -188,7 +188,7 @@ impl Clients {
             self.outboxes.traffic.of(conn.session.tenant()).sessions_connected.add(conn.session.is_persistent().into());
             self.metrics.connect_seconds.observe(self.now.since(conn.traffic.since));
             if let (Some(observer), Some(client)) = (&self.observers.presence, conn.session.client()) {
-                observer.observe(Observed::Connected(client, slot));
+                observer.observe(Observed::Connected(client, slot, &ConnectionTerms::of(conn, &self.settings)));
             }
         }
         self.queue_effects(slot);

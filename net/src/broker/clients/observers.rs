@@ -1,22 +1,50 @@
 //! Shows a shard's traffic to operators. While nobody watches, each hook costs one test of an `Option`.
 
 use super::Clients;
+use super::conn::Conn;
+use crate::broker::BrokerSettings;
 use bifro_core::client::Client;
 use bifro_core::event::Event;
 use bifro_core::ids::{Slot, TenantIdx};
 use bifro_core::message::MessageView;
+use bifro_core::time::Instant;
 use bifro_mqtt::packet::Packet;
-use bifro_mqtt::session::Closed;
+use bifro_mqtt::session::{Closed, Status};
 use bifro_mqtt::wire::Wire;
 use std::sync::Arc;
+
+/// How a client is connected.
+#[derive(Clone, Copy, Debug)]
+pub struct ConnectionTerms {
+    /// The index of its listener.
+    pub listener: Option<usize>,
+    /// When the connection was accepted.
+    pub since: Instant,
+    /// The Keep Alive in force.
+    pub keep_alive_s: u16,
+    /// The Session Expiry Interval in force.
+    pub expiry_s: u32,
+    /// Whether CONNECT had Clean Start.
+    pub clean_start: bool,
+}
+
+impl ConnectionTerms {
+    #[inline(never)]
+    pub(super) fn of(conn: &Conn, settings: &BrokerSettings) -> Self {
+        let Status { keep_alive_s, expiry_s, clean_start, .. } = conn.session.status();
+        let mut listeners = settings.listeners.iter();
+        let listener = conn.permit.as_ref().and_then(|permit| listeners.position(|one| permit.is_of(&one.limiter)));
+        Self { listener, since: conn.traffic.since, keep_alive_s, expiry_s, clean_start }
+    }
+}
 
 /// Something that has happened on a shard.
 #[derive(Clone, Copy, Debug)]
 pub enum Observed<'a> {
     /// A client has got its CONNACK.
-    Connected(&'a Client, Slot),
+    Connected(&'a Client, Slot, &'a ConnectionTerms),
     /// Its session has ended. Exactly one follows each `Connected`.
-    Disconnected(&'a Client, Slot, Closed),
+    Disconnected(&'a Client, Slot, &'a ConnectionTerms, Closed),
     /// A packet has arrived. The client is unknown before authentication.
     Received(Option<&'a Client>, &'a Packet<'a>),
     /// Whole packets go to a client.
@@ -54,10 +82,10 @@ impl Clients {
     /// Call it before [`Self::begin_closing`].
     pub(crate) fn observe_end(&self, slot: Slot, closed: Closed) {
         if let Some(observer) = &self.observers.presence
-            && let Some(client) =
-                self.conns.get(slot).filter(|conn| conn.admitted).and_then(|conn| conn.session.client())
+            && let Some(conn) = self.conns.get(slot).filter(|conn| conn.admitted)
+            && let Some(client) = conn.session.client()
         {
-            observer.observe(Observed::Disconnected(client, slot, closed));
+            observer.observe(Observed::Disconnected(client, slot, &ConnectionTerms::of(conn, &self.settings), closed));
         }
     }
 

@@ -5,6 +5,7 @@ use bifro_core::client::Version;
 use bifro_core::message::QoS;
 use bifro_mqtt::packet::Packet;
 use bifro_mqtt::reason::Reason;
+use bifro_tests::api::{Api, Device};
 use bifro_tests::{Client, ConnectOptions, PATIENCE};
 use serde_json::{Value, json};
 use std::io::{BufRead, BufReader};
@@ -37,6 +38,55 @@ fn sys_topics_are_for_the_tenants_that_have_them_and_behind_the_access_rules() {
     );
     zoe.expect_silence();
     nosy.expect_silence();
+}
+
+#[test]
+fn client_events_have_the_fields_of_emqx() {
+    let (broker, _) = node_with("sys_client_events = true", bifro_tests::api::USERS_LISTENER, &[]);
+    let mut watcher = Client::connect(broker.tcp(), Version::V5, "watcher");
+    watcher.subscribe("$SYS/brokers/+/clients/c/+", QoS::AtMostOnce);
+    let mut next = || serde_json::from_str::<Value>(text(&watcher.recv_publish()).split_once('=').unwrap().1).unwrap();
+    let (device, door) = (Device::add(&Api::of(&broker), "default", "d"), broker.nth_address("tcp", 1));
+    device.connect_with(door, ConnectOptions { keep_alive: 77, ..kept("c") }).unwrap().disconnect();
+    let (connected, disconnected) = (next(), next());
+    let with_common = |mut own: Value| {
+        let common = json!({
+            "clientid": "c", "username": "d", "ipaddress": "127.0.0.1", "sockport": door.port(), "protocol": "mqtt",
+            "proto_name": "MQTT", "proto_ver": 5, "connected_at": connected["connected_at"].as_u64().unwrap(),
+        });
+        own.as_object_mut().unwrap().extend(common.as_object().unwrap().clone());
+        own
+    };
+    let [began, ended] = [&connected, &disconnected].map(|event| event["ts"].as_u64().unwrap());
+    let terms = json!({ "keepalive": 77, "clean_start": false, "expiry_interval": 3_600, "connack": 0, "ts": began });
+    assert_eq!(connected, with_common(terms));
+    assert_eq!(disconnected, with_common(json!({ "reason": "normal", "disconnected_at": ended, "ts": ended })));
+
+    let _first = Client::connect(broker.tcp(), Version::V31, "c");
+    let old = next();
+    assert_eq!(json!([old["proto_name"], old["username"], old["clean_start"]]), json!(["MQIsdp", "undefined", true]));
+    drop(Client::connect(broker.tcp(), Version::V5, "c"));
+    let reasons = [(); 3].map(|()| next()["reason"].clone());
+    assert!(reasons.contains(&json!("takenover")) && reasons.contains(&json!("tcp_closed")), "{reasons:?}");
+}
+
+#[test]
+fn no_rule_lets_a_client_publish_on_the_topics_of_the_broker() {
+    for acl in ["", "[acl]\nfile = \"acl\"\n"] {
+        let (broker, _) = node_with("sys_interval_s = 0", acl, &[("acl", b"allow all $SYS/#\n")]);
+        let [mut watcher, mut client] = ["watcher", "$api"].map(|id| Client::connect(broker.tcp(), Version::V5, id));
+        watcher.subscribe("$SYS/#", QoS::AtMostOnce);
+        for topic in ["$SYS/broker/uptime", "$SYS/brokers/n0/clients/c/disconnected", "$SYS/presence/c"] {
+            assert_eq!(client.publish_acked(topic, b"false"), Reason::NOT_AUTHORIZED, "{topic}");
+            let will = Some((topic.to_owned(), Vec::new(), QoS::AtMostOnce, false, Vec::new()));
+            let answer = Client::open(broker.tcp(), Version::V5).login(&ConnectOptions { will, ..kept("c") });
+            assert_eq!(answer.err(), Some(Reason::NOT_AUTHORIZED), "{topic}");
+        }
+        for topic in ["$SYS/broker/connection/bridge/state", "$SYS/own"] {
+            client.publish_acked(topic, b"1");
+            assert_eq!(text(&watcher.recv_publish()), format!("{topic}=1"));
+        }
+    }
 }
 
 /// `docs/webhook_mock.py`, and the lines that it prints.
