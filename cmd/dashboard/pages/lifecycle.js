@@ -93,10 +93,10 @@ async function deleteTenant(tenant, progress) {
   progress.show?.(goesOn);
   // A request that nobody watches could delete the next owner of the name.
   while (progress.show) {
-    const { done, waiting_for, unanswered } = await send("delete", "/tenant", { tenant });
+    const { done, waiting_for, warning, unanswered } = await send("delete", "/tenant", { tenant });
     if (done) {
       if (progress.show !== null) location.assign(href("tenants"));
-      return outcome(`Deleted ${tenant}.`, { unanswered });
+      return outcome(`Deleted ${tenant}${warning ? `, but ${warning}` : ""}.`, { unanswered });
     }
     progress.show?.(waiting_for ? `${goesOn} It is waiting: ${short(waiting_for)}` : goesOn);
     await new Promise((resolve) => setTimeout(resolve, REPEAT_PAUSE_MS));

@@ -10,6 +10,7 @@
 //! whether the deletion is still the same. Its own records may be old, because it may have been frozen.
 
 use super::calls::{Answers, Call};
+use super::cluster::upgrade::older_member;
 use super::routes::{erase_queues, erase_retained, operate, scan_range};
 use super::selector::session_key;
 use super::tasks::{join_all, spawn};
@@ -41,6 +42,9 @@ const SETTLE_PAUSE: Duration = Duration::from_millis(100);
 /// Ranges whose sessions are erased at one time.
 const RANGES_AT_ONCE: usize = 8;
 
+/// The value of the mark if the name stays suspended afterwards. Otherwise it is `true`.
+const KEEP_CLOSED: &str = "keep_closed";
+
 calls! { EraseSessions = "erase_sessions", ReadMark = "read_deletion_mark" }
 
 /// The deletions that this node works on.
@@ -48,6 +52,23 @@ pub(super) type Deletions = Mutex<HashMap<String, watch::Receiver<TenantDeletion
 
 fn mark_of(tenant: &str) -> String {
     format!("{SETTINGS}{tenant}/{DELETING}")
+}
+
+fn is_kept_closed(api: &Api, tenant: &str) -> bool {
+    api.directory.get::<String>(&mark_of(tenant)).is_some_and(|mark| mark == KEEP_CLOSED)
+}
+
+/// Warns if credentials from outside the API can bring a deleted tenant back.
+fn warn_if_open(api: &Api, tenant: &str) -> Option<String> {
+    let providers = Vec::from_iter(api.local.auth()?.outside_providers()).join(", ");
+    (!providers.is_empty() && !api.local.policies.is_suspended(tenant)).then(|| {
+        let warning = format!(
+            "clients of {tenant:?} may still log in through {providers}, and the deleted rules no longer restrict \
+             them. To prevent that, run `bifroctl tenants delete` again with --keep-closed"
+        );
+        tracing::warn!("{warning}");
+        warning
+    })
 }
 
 /// Asks a node for the version of a tenant's mark, if that mark is deleted.
@@ -113,8 +134,14 @@ pub(super) async fn erase_user(api: &Arc<Api>, tenant: String, user: String) -> 
 }
 
 /// Begins a deletion or goes on with it, and waits for a while.
-pub(super) async fn delete(api: &Arc<Api>, tenant: String) -> Result<TenantDeletion, Problem> {
-    if !api.local.policies.is_deleting(&tenant) {
+pub(super) async fn delete(api: &Arc<Api>, tenant: String, keep_closed: bool) -> Result<TenantDeletion, Problem> {
+    if keep_closed && !is_kept_closed(api, &tenant) {
+        // Such a node could finish the deletion, and would open the name.
+        if let Some(why) = older_member(api) {
+            return Err(Problem::conflict(format!("{why}. All nodes must run this release to keep a name closed")));
+        }
+        replication::write(api, vec![Record::new(mark_of(&tenant), &KEEP_CLOSED, None)]).await?;
+    } else if !api.local.policies.is_deleting(&tenant) {
         replication::write(api, vec![Record::new(mark_of(&tenant), &true, None)]).await?;
     }
     let mut progress = resume(api, tenant);
@@ -143,7 +170,8 @@ fn resume(api: &Arc<Api>, tenant: String) -> watch::Receiver<TenantDeletion> {
                 tokio::time::sleep(RETRY_PAUSE).await;
             };
             lock(&api.deletions).remove(&tenant);
-            report.send_replace(TenantDeletion { done: true, waiting_for: None, unanswered });
+            let warning = warn_if_open(&api, &tenant);
+            report.send_replace(TenantDeletion { done: true, waiting_for: None, warning, unanswered });
         });
         progress
     };
@@ -171,6 +199,12 @@ async fn erase(erasure: &Erasure<'_>) -> Result<Vec<Unanswered>, Problem> {
     for prefix in [bans::RECORDS, SETTINGS].map(|kind| format!("{kind}{tenant}/")) {
         api.directory
             .read(&prefix, "", |all| records.extend(all.map(|record| Record::deletion(record.key.clone(), now))));
+    }
+    if is_kept_closed(api, tenant) {
+        let suspension = Record::new(format!("{SETTINGS}{tenant}/suspended"), &true, None);
+        records.retain(|record| record.key != suspension.key);
+        // It must be in force before the mark goes.
+        records.insert(0, suspension);
     }
     replication::stamp(api, &mut records)?;
     if !erasure.goes_on().await? {

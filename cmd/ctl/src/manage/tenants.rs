@@ -5,7 +5,9 @@ use super::text::{Column, Table, fields};
 use super::{Done, Shell};
 use crate::error::CtlError;
 use bifro_api_types::request::{Body, Nothing, Query};
-use bifro_api_types::tenants::{NewTenant, Setting, Tenant, TenantChange, TenantName, TenantQuery, route};
+use bifro_api_types::tenants::{
+    DeletionQuery, NewTenant, Setting, Tenant, TenantChange, TenantName, TenantQuery, route,
+};
 use bifro_node::logging::printable;
 use clap::{Args, Subcommand};
 use serde_json::{Map, Value, json};
@@ -93,6 +95,9 @@ enum TenantsCommand {
     Delete {
         /// The tenant.
         tenant: String,
+        /// Leave the name suspended, so that its tokens, certificates and users in files or databases admit nobody.
+        #[arg(long)]
+        keep_closed: bool,
         /// Confirm that this cannot be undone.
         #[arg(long)]
         yes: bool,
@@ -146,12 +151,12 @@ impl TenantsArgs {
             TenantsCommand::Resume { tenant } => shell.change(route::ResumeTenant, name(tenant), "tenants resumed"),
             TenantsCommand::Export { tenant, to } => to.save(shell, Some(tenant)),
             TenantsCommand::Import(from) => from.restore(shell, true),
-            TenantsCommand::Delete { tenant, yes } => delete(shell, tenant, *yes),
+            TenantsCommand::Delete { tenant, keep_closed, yes } => delete(shell, tenant, *keep_closed, *yes),
         }
     }
 }
 
-fn delete(shell: &mut Shell<'_, '_>, tenant: &str, is_confirmed: bool) -> Done {
+fn delete(shell: &mut Shell<'_, '_>, tenant: &str, keep_closed: bool, is_confirmed: bool) -> Done {
     if !is_confirmed {
         let has = shell.call(route::ShowTenant, Query(TenantQuery { tenant: Some(tenant.to_owned()) }))?;
         return Err(CtlError::Usage(format!(
@@ -161,8 +166,12 @@ fn delete(shell: &mut Shell<'_, '_>, tenant: &str, is_confirmed: bool) -> Done {
     }
     loop {
         // The node waits some seconds before it answers that it is not done.
-        let deletion = shell.call(route::DeleteTenant, Query(TenantName { tenant: tenant.to_owned() }))?;
+        let deletion =
+            shell.call(route::DeleteTenant, Query(DeletionQuery { tenant: tenant.to_owned(), keep_closed }))?;
         if deletion.done {
+            if let Some(warning) = &deletion.warning {
+                shell.note(&format!("warning: {}", printable(warning)));
+            }
             return shell.report(&deletion, "tenants deleted: 1");
         }
         shell.note(

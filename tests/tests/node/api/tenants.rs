@@ -156,3 +156,18 @@ fn the_metrics_can_be_kept_from_the_keys_of_tenants() {
     };
     assert_eq!([&open, &acme, &root].map(status), [401, 403, 200]);
 }
+
+#[test]
+fn a_deletion_warns_of_logins_that_remain_or_keeps_the_name_closed() {
+    let (broker, api) = super::node();
+    let ann = Device { login: "acme/ann".into(), secret: "acme/ann-password".into() };
+    let acme = json!({ "tenant": "acme" });
+    api.ok("POST /tenants", &acme);
+    let deletion = api.until("DELETE /tenant", &acme, |deletion| deletion["done"] == true);
+    assert!(deletion["warning"].as_str().is_some_and(|text| text.contains("through password_file,")), "{deletion}");
+    assert!(ann.connect(broker.tcp()).is_ok());
+    assert!(!api.ctl(&["tenants", "delete", "acme", "--yes", "--keep-closed", "--json"], 0).contains("warning"));
+    assert_eq!(ann.connect(broker.tcp()).err(), Some(Reason::BANNED));
+    api.ctl(&["tenants", "resume", "acme"], 0);
+    assert!(ann.connect(broker.tcp()).is_ok());
+}
