@@ -1,5 +1,6 @@
 //! Who a session belongs to, as authentication established it.
 
+use crate::credentials::Credentials;
 use crate::plugin::Rule;
 use crate::tenant::TenantName;
 use crate::time::Instant;
@@ -88,10 +89,12 @@ pub struct ClientInfo {
     pub rules: Box<[Rule]>,
     /// When the credentials expire (JWT `exp`): the session is closed with 0x87 then.
     pub expires_at: Option<Instant>,
+    /// What it has logged in with.
+    pub credentials: Credentials,
 }
 
 // Every connection holds one, even when idle.
-const _: () = assert!(size_of::<ClientInfo>() <= 96);
+const _: () = assert!(size_of::<ClientInfo>() <= 112);
 
 /// Placeholder for the user when the client's node does not report one. Not a valid user name.
 pub const UNKNOWN_USER: &str = "\0";

@@ -10,6 +10,7 @@ extern crate std;
 pub mod admin;
 pub mod client;
 pub mod config;
+pub mod credentials;
 pub mod delivered;
 pub mod event;
 pub mod fair;

@@ -7,6 +7,7 @@
 //! | module | job |
 //! |---|---|
 //! | [`reports`], [`message`], [`selection`] | what the API shows of events, messages and clients |
+//! | [`revocations`] | whether the login of a stored session still holds |
 //! | [`accounts`] | users, their rules, and the usage of tenants, which all nodes share |
 //! | [`directory`] | the other records that all nodes share: bans, keys, plans, settings of tenants |
 //! | [`logging`] | the log and its events |
@@ -28,6 +29,7 @@ pub mod journal;
 pub mod logging;
 pub mod message;
 pub mod reports;
+pub mod revocations;
 pub mod selection;
 pub mod turns;
 

@@ -140,6 +140,7 @@ pub fn publisher(tenant: &str, user: &str, topic: &str) -> Client {
         peer: None,
         rules: [Rule { effect: Effect::Allow, action: Some(Action::Publish), pattern: pattern.into() }].into(),
         expires_at: None,
+        credentials: Default::default(),
     })
 }
 

@@ -13,6 +13,7 @@ use bifro_core::client::ClientInfo;
 use bifro_core::timing::api::SHARD_TIMEOUT;
 use bifro_mqtt::reason::Reason;
 use bifro_net::broker::{AdminCommand, ClientAction, Disconnection, RevokedUsers};
+use bifro_plugins::revocations::Revocations;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -53,14 +54,16 @@ impl Selection for OfUsers {
 pub(super) struct Enforcer {
     local: Arc<Local>,
     directory: Arc<Directory>,
+    pub(super) revocations: Arc<Revocations>,
     /// A shard has not taken the last bans.
     owes_bans: AtomicBool,
 }
 
 impl Enforcer {
     /// Puts the stored settings in force. Call it before the shards start.
-    pub(super) fn new(local: Arc<Local>, directory: Arc<Directory>) -> Self {
-        let enforcer = Self { local, directory, owes_bans: AtomicBool::new(false) };
+    pub(super) fn new(local: Arc<Local>, directory: Arc<Directory>, revocations: Arc<Revocations>) -> Self {
+        revocations.set_bans(directory.bans().map(Arc::new));
+        let enforcer = Self { local, directory, revocations, owes_bans: AtomicBool::new(false) };
         enforcer.load(|prefix| enforcer.directory.read(prefix, "", |records| names_in(prefix, records)));
         enforcer
     }
@@ -150,7 +153,12 @@ impl Enforcer {
     }
 
     /// Disconnects clients without their wills.
-    async fn disconnect(&self, selection: Arc<dyn Selection>, reason: Reason, detail: &str) -> Result<(), Problem> {
+    pub(super) async fn disconnect(
+        &self,
+        selection: Arc<dyn Selection>,
+        reason: Reason,
+        detail: &str,
+    ) -> Result<(), Problem> {
         let how = Disconnection { reason, detail: detail.into(), server_reference: None, publishes_will: false };
         let scan = Scan { selection, from: 0, limit: DISCONNECTED_PER_TURN, lists_subscriptions: false };
         self.local.shards.for_each_client(scan, ClientAction::Disconnect(Arc::new(how)), |_, _| {}).await
@@ -159,6 +167,7 @@ impl Enforcer {
     /// Gives the shards the bans in force, and disconnects the clients that they apply to.
     async fn enforce_bans(&self) {
         let (shards, index) = (&self.local.shards, self.directory.bans().map(Arc::new));
+        self.revocations.set_bans(index.clone());
         let tell = |&shard: &usize| shards.tell(shard, AdminCommand::Bans(index.clone().map(|index| index as _)));
         let mut is_done = shards.all().filter(tell).count() == shards.all().len();
         if let Some(selection) = index {

@@ -25,12 +25,14 @@ pub(crate) mod files;
 mod guard;
 mod local;
 mod locate;
+mod logouts;
 mod metrics;
 mod pace;
 pub(crate) mod problem;
 mod queues;
 mod quotas;
 mod refusals;
+mod rehash;
 mod replication;
 mod routes;
 mod selector;
@@ -39,6 +41,7 @@ mod streams;
 mod sys;
 mod tasks;
 mod usage;
+mod waivers;
 mod walk;
 mod webhooks;
 
@@ -62,6 +65,7 @@ use bifro_core::config::StoreDurability;
 use bifro_core::ids::{NodeId, ShardId};
 use bifro_net::broker::{EventSink, TenantRegistry};
 use bifro_net::clock::Clock;
+use bifro_plugins::revocations::Revocations;
 use bifro_plugins::{lock, message};
 use local::Local;
 use std::path::Path;
@@ -88,7 +92,9 @@ pub(crate) struct Api {
     enforcer: Arc<enforcement::Enforcer>,
     freshness: replication::Freshness,
     meter: usage::Meter,
+    reviews: routes::Reviews,
     quotas: quotas::Quotas,
+    waivers: waivers::Waivers,
     queues: queues::Queues,
     deletions: deletion::Deletions,
     access: access::Access,
@@ -128,6 +134,7 @@ impl Api {
         let webhooks = webhooks::Service::load(config)?
             .map(|service| Arc::new(webhooks::Webhooks::new(local.clone(), service, config)));
         let accounts = Arc::new(Accounts::open(data_dir, clock::now())?);
+        let revocations = Arc::new(Revocations::open(data_dir, accounts.clone()));
         let fetched =
             webhooks.as_ref().map(|webhooks| fetched::Fetched::open(webhooks, data_dir)).transpose()?.flatten();
         let (is_in_cluster, saved) =
@@ -136,12 +143,14 @@ impl Api {
             files: files::Files::open(data_dir, is_in_cluster, [directory.clone(), accounts.clone()], saved)?,
             intents: cluster::intents::Intents::default(),
             peers: calls::Peers::new(local.clone(), Duration::from_secs(eviction_grace_s.into())),
-            enforcer: Arc::new(enforcement::Enforcer::new(local.clone(), directory.clone())),
+            enforcer: Arc::new(enforcement::Enforcer::new(local.clone(), directory.clone(), revocations)),
             accounts,
             writers: accounts::Writers::default(),
             freshness: replication::Freshness::default(),
             meter: usage::Meter::default(),
+            reviews: routes::Reviews::default(),
             quotas: quotas::Quotas::default(),
+            waivers: waivers::Waivers::default(),
             queues: queues::Queues::new(loaded, local.clone(), directory.clone())?,
             deletions: deletion::Deletions::default(),
             access: access::Access::new(access::file_key(config)?, directory.clone(), local.policies.clone()),
@@ -168,6 +177,7 @@ impl Api {
 
     /// Puts bans and observers in force, and starts the background tasks. Call it before clients are admitted.
     pub(crate) async fn start(self: Arc<Self>, process: Process) {
+        spawn(rehash::replace_weak_hashes(self.clone(), process.auth.weak_logins()));
         self.local.start(process);
         if let Some(webhooks) = &self.webhooks {
             authorization::start(webhooks).await;
@@ -186,6 +196,7 @@ impl Api {
         quotas::start(&self).await;
         queues::start(&self).await;
         deletion::start(&self);
+        self.warn_of_rules();
         spawn(usage::measure(self.clone()));
         spawn(dashboard::recorder::record(self));
     }
@@ -221,6 +232,24 @@ impl Api {
 
     pub(crate) const fn accounts(&self) -> &Arc<Accounts> {
         &self.accounts
+    }
+
+    pub(crate) fn revocations(&self) -> &Arc<Revocations> {
+        &self.enforcer.revocations
+    }
+
+    /// Warns of rules in `acl.file` whose tenant may be misspelt.
+    pub(crate) fn warn_of_rules(&self) {
+        self.state().events.acl().warn_of_tenants(|tenant| self.knows_tenant(tenant));
+    }
+
+    /// Whether a tenant has settings, users or clients on this node.
+    fn knows_tenant(&self, tenant: &str) -> bool {
+        tenant == bifro_core::tenant::DEFAULT_TENANT
+            || self.local.policies.knows(tenant)
+            || self.local.registry.find(tenant).is_some()
+            || self.accounts.book().summary(tenant).users > 0
+            || self.local.auth().is_some_and(|auth| auth.names_tenant(tenant))
     }
 
     /// Puts the queues and connectors of a reloaded file in force.

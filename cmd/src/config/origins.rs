@@ -28,6 +28,7 @@ mod tests {
             peer: None,
             rules: [].into(),
             expires_at: None,
+            credentials: Default::default(),
         };
         Event::of(EventKind::BadPacket, Some(&Arc::new(client)), "").because_of(setting)
     }

@@ -129,10 +129,12 @@ impl Broker {
         let cluster = self.services.peek().cluster();
         // Nothing holds the client's next connection back for a will that is not stored.
         let would_be_late = stored.is_none() && (cluster.has_lost_leader() || !cluster.are_receivers_known());
-        // Settings and rules may have changed while it waited.
-        let is_allowed = self.clients.authorizer.check(client, Action::Publish, will.topic()) == Verdict::Allowed;
+        // Users, settings and rules may have changed while it waited.
+        let revocation = self.clients.authorizer.revocation(client);
+        let is_allowed = revocation.is_none()
+            && self.clients.authorizer.check(client, Action::Publish, will.topic()) == Verdict::Allowed;
         let why = match self.intern_tenant(&client.tenant).filter(|tenant| is_allowed && !tenant.settings.suspended) {
-            None => "no permission to publish the will",
+            None => revocation.unwrap_or("no permission to publish the will"),
             Some(_) if would_be_late => "a will is dropped: its session has ended while a range has no leader",
             Some(tenant) => {
                 return self.publish_will(tenant.idx, client, will, stored.map_or(Principal::Nobody, Principal::Range));

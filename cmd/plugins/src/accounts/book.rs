@@ -2,7 +2,9 @@
 
 use super::entry::{AccountEntry, Key};
 use crate::acl::RuleList;
+use crate::auth::hash::hash_password_for;
 use crate::auth::users::StoredUser;
+use crate::auth::weak::WeakLogin;
 use bifro_api_types::Timestamp;
 use bifro_api_types::rules::RuleScope;
 use bifro_core::tenant::TenantName;
@@ -152,7 +154,12 @@ impl Book {
     }
 
     fn all_of(&self, tenant: &str, now: Timestamp) -> Vec<AccountEntry> {
-        Self::prefixes_of(tenant, now).iter().flat_map(|prefix| self.below(prefix, "").cloned()).collect()
+        let logouts = Key::Logout { tenant, session: "" }.text();
+        Self::prefixes_of(tenant, now)
+            .iter()
+            .chain([&logouts])
+            .flat_map(|prefix| self.below(prefix, "").cloned())
+            .collect()
     }
 
     /// The version at which a tenant was last deleted, or 0.
@@ -170,6 +177,16 @@ impl Book {
         // Only one node writes a figure, so a counter is enough. Then a deletion that the node has missed voids it.
         let now = if matches!(key, Key::Total { .. } | Key::Usage { .. }) { 0 } else { now.0 };
         AccountEntry::new(&text, now.max(before.unwrap_or(0).max(self.gone_at(key.tenant())) + 1), value)
+    }
+
+    /// The entry that gives a user a strong hash of the same password, unless the hash has changed. This is slow.
+    ///
+    /// It keeps the version, so it cannot undo a change that this node has not seen. It wins the tie by its value.
+    pub fn with_stronger_hash(&self, WeakLogin { tenant, user, hash, password }: &WeakLogin) -> Option<AccountEntry> {
+        let before = self.entry(&Key::User { tenant, name: user }.text())?;
+        let user = before.value().filter(|user: &StoredUser| *user.hash == **hash)?;
+        let strong = hash_password_for(&[&before.version().to_le_bytes(), before.text().as_bytes()], password)?;
+        Some(AccountEntry::new(before.text(), before.version(), &user.rehashed(strong)))
     }
 
     /// Takes an entry if it is newer than what is known. Returns whether it was.

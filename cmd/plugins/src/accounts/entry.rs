@@ -18,6 +18,8 @@ const HEADER_BYTES: usize = 8 + 2;
 pub enum Key<'a> {
     /// `gone/TENANT`: the tenant's older entries are void.
     Gone(&'a str),
+    /// `logout/TENANT/SESSION`: a database no longer confirms the session's earlier logins.
+    Logout { tenant: &'a str, session: &'a str },
     /// `rules/TENANT/SCOPE/NAME`
     Rules { tenant: &'a str, scope: RuleScope, name: &'a str },
     /// `total/TENANT/NODE`: all traffic that a node has counted.
@@ -45,6 +47,7 @@ impl<'a> Key<'a> {
         let (first, rest) = rest.split_once('/')?;
         Some(match (kind, rest.split_once('/')) {
             ("user", _) => Self::User { tenant: first, name: rest },
+            ("logout", _) => Self::Logout { tenant: first, session: rest },
             ("total", _) => Self::Total { tenant: first, node: rest },
             ("usage", Some((tenant, node))) => Self::Usage { day: first.parse().ok()?, tenant, node },
             ("rules", Some((scope, name))) => {
@@ -56,6 +59,7 @@ impl<'a> Key<'a> {
 
     pub const fn tenant(self) -> &'a str {
         let (Self::Gone(tenant)
+        | Self::Logout { tenant, .. }
         | Self::Rules { tenant, .. }
         | Self::Total { tenant, .. }
         | Self::Usage { tenant, .. }
@@ -67,6 +71,7 @@ impl<'a> Key<'a> {
     pub fn text(self) -> String {
         match self {
             Self::Gone(tenant) => ["gone", tenant].join("/"),
+            Self::Logout { tenant, session } => ["logout", tenant, session].join("/"),
             Self::Rules { tenant, scope, name } => {
                 let scope = SCOPES.iter().find(|(one, _)| *one == scope).map_or("", |(_, text)| text);
                 ["rules", tenant, scope, name].join("/")

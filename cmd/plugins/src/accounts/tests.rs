@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::acl::{AclAuthorizer, AclConfig};
+use crate::auth::weak::WeakLogin;
 use bifro_api_types::rules::RuleScope;
 use bifro_core::client::{ClientInfo, Transport, Version};
 use bifro_core::plugin::{Action, Authorizer, Verdict};
@@ -109,6 +110,23 @@ fn clients_are_disconnected_unless_their_password_still_works() {
 }
 
 #[test]
+fn a_stronger_hash_keeps_the_clients_and_undoes_no_change() {
+    for weak in ["$md5-prefix$c2FsdHNhbHQ$AAAAAAAAAAAAAAAAAAAAAA", "$md5-disable$$AAAAAAAAAAAAAAAAAAAAAA"] {
+        let (mut book, key) = (Book::default(), Key::User { tenant: "t", name: "u" });
+        write(&mut book, key, &user(weak, &["role"]));
+        let login = WeakLogin { tenant: "t".into(), user: "u".into(), hash: weak.into(), password: [1].into() };
+        let [entry, by_another_node] = [(); 2].map(|()| book.with_stronger_hash(&login).expect("it is weak"));
+        assert_eq!(entry.digest(), by_another_node.digest());
+        let (mut unaware, mut consequences) = (book.clone(), Consequences::default());
+        let (deletion, _) = write(&mut unaware, key, &());
+        assert!(book.merge(&entry, NOW, &mut consequences) && !unaware.merge(&entry, NOW, &mut consequences));
+        assert!(consequences.revoked.is_empty() && consequences.reruled.is_empty(), "{weak}");
+        assert_eq!(book.with_stronger_hash(&login), None);
+        assert!(book.merge(&deletion, NOW, &mut consequences));
+    }
+}
+
+#[test]
 fn a_new_user_applies_to_clients_that_are_connected_under_its_name() {
     let (mut book, key) = (Book::default(), Key::User { tenant: "t", name: "u" });
     let disabled = StoredUser { disabled: Some(crate::auth::users::DisabledBy::Tenant), ..user("a", &[]) };
@@ -168,6 +186,7 @@ fn rules_apply_in_their_order_and_a_tenant_cannot_lift_a_deny_of_the_platform_or
         peer: None,
         rules: [].into(),
         expires_at: None,
+        credentials: Default::default(),
     };
     let (ann, bob, other) = (&client("t", "ann"), &client("t", "bob"), &client("open", "ann"));
     for (acl, client, topic, verdict, by) in [

@@ -1,17 +1,18 @@
 //! User name and password against a file of hashes.
 //!
-//! A verification takes tens of milliseconds by design, so it runs on the hash pool and successes are cached. An
+//! A strong hash takes tens of milliseconds by design, so it runs on the hash pool and successes are cached. An
 //! unknown user costs as much as a known one, so timing does not reveal who exists; the next provider is tried
 //! afterwards. For a user in the file, a wrong password ends the chain.
 
-use super::cache::AnswerCache;
+use super::cache::{AnswerCache, CacheKey};
 use super::chain::{Answer, Attempt, Call, Provider};
 use super::config::PasswordFileConfig;
 use super::error::LoadError;
 use super::hash::{PasswordHash, hash_password};
-use super::name::parse_login;
+use super::name::{file_key, parse_login};
 use super::pool::HashPool;
 use super::source;
+use bifro_core::credentials::{Credentials, Fingerprint, Proof};
 use bifro_core::plugin::{Grant, Refusal};
 use bifro_core::tenant::{DEFAULT_TENANT, TenantName};
 use ring::hmac;
@@ -32,6 +33,7 @@ struct FileUser {
     tenant: Option<TenantName>,
     user: Box<str>,
     hash: Arc<PasswordHash>,
+    line: Fingerprint,
 }
 
 /// The provider.
@@ -88,8 +90,30 @@ impl PasswordFile {
         gone.map(|(_, entry)| (entry.tenant.clone(), entry.user.clone())).collect()
     }
 
+    pub(super) fn lines(&self) -> impl Iterator<Item = Fingerprint> {
+        self.entries.values().map(|entry| entry.line)
+    }
+
     pub(super) fn has(&self, login: &str) -> bool {
         self.entries.contains_key(login)
+    }
+
+    fn verify(&self, call: &Call, login: &str, key: CacheKey) -> Answer {
+        let password = call.request.password.as_deref().unwrap_or_default();
+        let Some(entry) = self.entries.get(login) else {
+            let _ = self.decoys.of(login).is_some_and(|decoy| decoy.is_of(password));
+            call.explain("has no such user");
+            return Answer::NotMine;
+        };
+        // A fleet may share one password, which an earlier job has verified meanwhile.
+        if self.verified.answer(&key, call.now()).is_none() {
+            if !entry.hash.is_of(password) {
+                call.explain("has another password for this user");
+                return Answer::Refused(Refusal::BadCredentials);
+            }
+            self.verified.remember(key, (), self.ttl, call.now());
+        }
+        self.grant(login)
     }
 
     fn grant(&self, username: &str) -> Answer {
@@ -97,6 +121,7 @@ impl PasswordFile {
             Some(entry) => Answer::Granted(Box::new(Grant {
                 tenant: entry.tenant.clone(),
                 user: entry.user.clone(),
+                credentials: Credentials { proof: Proof::File(entry.line), certificate: None },
                 ..Grant::default()
             })),
             None => Answer::NotMine,
@@ -110,37 +135,16 @@ impl Provider for PasswordFile {
         let (Some(username), Some(password), None) = (&request.username, &request.password, &request.enhanced) else {
             return Attempt::Now(Answer::NotMine);
         };
-        let key = self.verified.key(&[Some(username.as_bytes()), Some(password)]);
+        let login = file_key(request, username, |login| self.has(login));
+        let key = self.verified.key(&[Some(login.as_bytes()), Some(password)]);
         if self.verified.answer(&key, call.now()).is_some() {
-            return Attempt::Now(self.grant(username));
+            return Attempt::Now(self.grant(&login));
         }
-        let tenant = self.entries.get(&**username).map(|entry| entry.tenant.as_deref().unwrap_or(DEFAULT_TENANT));
-        let slot = match self.pool.reserve_for(call, tenant) {
-            Ok(slot) => slot,
-            Err(refusal) => return Attempt::Now(Answer::Refused(refusal)),
-        };
-        let call = Arc::clone(call);
-        let work = move || {
-            let (Some(username), Some(password)) = (&call.request.username, &call.request.password) else {
-                return Answer::NotMine;
-            };
-            let Some(entry) = self.entries.get(&**username) else {
-                let _ = self.decoys.of(username).is_some_and(|decoy| decoy.is_of(password));
-                call.explain("has no such user");
-                return Answer::NotMine;
-            };
-            // A fleet may share one password, which an earlier job has verified meanwhile.
-            if self.verified.answer(&key, call.now()).is_some() {
-                return self.grant(username);
-            }
-            if !entry.hash.is_of(password) {
-                call.explain("has another password for this user");
-                return Answer::Refused(Refusal::BadCredentials);
-            }
-            self.verified.remember(key, (), self.ttl, call.now());
-            self.grant(username)
-        };
-        Attempt::Compute(slot, Box::new(work))
+        let (entry, decoy) = (self.entries.get(&*login), self.decoys.of(&login));
+        let tenant = entry.map(|entry| entry.tenant.as_deref().unwrap_or(DEFAULT_TENANT));
+        let is_cheap = entry.map(|entry| &*entry.hash).or(decoy).is_some_and(PasswordHash::is_cheap);
+        let (file, checked, login) = (self.clone(), call.clone(), login.into_owned());
+        self.pool.check(call, tenant, is_cheap, move || file.verify(&checked, &login, key))
     }
 }
 
@@ -155,11 +159,12 @@ fn read_entries(path: &Path) -> Result<Entries, LoadError> {
             fail("expected `user:hash` or `tenant/user:hash`; write it with `bifroctl passwd add`".to_owned())
         })?;
         let name = parse_login(login).map_err(fail)?;
+        let line = Fingerprint::of(&[login.as_bytes(), hash.trim().as_bytes()]);
         let hash = Arc::new(PasswordHash::parse(hash.trim()).map_err(fail)?);
         if costs.len() < COSTS_MAX && !costs.iter().any(|known| known.cost() == hash.cost()) {
             costs.push(Arc::clone(&hash));
         }
-        let entry = FileUser { tenant: name.tenant.map(TenantName::from), user: name.user.into(), hash };
+        let entry = FileUser { tenant: name.tenant.map(TenantName::from), user: name.user.into(), hash, line };
         if entries.insert(login.into(), entry).is_some() {
             return Err(fail(format!("{login:?} appears a second time; keep one of the lines")));
         }

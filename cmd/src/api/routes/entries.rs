@@ -2,6 +2,7 @@
 
 use crate::api::message::qos;
 use crate::api::selector::{ANY_TOPIC, address_of};
+use crate::auth::notes;
 use bifro_api_types::Problem;
 use bifro_api_types::backup::{Identity, Permission, Subscribed};
 use bifro_core::admin::Subscription;
@@ -28,7 +29,13 @@ pub(super) fn identity_of(client: &ClientInfo) -> Identity {
         protocol: client.version.into(),
         transport: client.transport.name().to_owned(),
         address: address_of(client).and_then(|address| address.parse().ok()),
-        rules: client.rules.iter().map(permission).collect(),
+        // With the digest in that note, one could test guesses of a password.
+        rules: client
+            .rules
+            .iter()
+            .filter(|rule| notes::read(rule, notes::DATABASE).is_none())
+            .map(permission)
+            .collect(),
     }
 }
 
@@ -39,7 +46,6 @@ pub(super) fn client_of(identity: &Identity) -> Result<Client, Problem> {
     if texts.map(str::len).any(|bytes| bytes > usize::from(u16::MAX)) || identity.client_id.contains('\0') {
         return Err(Problem::invalid("client_id", "MQTT allows no such name"));
     }
-    let transports = [Transport::Tls, Transport::Ws, Transport::Wss, Transport::Unix];
     let rule = |Permission { allow, publish, subscribe, pattern }| Rule {
         effect: if allow { Effect::Allow } else { Effect::Deny },
         action: (publish != subscribe).then_some(if publish { Action::Publish } else { Action::Subscribe }),
@@ -50,10 +56,11 @@ pub(super) fn client_of(identity: &Identity) -> Result<Client, Problem> {
         user: identity.user.as_str().into(),
         client_id: identity.client_id.as_str().into(),
         version: identity.protocol.into(),
-        transport: transports.into_iter().find(|&one| one.name() == identity.transport).unwrap_or(Transport::Tcp),
+        transport: transport_named(&identity.transport),
         peer: identity.address.map(Into::into),
         rules: identity.rules.iter().cloned().map(rule).collect(),
         expires_at: None,
+        credentials: Default::default(),
     }))
 }
 
@@ -77,4 +84,9 @@ pub(super) fn subscription_of(subscribed: &Subscribed) -> Result<Subscription, P
         filter.clone(),
         SubOptions { qos: qos(level)?, no_local, retain_as_published, subscription_id, check_deliveries: check },
     ))
+}
+
+pub(super) fn transport_named(name: &str) -> Transport {
+    let others = [Transport::Tls, Transport::Ws, Transport::Wss, Transport::Unix];
+    others.into_iter().find(|one| one.name() == name).unwrap_or(Transport::Tcp)
 }

@@ -80,7 +80,7 @@ impl Session {
         if grant.tenant.as_ref().is_some_and(|tenant| *tenant != before.tenant) {
             return self.fail(cx, Violation::ReAuthRefused, out);
         }
-        let client = Arc::new(ClientInfo {
+        let mut client = ClientInfo {
             tenant: before.tenant.clone(),
             user: grant.user,
             client_id: before.client_id.clone(),
@@ -89,7 +89,10 @@ impl Session {
             peer: before.peer,
             rules: grant.rules.into(),
             expires_at: grant.expires_at,
-        });
+            credentials: grant.credentials,
+        };
+        cx.authorizer.attach(&mut client, &grant.attributes);
+        let client = Arc::new(client);
         self.client = Some(client.clone());
         self.send_auth(Reason::SUCCESS, method, grant.data.as_deref(), out);
         self.event(EventKind::ClientConnected, "re-authenticated", out);

@@ -58,7 +58,7 @@ impl Session {
         // Before it is identified, a session has the default tenant. Sharing its name saves an allocation.
         let default =
             || if *cx.tenant.name == *DEFAULT_TENANT { cx.tenant.name.clone() } else { DEFAULT_TENANT.into() };
-        let client = Arc::new(ClientInfo {
+        let mut client = ClientInfo {
             tenant: grant.tenant.clone().unwrap_or_else(default),
             user: core::mem::take(&mut grant.user),
             client_id: request.client_id.clone(),
@@ -67,7 +67,10 @@ impl Session {
             peer: request.peer.map(Peer::from),
             rules: core::mem::take(&mut grant.rules).into(),
             expires_at: grant.expires_at,
-        });
+            credentials: grant.credentials,
+        };
+        cx.authorizer.attach(&mut client, &core::mem::take(&mut grant.attributes));
+        let client = Arc::new(client);
         connecting.step = ConnectPhase::Identifying;
         connecting.grant = Some(grant);
         self.client = Some(client.clone());
@@ -137,6 +140,7 @@ impl Session {
         let Stage::Connecting(connecting) = &mut self.stage else { return };
         connecting.step = ConnectPhase::Registering;
         self.expiry_s = clamp_expiry(settings, connecting.expiry_asked_s);
+        self.flags.set(Flag::CleanStart, connecting.clean_start);
         self.keep_alive_s = effective_keep_alive(settings, connecting.keep_alive_asked_s);
         // [MQTT5-3.3.4-9]: never more in flight than the client's Receive Maximum, down to 1.
         self.send_window = connecting.receive_maximum.min(settings.send_maximum).max(1);

@@ -29,8 +29,9 @@ impl Session {
         }
     }
 
-    /// Ends the session because a reload has deleted the user or changed the password.
+    /// Ends the session without its will, because its login was revoked.
     pub fn end_revoked(&mut self, cx: &Cx<'_>, out: &mut Outbox<'_>) {
+        self.will = None;
         self.fail(cx, Violation::UserRevoked, out);
     }
 

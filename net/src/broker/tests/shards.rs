@@ -151,6 +151,7 @@ fn recover_will(node: &mut Node) {
         peer: None,
         rules: Box::default(),
         expires_at: None,
+        credentials: Default::default(),
     });
     let will = MessageView {
         topic: "will",

@@ -25,6 +25,7 @@ fn client_of(user: &str) -> Client {
         peer: None,
         rules: [].into(),
         expires_at: None,
+        credentials: Default::default(),
     })
 }
 

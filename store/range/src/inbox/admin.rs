@@ -252,6 +252,11 @@ impl Inbox {
             slot: self.slot,
             client: self.client.clone(),
             is_connected: self.is_connected(),
+            has_waiting_will: match &self.presence {
+                Presence::Attached(..) => false,
+                Presence::Expected { terms, .. } => terms.will.is_some(),
+                Presence::Detached { will, .. } => will.is_some(),
+            },
             expires_at: if let Presence::Detached { expires_at, .. } = self.presence { expires_at } else { None },
             queued: self.queue.len(),
             queued_bytes: self.queue.bytes(),

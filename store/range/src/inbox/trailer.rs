@@ -5,7 +5,9 @@
 
 use super::session::{Inbox, Presence};
 use alloc::boxed::Box;
+use alloc::sync::Arc;
 use alloc::vec::Vec;
+use bifro_core::credentials::Credentials;
 use bifro_core::ids::{InboxSeq, ShardId, Slot};
 use bifro_core::ports::ConnectionId;
 use core::num::NonZeroU16;
@@ -13,27 +15,32 @@ use smallvec::SmallVec;
 
 const IS_REPORTED: u64 = 1;
 const IS_BEGUN: u64 = 2;
+const HAS_CREDENTIALS: u64 = 4;
 
 /// An entry in a record's list of messages in flight. It has room for 63 bits.
 type InFlightField = (NonZeroU16, bool, InboxSeq);
 
-/// Three entries for a connection, one for flags, and last the [first unused number](super::numbers). Leading parts are
-/// left out if they say nothing.
+/// Three entries for a connection, two for credentials, one for flags, and last the
+/// [first unused number](super::numbers). Leading parts are left out if they say nothing.
 pub(super) fn entries(inbox: &Inbox) -> impl ExactSizeIterator<Item = InFlightField> + use<> {
     let farewell = &inbox.activity.farewell;
-    let (connection, flags) = match &inbox.presence {
+    let (connection, mut flags) = match &inbox.presence {
         Presence::Attached(_, _, terms) | Presence::Expected { terms, .. } => {
             (terms.connection.as_deref(), IS_REPORTED * u64::from(terms.is_reported))
         }
         Presence::Detached { .. } => (farewell.lost.as_deref(), IS_BEGUN * u64::from(farewell.is_begun)),
     };
-    let mut words = SmallVec::<[u64; 5]>::new();
+    let mut words = SmallVec::<[u64; 7]>::new();
     if let Some(&ConnectionId { nonce, shard, slot }) = connection {
         words.extend([
             nonce >> 1,
             (nonce & 1) << 32 | u64::from(slot.index),
             u64::from(shard.0) << 32 | u64::from(slot.generation),
         ]);
+    }
+    if let Some(credentials) = inbox.client.credentials.to_words() {
+        words.extend(credentials);
+        flags |= HAS_CREDENTIALS;
     }
     for word in [flags, inbox.first_unused().0] {
         if word != 0 || !words.is_empty() {
@@ -48,6 +55,11 @@ pub(super) fn restore(inbox: &mut Inbox, mut in_flight: Vec<InFlightField>) -> I
     let mut pop =
         || in_flight.pop_if(|(_, _, seq)| seq.is_ticket()).map(|(_, _, seq)| seq.0 - InboxSeq::FIRST_TICKET.0);
     let (first_unused, flags) = (InboxSeq(pop().unwrap_or(0)), pop().unwrap_or(0));
+    if flags & HAS_CREDENTIALS != 0
+        && let Some((second, first)) = pop().zip(pop())
+    {
+        Arc::make_mut(&mut inbox.client).credentials = Credentials::from_words([first, second]);
+    }
     let connection = pop().zip(pop()).zip(pop()).map(|((third, second), first)| {
         let slot = Slot { index: second as u32, generation: third as u32 };
         Box::new(ConnectionId { nonce: first << 1 | second >> 32, shard: ShardId((third >> 32) as u16), slot })

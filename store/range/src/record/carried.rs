@@ -10,6 +10,7 @@ use super::{Reader, RecordError, Writer, read_client, write_client, write_messag
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use bifro_core::client::{Client, ClientInfo};
+use bifro_core::credentials::Credentials;
 use bifro_core::message::{Message, MessageView};
 use bifro_core::time::Instant;
 
@@ -47,13 +48,25 @@ pub fn encode_client(client: &ClientInfo) -> Vec<u8> {
     bytes
 }
 
+/// As [`encode_client`], with the credentials, if there are any. Release 0.3 cannot read those.
+pub fn encode_login(client: &ClientInfo) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    let mut writer = Writer::begin(&mut bytes);
+    write_client(&mut writer, client);
+    client.credentials.to_words().into_iter().flatten().for_each(|word| writer.u64(word));
+    bytes
+}
+
 /// Decodes a client from another node.
 ///
 /// # Errors
 /// If the bytes are not exactly one client.
 pub fn decode_client(bytes: &[u8]) -> Result<Client, RecordError> {
     let mut reader = Reader::new(bytes)?;
-    let client = read_client(&mut reader)?;
+    let mut client = read_client(&mut reader)?;
+    if let Ok(first) = reader.u64() {
+        Arc::make_mut(&mut client).credentials = Credentials::from_words([first, reader.u64()?]);
+    }
     reader.finish()?;
     Ok(client)
 }
@@ -107,6 +120,7 @@ mod tests {
             peer: None,
             rules: [].into(),
             expires_at: Some(SENT_AT),
+            credentials: Default::default(),
         };
         let mut client = encode_client(&client);
         let mut message = encode_message(&view(Some(SENT_AT)).to_message(), SENT_AT);

@@ -116,7 +116,17 @@ pub(crate) fn read_client(reader: &mut Reader<'_>) -> Result<Client, RecordError
     }
     let (tenant, user, client_id) = (tenant.into(), user.into(), client_id.into());
     let rules = rules.into_boxed_slice();
-    Ok(Arc::new(ClientInfo { tenant, user, client_id, version, transport, peer, rules, expires_at }))
+    Ok(Arc::new(ClientInfo {
+        tenant,
+        user,
+        client_id,
+        version,
+        transport,
+        peer,
+        rules,
+        expires_at,
+        credentials: Default::default(),
+    }))
 }
 
 fn read_rule(reader: &mut Reader<'_>) -> Result<Rule, RecordError> {

@@ -24,6 +24,7 @@ fn encoded() -> Vec<u8> {
             peer: Some(Peer { ip: [0, 0, 0, 0, 0, 0, 0, 1].into(), port: 9 }),
             rules: [rule(Effect::Deny, None), rule(Effect::Allow, Some(Action::Subscribe))].into(),
             expires_at: Some(Instant::from_micros(5)),
+            credentials: Default::default(),
         },
     );
     let view = MessageView {

@@ -148,6 +148,7 @@ impl TenantRetained {
             peer: None,
             rules: [].into(),
             expires_at: None,
+            credentials: Default::default(),
         };
         Self { topics: TopicTree::default(), quota: tenant.quota.clone(), nobody: Arc::new(nobody) }
     }

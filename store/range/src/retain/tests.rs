@@ -41,6 +41,7 @@ pub(super) fn publisher() -> Client {
         peer: None,
         rules: [].into(),
         expires_at: None,
+        credentials: Default::default(),
     })
 }
 

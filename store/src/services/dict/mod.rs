@@ -295,5 +295,6 @@ fn remote_client(cx: &Context, tenant: TenantIdx, id: &str) -> Client {
         peer: None,
         rules: [].into(),
         expires_at: None,
+        credentials: Default::default(),
     })
 }

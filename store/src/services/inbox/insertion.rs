@@ -127,7 +127,8 @@ impl InboxService {
         let table = self.table(cx, insertion.range);
         if let Some(policy) = cx.policy.as_ref().filter(|_| worst < Standing::Full)
             && let Some(client) = table.doubtful_member(place, origin)
-            && policy.authorizer.check(client, Action::Subscribe, insertion.message.topic()) != Verdict::Allowed
+            && (policy.authorizer.check(client, Action::Subscribe, insertion.message.topic()) != Verdict::Allowed
+                || policy.authorizer.revocation(client).is_some())
         {
             return Some(Standing::Full);
         }

@@ -14,7 +14,7 @@ use bifro_core::ports::{AttachTerms, DetachState, InHand, Origin, PortError, Sub
 use bifro_core::tenant::TenantCtx;
 use bifro_core::time::Instant;
 use bifro_range::inbox::{InboxEffect, InboxTable, OwnerRef};
-use bifro_range::record::{decode_client, encode_client};
+use bifro_range::record::{decode_client, encode_client, encode_login};
 use rkyv::{Archive, Deserialize, Serialize};
 use std::sync::Arc;
 
@@ -186,7 +186,7 @@ impl InboxRequest {
             Self::Attach { req, conn, tenant: _, client, terms } => WireRequest::Attach {
                 req: req.0,
                 conn: (*conn).into(),
-                client: encode_client(client),
+                client: encode_login(client),
                 terms: Terms::of(terms, now),
             },
             Self::Discard { req, tenant: _, client } => {

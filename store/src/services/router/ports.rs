@@ -123,7 +123,12 @@ impl RangeServices {
             return self.cx.out.complete(Completion::Attached { req, result: Err(PortError::Unavailable) });
         }
         let range = self.cx.layout.range_of(tenant, &client.client_id);
-        self.ask(now, range, InboxRequest::Attach { req, conn, tenant: tenant.idx, client: client.clone(), terms });
+        let mut client = client.clone();
+        if self.cx.links.has_previous_release() {
+            // Such a leader could not read the request.
+            Client::make_mut(&mut client).credentials = Default::default();
+        }
+        self.ask(now, range, InboxRequest::Attach { req, conn, tenant: tenant.idx, client, terms });
     }
 
     /// Deletes the client's inbox, if any, because a transient session starts. Completes with [`Completion::Detached`],

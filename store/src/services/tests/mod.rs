@@ -181,6 +181,7 @@ fn client(id: &str) -> Client {
         peer: None,
         rules: [].into(),
         expires_at: None,
+        credentials: Default::default(),
     })
 }
 

@@ -70,7 +70,9 @@ fn answer(user: &str) -> Option<(&'static str, String)> {
         "garbled" => Some(("200 OK", "allow".to_owned())),
         "unknown-member" => ok(json!({"result": "allow", "superuser": true})),
         "endless" => Some(("200 OK", format!("{{\"result\": \"allow\"{}}}", " ".repeat(100_000)))),
-        _ => None,
+        _ => user
+            .split_once('/')
+            .and_then(|(tenant, user)| ok(json!({"result": "allow", "tenant": tenant, "user": user}))),
     }
 }
 

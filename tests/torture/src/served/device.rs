@@ -66,6 +66,7 @@ pub(crate) fn client(number: usize) -> Client {
         peer: None,
         rules: [].into(),
         expires_at: None,
+        credentials: Default::default(),
     })
 }
 

@@ -7,6 +7,7 @@ use crate::auth::name::parse_login;
 use crate::auth::source;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use bifro_core::credentials::Fingerprint;
 use bifro_core::tenant::TenantName;
 use ring::pbkdf2;
 use std::collections::HashMap;
@@ -46,6 +47,13 @@ pub struct Credential {
 pub(super) struct Identity {
     pub(super) tenant: Option<TenantName>,
     pub(super) user: Box<str>,
+}
+
+impl Identity {
+    /// Identifies the line that gives this user this key.
+    pub(super) fn line(&self, stored_key: &Key) -> Fingerprint {
+        Fingerprint::of(&[self.tenant.as_deref().unwrap_or_default().as_bytes(), self.user.as_bytes(), stored_key])
+    }
 }
 
 /// The file in memory.
@@ -94,6 +102,10 @@ impl ScramFile {
             .filter(|(login, old)| newer(login).is_none_or(|new| new.stored_key != old.stored_key));
         let identities = gone.filter_map(|(_, old)| old.identity.clone());
         identities.map(|identity| (identity.tenant, identity.user)).collect()
+    }
+
+    pub(super) fn lines(&self) -> impl Iterator<Item = Fingerprint> {
+        self.credentials.values().filter_map(|one| Some(one.identity.as_ref()?.line(&one.stored_key)))
     }
 
     pub(super) fn has(&self, login: &str) -> bool {

@@ -21,8 +21,17 @@ impl Bench {
     fn will(&mut self, qos: QoS, stored: StoredErrand) -> Vec<String> {
         let (tenant, user, client_id, rules) = ("t".into(), "".into(), "c".into(), [].into());
         let (version, transport) = (Version::V5, Transport::Tcp);
-        let client =
-            &Arc::new(ClientInfo { tenant, user, client_id, version, transport, peer: None, rules, expires_at: None });
+        let client = &Arc::new(ClientInfo {
+            tenant,
+            user,
+            client_id,
+            version,
+            transport,
+            peer: None,
+            rules,
+            expires_at: None,
+            credentials: Default::default(),
+        });
         self.handle(Event::Announce {
             tenant: TENANT,
             view: &view("w", qos),

@@ -293,6 +293,7 @@ fn client() -> Arc<ClientInfo> {
         peer: None,
         rules: [].into(),
         expires_at: None,
+        credentials: Default::default(),
     })
 }
 

@@ -66,6 +66,7 @@ fn client() -> Client {
         rules: [rule(Effect::Deny, None), rule(Effect::Allow, Some(Action::Publish))].into(),
         // The issuer's time, not the sender's.
         expires_at: Some(Instant::from_micros(99)),
+        credentials: Default::default(),
     })
 }
 

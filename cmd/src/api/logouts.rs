@@ -1,0 +1,67 @@
+//! Ends the stored logins that a database no longer confirms. A shard cannot ask the database when a will is due, so
+//! the answer is kept among the accounts, which every node has.
+
+use super::routes::scan_range;
+use super::selector::ANY_TOPIC;
+use super::walk::{self, Part};
+use super::{Api, accounts};
+use crate::accounts::Key;
+use bifro_api_types::{Problem, Timestamp};
+use bifro_core::admin::{SLICE_WORK, Scan, Selection, SessionReport};
+use bifro_core::client::{Client, ClientInfo};
+use bifro_core::credentials::Proof;
+use bifro_mqtt::topic::ParsedFilter;
+use bifro_plugins::revocations::session_name;
+use std::sync::Arc;
+
+/// Entries in one call to the other nodes.
+const WRITTEN_AT_ONCE: usize = 1_000;
+
+/// Some clients, with their wills and their shared subscriptions.
+#[derive(Debug)]
+struct Among<S>(S);
+
+impl<S: Selection> Selection for Among<S> {
+    fn has_client(&self, client: &ClientInfo) -> bool {
+        self.0.has_client(client)
+    }
+
+    fn has_kept_wills(&self) -> bool {
+        true
+    }
+
+    fn has_subscription(&self, full: &str) -> bool {
+        ParsedFilter::parse(full, &ANY_TOPIC).is_ok_and(|filter| filter.group.is_some())
+    }
+}
+
+/// The clients in this node's ranges that have a waiting will, or a place in a shared group.
+pub(super) async fn waiting(api: &Arc<Api>, among: impl Selection + 'static) -> Result<Vec<Client>, Problem> {
+    let (selection, mut clients) = (Arc::new(Among(among)), Vec::new());
+    let waits = |session: &SessionReport| session.has_waiting_will || !session.subscriptions.is_empty();
+    let parts = walk::read_layout_from(api, 0).await.parts;
+    for (part, leader) in parts.into_iter().filter(|(part, _)| matches!(part, Part::Range { .. })) {
+        let mut next = leader.ok_or_else(walk::no_leader)?.remote.is_none().then_some(0);
+        while let Some(from) = next {
+            let scan = Scan { selection: selection.clone(), from, limit: SLICE_WORK, lists_subscriptions: true };
+            let slice = scan_range(&api.local, part, scan).await?;
+            clients.extend(slice.items.into_iter().filter(waits).map(|session| session.client));
+            next = slice.next;
+        }
+    }
+    Ok(clients)
+}
+
+/// Revokes these logins. A later login of the same client holds.
+pub(super) async fn write(api: &Arc<Api>, clients: &[Client]) -> Result<(), Problem> {
+    for some in clients.chunks(WRITTEN_AT_ONCE) {
+        let book = api.accounts.book();
+        let entries = Vec::from_iter(some.iter().filter_map(|client| {
+            let Proof::Database(date) = client.credentials.proof else { return None };
+            let key = Key::Logout { tenant: &client.tenant, session: &session_name(client) };
+            Some(book.stamp(key, &true, Timestamp(date.to_bits() + 1)))
+        }));
+        accounts::write(api, entries).await?;
+    }
+    Ok(())
+}
