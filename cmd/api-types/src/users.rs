@@ -15,6 +15,10 @@ endpoints! {
     AddUser: POST "/users", Admin, Body<NewUser> => UserChanged;
     /// Add or change many users: all of them, or none.
     ImportUsers: POST "/users/import", Admin, Body<UserImport> => UsersImported;
+    /// Try a login on a listener of this node, and tell what each provider says.
+    ///
+    /// No client is connected or disconnected. TLS and the quotas of connections are not checked.
+    TryLogin: POST "/users/try", ClusterAdmin, Body<TrialLogin> => LoginVerdict;
     /// Show a user.
     ShowUser: GET "/user", Viewer, Query<UserQuery> => User;
     /// Change the password or the roles of a user, or disable it.
@@ -39,7 +43,10 @@ pub struct User {
     pub locked: bool,
     /// The broker has generated its secret.
     pub generated: bool,
-    /// The previous password works until then.
+    /// Its hash comes from another broker, and is weak. See `auth.replace_weak_hashes`.
+    #[serde(default)]
+    pub weak_hash: bool,
+    /// An earlier password works until then.
     pub old_password_until: Option<Timestamp>,
     pub changed_at: Timestamp,
     /// Only with `with_hashes`.
@@ -99,6 +106,7 @@ pub struct UserChange {
     #[serde(default)]
     pub generate_secret: bool,
     /// Seconds for which the old password still works. Clients that log in with it meanwhile are disconnected then.
+    /// Passwords that were kept before keep their own time.
     pub keep_old_s: Option<u64>,
     pub roles: Option<Vec<String>>,
     pub disabled: Option<bool>,
@@ -130,6 +138,9 @@ pub struct UserRow {
     pub roles: Option<Vec<String>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub disabled: Option<bool>,
+    /// Adds the role `superuser`, or removes it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub is_superuser: Option<bool>,
     /// Its line in a file, for error messages.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub line: Option<u64>,
@@ -144,8 +155,12 @@ pub struct UserImport {
     #[serde(default)]
     pub users: Vec<UserRow>,
     /// Instead of `users`: a table whose header names the columns `user`, `password`, `password_hash`, `roles` and
-    /// `disabled`. Only `user` is required.
+    /// `disabled`. Only `user` is required. It may also be a user file of EMQX, in CSV or JSON.
     pub csv: Option<String>,
+    /// The algorithm of the hashes in `csv` that do not name their own, such as `sha256:suffix` or
+    /// `pbkdf2:sha256:4096`. Default: `sha256:prefix`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub hash: Option<String>,
     /// Generate a secret for each new user that has no password.
     #[serde(default)]
     pub generate_secrets: bool,
@@ -174,4 +189,57 @@ pub struct UsersImported {
     pub notice: Option<String>,
     /// Nodes that get the users later.
     pub unanswered: Vec<Unanswered>,
+}
+
+/// What a client would send.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct TrialLogin {
+    /// The port or the address of the listener. It is required if the node has several.
+    pub listener: Option<String>,
+    pub username: Option<String>,
+    pub password: Option<String>,
+    /// Default: an id such as the broker assigns.
+    pub client_id: Option<String>,
+    /// The IP address of the client. Default: an unknown address on another machine.
+    pub address: Option<String>,
+    /// The host name that the client asks for in TLS (SNI).
+    pub server_name: Option<String>,
+    /// The client's certificate: DER, in Base64. It counts as verified.
+    pub certificate: Option<String>,
+    /// Instead of `certificate`: the Common Name that a proxy has verified.
+    pub common_name: Option<String>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum ProviderVerdict {
+    Accepted,
+    Refused,
+    /// The next provider is asked.
+    Passed,
+}
+
+/// What one provider has said.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct LoginStep {
+    /// Its name in the listener's `auth`.
+    pub provider: String,
+    pub verdict: ProviderVerdict,
+    /// Why. It may be empty.
+    pub detail: String,
+}
+
+/// How a login would end.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+pub struct LoginVerdict {
+    /// The providers that were asked, in order.
+    pub steps: Vec<LoginStep>,
+    /// Why the client is refused. None if it is admitted.
+    pub refusal: Option<String>,
+    /// Who the client is, if a provider has accepted it.
+    pub tenant: Option<String>,
+    pub user: Option<String>,
+    /// The access rules that come with its credentials.
+    pub permissions: Vec<String>,
 }

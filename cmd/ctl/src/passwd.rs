@@ -159,12 +159,12 @@ pub(crate) fn new_password(console: &mut Console<'_>, from_stdin: bool) -> Resul
     Ok(password)
 }
 
-fn ask(console: &mut Console<'_>, text: &str) -> Result<String, CtlError> {
+pub(crate) fn ask(console: &mut Console<'_>, text: &str) -> Result<String, CtlError> {
     (console.prompt)(text).map_err(|source| CtlError::Input { what: "the password; is there a terminal?", source })
 }
 
 /// The first line, without its line break.
-fn read_password(input: &mut dyn Read) -> Result<String, CtlError> {
+pub(crate) fn read_password(input: &mut dyn Read) -> Result<String, CtlError> {
     let mut line = Vec::new();
     let limit = PASSWORD_BYTES_MAX as u64 + 2;
     let failed = |source| CtlError::Input { what: "the password from standard input", source };

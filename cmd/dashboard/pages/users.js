@@ -94,7 +94,7 @@ function askToImport(tenant, onDone) {
         <code>password_hash</code>, <code>roles</code> and <code>disabled</code> are optional. Users that exist are
         changed. If a line is wrong, nothing is imported.
       </p>
-      <${Field} label="CSV file"><input name="file" type="file" accept=".csv,.tsv,.txt" required /><//>
+      <${Field} label="CSV file"><input name="file" type="file" accept=".csv,.tsv,.txt,.json" required /><//>
       <label><input name="generate" type="checkbox" /> Generate secrets for new users without a password</label>
     `,
     verb: "Import",

@@ -91,8 +91,17 @@ fn summary(body: &[u8]) -> Option<Value> {
 
 /// The harmless fields of a body that changes users. Of an import, only the number of users is kept.
 fn summary_of_users(body: &[u8]) -> Option<Value> {
-    const KEPT: [&str; 8] =
-        ["tenant", "user", "roles", "disabled", "generate_secret", "generate_secrets", "keep_old_s", "dry_run"];
+    const KEPT: [&str; 9] = [
+        "tenant",
+        "user",
+        "roles",
+        "disabled",
+        "generate_secret",
+        "generate_secrets",
+        "keep_old_s",
+        "dry_run",
+        "listener",
+    ];
     let field = |(name, value): (String, &RawValue)| match &*name {
         "users" => Some((name, serde_json::from_str::<Vec<IgnoredAny>>(value.get()).ok()?.len().into())),
         "csv" => Some((name, json!({ "bytes": value.get().len() }))),

@@ -98,7 +98,10 @@ impl Local {
         let Some(usage) = self.auth().map(AuthPlane::usage) else { return };
         self.metrics.password_checks.set(usage.hashes_pending as u64);
         self.metrics.password_checks_refused.set(usage.hashes_refused);
+        self.metrics.weak_hashes_postponed.set(usage.weak_hashes_postponed);
         self.metrics.login_calls.set(usage.http_pending as u64);
+        self.metrics.database_logins.set(usage.database_pending);
+        self.metrics.database_failures.set(usage.database_failures);
     }
 
     pub(super) fn uptime(&self) -> Duration {

@@ -15,6 +15,7 @@ mod rules;
 mod sessions;
 mod tenants;
 mod text;
+mod trial;
 mod usage;
 mod user_import;
 mod users;
@@ -62,7 +63,7 @@ pub(super) enum ManageCommand {
     Tenants(With<tenants::TenantsArgs>),
     /// List, change or delete plans: settings and quotas for many tenants.
     Plans(With<plans::PlansArgs>),
-    /// List, add, change, delete, import or export the users of a tenant.
+    /// List, add, change, delete, import or export the users of a tenant; try a login.
     Users(With<users::UsersArgs>),
     /// List, set or delete the access rules of a tenant, a role or a user.
     Rules(With<rules::RulesArgs>),

@@ -8,8 +8,8 @@ use crate::error::CtlError;
 use crate::progress::Progress;
 use bifro_api_types::request::Body;
 use bifro_api_types::users::{IMPORT_USERS_MAX, UserImport, UserRow, UsersImported, route};
-use bifro_node::accounts::sheet;
-use bifro_node::auth::hash::hash_password;
+use bifro_node::accounts::sheet::{self, SUPERUSER_ROLE};
+use bifro_node::auth::hash::{HashScheme, hash_password};
 use bifro_node::auth::{LoadError, generate_secret, source};
 use bifro_node::logging::printable;
 use clap::Args;
@@ -29,8 +29,14 @@ const HASHED_AT_ONCE: usize = 32;
 #[derive(Debug, Args)]
 pub(crate) struct ImportArgs {
     /// A table with a header. Its columns are user, password, password_hash, roles, disabled and note. Only user is
-    /// required.
+    /// required. Or a user file of EMQX, in CSV or JSON; each of its namespaces becomes a tenant.
     file: PathBuf,
+    /// The algorithm of hashes that do not name their own. Default: sha256:prefix.
+    ///
+    /// For EMQX: plain, md5, sha, sha256 or sha512, each with :prefix, :suffix or :disable for the salt; or
+    /// pbkdf2:DIGEST:ITERATIONS. For mosquitto-go-auth with salts in UTF-8: pbkdf2:utf-8.
+    #[arg(long, value_name = "ALGORITHM")]
+    hash: Option<HashScheme>,
     /// Generate a secret for each new user that has no password, and write the secrets to this new CSV file.
     #[arg(long, value_name = "FILE")]
     generate_secrets: Option<PathBuf>,
@@ -42,26 +48,24 @@ pub(crate) struct ImportArgs {
 impl ImportArgs {
     pub(super) fn run(&self, shell: &mut Shell<'_, '_>, tenant: Option<&str>) -> Done {
         let file = self.file.display();
-        let mut rows = sheet::read(source::read(&self.file, FILE_BYTES_MAX)?).map_err(|error| {
+        let options = sheet::Options { scheme: self.hash, tenant };
+        let mut sheet = sheet::read(source::read(&self.file, FILE_BYTES_MAX)?, options).map_err(|error| {
             CtlError::Usage(printable(&format!("{file}:{}: {}; nothing was imported", error.line, error.problem)))
         })?;
-        let asked = UserImport { tenant: tenant.map(str::to_owned), ..UserImport::default() };
-        // A wrong address or key is reported before the slow work.
-        let notice = shell.call(route::ImportUsers, Body(UserImport { dry_run: true, ..asked.clone() }))?.notice;
-        notice.iter().for_each(|notice| shell.note(&printable(notice)));
-        hash_all(&mut rows, &mut Progress::new(shell.console.notes))?;
-        let check = UserImport { dry_run: true, generate_secrets: self.generate_secrets.is_some(), ..asked.clone() };
-        let UsersImported { added, changed, room, secrets, .. } =
-            send(shell, &check, &rows).map_err(|error| match error {
-                CtlError::Problem { status, detail } => {
-                    let detail = detail.strip_prefix("line ").map_or(detail.clone(), |rest| format!("{file}:{rest}"));
-                    CtlError::Problem { status, detail: detail + "; nothing was imported" }
-                }
-                other => other,
-            })?;
-        if let Some(room) = room.filter(|&room| added > room) {
-            let problem = format!("{file} has {added} new users, and the tenant's users_max allows {room} more");
-            return Err(CtlError::Usage(problem + "; nothing was imported"));
+        if self.generate_secrets.is_some() && sheet.users.len() > 1 {
+            return Err(CtlError::Usage(format!("{file}: --generate-secrets needs one file for each namespace")));
+        }
+        let (mut added, mut changed, mut need_secrets) = (0, 0, HashSet::new());
+        for (tenant, rows) in &mut sheet.users {
+            let checked = self.check(shell, tenant.clone(), rows)?;
+            (added, changed) = (added + checked.added, changed + checked.changed);
+            need_secrets.extend(checked.secrets.into_iter().map(|new| new.user));
+        }
+        sheet.notice().iter().for_each(|notice| shell.note(notice));
+        if sheet.users.values().flatten().any(|row| row.is_superuser == Some(true)) {
+            shell.note(&format!(
+                "superusers get a role: set its rules with `bifroctl rules set --role {SUPERUSER_ROLE}`"
+            ));
         }
         let summary = json!({ "added": added, "changed": changed, "dry_run": self.dry_run });
         if self.dry_run {
@@ -69,13 +73,42 @@ impl ImportArgs {
                 .report(&summary, &format!("nothing was changed; users to add: {added}, to change: {changed}"));
         }
         if let Some(path) = &self.generate_secrets {
-            generate(&mut rows, &secrets.into_iter().map(|new| new.user).collect(), path)?;
+            generate(sheet.users.values_mut().flatten().filter(|row| need_secrets.contains(&row.user)), path)?;
         }
-        send(shell, &asked, &rows).inspect_err(|_| {
-            let first = self.generate_secrets.as_ref().map(|path| format!("import {}, and then ", path.display()));
-            shell.note(&format!("the import is incomplete: {}run it again", first.unwrap_or_default()));
-        })?;
+        for (tenant, rows) in sheet.users {
+            send(shell, &UserImport { tenant, ..UserImport::default() }, &rows).inspect_err(|_| {
+                let first = self.generate_secrets.as_ref().map(|path| format!("import {}, and then ", path.display()));
+                shell.note(&format!("the import is incomplete: {}run it again", first.unwrap_or_default()));
+            })?;
+        }
         shell.report(&summary, &format!("users added: {added}, changed: {changed}"))
+    }
+
+    /// Hashes the passwords of one tenant, and asks what an import would do.
+    fn check(
+        &self,
+        shell: &mut Shell<'_, '_>,
+        tenant: Option<String>,
+        rows: &mut [UserRow],
+    ) -> Result<UsersImported, CtlError> {
+        let (file, generate_secrets) = (self.file.display(), self.generate_secrets.is_some());
+        let asked = UserImport { tenant, dry_run: true, generate_secrets, ..UserImport::default() };
+        // A wrong address or key is reported before the slow work.
+        let notice = shell.call(route::ImportUsers, Body(asked.clone()))?.notice;
+        notice.iter().for_each(|notice| shell.note(&printable(notice)));
+        hash_all(rows, &mut Progress::new(shell.console.notes))?;
+        let checked @ UsersImported { added, room, .. } = send(shell, &asked, rows).map_err(|error| match error {
+            CtlError::Problem { status, detail } => {
+                let detail = detail.strip_prefix("line ").map_or(detail.clone(), |rest| format!("{file}:{rest}"));
+                CtlError::Problem { status, detail: detail + "; nothing was imported" }
+            }
+            other => other,
+        })?;
+        if let Some(room) = room.filter(|&room| added > room) {
+            let problem = format!("{file} has {added} new users, and the tenant's users_max allows {room} more");
+            return Err(CtlError::Usage(problem + "; nothing was imported"));
+        }
+        Ok(checked)
     }
 }
 
@@ -98,9 +131,9 @@ fn hash_all(rows: &mut [UserRow], progress: &mut Progress<'_>) -> Result<(), Loa
 }
 
 /// Gives these users secrets, which are on the disk before any of them is in force.
-fn generate(rows: &mut [UserRow], users: &HashSet<String>, path: &Path) -> Done {
+fn generate<'a>(rows: impl Iterator<Item = &'a mut UserRow>, path: &Path) -> Done {
     let mut table = sheet::row(&["user", "password"]);
-    for row in rows.iter_mut().filter(|row| users.contains(&row.user)) {
+    for row in rows {
         let (secret, hash) = generate_secret()?;
         table += &sheet::row(&[&row.user, &secret]);
         row.password_hash = Some(hash);

@@ -1,11 +1,13 @@
 //! `bifroctl users`.
 
 use super::text::Column;
+use super::trial::TrialArgs;
 use super::user_import::ImportArgs;
 use super::{Done, Shell, refuse_flag, seconds};
 use crate::error::CtlError;
 use crate::passwd::new_password;
 use bifro_api_types::request::{Body, LIMIT_MAX, Paged, Paging, Query};
+use bifro_api_types::rules::{Refresh, route::RefreshUsers};
 use bifro_api_types::users::{NewUser, User, UserChange, UserChanged, UserQuery, UsersQuery, route};
 use bifro_node::accounts::sheet;
 use bifro_node::auth::hash::hash_password;
@@ -88,8 +90,15 @@ enum UsersCommand {
     Enable(Named),
     /// Delete a user with its rules and its sessions, and disconnect its clients.
     Delete(Named),
-    /// Add or change the users in a CSV file. If any line is wrong, nothing is imported.
+    /// Add or change the users in a CSV file, or in a user file of EMQX. If any line is wrong, nothing is imported.
     Import(ImportArgs),
+    /// Try a login, and say which provider accepts or refuses it, and why. Exit code 4 if it is refused.
+    Try(TrialArgs),
+    /// Clear the cache of auth.database, and disconnect the clients whose password or rules have changed there.
+    Refresh {
+        /// Check only the clients of this user. Without --tenant, in all tenants.
+        user: Option<String>,
+    },
     /// Print the users as CSV, which `import` reads.
     Export {
         /// Include the hashes of the passwords. This needs an admin of the whole cluster.
@@ -126,6 +135,10 @@ impl UsersArgs {
             UsersCommand::Show(user) => return shell.show(route::ShowUser, query(user)),
             UsersCommand::Delete(user) => return shell.change(route::DeleteUser, query(user), "users deleted"),
             UsersCommand::Import(args) => return args.run(shell, tenant.as_deref()),
+            UsersCommand::Try(args) => return refuse_flag("tenant", tenant.is_some()).and_then(|()| args.run(shell)),
+            UsersCommand::Refresh { user } => {
+                return shell.change(RefreshUsers, Body(Refresh { tenant, user: user.clone() }), "nodes refreshed");
+            }
             UsersCommand::Export { with_hashes } => return export(shell, tenant, *with_hashes),
             UsersCommand::Add { credentials, roles } => {
                 let (user, password_hash, roles) =

@@ -1,8 +1,14 @@
-//! Tables of users in CSV, as spreadsheets save them, and the checks of a user's fields.
+//! Tables of users in CSV, as spreadsheets save them, or in EMQX's JSON, and the checks of a user's fields.
 //!
 //! The header decides on the separator, and whatever stands above it is ignored. Every cell is text. No message quotes
 //! a cell that may be a password.
 
+mod fields;
+mod json;
+
+pub use self::fields::{Options, SUPERUSER_ROLE, Sheet};
+
+use self::fields::{Column, Fields};
 use crate::auth::hash::PasswordHash;
 use crate::auth::users::is_generated;
 use bifro_api_types::Problem;
@@ -10,42 +16,17 @@ use bifro_api_types::users::UserRow;
 use bifro_core::text::{self, NotText};
 use csv::{ReaderBuilder, StringRecord};
 use std::borrow::Cow;
-use std::collections::HashMap;
 
 /// Bytes of a user's name, and of a password.
 const NAME_BYTES_MAX: usize = 1_024;
-const PASSWORD_BYTES_MAX: usize = 1_024;
+pub(crate) const PASSWORD_BYTES_MAX: usize = 1_024;
 /// Roles of one user, and bytes of a role's name.
 const ROLES_MAX: usize = 32;
 const ROLE_BYTES_MAX: usize = 128;
 /// The header must be among the first rows.
 const TITLE_ROWS_MAX: usize = 100;
 /// With one of these at its start, a spreadsheet runs a cell as a formula.
-const FORMULA_STARTS: [char; 6] = ['=', '+', '-', '@', '\t', '\r'];
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Column {
-    User,
-    Password,
-    PasswordHash,
-    Roles,
-    Disabled,
-    Ignored,
-}
-
-impl Column {
-    fn named(heading: &str) -> Option<Self> {
-        Some(match &*heading.to_lowercase().replace(|c: char| c.is_whitespace() || "_-\"".contains(c), "") {
-            "user" | "username" | "userid" => Self::User,
-            "password" => Self::Password,
-            "passwordhash" => Self::PasswordHash,
-            "roles" | "role" => Self::Roles,
-            "disabled" => Self::Disabled,
-            "note" | "notes" | "comment" => Self::Ignored,
-            _ => return None,
-        })
-    }
-}
+const FORMULA_STARTS: [char; 10] = ['=', '+', '-', '@', '＝', '＋', '－', '＠', '\t', '\r'];
 
 /// Checks the name of a user.
 ///
@@ -103,32 +84,35 @@ pub fn check(row: &UserRow) -> Result<(), Problem> {
 ///
 /// # Errors
 /// The first line that is wrong or ambiguous, and why.
-pub fn read(bytes: Vec<u8>) -> Result<Vec<UserRow>, NotText> {
-    let text = text::decode(bytes)?;
+pub fn read(bytes: Vec<u8>, options: Options<'_>) -> Result<Sheet, NotText> {
+    let (text, mut sheet) = (text::decode(bytes)?, Sheet::default());
+    let mut add = |line, fields: Fields| sheet.add(line, fields, options);
+    if json::is_json(&text) { json::read(&text, &mut add) } else { read_csv(&text, &mut add) }?;
+    sheet.check_unique()?;
+    Ok(sheet)
+}
+
+/// Takes the fields of the user in a line.
+type AddUser<'a> = dyn FnMut(usize, Fields) -> Result<(), String> + 'a;
+
+fn read_csv(text: &str, add: &mut AddUser<'_>) -> Result<(), NotText> {
     let headers = b",;\t|".iter().filter_map(|&separator| {
         let is_header = |(_, row): &(_, StringRecord)| row.iter().any(|cell| Column::named(cell) == Some(Column::User));
-        let (line, header) = rows(&text, separator).take(TITLE_ROWS_MAX).find(is_header)?;
+        let (line, header) = rows(text, separator).take(TITLE_ROWS_MAX).find(is_header)?;
         Some((line, header, separator))
     });
     let Some((header_line, header, separator)) = headers.min_by_key(|(line, header, _)| (*line, !header.len())) else {
-        let problem = "there is no header: begin with a row such as `user,password,roles,disabled`".to_owned();
+        let problem =
+            "there is no header: begin with a row such as `user,password,roles`, or with `[` for JSON".to_owned();
         return Err(NotText { line: 1, problem });
     };
     let columns = columns_of(&header).map_err(|problem| NotText { line: header_line, problem })?;
     let is_padded = header.iter().any(|heading| heading.trim() != heading);
-    let mut users = Vec::new();
-    for (line, row) in rows(&text, separator).filter(|(line, row)| *line > header_line && *row != header) {
-        let user =
-            read_row(&columns, &row, is_padded, separator.into()).map_err(|problem| NotText { line, problem })?;
-        users.push(UserRow { line: Some(line as u64), ..user });
+    for (line, row) in rows(text, separator).filter(|(line, row)| *line > header_line && *row != header) {
+        let fields = read_row(&columns, &row, is_padded, separator.into());
+        fields.and_then(|fields| add(line, fields)).map_err(|problem| NotText { line, problem })?;
     }
-    let mut lines = HashMap::with_capacity(users.len());
-    for (user, line) in users.iter().map(|row| (&row.user, row.line.unwrap_or(0) as usize)) {
-        if let Some(first) = lines.insert(user, line) {
-            return Err(NotText { line, problem: format!("{user:?} is in line {first} too: keep one of the rows") });
-        }
-    }
-    Ok(users)
+    Ok(())
 }
 
 /// The rows that are not empty, with their lines.
@@ -150,9 +134,7 @@ fn columns_of(header: &StringRecord) -> Result<Vec<Option<Column>>, String> {
     for (heading, number) in header.iter().zip(1..) {
         let column = Column::named(heading);
         if column.is_none() && !heading.trim().is_empty() {
-            return Err(format!(
-                "column {number} is unknown: remove it, or call it user, password, password_hash, roles, disabled or note"
-            ));
+            return Err(format!("column {number} is unknown: remove it, or call it {}", Column::NAMES));
         }
         if column.is_some_and(|column| column != Column::Ignored) && columns.contains(&column) {
             return Err(format!("column {number} repeats an earlier one: remove one of them"));
@@ -167,14 +149,13 @@ fn read_row(
     row: &StringRecord,
     is_padded: bool,
     separator: char,
-) -> Result<UserRow, String> {
-    let mut user = UserRow::default();
+) -> Result<Fields, String> {
+    let mut fields = Fields::default();
     if columns.iter().skip(row.len()).any(Option::is_some) {
         return Err(format!("the row has {} cells, and the header has more: is it cut off, or no user?", row.len()));
     }
     for (at, cell) in row.iter().enumerate() {
         let text = cell.trim();
-        let filled = || Some(text.to_owned()).filter(|text| !text.is_empty());
         match columns.get(at).copied().flatten() {
             None if text.is_empty() => {}
             None => return Err(format!("cell {} has no heading: put a cell with a separator in quotes", at + 1)),
@@ -193,30 +174,14 @@ fn read_row(
             _ if is_padded && text.starts_with('"') && !cell.starts_with('"') => {
                 return Err(format!("cell {} has a blank before its quote: remove the blank", at + 1));
             }
-            Some(Column::Password) if !is_padded && !text.is_empty() && text != cell => {
-                return Err("the password has a blank at one end: remove it".to_owned());
+            Some(column @ (Column::Password | Column::Salt)) if !is_padded && !text.is_empty() && text != cell => {
+                return Err(format!("the {} has a blank at one end: remove it", column.name()));
             }
-            Some(Column::Password) => {
-                user.password = Some(read_text(text, "password")?.to_owned()).filter(|text| !text.is_empty())
-            }
-            Some(Column::PasswordHash) => user.password_hash = filled(),
-            Some(Column::User) => user.user = unescape(read_text(text, "name")?).to_owned(),
-            Some(Column::Roles) => {
-                let roles = unescape(text).split(separates_roles).filter(|role| !role.is_empty());
-                user.roles = Some(roles.map(str::to_owned).collect());
-            }
-            Some(Column::Disabled) if text.is_empty() => {}
-            Some(Column::Disabled) => {
-                user.disabled = Some(match &*text.to_lowercase() {
-                    "true" | "yes" | "1" => true,
-                    "false" | "no" | "0" => false,
-                    _ => return Err("disabled: write yes or no".to_owned()),
-                });
-            }
+            Some(column @ (Column::User | Column::Roles)) => fields.set(column, &unescape(read_text(text, column)?))?,
+            Some(column) => fields.set(column, read_text(text, column)?)?,
         }
     }
-    check(&user).map_err(|problem| format!("{}: {}", problem.field.unwrap_or_default(), problem.detail))?;
-    Ok(user)
+    Ok(fields)
 }
 
 /// Whether a cell looks like a long number that a spreadsheet has rounded.
@@ -226,8 +191,9 @@ fn is_rounded(cell: &str) -> bool {
     cell.split_once("E+").is_some_and(|(digits, exponent)| is_number(digits) && is_number(exponent))
 }
 
-fn read_text<'a>(cell: &'a str, what: &str) -> Result<&'a str, String> {
+fn read_text(cell: &str, column: Column) -> Result<&str, String> {
     if is_rounded(cell) {
+        let what = column.name();
         return Err(format!("a spreadsheet has rounded the {what}: format the column as text, and enter it again"));
     }
     // Exports write `="007"` to keep the zeros.
@@ -235,22 +201,27 @@ fn read_text<'a>(cell: &'a str, what: &str) -> Result<&'a str, String> {
 }
 
 fn needs_escape(text: &str) -> bool {
-    let text = text.trim_start_matches('\'');
+    let text = text.trim_start_matches(['\'', '"', ' ']);
     text.starts_with(FORMULA_STARTS) || is_rounded(text)
 }
 
-/// The reverse of what [`row`] does to a cell.
-fn unescape(cell: &str) -> &str {
-    cell.strip_prefix('\'').filter(|text| needs_escape(text)).unwrap_or(cell)
+/// Spreadsheets of some languages split a line at each `;`, even within quotes. So each part may become a cell.
+fn map_parts(cell: &str, change: fn(&str) -> Cow<'_, str>) -> String {
+    Vec::from_iter(cell.split(';').map(change)).join(";")
 }
 
-/// One row of CSV. A cell that a spreadsheet would run as a formula, or take for a rounded number, gets an apostrophe
+fn escape(cell: &str) -> String {
+    map_parts(cell, |part| if needs_escape(part) { format!("'{part}").into() } else { part.into() })
+}
+
+fn unescape(cell: &str) -> String {
+    map_parts(cell, |part| part.strip_prefix('\'').filter(|text| needs_escape(text)).unwrap_or(part).into())
+}
+
+/// One row of CSV. Text that a spreadsheet would run as a formula, or take for a rounded number, gets an apostrophe
 /// before it.
 pub fn row<T: AsRef<str>>(cells: &[T]) -> String {
-    let escaped = cells.iter().map(AsRef::as_ref).map(|text| match needs_escape(text) {
-        true => Cow::Owned(format!("'{text}").into_bytes()),
-        false => Cow::Borrowed(text.as_bytes()),
-    });
+    let escaped = cells.iter().map(|cell| escape(cell.as_ref()));
     let mut writer = csv::WriterBuilder::new().buffer_capacity(256).from_writer(Vec::new());
     writer.write_record(escaped).expect("memory can be written");
     String::from_utf8(writer.into_inner().expect("memory can be written")).expect("it was made from strings")
@@ -261,8 +232,8 @@ mod tests {
     use super::*;
 
     fn users(text: &str) -> Result<Vec<UserRow>, String> {
-        let rows = read(text.into()).map_err(|error| error.to_string())?;
-        Ok(rows.into_iter().map(|row| UserRow { line: None, ..row }).collect())
+        let rows = read(text.into(), Options::default()).map_err(|error| error.to_string())?.users;
+        Ok(rows.into_values().flatten().map(|row| UserRow { line: None, ..row }).collect())
     }
 
     #[test]
@@ -288,6 +259,14 @@ mod tests {
     }
 
     #[test]
+    fn json_reads_like_csv_but_keeps_each_text_as_it_is() {
+        let json = r#"[{"user_id": 7, "password": "pw", "is_superuser": true, "namespace": null}]"#;
+        assert_eq!(users(json), Ok(users("user_id,password,is_superuser\n7,pw,true").expect("a table")));
+        let odd = &users(r#"[{"user_id": "'=a", "password": " 1E+5"}]"#).expect("a list")[0];
+        assert_eq!((&*odd.user, odd.password.as_deref()), ("'=a", Some(" 1E+5")));
+    }
+
+    #[test]
     fn an_empty_cell_neither_enables_nor_disables() {
         let rows = users("user,disabled\na,\nb, \nc,\"\"\nd,no\n").expect("a table");
         assert_eq!(Vec::from_iter(rows.iter().map(|row| row.disabled)), [None, None, None, Some(false)]);
@@ -310,6 +289,19 @@ mod tests {
             ("user,password\n3.56938E+14,x\n", "line 2: a spreadsheet has rounded"),
             ("user,password_hash\na,hunter2\n", "line 2: password_hash: not a password hash"),
             ("user,disabled\na,hunter2\n", "line 2: disabled: write yes or no"),
+            ("user_id,is_superuser\na,hunter2\n", "line 2: is_superuser: write yes or no"),
+            ("user_id,password_hash,salt\na,hunter2,1.2E+31\n", "line 2: a spreadsheet has rounded the salt"),
+            ("user_id,password,salt\na,hunter2,x\n", "line 2: there is a salt, but no password_hash"),
+            ("user_id,namespace\na,x\na,\na,default\n", "line 4: \"a\" is in line 3 too"),
+            ("user_id,namespace\na,x/y\n", "line 2: namespace: "),
+            (
+                "user,password_hash\na,PBKDF2$sha512$600001$$hunter2hunter2AA\n",
+                "line 2: password_hash: this hash takes",
+            ),
+            ("[{\"user_id\": \"a\"},\n\"hunter2\"]", "line 2: expected an object"),
+            ("[\n{\"user_id\": \"a\", \"hunter2\": 1}]", "line 2: this user has an unknown key"),
+            ("[\n\n{\"user_id\": \"a\", \"password\": [\"hunter2\"]}]", "line 3: password: expected text"),
+            ("[{\"user_id\": \"a\",\n\"password\": hunter2}]", "line 2: expected a list of users in JSON"),
         ] {
             let problem = users(text).expect_err(text);
             assert!(problem.starts_with(expected) && !problem.contains("hunter2"), "{problem}");
@@ -318,9 +310,25 @@ mod tests {
 
     #[test]
     fn names_stay_text_and_come_back_as_they_were() {
-        let names = ["=1+1", "'=x", "'a", "@SUM(A1)", "a,\"b\";c", "-1", "=\"007\"", "1E+5"];
+        let names = [
+            "=1+1",
+            "'=x",
+            "'a",
+            "@SUM(A1)",
+            "a,\"b\";c",
+            "-1",
+            "=\"007\"",
+            "1E+5",
+            "a;=1;@b",
+            "a;\"=1",
+            "a; +1",
+            "a;'=1",
+        ];
         let table = names.iter().fold(row(&["user", "roles"]), |table, name| table + &row(&[name, "-r"]));
-        assert!(table.lines().all(|line| !line.trim_start_matches('"').starts_with(FORMULA_STARTS)), "{table}");
+        assert!(
+            table.split(['\n', ';']).all(|cell| !cell.trim_start_matches(['"', ' ']).starts_with(FORMULA_STARTS)),
+            "{table}"
+        );
         let read = users(&table).expect("its own table");
         assert_eq!(read.iter().map(|row| &*row.user).collect::<Vec<_>>(), names);
         assert_eq!(read[0].roles, Some(vec!["-r".to_owned()]));

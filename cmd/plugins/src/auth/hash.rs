@@ -5,17 +5,28 @@
 //! $7$iterations$salt$hash                       mosquitto: PBKDF2 with HMAC-SHA-512
 //! $6$salt$hash                                  mosquitto 1: SHA-512 of password and salt
 //! $2b$cost$salthash                             bcrypt, also as 2a and 2y
+//! PBKDF2$sha512$iterations$salt$hash            mosquitto-go-auth
+//! $pbkdf2-sha512$i=iterations,l=64$salt$hash    mosquitto-go-auth; an import from EMQX
+//! $sha256-prefix$salt$hash                      an import from EMQX: one digest of salt and password
+//! *HEX                                          VerneMQ: MySQL's PASSWORD()
 //! ```
 //!
-//! Verification of any format must run on the hash pool.
+//! A hash that does not name its algorithm needs a [`HashScheme`].
 
+mod digest;
+mod scheme;
+
+pub use self::scheme::{HashScheme, Imported};
+
+use self::digest::{Digest, SaltPosition};
 use super::error::LoadError;
 use argon2::password_hash::PasswordHasher;
 use argon2::password_hash::phc::{self, Output, ParamsString};
 use argon2::{Algorithm, Argon2, MIN_SALT_LEN, Params, Version};
 use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
 use base64::{Engine, alphabet};
-use ring::{digest, pbkdf2};
+use ring::pbkdf2;
+use smallvec::SmallVec;
 use std::fmt;
 use std::num::NonZeroU32;
 
@@ -39,6 +50,14 @@ const BCRYPT_COST_MAX: u32 = 16;
 const SHARED_ARGON2_WORK_MAX: u32 = 256 << 10;
 const SHARED_ITERATIONS_MAX: u32 = 600_000;
 const SHARED_BCRYPT_COST_MAX: u32 = 13;
+
+/// Up to these limits, a check costs a shard less than a TLS handshake. mosquitto 2.0 uses 101 iterations.
+const CHEAP_ITERATIONS_MAX: u32 = 128;
+const CHEAP_SALT_BYTES_MAX: usize = 1_024;
+
+/// PBKDF2 with fewer iterations is weak.
+const STRONG_ITERATIONS_MIN: u32 = 10_000;
+
 /// What bcrypt reads of a password, in bytes.
 const BCRYPT_PASSWORD_BYTES: usize = 72;
 
@@ -53,6 +72,8 @@ const BASE64: GeneralPurpose = GeneralPurpose::new(&alphabet::STANDARD, LENIENT)
 const BCRYPT_BASE64: GeneralPurpose = GeneralPurpose::new(&alphabet::BCRYPT, LENIENT);
 
 const ADVICE: &str = "set the password again with `bifroctl passwd add`";
+const UNKNOWN: &str = "not a password hash of Argon2id, bcrypt, PBKDF2 or mosquitto";
+const DAMAGED: &str = "a damaged password hash";
 
 /// A parsed password hash.
 #[derive(Clone, PartialEq, Eq)]
@@ -67,10 +88,12 @@ pub struct PasswordHash {
 pub(crate) enum Cost {
     /// Memory, passes and lanes.
     Argon2id(Version, Params),
-    /// Iterations.
-    Pbkdf2(NonZeroU32),
-    /// One SHA-512.
-    Sha512,
+    /// The digest of the HMAC, and the iterations.
+    Pbkdf2(Digest, NonZeroU32),
+    /// One digest of password and salt.
+    Single(Digest, SaltPosition),
+    /// SHA-1 twice, without a salt.
+    MySql,
     /// Logarithm of the rounds.
     Bcrypt(u32),
 }
@@ -91,45 +114,91 @@ pub fn hash_password(password: &[u8]) -> Result<String, LoadError> {
     Ok(hash.to_string())
 }
 
+/// As [`hash_password`], but all nodes get the same result. No two hashes may have the same `occasion`.
+pub(crate) fn hash_password_for(occasion: &[&[u8]], password: &[u8]) -> Option<String> {
+    let mut salt = [0; Digest::Sha256.bytes()];
+    Digest::Sha256.compute(occasion, &mut salt);
+    let hash: phc::PasswordHash = Argon2::default().hash_password_with_salt(password, &salt[..16]).ok()?;
+    Some(hash.to_string())
+}
+
 impl PasswordHash {
     /// Parses a hash from a password file.
     ///
     /// # Errors
     /// A description of the problem. It never quotes `text`, which might be a password.
     pub fn parse(text: &str) -> Result<Self, String> {
-        let fields: Vec<&str> = text.split('$').collect();
+        Self::read(text).map_err(|problem| format!("{problem}; {ADVICE}"))
+    }
+
+    fn read(text: &str) -> Result<Self, String> {
+        Self::read_named(text, false).unwrap_or_else(|| Err(UNKNOWN.to_owned()))
+    }
+
+    /// `None` if the text names no known algorithm. `is_salt_text` concerns the formats of mosquitto-go-auth.
+    fn read_named(text: &str, is_salt_text: bool) -> Option<Result<Self, String>> {
+        let go_auth = |salt: &str, output| match is_salt_text {
+            true => Some((Vec::from(salt), BASE64.decode(output).ok()?)),
+            false => decode(&BASE64, salt, output),
+        };
+        let fields: SmallVec<[&str; 6]> = text.split('$').collect();
         let (cost, decoded) = match fields[..] {
             ["", "argon2id", version, params, salt, output] => {
                 (argon2id(version, params), decode(&BASE64, salt, output))
             }
             ["", "7", iterations, salt, output] => {
-                (iterations.parse().ok().map(Cost::Pbkdf2), decode(&BASE64, salt, output))
+                let decoded =
+                    decode(&BASE64, salt, output).filter(|(_, output)| output.len() == Digest::Sha512.bytes());
+                (Cost::pbkdf2("sha512", iterations), decoded)
             }
-            ["", "6", salt, output] => (Some(Cost::Sha512), decode(&BASE64, salt, output)),
+            ["", "6", salt, output] => {
+                (Some(Cost::Single(Digest::Sha512, SaltPosition::Suffix)), decode(&BASE64, salt, output))
+            }
             ["", "2a" | "2b" | "2y", cost, rest] => {
                 let parts = rest.split_at_checked(BCRYPT_SALT_CHARACTERS);
                 (cost.parse().ok().map(Cost::Bcrypt), parts.and_then(|(salt, hash)| decode(&BCRYPT_BASE64, salt, hash)))
             }
-            _ => return Err(format!("not a password hash of Argon2id, bcrypt or mosquitto; {ADVICE}")),
+            ["PBKDF2", digest, iterations, salt, output] => (Cost::pbkdf2(digest, iterations), go_auth(salt, output)),
+            ["", name, params, salt, output] => {
+                let iterations = params.split(',').find_map(|param| param.strip_prefix("i=")).unwrap_or_default();
+                (Cost::pbkdf2(name.strip_prefix("pbkdf2-")?, iterations), go_auth(salt, output))
+            }
+            ["", name, salt, output] => {
+                let (digest, position) = name.split_once('-')?;
+                (
+                    Some(Cost::Single(Digest::named(digest)?, SaltPosition::named(position)?)),
+                    decode(&BASE64, salt, output),
+                )
+            }
+            _ => (Some(Cost::MySql), Some((Vec::new(), hex::decode(text.strip_prefix('*')?).ok()?))),
         };
-        let (Some(cost), Some((salt, output))) = (cost, decoded) else {
-            return Err(format!("a damaged password hash; {ADVICE}"));
-        };
+        Some(match (cost, decoded) {
+            (Some(cost), Some((salt, output))) => Self::new(cost, salt, output),
+            _ => Err(DAMAGED.to_owned()),
+        })
+    }
+
+    fn new(cost: Cost, salt: Vec<u8>, mut output: Vec<u8>) -> Result<Self, String> {
         cost.check()?;
+        if let Cost::Pbkdf2(digest, _) = cost {
+            // Each further block would take all iterations again, and prove no more.
+            output.truncate(digest.bytes());
+        }
+        let output = Output::new(&output).map_err(|_| DAMAGED)?;
         if !cost.fits(salt.len(), output.len()) {
-            return Err(format!("a password hash with a part missing; {ADVICE}"));
+            return Err("a password hash with a part missing".to_owned());
         }
         Ok(Self { cost, salt: salt.into(), output })
     }
 
     /// As [`Self::parse`], for a hash that comes through the management API.
     pub(crate) fn parse_shared(text: &str) -> Result<Self, String> {
-        let hash = Self::parse(text).map_err(|problem| problem.replace(ADVICE, "give the password instead"))?;
+        let hash = Self::read(text).map_err(|problem| problem + "; give the password instead")?;
         let is_too_slow = match &hash.cost {
             Cost::Argon2id(_, params) => params.m_cost() * params.t_cost() > SHARED_ARGON2_WORK_MAX,
-            Cost::Pbkdf2(iterations) => iterations.get() > SHARED_ITERATIONS_MAX,
+            Cost::Pbkdf2(_, iterations) => iterations.get() > SHARED_ITERATIONS_MAX,
             Cost::Bcrypt(cost) => *cost > SHARED_BCRYPT_COST_MAX,
-            Cost::Sha512 => false,
+            Cost::Single(..) | Cost::MySql => false,
         };
         if is_too_slow {
             return Err(format!(
@@ -146,6 +215,22 @@ impl PasswordHash {
         let computed = &mut buffer[..self.output.len()];
         // Outputs compare in constant time.
         self.compute(password, computed) && Output::new(computed).is_ok_and(|computed| computed == self.output)
+    }
+
+    /// Whether a shard may verify it. Any other hash needs the hash pool.
+    pub fn is_cheap(&self) -> bool {
+        self.cost.rounds().is_some_and(|rounds| rounds <= CHEAP_ITERATIONS_MAX)
+            && self.salt.len() <= CHEAP_SALT_BYTES_MAX
+    }
+
+    /// Whether a thief of the hash could try passwords quickly.
+    pub fn is_weak(&self) -> bool {
+        self.cost.rounds().is_some_and(|rounds| rounds < STRONG_ITERATIONS_MIN)
+    }
+
+    /// Whether the salt is too long to be guessed.
+    pub(crate) fn has_long_salt(&self) -> bool {
+        self.salt.len() >= MIN_SALT_LEN
     }
 
     /// The algorithm and its parameters.
@@ -165,12 +250,15 @@ impl PasswordHash {
                 let argon = Argon2::new(Algorithm::Argon2id, *version, params.clone());
                 return argon.hash_password_into(password, &self.salt, out).is_ok();
             }
-            Cost::Pbkdf2(iterations) => {
-                pbkdf2::derive(pbkdf2::PBKDF2_HMAC_SHA512, *iterations, &self.salt, password, out);
+            Cost::Pbkdf2(digest, iterations) => {
+                let Some(algorithm) = digest.in_pbkdf2() else { return false };
+                pbkdf2::derive(algorithm, *iterations, &self.salt, password, out);
             }
-            Cost::Sha512 => {
-                let hash = digest::digest(&digest::SHA512, &[password, &*self.salt].concat());
-                out.copy_from_slice(hash.as_ref());
+            Cost::Single(digest, position) => digest.compute(&position.arrange(&self.salt, password), out),
+            Cost::MySql => {
+                let mut inner = [0; Digest::Sha1.bytes()];
+                Digest::Sha1.compute(&[password], &mut inner);
+                Digest::Sha1.compute(&[&inner], out);
             }
             Cost::Bcrypt(cost) => {
                 let Ok(salt) = <[u8; 16]>::try_from(&*self.salt) else { return false };
@@ -187,6 +275,21 @@ impl PasswordHash {
 const BCRYPT_BYTES: usize = 23;
 
 impl Cost {
+    fn pbkdf2(digest: &str, iterations: &str) -> Option<Self> {
+        let digest = Digest::named(digest).filter(|digest| digest.in_pbkdf2().is_some())?;
+        Some(Self::Pbkdf2(digest, iterations.parse().ok()?))
+    }
+
+    /// How often a fast digest runs. `None` for the algorithms that are slow by design.
+    const fn rounds(&self) -> Option<u32> {
+        match self {
+            Self::Single(..) => Some(1),
+            Self::MySql => Some(2),
+            Self::Pbkdf2(_, iterations) => Some(iterations.get()),
+            Self::Argon2id(..) | Self::Bcrypt(_) => None,
+        }
+    }
+
     /// Checks that the cost is within the limits, since any client can trigger a verification.
     ///
     /// # Errors
@@ -198,7 +301,7 @@ impl Cost {
             {
                 format!("argon2id is taken up to m={MEMORY_KIB_MAX}, t={PASSES_MAX}, p={LANES_MAX}")
             }
-            Self::Pbkdf2(iterations) if iterations.get() > ITERATIONS_MAX => {
+            Self::Pbkdf2(_, iterations) if iterations.get() > ITERATIONS_MAX => {
                 format!("PBKDF2 is taken up to {ITERATIONS_MAX} iterations")
             }
             Self::Bcrypt(cost) if !(4..=BCRYPT_COST_MAX).contains(cost) => {
@@ -206,14 +309,16 @@ impl Cost {
             }
             _ => return Ok(()),
         };
-        Err(format!("a password hash that would take too long to check: {bound}; {ADVICE}"))
+        Err(format!("a password hash that would take too long to check: {bound}"))
     }
 
     /// Whether salt and output are as long as they must be.
     const fn fits(&self, salt_bytes: usize, output_bytes: usize) -> bool {
         match self {
             Self::Argon2id(..) => salt_bytes >= MIN_SALT_LEN,
-            Self::Pbkdf2(_) | Self::Sha512 => output_bytes == digest::SHA512_OUTPUT_LEN,
+            Self::Pbkdf2(..) => true,
+            Self::Single(digest, _) => output_bytes == digest.bytes(),
+            Self::MySql => output_bytes == Digest::Sha1.bytes(),
             Self::Bcrypt(_) => salt_bytes == 16 && output_bytes == BCRYPT_BYTES,
         }
     }
@@ -225,8 +330,8 @@ fn argon2id(version: &str, params: &str) -> Option<Cost> {
     Some(Cost::Argon2id(Version::try_from(version).ok()?, Params::try_from(&params).ok()?))
 }
 
-fn decode(base64: &GeneralPurpose, salt: &str, output: &str) -> Option<(Vec<u8>, Output)> {
-    Some((base64.decode(salt).ok()?, Output::new(&base64.decode(output).ok()?).ok()?))
+fn decode(base64: &GeneralPurpose, salt: &str, output: &str) -> Option<(Vec<u8>, Vec<u8>)> {
+    Some((base64.decode(salt).ok()?, base64.decode(output).ok()?))
 }
 
 #[cfg(test)]
@@ -281,7 +386,11 @@ mod tests {
             ("$argon2id$v=19$m=8,t=1,p=1$c2Fs$c2FsdHNhbHRzYWx0", "a part missing"),
             ("$argon2id$v=19$m=4294967295,t=1,p=1$c2FsdHNhbHQ$c2FsdHNhbHRzYWx0", "up to m=262144, t=32, p=16"),
             ("$7$0$c2FsdA==$c2FsdHNhbHRzYWx0", "damaged"),
-            ("$7$101$c2FsdA==$c2FsdHNhbHRzYWx0", "a part missing"),
+            ("$7$101$c2FsdA==$c2FsdHNhbHRzYWx0", "damaged"),
+            ("$sha256-prefix$c2FsdA==$c2FsdHNhbHRzYWx0", "a part missing"),
+            ("PBKDF2$sha512$1000$c2FsdA==$", "damaged"),
+            ("PBKDF2$sha512$2000000000$c2FsdA==$c2FsdHNhbHRzYWx0", "up to 5000000 iterations"),
+            ("$pbkdf2-sha512$i=5000001,l=12$c2FsdA$c2FsdHNhbHRzYWx0", "up to 5000000 iterations"),
             ("$2b$17$abcdefghijklmnopqrstuujZkTwHUiJ9XdZPwKfcfDo7dMp5DjlTu", "a cost of 4 to 16"),
             ("$2b$04$abcdefghijklmnopqrstuujZkTwHUiJ9XdZP", "a part missing"),
             ("$2b$04$ä", "damaged"),

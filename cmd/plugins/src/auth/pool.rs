@@ -3,7 +3,7 @@
 //! A slot is reserved before a job is created, so a full pool refuses at once and never blocks. Each job checks whether
 //! its client has left. Tenants share the slots fairly, and their jobs run in turn.
 
-use super::chain::Call;
+use super::chain::{Answer, Attempt, Call};
 use super::error::LoadError;
 use crate::turns::{FairTurns, Turn};
 use bifro_core::lanes::Lanes;
@@ -92,14 +92,26 @@ impl HashPool {
 
     /// A slot for a login. `tenant` is `None` for an unknown user: those have one share together.
     pub(super) fn reserve_for(&self, call: &Call, tenant: Option<&str>) -> Result<Slot, Refusal> {
-        if tenant.and_then(|tenant| call.tenant(tenant)).is_some_and(|tenant| !tenant.quota.logins(call.now())) {
-            call.explain("the password was not checked: the tenant's quota.total_connect_per_second is reached");
-            return Err(Refusal::Rate);
-        }
+        count_login(call, tenant)?;
         self.reserve(tenant.unwrap_or_default(), call.places()).ok_or_else(|| {
             call.explain("too many passwords wait to be verified: auth.hash_queue_max is reached, more auth.hash_threads would help");
             Refusal::Unavailable
         })
+    }
+
+    /// Checks a password: at once if its hash is cheap, so that it never waits behind slow ones.
+    pub(super) fn check(
+        &self,
+        call: &Call,
+        tenant: Option<&str>,
+        is_cheap: bool,
+        work: impl FnOnce() -> Answer + Send + 'static,
+    ) -> Attempt {
+        let attempt = match is_cheap {
+            true => count_login(call, tenant).map(|()| Attempt::Now(work())),
+            false => self.reserve_for(call, tenant).map(|slot| Attempt::Compute(slot, Box::new(work))),
+        };
+        attempt.unwrap_or_else(|refusal| Attempt::Now(Answer::Refused(refusal)))
     }
 
     /// Queues a job.
@@ -117,6 +129,15 @@ impl HashPool {
     pub(super) fn refused(&self) -> u64 {
         self.refused.load(Ordering::Relaxed)
     }
+}
+
+/// The rate limits both the CPU time of a tenant, and how fast its passwords can be guessed.
+fn count_login(call: &Call, tenant: Option<&str>) -> Result<(), Refusal> {
+    if tenant.and_then(|tenant| call.tenant(tenant)).is_some_and(|tenant| !tenant.quota.logins(call.now())) {
+        call.explain("the password was not checked: the tenant's quota.total_connect_per_second is reached");
+        return Err(Refusal::Rate);
+    }
+    Ok(())
 }
 
 impl Drop for HashPool {

@@ -1,18 +1,21 @@
 //! User name and password against the users that the management API keeps.
 //!
 //! A generated secret has 128 random bits, so one fast hash checks it, on the shard. A password that a person has
-//! chosen goes to the hash pool. An unknown user is passed to the next provider at once.
+//! chosen goes to the hash pool, unless it was imported with a cheap hash. An unknown user is passed to the next
+//! provider at once.
 
-use super::cache::AnswerCache;
+use super::cache::{AnswerCache, CacheKey};
 use super::chain::{Answer, Attempt, Call, Provider};
 use super::error::LoadError;
 use super::hash::PasswordHash;
+use super::name;
 use super::pool::HashPool;
+use super::weak::WeakLogins;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bifro_api_types::Timestamp;
+use bifro_core::credentials::{Credentials, Fingerprint, Proof};
 use bifro_core::plugin::{Grant, Refusal};
-use bifro_core::tenant::DEFAULT_TENANT;
 use bifro_core::time::Instant;
 use futures_util::future::BoxFuture;
 use ring::digest::{SHA256, digest};
@@ -29,14 +32,24 @@ const SECRET_HASH_BYTES: usize = 18;
 const CACHE_TTL: Duration = Duration::from_secs(300);
 const CACHE_ENTRIES_MAX: u32 = 100_000;
 
+/// Stands for the fingerprint of a replaced hash without a long salt. The real one would be as weak as that hash.
+const UNRECORDED: u64 = 0;
+
 /// A user as it is kept. The names of the fields are short, because a node may hold millions.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoredUser {
+    /// The fingerprint of a weak hash that a strong one has replaced. As the first field, and with a name after "h", it
+    /// makes the replacement win against an entry of the same version.
+    #[serde(rename = "w", skip_serializing_if = "Option::is_none")]
+    pub replaced: Option<u64>,
     #[serde(rename = "h")]
     pub hash: String,
     /// The hash before that, and until when it works.
     #[serde(rename = "o", skip_serializing_if = "Option::is_none")]
     pub old: Option<(String, Timestamp)>,
+    /// The same for the hashes before `old`. Release 0.3 ignores them.
+    #[serde(rename = "e", default, skip_serializing_if = "Vec::is_empty")]
+    pub earlier: Vec<(String, Timestamp)>,
     #[serde(rename = "r", default, skip_serializing_if = "Vec::is_empty")]
     pub roles: Vec<String>,
     #[serde(rename = "d", skip_serializing_if = "Option::is_none")]
@@ -53,14 +66,52 @@ pub enum DisabledBy {
 impl StoredUser {
     /// Whether the clients that have logged in under the state `before` may stay connected.
     pub fn keeps_clients_of(&self, before: &Self) -> bool {
-        self.disabled.is_none() && self.hashes(Timestamp(0)).any(|(hash, _)| hash == before.hash)
+        self.disabled.is_none() && self.knows(fingerprint(&before.hash))
+    }
+
+    /// Whether a client that has logged in against this hash still counts as the user.
+    pub fn knows(&self, login: Fingerprint) -> bool {
+        self.replaced.is_some_and(|weak| weak == UNRECORDED || weak == login.to_bits())
+            || self.hashes(Timestamp(0)).any(|(hash, _)| fingerprint(hash) == login)
+    }
+
+    /// The earlier hashes that work at `now`.
+    pub fn kept(&self, now: Timestamp) -> impl Iterator<Item = &(String, Timestamp)> {
+        self.old.iter().chain(&self.earlier).filter(move |(_, until)| *until > now)
+    }
+
+    /// Changes the password. With `keep_old`, the passwords that were kept before keep their time too.
+    pub fn set_hash(&mut self, hash: String, keep_old: Duration, now: Timestamp) {
+        // A repeated import must not bring a weak hash back.
+        if hash == self.hash || self.old.is_none() && self.replaced == Some(fingerprint(&hash).to_bits()) {
+            return;
+        }
+        let keeps = !keep_old.is_zero();
+        self.replaced = self.replaced.filter(|_| keeps && !is_weak(&hash));
+        self.earlier = self.kept(now).filter(|_| keeps).cloned().collect();
+        let old = std::mem::replace(&mut self.hash, hash);
+        self.old = keeps.then(|| (old, now.after(keep_old)));
+    }
+
+    /// The user with another hash of the same password.
+    pub(crate) fn rehashed(self, hash: String) -> Self {
+        let is_salted = PasswordHash::parse(&self.hash).is_ok_and(|weak| weak.has_long_salt());
+        Self { replaced: Some(if is_salted { fingerprint(&self.hash).to_bits() } else { UNRECORDED }), hash, ..self }
     }
 
     /// The hashes that work at `now`, each with the time at which it ends.
     fn hashes(&self, now: Timestamp) -> impl Iterator<Item = (&str, Option<Timestamp>)> {
-        let old = self.old.iter().filter(move |(_, until)| *until > now).map(|(hash, until)| (&**hash, Some(*until)));
-        [(&*self.hash, None)].into_iter().chain(old)
+        [(&*self.hash, None)].into_iter().chain(self.kept(now).map(|(hash, until)| (&**hash, Some(*until))))
     }
+}
+
+fn fingerprint(hash: &str) -> Fingerprint {
+    Fingerprint::of(&[hash.as_bytes()])
+}
+
+/// Whether this hash is [weak](PasswordHash::is_weak).
+pub fn is_weak(hash: &str) -> bool {
+    !is_generated(hash) && PasswordHash::parse(hash).is_ok_and(|hash| hash.is_weak())
 }
 
 /// A new secret, and its hash.
@@ -102,6 +153,15 @@ pub(super) struct Users {
     /// By hash and password, so a change of the password needs no invalidation.
     verified: AnswerCache<()>,
     pool: Arc<HashPool>,
+    pub(super) weak: Arc<WeakLogins>,
+}
+
+/// A hash that the password must be checked against.
+struct Candidate {
+    text: String,
+    hash: PasswordHash,
+    until: Option<Timestamp>,
+    key: CacheKey,
 }
 
 /// A login that is being checked.
@@ -115,7 +175,7 @@ struct Login<'a> {
 impl<'a> Login<'a> {
     fn of(call: &'a Call) -> Option<Self> {
         let (username, password) = (call.request.username.as_deref()?, call.request.password.as_deref()?);
-        let (tenant, name) = username.split_once('/').unwrap_or((DEFAULT_TENANT, username));
+        let (tenant, name) = name::login(&call.request, username);
         call.request.enhanced.is_none().then_some(Self { call, tenant, name, password })
     }
 
@@ -123,12 +183,13 @@ impl<'a> Login<'a> {
         user.hashes(Timestamp(self.call.date().as_micros() / 1_000))
     }
 
-    /// `matched` has the time at which the hash of the password ends, if there is such a hash.
-    fn answer(&self, user: &StoredUser, matched: Option<Option<Timestamp>>) -> Answer {
-        let Some(until) = matched else {
-            self.call.explain("has another password for this user");
-            return Answer::Refused(Refusal::BadCredentials);
-        };
+    fn refuse(&self) -> Answer {
+        self.call.explain("has another password for this user");
+        Answer::Refused(Refusal::BadCredentials)
+    }
+
+    /// The answer if the password matches `hash`, which ends at `until`.
+    fn answer(&self, user: &StoredUser, hash: &str, until: Option<Timestamp>) -> Answer {
         if user.disabled.is_some() {
             self.call.explain("the user is disabled");
             return Answer::Refused(Refusal::NotAuthorized);
@@ -138,6 +199,7 @@ impl<'a> Login<'a> {
             tenant: Some(self.tenant.into()),
             user: self.name.into(),
             expires_at,
+            credentials: Credentials { proof: Proof::User(fingerprint(hash)), certificate: None },
             ..Grant::default()
         }))
     }
@@ -145,31 +207,46 @@ impl<'a> Login<'a> {
 
 impl Users {
     pub(super) fn new(pool: Arc<HashPool>) -> Result<Self, LoadError> {
-        Ok(Self { verified: AnswerCache::new(CACHE_ENTRIES_MAX)?, pool })
+        Ok(Self { verified: AnswerCache::new(CACHE_ENTRIES_MAX)?, pool, weak: Arc::default() })
     }
 
-    fn is_known(&self, hash: &str, login: &Login<'_>) -> bool {
-        // Only hashes are compared, so the time that this takes says nothing about the secret.
-        if is_generated(hash) {
-            return hash_secret(login.password) == hash;
+    fn check(self: &Arc<Self>, call: &Arc<Call>, login: &Login<'_>, user: StoredUser) -> Attempt {
+        let mut candidates = Vec::new();
+        for (text, until) in login.hashes(&user) {
+            let key = (!is_generated(text)).then(|| self.verified.key(&[Some(text.as_bytes()), Some(login.password)]));
+            match key {
+                // Only hashes are compared, so the time that this takes says nothing about the secret.
+                None if hash_secret(login.password) != text => {}
+                Some(key) if self.verified.answer(&key, call.now()).is_none() => {
+                    let candidate = |hash| Candidate { text: text.to_owned(), hash, until, key };
+                    candidates.extend(PasswordHash::parse(text).map(candidate));
+                }
+                _ => return Attempt::Now(login.answer(&user, text, until)),
+            }
         }
-        self.verified
-            .answer(&self.verified.key(&[Some(hash.as_bytes()), Some(login.password)]), login.call.now())
-            .is_some()
+        if candidates.is_empty() {
+            return Attempt::Now(login.refuse());
+        }
+        let (users, checked) = (self.clone(), call.clone());
+        self.pool.check(call, Some(login.tenant), candidates.iter().all(|one| one.hash.is_cheap()), move || {
+            Login::of(&checked).map_or(Answer::NotMine, |login| users.verify(&login, &user, &candidates))
+        })
     }
 
-    fn verify(&self, login: &Login<'_>, user: &StoredUser) -> Answer {
+    fn verify(&self, login: &Login<'_>, user: &StoredUser, candidates: &[Candidate]) -> Answer {
+        let now = login.call.now();
         // A fleet may share one password, which an earlier job has verified meanwhile.
-        if let Some((_, until)) = login.hashes(user).find(|(hash, _)| self.is_known(hash, login)) {
-            return login.answer(user, Some(until));
+        if let Some(known) = candidates.iter().find(|one| self.verified.answer(&one.key, now).is_some()) {
+            return login.answer(user, &known.text, known.until);
         }
-        let is_right = |hash| PasswordHash::parse(hash).is_ok_and(|hash| hash.is_of(login.password));
-        let matched = login.hashes(user).find(|(hash, _)| is_right(hash));
-        if let Some((hash, _)) = matched {
-            let key = self.verified.key(&[Some(hash.as_bytes()), Some(login.password)]);
-            self.verified.remember(key, (), CACHE_TTL, login.call.now());
+        let Some(right) = candidates.iter().find(|one| one.hash.is_of(login.password)) else { return login.refuse() };
+        if !login.call.is_trial() {
+            self.verified.remember(right.key, (), CACHE_TTL, now);
+            if right.hash.is_weak() && right.until.is_none() && user.disabled.is_none() {
+                self.weak.offer(login.tenant, login.name, &right.text, login.password);
+            }
         }
-        login.answer(user, matched.map(|(_, until)| until))
+        login.answer(user, &right.text, right.until)
     }
 }
 
@@ -190,15 +267,27 @@ impl Provider for Users {
             call.explain("has no such user");
             return Attempt::Now(Answer::NotMine);
         };
-        let known = login.hashes(&user).find(|(hash, _)| self.is_known(hash, &login)).map(|(_, until)| until);
-        if known.is_some() || login.hashes(&user).all(|(hash, _)| is_generated(hash)) {
-            return Attempt::Now(login.answer(&user, known));
-        }
-        let (reserved, call) = (self.pool.reserve_for(call, Some(login.tenant)), call.clone());
-        let work = move || Login::of(&call).map_or(Answer::NotMine, |login| self.verify(&login, &user));
-        reserved.map_or_else(
-            |refusal| Attempt::Now(Answer::Refused(refusal)),
-            |slot| Attempt::Compute(slot, Box::new(work)),
-        )
+        self.check(call, &login, user)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::auth::testing::{NOW, immediate, password_request};
+
+    #[test]
+    fn a_cheap_hash_is_checked_at_once_while_the_pool_is_full() {
+        let pool = Arc::new(HashPool::start(0, 1).expect("no threads"));
+        let _taken = pool.reserve("acme", 1).expect("the only slot");
+        let users = Arc::new(Users::new(pool).expect("randomness"));
+        let call = Arc::new(Call::new(password_request("acme/ann", "wonderland"), NOW));
+        let answer = |hash: &str| {
+            let user = StoredUser { hash: hash.to_owned(), ..StoredUser::default() };
+            immediate(users.check(&call, &Login::of(&call).expect("it has a password"), user))
+        };
+        assert!(matches!(answer("$md5-prefix$c2FsdA$N5iy0Q7UxcMwnfHcZra3bA=="), Answer::Granted(_)));
+        let slow = answer("$2b$04$abcdefghijklmnopqrstuujZkTwHUiJ9XdZPwKfcfDo7dMp5DjlTu");
+        assert!(matches!(slow, Answer::Refused(Refusal::Unavailable)));
     }
 }

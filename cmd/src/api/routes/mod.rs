@@ -10,10 +10,12 @@ mod history;
 mod keys;
 mod login;
 mod messages;
+mod older;
 mod plans;
 mod queue_backup;
 mod queue_messages;
 mod queues;
+mod refresh;
 mod restore;
 mod retained;
 mod rules;
@@ -23,11 +25,13 @@ mod streams;
 mod subscriptions;
 mod tenants;
 mod top;
+mod trial;
 mod usage;
 mod user_writer;
 mod users;
 
 pub(super) use queues::erase_queues;
+pub(super) use refresh::Reviews;
 pub(super) use retained::erase_retained;
 pub(super) use sessions::{operate, scan_range};
 
@@ -112,14 +116,14 @@ fn routes() -> impl Iterator<Item = Route> {
     let of_clients = [bans::routes, clients::routes, sessions::routes, subscriptions::routes, top::routes];
     let of_data = [backup::routes, messages::routes, restore::routes, retained::routes, streams::routes];
     let of_cluster = [cluster::routes, history::routes, keys::routes, login::routes, status::routes];
-    let of_tenants = [plans::routes, rules::routes, tenants::routes, usage::routes, users::routes];
+    let of_tenants = [plans::routes, refresh::routes, rules::routes, tenants::routes, trial::routes, usage::routes, users::routes];
     let of_queues = [connectors::routes, queues::routes, queue_messages::routes];
     let all = of_clients.into_iter().chain(of_data).chain(of_cluster).chain(of_tenants).chain(of_queues);
     all.flat_map(|routes| routes())
 }
 
 pub(super) fn calls() -> Vec<Served> {
-    let of_clients = [clients::calls, sessions::calls, subscriptions::calls, top::calls];
+    let of_clients = [clients::calls, refresh::calls, sessions::calls, subscriptions::calls, top::calls];
     let of_data = [backup::calls, connectors::calls, messages::calls, restore::calls, retained::calls];
     let of_cluster = [cluster::calls, history::calls, keys::calls, status::calls, tenants::calls, user_writer::calls];
     of_clients.into_iter().chain(of_data).chain(of_cluster).flat_map(|calls| calls()).collect()

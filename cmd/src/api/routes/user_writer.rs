@@ -16,6 +16,9 @@ use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use std::time::Duration;
 
+/// Earlier passwords of one user that still work. A wrong password is checked against each.
+const OLD_PASSWORDS_MAX: usize = 4;
+
 calls! { WriteUsers = "write_users" }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -49,7 +52,7 @@ impl Call for WriteUsers {
         let writing = Writing::begin(api, tenant).await?;
         let mut outcome = UsersImported { room: writing.room(), ..UsersImported::default() };
         let (entries, dry_run) = match self.change {
-            Change::One { row, keep_old, is_new } => (vec![one(&writing, who, row, keep_old, is_new)?], false),
+            Change::One { row, keep_old, is_new } => (vec![one(api, &writing, who, row, keep_old, is_new)?], false),
             Change::Many { rows, generate_secrets, dry_run } => {
                 (many(&writing, who, rows, generate_secrets, &mut outcome).await?, dry_run)
             }
@@ -63,14 +66,29 @@ impl Call for WriteUsers {
     }
 }
 
-fn one(writing: &Writing<'_>, who: &Principal, row: UserRow, keep_old: Duration, is_new: bool) -> Answer<AccountEntry> {
+fn one(
+    api: &Api,
+    writing: &Writing<'_>,
+    who: &Principal,
+    row: UserRow,
+    keep_old: Duration,
+    is_new: bool,
+) -> Answer<AccountEntry> {
     let (Writing { tenant, book, .. }, name) = (writing, &row.user.clone());
     let before = match (book.user(tenant, name), is_new) {
         (Some(_), true) => return Err(Problem::conflict(format!("the tenant has a user {name:?} already")).at("user")),
         (None, false) => return Err(missing(tenant, name)),
         (before, _) => before.unwrap_or_default(),
     };
-    Ok(book.stamp(Key::User { tenant, name }, &changed(who, before, row, keep_old)?, clock::now()))
+    let user = changed(who, before, row, keep_old)?;
+    if !keep_old.is_zero() && user.kept(clock::now()).count() > OLD_PASSWORDS_MAX {
+        api.metrics().records_refused.add(1);
+        let remedy = "wait until one expires, or end all of them by a change that keeps none";
+        return Err(
+            Problem::conflict(format!("{OLD_PASSWORDS_MAX} old passwords still work: {remedy}")).at("keep_old_s")
+        );
+    }
+    Ok(book.stamp(Key::User { tenant, name }, &user, clock::now()))
 }
 
 async fn many(
@@ -136,9 +154,8 @@ fn changed(who: &Principal, mut user: StoredUser, row: UserRow, keep_old: Durati
         Some(false) => user.disabled = None,
         None => {}
     }
-    if let Some(hash) = row.password_hash.filter(|hash| *hash != user.hash) {
-        let old = std::mem::replace(&mut user.hash, hash);
-        user.old = (!keep_old.is_zero()).then(|| (old, clock::now().after(keep_old)));
+    if let Some(hash) = row.password_hash {
+        user.set_hash(hash, keep_old, clock::now());
     }
     user.roles = row.roles.unwrap_or(user.roles);
     Ok(user)

@@ -1,14 +1,15 @@
 //! Users: list, add, change, delete, import.
 
 use super::user_writer::{Change, generate, in_row, missing, write};
-use super::{Answer, Route, serve};
-use crate::accounts::{AccountEntry, Key, sheet};
+use super::{Answer, Route, older, serve};
+use crate::accounts::sheet::{self, SUPERUSER_ROLE};
+use crate::accounts::{AccountEntry, Book, Key};
 use crate::api::access::Permissions;
 use crate::api::connection::Turns;
 use crate::api::local::Local;
 use crate::api::{Api, clock, deletion};
 use crate::auth::hash::hash_password;
-use crate::auth::users::{DisabledBy, StoredUser, is_generated};
+use crate::auth::users::{DisabledBy, StoredUser, is_generated, is_weak};
 use bifro_api_types::keys::Principal;
 use bifro_api_types::request::{Body, Paged, Query};
 use bifro_api_types::users::{
@@ -38,9 +39,10 @@ pub(super) fn routes() -> Vec<Route> {
 }
 
 fn shown(entry: &AccountEntry, with_hash: bool) -> Option<User> {
-    let (Key::User { tenant, name }, StoredUser { hash, old, roles, disabled }) = (entry.key()?, entry.value()?) else {
-        return None;
-    };
+    let Key::User { tenant, name } = entry.key()? else { return None };
+    let user: StoredUser = entry.value()?;
+    let old_password_until = user.kept(clock::now()).map(|(_, until)| *until).max();
+    let StoredUser { hash, roles, disabled, .. } = user;
     Some(User {
         tenant: tenant.to_owned(),
         user: name.to_owned(),
@@ -48,7 +50,8 @@ fn shown(entry: &AccountEntry, with_hash: bool) -> Option<User> {
         disabled: disabled.is_some(),
         locked: disabled == Some(DisabledBy::Platform),
         generated: is_generated(&hash),
-        old_password_until: old.map(|(_, until)| until).filter(|&until| until > clock::now()),
+        weak_hash: is_weak(&hash),
+        old_password_until,
         changed_at: Timestamp(entry.version()),
         password_hash: with_hash.then_some(hash),
     })
@@ -94,8 +97,9 @@ async fn hash(turns: &Turns, tenant: &str, row: &mut UserRow) -> Result<(), Prob
 async fn write_user(api: &Arc<Api>, who: &Principal, change: UserChange, is_new: bool) -> Answer<UserChanged> {
     let UserChange { tenant, user, password, password_hash, generate_secret, keep_old_s, roles, disabled } = change;
     let (tenant, name, keep_old) = (&who.tenant(tenant)?, &user, Duration::from_secs(keep_old_s.unwrap_or(0)));
-    let mut row = UserRow { user: user.clone(), password, password_hash, roles, disabled, line: None };
+    let mut row = UserRow { user: user.clone(), password, password_hash, roles, disabled, ..UserRow::default() };
     sheet::check(&row)?;
+    older::check_hashes(api, row.password_hash.as_deref())?;
     let has_password = row.password.is_some() || row.password_hash.is_some();
     if generate_secret && has_password {
         return Err(Problem::invalid("generate_secret", "give a password, or have a secret generated, not both"));
@@ -154,20 +158,45 @@ async fn delete_user(api: Arc<Api>, who: Principal, Query(query): Query<UserQuer
     Ok(Changed::of(1, unanswered))
 }
 
-fn checked_rows(users: Vec<UserRow>, csv: Option<String>) -> Result<Vec<UserRow>, Problem> {
-    let rows = match csv {
-        Some(_) if !users.is_empty() => return Err(Problem::invalid("csv", "give users or csv, not both")),
-        Some(csv) if csv.lines().count() > 2 * IMPORT_USERS_MAX => None,
-        Some(csv) => Some(sheet::read(csv.into_bytes()).map_err(|error| Problem::invalid("csv", error.to_string()))?),
-        None => Some(users),
-    };
-    let passwords = |rows: &[UserRow]| rows.iter().filter(|row| row.password.is_some()).count();
-    let rows = rows.filter(|rows| rows.len() <= IMPORT_USERS_MAX && passwords(rows) <= IMPORT_PASSWORDS_MAX);
-    let rows = rows.ok_or_else(|| {
-        let most =
-            format!("one request imports {IMPORT_USERS_MAX} users, {IMPORT_PASSWORDS_MAX} of them with a password");
-        Problem::invalid("users", most + ": `bifroctl users import` takes any number")
-    })?;
+fn too_many() -> Problem {
+    let most = format!("one request imports {IMPORT_USERS_MAX} users, {IMPORT_PASSWORDS_MAX} of them with a password");
+    Problem::invalid("users", most + ": `bifroctl users import` takes any number")
+}
+
+/// The users of an import, and a notice about its file.
+fn rows_of(tenant: &str, UserImport { users, csv, hash, .. }: UserImport) -> Answer<(Vec<UserRow>, Option<String>)> {
+    let scheme = hash.map(|name| name.parse()).transpose().map_err(|why: String| Problem::invalid("hash", why))?;
+    match csv {
+        Some(_) if !users.is_empty() => Err(Problem::invalid("csv", "give users or csv, not both")),
+        Some(csv) if csv.lines().count().max(csv.matches('{').count()) > 2 * IMPORT_USERS_MAX => Err(too_many()),
+        Some(csv) => {
+            let sheet = sheet::read(csv.into_bytes(), sheet::Options { scheme, tenant: Some(tenant) })
+                .map_err(|error| Problem::invalid("csv", error.to_string()))?;
+            let notice = sheet.notice();
+            Ok((sheet.users.into_values().flatten().collect(), notice))
+        }
+        None if scheme.is_some() => Err(Problem::invalid("hash", "this applies only to csv")),
+        None => Ok((users, None)),
+    }
+}
+
+/// Turns `is_superuser` into a change of the roles. The user's other roles stay.
+fn resolve_superuser(book: &Book, tenant: &str, row: &mut UserRow) {
+    let Some(is_superuser) = row.is_superuser.take() else { return };
+    let mut roles = row.roles.clone().or_else(|| Some(book.user(tenant, &row.user)?.roles)).unwrap_or_default();
+    match (is_superuser, roles.iter().any(|role| role == SUPERUSER_ROLE)) {
+        (true, false) => roles.insert(0, SUPERUSER_ROLE.to_owned()),
+        (false, true) => roles.retain(|role| role != SUPERUSER_ROLE),
+        _ => return,
+    }
+    row.roles = Some(roles);
+}
+
+fn check_rows(rows: &[UserRow]) -> Result<(), Problem> {
+    if rows.len() > IMPORT_USERS_MAX || rows.iter().filter(|row| row.password.is_some()).count() > IMPORT_PASSWORDS_MAX
+    {
+        return Err(too_many());
+    }
     let mut names = HashSet::new();
     for (at, row) in rows.iter().enumerate() {
         let twice = || Problem::invalid("user", format!("{:?} is named twice", row.user));
@@ -175,15 +204,20 @@ fn checked_rows(users: Vec<UserRow>, csv: Option<String>) -> Result<Vec<UserRow>
             .and_then(|()| names.insert(&row.user).then_some(()).ok_or_else(twice))
             .map_err(in_row(at, row.line))?;
     }
-    Ok(rows)
+    Ok(())
 }
 
 async fn import_users(api: Arc<Api>, who: Principal, Body(import): Body<UserImport>) -> Answer<UsersImported> {
-    let (tenant, mut rows) = (&who.tenant(import.tenant)?, checked_rows(import.users, import.csv)?);
+    let UserImport { generate_secrets, dry_run, .. } = import;
+    let (tenant, book) = (&who.tenant(import.tenant.clone())?, api.accounts.book());
+    let (mut rows, about_file) = rows_of(tenant, import)?;
+    rows.iter_mut().for_each(|row| resolve_superuser(&book, tenant, row));
+    check_rows(&rows)?;
+    older::check_hashes(&api, rows.iter().filter_map(|row| row.password_hash.as_deref()))?;
     for (at, row) in rows.iter_mut().enumerate() {
         check_not_in_file(&api.local, &who, tenant, &row.user).map_err(in_row(at, row.line))?;
         hash(&api.turns, tenant, row).await?;
     }
-    let (notice, generate_secrets, dry_run) = (notice(&api, tenant), import.generate_secrets, import.dry_run);
+    let notice = notice(&api, tenant).into_iter().chain(about_file).reduce(|one, other| format!("{one}; {other}"));
     Ok(UsersImported { notice, ..write(&api, &who, tenant, Change::Many { rows, generate_secrets, dry_run }).await? })
 }

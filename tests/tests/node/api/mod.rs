@@ -5,6 +5,8 @@ mod clients;
 mod ctl;
 mod data;
 mod fairness;
+mod fleet;
+mod imports;
 mod integrations;
 mod settings;
 mod streams;

@@ -42,6 +42,21 @@ fn a_change_of_a_user_holds_for_connected_clients_and_across_a_kill() {
 }
 
 #[test]
+fn each_kept_password_works_for_the_time_that_was_promised() {
+    let (broker, api) = node();
+    let rotation = |seconds: u32| json!({ "user": "d", "generate_secret": true, "keep_old_s": seconds });
+    let mut devices = vec![Device::add(&api, "default", "d")];
+    let mut client = devices[0].connect(broker.tcp()).expect("its secret");
+    devices.extend([(); 4].map(|()| Device::of(&api.ok("PATCH /user", &rotation(3_600)))));
+    assert_eq!(api.refusal("PATCH /user", &rotation(3_600)), (409, "keep_old_s".to_owned()));
+    assert!(!client.publish_acked("t", b"x").is_error());
+    assert!(devices.iter().all(|device| device.connect(broker.tcp()).is_ok()));
+    api.ok("PATCH /user", &rotation(0));
+    client.expect_disconnect(Reason::NOT_AUTHORIZED);
+    assert!(devices.iter().all(|device| device.connect(broker.tcp()).err() == WRONG));
+}
+
+#[test]
 fn the_key_of_a_tenant_manages_its_users_and_cannot_undo_what_the_platform_has_set() {
     let (broker, open) = node();
     let root = open.with_new_key("root", "admin", None);

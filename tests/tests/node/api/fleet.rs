@@ -1,0 +1,131 @@
+//! A fleet that comes from another broker: its user file, its weak hashes, and the trial of a login.
+
+use super::{node, node_with};
+use bifro_core::client::Version;
+use bifro_mqtt::reason::Reason;
+use bifro_tests::api::{Api, Device};
+use bifro_tests::process::binaries;
+use bifro_tests::{Broker, ConnectOptions, release};
+use ring::digest::{SHA256, digest};
+use serde_json::json;
+use std::fs::File;
+
+const SALT: &str = "00112233445566778899aabbccddeeff";
+const PASSWORD: &str = "hunter2";
+
+fn sha256(parts: [&str; 2]) -> String {
+    digest(&SHA256, parts.concat().as_bytes()).as_ref().iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+/// EMQX's file with the user `meter`.
+fn user_file() -> String {
+    format!("user_id,password_hash,salt,is_superuser\nmeter,{},{SALT},false\n", sha256([SALT, PASSWORD]))
+}
+
+fn device(login: &str) -> Device {
+    Device { login: login.to_owned(), secret: PASSWORD.to_owned() }
+}
+
+/// Runs `bifroctl users` with the file `input`, which is also its standard input. Returns all that it prints.
+fn users(broker: &Broker, arguments: &str, input: &str, code: i32) -> String {
+    let path = broker.dir.join("input");
+    std::fs::write(&path, input).expect("a file");
+    let mut command = Api::of(broker).command(&["users"]);
+    command.args(arguments.split(' ')).current_dir(&broker.dir).stdin(File::open(path).expect("it was written"));
+    let output = command.output().expect("bifroctl runs");
+    let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+    assert_eq!(output.status.code(), Some(code), "{arguments}: {text}");
+    text
+}
+
+#[test]
+fn users_of_emqx_keep_their_passwords_namespaces_and_rights() {
+    let (broker, api) = node();
+    assert!(users(&broker, "import input", &user_file(), 0).contains("sha256:prefix is assumed"));
+    let hash = sha256([PASSWORD, SALT]);
+    let list = json!([
+        { "user_id": "boss", "password_hash": hash, "salt": SALT, "is_superuser": true },
+        { "user_id": "boss", "password_hash": hash.to_uppercase(), "salt": SALT, "namespace": "acme" },
+    ]);
+    let list = format!("{list:#}");
+    assert!(users(&broker, "import input --tenant zenith", &list, 1).contains("input:8: the namespace is not"));
+    assert!(users(&broker, "import input --hash md5", &list, 1).contains("input:2: password_hash: not a"));
+    assert!(users(&broker, "import input --hash sha256:suffix", &list, 0).contains("added: 2"));
+    users(&broker, "import input --hash plain", &format!("user_id,password_hash,salt\nclear,x{PASSWORD},x"), 0);
+    assert_eq!(api.ok("GET /user", &json!({ "user": "clear" }))["weak_hash"], false);
+    api.ctl(&["rules", "set", "--role", "superuser", "allow all #"], 0);
+
+    let broker = broker.crash().restart();
+    let [mut meter, mut boss, ..] =
+        ["meter", "boss", "acme/boss", "clear"].map(|login| device(login).connect(broker.tcp()).expect(login));
+    let with_the_hash = Device { secret: hash, ..device("boss") };
+    assert_eq!(with_the_hash.connect(broker.tcp()).err(), Some(Reason::BAD_USER_NAME_OR_PASSWORD));
+    assert_eq!([&mut meter, &mut boss].map(|client| client.publish_acked("t", b"").is_error()), [true, false]);
+    users(&broker, "roles boss superuser other", "", 0);
+    users(&broker, "import input", "user_id,is_superuser\nboss,false", 0);
+    assert_eq!(Api::of(&broker).ok("GET /user", &json!({ "user": "boss" }))["roles"], json!(["other"]));
+}
+
+#[test]
+fn a_weak_hash_is_replaced_while_its_client_stays_connected() {
+    let (broker, api) = node_with("", "[auth]\nreplace_weak_hashes = true\n", &[]);
+    users(&broker, "import input", &user_file(), 0);
+    assert!(Device { secret: "wrong".to_owned(), ..device("meter") }.connect(broker.tcp()).is_err());
+    assert_eq!(api.ok("GET /user", &json!({ "user": "meter" }))["weak_hash"], true);
+    let mut client =
+        device("meter").connect_with(broker.tcp(), ConnectOptions::new(Version::V5, "m")).expect("imported");
+    broker.wait_for_metric("bifro_api_weak_hashes_replaced_total", |count| count == 1.0);
+    assert!(users(&broker, "import input", &user_file(), 0).contains("changed: 0"));
+    assert!(!client.publish_acked("t", b"").is_error());
+
+    let broker = broker.crash().restart();
+    assert!(users(&broker, "export --with-hashes", "", 0).contains("$argon2id$"));
+    let mut client = device("meter").connect(broker.tcp()).expect("the same password");
+    users(&broker, "password meter", "", 0);
+    client.expect_disconnect(Reason::NOT_AUTHORIZED);
+}
+
+#[test]
+fn hashes_and_rules_that_the_previous_release_cannot_check_wait_for_the_upgrade() {
+    let Some(previous) = release::released() else { return };
+    let (mut nodes, import) = (release::three(&previous), json!({ "csv": user_file() }));
+    let upgraded = nodes.remove(2).stop().restart_as(&binaries().join("bifro-uring"));
+    nodes.push(upgraded);
+    release::until_served(&nodes);
+    let (status, problem) = Api::of(&nodes[2]).call("POST /users/import", &import);
+    assert!(status == 409 && problem.to_string().contains("needs 0.4 on all nodes"), "{problem}");
+    for (rule, status) in [("deny all eq #", 409), ("deny all ${claim.site}/#", 409), ("deny all %u/#", 200)] {
+        assert_eq!(Api::of(&nodes[2]).call("PUT /rules", &json!({ "scope": "tenant", "rules": [rule] })).0, status);
+    }
+    users(&nodes[2], "import input", "user_id,password,is_superuser\nboss,chosen,true", 0);
+    assert_eq!(Api::of(&nodes[0]).ok("GET /user", &json!({ "user": "boss" }))["roles"], json!(["superuser"]));
+}
+
+#[test]
+fn a_trial_names_the_provider_and_the_cause_but_no_secret() {
+    let (broker, api) = node();
+    api.ok("POST /users/import", &json!({ "csv": user_file() }));
+    api.ok("POST /bans", &json!({ "tenant": "zenith", "kind": "user", "value": "zoe" }));
+    let mut written = String::new();
+    for (arguments, password, code, expected) in [
+        ("meter", PASSWORD, 0, "users: accepted\nuser \"meter\" of the tenant \"default\"\n"),
+        ("meter", "hunter22", 4, "users: refused: has another password"),
+        ("acme/ann", "acme/ann-password", 0, "users: passed on: has no such user\npassword_file: accepted\n"),
+        ("zenith/zoe", "zenith/zoe-password", 4, "ban"),
+        ("nobody", PASSWORD, 4, "no provider of the listener knows the client"),
+        ("--address 10.0.0.7", "", 4, "anonymous: refused: loopback_only"),
+        (&format!("--address ::1 --listener {}", broker.tcp().port()), "", 0, "anonymous: accepted"),
+        ("--listener 1", "", 1, &broker.tcp().to_string()),
+    ] {
+        let text = users(&broker, &format!("try --password-stdin {arguments}"), password, code);
+        assert!(text.contains(expected), "{arguments}: {text}");
+        written += &text;
+    }
+    written += &std::fs::read_to_string(broker.dir.join("data/audit.log")).expect("the audit log");
+    written += &[broker.log_lines().concat(), api.ok("GET /changes", &json!({})).to_string()].concat();
+    for secret in [PASSWORD, SALT, &sha256([SALT, PASSWORD]), "$sha256"] {
+        assert!(!written.contains(secret), "{written}");
+    }
+    let customer = api.with_new_key("root", "admin", None).with_new_key("a", "admin", Some("acme"));
+    assert_eq!(customer.call("POST /users/try", &json!({})).0, 403);
+}
