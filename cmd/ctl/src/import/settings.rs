@@ -64,7 +64,6 @@ pub(super) fn translate(
     }
     if let Some(accounts) = accounts {
         settings.set(TENANTS, "partial_subscription_enabled", accounts.partial_subscriptions);
-        settings.set(TENANTS, "shared_subscription_enabled", accounts.shared_subscriptions);
     }
     // use_username_as_clientid and fixed client ids exist to keep users from taking over each other's sessions.
     let by_user = listeners.iter().any(|listener| listener.access.user_is_client_id)

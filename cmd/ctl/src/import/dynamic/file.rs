@@ -125,13 +125,6 @@ pub(super) struct Role {
     pub(super) acls: Vec<Acl>,
 }
 
-impl Role {
-    pub(super) fn limits_subscribing(&self) -> bool {
-        let is_ban = |acl: &Acl| !acl.allow && acl.acltype.to_ascii_lowercase().starts_with("subscribe");
-        self.allowwildcardsubs == Some(false) || self.acls.iter().any(is_ban)
-    }
-}
-
 /// One permission or ban.
 #[derive(Deserialize)]
 #[serde(expecting = "an object with an acltype and a topic")]

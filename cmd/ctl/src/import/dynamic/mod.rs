@@ -29,8 +29,8 @@ const DURABLE: &str = "store.durability is \"fsync\", because a volatile node fo
                        messages are stored too, so give node.data_dir enough room";
 const PARTIAL: &str = "a subscription is accepted if some of its topics are readable, and gets only those; to refuse \
                        it, set partial_subscription_enabled = false";
-const SHARED: &str = "shared subscriptions are disabled, because rules cannot tell them from others; to allow them \
-                      wherever a client may subscribe, set shared_subscription_enabled = true";
+const SHARED: &str = "a client may join any shared subscription whose filter it may read; to forbid that for all, set \
+                      shared_subscription_enabled = false";
 const UNSUBSCRIBE: &str = "defaultACLAccess forbids unsubscribing, but here every client may unsubscribe; check that \
                            no client relies on the ban";
 const DEFAULTS: &str = "defaultACLAccess is imported without `$` topics other than $SYS; add rules to the tenant's \
@@ -58,8 +58,6 @@ pub(super) struct Accounts {
     pub(super) binds_client_ids: bool,
     /// Whether mosquitto may accept a filter of which only some topics are delivered.
     pub(super) partial_subscriptions: bool,
-    /// Whether mosquitto accepts every shared subscription.
-    pub(super) shared_subscriptions: bool,
 }
 
 pub(super) fn translate(plugin: &Plugin, user_is_client_id: bool, report: &mut Report) -> Result<Accounts, LoadError> {
@@ -77,13 +75,12 @@ pub(super) fn translate(plugin: &Plugin, user_is_client_id: bool, report: &mut R
     let allows_by_default = out.tenant(&plugin.at);
     let defaults = document.defaults;
     let partial_subscriptions = !defaults.receive || out.roles.values().any(|role| role.acls.limits_receiving());
-    let shared_subscriptions = defaults.subscribe && !document.roles.iter().any(file::Role::limits_subscribing);
     let Translation { lists, bound, .. } = out;
     let notes = [
         (true, IMPORTED),
         (true, DURABLE),
         (partial_subscriptions, PARTIAL),
-        (!shared_subscriptions, SHARED),
+        (true, SHARED),
         (!defaults.unsubscribe, UNSUBSCRIBE),
         (allows_by_default, DEFAULTS),
     ];
@@ -92,14 +89,7 @@ pub(super) fn translate(plugin: &Plugin, user_is_client_id: bool, report: &mut R
         report.note(first, format!("users with a clientid ({}, the first is here): {BOUND}", bound.len()));
     }
     let binds_client_ids = !bound.is_empty();
-    Ok(Accounts {
-        users,
-        rules: lists,
-        allows_by_default,
-        binds_client_ids,
-        partial_subscriptions,
-        shared_subscriptions,
-    })
+    Ok(Accounts { users, rules: lists, allows_by_default, binds_client_ids, partial_subscriptions })
 }
 
 /// A role of the file.
@@ -281,5 +271,6 @@ fn hash_of(client: &Client) -> Result<String, String> {
 
 /// Checks a row in the same way as `bifroctl users import`.
 fn try_table(header: &[&str], row: &[&str]) -> Result<(), String> {
-    sheet::read((sheet::row(header) + &sheet::row(row)).into_bytes()).map(drop).map_err(|error| error.problem)
+    let table = sheet::row(header) + &sheet::row(row);
+    sheet::read(table.into_bytes(), sheet::Options::default()).map(drop).map_err(|error| error.problem)
 }

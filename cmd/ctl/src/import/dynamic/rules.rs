@@ -16,6 +16,10 @@ const UNKNOWN: &str = "ACL left out: mosquitto ignores its acltype too; correct 
 const UNSUBSCRIBE: &str = "ACL left out: here every client may unsubscribe; check that no client relies on the ban";
 const CONTROL: &str = "ACL left out: there are no $CONTROL topics; use `bifroctl users` and `bifroctl rules`";
 const SHARED: &str = "ACL left out: here rules apply to the filter after `$share/GROUP/`; allow that filter if needed";
+const ANY_GROUP: &str = "here this ACL applies to the filter after `$share/GROUP/`, in any group or none; check \
+                         that this is safe";
+const SHARED_BAN: &str = "ACL left out: here a client may join any shared subscription whose filter it may read; if \
+                          that is not safe, deny the filter in rules.jsonl";
 const LITERAL: &str = "its `%` is literal in mosquitto and would start a placeholder here; rename the topic. %c and %u \
                        count only as whole levels, not in subscribeLiteral, and in a file of mosquitto 2.1, which has \
                        the key changeIndex";
@@ -36,6 +40,8 @@ const DEPENDS: &str = "ACL left out in part: whether it overlaps a publishClient
 struct Clause {
     allow: bool,
     filter: String,
+    /// In mosquitto it concerns only shared subscriptions.
+    is_shared: bool,
     at: Location,
 }
 
@@ -134,7 +140,9 @@ impl RoleAcls {
         placeholders: Placeholders,
         report: &mut Report,
     ) -> Result<(), LoadError> {
-        let (topic, is_subscribe) = (&acl.topic.text, kind.starts_with("subscribe"));
+        let (topic, is_subscribe) = (&*acl.topic.text, kind.starts_with("subscribe"));
+        let shared = shared_filter(kind, topic);
+        let topic = shared.unwrap_or(topic);
         let list = match kind {
             "unsubscribeliteral" | "unsubscribepattern" if acl.allow => return Ok(()),
             "unsubscribeliteral" | "unsubscribepattern" => Err(UNSUBSCRIBE),
@@ -155,12 +163,15 @@ impl RoleAcls {
             let outcome = if acl.allow { "left out" } else { "widened to the whole topic level" };
             report.note(&at, format!("ACL {outcome}: {LITERAL}"));
         }
-        if is_subscribe && !acl.allow {
-            report.note(&at, HIDES);
-        } else if kind == "subscribepattern" && placeholders == Placeholders::Literal && topic == "#" {
-            report.note(&at, NO_DOLLAR);
+        match (shared, acl.allow) {
+            (Some(_), true) => report.note(&at, ANY_GROUP),
+            (None, false) if is_subscribe => report.note(&at, HIDES),
+            (None, true) if kind == "subscribepattern" && placeholders == Placeholders::Literal && topic == "#" => {
+                report.note(&at, NO_DOLLAR);
+            }
+            _ => {}
         }
-        let entry = Clause { allow: acl.allow, filter, at };
+        let entry = Clause { allow: acl.allow, filter, is_shared: shared.is_some(), at };
         // mosquitto refuses all other writes to `$SYS`, whatever the file says.
         let writes_sys = kind == "publishclientsend" && topic.starts_with("$SYS");
         let entry = if writes_sys { entry.within(BRIDGE_STATE, report) } else { Some(entry) };
@@ -171,6 +182,25 @@ impl RoleAcls {
     pub(super) fn limits_receiving(&self) -> bool {
         self.receive.iter().any(|entry| !entry.allow)
     }
+}
+
+/// The filter after `$share/GROUP/`, if the ACL is about shared subscriptions.
+fn shared_filter<'t>(kind: &str, topic: &'t str) -> Option<&'t str> {
+    match (kind, topic.strip_prefix("$share/")?) {
+        ("subscribepattern", "#") => Some("#"),
+        ("subscribepattern" | "subscribeliteral", rest) => Some(rest.split_once('/')?.1).filter(|it| !it.is_empty()),
+        _ => None,
+    }
+}
+
+/// Here a ban of shared subscriptions would hit ordinary ones too. So it stays only where a later permission for
+/// shared subscriptions would otherwise open its topics.
+fn without_needless_bans(mut subscribe: Vec<Clause>, report: &mut Report) -> Vec<Clause> {
+    let is_ban = |entry: &Clause| entry.is_shared && !entry.allow;
+    let last = subscribe.iter().rposition(|entry| entry.is_shared && entry.allow).unwrap_or(0);
+    subscribe.extract_if(last.., |entry| is_ban(entry)).for_each(|ban| report.note(&ban.at, SHARED_BAN));
+    subscribe.iter().filter(|entry| is_ban(entry)).for_each(|ban| report.note(&ban.at, HIDES));
+    subscribe
 }
 
 /// Our filter for a topic of an ACL, and whether `+` stands for a level that we would misread as a placeholder.
@@ -205,6 +235,7 @@ impl Rules {
                 |entry: &&Clause| wildcard_ban.is_none() || !(entry.allow && entry.filter.contains(['+', '#']));
             subscribe.extend(role.subscribe.iter().filter(is_usable).cloned());
         }
+        let subscribe = without_needless_bans(subscribe, report);
         let mut receive: Vec<_> = roles.iter().flat_map(|role| &role.receive).collect();
         while receive.pop_if(|last| last.allow == defaults.receive).is_some() {}
         let mut read = Vec::new();
@@ -255,7 +286,7 @@ impl Rules {
 }
 
 fn fixed(allow: bool, filter: &str, at: &Location) -> Clause {
-    Clause { allow, filter: filter.to_owned(), at: at.clone() }
+    Clause { allow, filter: filter.to_owned(), is_shared: false, at: at.clone() }
 }
 
 /// Leaves out the entries that an earlier one covers.

@@ -185,7 +185,7 @@ fn a_file_of_mosquitto_2_1_keeps_its_passwords_and_placeholders() {
     let site = site(&format!("global_{PLUGIN}"), &format!("{file:#}"));
     let import = site.import();
     import.assert(true, &["renamed to \"own_topics\"", "user \"keyless\" gets no password"]);
-    assert_contains(&site.read("out/node.toml"), &["auth = [\"users\"]\n", "shared_subscription_enabled = false"]);
+    assert_contains(&site.read("out/node.toml"), &["auth = [\"users\"]\n"]);
     assert_eq!(site.0.join("out/users.csv").metadata().expect("it exists").permissions().mode() & 0o777, 0o600);
     let node = start_node(&site);
     follow_steps(&site, &import, &node);
@@ -194,6 +194,8 @@ fn a_file_of_mosquitto_2_1_keeps_its_passwords_and_placeholders() {
     let mut ann = connect(node.tcp(), ("phone", "=ann, 007", "secret")).expect("the password is kept");
     assert_eq!(["d/phone/a", "d/tv/a"].map(|topic| ann.publish_acked(topic, b"").is_error()), [false, true]);
     assert_eq!(["u/=ann, 007/+", "u/bob", "#"].map(|filter| ann.subscribe(filter, QoS::AtMostOnce)), [0, 0x87, 0x87]);
+    let shared = ["$share/g/u/=ann, 007/+", "$share/g/u/bob"];
+    assert_eq!(shared.map(|filter| ann.subscribe(filter, QoS::AtMostOnce)), [0, 0x87]);
 }
 
 #[test]
@@ -205,7 +207,19 @@ fn what_cannot_be_translated_is_denied_and_reported() {
         (vec![acl(literal, "a/%u", true)], true, Value::Null, "left out: its `%`"),
         (vec![acl(pattern, "a/#", true), acl(literal, "#", false)], true, json!(["deny subscribe #"]), "withholds"),
         (vec![acl(pattern, "a/#", true), acl(pattern, "b", true)], false, json!(["allow subscribe b"]), "wildcards"),
-        (vec![acl(pattern, "$share/g/a", true)], true, Value::Null, "`$share/GROUP/`"),
+        (vec![acl(pattern, "$share/g/a", true)], true, json!(["allow subscribe a"]), "in any group"),
+        (
+            vec![acl(pattern, "$share/#", false), acl(pattern, "a", true)],
+            true,
+            json!(["allow subscribe a"]),
+            "left out",
+        ),
+        (
+            vec![acl(pattern, "$share/+/a", false), acl(pattern, "$share/#", true)],
+            true,
+            json!(["deny subscribe a", "allow subscribe #"]),
+            "withholds",
+        ),
         (vec![acl(send, "$CONTROL/#", true)], true, Value::Null, "no $CONTROL topics"),
         (vec![acl("unsubscribePattern", "#", false)], true, Value::Null, "every client may unsubscribe"),
         (vec![acl("publish", "#", true)], true, Value::Null, "ignores its acltype"),
