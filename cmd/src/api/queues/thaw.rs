@@ -37,6 +37,11 @@ impl Queues {
     pub(in crate::api) fn recent_thaw(&self) -> Option<Thaw> {
         lock(&self.thaw).clone().filter(|thaw| thaw.at.elapsed() < DISTRUSTED_FOR)
     }
+
+    /// The freeze that has interrupted a request.
+    pub(in crate::api) fn thaw_since(&self, began: Instant) -> Option<Thaw> {
+        lock(&self.thaw).clone().filter(|thaw| began < thaw.at)
+    }
 }
 
 impl Thaw {

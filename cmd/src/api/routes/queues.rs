@@ -15,6 +15,7 @@ use bifro_api_types::{Changed, Page, Problem, Unanswered};
 use bifro_connect::ConfigError;
 use bifro_core::queue::{LogKind, PartitionOp, PartitionOutcome, QueueSelector};
 use std::sync::Arc;
+use std::time::Instant;
 
 /// Queues and connectors that the API declares in a cluster, and that the keys of a tenant declare for it.
 const QUEUES_MAX: usize = 20_000;
@@ -189,8 +190,10 @@ fn check_owner(queues: &Queues, who: &Principal, key: &QueueKey, partitions: &[S
 
 /// As [`find_whole`], for a request that changes what the queue holds.
 pub(super) async fn find_own(api: &Arc<Api>, who: &Principal, key: &QueueKey) -> Answer<Vec<Status>> {
-    let (thaw, partitions) = (api.queues.recent_thaw(), find_whole(api, key).await?);
-    thaw.map_or(Ok(()), |thaw| thaw.check(&api.queues, key, &partitions))?;
+    let (began, earlier, partitions) = (Instant::now(), api.queues.recent_thaw(), find_whole(api, key).await?);
+    for thaw in earlier.into_iter().chain(api.queues.thaw_since(began)) {
+        thaw.check(&api.queues, key, &partitions)?;
+    }
     check_owner(&api.queues, who, key, &partitions)?;
     Ok(partitions)
 }
