@@ -2,9 +2,9 @@
 //! allocate only for topics longer than a few hundred bytes.
 //!
 //! Rules are checked in this order: the platform's for the tenant, the client's own (from its token, a web service
-//! or a database), those of its user, roles and tenant, and the file's. The first rule that applies decides, but a tenant
-//! cannot allow what a rule of the file denies. If there are rules but none applies, access is denied. With no rules
-//! and no file, it is allowed. The platform's rules alone do not close anything that they do not name.
+//! or a database), those of its user, roles and tenant, and the file's. The first rule that applies decides, but a
+//! tenant cannot allow what a rule of the file denies. If there are rules but none applies, access is denied. With no
+//! rules and no file, it is allowed. The platform's rules alone do not close anything that they do not name.
 //!
 //! **Subscriptions.** A rule applies to a filter that its pattern covers as a whole. A deny that merely overlaps it
 //! gives [`Verdict::Partly`], and each delivery is then checked by its topic name. An allow that merely overlaps turns

@@ -2,8 +2,8 @@
 //!
 //! `%c`, `%u` and `%t` stand for client id, user and tenant, and `${…}` also for a claim or a field of the certificate.
 //! Clients choose these names, so a name that would change what the pattern means is never substituted: one that
-//! contains `+`, `#` or `/`, an empty or missing one, and at the start of the pattern one that starts with `$`. An allow
-//! with such a name matches nothing; a deny then covers everything below the level before the name.
+//! contains `+`, `#` or `/`, an empty or missing one, and at the start of the pattern one that starts with `$`. An
+//! allow with such a name matches nothing; a deny then covers everything below the level before the name.
 
 use crate::auth::notes;
 use bifro_core::client::ClientInfo;

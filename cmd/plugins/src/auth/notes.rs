@@ -1,8 +1,8 @@
 //! What a client keeps from its login besides its rules, such as the values of placeholders.
 //!
 //! Rules are checked again long after a login, on any node: for wills, retained messages and offline sessions. So a
-//! note has the form of a rule, and is stored and sent with the rules. Its pattern is `\0NAME\0VALUE`. No topic contains
-//! U+0000, so a note matches nothing, also in 0.3, and nobody can write one as a permission.
+//! note has the form of a rule, and is stored and sent with the rules. Its pattern is `\0NAME\0VALUE`. No topic
+//! contains U+0000, so a note matches nothing, also in 0.3, and nobody can write one as a permission.
 
 use super::certificate;
 use super::chain::Call;

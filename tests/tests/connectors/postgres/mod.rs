@@ -5,7 +5,7 @@ mod everyday;
 mod once;
 mod pooler;
 mod rows;
-mod server;
+pub(crate) mod server;
 
 use bifro_tests::Broker;
 use bifro_tests::api::Api;
