@@ -5,8 +5,8 @@
 //! A replay moves the head back. That is one small change, so it needs no room, keeps the order, and a failover finds
 //! it done or not done. Targets skip ids that they know, so replayed entries are read with another incarnation.
 //!
-//! A dead letter that goes back into the backlog is in the log twice. Its second entry is a *repeat*. A replay marks the
-//! delivered repeats as settled, so that each message comes once.
+//! A dead letter that goes back into the backlog is in the log twice. Its second entry is a *repeat*. A replay marks
+//! the delivered repeats as settled, so that each message comes once.
 
 use super::log::{read_position, read_runs, write_position, write_runs};
 use crate::limits::{KEPT_SEGMENTS, KEPT_SEGMENTS_MAX, REPLAYS_MAX};
