@@ -5,7 +5,7 @@ use super::local::Local;
 use super::tasks::join_all;
 use super::{
     Api, accounts, cluster, dashboard, deletion, detours, figures, locate, queues, quotas, refusals, replication,
-    routes, streams, sys, usage, walk,
+    routes, streams, sys, usage, waivers, walk,
 };
 use bifro_api_types::{Problem, Unanswered};
 use bifro_cluster::{CALL_BYTES_MAX, CallHandler};
@@ -74,7 +74,8 @@ fn all_calls() -> Vec<Served> {
         [cluster::drain::calls(), cluster::intents::calls(), cluster::stop::calls(), cluster::upgrade::calls()];
     let of_cluster = [maintenance.concat(), cluster::moving::calls(), dashboard::recorder::calls(), detours::calls()];
     let others = [figures::calls(), locate::calls(), refusals::calls(), replication::calls(), streams::calls()];
-    let of_tenants = [accounts::calls(), deletion::calls(), queues::calls(), quotas::calls(), usage::calls()];
+    let of_tenants =
+        [accounts::calls(), deletion::calls(), queues::calls(), quotas::calls(), usage::calls(), waivers::calls()];
     [of_cluster.concat(), of_tenants.concat(), others.concat(), routes::calls(), sys::calls(), walk::calls()].concat()
 }
 

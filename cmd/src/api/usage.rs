@@ -8,12 +8,13 @@ use super::calls::Call;
 use super::local::Local;
 use super::tasks::spawn;
 use super::{Api, clock, figures, lock};
-use crate::accounts::{Accounts, Book, Key, day_of};
+use crate::accounts::{AccountEntry, Accounts, Book, Key, day_of};
 use bifro_api_types::Problem;
 use bifro_api_types::tenants::Figures;
 use bifro_core::settings::Resource;
 use bifro_core::tenant::{TenantCtx, TenantName};
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -102,6 +103,34 @@ pub(super) fn with_absent(accounts: &Accounts, tenant: &str, figures: Figures, a
             .filter_map(|entry| entry.value())
             .fold(traffic_of(&figures), |all, total: Total| sum(all, total.traffic)),
     )
+}
+
+/// Tells a tenant from the deleted ones of the same name, whose figures have begun at zero too.
+fn lifetime_of(book: &Book, tenant: &str) -> String {
+    format!("@{}", book.gone_at(tenant))
+}
+
+/// In a backup, the key of a figure ends with the lifetime in which it was counted.
+pub(super) fn key_in_backup(book: &Book, entry: &AccountEntry) -> String {
+    match entry.key() {
+        Some(Key::Total { tenant, node } | Key::Usage { tenant, node, .. }) if !node.contains('@') => {
+            entry.text().to_owned() + &lifetime_of(book, tenant)
+        }
+        _ => entry.text().to_owned(),
+    }
+}
+
+/// The entry that restores a figure. One of another lifetime keeps its key, and so adds up like that of a lost node.
+/// A figure that the cluster has stays, so it neither falls nor counts twice.
+pub(super) fn restored(book: &Book, key: Key<'_>, value: &Value) -> Option<AccountEntry> {
+    let text = key.text();
+    let text = text.strip_suffix(&lifetime_of(book, key.tenant())).unwrap_or(&text);
+    let key = Key::parse(text).filter(|_| book.entry(text).is_none())?;
+    Some(match Total::deserialize(value) {
+        // The process may still run, but its counters were reset.
+        Ok(Total { traffic, .. }) => book.stamp(key, &Total { traffic, ..Total::default() }, clock::now()),
+        Err(_) => book.stamp(key, value, clock::now()),
+    })
 }
 
 fn sample(api: &Api, elapsed: Duration) {

@@ -69,6 +69,10 @@ pub(super) struct Contents {
 }
 
 impl Contents {
+    pub(super) const fn has_restrictions(&self) -> bool {
+        self.rule_lists + self.bans > 0
+    }
+
     /// The last line of the file. As in release 0.2, all records but bans and keys count as settings there.
     fn summary(&self) -> serde_json::Value {
         let Self { began_at, sessions, subscriptions, queued, retained, bans, keys, .. } = self;

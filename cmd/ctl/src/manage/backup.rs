@@ -7,7 +7,7 @@ use crate::Console;
 use crate::endpoint::Endpoint;
 use crate::error::CtlError;
 use crate::progress::Progress;
-use bifro_api_types::backup::{BackupQuery, route};
+use bifro_api_types::backup::{BAN_RECORDS, BackupEntry, BackupQuery, RULE_RECORDS, RestoredPage, route};
 use bifro_api_types::keys::route::Whoami;
 use bifro_api_types::queues::QueuesQuery;
 use bifro_api_types::queues::route::ListQueues;
@@ -149,7 +149,7 @@ impl RestoreArgs {
     pub(super) fn restore(&self, shell: &mut Shell<'_, '_>, needs_one_tenant: bool) -> Done {
         if self.file.exists() && !self.file.is_file() {
             return Err(CtlError::Usage(format!(
-                "{}: is read twice, so it must be a regular file",
+                "{}: is read more than once, so it must be a regular file",
                 self.file.display()
             )));
         }
@@ -168,17 +168,12 @@ impl RestoreArgs {
         shell.unanswered.clear();
         let mut progress = Progress::new(shell.console.notes);
         progress.note(&format!("restoring the backup of {}: {whole}", super::printable(&whole.began_at)));
-        let restored = read(&self.file, |page, before| {
-            progress.update(|| format!("so far: {before}"));
-            let unreadable = |error| {
-                CtlError::Usage(format!("a page of the backup is not understood ({error}): use a newer bifroctl"))
-            };
-            for part in split(serde_json::from_str(page).map_err(unreadable)?).into_iter().map(Body) {
-                persist(&mut progress, || shell.endpoint.send(route::Restore, &part))?;
-            }
-            Ok(())
+        // Restrictions come first, so that an import that stops leaves no data without its rules.
+        let passes: &[bool] = if whole.has_restrictions() { &[true, false] } else { &[false] };
+        let restored = passes.iter().try_for_each(|&restrictions| {
+            self.send(shell.endpoint, &mut progress, |entry| is_restriction(entry) == restrictions)
         });
-        let contents = restored.inspect_err(|_| {
+        let contents = restored.map(|()| whole).inspect_err(|_| {
             progress.note("the restore is incomplete: remove the cause, and run it again with --force")
         })?;
         if contents.keys > 0 {
@@ -189,6 +184,25 @@ impl RestoreArgs {
         }
         shell.report(&contents, &format!("restored: {contents}"))
     }
+
+    fn send(&self, endpoint: &Endpoint, progress: &mut Progress<'_>, is_due: impl Fn(&BackupEntry) -> bool) -> Done {
+        let unreadable =
+            |error| CtlError::Usage(format!("a page of the backup is not understood ({error}): use a newer bifroctl"));
+        let sent = read(&self.file, |page, before| {
+            let mut page: RestoredPage = serde_json::from_str(page).map_err(unreadable)?;
+            page.entries.retain(&is_due);
+            for part in split(page).into_iter().map(Body) {
+                progress.update(|| format!("so far: {before}"));
+                persist(progress, || endpoint.send(route::Restore, &part))?;
+            }
+            Ok(())
+        });
+        sent.map(drop)
+    }
+}
+
+fn is_restriction(entry: &BackupEntry) -> bool {
+    matches!(entry, BackupEntry::Record { key, .. } if key.starts_with(RULE_RECORDS) || key.starts_with(BAN_RECORDS))
 }
 
 fn first_filled_queue(shell: &mut Shell<'_, '_>, tenant: Option<&str>) -> Option<String> {

@@ -1,8 +1,10 @@
 //! Reads all that a cluster stores, page by page, while it runs.
 //!
 //! The order is that of a restore: settings of plans and tenants, sessions, retained messages, queues, quotas, users
-//! with rules and usage, bans, keys. Quotas come after the data, which may exceed them: they may apply to each node, or
-//! have been lowered. A page is complete or fails, and can be asked for again.
+//! with rules and usage, bans, keys. Quotas come after the data, because 0.3 cannot [waive](crate::api::waivers) them.
+//! Users come after it so that their clients wait for their sessions.
+//!
+//! A page is complete or fails, and can be asked for again.
 
 use super::entries::{identity_of, subscribed_of};
 use super::queue_backup::{LogOffset, export_declarations, export_entries};
@@ -16,7 +18,7 @@ use crate::api::local::Local;
 use crate::api::queues::QueueKey;
 use crate::api::selector::{self, session_key};
 use crate::api::tasks::join_all;
-use crate::api::usage::SaveUsage;
+use crate::api::usage::{self, SaveUsage};
 use crate::api::walk::{self, PAGE_BYTES, PAGE_TIME, Part, no_leader};
 use crate::api::{Api, clock, message};
 use crate::directory::keys::StoredKey;
@@ -286,7 +288,10 @@ async fn export_accounts(api: &Arc<Api>, from: &str, only: Option<&str>) -> (Vec
         if let Some(value) =
             stored.value().filter(|_| !stored.is_deleted() && !matches!(stored.key(), Some(Key::Gone(_))))
         {
-            entries.push(BackupEntry::Record { key: stored.text().to_owned(), value, forget_at: None }, stored.bytes());
+            entries.push(
+                BackupEntry::Record { key: usage::key_in_backup(&book, stored), value, forget_at: None },
+                stored.bytes(),
+            );
         }
     }
     (entries.all, None)

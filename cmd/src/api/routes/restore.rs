@@ -4,14 +4,15 @@ use super::entries::{check_ids, client_of, subscription_of};
 use super::queue_backup::{is_declaration, restore_entries, restored_declaration};
 use super::retained::retain;
 use super::sessions::operate;
-use super::{Answer, Route, serve};
+use super::{Answer, Route, older, serve};
 use crate::accounts::{self, Book, Key};
 use crate::api::calls::Call;
 use crate::api::local::Local;
 use crate::api::selector::session_key;
 use crate::api::tasks::join_all;
 use crate::api::walk::{self, no_leader};
-use crate::api::{Api, clock, message, replication};
+use crate::api::{Api, clock, message, replication, usage, waivers};
+use crate::auth::users::StoredUser;
 use crate::directory::keys::StoredKey;
 use crate::directory::{PLANS, Record, SETTINGS, bans};
 use bifro_api_types::backup::{BackupEntry, FORMAT, RestoredPage, route};
@@ -132,14 +133,17 @@ impl Call for Import {
     }
 }
 
-/// The entry that restores a user, a list of rules or a figure. A figure that the cluster has stays, so it never falls.
-fn account_of(book: &Book, key: &str, value: &Value) -> Result<Option<accounts::AccountEntry>, Problem> {
+/// The entry that restores a user, a list of rules or a figure.
+fn account_of(api: &Api, book: &Book, key: &str, value: &Value) -> Result<Option<accounts::AccountEntry>, Problem> {
     match Key::parse(key).filter(|_| key.len() <= KEY_BYTES_MAX) {
-        None | Some(Key::Gone(_)) => {
+        None | Some(Key::Gone(_) | Key::Logout { .. }) => {
             Err(Problem::invalid("key", "this is not a setting, a user, a list of rules, a ban or a key"))
         }
-        Some(Key::Total { .. } | Key::Usage { .. }) if book.entry(key).is_some() => Ok(None),
-        Some(key) => Ok(Some(book.stamp(key, value, clock::now()))),
+        Some(key @ (Key::Total { .. } | Key::Usage { .. })) => Ok(usage::restored(book, key, value)),
+        Some(key) => {
+            older::check_hashes(api, StoredUser::deserialize(value).iter().map(|user| &*user.hash))?;
+            Ok(Some(book.stamp(key, value, clock::now())))
+        }
     }
 }
 
@@ -150,6 +154,11 @@ async fn restore(api: Arc<Api>, _: Principal, Body(page): Body<RestoredPage>) ->
             format!("this release reads format {FORMAT}: restore into a newer one"),
         ));
     }
+    let tenants = page.entries.iter().filter_map(BackupEntry::tenant).map(str::to_owned).collect();
+    waivers::during(&api, tenants, restore_page(&api, page)).await
+}
+
+async fn restore_page(api: &Arc<Api>, page: RestoredPage) -> Answer<Changed> {
     let (count, mut sessions, mut retained, mut records) = (page.entries.len(), Vec::new(), Vec::new(), Vec::new());
     let (book, mut accounts) = (api.accounts.book(), Vec::new());
     for (at, entry) in page.entries.into_iter().enumerate() {
@@ -159,12 +168,12 @@ async fn restore(api: Arc<Api>, _: Principal, Body(page): Body<RestoredPage>) ->
                 client_of(&publisher).map_err(within)?,
                 message::rebuild(&api.local.clock, &message).map_err(within)?,
             )),
-            BackupEntry::Queue(queued) => restore_entries(&api, queued).await.map_err(within)?,
+            BackupEntry::Queue(queued) => restore_entries(api, queued).await.map_err(within)?,
             BackupEntry::Record { key, value, .. } if is_declaration(&key) => {
-                records.push(restored_declaration(&api, key, &value).await.map_err(within)?);
+                records.push(restored_declaration(api, key, &value).await.map_err(within)?);
             }
             BackupEntry::Record { key, value, .. } if !IN_DIRECTORY.iter().any(|prefix| key.starts_with(prefix)) => {
-                accounts.extend(account_of(&book, &key, &value).map_err(within)?);
+                accounts.extend(account_of(api, &book, &key, &value).map_err(within)?);
             }
             BackupEntry::Record { key, value, forget_at } => {
                 let is_revoked_here = key.starts_with(StoredKey::RECORDS) && api.directory.deleted_at(&key).is_some();
@@ -176,13 +185,13 @@ async fn restore(api: Arc<Api>, _: Principal, Body(page): Body<RestoredPage>) ->
         }
     }
     if !sessions.is_empty() {
-        restore_sessions(&api, sessions).await?;
+        restore_sessions(api, sessions).await?;
     }
     for chunk in retained.chunks(SENT_AT_ONCE) {
         retain(&api.local, chunk.to_vec()).await?;
     }
     if !accounts.is_empty() {
-        crate::api::accounts::write(&api, accounts).await?;
+        crate::api::accounts::write(api, accounts).await?;
     }
-    Ok(Changed::of(count, if records.is_empty() { Vec::new() } else { replication::write(&api, records).await? }))
+    Ok(Changed::of(count, if records.is_empty() { Vec::new() } else { replication::write(api, records).await? }))
 }

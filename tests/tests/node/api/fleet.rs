@@ -13,7 +13,7 @@ use std::fs::File;
 const SALT: &str = "00112233445566778899aabbccddeeff";
 const PASSWORD: &str = "hunter2";
 
-fn sha256(parts: [&str; 2]) -> String {
+pub(super) fn sha256(parts: [&str; 2]) -> String {
     digest(&SHA256, parts.concat().as_bytes()).as_ref().iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
