@@ -174,6 +174,11 @@ impl<V, K: HasTopic> TopicTree<V, K> {
         self.topics.clear();
     }
 
+    /// Frees unused memory. Topics that are added in their order leave the map's nodes half empty.
+    pub fn shrink_to_fit(&mut self) {
+        self.topics = core::mem::take(&mut self.topics).into_iter().collect();
+    }
+
     /// Keys and values by topic, beginning at `from`.
     pub fn entries_from(&self, from: &str) -> impl Iterator<Item = (&K, &V)> {
         self.range_from(from).map(|(key, value)| (&key.0, value))

@@ -153,6 +153,11 @@ impl RetainTable {
         Ok(())
     }
 
+    /// Frees unused memory, after the last [`Self::load`].
+    pub fn shrink_to_fit(&mut self) {
+        self.tenants.values_mut().for_each(|of| of.topics.shrink_to_fit());
+    }
+
     /// Stores a message, and charges it to the quotas even beyond their limits.
     pub(super) fn put_unchecked(
         &mut self,

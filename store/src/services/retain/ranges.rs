@@ -103,6 +103,7 @@ impl RetainService {
             self.branches.follow(range, table);
             Ok(())
         })?;
+        table.shrink_to_fit();
         if !table.is_converted() {
             self.conversion.add(host, range);
         }

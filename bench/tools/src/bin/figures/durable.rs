@@ -69,6 +69,9 @@ pub(crate) fn retained() -> Vec<Row> {
     let rate = f64::from(count) / began.elapsed().as_secs_f64();
     rows.push(Row::new(format!("{what}: publishing"), format!("{rate:.0}/s")));
     let broker = restart(broker, &what, &mut rows);
+    // The first start holds the replayed log in memory, until its checkpoints are written.
+    std::thread::sleep(Duration::from_secs(15));
+    let broker = restart(broker, &format!("{what}, 15 s later"), &mut rows);
     assert_eq!(broker.metric("bifro_retained_messages"), f64::from(count), "nothing is lost");
     rows
 }
