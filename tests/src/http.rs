@@ -49,7 +49,7 @@ pub fn metric_values(admin: SocketAddr, page: &str, name: &str) -> Vec<f64> {
     let values = lines.filter_map(|line| {
         let (key, value) = line.rsplit_once(' ')?;
         let bare = key.split('{').next()?;
-        (bare == name).then(|| value.parse::<f64>().ok())?
+        (bare == name || key == name).then(|| value.parse::<f64>().ok())?
     });
     values.collect()
 }

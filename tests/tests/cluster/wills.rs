@@ -65,6 +65,8 @@ fn a_node_that_was_taken_for_dead_does_not_publish_wills_again() {
     nodes[0].wait_for_metric("bifro_routes_unknown", |unknown| unknown == 0.0);
     reader.expect_silence();
     assert_eq!(nodes.iter().map(|node| node.metric("bifro_wills_published_total")).sum::<f64>(), CLIENTS as f64);
+    let events = |node: &Broker| node.metric("bifro_events_total{kind=\"will_disted\"}");
+    assert_eq!(nodes.iter().map(events).sum::<f64>(), CLIENTS as f64);
 }
 
 #[test]

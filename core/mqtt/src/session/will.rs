@@ -137,7 +137,6 @@ impl Session {
         if !delay.is_zero() {
             return Some((delay, message));
         }
-        out.event(self.event_of(EventKind::WillDisted, "").on(&will.topic));
         out.effects.push(Effect::PublishWill(message));
         None
     }
