@@ -101,6 +101,7 @@ const NODE_MODULES: &[&str] = &[
     "logging",
     "directory",
     "accounts",
+    "revocations",
     "selection",
     "message",
     "reports",

@@ -10,16 +10,15 @@ pub use self::fields::{Options, SUPERUSER_ROLE, Sheet};
 
 use self::fields::{Column, Fields};
 use crate::auth::hash::PasswordHash;
-use crate::auth::users::is_generated;
+use crate::auth::users::{PASSWORD_BYTES_MAX, is_generated};
 use bifro_api_types::Problem;
 use bifro_api_types::users::UserRow;
 use bifro_core::text::{self, NotText};
 use csv::{ReaderBuilder, StringRecord};
 use std::borrow::Cow;
 
-/// Bytes of a user's name, and of a password.
+/// Bytes of a user's name.
 const NAME_BYTES_MAX: usize = 1_024;
-pub(crate) const PASSWORD_BYTES_MAX: usize = 1_024;
 /// Roles of one user, and bytes of a role's name.
 const ROLES_MAX: usize = 32;
 const ROLE_BYTES_MAX: usize = 128;

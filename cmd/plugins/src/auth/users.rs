@@ -25,6 +25,8 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+/// Bytes of a password that the broker hashes.
+pub(crate) const PASSWORD_BYTES_MAX: usize = 1_024;
 /// How the hash of a generated secret begins. The first 18 bytes of its SHA-256 follow, as 24 characters of Base64.
 const SECRET_HASH: &str = "$secret$";
 const SECRET_HASH_BYTES: usize = 18;

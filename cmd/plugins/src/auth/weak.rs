@@ -1,6 +1,6 @@
 //! The good logins whose weak hashes wait to be replaced.
 
-use crate::accounts::sheet::PASSWORD_BYTES_MAX;
+use super::users::PASSWORD_BYTES_MAX;
 use crate::lock;
 use std::collections::VecDeque;
 use std::fmt;
