@@ -3,7 +3,8 @@
 //! The node saves the fingerprints of all lines that it has seen, so it also notices a change that was made while it
 //! was down. That file needs no checksum: a damaged fingerprint matches no login.
 
-use crate::{disk, lock};
+use crate::disk;
+use crate::lock;
 use arc_swap::ArcSwap;
 use bifro_core::credentials::Fingerprint;
 use std::collections::HashSet;
