@@ -184,7 +184,7 @@ impl Authorizer for AclAuthorizer {
 }
 
 fn has_own_rules(client: &ClientInfo) -> bool {
-    notes::permissions(&client.rules).next().is_some() || notes::find(client, notes::CLOSED).is_some()
+    notes::restricts(&client.rules)
 }
 
 /// Whether this is a [`crate::message::publisher`], which rules do not restrict. No login gives such an identity: a

@@ -39,6 +39,7 @@ mod tests;
 pub use self::chain::Reply;
 pub use self::client_id::ClientIdRule;
 pub use self::config::{AuthConfig, ProviderKind};
+pub use self::database::Drift;
 pub use self::error::LoadError;
 pub use self::users::generate_secret;
 pub use chain::NO_PROVIDER;
@@ -211,13 +212,13 @@ impl AuthPlane {
         self.shared.providers().database.as_deref().map(Database::clear_cache).is_some()
     }
 
-    /// Whether the database has changed the password, tenant or rules with which a client has logged in.
+    /// How the database has changed the password, tenant or rules with which a client has logged in.
     ///
     /// # Errors
     /// If the database does not answer.
-    pub async fn is_outdated(&self, client: &ClientInfo) -> Result<bool, CallError> {
-        let Some(database) = self.shared.providers().database.clone() else { return Ok(false) };
-        database.is_outdated(client).await
+    pub async fn drift(&self, client: &ClientInfo) -> Result<Drift, CallError> {
+        let Some(database) = self.shared.providers().database.clone() else { return Ok(Drift::Same) };
+        database.drift(client).await
     }
 
     /// The logins whose hashes wait to be replaced.

@@ -55,6 +55,11 @@ pub fn permissions(rules: &[Rule]) -> impl Iterator<Item = (&Rule, bool)> {
     rules.iter().zip(marks).filter(|(rule, _)| !rule.pattern.starts_with('\0'))
 }
 
+/// Whether a client with these rules is denied what no rule allows.
+pub(crate) fn restricts(rules: &[Rule]) -> bool {
+    permissions(rules).next().is_some() || rules.iter().any(|rule| read(rule, CLOSED).is_some())
+}
+
 /// Lets rules name the fields of the client's certificate, whichever provider has admitted the client.
 pub(super) fn add_certificate(call: &Arc<Call>, grant: &mut Grant) {
     if call.request.certificate.is_some() || call.request.enhanced.is_some() {

@@ -1,12 +1,13 @@
 //! Puts changes in the database of users in force for connected clients.
 //!
 //! A client whose rules have changed is disconnected, because its stored session and its will have copies of them.
+//! An absent client loses its will and its places in groups, unless it has only gained rights.
 
 use super::{Answer, Route, serve};
 use crate::api::calls::Call;
 use crate::api::tasks::spawn;
 use crate::api::{Api, logouts};
-use crate::auth::{AuthPlane, notes};
+use crate::auth::{AuthPlane, Drift, notes};
 use bifro_api_types::keys::Principal;
 use bifro_api_types::request::Body;
 use bifro_api_types::rules::{Refresh, route};
@@ -16,6 +17,7 @@ use bifro_core::client::{Client, ClientInfo};
 use bifro_core::timing::api::{LONG_CALL_TIMEOUT, WORK_TIMEOUT};
 use bifro_mqtt::reason::Reason;
 use bifro_net::broker::ClientAction;
+use bifro_plugins::revocations::session_name;
 use futures_util::{StreamExt, stream};
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -94,18 +96,30 @@ impl Selection for Due {
     }
 }
 
+/// The logins for which the database has not answered, by receipt and session. They stay this node's task, because
+/// the client may leave or its range may move, and the node that has the session then may be done already.
+type Undecided = HashMap<(String, String), Client>;
+
+fn receipt(client: &ClientInfo) -> &str {
+    notes::find(client, notes::DATABASE).unwrap_or_default()
+}
+
+fn keyed(client: Client) -> ((String, String), Client) {
+    ((receipt(&client).to_owned(), session_name(&client)), client)
+}
+
 async fn review_until_done(api: Arc<Api>, auth: AuthPlane) {
-    let (mut due, mut asked) = (Due::default(), 0);
+    let (mut due, mut undecided, mut asked) = (Due::default(), Undecided::new(), 0);
     loop {
         api.reviews.send_modify(|reviews| {
             due.requests.extend(reviews.waiting.drain());
             asked = reviews.asked;
         });
-        let Ok(receipts) = review(&api, &auth, due.clone()).await else {
+        if review(&api, &auth, due.clone(), &mut undecided).await.is_err() {
             sleep(PAUSE_AFTER_FAILURE).await;
             continue;
-        };
-        due = Due { receipts, ..Due::default() };
+        }
+        due = Due { receipts: undecided.keys().map(|(receipt, _)| receipt.clone()).collect(), ..Due::default() };
         if due.receipts.is_empty() {
             api.reviews.send_modify(|reviews| reviews.done = asked);
             if api.reviews.borrow().asked == asked {
@@ -115,42 +129,44 @@ async fn review_until_done(api: Arc<Api>, auth: AuthPlane) {
     }
 }
 
-/// Disconnects the outdated clients. Returns the receipts for which the database has not answered.
-async fn review(api: &Arc<Api>, auth: &AuthPlane, due: Due) -> Answer<HashSet<String>> {
+/// Disconnects the outdated clients, and ends the revoked logins that have left a will or a place in a group behind.
+async fn review(api: &Arc<Api>, auth: &AuthPlane, due: Due, undecided: &mut Undecided) -> Answer<()> {
     let scan = Scan { selection: Arc::new(due.clone()), from: 0, limit: SLICE_WORK, lists_subscriptions: false };
-    let mut clients = HashMap::new();
+    let mut connected = Vec::new();
     // Unlike a report, this action includes the clients that wait for CONNACK.
-    let listing = api.local.shards.for_each_client(scan, ClientAction::Recheck, |_, report| {
-        clients.insert(notes::find(&report.client, notes::DATABASE).unwrap_or_default().to_owned(), report.client);
-    });
-    listing.await?;
-    // A connection to the database stays on the threads on which it was opened.
-    let comparison = api.local.webhook_runtime().spawn(compare(auth.clone(), clients));
-    let [outdated, mut unanswered] = comparison.await.map_err(|error| Problem::unavailable(error.to_string()))?;
+    api.local.shards.for_each_client(scan, ClientAction::Recheck, |_, report| connected.push(report.client)).await?;
+    let drifts = compare(api, auth, connected.iter()).await?;
+    connected.retain(|client| !drifts.contains_key(receipt(client)));
+    let receipts = drifts.into_iter().filter(|(_, drift)| *drift != Drift::Same).map(|(receipt, _)| receipt).collect();
     let why = "the user or its rules have changed in the database";
-    api.enforcer
-        .disconnect(Arc::new(Due { receipts: outdated, ..Due::default() }), Reason::NOT_AUTHORIZED, why)
-        .await?;
-    unanswered.extend(review_stored(api, auth, due).await?);
-    Ok(unanswered)
+    api.enforcer.disconnect(Arc::new(Due { receipts, ..Due::default() }), Reason::NOT_AUTHORIZED, why).await?;
+
+    undecided.extend(logouts::waiting(api, due).await?.into_iter().map(keyed));
+    let drifts = compare(api, auth, undecided.values()).await?;
+    let revoked = undecided.values().filter(|client| drifts.get(receipt(client)) == Some(&Drift::Revoked));
+    let revoked = Vec::from_iter(revoked.cloned());
+    logouts::write(api, &revoked).await?;
+    undecided.retain(|(receipt, _), _| !drifts.contains_key(receipt));
+    undecided.extend(connected.into_iter().map(keyed));
+    Ok(())
 }
 
-/// The same for clients that have left a will or a place in a group behind.
-async fn review_stored(api: &Arc<Api>, auth: &AuthPlane, due: Due) -> Answer<HashSet<String>> {
-    let mut stored = logouts::waiting(api, due).await?;
-    let receipt = |client: &Client| notes::find(client, notes::DATABASE).unwrap_or_default().to_owned();
-    let clients = stored.iter().map(|client| (receipt(client), client.clone())).collect();
-    let comparison = api.local.webhook_runtime().spawn(compare(auth.clone(), clients));
-    let [outdated, unanswered] = comparison.await.map_err(|error| Problem::unavailable(error.to_string()))?;
-    stored.retain(|client| outdated.contains(&receipt(client)));
-    logouts::write(api, &stored).await.map(|()| unanswered)
+/// Has an entry for each receipt for which the database has answered.
+async fn compare(
+    api: &Api,
+    auth: &AuthPlane,
+    clients: impl Iterator<Item = &Client>,
+) -> Answer<HashMap<String, Drift>> {
+    let clients = clients.map(|client| (receipt(client).to_owned(), client.clone())).collect();
+    // A connection to the database stays on the threads on which it was opened.
+    let comparison = api.local.webhook_runtime().spawn(ask_database(auth.clone(), clients));
+    comparison.await.map_err(|error| Problem::unavailable(error.to_string()))
 }
 
-/// Returns the outdated receipts, and those without an answer.
-async fn compare(auth: AuthPlane, clients: HashMap<String, Client>) -> [HashSet<String>; 2] {
-    let (auth, [mut outdated, mut unanswered]) = (&auth, <[HashSet<_>; 2]>::default());
+async fn ask_database(auth: AuthPlane, clients: HashMap<String, Client>) -> HashMap<String, Drift> {
+    let (auth, mut drifts, mut has_warned) = (&auth, HashMap::new(), false);
     let ask = |(receipt, client): (String, Client)| async move {
-        let answer = auth.is_outdated(&client).await;
+        let answer = auth.drift(&client).await;
         if answer.is_err() {
             sleep(PAUSE_AFTER_FAILURE).await;
         }
@@ -159,14 +175,13 @@ async fn compare(auth: AuthPlane, clients: HashMap<String, Client>) -> [HashSet<
     let mut answers = stream::iter(clients).map(ask).buffer_unordered(QUERIES_AT_ONCE);
     while let Some((receipt, answer)) = answers.next().await {
         match answer {
-            Ok(is_outdated) => outdated.extend(is_outdated.then_some(receipt)),
+            Ok(drift) => _ = drifts.insert(receipt, drift),
+            Err(_) if has_warned => {}
             Err(error) => {
-                if unanswered.is_empty() {
-                    tracing::warn!(%error, "a refresh waits for the database; clients keep their rights meanwhile");
-                }
-                unanswered.insert(receipt);
+                tracing::warn!(%error, "a refresh waits for the database; clients keep their rights meanwhile");
+                has_warned = true;
             }
         }
     }
-    [outdated, unanswered]
+    drifts
 }

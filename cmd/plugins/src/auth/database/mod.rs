@@ -5,10 +5,12 @@
 //! database would still give the same answer.
 
 mod config;
+mod drift;
 mod query;
 mod rows;
 
 pub(super) use self::config::DatabaseConfig;
+pub use self::drift::Drift;
 
 use self::query::{Query, TENANT, USERNAME, Values};
 use self::rows::{Account, USER_ROWS_MAX};
@@ -66,17 +68,18 @@ struct Found {
     epoch: u64,
 }
 
-/// What the database was asked for a client, and the digest of the answer.
+/// What the database was asked for a client, and the digests of the answer. Clients with equal receipts have equal
+/// rules, so a refresh asks once for all of them.
 #[derive(Serialize, Deserialize)]
-struct Receipt(Values, u64);
+struct Receipt(Values, [u64; 2]);
 
-/// The same on all nodes, because receipts are stored with sessions.
-fn digest(Account { hash, tenant, user, rules, .. }: &Account) -> u64 {
+/// Of the user, and of its rules. The same on all nodes, because receipts are stored with sessions.
+fn digests(Account { hash, tenant, user, rules, .. }: &Account) -> [u64; 2] {
     let kind = |rule: &Rule| [rule.effect as u8, rule.action.map_or(u8::MAX, |action| action as u8)];
     let kinds = Vec::from_iter(rules.iter().flat_map(kind));
-    let mut parts = vec![hash.secret(), tenant.as_deref().unwrap_or_default().as_bytes(), user.as_bytes(), &kinds];
-    parts.extend(rules.iter().map(|rule| rule.pattern.as_bytes()));
-    Fingerprint::of(&parts).to_bits()
+    let login = [hash.secret(), tenant.as_deref().unwrap_or_default().as_bytes(), user.as_bytes()];
+    let rules = Vec::from_iter(rules.iter().map(|rule| rule.pattern.as_bytes()).chain([&*kinds]));
+    [Fingerprint::of(&login).to_bits(), Fingerprint::of(&rules).to_bits()]
 }
 
 fn refuse(call: &Call, refusal: Refusal, why: impl Into<String>) -> Answer {
@@ -133,11 +136,12 @@ impl Database {
         found.epoch == self.epoch.load(Ordering::SeqCst)
     }
 
-    pub(super) async fn is_outdated(&self, client: &ClientInfo) -> Result<bool, CallError> {
+    pub(super) async fn drift(&self, client: &ClientInfo) -> Result<Drift, CallError> {
         let receipt = notes::find(client, notes::DATABASE).and_then(|text| serde_json::from_str(text).ok());
-        let Some(Receipt(values, before)) = receipt else { return Ok(false) };
+        let Some(Receipt(values, [login, _])) = receipt else { return Ok(Drift::Same) };
         let found = self.queue.run(&client.tenant, self.look_up(&values)).await?;
-        Ok(found.ok().flatten().is_none_or(|found| digest(&found.account) != before))
+        let found = found.ok().flatten().filter(|found| digests(&found.account)[0] == login);
+        Ok(found.map_or(Drift::Revoked, |found| Drift::between(&client.rules, &found.account.rules)))
     }
 
     async fn look_up(&self, values: &Values) -> Result<Lookup, CallError> {
@@ -204,7 +208,7 @@ impl Provider for Database {
 }
 
 fn grant(call: &Call, account: &Account, values: Values) -> Answer {
-    let receipt = serde_json::to_string(&Receipt(values, digest(account))).expect("strings and a number");
+    let receipt = serde_json::to_string(&Receipt(values, digests(account))).expect("strings and a number");
     let rules = account.rules.iter().cloned().chain([notes::note(notes::DATABASE, &receipt)]).collect();
     let proof = Proof::Database(U56::from_bits(call.date().as_micros() / 1_000));
     let credentials = Credentials { proof, certificate: None };

@@ -4,7 +4,7 @@ use super::*;
 use bifro_core::message::QoS;
 use bifro_mqtt::packet::Packet;
 use bifro_tests::api::Api;
-use bifro_tests::{ConnectOptions, cluster};
+use bifro_tests::{ConnectOptions, cluster, until};
 use serde_json::json;
 
 fn persistent(broker: &Broker, user: &str) -> Client {
@@ -74,4 +74,87 @@ fn a_refresh_waits_for_a_database_that_fails() {
     bob.expect_disconnect(Reason::NOT_AUTHORIZED);
     broker.wait_for_log("the end", |line| line.contains("refresh done"));
     ann.expect_silence();
+}
+
+/// The client id and the topic of the retained will are the user's name. The session and the delay last for hours.
+fn with_delayed_will(broker: &Broker, user: &str) -> Client {
+    let will = Some((user.to_owned(), vec![1], QoS::AtLeastOnce, true, vec![0x18, 0, 1, 0, 0]));
+    let (credentials, properties) = (Some((user.into(), PASSWORD.into())), vec![0x11, 0, 1, 0, 0]);
+    let options = ConnectOptions { credentials, will, properties, ..ConnectOptions::new(Version::V5, user) };
+    Client::connect_with(broker.tcp(), &options).0
+}
+
+fn lose(api: &Api, client: Client, id: &str) {
+    drop(client);
+    api.until("GET /session", &json!({ "tenant": "default", "client_id": id }), |session| {
+        session["connected"] == false
+    });
+}
+
+/// Ends these sessions, and returns the topics of the wills that are not dropped.
+fn published_wills(nodes: &[Broker], ids: &[&str]) -> serde_json::Value {
+    let api = Api::of(&nodes[0]);
+    for id in ids {
+        let session = json!({ "tenant": "default", "client_id": id });
+        until("the session has ended", || api.call("DELETE /session", &session).0 == 404);
+    }
+    let wills = || api.column("/retained", &json!({ "tenant": "default" }), "/message/topic");
+    let dropped = || nodes.iter().map(|node| node.metric("bifro_dropped_wills_total")).sum::<f64>();
+    until("all wills are decided", || dropped() >= (ids.len() - wills().len()) as f64);
+    json!(wills())
+}
+
+#[test]
+fn a_refresh_keeps_the_wills_of_users_that_have_lost_no_right() {
+    let Some(database) = Database::postgres() else { return };
+    let (will, deny, other) = ("allow all +", "deny all #", "allow all a/b");
+    let changes: [(&str, &[&str]); 7] = [
+        ("gained", &["allow all c/d", will, other, deny]),
+        ("shuffled", &[other, will, deny]),
+        ("unblocked", &[will, other]),
+        ("lost", &[other, deny]),
+        ("denied", &["deny all +", will, other, deny]),
+        ("overtaken", &[other, deny, will]),
+        ("exact", &["allow all eq +", other, deny]),
+    ];
+    let nodes = [database.broker(&recipe("EMQX"))];
+    let (api, users) = (Api::of(&nodes[0]), changes.map(|(user, _)| user));
+    for user in users {
+        database.add_user(user);
+        database.add_rules(user, &[will, other, deny]);
+        lose(&api, with_delayed_will(&nodes[0], user), user);
+    }
+    let [mut gained, mut shuffled] = ["gained", "shuffled"].map(|user| connect(&nodes[0], user));
+    database.sql("TRUNCATE mqtt_acl");
+    changes.iter().for_each(|(user, rules)| database.add_rules(user, rules));
+    api.until("POST /users/refresh", &json!({}), |done| done["unanswered"] == json!([]));
+    gained.expect_disconnect(Reason::NOT_AUTHORIZED);
+    shuffled.expect_silence();
+    assert_eq!(published_wills(&nodes, &users), json!(users[..3]));
+}
+
+#[test]
+fn a_refresh_follows_clients_that_leave_while_it_waits_for_the_database() {
+    let Some(database) = Database::postgres() else { return };
+    let keys = database.table(&recipe("EMQX")) + LISTENER;
+    let binds = [cluster::free_address(), cluster::free_address()];
+    let start =
+        |bind| Broker::start_with(1, &cluster::table(bind, &binds[..1], &keys), &[("cluster.secret", cluster::SECRET)]);
+    let nodes = cluster::until_linked(binds.map(start).into(), 1);
+    let (api, users) = (Api::of(&nodes[0]), ["ann", "bob", "eve", "kept"]);
+    let clients = users.map(|user| {
+        database.add_user(user);
+        database.add_rules(user, &["allow all #"]);
+        (with_delayed_will(&nodes[1], user), user)
+    });
+    database.sql("DELETE FROM mqtt_user WHERE username <> 'kept'; ALTER TABLE mqtt_user RENAME TO away");
+    std::thread::scope(|scope| {
+        scope.spawn(|| api.ok("POST /users/refresh", &json!({})));
+        nodes[0].wait_for_log("the end", |line| line.contains("refresh done"));
+        nodes[1].wait_for_log("the failure", |line| line.contains("a refresh waits for the database"));
+        clients.into_iter().for_each(|(client, id)| lose(&api, client, id));
+        database.sql("ALTER TABLE away RENAME TO mqtt_user");
+    });
+    nodes[1].wait_for_log("the end", |line| line.contains("refresh done"));
+    assert_eq!(published_wills(&nodes, &users), json!(["kept"]));
 }
