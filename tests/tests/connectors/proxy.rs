@@ -74,6 +74,17 @@ impl Proxy {
         self.state.swallowed.load(SeqCst)
     }
 
+    /// Makes the open connections silent, as a firewall does that has forgotten them.
+    pub(crate) fn forget_all(&self) {
+        self.state
+            .links
+            .lock()
+            .unwrap()
+            .iter()
+            .filter_map(Weak::upgrade)
+            .for_each(|link| link.has_lost.store(true, SeqCst));
+    }
+
     /// Closes all connections.
     pub(crate) fn close_all(&self) {
         self.state.links.lock().unwrap().drain(..).filter_map(|link| link.upgrade()).for_each(|link| link.close());

@@ -69,6 +69,16 @@ pub struct Pool {
     idle: Mutex<Vec<(Instant, Connection)>>,
 }
 
+/// Closes the idle connections if a query is given up. After a failover or a firewall's restart all of them are
+/// silent, and each would cost another login its whole timeout.
+struct Unanswered<'a>(&'a Pool);
+
+impl Drop for Unanswered<'_> {
+    fn drop(&mut self) {
+        self.0.idle().clear();
+    }
+}
+
 impl fmt::Debug for Pool {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Pool").finish_non_exhaustive()
@@ -109,10 +119,12 @@ impl Pool {
                 Some(connection) => (connection, false),
                 None => (Box::pin(self.connect()).await?, true),
             };
+            let unanswered = Unanswered(self);
             let result = match &mut connection {
                 Connection::Postgres(connection) => connection.query(sql, values, rows_max).await,
                 Connection::MySql(connection) => connection.query(sql, values, rows_max).await,
             };
+            std::mem::forget(unanswered);
             match result {
                 // The server may have restarted, or a table has changed since the query was prepared.
                 Err(QueryError::Failed(_)) if !is_new => continue,
