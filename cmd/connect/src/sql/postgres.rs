@@ -1,25 +1,36 @@
 //! Queries on PostgreSQL.
+//!
+//! A pooler may give each transaction to another server process, which other applications use too. So the timeout and
+//! the statement of a query end with its transaction.
 
 use super::{QueryError, Table};
 use crate::postgres::{faults, server};
 use bytes::BytesMut;
+use futures_util::future::join3;
 use futures_util::{StreamExt, TryStreamExt};
 use std::collections::HashMap;
 use std::time::Duration;
 use tokio_postgres::types::{Format, FromSql, IsNull, Kind, ToSql, Type, to_sql_checked};
-use tokio_postgres::{Error, Row, Statement};
+use tokio_postgres::{Column, Error, Row};
 
 type Converted<T> = Result<T, Box<dyn std::error::Error + Send + Sync>>;
 
 pub(super) struct Connection {
     open: server::Connection,
-    prepared: HashMap<String, Statement>,
+    begin: String,
+    shapes: HashMap<String, Shape>,
+}
+
+/// What a query takes and returns.
+struct Shape {
+    parameters: Vec<Type>,
+    columns: Vec<String>,
 }
 
 pub(super) async fn connect(server: &server::Server, timeout: Duration) -> Result<Connection, QueryError> {
     let open = server.connect().await.map_err(|fault| QueryError::Failed(fault.to_string()))?;
-    open.client.batch_execute(&format!("SET statement_timeout = {}", timeout.as_millis())).await?;
-    Ok(Connection { open, prepared: HashMap::new() })
+    let begin = format!("BEGIN; SET LOCAL statement_timeout = {}", timeout.as_millis());
+    Ok(Connection { open, begin, shapes: HashMap::new() })
 }
 
 impl Connection {
@@ -29,16 +40,34 @@ impl Connection {
         values: &[Option<&str>],
         rows_max: usize,
     ) -> Result<Table, QueryError> {
-        if !self.prepared.contains_key(sql) {
-            self.prepared.insert(sql.to_owned(), self.open.client.prepare(sql).await?);
+        if !self.shapes.contains_key(sql) {
+            let shape = self.describe(sql).await?;
+            self.shapes.insert(sql.to_owned(), shape);
         }
-        let statement = &self.prepared[sql];
-        QueryError::check_parameters(statement.params().len(), values.len())?;
-        let values = Vec::from_iter(values.iter().map(|value| value.map(Parameter)));
-        let rows: Vec<_> = self.open.client.query_raw(statement, values).await?.take(rows_max).try_collect().await?;
-        let columns = statement.columns().iter().map(|column| column.name().to_lowercase()).collect();
+        let (client, shape) = (&self.open.client, &self.shapes[sql]);
+        QueryError::check_parameters(shape.parameters.len(), values.len())?;
+        let values = Vec::from_iter(values.iter().map(|value| value.map(Parameter)).zip(shape.parameters.clone()));
+        let read = async { client.query_typed_raw(sql, values).await?.take(rows_max).try_collect::<Vec<_>>().await };
+        let (begun, rows, ended) = join3(client.batch_execute(&self.begin), read, client.batch_execute("COMMIT")).await;
+        let rows = begun.and(rows)?;
+        ended?;
+        // The table may have changed since the query was described.
+        let columns = rows.first().map_or_else(|| shape.columns.clone(), |row| names(row.columns()));
         Ok(Table { columns, rows: rows.iter().map(cells).collect::<Result<_, _>>()? })
     }
+
+    /// The library also looks up custom types here. In a query, that lookup would wait behind the unread rows.
+    async fn describe(&self, sql: &str) -> Result<Shape, Error> {
+        let client = &self.open.client;
+        client.batch_execute(&self.begin).await?;
+        let statement = client.prepare(sql).await;
+        let shape = statement.map(|it| Shape { parameters: it.params().to_vec(), columns: names(it.columns()) });
+        client.batch_execute("COMMIT").await.and(shape)
+    }
+}
+
+fn names(columns: &[Column]) -> Vec<String> {
+    columns.iter().map(|column| column.name().to_lowercase()).collect()
 }
 
 fn cells(row: &Row) -> Result<Vec<Option<String>>, QueryError> {

@@ -3,7 +3,7 @@
 mod access;
 mod everyday;
 mod once;
-mod pooler;
+pub(crate) mod pooler;
 mod rows;
 pub(crate) mod server;
 

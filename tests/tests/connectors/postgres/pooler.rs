@@ -7,11 +7,11 @@ use bifro_tests::foreign::is_here;
 use std::net::SocketAddr;
 use std::process::Child;
 
-struct PgBouncer(Child);
+pub(crate) struct PgBouncer(Child);
 
 impl PgBouncer {
     /// Its clients share two server processes, which change with each transaction.
-    fn start(server: &Server, address: SocketAddr) -> Option<Self> {
+    pub(crate) fn start(server: &Server, address: SocketAddr) -> Option<Self> {
         let path = std::env::var("PATH").unwrap_or_default() + ":/usr/sbin";
         let program = std::env::split_paths(&path).map(|dir| dir.join("pgbouncer")).find(|file| file.is_file());
         let program = is_here("PgBouncer", program.is_some()).then_some(program)??;

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::connectors::outages::Target;
+use crate::connectors::postgres::pooler::PgBouncer;
 use crate::node::auth::access::may_publish;
 use bifro_mqtt::packet::Packet;
 use bifro_tests::ConnectOptions;
@@ -71,6 +72,20 @@ fn connections_queue_and_time_are_limited(mut database: Database) {
     crate::connectors::nodes::until("the server has ended the query", || count() == "2");
 }
 
+#[test]
+fn silent_connections_fail_only_one_login() {
+    let Some(database) = Database::postgres() else { return };
+    database.add_user("ann");
+    // Slow queries overlap, so each opens a connection.
+    let broker =
+        database.broker(&(recipe("EMQX").replace("LIMIT 1", "AND pg_sleep(0.3) IS NOT NULL") + "cache_ttl_s = 0"));
+    for mut client in [0, 1, 2].map(|number| begin_login(&broker, number)) {
+        client.recv();
+    }
+    database.proxy().forget_all();
+    assert_eq!([refusal(&broker, "ann"), refusal(&broker, "ann")], [Some(Reason::SERVER_UNAVAILABLE), None]);
+}
+
 on_both!(tls_is_verified_and_has_no_fallback);
 fn tls_is_verified_and_has_no_fallback(mut database: Database) {
     database.add_user("ann");
@@ -97,4 +112,21 @@ fn tls_is_verified_and_has_no_fallback(mut database: Database) {
     connect(&broker, "ann");
     expect_refusal(&start(&other, "@localhost"), "ann", Reason::SERVER_UNAVAILABLE, "UnknownIssuer");
     expect_refusal(&start(&authority, "@127.0.0.1"), "ann", Reason::SERVER_UNAVAILABLE, "not valid for name");
+}
+
+#[test]
+fn logins_pass_a_pooler_and_leave_nothing_on_its_connections() {
+    let (Some(database), address) = (Database::postgres(), crate::connectors::nodes::free_address()) else { return };
+    let Database::Postgres(server) = &database else { unreachable!() };
+    let Some(_pooler) = PgBouncer::start(server, address) else { return };
+    crate::connectors::nodes::until("the pooler listens", || std::net::TcpStream::connect(address).is_ok());
+    database.add_user("ann");
+    // Slow queries overlap, so the pooler uses both of its connections.
+    let condition = "AND pg_sleep(0.02) IS NOT NULL AND NOT EXISTS (SELECT FROM pg_prepared_statements)";
+    let keys = recipe("EMQX").replace("LIMIT 1", condition) + "cache_ttl_s = 0\ntimeout_s = 60";
+    let config = format!("[auth.database]\nurl = 'postgres://admin:new@{address}/postgres'\n{keys}\n{LISTENER}");
+    let broker = Broker::start_with(1, &config, &[]);
+    for mut client in Vec::from_iter((0..30).map(|number| begin_login(&broker, number))) {
+        assert!(matches!(client.recv().packet(), Packet::ConnAck(ack) if ack.reason == Reason::SUCCESS));
+    }
 }
