@@ -24,7 +24,10 @@ impl Server {
         // The library's error could quote a part of the password.
         let form = "write it as mysql://USER:PASSWORD@HOST:PORT/DATABASE, with special characters encoded, such as \
                     %40 for @. For TLS, set ca_file or add ?require_ssl=true";
-        let options = Opts::from_url(&config.url).map_err(|_| ConfigError::new("url", form))?;
+        // With one of these signs in the password, the library would take a part of it for the host.
+        let is_cut = config.url.splitn(4, ['/', '?', '#']).nth(3).is_some_and(|rest| rest.contains('@'));
+        let options =
+            Opts::from_url(&config.url).ok().filter(|_| !is_cut).ok_or_else(|| ConfigError::new("url", form))?;
         Ok(Self { options, config: config.clone() })
     }
 

@@ -68,6 +68,8 @@ fn wrong_rows(database: &Database) {
 fn a_wrong_key_is_named_and_the_password_is_never_shown() {
     for (flag, url, query, expected) in [
         ("--check-config", "redis://u:ssw0rd@127.0.0.1", "${username}", "postgres:// or mysql://"),
+        ("--check-config", "mysql://u:p@x#ssw0rd@127.0.0.1/d", "${username}", "%40 for @"),
+        ("--check-config", "mysql://u:1/ssw0rd@127.0.0.1/d", "${username}", "%40 for @"),
         ("--check-config", "mysql://u:1?ssw0rd@127.0.0.1", "${username}", "auth.database.url"),
         ("--check-config", "mysql://u:ssw0rd@127.0.0.1", "${password}", "no placeholder ${password}"),
         ("--check-config", "postgres://u:ssw0rd@127.0.0.1", "$1", "finds the user by ${username}"),
