@@ -160,7 +160,8 @@ pub(crate) fn new_password(console: &mut Console<'_>, from_stdin: bool) -> Resul
 }
 
 pub(crate) fn ask(console: &mut Console<'_>, text: &str) -> Result<String, CtlError> {
-    (console.prompt)(text).map_err(|source| CtlError::Input { what: "the password; is there a terminal?", source })
+    (console.prompt)(text)
+        .map_err(|source| CtlError::Input { what: "the password; without a terminal, use --password-stdin", source })
 }
 
 /// The first line, without its line break.

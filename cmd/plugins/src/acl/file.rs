@@ -208,6 +208,9 @@ fn parse_rule(line: &str) -> Result<FileRule, String> {
     let effect = match words.next().as_deref() {
         Some("allow") => Effect::Allow,
         Some("deny") => Effect::Deny,
+        Some(word) if ["%%", "{allow", "{deny"].iter().any(|start| word.starts_with(start)) => {
+            return Err("this is EMQX's syntax: rewrite the rules as docs/from-emqx.md shows".to_owned());
+        }
         other => return Err(format!("expected `allow` or `deny`, found {:?}", other.unwrap_or_default())),
     };
     let action = match words.next().as_deref() {

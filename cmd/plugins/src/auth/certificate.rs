@@ -71,7 +71,7 @@ impl Certificate {
 
     fn answer(&self, call: &Call) -> Answer {
         let Some(certificate) = &call.request.certificate else {
-            call.explain("the client has no certificate, or a proxy has not verified it");
+            call.explain("the client has no certificate, or a proxy has not verified it and sent its Common Name");
             return if self.config.required { Answer::Refused(Refusal::NotAuthorized) } else { Answer::NotMine };
         };
         if call.request.enhanced.is_some() {

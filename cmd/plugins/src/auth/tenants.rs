@@ -46,9 +46,9 @@ impl ListenerTenants {
         match &request.server_name {
             _ if request.tenant.is_some() || self.by_server_name.is_empty() => Ok(()),
             Some(name) => Err(format!("the listener's tenant_by_server_name does not list {name:?}")),
-            None => {
-                Err("neither the client nor a proxy has sent a server name (SNI): set the listener's tenant".into())
-            }
+            None => Err("neither the client nor a proxy has sent a server name (SNI): set the listener's tenant, \
+                         or HAProxy's `proxy-v2-options authority`"
+                .into()),
         }
     }
 

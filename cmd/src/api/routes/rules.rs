@@ -135,11 +135,22 @@ async fn check_access(api: Arc<Api>, who: Principal, Query(query): Query<AccessQ
         Verdict::Allowed => (true, false),
         Verdict::Partly => (true, true),
         Verdict::Beyond if !is_shared && api.local.policies.policy(&client.tenant).0.partial_subscription_enabled => {
-            let decided_by = "no rule allows the whole filter, but some allow a part of it".to_owned();
+            let decided_by = "no rule allows the whole filter, but some allow a part of it".to_owned() + &caveat(&api);
             return Ok(AccessDecision { allowed: true, partly: true, decided_by });
         }
         Verdict::Beyond | Verdict::Denied => (false, false),
     };
     let open = || "no rules restrict this client".to_owned();
-    Ok(AccessDecision { allowed, partly, decided_by: acl.explain(&client, action, topic).unwrap_or_else(open) })
+    let decided_by = acl.explain(&client, action, topic).unwrap_or_else(open) + &caveat(&api);
+    Ok(AccessDecision { allowed, partly, decided_by })
+}
+
+/// A check has no login, so it lacks the permissions and the values of placeholders that a login brings.
+fn caveat(api: &Api) -> String {
+    let in_use = api.local.auth().map(|auth| auth.outside_providers()).unwrap_or_default();
+    let unseen = ["certificate", "database", "http", "jwt"].into_iter().filter(|name| in_use.contains(*name));
+    match &*Vec::from_iter(unseen).join(", ") {
+        "" => String::new(),
+        names => format!(" (not checked: permissions and values from a login through {names})"),
+    }
 }

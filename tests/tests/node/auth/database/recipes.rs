@@ -2,6 +2,8 @@
 
 use super::*;
 use crate::node::auth::access::{may_publish, may_subscribe};
+use bifro_tests::api::Api;
+use serde_json::json;
 
 /// For each topic: `p` if the client may publish, and `s` if it may subscribe.
 fn rights<const N: usize>(client: &mut Client, topics: [&str; N]) -> [&'static str; N] {
@@ -37,6 +39,8 @@ fn emqx(database: Database) {
     let config = database.table(&keys) + LISTENER + "[acl]\nfile = 'acl'";
     let broker = Broker::start_with(1, &config, &[("acl", b"allow publish #")]);
     assert_eq!(rights(&mut connect(&broker, "ann"), topics), ["s", "ps", "p", "p", "p"], "the file comes next");
+    let pasted = Api::of(&broker).command(&["rules", "set", "{allow, all}."]).output().unwrap();
+    assert!(String::from_utf8_lossy(&pasted.stderr).contains("EMQX's syntax"), "{pasted:?}");
 }
 
 on_both!(go_auth);
@@ -55,6 +59,13 @@ fn go_auth(database: Database) {
     assert_eq!(rights(&mut ann, topics), ["", "s", "p", "ps", "", "s", "p", "ps", "", ""]);
     assert_eq!(rights(&mut connect(&broker, "root"), topics), ["ps"; 10]);
     assert!(login(broker.tcp(), Version::V5, "c1", Some(("ann", "wrong"))).is_err());
+
+    let api = Api::of(&broker);
+    let decision = api.ok("GET /access/check", &json!({ "user": "ann", "action": "publish", "topic": "1" }));
+    assert!(decision["decided_by"].as_str().unwrap().ends_with("from a login through database)"), "{decision}");
+    assert!(!may_subscribe(&mut connect(&broker, "root"), "$SYS/#"));
+    api.ctl(&["rules", "set", "allow subscribe user=root $SYS/#"], 0);
+    assert_eq!(["root", "ann"].map(|user| may_subscribe(&mut connect(&broker, user), "$SYS/#")), [true, false]);
 }
 
 #[test]
