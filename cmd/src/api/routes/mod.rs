@@ -116,7 +116,8 @@ fn routes() -> impl Iterator<Item = Route> {
     let of_clients = [bans::routes, clients::routes, sessions::routes, subscriptions::routes, top::routes];
     let of_data = [backup::routes, messages::routes, restore::routes, retained::routes, streams::routes];
     let of_cluster = [cluster::routes, history::routes, keys::routes, login::routes, status::routes];
-    let of_tenants = [plans::routes, refresh::routes, rules::routes, tenants::routes, trial::routes, usage::routes, users::routes];
+    let of_tenants =
+        [plans::routes, refresh::routes, rules::routes, tenants::routes, trial::routes, usage::routes, users::routes];
     let of_queues = [connectors::routes, queues::routes, queue_messages::routes];
     let all = of_clients.into_iter().chain(of_data).chain(of_cluster).chain(of_tenants).chain(of_queues);
     all.flat_map(|routes| routes())
