@@ -18,6 +18,8 @@ pub(crate) const CLOSED: &str = "closed";
 pub(crate) const TENANTS_ISSUER: &str = "issuer";
 /// What the database was asked, and a digest of its answer.
 pub const DATABASE: &str = "database";
+/// The fingerprints of a session's login. Only backups have this note.
+pub const CREDENTIALS: &str = "credentials";
 /// How the placeholders for claims begin.
 pub(crate) const CLAIM: &str = "claim.";
 
@@ -36,7 +38,7 @@ pub(crate) fn attributes(rule: &Rule) -> impl Iterator<Item = &str> {
     placeholders(&rule.pattern).filter(|name| is_attribute(name))
 }
 
-pub(crate) fn note(name: &str, value: &str) -> Rule {
+pub fn note(name: &str, value: &str) -> Rule {
     Rule { effect: Effect::Deny, action: Some(Action::Publish), pattern: format!("\0{name}\0{value}").into() }
 }
 

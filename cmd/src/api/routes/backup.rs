@@ -6,7 +6,7 @@
 //!
 //! A page is complete or fails, and can be asked for again.
 
-use super::entries::{identity_of, subscribed_of};
+use super::entries::{identity_of, owner_of, subscribed_of};
 use super::queue_backup::{LogOffset, export_declarations, export_entries};
 use super::retained::{retain_nodes, scan_retained};
 use super::sessions::{operate, scan_range, show_queued};
@@ -145,7 +145,7 @@ async fn export_session(
     begun: Option<QueueOffset>,
     entries: &mut Entries,
 ) -> Result<Option<QueueOffset>, Problem> {
-    let client = identity_of(&session.client);
+    let client = owner_of(&session.client);
     let (name, name_bytes) = (client.name(), client.text_bytes());
     let key = session_key(local, &name);
     let mut offset = begun.unwrap_or_else(|| {

@@ -7,6 +7,7 @@ use bifro_api_types::Problem;
 use bifro_api_types::backup::{Identity, Permission, Subscribed};
 use bifro_core::admin::Subscription;
 use bifro_core::client::{Client, ClientInfo, Transport};
+use bifro_core::credentials::Credentials;
 use bifro_core::plugin::{Action, Effect, Rule};
 use bifro_core::ports::SubOptions;
 use bifro_mqtt::topic::ParsedFilter;
@@ -15,13 +16,24 @@ use std::num::NonZeroU32;
 /// The highest Subscription Identifier of MQTT.
 const SUBSCRIPTION_ID_MAX: u32 = (1 << 28) - 1;
 
-pub(super) fn identity_of(client: &ClientInfo) -> Identity {
-    let permission = |rule: &Rule| Permission {
+fn permission(rule: &Rule) -> Permission {
+    Permission {
         allow: rule.effect == Effect::Allow,
         publish: rule.action != Some(Action::Subscribe),
         subscribe: rule.action != Some(Action::Publish),
         pattern: rule.pattern.clone(),
-    };
+    }
+}
+
+/// As [`identity_of`], for the owner of a session. Its login can still be revoked after a restore.
+pub(super) fn owner_of(client: &ClientInfo) -> Identity {
+    let mut identity = identity_of(client);
+    let note = |[proof, certificate]: [u64; 2]| notes::note(notes::CREDENTIALS, &format!("[{proof},{certificate}]"));
+    identity.rules.extend(client.credentials.to_words().map(|words| permission(&note(words))));
+    identity
+}
+
+pub(super) fn identity_of(client: &ClientInfo) -> Identity {
     Identity {
         tenant: client.tenant.to_string(),
         client_id: client.client_id.to_string(),
@@ -51,6 +63,9 @@ pub(super) fn client_of(identity: &Identity) -> Result<Client, Problem> {
         action: (publish != subscribe).then_some(if publish { Action::Publish } else { Action::Subscribe }),
         pattern,
     };
+    let mut rules = Vec::from_iter(identity.rules.iter().cloned().map(rule));
+    let words = rules.last().and_then(|last| serde_json::from_str(notes::read(last, notes::CREDENTIALS)?).ok());
+    rules.pop_if(|_| words.is_some());
     Ok(Client::new(ClientInfo {
         tenant: identity.tenant.as_str().into(),
         user: identity.user.as_str().into(),
@@ -58,9 +73,9 @@ pub(super) fn client_of(identity: &Identity) -> Result<Client, Problem> {
         version: identity.protocol.into(),
         transport: transport_named(&identity.transport),
         peer: identity.address.map(Into::into),
-        rules: identity.rules.iter().cloned().map(rule).collect(),
+        rules: rules.into(),
         expires_at: None,
-        credentials: Default::default(),
+        credentials: words.map(Credentials::from_words).unwrap_or_default(),
     }))
 }
 

@@ -102,3 +102,22 @@ fn an_import_that_stops_leaves_no_data_without_its_rules() {
     assert!(problem.contains("the restore is incomplete"), "{problem}");
     assert_eq!(api.list("/rules", &json!({ "tenant": "acme" })).len(), 1);
 }
+
+#[test]
+fn a_revoked_member_of_a_group_stays_revoked_after_an_import() {
+    const MESSAGES: usize = 20;
+    let (source, api) = node();
+    let [_, heir] = ["stolen", "heir"].map(|name| {
+        let device = Device::add(&api, "acme", name);
+        let mut client = device.connect_with(source.tcp(), kept(name)).expect("its secret");
+        client.subscribe("$share/g/work", QoS::AtLeastOnce);
+        client.disconnect();
+        device
+    });
+    api.ok("PATCH /user", &json!({ "tenant": "acme", "user": "stolen", "generate_secret": true }));
+    let (target, api) = node();
+    api.ctl(&["tenants", "import", &export(&source)], 0);
+    (0..MESSAGES).for_each(|_| _ = api.ok("POST /publish", &json!({ "tenant": "acme", "topic": "work", "qos": 1 })));
+    let mut heir = heir.connect_with(target.tcp(), kept("heir")).expect("its secret");
+    assert_eq!(heir.recv_publishes(MESSAGES).len(), MESSAGES);
+}
