@@ -278,10 +278,7 @@ fn each<'r, I: Send, O: Send>(
 
 fn run_table(nodes: usize, meanwhile: impl FnOnce(&mut Site)) {
     let mut rows = Vec::new();
-    for (turn, (way, logins)) in TABLE.into_iter().enumerate() {
-        // A cluster is costly. There, each way that does not look at credentials takes one login.
-        let takes_one = nodes > 1 && logins.len() >= NAMED.len() && way != Way::Nothing;
-        let logins = if takes_one { &logins[turn % logins.len()..][..1] } else { logins };
+    for (way, logins) in TABLE {
         rows.extend(logins.iter().map(|&login| Row::new(way, login)));
     }
     let Some(mut site) = Site::start(nodes, &rows) else { return };
