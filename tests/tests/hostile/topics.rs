@@ -61,13 +61,14 @@ fn row_07_a_topic_that_starts_with_a_dollar_is_hidden_from_leading_wildcards() {
     for version in VERSIONS {
         let mut witness = arena.client(version, "witness");
         witness.send_bytes(&subscribe(version, &[], &[(b"#", 0), (b"+/row07", 0), (b"+/+", 0)]));
+        // The bystander's messages reach it too, before or after SUBACK.
+        while !matches!(witness.recv().packet(), Packet::SubAck(_)) {}
         let mut client = arena.client(version, "offender");
         for topic in ["$SYS/row07", "$/row07", "$share/row07", "$queue/row07"] {
             client.publish(topic, b"control", QoS::AtMostOnce, false);
             client.publish_exactly_once(topic, b"control");
         }
         client.publish("last/row07", b"data", QoS::AtMostOnce, false);
-        // The bystander's messages reach it too, before or after SUBACK.
         loop {
             let received = witness.recv();
             let Packet::Publish(publish) = received.packet() else { continue };
