@@ -10,7 +10,7 @@
 //! whether the deletion is still the same. Its own records may be old, because it may have been frozen.
 
 use super::calls::{Answers, Call};
-use super::cluster::upgrade::older_member;
+use super::cluster::upgrade::require_upgrade;
 use super::routes::{erase_queues, erase_retained, operate, scan_range};
 use super::selector::session_key;
 use super::tasks::{join_all, spawn};
@@ -137,9 +137,7 @@ pub(super) async fn erase_user(api: &Arc<Api>, tenant: String, user: String) -> 
 pub(super) async fn delete(api: &Arc<Api>, tenant: String, keep_closed: bool) -> Result<TenantDeletion, Problem> {
     if keep_closed && !is_kept_closed(api, &tenant) {
         // Such a node could finish the deletion, and would open the name.
-        if let Some(why) = older_member(api) {
-            return Err(Problem::conflict(format!("{why}. All nodes must run this release to keep a name closed")));
-        }
+        require_upgrade(api, "keeping a name closed")?;
         replication::write(api, vec![Record::new(mark_of(&tenant), &KEEP_CLOSED, None)]).await?;
     } else if !api.local.policies.is_deleting(&tenant) {
         replication::write(api, vec![Record::new(mark_of(&tenant), &true, None)]).await?;

@@ -319,7 +319,7 @@ fn canonical(address: SocketAddr) -> SocketAddr {
 const SERVER_NAME_BYTES_MAX: usize = 253;
 
 /// A server name as the configuration spells it. `None` if it cannot be a host name.
-fn server_name(sent: &[u8]) -> Option<Box<str>> {
+pub fn server_name(sent: &[u8]) -> Option<Box<str>> {
     let name = std::str::from_utf8(sent.strip_suffix(b".").unwrap_or(sent)).ok()?;
     (1..=SERVER_NAME_BYTES_MAX).contains(&name.len()).then(|| name.to_ascii_lowercase().into())
 }

@@ -74,6 +74,11 @@ pub(in crate::api) fn older_member(api: &Api) -> Option<String> {
     Some(format!("{} has not been reached, and may run an older release", unseen.id))
 }
 
+/// Refuses a feature while a member has 0.3, even one that is down.
+pub(in crate::api) fn require_upgrade(api: &Api, feature: &str) -> Result<(), Problem> {
+    older_member(api).map_or(Ok(()), |why| Err(Problem::conflict(format!("{feature} needs 0.4 on all nodes: {why}"))))
+}
+
 /// What is left of an upgrade, for people.
 pub(super) async fn status(api: &Arc<Api>) -> Option<String> {
     if let Some(older) = older_member(api) {

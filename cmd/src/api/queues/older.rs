@@ -1,9 +1,9 @@
-//! What queues and settings need while the cluster has a node of release 0.3.
+//! What queues need while the cluster has a node of release 0.3.
 
 use super::partitions::{OnPartition, PartitionKey};
 use crate::api::Api;
 use crate::api::calls::{Call, Member};
-use crate::api::cluster::upgrade::older_member;
+use crate::api::cluster::upgrade::require_upgrade;
 use crate::config::queues::Definition;
 use crate::directory::Record;
 use bifro_api_types::Problem;
@@ -41,17 +41,6 @@ fn new_feature(definition: &Definition) -> Option<String> {
 fn has_new_placeholder(json: &str) -> bool {
     let mut names = json.split("${").skip(1).filter_map(|rest| rest.split('}').next());
     names.any(|name| name.starts_with("time_ns") || ["|", "['", "[\\\""].iter().any(|sign| name.contains(sign)))
-}
-
-/// Refuses a feature while a member has 0.3, even one that is down.
-pub(in crate::api) fn require_upgrade(api: &Api, feature: &str) -> Result<(), Problem> {
-    older_member(api).map_or(Ok(()), |why| Err(Problem::conflict(format!("{feature} needs 0.4 on all nodes: {why}"))))
-}
-
-/// Refuses settings of a tenant or a plan that a member would ignore.
-pub(in crate::api) fn check_settings(api: &Api, changes: &crate::tenants::Overrides) -> Result<(), Problem> {
-    let is_set = |key: &&str| changes.get(*key).is_some_and(|value| !value.is_null());
-    ["auto_subscribe", "response_information"].into_iter().find(is_set).map_or(Ok(()), |key| require_upgrade(api, key))
 }
 
 /// Refuses a declaration that a member could not read.

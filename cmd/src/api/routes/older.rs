@@ -1,7 +1,7 @@
-//! What users need while the cluster has a node of release 0.3.
+//! What users and settings need while the cluster has a node of release 0.3.
 
 use crate::api::Api;
-use crate::api::queues::older::require_upgrade;
+use crate::api::cluster::upgrade::require_upgrade;
 use bifro_api_types::Problem;
 
 /// How the hashes begin that 0.3 can check.
@@ -13,4 +13,10 @@ pub(super) fn check_hashes<'a>(api: &Api, hashes: impl IntoIterator<Item = &'a s
         return Ok(());
     }
     require_upgrade(api, "this kind of password hash")
+}
+
+/// Refuses settings of a tenant or a plan that a member would ignore.
+pub(super) fn check_settings(api: &Api, changes: &crate::tenants::Overrides) -> Result<(), Problem> {
+    let is_set = |key: &&str| changes.get(*key).is_some_and(|value| !value.is_null());
+    ["auto_subscribe", "response_information"].into_iter().find(is_set).map_or(Ok(()), |key| require_upgrade(api, key))
 }

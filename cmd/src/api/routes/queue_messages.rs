@@ -2,9 +2,10 @@
 
 use super::queues::{find_own, find_whole, named, on_each};
 use super::{Answer, Route, serve};
+use crate::api::cluster::upgrade::require_upgrade;
 use crate::api::message::show_entry;
 use crate::api::queues::status::Status;
-use crate::api::queues::{PartitionKey, QueueKey, Replay, change, note_of, older, random, read, skip_job};
+use crate::api::queues::{PartitionKey, QueueKey, Replay, change, note_of, random, read, skip_job};
 use crate::api::{Api, clock};
 use crate::config::queues::Shape;
 use bifro_api_types::keys::Principal;
@@ -118,7 +119,7 @@ async fn replay_kept(api: Arc<Api>, who: Principal, Body(request): Body<KeptRepl
     if target.is_none() && api.queues.catalog().get(&key).is_none_or(|declared| declared.shape.terms.keep_s == 0) {
         return Err(Problem::conflict("the queue keeps no delivered messages: declare it with keep_s"));
     }
-    older::require_upgrade(&api, "a replay")?;
+    require_upgrade(&api, "a replay")?;
     let micros = |at: Timestamp| at.0.saturating_mul(1_000);
     let id = id.unwrap_or_else(|| format!("{:016x}", random()));
     Replay { id, received_us: micros(since)..until.map_or(u64::MAX, micros), sources, target }.advance(&api).await

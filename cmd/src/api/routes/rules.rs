@@ -4,7 +4,7 @@ use super::{Answer, Route, serve};
 use crate::accounts::{Key, check_rules};
 use crate::api::access::Permissions;
 use crate::api::accounts::Writing;
-use crate::api::queues::older::require_upgrade;
+use crate::api::cluster::upgrade::require_upgrade;
 use crate::api::selector::ANY_TOPIC;
 use crate::api::{Api, clock};
 use bifro_api_types::keys::Principal;

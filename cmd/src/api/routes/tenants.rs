@@ -5,7 +5,6 @@ use crate::accounts::Accounts;
 use crate::api::access::Permissions;
 use crate::api::calls::Call;
 use crate::api::local::Local;
-use crate::api::queues::older;
 use crate::api::{Api, clock, deletion, figures, replication, usage};
 use crate::directory::{Record, SETTINGS, bans};
 use crate::tenants::{CREATED_AT, Overrides, flatten};
@@ -134,7 +133,7 @@ async fn show_tenant(api: Arc<Api>, who: Principal, Query(query): Query<TenantQu
 
 /// All settings of a tenant or a plan, once these changes are made.
 pub(super) fn changed_settings(api: &Api, mut all: Overrides, changes: &Overrides) -> Result<Overrides, Problem> {
-    older::check_settings(api, changes)?;
+    super::older::check_settings(api, changes)?;
     let known = api.local.policies.explain("");
     let is_known = |key: &String| known.iter().any(|(known, ..)| known == key);
     if let Some((key, _)) =

@@ -15,6 +15,7 @@ use bifro_api_types::users::{LoginVerdict, TrialLogin, route};
 use bifro_core::client::{ClientInfo, Version};
 use bifro_core::plugin::{Action, AuthOutcome, AuthRequest, ClientCertificate, Effect, Rule};
 use bifro_core::tenant::DEFAULT_TENANT;
+use bifro_net::stage::server_name;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -54,7 +55,7 @@ fn request_of(listeners: &[(&str, String)], login: TrialLogin) -> Answer<AuthReq
         username: login.username.map(Into::into),
         password: login.password.map(|password| password.into_bytes().into()),
         certificate,
-        server_name: login.server_name.map(|name| name.to_ascii_lowercase().into()),
+        server_name: login.server_name.and_then(|name| server_name(name.as_bytes())),
         tenant: None,
         enhanced: None,
     })
