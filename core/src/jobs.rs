@@ -22,7 +22,7 @@ pub struct JobTerms {
     pub retry_delay: Duration,
     /// The unanswered jobs of one worker at most.
     pub window: u16,
-    /// A worker begins with one job, and gets only as many as it could handle one after the other in a short time.
+    /// A worker that is slow with a suspect gets only as many jobs as it handles in a short time.
     pub is_paced: bool,
 }
 

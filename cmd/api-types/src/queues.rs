@@ -76,7 +76,7 @@ pub struct QueueConfig {
     /// The pause before the first retry of a job. It doubles up to six times. Default: 1000.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retry_delay_ms: Option<u32>,
-    /// The most jobs that a worker has at once. Default: 1 to 64, by its pace.
+    /// The most jobs that a worker has at once. Default: 64, or fewer if they prove too many.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub jobs_per_worker: Option<u16>,
 }

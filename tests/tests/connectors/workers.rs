@@ -20,9 +20,6 @@ pub(crate) fn declaration() -> Value {
     json!({ "name": "jobs", "filters": ["jobs/#"] })
 }
 
-/// Further keys, for a worker that takes several jobs before it answers one.
-const AT_ONCE: &str = "partitions = 1\njobs_per_worker = 8\n";
-
 pub(crate) fn worker(node: &Broker, version: Version, client_id: &str) -> Client {
     let mut client = Client::connect(node.tcp(), version, client_id);
     assert_eq!(client.subscribe("$queue/jobs", QoS::AtLeastOnce), 1);
@@ -287,7 +284,7 @@ fn a_key_that_fills_the_room_for_open_jobs_is_reported() {
 
 #[test]
 fn a_missing_acknowledgement_times_out_although_a_later_one_has_come() {
-    let node = nodes::one(&format!("{JOBS}{AT_ONCE}ack_timeout_s = 2\nretry_delay_ms = 1\n"), &[]);
+    let node = nodes::one(&format!("{JOBS}partitions = 1\nack_timeout_s = 2\nretry_delay_ms = 1\n"), &[]);
     publish(&node, jobs(0..2));
     let mut client = worker(&node, Version::V5, "forgetful");
     assert_eq!([job(&client.recv()).1, job(&client.recv_publish()).1], [0, 1]);
@@ -299,7 +296,7 @@ fn a_missing_acknowledgement_times_out_although_a_later_one_has_come() {
 
 #[test]
 fn a_busy_worker_holds_up_only_its_own_job() {
-    let node = nodes::one(JOBS, &[]);
+    let node = nodes::one(&format!("{JOBS}jobs_per_worker = 1\n"), &[]);
     publish(&node, (0..200).map(|number| (format!("jobs/{number}"), number.to_string())));
     let mut busy = worker(&node, Version::V311, "busy");
     job(&busy.recv());
@@ -310,7 +307,7 @@ fn a_busy_worker_holds_up_only_its_own_job() {
 
 #[test]
 fn skip_gives_up_the_job_that_is_retried_and_not_an_older_one() {
-    let node = nodes::one(&format!("{JOBS}{AT_ONCE}retry_delay_ms = 600000\n"), &[]);
+    let node = nodes::one(&format!("{JOBS}partitions = 1\nretry_delay_ms = 600000\n"), &[]);
     publish(&node, jobs(0..2));
     let mut client = worker(&node, Version::V5, "worker");
     let [slow, bad] = [client.recv(), client.recv()];
@@ -328,7 +325,7 @@ fn skip_gives_up_the_job_that_is_retried_and_not_an_older_one() {
 /// The worker's node dies too, so only the partition can know.
 #[test]
 fn the_count_of_deliveries_and_finished_jobs_survive_a_failover() {
-    let mut nodes = nodes::three(&format!("{JOBS}{AT_ONCE}retry_delay_ms = 1\n"), &[]);
+    let mut nodes = nodes::three(&format!("{JOBS}partitions = 1\nretry_delay_ms = 1\n"), &[]);
     publish(&nodes[0], jobs(0..2));
     let victim = nodes.remove(leader_of_jobs(&nodes));
     let mut doomed = worker(&victim, Version::V5, "doomed");
@@ -346,7 +343,7 @@ fn the_count_of_deliveries_and_finished_jobs_survive_a_failover() {
 
 #[test]
 fn a_planned_change_of_leader_repeats_no_job() {
-    let mut nodes = nodes::three(&format!("{JOBS}{AT_ONCE}"), &[]);
+    let mut nodes = nodes::three(&format!("{JOBS}partitions = 1\n"), &[]);
     publish(&nodes[0], jobs(0..4));
     let leader = nodes.remove(leader_of_jobs(&nodes));
     let mut client = worker(&nodes[0], Version::V5, "worker");

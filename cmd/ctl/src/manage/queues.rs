@@ -143,7 +143,7 @@ struct Keys {
     /// The pause before the first retry of a job. It doubles up to six times. Default: 1000.
     #[arg(long, value_name = "N")]
     retry_delay_ms: Option<u32>,
-    /// The most jobs that a worker has at once. Default: 1 to 64, by its pace.
+    /// The most jobs that a worker has at once. Default: 64, or fewer if they prove too many.
     #[arg(long, value_name = "N")]
     jobs_per_worker: Option<u16>,
 }

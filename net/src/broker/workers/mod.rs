@@ -172,7 +172,8 @@ impl Broker {
 
     /// Disconnects a worker that hangs, so that it does not handle jobs after another one has.
     pub(super) fn dismiss_worker(&mut self, slot: Slot) {
-        let detail = "the worker has not acknowledged its jobs within the queue's ack_timeout_s";
+        let detail = "the worker has not acknowledged its jobs within the queue's ack_timeout_s: \
+                      if it is only slow, lower jobs_per_worker";
         let event = Event::of(EventKind::ByServer, None, detail);
         self.clients.with_session(slot, |session, cx, out| session.put_out(cx, Reason::QUOTA_EXCEEDED, event, out));
     }

@@ -2,14 +2,12 @@
 //!
 //! Many workers handle their jobs one after the other. So the time of a job runs only while it is the oldest.
 //!
-//! **Pace.** Some libraries send no PUBACK while they have jobs to read. So a worker begins with one job, and gets only
-//! as many as it can finish well within the time for one.
-//!
 //! **Trial.** A worker that disconnects after an answer may have planned that, or the next job may have ended it. To
 //! find out, a job to which that happens repeatedly is sent only after the worker has had time to leave.
 
 use super::Job;
-use super::limits::{LEAVING_TIME, STAYING_ANSWERS, STOCK_DIVISOR, STOCK_TIME_MAX, TRIAL_DELIVERY};
+use super::limits::{LEAVING_TIME, STAYING_ANSWERS, TRIAL_DELIVERY};
+use super::pace::Pace;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use bifro_core::ids::InboxSeq;
@@ -57,8 +55,8 @@ pub(super) struct Desk {
     advanced_at: Instant,
     newest_answered: Option<InboxSeq>,
     answers: u64,
-    /// The jobs that its pace allows besides the oldest.
-    stock: usize,
+    /// Known from a suspect, until the worker answers out of order.
+    pace: Option<Pace>,
 }
 
 impl Desk {
@@ -87,7 +85,8 @@ impl Desk {
         let (count, may_leave) = (self.sent.len(), self.trial_at().is_some_and(|at| now < at));
         let task = self.waiting.pop_front_if(|next| {
             let Some(oldest) = self.sent.front() else { return !may_leave };
-            let has_room = count + self.overdue.len() < next.window.into() && (count <= self.stock || !next.is_paced);
+            let keeps_pace = !next.is_paced || self.pace.is_none_or(|pace| count < pace.jobs.into());
+            let has_room = count + self.overdue.len() < next.window.into() && keeps_pace;
             has_room && !oldest.task.job.is_suspect && !next.job.is_suspect
         })?;
         let ticket = InboxSeq(InboxSeq::FIRST_TICKET.0 + self.tickets_used);
@@ -119,24 +118,26 @@ impl Desk {
         self.newest_answered = self.newest_answered.max(Some(ticket));
         let sent = self.sent.remove(at)?;
         if matches!(fate, Fate::Done | Fate::Failed(Failure::Refused(_))) {
-            self.note_answer(now, &sent);
+            self.answers += 1;
+            self.pace = if at == 0 { self.pace_after(now, &sent) } else { None };
         }
         Some(sent.task)
     }
 
-    fn note_answer(&mut self, now: Instant, sent: &Sent) {
-        self.answers += 1;
-        self.stock = (self.stock + 1).min(sent.task.window.into());
-        // A job that was overtaken has not made others wait.
-        if self.newest_answered == Some(sent.ticket) {
-            let time = STOCK_TIME_MAX.min(sent.task.ack_timeout / STOCK_DIVISOR);
-            let fitting = sent.depth as u128 * time.as_micros() / now.since(sent.at).as_micros().max(1);
-            self.stock = self.stock.min(fitting.saturating_sub(1) as usize);
+    fn pace_after(&self, now: Instant, Sent { at, depth, task, .. }: &Sent) -> Option<Pace> {
+        let took = now.since(*at);
+        let mut pace = self.pace.or((task.is_paced && task.job.is_suspect).then_some(Pace::UNKNOWN))?;
+        if task.job.is_suspect {
+            pace.alone = pace.alone.max(took);
         }
+        pace.adjust(*depth, took, task.ack_timeout);
+        Some(pace)
     }
 
     pub(super) fn deadline(&self) -> Option<Instant> {
-        self.sent.front().map(|oldest| oldest.at.max(self.advanced_at) + oldest.task.ack_timeout)
+        // The answer may be held back until the next job is done.
+        let held = self.pace.filter(|_| self.sent.len() > 1).map_or(Duration::ZERO, |pace| pace.alone);
+        self.sent.front().map(|oldest| oldest.at.max(self.advanced_at) + oldest.task.ack_timeout + held)
     }
 
     /// Gives up the oldest job, if the client has answered a later one and keeps room for more. Otherwise it hangs.

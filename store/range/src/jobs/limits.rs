@@ -35,6 +35,9 @@ pub(super) const STOCK_DIVISOR: u32 = 3;
 /// And for this time at most, because its pings wait behind its jobs. The usual Keep Alive is a minute.
 pub(super) const STOCK_TIME_MAX: Duration = Duration::from_secs(20);
 
+/// With fewer jobs, a paced worker could never show that it runs them in parallel.
+pub(super) const PACED_JOBS_MIN: u16 = 2;
+
 /// From this delivery on, a suspect is on trial. It has been sent with other jobs, and alone.
 pub(super) const TRIAL_DELIVERY: u32 = 3;
 

@@ -19,6 +19,7 @@ mod dispatcher;
 mod keys;
 pub mod limits;
 mod message;
+mod pace;
 mod pool;
 #[cfg(test)]
 mod tests;

@@ -42,7 +42,7 @@ impl Rig {
         rig.0.set_offers(at(0), CONN, TenantIdx(0), vec![(offer, terms)]);
         assert_eq!(rig.order(0, 1, Order::Greet), [&format!("offers {window}"), "p0t1:"]);
         assert_eq!(rig.order(1, 1, Order::Greet), ["p1t1:"]);
-        let sent = format!("send {:?}", Vec::from_iter(0..count.min(if terms.is_paced { 1 } else { window })));
+        let sent = format!("send {:?}", Vec::from_iter(0..count.min(window)));
         assert_eq!(rig.order(0, 1, Order::Take((0..count).map(job).collect())), [sent]);
         rig
     }
@@ -138,32 +138,58 @@ fn a_lost_link_and_a_stop_of_the_broker_blame_no_job() {
     assert_eq!(rig.call(|crew| crew.close(at(0), CONN, Departure::SentAway)), ["offers 0", "p0t1: 0 Returned", "gone"]);
 }
 
+/// A worker that has had a suspect for `job_ms`.
+fn after_a_suspect(terms: JobTerms, job_ms: u64) -> Rig {
+    let mut rig = Rig::with(terms, 64, 1);
+    rig.finish(0, 0, Fate::Done);
+    assert_eq!(rig.order(0, 1, Order::Take(vec![Job { is_suspect: true, ..job(1) }])), ["send [1]"]);
+    assert_eq!(rig.order(0, 1, Order::Take((2..=u8::MAX).cycle().take(998).map(job).collect())), NOTHING);
+    assert_eq!(rig.wait(job_ms), NOTHING);
+    rig
+}
+
+fn count_sent(effects: &[String]) -> u64 {
+    effects.iter().filter_map(|effect| effect.strip_prefix("send")).flat_map(|jobs| jobs.split(',')).count() as u64
+}
+
 /// The worker answers only when it has done all jobs that it has.
 #[test]
-fn a_paced_worker_has_no_more_jobs_than_it_can_do_in_time() {
-    for (timeout_s, job_ms, expected) in [(60, 1, 64), (60, 5_000, 4), (60, 35_000, 1), (3, 2_000, 1), (900, 5_000, 4)]
-    {
-        let mut rig = Rig::with(JobTerms { is_paced: true, ack_timeout: timeout_s * SECOND, ..TERMS }, 64, 200);
-        let (mut held, mut most) = (0..1, 0);
+fn after_a_suspect_a_worker_has_as_many_jobs_as_it_can_do_in_time() {
+    for (timeout_s, job_ms, threads, expected) in [
+        (60, 1, 1, 64),
+        (60, 5_000, 1, 4),
+        (900, 5_000, 1, 4),
+        (60, 35_000, 1, 2),
+        (3, 2_000, 1, 2),
+        (60, 35_000, 8, 16),
+        (60, 55_000, 64, 64),
+    ] {
+        let mut rig = after_a_suspect(JobTerms { is_paced: true, ack_timeout: timeout_s * SECOND, ..TERMS }, job_ms);
+        let (mut held, mut ms, mut most) = (1..2_u64, 0, 0);
         while !held.is_empty() {
-            let (ms, mut sent) = (held.end * job_ms, held.end);
+            ms += (held.end - held.start).div_ceil(threads) * job_ms;
             assert_eq!(rig.wait(ms), NOTHING);
-            for effect in held.clone().flat_map(|nth| rig.finish(ms, nth, Fate::Done)) {
-                sent += effect.strip_prefix("send").map_or(0, |jobs| jobs.split(',').count() as u64);
-            }
-            (most, held) = (most.max(sent - held.end), held.end..sent);
+            let sent: u64 = held.clone().map(|nth| count_sent(&rig.finish(ms, nth, Fate::Done))).sum();
+            (most, held) = (most.max(sent), held.end..held.end + sent);
         }
-        assert!(held.end == 200 && (expected / 2..=expected).contains(&most), "{job_ms} ms: {most} jobs");
+        assert!(held.end == 1_000 && (expected / 2..=expected).contains(&most), "{job_ms} ms: {most} jobs");
     }
 }
 
 #[test]
-fn an_expired_job_says_nothing_about_the_pace_and_an_overtaken_one_does_not_lower_it() {
-    let mut rig = Rig::with(JobTerms { is_paced: true, ..TERMS }, 64, 9);
-    assert_eq!(rig.finish(0, 0, Fate::Expired)[1], "send [1]");
-    assert_eq!(rig.finish(0, 1, Fate::Done)[1], "send [2, 3]");
-    assert_eq!(rig.finish(0, 3, Fate::Done)[1], "send [4, 5]");
-    assert_eq!(rig.finish(900, 2, Fate::Done)[1], "send [6, 7]");
+fn a_slow_worker_keeps_its_whole_window_unless_a_suspect_has_shown_its_pace() {
+    let paced = JobTerms { is_paced: true, ..TERMS };
+    assert_eq!(Rig::with(paced, 64, 99).finish(900, 0, Fate::Done)[1], "send [64]");
+    for (terms, fate, expected) in [(paced, Fate::Done, 2), (paced, Fate::Expired, 64), (TERMS, Fate::Done, 64)] {
+        assert_eq!(count_sent(&after_a_suspect(terms, 900).finish(900, 1, fate)), expected);
+    }
+}
+
+#[test]
+fn an_answer_out_of_order_gives_the_whole_window_back() {
+    let mut rig = after_a_suspect(JobTerms { is_paced: true, ..TERMS }, 900);
+    assert_eq!(rig.finish(900, 1, Fate::Done)[1], "send [2, 3]");
+    assert_eq!(count_sent(&rig.finish(1_800, 3, Fate::Done)), 63);
 }
 
 #[test]
