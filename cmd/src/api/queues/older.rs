@@ -37,10 +37,13 @@ fn new_feature(definition: &Definition) -> Option<String> {
         .or_else(|| has_new_placeholder(&config.to_string()).then(|| "this form of placeholder".to_owned()))
 }
 
-/// 0.3 would take a conversion or a quoted key for a part of a JSON key, and find no value.
+/// 0.3 would refuse a new name. It would take a conversion or a quoted key for a part of a JSON key, and find no value.
 fn has_new_placeholder(json: &str) -> bool {
     let mut names = json.split("${").skip(1).filter_map(|rest| rest.split('}').next());
-    names.any(|name| name.starts_with("time_ns") || ["|", "['", "[\\\""].iter().any(|sign| name.contains(sign)))
+    names.any(|name| {
+        ["time_ns", "raw.", "json["].iter().any(|start| name.starts_with(start))
+            || ["|", "['", "[\\\""].iter().any(|sign| name.contains(sign))
+    })
 }
 
 /// Refuses a declaration that a member could not read.
@@ -127,7 +130,10 @@ mod tests {
 
     #[test]
     fn new_placeholders_need_the_upgrade() {
-        let bodies = ["${json.ts|unix_s}", "${json[\"a.b\"]}", "${time_ns}", "${json.time_ns}|[\"${topic}\"]"];
-        assert_eq!(bodies.map(|body| has_new_placeholder(&json!(body).to_string())), [true, true, true, false]);
+        let is_new = |body: &str| has_new_placeholder(&json!(body).to_string());
+        for body in ["${json.ts|unix_s}", "${json.a[\"b.c\"]}", "${json[0]}", "${time_ns}", "${raw.payload}"] {
+            assert!(is_new(body), "{body}");
+        }
+        assert!(!is_new("${json.time_ns}|[\"${topic}\"]"));
     }
 }
