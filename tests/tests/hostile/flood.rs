@@ -42,15 +42,16 @@ fn row_04_qos2_flood_with_one_packet_id_and_no_pubrel_is_one_message() {
         assert_eq!(witness.subscribe(&topic, QoS::ExactlyOnce), 2);
         let mut client = arena.client(version, "offender");
         let burst = publish_qos2(version, &topic, 1).repeat(500);
-        let mut pubrecs = 0;
-        for _ in 0..20 {
+        // PINGRESP can overtake only the first PUBREC, which waits for the witness's shard.
+        client.send_bytes(&burst);
+        assert!(matches!(client.recv().packet(), Packet::PubRec(_)));
+        let mut pubrecs = 1;
+        for _ in 1..20 {
             client.send_bytes(&burst);
             pubrecs += count_pubrecs(&mut client);
         }
-        assert!((1..=10_000).contains(&pubrecs), "{pubrecs} PUBRECs");
+        assert!((9_501..=10_000).contains(&pubrecs), "{pubrecs} PUBRECs");
         witness.recv_publish();
-        // The first PUBRECs may still have been on their way.
-        count_pubrecs(&mut client);
         let id = PacketId::MIN;
         client.ack(AckKind::PubRel, id);
         assert!(

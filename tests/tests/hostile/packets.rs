@@ -7,7 +7,7 @@ use bifro_core::message::QoS;
 use bifro_mqtt::packet::{Packet, PacketId};
 use bifro_mqtt::reason::Reason;
 use bifro_tests::client::AckKind;
-use bifro_tests::{Client, ConnectOptions};
+use bifro_tests::{Client, ConnectOptions, until};
 
 /// [MQTT-4.8.0-1] [MQTT5-4.13.1-1]
 #[test]
@@ -271,7 +271,8 @@ fn row_13_an_unsubscribe_right_behind_its_subscribe_leaves_neither_unanswered() 
         client.expect_silence();
     }
     let mut client = arena.client(Version::V5, "publisher");
-    assert_eq!(client.publish_acked("row13/49", b""), Reason::NO_MATCHING_SUBSCRIBERS);
+    // UNSUBACK does not wait for the shard that has the route.
+    until("the route is gone", || client.publish_acked("row13/49", b"") == Reason::NO_MATCHING_SUBSCRIBERS);
     arena.check();
     arena.finish(16 * MIB);
 }

@@ -49,7 +49,7 @@ fn has_stayed(client: &mut Client, number: usize) -> bool {
 fn row_17_of_a_hundred_connections_with_one_client_id_exactly_one_stays() {
     let mut arena = Arena::new();
     for round in 0..2 {
-        let address = arena.tcp();
+        let (address, before) = (arena.tcp(), arena.broker.metric("bifro_connections_accepted_total"));
         let threads: Vec<_> = (0..10)
             .map(|thread| {
                 thread::spawn(move || {
@@ -66,6 +66,8 @@ fn row_17_of_a_hundred_connections_with_one_client_id_exactly_one_stays() {
             .collect();
         let mut contenders: Vec<(usize, Client)> =
             threads.into_iter().flat_map(|thread| thread.join().expect("all can connect")).collect();
+        // Until then, one connection may be left only because its rivals wait in the backlog.
+        arena.broker.wait_for_metric("bifro_connections_accepted_total", |accepted| accepted >= before + 100.0);
         arena.broker.wait_for_metric("bifro_sessions", |sessions| sessions == 3.0);
         arena.broker.wait_for_metric("bifro_connections", |connections| connections == 3.0);
         arena.check();
