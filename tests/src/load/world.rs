@@ -6,6 +6,9 @@ use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
+/// How long clients listen for duplicates after their last packet.
+const SILENCE: Duration = Duration::from_millis(500);
+
 #[derive(Clone, Copy, Debug)]
 enum Role {
     Publisher(usize),
@@ -175,20 +178,23 @@ impl World {
         }
     }
 
-    /// Turns until nothing has come for `silence`.
-    pub fn run_until_silent(&mut self, silence: Duration) {
-        self.progress = Instant::now();
-        while self.progress.elapsed() < silence {
-            self.turn();
-        }
-    }
-
-    /// Compares the history with what was promised.
+    /// Runs rounds until no promised message is missing, and then compares the history with the promises.
     ///
     /// # Panics
     /// If a promise was broken.
-    pub fn expect_kept(&self, promises: &[Promise]) {
-        let violations = check(&self.history, promises);
+    pub fn expect_kept(&mut self, promises: &[Promise]) {
+        self.progress = Instant::now();
+        let violations = loop {
+            self.turn();
+            if self.progress.elapsed() < SILENCE {
+                continue;
+            }
+            let violations = check(&self.history, promises);
+            let is_incomplete = violations.iter().any(|violation| matches!(violation, Violation::Lost { .. }));
+            if !is_incomplete || self.progress.elapsed() >= crate::PATIENCE {
+                break violations;
+            }
+        };
         let shown = &violations[..violations.len().min(10)];
         let (seed, count) = (self.seed, violations.len());
         assert!(violations.is_empty(), "seed {seed:#x}: {count} violations: {shown:#?}\n{}", self.story(shown));

@@ -125,9 +125,8 @@ impl Killing {
     fn end(mut self, broker: &Broker, rounds: u32) {
         self.world.publishers.iter_mut().for_each(Publisher::stop);
         self.world.run_until("all acknowledged", |world| world.publishers.iter().all(Publisher::is_done));
-        self.world.run_until_silent(Duration::from_millis(500));
         self.world.expect_kept(&self.promises);
-        assert_eq!(broker.metric("bifro_inbox_messages"), 0.0, "everything was consumed");
+        self.world.run_until("everything is consumed", |_| broker.metric("bifro_inbox_messages") == 0.0);
         let received: u64 = self.world.subscribers.iter().map(|subscriber| subscriber.received).sum();
         let slowest = self.recoveries.iter().max().copied().unwrap_or_default();
         eprintln!("{} kills, {received} messages received, slowest start {slowest:?}", self.recoveries.len());

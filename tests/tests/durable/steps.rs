@@ -5,7 +5,7 @@ use bifro_core::client::Version::V311;
 use bifro_core::message::QoS::{AtMostOnce, ExactlyOnce};
 use bifro_mqtt::packet::{Packet, PacketId, Publish, PublishProperties};
 use bifro_tests::client::AckKind;
-use bifro_tests::{Broker, Client, ConnectOptions};
+use bifro_tests::{Broker, Client, ConnectOptions, until};
 use std::time::Duration;
 
 fn repeat(client: &mut Client, id: PacketId, payload: &[u8]) {
@@ -143,13 +143,14 @@ fn publishes_that_a_kill_interrupts_come_to_one_member_of_a_group_when_they_are_
             assert!(matches!(publisher.recv().packet(), Packet::PubComp(ack) if ack.packet_id == id));
         }
     }
-    let mut received = Vec::new();
-    for options in &members {
-        let (mut member, _) = Client::connect_with(broker.tcp(), options);
-        received.extend(member.drain_exactly_once(Duration::from_millis(200)));
-    }
-    received.sort_unstable();
     let published: Vec<_> = (0..ROUNDS).flat_map(|round| (0..UNDER_WAY).map(move |n| vec![round, n])).collect();
+    let mut members = Vec::from_iter(members.iter().map(|options| Client::connect_with(broker.tcp(), options).0));
+    let mut received = Vec::new();
+    until("the members have all messages", || {
+        received.extend(members.iter_mut().flat_map(|member| member.drain_exactly_once(Duration::from_millis(200))));
+        received.len() >= published.len()
+    });
+    received.sort_unstable();
     assert_eq!(received, published);
 }
 

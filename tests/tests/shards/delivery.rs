@@ -7,7 +7,6 @@ use bifro_core::rng::Prng;
 use bifro_tests::Broker;
 use bifro_tests::history::{Guarantee, Promise};
 use bifro_tests::load::{Publisher, Subscriber, Subscription, World, for_each_seed};
-use std::time::Duration;
 
 const PUBLISHERS: u32 = 60;
 const SUBSCRIBERS: u32 = 140;
@@ -99,7 +98,6 @@ fn deliver(broker: &Broker, seed: u64) {
         });
     }
     world.run_until("all back", |world| world.subscribers.iter().all(Subscriber::is_ready));
-    world.run_until_silent(Duration::from_millis(500));
     world.expect_kept(&promises);
     let received: u64 = world.subscribers.iter().map(|subscriber| subscriber.received).sum();
     assert!(received > u64::from(PUBLISHERS * MESSAGES * 10), "only {received} messages came, seed {seed:#x}");

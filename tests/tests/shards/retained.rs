@@ -8,13 +8,12 @@ use bifro_tests::history::Mark;
 use bifro_tests::load::{for_each_seed, version_of};
 use bifro_tests::{Broker, Client};
 use std::collections::HashMap;
-use std::time::Duration;
 
 const TOPICS: u32 = 20;
 const WRITERS: u32 = 8;
 const WRITES: u32 = 120;
 const READERS: u32 = 8;
-const SILENCE: Duration = Duration::from_millis(400);
+const END: &[u8] = b"end";
 
 fn topic(seed: u64, number: u32) -> String {
     format!("kept/{seed:x}/{number}")
@@ -28,8 +27,7 @@ fn write(client: &mut Client, topic: &str, payload: &[u8], seed: u64) {
     assert!(!ack.reason.is_error(), "seed {seed:#x}: {received:?}");
 }
 
-/// The retained messages that new subscribers receive, by topic. Retained messages come after the SUBACK, and nothing
-/// marks the last one; so all readers subscribe first, and each is read until nothing has come for a while.
+/// The retained messages that new subscribers receive, by topic. A live message follows them, and marks their end.
 fn read(broker: &Broker, seed: u64) -> Vec<HashMap<String, Vec<u8>>> {
     let subscribe = |reader: u32| {
         let name = format!("reader{seed:x}-{reader}");
@@ -37,15 +35,19 @@ fn read(broker: &Broker, seed: u64) -> Vec<HashMap<String, Vec<u8>>> {
         client.subscribe(&format!("kept/{seed:x}/#"), QoS::AtMostOnce);
         client
     };
-    let readers: Vec<_> = (0..READERS).map(subscribe).collect();
+    let mut readers: Vec<_> = (0..READERS).map(subscribe).collect();
+    readers[0].publish(&topic(seed, TOPICS), END, QoS::AtMostOnce, false);
     readers.into_iter().map(|client| read_all(client, seed)).collect()
 }
 
 fn read_all(mut client: Client, seed: u64) -> HashMap<String, Vec<u8>> {
     let mut found = HashMap::new();
-    while let Some(received) = client.recv_within(SILENCE) {
-        let received = received.expect("the connection stays");
+    loop {
+        let received = client.recv();
         let Packet::Publish(publish) = received.packet() else { panic!("seed {seed:#x}: {received:?}") };
+        if publish.payload == END {
+            break;
+        }
         assert!(publish.retain, "[MQTT-3.3.1-8]: {publish:?}");
         let twice = found.insert(publish.topic.to_owned(), publish.payload.to_vec());
         assert!(twice.is_none(), "seed {seed:#x}: {} came twice", publish.topic);

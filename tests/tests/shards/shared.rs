@@ -7,7 +7,6 @@ use bifro_tests::Broker;
 use bifro_tests::history::{Event, Guarantee, Promise};
 use bifro_tests::load::{Publisher, Subscriber, Subscription, World, for_each_seed};
 use std::collections::{HashMap, HashSet};
-use std::time::Duration;
 
 const PUBLISHERS: u32 = 16;
 const MESSAGES: u32 = 150;
@@ -47,7 +46,6 @@ fn each_message_goes_to_exactly_one_member_of_each_group_over_both_shards() {
         world.run_until("all subscribed", |world| world.subscribers.iter().all(Subscriber::is_ready));
         add_publishers(&mut world, &prefix, |n| QoS::from_bits((n % 2 + 1) as u8).expect("1 or 2"));
         world.run_until("all published", |world| world.publishers.iter().all(Publisher::is_done));
-        world.run_until_silent(Duration::from_millis(300));
         let once = Guarantee::ExactlyOnce;
         let all = promises(0, once, false).chain(promises(1, once, false)).chain(promises(2, once, true));
         world.expect_kept(&all.collect::<Vec<_>>());
@@ -116,7 +114,6 @@ fn come_and_go(broker: &Broker, seed: u64) {
     for guest in guests {
         world.depart(guest);
     }
-    world.run_until_silent(Duration::from_millis(500));
     world.expect_kept(&promises(0, Guarantee::AtLeastOnce, false).collect::<Vec<_>>());
 }
 
@@ -134,7 +131,6 @@ fn an_ordered_group_keeps_each_publishers_order_at_every_qos() {
         world.run_until("all subscribed", |world| world.subscribers.iter().all(Subscriber::is_ready));
         add_publishers(&mut world, &prefix, |n| QoS::from_bits((n % 3) as u8).expect("0 to 2"));
         world.run_until("all published", |world| world.publishers.iter().all(Publisher::is_done));
-        world.run_until_silent(Duration::from_millis(300));
         world.expect_kept(&promises(0, Guarantee::ExactlyOnce, true).collect::<Vec<_>>());
     });
 }
