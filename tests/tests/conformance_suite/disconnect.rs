@@ -2,7 +2,7 @@
 
 use super::suite::{
     ALL, AT_MOST_ONCE, LASTING_S, anybody, block, broker, expect_payload, frame, join, lasting, name, pass,
-    publish_packet, resume,
+    publish_packet, resume, until_detached,
 };
 use bifro_core::client::Version;
 use bifro_mqtt::packet::{Disconnect, Packet};
@@ -93,6 +93,7 @@ fn disconnect_may_change_the_session_expiry() {
     let (client, present) = resume(&options);
     assert!(present, "still there");
     leave(client, 1);
+    until_detached(&options);
     pass(Duration::from_millis(1_300));
     let (client, present) = resume(&options);
     assert!(!present, "expired");

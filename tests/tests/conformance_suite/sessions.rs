@@ -2,7 +2,7 @@
 
 use super::suite::{
     ALL, AT_LEAST_ONCE, AT_MOST_ONCE, EXACTLY_ONCE, LASTING_S, STANDARD, anybody, at_once, block, broker,
-    expect_payload, join, lasting, name, pass, resume,
+    expect_payload, join, lasting, name, pass, resume, until_detached,
 };
 use bifro_core::client::Version;
 use bifro_mqtt::packet::Packet;
@@ -119,6 +119,7 @@ fn a_session_expires() {
     let (client, present) = resume(&options);
     assert!(present, "the interval runs from the end of the connection");
     drop(client);
+    until_detached(&options);
     pass(Duration::from_millis(1_500));
     let (mut client, present) = resume(&options);
     assert!(!present);

@@ -7,7 +7,9 @@ use bifro_core::message::QoS;
 use bifro_mqtt::packet::{Packet, PacketId, Publish, PublishProperties, SubscribeFilter};
 use bifro_mqtt::property::{Properties, PropertyId, PropertyWriter};
 use bifro_mqtt::reason::Reason;
-use bifro_tests::{Broker, Client, ConnectOptions, Received};
+use bifro_tests::api::Api;
+use bifro_tests::{Broker, Client, ConnectOptions, Received, until};
+use serde_json::json;
 use std::net::SocketAddr;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -352,6 +354,15 @@ pub(crate) fn subscribe_as(client: &mut Client, pattern: &str, qos: QoS, identif
 /// Waits out a time that a clause is about.
 pub(crate) fn pass(time: Duration) {
     std::thread::sleep(time);
+}
+
+/// Waits until a session has noticed the end of its connection. Its expiry interval begins only then.
+pub(crate) fn until_detached(options: &ConnectOptions) {
+    let session = json!({ "tenant": "default", "client_id": options.client_id });
+    until("the session has no connection", || {
+        let (status, session) = Api::of(broker()).call("GET /session", &session);
+        status == 404 || session["connected"] == false
+    });
 }
 
 /// Runs `test` for each version at the same time, for tests that have to wait.

@@ -126,7 +126,8 @@ fn a_clean_start_ends_the_session_for_the_next_process_too() {
 /// [MQTT5-4.1.0-2]
 #[test]
 fn a_session_expires_while_the_broker_is_down() {
-    let broker = Broker::start(2, "");
+    // Nothing confirms a DISCONNECT. With one range, the second CONNACK shows that the first client's is on disk.
+    let broker = Broker::start(1, "[store]\nranges = 1\n");
     let (client, _) = Client::connect_with(broker.tcp(), &lasting(V5, "short", 1));
     client.disconnect();
     let (client, _) = Client::connect_with(broker.tcp(), &lasting(V5, "long", 600));
