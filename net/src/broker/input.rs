@@ -39,7 +39,8 @@ impl Broker {
         if let Some(shaper) = &mut conn.activity.to_mut().shaper
             && shaper.received(bytes.len(), self.now)
         {
-            self.clients.slow_down(slot, PauseReasons::RATE);
+            self.clients.pause(slot, PauseReasons::RATE);
+            self.clients.schedule(slot);
         }
         if has_stages {
             self.receive_staged(slot, bytes);

@@ -77,7 +77,6 @@ impl Broker {
             self.clients.handle_deadline(slot);
             self.run_effects();
         }
-        self.clients.reassure(slot);
         self.clients.handle_shaper(slot);
         self.clients.end_throttle(slot);
         let Some(conn) = self.clients.conns.get(slot) else { return };

@@ -9,17 +9,15 @@ use bifro_tests::{Broker, Client, ConnectOptions, until};
 use serde_json::json;
 
 #[test]
-fn a_client_whose_ping_waits_behind_its_messages_gets_answers() {
+fn a_client_that_is_slowed_beyond_its_keep_alive_stays_and_gets_only_what_it_has_asked_for() {
     for limit in ["inbound_bytes_per_s_max", "quota.total_inbound_bytes_per_second"] {
-        let broker = Broker::start(1, &format!("[tenant_defaults]\nkeep_alive_min_s = 0\n{limit} = 200\n"));
+        let broker = Broker::start(1, &format!("[tenant_defaults]\nkeep_alive_min_s = 0\n{limit} = 2000\n"));
         let options = ConnectOptions { keep_alive: 2, ..ConnectOptions::new(Version::V5, "c") };
         let mut client = Client::connect_with(broker.tcp(), &options).0;
-        // That is enough for five minutes.
-        (0..600).for_each(|_| _ = client.publish("t", &[0; 100], QoS::AtMostOnce, false));
-        for _ in 0..2 {
-            client.send(&Packet::PingReq);
-            assert!(matches!(client.recv().packet(), Packet::PingResp), "{limit}");
-        }
+        // That takes four seconds.
+        (0..100).for_each(|_| _ = client.publish("t", &[0; 100], QoS::AtMostOnce, false));
+        client.publish("t", b"last", QoS::AtLeastOnce, false);
+        assert!(matches!(client.recv().packet(), Packet::PubAck(_)), "{limit}");
     }
 }
 

@@ -58,11 +58,6 @@ impl Session {
         self.keep_alive_s == 0 && self.is_held_up() && self.outbound.as_deref().is_some_and(owes)
     }
 
-    /// The Keep Alive in force; 0 = none.
-    pub const fn keep_alive_s(&self) -> u16 {
-        self.keep_alive_s
-    }
-
     /// One and a half Keep Alive after the last packet.
     fn keep_alive_deadline(&self) -> Option<Instant> {
         let keep_alive = Duration::from_secs(self.keep_alive_s.into());

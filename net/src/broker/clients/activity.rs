@@ -35,8 +35,6 @@ pub(crate) struct Activity {
     /// The next PUBLISH waits until then; see [`super::throttle`].
     pub(crate) throttled_until: Option<Instant>,
     pub(super) has_waited: bool,
-    /// When a client that is slowed down gets a PINGRESP; see [`super::backpressure`].
-    pub(super) reassure_at: Option<Instant>,
     /// The one request the session's handshake waits for; requests are numbered from 1.
     pub(super) awaited: Option<NonZeroU64>,
     /// An alarm that is in the timer wheel behind the next one, so that it is not scheduled again and again.
@@ -84,7 +82,6 @@ const IDLE: Activity = Activity {
     sends_to: 0,
     throttled_until: None,
     has_waited: false,
-    reassure_at: None,
     awaited: None,
     later_alarm: None,
     grace_until: None,
@@ -151,7 +148,6 @@ impl Empty for Activity {
             sends_to: 0,
             throttled_until: None,
             has_waited: _,
-            reassure_at: None,
             awaited: None,
             later_alarm: None,
             grace_until: None,

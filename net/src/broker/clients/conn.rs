@@ -221,7 +221,7 @@ impl Conn {
     #[inline]
     pub(crate) fn next_alarm(&mut self) -> Option<Instant> {
         let shaper = self.activity.shaper.as_deref().and_then(|shaper| earlier(shaper.receive_at, shaper.send_at));
-        let waits = earlier(earlier(shaper, self.activity.throttled_until), self.activity.reassure_at);
+        let waits = earlier(shaper, self.activity.throttled_until);
         let next = earlier(earlier(self.session_due_at(), self.activity.deadline.at()), waits)?;
         if self.alarm.is_some_and(|alarm| alarm <= next) {
             return None;

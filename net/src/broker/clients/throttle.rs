@@ -48,8 +48,9 @@ impl Clients {
                 let event = Event::of(EventKind::OutOfTenantResource, conn.session.client(), detail);
                 self.report(event.because_of(rate.setting()));
             }
+            self.schedule(slot);
         }
-        self.slow_down(slot, PauseReasons::SESSION);
+        self.pause(slot, PauseReasons::SESSION);
         true
     }
 
