@@ -3,8 +3,10 @@
 //! Both fail closed: an error, a timeout or an unreadable source denies.
 
 use crate::client::{Client, ClientInfo, Transport, Version};
-use crate::credentials::Credentials;
+use crate::credentials::{Credentials, Reliance};
 use crate::ids::ReqId;
+use crate::message::QoS;
+use crate::ports::GroupName;
 use crate::tenant::TenantName;
 use crate::time::{Calendar, Instant};
 use alloc::boxed::Box;
@@ -12,6 +14,7 @@ use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::net::SocketAddr;
+use core::time::Duration;
 
 /// What a client wants to do with a topic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -42,6 +45,34 @@ pub struct Rule {
     pub pattern: Box<str>,
 }
 
+/// How a client publishes or subscribes. A rule can depend on it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Manner<'a> {
+    /// The QoS of the message, or of the subscription.
+    pub qos: QoS,
+    /// Whether the message is to be retained.
+    pub retain: bool,
+    /// The shared group of the subscription, and whether it is ordered.
+    pub group: Option<(&'a str, bool)>,
+}
+
+impl<'a> Manner<'a> {
+    /// That of a published message.
+    pub const fn message(qos: QoS, retain: bool) -> Self {
+        Self { qos, retain, group: None }
+    }
+
+    /// That of a subscription.
+    pub const fn subscription(qos: QoS, group: Option<(&'a str, bool)>) -> Self {
+        Self { qos, retain: false, group }
+    }
+
+    /// As [`Manner::subscription`], for the group of a route.
+    pub fn member(qos: QoS, group: Option<&'a GroupName>) -> Self {
+        Self::subscription(qos, group.map(|group| (&*group.name, group.ordered)))
+    }
+}
+
 /// The result of a permission check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Verdict {
@@ -59,11 +90,17 @@ pub enum Verdict {
 /// Checks permissions from memory; called on shards, so it must not block.
 pub trait Authorizer: Send + Sync + core::fmt::Debug {
     /// May `client` do `action` on `topic`? `topic` is a topic filter for subscriptions (without any `$share` prefix)
-    /// and a topic name for publishing and for deliveries.
+    /// and a topic name for publishing and for deliveries. For a name, [`Verdict::Partly`] and [`Verdict::Beyond`] mean
+    /// that the answer depends on the [`Manner`].
     fn check(&self, client: &ClientInfo, action: Action, topic: &str) -> Verdict;
 
+    /// May `client` publish or receive the topic name `topic` in this manner?
+    fn permits(&self, client: &ClientInfo, action: Action, topic: &str, _manner: Manner<'_>) -> bool {
+        self.check(client, action, topic) == Verdict::Allowed
+    }
+
     /// May `client` subscribe to `filter`? A rule can allow a filter and its messages, but no narrower filter.
-    fn check_filter(&self, client: &ClientInfo, filter: &str) -> Verdict {
+    fn check_filter(&self, client: &ClientInfo, filter: &str, _manner: Manner<'_>) -> Verdict {
         self.check(client, Action::Subscribe, filter)
     }
 
@@ -71,9 +108,15 @@ pub trait Authorizer: Send + Sync + core::fmt::Debug {
     fn attach(&self, _client: &mut ClientInfo, _attributes: &[Arc<dyn Attributes>]) {}
 
     /// Why the login of `client` no longer holds, if this node knows that for certain. A revocation closes open
-    /// connections, so this is asked only for what outlives them: wills, and absent members of shared groups.
-    fn revocation(&self, _client: &ClientInfo) -> Option<&'static str> {
+    /// connections, so this is asked only for what outlives them: to publish a will, or to stay subscribed as an
+    /// absent member of a shared group.
+    fn revocation(&self, _client: &ClientInfo, _action: Action) -> Option<&'static str> {
         None
+    }
+
+    /// Whether this node has the changes of rights that are older than `age`, as far as it can get them.
+    fn is_current(&self, _age: Duration) -> bool {
+        true
     }
 }
 
@@ -116,7 +159,7 @@ pub struct AuthRequest {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ClientCertificate {
     /// The listener has verified this leaf certificate.
-    Der(Box<[u8]>),
+    Der(Box<[u8]>, Arc<Reliance>),
     /// A trusted proxy has verified a certificate with this Common Name.
     CommonName(Box<str>),
 }
@@ -124,13 +167,18 @@ pub enum ClientCertificate {
 impl ClientCertificate {
     /// The whole certificate, if it is known.
     pub fn der(&self) -> Option<&[u8]> {
-        if let Self::Der(der) = self { Some(der) } else { None }
+        if let Self::Der(der, _) = self { Some(der) } else { None }
+    }
+
+    /// What the listener has relied on, if it has verified the certificate itself.
+    pub fn reliance(&self) -> Option<Arc<Reliance>> {
+        if let Self::Der(_, reliance) = self { Some(reliance.clone()) } else { None }
     }
 
     /// All that is known, for the keys of caches.
     pub fn as_bytes(&self) -> &[u8] {
         match self {
-            Self::Der(der) => der,
+            Self::Der(der, _) => der,
             Self::CommonName(name) => name.as_bytes(),
         }
     }

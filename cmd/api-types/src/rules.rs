@@ -127,4 +127,7 @@ pub struct AccessDecision {
     pub partly: bool,
     /// The rule, ban or setting that decides.
     pub decided_by: String,
+    /// Why the answer may be another after a login. The other fields then tell only what the broker's rules say.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unknown: Option<String>,
 }

@@ -85,8 +85,9 @@ const COLUMNS = [
 ];
 
 /** @param {Schema<"AccessDecision">} decision */
-const Decision = ({ allowed, partly, decided_by }) => html`
-  <p class="notice ${!allowed ? "bad" : partly ? "warn" : "good"}">
+const Decision = ({ allowed, partly, decided_by, unknown }) => html`
+  <p class="notice ${unknown ? "warn" : !allowed ? "bad" : partly ? "warn" : "good"}">
+    ${unknown && html`<b>Unknown:</b> <${Text} text=${unknown} />. Without that:<br />`}
     <b>${!allowed ? "Denied" : partly ? "Allowed for some topics" : "Allowed"}:</b> <${Text} text=${decided_by} />
   </p>
 `;
@@ -111,7 +112,7 @@ function AccessCheck({ tenant, version }) {
       <div aria-live="polite">
         ${problem ? html`<${Failure} problem=${problem} />` : answer && html`<${Decision} ...${answer} />`}
       </div>
-      <p class="muted">The check ignores rules in a client's token, and <code>admin.authorization_url</code>.</p>
+      <p class="muted">The check ignores <code>admin.authorization_url</code>.</p>
     <//>
   `;
 }

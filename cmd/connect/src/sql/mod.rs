@@ -94,8 +94,8 @@ impl Pool {
         credentials::check(config)?;
         let server = match config.url.split_once("://") {
             Some(("postgres" | "postgresql", _)) => Server::Postgres(PostgresServer::parse(config)?.into()),
-            Some(("mysql", _)) => Server::MySql(mysql::Server::parse(config)?.into()),
-            _ => return Err(ConfigError::new("url", "it must begin with postgres:// or mysql://")),
+            Some(("mysql" | "mariadb", _)) => Server::MySql(mysql::Server::parse(config)?.into()),
+            _ => return Err(ConfigError::new("url", "it must begin with postgres://, mysql:// or mariadb://")),
         };
         Ok(Self { server, timeout: crate::target::timeout(config), idle: Mutex::default() })
     }

@@ -26,8 +26,9 @@ impl Server {
                     %40 for @. For TLS, set ca_file or add ?require_ssl=true";
         // With one of these signs in the password, the library would take a part of it for the host.
         let is_cut = config.url.splitn(4, ['/', '?', '#']).nth(3).is_some_and(|rest| rest.contains('@'));
-        let options =
-            Opts::from_url(&config.url).ok().filter(|_| !is_cut).ok_or_else(|| ConfigError::new("url", form))?;
+        let url =
+            config.url.strip_prefix("mariadb:").map_or_else(|| config.url.clone(), |rest| format!("mysql:{rest}"));
+        let options = Opts::from_url(&url).ok().filter(|_| !is_cut).ok_or_else(|| ConfigError::new("url", form))?;
         Ok(Self { options, config: config.clone() })
     }
 

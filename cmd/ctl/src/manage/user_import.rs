@@ -8,13 +8,14 @@ use crate::error::CtlError;
 use crate::progress::Progress;
 use bifro_api_types::request::Body;
 use bifro_api_types::users::{IMPORT_USERS_MAX, UserImport, UserRow, UsersImported, route};
+use bifro_node::accounts::hashing;
 use bifro_node::accounts::sheet::{self, SUPERUSER_ROLE};
-use bifro_node::auth::hash::{HashScheme, hash_password};
+use bifro_node::auth::hash::HashScheme;
 use bifro_node::auth::{LoadError, generate_secret, source};
 use bifro_node::logging::printable;
 use clap::Args;
 use serde_json::json;
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashSet};
 use std::fs::OpenOptions;
 use std::io::Write;
 use std::num::NonZero;
@@ -64,7 +65,7 @@ impl ImportArgs {
         sheet.notice().iter().for_each(|notice| shell.note(notice));
         if sheet.users.values().flatten().any(|row| row.is_superuser == Some(true)) {
             shell.note(&format!(
-                "superusers get a role: set its rules with `bifroctl rules set --role {SUPERUSER_ROLE}`"
+                "superusers get a role: run `bifroctl rules set --role {SUPERUSER_ROLE} 'allow all dollar #'`"
             ));
         }
         let summary = json!({ "added": added, "changed": changed, "dry_run": self.dry_run });
@@ -93,17 +94,22 @@ impl ImportArgs {
     ) -> Result<UsersImported, CtlError> {
         let (file, generate_secrets) = (self.file.display(), self.generate_secrets.is_some());
         let asked = UserImport { tenant, dry_run: true, generate_secrets, ..UserImport::default() };
-        // A wrong address or key is reported before the slow work.
-        let notice = shell.call(route::ImportUsers, Body(asked.clone()))?.notice;
-        notice.iter().for_each(|notice| shell.note(&printable(notice)));
-        hash_all(rows, &mut Progress::new(shell.console.notes))?;
-        let checked @ UsersImported { added, room, .. } = send(shell, &asked, rows).map_err(|error| match error {
+        let in_file = |error| match error {
             CtlError::Problem { status, detail } => {
                 let detail = detail.strip_prefix("line ").map_or(detail.clone(), |rest| format!("{file}:{rest}"));
                 CtlError::Problem { status, detail: detail + "; nothing was imported" }
             }
             other => other,
-        })?;
+        };
+        // A wrong address or key is reported before the slow work.
+        let notice = shell.call(route::ImportUsers, Body(asked.clone()))?.notice;
+        let name = |row: &UserRow| UserRow { user: row.user.clone(), line: row.line, ..UserRow::default() };
+        let names = Vec::from_iter(rows.iter().filter(|row| hashing::needs_salt(row)).map(name));
+        let salts =
+            send(shell, &UserImport { generate_secrets: true, ..asked.clone() }, &names).map_err(in_file)?.salts;
+        hash_all(rows, &salts, &mut Progress::new(shell.console.notes))?;
+        let checked @ UsersImported { added, room, .. } = send(shell, &asked, rows).map_err(in_file)?;
+        checked.notice.clone().or(notice).iter().for_each(|notice| shell.note(&printable(notice)));
         if let Some(room) = room.filter(|&room| added > room) {
             let problem = format!("{file} has {added} new users, and the tenant's users_max allows {room} more");
             return Err(CtlError::Usage(problem + "; nothing was imported"));
@@ -113,11 +119,17 @@ impl ImportArgs {
 }
 
 /// Replaces passwords with their hashes, on all cores.
-fn hash_all(rows: &mut [UserRow], progress: &mut Progress<'_>) -> Result<(), LoadError> {
-    let mut plain: Vec<_> = rows.iter_mut().filter(|row| row.password.is_some()).collect();
+fn hash_all(
+    rows: &mut [UserRow],
+    salts: &BTreeMap<String, String>,
+    progress: &mut Progress<'_>,
+) -> Result<(), LoadError> {
+    let salt_of = |row: &UserRow| salts.get(&row.user).map(String::as_str);
+    let mut plain: Vec<_> = rows.iter_mut().filter(|row| hashing::is_due(row, salt_of(row))).collect();
     let (count, at_once) = (plain.len(), std::thread::available_parallelism().map_or(1, NonZero::get) * HASHED_AT_ONCE);
     let hash = |row: &mut &mut UserRow| {
-        hash_password(row.password.take().unwrap_or_default().as_bytes()).map(|hash| row.password_hash = Some(hash))
+        let salt = salt_of(row);
+        hashing::hash(row, salt)
     };
     for (done, rows) in (0..).step_by(at_once).zip(plain.chunks_mut(at_once)) {
         progress.update(|| format!("passwords hashed: {done} of {count}"));
@@ -157,6 +169,9 @@ fn send(shell: &mut Shell<'_, '_>, asked: &UserImport, rows: &[UserRow]) -> Resu
         let answer = shell.persist(route::ImportUsers, &Body(UserImport { users, ..asked.clone() }))?;
         (sum.added, sum.changed, sum.room) = (sum.added + answer.added, sum.changed + answer.changed, answer.room);
         sum.secrets.extend(answer.secrets);
+        sum.salts.extend(answer.salts);
+        // All notices begin alike, so this keeps one that also speaks of the rows.
+        sum.notice = sum.notice.max(answer.notice);
     }
     Ok(sum)
 }

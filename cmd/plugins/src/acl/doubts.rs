@@ -22,7 +22,7 @@ pub(super) fn doubt(names: Names<'_>, pattern: &str) -> Option<&'static str> {
     } else if pattern.starts_with("eq ") {
         "`eq` counts as part of the topic; write it before the quotes"
     } else if pattern.starts_with("$share/") || pattern.starts_with("$oshare/") {
-        "rules apply to the filter after the name of the shared group; leave out the prefix"
+        "rules apply to the filter after the name of the shared group; replace the prefix with `group=NAME`"
     } else if texts().any(|text| text.starts_with(['\'', '‘', '“', '„', '”'])) {
         "these quotes count as part of the word; write straight double quotes"
     } else if texts().any(|text| text.contains(is_invisible)) {

@@ -8,7 +8,7 @@
 //! Actions are `publish`, `subscribe` (which includes receiving) and `all`. In the filter `%c`, `%u` and `%t` stand for
 //! client id, user and tenant. Values with blanks, and empty ones (`user=""` is anonymous), stand in double quotes;
 //! inside, `\"` and `\\` are a quote and a backslash. A comment starts with `#` at the start of a line.
-//! `eq` before the filter means that filter itself, and not what it matches.
+//! `group=`, and `eq` or `dollar` before the filter, are explained in `terms.rs`.
 //!
 //! Rules are indexed by name and by topic (`index.rs`), so that files with a section per tenant, user or device stay
 //! fast.
@@ -16,6 +16,7 @@
 use super::doubts::doubt;
 use super::index::{Names, RuleIndex};
 use super::pattern::is_placeholder;
+use super::terms::{Matching, Terms, is_group};
 use crate::auth::LoadError;
 use crate::auth::grant::PATTERN_LIMITS;
 use crate::auth::{notes, source};
@@ -42,8 +43,8 @@ pub(super) struct FileRule {
     peer: Option<Network>,
     /// Effect, action and pattern.
     pub(super) rule: Rule,
-    /// It has `eq`.
-    pub(super) is_exact: bool,
+    matching: Matching,
+    group: Option<Box<str>>,
     /// Its line in the file.
     line: usize,
 }
@@ -64,6 +65,8 @@ pub(super) struct RuleFile {
     pub(super) attributes: BTreeSet<Box<str>>,
     /// See [`FileRule::trusts_name`].
     pub(super) trusts_names: bool,
+    /// Some rule has `group=`.
+    pub(super) has_groups: bool,
 }
 
 impl RuleFile {
@@ -104,9 +107,11 @@ impl RuleFile {
         named.filter(move |(_, tenant)| seen.insert(*tenant) && !is_known(tenant)).take(WARNINGS_MAX)
     }
 
-    /// Whether a rule has `eq` or a `${…}`, which 0.3 does not know.
+    /// Whether a rule has terms or a `${…}`, which 0.3 does not know.
     pub(super) fn has_new_syntax(&self) -> bool {
-        self.rules.iter().any(|one| one.is_exact || notes::placeholders(&one.rule.pattern).any(is_placeholder))
+        self.rules
+            .iter()
+            .any(|one| one.terms() != Terms::default() || notes::placeholders(&one.rule.pattern).any(is_placeholder))
     }
 
     pub(super) fn len(&self) -> usize {
@@ -118,6 +123,7 @@ impl RuleFile {
         self.index.add(place, rule.names(), &rule.rule, |earlier| &self.rules[earlier as usize].rule);
         self.attributes.extend(notes::attributes(&rule.rule).map(Box::from));
         self.trusts_names |= rule.trusts_name();
+        self.has_groups |= rule.group.is_some();
         self.rules.push(rule);
     }
 
@@ -158,6 +164,10 @@ impl FileRule {
     /// Whether it allows something to a user name in whichever tenant.
     pub(super) fn trusts_name(&self) -> bool {
         self.rule.effect == Effect::Allow && self.tenant.is_none() && self.user.is_some()
+    }
+
+    pub(super) fn terms(&self) -> Terms<'_> {
+        Terms { matching: self.matching, group: self.group.as_deref(), ..Terms::default() }
     }
 
     fn names(&self) -> Names<'_> {
@@ -224,8 +234,10 @@ fn parse_rule(line: &str) -> Result<FileRule, String> {
     let Some(pattern) = words.next_back() else { return Err("no topic filter at the end of the line".to_owned()) };
     check_filter(&pattern, &PATTERN_LIMITS).map_err(|error| format!("{pattern:?} is not a topic filter ({error})"))?;
     let rule = Rule { effect, action, pattern: pattern.into() };
-    let is_exact = words.as_slice().last().is_some_and(|word| word == "eq") && words.next_back().is_some();
-    let mut parsed = FileRule { user: None, client: None, tenant: None, peer: None, rule, is_exact, line: 0 };
+    let matching = words.as_slice().last().and_then(|word| Matching::named(word));
+    let matching = matching.inspect(|_| _ = words.next_back()).unwrap_or_default();
+    let mut parsed =
+        FileRule { user: None, client: None, tenant: None, peer: None, rule, matching, group: None, line: 0 };
     for word in words {
         let Some((name, value)) = word.split_once('=') else {
             return Err(format!(
@@ -236,6 +248,13 @@ fn parse_rule(line: &str) -> Result<FileRule, String> {
             "user" => &mut parsed.user,
             "client" => &mut parsed.client,
             "tenant" => &mut parsed.tenant,
+            "group" if action != Some(Action::Subscribe) => {
+                return Err("`group=` needs the action `subscribe`".to_owned());
+            }
+            "group" if !is_group(value) || value.contains("${") => {
+                return Err(format!("{value:?} is not a group: write its name, + for all groups, or \"\" for none"));
+            }
+            "group" => &mut parsed.group,
             "peer" if parsed.peer.is_some() => return Err("`peer=` appears twice".to_owned()),
             "peer" => {
                 let network =
@@ -243,7 +262,9 @@ fn parse_rule(line: &str) -> Result<FileRule, String> {
                 parsed.peer = Some(network);
                 continue;
             }
-            other => return Err(format!("unknown condition {other:?}; there are user, client, tenant and peer")),
+            other => {
+                return Err(format!("unknown condition {other:?}; there are user, client, tenant, peer and group"));
+            }
         };
         if field.replace(value.into()).is_some() {
             return Err(format!("`{name}=` appears twice"));
@@ -324,6 +345,8 @@ mod tests {
             "allow all",
             "allow all user #",
             "allow all group=x #",
+            "allow subscribe group=$share/x #",
+            "allow subscribe group=# #",
             "allow all user=a user=b #",
             "allow all peer=10.0.0.0/8 peer=11.0.0.0/8 #",
             "allow all peer=nowhere #",

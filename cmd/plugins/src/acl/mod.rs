@@ -8,7 +8,7 @@
 //!
 //! **Subscriptions.** A rule applies to a filter that its pattern covers as a whole. A deny that merely overlaps it
 //! gives [`Verdict::Partly`], and each delivery is then checked by its topic name. An allow that merely overlaps turns
-//! a denial into [`Verdict::Beyond`].
+//! a denial into [`Verdict::Beyond`]. While the [`Manner`] is not known, a rule that depends on it merely overlaps.
 //!
 //! **Fail closed.** An allow follows MQTT's matching: a leading wildcard does not match topics that start with `$`. In
 //! a deny, `#` matches everything. A name that is unsafe to substitute disables an allow and widens a deny; see
@@ -17,21 +17,29 @@
 mod doubts;
 mod file;
 mod index;
+mod intersection;
 mod lists;
 mod pattern;
 mod reserved;
+mod terms;
 #[cfg(test)]
 pub(crate) mod tests;
 
+pub use self::intersection::{Intersection, split_shared};
 pub(crate) use self::lists::{ClientRules, RuleList, RuleSource};
+pub use self::terms::{Matching, Terms};
 
 use self::file::{FileRule, RuleFile};
 use self::pattern::{Relation, exact_relation, relation};
+use crate::auth::grant::PATTERN_LIMITS;
 use crate::auth::{LoadError, notes};
 use bifro_core::client::{ClientInfo, Transport};
-use bifro_core::plugin::{Action, Attributes, Authorizer, Effect, Rule, Verdict};
+use bifro_core::message::QoS;
+use bifro_core::plugin::{Action, Attributes, Authorizer, Effect, Manner, Rule, Verdict};
 use bifro_core::tenant::DEFAULT_TENANT;
+use bifro_mqtt::topic::ParsedFilter;
 use serde::{Deserialize, Serialize};
+use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -62,6 +70,16 @@ pub struct AclAuthorizer {
     lists: Option<Arc<dyn RuleSource>>,
 }
 
+/// What the broker's rules say without a login.
+#[derive(Clone, Copy, Debug)]
+pub struct Prediction {
+    pub verdict: Verdict,
+    /// The client's own rules could not change it.
+    pub precedes_login: bool,
+    /// A claim or a field of the certificate could change it.
+    pub needs_attributes: bool,
+}
+
 impl AclAuthorizer {
     /// Loads the file, if there is one.
     ///
@@ -77,11 +95,10 @@ impl AclAuthorizer {
         Self { lists: Some(lists), ..self }
     }
 
-    /// Which rule decides on a topic, for operators. Takes as long as [`Authorizer::check`].
+    /// Which rule decides on a topic or a full filter, for operators. Takes as long as [`Authorizer::check`].
     pub fn explain(&self, client: &ClientInfo, action: Action, topic: &str) -> Option<String> {
         let (lists, path) = (self.lists_of(client), self.path.display());
-        let check = Check::new(client, action, topic);
-        Some(match self.decide(&lists, check).1 {
+        Some(match self.decide(&lists, &mut Check::of_operator(client, action, topic)).1 {
             Decider::Own(rule) => {
                 format!("the client's own rule for {:?}, from its token or authentication service", rule.pattern)
             }
@@ -95,6 +112,18 @@ impl AclAuthorizer {
                 "the client's own rules, from its token or authentication service, do not allow it".to_owned()
             }
         })
+    }
+
+    /// Checks a topic or a full filter for a client that has not logged in.
+    pub fn predict(&self, client: &ClientInfo, action: Action, topic: &str) -> Prediction {
+        let lists = self.lists_of(client);
+        let mut check = Check { needs_attributes: Some(Cell::new(false)), ..Check::of_operator(client, action, topic) };
+        let (verdict, decider) = self.decide(&lists, &mut check);
+        let precedes_login = match decider {
+            Decider::List(list, _) => lists.platform.as_deref().is_some_and(|platform| std::ptr::eq(platform, list)),
+            other => matches!(other, Decider::Reserved),
+        };
+        Prediction { verdict, precedes_login, needs_attributes: check.needs_attributes.is_some_and(Cell::into_inner) }
     }
 
     /// Warns of rules in the file that are for a tenant which `is_known` rejects.
@@ -116,7 +145,15 @@ impl AclAuthorizer {
         self.lists.as_ref().and_then(|lists| lists.rules_of(client)).unwrap_or_default()
     }
 
-    fn decide<'a>(&self, lists: &'a ClientRules, mut check: Check<'a>) -> (Verdict, Decider<'a>) {
+    fn check_topic(&self, client: &ClientInfo, action: Action, topic: &str, manner: Option<Manner<'_>>) -> Verdict {
+        if action == Action::Publish && is_operator(client) {
+            return Verdict::Allowed;
+        }
+        let is_delivery = action == Action::Subscribe;
+        self.decide(&self.lists_of(client), &mut Check { is_delivery, ..Check::new(client, action, topic, manner) }).0
+    }
+
+    fn decide<'a>(&self, lists: &'a ClientRules, check: &mut Check<'a>) -> (Verdict, Decider<'a>) {
         if check.action == Action::Publish && reserved::is_reserved(check.topic) {
             return (Verdict::Denied, Decider::Reserved);
         }
@@ -130,16 +167,16 @@ impl AclAuthorizer {
             found.map(|(place, effect)| (effect, Decider::File(file.line_of(place))))
         };
         let client = check.client;
-        let found = lists.platform.as_ref().and_then(|list| in_list(&mut check, list));
+        let found = lists.platform.as_ref().and_then(|list| in_list(check, list));
         let found = found.or_else(|| {
-            let own = notes::permissions(&client.rules).find(|&(rule, is_exact)| check.applies(rule, is_exact));
+            let own = notes::permissions(&client.rules).find(|&(rule, terms)| check.applies(rule, terms));
             own.map(|(rule, _)| (rule.effect, Decider::Own(rule)))
         });
-        let found = found.or_else(|| match lists.own.iter().find_map(|list| in_list(&mut check, list)) {
+        let found = found.or_else(|| match lists.own.iter().find_map(|list| in_list(check, list)) {
             Some(allowed @ (Effect::Allow, _)) => {
-                in_file(&mut check).filter(|(effect, _)| *effect == Effect::Deny).or(Some(allowed))
+                in_file(check).filter(|(effect, _)| *effect == Effect::Deny).or(Some(allowed))
             }
-            other => other.or_else(|| in_file(&mut check)),
+            other => other.or_else(|| in_file(check)),
         });
         let is_open = self.file.is_none() && !has_own_rules(client) && !lists.is_closed;
         let (effect, decider) = found.unwrap_or((if is_open { Effect::Allow } else { Effect::Deny }, Decider::None));
@@ -157,15 +194,15 @@ impl AclAuthorizer {
 
 impl Authorizer for AclAuthorizer {
     fn check(&self, client: &ClientInfo, action: Action, topic: &str) -> Verdict {
-        if action == Action::Publish && is_operator(client) {
-            return Verdict::Allowed;
-        }
-        let is_delivery = action == Action::Subscribe;
-        self.decide(&self.lists_of(client), Check { is_delivery, ..Check::new(client, action, topic) }).0
+        self.check_topic(client, action, topic, None)
     }
 
-    fn check_filter(&self, client: &ClientInfo, filter: &str) -> Verdict {
-        self.decide(&self.lists_of(client), Check::new(client, Action::Subscribe, filter)).0
+    fn permits(&self, client: &ClientInfo, action: Action, topic: &str, manner: Manner<'_>) -> bool {
+        self.check_topic(client, action, topic, Some(manner)) == Verdict::Allowed
+    }
+
+    fn check_filter(&self, client: &ClientInfo, filter: &str, manner: Manner<'_>) -> Verdict {
+        self.decide(&self.lists_of(client), &mut Check::new(client, Action::Subscribe, filter, Some(manner))).0
     }
 
     fn attach(&self, client: &mut ClientInfo, attributes: &[Arc<dyn Attributes>]) {
@@ -211,6 +248,9 @@ struct Check<'a> {
     client: &'a ClientInfo,
     action: Action,
     topic: &'a str,
+    manner: Option<Manner<'a>>,
+    /// Only in a [`Prediction`].
+    needs_attributes: Option<Cell<bool>>,
     /// The topic is that of a message for the client, and not a filter.
     is_delivery: bool,
     /// A deny overlapped the filter.
@@ -220,8 +260,27 @@ struct Check<'a> {
 }
 
 impl<'a> Check<'a> {
-    const fn new(client: &'a ClientInfo, action: Action, topic: &'a str) -> Self {
-        Self { client, action, topic, is_delivery: false, partly: false, reaches: false }
+    const fn new(client: &'a ClientInfo, action: Action, topic: &'a str, manner: Option<Manner<'a>>) -> Self {
+        Self {
+            client,
+            action,
+            topic,
+            manner,
+            needs_attributes: None,
+            is_delivery: false,
+            partly: false,
+            reaches: false,
+        }
+    }
+
+    /// An operator's question has no QoS, on which only a client's own rules can depend.
+    fn of_operator(client: &'a ClientInfo, action: Action, topic: &'a str) -> Self {
+        match ParsedFilter::parse(topic, &PATTERN_LIMITS) {
+            Ok(parsed) if action == Action::Subscribe => {
+                Self::new(client, action, parsed.filter, Some(Manner::subscription(QoS::AtMostOnce, parsed.group)))
+            }
+            _ => Self::new(client, action, topic, None),
+        }
     }
 
     /// The verdict if the rule that covers the whole filter, or topic, has this effect.
@@ -235,33 +294,49 @@ impl<'a> Check<'a> {
     }
 
     /// How `rule` relates to the checked action and topic.
-    fn relation_to(&self, rule: &Rule, is_exact: bool) -> Relation {
-        if rule.action.is_some_and(|action| action != self.action) {
+    fn relation_to(&self, rule: &Rule, terms: Terms<'_>) -> Relation {
+        if rule.action.is_some_and(|action| action != self.action)
+            || self.manner.is_some_and(|manner| !terms.are_met(rule.effect, self.client, self.action, manner))
+        {
             return Relation::Disjoint;
         }
-        if is_exact {
-            exact_relation(rule, self.topic, self.is_delivery)
-        } else {
-            relation(rule, self.client, self.topic)
+        let read_as = |effect| match terms.matching {
+            Matching::Exact => exact_relation(rule, self.topic, self.is_delivery),
+            matching => relation(&rule.pattern, effect, matching, self.client, self.topic),
+        };
+        // In a deny, a missing value stands for all values.
+        if let Some(needs_attributes) = &self.needs_attributes
+            && notes::attributes(rule).next().is_some()
+            && read_as(Effect::Deny) != Relation::Disjoint
+        {
+            needs_attributes.set(true);
+        }
+        match read_as(rule.effect) {
+            Relation::Covers if self.manner.is_none() && terms.limit(self.action) => Relation::Overlaps,
+            relation => relation,
         }
     }
 
+    /// A deny with `eq` stops no delivery, so no part of its filter may be granted.
+    fn is_all_or_nothing(&self, terms: Terms<'_>) -> bool {
+        terms.matching == Matching::Exact && !self.is_delivery
+    }
+
     /// Whether `rule` decides.
-    fn applies(&mut self, rule: &Rule, is_exact: bool) -> bool {
-        let relation = self.relation_to(rule, is_exact);
+    fn applies(&mut self, rule: &Rule, terms: Terms<'_>) -> bool {
+        let relation = self.relation_to(rule, terms);
         self.partly |= relation == Relation::Overlaps && rule.effect == Effect::Deny;
         self.reaches |= relation == Relation::Overlaps && rule.effect == Effect::Allow;
-        // A deny with `eq` stops no delivery, so no part of its filter may be granted.
-        self.reaches &= !(is_exact && relation == Relation::Covers);
+        self.reaches &= !(self.is_all_or_nothing(terms) && relation == Relation::Covers);
         relation == Relation::Covers
     }
 
     /// The place and the effect of the rule that decides. The result equals that of trying the rules in order.
     fn search(&mut self, rules: &RuleFile, counts: impl Fn(&FileRule) -> bool) -> Option<(u32, Effect)> {
-        let has = |one: &FileRule, relation| counts(one) && self.relation_to(&one.rule, one.is_exact) == relation;
+        let has = |one: &FileRule, relation| counts(one) && self.relation_to(&one.rule, one.terms()) == relation;
         let first = rules.first_covering(self.client, self.topic, |one| has(one, Relation::Covers));
         let found = first.map(|(place, one)| (place, one.rule.effect));
-        if self.topic.contains(['+', '#']) {
+        if self.topic.contains(['+', '#']) || self.manner.is_none() && rules.has_groups {
             // Earlier rules may have another effect on a part of the filter.
             let (end, effect) = (found.map_or(u32::MAX, |(place, _)| place), found.map(|(_, effect)| effect));
             let overlaps = |one: &FileRule| has(one, Relation::Overlaps);
@@ -269,7 +344,8 @@ impl<'a> Check<'a> {
                 effect != Some(other) && rules.has_overlapping(self.client, self.topic, end, other, overlaps)
             });
             self.partly |= denies;
-            self.reaches = (self.reaches || allows) && !first.is_some_and(|(_, one)| one.is_exact);
+            self.reaches =
+                (self.reaches || allows) && !first.is_some_and(|(_, one)| self.is_all_or_nothing(one.terms()));
         }
         found
     }

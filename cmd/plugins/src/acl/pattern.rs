@@ -5,10 +5,11 @@
 //! contains `+`, `#` or `/`, an empty or missing one, and at the start of the pattern one that starts with `$`. An
 //! allow with such a name matches nothing; a deny then covers everything below the level before the name.
 
+use super::Matching;
 use crate::auth::notes;
 use bifro_core::client::ClientInfo;
 use bifro_core::plugin::{Effect, Rule};
-use bifro_mqtt::topic::template::is_plain;
+use bifro_mqtt::topic::template::{is_plain, split_name};
 use bifro_mqtt::topic::{filter_covers, filter_matches, filters_overlap};
 use smallvec::SmallVec;
 
@@ -28,14 +29,21 @@ pub(super) enum Relation {
     Disjoint,
 }
 
-/// How `rule`'s pattern relates to `topic` for `client`.
-pub(super) fn relation(rule: &Rule, client: &ClientInfo, topic: &str) -> Relation {
-    if !rule.pattern.contains(['%', '{']) {
-        return compare(&rule.pattern, rule.effect, topic);
+/// How a rule's pattern relates to `topic` for `client`.
+pub(super) fn relation(
+    pattern: &str,
+    effect: Effect,
+    matching: Matching,
+    client: &ClientInfo,
+    topic: &str,
+) -> Relation {
+    let has_dollar = effect == Effect::Deny || matching == Matching::Dollar;
+    if !pattern.contains(['%', '{']) {
+        return compare(pattern, has_dollar, topic);
     }
     let mut buffer = Buffer::new();
-    match substitute(&rule.pattern, rule.effect, client, &mut buffer) {
-        Some(pattern) => compare(pattern, rule.effect, topic),
+    match substitute(pattern, effect, client, &mut buffer) {
+        Some(pattern) => compare(pattern, has_dollar, topic),
         None => Relation::Disjoint,
     }
 }
@@ -43,7 +51,7 @@ pub(super) fn relation(rule: &Rule, client: &ClientInfo, topic: &str) -> Relatio
 /// As [`relation`], for a rule with `eq`. A subscription that it allows also gets its messages.
 pub(super) fn exact_relation(rule: &Rule, topic: &str, is_delivery: bool) -> Relation {
     if !rule.pattern.contains(['+', '#']) || is_delivery && rule.effect == Effect::Allow {
-        compare(&rule.pattern, rule.effect, topic)
+        compare(&rule.pattern, false, topic)
     } else if *rule.pattern == *topic {
         Relation::Covers
     } else {
@@ -51,12 +59,9 @@ pub(super) fn exact_relation(rule: &Rule, topic: &str, is_delivery: bool) -> Rel
     }
 }
 
-fn compare(pattern: &str, effect: Effect, topic: &str) -> Relation {
-    // A deny's leading wildcard also matches `$` topics, so ignore the `$`.
-    let topic = match effect {
-        Effect::Deny if pattern.starts_with(['+', '#']) => topic.trim_start_matches('$'),
-        _ => topic,
-    };
+/// With `has_dollar`, a leading wildcard also matches `$` topics.
+fn compare(pattern: &str, has_dollar: bool, topic: &str) -> Relation {
+    let topic = if has_dollar && pattern.starts_with(['+', '#']) { topic.trim_start_matches('$') } else { topic };
     let is_filter = topic.contains(['+', '#']);
     if !is_filter {
         return if filter_matches(pattern, topic) { Relation::Covers } else { Relation::Disjoint };
@@ -72,24 +77,20 @@ fn compare(pattern: &str, effect: Effect, topic: &str) -> Relation {
 
 /// If `text` begins with a placeholder: its value, and the text after it.
 fn placeholder<'a>(text: &'a str, client: &'a ClientInfo) -> Option<(&'a str, &'a str)> {
-    if let Some(rest) = text.strip_prefix('%') {
-        return match rest.split_at_checked(1)? {
-            ("c", rest) => Some((&client.client_id, rest)),
-            ("u", rest) => Some((&client.user, rest)),
-            ("t", rest) => Some((&client.tenant, rest)),
-            _ => None,
-        };
-    }
-    match text.strip_prefix("${")?.split_once('}')? {
-        ("clientid", rest) => Some((&client.client_id, rest)),
-        ("username", rest) => Some((&client.user, rest)),
-        (name, rest) => notes::is_attribute(name).then(|| (notes::find(client, name).unwrap_or_default(), rest)),
-    }
+    name_in_rule(text, [&client.client_id, &client.user, &client.tenant]).or_else(|| {
+        let (name, rest) = text.strip_prefix("${")?.split_once('}')?;
+        notes::is_attribute(name).then(|| (notes::find(client, name).unwrap_or_default(), rest))
+    })
+}
+
+/// In rules, `${tenant}` has always been literal text. As a placeholder, it would widen an existing `allow`.
+fn name_in_rule<'a>(text: &'a str, names: [&'a str; 3]) -> Option<(&'a str, &'a str)> {
+    split_name(text, names).filter(|_| !text.starts_with("${tenant}"))
 }
 
 /// Whether `${name}` is a placeholder.
 pub(super) fn is_placeholder(name: &str) -> bool {
-    matches!(name, "clientid" | "username") || notes::is_attribute(name)
+    name_in_rule(&format!("${{{name}}}"), [""; 3]).is_some() || notes::is_attribute(name)
 }
 
 /// The pattern with the client's names in it; none if the rule cannot apply to this client.

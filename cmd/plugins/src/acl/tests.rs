@@ -294,11 +294,13 @@ fn rules_for_others_and_other_topics_are_not_looked_at() {
 
 /// What the file means, as the documentation has it: the first rule that applies decides, one after the other.
 fn walked(rules: &[Walked], client: &ClientInfo, action: Action, topic: &str) -> Verdict {
-    let mut check = Check::new(client, action, topic);
+    let mut check = Check::new(client, action, topic, None);
     let names = [&*client.tenant, &*client.user, &*client.client_id];
     let is_for =
         |wanted: &[Option<&str>; 3]| wanted.iter().zip(names).all(|(wanted, name)| wanted.is_none_or(|w| w == name));
-    let decides = rules.iter().filter(|(wanted, ..)| is_for(wanted)).find(|(_, rule, eq)| check.applies(rule, *eq));
+    let terms = |eq| Terms { matching: if eq { Matching::Exact } else { Matching::Filter }, ..Terms::default() };
+    let decides =
+        rules.iter().filter(|(wanted, ..)| is_for(wanted)).find(|(_, rule, eq)| check.applies(rule, terms(*eq)));
     check.verdict(decides.map_or(Effect::Deny, |(_, rule, _)| rule.effect))
 }
 
@@ -348,7 +350,8 @@ fn rules_that_are_found_say_what_rules_that_are_gone_through_say() {
             let topic = some_levels(&mut rng, &["a", "b", "$a", "+", ""], &["a", "b", "$a", "+", "#", "xa", ""]);
             let mut client = client(pick(&mut rng, &NAMES), pick(&mut rng, &NAMES));
             client.rules = ["claim.a/b", "cert_dns"].map(|name| notes::note(name, pick(&mut rng, &NAMES))).into();
-            let found = [acl.check(&client, Publish, &topic), acl.check_filter(&client, &topic)];
+            let manner = Manner::subscription(QoS::AtMostOnce, None);
+            let found = [acl.check(&client, Publish, &topic), acl.check_filter(&client, &topic, manner)];
             let expected = [Publish, Subscribe].map(|action| walked(&rules, &client, action, &topic));
             assert_eq!(found, expected, "seed {seed}: {topic}");
         }

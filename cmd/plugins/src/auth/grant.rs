@@ -1,12 +1,15 @@
 //! Permissions that come with credentials, as tokens and the HTTP service write them.
 
-use super::notes;
+use super::{notes, older};
+use crate::acl::{Matching, Terms};
 use bifro_core::limits::TOPIC_LEVELS_HARD_MAX;
 use bifro_core::plugin::{Action, Effect, Rule};
 use bifro_mqtt::topic::{TopicLimits, check_filter};
 
 /// Maximum permissions per client. They are scanned for each topic that is not in the client's cache.
 pub(super) const PERMISSIONS_MAX: usize = 1_000;
+
+pub(super) const TOO_MANY: &str = "lists more permissions than a client may have";
 
 /// Longest pattern, in bytes: that of a topic filter [MQTT5-4.7.3-3].
 const PATTERN_BYTES_MAX: usize = 65_535;
@@ -24,28 +27,28 @@ pub(super) fn push_rule(
     rules: &mut Vec<Rule>,
     effect: Effect,
     action: Option<Action>,
+    terms: Terms<'_>,
     pattern: &str,
 ) -> Result<(), &'static str> {
+    if terms.matching == Matching::Exact {
+        return push(rules, Rule { effect, action, pattern: pattern.into() }, terms);
+    }
     let pattern = pattern.replace("${clientid}", "%c").replace("${username}", "%u");
     if effect == Effect::Deny && !notes::placeholders(&pattern).all(notes::is_attribute) {
         return Err("a deny rule has an unknown placeholder; use ${clientid}, ${username}, ${claim.…} or ${cert_…}");
     }
-    push(rules, Rule { effect, action, pattern: pattern.into() })
+    push(rules, Rule { effect, action, pattern: pattern.into() }, terms)
 }
 
-/// Adds a permission for exactly its filter, in which nothing is a placeholder.
-pub(super) fn push_exact(rules: &mut Vec<Rule>, rule: Rule) -> Result<(), &'static str> {
-    rules.push(notes::note(notes::EXACT, ""));
-    push(rules, rule)
-}
-
-fn push(rules: &mut Vec<Rule>, rule: Rule) -> Result<(), &'static str> {
+fn push(rules: &mut Vec<Rule>, rule: Rule, terms: Terms<'_>) -> Result<(), &'static str> {
     if rules.len() >= PERMISSIONS_MAX && notes::permissions(rules).count() >= PERMISSIONS_MAX {
-        return Err("lists more permissions than a client may have");
+        return Err(TOO_MANY);
     }
     if check_filter(&rule.pattern, &PATTERN_LIMITS).is_err() {
         return Err("a permission's topic is not a valid topic filter");
     }
+    older::guard(rules, &rule, terms);
+    rules.extend(notes::of_terms(terms));
     rules.push(rule);
     Ok(())
 }

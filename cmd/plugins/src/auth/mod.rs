@@ -21,6 +21,7 @@ pub mod http_client;
 mod jwt;
 pub mod name;
 pub mod notes;
+mod older;
 pub mod password;
 mod permissions;
 mod pool;
@@ -199,7 +200,7 @@ impl AuthPlane {
     pub fn has_in_file(&self, tenant: &str, user: &str) -> bool {
         let Providers { password, scram, .. } = &*self.shared.providers();
         let has = |login: &str| password.iter().any(|file| file.has(login)) || scram.iter().any(|file| file.has(login));
-        has(&format!("{tenant}/{user}")) || tenant == DEFAULT_TENANT && has(user)
+        has(&format!("{tenant}/{user}")) || tenant == DEFAULT_TENANT && !user.contains('/') && has(user)
     }
 
     /// Whether a listener, a provider or a file of users names this tenant.

@@ -6,12 +6,17 @@
 
 use super::certificate;
 use super::chain::Call;
+use crate::acl::{Matching, Terms};
 use bifro_core::client::ClientInfo;
 use bifro_core::plugin::{Action, Attributes, Effect, Grant, Rule};
 use std::sync::Arc;
 
-/// The next rule is for exactly its filter: EMQX's `eq`.
-pub(crate) const EXACT: &str = "eq";
+/// These, and the words of [`Matching`], are the [`Terms`] of the next rule.
+const GROUP: &str = "group";
+const QOS: &str = "qos";
+const RETAIN: &str = "retain";
+/// The next rule is only for release 0.3.
+pub(super) const OLDER: &str = "older";
 /// What no rule allows is denied, even if the client has no rules.
 pub(crate) const CLOSED: &str = "closed";
 /// The token is from an issuer that may belong to a customer.
@@ -51,10 +56,34 @@ pub fn find<'a>(client: &'a ClientInfo, name: &str) -> Option<&'a str> {
     client.rules.iter().rev().find_map(|rule| read(rule, name))
 }
 
-/// The rules that are not notes, each with whether it is [`EXACT`].
-pub fn permissions(rules: &[Rule]) -> impl Iterator<Item = (&Rule, bool)> {
-    let marks = [false].into_iter().chain(rules.iter().map(|before| read(before, EXACT).is_some()));
-    rules.iter().zip(marks).filter(|(rule, _)| !rule.pattern.starts_with('\0'))
+/// The notes that stand before a rule with these terms.
+pub(super) fn of_terms(terms: Terms<'_>) -> impl Iterator<Item = Rule> {
+    let notes = [
+        terms.matching.word().map(|word| note(word, "")),
+        terms.group.map(|group| note(GROUP, group)),
+        terms.qos.map(|qos| note(QOS, qos)),
+        terms.retain.map(|retain| note(RETAIN, &retain.to_string())),
+    ];
+    notes.into_iter().flatten()
+}
+
+/// The rules that are not notes, each with its terms.
+pub fn permissions(rules: &[Rule]) -> impl Iterator<Item = (&Rule, Terms<'_>)> {
+    let mut rules = rules.iter();
+    std::iter::from_fn(move || {
+        let mut terms = Terms::default();
+        loop {
+            let rule = rules.next()?;
+            let Some(note) = rule.pattern.strip_prefix('\0') else { return Some((rule, terms)) };
+            match note.split_once('\0').unwrap_or_default() {
+                (GROUP, group) => terms.group = Some(group),
+                (QOS, qos) => terms.qos = Some(qos),
+                (RETAIN, retain) => terms.retain = retain.parse().ok(),
+                (OLDER, _) => _ = rules.next(),
+                (name, _) => terms.matching = Matching::named(name).unwrap_or(terms.matching),
+            }
+        }
+    })
 }
 
 /// Whether a client with these rules is denied what no rule allows.

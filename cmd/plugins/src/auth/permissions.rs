@@ -2,10 +2,11 @@
 //! ```json
 //! [{"permission": "allow", "action": "publish", "topic": "devices/${clientid}/#"}]
 //! ```
-//! `qos` and `retain` restrict a rule to some messages, which is not supported here. A `deny` with them applies to all
-//! messages of its topics. An `allow` would permit too much, so it invalidates the list, as does any unknown field.
+//! `qos` and `retain` restrict an `allow`. A `deny` with them applies to all messages of its topics, so that no token
+//! gains a right by an upgrade. An unknown field invalidates the list.
 
-use super::grant::{close_rules, push_exact, push_rule};
+use super::grant::{close_rules, push_rule};
+use crate::acl::{Matching, Terms};
 use bifro_core::plugin::{Action, Effect, Rule};
 use serde::Deserialize;
 
@@ -56,26 +57,27 @@ impl Permission {
             PermissionEffect::Allow => Effect::Allow,
             PermissionEffect::Deny => Effect::Deny,
         };
-        let is_for_all =
-            self.retain.is_none() && self.qos.as_ref().is_none_or(|qos| (0..=2).all(|one| qos.contains(&one)));
-        check_enforceable(effect, is_for_all)?;
+        let qos = self.qos.as_ref().map(|levels| Vec::from_iter(levels.iter().map(u8::to_string)).join(","));
+        let terms = match effect {
+            Effect::Allow => Terms { qos: qos_term(qos.as_deref())?, retain: self.retain, ..Terms::default() },
+            Effect::Deny => Terms::default(),
+        };
         let action = match self.action {
             PermissionAction::Publish => Some(Action::Publish),
             PermissionAction::Subscribe => Some(Action::Subscribe),
             PermissionAction::All => None,
         };
-        add(rules, effect, action, &self.topic)
+        add(rules, effect, action, terms, &self.topic)
     }
 }
 
-/// Refuses an `allow` that is not for all messages of its topics.
-pub(super) fn check_enforceable(effect: Effect, is_for_all: bool) -> Result<(), &'static str> {
-    if effect == Effect::Allow && !is_for_all {
-        return Err(
-            "an allow with qos or retain applies to some messages only, which the broker cannot enforce; leave both out",
-        );
+/// Checks a list such as `0,1`. A list of all levels is no restriction.
+pub(super) fn qos_term(list: Option<&str>) -> Result<Option<&str>, &'static str> {
+    const LEVELS: [&str; 3] = ["0", "1", "2"];
+    if list.is_some_and(|list| list.split(',').any(|level| !LEVELS.contains(&level.trim()))) {
+        return Err("qos must be 0, 1, 2, or a list of these");
     }
-    Ok(())
+    Ok(list.filter(|list| !LEVELS.iter().all(|level| list.contains(level))))
 }
 
 /// Adds the rule for a topic as EMQX writes it.
@@ -86,16 +88,17 @@ pub(super) fn add(
     rules: &mut Vec<Rule>,
     effect: Effect,
     action: Option<Action>,
+    terms: Terms<'_>,
     topic: &str,
 ) -> Result<(), &'static str> {
-    let Some(filter) = topic.strip_prefix("eq ") else { return push_rule(rules, effect, action, topic) };
+    let Some(filter) = topic.strip_prefix("eq ") else { return push_rule(rules, effect, action, terms, topic) };
     // Nobody can publish to a filter with wildcards.
     let action = match action {
         _ if !filter.contains(['+', '#']) => action,
         Some(Action::Publish) => return Ok(()),
         _ => Some(Action::Subscribe),
     };
-    push_exact(rules, Rule { effect, action, pattern: filter.into() })
+    push_rule(rules, effect, action, Terms { matching: Matching::Exact, ..terms }, filter)
 }
 
 #[cfg(test)]
@@ -109,9 +112,8 @@ mod tests {
             rules.pop().map(|rule| (rule.effect, rule.action, rule.pattern)),
             Some((Effect::Deny, None, "#".into()))
         );
-        let topic = |rule: &Rule, is_exact| [if is_exact { "eq " } else { "" }, &rule.pattern].concat();
         let permissions = crate::auth::notes::permissions(&rules);
-        Ok(permissions.map(|(rule, is_exact)| (rule.effect, rule.action, topic(rule, is_exact))).collect())
+        Ok(permissions.map(|(rule, terms)| (rule.effect, rule.action, format!("{terms}{}", rule.pattern))).collect())
     }
 
     #[test]
@@ -138,8 +140,7 @@ mod tests {
     #[test]
     fn a_permission_that_would_grant_more_than_it_says_voids_the_list() {
         for (permission, expected) in [
-            (r#""permission": "allow", "action": "subscribe", "topic": "t", "qos": [1]"#, "cannot enforce"),
-            (r#""permission": "allow", "action": "publish", "topic": "t", "retain": false"#, "cannot enforce"),
+            (r#""permission": "allow", "action": "subscribe", "topic": "t", "qos": [10]"#, "qos must be"),
             (r#""permission": "allow", "action": "all", "topic": "t", "ipaddr": "10.0.0.1""#, "unknown field `ipaddr`"),
             (r#""permission": "deny", "action": "all", "topic": "${zone}/t""#, "placeholder"),
             (r#""permission": "allow", "action": "all", "topic": "a/#/b""#, "not a valid topic filter"),

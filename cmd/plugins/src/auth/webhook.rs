@@ -25,6 +25,7 @@ use super::grant::{close_rules, push_rule};
 use super::http_client::{self, CallError, CallQueue, Caller, FailureLog};
 use super::name::check_user;
 use super::permissions::{self, Permission};
+use crate::acl::Terms;
 use crate::turns::FairTurns;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -290,7 +291,7 @@ impl Decision {
             allowance.user = user.into();
         }
         if reply.is_superuser == Some(true) {
-            push_rule(&mut allowance.rules, Effect::Allow, None, "#")?;
+            push_rule(&mut allowance.rules, Effect::Allow, None, Terms::default(), "#")?;
             close_rules(&mut allowance.rules);
         } else if let Some(list) = reply.acl {
             allowance.rules = permissions::rules(&list)?;

@@ -136,7 +136,7 @@ fn everything_but_a_proper_answer_refuses_and_never_falls_through() {
         r#"{"result": "allow", "superuser": true}"#,
         r#"{"result": "allow", "is_superuser": "no"}"#,
         r#"{"result": "allow", "clientid_override": "c2"}"#,
-        r#"{"result": "allow", "acl": [{"permission": "allow", "action": "all", "topic": "a", "qos": [0]}]}"#,
+        r#"{"result": "allow", "acl": [{"permission": "allow", "action": "all", "topic": "a", "qos": [3]}]}"#,
         r#"{"result": "allow", "tenant": "a/b"}"#,
         r#"{"result": "allow", "user": ""}"#,
         r#"{"result": "allow", "expires_at": -1}"#,

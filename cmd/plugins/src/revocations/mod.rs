@@ -12,18 +12,21 @@ use crate::directory::bans::BanIndex;
 use arc_swap::ArcSwapOption;
 use bifro_core::client::ClientInfo;
 use bifro_core::credentials::{Fingerprint, Proof};
-use bifro_core::plugin::{Action, Attributes, Authorizer, Verdict};
+use bifro_core::plugin::{Action, Attributes, Authorizer, Manner, Verdict};
 use bifro_net::broker::{Bans, BrokerSettings};
+use bifro_net::stage::tls::TlsCell;
 use retired::Retired;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// What a node knows of revoked logins. Shards read it without a lock.
 #[derive(Debug)]
 pub struct Revocations {
     accounts: Arc<Accounts>,
     bans: ArcSwapOption<BanIndex>,
-    retired: Retired,
+    passwords: Retired,
+    authorities: Retired,
 }
 
 /// The last part of a session's [`Key::Logout`]. A client id may be too long for a key.
@@ -31,9 +34,15 @@ pub fn session_name(client: &ClientInfo) -> String {
     format!("{:x}", Fingerprint::of(&[client.client_id.as_bytes(), client.user.as_bytes()]).to_bits())
 }
 
+fn tls_of(settings: &BrokerSettings) -> impl Iterator<Item = &TlsCell> {
+    settings.listeners.iter().filter_map(|listener| listener.stages.tls.as_deref())
+}
+
 impl Revocations {
     pub fn open(data_dir: Option<&Path>, accounts: Arc<Accounts>) -> Self {
-        Self { accounts, bans: ArcSwapOption::empty(), retired: Retired::open(data_dir) }
+        let [passwords, authorities] =
+            ["passwords.seen", "authorities.seen"].map(|file| Retired::open(data_dir.map(|dir| dir.join(file))));
+        Self { accounts, bans: ArcSwapOption::empty(), passwords, authorities }
     }
 
     pub fn set_bans(&self, bans: Option<Arc<BanIndex>>) {
@@ -42,10 +51,15 @@ impl Revocations {
 
     /// Takes the lines that the password file and the SCRAM file have now. It blocks for the disk.
     pub fn set_file_lines(&self, lines: Vec<Fingerprint>) {
-        self.retired.update(lines);
+        self.passwords.update(lines);
     }
 
-    fn of(&self, client: &ClientInfo) -> Option<&'static str> {
+    /// Takes the CAs that the listeners have now. It blocks for the disk.
+    pub fn set_authorities(&self, settings: &BrokerSettings) {
+        self.authorities.update(tls_of(settings).flat_map(TlsCell::authorities).collect());
+    }
+
+    fn of(&self, client: &ClientInfo, action: Action) -> Option<&'static str> {
         if self.bans.load().as_ref().is_some_and(|bans| bans.of_client(client).is_some()) {
             return Some("the client is banned");
         }
@@ -54,17 +68,20 @@ impl Revocations {
         if user.as_ref().is_some_and(|user| user.disabled.is_some()) {
             return Some("the user is disabled");
         }
-        let version_of = |key: Key<'_>| self.accounts.book().entry(&key.text()).map(|entry| entry.version());
+        let entry_of = |key: Key<'_>| self.accounts.book().entry(&key.text()).cloned();
         let is_revoked = match client.credentials.proof {
             Proof::None => false,
             Proof::User(hash) => {
-                let is_deleted = || version_of(Key::User { tenant, name }).is_some();
+                let is_deleted = || entry_of(Key::User { tenant, name }).is_some();
                 // A node that is behind may not have the newest password yet.
-                user.map_or_else(is_deleted, |user| !user.knows(hash)) && self.accounts.catching_up().is_none()
+                user.map_or_else(is_deleted, |user| !user.knows(hash)) && self.accounts.is_current(Duration::ZERO)
             }
-            Proof::File(line) => self.retired.has(line),
+            Proof::File(line) => self.passwords.has(line),
             Proof::Database(date) => {
-                version_of(Key::Logout { tenant, session: &session_name(client) }) > Some(date.to_bits())
+                let logout = entry_of(Key::Logout { tenant, session: &session_name(client) });
+                let ends_will =
+                    logout.filter(|logout| logout.version() > date.to_bits()).and_then(|it| it.value::<bool>());
+                ends_will.is_some_and(|ends_will| ends_will || action == Action::Subscribe)
             }
         };
         is_revoked.then_some("the user was deleted or changed after this login")
@@ -86,19 +103,31 @@ impl Authorizer for Rights {
         self.acl.check(client, action, topic)
     }
 
-    fn check_filter(&self, client: &ClientInfo, filter: &str) -> Verdict {
-        self.acl.check_filter(client, filter)
+    fn permits(&self, client: &ClientInfo, action: Action, topic: &str, manner: Manner<'_>) -> bool {
+        self.acl.permits(client, action, topic, manner)
+    }
+
+    fn check_filter(&self, client: &ClientInfo, filter: &str, manner: Manner<'_>) -> Verdict {
+        self.acl.check_filter(client, filter, manner)
     }
 
     fn attach(&self, client: &mut ClientInfo, attributes: &[Arc<dyn Attributes>]) {
         self.acl.attach(client, attributes);
     }
 
-    fn revocation(&self, client: &ClientInfo) -> Option<&'static str> {
-        let mut lists = self.settings.listeners.iter().filter_map(|listener| listener.stages.tls.as_ref());
-        if client.credentials.certificate.is_some_and(|certificate| lists.any(|list| list.revokes(certificate))) {
-            return Some("the client's certificate is revoked");
+    fn revocation(&self, client: &ClientInfo, action: Action) -> Option<&'static str> {
+        match &client.credentials.certificate {
+            Some(reliance) if tls_of(&self.settings).any(|tls| tls.revokes(reliance)) => {
+                Some("the client's certificate is revoked")
+            }
+            Some(reliance) if reliance.authorities.iter().any(|&it| self.revocations.authorities.has(it)) => {
+                Some("the CA of the client's certificate was removed from client_ca")
+            }
+            _ => self.revocations.of(client, action),
         }
-        self.revocations.of(client)
+    }
+
+    fn is_current(&self, age: Duration) -> bool {
+        self.revocations.accounts.is_current(age)
     }
 }

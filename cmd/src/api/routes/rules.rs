@@ -2,6 +2,7 @@
 
 use super::{Answer, Route, serve};
 use crate::accounts::{Key, check_rules};
+use crate::acl::Prediction;
 use crate::api::access::Permissions;
 use crate::api::accounts::Writing;
 use crate::api::cluster::upgrade::require_upgrade;
@@ -15,7 +16,7 @@ use bifro_api_types::rules::{
 use bifro_api_types::tenants::TenantQuery;
 use bifro_api_types::{Access, Page, Problem, Timestamp};
 use bifro_core::client::{ClientInfo, Peer, Transport, Version};
-use bifro_core::plugin::{Action, Authorizer, Verdict};
+use bifro_core::plugin::{Action, Verdict};
 use bifro_mqtt::topic::{ParsedFilter, check_name};
 use bifro_net::broker::{Bans, TenantPolicy};
 use std::sync::Arc;
@@ -62,7 +63,7 @@ async fn set_rules(api: Arc<Api>, who: Principal, Body(new): Body<NewRules>) -> 
     let tenant = &who.tenant(new.tenant.clone())?;
     let (key, list) = (key_of(&who, tenant, new.scope, new.name.as_deref())?, check_rules(&new)?);
     if list.has_new_syntax() {
-        require_upgrade(&api, "a rule with `eq` or `${…}`")?;
+        require_upgrade(&api, "a rule with `eq`, `dollar`, `group=` or `${…}`")?;
     }
     let (count, mut warnings) = (list.len(), list.warnings(tenant));
     if who.tenant.is_none() && !api.knows_tenant(tenant) {
@@ -103,10 +104,11 @@ pub(super) fn barrier(api: &Api, client: &ClientInfo) -> Option<String> {
 
 async fn check_access(api: Arc<Api>, who: Principal, Query(query): Query<AccessQuery>) -> Answer<AccessDecision> {
     let invalid = |error: bifro_mqtt::topic::TopicError| Problem::invalid("topic", error.to_string());
-    let (action, topic, is_shared) = match query.action {
-        AccessAction::Publish => check_name(&query.topic, &ANY_TOPIC).map(|()| (Action::Publish, &*query.topic, false)),
-        AccessAction::Subscribe => ParsedFilter::parse(&query.topic, &ANY_TOPIC)
-            .map(|parsed| (Action::Subscribe, parsed.filter, parsed.group.is_some())),
+    let (action, is_shared) = match query.action {
+        AccessAction::Publish => check_name(&query.topic, &ANY_TOPIC).map(|()| (Action::Publish, false)),
+        AccessAction::Subscribe => {
+            ParsedFilter::parse(&query.topic, &ANY_TOPIC).map(|parsed| (Action::Subscribe, parsed.group.is_some()))
+        }
     }
     .map_err(invalid)?;
     let ip = query.address.map(|address| address.parse()).transpose();
@@ -124,33 +126,33 @@ async fn check_access(api: Arc<Api>, who: Principal, Query(query): Query<AccessQ
         credentials: Default::default(),
     };
     if let Some(decided_by) = barrier(&api, &client) {
-        return Ok(AccessDecision { allowed: false, partly: false, decided_by });
+        return Ok(AccessDecision { allowed: false, partly: false, decided_by, unknown: None });
     }
     let acl = api.state().events.acl();
-    let verdict = match action {
-        Action::Publish => acl.check(&client, action, topic),
-        Action::Subscribe => acl.check_filter(&client, topic),
-    };
-    let (allowed, partly) = match verdict {
+    let prediction = acl.predict(&client, action, &query.topic);
+    let unknown = why_unknown(&api, prediction);
+    let (allowed, partly) = match prediction.verdict {
         Verdict::Allowed => (true, false),
         Verdict::Partly => (true, true),
         Verdict::Beyond if !is_shared && api.local.policies.policy(&client.tenant).0.partial_subscription_enabled => {
-            let decided_by = "no rule allows the whole filter, but some allow a part of it".to_owned() + &caveat(&api);
-            return Ok(AccessDecision { allowed: true, partly: true, decided_by });
+            let decided_by = "no rule allows the whole filter, but some allow a part of it".to_owned();
+            return Ok(AccessDecision { allowed: true, partly: true, decided_by, unknown });
         }
         Verdict::Beyond | Verdict::Denied => (false, false),
     };
     let open = || "no rules restrict this client".to_owned();
-    let decided_by = acl.explain(&client, action, topic).unwrap_or_else(open) + &caveat(&api);
-    Ok(AccessDecision { allowed, partly, decided_by })
+    let decided_by = acl.explain(&client, action, &query.topic).unwrap_or_else(open);
+    Ok(AccessDecision { allowed, partly, decided_by, unknown })
 }
 
 /// A check has no login, so it lacks the permissions and the values of placeholders that a login brings.
-fn caveat(api: &Api) -> String {
-    let in_use = api.local.auth().map(|auth| auth.outside_providers()).unwrap_or_default();
-    let unseen = ["certificate", "database", "http", "jwt"].into_iter().filter(|name| in_use.contains(*name));
-    match &*Vec::from_iter(unseen).join(", ") {
-        "" => String::new(),
-        names => format!(" (not checked: permissions and values from a login through {names})"),
+fn why_unknown(api: &Api, prediction: Prediction) -> Option<String> {
+    if prediction.needs_attributes {
+        return Some("a rule for this topic needs a value from the client's token or certificate".to_owned());
     }
+    let providers = api.local.auth().filter(|_| !prediction.precedes_login)?.outside_providers();
+    let bring_rules = Vec::from_iter(["database", "http", "jwt"].into_iter().filter(|name| providers.contains(*name)));
+    (!bring_rules.is_empty()).then(|| {
+        format!("a login through {} can bring rules, which `bifroctl users try` lists", bring_rules.join(" or "))
+    })
 }

@@ -4,6 +4,7 @@
 use super::entries::transport_named;
 use super::rules::barrier;
 use super::{Answer, Route, serve};
+use crate::acl::Terms;
 use crate::api::Api;
 use crate::auth::notes;
 use base64::Engine;
@@ -42,7 +43,7 @@ fn request_of(listeners: &[(&str, String)], login: TrialLogin) -> Answer<AuthReq
     let ip = ip.map_err(|_| Problem::invalid("address", "expected an IP address, such as 10.0.0.7"))?;
     let certificate = match (login.certificate.map(|der| STANDARD.decode(der)), login.common_name) {
         (None, name) => name.map(|name| ClientCertificate::CommonName(name.into())),
-        (Some(Ok(der)), None) => Some(ClientCertificate::Der(der.into())),
+        (Some(Ok(der)), None) => Some(ClientCertificate::Der(der.into(), Arc::default())),
         _ => return Err(Problem::invalid("certificate", "expected DER in Base64, and no common_name")),
     };
     Ok(AuthRequest {
@@ -61,10 +62,9 @@ fn request_of(listeners: &[(&str, String)], login: TrialLogin) -> Answer<AuthReq
     })
 }
 
-fn shown((Rule { effect, action, pattern }, is_exact): (&Rule, bool)) -> String {
+fn shown((Rule { effect, action, pattern }, terms): (&Rule, Terms<'_>)) -> String {
     let action = action.map_or("all", |action| if action == Action::Publish { "publish" } else { "subscribe" });
-    let eq = if is_exact { "eq " } else { "" };
-    format!("{} {action} {eq}{pattern}", if *effect == Effect::Allow { "allow" } else { "deny" })
+    format!("{} {action} {terms}{pattern}", if *effect == Effect::Allow { "allow" } else { "deny" })
 }
 
 async fn try_login(api: Arc<Api>, _: Principal, Body(login): Body<TrialLogin>) -> Answer<LoginVerdict> {

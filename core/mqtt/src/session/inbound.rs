@@ -29,6 +29,7 @@ use alloc::vec::Vec;
 use bifro_core::client::Version;
 use bifro_core::event::{EventKind, Setting};
 use bifro_core::message::QoS;
+use bifro_core::plugin::Manner;
 use bifro_core::ports::PortError;
 use core::time::Duration;
 
@@ -317,7 +318,7 @@ impl Session {
         {
             return Err(Denial::PayloadFormat); // [MQTT5-3.3.2.3.2]
         }
-        if !self.may_publish(cx, topic, out) {
+        if !self.may_publish(cx, topic, Manner::message(publish.qos, publish.retain), out) {
             return Err(Denial::Permission);
         }
         Ok(())

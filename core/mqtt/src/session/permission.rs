@@ -2,12 +2,14 @@
 //! [`Session::handle_reloaded`](super::Session::handle_reloaded) or a re-authentication clears the cache.
 
 use super::decisions::Decisions;
+use super::subscriptions::parse_accepted;
 use super::{Cx, Outbox, Session};
+use crate::topic::filter_matches;
 use alloc::boxed::Box;
 use bifro_core::client::Client;
 use bifro_core::event::{Event, EventKind};
 use bifro_core::limits::{PERMISSION_CACHE_ENTRIES_MAX, PERMISSION_CACHE_TOPIC_BYTES_MAX};
-use bifro_core::plugin::{Action, Verdict};
+use bifro_core::plugin::{Action, Manner, Verdict};
 use hashbrown::HashMap;
 
 /// Verdicts per topic name; subscriptions to filters are rare and are not cached.
@@ -19,17 +21,9 @@ pub(super) struct PermissionCache {
 
 #[derive(Clone, Copy, Debug, Default)]
 struct Verdicts {
-    publish: Option<bool>,
-    receive: Option<bool>,
-}
-
-impl Verdicts {
-    const fn of(&mut self, action: Action) -> &mut Option<bool> {
-        match action {
-            Action::Publish => &mut self.publish,
-            Action::Subscribe => &mut self.receive,
-        }
-    }
+    /// By QoS and retain flag.
+    publish: [[Option<bool>; 2]; 3],
+    receive: Option<Verdict>,
 }
 
 impl PermissionCache {
@@ -39,6 +33,22 @@ impl PermissionCache {
             return self.entries.iter_mut().next().filter(|(only, _)| ***only == *topic).map(|(_, verdicts)| verdicts);
         }
         self.entries.get_mut(topic)
+    }
+
+    /// Lets `read` look up or fill in a verdict. Calls `on_new` for a topic that is not in the cache, so its work
+    /// costs later messages nothing.
+    fn with<T>(&mut self, topic: &str, on_new: impl FnOnce(), read: impl FnOnce(&mut Verdicts) -> T) -> T {
+        if let Some(verdicts) = self.get_mut(topic) {
+            return read(verdicts);
+        }
+        on_new();
+        if topic.len() > PERMISSION_CACHE_TOPIC_BYTES_MAX {
+            return read(&mut Verdicts::default());
+        }
+        if self.entries.len() >= PERMISSION_CACHE_ENTRIES_MAX {
+            self.entries.clear();
+        }
+        read(self.entries.entry(topic.into()).or_default())
     }
 
     /// Bytes on the heap, roughly.
@@ -60,36 +70,47 @@ impl Session {
 
     /// May the client publish to this topic name?
     #[inline(always)]
-    pub(super) fn may_publish(&mut self, cx: &Cx<'_>, topic: &str, out: &mut Outbox<'_>) -> bool {
-        self.may(cx, Action::Publish, topic, |client, topic| warn_if_delayed(client, topic, out))
+    pub(super) fn may_publish(&mut self, cx: &Cx<'_>, topic: &str, manner: Manner<'_>, out: &mut Outbox<'_>) -> bool {
+        // An unauthenticated client has no permissions.
+        let Some(client) = &self.client else { return false };
+        let ask = || cx.authorizer.permits(client, Action::Publish, topic, manner);
+        let read =
+            |it: &mut Verdicts| *it.publish[manner.qos as usize][usize::from(manner.retain)].get_or_insert_with(ask);
+        self.permissions.get_or_insert_default().with(topic, || warn_if_delayed(client, topic, out), read)
             && !self.is_ruled_out(Action::Publish, topic)
     }
 
-    /// May the client receive messages of this topic name?
-    pub(super) fn may_receive(&mut self, cx: &Cx<'_>, topic: &str) -> bool {
-        self.may(cx, Action::Subscribe, topic, |_, _| {})
+    /// May the client receive a message of this topic name? It `is_doubtful` if it has come through subscriptions that
+    /// were not allowed as a whole.
+    pub(super) fn may_receive(&mut self, cx: &Cx<'_>, topic: &str, is_doubtful: bool) -> bool {
+        let Some(client) = &self.client else { return false };
+        let ask = || cx.authorizer.check(client, Action::Subscribe, topic);
+        match self.permissions.get_or_insert_default().with(topic, || (), |it| *it.receive.get_or_insert_with(ask)) {
+            Verdict::Allowed => true,
+            Verdict::Denied => false,
+            Verdict::Partly | Verdict::Beyond => self.has_subscription_for(cx, client, topic, is_doubtful),
+        }
     }
 
-    /// Calls `on_new` for a topic that is not in the cache, so its work costs later messages nothing.
-    fn may(&mut self, cx: &Cx<'_>, action: Action, topic: &str, on_new: impl FnOnce(&Client, &str)) -> bool {
-        // An unauthenticated client has no permissions.
-        let Some(client) = &self.client else { return false };
-        let cache = self.permissions.get_or_insert_default();
-        if let Some(verdicts) = cache.get_mut(topic) {
-            let verdict = verdicts.of(action);
-            return *verdict.get_or_insert_with(|| cx.authorizer.check(client, action, topic) == Verdict::Allowed);
+    /// Decides on a topic that the client may read only in some groups, or with some QoS.
+    fn has_subscription_for(&self, cx: &Cx<'_>, client: &Client, topic: &str, is_doubtful: bool) -> bool {
+        // A message can outlast its subscription.
+        let (mut is_allowed, mut is_denied) = (!is_doubtful, false);
+        for (parsed, options) in self.subscriptions().map(|(full, options)| (parse_accepted(full), options)) {
+            if !filter_matches(parsed.filter, topic) {
+                continue;
+            }
+            let manner = Manner::subscription(options.qos, parsed.group);
+            if !options.check_deliveries && is_doubtful && parsed.group.is_some() {
+                // The right to a group's messages does not cover the copies for another subscription.
+                is_allowed = true;
+            } else if !options.check_deliveries || cx.authorizer.permits(client, Action::Subscribe, topic, manner) {
+                return true;
+            } else {
+                is_denied = true;
+            }
         }
-        on_new(client, topic);
-        // A topic name is covered as a whole or not at all: `Partly` makes no sense for it, and denies.
-        let allowed = cx.authorizer.check(client, action, topic) == Verdict::Allowed;
-        if topic.len() > PERMISSION_CACHE_TOPIC_BYTES_MAX {
-            return allowed;
-        }
-        if cache.entries.len() >= PERMISSION_CACHE_ENTRIES_MAX {
-            cache.entries.clear();
-        }
-        *cache.entries.entry(topic.into()).or_default().of(action) = Some(allowed);
-        allowed
+        is_allowed && !is_denied
     }
 }
 

@@ -40,7 +40,7 @@ impl Session {
         let Some(mut table) = self.subscriptions.take() else { return };
         for subscription in table.iter_mut() {
             let (filter, group) = split_filter(&subscription.full);
-            let verdict = self.subscribe_verdict(cx, filter);
+            let verdict = self.subscribe_verdict(cx, &subscription.full, subscription.options.qos);
             let was_checked = subscription.options.check_deliveries;
             subscription.options.check_deliveries = verdict != Verdict::Allowed;
             let leaves = group.is_some() && matches!(verdict, Verdict::Beyond | Verdict::Denied);
@@ -66,7 +66,7 @@ impl Session {
         let Some(table) = self.subscriptions.take() else { return };
         for Subscription { full, options, .. } in table.iter().filter(|one| one.options.check_deliveries) {
             let (filter, group) = split_filter(full);
-            if group.is_some() && self.subscribe_verdict(cx, filter) != Verdict::Partly {
+            if group.is_some() && self.subscribe_verdict(cx, full, options.qos) != Verdict::Partly {
                 let (token, full, filter, options) = (self.take_token(), full.clone(), filter.into(), *options);
                 out.effects.push(Effect::Subscribe { token, full, filter, group, options, replaces: true });
             }

@@ -76,8 +76,8 @@ impl Session {
             outbound.window_max = cx.tenant.settings.mqtt_3_qos2_send_maximum;
         }
         self.resend_released(out);
-        self.drain(cx, out);
         self.recheck_subscriptions(cx, out);
+        self.drain(cx, out);
         self.auto_subscribe(cx, out);
     }
 

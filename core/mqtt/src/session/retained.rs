@@ -23,7 +23,7 @@ use bifro_core::ids::InboxSeq;
 use bifro_core::limits::{HELD_BEHIND_RETAINED_BYTES_MAX, HELD_FROM_INBOX_MAX, INBOX_PUSH_WINDOW};
 use bifro_core::message::QoS;
 use bifro_core::pace::Window;
-use bifro_core::plugin::{Action, Verdict};
+use bifro_core::plugin::{Action, Manner};
 use bifro_core::ports::{OpenLookup, RetainedMessage, RetainedRest, SubOptions};
 use bifro_core::timing::BACKLOG_SILENCE_MAX;
 use smallvec::SmallVec;
@@ -172,7 +172,7 @@ impl Session {
             return; // [MQTT5-3.8.3-3]
         }
         // Skip the message if its publisher has since lost permission for the topic.
-        if cx.authorizer.check(&publisher, Action::Publish, view.topic) != Verdict::Allowed {
+        if !cx.authorizer.permits(&publisher, Action::Publish, view.topic, Manner::message(view.qos, true)) {
             out.tally.dropped(DropReason::NoSubPermission);
             return;
         }

@@ -2,7 +2,7 @@
 
 use super::flags::Flag;
 use super::requests::{PendingFilter, Request, Requester};
-use super::subscriptions::group_of;
+use super::subscriptions::{group_of, parse_accepted};
 use super::{Cx, Effect, Outbox, Session, Token, Violation};
 use crate::packet::{Subscribe, SubscribeFilter};
 use crate::reason::Reason;
@@ -11,7 +11,7 @@ use alloc::format;
 use bifro_core::client::Version;
 use bifro_core::event::{EventKind, Setting};
 use bifro_core::message::QoS;
-use bifro_core::plugin::{Action, Verdict};
+use bifro_core::plugin::{Action, Manner, Verdict};
 use bifro_core::ports::{Cut, PortError, SubOptions};
 use bifro_core::settings::Resource;
 use core::num::NonZeroU32;
@@ -107,9 +107,10 @@ impl Session {
         if subscription_id.is_some() && !settings.subscription_identifier_enabled {
             return refuse(Reason::SUBSCRIPTION_IDENTIFIERS_NOT_SUPPORTED);
         }
+        let qos = filter.qos.min(QoS::from_bits(settings.maximum_qos).unwrap_or(QoS::ExactlyOnce));
         let is_ruled_out = self.is_ruled_out(Action::Subscribe, parsed.filter);
         let check_deliveries =
-            match if is_ruled_out { Verdict::Denied } else { self.subscribe_verdict(cx, parsed.filter) } {
+            match if is_ruled_out { Verdict::Denied } else { self.subscribe_verdict(cx, filter.filter, qos) } {
                 Verdict::Allowed => false,
                 Verdict::Partly => true,
                 // Not for groups: the member would be assigned messages that it may not receive.
@@ -135,9 +136,8 @@ impl Session {
         if !replaces && !self.acquire_subscription(cx, parsed.group.is_some()) {
             return exhausted;
         }
-        let granted = QoS::from_bits(settings.maximum_qos).unwrap_or(QoS::ExactlyOnce);
         let options = SubOptions {
-            qos: filter.qos.min(granted), // [MQTT-3.8.4-6] [MQTT5-3.8.4-8]
+            qos, // [MQTT-3.8.4-6] [MQTT5-3.8.4-8]
             no_local: filter.no_local || (self.flags.has(Flag::Bridge) && parsed.group.is_none()),
             retain_as_published: filter.retain_as_published || self.flags.has(Flag::Bridge),
             subscription_id,
@@ -162,10 +162,11 @@ impl Session {
         })
     }
 
-    /// May the client subscribe to `filter`?
-    pub(super) fn subscribe_verdict(&self, cx: &Cx<'_>, filter: &str) -> Verdict {
+    /// May the client subscribe to this full filter?
+    pub(super) fn subscribe_verdict(&self, cx: &Cx<'_>, full: &str, qos: QoS) -> Verdict {
         let Some(client) = self.client.as_deref() else { return Verdict::Denied };
-        cx.authorizer.check_filter(client, filter)
+        let parsed = parse_accepted(full);
+        cx.authorizer.check_filter(client, parsed.filter, Manner::subscription(qos, parsed.group))
     }
 
     fn spend_subscribe(&self, cx: &Cx<'_>) -> bool {

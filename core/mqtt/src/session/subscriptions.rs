@@ -153,11 +153,13 @@ impl Subscriptions {
 
 /// Splits a full filter into the filter without prefix, and the group.
 pub(super) fn split_filter(full: &str) -> (&str, Option<GroupName>) {
-    match ParsedFilter::parse(full, &HARD_LIMITS) {
-        Ok(parsed) => (parsed.filter, group_of(&parsed)),
-        // Unreachable, because the filter was parsed at SUBSCRIBE. Treating it as a plain filter is harmless.
-        Err(_) => (full, None),
-    }
+    let parsed = parse_accepted(full);
+    (parsed.filter, group_of(&parsed))
+}
+
+/// Parses a full filter again. That cannot fail, because it was parsed at SUBSCRIBE.
+pub(super) fn parse_accepted(full: &str) -> ParsedFilter<'_> {
+    ParsedFilter::parse(full, &HARD_LIMITS).unwrap_or(ParsedFilter { group: None, filter: full, has_wildcard: false })
 }
 
 /// The group of a shared filter.

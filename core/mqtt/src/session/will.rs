@@ -10,7 +10,7 @@ use alloc::sync::Arc;
 use bifro_core::event::EventKind;
 use bifro_core::ids::PublisherKey;
 use bifro_core::message::{Message, MessageView, QoS};
-use bifro_core::plugin::{Action, Verdict};
+use bifro_core::plugin::{Action, Manner};
 use bifro_core::ports::FutureWill;
 use bifro_core::time::Instant;
 use core::time::Duration;
@@ -103,9 +103,8 @@ impl Session {
     }
 
     fn may_publish_will(&self, cx: &Cx<'_>, will: &Will) -> bool {
-        self.client
-            .as_deref()
-            .is_some_and(|client| cx.authorizer.check(client, Action::Publish, &will.topic) == Verdict::Allowed)
+        let manner = Manner::message(will.qos, will.retain);
+        self.client.as_deref().is_some_and(|client| cx.authorizer.permits(client, Action::Publish, &will.topic, manner))
     }
 
     /// The will to publish if the process ends before the connection.

@@ -17,13 +17,13 @@ impl Session {
     /// The queues that the client has subscribed to, and may read.
     pub fn offers(&self, cx: &Cx<'_>) -> impl Iterator<Item = Offer> {
         self.subscriptions().filter_map(move |(full, options)| {
-            let queue = full.strip_prefix(WORKER_PREFIX).filter(|_| self.may_work(cx, full))?.into();
+            let queue = full.strip_prefix(WORKER_PREFIX).filter(|_| self.may_work(cx, full, options.qos))?.into();
             Some(Offer { queue, window: self.send_window, acknowledges: options.qos != QoS::AtMostOnce })
         })
     }
 
-    fn may_work(&self, cx: &Cx<'_>, full: &str) -> bool {
-        self.is_connected() && self.subscribe_verdict(cx, full) == Verdict::Allowed
+    fn may_work(&self, cx: &Cx<'_>, full: &str, qos: QoS) -> bool {
+        self.is_connected() && self.subscribe_verdict(cx, full, qos) == Verdict::Allowed
     }
 
     /// Delivers messages with the tickets from `first` on, through the subscription `full`. Returns false, and does
@@ -37,7 +37,9 @@ impl Session {
         out: &mut Outbox<'_>,
     ) -> bool {
         let subscription = self.subscriptions.as_deref().and_then(|table| table.find(full));
-        let Some(options) = subscription.map(|it| it.options).filter(|_| self.may_work(cx, full)) else { return false };
+        let Some(options) = subscription.map(|it| it.options).filter(|it| self.may_work(cx, full, it.qos)) else {
+            return false;
+        };
         // QoS 2 would bind a message to this client, and another worker must be able to take over.
         let (qos, subscription_ids) = (options.qos.min(QoS::AtLeastOnce), options.subscription_id.as_slice());
         for (ticket, message) in (first.0..).zip(messages) {

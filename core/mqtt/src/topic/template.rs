@@ -1,4 +1,4 @@
-//! Topics and filters in the settings of a tenant, with placeholders for a client's names.
+//! The placeholders for a client's names, in the settings of a tenant and in access rules.
 
 use alloc::string::String;
 use bifro_core::client::ClientInfo;
@@ -19,12 +19,17 @@ pub fn sample(template: &str) -> Option<String> {
     fill_with(template, ["c", "u", "t"]).filter(|filled| !filled.contains("${"))
 }
 
-fn fill_with(template: &str, [id, user, tenant]: [&str; 3]) -> Option<String> {
+/// If `text` begins with a placeholder: the name that it stands for, and the text after it.
+pub fn split_name<'a>(text: &'a str, [id, user, tenant]: [&'a str; 3]) -> Option<(&'a str, &'a str)> {
     let names =
         [("%c", id), ("%u", user), ("%t", tenant), ("${clientid}", id), ("${username}", user), ("${tenant}", tenant)];
+    names.into_iter().find_map(|(placeholder, name)| Some((name, text.strip_prefix(placeholder)?)))
+}
+
+fn fill_with(template: &str, names: [&str; 3]) -> Option<String> {
     let (mut filled, mut rest) = (String::new(), template.chars());
     loop {
-        if let Some((after, name)) = names.iter().find_map(|(it, name)| Some((rest.as_str().strip_prefix(it)?, name))) {
+        if let Some((name, after)) = split_name(rest.as_str(), names) {
             filled.push_str(is_plain(name, is_at_topic(&filled)).then_some(name)?);
             rest = after.chars();
         } else if let Some(next) = rest.next() {

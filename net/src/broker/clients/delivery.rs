@@ -8,7 +8,7 @@ use bifro_core::ids::{Slot, TenantIdx};
 use bifro_core::message::{Message, MessageView, QoS};
 use bifro_core::overflow::QueueLimit;
 use bifro_core::pace::Backlog;
-use bifro_core::plugin::{Action, Verdict};
+use bifro_core::plugin::{Action, Manner};
 use bifro_core::ports::{GroupName, LivePlaces, SubOptions};
 use bifro_core::round::Standing;
 use bifro_core::settings::Resource;
@@ -137,8 +137,11 @@ impl Clients {
         let bytes = view.topic.len() + view.properties.len() + view.payload.len();
         let Backlog { messages, bytes: waiting, .. } = conn.session.backlog();
         let may_wait = !conn.congested || subscriber.options.qos.min(view.qos) != QoS::AtMostOnce;
-        let is_denied =
-            |client: &Client| self.authorizer.check(client, Action::Subscribe, view.topic) != Verdict::Allowed;
+        let is_denied = |client: &Client| {
+            let group = self.fanout.entry(place).and_then(|entry| entry.group.as_deref());
+            let manner = Manner::member(subscriber.options.qos, group);
+            !self.authorizer.permits(client, Action::Subscribe, view.topic, manner)
+        };
         if subscriber.options.check_deliveries && conn.session.client().is_some_and(is_denied) {
             Standing::Full
         } else if !conn.congested && conn.session.has_credit() {

@@ -21,6 +21,7 @@ use bifro_core::message::{Message, QoS};
 use bifro_core::origins::Seen;
 use bifro_core::overflow::{Overflow, QueueLimit};
 use bifro_core::pace::Window;
+use bifro_core::plugin::Manner;
 use bifro_core::ports::{InboxMessage, Origin, PortError};
 use bifro_core::queue::Share;
 use bifro_core::round::Standing;
@@ -144,10 +145,16 @@ impl InboxTable {
 
     /// The client of a group's member, unless it surely may read a message, or has it already. A connection keeps the
     /// options of its subscriptions up to date with its rights.
-    pub fn doubtful_member(&self, (slot, subscription): (Slot, u32), origin: Option<&Origin>) -> Option<&Client> {
+    pub fn doubtful_member(
+        &self,
+        (slot, subscription): (Slot, u32),
+        origin: Option<&Origin>,
+    ) -> Option<(&Client, Manner<'_>)> {
         let inbox = self.inboxes.occupant(slot)?;
-        let is_doubtful = inbox.subscriptions.at(subscription)?.options.check_deliveries || !inbox.has_owner();
-        (is_doubtful && origin.is_none_or(|origin| self.accounts.seen(origin) == Seen::Never)).then_some(&inbox.client)
+        let subscription = inbox.subscriptions.at(subscription)?;
+        let is_doubtful = subscription.options.check_deliveries || !inbox.has_owner();
+        (is_doubtful && origin.is_none_or(|origin| self.accounts.seen(origin) == Seen::Never))
+            .then(|| (&inbox.client, subscription.manner()))
     }
 
     /// Reserves the tenant's space for all deliveries that must not be lost, or for none.

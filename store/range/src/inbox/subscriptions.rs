@@ -6,6 +6,7 @@ use alloc::boxed::Box;
 use alloc::sync::Arc;
 use alloc::vec;
 use alloc::vec::Vec;
+use bifro_core::plugin::Manner;
 use bifro_core::ports::{PortError, SubOptions, Subscribed};
 use bifro_core::queue::Share;
 use hashbrown::HashMap;
@@ -39,6 +40,10 @@ impl Subscription {
     fn new(full: &str, target: Arc<RouteFilter>, options: SubOptions, waiting: Waiting) -> Self {
         let shared = target.group.is_some().then_some(target);
         Self { full: full.into(), shared, options, route: Route::Pending(Box::new(waiting)) }
+    }
+
+    pub(super) fn manner(&self) -> Manner<'_> {
+        Manner::member(self.options.qos, self.shared.as_ref().and_then(|target| target.group.as_ref()))
     }
 
     pub(super) const fn is_shared(&self) -> bool {

@@ -11,7 +11,7 @@ use crate::services::mutation::Mutation;
 use bifro_core::event::{Event, EventKind, Setting};
 use bifro_core::ids::{NodeIdx, RangeIdx, ReqId, TenantIdx};
 use bifro_core::message::{Message, QoS};
-use bifro_core::plugin::{Action, Verdict};
+use bifro_core::plugin::Action;
 use bifro_core::ports::{Completion, InboxPlaces, Origin, PortError};
 use bifro_core::round::Standing;
 use bifro_core::time::Instant;
@@ -126,9 +126,9 @@ impl InboxService {
         let settings = &cx.tenants.get(insertion.tenant)?.settings;
         let table = self.table(cx, insertion.range);
         if let Some(policy) = cx.policy.as_ref().filter(|_| worst < Standing::Full)
-            && let Some(client) = table.doubtful_member(place, origin)
-            && (policy.authorizer.check(client, Action::Subscribe, insertion.message.topic()) != Verdict::Allowed
-                || policy.authorizer.revocation(client).is_some())
+            && let Some((client, manner)) = table.doubtful_member(place, origin)
+            && (!policy.authorizer.permits(client, Action::Subscribe, insertion.message.topic(), manner)
+                || policy.authorizer.revocation(client, Action::Subscribe).is_some())
         {
             return Some(Standing::Full);
         }

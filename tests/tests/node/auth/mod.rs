@@ -4,6 +4,7 @@ mod access;
 mod anonymous;
 mod certificate;
 pub(crate) mod database;
+mod groups;
 mod haproxy;
 mod jwt;
 mod keys;

@@ -29,8 +29,6 @@ const DURABLE: &str = "store.durability is \"fsync\", because a volatile node fo
                        messages are stored too, so give node.data_dir enough room";
 const PARTIAL: &str = "a subscription is accepted if some of its topics are readable, and gets only those; to refuse \
                        it, set partial_subscription_enabled = false";
-const SHARED: &str = "a client may join any shared subscription whose filter it may read; to forbid that for all, set \
-                      shared_subscription_enabled = false";
 const UNSUBSCRIBE: &str = "defaultACLAccess forbids unsubscribing, but here every client may unsubscribe; check that \
                            no client relies on the ban";
 const DEFAULTS: &str = "defaultACLAccess is imported without `$` topics other than $SYS; add rules to the tenant's \
@@ -80,7 +78,6 @@ pub(super) fn translate(plugin: &Plugin, user_is_client_id: bool, report: &mut R
         (true, IMPORTED),
         (true, DURABLE),
         (partial_subscriptions, PARTIAL),
-        (true, SHARED),
         (!defaults.unsubscribe, UNSUBSCRIBE),
         (allows_by_default, DEFAULTS),
     ];
@@ -200,6 +197,9 @@ impl<'t> Translation<'t> {
         if let Err(problem) = checked.and_then(|()| try_table(&["user"], &[name])) {
             self.report.note(&at, format!("user {name:?} left out: {problem}; add it under another name"));
             return None;
+        }
+        if name.contains('/') {
+            self.report.note(&at, format!("user {name:?} has a '/': set `tenant = \"default\"` on its listener"));
         }
         let hash = hash_of(client).unwrap_or_else(|problem| {
             let advice = "set one with `bifroctl users password` if the user needs it";

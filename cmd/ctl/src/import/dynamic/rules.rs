@@ -8,6 +8,7 @@ use super::file::{Acl, Defaults, Role, Source};
 use crate::import::acl::{BRIDGE_STATE, quote};
 use crate::import::report::{Location, Report};
 use bifro_mqtt::topic::{check_filter, filter_covers};
+use bifro_node::acl::{Intersection, split_shared};
 use bifro_node::auth::LoadError;
 use bifro_node::auth::grant::PATTERN_LIMITS;
 use std::cmp::Reverse;
@@ -15,11 +16,7 @@ use std::cmp::Reverse;
 const UNKNOWN: &str = "ACL left out: mosquitto ignores its acltype too; correct the type and import again";
 const UNSUBSCRIBE: &str = "ACL left out: here every client may unsubscribe; check that no client relies on the ban";
 const CONTROL: &str = "ACL left out: there are no $CONTROL topics; use `bifroctl users` and `bifroctl rules`";
-const SHARED: &str = "ACL left out: here rules apply to the filter after `$share/GROUP/`; allow that filter if needed";
-const ANY_GROUP: &str = "here this ACL applies to the filter after `$share/GROUP/`, in any group or none; check \
-                         that this is safe";
-const SHARED_BAN: &str = "ACL left out: here a client may join any shared subscription whose filter it may read; if \
-                          that is not safe, deny the filter in rules.jsonl";
+const SHARED: &str = "ACL left out: only a subscription can begin with `$share`, as `$share/GROUP/FILTER`; correct it";
 const LITERAL: &str = "its `%` is literal in mosquitto and would start a placeholder here; rename the topic. %c and %u \
                        count only as whole levels, not in subscribeLiteral, and in a file of mosquitto 2.1, which has \
                        the key changeIndex";
@@ -40,8 +37,8 @@ const DEPENDS: &str = "ACL left out in part: whether it overlaps a publishClient
 struct Clause {
     allow: bool,
     filter: String,
-    /// In mosquitto it concerns only shared subscriptions.
-    is_shared: bool,
+    /// The value of `group=`.
+    group: Option<String>,
     at: Location,
 }
 
@@ -58,33 +55,16 @@ impl Clause {
         if dollar_topics_are_hidden || self.filter.starts_with('$') && is_wild(filter) {
             return None;
         }
-        let (mut own, mut other, mut levels) = (self.filter.split('/'), filter.split('/'), Vec::new());
-        let mut depends_on_names = false;
-        loop {
-            match (own.next(), other.next()) {
-                (None, None) => break,
-                (Some("#"), level) => {
-                    levels.extend(level.into_iter().chain(other));
-                    break;
-                }
-                (level, Some("#")) => {
-                    levels.extend(level.into_iter().chain(own));
-                    break;
-                }
-                (Some("+"), Some(level)) | (Some(level), Some("+")) => levels.push(level),
-                (Some(level), Some(same)) if level == same => levels.push(level),
-                (Some(level), Some(unlike)) if is_placeholder(level) || is_placeholder(unlike) => {
-                    depends_on_names = true;
-                    levels.push(level);
-                }
-                _ => return None,
-            }
-        }
+        let Intersection { pattern, depends_on_names } = Intersection::of(&self.filter, filter)?;
         if depends_on_names && self.allow {
             report.note(&self.at, DEPENDS);
             return None;
         }
-        Some(Self { filter: levels.join("/"), ..self.clone() }).filter(|entry| !entry.filter.is_empty())
+        Some(Self { filter: pattern, ..self.clone() })
+    }
+
+    fn covers(&self, other: &Self) -> bool {
+        (self.group.is_none() || self.group == other.group) && filter_covers(&self.filter, &other.filter)
     }
 }
 
@@ -141,13 +121,13 @@ impl RoleAcls {
         report: &mut Report,
     ) -> Result<(), LoadError> {
         let (topic, is_subscribe) = (&*acl.topic.text, kind.starts_with("subscribe"));
-        let shared = shared_filter(kind, topic);
-        let topic = shared.unwrap_or(topic);
+        let is_shared =
+            split_shared(topic).is_some_and(|(group, _)| is_subscribe && (group != "+" || kind == "subscribepattern"));
         let list = match kind {
             "unsubscribeliteral" | "unsubscribepattern" if acl.allow => return Ok(()),
             "unsubscribeliteral" | "unsubscribepattern" => Err(UNSUBSCRIBE),
             _ if topic.starts_with("$CONTROL") => Err(CONTROL),
-            _ if topic.starts_with("$share") => Err(SHARED),
+            _ if topic.starts_with("$share") && !is_shared => Err(SHARED),
             "publishclientsend" => Ok(&mut self.send),
             "publishclientreceive" => Ok(&mut self.receive),
             "subscribeliteral" | "subscribepattern" => Ok(&mut self.subscribe),
@@ -163,15 +143,17 @@ impl RoleAcls {
             let outcome = if acl.allow { "left out" } else { "widened to the whole topic level" };
             report.note(&at, format!("ACL {outcome}: {LITERAL}"));
         }
-        match (shared, acl.allow) {
-            (Some(_), true) => report.note(&at, ANY_GROUP),
-            (None, false) if is_subscribe => report.note(&at, HIDES),
-            (None, true) if kind == "subscribepattern" && placeholders == Placeholders::Literal && topic == "#" => {
-                report.note(&at, NO_DOLLAR);
-            }
-            _ => {}
+        // In mosquitto 2.0, a leading wildcard of a pattern also matches `$share` and `$SYS`.
+        let matches_dollar = kind == "subscribepattern" && placeholders == Placeholders::Literal;
+        if is_subscribe && !acl.allow {
+            report.note(&at, HIDES);
+        } else if matches_dollar && topic == "#" {
+            report.note(&at, NO_DOLLAR);
         }
-        let entry = Clause { allow: acl.allow, filter, is_shared: shared.is_some(), at };
+        let has_all_groups = if acl.allow { matches_dollar && topic == "#" } else { topic.starts_with(['+', '#']) };
+        let (group, filter) = split_shared(&filter).unwrap_or(("", &filter));
+        let group = (is_subscribe && !has_all_groups).then(|| group.to_owned());
+        let entry = Clause { allow: acl.allow, filter: filter.to_owned(), group, at };
         // mosquitto refuses all other writes to `$SYS`, whatever the file says.
         let writes_sys = kind == "publishclientsend" && topic.starts_with("$SYS");
         let entry = if writes_sys { entry.within(BRIDGE_STATE, report) } else { Some(entry) };
@@ -184,32 +166,13 @@ impl RoleAcls {
     }
 }
 
-/// The filter after `$share/GROUP/`, if the ACL is about shared subscriptions.
-fn shared_filter<'t>(kind: &str, topic: &'t str) -> Option<&'t str> {
-    match (kind, topic.strip_prefix("$share/")?) {
-        ("subscribepattern", "#") => Some("#"),
-        ("subscribepattern" | "subscribeliteral", rest) => Some(rest.split_once('/')?.1).filter(|it| !it.is_empty()),
-        _ => None,
-    }
-}
-
-/// Here a ban of shared subscriptions would hit ordinary ones too. So it stays only where a later permission for
-/// shared subscriptions would otherwise open its topics.
-fn without_needless_bans(mut subscribe: Vec<Clause>, report: &mut Report) -> Vec<Clause> {
-    let is_ban = |entry: &Clause| entry.is_shared && !entry.allow;
-    let last = subscribe.iter().rposition(|entry| entry.is_shared && entry.allow).unwrap_or(0);
-    subscribe.extract_if(last.., |entry| is_ban(entry)).for_each(|ban| report.note(&ban.at, SHARED_BAN));
-    subscribe.iter().filter(|entry| is_ban(entry)).for_each(|ban| report.note(&ban.at, HIDES));
-    subscribe
-}
-
 /// Our filter for a topic of an ACL, and whether `+` stands for a level that we would misread as a placeholder.
 fn filter_of(topic: &str, placeholders: Placeholders) -> (String, bool) {
     let mut is_widened = false;
     let levels = topic.split('/').map(|level| match placeholders {
         Placeholders::Replaced if is_placeholder(level) => level,
         Placeholders::BothForUser if is_placeholder(level) => "%u",
-        _ if ["%c", "%u", "%t"].iter().any(|placeholder| level.contains(placeholder)) => {
+        _ if ["%c", "%u", "%t", "${"].iter().any(|placeholder| level.contains(placeholder)) => {
             is_widened = true;
             "+"
         }
@@ -235,7 +198,6 @@ impl Rules {
                 |entry: &&Clause| wildcard_ban.is_none() || !(entry.allow && entry.filter.contains(['+', '#']));
             subscribe.extend(role.subscribe.iter().filter(is_usable).cloned());
         }
-        let subscribe = without_needless_bans(subscribe, report);
         let mut receive: Vec<_> = roles.iter().flat_map(|role| &role.receive).collect();
         while receive.pop_if(|last| last.allow == defaults.receive).is_some() {}
         let mut read = Vec::new();
@@ -279,21 +241,23 @@ impl Rules {
     pub(super) fn render(&self, condition: &str) -> Vec<String> {
         let publish = self.publish.iter().map(|entry| ("publish", entry));
         let line = |(action, entry): (&str, &Clause)| {
-            format!("{} {action} {condition}{}", if entry.allow { "allow" } else { "deny" }, quote(&entry.filter))
+            let effect = if entry.allow { "allow" } else { "deny" };
+            let group = entry.group.as_ref().map(|group| format!("group={} ", quote(group))).unwrap_or_default();
+            format!("{effect} {action} {condition}{group}{}", quote(&entry.filter))
         };
         publish.chain(self.subscribe.iter().map(|entry| ("subscribe", entry))).map(line).collect()
     }
 }
 
 fn fixed(allow: bool, filter: &str, at: &Location) -> Clause {
-    Clause { allow, filter: filter.to_owned(), is_shared: false, at: at.clone() }
+    Clause { allow, filter: filter.to_owned(), group: None, at: at.clone() }
 }
 
 /// Leaves out the entries that an earlier one covers.
 fn reachable(entries: impl IntoIterator<Item = Clause>, report: &mut Report) -> Vec<Clause> {
     let mut kept = Vec::<Clause>::new();
     for entry in entries {
-        if kept.iter().any(|earlier| filter_covers(&earlier.filter, &entry.filter)) {
+        if kept.iter().any(|earlier| earlier.covers(&entry)) {
             continue;
         }
         if entry.allow && entry.filter.starts_with('$') {

@@ -6,6 +6,7 @@
 
 mod config;
 mod drift;
+mod go_auth;
 mod query;
 mod rows;
 
@@ -22,6 +23,7 @@ use super::hash::HashScheme;
 use super::http_client::{CallError, CallQueue, FailureLog};
 use super::notes;
 use super::pool::HashPool;
+use crate::acl::{Matching, Terms};
 use crate::turns::{FairTurns, Turn};
 use bifro_connect::sql::{Pool, QueryError, Table};
 use bifro_core::client::ClientInfo;
@@ -35,6 +37,9 @@ use std::time::Duration;
 
 /// How long a password is known to fit a slow hash.
 const VERIFIED_TTL: Duration = Duration::from_secs(300);
+
+/// How long the same warning of an invalid row is not repeated. A whole fleet may have that row.
+const WARNED_TTL: Duration = Duration::from_secs(60);
 
 /// The provider.
 #[derive(Debug)]
@@ -55,6 +60,7 @@ pub(super) struct Database {
     /// How often the cache was cleared. It outlives a reload, as logins in progress do.
     epoch: Arc<AtomicU64>,
     verified: AnswerCache<()>,
+    warned: AnswerCache<()>,
     hashing: Arc<HashPool>,
     failures: FailureLog,
 }
@@ -115,6 +121,7 @@ impl Database {
             ttl: Duration::from_secs(config.cache_ttl_s.into()),
             epoch: before.map(|before| before.epoch.clone()).unwrap_or_default(),
             verified: AnswerCache::new(config.cache_entries_max)?,
+            warned: AnswerCache::new(config.cache_entries_max)?,
             hashing,
             failures: FailureLog::default(),
         })
@@ -138,7 +145,8 @@ impl Database {
 
     pub(super) async fn drift(&self, client: &ClientInfo) -> Result<Drift, CallError> {
         let receipt = notes::find(client, notes::DATABASE).and_then(|text| serde_json::from_str(text).ok());
-        let Some(Receipt(values, [login, _])) = receipt else { return Ok(Drift::Same) };
+        // A session from a backup has none, so its password may have changed.
+        let Some(Receipt(values, [login, _])) = receipt else { return Ok(Drift::Revoked) };
         let found = self.queue.run(&client.tenant, self.look_up(&values)).await?;
         let found = found.ok().flatten().filter(|found| digests(&found.account)[0] == login);
         Ok(found.map_or(Drift::Revoked, |found| Drift::between(&client.rules, &found.account.rules)))
@@ -166,16 +174,28 @@ impl Database {
             account.tenant = tenant.map(Into::into);
         }
         if account.is_superuser {
+            account.rules.extend(notes::of_terms(Terms { matching: Matching::Dollar, ..Terms::default() }));
             account.rules.push(Rule { effect: Effect::Allow, action: None, pattern: "#".into() });
         } else if let Some(query) = &self.rules_query {
             values.insert(USERNAME.to_owned(), account.user.to_string());
             values.extend(account.tenant.as_ref().map(|tenant| (TENANT.to_owned(), tenant.to_string())));
-            account.rules = query.run(&self.pool, &values, PERMISSIONS_MAX + 1, rows::rules).await?;
+            (account.rules, account.left_out) =
+                query.run(&self.pool, &values, PERMISSIONS_MAX + 1, rows::rules).await?;
             if account.rules.is_empty() {
                 account.rules.push(notes::note(notes::CLOSED, ""));
             }
         }
         Ok(Some(account))
+    }
+
+    fn warn_of_rows(&self, call: &Call, account: &Account) {
+        let Some(why) = &account.left_out else { return };
+        call.explain(why);
+        let key = self.warned.key(&[Some(why.as_bytes())]);
+        if self.warned.answer(&key, call.now()).is_none() {
+            self.warned.remember(key, (), WARNED_TTL, call.now());
+            tracing::warn!(user = ?account.user, "auth.database.{why}");
+        }
     }
 
     fn fail(&self, call: &Call, error: &CallError) -> Answer {
@@ -276,6 +296,7 @@ impl Login {
         if !database.is_current(&found) {
             return Answer::Again;
         }
+        database.warn_of_rows(&call, &found.account);
         let answer = grant(&call, &found.account, values);
         if !call.is_trial() {
             database.logins.remember(key, Arc::new(found), database.ttl, call.now());

@@ -2,6 +2,9 @@
 //!
 //! An unknown column is an error, because it may be a misspelt `salt` or `tenant`. Messages never quote a cell.
 
+use super::go_auth::{self, Right};
+use crate::acl::Terms;
+use crate::auth::grant::{PERMISSIONS_MAX, TOO_MANY};
 use crate::auth::hash::{HashScheme, PasswordHash};
 use crate::auth::name::check_user;
 use crate::auth::permissions;
@@ -19,6 +22,8 @@ pub(super) struct Account {
     pub(super) user: Box<str>,
     pub(super) is_superuser: bool,
     pub(super) rules: Vec<Rule>,
+    /// The first row of the rules that is left out, and why.
+    pub(super) left_out: Option<String>,
 }
 
 #[derive(Clone, Copy)]
@@ -75,7 +80,14 @@ impl<'a> Row<'a> {
             Some("1" | "true") => true,
             Some(_) => return Err("is_superuser must be true, false, 1 or 0".to_owned()),
         };
-        Ok(Account { hash, tenant: tenant.map(TenantName::from), user: user.into(), is_superuser, rules: Vec::new() })
+        Ok(Account {
+            hash,
+            tenant: tenant.map(TenantName::from),
+            user: user.into(),
+            is_superuser,
+            rules: Vec::new(),
+            left_out: None,
+        })
     }
 
     fn add_to(self, rules: &mut Vec<Rule>) -> Result<(), String> {
@@ -90,10 +102,14 @@ impl<'a> Row<'a> {
             "all" => None,
             _ => return Err("action must be publish, subscribe or all".to_owned()),
         };
-        let has_all = |list: &str| ["0", "1", "2"].iter().all(|qos| list.split(',').any(|one| one.trim() == *qos));
-        let any_retain = action == Some(Action::Subscribe) || self.nullable("retain").is_none_or(|it| it == "all");
-        permissions::check_enforceable(effect, any_retain && self.nullable("qos").is_none_or(has_all))?;
-        Ok(permissions::add(rules, effect, action, self.required("topic")?)?)
+        let retain = match self.nullable("retain").filter(|_| action != Some(Action::Subscribe)) {
+            None | Some("all") => None,
+            Some("0" | "false") => Some(false),
+            Some("1" | "true") => Some(true),
+            Some(_) => return Err("retain must be true, false, 1, 0 or all".to_owned()),
+        };
+        let terms = Terms { qos: permissions::qos_term(self.nullable("qos"))?, retain, ..Terms::default() };
+        Ok(permissions::add(rules, effect, action, terms, self.required("topic")?)?)
     }
 }
 
@@ -115,12 +131,32 @@ pub(super) fn account(
     }
 }
 
-pub(super) fn rules(table: &Table) -> Result<Vec<Rule>, QueryError> {
-    let mut rules = Vec::new();
+/// The rules, and [`Account::left_out`]. An invalid row that may be a deny is an error: without it, the user could
+/// have more rights.
+pub(super) fn rules(table: &Table) -> Result<(Vec<Rule>, Option<String>), QueryError> {
+    if table.rows.len() > PERMISSIONS_MAX {
+        return Err(QueryError::Value(format!("row {}: {TOO_MANY}", PERMISSIONS_MAX + 1)));
+    }
+    let (mut rules, mut left_out) = (Vec::new(), None);
+    let mut leave_out = |number: usize, problem: String| {
+        left_out.get_or_insert_with(|| format!("rules_query: row {number} is left out: {problem}"));
+    };
+    if table.columns.iter().any(|column| column == "rw") {
+        let rights = (1..).zip(rows(table, &["topic", "rw"], &[])?).filter_map(|(number, row)| {
+            let right = row.required("topic").and_then(|topic| Right::parse(topic, row.required("rw")?));
+            right.map_err(|problem| leave_out(number, problem)).ok()
+        });
+        rules = go_auth::rules(&Vec::from_iter(rights)).map_err(|problem| QueryError::Value(problem.to_owned()))?;
+        return Ok((rules, left_out));
+    }
     // Queries for EMQX often select the last four, which it ignores too.
     let optional = ["qos", "retain", "id", "ipaddress", "username", "clientid"];
     for (number, row) in (1..).zip(rows(table, &["permission", "action", "topic"], &optional)?) {
-        row.add_to(&mut rules).map_err(|problem| QueryError::Value(format!("row {number}: {problem}")))?;
+        match row.add_to(&mut rules) {
+            Ok(()) => {}
+            Err(problem) if row.nullable("permission") == Some("allow") => leave_out(number, problem),
+            Err(problem) => return Err(QueryError::Value(format!("row {number}: {problem}"))),
+        }
     }
-    Ok(rules)
+    Ok((rules, left_out))
 }

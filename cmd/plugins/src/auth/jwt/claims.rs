@@ -5,6 +5,7 @@
 
 use super::keys::Claims;
 use super::required;
+use crate::acl::Terms;
 use crate::auth::config::JwtConfig;
 use crate::auth::grant::close_rules;
 use crate::auth::name::check_user;
@@ -172,7 +173,7 @@ fn rules(acl: &Value) -> Result<Vec<Rule>, String> {
         for pattern in patterns {
             let pattern =
                 pattern.as_str().ok_or_else(|| format!("a topic of its permissions {name:?} is no string"))?;
-            permissions::add(&mut rules, Effect::Allow, action, pattern)?;
+            permissions::add(&mut rules, Effect::Allow, action, Terms::default(), pattern)?;
         }
     }
     close_rules(&mut rules);

@@ -186,7 +186,7 @@ fn an_acl_claim_is_complete_and_a_malformed_one_refuses() {
     assert_eq!(granted(plane.ask(bearer(&hs256(&claims_with("acl", json!({})))))).rules.len(), 1, "nothing is allowed");
     for bad in [
         json!("all"),
-        json!([{"permission": "allow", "action": "publish", "topic": "t", "qos": [1]}]),
+        json!([{"permission": "allow", "action": "publish", "topic": "t", "qos": [3]}]),
         json!({"pub": "a"}),
         json!({"pub": [1]}),
         json!({"publish": ["a"]}),

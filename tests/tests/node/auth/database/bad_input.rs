@@ -1,6 +1,7 @@
 //! Names, rows and queries that are not as they should be.
 
 use super::*;
+use crate::node::auth::access::may_publish;
 use bifro_tests::process::broker_command;
 
 fn keys(columns: &str) -> String {
@@ -12,7 +13,18 @@ fn is_refused_with_its_cause(database: Database) {
     database.add_user("ann");
     names_stay_values(&database);
     wrong_queries(&database);
+    wrong_allows(&database);
     wrong_rows(&database);
+}
+
+fn wrong_allows(database: &Database) {
+    let config = database.table(&(recipe("EMQX") + "cache_ttl_s = 0")).replace("mysql:", "mariadb:");
+    let broker = Broker::start_with(1, &(config + LISTENER), &[]);
+    database.add_rules("ann", &["allow all eq a/#/b", "allow often a/b"]);
+    assert!(!may_publish(&mut connect(&broker, "ann"), "a/b"), "no valid row is no right");
+    broker.wait_for_log("the warning", |line| line.contains("row 1 is left out") && line.contains("ann"));
+    database.add_rules("ann", &["allow all a/#"]);
+    assert!(may_publish(&mut connect(&broker, "ann"), "a/b"));
 }
 
 fn names_stay_values(database: &Database) {
@@ -51,9 +63,9 @@ fn wrong_rows(database: &Database) {
         (&costly, "cost"),
         ("UPDATE mqtt_user SET tenant = NULL", "tenant is NULL"),
         ("UPDATE mqtt_user SET tenant = '#'", "not a valid name of a tenant"),
-        ("UPDATE mqtt_acl SET topic = NULL", "row 1: topic is NULL"),
+        ("UPDATE mqtt_acl SET topic = NULL, permission = 'deny'", "row 1: topic is NULL"),
         ("UPDATE mqtt_acl SET permission = 'never'", "allow or deny"),
-        ("UPDATE mqtt_acl SET qos = 1", "cannot enforce"),
+        ("UPDATE mqtt_acl SET qos = 3, permission = 'deny'", "qos must be"),
         (&many, "row 1001: lists more permissions"),
     ] {
         database.sql(&format!(
@@ -67,7 +79,7 @@ fn wrong_rows(database: &Database) {
 #[test]
 fn a_wrong_key_is_named_and_the_password_is_never_shown() {
     for (flag, url, query, expected) in [
-        ("--check-config", "redis://u:ssw0rd@127.0.0.1", "${username}", "postgres:// or mysql://"),
+        ("--check-config", "redis://u:ssw0rd@127.0.0.1", "${username}", "mysql:// or mariadb://"),
         ("--check-config", "mysql://u:p@x#ssw0rd@127.0.0.1/d", "${username}", "%40 for @"),
         ("--check-config", "mysql://u:1/ssw0rd@127.0.0.1/d", "${username}", "%40 for @"),
         ("--check-config", "mysql://u:1?ssw0rd@127.0.0.1", "${username}", "auth.database.url"),

@@ -2,7 +2,11 @@
 
 use super::*;
 use crate::node::auth::access::{may_publish, may_subscribe};
+use bifro_core::message::QoS;
+use bifro_mqtt::packet::Packet;
+use bifro_tests::ConnectOptions;
 use bifro_tests::api::Api;
+use bifro_tests::release::{in_first_format, released};
 use serde_json::json;
 
 /// For each topic: `p` if the client may publish, and `s` if it may subscribe.
@@ -49,23 +53,91 @@ fn go_auth(database: Database) {
     database.sql(&format!(
         "CREATE TABLE test_user (id bigint, username varchar(100), password_hash varchar(200), is_admin boolean);
          CREATE TABLE test_acl (id serial, test_user_id bigint, topic varchar(200), rw int);
-         INSERT INTO test_user VALUES (1, 'ann', '{hash}', false), (2, 'root', '{hash}', true);
+         INSERT INTO test_user VALUES (1, 'ann', '{hash}', false), (2, 'root', '{hash}', true),
+           (3, 'all', '{hash}', false);
          INSERT INTO test_acl (test_user_id, topic, rw) VALUES (1, '0', 0), (1, '1', 1), (1, '2', 2), (1, '3', 3),
-           (1, '4', 4), (1, '5', 5), (1, '6', 6), (1, '%u/%c', 7), (1, '11', 11), (2, 'other', 3)"
+           (1, '4', 4), (1, '5', 5), (1, '6', 6), (1, '%u/%c', 7), (1, '11', 11), (2, 'other', 3),
+           (1, 'r/+/a', 1), (1, 'r/b/#', 4), (1, '$share/g/r/#', 4), (3, '#', 5)"
     ));
     let broker = database.broker(&recipe("mosquitto-go-auth"));
     let topics = ["0", "1", "2", "3", "4", "5", "6", "ann/c1", "11", "other"];
     let mut ann = connect(&broker, database.choose("ann", "ANN"));
-    assert_eq!(rights(&mut ann, topics), ["", "s", "p", "ps", "", "s", "p", "ps", "", ""]);
+    assert_eq!(rights(&mut ann, topics), ["", "", "p", "ps", "", "s", "p", "ps", "", ""]);
     assert_eq!(rights(&mut connect(&broker, "root"), topics), ["ps"; 10]);
     assert!(login(broker.tcp(), Version::V5, "c1", Some(("ann", "wrong"))).is_err());
 
+    let mut ann = connect(&broker, "ann");
+    assert_eq!(["r/b/a", "$share/g/r/+/a"].map(|filter| may_subscribe(&mut ann, filter)), [true; 2]);
+    for filter in ["r/c/a", "r/b/c", "$share/g/3", "$share/h/r/b/a", "$oshare/g/r/b/a", "$share/g/r/b/c"] {
+        assert!(!may_subscribe(&mut ann, filter), "{filter}");
+    }
+    let topics = ["$aws/a", "$SYS/broker/uptime"];
+    assert_eq!(rights(&mut connect(&broker, "root"), topics), ["ps", "s"]);
+    assert_eq!(rights(&mut connect(&broker, "all"), topics), ["s", "s"]);
+    assert!(may_subscribe(&mut connect(&broker, "all"), "$share/h/3"));
+
     let api = Api::of(&broker);
     let decision = api.ok("GET /access/check", &json!({ "user": "ann", "action": "publish", "topic": "1" }));
-    assert!(decision["decided_by"].as_str().unwrap().ends_with("from a login through database)"), "{decision}");
-    assert!(!may_subscribe(&mut connect(&broker, "root"), "$SYS/#"));
-    api.ctl(&["rules", "set", "allow subscribe user=root $SYS/#"], 0);
-    assert_eq!(["root", "ann"].map(|user| may_subscribe(&mut connect(&broker, user), "$SYS/#")), [true, false]);
+    assert!(decision["unknown"].as_str().unwrap().contains("through database"), "{decision}");
+    api.ctl(&["access", "check", "publish", "1", "--user", "ann"], 1);
+    api.ctl(&["access", "check", "publish", "1", "--user", "ann", "--without-login"], 0);
+    api.ctl(&["rules", "set", "--platform", "deny all $aws/#"], 0);
+    api.ctl(&["access", "check", "publish", "$aws/a", "--user", "root"], 4);
+    assert_eq!(rights(&mut connect(&broker, "root"), topics), ["", "s"]);
+}
+
+fn may_retain(client: &mut Client, topic: &str) -> bool {
+    client.publish(topic, b"x", QoS::AtLeastOnce, true);
+    matches!(client.recv().packet(), Packet::PubAck(ack) if !ack.reason.is_error())
+}
+
+on_both!(rows_with_qos_or_retain_apply_to_such_messages_only);
+fn rows_with_qos_or_retain_apply_to_such_messages_only(database: Database) {
+    database.add_user("ann");
+    database.sql(
+        "INSERT INTO mqtt_acl VALUES ('ann', 'allow', 'all', 'live', 1, 0), ('ann', 'allow', 'all', 'kept', NULL, 1),
+           ('ann', 'deny', 'all', 'most', 2, NULL), ('ann', 'allow', 'all', 'most', NULL, NULL)",
+    );
+    let (broker, topics) = (database.broker(&recipe("EMQX")), ["live", "kept", "most"]);
+    let mut ann = connect(&broker, "ann");
+    assert_eq!(rights(&mut ann, topics), ["p", "s", "ps"]);
+    assert_eq!(topics.map(|topic| ann.publish_exactly_once(topic, b"x")), [Reason::NOT_AUTHORIZED; 3]);
+    assert_eq!(topics.map(|topic| ann.subscribe(topic, QoS::AtLeastOnce)), [1; 3]);
+    assert_eq!(topics.map(|topic| ann.subscribe(topic, QoS::ExactlyOnce)), [0x87, 2, 0x87]);
+    let mut ann = connect(&broker, "ann");
+    assert_eq!(topics.map(|topic| may_retain(&mut ann, topic)), [false, true, true]);
+    ann.subscribe("kept", QoS::AtMostOnce);
+    ann.recv_publish();
+    for retain in [false, true] {
+        let options = ConnectOptions {
+            credentials: Some(("ann".into(), PASSWORD.into())),
+            will: Some(("live".into(), Vec::new(), QoS::AtLeastOnce, retain, Vec::new())),
+            ..ConnectOptions::new(Version::V5, "c2")
+        };
+        assert_eq!(Client::open(broker.tcp(), Version::V5).login(&options).is_err(), retain);
+    }
+}
+
+#[test]
+fn the_previous_release_reads_no_row_as_a_wider_right() {
+    let Some((previous, database)) = released().zip(Database::postgres()) else { return };
+    ["ann", "bob"].into_iter().for_each(|user| database.add_user(user));
+    database.add_rules("ann", &["allow all plain", "deny all ann/${cert_common_name}", "allow all #"]);
+    database.sql("INSERT INTO mqtt_acl VALUES ('bob', 'allow', 'all', '#', NULL, 0)");
+    let node = in_first_format(database.broker(&recipe("EMQX")));
+    Api::of(&node).ctl(&["rules", "set", "--platform", "allow all #"], 0);
+    for (user, topic) in [("ann", "ann/a"), ("bob", "bob/a"), ("ann", "plain")] {
+        assert!(may_retain(&mut connect(&node, user), topic));
+    }
+    Api::of(&node).ctl(&["rules", "set", "--platform", "allow all other"], 0);
+    let path = node.dir.join("node.toml");
+    let config = std::fs::read_to_string(&path).unwrap().replace(&database.table(&recipe("EMQX")), "");
+    std::fs::write(path, config.replace("\"database\"", "\"anonymous\"")).unwrap();
+    let node = node.stop().restart_as(&previous);
+    let mut reader = Client::connect(node.tcp(), Version::V5, "reader");
+    reader.subscribe("#", QoS::AtMostOnce);
+    assert!(matches!(reader.recv_publish().packet(), Packet::Publish(publish) if publish.topic == "plain"));
+    reader.expect_silence();
 }
 
 #[test]

@@ -40,13 +40,18 @@ createClient bob -p secret; addGroupClient family bob 1; addGroupClient guests b
 createClient eve -p secret; addClientRole eve tie -1; addGroupClient guests eve 9; addGroupClient family eve 9
 createClient meter -c m7 -p secret; addGroupClient family meter 1
 createClient gone -p secret; addClientRole gone writer 1; disableClient gone
+createRole jobs; addRoleACL jobs subscribePattern $share/g/home/# allow 0
+addRoleACL jobs publishClientReceive # allow 0
+addRoleACL jobs subscribePattern $share/+/home/safe deny 1; addRoleACL jobs subscribeLiteral $share/h/news allow 0
+createClient worker -p secret; addClientRole worker jobs 1
 createClient plain -p secret";
 
 const TOPICS: [&str; 9] =
     ["home", "home/power", "home/safe", "home/a/b", "plant/power", "plant/heat", "news", "users/ann", "$SYS/fake"];
 
 /// Client id, user and password.
-const LOGINS: [(&str, &str, &str); 11] = [
+const LOGINS: [(&str, &str, &str); 12] = [
+    ("worker", "worker", "secret"),
     ("source", "source", "secret"),
     ("ann", "ann", "secret"),
     ("bob", "bob", "secret"),
@@ -66,10 +71,26 @@ fn connect(address: SocketAddr, (id, user, password): (&str, &str, &str)) -> Opt
     client.login(&ConnectOptions { credentials, ..ConnectOptions::new(Version::V5, id) }).ok().map(|_| client)
 }
 
+/// Notes in which groups a client gets a message, as their only member.
+fn observe_groups(id: &str, client: &mut Client, source: &mut Client, seen: &mut BTreeSet<String>) {
+    for (group, topic) in [("g", "home/power"), ("h", "home/power"), ("g", "home/safe"), ("g", "news"), ("h", "news")] {
+        let filter = format!("$share/{group}/{topic}");
+        if client.subscribe(&filter, QoS::AtMostOnce) == 0 {
+            source.publish_acked(topic, filter.as_bytes());
+            client.send(&Packet::PingReq);
+            await_response(id, client, seen);
+            client.unsubscribe(&filter);
+        }
+    }
+}
+
 /// Every client subscribes and publishes to every topic. Returns what succeeds.
 fn observe(address: SocketAddr) -> BTreeSet<String> {
     let mut clients: Vec<_> = LOGINS.iter().filter_map(|login| Some((login.0, connect(address, *login)?))).collect();
     let mut seen: BTreeSet<_> = clients.iter().map(|(id, _)| format!("{id} connects")).collect();
+    if let Some(mut source) = connect(address, ("feeder", "source", "secret")) {
+        clients.iter_mut().for_each(|(id, client)| observe_groups(id, client, &mut source, &mut seen));
+    }
     for (_, client) in &mut clients {
         for filter in TOPICS.iter().chain(&["plant/+"]) {
             client.subscribe(filter, QoS::AtMostOnce);
@@ -148,6 +169,7 @@ fn clients_get_the_same_results_as_with_the_plugin() {
         let (theirs, ours) = (observe(old), observe(node.tcp()));
         let (lost, gained) = (Vec::from_iter(&theirs - &ours), Vec::from_iter(&ours - &theirs));
         assert!(lost.is_empty() && gained == ["m8 connects"], "{change}: lost {lost:#?}, gained {gained:#?}");
+        assert!(ours.contains("worker gets news from $share/h/news"), "{change}: {ours:#?}");
         assert!(ours.contains(expected) && !ours.contains(absent), "{change}: {ours:#?}");
         std::fs::remove_dir_all(site.0.join("out")).expect("the import has created it");
     }
@@ -195,7 +217,7 @@ fn a_file_of_mosquitto_2_1_keeps_its_passwords_and_placeholders() {
     assert_eq!(["d/phone/a", "d/tv/a"].map(|topic| ann.publish_acked(topic, b"").is_error()), [false, true]);
     assert_eq!(["u/=ann, 007/+", "u/bob", "#"].map(|filter| ann.subscribe(filter, QoS::AtMostOnce)), [0, 0x87, 0x87]);
     let shared = ["$share/g/u/=ann, 007/+", "$share/g/u/bob"];
-    assert_eq!(shared.map(|filter| ann.subscribe(filter, QoS::AtMostOnce)), [0, 0x87]);
+    assert_eq!(shared.map(|filter| ann.subscribe(filter, QoS::AtMostOnce)), [0x87, 0x87]);
 }
 
 #[test]
@@ -206,18 +228,17 @@ fn what_cannot_be_translated_is_denied_and_reported() {
         (vec![acl(send, "a/%t/b", false)], true, json!(["deny publish a/+/b"]), "widened"),
         (vec![acl(literal, "a/%u", true)], true, Value::Null, "left out: its `%`"),
         (vec![acl(pattern, "a/#", true), acl(literal, "#", false)], true, json!(["deny subscribe #"]), "withholds"),
-        (vec![acl(pattern, "a/#", true), acl(pattern, "b", true)], false, json!(["allow subscribe b"]), "wildcards"),
-        (vec![acl(pattern, "$share/g/a", true)], true, json!(["allow subscribe a"]), "in any group"),
         (
-            vec![acl(pattern, "$share/#", false), acl(pattern, "a", true)],
-            true,
-            json!(["allow subscribe a"]),
-            "left out",
+            vec![acl(pattern, "a/#", true), acl(pattern, "b", true)],
+            false,
+            json!(["allow subscribe group=\"\" b"]),
+            "wildcards",
         ),
+        (vec![acl(literal, "$share/+/a", true)], true, Value::Null, "left out"),
         (
             vec![acl(pattern, "$share/+/a", false), acl(pattern, "$share/#", true)],
             true,
-            json!(["deny subscribe a", "allow subscribe #"]),
+            json!(["deny subscribe group=+ a", "allow subscribe group=+ #"]),
             "withholds",
         ),
         (vec![acl(send, "$CONTROL/#", true)], true, Value::Null, "no $CONTROL topics"),
@@ -261,10 +282,11 @@ fn users_that_the_node_would_refuse_do_not_stop_the_others() {
     ]);
     let site = site(PLUGIN, &format!("{:#}", json!({ "clients": clients, "roles": roles })));
     let import = site.import();
-    import.assert(true, &["json:4: user \"site/ann\" left out", "takes too long", "\"clear\" gets no", "are too many"]);
+    import
+        .assert(true, &["json:4: user \"site/ann\" has a '/'", "takes too long", "\"clear\" gets no", "are too many"]);
     assert!(!(site.read("out/users.csv") + &import.text).contains("hunter2"));
     let node = start_node(&site);
-    site.bifroctl(&format!("users import out/users.csv --url {}", node.address("admin"))).assert(true, &["added: 3,"]);
+    site.bifroctl(&format!("users import out/users.csv --url {}", node.address("admin"))).assert(true, &["added: 4,"]);
 }
 
 #[test]
@@ -319,5 +341,5 @@ fn a_byte_order_mark_and_crlf_change_nothing() {
         (site.import().text.replace(&*site.0.to_string_lossy(), ""), rules(&site, "r"))
     });
     assert_eq!(saved, clean);
-    assert_eq!(clean.1, json!(["deny subscribe \"a b\""]));
+    assert_eq!(clean.1, json!(["deny subscribe group=\"\" \"a b\""]));
 }
