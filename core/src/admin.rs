@@ -127,8 +127,8 @@ pub struct SessionReport {
     pub client: Client,
     /// Whether a connection owns it, or is expected back after a change of leader.
     pub is_connected: bool,
-    /// Whether it has a will, and no connection.
-    pub has_waiting_will: bool,
+    /// The topic of its will, if it has no connection.
+    pub waiting_will: Option<Box<str>>,
     /// When it ends. `None` while connected, or if it never does.
     pub expires_at: Option<Instant>,
     /// Messages in its queue, including those in flight.

@@ -2,6 +2,8 @@
 //! was revoked: see [`Authorizer::revocation`](crate::plugin::Authorizer::revocation).
 
 use crate::ids::keyed_hash;
+use alloc::sync::Arc;
+use smallvec::{SmallVec, smallvec};
 
 /// A number that leaves one byte of a word for a tag.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -47,38 +49,61 @@ pub enum Proof {
     Database(U56),
 }
 
+/// What the verification of a client's certificate has relied on. Needless certificates only add to it.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct Reliance {
+    /// The client's certificate and its intermediates, each by issuer and serial number.
+    pub certificates: SmallVec<[Fingerprint; 2]>,
+    /// The listener's CAs that have issued one of them, each by name and key.
+    pub authorities: SmallVec<[Fingerprint; 2]>,
+}
+
 /// The parts of a login that can be revoked.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Credentials {
     /// What the provider has accepted.
     pub proof: Proof,
-    /// The issuer and serial number of the client's certificate, whichever provider has accepted the client.
-    pub certificate: Option<Fingerprint>,
+    /// Set if the listener has verified a certificate, whichever provider has accepted the client.
+    pub certificate: Option<Arc<Reliance>>,
 }
 
+/// The form of [`Credentials`] on disk and between nodes, with at most 58 bits in each word.
+pub type Words = SmallVec<[u64; 4]>;
+
 impl Credentials {
-    /// The form on disk and between nodes, with at most 58 bits in each word. `None` if nothing can be revoked.
+    /// The length of the shortest [`Words`]: the proof, and a certificate or zero.
+    pub const WORDS_MIN: usize = 2;
+
+    /// `None` if nothing can be revoked.
     #[inline]
-    pub fn to_words(self) -> Option<[u64; 2]> {
-        let proof = match self.proof {
+    pub fn to_words(&self) -> Option<Words> {
+        let mut words: Words = smallvec![match self.proof {
             Proof::None if self.certificate.is_none() => return None,
             Proof::None => 0,
             Proof::User(hash) => hash.tagged(1),
             Proof::File(line) => line.tagged(2),
             Proof::Database(date) => date.tagged(3),
-        };
-        Some([proof, self.certificate.map_or(0, |certificate| certificate.tagged(1))])
+        }];
+        if let Some(reliance) = &self.certificate {
+            words.extend(reliance.certificates.iter().map(|certificate| certificate.tagged(1)));
+            words.extend(reliance.authorities.iter().map(|authority| authority.tagged(2)));
+        }
+        words.resize(words.len().max(Self::WORDS_MIN), 0);
+        Some(words)
     }
 
-    /// Reads that form. A proof of a later release counts as none.
-    pub fn from_words([proof, certificate]: [u64; 2]) -> Self {
-        let proof = match (proof >> 56, U56::from_bits(proof)) {
-            (1, hash) => Proof::User(hash),
-            (2, line) => Proof::File(line),
-            (3, date) => Proof::Database(date),
+    /// Reads that form. The tags of later releases are ignored.
+    pub fn from_words(words: &[u64]) -> Self {
+        let mut parts = words.iter().map(|&word| (word >> 56, U56::from_bits(word)));
+        let proof = match parts.next() {
+            Some((1, hash)) => Proof::User(hash),
+            Some((2, line)) => Proof::File(line),
+            Some((3, date)) => Proof::Database(date),
             _ => Proof::None,
         };
-        Self { proof, certificate: (certificate != 0).then(|| U56::from_bits(certificate)) }
+        let tagged = |wanted| parts.clone().filter(|&(tag, _)| tag == wanted).map(|(_, part)| part).collect();
+        let reliance = Reliance { certificates: tagged(1), authorities: tagged(2) };
+        Self { proof, certificate: (reliance != Reliance::default()).then(|| Arc::new(reliance)) }
     }
 }
 
@@ -89,15 +114,19 @@ mod tests {
     #[test]
     fn credentials_keep_their_stored_form() {
         let (zero, most) = (U56::from_bits(0), U56::from_bits(u64::MAX));
+        let chain = |certificates: &[U56], authorities: &[U56]| {
+            Some(Arc::new(Reliance { certificates: certificates.into(), authorities: authorities.into() }))
+        };
         for (proof, certificate, words) in [
-            (Proof::None, Some(zero), [0, 1 << 56]),
-            (Proof::User(zero), None, [1 << 56, 0]),
-            (Proof::File(most), Some(most), [(3 << 56) - 1, (2 << 56) - 1]),
-            (Proof::Database(most), None, [(4 << 56) - 1, 0]),
+            (Proof::None, chain(&[zero], &[]), &[0_u64, 1 << 56][..]),
+            (Proof::User(zero), None, &[1 << 56, 0]),
+            (Proof::File(most), chain(&[most, zero], &[zero]), &[(3 << 56) - 1, (2 << 56) - 1, 1 << 56, 2 << 56]),
+            (Proof::Database(most), None, &[(4 << 56) - 1, 0]),
         ] {
             let credentials = Credentials { proof, certificate };
-            assert_eq!((credentials.to_words(), Credentials::from_words(words)), (Some(words), credentials));
+            assert_eq!(credentials.to_words().as_deref(), Some(words));
+            assert_eq!(Credentials::from_words(words), credentials);
         }
-        assert_eq!(Credentials::from_words([9 << 56, 0]).to_words(), None);
+        assert_eq!(Credentials::from_words(&[9 << 56, 0]).to_words(), None);
     }
 }

@@ -181,6 +181,7 @@ metric_cells! {
         route_bytes: Gauge, "Memory of routes, including the subscriptions of persistent sessions.";
         routes_fetched: Counter, "Routes of persistent sessions that this node lacked, and has fetched from another.";
         dropped_wills: Counter, "Wills that some receiver has missed: it had no room or no leader, or the permission had ended.";
+        will_check_timeouts: Counter, "Wills that this node has decided on before it could fetch the revocations that it had missed.";
         dropped_presence: Counter, "Presence events that some receiver has missed, because it had no room or no leader.";
         dropped_handed_back: Counter, "Messages that a member of a shared group has left behind, and no other member has taken.";
         outbox_messages: Gauge, "Messages that wait for a leader or a link.";

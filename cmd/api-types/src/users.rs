@@ -3,6 +3,7 @@
 use crate::request::{Body, Paged, Query, flag};
 use crate::{Changed, Page, Timestamp, Unanswered};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 use utoipa::{IntoParams, ToSchema};
 
 endpoints! {
@@ -141,6 +142,9 @@ pub struct UserRow {
     /// Adds the role `superuser`, or removes it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub is_superuser: Option<bool>,
+    /// Set by `bifroctl`, to save the node the work of comparing a weak `password_hash` with one that it has replaced.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub slow_fingerprint: Option<String>,
     /// Its line in a file, for error messages.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub line: Option<u64>,
@@ -185,6 +189,10 @@ pub struct UsersImported {
     /// How many users `users_max` allowed to be added before this import. None if there is no limit.
     pub room: Option<u64>,
     pub secrets: Vec<GeneratedSecret>,
+    /// In a dry run: the salts of the stored Argon2id hashes, for the rows without a password or a hash. With its
+    /// user's salt, an unchanged password gives the same hash again.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub salts: BTreeMap<String, String>,
     /// A warning for the operator, such as that no listener asks for these users.
     pub notice: Option<String>,
     /// Nodes that get the users later.

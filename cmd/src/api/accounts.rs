@@ -3,8 +3,8 @@
 //! A write goes to the other nodes first, and fails unless it ends up on two disks. A node that has missed writes
 //! finds them by comparing: at its start, when another node appears, and every few seconds.
 //!
-//! A node that was frozen, or cut off from half of the nodes, makes logins wait until it has compared. While it is cut
-//! off, it admits the users that it knows.
+//! A node that was frozen, or cut off from half of the nodes, makes logins and wills wait until it has compared. While
+//! it is cut off, it admits the users that it knows.
 
 use super::calls::{Call, Member};
 use super::files::refill::check_source;
@@ -276,7 +276,7 @@ pub(super) async fn start(api: &Arc<Api>) {
     });
 }
 
-/// Decides whether logins may go on.
+/// Decides whether logins and wills may go on.
 struct Watch {
     /// The live processes with which this node has compared since they appeared.
     compared: BTreeSet<u64>,

@@ -17,6 +17,13 @@ use std::sync::Arc;
 /// Entries in one call to the other nodes.
 const WRITTEN_AT_ONCE: usize = 1_000;
 
+/// A client of the database.
+#[derive(Debug)]
+pub(super) struct Login {
+    pub(super) client: Client,
+    pub(super) will_topic: Option<Box<str>>,
+}
+
 /// Some clients, with their wills and their shared subscriptions.
 #[derive(Debug)]
 struct Among<S>(S);
@@ -36,30 +43,36 @@ impl<S: Selection> Selection for Among<S> {
 }
 
 /// The clients in this node's ranges that have a waiting will, or a place in a shared group.
-pub(super) async fn waiting(api: &Arc<Api>, among: impl Selection + 'static) -> Result<Vec<Client>, Problem> {
+pub(super) async fn waiting(api: &Arc<Api>, among: impl Selection + 'static) -> Result<Vec<Login>, Problem> {
     let (selection, mut clients) = (Arc::new(Among(among)), Vec::new());
-    let waits = |session: &SessionReport| session.has_waiting_will || !session.subscriptions.is_empty();
+    let waits = |session: &SessionReport| session.waiting_will.is_some() || !session.subscriptions.is_empty();
     let parts = walk::read_layout_from(api, 0).await.parts;
     for (part, leader) in parts.into_iter().filter(|(part, _)| matches!(part, Part::Range { .. })) {
         let mut next = leader.ok_or_else(walk::no_leader)?.remote.is_none().then_some(0);
         while let Some(from) = next {
             let scan = Scan { selection: selection.clone(), from, limit: SLICE_WORK, lists_subscriptions: true };
             let slice = scan_range(&api.local, part, scan).await?;
-            clients.extend(slice.items.into_iter().filter(waits).map(|session| session.client));
+            clients.extend(
+                slice
+                    .items
+                    .into_iter()
+                    .filter(waits)
+                    .map(|it| Login { client: it.client, will_topic: it.waiting_will }),
+            );
             next = slice.next;
         }
     }
     Ok(clients)
 }
 
-/// Revokes these logins. A later login of the same client holds.
-pub(super) async fn write(api: &Arc<Api>, clients: &[Client]) -> Result<(), Problem> {
+/// Ends the places of these logins in groups, and their wills where the flag is set. A later login holds.
+pub(super) async fn write(api: &Arc<Api>, clients: &[(Client, bool)]) -> Result<(), Problem> {
     for some in clients.chunks(WRITTEN_AT_ONCE) {
         let book = api.accounts.book();
-        let entries = Vec::from_iter(some.iter().filter_map(|client| {
+        let entries = Vec::from_iter(some.iter().filter_map(|(client, ends_will)| {
             let Proof::Database(date) = client.credentials.proof else { return None };
             let key = Key::Logout { tenant: &client.tenant, session: &session_name(client) };
-            Some(book.stamp(key, &true, Timestamp(date.to_bits() + 1)))
+            Some(book.stamp(key, ends_will, Timestamp(date.to_bits() + 1)))
         }));
         accounts::write(api, entries).await?;
     }

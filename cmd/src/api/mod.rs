@@ -134,6 +134,10 @@ impl Api {
         let webhooks = webhooks::Service::load(config)?
             .map(|service| Arc::new(webhooks::Webhooks::new(local.clone(), service, config)));
         let accounts = Arc::new(Accounts::open(data_dir, clock::now())?);
+        if loaded.config.cluster.is_some() {
+            // The shards can lead ranges, and find wills there, before the first comparison.
+            accounts.doubt();
+        }
         let revocations = Arc::new(Revocations::open(data_dir, accounts.clone()));
         let fetched =
             webhooks.as_ref().map(|webhooks| fetched::Fetched::open(webhooks, data_dir)).transpose()?.flatten();

@@ -154,6 +154,7 @@ fn run_logged(loaded: Loaded, shards: u16, logging: &Arc<Logging>) -> Result<(),
     let auth = auth_plane(&loaded, shards, &api)?;
     let auth = auth.attached(api.accounts().clone(), tenants.clone());
     api.revocations().set_file_lines(auth.file_lines());
+    api.revocations().set_authorities(&settings);
     let sockets = loaded.config.listener.iter().map(|listener| listeners::open(listener, shards));
     let sockets = sockets.collect::<Result<Vec<_>, _>>()?;
     let protocols = loaded.config.listener.iter().map(|listener| listeners::protocol_name(listener.protocol));

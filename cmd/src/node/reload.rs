@@ -70,6 +70,7 @@ impl Reloader {
                 cell.replace(certificate);
             }
         }
+        self.api.revocations().set_authorities(&self.settings);
         if let Some((cell, certificates)) = self.admin_tls.as_ref().zip(admin_tls) {
             cell.replace(certificates);
         }

@@ -120,6 +120,7 @@ impl Reloader {
                     let tls = config.listener[index].tls.as_ref()?;
                     self.settings.listeners[index].stages.tls.as_ref()?.replace(files.poll(|| load_tls(tls))?);
                     if tls.client_ca.is_some() {
+                        self.api.revocations().set_authorities(&self.settings);
                         self.senders.iter().for_each(|shard| send(shard, || Command::ReviewCertificates));
                     }
                 }

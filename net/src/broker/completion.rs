@@ -280,7 +280,7 @@ impl Broker {
             Completion::InboxPush { conn, messages } => self.requests().handle_push(conn, messages),
             Completion::Retained { req, messages, rest } => self.requests().handle_retained(req, messages, rest),
             Completion::RetainedUnavailable { req } => self.requests().handle_retained_unavailable(req),
-            Completion::WillDue { client, will, stored } => self.will_due(&client, &will, stored),
+            Completion::WillDue { client, will, stored } => self.will_due(client, will, stored),
             Completion::OwnerLost { client, connection, stored } => self.publish_loss(client, connection, stored),
             Completion::Redeliver { tenant, filter, group, message, stored } => {
                 self.route(Event::HandedBack(HandedBack { tenant, filter, group, message, stored: Some(stored) }));

@@ -248,6 +248,7 @@ impl Broker {
         self.handle_timers();
         self.continue_evacuation();
         self.continue_gaps();
+        self.release_held_wills();
         if self.revocation.is_scanning() {
             self.revocation.scan(&mut self.clients);
             self.run_effects();
@@ -308,8 +309,9 @@ impl Broker {
 
     /// When the next turn is due even if nothing arrives.
     pub fn next_deadline(&self) -> Option<Instant> {
-        // Another shard may free the memory of a tenant's quota, and does not wake this one.
-        let is_polling = self.is_draining() || self.is_evacuating() || !self.clients.starved.is_empty();
+        // Nothing wakes this shard when another frees the memory of a tenant's quota, or when the node has caught up.
+        let is_polling =
+            self.is_draining() || self.is_evacuating() || !self.clients.starved.is_empty() || self.wills.has_held();
         let drain = is_polling.then_some(self.now + drain::STEP);
         let clients = earlier(self.clients.wheel.next(), self.clients.slow.next_timeout());
         let clients = earlier(clients, earlier(self.endings.next_timeout(), self.arrivals.next_timeout()));

@@ -1,10 +1,12 @@
 //! Damage to the files of a data directory outside the log and the tables.
 
+use bifro_core::client::Version;
+use bifro_core::message::QoS;
 use bifro_tests::api::{Api, Device, USERS_LISTENER};
 use bifro_tests::cluster::{SECRET, free_address, id, table};
 use bifro_tests::process::{Crashed, binaries};
 use bifro_tests::release::{in_first_format, released, until_served};
-use bifro_tests::{Broker, PATIENCE, http};
+use bifro_tests::{Broker, ConnectOptions, PATIENCE, http};
 use serde_json::json;
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener};
@@ -143,6 +145,28 @@ fn damaged_nodes_stay_closed_until_an_intact_one_is_back() {
     let nodes = Vec::from_iter(nodes.into_iter().map(Broker::until_ready));
     until_served(&nodes);
     nodes.iter().for_each(|node| rights.assert_in_force(node));
+}
+
+#[test]
+fn a_will_does_not_wait_for_ever_for_users_that_its_node_cannot_fetch() {
+    let bind = free_address();
+    let config = format!("{USERS_LISTENER}{}", table(bind, &[bind], ""));
+    let node = Broker::start_with(1, &config, &[("cluster.secret", SECRET)]);
+    let front = bifro_tests::cluster::node(free_address(), &[bind], "[roles]\ninbox = false", SECRET);
+    let nodes = bifro_tests::cluster::until_linked(vec![node, front], 1);
+    let will = Some(("will".to_owned(), vec![1], QoS::AtLeastOnce, false, Vec::new()));
+    let options = ConnectOptions { will, ..ConnectOptions::new(Version::V5, "meter") };
+    let _client = Device::add(&Api::of(&nodes[0]), "default", "meter").connect_with(nodes[0].tcp(), options).unwrap();
+    let crashed = Vec::from_iter(nodes.into_iter().map(Broker::crash)).remove(0);
+    let address = fix_admin_address(&crashed);
+    Harm::Delete.apply(&crashed.dir, "accounts.jsonl");
+    let (node, began) = (crashed.begin_again(), Instant::now());
+    node.wait_for_log("the damage", |line| line.contains("accounts.jsonl is missing"));
+    while http::metric_values(address, "/metrics", "bifro_will_check_timeouts_total") != [1.0] {
+        assert!(began.elapsed() < 6 * PATIENCE, "the will still waits");
+        std::thread::sleep(bifro_tests::POLL);
+    }
+    assert_eq!(http::metric_values(address, "/metrics", "bifro_dropped_wills_total"), [0.0]);
 }
 
 #[test]

@@ -12,7 +12,7 @@ use bifro_api_types::users::{NewUser, User, UserChange, UserChanged, UserQuery, 
 use bifro_node::accounts::sheet;
 use bifro_node::auth::hash::hash_password;
 use bifro_node::logging::printable;
-use clap::{Args, Subcommand};
+use clap::{Arg, Args, Subcommand};
 use serde_json::json;
 
 const USERS: &[Column<User>] = &[
@@ -93,6 +93,8 @@ enum UsersCommand {
     /// Add or change the users in a CSV file, or in a user file of EMQX. If any line is wrong, nothing is imported.
     Import(ImportArgs),
     /// Try a login, and say which provider accepts or refuses it, and why. Exit code 4 if it is refused.
+    // This hides the global flag: the user name or the listener decides the tenant.
+    #[command(arg = Arg::new("tenant").long("tenant").hide(true))]
     Try(TrialArgs),
     /// Clear the cache of auth.database, and disconnect the clients whose password or rules have changed there.
     Refresh {

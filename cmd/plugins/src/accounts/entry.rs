@@ -18,7 +18,8 @@ const HEADER_BYTES: usize = 8 + 2;
 pub enum Key<'a> {
     /// `gone/TENANT`: the tenant's older entries are void.
     Gone(&'a str),
-    /// `logout/TENANT/SESSION`: a database no longer confirms the session's earlier logins.
+    /// `logout/TENANT/SESSION`: a database no longer confirms the session's earlier logins. They lose their places in
+    /// shared groups, and their will if the value is true.
     Logout { tenant: &'a str, session: &'a str },
     /// `rules/TENANT/SCOPE/NAME`
     Rules { tenant: &'a str, scope: RuleScope, name: &'a str },

@@ -12,6 +12,7 @@ mod access;
 mod book;
 mod differences;
 mod entry;
+pub mod hashing;
 pub mod sheet;
 #[cfg(test)]
 mod tests;
@@ -88,7 +89,12 @@ impl Accounts {
         self.caught_up.send_replace(());
     }
 
-    /// The node may have missed changes. Logins wait for the next [`Self::confirm`].
+    /// Whether the node has the changes that are older than `age`, as far as it can get them.
+    pub fn is_current(&self, age: Duration) -> bool {
+        (self.opened_at.elapsed().saturating_sub(age).as_millis() as u64) < self.current_for_ms.load(Relaxed)
+    }
+
+    /// The node may have missed changes. Logins and wills wait for the next [`Self::confirm`].
     pub fn doubt(&self) {
         self.current_for_ms.store(0, Relaxed);
     }
@@ -130,7 +136,7 @@ impl UserSource for Accounts {
     }
 
     fn catching_up(&self) -> Option<BoxFuture<'static, bool>> {
-        if (self.opened_at.elapsed().as_millis() as u64) < self.current_for_ms.load(Relaxed) {
+        if self.is_current(Duration::ZERO) {
             return None;
         }
         let mut caught_up = self.caught_up.subscribe();

@@ -36,9 +36,6 @@ pub fn check_name(name: &str) -> Result<(), Problem> {
         let detail = format!("a name has 1 to {NAME_BYTES_MAX} bytes, no control character, and no blank at its ends");
         return Err(Problem::invalid("user", detail));
     }
-    if name.contains('/') {
-        return Err(Problem::invalid("user", "a name has no '/': give the tenant separately"));
-    }
     Ok(())
 }
 

@@ -29,7 +29,7 @@ pub(crate) const FIELDS: [&str; 7] = [
 /// One of the [`FIELDS`] of the client's certificate. `None` if it is missing or ambiguous. It can be any text.
 pub(crate) fn field(request: &AuthRequest, name: &str) -> Option<String> {
     let certificate = match request.certificate.as_ref()? {
-        ClientCertificate::Der(der) => X509Certificate::from_der(der).ok()?.1,
+        ClientCertificate::Der(der, _) => X509Certificate::from_der(der).ok()?.1,
         ClientCertificate::CommonName(common) => return (name == "cert_common_name").then(|| common.to_string()),
     };
     match name {
@@ -78,7 +78,7 @@ impl Certificate {
             return Answer::NotMine;
         }
         let grant = match certificate {
-            ClientCertificate::Der(der) => self.read(der, call.date()),
+            ClientCertificate::Der(der, _) => self.read(der, call.date()),
             // The configuration's rules ensure that no other field is needed.
             ClientCertificate::CommonName(name) => grant(self.config.tenant.as_deref(), name, None),
         };

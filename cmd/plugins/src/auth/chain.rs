@@ -15,6 +15,7 @@ use super::pool::{HashPool, Slot};
 use super::tenants::ListenerTenants;
 use super::users::UserSource;
 use bifro_api_types::users::{LoginStep, ProviderVerdict};
+use bifro_core::credentials::Reliance;
 use bifro_core::ids::ReqId;
 use bifro_core::plugin::{AuthOutcome, AuthRequest, Grant, Refusal};
 use bifro_core::tenant::{DEFAULT_TENANT, TenantCtx};
@@ -360,8 +361,7 @@ impl Run {
             }
             Answer::Granted(mut grant) => {
                 super::notes::add_certificate(&self.call, &mut grant);
-                let certificate = self.call.request.certificate.as_ref().and_then(|certificate| certificate.der());
-                grant.credentials.certificate = certificate.and_then(bifro_net::stage::tls::fingerprint);
+                grant.credentials.certificate = reliance(&self.call.request);
                 self.note_step(ProviderVerdict::Accepted, "");
                 return Some(AuthOutcome::Granted(grant));
             }
@@ -423,6 +423,14 @@ impl Run {
             self.reasons.push_str("; ");
         }
         self.reasons.push_str(reason);
+    }
+}
+
+/// What the listener has relied on for the client's certificate. A re-authentication does not change that.
+fn reliance(request: &AuthRequest) -> Option<Arc<Reliance>> {
+    match request.enhanced.as_ref().and_then(|enhanced| enhanced.reauthenticates.as_ref()) {
+        Some(client) => client.credentials.certificate.clone(),
+        None => request.certificate.as_ref()?.reliance(),
     }
 }
 

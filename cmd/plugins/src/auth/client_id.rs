@@ -33,7 +33,7 @@ impl ClientIdRule {
             Self::Username => client_id == user,
             Self::UsernamePrefix => !user.is_empty() && client_id.starts_with(user),
             Self::Certificate => request.certificate.as_ref().is_some_and(|certificate| match certificate {
-                ClientCertificate::Der(der) => names(der, client_id),
+                ClientCertificate::Der(der, _) => names(der, client_id),
                 ClientCertificate::CommonName(name) => **name == *client_id,
             }),
         }
@@ -97,7 +97,10 @@ mod tests {
         let uri = "urn:dev:7".try_into().expect("ASCII");
         params.subject_alt_names = vec![rcgen::SanType::URI(uri)];
         let key = rcgen::KeyPair::generate().expect("a key");
-        let der = ClientCertificate::Der(params.self_signed(&key).expect("a certificate").der().to_vec().into());
+        let der = ClientCertificate::Der(
+            params.self_signed(&key).expect("a certificate").der().to_vec().into(),
+            Default::default(),
+        );
         for (client_id, admitted) in [("meter-7", true), ("urn:dev:7", true), ("meter-8", false), ("meter", false)] {
             let request =
                 AuthRequest { client_id: client_id.into(), certificate: Some(der.clone()), ..plain_request() };

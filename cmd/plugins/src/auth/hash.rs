@@ -118,8 +118,19 @@ pub fn hash_password(password: &[u8]) -> Result<String, LoadError> {
 pub(crate) fn hash_password_for(occasion: &[&[u8]], password: &[u8]) -> Option<String> {
     let mut salt = [0; Digest::Sha256.bytes()];
     Digest::Sha256.compute(occasion, &mut salt);
-    let hash: phc::PasswordHash = Argon2::default().hash_password_with_salt(password, &salt[..16]).ok()?;
+    hash_with_salt(&BASE64.encode(&salt[..16]), password)
+}
+
+/// As [`hash_password`], with a salt from [`salt_of`]. `None` if it is no such salt.
+pub(crate) fn hash_with_salt(salt: &str, password: &[u8]) -> Option<String> {
+    let hash: phc::PasswordHash =
+        Argon2::default().hash_password_with_salt(password, &BASE64.decode(salt).ok()?).ok()?;
     Some(hash.to_string())
+}
+
+/// The salt in Base64, if this is a hash such as [`hash_password`] makes.
+pub fn salt_of(hash: &str) -> Option<&str> {
+    hash.strip_prefix("$argon2id$")?.rsplit('$').nth(1)
 }
 
 impl PasswordHash {

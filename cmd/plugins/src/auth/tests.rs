@@ -247,7 +247,10 @@ fn certificate_plane(certificate: CertificateConfig) -> Plane {
 }
 
 fn with_certificate(der: Box<[u8]>) -> AuthRequest {
-    AuthRequest { certificate: Some(bifro_core::plugin::ClientCertificate::Der(der)), ..plain_request() }
+    AuthRequest {
+        certificate: Some(bifro_core::plugin::ClientCertificate::Der(der, Default::default())),
+        ..plain_request()
+    }
 }
 
 #[test]

@@ -7,7 +7,7 @@
 use super::cache::{AnswerCache, CacheKey};
 use super::chain::{Answer, Attempt, Call, Provider};
 use super::error::LoadError;
-use super::hash::PasswordHash;
+use super::hash::{PasswordHash, hash_with_salt, salt_of};
 use super::name;
 use super::pool::HashPool;
 use super::weak::WeakLogins;
@@ -44,6 +44,9 @@ pub struct StoredUser {
     /// makes the replacement win against an entry of the same version.
     #[serde(rename = "w", skip_serializing_if = "Option::is_none")]
     pub replaced: Option<u64>,
+    /// If that fingerprint is not recorded: the [`slow_fingerprint`] of the weak hash, with the salt of `hash`.
+    #[serde(rename = "s", skip_serializing_if = "Option::is_none")]
+    pub replaced_slow: Option<String>,
     #[serde(rename = "h")]
     pub hash: String,
     /// The hash before that, and until when it works.
@@ -90,15 +93,19 @@ impl StoredUser {
         }
         let keeps = !keep_old.is_zero();
         self.replaced = self.replaced.filter(|_| keeps && !is_weak(&hash));
+        self.replaced_slow = None;
         self.earlier = self.kept(now).filter(|_| keeps).cloned().collect();
         let old = std::mem::replace(&mut self.hash, hash);
         self.old = keeps.then(|| (old, now.after(keep_old)));
     }
 
-    /// The user with another hash of the same password.
+    /// The user with another hash of the same password. This can be slow.
     pub(crate) fn rehashed(self, hash: String) -> Self {
-        let is_salted = PasswordHash::parse(&self.hash).is_ok_and(|weak| weak.has_long_salt());
-        Self { replaced: Some(if is_salted { fingerprint(&self.hash).to_bits() } else { UNRECORDED }), hash, ..self }
+        if !needs_slow_fingerprint(&self.hash) {
+            return Self { replaced: Some(fingerprint(&self.hash).to_bits()), hash, ..self };
+        }
+        let replaced_slow = salt_of(&hash).and_then(|salt| slow_fingerprint(salt, &self.hash));
+        Self { replaced: Some(UNRECORDED), replaced_slow, hash, ..self }
     }
 
     /// The hashes that work at `now`, each with the time at which it ends.
@@ -109,6 +116,16 @@ impl StoredUser {
 
 fn fingerprint(hash: &str) -> Fingerprint {
     Fingerprint::of(&[hash.as_bytes()])
+}
+
+/// Whether one could test guesses of the password quickly with only the fingerprint of this hash.
+pub(crate) fn needs_slow_fingerprint(hash: &str) -> bool {
+    PasswordHash::parse(hash).is_ok_and(|hash| hash.is_weak() && !hash.has_long_salt())
+}
+
+/// Identifies a weak hash, and takes as long to compute as a strong one.
+pub(crate) fn slow_fingerprint(salt: &str, weak: &str) -> Option<String> {
+    Some(format!("{:x}", fingerprint(&hash_with_salt(salt, weak.as_bytes())?).to_bits()))
 }
 
 /// Whether this hash is [weak](PasswordHash::is_weak).

@@ -1,4 +1,4 @@
-//! The lines that this node's password file and SCRAM file once had, and have no longer.
+//! The lines that some files of this node once had, and have no longer. A line is a user's password, or a CA.
 //!
 //! The node saves the fingerprints of all lines that it has seen, so it also notices a change that was made while it
 //! was down. That file needs no checksum: a damaged fingerprint matches no login.
@@ -12,34 +12,34 @@ use std::io::{ErrorKind, Write};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
-/// The name in the data directory. It has eight bytes for each line.
-const FILE: &str = "passwords.seen";
 /// Beyond this many, the oldest are forgotten. That is several times what the largest files hold.
 const RETIRED_MAX: usize = if cfg!(test) { 2 } else { 1_000_000 };
 
 #[derive(Debug)]
 pub(super) struct Retired {
-    /// None on a node without a disk.
+    /// The file has eight bytes for each line. None on a node without a disk.
     path: Option<PathBuf>,
     /// The retired lines, oldest first, and then the current ones.
     seen: Mutex<Vec<Fingerprint>>,
     retired: ArcSwap<HashSet<Fingerprint>>,
 }
 
-fn warn(error: &std::io::Error) {
-    tracing::warn!(%error, "{FILE} in node.data_dir cannot be used: wills of removed users may still be published");
+fn warn(path: &Path, error: &std::io::Error) {
+    tracing::warn!(%error, "{} cannot be used: wills of removed users and CAs may still be published", path.display());
 }
 
 impl Retired {
-    pub(super) fn open(data_dir: Option<&Path>) -> Self {
-        let path = data_dir.map(|dir| dir.join(FILE));
-        let bytes = path.as_ref().map_or(Ok(Vec::new()), std::fs::read).unwrap_or_else(|error| {
-            // What is wrong with the directory is explained when the storage is opened.
-            if !matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) {
-                warn(&error);
-            }
-            Vec::new()
-        });
+    pub(super) fn open(path: Option<PathBuf>) -> Self {
+        let read = |path: &Path| {
+            std::fs::read(path).unwrap_or_else(|error| {
+                // What is wrong with the directory is explained when the storage is opened.
+                if !matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) {
+                    warn(path, &error);
+                }
+                Vec::new()
+            })
+        };
+        let bytes = path.as_deref().map(read).unwrap_or_default();
         let seen = bytes.as_chunks().0.iter().map(|word| Fingerprint::from_bits(u64::from_le_bytes(*word)));
         Self { path, seen: Mutex::new(seen.collect()), retired: ArcSwap::default() }
     }
@@ -57,7 +57,7 @@ impl Retired {
         lines.append(&mut current);
         if let Some(path) = self.path.as_ref().filter(|_| lines != *seen) {
             let bytes = Vec::from_iter(lines.iter().flat_map(|line| line.to_bits().to_le_bytes()));
-            disk::replace(path, |mut file| file.write_all(&bytes)).unwrap_or_else(|error| warn(&error));
+            disk::replace(path, |mut file| file.write_all(&bytes)).unwrap_or_else(|error| warn(path, &error));
         }
         *seen = lines;
     }
@@ -71,7 +71,7 @@ mod tests {
     fn only_a_line_that_was_there_is_retired_until_it_returns_or_is_the_oldest_of_too_many() {
         let dir = tempfile::tempdir().expect("a directory");
         let start_with = |lines: &[u64]| {
-            let retired = Retired::open(Some(dir.path()));
+            let retired = Retired::open(Some(dir.path().join("seen")));
             retired.update(lines.iter().copied().map(Fingerprint::from_bits).collect());
             Vec::from_iter((0..9).filter(|&line| retired.has(Fingerprint::from_bits(line))))
         };

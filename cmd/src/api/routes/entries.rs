@@ -28,8 +28,8 @@ fn permission(rule: &Rule) -> Permission {
 /// As [`identity_of`], for the owner of a session. Its login can still be revoked after a restore.
 pub(super) fn owner_of(client: &ClientInfo) -> Identity {
     let mut identity = identity_of(client);
-    let note = |[proof, certificate]: [u64; 2]| notes::note(notes::CREDENTIALS, &format!("[{proof},{certificate}]"));
-    identity.rules.extend(client.credentials.to_words().map(|words| permission(&note(words))));
+    let note = |words: &[u64]| notes::note(notes::CREDENTIALS, &serde_json::json!(words).to_string());
+    identity.rules.extend(client.credentials.to_words().map(|words| permission(&note(&words))));
     identity
 }
 
@@ -41,7 +41,7 @@ pub(super) fn identity_of(client: &ClientInfo) -> Identity {
         protocol: client.version.into(),
         transport: client.transport.name().to_owned(),
         address: address_of(client).and_then(|address| address.parse().ok()),
-        // With the digest in that note, one could test guesses of a password.
+        // With the digest in that note, one could test guesses of a password. Without it, a refresh ends the login.
         rules: client
             .rules
             .iter()
@@ -64,7 +64,8 @@ pub(super) fn client_of(identity: &Identity) -> Result<Client, Problem> {
         pattern,
     };
     let mut rules = Vec::from_iter(identity.rules.iter().cloned().map(rule));
-    let words = rules.last().and_then(|last| serde_json::from_str(notes::read(last, notes::CREDENTIALS)?).ok());
+    let words: Option<Vec<u64>> =
+        rules.last().and_then(|last| serde_json::from_str(notes::read(last, notes::CREDENTIALS)?).ok());
     rules.pop_if(|_| words.is_some());
     Ok(Client::new(ClientInfo {
         tenant: identity.tenant.as_str().into(),
@@ -75,7 +76,7 @@ pub(super) fn client_of(identity: &Identity) -> Result<Client, Problem> {
         peer: identity.address.map(Into::into),
         rules: rules.into(),
         expires_at: None,
-        credentials: words.map(Credentials::from_words).unwrap_or_default(),
+        credentials: Credentials::from_words(&words.unwrap_or_default()),
     }))
 }
 

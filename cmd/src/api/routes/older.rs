@@ -7,6 +7,11 @@ use bifro_api_types::Problem;
 /// How the hashes begin that 0.3 can check.
 const KNOWN_HASHES: [&str; 5] = ["$secret$", "$argon2id$", "$7$", "$6$", "$2"];
 
+/// Refuses names whose users such a node could not change or disable.
+pub(super) fn check_names<'a>(api: &Api, names: impl IntoIterator<Item = &'a str>) -> Result<(), Problem> {
+    if names.into_iter().any(|name| name.contains('/')) { require_upgrade(api, "a user name with '/'") } else { Ok(()) }
+}
+
 /// Refuses hashes whose users such a node would lock out.
 pub(super) fn check_hashes<'a>(api: &Api, hashes: impl IntoIterator<Item = &'a str>) -> Result<(), Problem> {
     if hashes.into_iter().all(|hash| KNOWN_HASHES.iter().any(|start| hash.starts_with(start))) {

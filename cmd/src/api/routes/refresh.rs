@@ -1,12 +1,15 @@
 //! Puts changes in the database of users in force for connected clients.
 //!
 //! A client whose rules have changed is disconnected, because its stored session and its will have copies of them.
-//! An absent client loses its will and its places in groups, unless it has only gained rights.
+//! An absent client loses its places in groups, unless it has only gained rights. A will is dropped only if the client
+//! could not set it again.
 
 use super::{Answer, Route, serve};
+use crate::api::Api;
 use crate::api::calls::Call;
+use crate::api::logouts::{self, Login};
+use crate::api::shards::DISCONNECTED_PER_TURN;
 use crate::api::tasks::spawn;
-use crate::api::{Api, logouts};
 use crate::auth::{AuthPlane, Drift, notes};
 use bifro_api_types::keys::Principal;
 use bifro_api_types::request::Body;
@@ -14,9 +17,10 @@ use bifro_api_types::rules::{Refresh, route};
 use bifro_api_types::{Changed, Problem};
 use bifro_core::admin::{SLICE_WORK, Scan, Selection};
 use bifro_core::client::{Client, ClientInfo};
+use bifro_core::credentials::Proof;
 use bifro_core::timing::api::{LONG_CALL_TIMEOUT, WORK_TIMEOUT};
 use bifro_mqtt::reason::Reason;
-use bifro_net::broker::ClientAction;
+use bifro_net::broker::{ClientAction, ClientReport, Disconnection};
 use bifro_plugins::revocations::session_name;
 use futures_util::{StreamExt, stream};
 use std::collections::{HashMap, HashSet};
@@ -87,7 +91,11 @@ struct Due {
 
 impl Selection for Due {
     fn has_client(&self, client: &ClientInfo) -> bool {
-        let Some(receipt) = notes::find(client, notes::DATABASE) else { return false };
+        let receipt = receipt(client);
+        // A backup omits the receipt, and a leader of release 0.3 the proof.
+        if receipt.is_empty() && !matches!(client.credentials.proof, Proof::Database(_)) {
+            return false;
+        }
         let names_user = |tenant: Option<String>| {
             let mut users = [None, Some(client.user.to_lowercase())].into_iter();
             users.any(|user| self.requests.contains(&Refresh { tenant: tenant.clone(), user }))
@@ -98,14 +106,33 @@ impl Selection for Due {
 
 /// The logins for which the database has not answered, by receipt and session. They stay this node's task, because
 /// the client may leave or its range may move, and the node that has the session then may be done already.
-type Undecided = HashMap<(String, String), Client>;
+type Undecided = HashMap<(String, String), Login>;
 
 fn receipt(client: &ClientInfo) -> &str {
     notes::find(client, notes::DATABASE).unwrap_or_default()
 }
 
-fn keyed(client: Client) -> ((String, String), Client) {
-    ((receipt(&client).to_owned(), session_name(&client)), client)
+fn key(client: &ClientInfo) -> (String, String) {
+    (receipt(client).to_owned(), session_name(client))
+}
+
+fn keyed(login: Login) -> ((String, String), Login) {
+    (key(&login.client), login)
+}
+
+/// The clients with these [keys](key).
+#[derive(Debug)]
+struct Listed(HashSet<(String, String)>);
+
+impl Selection for Listed {
+    fn has_client(&self, client: &ClientInfo) -> bool {
+        !receipt(client).is_empty() && self.0.contains(&key(client))
+    }
+}
+
+/// `None` if the client has no will.
+fn keeps_will(api: &Api, login: &Login, drift: &Drift) -> Option<bool> {
+    login.will_topic.as_ref().map(|topic| drift.spares(&*api.state().events.acl(), &login.client, topic))
 }
 
 async fn review_until_done(api: Arc<Api>, auth: AuthPlane) {
@@ -133,31 +160,43 @@ async fn review_until_done(api: Arc<Api>, auth: AuthPlane) {
 async fn review(api: &Arc<Api>, auth: &AuthPlane, due: Due, undecided: &mut Undecided) -> Answer<()> {
     let scan = Scan { selection: Arc::new(due.clone()), from: 0, limit: SLICE_WORK, lists_subscriptions: false };
     let mut connected = Vec::new();
+    let note = |_, it: ClientReport| connected.push(Login { client: it.client, will_topic: it.status.will_topic });
     // Unlike a report, this action includes the clients that wait for CONNACK.
-    api.local.shards.for_each_client(scan, ClientAction::Recheck, |_, report| connected.push(report.client)).await?;
+    api.local.shards.for_each_client(scan, ClientAction::Recheck, note).await?;
     let drifts = compare(api, auth, connected.iter()).await?;
-    connected.retain(|client| !drifts.contains_key(receipt(client)));
-    let receipts = drifts.into_iter().filter(|(_, drift)| *drift != Drift::Same).map(|(receipt, _)| receipt).collect();
-    let why = "the user or its rules have changed in the database";
-    api.enforcer.disconnect(Arc::new(Due { receipts, ..Due::default() }), Reason::NOT_AUTHORIZED, why).await?;
+    disconnect(api, &connected, &drifts).await?;
+    connected.retain(|login| !drifts.contains_key(receipt(&login.client)));
 
     undecided.extend(logouts::waiting(api, due).await?.into_iter().map(keyed));
     let drifts = compare(api, auth, undecided.values()).await?;
-    let revoked = undecided.values().filter(|client| drifts.get(receipt(client)) == Some(&Drift::Revoked));
-    let revoked = Vec::from_iter(revoked.cloned());
+    let revoked = Vec::from_iter(undecided.iter().filter_map(|((receipt, _), login)| {
+        let drift = drifts.get(receipt).filter(|drift| !matches!(drift, Drift::Same | Drift::Widened))?;
+        Some((login.client.clone(), *drift == Drift::Revoked || keeps_will(api, login, drift) == Some(false)))
+    }));
     logouts::write(api, &revoked).await?;
     undecided.retain(|(receipt, _), _| !drifts.contains_key(receipt));
     undecided.extend(connected.into_iter().map(keyed));
     Ok(())
 }
 
+/// Disconnects the clients whose login has changed: first those that keep their will, and then all others.
+async fn disconnect(api: &Api, connected: &[Login], drifts: &HashMap<String, Drift>) -> Answer<()> {
+    let (reason, why) = (Reason::NOT_AUTHORIZED, "the user or its rules have changed in the database");
+    let changed = |receipt: &str| drifts.get(receipt).filter(|drift| **drift != Drift::Same);
+    let with_will = connected
+        .iter()
+        .filter_map(|login| keeps_will(api, login, changed(receipt(&login.client))?)?.then(|| key(&login.client)));
+    let selection = Arc::new(Listed(with_will.collect()));
+    let scan = Scan { selection, from: 0, limit: DISCONNECTED_PER_TURN, lists_subscriptions: false };
+    let how = Disconnection { reason, detail: why.into(), server_reference: None, publishes_will: true };
+    api.local.shards.for_each_client(scan, ClientAction::Disconnect(Arc::new(how)), |_, _| {}).await?;
+    let receipts = drifts.keys().filter(|receipt| changed(receipt).is_some()).cloned().collect();
+    api.enforcer.disconnect(Arc::new(Due { receipts, ..Due::default() }), reason, why).await
+}
+
 /// Has an entry for each receipt for which the database has answered.
-async fn compare(
-    api: &Api,
-    auth: &AuthPlane,
-    clients: impl Iterator<Item = &Client>,
-) -> Answer<HashMap<String, Drift>> {
-    let clients = clients.map(|client| (receipt(client).to_owned(), client.clone())).collect();
+async fn compare(api: &Api, auth: &AuthPlane, logins: impl Iterator<Item = &Login>) -> Answer<HashMap<String, Drift>> {
+    let clients = logins.map(|Login { client, .. }| (receipt(client).to_owned(), client.clone())).collect();
     // A connection to the database stays on the threads on which it was opened.
     let comparison = api.local.webhook_runtime().spawn(ask_database(auth.clone(), clients));
     comparison.await.map_err(|error| Problem::unavailable(error.to_string()))

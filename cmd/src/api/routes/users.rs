@@ -3,12 +3,12 @@
 use super::user_writer::{Change, generate, in_row, missing, write};
 use super::{Answer, Route, older, serve};
 use crate::accounts::sheet::{self, SUPERUSER_ROLE};
-use crate::accounts::{AccountEntry, Book, Key};
+use crate::accounts::{AccountEntry, Book, Key, hashing};
 use crate::api::access::Permissions;
 use crate::api::connection::Turns;
 use crate::api::local::Local;
 use crate::api::{Api, clock, deletion};
-use crate::auth::hash::hash_password;
+use crate::auth::hash::salt_of;
 use crate::auth::users::{DisabledBy, StoredUser, is_generated, is_weak};
 use bifro_api_types::keys::Principal;
 use bifro_api_types::request::{Body, Paged, Query};
@@ -18,7 +18,7 @@ use bifro_api_types::users::{
 };
 use bifro_api_types::{Access, Changed, Page, Problem, Timestamp};
 use bifro_core::tenant::DEFAULT_TENANT;
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -83,13 +83,16 @@ async fn show_user(api: Arc<Api>, who: Principal, Query(query): Query<UserQuery>
     found.ok_or_else(|| missing(tenant, name))
 }
 
-/// Replaces the password of a row with its hash.
-async fn hash(turns: &Turns, tenant: &str, row: &mut UserRow) -> Result<(), Problem> {
-    let Some(password) = row.password.take() else { return Ok(()) };
+/// Runs [`hashing::hash`] on another thread, if it is due.
+async fn hash(turns: &Turns, tenant: &str, row: &mut UserRow, salt: Option<&str>) -> Result<(), Problem> {
+    if !hashing::is_due(row, salt) {
+        return Ok(());
+    }
     let _turn = turns.hashes.take(&tenant.into(), 1).await;
-    let hashed = tokio::task::spawn_blocking(move || hash_password(password.as_bytes()).ok()).await.ok().flatten();
-    row.password_hash =
-        Some(hashed.ok_or_else(|| Problem::unavailable("the password could not be hashed: try again"))?);
+    let (mut taken, salt) = (std::mem::take(row), salt.map(str::to_owned));
+    let hashed =
+        tokio::task::spawn_blocking(move || hashing::hash(&mut taken, salt.as_deref()).ok().map(|()| taken)).await;
+    *row = hashed.ok().flatten().ok_or_else(|| Problem::unavailable("the password could not be hashed: try again"))?;
     Ok(())
 }
 
@@ -100,6 +103,7 @@ async fn write_user(api: &Arc<Api>, who: &Principal, change: UserChange, is_new:
     let mut row = UserRow { user: user.clone(), password, password_hash, roles, disabled, ..UserRow::default() };
     sheet::check(&row)?;
     older::check_hashes(api, row.password_hash.as_deref())?;
+    older::check_names(api, is_new.then_some(&**name))?;
     let has_password = row.password.is_some() || row.password_hash.is_some();
     if generate_secret && has_password {
         return Err(Problem::invalid("generate_secret", "give a password, or have a secret generated, not both"));
@@ -107,12 +111,13 @@ async fn write_user(api: &Arc<Api>, who: &Principal, change: UserChange, is_new:
     if keep_old > KEEP_OLD_MAX || keep_old_s.is_some() && !has_password && !generate_secret {
         return Err(Problem::invalid("keep_old_s", "this needs a new password, and is at most 366 days"));
     }
-    hash(&api.turns, tenant, &mut row).await?;
+    hash(&api.turns, tenant, &mut row, None).await?;
     let secret = (generate_secret || is_new && !has_password).then(|| generate(&mut row)).transpose()?;
     check_not_in_file(&api.local, who, tenant, name)?;
-    let (notice, change) = (notice(api, tenant), Change::One { row, keep_old, is_new });
+    let notice = joined([notice(api, tenant), about_slash(tenant, name).filter(|_| is_new)]);
+    let change = Change::One { row, keep_old, is_new };
     let unanswered = write(api, who, tenant, change).await?.unanswered;
-    let login = if tenant == DEFAULT_TENANT { name.clone() } else { format!("{tenant}/{name}") };
+    let login = if tenant == DEFAULT_TENANT && !name.contains('/') { name.clone() } else { format!("{tenant}/{name}") };
     Ok(UserChanged { login, secret, notice, unanswered })
 }
 
@@ -129,6 +134,20 @@ fn notice(api: &Api, tenant: &str) -> Option<String> {
             format!("the tenant {tenant:?} is new, and has the default settings: check that its name is right")
         })
     }
+}
+
+/// Other listeners take the first part of such a name for the tenant. The operator may have meant that too.
+fn about_slash(tenant: &str, name: &str) -> Option<String> {
+    name.contains('/').then(|| {
+        format!(
+            "{name:?} is a user of the tenant {tenant:?}. Clients can send a name with '/' only to a listener that \
+             sets `tenant`; elsewhere they must put \"{tenant}/\" before it"
+        )
+    })
+}
+
+fn joined(notices: impl IntoIterator<Item = Option<String>>) -> Option<String> {
+    notices.into_iter().flatten().reduce(|one, other| format!("{one}; {other}"))
 }
 
 /// Otherwise a customer could give itself the sessions and the rights of a user that the platform has set up.
@@ -159,7 +178,10 @@ async fn delete_user(api: Arc<Api>, who: Principal, Query(query): Query<UserQuer
 }
 
 fn too_many() -> Problem {
-    let most = format!("one request imports {IMPORT_USERS_MAX} users, {IMPORT_PASSWORDS_MAX} of them with a password");
+    let most = format!(
+        "one request imports {IMPORT_USERS_MAX} users, {IMPORT_PASSWORDS_MAX} of them with a password, or with a weak hash \
+         that the broker has replaced"
+    );
     Problem::invalid("users", most + ": `bifroctl users import` takes any number")
 }
 
@@ -193,8 +215,7 @@ fn resolve_superuser(book: &Book, tenant: &str, row: &mut UserRow) {
 }
 
 fn check_rows(rows: &[UserRow]) -> Result<(), Problem> {
-    if rows.len() > IMPORT_USERS_MAX || rows.iter().filter(|row| row.password.is_some()).count() > IMPORT_PASSWORDS_MAX
-    {
+    if rows.len() > IMPORT_USERS_MAX {
         return Err(too_many());
     }
     let mut names = HashSet::new();
@@ -207,6 +228,32 @@ fn check_rows(rows: &[UserRow]) -> Result<(), Problem> {
     Ok(())
 }
 
+/// The salts of the stored users that these rows name.
+fn salts<'r>(book: &Book, tenant: &str, rows: impl Iterator<Item = &'r UserRow>) -> BTreeMap<String, String> {
+    rows.filter_map(|row| Some((row.user.clone(), salt_of(&book.user(tenant, &row.user)?.hash)?.to_owned()))).collect()
+}
+
+/// Hashes the passwords of an import. A row with its user's present password gets the stored hash.
+async fn hash_rows(turns: &Turns, book: &Book, tenant: &str, rows: &mut [UserRow]) -> Result<(), Problem> {
+    let replaced = |row: &UserRow| book.user(tenant, &row.user).filter(|user| user.replaced_slow.is_some());
+    let is_due = |row: &&UserRow| row.password.is_some() || hashing::needs_salt(row) && replaced(row).is_some();
+    let due = Vec::from_iter(rows.iter().filter(is_due));
+    if due.len() > IMPORT_PASSWORDS_MAX {
+        return Err(too_many());
+    }
+    let salts = salts(book, tenant, due.into_iter());
+    for row in rows {
+        let salt = salts.get(&row.user).map(String::as_str);
+        hash(turns, tenant, row, salt).await?;
+        if let Some(given) = row.slow_fingerprint.take()
+            && let Some(user) = replaced(row).filter(|user| user.replaced_slow.as_ref() == Some(&given))
+        {
+            row.password_hash = Some(user.hash);
+        }
+    }
+    Ok(())
+}
+
 async fn import_users(api: Arc<Api>, who: Principal, Body(import): Body<UserImport>) -> Answer<UsersImported> {
     let UserImport { generate_secrets, dry_run, .. } = import;
     let (tenant, book) = (&who.tenant(import.tenant.clone())?, api.accounts.book());
@@ -214,10 +261,16 @@ async fn import_users(api: Arc<Api>, who: Principal, Body(import): Body<UserImpo
     rows.iter_mut().for_each(|row| resolve_superuser(&book, tenant, row));
     check_rows(&rows)?;
     older::check_hashes(&api, rows.iter().filter_map(|row| row.password_hash.as_deref()))?;
-    for (at, row) in rows.iter_mut().enumerate() {
+    older::check_names(&api, rows.iter().map(|row| &*row.user))?;
+    for (at, row) in rows.iter().enumerate() {
         check_not_in_file(&api.local, &who, tenant, &row.user).map_err(in_row(at, row.line))?;
-        hash(&api.turns, tenant, row).await?;
     }
-    let notice = notice(&api, tenant).into_iter().chain(about_file).reduce(|one, other| format!("{one}; {other}"));
-    Ok(UsersImported { notice, ..write(&api, &who, tenant, Change::Many { rows, generate_secrets, dry_run }).await? })
+    hash_rows(&api.turns, &book, tenant, &mut rows).await?;
+    let salts = salts(&book, tenant, rows.iter().filter(|row| dry_run && row.password_hash.is_none()));
+    let notice = joined([notice(&api, tenant), about_file, rows.iter().find_map(|row| about_slash(tenant, &row.user))]);
+    Ok(UsersImported {
+        salts,
+        notice,
+        ..write(&api, &who, tenant, Change::Many { rows, generate_secrets, dry_run }).await?
+    })
 }

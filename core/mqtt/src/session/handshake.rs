@@ -67,7 +67,7 @@ impl Session {
             peer: request.peer.map(Peer::from),
             rules: core::mem::take(&mut grant.rules).into(),
             expires_at: grant.expires_at,
-            credentials: grant.credentials,
+            credentials: core::mem::take(&mut grant.credentials),
         };
         cx.authorizer.attach(&mut client, &core::mem::take(&mut grant.attributes));
         let client = Arc::new(client);

@@ -5,10 +5,10 @@ use super::names::CertificatesByName;
 use super::pem::PemFile;
 use super::term::Term;
 use super::tickets::{TicketSecret, Tickets};
-use super::trust::{Reliance, Trust};
+use super::trust::Trust;
 use super::{RECORD_PLAIN_BYTES, chain, clients, suites};
 use crate::files::FileFault;
-use bifro_core::credentials::Fingerprint;
+use bifro_core::credentials::{Fingerprint, Reliance};
 use rustls::crypto::{CryptoProvider, ring};
 use rustls::server::NoServerSessionStorage;
 use rustls::sign::CertifiedKey;
@@ -158,10 +158,16 @@ impl TlsCell {
         Arc::clone(&self.0.read().unwrap_or_else(PoisonError::into_inner).terms)
     }
 
-    /// Whether a revocation list in use has the certificate with this [`fingerprint`](super::fingerprint).
-    pub fn revokes(&self, certificate: Fingerprint) -> bool {
+    /// Whether a revocation list in use has one of these certificates.
+    pub fn revokes(&self, reliance: &Reliance) -> bool {
         let tls = self.0.read().unwrap_or_else(PoisonError::into_inner);
-        tls.offer.trust.as_ref().is_some_and(|trust| trust.revokes(certificate))
+        tls.offer.trust.as_ref().is_some_and(|trust| trust.revokes(reliance))
+    }
+
+    /// The CAs of clients that are in use.
+    pub fn authorities(&self) -> Vec<Fingerprint> {
+        let tls = self.0.read().unwrap_or_else(PoisonError::into_inner);
+        tls.offer.trust.iter().flat_map(Trust::authorities).collect()
     }
 
     /// See [`Trust::objection`].

@@ -31,9 +31,10 @@ pub use config::{
 pub use pem::{PEM_BYTES_MAX, PemFile};
 pub use suites::classical_provider;
 pub use term::Term;
-pub use trust::{Authorities, fingerprint};
+pub use trust::Authorities;
 
 use crate::stage::{Introduction, StageError, server_name};
+use bifro_core::credentials::Reliance;
 use bifro_core::plugin::ClientCertificate;
 use config::Offer;
 use hello::Hello;
@@ -46,7 +47,6 @@ use std::fmt;
 use std::sync::Arc;
 use thiserror::Error;
 use tickets::Tickets;
-use trust::Reliance;
 
 /// So much input at once suggests that the peer fills its records.
 const BULK_BYTES: usize = 4 << 10;
@@ -142,7 +142,7 @@ pub(super) struct TlsSession {
     layer: Layer,
     opening: Option<Box<Opening>>,
     /// Set if the client has a certificate.
-    verified: Option<Box<(Arc<TlsCell>, Reliance)>>,
+    verified: Option<Box<(Arc<TlsCell>, Arc<Reliance>)>>,
     /// Set until the handshake has chosen a version, if the listener gives out tickets.
     tickets: Option<Arc<Tickets>>,
     /// Input that is not yet consumed.
@@ -382,9 +382,10 @@ impl TlsSession {
         let Some(opening) = self.opening.take() else { return Introduction::default() };
         let Opening { listener, offer, server_name } = *opening;
         let chain = self.client_chain();
-        let certificate = chain.and_then(<[_]>::first).map(|leaf| ClientCertificate::Der(leaf.as_ref().into()));
-        self.verified =
-            offer.trust.as_ref().zip(chain).map(|(trust, chain)| Box::new((listener, trust.reliance(chain))));
+        let reliance = offer.trust.as_ref().zip(chain).map(|(trust, chain)| Arc::new(trust.reliance(chain)));
+        let leaf = chain.and_then(<[_]>::first).zip(reliance.clone());
+        let certificate = leaf.map(|(leaf, reliance)| ClientCertificate::Der(leaf.as_ref().into(), reliance));
+        self.verified = reliance.map(|reliance| Box::new((listener, reliance)));
         Introduction { server_name, certificate }
     }
 

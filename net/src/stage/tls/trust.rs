@@ -6,24 +6,22 @@
 use super::pem::PemFile;
 use super::suites;
 use crate::files::FileFault;
-use bifro_core::credentials::Fingerprint;
+use bifro_core::credentials::{Fingerprint, Reliance};
 use hashbrown::HashSet;
 use rustls::crypto::WebPkiSupportedAlgorithms;
 use rustls::pki_types::CertificateDer;
-use smallvec::SmallVec;
 use x509_parser::certificate::X509Certificate;
 use x509_parser::prelude::FromDer;
 use x509_parser::revocation_list::CertificateRevocationList;
 
-/// What revocation lists know a certificate by. `None` if `der` is no certificate.
-pub fn fingerprint(der: &[u8]) -> Option<Fingerprint> {
-    parse(der).as_ref().map(issuer_and_serial)
-}
+/// Further up in a chain, a CA is known only by its name, so that a long chain costs no more signature checks.
+const CHECKED_DEPTH_MAX: usize = 4;
 
 fn parse(der: &[u8]) -> Option<X509Certificate<'_>> {
     Some(X509Certificate::from_der(der).ok()?.1)
 }
 
+/// What revocation lists know a certificate by.
 fn issuer_and_serial(certificate: &X509Certificate<'_>) -> Fingerprint {
     Fingerprint::of(&[certificate.issuer().as_raw(), certificate.raw_serial()])
 }
@@ -57,10 +55,12 @@ impl Authorities {
 
     /// Whether one of them has signed `certificate` itself, without an intermediate.
     pub fn have_issued(&self, certificate: &X509Certificate<'_>) -> bool {
+        self.named_by(certificate).any(|authority| self.has_signed(authority, certificate))
+    }
+
+    fn has_signed(&self, authority: &Authority, certificate: &X509Certificate<'_>) -> bool {
         let (signed, signature) = (certificate.tbs_certificate.as_ref(), &certificate.signature_value.data);
-        self.named_by(certificate).any(|authority| {
-            self.algorithms.all.iter().any(|it| it.verify_signature(&authority.key, signed, signature).is_ok())
-        })
+        self.algorithms.all.iter().any(|it| it.verify_signature(&authority.key, signed, signature).is_ok())
     }
 
     fn named_by(&self, certificate: &X509Certificate<'_>) -> impl Iterator<Item = &Authority> {
@@ -73,13 +73,6 @@ impl Authorities {
 pub(super) struct Trust {
     authorities: Authorities,
     revoked: HashSet<Fingerprint>,
-}
-
-/// What the verification of a client has relied on. A client that sends needless certificates only adds to it.
-#[derive(Debug, Default)]
-pub(super) struct Reliance {
-    certificates: SmallVec<[Fingerprint; 2]>,
-    authorities: SmallVec<[Fingerprint; 2]>,
 }
 
 impl Trust {
@@ -102,20 +95,28 @@ impl Trust {
             // No list revokes a root, and some CAs give its serial number to a device as well.
             if depth == 0 || certificate.issuer().as_raw() != certificate.subject().as_raw() {
                 reliance.certificates.push(issuer_and_serial(&certificate));
-                reliance.authorities.extend(self.authorities.named_by(&certificate).map(|it| it.fingerprint));
+                // A CA may keep its name when it gets a new key. Only the signature tells the two apart.
+                let named = || self.authorities.named_by(&certificate);
+                let is_checked = depth < CHECKED_DEPTH_MAX && named().count() > 1;
+                let issuers = named().filter(|it| !is_checked || self.authorities.has_signed(it, &certificate));
+                reliance.authorities.extend(issuers.map(|it| it.fingerprint));
             }
         }
         reliance
     }
 
-    pub(super) fn revokes(&self, certificate: Fingerprint) -> bool {
-        self.revoked.contains(&certificate)
+    pub(super) fn revokes(&self, reliance: &Reliance) -> bool {
+        reliance.certificates.iter().any(|certificate| self.revoked.contains(certificate))
+    }
+
+    pub(super) fn authorities(&self) -> impl Iterator<Item = Fingerprint> {
+        self.authorities.all.iter().map(|it| it.fingerprint)
     }
 
     /// Why a client that was verified earlier is no longer trusted, if so.
     pub(super) fn objection(&self, reliance: &Reliance) -> Option<&'static str> {
-        let is_listed = |wanted: &Fingerprint| self.authorities.all.iter().any(|it| it.fingerprint == *wanted);
-        if reliance.certificates.iter().any(|&certificate| self.revokes(certificate)) {
+        let is_listed = |wanted: &Fingerprint| self.authorities().any(|it| it == *wanted);
+        if self.revokes(reliance) {
             Some("the client's certificate has been revoked")
         } else if !reliance.authorities.iter().all(is_listed) {
             Some("the CA of the client's certificate was removed from client_ca")

@@ -252,10 +252,10 @@ impl Inbox {
             slot: self.slot,
             client: self.client.clone(),
             is_connected: self.is_connected(),
-            has_waiting_will: match &self.presence {
-                Presence::Attached(..) => false,
-                Presence::Expected { terms, .. } => terms.will.is_some(),
-                Presence::Detached { will, .. } => will.is_some(),
+            waiting_will: match &self.presence {
+                Presence::Attached(..) => None,
+                Presence::Expected { terms, .. } => terms.will.as_ref().map(|will| will.message.topic().into()),
+                Presence::Detached { will, .. } => will.as_ref().map(|(_, will)| will.topic().into()),
             },
             expires_at: if let Presence::Detached { expires_at, .. } = self.presence { expires_at } else { None },
             queued: self.queue.len(),

@@ -7,7 +7,7 @@ use super::session::{Inbox, Presence};
 use alloc::boxed::Box;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
-use bifro_core::credentials::Credentials;
+use bifro_core::credentials::{Credentials, Words};
 use bifro_core::ids::{InboxSeq, ShardId, Slot};
 use bifro_core::ports::ConnectionId;
 use core::num::NonZeroU16;
@@ -16,11 +16,13 @@ use smallvec::SmallVec;
 const IS_REPORTED: u64 = 1;
 const IS_BEGUN: u64 = 2;
 const HAS_CREDENTIALS: u64 = 4;
+/// From this bit on, the flags count the words of the credentials beyond [`Credentials::WORDS_MIN`].
+const MORE_WORDS_SHIFT: u32 = 32;
 
 /// An entry in a record's list of messages in flight. It has room for 63 bits.
 type InFlightField = (NonZeroU16, bool, InboxSeq);
 
-/// Three entries for a connection, two for credentials, one for flags, and last the
+/// Three entries for a connection, two or more for credentials, one for flags, and last the
 /// [first unused number](super::numbers). Leading parts are left out if they say nothing.
 pub(super) fn entries(inbox: &Inbox) -> impl ExactSizeIterator<Item = InFlightField> + use<> {
     let farewell = &inbox.activity.farewell;
@@ -30,7 +32,7 @@ pub(super) fn entries(inbox: &Inbox) -> impl ExactSizeIterator<Item = InFlightFi
         }
         Presence::Detached { .. } => (farewell.lost.as_deref(), IS_BEGUN * u64::from(farewell.is_begun)),
     };
-    let mut words = SmallVec::<[u64; 7]>::new();
+    let mut words = SmallVec::<[u64; 9]>::new();
     if let Some(&ConnectionId { nonce, shard, slot }) = connection {
         words.extend([
             nonce >> 1,
@@ -39,8 +41,8 @@ pub(super) fn entries(inbox: &Inbox) -> impl ExactSizeIterator<Item = InFlightFi
         ]);
     }
     if let Some(credentials) = inbox.client.credentials.to_words() {
+        flags |= HAS_CREDENTIALS | ((credentials.len() - Credentials::WORDS_MIN) as u64) << MORE_WORDS_SHIFT;
         words.extend(credentials);
-        flags |= HAS_CREDENTIALS;
     }
     for word in [flags, inbox.first_unused().0] {
         if word != 0 || !words.is_empty() {
@@ -55,10 +57,11 @@ pub(super) fn restore(inbox: &mut Inbox, mut in_flight: Vec<InFlightField>) -> I
     let mut pop =
         || in_flight.pop_if(|(_, _, seq)| seq.is_ticket()).map(|(_, _, seq)| seq.0 - InboxSeq::FIRST_TICKET.0);
     let (first_unused, flags) = (InboxSeq(pop().unwrap_or(0)), pop().unwrap_or(0));
-    if flags & HAS_CREDENTIALS != 0
-        && let Some((second, first)) = pop().zip(pop())
-    {
-        Arc::make_mut(&mut inbox.client).credentials = Credentials::from_words([first, second]);
+    if flags & HAS_CREDENTIALS != 0 {
+        let count = Credentials::WORDS_MIN + (flags >> MORE_WORDS_SHIFT) as usize;
+        let mut words: Words = core::iter::from_fn(&mut pop).take(count).collect();
+        words.reverse();
+        Arc::make_mut(&mut inbox.client).credentials = Credentials::from_words(&words);
     }
     let connection = pop().zip(pop()).zip(pop()).map(|((third, second), first)| {
         let slot = Slot { index: second as u32, generation: third as u32 };

@@ -10,7 +10,7 @@ use super::{Reader, RecordError, Writer, read_client, write_client, write_messag
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use bifro_core::client::{Client, ClientInfo};
-use bifro_core::credentials::Credentials;
+use bifro_core::credentials::{Credentials, Words};
 use bifro_core::message::{Message, MessageView};
 use bifro_core::time::Instant;
 
@@ -64,9 +64,8 @@ pub fn encode_login(client: &ClientInfo) -> Vec<u8> {
 pub fn decode_client(bytes: &[u8]) -> Result<Client, RecordError> {
     let mut reader = Reader::new(bytes)?;
     let mut client = read_client(&mut reader)?;
-    if let Ok(first) = reader.u64() {
-        Arc::make_mut(&mut client).credentials = Credentials::from_words([first, reader.u64()?]);
-    }
+    let words: Words = core::iter::from_fn(|| reader.u64().ok()).collect();
+    Arc::make_mut(&mut client).credentials = Credentials::from_words(&words);
     reader.finish()?;
     Ok(client)
 }

@@ -86,6 +86,41 @@ fn a_weak_hash_is_replaced_while_its_client_stays_connected() {
 }
 
 #[test]
+fn a_repeated_import_disconnects_only_if_the_password_has_changed() {
+    let (broker, api) = node_with("", "[auth]\nreplace_weak_hashes = true\n", &[]);
+    let file = |password| {
+        format!("user,password,password_hash,salt\nplain,{password},,\nshort,,{},ab\n", sha256(["ab", password]))
+    };
+    users(&broker, "import input", &file(PASSWORD), 0);
+    let mut clients = ["plain", "short"]
+        .map(|name| device(name).connect_with(broker.tcp(), ConnectOptions::new(Version::V5, name)).expect(name));
+    broker.wait_for_metric("bifro_api_weak_hashes_replaced_total", |count| count == 1.0);
+    assert!(users(&broker, "import input", &file(PASSWORD), 0).contains("changed: 0"));
+    assert_eq!(api.ok("POST /users/import", &json!({ "csv": file(PASSWORD) }))["changed"], 0);
+    clients.iter_mut().for_each(|client| assert!(!client.publish_acked("t", b"").is_error()));
+
+    assert!(users(&broker, "import input", &file("another"), 0).contains("changed: 2"));
+    clients.iter_mut().for_each(|client| client.expect_disconnect(Reason::NOT_AUTHORIZED));
+    assert_eq!(api.ok("POST /users/import", &json!({ "csv": file(PASSWORD) }))["changed"], 2);
+}
+
+#[test]
+fn a_name_with_a_slash_works_where_the_tenant_is_clear() {
+    let listener = "[[listener]]\nprotocol = 'tcp'\nbind = '127.0.0.1:0'\nauth = ['users']\n";
+    let broker = Broker::start_with(1, &format!("{listener}{listener}tenant = 'default'\n"), &[]);
+    let [open, fixed] = [0, 1].map(|index| broker.nth_address("tcp", index));
+    let said = users(&broker, "import input", &user_file().replace("meter", "site/7"), 0);
+    assert!(said.contains("a listener that sets `tenant`"), "{said}");
+    assert_eq!(device("site/7").connect(open).err(), Some(Reason::BAD_USER_NAME_OR_PASSWORD));
+    let mut clients = [("site/7", fixed), ("default/site/7", open)]
+        .map(|(name, address)| device(name).connect_with(address, ConnectOptions::new(Version::V5, name)).expect(name));
+    Api::of(&broker).ctl(&["rules", "set", "--user", "site/7", "allow all own"], 0);
+    assert_eq!(["own", "other"].map(|topic| clients[0].publish_acked(topic, b"").is_error()), [false, true]);
+    users(&broker, "delete site/7", "", 0);
+    clients.iter_mut().for_each(|client| client.expect_disconnect(Reason::NOT_AUTHORIZED));
+}
+
+#[test]
 fn hashes_and_rules_that_the_previous_release_cannot_check_wait_for_the_upgrade() {
     let Some(previous) = release::released() else { return };
     let (mut nodes, import) = (release::three(&previous), json!({ "csv": user_file() }));
@@ -97,6 +132,7 @@ fn hashes_and_rules_that_the_previous_release_cannot_check_wait_for_the_upgrade(
     for (rule, status) in [("deny all eq #", 409), ("deny all ${claim.site}/#", 409), ("deny all %u/#", 200)] {
         assert_eq!(Api::of(&nodes[2]).call("PUT /rules", &json!({ "scope": "tenant", "rules": [rule] })).0, status);
     }
+    assert_eq!(Api::of(&nodes[2]).call("POST /users", &json!({ "user": "site/7" })).0, 409);
     users(&nodes[2], "import input", "user_id,password,is_superuser\nboss,chosen,true", 0);
     assert_eq!(Api::of(&nodes[0]).ok("GET /user", &json!({ "user": "boss" }))["roles"], json!(["superuser"]));
 }
@@ -106,6 +142,7 @@ fn a_trial_names_the_provider_and_the_cause_but_no_secret() {
     let (broker, api) = node();
     api.ok("POST /users/import", &json!({ "csv": user_file() }));
     api.ok("POST /bans", &json!({ "tenant": "zenith", "kind": "user", "value": "zoe" }));
+    assert!(!users(&broker, "try --help", "", 0).contains("--tenant"));
     let mut written = String::new();
     for (arguments, password, code, expected) in [
         ("meter", PASSWORD, 0, "users: accepted\nuser \"meter\" of the tenant \"default\"\n"),
@@ -115,6 +152,7 @@ fn a_trial_names_the_provider_and_the_cause_but_no_secret() {
         ("nobody", PASSWORD, 4, "no provider of the listener knows the client"),
         ("--address 10.0.0.7", "", 4, "anonymous: refused: loopback_only"),
         (&format!("--address ::1 --listener {}", broker.tcp().port()), "", 0, "anonymous: accepted"),
+        ("meter --tenant acme", PASSWORD, 1, "--tenant does not apply"),
         ("--listener 1", "", 1, &broker.tcp().to_string()),
     ] {
         let text = users(&broker, &format!("try --password-stdin {arguments}"), password, code);

@@ -204,7 +204,7 @@ fn an_import_is_whole_or_nothing_and_an_export_comes_back_as_it_was() {
     let many = (0..25_000).fold("user;password\n=1+1;chosen\n".to_owned(), |table, n| table + &format!("{n:06};\n"));
     assert!(import(&many, &[], 1).contains("users.csv:3: a new user needs a password"));
     let generating = ["--generate-secrets", &path("secrets.csv")];
-    assert!(import(&format!("{many}a/b;\n"), &generating, 1).contains("users.csv:25003: user"));
+    assert!(import(&format!("{many}a\u{7}b;\n"), &generating, 1).contains("users.csv:25003: user"));
     api.ctl(&["tenants", "set", "default", "users_max=25000"], 0);
     assert!(import(&many, &generating, 1).contains("users_max"));
     assert_eq!(broker.metric("bifro_api_users"), 0.0);

@@ -1,17 +1,21 @@
 //! Compares the rules that a client has logged in with to those that the database has now.
 
 use crate::auth::notes;
-use bifro_core::plugin::{Effect, Rule};
+use bifro_core::client::ClientInfo;
+use bifro_core::message::QoS;
+use bifro_core::plugin::{Action, Authorizer, Effect, Manner, Rule, Verdict};
 use std::collections::{HashMap, HashSet};
 
 /// How the database has changed since a login.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Drift {
     /// The client would get the same rights again.
     Same,
     /// It has lost no right, and may have gained some.
     Widened,
-    /// It may have lost a right, or its password.
+    /// It may have lost a right. These are its rules now.
+    Narrowed(Box<[Rule]>),
+    /// The database does not confirm its password.
     Revoked,
 }
 
@@ -20,8 +24,21 @@ impl Drift {
         match (keeps_rights(old, new), keeps_rights(new, old)) {
             (true, true) => Self::Same,
             (true, false) => Self::Widened,
-            (false, _) => Self::Revoked,
+            (false, _) => Self::Narrowed(new.into()),
         }
+    }
+
+    /// Whether the change leaves `client` its right to publish to `topic`, with each QoS and retain flag.
+    pub fn spares(&self, acl: &dyn Authorizer, client: &ClientInfo, topic: &str) -> bool {
+        let Self::Narrowed(rules) = self else { return *self != Self::Revoked };
+        // The values of placeholders follow the receipt.
+        let values = client.rules.iter().skip_while(|rule| notes::read(rule, notes::DATABASE).is_none());
+        let changed = ClientInfo { rules: rules.iter().chain(values).cloned().collect(), ..client.clone() };
+        let levels = [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce].into_iter();
+        let mut manners = levels.flat_map(|qos| [false, true].map(|retain| Manner::message(qos, retain)));
+        let permits = |client, manner| acl.permits(client, Action::Publish, topic, manner);
+        acl.check(&changed, Action::Publish, topic) != Verdict::Denied
+            && manners.all(|manner| permits(&changed, manner) || !permits(client, manner))
     }
 }
 

@@ -105,13 +105,15 @@ fn published_wills(nodes: &[Broker], ids: &[&str]) -> serde_json::Value {
 }
 
 #[test]
-fn a_refresh_keeps_the_wills_of_users_that_have_lost_no_right() {
+fn a_refresh_keeps_the_wills_that_the_new_rules_allow() {
     let Some(database) = Database::postgres() else { return };
     let (will, deny, other) = ("allow all +", "deny all #", "allow all a/b");
-    let changes: [(&str, &[&str]); 7] = [
+    let changes: [(&str, &[&str]); 9] = [
         ("gained", &["allow all c/d", will, other, deny]),
         ("shuffled", &[other, will, deny]),
         ("unblocked", &[will, other]),
+        ("unconcerned", &[will, deny]),
+        ("unrelated", &["deny all c/d", will, other, deny]),
         ("lost", &[other, deny]),
         ("denied", &["deny all +", will, other, deny]),
         ("overtaken", &[other, deny, will]),
@@ -130,7 +132,54 @@ fn a_refresh_keeps_the_wills_of_users_that_have_lost_no_right() {
     api.until("POST /users/refresh", &json!({}), |done| done["unanswered"] == json!([]));
     gained.expect_disconnect(Reason::NOT_AUTHORIZED);
     shuffled.expect_silence();
-    assert_eq!(published_wills(&nodes, &users), json!(users[..3]));
+    assert_eq!(published_wills(&nodes, &users), json!(users[..5]));
+}
+
+#[test]
+fn a_client_that_a_refresh_disconnects_keeps_a_will_that_the_new_rules_allow() {
+    let Some(database) = Database::postgres() else { return };
+    let nodes = [database.broker(&recipe("EMQX"))];
+    let (api, users) = (Api::of(&nodes[0]), ["lost", "gained", "narrowed"]);
+    let clients = users.map(|user| {
+        database.add_user(user);
+        database.add_rules(user, &["allow all +", "allow all a/b"]);
+        database.sql("UPDATE mqtt_acl SET qos = 1");
+        (with_delayed_will(&nodes[0], user), user)
+    });
+    database.sql("DELETE FROM mqtt_acl WHERE (username, topic) IN (('lost', '+'), ('narrowed', 'a/b'))");
+    database.add_rules("gained", &["allow all c/d"]);
+    api.until("POST /users/refresh", &json!({}), |done| done["unanswered"] == json!([]));
+    for (mut client, id) in clients {
+        client.expect_disconnect(Reason::NOT_AUTHORIZED);
+        lose(&api, client, id);
+    }
+    api.ok("DELETE /session", &json!({ "tenant": "default", "client_id": "lost" }));
+    assert_eq!(published_wills(&nodes, &users[1..]), json!(users[1..]));
+}
+
+#[test]
+fn a_refresh_reaches_the_members_of_groups_that_come_from_a_backup() {
+    const MESSAGES: usize = 20;
+    let Some(database) = Database::postgres() else { return };
+    let [source, target] = [(); 2].map(|()| database.broker(&recipe("EMQX")));
+    let join = |broker, user| {
+        database.add_user(user);
+        database.add_rules(user, &["allow all #"]);
+        let mut client = persistent(broker, user);
+        assert_eq!(client.subscribe("$share/g/work", QoS::AtLeastOnce), 1);
+        client.disconnect();
+    };
+    join(&source, "stolen");
+    let (api, file) = (Api::of(&target), source.dir.join("backup").display().to_string());
+    Api::of(&source).ctl(&["tenants", "export", "default", &file], 0);
+    api.ctl(&["tenants", "import", &file, "--force"], 0);
+    join(&target, "heir");
+    let are_absent = || api.list("/sessions", &json!({})).iter().filter(|it| it["connected"] == false).count() == 2;
+    until("both members are absent", are_absent);
+    database.sql("UPDATE mqtt_user SET password_hash = encode(sha256('new'), 'hex') WHERE username = 'stolen'");
+    api.until("POST /users/refresh", &json!({}), |done| done["unanswered"] == json!([]));
+    (0..MESSAGES).for_each(|_| _ = api.ok("POST /publish", &json!({ "topic": "work", "qos": 1 })));
+    assert_eq!(persistent(&target, "heir").recv_publishes(MESSAGES).len(), MESSAGES);
 }
 
 #[test]

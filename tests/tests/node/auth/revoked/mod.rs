@@ -12,6 +12,7 @@
 //! The rows of [`Way::Nothing`] show that messages and wills come while the right lasts.
 
 mod releases;
+mod returning;
 mod site;
 
 use bifro_core::client::Version;
@@ -45,6 +46,8 @@ enum Way {
     DeleteUser,
     NewPassword,
     RevokeCertificate,
+    RevokeIntermediate,
+    RemoveAuthority,
     SuspendTenant,
     DeleteTenant,
     RuleInApi,
@@ -71,15 +74,18 @@ const ALL: &[Login] = {
 };
 const NAMED: &[Login] = ALL.split_at(1).1;
 const WITH_PASSWORD: &[Login] = &[Login::Users, Login::PasswordFile, Login::Scram, Login::Database];
+const WITH_CERTIFICATE: &[Login] = &[Login::Certificate, Login::TokenWithCertificate];
 
-const TABLE: [(Way, &[Login]); 14] = [
+const TABLE: [(Way, &[Login]); 16] = [
     (Way::BanUser, NAMED),
     (Way::BanClientId, ALL),
     (Way::BanAddress, ALL),
     (Way::DisableUser, NAMED),
     (Way::DeleteUser, WITH_PASSWORD),
     (Way::NewPassword, WITH_PASSWORD),
-    (Way::RevokeCertificate, &[Login::Certificate, Login::TokenWithCertificate]),
+    (Way::RevokeCertificate, WITH_CERTIFICATE),
+    (Way::RevokeIntermediate, WITH_CERTIFICATE),
+    (Way::RemoveAuthority, WITH_CERTIFICATE),
     (Way::SuspendTenant, ALL),
     (Way::DeleteTenant, ALL),
     (Way::RuleInApi, ALL),
@@ -315,6 +321,8 @@ fn a_right_that_ends_while_the_node_is_down_takes_the_will_of_a_lost_connection(
         Row::new(Way::DeleteUser, Login::PasswordFile),
         Row::new(Way::NewPassword, Login::Scram),
         Row::new(Way::RevokeCertificate, Login::Certificate),
+        Row::new(Way::RevokeIntermediate, Login::Certificate),
+        Row::new(Way::RemoveAuthority, Login::Certificate),
         Row::new(Way::RuleInFile, Login::Token),
     ];
     let Some(mut site) = Site::start(1, &rows) else { return };
@@ -323,6 +331,6 @@ fn a_right_that_ends_while_the_node_is_down_takes_the_will_of_a_lost_connection(
     let crashed = site.nodes.remove(0).crash();
     site.revoke_in_files(&rows);
     site.nodes.push(crashed.restart());
-    site.nodes[0].wait_for_metric("bifro_dropped_wills_total", |dropped| dropped == 4.0);
+    site.nodes[0].wait_for_metric("bifro_dropped_wills_total", |dropped| dropped == 6.0);
     rows.iter().for_each(|row| row.check_wills(&site, &["will/live"]));
 }

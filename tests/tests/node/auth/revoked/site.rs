@@ -1,6 +1,6 @@
 //! Nodes with every provider, and the credentials of each row.
 
-use super::{Login, Row, Way, kept};
+use super::{Login, Row, WITH_CERTIFICATE, Way, kept};
 use crate::node::auth::database::Database;
 use crate::node::auth::keys::{Signer, in_seconds};
 use crate::node::auth::{add_user, scram, webhook_server};
@@ -34,9 +34,30 @@ pub(super) struct Site {
     /// The files that all nodes read.
     dir: PathBuf,
     authority: Authority,
-    certificates: HashMap<String, Identity>,
+    certificates: HashMap<String, Certified>,
     database: Database,
     web_service: webhook_server::Server,
+}
+
+/// The certificate of a row.
+struct Certified {
+    device: Identity,
+    intermediate: Option<Identity>,
+    /// A CA that only this row uses. All these have the same name, as a CA has after it got a new key.
+    authority: Option<Authority>,
+}
+
+impl Certified {
+    fn new(row: &Row, common: &Authority) -> Self {
+        let authority = matches!(row.way, Way::RemoveAuthority | Way::Nothing).then(|| Authority::new("a namesake"));
+        let root = authority.as_ref().unwrap_or(common);
+        let (factory, intermediate) = matches!(row.way, Way::RevokeIntermediate | Way::RemoveAuthority)
+            .then(|| root.intermediate(&row.tenant))
+            .unzip();
+        let mut device = factory.as_ref().unwrap_or(root).issue("dev", &[], false);
+        device.certificate.extend(intermediate.as_ref().map(|it| &*it.certificate));
+        Self { device, intermediate, authority }
+    }
 }
 
 /// A hash of mosquitto's, which is quick to check.
@@ -66,15 +87,14 @@ impl Site {
              false AS mute",
             tenants.join(",")
         ));
-        let certified = rows.iter().filter(|row| matches!(row.login, Login::Certificate | Login::TokenWithCertificate));
-        let certificates = certified.map(|row| (row.tenant.clone(), authority.issue("dev", &[], false))).collect();
+        let certified = rows.iter().filter(|row| WITH_CERTIFICATE.contains(&row.login));
+        let certificates = certified.map(|row| (row.tenant.clone(), Certified::new(row, &authority))).collect();
         let (dir, web_service) = (process::fresh_dir("revoked"), webhook_server::Server::start());
         let mut site =
             Self { nodes: Vec::new(), hash: hash(PASSWORD), dir, authority, certificates, database, web_service };
         let server = site.authority.issue("server", &tenants, false);
         site.write("server.pem", &server.certificate);
         site.write("server.key", &server.key);
-        site.write("ca.pem", &site.authority.pem());
         site.write("token.key", TOKEN_KEY);
         for password in [PASSWORD, "another"] {
             add_user(&site.dir.join(password), "dev", password, &["--scram", "--iterations", "4096"]);
@@ -136,12 +156,17 @@ impl Site {
     /// Writes the files as they are after each row has gone the way that `way_of` returns.
     fn write_rights(&self, rows: &[Row], way_of: impl Fn(&Row) -> Way) {
         let ([mut passwords, mut scram, mut acl], mut revoked) = (<[String; 3]>::default(), Vec::new());
+        let mut authorities = self.authority.pem();
         for row @ Row { tenant, login, .. } in rows {
             let password = if way_of(row) == Way::NewPassword { "another" } else { PASSWORD };
             match way_of(row) {
                 Way::DeleteUser => continue,
                 Way::RuleInFile => acl += &format!("deny all tenant={tenant} user={:?} #\n", row.user()),
-                Way::RevokeCertificate => revoked.push(&self.certificates[tenant]),
+                Way::RevokeCertificate => revoked.push(&self.certificates[tenant].device),
+                Way::RevokeIntermediate => revoked.extend(&self.certificates[tenant].intermediate),
+                Way::Nothing => {
+                    authorities.extend(self.certificates.get(tenant).and_then(|it| Some(it.authority.as_ref()?.pem())))
+                }
                 _ => {}
             }
             match login {
@@ -152,6 +177,7 @@ impl Site {
                 _ => {}
             }
         }
+        self.write("ca.pem", &authorities);
         self.write("passwords", &passwords);
         self.write("scram", &scram);
         self.write("acl", &(acl + "allow all #\nallow all $queue/#\n"));
@@ -193,7 +219,7 @@ impl Site {
         let plain = |index| Client::open(node.nth_address("tcp", index), Version::V5);
         Some(match login {
             Login::Anonymous | Login::Certificate | Login::TokenWithCertificate => {
-                let config = client_config(&self.authority, self.certificates.get(tenant));
+                let config = client_config(&self.authority, self.certificates.get(tenant).map(|it| &it.device));
                 let stream = handshake(TcpStream::connect(node.address("tls")).unwrap(), tenant, &config).ok()?;
                 Client::over(Box::new(stream), Version::V5)
             }
