@@ -153,8 +153,7 @@ pub(crate) struct AccessArgs {
 
 #[derive(Debug, Subcommand)]
 enum AccessCommand {
-    /// Say whether a client may do something, and which rule decides. Exit code 4 if it may not, and 1 if only a
-    /// login can tell.
+    /// Say whether a client may do something, and which rule decides. Exit code 4 if it may not.
     Check {
         /// What the client wants to do.
         #[arg(value_parser = ["publish", "subscribe"])]
@@ -173,15 +172,12 @@ enum AccessCommand {
         /// The IP address of the client.
         #[arg(long)]
         address: Option<String>,
-        /// Assume that the client's login brings no rules, claims or certificate.
-        #[arg(long)]
-        without_login: bool,
     },
 }
 
 impl AccessArgs {
     pub(super) fn run(&self, shell: &mut Shell<'_, '_>) -> Done {
-        let AccessCommand::Check { action, topic, tenant, user, client, address, without_login } = &self.command;
+        let AccessCommand::Check { action, topic, tenant, user, client, address } = &self.command;
         let [tenant, user, client_id, address] = [tenant, user, client, address].map(Clone::clone);
         let query =
             AccessQuery { tenant, user, client_id, address, action: flag("action", action)?, topic: topic.clone() };
@@ -191,13 +187,11 @@ impl AccessArgs {
             true => "allowed",
             false => "denied",
         };
-        let said = format!("{verdict}: {}", printable(&decision.decided_by));
-        if let Some(why) = decision.unknown.as_deref().filter(|_| !*without_login) {
-            shell.report(&decision, &format!("unknown: {}\nwithout that, {said}", printable(why)))?;
-            let detail = "the answer depends on the login; --without-login ignores that".to_owned();
-            return Err(CtlError::Problem { status: 409, detail });
-        }
-        shell.report(&decision, &said)?;
+        let doubt = decision.unknown.as_deref().map(|why| format!("\nunknown after a login: {}", printable(why)));
+        shell.report(
+            &decision,
+            &format!("{verdict}: {}{}", printable(&decision.decided_by), doubt.unwrap_or_default()),
+        )?;
         let denied = CtlError::Problem { status: 403, detail: format!("the client may not {action}") };
         decision.allowed.then_some(()).ok_or(denied)
     }

@@ -8,7 +8,7 @@
 //! Actions are `publish`, `subscribe` (which includes receiving) and `all`. In the filter `%c`, `%u` and `%t` stand for
 //! client id, user and tenant. Values with blanks, and empty ones (`user=""` is anonymous), stand in double quotes;
 //! inside, `\"` and `\\` are a quote and a backslash. A comment starts with `#` at the start of a line.
-//! `group=`, and `eq` or `dollar` before the filter, are explained in `terms.rs`.
+//! `group=`, and `eq` or `dollar` before the filter, are explained in [`Terms`].
 //!
 //! Rules are indexed by name and by topic (`index.rs`), so that files with a section per tenant, user or device stay
 //! fast.
@@ -16,9 +16,9 @@
 use super::doubts::doubt;
 use super::index::{Names, RuleIndex};
 use super::pattern::is_placeholder;
-use super::terms::{Matching, Terms, is_group};
 use crate::auth::LoadError;
 use crate::auth::grant::PATTERN_LIMITS;
+use crate::auth::terms::{Matching, Terms, is_group};
 use crate::auth::{notes, source};
 use bifro_core::client::ClientInfo;
 use bifro_core::plugin::{Action, Effect, Rule};

@@ -17,21 +17,18 @@
 mod doubts;
 mod file;
 mod index;
-mod intersection;
 mod lists;
 mod pattern;
 mod reserved;
-mod terms;
 #[cfg(test)]
 pub(crate) mod tests;
 
-pub use self::intersection::{Intersection, split_shared};
 pub(crate) use self::lists::{ClientRules, RuleList, RuleSource};
-pub use self::terms::{Matching, Terms};
 
 use self::file::{FileRule, RuleFile};
-use self::pattern::{Relation, exact_relation, relation};
+use self::pattern::{Relation, are_met, exact_relation, relation};
 use crate::auth::grant::PATTERN_LIMITS;
+use crate::auth::terms::{Matching, Terms};
 use crate::auth::{LoadError, notes};
 use bifro_core::client::{ClientInfo, Transport};
 use bifro_core::message::QoS;
@@ -296,7 +293,7 @@ impl<'a> Check<'a> {
     /// How `rule` relates to the checked action and topic.
     fn relation_to(&self, rule: &Rule, terms: Terms<'_>) -> Relation {
         if rule.action.is_some_and(|action| action != self.action)
-            || self.manner.is_some_and(|manner| !terms.are_met(rule.effect, self.client, self.action, manner))
+            || self.manner.is_some_and(|manner| !are_met(terms, rule.effect, self.client, self.action, manner))
         {
             return Relation::Disjoint;
         }

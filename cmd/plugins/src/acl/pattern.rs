@@ -5,10 +5,10 @@
 //! contains `+`, `#` or `/`, an empty or missing one, and at the start of the pattern one that starts with `$`. An
 //! allow with such a name matches nothing; a deny then covers everything below the level before the name.
 
-use super::Matching;
 use crate::auth::notes;
+use crate::auth::terms::{Matching, ORDERED, Terms};
 use bifro_core::client::ClientInfo;
-use bifro_core::plugin::{Effect, Rule};
+use bifro_core::plugin::{Action, Effect, Manner, Rule};
 use bifro_mqtt::topic::template::{is_plain, split_name};
 use bifro_mqtt::topic::{filter_covers, filter_matches, filters_overlap};
 use smallvec::SmallVec;
@@ -57,6 +57,26 @@ pub(super) fn exact_relation(rule: &Rule, topic: &str, is_delivery: bool) -> Rel
     } else {
         Relation::Disjoint
     }
+}
+
+/// Whether `manner` meets the terms of a rule with this effect.
+pub(super) fn are_met(
+    terms: Terms<'_>,
+    effect: Effect,
+    client: &ClientInfo,
+    action: Action,
+    manner: Manner<'_>,
+) -> bool {
+    let is_member = |wanted: &str| {
+        let Some((name, is_ordered)) = manner.group else { return wanted.is_empty() };
+        let pattern = if is_ordered && wanted != "+" { wanted.strip_prefix(ORDERED) } else { Some(wanted) };
+        pattern.is_some_and(|it| relation(it, effect, Matching::Dollar, client, name) == Relation::Covers)
+    };
+    terms.qos.is_none_or(|list| list.contains(char::from(b'0' + manner.qos as u8)))
+        && match action {
+            Action::Publish => terms.retain.is_none_or(|retain| retain == manner.retain),
+            Action::Subscribe => terms.group.is_none_or(is_member),
+        }
 }
 
 /// With `has_dollar`, a leading wildcard also matches `$` topics.

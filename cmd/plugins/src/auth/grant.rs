@@ -1,7 +1,7 @@
 //! Permissions that come with credentials, as tokens and the HTTP service write them.
 
+use super::terms::{Matching, Terms};
 use super::{notes, older};
-use crate::acl::{Matching, Terms};
 use bifro_core::limits::TOPIC_LEVELS_HARD_MAX;
 use bifro_core::plugin::{Action, Effect, Rule};
 use bifro_mqtt::topic::{TopicLimits, check_filter};

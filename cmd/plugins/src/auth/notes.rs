@@ -6,7 +6,7 @@
 
 use super::certificate;
 use super::chain::Call;
-use crate::acl::{Matching, Terms};
+use super::terms::{Matching, Terms};
 use bifro_core::client::ClientInfo;
 use bifro_core::plugin::{Action, Attributes, Effect, Grant, Rule};
 use std::sync::Arc;

@@ -4,7 +4,7 @@
 //! It ignores notes, and takes `${…}` literally.
 
 use super::notes;
-use crate::acl::{Matching, Terms};
+use super::terms::{Matching, Terms};
 use bifro_core::plugin::{Action, Effect, Rule};
 
 /// If 0.3 would misread `next`, appends a deny at which only that release stops.

@@ -6,7 +6,7 @@
 //! gains a right by an upgrade. An unknown field invalidates the list.
 
 use super::grant::{close_rules, push_rule};
-use crate::acl::{Matching, Terms};
+use super::terms::{Matching, Terms};
 use bifro_core::plugin::{Action, Effect, Rule};
 use serde::Deserialize;
 

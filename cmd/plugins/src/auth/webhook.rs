@@ -25,7 +25,7 @@ use super::grant::{close_rules, push_rule};
 use super::http_client::{self, CallError, CallQueue, Caller, FailureLog};
 use super::name::check_user;
 use super::permissions::{self, Permission};
-use crate::acl::Terms;
+use super::terms::Terms;
 use crate::turns::FairTurns;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;

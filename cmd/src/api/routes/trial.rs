@@ -4,9 +4,9 @@
 use super::entries::transport_named;
 use super::rules::barrier;
 use super::{Answer, Route, serve};
-use crate::acl::Terms;
 use crate::api::Api;
 use crate::auth::notes;
+use crate::auth::terms::Terms;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bifro_api_types::Problem;

@@ -55,8 +55,10 @@ fn a_check_gives_the_answer_that_a_client_gets() {
             api.ctl(&["access", "check", "subscribe", filter, "--user", "ann"], if is_allowed { 0 } else { 4 });
         }
     }
-    api.ctl(&["access", "check", "publish", "d/ann", "--user", "ann"], 1);
-    api.ctl(&["access", "check", "publish", "e/ann", "--user", "ann"], 4);
+    for (topic, is_unknown) in [("d/ann", true), ("e/ann", false)] {
+        let said = api.command(&["access", "check", "publish", topic, "--user", "ann"]).output().unwrap();
+        assert_eq!(String::from_utf8_lossy(&said.stdout).contains("\nunknown"), is_unknown, "{said:?}");
+    }
 }
 
 #[test]

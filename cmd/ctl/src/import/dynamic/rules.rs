@@ -8,9 +8,9 @@ use super::file::{Acl, Defaults, Role, Source};
 use crate::import::acl::{BRIDGE_STATE, quote};
 use crate::import::report::{Location, Report};
 use bifro_mqtt::topic::{check_filter, filter_covers};
-use bifro_node::acl::{Intersection, split_shared};
 use bifro_node::auth::LoadError;
 use bifro_node::auth::grant::PATTERN_LIMITS;
+use bifro_node::auth::intersection::{Intersection, split_shared};
 use std::cmp::Reverse;
 
 const UNKNOWN: &str = "ACL left out: mosquitto ignores its acltype too; correct the type and import again";

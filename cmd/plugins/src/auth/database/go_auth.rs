@@ -3,8 +3,9 @@
 //! There a client gets a message if one row allows its subscription, with any `$share/GROUP/`, and one row allows it to
 //! read the topic.
 
-use crate::acl::{Intersection, Matching, Terms, split_shared};
 use crate::auth::grant::{PATTERN_LIMITS, push_rule};
+use crate::auth::intersection::{Intersection, split_shared};
+use crate::auth::terms::{Matching, Terms};
 use bifro_core::plugin::{Action, Effect, Rule};
 use bifro_mqtt::topic::check_filter;
 use std::collections::HashSet;

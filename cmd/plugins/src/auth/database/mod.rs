@@ -23,7 +23,7 @@ use super::hash::HashScheme;
 use super::http_client::{CallError, CallQueue, FailureLog};
 use super::notes;
 use super::pool::HashPool;
-use crate::acl::{Matching, Terms};
+use super::terms::{Matching, Terms};
 use crate::turns::{FairTurns, Turn};
 use bifro_connect::sql::{Pool, QueryError, Table};
 use bifro_core::client::ClientInfo;

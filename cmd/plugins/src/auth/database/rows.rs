@@ -3,11 +3,11 @@
 //! An unknown column is an error, because it may be a misspelt `salt` or `tenant`. Messages never quote a cell.
 
 use super::go_auth::{self, Right};
-use crate::acl::Terms;
 use crate::auth::grant::{PERMISSIONS_MAX, TOO_MANY};
 use crate::auth::hash::{HashScheme, PasswordHash};
 use crate::auth::name::check_user;
 use crate::auth::permissions;
+use crate::auth::terms::Terms;
 use bifro_connect::sql::{QueryError, Table};
 use bifro_core::plugin::{Action, Effect, Rule};
 use bifro_core::tenant::{TenantName, check_name};

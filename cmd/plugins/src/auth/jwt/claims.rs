@@ -5,12 +5,12 @@
 
 use super::keys::Claims;
 use super::required;
-use crate::acl::Terms;
 use crate::auth::config::JwtConfig;
 use crate::auth::grant::close_rules;
 use crate::auth::name::check_user;
 use crate::auth::notes;
 use crate::auth::permissions::{self, Permission};
+use crate::auth::terms::Terms;
 use bifro_core::plugin::{Action, Attributes, AuthRequest, Effect, Grant, Rule};
 use bifro_core::tenant::TenantName;
 use bifro_core::tenant::check_name;

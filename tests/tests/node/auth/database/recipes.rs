@@ -79,8 +79,7 @@ fn go_auth(database: Database) {
     let api = Api::of(&broker);
     let decision = api.ok("GET /access/check", &json!({ "user": "ann", "action": "publish", "topic": "1" }));
     assert!(decision["unknown"].as_str().unwrap().contains("through database"), "{decision}");
-    api.ctl(&["access", "check", "publish", "1", "--user", "ann"], 1);
-    api.ctl(&["access", "check", "publish", "1", "--user", "ann", "--without-login"], 0);
+    api.ctl(&["access", "check", "publish", "1", "--user", "ann"], 0);
     api.ctl(&["rules", "set", "--platform", "deny all $aws/#"], 0);
     api.ctl(&["access", "check", "publish", "$aws/a", "--user", "root"], 4);
     assert_eq!(rights(&mut connect(&broker, "root"), topics), ["", "s"]);

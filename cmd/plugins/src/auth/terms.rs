@@ -1,8 +1,6 @@
 //! What a rule can say besides its effect, action and pattern.
 
-use super::pattern::{Relation, relation};
-use bifro_core::client::ClientInfo;
-use bifro_core::plugin::{Action, Effect, Manner};
+use bifro_core::plugin::Action;
 use std::fmt;
 
 /// How a rule's pattern is compared.
@@ -30,7 +28,7 @@ impl Matching {
     }
 }
 
-/// The terms of one rule. By default, it applies in every [`Manner`].
+/// The terms of one rule. By default, it applies in every manner.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Terms<'a> {
     pub matching: Matching,
@@ -43,10 +41,10 @@ pub struct Terms<'a> {
 }
 
 /// `$oshare/g` is another group than `$share/g`, and gets its own copy of each message.
-const ORDERED: &str = "$oshare/";
+pub(crate) const ORDERED: &str = "$oshare/";
 
 /// Whether `group` is a valid [`Terms::group`].
-pub(super) fn is_group(group: &str) -> bool {
+pub(crate) fn is_group(group: &str) -> bool {
     let name = group.strip_prefix(ORDERED).unwrap_or(group);
     group != ORDERED && (name == "+" || !name.contains(['/', '+', '#', '\0']))
 }
@@ -55,19 +53,6 @@ impl Terms<'_> {
     /// Whether they limit the rule to some manners of `action`.
     pub(crate) fn limit(self, action: Action) -> bool {
         self.qos.is_some() || if action == Action::Publish { self.retain.is_some() } else { self.group.is_some() }
-    }
-
-    pub(super) fn are_met(self, effect: Effect, client: &ClientInfo, action: Action, manner: Manner<'_>) -> bool {
-        let is_member = |wanted: &str| {
-            let Some((name, is_ordered)) = manner.group else { return wanted.is_empty() };
-            let pattern = if is_ordered && wanted != "+" { wanted.strip_prefix(ORDERED) } else { Some(wanted) };
-            pattern.is_some_and(|it| relation(it, effect, Matching::Dollar, client, name) == Relation::Covers)
-        };
-        self.qos.is_none_or(|list| list.contains(char::from(b'0' + manner.qos as u8)))
-            && match action {
-                Action::Publish => self.retain.is_none_or(|retain| retain == manner.retain),
-                Action::Subscribe => self.group.is_none_or(is_member),
-            }
     }
 }
 
