@@ -183,10 +183,9 @@ async fn review(api: &Arc<Api>, auth: &AuthPlane, due: Due, undecided: &mut Unde
 async fn disconnect(api: &Api, connected: &[Login], drifts: &HashMap<String, Drift>) -> Answer<()> {
     let (reason, why) = (Reason::NOT_AUTHORIZED, "the user or its rules have changed in the database");
     let changed = |receipt: &str| drifts.get(receipt).filter(|drift| **drift != Drift::Same);
-    let with_will = connected
-        .iter()
-        .filter_map(|login| keeps_will(api, login, changed(receipt(&login.client))?)?.then(|| key(&login.client)));
-    let selection = Arc::new(Listed(with_will.collect()));
+    let keeps =
+        |login: &&Login| changed(receipt(&login.client)).and_then(|it| keeps_will(api, login, it)) == Some(true);
+    let selection = Arc::new(Listed(connected.iter().filter(keeps).map(|login| key(&login.client)).collect()));
     let scan = Scan { selection, from: 0, limit: DISCONNECTED_PER_TURN, lists_subscriptions: false };
     let how = Disconnection { reason, detail: why.into(), server_reference: None, publishes_will: true };
     api.local.shards.for_each_client(scan, ClientAction::Disconnect(Arc::new(how)), |_, _| {}).await?;
