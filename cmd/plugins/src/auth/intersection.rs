@@ -37,7 +37,7 @@ impl Intersection {
     }
 }
 
-/// The [group](super::terms::Terms::group) and the filter of a pattern that mosquitto compares with `$share/GROUP/FILTER`.
+/// The group and the filter of a pattern that mosquitto compares with `$share/GROUP/FILTER`.
 pub fn split_shared(pattern: &str) -> Option<(&str, &str)> {
     match pattern.strip_prefix("$share/")? {
         "#" => Some(("+", "#")),
