@@ -99,6 +99,12 @@ pub trait Authorizer: Send + Sync + core::fmt::Debug {
         self.check(client, action, topic) == Verdict::Allowed
     }
 
+    /// Whether `client` may receive the topic name `topic` only in another manner than this.
+    fn bars_manner(&self, client: &ClientInfo, topic: &str, manner: Manner<'_>) -> bool {
+        !self.permits(client, Action::Subscribe, topic, manner)
+            && self.check(client, Action::Subscribe, topic) != Verdict::Denied
+    }
+
     /// May `client` subscribe to `filter`? A rule can allow a filter and its messages, but no narrower filter.
     fn check_filter(&self, client: &ClientInfo, filter: &str, _manner: Manner<'_>) -> Verdict {
         self.check(client, Action::Subscribe, filter)

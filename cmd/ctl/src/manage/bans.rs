@@ -30,7 +30,7 @@ pub(crate) struct BanArgs {
 struct Whom {
     /// A client id.
     client: Option<String>,
-    /// A user.
+    /// A user, without its tenant. For the login TENANT/NAME, write --tenant TENANT --user NAME.
     #[arg(long)]
     user: Option<String>,
     /// An address, or a network such as 10.0.0.0/8.

@@ -124,7 +124,7 @@ impl Session {
         if resumes.is_none() {
             // A worker has the permission for its queue instead.
             let is_checked = (delivery.check || self.flags.has(Flag::ChecksAll)) && !is_ticket(delivery.seq);
-            if is_checked && !self.may_receive(cx, message.view.topic, delivery.check) {
+            if is_checked && !self.may_receive(cx, message.view.topic, delivery) {
                 return self.withhold(cx, message, delivery, out);
             }
             if message.is_expired() {

@@ -2,6 +2,7 @@
 //! [`Session::handle_reloaded`](super::Session::handle_reloaded) or a re-authentication clears the cache.
 
 use super::decisions::Decisions;
+use super::exchange::Delivery;
 use super::subscriptions::parse_accepted;
 use super::{Cx, Outbox, Session};
 use crate::topic::filter_matches;
@@ -80,37 +81,34 @@ impl Session {
             && !self.is_ruled_out(Action::Publish, topic)
     }
 
-    /// May the client receive a message of this topic name? It `is_doubtful` if it has come through subscriptions that
-    /// were not allowed as a whole.
-    pub(super) fn may_receive(&mut self, cx: &Cx<'_>, topic: &str, is_doubtful: bool) -> bool {
+    /// May the client receive this copy of a message?
+    pub(super) fn may_receive(&mut self, cx: &Cx<'_>, topic: &str, delivery: &Delivery<'_>) -> bool {
         let Some(client) = &self.client else { return false };
         let ask = || cx.authorizer.check(client, Action::Subscribe, topic);
         match self.permissions.get_or_insert_default().with(topic, || (), |it| *it.receive.get_or_insert_with(ask)) {
             Verdict::Allowed => true,
             Verdict::Denied => false,
-            Verdict::Partly | Verdict::Beyond => self.has_subscription_for(cx, client, topic, is_doubtful),
+            Verdict::Partly | Verdict::Beyond => self.has_subscription_for(cx, client, topic, delivery),
         }
     }
 
     /// Decides on a topic that the client may read only in some groups, or with some QoS.
-    fn has_subscription_for(&self, cx: &Cx<'_>, client: &Client, topic: &str, is_doubtful: bool) -> bool {
-        // A message can outlast its subscription.
-        let (mut is_allowed, mut is_denied) = (!is_doubtful, false);
+    ///
+    /// An inbox does not say through which subscription a copy has come. It has made none for a barred one.
+    fn has_subscription_for(&self, cx: &Cx<'_>, client: &Client, topic: &str, delivery: &Delivery<'_>) -> bool {
+        let (is_from_inbox, own) = (self.inbox.is_some(), Manner::member(delivery.qos, delivery.shared.map(|it| it.1)));
+        let permits = |manner: Manner<'_>| cx.authorizer.permits(client, Action::Subscribe, topic, manner);
+        let mut has_source = false;
         for (parsed, options) in self.subscriptions().map(|(full, options)| (parse_accepted(full), options)) {
-            if !filter_matches(parsed.filter, topic) {
-                continue;
-            }
-            let manner = Manner::subscription(options.qos, parsed.group);
-            if !options.check_deliveries && is_doubtful && parsed.group.is_some() {
-                // The right to a group's messages does not cover the copies for another subscription.
-                is_allowed = true;
-            } else if !options.check_deliveries || cx.authorizer.permits(client, Action::Subscribe, topic, manner) {
-                return true;
-            } else {
-                is_denied = true;
+            if filter_matches(parsed.filter, topic) && (is_from_inbox || parsed.group == own.group) {
+                if !options.check_deliveries || permits(Manner::subscription(options.qos, parsed.group)) {
+                    return true;
+                }
+                has_source = true;
             }
         }
-        is_allowed && !is_denied
+        // A message can outlast its subscription.
+        !has_source && (is_from_inbox || !delivery.check || permits(own))
     }
 }
 

@@ -171,8 +171,13 @@ impl Session {
         if options.no_local && self.client.as_ref().is_some_and(is_own) {
             return; // [MQTT5-3.8.3-3]
         }
-        // Skip the message if its publisher has since lost permission for the topic.
-        if !cx.authorizer.permits(&publisher, Action::Publish, view.topic, Manner::message(view.qos, true)) {
+        // Once it is queued, it could pass for a copy that a shared group has given.
+        let manner = Manner::subscription(options.qos, None);
+        let bars = |client: &Client| cx.authorizer.bars_manner(client, view.topic, manner);
+        let is_barred = options.check_deliveries && self.client.as_ref().is_some_and(bars);
+        // Its publisher may have lost permission for the topic since.
+        if is_barred || !cx.authorizer.permits(&publisher, Action::Publish, view.topic, Manner::message(view.qos, true))
+        {
             out.tally.dropped(DropReason::NoSubPermission);
             return;
         }

@@ -157,6 +157,15 @@ impl InboxTable {
             .then(|| (&inbox.client, subscription.manner()))
     }
 
+    /// The client of an ordinary subscription, if its connection could later take a copy for that of another one.
+    #[inline]
+    pub fn doubtful_subscriber(&self, (slot, subscription): (Slot, u32)) -> Option<(&Client, Manner<'_>)> {
+        let inbox = self.inboxes.occupant(slot)?;
+        let subscription = inbox.subscriptions.at(subscription).filter(|it| !it.is_shared())?;
+        let is_absent_member = || !inbox.has_owner() && inbox.subscriptions.iter().any(|(_, it)| it.is_shared());
+        (subscription.options.check_deliveries || is_absent_member()).then(|| (&inbox.client, subscription.manner()))
+    }
+
     /// Reserves the tenant's space for all deliveries that must not be lost, or for none.
     fn reserve_all(&mut self, deliveries: &[(Slot, Delivery)], bytes: u64) -> Result<(), PortError> {
         for (index, (slot, delivery)) in deliveries.iter().enumerate() {

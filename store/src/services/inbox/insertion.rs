@@ -96,10 +96,11 @@ impl InboxService {
     }
 
     fn store(&mut self, cx: &mut Context, now: Instant, dist: &mut DistService, to: ReplyTo, insertion: &Insertion) {
-        let Insertion { range, tenant, places, message, .. } = insertion;
-        if !self.serves(cx, *range) {
+        if !self.serves(cx, insertion.range) {
             return refuse_unled(cx, to);
         }
+        let narrowed = self.without_barred(cx, insertion);
+        let insertion @ Insertion { range, tenant, places, message, .. } = narrowed.as_ref().unwrap_or(insertion);
         let origin = insertion.origin.filter(|_| !cx.is_planted(Mutation::StoreWithoutNote));
         if let Some(standing) = self.declines(now, cx, insertion, origin.as_ref()) {
             // Nothing has changed, so the answer need not wait for the disk.
@@ -118,6 +119,22 @@ impl InboxService {
             let gate = self.next_gate(cx, *range);
             self.fanouts.count_written(*range, gate, sessions);
         }
+    }
+
+    /// Leaves out the subscriptions whose clients may read the topic only in a group, or with another QoS. A connection
+    /// cannot tell their copies from allowed ones. `None` if there is no such subscription.
+    fn without_barred(&self, cx: &Context, insertion: &Insertion) -> Option<Insertion> {
+        let (authorizer, table) = (&cx.policy.as_ref()?.authorizer, self.table(cx, insertion.range));
+        let is_barred = |place| {
+            let subscriber = table.doubtful_subscriber(place);
+            subscriber.is_some_and(|(client, manner)| authorizer.bars_manner(client, insertion.message.topic(), manner))
+        };
+        let all = insertion.places.iter().copied();
+        all.clone().any(is_barred).then(|| {
+            let places: InboxPlaces = all.filter(|&place| !is_barred(place)).collect();
+            cx.metrics.dropped_permission.add((insertion.places.len() - places.len()) as u64);
+            Insertion { places, message: insertion.message.clone(), ..*insertion }
+        })
     }
 
     /// The standing of a group member that declines. None if it accepts, or if the message is not for a group.

@@ -84,6 +84,46 @@ fn the_right_to_a_group_gives_only_the_messages_of_that_group() {
 }
 
 #[test]
+fn a_partly_allowed_group_opens_nothing_for_an_overlapping_subscription() {
+    for is_clean in [true, false] {
+        let (broker, api, device) =
+            start(&["deny subscribe a/secret", "allow subscribe group=g a/#", "allow subscribe group=\"\" a/end"]);
+        api.ok("POST /publish", &json!({ "topic": "a/kept", "payload": "1", "qos": 1, "retain": true }));
+        let clean = || device.connect_with(broker.tcp(), ConnectOptions::new(Version::V5, "c")).unwrap();
+        let mut ann = if is_clean { clean() } else { connect(&broker, &device, "c") };
+        assert_eq!(["$share/g/a/#", "a/#"].map(|filter| ann.subscribe(filter, QoS::AtLeastOnce)), [1, 1]);
+        publish(&api, &["a/job", "a/end"]);
+        expect(&mut ann, &["a/job", "a/end"]);
+    }
+}
+
+#[test]
+fn an_absent_member_gets_no_copy_for_a_subscription_whose_right_has_ended() {
+    let (broker, api, device) = start(&["allow subscribe #"]);
+    let mut ann = connect(&broker, &device, "c");
+    assert_eq!(["$share/g/job", "#"].map(|filter| ann.subscribe(filter, QoS::AtLeastOnce)), [1, 1]);
+    ann.disconnect();
+    api.until("GET /session", &json!({ "tenant": "default", "client_id": "c" }), |it| it["connected"] == false);
+    api.ctl(&["rules", "set", "allow subscribe group=g job", "allow subscribe end"], 0);
+    publish(&api, &["job", "end"]);
+    expect(&mut connect(&broker, &device, "c"), &["job", "end"]);
+}
+
+#[test]
+fn only_allowed_messages_outlast_a_partly_allowed_subscription() {
+    let (broker, api, device) = start(&["allow subscribe group=\"\" own/#", "allow subscribe group=g job"]);
+    let one_at_a_time = vec![0x11, 0, 0, 1, 0, 0x21, 0, 1];
+    let options = ConnectOptions { clean: false, properties: one_at_a_time, ..ConnectOptions::new(Version::V5, "c") };
+    let mut ann = device.connect_with(broker.tcp(), options).expect("it is admitted");
+    assert_eq!(ann.subscribe("#", QoS::AtLeastOnce), 1);
+    publish(&api, &["own/1", "job", "own/2"]);
+    assert!(matches!(ann.recv().packet(), Packet::Publish(_)));
+    ann.unsubscribe("#");
+    ann.disconnect();
+    expect(&mut connect(&broker, &device, "c"), &["own/1", "own/2"]);
+}
+
+#[test]
 fn a_superuser_stays_within_its_tenant() {
     let (broker, api, device) = start(&["allow all dollar #"]);
     let mut root = connect(&broker, &device, "c");

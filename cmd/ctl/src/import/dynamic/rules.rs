@@ -151,6 +151,11 @@ impl RoleAcls {
             report.note(&at, NO_DOLLAR);
         }
         let has_all_groups = if acl.allow { matches_dollar && topic == "#" } else { topic.starts_with(['+', '#']) };
+        let as_shared =
+            filter.strip_prefix('+').filter(|_| matches_dollar && !acl.allow).map(|it| ["$share", it].concat());
+        if let Some((group, filter)) = as_shared.as_deref().and_then(split_shared) {
+            list.push(Clause { group: Some(group.to_owned()), ..fixed(false, filter, &at) });
+        }
         let (group, filter) = split_shared(&filter).unwrap_or(("", &filter));
         let group = (is_subscribe && !has_all_groups).then(|| group.to_owned());
         let entry = Clause { allow: acl.allow, filter: filter.to_owned(), group, at };

@@ -41,7 +41,7 @@ createClient eve -p secret; addClientRole eve tie -1; addGroupClient guests eve 
 createClient meter -c m7 -p secret; addGroupClient family meter 1
 createClient gone -p secret; addClientRole gone writer 1; disableClient gone
 createRole jobs; addRoleACL jobs subscribePattern $share/g/home/# allow 0
-addRoleACL jobs publishClientReceive # allow 0
+addRoleACL jobs publishClientReceive # allow 0; addRoleACL jobs subscribePattern +/g/home/a/# deny 1
 addRoleACL jobs subscribePattern $share/+/home/safe deny 1; addRoleACL jobs subscribeLiteral $share/h/news allow 0
 createClient worker -p secret; addClientRole worker jobs 1
 createClient plain -p secret";
@@ -73,7 +73,9 @@ fn connect(address: SocketAddr, (id, user, password): (&str, &str, &str)) -> Opt
 
 /// Notes in which groups a client gets a message, as their only member.
 fn observe_groups(id: &str, client: &mut Client, source: &mut Client, seen: &mut BTreeSet<String>) {
-    for (group, topic) in [("g", "home/power"), ("h", "home/power"), ("g", "home/safe"), ("g", "news"), ("h", "news")] {
+    for (group, topic) in
+        [("g", "home/a/b"), ("g", "home/power"), ("h", "home/power"), ("g", "home/safe"), ("g", "news"), ("h", "news")]
+    {
         let filter = format!("$share/{group}/{topic}");
         if client.subscribe(&filter, QoS::AtMostOnce) == 0 {
             source.publish_acked(topic, filter.as_bytes());
