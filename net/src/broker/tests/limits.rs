@@ -382,12 +382,10 @@ fn a_tenant_that_has_used_up_its_bytes_is_read_more_slowly_and_loses_nothing() {
     node.publish(client, "t", b"x", Some(2));
     node.settle();
     node.advance(Duration::from_millis(2_900));
-    let heard = node.hear(client);
-    assert_eq!(heard[0], "PUBACK 1 0x00 SUCCESS", "more than a second's worth passes");
-    assert_eq!(heard[1..], ["PINGRESP"; 5], "two in each Keep Alive");
+    assert_eq!(node.hear(client), ["PUBACK 1 0x00 SUCCESS"], "more than a second's worth passes");
     assert!(node.peers[client].paused && node.is_open(client), "its silence does not count");
     node.advance(Duration::from_secs(1));
-    assert_eq!(Vec::from_iter(node.hear(client).into_iter().filter(|it| it != "PINGRESP")), ["PUBACK 2 0x00 SUCCESS"]);
+    assert_eq!(node.hear(client), ["PUBACK 2 0x00 SUCCESS"]);
     assert!(!node.peers[client].paused);
     node.advance(Duration::from_secs(4));
     assert!(!node.is_open(client), "now its silence counts again");
