@@ -107,6 +107,10 @@ impl Authorizer for Rights {
         self.acl.permits(client, action, topic, manner)
     }
 
+    fn bars_manner(&self, client: &ClientInfo, topic: &str, manner: Manner<'_>) -> bool {
+        self.acl.bars_manner(client, topic, manner)
+    }
+
     fn check_filter(&self, client: &ClientInfo, filter: &str, manner: Manner<'_>) -> Verdict {
         self.acl.check_filter(client, filter, manner)
     }
