@@ -19,6 +19,9 @@ const TOPICS: usize = 8;
 
 const PAUSE: Duration = Duration::from_millis(100);
 
+/// Further pauses before each round, while the load is held.
+const HELD_PAUSES: usize = 30;
+
 /// A topic, and a number.
 pub(crate) type Numbered = (String, u64);
 
@@ -31,13 +34,14 @@ pub(crate) struct Load {
 struct Plan {
     qos: QoS,
     addresses: Mutex<Vec<SocketAddr>>,
+    is_held: AtomicBool,
     has_ended: AtomicBool,
 }
 
 impl Load {
     pub(crate) fn start(nodes: &[Broker], qos: QoS) -> Self {
         let addresses = Mutex::new(nodes.iter().map(Broker::tcp).collect());
-        let plan = Arc::new(Plan { qos, addresses, has_ended: false.into() });
+        let plan = Arc::new(Plan { qos, addresses, is_held: false.into(), has_ended: false.into() });
         let start = |index| {
             let device = Device { plan: plan.clone(), index, attempts: 0, open: Vec::new(), acknowledged: Vec::new() };
             std::thread::spawn(|| device.run())
@@ -48,6 +52,11 @@ impl Load {
     /// From now on, devices connect to these nodes.
     pub(crate) fn direct_to(&self, nodes: &[Broker]) {
         *self.plan.addresses.lock().unwrap() = nodes.iter().map(Broker::tcp).collect();
+    }
+
+    /// While the load is held, devices begin a round only every few seconds.
+    pub(crate) fn hold(&self, is_held: bool) {
+        self.plan.is_held.store(is_held, Ordering::Relaxed);
     }
 
     /// Completes the open exchanges, and returns the acknowledged numbers, except -1.
@@ -85,6 +94,9 @@ impl Device {
     fn run(mut self) -> Vec<Numbered> {
         let (mut client, mut ids) = (None, (1..=u16::MAX).cycle().filter_map(PacketId::new));
         for round in 0.. {
+            for _ in (0..HELD_PAUSES).take_while(|_| self.plan.is_held.load(Ordering::Relaxed)) {
+                std::thread::sleep(PAUSE);
+            }
             if self.plan.has_ended.load(Ordering::Relaxed) {
                 break;
             }

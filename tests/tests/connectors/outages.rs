@@ -18,6 +18,9 @@ const NAME: &str = "out";
 
 const KEYS: &str = "filters = ['load/#']\ntimeout_s = 1\neach = 'json'\nwhen = 'item >= 0'\nkeep_s = 3600";
 
+/// Above this backlog of a partition, the load is held. On a busy machine, it could otherwise outrun the target.
+const BACKLOG_MAX: u64 = 200;
+
 /// A record as the target has it.
 #[derive(Clone, Debug)]
 pub(crate) struct Arrival {
@@ -58,7 +61,7 @@ pub(crate) fn run<T: Target>(target: &mut T, qos: QoS) {
     let (load, began) = (Load::start(&nodes, qos), Instant::now());
     let recover = |node: &Broker, event: &str| {
         let since = Instant::now();
-        until_caught_up(node);
+        until_caught_up(node, &load);
         eprintln!("{:.1?}: caught up {:.1?} after {event}", began.elapsed(), since.elapsed());
     };
     recover(&nodes[0], "the start");
@@ -134,7 +137,7 @@ fn until_noticed(node: &Broker) {
 }
 
 /// Waits until each partition has delivered all that it has now, and more. It fails if that makes no progress.
-fn until_caught_up(node: &Broker) {
+fn until_caught_up(node: &Broker, load: &Load) {
     let of_partitions =
         |queue: &Value, field| Vec::from_iter(items(&queue["partitions"]).iter().map(|it| number(it, field)));
     let delivered = |queue: &Value| {
@@ -145,8 +148,10 @@ fn until_caught_up(node: &Broker) {
     let goals = of_partitions(&queue, "received");
     while let Some(behind) = delivered(&queue).iter().zip(&goals).position(|(done, goal)| *done < goal + 20) {
         let before = delivered(&queue)[behind];
+        load.hold(of_partitions(&queue, "messages")[behind] > BACKLOG_MAX);
         queue = until_queue(node, NAME, |queue| queue["state"] == "running" && delivered(queue)[behind] > before);
     }
+    load.hold(false);
 }
 
 /// The `node` or the `reader` of the first partition.
