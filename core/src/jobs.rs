@@ -105,6 +105,8 @@ pub enum Fate {
     Expired,
     /// The broker has taken the job back. The delivery does not count.
     Returned,
+    /// The worker has ended, and nothing points to this job. The delivery counts.
+    Interrupted,
     /// The worker has ended. The job may be the cause, but that is not certain.
     Suspected,
     /// The job itself has failed.
@@ -120,6 +122,8 @@ pub enum Failure {
     Overdue,
     /// The worker has ended while it had only this job.
     Crashed,
+    /// The same, with DISCONNECT.
+    Left,
     /// The worker takes no packet of this size.
     TooLarge,
 }
@@ -129,7 +133,7 @@ impl fmt::Display for Failure {
         match self {
             Self::Refused(code) => write!(f, "a worker has refused it with the reason code {code:#04X}"),
             Self::Overdue => f.write_str("a worker has not acknowledged it within ack_timeout_s"),
-            Self::Crashed => f.write_str("a worker has disconnected while it had only this job"),
+            Self::Crashed | Self::Left => f.write_str("a worker has disconnected while it had only this job"),
             Self::TooLarge => f.write_str("the message is larger than the worker's Maximum Packet Size"),
         }
     }

@@ -50,7 +50,8 @@ fn a_full_queue_neither_starves_a_publisher_nor_reorders_its_messages() {
 fn workers_finish_all_good_jobs_through_failures_and_repeat_none_in_maintenance() {
     for script in [Script::Workers, Script::WorkersInMaintenance] {
         let (options, mut total) = (Options { script: Some(script), ..Options::new(3, 1) }, QueueReport::default());
-        for seed in 0..2 {
+        // The last two leave a long backlog with few keys.
+        for seed in [0, 1, 1_798_874_745_000, 1_798_874_745_004] {
             total.add(&simulate(seed, &options).unwrap_or_else(|failure| panic!("{failure}")).queue);
         }
         assert!(total.moves > 0 && total.dead_letters > 0, "{total}");

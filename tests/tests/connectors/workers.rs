@@ -134,6 +134,23 @@ fn what_a_worker_leaves_behind_goes_to_the_others() {
 }
 
 #[test]
+fn after_the_oldest_job_of_a_killed_worker_its_other_jobs_run_in_parallel_again() {
+    let node = nodes::one(&format!("{JOBS}partitions = 1\njobs_per_worker = 8\n"), &[]);
+    publish(&node, jobs(0..8));
+    let mut killed = worker(&node, Version::V5, "killed");
+    (0..8).for_each(|number| assert_eq!(job(&killed.recv()).1, number));
+    drop(killed);
+    until_queue(&node, "jobs", |queue| queue["workers"] == 0);
+    let mut heir = worker(&node, Version::V5, "heir");
+    let suspect = heir.recv();
+    heir.expect_silence();
+    answer(&mut heir, &suspect, 0);
+    for (number, received) in (1..8).map(|number| (number, heir.recv())) {
+        assert!(job(&received).1 == number && is_delivery(&received, 2), "{received:?}");
+    }
+}
+
+#[test]
 fn a_worker_that_acknowledges_nothing_is_disconnected() {
     let node = nodes::one(&format!("{JOBS}ack_timeout_s = 1\n"), &[]);
     let mut stuck = worker(&node, Version::V5, "stuck");

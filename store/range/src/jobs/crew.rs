@@ -97,7 +97,8 @@ impl Crew {
         let fate = match departure {
             Departure::SentAway => Fate::Returned,
             Departure::Orderly if self.desks.get(&conn).is_some_and(Desk::may_have_had_enough) => Fate::Suspected,
-            Departure::Orderly | Departure::Abrupt => Fate::Failed(Failure::Crashed),
+            Departure::Orderly => Fate::Failed(Failure::Left),
+            Departure::Abrupt => Fate::Failed(Failure::Crashed),
         };
         self.clear_desk(now, conn, fate);
     }
@@ -234,13 +235,24 @@ impl Crew {
         self.effects.push(CrewEffect::Tell(*node, task.worker, reports));
     }
 
-    /// Ends all work of a connection. Only a job that it has alone is blamed for a failure.
+    /// Ends all work of a connection.
     fn clear_desk(&mut self, now: Instant, conn: Slot, fate: Fate) {
         let Some(desk) = self.desks.get_mut(&conn) else { return };
-        let fate = if matches!(fate, Fate::Failed(_)) && desk.sent().len() > 1 { Fate::Suspected } else { fate };
         core::mem::take(&mut desk.workers).into_iter().for_each(|number| self.retire(now, number));
         let sent = Vec::from_iter(self.desks.remove(&conn).into_iter().flat_map(Desk::into_sent));
-        sent.iter().for_each(|task| self.report(task, fate));
+        for (nth, task) in sent.iter().enumerate() {
+            let own = match fate {
+                // Only a job that was alone is blamed.
+                _ if sent.len() == 1 => fate,
+                Fate::Returned => fate,
+                // The worker may have had too many jobs. Suspects will show its pace.
+                Fate::Failed(Failure::Overdue) => Fate::Suspected,
+                // Most workers end for reasons of their own, and each suspect occupies all threads of another one.
+                _ if nth > 0 && task.job.id.delivery == 1 => Fate::Interrupted,
+                _ => Fate::Suspected,
+            };
+            self.report(task, own);
+        }
         sent.iter().for_each(|task| self.remove_if_done(now, task.worker));
     }
 

@@ -3,10 +3,10 @@
 //! Many workers handle their jobs one after the other. So the time of a job runs only while it is the oldest.
 //!
 //! **Trial.** A worker that disconnects after an answer may have planned that, or the next job may have ended it. To
-//! find out, a job to which that happens repeatedly is sent only after the worker has had time to leave.
+//! find out, a suspect to which that has happened is sent again only after the worker has had time to leave.
 
 use super::Job;
-use super::limits::{LEAVING_TIME, STAYING_ANSWERS, TRIAL_DELIVERY};
+use super::limits::{LEAVING_TIME, STAYING_ANSWERS};
 use super::pace::Pace;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
@@ -25,12 +25,6 @@ pub(super) struct Task {
     pub(super) window: u16,
     pub(super) is_paced: bool,
     pub(super) ack_timeout: Duration,
-}
-
-impl Task {
-    const fn is_on_trial(&self) -> bool {
-        self.job.is_suspect && self.job.id.delivery >= TRIAL_DELIVERY
-    }
 }
 
 #[derive(Debug)]
@@ -98,12 +92,12 @@ impl Desk {
     /// When the next job is sent, if it only waits for the worker to stay.
     pub(super) fn trial_at(&self) -> Option<Instant> {
         let may_leave = self.sent.is_empty() && (1..STAYING_ANSWERS).contains(&self.answers);
-        (may_leave && self.waiting.front()?.is_on_trial()).then(|| self.advanced_at + LEAVING_TIME)
+        (may_leave && self.waiting.front()?.job.is_on_trial).then(|| self.advanced_at + LEAVING_TIME)
     }
 
     /// Whether a worker that disconnects now may just have done as many jobs as it wanted.
     pub(super) fn may_have_had_enough(&self) -> bool {
-        self.answers > 0 && !self.sent().any(Task::is_on_trial)
+        self.answers > 0 && !self.sent().any(|task| task.job.is_on_trial)
     }
 
     /// Ends a delivery. Returns `None` if it has ended before.

@@ -38,9 +38,6 @@ pub(super) const STOCK_TIME_MAX: Duration = Duration::from_secs(20);
 /// With fewer jobs, a paced worker could never show that it runs them in parallel.
 pub(super) const PACED_JOBS_MIN: u16 = 2;
 
-/// From this delivery on, a suspect is on trial. It has been sent with other jobs, and alone.
-pub(super) const TRIAL_DELIVERY: u32 = 3;
-
 /// How long a worker has for leaving after an answer, before it gets a job that is on trial.
 pub(super) const LEAVING_TIME: Duration = Duration::from_secs(2);
 
@@ -58,6 +55,9 @@ pub(super) const LETTERS_RETRY: Duration = Duration::from_secs(1);
 
 /// A job that has waited this long for a busy worker may move to another one.
 pub(super) const RECALL_AFTER: Duration = Duration::from_millis(100);
+
+/// For this long, a worker that has returned a job comes last among those with equally many jobs.
+pub(super) const BUSY_FOR: Duration = Duration::from_secs(2);
 
 /// How long a new dispatcher waits for the answers to its greeting. A silent link has ended by then.
 pub(super) const GREETING_TIMEOUT: Duration = LINK_IDLE;

@@ -65,6 +65,8 @@ pub struct Job {
     pub id: JobRef,
     /// It may have ended a worker, so it is sent alone.
     pub is_suspect: bool,
+    /// A worker that had this suspect has sent DISCONNECT. The next one first gets time to leave by choice.
+    pub is_on_trial: bool,
     /// It has waited for another worker already.
     pub goes_first: bool,
     /// The encoded entry.
@@ -157,14 +159,16 @@ impl Job {
     fn write(&self, out: &mut Writer<'_>) {
         self.id.write(out);
         out.u8(self.is_suspect.into());
+        out.u8(self.is_on_trial.into());
         out.u8(self.goes_first.into());
         out.bytes(&self.entry);
     }
 
     fn read(from: &mut Reader<'_>) -> Decoded<Self> {
-        let (id, is_suspect, goes_first, entry) = (JobRef::read(from)?, from.flag()?, from.flag()?, from.bytes()?);
+        let id = JobRef::read(from)?;
+        let (is_suspect, is_on_trial, goes_first, entry) = (from.flag()?, from.flag()?, from.flag()?, from.bytes()?);
         PartitionEntry::read(&mut &*entry).ok_or(RecordError::Value("entry of a queue"))?;
-        Ok(Self { id, is_suspect, goes_first, entry: entry.into() })
+        Ok(Self { id, is_suspect, is_on_trial, goes_first, entry: entry.into() })
     }
 }
 
@@ -180,6 +184,8 @@ fn write_report((job, fate): &Report, out: &mut Writer<'_>) {
         Some(Fate::Failed(Failure::Overdue)) => 5,
         Some(Fate::Failed(Failure::Crashed)) => 6,
         Some(Fate::Failed(Failure::TooLarge)) => 7,
+        Some(Fate::Failed(Failure::Left)) => 8,
+        Some(Fate::Interrupted) => 9,
         Some(Fate::Failed(Failure::Refused(code))) => code,
     });
 }
@@ -195,6 +201,8 @@ fn read_report(from: &mut Reader<'_>) -> Decoded<Report> {
         5 => Fate::Failed(Failure::Overdue),
         6 => Fate::Failed(Failure::Crashed),
         7 => Fate::Failed(Failure::TooLarge),
+        8 => Fate::Failed(Failure::Left),
+        9 => Fate::Interrupted,
         code @ 0x80.. => Fate::Failed(Failure::Refused(code)),
         _ => return Err(RecordError::Value("fate of a job")),
     };

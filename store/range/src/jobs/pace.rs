@@ -1,7 +1,7 @@
 //! How many jobs a slow worker can bear.
 //!
 //! Some libraries send no PUBACK and read no PINGRESP while they have jobs to read. With many slow jobs, such a worker
-//! loses its connection. Its jobs come back as suspects, which are sent alone, and so show how long one job takes.
+//! loses its connection. Then it gets suspects, which are sent alone, and so show how long one job takes.
 //! Before that, it cannot be told from a worker that runs its jobs in parallel.
 
 use super::limits::{PACED_JOBS_MIN, STOCK_DIVISOR, STOCK_TIME_MAX};

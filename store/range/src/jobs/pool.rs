@@ -4,7 +4,7 @@
 //! must have few. Its window halves when a job takes much longer than usual, and otherwise grows with each job.
 
 use super::WorkerRef;
-use super::limits::{FIRST_WINDOW, RECALL_AFTER, SLOW_FACTOR, SLOW_FROM};
+use super::limits::{BUSY_FOR, FIRST_WINDOW, RECALL_AFTER, SLOW_FACTOR, SLOW_FROM};
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use bifro_core::queue::PARTITIONS_MAX;
@@ -14,6 +14,13 @@ use core::time::Duration;
 /// The usual time of a job is an average over about this many.
 const AVERAGED_JOBS: u32 = 64;
 
+/// Among workers with equally many jobs, the lowest turn is next.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+struct Turn {
+    at: Instant,
+    number: u64,
+}
+
 #[derive(Debug, Default)]
 struct Member {
     /// The window that the worker has offered, and the one that its pace allows.
@@ -21,8 +28,7 @@ struct Member {
     window: u16,
     jobs: usize,
     suspects: usize,
-    /// Among workers with equally many jobs, the lowest turn is next.
-    turn: u64,
+    turn: Turn,
     has_answered: bool,
     /// When it last got a job, if its crew may not have sent all of them.
     given_at: Option<Instant>,
@@ -39,7 +45,7 @@ impl Member {
 pub(super) struct Pool {
     members: BTreeMap<WorkerRef, Member>,
     /// The members with room, by their jobs and their turn.
-    free: BTreeSet<(usize, u64, WorkerRef)>,
+    free: BTreeSet<(usize, Turn, WorkerRef)>,
     given: u64,
     usual: Option<Duration>,
 }
@@ -64,7 +70,8 @@ impl Pool {
 
     /// Adds or changes a worker. Each `partition` of a queue begins with another one.
     pub(super) fn offer(&mut self, worker: WorkerRef, window: u16, partition: u8) {
-        let turn = (self.members.len() as u64).wrapping_sub(partition.into()) % u64::from(PARTITIONS_MAX);
+        let number = (self.members.len() as u64).wrapping_sub(partition.into()) % u64::from(PARTITIONS_MAX);
+        let turn = Turn { number, ..Turn::default() };
         self.members.entry(worker).or_insert(Member { window: FIRST_WINDOW, turn, ..Member::default() });
         self.change(worker, |member| member.offered = window);
     }
@@ -80,7 +87,7 @@ impl Pool {
 
     pub(super) fn give(&mut self, now: Instant, worker: WorkerRef, is_suspect: bool) {
         self.given += 1;
-        let turn = u64::from(PARTITIONS_MAX) + self.given;
+        let turn = Turn { at: now, number: self.given };
         self.change(worker, |member| {
             member.jobs += 1;
             member.suspects += usize::from(is_suspect);
@@ -105,6 +112,11 @@ impl Pool {
             let window = if is_slow { member.window / 2 } else { member.window.saturating_add(1) };
             member.window = window.min(member.offered).max(1);
         });
+    }
+
+    /// A worker has returned a job. If another partition keeps it busy, each of its turns would cost a key a recall.
+    pub(super) fn note_busy(&mut self, now: Instant, worker: WorkerRef) {
+        self.change(worker, |member| member.turn.at = now + BUSY_FOR);
     }
 
     pub(super) fn may_have_unsent(&self) -> bool {

@@ -3,7 +3,7 @@
 //! ```text
 //!         its key and a worker are free       done, expired
 //! Waiting ────────────────────────────► Out ────────────────► settled
-//!    ▲◄────── returned, suspected ───────┤                       ▲ commit
+//!    ▲◄─ returned, or its worker ended ──┤                       ▲ commit
 //!    └─────── Pausing ◄───── failed ─────┴─ failed for good ─► Dying
 //! ```
 //! A worker gets the waiting jobs of a free key together, as far as its window allows. The key is free again when all
@@ -62,6 +62,7 @@ struct Open {
     entry: Arc<[u8]>,
     state: State,
     is_suspect: bool,
+    is_on_trial: bool,
     was_returned: bool,
 }
 
@@ -178,7 +179,7 @@ impl Dispatcher {
             && self.storage.is_committed()
             && self.failing.is_empty()
             && self.dying.is_empty()
-            && !self.jobs.values().any(|job| job.is_suspect)
+            && self.jobs.keys().all(|&ordinal| self.note.deliveries(ordinal) == 0)
     }
 
     /// Whether a worker has room, but the limits of open jobs keep further keys from being read.
@@ -227,10 +228,9 @@ impl Dispatcher {
             }
             *bytes += first_bytes;
             jobs.push(self.give(now, worker, first, goes_first));
-            // A job that has failed may fail again, and no later one should overtake it then.
-            let followers = if self.note.deliveries(first) == 0 { room - 1 } else { 0 };
+            let followers = if self.may_fail(first) { 0 } else { room - 1 };
             for _ in 0..followers {
-                let Some(next) = self.keys.first_waiting(key).filter(|&it| self.note.deliveries(it) == 0) else {
+                let Some(next) = self.keys.first_waiting(key).filter(|&it| !self.may_fail(it)) else {
                     break;
                 };
                 // A key stays within one order, because the crew may return its jobs before the next order arrives.
@@ -246,10 +246,15 @@ impl Dispatcher {
         self.orders.extend(given.into_iter().map(|(worker, (jobs, _))| (worker, Order::Take(jobs))));
     }
 
+    /// Such a job goes without the others of its key, so that none overtakes it.
+    fn may_fail(&self, ordinal: u64) -> bool {
+        self.jobs[&ordinal].is_suspect || self.failing.contains_key(&ordinal)
+    }
+
     fn give(&mut self, now: Instant, worker: WorkerRef, ordinal: u64, goes_first: bool) -> Job {
-        let &Open { stamp, is_suspect, ref entry, .. } = &self.jobs[&ordinal];
+        let &Open { stamp, is_suspect, is_on_trial, ref entry, .. } = &self.jobs[&ordinal];
         let id = JobRef { ordinal, stamp, delivery: self.note.deliveries(ordinal).saturating_add(1) };
-        let job = Job { id, is_suspect, goes_first, entry: entry.clone() };
+        let job = Job { id, is_suspect, is_on_trial, goes_first, entry: entry.clone() };
         self.set_state(ordinal, State::Out { worker, since: now, is_alone: is_suspect });
         job
     }
@@ -266,10 +271,17 @@ impl Dispatcher {
             (State::Dying, _) => return,
             (State::Out { worker, .. }, _) if worker != from => return,
             (State::Out { since, .. }, Some(Fate::Done)) => self.pool.note_pace(from, now.since(since)),
+            (State::Out { .. }, Some(Fate::Returned)) => self.pool.note_busy(now, from),
             _ => {}
         }
         job.was_returned = fate == Some(Fate::Returned);
-        job.is_suspect |= matches!(fate, Some(Fate::Suspected | Fate::Failed(Failure::Crashed)));
+        job.is_on_trial |= job.is_suspect && matches!(fate, Some(Fate::Suspected | Fate::Failed(Failure::Left)));
+        job.is_suspect |= match fate {
+            Some(Fate::Suspected | Fate::Failed(Failure::Crashed | Failure::Left)) => true,
+            // Its last delivery must show whether it is the cause.
+            Some(Fate::Interrupted) => delivery.saturating_add(1) >= self.terms.deliveries_max,
+            _ => false,
+        };
         let is_alone = job.is_suspect;
         match fate {
             None if !self.pool.has(from) || Mutation::IgnoreHeldJobs.is_planted() => {}
@@ -284,7 +296,7 @@ impl Dispatcher {
             }
             Some(Fate::Returned) => self.set_state(ordinal, State::Waiting),
             Some(Fate::Suspected) if Mutation::SettleSuspects.is_planted() => self.settle(ordinal),
-            Some(Fate::Suspected) => {
+            Some(Fate::Interrupted | Fate::Suspected) => {
                 self.note.set_deliveries(ordinal, delivery);
                 self.set_state(ordinal, State::Waiting);
             }

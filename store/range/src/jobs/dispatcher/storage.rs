@@ -139,6 +139,7 @@ impl Dispatcher {
             entry: buffer[..].into(),
             state: State::Waiting,
             is_suspect,
+            is_on_trial: false,
             was_returned: false,
         };
         self.storage.open_bytes += buffer.len();

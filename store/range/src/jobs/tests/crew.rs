@@ -11,7 +11,7 @@ const CONN: Slot = Slot { index: 1, generation: 1 };
 const NODE: NodeIdx = NodeIdx(1);
 
 fn job(ordinal: u8) -> Job {
-    Job { id: id(ordinal.into(), 1), is_suspect: false, goes_first: false, entry: [ordinal].into() }
+    Job { id: id(ordinal.into(), 1), is_suspect: false, is_on_trial: false, goes_first: false, entry: [ordinal].into() }
 }
 
 fn describe(effect: CrewEffect) -> String {
@@ -86,6 +86,17 @@ fn a_suspect_is_alone_among_the_jobs_of_all_partitions() {
         rig.call(|crew| crew.close(at(0), CONN, Departure::Abrupt)),
         ["offers 0", "p0t1: 1 Returned", "p1t1: 7 Failed(Crashed)"]
     );
+}
+
+#[test]
+fn of_the_jobs_of_a_lost_worker_only_the_oldest_and_the_repeated_ones_are_suspects() {
+    for departure in [Departure::Abrupt, Departure::Orderly] {
+        let mut rig = Rig::new(8, 3);
+        assert_eq!(rig.order(0, 1, Order::Take(vec![Job { id: id(3, 2), ..job(3) }])), ["send [3]"]);
+        assert_eq!(rig.finish(0, 0, Fate::Done), ["p0t1: 0 Done"]);
+        let effects = rig.call(|crew| crew.close(at(0), CONN, departure));
+        assert_eq!(effects, ["offers 0", "p0t1: 1 Suspected 2 Interrupted 3 Suspected"]);
+    }
 }
 
 #[test]
@@ -194,19 +205,19 @@ fn an_answer_out_of_order_gives_the_whole_window_back() {
 
 #[test]
 fn a_job_is_blamed_for_a_disconnect_only_if_the_worker_was_not_leaving_anyway() {
-    for (answers, delivery, leaves_at_ms, expected) in [
-        (1, 2, 100, "Suspected"),
-        (1, 3, 1_900, "Returned"),
-        (1, 3, 2_100, "Failed(Crashed)"),
-        (STAYING_ANSWERS, 3, 100, "Failed(Crashed)"),
+    for (answers, is_on_trial, leaves_at_ms, expected) in [
+        (1, false, 100, "Suspected"),
+        (1, true, 1_900, "Returned"),
+        (1, true, 2_100, "Failed(Left)"),
+        (STAYING_ANSWERS, true, 100, "Failed(Left)"),
     ] {
         let mut rig = Rig::new(64, answers as u8);
         (0..answers).for_each(|nth| _ = rig.finish(0, nth, Fate::Done));
-        rig.order(1, 1, Order::Take(vec![Job { id: id(7, delivery), is_suspect: true, ..job(7) }]));
+        rig.order(1, 1, Order::Take(vec![Job { is_suspect: true, is_on_trial, ..job(7) }]));
         rig.wait(leaves_at_ms);
         let effects = rig.call(|crew| crew.close(at(leaves_at_ms), CONN, Departure::Orderly));
         assert_eq!(effects, ["offers 0", &format!("p1t1: 7 {expected}")]);
     }
     let at_its_first_job = Rig::new(64, 1).call(|crew| crew.close(at(0), CONN, Departure::Orderly));
-    assert_eq!(at_its_first_job, ["offers 0", "p0t1: 0 Failed(Crashed)"]);
+    assert_eq!(at_its_first_job, ["offers 0", "p0t1: 0 Failed(Left)"]);
 }

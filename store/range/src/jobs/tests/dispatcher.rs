@@ -1,4 +1,4 @@
-//! A job is written as its ordinal. `#2` follows in its second delivery, and `!` if it is a suspect.
+//! A job is written as its ordinal. `#2` follows in its second delivery, `!` for a suspect, and `!!` for one on trial.
 
 use super::*;
 use crate::jobs::limits::{OPEN_BYTES_MAX, OPEN_JOBS_MAX, ORDER_BYTES_MAX, STEP_MAX};
@@ -12,9 +12,9 @@ const fn worker(number: u64) -> WorkerRef {
 }
 
 fn describe(effect: &DispatcherEffect) -> String {
-    let job = |Job { id, is_suspect, .. }: &Job| {
+    let job = |Job { id, is_suspect, is_on_trial, .. }: &Job| {
         let again = if id.delivery > 1 { format!("#{}", id.delivery) } else { String::new() };
-        format!(" {}{again}{}", id.ordinal, if *is_suspect { "!" } else { "" })
+        format!(" {}{again}{}", id.ordinal, "!".repeat(usize::from(*is_suspect) + usize::from(*is_on_trial)))
     };
     match effect {
         DispatcherEffect::Read(_, from) => format!("read {}", from.messages),
@@ -145,6 +145,39 @@ fn suspects_go_alone_and_none_is_given_up_for_a_suspicion() {
 }
 
 #[test]
+fn interrupted_jobs_go_together_again_unless_it_is_their_last_delivery() {
+    for (deliveries_max, expected) in [(3, "w1 takes 0#2 1#2 2#2"), (2, "w1 takes 0#2!")] {
+        let mut rig = Rig::new(&[4], "aab");
+        rig.dispatcher.set_terms(JobTerms { deliveries_max, ..TERMS });
+        assert_eq!(rig.advance(0), ["read 3", "w0 takes 0 1 2"]);
+        (0..3).for_each(|ordinal| _ = rig.report(0, id(ordinal, 1), Fate::Interrupted));
+        assert_eq!(rig.dispatcher.trouble(), None);
+        rig.dispatcher.handle_offer(worker(0), 0);
+        assert_eq!(rig.advance(0), ["commit 0, 0 had 1, 1 had 1, 2 had 1"]);
+        assert_eq!(rig.committed(true).advance(0), ["w0 forgets [0, 1, 2]"]);
+        rig.dispatcher.remove_worker(worker(0));
+        assert!(!rig.dispatcher.is_needless(), "the next dispatcher would take them for suspects");
+        rig.dispatcher.handle_offer(worker(1), 4);
+        rig.answer(1, &[]);
+        assert_eq!(rig.advance(0), ["w1 Greet", expected]);
+    }
+}
+
+#[test]
+fn a_suspect_is_on_trial_only_if_its_worker_has_sent_disconnect() {
+    for (fate, expected) in [
+        (Fate::Suspected, "w0 takes 0#3!!"),
+        (Fate::Failed(Failure::Left), "w0 takes 0#3!!"),
+        (Fate::Failed(Failure::Crashed), "w0 takes 0#3!"),
+    ] {
+        let mut rig = Rig::new(&[1], "a");
+        assert_eq!(rig.advance(0), ["read 1", "w0 takes 0"]);
+        assert_eq!(rig.report(0, id(0, 1), Fate::Suspected).advance(0), ["w0 takes 0#2!", "commit 0, 0 had 1"]);
+        assert_eq!(rig.report(0, id(0, 2), fate).advance(2_000), [expected]);
+    }
+}
+
+#[test]
 fn a_new_dispatcher_goes_on_from_the_note_and_the_answers_of_the_workers() {
     let mut note = Note::default();
     note.set_deliveries(0, 1);
@@ -173,11 +206,14 @@ fn a_silent_worker_delays_the_start_once_and_a_lost_one_is_not_counted_against_i
 }
 
 #[test]
-fn a_job_that_waits_for_a_busy_worker_moves_to_an_idle_one() {
-    let mut rig = Rig::new(&[1, 1], "a");
-    assert_eq!(rig.advance(0), ["read 1", "w0 takes 0"]);
+fn a_job_that_waits_for_a_busy_worker_moves_to_an_idle_one_and_the_next_jobs_avoid_it_for_a_while() {
+    let mut rig = Rig::new(&[1, 1], "aaaa");
+    assert_eq!(rig.advance(0), ["read 4", "w0 takes 0"]);
     assert_eq!(rig.advance(100), ["w0 Recall"]);
     assert_eq!(rig.report(0, id(0, 1), Fate::Returned).advance(100), ["w1 takes 0"]);
+    assert_eq!(rig.report(1, id(0, 1), Fate::Done).advance(101), ["w1 takes 1", "commit 1"]);
+    assert_eq!(rig.report(1, id(1, 1), Fate::Done).advance(2_100), ["w1 takes 2"]);
+    assert_eq!(rig.report(1, id(2, 1), Fate::Done).advance(2_101), ["w0 takes 3"]);
 }
 
 #[test]

@@ -31,7 +31,7 @@ const fn id(ordinal: u64, delivery: u32) -> JobRef {
 fn messages_are_read_as_they_were_written_and_parts_of_them_are_refused() {
     let from = DispatcherRef { term: 1, number: 2, shard: ShardId(3) };
     let entry = Entries::from_iter([PartitionEntry::new("t", b"p")]).as_bytes().into();
-    let job = Job { id: id(4, 5), is_suspect: true, goes_first: false, entry };
+    let job = Job { id: id(4, 5), is_suspect: true, is_on_trial: true, goes_first: false, entry };
     let addressed = |order| ToWorker { worker: 6, from, share: SHARE, order };
     let damaged = addressed(Order::Take(vec![Job { entry: job.entry[1..].into(), ..job.clone() }]));
     assert!(ToWorker::decode(&damaged.encode()).is_err());
@@ -40,9 +40,10 @@ fn messages_are_read_as_they_were_written_and_parts_of_them_are_refused() {
         assert!((0..bytes.len()).all(|end| ToWorker::decode(&bytes[..end]).is_err()));
         assert_eq!(ToWorker::decode(&bytes), Ok(message));
     }
-    let failures = [Failure::Overdue, Failure::Crashed, Failure::TooLarge].map(Fate::Failed);
-    let fates = [Fate::Done, Fate::Expired, Fate::Returned, Fate::Suspected, REFUSED].into_iter().chain(failures);
-    let reports = Vec::from_iter(fates.map(Some).chain([None]).map(|fate| (id(4, 5), fate)));
+    let failures = [Failure::Overdue, Failure::Crashed, Failure::Left, Failure::TooLarge].map(Fate::Failed);
+    let fates = [Fate::Done, Fate::Expired, Fate::Returned, Fate::Interrupted, Fate::Suspected, REFUSED];
+    let reports =
+        Vec::from_iter(fates.into_iter().chain(failures).map(Some).chain([None]).map(|fate| (id(4, 5), fate)));
     let offer = FromWorker::Offers(Offer { queue: "q".into(), window: 7, acknowledges: true });
     for message in [offer, FromWorker::Gone("q".into()), FromWorker::Reports { to: from, are_all: true, reports }] {
         let bytes = message.encode();
