@@ -56,6 +56,8 @@ pub struct Reliance {
     pub certificates: SmallVec<[Fingerprint; 2]>,
     /// The listener's CAs that have issued one of them, each by name and key.
     pub authorities: SmallVec<[Fingerprint; 2]>,
+    /// The listener's port as configured. Unlike its address, that is usually the same on all nodes. 0 if unknown.
+    pub port: u16,
 }
 
 /// The parts of a login that can be revoked.
@@ -87,6 +89,7 @@ impl Credentials {
         if let Some(reliance) = &self.certificate {
             words.extend(reliance.certificates.iter().map(|certificate| certificate.tagged(1)));
             words.extend(reliance.authorities.iter().map(|authority| authority.tagged(2)));
+            words.extend((reliance.port > 0).then(|| U56::from_bits(reliance.port.into()).tagged(3)));
         }
         words.resize(words.len().max(Self::WORDS_MIN), 0);
         Some(words)
@@ -101,8 +104,9 @@ impl Credentials {
             Some((3, date)) => Proof::Database(date),
             _ => Proof::None,
         };
-        let tagged = |wanted| parts.clone().filter(|&(tag, _)| tag == wanted).map(|(_, part)| part).collect();
-        let reliance = Reliance { certificates: tagged(1), authorities: tagged(2) };
+        let tagged = |wanted| parts.clone().filter(move |&(tag, _)| tag == wanted).map(|(_, part)| part);
+        let port = tagged(3).next().map_or(0, |port| port.to_bits() as u16);
+        let reliance = Reliance { certificates: tagged(1).collect(), authorities: tagged(2).collect(), port };
         Self { proof, certificate: (reliance != Reliance::default()).then(|| Arc::new(reliance)) }
     }
 }
@@ -114,13 +118,14 @@ mod tests {
     #[test]
     fn credentials_keep_their_stored_form() {
         let (zero, most) = (U56::from_bits(0), U56::from_bits(u64::MAX));
-        let chain = |certificates: &[U56], authorities: &[U56]| {
-            Some(Arc::new(Reliance { certificates: certificates.into(), authorities: authorities.into() }))
+        let chain = |certificates: &[U56], authorities: &[U56], port| {
+            Some(Arc::new(Reliance { certificates: certificates.into(), authorities: authorities.into(), port }))
         };
         for (proof, certificate, words) in [
-            (Proof::None, chain(&[zero], &[]), &[0_u64, 1 << 56][..]),
+            (Proof::None, chain(&[zero], &[], 0), &[0_u64, 1 << 56][..]),
+            (Proof::None, chain(&[zero], &[zero], 8883), &[0, 1 << 56, 2 << 56, (3 << 56) + 8883]),
             (Proof::User(zero), None, &[1 << 56, 0]),
-            (Proof::File(most), chain(&[most, zero], &[zero]), &[(3 << 56) - 1, (2 << 56) - 1, 1 << 56, 2 << 56]),
+            (Proof::File(most), chain(&[most, zero], &[zero], 0), &[(3 << 56) - 1, (2 << 56) - 1, 1 << 56, 2 << 56]),
             (Proof::Database(most), None, &[(4 << 56) - 1, 0]),
         ] {
             let credentials = Credentials { proof, certificate };

@@ -118,7 +118,7 @@ pub(super) fn settings(
                 verifies_clients: listener.proxy_certificate,
             })
         }),
-        tls: tls.map(|config| Arc::new(TlsCell::new(config))),
+        tls: tls.map(|config| Arc::new(TlsCell::on_port(config, listener.bind.map_or(0, |bind| bind.port())))),
         ws: listener.protocol.is_websocket().then(|| {
             Arc::new(WsConfig {
                 paths: listener.ws_path.clone().map_or_else(|| WS_PATHS.map(str::to_owned).to_vec(), |path| vec![path]),

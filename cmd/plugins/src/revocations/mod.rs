@@ -11,7 +11,7 @@ use crate::auth::users::UserSource;
 use crate::directory::bans::BanIndex;
 use arc_swap::ArcSwapOption;
 use bifro_core::client::ClientInfo;
-use bifro_core::credentials::{Fingerprint, Proof};
+use bifro_core::credentials::{Fingerprint, Proof, Reliance};
 use bifro_core::plugin::{Action, Attributes, Authorizer, Manner, Verdict};
 use bifro_net::broker::{Bans, BrokerSettings};
 use bifro_net::stage::tls::TlsCell;
@@ -38,6 +38,11 @@ fn tls_of(settings: &BrokerSettings) -> impl Iterator<Item = &TlsCell> {
     settings.listeners.iter().filter_map(|listener| listener.stages.tls.as_deref())
 }
 
+/// A CA as one listener has it.
+fn on_port(authority: Fingerprint, port: u16) -> Fingerprint {
+    Fingerprint::of(&[&authority.to_bits().to_be_bytes(), &port.to_be_bytes()])
+}
+
 impl Revocations {
     pub fn open(data_dir: Option<&Path>, accounts: Arc<Accounts>) -> Self {
         let [passwords, authorities] =
@@ -56,7 +61,9 @@ impl Revocations {
 
     /// Takes the CAs that the listeners have now. It blocks for the disk.
     pub fn set_authorities(&self, settings: &BrokerSettings) {
-        self.authorities.update(tls_of(settings).flat_map(TlsCell::authorities).collect());
+        let lines =
+            tls_of(settings).flat_map(|tls| tls.authorities().into_iter().map(|it| [it, on_port(it, tls.port)]));
+        self.authorities.update(lines.flatten().collect());
     }
 
     fn of(&self, client: &ClientInfo, action: Action) -> Option<&'static str> {
@@ -97,6 +104,14 @@ pub struct Rights {
     pub settings: Arc<BrokerSettings>,
 }
 
+impl Rights {
+    /// Whether the client's CA was removed from all listeners, or from its own. A change of port removes none.
+    fn has_lost_authority(&self, &Reliance { ref authorities, port, .. }: &Reliance) -> bool {
+        let (retired, has_listener) = (&self.revocations.authorities, tls_of(&self.settings).any(|it| it.port == port));
+        authorities.iter().any(|&it| retired.has(it) || has_listener && retired.has(on_port(it, port)))
+    }
+}
+
 #[warn(clippy::missing_trait_methods, reason = "a default method would bypass the rules")]
 impl Authorizer for Rights {
     fn check(&self, client: &ClientInfo, action: Action, topic: &str) -> Verdict {
@@ -124,7 +139,7 @@ impl Authorizer for Rights {
             Some(reliance) if tls_of(&self.settings).any(|tls| tls.revokes(reliance)) => {
                 Some("the client's certificate is revoked")
             }
-            Some(reliance) if reliance.authorities.iter().any(|&it| self.revocations.authorities.has(it)) => {
+            Some(reliance) if self.has_lost_authority(reliance) => {
                 Some("the CA of the client's certificate was removed from client_ca")
             }
             _ => self.revocations.of(client, action),

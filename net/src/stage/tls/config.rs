@@ -132,53 +132,62 @@ impl ListenerTls {
 
 /// A listener's TLS, replaceable while it runs: new connections take the new one, live ones keep theirs.
 #[derive(Debug)]
-pub struct TlsCell(RwLock<ListenerTls>);
+pub struct TlsCell {
+    tls: RwLock<ListenerTls>,
+    /// See [`Reliance::port`].
+    pub port: u16,
+}
 
 impl TlsCell {
     /// A cell that holds `tls`.
     pub const fn new(tls: ListenerTls) -> Self {
-        Self(RwLock::new(tls))
+        Self::on_port(tls, 0)
+    }
+
+    /// The same, for the MQTT listener with this port.
+    pub const fn on_port(tls: ListenerTls, port: u16) -> Self {
+        Self { tls: RwLock::new(tls), port }
     }
 
     /// The configuration for a connection accepted now, and its tickets if it gets any.
     pub(super) fn for_handshake(&self) -> (Arc<Offer>, Option<Arc<Tickets>>) {
         // The value is only ever replaced whole, so it is valid even if a holder panicked.
-        let tls = self.0.read().unwrap_or_else(PoisonError::into_inner);
+        let tls = self.tls.read().unwrap_or_else(PoisonError::into_inner);
         let tickets = tls.ticket_secret.clone().map(|secret| Tickets::new(secret, Arc::clone(&tls.config.ticketer)));
         (Arc::clone(&tls.offer), tickets)
     }
 
     /// The rustls configuration in use, for a server that does its own I/O.
     pub fn config(&self) -> Arc<ServerConfig> {
-        Arc::clone(&self.0.read().unwrap_or_else(PoisonError::into_inner).config)
+        Arc::clone(&self.tls.read().unwrap_or_else(PoisonError::into_inner).config)
     }
 
     /// The validity periods of the files in use.
     pub fn terms(&self) -> Arc<[Term]> {
-        Arc::clone(&self.0.read().unwrap_or_else(PoisonError::into_inner).terms)
+        Arc::clone(&self.tls.read().unwrap_or_else(PoisonError::into_inner).terms)
     }
 
     /// Whether a revocation list in use has one of these certificates.
     pub fn revokes(&self, reliance: &Reliance) -> bool {
-        let tls = self.0.read().unwrap_or_else(PoisonError::into_inner);
+        let tls = self.tls.read().unwrap_or_else(PoisonError::into_inner);
         tls.offer.trust.as_ref().is_some_and(|trust| trust.revokes(reliance))
     }
 
     /// The CAs of clients that are in use.
     pub fn authorities(&self) -> Vec<Fingerprint> {
-        let tls = self.0.read().unwrap_or_else(PoisonError::into_inner);
+        let tls = self.tls.read().unwrap_or_else(PoisonError::into_inner);
         tls.offer.trust.iter().flat_map(Trust::authorities).collect()
     }
 
     /// See [`Trust::objection`].
     pub(super) fn objection(&self, reliance: &Reliance) -> Option<&'static str> {
-        self.0.read().unwrap_or_else(PoisonError::into_inner).offer.trust.as_ref()?.objection(reliance)
+        self.tls.read().unwrap_or_else(PoisonError::into_inner).offer.trust.as_ref()?.objection(reliance)
     }
 
     /// Replaces the configuration for new connections.
     pub fn replace(&self, tls: ListenerTls) {
         // Long revocation lists are freed after the lock is released, because shards wait for it.
-        let _old = std::mem::replace(&mut *self.0.write().unwrap_or_else(PoisonError::into_inner), tls);
+        let _old = std::mem::replace(&mut *self.tls.write().unwrap_or_else(PoisonError::into_inner), tls);
     }
 }
 

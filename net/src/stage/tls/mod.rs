@@ -382,7 +382,8 @@ impl TlsSession {
         let Some(opening) = self.opening.take() else { return Introduction::default() };
         let Opening { listener, offer, server_name } = *opening;
         let chain = self.client_chain();
-        let reliance = offer.trust.as_ref().zip(chain).map(|(trust, chain)| Arc::new(trust.reliance(chain)));
+        let reliance =
+            offer.trust.as_ref().zip(chain).map(|(trust, chain)| Arc::new(trust.reliance(chain, listener.port)));
         let leaf = chain.and_then(<[_]>::first).zip(reliance.clone());
         let certificate = leaf.map(|(leaf, reliance)| ClientCertificate::Der(leaf.as_ref().into(), reliance));
         self.verified = reliance.map(|reliance| Box::new((listener, reliance)));

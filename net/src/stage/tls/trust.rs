@@ -89,8 +89,8 @@ impl Trust {
     }
 
     /// For a `chain` that was verified with these files, leaf first.
-    pub(super) fn reliance(&self, chain: &[CertificateDer<'_>]) -> Reliance {
-        let mut reliance = Reliance::default();
+    pub(super) fn reliance(&self, chain: &[CertificateDer<'_>], port: u16) -> Reliance {
+        let mut reliance = Reliance { port, ..Reliance::default() };
         for (depth, certificate) in chain.iter().filter_map(|der| parse(der)).enumerate() {
             // No list revokes a root, and some CAs give its serial number to a device as well.
             if depth == 0 || certificate.issuer().as_raw() != certificate.subject().as_raw() {

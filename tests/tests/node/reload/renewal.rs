@@ -3,8 +3,11 @@
 use bifro_core::client::Version::V5;
 use bifro_core::message::QoS;
 use bifro_mqtt::reason::Reason;
+use bifro_tests::api::Api;
+use bifro_tests::cluster::free_address;
 use bifro_tests::tls::{Authority, Identity, client_config, dial, handshake};
 use bifro_tests::{Broker, Client, ConnectOptions, until};
+use serde_json::json;
 use std::fs;
 use std::net::TcpStream;
 use std::path::Path;
@@ -87,9 +90,14 @@ struct Mutual {
 
 impl Mutual {
     fn start(ca: Authority, revoked: &[&Identity]) -> Self {
+        Self::start_with(MUTUAL, ca, revoked)
+    }
+
+    fn start_with(config: &str, ca: Authority, revoked: &[&Identity]) -> Self {
         let second = Authority::new("second");
         let (both, list) = (ca.pem() + &second.pem(), ca.revoke(revoked));
-        let dir = Broker::directory(MUTUAL, &[("ca.pem", both.as_bytes()), ("crl.pem", list.as_bytes())]);
+        let files = [("ca.pem", both.as_bytes()), ("own.pem", both.as_bytes()), ("crl.pem", list.as_bytes())];
+        let dir = Broker::directory(config, &files);
         write_pair(&dir, &ca.issue("server", &["localhost"], false));
         Self { broker: Broker::start_in(2, dir), ca, second }
     }
@@ -99,7 +107,11 @@ impl Mutual {
     }
 
     fn open(&self) -> TcpStream {
-        TcpStream::connect(self.broker.address("tls")).expect("it listens")
+        self.open_nth(0)
+    }
+
+    fn open_nth(&self, nth: usize) -> TcpStream {
+        TcpStream::connect(self.broker.nth_address("tls", nth)).expect("it listens")
     }
 
     /// The will of the client is its certificate.
@@ -143,6 +155,29 @@ fn a_revoked_certificate_or_a_removed_ca_ends_open_connections_without_their_wil
     drop(site.login(site.open(), &good));
     assert!(stays.recv_publish().bytes().ends_with(good.certificate.as_bytes()), "no will has come before");
     stays.expect_silence();
+}
+
+/// The first listener loses the CA, the second stays as it is, and the third gets another port.
+#[test]
+fn a_ca_that_is_removed_from_one_listener_ends_only_the_waiting_wills_of_that_one() {
+    let [first, second, third, moved] = [(); 4].map(|()| free_address().to_string());
+    let listener = |bind: &str, file: &str| MUTUAL.replace("127.0.0.1:0", bind).replace("ca.pem", file);
+    let config = [listener(&first, "own.pem"), listener(&second, "ca.pem"), listener(&third, "ca.pem")].concat()
+        + "[[queue]]\nname = \"wills\"\nfilters = [\"wills\"]\n";
+    let mut site = Mutual::start_with(&config, Authority::new("first"), &[]);
+    let devices = [(); 3].map(|()| site.second.issue("device", &[], false));
+    let _connected = [0, 1, 2].map(|nth| site.login(site.open_nth(nth), &devices[nth]).expect("admitted"));
+
+    let (dir, crashed) = (site.broker.dir.clone(), site.broker.crash());
+    let config = fs::read_to_string(dir.join("node.toml")).expect("a file").replace(&third, &moved);
+    for (name, content) in [("node.toml", config), ("own.pem", site.ca.pem())] {
+        fs::write(dir.join(name), content).expect("a file");
+    }
+    site.broker = crashed.restart();
+    let wills = || Api::of(&site.broker).list("/queue/messages", &json!({ "name": "wills" }));
+    until("all wills are decided", || site.broker.metric("bifro_dropped_wills_total") + wills().len() as f64 >= 3.0);
+    let is_published = |device: Identity| wills().iter().any(|will| will["message"]["payload"] == device.certificate);
+    assert_eq!(devices.map(is_published), [false, true, true]);
 }
 
 #[test]
