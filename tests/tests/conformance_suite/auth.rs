@@ -181,9 +181,11 @@ fn a_method_of_one_step_needs_no_auth_packet_and_may_renew_what_expires() {
 /// [MQTT5-3.1.4-2] [MQTT5-4.13.2-1]
 #[test]
 fn a_session_ends_when_its_credentials_expire() {
+    // This may start the broker, so it comes before the token's time begins.
+    let listener = token_listener();
     let mut options = of_tenant("one", Version::V5);
     options.credentials = Some(("tester".into(), token("one", 2, "")));
-    let (mut client, _) = Client::connect_with(token_listener(), &options);
+    let (mut client, _) = Client::connect_with(listener, &options);
     client.expect_disconnect(Reason::NOT_AUTHORIZED);
 }
 

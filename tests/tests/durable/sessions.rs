@@ -4,7 +4,9 @@ use super::{lasting, payload, persistent};
 use bifro_core::client::Version::{V5, V311};
 use bifro_core::message::QoS::{AtLeastOnce, AtMostOnce, ExactlyOnce};
 use bifro_mqtt::packet::Packet;
-use bifro_tests::{Broker, Client, ConnectOptions, Received};
+use bifro_tests::api::Api;
+use bifro_tests::{Broker, Client, ConnectOptions, Received, until};
+use serde_json::json;
 use std::time::Duration;
 
 fn is_present(connack: &Received) -> bool {
@@ -126,12 +128,17 @@ fn a_clean_start_ends_the_session_for_the_next_process_too() {
 /// [MQTT5-4.1.0-2]
 #[test]
 fn a_session_expires_while_the_broker_is_down() {
-    // Nothing confirms a DISCONNECT. With one range, the second CONNACK shows that the first client's is on disk.
-    let broker = Broker::start(1, "[store]\nranges = 1\n");
-    let (client, _) = Client::connect_with(broker.tcp(), &lasting(V5, "short", 1));
-    client.disconnect();
-    let (client, _) = Client::connect_with(broker.tcp(), &lasting(V5, "long", 600));
-    client.disconnect();
+    let broker = Broker::start(2, "");
+    for (client_id, expiry_s) in [("long", 600), ("short", 1)] {
+        let (mut client, _) = Client::connect_with(broker.tcp(), &lasting(V5, client_id, expiry_s));
+        client.subscribe("t", AtLeastOnce);
+        client.disconnect();
+    }
+    until("both have left", || {
+        Api::of(&broker).list("/sessions", &json!({})).iter().all(|it| it["connected"] == false)
+    });
+    // Nothing confirms a DISCONNECT, but it is on disk before a later message for the session.
+    Api::of(&broker).ok("POST /publish", &json!({ "topic": "t", "payload": "", "qos": 1 }));
     let crashed = broker.crash();
     std::thread::sleep(Duration::from_millis(1_200));
     let broker = crashed.restart();
