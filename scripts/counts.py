@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Checks the messages between shards, wake-ups and log entries for one operation of a device, at 1 and 16 shards.
+"""Checks messages between shards, wake-ups, log entries and bytes between nodes for one operation of a device.
 
 It runs bench/counts.toml with the debug build, or with the programs in BIFRO_BINARIES, and fails if a count is well
 above bench/counts.recorded.toml. Timers add counts while a run lasts, so the bounds grow with its duration: a busy
@@ -8,6 +8,7 @@ machine makes the check more lenient.
 
 import argparse
 import json
+import math
 import os
 import subprocess
 import sys
@@ -26,6 +27,10 @@ TOLERANCES = {
     "wake_ups": (2.0, 1.0, 50),
     # An acknowledgement shares the next entry of its range, or gets its own after a while.
     "log_entries": (1.1, 1.0, 2),
+    # An entry for which a client waits, on each replica.
+    "awaited": (1.1, 0.5, 2),
+    # Leases and probes need about 12 kB a second on each node.
+    "link_bytes": (1.25, 100.0, 15_000),
 }
 
 
@@ -58,12 +63,12 @@ def record(runs: dict) -> None:
 def check(runs: dict) -> bool:
     recorded, is_good = tomllib.loads(RECORD.read_text()), True
     for (setup, load), run in sorted(runs.items()):
-        shard_seconds = int(setup.split("x")[1]) / run["received_per_s"]
+        shard_seconds = math.prod(map(int, setup.split("x"))) / run["received_per_s"]
         for name, (factor, margin, per_second) in TOLERANCES.items():
             count, before = run["cost"]["counts"][name], recorded[setup][load][name]
             bound = before * factor + margin + per_second * shard_seconds
             verdict = "" if count <= bound else "  TOO HIGH"
-            print(f"{setup:5}{load:10}{name:12}{count:7.2f}  recorded {before:6.2f}  bound {bound:6.2f}{verdict}")
+            print(f"{setup:5}{load:10}{name:12}{count:8.2f}  recorded {before:8.2f}  bound {bound:8.2f}{verdict}")
             is_good &= count <= bound
     return is_good
 

@@ -7,7 +7,7 @@ cd "$(dirname "$0")/.."
 target=${CARGO_TARGET_DIR:-target}
 cargo build --quiet --release --locked --bin bifro-uring >&2
 # Whoever counts need not be fast.
-cargo build --quiet --locked --workspace --bin instructions >&2
+cargo build --quiet --locked --workspace --bin instructions --bin replication >&2
 export BIFRO_BINARIES="$target/release"
 # A write costs more turns of the shard if the shard sleeps before the writer's thread answers. On one CPU, and without
 # preemption at a wake-up, it always does. Otherwise that race moves the count by over 10 %.

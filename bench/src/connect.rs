@@ -175,7 +175,7 @@ fn receive_maximum(version: Version, body: &[u8]) -> u16 {
 }
 
 /// Reads a whole frame, removes it from `held`, and returns `read` applied to its body.
-async fn wait_for<T>(
+pub(crate) async fn wait_for<T>(
     stream: &mut Connection,
     first: u8,
     held: &mut Vec<u8>,

@@ -17,14 +17,30 @@ pub(crate) struct Count {
     /// Its name in files.
     pub(crate) key: &'static str,
     pub(crate) title: &'static str,
-    metric: &'static str,
+    source: Source,
 }
 
-pub(crate) const COUNTS: [Count; 4] = [
-    Count { key: "mesh", title: "messages between shards", metric: "bifro_mesh_sent_total" },
-    Count { key: "wake_ups", title: "wake-ups", metric: "bifro_parks_total" },
-    Count { key: "datagrams", title: "datagrams", metric: "bifro_link_sent_datagrams_total" },
-    Count { key: "log_entries", title: "log entries", metric: "bifro_wal_appended_entries_total" },
+#[derive(Clone, Copy, Debug)]
+enum Source {
+    Metric(&'static str),
+    /// The datagrams of the links, with the headers of IPv4 and UDP. Gossip and probes of health are not included.
+    Links,
+    /// What all disks of this machine have written, whoever has caused it.
+    Disks,
+}
+
+const DATAGRAMS: &str = "bifro_link_sent_datagrams_total";
+const HEADER_BYTES: f64 = 28.0;
+
+pub(crate) const COUNTS: [Count; 8] = [
+    Count { key: "mesh", title: "messages between shards", source: Source::Metric("bifro_mesh_sent_total") },
+    Count { key: "wake_ups", title: "wake-ups", source: Source::Metric("bifro_parks_total") },
+    Count { key: "datagrams", title: "datagrams", source: Source::Metric(DATAGRAMS) },
+    Count { key: "link_bytes", title: "bytes between nodes", source: Source::Links },
+    Count { key: "log_entries", title: "log entries", source: Source::Metric("bifro_wal_appended_entries_total") },
+    Count { key: "awaited", title: "awaited log entries", source: Source::Metric("bifro_awaited_log_entries_total") },
+    Count { key: "syncs", title: "syncs of the log", source: Source::Metric("bifro_wal_writes_total") },
+    Count { key: "disk_bytes", title: "bytes at the disks", source: Source::Disks },
 ];
 
 /// The cost of one operation, over all nodes. In a load of messages, an operation is one delivery.
@@ -81,18 +97,25 @@ pub(crate) fn get(address: SocketAddr, path: &str) -> Option<String> {
 /// The load goes on while metrics are read. That takes time and CPU time, so the threads have a shorter interval.
 pub(crate) fn measure(options: &LoadOptions, operations: impl Fn() -> f64, during: impl FnOnce()) -> io::Result<Cost> {
     let metrics_before = Metrics::read(&options.target_admins)?;
+    let written_before = proc::disk_bytes_written();
     let (first, threads_before) = (operations(), proc::threads(&options.target_pids));
     during();
     let (timed, threads) = (operations() - first, proc::threads(&options.target_pids));
     let metrics = Metrics::read(&options.target_admins)?;
-    let counted = operations() - first;
+    let (counted, written) = (operations() - first, proc::disk_bytes_written().saturating_sub(written_before));
     let mut cost = Cost::default();
     if timed > 0.0 {
         for (id, (name, ns)) in threads {
             let used_ns = ns.saturating_sub(threads_before.get(&id).map_or(0, |(_, ns)| *ns));
             *cost.threads_us.entry(name).or_default() += used_ns as f64 / 1e3 / timed;
         }
-        let each = |count: &Count| Some((count.key.into(), metrics.growth(&metrics_before, count.metric)? / counted));
+        let growth = |metric| metrics.growth(&metrics_before, metric);
+        let total = |source| match source {
+            Source::Metric(metric) => growth(metric),
+            Source::Links => Some(growth("bifro_link_sent_datagram_bytes_total")? + HEADER_BYTES * growth(DATAGRAMS)?),
+            Source::Disks => (!threads_before.is_empty()).then_some(written as f64),
+        };
+        let each = |count: &Count| Some((count.key.into(), total(count.source)? / counted));
         cost.counts = COUNTS.iter().filter_map(each).collect();
     }
     Ok(cost)

@@ -41,6 +41,7 @@ pub enum Command {
     /// Several loads at once, weighted by a TOML file.
     Mix(MixOptions),
     /// Many devices with persistent sessions: what they cost, and what clients notice when nodes fail.
+    #[command(args_override_self = true)]
     Fleet(FleetOptions),
     /// What devices do all day, with MQTT 3.1.1 and QoS 1, and what one operation costs the broker.
     ///
@@ -53,6 +54,8 @@ pub enum Command {
     /// Run it in the root of the repository. These files for --config compare setups, and print Markdown:
     ///   bench/devices.toml   what devices do all day, with all brokers on one CPU
     ///   bench/public.toml    the loads of published benchmarks
+    ///   bench/nats.toml      commands to persistent sessions, beside three nodes of NATS
+    ///   bench/topics.toml    retained values on a million topics
     ///   bench/scaling.toml   the speed-up with a CPU for each shard; the generator takes half of the machine
     ///   bench/storm.toml     15,000 devices boot at once, and then lose their connections at once
     #[command(verbatim_doc_comment)]

@@ -61,6 +61,15 @@ pub(crate) fn threads(pids: &[u32]) -> BTreeMap<PathBuf, (String, u64)> {
     tasks.filter_map(|task| read(task.ok()?.path())).collect()
 }
 
+/// Bytes that the disks of this machine have written. The count of a process will not do: it takes a whole large folio
+/// for each small write.
+pub(crate) fn disk_bytes_written() -> u64 {
+    let sectors = |disk: PathBuf| fs::read_to_string(disk.join("stat")).ok()?.split_whitespace().nth(6)?.parse().ok();
+    let all = fs::read_dir("/sys/block").into_iter().flatten().flatten().map(|entry| entry.path());
+    // Loop devices and volumes have no `device`. Their writes would count twice.
+    512 * all.filter(|disk| disk.join("device").exists()).filter_map(sectors).map(|count: u64| count).sum::<u64>()
+}
+
 /// The CPUs that this thread may use, with the threads of each physical core side by side.
 pub(crate) fn allowed_cpus() -> Vec<usize> {
     // SAFETY: a cpu_set_t of zeros is an empty set; it outlives the calls, and no index is beyond its size.

@@ -1,7 +1,9 @@
 //! The membership thread: drives SWIM, publishes the cluster view, and persists the state needed after a restart.
 
 mod health;
+mod persister;
 
+use self::persister::Persister;
 use crate::calls::CallHandler;
 use crate::commands::{Commands, Done, Requester};
 use crate::entrance::LocalNode;
@@ -16,11 +18,13 @@ use crate::seeds::look_up;
 use crate::shard_ports::ShardPorts;
 use crate::view::{UnderlayMetrics, View, ViewCell};
 use bifro_core::ids::{ClusterId, NodeId};
+use bifro_core::pause::PauseDetector;
 use bifro_core::ranges::{RangeAnswer, RangeCommand};
 use bifro_core::rng::Prng;
 use bifro_core::roles::{Duties, Roles};
 use bifro_core::time::{Instant, earlier};
 use bifro_core::timing::{ADMIN_QUERY_TIMEOUT, SEED_CALL_INTERVAL};
+use bifro_core::version::FeatureLevel;
 use bifro_health::{Monitor, Vitals};
 use bifro_net::clock::Clock;
 use bifro_swim::{
@@ -28,8 +32,7 @@ use bifro_swim::{
 };
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
@@ -68,6 +71,10 @@ pub struct Settings {
     pub roles: Roles,
     /// The text of this node's record. Membership does not interpret it.
     pub place: String,
+    /// The node's feature level at its start.
+    pub level: FeatureLevel,
+    /// The nodes that have founded the cluster.
+    pub founders: Vec<NodeId>,
     /// Returns the node's load, given whether it is draining. Called on the underlay's thread.
     pub load: Box<dyn Fn(bool) -> Load + Send>,
     /// Passes a range command to the shards. Called on the underlay's thread, and must not block.
@@ -115,9 +122,20 @@ impl Handle {
 
     /// Updates this node's record. Blocks while the request queue is full, so do not call it from an async task.
     pub fn set_place(&self, place: String) {
-        let (key, done) = (Key::Node(self.view.get().me.id), oneshot::channel().0);
         // Fails only if the underlay has stopped.
-        let _ = self.requests.blocking_send(Request::Record { key, text: place, done });
+        let _ = self.requests.blocking_send(Request::Place(place));
+    }
+
+    /// Announces a new feature level of this node.
+    pub async fn set_level(&self, level: FeatureLevel) {
+        // Fails only if the underlay has stopped.
+        let _ = self.requests.send(Request::Level(level)).await;
+    }
+
+    /// Makes all nodes refuse the previous release from now on. Returns false if that cannot be recorded.
+    pub async fn finish_upgrade(&self) -> bool {
+        let (done, outcome) = oneshot::channel();
+        self.requests.send(Request::FinishUpgrade(done)).await.is_ok() && outcome.await.unwrap_or_default()
     }
 
     /// Sends an admin command to this node or another. Returns the answer; none if there is none in time.
@@ -169,6 +187,12 @@ enum Request {
     Remove { id: NodeId, is_expelled: bool, done: oneshot::Sender<bool> },
     /// See [`Handle::put_record`].
     Record { key: Key, text: String, done: oneshot::Sender<bool> },
+    /// See [`Handle::set_place`].
+    Place(String),
+    /// See [`Handle::set_level`].
+    Level(FeatureLevel),
+    /// See [`Handle::finish_upgrade`].
+    FinishUpgrade(oneshot::Sender<bool>),
     /// See [`Handle::command`].
     AdminCommand { node: NodeId, command: AdminCommand, done: Done },
 }
@@ -221,7 +245,11 @@ pub(crate) struct Inputs {
 /// The thread's state.
 pub(crate) struct Agent {
     swim: Swim,
+    place: String,
+    level: FeatureLevel,
+    founders: Vec<NodeId>,
     monitor: Monitor,
+    pauses: PauseDetector,
     clock: Clock,
     links: Links,
     view: ViewCell,
@@ -278,10 +306,14 @@ impl Agent {
         let mut swim = Swim::new(settings.swim, me, known.peers, Prng::new(place.nonce), clock.now());
         swim.restore_expelled(&known.expelled, clock.now());
         swim.restore_records(known.records);
-        swim.put_record(Key::Node(place.id), settings.place);
+        swim.describe(&settings.place, settings.level);
         let agent = Self {
             swim,
+            place: settings.place,
+            level: settings.level,
+            founders: settings.founders,
             monitor,
+            pauses: PauseDetector::new(clock.read()),
             clock,
             links,
             view,
@@ -316,6 +348,7 @@ impl Agent {
         loop {
             let due = earlier(self.swim.next_timeout(), self.commands.next_timeout());
             let due = due.unwrap_or(Instant::NEVER).min(self.monitor.next_timeout());
+            self.pauses.sleep_until(due);
             let mut is_tick = false;
             tokio::select! {
                 biased;
@@ -377,6 +410,7 @@ impl Agent {
                 }
             }
             Arrival::Health(message) => self.monitor.handle_message(now, message),
+            Arrival::FullNetwork(nonce) => self.monitor.handle_full_network(now, nonce),
             Arrival::Answer(echo) => self.monitor.handle_answer(now, echo.nonce, echo.shard, echo.sent_at),
         }
     }
@@ -399,6 +433,15 @@ impl Agent {
                 let _ = done.send(self.swim.remove(id, is_expelled, self.clock.now()));
             }
             Request::Record { key, text, done } => drop(done.send(self.swim.put_record(key, text))),
+            Request::Place(place) => {
+                self.place = place;
+                self.swim.describe(&self.place, self.level);
+            }
+            Request::Level(level) => {
+                self.level = level;
+                self.swim.describe(&self.place, level);
+            }
+            Request::FinishUpgrade(done) => drop(done.send(self.swim.finish_upgrade())),
             Request::AdminCommand { node, command, done } if node == self.swim.me().id => {
                 self.execute(command, Requester::Local(done))
             }
@@ -451,6 +494,10 @@ impl Agent {
         }
         if happened || is_tick {
             self.monitor.set_members(self.clock.now(), self.swim.members());
+            self.swim.finish_founding(&self.founders);
+            if self.swim.is_upgrade_finished() {
+                self.links.refuse_previous_release();
+            }
         }
         self.execute_health_effects();
         self.metrics.addresses_lost.set(self.swim.lost() as u64);
@@ -540,48 +587,5 @@ impl Agent {
                 (self.fatal)(&outdated.to_string());
             }
         }
-    }
-}
-
-/// Persists membership state on another thread, so that a stalled disk does not make the node look dead.
-struct Persister {
-    identity: Arc<Mutex<Identity>>,
-    writing: Arc<AtomicBool>,
-    changed: bool,
-    on_persisted: mpsc::Sender<(bool, Requester)>,
-}
-
-impl Persister {
-    fn new(identity: Identity, on_persisted: mpsc::Sender<(bool, Requester)>) -> Self {
-        Self { identity: Arc::new(Mutex::new(identity)), writing: Arc::default(), changed: false, on_persisted }
-    }
-
-    /// Persists the drain state, then has it announced. It is announced even if the write fails, because a failing disk
-    /// may be the reason for the drain.
-    fn persist_draining(&self, is_draining: bool, requester: Requester) {
-        let (identity, on_persisted) = (self.identity.clone(), self.on_persisted.clone());
-        tokio::task::spawn_blocking(move || {
-            let saved = identity.lock().unwrap_or_else(PoisonError::into_inner).set_draining(is_draining);
-            if let Err(error) = saved {
-                tracing::error!(%error, is_draining, "the drain state cannot be saved, so a restart will lose it");
-            }
-            // Fails only if the underlay has stopped.
-            let _ = on_persisted.blocking_send((is_draining, requester));
-        });
-    }
-
-    fn persist(&mut self, starts: u32, known: impl FnOnce() -> Known) {
-        if !self.changed || self.writing.swap(true, Ordering::Acquire) {
-            return;
-        }
-        self.changed = false;
-        let (known, identity, writing) = (known(), self.identity.clone(), self.writing.clone());
-        tokio::task::spawn_blocking(move || {
-            let saved = identity.lock().unwrap_or_else(PoisonError::into_inner).save(starts, known);
-            if let Err(error) = saved {
-                tracing::error!(%error, "the membership state cannot be saved");
-            }
-            writing.store(false, Ordering::Release);
-        });
     }
 }

@@ -1,15 +1,18 @@
 //! Drives [`bifro_swim::Claim`]: before the node joins, queries peers about it, each over a separate connection.
+//! Their answers also show whether a member is too old for this release.
 
 use crate::error::ClaimError;
 use crate::frame::{self, Kind};
 use crate::hello::{Hello, Relation, Standing};
 use crate::links::{BULK_BYTES, Links};
+use crate::releases::find_old_member;
 use bifro_core::ids::{ClusterId, NodeId};
 use bifro_net::clock::Clock;
 use bifro_swim::{Body, Claim, Message, Peer, Report, Response, Rumour, Verdict, wire};
 use std::net::{Ipv6Addr, SocketAddr};
 use std::time::Duration;
-use tokio::sync::mpsc;
+use tokio::runtime::Handle;
+use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 /// The timeout for connecting, and again for the reply.
@@ -21,7 +24,7 @@ const LOOK_UP: Duration = Duration::from_secs(1);
 /// An arbitrary sleep time for when no timeout is pending.
 const IDLE_SLEEP: Duration = Duration::from_secs(60);
 
-/// What a former member needs to claim its identity again.
+/// What a node needs to claim its identity.
 pub(crate) struct Claimant {
     pub(crate) id: NodeId,
     /// Distinguishes this process from others with the same node id.
@@ -36,11 +39,15 @@ pub(crate) struct Claimant {
 }
 
 impl Claimant {
-    /// Waits until it is known whether this process may use the node's identity.
-    ///
-    /// # Errors
-    /// The reason why it may not.
-    pub(crate) async fn run(self, links: Links) -> Result<(), ClaimError> {
+    /// Finds out in the background whether this process may join.
+    pub(crate) fn spawn(self, runtime: &Handle, links: Links) -> oneshot::Receiver<Result<(), ClaimError>> {
+        let (sender, outcome) = oneshot::channel();
+        // The receiver is dropped only when the process exits.
+        runtime.spawn(async move { drop(sender.send(self.run(links).await)) });
+        outcome
+    }
+
+    async fn run(self, links: Links) -> Result<(), ClaimError> {
         let clock = Clock::start();
         let addresses = self.addresses().await;
         let mut claim = Claim::new(self.start, addresses, PAUSE, self.detection, clock.now());
@@ -60,7 +67,7 @@ impl Claimant {
             }
             let due = claim.next_timeout().map_or(IDLE_SLEEP, |due| due.since(clock.now()));
             tokio::select! {
-                Some((address, response)) = responses.recv() => claim.handle_response(address, response, clock.now()),
+                Some((address, response)) = responses.recv() => claim.handle_response(address, response?, clock.now()),
                 () = sleep(due) => {}
             }
         }
@@ -100,20 +107,30 @@ impl Claimant {
 }
 
 /// Queries the node at `address` about node `id`.
-async fn ask(links: &Links, address: SocketAddr, cluster: ClusterId, id: NodeId, question: &Message) -> Response {
+async fn ask(
+    links: &Links,
+    address: SocketAddr,
+    cluster: ClusterId,
+    id: NodeId,
+    question: &Message,
+) -> Result<Response, ClaimError> {
     let ours = Hello { standing: Standing::Of(cluster), address: question.address };
     let Ok(Ok((connection, theirs))) = timeout(TIMEOUT, links.connect(address, ours)).await else {
-        return Response::Unreachable;
+        return Ok(Response::Unreachable);
     };
     let response = match ours.standing.relation(theirs.standing) {
         Relation::Members => timeout(TIMEOUT, exchange(&connection, id, question)).await.ok().flatten(),
-        Relation::Question | Relation::Foreign(..) => Some(Response::NotMember),
+        Relation::Question | Relation::Foreign(..) => Some(Ok(Response::NotMember)),
     };
     connection.close(0_u32.into(), b"answered");
-    response.unwrap_or(Response::Unreachable)
+    response.unwrap_or(Ok(Response::Unreachable))
 }
 
-async fn exchange(connection: &quinn::Connection, id: NodeId, question: &Message) -> Option<Response> {
+async fn exchange(
+    connection: &quinn::Connection,
+    id: NodeId,
+    question: &Message,
+) -> Option<Result<Response, ClaimError>> {
     let mut stream = connection.open_uni().await.ok()?;
     stream.write_all(&frame::wrap(Kind::Membership, &wire::encode(question))).await.ok()?;
     stream.finish().ok()?;
@@ -123,8 +140,11 @@ async fn exchange(connection: &quinn::Connection, id: NodeId, question: &Message
             stream = connection.accept_uni() => stream.ok()?.read_to_end(BULK_BYTES).await.ok()?,
         };
         let message = frame::unwrap(Kind::Membership, &frame).and_then(|payload| wire::decode(payload).ok())?;
+        if let Some(refusal) = find_old_member(&message, id) {
+            return Some(Err(refusal));
+        }
         if let Some(response) = read(message, id) {
-            return Some(response);
+            return Some(Ok(response));
         }
     }
 }

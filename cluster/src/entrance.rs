@@ -9,12 +9,13 @@ use crate::founding::{Founder, Founding};
 use crate::links::{Links, Ports};
 use crate::probing::Arrival;
 use crate::view::UnderlayMetrics;
-use bifro_core::ids::NodeId;
+use bifro_core::ids::{ClusterId, NodeId};
 use bifro_genesis::ClusterGenesis;
 use bifro_net::links::{Certificates, Secret};
 use std::net::{SocketAddr, UdpSocket};
 use std::sync::Arc;
 use std::thread::JoinHandle;
+use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 
 /// Capacity of the queue of membership messages.
@@ -57,9 +58,13 @@ impl LocalNode {
     /// The identity claim to run, if the node has been a member before.
     fn claimant(&self, founding: &Founding) -> Option<Claimant> {
         let cluster = founding.ledger.decided.as_ref()?.cluster;
-        let (seeds, peers) = (self.seeds.clone(), founding.peers.clone());
-        let (start, detection) = (founding.start, founding.detection);
-        Some(Claimant { id: self.id, nonce: self.nonce, cluster, start, seeds, peers, detection })
+        let (start, peers, detection) = (founding.start, founding.peers.clone(), founding.detection);
+        Some(Claimant { start, peers, detection, ..self.newcomer(cluster) })
+    }
+
+    fn newcomer(&self, cluster: ClusterId) -> Claimant {
+        let (seeds, peers) = (self.seeds.clone(), Vec::new());
+        Claimant { id: self.id, nonce: self.nonce, cluster, start: 1, seeds, peers, detection: Duration::ZERO }
     }
 }
 
@@ -97,9 +102,7 @@ impl Entrance {
         };
         let (known_sender, known) = oneshot::channel();
         let claimant = founding.as_ref().and_then(|founding| at.claimant(founding));
-        let (claim_sender, claimed) = oneshot::channel();
-        let claimed = claimant.is_some().then_some(claimed);
-        let asking = links.clone();
+        let claimed = claimant.map(|claimant| claimant.spawn(runtime.handle(), links.clone()));
         match founding {
             Some(founding) => {
                 drop(runtime.spawn(Founder::new(&at, links.clone(), founding, known_sender).run(asked, called)))
@@ -115,10 +118,6 @@ impl Entrance {
         let (names, handle) = (at.seeds.clone(), runtime.handle().clone());
         let thread = std::thread::Builder::new().name("cluster".to_owned()).spawn(move || {
             runtime.block_on(async move {
-                if let Some(claimant) = claimant {
-                    // The receiver is dropped only when the process exits.
-                    tokio::spawn(async move { drop(claim_sender.send(claimant.run(asking).await)) });
-                }
                 if let Ok((mut agent, inputs)) = joining.await {
                     agent.run(names, inputs).await;
                 }
@@ -140,10 +139,18 @@ impl Entrance {
     /// Founding has failed permanently.
     pub fn wait(&mut self) -> Result<Option<ClusterGenesis>, FoundingError> {
         let Some(known) = self.known.take() else { return Ok(None) };
-        known.blocking_recv().unwrap_or(Err(FoundingError::Ended))
+        let genesis = known.blocking_recv().unwrap_or(Err(FoundingError::Ended))?;
+        // A new node can ask the members only now. Founders have nobody to ask.
+        if let Some(genesis) =
+            genesis.as_ref().filter(|it| self.claimed.is_none() && !it.founders.contains(&self.at.id))
+        {
+            self.claimed = Some(self.at.newcomer(genesis.cluster).spawn(&self.runtime, self.links.clone()));
+        }
+        Ok(genesis)
     }
 
-    /// Waits for confirmation that no other process has this node's identity, and that its data directory is not stale.
+    /// Waits for confirmation that no other process has this node's identity, that its data directory is not stale,
+    /// and that no member is too old.
     ///
     /// # Errors
     /// The node must not join.

@@ -29,7 +29,7 @@ pub enum UnderlayError {
 pub(crate) const EXPELLED: &str = "an operator has declared this node permanently lost, and the cluster has continued without its data, so it \
      cannot rejoin with that data. Start it as a new node, with an empty data directory";
 
-/// Why a process may not use its node's identity. A restart does not help.
+/// Why a process may not join. A restart does not help.
 #[derive(Debug, thiserror::Error)]
 pub enum ClaimError {
     /// Another process is using it.
@@ -60,6 +60,21 @@ pub enum ClaimError {
         ours: u32,
         /// The start count that peers have seen.
         known: u32,
+    },
+    /// A member has a release that cannot share a cluster with this one.
+    #[error(
+        "{node} at {address} {} release 0.3 or earlier, which cannot share a cluster with 0.5. This node has not \
+         joined, and its data is unchanged. Upgrade all nodes to 0.4 first, or stop all nodes and then start them \
+         with 0.5. If that node is gone for good, run `bifroctl node remove {node}`",
+        if *is_running { "runs" } else { "is down, and last ran" }
+    )]
+    OldMember {
+        /// The member.
+        node: NodeId,
+        /// Its address.
+        address: SocketAddr,
+        /// Otherwise it may come back.
+        is_running: bool,
     },
     /// An operator has declared the node lost.
     #[error("{}", EXPELLED)]

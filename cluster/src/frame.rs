@@ -2,9 +2,10 @@
 
 /// First bytes of a frame.
 const MAGIC: [u8; 2] = *b"bf";
-/// The version of the protocol, and its ALPN name.
+/// The version of the frames.
 const VERSION: u8 = 5;
-pub(crate) const PROTOCOL: &[u8] = b"bifro-cluster/5";
+/// The ALPN names of this release and of the previous one.
+pub(crate) const PROTOCOLS: [&[u8]; 2] = [b"bifro-cluster/6", b"bifro-cluster/5"];
 /// Bytes of a header.
 pub(crate) const HEADER_BYTES: usize = 8;
 
@@ -24,8 +25,10 @@ pub(crate) enum Kind {
     Call = 5,
     /// The answer to it.
     CallAnswer = 6,
-    /// A [`bifro_health::Message`]. It is sent only to nodes that announce a health monitor.
+    /// A [`bifro_health::Message`].
     Health = 7,
+    /// The nonce of a process whose traffic fills its network. Release 0.4 does not know it.
+    FullNetwork = 8,
 }
 
 /// The frame around `payload`.
@@ -54,6 +57,15 @@ pub(crate) const fn is_of(kind: Kind, header: &[u8; HEADER_BYTES]) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn headers_are_as_recorded() {
+        let kinds =
+            [Kind::Hello, Kind::Membership, Kind::Question, Kind::Reply, Kind::Call, Kind::CallAnswer, Kind::Health];
+        crate::recorded::check("underlay-headers", &kinds.map(|kind| wrap(kind, b"payload")), |bytes| {
+            kinds.into_iter().find_map(|kind| Some((format!("{kind:?}"), wrap(kind, unwrap(kind, bytes)?))))
+        });
+    }
 
     #[test]
     fn a_frame_is_read_as_it_was_written_and_nothing_else_is() {

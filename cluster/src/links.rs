@@ -14,12 +14,14 @@ use crate::repeats::Repeats;
 use crate::view::UnderlayMetrics;
 use bifro_core::ids::{ClusterId, NodeId};
 use bifro_genesis::ClusterGenesis;
-use bifro_net::links::{Certificates, End, Secret, tls};
+use bifro_net::links::limits::BULK_QUEUE;
+use bifro_net::links::{Certificates, End, Secret, control_congestion, tls};
 use bifro_swim::{Message, wire};
 use bytes::Bytes;
 use quinn::{Connection, ConnectionError, Endpoint, EndpointConfig, IdleTimeout, Incoming, TransportConfig, VarInt};
 use std::collections::{HashMap, HashSet};
 use std::net::{IpAddr, SocketAddr, UdpSocket};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::{Semaphore, mpsc};
@@ -108,6 +110,9 @@ impl std::fmt::Debug for Links {
 
 struct Inner {
     endpoint: Endpoint,
+    /// Replaces the handshake of `endpoint` when the previous release is refused.
+    newest_only: Handshake,
+    refuses_previous_release: AtomicBool,
     socket: Arc<SharedSocket>,
     me: NodeId,
     secret: Secret,
@@ -146,12 +151,7 @@ impl Links {
         ports: Ports,
         metrics: Arc<UnderlayMetrics>,
     ) -> Result<Self, UnderlayError> {
-        let transport = Arc::new(transport());
-        let spoken = [frame::PROTOCOL.to_vec()];
-        let mut server = quinn::ServerConfig::with_crypto(Arc::new(tls::server(&spoken, certificates)?));
-        server.transport_config(transport.clone());
-        let mut client = quinn::ClientConfig::new(Arc::new(tls::client(&spoken, certificates)?));
-        client.transport_config(transport);
+        let Handshake { server, client } = Handshake::new(&frame::PROTOCOLS, certificates)?;
         let runtime = Arc::new(quinn::TokioRuntime);
         let socket = SharedSocket::new(socket, ports.messages.clone())?;
         let mut endpoint =
@@ -159,6 +159,8 @@ impl Links {
         endpoint.set_default_client_config(client);
         let links = Self(Arc::new(Inner {
             endpoint,
+            newest_only: Handshake::new(&frame::PROTOCOLS[..1], certificates)?,
+            refuses_previous_release: false.into(),
             socket,
             me,
             secret,
@@ -179,6 +181,13 @@ impl Links {
     /// Makes this node a member.
     pub(crate) fn enter(&self, standing: Standing) {
         *self.0.standing.lock().unwrap_or_else(PoisonError::into_inner) = standing;
+    }
+
+    /// New connections need the protocol of this release from now on.
+    pub(crate) fn refuse_previous_release(&self) {
+        if !self.0.refuses_previous_release.swap(true, Ordering::Relaxed) {
+            self.0.endpoint.set_server_config(Some(self.0.newest_only.server.clone()));
+        }
     }
 
     pub(crate) fn socket(&self) -> &SharedSocket {
@@ -209,6 +218,13 @@ impl Links {
 
     pub(crate) fn send_health(&self, address: SocketAddr, message: &bifro_health::Message) {
         self.post(address, Outgoing { kind: Kind::Health, message: message.encode().into(), bulk: false });
+    }
+
+    pub(crate) fn report_full_network(&self, address: SocketAddr, nonce: u64) {
+        self.post(
+            address,
+            Outgoing { kind: Kind::FullNetwork, message: Bytes::from_owner(nonce.to_le_bytes()), bulk: false },
+        );
     }
 
     fn post(&self, address: SocketAddr, outgoing: Outgoing) {
@@ -353,7 +369,11 @@ impl Links {
 
     /// Connects to `address` and exchanges greetings.
     pub(crate) async fn connect(&self, address: SocketAddr, ours: Hello) -> Result<(Connection, Hello), NoLink> {
-        let connecting = self.0.endpoint.connect(address, tls::SERVER_NAME);
+        let connecting = if self.0.refuses_previous_release.load(Ordering::Relaxed) {
+            self.0.endpoint.connect_with(self.0.newest_only.client.clone(), address, tls::SERVER_NAME)
+        } else {
+            self.0.endpoint.connect(address, tls::SERVER_NAME)
+        };
         let connecting = connecting.map_err(|error| NoLink::Other(error.to_string()))?;
         let connection = connecting.await.map_err(|error| NoLink::lost(&error))?;
         match self.greet(&connection, ours).await {
@@ -504,9 +524,7 @@ impl Links {
 
     fn take(&self, frame: &[u8]) {
         let metrics = &self.0.metrics;
-        let membership = frame::unwrap(Kind::Membership, frame).and_then(|payload| wire::decode(payload).ok());
-        let health = frame::unwrap(Kind::Health, frame).and_then(bifro_health::Message::decode);
-        let Some(message) = membership.map(Arrival::Membership).or(health.map(Arrival::Health)) else {
+        let Some(message) = Arrival::decode(frame) else {
             metrics.messages_malformed.add(1);
             return;
         };
@@ -522,6 +540,24 @@ fn exporter(connection: &Connection) -> impl FnOnce(&mut [u8], &[u8], &[u8]) -> 
     |output, label, context| connection.export_keying_material(output, label, context).is_ok()
 }
 
+/// The settings with which connections are accepted and made.
+struct Handshake {
+    server: quinn::ServerConfig,
+    client: quinn::ClientConfig,
+}
+
+impl Handshake {
+    fn new(protocols: &[&[u8]], certificates: Option<&Certificates>) -> Result<Self, UnderlayError> {
+        let (transport, protocols) =
+            (Arc::new(transport()), Vec::from_iter(protocols.iter().map(|name| name.to_vec())));
+        let mut server = quinn::ServerConfig::with_crypto(Arc::new(tls::server(&protocols, certificates)?));
+        server.transport_config(transport.clone());
+        let mut client = quinn::ClientConfig::new(Arc::new(tls::client(&protocols, certificates)?));
+        client.transport_config(transport);
+        Ok(Self { server, client })
+    }
+}
+
 fn transport() -> TransportConfig {
     let mut transport = TransportConfig::default();
     transport
@@ -531,5 +567,7 @@ fn transport() -> TransportConfig {
         .max_concurrent_bidi_streams(VarInt::from_u32(2))
         .datagram_receive_buffer_size(Some(1 << 20))
         .datagram_send_buffer_size(1 << 20);
+    // Only calls send much, such as the pages of a backup. They must leave the network to clients.
+    control_congestion(&mut transport, BULK_QUEUE);
     transport
 }

@@ -1,5 +1,6 @@
 //! Lets the probes of shards share the membership port with QUIC, so that a firewall needs no further open port.
 
+use crate::frame::{self, Kind};
 use bifro_core::ids::NodeIdx;
 use bifro_core::time::Instant;
 use bifro_net::links::Echo;
@@ -18,7 +19,19 @@ use tokio::sync::mpsc;
 pub(crate) enum Arrival {
     Membership(bifro_swim::Message),
     Health(bifro_health::Message),
+    FullNetwork(u64),
     Answer(Echo),
+}
+
+impl Arrival {
+    /// `None` if the frame is malformed.
+    pub(crate) fn decode(frame: &[u8]) -> Option<Self> {
+        let payload = |kind| frame::unwrap(kind, frame);
+        let membership = || bifro_swim::wire::decode(payload(Kind::Membership)?).ok().map(Self::Membership);
+        let health = || bifro_health::Message::decode(payload(Kind::Health)?).map(Self::Health);
+        let nonce = || payload(Kind::FullNetwork)?.try_into().ok().map(u64::from_le_bytes);
+        membership().or_else(health).or_else(|| nonce().map(Self::FullNetwork))
+    }
 }
 
 /// The socket of the membership port. It takes the answers to probes out of what QUIC receives.

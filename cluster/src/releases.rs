@@ -1,12 +1,26 @@
-//! Keeps nodes of releases before 0.3 out of the cluster.
+//! Keeps nodes of releases before 0.4 out of the cluster, and this node out of their clusters.
 //!
-//! Release 0.2 has the same handshake as 0.3, and only its announcement differs. Such a node gets no answers. Otherwise
+//! Releases 0.2 and 0.3 have our handshake, and only their announcement differs. Such a node gets no answers. Otherwise
 //! it would count this node as alive, and its publishers would wait for a link that never comes.
 
+use crate::error::ClaimError;
 use crate::repeats::Repeats;
 use bifro_core::ids::NodeId;
-use bifro_swim::{Announcement, Body, Message, Rumour};
+use bifro_swim::{Announcement, Body, Message, Report, Rumour};
 use std::collections::HashSet;
+
+/// Looks in a member's table for a reason not to join. The row of this node describes its previous process.
+pub(crate) fn find_old_member(message: &Message, me: NodeId) -> Option<ClaimError> {
+    let Body::Table { reports, .. } = &message.body else { return None };
+    reports.iter().find_map(|Report { announcement: node, status }| {
+        let is_old = node.id != me && !node.duties.is_supported() && node.remains(*status);
+        is_old.then_some(ClaimError::OldMember {
+            node: node.id,
+            address: node.address,
+            is_running: status.is_present(),
+        })
+    })
+}
 
 /// The nodes that have announced an old release themselves. What others say of a node may be stale.
 #[derive(Default)]
@@ -41,7 +55,7 @@ impl OldReleases {
         if let Some(times) = self.repeats.count(node.id) {
             tracing::error!(
                 node = %node.id, address = %node.address, times,
-                "a node of release 0.2 or earlier was refused: upgrade it to 0.3 first (see docs/compatibility.md)"
+                "a node of release 0.3 or earlier was refused: upgrade it to 0.4 first (see docs/compatibility.md)"
             );
         }
         false

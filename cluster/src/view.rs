@@ -2,6 +2,7 @@
 
 use bifro_core::ids::ClusterId;
 use bifro_core::metric_cells;
+use bifro_core::version::Levels;
 use bifro_health::Verdicts;
 use bifro_swim::{Announcement, Member, Peer, Record};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -33,6 +34,11 @@ impl View {
     pub fn running(&self) -> impl Iterator<Item = &Announcement> {
         let present = self.members.iter().filter(|member| member.status.is_present());
         present.map(|member| &member.announcement).chain([&self.me])
+    }
+
+    /// What the members can do.
+    pub fn levels(&self) -> Levels {
+        bifro_swim::levels(self.me.id, &self.members, &self.unseen, &self.records)
     }
 
     /// The members as the services see them: see [`Verdicts::apply`].

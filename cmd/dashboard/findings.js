@@ -76,6 +76,13 @@ function* ofNodes(status, changes) {
     else if (state === "impaired") yield { level: "warn", text: `${name} reports that it is impaired${since}`, ...way };
     if (state === "draining") yield { level: "info", text: `${name} is draining${since}`, ...way };
   }
+  for (const node of status.cluster?.reload_refused_by ?? []) {
+    const text = `Node ${short(node)} has refused a reload, and may not start again: its log names the invalid file`;
+    yield { level: "warn", text, ...way };
+  }
+  for (const node of status.cluster?.distant ?? []) {
+    yield { level: "info", text: `Node ${short(node)} is far from the others, which lead in its place`, ...way };
+  }
   for (const { node, reason } of status.unanswered) {
     if (status.cluster?.nodes.some((one) => one.id === node && (!isUp(one) || one.cause))) continue;
     yield {

@@ -1,4 +1,7 @@
 //! The code of the two programs: the node for bifro-uring, and [`ctl`] for bifroctl.
+//!
+//! The library expects to own its process. It sets the global allocator. [`node::run`] takes the signals, may start the
+//! program again with the same arguments, and exits the process after a fatal error.
 
 /// `bifroctl`, the tool of operators.
 pub mod ctl {

@@ -132,11 +132,13 @@ pub(crate) fn check(dir: &Path) -> io::Result<u64> {
     Ok(repairs)
 }
 
-/// Marks the directory with the newest format. The spare comes first, so that a repair never brings the old one back.
+/// Changes the directory to the newest format. Two markers may differ in one bit, so a crash between the two writes
+/// would look like damage. The spare is therefore emptied first.
 pub(crate) fn raise_format(dir: &Path, format: &data_dir::Format) -> io::Result<()> {
-    let _paused = identity::pause_writes();
-    write(&disk::beside(&dir.join(FORMAT), identity::SPARE), &data_dir::marker_text(data_dir::FORMAT))?;
-    format.set(data_dir::FORMAT)
+    let (_paused, spare) = (identity::pause_writes(), disk::beside(&dir.join(FORMAT), identity::SPARE));
+    write(&spare, "")?;
+    format.set(data_dir::FORMAT)?;
+    write(&spare, &data_dir::marker_text(data_dir::FORMAT))
 }
 
 /// Moves the identity and its replicas into a new subdirectory, which it returns. Keys and users stay.

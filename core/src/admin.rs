@@ -3,6 +3,7 @@
 //! A list is read in [`Slice`]s. Each costs the shard a small part of one turn, and the shard keeps nothing between
 //! two of them, so a reader that stalls costs nothing.
 
+use crate::blob::{Blob, BlobBytes, BlobId};
 use crate::client::{Client, ClientInfo};
 use crate::ids::{InboxSeq, NodeId, RangeIdx, ShardId, Slot, TenantIdx};
 use crate::ports::{InboxMessage, PortError, RetainedMessage, SubOptions};
@@ -228,6 +229,11 @@ pub struct ServedPartitions {
 /// An operator's command to the services of a shard.
 #[derive(Debug)]
 pub enum StoreCommand {
+    /// Loads a blob. The answer is `None` if no node has it. There is no answer if a node that is down may have it.
+    LoadBlob(BlobId, Reply<Option<BlobBytes>>),
+    /// Stores a blob on this node for a moment, from its bytes or from another node. The answer says whether ranges can
+    /// name it now.
+    StoreBlob(Arc<Blob>, Reply<bool>),
     /// Report the ranges.
     Ranges(Reply<ServedRanges>),
     /// Read sessions of a range. The answer is `None` if the range is not served here.

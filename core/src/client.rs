@@ -96,9 +96,6 @@ pub struct ClientInfo {
 // Every connection holds one, even when idle.
 const _: () = assert!(size_of::<ClientInfo>() <= 112);
 
-/// Placeholder for the user when the client's node does not report one. Not a valid user name.
-pub const UNKNOWN_USER: &str = "\0";
-
 impl ClientInfo {
     /// The client id qualified with the user, for when two users share a client id. It cannot collide with a plain
     /// client id, which never contains U+0000 [MQTT-1.5.3-2] [MQTT5-1.5.4-2].

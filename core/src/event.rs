@@ -26,6 +26,8 @@ pub enum DropReason {
     ResourceExhausted,
     /// Larger than the client's Maximum Packet Size.
     Oversize,
+    /// No node has its large payload any more.
+    PayloadLost,
 }
 
 macro_rules! events {

@@ -15,7 +15,19 @@ impl ShardId {
 
 /// A node's id: random, stored in its data directory, and never reused.
 #[derive(
-    Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, rkyv::Archive, rkyv::Serialize, rkyv::Deserialize,
+    Clone,
+    Copy,
+    Debug,
+    PartialEq,
+    Eq,
+    Hash,
+    PartialOrd,
+    Ord,
+    rkyv::Archive,
+    rkyv::Serialize,
+    rkyv::Deserialize,
+    serde::Serialize,
+    serde::Deserialize,
 )]
 pub struct NodeId(pub u64);
 
@@ -70,9 +82,35 @@ impl RangeKind {
 
 /// A range of the key space with its replicas, which are one Raft group; never reused for another range.
 #[derive(
-    Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, rkyv::Archive, rkyv::Serialize, rkyv::Deserialize,
+    Clone,
+    Copy,
+    Debug,
+    PartialEq,
+    Eq,
+    Hash,
+    PartialOrd,
+    Ord,
+    rkyv::Archive,
+    rkyv::Serialize,
+    rkyv::Deserialize,
+    serde::Serialize,
+    serde::Deserialize,
 )]
+#[serde(from = "[u32; 2]", into = "[u32; 2]")]
 pub struct RangeId(pub u64);
+
+/// Both halves are small numbers, so they take fewer bytes in a frame than the whole.
+impl From<RangeId> for [u32; 2] {
+    fn from(RangeId(id): RangeId) -> Self {
+        [(id >> 32) as u32, id as u32]
+    }
+}
+
+impl From<[u32; 2]> for RangeId {
+    fn from([kind, nth]: [u32; 2]) -> Self {
+        Self(u64::from(kind) << 32 | u64::from(nth))
+    }
+}
 
 impl RangeId {
     /// The nth range of a kind.

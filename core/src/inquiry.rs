@@ -81,11 +81,12 @@ impl Groups {
         }
     }
 
-    /// Adds the intended deliveries that the publisher's inbox reports, except those of directly queried processes.
-    pub fn add_given(&mut self, given: &[Given]) {
-        if let Self::Asking { found, asked } = self {
-            found.extend(given.iter().filter(|given| !asked.contains(&given.nonce)).map(|given| given.group));
-        }
+    /// Adds an intended delivery, unless its process is queried directly. Returns whether it was added.
+    pub fn add_given(&mut self, given: Given) -> bool {
+        let Self::Asking { found, asked } = self else { return false };
+        let is_assumed = !asked.contains(&given.nonce);
+        found.extend(is_assumed.then_some(given.group));
+        is_assumed
     }
 
     /// A response is missing, so an inquiry in progress says nothing.
@@ -138,7 +139,9 @@ mod tests {
     #[test]
     fn a_group_has_a_publish_if_whoever_was_to_give_it_to_a_member_cannot_be_asked() {
         let mut groups = Groups::asking(alloc::vec![7]);
-        groups.add_given(&[Given { group: 1, nonce: 7 }, Given { group: 2, nonce: 8 }]);
+        for (group, nonce) in [(1, 7), (2, 8)] {
+            groups.add_given(Given { group, nonce });
+        }
         assert!(groups.finish());
         assert_eq!(groups, Groups::Known(alloc::vec![2]));
     }

@@ -27,10 +27,10 @@ pub struct JobTerms {
 }
 
 /// Who reads a queue.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Consumer {
-    /// MQTT clients.
-    Workers(JobTerms),
+    /// MQTT clients, with the filters of the queue.
+    Workers(JobTerms, Vec<String>),
     /// A connector.
     Connector,
 }
@@ -40,22 +40,20 @@ pub enum Consumer {
 pub struct JobCatalog {
     /// By tenant and name.
     pub queues: BTreeMap<String, BTreeMap<String, Consumer>>,
-    /// The shards hand out jobs. They cannot while a node has release 0.3.
-    pub dispatches: bool,
     /// Changes the ids that workers see in a copy of a cluster. Otherwise 0.
     pub copy_mark: u64,
 }
 
 impl JobCatalog {
     /// `None` if there is no such queue.
-    pub fn consumer(&self, tenant: &str, queue: &str) -> Option<Consumer> {
-        self.queues.get(tenant)?.get(queue).copied()
+    pub fn consumer(&self, tenant: &str, queue: &str) -> Option<&Consumer> {
+        self.queues.get(tenant)?.get(queue)
     }
 
     /// `None` unless workers read the queue.
     pub fn terms(&self, tenant: &str, queue: &str) -> Option<JobTerms> {
         match self.consumer(tenant, queue)? {
-            Consumer::Workers(terms) => Some(terms),
+            Consumer::Workers(terms, _) => Some(*terms),
             Consumer::Connector => None,
         }
     }

@@ -7,7 +7,9 @@ extern crate alloc;
 #[cfg(test)]
 extern crate std;
 
+pub mod absence;
 pub mod admin;
+pub mod blob;
 pub mod client;
 pub mod config;
 pub mod credentials;
@@ -26,9 +28,11 @@ pub mod nodes;
 pub mod origins;
 pub mod overflow;
 pub mod pace;
+pub mod pause;
 pub mod plugin;
 pub mod ports;
 pub mod queue;
+pub mod range_map;
 pub mod ranges;
 pub mod rng;
 pub mod roles;

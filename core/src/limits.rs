@@ -48,3 +48,6 @@ pub const RATE_DEBT_MAX: core::time::Duration = core::time::Duration::from_secs(
 
 /// Bytes a retained message costs beyond the message itself: its entry and its place in the index.
 pub const RETAINED_OVERHEAD_BYTES: u64 = 128;
+
+/// Filters, or client ids, that a shard notes for one absent node. Beyond that, all its clients count as affected.
+pub const MISSED_NAMES_MAX: usize = 32_768;

@@ -1,5 +1,6 @@
 //! The application message as the broker owns it, and the borrowed view through which it is encoded.
 
+use crate::blob::Blob;
 use crate::ids::PublisherKey;
 use crate::time::Instant;
 use alloc::boxed::Box;
@@ -37,8 +38,10 @@ pub struct MessageView<'a> {
     /// The properties that are forwarded unaltered [MQTT5-3.3.2.3], already encoded and in their order: payload format,
     /// content type, response topic, correlation data, user properties. No length prefix; no expiry, alias or ids.
     pub properties: &'a [u8],
-    /// Application payload.
+    /// Application payload. Empty while its blob has no bytes: see [`Self::payload_bytes`].
     pub payload: &'a [u8],
+    /// Set if the payload is a blob.
+    pub blob: Option<&'a Arc<Blob>>,
     /// Who has sent it, as [`id_of_user`](crate::client::ClientInfo::id_of_user). Empty unless a queue may need it.
     pub sender: &'a [u8],
     /// QoS the publisher used.
@@ -52,24 +55,40 @@ pub struct MessageView<'a> {
 }
 
 impl MessageView<'_> {
+    /// The size of the payload, also if it is not loaded.
+    #[inline]
+    pub fn payload_bytes(&self) -> usize {
+        self.blob.map_or(self.payload.len(), |blob| blob.id().size())
+    }
+
+    /// An owned copy whose payload is `blob`.
+    pub fn with_blob(&self, blob: &Arc<Blob>) -> Arc<Message> {
+        MessageView { blob: Some(blob), ..*self }.to_message()
+    }
+
     /// An owned copy: two allocations, one for the header and one for topic, properties and payload together.
+    /// A blob is shared, not copied.
     ///
     /// # Panics
     /// If the topic is longer than 65,535 bytes or the properties longer than 4 GiB, which no decoded packet can be.
     pub fn to_message(&self) -> Arc<Message> {
         let trailer = if self.sender.is_empty() { 0 } else { self.sender.len() + size_of::<usize>() };
-        let bytes = self.topic.len() + self.properties.len() + self.payload.len() + trailer;
+        let payload = if self.blob.is_some() { &[] } else { self.payload };
+        let bytes = self.topic.len() + self.properties.len() + payload.len() + trailer;
         let mut body = alloc::vec::Vec::with_capacity(bytes);
         body.extend_from_slice(self.topic.as_bytes());
         body.extend_from_slice(self.properties);
-        body.extend_from_slice(self.payload);
+        body.extend_from_slice(payload);
         let has_sender = !self.sender.is_empty();
         if has_sender {
             body.extend_from_slice(self.sender);
             body.extend_from_slice(&self.sender.len().to_le_bytes());
         }
         Arc::new(Message {
-            body: body.into_boxed_slice(),
+            body: match self.blob {
+                None => Body::Whole(body.into()),
+                Some(blob) => Body::WithBlob(Box::new((body.into(), blob.clone()))),
+            },
             topic_len: u16::try_from(self.topic.len()).expect("a topic name has a two-byte length"),
             properties_len: u32::try_from(self.properties.len()).expect("properties fit a packet"),
             qos: self.qos,
@@ -83,7 +102,7 @@ impl MessageView<'_> {
 /// A message the broker holds on to, shared between shards by reference count and never changed.
 #[derive(Debug)]
 pub struct Message {
-    body: Box<[u8]>,
+    body: Body,
     properties_len: u32,
     topic_len: u16,
     qos: QoS,
@@ -92,15 +111,59 @@ pub struct Message {
     publisher: PublisherKey,
 }
 
+// Stored summaries of queues add up footprints, which include this size.
+const _: () = assert!(size_of::<Message>() == 40);
+
+/// Topic, properties, payload and sender.
+#[derive(Debug)]
+enum Body {
+    Whole(Box<[u8]>),
+    /// The bytes lack the payload.
+    WithBlob(Box<(Box<[u8]>, Arc<Blob>)>),
+}
+
+impl core::ops::Deref for Body {
+    type Target = [u8];
+
+    #[inline]
+    fn deref(&self) -> &[u8] {
+        match self {
+            Self::Whole(bytes) => bytes,
+            Self::WithBlob(both) => {
+                core::hint::cold_path();
+                &both.0
+            }
+        }
+    }
+}
+
 const RETAIN: u8 = 1;
 /// The body ends with the sender and its length. Messages without one pay nothing for it.
 const SENDER: u8 = 2;
 
 impl Message {
-    /// Bytes this message keeps allocated, for budgets and quotas. The sender does not count, because a session's
+    /// The size of the loaded message, for budgets and quotas. The sender does not count, because a session's
     /// record lacks it, and the message must have the same size when it is read back.
     #[inline]
     pub fn footprint_bytes(&self) -> usize {
+        self.own_bytes() + self.blob_bytes()
+    }
+
+    /// The part of the footprint that is a blob.
+    #[inline]
+    pub fn blob_bytes(&self) -> usize {
+        self.blob().map_or(0, |blob| blob.id().size())
+    }
+
+    /// The part of the footprint that is not in memory, because its blob has no bytes.
+    #[inline]
+    pub fn unloaded_bytes(&self) -> usize {
+        self.blob().filter(|blob| blob.bytes().is_none()).map_or(0, |blob| blob.id().size())
+    }
+
+    /// The footprint without a blob.
+    #[inline]
+    pub fn own_bytes(&self) -> usize {
         self.split_sender(&self.body).0.len() + size_of::<Self>() + 2 * size_of::<usize>()
     }
 
@@ -136,8 +199,30 @@ impl Message {
         self.expiry_at
     }
 
-    /// The payload.
+    /// The payload, if it is a blob.
+    #[inline]
+    pub fn blob(&self) -> Option<&Arc<Blob>> {
+        match &self.body {
+            Body::Whole(_) => None,
+            Body::WithBlob(both) => Some(&both.1),
+        }
+    }
+
+    /// The same message without the bytes of its blob. It stays so, whoever loads that blob.
+    pub fn unloaded(self: &Arc<Self>) -> Arc<Self> {
+        self.blob().map_or_else(|| self.clone(), |blob| self.view().with_blob(&Blob::pending(blob.id())))
+    }
+
+    /// The size of the payload, also if it is not loaded.
+    pub fn payload_bytes(&self) -> usize {
+        self.blob().map_or_else(|| self.payload().len(), |blob| blob.id().size())
+    }
+
+    /// The payload. Empty while its blob has no bytes.
     pub fn payload(&self) -> &[u8] {
+        if let Some(blob) = self.blob() {
+            return blob.bytes().map_or(&[], |bytes| bytes);
+        }
         self.split_sender(&self.body[self.topic_len as usize + self.properties_len as usize..]).0
     }
 
@@ -160,7 +245,8 @@ impl Message {
         MessageView {
             topic: core::str::from_utf8(topic).expect("copied from a str"),
             properties,
-            payload,
+            payload: if self.blob().is_some() { self.payload() } else { payload },
+            blob: self.blob(),
             sender,
             qos: self.qos,
             retain: self.retain(),

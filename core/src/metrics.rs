@@ -135,6 +135,14 @@ metric_cells! {
         publishes_sent: Counter, "PUBLISH packets sent.";
         publishes_unmatched: Counter, "Messages published that nobody had subscribed to.";
         publishes_unled: Counter, "QoS 0 messages that may have missed persistent sessions, because their range had no leader or its routes were not known.";
+        blobs_published: Counter, "Large payloads that were published here as blobs, which go to each node only once.";
+        blob_files: Gauge, "Blobs on this node's disk.";
+        blob_file_bytes: Gauge, "Their size.";
+        blob_written_bytes: Counter, "Bytes of blobs that this node has written.";
+        blob_fetched_bytes: Counter, "Bytes of blobs that this node has fetched from other nodes.";
+        blob_cache_bytes: Gauge, "Bytes of blobs that stay in memory although no message uses them.";
+        blobs_fetching: Gauge, "Blobs that this node is fetching from other nodes.";
+        blobs_missing: Gauge, "Blobs that this node should have on its disk, but lacks. It fetches them from other nodes.";
         fanouts_waiting: Gauge, "Messages for several sessions of a range that wait until earlier ones are stored. A broadcast counts once for each range.";
         publishes_held: Gauge, "QoS 1 and 2 publishes that all receivers have accepted, but whose acknowledgement waits for a slow \
              subscriber.";
@@ -144,6 +152,7 @@ metric_cells! {
         clients_slowed: Counter, "Pauses in reading from a client, because its tenant has used up a rate.";
         dropped_qos0_slow: Counter, "QoS 0 messages dropped because the subscriber's connection was over its high-water mark.";
         dropped_queue_full: Counter, "Messages dropped because a session's queue was full.";
+        dropped_payload_lost: Counter, "Messages not sent because no node has their large payload any more.";
         dropped_oversize: Counter, "Messages not sent because they exceed the client's Maximum Packet Size.";
         dropped_expired: Counter, "Messages that expired before delivery.";
         dropped_permission: Counter, "Messages not delivered because permission was refused or revoked.";
@@ -167,6 +176,7 @@ metric_cells! {
         inbox_writes_spared: Counter, "QoS 1 messages for persistent sessions that were not written, because their client acknowledged them first.";
         inbox_bytes: Gauge, "Bytes of messages queued in persistent sessions.";
         inbox_resident_bytes: Gauge, "Bytes of queued messages that are in memory. Messages for offline sessions are only on disk.";
+        awaited_log_entries: Counter, "Log entries that an answer or a delivery has waited for, once for each voter of their range.";
         inboxes_receiving: Gauge, "Connected sessions with more than 8 KiB of queued messages. They share a sixteenth of the memory budget for their backlogs.";
         store_held_bytes: Gauge, "Bytes of changes in memory that are not in the key-value base yet.";
         store_stalled: Gauge, "Shards whose writes the log has not confirmed for 3 s: its disk stalls.";
@@ -191,13 +201,16 @@ metric_cells! {
         wills_published: Counter, "Wills published.";
         takeovers: Counter, "Sessions kicked by another connection with their client id.";
         links: Gauge, "Links of this shard to other nodes.";
-        links_older: Gauge, "Links that use an older protocol version, because the peer or a relay is not upgraded yet.";
+        links_older: Gauge, "Links that use an older protocol version, because the peer is not upgraded yet.";
         links_relayed: Gauge, "Shards of other nodes that this shard reaches only through a third node.";
         link_forwarded_bytes: Counter, "Bytes that this node has relayed between two other nodes.";
+        pauses: Counter, "Times that a shard has stood still for half a second, or may have because the wall clock has jumped ahead.";
         connections_stale: Counter, "Connections that were closed after a freeze of this node, because their CONNECT or \
             retained message may have been outdated.";
         subscribers_bypassed: Counter, "Subscribers without a persistent session that were disconnected, because other nodes may \
              have acknowledged messages without this node.";
+        missed_overflows: Counter, "Times that an absent node has missed too many filters or client ids to note them one by one.";
+        routes_copied: Counter, "Routes that were fetched from other nodes, because a new link has shown a difference.";
         clock_steps: Counter, "Times the wall clock was set while this node ran, by a second or more.";
         clock_difference_ms: Gauge, "Milliseconds between this node's clock and that of the node whose clock differs most.";
         delivered_dropped: Counter, "Records of delivered QoS 2 publishes that a shard has discarded, because it had too many.";
@@ -210,9 +223,11 @@ metric_cells! {
         ranges_held: Gauge, "Ranges of persistent sessions of which this node has a replica.";
         ranges_moving: Gauge, "Ranges led by this node whose replicas are incomplete, or on the wrong nodes.";
         transfers_overdue: Counter, "Planned changes of leader that could not finish the open work of their range in time.";
+        transfers_declined: Counter, "Planned changes of leader that were given up, because the range had too many queued QoS 0 messages to pass on.";
         transfer_holds_expired: Counter, "Times that a shard stopped holding messages for a planned change of leader, because the change took too long.";
         transfers_dropped_qos0: Counter, "Queued QoS 0 messages that were dropped at a planned change of leader, because their range had too many.";
         ranges_degraded: Gauge, "Ranges led by this node that have a dead voter. If another voter fails, they may become unavailable.";
+        ranges_distant: Gauge, "Ranges that prefer another leader, because this node is far from most of their replicas.";
         ranges_critical: Gauge, "Ranges led by this node that would have no majority if one more node failed.";
         ranges_fragile: Gauge, "Ranges led by this node that would have no majority if one more node failed, or one zone.";
         ranges_unled: Gauge, "Ranges without a known leader: publishes for their sessions wait.";
@@ -225,6 +240,7 @@ metric_cells! {
         link_sent_bytes: Counter, "Bytes sent to other nodes.";
         link_received_bytes: Counter, "Bytes received from other nodes.";
         link_sent_datagrams: Counter, "UDP datagrams that the links have sent to other nodes.";
+        link_sent_datagram_bytes: Counter, "Bytes of these datagrams, without the headers of IP and UDP.";
         drained: Counter, "Sessions told to go to another node, because this one is being drained.";
         redirected: Counter, "Clients sent to another node, because of a traffic rule of their tenant.";
         auth_failures: Counter, "Authentications refused.";

@@ -3,10 +3,13 @@
 use crate::ids::{NodeId, NodeIdx, keyed_hash};
 use crate::roles::{Duties, Roles};
 use crate::spread::Spread;
+use crate::timing::CONNECTION_GRACE;
 use crate::traffic::{Service, Traffic};
+use crate::version::Levels;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::net::SocketAddr;
+use core::time::Duration;
 
 /// How well a running node works, as the cluster has decided.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -105,6 +108,10 @@ pub struct Nodes {
     pub traffic: Arc<Traffic>,
     /// The number of replicas, and the zones.
     pub spread: Spread,
+    /// What the members can do.
+    pub levels: Levels,
+    /// For how long the connections of a node that is declared dead may still be alive.
+    pub grace: Duration,
 }
 
 /// A redirect for a client that this node should not serve.
@@ -126,6 +133,8 @@ impl Nodes {
             away: Away::default(),
             traffic: Arc::default(),
             spread: Spread::default(),
+            levels: Levels::default(),
+            grace: CONNECTION_GRACE,
         }
     }
 
@@ -155,6 +164,11 @@ impl Nodes {
     /// Whether a peer is alive.
     pub fn lives(&self, id: NodeId) -> bool {
         self.others.iter().any(|node| node.id == id)
+    }
+
+    /// Whether a process that is no longer among the peers is known to have ended, and not only to be silent.
+    pub fn has_ended(&self, id: NodeId) -> bool {
+        self.lives(id) || self.away.left.contains(&id) || self.away.replaced.contains(&id)
     }
 
     /// Whether a peer is alive and healthy.

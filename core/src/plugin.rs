@@ -73,8 +73,8 @@ impl<'a> Manner<'a> {
     }
 }
 
-/// The result of a permission check.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+/// The result of a permission check. A greater one is stricter.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Verdict {
     /// Permitted as a whole.
     Allowed,

@@ -17,13 +17,13 @@ pub use inbox::{
 };
 pub use matches::{GroupMatch, InboxPlaces, LivePlaces, Matches, Receiver};
 
+use crate::absence::Missed;
 use crate::client::Client;
 use crate::ids::{ConnRef, NodeIdx, RangeIdx, ReqId, ShardId, Slot, TenantIdx};
 use crate::message::{Message, QoS};
 use crate::plugin::Authorizer;
 use crate::round::Standing;
 use crate::tenant::TenantName;
-use crate::version::LinkVersion;
 use alloc::boxed::Box;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -74,6 +74,46 @@ pub enum Via {
     From(NodeIdx, ShardId),
 }
 
+impl Via {
+    /// The node at the other end.
+    pub const fn node(self) -> NodeIdx {
+        let (Self::To(node) | Self::From(node, _)) = self;
+        node
+    }
+}
+
+/// When a retained message must be on the disk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Flush {
+    /// Before the answer.
+    Awaited,
+    /// Within [`RETAINED_POSTPONED_MAX`](crate::timing::RETAINED_POSTPONED_MAX). The answer says only that lookups
+    /// find the message.
+    Postponed,
+}
+
+/// A message stream within a link. Order is kept within a lane, but not between lanes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
+pub enum Lane {
+    /// The ordinary lane: what clients wait for.
+    Control,
+    /// Takes the bandwidth that the others leave, which can be little. It has one queue for all its senders, so each
+    /// must wait for confirmations of its own before it sends more. Towards release 0.4, it is the ordinary lane.
+    Bulk,
+    /// Goes first, and is never held: small messages that a timer waits for.
+    Urgent,
+}
+
+impl Lane {
+    /// All, in the order of their streams.
+    pub const ALL: [Self; 3] = [Self::Control, Self::Bulk, Self::Urgent];
+
+    /// The lane's place in tables, and the index of its stream.
+    pub const fn index(self) -> usize {
+        self as usize
+    }
+}
+
 /// A message of the services for the services of another node.
 #[derive(Debug)]
 pub struct RemoteSend {
@@ -83,10 +123,8 @@ pub struct RemoteSend {
     pub tenant: Option<TenantIdx>,
     /// The encoded message.
     pub bytes: Vec<u8>,
-    /// It is dropped if the link has an older version.
-    pub needs: LinkVersion,
-    /// It is small, and a timer waits for it. It may overtake earlier messages of its link.
-    pub is_urgent: bool,
+    /// The lane.
+    pub lane: Lane,
 }
 
 /// The effects of the services: messages to send, and completions.
@@ -94,7 +132,7 @@ pub struct RemoteSend {
 pub struct Out<M> {
     /// Messages for the same service on other shards, in order.
     pub sends: Vec<(ShardId, M)>,
-    /// Messages for other nodes, in order unless they are urgent.
+    /// Messages for other nodes, in order within each lane.
     pub remote: Vec<RemoteSend>,
     /// Answers and notifications for the local driver, in order.
     pub completions: Vec<Completion>,
@@ -116,6 +154,8 @@ impl<M> Default for Out<M> {
 /// An answer or a notification from the services to the driver.
 #[derive(Debug)]
 pub enum Completion {
+    /// Another node has gone on without this one.
+    Missed(Arc<Missed>),
     /// `register`: the connection is the only owner of its client id now; the old one is gone.
     Registered {
         /// The request.
@@ -298,6 +338,18 @@ pub enum Completion {
         message: Arc<Message>,
         /// Where it stays until `finish_errand`.
         stored: StoredErrand,
+    },
+    /// `stage` is done.
+    BlobStaged {
+        /// The request.
+        req: ReqId,
+    },
+    /// `load_blob` is done.
+    BlobLoaded {
+        /// The request.
+        req: ReqId,
+        /// `None` if no node has the blob.
+        bytes: Option<crate::blob::BlobBytes>,
     },
     /// Jobs for a worker on this shard.
     Jobs(crate::jobs::Handout),

@@ -23,14 +23,11 @@ impl Roles {
     /// All roles.
     pub const ALL: Self = Self(0b1_1111);
 
-    /// No role, but a mark that releases set since 0.3. Nodes pass unknown marks on unread.
-    const SINCE_0_3: Self = Self(1 << 7);
+    /// No roles, but the marks that releases 0.3 and 0.4 have added. Nodes of 0.4 read both.
+    const SINCE_0_4: Self = Self(1 << 7 | 1 << 5);
 
-    /// A mark of the same kind: the node has no disk, so its id ends with its process.
+    /// Another mark: the node has no disk, so its id ends with its process.
     pub const VOLATILE: Self = Self(1 << 6);
-
-    /// A mark of the same kind: see [`Duties::has_health_monitor`].
-    pub const HEALTH_MONITOR: Self = Self(1 << 5);
 
     /// Each role with its name in the configuration.
     pub const NAMED: [(&'static str, Self); 5] = [
@@ -89,17 +86,12 @@ impl Default for Duties {
 impl Duties {
     /// The duties of a node of this release.
     pub const fn new(roles: Roles, is_draining: bool) -> Self {
-        Self { roles: roles.with(Roles::SINCE_0_3).with(Roles::HEALTH_MONITOR), is_draining }
+        Self { roles: roles.with(Roles::SINCE_0_4), is_draining }
     }
 
     /// Whether the node's release can be in one cluster with this one.
     pub const fn is_supported(self) -> bool {
-        self.roles.has(Roles::SINCE_0_3)
-    }
-
-    /// Whether the node answers probes of its shards, and follows the verdicts on sick nodes.
-    pub const fn has_health_monitor(self) -> bool {
-        self.roles.has(Roles::HEALTH_MONITOR)
+        self.roles.has(Roles::SINCE_0_4)
     }
 
     /// Whether the node accepts new work for `role`.

@@ -21,7 +21,13 @@ pub const ORIGINS_FENCED_FOR: Duration = Duration::from_secs(2 * LINK_LAPSE.as_s
 /// A lease on another shard's routes lasts this long from its request. Without a renewal, that node is unsynced.
 pub const ROUTE_LEASE: Duration = Duration::from_millis(900);
 
-/// After a freeze of more than [`ROUTE_LEASE`], what a shard reads for this long may have been sent during the freeze.
+/// A thread that runs this late has stood still. It is the least that a client's keep-alive may be late.
+pub const PAUSE_MIN: Duration = Duration::from_millis(500);
+
+/// When the monotonic clock has missed this much time, all leases are given up.
+pub const HIDDEN_PAUSE_MIN: Duration = Duration::from_millis(50);
+
+/// After a pause of more than [`ROUTE_LEASE`], what a shard reads for this long may have been sent during the pause.
 pub const STALE_INPUT_READ_WITHIN: Duration = Duration::from_secs(1);
 
 /// This long after its last grant, a shard knows that the lease is over, even if its clock is a tenth faster than the
@@ -44,6 +50,12 @@ pub const INBOX_ORPHANED_MAX: Duration = Duration::from_secs(10);
 /// A leader waits this long for the owners of its sessions, after it is announced or their link has ended. Connections
 /// that have not reattached by then count as broken: wills and expiry follow.
 pub const REATTACH_WITHIN: Duration = Duration::from_secs(5);
+
+/// The default of `cluster.connection_grace_s`. It outlasts a live migration, and is short beside a usual keep-alive.
+pub const CONNECTION_GRACE: Duration = Duration::from_secs(10);
+
+/// A node that was absent lets packets and sessions wait this long at most, until it knows what it has missed.
+pub const CATCH_UP_AWAITED_MAX: Duration = Duration::from_secs(3);
 
 /// A node that has been synced for this long has surely registered the client ids of all its connections.
 pub const CLIENT_IDS_SYNCED_AFTER: Duration = Duration::from_secs(10);
@@ -115,7 +127,7 @@ pub const LEADERS_BALANCED_AFTER: Duration = Duration::from_secs(30);
 pub const TRANSFER_PREPARED_WITHIN: Duration = Duration::from_secs(2);
 
 /// A shard holds messages for a range in transfer this long at most, counted from the last word of its leader.
-pub const TRANSFER_HOLD_MAX: Duration = Duration::from_secs(2);
+pub const TRANSFER_HOLD_MAX: Duration = Duration::from_secs(4);
 
 /// How often a shard checks a transfer, and what waits for it, if nothing else wakes the shard.
 pub const TRANSFER_CHECK_INTERVAL: Duration = Duration::from_millis(2);
@@ -129,8 +141,15 @@ pub const FANOUT_REPORT_LASTS: Duration = Duration::from_secs(2);
 /// The default of `store.ack_wait_ms`. A client in the same data centre is faster, and a sync takes about as long.
 pub const ACK_WAIT: Duration = Duration::from_millis(2);
 
-/// The deletion of a consumed message waits this long at most for another write of its range.
-pub const DELETIONS_POSTPONED_MAX: Duration = Duration::from_millis(100);
+/// How long new entries wait at most for the earlier ones of their shard to be replicated.
+pub const GATHERED_MAX: Duration = Duration::from_millis(2);
+
+/// A change of a session that nobody waits for, such as the deletion of a consumed message, waits this long at most for
+/// another write of its range.
+pub const CHANGES_POSTPONED_MAX: Duration = Duration::from_millis(100);
+
+/// The same for a retained message with QoS 0. More syncs would wear out the flash memory of a small machine.
+pub const RETAINED_POSTPONED_MAX: Duration = Duration::from_secs(3);
 
 /// An append that found no space, or a checkpoint that failed, is retried after this time.
 pub const STORAGE_RETRY: Duration = Duration::from_millis(200);
@@ -188,10 +207,10 @@ pub const DETACH_TIMEOUT_WITH_MAJORITY: Duration = Duration::from_secs(10);
 /// A range that has had no leader for this long is reported as an outage.
 pub const OUTAGE_AFTER: Duration = Duration::from_secs(5);
 
-/// The longest pause between the chunks of a snapshot, even after a huge message.
-pub const CHUNK_PAUSE_MAX: Duration = Duration::from_secs(5);
+/// The longest pause that `store.move_mib_per_s` causes, even after a huge message.
+pub const MOVE_PAUSE_MAX: Duration = Duration::from_secs(5);
 
-/// The receiver of a snapshot gives up when no chunk has come for this long.
+/// The receiver of a snapshot gives up when neither a chunk nor a repeated offer has come for this long.
 pub const SNAPSHOT_IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// An offered snapshot that is unused for this long is dropped, because it keeps old files alive. A later request gets
@@ -205,6 +224,11 @@ const _: () = {
     assert!(LINK_KEEP_ALIVE.as_millis() * 3 <= LINK_IDLE.as_millis(), "two keep-alives may be lost");
     assert!(LINK_LAPSE.as_millis() >= 2 * LINK_IDLE.as_millis(), "both ends know by then");
     assert!(ROUTE_LEASE.as_millis() * 11 <= ROUTE_LEASE_OVER.as_millis() * 10, "clocks may differ by a tenth");
+    assert!(ROUTE_LEASE.as_millis() + HIDDEN_PAUSE_MIN.as_millis() < ROUTE_LEASE_OVER.as_millis(), "less does no harm");
+    assert!(
+        ROUTE_LEASE_RENEWAL.as_millis() + PAUSE_MIN.as_millis() < ROUTE_LEASE.as_millis(),
+        "no long pause is missed"
+    );
     assert!(ROUTE_LEASE_RENEWAL.as_millis() * 3 < ROUTE_LEASE.as_millis(), "two renewals may be late");
     assert!(ROUTE_LEASE_RENEWAL.as_millis() < ROUTE_LEASE_STALE.as_millis(), "a healthy range needs no vouches");
     assert!(ROUTE_LEASE_STALE.as_millis() < 2 * ROUTE_LEASE_RENEWAL.as_millis(), "a lease outlasts two polls");
@@ -213,11 +237,15 @@ const _: () = {
         "the last lease of a replaced leader is over by then"
     );
     assert!(PRESENCE_WAIT_MAX.as_millis() < REATTACH_WITHIN.as_millis(), "an owner detaches before it counts as lost");
+    assert!(CATCH_UP_AWAITED_MAX.as_millis() < REATTACH_WITHIN.as_millis(), "an owner reattaches in time");
     assert!(LINK_LAPSE.as_millis() < CLIENT_IDS_SYNCED_AFTER.as_millis(), "a broken sync is noticed by then");
     assert!(LINK_LAPSE.as_millis() < RETAIN_NODE_SILENCE_MAX.as_millis(), "a broken link is replaced by then");
     assert!(PLACEMENT_INTERVAL.as_millis() < LEADERS_BALANCED_AFTER.as_millis(), "replicas move before leaders");
     assert!(FANOUT_REPORT_INTERVAL.as_millis() * 3 < FANOUT_REPORT_LASTS.as_millis(), "two reports may be late");
-    assert!(TRANSFER_PREPARED_WITHIN.as_millis() <= TRANSFER_HOLD_MAX.as_millis(), "the leader gives up first");
+    assert!(
+        TRANSFER_PREPARED_WITHIN.as_millis() + FAILOVER.as_millis() <= TRANSFER_HOLD_MAX.as_millis(),
+        "a transfer that is prepared at the last moment still has time for its election"
+    );
     assert!(STORAGE_RETRY.as_millis() < LOG_STALLED_AFTER.as_millis(), "one retry is not a stall");
     assert!(REMOVAL_QUERY_INTERVAL.as_millis() * 3 <= REMOVAL_SILENCE.as_millis(), "two queries may be lost");
     assert!(ADMIN_COMMAND_RETRY.as_millis() * 3 <= ADMIN_QUERY_TIMEOUT.as_millis(), "two datagrams may be lost");
@@ -245,6 +273,6 @@ const _: () = {
         LINK_IDLE.as_millis() + FAILOVER.as_millis() < DETACH_TIMEOUT_WITH_MAJORITY.as_millis(),
         "a leader may fail"
     );
-    assert!(2 * CHUNK_PAUSE_MAX.as_millis() <= SNAPSHOT_IDLE_TIMEOUT.as_millis(), "a pause is not a silence");
+    assert!(2 * MOVE_PAUSE_MAX.as_millis() <= SNAPSHOT_IDLE_TIMEOUT.as_millis(), "a pause is not a silence");
     assert!(SNAPSHOT_IDLE_TIMEOUT.as_millis() < OFFER_IDLE_TIMEOUT.as_millis(), "the receiver gives up first");
 };

@@ -1,20 +1,79 @@
-//! Versions of the protocol between shards. A link uses the newest version that both ends support, so nodes of
-//! consecutive releases can share a cluster. Check the link's version before sending anything that older versions lack.
+//! What nodes of consecutive releases know of each other, so that they can share a cluster.
+//!
+//! A link uses the newest [`LinkVersion`] that both ends support. Check it before sending a frame that older versions
+//! lack. A [`FeatureLevel`] comes by gossip, so it may be a moment late. Check it for behaviour that all members must
+//! share, also those that are down.
+
+use crate::ids::NodeId;
+use alloc::collections::BTreeMap;
 
 /// A version of the link protocol; newer ones are greater.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct LinkVersion(pub u8);
 
 impl LinkVersion {
-    /// What release 0.3 sends on a path that a third node relays in envelopes. No link negotiates it.
-    pub const ENVELOPES: Self = Self(8);
-    /// Release 0.3.
-    pub const QUEUES: Self = Self(14);
-    /// Adds relays that forward datagrams, reports of messages that were routed without a node, and planned transfers.
-    pub const RELAYS: Self = Self(15);
+    /// Release 0.4.
+    pub const V0_4: Self = Self(15);
+    /// Release 0.5.
+    pub const V0_5: Self = Self(16);
 
     /// The version between two nodes of this release.
-    pub const NEWEST: Self = Self::RELAYS;
+    pub const NEWEST: Self = Self::V0_5;
     /// The versions that a link may negotiate, newest first.
-    pub const SPOKEN: &[Self] = &[Self::RELAYS, Self::QUEUES];
+    pub const SPOKEN: &[Self] = &[Self::V0_5, Self::V0_4];
+}
+
+/// What a member can do. A higher level includes all lower ones.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct FeatureLevel(pub u8);
+
+impl FeatureLevel {
+    /// It runs 0.4, which announces no level.
+    pub const V0_4: Self = Self(4);
+    /// It runs 0.5, and may go back.
+    pub const V0_5: Self = Self(5);
+    /// It runs 0.5 and cannot go back, because it has data format 3 or no disk.
+    pub const V0_5_FINISHED: Self = Self(6);
+
+    /// The highest level of this release.
+    pub const NEWEST: Self = Self::V0_5_FINISHED;
+}
+
+/// The feature levels of all members: this node, the running ones, and those that may come back.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Levels {
+    /// Empty except during an upgrade.
+    behind: BTreeMap<NodeId, FeatureLevel>,
+    lowest: FeatureLevel,
+}
+
+impl Default for Levels {
+    /// For a node that knows nothing of a cluster.
+    fn default() -> Self {
+        Self::new([], false)
+    }
+}
+
+impl Levels {
+    /// `is_finished` says that the cluster refuses the previous release.
+    pub fn new(members: impl IntoIterator<Item = (NodeId, FeatureLevel)>, is_finished: bool) -> Self {
+        let behind: BTreeMap<_, _> = members.into_iter().filter(|(_, level)| *level < FeatureLevel::NEWEST).collect();
+        let highest = if is_finished { FeatureLevel::NEWEST } else { FeatureLevel::V0_5 };
+        Self { lowest: behind.values().copied().fold(highest, Ord::min), behind }
+    }
+
+    /// The level of a member.
+    pub fn of(&self, id: NodeId) -> FeatureLevel {
+        self.behind.get(&id).copied().unwrap_or(FeatureLevel::NEWEST)
+    }
+
+    /// The level that all members have. It is the newest only if no node of the previous release can join either.
+    pub const fn lowest(&self) -> FeatureLevel {
+        self.lowest
+    }
+
+    /// The members below the newest level.
+    pub fn behind(&self) -> impl Iterator<Item = (NodeId, FeatureLevel)> {
+        self.behind.iter().map(|(&id, &level)| (id, level))
+    }
 }

@@ -1,8 +1,12 @@
 //! The process clock: Unix time at start, advanced by the monotonic clock. Its calendar follows the wall clock,
 //! including steps.
 
+use bifro_core::pause::Reading;
 use bifro_core::time::{Calendar, Instant};
 use std::time::{SystemTime, UNIX_EPOCH};
+
+/// Clocks that are read within this time count as read at one moment.
+const READING_US_MAX: u64 = 5_000;
 
 /// Hands out [`Instant`]s that never go back. Copies agree with each other.
 #[derive(Clone, Copy, Debug)]
@@ -20,8 +24,19 @@ impl Clock {
     /// The offset of the wall clock from this clock, used for dates. It changes whenever the wall clock is set, for
     /// example on a machine that has no clock battery and boots in the past.
     pub fn calendar(&self) -> Calendar {
-        let (now, wall) = (self.now(), wall_micros());
-        Calendar::ahead_by(i64::try_from(i128::from(wall) - i128::from(now.as_micros())).unwrap_or_default())
+        Calendar::ahead_by(self.read().wall_ahead_us)
+    }
+
+    /// Reads all clocks of the machine.
+    pub fn read(&self) -> Reading {
+        loop {
+            let (began, boot, wall, now) = (self.now(), boot_micros(), wall_micros(), self.now());
+            // An interruption between two clocks would look like a step of one.
+            if now.as_micros() - began.as_micros() <= READING_US_MAX {
+                let ahead = |micros: u64| micros.wrapping_sub(now.as_micros()).cast_signed();
+                return Reading { now, boot_ahead_us: ahead(boot), wall_ahead_us: ahead(wall) };
+            }
+        }
     }
 
     /// The current time.
@@ -41,6 +56,14 @@ impl Clock {
         let micros = u64::try_from(micros).unwrap_or(u64::MAX);
         Instant::from_micros(self.started_micros.saturating_add(micros))
     }
+}
+
+/// Microseconds since the machine has booted, including those in which it was suspended.
+fn boot_micros() -> u64 {
+    let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
+    // SAFETY: the call only writes to `time`, which outlives it.
+    unsafe { libc::clock_gettime(libc::CLOCK_BOOTTIME, &raw mut time) };
+    (time.tv_sec * 1_000_000 + time.tv_nsec / 1_000).cast_unsigned()
 }
 
 /// Wall-clock time in microseconds since 1970.

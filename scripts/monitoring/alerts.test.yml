@@ -186,6 +186,15 @@ tests:
 
   - interval: 1m
     input_series:
+      - {series: 'bifro_blobs_missing{job="bifro", instance="good"}', values: 0x15 1x14}
+      - {series: 'bifro_blobs_missing{job="bifro", instance="bad"}', values: 1x30}
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{labels: '{alertname="BifroPayloadsMissing", instance="bad"}', value: 1}]
+
+  - interval: 1m
+    input_series:
       - {series: 'bifro_memory_used_bytes{job="bifro", instance="good"}', values: 74x30}
       - {series: 'bifro_memory_used_bytes{job="bifro", instance="bad"}', values: 76x30}
       - {series: 'bifro_memory_budget_bytes{job="bifro", instance="good"}', values: 100x30}
@@ -328,3 +337,12 @@ tests:
       - expr: count by (alertname, queue) (ALERTS{alertstate="firing"})
         eval_time: 20m
         exp_samples: [{labels: '{alertname="BifroQueueDeadLetters", queue="bad"}', value: 1}]
+
+  - interval: 1m
+    input_series:
+      - {series: 'bifro_api_reload_refused{job="bifro", instance="good"}', values: 1x10 0x20}
+      - {series: 'bifro_api_reload_refused{job="bifro", instance="bad"}', values: 0x10 1x20}
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{labels: '{alertname="BifroReloadRefused", instance="bad"}', value: 1}]

@@ -117,6 +117,14 @@ groups:
           summary: "{{ $labels.instance }} has read damaged records"
           description: "Check the disk. On a single node, restore a backup or run bifro-uring --salvage."
 
+      - alert: BifroPayloadsMissing
+        expr: bifro_blobs_missing > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} lacks large payloads that it should store"
+          description: "Check its disk, and start the nodes that are down. The log says if no node has a copy."
+
       - alert: BifroDataRepaired
         expr: bifro_store_repairs_kept > 0
         labels: {severity: warning}
@@ -183,6 +191,14 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has a certificate that expires within two weeks"
           description: "Renew it, then reload the node; restart it for a certificate of cluster.tls."
+
+      - alert: BifroReloadRefused
+        expr: bifro_api_reload_refused > 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has refused changed files, and would not start with them"
+          description: "Its log names the file. Correct it, and reload."
 
       - alert: BifroAuthenticationFailures
         expr: rate(bifro_auth_failures_total[5m]) > 1

@@ -5,8 +5,10 @@
 //! data/FORMAT    "bifro-uring data format N"
 //! data/wal/      the write-ahead log          data/kv/      the key-value base
 //! data/WITNESS   what the log must contain    data/damaged/ the files that repairs have replaced
+//! data/blobs/    large payloads
 //! ```
 
+use bifro_core::version::FeatureLevel;
 use std::fs::{File, OpenOptions, TryLockError};
 use std::io::{self, Read, Seek, Write};
 use std::path::{Path, PathBuf};
@@ -14,10 +16,13 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 /// The format of a new directory. Raised when an older version could misread what is written.
-pub const FORMAT: u32 = 2;
+pub const FORMAT: u32 = 3;
 
 /// The format of the releases up to 0.3. A directory keeps it until the operator finishes the upgrade.
 pub const FIRST_FORMAT: u32 = 1;
+
+/// The first format with [blobs](bifro_core::blob).
+pub const BLOBS_FORMAT: u32 = 3;
 
 /// The text before the number in the marker file.
 const FORMAT_PREFIX: &str = "bifro-uring data format ";
@@ -95,6 +100,11 @@ impl Format {
     /// Nothing that needs a higher number may be written.
     pub fn number(&self) -> u32 {
         self.number.load(Ordering::Acquire)
+    }
+
+    /// The level of a node with this directory.
+    pub fn level(&self) -> FeatureLevel {
+        if self.number() < FORMAT { FeatureLevel::V0_5 } else { FeatureLevel::V0_5_FINISHED }
     }
 
     /// Changes the marker. The number changes only when that is durable. Only tests lower it, for an empty directory.

@@ -1,4 +1,6 @@
 //! Finds the external programs that tests need.
+//!
+//! A test may rely on `cargo`, `cc`, `sh` and coreutils. It asks here for anything else, and ends if that is missing.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -18,10 +20,36 @@ pub fn is_here(what: &str, found: bool) -> bool {
     false
 }
 
-/// Whether a program is on the path.
-pub fn on_path(program: &str) -> bool {
+/// Finds a program on the `PATH`, or else in `other_dirs`. A missing one is handled as in [`is_here`].
+pub fn find(program: &str, other_dirs: impl IntoIterator<Item = PathBuf>) -> Option<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
-    std::env::split_paths(&path).any(|dir| dir.join(program).is_file())
+    let found = std::env::split_paths(&path).chain(other_dirs).map(|dir| dir.join(program)).find(|it| it.is_file());
+    is_here(program, found.is_some()).then_some(found)?
+}
+
+/// Whether [`find`] finds all these programs on the `PATH`.
+pub fn has(programs: &[&str]) -> bool {
+    programs.iter().all(|program| find(program, []).is_some())
+}
+
+/// As [`find`], for a server. Debian installs servers outside the `PATH` of ordinary users.
+pub fn find_server(program: &str) -> Option<PathBuf> {
+    find(program, ["/usr/sbin".into()])
+}
+
+/// Whether `unshare` works with these flags. Even root may lack the right, in a container. If not, prints a notice.
+pub fn may_unshare(flags: &[&str]) -> bool {
+    let Some(unshare) = find("unshare", []) else { return false };
+    let works = Command::new(unshare).args(flags).arg("true").output().is_ok_and(|output| output.status.success());
+    if !works {
+        crate::skip(&format!("this user may not run `unshare {}`", flags.join(" ")));
+    }
+    works
+}
+
+/// Whether this process may mount file systems. If not, prints a notice.
+pub fn may_mount() -> bool {
+    has(&["mount", "umount"]) && may_unshare(&["--mount"])
 }
 
 /// The top of the checkout.

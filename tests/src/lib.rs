@@ -15,6 +15,7 @@ pub mod repeater;
 pub mod seccomp;
 pub mod stream;
 pub mod tls;
+pub mod websocket;
 
 pub use client::{Client, ConnectOptions, Received};
 pub use process::Broker;

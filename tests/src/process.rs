@@ -153,7 +153,12 @@ impl Crashed {
 
     /// Starts another program in the directory, for instance the broker of another release.
     pub fn restart_as(self, program: &Path) -> Broker {
-        Broker::launch(Command::new(program), self.cores, self.dir).until_ready()
+        self.begin_as(program).until_ready()
+    }
+
+    /// As [`Self::restart_as`], without waiting.
+    pub fn begin_as(self, program: &Path) -> Broker {
+        Broker::launch(Command::new(program), self.cores, self.dir)
     }
 
     /// As [`Self::begin_again`], with extra arguments.

@@ -1,11 +1,11 @@
 //! The broker of the previous release, and clusters that run it.
 //!
-//! `BIFRO_RELEASED` names the broker of the previous release, as a binary or packed with xz. `BIFRO_RELEASED_0_2` and
-//! `BIFRO_RELEASED_0_1` name older ones. docs/development.md says how to build them.
+//! `BIFRO_RELEASED` names the broker of the previous release, as a binary or packed with xz. `BIFRO_RELEASED_0_1` to
+//! `BIFRO_RELEASED_0_3` name older ones. docs/development.md says how to build them.
 
 use crate::cluster::{LONG_QUEUES, SECRET, free_address, table, wait_for};
 use crate::process::fresh_dir;
-use crate::{Broker, PATIENCE, skip};
+use crate::{Broker, PATIENCE, foreign, skip};
 use std::fs::File;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -26,8 +26,10 @@ impl Release {
     pub const V0_1: Self = Self { variable: "BIFRO_RELEASED_0_1", packed: "91fbade-bifro-uring.xz" };
     /// The last release without queues.
     pub const V0_2: Self = Self { variable: "BIFRO_RELEASED_0_2", packed: "4cb2353/bifro-uring.xz" };
-    /// Release 0.3.
-    pub const PREVIOUS: Self = Self { variable: "BIFRO_RELEASED", packed: "5778573/bifro-uring.xz" };
+    /// The last release with data format 1.
+    pub const V0_3: Self = Self { variable: "BIFRO_RELEASED_0_3", packed: "5778573/bifro-uring.xz" };
+    /// Release 0.4.
+    pub const PREVIOUS: Self = Self { variable: "BIFRO_RELEASED", packed: "b947960/bifro-uring.xz" };
 
     fn find(self) -> Option<PathBuf> {
         let above = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors();
@@ -48,18 +50,25 @@ impl Release {
         if found.is_none() {
             skip(&format!("no broker of an earlier release: set {}, as docs/development.md says", self.variable));
         }
-        found.map(unpack)
+        found.and_then(unpack)
     }
 }
 
-/// Restarts an empty node with the data format of the previous release, as if it had been upgraded.
+/// Gives empty nodes the data directories that `program` makes, as if they had been upgraded from it.
 ///
 /// # Panics
-/// If its directory cannot be written.
-pub fn in_first_format(node: Broker) -> Broker {
-    let stopped = node.stop();
-    std::fs::write(stopped.dir.join("data/FORMAT"), "bifro-uring data format 1\n").expect("the marker is written");
-    stopped.restart()
+/// If their data cannot be deleted.
+pub fn all_upgraded_from(program: &Path, nodes: Vec<Broker>) -> Vec<Broker> {
+    let emptied = Vec::from_iter(nodes.into_iter().map(Broker::crash));
+    emptied.iter().for_each(|node| std::fs::remove_dir_all(node.dir.join("data")).expect("it has a data directory"));
+    let begun = Vec::from_iter(emptied.into_iter().map(|node| node.begin_as(program)));
+    let older = Vec::from_iter(begun.into_iter().map(Broker::until_ready));
+    older.into_iter().map(|node| node.stop().restart()).collect()
+}
+
+/// As [`all_upgraded_from`], for a single node.
+pub fn upgraded_from(program: &Path, node: Broker) -> Broker {
+    all_upgraded_from(program, vec![node]).remove(0)
 }
 
 /// The previous release's [broker](Release::broker).
@@ -67,35 +76,30 @@ pub fn released() -> Option<PathBuf> {
     Release::PREVIOUS.broker()
 }
 
-/// The [broker](Release::broker) of 0.2, and that of 0.1 if it is at hand.
-pub fn releases_before_0_3() -> impl Iterator<Item = PathBuf> {
-    Release::V0_2
-        .broker()
-        .into_iter()
-        .flat_map(|second| std::iter::once(second).chain(Release::V0_1.find().map(unpack)))
-}
-
-fn unpack(path: PathBuf) -> PathBuf {
+fn unpack(path: PathBuf) -> Option<PathBuf> {
     if path.extension().is_none_or(|extension| extension != "xz") {
-        return std::path::absolute(path).expect("a path");
+        return Some(std::path::absolute(path).expect("a path"));
     }
+    let xz = foreign::find("xz", [])?;
     let program = fresh_dir("released").join("bifro-uring");
     let unpacked = File::create(&program).expect("a file");
-    let status = Command::new("xz").arg("-dc").arg(&path).stdout(unpacked).status().expect("xz runs");
+    let status = Command::new(xz).arg("-dc").arg(&path).stdout(unpacked).status().expect("xz runs");
     assert!(status.success(), "{} cannot be unpacked", path.display());
     assert!(Command::new("chmod").arg("+x").arg(&program).status().expect("chmod runs").success());
-    program
+    Some(program)
+}
+
+/// Starts a new node with this program, without waiting.
+pub fn begin(program: &Path, bind: SocketAddr, seed: SocketAddr) -> Broker {
+    let listener = "[[listener]]\nprotocol = \"tcp\"\nbind = \"127.0.0.1:0\"\n";
+    let config = format!("{listener}{}", table(bind, &[seed], LONG_QUEUES));
+    Broker::begin_as(program, 1, &config, &[("cluster.secret", SECRET)])
 }
 
 /// A cluster of three nodes that run this program.
 pub fn three(program: &Path) -> Vec<Broker> {
     let bind: Vec<SocketAddr> = (0..3).map(|_| free_address()).collect();
-    let begin = |&here: &SocketAddr| {
-        let listener = "[[listener]]\nprotocol = \"tcp\"\nbind = \"127.0.0.1:0\"\n";
-        let config = format!("{listener}{}", table(here, &bind[..1], LONG_QUEUES));
-        Broker::begin_as(program, 1, &config, &[("cluster.secret", SECRET)])
-    };
-    let nodes: Vec<Broker> = bind.iter().map(begin).collect();
+    let nodes: Vec<Broker> = bind.iter().map(|&here| begin(program, here, bind[0])).collect();
     let nodes: Vec<Broker> = nodes.into_iter().map(Broker::until_ready).collect();
     until_served(&nodes);
     nodes

@@ -74,3 +74,23 @@ fn maintenance_checks_every_kind_of_packet_and_fails_for_a_long_wait() {
         }
     }
 }
+
+#[test]
+fn a_broadcast_reaches_connected_and_absent_receivers() {
+    let (code, result, _) = fleet("--receivers 5 --absent 5 --expect broadcast:lost<=0 broadcast:1 collect:5 load:1");
+    assert_eq!(code, Some(0), "{result}");
+    let (code, result, _) = fleet("--absent 5 --patience 2 collect:3");
+    assert_eq!(code, Some(1), "{result}");
+    assert_eq!(result["failure"], "collect:3: 3 receivers lack the broadcast, and 0 copies were damaged");
+}
+
+/// The driver does nothing, so the wills that a kill would cause are missing.
+#[test]
+fn a_missed_target_fails_the_run() {
+    let targets = "--expect pause:wills<=0 --expect kill:missing_wills<=0";
+    let (code, result, _) =
+        fleet(&format!("--all-kinds --rate 20 --patience 3 {targets} --driver true pause:1:1 kill:2"));
+    assert_eq!(code, Some(1), "{result}");
+    assert_eq!([0, 1].map(|nth| &result["targets"][nth]["is_met"]), [true, false]);
+    assert_eq!(result["targets"][1]["worst"], 11.0, "ten devices and an idle client");
+}

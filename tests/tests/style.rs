@@ -39,7 +39,20 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
     ("store/raft", &["bifro-core"]),
     ("store/range", &["bifro-core", "bifro-mqtt"]),
     ("store", &["bifro-core", "bifro-genesis", "bifro-mqtt", "bifro-raft", "bifro-range"]),
-    (".", &["bifro-ctl", "bifro-manuals", "bifro-node"]),
+    (
+        ".",
+        &[
+            "bifro-api-types",
+            "bifro-cluster",
+            "bifro-core",
+            "bifro-ctl",
+            "bifro-manuals",
+            "bifro-mqtt",
+            "bifro-net",
+            "bifro-node",
+            "bifro-store",
+        ],
+    ),
     (
         "cmd",
         &[
@@ -70,7 +83,16 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
     ("bench/limit", &["bifro-core", "bifro-mqtt", "bifro-net"]),
     (
         "bench/tools",
-        &["bifro-core", "bifro-mqtt", "bifro-net", "bifro-raft", "bifro-range", "bifro-store", "bifro-tests"],
+        &[
+            "bifro-core",
+            "bifro-genesis",
+            "bifro-mqtt",
+            "bifro-net",
+            "bifro-raft",
+            "bifro-range",
+            "bifro-store",
+            "bifro-tests",
+        ],
     ),
     ("tests", &["bifro-core", "bifro-mqtt", "bifro-raft", "bifro-range", "bifro-net", "bifro-store"]),
     ("tests/torture", &["bifro-core", "bifro-raft", "bifro-range", "bifro-store"]),
@@ -262,6 +284,23 @@ fn nothing_is_left_undone_or_skipped() {
     assert_none(&all_lines_where(|line| undone.iter().any(|word| line.contains(word))), "unfinished code");
     let skipped = ["#[", "ignore"].concat();
     assert_none(&all_lines_where(|line| line.trim_start().starts_with(&skipped)), "tests must run");
+}
+
+/// CI has all programs, so it would not notice a test that fails without one.
+#[test]
+fn tests_look_for_a_program_before_they_run_it() {
+    const EVERYWHERE: [&str; 10] = ["cargo", "cc", "chmod", "cp", "df", "env", "sh", "stdbuf", "timeout", "truncate"];
+    let mut found = Vec::new();
+    for Source { path, text } in rust_files().iter().filter(|source| source.path.starts_with("tests/")) {
+        let between = |open, close| text.split(open).skip(1).filter_map(move |rest| rest.split(close).next());
+        let mut known = Vec::from_iter(between("has(&[", ']').flat_map(|list| list.split('"')).chain(EVERYWHERE));
+        if text.contains("may_mount()") {
+            known.extend(["mount", "umount"]);
+        }
+        let run = ["Command::new(\"", "under(&[\""].into_iter().flat_map(|call| between(call, '"'));
+        found.extend(run.filter(|program| !known.contains(program)).map(|program| format!("{path}: {program}")));
+    }
+    assert_none(&found, "ask `foreign::has` first");
 }
 
 #[test]

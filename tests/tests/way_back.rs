@@ -3,17 +3,20 @@
 use crate::durable::backlogs::{drain, leave, numbers, publish};
 use bifro_core::client::Version;
 use bifro_core::message::QoS;
+use bifro_tests::api::Api;
+use bifro_tests::cluster::{free_address, id};
 use bifro_tests::process::binaries;
-use bifro_tests::release::{in_first_format, released, three, until_served};
+use bifro_tests::release::{self, Release, released, three, until_served, upgraded_from};
 use bifro_tests::{Broker, Client};
+use serde_json::json;
 use std::path::Path;
 use std::process::Command;
 
-/// The previous release reads tables that have skipped the journal. It changes the queues, but not their summaries.
+/// Release 0.3 reads tables that have skipped the journal. It changes the queues, but not their summaries.
 #[test]
 fn a_backlog_outlasts_the_way_back_and_is_counted_again_once() {
-    let Some(previous) = released() else { return };
-    let broker = in_first_format(Broker::start(1, "[store]\nranges = 1\ncheckpoint_mib = 16\n"));
+    let Some(previous) = Release::V0_3.broker() else { return };
+    let broker = upgraded_from(&previous, Broker::start(1, "[store]\nranges = 1\ncheckpoint_mib = 16\n"));
     ["early", "late"].iter().for_each(|id| leave(&broker, id, "t"));
     publish(&broker, 0..200, |_| "t".into(), false);
     publish(&broker, 0..600, |n| format!("r/{n:03}"), true);
@@ -54,9 +57,10 @@ fn bytes_in(path: &Path) -> u64 {
 
 #[test]
 fn a_conversion_survives_kills_and_frees_the_old_records() {
-    let Some(previous) = released() else { return };
-    let older =
-        in_first_format(Broker::start(1, "[store]\nranges = 1\ncheckpoint_mib = 16\n")).stop().restart_as(&previous);
+    let Some(previous) = Release::V0_3.broker() else { return };
+    let older = upgraded_from(&previous, Broker::start(1, "[store]\nranges = 1\ncheckpoint_mib = 16\n"))
+        .stop()
+        .restart_as(&previous);
     publish(&older, 0..600, |n| format!("r/{n:03}"), true);
     let mut broker = older.stop().restart();
     assert!(cluster(&broker, &[]).1.contains("run `bifroctl cluster finish-upgrade`"));
@@ -72,9 +76,9 @@ fn a_conversion_survives_kills_and_frees_the_old_records() {
     assert!(bytes_in(&stopped.dir.join("data/kv/keyspaces")) < 600 * 55_000, "the old records are still there");
 
     let refused = Broker::launch(Command::new(&previous), 1, stopped.copy().dir);
-    refused.wait_for_log("the refusal", |line| line.contains("has format 2"));
+    refused.wait_for_log("the refusal", |line| line.contains("has format 3"));
     let broker = stopped.restart();
-    assert_eq!(["bifro_data_format", "bifro_ranges_unconverted"].map(|name| broker.metric(name)), [2.0, 0.0]);
+    assert_eq!(["bifro_data_format", "bifro_ranges_unconverted"].map(|name| broker.metric(name)), [3.0, 0.0]);
     assert_retained(&broker, 600);
 }
 
@@ -83,19 +87,71 @@ fn an_upgrade_is_finished_only_when_all_nodes_run_this_release() {
     let Some(previous) = released() else { return };
     let mut nodes = three(&previous);
     publish(&nodes[0], 0..20, |n| format!("r/{n:03}"), true);
-    for (said, format) in [("older release", 1.0), ("older release", 1.0), ("finish-upgrade", 2.0)] {
+    for (said, format) in [("runs an older release", 2.0), ("runs an older release", 2.0), ("finish-upgrade", 3.0)] {
         let node = nodes.remove(0).stop().restart();
         nodes.push(node);
         until_served(&nodes);
-        let shown = cluster(&nodes[2], &[]).1;
-        assert!(shown.contains(said), "{shown}");
-        assert_eq!(
-            (cluster(&nodes[2], &["finish-upgrade"]).0, nodes[2].metric("bifro_data_format")),
-            (format > 1.0, format)
-        );
+        until_upgrade_says(&nodes[2], said);
+        // Release 0.4 takes all nodes for its own.
+        for node in [&nodes[2], &nodes[0]] {
+            let is_finished = cluster(node, &["finish-upgrade"]).0;
+            assert_eq!((is_finished, nodes[2].metric("bifro_data_format")), (format > 2.0, format));
+        }
     }
     for node in &nodes {
-        node.wait_for_metric("bifro_ranges_unconverted", |ranges| ranges == 0.0);
+        until_finished(node);
         assert_retained(node, 20);
     }
+    assert_refuses(&nodes[0], &previous);
+    let refused = nodes.remove(0).stop().begin_as(&previous);
+    refused.wait_for_log("the refusal", |line| line.contains("has format 3"));
+}
+
+fn until_upgrade_says(node: &Broker, wanted: &str) {
+    Api::of(node).until("GET /ranges", &json!({}), |page| page["upgrade"].to_string().contains(wanted));
+}
+
+fn until_finished(node: &Broker) {
+    Api::of(node).until("GET /ranges", &json!({}), |page| page["upgrade"].is_null());
+}
+
+/// A new node with this program cannot join, and both sides say why.
+fn assert_refuses(member: &Broker, program: &Path) {
+    let newcomer = release::begin(program, free_address(), member.address("cluster"));
+    member.wait_for_log("the refusal", |line| line.contains("only until the cluster's upgrade is finished"));
+    newcomer.wait_for_log("the refusal", |line| line.contains("no protocol version in common"));
+}
+
+#[test]
+fn a_cluster_that_began_with_this_release_has_nothing_to_finish() {
+    let Some(previous) = released() else { return };
+    let nodes = three(&binaries().join("bifro-uring"));
+    nodes.iter().for_each(until_finished);
+    assert_refuses(&nodes[2], &previous);
+}
+
+#[test]
+fn a_node_that_went_back_holds_up_the_finish_even_while_it_is_stopped() {
+    let Some(previous) = released() else { return };
+    let restart_all = |nodes: Vec<Broker>| Vec::from_iter(nodes.into_iter().map(|node| node.stop().restart()));
+    let mut nodes = restart_all(three(&previous));
+    until_upgrade_says(&nodes[0], "finish-upgrade");
+    let older = nodes.remove(2).stop().restart_as(&previous);
+    let name = id(&older);
+    until_upgrade_says(&nodes[0], &format!("{name} runs an older release"));
+
+    let stopped = older.stop();
+    let mut nodes = restart_all(nodes);
+    for node in &nodes {
+        let (is_finished, said) = cluster(node, &["finish-upgrade"]);
+        assert!(!is_finished && said.contains(&format!("{name} is down, and last ran an older release")), "{said}");
+    }
+
+    let stopped = stopped.restart().stop();
+    until_upgrade_says(&nodes[0], "finish-upgrade");
+    assert!(cluster(&nodes[0], &["finish-upgrade"]).1.contains("Repeat this when it is back"));
+    nodes.push(stopped.restart());
+    until_served(&nodes);
+    assert!(cluster(&nodes[0], &["finish-upgrade"]).0);
+    nodes.iter().for_each(until_finished);
 }

@@ -256,7 +256,9 @@ mod tests {
             include_str!("../../durable.toml"),
             include_str!("../../devices.toml"),
             include_str!("../../public.toml"),
+            include_str!("../../nats.toml"),
             include_str!("../../scaling.toml"),
+            include_str!("../../topics.toml"),
             include_str!("../../storm.toml"),
         ];
         let others = others.map(|text| toml::from_str::<Config>(text).expect("valid"));

@@ -1,4 +1,5 @@
-//! Brokers that a name describes in full: `NODESxSHARDS`, `old:NODESxSHARDS`, `flashmq` and `mosquitto`.
+//! Brokers that a name describes in full: `NODESxSHARDS`, `old:NODESxSHARDS`, `nats:NODES`, `nats-sync:NODES`,
+//! `flashmq` and `mosquitto`.
 
 use super::{Broker, Config};
 use std::net::TcpListener;
@@ -38,6 +39,14 @@ tls = { certificate = "cert.pem", key = "key.pem" }
 /// With its default limits, FlashMQ drops messages for a busy member of a group.
 const FLASHMQ_LIMITS: &str = "max_qos_msg_pending_per_client 65535\nmax_qos_bytes_pending_per_client 100000000\n";
 
+/// By default, NATS syncs every two minutes. Each QoS 1 subscription is a consumer, of which it allows 1,000.
+const NATS: &str = r#"
+server_name: n{node}
+listen: 127.0.0.1:-1
+mqtt { listen: 127.0.0.1:{port}, js_api_timeout: "30s" }
+jetstream { store_dir: "{dir}/data", sync_interval: {sync}, limits { default_max_consumers: -1 } }
+"#;
+
 /// A setup of bifro-uring.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Shape {
@@ -67,9 +76,12 @@ impl Config {
             free.nth(usize::from(count) - 1).map(|_| first).ok_or(format!("the setups need over {BLOCK_PORTS} ports"))
         };
         for name in &self.setups {
-            let mut broker = match Shape::parse(name) {
-                Some(shape) => self.nodes_of(shape, old, &mut take)?,
-                None => other_broker(name)?,
+            let nodes = name.split_once(':').and_then(|(kind, nodes)| Some((kind, nodes.parse().ok()?)));
+            let mut broker = match (Shape::parse(name), nodes) {
+                (Some(shape), _) => self.nodes_of(shape, old, &mut take)?,
+                (None, Some(("nats", nodes))) => nats(nodes, "\"2m\"", &mut take)?,
+                (None, Some(("nats-sync", nodes))) => nats(nodes, "always", &mut take)?,
+                (None, _) => other_broker(name)?,
             };
             broker.name.clone_from(name);
             broker.port = take(broker.nodes().end)?;
@@ -130,12 +142,27 @@ impl Config {
     }
 }
 
+fn nats(nodes: NonZeroU8, sync: &str, take: &mut impl FnMut(u16) -> Result<u16, String>) -> Result<Broker, String> {
+    let mut config = NATS.replace("{sync}", sync);
+    let cluster_ports: Vec<_> = (0..nodes.get()).map(|_| take(1)).collect::<Result<_, _>>()?;
+    if nodes.get() > 1 {
+        let routes: Vec<_> = cluster_ports.iter().map(|port| format!("nats://127.0.0.1:{port}")).collect();
+        config += &format!("cluster {{ name: bench, listen: 127.0.0.1:{{cluster_port}}, routes: {routes:?} }}\n");
+    }
+    let command = ["nats-server", "--config", "{config}"].map(Into::into).into();
+    Ok(Broker { command, nodes: Some(nodes), optional: true, config, cluster_ports, ..Broker::default() })
+}
+
 /// FlashMQ or mosquitto, as in the main comparison.
 fn other_broker(name: &str) -> Result<Broker, String> {
     let limits = match name {
         "flashmq" => FLASHMQ_LIMITS,
         "mosquitto" => "",
-        _ => return Err(format!("{name} is no setup: use NODESxSHARDS, old:NODESxSHARDS, flashmq or mosquitto")),
+        _ => {
+            return Err(format!(
+                "{name} is no setup: use NODESxSHARDS, old:NODESxSHARDS, nats:NODES, nats-sync:NODES, flashmq or mosquitto"
+            ));
+        }
     };
     let main: Config = toml::from_str(include_str!("../../compare.toml")).expect("a test reads it");
     let broker = main.brokers.into_iter().find(|broker| broker.name == name).expect("a test finds both");

@@ -157,6 +157,7 @@ impl Crew {
             Activity::Idle => return Ok(()),
             Activity::Commands => (None, true),
             Activity::Telemetry | Activity::Wake => (Some("dev/+/tele/#"), false),
+            Activity::State if self.site.options.topics > 1 => (Some("dev/+/state/+"), true),
             Activity::State | Activity::Boot | Activity::Storm => (Some("dev/+/state"), true),
             Activity::Request => (Some("ask/#"), true),
         };
@@ -239,6 +240,10 @@ impl Crew {
         let topic = |end| self.topic(number, end);
         match (self.site.options.activity, &mut device.line) {
             (Activity::Telemetry, Some(line)) => line.publish(&topic("tele/power"), number, turn, false).await?,
+            (Activity::State, Some(line)) if self.site.options.topics > 1 => {
+                let topic = self.topic(number, &format!("state/{}", turn % self.site.options.topics));
+                line.publish(&topic, number, turn, true).await?;
+            }
             (Activity::State, Some(line)) => line.publish(&topic("state"), number, turn, true).await?,
             (Activity::Request, Some(line)) => self.request(line, number, 2 * turn).await?,
             (Activity::Commands, _) => {

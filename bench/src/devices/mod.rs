@@ -151,7 +151,7 @@ impl Run<'_> {
         self.report.findings = ledger.findings();
         self.report.lost = ledger.accounts().map(|account| account.missing()).sum();
         let retains = matches!(options.activity, Activity::State | Activity::Boot | Activity::Storm);
-        if retains && self.report.is_good() && self.report.lost + self.site.failures() == 0 {
+        if retains && options.topics == 1 && self.report.is_good() && self.report.lost + self.site.failures() == 0 {
             self.begin(Step::Audit);
             if !self.wait(|| *self.site.working() == 0) {
                 self.report.failures.push("the newest message of a device is not its retained value".into());

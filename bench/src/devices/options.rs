@@ -40,6 +40,9 @@ pub struct DevicesOptions {
     /// Operations under way at once.
     #[arg(long, default_value_t = 1000, value_parser = value_parser!(u32).range(1..=60_000))]
     pub busy: u32,
+    /// The retained topics of each device in `state`. It sets one after the other.
+    #[arg(long, default_value_t = 1, value_parser = value_parser!(u64).range(1..))]
+    pub topics: u64,
     /// Measures this many operations of each device, instead of --duration. Each waits until its messages have arrived.
     #[arg(long, value_parser = value_parser!(u64).range(1..))]
     pub turns: Option<u64>,

@@ -19,6 +19,7 @@ pub(super) enum Group {
     Qos0,
     Qos1,
     Qos2,
+    Retained,
     Shared,
     Broadcasts,
     Wills,
@@ -32,12 +33,13 @@ impl Group {
     pub(super) const ALL: [Self; 4] = [Self::BystandersQos0, Self::BystandersQos1, Self::Commands, Self::Telemetry];
 
     /// The groups that `--maintenance` adds.
-    pub(super) const ADDED: [Self; 8] = [
+    pub(super) const ADDED: [Self; 9] = [
         Self::Connect,
         Self::Subscribe,
         Self::Qos0,
         Self::Qos1,
         Self::Qos2,
+        Self::Retained,
         Self::Shared,
         Self::Broadcasts,
         Self::Wills,
@@ -57,6 +59,7 @@ impl Group {
             Self::Qos0 => "QoS 0",
             Self::Qos1 => "QoS 1",
             Self::Qos2 => "QoS 2",
+            Self::Retained => "retained, QoS 1",
             Self::Shared => "shared, QoS 2",
             Self::Broadcasts => "broadcasts",
             Self::Wills => "wills",

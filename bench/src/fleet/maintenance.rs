@@ -8,6 +8,9 @@ use std::fmt::{self, Display, Formatter};
 /// What these clients have noticed.
 #[derive(Debug, Default, Serialize)]
 pub(super) struct Maintenance {
+    /// Otherwise it is only shown.
+    #[serde(skip)]
+    pub(super) is_judged: bool,
     pub(super) wait_max_s: f64,
     pub(super) disconnects: u64,
     /// Each event, with the packets that were due from its start until the next event.
@@ -18,7 +21,8 @@ pub(super) struct Maintenance {
 
 impl Maintenance {
     pub(super) fn is_good(&self) -> bool {
-        self.disconnects == 0 && self.groups.values().all(|noticed| noticed.checked > 0 && self.allows(noticed))
+        !self.is_judged
+            || self.disconnects == 0 && self.groups.values().all(|noticed| noticed.checked > 0 && self.allows(noticed))
     }
 
     fn allows(&self, noticed: &Noticed) -> bool {
@@ -57,8 +61,14 @@ mod tests {
     #[test]
     fn whatever_a_client_notices_fails_the_run() {
         let is_good = |noticed, disconnects| {
-            Maintenance { wait_max_s: 0.5, disconnects, events: Vec::new(), groups: [(Group::Qos0, noticed)].into() }
-                .is_good()
+            Maintenance {
+                is_judged: true,
+                wait_max_s: 0.5,
+                disconnects,
+                events: Vec::new(),
+                groups: [(Group::Qos0, noticed)].into(),
+            }
+            .is_good()
         };
         let good = Noticed { checked: 9, longest_wait_s: 0.5, ..Noticed::default() };
         assert!(is_good(good, 0) && !is_good(good, 1));

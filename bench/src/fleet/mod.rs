@@ -3,6 +3,9 @@
 //! One thread makes the sessions, keeps the traffic going, and goes through the events. Another program, the driver,
 //! makes each event happen, so nothing here knows how nodes are run.
 
+mod bulk;
+mod events;
+mod figures;
 mod ledger;
 mod maintenance;
 mod options;
@@ -11,27 +14,29 @@ mod report;
 mod sessions;
 mod traffic;
 
-pub use options::{Effect, Event, EventError, FleetOptions};
+pub use figures::Expectation;
+pub use options::{Bulk, Effect, Event, EventError, FleetOptions};
 pub use report::FleetReport;
 
 use crate::check::Findings;
 use crate::connect::ConnectError;
 use crate::proc::{self, Usage};
 use crate::report::Report;
-use ledger::Group;
+use bulk::BulkClients;
+use figures::Figure;
+use ledger::{Group, Noticed};
 use maintenance::Maintenance;
-use report::{Course, HEADING, LONG_SILENCE, Row, Waits};
+use report::{Course, HEADING, Row};
+use std::cell::Cell;
 use std::io;
-use std::process::{Child, Command, ExitStatus, Stdio};
+use std::process::ExitStatus;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 use traffic::{MEMBERS, Traffic, member_session};
 
 /// How often a condition is looked at.
 const POLL: Duration = Duration::from_millis(50);
-
-/// The cluster has recovered when no message has waited this long.
-const OVERDUE: Duration = Duration::from_secs(1);
 
 /// How long the end of a run waits for the packets of `--maintenance`. Later ones count as lost.
 const LOST_AFTER_S: u32 = 10;
@@ -57,7 +62,7 @@ pub enum FleetError {
     #[error("{0} clients could not connect")]
     Unconnected(usize),
     /// An event needs a driver.
-    #[error("events other than wait need --driver")]
+    #[error("events that act on nodes need --driver")]
     NoDriver,
     /// The driver could not be run.
     #[error("the driver cannot be run: {0}")]
@@ -65,6 +70,23 @@ pub enum FleetError {
     /// The driver reported a failure.
     #[error("the driver failed: {0}")]
     DriverFailed(ExitStatus),
+    /// The publisher of a broadcast or a load has failed.
+    #[error("the publisher failed: {0}")]
+    Publisher(ConnectError),
+    /// It got no answer.
+    #[error("no PUBACK came within --patience")]
+    Unanswered,
+    /// Its message was refused.
+    #[error("PUBACK with code {0:#x}")]
+    Refused(u8),
+    /// A broadcast has not arrived whole in time.
+    #[error("{missing} receivers lack the broadcast, and {damaged} copies were damaged")]
+    Broadcast {
+        /// Receivers without an intact copy.
+        missing: usize,
+        /// Copies with wrong bytes.
+        damaged: u32,
+    },
 }
 
 /// Runs the benchmark. `say` gets the text of the result as it becomes known, except for [`FleetReport::checks`].
@@ -72,28 +94,44 @@ pub enum FleetError {
 /// # Errors
 /// If the fleet cannot be made or connected.
 pub fn run(options: FleetOptions, say: &dyn Fn(&str)) -> Result<FleetReport, FleetError> {
-    if options.driver.is_none() && options.events.iter().any(|event| !matches!(event.effect, Effect::Wait(_))) {
+    if options.driver.is_none()
+        && options.events.iter().any(|event| !matches!(event.effect, Effect::Wait(_) | Effect::Bulk(_)))
+    {
         return Err(FleetError::NoDriver);
     }
     crate::proc::raise_descriptor_limit();
-    let builder = monoio::RuntimeBuilder::<monoio::FusionDriver>::new().with_entries(4096).enable_timer();
     let options = Rc::new(options);
-    builder.build().map_err(FleetError::Runtime)?.block_on(async {
+    block_on(async {
         let cost = sessions::make_devices(&options).await?;
         say(&cost.to_string());
         sessions::make(&options, 0..MEMBERS, member_session).await?;
-        let run = Run { traffic: Rc::new(Traffic::new(&options)), options };
+        let run = Run {
+            traffic: Rc::new(Traffic::new(&options)),
+            bulk: BulkClients::prepare(&options).await?,
+            options,
+            reported_disconnects: Cell::default(),
+        };
         run.traffic.connect();
-        if !run.until(run.options.patience, || run.traffic.unconnected() == 0).await {
-            return Err(FleetError::Unconnected(run.traffic.unconnected()));
+        let unconnected = || run.traffic.unconnected() + run.bulk.unconnected();
+        if !run.until(run.options.patience, || unconnected() == 0).await {
+            return Err(FleetError::Unconnected(unconnected()));
         }
         Ok(FleetReport { cost, ..run.measure(say).await })
-    })
+    })?
+}
+
+/// Runs a future on this thread.
+fn block_on<T>(future: impl Future<Output = T>) -> Result<T, FleetError> {
+    let builder = monoio::RuntimeBuilder::<monoio::FusionDriver>::new().with_entries(4096).enable_timer();
+    Ok(builder.build().map_err(FleetError::Runtime)?.block_on(future))
 }
 
 struct Run {
+    bulk: Arc<BulkClients>,
     options: Rc<FleetOptions>,
     traffic: Rc<Traffic>,
+    /// The unplanned disconnects that earlier events have counted.
+    reported_disconnects: Cell<u64>,
 }
 
 impl Run {
@@ -104,8 +142,14 @@ impl Run {
         let before = self.usage();
         self.traffic.start();
         let calm = Event { name: "no event".to_owned(), effect: Effect::Wait(self.options.watch) };
+        let mut calm_bytes = None;
         for event in std::iter::once(&calm).chain(&self.options.events) {
-            let (row, outcome) = self.watch(event).await;
+            let (mut row, outcome) = self.watch(event).await;
+            if matches!(event.effect, Effect::Wait(_)) {
+                calm_bytes.clone_from(&row.bytes);
+            } else if let Some((bytes, calm)) = row.bytes.as_ref().zip(calm_bytes.as_ref()) {
+                row.figures.extend(bytes.added(calm));
+            }
             if report.events.is_empty() {
                 report.calm = self.rates_since_start(before);
             }
@@ -125,9 +169,11 @@ impl Run {
             is_quiet && ledger.tally(group).lost == 0
         };
         self.until(self.options.patience, || Group::ALL.into_iter().all(has_arrived)).await;
-        if self.options.maintenance {
+        if self.options.has_all_kinds() {
             report.maintenance = Some(self.check_maintenance(&report.events).await);
         }
+        self.add_waits(&mut report.events);
+        report.targets = self.options.expectations.iter().map(|it| it.judge(&report.events)).collect();
         report.groups = Group::ALL.map(|group| self.course(group, end)).into();
         report.strays = self.traffic.strays.get();
         if !report.is_good() {
@@ -143,10 +189,30 @@ impl Run {
         let start = |nth: usize| rows.get(nth).map_or(Duration::MAX, |row| Duration::from_secs_f64(row.at_s));
         let event = |nth: usize| (rows[nth].event.clone(), traffic.noticed(&(start(nth)..start(nth + 1))));
         Maintenance {
+            is_judged: self.options.maintenance,
             wait_max_s: f64::from(self.options.wait_max) / 1e3,
             disconnects: traffic.unplanned_disconnects.get(),
             events: (0..rows.len()).map(event).collect(),
             groups: traffic.noticed(&always),
+        }
+    }
+
+    /// Adds the figures that are known only when all packets have had their time.
+    fn add_waits(&self, rows: &mut [Row]) {
+        let longest = |groups: &[Noticed]| groups.iter().map(|it| it.longest_wait_s).fold(0.0, f64::max);
+        let mut end = Duration::MAX;
+        for row in rows.iter_mut().rev() {
+            let [begin, done] = [row.at_s, row.at_s + row.took_s].map(Duration::from_secs_f64);
+            // The end of the driver is noticed up to one poll late.
+            let [all, later] = [begin, done.saturating_sub(POLL).max(begin)]
+                .map(|from| Vec::from_iter(self.traffic.noticed(&(from..end)).into_values()));
+            row.figures.extend([
+                (Figure::WaitS, longest(&all)),
+                (Figure::LaterWaitS, longest(&later)),
+                (Figure::Refused, all.iter().map(|it| it.refused as f64).sum()),
+                (Figure::Lost, all.iter().map(|it| it.lost as f64).sum()),
+            ]);
+            end = begin;
         }
     }
 
@@ -169,88 +235,6 @@ impl Run {
             },
             ..Report::default()
         }
-    }
-
-    /// Makes `event` happen, and watches until the cluster has recovered.
-    async fn watch(&self, event: &Event) -> (Row, Result<(), FleetError>) {
-        let traffic = &self.traffic;
-        if let Effect::Down(nodes) = &event.effect {
-            traffic.down.borrow_mut().extend(nodes);
-            self.until(self.options.patience, || !traffic.has_visit(|node| nodes.contains(&node))).await;
-            traffic.follow_nodes();
-        }
-        traffic.lag.take();
-        traffic.disconnects.take();
-        let (begin, stranded) = (traffic.now(), traffic.stranded());
-        let (outcome, seconds) = match event.effect {
-            Effect::Wait(seconds) => (Ok(()), seconds),
-            Effect::Fault(_) => (self.drive(&event.name, Stdio::inherit()).await.map(drop), self.options.fault),
-            Effect::Down(_) | Effect::Up(_) => {
-                (self.drive(&event.name, Stdio::inherit()).await.map(drop), self.options.watch)
-            }
-        };
-        let took = traffic.now() - begin;
-        if let Effect::Up(nodes) = &event.effect {
-            traffic.down.borrow_mut().retain(|node| !nodes.contains(node));
-            traffic.follow_nodes();
-        }
-        self.until(seconds, || outcome.is_err()).await;
-        let is_served = |group| traffic.ledger.borrow().longest_wait(group, traffic.now()) < OVERDUE;
-        // A fault lasts until the next event, so patience would make it longer.
-        let is_fault = matches!(event.effect, Effect::Fault(_));
-        let patience = if is_fault { 0 } else { self.options.patience };
-        let has_recovered = self.until(patience, || Group::ALL.into_iter().all(is_served)).await;
-        let elections = self.count_elections().await;
-        let (ledger, window) = (traffic.ledger.borrow(), begin..traffic.now());
-        let silence = |group, is_stranded| {
-            ledger.silence(group, &window, |flow| stranded[flow] == is_stranded).map(|time| time.as_secs_f64())
-        };
-        let settled = begin + Duration::from_secs(self.options.settle.into())..window.end;
-        let waits = |group| Waits {
-            group,
-            silences_s: ledger.silences(group, &window, LONG_SILENCE).iter().map(Duration::as_secs_f64).collect(),
-            p99_ms: ledger.p99(group, &settled).map(|wait| wait.as_secs_f64() * 1e3),
-        };
-        let row = Row {
-            event: event.name.clone(),
-            at_s: begin.as_secs_f64(),
-            took_s: took.as_secs_f64(),
-            bystanders_qos0_s: silence(Group::BystandersQos0, false),
-            bystanders_qos1_s: silence(Group::BystandersQos1, false),
-            commands_s: silence(Group::Commands, false),
-            telemetry_s: silence(Group::Telemetry, false),
-            stranded_commands_s: silence(Group::Commands, true),
-            stranded_telemetry_s: silence(Group::Telemetry, true),
-            disconnects: traffic.disconnects.get(),
-            elections,
-            generator_lag_s: traffic.lag.get().as_secs_f64(),
-            has_recovered,
-            waits: if is_fault { Group::ALL.map(waits).into() } else { Vec::new() },
-        };
-        (row, outcome)
-    }
-
-    /// Runs the driver to its end. Only the driver knows how long an event may take, so it must bound its own time.
-    async fn drive(&self, event: &str, stdout: Stdio) -> Result<Child, FleetError> {
-        let mut command = Command::new(self.options.driver.as_ref().ok_or(FleetError::NoDriver)?);
-        command.args(event.split([':', ','])).stdin(Stdio::null()).stdout(stdout);
-        let mut driver = command.spawn().map_err(FleetError::Driver)?;
-        loop {
-            match driver.try_wait().map_err(FleetError::Driver)? {
-                Some(status) if status.success() => return Ok(driver),
-                Some(status) => return Err(FleetError::DriverFailed(status)),
-                None => self.pause().await,
-            }
-        }
-    }
-
-    /// The most elections that a range has had since the last call. None if that is not wanted, or the driver fails.
-    async fn count_elections(&self) -> Option<u64> {
-        if !self.options.elections {
-            return None;
-        }
-        let output = self.drive("elections", Stdio::piped()).await.ok()?.wait_with_output().ok()?;
-        str::from_utf8(&output.stdout).ok()?.trim().parse().ok()
     }
 
     /// Waits for at most `seconds`. Returns whether `is_done` became true.

@@ -1,9 +1,13 @@
 //! The command line of `fleet`, and its events.
 
+use super::figures::Expectation;
 use clap::{Args, value_parser};
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::str::FromStr;
+
+/// The largest broadcast. It fits the default of `payload_bytes_max`.
+pub(super) const BROADCAST_MB_MAX: usize = 15;
 
 /// `fleet`.
 #[derive(Args, Clone, Debug)]
@@ -35,13 +39,28 @@ pub struct FleetOptions {
     /// Further seconds to wait while messages are overdue, and for a session or connection at the start.
     #[arg(long, default_value_t = 120)]
     pub patience: u32,
-    /// Adds all QoS levels, MQTT 3.1.1, wills and new subscriptions. The run fails if a client of a node in service
-    /// sees a loss, a duplicate, an inversion, a refusal, a disconnect or a long wait.
+    /// Adds all QoS levels, MQTT 3.1.1, retained messages, wills and new subscriptions. The run fails if a client of a
+    /// node in service sees a loss, a duplicate, an inversion, a refusal, a disconnect or a long wait.
     #[arg(long)]
     pub maintenance: bool,
     /// The longest wait that --maintenance allows, in milliseconds.
     #[arg(long, default_value_t = 500, requires = "maintenance")]
     pub wait_max: u32,
+    /// Adds the traffic of --maintenance without its verdict, and gives the devices wills.
+    #[arg(long)]
+    pub all_kinds: bool,
+    /// Further persistent sessions that stay connected, and get the event `broadcast`.
+    #[arg(long, default_value_t = 0)]
+    pub receivers: u32,
+    /// The same, but they connect only for the event `collect`.
+    #[arg(long, default_value_t = 0)]
+    pub absent: u32,
+    /// Further subscriptions, of clean sessions on the last node.
+    #[arg(long, default_value_t = 0)]
+    pub subscriptions: u32,
+    /// The run fails unless all events of a kind keep this bound, as in `kill:wait_s<=2`.
+    #[arg(long = "expect")]
+    pub expectations: Vec<Expectation>,
     /// Program that makes an event happen. For `kill:2,3` it is run with `kill 2 3`.
     #[arg(long)]
     pub driver: Option<PathBuf>,
@@ -49,16 +68,28 @@ pub struct FleetOptions {
     /// range has had since it was last asked.
     #[arg(long, requires = "driver")]
     pub elections: bool,
+    /// Runs the driver with `counters` around each event. It prints the bandwidth and the bytes so far, as in
+    /// `{"mbit_per_s": 100, "nodes": [{"sent": 0, "received": 0, "written": 0}]}`.
+    #[arg(long, requires = "driver")]
+    pub counters: bool,
     /// Writes the result as JSON.
     #[arg(long)]
     pub json: Option<PathBuf>,
     /// Writes the result as a self-contained page with plots.
     #[arg(long)]
     pub html: Option<PathBuf>,
-    /// kill, freeze, cut, stop, drain, start, thaw, heal, join or front, with nodes (`kill:2,3`); `balance`;
-    /// `wait:SECONDS`; sick, flap or cure, with a fault that the driver knows and a node (`sick:loss=40:3`); `overload`
-    /// and `cure:overload`.
+    /// kill, freeze, cut, stop, drain, start, thaw, heal, join, front, catch-up or fill, with nodes (`kill:2,3`);
+    /// `balance`; `wait:SECONDS`; sick, flap or cure, with a fault that the driver knows and a node (`sick:loss=40:3`);
+    /// `overload` and `cure:overload`; pause or suspend, with seconds and a node (`pause:5:3`); `bandwidth:MBIT`;
+    /// `broadcast:MB`; `collect:SESSIONS`; `load:MB`; `checkpoints`.
     pub events: Vec<Event>,
+}
+
+impl FleetOptions {
+    /// Whether there are residents and visitors.
+    pub(super) const fn has_all_kinds(&self) -> bool {
+        self.maintenance || self.all_kinds
+    }
 }
 
 /// What an event means for the clients.
@@ -72,6 +103,21 @@ pub enum Effect {
     Fault(Vec<usize>),
     /// Nothing happens for so many seconds.
     Wait(u32),
+    /// These nodes stand still for a while. Their clients wait for them.
+    Pause(Vec<usize>),
+    /// Other clients move many bytes.
+    Bulk(Bulk),
+}
+
+/// An event that the generator makes itself.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Bulk {
+    /// One message of so many MB goes to all receivers.
+    Broadcast(usize),
+    /// So many absent receivers connect, and must get the last broadcast.
+    Collect(u32),
+    /// So many MB are stored for sessions that never connect.
+    Load(usize),
 }
 
 /// Something that happens to the cluster.
@@ -92,6 +138,9 @@ pub enum EventError {
     /// It harms node 1.
     #[error("node 1 has the bystanders, and must stay in service")]
     FirstNode,
+    /// The broadcast is empty or too large.
+    #[error("a broadcast has 1 to {BROADCAST_MB_MAX} MB")]
+    BroadcastSize,
 }
 
 impl FromStr for Event {
@@ -99,21 +148,30 @@ impl FromStr for Event {
 
     fn from_str(name: &str) -> Result<Self, EventError> {
         let (verb, numbers) = name.split_once(':').unwrap_or((name, ""));
-        let names_fault = matches!(verb, "sick" | "flap" | "cure");
-        let numbers = if names_fault { numbers.split_once(':').map_or("", |(_, nodes)| nodes) } else { numbers };
+        let has_argument = matches!(verb, "sick" | "flap" | "cure" | "pause" | "suspend");
+        let numbers = if has_argument { numbers.split_once(':').map_or("", |(_, nodes)| nodes) } else { numbers };
         let nodes = || -> Result<Vec<usize>, EventError> {
             let node = |text: &str| text.parse().ok().filter(|node| *node > 0).ok_or(EventError::Malformed);
             numbers.split(',').map(node).collect()
         };
+        let number = numbers.parse::<u32>().map_err(|_| EventError::Malformed);
         let effect = match verb {
             "kill" | "freeze" | "cut" | "stop" | "drain" => Effect::Down(nodes()?),
-            "start" | "thaw" | "heal" | "join" | "front" => Effect::Up(nodes()?),
-            "balance" if verb == name => Effect::Up(Vec::new()),
+            "start" | "thaw" | "heal" | "join" | "front" | "catch-up" | "fill" => Effect::Up(nodes()?),
+            "balance" | "checkpoints" if verb == name => Effect::Up(Vec::new()),
             "sick" | "flap" => Effect::Fault(nodes()?),
             "overload" if verb == name => Effect::Fault(Vec::new()),
             "cure" if name == "cure:overload" => Effect::Up(Vec::new()),
             "cure" => Effect::Up(nodes()?),
-            "wait" => Effect::Wait(numbers.parse().map_err(|_| EventError::Malformed)?),
+            "wait" => Effect::Wait(number?),
+            "pause" | "suspend" => Effect::Pause(nodes()?),
+            "bandwidth" if number.is_ok() => Effect::Up(Vec::new()),
+            "broadcast" => match number? as usize {
+                mb @ 1..=BROADCAST_MB_MAX => Effect::Bulk(Bulk::Broadcast(mb)),
+                _ => return Err(EventError::BroadcastSize),
+            },
+            "collect" => Effect::Bulk(Bulk::Collect(number?)),
+            "load" => Effect::Bulk(Bulk::Load(number? as usize)),
             _ => return Err(EventError::Malformed),
         };
         if matches!(&effect, Effect::Down(nodes) | Effect::Fault(nodes) if nodes.contains(&1)) {
@@ -136,7 +194,9 @@ mod tests {
         assert_eq!(effect("cut:2,1"), Err(EventError::FirstNode));
         assert_eq!(effect("flap:loss=40:3"), Ok(Effect::Fault(vec![3])));
         assert_eq!(effect("sick:spin:1"), Err(EventError::FirstNode));
-        for name in ["sick:3", "cure:spin", "kill", "kill:0", "kill:2,", "balance:2", "wait", "melt:2"] {
+        assert_eq!(effect("suspend:5:1"), Ok(Effect::Pause(vec![1])));
+        assert_eq!(effect("broadcast:16"), Err(EventError::BroadcastSize));
+        for name in ["pause:3", "sick:3", "cure:spin", "kill", "kill:0", "kill:2,", "balance:2", "wait", "melt:2"] {
             assert_eq!(effect(name), Err(EventError::Malformed), "{name}");
         }
     }

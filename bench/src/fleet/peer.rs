@@ -1,13 +1,15 @@
 //! One connected client of the fleet: it publishes, receives, and connects again when its connection ends.
 
-use super::sessions::{RETRY_AFTER, connect};
-use super::traffic::Traffic;
+use super::sessions::{RETRY_AFTER, connect_with_will};
+use super::traffic::{Traffic, WILL_TOPIC};
 use crate::connect::Accepted;
 use crate::frames::{Identity, Stamp, next_frame, packet_id, split_publish};
 use crate::transport::{Connection, ReadHalf, WriteHalf};
 use crate::wake::Wake;
 use bifro_core::client::Version;
 use bifro_core::message::QoS;
+use bifro_mqtt::packet::Will;
+use bifro_mqtt::property::Properties;
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::io;
@@ -17,7 +19,8 @@ use std::time::Duration;
 /// Room for one read. Small, because thousands of devices each have it.
 const READ_BYTES: usize = 2048;
 
-const PUBACK: u8 = 0x40;
+const RETAIN: u8 = 1;
+pub(super) const PUBACK: u8 = 0x40;
 const PUBREC: u8 = 0x50;
 const PUBREL: u8 = 0x62;
 const PUBCOMP: u8 = 0x70;
@@ -33,6 +36,8 @@ pub(super) enum Role {
     Clean(Vec<String>),
     /// Subscribes to these filters with QoS 2, on node 1.
     Resident { clean: bool, filters: Vec<String> },
+    /// Has a clean session with these filters, which no message matches. It uses only this node.
+    Idler { node: usize, filters: Vec<String> },
     /// Connects only for its visits.
     Visitor,
 }
@@ -114,17 +119,25 @@ impl Peer {
     /// Stays connected for ever. `number` spreads the devices over the nodes.
     pub(super) async fn run(&self, traffic: &Traffic, number: usize) {
         let (clean, mut filters, qos) = match &self.role {
-            Role::Clean(filters) => (true, filters.as_slice(), QoS::AtLeastOnce),
+            Role::Clean(filters) | Role::Idler { filters, .. } => (true, filters.as_slice(), QoS::AtLeastOnce),
             Role::Resident { clean, filters } => (*clean, filters.as_slice(), QoS::ExactlyOnce),
             Role::Device | Role::Member => (false, [].as_slice(), QoS::AtLeastOnce),
             Role::Visitor => return,
         };
         let client_id = self.client_id.clone();
         let identity = Identity { version: self.version, client_id, clean, keep_alive_s: 0, credentials: None };
+        let (will, properties) = (traffic.will_of(number), Properties::new(&[]));
+        let will = will.as_deref().map(|payload| Will { topic: WILL_TOPIC, payload, qos, retain: false, properties });
         for turn in number.. {
-            let node = if matches!(self.role, Role::Device) { traffic.node_in_service(turn) } else { 1 };
-            if let Ok((stream, accepted)) = connect(traffic.address(node), number as u64, &identity, filters, qos).await
-            {
+            let node = match self.role {
+                Role::Device => traffic.node_in_service(turn),
+                Role::Idler { node, .. } => node,
+                _ => 1,
+            };
+            let (connecting, address) = (traffic.turn_to_connect(self).await, traffic.address(node));
+            let connected = connect_with_will(address, number as u64, &identity, will, filters, qos).await;
+            drop(connecting);
+            if let Ok((stream, accepted)) = connected {
                 self.node.set(Some(node));
                 if !clean {
                     filters = &[];
@@ -136,7 +149,7 @@ impl Peer {
                 self.must_leave.set(false);
                 self.acknowledgements.borrow_mut().clear();
                 self.in_flight.take().into_iter().for_each(|message| traffic.retry(message));
-                traffic.count_disconnect(node);
+                traffic.count_disconnect(self, node);
             }
             monoio::time::sleep(RETRY_AFTER).await;
         }
@@ -198,7 +211,10 @@ impl Peer {
         match first >> 4 {
             3 => {
                 let (id, payload) = split_publish(self.version, first, body)?;
-                traffic.arrive(self, Stamp::read(payload));
+                // A new subscription gets the retained message again.
+                if first & RETAIN == 0 {
+                    traffic.arrive(self, Stamp::read(payload));
+                }
                 if id != 0 {
                     self.answer(if first & 0b100 == 0 { PUBACK } else { PUBREC }, id.to_be_bytes());
                 }

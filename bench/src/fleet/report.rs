@@ -1,10 +1,12 @@
 //! The result of `fleet`: as text, and as a page with plots.
 
+use super::figures::{Figures, Span, Verdict, shown};
 use super::ledger::{Group, Tally};
 use super::maintenance::Maintenance;
 use crate::page;
 use crate::report::{Report, grouped};
 use serde::Serialize;
+use std::collections::BTreeSet;
 use std::fmt::{self, Display, Formatter};
 use std::time::Duration;
 
@@ -75,6 +77,10 @@ pub(super) struct Row {
     pub(super) has_recovered: bool,
     /// Empty unless the event is a fault.
     pub(super) waits: Vec<Waits>,
+    pub(super) figures: Figures,
+    /// `None` if bytes are not counted.
+    #[serde(skip)]
+    pub(super) bytes: Option<Span>,
 }
 
 /// How long the messages of one group waited during a fault.
@@ -112,6 +118,7 @@ impl Display for Row {
         let remark = if self.has_recovered { "" } else { "  still silent" };
         let elections = self.elections.map_or("-".to_owned(), |count| count.to_string());
         writeln!(f, "{:>13}{elections:>11}{:>9.2}{remark}", self.disconnects, self.generator_lag_s)?;
+        self.bytes.iter().try_for_each(|bytes| writeln!(f, "    {bytes}"))?;
         self.waits.iter().try_for_each(|waits| waits.fmt(f))
     }
 }
@@ -138,6 +145,7 @@ pub struct FleetReport {
     pub(super) strays: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) maintenance: Option<Maintenance>,
+    pub(super) targets: Vec<Verdict>,
     /// Why the events were broken off.
     pub(super) failure: Option<String>,
 }
@@ -151,6 +159,7 @@ impl FleetReport {
         };
         self.failure.is_none()
             && self.strays == 0
+            && self.targets.iter().all(|target| target.is_met)
             && self.groups.iter().all(is_good)
             && self.maintenance.as_ref().is_none_or(Maintenance::is_good)
     }
@@ -168,6 +177,10 @@ impl FleetReport {
             text += &line(group.name(), counts.map(|count| grouped(count as f64)));
         }
         text.extend(self.maintenance.as_ref().map(Maintenance::to_string));
+        if self.maintenance.is_some() {
+            text += &self.figures();
+        }
+        text.extend(self.targets.iter().map(Verdict::to_string));
         if self.strays > 0 {
             text += &format!("{} messages came to clients that they were not sent to\n", self.strays);
         }
@@ -175,6 +188,17 @@ impl FleetReport {
             text += &format!("{failure}\n");
         }
         text + if self.is_good() { "all checks passed\n" } else { "FAILED\n" }
+    }
+
+    /// A table with a column for each event.
+    fn figures(&self) -> String {
+        let line = |name: &dyn Display, cell: &dyn Fn(&Row) -> String| {
+            let cells = self.events.iter().map(|row| format!(" {:>1$}", cell(row), row.event.len().max(9)));
+            format!("{name:<17}{}\n", String::from_iter(cells))
+        };
+        let figures = BTreeSet::from_iter(self.events.iter().flat_map(|row| row.figures.keys()));
+        let lines = figures.into_iter().map(|figure| line(figure, &|row| shown(row.figures.get(figure).copied())));
+        format!("\n{}{}\n", line(&"figures", &|row| row.event.clone()), String::from_iter(lines))
     }
 
     /// A self-contained page: the tables, and each group's rate and silence over time.

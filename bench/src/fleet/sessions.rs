@@ -3,12 +3,13 @@
 use super::FleetError;
 use super::options::FleetOptions;
 use super::report::Cost;
-use crate::connect::{Accepted, ConnectError, handshake, open};
+use crate::connect::{Accepted, ConnectError, log_in, open, subscribe};
 use crate::frames::{Identity, put_disconnect};
 use crate::proc;
 use crate::transport::{Connection, Transport};
 use bifro_core::client::Version;
 use bifro_core::message::QoS;
+use bifro_mqtt::packet::Will;
 use std::cell::RefCell;
 use std::io;
 use std::net::SocketAddr;
@@ -55,9 +56,23 @@ pub(super) async fn connect(
     filters: &[String],
     qos: QoS,
 ) -> Result<(Connection, Accepted), ConnectError> {
+    connect_with_will(target, number, identity, None, filters, qos).await
+}
+
+pub(super) async fn connect_with_will(
+    target: SocketAddr,
+    number: u64,
+    identity: &Identity,
+    will: Option<Will<'_>>,
+    filters: &[String],
+    qos: QoS,
+) -> Result<(Connection, Accepted), ConnectError> {
     let attempt = async {
         let mut stream = open(&Transport::default(), target, number).await?;
-        let accepted = handshake(&mut stream, identity, filters, qos).await?;
+        let mut accepted = log_in(&mut stream, identity, will).await?;
+        if !filters.is_empty() {
+            subscribe(&mut stream, identity.version, filters, qos, &mut accepted.held).await?;
+        }
         Ok((stream, accepted))
     };
     monoio::time::timeout(ANSWER_WITHIN, attempt).await.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))?

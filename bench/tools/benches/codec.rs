@@ -93,6 +93,7 @@ fn fanout(criterion: &mut Criterion) {
         topic: "building/7/floor/3/room/12/temperature",
         properties: &[],
         payload: PAYLOAD,
+        blob: None,
         sender: &[],
         qos: QoS::AtLeastOnce,
         retain: false,

@@ -27,7 +27,7 @@ fn set(index: &mut FilterIndex<u32>, filter: &str, is_there: bool) {
 
 fn matches(index: &FilterIndex<u32>, topic: &str) -> usize {
     let mut count = 0;
-    Search::new(Root::new(1, TenantIdx(0)), topic).run(std::iter::repeat(index), |_| count += 1);
+    Search::new(Root::new(1, TenantIdx(0)), topic, index.shapes()).run(std::iter::repeat(index), |_, _| count += 1);
     count
 }
 

@@ -113,6 +113,7 @@ fn message(qos: QoS) -> Arc<Message> {
         topic: TOPIC,
         properties: &[],
         payload: PAYLOAD,
+        blob: None,
         sender: &[],
         qos,
         retain: false,

@@ -379,7 +379,8 @@ impl Founding {
     fn maybe_prepare(&mut self, now: Instant) {
         let Phase::Asking { not_before, propose_at } = self.phase else { return };
         let present = self.seats.present(self.me, now, self.config.freshness);
-        if !self.seats.contains_me() || !present.is_majority() {
+        let lacks_seed = self.config.waits_for_all && !self.waiting(now).missing.is_empty();
+        if !self.seats.contains_me() || !present.is_majority() || lacks_seed {
             self.phase = Phase::Asking { not_before, propose_at: None };
             return;
         }

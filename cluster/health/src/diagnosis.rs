@@ -3,8 +3,8 @@
 //! This also keeps a sick witness quiet, because all nodes look equally bad to it.
 
 use crate::limits::{
-    DELAY_CALM, DELAY_SLOW, FRESH_ROUNDS, GAPS, LOST, OUTLIER_FACTOR, PATIENCE_FACTORS, PAUSED_ROUNDS, SILENT_ROUNDS,
-    SILENT_ROUNDS_ALONE, SYNC_SLOW, UNSYNCED_ROUNDS,
+    DELAY_CALM, DELAY_SLOW, FRESH_ROUNDS, GAPS, LOST, OUTLIER_FACTOR, OUTLIER_ROUNDS, PATIENCE_FACTORS, PAUSED_ROUNDS,
+    SILENT_ROUNDS, SILENT_ROUNDS_ALONE, SYNC_SLOW, UNSYNCED_ROUNDS,
 };
 use crate::message::Pulse;
 use crate::probes::Evidence;
@@ -99,13 +99,21 @@ pub(crate) fn of_own_links(history: &History, others: impl Iterator<Item = Pulse
     (held_up.min(history.unsynced.count_ones()) >= UNSYNCED_ROUNDS).then_some(Cause::BrokenLinks)
 }
 
+/// Whether the traffic of this node fills its network. Its own probes then wait in the same queue as those of its
+/// witnesses, whichever node they go to. Slow shards do not delay them.
+pub(crate) fn is_own_network_full(history: &History, others: impl Iterator<Item = Evidence>) -> bool {
+    history.busy.count_ones() >= OUTLIER_ROUNDS && others.map(|other| other.delay).min() >= Some(DELAY_CALM)
+}
+
 /// What is wrong with the disk of this node.
 pub(crate) fn of_own_disk(history: &History, others: impl Iterator<Item = Pulse> + Clone) -> Option<Cause> {
     if history.last.is_disk_full {
         return Some(Cause::FullDisk);
     }
     if history.last.is_disk_stalled {
-        return Some(Cause::StalledDisk);
+        // Nodes that write nothing may have no disk.
+        let usual = median(others.filter_map(|pulse| pulse.sync_ms));
+        return (usual != Pulse::STALLED).then_some(Cause::StalledDisk);
     }
     let writers = others.clone().filter(|pulse| pulse.sync_ms.is_some() || pulse.has_sync_stalls);
     if history.sync_stalls.recur() && median(writers.map(|pulse| pulse.has_sync_stalls)) == Some(false) {

@@ -9,6 +9,7 @@
 //! 1. Each node has up to four *witnesses* ([`roster`]). In each *round*, they probe all its shards ([`probes`]). The
 //!    node also watches its own shards and its disk ([`vitals`]).
 //! 2. A witness compares the node with the others that it probes ([`diagnosis`]). If all are slow, it finds nothing.
+//!    Nor is a node slow whose own traffic fills its network.
 //! 3. A finding becomes a *complaint*, which lasts for a probation after the fault has ended ([`case`]). It asks to
 //!    shut the node out only if the cluster can do without the node ([`spare`]).
 //! 4. Each node sends its complaints to all others. All count them in the same way, and so reach the same [`Verdict`].
@@ -31,6 +32,9 @@ pub mod limits;
 mod message;
 mod monitor;
 mod probes;
+#[cfg(test)]
+#[path = "../../../tests/fixtures/recorded.rs"]
+mod recorded;
 mod roster;
 mod spare;
 mod stalls;

@@ -30,6 +30,9 @@ pub const SYNC_STALL: Duration = Duration::from_millis(800);
 /// A node with this many stalls in 25 s is sick, if the other nodes had none.
 pub const STALLS: u32 = 3;
 
+/// A node that pauses more often than this in 25 s of running serves nobody well, and may be shut out.
+pub const PAUSES_MAX: u32 = 6;
+
 /// Lost probes of one shard in the window from which it is lossy.
 pub const LOST: u32 = u32::BITS / 3;
 /// Lost probes count only if they are in this many separate gaps. A single outage is not loss.
@@ -43,6 +46,8 @@ pub const OUTLIER_FACTOR: u32 = 5;
 pub const DELAY_CALM: Duration = Duration::from_millis(20);
 /// An outlier with this usual delay is slow.
 pub const DELAY_SLOW: Duration = Duration::from_millis(40);
+/// Less traffic fills no network that is fit for a cluster. It is a third of 10 Mbit/s.
+pub const BUSY_BYTES_PER_S: f64 = 400_000.0;
 /// An outlier whose usual sync takes this long is slow.
 pub const SYNC_SLOW: Duration = Duration::from_millis(100);
 /// An outlier that its CPU quota has paused in this many rounds of the window is slow.

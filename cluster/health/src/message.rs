@@ -17,7 +17,15 @@ pub(crate) struct Complaint {
     pub(crate) cause: Cause,
 }
 
-/// What a node has found by probing another.
+impl Complaint {
+    /// Whether pauses of the whole process would explain it.
+    pub(crate) const fn fits_pauses(self) -> bool {
+        !self.is_current || matches!(self.cause, Cause::Flapping | Cause::LateShards(_))
+    }
+}
+
+/// What a node has found by probing another. With an opinion of itself, a node admits that it has not answered
+/// because it was paused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub(crate) struct Opinion {
     pub(crate) of: Process,
@@ -53,7 +61,7 @@ impl Report {
 pub(crate) struct Pulse {
     /// A shard that stands still.
     pub(crate) still_shard: Option<u16>,
-    /// The usual time of a sync. `None` if the node writes too little to tell.
+    /// The usual time of a sync, or [`Self::STALLED`]. `None` if the node writes too little to tell.
     pub(crate) sync_ms: Option<u16>,
     /// Some recent sync was a stall.
     pub(crate) has_sync_stalls: bool,
@@ -61,6 +69,11 @@ pub(crate) struct Pulse {
     pub(crate) paused_rounds: u32,
     /// Rounds of the window in which it has lacked the lease of exactly one node.
     pub(crate) held_up_rounds: u32,
+}
+
+impl Pulse {
+    /// The time of a sync that does not end.
+    pub(crate) const STALLED: Option<u16> = Some(u16::MAX);
 }
 
 /// A message between two monitors.
@@ -86,5 +99,57 @@ impl Message {
     /// Returns `None` if the bytes are not a valid message.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         rkyv::from_bytes::<Self, rancor::Error>(bytes).ok()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use alloc::{format, vec};
+
+    #[test]
+    fn messages_are_as_recorded() {
+        let causes = [
+            Cause::SlowShards(1),
+            Cause::CpuLimit,
+            Cause::SlowDisk(2),
+            Cause::StalledDisk,
+            Cause::FullDisk,
+            Cause::Flapping,
+            Cause::BrokenLinks,
+            Cause::LateShards(3),
+            Cause::Loss,
+            Cause::CannotReach(4),
+            Cause::ClosedPort(5),
+            Cause::StuckShard(6),
+        ];
+        let pulse = Pulse {
+            still_shard: Some(7),
+            sync_ms: Some(8),
+            has_sync_stalls: true,
+            paused_rounds: 9,
+            held_up_rounds: 10,
+        };
+        let complaining = causes.map(|cause| {
+            let complaint = |shuts_out| Some(Complaint { shuts_out, is_current: !shuts_out, cause });
+            let (own, opinions) =
+                (complaint(false), vec![Opinion { of: 11, answers: true, complaint: complaint(true) }]);
+            let report = Report {
+                author: 12,
+                version: 13,
+                has_joined: true,
+                has_fragile_ranges: true,
+                lacks_leaders: false,
+                own,
+                opinions,
+            };
+            Message { from: 14, pulse, report, wants_report: false }
+        });
+        let report = Report { has_joined: true, ..Report::default() };
+        let content = Message { from: 14, pulse: Pulse::default(), report, wants_report: true };
+        let frames = Vec::from_iter(complaining.iter().chain([&content]).map(Message::encode));
+        crate::recorded::check("health", &frames, |bytes| {
+            Message::decode(bytes).map(|message| (format!("{message:?}"), message.encode()))
+        });
     }
 }

@@ -2,20 +2,24 @@
 
 use crate::case::Case;
 use crate::diagnosis::{self, Baseline};
+use crate::limits::PAUSES_MAX;
 use crate::limits::{ALONE_AFTER, FRESH_ROUNDS, OPINIONS, ROUND_MIN, SILENT_ROUNDS, UNLED_ROUNDS};
 use crate::message::{Complaint, Message, Opinion, Process, Pulse, Report};
 use crate::probes::{Evidence, Probes};
 use crate::roster::Roster;
 use crate::spare::is_spare;
+use crate::stalls::Stalls;
 use crate::verdict::{Cause, Verdict, Verdicts};
 use crate::vitals::{History, Vitals};
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec::Vec;
 use bifro_core::ids::NodeId;
 use bifro_core::nodes::State;
+use bifro_core::pause::Pause;
 use bifro_core::rng::Prng;
 use bifro_core::roles::Roles;
 use bifro_core::time::Instant;
+use bifro_core::timing::PAUSE_MIN;
 use bifro_swim::{Announcement, Member, Status};
 use core::net::SocketAddr;
 use core::time::Duration;
@@ -45,6 +49,8 @@ pub enum Effect {
     ProbeLinks(Announcement, u16, Instant),
     /// Send a message to the monitor at this address.
     Send(SocketAddr, Message),
+    /// Tell this node that the network of the sender is full. See [`Monitor::handle_full_network`].
+    ReportFullNetwork(Announcement),
 }
 
 /// A running node that this one probes.
@@ -56,6 +62,8 @@ struct Neighbour {
     pulse: Pulse,
     /// Rounds since its last message.
     unheard_rounds: u32,
+    /// Until then, its full network explains a delay.
+    full_until: Instant,
 }
 
 impl Neighbour {
@@ -90,6 +98,8 @@ pub struct Monitor {
     /// For this node, and for those that it probes or has probed until their death.
     cases: BTreeMap<Process, Case>,
     history: History,
+    /// The recent pauses of this process.
+    pauses: Stalls,
     /// Rounds for which some range has had no leader, since a node last stopped or began to work.
     unled_rounds: u32,
     /// When each node was last seen working.
@@ -113,6 +123,7 @@ impl Monitor {
             neighbours: BTreeMap::new(),
             cases: BTreeMap::new(),
             history: History::default(),
+            pauses: Stalls::default(),
             unled_rounds: 0,
             worked_at: BTreeMap::new(),
             verdicts: Verdicts::default(),
@@ -209,6 +220,21 @@ impl Monitor {
         }
     }
 
+    /// The process with this nonce has reported that its traffic fills its network.
+    pub fn handle_full_network(&mut self, now: Instant, nonce: u64) {
+        if let Some(neighbour) = self.neighbours.get_mut(&nonce) {
+            neighbour.full_until = now + self.config.round * SILENT_ROUNDS;
+        }
+    }
+
+    /// This process has stood still. Do not call it beside release 0.4, which would reach other verdicts.
+    pub fn handle_pause(&mut self, now: Instant, pause: Pause) {
+        if pause.at_most >= PAUSE_MIN {
+            self.pauses.add_round(true);
+            self.review(now);
+        }
+    }
+
     /// Ends a round, and begins the next.
     pub fn handle_timeout(&mut self, now: Instant, vitals: Vitals) {
         // A CPU quota pauses a node at a fixed period. Probes with a fixed period could always miss the pauses.
@@ -216,6 +242,7 @@ impl Monitor {
         self.unled_rounds = if vitals.has_unled_ranges { self.unled_rounds.saturating_add(1) } else { 0 };
         let working_peers = self.peers().filter(|&node| self.state(node).works()).count();
         self.history.add(vitals, working_peers as u64, self.config.round);
+        self.pauses.add_round(false);
         self.diagnose(now);
         let own_shards = self.shards_in_doubt();
         for (node, neighbour) in &mut self.neighbours {
@@ -231,10 +258,9 @@ impl Monitor {
         self.me.announcement.nonce
     }
 
-    /// The other running nodes that have a monitor.
+    /// The other running nodes.
     fn peers(&self) -> impl Iterator<Item = Process> {
-        let monitors = self.roster.running().filter(|node| node.duties.has_health_monitor());
-        monitors.map(|node| node.nonce).filter(|&node| node != self.process())
+        self.roster.running().map(|node| node.nonce).filter(|&node| node != self.process())
     }
 
     fn state(&self, node: Process) -> State {
@@ -260,6 +286,10 @@ impl Monitor {
     /// Adds the findings of this round to the cases.
     fn diagnose(&mut self, now: Instant) {
         let evidence = self.evidence();
+        if diagnosis::is_own_network_full(&self.history, evidence.values().copied()) {
+            let neighbours = self.neighbours.keys().map(|node| self.roster.members[node].announcement.clone());
+            self.effects.extend(neighbours.map(Effect::ReportFullNetwork));
+        }
         let of_neighbour = |(&node, neighbour): (&Process, &Neighbour)| {
             if !self.roster.has_joined(node) {
                 return (node, diagnosis::of_newcomer(evidence[&node], neighbour.pulse));
@@ -269,7 +299,8 @@ impl Monitor {
             }
             let is_suspected = self.roster.members[&node].status == Status::Suspect;
             let compare = |others| diagnosis::of_member(evidence[&node], neighbour.pulse, is_suspected, others);
-            (node, self.baseline(&evidence, node).and_then(compare))
+            let is_excused = |cause: &Cause| now < neighbour.full_until && matches!(cause, Cause::SlowShards(_));
+            (node, self.baseline(&evidence, node).and_then(compare).filter(|cause| !is_excused(cause)))
         };
         let pulses = || self.neighbours.values().map(|other| other.pulse);
         let others = self.baseline(&evidence, self.process());
@@ -346,7 +377,13 @@ impl Monitor {
             self.neighbours.entry(node).or_insert_with(|| {
                 let node = &roster.members[&node].announcement;
                 let probes = Probes::new(node.shards);
-                let mut neighbour = Neighbour { probes, link_probes: None, pulse: Pulse::default(), unheard_rounds: 0 };
+                let mut neighbour = Neighbour {
+                    probes,
+                    link_probes: None,
+                    pulse: Pulse::default(),
+                    unheard_rounds: 0,
+                    full_until: now,
+                };
                 neighbour.probe(now, node, own_shards, &mut self.effects);
                 neighbour
             });
@@ -360,6 +397,9 @@ impl Monitor {
         let opinion = |&of: &Process| Opinion { of, answers: self.reaches(of), complaint: self.complaint(of) };
         let mut opinions: Vec<_> = known.into_iter().map(opinion).collect();
         opinions.sort_by_key(|opinion| (!self.roster.has_joined(opinion.of), !opinion.answers));
+        if self.admits_pauses() {
+            opinions.insert(0, Opinion { of: me, answers: false, complaint: None });
+        }
         opinions.truncate(OPINIONS);
         Report {
             author: me,
@@ -370,6 +410,13 @@ impl Monitor {
             own: self.complaint(me),
             opinions,
         }
+    }
+
+    /// An admission lasts as long as the complaints that it explains.
+    fn admits_pauses(&self) -> bool {
+        let me = self.process();
+        let is_blamed = self.roster.opinions(me).any(|opinion| opinion.complaint.is_some_and(Complaint::fits_pauses));
+        (self.pauses.any() || is_blamed && self.roster.admits_pauses(me)) && self.pauses.count() <= PAUSES_MAX
     }
 
     fn reaches(&self, node: Process) -> bool {
@@ -398,7 +445,6 @@ impl Monitor {
         let has_broken_links =
             |node| !roster.has_joined(node) && roster.verdict(node).cause == Some(Cause::BrokenLinks);
         match witnesses.clone().count() {
-            _ if roster.has_earlier_release() => true,
             0 => has_waited,
             // If the links of another newcomer fail too, the fault is probably that of the only member.
             1 if roster.running().count() > 2 && has_broken_links(me) && self.peers().any(has_broken_links) => true,
@@ -407,10 +453,9 @@ impl Monitor {
     }
 
     fn decide(&mut self, now: Instant) {
-        let has_earlier_release = self.roster.has_earlier_release();
         let before = core::mem::take(&mut self.verdicts);
         for node in self.roster.running() {
-            let mut verdict = if has_earlier_release { Verdict::default() } else { self.roster.verdict(node.nonce) };
+            let mut verdict = self.roster.verdict(node.nonce);
             if verdict.state.works() {
                 self.worked_at.insert(node.id, now);
             }

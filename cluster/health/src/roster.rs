@@ -24,11 +24,6 @@ impl Roster {
         self.members.values().filter(|member| member.status.is_present()).map(|member| &member.announcement)
     }
 
-    /// A node of an earlier release would keep waiting for one that the others have shut out.
-    pub(crate) fn has_earlier_release(&self) -> bool {
-        self.running().any(|node| !node.duties.has_health_monitor())
-    }
-
     pub(crate) fn has_joined(&self, node: Process) -> bool {
         self.reports.get(&node).is_some_and(|report| report.has_joined)
     }
@@ -36,6 +31,11 @@ impl Roster {
     /// Whether a report from the node itself has arrived. Until then, there is only an assumption with version 0.
     pub(crate) fn has_report(&self, node: Process) -> bool {
         self.reports.get(&node).is_some_and(|report| report.version > 0)
+    }
+
+    /// Such a node loses its leaders at most. To shut it out would cost it its clients.
+    pub(crate) fn admits_pauses(&self, node: Process) -> bool {
+        self.reports.get(&node).is_some_and(|report| report.opinion(node).is_some())
     }
 
     /// The fault that a node finds in itself.
@@ -77,6 +77,9 @@ impl Roster {
         let needed = self.witnesses(of).count() / 2 + 1;
         let mut complaints: Vec<_> =
             complaints.filter(|it| needed > 1 || matches!(it.cause, Cause::ClosedPort(_))).collect();
+        if self.admits_pauses(of) {
+            complaints.iter_mut().for_each(|it| it.shuts_out &= !it.fits_pauses());
+        }
         complaints.sort_unstable();
         let agreed = complaints.into_iter().rev().nth(needed - 1);
         let Some(Complaint { shuts_out, is_current, cause }) = agreed.max(own) else { return Verdict::default() };

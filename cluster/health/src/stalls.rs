@@ -11,6 +11,10 @@ impl Stalls {
         self.0 = self.0 << 1 | u128::from(has_stalled);
     }
 
+    pub(crate) const fn count(self) -> u32 {
+        self.0.count_ones()
+    }
+
     pub(crate) const fn any(self) -> bool {
         self.0 != 0
     }

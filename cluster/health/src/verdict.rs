@@ -55,7 +55,7 @@ impl Cause {
 
     /// Whether one round is enough to be sure of it.
     pub(crate) const fn is_certain(self) -> bool {
-        self.is_total() || matches!(self, Self::StalledDisk | Self::FullDisk)
+        self.is_total() || matches!(self, Self::FullDisk)
     }
 
     /// Its name in metrics and in the API.

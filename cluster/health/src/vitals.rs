@@ -1,7 +1,7 @@
 //! What a node measures of itself.
 
 use crate::diagnosis::{median, millis};
-use crate::limits::{STILL_ROUNDS, SYNC_STALL, WINDOW};
+use crate::limits::{BUSY_BYTES_PER_S, STILL_ROUNDS, SYNC_STALL, WINDOW};
 use crate::message::Pulse;
 use crate::stalls::Stalls;
 use alloc::collections::VecDeque;
@@ -19,6 +19,8 @@ pub struct Vitals {
     pub sync_time: Duration,
     /// A number that grows whenever a CPU quota pauses the process.
     pub pauses: u64,
+    /// Bytes sent and received so far, with clients and with other nodes.
+    pub traffic_bytes: u64,
     /// Working nodes from which some shard lacks the routes or the lease.
     pub unsynced_nodes: u64,
     /// A shard has not turned for `admin.stall_s`.
@@ -48,6 +50,8 @@ pub(crate) struct History {
     /// In the same way: one node was unsynced, or most nodes and at least two.
     held_up: u32,
     pub(crate) unsynced: u32,
+    /// And: the node had enough traffic to fill a slow network.
+    pub(crate) busy: u32,
 }
 
 impl History {
@@ -69,6 +73,8 @@ impl History {
         self.paused = self.paused << 1 | u32::from(vitals.pauses > self.last.pauses);
         self.held_up = self.held_up << 1 | u32::from(vitals.unsynced_nodes == 1);
         self.unsynced = self.unsynced << 1 | u32::from(vitals.unsynced_nodes > (working_peers / 2).max(1));
+        let bytes_per_s = vitals.traffic_bytes.saturating_sub(self.last.traffic_bytes) as f64 / round.as_secs_f64();
+        self.busy = self.busy << 1 | u32::from(bytes_per_s >= BUSY_BYTES_PER_S);
         self.last = vitals;
     }
 
@@ -84,7 +90,7 @@ impl History {
         let sync = median(syncs.clone()).filter(|_| syncs.count() >= 3);
         Pulse {
             still_shard: (rounds >= STILL_ROUNDS).then_some(shard),
-            sync_ms: sync.map(millis),
+            sync_ms: if self.last.is_disk_stalled { Pulse::STALLED } else { sync.map(millis) },
             has_sync_stalls: self.sync_stalls.any(),
             paused_rounds: self.paused.count_ones(),
             held_up_rounds: self.held_up.count_ones(),

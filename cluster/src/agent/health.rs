@@ -4,15 +4,21 @@ use super::Agent;
 use crate::view::View;
 use bifro_core::nodes::State;
 use bifro_core::time::Instant;
+use bifro_core::version::FeatureLevel;
 use bifro_health::{Cause, Effect, Verdict};
 use bifro_swim::Health;
 
 impl Agent {
     pub(super) fn check_health(&mut self, now: Instant) {
+        if let Some(pause) = self.pauses.check(self.clock.read())
+            && self.view.get().levels().lowest() >= FeatureLevel::V0_5
+        {
+            self.monitor.handle_pause(now, pause);
+        }
         if self.monitor.next_timeout() <= now {
             self.monitor.handle_timeout(now, (self.vitals)());
         }
-        // Nodes of release 0.3 have only this to go by. An announcement would revoke a departure.
+        // An announcement would revoke a departure.
         if self.leaves_by.is_none() {
             self.swim.set_health(if self.monitor.has_own_fault() { Health::Impaired } else { Health::Well });
         }
@@ -23,6 +29,12 @@ impl Agent {
             match effect {
                 Effect::Probe(node, sent_at) => self.links.socket().probe(&node, sent_at),
                 Effect::ProbeLinks(node, links, sent_at) => self.shard_ports.probe(&node, links, sent_at),
+                Effect::ReportFullNetwork(to) => {
+                    let view = self.view.get();
+                    if view.levels().of(to.id) >= FeatureLevel::V0_5 {
+                        self.links.report_full_network(to.address, view.me.nonce);
+                    }
+                }
                 Effect::Send(address, message) => self.links.send_health(address, &message),
             }
         }

@@ -223,6 +223,9 @@ impl Swim {
         member.announcement.incarnation = incarnation;
         member.status = end;
         member.since = now;
+        if member.announcement.remains(end) {
+            self.note_absence(id);
+        }
         self.suspicions.remove(&id);
         if was_present && self.addresses.get(&address) == Some(&id) {
             self.addresses.remove(&address);

@@ -27,12 +27,12 @@ pub enum Key {
     Shared(String),
 }
 
-/// A Lamport timestamp. The writer's id breaks ties between concurrent writes.
+/// A Lamport timestamp. The writer breaks ties between concurrent writes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Archive, Serialize, Deserialize)]
 pub struct Version {
     /// One more than the highest count that the writer has seen in any record.
     pub count: u64,
-    /// The writer's node id.
+    /// The writer's nonce. With its node id, two processes of a node could give different texts the same version.
     pub by: u64,
 }
 
@@ -67,7 +67,11 @@ impl Records {
         self.0.values().map(|(version, _)| version.count).max().unwrap_or(0)
     }
 
-    fn text(&self, key: &Key) -> &str {
+    pub(crate) fn texts(&self) -> impl Iterator<Item = (&Key, &str)> {
+        self.0.iter().map(|(key, (_, text))| (key, &**text))
+    }
+
+    pub(crate) fn text(&self, key: &Key) -> &str {
         self.0.get(key).map_or("", |(_, text)| text)
     }
 
@@ -107,7 +111,7 @@ impl Swim {
         if self.records.text(&key) == text {
             return true;
         }
-        let version = Version { count: self.records.newest().saturating_add(1), by: self.me.id.0 };
+        let version = Version { count: self.records.newest().saturating_add(1), by: self.me.nonce };
         let record = Record { key, version, text };
         let is_kept = self.records.merge(record.clone());
         if is_kept {

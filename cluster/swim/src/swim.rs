@@ -359,6 +359,7 @@ impl Swim {
         self.healing_is_stale |= self.members.len() < count;
         self.bound(Status::Dead, limits::LOST);
         self.bound(Status::Removed, limits::REMOVED);
+        self.forget_absences();
         self.forget_records();
         evicted.into_iter().for_each(|id| self.emit(Event::Evicted(id)));
     }
@@ -432,8 +433,10 @@ impl Swim {
             }
             Body::Records { records } => self.merge_records(records),
             Body::Table { reports, records, answer } => {
+                let unmet = self.unmet_absentees(&reports);
                 self.handle_table((from, address), reports, answer, now);
                 self.merge_records(records);
+                unmet.into_iter().for_each(|id| self.note_absence(id));
             }
         }
         self.refresh_healing(now);

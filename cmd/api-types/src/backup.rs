@@ -1,4 +1,4 @@
-//! Backups: their pages, and the entries of format 1.
+//! Backups: their pages and entries.
 
 use crate::clients::{ClientName, Protocol};
 use crate::messages::ShownMessage;
@@ -16,14 +16,19 @@ endpoints! {
     ///
     /// After status 503, ask for the same page again.
     ReadBackup: GET "/backup", ClusterAdmin, Query<BackupQuery> => BackupPage;
+    /// Read a large payload that a page of a backup names.
+    ReadBlob: GET "/backup/blob", ClusterAdmin, Query<BlobQuery> => SavedBlob;
     /// Restore a page of a backup. What it has replaces what has the same name.
     ///
-    /// Send the pages in order. After status 503, send the same page again.
+    /// Send the pages in order. After status 503, send the same page again. After status 412, the cluster lacks a
+    /// large payload that the page only names: send the page with its payloads.
     Restore: POST "/restore", ClusterAdmin, Body<RestoredPage> => Changed;
 }
 
-/// The format that this release writes and reads.
+/// The format of a page that has all its payloads.
 pub const FORMAT: u32 = 1;
+/// The format of a page that has a [`Queued::blob`].
+pub const BLOBS_FORMAT: u32 = 2;
 
 #[derive(Clone, Debug, Serialize, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
@@ -33,6 +38,23 @@ pub struct BackupQuery {
     pub cursor: Option<String>,
     /// Only what belongs to this tenant, without its API keys. Repeat it for each page.
     pub tenant: Option<String>,
+    /// Name the large payloads of sessions, and do not repeat them for each session. Such a page has format 2.
+    pub blobs: Option<bool>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+#[serde(deny_unknown_fields)]
+pub struct BlobQuery {
+    /// `blob` of a queued message.
+    pub id: String,
+}
+
+/// A large payload.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct SavedBlob {
+    /// None if no node has it any more.
+    pub payload_base64: Option<String>,
 }
 
 /// A page of a backup.
@@ -51,7 +73,7 @@ pub struct BackupPage {
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RestoredPage {
-    #[schema(minimum = 1, maximum = 1)]
+    #[schema(minimum = 1, maximum = 2)]
     pub format: u32,
     #[schema(value_type = Vec<serde_json::Value>)]
     pub entries: Vec<BackupEntry>,
@@ -105,6 +127,11 @@ pub enum BackupEntry {
 }
 
 impl BackupEntry {
+    /// The queued messages of a session.
+    pub fn messages(&self) -> &[Queued] {
+        if let Self::Messages { messages, .. } = self { messages } else { &[] }
+    }
+
     /// The tenant of a session or a message.
     pub fn tenant(&self) -> Option<&str> {
         match self {
@@ -172,6 +199,9 @@ pub struct Permission {
 #[serde(deny_unknown_fields)]
 pub struct Queued {
     pub message: ShownMessage,
+    /// The name of a large payload. If the message is `truncated`, it has only this name.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub blob: Option<String>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub subscription_ids: Vec<NonZeroU32>,
     /// Whether the client's permission is checked at delivery.

@@ -3,7 +3,9 @@
 use crate::cluster::Done;
 use crate::request::{Body, Nothing, Query};
 use serde::{Deserialize, Serialize};
+use std::collections::HashMap;
 use std::fmt;
+use std::time::Duration;
 use utoipa::ToSchema;
 
 endpoints! {
@@ -17,6 +19,10 @@ endpoints! {
 
 /// A replica is reported as lagging beyond this many entries. A leader would not promote such a learner either.
 pub const BEHIND: u64 = 256;
+
+/// Before a stop, a replica counts only if it gets within this time what was committed. A few entries may take minutes,
+/// if they have large payloads.
+pub const STRAGGLING: Duration = Duration::from_millis(500);
 
 /// What `GET /ranges` answers.
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
@@ -52,6 +58,25 @@ impl RangesPage {
     pub fn needing(&self, nodes: &[&str]) -> Vec<&RangePage> {
         let is_hit = |range: &&RangePage| range.all_voters().any(|voter| nodes.contains(&voter));
         self.of_sessions().filter(is_hit).filter(|range| !range.has_majority(nodes, 0)).collect()
+    }
+
+    /// Whether a replica lacks a committed entry. A second page, read [`STRAGGLING`] later, shows if that lasts.
+    pub fn has_stragglers(&self) -> bool {
+        self.of_sessions().any(|range| range.replicas.iter().any(|replica| replica.last.1 < range.committed))
+    }
+
+    /// Leaves out the replicas that still lack what was committed at the time of an `earlier` page.
+    pub fn without_stragglers(mut self, earlier: &Self) -> Self {
+        let committed = HashMap::<_, _>::from_iter(earlier.of_sessions().map(|range| (&range.range, range.committed)));
+        for range in &mut self.ranges {
+            let committed = committed.get(&range.range).copied().unwrap_or(0);
+            for straggler in range.replicas.extract_if(.., |replica| replica.last.1 < committed) {
+                if range.health == "well" {
+                    range.health = format!("{} is catching up", straggler.node);
+                }
+            }
+        }
+        self
     }
 
     /// Why these nodes must not stop now, if so. The nodes that are leaving count as stopped.

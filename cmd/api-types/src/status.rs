@@ -56,6 +56,14 @@ pub struct ClusterStatus {
     pub leaderless: Option<Leaderless>,
     /// By the kind of event, as in the log.
     pub refusals: BTreeMap<String, RefusalCount>,
+    /// The nodes that have refused their last reload, or changed TLS files.
+    #[serde(default)]
+    #[schema(required)]
+    pub reload_refused_by: Vec<String>,
+    /// The nodes that leave leaderships to others, because they are far from the other replicas.
+    #[serde(default)]
+    #[schema(required)]
+    pub distant: Vec<String>,
 }
 
 /// The figures of one node. Rates follow from two of these.

@@ -127,6 +127,11 @@ impl Admin {
 }
 
 impl Endpoint {
+    /// As `--url` takes it.
+    pub(crate) fn server(&self) -> &str {
+        &self.server
+    }
+
     pub(crate) fn fault(&self, problem: String) -> CtlError {
         CtlError::Admin { server: self.server.clone(), problem }
     }

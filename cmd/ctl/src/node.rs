@@ -6,6 +6,7 @@ use super::endpoint::Admin;
 use super::error::CtlError;
 use super::progress::Progress;
 use bifro_api_types::cluster::LoadPage;
+use bifro_api_types::ranges::STRAGGLING;
 use bifro_core::ids::NodeId;
 use clap::{Args, Subcommand};
 use reqwest::Method;
@@ -132,11 +133,15 @@ fn can_stop(admin: &Admin, nodes: &[String], reserves: bool) -> Result<String, C
     if reserves {
         return send_command(admin, &ids.join(","), "reserve-stop");
     }
-    let (ranges, names) = (ranges(admin)?, ids.join(" "));
-    if ranges.ranges.is_empty() && cluster.cluster.is_some() {
+    let (mut report, names) = (ranges(admin)?, ids.join(" "));
+    if report.has_stragglers() {
+        std::thread::sleep(STRAGGLING);
+        report = ranges(admin)?.without_stragglers(&report);
+    }
+    if report.ranges.is_empty() && cluster.cluster.is_some() {
         return Err(CtlError::Usage(format!("do not stop {names} now: no node has reported its ranges")));
     }
-    match ranges.objection_to_stop(&ids.iter().map(String::as_str).collect::<Vec<_>>()) {
+    match report.objection_to_stop(&ids.iter().map(String::as_str).collect::<Vec<_>>()) {
         None => Ok(format!("{names} can be stopped: every range keeps its majority\n")),
         Some(why) => Err(CtlError::Usage(format!("do not stop {names} now: {why}"))),
     }

@@ -105,6 +105,7 @@ pub fn build(new: NewMessage, settings: &TenantSettings, now: Instant) -> Result
         topic,
         properties: &properties,
         payload: &payload,
+        blob: None,
         sender: &[],
         qos,
         retain,
@@ -120,8 +121,18 @@ const OPERATOR: PublisherKey = PublisherKey(0);
 /// A message of the broker itself, with QoS 0. An empty payload clears a retained message.
 pub fn plain(topic: &str, payload: &[u8]) -> Arc<Message> {
     let (qos, publisher) = (QoS::AtMostOnce, OPERATOR);
-    MessageView { topic, properties: &[], payload, sender: &[], qos, retain: false, expiry_at: None, publisher }
-        .to_message()
+    MessageView {
+        topic,
+        properties: &[],
+        payload,
+        blob: None,
+        sender: &[],
+        qos,
+        retain: false,
+        expiry_at: None,
+        publisher,
+    }
+    .to_message()
 }
 
 /// The identity under which an operator publishes to `topic`. Its own rule allows that, because the publisher of a
@@ -144,9 +155,10 @@ pub fn publisher(tenant: &str, user: &str, topic: &str) -> Client {
     })
 }
 
-/// Shows a message with at most `bytes_max` of its payload.
+/// Shows a message with at most `bytes_max` of its payload. A blob that is not loaded shows none.
 pub fn show(clock: &ClusterClock, view: &MessageView<'_>, bytes_max: usize) -> ShownMessage {
-    let (shown, truncated) = (&view.payload[..view.payload.len().min(bytes_max)], view.payload.len() > bytes_max);
+    let shown = &view.payload[..view.payload.len().min(bytes_max)];
+    let truncated = shown.len() < view.payload_bytes();
     let text = match str::from_utf8(shown) {
         // The cut may be within a character.
         Err(error) if truncated && error.error_len().is_none() => str::from_utf8(&shown[..error.valid_up_to()]).ok(),
@@ -158,7 +170,7 @@ pub fn show(clock: &ClusterClock, view: &MessageView<'_>, bytes_max: usize) -> S
         topic: view.topic.to_owned(),
         payload_base64: text.is_none().then(|| STANDARD.encode(shown)),
         payload: text.map(str::to_owned),
-        payload_bytes: view.payload.len(),
+        payload_bytes: view.payload_bytes(),
         truncated,
         qos: view.qos as u8,
         retain: view.retain,
@@ -179,14 +191,24 @@ pub fn rebuild(clock: &ClusterClock, shown: &ShownMessage) -> Result<Arc<Message
     let (qos, properties) = (qos(shown.qos)?, &write_properties(&shown.properties)?);
     let expiry_at = shown.expires_at.map(|date| clock.instant(date));
     let (topic, retain, publisher) = (&shown.topic, shown.retain, OPERATOR);
-    Ok(MessageView { topic, properties, payload, sender: &[], qos, retain, expiry_at, publisher }.to_message())
+    Ok(MessageView { topic, properties, payload, blob: None, sender: &[], qos, retain, expiry_at, publisher }
+        .to_message())
 }
 
 /// Shows an entry of a queue.
 pub fn show_entry(clock: &ClusterClock, partition: u8, entry: &PartitionEntry<'_>) -> QueueEntry {
     let PartitionEntry { topic, properties, payload, qos, retain, .. } = *entry;
-    let view =
-        MessageView { topic, properties, payload, sender: &[], qos, retain, expiry_at: None, publisher: OPERATOR };
+    let view = MessageView {
+        topic,
+        properties,
+        payload,
+        blob: None,
+        sender: &[],
+        qos,
+        retain,
+        expiry_at: None,
+        publisher: OPERATOR,
+    };
     let expires_at = entry.expires_at_us.map(|at| Timestamp(at / 1_000));
     QueueEntry {
         id: entry.id.to_string(),

@@ -74,7 +74,10 @@ async fn foundedz(State(context): State<Arc<Context>>) -> (StatusCode, String) {
             let seeds = context.state.seeds.as_deref().unwrap_or_default().join(", ");
             (
                 StatusCode::SERVICE_UNAVAILABLE,
-                format!("waits for its cluster: a majority of the seeds {seeds} must be running\n"),
+                format!(
+                    "waits for its cluster: a majority of the seeds {seeds} must be running, or all with \
+                     cluster.wait_for_all_seeds\n"
+                ),
             )
         }
         Phase::Starting | Phase::Ready | Phase::Draining => (StatusCode::OK, "founded\n".to_owned()),

@@ -146,7 +146,8 @@ fn readiness_follows_the_phase() {
     let state = AdminState { seeds: Some(vec!["a:1".to_owned(), "b:2".to_owned()]), ..state() };
     let readiness = Arc::clone(&state.readiness);
     let admin = endpoint(state);
-    let waits = "waits for its cluster: a majority of the seeds a:1, b:2 must be running\n";
+    let waits = "waits for its cluster: a majority of the seeds a:1, b:2 must be running, or all with \
+                 cluster.wait_for_all_seeds\n";
     assert_eq!(get(&admin, "/foundedz"), ("503".to_owned(), waits.to_owned()));
     assert_eq!(get(&admin, "/readyz").0, "503");
     let (status, told) = get(&admin, "/cluster");

@@ -8,9 +8,9 @@
 
 use super::calls::{Call, Member};
 use super::files::refill::check_source;
-use super::replication::{self, FROZEN_AFTER};
 use super::tasks::spawn;
 use super::{Api, clock, deletion};
+use super::{pauses, replication};
 use crate::accounts::{AccountEntry, Book, Differences, Key, Runs, Summary};
 use crate::auth::users::UserSource;
 use crate::cells::Phase;
@@ -18,6 +18,7 @@ use axum::http::StatusCode;
 use bifro_api_types::{Problem, Unanswered};
 use bifro_core::fair;
 use bifro_core::ids::keyed_hash;
+use bifro_core::timing::ROUTE_LEASE_OVER;
 use bifro_net::broker::TenantPolicy;
 use futures_util::future::OptionFuture;
 use serde::{Deserialize, Serialize};
@@ -252,16 +253,12 @@ pub(super) async fn start(api: &Arc<Api>) {
     if api.state().seeds.is_none() {
         return;
     }
-    let mut watch = Watch { compared: BTreeSet::new(), may_be_behind: true, failing_since: None };
+    let mut watch = Watch { compared: BTreeSet::new(), may_be_behind: true, failing_since: None, pauses: 0 };
     watch.look(api).await;
     let (watched, comparing) = (api.clone(), api.clone());
     spawn(async move {
         loop {
-            let slept_at = Instant::now();
             tokio::time::sleep(WATCH_INTERVAL).await;
-            if slept_at.elapsed() >= FROZEN_AFTER {
-                (watch.may_be_behind, watch.compared) = (true, BTreeSet::new());
-            }
             watch.look(&watched).await;
         }
     });
@@ -283,10 +280,15 @@ struct Watch {
     /// The other nodes may have made changes without this one.
     may_be_behind: bool,
     failing_since: Option<Instant>,
+    /// The number of pauses before the last look.
+    pauses: u64,
 }
 
 impl Watch {
     async fn look(&mut self, api: &Arc<Api>) {
+        if std::mem::replace(&mut self.pauses, pauses::count(api)) != self.pauses {
+            (self.may_be_behind, self.compared) = (true, BTreeSet::new());
+        }
         let (live, dead) = api.peers.members();
         let is_cut_off = live.len() <= dead.len();
         self.may_be_behind |= is_cut_off;
@@ -310,13 +312,13 @@ impl Watch {
             }
             self.compared.insert(member.nonce);
         }
-        if has_failed {
+        if has_failed || pauses::count(api) != self.pauses {
             self.failing_since.get_or_insert_with(Instant::now);
             return api.accounts.doubt();
         }
         self.failing_since = None;
         self.may_be_behind &= is_cut_off || new.is_empty();
         // The others may be back at any moment, so each login waits for the next look.
-        api.accounts.confirm(if is_cut_off { Duration::ZERO } else { FROZEN_AFTER });
+        api.accounts.confirm(if is_cut_off { Duration::ZERO } else { ROUTE_LEASE_OVER });
     }
 }

@@ -10,7 +10,6 @@
 //! whether the deletion is still the same. Its own records may be old, because it may have been frozen.
 
 use super::calls::{Answers, Call};
-use super::cluster::upgrade::require_upgrade;
 use super::routes::{erase_queues, erase_retained, operate, scan_range};
 use super::selector::session_key;
 use super::tasks::{join_all, spawn};
@@ -136,8 +135,6 @@ pub(super) async fn erase_user(api: &Arc<Api>, tenant: String, user: String) -> 
 /// Begins a deletion or goes on with it, and waits for a while.
 pub(super) async fn delete(api: &Arc<Api>, tenant: String, keep_closed: bool) -> Result<TenantDeletion, Problem> {
     if keep_closed && !is_kept_closed(api, &tenant) {
-        // Such a node could finish the deletion, and would open the name.
-        require_upgrade(api, "keeping a name closed")?;
         replication::write(api, vec![Record::new(mark_of(&tenant), &KEEP_CLOSED, None)]).await?;
     } else if !api.local.policies.is_deleting(&tenant) {
         replication::write(api, vec![Record::new(mark_of(&tenant), &true, None)]).await?;
@@ -204,7 +201,7 @@ async fn erase(erasure: &Erasure<'_>) -> Result<Vec<Unanswered>, Problem> {
         // It must be in force before the mark goes.
         records.insert(0, suspension);
     }
-    replication::stamp(api, &mut records)?;
+    replication::stamp(api, &mut records, clock::now())?;
     if !erasure.goes_on().await? {
         return Ok(Vec::new());
     }

@@ -3,6 +3,7 @@
 use super::access::{Permissions, is_local};
 use super::connection::Turns;
 use super::local::Local;
+use super::queues::Arrival;
 use super::{Api, Connection, lock, problem, replication};
 use crate::journal::Journaled;
 use crate::turns::Turn;
@@ -34,6 +35,9 @@ pub(crate) async fn guard(State(api): State<Arc<Api>>, mut request: Request, nex
     // Only requests that never need a key pass, so that an operator can still remove lost nodes.
     if api.directory.damage().is_some() && (is_api || !is_local(&connection, request.headers())) {
         return problem::response(Problem::unavailable(KEYS_DAMAGED));
+    }
+    if may_change_queue(&request) {
+        request.extensions_mut().insert(Arrival::now(&api));
     }
     replication::until_current(&api).await;
     let who = match api.access.authenticate(&connection, request.headers(), is_api) {
@@ -73,6 +77,11 @@ pub(crate) async fn guard(State(api): State<Arc<Api>>, mut request: Request, nex
         response
     });
     written.await.unwrap_or_else(|_| problem::response(Problem::new(StatusCode::INTERNAL_SERVER_ERROR, "see the log")))
+}
+
+fn may_change_queue(request: &Request) -> bool {
+    let resource = request.uri().path().strip_prefix(PREFIX).and_then(|path| path.split('/').nth(1));
+    !request.method().is_safe() && matches!(resource, Some("queue" | "connector"))
 }
 
 /// An export changes nothing, but who has taken data or hashes is worth a line in the audit log.

@@ -6,10 +6,10 @@ use super::selector::ANY_TOPIC;
 use super::walk::{self, Part};
 use super::{Api, accounts};
 use crate::accounts::Key;
+use crate::auth::notes;
 use bifro_api_types::{Problem, Timestamp};
 use bifro_core::admin::{SLICE_WORK, Scan, Selection, SessionReport};
 use bifro_core::client::{Client, ClientInfo};
-use bifro_core::credentials::Proof;
 use bifro_mqtt::topic::ParsedFilter;
 use bifro_plugins::revocations::session_name;
 use std::sync::Arc;
@@ -70,9 +70,9 @@ pub(super) async fn write(api: &Arc<Api>, clients: &[(Client, bool)]) -> Result<
     for some in clients.chunks(WRITTEN_AT_ONCE) {
         let book = api.accounts.book();
         let entries = Vec::from_iter(some.iter().filter_map(|(client, ends_will)| {
-            let Proof::Database(date) = client.credentials.proof else { return None };
+            let date = notes::database_date(client)?;
             let key = Key::Logout { tenant: &client.tenant, session: &session_name(client) };
-            Some(book.stamp(key, ends_will, Timestamp(date.to_bits() + 1)))
+            Some(book.stamp(key, ends_will, Timestamp(date.saturating_add(1))))
         }));
         accounts::write(api, entries).await?;
     }

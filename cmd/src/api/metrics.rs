@@ -17,6 +17,7 @@ metric_cells! {
         records_refused: Counter, "Changes refused for lack of room for bans, keys, settings, users, rules or queues.";
         files_damaged: Gauge, "Files of keys, users or settings that wait to be refilled. Until then the node is not ready.";
         files_repaired: Counter, "Damaged files that were replaced, apart from the log and the tables.";
+        reload_refused: Gauge, "1 if the last reload was refused, or changed TLS files cannot be used. The log names the file.";
         users: Gauge, "Users that the management API keeps.";
         accounts_bytes: Gauge, "Memory of users and their rules, deleted ones included.";
         quota_rounds: Counter, "Rounds in which this node has divided the quotas that hold for the whole cluster.";

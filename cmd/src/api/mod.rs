@@ -28,6 +28,7 @@ mod locate;
 mod logouts;
 mod metrics;
 mod pace;
+mod pauses;
 pub(crate) mod problem;
 mod queues;
 mod quotas;
@@ -91,6 +92,7 @@ pub(crate) struct Api {
     /// Puts those records in force.
     enforcer: Arc<enforcement::Enforcer>,
     freshness: replication::Freshness,
+    pauses: pauses::Pauses,
     meter: usage::Meter,
     reviews: routes::Reviews,
     quotas: quotas::Quotas,
@@ -151,6 +153,7 @@ impl Api {
             accounts,
             writers: accounts::Writers::default(),
             freshness: replication::Freshness::default(),
+            pauses: pauses::Pauses::new(clock),
             meter: usage::Meter::default(),
             reviews: routes::Reviews::default(),
             quotas: quotas::Quotas::default(),

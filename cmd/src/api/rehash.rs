@@ -3,7 +3,6 @@
 //! Any node may write a replacement without asking the others, because it loses against every real change of the user.
 //! One that is lost is made again after a later login.
 
-use super::cluster::upgrade::older_member;
 use super::{Api, accounts};
 use crate::auth::weak::{WeakLogin, WeakLogins};
 use std::sync::Arc;
@@ -18,8 +17,7 @@ const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 /// Runs as long as the node.
 pub(super) async fn replace_weak_hashes(api: Arc<Api>, logins: Arc<WeakLogins>) {
     loop {
-        // A node of 0.3 would take a replacement for a new password, and disconnect the user's clients.
-        let batch = if older_member(&api).is_none() { logins.take(WRITTEN_AT_ONCE) } else { Vec::new() };
+        let batch = logins.take(WRITTEN_AT_ONCE);
         let (began, is_idle) = (Instant::now(), batch.is_empty());
         if !is_idle {
             replace(&api, batch).await;

@@ -7,54 +7,50 @@
 use super::calls::{Call, Member};
 use super::files::refill::check_source;
 use super::tasks::{join_all, spawn};
-use super::{Api, clock, lock, queues};
+use super::{Api, clock, lock, pauses, queues};
 use crate::cells::Phase;
 use crate::directory::Record;
 use axum::http::StatusCode;
-use bifro_api_types::{Problem, Unanswered};
+use bifro_api_types::{Problem, Timestamp, Unanswered};
 use serde::{Deserialize, Serialize};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// How often a node compares its records with another one.
 const COMPARE_INTERVAL: Duration = Duration::from_secs(3);
-/// After a pause of this length, the other nodes may have declared this node dead and left it out of a write.
-pub(super) const FROZEN_AFTER: Duration = Duration::from_secs(1);
+/// How often a waiting request checks whether the node has caught up.
+const CATCH_UP_POLL: Duration = Duration::from_millis(20);
 /// How long a request waits while the node catches up.
 const CATCH_UP_WAIT: Duration = Duration::from_secs(2);
 
 /// Whether the records of this node may be out of date.
 #[derive(Debug, Default)]
 pub(super) struct Freshness {
-    /// When the admin thread was last known to run. `None` before the start.
-    ran_at: Mutex<Option<Instant>>,
+    /// The number of pauses after which the node has caught up. `None` before the start.
+    caught_up_on: Mutex<Option<u64>>,
     /// Since its start, this node has fetched the records of another node, or has found that it is alone.
     has_compared: AtomicBool,
 }
 
 impl Freshness {
-    /// When a freeze began after which the node has not caught up yet.
-    fn frozen_at(&self) -> Option<Instant> {
-        lock(&self.ran_at).filter(|ran_at| ran_at.elapsed() > FROZEN_AFTER)
-    }
-
     /// False while this node may lack keys and revocations from the time when it was down.
     pub(super) fn has_compared(&self) -> bool {
         self.has_compared.load(Relaxed)
     }
 }
 
-fn notice_freeze(api: &Api) -> bool {
-    api.freshness.frozen_at().inspect(|&at| api.queues.note_thaw(at)).is_some()
+fn is_behind(api: &Api) -> bool {
+    let pauses = pauses::count(api);
+    lock(&api.freshness.caught_up_on).is_some_and(|known| known < pauses)
 }
 
 /// Lets the node catch up before it checks a key. Otherwise a revoked key could be used to make a new key.
 pub(super) async fn until_current(api: &Arc<Api>) {
-    while notice_freeze(api) {
-        tokio::time::sleep(FROZEN_AFTER / 50).await;
+    while is_behind(api) {
+        tokio::time::sleep(CATCH_UP_POLL).await;
     }
-    if !api.freshness.has_compared() && lock(&api.freshness.ran_at).is_some() {
+    if !api.freshness.has_compared() && lock(&api.freshness.caught_up_on).is_some() {
         catch_up_briefly(api).await;
     }
 }
@@ -73,7 +69,7 @@ impl Call for Merge {
     type Answer = ();
 
     async fn run(self, api: &Arc<Api>) -> Result<(), Problem> {
-        notice_freeze(api);
+        pauses::count(api);
         let new = api.directory.merge(self.records, clock::now());
         if new.is_empty() {
             return Ok(());
@@ -113,13 +109,13 @@ impl Call for Fetch {
 
 /// Writes records on all live nodes. The others, which it returns, get them later.
 pub(super) async fn write(api: &Arc<Api>, mut records: Vec<Record>) -> Result<Vec<Unanswered>, Problem> {
-    stamp(api, &mut records)?;
+    stamp(api, &mut records, clock::now())?;
     send(api, records).await
 }
 
 /// The first half of [`write()`]: gives records their versions.
-pub(super) fn stamp(api: &Api, records: &mut [Record]) -> Result<(), Problem> {
-    api.directory.stamp(records, api.local.node(), clock::now()).map_err(|full| {
+pub(super) fn stamp(api: &Api, records: &mut [Record], date: Timestamp) -> Result<(), Problem> {
+    api.directory.stamp(records, api.local.node(), date).map_err(|full| {
         api.metrics().records_refused.add(1);
         Problem::conflict(full.to_string())
     })
@@ -142,6 +138,7 @@ pub(super) async fn send(api: &Arc<Api>, records: Vec<Record>) -> Result<Vec<Una
 
 /// Fetches what the other nodes have, however long that takes. Then it starts the regular comparisons.
 pub(super) async fn start(api: &Arc<Api>) {
+    spawn(pauses::watch(api.clone()));
     compare_with_all(api.clone()).await;
     if let Some(record) = api.access.record_of_file() {
         // A failure to save is logged.
@@ -165,11 +162,12 @@ async fn compare_in_turn(api: Arc<Api>) {
 
 async fn catch_up_after_freezes(api: Arc<Api>) {
     loop {
-        *lock(&api.freshness.ran_at) = Some(Instant::now());
-        tokio::time::sleep(FROZEN_AFTER / 2).await;
-        if notice_freeze(&api) {
+        let pauses = pauses::count(&api);
+        if is_behind(&api) {
             catch_up_briefly(&api).await;
         }
+        *lock(&api.freshness.caught_up_on) = Some(pauses);
+        tokio::time::sleep(pauses::CHECK_INTERVAL).await;
     }
 }
 

@@ -100,6 +100,23 @@ pub(crate) fn load_tls(config: &TlsConfig) -> Result<ListenerTls, TlsConfigError
     Ok(tls)
 }
 
+/// For when [`load_tls`] fails: what `cell` has, with each changed revocation list that is valid, and without the CAs
+/// that were removed. `None` if there is no such change.
+pub(crate) fn load_revocations(config: &TlsConfig, cell: &TlsCell) -> Option<ListenerTls> {
+    let mut newest: Option<ListenerTls> = None;
+    for file in config.crl.iter().chain(&config.client_ca).filter_map(|path| PemFile::read(Path::new(path)).ok()) {
+        let mut source = TlsSource::clone(&newest.as_ref().map_or_else(|| cell.source(), |it| it.source.clone()));
+        let (tls::ClientAuth::Optional(ca) | tls::ClientAuth::Required(ca)) = &mut source.client_auth else { break };
+        let in_use = source.revocation.lists.iter_mut().chain([ca]).find(|old| old.name == file.name);
+        let Some(old) = in_use.filter(|old| old.bytes != file.bytes) else { continue };
+        *old = file;
+        // The invalid file may be the revocation list of a new CA.
+        let known = cell.authorities();
+        newest = tls::load(&source).ok().filter(|it| it.authorities().all(|ca| known.contains(&ca))).or(newest);
+    }
+    newest
+}
+
 /// Logs each remark.
 pub(crate) fn warn(remarks: impl IntoIterator<Item = String>) {
     for remark in remarks {

@@ -9,7 +9,7 @@ mod shards;
 
 pub use bifro_plugins::beat::ShardBeat;
 pub use certificates::{CertificateCell, Terms, now_s};
-pub(crate) use certificates::{load_tls, warn};
+pub(crate) use certificates::{load_revocations, load_tls, warn};
 pub use cluster::ClusterCell;
 pub(crate) use cluster::traffic;
 pub use health::{Phase, Readiness};

@@ -19,6 +19,7 @@ const NODE_BOUNDS: &[(&str, i64, i64)] = &[
     ("store.checkpoint_mib", 16, 1 << 20),
     ("store.ack_wait_ms", 0, 50),
     ("cluster.probe_interval_ms", 50, 60_000),
+    ("cluster.connection_grace_s", 0, 600),
     ("cluster.eviction_grace_s", 1, 86_400),
     ("admin.tenant_metrics_max", 0, 10_000),
     ("admin.stall_s", 1, 3_600),

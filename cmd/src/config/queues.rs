@@ -81,7 +81,7 @@ fn check_filters(filters: &[String]) -> Result<(), KeyError> {
     })
 }
 
-/// The defaults of keys that release 0.3 does not know are not written into `config`.
+/// Only the default of `ack_timeout_s` is written into `config`, so that it stays equal to stored declarations.
 fn job_terms(config: &mut QueueConfig) -> Result<JobTerms, KeyError> {
     let ack_timeout_s = *config.ack_timeout_s.get_or_insert(60);
     let (deliveries_max, window) = (config.max_deliveries.unwrap_or(5), config.jobs_per_worker.unwrap_or(64));

@@ -39,6 +39,6 @@ pub fn set_apart(loaded: &Loaded, name: &str) -> Result<String, StartError> {
     Ok(format!(
         "the data directory now belongs to the new cluster {name:?} ({cluster}). It is separate from the original cluster, which {nodes} nodes founded. \
          Start the copies of its other nodes with the same flag, and list only copies in cluster.seeds. Connectors \
-         are paused until you run `bifroctl connector resume NAME`"
+         are paused until you run `bifroctl connector resume NAME --tenant TENANT`"
     ))
 }

@@ -118,8 +118,7 @@ impl Member {
         };
         let (socket, mut links) = bind(config.bind, shards, links)?;
         let shard_ports = ShardPorts::new(&mut links)?;
-        let founding =
-            dir.map(|dir| founding(dir, loaded.config.store.ranges, &identity, &timings(config))).transpose()?;
+        let founding = dir.map(|dir| founding(dir, loaded.config.store.ranges, &identity, config)).transpose()?;
         let (advertise, seeds) = (Some(advertised(config, socket.local_addr()?)?), config.seeds.clone());
         let place = Place {
             id: node,
@@ -179,8 +178,7 @@ impl Member {
         let (joined, has_joined) = mpsc::channel();
         let ranges = process.ranges.clone();
         let listeners = u16::try_from(loaded.config.listener.len()).unwrap_or(u16::MAX);
-        let grace = Duration::from_secs(config.eviction_grace_s.into());
-        let mut watcher = Watcher::new(process.shards.to_vec(), grace);
+        let mut watcher = Watcher::new(process.shards.to_vec(), config);
         let underlay = self.entrance.join(Settings {
             cluster: self.hello.cluster,
             identity: self.identity,
@@ -189,6 +187,8 @@ impl Member {
             shard_ports: self.shard_ports,
             roles: process.storage.roles(),
             place: config.place(&loaded.config.store).to_string(),
+            level: process.storage.cells().format().level(),
+            founders: process.storage.founders(),
             load: Box::new(move |is_draining| load(&metrics, listeners, is_draining)),
             ranges: Box::new(move |command, done| ranges.ask(command, done)),
             calls,
@@ -214,7 +214,7 @@ impl Member {
 }
 
 /// This node's proposal and stored state for founding the cluster.
-fn founding(dir: &NodeDir, ranges: u16, identity: &Identity, timings: &Config) -> Result<Founding, StartError> {
+fn founding(dir: &NodeDir, ranges: u16, identity: &Identity, config: &ClusterConfig) -> Result<Founding, StartError> {
     let draft = Draft { cluster: ClusterId(random()?.max(1)), seed: random()?, ranges };
     let file = dir.file();
     let keep = move |ledger: &_| file.keep(ledger).map_err(|error| error.to_string());
@@ -225,7 +225,8 @@ fn founding(dir: &NodeDir, ranges: u16, identity: &Identity, timings: &Config) -
         keep: Box::new(keep),
         is_newcomer: peers.is_empty(),
         start: identity.starts(),
-        detection: timings.detection(peers.len() + 1),
+        waits_for_all: config.wait_for_all_seeds,
+        detection: timings(config).detection(peers.len() + 1),
         peers,
     })
 }
@@ -278,11 +279,16 @@ fn vitals(process: &Process<'_>, stall: Duration) -> impl Fn() -> Vitals + Send 
     move || {
         let any = |read: fn(&ShardMetrics) -> u64| metrics.iter().any(|shard| read(shard) > 0);
         let (syncs, sync_time) = storage.syncs();
+        // Datagrams count when they leave. A burst of frames counts at once, although it fills the network for long.
+        let traffic = metrics
+            .iter()
+            .flat_map(|it| [&it.sent_bytes, &it.received_bytes, &it.link_sent_datagram_bytes, &it.link_received_bytes]);
         Vitals {
             turns: beats.iter().map(|beat| beat.last().as_micros() as u64).collect(),
             syncs,
             sync_time,
             unsynced_nodes: metrics.iter().map(|shard| shard.nodes_unheard.read()).max().unwrap_or(0),
+            traffic_bytes: traffic.map(|bytes| bytes.read()).sum(),
             pauses: throttling.pauses(),
             is_shard_stalled: beats.iter().any(|beat| beat.silence() >= stall),
             is_disk_stalled: any(|shard| shard.store_stalled.read()),

@@ -39,7 +39,7 @@ pub enum StartError {
     /// Founding or joining the cluster failed.
     #[error("cluster: {0}")]
     Founding(#[from] FoundingError),
-    /// Another process has, or had, this node's identity.
+    /// Another process has, or had, this node's identity, or a member is too old.
     #[error(transparent)]
     Claim(#[from] ClaimError),
     /// The address at which others reach the node.

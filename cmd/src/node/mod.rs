@@ -151,8 +151,7 @@ fn run_logged(loaded: Loaded, shards: u16, logging: &Arc<Logging>) -> Result<(),
     let settings = Arc::new(broker_settings(&loaded, shards, connections_fit, storage.seed(), nonce)?);
     let cluster_tls = member.as_ref().and_then(|member| member.certificates.clone());
     certificates::watch(cluster_tls.clone(), &settings, &state.certificates, &admin);
-    let auth = auth_plane(&loaded, shards, &api)?;
-    let auth = auth.attached(api.accounts().clone(), tenants.clone());
+    let auth = auth_plane(&loaded, shards, &api)?.attached(api.accounts().clone(), tenants.clone());
     api.revocations().set_file_lines(auth.file_lines());
     api.revocations().set_authorities(&settings);
     let sockets = loaded.config.listener.iter().map(|listener| listeners::open(listener, shards));
@@ -168,6 +167,7 @@ fn run_logged(loaded: Loaded, shards: u16, logging: &Arc<Logging>) -> Result<(),
     let Common { settings, auth, tenants, .. } = common;
     let reloader = Reloader {
         loaded: loaded.clone(),
+        refused: None,
         settings,
         auth: auth.clone(),
         tenants,

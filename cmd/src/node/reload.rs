@@ -1,20 +1,20 @@
 //! SIGHUP: everything that can change while the node runs is read again, checked as a whole, and only then put in
 //! force.
 //!
-//! Invariant: if anything is wrong (configuration, certificate, password file, access rules), nothing changes, and the
-//! log says which file and line.
+//! Invariant: if any file is wrong, the log says which file and line, and nobody gains a right. But the other files
+//! still take rights away.
 
 use super::listeners::{self, ListenerError};
 use super::renewal::Renewals;
 use crate::acl::AclAuthorizer;
 use crate::api::Api;
-use crate::auth::AuthPlane;
+use crate::auth::{AuthPlane, LoadError};
 use crate::cells::{AdminState, load_tls};
 use crate::config::{self, Loaded};
 use crate::logging::Logging;
 use crate::tenants::Policies;
 use bifro_core::config::NodeConfig;
-use bifro_net::broker::{BrokerSettings, Command, Reload, TenantRegistry};
+use bifro_net::broker::{BrokerSettings, Command, Reload, RevokedUsers, TenantRegistry};
 use bifro_net::links::Certificates;
 use bifro_net::mesh::InletSender;
 use bifro_net::stage::tls::{ListenerTls, TlsCell};
@@ -30,6 +30,8 @@ const SHARD_TIMEOUT: Duration = Duration::from_secs(5);
 #[derive(Debug)]
 pub(super) struct Reloader {
     pub(super) loaded: Loaded,
+    /// While the last reload stands refused: the newest configuration that was valid in itself.
+    pub(super) refused: Option<Loaded>,
     pub(super) settings: Arc<BrokerSettings>,
     pub(super) auth: AuthPlane,
     pub(super) tenants: Arc<TenantRegistry>,
@@ -45,26 +47,52 @@ pub(super) struct Reloader {
 impl Reloader {
     /// Reloads and logs the outcome. Returns whether the new configuration was accepted.
     pub(super) fn reload(&mut self, logging: &Logging) -> bool {
-        let outcome = self.try_reload(logging);
+        let (next, outcome) = match self.loaded.load_again() {
+            Ok(new) => {
+                let difference = config::diff(&self.loaded, &new);
+                let next = Loaded { config: difference.config, ..new };
+                let outcome = self.try_reload(&next, logging).map(|()| difference.needs_restart);
+                (next, outcome)
+            }
+            Err(error) => (self.refused.take().unwrap_or_else(|| self.loaded.clone()), Err(error.into())),
+        };
+        if outcome.is_ok() {
+            (self.loaded, self.refused) = (next, None);
+        } else {
+            self.revoke(&next, logging);
+            self.refused = Some(next);
+        }
+        self.show_refusal();
         match &outcome {
             Ok(needs_restart) if needs_restart.is_empty() => tracing::info!("reload done"),
             Ok(keys) => tracing::warn!(?keys, "reload done; these keys change only with a restart"),
-            Err(error) => tracing::error!(%error, "reload refused, nothing has changed"),
+            Err(error) => tracing::error!(%error, "reload refused, nothing has changed but what valid files revoke"),
         }
         outcome.is_ok()
     }
 
-    fn try_reload(&mut self, logging: &Logging) -> Result<Vec<String>, Box<dyn Error>> {
-        let new = self.loaded.load_again()?;
-        let difference = config::diff(&self.loaded, &new);
-        let next = Loaded { config: difference.config, ..new };
+    pub(super) fn show_refusal(&self) {
+        self.api.metrics().reload_refused.set((self.refused.is_some() || self.renewals.has_refused()).into());
+    }
+
+    /// Takes away the rights that the valid files of `next` no longer give.
+    fn revoke(&self, next: &Loaded, logging: &Logging) {
+        let current = self.admin.events.acl();
+        let acl = match self.load_acl(next) {
+            Ok(new) => Arc::new(new.within(current)),
+            Err(_) => current,
+        };
+        let revoked = self.auth.revoke(&next.auth, &next.auth_chains());
+        wait_for_shards(&self.send_rights(&self.loaded, acl, revoked, logging));
+    }
+
+    fn try_reload(&mut self, next: &Loaded, logging: &Logging) -> Result<(), Box<dyn Error>> {
         let renewals = Renewals::of(&next.config);
         let certificates = self.load_certificates(&next.config)?;
         let admin_tls = crate::admin::load_certificates(&next.config.admin)?;
-        let acl = Arc::new(AclAuthorizer::load(&next.acl)?.with(self.api.accounts().clone()));
+        let acl = Arc::new(self.load_acl(next)?);
         // The last step that can fail; it changes nothing if it does.
-        let revoked = Arc::new(self.auth.reload(&next.auth, &next.auth_chains(), &next.config.listener)?);
-        self.api.revocations().set_file_lines(self.auth.file_lines());
+        let revoked = self.auth.reload(&next.auth, &next.auth_chains(), &next.config.listener)?;
         for (index, certificate) in certificates {
             if let Some(cell) = &self.settings.listeners[index].stages.tls {
                 cell.replace(certificate);
@@ -75,27 +103,43 @@ impl Reloader {
             cell.replace(certificates);
         }
         self.renewals.note_reload(renewals);
-        let updating = self.policies.set_file(&next);
-        let tenants = self.tenants.reload(self.policies.clone());
         logging.apply(&next.config.log);
-        logging.events().explain_with(listeners::reasons(&next, acl.clone()).with(self.policies.clone()));
-        let rights = Rights { acl, revocations: self.api.revocations().clone(), settings: self.settings.clone() };
-        let reload = Arc::new(Reload { authorizer: Arc::new(rights), tenants, revoked });
-        for sender in &self.senders {
-            send(sender, || Command::Reload(reload.clone()));
-        }
-        drop(updating);
+        let reload = self.send_rights(next, acl, revoked, logging);
         if let Some(cluster) = &next.config.cluster {
             self.admin.cluster.set_place(&cluster.place(&next.config.store));
         }
         if let Some(storage) = self.admin.storage.get() {
             storage.set_move_limit(next.config.store.move_bytes_per_s());
         }
-        self.api.reload_queues(&next);
+        self.api.reload_queues(next);
         self.api.warn_of_rules();
         wait_for_shards(&reload);
-        self.loaded = next;
-        Ok(difference.needs_restart)
+        Ok(())
+    }
+
+    /// Gives the shards the settings of tenants, the rules, and the users to disconnect.
+    fn send_rights(
+        &self,
+        loaded: &Loaded,
+        acl: Arc<AclAuthorizer>,
+        revoked: RevokedUsers,
+        logging: &Logging,
+    ) -> Arc<Reload> {
+        self.api.revocations().set_file_lines(self.auth.file_lines());
+        let updating = self.policies.set_file(loaded);
+        let tenants = self.tenants.reload(self.policies.clone());
+        logging.events().explain_with(listeners::reasons(loaded, acl.clone()).with(self.policies.clone()));
+        let rights = Rights { acl, revocations: self.api.revocations().clone(), settings: self.settings.clone() };
+        let reload = Arc::new(Reload { authorizer: Arc::new(rights), tenants, revoked: Arc::new(revoked) });
+        for sender in &self.senders {
+            send(sender, || Command::Reload(reload.clone()));
+        }
+        drop(updating);
+        reload
+    }
+
+    fn load_acl(&self, loaded: &Loaded) -> Result<AclAuthorizer, LoadError> {
+        Ok(AclAuthorizer::load(&loaded.acl)?.with(self.api.accounts().clone()))
     }
 
     fn load_certificates(&self, config: &NodeConfig) -> Result<Vec<(usize, ListenerTls)>, ListenerError> {

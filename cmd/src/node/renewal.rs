@@ -4,13 +4,14 @@
 //! system reports changes. Nothing else is reloaded: the operator may be editing the other files.
 //!
 //! Invariant: files that belong together are put in force together, and only if all are valid, and none has changed
-//! between the poll before they were read and the end of the reading.
+//! between the poll before they were read and the end of the reading. Only revocations do not wait for the others.
 
 use super::listeners;
 use super::reload::{Reloader, send};
-use crate::cells::load_tls;
+use crate::cells::{load_revocations, load_tls};
 use bifro_core::config::{ClusterTlsConfig, NodeConfig, TlsConfig};
 use bifro_net::broker::Command;
+use bifro_net::stage::tls::TlsCell;
 use std::collections::BTreeMap;
 use std::error::Error;
 use std::os::unix::fs::MetadataExt;
@@ -44,13 +45,15 @@ struct Files {
     in_force: Vec<Stamp>,
     polled: Vec<Stamp>,
     polls_at_rest: u32,
+    /// The last version that was read could not be used.
+    are_refused: bool,
 }
 
 impl Files {
     fn new<'a>(name: String, paths: impl IntoIterator<Item = &'a String>) -> Self {
         let paths = Vec::from_iter(paths.into_iter().cloned());
         let in_force = stamps(&paths);
-        Self { name, paths, polled: in_force.clone(), in_force, polls_at_rest: 0 }
+        Self { name, paths, polled: in_force.clone(), in_force, polls_at_rest: 0, are_refused: false }
     }
 
     fn of(name: String, tls: &TlsConfig) -> Self {
@@ -62,20 +65,31 @@ impl Files {
     fn poll<T, E: Error>(&mut self, load: impl FnOnce() -> Result<T, E>) -> Option<T> {
         let before = std::mem::replace(&mut self.polled, stamps(&self.paths));
         self.polls_at_rest = if before == self.polled { (self.polls_at_rest + 1) % RETRY_POLLS } else { 0 };
-        if self.polled == self.in_force || self.polls_at_rest != 1 {
+        if self.polled == self.in_force && !self.are_refused || self.polls_at_rest != 1 {
             return None;
         }
         match load() {
             _ if stamps(&self.paths) != self.polled => None,
             Ok(loaded) => {
                 self.in_force.clone_from(&self.polled);
+                self.are_refused = false;
                 Some(loaded)
             }
             Err(error) => {
                 tracing::warn!(of = self.name, %error, "changed TLS files cannot be used, so the old ones stay in force");
+                self.are_refused = true;
                 None
             }
         }
+    }
+
+    /// Polls the files of `cell`, and puts in force what can be used. `None` if nothing has changed.
+    fn renew(&mut self, tls: &TlsConfig, cell: &TlsCell) -> Option<()> {
+        let revocations = |files: &Self| {
+            let has_just_failed = files.are_refused && files.polls_at_rest == 1;
+            has_just_failed.then(|| load_revocations(tls, cell))?.filter(|_| stamps(&files.paths) == files.polled)
+        };
+        self.poll(|| load_tls(tls)).or_else(|| revocations(self)).map(|loaded| cell.replace(loaded))
     }
 }
 
@@ -100,6 +114,10 @@ impl Renewals {
         Self(listeners.chain(admin).chain(cluster.map(|files| (Holder::Cluster, files))).collect())
     }
 
+    pub(super) fn has_refused(&self) -> bool {
+        self.0.values().any(|files| files.are_refused)
+    }
+
     /// A reload has put these files in force. It does not read those of the cluster.
     pub(super) fn note_reload(&mut self, reloaded: Self) {
         self.0.extend(reloaded.0.into_iter().filter(|(holder, _)| *holder != Holder::Cluster));
@@ -118,16 +136,13 @@ impl Reloader {
             match holder {
                 Holder::Listener(index) => {
                     let tls = config.listener[index].tls.as_ref()?;
-                    self.settings.listeners[index].stages.tls.as_ref()?.replace(files.poll(|| load_tls(tls))?);
+                    files.renew(tls, self.settings.listeners[index].stages.tls.as_ref()?)?;
                     if tls.client_ca.is_some() {
                         self.api.revocations().set_authorities(&self.settings);
                         self.senders.iter().for_each(|shard| send(shard, || Command::ReviewCertificates));
                     }
                 }
-                Holder::Admin => {
-                    let tls = config.admin.tls.as_ref()?;
-                    self.admin_tls.as_ref()?.replace(files.poll(|| load_tls(tls))?);
-                }
+                Holder::Admin => files.renew(config.admin.tls.as_ref()?, self.admin_tls.as_ref()?)?,
                 Holder::Cluster => {
                     let (tls, certificates) = cluster_tls(config).zip(self.cluster_tls.as_ref())?;
                     certificates.renew(&files.poll(|| certificates.load_renewed(tls))?);
@@ -136,10 +151,11 @@ impl Reloader {
             Some(())
         };
         for (&holder, files) in &mut self.renewals.0 {
-            if renew(holder, files).is_some() {
+            if renew(holder, files).is_some() && !files.are_refused {
                 tracing::info!(of = files.name, "changed TLS files are in force");
             }
         }
+        self.show_refusal();
         !self.renewals.0.is_empty()
     }
 }

@@ -146,6 +146,10 @@ impl Storage {
         self.roles
     }
 
+    pub(super) fn founders(&self) -> Vec<NodeId> {
+        self.cluster.as_ref().map(|cluster| cluster.founders.clone()).unwrap_or_default()
+    }
+
     pub(super) fn cells(&self) -> Arc<StorageCells> {
         self.cells.clone()
     }

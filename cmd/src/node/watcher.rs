@@ -3,6 +3,7 @@
 use super::zones::Zones;
 use crate::cells::traffic;
 use bifro_cluster::View;
+use bifro_core::config::ClusterConfig;
 use bifro_core::ids::{NodeId, NodeIdx};
 use bifro_core::nodes::{Away, Member as Belonging, Node, Nodes};
 use bifro_core::roles::Roles;
@@ -39,6 +40,7 @@ pub(super) struct Watcher {
     /// After this time, members that have not been seen are no longer expected.
     met_at: Instant,
     zones: Zones,
+    connection_grace: Duration,
 }
 
 /// Whether a node keeps its replicas and votes. One that died or left does until it is evicted, unless it was drained
@@ -69,8 +71,8 @@ fn away(view: &View, is_young: bool) -> Away {
 }
 
 impl Watcher {
-    /// `grace` is how long an absent node keeps its replicas.
-    pub(super) fn new(shards: Vec<InletSender<Command>>, grace: Duration) -> Self {
+    pub(super) fn new(shards: Vec<InletSender<Command>>, config: &ClusterConfig) -> Self {
+        let grace = Duration::from_secs(config.eviction_grace_s.into());
         let now = Instant::now();
         let (missing, met_at) = ((Roles::NONE, now, Roles::NONE), now + grace);
         Self {
@@ -81,6 +83,7 @@ impl Watcher {
             missing,
             met_at,
             zones: Zones::new(grace),
+            connection_grace: Duration::from_secs(config.connection_grace_s.into()),
         }
     }
 
@@ -99,7 +102,17 @@ impl Watcher {
         let away = away(view, Instant::now() < self.met_at);
         let traffic = Arc::new(traffic(&view.records));
         let spread = self.zones.spread(Instant::now(), view, &traffic.places);
-        let nodes = Nodes { me: view.me.id, state, others, members, away, traffic, spread };
+        let nodes = Nodes {
+            me: view.me.id,
+            state,
+            others,
+            members,
+            away,
+            traffic,
+            spread,
+            grace: self.connection_grace,
+            levels: view.levels(),
+        };
         if self.newest.as_deref() != Some(&nodes) {
             self.newest = Some(Arc::new(nodes));
         }
@@ -169,7 +182,10 @@ mod tests {
     /// What node 1 tells its shards.
     fn seen(members: Vec<Peer>, grace: Duration) -> Nodes {
         let view = View::new(None, announcement(1), members);
-        let mut watcher = Watcher::new(Vec::new(), grace);
+        let mut watcher = Watcher::new(
+            Vec::new(),
+            &ClusterConfig { eviction_grace_s: grace.as_secs() as u32, ..ClusterConfig::default() },
+        );
         watcher.update(&view);
         watcher.newest.as_deref().expect("it has seen somebody").clone()
     }

@@ -110,7 +110,9 @@ pub fn run(config: &NodeConfig, shards: u16) -> Result<Findings, Vec<Lack>> {
     match (connection_capacity(&needs), backend::choose(config.node.io, needs.shards)) {
         (Ok((connections_fit, shortage)), Ok((backend, fallback))) => {
             let (kernel, memory) = (kernel_warning(&kernel_release()), memory_warning(&config.node));
-            let warnings = [kernel, fallback, shortage, memory, limits::warning(needs.shards), clock_warning()];
+            let buffers = config.cluster.as_ref().and_then(|_| bifro_net::links::socket_buffer_warning());
+            let warnings =
+                [kernel, fallback, shortage, memory, limits::warning(needs.shards), buffers, clock_warning()];
             Ok(Findings { backend, connections_fit, warnings: warnings.into_iter().flatten().collect() })
         }
         (capacity, backend) => Err(capacity.err().into_iter().chain(backend.err()).collect()),

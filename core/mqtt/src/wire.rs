@@ -1,10 +1,11 @@
 //! A session's output buffer: bytes in order, with large payloads and bursts shared instead of copied.
 
-use crate::codec::PacketType;
+use crate::codec::{PacketType, packet_len};
 use alloc::boxed::Box;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use bifro_core::message::Message;
+use core::ops::Range;
 
 /// Payloads from this size on are sent by reference instead of copied, in bytes: below it a copy costs less than one
 /// more segment of a send.
@@ -99,6 +100,13 @@ impl Wire {
         self.shared.as_ref().map_or(0, |shared| shared.bytes)
     }
 
+    /// The part of them that is blobs.
+    #[inline]
+    pub fn blob_bytes(&self) -> usize {
+        let of = |(_, shared): &Cut| if let SharedBytes::Payload(message) = shared { message.blob_bytes() } else { 0 };
+        self.cuts().iter().map(of).sum()
+    }
+
     /// The shared payloads, in order.
     pub fn cuts(&self) -> &[Cut] {
         self.shared.as_ref().map_or(&[], |shared| &shared.cuts)
@@ -119,14 +127,71 @@ impl Wire {
 
     /// The pieces in the order in which they are to be sent.
     pub fn pieces(&self) -> impl Iterator<Item = &[u8]> {
+        self.pieces_with_owners().map(|(piece, _)| piece)
+    }
+
+    fn pieces_with_owners(&self) -> impl Iterator<Item = (&[u8], Option<&SharedBytes>)> {
         let cuts = self.cuts();
         let tail = cuts.last().map_or(0, |cut| cut.0);
         let starts = core::iter::once(0).chain(cuts.iter().map(|cut| cut.0));
         cuts.iter()
             .zip(starts)
-            .flat_map(|((at, shared), start)| [&self.bytes[start..*at], shared.as_slice()])
-            .chain(core::iter::once(&self.bytes[tail..]))
-            .filter(|piece| !piece.is_empty())
+            .flat_map(|((at, shared), start)| [(&self.bytes[start..*at], None), (shared.as_slice(), Some(shared))])
+            .chain(core::iter::once((&self.bytes[tail..], None)))
+            .filter(|(piece, _)| !piece.is_empty())
+    }
+
+    /// Appends some bytes of `other`. What is shared there stays shared, if `range` has all of it.
+    pub fn extend_from(&mut self, other: &Self, range: Range<usize>) {
+        let (mut skip, mut left) = (range.start, range.len());
+        for (piece, owner) in other.pieces_with_owners() {
+            let rest = piece.get(skip..).unwrap_or_default();
+            let taken = &rest[..rest.len().min(left)];
+            match owner.filter(|_| taken.len() == piece.len()) {
+                Some(shared) => self.push_shared(shared.clone()),
+                None => self.bytes.extend_from_slice(taken),
+            }
+            (skip, left) = (skip.saturating_sub(piece.len()), left - taken.len());
+        }
+    }
+
+    /// The number of the [`PacketType`] and the place of each packet from `start` on.
+    ///
+    /// # Panics
+    /// If no packet begins at `start`, unless that is the end.
+    pub fn packets(&self, mut start: usize) -> impl Iterator<Item = (u8, Range<usize>)> {
+        let (mut pieces, mut piece, mut offset) = (self.pieces(), &[][..], 0);
+        core::iter::from_fn(move || {
+            while offset + piece.len() <= start {
+                (offset, piece) = (offset + piece.len(), pieces.next()?);
+            }
+            let header = &piece[start - offset..];
+            let length = packet_len(header, u32::MAX).ok().flatten().expect("no cut lies inside a fixed header");
+            start += length;
+            Some((header[0] >> 4, start - length..start))
+        })
+    }
+
+    /// Moves all [packets](Self::packets) from `start` on to `out`, except PUBLISH and DISCONNECT.
+    pub fn take_answers(&mut self, start: usize, out: &mut Vec<u8>) {
+        let stays = [PacketType::Publish as u8, PacketType::Disconnect as u8];
+        let answers = Vec::from_iter(self.packets(start).filter(|(kind, _)| !stays.contains(kind)));
+        let mut cuts = self.shared.iter_mut().flat_map(|shared| &mut shared.cuts).peekable();
+        // The bytes that were taken leave a gap, which moves towards the end.
+        let (mut shared_bytes, mut gap) = (0, 0..0);
+        for (_, place) in answers {
+            while let Some((at, shared)) = cuts.next_if(|(at, _)| *at + shared_bytes < place.start) {
+                (*at, shared_bytes) = (*at - gap.len(), shared_bytes + shared.as_slice().len());
+            }
+            let answer = place.start - shared_bytes..place.end - shared_bytes;
+            if !gap.is_empty() {
+                self.bytes.copy_within(gap.end..answer.start, gap.start);
+            }
+            gap = answer.start - gap.len()..answer.end;
+            out.extend_from_slice(&self.bytes[answer]);
+        }
+        cuts.for_each(|(at, _)| *at -= gap.len());
+        self.bytes.drain(gap);
     }
 }
 

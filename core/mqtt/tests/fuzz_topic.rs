@@ -90,7 +90,7 @@ fn the_filter_index_agrees_with_a_list() {
             list.extend(is_there.then_some(filter));
             list.sort();
             let (topic, mut found) = (topic(rng), Vec::new());
-            Search::new(root, &topic).run(std::iter::repeat(&index), |filter| found.push(filter));
+            Search::new(root, &topic, index.shapes()).run(std::iter::repeat(&index), |_, filter| found.push(filter));
             found.sort();
             assert_eq!(found, Vec::from_iter(list.iter().filter(|filter| filter_matches(filter, &topic))), "{topic:?}");
         }
@@ -243,8 +243,8 @@ fn measure_routes(route: impl Fn(usize) -> String) {
     eprintln!("{}: insert {each} ns, slowest {slowest:?}; {memory} bytes each", route(1));
     measure("  match", &asked, |topic| {
         let mut found = 0;
-        let steps = Search::new(root, topic)
-            .run(std::iter::repeat(&index), |value| found += usize::from(black_box(value[1]) == 0));
+        let steps = Search::new(root, topic, index.shapes())
+            .run(std::iter::repeat(&index), |_, value| found += usize::from(black_box(value[1]) == 0));
         assert!(steps <= 24, "the routes of other devices are not looked at");
         found
     });

@@ -2,6 +2,7 @@
 
 use super::{LOOPBACK, StoreConfig};
 use crate::spread::REPLICAS;
+use crate::timing::CONNECTION_GRACE;
 use crate::traffic::Place;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -20,6 +21,8 @@ pub struct ClusterConfig {
     pub advertise: Option<String>,
     /// Nodes to contact in order to join, `host:port`.
     pub seeds: Vec<String>,
+    /// Create a cluster only when all seeds answer.
+    pub wait_for_all_seeds: bool,
     /// File with the cluster's shared secret.
     pub secret_file: Option<String>,
     /// The zone of this node. The replicas of a range are spread over the zones.
@@ -30,6 +33,8 @@ pub struct ClusterConfig {
     pub server_reference: Option<String>,
     /// How long a probe of another node may take, in milliseconds.
     pub probe_interval_ms: u32,
+    /// How long a node is dead before its connections count as lost, in seconds.
+    pub connection_grace_s: u32,
     /// How long a node is dead before others take its place, in seconds.
     pub eviction_grace_s: u32,
     /// `[cluster.tls]`: mutual TLS between nodes. Without it, certificates are not verified.
@@ -66,11 +71,13 @@ impl Default for ClusterConfig {
             bind: SocketAddr::new(LOOPBACK, 7946),
             advertise: None,
             seeds: Vec::new(),
+            wait_for_all_seeds: false,
             secret_file: None,
             zone: None,
             groups: Vec::new(),
             server_reference: None,
             probe_interval_ms: 200,
+            connection_grace_s: CONNECTION_GRACE.as_secs() as u32,
             eviction_grace_s: 60,
             tls: None,
         }

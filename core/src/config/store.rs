@@ -25,7 +25,7 @@ pub struct StoreConfig {
     pub ranges: u16,
     /// Replicas of each range of sessions in a cluster. The highest value of its nodes counts.
     pub replicas: u8,
-    /// What this node sends to new replicas, in MiB per second.
+    /// What this node sends to replicas that are new or behind, in MiB per second.
     pub move_mib_per_s: u32,
     /// Free disk space, in MiB, below which new messages are refused. Half of it is kept for writes that free space.
     pub disk_reserve_mib: u32,

@@ -12,16 +12,16 @@ pub struct ClusterView<'a> {
     pub are_ranges_led: bool,
     /// This node has the routes of all ranges. If not, a match may lack persistent sessions.
     pub are_ranges_known: bool,
-    /// A member has release 0.3. It numbers no errands, and lets no CONNECT wait for a will.
-    pub has_previous_release: bool,
     /// One for each range. Empty without replication.
     pub leads: &'a [Lead],
     /// Changes whenever `leads` does.
     pub leads_version: u64,
     /// Ranges that change their leader as planned, in order. New messages for them must wait.
     pub transfers: &'a [RangeIdx],
-    /// Live nodes whose routes have not all arrived. Any message may concern them.
+    /// Live nodes whose routes are unknown, including their shared groups. Any message may concern them.
     pub unsynced: &'a [NodeIdx],
+    /// Live nodes whose shared groups are known, while their other routes are being copied. Every topic matches them.
+    pub copying: &'a [NodeIdx],
     /// Number of ranges of persistent sessions.
     pub inbox_ranges: u16,
 }

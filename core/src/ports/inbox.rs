@@ -53,7 +53,7 @@ pub struct Attached {
     /// The lookups that the last connection has not finished.
     pub lookups: Vec<OpenLookup>,
     /// The delayed will of a session that this connection has ended, and its client. The connection publishes it, so
-    /// that it goes before the connection's own messages. Only without storage, or beside nodes of release 0.3.
+    /// that it goes before the connection's own messages. Only without storage.
     pub will: Option<(Client, Arc<Message>)>,
 }
 
@@ -196,7 +196,7 @@ impl Origin {
     /// The origin of a message that no inbox has received from its client. `name` must be unique within `home`, the
     /// range that stores the message.
     ///
-    /// It has the form of all origins, so release 0.3 can read its notes. No client has the packet identifier 0.
+    /// It has the form of all origins. No client has the packet identifier 0.
     #[must_use]
     pub fn numbered(home: Option<RangeIdx>, leadership: u64, name: [u64; 3]) -> Self {
         let number = keyed_hash(0, &[name.map(u64::to_le_bytes).as_flattened()]);

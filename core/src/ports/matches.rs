@@ -34,9 +34,6 @@ pub enum Receiver {
         shard: ShardId,
         /// The number of the member, for a shared group. Otherwise 0.
         nth: u32,
-        /// The shard here that has imported the route. When a link moves, two shards have it for a while, and each
-        /// must remove only its own.
-        importer: ShardId,
     },
 }
 
@@ -88,10 +85,12 @@ pub struct Matches {
     pub live: Vec<(ShardId, LivePlaces)>,
     /// Persistent sessions: per range the (inbox, subscription) pairs, ranges ascending.
     pub inboxes: Vec<(RangeIdx, InboxPlaces)>,
-    /// Other nodes with subscribers that are in no range, ascending: each gets the message once.
+    /// Other nodes that may have subscribers in no range, ascending: each gets the message once.
     pub nodes: Vec<NodeIdx>,
     /// Shared groups: one member of each gets the message.
     pub groups: Vec<Arc<GroupMatch>>,
+    /// The subscribers who miss the message because their node is absent, by [`filter_id`](crate::absence::filter_id).
+    pub missed: Vec<(NodeIdx, u64)>,
 }
 
 impl Matches {
@@ -124,6 +123,7 @@ impl Matches {
             inboxes: chosen.collect(),
             nodes: self.nodes.clone(),
             groups: self.groups.clone(),
+            missed: self.missed.clone(),
         }
     }
 }

@@ -345,7 +345,7 @@ impl Quota {
     /// As [`Self::borrow`], for both rates of retained messages. Clearing a topic is free.
     pub fn borrow_retained(&self, message: &Message, now: Instant) -> bool {
         let bytes = message.footprint_bytes() as u64 + RETAINED_OVERHEAD_BYTES;
-        message.payload().is_empty()
+        message.payload_bytes() == 0
             || self.borrow(Resource::TotalRetainedMessagesPerSeconds, 1, now)
                 && self.borrow(Resource::TotalRetainedBytesPerSecond, bytes, now)
     }

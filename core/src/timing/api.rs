@@ -40,12 +40,6 @@ pub const QUEUE_REST_MAX: Duration = Duration::from_secs(4);
 /// How long a reader goes on after another node has last chosen it.
 pub const READER_CHOSEN_FOR: Duration = Duration::from_secs(10);
 
-/// How often a node repeats its workers to the others.
-pub const WORKERS_ANNOUNCE_INTERVAL: Duration = Duration::from_secs(2);
-
-/// How long the others remember them.
-pub const WORKERS_REMEMBERED_FOR: Duration = Duration::from_secs(10);
-
 const _: () = {
     assert!(REQUEST_DEADLINE.as_millis() < CTL_TIMEOUT.as_millis(), "the node gives up first");
     assert!(TURN_WAIT_MAX.as_millis() < REQUEST_DEADLINE.as_millis(), "a busy node can say so");
@@ -62,8 +56,4 @@ const _: () = {
     assert!(REQUEST_DEADLINE.as_millis() < DRAIN_STARTED_WITHIN.as_millis(), "an intent outlasts its request");
     assert!(2 * STREAM_HEARTBEAT.as_millis() < CTL_TIMEOUT.as_millis(), "a heartbeat may be late");
     assert!(2 * QUEUE_REST_MAX.as_millis() < READER_CHOSEN_FOR.as_millis(), "a round may fail");
-    assert!(
-        QUEUE_REST_MAX.as_millis() + 2 * WORKERS_ANNOUNCE_INTERVAL.as_millis() < WORKERS_REMEMBERED_FOR.as_millis(),
-        "an announcement may be late"
-    );
 };

@@ -39,7 +39,7 @@ impl Broker {
                     || self.admin.ask_about_will(&self.clients, slot, client)
             }
             Stage::Accepted => {
-                self.clients.close_if_stale(self.gaps.woke_at, slot) || self.clients.redirect(&self.nodes, slot)
+                self.stale.close_if_stale(&mut self.clients, slot, true) || self.clients.redirect(&self.nodes, slot)
             }
         };
         !is_stopped

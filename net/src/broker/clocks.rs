@@ -11,7 +11,6 @@
 use super::completion::Port;
 use super::remotes::Remotes;
 use super::{Broker, frames};
-use crate::links::LinkVersion;
 use bifro_core::ids::{NodeIdx, ShardId};
 use bifro_core::metrics::ShardMetrics;
 use bifro_core::nodes::Nodes;
@@ -163,9 +162,7 @@ impl Broker {
         self.clocks.others.retain(|node, _| nodes.contains(node));
         self.clocks.report_difference(self.shard, &self.metrics, &self.nodes);
         for node in nodes {
-            if self.remotes.link_version(Via::To(node)) >= LinkVersion::QUEUES
-                && let Some(batch) = self.remotes.batch(Via::To(node))
-            {
+            if let Some(batch) = self.remotes.batch(Via::To(node)) {
                 frames::put_ask_date(self.now, batch);
             }
         }
@@ -174,6 +171,9 @@ impl Broker {
     /// Handles another node's reply with its time.
     pub(super) fn receive_date(&mut self, node: NodeIdx, asked_at: Instant, date: Instant) {
         let took = self.now.since(asked_at);
+        if self.shard == ShardId(0) {
+            self.services.ask().note_round_trip(node, took);
+        }
         if asked_at > self.now || took > ROUND_TRIP_MAX {
             return;
         }

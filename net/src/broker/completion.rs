@@ -1,10 +1,13 @@
 //! Dispatches each completion of the ports to its requester.
 
+use super::admin::Retention;
+use super::clients::BlobKey;
 use super::clients::Clients;
 use super::ending::LastStep;
 use super::publish::{Departure, Event, HandedBack};
 use super::{Broker, Mutation};
 use bifro_core::admin::Reply;
+use bifro_core::blob::Blob;
 use bifro_core::client::Client;
 use bifro_core::ids::{ConnRef, ReqId, Slot, TenantIdx};
 use bifro_core::plugin::AuthOutcome;
@@ -20,6 +23,7 @@ use bifro_mqtt::session::Token;
 use bifro_store::services::{Message, RangeServices};
 use hashbrown::HashMap;
 use std::rc::Rc;
+use std::sync::Arc;
 
 /// What an open request is for.
 #[derive(Debug)]
@@ -48,6 +52,10 @@ pub(super) enum Awaited {
     Held(Slot, PacketId),
     /// A session's inbox releases a packet identifier.
     Released(Slot, PacketId),
+    /// Connections wait for this blob.
+    Blob(BlobKey),
+    /// The blob of an operator's retained message is staged.
+    OperatorBlob(Box<Retention>),
     /// An operator sets a retained message.
     OperatorRetain(Reply<Result<(), PortError>>),
 }
@@ -80,6 +88,10 @@ impl Port {
 
     pub(super) fn matches(&mut self, tenant: TenantIdx, topic: &str, work: &mut usize) -> Rc<Matches> {
         self.services.matches(tenant, topic, work)
+    }
+
+    pub(super) fn make_blob(&mut self, payload: &[u8], matches: &Matches, is_retained: bool) -> Option<Arc<Blob>> {
+        self.services.make_blob(payload, matches, is_retained)
     }
 
     pub(super) const fn next_id(&mut self) -> ReqId {
@@ -150,8 +162,9 @@ impl Requests<'_> {
         }
     }
 
-    fn handle_retained(&mut self, req: ReqId, page: Vec<RetainedMessage>, rest: Option<Box<RetainedRest>>) {
+    fn handle_retained(&mut self, req: ReqId, mut page: Vec<RetainedMessage>, rest: Option<Box<RetainedRest>>) {
         let Some(Awaited::Retained(slot, token)) = self.services.requests.remove(&req) else { return };
+        page.iter_mut().for_each(|retained| self.load_blob(slot, &mut retained.message, false));
         let bytes = page.iter().map(|retained| retained.message.footprint_bytes() as u64).sum();
         self.clients.with_session(slot, |session, cx, out| {
             cx.tenant.quota.charge(Resource::TotalRetainMatchBytesPerSecond, bytes, cx.now);
@@ -168,7 +181,8 @@ impl Requests<'_> {
         }
     }
 
-    fn handle_push(&mut self, conn: ConnRef, messages: Vec<InboxMessage>) {
+    fn handle_push(&mut self, conn: ConnRef, mut messages: Vec<InboxMessage>) {
+        messages.iter_mut().for_each(|queued| self.load_queued_blob(conn.slot, queued));
         self.clients.work += messages.len();
         self.clients.with_session(conn.slot, |session, cx, out| session.handle_inbox(cx, messages, out));
     }
@@ -241,9 +255,10 @@ impl Broker {
                 self.metrics.takeovers.add(1);
                 self.take_over(conn.slot);
             }
-            Completion::InboxMoved { conn } => {
-                self.clients.with_session(conn.slot, |session, _, out| session.handle_inbox_moved(out));
-                self.wills.reattach(&self.clients, &mut self.services, conn);
+            Completion::InboxMoved { conn } => self.handle_inbox_moved(conn),
+            Completion::Missed(missed) => {
+                self.gaps.note_missed(self.now, &missed);
+                self.stale.note_moved(missed.clients.as_deref());
             }
             Completion::InboxLost { conn } => {
                 self.metrics.inboxes_lost.add(1);
@@ -251,10 +266,8 @@ impl Broker {
             }
             Completion::LeaderLost { node, range } => self.route(Event::LeaderLost(node, range)),
             Completion::SettleRange { range, token } => self.route(Event::SettleRange(range, token)),
-            Completion::TenantFound { name } => {
-                // A tenant beyond the limit falls back to the default tenant. Its clients are refused anyway.
-                let _ = self.intern_tenant(&name);
-            }
+            // A tenant beyond the limit falls back to the default tenant. Its clients are refused anyway.
+            Completion::TenantFound { name } => _ = self.intern_tenant(&name),
             Completion::RouteAdded { req, result } => self.requests().handle_route_added(req, result),
             Completion::Attached { req, result } => self.handle_attached(req, result),
             Completion::AskAgain { req } => self.requests().attach_again(req),
@@ -285,6 +298,8 @@ impl Broker {
             Completion::Redeliver { tenant, filter, group, message, stored } => {
                 self.route(Event::HandedBack(HandedBack { tenant, filter, group, message, stored: Some(stored) }));
             }
+            Completion::BlobStaged { req } => self.handle_blob(req, None),
+            Completion::BlobLoaded { req, bytes } => self.handle_blob(req, bytes),
             Completion::Jobs(handout) => self.send_jobs(handout),
             Completion::WorkerHangs(slot) => self.dismiss_worker(slot),
             Completion::Event(event) => self.clients.report(event),
@@ -314,14 +329,17 @@ impl Broker {
         }
     }
 
-    fn handle_attached(&mut self, req: ReqId, result: Result<Box<Attached>, PortError>) {
+    fn handle_attached(&mut self, req: ReqId, mut result: Result<Box<Attached>, PortError>) {
         let slot = match self.services.requests.remove(&req) {
             Some(Awaited::Attach(slot) | Awaited::Discard(slot)) => slot,
             Some(Awaited::KeepWill(slot)) => return self.will_kept(slot, result),
             _ => return,
         };
         self.clients.handshake_answered(slot);
-        if let Ok(attached) = &result {
+        if let Ok(attached) = &mut result {
+            for resent in attached.in_flight.iter_mut().filter(|in_flight| !in_flight.released) {
+                self.requests().load_queued_blob(slot, &mut resent.message);
+            }
             if attached.is_apart {
                 self.clients.scope_publisher_to_user(slot);
             }

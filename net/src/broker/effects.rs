@@ -12,7 +12,6 @@ use bifro_core::ids::{InboxSeq, ReqId, Slot, publisher_key};
 use bifro_core::jobs::Fate;
 use bifro_core::plugin::AuthRequest;
 use bifro_core::ports::{AttachTerms, DetachState, InboxOwner, Origin};
-use bifro_core::queue::WORKER_PREFIX;
 use bifro_core::tenant::{TenantCtx, TenantName};
 use bifro_core::time::Instant;
 use bifro_mqtt::packet::PacketId;
@@ -68,7 +67,7 @@ impl Broker {
                 }
             }
             Effect::Subscribe { token, full, filter, group, options, .. } => {
-                if !filter.starts_with(WORKER_PREFIX) || self.admit_worker(slot, token, &filter, group.is_some()) {
+                if self.admit_worker(slot, token, &filter, group.is_some()) {
                     self.requests().subscribe(slot, Subscription { token, full, filter, group, options });
                 }
             }

@@ -238,7 +238,8 @@ impl Broker {
         {
             let Some(conn) = self.clients.conns.get(slot).filter(|conn| !conn.closing) else { continue };
             let has_time = latest.is_none_or(|latest| now < latest);
-            if has_time && conn.traffic.publishes_received != publishes {
+            let is_staging = conn.admitted && self.router.is_staging(conn.session.publisher_key());
+            if has_time && (is_staging || conn.traffic.publishes_received != publishes) {
                 self.endings.expect_progress(&self.clients, slot, latest);
             } else if has_time && self.router.is_load_to_blame(now, since) {
                 self.endings.deadlines.push_back(Deadline { at: now + ENDING_WAIT_MAX, ..deadline });
@@ -261,7 +262,7 @@ impl Broker {
     /// Handles the remaining packets of a connection without waiting for earlier ones.
     fn hurry(&mut self, slot: Slot) {
         let Some(conn) = self.clients.conns.get_mut(slot).filter(|conn| !conn.closing) else { return };
-        let is_waiting = conn.paused.has(PauseReasons::ORDER);
+        let (is_waiting, publisher) = (conn.paused.has(PauseReasons::ORDER), conn.session.publisher_key());
         let ending = &mut conn.activity.to_mut().ending;
         ending.is_overdue = true;
         let ending = *ending;
@@ -273,6 +274,10 @@ impl Broker {
             self.end_now(slot);
         } else if let Some(conn) = self.clients.conns.get_mut(slot) {
             conn.activity.to_mut().ending.ended = true;
+        }
+        if ending.is_taken_over {
+            self.route(Event::Overtaken(publisher));
+            self.run_effects();
         }
     }
 }

@@ -11,6 +11,7 @@ mod decode;
 pub(super) use decode::{Last, next, next_more};
 
 use crate::links::{Blocks, PREFIX_BYTES};
+use bifro_core::blob::BlobId;
 use bifro_core::delivered::Over;
 use bifro_core::ids::{PublisherKey, RangeIdx, Slot};
 use bifro_core::inquiry::Inquiry;
@@ -41,7 +42,6 @@ const PROGRESS: u8 = 18;
 const DELIVER_TO_RANGES: u8 = 19;
 const MISSED: u8 = 20;
 const BARRIER: u8 = 21;
-/// Since [`LinkVersion::RELAYS`](crate::links::LinkVersion::RELAYS).
 const GAP: u8 = 22;
 const DELIVER_TO_RANGES_ONCE: u8 = 23;
 
@@ -53,6 +53,8 @@ const UNSYNCED: u8 = 1 << 3;
 const RETAIN: u8 = 1 << 2;
 /// The head ends with the sender.
 const SENDER: u8 = 1 << 4;
+/// The id of a blob stands in place of the payload. Since [`LinkVersion::V0_5`](crate::links::LinkVersion::V0_5).
+const BLOB: u8 = 1 << 5;
 /// No expiry.
 const NEVER: u64 = u64::MAX;
 /// Maximum size of a message frame, excluding strings, properties and payload.
@@ -110,6 +112,8 @@ pub(super) struct Forward<'a> {
     pub(super) origin: Option<Origin>,
     /// The message.
     pub(super) message: MessageView<'a>,
+    /// The blob of a decoded message. Its view cannot own one.
+    pub(super) blob: Option<&'a [u8; BlobId::BYTES]>,
 }
 
 /// A frame.
@@ -247,16 +251,15 @@ pub(super) fn put_forward(forward: &Forward<'_>, now: Instant, batch: &mut Block
         (None, None) => DELIVER,
     };
     frame(kind, forward_bytes(forward), batch, |block| {
-        put_head(forward, now, block);
-        block.put_slice(message.payload);
+        put_message(forward, now, block);
     });
 }
 
 /// An upper bound on the size of a message's frame.
 fn forward_bytes(forward: &Forward<'_>) -> usize {
     let message = &forward.message;
-    let variable = forward.tenant.len() + message.topic.len() + message.properties.len() + message.payload.len();
-    let variable = variable + message.sender.len();
+    let variable = forward.tenant.len() + message.topic.len() + message.properties.len() + message.sender.len();
+    let variable = variable + message.blob.map_or(message.payload.len(), |_| BlobId::BYTES);
     FORWARD_FIXED_BYTES + variable + forward.group.map_or(0, |(filter, name, _)| filter.len() + name.len())
 }
 
@@ -272,8 +275,7 @@ pub(super) fn put_offer(forward: &Forward<'_>, worst: Standing, now: Instant, ba
     frame(OFFER, 2 + forward_bytes(forward), batch, |block| {
         block.put_u8(code as u8);
         block.put_u8(kind);
-        put_head(forward, now, block);
-        block.put_slice(forward.message.payload);
+        put_message(forward, now, block);
     });
 }
 
@@ -283,24 +285,31 @@ pub(super) fn put_for_ranges(forward: &Forward<'_>, ranges: &[RangeIdx], now: In
     frame(kind, size_of::<u16>() + size_of_val(ranges) + forward_bytes(forward), batch, |block| {
         block.put_u16_le(u16::try_from(ranges.len()).expect("ranges are numbered with two bytes"));
         ranges.iter().for_each(|range| block.put_u16_le(range.0));
-        put_head(forward, now, block);
-        block.put_slice(forward.message.payload);
+        put_message(forward, now, block);
     });
 }
 
-/// Whether later messages can reuse this message's head: it has no request number, no expiry and no sender.
+/// Whether later messages can reuse this message's head: it has no request number, expiry, sender or blob.
 const fn has_reusable_head(forward: &Forward<'_>) -> bool {
-    forward.publish == 0 && forward.message.expiry_at.is_none() && forward.message.sender.is_empty()
+    forward.publish == 0
+        && forward.message.expiry_at.is_none()
+        && forward.message.sender.is_empty()
+        && forward.message.blob.is_none()
+        && forward.blob.is_none()
 }
 
 /// QoS and flags of a message, as one byte.
 fn flags(forward: &Forward<'_>) -> u8 {
     let flag = |set: bool, flag: u8| if set { flag } else { 0 };
-    let MessageView { qos, retain, sender, .. } = forward.message;
-    qos as u8 | flag(retain, RETAIN) | flag(forward.unsynced, UNSYNCED) | flag(!sender.is_empty(), SENDER)
+    let MessageView { qos, retain, sender, blob, .. } = forward.message;
+    qos as u8
+        | flag(retain, RETAIN)
+        | flag(forward.unsynced, UNSYNCED)
+        | flag(!sender.is_empty(), SENDER)
+        | flag(blob.is_some(), BLOB)
 }
 
-fn put_head(forward: &Forward<'_>, now: Instant, block: &mut BytesMut) {
+fn put_message(forward: &Forward<'_>, now: Instant, block: &mut BytesMut) {
     let message = &forward.message;
     block.put_u64_le(forward.publish);
     put_text(forward.tenant, block);
@@ -320,6 +329,10 @@ fn put_head(forward: &Forward<'_>, now: Instant, block: &mut BytesMut) {
     put_bytes(message.properties, block);
     if !message.sender.is_empty() {
         put_bytes(message.sender, block);
+    }
+    match message.blob {
+        Some(blob) => block.put_slice(&blob.id().encode()),
+        None => block.put_slice(message.payload),
     }
 }
 
@@ -416,7 +429,7 @@ pub(super) fn put_date(asked_at: Instant, date: Instant, batch: &mut Blocks) {
     });
 }
 
-/// Appends a [`Frame::Gap`]. Needs [`LinkVersion::RELAYS`](crate::links::LinkVersion::RELAYS).
+/// Appends a [`Frame::Gap`].
 pub(super) fn put_gap(at: Instant, sent_at: Instant, batch: &mut Blocks) {
     frame(GAP, 2 * size_of::<u64>(), batch, |block| {
         block.put_u64_le(at.as_micros());

@@ -4,29 +4,33 @@
 //! *gap*. Nobody has kept the messages, so the node disconnects these subscribers. It learns of a gap in two ways:
 //!
 //! - A shard that has routed such a message without the node *reports* that, first thing on its next link. A node that
-//!   is cut off routes none, so it reports nothing, and the clients of the other nodes stay.
+//!   is cut off routes none, so it reports nothing, and the clients of the other nodes stay. Within the node's grace,
+//!   the services name the filters that were [`Missed`]. Later, or beside release 0.4, the report is for all filters.
 //! - A report may never come, because its sender dies or stays out of reach. So a shard that was *absent* (frozen, or
 //!   in contact with only a minority) assumes a gap unless all its peers are back within [`REPORTS_AWAITED_FOR`].
 
 use super::clients::fanout::Route;
 use super::{Broker, Mutation, ShardMessage, frames};
-use crate::links::LinkVersion;
+use bifro_core::absence::{Missed, filter_id, filter_name};
 use bifro_core::ids::{NodeIdx, ShardId, Slot};
 use bifro_core::message::QoS;
+use bifro_core::nodes::Node;
 use bifro_core::nodes::Nodes;
+use bifro_core::pause::Pause;
 use bifro_core::ports::{ClusterView, Via};
 use bifro_core::roles::Roles;
 use bifro_core::time::Instant;
-use bifro_core::timing::{INBOX_ORPHANED_MAX, ROUTE_LEASE};
+use bifro_core::timing::INBOX_ORPHANED_MAX;
+use bifro_core::version::FeatureLevel;
 use bifro_mqtt::reason::Reason;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Persistent sessions stay connected for as long without their leader.
+/// Persistent sessions stay connected for as long without their leader. A longer grace extends both.
 const REPORTS_AWAITED_FOR: Duration = INBOX_ORPHANED_MAX;
 
-/// Slots of the connection table that are checked in one turn.
-const PLACES_PER_TURN: u32 = if cfg!(test) { 2 } else { 1_024 };
+/// Connections and subscriptions that are checked in one turn.
+const CHECKS_PER_TURN: usize = if cfg!(test) { 2 } else { 4_096 };
 
 /// The messages with QoS 1 or 2 that a shard has routed for the whole cluster.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -67,42 +71,55 @@ pub(super) struct Gaps {
     reported: BTreeMap<(NodeIdx, ShardId), Instant>,
     /// Connections that are not younger than this have a gap.
     ended_at: Instant,
+    /// The same for the subscribers of single filters, by their names.
+    filters: BTreeMap<u64, Instant>,
+    /// Subscriptions that are not granted yet have a gap too, because it goes on.
+    is_open: bool,
     /// The next connection to check.
     place: Option<u32>,
-    /// When the last freeze ended.
-    pub(super) woke_at: Option<Instant>,
 }
 
 impl Gaps {
-    /// Call it before the router learns of the change.
-    pub(super) fn set_nodes(&mut self, now: Instant, before: &Nodes, nodes: &Nodes, routed: Routed) {
+    /// Call it before the router learns of the change. `is_noted` is asked about each node that returns after messages
+    /// were routed without it.
+    pub(super) fn set_nodes(
+        &mut self,
+        now: Instant,
+        before: &Nodes,
+        nodes: &Nodes,
+        routed: Routed,
+        mut is_noted: impl FnMut(&Node) -> bool,
+    ) {
         for gone in before.others.iter().filter(|node| nodes.get(node.idx).is_none()) {
             self.peers.entry(gone.idx).or_default().routed = routed;
             // A node that has left routes nothing more. If this shard was absent before, it is awaited already.
             if !nodes.away.left.contains(&gone.id) {
-                self.await_report(now, gone.idx);
+                self.await_report(now, nodes, gone.idx);
             }
         }
         for new in nodes.others.iter().filter(|node| before.get(node.idx).is_none()) {
             let peer = self.peers.entry(new.idx).or_default();
-            if peer.routed != routed {
+            if peer.routed != routed && !is_noted(new) {
                 peer.bypassed_at = Some(routed.last_at);
             }
         }
     }
 
-    fn await_report(&mut self, now: Instant, node: NodeIdx) -> &mut Awaited {
-        self.awaited.entry(node).or_insert(Awaited { until: now + REPORTS_AWAITED_FOR, absent_at: None })
+    fn await_report(&mut self, now: Instant, nodes: &Nodes, node: NodeIdx) -> &mut Awaited {
+        self.awaited
+            .entry(node)
+            .or_insert(Awaited { until: now + REPORTS_AWAITED_FOR.max(nodes.grace), absent_at: None })
     }
 
-    /// Returns true after a freeze: no turn since `turned_at`, for so long that all leases have expired.
-    pub(super) fn begin_turn(&mut self, now: Instant, turned_at: Instant, nodes: &Nodes) -> bool {
-        let was_frozen = now.since(turned_at) > ROUTE_LEASE && !nodes.others.is_empty();
-        if was_frozen {
-            self.woke_at = Some(now);
-            nodes.others.iter().for_each(|node| self.await_report(now, node.idx).absent_at = Some(now));
+    pub(super) fn handle_pause(&mut self, pause: Pause, nodes: &Nodes) {
+        for node in nodes.others.iter().filter(|_| pause.may_be_long()) {
+            self.await_report(pause.ended_at, nodes, node.idx).absent_at = Some(pause.ended_at);
         }
-        was_frozen
+    }
+
+    /// Whether a peer may still report on an absence of this shard.
+    pub(super) fn awaits_reports(&self) -> bool {
+        self.awaited.values().any(|awaited| awaited.absent_at.is_some())
     }
 
     /// Returns the end of a gap that must be assumed now.
@@ -110,7 +127,7 @@ impl Gaps {
         let is_minority_with = |peers: usize| !cluster.are_ranges_known && 2 * (peers + 1) < nodes.members.len();
         // The others declare a node that is cut off dead long before it declares them dead. Only its leases show that.
         if is_minority_with(nodes.others.len().saturating_sub(cluster.unsynced.len())) {
-            cluster.unsynced.iter().for_each(|&node| self.await_report(now, node).absent_at = Some(now));
+            cluster.unsynced.iter().for_each(|&node| self.await_report(now, nodes, node).absent_at = Some(now));
         }
         let is_minority = is_minority_with(nodes.others.len());
         let mut assumed = None;
@@ -137,6 +154,18 @@ impl Gaps {
         (self.ended_at, self.place) = (self.ended_at.max(ended_at), Some(0));
     }
 
+    /// Begins to disconnect those who have missed a message.
+    pub(super) fn note_missed(&mut self, now: Instant, missed: &Missed) {
+        let Some(filters) = &missed.filters else {
+            self.is_open |= now < missed.until;
+            return self.begin_closing(missed.until.min(now));
+        };
+        for &name in filters {
+            let until = self.filters.entry(name).or_default();
+            (*until, self.place) = (missed.until.max(*until), Some(0));
+        }
+    }
+
     /// Whether connections are left to check.
     pub(super) const fn is_closing(&self) -> bool {
         self.place.is_some()
@@ -151,10 +180,17 @@ fn lacks_most_stores(nodes: &Nodes) -> bool {
 }
 
 impl Broker {
+    /// Call it before the services and the router learn of the change.
+    pub(super) fn track_absences(&mut self, nodes: &Nodes) {
+        let is_noted = |node: &Node| {
+            nodes.levels.of(node.id) >= FeatureLevel::V0_5 && self.services.ask().pass_over(self.now, node.idx)
+        };
+        self.gaps.set_nodes(self.now, &self.nodes, nodes, self.router.routed(), is_noted);
+    }
+
     /// Tells a node over a new link that messages were routed without it.
-    pub(super) fn report_gap(&mut self, node: NodeIdx, version: LinkVersion) {
-        if version >= LinkVersion::RELAYS
-            && !Mutation::HideGaps.is_planted()
+    pub(super) fn report_gap(&mut self, node: NodeIdx) {
+        if !Mutation::HideGaps.is_planted()
             && let Some(at) = self.gaps.peers.get(&node).and_then(|peer| peer.bypassed_at)
             && let Some(batch) = self.remotes.batch(Via::To(node))
         {
@@ -165,7 +201,7 @@ impl Broker {
     /// Takes a [report](frames::Frame::Gap). Its time on the way makes the gap seem to end later, which is safe.
     pub(super) fn receive_gap(&mut self, node: NodeIdx, shard: ShardId, at: Instant, sent_at: Instant) {
         if self.gaps.reported.insert((node, shard), at) != Some(at) {
-            self.announce_gap(self.now - sent_at.since(at));
+            self.announce_gap(self.services().lease_clock().convert(at, sent_at, self.now).min(self.now));
         }
     }
 
@@ -176,35 +212,44 @@ impl Broker {
 
     /// Disconnects the next few subscribers that have a gap.
     pub(super) fn continue_gaps(&mut self) {
-        let cluster = self.services.peek().cluster();
+        let services = self.services.peek();
+        let cluster = ClusterView { unsynced: services.unsynced(), ..services.cluster() };
         if (!cluster.are_ranges_known || !self.gaps.awaited.is_empty())
             && let Some(ended_at) = self.gaps.check_awaited(self.now, &self.nodes, &cluster)
         {
             self.announce_gap(ended_at);
         }
-        let Some(first) = self.gaps.place else { return };
-        let end = self.clients.conns.bound().min(first + PLACES_PER_TURN);
-        for place in first..end {
-            if let Some(slot) = self.clients.conns.at(place).filter(|slot| self.has_gap(*slot)) {
+        let Some(mut place) = self.gaps.place else { return };
+        let mut checks = 0;
+        while checks < CHECKS_PER_TURN && place < self.clients.conns.bound() {
+            let slot = self.clients.conns.at(place);
+            place += 1;
+            checks += 1 + slot.and_then(|slot| self.clients.conns.get(slot)).map_or(0, |conn| conn.subs.len());
+            if let Some(slot) = slot.filter(|slot| self.has_gap(*slot)) {
                 self.metrics.subscribers_bypassed.add(1);
                 self.clients.close(slot, Reason::SERVER_BUSY);
             }
         }
-        self.gaps.place = (end < self.clients.conns.bound()).then_some(end);
+        self.gaps.place = (place < self.clients.conns.bound()).then_some(place);
+        if self.gaps.place.is_none() {
+            (self.gaps.ended_at, self.gaps.filters, self.gaps.is_open) = Default::default();
+        }
         self.run_effects();
     }
 
     /// Persistent sessions have no entries in the fan-out table, and nothing is promised before SUBACK.
     fn has_gap(&self, slot: Slot) -> bool {
         let Some(conn) = self.clients.conns.get(slot) else { return false };
-        let fanout = self.clients.fanout();
-        let mut granted = conn.subs.iter().filter_map(|sub| {
-            let entry = fanout.entry(fanout.place(sub.entry)?).filter(|entry| matches!(entry.route, Route::Added))?;
-            entry.subscribers.get(sub.position as usize)
+        let (fanout, tenant) = (self.clients.fanout(), &self.clients.tenants.ctx(conn.session.tenant()).name);
+        let mut gaps = conn.subs.iter().filter_map(|sub| {
+            let entry = fanout
+                .entry(fanout.place(sub.entry)?)
+                .filter(|entry| self.gaps.is_open || matches!(entry.route, Route::Added))?;
+            entry.subscribers.get(sub.position as usize).filter(|it| it.options.qos != QoS::AtMostOnce)?;
+            let name = filter_name(tenant, filter_id(&entry.filter, entry.group.as_deref()));
+            Some(self.gaps.filters.get(&name).copied().unwrap_or_default().max(self.gaps.ended_at))
         });
-        conn.session.is_connected()
-            && conn.traffic.since <= self.gaps.ended_at
-            && granted.any(|subscriber| subscriber.options.qos != QoS::AtMostOnce)
+        conn.session.is_connected() && gaps.any(|ended_at| conn.traffic.since <= ended_at)
     }
 }
 
@@ -240,16 +285,16 @@ mod tests {
             is_replicated: true,
             are_ranges_led: false,
             are_ranges_known: false,
-            has_previous_release: false,
             leads: &[],
             leads_version: 0,
             transfers: &[],
             unsynced: &Vec::from_iter(silent.iter().copied().map(NodeIdx)),
+            copying: &[],
             inbox_ranges: 1,
         };
         let (mut gaps, now) = (Gaps::default(), Instant::default());
         assert_eq!(gaps.check_awaited(now, &before, &during), None);
-        gaps.set_nodes(now, &before, &after, Routed::default());
+        gaps.set_nodes(now, &before, &after, Routed::default(), |_| false);
         let later = ClusterView { are_ranges_known: knows_ranges, unsynced: &[], ..during };
         assert_eq!(gaps.check_awaited(now + REPORTS_AWAITED_FOR / 2, &after, &later), None);
         gaps.check_awaited(now + REPORTS_AWAITED_FOR, &after, &later).is_some()

@@ -288,11 +288,18 @@ impl Broker {
     /// Handles a packet. Returns false if it must wait for a decision.
     #[inline(always)]
     fn offer_packet(&mut self, slot: Slot, tenant: TenantIdx, key: PublisherKey, packet: &Packet<'_>) -> bool {
-        if matches!(packet, Packet::Publish(publish) if publish.retain)
-            && self.clients.close_if_stale(self.gaps.woke_at, slot)
-        {
-            self.run_effects();
-            return true;
+        if self.stale.is_in_doubt() {
+            let is_retained = matches!(packet, Packet::Publish(publish) if publish.retain);
+            let is_qos0 = matches!(packet, Packet::Publish(publish) if publish.packet_id.is_none());
+            if (is_retained || is_qos0 || matches!(packet, Packet::Connect(_)))
+                && self.stale.hold(&mut self.clients, slot)
+            {
+                return false;
+            }
+            if is_retained && self.stale.close_if_stale(&mut self.clients, slot, !is_qos0) {
+                self.run_effects();
+                return true;
+            }
         }
         if self.admin.topic_service.is_some() && self.admin.ask_about_packet(&mut self.clients, slot, packet) {
             return false;

@@ -21,6 +21,7 @@
 mod admin;
 mod admission;
 mod arrivals;
+mod blobs;
 mod clients;
 mod clocks;
 mod command;
@@ -72,12 +73,12 @@ pub use settings::{BrokerSettings, ListenerSettings};
 pub use shard::{HEARTBEAT, Shard, ShardParts};
 pub use tenants::{TenantPolicy, TenantRegistry};
 pub use uplinks::Uplinks;
-pub use workers::{Assignment, OlderCommand, WorkerReport};
 
 use bifro_core::event::Event;
 use bifro_core::ids::{NodeId, ShardId, Slot};
 use bifro_core::metrics::ShardMetrics;
 use bifro_core::nodes::Nodes;
+use bifro_core::pause::Pause;
 use bifro_core::plugin::{Authenticator, Authorizer};
 use bifro_core::ports::Completion;
 use bifro_core::time::{Instant, earlier};
@@ -139,6 +140,7 @@ pub struct Broker {
     nodes: Arc<Nodes>,
     clocks: clocks::Clocks,
     gaps: gaps::Gaps,
+    stale: stale::Stale,
     wills: wills::KeptWills,
     endings: ending::Endings,
     /// Messages that fell due before all shards had recovered; `None` afterwards.
@@ -182,6 +184,7 @@ impl Broker {
             nodes: Arc::new(Nodes::alone(NodeId(0))),
             clocks: clocks::Clocks::default(),
             gaps: gaps::Gaps::default(),
+            stale: stale::Stale::default(),
             wills: wills::KeptWills::default(),
             endings: ending::Endings::default(),
             early: Some(Vec::new()),
@@ -206,14 +209,30 @@ impl Broker {
 
     /// Begins a turn.
     pub fn begin_turn(&mut self, now: Instant) {
-        let was_frozen = self.gaps.begin_turn(now, self.now, &self.nodes);
         self.set_now(now);
         self.clients.work = 0;
         self.clients.budget.exchange(&self.settings.stored);
         self.router.begin_turn();
         self.services.begin_turn(now);
-        if was_frozen {
-            self.clients.close_unanswered();
+        self.run_effects();
+    }
+
+    /// The shard has stood still. Call it before any other method gets a time after the pause.
+    #[cold]
+    pub fn handle_pause(&mut self, pause: Pause) {
+        if pause.is_hidden && Mutation::TrustStoppedClock.is_planted() {
+            return;
+        }
+        self.set_now(pause.ended_at);
+        self.metrics.pauses.add(1);
+        self.clients.excuse_silence(pause);
+        self.services.ask().handle_pause(pause);
+        self.gaps.handle_pause(pause, &self.nodes);
+        if pause.is_long() {
+            self.router.handle_pause(self.now);
+        }
+        if pause.may_be_long() && !self.nodes.others.is_empty() {
+            self.stale.handle_pause(pause, &mut self.clients);
         }
         self.run_effects();
     }
@@ -248,6 +267,7 @@ impl Broker {
         self.handle_timers();
         self.continue_evacuation();
         self.continue_gaps();
+        self.continue_catching_up();
         self.release_held_wills();
         if self.revocation.is_scanning() {
             self.revocation.scan(&mut self.clients);
@@ -256,7 +276,10 @@ impl Broker {
         self.requests().continue_leaving();
         self.resume_sessions();
         self.admit_waiting();
-        let moving_bytes = self.router.queued_bytes() + self.remotes.bytes() + mesh_bytes;
+        self.clients.release_blobs();
+        // A staged blob counts in both.
+        let moving_bytes =
+            self.router.queued_bytes().max(self.services().offered_bytes()) + self.remotes.bytes() + mesh_bytes;
         self.clients.budget.observe(
             moving_bytes,
             self.services().storage_bytes(),
@@ -310,8 +333,11 @@ impl Broker {
     /// When the next turn is due even if nothing arrives.
     pub fn next_deadline(&self) -> Option<Instant> {
         // Nothing wakes this shard when another frees the memory of a tenant's quota, or when the node has caught up.
-        let is_polling =
-            self.is_draining() || self.is_evacuating() || !self.clients.starved.is_empty() || self.wills.has_held();
+        let is_polling = self.is_draining()
+            || self.is_evacuating()
+            || !self.clients.starved.is_empty()
+            || self.wills.has_held()
+            || self.stale.is_polling();
         let drain = is_polling.then_some(self.now + drain::STEP);
         let clients = earlier(self.clients.wheel.next(), self.clients.slow.next_timeout());
         let clients = earlier(clients, earlier(self.endings.next_timeout(), self.arrivals.next_timeout()));

@@ -25,6 +25,8 @@ mutations! {
     RouteBeforeRetaining,
     /// Order: a new publish does not queue behind a retry.
     OvertakeRetries,
+    /// Order: a publish is given up although its client cannot be told yet.
+    RefuseInSilence,
     /// Retry: the newest publish is retried first.
     RetryNewestFirst,
     /// Retry: a publish with a lost part is acknowledged.
@@ -61,6 +63,8 @@ mutations! {
     AcknowledgeForDeadNodes,
     /// Forwarding: a node that returns is not told that messages were routed without it.
     HideGaps,
+    /// Pauses: leases outlast a pause that the monotonic clock has not counted.
+    TrustStoppedClock,
     /// Drain: a node that is being drained accepts new clients.
     AdmitWhileDraining,
     /// Drain: a shard stops before its connections are closed.

@@ -1,18 +1,22 @@
 //! Connects the [`Router`](super::publish::Router) to the rest of the shard: passes events in, carries effects out.
 
+use super::Mutation;
 use super::admin::Admin;
 use super::clients::Clients;
-use super::completion::Port;
+use super::completion::{Port, Requests};
 use super::ending::{Endings, LastStep};
-use super::publish::{Caller, Driver, Effect, Event, LinkState, Principal, PublishRef, Qos2Publish, ServiceRequest};
+use super::publish::{
+    Caller, Driver, Effect, Event, LinkState, NodeRequest, Principal, PublishRef, Qos2Publish, ServiceRequest,
+};
 use super::remotes::Remotes;
 use super::{Broker, ShardMessage};
-use crate::links::LinkVersion;
+use bifro_core::absence::filter_name;
+use bifro_core::blob::Blob;
 use bifro_core::client::{Client, Version};
 use bifro_core::event::{Event as Report, EventKind};
 use bifro_core::ids::{NodeIdx, ReqId, ShardId, Slot, TenantIdx};
 use bifro_core::message::{Message, MessageView};
-use bifro_core::ports::{ClusterView, ErrandState, Matches, StoredErrand, Via};
+use bifro_core::ports::{ClusterView, ErrandState, Matches, RetainedMessage, StoredErrand};
 use bifro_core::round::Standing;
 use bifro_core::tenant::TenantCtx;
 use bifro_core::time::Instant;
@@ -20,6 +24,7 @@ use bifro_mqtt::reason::Reason;
 use bifro_mqtt::session::{PublishToken, Published};
 use std::collections::VecDeque;
 use std::rc::Rc;
+use std::sync::Arc;
 
 impl Broker {
     /// Passes an event to the router.
@@ -104,9 +109,14 @@ impl ShardDriver<'_> {
         let (services, now) = (self.services.ask(), self.clients.now);
         match request {
             ServiceRequest::FinishErrand(errand) => services.finish_errand(now, req, errand),
+            ServiceRequest::Stage { message, matches, is_retained } => {
+                services.stage(now, req, message, matches, is_retained)
+            }
+            ServiceRequest::LoadBlob { message, from } => services.load_blob(now, req, message, Some(from), false),
             ServiceRequest::PauseErrand(errand) => services.pause_errand(errand),
-            ServiceRequest::Retain { tenant, client, message } => {
-                services.set(now, req, self.clients.tenants.ctx(tenant), client, message);
+            ServiceRequest::Retain { tenant, client, message, flush } => {
+                let retained = RetainedMessage { message: message.clone(), publisher: client.clone() };
+                services.set_with(now, req, self.clients.tenants.ctx(tenant), retained, flush);
             }
             ServiceRequest::Insert { tenant, inboxes, message, origin } => {
                 services.insert(now, req, tenant, inboxes, message, origin);
@@ -127,11 +137,16 @@ impl Driver for ShardDriver<'_> {
     #[inline(always)]
     fn apply(&mut self, effect: Effect<'_>) {
         match effect {
+            Effect::Deliver { tenant, view: view @ MessageView { blob: Some(blob), .. }, places, .. } => {
+                self.slow_receiver = self.clients.deliver_blob(tenant, view, blob, places);
+            }
             Effect::Deliver { tenant, view, owned, places } => {
                 self.slow_receiver = self.clients.deliver_live(tenant, view, owned, places);
             }
             Effect::DeliverToMember { tenant, message, place } => {
-                self.slow_receiver = self.clients.deliver_to_member(tenant, message, place);
+                let loading =
+                    Requests { clients: self.clients, services: self.services }.load_for_member(place, message);
+                self.slow_receiver = self.clients.deliver_to_member(tenant, loading.as_ref().unwrap_or(message), place);
             }
             Effect::WaitFor { receiver, publish } => self.clients.wait_for(receiver, publish),
             Effect::Answer { conn, token, outcome } => self.answer(conn, token, outcome),
@@ -141,11 +156,22 @@ impl Driver for ShardDriver<'_> {
             Effect::Detach(departure) => self.endings.leave(self.clients, self.services, LastStep::Detach(departure)),
             Effect::RangeSettled(token) => self.services.ask().range_settled(token),
             Effect::ErrandDone(conn) => _ = self.endings.word_done(self.clients, self.services, conn),
+            Effect::Miss(node, filter) => {
+                let name = filter.map(|(tenant, id)| filter_name(&self.clients.tenants.ctx(tenant).name, id));
+                if !Mutation::HideGaps.is_planted() {
+                    self.services.ask().note_missed(self.clients.now, node, name);
+                }
+            }
             Effect::Resume(conn) => self.clients.resumable.push(conn),
             Effect::Ask(req, request) => self.ask(req, request),
             Effect::ToShard(shard, message) => self.to_peers.push((shard, ShardMessage::Publish(message))),
             Effect::ToNode(node, number, request) => {
                 self.remotes.send_request(self.clients.now, node, number, request, &self.clients.tenants);
+                if let NodeRequest::Forward(forward) = request
+                    && forward.view.blob.is_some()
+                {
+                    self.services.ask().lend_blob(self.clients.now, node, &forward.view.to_message());
+                }
             }
             Effect::Reply(caller, reply) => self.remotes.send_reply(caller, reply),
             Effect::Report(report) => self.clients.emit(report),
@@ -177,6 +203,10 @@ impl Driver for ShardDriver<'_> {
         self.services.matches(tenant, topic, &mut self.clients.work)
     }
 
+    fn make_blob(&mut self, payload: &[u8], matches: &Matches, is_retained: bool) -> Option<Arc<Blob>> {
+        self.services.make_blob(payload, matches, is_retained)
+    }
+
     fn connected(&self, conn: Slot) -> Option<Version> {
         let session = &self.clients.conns.get(conn)?.session;
         session.is_connected().then(|| session.version())
@@ -187,6 +217,10 @@ impl Driver for ShardDriver<'_> {
             .conns
             .get(conn)
             .is_some_and(|conn| conn.activity.ending.broken || conn.activity.ending.is_taken_over)
+    }
+
+    fn answers_next(&self, conn: Slot, token: PublishToken) -> bool {
+        self.clients.conns.get(conn).is_some_and(|conn| conn.session.answers_next(token))
     }
 
     fn qos2_publish(&self, conn: Slot, token: PublishToken) -> Option<Qos2Publish> {
@@ -211,12 +245,12 @@ impl Driver for ShardDriver<'_> {
         self.slow_receiver
     }
 
-    fn link(&self, node: NodeIdx) -> Option<LinkState> {
-        self.remotes.state(node)
+    fn node_with(&self, nonce: u64) -> Option<NodeIdx> {
+        self.services.peek().known_nodes().find(|node| node.nonce == nonce).map(|node| node.idx)
     }
 
-    fn version_of(&self, caller: Caller) -> LinkVersion {
-        self.remotes.link_version(Via::From(caller.node, caller.shard))
+    fn link(&self, node: NodeIdx) -> Option<LinkState> {
+        self.remotes.state(node)
     }
 
     fn followed_by(&self, caller: Caller) -> u64 {

@@ -133,6 +133,7 @@ impl Broker {
             topic,
             properties: &[],
             payload,
+            blob: None,
             sender: &[],
             qos,
             retain: false,

@@ -3,7 +3,8 @@
 use super::Broker;
 use super::frames::{self, ForwardError, Frame, Last};
 use super::publish::{Caller, Event, Forward, NodeReply, NodeRequest, Target};
-use crate::links::LinkVersion;
+use crate::links::{Lane, LinkVersion};
+use bifro_core::blob::{Blob, BlobId};
 use bifro_core::ids::{NodeIdx, RangeIdx, ShardId, TenantIdx};
 use bifro_core::message::{MessageView, QoS};
 use bifro_core::nodes::Nodes;
@@ -39,7 +40,7 @@ fn ranges_of(encoded: &[[u8; 2]]) -> SmallVec<[RangeIdx; 4]> {
 impl Broker {
     /// Nodes have come or gone.
     pub(super) fn set_nodes(&mut self, nodes: &Arc<Nodes>) {
-        self.gaps.set_nodes(self.now, &self.nodes, nodes, self.router.routed());
+        self.track_absences(nodes);
         for via in self.remotes.set_nodes(nodes) {
             self.route(Event::LinkDown(via));
         }
@@ -59,11 +60,14 @@ impl Broker {
         }
         match via {
             Via::To(node) => {
-                self.report_gap(node, version);
+                self.report_gap(node);
                 self.clocks.compare_now();
             }
             // It replaces any earlier link from that shard.
             Via::From(..) => self.route(Event::LinkDown(via)),
+        }
+        if version < LinkVersion::V0_5 {
+            self.stale.note_moved(None);
         }
         self.metrics.links.add(1);
         self.services.ask().link_up(self.now, via, version);
@@ -86,9 +90,9 @@ impl Broker {
         while !rest.is_empty() && self.clients.work < work_max {
             self.clients.work += 1;
             let is_understood = match (frames::next(&mut rest, self.now, &mut last)?, via) {
-                (Frame::ServicePart(bytes), _) => self.receive_part(via, bytes),
+                (Frame::ServicePart(bytes), _) => self.receive_part(via, Lane::Control, bytes),
                 (Frame::Service { tenant, bytes }, _) => {
-                    let is_understood = self.receive_service(via, tenant, bytes);
+                    let is_understood = self.receive_service(via, Lane::Control, tenant, bytes);
                     // If this ends a leadership, the replies behind it must not count.
                     self.run_effects();
                     is_understood
@@ -113,16 +117,16 @@ impl Broker {
         Some(taken)
     }
 
-    /// Takes all frames of an urgent batch. They are whole messages of the services, and may come between the parts of
-    /// another one. Returns like [`Self::receive_batch`].
-    pub(super) fn receive_urgent(&mut self, via: Via, batch: &[u8]) -> Option<usize> {
+    /// Takes all frames of a batch from a lane that only the services use. Returns like [`Self::receive_batch`].
+    pub(super) fn receive_services(&mut self, via: Via, lane: Lane, batch: &[u8]) -> Option<usize> {
         let mut rest = batch;
         while !rest.is_empty() {
             self.clients.work += 1;
-            let Frame::Service { tenant, bytes } = frames::next(&mut rest, self.now, &mut Last::of(&[]))? else {
-                return None;
+            let is_understood = match frames::next(&mut rest, self.now, &mut Last::of(&[]))? {
+                Frame::ServicePart(bytes) => self.receive_part(via, lane, bytes),
+                Frame::Service { tenant, bytes } => self.receive_service(via, lane, tenant, bytes),
+                _ => false,
             };
-            let is_understood = self.receive_whole_service(via, tenant, bytes);
             self.run_effects();
             is_understood.then_some(())?;
         }
@@ -179,21 +183,18 @@ impl Broker {
         true
     }
 
-    fn receive_part(&mut self, via: Via, bytes: &[u8]) -> bool {
-        let Some(partial) = self.remotes.partial(via) else { return true };
+    fn receive_part(&mut self, via: Via, lane: Lane, bytes: &[u8]) -> bool {
+        let Some(partial) = self.remotes.partial(via, lane) else { return true };
         partial.extend(bytes);
         partial.len() <= SERVICE_BYTES
     }
 
-    fn receive_service(&mut self, via: Via, tenant: &str, bytes: &[u8]) -> bool {
-        let mut whole = self.remotes.partial(via).map(std::mem::take).unwrap_or_default();
+    fn receive_service(&mut self, via: Via, lane: Lane, tenant: &str, bytes: &[u8]) -> bool {
+        let mut whole = self.remotes.partial(via, lane).map(std::mem::take).unwrap_or_default();
         if !whole.is_empty() {
             whole.extend(bytes);
         }
-        self.receive_whole_service(via, tenant, if whole.is_empty() { bytes } else { &whole })
-    }
-
-    fn receive_whole_service(&mut self, via: Via, tenant: &str, bytes: &[u8]) -> bool {
+        let bytes = if whole.is_empty() { bytes } else { &whole };
         let tenant = match tenant {
             "" => None,
             name => match self.find_tenant(name) {
@@ -218,7 +219,9 @@ impl Broker {
             }
             return;
         };
-        let forward = Forward { tenant, view: &frame.message, target, origin: frame.origin };
+        let blob = frame.blob.and_then(|id| BlobId::decode(id)).map(Blob::pending);
+        let named = blob.as_ref().map(|blob| MessageView { blob: Some(blob), ..frame.message });
+        let forward = Forward { tenant, view: named.as_ref().unwrap_or(&frame.message), target, origin: frame.origin };
         self.route(Event::Request(caller, NodeRequest::Forward(&forward)));
     }
 

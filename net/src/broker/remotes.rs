@@ -27,43 +27,47 @@ struct Link {
     batch: Blocks,
     /// Frames for [`Lane::Urgent`].
     urgent: Blocks,
+    /// Frames for [`Lane::Bulk`].
+    bulk: Blocks,
     /// Numbers of the other end's requests that have succeeded in this turn. They go out in one frame.
     taken: Vec<u64>,
     /// See [`frames::put_forward`].
     sent_head: Sent,
     /// See [`frames::Last`].
     received_head: Vec<u8>,
-    /// The first parts of a long message from the other end's services.
-    partial: Vec<u8>,
+    /// The first parts of a long message from the other end's services, for each lane.
+    partial: [Vec<u8>; Lane::ALL.len()],
     is_active: bool,
 }
 
 impl Link {
+    fn has_bulk_lane(&self) -> bool {
+        self.version >= Some(LinkVersion::V0_5)
+    }
+
     fn capacity(&self) -> usize {
-        self.batch.capacity() + self.partial.capacity() + self.sent_head.capacity() + self.received_head.capacity()
+        let partial: usize = self.partial.iter().map(Vec::capacity).sum();
+        self.batch.capacity()
+            + self.bulk.capacity()
+            + partial
+            + self.sent_head.capacity()
+            + self.received_head.capacity()
     }
 
     fn put_forward(&mut self, now: Instant, number: u64, tenant: &str, forward: &Forward<'_>) {
         let (mut message, origin) = (*forward.view, forward.origin);
-        if self.version < Some(LinkVersion::QUEUES) {
-            message.sender = &[];
-        }
-        let mut frame = frames::Forward { publish: number, tenant, unsynced: false, group: None, origin, message };
+        // A cluster without disks can go back to 0.4 at any time.
+        message.blob.take_if(|_| self.version == Some(LinkVersion::V0_4));
+        let mut frame =
+            frames::Forward { publish: number, blob: None, tenant, unsynced: false, group: None, origin, message };
         match forward.target {
             Target::Subscribers { unsynced } => frame.unsynced = unsynced,
-            Target::Connections if self.version >= Some(LinkVersion::RELAYS) => {
-                return frames::put_for_ranges(&frame, &[], now, &mut self.batch);
-            }
-            Target::Ranges(ranges)
-                if self.version >= Some(origin.map_or(LinkVersion::QUEUES, |_| LinkVersion::RELAYS)) =>
-            {
-                return frames::put_for_ranges(&frame, ranges, now, &mut self.batch);
-            }
-            Target::Ranges(_) | Target::Connections => {}
+            Target::Connections => return frames::put_for_ranges(&frame, &[], now, &mut self.batch),
+            Target::Ranges(ranges) => return frames::put_for_ranges(&frame, ranges, now, &mut self.batch),
             Target::Member { filter, name, ordered, worst } => {
                 frame.group = Some((filter, name, ordered));
-                // A node can decline only if it replies and its version supports offers.
-                if number != 0 && self.version >= Some(LinkVersion::QUEUES) {
+                // A node can decline only if it replies.
+                if number != 0 {
                     return frames::put_offer(&frame, worst, now, &mut self.batch);
                 }
             }
@@ -176,20 +180,19 @@ impl Remotes {
         }
     }
 
-    /// Sends a message of the services. It is dropped if the link is down, or too old for it.
+    /// Sends a message of the services. It is dropped if the link is down.
     pub(super) fn send_service(&mut self, send: &RemoteSend, tenants: &TenantTable) {
-        let version = self.link_version(send.via);
-        if version < send.needs {
-            return;
-        }
+        let Some(link) = self.activate(send.via).filter(|link| link.version.is_some()) else { return };
         let tenant = send.tenant.map_or("", |tenant| &tenants.ctx(tenant).name);
-        if send.is_urgent && version > LinkVersion::ENVELOPES {
-            if let Some(link) = self.activate(send.via) {
-                frames::put_whole_service(tenant, &send.bytes, &mut link.urgent);
-            }
-        } else if let Some(batch) = self.batch(send.via) {
-            frames::put_service(tenant, &send.bytes, batch);
+        match send.lane {
+            Lane::Urgent => frames::put_whole_service(tenant, &send.bytes, &mut link.urgent),
+            Lane::Bulk if link.has_bulk_lane() => frames::put_service(tenant, &send.bytes, &mut link.bulk),
+            Lane::Bulk | Lane::Control => frames::put_service(tenant, &send.bytes, &mut link.batch),
         }
+    }
+
+    pub(super) fn has_bulk_lane(&self, via: Via) -> bool {
+        self.links.get(&via).is_some_and(Link::has_bulk_lane)
     }
 
     /// All other live nodes.
@@ -217,11 +220,6 @@ impl Remotes {
         self.active_outgoing().map(|to| to.batch.queued()).sum()
     }
 
-    /// The version of a link. Newer frames and fields must not be sent over it.
-    pub(super) fn link_version(&self, via: Via) -> LinkVersion {
-        self.links.get(&via).and_then(|link| link.version).unwrap_or(LinkVersion::ENVELOPES)
-    }
-
     /// Number of links that run on an older version.
     pub(super) fn older(&self) -> u64 {
         self.links.values().filter_map(|link| link.version).filter(|version| *version < LinkVersion::NEWEST).count()
@@ -234,8 +232,8 @@ impl Remotes {
     }
 
     /// The first parts of a long message from the other end's services.
-    pub(super) fn partial(&mut self, via: Via) -> Option<&mut Vec<u8>> {
-        self.activate(via).map(|link| &mut link.partial)
+    pub(super) fn partial(&mut self, via: Via, lane: Lane) -> Option<&mut Vec<u8>> {
+        self.activate(via).map(|link| &mut link.partial[lane.index()])
     }
 
     /// The head that the next message over an incoming link may reuse.
@@ -257,8 +255,9 @@ impl Remotes {
             if link.version.is_some() {
                 link.batch.hand_over(|block| send(via, Lane::Control, block));
                 link.urgent.hand_over(|block| send(via, Lane::Urgent, block));
+                link.bulk.hand_over(|block| send(via, Lane::Bulk, block));
             }
-            link.is_active = !link.batch.is_empty() || !link.urgent.is_empty();
+            link.is_active = !link.batch.is_empty() || !link.urgent.is_empty() || !link.bulk.is_empty();
             self.resting_bytes += if link.is_active { 0 } else { link.capacity() };
             link.is_active
         });

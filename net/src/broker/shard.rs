@@ -16,6 +16,7 @@ use crate::ring::{ACCEPTS_MANY, Event as RingEvent, Ring};
 use crate::stage::proxy::ProxyError;
 use bifro_core::event::{Event, EventKind, Setting, Unauthenticated};
 use bifro_core::ids::{ShardId, Slot};
+use bifro_core::pause::{PauseDetector, Reading};
 use bifro_core::time::{Instant, earlier};
 use futures_lite::future::BoxedLocal;
 use shares::{BULK_WORK, Shares};
@@ -45,9 +46,6 @@ const ENDS_SKIPPED_MAX: usize = 4_096;
 const ACCEPT_BACK_OFF: Duration = Duration::from_millis(200);
 /// A shard runs a turn at least this often, so that the admin thread sees that it is alive.
 pub const HEARTBEAT: Duration = Duration::from_secs(1);
-
-/// A clock that is read this late shows that the shard has stood still. It is the least that a keep-alive may be late.
-const STANDSTILL: Duration = Duration::from_millis(500);
 
 /// How often a shard checks whether the others have recovered.
 const RECOVERY_POLL: Duration = Duration::from_millis(2);
@@ -86,8 +84,7 @@ pub struct Shard {
     inlet: Inlet<Command>,
     clock: Clock,
     beat: Box<dyn Fn(Instant)>,
-    /// When the clock was last read, or the last sleep was to end.
-    expected_at: Instant,
+    pauses: PauseDetector,
     /// The last turn had nothing to do.
     was_idle: bool,
     /// Number of the turn.
@@ -126,7 +123,7 @@ impl Shard {
     /// # Errors
     /// If there is no descriptor left with which to watch the links' socket.
     pub fn new(parts: ShardParts) -> io::Result<Self> {
-        let now = parts.clock.now();
+        let reading = read(parts.clock, parts.links.is_some());
         let mut ring = parts.ring;
         let uplinks = parts.links.map(|(links, me)| Uplinks::new(links, me));
         if let Some(uplinks) = &uplinks {
@@ -135,14 +132,14 @@ impl Shard {
         parts.mesh.set_waker(ring.waker());
         parts.inlet.attach(parts.mesh.bell());
         Ok(Self {
-            broker: Broker::new(parts.broker, now),
+            broker: Broker::new(parts.broker, reading.now),
             ring,
             mesh: parts.mesh,
             uplinks,
             inlet: parts.inlet,
             clock: parts.clock,
             beat: parts.beat,
-            expected_at: now,
+            pauses: PauseDetector::new(reading),
             was_idle: false,
             turn: 0,
             ring_events: Vec::new(),
@@ -199,9 +196,6 @@ impl Shard {
         if self.broker.is_clock_due() {
             self.broker.set_clock(self.clock.calendar());
         }
-        if let Some(uplinks) = &mut self.uplinks {
-            uplinks.begin_turn(&mut self.broker);
-        }
         self.end_reset_newcomers();
         self.events.extend(self.ring_events.drain(..));
         let worked = !self.events.is_empty() || !self.ended.is_empty() || self.shares.unfinished.is_some();
@@ -233,13 +227,13 @@ impl Shard {
         })
     }
 
-    /// The time. Clients are not to blame for what has passed while the shard stood still.
+    /// The time. The broker first learns of a pause that has ended.
     fn read_clock(&mut self) -> Instant {
-        let now = self.clock.now();
-        if now.since(std::mem::replace(&mut self.expected_at, now)) >= STANDSTILL {
-            self.broker.clients.excuse_silence(now);
+        let reading = read(self.clock, self.uplinks.is_some());
+        if let Some(pause) = self.pauses.check(reading) {
+            self.broker.handle_pause(pause);
         }
-        now
+        reading.now
     }
 
     /// Collects ring events. io_uring reports about 20 at a time. Close events can wait, so collecting continues while
@@ -285,6 +279,7 @@ impl Shard {
                 RingOp::Pause(slot) => self.ring.pause_recv(slot),
                 RingOp::Resume(slot) => self.ring.resume_recv(slot),
                 RingOp::Limit(slot, bytes) => self.ring.limit_recv(slot, bytes),
+                RingOp::LimitUnsent(slot, is_limited) => self.ring.limit_unsent(slot, is_limited),
                 RingOp::Measure(slot) => self.broker.handle_outflow(slot, self.ring.outflow(slot).unwrap_or_default()),
                 RingOp::Close(slot) => self.ring.close(slot),
                 RingOp::Abort(slot) => self.ring.abort(slot),
@@ -486,10 +481,15 @@ impl Shard {
             let most = if self.opening.is_open() { HEARTBEAT } else { RECOVERY_POLL };
             let delay = next.map_or(most, |at| at.since(self.broker.now).min(most));
             self.broker.metrics.parks.add(1);
-            self.expected_at = self.broker.now + delay;
+            self.pauses.sleep_until(self.broker.now + delay);
             self.ring.park(Some(delay)).await?;
         }
         self.mesh.unpark();
         Ok(())
     }
+}
+
+/// A standalone node holds no leases, so its turns need only the monotonic clock.
+fn read(clock: Clock, is_clustered: bool) -> Reading {
+    if is_clustered { clock.read() } else { Reading::at(clock.now()) }
 }

@@ -1,17 +1,13 @@
 //! Keeps one link up from this shard to each other live node, and accepts the links of their shards. Shard i dials
 //! shard i of the other node, modulo the number of shards there.
 //!
-//! The broker sees *paths* ([`Via`]). A path runs over a link, which finds a relay by itself if it needs one. Nodes of
-//! 0.3 cannot do that, so with them a path may run over two links ([`relaying`]).
+//! The broker sees *paths* ([`Via`]). A path runs over a link, which finds a relay by itself if it needs one.
 //!
 //! What arrives waits in one queue for its share of a turn. Only [`Lane::Urgent`] is handled at once, so that
 //! heartbeats, votes and leases are on time however long that queue is.
 
-mod envelope;
-mod relaying;
-
 use super::Broker;
-use super::shard::{HEARTBEAT, TURN_WORK};
+use super::shard::TURN_WORK;
 use crate::links::{Hello, Lane, LinkEvent, LinkId, LinkVersion, Links, Transport};
 use bifro_core::ids::NodeIdx;
 use bifro_core::nodes::{Node, Nodes};
@@ -38,20 +34,6 @@ const FAILURES_REPORTED: u32 = 2;
 /// Why a link is refused from a node that is new, or was taken for dead.
 const UNKNOWN_NODE: &str = "this node does not know the other node yet";
 
-/// A longer gap between two turns means that the shard has stalled. Other nodes take longer to declare it dead.
-const STALL_THRESHOLD: Duration = HEARTBEAT.saturating_add(Duration::from_millis(100));
-
-/// What carries a path to or from another node.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Carrier {
-    Link(LinkId),
-    /// The node at the other end of `over` relays the traffic.
-    Relay {
-        over: LinkId,
-        session: u32,
-    },
-}
-
 /// The state of this shard's outgoing link to a node.
 #[derive(Debug)]
 struct Dial {
@@ -60,10 +42,6 @@ struct Dial {
     /// When to dial again if there is no link.
     at: Instant,
     delay: Duration,
-    /// The open request for a relay: its link and its session number.
-    relay: Option<(LinkId, u32)>,
-    /// When to ask for a relay if there is still no path.
-    relay_at: Instant,
     /// Failed dials in a row.
     failures: u32,
 }
@@ -71,20 +49,15 @@ struct Dial {
 /// Keeps the links of one shard up, and passes frames between them and its [`Broker`].
 pub struct Uplinks<T> {
     links: T,
-    /// When the last turn began.
-    turned_at: Instant,
     me: Hello,
     nodes: Arc<Nodes>,
     dials: BTreeMap<NodeIdx, Dial>,
-    /// No dial and no request for a relay is due before this. It spares most turns a look at every node.
+    /// No dial is due before this. It spares most turns a look at every node.
     dials_due_at: Option<Instant>,
     /// The path of each link that is up.
     paths: BTreeMap<LinkId, Via>,
-    carriers: BTreeMap<Via, Carrier>,
-    /// The number of the last relay session that this shard asked for.
-    last_session: u32,
-    /// Paths between other nodes that this shard relays.
-    relayed: Vec<relaying::RelayedPath>,
+    /// The reverse of `paths`.
+    carriers: BTreeMap<Via, LinkId>,
     events: Vec<LinkEvent>,
     /// Events that wait for their turn, in order. The first may be the rest of a batch.
     arrived: VecDeque<LinkEvent>,
@@ -98,15 +71,12 @@ impl<T: Transport> Uplinks<T> {
     pub fn new(links: T, me: Hello) -> Self {
         Self {
             links,
-            turned_at: Instant::default(),
             me,
             nodes: Arc::new(Nodes::alone(me.node)),
             dials: BTreeMap::new(),
             dials_due_at: None,
             paths: BTreeMap::new(),
             carriers: BTreeMap::new(),
-            last_session: 0,
-            relayed: Vec::new(),
             events: Vec::new(),
             arrived: VecDeque::new(),
             arrived_bytes: 0,
@@ -124,14 +94,6 @@ impl<T: Transport> Uplinks<T> {
         &mut self.links
     }
 
-    /// Reads the links before the clients if the shard has stalled. Other nodes may have declared this one dead, and
-    /// new publishes must not be routed by stale state.
-    pub fn begin_turn(&mut self, broker: &mut Broker) {
-        if broker.now.since(std::mem::replace(&mut self.turned_at, broker.now)) > STALL_THRESHOLD {
-            self.turn(broker);
-        }
-    }
-
     /// The transport has received something.
     pub const fn set_readable(&mut self) {
         self.is_readable = true;
@@ -143,8 +105,7 @@ impl<T: Transport> Uplinks<T> {
     }
 
     fn next_dial(&self) -> Option<Instant> {
-        let dials = self.dials.values().filter(|dial| dial.link.is_none()).map(|dial| dial.at).min();
-        earlier(dials, self.next_relay())
+        self.dials.values().filter(|dial| dial.link.is_none()).map(|dial| dial.at).min()
     }
 
     /// Whether there is something to do at once.
@@ -160,7 +121,7 @@ impl<T: Transport> Uplinks<T> {
         let nodes = broker.nodes.clone();
         self.nodes = nodes.clone();
         self.links.set_nodes(&nodes.others);
-        let gone = self.carriers.keys().copied().filter(|via| nodes.get(node_of(*via)).is_none());
+        let gone = self.carriers.keys().copied().filter(|via| nodes.get(via.node()).is_none());
         for via in gone.collect::<Vec<_>>() {
             self.close_path(via, "this node considers the other node dead", broker);
         }
@@ -173,14 +134,7 @@ impl<T: Transport> Uplinks<T> {
             is_alive
         });
         for node in &nodes.others {
-            self.dials.entry(node.idx).or_insert(Dial {
-                link: None,
-                at: now,
-                delay: REDIAL_MIN,
-                relay: None,
-                relay_at: now + relaying::REQUEST_INTERVAL,
-                failures: 0,
-            });
+            self.dials.entry(node.idx).or_insert(Dial { link: None, at: now, delay: REDIAL_MIN, failures: 0 });
         }
         self.dials_due_at = self.next_dial();
     }
@@ -206,7 +160,6 @@ impl<T: Transport> Uplinks<T> {
         }
         if self.dials_due_at.is_some_and(|at| at <= broker.now) {
             self.dial(broker.now);
-            self.request_relays(broker.now);
             self.dials_due_at = self.next_dial();
         }
         true
@@ -215,12 +168,15 @@ impl<T: Transport> Uplinks<T> {
     /// Hands what this turn has for other nodes to the links.
     pub fn flush(&mut self, broker: &mut Broker) {
         let now = broker.now;
-        broker.remotes.flush(|via, lane, bytes| self.send(via, lane, bytes));
+        broker.remotes.flush(|via, lane, bytes| {
+            self.carriers.get(&via).is_some_and(|&link| self.links.send_run(link, lane, bytes).is_ok())
+        });
         self.links.transmit(now);
         let counters = self.links.counters();
         broker.metrics.link_sent_bytes.set(counters.bytes_sent);
         broker.metrics.link_received_bytes.set(counters.bytes_received);
         broker.metrics.link_sent_datagrams.set(counters.datagrams_sent);
+        broker.metrics.link_sent_datagram_bytes.set(counters.datagram_bytes_sent);
         broker.metrics.link_forwarded_bytes.set(counters.bytes_forwarded);
         broker.metrics.links_relayed.set(counters.shards_relayed);
     }
@@ -248,9 +204,10 @@ impl<T: Transport> Uplinks<T> {
                 self.arrived_bytes -= run.len();
                 let Some(&via) = self.paths.get(&link) else { return };
                 let taken = match lane {
-                    Lane::Bulk => return self.handle_envelope(link, via, run, broker, work_max),
+                    // A node of 0.4 that lacks a link asks here for an older kind of relay. It needs no answer.
+                    Lane::Bulk if !broker.remotes.has_bulk_lane(via) => return,
                     Lane::Control => broker.receive_batch(via, &run, work_max),
-                    Lane::Urgent => broker.receive_urgent(via, &run),
+                    Lane::Bulk | Lane::Urgent => broker.receive_services(via, lane, &run),
                 };
                 let Some(taken) = taken else {
                     tracing::error!(
@@ -266,7 +223,7 @@ impl<T: Transport> Uplinks<T> {
                 }
             }
             LinkEvent::Down { link, reason, was_up } => {
-                let node = self.paths.get(&link).map(|&via| node_of(via));
+                let node = self.paths.get(&link).map(|&via| via.node());
                 tracing::debug!(?node, %reason, "a link has ended");
                 if !was_up {
                     self.report_failure(link, &reason);
@@ -316,32 +273,18 @@ impl<T: Transport> Uplinks<T> {
         self.arrived.push_front(LinkEvent::Messages { link, lane, run });
     }
 
+    /// Opens a path. If it has another link, that is closed first.
     fn open(&mut self, link: LinkId, via: Via, version: LinkVersion, broker: &mut Broker) {
-        self.paths.insert(link, via);
-        self.open_path(via, Carrier::Link(link), version, broker);
-    }
-
-    /// Opens a path. If it has another carrier, that is closed first.
-    fn open_path(&mut self, via: Via, carrier: Carrier, version: LinkVersion, broker: &mut Broker) {
         self.close_path(via, "there is a newer link", broker);
-        self.carriers.insert(via, carrier);
-        if let Via::To(node) = via
-            && let Some(dial) = self.dials.get_mut(&node)
-        {
-            dial.relay = None;
-        }
+        self.paths.insert(link, via);
+        self.carriers.insert(via, link);
         broker.link_up(via, version);
     }
 
     /// Closes a path and notifies the other end.
     fn close_path(&mut self, via: Via, reason: &str, broker: &mut Broker) {
-        match self.carriers.get(&via) {
-            None => {}
-            Some(&Carrier::Link(link)) => self.close_link(link, reason, broker),
-            Some(&Carrier::Relay { .. }) => {
-                self.send_close(via);
-                self.path_ended(via, broker);
-            }
+        if let Some(&link) = self.carriers.get(&via) {
+            self.close_link(link, reason, broker);
         }
     }
 
@@ -350,32 +293,11 @@ impl<T: Transport> Uplinks<T> {
         self.link_ended(link, broker);
     }
 
-    /// Removes a path that has ended and notifies the broker.
-    fn path_ended(&mut self, via: Via, broker: &mut Broker) {
-        if self.carriers.remove(&via).is_none() {
-            return;
-        }
-        broker.link_down(via);
-        if let Via::To(node) = via
-            && let Some(dial) = self.dials.get_mut(&node)
-        {
-            dial.relay_at = broker.now + relaying::REQUEST_INTERVAL;
-            self.dials_due_at = earlier(self.dials_due_at, Some(dial.relay_at));
-        }
-    }
-
-    /// A link has ended, and with it every path over it. Schedules the next dial.
+    /// A link has ended, and with it its path. Schedules the next dial.
     fn link_ended(&mut self, link: LinkId, broker: &mut Broker) {
-        let leads_over = |carrier: &Carrier| match carrier {
-            Carrier::Link(of) => *of == link,
-            Carrier::Relay { over, .. } => *over == link,
-        };
-        let ended = self.carriers.iter().filter(|(_, carrier)| leads_over(carrier)).map(|(&via, _)| via);
-        for via in ended.collect::<Vec<_>>() {
-            self.path_ended(via, broker);
-        }
         if let Some(via) = self.paths.remove(&link) {
-            self.stop_relaying(via);
+            self.carriers.remove(&via);
+            broker.link_down(via);
         }
         if let Some(dial) = self.dials.values_mut().find(|dial| dial.link == Some(link)) {
             dial.link = None;
@@ -419,27 +341,20 @@ impl<T: Transport> Uplinks<T> {
             assert!((REDIAL_MIN..=REDIAL_MAX).contains(&dial.delay));
         }
         for (&link, via) in &self.paths {
-            assert_eq!(self.carriers.get(via), Some(&Carrier::Link(link)), "a link that is up carries its path");
+            assert_eq!(self.carriers.get(via), Some(&link), "a link that is up carries its path");
+            assert!(self.nodes.get(via.node()).is_some(), "{via:?} leads to a dead node");
         }
-        for (via, carrier) in &self.carriers {
-            assert!(self.nodes.get(node_of(*via)).is_some(), "{via:?} leads to a dead node");
-            if let Carrier::Link(link) = carrier {
-                assert_eq!(self.paths.get(link), Some(via), "the link of a direct path is up");
-            }
-        }
+        assert_eq!(self.carriers.len(), self.paths.len());
     }
 }
 
 impl Uplinks<Links> {
     /// Whether a node is slow to take what is sent to it.
     pub(super) fn is_node_behind(&self) -> bool {
-        self.dials.values().filter_map(|dial| dial.link).any(|link| self.links.queued_bytes(link) > NODE_BEHIND_BYTES)
-    }
-}
-
-const fn node_of(via: Via) -> NodeIdx {
-    match via {
-        Via::To(node) | Via::From(node, _) => node,
+        self.dials
+            .values()
+            .filter_map(|dial| dial.link)
+            .any(|link| self.links.queued_bytes(link, Lane::Control) > NODE_BEHIND_BYTES)
     }
 }
 

@@ -12,7 +12,7 @@
 //! The same inbox lets the range report the end of a connection, if a queue wants presence events.
 //!
 //! A stored will is published by the leader of its range, and by nobody else: the connection passes it on with its
-//! detach. Only without a durable inbox, or beside nodes of release 0.3, does a connection publish its own will.
+//! detach. Only without a durable inbox does a connection publish its own will.
 
 use super::Broker;
 use super::clients::Clients;
@@ -75,21 +75,10 @@ impl KeptWills {
         services.ask().reattach(clients.now, owner, InHand::default());
     }
 
-    fn is_left_to_leader(&self, clients: &Clients, services: &Port, slot: Slot) -> bool {
+    fn is_left_to_leader(&self, clients: &Clients, slot: Slot) -> bool {
         let session = clients.conns.get(slot).map(|conn| &conn.session);
-        let of_session = session.filter(|session| session.has_durable_inbox()).and_then(|session| session.inbox());
-        let Some(((range, _), _)) = of_session.or_else(|| self.places.get(&slot).copied()) else { return false };
-        let services = services.peek();
-        let cluster = services.cluster();
-        if !cluster.has_previous_release {
-            return true;
-        }
-        // Such a leader drops a will when its client returns. So it gets one only if it may have published it already,
-        // or if the will may have to wait.
-        let may_seem_dead = !cluster.are_ranges_known || !cluster.unsynced.is_empty();
-        // A range without a majority publishes nothing, and its clients' wills must not wait for it.
-        let has_leader = cluster.lead(range).node.is_some();
-        may_seem_dead || has_leader && (!services.owns_inbox(slot) || cluster.has_lost_leader())
+        session.is_some_and(|session| session.has_durable_inbox() && session.inbox().is_some())
+            || self.places.contains_key(&slot)
     }
 }
 
@@ -100,10 +89,7 @@ impl Broker {
         let (Some((client, _)), false) = (self.clients.identity(slot), self.wills.is_volatile) else {
             return false;
         };
-        // Release 0.3 would count an inbox without a will as a session.
-        if will.is_none()
-            && (!self.queues.wants_presence(&client.tenant) || self.services().cluster().has_previous_release)
-        {
+        if will.is_none() && !self.queues.wants_presence(&client.tenant) {
             return false;
         }
         self.requests().attach(slot, Awaited::KeepWill(slot), AttachTerms { clean_start: true, expiry_s: 0, will });
@@ -133,7 +119,7 @@ impl Broker {
     /// Publishes the will of a closing connection, or leaves that to the leader of its inbox.
     pub(super) fn release_will(&mut self, slot: Slot, will: Arc<Message>) {
         let Some((client, tenant)) = self.clients.identity(slot) else { return };
-        if self.wills.is_left_to_leader(&self.clients, &self.services, slot) {
+        if self.wills.is_left_to_leader(&self.clients, slot) {
             if self.router.has_unsent(will.publisher()) {
                 self.endings.await_word(slot, self.now, Duration::ZERO);
                 self.endings.unsent.push((slot, will.publisher()));

@@ -47,3 +47,18 @@ impl Echo {
         })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_probe_and_its_answer_are_as_recorded() {
+        let (echo, kinds) =
+            (Echo { nonce: 1, sent_at: Instant::from_micros(2), shard: 3 }, [Echo::PROBE, Echo::ANSWER]);
+        crate::recorded::check("echoes", &kinds.map(|kind| echo.encode(kind).to_vec()), |bytes| {
+            let kind = *bytes.first_chunk()?;
+            Echo::decode(kind, bytes).map(|echo| (format!("{echo:?}"), echo.encode(kind).to_vec()))
+        });
+    }
+}

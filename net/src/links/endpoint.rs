@@ -6,25 +6,26 @@
 
 mod relaying;
 
-use super::congestion::CubicForEachWay;
+use super::congestion::control_congestion;
 use super::echo::Echo;
-use super::lane::{Blocks, Lane, PREFIX_BYTES};
+use super::lane::{Blocks, PREFIX_BYTES, STREAMS};
 use super::limits::{
-    BLOCKED, DATAGRAM_BYTES, INITIAL_RTT, SEND_BATCHES_PER_TURN, SEND_WINDOW_BYTES, STREAM_WINDOW_BYTES,
-    UNPROVEN_WINDOW_BYTES, UNVALIDATED_LINKS,
+    BLOCKED, CONNECTION_ID_BYTES, DATAGRAM_BYTES, INITIAL_RTT, LINK_QUEUE, SEND_BATCHES_PER_TURN, SEND_WINDOW_BYTES,
+    STREAM_WINDOW_BYTES, UNACKNOWLEDGED_PACKETS, UNPROVEN_WINDOW_BYTES, UNVALIDATED_LINKS,
 };
 use super::link::{CloseCause, Context, Link};
 use super::relay::{HEADER_BYTES, Header, Place, Ways};
 use super::socket::{Arrival, Socket, Source, datagrams};
-use super::{LinkCounters, LinkEvent, LinkId, LinksConfig, SendError, Transport, tls};
+use super::{Lane, LinkCounters, LinkEvent, LinkId, LinksConfig, SendError, Transport, tls};
 use bifro_core::ids::ClusterId;
 use bifro_core::nodes::Node;
 use bifro_core::rng::Prng;
-use bifro_core::time::Instant;
+use bifro_core::time::{Instant, earlier};
 use bytes::{Bytes, BytesMut};
 use quinn_proto::{
-    ClientConfig, ConnectError, Connection, ConnectionHandle, DatagramEvent, Endpoint, EndpointConfig, IdleTimeout,
-    Incoming, MtuDiscoveryConfig, ServerConfig, Transmit, TransportConfig, VarInt,
+    AckFrequencyConfig, ClientConfig, ConnectError, Connection, ConnectionHandle, DatagramEvent, Endpoint,
+    EndpointConfig, IdleTimeout, Incoming, MtuDiscoveryConfig, RandomConnectionIdGenerator, ServerConfig, Transmit,
+    TransportConfig, VarInt,
 };
 use std::fmt;
 use std::io;
@@ -102,8 +103,12 @@ impl Links {
         client.transport_config(transport);
         let mut quic = EndpointConfig::default();
         quic.max_udp_payload_size(DATAGRAM_BYTES).expect("at least the 1200 bytes QUIC asks for");
+        quic.cid_generator(|| Box::new(RandomConnectionIdGenerator::new(CONNECTION_ID_BYTES)));
         // Peers must always set QUIC's fixed bit, so that the first byte tells other datagrams apart.
         quic.grease_quic_bit(false);
+        // Tests in virtual time must repeat exactly.
+        #[cfg(test)]
+        quic.rng_seed(Some([config.me.node.0 as u8; 32]));
         let me = Place { nonce: config.me.nonce, shard: config.me.shard.0 };
         let ways = Ways::new(me, Prng::new(me.nonce).derive(me.shard.into()));
         let socket = Socket::bind(config.bind)?;
@@ -154,7 +159,7 @@ impl Links {
     ) -> Result<(), SendError> {
         let most = self.config.limits.queued_bytes;
         let link = self.find(link).filter(|link| link.is_up()).ok_or(SendError::NotUp)?;
-        let queued = if lane == Lane::Urgent { link.outgoing(lane).queued() } else { link.queued() };
+        let queued = link.queued(lane);
         if queued + bytes > most {
             return Err(SendError::QueueFull { queued, most });
         }
@@ -167,10 +172,10 @@ impl Links {
         Ok(())
     }
 
-    /// Bytes queued in all lanes, lengths included, that QUIC has not taken over yet. 0 for a link that is gone.
-    pub fn queued_bytes(&self, link: LinkId) -> usize {
+    /// Bytes queued in a lane, lengths included, that QUIC has not taken over yet. 0 for a link that is gone.
+    pub fn queued_bytes(&self, link: LinkId, lane: Lane) -> usize {
         let known = self.links.get(link.index as usize).and_then(Option::as_ref).filter(|known| known.id == link);
-        known.map_or(0, Link::queued)
+        known.map_or(0, |known| known.queued(lane))
     }
 
     /// Handles the timeouts that are due.
@@ -179,7 +184,7 @@ impl Links {
             if self.timeouts[index].is_some_and(|due| due <= now) {
                 self.with(index, now, Link::expire);
                 if let Some(peer) = self.links[index].as_mut().and_then(|link| link.take_overdue(now)) {
-                    self.ways.handle_overdue(now, peer);
+                    self.ways.handle_overdue(self.config.clock.moment(now), peer);
                 }
                 self.touch(index);
             }
@@ -234,6 +239,7 @@ impl Links {
                 config,
                 counters,
                 events,
+                ways: &mut self.ways,
                 logged_cluster: &mut self.logged_cluster,
                 is_held: self.is_held,
             },
@@ -370,7 +376,7 @@ impl Links {
     /// Sends what QUIC's endpoint has written to the buffer.
     fn answer(&mut self, transmit: Transmit, back: Option<Header>) {
         let transmit = self.wrap(transmit, back);
-        self.counters.datagrams_sent += datagrams(&transmit);
+        self.counters.count_sent(&transmit);
         self.socket.answer(&transmit, &self.buffer);
     }
 
@@ -383,15 +389,22 @@ impl Links {
             let batch = self.socket.batch(link.connection.current_mtu() + header.map_or(0, |_| HEADER_BYTES as u16));
             self.buffer.clear();
             let Some(transmit) = link.connection.poll_transmit(now, batch, &mut self.buffer) else { return };
-            link.record_sending(now);
+            link.record_sending(now, transmit.size);
             let transmit = self.wrap(transmit, header);
-            self.counters.datagrams_sent += datagrams(&transmit);
+            self.counters.count_sent(&transmit);
             if !self.socket.send(transmit, &self.buffer) {
                 self.blocked = Some(now + BLOCKED);
                 break;
             }
         }
         self.mark_dirty(index);
+    }
+}
+
+impl LinkCounters {
+    fn count_sent(&mut self, transmit: &Transmit) {
+        self.datagrams_sent += datagrams(transmit);
+        self.datagram_bytes_sent += transmit.size as u64;
     }
 }
 
@@ -407,19 +420,22 @@ fn transport(config: &LinksConfig) -> io::Result<TransportConfig> {
     let idle = idle.map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, format!("idle timeout: {error}")))?;
     let mut mtu_discovery = MtuDiscoveryConfig::default();
     mtu_discovery.upper_bound(DATAGRAM_BYTES);
+    let mut acks = AckFrequencyConfig::default();
+    acks.ack_eliciting_threshold(VarInt::from_u32(UNACKNOWLEDGED_PACKETS));
     let mut transport = TransportConfig::default();
     transport
+        .ack_frequency_config(Some(acks))
         .max_idle_timeout(Some(idle))
         .keep_alive_interval(Some(config.limits.keep_alive))
-        .congestion_controller_factory(Arc::new(CubicForEachWay))
         .initial_rtt(INITIAL_RTT)
-        .max_concurrent_uni_streams(VarInt::from_u32(Lane::ALL.len() as u32))
+        .max_concurrent_uni_streams(VarInt::from_u32(STREAMS as u32))
         .max_concurrent_bidi_streams(VarInt::from_u32(0))
         .stream_receive_window(VarInt::from_u32(STREAM_WINDOW_BYTES))
         .receive_window(VarInt::from_u32(UNPROVEN_WINDOW_BYTES))
         .send_window(SEND_WINDOW_BYTES)
         .mtu_discovery_config(Some(mtu_discovery))
         .datagram_receive_buffer_size(None);
+    control_congestion(&mut transport, LINK_QUEUE);
     Ok(transport)
 }
 
@@ -527,8 +543,8 @@ impl Transport for Links {
     }
 
     fn next_timeout(&self) -> Option<Instant> {
-        let soonest = self.timeouts.iter().copied().chain([self.blocked, self.ways.next_timeout()]).flatten().min();
-        soonest.map(|at| self.config.clock.moment(at))
+        let soonest = self.timeouts.iter().copied().chain([self.blocked]).flatten().min();
+        earlier(soonest.map(|at| self.config.clock.moment(at)), self.ways.next_timeout())
     }
 
     fn has_more(&self) -> bool {

@@ -3,6 +3,7 @@
 //! A message is a little-endian u32 length followed by its bytes. A *run* is a sequence of whole messages. Each lane is
 //! a stream with a priority, and data of a higher one is always sent first.
 
+use super::Lane;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use quinn_proto::{SendStream, WriteError};
 use std::collections::VecDeque;
@@ -12,34 +13,16 @@ pub const PREFIX_BYTES: usize = 4;
 /// Size of a send block, which is also the unit written to a stream.
 const BLOCK_BYTES: usize = 64 << 10;
 
-/// A message stream within a link. Order is kept within a lane, but not between lanes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub enum Lane {
-    /// The greeting, and everything for the other end that keeps its order.
-    Control,
-    /// Uses what Control leaves: traffic that is relayed for, to or by a node of 0.3.
-    Bulk,
-    /// Goes first, and is never held: small messages that a timer waits for.
-    Urgent,
-}
+/// The stream after those of the lanes. Each of its messages is a *receipt*: how many more bytes of the bulk lane have
+/// been read, as a little-endian u64. Release 0.4 does not have it.
+pub(super) const RECEIPTS: usize = Lane::ALL.len();
+/// Streams in each direction.
+pub(super) const STREAMS: usize = RECEIPTS + 1;
 
-impl Lane {
-    /// All, in the order of their streams.
-    pub(super) const ALL: [Self; 3] = [Self::Control, Self::Bulk, Self::Urgent];
-
-    /// The lane's place in tables, and the index of its stream.
-    pub(super) const fn index(self) -> usize {
-        self as usize
-    }
-
-    /// The priority of its stream; the higher goes first.
-    pub(super) const fn priority(self) -> i32 {
-        match self {
-            Self::Urgent => 2,
-            Self::Control => 1,
-            Self::Bulk => 0,
-        }
-    }
+/// The priority of a stream. Bulk data takes turns with the ordinary lane: its rate holds it back already, and a lower
+/// priority would let it starve.
+pub(super) const fn priority(stream: usize) -> i32 {
+    (stream == Lane::Urgent.index() || stream == RECEIPTS) as i32
 }
 
 /// A queue of messages in blocks. Each block is a run, so it holds only whole messages.
@@ -126,23 +109,24 @@ impl Blocks {
         }
     }
 
-    /// Writes as much as the stream accepts.
+    /// Writes as much as the stream accepts, up to `bytes_max`. Returns the bytes written.
     ///
     /// # Errors
     /// Anything but [`WriteError::Blocked`].
-    pub(super) fn flush(&mut self, stream: &mut SendStream<'_>) -> Result<(), WriteError> {
+    pub(super) fn flush(&mut self, stream: &mut SendStream<'_>, bytes_max: usize) -> Result<usize, WriteError> {
         self.finish_block();
-        while let Some(block) = self.full.front_mut() {
-            match stream.write_chunks(std::slice::from_mut(block)) {
-                Ok(written) => self.queued -= written.bytes,
-                Err(WriteError::Blocked) => return Ok(()),
+        let mut left = bytes_max;
+        while let Some(block) = self.full.front_mut().filter(|_| left > 0) {
+            let bytes = match stream.write_chunks(&mut [block.slice(..left.min(block.len()))]) {
+                Ok(written) => written.bytes,
+                Err(WriteError::Blocked) => break,
                 Err(error) => return Err(error),
-            }
-            if block.is_empty() {
-                self.full.pop_front();
-            }
+            };
+            block.advance(bytes);
+            (self.queued, left) = (self.queued - bytes, left - bytes);
+            self.full.pop_front_if(|block| block.is_empty());
         }
-        Ok(())
+        Ok(bytes_max - left)
     }
 }
 

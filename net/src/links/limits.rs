@@ -3,8 +3,8 @@
 use bifro_core::timing::{LINK_IDLE, LINK_KEEP_ALIVE};
 use std::time::Duration;
 
-/// Maximum queued bytes of a link, over all lanes. Further messages are refused; urgent ones only if their own lane has
-/// this many. QUIC holds up to [`SEND_WINDOW_BYTES`] of unacknowledged data in addition.
+/// Maximum queued bytes of a lane. Further messages are refused.
+/// QUIC holds up to [`SEND_WINDOW_BYTES`] of unacknowledged data in addition.
 pub const QUEUED_BYTES: usize = 64 << 20;
 /// Maximum size of a message, excluding its prefix. A longer one is not sent; a peer that announces one is
 /// disconnected.
@@ -34,10 +34,25 @@ pub const SEND_BATCHES_PER_TURN: usize = 16;
 pub const DATAGRAM_BYTES: u16 = 8952;
 /// Bytes of datagrams per system call. The kernel accepts no more than the maximum size of one UDP datagram.
 pub const SEND_BATCH_BYTES: usize = 65_000;
+/// A receiver lets so many packets wait for a datagram that it sends anyway, before it sends one only to acknowledge
+/// them. QUIC's default is one.
+pub const UNACKNOWLEDGED_PACKETS: u32 = 4;
+/// Each datagram carries the id of its connection. The default of 8 bytes is for servers with millions of them.
+pub const CONNECTION_ID_BYTES: usize = 4;
 /// Requested size of each socket buffer. The kernel may grant less (`net.core.rmem_max`, `net.core.wmem_max`).
 pub const SOCKET_BUFFER_BYTES: usize = 4 << 20;
 /// A peer's close reason is truncated to this many characters.
 pub const REASON_CHARS: usize = 256;
+
+/// The time that a link's traffic may spend in the queues of the network. Leases and heartbeats must survive it in both
+/// directions. A lower value would take a busy shard for a full path.
+pub const LINK_QUEUE: Duration = Duration::from_millis(80);
+/// The same for the bulk lane. Clients wait about this much longer for each round trip while bulk data fills a path.
+pub const BULK_QUEUE: Duration = Duration::from_millis(10);
+/// The lowest rate of bulk data from all shards of a node to another node: a tenth of 10 Mbit/s.
+pub const BULK_BYTES_PER_S_MIN: u32 = 125_000;
+/// However full the path is, the bulk lane may have one in so many bytes of its link.
+pub const BULK_SHARE: usize = 8;
 
 /// Time allowed for the handshake and the proof of the secret.
 pub const HANDSHAKE: Duration = Duration::from_secs(5);

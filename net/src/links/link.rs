@@ -13,22 +13,21 @@
 //!
 //! [`UNPROVEN_WINDOW_BYTES`]: super::limits::UNPROVEN_WINDOW_BYTES
 
+use super::bulk::{BulkRate, Packets};
 use super::hello;
-use super::lane::{Blocks, Incoming, Lane};
+use super::lane::{Blocks, Incoming, RECEIPTS, STREAMS, next_message, priority};
 use super::limits::LINK_WINDOW_BYTES;
-use super::relay::Place;
+use super::relay::{Place, Ways};
 use super::secret::End;
-use super::{LinkCounters, LinkEvent, LinkId, LinkVersion, LinksConfig, tls, version};
+use super::{Lane, LinkCounters, LinkEvent, LinkId, LinkVersion, LinksConfig, tls, version};
 use bifro_core::ids::ClusterId;
 use bifro_core::timing::LINK_OVERDUE;
 use bytes::Bytes;
 use quinn_proto::{
-    Connection, ConnectionError, Dir, Event, ReadError, ReadableError, Side, StreamEvent, StreamId, VarInt,
+    Connection, ConnectionError, Dir, Event, ReadError, ReadableError, Side, StreamEvent, StreamId, VarInt, WriteError,
 };
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
-
-const LANES: usize = Lane::ALL.len();
 
 /// Why this end closes a link.
 #[derive(Debug, thiserror::Error)]
@@ -80,6 +79,7 @@ pub(super) struct Context<'a> {
     pub(super) config: &'a LinksConfig,
     pub(super) counters: &'a mut LinkCounters,
     pub(super) events: &'a mut Vec<LinkEvent>,
+    pub(super) ways: &'a mut Ways,
     /// The last foreign cluster that was logged, to avoid repeating the warning.
     pub(super) logged_cluster: &'a mut Option<ClusterId>,
     /// Leave incoming messages in QUIC's buffers for now, unless they are urgent.
@@ -112,9 +112,13 @@ pub(super) struct Link {
     overdue_at: Option<Instant>,
     /// The part of the peer's greeting received so far.
     greeting: Vec<u8>,
-    outgoing: [Blocks; LANES],
-    incoming: [Incoming; LANES],
-    readable: [bool; LANES],
+    outgoing: [Blocks; STREAMS],
+    incoming: [Incoming; STREAMS],
+    readable: [bool; STREAMS],
+    /// `None` until there is bulk data.
+    bulk_rate: Option<BulkRate>,
+    /// Both ends know the stream of receipts.
+    has_receipts: bool,
 }
 
 impl Link {
@@ -138,7 +142,9 @@ impl Link {
             greeting: Vec::new(),
             outgoing: Default::default(),
             incoming: Default::default(),
-            readable: [false; LANES],
+            readable: [false; STREAMS],
+            bulk_rate: None,
+            has_receipts: false,
         }
     }
 
@@ -157,8 +163,8 @@ impl Link {
     }
 
     /// Bytes that QUIC has not taken over yet.
-    pub(super) fn queued(&self) -> usize {
-        self.outgoing.iter().map(Blocks::queued).sum()
+    pub(super) fn queued(&self, lane: Lane) -> usize {
+        self.outgoing[lane.index()].queued()
     }
 
     /// The send queue of a lane.
@@ -174,23 +180,33 @@ impl Link {
             Stage::Up => Some(self.received.1 + idle),
             Stage::Down => None,
         };
-        quic.into_iter().chain(own).chain(self.overdue_at).min()
+        quic.into_iter()
+            .chain(own)
+            .chain(self.overdue_at)
+            .chain(self.bulk_rate.as_ref().and_then(|rate| rate.due_at))
+            .min()
     }
 
     /// Records whether new frames have arrived. Every packet from an idle peer has one of these kinds.
-    fn record_activity(&mut self, now: Instant) {
+    fn record_activity(&mut self, context: &mut Context<'_>) {
         let frames = self.connection.stats().frame_rx;
         let received = frames.acks + frames.ping + frames.stream;
         if received != self.received.0 {
-            self.received = (received, now);
+            self.received = (received, context.now);
         }
         if std::mem::replace(&mut self.acknowledgements, frames.acks) != frames.acks {
             self.overdue_at = None;
+            if let Some(peer) = self.peer {
+                context.ways.handle_acknowledgement(peer);
+            }
         }
     }
 
-    /// Records whether frames were sent that the peer must acknowledge.
-    pub(super) fn record_sending(&mut self, now: Instant) {
+    /// Counts sent datagrams of `bytes` in all, and records whether the peer must acknowledge them.
+    pub(super) fn record_sending(&mut self, now: Instant, bytes: usize) {
+        if let Some(rate) = self.bulk_rate.as_mut().filter(|_| !self.outgoing[Lane::Bulk.index()].is_empty()) {
+            rate.earn(bytes);
+        }
         let frames = self.connection.stats().frame_tx;
         let asked = frames.crypto + frames.ping + frames.stream;
         if std::mem::replace(&mut self.asked, asked) != asked {
@@ -206,12 +222,15 @@ impl Link {
     /// Handles the timers that are due.
     pub(super) fn expire(&mut self, context: &mut Context<'_>) {
         self.connection.handle_timeout(context.now);
+        if let Some(rate) = &mut self.bulk_rate {
+            rate.due_at.take_if(|at| *at <= context.now);
+        }
         if self.stage == Stage::Unproven && context.now >= self.deadline {
             return self.fail(context, &CloseCause::Late);
         }
         // QUIC extends its idle timeout to three retransmission timeouts, which grow whenever the peer pauses. So the
         // exact limit is enforced here.
-        self.record_activity(context.now);
+        self.record_activity(context);
         if self.stage == Stage::Up && context.now >= self.received.1 + context.config.limits.idle {
             self.fail(context, &CloseCause::Silent);
         }
@@ -219,14 +238,14 @@ impl Link {
 
     /// Handles QUIC's events. Messages that arrived before the connection was lost are still reported.
     pub(super) fn progress(&mut self, context: &mut Context<'_>) {
-        self.record_activity(context.now);
+        self.record_activity(context);
         let mut lost = None;
         while let Some(event) = self.connection.poll() {
             match event {
                 Event::Connected if self.end == End::Dialler => self.greet(context),
-                Event::Stream(StreamEvent::Opened { .. }) => self.readable = [true; LANES],
+                Event::Stream(StreamEvent::Opened { .. }) => self.readable = [true; STREAMS],
                 Event::Stream(StreamEvent::Readable { id }) => {
-                    self.readable[(id.index() as usize).min(LANES - 1)] = true
+                    self.readable[(id.index() as usize).min(STREAMS - 1)] = true
                 }
                 Event::ConnectionLost { reason } => lost = Some(reason),
                 _ => {}
@@ -246,19 +265,26 @@ impl Link {
 
     /// Writes queued data to the streams. Only the peer can cause a stream error.
     pub(super) fn flush(&mut self, context: &mut Context<'_>) {
-        if self.stage == Stage::Down {
-            return;
+        if self.stage != Stage::Down && self.write_streams(context.now, context.config.me.shards).is_err() {
+            self.fail(context, &CloseCause::LaneEnded);
         }
-        for lane in Lane::ALL {
-            let outgoing = &mut self.outgoing[lane.index()];
-            if outgoing.is_empty() {
-                continue;
-            }
-            let id = stream(self.connection.side(), lane);
-            if outgoing.flush(&mut self.connection.send_stream(id)).is_err() {
-                return self.fail(context, &CloseCause::LaneEnded);
-            }
+    }
+
+    fn write_streams(&mut self, now: Instant, shards: u16) -> Result<(), WriteError> {
+        let (side, distance, bulk_bytes) = (self.connection.side(), self.connection.min_rtt(), self.queued(Lane::Bulk));
+        let mut write = |index: usize, bytes_max| match &mut self.outgoing[index] {
+            blocks if blocks.is_empty() => Ok(0),
+            blocks => blocks.flush(&mut self.connection.send_stream(stream(side, index)), bytes_max),
+        };
+        for index in [Lane::Control.index(), Lane::Urgent.index(), RECEIPTS] {
+            write(index, usize::MAX)?;
         }
+        if bulk_bytes == 0 {
+            return Ok(());
+        }
+        self.bulk_rate.take_if(|rate| rate.is_stale(now));
+        let rate = self.bulk_rate.get_or_insert_with(|| BulkRate::new(now, shards, distance));
+        rate.send(now, bulk_bytes, |bytes_max| write(Lane::Bulk.index(), bytes_max))
     }
 
     /// Closes the link and sends the reason to the peer.
@@ -299,15 +325,16 @@ impl Link {
 
     /// Opens the streams and queues the greeting.
     fn greet(&mut self, context: &mut Context<'_>) {
-        if version::negotiated(&self.connection, context.config.versions).is_none() {
+        let Some(version) = version::negotiated(&self.connection, context.config.versions) else {
             return self.fail(context, &CloseCause::Foreign);
-        }
-        for lane in Lane::ALL {
-            let opened = self.connection.streams().open(Dir::Uni);
-            if opened != Some(stream(self.connection.side(), lane)) {
+        };
+        self.has_receipts = version >= LinkVersion::V0_5;
+        for index in 0..RECEIPTS + usize::from(self.has_receipts) {
+            let id = stream(self.connection.side(), index);
+            if self.connection.streams().open(Dir::Uni) != Some(id) {
                 return self.fail(context, &CloseCause::Foreign);
             }
-            let set = self.connection.send_stream(stream(self.connection.side(), lane)).set_priority(lane.priority());
+            let set = self.connection.send_stream(id).set_priority(priority(index));
             debug_assert!(set.is_ok(), "just opened");
         }
         let session = self.connection.crypto_session();
@@ -332,13 +359,16 @@ impl Link {
                     self.receive_messages(lane, context)?;
                 }
             }
+            if std::mem::take(&mut self.readable[RECEIPTS]) {
+                self.receive_receipts(context.now)?;
+            }
         }
         Ok(())
     }
 
     /// Reads exactly the greeting, and brings the link up once it is complete and verified.
     fn receive_greeting(&mut self, context: &mut Context<'_>) -> Result<(), CloseCause> {
-        let id = stream(!self.connection.side(), Lane::Control);
+        let id = stream(!self.connection.side(), Lane::Control.index());
         let mut stream = self.connection.recv_stream(id);
         let Some(mut chunks) = readable(stream.read(true))? else { return Ok(()) };
         while self.greeting.len() < hello::FRAME_BYTES {
@@ -372,34 +402,58 @@ impl Link {
         }
         self.stage = Stage::Up;
         self.proven = true;
-        self.peer = (version >= LinkVersion::RELAYS).then_some(Place { nonce: peer.nonce, shard: peer.shard.0 });
+        self.peer = Some(Place { nonce: peer.nonce, shard: peer.shard.0 });
         self.greeting = Vec::new();
-        self.readable = [true; LANES];
+        self.readable = [true; STREAMS];
         self.connection.set_receive_window(VarInt::from_u32(LINK_WINDOW_BYTES));
         context.events.push(LinkEvent::Up { link: self.id, peer, dialled: self.end == End::Dialler, version });
         Ok(())
     }
 
     fn receive_messages(&mut self, lane: Lane, context: &mut Context<'_>) -> Result<(), CloseCause> {
-        let most = context.config.limits.message_bytes;
         let link = self.id;
-        let mut stream = self.connection.recv_stream(stream(!self.connection.side(), lane));
-        let Some(mut chunks) = readable(stream.read(true))? else { return Ok(()) };
-        while let Some(chunk) = next(chunks.next(usize::MAX))? {
-            let emit = |run: Bytes| {
-                context.counters.bytes_received += run.len() as u64;
-                context.events.push(LinkEvent::Messages { link, lane, run });
-            };
-            let taken = self.incoming[lane.index()].take(chunk, most, emit);
-            taken.map_err(|too_long| CloseCause::TooLong { bytes: too_long.bytes, most })?;
+        let bytes = self.read_stream(lane.index(), context.config.limits.message_bytes, |run| {
+            context.counters.bytes_received += run.len() as u64;
+            context.events.push(LinkEvent::Messages { link, lane, run });
+        })?;
+        if lane == Lane::Bulk && bytes > 0 && self.has_receipts {
+            self.outgoing[RECEIPTS].push(&bytes.to_le_bytes());
         }
         Ok(())
     }
+
+    fn receive_receipts(&mut self, now: Instant) -> Result<(), CloseCause> {
+        let mut sum = Some(0_u64);
+        self.read_stream(RECEIPTS, size_of::<u64>(), |mut run| {
+            while let Some(receipt) = next_message(&mut run) {
+                sum = sum.and_then(|sum| sum.checked_add(u64::from_le_bytes(*receipt.first_chunk()?)));
+            }
+        })?;
+        let bytes = sum.ok_or(CloseCause::Foreign)?;
+        if let Some(rate) = self.bulk_rate.as_mut().filter(|_| bytes > 0) {
+            let path = self.connection.stats().path;
+            rate.handle_receipt(now, bytes, Packets { sent: path.sent_packets, lost: path.lost_packets });
+        }
+        Ok(())
+    }
+
+    /// Emits the runs that have arrived, whose messages may have `most` bytes. Returns the bytes read.
+    fn read_stream(&mut self, index: usize, most: usize, mut emit: impl FnMut(Bytes)) -> Result<u64, CloseCause> {
+        let mut stream = self.connection.recv_stream(stream(!self.connection.side(), index));
+        let Some(mut chunks) = readable(stream.read(true))? else { return Ok(0) };
+        let mut bytes = 0;
+        while let Some(chunk) = next(chunks.next(usize::MAX))? {
+            bytes += chunk.len() as u64;
+            let taken = self.incoming[index].take(chunk, most, &mut emit);
+            taken.map_err(|too_long| CloseCause::TooLong { bytes: too_long.bytes, most })?;
+        }
+        Ok(bytes)
+    }
 }
 
-/// The stream on which `side` sends this lane.
-fn stream(side: Side, lane: Lane) -> StreamId {
-    StreamId::new(side, Dir::Uni, lane.index() as u64)
+/// The stream with this index on which `side` sends.
+fn stream(side: Side, index: usize) -> StreamId {
+    StreamId::new(side, Dir::Uni, index as u64)
 }
 
 const fn other(end: End) -> End {

@@ -7,8 +7,8 @@
 //!     /* park until the socket is readable or next_timeout(), not at all if has_more() */
 //! }
 //! ```
-//! A link has three lanes, each a stream per direction: [`Lane::Urgent`] overtakes [`Lane::Control`], which overtakes
-//! [`Lane::Bulk`].
+//! A link has three lanes, each a stream per direction: [`Lane::Urgent`] overtakes the others, and [`Lane::Bulk`]
+//! takes only the bandwidth that is left (`bulk`).
 //!
 //! Sending appends to a buffer, and `transmit` coalesces a turn's messages into few stream writes and datagrams. A
 //! sender with many messages can write them to [`Blocks`], which a link takes without copying. Received messages are
@@ -30,6 +30,7 @@
 //! Deliberately absent: redialling, choosing between two links to one peer, and deciding when to apply backpressure.
 //! Those are left to the owner, which must consume each turn's events.
 
+mod bulk;
 mod certificates;
 mod congestion;
 mod echo;
@@ -38,8 +39,9 @@ mod hello;
 mod lane;
 pub mod limits;
 mod link;
-mod relay;
+pub mod relay;
 mod secret;
+mod signals;
 mod socket;
 pub mod tls;
 mod transport;
@@ -48,14 +50,17 @@ mod version;
 #[cfg(test)]
 mod tests;
 
+pub use bifro_core::ports::Lane;
 pub use bifro_core::version::LinkVersion;
 pub use certificates::{CertificateFault, Certificates, ClusterPem};
+pub use congestion::control_congestion;
 pub use echo::Echo;
 pub use endpoint::Links;
 pub use hello::Hello;
-pub use lane::{Blocks, Lane, PREFIX_BYTES, next_message};
+pub use lane::{Blocks, PREFIX_BYTES, next_message};
 pub use limits::LinkLimits;
 pub use secret::{End, PROOF_BYTES, Secret};
+pub use socket::socket_buffer_warning;
 pub use transport::Transport;
 
 use crate::clock::Clock;
@@ -163,6 +168,8 @@ pub struct LinkCounters {
     pub bytes_received: u64,
     /// Datagrams given to the kernel.
     pub datagrams_sent: u64,
+    /// Their bytes.
+    pub datagram_bytes_sent: u64,
     /// Datagrams received, valid or not.
     pub datagrams_received: u64,
     /// Datagrams that belonged to no link and could not open one.

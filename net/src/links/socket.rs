@@ -7,7 +7,7 @@ use bytes::BytesMut;
 use quinn_proto::{EcnCodepoint, Transmit};
 use quinn_udp::{RecvMeta, UdpSockRef, UdpSocketState};
 use std::io::{self, IoSliceMut};
-use std::net::{IpAddr, SocketAddr, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 
 /// What QUIC is told of the origin of a datagram.
 #[derive(Clone, Copy, Debug)]
@@ -135,7 +135,36 @@ impl Socket {
     }
 }
 
+/// Names the kernel's settings that keep the sockets of links small, if there are any.
+pub fn socket_buffer_warning() -> Option<String> {
+    let socket = Socket::bind((Ipv4Addr::UNSPECIFIED, 0).into()).ok()?;
+    let udp = || UdpSockRef::from(&socket.udp);
+    // Linux reports twice what it has granted.
+    warning_for([socket.state.recv_buffer_size(udp()).ok()? / 2, socket.state.send_buffer_size(udp()).ok()? / 2])
+}
+
+fn warning_for(granted: [usize; 2]) -> Option<String> {
+    let small = ["rmem_max", "wmem_max"].into_iter().zip(granted).filter(|(_, bytes)| *bytes < SOCKET_BUFFER_BYTES);
+    let settings = Vec::from_iter(small.map(|(name, _)| format!("net.core.{name}={SOCKET_BUFFER_BYTES}"))).join(" ");
+    let kib = granted[0].min(granted[1]) >> 10;
+    (!settings.is_empty()).then(|| {
+        format!("UDP buffers of {kib} KiB slow down the links between nodes; run `sysctl -w {settings}` on the host")
+    })
+}
+
 /// The number of datagrams in a transmit.
 pub(super) fn datagrams(transmit: &Transmit) -> u64 {
     transmit.segment_size.map_or(1, |segment| transmit.size.div_ceil(segment)) as u64
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_warning_names_each_setting_that_is_too_low() {
+        let warning = warning_for([212_992, SOCKET_BUFFER_BYTES]).expect("a stock kernel");
+        assert!(warning.contains("208 KiB") && warning.contains("`sysctl -w net.core.rmem_max=4194304`"), "{warning}");
+        assert_eq!(warning_for([SOCKET_BUFFER_BYTES; 2]), None);
+    }
 }

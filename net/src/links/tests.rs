@@ -1,7 +1,9 @@
 //! Two endpoints in one thread, over loopback, driven as a shard's turn drives them.
 
+mod cable;
 mod certificates;
 mod endings;
+mod full;
 mod messages;
 mod parked;
 mod raw;

@@ -90,14 +90,17 @@ pub fn client(protocols: &[Vec<u8>], certificates: Option<&Certificates>) -> Res
     QuicClientConfig::try_from(config).map_err(TlsError::new)
 }
 
+const OTHER_VERSION: &str = "it has no protocol version in common with this node, so the older node needs an upgrade. \
+    0.5 accepts only 0.4, and only until the cluster's upgrade is finished (see docs/compatibility.md)";
+
 /// Advice for the log if a connection failed because of a certificate or a version, otherwise `None`.
 pub fn refusal(lost: &ConnectionError) -> Option<String> {
     let is_version = |code: u64| code == CRYPTO_ERRORS + u64::from(u8::from(AlertDescription::NoApplicationProtocol));
-    let other_version =
-        || "it has no protocol version in common with this node: if it runs 0.1, upgrade it to 0.3 first".to_owned();
     match lost {
-        ConnectionError::TransportError(error) if is_version(error.code.into()) => Some(other_version()),
-        ConnectionError::ConnectionClosed(close) if is_version(close.error_code.into()) => Some(other_version()),
+        ConnectionError::TransportError(error) if is_version(error.code.into()) => Some(OTHER_VERSION.to_owned()),
+        ConnectionError::ConnectionClosed(close) if is_version(close.error_code.into()) => {
+            Some(OTHER_VERSION.to_owned())
+        }
         ConnectionError::TransportError(error) => {
             let advice = advice(error.code.into())?;
             Some(format!("its certificate {advice} ({})", printable(&error.reason)))

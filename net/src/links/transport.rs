@@ -8,9 +8,8 @@ use std::net::SocketAddr;
 
 /// One shard's end of its links: [`Links`](super::Links) over QUIC, or the simulator's network.
 pub trait Transport {
-    /// Names the live peers: the nodes that may relay for this end, and for which it relays. A transport without relays
-    /// ignores them.
-    fn set_nodes(&mut self, _nodes: &[Node]) {}
+    /// Names the live peers: the nodes that may relay for this end, and for which it relays.
+    fn set_nodes(&mut self, nodes: &[Node]);
 
     /// Dials an endpoint. [`LinkEvent::Up`] or [`LinkEvent::Down`] follows within [`super::LinkLimits::handshake`].
     fn dial(&mut self, now: Instant, address: SocketAddr) -> LinkId;

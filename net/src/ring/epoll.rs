@@ -243,8 +243,9 @@ impl Epoll {
 
     fn write(&mut self, slot: Slot, sockets: &mut Sockets) {
         let socket = sockets.occupant_mut(slot).expect("a slot with a send in flight is occupied");
-        let (fd, flags) = (socket.fd(), libc::MSG_DONTWAIT | libc::MSG_NOSIGNAL);
-        let mut result = outcome(match socket.send.as_mut().expect("kept until the completion").unsent() {
+        let (fd, sending) = (socket.fd(), socket.send.as_mut().expect("kept until the completion"));
+        let flags = sending.flags() | libc::MSG_DONTWAIT;
+        let mut result = outcome(match sending.unsent() {
             // SAFETY: pointer and length are those of a slice.
             Unsent::Bytes(bytes) => unsafe { libc::send(fd, bytes.as_ptr().cast(), bytes.len(), flags) },
             // SAFETY: the header points into the `Sending` that it is borrowed from.

@@ -8,8 +8,8 @@ use std::os::unix::fs::{FileTypeExt, PermissionsExt};
 use std::path::Path;
 
 /// A TCP listener for [`super::Ring::listen`]. With `reuseport` several shards may bind the same address, and the
-/// kernel spreads connections over them. Accepted sockets inherit `TCP_NODELAY`, and `SO_KEEPALIVE`, without which a
-/// client that has no Keep Alive and loses power would stay connected forever.
+/// kernel spreads connections over them. Accepted sockets inherit `TCP_NODELAY`, `TCP_NOTSENT_LOWAT`, and
+/// `SO_KEEPALIVE`, without which a client that has no Keep Alive and loses power would stay connected forever.
 ///
 /// # Errors
 /// As `socket`, `bind` and `listen`.
@@ -18,6 +18,7 @@ pub fn listener_tcp(addr: SocketAddr, backlog: i32, reuseport: bool) -> io::Resu
     socket.set_reuse_address(true)?;
     socket.set_reuse_port(reuseport)?;
     socket.set_tcp_nodelay(true)?;
+    socket.set_tcp_notsent_lowat(super::UNSENT_BYTES_MAX as u32)?;
     socket.set_keepalive(true)?;
     socket.bind(&addr.into())?;
     socket.listen(backlog)?;

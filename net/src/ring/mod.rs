@@ -22,6 +22,7 @@ mod accept;
 mod buffers;
 mod epoll;
 mod kernel;
+mod large;
 mod listener;
 mod outflow;
 mod park;
@@ -38,7 +39,7 @@ mod tests;
 pub use accept::{ACCEPTS, ACCEPTS_MANY};
 pub use buffers::BufferId;
 pub use listener::{listener_tcp, listener_unix};
-pub use outflow::Outflow;
+pub use outflow::{Outflow, UNSENT_BYTES_MAX};
 pub use park::Waker;
 pub use probe::{UringUnavailable, explain, probe};
 
@@ -207,6 +208,8 @@ pub struct Ring {
     watched: Vec<Watched>,
     /// Sockets whose receive stopped because no buffer was available, oldest first.
     starved: VecDeque<Slot>,
+    /// Sockets whose [large] send waits for its turn, oldest first.
+    large_sends: VecDeque<Slot>,
     reaped: Vec<Completion>,
     #[expect(clippy::vec_box, reason = "the kernel holds pointers into a Sending: it must not move between uses")]
     spare_sends: Vec<Box<Sending>>,
@@ -233,6 +236,7 @@ impl Ring {
             turns: 0,
             watched: Vec::new(),
             starved: VecDeque::new(),
+            large_sends: VecDeque::new(),
             reaped: Vec::new(),
             spare_sends: Vec::new(),
             sleeper,
@@ -287,7 +291,7 @@ impl Ring {
         self.arm_recv(slot);
     }
 
-    /// Sends the whole wire. Submitted by the next turn; [`Event::Sent`] returns the wire.
+    /// Sends the whole wire. Submitted by the next turn, unless it has a large payload. [`Event::Sent`] returns it.
     ///
     /// # Panics
     /// If the slot was closed, a send is in flight on it, or the wire is empty.
@@ -297,8 +301,7 @@ impl Ring {
         assert!(socket.send.is_none(), "one send in flight per slot");
         let mut sending = self.spare_sends.pop().unwrap_or_else(Sending::new);
         sending.load(wire);
-        self.kernel.send(slot, socket.fd(), &mut sending);
-        socket.send = Some(sending);
+        self.continue_send(slot, sending);
         self.counters.sends += 1;
     }
 
@@ -355,6 +358,9 @@ impl Ring {
         self.turns += 1;
         self.buffers.publish();
         self.rearm_starved();
+        if !self.large_sends.is_empty() {
+            self.submit_large_sends(events);
+        }
         self.collect(events)?;
         self.finish_accepts(events)
     }
@@ -494,8 +500,7 @@ impl Ring {
         let done = sending.advance(sent);
         let interrupted = matches!(-completion.result, libc::EINTR | libc::EAGAIN);
         if !done && (sent > 0 || interrupted) && socket.life != Life::Aborting {
-            self.kernel.send(slot, socket.fd(), &mut sending);
-            socket.send = Some(sending);
+            self.continue_send(slot, sending);
             self.counters.short_sends += 1;
             return;
         }

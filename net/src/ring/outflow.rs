@@ -1,9 +1,14 @@
-//! Asks the kernel how far a peer has read. The completion of a send does not tell: it comes only when the kernel has
-//! accepted the last byte, and the kernel's buffer may hold megabytes.
+//! The output of a socket in the kernel: how much may wait there, and how far the peer has read. The completion of a
+//! send does not tell that, because it comes when the kernel has accepted the last byte.
 
 use super::Ring;
 use bifro_core::ids::Slot;
-use std::os::fd::RawFd;
+use socket2::SockRef;
+use std::os::fd::{BorrowedFd, RawFd};
+
+/// A TCP socket takes no more output while so many bytes wait in it, because no PINGRESP could pass them there. Bytes
+/// that are on their way to the peer do not count.
+pub const UNSENT_BYTES_MAX: usize = 16 << 10;
 
 /// The state of a socket's output in the kernel.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -26,6 +31,15 @@ struct TcpInfo {
 }
 
 impl Ring {
+    /// Says whether [`UNSENT_BYTES_MAX`] applies to a socket, as it does at first. It costs a system call.
+    pub fn limit_unsent(&self, slot: Slot, is_limited: bool) {
+        let Some(socket) = self.sockets.occupant(slot) else { return };
+        // SAFETY: the descriptor is open while the socket has its slot.
+        let fd = unsafe { BorrowedFd::borrow_raw(socket.fd()) };
+        // 0 is the system's default. A Unix socket has no such option, but a small buffer.
+        let _ = SockRef::from(&fd).set_tcp_notsent_lowat(if is_limited { UNSENT_BYTES_MAX as u32 } else { 0 });
+    }
+
     /// The state of a socket's output, at the cost of a system call. `None` for a stale slot.
     pub fn outflow(&self, slot: Slot) -> Option<Outflow> {
         let fd = self.sockets.occupant(slot)?.fd();

@@ -120,6 +120,6 @@ impl Ring {
     /// Whether a turn would find something to do.
     fn has_work(&mut self) -> bool {
         let starved = !self.starved.is_empty() && self.buffers.available() > 0;
-        starved || self.kernel.has_work()
+        starved || !self.large_sends.is_empty() || self.kernel.has_work()
     }
 }

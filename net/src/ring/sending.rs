@@ -1,11 +1,14 @@
 //! One send in flight: owns the [`Wire`] until the kernel is done with its bytes.
 
+use super::UNSENT_BYTES_MAX;
 use bifro_mqtt::wire::Wire;
 
 /// Pieces per request: the kernel's `IOV_MAX`. A wire of more pieces goes out in several requests.
 const PIECES_MAX: usize = 1024;
-/// Bytes per plain request: results are `i32`.
+/// Bytes per request: results are `i32`.
 const REQUEST_BYTES_MAX: usize = 1 << 30;
+/// A longer shared payload is [large](super::large), and one request sends only so much of its wire.
+pub(super) const SLICE_BYTES: usize = 128 << 10;
 /// Piece descriptors worth keeping for the next send.
 const KEPT_PIECES: usize = 64;
 
@@ -22,6 +25,9 @@ pub(super) enum Unsent<'a> {
 pub(super) struct Sending {
     wire: Wire,
     sent: usize,
+    is_large: bool,
+    /// What the last request has sent.
+    last_bytes: usize,
     pieces: Vec<libc::iovec>,
     header: libc::msghdr,
 }
@@ -30,13 +36,22 @@ impl Sending {
     pub(super) fn new() -> Box<Self> {
         // SAFETY: a message header of zeroes is valid: no name, no pieces, no control data.
         let header = unsafe { std::mem::zeroed() };
-        Box::new(Self { wire: Wire::default(), sent: 0, pieces: Vec::new(), header })
+        Box::new(Self { wire: Wire::default(), sent: 0, is_large: false, last_bytes: 0, pieces: Vec::new(), header })
     }
 
     /// Takes the next wire.
     pub(super) fn load(&mut self, wire: Wire) {
-        self.wire = wire;
-        self.sent = 0;
+        self.is_large = wire.cuts().iter().any(|(_, payload)| payload.as_slice().len() > SLICE_BYTES);
+        (self.wire, self.sent, self.last_bytes) = (wire, 0, SLICE_BYTES);
+    }
+
+    pub(super) const fn is_large(&self) -> bool {
+        self.is_large
+    }
+
+    /// What the next request will probably send. The socket of a slow client takes much less than a slice.
+    pub(super) fn expected_bytes(&self) -> usize {
+        self.last_bytes.max(UNSENT_BYTES_MAX)
     }
 
     /// Gives the wire back.
@@ -48,9 +63,14 @@ impl Sending {
 
     /// Counts `bytes` as sent; true when nothing is left.
     pub(super) fn advance(&mut self, bytes: usize) -> bool {
-        self.sent += bytes;
+        (self.sent, self.last_bytes) = (self.sent + bytes, bytes);
         assert!(self.sent <= self.wire.len());
         self.sent == self.wire.len()
+    }
+
+    /// Without `MSG_EOR`, the kernel would fill the last segment up to 64 KiB, whatever [`UNSENT_BYTES_MAX`] says.
+    pub(super) fn flags(&self) -> i32 {
+        libc::MSG_NOSIGNAL | if self.wire.len() >= UNSENT_BYTES_MAX { libc::MSG_EOR } else { 0 }
     }
 
     /// What to send next.
@@ -60,6 +80,7 @@ impl Sending {
             return Unsent::Bytes(&rest[..rest.len().min(REQUEST_BYTES_MAX)]);
         }
         let mut skip = self.sent;
+        let mut room = if self.is_large { SLICE_BYTES } else { REQUEST_BYTES_MAX };
         self.pieces.clear();
         for piece in self.wire.pieces() {
             if skip >= piece.len() {
@@ -67,9 +88,11 @@ impl Sending {
                 continue;
             }
             let rest = &piece[std::mem::take(&mut skip)..];
+            let rest = &rest[..rest.len().min(room)];
+            room -= rest.len();
             // The kernel only reads through the pointer; `iovec` has no const variant.
             self.pieces.push(libc::iovec { iov_base: rest.as_ptr().cast_mut().cast(), iov_len: rest.len() });
-            if self.pieces.len() == PIECES_MAX {
+            if self.pieces.len() == PIECES_MAX || room == 0 {
                 break;
             }
         }

@@ -18,9 +18,6 @@ use std::time::Duration;
 /// How long one wait for cancelled requests may take when a ring is dropped, before their memory is leaked instead.
 const QUIESCE_WAIT: Duration = Duration::from_secs(1);
 
-/// No SIGPIPE, and the kernel itself continues a partial send.
-const SEND_FLAGS: i32 = libc::MSG_NOSIGNAL | libc::MSG_WAITALL;
-
 /// The operations that the ring submits.
 const OPCODES: [(&str, u8); 5] = [
     ("IORING_OP_RECV", opcode::RecvMulti::CODE),
@@ -85,10 +82,11 @@ impl Uring {
     }
 
     pub(super) fn send(&mut self, slot: Slot, fd: RawFd, sending: &mut Sending) {
-        let fd = types::Fd(fd);
+        // The kernel itself continues a partial send.
+        let (fd, flags) = (types::Fd(fd), sending.flags() | libc::MSG_WAITALL);
         let entry = match sending.unsent() {
-            Unsent::Bytes(bytes) => opcode::Send::new(fd, bytes.as_ptr(), bytes.len() as u32).flags(SEND_FLAGS).build(),
-            Unsent::Pieces(header) => opcode::SendMsg::new(fd, header).flags(SEND_FLAGS.cast_unsigned()).build(),
+            Unsent::Bytes(bytes) => opcode::Send::new(fd, bytes.as_ptr(), bytes.len() as u32).flags(flags).build(),
+            Unsent::Pieces(header) => opcode::SendMsg::new(fd, header).flags(flags.cast_unsigned()).build(),
         };
         self.push(entry, Op::Send(slot));
     }

@@ -154,6 +154,7 @@ fn shared_payloads_go_out_in_their_place() {
         topic: "t",
         properties: &[],
         payload: &[5; 10_000],
+        blob: None,
         sender: &[],
         qos: QoS::AtMostOnce,
         retain: false,

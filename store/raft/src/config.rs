@@ -34,12 +34,15 @@ pub struct Config {
     pub inflight_bytes_max: usize,
     /// The maximum bytes of entries in one append. A larger entry is sent alone.
     pub message_bytes_max: usize,
+    /// A peer that has missed more bytes of committed entries gets them at the pace of the host. Up to this size, all
+    /// groups may send at the same moment.
+    pub missed_bytes_max: usize,
     /// Bytes of entries kept in memory beyond those that are not durable or not applied yet. Older ones are fetched
     /// back from the log when a slow peer needs them.
     pub tail_bytes_max: usize,
     /// Bytes of committed entries handed out to be applied before the first of them is reported applied.
     pub apply_bytes_max: usize,
-    /// The longest log from which an empty learner is filled. Beyond it, it gets a snapshot, which the host can pace.
+    /// The longest log from which an empty learner is filled. Beyond it, it gets a snapshot.
     pub replayed_entries_max: u64,
 }
 
@@ -57,6 +60,7 @@ impl Config {
         inflight_messages_max: 64,
         inflight_bytes_max: 4 << 20,
         message_bytes_max: 512 << 10,
+        missed_bytes_max: 2 << 10,
         tail_bytes_max: 1 << 20,
         apply_bytes_max: 4 << 20,
         replayed_entries_max: 32,

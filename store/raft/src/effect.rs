@@ -65,6 +65,12 @@ pub enum Effect {
         /// The read.
         read: ReadId,
     },
+    /// A peer lacks many entries. It gets them only through [`crate::Group::send_piece`], for as long as
+    /// [`crate::Group::backlog`] reports it.
+    Behind {
+        /// The peer.
+        peer: NodeId,
+    },
     /// Make a snapshot of the state machine available and report [`crate::Group::offer_snapshot`], or
     /// [`crate::Group::handle_snapshot_unavailable`]. A peer needs entries that are compacted.
     PrepareSnapshot {

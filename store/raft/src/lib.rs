@@ -6,10 +6,10 @@
 //!
 //! # How a host drives a group
 //! Feed any number of inputs (`handle_*`, and the commands `propose`, `read_index`, `change_membership`,
-//! `transfer_leadership`, `offer_snapshot`, `compact`), then end the turn with [`Group::poll_effects`] and execute the
-//! effects in order. One turn makes at most one write to the log and one append per peer, so more inputs per turn give
-//! larger batches. Afterwards [`Group::next_timeout`] says when [`Group::handle_timeout`] is due; `None` means that
-//! only an input can change anything.
+//! `transfer_leadership`, `send_piece`, `offer_snapshot`, `compact`), then end the turn with [`Group::poll_effects`]
+//! and execute the effects in order. One turn makes at most one write to the log and one append per peer, so more
+//! inputs per turn give larger batches. Afterwards [`Group::next_timeout`] says when [`Group::handle_timeout`] is due;
+//! `None` means that only an input can change anything.
 //!
 //! `now` must not go back between calls.
 //!
@@ -54,10 +54,10 @@ mod types;
 pub use config::Config;
 pub use effect::{Effect, FetchId, LogWrite, Role};
 pub use error::{ChangeError, FetchError, ForceError, ProposeError, ReadError, RestoreError, TransferError, Violation};
-pub use group::{Group, Identity, Restored};
+pub use group::{Backlog, Group, Identity, Restored};
 pub use membership::{Membership, Poll};
 pub use message::{Body, Message, Round};
-pub use multi::{Batch, Beat, BeatReply, Multi, Outbox, Undelivered};
+pub use multi::{Batch, Multi, Outbox, Undelivered};
 #[cfg(feature = "mutations")]
 pub use mutation::Mutation;
 pub use types::{Entry, EntryKind, HardState, Index, LogId, ReadId, SnapshotMeta, Term, WriteId};

@@ -3,13 +3,15 @@
 use crate::limits::MEMBERS_MAX;
 use alloc::vec::Vec;
 use bifro_core::ids::NodeId;
+use serde::{Deserialize, Serialize};
+use smallvec::SmallVec;
 
 /// The members of a group. In the joint phase of a change (`outgoing` is not empty) every decision needs a majority of
 /// `voters` and a majority of `outgoing` (Raft section 6).
 ///
 /// All lists are sorted and have no duplicates. `voters` and `learners` are disjoint. A node in both `outgoing` and
 /// `learners` votes until the joint phase ends.
-#[derive(Clone, Debug, PartialEq, Eq, Default)]
+#[derive(Clone, Debug, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Membership {
     /// The voters.
     pub voters: Vec<NodeId>,
@@ -107,7 +109,7 @@ impl Membership {
     /// times. The default value if there are no voters.
     pub fn reached_by_quorum<T: Ord + Copy + Default>(&self, reached: impl Fn(NodeId) -> T) -> T {
         let by_majority = |nodes: &[NodeId]| {
-            let mut values: Vec<T> = nodes.iter().map(|&node| reached(node)).collect();
+            let mut values: SmallVec<[T; 8]> = nodes.iter().map(|&node| reached(node)).collect();
             values.sort_unstable();
             values.get((values.len().max(1) - 1) / 2).copied().unwrap_or_default()
         };

@@ -4,9 +4,10 @@ use crate::error::Violation;
 use crate::limits::MESSAGE_ENTRIES_MAX;
 use crate::types::{Entry, EntryKind, Index, LogId, SnapshotMeta, Term};
 use alloc::vec::Vec;
+use serde::{Deserialize, Serialize};
 
 /// A message between two replicas of one group.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Message {
     /// The sender's term.
     pub term: Term,
@@ -16,11 +17,11 @@ pub struct Message {
 
 /// A sequence number on a leader's heartbeats and appends, which replies echo. Reads and leases count from the time at
 /// which the acknowledged round began.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Default)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
 pub struct Round(pub u64);
 
 /// The content of a message.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Body {
     /// Asks whether the receiver would grant a vote in the next term. Changes neither its term nor its vote
     /// (dissertation, 9.6).

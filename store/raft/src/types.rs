@@ -4,9 +4,10 @@ use crate::membership::Membership;
 use bifro_core::ids::NodeId;
 use bytes::Bytes;
 use core::fmt;
+use serde::{Deserialize, Serialize};
 
 /// A period with at most one leader. Zero before the first election.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Default)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Default, Serialize, Deserialize)]
 pub struct Term(pub u64);
 
 impl Term {
@@ -17,7 +18,7 @@ impl Term {
 }
 
 /// A position in the log. The first entry has index 1.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Default)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Default, Serialize, Deserialize)]
 pub struct Index(pub u64);
 
 impl Index {
@@ -37,7 +38,7 @@ impl Index {
 
 /// Identifies an entry uniquely within its group (Log Matching, Raft section 5.3). Ordered by term, then by index,
 /// which is Raft's "more up to date" (section 5.4.1).
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Default)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Default, Serialize, Deserialize)]
 pub struct LogId {
     /// Term of the leader that appended it.
     pub term: Term,
@@ -75,19 +76,33 @@ impl WriteId {
 pub struct ReadId(pub u64);
 
 /// The content of an entry.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum EntryKind {
     /// A new leader's first entry. Committing it commits all earlier entries (Raft section 5.4.2).
     Noop,
     /// Opaque data for the state machine. [`Bytes`] can be sliced, and shared with the log's thread and several peers,
     /// without copying.
-    Data(Bytes),
+    Data(#[serde(with = "data")] Bytes),
     /// From this entry on, committed or not, the group has these members (Raft section 6).
     Membership(Membership),
 }
 
+/// Serde would otherwise handle the data of an entry byte by byte.
+mod data {
+    use bytes::Bytes;
+    use serde::{Deserialize, Deserializer, Serializer};
+
+    pub(super) fn serialize<S: Serializer>(data: &Bytes, to: S) -> Result<S::Ok, S::Error> {
+        to.serialize_bytes(data)
+    }
+
+    pub(super) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Bytes, D::Error> {
+        <&[u8]>::deserialize(from).map(Bytes::copy_from_slice)
+    }
+}
+
 /// An entry of the log.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Entry {
     /// The entry's term and index.
     pub id: LogId,
@@ -144,7 +159,7 @@ impl HardState {
 }
 
 /// The metadata of a snapshot: its last entry and the membership at that point.
-#[derive(Clone, Debug, PartialEq, Eq, Default)]
+#[derive(Clone, Debug, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct SnapshotMeta {
     /// The last entry it contains.
     pub last: LogId,

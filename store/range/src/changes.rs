@@ -3,15 +3,35 @@
 //!
 //! An operation is its kind, the key with a two-byte length, and for puts the value with a four-byte length. Lengths
 //! are little-endian.
+//!
+//! A record that names a [blob](bifro_core::blob) has a second record, its *reference*. So a host finds the blobs of an
+//! entry, a snapshot or a whole range without knowing the machine's records.
 
 use crate::record::RecordError;
+use crate::span::Span;
+use alloc::sync::Arc;
 use alloc::vec::Vec;
+use bifro_core::blob::{Blob, BlobId};
 use bifro_core::time::Instant;
 
 /// Kinds of operations.
 const PUT: u8 = 1;
 const PUT_FRESH: u8 = 2;
 const DELETE: u8 = 3;
+
+/// The first byte of a reference's key. The key of its record follows. No machine has other keys that begin so.
+pub(crate) const REFERENCE: u8 = 0;
+
+/// The keys of all references.
+pub fn reference_keys() -> Span {
+    Span::new(&[REFERENCE], &[REFERENCE + 1])
+}
+
+/// The blob of a record, if the record is a reference.
+#[inline]
+pub fn referenced_blob(key: &[u8], value: &[u8]) -> Option<BlobId> {
+    (key.first() == Some(&REFERENCE)).then(|| BlobId::decode(value))?
+}
 
 /// A buffer of encoded changes.
 #[derive(Debug, Default)]
@@ -20,6 +40,7 @@ pub struct Changes {
     /// How many of the bytes need no entry of their own, and until when.
     postponed: Option<(usize, Instant)>,
     batch: u16,
+    required: Vec<Arc<Blob>>,
 }
 
 /// One change.
@@ -44,7 +65,7 @@ pub enum Change<'a> {
 impl Changes {
     /// An empty buffer.
     pub const fn new() -> Self {
-        Self { bytes: Vec::new(), postponed: None, batch: 0 }
+        Self { bytes: Vec::new(), postponed: None, batch: 0, required: Vec::new() }
     }
 
     /// Whether there are no changes.
@@ -57,7 +78,7 @@ impl Changes {
         self.bytes.len() > self.postponed.map_or(0, |(bytes, _)| bytes)
     }
 
-    /// When the owner must call [`Self::hasten`].
+    /// When the owner must call [`Self::hasten_if_due`].
     pub fn postponed_until(&self) -> Option<Instant> {
         self.postponed.map(|(_, until)| until)
     }
@@ -70,6 +91,11 @@ impl Changes {
     /// Makes the postponed changes due.
     pub const fn hasten(&mut self) {
         self.postponed = None;
+    }
+
+    /// The same, if they have waited until their deadline.
+    pub fn hasten_if_due(&mut self, now: Instant) {
+        self.postponed.take_if(|(_, until)| *until <= now);
     }
 
     /// The encoded size in bytes.
@@ -101,6 +127,40 @@ impl Changes {
     /// As [`Self::put`].
     pub fn delete(&mut self, key: &[u8]) {
         self.begin(DELETE, key);
+    }
+
+    /// Notes that the record with this key names a blob.
+    pub(crate) fn put_reference(&mut self, key: &[u8], fresh: bool, blob: BlobId) {
+        self.put(&[&[REFERENCE], key].concat(), fresh, |out| out.extend(blob.encode()));
+    }
+
+    pub(crate) fn delete_reference(&mut self, key: &[u8]) {
+        self.delete(&[&[REFERENCE], key].concat());
+    }
+
+    /// The changes so far must not be written before this blob is.
+    pub fn require(&mut self, blob: &Arc<Blob>) {
+        if self.is_due() {
+            self.required.push(blob.clone());
+        }
+    }
+
+    /// Whether they [require](Self::require) any.
+    pub const fn requires_blobs(&self) -> bool {
+        !self.required.is_empty()
+    }
+
+    /// Takes the blobs that the changes [require](Self::require). Call it before [`Self::take`].
+    pub fn take_required(&mut self) -> Vec<Arc<Blob>> {
+        core::mem::take(&mut self.required)
+    }
+
+    /// The blobs to which the changes in `bytes` add references.
+    pub fn blobs(bytes: &[u8]) -> impl Iterator<Item = BlobId> {
+        Self::read(bytes).filter_map(|change| match change {
+            Ok(Change::Put { key, value, .. }) => referenced_blob(key, value),
+            _ => None,
+        })
     }
 
     fn begin(&mut self, kind: u8, key: &[u8]) {

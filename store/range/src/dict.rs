@@ -12,7 +12,6 @@
 //!
 //! The first user of a client id is keyed by that id. Any other user is keyed by [`ClientInfo::id_of_user`], which the
 //! rest of this module treats as a separate client id. This does not apply to tenants whose users share client ids.
-//! Over a relayed path, a node of 0.3 may not send the user. Such a connection matches any user.
 //!
 //! Invariants: an id has at most one owner; waiters are served in arrival order; an owner with waiters has been kicked
 //! and has a deadline.
@@ -26,7 +25,7 @@ use crate::limits::TAKEOVERS_WAITING_MAX;
 use alloc::collections::{BTreeSet, VecDeque};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
-use bifro_core::client::{Client, ClientInfo, UNKNOWN_USER};
+use bifro_core::client::{Client, ClientInfo};
 use bifro_core::ids::{ConnRef, NodeIdx, ReqId, TenantIdx};
 use bifro_core::time::{Instant, earlier};
 use bifro_core::timing::TAKEOVER_DEADLINE;
@@ -84,11 +83,6 @@ impl Equivalent<Owned> for TenantKeyRef<'_> {
     fn equivalent(&self, owned: &Owned) -> bool {
         *self == owned.key()
     }
-}
-
-/// Whether the two clients may belong to the same user.
-fn may_be_same_user(one: &ClientInfo, other: &ClientInfo) -> bool {
-    one.user == other.user || [one, other].iter().any(|client| *client.user == *UNKNOWN_USER)
 }
 
 /// A connection that waits to become the owner.
@@ -165,7 +159,7 @@ impl OwnerTable {
         };
         let owned = self.owners.get(&TenantKeyRef { tenant, name: &client.client_id });
         let is_apart = !self.shared.contains(&tenant)
-            && (is_entered() || owned.is_some_and(|owned| !may_be_same_user(&owned.client, client)));
+            && (is_entered() || owned.is_some_and(|owned| owned.client.user != client.user));
         if !is_apart {
             return client.clone();
         }
@@ -222,11 +216,7 @@ impl OwnerTable {
         let owned = Owned { client: client.clone(), tenant, conn };
         match self.owner(key) {
             None => drop(self.owners.insert(owned)),
-            // The repeated registration may include the user now.
-            Some(owner) if owner == conn => {
-                self.owners.replace(owned);
-                self.repeat_kick(key, conn, effects);
-            }
+            Some(owner) if owner == conn => self.repeat_kick(key, conn, effects),
             Some(owner) if self.losses.is_older(owner, conn) && !self.takeovers.contains_key(&key) => {
                 self.owners.replace(owned);
                 self.losses.end(owner);
@@ -235,6 +225,28 @@ impl OwnerTable {
             }
             Some(_) => effects.push(DictEffect::Kick { conn }),
         }
+    }
+
+    /// As [`Self::reregister`], but `conn` replaces the owner and the waiters for which `is_outdated` holds.
+    pub fn supersede(
+        &mut self,
+        now: Instant,
+        tenant: TenantIdx,
+        client: &Client,
+        conn: ConnRef,
+        is_outdated: impl Fn(ConnRef) -> bool,
+        effects: &mut Vec<DictEffect>,
+    ) {
+        let keyed = self.keyed_client(tenant, client);
+        let key = TenantKeyRef { tenant, name: &keyed.client_id };
+        let waiters =
+            self.takeovers.get(&key).into_iter().flat_map(|takeover| &takeover.waiting).map(|waiter| waiter.conn);
+        // The owner goes last, so that no outdated waiter follows it.
+        for outdated in Vec::from_iter(waiters.chain(self.owner(key)).filter(|&other| is_outdated(other))) {
+            self.release(now, key, outdated, effects);
+            effects.extend((outdated != conn).then_some(DictEffect::Kick { conn: outdated }));
+        }
+        self.reregister(tenant, client, conn, effects);
     }
 
     /// An owner registers again only over a new link. Its kick, if it had one, was lost with the old link.

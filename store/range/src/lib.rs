@@ -27,6 +27,9 @@ pub mod jobs;
 mod key;
 pub mod limits;
 pub mod record;
+#[cfg(test)]
+#[path = "../../../tests/fixtures/recorded.rs"]
+mod recorded;
 pub mod retain;
 mod slots;
 pub mod span;

@@ -132,6 +132,10 @@ const _: () = assert!(!RETAINED_EXPIRY_GRAIN.is_zero(), "it divides");
 /// visit takes well under a microsecond, so turns stay short for any filter.
 pub const RETAINED_FIND_STEPS_MAX: usize = 4_096;
 
+/// The levels of a tenant's retained topics that get an index. A search by another level visits all topics that match
+/// the levels before its first wildcard.
+pub const RETAINED_LEVELS_INDEXED_MAX: usize = 4;
+
 const _: () = assert!(RETAINED_FIND_STEPS_MAX > 0, "a search must make progress");
 
 /// Bytes of retained messages in one page of results, unless a single message is larger. The next page is read when

@@ -6,11 +6,16 @@ use crate::kv::KvMetrics;
 use crate::wal::WalMetrics;
 use bifro_core::ids::RangeId;
 use bifro_core::metrics::Kind;
+use bifro_core::time;
+use bifro_core::timing::MOVE_PAUSE_MAX;
 use std::collections::BTreeMap;
 use std::num::NonZeroU64;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
+
+/// `store.move_mib_per_s` allows a burst of what may be sent in this time.
+const MOVE_BURST_US: u64 = 100_000;
 
 /// The metrics of the log and of all shards' spaces, and the set of leaderless ranges. The default is for a
 /// node without storage.
@@ -24,9 +29,10 @@ pub struct StorageCells {
     unled: Mutex<BTreeMap<RangeId, Instant>>,
     /// The most ranges that were without a leader at once. That is all of them, because all start so.
     ranges: AtomicUsize,
-    /// Bytes per second that the node sends to new replicas. Zero is no limit.
+    /// Bytes per second that the node sends to replicas that are new or behind. Zero is no limit.
     move_limit: AtomicU64,
-    shards: AtomicU64,
+    /// When all that was sent so far is within that limit, in microseconds.
+    moves_paid_at: AtomicU64,
     lacks_settings: AtomicBool,
 }
 
@@ -66,7 +72,7 @@ impl StorageCells {
         self.lacks_settings.load(Ordering::Acquire)
     }
 
-    /// Sets the bytes per second that the node sends to new replicas.
+    /// Sets the bytes per second that the node sends to replicas that are new or behind.
     pub fn set_move_limit(&self, bytes_per_s: u64) {
         self.move_limit.store(bytes_per_s, Ordering::Relaxed);
     }
@@ -81,9 +87,18 @@ impl StorageCells {
         self.kv.lock().unwrap_or_else(PoisonError::into_inner).iter().map(|shard| shard.moving_sent_bytes.read()).sum()
     }
 
-    /// One shard's part of the limit.
-    pub(super) fn move_share(&self) -> Option<NonZeroU64> {
-        NonZeroU64::new(self.move_limit()?.get().div_ceil(self.shards.load(Ordering::Relaxed).max(1)))
+    /// The largest piece that suits the limit.
+    pub(crate) fn move_bytes_max(&self) -> usize {
+        self.move_limit().map_or(usize::MAX, |limit| (limit.get() * MOVE_BURST_US).div_ceil(1_000_000) as usize)
+    }
+
+    /// Reserves the time that `bytes` take at the limit, after all earlier reservations of all shards. Returns its end.
+    pub(super) fn reserve_move(&self, now: time::Instant, bytes: usize) -> Option<time::Instant> {
+        let micros = NonZeroU64::new(bytes as u64)?.get() * 1_000_000 / self.move_limit()?;
+        let (earliest, latest) = (now.as_micros().saturating_sub(MOVE_BURST_US), (now + MOVE_PAUSE_MAX).as_micros());
+        let end = |paid_at: u64| (paid_at.max(earliest) + micros).min(latest);
+        let before = self.moves_paid_at.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |at| Some(end(at)));
+        before.ok().map(end).map(time::Instant::from_micros)
     }
 
     /// The number of inbox ranges, with or without a leader. Zero if they are not replicated.
@@ -117,7 +132,6 @@ impl StorageCells {
 
     /// Registers the metrics of a shard's spaces.
     pub(super) fn add(&self, metrics: Arc<KvMetrics>) {
-        self.shards.fetch_add(1, Ordering::Relaxed);
         self.kv.lock().unwrap_or_else(PoisonError::into_inner).push(metrics);
     }
 

@@ -43,8 +43,3 @@ pub enum Change {
         error: KvError,
     },
 }
-
-/// A frame could not be decoded. No part of it was processed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("a replication frame from another node cannot be read")]
-pub struct Malformed;

@@ -2,7 +2,8 @@
 //!
 //! A range is checkpointed when it has changed a lot, when the log needs its space, or when a periodic round over all
 //! ranges reaches it. Without the rounds, an idle range would keep long-consumed messages in the log, the base and
-//! memory, and a full disk would stay full.
+//! memory, and a full disk would stay full. Most rounds skip the ranges that have changed only a little, because
+//! their syncs would be nearly all that a lightly loaded node writes.
 
 use super::log::Log;
 use super::range::HostedRange;
@@ -10,17 +11,20 @@ use super::shard::Host;
 use crate::kv::{KvDone, KvError, KvShard, Outcome, Transfer};
 use crate::wal::Space;
 use bifro_core::ids::RangeId;
+use bifro_core::range_map::RangeMap;
 use bifro_core::time::{Instant, earlier};
 use bifro_core::timing::STORAGE_RETRY;
 use bifro_raft::Index;
-use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Bound;
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// The pause between rounds, and between two checkpoints of a round. Each checkpoint costs a sync.
 const NORMAL_PACE: Pace = Pace { round: Duration::from_secs(60), step: Duration::from_millis(250) };
 /// The pace while there is no disk space for new messages.
 const LOW_SPACE_PACE: Pace = Pace { round: Duration::from_secs(5), step: Duration::from_millis(50) };
+
+/// One in so many rounds includes the [quiet](HostedRange::is_quiet) ranges.
+const ROUNDS_PER_QUIET: u32 = 60;
 
 /// A range may exceed its write buffer limit while all write buffers together use less than 1/N of their limits. With
 /// hundreds of ranges, each limit fits only a few large messages, so a single busy range would otherwise write messages
@@ -57,13 +61,15 @@ pub(super) struct Checkpoints {
     /// Ranges that may be due for a checkpoint.
     candidates: BTreeSet<RangeId>,
     round: Round,
+    /// Rounds that have ended.
+    rounds: u32,
     /// The total size of all write buffers. `None` if it must be recomputed because the engine has completed a job.
     buffer_bytes: Option<usize>,
 }
 
 impl Checkpoints {
     pub(super) const fn new(now: Instant) -> Self {
-        Self { candidates: BTreeSet::new(), round: Round::new(now), buffer_bytes: None }
+        Self { candidates: BTreeSet::new(), round: Round::new(now), rounds: 0, buffer_bytes: None }
     }
 
     /// The range may be due for a checkpoint.
@@ -80,18 +86,18 @@ impl Checkpoints {
         self.buffer_bytes = self.buffer_bytes.map(|all| all + after - before);
     }
 
-    pub(super) fn buffer_bytes(&mut self, ranges: &BTreeMap<RangeId, HostedRange>) -> usize {
+    pub(super) fn buffer_bytes(&mut self, ranges: &RangeMap<HostedRange>) -> usize {
         *self.buffer_bytes.get_or_insert_with(|| ranges.values().map(|range| range.space.buffer_bytes()).sum())
     }
 
-    pub(super) fn next_timeout(&self, ranges: &BTreeMap<RangeId, HostedRange>, log: &Log) -> Option<Instant> {
+    pub(super) fn next_timeout(&self, ranges: &RangeMap<HostedRange>, log: &Log) -> Option<Instant> {
         let wanting = self.candidates.iter().filter_map(|id| ranges.get(id)).filter(|range| range.wants_checkpoint());
         let round = (!ranges.is_empty()).then(|| self.round.next(log.reported_space()));
         earlier(wanting.map(|range| range.checkpoint_at).min(), round)
     }
 
     /// Starts the checkpoints that are due. A range with a checkpoint in progress is checked again when that completes.
-    pub(super) fn start(&mut self, now: Instant, ranges: &mut BTreeMap<RangeId, HostedRange>, log: &Log, kv: &KvShard) {
+    pub(super) fn start(&mut self, now: Instant, ranges: &mut RangeMap<HostedRange>, log: &Log, kv: &KvShard) {
         if self.round.next(log.reported_space()) <= now {
             self.advance_round(now, ranges, log.port.space());
         }
@@ -111,17 +117,20 @@ impl Checkpoints {
     }
 
     /// Schedules a checkpoint for the next range that has space to reclaim, or ends the round.
-    fn advance_round(&mut self, now: Instant, ranges: &mut BTreeMap<RangeId, HostedRange>, space: Space) {
-        let after = self.round.at.map_or(Bound::Unbounded, |(id, _)| Bound::Excluded(id));
-        let next = ranges.range_mut((after, Bound::Unbounded)).find(|(_, range)| !range.is_rested());
+    fn advance_round(&mut self, now: Instant, ranges: &mut RangeMap<HostedRange>, space: Space) {
+        let after = self.round.at.map(|(id, _)| id);
+        let skips_quiet = space != Space::Short && self.rounds % ROUNDS_PER_QUIET != ROUNDS_PER_QUIET - 1;
+        let is_skipped = |range: &HostedRange| range.is_rested() || skips_quiet && range.is_quiet();
+        let next = ranges.iter_mut().find(|(id, range)| Some(*id) > after && !is_skipped(range));
         if let Some((id, range)) = next {
             range.is_reclaim_due = true;
             // When space is low, keep the log as short as possible. Lagging peers get a snapshot instead.
             range.is_pinning |= space == Space::Short;
-            self.consider(*id);
-            self.round.at = Some((*id, now));
+            self.consider(id);
+            self.round.at = Some((id, now));
         } else {
             self.round = Round::new(now);
+            self.rounds += 1;
         }
     }
 }
@@ -142,7 +151,7 @@ impl Host {
         self.checkpoints.buffer_bytes = None;
         let done = match done.into_transfer() {
             Ok(Transfer::Read { request, snapshot, result }) => {
-                self.handle_chunk_read(request, snapshot, result);
+                self.handle_chunk_read(now, request, snapshot, result);
                 return None;
             }
             Ok(Transfer::Installed { request, result }) => {

@@ -5,25 +5,31 @@ use super::frame::Part;
 use super::shard::Host;
 use bifro_core::ids::{NodeId, RangeId};
 use bifro_core::time::Instant;
-use bifro_raft::{Effect, Entry, EntryKind, FetchError, Group, HardState, LogWrite, Role, Term, WriteId};
+use bifro_raft::{Effect, Entry, EntryKind, FetchError, Group, HardState, LogWrite, Message, Role, Term, WriteId};
+
+/// Buffers for effects and messages, which are empty between calls.
+pub(super) type Scratch = (Vec<(RangeId, Effect)>, Vec<(NodeId, RangeId, Message)>);
 
 impl Host {
     /// Executes the groups' effects until there are none left.
     pub(super) fn carry_out(&mut self, now: Instant) {
+        // Executing an effect may lead here again, and then finds the buffers empty.
+        let (mut effects, mut messages) = std::mem::take(&mut self.scratch);
         loop {
-            self.multi.poll_effects(now, &mut self.effects);
-            for (to, batch) in self.multi.take_batches() {
-                for (range, message) in batch.into_messages() {
-                    self.send(to, range, &Part::Raft(message));
+            self.multi.poll_effects(now, &mut effects);
+            self.multi.take_messages(&mut messages);
+            for (to, range, message) in messages.drain(..) {
+                match self.note_append(now, range, to, &message.body) {
+                    Some(lane) => self.send_in(lane, to, range, Part::Raft(message)),
+                    None => self.send(to, range, Part::Raft(message)),
                 }
             }
-            if self.effects.is_empty() {
-                return;
+            if effects.is_empty() {
+                break;
             }
-            for (range, effect) in std::mem::take(&mut self.effects) {
-                self.carry_out_one(now, range, effect);
-            }
+            effects.drain(..).for_each(|(range, effect)| self.carry_out_one(now, range, effect));
         }
+        self.scratch = (effects, messages);
     }
 
     fn carry_out_one(&mut self, now: Instant, range: RangeId, effect: Effect) {
@@ -39,6 +45,7 @@ impl Host {
                     self.with_group(range, |group| group.handle_fetched(now, fetch, Err(FetchError::Failed)));
                 }
             }
+            Effect::Behind { peer } => self.catch_ups.add(peer, range),
             Effect::PrepareSnapshot { to, .. } => self.want_snapshot(range, to),
             Effect::InstallSnapshot { from, meta } => self.begin_incoming(now, range, from, meta),
         }
@@ -52,6 +59,7 @@ impl Host {
         let still_leads = role == Role::Leader && range.leadership().is_none_or(|leadership| leadership == term);
         if !still_leads {
             range.end_leadership();
+            self.blobs.end_leadership(id);
             self.reads.forget(id);
             self.unproposed.remove(&id);
             self.changes.push(Change::Follows { range: id, leader: leader.filter(|_| role != Role::Leader), term });

@@ -13,6 +13,15 @@ use std::path::PathBuf;
 /// Why the storage did not open. Nothing was changed.
 #[derive(Debug, thiserror::Error)]
 pub enum HostError {
+    /// The folder of the blobs cannot be opened.
+    #[error("cannot open {path}: check its permissions")]
+    Blobs {
+        /// The folder.
+        path: std::path::PathBuf,
+        /// The underlying error.
+        #[source]
+        source: std::io::Error,
+    },
     /// The data directory cannot be used.
     #[error(transparent)]
     DataDir(#[from] DataDirError),

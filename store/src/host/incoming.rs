@@ -2,12 +2,12 @@
 //!
 //! ```text
 //!            chunk                  step done, more to come
-//!  Waiting ─────────► Writing ─────────────────────────────► Waiting (after a pause)
+//!  Waiting ─────────► Writing ─────────────────────────────► Waiting
 //!     ▲ timeout: ask    │ step done, nothing more
 //!     └─ again          ▼
 //!                     Written ── space idle, term durable ──► Finishing ──► installed
 //! ```
-//! Only one chunk is in flight at a time, so the pauses bound the use of network, memory and disk. The old data is
+//! Only one chunk is in flight at a time, and the leader chooses its size and its moment. The old data is
 //! untouched until the last step. A crash, a newer snapshot or an unresponsive leader leaves the replica unchanged.
 
 use super::entry::write_meta;
@@ -29,7 +29,7 @@ pub(super) struct Incoming {
     needs: Token,
     /// The request id of the install step in progress.
     request: u64,
-    /// When the transfer last made progress.
+    /// When the last chunk or offer came.
     received_at: Instant,
     /// The number of chunks received.
     chunks: usize,
@@ -85,10 +85,19 @@ impl Host {
         }
     }
 
+    /// While the leader repeats its offer, a chunk that has not come is only waiting for its turn or for the link.
+    pub(super) fn note_offer(&mut self, now: Instant, id: RangeId, sender: NodeId, last: LogId) {
+        let incoming = self.ranges.get_mut(&id).and_then(|range| range.incoming.as_mut());
+        if let Some(incoming) = incoming.filter(|it| it.from == sender && it.meta.last == last) {
+            incoming.received_at = now;
+        }
+    }
+
     /// Discards the fetched data. The result of a step in progress is ignored.
     pub(super) fn abandon(&mut self, id: RangeId) {
         let incoming = self.ranges.get_mut(&id).and_then(|range| range.incoming.take());
         self.receiving.remove(&id);
+        self.blobs.abandon_snapshot(id);
         if let Some(Stage::Waiting { install: Some(install), .. } | Stage::Written { install }) =
             incoming.map(|incoming| incoming.stage)
         {
@@ -96,7 +105,7 @@ impl Host {
         }
     }
 
-    fn fail_incoming(&mut self, now: Instant, id: RangeId, why: &dyn std::fmt::Display) {
+    pub(super) fn fail_incoming(&mut self, now: Instant, id: RangeId, why: &dyn std::fmt::Display) {
         tracing::warn!(range = %id, %why, "a snapshot was not installed; the leader offers another");
         self.abandon(id);
         self.with_group(id, |group| group.handle_snapshot_failed(now));
@@ -139,9 +148,13 @@ impl Host {
                     *ask_at = now + self.replication.chunk_timeout;
                     let part = Part::Fetch { last: incoming.meta.last, from: incoming.next.clone() };
                     let from = incoming.from;
-                    self.send(from, id, &part);
+                    self.send(from, id, part);
                 }
-                Stage::Written { .. } if range.space.is_idle() && self.log.port.durable() >= incoming.needs => {
+                Stage::Written { .. }
+                    if range.space.is_idle()
+                        && self.log.port.durable() >= incoming.needs
+                        && self.blobs.has_snapshot(id) =>
+                {
                     self.finish_incoming(id);
                 }
                 _ => {}
@@ -161,6 +174,7 @@ impl Host {
             return self.fail_incoming(now, id, &"it does not end");
         }
         let Stage::Waiting { install, .. } = &mut incoming.stage else { return };
+        self.blobs.take_chunk(id, sender, last.index, &pairs);
         let step = InstallStep { install: install.take(), pairs, finish: None };
         incoming.stage = Stage::Writing { is_last: next.is_none() };
         incoming.next = next.unwrap_or_default();
@@ -203,7 +217,6 @@ impl Host {
         request: u64,
         result: Result<Option<Box<dyn KvInstall>>, KvError>,
     ) {
-        let pause = self.replication.chunk_pause;
         let incoming = self.ranges.get_mut(&id).and_then(|range| range.incoming.as_mut());
         let Some(incoming) = incoming.filter(|incoming| incoming.request == request) else {
             // The transfer was abandoned meanwhile.
@@ -217,7 +230,7 @@ impl Host {
                 incoming.stage = Stage::Written { install };
             }
             (Ok(Some(install)), _) => {
-                incoming.stage = Stage::Waiting { install: Some(install), ask_at: now + pause };
+                incoming.stage = Stage::Waiting { install: Some(install), ask_at: now };
             }
             (Ok(None), _) => self.installed(now, id),
             (Err(error @ (KvError::NoSpace { .. } | KvError::Corrupt { .. })), _) => {

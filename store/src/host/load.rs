@@ -149,6 +149,9 @@ impl Host {
             Outcome::Failed { request: Some(request), error } => (request, Err(error)),
             _ => return,
         };
+        if let Some(marking) = self.marking.as_mut().filter(|marking| marking.awaits(answered)) {
+            return marking.handle_read(page);
+        }
         if self.is_owners_read(answered) {
             return self.handle_owners_read(answered, page);
         }

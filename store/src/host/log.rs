@@ -5,10 +5,11 @@ use super::range::{HostedRange, RefusedAppend};
 use super::shard::Host;
 use crate::wal::{GroupId, Record, Space, Token, WalBatch, WalEntry, WalError, WalEvent, WalPort};
 use bifro_core::ids::RangeId;
+use bifro_core::range_map::RangeMap;
 use bifro_core::time::{Instant, earlier};
 use bifro_core::timing::{LOG_STALLED_AFTER, STORAGE_RETRY};
 use bifro_raft::{FetchError, FetchId, HardState, Index, LogId, LogWrite, WriteId};
-use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
+use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::ops::Range;
 use std::time::Duration;
 
@@ -176,7 +177,7 @@ impl Log {
     }
 
     /// When a refused append is retried, or the disk is checked for a stall.
-    pub(super) fn next_timeout(&self, ranges: &BTreeMap<RangeId, HostedRange>) -> Option<Instant> {
+    pub(super) fn next_timeout(&self, ranges: &RangeMap<HostedRange>) -> Option<Instant> {
         let retries = self.refused.iter().filter_map(|id| Some(ranges.get(id)?.refused?.retry_at));
         earlier(retries.min(), self.next_stall_check())
     }
@@ -186,9 +187,9 @@ impl Host {
     /// Handles what the log has completed.
     pub(super) fn poll_log(&mut self, now: Instant) {
         self.log.port.poll(&mut self.log.events);
-        for event in std::mem::take(&mut self.log.events) {
-            self.handle_wal_event(now, event);
-        }
+        let mut events = std::mem::take(&mut self.log.events);
+        events.drain(..).for_each(|event| self.handle_wal_event(now, event));
+        self.log.events = events;
     }
 
     pub(super) fn handle_wal_event(&mut self, now: Instant, event: WalEvent) {

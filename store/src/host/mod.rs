@@ -25,10 +25,12 @@
 //! Every replica can keep a part of its records in memory, which shortens the load ([`Host::keep_standby`]).
 //!
 //! # Peers
-//! Hosts exchange frames ([`frame`]), which the caller transports. A peer that needs compacted entries gets a snapshot
-//! (`offers.rs`, `incoming.rs`). Replicas are deleted when they leave their group, and created when a leader or
-//! candidate contacts them (`removal.rs`).
+//! Hosts exchange frames ([`frame`]), which the caller transports. A peer that is behind catches up in pieces
+//! (`catch_up.rs`), from a snapshot if it needs compacted entries (`offers.rs`, `incoming.rs`). Replicas are deleted
+//! when they leave their group, and created when a leader or candidate contacts them (`removal.rs`).
 
+mod blobs;
+mod catch_up;
 mod cells;
 mod change;
 mod checkpoints;
@@ -40,7 +42,7 @@ mod genesis;
 mod incoming;
 mod load;
 mod log;
-mod moves;
+mod marking;
 mod offers;
 mod packed;
 mod peers;
@@ -52,6 +54,7 @@ mod repair;
 mod replay;
 mod report;
 mod restore;
+mod rounds;
 mod scan;
 mod shard;
 mod simulated;
@@ -61,10 +64,11 @@ mod tests;
 mod throttle;
 mod unused;
 
+pub(crate) use blobs::BlobRequest;
 pub use cells::StorageCells;
-pub use change::{Change, Malformed};
+pub use change::Change;
 pub use error::HostError;
-pub use frame::split as split_frame;
+pub use frame::Frame;
 pub use genesis::{Genesis, LedgerFile, NodeDir, random};
 pub use range::Gate;
 pub use reads::{Read, ReadDone, References};
@@ -75,6 +79,7 @@ pub use simulated::Disk;
 pub use standby::StandbyKeys;
 
 use crate::aside::Aside;
+use crate::blobs::{BlobFiles, BlobStore};
 use crate::fatal::Fatal;
 use crate::kv::{FjallBase, FjallConfig, KvEngine, SpaceLimits};
 use crate::wal::{GroupId, RecoveredGroup, Wal, WalConfig, WalEntry};
@@ -106,13 +111,11 @@ pub struct Replication {
     /// How many checkpointed entries a leader keeps for lagging peers, unless the log needs the space. This spares a
     /// peer a snapshot after a short absence.
     pub kept_entries: u64,
-    /// The approximate size of a snapshot chunk. One chunk is in flight at a time.
+    /// The approximate size of the largest piece for a replica that is behind.
     pub chunk_bytes: usize,
-    /// The pause between writing a chunk and requesting the next. It limits a transfer to `chunk_bytes` per pause.
-    pub chunk_pause: Duration,
     /// How long to wait for a chunk before requesting it again.
     pub chunk_timeout: Duration,
-    /// How long a transfer may go without a chunk before it fails.
+    /// How long a transfer may go without a word from the leader before it fails.
     pub transfer_idle_timeout: Duration,
 }
 
@@ -122,7 +125,6 @@ impl Default for Replication {
             raft: bifro_raft::Config::DEFAULT,
             kept_entries: 1_024,
             chunk_bytes: 512 << 10,
-            chunk_pause: Duration::from_millis(10),
             chunk_timeout: Duration::from_secs(1),
             transfer_idle_timeout: SNAPSHOT_IDLE_TIMEOUT,
         }
@@ -133,7 +135,7 @@ impl Default for Replication {
 pub struct Node {
     scan: Option<scan::Scan>,
     /// `None` in the simulator.
-    base: Option<FjallBase>,
+    files: Option<(FjallBase, Arc<BlobFiles>)>,
     genesis: Genesis,
     space: SpaceLimits,
     replication: Replication,
@@ -141,6 +143,7 @@ pub struct Node {
     /// The groups recovered from the log at startup, with their first entries. Each host takes out its own.
     recovered: Mutex<HashMap<GroupId, (RecoveredGroup, Vec<WalEntry>)>>,
     cells: Arc<StorageCells>,
+    blobs: BlobStore,
     kv: KvEngine,
     wal: Wal,
     /// Keeps the directory locked. `None` in the simulator.
@@ -194,7 +197,7 @@ impl Node {
         }
         // Nothing is changed before both the base and the log are known to be intact.
         let inspected = FjallBase::inspect(&dir.data)?;
-        let (wal, groups) = Wal::open(&dir.data, config.wal, fatal.clone())?;
+        let (wal, groups) = Wal::open(&dir.data, config.wal.clone(), fatal.clone())?;
         if inspected.is_none() && !groups.is_empty() {
             return Err(HostError::Damage(format!("{} is damaged: it is missing", data.join("kv").display())));
         }
@@ -209,6 +212,10 @@ impl Node {
             return Err(HostError::Damage(what));
         }
         let kv = KvEngine::new(Arc::new(base.clone()), committers, fatal).map_err(HostError::Threads)?;
+        let blob_files = BlobFiles::open(&dir.data, config.wal)
+            .map(Arc::new)
+            .map_err(|source| HostError::Blobs { path: data.join("blobs"), source })?;
+        let blobs = BlobStore::on_threads(blob_files.clone()).map_err(HostError::Threads)?;
         let recovered = groups.into_iter().map(|group| {
             let entries = replayed.remove(&group.group).unwrap_or_default();
             (group.group, (group, entries))
@@ -216,8 +223,8 @@ impl Node {
         let (cells, recovered) =
             (Arc::new(StorageCells::new(wal.metrics(), dir.data.format.clone())), Mutex::new(recovered.collect()));
         let (space, replication) = (config.space, config.replication);
-        let (scan, base, dir, ignores_summaries) = (None, Some(base), None, false);
-        Ok(Self { scan, base, genesis, space, replication, ignores_summaries, recovered, cells, kv, wal, dir })
+        let (scan, files, dir, ignores_summaries) = (None, Some((base, blob_files)), None, false);
+        Ok(Self { scan, files, blobs, genesis, space, replication, ignores_summaries, recovered, cells, kv, wal, dir })
     }
 
     /// Treats the summaries of queues as release 0.3 does, so that the next leader must migrate its ranges. For the

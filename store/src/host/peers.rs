@@ -1,22 +1,19 @@
 //! The host's interface for replication: frames, membership and leadership.
 
-use super::change::{Change, Malformed};
-use super::frame::{self, Part};
+use super::change::Change;
+use super::frame::{Frame, Part};
 use super::range::HostedRange;
 use super::shard::Host;
 use bifro_core::ids::{NodeId, RangeId};
+use bifro_core::ports::Lane;
 use bifro_core::time::Instant;
 use bifro_raft::{Batch, Body, ChangeError, Group, Membership, TransferError};
 
 impl Host {
-    /// Handles a frame from a peer's host. It must concern only this host's ranges: see [`frame::split`]. Frames may be
-    /// lost, delayed, reordered or duplicated. Call [`Host::end_turn`] later in the same turn.
-    ///
-    /// # Errors
-    /// If the frame is malformed. No state has changed then.
-    pub fn receive(&mut self, now: Instant, from: NodeId, bytes: &[u8]) -> Result<(), Malformed> {
-        let parts = frame::read(bytes).ok_or(Malformed)?;
-        let mut batch = Batch::default();
+    /// Handles this host's share of a peer's frame: see [`Frame::split`]. Frames may be lost, delayed, reordered or
+    /// duplicated. Call [`Host::end_turn`] later in the same turn.
+    pub fn receive(&mut self, now: Instant, from: NodeId, Frame(parts): Frame) {
+        let mut batch = Batch::with_capacity(parts.len());
         for (range, part) in parts {
             match part {
                 Part::Raft(message) if self.drops_append(range, &message.body) => {}
@@ -25,7 +22,12 @@ impl Host {
                         self.refills.note_asked(now, range);
                         self.answer_non_member(range, from);
                     }
-                    batch.push(range, message);
+                    if let Body::SnapshotOffer { meta, .. } = &message.body {
+                        self.note_offer(now, range, from, meta.last);
+                    }
+                    if let Some(message) = self.blobs.admit(range, from, message) {
+                        batch.push((range, message));
+                    }
                 }
                 Part::Fetch { last, from: key } => self.handle_chunk_request(now, range, from, last, key),
                 chunk @ Part::Chunk { .. } => self.handle_chunk(now, range, from, chunk),
@@ -34,24 +36,31 @@ impl Host {
                 Part::NotMember { since, as_of } => self.handle_not_member(range, since, as_of),
             }
         }
+        self.handle_batch(now, from, batch);
+    }
+
+    pub(super) fn handle_batch(&mut self, now: Instant, from: NodeId, batch: Batch) {
         let mut refused = Vec::new();
         self.multi.handle_batch(now, from, batch, &mut refused);
         for refusal in refused {
             self.handle_refusal(now, from, refusal);
         }
         self.carry_out(now);
-        Ok(())
     }
 
     /// Takes the outgoing frames. The caller delivers each to the hosts of its ranges on the given node. Call it after
     /// [`Host::poll`], [`Host::end_turn`] and [`Host::receive`].
-    pub fn take_frames(&mut self) -> impl Iterator<Item = (NodeId, Vec<u8>)> + use<> {
+    pub fn take_frames(&mut self) -> impl Iterator<Item = (NodeId, Lane, Frame)> + use<> {
         let outgoing = std::mem::take(&mut self.outgoing);
-        outgoing.into_iter().flat_map(|((to, _), frames)| frames.finish().into_iter().map(move |frame| (to, frame)))
+        outgoing.into_iter().flat_map(|((to, lane), frames)| frames.finish().map(move |frame| (to, lane, frame)))
     }
 
-    pub(super) fn send(&mut self, to: NodeId, range: RangeId, part: &Part) {
-        self.outgoing.entry((to, part.is_urgent())).or_default().push(range, part);
+    pub(super) fn send(&mut self, to: NodeId, range: RangeId, part: Part) {
+        self.send_in(if part.is_urgent() { Lane::Urgent } else { Lane::Control }, to, range, part);
+    }
+
+    pub(super) fn send_in(&mut self, lane: Lane, to: NodeId, range: RangeId, part: Part) {
+        self.outgoing.entry((to, lane)).or_default().push(range, part);
     }
 
     /// Whether this host has a replica of the range that is not being removed.
@@ -63,6 +72,7 @@ impl Host {
     /// node's frames until it is alive again, because a late heartbeat could quiesce a group.
     pub fn node_down(&mut self, now: Instant, node: NodeId) {
         self.multi.handle_node_down(now, node);
+        self.catch_ups.remove_node(node);
         self.fail_incoming_from(now, node);
         self.carry_out(now);
     }
@@ -130,10 +140,11 @@ impl Host {
     }
 
     /// How many entries `node` has not acknowledged. `None` unless this node leads and `node` is a member that has
-    /// answered it: in a short log, a silent node would look nearly up to date.
+    /// answered it and is not catching up. A silent node in a short log, or one that lacks a few large entries, would
+    /// look nearly up to date.
     pub fn lag(&self, range: RangeId, node: NodeId) -> Option<u64> {
         let group = self.multi.group(range)?;
-        let matched = group.matched(node).filter(|matched| matched.0 > 0)?;
+        let matched = group.matched(node).filter(|matched| matched.0 > 0 && !group.is_behind(node))?;
         Some(group.last().index.0.saturating_sub(matched.0))
     }
 

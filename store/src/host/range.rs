@@ -28,6 +28,10 @@ pub(super) const LEADERSHIPS_MAX: u64 = u64::MAX >> BATCH_BITS;
 /// How many no-op entries an idle range may collect before it is checkpointed. Each new leader appends one.
 const IDLE_ENTRIES_MAX: u64 = 64;
 
+/// A range that has applied fewer bytes since its checkpoint is quiet. A checkpoint writes about a third of this in
+/// syncs alone.
+const QUIET_BYTES_MAX: usize = 64 << 10;
+
 /// Appends that the log refused for lack of space.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct RefusedAppend {
@@ -51,6 +55,8 @@ pub(super) struct HostedRange {
     applied: Gate,
     /// The last entry applied.
     applied_id: LogId,
+    /// Bytes of the entries that were applied since the last checkpoint began.
+    applied_bytes: usize,
     /// No entry of a later term has changed the records.
     pub(super) changed_in: Term,
     /// The applied membership and the entry that set it. Checkpoints store this one, because it cannot be rolled back.
@@ -95,6 +101,7 @@ impl HostedRange {
             proposed: VecDeque::new(),
             applied: start,
             applied_id: checkpoint.last,
+            applied_bytes: 0,
             changed_in: checkpoint.last.term,
             members: (checkpoint.last, checkpoint.membership),
             leaderless_since: None,
@@ -195,10 +202,13 @@ impl HostedRange {
         self.waiting_bytes
     }
 
-    /// Takes the next proposal: as many whole batches as fit, and at least one.
-    pub(super) fn next_proposal(&mut self, bytes_max: usize) -> Option<Bytes> {
-        let mut proposal = self.waiting.pop_front()?;
-        while let Some(next) = self.waiting.pop_front_if(|next| proposal.len() + next.len() <= bytes_max) {
+    /// Takes the next proposal: as many whole batches as fit, and at least one. They are all before `blocked`.
+    pub(super) fn next_proposal(&mut self, bytes_max: usize, blocked: Option<Gate>) -> Option<Bytes> {
+        let staying = blocked.map_or(0, |gate| (self.recorded.0 + 1 - gate.0) as usize);
+        let mut proposal = (self.waiting.len() > staying).then(|| self.waiting.pop_front())??;
+        while self.waiting.len() > staying
+            && let Some(next) = self.waiting.pop_front_if(|next| proposal.len() + next.len() <= bytes_max)
+        {
             proposal.extend_from_slice(&next);
         }
         self.waiting_bytes -= proposal.len();
@@ -211,9 +221,11 @@ impl HostedRange {
         self.waiting.push_front(proposal.into());
     }
 
-    /// Records that Raft accepted a proposal. It covers all batches that are no longer queued.
-    pub(super) fn proposed(&mut self, at: Index) {
-        self.proposed.push_back((at, Gate(self.recorded.0 - self.waiting.len() as u64)));
+    /// Records that Raft accepted a proposal. It covers all batches that are no longer queued. Returns the last.
+    pub(super) fn proposed(&mut self, at: Index) -> Gate {
+        let gate = Gate(self.recorded.0 - self.waiting.len() as u64);
+        self.proposed.push_back((at, gate));
+        gate
     }
 
     /// Applies the changes of a committed entry.
@@ -232,6 +244,7 @@ impl HostedRange {
                 Change::Delete { key } => self.space.delete(key),
             }
         }
+        self.applied_bytes += data.len();
         self.changed_in = id.term;
         self.mark_applied(id);
         Ok(())
@@ -279,8 +292,14 @@ impl HostedRange {
         entries < IDLE_ENTRIES_MAX && self.space.buffer_bytes() == 0 && self.space.is_rested()
     }
 
+    /// Whether it has changed so little that a checkpoint would free almost nothing.
+    pub(super) fn is_quiet(&self) -> bool {
+        self.applied_bytes < QUIET_BYTES_MAX && self.space.is_rested() && !self.space.has_deletions()
+    }
+
     /// Starts a checkpoint of the applied state.
     pub(super) fn checkpoint(&mut self) {
+        self.applied_bytes = 0;
         self.is_unpinning = std::mem::take(&mut self.is_pinning);
         let (meta, is_busy) = (self.checkpoint_meta(), !self.is_unpinning && self.space.wants_checkpoint());
         if std::mem::take(&mut self.is_reclaim_due) && !is_busy {

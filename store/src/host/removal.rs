@@ -137,7 +137,7 @@ impl Host {
                 continue;
             }
             for member in group.membership().members() {
-                self.send(member, id, &Part::IsMember);
+                self.send(member, id, Part::IsMember);
             }
             self.removals.leaving.insert(id, now + REMOVAL_QUERY_INTERVAL);
         }
@@ -285,7 +285,7 @@ impl Host {
         // A node whose addition is not committed here yet must not get this reply.
         if !members.is_empty() && !members.contains(from) && !group.membership().contains(from) {
             let part = Part::NotMember { since: *since, as_of: range.applied_id() };
-            self.send(from, id, &part);
+            self.send(from, id, part);
         }
     }
 
@@ -301,7 +301,7 @@ impl Host {
         }
         if group.role() == Role::Leader {
             for peer in gone.into_iter().filter(|peer| *peer != node) {
-                self.send(peer, id, &Part::NotMember { since: entry, as_of: entry });
+                self.send(peer, id, Part::NotMember { since: entry, as_of: entry });
             }
         }
     }

@@ -9,17 +9,19 @@
 //! rest of the log then shows whether entries are missing too. If not, the replica continues: see
 //! [`effective_log_start`] and [`replace_lost_hard_state`].
 
+use super::blobs::pins_of;
 use super::entry::{LOG_START, from_wal, read_hard_state, read_log_id, read_meta};
 use super::error::HostError;
 use super::range::{HostedRange, LEADERSHIPS_MAX};
 use super::{Genesis, Node};
 use crate::kv::KvSpace;
 use crate::wal::{GroupId, Record, RecoveredGroup, WalEntry};
+use bifro_core::blob::BlobId;
 use bifro_core::ids::{NodeId, RangeId};
 use bifro_core::rng::Prng;
 use bifro_core::time::Instant;
 use bifro_raft::{
-    Config, Entry, Group, HardState, Identity, LogId, Membership, RestoreError, Restored, SnapshotMeta, Term,
+    Config, Entry, Group, HardState, Identity, Index, LogId, Membership, RestoreError, Restored, SnapshotMeta, Term,
 };
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -40,6 +42,8 @@ pub(super) struct Replica {
     pub(super) hosted: HostedRange,
     /// The log has obsolete entries before this index. They must be compacted before any append, or a gap results.
     pub(super) obsolete_before: Option<u64>,
+    /// The blobs that its log refers to.
+    pub(super) pins: Vec<(Index, BlobId)>,
 }
 
 /// Restores a replica. `founders` is the initial membership, which applies until the first checkpoint.
@@ -68,13 +72,15 @@ pub(super) fn restore(
         }
     }
     let log_start = effective_log_start(log_start.unwrap_or(LogId::ZERO), &held, checkpoint.last);
+    let mut pins = Vec::new();
     let mut open = |hard_state| {
         let page = first_entries.take().unwrap_or_default().into();
         let mut entries = Entries { node, range, next: held.start, end: held.end, page, error: None };
         let obsolete_before = entries.skip_obsolete(log_start);
         let restored = Restored { hard_state, checkpoint: checkpoint.clone(), log_start };
         let (identity, rng) = (identity(genesis, range), rng(genesis, range, now));
-        let group = Group::new(config.clone(), identity, restored, &mut entries, rng, now);
+        let log = (&mut entries).inspect(|entry| pins.extend(pins_of(entry)));
+        let group = Group::new(config.clone(), identity, restored, log, rng, now);
         entries.error.map_or(Ok((group, obsolete_before)), Err)
     };
     let (mut group, mut obsolete_before) = open(hard_state)?;
@@ -87,7 +93,7 @@ pub(super) fn restore(
     }
     let group = group.map_err(|source| HostError::Restore { range, source })?;
     let hosted = HostedRange::new(space, checkpoint, hard_state, LEADERSHIPS_MAX);
-    Ok(Found::Replica(Box::new(Replica { group, hosted, obsolete_before })))
+    Ok(Found::Replica(Box::new(Replica { group, hosted, obsolete_before, pins })))
 }
 
 /// The entry that precedes the log. If the log starts later than recorded but has all entries after the checkpoint, the

@@ -1,4 +1,4 @@
-//! The background scan: a thread that reads all files of the log and the base again and again, slowly. It finds damage
+//! The background scan: a thread that reads all files of the storage again and again, slowly. It finds damage
 //! in data that nobody reads, while the other copies are still good.
 
 use super::{HostError, Node};
@@ -48,7 +48,9 @@ impl Node {
         &mut self,
         restart: impl Fn() -> Option<Fatal> + Send + Sync + 'static,
     ) -> Result<(), HostError> {
-        let (Some(dir), Some(base), Some(log)) = (&self.dir, self.base.clone(), self.wal.scan()) else { return Ok(()) };
+        let (Some(dir), Some((base, blobs)), Some(log)) = (&self.dir, self.files.clone(), self.wal.scan()) else {
+            return Ok(());
+        };
         let (data, cells, wal) = (dir.data.path().to_owned(), self.cells(), self.wal.metrics());
         let alarm = alarm(Aside::of(&data), restart);
         base.set_alarm(alarm.clone());
@@ -72,6 +74,7 @@ impl Node {
                 let damage = in_log.or_else(|| base.scan_files(&pace).map(|damage| damage.to_string()));
                 damage.iter().for_each(|what| alarm(what));
                 metrics.store_damaged.set(damage.is_some().into());
+                blobs.scan(&pace);
                 metrics.store_scanned_bytes.add(pace.read_bytes.read() - metrics.store_scanned_bytes.read());
                 metrics.store_scans.add(1);
                 due = Instant::now() + (begun.elapsed() * PAUSE_FACTOR).min(PAUSE.1);

@@ -1,27 +1,34 @@
 //! The host of a shard, which runs the shard's Raft groups on the log and the key-value engine.
 
+use super::blobs::ReplicaBlobs;
+use super::catch_up::CatchUps;
 use super::change::Change;
 use super::checkpoints::Checkpoints;
+use super::effects::Scratch;
 use super::error::HostError;
 use super::frame::FrameWriter;
 use super::load::Unread;
 use super::log::Log;
-use super::moves::Moves;
+use super::marking::Marking;
 use super::offers::Offering;
 use super::range::{Gate, HostedRange, LEADERSHIPS_MAX};
 use super::reads::Reads;
 use super::refills::Refills;
 use super::removal::{Absent, Removals};
 use super::restore::{Found, Replica, restore};
+use super::rounds::Round;
 use super::standby::Standbys;
 use super::throttle::Throttle;
 use super::{Genesis, Node, Replication, StorageCells};
+use crate::blobs::BlobPort;
 use crate::fatal::{Fatal, Wake};
 use crate::kv::{KvDone, KvShard, SpaceId};
 use crate::wal::{Space, WalPort};
 use bifro_core::ids::{NodeId, RangeId};
+use bifro_core::ports::Lane;
+use bifro_core::range_map::RangeMap;
 use bifro_core::time::{Instant, earlier};
-use bifro_raft::{Config, Effect, Group, LogId, Membership, Multi, ProposeError, Role};
+use bifro_raft::{Config, Group, LogId, Membership, Multi, ProposeError, Role};
 use bifro_range::record::RecordError;
 use bifro_range::span::Span;
 use std::collections::{BTreeMap, BTreeSet};
@@ -45,11 +52,11 @@ pub struct Host {
     pub(super) replication: Replication,
     pub(crate) is_simulated: bool,
     pub(super) ignores_summaries: bool,
-    cells: Arc<StorageCells>,
+    pub(crate) cells: Arc<StorageCells>,
     pub(super) multi: Multi,
     pub(super) log: Log,
     pub(super) kv: KvShard,
-    pub(super) ranges: BTreeMap<RangeId, HostedRange>,
+    pub(super) ranges: RangeMap<HostedRange>,
     pub(super) checkpoints: Checkpoints,
     pub(super) throttle: Throttle,
     /// When [`KvMetrics::engine_bytes`](crate::kv::KvMetrics::engine_bytes) is measured again.
@@ -59,9 +66,14 @@ pub struct Host {
     pub(super) refills: Refills,
     pub(super) standbys: Standbys,
     pub(super) offering: Offering,
+    pub(super) catch_ups: CatchUps,
     pub(super) reads: Reads,
+    blob_port: BlobPort,
+    pub(super) blobs: ReplicaBlobs,
+    pub(super) marking: Option<Marking>,
     /// Ranges with batches to propose.
     pub(super) unproposed: BTreeSet<RangeId>,
+    round: Option<Round>,
     /// Ranges that have applied nothing since the start.
     pub(super) unreplayed: BTreeSet<RangeId>,
     /// Ranges that are being loaded.
@@ -72,10 +84,10 @@ pub struct Host {
     /// replica.
     pub(super) last_request: u64,
     pub(super) fatal: Fatal,
-    pub(super) effects: Vec<(RangeId, Effect)>,
+    pub(super) scratch: Scratch,
     kv_done: Vec<KvDone>,
-    /// Frames to send, by peer and by whether they are urgent.
-    pub(super) outgoing: BTreeMap<(NodeId, bool), FrameWriter>,
+    /// Frames to send, by peer and lane.
+    pub(super) outgoing: BTreeMap<(NodeId, Lane), FrameWriter>,
     /// Changes to report to the owner.
     pub(super) changes: Vec<Change>,
     /// Ranges whose gates have advanced, to report to the owner.
@@ -98,14 +110,15 @@ impl Host {
         fatal: Fatal,
         now: Instant,
     ) -> Result<Self, HostError> {
-        let (port, kv) = (node.wal.port(wake.clone()), node.kv.shard(wake, node.space.clone()));
-        let mut host = Self::empty(node, port, kv, fatal, now);
+        let (port, kv) = (node.wal.port(wake.clone()), node.kv.shard(wake.clone(), node.space.clone()));
+        let mut host = Self::empty(node, port, kv, node.blobs.port(wake), fatal, now);
         node.cells.add(host.kv.metrics());
         for (range, founders) in ranges {
             let space = host.kv.open(SpaceId(range.0))?;
             match restore(node, host.replication.raft.clone(), range, founders.clone(), space, now)? {
                 Found::Replica(found) => {
-                    let Replica { mut group, hosted, obsolete_before } = *found;
+                    let Replica { mut group, hosted, obsolete_before, pins } = *found;
+                    host.blobs.pin(range, pins);
                     if let Some(first_kept) = obsolete_before {
                         host.log.drop_before(range, first_kept);
                     }
@@ -129,7 +142,7 @@ impl Host {
         Ok(host)
     }
 
-    fn empty(node: &Node, wal: WalPort, kv: KvShard, fatal: Fatal, now: Instant) -> Self {
+    fn empty(node: &Node, wal: WalPort, kv: KvShard, blob_port: BlobPort, fatal: Fatal, now: Instant) -> Self {
         let mut replication = node.replication.clone();
         replication.raft = Config { proposal_bytes_max: PROPOSAL_BYTES_MAX, ..replication.raft };
         Self {
@@ -141,7 +154,7 @@ impl Host {
             multi: Multi::default(),
             log: Log::new(wal),
             kv,
-            ranges: BTreeMap::new(),
+            ranges: RangeMap::default(),
             checkpoints: Checkpoints::new(now),
             throttle: Throttle::new(),
             measure_at: now,
@@ -149,15 +162,20 @@ impl Host {
             removals: Removals::default(),
             refills: Refills::default(),
             standbys: Standbys::default(),
-            offering: Offering::new(Moves::new(node.cells())),
+            offering: Offering::default(),
+            catch_ups: CatchUps::default(),
             reads: Reads::default(),
+            blob_port,
+            blobs: ReplicaBlobs::default(),
+            marking: None,
             unproposed: BTreeSet::new(),
+            round: None,
             unreplayed: BTreeSet::new(),
             loading: BTreeSet::new(),
             receiving: BTreeSet::new(),
             last_request: 0,
             fatal,
-            effects: Vec::new(),
+            scratch: Scratch::default(),
             kv_done: Vec::new(),
             outgoing: BTreeMap::new(),
             changes: Vec::new(),
@@ -232,6 +250,10 @@ impl Host {
         reached.append(&mut self.reached);
     }
 
+    pub(crate) const fn blob_port(&self) -> &BlobPort {
+        &self.blob_port
+    }
+
     /// The format of the data directory.
     pub(crate) fn format(&self) -> u32 {
         self.cells.format().number()
@@ -257,7 +279,7 @@ impl Host {
         self.log.is_stalled()
     }
 
-    /// Whether this node should give up its leaderships, because its disk is nearly full or stalled.
+    /// Whether the disk is nearly full or stalled.
     pub fn is_impaired(&self) -> bool {
         self.log.is_stalled() || self.space() == Space::Short
     }
@@ -284,13 +306,14 @@ impl Host {
         let storage =
             earlier(self.log.next_timeout(&self.ranges), self.checkpoints.next_timeout(&self.ranges, &self.log));
         let storage = earlier(storage, self.has_load_due().then(Instant::default));
-        let transfers = earlier(self.next_incoming(), self.next_offer());
+        let storage = earlier(storage, self.round.filter(|_| !self.unproposed.is_empty()).map(|round| round.until()));
+        let transfers = earlier(earlier(self.next_incoming(), self.next_offer()), self.catch_ups.next_timeout());
         earlier(earlier(self.multi.next_timeout(), storage), earlier(transfers, self.next_removal()))
     }
 
     /// Whether [`Host::poll`] has no work. Check it after announcing a park and before parking.
     pub fn is_quiet(&self) -> bool {
-        self.log.port.is_quiet() && self.kv.is_quiet() && !self.has_load_due()
+        self.log.port.is_quiet() && self.kv.is_quiet() && self.blob_port.is_quiet() && !self.has_load_due()
     }
 
     /// Handles completions of the log and the engine, and expired timers. Returns true if there was any work.
@@ -325,8 +348,10 @@ impl Host {
 
     /// Ends the turn: proposes what was recorded, and hands the turn's writes to the log as one batch.
     pub fn end_turn(&mut self, now: Instant) {
+        self.round.take_if(|round| round.is_over(now, &self.ranges));
+        let is_gathering = self.round.is_some();
         for range in self.take_proposing() {
-            self.propose(now, range);
+            self.propose(now, range, is_gathering);
         }
         if self.measure_at <= now {
             self.measure_at = now + MEASURE_INTERVAL;
@@ -345,21 +370,33 @@ impl Host {
         self.drive_loads();
         // A snapshot may have failed, or a removal may have become known.
         self.carry_out(now);
+        self.drive_catch_ups(now);
         self.remove_leaving(now);
         self.remove_unproven(now);
         self.log.submit(now);
     }
 
-    fn propose(&mut self, now: Instant, id: RangeId) {
+    fn propose(&mut self, now: Instant, id: RangeId, is_gathering: bool) {
         let (Some(range), Some(group)) = (self.ranges.get_mut(&id), self.multi.input(id)) else { return };
         // Leadership may have been lost, and even regained, in this turn. The recorded changes then belong to the
         // previous leadership, whose end is reported with the group's effects.
         if group.role() != Role::Leader || range.leadership() != Some(group.term()) {
             return;
         }
-        while let Some(proposal) = range.next_proposal(JOINED_BYTES) {
+        let has_peers = group.membership().len() > 1;
+        if has_peers && is_gathering {
+            self.unproposed.insert(id);
+            return;
+        }
+        let blocked = self.blobs.first_blocked(id);
+        self.unproposed.extend(blocked.map(|_| id));
+        while let Some(proposal) = range.next_proposal(JOINED_BYTES, blocked) {
             match group.propose(now, proposal.clone()) {
-                Ok(at) => range.proposed(at.index),
+                Ok(at) => {
+                    let gate = range.proposed(at.index);
+                    self.blobs.note_proposed(id, gate, at.index);
+                    self.round = has_peers.then(|| Round::begin(now, id, gate)).or(self.round);
+                }
                 // Retry in the next turn. A leadership transfer that fails ends by its own timeout.
                 Err(ProposeError::Busy | ProposeError::Transferring { .. }) => {
                     range.put_back(proposal);

@@ -2,10 +2,12 @@
 //! completes, and what survives the end of the process.
 
 use super::{Genesis, HostError, Node, StorageCells, StoreConfig};
+use crate::blobs::{BlobStore, MemoryBlobs};
 use crate::data_dir::Format;
 use crate::fatal::Fatal;
 use crate::kv::{KvEngine, MemoryBase};
 use crate::wal::{MemoryLog, Wal};
+use bifro_core::blob::BlobId;
 use bifro_core::ids::NodeId;
 use bifro_genesis::ClusterGenesis;
 use std::sync::{Arc, Mutex};
@@ -15,7 +17,20 @@ use std::sync::{Arc, Mutex};
 pub struct Disk {
     log: MemoryLog,
     base: MemoryBase,
+    blobs: Arc<MemoryBlobs>,
     format: Arc<Format>,
+}
+
+impl Disk {
+    /// The blobs that are stored.
+    pub fn blobs(&self) -> Vec<BlobId> {
+        self.blobs.all().keys().copied().collect()
+    }
+
+    /// Loses all blobs, and nothing else.
+    pub fn lose_blobs(&self) {
+        self.blobs.all().clear();
+    }
 }
 
 impl Node {
@@ -40,7 +55,8 @@ impl Node {
         );
         Ok(Self {
             scan: None,
-            base: None,
+            files: None,
+            blobs: BlobStore::stepped(disk.blobs.clone()),
             genesis: Genesis::new(node, cluster),
             space,
             replication,
@@ -74,12 +90,12 @@ impl Node {
 
     /// Whether an engine job or a log read is pending.
     pub fn has_jobs(&self) -> bool {
-        self.wal.has_reads() || self.kv.runner().has_jobs()
+        self.wal.has_reads() || self.kv.runner().has_jobs() || self.blobs.has_jobs()
     }
 
     /// Completes the pending log reads, or else the oldest engine job. Returns false if there are none.
     pub fn do_job(&self) -> bool {
-        self.wal.answer_reads() || self.kv.runner().step()
+        self.wal.answer_reads() || self.blobs.step() || self.kv.runner().step()
     }
 
     /// Completes the next write or job.

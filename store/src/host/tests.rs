@@ -1,5 +1,6 @@
 //! The host over a real log and base in a directory of its own.
 
+mod catching_up;
 mod checkpoints;
 mod cluster;
 mod forgotten;
@@ -271,7 +272,7 @@ fn the_time_of_a_freeze_does_not_count_as_a_stall_of_the_disk() {
     let mut now = woke_at;
     log.detect_stall(now);
     while !log.is_stalled() {
-        now = log.next_timeout(&BTreeMap::new()).expect("a check is due");
+        now = log.next_timeout(&Default::default()).expect("a check is due");
         log.detect_stall(now);
     }
     assert_eq!(now.since(woke_at), bifro_core::timing::LOG_STALLED_AFTER);

@@ -31,6 +31,10 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
 
+/// Snapshots are synced in steps of this size. So the log never waits behind one large sync, and a slow disk slows the
+/// senders down.
+const INSTALL_SYNC_BYTES: u64 = 1 << 20;
+
 /// Settings of the base.
 #[derive(Clone, Debug)]
 pub struct FjallConfig {
@@ -110,6 +114,8 @@ pub(super) struct Inner {
     pub(super) config: FjallConfig,
     /// Bytes written since all spaces were flushed.
     pub(super) written: AtomicU64,
+    /// Bytes of all snapshots received so far.
+    installed_bytes: AtomicU64,
     /// See [`KvBase::resident_bytes`].
     resident_bytes: AtomicU64,
     /// Bytes of the checkpoints that are being written.
@@ -231,6 +237,7 @@ impl FjallBase {
             path,
             config,
             written,
+            installed_bytes: AtomicU64::new(0),
             resident_bytes: AtomicU64::default(),
             committing_bytes: AtomicUsize::default(),
             places: RwLock::default(),
@@ -546,6 +553,10 @@ impl KvInstall for FjallInstall {
         for (key, value) in pairs {
             place.state.is_inhabited = true;
             batch.insert(&place.data, &**key, record::seal(key, value));
+        }
+        let before = self.inner.installed_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
+        if before % INSTALL_SYNC_BYTES + bytes as u64 >= INSTALL_SYNC_BYTES {
+            batch = batch.durability(Some(PersistMode::SyncData));
         }
         batch.commit().map_err(complaint::failed)?;
         self.inner.note_written(bytes + pairs.len() * CHANGE_BYTES)

@@ -16,8 +16,8 @@ bifro_core::metric_cells! {
         kv_checkpoint_micros: Counter, "Microseconds that checkpoints took to write, with their compactions.";
         kv_appends_dropped: Counter, "Messages with log entries that followers have dropped, because their checkpoints have fallen behind. Leaders send them again.";
         ranges_unconverted: Gauge, "Ranges that may have records of an earlier data format. `bifroctl cluster finish-upgrade` converts them.";
-        moved_bytes: Counter, "Bytes of snapshots sent to new replicas, at most `store.move_mib_per_s`.";
-        moving_sent_bytes: Gauge, "Of these, the bytes of snapshots that are not installed yet.";
+        moved_bytes: Counter, "Bytes sent to replicas that are new or behind, at most `store.move_mib_per_s`.";
+        moving_sent_bytes: Gauge, "Of these, the bytes of snapshots that new replicas have not installed yet.";
         replicas_refilling: Gauge, "Replicas that have lost data, and do not vote until their leaders have refilled them.";
         standby_bytes: Gauge, "Bytes of the sessions and subscriptions that replicas keep in memory, ready to lead.";
         engine_bytes: Gauge, "Memory of the storage engines: recent log entries, caches, and changes that are in no table yet.";

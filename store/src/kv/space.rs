@@ -208,6 +208,11 @@ impl KvSpace {
         self.active.bytes() + self.frozen.as_ref().map_or(0, |frozen| frozen.buffer.bytes())
     }
 
+    /// Whether a checkpoint would delete records from the base. It looks at every key of the active layer.
+    pub fn has_deletions(&self) -> bool {
+        self.active.range(b"", None).any(|(_, value)| value.is_none())
+    }
+
     /// Whether the active layer has reached its limit and no checkpoint is running.
     pub fn wants_checkpoint(&self) -> bool {
         self.active.bytes() >= self.limits.buffer_bytes && !self.is_checkpointing()

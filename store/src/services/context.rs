@@ -7,8 +7,10 @@ use super::wire::Remote;
 use crate::host::Host;
 use crate::wal::Space;
 use bifro_core::ids::{ConnRef, NodeIdx, RangeIdx, ShardId, Slot, TenantIdx};
+use bifro_core::message::QoS;
 use bifro_core::metrics::ShardMetrics;
-use bifro_core::ports::{Completion, Out, Policy, RemoteSend, Via};
+use bifro_core::pause::LeaseClock;
+use bifro_core::ports::{Completion, Lane, Out, Policy, RemoteSend, Via};
 use bifro_core::ranges::Placement;
 use bifro_core::settings::Resource;
 use bifro_core::tenant::TenantCtx;
@@ -23,10 +25,13 @@ pub(crate) struct Context {
     pub(crate) layout: Layout,
     pub(crate) tenants: Tenants,
     pub(crate) links: Links,
+    pub(crate) lease_clock: LeaseClock,
     pub(crate) out: Outbox,
     /// The storage; none if nothing is stored.
     pub(crate) host: Option<Host>,
     pub(crate) ack_wait: AckWait,
+    /// The node is about to end, so no change may wait for a later write.
+    pub(crate) is_stopping: bool,
     /// `None` without a broker.
     pub(crate) policy: Option<Policy>,
     pub(crate) metrics: Arc<ShardMetrics>,
@@ -40,8 +45,10 @@ impl Context {
             layout,
             tenants: Tenants::default(),
             links: Links::new(layout.shards),
+            lease_clock: LeaseClock::default(),
             out,
             host: None,
+            is_stopping: false,
             policy: None,
             ack_wait: AckWait { limit: ACK_WAIT, ..AckWait::default() },
             metrics,
@@ -67,9 +74,30 @@ impl Context {
         self.is_short_of_space() || is_large && self.tenants.has_other_than(tenant)
     }
 
+    pub(crate) fn send_remote(&mut self, via: Via, tenant: Option<TenantIdx>, message: &Remote) {
+        self.send_remote_in(message.lane(), via, tenant, message);
+    }
+
+    /// For a message that takes different lanes on different occasions. It is dropped if the node is too old for it.
+    pub(crate) fn send_remote_in(&mut self, lane: Lane, via: Via, tenant: Option<TenantIdx>, message: &Remote) {
+        let version = self.links.version(via.node());
+        if message.needs() <= version {
+            self.out.out.remote.push(RemoteSend { via, tenant, bytes: message.encode(version), lane });
+        }
+    }
+
+    pub(crate) fn send_to_nodes(&mut self, nodes: &[NodeIdx], tenant: TenantIdx, message: &Remote) {
+        nodes.iter().for_each(|&node| self.send_remote(Via::To(node), Some(tenant), message));
+    }
+
     #[inline]
     pub(crate) fn is_planted(&self, mutation: Mutation) -> bool {
         cfg!(feature = "mutations") && self.mutation == Some(mutation)
+    }
+
+    /// The highest QoS with which a will may come twice.
+    pub(crate) fn repeatable_will_qos(&self) -> QoS {
+        if self.is_planted(Mutation::PostponeQos2Wills) { QoS::ExactlyOnce } else { QoS::AtLeastOnce }
     }
 
     /// The terms as a planted mistake sees them.
@@ -186,21 +214,6 @@ impl Outbox {
         for to in (0..self.layout.shards).map(ShardId) {
             self.send(to, message.clone());
         }
-    }
-
-    pub(crate) fn send_remote(&mut self, via: Via, tenant: Option<TenantIdx>, message: &Remote) {
-        let (needs, is_urgent) = (message.needs(), message.is_urgent());
-        self.out.remote.push(RemoteSend { via, tenant, bytes: message.encode(), needs, is_urgent });
-    }
-
-    /// Sends one message to several nodes. It is encoded once.
-    pub(crate) fn send_to_nodes(&mut self, nodes: &[NodeIdx], tenant: TenantIdx, message: &Remote) {
-        if nodes.is_empty() {
-            return;
-        }
-        let (bytes, tenant, needs) = (message.encode(), Some(tenant), message.needs());
-        let send = |&node| RemoteSend { via: Via::To(node), tenant, bytes: bytes.clone(), needs, is_urgent: false };
-        self.out.remote.extend(nodes.iter().map(send));
     }
 
     pub(crate) fn complete(&mut self, completion: Completion) {

@@ -13,7 +13,7 @@ use bifro_core::roles::Roles;
 use bifro_core::time::Instant;
 use bifro_core::timing::LINK_LAPSE;
 use bifro_core::version::LinkVersion;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// A short list of other nodes.
@@ -41,6 +41,8 @@ pub(crate) struct Links {
     nodes: Arc<Nodes>,
     /// For each live node, whether this shard's link to it is up.
     outgoing: BTreeMap<NodeIdx, bool>,
+    /// The peers whose links to this shard are up.
+    incoming: BTreeSet<Peer>,
     /// Since when each live node is known. Its earlier processes had ended by then.
     met_at: BTreeMap<NodeIdx, Instant>,
     /// When each link that is down lapses. Until then the other end may still use what it got over the link.
@@ -49,11 +51,8 @@ pub(crate) struct Links {
     generations: BTreeMap<Peer, u32>,
     /// Numbers are not used again, because work from an old link may finish after its peer was forgotten and is back.
     last_generation: u32,
-    /// For each synced peer, the shard here where its link arrives. All shards agree on it, a few messages later.
-    arrivals: BTreeMap<Peer, ShardId>,
-    /// The newest version that each node is known to understand.
+    /// The version of the last link with each node. It decides how messages are encoded.
     versions: BTreeMap<NodeIdx, LinkVersion>,
-    has_previous_release: bool,
 }
 
 impl Links {
@@ -63,13 +62,12 @@ impl Links {
             shards,
             nodes: Arc::new(Nodes::alone(NodeId(0))),
             outgoing: BTreeMap::new(),
+            incoming: BTreeSet::new(),
             met_at: BTreeMap::new(),
             lapses: BTreeMap::new(),
             generations: BTreeMap::new(),
             last_generation: 0,
-            arrivals: BTreeMap::new(),
             versions: BTreeMap::new(),
-            has_previous_release: false,
         }
     }
 
@@ -102,15 +100,9 @@ impl Links {
         !self.is_clustered || self.nodes.members.iter().any(|member| member.duties.roles.has(role))
     }
 
-    /// Whether a member, alive or not, has release 0.3.
-    pub(crate) const fn has_previous_release(&self) -> bool {
-        self.has_previous_release
-    }
-
     /// Replaces the nodes and returns the new ones. Call [`Self::remove_node`] for each that has gone.
     pub(crate) fn set_nodes(&mut self, now: Instant, nodes: &Arc<Nodes>) -> NodeList {
         self.nodes = nodes.clone();
-        self.has_previous_release = nodes.members.iter().any(|member| !member.duties.has_health_monitor());
         let all = nodes.others.iter().map(|node| node.idx);
         let new: NodeList = all.filter(|node| !self.outgoing.contains_key(node)).collect();
         self.outgoing.extend(new.iter().map(|&node| (node, false)));
@@ -121,25 +113,23 @@ impl Links {
 
     pub(crate) fn remove_node(&mut self, node: NodeIdx) {
         self.outgoing.remove(&node);
+        self.incoming.retain(|peer| peer.node != node);
         self.met_at.remove(&node);
         self.lapses.remove(&node);
-        self.versions.remove(&node);
-        self.arrivals.retain(|peer, _| peer.node != node);
+        self.generations.retain(|peer, _| peer.node != node);
     }
 
     pub(crate) fn met_at(&self, node: NodeIdx) -> Option<Instant> {
         self.met_at.get(&node).copied()
     }
 
-    /// The newest version that a link with a node has had. The node understands it over a relayed link, too.
+    /// The version of the links with a node, or the oldest one until there has been a link.
     pub(crate) fn version(&self, node: NodeIdx) -> LinkVersion {
-        self.versions.get(&node).copied().unwrap_or(LinkVersion::QUEUES)
+        self.versions.get(&node).copied().unwrap_or(LinkVersion::V0_4)
     }
 
     pub(crate) fn set_version(&mut self, node: NodeIdx, version: LinkVersion) {
-        if version > LinkVersion::ENVELOPES {
-            self.versions.insert(node, version);
-        }
+        self.versions.insert(node, version);
     }
 
     pub(crate) fn is_up(&self, node: NodeIdx) -> bool {
@@ -185,6 +175,15 @@ impl Links {
     pub(crate) fn accept(&mut self, peer: Peer) {
         self.last_generation = self.last_generation.wrapping_add(1);
         self.generations.insert(peer, self.last_generation);
+        self.incoming.insert(peer);
+    }
+
+    pub(crate) fn end_incoming(&mut self, peer: Peer) {
+        self.incoming.remove(&peer);
+    }
+
+    pub(crate) fn has_incoming(&self, peer: Peer) -> bool {
+        self.incoming.contains(&peer)
     }
 
     /// The number of a peer's latest link; 0 if it had none.
@@ -192,32 +191,9 @@ impl Links {
         self.generations.get(&peer).copied().unwrap_or(0)
     }
 
-    /// The numbers of the latest links from a node's shards.
-    pub(crate) fn generations_of(&self, node: NodeIdx) -> Vec<(Peer, u32)> {
-        self.generations.iter().filter(|(peer, _)| peer.node == node).map(|(&peer, &nth)| (peer, nth)).collect()
-    }
-
-    /// Forgets a peer. Returns false, and keeps it, if it has made another link since `generation`.
-    pub(crate) fn remove_peer(&mut self, peer: Peer, generation: u32) -> bool {
-        self.generation(peer) == generation && self.generations.remove(&peer).is_some()
-    }
-
-    /// The shard here that has synced with a peer. A relayed link may arrive at another shard than the one dialled.
-    pub(crate) fn arrives_at(&self, peer: Peer) -> ShardId {
-        self.arrivals.get(&peer).copied().unwrap_or(ShardId(peer.shard.0 % self.shards))
-    }
-
-    /// The synced peers of a node, each with the shard here that has synced with it.
-    pub(crate) fn arrivals_of(&self, node: NodeIdx) -> impl Iterator<Item = (Peer, ShardId)> {
-        let peers = Peer { node, shard: ShardId(0) }..=Peer { node, shard: ShardId(u16::MAX) };
-        self.arrivals.range(peers).map(|(&peer, &at)| (peer, at))
-    }
-
-    pub(crate) fn set_arrival(&mut self, peer: Peer, at: Option<ShardId>) {
-        match at {
-            Some(at) => self.arrivals.insert(peer, at),
-            None => self.arrivals.remove(&peer),
-        };
+    /// The shard here at which a peer's link arrives.
+    pub(crate) const fn arrives_at(&self, peer: Peer) -> ShardId {
+        ShardId(peer.shard.0 % self.shards)
     }
 
     pub(crate) fn validate(&self) {
@@ -230,21 +206,6 @@ impl Links {
     }
 
     pub(crate) fn describe(&self) -> String {
-        format!("links up {:?}, lapses {:?}, arrivals {:?}", self.outgoing, self.lapses, self.arrivals)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_peer_that_was_forgotten_returns_with_a_new_generation() {
-        let (mut links, peer) = (Links::new(1), Peer { node: NodeIdx(1), shard: ShardId(0) });
-        links.accept(peer);
-        let first = links.generation(peer);
-        assert!(links.remove_peer(peer, first));
-        links.accept(peer);
-        assert_ne!(links.generation(peer), first);
+        format!("links up {:?}, lapses {:?}", self.outgoing, self.lapses)
     }
 }

@@ -3,6 +3,8 @@
 //! A request goes to the shard that owns the state, and the answer carries the request's id. Messages carry no
 //! settings, because every shard knows the tenants.
 
+use super::absences::Reported;
+use super::blobs::BlobMessage;
 use super::dict::DictMessage;
 use super::dist::{DistMessage, RangeMessage};
 use super::inbox::Envelope;
@@ -28,8 +30,12 @@ pub enum Message {
     Retain(RetainMessage),
     /// For leadership tracking.
     Leadership(LeadershipMessage),
+    /// For the blob service.
+    Blob(BlobMessage),
     /// For the route leases.
     Lease(LeaseMessage),
+    /// What this node has missed.
+    Reported(Reported),
 }
 
 macro_rules! wrap {
@@ -43,6 +49,7 @@ macro_rules! wrap {
 }
 
 wrap!(
+    Blob(BlobMessage),
     Dict(DictMessage),
     Dist(DistMessage),
     Range(RangeMessage),
@@ -50,5 +57,6 @@ wrap!(
     Job(JobMessage),
     Retain(RetainMessage),
     Leadership(LeadershipMessage),
-    Lease(LeaseMessage)
+    Lease(LeaseMessage),
+    Reported(Reported)
 );

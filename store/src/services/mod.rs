@@ -7,11 +7,13 @@
 //! |---|---|
 //! | `leaderships` | who leads which inbox range; the start and the end of this node's leaderships |
 //! | `sync` | what is still to be sent over links that have just come up |
+//! | `absences` | what nodes miss while they are declared dead |
 //! | `jobs` | the workers of queues, and the dispatchers of the partitions here |
 //! | `inbox` | persistent sessions, and open requests to their leaders |
 //! | `retain` | retained messages, their replication, and searches |
 //! | `dict` | the owners of client ids |
 //! | `dist` | routes and the match cache |
+//! | `blobs` | large payloads: their cache, their transfers and their files |
 //! | `leases` | until when the routes of other nodes are valid |
 //! | `links` | the other nodes and the links to them |
 //!
@@ -21,13 +23,16 @@
 //! | inbox | range hash(tenant, client id) | in the range's log and key-value space |
 //! | retained message | range hash(tenant, topic) | likewise |
 //! | owner of a client id | the shard of the client's range, on the responsible node | no: it ends with the process |
-//! | route | shard hash(tenant, levels before a wildcard); see [`bifro_range::dist`] | no: rebuilt from subscriptions |
+//! | route | shard hash(tenant, first levels); see [`bifro_range::dist`] | no: rebuilt from subscriptions |
+//! | blob | shard hash(id), on each node that needs it | in a file |
 //! | cached match | the publisher's shard | no |
 //!
 //! A shard sends a [`Message`] to itself as it does to any other shard, and handles it before the call returns. So
 //! both cases run the same code in the same order. With one shard and no storage, every request completes within its
 //! call. With storage, an answer waits until the changes it depends on are committed, durable and applied.
 
+mod absences;
+mod blobs;
 mod context;
 mod dict;
 mod dist;
@@ -67,8 +72,11 @@ pub struct RangeServices {
     inbox: inbox::InboxService,
     jobs: jobs::JobService,
     retain: retain::RetainService,
+    blobs: blobs::BlobService,
     leases: leases::Leases,
     syncs: sync::Syncs,
+    absences: absences::Absences,
+    copies: absences::Copies,
     /// None if inboxes are not replicated: then this node leads all ranges, always.
     leaderships: Option<Box<leaderships::Leaderships>>,
     turn: router::Turn,

@@ -13,6 +13,8 @@ pub enum Mutation {
     VouchWithoutCoalition,
     /// A leader grants leases without asking whether its term is current.
     GrantWithoutVoters,
+    /// A leader does not record the leases that it grants in a renewal.
+    ForgetRenewedHolder,
     /// A leader confirms a subscription that no coalition has.
     ConfirmWithoutCoalition,
     /// A leader confirms a subscription before the other nodes have its route.
@@ -41,6 +43,8 @@ pub enum Mutation {
     TransferUnprepared,
     /// A connection does not wait for the will of the one before it.
     AttachBeforeWill,
+    /// A will with QoS 2 goes ahead of its record, and nothing waits for its deletion.
+    PostponeQos2Wills,
     /// A retained payload leaves the memory before a read can find its record.
     PageOutUnapplied,
     /// A load trusts the summaries of queues although release 0.3 has changed these queues.
@@ -54,11 +58,12 @@ pub enum Mutation {
 #[cfg(feature = "mutations")]
 impl Mutation {
     /// All mutations that the simulator can find. It has no files.
-    pub const ALL: [Self; 21] = [
+    pub const ALL: [Self; 23] = [
         Self::RouteWithoutLease,
         Self::RouteWhileCutOff,
         Self::VouchWithoutCoalition,
         Self::GrantWithoutVoters,
+        Self::ForgetRenewedHolder,
         Self::ConfirmWithoutCoalition,
         Self::ConfirmOnLeader,
         Self::AnswerAtOnce,
@@ -73,6 +78,7 @@ impl Mutation {
         Self::AnswerBeforeDeletions,
         Self::TransferUnprepared,
         Self::AttachBeforeWill,
+        Self::PostponeQos2Wills,
         Self::PageOutUnapplied,
         Self::TrustOldSummaries,
         Self::ConvertWithoutBody,

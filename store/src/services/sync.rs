@@ -1,27 +1,28 @@
-//! The full sync over a link that has just come up: routes, then client ids.
+//! The full sync over a link that has just come up: client ids, and before them the routes for release 0.4.
 //!
 //! The other node knows nothing of this shard, or what it knows may be wrong. The sync goes in small steps, so that
 //! turns stay short. It lists what existed when the link came up. Later changes are sent as they happen.
 
 use super::context::Context;
 use super::dict::DictService;
-use super::dist::{DistService, RouteKey};
+use super::dist::DistService;
 use super::wire::Remote;
 use bifro_core::ids::{NodeIdx, Slot};
 use bifro_core::ports::Via;
 use bifro_core::time::Instant;
+use bifro_core::version::LinkVersion;
 use std::collections::VecDeque;
 use std::vec::IntoIter;
 
-/// Routes and client ids in one step. Few in tests, so that other events come between the steps.
+/// Client ids in one step. Few in tests, so that other events come between the steps.
 const STEP: usize = if cfg!(test) { 2 } else { 1_000 };
 
 /// The state that has not been sent to one node yet.
 #[derive(Debug)]
 struct Backlog {
     node: NodeIdx,
-    /// None once the end of the routes has been sent.
-    routes: Option<IntoIter<RouteKey>>,
+    /// The next bucket of routes. None after the last, and for a node that fetches them.
+    bucket: Option<u16>,
     /// Connections whose client ids the node is responsible for.
     conns: IntoIter<Slot>,
 }
@@ -30,13 +31,12 @@ impl Backlog {
     /// Sends one step. Returns true if more is left.
     fn send(&mut self, cx: &mut Context, dist: &DistService, dict: &DictService) -> bool {
         let via = Via::To(self.node);
-        if let Some(routes) = &mut self.routes {
-            routes.take(STEP).for_each(|key| dist.exports().resend(cx, self.node, &key));
-            if routes.len() > 0 {
+        if let Some(from) = self.bucket {
+            self.bucket = dist.exports().push_bucket(cx, self.node, from);
+            if self.bucket.is_some() {
                 return true;
             }
-            self.routes = None;
-            cx.out.send_remote(via, None, &Remote::RoutesSynced);
+            cx.send_remote(via, None, &Remote::RoutesSynced);
         }
         self.conns.by_ref().take(STEP).for_each(|conn| dict.resend(cx, self.node, conn));
         if self.conns.len() == 0 {
@@ -55,7 +55,7 @@ impl Syncs {
         self.cancel(node);
         self.0.push_back(Backlog {
             node,
-            routes: Some(dist.exports().keys(cx).into_iter()),
+            bucket: (cx.links.version(node) < LinkVersion::V0_5).then_some(0),
             conns: dict.registered_at(node).into_iter(),
         });
         self.step(cx, dist, dict);

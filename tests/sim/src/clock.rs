@@ -1,4 +1,4 @@
-//! A node's clock, which may drift and jump forward.
+//! A node's clock, which may drift, stop and jump forward.
 
 use crate::queue::Moment;
 use bifro_core::time::Instant;
@@ -38,6 +38,13 @@ impl Clock {
     /// Changes the rate from `now` on.
     pub(crate) fn set_rate(&mut self, now: Moment, rate: u64) {
         *self = Self { anchor: now, shown: self.read(now), rate };
+    }
+
+    /// Stops the clock until `until`. Returns the time that it misses because of this call.
+    pub(crate) fn stop(&mut self, now: Moment, until: Moment) -> Duration {
+        let missed = until.since(self.anchor.max(now));
+        *self = Self { anchor: self.anchor.max(until), shown: self.read(now), rate: self.rate };
+        missed
     }
 
     /// Moves the clock forward.

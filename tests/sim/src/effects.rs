@@ -73,6 +73,7 @@ impl Node {
                 let asked = shard.replicas.get_mut(&range).and_then(|replica| replica.reads.remove(&read));
                 shard.answers.extend(asked.map(|(_, ticket)| (ticket, Answer::Lost)));
             }
+            Effect::Behind { peer } => self.later(world, Duration::ZERO, Input::Piece { range, life, to: peer }),
             Effect::PrepareSnapshot { to, at_least } => {
                 let delay = within(&mut world.rng, Duration::from_millis(50));
                 self.later(world, delay, Input::SnapshotPrepared { range, life, to, at_least });

@@ -227,6 +227,14 @@ impl Node {
                 let result = self.read_back(world, range, first, last, bytes_max);
                 self.running().multi.input(range).expect("it lives").handle_fetched(now, fetch, result);
             }
+            Input::Piece { range, life, to } if self.lives(range, life) => {
+                let group = self.running().multi.input(range).expect("it lives");
+                if group.backlog(to).is_some() {
+                    group.send_piece(now, to, 1 << (8 + world.rng.below(12)));
+                    let delay = within(&mut world.rng, Duration::from_millis(20));
+                    self.later(world, delay, input);
+                }
+            }
             Input::SnapshotPrepared { range, life, to, at_least } if self.lives(range, life) => {
                 self.offer_snapshot(world, range, to, at_least);
             }
@@ -308,7 +316,5 @@ impl Node {
 
 /// The group and term of each message in a batch that comes from a leader.
 fn leader_terms(batch: &Batch) -> impl Iterator<Item = (RangeId, Term)> {
-    let from_leaders = batch.messages.iter().filter(|(_, message)| message.body.is_from_leader());
-    let beats = batch.beats.iter().map(|beat| (beat.range, beat.term));
-    beats.chain(from_leaders.map(|(range, message)| (*range, message.term)))
+    batch.iter().filter(|(_, message)| message.body.is_from_leader()).map(|(range, message)| (*range, message.term))
 }

@@ -48,6 +48,8 @@ pub(crate) enum Input {
     Applied { range: RangeId, life: u64 },
     /// Old entries were read.
     Fetched { range: RangeId, life: u64, fetch: FetchId, first: Index, last: Index, bytes_max: usize },
+    /// A peer that is behind may get its next piece.
+    Piece { range: RangeId, life: u64, to: NodeId },
     /// A snapshot for a peer can be made.
     SnapshotPrepared { range: RangeId, life: u64, to: NodeId, at_least: Index },
     /// A snapshot has come over the network.

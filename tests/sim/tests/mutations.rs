@@ -65,19 +65,21 @@ const SERVICES_SEEDS: u64 = 120;
 /// messages between shards or nodes shifts these seeds, and `--nocapture` shows the new ones.
 fn known_seed(name: &str) -> u64 {
     match name {
-        "TransferUnprepared" | "NumberErrandsAnew" => 1,
-        "AnswerAtOnce" | "SkipNoting" | "PageOutUnapplied" => 2,
-        "StoreWithoutNote" | "ConfirmStepsOfOthers" | "RetryNewestFirst" => 3,
-        "AcknowledgeInsteadOfRetry" | "ConfirmLostInsertions" => 4,
-        "RouteWithoutLease" | "VouchWithoutCoalition" | "AdmitWhileDraining" => 4,
-        "ConfirmOnLeader" => 5,
-        "StopWithConnections" | "IgnoreKicks" => 6,
-        "DropDeclinedOffers" | "SkipInquiry" => 7,
-        "GrantWithoutVoters" => 8,
+        "StoreWithoutNote" | "SendQos2Ahead" | "TransferUnprepared" | "RouteUnsynced" | "ForwardWithoutOrigin" => 1,
+        "RefuseInSilence" | "AnswerAtOnce" | "SkipNoting" | "AnswerBeforeDeletions" => 2,
+        "RetryNewestFirst" | "AcknowledgeInsteadOfRetry" => 3,
+        "ConfirmStepsOfOthers" => 4,
+        "ForgetRenewedHolder" | "SkipInquiry" | "StopWithConnections" => 6,
+        "DropDeclinedOffers" => 7,
+        "TrustStoppedClock" => 8,
+        "AcknowledgeAtDeadline" => 10,
+        "PageOutUnapplied" => 11,
         "OvertakeRetries" => 12,
+        "ConfirmLostInsertions" => 15,
         "DeliverRepetitions" => 18,
-        "AcknowledgeAtDeadline" => 21,
-        "ConfirmWithoutCoalition" => 25,
+        "RouteBeforeRetaining" => 28,
+        "GiveWithoutNote" => 57,
+        "ConfirmWithoutCoalition" => 69,
         _ => 0,
     }
 }
@@ -88,9 +90,12 @@ fn script(name: &str) -> Option<services::Script> {
         "RouteWithoutLease"
         | "VouchWithoutCoalition"
         | "GrantWithoutVoters"
+        | "ForgetRenewedHolder"
         | "ConfirmWithoutCoalition"
         | "ConfirmOnLeader" => Some(services::Script::BeyondACut),
         "HideGaps" | "RouteWhileCutOff" => Some(services::Script::TakenForDead),
+        "TrustStoppedClock" => Some(services::Script::BeyondAPause),
+        "RefuseInSilence" => Some(services::Script::LongSplit),
         "SubscribeAlone" => Some(services::Script::BeyondAHiccup),
         "PassLine" | "PassSubscribe" | "RouteBeforeRetaining" => Some(services::Script::InOrder),
         "OweOneRange" | "AcknowledgeForDeadNodes" => Some(services::Script::OneOfThree),
@@ -98,6 +103,7 @@ fn script(name: &str) -> Option<services::Script> {
         | "AnswerUnwritten"
         | "AnswerBeforeDeletions"
         | "SendQos2Ahead"
+        | "PostponeQos2Wills"
         | "OvertakeHeldPushes" => Some(services::Script::AheadOfTheDisk),
         "ConfirmStepsOfOthers" => Some(services::Script::LateSteps),
         "TrustOldSummaries" | "ConvertWithoutBody" => Some(services::Script::Upgrade),
@@ -135,7 +141,7 @@ fn every_mistake_planted_in_the_services_is_found() {
 const fn finder(mutation: QueueMutation) -> (&'static str, u64) {
     match mutation {
         QueueMutation::SkipFence => ("a fenced reader commits", 3),
-        QueueMutation::CommitAtOnce => ("a commit is undone", 7),
+        QueueMutation::CommitAtOnce => ("a commit is undone", 4),
         QueueMutation::CommitToTail => ("was acknowledged, and is lost", 4),
         QueueMutation::DropDeadLetters => ("was acknowledged, and is lost", 7),
         QueueMutation::LeaveChunkOpen => ("entry of a queue", 6),

@@ -18,14 +18,18 @@ fn run(seeds: std::ops::Range<u64>, options: &Options) -> Report {
 fn three_nodes_keep_their_promises_and_everything_that_can_happen_does() {
     let mut report = run(10..16, &Options::new(3, 1));
     assert_eq!(report.episodes, 6);
-    // Some things need several seeds, such as an orderly stop, or an outage that outlasts the deadline of a publish.
+    // Three nodes have no zones. A publish is refused too seldom, so the test of long splits covers that.
+    let missing = |report: &Report| {
+        let never = report.counts().into_iter().filter(|(_, count)| *count == 0).map(|(what, _)| what);
+        Vec::from_iter(never.filter(|what| !["lost zones", "publishes refused"].contains(what)))
+    };
+    // Some things need several seeds, such as an orderly stop.
     for seed in 16..60 {
-        if report.counts().iter().any(|&(what, count)| count == 0 && what != "lost zones") {
+        if !missing(&report).is_empty() {
             report.add(&run(seed..seed + 1, &Options::new(3, 1)));
         }
     }
-    let never: Vec<_> = report.counts().into_iter().filter(|(_, count)| *count == 0).collect();
-    assert_eq!(never, [("lost zones", 0)], "all faults and work were meant to happen, but three nodes have no zones");
+    assert_eq!(missing(&report), [""; 0], "all faults and work were meant to happen");
 }
 
 #[test]
@@ -65,13 +69,16 @@ fn five_nodes_keep_their_promises() {
 
 #[test]
 fn a_cluster_that_grows_loses_zones() {
-    assert!(run(0..1, &Options::new(6, 1)).zones > 0);
+    // Faults are drawn at random, so not every seed has this one.
+    assert!((0..20).any(|seed| run(seed..seed + 1, &Options::new(6, 1)).zones > 0));
 }
 
 #[test]
-fn the_idle_traffic_of_a_node_hardly_grows_with_the_cluster() {
-    let [three, six] = [3, 6].map(|nodes| costs::measure(0, nodes).idle.bytes);
-    assert!(three > 0.0 && six < 1.25 * three, "{three} and {six} bytes a second");
+fn an_idle_link_carries_little_however_many_ranges_and_nodes_there_are() {
+    for nodes in [3, 6] {
+        let bytes = costs::measure(0, nodes).idle.bytes / (nodes - 1) as f64;
+        assert!((100.0..1_000.0).contains(&bytes), "{bytes} bytes a second with {nodes} nodes");
+    }
 }
 
 #[test]
@@ -116,6 +123,11 @@ fn healthy_nodes_go_on_while_one_is_sick() {
 }
 
 #[test]
+fn stalled_disks_full_cables_and_a_relay_cost_no_leader_and_no_lease() {
+    assert!(run(0..8, &Options { script: Some(Script::Scarcity), ..Options::new(3, 1) }).relayed > 0);
+}
+
+#[test]
 fn clients_do_not_notice_planned_changes_of_leader() {
     assert!(run(0..8, &Options { script: Some(Script::Maintenance), ..Options::new(3, 1) }).acknowledged > 0);
 }
@@ -138,6 +150,22 @@ fn backlogs_stay_whole_while_both_releases_lead_in_turn() {
 #[test]
 fn only_the_side_that_has_missed_messages_disconnects_its_subscribers() {
     assert!(run(0..4, &Options { script: Some(Script::TakenForDead), ..Options::new(3, 1) }).acknowledged > 0);
+}
+
+#[test]
+fn no_lease_outlasts_a_pause_whichever_clocks_count_it() {
+    assert!(run(0..6, &Options { script: Some(Script::BeyondAPause), ..Options::new(3, 1) }).acknowledged > 0);
+}
+
+#[test]
+fn messages_that_are_repeated_after_a_split_keep_their_order() {
+    let report = run(0..6, &Options { script: Some(Script::LongSplit), ..Options::new(3, 1) });
+    assert!(report.acknowledged > 0 && report.refused > 0, "{report}");
+}
+
+#[test]
+fn short_pauses_cost_only_the_clients_that_miss_a_message() {
+    assert!(run(0..4, &Options { script: Some(Script::ShortPauses), ..Options::new(3, 1) }).freezes > 0);
 }
 
 #[test]

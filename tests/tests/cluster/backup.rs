@@ -10,7 +10,7 @@ use bifro_tests::{Broker, Client, PATIENCE};
 use serde_json::json;
 use std::io::{BufRead, BufReader};
 use std::os::unix::process::ExitStatusExt;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 use std::time::Duration;
 
@@ -107,8 +107,9 @@ fn a_backup_that_waits_for_a_majority_says_why_and_leaves_no_file_when_it_is_end
     let note = notes.next().expect("a note").expect("text");
     let files = || std::fs::read_dir(&dir).expect("the test's directory").count();
     let during = files();
-    let is_sent = Command::new("kill").arg(backup.id().to_string()).status().is_ok_and(|status| status.success());
-    assert_eq!((is_sent, backup.wait().expect("it ends").signal()), (true, Some(15)));
+    // SAFETY: it takes no pointers, and the child has not been waited for, so the id is still its own.
+    assert_eq!(unsafe { libc::kill(backup.id().cast_signed(), libc::SIGTERM) }, 0);
+    assert_eq!(backup.wait().expect("it ends").signal(), Some(libc::SIGTERM));
     assert!(note.starts_with("waiting: "), "{note}");
     assert_eq!((during, files()), (1, 0));
 }

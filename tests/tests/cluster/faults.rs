@@ -1,13 +1,13 @@
 //! Node faults other than the network: a full disk, a wrong clock, replacement. Clients publish and receive on all
 //! nodes meanwhile, and nothing acknowledged may be lost.
 
-use super::partitions::is_root;
 use super::ranges::range;
 use super::replication::{leave_sessions, publish, until_replicated};
 use super::storm::{Clients, addresses_of, moved, under, until_traffic};
 use bifro_core::client::Version;
 use bifro_tests::client::Client;
 use bifro_tests::cluster::{LONG_QUEUES, SECRET, begin, free_address, id, node, page, table, wait_for};
+use bifro_tests::foreign::may_mount;
 use bifro_tests::process::{RANGES, fresh_dir};
 use bifro_tests::{Broker, PATIENCE, until};
 use serde_json::Value;
@@ -182,7 +182,7 @@ int fsync(int fd) {
 
 #[test]
 fn sessions_live_through_a_full_disk_of_one_node() {
-    if !is_root("file systems of a test's own") {
+    if !may_mount() {
         return;
     }
     let disk = SmallDisk::new(192);

@@ -4,8 +4,9 @@ use bifro_core::client::Version;
 use bifro_core::message::QoS;
 use bifro_tests::api::{Api, Device, USERS_LISTENER};
 use bifro_tests::cluster::{SECRET, free_address, id, table};
+use bifro_tests::foreign::has;
 use bifro_tests::process::{Crashed, binaries};
-use bifro_tests::release::{in_first_format, released, until_served};
+use bifro_tests::release::{released, until_served, upgraded_from};
 use bifro_tests::{Broker, ConnectOptions, PATIENCE, http};
 use serde_json::json;
 use std::io::{Read, Write};
@@ -232,6 +233,9 @@ fn the_check_returns_to_the_beginning_of_a_file_that_keeps_growing() {
 
 #[test]
 fn a_single_node_changes_nothing_until_it_is_salvaged() {
+    if !has(&["diff"]) {
+        return;
+    }
     let node = Broker::start_with(1, USERS_LISTENER, &[]);
     let rights = Rights::set(&node);
     let last = Device::add(&rights.api(&node), "default", "last");
@@ -308,7 +312,7 @@ fn the_previous_release_reads_and_extends_the_files() {
     let Some(previous) = released() else { return };
     let bind = free_address();
     let config = format!("{USERS_LISTENER}{}", table(bind, &[bind], ""));
-    let node = in_first_format(Broker::start_with(1, &config, &[("cluster.secret", SECRET)]));
+    let node = upgraded_from(&previous, Broker::start_with(1, &config, &[("cluster.secret", SECRET)]));
     let rights = Rights::set(&node);
     let older = node.stop().restart_as(&previous);
     rights.assert_in_force(&older);

@@ -2,6 +2,7 @@
 
 mod api;
 mod backup;
+mod blobs;
 mod certificates;
 mod clocks;
 mod damage;
@@ -21,6 +22,7 @@ mod identities;
 mod kills;
 mod overlay;
 mod partitions;
+mod pauses;
 mod presence;
 mod publishers;
 mod ranges;
@@ -31,6 +33,7 @@ mod roles;
 mod routes;
 mod sick;
 mod slowed;
+mod splits;
 mod standstill;
 mod stops;
 mod storm;
@@ -41,5 +44,3 @@ mod upgrade;
 mod votes;
 mod wills;
 mod zones;
-
-pub(crate) use partitions::is_root;

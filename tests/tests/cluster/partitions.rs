@@ -10,7 +10,7 @@ use bifro_mqtt::reason::Reason;
 use bifro_tests::api::USERS_LISTENER;
 use bifro_tests::client::Client;
 use bifro_tests::cluster::LONG_QUEUES;
-use bifro_tests::foreign::checkout;
+use bifro_tests::foreign::{checkout, has, may_unshare};
 use bifro_tests::http::metric_values;
 use bifro_tests::process::{RANGES, binaries, unpin};
 use bifro_tests::{PATIENCE, POLL, until};
@@ -33,7 +33,7 @@ impl Network {
     /// None without root: said, not failed.
     pub(crate) fn up(nodes: u32) -> Option<Self> {
         static NEXT: AtomicU32 = AtomicU32::new(0);
-        if !own_network() {
+        if !has(&["bash", "find", "grep", "sed"]) || !own_network() {
             return None;
         }
         let network =
@@ -113,23 +113,13 @@ impl Network {
 
 /// Gives this thread, and the threads and processes that it starts, a network of their own.
 pub(crate) fn own_network() -> bool {
-    if !is_root("network namespaces") {
+    if !has(&["ip"]) || !may_unshare(&["--net"]) {
         return false;
     }
     // SAFETY: it takes no pointers, and changes only this thread.
     assert_eq!(unsafe { libc::unshare(libc::CLONE_NEWNET) }, 0);
     assert!(Command::new("ip").args(["link", "set", "lo", "up"]).status().expect("ip runs").success());
     true
-}
-
-/// Whether this process may do everything; if not, says what is skipped for that.
-pub(crate) fn is_root(what: &str) -> bool {
-    // SAFETY: it only returns a number.
-    let is_root = unsafe { libc::geteuid() } == 0;
-    if !is_root {
-        bifro_tests::skip(&format!("{what} need root"));
-    }
-    is_root
 }
 
 /// Clients of the nodes.

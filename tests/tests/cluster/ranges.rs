@@ -1,13 +1,14 @@
 //! Inspecting and changing ranges as an operator.
 
 use super::departures::bifroctl;
-use super::replication::{leave_sessions, publish, replicated};
+use super::replication::{leave_sessions, publish, replicated, resume};
 use bifro_core::client::Version;
 use bifro_core::message::QoS;
 use bifro_tests::Broker;
 use bifro_tests::api::Api;
 use bifro_tests::client::Client;
-use bifro_tests::cluster::id;
+use bifro_tests::cluster::{cluster_with, id};
+use bifro_tests::release::until_served;
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};
 
@@ -150,4 +151,25 @@ fn a_node_by_itself_shows_its_ranges() {
     assert!(ranges.iter().all(|range| text(range, "health") == "well"), "{ranges:?}");
     let (done, told) = range(&node, &["lead", "inbox:0", "--node", "n1"]);
     assert!(!done && told.contains("this node is alone"), "{told}");
+}
+
+#[test]
+fn a_range_keeps_its_leader_while_a_change_would_drop_queued_messages() {
+    let nodes = cluster_with(3, "[store]\nranges = 1\n[tenant_defaults]\nqos0_queue_offline = true\n");
+    until_served(&nodes);
+    let mut absent = resume(&nodes[0], "absent").0;
+    absent.subscribe("t", QoS::AtLeastOnce);
+    absent.disconnect();
+    nodes[0].wait_for_metric("bifro_connections", |open| open == 0.0);
+    let mut publisher = Client::connect(nodes[0].tcp(), Version::V5, "publisher");
+    for _ in 0..45 {
+        publisher.publish("t", &vec![0; 200_000], QoS::AtMostOnce, false);
+        publisher.publish_acked("t", b"");
+    }
+    let leader = until_well(&nodes[0]).remove(0);
+    let heir = nodes.iter().map(id).find(|node| node != text(&leader, "leader")).expect("three nodes");
+    let lead = || range(&nodes[0], &["lead", "inbox:0", "--node", &heir]);
+    assert!(matches!(lead(), (false, told) if told.contains("QoS 0")));
+    resume(&nodes[0], "absent").0.recv_publishes(90);
+    assert!(lead().0);
 }

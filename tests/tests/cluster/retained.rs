@@ -61,7 +61,11 @@ fn a_returning_node_gets_the_values_that_the_others_have_on_disk_only() {
     let (mut device, value) = (Client::connect(nodes[0].tcp(), V5, "device"), |n: u32| format!("{n:050000}"));
     (0..600).for_each(|n| retain(&mut device, &format!("r/{n}"), &value(n)));
     let back = away.restart();
-    back.wait_for_metric("bifro_retained_messages", |count| count == 600.0);
+    // The copy takes what a busy machine leaves, so only a lack of progress is a fault.
+    let mut copied = 0.0;
+    while copied < 600.0 {
+        copied = back.wait_for_metric("bifro_retained_messages", |count| count > copied);
+    }
     assert!(nodes.iter().any(|node| node.metric("bifro_retained_disk_reads_total") > 0.0));
     (0..600).step_by(57).for_each(|n| assert!(value_at(&back, &format!("r/{n}")) == value(n), "{n}"));
 }

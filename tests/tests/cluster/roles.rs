@@ -6,7 +6,7 @@ use bifro_core::client::Version;
 use bifro_mqtt::reason::Reason;
 use bifro_tests::client::{Client, ConnectOptions};
 use bifro_tests::cluster::{SECRET, free_address, page, table, wait_for};
-use bifro_tests::foreign::{is_here, on_path};
+use bifro_tests::foreign::has;
 use bifro_tests::{Broker, PATIENCE};
 use std::net::SocketAddr;
 use std::process::{Child, Command, Stdio};
@@ -24,14 +24,14 @@ fn begin(bind: SocketAddr, seeds: &[SocketAddr], roles: &str) -> Broker {
 }
 
 /// The seed, the stores, the front ends.
-struct Workloads {
+pub(super) struct Workloads {
     seed: Broker,
-    stores: Vec<Broker>,
-    front_ends: Vec<Broker>,
+    pub(super) stores: Vec<Broker>,
+    pub(super) front_ends: Vec<Broker>,
 }
 
 impl Workloads {
-    fn start() -> Self {
+    pub(super) fn start() -> Self {
         let addresses: Vec<SocketAddr> = (0..6).map(|_| free_address()).collect();
         let roles = [SEED, STORE, STORE, STORE, FRONT_END, FRONT_END];
         let begun: Vec<_> = addresses.iter().zip(roles).map(|(&at, roles)| begin(at, &addresses[..3], roles)).collect();
@@ -92,7 +92,7 @@ fn hears(at: &Broker, from: &Broker, topic: &str) -> String {
 
 #[test]
 fn six_processes_of_different_roles_serve_mosquittos_clients_like_one() {
-    if !is_here("mosquitto-clients", on_path("mosquitto_pub") && on_path("mosquitto_sub")) {
+    if !has(&["mosquitto_pub", "mosquitto_sub"]) {
         return;
     }
     let mut cluster = Workloads::start();

@@ -7,6 +7,7 @@ use bifro_core::client::Version;
 use bifro_mqtt::reason::Reason;
 use bifro_tests::client::{Client, ConnectOptions};
 use bifro_tests::cluster::{SECRET, cluster_on, free_address, id, node, page};
+use bifro_tests::foreign::has;
 use bifro_tests::{Broker, PATIENCE, http};
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -117,7 +118,7 @@ fn a_node_with_a_stuck_shard_is_shut_out_until_the_shard_turns_again() {
 
 #[test]
 fn a_node_with_a_closed_port_closes_its_clients_and_counts_for_no_majority() {
-    if !own_network() {
+    if !has(&["nft"]) || !own_network() {
         return;
     }
     let nodes = three_nodes();
@@ -141,7 +142,7 @@ fn a_node_with_a_closed_port_closes_its_clients_and_counts_for_no_majority() {
 
 #[test]
 fn a_newcomer_with_a_closed_port_gets_nothing_until_the_port_opens() {
-    if !own_network() {
+    if !has(&["nft"]) || !own_network() {
         return;
     }
     let (mut nodes, bind) = (three_nodes(), free_address());
@@ -155,7 +156,7 @@ fn a_newcomer_with_a_closed_port_gets_nothing_until_the_port_opens() {
 
 #[test]
 fn a_newcomer_whose_ports_answer_does_not_join_while_its_links_would_fail() {
-    if !own_network() {
+    if !has(&["nft"]) || !own_network() {
         return;
     }
     for is_by_size in [true, false] {

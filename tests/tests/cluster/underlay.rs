@@ -128,7 +128,11 @@ fn bifroctl_shows_the_nodes() {
     assert!(table.starts_with(&format!("cluster {}\n", cluster_id(&nodes[1]))), "{table}");
     assert!(table.contains(&format!("{}*", id(&nodes[0]))) && table.contains(&id(&nodes[1])), "{table}");
     let (json, _) = run(&["--admin", &admin, "--json"]);
-    assert_eq!(json.trim(), bifro_tests::http::get(nodes[0].address("admin"), "/cluster?loads").body.trim());
+    let shown: serde_json::Value = serde_json::from_str(&json).expect("it prints JSON");
+    assert_eq!([&shown["cluster"], &shown["local"]], [&cluster_id(&nodes[1]), &id(&nodes[0])]);
+    // The numbers of a load change while the young cluster moves its replicas.
+    let listeners = shown["nodes"].as_array().expect("a list").iter().map(|node| &node["load"]["listeners"]);
+    assert_eq!(Vec::from_iter(listeners), [1, 1], "{shown}");
     let alone = Broker::start(1, "");
     let (told, _) = run(&["--admin", &alone.address("admin").to_string()]);
     assert!(told.contains("alone"), "{told}");
@@ -168,5 +172,24 @@ fn a_secret_that_is_missing_or_short_is_told_before_anything_runs() {
         let told = String::from_utf8_lossy(&output.stderr).into_owned();
         assert!(!output.status.success() && told.contains(expected), "{told}");
         assert!(told.contains("cluster.secret_file"), "{told}");
+    }
+}
+
+#[test]
+fn seeds_that_have_lost_their_disks_can_wait_for_the_last_one() {
+    let seeds = [(); 3].map(|()| free_address());
+    let empty = |at: usize| begin(seeds[at], &seeds, "wait_for_all_seeds = true\n", SECRET);
+    let nodes = [0, 1, 2].map(empty).map(Broker::until_ready);
+    let cluster = cluster_id(&nodes[2]);
+    let [_, _, last] = nodes.map(Broker::crash);
+    let emptied = [0, 1].map(empty);
+    for node in &emptied {
+        node.wait_for_log("the reason", |line| line.contains("waiting for all seeds") && line.contains("2 of 3"));
+    }
+    // A majority would have created its cluster by then.
+    std::thread::sleep(Duration::from_secs(3));
+    let _last = last.begin_again();
+    for node in &emptied {
+        node.wait_for_log("the old cluster", |line| line.contains("the cluster is known") && line.contains(&cluster));
     }
 }

@@ -6,15 +6,15 @@ use super::storm::{Addresses, Clients, addresses_of, moved, under};
 use bifro_core::client::Version;
 use bifro_core::message::QoS;
 use bifro_mqtt::packet::{Packet, PacketId, Publish, PublishProperties};
-use bifro_tests::Broker;
 use bifro_tests::client::{AckKind, Client};
-use bifro_tests::cluster::wait_for;
+use bifro_tests::cluster::{free_address, id, wait_for};
 use bifro_tests::process::{Crashed, binaries};
-use bifro_tests::release::{released, releases_before_0_3, three, until_served};
+use bifro_tests::release::{Release, begin, released, three, until_served};
 use bifro_tests::seccomp::{self, Action, IO_URING};
+use bifro_tests::{Broker, PATIENCE};
 use std::collections::{BTreeMap, HashSet};
 use std::net::TcpStream;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -224,27 +224,80 @@ fn nodes_are_upgraded_one_by_one_and_taken_back_and_nothing_is_lost() {
     });
 }
 
+/// The contents of the files below `path`, except the lock.
+fn files_in(path: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
+    match std::fs::read_dir(path) {
+        Ok(entries) => entries.flatten().flat_map(|entry| files_in(&entry.path())).collect(),
+        Err(_) if path.ends_with("LOCK") => BTreeMap::new(),
+        Err(_) => [(path.to_owned(), std::fs::read(path).expect("a file"))].into(),
+    }
+}
+
+fn assert_gives_up(node: &mut Broker, why: &str) {
+    assert!(!node.wait(PATIENCE).success());
+    node.wait_for_log("the reason", |line| line.contains(why) && line.contains("Upgrade all nodes to 0.4 first"));
+}
+
 #[test]
-fn nodes_before_0_3_are_refused_until_they_are_upgraded_to_0_3() {
-    let Some(previous) = released() else { return };
-    for old in releases_before_0_3() {
+fn a_node_does_not_join_nodes_before_0_4_and_changes_nothing() {
+    for old in [Release::V0_3, Release::V0_2].into_iter().filter_map(Release::broker) {
         let mut nodes = three(&old);
         leave_things(&nodes[0]);
-        let early = nodes.remove(2).crash().begin_again();
-        early.wait_for_log("the refusal", |line| line.contains("upgrade it to 0.3 first"));
-        nodes.iter().for_each(|node| _ = wait_for(node, &["alive", "alive", "dead"]));
-        let mut publisher = Client::connect(nodes[0].tcp(), Version::V5, "goes-on");
-        assert!(!publisher.publish_acked("elsewhere", b"").is_error(), "the old nodes do not wait for the new one");
+        let stopped = nodes.remove(2).stop();
+        let copy = stopped.copy();
+        let before = files_in(&copy.dir.join("data"));
+        let mut early = copy.begin_again();
+        assert_gives_up(&mut early, "runs release 0.3 or earlier");
+        let after = files_in(&early.dir.join("data"));
+        let changed = before.keys().chain(after.keys()).filter(|path| before.get(*path) != after.get(*path));
+        assert_eq!(Vec::from_iter(changed), [""; 0].map(Path::new));
 
-        let stopped = Vec::from_iter(nodes.into_iter().map(Broker::crash));
-        let begun = stopped.into_iter().map(|node| Broker::launch(Command::new(&previous), 1, node.dir));
-        find_things(&served(begun.chain([early]).collect()));
+        let mut newcomer = begin(&binaries().join("bifro-uring"), free_address(), nodes[0].address("cluster"));
+        assert_gives_up(&mut newcomer, "runs release 0.3 or earlier");
+        nodes.push(stopped.restart_as(&old));
+        until_served(&nodes);
+        find_things(&nodes);
     }
 }
 
 #[test]
-fn a_stopped_cluster_of_a_release_before_0_3_starts_with_all_its_data() {
-    for old in releases_before_0_3() {
+fn a_node_does_not_join_while_a_member_with_0_3_is_down() {
+    let Some((old, previous)) = Release::V0_3.broker().zip(released()) else { return };
+    let mut nodes = three(&old);
+    let last = nodes.remove(2);
+    let mut nodes = Vec::from_iter(nodes.into_iter().map(|node| node.stop().restart_as(&previous)));
+    wait_for(&nodes[0], &["alive"; 3]);
+    let (name, last) = (id(&last), last.stop());
+    wait_for(&nodes[0], &["alive", "alive", "left"]);
+    let mut newcomer = begin(&binaries().join("bifro-uring"), free_address(), nodes[0].address("cluster"));
+    assert_gives_up(&mut newcomer, "is down, and last ran release 0.3");
+    assert_gives_up(&mut newcomer, &name);
+    // The last node itself may skip 0.4.
+    nodes.push(last.restart());
+    until_served(&nodes);
+}
+
+#[test]
+fn old_nodes_that_start_later_are_refused_and_do_not_wait_for_this_one() {
+    for old in releases_before_0_4() {
+        let mut stopped = Vec::from_iter(three(&old).into_iter().map(Broker::crash));
+        let early = stopped.remove(2).restart();
+        let begun = Vec::from_iter(stopped.into_iter().map(|node| node.begin_as(&old)));
+        let nodes = Vec::from_iter(begun.into_iter().map(Broker::until_ready));
+        early.wait_for_log("the refusal", |line| line.contains("docs/compatibility.md"));
+        let mut publisher = Client::connect(nodes[0].tcp(), Version::V5, "goes-on");
+        assert!(!publisher.publish_acked("elsewhere", b"").is_error());
+        assert_eq!(early.metric("bifro_cluster_members_present"), 1.0);
+    }
+}
+
+fn releases_before_0_4() -> impl Iterator<Item = PathBuf> {
+    [Release::V0_3, Release::V0_2, Release::V0_1].into_iter().filter_map(Release::broker)
+}
+
+#[test]
+fn a_stopped_cluster_of_any_release_starts_with_all_its_data() {
+    for old in releases_before_0_4().chain(released()) {
         let nodes = three(&old);
         leave_things(&nodes[0]);
         let stopped = Vec::from_iter(nodes.into_iter().map(Broker::stop));

@@ -1,5 +1,6 @@
 //! Wills of clients whose node fails.
 
+use super::replication::replicated_with;
 use super::replication::{replicated, resume};
 use bifro_core::client::Version;
 use bifro_core::message::QoS;
@@ -10,14 +11,17 @@ use bifro_tests::cluster::{cluster_with, wait_for};
 use serde_json::Value;
 use std::collections::BTreeSet;
 
+/// So that the tests need not wait long for wills.
+const SHORT_GRACE: &str = "connection_grace_s = 1\n";
+
 /// The client `c{n}`, whose will goes to `gone/{n}`.
-fn with_will(n: usize) -> ConnectOptions {
+pub(super) fn with_will(n: usize) -> ConnectOptions {
     let will = Some((format!("gone/{n}"), b"offline".to_vec(), QoS::AtLeastOnce, false, Vec::new()));
     ConnectOptions { will, ..ConnectOptions::new(Version::V311, &format!("c{n}")) }
 }
 
 /// Reads messages until they have come on this many topics.
-fn await_topics(reader: &mut Client, count: usize) {
+pub(super) fn await_topics(reader: &mut Client, count: usize) {
     let mut topics = BTreeSet::new();
     while topics.len() < count {
         let received = reader.recv_publish();
@@ -28,7 +32,7 @@ fn await_topics(reader: &mut Client, count: usize) {
 
 #[test]
 fn another_node_publishes_the_wills_of_clients_without_sessions_whose_node_is_dead() {
-    let mut nodes = replicated(3);
+    let mut nodes = replicated_with(3, SHORT_GRACE);
     let mut reader = Client::connect(nodes[1].tcp(), Version::V5, "reader");
     reader.subscribe("gone/#", QoS::AtLeastOnce);
     let doomed = nodes.remove(0);
@@ -49,7 +53,7 @@ fn another_node_publishes_the_wills_of_clients_without_sessions_whose_node_is_de
 #[test]
 fn a_node_that_was_taken_for_dead_does_not_publish_wills_again() {
     const CLIENTS: usize = 24;
-    let nodes = replicated(3);
+    let nodes = replicated_with(3, SHORT_GRACE);
     let mut reader = Client::connect(nodes[1].tcp(), Version::V5, "reader");
     reader.subscribe("gone/#", QoS::AtLeastOnce);
     let options = |n: usize| ConnectOptions { clean: n.is_multiple_of(2), ..with_will(n) };
@@ -83,7 +87,7 @@ fn the_wills_of_a_node_that_stops_reach_the_sessions_that_it_hands_over() {
 #[test]
 fn all_wills_come_when_two_of_five_nodes_die_and_return() {
     const CLIENTS: usize = 100;
-    let mut nodes = replicated(5);
+    let mut nodes = replicated_with(5, SHORT_GRACE);
     let mut reader = Client::connect(nodes[0].tcp(), Version::V5, "reader");
     reader.subscribe("gone/#", QoS::AtLeastOnce);
     let _clients: Vec<_> = (0..CLIENTS).map(|n| Client::connect_with(nodes[3 + n % 2].tcp(), &with_will(n))).collect();
@@ -116,7 +120,8 @@ fn a_queue_learns_of_the_end_of_each_connection_of_a_killed_node() {
         worker
     };
     for is_alone in [true, false] {
-        let mut nodes = if is_alone { vec![Broker::start(2, QUEUE)] } else { cluster_with(3, QUEUE) };
+        let mut nodes =
+            if is_alone { vec![Broker::start(2, QUEUE)] } else { cluster_with(3, &[SHORT_GRACE, QUEUE].concat()) };
         if !is_alone {
             super::replication::until_replicated(&nodes);
         }

@@ -8,11 +8,8 @@ use bifro_core::message::QoS;
 use bifro_mqtt::reason::Reason;
 use bifro_tests::api::{Api, Device, USERS_LISTENER};
 use bifro_tests::cluster::{self, SECRET};
-use bifro_tests::{Broker, Client, PATIENCE};
+use bifro_tests::{Broker, Client};
 use serde_json::json;
-use std::io::{Read, Write};
-use std::net::TcpStream;
-use std::time::Duration;
 
 fn messages(api: &Api, tenant: &str) -> u64 {
     number(&api.ok("GET /queue", &json!({ "tenant": tenant, "name": "jobs" })), "messages")
@@ -159,63 +156,6 @@ fn a_tenant_cannot_take_over_a_backlog_that_has_left_the_file() {
     admin.ok("DELETE /queue", &json!({ "tenant": "default", "name": "jobs", "force": true }));
     tenant.ok("PUT /queue", &declaration());
     assert_eq!(messages(&tenant, "default"), 0);
-}
-
-#[test]
-fn late_requests_of_a_tenant_leave_a_connector_of_the_same_name_alone() {
-    let url = format!("http://{}/", nodes::free_address());
-    late_requests_leave_alone("PUT /connector", json!({ "kind": "http", "url": url }));
-}
-
-#[test]
-fn late_requests_leave_a_newer_queue_of_the_same_name_alone() {
-    late_requests_leave_alone("PUT /queue", json!({}));
-}
-
-/// The requests begin one after another, so that the node freezes with them at different steps, or before them.
-fn late_requests_leave_alone(route: &str, mut newer: serde_json::Value) {
-    let nodes = nodes::three("", &[]);
-    let admin = Api::of(&nodes[0]).with_new_key("root", "admin", None);
-    let tenant = Api { address: nodes[1].address("admin"), ..admin.with_new_key("own", "admin", Some("default")) };
-    let names = Vec::from_iter((0..12).map(|nth| format!("q{nth}")));
-    let queue = |name: &str| json!({ "name": name, "filters": ["mine"] });
-    let forced = |name: &str| json!({ "tenant": "default", "name": name, "force": true });
-    names.iter().for_each(|name| _ = tenant.ok("PUT /queue", &queue(name)));
-
-    let send = |(nth, name): (usize, &String)| {
-        let request = match nth % 3 {
-            0 => tenant.request("PUT /queue", &queue(name)),
-            1 => tenant.request("DELETE /queue", &forced(name)),
-            _ => tenant.request("DELETE /queue/messages", &json!({ "name": name })),
-        };
-        let mut connection = TcpStream::connect(tenant.address).unwrap();
-        connection.write_all(request.as_bytes()).unwrap();
-        std::thread::sleep(Duration::from_micros(500));
-        connection
-    };
-    let mut connections = Vec::from_iter(names[..9].iter().enumerate().map(send));
-    nodes[1].signal(libc::SIGSTOP);
-    connections.extend(names[9..].iter().enumerate().map(send));
-    [0, 2].iter().for_each(|&at| _ = cluster::wait_for(&nodes[at], &["alive", "alive", "dead"]));
-    for name in &names {
-        until("the queue is gone", || matches!(admin.call("DELETE /queue", &forced(name)).0, 200 | 404));
-        (newer["name"], newer["filters"]) = (json!(name), json!(["jobs/#"]));
-        admin.until(route, &newer, |_| true);
-    }
-    publish(&nodes[0], jobs(0..3));
-
-    nodes[1].signal(libc::SIGCONT);
-    for mut connection in connections {
-        connection.set_read_timeout(Some(3 * PATIENCE)).unwrap();
-        connection.read_to_end(&mut Vec::new()).unwrap();
-    }
-    for name in &names {
-        let shown = admin.until("GET /queue", &json!({ "tenant": "default", "name": name }), |queue| {
-            queue["state"] != "unavailable"
-        });
-        assert!(shown["connector"] == newer["kind"] && shown["messages"] == 3, "{shown}");
-        assert_eq!(shown["config"]["filters"], newer["filters"]);
-    }
 }
 
 #[test]

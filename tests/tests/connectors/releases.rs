@@ -6,27 +6,11 @@ use super::nodes::{self, dead_letters, publish, until_queue};
 use super::workers::{declaration, jobs, work, worker};
 use bifro_core::client::Version;
 use bifro_tests::api::Api;
-use bifro_tests::foreign::checkout;
+use bifro_tests::foreign::{checkout, has};
 use bifro_tests::process::binaries;
-use bifro_tests::release::Release;
-use bifro_tests::{Broker, PATIENCE, release};
+use bifro_tests::{Broker, release};
 use serde_json::json;
 use std::process::Command;
-
-#[test]
-fn release_0_2_refuses_data_with_a_queue_and_opens_it_after_the_deletion() {
-    let Some(program) = Release::V0_2.broker() else { return };
-    let node = release::in_first_format(Broker::start(1, ""));
-    Api::of(&node).ok("PUT /queue", &declaration());
-    publish(&node, jobs(0..20));
-    let stopped = node.stop();
-    let mut older = Broker::launch(Command::new(&program), 1, stopped.copy().dir);
-    assert!(!older.wait(PATIENCE).success());
-
-    let node = stopped.restart();
-    Api::of(&node).ok("DELETE /queue", &json!({ "name": "jobs", "force": true }));
-    publish(&node.stop().restart_as(&program), jobs(0..1));
-}
 
 #[test]
 fn a_queue_keeps_its_messages_through_an_upgrade_and_the_way_back() {
@@ -71,6 +55,9 @@ fn record() {
 
 #[test]
 fn recorded_queues_open_whole() {
+    if !has(&["tar", "gzip"]) {
+        return;
+    }
     if std::env::var_os("BIFRO_RECORD").is_some() {
         record();
     }

@@ -5,8 +5,7 @@ use super::nodes::{self, number, publish, until_empty, until_queue};
 use super::workers::{JOBS, declaration, jobs, work, worker};
 use bifro_core::client::Version;
 use bifro_tests::api::Api;
-use bifro_tests::process::binaries;
-use bifro_tests::{Broker, cluster, release};
+use bifro_tests::{Broker, cluster};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 
@@ -161,24 +160,4 @@ fn a_replay_needs_the_right_to_change_its_receiver_and_clear_words() {
         assert_eq!(key.refusal(ROUTE, &request).0, status, "{request}");
     }
     assert!(own.ctl(&["queue", "replay", "hook", "--since", "1h", "--into", "jobs"], 0).contains("replayed: 5"));
-}
-
-#[test]
-fn messages_are_kept_only_after_the_upgrade() {
-    let Some(previous) = release::released() else { return };
-    let (mut nodes, this) = (release::three(&previous), binaries().join("bifro-uring"));
-    let declaration = json!({ "name": "jobs", "filters": ["#"], "keep_s": 60 });
-    for status in [409, 409, 200] {
-        let stopped = nodes.remove(0).stop();
-        if status == 200 {
-            // The last node could come back with the previous release.
-            let api = Api::of(&nodes[1]);
-            let answers = [api.call("PUT /queue", &declaration), api.call("POST /nodes/finish-upgrade", &json!({}))];
-            assert!(answers.iter().all(|answer| answer.0 == 409), "{answers:?}");
-        }
-        nodes.push(stopped.restart_as(&this));
-        release::until_served(&nodes);
-        let answer = Api::of(&nodes[2]).call("PUT /queue", &declaration);
-        assert_eq!(answer.0, status, "{answer:?}");
-    }
 }

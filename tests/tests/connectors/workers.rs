@@ -395,7 +395,7 @@ fn a_subscription_that_names_a_queue_and_would_get_no_job_is_refused() {
         }
         assert_eq!(client.subscribe("$queue/other/#", QoS::AtLeastOnce), 1);
     }
-    node.wait_for_log("the remedy", |line| line.contains("subscribe to $queue/NAME"));
+    node.wait_for_log("the remedy", |line| line.contains("subscribe to $share/$queue:NAME/#"));
 }
 
 #[test]

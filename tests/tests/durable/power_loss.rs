@@ -7,6 +7,7 @@
 
 use super::kill_loop::{WIDE, survive};
 use bifro_tests::Broker;
+use bifro_tests::foreign::{has, may_mount};
 use bifro_tests::process::fresh_dir;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
@@ -36,7 +37,7 @@ fn text(path: &Path) -> &str {
 impl Disk {
     /// None where this process may not mount: then there is nothing to be shown.
     pub(crate) fn sized(size: &str) -> Option<Self> {
-        if !crate::cluster::is_root("loop devices") {
+        if !may_mount() || !has(&["mkfs.ext4"]) {
             return None;
         }
         let dir = fresh_dir("power");
@@ -55,7 +56,7 @@ impl Disk {
         Some(disk)
     }
 
-    fn mount_point(&self) -> PathBuf {
+    pub(crate) fn mount_point(&self) -> PathBuf {
         self.dir.join("mnt")
     }
 
@@ -71,7 +72,7 @@ impl Disk {
     }
 
     /// Everything that has not reached the device is gone.
-    fn lose_power(&mut self) {
+    pub(crate) fn lose_power(&mut self) {
         self.generation += 1;
         let copy = self.dir.join(format!("disk-{}", self.generation));
         must("cp", &["--sparse=always", text(&self.image), text(&copy)]);

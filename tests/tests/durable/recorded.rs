@@ -13,7 +13,7 @@ use bifro_mqtt::packet::Packet;
 use bifro_mqtt::property::{PropertyId, PropertyWriter};
 use bifro_mqtt::reason::Reason;
 use bifro_tests::cluster::{SECRET, free_address, table};
-use bifro_tests::foreign::checkout;
+use bifro_tests::foreign::{checkout, has};
 use bifro_tests::process::{Crashed, binaries, fresh_dir};
 use bifro_tests::release::{Release, until_served};
 use bifro_tests::{Broker, Client, ConnectOptions};
@@ -22,7 +22,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// Sessions may be kept for ever: a recording is read years later.
-const ENDLESS: &str = "[tenant_defaults]\nsession_expiry_max_s = 4294967295\n";
+pub(super) const ENDLESS: &str = "[tenant_defaults]\nsession_expiry_max_s = 4294967295\n";
 
 const SESSIONS: [(bifro_core::client::Version, &str); 2] = [(V5, "five"), (V311, "three")];
 
@@ -31,7 +31,7 @@ fn fixture(name: &str) -> PathBuf {
 }
 
 /// A session that never ends, where [`ENDLESS`] lets it.
-fn endless(version: bifro_core::client::Version, client_id: &str) -> ConnectOptions {
+pub(super) fn endless(version: bifro_core::client::Version, client_id: &str) -> ConnectOptions {
     let mut options = ConnectOptions { clean: false, ..ConnectOptions::new(version, client_id) };
     if version == V5 {
         PropertyWriter::new(&mut options.properties).u32(PropertyId::SessionExpiryInterval, u32::MAX);
@@ -39,7 +39,7 @@ fn endless(version: bifro_core::client::Version, client_id: &str) -> ConnectOpti
     options
 }
 
-fn run(command: &mut Command) {
+pub(super) fn run(command: &mut Command) {
     assert!(command.status().expect("it runs").success(), "{command:?}");
 }
 
@@ -59,7 +59,7 @@ fn start(program: &Path, data: &[PathBuf], addresses: &[SocketAddr]) -> Vec<Brok
     nodes
 }
 
-fn publish(publisher: &mut Client, topic: &str, text: &str, is_retained: bool) {
+pub(super) fn publish(publisher: &mut Client, topic: &str, text: &str, is_retained: bool) {
     publisher.publish(topic, text.as_bytes(), AtLeastOnce, is_retained);
     let answer = publisher.recv();
     assert!(matches!(answer.packet(), Packet::PubAck(ack) if !ack.reason.is_error()), "{answer:?}");
@@ -91,6 +91,9 @@ fn record(data: &[PathBuf], addresses: &[SocketAddr], end: fn(Broker) -> Crashed
 
 /// An archive with the directories of so many nodes, which ended so.
 fn open_archive(name: &str, nodes: u16, end: fn(Broker) -> Crashed) {
+    if !has(&["tar", "gzip"]) {
+        return;
+    }
     let data = |dir: &Path| (0..nodes).map(|node| dir.join(node.to_string())).collect::<Vec<_>>();
     let members = 0..if nodes > 1 { nodes } else { 0 };
     if std::env::var_os("BIFRO_RECORD").is_some() {

@@ -4,7 +4,7 @@ use bifro_core::client::Version::{V5, V311};
 use bifro_core::message::QoS;
 use bifro_mqtt::packet::Packet;
 use bifro_tests::api::Api;
-use bifro_tests::{Broker, Client, ConnectOptions, process, release};
+use bifro_tests::{Broker, Client, ConnectOptions};
 use serde_json::json;
 
 const CONFIG: &str = r#"
@@ -88,15 +88,6 @@ fn the_api_sets_the_subscriptions_and_refuses_wrong_ones() {
         let refusal = api.refusal("PATCH /tenant", &json!({ "tenant": "default", "settings": { key: value } }));
         assert_eq!(refusal, (400, format!("settings.{key}")), "{value}");
     }
-}
-
-#[test]
-fn the_api_refuses_the_subscriptions_while_a_node_would_ignore_them() {
-    let Some(previous) = release::released() else { return };
-    let mut nodes = release::three(&previous);
-    let upgraded = nodes.remove(0).stop().restart_as(&process::binaries().join("bifro-uring"));
-    let change = json!({ "tenant": "default", "settings": { "auto_subscribe": [{ "topic": "all" }] } });
-    assert_eq!(Api::of(&upgraded).call("PATCH /tenant", &change).0, 409);
 }
 
 #[test]

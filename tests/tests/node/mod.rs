@@ -7,3 +7,4 @@ mod firmware;
 mod foreign;
 mod process;
 mod reload;
+mod slow_links;

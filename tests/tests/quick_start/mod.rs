@@ -3,7 +3,7 @@
 
 use crate::documents::parts;
 use crate::sources::root;
-use bifro_tests::foreign::{is_here, on_path};
+use bifro_tests::foreign::{has, may_unshare};
 use bifro_tests::process::{binaries, fresh_dir};
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -21,17 +21,11 @@ fn is_root() -> bool {
 /// A command that runs in fresh namespaces with a private network. They end with their first process or at a timeout.
 /// `None` if the user may not create namespaces.
 fn machine() -> Option<Command> {
-    let machine = || {
-        let mut command = Command::new("timeout");
-        command.args([PATIENCE_S, "unshare", "--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"]);
-        command.args((!is_root()).then_some("--map-root-user"));
-        command
-    };
-    let works = machine().arg("true").output().is_ok_and(|output| output.status.success());
-    if !works {
-        bifro_tests::skip("this user may not make namespaces");
-    }
-    works.then(machine)
+    let mut flags = vec!["--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"];
+    flags.extend((!is_root()).then_some("--map-root-user"));
+    let mut command = Command::new("timeout");
+    command.args([PATIENCE_S, "unshare"]).args(&flags);
+    (has(&["bash", "grep", "ip", "mount", "sed"]) && may_unshare(&flags)).then_some(command)
 }
 
 /// Types `first`, and then all commands of a page, with its configuration as node.toml. Returns what was to be seen.
@@ -71,8 +65,7 @@ fn the_readme_leads_to_a_first_message() {
 
 #[test]
 fn getting_started_works_as_typed() {
-    let programs = ["mosquitto_pub", "openssl", "script"];
-    if !programs.iter().all(|program| is_here(program, on_path(program))) {
+    if !has(&["find", "mosquitto_pub", "mosquitto_sub", "openssl", "script", "setsid"]) {
         return;
     }
     if !is_root() {

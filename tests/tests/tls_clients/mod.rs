@@ -2,7 +2,7 @@
 
 use bifro_core::client::Version;
 use bifro_core::message::QoS;
-use bifro_tests::foreign::{checkout, is_here, on_path};
+use bifro_tests::foreign::{checkout, has, is_here};
 use bifro_tests::tls::Authority;
 use bifro_tests::{Broker, Client, ConnectOptions};
 use std::io::{Read, Write};
@@ -62,7 +62,7 @@ fn wolfssl_gets_200_retained_messages_in_small_records() {
 
 #[test]
 fn openssl_updates_the_keys_of_both_directions_with_every_cipher() {
-    if !is_here("openssl", on_path("openssl")) {
+    if !has(&["openssl"]) {
         return;
     }
     let broker = broker();

@@ -1,10 +1,11 @@
 //! Links between the nodes of one process. All of them lose power at once.
 
 use bifro_core::ids::NodeId;
+use bifro_store::host::Frame;
 use std::sync::mpsc::{Receiver, Sender, channel};
 
 /// A frame and who sent it.
-type Mail = (NodeId, Vec<u8>);
+type Mail = (NodeId, Frame);
 
 /// A node's end.
 pub struct Links {
@@ -28,14 +29,14 @@ impl Links {
     }
 
     /// Sends a frame. One for a node that has ended is lost.
-    pub fn send(&self, to: NodeId, frame: Vec<u8>) {
+    pub fn send(&self, to: NodeId, frame: Frame) {
         if let Some((_, peer)) = self.peers.iter().find(|(node, _)| *node == to) {
             let _may_have_ended = peer.send((self.me, frame));
         }
     }
 
     /// What has arrived, and from whom.
-    pub fn arrived(&self) -> Vec<(NodeId, Vec<u8>)> {
+    pub fn arrived(&self) -> Vec<(NodeId, Frame)> {
         self.arrived.try_iter().collect()
     }
 }

@@ -178,7 +178,6 @@ impl Life {
                 },
                 kept_entries: 5,
                 chunk_bytes: 64 << 10,
-                chunk_pause: Duration::from_millis(1),
                 ..Replication::default()
             },
         }

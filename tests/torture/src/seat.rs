@@ -121,7 +121,7 @@ impl<'a> Seat<'a> {
     pub(crate) fn turn(&mut self, writes: bool) -> Result<bool, String> {
         let now = time(self.began) + self.skipped;
         for (from, frame) in self.links.iter().flat_map(Links::arrived) {
-            self.host.receive(now, from, &frame).map_err(|error| error.to_string())?;
+            self.host.receive(now, from, frame);
         }
         self.host.poll(now);
         self.release();
@@ -131,7 +131,7 @@ impl<'a> Seat<'a> {
         self.host.end_turn(now);
         self.release();
         if let Some(links) = &self.links {
-            self.host.take_frames().for_each(|(to, frame)| links.send(to, frame));
+            self.host.take_frames().for_each(|(to, _, frame)| links.send(to, frame));
         }
         Ok(worked)
     }

@@ -2,6 +2,9 @@
 
 mod residents;
 mod visitors;
+mod wills;
+
+pub(super) use wills::WILL_TOPIC;
 
 use super::ledger::{Group, Ledger, Noticed};
 use super::options::{Effect, FleetOptions};
@@ -57,10 +60,14 @@ pub(super) struct Traffic {
     pub(super) ledger: RefCell<Ledger>,
     /// Nodes that an event has taken out of service.
     pub(super) down: RefCell<BTreeSet<usize>>,
+    /// Those of them that only pause, and are to keep their clients.
+    pub(super) paused: RefCell<Vec<usize>>,
+    /// When the will of each peer has arrived during the present event.
+    pub(super) arrived_wills: RefCell<BTreeMap<usize, Duration>>,
     /// Set at the end: only retries are still sent.
     pub(super) is_ending: Cell<bool>,
     pub(super) disconnects: Cell<u64>,
-    /// Of the whole run, on nodes in service.
+    /// Of the whole run, on nodes that are in service or pause.
     pub(super) unplanned_disconnects: Cell<u64>,
     /// Messages that this run did not send to their receiver.
     pub(super) strays: Cell<u64>,
@@ -70,8 +77,11 @@ pub(super) struct Traffic {
     begin: Cell<Instant>,
     peers: Vec<Peer>,
     visitors: Vec<Visitor>,
+    idler_connects: futures_util::lock::Mutex<()>,
     /// The message of each will that is due, by its flow and the number of the visit.
     wills: RefCell<BTreeMap<(usize, u64), usize>>,
+    /// The visits that have ended early, by the same key. Their wills may come or not.
+    failed_visits: RefCell<BTreeSet<(usize, u64)>>,
     /// By flow.
     routes: Vec<Route>,
     /// The flows of each group, which take turns.
@@ -85,6 +95,8 @@ impl Traffic {
         let mut traffic = Self {
             ledger: RefCell::default(),
             down: RefCell::default(),
+            paused: RefCell::default(),
+            arrived_wills: RefCell::default(),
             is_ending: Cell::default(),
             disconnects: Cell::default(),
             unplanned_disconnects: Cell::default(),
@@ -94,7 +106,9 @@ impl Traffic {
             begin: Cell::new(Instant::now()),
             peers: Vec::new(),
             visitors: Vec::new(),
+            idler_connects: Default::default(),
             wills: RefCell::default(),
+            failed_visits: RefCell::default(),
             routes: Vec::new(),
             turns: Default::default(),
             retries: RefCell::default(),
@@ -102,10 +116,14 @@ impl Traffic {
         traffic.add_devices();
         traffic.add_bystanders(Group::BystandersQos0);
         traffic.add_bystanders(Group::BystandersQos1);
-        if options.maintenance {
+        if options.has_all_kinds() {
             let residents = traffic.add_residents();
             traffic.add_visitors(residents);
         }
+        if options.all_kinds {
+            traffic.add_will_clients();
+        }
+        traffic.add_subscriptions();
         traffic
     }
 
@@ -120,7 +138,7 @@ impl Traffic {
             let (device, commander) = (self.peers.len(), members.end + number as usize % COMMANDERS);
             let (commands, telemetry) = (format!("devices/{id}/cmd"), format!("telemetry/{id}"));
             let peer = Peer::new(id, Role::Device);
-            self.peers.push(if self.options.maintenance {
+            self.peers.push(if self.options.has_all_kinds() {
                 peer.alternating(device / self.options.targets.len())
             } else {
                 peer
@@ -153,18 +171,18 @@ impl Traffic {
             Group::BystandersQos0 | Group::Qos0 | Group::Connect | Group::Subscribe | Group::Wills => {
                 (QoS::AtMostOnce, None)
             }
-            Group::BystandersQos1 | Group::Qos1 | Group::Broadcasts => (QoS::AtLeastOnce, None),
+            Group::BystandersQos1 | Group::Qos1 | Group::Retained | Group::Broadcasts => (QoS::AtLeastOnce, None),
             Group::Qos2 | Group::Shared => (QoS::ExactlyOnce, None),
             Group::Commands => (QoS::AtLeastOnce, Some(to.start)),
             Group::Telemetry => (QoS::AtLeastOnce, Some(from)),
         };
-        let image = self.image(flow, from, topic, qos).into();
+        let image = self.image(flow, from, topic, qos, group == Group::Retained).into();
         self.routes.push(Route { from, to, group, image, qos, device });
         flow
     }
 
-    fn image(&self, flow: usize, from: usize, topic: &str, qos: QoS) -> PublishImage {
-        PublishImage::new(self.peers[from].version, topic, qos, false, PAYLOAD_BYTES, flow as u32)
+    fn image(&self, flow: usize, from: usize, topic: &str, qos: QoS, retain: bool) -> PublishImage {
+        PublishImage::new(self.peers[from].version, topic, qos, retain, PAYLOAD_BYTES, flow as u32)
     }
 
     pub(super) fn connect(self: &Rc<Self>) {
@@ -252,8 +270,11 @@ impl Traffic {
     }
 
     pub(super) fn arrive(&self, receiver: &Peer, stamp: Option<Stamp>) {
+        let is_of_failed_visit =
+            |it: Stamp| self.failed_visits.borrow().contains(&(it.publisher as usize, it.sequence));
         match stamp.and_then(|stamp| self.expected(receiver, stamp)) {
             Some(message) => self.ledger.borrow_mut().arrive(message, self.now()),
+            None if stamp.is_some_and(|stamp| self.note_will(stamp) || is_of_failed_visit(stamp)) => {}
             None => self.strays.update(|strays| strays + 1),
         }
     }
@@ -309,6 +330,9 @@ impl Traffic {
 
     /// Has the stranded devices leave that have waited for [`LEAVE_AFTER`].
     pub(super) fn move_stranded(&self) {
+        if self.down.borrow().is_empty() || !self.paused.borrow().is_empty() {
+            return;
+        }
         let (ledger, now) = (self.ledger.borrow(), self.now());
         for (flow, route) in self.routes.iter().enumerate() {
             if let Some(device) = self.stranded_device(route)
@@ -319,7 +343,7 @@ impl Traffic {
         }
     }
 
-    /// The node whose turn it is, as a load balancer would choose it. Node 1 is always in service.
+    /// The node whose turn it is, as a load balancer would choose it. Without a choice, it is node 1.
     pub(super) fn node_in_service(&self, turn: usize) -> usize {
         let down = self.down.borrow();
         let falls_sick = |node: &usize| {
@@ -327,15 +351,21 @@ impl Traffic {
         };
         let nodes: Vec<usize> =
             (1..=self.options.targets.len()).filter(|node| !down.contains(node) && !falls_sick(node)).collect();
-        nodes[turn % nodes.len()]
+        turn.checked_rem(nodes.len()).map_or(1, |nth| nodes[nth])
     }
 
     pub(super) fn address(&self, node: usize) -> SocketAddr {
         self.options.targets[node - 1]
     }
 
-    pub(super) fn count_disconnect(&self, node: usize) {
-        self.unplanned_disconnects.update(|count| count + u64::from(!self.down.borrow().contains(&node)));
+    pub(super) fn count_disconnect(&self, peer: &Peer, node: usize) {
+        let is_expected = if self.paused.borrow().contains(&node) {
+            // Only these clean sessions get messages from other nodes, and so can miss one.
+            matches!(peer.role, Role::Resident { clean: true, .. })
+        } else {
+            self.down.borrow().contains(&node)
+        };
+        self.unplanned_disconnects.update(|count| count + u64::from(!is_expected));
         self.disconnects.update(|count| count + 1);
     }
 

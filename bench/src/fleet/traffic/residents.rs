@@ -33,6 +33,7 @@ impl Traffic {
             // The distance varies, so that each kind of client sends to each kind.
             let to = all.start + (nth + 1 + nth / 8) % RESIDENTS;
             LEVELS.into_iter().for_each(|group| self.add_flow(group, &topic_of(to), from, to..to + 1));
+            self.add_flow(Group::Retained, &topic_of(to), from, to..to + 1);
             self.add_flow(Group::Shared, "residents/any", from, all.start..all.start + SHARING);
         }
         self.add_flow(Group::Broadcasts, "residents/all", all.start, all.clone());

@@ -107,7 +107,9 @@ impl Visitor {
             }
             let node = traffic.node_in_service(nth + visit as usize);
             self.node.set(Some(node));
-            self.visit(traffic, node, visit.into()).await;
+            if self.visit(traffic, node, visit.into()).await.is_none() {
+                traffic.failed_visits.borrow_mut().insert((self.wills, visit.into()));
+            }
             self.node.set(None);
         }
     }
@@ -133,12 +135,12 @@ impl Visitor {
         peer.reset();
         for flow in self.incoming {
             let route = &traffic.routes[flow];
-            route.image.replace(traffic.image(flow, route.from, &filters[0], route.qos));
+            route.image.replace(traffic.image(flow, route.from, &filters[0], route.qos, false));
         }
         let flows = self.incoming.into_iter().chain(self.outgoing);
         let messages: Vec<_> = flows.map(|flow| traffic.publish(flow, traffic.now())).collect();
         monoio::select! {
-            _ = peer.converse(traffic, stream, accepted) => traffic.count_disconnect(node),
+            _ = peer.converse(traffic, stream, accepted) => traffic.count_disconnect(peer, node),
             () = traffic.await_done(&messages) => {}
         }
 

@@ -116,7 +116,8 @@ fn main() -> ExitCode {
     let record = Path::new(env!("CARGO_MANIFEST_DIR")).join("../instructions.toml");
     let before: BTreeMap<String, u64> = toml::from_str(&std::fs::read_to_string(&record).unwrap_or_default())
         .unwrap_or_else(|error| panic!("{}: {error}", record.display()));
-    let counted: Vec<_> = BROKERS.iter().flat_map(|(store, ways)| count(store, ways, keep.map(Path::new))).collect();
+    let counted = BROKERS.iter().flat_map(|(store, ways)| count(store, ways, keep.map(Path::new)));
+    let counted: Vec<_> = counted.chain(count_replication()).collect();
     if update {
         write(&record, &counted);
         return ExitCode::SUCCESS;
@@ -131,7 +132,7 @@ fn main() -> ExitCode {
         let change = *now as f64 / before as f64 - 1.0;
         let verdict = if change > TOLERANCE { "WORSE" } else { "ok" };
         worse |= change > TOLERANCE;
-        eprintln!("{name:13} {before:>8} -> {now:>8} instructions each ({:+.1} %) {verdict}", change * 100.0);
+        eprintln!("{name:22} {before:>8} -> {now:>8} each ({:+.1} %) {verdict}", change * 100.0);
     }
     if worse {
         eprintln!("if that is the price of something worth it, record it: scripts/instructions.sh --update");
@@ -145,6 +146,7 @@ fn write(record: &Path, counted: &[(&'static str, u64)]) {
         "# Instructions in user space per message delivered (pair, fan-out, spared, written), per message stored for an absent\n\
          # session (stored, backlog), and per connection that comes and goes: one shard, epoll, release build, 256 B, windows of\n\
          # 100 or as named. Spared, written and backlog use the disk. A handshake is a full one of TLS 1.3 with P-256.\n\
+         # Replicated is one write on three hosts with simulated disks, in the dev build; it also has its allocations.\n\
          # scripts/instructions.sh checks and updates.\n",
     );
     for (name, instructions) in counted {
@@ -173,6 +175,22 @@ fn count(store: &str, ways: &[Way], keep: Option<&Path>) -> Vec<(&'static str, u
         }
     }
     counted
+}
+
+/// Instructions and allocations of one write in the program `replication`, without those of its start.
+fn count_replication() -> [(&'static str, u64); 2] {
+    const WRITES: u64 = 4_096;
+    let (program, dir) =
+        (std::env::current_exe().expect("it runs").with_file_name("replication"), fresh_dir("replication"));
+    let [start, all] = [WRITES, 2 * WRITES].map(|writes| {
+        let options = TOOL[1..].iter().map(|option| option.replace("{dir}", &dir.to_string_lossy()));
+        let output = Command::new(TOOL[0]).args(options).arg(&program).arg(writes.to_string()).output();
+        let output = output.expect("valgrind is installed");
+        let allocations = String::from_utf8_lossy(&output.stdout).trim().parse::<u64>();
+        (total(&dir.join("out")), allocations.unwrap_or_else(|_| panic!("{}", String::from_utf8_lossy(&output.stderr))))
+    });
+    std::fs::remove_dir_all(dir).expect("the dumps were read");
+    [("replicated", (all.0 - start.0) / WRITES), ("replicated_allocations", (all.1 - start.1) / WRITES)]
 }
 
 /// Starts the broker under callgrind. It uses epoll, because valgrind lets no thread run while another one is inside

@@ -7,7 +7,7 @@ use crate::limits::OPINIONS;
 use crate::message::{Complaint, Message, Opinion, Pulse, Report};
 use alloc::vec;
 use bifro_core::nodes::State::{self, Joining, ShutOut, Slow, Well};
-use bifro_core::roles::{Duties, Roles};
+use bifro_core::roles::Roles;
 use bifro_swim::Status;
 use core::time::Duration;
 use world::{Faults, Node, World};
@@ -37,6 +37,8 @@ fn each_fault_gets_one_verdict_in_time_and_the_node_returns_after_it() {
         (faults(|it| it.loss_percent = 40), ShutOut, "packet_loss", 7.0),
         (faults(|it| it.delay_ms = 900), ShutOut, "slow_shards", 7.0),
         (faults(|it| it.delay_ms = 90), Slow, "slow_shards", 5.0),
+        (faults(|it| (it.delay_ms, it.is_busy) = (90, true)), Slow, "slow_shards", 5.0),
+        (faults(|it| it.queue_ms = 90), Slow, "slow_shards", 5.0),
         (faults(|it| it.sync_ms = 300), Slow, "slow_disk", 5.0),
         (faults(|it| it.is_throttled = true), Slow, "cpu_limit", 5.0),
     ];
@@ -198,6 +200,28 @@ fn a_stalled_shard_is_a_fault_even_without_other_nodes() {
 }
 
 #[test]
+fn a_node_whose_traffic_fills_its_network_is_not_slow() {
+    for nodes in [3, 5, 12] {
+        let mut world = World::new(nodes);
+        for fault in [faults(|it| (it.queue_ms, it.is_busy) = (150, true)), Faults::default()] {
+            world.nodes[1].faults = fault;
+            assert_lasting(&mut world, &[]);
+        }
+    }
+}
+
+#[test]
+fn a_stalled_disk_is_a_fault_only_while_the_other_disks_work() {
+    let mut world = World::new(3);
+    for (node, is_stalled) in [(0, true), (1, true), (2, true), (2, false), (1, false)] {
+        world.nodes[node].vitals.is_disk_stalled = is_stalled;
+        assert_eq!(world.run_until(if node == 2 { 30.0 } else { 0.4 }, |world| world.verdict(0).state != Well), None);
+    }
+    assert!(until(&mut world, 0, Slow) < 1.0);
+    assert_eq!(world.verdict(0).cause, Some(Cause::StalledDisk));
+}
+
+#[test]
 fn a_distant_node_is_not_slow() {
     let mut world = World::new(2);
     world.add(faults(|it| it.distance_ms = 70));
@@ -246,6 +270,22 @@ fn a_process_that_seems_dead_for_the_second_time_is_on_probation() {
         assert!((took - probation).abs() < 0.5, "{took} instead of {probation}");
         world.run(1.0);
     }
+}
+
+#[test]
+fn a_node_that_knows_of_its_pauses_is_only_slow_until_they_are_too_many() {
+    let mut world = World::new(3);
+    let pause = |world: &mut World, then: f64| {
+        world.set_status(1, Status::Dead);
+        world.run(1.0);
+        world.notice_pause(1);
+        world.set_status(1, Status::Alive);
+        world.run(then);
+        world.verdict(1).state
+    };
+    assert_eq!([1.0, 1.0, 1.0, 30.0].map(|then| pause(&mut world, then)), [Well, Slow, Slow, Well]);
+    assert!((0..crate::limits::PAUSES_MAX).all(|_| pause(&mut world, 1.0) == Slow));
+    assert_eq!(pause(&mut world, 1.0), ShutOut);
 }
 
 #[test]
@@ -299,15 +339,6 @@ fn a_node_that_is_shut_out_is_evicted_like_a_dead_one() {
         let seen = world.nodes[0].monitor.verdicts().apply(&world.nodes[1].member).expect("a member");
         assert_eq!((seen.status, seen.evicted), (Status::Dead, evicted));
     }
-}
-
-#[test]
-fn nobody_is_shut_out_beside_an_earlier_release() {
-    let mut world = World::new(4);
-    world.nodes[3].member.announcement.duties = Duties { roles: Roles::ALL, is_draining: false };
-    world.set_status(3, Status::Alive);
-    world.nodes[1].faults.stuck_shard = Some(0);
-    assert_eq!(world.run_until(30.0, |world| world.verdict(1).state != Well), None);
 }
 
 #[test]

@@ -5,6 +5,7 @@ use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use bifro_core::ids::NodeId;
 use bifro_core::nodes::State;
+use bifro_core::pause::Pause;
 use bifro_core::rng::Prng;
 use bifro_core::roles::{Duties, Roles};
 use bifro_core::time::Instant;
@@ -27,6 +28,9 @@ pub(super) struct Faults {
     /// Each answer takes the distance, and up to the delay.
     pub(super) distance_ms: u64,
     pub(super) delay_ms: u64,
+    /// All its datagrams wait so long, in both directions.
+    pub(super) queue_ms: u64,
+    pub(super) is_busy: bool,
     pub(super) sync_ms: u64,
     pub(super) is_throttled: bool,
 }
@@ -40,6 +44,7 @@ pub(super) struct Node {
 
 enum Datagram {
     Message(Message),
+    FullNetwork(u64),
     Answer(u64, u16, Instant),
     LinkAnswer(u64, u16, Instant),
 }
@@ -101,6 +106,13 @@ impl World {
         }
     }
 
+    pub(super) fn notice_pause(&mut self, node: usize) {
+        let length = Duration::from_secs(2);
+        self.nodes[node]
+            .monitor
+            .handle_pause(self.now, Pause { ended_at: self.now, at_least: length, at_most: length, is_hidden: false });
+    }
+
     /// What the first node thinks of a node.
     pub(super) fn verdict(&self, node: usize) -> Verdict {
         self.nodes[0].monitor.verdicts().of(NodeId(node as u64))
@@ -137,6 +149,7 @@ impl World {
         while let Some(entry) = self.in_flight.first_entry().filter(|entry| entry.key().0 <= self.now) {
             match entry.remove() {
                 (to, Datagram::Message(message)) => self.nodes[to].monitor.handle_message(self.now, message),
+                (to, Datagram::FullNetwork(of)) => self.nodes[to].monitor.handle_full_network(self.now, of),
                 (to, Datagram::Answer(of, shard, at)) => self.nodes[to].monitor.handle_answer(self.now, of, shard, at),
                 (to, Datagram::LinkAnswer(of, link, at)) => {
                     self.nodes[to].monitor.handle_link_answer(self.now, of, link, at);
@@ -151,6 +164,7 @@ impl World {
                 }
                 vitals.pauses += u64::from(faults.is_throttled);
                 vitals.syncs += 1;
+                vitals.traffic_bytes += u64::from(faults.is_busy) << 20;
                 vitals.sync_time += Duration::from_millis(faults.sync_ms);
                 monitor.handle_timeout(self.now, vitals.clone());
             }
@@ -163,6 +177,14 @@ impl World {
     fn execute(&mut self, from: usize, effect: Effect) {
         match effect {
             Effect::Send(address, message) => self.send(from, self.at(address), 0, Datagram::Message(message)),
+            Effect::ReportFullNetwork(to) => {
+                self.send(
+                    from,
+                    self.at(to.address),
+                    0,
+                    Datagram::FullNetwork(self.nodes[from].member.announcement.nonce),
+                );
+            }
             Effect::ProbeLinks(node, links, at) => {
                 let to = self.at(node.address);
                 for link in 0..links {
@@ -200,6 +222,7 @@ impl World {
 
     fn send(&mut self, from: usize, to: usize, ms: u64, datagram: Datagram) {
         if self.passes(from, to) {
+            let ms = ms + self.nodes[from].faults.queue_ms + self.nodes[to].faults.queue_ms;
             self.in_flight.insert((self.now + Duration::from_millis(ms), self.datagrams), (to, datagram));
         }
     }

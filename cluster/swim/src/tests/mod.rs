@@ -4,18 +4,23 @@ mod detection;
 mod effects;
 mod healing;
 mod identity;
+mod levels;
 mod records;
 pub(crate) mod world;
 
-use crate::{AdminCommand, Answer, Body, Key, Load, Message, Record, Report, Rumour, Status, Version, limits, wire};
+use crate::{
+    AdminCommand, Announcement, Answer, Body, Health, Key, Load, Message, Record, Report, Rumour, Status, Version,
+    limits, wire,
+};
 use alloc::vec;
 use alloc::vec::Vec;
 use bifro_core::ids::{NodeId, RangeId};
 use bifro_core::ranges::{Held, RangeAnswer, RangeCommand, ReplicaReport};
+use bifro_core::roles::{Duties, Roles};
 use std::net::SocketAddr;
 
 /// As long as an announcement gets.
-fn long_announcement() -> crate::Announcement {
+fn long_announcement() -> Announcement {
     let mut announcement = world::announcement(u64::MAX, u32::MAX, u64::MAX);
     announcement.address = "[2001:db8:ffff:ffff:ffff:ffff:ffff:ffff]:65535".parse().expect("an address");
     announcement.incarnation.word = u32::MAX;
@@ -137,7 +142,13 @@ fn messages() -> Vec<Message> {
         let (to, rumours) = if nth == 0 { (None, rumours.clone()) } else { (Some(NodeId(2)), Vec::new()) };
         Message { from: NodeId(1), address, to, body, rumours }
     };
-    bodies.into_iter().enumerate().map(message).collect()
+    let mut messages: Vec<_> = bodies.into_iter().enumerate().map(message).collect();
+    for roles in Roles::NAMED.map(|(_, role)| role).into_iter().chain([Roles::VOLATILE]) {
+        let (health, duties) = (Health::Impaired, Duties::new(roles, true));
+        let rumours = vec![Rumour::Alive(Announcement { health, duties, ..world::announcement(1, 2, 3) })];
+        messages.push(Message { from, address, to: None, body: Body::Gossip, rumours });
+    }
+    messages
 }
 
 #[test]
@@ -145,12 +156,6 @@ fn messages_are_as_recorded() {
     let frames: Vec<Vec<u8>> = messages().iter().map(|message| wire::encode(message).into_vec()).collect();
     crate::recorded::check("membership", &frames, |bytes| {
         let message = wire::decode(bytes).ok()?;
-        // The recording uses the names of version 0.1. Names are not sent on the wire.
-        let meaning = alloc::format!("{message:?}")
-            .replace("CommandReply {", "Obeyed {")
-            .replace("Command {", "Order {")
-            .replace("command:", "order:")
-            .replace("ReportLoad", "Tell");
-        Some((meaning, wire::encode(&message).into_vec()))
+        Some((alloc::format!("{message:?}"), wire::encode(&message).into_vec()))
     });
 }

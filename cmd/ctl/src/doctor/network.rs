@@ -2,6 +2,7 @@
 
 use super::{Report, Verdict};
 use bifro_core::config::{ClusterConfig, NodeConfig};
+use bifro_net::links::socket_buffer_warning;
 use bifro_net::ring::listener_tcp;
 use bifro_node::node::{bind_remedy, look_up};
 use bifro_node::selfcheck::directory;
@@ -32,6 +33,7 @@ pub(super) fn examine(config: &NodeConfig, shards: u16) -> Report {
     drop(held);
     if let Some(cluster) = &config.cluster {
         report.push(("cluster ports", cluster_ports(cluster.bind, shards)));
+        report.push(("UDP buffers", socket_buffer_warning().map_or(Verdict::Ok("large enough".into()), Verdict::Warn)));
         report.extend(cluster.advertise.iter().map(|name| ("advertise", advertised(name, cluster.bind))));
         report.extend(cluster.seeds.iter().map(|name| ("seed", seed(name, cluster))));
     }

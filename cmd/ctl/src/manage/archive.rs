@@ -4,7 +4,7 @@
 //! show.
 
 use crate::error::CtlError;
-use bifro_api_types::backup::{BAN_RECORDS, KEY_RECORDS, RULE_RECORDS, USAGE_RECORDS, USER_RECORDS};
+use bifro_api_types::backup::{BAN_RECORDS, KEY_RECORDS, RULE_RECORDS, RestoredPage, USAGE_RECORDS, USER_RECORDS};
 use bifro_core::ids::hex;
 use ring::digest::{Context, SHA256};
 use serde::de::IgnoredAny;
@@ -12,7 +12,9 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 use serde_json::value::RawValue;
 use std::fmt;
-use std::io::{self, BufRead, Read, Write};
+use std::fs::File;
+use std::io::{self, BufRead, BufReader, Read, Seek, SeekFrom, Write};
+use std::path::Path;
 
 /// The format that this release reads and writes. The entries have their own number.
 const FORMAT: u32 = 1;
@@ -169,16 +171,26 @@ impl<W: Write> Writer<W> {
     }
 }
 
-/// Checks a backup, and passes each page to `take`, with what has come before it.
+/// Reads a page again that [`read`] has checked.
+pub(super) fn page_at(file: &Path, offset: u64) -> io::Result<RestoredPage> {
+    let (mut from, mut line) = (BufReader::new(File::open(file)?), String::new());
+    from.seek(SeekFrom::Start(offset))?;
+    from.take(LINE_BYTES_MAX).read_line(&mut line)?;
+    Ok(serde_json::from_str(serde_json::from_str::<Line<'_>>(&line)?.data.get())?)
+}
+
+/// Checks a backup, and passes each page to `take`, with the offset of its line and what has come before it.
 pub(super) fn read(
     name: &str,
     mut from: impl BufRead,
-    mut take: impl FnMut(&str, &Contents) -> Result<(), CtlError>,
+    mut take: impl FnMut(&str, u64, &Contents) -> Result<(), CtlError>,
 ) -> Result<Contents, CtlError> {
     let (mut checksum, mut contents, mut bytes) = (String::new(), Contents::default(), Vec::new());
+    let mut offset = 0;
     for number in 1_u64.. {
         let refuse = |problem: &str| CtlError::Usage(format!("{name}:{number}: {problem}"));
         let damaged = || refuse("the backup is damaged here: use another copy");
+        offset += bytes.len() as u64;
         bytes.clear();
         from.by_ref()
             .take(LINE_BYTES_MAX)
@@ -207,7 +219,7 @@ pub(super) fn read(
             _ if checksum != sha256 => return Err(damaged()),
             Kind::BifroUringBackup => {}
             Kind::Page => {
-                take(data.get(), &contents)?;
+                take(data.get(), offset, &contents)?;
                 contents
                     .count(data.get())
                     .map_err(|error| refuse(&format!("a newer release has written this ({error})")))?;
@@ -236,7 +248,7 @@ mod tests {
         }
         writer.end(&contents).expect("memory");
         let file = String::from_utf8(file).expect("text");
-        let verify = |text: &str| read("f", text.as_bytes(), |_, _| Ok(())).map_err(|error| error.to_string());
+        let verify = |text: &str| read("f", text.as_bytes(), |_, _, _| Ok(())).map_err(|error| error.to_string());
         assert_eq!(verify(&file.replace('\n', "\r\n")), Ok(contents));
         let lines: Vec<&str> = file.split_inclusive('\n').collect();
         for (text, expected) in [

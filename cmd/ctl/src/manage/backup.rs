@@ -1,17 +1,18 @@
 //! `bifroctl backup`, `restore` and `verify`.
 
 use super::archive::{self, Contents, Writer};
+use super::blobs::{BlobIndex, SavedBlobs};
 use super::pages::split;
 use super::{Done, Shell, persist};
 use crate::Console;
 use crate::endpoint::Endpoint;
 use crate::error::CtlError;
 use crate::progress::Progress;
-use bifro_api_types::backup::{BAN_RECORDS, BackupEntry, BackupQuery, RULE_RECORDS, RestoredPage, route};
+use bifro_api_types::backup::{BAN_RECORDS, BLOBS_FORMAT, BackupEntry, BackupQuery, RULE_RECORDS, RestoredPage, route};
 use bifro_api_types::keys::route::Whoami;
 use bifro_api_types::queues::QueuesQuery;
 use bifro_api_types::queues::route::ListQueues;
-use bifro_api_types::request::{Body, Nothing, Paged, Paging, Query};
+use bifro_api_types::request::{Nothing, Paged, Paging, Query};
 use bifro_api_types::tenants::TenantQuery;
 use bifro_api_types::tenants::route::{Overview, ShowTenant};
 use clap::Args;
@@ -107,17 +108,29 @@ fn copy(
     contents.began_at = humantime::format_rfc3339_seconds(SystemTime::now()).to_string();
     contents.tenant = tenant.map(str::to_owned);
     let (mut writer, mut cursor) = (Writer::begin(to, &contents).map_err(unwritable)?, None);
+    let (mut blobs, mut saved) = (Some(true), SavedBlobs::default());
     loop {
-        let query = Query(BackupQuery { cursor, tenant: contents.tenant.clone() });
-        let answer = persist(progress, || endpoint.send(route::ReadBackup, &query))?;
+        let query = Query(BackupQuery { cursor: cursor.clone(), tenant: contents.tenant.clone(), blobs });
+        let answer = match persist(progress, || endpoint.send(route::ReadBackup, &query)) {
+            // Release 0.4 does not know this parameter.
+            Err(CtlError::Problem { status: 400, .. }) if blobs.take().is_some() => continue,
+            answer => answer?,
+        };
         let unreadable = |error| {
             endpoint.fault(format!("its backup is not understood ({error}): is this bifroctl older than the node?"))
         };
         let Page { format, entries, next_cursor } = serde_json::from_str(&answer).map_err(unreadable)?;
-        if entries.get() != "[]" {
-            let page = format!("{{\"format\":{format},\"entries\":{entries}}}");
-            contents.count(&page).map_err(unreadable)?;
-            writer.page(&page).map_err(unwritable)?;
+        let mut write = |page: &str| {
+            contents.count(page).map_err(unreadable)?;
+            writer.page(page).map_err(unwritable)
+        };
+        if format == BLOBS_FORMAT {
+            let mut page = RestoredPage { format, entries: serde_json::from_str(entries.get()).map_err(unreadable)? };
+            while !page.entries.is_empty() {
+                write(&json!(saved.take(endpoint, progress, &mut page)?).to_string())?;
+            }
+        } else if entries.get() != "[]" {
+            write(&format!("{{\"format\":{format},\"entries\":{entries}}}"))?;
         }
         progress.update(|| format!("so far: {contents}"));
         cursor = next_cursor;
@@ -127,7 +140,7 @@ fn copy(
     }
 }
 
-fn read(file: &Path, take: impl FnMut(&str, &Contents) -> Done) -> Result<Contents, CtlError> {
+fn read(file: &Path, take: impl FnMut(&str, u64, &Contents) -> Done) -> Result<Contents, CtlError> {
     let opened = File::open(file).map_err(CtlError::file(file, "read it"))?;
     archive::read(&file.display().to_string(), BufReader::new(opened), take)
 }
@@ -153,7 +166,7 @@ impl RestoreArgs {
                 self.file.display()
             )));
         }
-        let whole = read(&self.file, |_, _| Ok(()))?;
+        let whole = read(&self.file, |_, _, _| Ok(()))?;
         if needs_one_tenant && whole.tenant.is_none() {
             let file = self.file.display();
             return Err(CtlError::Usage(format!(
@@ -188,12 +201,14 @@ impl RestoreArgs {
     fn send(&self, endpoint: &Endpoint, progress: &mut Progress<'_>, is_due: impl Fn(&BackupEntry) -> bool) -> Done {
         let unreadable =
             |error| CtlError::Usage(format!("a page of the backup is not understood ({error}): use a newer bifroctl"));
-        let sent = read(&self.file, |page, before| {
+        let mut blobs = BlobIndex::new(&self.file);
+        let sent = read(&self.file, |page, offset, before| {
             let mut page: RestoredPage = serde_json::from_str(page).map_err(unreadable)?;
             page.entries.retain(&is_due);
-            for part in split(page).into_iter().map(Body) {
+            blobs.add(offset, &page);
+            for part in split(page) {
                 progress.update(|| format!("so far: {before}"));
-                persist(progress, || endpoint.send(route::Restore, &part))?;
+                blobs.restore(endpoint, progress, part)?;
             }
             Ok(())
         });
@@ -252,7 +267,7 @@ pub(crate) struct VerifyArgs {
 
 impl VerifyArgs {
     pub(super) fn run(&self, console: &mut Console<'_>) -> Done {
-        let contents = read(&self.file, |_, _| Ok(()))?;
+        let contents = read(&self.file, |_, _, _| Ok(()))?;
         let text = if self.json {
             json!(contents).to_string()
         } else {

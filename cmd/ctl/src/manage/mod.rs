@@ -3,6 +3,7 @@
 mod archive;
 mod backup;
 mod bans;
+mod blobs;
 mod clients;
 mod connectors;
 mod keys;

@@ -4,7 +4,7 @@ use bifro_api_types::backup::{BackupEntry, KEY_RECORDS, RestoredPage};
 use serde::Serialize;
 
 /// Bytes of the entries in one request. By default, nginx refuses a body above 1 MiB.
-const PART_BYTES_MAX: usize = 1_000_000;
+pub(super) const PART_BYTES_MAX: usize = 1_000_000;
 
 /// Groups items in their order. An item that is too large by itself is alone in its group.
 pub(super) fn grouped<T: Serialize>(items: impl IntoIterator<Item = T>) -> Vec<Vec<T>> {

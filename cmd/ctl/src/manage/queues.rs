@@ -114,7 +114,7 @@ enum QueueCommand {
 
 #[derive(Debug, Args)]
 struct Keys {
-    /// The queue. Workers subscribe to $queue/NAME.
+    /// The queue. Workers subscribe to $share/$queue:NAME/#.
     name: String,
     /// A topic filter whose messages it gets; may be repeated. Replaces all filters that it has.
     #[arg(long)]

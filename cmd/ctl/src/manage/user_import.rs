@@ -6,7 +6,10 @@ use super::pages::grouped;
 use super::{Done, Shell};
 use crate::error::CtlError;
 use crate::progress::Progress;
-use bifro_api_types::request::Body;
+use bifro_api_types::request::{Body, LIMIT_MAX, Paged, Paging};
+use bifro_api_types::rules::RuleScope;
+use bifro_api_types::rules::route::ListRules;
+use bifro_api_types::tenants::TenantQuery;
 use bifro_api_types::users::{IMPORT_USERS_MAX, UserImport, UserRow, UsersImported, route};
 use bifro_node::accounts::hashing;
 use bifro_node::accounts::sheet::{self, SUPERUSER_ROLE};
@@ -46,6 +49,42 @@ pub(crate) struct ImportArgs {
     dry_run: bool,
 }
 
+/// Prints a command only if it changes nothing for other users, and replaces no rules.
+fn advise_on_superusers(shell: &mut Shell<'_, '_>, tenant: Option<String>) -> Done {
+    let (query, mut paging, mut closed) =
+        (TenantQuery { tenant }, Paging { limit: Some(LIMIT_MAX), cursor: None }, None);
+    loop {
+        let page = shell.call(ListRules, Paged(query.clone(), paging.clone()))?;
+        for list in page.items.into_iter().filter(|list| matches!(list.scope, RuleScope::Role | RuleScope::Tenant)) {
+            if list.name.as_deref() == Some(SUPERUSER_ROLE) {
+                return Ok(());
+            }
+            closed = Some(list.tenant);
+        }
+        let Some(cursor) = page.next_cursor else { break };
+        paging.cursor = Some(cursor);
+    }
+    let advice = match closed {
+        Some(tenant) => format!(
+            "run `bifroctl rules set --url={} --tenant={} --role {SUPERUSER_ROLE} 'allow subscribe $queue/#' \
+             'allow all dollar #'`",
+            quoted(shell.endpoint.server()),
+            quoted(&tenant)
+        ),
+        None => "set the rules of the other users first, as docs/from-emqx.md shows. Once a role has rules, they are \
+                 denied what no rule allows"
+            .to_owned(),
+    };
+    let whose = query.tenant.map(|tenant| format!(" of {tenant:?}")).unwrap_or_default();
+    shell.note(&format!("superusers{whose} get the role {SUPERUSER_ROLE}, which has no rules yet: {advice}"));
+    Ok(())
+}
+
+/// As one word of a shell.
+fn quoted(word: &str) -> String {
+    format!("'{}'", word.replace('\'', r"'\''"))
+}
+
 impl ImportArgs {
     pub(super) fn run(&self, shell: &mut Shell<'_, '_>, tenant: Option<&str>) -> Done {
         let file = self.file.display();
@@ -63,10 +102,8 @@ impl ImportArgs {
             need_secrets.extend(checked.secrets.into_iter().map(|new| new.user));
         }
         sheet.notice().iter().for_each(|notice| shell.note(notice));
-        if sheet.users.values().flatten().any(|row| row.is_superuser == Some(true)) {
-            shell.note(&format!(
-                "superusers get a role: run `bifroctl rules set --role {SUPERUSER_ROLE} 'allow all dollar #'`"
-            ));
+        for (tenant, _) in sheet.users.iter().filter(|(_, rows)| rows.iter().any(|it| it.is_superuser == Some(true))) {
+            advise_on_superusers(shell, tenant.clone())?;
         }
         let summary = json!({ "added": added, "changed": changed, "dry_run": self.dry_run });
         if self.dry_run {

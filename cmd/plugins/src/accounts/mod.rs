@@ -25,14 +25,17 @@ pub use entry::{AccountEntry, Key};
 use crate::auth::LoadError;
 use crate::auth::users::{StoredUser, UserSource};
 use crate::journal::{Draft, Journal, Journaled};
-use arc_swap::ArcSwap;
+use arc_swap::{ArcSwap, ArcSwapOption};
 use bifro_api_types::Timestamp;
+use bifro_core::pause::Reading;
+use bifro_core::time::Instant;
+use bifro_net::clock::Clock;
 use futures_util::future::BoxFuture;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
-use std::time::{Duration, Instant};
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::time::Duration;
 use tokio::sync::watch;
 
 /// The name of the journal in the data directory.
@@ -46,9 +49,10 @@ pub struct Accounts {
     /// None on a node without a disk.
     journal: Option<Journal>,
     writer: Arc<tokio::sync::Mutex<()>>,
-    opened_at: Instant,
-    /// Until this many milliseconds after `opened_at`, the node cannot have missed a change.
-    current_for_ms: AtomicU64,
+    clock: Clock,
+    /// Until this time, the node cannot have missed a change, unless the clock has stood still since the reading.
+    /// None on a standalone node.
+    current: ArcSwapOption<(Instant, Reading)>,
     /// Signals that the node has all changes that it can get.
     caught_up: watch::Sender<()>,
     is_in_use: AtomicBool,
@@ -63,8 +67,8 @@ impl Accounts {
             book: ArcSwap::from_pointee(book),
             journal,
             writer: Arc::default(),
-            opened_at: Instant::now(),
-            current_for_ms: AtomicU64::new(u64::MAX),
+            clock: Clock::start(),
+            current: ArcSwapOption::empty(),
             caught_up: watch::Sender::new(()),
             is_in_use: AtomicBool::new(false),
         })
@@ -85,18 +89,21 @@ impl Accounts {
 
     /// The node has all changes that it can get. Logins go on without a question for `period`.
     pub fn confirm(&self, period: Duration) {
-        self.current_for_ms.store((self.opened_at.elapsed() + period).as_millis() as u64, Relaxed);
+        let reading = self.clock.read();
+        self.current.store(Some(Arc::new((reading.now + period, reading))));
         self.caught_up.send_replace(());
     }
 
     /// Whether the node has the changes that are older than `age`, as far as it can get them.
     pub fn is_current(&self, age: Duration) -> bool {
-        (self.opened_at.elapsed().saturating_sub(age).as_millis() as u64) < self.current_for_ms.load(Relaxed)
+        let Some((until, confirmed)) = self.current.load().as_deref().copied() else { return true };
+        let reading = self.clock.read();
+        reading.now - age < until && reading.hidden_since(confirmed).is_none()
     }
 
     /// The node may have missed changes. Logins and wills wait for the next [`Self::confirm`].
     pub fn doubt(&self) {
-        self.current_for_ms.store(0, Relaxed);
+        self.current.store(Some(Arc::default()));
     }
 
     /// Puts entries in force and saves them. Returns what follows from the new ones, and whether they are on a disk.

@@ -23,7 +23,7 @@ use crate::auth::{notes, source};
 use bifro_core::client::ClientInfo;
 use bifro_core::plugin::{Action, Effect, Rule};
 use bifro_mqtt::topic::check_filter;
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashSet};
 use std::net::IpAddr;
 use std::path::Path;
 
@@ -33,6 +33,9 @@ const RULES_MAX: usize = 100_000;
 
 /// Maximum number of warnings about one file.
 const WARNINGS_MAX: usize = 20;
+
+const OPENS_QUEUES: &str = "this rule lets clients take the jobs of every queue, even on topics that are denied to them: \
+                            put `deny subscribe $queue/#` before it, or `allow subscribe $queue/#` if you want that";
 
 /// One rule of the file.
 #[derive(Debug, PartialEq, Eq)]
@@ -50,7 +53,7 @@ pub(super) struct FileRule {
 }
 
 /// Addresses with a common prefix.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct Network {
     address: IpAddr,
     prefix: u32,
@@ -79,8 +82,8 @@ impl RuleFile {
         for (number, line) in source::read_lines(path, FILE_BYTES_MAX)? {
             file.add(number, &line).map_err(|problem| LoadError::line(path, number, problem))?;
         }
-        for (line, why) in file.doubts() {
-            tracing::warn!("{}:{line}: this rule may never apply: {why}", path.display());
+        for (line, why) in file.warnings() {
+            tracing::warn!("{}:{line}: {why}", path.display());
         }
         Ok(file)
     }
@@ -96,8 +99,19 @@ impl RuleFile {
     }
 
     /// The first rules that are probably mistaken: their lines, and why.
-    pub(super) fn doubts(&self) -> impl Iterator<Item = (usize, &'static str)> {
-        self.rules.iter().filter_map(|one| Some((one.line, doubt(one.names(), &one.rule.pattern)?))).take(WARNINGS_MAX)
+    pub(super) fn warnings<'a>(&'a self) -> impl Iterator<Item = (usize, String)> {
+        let mut settled = HashSet::new();
+        let warning = move |one: &'a FileRule| {
+            let (whom, everybody) = ((one.names(), one.peer), ([None; 3], None));
+            if one.is_for_workers() && matches!(&*one.rule.pattern, "$queue/#" | "$queue/+") {
+                settled.insert(whom);
+            }
+            if one.opens_queues() && !settled.contains(&whom) && !settled.contains(&everybody) {
+                return Some((one.line, OPENS_QUEUES.to_owned()));
+            }
+            Some((one.line, format!("this rule may never apply: {}", doubt(one.names(), &one.rule.pattern)?)))
+        };
+        self.rules.iter().filter_map(warning).take(WARNINGS_MAX)
     }
 
     /// The first rules that are for a tenant which `is_known` rejects: their lines, and the tenant.
@@ -164,6 +178,19 @@ impl FileRule {
     /// Whether it allows something to a user name in whichever tenant.
     pub(super) fn trusts_name(&self) -> bool {
         self.rule.effect == Effect::Allow && self.tenant.is_none() && self.user.is_some()
+    }
+
+    fn is_for_workers(&self) -> bool {
+        self.rule.action != Some(Action::Publish)
+            && self.matching != Matching::Exact
+            && self.group.as_deref().is_none_or(str::is_empty)
+    }
+
+    /// Whether it allows all queues without naming them.
+    fn opens_queues(&self) -> bool {
+        (self.rule.effect, self.matching) == (Effect::Allow, Matching::Dollar)
+            && self.is_for_workers()
+            && matches!(&*self.rule.pattern, "#" | "+/#" | "+/+" | "+/+/#")
     }
 
     pub(super) fn terms(&self) -> Terms<'_> {

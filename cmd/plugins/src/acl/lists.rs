@@ -34,9 +34,9 @@ impl RuleList {
 
     /// Names the rules that are valid, but probably mistaken.
     pub fn warnings(&self, tenant: &str) -> Vec<String> {
-        let others = self.rules.strangers(|named| named == tenant).map(|(line, _)| (line, "it is for another tenant"));
-        let doubts = self.rules.doubts().chain(others);
-        doubts.map(|(line, why)| format!("line {line}: this rule may never apply: {why}")).collect()
+        let why = "this rule may never apply: it is for another tenant";
+        let others = self.rules.strangers(|named| named == tenant).map(|(line, _)| (line, why.to_owned()));
+        self.rules.warnings().chain(others).map(|(line, why)| format!("line {line}: {why}")).collect()
     }
 
     /// Whether 0.3 would misread it.

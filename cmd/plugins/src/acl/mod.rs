@@ -34,7 +34,7 @@ use bifro_core::client::{ClientInfo, Transport};
 use bifro_core::message::QoS;
 use bifro_core::plugin::{Action, Attributes, Authorizer, Effect, Manner, Rule, Verdict};
 use bifro_core::tenant::DEFAULT_TENANT;
-use bifro_mqtt::topic::ParsedFilter;
+use bifro_mqtt::topic::{ParsedFilter, checked_form};
 use serde::{Deserialize, Serialize};
 use std::cell::Cell;
 use std::collections::BTreeSet;
@@ -65,6 +65,8 @@ pub struct AclAuthorizer {
     file: Option<RuleFile>,
     path: PathBuf,
     lists: Option<Arc<dyn RuleSource>>,
+    /// See [`Self::within`].
+    bound: Option<Arc<Self>>,
 }
 
 /// What the broker's rules say without a login.
@@ -84,7 +86,7 @@ impl AclAuthorizer {
     /// [`LoadError`], with file and line; the caller keeps the authorizer it has, or does not start.
     pub fn load(config: &AclConfig) -> Result<Self, LoadError> {
         let path = config.file.clone().unwrap_or_default();
-        Ok(Self { file: config.file.as_deref().map(RuleFile::load).transpose()?, path, lists: None })
+        Ok(Self { file: config.file.as_deref().map(RuleFile::load).transpose()?, path, ..Self::default() })
     }
 
     /// Adds the rules that the management API keeps.
@@ -92,8 +94,14 @@ impl AclAuthorizer {
         Self { lists: Some(lists), ..self }
     }
 
+    /// Allows only what the rules of the last whole load allow too. `current` are the rules in force.
+    pub fn within(self, current: Arc<Self>) -> Self {
+        Self { bound: Some(current.bound.clone().unwrap_or(current)), ..self }
+    }
+
     /// Which rule decides on a topic or a full filter, for operators. Takes as long as [`Authorizer::check`].
     pub fn explain(&self, client: &ClientInfo, action: Action, topic: &str) -> Option<String> {
+        let topic = &if action == Action::Subscribe { checked_form(topic) } else { topic.into() };
         let (lists, path) = (self.lists_of(client), self.path.display());
         Some(match self.decide(&lists, &mut Check::of_operator(client, action, topic)).1 {
             Decider::Own(rule) => {
@@ -101,6 +109,7 @@ impl AclAuthorizer {
             }
             Decider::List(list, place) => list.describe(place),
             Decider::Reserved => "only the broker publishes on this topic".to_owned(),
+            Decider::Bound => "the earlier rules, because the last reload was refused".to_owned(),
             Decider::File(line) => format!("{path}:{line}"),
             Decider::None if lists.is_closed => "no rule of the user, its roles or the tenant allows it".to_owned(),
             Decider::None if self.file.is_some() => format!("{path}: no rule allows it"),
@@ -113,6 +122,7 @@ impl AclAuthorizer {
 
     /// Checks a topic or a full filter for a client that has not logged in.
     pub fn predict(&self, client: &ClientInfo, action: Action, topic: &str) -> Prediction {
+        let topic = &if action == Action::Subscribe { checked_form(topic) } else { topic.into() };
         let lists = self.lists_of(client);
         let mut check = Check { needs_attributes: Some(Cell::new(false)), ..Check::of_operator(client, action, topic) };
         let (verdict, decider) = self.decide(&lists, &mut check);
@@ -151,6 +161,12 @@ impl AclAuthorizer {
     }
 
     fn decide<'a>(&self, lists: &'a ClientRules, check: &mut Check<'a>) -> (Verdict, Decider<'a>) {
+        let bound = self.bound.as_ref().map(|bound| bound.decide_alone(lists, &mut check.clone()).0);
+        let own = self.decide_alone(lists, check);
+        bound.filter(|bound| *bound > own.0).map_or(own, |bound| (bound, Decider::Bound))
+    }
+
+    fn decide_alone<'a>(&self, lists: &'a ClientRules, check: &mut Check<'a>) -> (Verdict, Decider<'a>) {
         if check.action == Action::Publish && reserved::is_reserved(check.topic) {
             return (Verdict::Denied, Decider::Reserved);
         }
@@ -207,10 +223,11 @@ impl Authorizer for AclAuthorizer {
             return;
         }
         let lists = self.lists_of(client);
-        let files = lists.platform.iter().chain(&lists.own).map(|list| &list.rules).chain(&self.file);
+        let loaded = self.file.iter().chain(self.bound.iter().flat_map(|bound| &bound.file));
+        let files = lists.platform.iter().chain(&lists.own).map(|list| &list.rules).chain(loaded.clone());
         let mut names = BTreeSet::from_iter(files.flat_map(|file| &file.attributes).map(|name| &**name));
         names.extend(notes::permissions(&client.rules).flat_map(|(rule, _)| notes::attributes(rule)));
-        names.extend(self.file.as_ref().map(|_| notes::TENANTS_ISSUER));
+        names.extend(loaded.map(|_| notes::TENANTS_ISSUER));
         let note = |name| Some(notes::note(name, &attributes.iter().find_map(|source| source.value(name))?));
         let notes = Vec::from_iter(names.into_iter().filter_map(note));
         client.rules = std::mem::take(&mut client.rules).into_iter().chain(notes).collect();
@@ -237,10 +254,12 @@ enum Decider<'a> {
     /// Its line.
     File(usize),
     Reserved,
+    Bound,
     None,
 }
 
 /// The state of one permission check.
+#[derive(Clone)]
 struct Check<'a> {
     client: &'a ClientInfo,
     action: Action,

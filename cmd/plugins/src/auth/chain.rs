@@ -11,6 +11,7 @@
 
 use super::client_id::ClientIdRule;
 use super::config::ProviderKind;
+use super::database::Database;
 use super::pool::{HashPool, Slot};
 use super::tenants::ListenerTenants;
 use super::users::UserSource;
@@ -197,7 +198,7 @@ impl Call {
 }
 
 /// The providers of one listener, in the order in which they are asked.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Chain {
     /// The providers.
     pub(super) providers: Vec<Arc<dyn Provider>>,
@@ -207,6 +208,8 @@ pub(super) struct Chain {
     pub(super) tenants: ListenerTenants,
     /// The kind of each provider.
     pub(super) kinds: Vec<ProviderKind>,
+    /// Adds its rules to the grants of the other providers.
+    pub(super) rules: Option<Arc<Database>>,
 }
 
 /// Where slow work goes.
@@ -224,6 +227,8 @@ pub(super) struct Run {
     next: usize,
     /// How the last provider goes on.
     sequel: Option<Box<Attempt>>,
+    /// A provider has admitted the client, and the next answer is that of [`Chain::rules`].
+    awaits_rules: bool,
     call: Arc<Call>,
     guard: ReplyGuard,
     engines: Engines,
@@ -270,6 +275,7 @@ impl Run {
             chain,
             next: 0,
             sequel: None,
+            awaits_rules: false,
             call,
             guard: ReplyGuard { req, reply: Some(reply) },
             engines,
@@ -360,9 +366,16 @@ impl Run {
                 Refusal::NotAuthorized
             }
             Answer::Granted(mut grant) => {
+                self.note_step(ProviderVerdict::Accepted, "");
+                if let Some(database) =
+                    self.chain.rules.as_ref().filter(|_| self.answering() != Some(ProviderKind::Database))
+                {
+                    self.sequel = Some(Box::new(database.clone().add_rules(self.call.clone(), grant)));
+                    self.awaits_rules = true;
+                    return None;
+                }
                 super::notes::add_certificate(&self.call, &mut grant);
                 grant.credentials.certificate = reliance(&self.call.request);
-                self.note_step(ProviderVerdict::Accepted, "");
                 return Some(AuthOutcome::Granted(grant));
             }
             Answer::Continue { data, state } => return Some(AuthOutcome::Continue { data: Some(data), state }),
@@ -384,9 +397,15 @@ impl Run {
         Some(AuthOutcome::Refused(refusal, std::mem::take(&mut self.reasons).into()))
     }
 
+    /// The provider that was asked last.
+    fn answering(&self) -> Option<ProviderKind> {
+        if self.awaits_rules { Some(ProviderKind::Database) } else { self.chain.kinds.get(self.next - 1).copied() }
+    }
+
     /// Keeps a grant within the tenant that the listener has chosen.
     fn confine(&self, mut answer: Answer) -> Answer {
         if let (Answer::Granted(grant), Some(&kind)) = (&mut answer, self.chain.kinds.get(self.next - 1))
+            && !self.awaits_rules
             && let Err(why) = self.chain.tenants.confine(kind, &self.call.request, grant)
         {
             self.call.explain(why);
@@ -407,13 +426,13 @@ impl Run {
         let explanation = self.call.take_explanation();
         self.note_step(verdict, &explanation);
         let explanation = if explanation.is_empty() { otherwise } else { &explanation };
-        if let Some(kind) = self.chain.kinds.get(self.next - 1).filter(|_| !explanation.is_empty()) {
+        if let Some(kind) = self.answering().filter(|_| !explanation.is_empty()) {
             self.note(&format!("auth.{kind}: {explanation}"));
         }
     }
 
     fn note_step(&self, verdict: ProviderVerdict, detail: &str) {
-        if let (Some(steps), Some(kind)) = (&self.call.trial, self.chain.kinds.get(self.next - 1)) {
+        if let (Some(steps), Some(kind)) = (&self.call.trial, self.answering()) {
             crate::lock(steps).push(LoginStep { provider: kind.to_string(), verdict, detail: detail.to_owned() });
         }
     }

@@ -1,7 +1,7 @@
 //! Permissions that come with credentials, as tokens and the HTTP service write them.
 
+use super::notes;
 use super::terms::{Matching, Terms};
-use super::{notes, older};
 use bifro_core::limits::TOPIC_LEVELS_HARD_MAX;
 use bifro_core::plugin::{Action, Effect, Rule};
 use bifro_mqtt::topic::{TopicLimits, check_filter};
@@ -47,7 +47,6 @@ fn push(rules: &mut Vec<Rule>, rule: Rule, terms: Terms<'_>) -> Result<(), &'sta
     if check_filter(&rule.pattern, &PATTERN_LIMITS).is_err() {
         return Err("a permission's topic is not a valid topic filter");
     }
-    older::guard(rules, &rule, terms);
     rules.extend(notes::of_terms(terms));
     rules.push(rule);
     Ok(())

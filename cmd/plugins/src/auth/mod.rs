@@ -22,10 +22,10 @@ pub mod intersection;
 mod jwt;
 pub mod name;
 pub mod notes;
-mod older;
 pub mod password;
 mod permissions;
 mod pool;
+mod providers;
 pub mod scram;
 pub mod source;
 mod tenants;
@@ -47,17 +47,13 @@ pub use self::error::LoadError;
 pub use self::users::generate_secret;
 pub use chain::NO_PROVIDER;
 
-use self::chain::{Call, Chain, Engines, Provider, Run, Tenancy};
+use self::chain::{Call, Chain, Engines, Run, Tenancy};
 use self::database::Database;
 use self::http_client::CallError;
-use self::jwt::Issuers;
-use self::password::PasswordFile;
 use self::pool::HashPool;
-use self::scram::Scram;
-use self::tenants::ListenerTenants;
-use self::users::{UserSource, Users};
+use self::providers::Providers;
+use self::users::UserSource;
 use self::weak::WeakLogins;
-use self::webhook::Webhook;
 use bifro_api_types::users::LoginStep;
 use bifro_core::client::ClientInfo;
 use bifro_core::config::ListenerConfig;
@@ -67,7 +63,7 @@ use bifro_core::plugin::{AuthOutcome, AuthRequest, Authenticator, Refusal};
 use bifro_core::tenant::DEFAULT_TENANT;
 use bifro_core::time::{Calendar, Instant};
 use bifro_net::broker::{RevokedUsers, TenantRegistry};
-use std::collections::{BTreeSet, HashMap, HashSet};
+use std::collections::{BTreeSet, HashMap};
 use std::fmt;
 use std::sync::{Arc, OnceLock, PoisonError, RwLock, Weak};
 
@@ -86,21 +82,6 @@ struct Shared {
     current: RwLock<Arc<Providers>>,
     engines: Engines,
     tenancy: OnceLock<Arc<Tenancy>>,
-}
-
-/// One load of the configuration.
-#[derive(Debug)]
-struct Providers {
-    chains: Vec<Arc<Chain>>,
-    password: Option<Arc<PasswordFile>>,
-    /// It has no configuration, so a reload keeps it with its cache.
-    users: Arc<Users>,
-    scram: Option<Arc<Scram>>,
-    jwt: Option<Arc<Issuers>>,
-    http: Option<Arc<Webhook>>,
-    database: Option<Arc<Database>>,
-    /// Those that the configuration or a file of users names.
-    tenants: HashSet<Box<str>>,
 }
 
 /// How busy authentication is, for metrics.
@@ -165,10 +146,13 @@ impl AuthPlane {
         config.check()?;
         let before = self.shared.providers();
         let providers = Providers::load(config, methods, listeners, &self.shared.engines, Some(&before))?;
-        let revoked = before.revoked_by(&providers);
-        *self.shared.current.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(providers);
-        self.shared.report_use_of_users();
-        Ok(revoked)
+        Ok(self.shared.replace(providers))
+    }
+
+    /// As [`Self::reload`], when some file is invalid. A provider that cannot be loaded stays as it is. No user, issuer
+    /// or provider is added, because the invalid file may have its rules.
+    pub fn revoke(&self, config: &AuthConfig, methods: &[Vec<ProviderKind>]) -> RevokedUsers {
+        self.shared.replace(self.shared.providers().narrowed(config, methods, &self.shared.engines))
     }
 
     /// The authenticator of one shard. `reply` is called from other threads, once for each step that was not answered
@@ -196,6 +180,11 @@ impl AuthPlane {
         let kinds = providers.chains.iter().flat_map(|chain| &chain.kinds);
         let outside = kinds.filter(|kind| !matches!(kind, ProviderKind::Users | ProviderKind::Anonymous));
         outside.map(ToString::to_string).collect()
+    }
+
+    /// Whether the database adds rules to the logins of other providers.
+    pub fn has_rules_for_all_logins(&self) -> bool {
+        self.shared.providers().chains.iter().any(|chain| chain.rules.is_some())
     }
 
     /// Whether the password file or the SCRAM file has this user.
@@ -278,6 +267,13 @@ impl Shared {
         Ok((chain, Call::new(request, now).dated_by(calendar).within(self.tenancy.get().cloned())))
     }
 
+    fn replace(&self, providers: Providers) -> RevokedUsers {
+        let revoked = self.providers().revoked_by(&providers);
+        *self.current.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(providers);
+        self.report_use_of_users();
+        revoked
+    }
+
     fn report_use_of_users(&self) {
         let is_in_use = self.providers().chains.iter().any(|chain| chain.kinds.contains(&ProviderKind::Users));
         self.tenancy.get().into_iter().for_each(|tenancy| tenancy.users.set_in_use(is_in_use));
@@ -286,80 +282,6 @@ impl Shared {
     fn providers(&self) -> Arc<Providers> {
         Arc::clone(&self.current.read().unwrap_or_else(PoisonError::into_inner))
     }
-}
-
-impl Providers {
-    fn load(
-        config: &AuthConfig,
-        methods: &[Vec<ProviderKind>],
-        listeners: &[ListenerConfig],
-        engines: &Engines,
-        before: Option<&Self>,
-    ) -> Result<Self, LoadError> {
-        let password =
-            optional(config.password_file.as_ref(), |config| PasswordFile::load(config, Arc::clone(&engines.pool)))?;
-        let users = match before {
-            Some(before) => before.users.clone(),
-            None => Arc::new(Users::new(Arc::clone(&engines.pool))?),
-        };
-        let scram = optional(config.scram.as_ref(), Scram::load)?;
-        let old_jwt = before.and_then(|before| before.jwt.as_deref());
-        let jwt = Issuers::load(&config.jwt_tables(), &engines.runtime, old_jwt)?.map(Arc::new);
-        let http = optional(config.http.as_ref(), Webhook::new)?;
-        let old_database = before.and_then(|before| before.database.as_deref());
-        let database =
-            optional(config.database.as_ref(), |config| Database::new(config, engines.pool.clone(), old_database))?;
-        let certificate = optional(config.certificate.as_ref(), certificate::Certificate::load)?;
-        let provider = |kind: ProviderKind, is_alone: bool| -> Option<Arc<dyn Provider>> {
-            match kind {
-                ProviderKind::Anonymous => Some(Arc::new(anonymous::Anonymous::new(&config.anonymous, is_alone))),
-                ProviderKind::PasswordFile => password.clone().map(|provider| provider as _),
-                ProviderKind::Users => Some(users.clone()),
-                ProviderKind::Scram => scram.clone().map(|provider| provider as _),
-                ProviderKind::Jwt => jwt.clone().map(|provider| provider as _),
-                ProviderKind::Database => database.clone().map(|provider| provider as _),
-                ProviderKind::Http => http.clone().map(|provider| provider as _),
-                ProviderKind::Certificate => certificate.clone().map(|provider| provider as _),
-            }
-        };
-        let mut chains = Vec::with_capacity(methods.len());
-        for (listener, kinds) in methods.iter().enumerate() {
-            let tenants = ListenerTenants::new(listener, listeners, methods);
-            let mut chain = Chain { client_id: config.client_id, tenants, ..Chain::default() };
-            for kind in kinds {
-                let missing = LoadError::NotConfigured { listener, provider: *kind };
-                chain.providers.push(provider(*kind, kinds.len() == 1).ok_or(missing)?);
-                chain.kinds.push(*kind);
-            }
-            chains.push(Arc::new(chain));
-        }
-        users.weak.set_enabled(config.replace_weak_hashes);
-        let of_listeners = listeners.iter().flat_map(|it| it.tenant.iter().chain(it.tenant_by_server_name.values()));
-        let mut tenants = HashSet::from_iter(config.tenants().chain(of_listeners).map(|name| name.as_str().into()));
-        let of_passwords = password.iter().flat_map(|file| file.revoked_by(None));
-        let of_files = of_passwords.chain(scram.iter().flat_map(|file| file.revoked_by(None)));
-        tenants.extend(of_files.filter_map(|(tenant, _)| tenant.as_deref().map(Box::from)));
-        Ok(Self { chains, password, users, scram, jwt, http, database, tenants })
-    }
-
-    /// Users whose credentials are missing or different in `newer`.
-    fn revoked_by(&self, newer: &Self) -> RevokedUsers {
-        let mut revoked = RevokedUsers::new();
-        let passwords = self.password.iter().flat_map(|file| file.revoked_by(newer.password.as_deref()));
-        let scram = self.scram.iter().flat_map(|file| file.revoked_by(newer.scram.as_deref()));
-        for (tenant, user) in passwords.chain(scram) {
-            let tenant = tenant.unwrap_or_else(|| DEFAULT_TENANT.into());
-            revoked.entry(tenant).or_default().insert(user);
-        }
-        revoked
-    }
-}
-
-fn optional<C, P>(
-    config: Option<&C>,
-    load: impl FnOnce(&C) -> Result<P, LoadError>,
-) -> Result<Option<Arc<P>>, LoadError> {
-    config.map(load).transpose().map(|provider| provider.map(Arc::new))
 }
 
 /// Minimum number of pending steps before finished ones are pruned.

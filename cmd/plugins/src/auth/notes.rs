@@ -2,12 +2,13 @@
 //!
 //! Rules are checked again long after a login, on any node: for wills, retained messages and offline sessions. So a
 //! note has the form of a rule, and is stored and sent with the rules. Its pattern is `\0NAME\0VALUE`. No topic
-//! contains U+0000, so a note matches nothing, also in 0.3, and nobody can write one as a permission.
+//! contains U+0000, so a note matches nothing, and nobody can write one as a permission.
 
 use super::certificate;
 use super::chain::Call;
 use super::terms::{Matching, Terms};
 use bifro_core::client::ClientInfo;
+use bifro_core::credentials::Proof;
 use bifro_core::plugin::{Action, Attributes, Effect, Grant, Rule};
 use std::sync::Arc;
 
@@ -15,14 +16,16 @@ use std::sync::Arc;
 const GROUP: &str = "group";
 const QOS: &str = "qos";
 const RETAIN: &str = "retain";
-/// The next rule is only for release 0.3.
-pub(super) const OLDER: &str = "older";
+/// The next rule does not count. Release 0.4 writes such rules for 0.3, also into stored sessions.
+const OLDER: &str = "older";
 /// What no rule allows is denied, even if the client has no rules.
 pub(crate) const CLOSED: &str = "closed";
 /// The token is from an issuer that may belong to a customer.
 pub(crate) const TENANTS_ISSUER: &str = "issuer";
 /// What the database was asked, and a digest of its answer.
 pub const DATABASE: &str = "database";
+/// The rules from here on are the database's, although the login is not. The value is its date, in milliseconds.
+pub(super) const ROWS: &str = "rows";
 /// The fingerprints of a session's login. Only backups have this note.
 pub const CREDENTIALS: &str = "credentials";
 /// How the placeholders for claims begin.
@@ -54,6 +57,19 @@ pub fn read<'a>(rule: &'a Rule, name: &str) -> Option<&'a str> {
 
 pub fn find<'a>(client: &'a ClientInfo, name: &str) -> Option<&'a str> {
     client.rules.iter().rev().find_map(|rule| read(rule, name))
+}
+
+/// When a client has got its rules from the database, in milliseconds.
+pub fn database_date(client: &ClientInfo) -> Option<u64> {
+    match client.credentials.proof {
+        Proof::Database(date) => Some(date.to_bits()),
+        _ => find(client, ROWS)?.parse().ok(),
+    }
+}
+
+/// Splits behind [`ROWS`]. Without that note, the first part is empty.
+pub(super) fn split_at_rows(rules: &[Rule]) -> (&[Rule], &[Rule]) {
+    rules.split_at(rules.iter().position(|rule| read(rule, ROWS).is_some()).map_or(0, |at| at + 1))
 }
 
 /// The notes that stand before a rule with these terms.

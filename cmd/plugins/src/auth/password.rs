@@ -83,6 +83,12 @@ impl PasswordFile {
         })
     }
 
+    /// Leaves out the users that `older` lacks.
+    pub(super) fn among(mut self, older: &Self) -> Self {
+        self.entries.retain(|login, _| older.has(login));
+        self
+    }
+
     /// Tenant and user of each line that a newer file lacks, or has with another hash.
     pub(super) fn revoked_by(&self, newer: Option<&Self>) -> Vec<(Option<TenantName>, Box<str>)> {
         let newer = |login: &str| newer.and_then(|file| file.entries.get(login));

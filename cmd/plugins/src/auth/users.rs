@@ -52,7 +52,7 @@ pub struct StoredUser {
     /// The hash before that, and until when it works.
     #[serde(rename = "o", skip_serializing_if = "Option::is_none")]
     pub old: Option<(String, Timestamp)>,
-    /// The same for the hashes before `old`. Release 0.3 ignores them.
+    /// The same for the hashes before `old`.
     #[serde(rename = "e", default, skip_serializing_if = "Vec::is_empty")]
     pub earlier: Vec<(String, Timestamp)>,
     #[serde(rename = "r", default, skip_serializing_if = "Vec::is_empty")]

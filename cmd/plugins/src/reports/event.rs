@@ -174,6 +174,7 @@ pub(super) fn of_packet(
                 topic,
                 properties,
                 payload,
+                blob: None,
                 sender: &[],
                 qos: publish.qos,
                 retain: publish.retain,

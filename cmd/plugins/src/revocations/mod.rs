@@ -7,6 +7,7 @@ mod retired;
 
 use crate::accounts::{Accounts, Key};
 use crate::acl::AclAuthorizer;
+use crate::auth::notes;
 use crate::auth::users::UserSource;
 use crate::directory::bans::BanIndex;
 use arc_swap::ArcSwapOption;
@@ -77,21 +78,20 @@ impl Revocations {
         }
         let entry_of = |key: Key<'_>| self.accounts.book().entry(&key.text()).cloned();
         let is_revoked = match client.credentials.proof {
-            Proof::None => false,
+            Proof::None | Proof::Database(_) => false,
             Proof::User(hash) => {
                 let is_deleted = || entry_of(Key::User { tenant, name }).is_some();
                 // A node that is behind may not have the newest password yet.
                 user.map_or_else(is_deleted, |user| !user.knows(hash)) && self.accounts.is_current(Duration::ZERO)
             }
             Proof::File(line) => self.passwords.has(line),
-            Proof::Database(date) => {
-                let logout = entry_of(Key::Logout { tenant, session: &session_name(client) });
-                let ends_will =
-                    logout.filter(|logout| logout.version() > date.to_bits()).and_then(|it| it.value::<bool>());
-                ends_will.is_some_and(|ends_will| ends_will || action == Action::Subscribe)
-            }
         };
-        is_revoked.then_some("the user was deleted or changed after this login")
+        let is_logged_out = notes::database_date(client).is_some_and(|date| {
+            let logout = entry_of(Key::Logout { tenant, session: &session_name(client) });
+            let ends_will = logout.filter(|logout| logout.version() > date).and_then(|it| it.value::<bool>());
+            ends_will.is_some_and(|ends_will| ends_will || action == Action::Subscribe)
+        });
+        (is_revoked || is_logged_out).then_some("the user was deleted or changed after this login")
     }
 }
 

@@ -94,7 +94,7 @@ async fn check_and_start(
 ) -> Result<(Load, BTreeMap<NodeId, Load>), Problem> {
     // A frozen node would obey the command whenever it wakes.
     let silent = || Problem::unavailable(format!("{id} does not answer, so its drain was not started: try again"));
-    if Intend::Add(request, Intent::Drain).send(api, id).await.is_err_and(|problem| !problem.older_release) {
+    if Intend::Add(request, Intent::Drain).send(api, id).await.is_err() {
         return Err(silent());
     }
     let leaving = Leaving::ask(api).await;
@@ -112,14 +112,6 @@ async fn check_and_start(
         }
     }
     let load = command(handle, id, AdminCommand::Drain(true)).await?;
-    // Nodes of 0.3 drain without intents. The last to ask sees both drains.
-    if !before.is_draining
-        && leaving.has_older_release()
-        && let Err(refusal) = refuse_last(&view, id, &handle.loads().await)
-    {
-        command(handle, id, AdminCommand::Drain(false)).await?;
-        return Err(refusal);
-    }
     Ok((load, loads))
 }
 

@@ -99,13 +99,9 @@ impl Leaving {
         Self(join_all(asked).await.into_iter().collect())
     }
 
-    /// Whether a node can be relied on. A node of 0.3 has no intents.
+    /// Whether a node can be relied on.
     pub(super) fn stays(&self, id: NodeId) -> bool {
-        matches!(self.0.get(&id), Some(Ok(None) | Err(Problem { older_release: true, .. })))
-    }
-
-    pub(super) fn has_older_release(&self) -> bool {
-        self.0.values().any(|answer| answer.as_ref().is_err_and(|problem| problem.older_release))
+        matches!(self.0.get(&id), Some(Ok(None)))
     }
 
     /// The nodes with any intent.
@@ -125,7 +121,7 @@ pub(super) async fn decide<C: Call>(api: &Arc<Api>, request: C) -> Result<C::Ans
     let decider = api.peers.members().0.into_iter().find(|member| answering.contains_key(&member.id));
     if let Some(decider) = decider.filter(|decider| decider.remote.is_some()) {
         match api.call(&decider, request.clone()).await {
-            // It may be starting, or run a release without this call.
+            // It may be starting.
             Err(problem) if problem.is_temporary() => {}
             decided => return decided,
         }

@@ -184,7 +184,10 @@ fn is_back(id: NodeId) -> Problem {
 /// Whether this node has met `id` before its start, or a range has it as a member.
 async fn is_remembered(state: &AdminState, handle: &Handle, id: NodeId) -> bool {
     let names = |of: &ReplicaReport| [&of.voters, &of.outgoing, &of.learners].iter().any(|nodes| nodes.contains(&id));
-    handle.view.get().unseen.iter().any(|peer| peer.id == id) || gather(state).await.replicas.iter().any(names)
+    let view = handle.view.get();
+    view.unseen.iter().any(|peer| peer.id == id)
+        || view.levels().behind().any(|(node, _)| node == id)
+        || gather(state).await.replicas.iter().any(names)
 }
 
 /// Stops a live node, provided that it is fully drained.

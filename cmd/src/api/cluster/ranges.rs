@@ -197,7 +197,8 @@ pub(crate) async fn transfer_leadership(state: &AdminState, range: &str, node: &
         tokio::time::sleep(POLL_INTERVAL).await;
     }
     Err(Problem::conflict(format!(
-        "{to} does not lead {range} yet: it may lack entries, or be out of reach; `bifroctl range show {range}` says more"
+        "{to} does not lead {range} yet: it may lack entries, or a node was too busy for a change without loss. Try \
+         again; `bifroctl range show {range}` says more"
     )))
 }
 

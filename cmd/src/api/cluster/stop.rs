@@ -7,6 +7,7 @@ use crate::api::calls::Call;
 use crate::api::tasks::join_all;
 use crate::api::{Api, queues};
 use bifro_api_types::Problem;
+use bifro_api_types::ranges::STRAGGLING;
 use bifro_core::ids::NodeId;
 use futures_util::future::join;
 use serde::{Deserialize, Serialize};
@@ -66,6 +67,10 @@ pub(super) async fn keep_majorities(
 ) -> Result<(), Problem> {
     let handle = joined(&api.state().cluster)?;
     let (loads, mut page) = join(handle.loads(), ranges::reported(api)).await;
+    if page.has_stragglers() {
+        tokio::time::sleep(STRAGGLING).await;
+        page = ranges::reported(api).await.without_stragglers(&page);
+    }
     if page.ranges.is_empty() && handle.view.get().cluster.is_some() {
         return Err(Problem::conflict("no node has reported its ranges"));
     }

@@ -112,4 +112,20 @@ mod tests {
         assert!(needs(&well, &["a"]) && !needs(&well, &["b"]));
         assert!(needs(&page("abd", "abc", "abd"), &["a"]) && !needs(&page("abd", "abc", "abd"), &["d"]));
     }
+
+    #[test]
+    fn a_replica_that_lacks_one_entry_for_long_does_not_count_for_a_stop() {
+        let with_logs = |committed, lasts: [u64; 3]| {
+            let mut page = page("abc", "", "abc");
+            page.ranges[0].committed = committed;
+            page.ranges[0].replicas.iter_mut().zip(lasts).for_each(|(replica, last)| replica.last.1 = last);
+            page
+        };
+        let first = with_logs(5, [5, 5, 4]);
+        assert!(first.has_stragglers() && !with_logs(5, [6, 5, 5]).has_stragglers());
+        let objection = |later: RangesPage, node| later.without_stragglers(&first).objection_to_stop(&[node]);
+        assert_eq!(objection(with_logs(9, [9, 9, 8]), "a"), None, "it keeps up");
+        assert_eq!(objection(with_logs(9, [9, 9, 4]), "c"), None);
+        assert!(objection(with_logs(9, [9, 9, 4]), "a").is_some_and(|why| why.contains("c is catching up")));
+    }
 }

@@ -1,15 +1,15 @@
 //! The step that finishes an upgrade: every node changes to the newest data format, which older releases refuse.
 //!
-//! The format concerns only a node's own disk. So the nodes need not agree, and the step can be repeated.
+//! Each node raises its own format, and with it its feature level. Then the cluster stops accepting nodes of the
+//! previous release. The step can be repeated.
 
 use crate::api::Api;
 use crate::api::calls::{Answers, Call};
-use crate::api::local::Local;
 use crate::spares;
 use bifro_api_types::Problem;
 use bifro_core::ids::NodeId;
+use bifro_core::version::FeatureLevel;
 use bifro_store::data_dir::FORMAT;
-use bifro_swim::Status;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use std::time::Duration;
@@ -45,38 +45,49 @@ impl Call for RaiseFormat {
     async fn run(self, api: &Arc<Api>) -> Result<(), Problem> {
         let older = api.state().storage.get().filter(|cells| cells.format().number() < FORMAT);
         let (Some(cells), Some(dir)) = (older.cloned(), api.files.dir.clone()) else { return Ok(()) };
+        // The caller may run 0.4, and mean format 2.
+        require_this_release(api)?;
         let raised = tokio::task::spawn_blocking(move || spares::raise_format(&dir, cells.format())).await;
         raised.unwrap_or_else(|panic| Err(panic.into())).map_err(|error| {
             Problem::unavailable(format!("{} cannot write its file FORMAT: {error}", api.local.node()))
         })?;
-        tracing::info!("the upgrade is finished: the data directory has format {FORMAT}, which 0.3 cannot open");
+        if let Some(handle) = api.state().cluster.handle() {
+            handle.set_level(FeatureLevel::NEWEST).await;
+        }
+        tracing::info!("the upgrade is finished: the data directory has format {FORMAT}, which 0.4 cannot open");
         Ok(())
     }
 }
 
-/// The members that run 0.3, or have last run it.
-pub(in crate::api) fn older_members(local: &Local) -> Vec<(NodeId, Status)> {
-    let view = local.state.cluster.view();
-    let members = view.iter().flat_map(|view| &view.members).filter(|member| member.status != Status::Removed);
-    let older = members.filter(|member| !member.announcement.duties.has_health_monitor());
-    older.map(|member| (member.announcement.id, member.status)).collect()
-}
-
-/// Names a member that runs 0.3, or that may come back with it.
-pub(in crate::api) fn older_member(api: &Api) -> Option<String> {
+/// Names a member that runs 0.4, or that may come back with it.
+fn older_member(api: &Api) -> Option<String> {
     let view = api.state().cluster.view()?;
-    if let Some((id, status)) = older_members(&api.local).first() {
-        let state = if status.is_present() { "runs" } else { "is down, and last ran" };
-        return Some(format!("{id} {state} an older release"));
-    }
-    let is_unfinished = api.state().storage.get().is_some_and(|cells| cells.format().number() < FORMAT);
-    let unseen = view.unseen.first().filter(|_| is_unfinished)?;
-    Some(format!("{} has not been reached, and may run an older release", unseen.id))
+    let (id, _) = view.levels().behind().find(|(_, level)| *level < FeatureLevel::V0_5)?;
+    let runs = view.running().any(|node| node.id == id);
+    Some(if runs {
+        format!("{id} runs an older release")
+    } else {
+        format!("{id} is down, and last ran an older release{}", remedy(id))
+    })
 }
 
-/// Refuses a feature while a member has 0.3, even one that is down.
-pub(in crate::api) fn require_upgrade(api: &Api, feature: &str) -> Result<(), Problem> {
-    older_member(api).map_or(Ok(()), |why| Err(Problem::conflict(format!("{feature} needs 0.4 on all nodes: {why}"))))
+/// Names a member that was down when the others raised their format.
+fn unfinished_member(api: &Api) -> Option<String> {
+    let view = api.state().cluster.view()?;
+    let (id, _) = view.levels().behind().find(|(id, _)| view.running().all(|node| node.id != *id))?;
+    Some(format!("{id} is down, and has an older data format{}", remedy(id)))
+}
+
+fn remedy(absent: NodeId) -> String {
+    format!(" (if it is gone for good, run `bifroctl node remove {absent} --lost`)")
+}
+
+fn require_this_release(api: &Api) -> Result<(), Problem> {
+    older_member(api).map_or(Ok(()), |why| Err(too_early(&why)))
+}
+
+fn too_early(why: &str) -> Problem {
+    Problem::conflict(format!("{why}. Nothing was changed. All nodes must be up, and run 0.5"))
 }
 
 /// What is left of an upgrade, for people.
@@ -85,8 +96,14 @@ pub(super) async fn status(api: &Arc<Api>) -> Option<String> {
         return Some(format!("the upgrade is in progress: {older}"));
     }
     let nodes = Vec::from_iter(api.call_all(ReportFormat {}).await.split().0.flatten());
-    if nodes.iter().any(|node| node.format < FORMAT) {
-        let due = "the upgrade is not finished: when you no longer need the way back to 0.3, run `bifroctl cluster \
+    let has_older_format = nodes.iter().any(|node| node.format < FORMAT);
+    if let Some(absent) = unfinished_member(api).filter(|_| !has_older_format) {
+        return Some(format!("the upgrade is not finished: {absent}"));
+    }
+    // Nodes that are all volatile have founded no cluster, and have nothing to finish.
+    let view = api.state().cluster.view().filter(|view| view.cluster.is_some());
+    if has_older_format || view.is_some_and(|view| view.levels().lowest() < FeatureLevel::NEWEST) {
+        let due = "the upgrade is not finished: when you no longer need the way back to 0.4, run `bifroctl cluster \
                    finish-upgrade`";
         return Some(due.to_owned());
     }
@@ -95,12 +112,20 @@ pub(super) async fn status(api: &Arc<Api>) -> Option<String> {
 }
 
 pub(in crate::api) async fn finish(api: &Arc<Api>) -> Result<String, Problem> {
-    let unanswered = failures(api.call_all(ReportFormat {}).await);
-    if let Some(why) = older_member(api).or(unanswered) {
-        return Err(Problem::conflict(format!("{why}. Nothing was changed. All nodes must run this release first")));
+    require_this_release(api)?;
+    if let Some(why) = failures(api.call_all(ReportFormat {}).await) {
+        return Err(too_early(&why));
     }
     if let Some(why) = failures(api.call_all(RaiseFormat {}).await) {
         return Err(Problem::unavailable(format!("{why}. Other nodes may have finished the upgrade: try again")));
+    }
+    if let Some(handle) = api.state().cluster.handle()
+        && !handle.finish_upgrade().await
+    {
+        return Err(Problem::unavailable("the cluster has no room to record the upgrade: delete a traffic rule"));
+    }
+    if let Some(absent) = unfinished_member(api) {
+        return Ok(format!("the running nodes use data format {FORMAT}, but {absent}. Repeat this when it is back"));
     }
     Ok(format!(
         "the upgrade is finished: the running nodes use data format {FORMAT}, and convert older data in the background"

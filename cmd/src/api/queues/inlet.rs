@@ -55,6 +55,7 @@ impl Publisher {
             topic,
             properties,
             payload,
+            blob: None,
             sender: &[],
             qos: QoS::from_bits(settings.maximum_qos).map_or(entry.qos, |most| entry.qos.min(most)),
             retain: entry.retain && settings.retain_enabled,

@@ -7,21 +7,21 @@
 //! differs. So a change of leader, a restart and a change of the configuration need no code of their own.
 
 mod admission;
+mod arrival;
 mod bookmarks;
 pub(super) mod catalog;
 mod inlet;
-pub(super) mod older;
 mod partitions;
 mod pools;
 mod readers;
 mod replay;
 mod restore;
 pub(super) mod status;
-mod thaw;
 mod upkeep;
 mod workers;
 
 pub(super) use admission::admit;
+pub(super) use arrival::Arrival;
 pub(super) use catalog::QueueKey;
 pub(super) use partitions::{PartitionKey, change, note_of, read};
 pub(super) use replay::Replay;
@@ -32,7 +32,7 @@ pub(super) use workers::skip_job;
 use super::calls::Served;
 use super::local::Local;
 use super::tasks::spawn;
-use super::{Api, lock, replication};
+use super::{Api, clock, lock, replication};
 use crate::auth::LoadError;
 use crate::cells::Phase;
 use crate::config::Loaded;
@@ -53,7 +53,6 @@ use futures_util::{StreamExt, stream};
 use partitions::Led;
 use status::{Condition, Status};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 use tokio::sync::Notify;
@@ -74,8 +73,8 @@ pub(super) const NEEDS_DISK: &str =
 pub(super) const OVERTAKEN: &str = "another request has changed the queue in the meantime: check it, and try again";
 
 pub(super) fn calls() -> Vec<Served> {
-    let of_partitions = [older::calls(), partitions::calls(), pools::calls(), status::calls(), upkeep::calls()];
-    [of_partitions.concat(), admission::calls(), readers::calls(), workers::calls(), workers::older::calls()].concat()
+    let of_partitions = [partitions::calls(), pools::calls(), status::calls(), upkeep::calls()];
+    [of_partitions.concat(), admission::calls(), readers::calls(), workers::calls()].concat()
 }
 
 /// What a node keeps for queues.
@@ -84,8 +83,6 @@ pub(super) struct Queues {
     pub(super) directory: Arc<Directory>,
     /// What this node's file declares.
     file: Mutex<Arc<BTreeMap<QueueKey, Definition>>>,
-    /// Some of that is held back.
-    awaits_upgrade: AtomicBool,
     pub(super) runs_connectors: bool,
     catalog: Mutex<Arc<Catalog>>,
     /// What the shards were told of [`presence_tenants`], if anything.
@@ -95,7 +92,7 @@ pub(super) struct Queues {
     replays: Bookmarks<replay::WalkKey, replay::Walk>,
     /// By log, and by the revision of its queue.
     restores: Bookmarks<(PartitionKey, LogKind, u64), restore::Index>,
-    thaw: Mutex<Option<thaw::Thaw>>,
+    thaw: Mutex<Option<arrival::Thaw>>,
     declarers: super::accounts::Writers,
     readers: readers::Readers,
     workers: workers::Workers,
@@ -117,7 +114,6 @@ impl Queues {
             local,
             directory,
             file,
-            awaits_upgrade: false.into(),
             catalog,
             hooks,
             placement,
@@ -229,13 +225,7 @@ fn presence_tenants(catalog: &Catalog) -> Option<BTreeSet<String>> {
 /// Makes this node's declarations equal to its file. Returns the queues of the file.
 async fn declare_file(api: &Arc<Api>) -> Arc<BTreeMap<QueueKey, Definition>> {
     let file = lock(&api.queues.file).clone();
-    let mut records = api.queues.catalog().differences(&api.local, &api.directory, &file);
-    let held_back = older::hold_back(api, &mut records);
-    if !api.queues.awaits_upgrade.swap(held_back.is_some(), Relaxed)
-        && let Some(Problem { detail: problem, .. }) = held_back
-    {
-        tracing::error!(problem, "a queue or connector of the configuration is not declared until the upgrade ends");
-    }
+    let records = api.queues.catalog().differences(&api.local, &api.directory, &file);
     if !records.is_empty()
         && let Err(Problem { detail: problem, .. }) = write_declarations(api, records).await
     {
@@ -245,7 +235,7 @@ async fn declare_file(api: &Arc<Api>) -> Arc<BTreeMap<QueueKey, Definition>> {
 }
 
 async fn write_declarations(api: &Arc<Api>, mut records: Vec<Record>) -> Result<(), Problem> {
-    replication::stamp(api, &mut records)?;
+    replication::stamp(api, &mut records, clock::now())?;
     if api.state().readiness.is_starting() {
         api.queues.catalog().give_way(&api.directory, &mut records);
     }
@@ -287,7 +277,7 @@ async fn run_rounds(api: Arc<Api>) {
     while api.state().readiness.phase() != Phase::Draining {
         let now = Some((api.queues.catalog().digest, catalog::removed_nodes(&api.local)));
         let is_reloaded = !Arc::ptr_eq(&file, &lock(&api.queues.file));
-        if known != now || is_reloaded || api.queues.awaits_upgrade.load(Relaxed) {
+        if known != now || is_reloaded {
             (known, file) = (now, declare_file(&api).await);
         }
         if is_reloaded {
@@ -308,7 +298,7 @@ async fn round(api: &Arc<Api>) -> bool {
     api.queues.install_hooks(&catalog).await;
     let Ok(led) = Led::read(&api.queues, QueueSelector::default()).await else { return false };
     pools::run(api, &led).await;
-    workers::run(api, &catalog).await;
+    workers::run(api).await;
     readers::run(api, &catalog, &led).await;
     let statuses = led.partitions.iter().map(|(key, report)| Status::of(&api.queues, &catalog, key, report));
     *lock(&api.queues.statuses) = statuses.collect();

@@ -22,7 +22,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-calls! { OnPartition = "on_partition", ChangePartition = "change_partition", IsLeading = "leads_partition" }
+calls! { OnPartition = "on_partition_2", ChangePartition = "change_partition", IsLeading = "leads_partition" }
 
 /// Names a partition in the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
@@ -147,7 +147,7 @@ pub(super) async fn operate(
 ) -> Result<PartitionOutcome, Problem> {
     let op = &op;
     let call = |leader| async move {
-        let outcome = super::older::run_on(api, &leader, partition, op.clone()).await?;
+        let outcome = api.call(&leader, OnPartition(partition.clone(), op.clone())).await?;
         // It may have taken effect, so the caller must compare again.
         if matches!(op, PartitionOp::Restore(..)) { check(outcome) } else { Ok(outcome) }
     };

@@ -6,7 +6,7 @@
 
 use super::catalog::Catalog;
 use super::inlet::Publisher;
-use super::partitions::{Led, PartitionKey};
+use super::partitions::{Led, OnPartition, PartitionKey};
 use super::status::Condition;
 use super::workers;
 use crate::api::calls::{Call, Member};
@@ -39,7 +39,8 @@ const LETTER_LOG_INTERVAL: Duration = Duration::from_secs(60);
 /// Shards for each thread that runs readers.
 const SHARDS_PER_THREAD: usize = 4;
 
-const PAUSED_IN_COPY: &str = "this cluster is a copy: check the target, and run `bifroctl connector resume NAME`";
+const PAUSED_IN_COPY: &str =
+    "this cluster is a copy: check the target, and run `bifroctl connector resume NAME --tenant TENANT`";
 
 calls! { RunReader = "run_reader" }
 
@@ -82,7 +83,11 @@ impl Link {
         let mut logged_at = lock(&self.letter_logged_at);
         if logged_at.is_none_or(|at| at.elapsed() >= LETTER_LOG_INTERVAL) {
             let (tenant, queue) = (&self.partition.tenant, &self.partition.id.queue);
-            tracing::warn!(tenant, queue, "a message is a dead letter: `bifroctl queue messages NAME --dead` says why");
+            tracing::warn!(
+                tenant,
+                queue,
+                "a message is a dead letter: `bifroctl queue messages NAME --tenant TENANT --dead` says why"
+            );
             *logged_at = Some(Instant::now());
         }
     }
@@ -106,7 +111,7 @@ impl Partition for Link {
                 PartitionOp::Settle(settlement) => settlement.dead.iter().next().is_some(),
                 _ => false,
             };
-            let outcome = super::older::run_on(&self.api, &self.leader, &self.partition, op).await.ok();
+            let outcome = self.api.call(&self.leader, OnPartition(self.partition.clone(), op)).await.ok();
             if has_letters && matches!(outcome, Some(PartitionOutcome::Done(_))) {
                 self.log_dead_letter();
             }
@@ -193,7 +198,7 @@ fn open(link: &Arc<Link>, epoch: u64, config: &ConnectorConfig) -> Result<Box<dy
 }
 
 async fn read(link: Arc<Link>, definition: Definition) -> Result<(), Deposed> {
-    let Some(config) = definition.connector() else { return workers::older::read(&link).await };
+    let Some(config) = definition.connector() else { return Ok(()) };
     let (epoch, note) = bifro_connect::claim(&*link).await?;
     let (sink, plan) = (open(&link, epoch, config), Plan::new(config, link.partition.id.share));
     match sink.and_then(|sink| Ok((sink, plan.map_err(|error| Fault::Standing(error.to_string()))?))) {
@@ -256,10 +261,7 @@ async fn choose(api: &Arc<Api>, catalog: &Catalog, partition: &PartitionKey, mut
             return Condition::idle(QueueState::Paused, Some(PAUSED_IN_COPY.to_owned()));
         }
         Some(Some(_)) => {}
-        Some(None) => match workers::condition(&api.queues, partition) {
-            Some(condition) => return condition,
-            None => members.retain(|member| member.remote.is_none()),
-        },
+        Some(None) => return workers::condition(&api.queues, partition),
         None => return Condition::idle(QueueState::Waiting, None),
     }
     let (before, name) =

@@ -147,9 +147,9 @@ pub(in crate::api) async fn survey(api: &Arc<Api>, which: QueueSelector) -> Surv
     let (ranges, all): (Vec<_>, Vec<_>) = nodes.unzip();
     let answered = BTreeSet::from_iter(ranges.into_iter().flatten()).len();
     let is_whole = api.queues.placement.get().is_some_and(|placement| answered == usize::from(placement.ranges));
-    // A deposed leader may not know yet. It has received no more than its successor.
+    // A deposed leader may not know yet. It has no newer declaration and no more messages than its successor.
     let mut all = Vec::from_iter(all.into_iter().flatten());
-    all.sort_by(|one, other| (&one.key, other.tails).cmp(&(&other.key, one.tails)));
+    all.sort_by(|one, other| (&one.key, other.revision, other.tails).cmp(&(&other.key, one.revision, one.tails)));
     all.dedup_by(|one, other| one.key == other.key);
     all.into_iter().for_each(|status| queues.entry(status.key.queue()).or_default().push(status));
     Survey { queues, unanswered, is_whole }

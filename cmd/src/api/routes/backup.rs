@@ -1,7 +1,7 @@
 //! Reads all that a cluster stores, page by page, while it runs.
 //!
 //! The order is that of a restore: settings of plans and tenants, sessions, retained messages, queues, quotas, users
-//! with rules and usage, bans, keys. Quotas come after the data, because 0.3 cannot [waive](crate::api::waivers) them.
+//! with rules and usage, bans, keys.
 //! Users come after it so that their clients wait for their sessions.
 //!
 //! A page is complete or fails, and can be asked for again.
@@ -10,7 +10,7 @@ use super::entries::{identity_of, owner_of, subscribed_of};
 use super::queue_backup::{LogOffset, export_declarations, export_entries};
 use super::retained::{retain_nodes, scan_retained};
 use super::sessions::{operate, scan_range, show_queued};
-use super::{Answer, Route, serve};
+use super::{Answer, Route, blobs, serve};
 use crate::accounts::{Book, Key};
 use crate::api::access::Permissions;
 use crate::api::calls::Call;
@@ -20,11 +20,11 @@ use crate::api::selector::{self, session_key};
 use crate::api::tasks::join_all;
 use crate::api::usage::{self, SaveUsage};
 use crate::api::walk::{self, PAGE_BYTES, PAGE_TIME, Part, no_leader};
-use crate::api::{Api, clock, message};
+use crate::api::{Api, clock};
 use crate::directory::keys::StoredKey;
 use crate::directory::{self, Directory, PLANS, Record, SETTINGS, bans};
 use bifro_api_types::Problem;
-use bifro_api_types::backup::{BackupEntry, BackupPage, BackupQuery, FORMAT, Queued, route};
+use bifro_api_types::backup::{BLOBS_FORMAT, BackupEntry, BackupPage, BackupQuery, FORMAT, Queued, route};
 use bifro_api_types::clients::{ClientName, Selector};
 use bifro_api_types::keys::Principal;
 use bifro_api_types::request::Query;
@@ -32,6 +32,7 @@ use bifro_api_types::tenants::TenantName;
 use bifro_core::admin::{SessionOp, SessionOutcome, SessionReport, Slice};
 use bifro_core::ids::{InboxSeq, Slot};
 use bifro_core::message::QoS;
+use bifro_core::ports::InboxMessage;
 use bifro_core::settings::Resource;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -69,6 +70,9 @@ struct SessionOffset {
     queue: Option<QueueOffset>,
     /// Only the sessions of this tenant.
     tenant: Option<String>,
+    /// As [`BackupQuery::blobs`].
+    #[serde(default)]
+    names_blobs: bool,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -115,7 +119,8 @@ impl Call for ExportSessions {
     type Answer = (Vec<BackupEntry>, Option<SessionOffset>);
 
     async fn run(self, api: &Arc<Api>) -> Result<Self::Answer, Problem> {
-        let (Self(part, SessionOffset { at, queue: mut begun, tenant }), mut entries) = (self, Entries::new());
+        let (Self(part, SessionOffset { at, queue: mut begun, tenant, names_blobs }), mut entries) =
+            (self, Entries::new());
         let (selector, mut from) = (Selector { tenant, ..Selector::default() }, Some(at));
         while let Some(at) = from {
             let slice = scan_range(&api.local, part, selector::scan(&selector, at, READ_AT_ONCE, true)).await?;
@@ -126,10 +131,11 @@ impl Call for ExportSessions {
             for session in slice.items {
                 let at = session.slot.index;
                 if entries.is_full() {
-                    return Ok((entries.all, Some(SessionOffset { at, queue: begun, tenant: None })));
+                    return Ok((entries.all, Some(SessionOffset { at, queue: begun, tenant: None, names_blobs })));
                 }
-                if let Some(rest) = export_session(&api.local, session, begun.take(), &mut entries).await? {
-                    return Ok((entries.all, Some(SessionOffset { at, queue: Some(rest), tenant: None })));
+                if let Some(rest) = export_session(&api.local, session, begun.take(), names_blobs, &mut entries).await?
+                {
+                    return Ok((entries.all, Some(SessionOffset { at, queue: Some(rest), tenant: None, names_blobs })));
                 }
             }
             from = slice.next;
@@ -138,11 +144,26 @@ impl Call for ExportSessions {
     }
 }
 
+/// Leaves out messages with QoS 0, and those whose blob is gone.
+async fn export_messages(local: &Local, queue: &[InboxMessage], names_blobs: bool) -> Answer<Vec<Queued>> {
+    let mut all = Vec::new();
+    for queued in queue.iter().filter(|queued| queued.qos != QoS::AtMostOnce) {
+        let blob = queued.message.blob().filter(|_| names_blobs).map(|blob| blob.id().to_string());
+        let message = show_queued(local, queued, if blob.is_some() { 0 } else { usize::MAX }).await?;
+        if blob.is_some() || !message.truncated {
+            let (subscription_ids, check) = (queued.subscription_ids.to_vec(), queued.check_delivery);
+            all.push(Queued { message, blob, subscription_ids, check });
+        }
+    }
+    Ok(all)
+}
+
 /// Adds a session, or the rest of one. Returns where it goes on if the page is full.
 async fn export_session(
     local: &Local,
     session: SessionReport,
     begun: Option<QueueOffset>,
+    names_blobs: bool,
     entries: &mut Entries,
 ) -> Result<Option<QueueOffset>, Problem> {
     let client = owner_of(&session.client);
@@ -175,12 +196,7 @@ async fn export_session(
                 return Ok(None);
             }
         };
-        let kept = items.iter().filter(|queued| queued.qos != QoS::AtMostOnce).map(|queued| Queued {
-            message: show_queued(local, queued, usize::MAX),
-            subscription_ids: queued.subscription_ids.to_vec(),
-            check: queued.check_delivery,
-        });
-        let (messages, place): (Vec<_>, _) = (kept.collect(), offset.place);
+        let (messages, place) = (export_messages(local, &items, names_blobs).await?, offset.place);
         offset.place += messages.len();
         (offset.from, offset.left) = next.map_or((0, 0), |next| (next.0, offset.left.saturating_sub(items.len())));
         if !messages.is_empty() {
@@ -218,6 +234,7 @@ async fn export_sessions(
     from: Part,
     offset: SessionOffset,
     only: Option<&str>,
+    names_blobs: bool,
 ) -> Answer<(Vec<BackupEntry>, Position)> {
     let retained = Position::Retained(ExportRetained { tenant: only.unwrap_or_default().to_owned(), topic: "".into() });
     let layout = walk::read_layout(api).await;
@@ -237,7 +254,7 @@ async fn export_sessions(
         return Ok((Vec::new(), retained));
     };
     let offset = if part == from { offset } else { SessionOffset::default() };
-    let export = ExportSessions(part, SessionOffset { tenant: only.map(str::to_owned), ..offset });
+    let export = ExportSessions(part, SessionOffset { tenant: only.map(str::to_owned), names_blobs, ..offset });
     let (entries, rest) = api.call(member.as_ref().ok_or_else(walk::no_leader)?, export).await?;
     let next =
         rest.map(|offset| (part, offset)).or_else(|| parts.next().map(|(&part, _)| (part, SessionOffset::default())));
@@ -332,7 +349,10 @@ impl Call for ExportRetained {
                         return Ok((entries.all, Some(at)));
                     }
                     let (publisher, message) =
-                        (identity_of(&retained.publisher), message::show(&api.local.clock, &view, usize::MAX));
+                        (identity_of(&retained.publisher), blobs::show(&api.local, view, usize::MAX).await?);
+                    if message.truncated {
+                        continue;
+                    }
                     let bytes = publisher.text_bytes() + message.text_bytes();
                     entries.push((at, version, BackupEntry::Retained { publisher, message }), bytes);
                 }
@@ -348,6 +368,7 @@ async fn export(
     api: &Arc<Api>,
     position: Position,
     only: Option<&str>,
+    names_blobs: bool,
 ) -> Answer<(Vec<BackupEntry>, Option<Position>)> {
     Ok(match position {
         Position::Tenants(from) => {
@@ -356,7 +377,7 @@ async fn export(
             (entries, Some(rest.map_or(first, Position::Tenants)))
         }
         Position::Sessions(part, offset) => {
-            export_sessions(api, part, offset, only).await.map(|(entries, next)| (entries, Some(next)))?
+            export_sessions(api, part, offset, only, names_blobs).await.map(|(entries, next)| (entries, Some(next)))?
         }
         Position::Retained(export) => {
             let (entries, rest) = export_retained(api, export).await?;
@@ -395,7 +416,10 @@ async fn read_backup(api: Arc<Api>, who: Principal, Query(query): Query<BackupQu
         super::tenants::existing(&api, &who, TenantName { tenant }).await?;
     }
     let (mut entries, next) =
-        export(&api, position.unwrap_or(Position::Tenants(String::new())), only.as_deref()).await?;
+        export(&api, position.unwrap_or(Position::Tenants(String::new())), only.as_deref(), query.blobs == Some(true))
+            .await?;
     entries.retain(|entry| entry.tenant().zip(only.as_deref()).is_none_or(|(tenant, only)| tenant == only));
-    Ok(BackupPage { format: FORMAT, entries, next_cursor: next.map(|next| api.cursors.write("backup", &next)) })
+    let has_blobs = entries.iter().flat_map(BackupEntry::messages).any(|queued| queued.blob.is_some());
+    let format = if has_blobs { BLOBS_FORMAT } else { FORMAT };
+    Ok(BackupPage { format, entries, next_cursor: next.map(|next| api.cursors.write("backup", &next)) })
 }

@@ -1,11 +1,11 @@
 //! Connectors: declare, list, try and delete them.
 
 use super::queues::{check_author, declare, delete, find, invalid, missing, named, page};
-use super::{Answer, Route, serve};
+use super::{Answer, Route, serve, serve_change};
 use crate::api::access::Permissions;
 use crate::api::calls::Call;
 use crate::api::queues::read;
-use crate::api::queues::{self, QueueKey, Queues, status};
+use crate::api::queues::{self, Arrival, QueueKey, Queues, status};
 use crate::api::{Api, clock, message, replication};
 use crate::config::queues::Definition;
 use crate::config::secrets;
@@ -30,8 +30,8 @@ pub(super) fn routes() -> Vec<Route> {
     vec![
         serve(route::ListConnectors, list_connectors),
         serve(route::ShowConnector, show_connector),
-        serve(route::SetConnector, set_connector),
-        serve(route::DeleteConnector, delete_connector),
+        serve_change(route::SetConnector, set_connector),
+        serve_change(route::DeleteConnector, delete_connector),
         serve(route::TestConnector, test_connector),
     ]
 }
@@ -71,7 +71,12 @@ fn complete(queues: &Queues, who: &Principal, mut config: ConnectorConfig) -> An
     Ok(ConnectorConfig { tenant: Some(key.tenant), ..config })
 }
 
-async fn set_connector(api: Arc<Api>, who: Principal, Body(config): Body<ConnectorConfig>) -> Answer<Changed> {
+async fn set_connector(
+    api: Arc<Api>,
+    who: Principal,
+    arrival: Arrival,
+    Body(config): Body<ConnectorConfig>,
+) -> Answer<Changed> {
     let key = named(&who, config.tenant.clone(), config.name.clone())?;
     let consent = api.directory.missing_consent(&key.tenant, &key.name).filter(|_| !config.paused);
     // In a copy, even the connector of a file must be resumed. That leaves its declaration as it is.
@@ -79,7 +84,8 @@ async fn set_connector(api: Arc<Api>, who: Principal, Body(config): Body<Connect
     let mut changed = Changed::of(1, Vec::new());
     if !only_resumes {
         check_author(&api.queues, &key)?;
-        changed = declare(&api, &who, Definition::Connector(complete(&api.queues, &who, config)?.into())).await?;
+        changed =
+            declare(&api, &who, &arrival, Definition::Connector(complete(&api.queues, &who, config)?.into())).await?;
     }
     match consent {
         Some(record) => Ok(Changed::of(1, replication::write(&api, vec![record]).await?)),
@@ -87,13 +93,18 @@ async fn set_connector(api: Arc<Api>, who: Principal, Body(config): Body<Connect
     }
 }
 
-async fn delete_connector(api: Arc<Api>, who: Principal, Query(query): Query<QueueDeletion>) -> Answer<Changed> {
+async fn delete_connector(
+    api: Arc<Api>,
+    who: Principal,
+    arrival: Arrival,
+    Query(query): Query<QueueDeletion>,
+) -> Answer<Changed> {
     let key = named(&who, query.tenant, query.name)?;
     // What is left of a connector that is no longer declared may be deleted too.
     if api.queues.catalog().get(&key).is_some_and(|declared| declared.definition.connector().is_none()) {
         return Err(missing("connector", &key));
     }
-    delete(&api, &who, &key, query.force).await
+    delete(&api, &who, &arrival, &key, query.force).await
 }
 
 /// Tries a configuration, or else the connector in the node's file. The answer is `None` if the node cannot run it.

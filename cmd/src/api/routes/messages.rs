@@ -24,7 +24,7 @@ use std::time::Duration;
 /// Messages in a batch at most.
 const BATCH_MAX: usize = 1_000;
 
-calls! { CountReceivers = "count_all_receivers", CountLedReceivers = "count_receivers" }
+calls! { CountReceivers = "count_all_receivers" }
 
 pub(super) fn routes() -> Vec<Route> {
     vec![serve(route::Publish, publish), serve(route::PublishBatch, publish_batch)]
@@ -36,7 +36,7 @@ struct CountReceivers(Vec<(String, String)>);
 
 impl Call for CountReceivers {
     const TIMEOUT: Duration = Duration::from_secs(1);
-    /// For each pair, the fields of [`bifro_net::broker::Receivers`].
+    /// For each pair, the fields of [`bifro_net::broker::Receivers`]. The third number is unused, but 0.4 expects it.
     type Answer = Vec<(u64, u64, u64, Vec<u64>)>;
 
     async fn run(self, api: &Arc<Api>) -> Result<Self::Answer, Problem> {
@@ -44,38 +44,18 @@ impl Call for CountReceivers {
             let command = |reply| AdminCommand::Receivers(tenant.as_str().into(), topic.as_str().into(), reply);
             let mut shards = api.local.shards.ask_all(SHARD_TIMEOUT, command).await?;
             let (clean, first) = (shards.iter().map(|shard| shard.clean).sum(), shards.swap_remove(0));
-            Ok((clean, first.persistent, first.led, first.groups))
+            Ok((clean, first.persistent, 0, first.groups))
         };
         join_all(self.0.iter().map(count).collect::<Vec<_>>()).await.into_iter().collect()
-    }
-}
-
-/// The call of 0.3. The sum of its answers misses the sessions of a range whose leader is changing.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-struct CountLedReceivers(CountReceivers);
-
-impl Call for CountLedReceivers {
-    const TIMEOUT: Duration = CountReceivers::TIMEOUT;
-    /// For each pair: sessions, and the ids of shared groups.
-    type Answer = Vec<(u64, Vec<u64>)>;
-
-    async fn run(self, api: &Arc<Api>) -> Result<Self::Answer, Problem> {
-        Ok(self.0.run(api).await?.into_iter().map(|(clean, _, led, groups)| (clean + led, groups)).collect())
     }
 }
 
 /// The number of receivers for each pair. `None` if a node has not answered.
 async fn count_receivers(api: &Arc<Api>, call: CountReceivers) -> Option<Vec<u64>> {
     let mut sums = vec![(0_u64, 0_u64, BTreeSet::<u64>::new()); call.0.len()];
-    let (nodes, unanswered) = api.call_all(call.clone()).await.split();
-    let mut nodes: Vec<_> = nodes.collect();
-    if unanswered.iter().any(|node| !node.older_release) {
-        return None;
-    }
+    let (nodes, unanswered) = api.call_all(call).await.split();
     if !unanswered.is_empty() {
-        let (older, unanswered) = api.call_all(CountLedReceivers(call)).await.split();
-        let older = unanswered.is_empty().then_some(older)?;
-        nodes = older.map(|node| node.into_iter().map(|(own, groups)| (own, 0, 0, groups)).collect()).collect();
+        return None;
     }
     for node in nodes {
         for (sum, (own, persistent, _, groups)) in sums.iter_mut().zip(node) {

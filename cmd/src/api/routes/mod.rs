@@ -2,6 +2,7 @@
 
 mod backup;
 mod bans;
+mod blobs;
 mod clients;
 mod cluster;
 mod connectors;
@@ -10,7 +11,6 @@ mod history;
 mod keys;
 mod login;
 mod messages;
-mod older;
 mod plans;
 mod queue_backup;
 mod queue_messages;
@@ -37,6 +37,7 @@ pub(super) use sessions::{operate, scan_range};
 
 use super::access::Permissions;
 use super::calls::Served;
+use super::queues::Arrival;
 use super::{Api, Connection, problem};
 use axum::Router;
 use axum::extract::{Request, State};
@@ -64,6 +65,7 @@ type Responding = BoxFuture<'static, Answer<Response>>;
 struct Transport {
     headers: HeaderMap,
     connection: Arc<Connection>,
+    arrival: Option<Arrival>,
 }
 
 /// Serves a route with a handler that takes its request and returns its answer.
@@ -75,6 +77,16 @@ where
         route,
         move |api, who, request, _| async move { json(serde_json::to_vec(&handler(api, who, request).await?)) },
     )
+}
+
+/// As [`serve`], for a route that changes a queue.
+fn serve_change<E: Endpoint, F>(route: E, handler: fn(Arc<Api>, Principal, Arrival, E::Request) -> F) -> Route
+where
+    F: Future<Output = Answer<E::Answer>> + Send + 'static,
+{
+    serve_raw(route, move |api, who, request, Transport { arrival, .. }| async move {
+        json(serde_json::to_vec(&handler(api, who, arrival.expect("the guard adds it"), request).await?))
+    })
 }
 
 fn json(body: serde_json::Result<Vec<u8>>) -> Answer<Response> {
@@ -108,12 +120,13 @@ async fn respond(api: Arc<Api>, request: Request, access: Access, handler: Arc<H
     // The guard has read the body, within its limit.
     let body = axum::body::to_bytes(body, usize::MAX).await.unwrap_or_default();
     let connection = parts.extensions.remove().expect("the server adds it");
-    let transport = Transport { headers: parts.headers, connection };
+    let transport = Transport { headers: parts.headers, connection, arrival: parts.extensions.remove() };
     handler(api, who, parts.uri.query().unwrap_or_default(), &body, transport)?.await
 }
 
 fn routes() -> impl Iterator<Item = Route> {
-    let of_clients = [bans::routes, clients::routes, sessions::routes, subscriptions::routes, top::routes];
+    let of_clients =
+        [bans::routes, blobs::routes, clients::routes, sessions::routes, subscriptions::routes, top::routes];
     let of_data = [backup::routes, messages::routes, restore::routes, retained::routes, streams::routes];
     let of_cluster = [cluster::routes, history::routes, keys::routes, login::routes, status::routes];
     let of_tenants =

@@ -6,7 +6,7 @@ use super::{Answer, connectors};
 use crate::api::Api;
 use crate::api::queues::catalog::{BY_API, RECORDS, without_secrets};
 use crate::api::queues::status::survey_whole;
-use crate::api::queues::{self, PartitionKey, QueueKey, Queues, note_of, older, read};
+use crate::api::queues::{self, PartitionKey, QueueKey, Queues, note_of, read};
 use crate::config::queues::Definition;
 use crate::config::secrets;
 use crate::directory::Record;
@@ -107,7 +107,6 @@ pub(super) async fn restored_declaration(api: &Arc<Api>, record: String, value: 
     if let (Definition::Connector(config), Some(before)) = (&mut definition, connectors::declared(&api.queues, &key)) {
         secrets::reveal(config, &before);
     }
-    older::check(api, &definition)?;
     Ok(Record::new(record, &definition, None))
 }
 

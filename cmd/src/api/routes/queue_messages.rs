@@ -1,11 +1,10 @@
 //! The messages of queues: read, purge, replay and skip them.
 
 use super::queues::{find_own, find_whole, named, on_each};
-use super::{Answer, Route, serve};
-use crate::api::cluster::upgrade::require_upgrade;
+use super::{Answer, Route, serve, serve_change};
 use crate::api::message::show_entry;
 use crate::api::queues::status::Status;
-use crate::api::queues::{PartitionKey, QueueKey, Replay, change, note_of, random, read, skip_job};
+use crate::api::queues::{Arrival, PartitionKey, QueueKey, Replay, change, note_of, random, read, skip_job};
 use crate::api::{Api, clock};
 use crate::config::queues::Shape;
 use bifro_api_types::keys::Principal;
@@ -20,10 +19,10 @@ use std::time::Instant;
 pub(super) fn routes() -> Vec<Route> {
     vec![
         serve(route::ReadQueue, read_queue),
-        serve(route::PurgeQueue, purge_queue),
-        serve(route::ReplayQueue, replay_queue),
-        serve(route::ReplayKept, replay_kept),
-        serve(route::SkipMessage, skip_message),
+        serve_change(route::PurgeQueue, purge_queue),
+        serve_change(route::ReplayQueue, replay_queue),
+        serve_change(route::ReplayKept, replay_kept),
+        serve_change(route::SkipMessage, skip_message),
     ]
 }
 
@@ -60,9 +59,14 @@ async fn read_queue(api: Arc<Api>, who: Principal, Paged(query, paging): Paged<Q
     Ok(Page { items, next_cursor: None, unanswered: Vec::new() })
 }
 
-async fn purge_queue(api: Arc<Api>, who: Principal, Query(query): Query<QueueLog>) -> Answer<Changed> {
+async fn purge_queue(
+    api: Arc<Api>,
+    who: Principal,
+    arrival: Arrival,
+    Query(query): Query<QueueLog>,
+) -> Answer<Changed> {
     let (kind, key) = (log_of(&query), named(&who, query.tenant, query.name)?);
-    let partitions = find_own(&api, &who, &key).await?;
+    let partitions = find_own(&api, &who, &arrival, &key).await?;
     let count = on_each(&api, &partitions, PartitionOp::Clear(kind)).await?;
     if kind == LogKind::Backlog {
         // The readers start again, without the batches and the faults that they have.
@@ -72,10 +76,10 @@ async fn purge_queue(api: Arc<Api>, who: Principal, Query(query): Query<QueueLog
 }
 
 /// Stops at the letters that there were at its start, because a replayed message may come back at once.
-async fn replay_queue(api: Arc<Api>, who: Principal, Body(name): Body<QueueName>) -> Answer<Changed> {
+async fn replay_queue(api: Arc<Api>, who: Principal, arrival: Arrival, Body(name): Body<QueueName>) -> Answer<Changed> {
     let (key, began, mut count) = (named(&who, name.tenant, name.name)?, Instant::now(), 0);
     let drops_oldest = api.queues.catalog().get(&key).is_some_and(|declared| declared.shape.terms.drops_oldest);
-    for partition in find_own(&api, &who, &key).await? {
+    for partition in find_own(&api, &who, &arrival, &key).await? {
         let Status { shown, tails: [_, end], room, .. } = &partition;
         while let Some(mut letters) = read(&api, &partition.key, LogKind::DeadLetters, Position::default()).await?
             && letters.from.chunk < end.chunk
@@ -95,31 +99,41 @@ async fn replay_queue(api: Arc<Api>, who: Principal, Body(name): Body<QueueName>
     Ok(Changed::of(count, Vec::new()))
 }
 
-async fn find_target(api: &Arc<Api>, who: &Principal, key: &QueueKey) -> Answer<(Shape, Vec<Status>)> {
+async fn find_target(
+    api: &Arc<Api>,
+    who: &Principal,
+    arrival: &Arrival,
+    key: &QueueKey,
+) -> Answer<(Shape, Vec<Status>)> {
     let Some(shape) = api.queues.catalog().get(key).map(|declared| declared.shape.clone()) else {
         let detail = format!("the tenant has no queue or connector {:?}: declare it first", key.name);
         return Err(Problem::not_found(detail).at("into"));
     };
-    Ok((shape, find_own(api, who, key).await?))
+    Ok((shape, find_own(api, who, arrival, key).await?))
 }
 
-async fn replay_kept(api: Arc<Api>, who: Principal, Body(request): Body<KeptReplay>) -> Answer<ReplayProgress> {
+async fn replay_kept(
+    api: Arc<Api>,
+    who: Principal,
+    arrival: Arrival,
+    Body(request): Body<KeptReplay>,
+) -> Answer<ReplayProgress> {
     let KeptReplay { tenant, name, since, until, into, id } = request;
     let key = named(&who, tenant, name)?;
     if since > clock::now() || until.is_some_and(|until| until <= since) {
         return Err(Problem::invalid("since", "it must be in the past, and before `until`"));
     }
     let (target, sources) = match into.filter(|into| *into != key.name) {
-        Some(name) => {
-            (Some(find_target(&api, &who, &QueueKey { name, ..key.clone() }).await?), find_whole(&api, &key).await?)
-        }
+        Some(name) => (
+            Some(find_target(&api, &who, &arrival, &QueueKey { name, ..key.clone() }).await?),
+            find_whole(&api, &key).await?,
+        ),
         None if until.is_some() => return Err(Problem::invalid("until", "it needs another queue in `into`")),
-        None => (None, find_own(&api, &who, &key).await?),
+        None => (None, find_own(&api, &who, &arrival, &key).await?),
     };
     if target.is_none() && api.queues.catalog().get(&key).is_none_or(|declared| declared.shape.terms.keep_s == 0) {
         return Err(Problem::conflict("the queue keeps no delivered messages: declare it with keep_s"));
     }
-    require_upgrade(&api, "a replay")?;
     let micros = |at: Timestamp| at.0.saturating_mul(1_000);
     let id = id.unwrap_or_else(|| format!("{:016x}", random()));
     Replay { id, received_us: micros(since)..until.map_or(u64::MAX, micros), sources, target }.advance(&api).await
@@ -140,9 +154,9 @@ async fn skip_first(api: &Arc<Api>, partition: &Status) -> Answer<u64> {
     }
 }
 
-async fn skip_message(api: Arc<Api>, who: Principal, Body(name): Body<QueueName>) -> Answer<Changed> {
+async fn skip_message(api: Arc<Api>, who: Principal, arrival: Arrival, Body(name): Body<QueueName>) -> Answer<Changed> {
     let (key, mut count) = (named(&who, name.tenant, name.name)?, 0);
-    for partition in find_own(&api, &who, &key).await? {
+    for partition in find_own(&api, &who, &arrival, &key).await? {
         if let Some(skipped) = skip_job(&api, &partition).await? {
             count += skipped;
         } else if matches!(partition.shown.state, QueueState::Held | QueueState::Retrying) {

@@ -1,10 +1,10 @@
 //! Queues: declare, list and delete them.
 
-use super::{Answer, Route, serve};
+use super::{Answer, Route, serve, serve_change};
 use crate::api::access::Permissions;
-use crate::api::queues::catalog::{BY_API, withdrawal};
+use crate::api::queues::catalog::{BY_API, Catalog, withdrawal};
 use crate::api::queues::status::{self, Status, Survey, survey, survey_whole};
-use crate::api::queues::{self, QueueKey, Queues, change, older};
+use crate::api::queues::{self, Arrival, QueueKey, Queues, change};
 use crate::api::{Api, replication};
 use crate::config::queues::{Definition, check_queue_name};
 use crate::directory::Record;
@@ -15,7 +15,6 @@ use bifro_api_types::{Changed, Page, Problem, Unanswered};
 use bifro_connect::ConfigError;
 use bifro_core::queue::{LogKind, PartitionOp, PartitionOutcome, QueueSelector};
 use std::sync::Arc;
-use std::time::Instant;
 
 /// Queues and connectors that the API declares in a cluster, and that the keys of a tenant declare for it.
 const QUEUES_MAX: usize = 20_000;
@@ -25,8 +24,8 @@ pub(super) fn routes() -> Vec<Route> {
     vec![
         serve(route::ListQueues, list_queues),
         serve(route::ShowQueue, show_queue),
-        serve(route::SetQueue, set_queue),
-        serve(route::DeleteQueue, delete_queue),
+        serve_change(route::SetQueue, set_queue),
+        serve_change(route::DeleteQueue, delete_queue),
     ]
 }
 
@@ -121,11 +120,15 @@ fn check_replacement(queues: &Queues, who: &Principal, key: &QueueKey, new: &Def
     Err(Problem::conflict(problem))
 }
 
-/// Gives records their versions. That happens before the survey, so that a declaration which the survey has missed is
-/// newer and wins, however late the records arrive.
-fn stamped(api: &Api, who: &Principal, records: impl IntoIterator<Item = Record>) -> Answer<Vec<Record>> {
+/// Gives records their versions. A declaration that this node has missed since the arrival is newer, and wins.
+fn stamped(
+    api: &Api,
+    who: &Principal,
+    arrival: &Arrival,
+    records: impl IntoIterator<Item = Record>,
+) -> Answer<Vec<Record>> {
     let mut records = Vec::from_iter(records.into_iter().map(|record| record.by(who.tenant.clone())));
-    replication::stamp(api, &mut records)?;
+    replication::stamp(api, &mut records, arrival.date)?;
     Ok(records)
 }
 
@@ -137,24 +140,34 @@ async fn send_stamped(api: &Arc<Api>, records: Vec<Record>) -> Answer<Vec<Unansw
     replication::send(api, records).await
 }
 
-pub(super) async fn declare(api: &Arc<Api>, who: &Principal, definition: Definition) -> Answer<Changed> {
+/// The leaders of the partitions may know a declaration that this node still lacks.
+fn newest_revision(catalog: &Catalog, key: &QueueKey, partitions: &[Status]) -> u64 {
+    partitions.iter().map(|it| it.revision).fold(catalog.revision(key), u64::max)
+}
+
+pub(super) async fn declare(
+    api: &Arc<Api>,
+    who: &Principal,
+    arrival: &Arrival,
+    definition: Definition,
+) -> Answer<Changed> {
     let key = QueueKey::of(&definition.check().map_err(invalid)?);
     if api.state().storage.get().is_none() && api.peers.is_alone() {
         return Err(Problem::conflict(queues::NEEDS_DISK));
     }
-    let records = stamped(api, who, [Record::new(key.record(BY_API), &definition, None)])?;
-    let thaw = api.queues.recent_thaw();
-    older::check(api, &definition)?;
     let _turn = queues::admit(api, &key.tenant, &definition).await?;
     // A declaration takes over the backlog that is left under its name.
-    let found = match (&who.tenant, &thaw) {
-        (Some(_), _) => survey_whole(api, key.clone().into()).await?.remove(&key),
-        (None, Some(_)) => survey(api, key.clone().into()).await.queues.remove(&key),
-        (None, None) => None,
-    };
-    thaw.map_or(Ok(()), |thaw| thaw.check(&api.queues, &key, found.as_deref().unwrap_or_default()))?;
+    let must_survey = who.tenant.is_some() || arrival.follows_freeze();
+    let found = if must_survey { survey_whole(api, key.clone().into()).await?.remove(&key) } else { None };
+    let catalog = api.queues.catalog();
+    let revision = newest_revision(&catalog, &key, found.as_deref().unwrap_or_default());
+    // Copies of one service may declare the same queue at the same time.
+    if revision > catalog.revision(&key) || catalog.get(&key).is_none_or(|it| it.definition != definition) {
+        arrival.check(&key, revision)?;
+    }
     check_replacement(&api.queues, who, &key, &definition)?;
-    found.map_or(Ok(()), |partitions| check_owner(&api.queues, who, &key, &partitions))?;
+    found.map_or(Ok(()), |_| check_owner(&api.queues, who, &key))?;
+    let records = stamped(api, who, arrival, [Record::new(key.record(BY_API), &definition, None)])?;
     let unanswered = send_stamped(api, records).await?;
     queues::establish(api, &key).await.map_err(|problem| Problem {
         detail: format!("the queue is declared, but does not get all its messages yet: {}", problem.detail),
@@ -163,21 +176,23 @@ pub(super) async fn declare(api: &Arc<Api>, who: &Principal, definition: Definit
     Ok(Changed::of(1, unanswered))
 }
 
-async fn set_queue(api: Arc<Api>, who: Principal, Body(mut config): Body<QueueConfig>) -> Answer<Changed> {
+async fn set_queue(
+    api: Arc<Api>,
+    who: Principal,
+    arrival: Arrival,
+    Body(mut config): Body<QueueConfig>,
+) -> Answer<Changed> {
     config.tenant = Some(who.tenant(config.tenant)?);
-    declare(&api, &who, Definition::Queue(config)).await
+    declare(&api, &who, &arrival, Definition::Queue(config)).await
 }
 
 /// Only the platform decides what a connector delivers. A queue that is not declared may have been a connector, unless
 /// its newest record shows that the API has deleted it.
-fn check_owner(queues: &Queues, who: &Principal, key: &QueueKey, partitions: &[Status]) -> Answer<()> {
+fn check_owner(queues: &Queues, who: &Principal, key: &QueueKey) -> Answer<()> {
     if who.tenant.is_none() {
         return Ok(());
     }
     let catalog = queues.catalog();
-    if partitions.iter().any(|partition| partition.revision > catalog.revision(key)) {
-        return Err(Problem::unavailable("this node does not have the newest declaration of the queue yet: try again"));
-    }
     let is_platforms = catalog.queues.get(key).is_none_or(|known| match &known.declared {
         Some(declared) => declared.definition.connector().is_some(),
         None => known.revision > queues.directory.version_of(&key.record(BY_API)),
@@ -189,12 +204,15 @@ fn check_owner(queues: &Queues, who: &Principal, key: &QueueKey, partitions: &[S
 }
 
 /// As [`find_whole`], for a request that changes what the queue holds.
-pub(super) async fn find_own(api: &Arc<Api>, who: &Principal, key: &QueueKey) -> Answer<Vec<Status>> {
-    let (began, earlier, partitions) = (Instant::now(), api.queues.recent_thaw(), find_whole(api, key).await?);
-    for thaw in earlier.into_iter().chain(api.queues.thaw_since(began)) {
-        thaw.check(&api.queues, key, &partitions)?;
-    }
-    check_owner(&api.queues, who, key, &partitions)?;
+pub(super) async fn find_own(
+    api: &Arc<Api>,
+    who: &Principal,
+    arrival: &Arrival,
+    key: &QueueKey,
+) -> Answer<Vec<Status>> {
+    let partitions = find_whole(api, key).await?;
+    arrival.check(key, newest_revision(&api.queues.catalog(), key, &partitions))?;
+    check_owner(&api.queues, who, key)?;
     Ok(partitions)
 }
 
@@ -210,14 +228,20 @@ pub(super) async fn on_each(api: &Arc<Api>, partitions: &[Status], op: Partition
 }
 
 /// `force` also withdraws the declarations of nodes that are down.
-pub(super) async fn delete(api: &Arc<Api>, who: &Principal, key: &QueueKey, force: bool) -> Answer<Changed> {
+pub(super) async fn delete(
+    api: &Arc<Api>,
+    who: &Principal,
+    arrival: &Arrival,
+    key: &QueueKey,
+    force: bool,
+) -> Answer<Changed> {
     let declaring_nodes = || {
         let authors = api.queues.catalog().queues.get(key).map(|known| known.authors.clone());
         authors.into_iter().flatten().filter(|author| author != BY_API)
     };
     let withdrawn = declaring_nodes().chain([BY_API.to_owned()]);
-    let records = stamped(api, who, withdrawn.map(|author| withdrawal(key.record(&author))))?;
-    let partitions = find_own(api, who, key).await?;
+    let records = stamped(api, who, arrival, withdrawn.map(|author| withdrawal(key.record(&author))))?;
+    let partitions = find_own(api, who, arrival, key).await?;
     let is_live = |author: &str| api.peers.members().0.iter().any(|member| member.id.to_string() == author);
     let may_override = force && who.tenant.is_none();
     if let Some(node) = declaring_nodes().find(|node| is_live(node) || !may_override) {
@@ -252,8 +276,13 @@ pub(super) async fn delete(api: &Arc<Api>, who: &Principal, key: &QueueKey, forc
     Ok(Changed::of(1, unanswered))
 }
 
-async fn delete_queue(api: Arc<Api>, who: Principal, Query(query): Query<QueueDeletion>) -> Answer<Changed> {
-    delete(&api, &who, &named(&who, query.tenant, query.name)?, query.force).await
+async fn delete_queue(
+    api: Arc<Api>,
+    who: Principal,
+    arrival: Arrival,
+    Query(query): Query<QueueDeletion>,
+) -> Answer<Changed> {
+    delete(&api, &who, &arrival, &named(&who, query.tenant, query.name)?, query.force).await
 }
 
 /// Deletes the queues of a tenant that is being deleted. Returns the number of their entries.

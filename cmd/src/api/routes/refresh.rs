@@ -17,7 +17,6 @@ use bifro_api_types::rules::{Refresh, route};
 use bifro_api_types::{Changed, Problem};
 use bifro_core::admin::{SLICE_WORK, Scan, Selection};
 use bifro_core::client::{Client, ClientInfo};
-use bifro_core::credentials::Proof;
 use bifro_core::timing::api::{LONG_CALL_TIMEOUT, WORK_TIMEOUT};
 use bifro_mqtt::reason::Reason;
 use bifro_net::broker::{ClientAction, ClientReport, Disconnection};
@@ -93,7 +92,7 @@ impl Selection for Due {
     fn has_client(&self, client: &ClientInfo) -> bool {
         let receipt = receipt(client);
         // A backup omits the receipt, and a leader of release 0.3 the proof.
-        if receipt.is_empty() && !matches!(client.credentials.proof, Proof::Database(_)) {
+        if receipt.is_empty() && notes::database_date(client).is_none() {
             return false;
         }
         let names_user = |tenant: Option<String>| {

@@ -1,10 +1,11 @@
 //! Writes the pages of a backup into a running cluster. A page may be repeated until the next one is sent.
 
+use super::blobs::RestoredBlobs;
 use super::entries::{check_ids, client_of, subscription_of};
 use super::queue_backup::{is_declaration, restore_entries, restored_declaration};
 use super::retained::retain;
 use super::sessions::operate;
-use super::{Answer, Route, older, serve};
+use super::{Answer, Route, serve};
 use crate::accounts::{self, Book, Key};
 use crate::api::calls::Call;
 use crate::api::local::Local;
@@ -12,10 +13,9 @@ use crate::api::selector::session_key;
 use crate::api::tasks::join_all;
 use crate::api::walk::{self, no_leader};
 use crate::api::{Api, clock, message, replication, usage, waivers};
-use crate::auth::users::StoredUser;
 use crate::directory::keys::StoredKey;
 use crate::directory::{PLANS, Record, SETTINGS, bans};
-use bifro_api_types::backup::{BackupEntry, FORMAT, RestoredPage, route};
+use bifro_api_types::backup::{BLOBS_FORMAT, BackupEntry, FORMAT, RestoredPage, route};
 use bifro_api_types::clients::ClientName;
 use bifro_api_types::keys::Principal;
 use bifro_api_types::request::Body;
@@ -44,7 +44,11 @@ pub(super) fn routes() -> Vec<Route> {
 }
 
 /// The operation that restores an entry, if it is about a session.
-fn restoring(local: &Local, entry: &BackupEntry) -> Result<Option<(ClientName, SessionOp)>, Problem> {
+async fn restoring(
+    local: &Local,
+    entry: &BackupEntry,
+    blobs: &mut RestoredBlobs,
+) -> Result<Option<(ClientName, SessionOp)>, Problem> {
     Ok(Some(match entry {
         BackupEntry::Session { client, expires_in_s } => {
             let expires_at =
@@ -52,14 +56,22 @@ fn restoring(local: &Local, entry: &BackupEntry) -> Result<Option<(ClientName, S
             (client.name(), SessionOp::Create(client_of(client)?, expires_at))
         }
         BackupEntry::Messages { session, place, messages } => {
-            let rebuilt = messages.iter().map(|queued| {
+            let mut rebuilt = Vec::new();
+            for queued in messages {
                 check_ids(&queued.subscription_ids)?;
                 let (message, subscription_ids) =
-                    (message::rebuild(&local.clock, &queued.message)?, queued.subscription_ids[..].into());
+                    (blobs.rebuild(local, &session.tenant, queued).await?, queued.subscription_ids[..].into());
                 let (qos, retain) = (message.view().qos, message.view().retain);
-                Ok(InboxMessage { seq: None, message, qos, retain, subscription_ids, check_delivery: queued.check })
-            });
-            (session.clone(), SessionOp::Append(*place, rebuilt.collect::<Result<_, Problem>>()?))
+                rebuilt.push(InboxMessage {
+                    seq: None,
+                    message,
+                    qos,
+                    retain,
+                    subscription_ids,
+                    check_delivery: queued.check,
+                });
+            }
+            (session.clone(), SessionOp::Append(*place, rebuilt))
         }
         BackupEntry::Subscriptions { session, subscriptions } => {
             let all = subscriptions.iter().map(subscription_of).collect::<Result<_, _>>()?;
@@ -94,8 +106,10 @@ impl Call for Import {
     type Answer = Vec<usize>;
 
     async fn run(self, api: &Arc<Api>) -> Result<Vec<usize>, Problem> {
-        let operations: Vec<_> =
-            self.0.iter().filter_map(|entry| restoring(&api.local, entry).transpose()).collect::<Result<_, _>>()?;
+        let (mut operations, mut blobs) = (Vec::new(), RestoredBlobs::default());
+        for entry in &self.0 {
+            operations.extend(restoring(&api.local, entry, &mut blobs).await?);
+        }
         for tenant in operations.iter().map(|(name, _)| &name.tenant).collect::<BTreeSet<_>>() {
             api.enforcer.introduce(tenant).await?;
         }
@@ -134,24 +148,21 @@ impl Call for Import {
 }
 
 /// The entry that restores a user, a list of rules or a figure.
-fn account_of(api: &Api, book: &Book, key: &str, value: &Value) -> Result<Option<accounts::AccountEntry>, Problem> {
+fn account_of(book: &Book, key: &str, value: &Value) -> Result<Option<accounts::AccountEntry>, Problem> {
     match Key::parse(key).filter(|_| key.len() <= KEY_BYTES_MAX) {
         None | Some(Key::Gone(_) | Key::Logout { .. }) => {
             Err(Problem::invalid("key", "this is not a setting, a user, a list of rules, a ban or a key"))
         }
         Some(key @ (Key::Total { .. } | Key::Usage { .. })) => Ok(usage::restored(book, key, value)),
-        Some(key) => {
-            older::check_hashes(api, StoredUser::deserialize(value).iter().map(|user| &*user.hash))?;
-            Ok(Some(book.stamp(key, value, clock::now())))
-        }
+        Some(key) => Ok(Some(book.stamp(key, value, clock::now()))),
     }
 }
 
 async fn restore(api: Arc<Api>, _: Principal, Body(page): Body<RestoredPage>) -> Answer<Changed> {
-    if page.format != FORMAT {
+    if !(FORMAT..=BLOBS_FORMAT).contains(&page.format) {
         return Err(Problem::invalid(
             "format",
-            format!("this release reads format {FORMAT}: restore into a newer one"),
+            format!("this release reads formats up to {BLOBS_FORMAT}: restore into a newer one"),
         ));
     }
     let tenants = page.entries.iter().filter_map(BackupEntry::tenant).map(str::to_owned).collect();
@@ -173,7 +184,7 @@ async fn restore_page(api: &Arc<Api>, page: RestoredPage) -> Answer<Changed> {
                 records.push(restored_declaration(api, key, &value).await.map_err(within)?);
             }
             BackupEntry::Record { key, value, .. } if !IN_DIRECTORY.iter().any(|prefix| key.starts_with(prefix)) => {
-                accounts.extend(account_of(api, &book, &key, &value).map_err(within)?);
+                accounts.extend(account_of(&book, &key, &value).map_err(within)?);
             }
             BackupEntry::Record { key, value, forget_at } => {
                 let is_revoked_here = key.starts_with(StoredKey::RECORDS) && api.directory.deleted_at(&key).is_some();

@@ -64,10 +64,11 @@ impl Call for ReadRetained {
                 scan_retained(&api.local, &self.tenant, self.filter.as_deref(), from, self.limit - items.len()).await?;
             next = slice.next;
             for (RetainedMessage { message, publisher }, _) in slice.items {
-                let message = message::show(&api.local.clock, &message.view(), self.payload_bytes_max);
-                if items.len() == self.limit || bytes >= PAGE_BYTES {
-                    return Ok((items, Some(message.topic)));
+                let is_late = !items.is_empty() && began.elapsed() >= PAGE_TIME;
+                if items.len() == self.limit || bytes >= PAGE_BYTES || is_late {
+                    return Ok((items, Some(message.view().topic.to_owned())));
                 }
+                let message = super::blobs::show(&api.local, message.view(), self.payload_bytes_max).await?;
                 bytes += message.text_bytes() + publisher.client_id.len() + publisher.user.len();
                 items.push(Retained {
                     message,

@@ -5,7 +5,6 @@ use crate::accounts::{Key, check_rules};
 use crate::acl::Prediction;
 use crate::api::access::Permissions;
 use crate::api::accounts::Writing;
-use crate::api::cluster::upgrade::require_upgrade;
 use crate::api::selector::ANY_TOPIC;
 use crate::api::{Api, clock};
 use bifro_api_types::keys::Principal;
@@ -62,9 +61,6 @@ fn key_of<'a>(who: &Principal, tenant: &'a str, scope: RuleScope, name: Option<&
 async fn set_rules(api: Arc<Api>, who: Principal, Body(new): Body<NewRules>) -> Answer<RulesChanged> {
     let tenant = &who.tenant(new.tenant.clone())?;
     let (key, list) = (key_of(&who, tenant, new.scope, new.name.as_deref())?, check_rules(&new)?);
-    if list.has_new_syntax() {
-        require_upgrade(&api, "a rule with `eq`, `dollar`, `group=` or `${…}`")?;
-    }
     let (count, mut warnings) = (list.len(), list.warnings(tenant));
     if who.tenant.is_none() && !api.knows_tenant(tenant) {
         warnings
@@ -150,7 +146,9 @@ fn why_unknown(api: &Api, prediction: Prediction) -> Option<String> {
     if prediction.needs_attributes {
         return Some("a rule for this topic needs a value from the client's token or certificate".to_owned());
     }
-    let providers = api.local.auth().filter(|_| !prediction.precedes_login)?.outside_providers();
+    let auth = api.local.auth().filter(|_| !prediction.precedes_login)?;
+    let mut providers = auth.outside_providers();
+    providers.extend(auth.has_rules_for_all_logins().then(|| "database".to_owned()));
     let bring_rules = Vec::from_iter(["database", "http", "jwt"].into_iter().filter(|name| providers.contains(*name)));
     (!bring_rules.is_empty()).then(|| {
         format!("a login through {} can bring rules, which `bifroctl users try` lists", bring_rules.join(" or "))

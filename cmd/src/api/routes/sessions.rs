@@ -5,7 +5,7 @@ use super::{Answer, Route, serve};
 use crate::api::Api;
 use crate::api::calls::Call;
 use crate::api::local::Local;
-use crate::api::message::{self, PREVIEW_BYTES, qos};
+use crate::api::message::{PREVIEW_BYTES, qos};
 use crate::api::selector::{self, ANY_TOPIC, address_of, session_key};
 use crate::api::walk::{self, Found, Item, Over, PageRequest, Part, RETRY_PAUSE, no_leader};
 use bifro_api_types::clients::{ClientName, ClientQuery, Disconnect, Selector};
@@ -89,10 +89,10 @@ fn shown_session(local: &Local, report: &SessionReport) -> Session {
 }
 
 /// A queued message as it would be delivered.
-pub(super) fn show_queued(local: &Local, queued: &InboxMessage, bytes_max: usize) -> ShownMessage {
+pub(super) async fn show_queued(local: &Local, queued: &InboxMessage, bytes_max: usize) -> Answer<ShownMessage> {
     let mut view = queued.message.view();
     (view.qos, view.retain) = (queued.qos, queued.retain);
-    message::show(&local.clock, &view, bytes_max)
+    super::blobs::show(local, view, bytes_max).await
 }
 
 /// One slice of the sessions of a range that this node serves.
@@ -218,8 +218,11 @@ impl Call for OnSession {
                 SessionOutcome::Connected => Outcome::Connected,
                 SessionOutcome::Report(report) => Outcome::Report(Box::new(shown_session(&api.local, &report))),
                 SessionOutcome::Queue(Slice { items, next }) => {
-                    let shown = items.iter().map(|queued| show_queued(&api.local, queued, PREVIEW_BYTES));
-                    Outcome::Queue(shown.collect(), next.map(|seq| seq.0))
+                    let mut shown = Vec::new();
+                    for queued in &items {
+                        shown.push(show_queued(&api.local, queued, PREVIEW_BYTES).await?);
+                    }
+                    Outcome::Queue(shown, next.map(|seq| seq.0))
                 }
             }));
         }

@@ -88,6 +88,10 @@ struct Examined {
     queues: Vec<TroubledQueue>,
     refusals: BTreeMap<String, RefusalCount>,
     changed_at: Option<Timestamp>,
+    #[serde(default)]
+    is_reload_refused: bool,
+    #[serde(default)]
+    is_distant: bool,
 }
 
 impl Call for Examine {
@@ -109,7 +113,9 @@ impl Call for Examine {
         let changes = lock(&api.history.changes);
         let changed_at = changes.seen(tenant).chain(changes.own(tenant)).map(|change| change.at).max();
         let figures = NodeFigures { node, at, figures, connects, dropped };
-        Ok(Examined { figures, quotas, reconnecting, queues, refusals, changed_at })
+        let is_reload_refused = api.metrics().reload_refused.read() > 0;
+        let is_distant = api.state().metrics.iter().any(|shard| shard.ranges_distant.read() > 0);
+        Ok(Examined { figures, quotas, reconnecting, queues, refusals, changed_at, is_reload_refused, is_distant })
     }
 }
 
@@ -133,7 +139,10 @@ async fn status(api: &Arc<Api>, who: &Principal) -> Status {
     let (nodes, unanswered) = api.call_all(Examine { tenant: who.tenant.clone() }).await.split();
     let (mut by_node, mut quotas, mut queues, mut changed_at) = (Vec::new(), Vec::new(), Vec::new(), None);
     let (mut series, mut refusals) = (BTreeMap::new(), BTreeMap::<_, RefusalCount>::new());
+    let (mut reload_refused_by, mut distant) = (Vec::new(), Vec::new());
     for node in nodes {
+        reload_refused_by.extend(node.is_reload_refused.then(|| node.figures.node.clone()));
+        distant.extend(node.is_distant.then(|| node.figures.node.clone()));
         by_node.push(node.figures);
         quotas.extend(node.quotas);
         queues.extend(node.queues);
@@ -168,6 +177,8 @@ async fn status(api: &Arc<Api>, who: &Principal) -> Status {
             nodes,
             leaderless: recorder::leaderless(&api.local, &api.history),
             refusals,
+            reload_refused_by,
+            distant,
         }),
         unanswered,
     }

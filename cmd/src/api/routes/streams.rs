@@ -25,7 +25,7 @@ async fn stream_presence(
     api: Arc<Api>,
     who: Principal,
     Query(query): Query<PresenceQuery>,
-    Transport { connection, headers }: Transport,
+    Transport { connection, headers, .. }: Transport,
 ) -> Answer<Response> {
     streams::respond(&api, Spec::Presence { tenant: who.scope(query.tenant)? }, who, connection, &headers).await
 }
@@ -34,7 +34,7 @@ async fn stream_trace(
     api: Arc<Api>,
     who: Principal,
     Query(TraceQuery { tenant, client_id }): Query<TraceQuery>,
-    Transport { connection, headers }: Transport,
+    Transport { connection, headers, .. }: Transport,
 ) -> Answer<Response> {
     let spec = Spec::Trace { tenant: who.scope(tenant)?, client_id, with_unauthenticated: who.tenant.is_none() };
     streams::respond(&api, spec, who, connection, &headers).await
@@ -44,7 +44,7 @@ async fn stream_tail(
     api: Arc<Api>,
     who: Principal,
     Query(TailQuery { tenant, filter }): Query<TailQuery>,
-    Transport { connection, headers }: Transport,
+    Transport { connection, headers, .. }: Transport,
 ) -> Answer<Response> {
     check_filter(&filter, &ANY_TOPIC).map_err(|error| Problem::invalid("filter", error.to_string()))?;
     streams::respond(&api, Spec::Tail { tenant: who.tenant(tenant)?, filter }, who, connection, &headers).await

@@ -19,7 +19,7 @@ use bifro_core::admin::{self, SLICE_WORK};
 use bifro_core::client::Client;
 use bifro_core::timing::api::WORK_TIMEOUT;
 use bifro_mqtt::reason::Reason;
-use bifro_mqtt::topic::{ParsedFilter, TopicLimits};
+use bifro_mqtt::topic::{ParsedFilter, TopicLimits, stored_form};
 use bifro_net::broker::{AdminCommand, ClientAction, SubscriptionChange, TenantPolicy};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -140,7 +140,7 @@ impl Call for ChangeConnected {
 }
 
 async fn change_subscription(api: &Arc<Api>, name: ClientName, filter: String, qos: Option<u8>) -> Answer<Changed> {
-    let located = Located::find(api, &name).await;
+    let (filter, located) = (stored_form(&filter).to_owned(), Located::find(api, &name).await);
     if name.user.is_none()
         && let (Some(client), _) = find_client(api, &name, &located).await?
     {

@@ -133,7 +133,6 @@ async fn show_tenant(api: Arc<Api>, who: Principal, Query(query): Query<TenantQu
 
 /// All settings of a tenant or a plan, once these changes are made.
 pub(super) fn changed_settings(api: &Api, mut all: Overrides, changes: &Overrides) -> Result<Overrides, Problem> {
-    super::older::check_settings(api, changes)?;
     let known = api.local.policies.explain("");
     let is_known = |key: &String| known.iter().any(|(known, ..)| known == key);
     if let Some((key, _)) =

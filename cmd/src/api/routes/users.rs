@@ -1,7 +1,7 @@
 //! Users: list, add, change, delete, import.
 
 use super::user_writer::{Change, generate, in_row, missing, write};
-use super::{Answer, Route, older, serve};
+use super::{Answer, Route, serve};
 use crate::accounts::sheet::{self, SUPERUSER_ROLE};
 use crate::accounts::{AccountEntry, Book, Key, hashing};
 use crate::api::access::Permissions;
@@ -102,8 +102,6 @@ async fn write_user(api: &Arc<Api>, who: &Principal, change: UserChange, is_new:
     let (tenant, name, keep_old) = (&who.tenant(tenant)?, &user, Duration::from_secs(keep_old_s.unwrap_or(0)));
     let mut row = UserRow { user: user.clone(), password, password_hash, roles, disabled, ..UserRow::default() };
     sheet::check(&row)?;
-    older::check_hashes(api, row.password_hash.as_deref())?;
-    older::check_names(api, is_new.then_some(&**name))?;
     let has_password = row.password.is_some() || row.password_hash.is_some();
     if generate_secret && has_password {
         return Err(Problem::invalid("generate_secret", "give a password, or have a secret generated, not both"));
@@ -260,8 +258,6 @@ async fn import_users(api: Arc<Api>, who: Principal, Body(import): Body<UserImpo
     let (mut rows, about_file) = rows_of(tenant, import)?;
     rows.iter_mut().for_each(|row| resolve_superuser(&book, tenant, row));
     check_rows(&rows)?;
-    older::check_hashes(&api, rows.iter().filter_map(|row| row.password_hash.as_deref()))?;
-    older::check_names(&api, rows.iter().map(|row| &*row.user))?;
     for (at, row) in rows.iter().enumerate() {
         check_not_in_file(&api.local, &who, tenant, &row.user).map_err(in_row(at, row.line))?;
     }

@@ -32,7 +32,7 @@ impl Burst {
     #[inline]
     pub const fn admits(view: &MessageView<'_>) -> bool {
         let is_plain = matches!(view.qos, QoS::AtMostOnce) && !view.retain && view.expiry_at.is_none();
-        is_plain && view.payload.len() <= PAYLOAD_BYTES_MAX
+        is_plain && view.blob.is_none() && view.payload.len() <= PAYLOAD_BYTES_MAX
     }
 
     /// Appends a message that [`Self::admits`] accepts.

@@ -183,6 +183,12 @@ impl<'m> Fanout<'m> {
         self.owned.get_or_insert_with(|| Cow::Owned(self.view.to_message()))
     }
 
+    /// The message cannot be sent yet, because its blob is being loaded.
+    #[inline]
+    pub fn awaits_blob(&self) -> bool {
+        self.view.blob.is_some_and(|blob| blob.is_pending())
+    }
+
     /// The message has expired.
     pub fn is_expired(&self) -> bool {
         self.view.expiry_at.is_some_and(|at| at <= self.now)

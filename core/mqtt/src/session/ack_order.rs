@@ -57,6 +57,12 @@ pub(super) enum Answer {
     Nothing,
 }
 
+impl Answer {
+    fn is_success(self) -> bool {
+        matches!(self, Self::Send(reason) if !reason.is_error())
+    }
+}
+
 /// What is known about a packet identifier when a PUBLISH with it arrives.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Known {
@@ -183,11 +189,7 @@ impl Inbound {
             self.qos1_unfinished -= 1;
         }
         // An error or an omitted answer ends the exchange: the identifier is free again [MQTT5-4.3.3-9].
-        let ends = match answer {
-            Answer::Send(reason) => reason.is_error(),
-            Answer::TooLarge | Answer::Nothing => true,
-        };
-        if counts && qos2 && ends {
+        if counts && qos2 && !answer.is_success() {
             self.open.retain(|&id| id != packet_id.get());
             self.has_refused_qos2 = true;
         }
@@ -251,14 +253,23 @@ impl Inbound {
         undecided.map(|(token, pending)| (token, pending.packet_id)).collect()
     }
 
-    /// QoS 2 identifiers received and not released, without those of [`Inbound::undecided_qos2`].
+    /// QoS 2 identifiers received and not released, without those of [`Inbound::undecided_qos2`] and those whose
+    /// refusal waits behind an earlier publish.
     pub(super) fn received_qos2(&self) -> Vec<u16> {
         let taken_over = |id: &&u16| {
             !self.pending.iter().any(|pending| {
-                pending.packet_id.get() == **id && pending.qos2 && pending.counts && pending.answer.is_none()
+                pending.packet_id.get() == **id
+                    && pending.qos2
+                    && pending.counts
+                    && !pending.answer.is_some_and(Answer::is_success)
             })
         };
         self.resumed.iter().chain(self.open.iter().filter(taken_over)).copied().collect()
+    }
+
+    /// Whether all earlier publishes are answered.
+    pub(super) fn is_next(&self, token: PublishToken) -> bool {
+        token.0 == self.front
     }
 
     /// Whether any publish is unacknowledged.
@@ -350,7 +361,9 @@ mod tests {
         inbound.begin(id(1), QoS::ExactlyOnce, false);
         let done = inbound.begin(id(2), QoS::ExactlyOnce, false);
         inbound.complete(done, Answer::Send(Reason::SUCCESS));
-        assert_eq!(inbound.received_qos2(), [4, 2]);
+        let refused = inbound.begin(id(3), QoS::ExactlyOnce, false);
+        inbound.complete(refused, Answer::Send(Reason::QUOTA_EXCEEDED));
+        assert_eq!(inbound.received_qos2(), [4, 2], "the repetition of a refused publish is a new one");
         assert_eq!(inbound.undecided_qos2(), [(PublishToken(0), id(1))], "its fate is the driver's to add");
     }
 }

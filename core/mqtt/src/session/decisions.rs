@@ -5,7 +5,7 @@
 
 use super::{Session, Stage};
 use crate::packet::Packet;
-use crate::topic::{ParsedFilter, TopicLimits, check_name};
+use crate::topic::{ParsedFilter, TopicLimits, check_name, checked_form, stored_form};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use bifro_core::limits::PERMISSION_CACHE_ENTRIES_MAX;
@@ -75,13 +75,13 @@ impl Session {
             Packet::Subscribe(subscribe)
                 if subscribe.filters.iter().count() <= settings.filters_per_packet_max as usize =>
             {
-                let parsed =
-                    || subscribe.filters.iter().filter_map(|one| ParsedFilter::parse(one.filter, &limits).ok());
+                let parse = |full| ParsedFilter::parse(stored_form(full), &limits).ok();
+                let topics =
+                    || subscribe.filters.iter().filter_map(|one| Some(checked_form(parse(one.filter)?.filter)));
                 // All of them, because the answer may push older decisions out.
-                parsed().any(|parsed| is_open(Action::Subscribe, parsed.filter)).then(|| Question {
-                    action: Action::Subscribe,
-                    topics: parsed().map(|parsed| parsed.filter.into()).collect(),
-                })?
+                topics()
+                    .any(|topic| is_open(Action::Subscribe, &topic))
+                    .then(|| Question { action: Action::Subscribe, topics: topics().map(Into::into).collect() })?
             }
             _ => return None,
         };

@@ -43,7 +43,7 @@ impl Session {
         if self.is_holding() {
             return self.hold_behind_retained(cx, message, delivery, out);
         }
-        if self.must_queue(delivery.qos) || out.congested {
+        if self.must_queue(delivery.qos) || out.congested || message.awaits_blob() {
             return self.hold(cx, message, delivery, out);
         }
         self.transmit(cx, message, delivery, None, out)
@@ -69,7 +69,7 @@ impl Session {
         burst: &mut Burst,
         out: &mut Outbox<'_>,
     ) -> bool {
-        let is_clear = self.is_connected() && !out.congested && !self.wants_writable() && !self.is_holding();
+        let is_clear = self.is_connected() && !out.congested && !self.must_queue(QoS::AtMostOnce) && !self.is_holding();
         let fits = self.client_packet_bytes_max == 0 || burst.bytes() <= self.client_packet_bytes_max as usize;
         if !is_clear || !fits || self.flags.has(Flag::ChecksAll) || settings.debug_mode || self.aliases_out().is_some()
         {
@@ -99,7 +99,7 @@ impl Session {
         }
     }
 
-    /// The connection is writable again: sends queued messages.
+    /// The connection is writable again, or a blob is no longer pending: sends queued messages.
     pub fn handle_writable(&mut self, cx: &Cx<'_>, out: &mut Outbox<'_>) {
         self.drain(cx, out);
     }
@@ -107,7 +107,10 @@ impl Session {
     /// Whether a queued message is waiting only for room on the wire. The driver calls [`Session::handle_writable`]
     /// when the wire has drained.
     pub fn wants_writable(&self) -> bool {
-        let has_next = |outbound: &Outbound| outbound.queue.has_next(outbound.has_room(self.send_window));
+        let has_next = |outbound: &Outbound| {
+            let has_room = outbound.has_room(self.send_window);
+            outbound.queue.has_next(has_room) && !outbound.queue.awaits_blob(has_room)
+        };
         self.is_connected() && self.outbound.as_deref().is_some_and(has_next)
     }
 
@@ -130,6 +133,10 @@ impl Session {
             if message.is_expired() {
                 return self.discard(cx, DropReason::Expired, message.view.topic, delivery, out); // [MQTT5-3.3.2-5]
             }
+        }
+        if message.view.blob.is_some() && message.view.payload.is_empty() {
+            debug_assert!(!message.awaits_blob(), "such a message is queued");
+            return self.discard(cx, DropReason::PayloadLost, message.view.topic, delivery, out);
         }
         let packet_id = match (delivery.qos, resumes) {
             (QoS::AtMostOnce, _) => None, // [MQTT-2.3.1-5]
@@ -220,6 +227,10 @@ impl Session {
         delivery: &Delivery<'_>,
         out: &mut Outbox<'_>,
     ) -> Delivered {
+        let outbound = self.outbound.get_or_insert_default();
+        if outbound.queue.is_empty() {
+            outbound.blob_bytes_ahead = out.wire.blob_bytes() as u32;
+        }
         // A message stored in an inbox is always queued, whatever its QoS.
         if out.congested && delivery.qos == QoS::AtMostOnce && delivery.seq.is_none() && !self.has_spare_room(cx) {
             if !core::mem::replace(&mut self.outbound.get_or_insert_default().has_dropped_qos0, true) {
@@ -232,11 +243,15 @@ impl Session {
     }
 
     /// Whether a congested connection may still queue QoS 0. It must not come to slow its publishers down by that.
+    ///
+    /// What was published while a blob travelled arrives together with it, other blobs too. So each blob that the
+    /// connection holds adds as much room as it takes.
     fn has_spare_room(&self, cx: &Cx<'_>) -> bool {
-        let room = Window::of(&cx.tenant.settings).messages;
-        let has_room =
-            |outbound: &Outbound| outbound.queue.bytes() < CONGESTED_QOS0_BYTES_MAX && outbound.queue.len() < room;
-        self.outbound.as_deref().is_none_or(has_room)
+        let window = Window::of(&cx.tenant.settings);
+        self.outbound.as_deref().is_none_or(|Outbound { queue, blob_bytes_ahead, .. }| {
+            let bytes = (*blob_bytes_ahead as usize + 2 * queue.blob_bytes()).min(window.bytes as usize);
+            queue.bytes() < bytes.max(CONGESTED_QOS0_BYTES_MAX) && queue.len() < window.messages
+        })
     }
 
     /// Puts a message into the queue, if its limits allow.
@@ -249,7 +264,7 @@ impl Session {
         out: &mut Outbox<'_>,
     ) -> Delivered {
         let view = &message.view;
-        let bytes = view.topic.len() + view.properties.len() + view.payload.len();
+        let bytes = view.topic.len() + view.properties.len() + view.payload_bytes();
         if delivery.seq.is_none() && !self.make_room(cx, bytes, out) {
             return self.discard(cx, DropReason::Overflow, message.view.topic, delivery, out);
         }

@@ -76,6 +76,8 @@ pub struct Tally {
     pub dropped_queue_full: u32,
     /// Dropped: larger than the client's Maximum Packet Size.
     pub dropped_oversize: u32,
+    /// Messages whose blob no node has.
+    pub dropped_payload_lost: u32,
     /// Dropped: expired.
     pub dropped_expired: u32,
     /// Dropped: no permission, or none any more.
@@ -91,6 +93,7 @@ impl Tally {
             DropReason::ChannelError => &mut self.dropped_slow,
             DropReason::Overflow | DropReason::ResourceExhausted => &mut self.dropped_queue_full,
             DropReason::Oversize => &mut self.dropped_oversize,
+            DropReason::PayloadLost => &mut self.dropped_payload_lost,
             DropReason::Expired => &mut self.dropped_expired,
             DropReason::NoSubPermission => &mut self.dropped_permission,
             DropReason::SessionClosed | DropReason::NoLocal => return,

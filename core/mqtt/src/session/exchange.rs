@@ -41,6 +41,7 @@ impl PublishRequest<'_> {
             topic: self.aliased_topic.as_deref().unwrap_or(self.topic),
             properties: self.joined_properties.as_deref().unwrap_or(self.properties),
             payload: self.payload,
+            blob: None,
             sender: &[],
             qos: self.qos,
             retain: self.retain,

@@ -144,7 +144,7 @@ impl Held {
             if let Some(&held) = oldest.get(message.topic()) {
                 *message = held.clone();
             }
-            !message.view().payload.is_empty()
+            message.payload_bytes() > 0
         });
     }
 

@@ -35,6 +35,8 @@ pub(super) struct Outbound {
     pub(super) window_max: u16,
     /// A QoS 0 drop due to congestion has been logged.
     pub(super) has_dropped_qos0: bool,
+    /// The size of the blobs behind which the queue has begun.
+    pub(super) blob_bytes_ahead: u32,
     /// The lowest identifier to allocate. Lower ones are reserved for messages of a durable inbox.
     first_id: u16,
     /// The identifier to use next.
@@ -114,6 +116,7 @@ impl Default for Outbound {
             queue: Queue::default(),
             window_max: u16::MAX,
             has_dropped_qos0: false,
+            blob_bytes_ahead: 0,
             first_id: 1,
             next_id: 1,
             free_ahead: IDS,

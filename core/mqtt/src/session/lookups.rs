@@ -65,7 +65,7 @@ pub(super) enum Page {
 impl Page {
     pub(super) fn bytes(&self) -> usize {
         let Self::Found(messages, _) = self else { return 0 };
-        messages.iter().map(|retained| retained.message.footprint_bytes()).sum()
+        messages.iter().map(|retained| retained.message.own_bytes()).sum()
     }
 }
 

@@ -345,6 +345,11 @@ impl Session {
         self.outbound.as_deref().is_some_and(|outbound| !outbound.in_flight.is_empty())
     }
 
+    /// Whether the answer to this PUBLISH would be sent at once, because no earlier one is open.
+    pub fn answers_next(&self, token: PublishToken) -> bool {
+        self.inbound.as_deref().is_some_and(|inbound| inbound.is_next(token))
+    }
+
     /// Whether a PUBLISH of the client has not been acknowledged.
     pub fn owes_acknowledgement(&self) -> bool {
         self.inbound.as_deref().is_some_and(Inbound::has_pending)
@@ -359,6 +364,11 @@ impl Session {
     pub fn queued_bytes(&self) -> usize {
         let held = self.requests.as_deref().map_or(0, |requests| requests.lookups.bytes());
         self.outbound.as_deref().map_or(0, Outbound::queued_bytes) + held
+    }
+
+    /// The part of [`Self::queued_bytes`] that is blobs, which other sessions may hold too.
+    pub fn queued_blob_bytes(&self) -> usize {
+        self.outbound.as_deref().map_or(0, |outbound| outbound.queue.blob_bytes())
     }
 
     /// Bytes this session takes, roughly, excluding queued messages.

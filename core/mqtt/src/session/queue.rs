@@ -1,5 +1,5 @@
-//! The queue of messages that cannot be sent yet: the send window is full, the connection is congested, or earlier
-//! messages are queued.
+//! The queue of messages that cannot be sent yet: the send window is full, the connection is congested, a blob is
+//! not loaded yet, or earlier messages are queued.
 //!
 //! Messages keep their order, except that QoS 0 overtakes QoS 1 and 2 while the window is full. Order is only
 //! guaranteed per topic and QoS [MQTT-4.6.0-6] [MQTT5-4.6.0-6], and a client that acknowledges nothing still receives
@@ -82,6 +82,8 @@ pub(super) struct Queue {
     next: u64,
     /// Bytes of all messages.
     bytes: usize,
+    /// The part of them that is blobs.
+    blob_bytes: usize,
     /// Messages that are not exempt.
     counted: usize,
     counted_bytes: usize,
@@ -128,6 +130,25 @@ impl Queue {
         self.has_qos0() || has_room && !self.acknowledged.is_empty()
     }
 
+    /// Whether the message that is to be sent next waits for its blob.
+    #[inline]
+    pub(super) fn awaits_blob(&self, has_room: bool) -> bool {
+        let next = || {
+            self.acknowledged
+                .front()
+                .filter(|_| has_room)
+                .into_iter()
+                .chain(self.unacknowledged.front())
+                .min_by_key(|(place, _)| *place)
+        };
+        self.blob_bytes > 0
+            && next().and_then(|(_, queued)| queued.message.blob()).is_some_and(|blob| blob.is_pending())
+    }
+
+    pub(super) const fn blob_bytes(&self) -> usize {
+        self.blob_bytes
+    }
+
     /// Bytes of all messages.
     pub(super) const fn bytes(&self) -> usize {
         self.bytes
@@ -170,6 +191,7 @@ impl Queue {
         let bytes = queued.message.footprint_bytes();
         let is_qos0 = queued.qos == QoS::AtMostOnce;
         self.bytes += bytes;
+        self.blob_bytes += queued.message.blob_bytes();
         if !queued.exempt {
             self.counted += 1;
             self.counted_bytes += bytes;
@@ -206,6 +228,7 @@ impl Queue {
     fn uncount(&mut self, queued: &Queued) {
         let bytes = queued.message.footprint_bytes();
         self.bytes -= bytes;
+        self.blob_bytes -= queued.message.blob_bytes();
         if !queued.exempt {
             self.counted -= 1;
             self.counted_bytes -= bytes;
@@ -224,6 +247,7 @@ impl Queue {
         let counted = || self.iter().filter(|queued| !queued.exempt);
         let bytes = |queued: &Queued| queued.message.footprint_bytes();
         assert_eq!(self.bytes, self.iter().map(bytes).sum::<usize>());
+        assert_eq!(self.blob_bytes, self.iter().map(|queued| queued.message.blob_bytes()).sum::<usize>());
         assert_eq!(self.counted, counted().count());
         assert_eq!(self.counted_bytes, counted().map(bytes).sum::<usize>());
         assert_eq!(self.counted_qos0, counted().filter(|queued| queued.qos == QoS::AtMostOnce).count());

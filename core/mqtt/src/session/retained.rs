@@ -339,7 +339,11 @@ impl Session {
         let start = out.wire.len();
         for queued in held {
             let (message, delivery) = (&mut Fanout::of(&queued.message, cx.now), &queued.delivery());
-            if self.must_queue(delivery.qos) || out.congested || out.wire.len() - start >= out.share {
+            if self.must_queue(delivery.qos)
+                || message.awaits_blob()
+                || out.congested
+                || out.wire.len() - start >= out.share
+            {
                 self.enqueue(cx, message, delivery, out);
             } else {
                 self.transmit(cx, message, delivery, None, out);

@@ -6,7 +6,7 @@ use super::subscriptions::{group_of, parse_accepted};
 use super::{Cx, Effect, Outbox, Session, Token, Violation};
 use crate::packet::{Subscribe, SubscribeFilter};
 use crate::reason::Reason;
-use crate::topic::{ParsedFilter, TopicLimits};
+use crate::topic::{ParsedFilter, TopicLimits, checked_form, stored_form};
 use alloc::format;
 use bifro_core::client::Version;
 use bifro_core::event::{EventKind, Setting};
@@ -72,6 +72,7 @@ impl Session {
         request: &mut Request,
         out: &mut Outbox<'_>,
     ) {
+        let filter = &SubscribeFilter { filter: stored_form(filter.filter), ..*filter };
         match self.admit_filter(cx, filter, subscription_id) {
             Ok(admitted) => self.issue(filter, admitted, code_at, request, out),
             Err((reason, kind)) => {
@@ -108,7 +109,7 @@ impl Session {
             return refuse(Reason::SUBSCRIPTION_IDENTIFIERS_NOT_SUPPORTED);
         }
         let qos = filter.qos.min(QoS::from_bits(settings.maximum_qos).unwrap_or(QoS::ExactlyOnce));
-        let is_ruled_out = self.is_ruled_out(Action::Subscribe, parsed.filter);
+        let is_ruled_out = self.is_ruled_out(Action::Subscribe, &checked_form(parsed.filter));
         let check_deliveries =
             match if is_ruled_out { Verdict::Denied } else { self.subscribe_verdict(cx, filter.filter, qos) } {
                 Verdict::Allowed => false,
@@ -166,7 +167,7 @@ impl Session {
     pub(super) fn subscribe_verdict(&self, cx: &Cx<'_>, full: &str, qos: QoS) -> Verdict {
         let Some(client) = self.client.as_deref() else { return Verdict::Denied };
         let parsed = parse_accepted(full);
-        cx.authorizer.check_filter(client, parsed.filter, Manner::subscription(qos, parsed.group))
+        cx.authorizer.check_filter(client, &checked_form(parsed.filter), Manner::subscription(qos, parsed.group))
     }
 
     fn spend_subscribe(&self, cx: &Cx<'_>) -> bool {

@@ -6,6 +6,7 @@ use super::subscriptions::split_filter;
 use super::{Cx, Effect, Outbox, Session, Token};
 use crate::packet::Unsubscribe;
 use crate::reason::Reason;
+use crate::topic::stored_form;
 use alloc::boxed::Box;
 use bifro_core::client::Version;
 use bifro_core::event::{EventKind, Setting};
@@ -56,6 +57,9 @@ impl Session {
     }
 
     fn unsubscribe_from(&mut self, cx: &Cx<'_>, full: &str, out: &mut Outbox<'_>) -> bool {
+        // Release 0.4 has stored every filter as it was written.
+        let is_stored = self.subscriptions.as_deref().is_some_and(|table| table.find(full).is_some());
+        let full = if is_stored { full } else { stored_form(full) };
         let subscription = self.subscriptions.as_deref().and_then(|table| table.find(full));
         if let (Some(requests), Some(subscription)) = (self.requests.as_deref_mut(), subscription) {
             requests.lookups.outlive(full, subscription.options);

@@ -66,6 +66,7 @@ impl Will {
             topic: &self.topic,
             properties: &self.properties,
             payload: &self.payload,
+            blob: None,
             sender: &[],
             qos: self.qos,       // [MQTT-3.1.2-9]
             retain: self.retain, // [MQTT-3.1.2-16] [MQTT-3.1.2-17]

@@ -4,7 +4,7 @@
 use super::name::{Shape, TopicError, TopicLimits};
 
 /// Prefix of a shared filter [MQTT5-4.8.2-1].
-const SHARE_PREFIX: &str = "$share/";
+pub(super) const SHARE_PREFIX: &str = "$share/";
 /// Prefix of an ordered shared filter.
 const ORDERED_SHARE_PREFIX: &str = "$oshare/";
 

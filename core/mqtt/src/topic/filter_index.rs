@@ -1,9 +1,14 @@
 //! A map from filters to values, queried by topic name: finds the subscribers of a publish.
 //!
 //! The filters form a tree of levels, but no node points to another. A node is found by the hash of the levels that
-//! lead to it, its *path*. The levels before the first wildcard are a filter's *prefix*. They need no nodes, because a
-//! search tries each prefix of its topic. So `a/b/c` and `a/b/#` are one item each, and `a/+/c` adds *passages* at `a`
-//! and `a/+`, which tell a search to go on.
+//! lead to it, its *path*. The first levels of a filter are its *prefix*. They need no nodes, because a search tries
+//! each prefix that can match its topic:
+//!
+//! - If one of the first six levels is `+`, these levels are the prefix. A search tries the [`Shapes`] that are in use.
+//! - Otherwise the prefix ends before the first wildcard. A search tries each beginning of its topic.
+//!
+//! So `a/b/c`, `a/b/#` and `a/+/c` are one item each. A filter that goes on beyond its prefix adds a *passage* at each
+//! further level, which tells a search to go on.
 //!
 //! This has two uses. Filters can be divided among several indexes by their prefixes, and an index is cloned in
 //! constant time, so other threads can search a snapshot of it.
@@ -21,6 +26,39 @@ use smallvec::SmallVec;
 
 /// Stands for `+` among the hashes of levels.
 const ANY_LEVEL: u64 = 0x2b2b_2b2b_2b2b_2b2b;
+
+/// The levels of a filter that make its shape. It bounds the shapes that a search may have to try to 120.
+const SHAPE_LEVELS: usize = 6;
+
+/// A set of *shapes*. A shape says how many levels a prefix has, and which of them are `+`.
+///
+/// The number of a shape is `1 << levels`, plus `1 << n` if level `n` is `+`. The set has one bit for each number.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Shapes(pub u128);
+
+impl Shapes {
+    /// The shape of a filter. The set is empty if its prefix has no `+`.
+    pub fn of(filter: &str) -> Self {
+        let levels = stem(filter).take(SHAPE_LEVELS).enumerate();
+        let (end, wildcards) = levels
+            .fold((1, 0), |(_, wildcards), (n, text)| (2 << n, wildcards | u32::from(text == PLUS.as_bytes()) << n));
+        Self(u128::from(wildcards != 0) << (end | wildcards))
+    }
+
+    /// The numbers of the shapes, the shortest first.
+    fn numbers(mut self) -> impl Iterator<Item = u32> {
+        core::iter::from_fn(move || {
+            let number = (self.0 != 0).then(|| self.0.trailing_zeros())?;
+            self.0 &= self.0 - 1;
+            Some(number)
+        })
+    }
+}
+
+/// The levels of a filter without a last `#`.
+fn stem(filter: &str) -> impl Iterator<Item = &[u8]> {
+    filter.strip_suffix("/#").or((filter != HASH).then_some(filter)).into_iter().flat_map(split)
+}
 
 /// The path that is one level longer.
 const fn extend(path: u64, level: u64) -> u64 {
@@ -41,25 +79,22 @@ impl Root {
         keyed_hash(self.0, &[text])
     }
 
-    /// The hashes of a filter's levels without a last `#`. `None` stands for `+`.
-    fn levels(self, filter: &str) -> impl Iterator<Item = Option<u64>> {
-        let stem = filter.strip_suffix("/#").or((filter != HASH).then_some(filter));
-        stem.into_iter().flat_map(split).map(move |text| (text != PLUS.as_bytes()).then(|| self.level(text)))
-    }
-
     /// The path of a filter's prefix.
     pub fn prefix_of(self, filter: &str) -> u64 {
-        self.levels(filter).map_while(|level| level).fold(self.0, extend)
+        let (path, passages) = self.paths(filter);
+        passages.first().copied().unwrap_or(path)
     }
 
     /// The path of a filter, and those of its passages.
     fn paths(self, filter: &str) -> (u64, SmallVec<[u64; 8]>) {
-        let (mut path, mut passages) = (self.0, SmallVec::new());
-        for level in self.levels(filter) {
-            if level.is_none() || !passages.is_empty() {
+        let (mut path, mut passages, mut has_wildcard) = (self.0, SmallVec::new(), false);
+        for (depth, text) in stem(filter).enumerate() {
+            let is_wildcard = text == PLUS.as_bytes();
+            has_wildcard |= is_wildcard;
+            if has_wildcard && depth >= SHAPE_LEVELS {
                 passages.push(path);
             }
-            path = extend(path, level.unwrap_or(ANY_LEVEL));
+            path = extend(path, if is_wildcard { ANY_LEVEL } else { self.level(text) });
         }
         (path, passages)
     }
@@ -75,19 +110,29 @@ pub struct Search<'t> {
     root: Root,
     topic: &'t str,
     levels: SmallVec<[u64; 8]>,
+    /// The path and the number of levels of each prefix to try. The beginnings of the topic come first.
+    prefixes: SmallVec<[(u64, usize); 12]>,
 }
 
 impl<'t> Search<'t> {
-    /// Hashes the levels of the topic.
-    pub fn new(root: Root, topic: &'t str) -> Self {
-        Self { root, topic, levels: split(topic).map(|text| root.level(text)).collect() }
+    /// Hashes the levels of the topic. `shapes` must include those of all filters of the tenant.
+    pub fn new(root: Root, topic: &'t str, shapes: Shapes) -> Self {
+        let levels: SmallVec<[u64; 8]> = split(topic).map(|text| root.level(text)).collect();
+        let longer = |&(path, depth): &(u64, usize)| Some((extend(path, *levels.get(depth)?), depth + 1));
+        let shaped = shapes.numbers().map_while(|shape| {
+            let first = levels.get(..shape.ilog2() as usize)?;
+            let shaped =
+                first.iter().enumerate().map(|(n, &level)| if shape >> n & 1 == 1 { ANY_LEVEL } else { level });
+            Some((shaped.fold(root.0, extend), first.len()))
+        });
+        let prefixes = core::iter::successors(Some((root.0, 0)), longer).chain(shaped).collect();
+        Self { root, topic, levels, prefixes }
     }
 
-    /// The paths of the topic's prefixes, from the empty one to the whole topic.
+    /// The paths of the prefixes that can match the topic.
     #[inline]
     pub fn prefixes(&self) -> impl Iterator<Item = u64> {
-        let mut levels = self.levels.iter();
-        core::iter::successors(Some(self.root.0), move |path| Some(extend(*path, *levels.next()?)))
+        self.prefixes.iter().map(|(path, _)| *path)
     }
 
     /// Calls `found` for each filter that matches, and returns the steps that this took. `indexes` has one index for
@@ -95,25 +140,26 @@ impl<'t> Search<'t> {
     pub fn run<'i, V: Clone + 'i>(
         &self,
         indexes: impl Iterator<Item = &'i FilterIndex<V>>,
-        mut found: impl FnMut(&'i V),
+        mut found: impl FnMut(&'i str, &'i V),
     ) -> usize {
         let (mut open, mut steps) = (SmallVec::<[(u64, usize); 8]>::new(), 0);
-        for (start, (prefix, index)) in self.prefixes().zip(indexes).enumerate() {
-            let mut next = Some((prefix, start));
+        for (nth, (&prefix, index)) in self.prefixes.iter().zip(indexes).enumerate() {
+            let mut next = Some(prefix);
             while let Some((path, depth)) = next {
                 steps += 1;
                 for item in index.0.get(path) {
                     match (item, self.levels.get(depth)) {
                         (Item::Passage(_), Some(&level)) => {
                             open.push((extend(path, ANY_LEVEL), depth + 1));
-                            if depth > start {
+                            // The next beginning of the topic is a prefix of its own.
+                            if nth > self.levels.len() || depth > prefix.1 {
                                 open.push((extend(path, level), depth + 1));
                             }
                         }
                         (Item::Filter(filter), rest) if rest.is_none() || filter.text.ends_with(HASH) => {
                             steps += depth;
                             if filter.is(self.root, self.topic) || filter.matches(self.root, self.topic) {
-                                found(&filter.value);
+                                found(&filter.text, &filter.value);
                             }
                         }
                         _ => {}
@@ -152,11 +198,11 @@ enum Item<V> {
 
 /// The filters of any number of tenants, without share prefixes. Each has one value.
 #[derive(Clone, Debug)]
-pub struct FilterIndex<V>(HashTrie<Item<V>>);
+pub struct FilterIndex<V>(HashTrie<Item<V>>, Shapes);
 
 impl<V> Default for FilterIndex<V> {
     fn default() -> Self {
-        Self(HashTrie::Empty)
+        Self(HashTrie::Empty, Shapes::default())
     }
 }
 
@@ -164,6 +210,11 @@ impl<V: Clone + Default> FilterIndex<V> {
     /// Whether it holds no filter, and no memory.
     pub const fn is_empty(&self) -> bool {
         matches!(self.0, HashTrie::Empty)
+    }
+
+    /// The shapes of all filters that it has ever had.
+    pub const fn shapes(&self) -> Shapes {
+        self.1
     }
 
     /// Changes the value of a filter. A new filter has the default value. `change` returns whether the filter stays.
@@ -181,6 +232,7 @@ impl<V: Clone + Default> FilterIndex<V> {
             stays.then_some(Item::Filter(filter))
         });
         if added != 0 {
+            self.1.0 |= Shapes::of(text).0;
             passages.into_iter().for_each(|path| self.count_passage(path, added));
         }
     }

@@ -9,6 +9,7 @@ fn message(payload: &[u8]) -> Arc<Message> {
         topic: "t",
         properties: &[],
         payload,
+        blob: None,
         sender: &[],
         qos: QoS::AtMostOnce,
         retain: false,

@@ -413,6 +413,7 @@ impl Model {
             topic: self.pick(&TOPICS[..5]),
             properties: &[],
             payload: &payload,
+            blob: None,
             sender: &[],
             qos: self.qos(),
             retain: false,

@@ -7,11 +7,12 @@ use crate::broker::completion::{Awaited, Requests};
 use crate::broker::publish::Event;
 use bifro_core::admin::Reply;
 use bifro_core::client::Client;
-use bifro_core::ids::{NodeIdx, ReqId, ShardId, TenantIdx};
+use bifro_core::ids::{ReqId, ShardId, TenantIdx};
 use bifro_core::message::Message;
 use bifro_core::origins::group_id;
 use bifro_core::ports::{Matches, PortError};
 use bifro_core::settings::Resource;
+use bifro_core::tenant::TenantCtx;
 use bifro_core::tenant::TenantName;
 use bifro_mqtt::session::Published;
 use std::sync::Arc;
@@ -23,8 +24,6 @@ pub struct Receivers {
     pub clean: u64,
     /// The same for the persistent sessions of the whole cluster.
     pub persistent: u64,
-    /// Those of `persistent` whose range this node leads.
-    pub led: u64,
     /// Ids of shared groups. Other nodes may report the same ones.
     pub groups: Vec<u64>,
 }
@@ -68,16 +67,20 @@ impl Requests<'_> {
         if self.clients.shard != ShardId(0) {
             return Receivers { clean, ..Receivers::default() };
         }
-        let cluster = self.services.peek().cluster();
-        let (mut persistent, mut led) = (0, 0);
-        for (range, places) in &matches.inboxes {
-            let inboxes = distinct(places.iter().map(|(inbox, _)| *inbox));
-            persistent += inboxes;
-            led += if cluster.lead(*range).node == Some(NodeIdx::HERE) { inboxes } else { 0 };
-        }
+        let persistent =
+            matches.inboxes.iter().map(|(_, places)| distinct(places.iter().map(|(inbox, _)| *inbox))).sum();
         let groups = matches.groups.iter().map(|group| group_id(&group.filter, &group.group)).collect();
-        Receivers { clean, persistent, led, groups }
+        Receivers { clean, persistent, groups }
     }
+}
+
+/// An operator's request to retain a message.
+#[derive(Debug)]
+pub(in crate::broker) struct Retention {
+    tenant: Arc<TenantCtx>,
+    client: Client,
+    message: Arc<Message>,
+    reply: Reply<Result<(), PortError>>,
 }
 
 impl Broker {
@@ -110,8 +113,19 @@ impl Broker {
         else {
             return reply.send(Err(PortError::QuotaExceeded));
         };
+        let retention = Retention { tenant, client: client.clone(), message: message.clone(), reply };
+        let Some(blob) = self.services.make_blob(message.payload(), &Matches::default(), true) else {
+            return self.set_for_operator(retention);
+        };
+        let message = message.view().with_blob(&blob);
+        let req =
+            self.services.expect(Awaited::OperatorBlob(Box::new(Retention { message: message.clone(), ..retention })));
+        self.services.ask().stage(self.now, req, &message, &Matches::default(), true);
+    }
+
+    pub(in crate::broker) fn set_for_operator(&mut self, Retention { tenant, client, message, reply }: Retention) {
         let req = self.services.expect(Awaited::OperatorRetain(reply));
-        self.services.ask().set(self.now, req, &tenant, client, message);
+        self.services.ask().set(self.now, req, &tenant, &client, &message);
     }
 }
 

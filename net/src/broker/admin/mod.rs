@@ -4,11 +4,13 @@ mod connections;
 mod decisions;
 mod messages;
 
+pub(super) use messages::Retention;
+
 pub use connections::{ClientAction, ClientReport, Disconnection, SubscriptionChange};
 pub use decisions::{Decisions, TopicService};
 pub use messages::Receivers;
 
-use super::{Broker, Observers, OlderCommand, QueueHooks, RevokedUsers};
+use super::{Broker, Observers, QueueHooks, RevokedUsers};
 use bifro_core::admin::{Reply, Scan, Slice, StoreCommand};
 use bifro_core::client::{Client, ClientInfo};
 use bifro_core::ids::{ReqId, Slot};
@@ -66,8 +68,6 @@ pub enum AdminCommand {
     Queues(Option<Arc<dyn QueueHooks>>, Reply<()>),
     /// The declared queues have changed.
     JobCatalog(Arc<JobCatalog>, Reply<()>),
-    /// Serve workers as release 0.3 does.
-    OlderWorkers(OlderCommand),
     /// A command for the services.
     Store(StoreCommand),
 }
@@ -127,7 +127,6 @@ impl Broker {
                 self.set_job_catalog(catalog);
                 reply.send(());
             }
-            AdminCommand::OlderWorkers(command) => self.serve_older(command),
             AdminCommand::Store(command) => self.services.ask().administer(self.now, command),
         }
         self.run_effects();

@@ -1,5 +1,6 @@
 //! The state that an idle connection does not have: input and output under way, deadlines, limits and its ending.
 
+use super::parts::{PART_BYTES_MIN, Parts};
 use super::progress::Watch;
 use super::shaping::Shaper;
 use bifro_core::ids::TenantIdx;
@@ -15,8 +16,10 @@ pub(crate) struct Activity {
     pub(crate) partial: Partial,
     /// Bytes to send next; without allocation while there are none.
     pub(crate) wire: Wire,
-    /// Bytes that the ring is sending, and those that the shaper sends in parts.
+    /// Bytes that the ring is sending, and those that wait in `parts`.
     pub(super) sending_bytes: u32,
+    /// The part of them that is blobs.
+    pub(super) sending_blob_bytes: u32,
     /// Bytes charged to the budget for this connection. Saturates at 4 GiB.
     pub(crate) accounted_bytes: u32,
     /// Bytes counted against the tenant's quota of session memory, and those of them that wait to be sent.
@@ -45,6 +48,7 @@ pub(crate) struct Activity {
     /// Set from the first measurement under [`Deadline::Stall`] on.
     pub(super) watch: Option<Box<Watch>>,
     pub(crate) shaper: Option<Box<Shaper>>,
+    pub(super) parts: Option<Box<Parts>>,
     pub(crate) ending: Ending,
 }
 
@@ -71,6 +75,7 @@ const IDLE: Activity = Activity {
     partial: Partial(None),
     wire: Wire::new(),
     sending_bytes: 0,
+    sending_blob_bytes: 0,
     accounted_bytes: 0,
     quota_bytes: 0,
     quota_unsent_bytes: 0,
@@ -88,6 +93,7 @@ const IDLE: Activity = Activity {
     deadline: Deadline::None,
     watch: None,
     shaper: None,
+    parts: None,
     ending: Ending {
         ended: false,
         disconnect_received: false,
@@ -100,24 +106,22 @@ const IDLE: Activity = Activity {
 };
 
 impl Activity {
-    /// Takes the bytes to send now, which may be none. `None` if the connection cannot send now. `observe` sees every
-    /// packet once, and whole.
+    /// Whether the ring can take a send.
     #[inline]
-    pub(super) fn take_output(&mut self, now: Instant, is_closing: bool, observe: impl Fn(&Wire)) -> Option<Wire> {
-        if self.sending_bytes as usize > self.unsent_bytes() || self.ending.broken {
-            return None;
-        }
-        if let Some(shaper) = &mut self.shaper {
-            return shaper.take_output(now, &mut self.wire, is_closing, &observe);
-        }
-        observe(&self.wire);
-        Some(std::mem::take(&mut self.wire))
+    pub(super) fn can_send(&self) -> bool {
+        self.sending_bytes as usize <= self.unsent_bytes() && !self.ending.broken
     }
 
-    /// The part of `sending_bytes` that the shaper has not given to the ring yet.
+    /// Whether the output is too small for [`Parts`], and nothing else waits.
+    #[inline]
+    pub(super) fn leaves_whole(&self) -> bool {
+        self.wire.len() <= PART_BYTES_MIN && self.parts.is_none()
+    }
+
+    /// The share of `sending_bytes` that the ring does not have yet.
     #[inline]
     pub(super) fn unsent_bytes(&self) -> usize {
-        self.shaper.as_ref().map_or(0, |shaper| shaper.unsent_bytes())
+        self.parts.as_ref().map_or(0, |parts| parts.unsent_bytes())
     }
 }
 
@@ -137,6 +141,7 @@ impl Empty for Activity {
             partial,
             wire,
             sending_bytes: 0,
+            sending_blob_bytes: 0,
             accounted_bytes: 0,
             quota_bytes: 0,
             quota_unsent_bytes: _,
@@ -154,6 +159,7 @@ impl Empty for Activity {
             deadline: Deadline::None,
             watch: _,
             shaper: None,
+            parts: None,
             ending,
         } = self
         else {

@@ -9,7 +9,8 @@
 use super::Clients;
 use super::conn::{Conn, PauseReasons, RingOp};
 use bifro_core::ids::Slot;
-use bifro_core::time::Instant;
+use bifro_core::pause::Pause;
+use bifro_core::timing::CONNECTION_GRACE;
 use std::time::Duration;
 
 /// Time for unread bytes to arrive after a pause, before Keep Alive is checked again.
@@ -42,9 +43,11 @@ impl Clients {
         }
     }
 
-    /// The shard has stood still, so any client's keep-alive may be among the unread bytes.
-    pub(crate) fn excuse_silence(&mut self, now: Instant) {
-        self.excused_until = now + RESUME_GRACE;
+    /// The shard has stood still, so any client's keep-alive may be among the unread bytes. If the whole machine has,
+    /// TCP may wait about as long again before it repeats them.
+    pub(crate) fn excuse_silence(&mut self, pause: Pause) {
+        self.excused_until =
+            self.excused_until.max(pause.ended_at + pause.at_least.clamp(RESUME_GRACE, CONNECTION_GRACE));
     }
 
     pub(crate) fn pause(&mut self, slot: Slot, reason: u8) {

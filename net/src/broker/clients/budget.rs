@@ -107,6 +107,10 @@ impl Budget {
         }
     }
 
+    pub(crate) const fn bytes(&self) -> u64 {
+        self.budget_bytes
+    }
+
     fn holding(&mut self, tenant: TenantIdx) -> &mut Holding {
         let index = tenant.0 as usize;
         if index >= self.by_tenant.len() {
@@ -115,7 +119,7 @@ impl Budget {
         &mut self.by_tenant[index]
     }
 
-    /// Updates the bytes charged to one connection.
+    /// Updates the bytes charged to one connection or blob.
     pub(crate) fn recount(&mut self, tenant: TenantIdx, accounted: &mut u32, held: u64) {
         let held = u32::try_from(held).unwrap_or(u32::MAX);
         let change = u64::from(held).wrapping_sub(std::mem::replace(accounted, held).into());
@@ -152,6 +156,7 @@ impl Budget {
             &metrics.retained_cleared_bytes,
             &metrics.store_held_bytes,
             &metrics.match_cache_bytes,
+            &metrics.blob_cache_bytes,
             &metrics.subscription_bytes,
             &metrics.route_bytes,
         ];

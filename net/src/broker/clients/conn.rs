@@ -24,6 +24,8 @@ pub enum RingOp {
     Limit(Slot, NonZeroU16),
     /// Pass the socket's [`Outflow`](crate::ring::Outflow) to the broker.
     Measure(Slot),
+    /// See [`Ring::limit_unsent`](crate::ring::Ring::limit_unsent).
+    LimitUnsent(Slot, bool),
     /// Close once the send in flight is done.
     Close(Slot),
     /// Close at once.
@@ -175,7 +177,7 @@ impl Conn {
         self.activity.get_mut()?.awaited.take().map(|req| ReqId(req.get()))
     }
 
-    /// Bytes that the ring is sending, and those that the shaper sends in parts.
+    /// Bytes that the ring is sending, and those that wait to leave in parts.
     pub(crate) fn sending_bytes(&self) -> usize {
         self.activity.sending_bytes as usize
     }
@@ -184,10 +186,12 @@ impl Conn {
     ///
     /// # Panics
     /// If that is 4 GiB or more; the high-water mark is far below.
-    pub(crate) fn set_sending_bytes(&mut self, bytes: usize) {
+    pub(crate) fn set_sending(&mut self, wire: &Wire) {
         let activity = self.activity.to_mut();
-        activity.sending_bytes = u32::try_from(bytes + activity.unsent_bytes())
+        activity.sending_bytes = u32::try_from(wire.len() + activity.unsent_bytes())
             .expect("bounded by the high-water mark and the largest packet");
+        activity.sending_blob_bytes =
+            (wire.blob_bytes() + activity.parts.as_ref().map_or(0, |parts| parts.blob_bytes())) as u32;
     }
 
     /// Bytes that wait to reach the peer.
@@ -196,9 +200,17 @@ impl Conn {
         self.sending_bytes() + self.activity.wire.len() + self.staged.as_ref().map_or(0, |staged| staged.net.len())
     }
 
-    /// Bytes this connection holds on to at present.
+    /// The outgoing bytes that may be answers to the peer's requests.
+    pub(super) fn answer_bytes_max(&self) -> usize {
+        self.outgoing_bytes() - self.activity.parts.as_ref().map_or(0, |parts| parts.message_bytes())
+    }
+
+    /// Bytes this connection holds on to at present. Blobs are [counted apart](super::blobs).
     pub(crate) fn held_bytes(&self) -> u64 {
-        (self.outgoing_bytes() + self.activity.partial.capacity() + self.session.queued_bytes()) as u64
+        let blobs = self.activity.sending_blob_bytes as usize
+            + self.activity.wire.blob_bytes()
+            + self.session.queued_blob_bytes();
+        (self.outgoing_bytes() + self.activity.partial.capacity() + self.session.queued_bytes() - blobs) as u64
     }
 
     /// Whether all received input that can be handled has been handled.

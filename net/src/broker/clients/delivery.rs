@@ -134,7 +134,7 @@ impl Clients {
             return Standing::Gone;
         };
         let settings = &self.tenants.ctx(tenant).settings;
-        let bytes = view.topic.len() + view.properties.len() + view.payload.len();
+        let bytes = view.topic.len() + view.properties.len() + view.payload_bytes();
         let Backlog { messages, bytes: waiting, .. } = conn.session.backlog();
         let may_wait = !conn.congested || subscriber.options.qos.min(view.qos) != QoS::AtMostOnce;
         let is_denied = |client: &Client| {

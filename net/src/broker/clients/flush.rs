@@ -8,12 +8,16 @@ use super::Clients;
 use super::activity::Deadline;
 use super::conn::{PauseReasons, RingOp};
 use super::observers::Observed;
+use super::parts::{Limit, PART_BYTES_MIN};
 use bifro_core::ids::Slot;
 use bifro_mqtt::wire::Wire;
 use std::io;
 
 /// With more connections than this to send to, the end of the turn is short beside their sends, and none goes ahead.
 const AHEAD_CONNS_MAX: usize = 4;
+/// TLS and WebSocket copy what they send. Beyond so many bytes in a turn, each connection sends only a small part. So a
+/// large message for many clients needs neither a long turn, nor a whole copy for each.
+const TURN_FRAMED_BYTES: usize = 2 << 20;
 /// Maximum number of pooled buffers.
 const POOLED_WIRES_MAX: usize = 8_192;
 /// A buffer larger than this is not kept.
@@ -72,6 +76,7 @@ impl Clients {
             }
         }
         self.dirty.clear();
+        self.framed_bytes = 0;
         self.ring_ops.extend(self.acks.drain(..));
     }
 
@@ -98,9 +103,11 @@ impl Clients {
         self.after_write(slot);
     }
 
-    fn write_out(&mut self, slot: Slot) {
-        let Some(conn) = self.conns.get_mut(slot) else { return };
-        let mut sendable = true;
+    /// Takes the bytes to send now, which may be none. `None` if the connection cannot send now.
+    #[inline]
+    fn take_output(&mut self, slot: Slot) -> Option<Wire> {
+        let conn = self.conns.get_mut(slot).filter(|conn| conn.activity.can_send())?;
+        // It sees every packet once, and whole.
         let observe = |wire: &Wire| {
             if let Some(observer) = &self.observers.packets
                 && let Some(client) = conn.session.client()
@@ -108,30 +115,59 @@ impl Clients {
                 observer.observe(Observed::Sent(client, wire));
             }
         };
-        if let Some(mut wire) = conn.activity.to_mut().take_output(self.now, conn.closing, observe) {
-            let is_ack = wire.begins_with_ack();
-            if let Some(staged) = &mut conn.staged {
-                let mut framed = Wire::from(std::mem::take(&mut staged.net));
-                self.outboxes.wires.supply(&mut framed);
-                sendable = wire.is_empty() || staged.pipeline.send(&wire, &mut framed.bytes).is_ok();
-                if conn.closing && !conn.activity.ending.stages_closed {
-                    conn.activity.to_mut().ending.stages_closed = true;
-                    staged.pipeline.close(&mut framed.bytes);
-                }
-                // The next connection's records go into this buffer, while it is still cached.
-                self.outboxes.wires.put(std::mem::replace(&mut wire, framed));
+        let activity = conn.activity.to_mut();
+        let waiting = activity.unsent_bytes() + activity.wire.len();
+        let limit = activity.shaper.as_mut().and_then(|shaper| shaper.limit(waiting, conn.closing, self.now));
+        if limit.is_none() && activity.leaves_whole() {
+            observe(&activity.wire);
+            return Some(std::mem::take(&mut activity.wire));
+        }
+        let room = TURN_FRAMED_BYTES.saturating_sub(self.framed_bytes).max(PART_BYTES_MIN);
+        let limit = limit.unwrap_or(if conn.staged.is_some() { Limit::Copied(room) } else { Limit::Link });
+        let (parts, mut part) = (activity.parts.get_or_insert_default(), Wire::new());
+        let was_fast = parts.is_fast;
+        self.outboxes.wires.supply(&mut part);
+        parts.take(self.now, &mut activity.wire, limit, &mut part, &observe);
+        if parts.is_fast != was_fast && !conn.closing {
+            self.ring_ops.push_back(RingOp::LimitUnsent(slot, was_fast));
+        }
+        activity.parts.take_if(|parts| parts.is_spent());
+        if activity.wire.is_empty() {
+            self.outboxes.wires.put(std::mem::take(&mut activity.wire));
+        }
+        Some(part)
+    }
+
+    fn write_out(&mut self, slot: Slot) {
+        let Some(mut wire) = self.take_output(slot) else { return };
+        let conn = self.conns.get_mut(slot).expect("it has output");
+        let (is_ack, mut sendable) = (wire.begins_with_ack(), true);
+        if let Some(staged) = &mut conn.staged {
+            let mut framed = Wire::from(std::mem::take(&mut staged.net));
+            self.outboxes.wires.supply(&mut framed);
+            self.framed_bytes += wire.len();
+            sendable = wire.is_empty() || staged.pipeline.send(&wire, &mut framed.bytes).is_ok();
+            let activity = conn.activity.to_mut();
+            if !sendable {
+                (activity.parts, activity.wire) = (None, Wire::new());
             }
-            if wire.is_empty() {
-                self.outboxes.wires.put(wire);
-            } else {
-                conn.set_sending_bytes(wire.len());
-                if let Some(shaper) = &mut conn.activity.to_mut().shaper {
-                    shaper.sent(wire.len(), self.now);
-                }
-                match is_ack {
-                    true => self.acks.push(RingOp::Send(slot, wire)),
-                    false => self.ring_ops.push_back(RingOp::Send(slot, wire)),
-                }
+            if conn.closing && activity.unsent_bytes() + activity.wire.len() == 0 && !activity.ending.stages_closed {
+                activity.ending.stages_closed = true;
+                staged.pipeline.close(&mut framed.bytes);
+            }
+            // The next connection's records go into this buffer, while it is still cached.
+            self.outboxes.wires.put(std::mem::replace(&mut wire, framed));
+        }
+        conn.set_sending(&wire);
+        if wire.is_empty() {
+            self.outboxes.wires.put(wire);
+        } else {
+            if let Some(shaper) = &mut conn.activity.to_mut().shaper {
+                shaper.sent(wire.len(), self.now);
+            }
+            match is_ack {
+                true => self.acks.push(RingOp::Send(slot, wire)),
+                false => self.ring_ops.push_back(RingOp::Send(slot, wire)),
             }
         }
         if !sendable {
@@ -145,7 +181,7 @@ impl Clients {
         let sent = wire.len();
         self.outboxes.wires.put(wire);
         let Some(conn) = self.conns.get_mut(slot) else { return };
-        conn.set_sending_bytes(0);
+        conn.set_sending(&Wire::new());
         if error.is_some() {
             conn.activity.to_mut().ending.broken = true;
             return self.mark_dirty(slot);
@@ -156,7 +192,7 @@ impl Clients {
             self.outboxes.traffic.of(conn.session.tenant()).bytes_sent.add(sent as u64);
         }
         let drained = conn.sending_bytes() + conn.activity.wire.len() <= self.budget.high_water_bytes() / 2;
-        if drained && conn.paused.has(PauseReasons::UNREAD) {
+        if conn.paused.has(PauseReasons::UNREAD) && conn.answer_bytes_max() <= self.budget.high_water_bytes() / 2 {
             self.unpause(slot, PauseReasons::UNREAD);
         }
         let Some(conn) = self.conns.get_mut(slot) else { return };
@@ -176,7 +212,7 @@ impl Clients {
         }
         // Deliveries stop at the high-water mark, so further growth comes from responses. Stop reading requests until
         // the peer has read some of them.
-        if conn.outgoing_bytes() > 2 * self.budget.high_water_bytes() && !conn.paused.has(PauseReasons::UNREAD) {
+        if conn.answer_bytes_max() > 2 * self.budget.high_water_bytes() && !conn.paused.has(PauseReasons::UNREAD) {
             self.pause(slot, PauseReasons::UNREAD);
         }
         let Some(conn) = self.conns.get_mut(slot) else { return };
@@ -210,7 +246,10 @@ impl Clients {
                     self.forget(*slot);
                     return Some(op);
                 }
-                RingOp::Send(slot, _) | RingOp::Limit(slot, _) | RingOp::Measure(slot)
+                RingOp::Send(slot, _)
+                | RingOp::Limit(slot, _)
+                | RingOp::LimitUnsent(slot, _)
+                | RingOp::Measure(slot)
                     if self.conns.get(*slot).is_some() =>
                 {
                     return Some(op);
@@ -219,6 +258,7 @@ impl Clients {
                 // Cancelled, or an earlier operation has closed the connection.
                 RingOp::Send(..)
                 | RingOp::Limit(..)
+                | RingOp::LimitUnsent(..)
                 | RingOp::Measure(_)
                 | RingOp::Pause(_)
                 | RingOp::Resume(_)

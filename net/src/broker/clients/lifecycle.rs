@@ -51,6 +51,10 @@ impl Clients {
     pub(crate) fn begin_closing(&mut self, slot: Slot) {
         let Some(conn) = self.conns.get_mut(slot) else { return };
         conn.closing = true;
+        // The kernel goes on sending after the socket is closed.
+        if conn.outgoing_bytes() > 0 {
+            self.ring_ops.push_back(RingOp::LimitUnsent(slot, false));
+        }
         conn.activity.to_mut().partial.take();
         conn.activity.to_mut().deadline = Deadline::Linger(self.now + LINGER);
         if std::mem::take(&mut conn.admitted) {

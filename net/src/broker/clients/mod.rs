@@ -5,6 +5,7 @@
 
 pub(super) mod activity;
 mod backpressure;
+mod blobs;
 pub(super) mod budget;
 pub(super) mod burst;
 pub(super) mod conn;
@@ -15,6 +16,7 @@ mod lifecycle;
 pub(super) mod observers;
 mod outboxes;
 mod pace;
+mod parts;
 mod progress;
 mod shaping;
 mod throttle;
@@ -37,6 +39,7 @@ use bifro_mqtt::codec::FanoutScratch;
 use bifro_mqtt::packet::Packet;
 use bifro_mqtt::reason::Reason;
 use bifro_mqtt::session::{Cx, Effect, Outbox, PublishRequest, Session};
+pub(super) use blobs::BlobKey;
 use budget::Budget;
 use conn::{ConnTable, PauseReasons, RingOp};
 use fanout::FanoutTable;
@@ -64,6 +67,7 @@ pub(crate) struct Clients {
     pub(super) tenants: TenantTable,
     pub(super) authorizer: Arc<dyn Authorizer>,
     pub(super) budget: Budget,
+    pub(super) blobs: blobs::HeldBlobs,
     pub(super) wheel: Wheel<Slot>,
     /// Pending effects of sessions, in order.
     pub(super) effects: VecDeque<(Slot, Effect)>,
@@ -92,6 +96,8 @@ pub(crate) struct Clients {
     merged: Vec<fanout::Merged>,
     others: Vec<fanout::Subscriber>,
     acks: Vec<RingOp>,
+    /// Bytes that the stages have framed in this turn.
+    framed_bytes: usize,
 }
 
 impl Clients {
@@ -115,6 +121,7 @@ impl Clients {
             outboxes: Outboxes::new(settings.turn_bytes_per_conn, tenants.traffic_table()),
             tenants,
             authorizer,
+            blobs: blobs::HeldBlobs::default(),
             budget: Budget::new(settings.shard_budget_bytes, settings.write_high_water_bytes, settings.shards),
             wheel: Wheel::new(now, TICK),
             effects: VecDeque::new(),
@@ -134,6 +141,7 @@ impl Clients {
             merged: Vec::new(),
             others: Vec::new(),
             acks: Vec::new(),
+            framed_bytes: 0,
         }
     }
 
@@ -205,9 +213,6 @@ impl Clients {
         }
         if let Some(observer) = &self.observers.packets {
             observer.observe(Observed::Received(self.conns.get(slot)?.session.client(), packet));
-        }
-        if matches!(packet, Packet::PingReq) && self.answer_ping_ahead(slot) {
-            return None;
         }
         let conn = self.conns.get_mut(slot)?;
         let tenant = self.tenants.ctx(conn.session.tenant());
@@ -286,6 +291,7 @@ impl Clients {
         metrics.publishes_sent.add(tally.publishes_sent.into());
         metrics.dropped_qos0_slow.add(tally.dropped_slow.into());
         metrics.dropped_queue_full.add(tally.dropped_queue_full.into());
+        metrics.dropped_payload_lost.add(tally.dropped_payload_lost.into());
         metrics.dropped_oversize.add(tally.dropped_oversize.into());
         metrics.dropped_expired.add(tally.dropped_expired.into());
         metrics.dropped_permission.add(tally.dropped_permission.into());
@@ -367,7 +373,8 @@ impl Clients {
             assert_eq!(conn.recv_paused, conn.paused.any() && !conn.closing, "{:?}: {:?}", conn.slot, conn.paused);
             assert_eq!(u64::from(conn.activity.accounted_bytes), conn.held_bytes(), "{:?}", conn.slot);
         }
-        self.budget.validate(live().map(|conn| u64::from(conn.activity.accounted_bytes)).sum());
+        self.budget
+            .validate(self.blobs.bytes() + live().map(|conn| u64::from(conn.activity.accounted_bytes)).sum::<u64>());
         self.fanout.validate(&self.conns);
     }
 }

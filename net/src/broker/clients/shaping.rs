@@ -3,17 +3,12 @@
 //!
 //! Input is received in small parts, and reading pauses while they have left a debt. So the rest waits in the socket.
 //!
-//! Output leaves in parts, as its tokens are earned, and a part may end inside a packet. Two things go beyond the
-//! tokens, and leave a debt: the rest of a packet that a PINGRESP has to follow, and the last output of a connection.
+//! Output leaves in [parts](super::parts), as its tokens are earned. Answers, the rest of a packet that a PINGRESP has
+//! to follow, and the last output of a connection go beyond the tokens, and leave a debt.
 
-use super::Clients;
-use bifro_core::ids::Slot;
+use super::parts::Limit;
 use bifro_core::settings::TenantSettings;
 use bifro_core::time::Instant;
-use bifro_mqtt::codec::packet_len;
-use bifro_mqtt::packet::Packet;
-use bifro_mqtt::wire::Wire;
-use smallvec::SmallVec;
 use std::num::NonZeroU16;
 use std::time::Duration;
 
@@ -23,7 +18,6 @@ const PARTS_PER_S: u64 = 10;
 const PART_BYTES_MIN: u64 = 64;
 /// Above this rate, an ordinary receive brings less than a part, and one buffer in each turn might not reach the rate.
 const SMALL_RECEIVES_BYTES_PER_S_MAX: u64 = 8 << 20;
-const PINGRESP_BYTES: usize = 2;
 
 /// A token bucket that may go into debt. Bytes that have arrived cannot be refused, so the next ones wait.
 #[derive(Debug)]
@@ -81,56 +75,6 @@ impl Bucket {
     }
 }
 
-/// Whole packets that leave in parts.
-#[derive(Debug, Default)]
-struct Parted {
-    wire: Wire,
-    /// Bytes that have left.
-    sent: usize,
-    /// The start of a packet, or the end of the wire. No packet starts between `sent` and a larger value.
-    boundary: usize,
-}
-
-impl Parted {
-    fn unsent_bytes(&self) -> usize {
-        self.wire.len() - self.sent
-    }
-
-    /// Appends the next bytes to `part`, at most `most` of them.
-    fn cut(&mut self, most: usize, part: &mut Vec<u8>) {
-        let (mut skip, mut left) = (self.sent, most.min(self.unsent_bytes()));
-        self.sent += left;
-        for piece in self.wire.pieces() {
-            let rest = piece.get(skip..).unwrap_or_default();
-            let taken = &rest[..rest.len().min(left)];
-            part.extend_from_slice(taken);
-            (skip, left) = (skip.saturating_sub(piece.len()), left - taken.len());
-        }
-        if self.unsent_bytes() == 0 {
-            *self = Self::default();
-        }
-    }
-
-    /// The unsent bytes of the packet that has begun to leave.
-    fn rest_of_packet(&mut self) -> usize {
-        let mut bytes = self.wire.pieces().flatten();
-        let mut skip = self.boundary;
-        while self.boundary < self.sent {
-            let mut header: SmallVec<[u8; 5]> = bytes.nth(skip).copied().into_iter().collect();
-            // The Remaining Length ends with the first byte that has no continuation bit.
-            for &byte in bytes.by_ref() {
-                header.push(byte);
-                if byte < 0x80 {
-                    break;
-                }
-            }
-            let length = packet_len(&header, u32::MAX).ok().flatten().expect("the session writes whole packets");
-            (self.boundary, skip) = (self.boundary + length, length - header.len());
-        }
-        self.boundary - self.sent
-    }
-}
-
 /// Both directions of one connection.
 #[derive(Debug)]
 pub(crate) struct Shaper {
@@ -140,11 +84,6 @@ pub(crate) struct Shaper {
     pub(crate) receive_at: Option<Instant>,
     /// Sending is paused until then.
     pub(crate) send_at: Option<Instant>,
-    /// A PINGRESP that does not wait for that.
-    ahead: Option<Wire>,
-    parted: Parted,
-    /// CONNACK has begun to leave. No packet may pass it [MQTT-3.2.0-1] [MQTT5-3.2.0-1].
-    has_begun: bool,
 }
 
 impl Shaper {
@@ -157,8 +96,7 @@ impl Shaper {
         let (inbound, outbound) = (settings.inbound_bytes_per_s_max, settings.outbound_bytes_per_s_max);
         (inbound != 0 || outbound != 0).then(|| {
             let (inbound, outbound) = (Bucket::new(inbound, now), Bucket::new(outbound, now));
-            let parted = Parted::default();
-            Box::new(Self { inbound, outbound, receive_at: None, send_at: None, ahead: None, parted, has_begun: false })
+            Box::new(Self { inbound, outbound, receive_at: None, send_at: None })
         })
     }
 
@@ -177,80 +115,23 @@ impl Shaper {
         self.receive_at.is_some()
     }
 
-    /// Bytes that were taken from the connection's wire, and are not sent yet.
-    pub(super) fn unsent_bytes(&self) -> usize {
-        self.parted.unsent_bytes()
-    }
-
-    /// Whether a PINGRESP may pass the `waiting` bytes of the wire, and would have to wait otherwise.
-    fn would_delay_ping(&mut self, waiting: usize, now: Instant) -> bool {
-        let bytes = self.unsent_bytes() + waiting + PINGRESP_BYTES;
-        self.has_begun && self.ahead.is_none() && self.outbound.allow(bytes, now) != Ok(bytes)
-    }
-
-    /// Takes what may be sent now. `None` if the output must wait until [`Shaper::send_at`].
-    pub(super) fn take_output(
-        &mut self,
-        now: Instant,
-        wire: &mut Wire,
-        is_closing: bool,
-        observe: &dyn Fn(&Wire),
-    ) -> Option<Wire> {
-        let mut part = Vec::new();
-        // The stages close with any output of a closing connection, so that output must be all there is.
-        if let Some(answer) = self.ahead.take().filter(|_| !is_closing) {
-            observe(&answer);
-            let rest = self.parted.rest_of_packet();
-            self.parted.cut(rest, &mut part);
-            part.extend_from_slice(&answer.bytes);
-            return Some(part.into());
-        }
+    /// The limit for output of `waiting` bytes, if it has one now. With no tokens, [`Shaper::send_at`] is set.
+    pub(super) fn limit(&mut self, waiting: usize, is_closing: bool, now: Instant) -> Option<Limit> {
         if self.send_at.is_some_and(|at| at > now) {
-            return None;
+            return Some(Limit::Bandwidth(0));
         }
-        let (unsent, waiting) = (self.unsent_bytes(), self.unsent_bytes() + wire.len());
         let allowed = self.outbound.allow(waiting, now);
         self.send_at = allowed.err().map(|wait| now + wait);
-        let allowed = allowed.ok().map(|allowed| if is_closing { waiting } else { allowed })?;
-        self.has_begun |= allowed > 0;
-        if unsent == 0 && allowed == waiting {
-            observe(wire);
-            return Some(std::mem::take(wire));
+        match allowed {
+            Ok(bytes) if bytes == waiting => None,
+            Ok(_) if is_closing => Some(Limit::Lifted),
+            _ => Some(Limit::Bandwidth(allowed.unwrap_or(0))),
         }
-        self.parted.cut(allowed, &mut part);
-        if allowed > unsent {
-            observe(wire);
-            self.parted.wire = std::mem::take(wire);
-            self.parted.cut(allowed - unsent, &mut part);
-        }
-        Some(part.into())
     }
 
     /// Counts bytes that are handed to the ring, with those of the stages.
     pub(crate) fn sent(&mut self, bytes: usize, now: Instant) {
         self.outbound.spend(bytes, now);
-    }
-}
-
-impl Clients {
-    /// Handles a PINGREQ so that its answer passes output that is held back, which may last longer than the client's
-    /// keep-alive. Returns false, and does nothing, if there is no need.
-    pub(super) fn answer_ping_ahead(&mut self, slot: Slot) -> bool {
-        let Some(activity) =
-            self.conns.get_mut(slot).filter(|conn| conn.admitted).and_then(|conn| conn.activity.get_mut())
-        else {
-            return false;
-        };
-        let waiting = activity.wire.len();
-        if !activity.shaper.as_mut().is_some_and(|shaper| shaper.would_delay_ping(waiting, self.now)) {
-            return false;
-        }
-        let held = std::mem::take(&mut activity.wire);
-        self.with_session(slot, |session, cx, out| session.handle_packet(cx, &Packet::PingReq, out));
-        let activity = self.conns.get_mut(slot).expect("only the ring removes it").activity.to_mut();
-        let answer = std::mem::replace(&mut activity.wire, held);
-        activity.shaper.as_mut().expect("seen above").ahead = Some(answer);
-        true
     }
 }
 
@@ -290,9 +171,7 @@ mod tests {
         assert_eq!(shaper.receive_at.take(), Some(later));
         assert!(!shaper.received(0, later));
         shaper.sent(1 << 20, start);
-        let mut wire = Wire::from(vec![0; 1 << 20]);
-        let output = shaper.take_output(start, &mut wire, false, &|_| {});
-        assert_eq!(output.map(|wire| wire.len()), Some(1 << 20), "the other direction is unlimited");
+        assert!(shaper.limit(1 << 20, false, start).is_none(), "the other direction is unlimited");
         assert!(Shaper::new(&TenantSettings::default(), start).is_none());
     }
 }

@@ -177,15 +177,21 @@ fn forward<'a>(reader: &mut Reader<'a>, kind: u8, now: Instant) -> Option<Forwar
     let topic = reader.text().filter(|topic| !topic.is_empty())?;
     let properties = reader.bytes()?;
     let sender = if flags & SENDER == 0 { &[] } else { reader.bytes()? };
+    let blob = if flags & BLOB == 0 {
+        None
+    } else {
+        Some(std::mem::take(&mut reader.0).as_array().filter(|id| BlobId::decode(*id).is_some())?)
+    };
     let message = MessageView {
         topic,
         properties,
         payload: reader.0,
+        blob: None,
         sender,
         qos: QoS::from_bits(flags & 3)?,
         retain: flags & RETAIN != 0,
         expiry_at: left.map(|left| now + std::time::Duration::from_micros(left)),
         publisher,
     };
-    Some(Forward { publish, tenant, unsynced: flags & UNSYNCED != 0, group, origin, message })
+    Some(Forward { publish, tenant, unsynced: flags & UNSYNCED != 0, group, origin, message, blob })
 }

@@ -1,6 +1,7 @@
 //! Frames as bytes.
 
 use super::*;
+use bifro_core::blob::Blob;
 use std::time::Duration;
 
 const NOW: Instant = Instant::from_micros(5_000_000);
@@ -18,6 +19,7 @@ fn message(payload: &[u8]) -> MessageView<'_> {
         topic: "a/b",
         properties: &[1, 1],
         payload,
+        blob: None,
         sender: &[],
         qos: QoS::ExactlyOnce,
         retain: true,
@@ -34,8 +36,15 @@ fn batch() -> Vec<u8> {
     let mut batch = Blocks::default();
     put_service("t", b"bytes", &mut batch);
     let group = Some(("a/+", "g", true));
-    let forward =
-        Forward { publish: 9, tenant: "t", unsynced: true, group, origin: None, message: message(b"payload") };
+    let forward = Forward {
+        publish: 9,
+        blob: None,
+        tenant: "t",
+        unsynced: true,
+        group,
+        origin: None,
+        message: message(b"payload"),
+    };
     put(&forward, &mut batch);
     put(&Forward { group: None, unsynced: false, ..forward }, &mut batch);
     put_taken(&[1, 2, 3], &mut batch);
@@ -53,10 +62,40 @@ fn batch() -> Vec<u8> {
     bytes_of(batch)
 }
 
+/// [`batch`], and then all other kinds of frame and all their codes.
+fn every_frame() -> Vec<u8> {
+    let mut rest = Blocks::default();
+    let message = MessageView { sender: b"sender", ..message(b"payload") };
+    for origin in [None, Some(ORIGIN)] {
+        let forward = Forward { publish: 9, blob: None, tenant: "t", unsynced: false, group: None, origin, message };
+        put_for_ranges(&forward, &[RangeIdx(1), RangeIdx(258)], NOW, &mut rest);
+        put_for_ranges(&forward, &[], NOW, &mut rest);
+        for worst in [Standing::Ready, Standing::Busy, Standing::Away, Standing::Full] {
+            put_offer(&Forward { group: Some(("a/+", "g", false)), ..forward }, worst, NOW, &mut rest);
+        }
+    }
+    let declined = [Standing::Busy, Standing::Away, Standing::Full].map(PortError::Declined);
+    for error in [PortError::QuotaExceeded, PortError::NotOwner, PortError::Unavailable].into_iter().chain(declined) {
+        put_refused(4, ForwardError::Port(error), &mut rest);
+    }
+    let earlier = Instant::from_micros(1);
+    put_ask_date(earlier, &mut rest);
+    put_date(earlier, NOW, &mut rest);
+    put_gap(earlier, NOW, &mut rest);
+    put_paced(7, true, &mut rest);
+    put_paced(7, false, &mut rest);
+    put_progress(7, &mut rest);
+    put_missed(7, RangeIdx(258), &mut rest);
+    put_barrier(7, PublisherKey(77), &mut rest);
+    let blob = Blob::pending(BlobId::of([1, 2], b"payload"));
+    put(&Forward { message: MessageView { blob: Some(&blob), ..message }, ..unawaited(b"") }, &mut rest);
+    [batch(), bytes_of(rest)].concat()
+}
+
 /// A message that nobody waits for, and others may follow.
 fn unawaited(payload: &[u8]) -> Forward<'_> {
     let message = MessageView { qos: QoS::AtMostOnce, expiry_at: None, ..message(payload) };
-    Forward { publish: 0, tenant: "t", unsynced: false, group: None, origin: None, message }
+    Forward { publish: 0, blob: None, tenant: "t", unsynced: false, group: None, origin: None, message }
 }
 
 fn bytes_of(mut batch: Blocks) -> Vec<u8> {
@@ -112,12 +151,14 @@ fn reread(mut bytes: &[u8]) -> Option<(String, Vec<u8>)> {
     let mut head = Sent::default();
     put_forward(&unawaited(b"before"), NOW, &mut Blocks::default(), &mut head);
     let frame = next(&mut bytes, NOW, &mut Last::default()).filter(|_| bytes.is_empty())?;
-    // The recordings are older than the sender, and have none.
-    let (meaning, mut again) = (format!("{frame:?}").replace(" sender: [],", ""), Blocks::default());
+    let (meaning, mut again) = (format!("{frame:?}"), Blocks::default());
     match frame {
         Frame::Service { tenant, bytes } => put_service(tenant, bytes, &mut again),
         Frame::ServicePart(part) => super::frame(SERVICE_PART, part.len(), &mut again, |block| block.put_slice(part)),
-        Frame::Deliver(forward) => put(&forward, &mut again),
+        Frame::Deliver(forward) => {
+            let blob = forward.blob.and_then(|id| BlobId::decode(id)).map(Blob::pending);
+            put(&Forward { message: MessageView { blob: blob.as_ref(), ..forward.message }, ..forward }, &mut again);
+        }
         Frame::Offer { forward, worst } => put_offer(&forward, worst, NOW, &mut again),
         Frame::DeliverMore(payload) => put_forward(&unawaited(payload), NOW, &mut again, &mut head),
         Frame::Taken(publishes) => {
@@ -189,7 +230,7 @@ fn a_member_is_asked_how_it_stands_and_says_so() {
 
 #[test]
 fn a_batch_is_as_recorded() {
-    let (batch, mut frames) = (batch(), Vec::new());
+    let (batch, mut frames) = (every_frame(), Vec::new());
     let (mut rest, mut last) = (&batch[..], Last::default());
     while !rest.is_empty() {
         let before = rest;
@@ -200,58 +241,10 @@ fn a_batch_is_as_recorded() {
 }
 
 #[test]
-fn what_nodes_say_of_the_time_of_day_is_as_others_read_it() {
-    let mut said = Blocks::default();
-    put_ask_date(Instant::from_micros(1), &mut said);
-    put_date(Instant::from_micros(1), Instant::from_micros(0x0203), &mut said);
-    let said = bytes_of(said);
-    assert_eq!(said, b"\x09\0\0\0\x0e\x01\0\0\0\0\0\0\0\x11\0\0\0\x0f\x01\0\0\0\0\0\0\0\x03\x02\0\0\0\0\0\0");
-    for frame in [&said[..13], &said[13..]] {
-        assert_eq!(reread(frame).expect("well formed").1, frame);
-    }
-}
-
-#[test]
-fn what_nodes_say_of_receivers_that_are_behind_is_as_others_read_it() {
-    for (is_behind, said) in
-        [(true, b"\x0a\0\0\0\x10\x07\0\0\0\0\0\0\0\x01"), (false, b"\x0a\0\0\0\x10\x07\0\0\0\0\0\0\0\0")]
-    {
-        let mut batch = Blocks::default();
-        put_paced(7, is_behind, &mut batch);
-        assert_eq!(bytes_of(batch), said);
-        assert_eq!(reread(said).expect("well formed").1, said);
-    }
-}
-
-#[test]
-fn the_progress_of_a_fan_out_is_as_others_read_it() {
-    let (mut batch, said) = (Blocks::default(), b"\x09\0\0\0\x12\x07\0\0\0\0\0\0\0");
-    put_progress(7, &mut batch);
-    assert_eq!(bytes_of(batch), said);
-    assert_eq!(reread(said).expect("well formed").1, said);
-}
-
-#[test]
-fn a_missed_range_and_its_retry_are_as_others_read_them() {
-    let (mut batch, said) = (Blocks::default(), b"\x0b\0\0\0\x14\x07\0\0\0\0\0\0\0\x02\x01");
-    put_missed(7, RangeIdx(258), &mut batch);
-    assert_eq!(bytes_of(batch), said);
-    assert_eq!(reread(said).expect("well formed").1, said);
-    let forward =
-        Forward { publish: 9, tenant: "t", unsynced: false, group: None, origin: None, message: message(b"p") };
-    let (mut plain, mut named) = (Blocks::default(), Blocks::default());
-    put(&forward, &mut plain);
-    put_for_ranges(&forward, &[RangeIdx(1), RangeIdx(258)], NOW, &mut named);
-    let (plain, named) = (bytes_of(plain), bytes_of(named));
-    assert_eq!(named[PREFIX_BYTES..], [b"\x13\x02\0\x01\0\x02\x01", &plain[PREFIX_BYTES + 1..]].concat());
-    assert_eq!(reread(&named).expect("well formed").1, named);
-}
-
-#[test]
 fn a_frame_of_a_message_is_no_longer_than_was_set_aside_for_it() {
     let group = Some(("", "", true));
     let empty = MessageView { topic: "", properties: &[], payload: &[], ..message(&[]) };
-    let forward = Forward { publish: 9, tenant: "", unsynced: true, group, origin: None, message: empty };
+    let forward = Forward { publish: 9, blob: None, tenant: "", unsynced: true, group, origin: None, message: empty };
     let origin = Some(ORIGIN);
     for forward in [forward, Forward { group: None, origin, ..forward }, Forward { origin, ..forward }] {
         let mut batch = Blocks::default();
@@ -262,7 +255,7 @@ fn a_frame_of_a_message_is_no_longer_than_was_set_aside_for_it() {
 
 #[test]
 fn whatever_is_cut_off_or_broken_is_refused_and_never_read_past_its_end() {
-    let batch = batch();
+    let batch = every_frame();
     for end in 0..batch.len() {
         let (mut rest, mut last) = (&batch[..end], Last::default());
         while !rest.is_empty() && next(&mut rest, NOW, &mut last).is_some() {}
@@ -285,7 +278,7 @@ fn a_message_is_its_payload_alone_if_nothing_else_differs_from_the_last_that_may
         put_forward(&forward, NOW, &mut batch, &mut last);
         bytes_of(batch)[PREFIX_BYTES]
     };
-    let of = |message| Forward { message, ..plain };
+    let of = |message| Forward { message, ..unawaited(b"") };
     let differing = [
         Forward { tenant: "u", ..plain },
         Forward { unsynced: true, ..plain },

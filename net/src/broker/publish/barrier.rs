@@ -7,7 +7,6 @@
 use super::nodes::Open;
 use super::pending::Waiter;
 use super::{Caller, Driver, NodeRequest, Router};
-use crate::links::LinkVersion;
 use bifro_core::ids::{NodeIdx, PublisherKey, ReqId, ShardId};
 use bifro_core::time::Instant;
 use bifro_core::timing::LINE_WAIT_MAX;
@@ -94,7 +93,7 @@ impl Router {
             }
         }
         for node in self.live_nodes().into_iter().filter(|node| to_nodes && trail.nodes & bit(node.0 as usize) != 0) {
-            if driver.link(node).is_some_and(|link| link.version >= Some(LinkVersion::QUEUES)) {
+            if driver.link(node).is_some_and(|link| link.is_up()) {
                 parts += u32::from(self.ask_node(node, NodeRequest::Barrier(publisher), Open::Barrier(id), driver));
             }
         }

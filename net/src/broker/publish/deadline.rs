@@ -9,6 +9,9 @@
 //! An MQTT 5 client gets an error. MQTT 3 has no such error, and its clients repeat a publish only on their next
 //! connection. So their connection is closed [MQTT-4.8.0-2].
 //!
+//! A client repeats what has no answer, so no later message may pass it. Therefore a publish expires only when its
+//! error can be sent, or together with all later ones of its connection.
+//!
 //! A closed client comes back at once, and a cluster that had no majority has thousands of them. So they are closed at
 //! the rate `node.drain_per_s`. If a publish succeeds before its turn, the connection stays. A refused publish also
 //! waits for its deadline, or its client would be back with the same message at once.
@@ -20,17 +23,19 @@ use super::pending::{Ack, Pending, Waiter};
 use super::routing::Scope;
 use super::{Driver, Effect, NodeReply, Router};
 use crate::broker::Mutation;
-use crate::links::LinkVersion;
 use bifro_core::client::Version;
 use bifro_core::ids::{ReqId, Slot};
 use bifro_core::ports::PortError;
 use bifro_core::time::{Instant, earlier};
 use hashbrown::{HashMap, HashSet};
+use std::collections::BTreeSet;
 use std::collections::VecDeque;
 use std::time::Duration;
 
 /// Time between two rounds of closing connections.
 const CLOSE_INTERVAL: Duration = Duration::from_millis(100);
+/// Time between two attempts to send errors that had to wait.
+const UNTOLD_INTERVAL: Duration = Duration::from_millis(100);
 /// Deadlines of finished publishes are swept out when they outnumber the others by this much.
 const STALE_DEADLINES_MAX: usize = 1_024;
 
@@ -42,14 +47,24 @@ pub(super) struct Deadlines {
     overdue: VecDeque<ReqId>,
     /// When connections may be closed next.
     close_at: Instant,
-    /// Refused publishes of MQTT 3 clients, by connection.
+    /// Publishes that are past their deadline, and whose clients cannot be told yet.
+    untold: BTreeSet<ReqId>,
+    /// When that is tried again.
+    tell_at: Instant,
+    /// The connections that have had a failed publish. Those of MQTT 3 clients wait here for their deadline.
     refused: HashMap<Slot, Vec<ReqId>>,
+    /// Connections that have ended, perhaps without learning of a failure. Their other publishes expire in this turn.
+    left: HashSet<Slot>,
     pub(super) latency: Latency,
 }
 
 impl Deadlines {
     pub(super) fn next_timeout(&self) -> Option<Instant> {
-        earlier(self.queue.front().map(|(at, _)| *at), (!self.overdue.is_empty()).then_some(self.close_at))
+        let late = earlier(
+            (!self.overdue.is_empty()).then_some(self.close_at),
+            (!self.untold.is_empty()).then_some(self.tell_at),
+        );
+        earlier(self.queue.front().map(|(at, _)| *at), late)
     }
 
     pub(super) fn push(&mut self, at: Instant, id: ReqId, pending: &ByRequest<Pending>) {
@@ -61,7 +76,13 @@ impl Deadlines {
 
     pub(super) fn validate(&self, pending: &ByRequest<Pending>) {
         assert!(self.queue.iter().is_sorted_by_key(|(at, _)| at));
-        let timed = self.queue.iter().map(|(_, id)| id).chain(&self.overdue).filter(|id| pending.contains_key(*id));
+        let timed = self
+            .queue
+            .iter()
+            .map(|(_, id)| id)
+            .chain(&self.overdue)
+            .chain(&self.untold)
+            .filter(|id| pending.contains_key(*id));
         assert_eq!(timed.count(), pending.len(), "every pending publish has one deadline");
     }
 }
@@ -78,37 +99,57 @@ impl Router {
         self.deadlines.latency.is_slow_now(now, since, self.settings.publish_deadline)
     }
 
+    /// The shard has stood still. That time says nothing about the receivers, so all deadlines begin again.
+    pub(crate) fn handle_pause(&mut self, now: Instant) {
+        self.pending.values_mut().filter_map(|pending| pending.progress_at.as_mut()).for_each(|at| *at = now);
+    }
+
     pub(super) fn expire_due(&mut self, driver: &mut impl Driver) {
-        let (now, deadline) = (driver.now(), self.settings.publish_deadline);
-        let mut left = HashSet::new();
+        let now = driver.now();
+        if !self.deadlines.untold.is_empty() && self.deadlines.tell_at <= now {
+            self.deadlines.tell_at = now + UNTOLD_INTERVAL;
+            std::mem::take(&mut self.deadlines.untold).into_iter().for_each(|id| self.handle_deadline(id, driver));
+        }
         while let Some((_, id)) =
             self.deadlines.queue.pop_front_if(|(at, id)| *at <= now || !self.pending.contains_key(id))
         {
-            let Some(Pending { waiter, exchange, since, progress_at, failed, .. }) = self.pending.get(&id) else {
-                continue;
-            };
-            let is_client_waiting = matches!(waiter, Waiter::Session(..)) && !waiter.has_left(driver);
-            let goes_on = match self.errands.get(&id) {
-                Some(errand) => !errand.is_abandoned(driver),
-                None if failed.is_none() && self.deadlines.latency.was_slow(now, *since, deadline) => true,
-                None => progress_at.is_none_or(|at| now.since(at) < deadline),
-            };
-            if goes_on {
-                self.deadlines.queue.push_back((now + deadline, id));
-            } else if mqtt3_connection(*waiter, driver).is_some() {
-                self.deadlines.overdue.push_back(id);
-            } else if is_client_waiting && exchange.as_ref().is_some_and(|exchange| exchange.must_not_fail()) {
-                self.deadlines.queue.push_back((now + deadline, id));
-            } else {
-                if let (Waiter::Session(conn, _), false) = (*waiter, is_client_waiting) {
-                    left.insert(conn);
-                }
-                self.expire(id, driver);
-            }
+            self.handle_deadline(id, driver);
         }
-        self.expire_all_of(&left, driver);
         if !self.deadlines.overdue.is_empty() && self.deadlines.close_at <= now {
             self.close_overdue(driver);
+        }
+        if !self.deadlines.left.is_empty() {
+            self.expire_left(driver);
+        }
+    }
+
+    fn handle_deadline(&mut self, id: ReqId, driver: &mut impl Driver) {
+        let (now, deadline) = (driver.now(), self.settings.publish_deadline);
+        let Some(Pending { waiter, exchange, since, progress_at, failed, .. }) = self.pending.get(&id) else { return };
+        let goes_on = match self.errands.get(&id) {
+            Some(errand) => !errand.is_abandoned(driver),
+            None if failed.is_none() && self.deadlines.latency.was_slow(now, *since, deadline) => true,
+            None => progress_at.is_none_or(|at| now.since(at) < deadline),
+        };
+        if goes_on {
+            return self.deadlines.queue.push_back((now + deadline, id));
+        }
+        let Waiter::Session(conn, token) = *waiter else { return self.expire(id, driver) };
+        match driver.connected(conn) {
+            None => {
+                self.deadlines.left.insert(conn);
+                self.expire(id, driver);
+            }
+            Some(Version::V5) if exchange.as_ref().is_some_and(|exchange| exchange.must_not_fail()) => {
+                self.deadlines.queue.push_back((now + deadline, id));
+            }
+            Some(Version::V5) if Mutation::RefuseInSilence.is_planted() => self.expire(id, driver),
+            Some(Version::V5) if driver.answers_next(conn, token) && !driver.is_ending(conn) => {
+                self.deadlines.refused.entry(conn).or_default();
+                self.expire(id, driver);
+            }
+            Some(Version::V5) => _ = self.deadlines.untold.insert(id),
+            Some(_) => self.deadlines.overdue.push_back(id),
         }
     }
 
@@ -125,10 +166,9 @@ impl Router {
     pub(super) fn note_progress(&mut self, id: ReqId, driver: &mut impl Driver) {
         let now = driver.now();
         let Some(pending) = self.pending.get_mut(&id).filter(|pending| pending.progress_at < Some(now)) else { return };
-        pending.progress_at = Some(now);
-        if let Waiter::Node(caller) = pending.waiter
-            && driver.version_of(caller) >= LinkVersion::QUEUES
-        {
+        // A suspended deadline stays so.
+        pending.progress_at = pending.progress_at.and(Some(now));
+        if let Waiter::Node(caller) = pending.waiter {
             driver.apply(Effect::Reply(caller, NodeReply::Progress));
         }
     }
@@ -177,8 +217,9 @@ impl Router {
 
     /// A session has ended, so its refused publishes need not wait any longer.
     pub(super) fn expire_refused(&mut self, conn: Slot, driver: &mut impl Driver) {
-        for id in self.deadlines.refused.remove(&conn).unwrap_or_default() {
-            self.expire(id, driver);
+        if let Some(refused) = self.deadlines.refused.remove(&conn) {
+            self.deadlines.left.insert(conn);
+            refused.into_iter().for_each(|id| self.expire(id, driver));
         }
     }
 
@@ -186,26 +227,27 @@ impl Router {
         self.deadlines.close_at = driver.now() + CLOSE_INTERVAL;
         let per_s = self.settings.drain_per_s / u32::from(self.settings.shards);
         let closed_max = (per_s as usize * CLOSE_INTERVAL.as_millis() as usize / 1_000).max(1);
-        let mut closed = HashSet::new();
-        while closed.len() < closed_max
+        let mut closed = 0;
+        while closed < closed_max
             && let Some(id) = self.deadlines.overdue.pop_front()
         {
-            let Some(pending) = self.pending.get(&id) else { continue };
-            if let Some(conn) = mqtt3_connection(pending.waiter, driver) {
+            let Some(&Pending { waiter: Waiter::Session(conn, _), .. }) = self.pending.get(&id) else { continue };
+            if driver.connected(conn).is_some() {
                 driver.apply(Effect::CloseUnanswered(conn));
                 self.expire_refused(conn, driver);
-                closed.insert(conn);
+                closed += 1;
             }
+            self.deadlines.left.insert(conn);
             self.expire(id, driver);
         }
-        self.expire_all_of(&closed, driver);
     }
 
-    /// These clients have gone without an answer. They repeat all their open publishes in order [MQTT-4.6.0-1], so a
+    /// Clients that have gone without an answer repeat all their open publishes in order [MQTT-4.6.0-1], so a
     /// retry of a later one would come too early.
     /// Exchanges stay: their departure waits for them.
-    fn expire_all_of(&mut self, closed: &HashSet<Slot>, driver: &mut impl Driver) {
-        if closed.is_empty() || !driver.cluster().is_replicated {
+    fn expire_left(&mut self, driver: &mut impl Driver) {
+        let closed = std::mem::take(&mut self.deadlines.left);
+        if !driver.cluster().is_replicated {
             return;
         }
         let is_theirs =

@@ -2,11 +2,12 @@
 
 use super::{Caller, Departure, NodeReply, NodeRequest, PeerMessage, PublishRef};
 use crate::links::LinkVersion;
+use bifro_core::blob::Blob;
 use bifro_core::client::{Client, Version};
 use bifro_core::event::Event as Report;
 use bifro_core::ids::{NodeIdx, RangeIdx, ReqId, ShardId, Slot, TenantIdx};
 use bifro_core::message::{Message, MessageView};
-use bifro_core::ports::{ClusterView, ErrandState, InboxPlaces, LivePlaces, Matches, Origin, StoredErrand};
+use bifro_core::ports::{ClusterView, ErrandState, Flush, InboxPlaces, LivePlaces, Matches, Origin, StoredErrand};
 use bifro_core::round::Standing;
 use bifro_core::tenant::TenantCtx;
 use bifro_core::time::Instant;
@@ -17,6 +18,8 @@ use std::sync::Arc;
 /// Something the router wants done.
 #[derive(Debug)]
 pub(crate) enum Effect<'a> {
+    /// A QoS 1 or 2 message misses the subscribers of a filter on an absent node. None stands for any filter.
+    Miss(NodeIdx, Option<(TenantIdx, u64)>),
     /// Deliver to this shard's subscribers at these places of the fan-out table.
     Deliver { tenant: TenantIdx, view: &'a MessageView<'a>, owned: Option<&'a Arc<Message>>, places: &'a LivePlaces },
     /// Deliver to the member of a shared group at this place of the fan-out table.
@@ -54,10 +57,22 @@ pub(crate) enum Effect<'a> {
 /// A call of the port method with the same name; see [`bifro_core::ports`].
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum ServiceRequest<'a> {
+    /// Put the new blob of a message on the disks that will need it.
+    Stage {
+        message: &'a Message,
+        matches: &'a Matches,
+        is_retained: bool,
+    },
+    /// Load the blob of a forwarded message.
+    LoadBlob {
+        message: &'a Message,
+        from: NodeIdx,
+    },
     Retain {
         tenant: TenantIdx,
         client: &'a Client,
         message: &'a Arc<Message>,
+        flush: Flush,
     },
     Insert {
         tenant: TenantIdx,
@@ -145,11 +160,17 @@ pub(crate) trait Driver {
     /// The receivers of a topic.
     fn matches(&mut self, tenant: TenantIdx, topic: &str) -> Rc<Matches>;
 
+    /// Copies a payload into a new blob, if that pays for these receivers.
+    fn make_blob(&mut self, payload: &[u8], matches: &Matches, is_retained: bool) -> Option<Arc<Blob>>;
+
     /// The protocol version of a connection; `None` once its session has ended.
     fn connected(&self, conn: Slot) -> Option<Version>;
 
     /// Whether a connection only works off what it has sent, because it is broken or taken over.
     fn is_ending(&self, conn: Slot) -> bool;
+
+    /// Whether the answer to this publish would be sent at once.
+    fn answers_next(&self, conn: Slot, token: PublishToken) -> bool;
 
     /// The publish with this token, if it has QoS 2 and its session has a durable inbox.
     fn qos2_publish(&self, conn: Slot, token: PublishToken) -> Option<Qos2Publish>;
@@ -169,8 +190,8 @@ pub(crate) trait Driver {
     /// The link to a node; `None` if the node is not alive.
     fn link(&self, node: NodeIdx) -> Option<LinkState>;
 
-    /// The version of the link that a request came over.
-    fn version_of(&self, caller: Caller) -> LinkVersion;
+    /// The peer whose process has this nonce, if it is alive or in its grace.
+    fn node_with(&self, nonce: u64) -> Option<NodeIdx>;
 
     /// See `RangeServices::followed_by`.
     fn followed_by(&self, caller: Caller) -> u64;

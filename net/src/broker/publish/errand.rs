@@ -85,7 +85,7 @@ impl Router {
         let kept = Some((errand.tenant, errand.message.clone()));
         self.pending.entry(id).and_modify(|pending| pending.kept = kept);
         if let Some(stored) = errand.stored() {
-            self.number_stored(id, stored, errand.message.qos(), driver);
+            self.number_stored(id, stored, errand.message.qos());
         }
         self.errands.insert(id, errand);
         id
@@ -103,11 +103,7 @@ impl Router {
         let (message, purpose) = (view.to_message(), Purpose::Announce(client.clone()));
         let id = self.begin_errand(Errand { tenant, message: message.clone(), principal, purpose }, driver);
         let mut publish = Publish { tenant, view, owned: Some(message), ack: Ack::Pending(id) };
-        if view.retain {
-            self.retain(&mut publish, &Scope::Errand, client, driver);
-        } else {
-            self.submit(&mut publish, &Scope::Errand, driver);
-        }
+        self.begin(&mut publish, &Scope::Errand, view.retain.then_some(client), driver);
     }
 
     /// Has the range of an errand delete it. Returns false if none has it. Otherwise the answer completes `part`.

@@ -1,6 +1,7 @@
 //! What goes into the [`Router`], and which of its parts handles it.
 
 use super::errand::Principal;
+use super::line::Place;
 use super::pending::{Ack, Waiter};
 use super::redelivery::HandedBack;
 use super::shared::Offer;
@@ -8,6 +9,7 @@ use super::storing::Retaining;
 use super::{
     Caller, Departure, Driver, Effect, NodeReply, NodeRequest, PeerMessage, PublishRef, Router, ServiceRequest,
 };
+use bifro_core::blob::BlobBytes;
 use bifro_core::client::Client;
 use bifro_core::ids::{NodeIdx, PublisherKey, RangeIdx, ReqId, ShardId, Slot, TenantIdx};
 use bifro_core::message::{MessageView, QoS};
@@ -41,6 +43,8 @@ pub(crate) enum Event<'a> {
     Closed(Slot),
     /// A client has messages to acknowledge, but is not read until its own publishes are answered.
     Blocked(Slot),
+    /// The next connection of this publisher waits no longer for the messages of the previous one.
+    Overtaken(PublisherKey),
     /// Answers [`Effect::WaitFor`].
     CaughtUp(PublishRef),
 
@@ -48,6 +52,8 @@ pub(crate) enum Event<'a> {
     Found { req: ReqId, groups: &'a [u64], given: &'a [Given] },
     /// Lookups find the message that this request retains.
     Visible(ReqId),
+    /// A blob is staged, is loaded with these bytes, or could not be loaded.
+    BlobReady(ReqId, Option<BlobBytes>),
     /// The services have completed any other request.
     Completed(ReqId, Result<(), PortError>),
     /// These insertions wait behind others, which make progress.
@@ -93,6 +99,8 @@ pub(super) enum Awaited {
     Given(Slot, Offer),
     /// A retained message is set.
     Retain(Retaining),
+    /// The blob of the message at this place is staged or loaded.
+    Blob(Place),
 }
 
 impl Router {
@@ -123,6 +131,7 @@ impl Router {
                 self.release_all(conn, driver);
             }
             Event::Blocked(conn) => self.release_all(conn, driver),
+            Event::Overtaken(publisher) => self.withdraw_staged(publisher, driver),
             Event::CaughtUp(publish) => self.caught_up(publish, driver),
             Event::Found { req, groups, given } => self.range_found(req, groups, given, driver),
             Event::Visible(req) => {
@@ -130,6 +139,7 @@ impl Router {
                     self.handle_visible(place, driver);
                 }
             }
+            Event::BlobReady(req, bytes) => self.blob_ready(req, bytes, driver),
             Event::Completed(req, result) => self.handle_completed(req, result, driver),
             Event::InboxProgress(reqs) => self.insertions_progress(reqs, driver),
             Event::InboxBehind(req) => self.inbox_behind(req),
@@ -148,6 +158,7 @@ impl Router {
             Event::LinkDown(Via::From(node, shard)) => self.drop_forwarded_by(node, shard),
             Event::Draining => self.release_errands(driver),
             Event::Timeout => {
+                self.report_blob_progress(driver);
                 self.expire_lines(driver);
                 self.expire_due(driver);
                 self.continue_transfers(driver);
@@ -182,7 +193,7 @@ impl Router {
             Some(Awaited::Member(offer)) => self.member_answered(offer, result, driver),
             Some(Awaited::Given(place, offer)) => self.give_noted(place, offer, result, driver),
             Some(Awaited::Retain(retaining)) => self.retained(&retaining, result, driver),
-            None => {}
+            Some(Awaited::Blob(_)) | None => {}
         }
     }
 }

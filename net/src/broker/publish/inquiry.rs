@@ -8,6 +8,7 @@
 //! notes its process (`RangeServices::note_given`). If that process dies, its group counts as served.
 //! If the sender has no range, it remembers by itself which nodes with such members it has asked.
 
+use super::Effect;
 use super::event::Awaited;
 use super::exactly_once::Exchange;
 use super::message::Peer;
@@ -43,9 +44,10 @@ impl Router {
         exchange.origin.attempt = driver.next_id().0;
         exchange.groups =
             Groups::asking(self.nodes.values().map(|node| node.nonce).chain([self.settings.nonce]).collect());
-        exchange.groups.add_given(&exchange.given);
+        let given = exchange.given.clone();
 
         let inquiry = Inquiry { origin: exchange.origin, content: content_of(view.topic, view.payload) };
+        self.add_given(id, &given, driver);
         let mut parts = 0;
         for range in (0..driver.cluster().inbox_ranges).map(RangeIdx) {
             self.ask(ServiceRequest::Inquire { range, origin: inquiry.origin }, Awaited::Part(id), driver);
@@ -80,10 +82,20 @@ impl Router {
     /// A range has answered.
     pub(super) fn range_found(&mut self, req: ReqId, groups: &[u64], given: &[Given], driver: &mut impl Driver) {
         let Some(Awaited::Part(id)) = self.requests.remove(&req) else { return };
-        if let Some(exchange) = self.exchange(id) {
-            exchange.groups.add_given(given);
-        }
+        self.add_given(id, given, driver);
         self.found(id, groups, driver);
+    }
+
+    /// Counts the groups as served whose member is on a dead node. If that node returns, the member may have a gap.
+    fn add_given(&mut self, id: ReqId, given: &[Given], driver: &mut impl Driver) {
+        let Some(Pending { exchange: Some(exchange), kept, .. }) = self.pending.get_mut(&id) else { return };
+        for &given in given {
+            if exchange.groups.add_given(given)
+                && let Some(node) = driver.node_with(given.nonce)
+            {
+                driver.apply(Effect::Miss(node, kept.as_ref().map(|(tenant, _)| (*tenant, given.group))));
+            }
+        }
     }
 
     /// A range, node or shard has answered.

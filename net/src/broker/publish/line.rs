@@ -33,12 +33,24 @@ const RESUMED_PER_TURN: usize = 1_024;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Place(PublisherKey, u64);
 
+impl Place {
+    pub(super) const fn publisher(self) -> PublisherKey {
+        self.0
+    }
+
+    pub(super) const fn all_of(publisher: PublisherKey) -> std::ops::Range<Self> {
+        Self(publisher, 0)..Self(publisher, u64::MAX)
+    }
+}
+
 #[derive(Debug)]
-struct Waiting {
-    tenant: TenantIdx,
-    message: Arc<Message>,
-    ack: Ack,
-    scope: Scope,
+pub(super) struct Waiting {
+    pub(super) tenant: TenantIdx,
+    pub(super) message: Arc<Message>,
+    pub(super) ack: Ack,
+    pub(super) scope: Scope,
+    /// See [`super::blobs`].
+    pub(super) awaits_blob: bool,
     /// It waits until lookups of retained messages find it.
     is_retaining: bool,
 }
@@ -109,11 +121,7 @@ impl Lines {
 
     /// The publishes that wait here, except those that are held.
     fn publishes(&self) -> impl Iterator<Item = ReqId> {
-        let lined_up = self.lines.values().flat_map(|line| &line.entries).filter_map(|(_, entry)| match entry {
-            InLine::Message(waiting) => waiting.ack.id(),
-            InLine::ForwardedBarrier(id) => Some(*id),
-            InLine::Barrier | InLine::SentBarrier(_) => None,
-        });
+        let lined_up = self.lines.values().flat_map(|line| &line.entries).filter_map(|(_, entry)| entry.publish());
         lined_up.chain(self.stalled.values().filter_map(|waiting| waiting.ack.id()))
     }
 
@@ -129,7 +137,30 @@ impl Lines {
         Some(&mut entries[at].1)
     }
 
-    fn limit_wait(&mut self, now: Instant, since: Instant, place: Place) {
+    pub(super) fn publishes_of(&self, publisher: PublisherKey) -> impl Iterator<Item = ReqId> {
+        self.lines.get(&publisher).into_iter().flat_map(|line| &line.entries).filter_map(|(_, entry)| entry.publish())
+    }
+
+    /// The first message that was published here and waits for its blob, and those of this node behind it.
+    pub(super) fn behind_staging(&self, publisher: PublisherKey) -> impl Iterator<Item = Place> {
+        let entries = self.lines.get(&publisher).into_iter().flat_map(|line| &line.entries);
+        entries
+            .filter(|(_, entry)| matches!(entry, InLine::Message(Waiting { scope: Scope::Cluster, .. })))
+            .skip_while(|(_, entry)| !matches!(entry, InLine::Message(Waiting { awaits_blob: true, .. })))
+            .map(move |(number, _)| Place(publisher, *number))
+    }
+
+    pub(super) fn message_at(&mut self, place: Place) -> Option<&mut Waiting> {
+        if let InLine::Message(waiting) = self.get_mut(place)? { Some(waiting) } else { None }
+    }
+
+    /// Drops a message. Call [`Router::advance_line`] next.
+    pub(super) fn remove(&mut self, place: Place) {
+        self.bytes -= self.message_at(place).map_or(0, |waiting| waiting.message.footprint_bytes() as u64);
+        self.lines.entry(place.0).and_modify(|line| line.entries.retain(|(number, _)| *number != place.1));
+    }
+
+    pub(super) fn limit_wait(&mut self, now: Instant, since: Instant, place: Place) {
         self.deadlines.push_back((now + LINE_WAIT_MAX, since, place));
     }
 
@@ -157,6 +188,14 @@ impl Lines {
 }
 
 impl InLine {
+    fn publish(&self) -> Option<ReqId> {
+        match self {
+            Self::Message(waiting) => waiting.ack.id(),
+            Self::ForwardedBarrier(id) => Some(*id),
+            Self::Barrier | Self::SentBarrier(_) => None,
+        }
+    }
+
     const fn is_forwarded(&self) -> bool {
         match self {
             Self::Message(waiting) => waiting.scope.is_forwarded(),
@@ -165,7 +204,11 @@ impl InLine {
     }
 
     const fn is_ready(&self) -> bool {
-        !matches!(self, Self::SentBarrier(_) | Self::Message(Waiting { is_retaining: true, .. }))
+        !matches!(
+            self,
+            Self::SentBarrier(_)
+                | Self::Message(Waiting { is_retaining: true, .. } | Waiting { awaits_blob: true, .. })
+        )
     }
 }
 
@@ -244,23 +287,9 @@ impl Router {
         }
     }
 
-    /// Puts a message in line that waits until [`Self::handle_visible`] is called with its place.
-    pub(super) fn line_up_retained(
-        &mut self,
-        publish: &mut Publish<'_>,
-        scope: &Scope,
-        driver: &mut impl Driver,
-    ) -> Place {
-        let place = self.line_up(publish, scope, true, driver);
-        self.lines.limit_wait(driver.now(), driver.now(), place);
-        if Mutation::RouteBeforeRetaining.is_planted() {
-            self.handle_visible(place, driver);
-        }
-        place
-    }
-
+    /// With `is_retaining`, the message waits until [`Self::handle_visible`] is called with its place.
     #[inline(never)]
-    fn line_up(
+    pub(super) fn line_up(
         &mut self,
         publish: &mut Publish<'_>,
         scope: &Scope,
@@ -271,7 +300,7 @@ impl Router {
         self.restart_deadline(publish.ack, scope, None);
         let (tenant, message, ack, scope) = (publish.tenant, publish.message(), publish.ack, scope.clone());
         self.lines.bytes += message.footprint_bytes() as u64;
-        let waiting = Waiting { tenant, message, ack, scope, is_retaining };
+        let waiting = Waiting { tenant, message, ack, scope, awaits_blob: false, is_retaining };
         self.lines.push(publish.view.publisher, InLine::Message(waiting))
     }
 
@@ -306,7 +335,7 @@ impl Router {
     }
 
     /// Serves a line until its first entry has to wait.
-    fn advance_line(&mut self, publisher: PublisherKey, driver: &mut impl Driver) {
+    pub(super) fn advance_line(&mut self, publisher: PublisherKey, driver: &mut impl Driver) {
         while let Some(line) = self.lines.lines.get_mut(&publisher) {
             if line.entries.is_empty() && line.held.is_empty() {
                 line.watchers.iter().for_each(|&conn| driver.apply(Effect::Resume(conn)));

@@ -104,9 +104,9 @@ pub(crate) struct Forward<'a> {
 pub(crate) enum Target<'a> {
     /// All subscribers. If the sender lacks the node's routes, also the groups whose members are all on that node.
     Subscribers { unsynced: bool },
-    /// The persistent sessions of these ranges. Over an older link, all subscribers get it.
+    /// The persistent sessions of these ranges.
     Ranges(&'a [RangeIdx]),
-    /// The subscribers without an inbox. Over an older link, all subscribers get it.
+    /// The subscribers without an inbox.
     Connections,
     /// One member of this group whose standing is `worst` or better.
     Member { filter: &'a str, name: &'a str, ordered: bool, worst: Standing },

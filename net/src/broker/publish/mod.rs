@@ -4,6 +4,7 @@
 //! |---|---|
 //! | [`routing`] | hands a message to its receivers |
 //! | [`mod@line`], [`barrier`] | the order of one publisher's messages, while one of them waits |
+//! | [`blobs`] | large payloads, which travel apart from their messages |
 //! | [`outbox`], [`resending`] | messages whose destination has no leader, or has not answered |
 //! | [`transfers`] | holds messages while a range changes its leader as planned |
 //! | [`shards`], [`nodes`] | receivers on other shards and other nodes |
@@ -20,6 +21,7 @@
 //! - Messages of one publisher leave for each destination in the order in which they were published.
 
 mod barrier;
+mod blobs;
 mod by_request;
 mod choice;
 mod deadline;
@@ -32,6 +34,7 @@ mod exactly_once;
 mod inquiry;
 mod latency;
 mod line;
+mod local_members;
 mod message;
 mod nodes;
 mod numbered;
@@ -87,6 +90,8 @@ pub(super) struct Router {
     window: window::Window,
     deadlines: deadline::Deadlines,
     lines: line::Lines,
+    local_members: local_members::LocalMembers,
+    blob_waits: blobs::BlobWaits,
     trails: barrier::Trails,
     outboxes: outbox::Outboxes,
     errands: ByRequest<errand::Errand>,
@@ -117,6 +122,8 @@ impl Router {
             pending: ByRequest::default(),
             deadlines: deadline::Deadlines::default(),
             lines: line::Lines::default(),
+            local_members: local_members::LocalMembers::default(),
+            blob_waits: blobs::BlobWaits::default(),
             trails: barrier::Trails::default(),
             outboxes: outbox::Outboxes::default(),
             errands: ByRequest::default(),
@@ -148,7 +155,7 @@ impl Router {
     /// When [`Event::Timeout`] is due.
     pub(super) fn next_timeout(&self) -> Option<Instant> {
         let retries = earlier(self.outboxes.next_timeout(), self.redeliveries.next_timeout());
-        let waiting = self.lines.next_timeout();
+        let waiting = earlier(self.lines.next_timeout(), self.blob_waits.next_timeout());
         earlier(earlier(self.deadlines.next_timeout(), waiting), earlier(retries, self.transfers.next_timeout()))
     }
 

@@ -153,7 +153,11 @@ impl Router {
             let ranges = matches.inboxes.iter().map(|(range, _)| *range);
             let ranges = ranges.filter(|range| cluster.lead(*range).node == Some(node)).collect();
             let receivers = Receivers { ranges, has_others: matches.nodes.contains(&node) };
-            let target = Target::Subscribers { unsynced: cluster.unsynced.contains(&node) };
+            let unsynced = cluster.unsynced.contains(&node);
+            // A node whose routes are being copied may lack those of the ranges, so the message would wait there.
+            let skips_ranges =
+                cluster.copying.contains(&node) && view.qos != QoS::AtMostOnce && receivers.ranges.is_empty();
+            let target = if skips_ranges && !unsynced { Target::Connections } else { Target::Subscribers { unsynced } };
             let forward = Forward { tenant: publish.tenant, view, target, origin: None };
             self.forward(node, forward, receivers, &mut publish.ack, driver);
         }
@@ -283,8 +287,8 @@ impl Router {
             }
             NodeReply::Missed(range) => self.range_missed(node, number, range, driver),
             NodeReply::Progress => {
-                let Some(&Open::Forward(id, _)) = state.open.get(&number) else { return };
-                self.note_progress(id, driver);
+                let Some(publish) = publish_of(state).filter(|publish| publish.shard == self.shard) else { return };
+                self.note_progress(publish.id, driver);
             }
             NodeReply::Behind => {
                 let Some(publish) = publish_of(state) else { return };
@@ -345,6 +349,7 @@ impl Router {
             // These messages are acknowledged now, without being routed again.
             if !sessions_go_on && state.open.values().any(|open| matches!(open, Open::Forward(..) | Open::Offer(_))) {
                 self.routed.note(driver.now());
+                driver.apply(Effect::Miss(node, None));
             }
             self.abandon(node, state, if sessions_go_on { UNAVAILABLE } else { ForwardError::NoMember }, driver);
         }

@@ -20,7 +20,6 @@ impl Router {
         let cluster = driver.cluster();
         if let Some(Pending { exchange: exchange @ None, .. }) = self.pending.get_mut(&id)
             && cluster.is_replicated
-            && !cluster.has_previous_release
         {
             let origin = Origin::numbered(None, 0, [self.settings.nonce, self.shard.0.into(), id.0]);
             *exchange = Some(Exchange::new(origin, false));
@@ -28,11 +27,10 @@ impl Router {
     }
 
     /// Numbers an errand of a range, if it has QoS 2.
-    pub(super) fn number_stored(&mut self, id: ReqId, stored: StoredErrand, qos: QoS, driver: &impl Driver) {
+    pub(super) fn number_stored(&mut self, id: ReqId, stored: StoredErrand, qos: QoS) {
         if let Some(pending) = self.pending.get_mut(&id)
             && qos == QoS::ExactlyOnce
             && stored.is_durable
-            && !driver.cluster().has_previous_release
             && !Mutation::NumberErrandsAnew.is_planted()
         {
             pending.exchange = Some(Exchange::new(stored.origin(), stored.is_repeated));

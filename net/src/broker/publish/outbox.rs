@@ -37,7 +37,7 @@ pub(super) enum Destination {
     Node(NodeIdx),
     /// One member of the shared group with this [`group_id`].
     Group(TenantIdx, u64),
-    /// All receivers. The message may not be sent yet, or nodes of release 0.3 cannot tell its destinations apart.
+    /// All receivers. The message may not be sent yet.
     All,
 }
 
@@ -143,27 +143,15 @@ impl Router {
 
     /// One part of a publish has not reached these destinations. If that `is_in_doubt`, it may have.
     #[cold]
-    pub(super) fn miss(&mut self, id: ReqId, mut missed: &[Destination], is_in_doubt: bool, driver: &mut impl Driver) {
+    pub(super) fn miss(&mut self, id: ReqId, missed: &[Destination], is_in_doubt: bool, driver: &mut impl Driver) {
         let Some(pending) = self.pending.get_mut(&id) else { return };
         let is_safe = |qos| qos != QoS::ExactlyOnce || pending.exchange.is_some() || !is_in_doubt;
         let Some((tenant, message)) = pending.kept.clone().filter(|(_, message)| is_safe(message.qos())) else {
             return self.part_done(id, Err(PortError::Unavailable), driver);
         };
-        let cluster = driver.cluster();
-        // Release 0.3 takes a message for single ranges only without an origin.
-        let needs_all = |to: &Destination| match to {
-            Destination::Range(_) => pending.exchange.is_some(),
-            _ => matches!(to, Destination::Node(_)),
-        };
-        if cluster.has_previous_release && missed.iter().any(needs_all) {
-            if message.qos() == QoS::ExactlyOnce && pending.exchange.is_none() {
-                return self.part_done(id, Err(PortError::Unavailable), driver);
-            }
-            missed = &[Destination::All];
-        }
         self.metrics.publishes_retried.add((!self.outboxes.parcels.contains_key(&id)).into());
         for &to in missed.iter().take(if Mutation::OweOneRange.is_planted() { 1 } else { usize::MAX }) {
-            if let Some(exchange) = pending.exchange.as_mut().filter(|_| is_in_doubt || to == Destination::All) {
+            if let Some(exchange) = pending.exchange.as_mut().filter(|_| is_in_doubt) {
                 exchange.doubt(to);
             }
             if !Mutation::AcknowledgeInsteadOfRetry.is_planted() {

@@ -13,7 +13,6 @@
 use super::event::Awaited;
 use super::pending::{Pending, Waiter};
 use super::{Driver, Effect, NodeReply, PublishRef, Router};
-use crate::links::LinkVersion;
 use bifro_core::ids::{ReqId, Slot};
 use hashbrown::HashMap;
 use std::collections::BTreeSet;
@@ -87,8 +86,8 @@ impl Router {
             Waiter::Errand if self.is_handed_back(id) && !self.redeliveries.is_draining => {
                 self.unstore(id, None, driver);
             }
-            // The publisher's node holds the answer back, if its version supports that.
-            Waiter::Node(caller) if driver.version_of(caller) >= LinkVersion::QUEUES => {
+            // The publisher's node holds the answer back.
+            Waiter::Node(caller) => {
                 driver.apply(Effect::Reply(caller, NodeReply::Behind));
                 self.answer(id, &pending, Ok(()), driver);
             }

@@ -11,7 +11,7 @@ use super::{Driver, Router};
 use bifro_core::ids::{ReqId, TenantIdx};
 use bifro_core::message::{Message, QoS};
 use bifro_core::origins::group_id;
-use bifro_core::ports::{ErrandState, GroupName, PortError, StoredErrand};
+use bifro_core::ports::{ErrandState, GroupName, StoredErrand};
 use bifro_core::time::Instant;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -122,13 +122,7 @@ impl Router {
         }
         for (to, errand) in self.redeliveries.open(driver) {
             let (tenant, message) = (errand.tenant, errand.message.clone());
-            let is_repeated = errand.stored().is_some_and(|stored| stored.is_repeated);
             let id = self.begin_errand(errand, driver);
-            // Release 0.3 numbers nothing, so nobody knows whether a member has it [MQTT5-4.8.2-5].
-            if is_repeated && driver.cluster().has_previous_release {
-                self.part_done(id, Err(PortError::Unavailable), driver);
-                continue;
-            }
             if message.qos() == QoS::ExactlyOnce {
                 self.number(id, driver);
             }

@@ -2,11 +2,11 @@
 
 use super::outbox::{Destination, Parcel, RETRY_INTERVAL};
 use super::pending::Ack;
+use super::routing::note_missed;
 use super::routing::{Publish, Scope, in_ranges};
 use super::{Driver, Router};
 use crate::broker::Mutation;
 use bifro_core::ids::{NodeIdx, ReqId};
-use bifro_core::inquiry::Groups;
 use std::time::Duration;
 
 /// Requests that the outboxes make in one turn.
@@ -100,7 +100,7 @@ impl Router {
         driver: &mut impl Driver,
     ) -> bool {
         let is_next = !self.outboxes.has_earlier(to, publish) || Mutation::RetryNewestFirst.is_planted();
-        if let Some(node) = node_of(to, driver).filter(|node| *node != NodeIdx::HERE) {
+        if let Some(node) = node_of(to, driver).filter(|node| *node != NodeIdx::HERE && driver.link(*node).is_some()) {
             if is_next {
                 self.outboxes.remove(to, id);
                 self.forward_again(node, to, publish, driver);
@@ -115,11 +115,7 @@ impl Router {
             Some(group) if driver.cluster().lacks_leader_for(group) => false,
             Some(_) => self.knows_groups(id, publish.view, is_at_rest, &mut work.requests, driver),
             None if to != Destination::All => true,
-            None => {
-                is_at_rest
-                    && !self.meets_transfer(&matches, publish.ack, driver)
-                    && !self.waits_as_a_whole(publish, &matches, driver)
-            }
+            None => is_at_rest && !self.meets_transfer(&matches, publish.ack, driver),
         };
         if !is_ready || !is_next {
             return false;
@@ -129,15 +125,13 @@ impl Router {
             (Destination::Range(range), _) => {
                 self.insert_into_inboxes(publish, &in_ranges(&matches, &[range]), |_| true, driver);
             }
-            (Destination::All, _) => {
-                // While the message waited here, a group may have got it from its own outbox.
-                if let Some(exchange) = self.exchange(id).filter(|exchange| exchange.is_in_doubt) {
-                    exchange.groups = Groups::Unknown;
-                }
-                self.hand_out(publish, &Scope::Errand, &matches, driver);
-            }
+            (Destination::All, _) => self.hand_out(publish, &Scope::Errand, &matches, driver),
             (_, Some(group)) => self.offer_again(publish, group, driver),
-            (_, None) => self.group_has_ended(id, driver),
+            (Destination::Node(_), None) => note_missed(publish.tenant, &matches, driver),
+            (Destination::Group(..), None) => {
+                note_missed(publish.tenant, &matches, driver);
+                self.group_has_ended(id, driver);
+            }
         }
         true
     }

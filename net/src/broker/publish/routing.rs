@@ -2,12 +2,14 @@
 //!
 //! A message from another node is never forwarded to a third.
 
+use super::Effect;
 use super::exactly_once::Exchange;
 use super::outbox::Destination;
 use super::pending::{Ack, Waiter};
 use super::shared::MemberOf;
 use super::{Caller, Driver, Forward, Router, Target};
 use crate::broker::Mutation;
+use bifro_core::blob::BLOB_BYTES_MIN;
 use bifro_core::client::Client;
 use bifro_core::ids::{NodeIdx, RangeIdx, TenantIdx};
 use bifro_core::message::{Message, MessageView, QoS};
@@ -90,6 +92,12 @@ pub(super) fn in_ranges(matches: &Matches, ranges: &[RangeIdx]) -> Matches {
     Matches { inboxes, ..Matches::default() }
 }
 
+/// Has the subscribers on absent nodes told that they have missed a message.
+#[inline]
+pub(super) fn note_missed(tenant: TenantIdx, matches: &Matches, driver: &mut impl Driver) {
+    matches.missed.iter().for_each(|&(node, filter)| driver.apply(Effect::Miss(node, Some((tenant, filter)))));
+}
+
 impl Router {
     /// Routes a message that was published on this shard.
     ///
@@ -103,11 +111,23 @@ impl Router {
         ack: Ack,
         driver: &mut impl Driver,
     ) {
-        let mut publish = Publish { tenant, view, owned: None, ack };
-        let scope = &Scope::Cluster;
+        self.begin(&mut Publish { tenant, view, owned: None, ack }, &Scope::Cluster, retain_for, driver);
+    }
+
+    #[inline]
+    pub(super) fn begin(
+        &mut self,
+        publish: &mut Publish<'_>,
+        scope: &Scope,
+        retain_for: Option<&Client>,
+        driver: &mut impl Driver,
+    ) {
+        if publish.view.payload.len() >= BLOB_BYTES_MIN && self.stage(publish, scope, retain_for, driver) {
+            return;
+        }
         match retain_for {
-            Some(client) => self.retain(&mut publish, scope, client, driver),
-            None => self.submit(&mut publish, scope, driver),
+            Some(client) => self.retain(publish, scope, client, driver),
+            None => self.submit(publish, scope, driver),
         }
     }
 
@@ -134,6 +154,9 @@ impl Router {
                 }))
             }
         };
+        if forward.view.blob.is_some() {
+            return self.load(&mut publish, &scope, caller.node, driver);
+        }
         self.submit(&mut publish, &scope, driver);
     }
 
@@ -147,9 +170,7 @@ impl Router {
         driver: &mut impl Driver,
     ) {
         match *scope {
-            Scope::Cluster | Scope::Errand
-                if scope.may_wait(publish) && self.must_queue(publish, scope, matches, driver) =>
-            {
+            Scope::Cluster | Scope::Errand if scope.may_wait(publish) && self.must_queue(publish, scope, driver) => {
                 self.enqueue(publish, Destination::All, driver);
             }
             Scope::Cluster | Scope::Errand => self.hand_out(publish, scope, matches, driver),
@@ -178,22 +199,15 @@ impl Router {
 
     /// Whether no receiver may get a message yet.
     #[inline]
-    fn must_queue(&self, publish: &Publish<'_>, scope: &Scope, matches: &Matches, driver: &impl Driver) -> bool {
+    fn must_queue(&self, publish: &Publish<'_>, scope: &Scope, driver: &impl Driver) -> bool {
         let may_be_replaced = publish.view.qos == QoS::ExactlyOnce || matches!(scope, Scope::Errand);
         may_be_replaced && !self.may_send(publish.ack, driver)
-            || self.is_disturbed(driver)
-                && (self.outboxes.has_earlier(Destination::All, publish)
-                    || self.waits_as_a_whole(publish, matches, driver))
+            || !self.outboxes.is_empty() && self.outboxes.has_earlier(Destination::All, publish)
     }
 
     #[inline]
     fn is_disturbed(&self, driver: &impl Driver) -> bool {
         !self.outboxes.is_empty() || !driver.cluster().are_ranges_led
-    }
-
-    /// A node of release 0.3 cannot be sent a message for only some of its receivers.
-    pub(super) fn waits_as_a_whole(&self, publish: &Publish<'_>, matches: &Matches, driver: &impl Driver) -> bool {
-        driver.cluster().has_previous_release && !self.obstructed(publish, matches, driver).is_empty()
     }
 
     /// Hands a message that was published here to the receivers on all nodes, or to their outboxes.
@@ -213,6 +227,7 @@ impl Router {
         }
         if qos != QoS::AtMostOnce {
             self.routed.note(driver.now());
+            note_missed(publish.tenant, matches, driver);
         }
         self.deliver_to_shards(publish, matches, driver);
         let mut rest = None;

@@ -20,7 +20,7 @@ use bifro_core::event::{Event as Report, EventKind, Setting};
 use bifro_core::ids::{NodeIdx, RangeIdx, Slot, TenantIdx};
 use bifro_core::inquiry::{Groups, Holder};
 use bifro_core::message::{Message, QoS};
-use bifro_core::ports::{ClusterView, Given, GroupMatch, GroupName, Matches, Origin, PortError, Receiver};
+use bifro_core::ports::{Given, GroupMatch, GroupName, Matches, Origin, PortError, Receiver};
 use bifro_core::round::{Round, Standing};
 use bifro_core::time::Instant;
 use std::num::NonZeroU64;
@@ -107,20 +107,6 @@ impl Offer {
     }
 }
 
-/// The members of a group that are on this node, as far as the sender has `followed` its leaderships.
-fn members_here(group: &GroupMatch, followed: u64, cluster: &ClusterView<'_>) -> GroupMatch {
-    let is_here = |member: &Receiver| match *member {
-        Receiver::Inbox { range, .. } if !cluster.lead(range).is_followed(followed) => false,
-        _ => cluster.node_of(member) == Some(NodeIdx::HERE),
-    };
-    let (mut members, mut away) = (Vec::new(), Vec::new());
-    for (at, member) in group.members.iter().enumerate().filter(|(_, member)| is_here(member)) {
-        away.extend(group.is_away(at).then_some(members.len() as u32));
-        members.push(*member);
-    }
-    GroupMatch { group: group.group.clone(), filter: group.filter.clone(), members, away }
-}
-
 impl Router {
     pub(super) fn offer_to_groups(
         &mut self,
@@ -184,11 +170,11 @@ impl Router {
         driver: &mut impl Driver,
     ) {
         let group = matches.groups.iter().find(|group| group.filter == member.filter && group.group == member.group);
-        let local = group.map(|group| members_here(group, member.followed, &driver.cluster()));
+        let local = group.map(|group| self.local_members.of(group, member.followed, &driver.cluster()));
         let Some(local) = local.filter(|local| !local.members.is_empty()) else {
             return self.refuse_forwarded(&mut publish.ack, ForwardError::NoMember, driver);
         };
-        self.begin_offer(publish, Arc::new(local), Terms::Forwarded(Some(member.worst)), driver);
+        self.begin_offer(publish, local, Terms::Forwarded(Some(member.worst)), driver);
     }
 
     /// Offers a message to a non-empty group.
@@ -200,13 +186,12 @@ impl Router {
         driver: &mut impl Driver,
     ) {
         let (part, Publish { tenant, view, .. }) = (self.open_part(&mut publish.ack, driver), &*publish);
-        let is_here = |member: &Receiver| driver.cluster().node_of(member) == Some(NodeIdx::HERE);
         let limit = match terms {
             Terms::Forwarded(Some(limit)) => limit,
             Terms::HandedBack if part.is_some_and(|id| self.waits_for_room(id)) => Standing::Away,
             _ => Standing::Full,
         };
-        let round = first_round(&group, view, limit, is_here, &mut self.rng);
+        let round = first_round(&group, view, limit, &driver.cluster(), &mut self.local_members, &mut self.rng);
         let origin = part.filter(|_| view.qos == QoS::ExactlyOnce).and_then(|id| self.exchange(id)).map(|exchange| {
             if !matches!(terms, Terms::Forwarded(_)) {
                 exchange.origin.attempt = driver.next_id().0;

@@ -1,18 +1,18 @@
 //! Receivers that store a message: the inboxes of persistent sessions, and the retained messages.
 
 use super::event::Awaited;
-use super::line::Place;
+use super::line::{Place, Waiting};
 use super::outbox::Destination;
 use super::pending::Waiter;
 use super::routing::{Publish, Scope};
 use super::{Driver, Effect, NodeReply, Router, ServiceRequest};
-use crate::links::LinkVersion;
+use crate::broker::mutation::Mutation;
 use bifro_core::client::Client;
 use bifro_core::event::{Event as Report, EventKind, Setting};
 use bifro_core::ids::{RangeIdx, ReqId, TenantIdx};
 use bifro_core::inquiry::Holder;
-use bifro_core::message::Message;
-use bifro_core::ports::{Lead, Matches, PortError};
+use bifro_core::message::{Message, QoS};
+use bifro_core::ports::{Flush, Lead, Matches, PortError};
 use bifro_core::settings::Resource;
 use std::sync::Arc;
 
@@ -83,20 +83,37 @@ impl Router {
         client: &Client,
         driver: &mut impl Driver,
     ) {
-        let (tenant, message) = (publish.tenant, &publish.message());
-        let part = self.open_part(&mut publish.ack, driver);
+        let place = self.line_up(publish, scope, true, driver);
+        if !self.blob_waits.defer(place, client) {
+            self.begin_retaining(place, client, driver);
+        }
+    }
+
+    pub(super) fn begin_retaining(&mut self, place: Place, client: &Client, driver: &mut impl Driver) {
+        let Some(&mut Waiting { tenant, ref message, mut ack, ref scope, .. }) = self.lines.message_at(place) else {
+            return;
+        };
+        let (message, is_errand) = (&message.clone(), matches!(scope, Scope::Errand));
+        if ack.id().is_some_and(|id| !self.pending.contains_key(&id)) {
+            return self.handle_visible(place, driver);
+        }
+        let part = self.open_part(&mut ack, driver);
         let mut retaining =
             Retaining { tenant, client: client.clone(), message: message.clone(), publish: part, place: None };
         // A will counts towards the rates, but they do not refuse it: nobody would send it again.
-        let is_admitted =
-            driver.tenant(tenant).quota.borrow_retained(message, driver.now()) || matches!(scope, Scope::Errand);
+        let is_admitted = driver.tenant(tenant).quota.borrow_retained(message, driver.now()) || is_errand;
         // An empty payload clears the topic, which frees memory.
         if !is_admitted || driver.is_memory_exhausted(tenant) && !message.payload().is_empty() {
             self.retained(&retaining, Err(PortError::QuotaExceeded), driver);
-            return self.submit(publish, scope, driver);
+            return self.handle_visible(place, driver);
         }
-        retaining.place = Some(self.line_up_retained(publish, scope, driver));
-        self.ask(ServiceRequest::Retain { tenant, client, message }, Awaited::Retain(retaining), driver);
+        retaining.place = Some(place);
+        self.lines.limit_wait(driver.now(), driver.now(), place);
+        if Mutation::RouteBeforeRetaining.is_planted() {
+            self.handle_visible(place, driver);
+        }
+        let flush = if part.is_none() && message.qos() == QoS::AtMostOnce { Flush::Postponed } else { Flush::Awaited };
+        self.ask(ServiceRequest::Retain { tenant, client, message, flush }, Awaited::Retain(retaining), driver);
     }
 
     pub(super) fn retained(&mut self, retaining: &Retaining, result: Result<(), PortError>, driver: &mut impl Driver) {
@@ -126,7 +143,7 @@ impl Router {
     /// A range here may not have stored a message. If another node has forwarded it, that node sends it again.
     pub(super) fn insertion_missed(&mut self, id: ReqId, range: RangeIdx, driver: &mut impl Driver) {
         match self.pending.get(&id).map(|pending| pending.waiter) {
-            Some(Waiter::Node(caller)) if driver.version_of(caller) >= LinkVersion::QUEUES => {
+            Some(Waiter::Node(caller)) => {
                 driver.apply(Effect::Reply(caller, NodeReply::Missed(range)));
                 self.part_done(id, Ok(()), driver);
             }

@@ -151,7 +151,8 @@ impl Shard {
             return has_served;
         }
         self.shares.awaited = self.mesh.behind();
-        let nodes = if self.uplinks.as_ref().is_some_and(Uplinks::is_node_behind) { NODES } else { 0 };
+        let is_node_behind = self.uplinks.as_ref().is_some_and(Uplinks::is_node_behind);
+        let nodes = if is_node_behind || self.broker.are_blobs_behind() { NODES } else { 0 };
         self.serve_queue(true, self.shares.awaited | nodes, BULK_WORK) || has_served
     }
 

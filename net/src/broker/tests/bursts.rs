@@ -31,6 +31,10 @@ fn messages_of_all_sizes_and_qos_keep_their_order_from_this_shard_and_another() 
         let mut node = Node::new(Setup { shards: 2, ..Setup::default() });
         let crowd = crowd(&mut node);
         let publisher = publisher(&mut node, shard);
+        // Output leaves whole only on a connection that has just carried as much.
+        node.publish(publisher, "t/a", &vec![0; 250_000], None);
+        node.settle();
+        crowd.iter().for_each(|&who| drop(node.hear(who)));
         let (sent_before, mut expected) = (node.metrics(0).publishes_sent.read(), Vec::new());
         for n in 0..400_u16 {
             let (topic, number) = (["t/a", "t/b"][usize::from(n % 2)], format!("{n:020}"));

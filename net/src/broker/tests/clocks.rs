@@ -85,8 +85,8 @@ fn of_two_clocks_the_earlier_decides_what_has_expired() {
 }
 
 #[test]
-fn a_node_that_is_not_upgraded_is_not_asked_what_it_does_not_know() {
-    let mut cluster = Cluster::speaking(LinkVersion::ENVELOPES, 3);
-    assert_eq!(agreed(&mut cluster, &[0, 0, -300]), [vec![0], vec![0; 2], vec![-300; 3]]);
+fn links_to_the_previous_release_carry_dates_and_are_counted() {
+    let mut cluster = Cluster::speaking(LinkVersion::V0_4, 3);
+    assert_eq!(agreed(&mut cluster, &[0, 0, -300]), [vec![0], vec![0; 2], vec![0; 3]]);
     assert!(cluster.nodes.iter().all(|node| node.metrics(0).links_older.read() == node.metrics(0).links.read()));
 }

@@ -2,8 +2,18 @@
 
 use super::nodes::Cluster;
 use super::*;
+use bifro_core::pause::Pause;
 
 const MOMENT: Duration = Duration::from_millis(10);
+
+impl Node {
+    fn pause(&mut self, length: Duration) {
+        self.now = self.now + length;
+        let pause = Pause { ended_at: self.now, at_least: length, at_most: length, is_hidden: false };
+        self.brokers.iter_mut().for_each(|broker| broker.handle_pause(pause));
+        self.settle();
+    }
+}
 
 fn subscriber(cluster: &mut Cluster, node: usize, shard: usize, id: &str) -> Who {
     let who = cluster.client(node, shard, id);
@@ -64,8 +74,7 @@ fn a_peer_that_does_not_return_is_a_gap_only_after_a_freeze() {
         let mut cluster = Cluster::new(2);
         let who = subscriber(&mut cluster, 0, 0, "s");
         if was_frozen {
-            cluster.nodes[0].now = cluster.nodes[0].now + Duration::from_secs(2);
-            cluster.nodes[0].settle();
+            cluster.nodes[0].pause(Duration::from_secs(2));
         }
         cluster.kill(1);
         (0..110).for_each(|_| cluster.advance(10 * MOMENT));
@@ -85,8 +94,7 @@ fn a_connect_that_has_no_answer_when_a_freeze_ends_closes_its_connection() {
     node.send(waiting, &connect(Version::V5, "wanted", &[], 0));
     node.settle();
     assert!(node.hear(waiting).is_empty());
-    node.now = node.now + Duration::from_secs(2);
-    node.settle();
+    node.pause(Duration::from_secs(2));
     assert_eq!([connected, silent, waiting].map(|who| node.is_open(who)), [true, true, false]);
     assert_eq!(node.metrics(1).connections_stale.read(), 1);
 }

@@ -145,7 +145,7 @@ fn what_a_member_leaves_goes_at_the_pace_of_the_others_and_does_not_overflow() {
 
 #[test]
 fn members_of_another_node_that_are_away_leave_messages_to_those_here() {
-    let mut cluster = Cluster::speaking(LinkVersion::QUEUES, 2);
+    let mut cluster = Cluster::speaking(LinkVersion::V0_4, 2);
     let connect_to = |cluster: &mut Cluster, node: usize, id: &str| {
         let who = cluster.nodes[node].accept(0, Version::V5);
         cluster.nodes[node].send(who, &connect(Version::V5, id, &[0x11, 0, 0, 0x0e, 0x10], 0));
@@ -170,7 +170,7 @@ fn members_of_another_node_that_are_away_leave_messages_to_those_here() {
     };
     publish(&mut cluster);
     let shares = (cluster.nodes[0].hear(here).len(), cluster.nodes[1].hear(there).len());
-    assert!(shares.0 > 2 && shares.1 > 2 && shares.0 + shares.1 == 20, "{shares:?}");
+    assert!(shares.0 > shares.1 && shares.1 > 0 && shares.0 + shares.1 == 20, "{shares:?}");
     cluster.nodes[1].end(there);
     cluster.settle();
     publish(&mut cluster);

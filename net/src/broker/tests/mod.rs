@@ -312,7 +312,7 @@ impl Node {
                 peer.end = Some(End::Closed);
             }
             RingOp::Abort(slot) => self.known(shard, slot).end = Some(End::Aborted),
-            RingOp::StopListening => {}
+            RingOp::LimitUnsent(..) | RingOp::StopListening => {}
         }
     }
 

@@ -163,14 +163,14 @@ fn one_slow_subscriber_among_many_holds_up_nobody() {
 }
 
 #[test]
-fn a_publisher_waits_for_a_subscriber_of_another_node_that_can_say_so() {
-    for (version, at_once) in [(LinkVersion::NEWEST, 3), (LinkVersion::ENVELOPES, 5)] {
+fn a_publisher_waits_for_a_subscriber_of_another_node() {
+    for &version in LinkVersion::SPOKEN {
         let mut cluster = Cluster::with(version, 2, &narrow());
         let (publisher, subscriber) = (cluster.client(0, 0, "p"), cluster.client(1, 1, "s"));
         cluster.subscribed(1, subscriber, "t");
         (1..=5).for_each(|id| cluster.nodes[0].publish(publisher, "t", b"x", Some(id)));
         cluster.settle();
-        assert_eq!(acknowledged(&mut cluster.nodes[0], publisher), at_once);
+        assert_eq!(acknowledged(&mut cluster.nodes[0], publisher), 3);
         while acknowledge(&mut cluster.nodes[1], subscriber).1 > 0 {
             cluster.settle();
         }

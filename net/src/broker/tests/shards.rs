@@ -157,6 +157,7 @@ fn recover_will(node: &mut Node) {
         topic: "will",
         properties: &[],
         payload: b"bye",
+        blob: None,
         sender: &[],
         qos: QoS::AtLeastOnce,
         retain: false,

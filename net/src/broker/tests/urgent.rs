@@ -21,6 +21,8 @@ struct Script {
 }
 
 impl crate::links::Transport for Script {
+    fn set_nodes(&mut self, _: &[bifro_core::nodes::Node]) {}
+
     fn dial(&mut self, _: Instant, _: SocketAddr) -> LinkId {
         LINK
     }
@@ -76,7 +78,7 @@ fn renewal(cluster: &mut Cluster) -> (Lane, Bytes) {
 fn turn_with(cluster: &mut Cluster, batches: Vec<(Lane, Bytes)>) -> Uplinks<Script> {
     let hello = |node| Hello { cluster: None, node: NodeId(node), starts: 1, nonce: 0, shard: ShardId(0), shards: 1 };
     let (mut uplinks, broker) = (Uplinks::new(Script::default(), hello(0)), &mut cluster.nodes[0].brokers[0]);
-    let up = LinkEvent::Up { link: LINK, peer: hello(1), dialled: true, version: LinkVersion::NEWEST };
+    let up = LinkEvent::Up { link: LINK, peer: hello(1), dialled: true, version: cluster.version };
     let batches = batches.into_iter().map(|(lane, run)| LinkEvent::Messages { link: LINK, lane, run });
     uplinks.follow_nodes(broker);
     for events in [Vec::new(), vec![up], batches.collect()] {
@@ -86,6 +88,9 @@ fn turn_with(cluster: &mut Cluster, batches: Vec<(Lane, Bytes)>) -> Uplinks<Scri
         uplinks.flush(broker);
         uplinks.validate();
     }
+    // A lease is granted at the beginning of the turn after its request.
+    broker.begin_turn(broker.now);
+    uplinks.flush(broker);
     uplinks
 }
 
@@ -115,12 +120,31 @@ fn the_urgent_lane_carries_only_messages_of_the_services() {
 }
 
 #[test]
-fn an_older_link_gets_urgent_messages_in_order_and_none_that_it_does_not_know() {
-    let mut cluster = Cluster::speaking(LinkVersion::ENVELOPES, 2);
-    assert_eq!(renewal(&mut cluster).0, Lane::Control);
-    let Broker { remotes, clients, .. } = &mut cluster.nodes[1].brokers[0];
-    let send =
-        RemoteSend { via: Via::To(idx(0)), tenant: None, bytes: vec![1], needs: LinkVersion::RELAYS, is_urgent: true };
-    remotes.send_service(&send, &clients.tenants);
-    remotes.flush(|_, lane, _| panic!("something is sent in {lane:?}"));
+fn a_request_for_the_older_relay_is_ignored() {
+    let uplinks = turn_with(
+        &mut Cluster::speaking(LinkVersion::V0_4, 2),
+        vec![(Lane::Bulk, Bytes::from_static(b"\x02\0\0\0\0\0"))],
+    );
+    assert!(!uplinks.transport().is_closed && !uplinks.has_more());
+}
+
+#[test]
+fn a_bulk_message_arrives_in_parts_on_its_own_lane_unless_the_link_is_older() {
+    for (version, expected) in [(LinkVersion::V0_5, Lane::Bulk), (LinkVersion::V0_4, Lane::Control)] {
+        let mut cluster = Cluster::speaking(version, 2);
+        let (_, request) = renewal(&mut cluster);
+        let Broker { remotes, clients, now, .. } = &mut cluster.nodes[1].brokers[0];
+        let frame = frames::next(&mut &request[..], *now, &mut frames::Last::of(&[]));
+        let Some(frames::Frame::Service { bytes, .. }) = frame else { panic!("{frame:?}") };
+        let (via, bytes) = (Via::From(idx(0), ShardId(0)), bytes.to_vec());
+        let send = RemoteSend { via, tenant: None, bytes, lane: Lane::Bulk };
+        remotes.send_service(&send, &clients.tenants);
+        let mut batches = Vec::new();
+        remotes.flush(|_, lane, batch| {
+            assert_eq!(lane, expected);
+            batches.push((lane, batch.clone()));
+            true
+        });
+        assert_eq!(turn_with(&mut cluster, batches).transport().sent, [Lane::Urgent], "the lease is granted");
+    }
 }

@@ -1,20 +1,17 @@
-//! Connections with a subscription to `$queue/NAME`. This module is between their sessions and the shard's crew, which
+//! Connections with a [`WorkerFilter`]. This module is between their sessions and the shard's crew, which
 //! decides what they get and when.
-
-mod older;
-
-pub use older::{Assignment, OlderCommand, WorkerReport};
 
 use super::Broker;
 use bifro_core::event::{Event, EventKind};
 use bifro_core::ids::{InboxSeq, PublisherKey, Slot};
 use bifro_core::jobs::{Consumer, Departure, Fate, Handout, JobCatalog, Offer};
 use bifro_core::message::{Message, MessageView};
-use bifro_core::queue::{EntryId, PartitionEntry, WORKER_PREFIX};
+use bifro_core::queue::{EntryId, PartitionEntry};
 use bifro_core::time::{Calendar, Instant};
 use bifro_mqtt::property::{PropertyId, PropertyWriter};
 use bifro_mqtt::reason::Reason;
 use bifro_mqtt::session::{Closed, Token};
+use bifro_mqtt::topic::{WorkerFilter, filter_covers};
 use std::collections::BTreeSet;
 use std::fmt::{Display, Write};
 use std::sync::Arc;
@@ -28,7 +25,6 @@ pub(super) struct Workers {
     candidates: BTreeSet<Slot>,
     /// Those whose offers the crew may not know yet.
     changed: BTreeSet<Slot>,
-    older: older::Assignments,
     // Buffers for the properties of a job.
     properties: Vec<u8>,
     text: String,
@@ -50,14 +46,18 @@ impl Workers {
         self.changed.clone_from(&self.candidates);
     }
 
-    /// Why a subscription that names a queue would never get its jobs.
-    fn objection(&self, tenant: &str, filter: &str, is_shared: bool) -> Option<&'static str> {
-        let mut levels = filter.strip_prefix(WORKER_PREFIX)?.split('/');
+    /// Why a subscription that names a queue would not get its jobs, or would lose some.
+    fn objection(&self, tenant: &str, worker: WorkerFilter<'_>, is_shared: bool) -> Option<&'static str> {
+        let mut levels = worker.queue.split('/');
+        let misses = |filter: &String| worker.topics.is_some_and(|topics| !filter_covers(topics, filter));
         Some(match self.catalog.consumer(tenant, levels.next()?)? {
             Consumer::Connector => "a connector reads this queue: declare another queue for workers",
-            _ if levels.next().is_some() => "a worker cannot filter a queue: subscribe to $queue/NAME",
-            _ if is_shared => "the workers of a queue share it already: subscribe to $queue/NAME",
-            Consumer::Workers(_) => return None,
+            _ if levels.next().is_some() => "a worker cannot filter a queue: subscribe to $share/$queue:NAME/#",
+            _ if is_shared => "the workers of a queue share it already: subscribe to $share/$queue:NAME/#",
+            Consumer::Workers(_, filters) if filters.iter().any(misses) => {
+                "the worker gets no jobs, because its filter does not cover all filters of the queue: widen it"
+            }
+            Consumer::Workers(..) => return None,
         })
     }
 
@@ -84,7 +84,8 @@ impl Workers {
         }
         let expiry_at = entry.expires_at_us.map(|at| calendar.moment(Instant::from_micros(at)));
         let (PartitionEntry { topic, payload, qos, .. }, publisher) = (*entry, PublisherKey::NOBODY);
-        MessageView { topic, properties, payload, sender: &[], qos, retain: false, expiry_at, publisher }.to_message()
+        MessageView { topic, properties, payload, blob: None, sender: &[], qos, retain: false, expiry_at, publisher }
+            .to_message()
     }
 }
 
@@ -95,13 +96,14 @@ impl Broker {
         self.workers.review_all();
     }
 
-    /// A session subscribes to a filter that begins with `$queue/`. Returns false if that is refused.
+    /// A session subscribes. Returns false if the filter names a queue, and is refused.
     pub(super) fn admit_worker(&mut self, slot: Slot, token: Token, filter: &str, is_shared: bool) -> bool {
+        let Some(worker) = WorkerFilter::parse(filter) else { return true };
         let is_refused = self.clients.with_session(slot, |session, cx, out| {
             if session.is_connected() {
                 self.workers.review(slot);
             }
-            let objection = self.workers.objection(&cx.tenant.name, filter, is_shared);
+            let objection = self.workers.objection(&cx.tenant.name, worker, is_shared);
             objection.is_some_and(|detail| session.refuse_filter(cx, token, detail, out))
         });
         is_refused != Some(true)
@@ -110,7 +112,7 @@ impl Broker {
     /// A client has connected, and may have resumed the subscription of a worker.
     pub(super) fn resume_worker(&mut self, slot: Slot) {
         let session = self.session(slot).filter(|session| session.is_connected());
-        if session.is_some_and(|session| session.subscriptions().any(|(full, _)| full.starts_with(WORKER_PREFIX))) {
+        if session.is_some_and(|session| session.subscriptions().any(|(full, _)| WorkerFilter::parse(full).is_some())) {
             self.workers.review(slot);
         }
     }
@@ -128,12 +130,13 @@ impl Broker {
     }
 
     fn set_offers(&mut self, slot: Slot) {
-        let found = self.clients.with_session(slot, |session, cx, _| {
+        let found = self.clients.with_session(slot, |session, cx, out| {
+            let offers = session.offers(cx, &|worker| self.workers.objection(&cx.tenant.name, worker, false), out);
             let with_terms = |offer: Offer| {
                 let terms = self.workers.catalog.terms(&cx.tenant.name, &offer.queue)?;
                 Some((Offer { window: offer.window.min(terms.window), ..offer }, terms))
             };
-            (session.tenant(), session.offers(cx).filter_map(with_terms).collect())
+            (session.tenant(), offers.into_iter().filter_map(with_terms).collect())
         });
         if let Some((tenant, offers)) = found.filter(|_| self.workers.candidates.contains(&slot)) {
             self.services.ask().with_crew(self.now, |crew| crew.set_offers(self.now, slot, tenant, offers));
@@ -156,16 +159,16 @@ impl Broker {
     /// Returns false if the connection no longer works for the queue.
     fn deliver_jobs(&mut self, slot: Slot, queue: &str, first: InboxSeq, messages: &[Arc<Message>]) -> bool {
         self.clients.work += messages.len();
-        let full = [WORKER_PREFIX, queue].concat();
-        self.clients.with_session(slot, |session, cx, out| session.deliver_work(cx, &full, first, messages, out))
-            == Some(true)
+        self.clients.with_session(slot, |session, cx, out| {
+            let objection = |worker: WorkerFilter<'_>| self.workers.objection(&cx.tenant.name, worker, false);
+            session.deliver_work(cx, queue, &objection, first, messages, out)
+        }) == Some(true)
     }
 
     /// The deliveries with these tickets have ended.
     #[inline]
     pub(super) fn finish_jobs(&mut self, slot: Slot, tickets: impl Iterator<Item = InboxSeq>, fate: Fate) {
         if self.workers.candidates.contains(&slot) {
-            let tickets = tickets.filter(|&ticket| !self.workers.older.finish(self.now, slot, ticket, fate));
             self.services.ask().with_crew(self.now, |crew| crew.finish(self.now, slot, tickets, fate));
         }
     }
@@ -181,7 +184,6 @@ impl Broker {
     pub(super) fn remove_worker(&mut self, slot: Slot, closed: Closed) {
         if self.workers.candidates.remove(&slot) {
             self.workers.changed.remove(&slot);
-            self.workers.older.remove(slot);
             let own_reasons = [Reason::SERVER_SHUTTING_DOWN, Reason::USE_ANOTHER_SERVER, Reason::SERVER_BUSY];
             let departure = match closed {
                 Closed::Server(reason) if own_reasons.contains(&reason) => Departure::SentAway,

@@ -44,8 +44,7 @@ impl Links {
         header: Header,
         mut datagram: BytesMut,
     ) -> Option<()> {
-        let receiver = if hop == Hop::Relay { header.via? } else { header.to };
-        let sender = self.address_of(header.from).filter(|_| receiver == self.ways.me())?;
+        let sender = self.address_of(header.from).filter(|_| self.ways.admits(hop, header))?;
         if hop == Hop::Relay {
             datagram[0] = Hop::Destination as u8;
             self.send_to(header.to, &datagram)?;
@@ -56,8 +55,8 @@ impl Links {
         let token = datagram[..].try_into().ok().map(u64::from_le_bytes);
         let source = |remote| Source { remote, local_ip: None, ecn: None };
         match header.kind {
-            Kind::Probe | Kind::Alarm => self.ways.handle_probe(now, header, token?),
-            Kind::Answer => self.ways.handle_answer(now, header, token?),
+            Kind::Probe | Kind::Alarm => self.ways.handle_probe(self.config.clock.moment(now), header, token?),
+            Kind::Answer => self.ways.handle_answer(self.config.clock.moment(now), header, token?),
             Kind::FromAcceptor => {
                 self.handle_quic(now, source(sender), Some(header.reply(Kind::FromDialler)), datagram)
             }
@@ -78,14 +77,15 @@ impl Links {
     /// Returns `None` if no live node has that shard.
     fn send_to(&mut self, place: Place, datagram: &[u8]) -> Option<()> {
         let (destination, size) = (self.address_of(place)?, datagram.len());
-        self.counters.datagrams_sent += 1;
-        self.socket.answer(&Transmit { destination, ecn: None, size, segment_size: None, src_ip: None }, datagram);
+        let transmit = Transmit { destination, ecn: None, size, segment_size: None, src_ip: None };
+        self.counters.count_sent(&transmit);
+        self.socket.answer(&transmit, datagram);
         Some(())
     }
 
     /// Sends the probes that are due, and moves links to their new ways.
     pub(super) fn follow_ways(&mut self, now: Instant) {
-        self.ways.handle_timeout(now);
+        self.ways.handle_timeout(self.config.clock.moment(now));
         while let Some(effect) = self.ways.pop_effect() {
             match effect {
                 Effect::Send(header, token) => {
@@ -95,8 +95,19 @@ impl Links {
                     );
                 }
                 Effect::Changed(peer) => self.change_way(now, peer),
+                Effect::Blocked(peer) => self.report_blocked(peer),
             }
         }
+    }
+
+    fn report_blocked(&self, peer: Place) {
+        let (Some(node), Some(endpoint)) = (self.ways.node(peer), self.address_of(peer)) else { return };
+        tracing::info!(
+            node = %node.id,
+            %endpoint,
+            "a node cannot be reached directly, so another node relays its traffic: check the network and the \
+             firewall between the two nodes"
+        );
     }
 
     fn change_way(&mut self, now: Instant, peer: Place) {
@@ -115,8 +126,7 @@ impl Links {
                 node = %node.id,
                 %endpoint,
                 relay = %relay.id,
-                "a node cannot be reached directly, so another node relays its traffic: check the network and the \
-                 firewall between the two nodes"
+                "another node relays the traffic of a node"
             ),
             None => tracing::info!(node = %node.id, %endpoint, "the traffic of a node is no longer relayed"),
         }

@@ -11,21 +11,25 @@ const PLACE_BYTES: usize = 10;
 
 /// A shard of a process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(in crate::links) struct Place {
-    pub(in crate::links) nonce: u64,
-    pub(in crate::links) shard: u16,
+pub struct Place {
+    /// The nonce of the process.
+    pub nonce: u64,
+    /// The number of the shard.
+    pub shard: u16,
 }
 
 /// Who receives a datagram next. A relay changes it, so no datagram can go round in a circle.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::links) enum Hop {
+pub enum Hop {
+    /// [`Header::via`].
     Relay = 1,
+    /// [`Header::to`].
     Destination = 2,
 }
 
 /// What follows the header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::links) enum Kind {
+pub enum Kind {
     /// A datagram of a link that the sender has dialled.
     FromDialler = 1,
     /// A datagram of a link that the sender has accepted.
@@ -40,12 +44,15 @@ pub(in crate::links) enum Kind {
 
 /// A decoded header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::links) struct Header {
-    pub(in crate::links) kind: Kind,
-    pub(in crate::links) from: Place,
+pub struct Header {
+    /// What follows.
+    pub kind: Kind,
+    /// The sender.
+    pub from: Place,
     /// The relay. `None` is written as a copy of `to`.
-    pub(in crate::links) via: Option<Place>,
-    pub(in crate::links) to: Place,
+    pub via: Option<Place>,
+    /// The destination.
+    pub to: Place,
 }
 
 impl Header {
@@ -54,10 +61,15 @@ impl Header {
         Self { kind, from: self.to, via: self.via, to: self.from }
     }
 
+    /// Who gets it from its sender.
+    pub const fn first_hop(self) -> Hop {
+        if self.via.is_some() { Hop::Relay } else { Hop::Destination }
+    }
+
     /// Encodes it for its first hop.
     pub(in crate::links) fn encode(self) -> [u8; HEADER_BYTES] {
         let mut bytes = [0; HEADER_BYTES];
-        bytes[0] = if self.via.is_some() { Hop::Relay } else { Hop::Destination } as u8;
+        bytes[0] = self.first_hop() as u8;
         bytes[1] = self.kind as u8;
         let (fields, _) = bytes[2..].as_chunks_mut::<PLACE_BYTES>();
         for (field, place) in fields.iter_mut().zip([self.from, self.via.unwrap_or(self.to), self.to]) {
@@ -84,6 +96,16 @@ impl Header {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn headers_are_as_recorded() {
+        let [from, via, to] = [3_u16, 5, 7].map(|n| Place { nonce: n.into(), shard: n + 1 });
+        let kinds = [Kind::FromDialler, Kind::FromAcceptor, Kind::Probe, Kind::Alarm, Kind::Answer];
+        let headers = kinds.map(|kind| [Some(via), None].map(|via| Header { kind, from, via, to }.encode().to_vec()));
+        crate::recorded::check("relay", headers.as_flattened(), |bytes| {
+            Header::decode(bytes).map(|(hop, header)| (format!("{hop:?} {header:?}"), header.encode().to_vec()))
+        });
+    }
 
     #[test]
     fn a_header_has_these_bytes_and_nothing_else_is_one() {

@@ -10,7 +10,8 @@
 //!    └───────────────────────── the direct way answers steadily ────────────┘
 //! ```
 //! A way changes only when a probe has come back over the new way. A peer that is dead, frozen or busy answers on no
-//! way or on all, so it costs a few probes and moves no traffic. Nodes of 0.3 ignore probes, and are never chosen.
+//! way or on all, so it costs a few probes and moves no traffic.
+//! A full path may lose the probes, so an acknowledgement over the direct way ends a search too.
 //!
 //! A header names shards, never addresses, so datagrams go only to live members. Their nonces are random,
 //! so a stranger who cannot read the traffic can neither use a relay nor change a way.
@@ -19,23 +20,26 @@ mod header;
 #[cfg(test)]
 mod tests;
 
-pub(super) use header::{HEADER_BYTES, Header, Hop, Kind, Place};
+pub(super) use header::HEADER_BYTES;
+pub use header::{Header, Hop, Kind, Place};
 
 use super::limits::{DIRECT_ANSWERS, DIRECT_PROBE_INTERVAL, RELAYS_PER_ROUND};
 use bifro_core::nodes::Node;
 use bifro_core::rng::Prng;
+use bifro_core::time::Instant;
 use bifro_core::timing::{LINK_IDLE, RELAY_SEARCH_ROUND};
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
-use std::time::Instant;
 
 /// What the endpoint must do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Effect {
+pub enum Effect {
     /// Send this header, followed by the token.
     Send(Header, u64),
     /// The datagrams for this shard take another way now.
     Changed(Place),
+    /// Since a relay has taken over, the direct way to this shard has answered nothing. An operator should look.
+    Blocked(Place),
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -55,11 +59,13 @@ struct Way {
     /// Only answers with this token count.
     token: u64,
     due: Instant,
+    /// When the direct way counts as blocked, unless it answers.
+    blocked_at: Option<Instant>,
 }
 
 /// The ways of one shard. It does no I/O: take [`Self::pop_effect`] after the other calls.
 #[derive(Debug)]
-pub(super) struct Ways {
+pub struct Ways {
     me: Place,
     /// The live peers, sorted by nonce.
     nodes: Vec<Node>,
@@ -70,11 +76,13 @@ pub(super) struct Ways {
 }
 
 impl Ways {
-    pub(super) const fn new(me: Place, rng: Prng) -> Self {
+    /// All ways begin as direct ones.
+    pub const fn new(me: Place, rng: Prng) -> Self {
         Self { me, nodes: Vec::new(), ways: BTreeMap::new(), rng, effects: VecDeque::new() }
     }
 
-    pub(super) fn set_nodes(&mut self, nodes: &[Node]) {
+    /// Names the live peers.
+    pub fn set_nodes(&mut self, nodes: &[Node]) {
         self.nodes = nodes.iter().copied().filter(|node| node.shards > 0).collect();
         self.nodes.sort_unstable_by_key(|node| node.nonce);
         let lives = |place: &Place| nodes.iter().any(|node| node.nonce == place.nonce);
@@ -82,18 +90,28 @@ impl Ways {
         self.effects.extend(ended.filter(|(peer, _)| lives(peer)).map(|(peer, _)| Effect::Changed(peer)));
     }
 
-    pub(super) const fn me(&self) -> Place {
+    /// Whether a datagram that has reached this shard is meant for it, and is between live nodes.
+    pub fn admits(&self, hop: Hop, header: Header) -> bool {
+        self.node(header.from).is_some()
+            && match hop {
+                Hop::Relay => header.via == Some(self.me) && self.node(header.to).is_some(),
+                Hop::Destination => header.to == self.me,
+            }
+    }
+
+    /// This shard.
+    pub const fn me(&self) -> Place {
         self.me
     }
 
     /// The live node that has this shard.
-    pub(super) fn node(&self, place: Place) -> Option<&Node> {
+    pub fn node(&self, place: Place) -> Option<&Node> {
         let at = self.nodes.binary_search_by_key(&place.nonce, |node| node.nonce).ok()?;
         self.nodes.get(at).filter(|node| place.shard < node.shards)
     }
 
     /// The shard that listens at an address.
-    pub(super) fn place_at(&self, address: SocketAddr) -> Option<Place> {
+    pub fn place_at(&self, address: SocketAddr) -> Option<Place> {
         let mut there =
             self.nodes.iter().filter(|node| node.address.ip().to_canonical() == address.ip().to_canonical());
         there.find_map(|node| {
@@ -103,34 +121,43 @@ impl Ways {
     }
 
     /// `None` if the way is direct.
-    pub(super) fn relay_to(&self, peer: Place) -> Option<Place> {
+    pub fn relay_to(&self, peer: Place) -> Option<Place> {
         self.ways.get(&peer)?.relay
     }
 
     /// The number of shards that are reached through a relay.
-    pub(super) fn relayed(&self) -> usize {
+    pub fn relayed(&self) -> usize {
         self.ways.values().filter(|way| way.relay.is_some()).count()
     }
 
-    pub(super) fn pop_effect(&mut self) -> Option<Effect> {
+    /// The next effect, in order.
+    pub fn pop_effect(&mut self) -> Option<Effect> {
         self.effects.pop_front()
     }
 
     /// A link misses acknowledgements from `peer`.
-    pub(super) fn handle_overdue(&mut self, now: Instant, peer: Place) {
+    pub fn handle_overdue(&mut self, now: Instant, peer: Place) {
         self.search(now, peer, Kind::Alarm);
+    }
+
+    /// A link has received an acknowledgement from `peer`.
+    pub fn handle_acknowledgement(&mut self, peer: Place) {
+        if self.relay_to(peer).is_none() {
+            self.ways.remove(&peer);
+        }
     }
 
     fn search(&mut self, now: Instant, peer: Place, kind: Kind) {
         let is_searching = self.ways.get(&peer).is_some_and(|way| !matches!(way.stage, Stage::Relayed { .. }));
         if !is_searching && self.nodes.len() > 1 && self.node(peer).is_some() {
             let (relay, stage) = (self.relay_to(peer), Stage::Searching { kind, until: now + LINK_IDLE });
-            self.ways.insert(peer, Way { relay, stage, token: self.rng.next_u64(), due: now });
+            let blocked_at = self.ways.get(&peer).and_then(|way| way.blocked_at);
+            self.ways.insert(peer, Way { relay, stage, token: self.rng.next_u64(), due: now, blocked_at });
         }
     }
 
     /// Takes a probe or an alarm.
-    pub(super) fn handle_probe(&mut self, now: Instant, header: Header, token: u64) {
+    pub fn handle_probe(&mut self, now: Instant, header: Header, token: u64) {
         self.effects.push_back(Effect::Send(header.reply(Kind::Answer), token));
         // This end may have sent only acknowledgements, and cannot notice their loss.
         if header.kind == Kind::Alarm {
@@ -138,7 +165,8 @@ impl Ways {
         }
     }
 
-    pub(super) fn handle_answer(&mut self, now: Instant, header: Header, token: u64) {
+    /// Takes the answer to a probe or an alarm.
+    pub fn handle_answer(&mut self, now: Instant, header: Header, token: u64) {
         let Some(way) = self.ways.get_mut(&header.from).filter(|way| way.token == token) else { return };
         match (way.stage, header.via) {
             (Stage::Searching { .. } | Stage::Found(_), via) if via.is_none() || via == way.relay => {
@@ -149,6 +177,7 @@ impl Ways {
             }
             (Stage::Relayed { answers, is_awaited: true }, None) => {
                 way.stage = Stage::Relayed { answers: answers + 1, is_awaited: false };
+                way.blocked_at = None;
                 if answers + 1 == DIRECT_ANSWERS {
                     self.choose(now, header.from, None);
                 }
@@ -164,17 +193,21 @@ impl Ways {
         }
         if relay.is_some() {
             let stage = Stage::Relayed { answers: 0, is_awaited: false };
-            self.ways.insert(peer, Way { relay, stage, due: now + DIRECT_PROBE_INTERVAL, ..way });
+            let blocked_at = if way.relay.is_none() { Some(now + LINK_IDLE) } else { way.blocked_at };
+            self.ways.insert(peer, Way { relay, stage, blocked_at, due: now + DIRECT_PROBE_INTERVAL, ..way });
         }
     }
 
-    pub(super) fn next_timeout(&self) -> Option<Instant> {
+    /// When [`Self::handle_timeout`] is due.
+    pub fn next_timeout(&self) -> Option<Instant> {
         self.ways.values().map(|way| way.due).min()
     }
 
-    pub(super) fn handle_timeout(&mut self, now: Instant) {
+    /// Sends the probes that are due, and ends searches.
+    pub fn handle_timeout(&mut self, now: Instant) {
         while let Some((&peer, way)) = self.ways.iter_mut().find(|(_, way)| way.due <= now) {
             let Way { relay, stage, token, .. } = *way;
+            self.effects.extend(way.blocked_at.take_if(|at| *at <= now).map(|_| Effect::Blocked(peer)));
             let direct = Header { kind: Kind::Probe, from: self.me, via: None, to: peer };
             match stage {
                 Stage::Searching { until, .. } if until <= now => self.choose(now, peer, relay),

@@ -26,15 +26,16 @@ fn nodes(count: u16) -> Vec<Node> {
 struct Bench {
     ways: Ways,
     now: Instant,
+    blocked: usize,
 }
 
 impl Bench {
     /// A shard with so many peers that misses acknowledgements from the first.
     fn overdue(peers: u16) -> Self {
-        let (mut ways, now) = (Ways::new(place(0), Prng::new(1)), Instant::now());
+        let (mut ways, now) = (Ways::new(place(0), Prng::new(1)), Instant::default());
         ways.set_nodes(&nodes(peers));
         ways.handle_overdue(now, PEER);
-        Self { ways, now }
+        Self { ways, now, blocked: 0 }
     }
 
     /// Answers the probes on the ways that work, the direct one last. Returns each new way.
@@ -48,6 +49,7 @@ impl Bench {
                         self.ways.handle_answer(now, probe.reply(Kind::Answer), token)
                     }
                     Effect::Send(..) => {}
+                    Effect::Blocked(_) => self.blocked += 1,
                     Effect::Changed(peer) => changes.push(self.ways.relay_to(peer)),
                 }
             }
@@ -97,7 +99,7 @@ fn an_answer_with_another_token_changes_nothing() {
 #[test]
 fn an_alarm_begins_a_search_that_raises_no_alarm() {
     for (kind, sent) in [(Kind::Probe, &[Kind::Answer][..]), (Kind::Alarm, &[Kind::Answer, Kind::Probe, Kind::Probe])] {
-        let (mut ways, now) = (Ways::new(place(0), Prng::new(1)), Instant::now());
+        let (mut ways, now) = (Ways::new(place(0), Prng::new(1)), Instant::default());
         ways.set_nodes(&nodes(2));
         ways.handle_probe(now, Header { kind, from: PEER, via: None, to: place(0) }, 7);
         ways.handle_timeout(now);
@@ -105,5 +107,23 @@ fn an_alarm_begins_a_search_that_raises_no_alarm() {
             assert!(matches!(ways.pop_effect(), Some(Effect::Send(header, _)) if header.kind == *kind));
         }
         assert_eq!(ways.pop_effect(), None);
+    }
+}
+
+#[test]
+fn a_full_path_that_loses_probes_keeps_its_way_while_acknowledgements_come() {
+    let mut bench = Bench::overdue(2);
+    assert_eq!(bench.run(RELAY_SEARCH_ROUND / 2, |via| via.is_some()), []);
+    bench.ways.handle_acknowledgement(PEER);
+    assert_eq!(bench.run(LINK_IDLE, |via| via.is_some()), []);
+}
+
+#[test]
+fn only_a_direct_way_that_answers_nothing_is_reported_and_only_once() {
+    for (answers, reports) in [([false, false], 1), ([false, true], 0)] {
+        let (mut bench, mut answers) = (Bench::overdue(2), answers.into_iter().cycle());
+        bench.run(RELAY_SEARCH_ROUND, |via| via.is_some());
+        bench.run(3 * LINK_IDLE, |_| answers.next() == Some(true));
+        assert_eq!(bench.blocked, reports);
     }
 }

@@ -130,7 +130,7 @@ fn an_address_that_cannot_be_called_goes_down_at_once() {
         assert_eq!((downs.len(), downs[0].0, downs[0].1), (1, link, false));
         assert!(downs[0].2.contains(address), "{downs:?}");
         one.close(link, "it never was");
-        assert_eq!(one.links.queued_bytes(link), 0);
+        assert_eq!(one.links.queued_bytes(link, Lane::Control), 0);
     }
 }
 

@@ -75,9 +75,9 @@ fn a_full_queue_refuses_and_keeps_what_it_has_taken() {
     };
     assert_eq!(taken.len(), 99, "each with its length before it");
     assert_eq!(refused, SendError::QueueFull { queued: 99 * 1004, most: 100_000 });
-    assert_eq!(pair.one.links.queued_bytes(at_one), 99 * 1004);
-    assert_eq!(pair.one.links.send(at_one, Lane::Control, &[0; 1000]), Err(refused), "both lanes have one limit");
-    pair.until("room again", |pair| pair.one.links.queued_bytes(at_one) == 0);
+    assert_eq!(pair.one.links.queued_bytes(at_one, Lane::Bulk), 99 * 1004);
+    assert_eq!(pair.one.links.send(at_one, Lane::Control, &[0; 1000]), Ok(()), "each lane has its own limit");
+    pair.until("room again", |pair| pair.one.links.queued_bytes(at_one, Lane::Bulk) == 0);
     let last = message(99, 1000);
     pair.one.links.send(at_one, Lane::Bulk, &last).expect("room again");
     taken.push(last);
@@ -90,7 +90,7 @@ fn a_message_longer_than_a_link_takes_is_not_sent() {
     let (mut pair, at_one, _) = Pair::linked(config(1, "secret"), config(2, "secret"));
     let refused = pair.one.links.send(at_one, Lane::Bulk, &vec![0; limits::MESSAGE_BYTES + 1]);
     assert_eq!(refused, Err(SendError::TooLong { bytes: limits::MESSAGE_BYTES + 1, most: limits::MESSAGE_BYTES }));
-    assert_eq!(pair.one.links.queued_bytes(at_one), 0);
+    assert_eq!(pair.one.links.queued_bytes(at_one, Lane::Bulk), 0);
 }
 
 #[test]
@@ -120,7 +120,7 @@ fn control_overtakes_a_backlog_of_bulk() {
     }
     // Bulk fills what QUIC takes of it before Control has anything to say.
     pair.until("bulk under way", |pair| pair.two.received(Lane::Bulk).len() >= 2);
-    let written = BULK - pair.one.links.queued_bytes(at_one).div_ceil(1 << 20);
+    let written = BULK - pair.one.links.queued_bytes(at_one, Lane::Bulk).div_ceil(1 << 20);
     pair.one.links.send(at_one, Lane::Control, b"urgent").expect("room");
     pair.until("control", |pair| !pair.two.received(Lane::Control).is_empty());
     let before = pair.two.received(Lane::Bulk).len();
@@ -156,15 +156,15 @@ fn an_owner_that_holds_gets_no_messages_and_all_of_them_afterwards_while_its_pee
     for bytes in &messages {
         pair.one.links.send(at_one, Lane::Control, bytes).expect("room");
     }
-    let queued = pair.one.links.queued_bytes(at_one);
-    pair.until("the windows are full", |pair| pair.one.links.queued_bytes(at_one) < queued);
+    let queued = pair.one.links.queued_bytes(at_one, Lane::Control);
+    pair.until("the windows are full", |pair| pair.one.links.queued_bytes(at_one, Lane::Control) < queued);
     let mut turns = 0;
     pair.until("turns in which more could come", |_| {
         turns += 1;
         turns > 200
     });
     assert!(pair.two.received(Lane::Control).is_empty());
-    assert!(pair.one.links.queued_bytes(at_one) > queued / 2, "the peer keeps the rest");
+    assert!(pair.one.links.queued_bytes(at_one, Lane::Control) > queued / 2, "the peer keeps the rest");
     pair.two.links.hold(false);
     assert!(pair.two.links.has_more(), "it must not wait for the socket");
     pair.until("all of them", |pair| pair.two.received(Lane::Control).len() == messages.len());
@@ -179,8 +179,10 @@ fn an_urgent_message_passes_full_queues_full_windows_and_an_owner_that_holds() {
     for lane in [Lane::Control, Lane::Bulk] {
         (0..16).for_each(|_| pair.one.links.send(at_one, lane, &filler).expect("room"));
     }
-    let left = pair.one.links.queued_bytes(at_one) - 2 * limits::STREAM_WINDOW_BYTES as usize;
-    pair.until("the windows are full", |pair| pair.one.links.queued_bytes(at_one) <= left + hello::FRAME_BYTES);
+    let left = pair.one.links.queued_bytes(at_one, Lane::Control) - limits::STREAM_WINDOW_BYTES as usize;
+    pair.until("the windows are full", |pair| {
+        pair.one.links.queued_bytes(at_one, Lane::Control) <= left + hello::FRAME_BYTES
+    });
     while pair.one.links.send(at_one, Lane::Control, &filler).is_ok() {}
     pair.one.links.send(at_one, Lane::Urgent, &filler).expect("its own queue is empty");
     pair.until("heard", |pair| !pair.two.received(Lane::Urgent).is_empty());

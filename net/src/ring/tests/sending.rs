@@ -12,6 +12,7 @@ fn wire_with_cuts(cuts: usize, payload: usize) -> (Wire, Vec<u8>) {
         topic: "t",
         properties: &[],
         payload: &payload,
+        blob: None,
         sender: &[],
         qos: QoS::AtMostOnce,
         retain: false,
@@ -157,5 +158,29 @@ fn the_kernel_tells_whether_the_peer_of_a_unix_socket_has_read() {
         assert!(unread.acknowledged_bytes.is_none() && unread.waiting_bytes >= 4, "{unread:?}");
         client.read_exact(&mut [0; 4]).expect("read");
         assert_eq!(bench.ring.outflow(slot), Some(Outflow::default()));
+    }
+}
+
+#[test]
+fn a_small_send_passes_large_ones_which_arrive_whole_unless_aborted() {
+    for small in small_rings() {
+        let mut bench = Bench::new(small);
+        let mut large = Vec::from_iter((0..8).map(|_| bench.connect()).map(|(client, slot)| (read_all(client), slot)));
+        let (_client, other) = bench.connect();
+        large.iter().for_each(|(_, slot)| bench.ring.send(*slot, wire_with_cuts(2, 300_000).0));
+        bench.ring.send(other, b"pong".to_vec().into());
+        let mut events = Vec::new();
+        bench.ring.turn(&mut events).expect("a turn");
+        assert!(matches!(events[..], [Event::Sent { slot, .. }] if slot == other));
+        assert_eq!(bench.ring.counters().short_sends, 2, "two slices in a turn");
+
+        let (aborted, slot) = large.pop().expect("there are eight");
+        bench.ring.abort(slot);
+        large.iter().for_each(|(_, slot)| bench.ring.close(*slot));
+        bench.until("closed", |bench| bench.ring.sockets() == 1);
+        assert_eq!(aborted.join().expect("reader").expect("read"), b"");
+        for (reader, _) in large {
+            assert!(reader.join().expect("reader").expect("read") == wire_with_cuts(2, 300_000).1);
+        }
     }
 }

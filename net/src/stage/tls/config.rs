@@ -121,9 +121,16 @@ pub struct ListenerTls {
     pub terms: Arc<[Term]>,
     /// What makes some clients refuse a certificate, and what to do.
     pub doubts: Vec<String>,
+    /// What it was made of.
+    pub source: Arc<TlsSource>,
 }
 
 impl ListenerTls {
+    /// The CAs of clients.
+    pub fn authorities(&self) -> impl Iterator<Item = Fingerprint> {
+        self.offer.trust.iter().flat_map(Trust::authorities)
+    }
+
     /// All warnings about the files at `now_s`, in seconds since 1970.
     pub fn remarks(&self, now_s: i64) -> Vec<String> {
         self.terms.iter().filter_map(|term| term.remark(now_s)).chain(self.doubts.iter().cloned()).collect()
@@ -175,8 +182,12 @@ impl TlsCell {
 
     /// The CAs of clients that are in use.
     pub fn authorities(&self) -> Vec<Fingerprint> {
-        let tls = self.tls.read().unwrap_or_else(PoisonError::into_inner);
-        tls.offer.trust.iter().flat_map(Trust::authorities).collect()
+        self.tls.read().unwrap_or_else(PoisonError::into_inner).authorities().collect()
+    }
+
+    /// The contents of the files in use.
+    pub fn source(&self) -> Arc<TlsSource> {
+        Arc::clone(&self.tls.read().unwrap_or_else(PoisonError::into_inner).source)
     }
 
     /// See [`Trust::objection`].
@@ -243,7 +254,7 @@ pub fn load(source: &TlsSource) -> Result<ListenerTls, TlsConfigError> {
         },
     });
     let ticket_secret = gives_tickets.then(|| TicketSecret::new(&private_keys));
-    Ok(ListenerTls { config, offer, ticket_secret, terms: terms.into(), doubts })
+    Ok(ListenerTls { config, offer, ticket_secret, terms: terms.into(), doubts, source: Arc::new(source.clone()) })
 }
 
 static FROM_TLS12: [&SupportedProtocolVersion; 2] = [&version::TLS13, &version::TLS12];

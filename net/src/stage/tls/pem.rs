@@ -7,6 +7,7 @@ use crate::files::{FileFault, is_der, read_pem};
 use rustls::RootCertStore;
 use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer};
+use std::fmt;
 use std::path::Path;
 
 /// Largest file read; a longer one is refused. A bundle of all public authorities has a sixteenth of this, and a list
@@ -14,12 +15,19 @@ use std::path::Path;
 pub const PEM_BYTES_MAX: usize = 4 << 20;
 
 /// A file's contents, with its name for error messages.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub struct PemFile {
     /// Path, for messages.
     pub name: String,
     /// Contents.
     pub bytes: Vec<u8>,
+}
+
+/// The contents may be a private key.
+impl fmt::Debug for PemFile {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("PemFile").field("name", &self.name).finish_non_exhaustive()
+    }
 }
 
 /// PEM labels that may appear in the wrong file, each with a description.

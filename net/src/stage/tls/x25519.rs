@@ -64,10 +64,14 @@ impl ActiveKeyExchange for Exchange {
 mod tests {
     use super::*;
     use rustls::crypto::ring::kx_group;
+    use std::io::Write;
 
     #[test]
     fn it_agrees_with_ring_and_refuses_the_same_keys() {
-        let Some(ours) = group() else { return };
+        let Some(ours) = group() else {
+            // The harness would swallow `eprintln!`.
+            return drop(writeln!(std::io::stderr(), "SKIPPED it_agrees_with_ring: graviola needs a newer CPU"));
+        };
         let start = || [ours, kx_group::X25519].map(|group| group.start().expect("random bytes"));
         for _ in 0..100 {
             let [one, other] = start();

@@ -11,6 +11,7 @@
 
 mod append;
 mod candidate;
+mod catch_up;
 mod change;
 mod durable;
 mod fetch;
@@ -31,6 +32,8 @@ mod transfer;
 mod validate;
 mod vote;
 
+pub use catch_up::Backlog;
+
 use crate::config::Config;
 use crate::effect::{Effect, FetchId, Role};
 use crate::error::{RestoreError, Violation};
@@ -49,6 +52,7 @@ use fetch::FetchFor;
 use leader::Leader;
 use members::MemberHistory;
 use output::Outgoing;
+use progress::Progress;
 use timers::{Timer, Timers};
 
 /// Identifies a replica.
@@ -228,8 +232,12 @@ impl Group {
 
     /// A peer's durable match index. `None` unless this replica is the leader and the peer is a member.
     pub fn matched(&self, peer: NodeId) -> Option<Index> {
+        self.progress(peer).map(|peer| peer.matched)
+    }
+
+    fn progress(&self, peer: NodeId) -> Option<&Progress> {
         match &self.state {
-            State::Leader(leader) => leader.peers.get(&peer).map(|peer| peer.matched),
+            State::Leader(leader) => leader.peers.get(&peer),
             _ => None,
         }
     }

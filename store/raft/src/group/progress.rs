@@ -14,6 +14,7 @@ use crate::message::Round;
 use crate::types::{Index, SnapshotMeta};
 use alloc::collections::VecDeque;
 use bifro_core::time::Instant;
+use core::time::Duration;
 
 /// How the log is replicated to a peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -35,6 +36,15 @@ pub(super) enum Phase {
     Preparing,
     /// The offer is repeated until the peer has the snapshot.
     Offered(SnapshotMeta),
+}
+
+/// The part of a stream that goes at [the pace of the host](super::catch_up).
+#[derive(Clone, Copy, Debug)]
+pub(super) struct CatchUp {
+    /// See [`super::Backlog::missed`].
+    pub(super) missed: Index,
+    /// The last piece has been sent.
+    pub(super) is_ending: bool,
 }
 
 /// The replication state of one peer.
@@ -65,6 +75,11 @@ pub(super) struct Progress {
     pub(super) is_probe_repeated: bool,
     /// Rejections from before this round are stale.
     pub(super) probe_round: Round,
+    pub(super) catch_up: Option<CatchUp>,
+    /// See [`super::Group::awaits`].
+    pub(super) is_awaited: bool,
+    /// Since when the appends in flight have waited without any progress.
+    waits_since: Instant,
     inflight: Inflight,
 }
 
@@ -85,6 +100,9 @@ impl Progress {
             in_doubt: false,
             is_probe_repeated: false,
             probe_round: Round(0),
+            catch_up: None,
+            is_awaited: false,
+            waits_since: now,
             inflight: Inflight::default(),
         }
     }
@@ -111,6 +129,40 @@ impl Progress {
         self.in_doubt = false;
         self.is_probe_repeated = false;
         self.fetching = None;
+        self.catch_up = None;
+    }
+
+    pub(super) const fn is_behind(&self) -> bool {
+        self.catch_up.is_some() || matches!(self.mode, Mode::Snapshot(_))
+    }
+
+    /// A change sends the pieces in flight again, because the next ones take another lane.
+    pub(super) fn set_awaited(&mut self, is_awaited: bool) {
+        if core::mem::replace(&mut self.is_awaited, is_awaited) != is_awaited
+            && let Some(catch_up) = &mut self.catch_up
+        {
+            catch_up.is_ending = false;
+            (self.next, self.inflight) = (self.matched.next(), Inflight::default());
+        }
+    }
+
+    pub(super) fn has_inflight(&self) -> bool {
+        !self.inflight.messages.is_empty()
+    }
+
+    /// Whether appends are in flight, and none has been acknowledged for this long.
+    pub(super) fn has_waited(&self, now: Instant, time: Duration) -> bool {
+        self.has_inflight() && now.since(self.waits_since) >= time
+    }
+
+    /// A heartbeat has overtaken the appends in flight, or they are lost. For pieces the former is normal, so they are
+    /// checked only once in each `patience`.
+    pub(super) fn doubt(&mut self, now: Instant, patience: Duration) {
+        if self.catch_up.is_none() || self.is_awaited {
+            self.in_doubt = self.next > self.matched.next();
+        } else if self.has_waited(now, patience) {
+            (self.in_doubt, self.waits_since) = (true, now);
+        }
     }
 
     /// Switches to snapshot mode.
@@ -120,7 +172,10 @@ impl Progress {
     }
 
     /// Records that entries up to `last` were sent.
-    pub(super) fn note_sent(&mut self, last: Index, bytes: usize) {
+    pub(super) fn note_sent(&mut self, now: Instant, last: Index, bytes: usize) {
+        if !self.has_inflight() {
+            self.waits_since = now;
+        }
         self.next = last.next();
         self.inflight.messages.push_back((last, bytes));
         self.inflight.bytes += bytes;
@@ -128,9 +183,11 @@ impl Progress {
 
     /// Records an acknowledgement up to `matched`, and returns whether the match index has advanced. A peer that needs
     /// a snapshot still needs one if the log starts after `matched`.
-    pub(super) fn note_accepted(&mut self, matched: Index, log_start: Index) -> bool {
+    pub(super) fn note_accepted(&mut self, now: Instant, matched: Index, log_start: Index) -> bool {
         let has_advanced = matched > self.matched;
-        self.matched = self.matched.max(matched);
+        if has_advanced {
+            (self.matched, self.waits_since) = (matched, now);
+        }
         match self.mode {
             Mode::Stream => {
                 self.inflight.free_through(matched);
@@ -174,6 +231,7 @@ impl Progress {
         assert!(self.matched < self.next, "what is confirmed is not sent again");
         assert!(self.next <= last.next(), "only what is in the log is sent");
         assert!(self.mode == Mode::Stream || self.inflight.messages.is_empty(), "only a stream is pipelined");
+        assert!(self.mode == Mode::Stream || self.catch_up.is_none(), "only a stream has pieces");
         let bytes: usize = self.inflight.messages.iter().map(|(_, bytes)| bytes).sum();
         assert!(bytes == self.inflight.bytes, "the window's bytes add up");
     }

@@ -22,6 +22,9 @@ impl Group {
         self.advance(now);
         if let Some(peer) = self.leader_state().and_then(|leader| leader.peers.get_mut(&node)) {
             peer.is_down = true;
+            if peer.catch_up.is_some() {
+                peer.probe();
+            }
         }
         if !self.quiet {
             return;

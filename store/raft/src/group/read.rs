@@ -64,6 +64,9 @@ impl Group {
     pub(super) fn confirm_rounds(&mut self) {
         let node = self.identity.node;
         let State::Leader(leader) = &self.state else { return };
+        if leader.rounds.is_empty() && leader.reads.is_empty() {
+            return;
+        }
         let current = leader.round;
         let acked =
             |peer: NodeId| if peer == node { current } else { leader.peers.get(&peer).map_or(Round(0), |p| p.acked) };

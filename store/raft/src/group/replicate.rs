@@ -3,7 +3,7 @@
 use super::fetch::{FetchFor, next_fetch};
 use super::leader::Leader;
 use super::output::{Needs, Outgoing};
-use super::progress::{Mode, Phase, Progress};
+use super::progress::{CatchUp, Mode, Phase, Progress};
 use super::{Group, State};
 use crate::config::Config;
 use crate::effect::{Effect, FetchId};
@@ -17,7 +17,7 @@ use bifro_core::ids::NodeId;
 use bifro_core::time::Instant;
 
 /// The parts of a group needed to send to peers, borrowed separately from their progress.
-struct Sender<'a> {
+pub(super) struct Sender<'a> {
     term: Term,
     now: Instant,
     round: Round,
@@ -56,13 +56,14 @@ impl Group {
                 sender.heartbeat(*to, peer, quiesces);
             }
         }
+        self.review_awaited();
         self.confirm_rounds();
         if quiesces {
             self.quiesce();
         }
     }
 
-    fn sender(&mut self) -> Option<(Sender<'_>, &mut Leader)> {
+    pub(super) fn sender(&mut self) -> Option<(Sender<'_>, &mut Leader)> {
         let commit_unconfirmed = self.is_planted(Mutation::CommitUnconfirmed);
         let State::Leader(leader) = &mut self.state else { return None };
         let sender = Sender {
@@ -110,9 +111,8 @@ impl Group {
             return Err(Violation::ConfirmsBeyondLog { matched });
         }
         self.note_contact(from, round);
-        let start = self.log.start().index;
-        let Some(peer) = self.leader_state().and_then(|leader| leader.peers.get_mut(&from)) else { return Ok(()) };
-        if peer.note_accepted(matched, start) {
+        let Some((mut sender, leader)) = self.sender() else { return Ok(()) };
+        if leader.peers.get_mut(&from).is_some_and(|peer| sender.note_accepted(from, peer, matched)) {
             self.advance_commit();
         }
         Ok(())
@@ -137,16 +137,41 @@ impl Group {
 
     pub(super) fn handle_heartbeat_reply(&mut self, from: NodeId, round: Round) {
         self.note_contact(from, round);
+        let (now, patience) = (self.now, self.config.election_timeout);
         let Some(peer) = self.leader_state().and_then(|leader| leader.peers.get_mut(&from)) else { return };
         match &mut peer.mode {
             Mode::Probe { asked } => *asked = false,
-            Mode::Stream => peer.in_doubt = peer.next > peer.matched.next(),
+            Mode::Stream => peer.doubt(now, patience),
             Mode::Snapshot(_) => {}
         }
     }
 }
 
 impl Sender<'_> {
+    /// Returns whether the match index has advanced.
+    fn note_accepted(&mut self, from: NodeId, peer: &mut Progress, matched: Index) -> bool {
+        let missed = match peer.mode {
+            Mode::Stream => None,
+            Mode::Probe { .. } => Some(self.log.committed()),
+            Mode::Snapshot(_) => Some(matched),
+        };
+        let has_advanced = peer.note_accepted(self.now, matched, self.log.start().index);
+        if let Some(missed) = missed.filter(|_| peer.mode == Mode::Stream && !self.is_near(peer)) {
+            self.begin_catch_up(from, peer, missed);
+        }
+        has_advanced
+    }
+
+    /// Whether the peer may get the rest of the log at once.
+    fn is_near(&self, peer: &Progress) -> bool {
+        self.log.is_recent(peer.next, self.config.missed_bytes_max)
+    }
+
+    fn begin_catch_up(&mut self, node: NodeId, peer: &mut Progress, missed: Index) {
+        peer.catch_up = Some(CatchUp { missed, is_ending: false });
+        self.events.push(Effect::Behind { peer: node });
+    }
+
     /// Sends a peer what its mode allows.
     fn replicate_to(&mut self, to: NodeId, peer: &mut Progress) {
         if peer.mode == Mode::Stream {
@@ -166,7 +191,7 @@ impl Sender<'_> {
         }
     }
 
-    /// Probes whether the logs match before `next`. Includes entries if they are in memory, but only once: heartbeats
+    /// Probes whether the logs match before `next`. Includes entries if the peer is near, but only once: heartbeats
     /// overtake appends, so a slow link would get another copy for each of them.
     fn probe(&mut self, to: NodeId, peer: &mut Progress) {
         let last = self.log.last().index;
@@ -176,7 +201,8 @@ impl Sender<'_> {
             return self.replicate_to(to, peer);
         };
         let is_repeated = core::mem::replace(&mut peer.is_probe_repeated, true);
-        let entries = if is_repeated { None } else { self.log.slice(peer.next, last, self.config.message_bytes_max) };
+        let is_empty = is_repeated || !self.is_near(peer);
+        let entries = if is_empty { None } else { self.log.slice(peer.next, last, self.config.message_bytes_max) };
         peer.mode = Mode::Probe { asked: true };
         peer.commit_sent = self.log.committed();
         self.send_append(to, prev, entries.unwrap_or_default());
@@ -188,12 +214,20 @@ impl Sender<'_> {
         // Check this even if the window is full: the appends in flight may be lost, and compacted entries cannot be
         // probed.
         let Some(prev) = self.prev(peer) else { return peer.need_snapshot(None) };
+        if !peer.has_inflight() {
+            if peer.catch_up.take_if(|catch_up| catch_up.is_ending || peer.next > last).is_some() {
+                peer.fetching = None;
+            }
+            if peer.catch_up.is_none() && !self.log.is_in_memory(peer.next) {
+                self.begin_catch_up(to, peer, peer.matched);
+            }
+        }
         let mut sent_nothing = true;
-        while peer.next <= last && !peer.is_full(self.config.inflight_messages_max, self.config.inflight_bytes_max) {
-            let Some(entries) = self.log.slice(peer.next, last, self.config.message_bytes_max) else {
-                self.fetch(to, peer, last);
-                break;
-            };
+        while peer.next <= last
+            && peer.catch_up.is_none()
+            && !peer.is_full(self.config.inflight_messages_max, self.config.inflight_bytes_max)
+            && let Some(entries) = self.log.slice(peer.next, last, self.config.message_bytes_max)
+        {
             self.append(to, peer, entries);
             sent_nothing = false;
         }
@@ -215,7 +249,8 @@ impl Sender<'_> {
 
     fn append(&mut self, to: NodeId, peer: &mut Progress, entries: Vec<Entry>) {
         let (Some(prev), Some(last)) = (self.prev(peer), entries.last().map(|entry| entry.id.index)) else { return };
-        peer.note_sent(last, entries.iter().map(Entry::cost).sum());
+        peer.note_sent(self.now, last, entries.iter().map(Entry::cost).sum());
+        peer.catch_up = peer.catch_up.map(|catch_up| CatchUp { is_ending: self.is_near(peer), ..catch_up });
         peer.commit_sent = self.log.committed();
         self.send_append(to, prev, entries);
     }
@@ -225,16 +260,17 @@ impl Sender<'_> {
         self.send(to, Body::Append { prev, entries, commit, round: self.round });
     }
 
-    fn fetch(&mut self, to: NodeId, peer: &mut Progress, last: Index) {
-        if peer.fetching.is_some() || peer.fetch_after.is_some_and(|at| at > self.now) {
-            return;
+    /// Sends the next entries, or begins to fetch them.
+    pub(super) fn piece(&mut self, to: NodeId, peer: &mut Progress, bytes_max: usize) {
+        let (last, bytes_max) = (self.log.last().index, bytes_max.min(self.config.message_bytes_max));
+        if let Some(entries) = self.log.slice(peer.next, last, bytes_max) {
+            return self.append(to, peer, entries);
         }
         let fetch = next_fetch(self.last_fetch);
         peer.fetching = Some(fetch);
         peer.fetch_after = None;
         self.fetches.retain(|(_, purpose)| *purpose != FetchFor::Peer(to));
         self.fetches.push((fetch, FetchFor::Peer(to)));
-        let bytes_max = self.config.message_bytes_max;
         self.events.push(Effect::Fetch { fetch, first: peer.next, last, bytes_max });
     }
 

@@ -254,6 +254,17 @@ impl Log {
         self.tail.cost_after(self.applied)
     }
 
+    /// Whether the entries from `first` on are in memory.
+    pub(crate) fn is_in_memory(&self, first: Index) -> bool {
+        first > self.last.index || self.tail.first().is_some_and(|kept| kept <= first)
+    }
+
+    /// Whether the entries from `first` on are in memory, and the committed ones cost at most `bytes_max`.
+    pub(crate) fn is_recent(&self, first: Index, bytes_max: usize) -> bool {
+        self.is_in_memory(first)
+            && self.tail.cost_after(first.previous()).saturating_sub(self.tail.cost_after(self.committed)) <= bytes_max
+    }
+
     /// Evicts durable entries from memory: applied ones above `bytes_max`, unapplied ones above
     /// `bytes_max + pending_max`.
     pub(crate) fn evict(&mut self, bytes_max: usize, pending_max: usize) {

@@ -1,12 +1,10 @@
 //! All replicas of one shard: finds the group for each input, ends the turn for those that had one, joins messages per
 //! peer.
 
-mod batch;
 mod outbox;
 #[cfg(test)]
 mod tests;
 
-pub use batch::{Batch, Beat, BeatReply};
 pub use outbox::Outbox;
 
 use crate::effect::Effect;
@@ -17,17 +15,26 @@ use crate::types::{Index, WriteId};
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use bifro_core::ids::{NodeId, RangeId};
+use bifro_core::range_map::RangeMap;
 use bifro_core::time::Instant;
+use core::time::Duration;
 
-/// The replicas of one shard. Feed inputs, end the turn with [`Multi::poll_effects`], send [`Multi::take_batches`].
+/// Messages of many groups for one peer, in order.
+pub type Batch = Vec<(RangeId, Message)>;
+
+/// Each message from a leader moves the deadline of its follower. A deadline that is further away than this keeps its
+/// earlier place, which a later heartbeat corrects in time.
+const DEADLINE_NEAR: Duration = Duration::from_millis(400);
+
+/// The replicas of one shard. Feed inputs, end the turn with [`Multi::poll_effects`], send [`Multi::take_messages`].
 ///
 /// The cost of a turn is proportional to the number of groups that had input.
 #[derive(Debug, Default)]
 pub struct Multi {
-    groups: BTreeMap<RangeId, Member>,
+    groups: RangeMap<Member>,
     deadlines: BTreeSet<(Instant, RangeId)>,
     /// Groups with inputs since the last turn ended.
-    touched: BTreeSet<RangeId>,
+    touched: Vec<RangeId>,
     outbox: Outbox,
     scratch: Vec<Effect>,
 }
@@ -35,8 +42,18 @@ pub struct Multi {
 #[derive(Debug)]
 struct Member {
     group: Group,
-    /// The group's entry in `deadlines`.
+    /// The group's entry in `deadlines`. It is not later than the group's timeout.
     deadline: Option<Instant>,
+    is_touched: bool,
+}
+
+impl Member {
+    fn touch(&mut self, touched: &mut Vec<RangeId>) -> &mut Group {
+        if !core::mem::replace(&mut self.is_touched, true) {
+            touched.push(self.group.identity().range);
+        }
+        &mut self.group
+    }
 }
 
 /// A message that found no group or violated the protocol.
@@ -66,9 +83,9 @@ impl Multi {
     /// If the group already has a replica here.
     pub fn insert(&mut self, group: Group) {
         let range = group.identity().range;
-        let before = self.groups.insert(range, Member { group, deadline: None });
+        let before = self.groups.insert(range, Member { group, deadline: None, is_touched: true });
         assert!(before.is_none(), "a shard has one replica of a group at most");
-        self.touched.insert(range);
+        self.touched.push(range);
     }
 
     /// Removes a replica and drops its held messages.
@@ -77,7 +94,7 @@ impl Multi {
         if let Some(deadline) = member.deadline {
             self.deadlines.remove(&(deadline, range));
         }
-        self.touched.remove(&range);
+        self.touched.retain(|touched| *touched != range);
         self.outbox.forget(range);
         Some(member.group)
     }
@@ -94,14 +111,12 @@ impl Multi {
 
     /// Borrows a replica for input, and includes it in the next [`Multi::poll_effects`]. `None` if there is none.
     pub fn input(&mut self, range: RangeId) -> Option<&mut Group> {
-        let member = self.groups.get_mut(&range)?;
-        self.touched.insert(range);
-        Some(&mut member.group)
+        Some(self.groups.get_mut(&range)?.touch(&mut self.touched))
     }
 
     /// Handles a batch from a peer. Appends undeliverable messages to `refused`.
     pub fn handle_batch(&mut self, now: Instant, from: NodeId, batch: Batch, refused: &mut Vec<Undelivered>) {
-        for (range, message) in batch.into_messages() {
+        for (range, message) in batch {
             match self.input(range) {
                 None => refused.push(Undelivered::NoReplica { range, message }),
                 Some(group) => {
@@ -135,9 +150,9 @@ impl Multi {
     /// Wakes the quiet groups that depend on a node which the underlay has declared dead. This is reported only once,
     /// so the caller must drop the node's messages until it is alive again. A late heartbeat could quiesce a group.
     pub fn handle_node_down(&mut self, now: Instant, node: NodeId) {
-        for (range, member) in &mut self.groups {
+        for (_, member) in self.groups.iter_mut() {
             if member.group.is_quiet() {
-                self.touched.insert(*range);
+                member.touch(&mut self.touched);
             }
             member.group.handle_node_down(now, node);
         }
@@ -151,8 +166,7 @@ impl Multi {
             self.deadlines.pop_first();
             if let Some(member) = self.groups.get_mut(&range) {
                 member.deadline = None;
-                member.group.handle_timeout(now);
-                self.touched.insert(range);
+                member.touch(&mut self.touched).handle_timeout(now);
             }
         }
     }
@@ -165,8 +179,9 @@ impl Multi {
     /// Ends the turn of every group that had input. Appends the effects to `out` in order, except messages, which are
     /// batched.
     pub fn poll_effects(&mut self, now: Instant, out: &mut Vec<(RangeId, Effect)>) {
-        while let Some(range) = self.touched.pop_first() {
+        for range in self.touched.drain(..) {
             let Some(member) = self.groups.get_mut(&range) else { continue };
+            member.is_touched = false;
             member.group.poll_effects(now, &mut self.scratch);
             for effect in self.scratch.drain(..) {
                 match effect {
@@ -175,7 +190,9 @@ impl Multi {
                 }
             }
             let deadline = member.group.next_timeout();
-            if deadline != member.deadline {
+            let may_stay =
+                member.deadline.zip(deadline).is_some_and(|(old, new)| now + DEADLINE_NEAR < old && old < new);
+            if deadline != member.deadline && !may_stay {
                 if let Some(before) = member.deadline {
                     self.deadlines.remove(&(before, range));
                 }
@@ -185,8 +202,16 @@ impl Multi {
         }
     }
 
-    /// Takes the messages that may be sent now, one batch per peer.
+    /// Takes the messages that may be sent now, each with its receiver and its group. Their order counts.
+    pub fn take_messages(&mut self, out: &mut Vec<(NodeId, RangeId, Message)>) {
+        self.outbox.take_messages(out);
+    }
+
+    /// The same, as one batch for each peer.
     pub fn take_batches(&mut self) -> impl Iterator<Item = (NodeId, Batch)> + use<> {
-        self.outbox.take_batches()
+        let (mut messages, mut batches) = (Vec::new(), BTreeMap::<NodeId, Batch>::new());
+        self.take_messages(&mut messages);
+        messages.into_iter().for_each(|(to, range, message)| batches.entry(to).or_default().push((range, message)));
+        batches.into_iter()
     }
 }

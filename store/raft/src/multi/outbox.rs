@@ -1,20 +1,21 @@
-//! Holds a shard's outgoing messages until the writes they depend on are durable, then batches them per peer.
+//! Holds a shard's outgoing messages until the writes they depend on are durable.
 
-use super::batch::Batch;
 use crate::limits::MESSAGES_HELD_MAX;
 use crate::message::{Body, Message};
 use crate::types::{Index, WriteId};
-use alloc::collections::{BTreeMap, VecDeque};
+use alloc::vec::Vec;
 use bifro_core::ids::{NodeId, RangeId};
+use bifro_core::range_map::RangeMap;
 
 /// A shard's outgoing messages.
 ///
-/// A message enters a batch only when its write is reported durable. A group's messages keep their order, except that
+/// A message may be sent only when its write is reported durable. A group's messages keep their order, except that
 /// those which need not wait overtake those which do.
 #[derive(Debug, Default)]
 pub struct Outbox {
-    batches: BTreeMap<NodeId, Batch>,
-    held: BTreeMap<RangeId, VecDeque<Held>>,
+    ready: Vec<(NodeId, RangeId, Message)>,
+    /// A group keeps its buffer, because a follower holds a message for every append.
+    held: RangeMap<Vec<Held>>,
 }
 
 #[derive(Debug)]
@@ -28,30 +29,18 @@ impl Outbox {
     /// Queues an [`crate::Effect::Send`]. If the group has [`MESSAGES_HELD_MAX`] messages waiting, it is dropped, which
     /// the protocol treats as message loss.
     pub fn push(&mut self, range: RangeId, to: NodeId, message: Message, after: WriteId) {
-        if after == WriteId::NONE {
-            self.batches.entry(to).or_default().push(range, message);
-            return;
-        }
-        let held = self.held.entry(range).or_default();
-        if held.len() < MESSAGES_HELD_MAX {
-            held.push_back(Held { to, message, after });
+        let held = Held { to, message, after };
+        match self.held.get_mut(&range) {
+            _ if after == WriteId::NONE => self.ready.push((to, range, held.message)),
+            Some(all) => all.extend((all.len() < MESSAGES_HELD_MAX).then_some(held)),
+            None => _ = self.held.insert(range, alloc::vec![held]),
         }
     }
 
     /// Releases the messages that waited for `write`.
     pub fn handle_durable(&mut self, range: RangeId, write: WriteId) {
-        let Some(held) = self.held.get_mut(&range) else { return };
-        let waiting = held.len();
-        for _ in 0..waiting {
-            let Some(message) = held.pop_front() else { break };
-            if message.after <= write {
-                self.batches.entry(message.to).or_default().push(range, message.message);
-            } else {
-                held.push_back(message);
-            }
-        }
-        if held.is_empty() {
-            self.held.remove(&range);
+        if let Some(held) = self.held.get_mut(&range) {
+            self.ready.extend(held.extract_if(.., |it| it.after <= write).map(|it| (it.to, range, it.message)));
         }
     }
 
@@ -68,8 +57,8 @@ impl Outbox {
         self.held.remove(&range);
     }
 
-    /// Takes the messages that may be sent now, one batch per peer.
-    pub fn take_batches(&mut self) -> impl Iterator<Item = (NodeId, Batch)> + use<> {
-        core::mem::take(&mut self.batches).into_iter()
+    /// Appends the messages that may be sent now to `out`.
+    pub fn take_messages(&mut self, out: &mut Vec<(NodeId, RangeId, Message)>) {
+        out.append(&mut self.ready);
     }
 }

@@ -222,8 +222,7 @@ fn a_follower_does_not_confirm_entries_that_a_full_disk_has_refused() {
     append(&mut multi);
     assert_eq!(multi.take_batches().count(), 0, "only the term is on its disk");
     multi.handle_durable(now, RANGE, WriteId(2));
-    let said: Vec<_> =
-        multi.take_batches().flat_map(|(_, batch)| batch.into_messages()).map(|(_, said)| said.body).collect();
+    let said: Vec<_> = multi.take_batches().flat_map(|(_, batch)| batch).map(|(_, said)| said.body).collect();
     assert_eq!(said, [Body::Accepted { matched: Index(1), round: Round(1) }]);
 }
 

@@ -317,19 +317,6 @@ fn whoever_comes_takes_over_a_client_id_that_belongs_to_nobody() {
     assert_eq!(dict.unregister_of("ann", 2, 1), [registered(2)]);
 }
 
-/// Over a relayed path, a node of 0.3 may send no user. Then one client id has one connection.
-#[test]
-fn a_connection_of_an_unknown_user_counts_as_anybodys() {
-    for (first, second) in [("ann", UNKNOWN_USER), (UNKNOWN_USER, "ann"), (UNKNOWN_USER, UNKNOWN_USER)] {
-        let mut dict = Driven::default();
-        dict.register_of(first, 0, 1);
-        assert_eq!(dict.register_of(second, 1, 2), [kicked(1)], "{first:?} {second:?}");
-        assert_eq!(dict.unregister_of(first, 2, 1), [registered(2)]);
-        assert_eq!(dict.unregister_of("ann", 3, 2), [], "its node may say now whose it is");
-        assert!(dict.table.is_empty());
-    }
-}
-
 #[test]
 fn a_kick_that_was_lost_with_a_link_is_repeated_when_the_owner_registers_again() {
     let mut driven = Driven::default();
@@ -340,4 +327,18 @@ fn a_kick_that_was_lost_with_a_link_is_repeated_when_the_owner_registers_again()
     driven.table.reregister(CLIENT.tenant, &client(), conn(1), &mut effects);
     assert_eq!(effects, [kicked(1)]);
     assert_eq!(driven.unregister(3, 1), [registered(2)]);
+}
+
+#[test]
+fn a_connection_that_another_node_has_granted_replaces_an_outdated_takeover() {
+    let (mut dict, mut effects) = (Driven::default(), vec![]);
+    (1..=3).for_each(|index| _ = dict.register(0, index));
+    dict.table.supersede(at(10), CLIENT.tenant, &client(), conn(3), |_| true, &mut effects);
+    assert_eq!(
+        (effects, dict.table.owner(CLIENT), dict.table.next_timeout()),
+        (vec![kicked(2), kicked(1)], Some(conn(3)), None)
+    );
+    let mut effects = vec![];
+    dict.table.supersede(at(20), CLIENT.tenant, &client(), conn(1), |_| false, &mut effects);
+    assert_eq!(effects, [kicked(1)]);
 }

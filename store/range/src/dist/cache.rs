@@ -1,11 +1,11 @@
-//! A shard's cache of matches. Nobody has to invalidate it, because each entry says what it was made from.
+//! A shard's cache of matches. A change of routes need not invalidate it: each entry says what it was made from.
 //!
 //! - A *set* has the receivers of some filters, and is valid for these versions of the filters. All topics that match
 //!   the same filters share it. So a filter with a million receivers is read again only if it changes itself.
 //! - A *topic* names its set, and is valid for one *stamp* of its tenant's routes. It only saves a search, which is
 //!   cheap. So a few thousand topics are enough, and all go when there is no more room.
 
-use super::routes::{FilterRoutes, matches_of};
+use super::routes::{FilterRoutes, Peers, matches_of};
 use crate::limits::{CACHE_SMALL_SET_BYTES, CACHE_TOPICS_BYTES_MAX};
 use alloc::rc::{Rc, Weak};
 use alloc::vec::Vec;
@@ -56,12 +56,21 @@ pub struct MatchCache {
     /// By the first versions of their filters, so that a new version replaces the old one.
     sets: HashMap<Numbers, Set>,
     sets_bytes: usize,
+    peers: Peers,
 }
 
 impl MatchCache {
     /// An empty cache, which is emptied again when it has more than `bytes_max` and needs more.
     pub fn new(bytes_max: usize) -> Self {
         Self { bytes_max, ..Self::default() }
+    }
+
+    /// Empties the cache if the peers have changed.
+    pub fn set_peers(&mut self, peers: Peers) {
+        if self.peers != peers {
+            self.peers = peers;
+            self.keep_only(|_| false);
+        }
     }
 
     /// The estimated size in bytes.
@@ -100,12 +109,12 @@ impl MatchCache {
     }
 
     /// The receivers of a topic that matches these filters.
-    pub fn receivers(&mut self, topic: &str, filters: &[&FilterRoutes]) -> Rc<Matches> {
-        let mut key: Numbers = filters.iter().map(|filter| filter.first_version).collect();
-        let versions: Numbers = filters.iter().map(|filter| filter.version).collect();
+    pub fn receivers(&mut self, topic: &str, filters: &[(&str, &FilterRoutes)]) -> Rc<Matches> {
+        let mut key: Numbers = filters.iter().map(|(_, routes)| routes.first_version).collect();
+        let versions: Numbers = filters.iter().map(|(_, routes)| routes.version).collect();
         let set = match self.sets.get(&key) {
             Some(set) if set.versions == versions => set,
-            _ => self.insert(&key, &versions, matches_of(filters)),
+            _ => self.insert(&key, &versions, matches_of(filters, &self.peers)),
         };
         if set.layouts.is_empty() {
             return set.matches.clone();
@@ -143,7 +152,9 @@ impl MatchCache {
 }
 
 /// The members of groups count, because a set keeps them in memory after their group has changed.
-fn places(Matches { live, inboxes, nodes, groups }: &Matches) -> usize {
+fn places(Matches { live, inboxes, nodes, groups, missed }: &Matches) -> usize {
     let lists = live.iter().map(|(_, places)| places.len()).chain(inboxes.iter().map(|(_, places)| places.len()));
-    lists.chain(groups.iter().map(|group| group.members.len())).map(|places| 2 + places).sum::<usize>() + nodes.len()
+    lists.chain(groups.iter().map(|group| group.members.len())).map(|places| 2 + places).sum::<usize>()
+        + nodes.len()
+        + missed.len()
 }

@@ -12,7 +12,7 @@ mod tests;
 
 pub use cache::MatchCache;
 pub use packed::{BUCKETS, PackedRoute, RouteSet, difference, digest_of, records};
-pub use routes::FilterRoutes;
+pub use routes::{FilterRoutes, Peers};
 pub use section::{RouteSection, Routes};
 
 use alloc::boxed::Box;

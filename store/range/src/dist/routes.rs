@@ -5,6 +5,7 @@ use alloc::boxed::Box;
 use alloc::sync::Arc;
 use alloc::vec;
 use alloc::vec::Vec;
+use bifro_core::absence::filter_id;
 use bifro_core::ids::{NodeIdx, RangeIdx, ShardId};
 use bifro_core::ports::{GroupMatch, GroupName, InboxPlaces, LivePlaces, Matches, PortError, Receiver};
 use immutable_chunkmap::map::Map;
@@ -128,18 +129,59 @@ impl FilterRoutes {
     }
 }
 
-/// The receivers of these filters, each once.
-pub(super) fn matches_of(filters: &[&FilterRoutes]) -> Matches {
-    let (mut direct, mut groups) = (Vec::new(), Vec::new());
-    for filter in filters {
-        direct.extend(filter.direct());
-        groups.extend(filter.groups().cloned());
+/// What a shard knows of the nodes that routes lead to.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct Peers {
+    /// The routes of all other nodes only show what their subscribers miss.
+    pub live: Vec<NodeIdx>,
+    /// Some of their routes are missing, so they get every message.
+    pub copying: Vec<NodeIdx>,
+}
+
+impl Peers {
+    fn absent_node(&self, receiver: &Receiver) -> Option<NodeIdx> {
+        match receiver {
+            Receiver::Remote { node, .. } if !self.live.contains(node) => Some(*node),
+            _ => None,
+        }
     }
+
+    /// The group without its members on absent nodes. None if it has no others.
+    fn present(&self, group: &Arc<GroupMatch>) -> Option<Arc<GroupMatch>> {
+        let mut group = group.clone();
+        if group.members.iter().any(|member| self.absent_node(member).is_some()) {
+            // Members on other nodes come last, so the positions in `away` stay right.
+            Arc::make_mut(&mut group).members.retain(|member| self.absent_node(member).is_none());
+        }
+        (!group.members.is_empty()).then_some(group)
+    }
+}
+
+/// The receivers of these filters, each once.
+pub(super) fn matches_of(filters: &[(&str, &FilterRoutes)], peers: &Peers) -> Matches {
+    let (mut direct, mut groups, mut missed) = (Vec::new(), Vec::new(), Vec::new());
+    for (filter, routes) in filters {
+        for receiver in routes.direct() {
+            match peers.absent_node(&receiver) {
+                Some(node) => missed.push((node, filter_id(filter, None))),
+                None => direct.push(receiver),
+            }
+        }
+        for group in routes.groups() {
+            let absent = group.members.iter().filter_map(|member| peers.absent_node(member));
+            match peers.present(group) {
+                Some(group) => groups.push(group),
+                None => missed.extend(absent.map(|node| (node, filter_id(filter, Some(&group.group))))),
+            }
+        }
+    }
+    direct.extend(peers.copying.iter().map(|&node| Receiver::Remote { node, shard: ShardId(0), nth: 0 }));
     // Long runs are sorted already: the stable sort merges them.
     direct.sort();
     direct.dedup();
+    missed.dedup();
     let (live, inboxes, nodes) = grouped(&direct);
-    Matches { live, inboxes, nodes, groups }
+    Matches { live, inboxes, nodes, groups, missed }
 }
 
 type Grouped = (Vec<(ShardId, LivePlaces)>, Vec<(RangeIdx, InboxPlaces)>, Vec<NodeIdx>);

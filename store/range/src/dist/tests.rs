@@ -68,7 +68,9 @@ impl Driven {
 
 fn search(routes: &Routes, cache: &mut MatchCache, topic: &str) -> Rc<Matches> {
     let mut filters = Vec::new();
-    Search::new(Root::new(0, TENANT), topic).run(core::iter::repeat(routes), |routes| filters.push(routes));
+    Search::new(Root::new(0, TENANT), topic, routes.shapes())
+        .run(core::iter::repeat(routes), |filter, routes| filters.push((filter, routes)));
+    cache.set_peers(Peers { live: [NodeIdx(1)].into(), copying: Vec::new() });
     let matches = cache.receivers(topic, &filters);
     cache.remember(TENANT, topic, 0, &matches);
     matches
@@ -117,7 +119,7 @@ fn a_group_is_known_by_filter_name_and_order_and_has_a_limit_for_this_node() {
     assert_eq!(dist.add("$share/g/a", inbox(1, 2, 0)), Ok(true));
     assert_eq!(dist.add("$share/g/a", live(0, 7)), Err(PortError::QuotaExceeded));
     assert_eq!(shape(&dist.matched("a")), "Gg:2 Gg:1 Gh:1 Gg:1");
-    let remote = Receiver::Remote { node: NodeIdx(1), shard: ShardId(0), nth: 0, importer: ShardId(0) };
+    let remote = Receiver::Remote { node: NodeIdx(1), shard: ShardId(0), nth: 0 };
     assert_eq!(dist.add("$share/g/a", remote), Ok(true));
     assert_eq!(dist.matched("a").groups[0].members, [live(0, 1), inbox(1, 2, 0), remote]);
 }

@@ -4,8 +4,9 @@
 //!
 //! | key | value |
 //! |---|---|
+//! | [reference](crate::changes) | the blob of a message or a chunk |
 //! | counter | generation of the newest session |
-//! | message, number | a message that several sessions have queued: it is [shared](super::shared) |
+//! | message, number | a message that several sessions have queued, or that has a blob: it is [shared](super::shared) |
 //! | session, slot | client, epoch, expiry, will, messages in flight at the detach, the [`trailer`] |
 //! | subscription, slot, subscription | filter and options |
 //! | queued, slot, sequence | delivery options; the message itself, if no other session has it |
@@ -26,7 +27,7 @@ use super::paging::Fetches;
 use super::queue::{Queued, Resident, Stored};
 use super::queued_record::write_queued;
 use super::session::{Inbox, Presence, Terms};
-use super::shared::{Readers, SharedMessages};
+use super::shared::{HAS_BLOB, Readers, SharedMessages};
 use super::subscriptions::Subscription;
 use super::summaries::Summaries;
 use super::table::Totals;
@@ -196,14 +197,17 @@ impl Accounts {
     /// Decides where to store a message that `receivers` sessions are about to queue. Writes a shared record if needed.
     pub(super) fn place_message(&mut self, message: &Arc<Message>, receivers: usize) -> Stored {
         let Some(changes) = &mut self.changes else { return Stored::Nowhere };
-        if receivers <= 1 {
+        if receivers == 0 || receivers == 1 && message.blob().is_none() {
             return Stored::Inline;
         }
         self.shared.last += 1;
-        let number = self.shared.last;
-        changes.put(&key(Kind::Message, None, &number.to_be_bytes()), true, |out| {
-            write_message(&mut Writer::dated(out, self.calendar), message);
-        });
+        let number = self.shared.last | message.blob().map_or(0, |_| HAS_BLOB);
+        let key = key(Kind::Message, None, &number.to_be_bytes());
+        changes.put(&key, true, |out| write_message(&mut Writer::dated(out, self.calendar), &message.unloaded()));
+        if let Some(blob) = message.blob() {
+            changes.put_reference(&key, true, blob.id());
+            changes.require(blob);
+        }
         self.shared.restore(number, 0);
         Stored::Shared(number)
     }
@@ -237,7 +241,7 @@ impl Accounts {
     pub(super) fn put_message(&mut self, key: &[u8], resident: &Resident, stored: Stored) {
         let Some(changes) = &mut self.changes else { return };
         if stored == Stored::Inline {
-            changes.reserve(resident.message.message.footprint_bytes());
+            changes.reserve(resident.message.message.own_bytes());
         }
         // Each transfer writes a QoS 0 message again.
         let is_fresh = is_kept(resident.message.qos);

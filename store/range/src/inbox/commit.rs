@@ -14,7 +14,7 @@ use crate::changes::Changes;
 use alloc::vec::Vec;
 use bifro_core::ids::InboxSeq;
 use bifro_core::time::Instant;
-use bifro_core::timing::DELETIONS_POSTPONED_MAX;
+use bifro_core::timing::CHANGES_POSTPONED_MAX;
 
 impl InboxTable {
     /// Deletes acknowledged messages, and refills the push window. Returns how many of them were never written.
@@ -41,7 +41,7 @@ impl InboxTable {
             if was_due || are_awaited || inbox.queue.has_backlog() {
                 changes.hasten();
             } else if has_deleted {
-                changes.postpone(now.next_tick(DELETIONS_POSTPONED_MAX));
+                changes.postpone(now.next_tick(CHANGES_POSTPONED_MAX));
             }
         }
         inbox.queue.restart_silence(now);
@@ -51,18 +51,5 @@ impl InboxTable {
         self.set_deadline(owner.inbox);
         self.advance_pace(owner.inbox, effects);
         spared
-    }
-
-    /// When postponed deletions are written at the latest. All ranges use the same moments, and so share the sync.
-    pub(super) fn deletions_due_at(&self) -> Option<Instant> {
-        self.accounts.changes.as_ref()?.postponed_until()
-    }
-
-    pub(super) fn hasten_deletions(&mut self, now: Instant) {
-        if let Some(changes) = self.accounts.changes.as_mut()
-            && changes.postponed_until().is_some_and(|until| until <= now)
-        {
-            changes.hasten();
-        }
     }
 }

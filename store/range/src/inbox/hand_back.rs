@@ -5,6 +5,7 @@
 //! asks whether a member has it already [MQTT5-4.8.2-5].
 
 use super::accounts::Accounts;
+use super::accounts::is_kept;
 use super::effect::InboxEffect;
 use super::queue::{Queued, Resident, Stage};
 use super::session::{Inbox, Presence};
@@ -43,7 +44,7 @@ impl InboxTable {
             let presence = Presence::Detached { expires_at: None, will: None };
             let mut remains = Inbox::new(slot, tenant, client, publisher, quota, 0, presence);
             for (message, shared) in owed {
-                let stored = self.accounts.place_message(&message.message, 1);
+                let stored = self.accounts.place_message(&message.message, is_kept(message.qos).into());
                 remains.store(now, Resident { message, shared }, stored, &mut self.accounts);
             }
             remains.recount();

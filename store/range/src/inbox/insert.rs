@@ -294,7 +294,7 @@ impl Inbox {
         match self.presence {
             _ if self.has_ended() => Standing::Gone,
             _ if self.limit(settings, bytes).is_some() => Standing::Full,
-            Presence::Detached { .. } => Standing::Away,
+            Presence::Detached { .. } | Presence::Expected { is_silent: true, .. } => Standing::Away,
             _ if self.queue.has_backlog() => Standing::of_busy(now, settings, &self.queue.backlog()),
             Presence::Attached(..) | Presence::Expected { .. } => Standing::Ready,
         }

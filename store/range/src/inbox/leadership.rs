@@ -15,34 +15,22 @@ use bifro_core::timing::REATTACH_WITHIN;
 use core::time::Duration;
 
 impl InboxTable {
-    /// Handles the loss of connections on other nodes. With `may_reattach`, their sessions wait for them to reattach.
-    /// Otherwise they are treated as disconnected at `now`.
-    pub fn lose_owners(
-        &mut self,
-        now: Instant,
-        is_lost: impl Fn(ConnRef) -> bool,
-        may_reattach: bool,
-        effects: &mut Vec<InboxEffect>,
-    ) {
+    /// Handles the loss of connections on other nodes. Their sessions wait for them to reattach.
+    pub fn lose_owners(&mut self, now: Instant, is_lost: impl Fn(ConnRef) -> bool, effects: &mut Vec<InboxEffect>) {
         for slot in self.slots() {
             let Some(inbox) = self.inboxes.occupant_mut(slot) else { continue };
-            let Presence::Attached(conn, announcement, _) = inbox.presence else { continue };
+            let Presence::Attached(conn, ..) = inbox.presence else { continue };
             if conn.node == NodeIdx::HERE || !is_lost(conn) {
                 continue;
             }
-            inbox.lose_owner(if may_reattach { now + REATTACH_WITHIN } else { now }, &mut self.accounts, effects);
+            inbox.lose_owner(now + REATTACH_WITHIN, &mut self.accounts, effects);
             inbox.update_accounts(&mut self.accounts);
             self.release_pace(slot, effects);
-            if may_reattach {
-                self.set_deadline(slot);
-                continue;
-            }
-            effects.push(InboxEffect::Lost { conn, announcement });
-            self.fire_and_write(now, slot, effects);
+            self.set_deadline(slot);
         }
     }
 
-    /// Starts the grace period in which owners must reattach to a new leader.
+    /// Starts the period in which owners must reattach to a new leader.
     pub fn expect_owners(&mut self, now: Instant) {
         for slot in self.slots() {
             let Some(inbox) = self.inboxes.occupant_mut(slot) else { continue };
@@ -53,16 +41,26 @@ impl InboxTable {
         }
     }
 
-    /// Ends that period for the owners whose process, named by its nonce, has died. Their wills are due.
-    pub fn stop_expecting(&mut self, now: Instant, has_died: impl Fn(u64) -> bool) {
+    /// Moves the end of that period, because nodes were declared dead or have returned.
+    ///
+    /// `grace_of` takes the nonce of an owner's process, if the session has it. It returns when the grace of that
+    /// process ends, or None if the process is alive.
+    pub fn review_owners(&mut self, now: Instant, grace_of: impl Fn(Option<u64>) -> Option<Instant>) {
         for slot in self.slots() {
             let Some(inbox) = self.inboxes.occupant_mut(slot) else { continue };
-            if let Presence::Expected { until: Some(until), terms } = &mut inbox.presence
-                && terms.connection.as_ref().is_some_and(|connection| has_died(connection.nonce))
-            {
-                *until = now;
-                self.set_deadline(slot);
-            }
+            let Presence::Expected { until: Some(until), is_silent, terms } = &mut inbox.presence else { continue };
+            let grace = grace_of(terms.connection.as_ref().map(|connection| connection.nonce));
+            let is_replaced = self.waiters.contains_key(&slot);
+            *until = match grace {
+                Some(_) if is_replaced => now,
+                Some(end) if terms.connection.is_some() => end,
+                // The owner may as well be on a live node.
+                Some(end) => end.max(*until),
+                None if *is_silent && !is_replaced => now + REATTACH_WITHIN,
+                None => continue,
+            };
+            *is_silent = grace.is_some();
+            self.set_deadline(slot);
         }
     }
 
@@ -135,7 +133,7 @@ impl Inbox {
     pub(super) fn lose_owner(&mut self, until: Instant, accounts: &mut Accounts, effects: &mut Vec<InboxEffect>) {
         self.give_up_waiting(accounts, effects);
         let terms = self.presence.take_terms().expect("it had an owner");
-        self.presence = Presence::Expected { until: Some(until), terms };
+        self.presence = Presence::Expected { until: Some(until), is_silent: false, terms };
         self.restore(PushHistory::Table);
     }
 }

@@ -432,7 +432,11 @@ fn read_presence(value: &mut Reader<'_>) -> Result<Presence, RecordError> {
             } else {
                 None
             };
-            Ok(Presence::Expected { until: None, terms: Box::new(Terms { expiry_s, will, ..Terms::default() }) })
+            Ok(Presence::Expected {
+                until: None,
+                is_silent: false,
+                terms: Box::new(Terms { expiry_s, will, ..Terms::default() }),
+            })
         }
         1 => {
             let expires_at = value.maybe_instant()?;

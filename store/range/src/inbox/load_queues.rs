@@ -9,7 +9,7 @@ use super::queue::Stored;
 use super::queued_bytes;
 use super::queued_record::Envelope;
 use super::session::{Inbox, Presence};
-use super::shared::Readers;
+use super::shared::{HAS_BLOB, Readers};
 use super::summaries::{READERS, Summary, key_of, key_of_readers};
 use super::table::InboxTable;
 use crate::record::{Reader, RecordError};
@@ -150,7 +150,7 @@ impl QueueLoader {
             if is_outdated {
                 accounts.shared.rewrite(number);
             }
-            accounts.shared.last = number;
+            accounts.shared.last = accounts.shared.last.max(number & !HAS_BLOB);
         }
         if measured.is_some() {
             // Their messages are deleted.

@@ -7,13 +7,17 @@
 //! The entries of one turn become one chunk, so a busy log writes few records.
 
 use super::accounts::{Key, Kind, key};
+use super::blob_chunk::BlobChunk;
 use super::kept::Kept;
 use crate::changes::Changes;
 use crate::limits::{CHUNK_BYTES, CHUNKS_REMOVED_PER_STEP_MAX};
 use crate::record::{Reader, RecordError, Writer};
+use alloc::sync::Arc;
 use alloc::vec::Vec;
+use bifro_core::blob::Blob;
 use bifro_core::ids::Slot;
 use bifro_core::queue::{Batch, Entries, LogKind, LogState, Note, PartitionEntry, Position};
+use core::ops::Range;
 
 #[derive(Debug)]
 pub(super) struct Log {
@@ -25,11 +29,21 @@ pub(super) struct Log {
     removed: u64,
     /// The entries of the chunk `tail.chunk`.
     open: Vec<u8>,
+    /// Only these chunks can have a blob, and so a reference.
+    pub(super) with_blobs: Range<u64>,
 }
 
 impl Log {
     pub(super) fn new(slot: Slot, kind: LogKind) -> Self {
-        Self { slot, kind, state: LogState::default(), kept: Kept::default(), removed: 0, open: Vec::new() }
+        Self {
+            slot,
+            kind,
+            state: LogState::default(),
+            kept: Kept::default(),
+            removed: 0,
+            open: Vec::new(),
+            with_blobs: 0..0,
+        }
     }
 
     fn key(&self, chunk: u64) -> Key {
@@ -39,15 +53,32 @@ impl Log {
     }
 
     pub(super) fn append(&mut self, entry: &PartitionEntry<'_>, changes: &mut Changes) {
-        if self.state.messages() == 0 {
-            self.state.oldest_at_us = entry.received_at_us;
-        }
+        self.count(entry, 0);
         entry.write(&mut self.open);
-        let tail = &mut self.state.tail;
-        (tail.messages, tail.bytes) = (tail.messages + 1, tail.bytes + entry.bytes() as u64);
         if self.open.len() >= CHUNK_BYTES {
             self.seal(changes);
         }
+    }
+
+    /// Appends an entry whose payload is `blob`.
+    pub(super) fn append_blob(&mut self, entry: &PartitionEntry<'_>, blob: &Arc<Blob>, changes: &mut Changes) {
+        self.seal(changes);
+        let (entry, chunk) = (PartitionEntry { payload: &[], ..*entry }, self.state.tail.chunk);
+        self.count(&entry, blob.id().size());
+        BlobChunk { entry, blob: blob.id() }.write(&mut self.open);
+        self.seal(changes);
+        changes.put_reference(&self.key(chunk), true, blob.id());
+        changes.require(blob);
+        self.with_blobs = if self.with_blobs.is_empty() { chunk } else { self.with_blobs.start }..chunk + 1;
+    }
+
+    #[inline]
+    fn count(&mut self, entry: &PartitionEntry<'_>, blob_bytes: usize) {
+        if self.state.messages() == 0 {
+            self.state.oldest_at_us = entry.received_at_us;
+        }
+        let tail = &mut self.state.tail;
+        (tail.messages, tail.bytes) = (tail.messages + 1, tail.bytes + (entry.bytes() + blob_bytes) as u64);
     }
 
     /// Makes a record of the open chunk.
@@ -116,6 +147,11 @@ impl Log {
     pub(super) fn sweep(&mut self, changes: &mut Changes) {
         let end = self.first().chunk.min(self.removed + CHUNKS_REMOVED_PER_STEP_MAX);
         (self.removed..end).for_each(|chunk| changes.delete(&self.key(chunk)));
+        while self.with_blobs.start < end
+            && let Some(chunk) = self.with_blobs.next()
+        {
+            changes.delete_reference(&self.key(chunk));
+        }
         self.removed = end;
     }
 
@@ -178,7 +214,7 @@ impl Log {
         if head > tail || head.bytes > tail.bytes || removed > head.chunk {
             return Err(RecordError::Value("position in a queue"));
         }
-        Ok(Self { slot, kind, state, kept: Kept::default(), removed, open: Vec::new() })
+        Ok(Self { slot, kind, state, kept: Kept::default(), removed, open: Vec::new(), with_blobs: 0..0 })
     }
 }
 

@@ -12,7 +12,7 @@ use alloc::vec::Vec;
 use bifro_core::ids::Slot;
 use bifro_core::ports::OpenLookup;
 use bifro_core::time::Instant;
-use bifro_core::timing::DELETIONS_POSTPONED_MAX;
+use bifro_core::timing::CHANGES_POSTPONED_MAX;
 use bifro_mqtt::topic::filter_matches;
 
 impl InboxTable {
@@ -39,7 +39,7 @@ impl InboxTable {
         inbox.keep_lookups(Vec::new(), &[], &mut self.accounts);
         inbox.activity.trim();
         if let Some(changes) = self.accounts.changes.as_mut().filter(|changes| !was_due && changes.is_due()) {
-            changes.postpone(now.next_tick(DELETIONS_POSTPONED_MAX));
+            changes.postpone(now.next_tick(CHANGES_POSTPONED_MAX));
         }
     }
 }
@@ -65,7 +65,7 @@ impl Inbox {
         let matching = self.subscriptions.iter().filter(|(_, it)| !it.is_shared() && matches(&it.full));
         let (owed, others): (BTreeSet<_>, _) =
             matching.map(|(place, _)| place).partition(|place| self.activity.owed.contains(place));
-        // Without storage, or from a node of 0.3, SUBSCRIBE marks nothing.
+        // Without storage, SUBSCRIBE marks nothing.
         if owed.is_empty() { others } else { owed }
     }
 

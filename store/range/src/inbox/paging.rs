@@ -23,7 +23,7 @@ use super::session::{Inbox, Presence};
 use super::shared::Readers;
 use super::summaries::key_of_readers;
 use super::table::InboxTable;
-use crate::limits::{INBOX_RESIDENT_BYTES_MAX, INBOX_RESIDENT_MAX};
+use crate::limits::{INBOX_FETCH_BYTES_MAX, INBOX_RESIDENT_BYTES_MAX, INBOX_RESIDENT_MAX};
 use crate::record::{Reader, RecordError, read_message};
 use crate::span::{Pair, Priority};
 use alloc::collections::BTreeMap;
@@ -218,7 +218,7 @@ impl Inbox {
         calendar: Calendar,
     ) -> Result<(Vec<Found>, InboxSeq), RecordError> {
         let referenced: HashMap<&[u8], &[u8]> = page.referenced.iter().map(|(key, value)| (&**key, &**value)).collect();
-        let mut found = Vec::with_capacity(page.records.len());
+        let (mut found, mut blob_bytes) = (Vec::with_capacity(page.records.len()), 0);
         for (place, value) in page.records {
             let seq = place_of_queued(self.slot, place)?;
             if !self.queue.paged_out().contains(seq) {
@@ -235,7 +235,9 @@ impl Inbox {
                 message =
                     value(&key(Kind::Message, None, &number.to_be_bytes()))?.as_mut().map(read_message).transpose()?;
             }
-            let Some(message) = message else { return Ok((found, seq)) };
+            // Whoever gets the page loads its blobs, so they count towards its size.
+            let Some(message) = message.filter(|_| blob_bytes < INBOX_FETCH_BYTES_MAX) else { return Ok((found, seq)) };
+            blob_bytes += message.blob_bytes();
             found.push(Found { seq, resident: envelope.with(seq, message), stored, readers });
         }
         Ok((found, page.next.map_or(Ok(to), |next| place_of_queued(self.slot, next))?))

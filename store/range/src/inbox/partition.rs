@@ -4,6 +4,7 @@
 //! routes, standbys and changes of leader work as they do for sessions. Its client id is empty, which no client's is.
 
 use super::accounts::{Kind, key};
+use super::blob_chunk::{blank, within_batch};
 use super::effect::InboxEffect;
 use super::log::Log;
 use super::mutation::Mutation;
@@ -165,6 +166,10 @@ impl Partition {
         writer.u8(self.drops_oldest.into());
         self.backlog.write(writer);
         self.dead_letters.write(writer);
+        if !self.backlog.with_blobs.is_empty() {
+            writer.u64(self.backlog.with_blobs.start);
+            writer.u64(self.backlog.with_blobs.end);
+        }
     }
 
     pub(super) fn read(slot: Slot, owner: Option<Owner>, value: &mut Reader<'_>) -> Result<Self, RecordError> {
@@ -176,6 +181,9 @@ impl Partition {
         partition.drops_oldest = value.flag()?;
         partition.backlog = Log::read(slot, LogKind::Backlog, value)?;
         partition.dead_letters = Log::read(slot, LogKind::DeadLetters, value)?;
+        if !value.is_at_end() {
+            partition.backlog.with_blobs = value.u64()?..value.u64()?;
+        }
         Ok(partition)
     }
 }
@@ -294,7 +302,7 @@ impl InboxTable {
             let Some(partition) = self.partitions.all.get_mut(&slot).filter(|_| is_new) else { continue };
             let Some(owner) = partition.owner.as_ref().filter(|it| it.connector != message.publisher) else { continue };
             seen.push(slot);
-            let bytes = (message.topic.len() + message.payload.len()) as u64;
+            let bytes = (message.topic.len() + message.payload_bytes()) as u64;
             let limit = if partition.is_full() && !Mutation::IgnoreBound.is_planted() {
                 &Setting::Node("max_mib")
             } else if owner.quota.has_room(SPACE, bytes) {
@@ -342,7 +350,10 @@ impl InboxTable {
         for &slot in takers {
             let Some(partition) = self.partitions.change(now, slot) else { continue };
             let id = partition.take_id(received_at_us);
-            partition.backlog.append(&PartitionEntry { id, ..entry }, changes);
+            match message.blob {
+                Some(blob) => partition.backlog.append_blob(&PartitionEntry { id, ..entry }, blob, changes),
+                None => partition.backlog.append(&PartitionEntry { id, ..entry }, changes),
+            }
             partition.wake(effects);
             partition.trim(slot, changes, &mut self.accounts.fetches, effects);
         }
@@ -366,7 +377,8 @@ impl InboxTable {
         let (first, _) = partition.backlog.keys(state.head);
         let mut records = records.skip_while(|(key, _)| **key < *first).peekable();
         if partition.must_drop_above(room) && from.is_some_and(|from| from <= state.head) && records.peek().is_some() {
-            let batch = partition.backlog.batch(state.head, records.map(|(key, value)| (key, value.to_vec())))?;
+            let batch =
+                partition.backlog.batch(state.head, within_batch(records).map(|(key, value)| (key, blank(value))))?;
             for (entry, behind) in batch.iter() {
                 partition.backlog.state.oldest_at_us = entry.received_at_us;
                 if !partition.must_drop_above(room - room / 16) {

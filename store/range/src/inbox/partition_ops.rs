@@ -1,5 +1,6 @@
 //! What readers and operators do to [partitions](super::partition).
 
+use super::blob_chunk::blank;
 use super::effect::InboxEffect;
 use super::mutation::Mutation;
 use super::partition::{Owner, Partition};
@@ -7,6 +8,7 @@ use super::session::Presence;
 use super::table::{InboxTable, OwnerRef};
 use crate::key::ReplyTo;
 use crate::record::RecordError;
+use crate::span::Pair;
 use alloc::boxed::Box;
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -276,6 +278,30 @@ impl InboxTable {
             Some(partition) => PartitionOutcome::Batch(Box::new(partition.log(kind).batch(from, records)?)),
             None => PartitionOutcome::Missing,
         })
+    }
+
+    /// As [`Self::chunks_read`], if no node has the blob of the first chunk any more. The entry is dropped and counted
+    /// when it is the oldest. Until then, the reader gets nothing beyond it, and an operator passes over it.
+    ///
+    /// # Errors
+    /// As [`Self::chunks_read`].
+    pub fn chunk_lost(
+        &mut self,
+        now: Instant,
+        reading: Reading,
+        (key, value): &Pair,
+    ) -> Result<PartitionOutcome, RecordError> {
+        let outcome = self.chunks_read(reading, core::iter::once((key, blank(value))))?;
+        let PartitionOutcome::Batch(batch) = &outcome else { return Ok(outcome) };
+        let Some((_, behind)) = batch.iter().next() else { return Ok(outcome) };
+        let Some(partition) = self.partitions.change(now, reading.slot).filter(|_| reading.epoch.is_some()) else {
+            return Ok(nothing(behind));
+        };
+        if reading.from == partition.backlog.state.head {
+            partition.backlog.deliver(behind, self.accounts.calendar.date(now).as_micros(), partition.bytes_max);
+            partition.dropped += u64::from(!partition.progress.note.is_settled(reading.from.messages));
+        }
+        Ok(nothing(partition.backlog.waiting_from(reading.from)))
     }
 
     fn change_logs(

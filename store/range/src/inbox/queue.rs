@@ -12,6 +12,7 @@ use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
+use bifro_core::blob::Blob;
 use bifro_core::ids::InboxSeq;
 use bifro_core::message::QoS;
 use bifro_core::pace::Backlog;
@@ -97,6 +98,8 @@ pub(super) struct Content {
     pub(super) waiting_qos0: BTreeSet<InboxSeq>,
     paged_out: Sparse<PagedOut>,
     bytes: u64,
+    /// The part of `bytes` that is blobs without their bytes.
+    unloaded_bytes: u64,
     /// The earliest time for the next full scan for expired messages.
     expiry_hint: Option<Instant>,
     /// See [`Backlog::silent_since`].
@@ -115,6 +118,7 @@ impl Empty for Content {
         waiting_qos0: BTreeSet::new(),
         paged_out: Sparse::new(),
         bytes: 0,
+        unloaded_bytes: 0,
         expiry_hint: None,
         silent_since: None,
         lost: Vec::new(),
@@ -192,6 +196,11 @@ impl Queue {
     #[inline]
     pub(super) fn resident_bytes(&self) -> u64 {
         self.content.bytes + u64::from(self.content.paged_out.is_allocated()) * PAGED_OUT_OVERHEAD_BYTES
+    }
+
+    /// What the resident messages really take, because most blobs are loaded only by their connections.
+    pub(super) fn memory_bytes(&self) -> u64 {
+        self.resident_bytes() - self.content.unloaded_bytes
     }
 
     /// The client's backlog, including pushed messages.
@@ -315,6 +324,7 @@ impl Queue {
         self.next = self.next.max(seq.0 + 1);
         let content = self.content.to_mut();
         content.bytes += u64::from(queued.bytes);
+        content.unloaded_bytes += queued.unloaded_bytes();
         content.expiry_hint = earlier(content.expiry_hint, queued.expiry_at);
         content.entries.insert(seq, queued);
         content
@@ -353,6 +363,7 @@ impl Queue {
         content.lost.retain(|lost| *lost != seq);
         let queued = content.entries.remove(&seq)?;
         content.bytes -= u64::from(queued.bytes);
+        content.unloaded_bytes -= queued.unloaded_bytes();
         if queued.stage == Stage::Waiting {
             content.waiting -= 1;
             content.waiting_qos0.remove(&seq);
@@ -467,6 +478,7 @@ impl Queue {
             self.content.bytes,
             self.content.entries.values().map(|queued| u64::from(queued.bytes)).sum::<u64>()
         );
+        assert_eq!(self.content.unloaded_bytes, self.content.entries.values().map(Queued::unloaded_bytes).sum::<u64>());
         let paged_out = self.paged_out();
         assert_eq!(self.content.paged_out.is_allocated(), !paged_out.is_empty());
         assert!(paged_out.to <= self.end() && paged_out.holes.is_sorted());
@@ -478,8 +490,19 @@ impl Queue {
 }
 
 impl Queued {
-    fn new(queued_s: u32, resident: Resident, stored: Stored) -> Self {
-        let InboxMessage { ref message, qos, .. } = resident.message;
+    fn unloaded_bytes(&self) -> u64 {
+        self.resident.message.message.unloaded_bytes() as u64
+    }
+
+    fn new(queued_s: u32, mut resident: Resident, stored: Stored) -> Self {
+        let InboxMessage { ref mut message, qos, .. } = resident.message;
+        // Without a record, only the bytes keep a blob alive. The message may have come with a connection's blob.
+        if let Some(blob) = message.blob() {
+            *message = match blob.bytes().filter(|_| stored == Stored::Nowhere) {
+                Some(bytes) => message.view().with_blob(&Blob::loaded(blob.id(), bytes.clone())),
+                None => message.unloaded(),
+            };
+        }
         let bytes = u32::try_from(queued_bytes(message)).expect("a message has less than 4 GiB");
         let (expiry_at, resident) = (message.expiry_at(), Box::new(resident));
         Self { resident, stored, expiry_at, queued_s, bytes, qos, stage: Stage::Waiting, held: false }

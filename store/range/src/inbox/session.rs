@@ -50,6 +50,8 @@ pub(super) enum Presence {
     Expected {
         /// The deadline. `None` until the grace period starts.
         until: Option<Instant>,
+        /// Its node may be one that is declared dead, so shared groups prefer other members.
+        is_silent: bool,
         terms: Box<Terms>,
     },
     /// No owner. The expiry and will timers are running.
@@ -265,9 +267,10 @@ impl Inbox {
 
     /// Reserves the tenant's space for a message that only this session gets.
     pub(super) fn place_alone(&mut self, message: InboxMessage, accounts: &mut Accounts) -> Option<(Resident, Stored)> {
-        let stored = accounts.place_message(&message.message, 1);
-        let is_admitted = self.reserve(queued_bytes(&message.message), accounts);
-        is_admitted.then(|| (Resident { message, shared: SharedSources::new() }, stored))
+        self.reserve(queued_bytes(&message.message), accounts).then(|| {
+            let stored = accounts.place_message(&message.message, is_kept(message.qos).into());
+            (Resident { message, shared: SharedSources::new() }, stored)
+        })
     }
 
     /// Appends a message to the queue, and pages it out unless it is needed soon.
@@ -390,7 +393,7 @@ impl Inbox {
         let Some(activity) = self.activity.get_mut() else { return };
         self.quota.release_queued(accounts.range, activity.charged - bytes);
         activity.charged = bytes;
-        let (messages, resident_bytes) = (self.queue.len() as u64, self.queue.resident_bytes());
+        let (messages, resident_bytes) = (self.queue.len() as u64, self.queue.memory_bytes());
         let counted = Counted { messages, bytes, resident_bytes, is_receiving };
         let before = core::mem::replace(&mut activity.counted, counted);
         totals.messages = totals.messages - before.messages + counted.messages;

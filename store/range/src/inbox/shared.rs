@@ -12,6 +12,9 @@ use alloc::sync::{Arc, Weak};
 use bifro_core::message::Message;
 use hashbrown::HashMap;
 
+/// This bit is set in the number of a message that has a blob, and so a reference.
+pub(super) const HAS_BLOB: u64 = 1 << 63;
+
 /// Sessions that have a message in their queue, or a change of their number.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Readers {
@@ -40,7 +43,7 @@ struct Entry {
 #[derive(Debug, Default)]
 pub(super) struct SharedMessages {
     entries: HashMap<u64, Entry>,
-    /// No message has a higher number.
+    /// No message has a higher number, apart from [`HAS_BLOB`].
     pub(super) last: u64,
     /// Those whose record of readers must be written.
     changed: BTreeSet<u64>,
@@ -77,7 +80,11 @@ impl SharedMessages {
         }
         if entry.readers == Readers::NONE {
             self.entries.remove(&number);
-            changes.delete(&key(Kind::Message, None, &number.to_be_bytes()));
+            let key = key(Kind::Message, None, &number.to_be_bytes());
+            changes.delete(&key);
+            if number & HAS_BLOB != 0 {
+                changes.delete_reference(&key);
+            }
         } else if entry.readers.in_memory == 0 && !self.changed.contains(&number) {
             entry.outdated_for = last_fetch;
             self.idle.push_back((last_fetch, number));

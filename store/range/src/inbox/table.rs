@@ -99,6 +99,8 @@ pub struct InboxTable {
     pub(super) pace: Pace<ReplyTo>,
     pub(super) partitions: Partitions,
     pub(super) transfer: Option<Transfer>,
+    /// The [batch](Changes::batch) that has the last [postponed](super::postponing) end of a connection with a will.
+    pub(super) will_postponed_in: Option<u16>,
 }
 
 impl InboxTable {
@@ -120,6 +122,7 @@ impl InboxTable {
             pace: Pace::default(),
             partitions: Partitions::default(),
             transfer: None,
+            will_postponed_in: None,
         }
     }
 
@@ -288,6 +291,7 @@ impl InboxTable {
         effects: &mut Vec<InboxEffect>,
     ) {
         let mut will = None;
+        self.hasten_wills();
         if let Some(slot) = tenant.and_then(|tenant| self.find(tenant, client).0) {
             self.withdraw_farewell(slot);
             will = self.take_will(slot);
@@ -528,7 +532,7 @@ impl InboxTable {
             sessions += u64::from(inbox.is_counted());
             messages += inbox.queue.len() as u64;
             bytes += inbox.queue.bytes();
-            resident_bytes += inbox.queue.resident_bytes();
+            resident_bytes += inbox.queue.memory_bytes();
         }
         let mut readers = BTreeMap::new();
         let queued = self.inboxes.iter().flat_map(|inbox| inbox.queue.iter());

@@ -13,7 +13,7 @@ impl InboxTable {
     pub fn next_timeout(&self) -> Option<Instant> {
         let sessions = self.deadlines.next().filter(|_| self.transfer.is_none());
         let next = earlier(earlier(sessions, self.pace.next_timeout()), self.partitions.sweep_at);
-        let next = earlier(next, self.deletions_due_at());
+        let next = earlier(next, self.postponed_until());
         if self.redated.is_empty() && self.dates_read_by.is_none() { next } else { Some(Instant::default()) }
     }
 
@@ -21,7 +21,7 @@ impl InboxTable {
     /// sessions, and of fewer if they are large.
     pub fn handle_timeout(&mut self, now: Instant, effects: &mut Vec<InboxEffect>) {
         self.redate(now);
-        self.hasten_deletions(now);
+        self.accounts.changes.iter_mut().for_each(|changes| changes.hasten_if_due(now));
         self.partitions.handle_timeout(now, self.accounts.calendar.date(now).as_micros());
         self.release_stalled(now, effects);
         let mut held = 0;

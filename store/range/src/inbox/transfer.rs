@@ -48,6 +48,14 @@ impl InboxTable {
         self.transfer.as_ref().is_some_and(|transfer| transfer.paused.contains(&(slot, seq)))
     }
 
+    /// Whether more QoS 0 messages are queued than [`Self::write_for_transfer`] writes.
+    pub fn would_drop_in_transfer(&self) -> bool {
+        let queues = self.inboxes.iter().filter(|inbox| !inbox.has_ended()).map(|inbox| &inbox.queue);
+        let entries = queues.flat_map(|queue| queue.content.waiting_qos0.iter().filter_map(|&seq| queue.entry(seq)));
+        let mut sizes = entries.map(|entry| queued_bytes(&entry.resident.message.message));
+        sizes.try_fold(TRANSFERRED_QOS0_BYTES_MAX, u64::checked_sub).is_none()
+    }
+
     /// Writes all that is only in memory. Returns the number of QoS 0 messages beyond
     /// [`TRANSFERRED_QOS0_BYTES_MAX`]. Connected clients come first.
     pub fn write_for_transfer(&mut self) -> u64 {

@@ -58,6 +58,8 @@ pub struct Crew {
     last_number: u64,
     /// No deadline is earlier.
     check_at: Option<Instant>,
+    /// See [`Self::hold`].
+    is_held: bool,
     effects: Vec<CrewEffect>,
 }
 
@@ -160,6 +162,26 @@ impl Crew {
         Vec::from_iter(self.desks.keys().copied()).into_iter().for_each(|conn| self.send(now, conn));
     }
 
+    /// Sends no jobs until [`Self::release`], because the shard has stood still. Other workers may have done these jobs
+    /// meanwhile, and later ones with the same keys.
+    pub const fn hold(&mut self) {
+        self.is_held = true;
+    }
+
+    /// Whether it waits for [`Self::release`].
+    pub const fn is_held(&self) -> bool {
+        self.is_held
+    }
+
+    /// No outdated order can come any more. Returns the unsent jobs, so that only current dispatchers hand them out.
+    pub fn release(&mut self, now: Instant) {
+        self.is_held = false;
+        for conn in Vec::from_iter(self.desks.keys().copied()) {
+            self.return_waiting(conn, |_| true);
+            self.send(now, conn);
+        }
+    }
+
     /// When [`Self::handle_timeout`] is due.
     pub const fn next_timeout(&self) -> Option<Instant> {
         self.check_at
@@ -189,7 +211,7 @@ impl Crew {
     }
 
     fn send(&mut self, now: Instant, conn: Slot) {
-        let Some(desk) = self.desks.get_mut(&conn) else { return };
+        let Some(desk) = self.desks.get_mut(&conn).filter(|_| !self.is_held) else { return };
         while let Some((ticket, Task { worker, job, .. })) = desk.send_next(now) {
             let (queue, job) = (&self.workers[worker].offer.queue, (job.id.delivery, job.entry.clone()));
             match self.effects.last_mut() {

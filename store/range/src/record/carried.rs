@@ -6,7 +6,7 @@
 //! unchanged.
 
 use super::stored::read_view;
-use super::{Reader, RecordError, Writer, read_client, write_client, write_message};
+use super::{Reader, RecordError, Writer, read_client, write_client, write_view};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use bifro_core::client::{Client, ClientInfo};
@@ -14,11 +14,12 @@ use bifro_core::credentials::{Credentials, Words};
 use bifro_core::message::{Message, MessageView};
 use bifro_core::time::Instant;
 
-/// Encodes a message that is sent at `now`.
+/// Encodes a message that is sent at `now`. A blob is only named.
 pub fn encode_message(message: &Message, now: Instant) -> Vec<u8> {
-    let mut bytes = Vec::with_capacity(message.footprint_bytes());
+    let mut bytes = Vec::with_capacity(message.own_bytes());
     let mut writer = Writer::begin(&mut bytes);
-    write_message(&mut writer, message);
+    let view = message.view();
+    write_view(&mut writer, if view.blob.is_some() { MessageView { payload: &[], ..view } } else { view });
     writer.u64(now.as_micros());
     bytes
 }
@@ -29,10 +30,10 @@ pub fn encode_message(message: &Message, now: Instant) -> Vec<u8> {
 /// If the bytes are not exactly one message.
 pub fn decode_message(bytes: &[u8], now: Instant) -> Result<Arc<Message>, RecordError> {
     let mut reader = Reader::new(bytes)?;
-    let view = read_view(&mut reader)?;
+    let read = read_view(&mut reader)?;
     let sent_at = reader.instant()?;
     reader.finish()?;
-    Ok(to_local_clock(view, sent_at, now))
+    Ok(to_local_clock(read.view(), sent_at, now))
 }
 
 /// Converts a message's expiry from the sender's clock, which showed `sent_at`, to the local clock.
@@ -48,7 +49,7 @@ pub fn encode_client(client: &ClientInfo) -> Vec<u8> {
     bytes
 }
 
-/// As [`encode_client`], with the credentials, if there are any. Release 0.3 cannot read those.
+/// As [`encode_client`], with the credentials, if there are any.
 pub fn encode_login(client: &ClientInfo) -> Vec<u8> {
     let mut bytes = Vec::new();
     let mut writer = Writer::begin(&mut bytes);
@@ -86,6 +87,7 @@ mod tests {
             topic: "a/b",
             properties: &[1, 1],
             payload: b"payload",
+            blob: None,
             sender: &[],
             qos: QoS::ExactlyOnce,
             retain: true,

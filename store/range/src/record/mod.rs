@@ -14,7 +14,7 @@ mod tests;
 
 pub(crate) use carried::to_local_clock;
 pub use carried::{decode_client, decode_message, encode_client, encode_login, encode_message};
-pub(crate) use stored::{read_client, read_message, read_view, write_client, write_message, write_view};
+pub(crate) use stored::{ReadMessage, read_client, read_message, read_view, write_client, write_message, write_view};
 
 use crate::limits::RECORD_BYTES_MAX;
 use alloc::vec::Vec;

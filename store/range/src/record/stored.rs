@@ -3,48 +3,77 @@
 use super::{Reader, RecordError, Writer};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
+use bifro_core::blob::{Blob, BlobId};
 use bifro_core::client::{Client, ClientInfo, Peer, Transport, Version};
 use bifro_core::ids::PublisherKey;
 use bifro_core::message::{Message, MessageView, QoS};
 use bifro_core::plugin::{Action, Effect, Rule};
 use core::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
+/// Added to the QoS if the id of a blob stands in place of the payload. Only data format 3 has it.
+const NAMES_BLOB: u8 = 1 << 7;
+
+/// A message that was read without copying it.
+pub(crate) struct ReadMessage<'a> {
+    view: MessageView<'a>,
+    blob: Option<Arc<Blob>>,
+}
+
+impl ReadMessage<'_> {
+    #[inline]
+    pub(crate) fn view(&self) -> MessageView<'_> {
+        MessageView { blob: self.blob.as_ref(), ..self.view }
+    }
+}
+
 pub(crate) fn write_message(writer: &mut Writer<'_>, message: &Message) {
     write_view(writer, message.view());
 }
 
+/// Writes the payload if the view has it, and otherwise the id of its blob.
 #[inline]
 pub(crate) fn write_view(writer: &mut Writer<'_>, view: MessageView<'_>) {
     writer.bytes(view.topic.as_bytes());
     writer.bytes(view.properties);
-    writer.bytes(view.payload);
-    writer.u8(view.qos as u8);
+    if let Some(blob) = view.blob.filter(|_| view.payload.is_empty()) {
+        writer.bytes(&blob.id().encode());
+        writer.u8(view.qos as u8 | NAMES_BLOB);
+    } else {
+        writer.bytes(view.payload);
+        writer.u8(view.qos as u8);
+    }
     writer.u8(u8::from(view.retain));
     writer.maybe_instant(view.expiry_at);
     writer.u64(view.publisher.0);
 }
 
 pub(crate) fn read_message(reader: &mut Reader<'_>) -> Result<Arc<Message>, RecordError> {
-    read_view(reader).map(|view| view.to_message())
+    read_view(reader).map(|read| read.view().to_message())
 }
 
 /// Reads a message without copying it.
-pub(crate) fn read_view<'a>(reader: &mut Reader<'a>) -> Result<MessageView<'a>, RecordError> {
+pub(crate) fn read_view<'a>(reader: &mut Reader<'a>) -> Result<ReadMessage<'a>, RecordError> {
     let topic = reader.str()?;
     // `MessageView::to_message` assumes this.
     if topic.is_empty() || topic.len() > usize::from(u16::MAX) {
         return Err(RecordError::Value("topic"));
     }
-    Ok(MessageView {
+    let (properties, mut payload, qos, mut blob) = (reader.bytes()?, reader.bytes()?, reader.u8()?, None);
+    if qos & NAMES_BLOB != 0 {
+        blob = Some(Blob::pending(BlobId::decode(core::mem::take(&mut payload)).ok_or(RecordError::Value("blob"))?));
+    }
+    let view = MessageView {
         topic,
-        properties: reader.bytes()?,
-        payload: reader.bytes()?,
+        properties,
+        payload,
+        blob: None,
         sender: &[],
-        qos: QoS::from_bits(reader.u8()?).ok_or(RecordError::Value("QoS"))?,
+        qos: QoS::from_bits(qos & !NAMES_BLOB).ok_or(RecordError::Value("QoS"))?,
         retain: reader.flag()?,
         expiry_at: reader.maybe_instant()?,
         publisher: PublisherKey(reader.u64()?),
-    })
+    };
+    Ok(ReadMessage { view, blob })
 }
 
 /// Writes the whole identity with its rules, because permissions are checked again when a stored message is delivered.

@@ -31,6 +31,7 @@ fn encoded() -> Vec<u8> {
         topic: "a/b",
         properties: &[1, 2],
         payload: b"payload",
+        blob: None,
         sender: &[],
         qos: QoS::ExactlyOnce,
         retain: true,

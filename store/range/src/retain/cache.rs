@@ -22,7 +22,7 @@ use bifro_core::ports::RetainedMessage;
 /// Where the payload of a message is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Place {
-    /// In memory for good, because it is small or has no record.
+    /// In memory for good, because it is small, is only the id of a blob, or has no record.
     Pinned,
     Cached,
     /// Cached, and read or replaced since it was last passed over.
@@ -81,7 +81,8 @@ impl Sums {
             cached: is_cached.into(),
             cached_bytes: if is_cached { entry.footprint_bytes.into() } else { 0 },
             order_bytes: if is_cached { (size_of::<TenantKey>() + message.topic_bytes().len()) as u64 } else { 0 },
-            paged_out_bytes: u64::from(entry.footprint_bytes) - message.footprint_bytes() as u64,
+            paged_out_bytes: u64::from(entry.footprint_bytes)
+                - (message.footprint_bytes() - message.unloaded_bytes()) as u64,
         }
     }
 }
@@ -105,9 +106,9 @@ impl RetainTable {
         self.cache.sums.cached_bytes
     }
 
-    /// The part of [`Self::bytes`] that is in memory, and the cache's own memory.
+    /// The part of [`Self::bytes`] that is in memory, and the memory of the cache and the indexes.
     pub const fn resident_bytes(&self) -> u64 {
-        self.bytes - self.cache.sums.paged_out_bytes + self.cache.sums.order_bytes
+        self.bytes - self.cache.sums.paged_out_bytes + self.cache.sums.order_bytes + self.index_bytes
     }
 
     /// The place for a new message. Enters its topic into the cache, unless it replaces one that `was_cached`.
@@ -180,9 +181,9 @@ impl RetainTable {
             if record.absent_bytes > 0 {
                 record = Record::read(body.ok_or(MISSING)?, self.calendar)?;
             }
-            let Record { publisher, view, version, .. } = record;
+            let Record { publisher, message, version, .. } = record;
             // The record's date may be of another calendar.
-            let message = MessageView { expiry_at: stand_in.expiry_at(), ..view }.to_message();
+            let message = MessageView { expiry_at: stand_in.expiry_at(), ..message.view() }.to_message();
             if version != entry.version || message.footprint_bytes() != entry.footprint_bytes as usize {
                 return Err(MISSING);
             }

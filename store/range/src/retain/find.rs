@@ -2,7 +2,7 @@
 
 use super::{Metadata, RetainEffect, RetainTable};
 use crate::key::ReplyTo;
-use crate::limits::{RETAINED_FIND_STEPS_MAX, RETAINED_PART_BYTES};
+use crate::limits::RETAINED_PART_BYTES;
 use alloc::boxed::Box;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -102,8 +102,8 @@ pub(super) struct Search {
 
 impl RetainTable {
     /// Finds the messages whose topics match a filter, in topic order, within the limits. A search of more than
-    /// [`RETAINED_FIND_STEPS_MAX`] steps continues in [`RetainTable::handle_timeout`]. A topic that stays retained
-    /// throughout is found exactly once.
+    /// [`crate::limits::RETAINED_FIND_STEPS_MAX`] steps continues in [`RetainTable::handle_timeout`]. A topic that
+    /// stays retained throughout is found exactly once.
     pub fn find(&mut self, now: Instant, to: ReplyTo, find: Find, effects: &mut Vec<RetainEffect>) {
         self.continue_search(now, Search { to, find, messages: Vec::new(), bytes: 0 }, effects);
     }
@@ -149,8 +149,8 @@ impl RetainTable {
     pub(super) fn continue_search(&mut self, now: Instant, mut search: Search, effects: &mut Vec<RetainEffect>) {
         let Search { find, messages, bytes, .. } = &mut search;
         let mut reached = Reached::End;
-        let ahead = self.tenants.get(&find.tenant).and_then(|of| {
-            of.topics.scan_entries(&find.filter, &find.from, RETAINED_FIND_STEPS_MAX, |message, entry| {
+        let (ahead, was_in_vain) = self.tenants.get(&find.tenant).map_or((None, false), |of| {
+            of.scan(&find.filter, &find.from, |message, entry| {
                 // An expired message is not sent [MQTT5-3.3.2-5]; the timer will remove it.
                 if message.expiry_at().is_some_and(|at| at <= now) {
                     return ControlFlow::Continue(());
@@ -166,6 +166,9 @@ impl RetainTable {
                 ControlFlow::Continue(())
             })
         });
+        if was_in_vain {
+            self.add_index(find.tenant, &find.filter);
+        }
         match ahead {
             Some(bookmark) if reached == Reached::End => {
                 find.from = bookmark.into();

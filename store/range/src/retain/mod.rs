@@ -8,6 +8,7 @@ mod conversion;
 mod dates;
 mod digests;
 mod find;
+mod levels;
 mod records;
 #[cfg(test)]
 mod records_tests;
@@ -62,6 +63,11 @@ pub enum RetainEffect {
         tenant: TenantIdx,
         /// A [`Replica`], as bytes.
         replica: Vec<u8>,
+    },
+    /// A change is stored here. Its replication has begun already.
+    Stored {
+        /// The caller's number for the change.
+        token: u32,
     },
     /// Another node's state of a topic was merged, or ignored because it was not newer.
     Merged {
@@ -132,6 +138,7 @@ impl Metadata {
 #[derive(Debug)]
 struct TenantRetained {
     topics: TopicTree<Metadata, Arc<Message>>,
+    levels: levels::Levels,
     quota: Arc<Quota>,
     /// Stands in for the publishers of paged-out messages. Only its tenant is true.
     nobody: Client,
@@ -150,7 +157,12 @@ impl TenantRetained {
             expires_at: None,
             credentials: Default::default(),
         };
-        Self { topics: TopicTree::default(), quota: tenant.quota.clone(), nobody: Arc::new(nobody) }
+        Self {
+            topics: TopicTree::default(),
+            levels: levels::Levels::default(),
+            quota: tenant.quota.clone(),
+            nobody: Arc::new(nobody),
+        }
     }
 }
 
@@ -161,6 +173,10 @@ pub struct RetainTable {
     deadlines: Deadlines<TenantKey>,
     /// Searches that did not fit one call, oldest first.
     finds: VecDeque<find::Search>,
+    /// The tenants for which an index of [`levels`] is being built.
+    indexing: Vec<TenantIdx>,
+    /// The memory of all such indexes.
+    index_bytes: u64,
     /// This node's id, if the table is replicated.
     me: Option<NodeId>,
     /// The tombstones of cleared topics.
@@ -233,7 +249,7 @@ impl RetainTable {
             self.entry(tenant.idx, view.topic).map(|(_, entry)| (entry.bytes(), entry.version)).unzip();
         let version = self.next_version(now, seen.or_else(|| self.cleared_version(tenant.idx, view.topic)));
         let retained = RetainedMessage { message: message.clone(), publisher: publisher.clone() };
-        if view.payload.is_empty() || view.expiry_at.is_some_and(|at| at <= now) {
+        if view.payload_bytes() == 0 || view.expiry_at.is_some_and(|at| at <= now) {
             self.clear(tenant.idx, retained, version);
             return Ok(());
         }
@@ -257,6 +273,11 @@ impl RetainTable {
             .flat_map(|(&tenant, of)| of.topics.entries_from("").map(move |(it, _)| (tenant, it.topic())))
     }
 
+    /// The blobs of all messages.
+    pub fn blobs(&self) -> impl Iterator<Item = &Arc<bifro_core::blob::Blob>> {
+        self.tenants.values().flat_map(|of| of.topics.entries_from("")).filter_map(|(message, _)| message.blob())
+    }
+
     /// Takes the changes of [`RetainTable::topics`], in order. Call it after each change and each timeout.
     pub fn take_topic_changes(&mut self) -> Vec<TopicChange> {
         core::mem::take(&mut self.topic_changes)
@@ -265,15 +286,18 @@ impl RetainTable {
     /// When [`RetainTable::handle_timeout`] must be called next. Immediately if a search or a record rewrite is
     /// pending.
     pub fn next_timeout(&self) -> Option<Instant> {
-        if !self.finds.is_empty() || !self.redated.is_empty() {
+        if !self.finds.is_empty() || !self.redated.is_empty() || !self.indexing.is_empty() {
             return Some(Instant::default());
         }
-        earlier(self.deadlines.next(), self.cleared_deadlines.next())
+        let postponed = self.changes.as_ref().and_then(Changes::postponed_until);
+        earlier(earlier(self.deadlines.next(), self.cleared_deadlines.next()), postponed)
     }
 
     /// Removes up to [`RETAINED_EXPIRED_PER_CALL_MAX`] expired messages, and continues the oldest search.
     pub fn handle_timeout(&mut self, now: Instant, effects: &mut Vec<RetainEffect>) {
         self.redate(effects);
+        self.build_index();
+        self.changes.iter_mut().for_each(|changes| changes.hasten_if_due(now));
         for _ in 0..RETAINED_EXPIRED_PER_CALL_MAX {
             let Some(key) = self.deadlines.pop_due(now) else { break };
             if !self.postpone_removal(now, &key) {
@@ -297,6 +321,7 @@ impl RetainTable {
     fn remove(&mut self, tenant: TenantIdx, topic: &str) {
         let Some(of) = self.tenants.get_mut(&tenant) else { return };
         let Some((message, entry)) = of.topics.remove_entry(topic) else { return };
+        of.levels.follow(topic, false, &mut self.index_bytes);
         let bytes = entry.bytes();
         self.cache.sums.remove(&message, &entry);
         if let Some(at) = entry.deadline {
@@ -310,7 +335,11 @@ impl RetainTable {
         self.topic_changes.push(TopicChange { tenant, message: message.clone(), is_added: false });
         self.delete_body(&message, &entry);
         if let Some(changes) = &mut self.changes {
-            changes.delete(&records::key_of(&RetainedMessage { message, publisher: entry.publisher }));
+            let key = records::key_of(&entry.retained(&message));
+            changes.delete(&key);
+            if message.blob().is_some() {
+                changes.delete_reference(&key);
+            }
         }
         self.drop_if_idle(tenant);
     }
@@ -330,7 +359,7 @@ impl RetainTable {
         for of in self.tenants.values() {
             assert!(!of.topics.is_empty());
             for (message, entry) in of.topics.entries_from("") {
-                assert_eq!(message.payload().is_empty(), entry.place.get().is_paged_out());
+                assert_eq!(message.payload_bytes() == 0, entry.place.get().is_paged_out());
                 messages += 1;
                 bytes += entry.bytes();
                 sums.add(message, entry);

@@ -2,6 +2,7 @@
 //!
 //! | key | value |
 //! |---|---|
+//! | [reference](crate::changes) | the blob of a message |
 //! | tenant, topic | the whole message with its publisher and version; or its *head* |
 //! | [`BODY`], tenant, topic | the whole message, if the other key has its head |
 //!
@@ -14,13 +15,13 @@ use super::{Metadata, RetainTable, TopicChange, round_up};
 use crate::changes::Changes;
 use crate::key::TenantKey;
 use crate::limits::RECORD_BYTES_MAX;
-use crate::record::{Reader, RecordError, Writer, read_client, read_view, write_client, write_view};
+use crate::record::{ReadMessage, Reader, RecordError, Writer, read_client, read_view, write_client, write_view};
 use crate::span::Span;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use bifro_core::client::Client;
 use bifro_core::ids::keyed_hash;
-use bifro_core::message::{Message, MessageView};
+use bifro_core::message::Message;
 use bifro_core::ports::RetainedMessage;
 use bifro_core::settings::Resource;
 use bifro_core::tenant::TenantCtx;
@@ -39,13 +40,13 @@ const _: () = assert!(crate::record::FORMAT < BODY);
 
 /// The keys that a start reads.
 pub fn loaded_keys() -> Span {
-    Span::new(&[], &[BODY])
+    Span::new(&[crate::changes::REFERENCE + 1], &[BODY])
 }
 
 /// A decoded value.
 pub(super) struct Record<'a> {
     pub(super) publisher: Client,
-    pub(super) view: MessageView<'a>,
+    pub(super) message: ReadMessage<'a>,
     pub(super) version: Version,
     /// The size of the properties and the payload that a head lacks. Zero for a whole message.
     pub(super) absent_bytes: u32,
@@ -54,19 +55,19 @@ pub(super) struct Record<'a> {
 impl<'a> Record<'a> {
     pub(super) fn read(value: &'a [u8], calendar: Calendar) -> Result<Self, RecordError> {
         let mut reader = Reader::dated(value, calendar)?;
-        let (publisher, view, version) =
+        let (publisher, message, version) =
             (read_client(&mut reader)?, read_view(&mut reader)?, Version::read(&mut reader)?);
         let absent_bytes = if reader.is_at_end() { 0 } else { reader.u32()? };
         if absent_bytes as usize > RECORD_BYTES_MAX {
             return Err(RecordError::TooLong);
         }
-        reader.finish().map(|()| Self { publisher, view, version, absent_bytes })
+        reader.finish().map(|()| Self { publisher, message, version, absent_bytes })
     }
 }
 
-/// The size of the properties and the payload.
+/// The size of the properties and the payload. Zero for a message with a blob, which needs no body.
 pub(super) fn content_bytes(message: &Message) -> usize {
-    message.view().properties.len() + message.payload().len()
+    if message.blob().is_some() { 0 } else { message.view().properties.len() + message.payload().len() }
 }
 
 impl Metadata {
@@ -78,7 +79,7 @@ impl Metadata {
 
 /// Room for a record or a replica, unless its publisher has access rules.
 pub(super) fn usual_bytes(RetainedMessage { message, publisher }: &RetainedMessage) -> usize {
-    message.footprint_bytes() + publisher.tenant.len() + publisher.user.len() + publisher.client_id.len() + FIELD_BYTES
+    message.own_bytes() + publisher.tenant.len() + publisher.user.len() + publisher.client_id.len() + FIELD_BYTES
 }
 
 pub(super) fn key_of_body(key: &[u8]) -> Vec<u8> {
@@ -121,6 +122,9 @@ impl RetainTable {
             version.write(&mut writer);
             absent_bytes.into_iter().for_each(|bytes| writer.count(bytes));
         };
+        if let Some(blob) = view.blob {
+            changes.put_reference(&key, false, blob.id());
+        }
         if self.conversion.splits(bytes) {
             changes.put(&key, false, |out| write(out, stand_in(view), Some(bytes)));
             key = key_of_body(&key);
@@ -141,10 +145,10 @@ impl RetainTable {
     /// # Errors
     /// If the bytes are not exactly one record; then nothing has changed.
     pub fn load(&mut self, record: &[u8], tenant: impl FnOnce(&str) -> Arc<TenantCtx>) -> Result<(), RecordError> {
-        let Record { publisher, view, version, absent_bytes } = Record::read(record, self.calendar)?;
-        let tenant = tenant(&publisher.tenant);
+        let Record { publisher, message, version, absent_bytes } = Record::read(record, self.calendar)?;
+        let (tenant, view) = (tenant(&publisher.tenant), message.view());
         let retained = RetainedMessage { message: view.to_message(), publisher };
-        if view.payload.is_empty() && absent_bytes == 0 {
+        if view.payload_bytes() == 0 && absent_bytes == 0 {
             self.add_tombstone(tenant.idx, retained, version);
         } else {
             self.conversion.note_whole(tenant.idx, view.topic, content_bytes(&retained.message));
@@ -173,9 +177,12 @@ impl RetainTable {
     }
 
     /// Stores a message that is already charged to the quota.
-    pub(super) fn put(&mut self, tenant: &TenantCtx, retained: RetainedMessage, version: Version, source: Source) {
+    pub(super) fn put(&mut self, tenant: &TenantCtx, mut retained: RetainedMessage, version: Version, source: Source) {
         let has_loaded_dates = source != Source::New;
-        if source == Source::New {
+        if source == Source::New && self.changes.is_some() {
+            if retained.message.blob().is_some() {
+                retained.message = retained.message.unloaded();
+            }
             self.write_records(&retained, version);
         }
         let RetainedMessage { message, mut publisher } = retained;
@@ -186,6 +193,9 @@ impl RetainTable {
             self.cache.sums.remove(replaced, old);
             if !self.conversion.splits(content_bytes(&message)) {
                 self.delete_body(replaced, old);
+            }
+            if let (Some(changes), Some(_), None) = (&mut self.changes, replaced.blob(), message.blob()) {
+                changes.delete_reference(&key_of(&old.retained(replaced)));
             }
         }
         let mut footprint_bytes = u32::try_from(message.footprint_bytes()).expect("a message has less than 4 GiB");
@@ -205,6 +215,7 @@ impl RetainTable {
         if let Some((_, old)) = &old {
             self.digests.toggle(&old.publisher, topic, old.version);
         } else {
+            self.tenants.entry(tenant.idx).and_modify(|of| of.levels.follow(topic, true, &mut self.index_bytes));
             self.topic_changes.push(TopicChange { tenant: tenant.idx, message: message.clone(), is_added: true });
         }
         let key = || TenantKey { tenant: tenant.idx, name: topic.into() };

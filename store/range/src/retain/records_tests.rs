@@ -80,6 +80,7 @@ impl Driven {
             topic,
             properties: &[],
             payload,
+            blob: None,
             sender: &[],
             qos: QoS::AtLeastOnce,
             retain: true,

@@ -22,6 +22,7 @@ fn message(topic: &str, payload: &str, expiry_at: Option<Instant>) -> Arc<Messag
         topic,
         properties: &[],
         payload,
+        blob: None,
         sender: &[],
         qos: QoS::AtLeastOnce,
         retain: true,
@@ -255,4 +256,66 @@ fn a_long_search_goes_on_in_the_timer_and_finds_everything_once() {
     messages.dedup();
     assert_eq!(messages.len(), all);
     assert_eq!(retain.find("t/5"), ["t/5=x".to_string()]);
+}
+
+/// `dev/N/state` for many devices, and `dev/N/alarm` for three.
+fn with_rare_alarms(devices: usize) -> Driven {
+    let mut retain = Driven::new();
+    let topics = (0..devices).map(|n| format!("dev/{n}/state")).chain([1, 5, 9].map(|n| format!("dev/{n}/alarm")));
+    for topic in topics {
+        retain.table.set(retain.now, &retain.tenant, &publisher(), &message(&topic, "x", None)).unwrap();
+    }
+    retain
+}
+
+/// The number of matches, and the timer calls until the table had nothing more to do.
+fn search_to_the_end(retain: &mut Driven, filter: &str) -> (usize, usize) {
+    let (mut matches, mut calls) = (retain.find(filter).len(), 0);
+    while retain.table.next_timeout().is_some() {
+        (matches, calls) = (matches + retain.timeout(0).len(), calls + 1);
+    }
+    (matches, calls)
+}
+
+#[test]
+fn only_the_first_search_by_a_level_visits_the_topics_that_do_not_match() {
+    let mut retain = with_rare_alarms(3 * RETAINED_FIND_STEPS_MAX);
+    let bytes = retain.table.resident_bytes();
+    assert!(matches!(search_to_the_end(&mut retain, "dev/+/alarm"), (3, 3..)));
+    assert!(retain.table.resident_bytes() > bytes, "the index counts");
+    retain.set("dev/77/alarm", "x").unwrap();
+    retain.set("dev/78/alarm/low", "x").unwrap();
+    retain.set("dev/5/alarm", "").unwrap();
+    for (filter, matches) in [("dev/+/alarm", 3), ("+/+/alarm/#", 4), ("dev/+/other", 0), ("other/+/alarm", 0)] {
+        assert_eq!(search_to_the_end(&mut retain, filter), (matches, 0), "{filter}");
+    }
+    assert_eq!(search_to_the_end(&mut retain, "dev/+/state").0, 3 * RETAINED_FIND_STEPS_MAX);
+}
+
+#[test]
+fn an_index_takes_the_changes_that_come_while_it_is_built_and_goes_with_the_last_topic() {
+    let mut retain = with_rare_alarms(RETAINED_FIND_STEPS_MAX / 2);
+    assert_eq!(retain.find("dev/+/alarm").len(), 3);
+    retain.timeout(0);
+    for (topic, payload) in [("dev/0/alarm", "x"), ("dev/1/alarm", ""), ("dev/9/alarm", ""), ("dev/99/alarm", "x")] {
+        retain.set(topic, payload).unwrap();
+    }
+    assert_eq!([(); 2].map(|()| search_to_the_end(&mut retain, "dev/+/alarm").0), [3, 3]);
+    for topic in Vec::from_iter(retain.table.topics().map(|(_, topic)| String::from(topic))) {
+        retain.table.set(retain.now, &retain.tenant, &publisher(), &message(&topic, "", None)).unwrap();
+    }
+    assert_eq!(retain.table.resident_bytes(), 0);
+}
+
+#[test]
+fn searches_by_more_levels_than_get_an_index_are_still_complete() {
+    let mut retain = Driven::new();
+    (0..100).for_each(|n| retain.set(&format!("{n}/").repeat(8), "x").unwrap());
+    let mut indexes = 0;
+    for level in 1..8 {
+        let bytes = retain.table.resident_bytes();
+        assert_eq!(search_to_the_end(&mut retain, &format!("{}77/#", "+/".repeat(level))).0, 1);
+        indexes += usize::from(retain.table.resident_bytes() > bytes);
+    }
+    assert_eq!(indexes, crate::limits::RETAINED_LEVELS_INDEXED_MAX);
 }

@@ -21,6 +21,9 @@ use bifro_core::ports::RetainedMessage;
 use bifro_core::tenant::TenantCtx;
 use bifro_core::time::Instant;
 
+/// No process ends and starts again in less time.
+const RESTART_MIN: core::time::Duration = core::time::Duration::from_millis(10);
+
 /// Orders the messages of a topic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Version {
@@ -89,11 +92,11 @@ impl Replica {
     /// If the bytes are not exactly one replica.
     pub fn decode(bytes: &[u8], now: Instant) -> Result<Self, RecordError> {
         let mut reader = Reader::new(bytes)?;
-        let (publisher, view) = (read_client(&mut reader)?, read_view(&mut reader)?);
+        let (publisher, read) = (read_client(&mut reader)?, read_view(&mut reader)?);
         let version = Version::read(&mut reader)?;
         let sent_at = reader.instant()?;
         reader.finish()?;
-        let message = to_local_clock(view, sent_at, now);
+        let message = to_local_clock(read.view(), sent_at, now);
         Ok(Self { retained: RetainedMessage { message, publisher }, version })
     }
 }
@@ -125,6 +128,12 @@ impl RetainTable {
         Version { at: self.calendar.date(now).as_micros().max(seen.at + 1), node: self.me.unwrap_or(NodeId(0)) }
     }
 
+    /// Whether this node may give a version to a second message, if a crash makes it forget the first. That is so if
+    /// the version is ahead of the clock, because it only follows from the version before it.
+    pub fn may_repeat(&self, now: Instant, version: Version) -> bool {
+        version.at > self.calendar.date(now + RESTART_MIN).as_micros()
+    }
+
     /// Whether the topic is unknown here or older than `version`.
     pub fn is_older(&self, tenant: TenantIdx, topic: &str, version: Version) -> bool {
         self.version(tenant, topic).is_none_or(|known| known < version)
@@ -149,7 +158,7 @@ impl RetainTable {
         if !self.is_older(tenant.idx, view.topic, version) {
             return;
         }
-        if view.payload.is_empty() || view.expiry_at.is_some_and(|at| at <= now) {
+        if view.payload_bytes() == 0 || view.expiry_at.is_some_and(|at| at <= now) {
             self.clear(tenant.idx, retained, version);
             return;
         }
@@ -165,7 +174,14 @@ impl RetainTable {
             return;
         }
         // A tombstone needs no payload, properties or expiry.
-        let view = MessageView { topic, properties: &[], payload: &[], expiry_at: None, ..retained.message.view() };
+        let view = MessageView {
+            topic,
+            properties: &[],
+            payload: &[],
+            blob: None,
+            expiry_at: None,
+            ..retained.message.view()
+        };
         let retained = RetainedMessage { message: view.to_message(), publisher: retained.publisher };
         self.write_records(&retained, version);
         self.add_tombstone(tenant, retained, version);

@@ -2,7 +2,9 @@
 
 use super::*;
 use bifro_core::ids::NodeId;
+use bifro_core::version::LinkVersion;
 use bifro_raft::{EntryKind, Membership, SnapshotMeta};
+use bifro_raft::{Index, Round, Term};
 use bytes::Bytes;
 use proptest::collection::{btree_set, vec};
 use proptest::prelude::*;
@@ -85,45 +87,45 @@ fn parts() -> impl Strategy<Value = Vec<(RangeId, Part)>> {
     vec(((0..9_u64).prop_map(RangeId), part()), 1..6)
 }
 
-fn frame(parts: &[(RangeId, Part)]) -> Vec<u8> {
-    let mut frames = FrameWriter::default();
-    parts.iter().for_each(|(range, part)| frames.push(*range, part));
-    let [frame] = <[Vec<u8>; 1]>::try_from(frames.finish()).expect("few bytes are one frame");
-    frame
+/// A frame as a link of this version carries it.
+fn encode(version: LinkVersion, frame: Frame) -> Vec<u8> {
+    if version == LinkVersion::V0_4 { frame.to_older() } else { postcard::to_allocvec(&frame).expect("plain values") }
+}
+
+fn decode(version: LinkVersion, bytes: &[u8]) -> Option<Frame> {
+    if version == LinkVersion::V0_4 { Frame::from_older(bytes) } else { postcard::from_bytes(bytes).ok() }
+}
+
+fn version() -> impl Strategy<Value = LinkVersion> {
+    prop::sample::select(LinkVersion::SPOKEN)
 }
 
 proptest! {
     #[test]
-    fn a_frame_is_read_as_it_was_written_and_no_part_of_it_is_one(parts in parts()) {
-        let bytes = frame(&parts);
-        prop_assert_eq!(read(&bytes), Some(parts));
+    fn a_frame_is_read_as_it_was_written_and_no_part_of_it_is_one(version in version(), parts in parts()) {
+        let bytes = encode(version, Frame(parts.clone()));
+        prop_assert_eq!(decode(version, &bytes), Some(Frame(parts)));
         for cut in 0..bytes.len() {
-            prop_assert_eq!(read(&bytes[..cut]), None, "cut at {}", cut);
+            prop_assert_eq!(decode(version, &bytes[..cut]), None, "cut at {}", cut);
         }
-        prop_assert_eq!(read(&[&bytes[..], &[0]].concat()), None, "trailing bytes");
-        prop_assert_eq!(read(&[&[VERSION + 1], &bytes[1..]].concat()), None, "another version");
     }
 
     #[test]
-    fn no_bytes_do_harm(mut bytes in vec(any::<u8>(), 0..200), parts in parts(), at in any::<prop::sample::Index>(), byte: u8) {
-        let _may_be_anything = (read(&bytes), split(&bytes, |_| 0));
-        if let Some(version) = bytes.first_mut() {
-            *version = VERSION;
-            let _may_be_anything = (read(&bytes), split(&bytes, |_| 0));
-        }
-        let mut damaged = frame(&parts);
+    fn no_bytes_do_harm(version in version(), bytes in vec(any::<u8>(), 0..200), parts in parts(), at in any::<prop::sample::Index>(), byte: u8) {
+        let mut damaged = encode(version, Frame(parts));
         let at = at.index(damaged.len());
         damaged[at] = byte;
-        let _may_be_anything = (read(&damaged), split(&damaged, |_| 0));
+        for bytes in [[&[1], &bytes[..]].concat(), bytes, damaged] {
+            let _may_be_anything = decode(version, &bytes).map(|frame| frame.split(|_| 0));
+        }
     }
 
     #[test]
     fn shards_get_all_parts_of_their_ranges_in_order(parts in parts()) {
         let home = |range: RangeId| (range.0 % 3) as u16;
-        let shares = split(&frame(&parts), home).expect("a frame");
+        let shares = Frame(parts.clone()).split(home).expect("a frame");
         let mut seen = 0;
-        for (shard, bytes) in shares {
-            let share = read(&bytes).expect("a frame again");
+        for (shard, Frame(share)) in shares {
             seen += share.len();
             let expected: Vec<_> = parts.iter().filter(|(range, _)| home(*range) == shard).cloned().collect();
             prop_assert_eq!(share, expected);
@@ -132,32 +134,47 @@ proptest! {
     }
 }
 
-#[test]
-fn frames_are_closed_when_they_are_large() {
-    let mut frames = FrameWriter::default();
-    let data = Bytes::from(vec![7; 300 << 10]);
-    for index in 1..=9 {
-        let entries = vec![Entry { id: LogId::new(1, index), kind: EntryKind::Data(data.clone()) }];
-        let body = Body::Append { prev: LogId::new(1, index - 1), entries, commit: Index(0), round: Round(0) };
-        frames.push(RangeId(1), &Part::Raft(Message { term: Term(1), body }));
-    }
-    let frames = frames.finish();
-    assert!(frames.iter().all(|frame| frame.len() < FRAME_BYTES + (310 << 10)));
-    let parts = frames.iter().map(|frame| read(frame).expect("a frame").len());
-    assert_eq!(parts.collect::<Vec<_>>(), [4, 4, 1]);
+fn append(entries: Vec<Entry>) -> Part {
+    let body = Body::Append { prev: LogId::ZERO, entries, commit: Index(0), round: Round(0) };
+    Part::Raft(Message { term: Term(1), body })
 }
 
 #[test]
-fn what_was_said_may_not_contradict_itself() {
+fn frames_are_closed_when_they_are_large() {
+    let mut frames = FrameWriter::default();
+    let entry = Entry { id: LogId::new(1, 1), kind: EntryKind::Data(Bytes::from(vec![7; 300 << 10])) };
+    (0..9).for_each(|_| frames.push(RangeId(1), append(vec![entry.clone()])));
+    assert_eq!(frames.finish().map(|Frame(parts)| parts.len()).collect::<Vec<_>>(), [4, 4, 1]);
+}
+
+#[test]
+fn a_frame_beyond_the_limits_is_rejected_as_a_whole() {
+    let (last, noop) = (LogId::new(1, 1), Entry { id: LogId::new(1, 1), kind: EntryKind::Noop });
+    let twice = Membership { voters: vec![NodeId(1); 2], ..Membership::default() };
+    let malformed = [
+        append(vec![noop; MESSAGE_ENTRIES_MAX + 1]),
+        append(vec![Entry { id: last, kind: EntryKind::Membership(twice) }]),
+        Part::Fetch { last, from: vec![0; KEY_BYTES_MAX + 1] },
+        Part::Chunk { last, from: Vec::new(), pairs: Vec::new(), next: Some(vec![0; KEY_BYTES_MAX + 1]) },
+    ];
+    for part in malformed {
+        assert_eq!(Frame(vec![(RangeId(1), Part::IsMember), (RangeId(2), part)]).split(|_| 0), None);
+    }
+    assert_eq!(Frame::default().split(|_| 0), None, "a frame says something");
+}
+
+#[test]
+fn a_frame_of_the_previous_release_may_not_contradict_itself() {
     let chunk = Part::Chunk { last: LogId::new(1, 1), from: Vec::new(), pairs: Vec::new(), next: Some(vec![1]) };
-    let mut bytes = frame(&[(RangeId(1), chunk)]);
-    let flag = HEADER_BYTES + 13 + 16 + 4;
+    let mut bytes = Frame(vec![(RangeId(1), chunk)]).to_older();
+    assert_eq!(Frame::from_older(&[&bytes[..], &[0]].concat()), None, "trailing bytes");
+    assert_eq!(Frame::from_older(&[&[2], &bytes[1..]].concat()), None, "another version");
+    let flag = 5 + 13 + 16 + 4;
     assert_eq!(bytes[flag], 1);
     bytes[flag] = 0;
-    assert_eq!(read(&bytes), None, "no rest, and where it begins");
+    assert_eq!(Frame::from_older(&bytes), None, "no rest, and where it begins");
     bytes[flag] = 2;
-    assert_eq!(read(&bytes), None, "neither true nor false");
-    assert_eq!(read(&[VERSION, 0, 0, 0, 0]), None, "a frame says something");
+    assert_eq!(Frame::from_older(&bytes), None, "neither true nor false");
 }
 
 /// One of each kind.
@@ -198,9 +215,10 @@ fn every_part() -> Vec<Part> {
 
 #[test]
 fn frames_are_as_recorded() {
-    let frames: Vec<Vec<u8>> = every_part().into_iter().map(|part| frame(&[(RangeId(7), part)])).collect();
-    crate::recorded::check("hosts", &frames, |bytes| {
-        let parts = read(bytes)?;
-        Some((format!("{parts:?}"), frame(&parts)))
-    });
+    for (version, name) in [(LinkVersion::V0_4, "hosts"), (LinkVersion::V0_5, "hosts-16")] {
+        let frames = every_part().into_iter().map(|part| encode(version, Frame(vec![(RangeId(7), part)])));
+        crate::recorded::check(name, &Vec::from_iter(frames), |bytes| {
+            decode(version, bytes).map(|frame| (format!("{frame:?}"), encode(version, frame)))
+        });
+    }
 }

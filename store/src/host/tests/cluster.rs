@@ -10,6 +10,7 @@ use super::Records;
 use super::standby::assert_standby_is_current;
 use crate::wal::Durability;
 use bifro_core::ids::NodeId;
+use bifro_core::ports::Lane;
 use bifro_core::rng::Prng;
 use bifro_core::time::Instant;
 use bifro_raft::{Config, Group, Membership};
@@ -42,7 +43,11 @@ pub(super) struct Net {
     pub(super) loss: u64,
     pub(super) repeat: u64,
     pub(super) delay_ms: u64,
-    in_flight: Vec<(Instant, usize, usize, Vec<u8>)>,
+    /// The extra delay of the bulk lane.
+    pub(super) bulk_delay: Duration,
+    /// Bytes that were sent on each lane.
+    pub(super) bytes: [usize; 3],
+    in_flight: Vec<(Instant, usize, usize, Frame)>,
 }
 
 pub(super) struct Cluster {
@@ -181,9 +186,9 @@ impl Cluster {
             seat.release(&mut self.acknowledged);
             is_idle &= seat.host.is_quiet();
             let frames: Vec<_> = seat.host.take_frames().collect();
-            for (to, frame) in frames {
+            for (to, lane, frame) in frames {
                 let to = self.ids.iter().position(|id| *id == to).expect("frames go to seats");
-                self.send(at, to, frame);
+                self.send(at, to, lane, frame);
             }
         }
         if is_idle {
@@ -191,12 +196,14 @@ impl Cluster {
         }
     }
 
-    fn send(&mut self, from: usize, to: usize, frame: Vec<u8>) {
+    fn send(&mut self, from: usize, to: usize, lane: Lane, frame: Frame) {
+        self.net.bytes[lane as usize] += frame.bytes();
+        let sent_at = if lane == Lane::Bulk { self.now + self.net.bulk_delay } else { self.now };
         let mut happens = |percent: u64| percent > 0 && self.rng.below(100) < percent;
         let copies = if happens(self.net.loss) { 0 } else { 1 + usize::from(happens(self.net.repeat)) };
         for _ in 0..copies {
             let delay = Duration::from_micros(self.rng.below(1 + 1_000 * self.net.delay_ms));
-            self.net.in_flight.push((self.now + delay, from, to, frame.clone()));
+            self.net.in_flight.push((sent_at + delay, from, to, frame.clone()));
         }
     }
 
@@ -209,7 +216,7 @@ impl Cluster {
         for (_, from, to, frame) in due {
             let sender = self.ids[from];
             if let Some(seat) = self.seats[to].as_mut().filter(|_| !self.net.cut.contains(&(from, to))) {
-                seat.host.receive(now, sender, &frame).expect("hosts speak in frames");
+                seat.host.receive(now, sender, frame);
             }
         }
     }

@@ -1,7 +1,8 @@
 //! Leaders and their gates, under cuts and crashes.
 
-use super::super::frame::{self, Part};
+use super::super::frame::{Frame, Part};
 use super::cluster::{Cluster, RANGE};
+use bifro_core::ports::Lane;
 use bifro_raft::{Body, Membership};
 use std::time::Duration;
 
@@ -37,10 +38,8 @@ fn heartbeats_and_entries_of_one_turn_travel_in_frames_of_their_own() {
     host.end_turn(now);
     let is_heartbeat =
         |(_, part): &(_, Part)| matches!(part, Part::Raft(it) if matches!(it.body, Body::Heartbeat { .. }));
-    let look = |(_, bytes): (_, Vec<u8>)| {
-        (frame::is_urgent(&bytes), frame::read(&bytes).expect("a frame").iter().any(is_heartbeat))
-    };
-    assert_eq!(host.take_frames().map(look).collect::<Vec<_>>(), [(false, false), (true, true)]);
+    let look = |(_, lane, Frame(parts))| (lane, parts.iter().any(is_heartbeat));
+    assert_eq!(host.take_frames().map(look).collect::<Vec<_>>(), [(Lane::Control, false), (Lane::Urgent, true)]);
 }
 
 #[test]

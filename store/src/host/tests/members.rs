@@ -64,17 +64,12 @@ fn a_node_that_founded_nothing_has_a_replica_when_it_is_spoken_to() {
 }
 
 #[test]
-fn a_new_replica_is_filled_at_the_limit_but_a_voter_does_not_wait_for_it() {
+fn a_new_replica_is_filled_at_the_limit() {
     const BYTES_PER_S: u64 = 2_000;
     let mut cluster = Cluster::new(3, 1, |settings| settings.space.buffer_bytes = 4_096);
-    cluster.stop(2);
     cluster.write(0..40, 500);
-    (0..2).for_each(|at| cluster.cells(at).set_move_limit(BYTES_PER_S));
-    let moved = |cluster: &mut Cluster| (0..2).map(|at| cluster.host(at).kv.metrics().moved_bytes.read()).sum::<u64>();
-    cluster.start(2);
-    cluster.await_agreement(&[0, 1, 2]);
-    assert_eq!(moved(&mut cluster), 0);
-
+    (0..3).for_each(|at| cluster.cells(at).set_move_limit(BYTES_PER_S));
+    let moved = |cluster: &mut Cluster| (0..3).map(|at| cluster.host(at).kv.metrics().moved_bytes.read()).sum::<u64>();
     let began = cluster.now;
     change(&mut cluster, &[0, 1, 2], &[3]);
     cluster.await_agreement(&[0, 1, 2, 3]);
@@ -198,10 +193,10 @@ fn a_replica_that_was_made_by_a_late_word_goes_and_comes_when_it_is_a_member() {
     cluster.until("its replica goes", |cluster| is_gone(cluster, removed));
     let mut late = FrameWriter::default();
     let body = Body::Heartbeat { commit: Index(1), round: Round(1), quiesce: false };
-    late.push(RANGE, &Part::Raft(Message { term, body }));
+    late.push(RANGE, Part::Raft(Message { term, body }));
     let (now, from) = (cluster.now, cluster.ids[leader]);
     for frame in late.finish() {
-        cluster.host(removed).receive(now, from, &frame).expect("hosts speak in frames");
+        cluster.host(removed).receive(now, from, frame);
     }
     assert!(cluster.host(removed).has_replica(RANGE), "it might be a member by now");
     cluster.until("it goes again", |cluster| is_gone(cluster, removed));

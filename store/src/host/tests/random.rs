@@ -68,7 +68,8 @@ fn run(seed: u64) {
         for _ in 0..rng.below(20) {
             if let Some(leader) = cluster.leader() {
                 key += 1;
-                cluster.record(leader, &key.to_be_bytes(), &vec![key as u8; rng.below(300) as usize]);
+                // With the high bit, no value is the id of a blob.
+                cluster.record(leader, &key.to_be_bytes(), &vec![key as u8 | 0x80; rng.below(300) as usize]);
             }
             cluster.pass(Duration::from_millis(rng.below(60)));
         }

@@ -3,6 +3,7 @@
 
 use super::*;
 use crate::wal::WalEvent;
+use std::io::Write;
 use std::path::Path;
 
 /// A range whose entries are moved to the rewritten files while it is idle, and compacted later.
@@ -107,6 +108,10 @@ fn tar(arguments: &[&str], packed: &Path, dir: &Path) {
 /// ```
 #[test]
 fn a_directory_that_was_refused_before_is_opened_whole() {
+    if ["tar", "gzip"].iter().any(|program| std::process::Command::new(program).arg("--version").output().is_err()) {
+        // The harness would swallow `eprintln!`.
+        return drop(writeln!(std::io::stderr(), "SKIPPED a_directory_that_was_refused_before: it needs tar and gzip"));
+    }
     let packed = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/fixtures/v0.1/compacted.tar.gz");
     if std::env::var_os("BIFRO_RECORD").is_some() {
         let dir = tempfile::tempdir().expect("a directory");

@@ -114,7 +114,7 @@ fn the_scan_finds_damage_in_each_kind_of_file_of_a_running_node() {
             let mut rig = Rig::open(&dir, StoreConfig { space: small().space, ..config() });
             rig.record(A, b"last", Some(&[1; 7_000]));
             rig.turn_until(|rig| figure(rig, "kv_checkpoints") > 0);
-            let (log, base) = (rig.node.wal.scan().expect("real"), rig.node.base.clone().expect("real"));
+            let (log, base) = (rig.node.wal.scan().expect("real"), rig.node.files.clone().expect("real").0);
             let finds =
                 || log.run(dir.path(), &Pace::default()).is_some() || base.scan_files(&Pace::default()).is_some();
             assert!(!finds());

@@ -63,7 +63,7 @@ fn who_lacks_what_was_compacted_gets_a_snapshot_even_over_a_bad_network() {
 /// A cluster and its node that has the first chunks of a slow snapshot.
 fn amid_a_snapshot() -> (Cluster, usize) {
     let mut cluster = small();
-    cluster.settings.replication.chunk_pause = Duration::from_millis(200);
+    cluster.net.bulk_delay = Duration::from_millis(200);
     let behind = leave_behind(&mut cluster);
     cluster.stop(behind);
     cluster.start(behind);
@@ -87,7 +87,7 @@ fn a_snapshot_survives_the_end_of_its_leader() {
 #[test]
 fn a_crash_in_the_middle_of_a_snapshot_leaves_the_old_state() {
     let mut cluster = small();
-    cluster.settings.replication.chunk_pause = Duration::from_millis(200);
+    cluster.net.bulk_delay = Duration::from_millis(200);
     let behind = leave_behind(&mut cluster);
     cluster.stop(behind);
     cluster.start(behind);

@@ -30,7 +30,8 @@ fn random_changes(rng: &mut Prng) -> Vec<u8> {
         if rng.below(3) == 0 {
             changes.delete(&key);
         } else {
-            changes.put(&key, false, |out| out.extend(vec![rng.below(256) as u8; rng.below(100) as usize]));
+            // With the high bit, no value is the id of a blob.
+            changes.put(&key, false, |out| out.extend(vec![rng.below(256) as u8 | 0x80; rng.below(100) as usize]));
         }
     }
     changes.take()

@@ -84,8 +84,8 @@ fn exchange(pair: &mut [Rig; 2]) {
         while pair[0].node.do_job() {}
         waiting(&mut pair[from]);
         pair[from].host.take_changes();
-        for (_, frame) in pair[from].host.take_frames() {
-            pair[to].host.receive(pair[to].now, NodeId(from as u64 + 1), &frame).expect("a host wrote it");
+        for (_, _, frame) in pair[from].host.take_frames() {
+            pair[to].host.receive(pair[to].now, NodeId(from as u64 + 1), frame);
         }
     }
 }
@@ -106,4 +106,31 @@ fn a_follower_without_room_slows_its_leader_down_and_catches_up() {
     finish_checkpoints(&mut pair[1], 2);
     exchange(&mut pair);
     assert_eq!((unanswered(&pair[0]), pair[0].host.leads(range)), (0, true));
+}
+
+#[test]
+fn entries_gather_while_a_round_is_under_way_but_not_for_long() {
+    let members = Membership::new([NodeId(1), NodeId(2)], []);
+    let mut pair = [1, 2].map(|node| member(NodeId(node), &members, 100));
+    (1..=3).for_each(|range| pair[0].host.prefer_as_first_leader(pair[0].now, RangeId(range)));
+    exchange(&mut pair);
+    let (now, [leader, follower]) = (pair[0].now, &mut pair);
+    let gathered = |leader: &mut Rig, ranges: &[u64], now| {
+        ranges.iter().for_each(|&range| _ = leader.record(RangeId(range), b"k", Some(b"v")));
+        leader.host.poll(now);
+        leader.host.end_turn(now);
+        Vec::from_iter(leader.host.unproposed.iter().map(|range| range.0))
+    };
+    assert_eq!(gathered(leader, &[1], now), [0; 0], "an idle shard proposes at once");
+    assert_eq!(gathered(leader, &[2, 3], now), [2, 3]);
+    leader.host.take_frames().for_each(|(_, _, frame)| follower.host.receive(follower.now, NodeId(1), frame));
+    waiting(follower);
+    follower.host.take_frames().for_each(|(_, _, frame)| leader.host.receive(now, NodeId(2), frame));
+    assert!(leader.node.begin_write());
+    leader.node.finish_write();
+    assert_eq!(gathered(leader, &[], now), [0; 0], "the round is over");
+    assert_eq!(gathered(leader, &[1], now), [1]);
+    let due_at = now + bifro_core::timing::GATHERED_MAX;
+    assert!(leader.host.next_timeout().is_some_and(|at| at <= due_at));
+    assert_eq!(gathered(leader, &[], due_at), [0; 0], "the follower is silent");
 }

@@ -15,17 +15,17 @@ use super::leases::SyncState;
 use super::links::Peer;
 use super::wire::Remote;
 use bifro_core::admin::{ConnectionPlace, SessionKey};
-use bifro_core::client::{Client, ClientInfo, Transport, UNKNOWN_USER, Version, split_id};
-use bifro_core::ids::{ConnRef, NodeIdx, ReqId, ShardId, Slot, TenantIdx};
+use bifro_core::client::{Client, ClientInfo, Transport, Version, split_id};
+use bifro_core::ids::{ConnRef, NodeIdx, ReqId, Slot, TenantIdx};
 use bifro_core::ports::{Completion, Via};
 use bifro_core::settings::SessionOwner;
 use bifro_core::tenant::TenantCtx;
 use bifro_core::time::Instant;
+use bifro_core::timing::CLIENT_IDS_SYNCED_AFTER;
 use bifro_range::dict::{DictEffect, OwnerTable};
 use hashbrown::{HashMap, HashSet};
 use registrations::Registration;
-use std::collections::BTreeMap;
-use std::ops::RangeInclusive;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// A message between the session dicts of two shards.
@@ -45,22 +45,26 @@ pub enum DictMessage {
     Registered { conn: ConnRef, req: ReqId },
     /// Requests that `conn` close, because another connection takes over its client id. Routed like `Registered`.
     Kick { conn: ConnRef },
-    /// A link from `peer` to the local shard `at` has come up or gone down. That shard broadcasts this before it
+    /// A link from `peer` has come up or gone down. The shard where it arrives broadcasts this before it
     /// forwards a request from the link, so every request can be answered.
-    Link { peer: Peer, at: ShardId, is_up: bool },
+    Link { peer: Peer, is_up: bool },
     /// The peer has repeated all its registrations over that link, except those of its `kicked` connections.
-    Synced { peer: Peer, at: ShardId, kicked: Arc<[ConnRef]> },
+    Synced { peer: Peer, kicked: Arc<[ConnRef]> },
 }
 
 /// A link from a peer. Unregistrations may have been lost before it came up.
 struct Link {
     /// The peer's connections from that time, until they register again.
     doubted: HashSet<ConnRef>,
-    is_synced: bool,
 }
 
-const fn links_of(peer: Peer) -> RangeInclusive<(Peer, ShardId)> {
-    (peer, ShardId(0))..=(peer, ShardId(u16::MAX))
+/// The time after a pause of this node. Other nodes may have granted its client ids meanwhile, so what they register
+/// again is newer than what this shard has known, or reads from an old link.
+struct Return {
+    until: Instant,
+    new_links: BTreeSet<Peer>,
+    /// The connections that have registered since, here or over those links.
+    current: HashSet<ConnRef>,
 }
 
 /// One shard's part of the session dict.
@@ -69,10 +73,11 @@ pub(crate) struct DictService {
     owners: OwnerTable,
     /// The registration of each connection of this shard, kept so that it can be resent. Empty outside a cluster.
     registrations: HashMap<Slot, Registration>,
-    /// The local shards with a link from each peer. There are two while a direct link replaces a relayed one.
-    links: BTreeMap<(Peer, ShardId), Link>,
+    /// The links from peers to any shard of this node.
+    links: BTreeMap<Peer, Link>,
     /// Until then, `owners` may lack registrations that a membership change has moved here.
     incomplete_until: Instant,
+    returned: Option<Return>,
 }
 
 impl DictService {
@@ -82,6 +87,7 @@ impl DictService {
             registrations: HashMap::new(),
             links: BTreeMap::new(),
             incomplete_until: Instant::default(),
+            returned: None,
         }
     }
 
@@ -106,10 +112,26 @@ impl DictService {
             DictMessage::Register { req: Some(req), conn, tenant, client } => {
                 self.confirm(conn);
                 self.owners.register(now, tenant, &client, conn, req, &mut effects);
+                self.note_current(conn);
             }
             DictMessage::Register { req: None, conn, tenant, client } => {
                 self.confirm(conn);
-                self.owners.reregister(tenant, &client, conn, &mut effects);
+                match self
+                    .returned
+                    .as_ref()
+                    .filter(|it| it.new_links.contains(&Peer { node: conn.node, shard: conn.shard }))
+                {
+                    Some(it) => self.owners.supersede(
+                        now,
+                        tenant,
+                        &client,
+                        conn,
+                        |other| !it.current.contains(&other),
+                        &mut effects,
+                    ),
+                    None => self.owners.reregister(tenant, &client, conn, &mut effects),
+                }
+                self.note_current(conn);
             }
             DictMessage::Unregister { conn, tenant, client } => {
                 self.owners.unregister(now, tenant, &client, conn, &mut effects);
@@ -124,42 +146,48 @@ impl DictService {
             }
             DictMessage::Registered { conn, req } => {
                 let answer = Remote::Registered { conn: conn.into(), req: req.0 };
-                cx.out.send_remote(Via::From(conn.node, conn.shard), None, &answer);
+                cx.send_remote(Via::From(conn.node, conn.shard), None, &answer);
             }
             DictMessage::Kick { conn } => {
-                cx.out.send_remote(Via::From(conn.node, conn.shard), None, &Remote::Kick { conn: conn.into() });
+                cx.send_remote(Via::From(conn.node, conn.shard), None, &Remote::Kick { conn: conn.into() });
             }
-            DictMessage::Link { peer, at, is_up: true } => {
+            DictMessage::Link { peer, is_up: true } => {
                 let doubted = self.owners.conns().filter(|conn| (conn.node, conn.shard) == (peer.node, peer.shard));
-                self.links.insert((peer, at), Link { doubted: doubted.collect(), is_synced: false });
+                self.links.insert(peer, Link { doubted: doubted.collect() });
+                self.returned.iter_mut().for_each(|it| _ = it.new_links.insert(peer));
             }
-            DictMessage::Link { peer, at, is_up: false } => {
-                if self.links.remove(&(peer, at)).is_some() {
+            DictMessage::Link { peer, is_up: false } => {
+                if self.links.remove(&peer).is_some() {
                     self.release_if_gone(cx, now, peer.node);
-                    self.release_doubted(now, peer, &mut effects);
                 }
             }
-            DictMessage::Synced { peer, at, kicked } => {
+            DictMessage::Synced { peer, kicked } => {
                 kicked.iter().for_each(|&conn| self.confirm(conn));
-                self.links.entry((peer, at)).and_modify(|link| link.is_synced = true);
-                self.release_doubted(now, peer, &mut effects);
+                // The peer has not registered these again.
+                if let Some(gone) = self.links.get_mut(&peer).map(|link| std::mem::take(&mut link.doubted)) {
+                    self.owners.remove_where(now, |conn| gone.contains(&conn), &mut effects);
+                }
             }
         }
         self.send_effects(cx, effects);
     }
 
-    fn confirm(&mut self, conn: ConnRef) {
-        for (_, link) in self.links.range_mut(links_of(Peer { node: conn.node, shard: conn.shard })) {
-            link.doubted.remove(&conn);
+    pub(crate) fn handle_pause(&mut self, now: Instant) {
+        self.returned =
+            Some(Return { until: now + CLIENT_IDS_SYNCED_AFTER, new_links: BTreeSet::new(), current: HashSet::new() });
+    }
+
+    fn note_current(&mut self, conn: ConnRef) {
+        if let Some(it) = &mut self.returned
+            && (conn.node == NodeIdx::HERE || it.new_links.contains(&Peer { node: conn.node, shard: conn.shard }))
+        {
+            it.current.insert(conn);
         }
     }
 
-    /// Releases the client ids that a peer has not registered again. While it has two links, either may be outdated.
-    fn release_doubted(&mut self, now: Instant, peer: Peer, effects: &mut Vec<DictEffect>) {
-        let mut links = self.links.range_mut(links_of(peer));
-        if let (Some((_, Link { doubted, is_synced: true })), None) = (links.next(), links.next()) {
-            let gone = std::mem::take(doubted);
-            self.owners.remove_where(now, |conn| gone.contains(&conn), effects);
+    fn confirm(&mut self, conn: ConnRef) {
+        if let Some(link) = self.links.get_mut(&Peer { node: conn.node, shard: conn.shard }) {
+            link.doubted.remove(&conn);
         }
     }
 
@@ -173,29 +201,30 @@ impl DictService {
                 cx.out.send(conn.shard, message);
                 continue;
             }
-            // Reply over the peer's link, because this node may not have an outgoing one yet. Of two links only the
-            // peer knows which it uses. If there is none, the peer registers again over the next.
+            // Reply over the peer's link, because this node may not have an outgoing one yet. If there is none,
+            // the peer registers again over the next.
             let peer = Peer { node: conn.node, shard: conn.shard };
-            for (&(_, at), _) in self.links.range(links_of(peer)) {
-                cx.out.send(at, message.clone());
+            if self.links.contains_key(&peer) {
+                cx.out.send(cx.links.arrives_at(peer), message);
             }
         }
     }
 
     pub(crate) fn next_timeout(&self) -> Option<Instant> {
-        self.owners.next_timeout()
+        bifro_core::time::earlier(self.owners.next_timeout(), self.returned.as_ref().map(|it| it.until))
     }
 
     pub(crate) fn handle_timeout(&mut self, cx: &mut Context, now: Instant) {
         let mut effects = Vec::new();
+        self.returned.take_if(|it| it.until <= now);
         self.owners.handle_timeout(now, &mut effects);
         self.send_effects(cx, effects);
     }
 
     /// A node has died or left, and its links to this shard have ended.
     pub(crate) fn remove_node(&mut self, cx: &mut Context, now: Instant, node: NodeIdx) {
-        let here = cx.layout.shard;
-        for &(peer, _) in self.links.keys().filter(|(peer, at)| peer.node == node && *at == here) {
+        let was_here = |peer: &Peer| peer.node == node && cx.links.arrives_at(*peer) == cx.layout.shard;
+        for peer in Vec::from_iter(self.links.keys().copied().filter(was_here)) {
             announce_link(cx, peer, false);
         }
         self.release_if_gone(cx, now, node);
@@ -204,7 +233,7 @@ impl DictService {
     /// Releases the client ids of a dead node's connections, once no shard has a link from it. If this shard learns
     /// late of the death, the node may be back, and have registered them again over a new link to another shard.
     fn release_if_gone(&mut self, cx: &mut Context, now: Instant, node: NodeIdx) {
-        if cx.links.nodes().get(node).is_some() || self.links.keys().any(|(peer, _)| peer.node == node) {
+        if cx.links.nodes().get(node).is_some() || self.links.keys().any(|peer| peer.node == node) {
             return;
         }
         let mut effects = Vec::new();
@@ -216,7 +245,7 @@ impl DictService {
     /// lost.
     pub(crate) fn set_sync_state(&mut self, now: Instant, node: NodeIdx, state: SyncState) {
         if state != SyncState::Expired {
-            self.owners.set_synced(now, node, state == SyncState::Synced);
+            self.owners.set_synced(now, node, state.has_lease());
         }
     }
 
@@ -246,7 +275,7 @@ pub(crate) fn receive_remote(cx: &mut Context, via: Via, tenant: Option<TenantId
         }
         (Via::From(node, shard), None, Remote::ClientIdsSynced { kicked }) => {
             let kicked = kicked.into_iter().map(|conn| conn.of(node)).collect();
-            cx.out.broadcast(DictMessage::Synced { peer: Peer { node, shard }, at: cx.layout.shard, kicked });
+            cx.out.broadcast(DictMessage::Synced { peer: Peer { node, shard }, kicked });
             true
         }
         (Via::To(_), None, Remote::Registered { conn, req }) => {
@@ -263,7 +292,7 @@ pub(crate) fn receive_remote(cx: &mut Context, via: Via, tenant: Option<TenantId
 
 /// Tells all shards that this one has got or lost the link from `peer`.
 pub(crate) fn announce_link(cx: &mut Context, peer: Peer, is_up: bool) {
-    cx.out.broadcast(DictMessage::Link { peer, at: cx.layout.shard, is_up });
+    cx.out.broadcast(DictMessage::Link { peer, is_up });
 }
 
 /// Sends `message` to the shard of `conn`. Returns false if that shard does not exist.
@@ -285,7 +314,7 @@ fn send_to_table(cx: &mut Context, tenant: TenantIdx, client: Client, message: i
 /// Builds the [`Client`] for a connection on another node. The dict reads only the tenant, user and client id, so the
 /// other fields are placeholders.
 fn remote_client(cx: &Context, tenant: TenantIdx, id: &str) -> Client {
-    let (client_id, user) = split_id(id).unwrap_or((id, UNKNOWN_USER));
+    let (client_id, user) = split_id(id).unwrap_or((id, ""));
     Arc::new(ClientInfo {
         tenant: cx.tenants.get(tenant).map_or_else(|| "".into(), |tenant| tenant.name.clone()),
         user: user.into(),

@@ -44,7 +44,7 @@ impl Registration {
         } else if cx.links.is_up(node) {
             let client_id = self.client.id_of_user();
             let message = Remote::Register { req: req.map(|req| req.0), conn: conn.into(), client_id };
-            cx.out.send_remote(Via::To(node), Some(tenant), &message);
+            cx.send_remote(Via::To(node), Some(tenant), &message);
         }
     }
 
@@ -76,6 +76,10 @@ impl DictService {
         }
     }
 
+    pub(crate) fn client(&self, conn: Slot) -> Option<&Client> {
+        self.registrations.get(&conn).map(|registration| &registration.client)
+    }
+
     pub(super) fn mark_kicked(&mut self, conn: Slot) {
         if let Some(registration) = self.registrations.get_mut(&conn) {
             registration.is_kicked = true;
@@ -98,7 +102,7 @@ impl DictService {
     pub(crate) fn finish_sync(&self, cx: &mut Context, node: NodeIdx) {
         let kicked = self.conns_where(|registration| registration.node == node && registration.is_kicked);
         let kicked = kicked.into_iter().map(|slot| cx.layout.conn(slot).into()).collect();
-        cx.out.send_remote(Via::To(node), None, &Remote::ClientIdsSynced { kicked });
+        cx.send_remote(Via::To(node), None, &Remote::ClientIdsSynced { kicked });
     }
 
     /// Moves registrations to the nodes that are responsible after a membership change.
@@ -125,7 +129,7 @@ fn unregister_at(cx: &mut Context, node: NodeIdx, conn: ConnRef, client: &Client
         send_to_table(cx, tenant, client.clone(), |client| DictMessage::Unregister { conn, tenant, client });
     } else if cx.links.is_up(node) {
         let message = Remote::Unregister { conn: conn.into(), client_id: client.id_of_user() };
-        cx.out.send_remote(Via::To(node), Some(tenant), &message);
+        cx.send_remote(Via::To(node), Some(tenant), &message);
     }
 }
 

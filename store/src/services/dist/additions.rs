@@ -1,6 +1,6 @@
 //! Adds and removes routes. An addition completes when its owner and all other nodes have confirmed it.
 
-use super::{DistMessage, DistService, Route, RouteKey};
+use super::{DistMessage, DistService, Route};
 use crate::services::context::Context;
 use crate::services::links::{NodeList, Peer};
 use crate::services::mutation::Mutation;
@@ -101,12 +101,9 @@ impl DistService {
         }
     }
 
-    /// Adds a route that a peer has sent.
-    pub(crate) fn import_route(&mut self, cx: &mut Context, peer: Peer, token: Option<u32>, key: RouteKey, nth: u32) {
-        let generation = cx.links.generation(peer);
-        if let Some(route) = self.imports.add(cx, peer, key, nth) {
-            self.additions.begin(cx, Requester::Peer { peer, generation, token }, route);
-        }
+    /// Adds a route of a peer to its section.
+    pub(crate) fn import_route(&mut self, cx: &mut Context, peer: Peer, token: Option<u32>, route: Route) {
+        self.additions.begin(cx, Requester::Peer { peer, generation: cx.links.generation(peer), token }, route);
     }
 
     /// Removes a route of this node, here and on the other nodes.
@@ -137,9 +134,9 @@ impl DistService {
         let mut removed = Vec::new();
         for token in self.waiting_for(&[node]) {
             let route = &self.additions.0[token as usize].route;
-            if self.exports.contains(&route.key()) {
+            if self.exports.contains(cx, &route.key()) {
                 let message = Remote::Add { token: Some(token), route: route.filter.as_ref().into(), nth: 0 };
-                cx.out.send_remote(Via::To(node), Some(route.tenant), &message);
+                cx.send_remote(Via::To(node), Some(route.tenant), &message);
             } else {
                 removed.push(token);
             }

@@ -7,11 +7,13 @@
 //! [`exports`] them to every live node. The other node [`imports`] a route like one of its own clients, and confirms it
 //! when all its shards find it. Only then is SUBACK sent ([`additions`]).
 //!
-//! A link that ends may have lost routes. So a node is *unsynced* until each of its shards has sent all routes over
-//! its current link, and any message may concern it. A subscriber does not wait for a node whose link has lapsed,
-//! because that node counts this one as unsynced. It waits for a dead node until its [lease](super::leases) is over.
+//! A link that ends may have lost routes. So a node is *unsynced* until its group members are known again,
+//! and publishers wait. While its other routes are copied, it gets every message and nobody waits. A subscriber does
+//! not wait for a node whose link has lapsed, because that node counts this one as unsynced. It waits for a dead node
+//! until its [lease](super::leases) is over.
 
 mod additions;
+mod buckets;
 mod exports;
 mod imports;
 mod message;
@@ -19,8 +21,11 @@ mod ranges;
 mod table;
 
 pub(crate) use additions::{Added, Requester};
+pub(crate) use buckets::Digest;
 pub(crate) use message::DistMessage;
-pub(crate) use ranges::{Note, RangeEvent, RangeMessage, RangeRoutes, Reply, Request, route_requests};
+pub(crate) use ranges::{
+    Note, RangeEvent, RangeMessage, RangeRoutes, Renewal, Reply, Request, route_renewal, route_requests,
+};
 pub(crate) use table::RouteCells;
 
 use super::context::{Context, Layout};
@@ -116,7 +121,7 @@ impl DistService {
             confirmations: Vec::new(),
             additions: Additions::default(),
             ranges: None,
-            exports: Exports::default(),
+            exports: Exports::new(layout.seed),
             imports: Imports::default(),
             grants: Grants::default(),
         }
@@ -188,7 +193,7 @@ impl DistService {
 
     pub(crate) fn validate(&self, cx: &Context) {
         self.table.section().validate();
-        self.exports.validate();
+        self.exports.validate(cx);
         self.validate_additions(cx);
     }
 

@@ -20,7 +20,8 @@ use arc_swap::ArcSwap;
 use bifro_core::ids::TenantIdx;
 use bifro_core::limits::{MATCH_CACHE_BUDGET_PARTS, MATCH_CACHE_BYTES_MAX};
 use bifro_core::ports::{Matches, PortError};
-use bifro_mqtt::topic::{Root, Search};
+use bifro_mqtt::topic::{Root, Search, Shapes};
+use bifro_range::dist::Peers;
 use bifro_range::dist::{MatchCache, RouteSection, Routes};
 use smallvec::SmallVec;
 use std::rc::Rc;
@@ -42,12 +43,30 @@ struct Snapshot(ArcSwap<Routes>);
 pub(crate) struct RouteCells {
     snapshots: Box<[Snapshot]>,
     stamps: [AtomicU64; STAMPS],
+    /// The two halves of the [`Shapes`] of the tenants that share a stamp. A shape is added while the stamp is open,
+    /// and stays.
+    shapes: Box<[[AtomicU64; 2]]>,
 }
 
 impl RouteCells {
     pub(crate) fn new(shards: u16) -> Arc<Self> {
         let snapshots = (0..shards).map(|_| Snapshot::default()).collect();
-        Arc::new(Self { snapshots, stamps: [const { AtomicU64::new(0) }; STAMPS] })
+        let shapes = (0..STAMPS).map(|_| Default::default()).collect();
+        Arc::new(Self { snapshots, stamps: [const { AtomicU64::new(0) }; STAMPS], shapes })
+    }
+
+    fn shapes(&self, tenant: TenantIdx) -> Shapes {
+        let [low, high] = self.shapes[stamp_of(tenant)].each_ref().map(|half| u128::from(half.load(SeqCst)));
+        Shapes(high << 64 | low)
+    }
+
+    fn add_shapes(&self, tenant: TenantIdx, Shapes(new): Shapes) {
+        // A write would take the cache line from all other shards.
+        if new & !self.shapes(tenant).0 != 0 {
+            let [low, high] = &self.shapes[stamp_of(tenant)];
+            low.fetch_or(new as u64, SeqCst);
+            high.fetch_or((new >> 64) as u64, SeqCst);
+        }
     }
 }
 
@@ -74,6 +93,10 @@ impl RouteTable {
         self.cache = MatchCache::new(part.min(MATCH_CACHE_BYTES_MAX));
     }
 
+    pub(crate) fn set_peers(&mut self, peers: Peers) {
+        self.cache.set_peers(peers);
+    }
+
     pub(crate) const fn section(&self) -> &RouteSection {
         &self.section
     }
@@ -88,14 +111,14 @@ impl RouteTable {
 
     #[inline(never)]
     fn search(&mut self, cx: &Context, tenant: TenantIdx, topic: &str, stamp: u64, work: &mut usize) -> Rc<Matches> {
-        let search = Search::new(Root::new(cx.layout.seed, tenant), topic);
+        let search = Search::new(Root::new(cx.layout.seed, tenant), topic, self.cells.shapes(tenant));
         let owners = search.prefixes().map(|prefix| cx.layout.owner_of(prefix));
         let snapshots: SmallVec<[_; 8]> = owners
             .map(|owner| (owner != cx.layout.shard).then(|| self.cells.snapshots[owner.index()].0.load()))
             .collect();
         let sections = snapshots.iter().map(|snapshot| snapshot.as_deref().map_or(self.section.routes(), Arc::as_ref));
         let mut filters = SmallVec::<[_; 8]>::new();
-        let steps = search.run(sections, |routes| filters.push(routes));
+        let steps = search.run(sections, |filter, routes| filters.push((filter, routes)));
         let matches = self.cache.receivers(topic, &filters);
         if stamp.is_multiple_of(STAMP_STEP) {
             self.cache.remember(tenant, topic, stamp, &matches);
@@ -112,6 +135,7 @@ impl RouteTable {
         let limit = cx.tenants.get(route.tenant).map_or(0, |tenant| tenant.settings.shared_group_members_max);
         if self.section.add(route.tenant, &route.filter, route.receiver, if is_admitted { u32::MAX } else { limit })? {
             self.note_change(cx, route.tenant, 0, route.bytes());
+            self.cells.add_shapes(route.tenant, Shapes::of(&route.filter.filter));
         }
         Ok(())
     }

@@ -11,6 +11,7 @@ use crate::services::ranges::inbox_id;
 use bifro_core::ids::{InboxSeq, RangeIdx, Slot};
 use bifro_core::message::QoS;
 use bifro_core::time::Instant;
+use bifro_core::timing::ELECTION_TIMEOUT;
 use bifro_range::ReplyTo;
 use bifro_range::inbox::{InboxEffect, PushedAhead};
 
@@ -29,7 +30,8 @@ pub(super) fn may_go_ahead(cx: &Context, now: Instant, range: RangeIdx) -> bool 
     if !cx.links.is_clustered() || cx.is_planted(Mutation::GoAheadWithoutLease) {
         return true;
     }
-    host.has_leader_lease(now, inbox_id(range))
+    // The lease is shorter than an election timeout.
+    host.has_leader_lease(cx.lease_clock.read(now, ELECTION_TIMEOUT), inbox_id(range))
 }
 
 impl InboxService {
@@ -45,7 +47,7 @@ impl InboxService {
         let &Insertion { range: idx, tenant, ref places, ref message, .. } = insertion;
         let may_repeat = message.qos() == QoS::AtLeastOnce || cx.is_planted(Mutation::SendQos2Ahead);
         let (&[place], Some(tenant)) = (&places[..], cx.tenants.get(tenant)) else { return false };
-        if !may_repeat || !may_go_ahead(cx, now, idx) {
+        if !may_repeat || message.blob().is_some() || !may_go_ahead(cx, now, idx) {
             return false;
         }
         let range = &mut self.ranges[cx.layout.local(idx)];
@@ -57,7 +59,7 @@ impl InboxService {
             self.unwritten.push_back(Unwritten { range: idx, inbox: place.0, seq, since: now });
         } else if let Some(host) = &mut cx.host {
             range.gate(host, &mut self.effects);
-            range.record_if_large(host);
+            range.record_if_large(host, &cx.metrics);
         }
         self.effects.extend(if cx.is_planted(Mutation::OvertakeHeldPushes) { Some(push) } else { range.pass(push) });
         self.carry_out(cx, dist, idx);

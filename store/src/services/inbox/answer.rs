@@ -108,8 +108,7 @@ impl InboxAnswer {
 /// The wire form of an [`InboxAnswer`]. The variant order is part of the format: add new variants at the end.
 ///
 /// `AttachedApart` is `Attached` with [`Attached::is_apart`] set. The box keeps the size of the other variants.
-/// `AskAgain` needs release 0.4.
-#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize, serde::Serialize, serde::Deserialize)]
 pub(crate) enum WireAnswer {
     Attached { req: u64, result: Result<Session, WirePortError> },
     Detached { req: u64 },

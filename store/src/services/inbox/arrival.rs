@@ -28,9 +28,7 @@ impl Connect {
         });
         let runs = &|nonce| own == Some(nonce) || nodes.others.iter().any(|node| node.nonce == nonce);
         let is_clean = attach.as_ref().is_none_or(|(_, terms)| terms.clean_start);
-        // A node of release 0.3 cannot be told to ask again.
-        let may_wait = !cx.links.has_previous_release() && !cx.is_planted(Mutation::AttachBeforeWill);
-        if let Some(tenant) = tenant.filter(|_| may_wait)
+        if let Some(tenant) = tenant.filter(|_| !cx.is_planted(Mutation::AttachBeforeWill))
             && !table.admit(now, tenant, &client, &Arrival { to, connection: id, is_clean, runs }, effects)
         {
             return;

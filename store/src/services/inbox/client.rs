@@ -15,7 +15,7 @@
 //! A connection tells the new leader which messages it has, and gets the rest. The leader knows from its records which
 //! sessions had owners, and waits [`REATTACH_WITHIN`](bifro_core::timing::REATTACH_WITHIN) for them. It does the same
 //! when it loses a link from a live node. A connection is closed if the leader refuses it, or if there is no leader
-//! for [`INBOX_ORPHANED_MAX`]. From then on, new connections are refused too.
+//! for [`INBOX_ORPHANED_MAX`], or a longer grace. From then on, new connections are refused too.
 
 use super::request::RequestKey;
 use super::{Caller, InboxAnswer, InboxRequest, LeaderRequest};
@@ -100,7 +100,11 @@ impl InboxClient {
     pub(super) fn ask(&mut self, cx: &mut Context, now: Instant, range: RangeIdx, request: InboxRequest) {
         let leader = self.leader(range);
         if leader.is_none() {
-            let has_given_up = self.leaderless.entry(range).or_insert(Some(now + INBOX_ORPHANED_MAX)).is_none();
+            let has_given_up = self
+                .leaderless
+                .entry(range)
+                .or_insert(Some(now + cx.links.nodes().grace.max(INBOX_ORPHANED_MAX)))
+                .is_none();
             if has_given_up && let Some(req) = request.connect_req() {
                 return refuse_connect(cx, req);
             }
@@ -184,7 +188,7 @@ impl InboxClient {
             }
         }
         let Some(leader) = leader else {
-            self.leaderless.insert(range, Some(now + INBOX_ORPHANED_MAX));
+            self.leaderless.insert(range, Some(now + cx.links.nodes().grace.max(INBOX_ORPHANED_MAX)));
             return;
         };
         self.leaderless.remove(&range);

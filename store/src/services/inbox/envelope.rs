@@ -2,15 +2,13 @@
 //! which operations exist.
 
 use super::{InboxAnswer, InboxRequest, Insertion};
+use crate::services::blobs;
 use crate::services::context::Context;
-use crate::services::links::Peer;
 use crate::services::wire::{Received, Remote, RemoteInbox};
 use bifro_core::ids::{ConnRef, NodeIdx, RangeIdx, ReqId, ShardId, TenantIdx};
 use bifro_core::ports::{PortError, Via};
 use bifro_core::time::Instant;
-use bifro_core::version::LinkVersion;
 use bifro_range::ReplyTo;
-use std::collections::BTreeMap;
 
 /// A message between the inbox services of two shards.
 #[derive(Debug)]
@@ -70,48 +68,22 @@ pub struct LeaderRequest {
 }
 
 impl LeaderRequest {
-    pub(super) fn send(mut self, cx: &mut Context, now: Instant, node: NodeIdx) {
+    pub(super) fn send(self, cx: &mut Context, now: Instant, node: NodeIdx) {
         if node == NodeIdx::HERE {
             cx.out.send_to_range(self.range, Envelope::ToLeader(Box::new(self)));
         } else {
-            let is_older = || cx.links.version(node) < LinkVersion::RELAYS;
-            match &mut self.request {
-                InboxRequest::Subscribe { wants_retained, .. } if is_older() => *wants_retained = false,
-                InboxRequest::CommitRetained { .. } if is_older() => return,
-                _ => {}
-            }
-            cx.out.send_remote(Via::To(node), self.request.tenant(), &Remote::Inbox(RemoteInbox::request(&self, now)));
+            cx.send_remote(Via::To(node), self.request.tenant(), &Remote::Inbox(RemoteInbox::request(&self, now)));
         }
-    }
-}
-
-/// For each remote caller, the shard here where the link of its latest requests arrives.
-///
-/// All pushes for one announcement must take that link. If some went to a link that has ended and later ones arrived,
-/// the connection would not notice the gap, and its next reattach would count the missing messages as delivered.
-#[derive(Debug, Default)]
-pub(super) struct ReturnPaths(BTreeMap<Peer, (u32, ShardId)>);
-
-impl ReturnPaths {
-    /// A caller drops its announcements when their link ends, so the highest number belongs to its newest link.
-    pub(super) fn note(&mut self, Caller { node, shard, announcement }: Caller, arrived_at: ShardId) {
-        let path = self.0.entry(Peer { node, shard }).or_insert((announcement, arrived_at));
-        *path = (announcement, arrived_at).max(*path);
-    }
-
-    pub(super) fn get(&self, peer: Peer) -> Option<ShardId> {
-        self.0.get(&peer).map(|&(_, arrived_at)| arrived_at)
-    }
-
-    pub(super) fn remove_node(&mut self, node: NodeIdx) {
-        self.0.retain(|peer, _| peer.node != node);
     }
 }
 
 /// Replies over the link that carried the request. If that link has closed, the caller notices and retries.
 pub(super) fn answer_remote(cx: &mut Context, now: Instant, caller: Caller, answer: InboxAnswer) {
-    let answer = answer.to_wire(caller, now);
-    cx.out.send_remote(Via::From(caller.node, caller.shard), None, &Remote::Inbox(answer));
+    let via = Via::From(caller.node, caller.shard);
+    cx.send_remote(via, None, &Remote::Inbox(answer.to_wire(caller, now)));
+    if let InboxAnswer::Push { messages, .. } = &answer {
+        messages.iter().for_each(|pushed| blobs::lend(cx, via, &pushed.message));
+    }
 }
 
 /// Passes a message from another node to the shard that it is for. Returns false if it is invalid.

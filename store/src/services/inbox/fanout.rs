@@ -4,7 +4,8 @@
 //! than [`WINDOW_SESSIONS`] sessions not yet durable. So a turn stays short, and the work goes at the pace of the disk
 //! and of a majority. The others wait here in order, and their publishers are told that the queue moves.
 //!
-//! A large message is a fan-out too, because each range of a broadcast stores its own copy. It counts as many sessions.
+//! A large message without a [blob](bifro_core::blob) is a fan-out too, because each range stores its own copy. It
+//! counts as many sessions.
 //!
 //! Any other insertion goes ahead, unless its publisher has one waiting for the same range.
 
@@ -165,7 +166,7 @@ impl Fanouts {
 /// What an insertion counts as in the window. With more than one session, it is a fan-out.
 #[inline]
 pub(super) fn sessions_of(insertion: &Insertion) -> usize {
-    let is_large = large_of(insertion).is_some() && insertion.worst.is_none();
+    let is_large = large_of(insertion).is_some() && insertion.worst.is_none() && insertion.message.blob().is_none();
     insertion.places.len() + if is_large { (queued_bytes(&insertion.message) / SESSION_BYTES) as usize } else { 0 }
 }
 
@@ -204,6 +205,7 @@ mod tests {
             topic: "t",
             properties: &[],
             payload,
+            blob: None,
             sender: &[],
             qos,
             retain: false,

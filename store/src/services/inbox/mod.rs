@@ -56,7 +56,6 @@ pub(crate) struct InboxService {
     stepped_from: Vec<Option<Calendar>>,
     /// None without replication.
     client: Option<Box<InboxClient>>,
-    return_paths: envelope::ReturnPaths,
     retained: Summaries,
     resumptions: Resumptions,
     fanouts: fanout::Fanouts,
@@ -84,7 +83,6 @@ impl InboxService {
             terms: layout.local_ranges().map(|_| None).collect(),
             stepped_from: layout.local_ranges().map(|_| None).collect(),
             client: None,
-            return_paths: envelope::ReturnPaths::default(),
             retained,
             resumptions: Resumptions::default(),
             fanouts: fanout::Fanouts::default(),
@@ -161,16 +159,6 @@ impl InboxService {
         }
     }
 
-    /// A node has died, and the ranges of this shard have given up its connections.
-    pub(crate) fn remove_node(&mut self, node: NodeIdx) {
-        self.return_paths.remove_node(node);
-    }
-
-    /// The shard where a peer's latest requests for the ranges here have arrived.
-    pub(crate) fn return_path(&self, peer: Peer) -> Option<ShardId> {
-        self.return_paths.get(peer)
-    }
-
     /// Whether this node serves a range of this shard.
     pub(crate) fn serves(&self, cx: &Context, range: RangeIdx) -> bool {
         self.client.is_none() || self.terms[cx.layout.local(range)].is_some()
@@ -195,9 +183,6 @@ impl InboxService {
             Envelope::Answer(answer) => self.deliver(cx, answer),
             Envelope::ToLeader(request) => {
                 let LeaderRequest { caller, range, term, request } = *request;
-                if caller.node != NodeIdx::HERE {
-                    self.return_paths.note(caller, from);
-                }
                 // A caller with another term learns of the new leader and retries.
                 if self.terms[cx.layout.local(range)] == Some(term) {
                     self.execute(cx, now, dist, caller, range, request);
@@ -255,7 +240,7 @@ impl InboxService {
         let peer = Peer { node, shard };
         let to = match node {
             NodeIdx::HERE => shard,
-            _ => self.return_paths.get(peer).unwrap_or_else(|| cx.links.arrives_at(peer)),
+            _ => cx.links.arrives_at(peer),
         };
         cx.out.send(to, Envelope::FromLeader { caller, answer: Box::new(answer) });
     }

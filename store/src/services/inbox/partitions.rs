@@ -6,18 +6,19 @@
 use super::{Caller, InboxAnswer, InboxService};
 use crate::host::Read;
 use crate::kv::Pair;
+use crate::services::blobs::{self, Need, Waiter};
 use crate::services::context::Context;
 use crate::services::dist::DistService;
 use crate::services::ranges::inbox_id;
 use bifro_core::admin::{Reply, ServedPartitions};
+use bifro_core::blob::{Blob, BlobBytes};
 use bifro_core::ids::{NodeIdx, RangeIdx, ReqId};
 use bifro_core::queue::{PartitionId, PartitionOp, PartitionOutcome, QueueSelector};
 use bifro_core::tenant::TenantCtx;
 use bifro_core::time::Instant;
 use bifro_range::ReplyTo;
-use bifro_range::inbox::{Mutation, Pending};
+use bifro_range::inbox::{BlobChunk, Mutation, Pending, within_batch};
 use bifro_range::limits::{BATCH_BYTES_MAX, BATCH_CHUNKS_MAX};
-use bifro_range::record::RecordError;
 use bifro_range::span::Span;
 use std::collections::BTreeMap;
 
@@ -28,6 +29,8 @@ pub(super) const PARTITION: u32 = u32::MAX - 1;
 #[derive(Debug, Default)]
 pub(super) struct Operations {
     open: BTreeMap<u32, (RangeIdx, Pending, Reply<PartitionOutcome>)>,
+    /// The chunks of reads that wait for blobs, and the number of these blobs.
+    loading: BTreeMap<u32, (Vec<Pair>, usize)>,
     last: u32,
 }
 
@@ -101,12 +104,56 @@ impl InboxService {
         self.call(cx, dist, range, |_, _, gated| gated.append(&mut effects));
     }
 
-    /// Answers an operation with the chunks that were read for it.
-    pub(super) fn chunks_read(&mut self, cx: &Context, id: u32, pairs: Vec<Pair>) -> Result<(), RecordError> {
-        if let Some((range, Pending::Chunks(reading), reply)) = self.operations.open.remove(&id) {
-            let records = pairs.into_iter().map(|(key, value)| (key, value.into_vec()));
-            reply.send(self.ranges[cx.layout.local(range)].machine.chunks_read(reading, records)?);
+    /// Takes the chunks that were read for an operation, and loads their blobs.
+    pub(super) fn chunks_read(&mut self, cx: &mut Context, now: Instant, operation: u32, chunks: Vec<Pair>) {
+        let (chunks, mut loading) = (Vec::from_iter(within_batch(chunks.into_iter())), 0);
+        for (at, (_, chunk)) in chunks.iter().enumerate() {
+            if let Some(BlobChunk { blob, .. }) = BlobChunk::read(chunk) {
+                blobs::want(cx, Blob::pending(blob), Need::Memory, None, Waiter::Chunk { operation, at });
+                loading += 1;
+            }
         }
-        Ok(())
+        if loading == 0 {
+            self.answer_read(cx, now, operation, chunks);
+        } else {
+            self.operations.loading.insert(operation, (chunks, loading));
+        }
+    }
+
+    /// Makes a chunk whole. `None` if its blob is lost.
+    pub(crate) fn chunk_loaded(
+        &mut self,
+        cx: &Context,
+        now: Instant,
+        operation: u32,
+        at: usize,
+        blob: Option<BlobBytes>,
+    ) {
+        let Some((chunks, loading)) = self.operations.loading.get_mut(&operation) else { return };
+        if let Some((chunk, blob)) = BlobChunk::read(&chunks[at].1).zip(blob) {
+            chunks[at].1 = chunk.whole(&blob).into();
+        }
+        *loading -= 1;
+        if *loading == 0
+            && let Some((chunks, _)) = self.operations.loading.remove(&operation)
+        {
+            self.answer_read(cx, now, operation, chunks);
+        }
+    }
+
+    fn answer_read(&mut self, cx: &Context, now: Instant, operation: u32, chunks: Vec<Pair>) {
+        let Some((range, Pending::Chunks(reading), reply)) = self.operations.open.remove(&operation) else { return };
+        let (table, is_whole) = (self.table_mut(cx, range), |(_, chunk): &Pair| BlobChunk::read(chunk).is_none());
+        let outcome = match chunks.first() {
+            Some(first) if !is_whole(first) => table.chunk_lost(now, reading, first),
+            _ => table.chunks_read(
+                reading,
+                chunks.into_iter().take_while(is_whole).map(|(key, chunk)| (key, chunk.into_vec())),
+            ),
+        };
+        match outcome {
+            Ok(outcome) => reply.send(outcome),
+            Err(error) => cx.host.iter().for_each(|host| host.fail(inbox_id(range), &error)),
+        }
     }
 }

@@ -229,7 +229,7 @@ impl InboxService {
             if !answers_at_once {
                 range.gate(host, &mut self.effects);
             }
-            range.record_if_large(host);
+            range.record_if_large(host, &cx.metrics);
         }
         self.carry_out(cx, dist, idx);
     }
@@ -246,9 +246,14 @@ impl InboxService {
         self.answer(cx, to, InboxAnswer::Subscribed { req: to.req, result });
     }
 
+    /// Makes all postponed changes due.
+    pub(crate) fn hasten(&mut self) {
+        self.ranges.hasten();
+    }
+
     /// Hands the turn's changes to the host.
-    pub(crate) fn record(&mut self, host: &mut Host) {
-        self.ranges.record(host);
+    pub(crate) fn record(&mut self, host: &mut Host, metrics: &ShardMetrics) {
+        self.ranges.record(host, metrics);
     }
 
     /// Carries out the effects whose changes are durable now.
@@ -272,7 +277,7 @@ impl InboxService {
         let mut result = Ok(());
         match (token >> 32) as u32 {
             PEEK => result = self.peeked(cx, token as u32, fetched),
-            PARTITION => result = self.chunks_read(cx, token as u32, page.pairs),
+            PARTITION => self.chunks_read(cx, now, token as u32, page.pairs),
             _ => self.call(cx, dist, range, |table, _, out| result = table.fetched(now, token, fetched, out)),
         }
         if let (Err(error), Some(host)) = (result, &cx.host) {

@@ -149,7 +149,13 @@ impl InboxRequest {
             Self::Reattach { conn, owner, in_hand } => {
                 table.reattach(now, (conn, caller.announcement), owner, &in_hand, effects);
             }
-            Self::Detach { req, owner, client, state } => table.detach(now, to(req), owner, &client, *state, effects),
+            Self::Detach { req, owner, client, state } if cx.is_stopping => {
+                table.detach(now, to(req), owner, &client, *state, effects);
+            }
+            Self::Detach { req, owner, client, state } => {
+                let will_qos_max = may_go_ahead(cx, now, table.range()).then(|| cx.repeatable_will_qos());
+                table.detach_lazily(now, to(req), owner, &client, *state, will_qos_max, effects);
+            }
             Self::Subscribe { req, .. } if cx.is_short_of_space() => {
                 effects.push(InboxEffect::Subscribed { to: to(req), result: Err(PortError::QuotaExceeded) });
             }
@@ -239,22 +245,78 @@ impl InboxRequest {
 /// The wire form of an [`InboxRequest`]. The variant order is part of the format: add new variants at the end.
 ///
 /// The box of `DetachLooking` keeps the size of the others.
-/// The variants after it need [`LinkVersion::RELAYS`](bifro_core::version::LinkVersion::RELAYS).
-#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize, serde::Serialize, serde::Deserialize)]
 pub(crate) enum WireRequest {
-    Attach { req: u64, conn: Conn, client: Vec<u8>, terms: Terms },
-    Discard { req: u64, client: Vec<u8> },
-    Reattach { conn: Conn, owner: Owner, seqs: Vec<u64>, next: u64 },
-    Detach { req: u64, owner: Owner, client: Vec<u8>, state: State },
-    Subscribe { req: u64, owner: Owner, filter: String, options: Options },
-    Unsubscribe { req: u64, owner: Owner, filter: String },
-    Step { req: u64, step: Exchange },
-    ForgetOrigins { token: u32, origins: Vec<Source> },
-    Commit { owner: Owner, done: Vec<u64> },
-    DetachLooking { req: u64, owner: Owner, client: Vec<u8>, state: Box<State>, lookups: Vec<Lookup> },
-    HandBack { req: u64, owner: Owner, seqs: Vec<u64> },
-    SubscribeRetained { req: u64, owner: Owner, filter: String, options: Options },
-    CommitRetained { owner: Owner },
+    Attach {
+        req: u64,
+        conn: Conn,
+        #[serde(with = "serde_bytes")]
+        client: Vec<u8>,
+        terms: Terms,
+    },
+    Discard {
+        req: u64,
+        #[serde(with = "serde_bytes")]
+        client: Vec<u8>,
+    },
+    Reattach {
+        conn: Conn,
+        owner: Owner,
+        seqs: Vec<u64>,
+        next: u64,
+    },
+    Detach {
+        req: u64,
+        owner: Owner,
+        #[serde(with = "serde_bytes")]
+        client: Vec<u8>,
+        state: State,
+    },
+    Subscribe {
+        req: u64,
+        owner: Owner,
+        filter: String,
+        options: Options,
+    },
+    Unsubscribe {
+        req: u64,
+        owner: Owner,
+        filter: String,
+    },
+    Step {
+        req: u64,
+        step: Exchange,
+    },
+    ForgetOrigins {
+        token: u32,
+        origins: Vec<Source>,
+    },
+    Commit {
+        owner: Owner,
+        done: Vec<u64>,
+    },
+    DetachLooking {
+        req: u64,
+        owner: Owner,
+        #[serde(with = "serde_bytes")]
+        client: Vec<u8>,
+        state: Box<State>,
+        lookups: Vec<Lookup>,
+    },
+    HandBack {
+        req: u64,
+        owner: Owner,
+        seqs: Vec<u64>,
+    },
+    SubscribeRetained {
+        req: u64,
+        owner: Owner,
+        filter: String,
+        options: Options,
+    },
+    CommitRetained {
+        owner: Owner,
+    },
 }
 
 impl WireRequest {

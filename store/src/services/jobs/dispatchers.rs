@@ -110,7 +110,11 @@ impl Running {
         if machine.handle_committed(now, had_room) > 0 && self.logs_letters_at <= now {
             self.logs_letters_at = now + LETTER_LOG_INTERVAL;
             let (tenant, queue) = (&*self.queue.0, &*self.queue.1);
-            tracing::warn!(tenant, queue, "a job is a dead letter: `bifroctl queue messages NAME --dead` says why");
+            tracing::warn!(
+                tenant,
+                queue,
+                "a job is a dead letter: `bifroctl queue messages NAME --tenant TENANT --dead` says why"
+            );
         }
         for (_, reply) in self.skips.extract_if(.., |(ordinal, _)| !had_room || !machine.is_dying(*ordinal)) {
             reply.send(if had_room { PartitionOutcome::Done(1) } else { PartitionOutcome::Full });
@@ -325,7 +329,7 @@ impl Dispatchers {
     /// Ends the dispatchers that have lost their range or their declaration, and starts the missing ones.
     fn review(&mut self, cx: &mut Context, inbox: &InboxService, which: &QueueSelector) {
         let catalog = self.catalog.clone();
-        let terms_of = |(tenant, name): &QueueName| catalog.terms(tenant, name).filter(|_| catalog.dispatches);
+        let terms_of = |(tenant, name): &QueueName| catalog.terms(tenant, name);
         let mut outdated = Vec::new();
         for running in self.running.values_mut().filter(|it| which.has(&it.queue.0, &it.queue.1)) {
             match terms_of(&running.queue).filter(|_| inbox.term(cx, running.range) == Some(running.me.term)) {

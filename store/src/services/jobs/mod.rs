@@ -47,14 +47,14 @@ impl JobService {
         for effect in self.crew.effects() {
             match effect {
                 CrewEffect::Announce(tenant, number, message) => {
-                    cx.out.send_to_nodes(&cx.links.up(), tenant, &to_wire(number, &message));
+                    cx.send_to_nodes(&cx.links.up(), tenant, &to_wire(number, &message));
                     pass_on(cx, Some(tenant), WorkerRef { site, number }, message);
                 }
                 CrewEffect::Tell(NodeIdx::HERE, number, message) => {
                     pass_on(cx, None, WorkerRef { site, number }, message)
                 }
                 CrewEffect::Tell(node, number, message) => {
-                    cx.out.send_remote(Via::To(node), None, &to_wire(number, &message));
+                    cx.send_remote(Via::To(node), None, &to_wire(number, &message));
                 }
                 CrewEffect::Send(handout) => {
                     cx.metrics.jobs_sent.add(handout.jobs.len() as u64);
@@ -66,6 +66,10 @@ impl JobService {
                 CrewEffect::Dismiss(slot) => cx.out.complete(Completion::WorkerHangs(slot)),
             }
         }
+    }
+
+    pub(crate) const fn is_held(&self) -> bool {
+        self.crew.is_held()
     }
 
     pub(crate) fn has_workers(&self) -> bool {
@@ -80,7 +84,7 @@ impl JobService {
             JobMessage::Order(site, order) => {
                 let peer = Peer { node: site.node, shard: site.shard };
                 if self.sites.get(&peer) == Some(&site) {
-                    cx.out.send_remote(peer.via(), None, &Remote::ToWorker { bytes: order.encode() });
+                    cx.send_remote(peer.via(), None, &Remote::ToWorker { bytes: order.encode() });
                 }
             }
             JobMessage::Worker(tenant, worker, message) => self.dispatchers.handle(cx, now, tenant, worker, message),
@@ -119,7 +123,7 @@ impl JobService {
         // The end of the previous link may not have been reported.
         self.link_down(cx, now, node);
         for (tenant, number, offer) in self.crew.offers() {
-            cx.out.send_remote(Via::To(node), Some(tenant), &to_wire(number, &FromWorker::Offers(offer.clone())));
+            cx.send_remote(Via::To(node), Some(tenant), &to_wire(number, &FromWorker::Offers(offer.clone())));
         }
     }
 

@@ -27,7 +27,7 @@ impl Announcer {
     pub(super) fn add_peer(&mut self, cx: &mut Context, peer: Peer, led: Vec<(u64, RangeIdx, u64)>) {
         let open = self.peers.entry(peer).or_default();
         for (version, range, term) in led {
-            cx.out.send_remote(peer.via(), None, &Remote::Leads { range: range.0, term });
+            cx.send_remote(peer.via(), None, &Remote::Leads { range: range.0, term });
             open.push_back(version);
         }
     }
@@ -38,7 +38,7 @@ impl Announcer {
 
     pub(super) fn announce(&mut self, cx: &mut Context, version: u64, range: RangeIdx, term: u64) {
         for (peer, open) in &mut self.peers {
-            cx.out.send_remote(peer.via(), None, &Remote::Leads { range: range.0, term });
+            cx.send_remote(peer.via(), None, &Remote::Leads { range: range.0, term });
             open.push_back(version);
         }
     }
@@ -48,7 +48,7 @@ impl Announcer {
     }
 
     pub(super) fn pass_on(&self, cx: &mut Context, message: &Remote) {
-        self.peers().for_each(|peer| cx.out.send_remote(peer.via(), None, message));
+        self.peers().for_each(|peer| cx.send_remote(peer.via(), None, message));
     }
 
     pub(super) fn handle_follows(&mut self, peer: Peer) {

@@ -5,9 +5,12 @@
 
 use super::LeadershipMessage;
 use super::allowance::Allowance;
-use super::placement::{LAG_MAX, Move, attainable, hosts, is_placed, next_step, preferred_leader, trusted_lag, wanted};
+use super::distances::{Distances, Proximity};
+use super::placement::{
+    LAG_MAX, Move, attainable, hosts, is_placed, leader_order, next_step, preferred_leader, trusted_lag, wanted,
+};
 use super::stop::Stop;
-use super::transfers::{Transfers, Urgency, can_all_hold};
+use super::transfers::{Transfers, Urgency};
 use super::warmth::{self, ColdNodes};
 use crate::host::Host;
 use crate::services::context::Context;
@@ -15,6 +18,7 @@ use crate::services::dist::DistService;
 use crate::services::inbox::InboxService;
 use crate::services::ranges::inbox_id;
 use crate::services::wire::Remote;
+use crate::wal::Space;
 use bifro_core::ids::{NodeId, RangeId, RangeIdx};
 use bifro_core::nodes::{Node, Nodes, State};
 use bifro_core::ports::Via;
@@ -39,6 +43,7 @@ pub(crate) struct Balancer {
     /// When the last report of broadcasts, from any shard of the cluster, lapses.
     fans_out_until: Instant,
     pub(super) cold: ColdNodes,
+    pub(crate) distances: Distances,
     pub(crate) transfers: Transfers,
     stop: Option<Stop>,
     /// Ranges that an operator wants this node to lead, until a node joins, leaves or changes.
@@ -90,7 +95,7 @@ impl Balancer {
         self.handle_fanout(now);
         cx.out.broadcast(LeadershipMessage::FansOut);
         for node in cx.links.up() {
-            cx.out.send_remote(Via::To(node), None, &Remote::FansOut);
+            cx.send_remote(Via::To(node), None, &Remote::FansOut);
         }
     }
 
@@ -118,15 +123,24 @@ impl Balancer {
         }
         self.run_at = now + PLACEMENT_INTERVAL;
         warmth::report(cx, dist, self.stop.is_some());
+        self.distances.handle_timeout(cx, now);
         // A range may have come to this node after its last wave.
         self.begin_wave(cx, now, inbox);
         if is_slow(cx) {
             // Clients already wait for these ranges, so all may move at once. A draining node would pass them on.
-            for (range, heir) in heirs(cx, now, &self.cold, |node| node.is_well && !node.duties.is_draining) {
+            for (range, heir) in
+                heirs(cx, now, &self.cold, &self.distances, |node| node.is_well && !node.duties.is_draining)
+            {
                 self.transfers.begin(now, range, heir, Urgency::Immediate);
             }
         }
-        let led: Vec<_> = led.map(|range| (range, inbox.table(cx, range).totals().inboxes)).collect();
+        let led = led.map(|range| (range, inbox.table(cx, range).totals().inboxes)).collect();
+        self.place(cx, now, unled, led);
+        self.count_replicas(cx);
+    }
+
+    /// `led` has each range with the number of its sessions.
+    fn place(&mut self, cx: &mut Context, now: Instant, unled: usize, led: Vec<(RangeIdx, u64)>) {
         let Some(host) = &mut cx.host else { return };
         let nodes = cx.links.nodes();
         let lives = |node: NodeId| node == nodes.me || nodes.lives(node);
@@ -154,12 +168,16 @@ impl Balancer {
             }
             let lag = |node: NodeId| trusted_lag(nodes, node, host.lag(id, node));
             let target = attainable(members, &wanted, &hosts, &nodes.spread, lives);
-            let mut step = next_step(nodes.me, members, &target, &nodes.spread, lag, is_well);
+            let proximity = |node| self.distances.proximity(node, &members.voters);
+            let suits = |node| is_well(node) && proximity(node) != Proximity::Far;
+            let mut step = next_step(nodes.me, members, &target, &nodes.spread, lag, suits);
             if step.is_none() && is_stable && !self.pinned.contains(&range) {
-                step = preferred_leader(nodes.me, members, &wanted, lag, is_well).map(Move::Transfer);
+                let order = leader_order(id, wanted, nodes.levels.lowest());
+                step = preferred_leader(nodes.me, members, &order, lag, is_well, proximity).map(Move::Transfer);
             }
-            let is_cold = |step: &Move| matches!(step, Move::Transfer(to) if self.cold.contains(now, *to));
-            if let Some(step) = step.filter(|step| !is_cold(step) && allowance.take(step, members, sessions)) {
+            let stays = self.transfers.has_declined(now, range) && !nodes.my_duties().is_draining;
+            let waits = |step: &Move| matches!(step, Move::Transfer(to) if stays || self.cold.contains(now, *to));
+            if let Some(step) = step.filter(|step| !waits(step) && allowance.take(step, members, sessions)) {
                 execute(host, &mut self.transfers, now, nodes, range, &step);
             }
         }
@@ -167,8 +185,23 @@ impl Balancer {
         cx.metrics.ranges_degraded.set(degraded);
         cx.metrics.ranges_fragile.set(fragile);
         cx.metrics.ranges_critical.set(critical);
-        let held = cx.layout.local_ranges().filter(|&range| host.has_replica(inbox_id(range)));
-        cx.metrics.ranges_held.set(held.count() as u64);
+    }
+
+    fn count_replicas(&self, cx: &Context) {
+        let Some(host) = &cx.host else { return };
+        let held = || cx.layout.local_ranges().map(inbox_id).filter(|&id| host.has_replica(id));
+        cx.metrics.ranges_held.set(held().count() as u64);
+        let (me, memberships) = (cx.links.nodes().me, held().filter_map(|id| host.membership(id)));
+        let far = memberships
+            .filter(|it| it.is_voter(me) && self.distances.proximity(me, &it.voters) != Proximity::Near)
+            .count();
+        if far > 0 && cx.metrics.ranges_distant.read() == 0 {
+            tracing::info!(
+                ranges = far,
+                "this node is far from the other replicas, so nearer nodes are preferred as leaders"
+            );
+        }
+        cx.metrics.ranges_distant.set(far as u64);
     }
 
     fn allowance(&self, now: Instant, nodes: &Nodes, led: usize, filling: usize) -> Allowance {
@@ -207,21 +240,22 @@ impl Balancer {
         if self.stop.is_none() {
             self.transfers.cancel_to_leaving(cx, inbox);
         }
-        let may_begin = is_calm || self.is_hurried(cx, now);
+        let may_begin = is_calm || self.is_hurried(now);
         self.transfers.advance(cx, now, inbox, may_begin);
     }
 
     /// Whether a stop moves all remaining ranges at once: time is short, or each wave would be a failure of its own.
-    fn is_hurried(&self, cx: &Context, now: Instant) -> bool {
-        self.stop.as_ref().is_some_and(|stop| stop.is_late(now) || self.transfers.is_resting(now) || !can_all_hold(cx))
+    fn is_hurried(&self, now: Instant) -> bool {
+        self.stop.as_ref().is_some_and(|stop| stop.is_late(now) || self.transfers.is_resting(now))
     }
 
     /// Queues the next transfers of a node that stops, if the last ones are over.
     fn begin_wave(&mut self, cx: &Context, now: Instant, inbox: &InboxService) {
-        let is_hurried = self.is_hurried(cx, now);
+        let is_hurried = self.is_hurried(now);
         let Some(stop) = self.stop.as_mut().filter(|_| is_hurried || self.transfers.is_empty()) else { return };
         let sessions = |range| if inbox.serves(cx, range) { inbox.table(cx, range).totals().inboxes } else { 0 };
-        let led = heirs(cx, now, &self.cold, |_| true).map(|(range, heir)| (range, heir, sessions(range)));
+        let led =
+            heirs(cx, now, &self.cold, &self.distances, |_| true).map(|(range, heir)| (range, heir, sessions(range)));
         for (range, heir) in stop.next_wave(led, cx.layout.shards, is_hurried) {
             self.transfers.begin(now, range, heir, Urgency::Required);
         }
@@ -229,11 +263,12 @@ impl Balancer {
 }
 
 /// Each range that this shard leads, with a voter that `may_lead`. It prefers healthy nodes, then those that are nearly
-/// up to date, then warm ones.
+/// up to date, then near ones, then warm ones.
 fn heirs(
     cx: &Context,
     now: Instant,
     cold: &ColdNodes,
+    distances: &Distances,
     may_lead: fn(&Node) -> bool,
 ) -> impl Iterator<Item = (RangeIdx, NodeId)> {
     cx.layout.local_ranges().filter_map(move |range| {
@@ -243,16 +278,24 @@ fn heirs(
         // Only a leader knows lags, so a range that is led elsewhere has no candidates.
         let candidates = voters.filter_map(|node| {
             let lag = host.lag(id, node.id)?;
-            Some((!node.is_well, lag > LAG_MAX, cold.contains(now, node.id), lag, node.id))
+            Some((
+                !node.is_well,
+                lag > LAG_MAX,
+                distances.proximity(node.id, &members.voters),
+                cold.contains(now, node.id),
+                lag,
+                node.id,
+            ))
         });
         // Without a candidate, the other voters hold an election once this node stops responding.
         candidates.min().map(|(.., heir)| (range, heir))
     })
 }
 
-/// Whether this node should lead nothing. The shard knows of a full or stalled disk before the verdict arrives.
+/// Whether this node should lead nothing. The shard knows of a full disk before the verdict arrives. For a stalled
+/// disk it needs the verdict, because the disks of the other nodes may be stalled too.
 pub(crate) fn is_slow(cx: &Context) -> bool {
-    cx.links.nodes().state == State::Slow || cx.host.as_ref().is_some_and(Host::is_impaired)
+    cx.links.nodes().state == State::Slow || cx.host.as_ref().is_some_and(|host| host.space() == Space::Short)
 }
 
 /// Whether a range has a healthy learner that is still far behind.

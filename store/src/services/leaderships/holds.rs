@@ -126,7 +126,7 @@ impl Holds {
                     hold.awaited = Awaited::Nothing;
                     match leader {
                         NodeIdx::HERE => cx.out.send_to_range(range, LeadershipMessage::Settled { range, round }),
-                        _ => cx.out.send_remote(Via::To(leader), None, &Remote::Settled { range: range.0, round }),
+                        _ => cx.send_remote(Via::To(leader), None, &Remote::Settled { range: range.0, round }),
                     }
                 }
                 _ => {}

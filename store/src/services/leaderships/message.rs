@@ -1,7 +1,8 @@
 //! Messages about leaderships between the shards of a node.
 
+use crate::host::Frame;
 use crate::services::links::Peer;
-use bifro_core::ids::{NodeId, NodeIdx, RangeIdx, ShardId};
+use bifro_core::ids::{NodeId, NodeIdx, RangeIdx};
 
 /// A message about leaderships between two shards of a node.
 #[derive(Clone, Debug)]
@@ -18,21 +19,18 @@ pub enum LeadershipMessage {
     Settled { range: RangeIdx, round: u64 },
     /// To all shards: this node keeps the range after all.
     Release { range: RangeIdx },
-    /// To all shards: drop the announcements of a dead node. Answered by `Forgotten`.
+    /// To all shards: drop the announcements of a dead node.
     Forget { node: NodeIdx },
-    /// The sender has dropped them.
-    Forgotten { node: NodeIdx },
-    /// The link from one shard of a node has ended. Without `shard`, the node has died.
-    OwnersLost { node: NodeIdx, shard: Option<ShardId> },
-    /// The sender's ranges wait for the connections of a peer, because its earlier link has ended. The receiver has its
-    /// new link, and announces these ranges again, so that the connections reattach.
-    OwnersExpected { peer: Peer },
+    /// To all shards: the link from a peer has ended.
+    OwnersLost { peer: Peer },
     /// To all shards: broadcasts wait to be stored on some shard of the cluster.
     FansOut,
     /// To all shards: another node is reading standbys or fetching routes.
     Cold { node: NodeId },
     /// To all shards: this process of another node is about to end.
     Stops { node: NodeId, nonce: u64 },
+    /// To all shards: the round trips from a node to others, by their ids.
+    Distances { node: NodeId, round_trips_ms: Vec<(u64, u16)> },
     /// Raft messages from another node, for the receiver's host.
-    Frame { from: NodeId, bytes: Vec<u8> },
+    Frame { from: NodeId, frame: Frame },
 }

@@ -32,7 +32,9 @@ mod announcer;
 mod balancer;
 mod cleanup;
 mod coverage;
+mod distances;
 mod frames;
+mod graces;
 mod holds;
 mod lifecycle;
 mod message;
@@ -46,7 +48,7 @@ pub(crate) use balancer::is_slow;
 pub(crate) use frames::route_frame;
 pub use lifecycle::FindTenant;
 pub(crate) use message::LeadershipMessage;
-pub(crate) use placement::{first_leader, founding};
+pub(crate) use placement::{first_leader, founding, likely_replicas};
 pub(crate) use transfers::Urgency;
 
 use super::context::{Context, Layout};
@@ -64,12 +66,13 @@ use bifro_core::ids::{ConnRef, NodeIdx, RangeIdx, ShardId};
 use bifro_core::nodes::Nodes;
 use bifro_core::ports::Via;
 use bifro_core::time::{Instant, earlier};
+use bifro_core::timing::ROUTE_LEASE;
 use bifro_core::timing::TRANSFER_CHECK_INTERVAL;
 use cleanup::Cleanup;
 use coverage::Coverage;
+use graces::Graces;
 use holds::Holds;
 use lifecycle::Lifecycle;
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use table::LeaderTable;
 
@@ -86,8 +89,7 @@ pub(crate) struct Leaderships {
     pub(crate) holds: Holds,
     /// When transfers and holds are next checked, if there are any.
     check_at: Instant,
-    /// The nonces of the processes that this shard has seen die. No range waits for their connections.
-    dead: BTreeSet<u64>,
+    graces: Graces,
 }
 
 impl Leaderships {
@@ -109,7 +111,7 @@ impl Leaderships {
             balancer: Balancer::default(),
             holds: Holds::default(),
             check_at: Instant::default(),
-            dead: BTreeSet::new(),
+            graces: Graces::default(),
         }
     }
 
@@ -133,6 +135,7 @@ impl Leaderships {
         if has_changed && let Some(mut ranges) = dist.ranges(cx) {
             local.for_each(|range| ranges.set_leader(range, self.table.leader(range)));
         }
+        let now = cx.lease_clock.read(now, ROUTE_LEASE);
         if has_changed || self.coverage.is_stale(now) {
             self.coverage.read(now);
         }
@@ -277,7 +280,7 @@ impl Leaderships {
             LeadershipMessage::Leads { range, term } => {
                 if from == cx.layout.shard {
                     inbox.table_mut(cx, range).expect_owners(now);
-                    inbox.table_mut(cx, range).stop_expecting(now, |nonce| self.dead.contains(&nonce));
+                    inbox.table_mut(cx, range).review_owners(now, self.graces.at(cx, now, range));
                 }
                 self.table.add(cx, now, inbox, range, NodeIdx::HERE, term);
                 self.announcer.announce(cx, self.table.changes(), range, term);
@@ -308,47 +311,39 @@ impl Leaderships {
                 if from == cx.layout.shard || !cx.links.is_up(node) {
                     self.table.remove_node(cx, now, inbox, node);
                 }
-                cx.out.send(from, LeadershipMessage::Forgotten { node });
             }
-            LeadershipMessage::Forgotten { node } => self.cleanup.handle_forgotten(cx, dist, node),
-            LeadershipMessage::OwnersLost { node, shard } => {
-                self.lose_owners(cx, now, inbox, dist, (node, shard));
-                let Some(peer) = shard.map(|shard| Peer { node, shard }) else { return inbox.remove_node(node) };
-                // A link that has replaced this one at another shard may have reattached those owners already.
-                if let Some(at) = inbox.return_path(peer).filter(|&at| at != from) {
-                    cx.out.send(at, LeadershipMessage::OwnersExpected { peer });
-                }
-            }
-            LeadershipMessage::OwnersExpected { peer } => {
-                if self.announcer.has_peer(peer) {
-                    let mut led = self.table.led_here();
-                    led.retain(|&(_, range, _)| cx.layout.home(range) == from);
-                    self.announcer.add_peer(cx, peer, led);
-                }
-            }
+            LeadershipMessage::OwnersLost { peer } => self.lose_owners(cx, now, inbox, dist, peer),
             LeadershipMessage::FansOut => self.balancer.handle_fanout(now),
+            LeadershipMessage::Distances { node, round_trips_ms } => {
+                self.balancer.distances.handle_report(now, node, round_trips_ms)
+            }
             LeadershipMessage::Cold { node } => self.balancer.cold.handle_report(now, node),
             LeadershipMessage::Stops { node, nonce } => self.balancer.transfers.handle_stop(node, nonce),
-            LeadershipMessage::Frame { from, bytes } => frames::receive_frame(cx, now, from, &bytes),
+            LeadershipMessage::Frame { from, frame } => {
+                if let Some(host) = &mut cx.host {
+                    host.receive(now, from, frame);
+                }
+            }
         }
     }
 
-    /// The connections of one shard of a node may reattach. Those of a whole node have died with it.
+    /// Waits for the connections of a peer to reattach.
     fn lose_owners(
         &self,
         cx: &mut Context,
         now: Instant,
         inbox: &mut InboxService,
         dist: &mut DistService,
-        (node, shard): (NodeIdx, Option<ShardId>),
+        peer: Peer,
     ) {
-        let is_lost = |conn: ConnRef| conn.node == node && shard.is_none_or(|shard| conn.shard == shard);
-        let may_reattach = shard.is_some();
+        let is_lost = |conn: ConnRef| (conn.node, conn.shard) == (peer.node, peer.shard);
+        let is_dead = cx.links.nodes().get(peer.node).is_none();
         for range in self.lifecycle.ranges_with_table(cx.layout) {
+            let graces = self.graces.at(cx, now, range);
             inbox.call(cx, dist, range, |table, _, effects| {
-                table.lose_owners(now, is_lost, may_reattach, effects);
-                if !may_reattach {
-                    table.stop_expecting(now, |nonce| self.dead.contains(&nonce));
+                table.lose_owners(now, is_lost, effects);
+                if is_dead {
+                    table.review_owners(now, graces);
                 }
             });
         }
@@ -382,6 +377,11 @@ impl Leaderships {
                     cx.out.broadcast(LeadershipMessage::Cold { node });
                 }
             }
+            (Via::From(node, _), Remote::Distances { round_trips_ms }) => {
+                if let Some(node) = cx.links.nodes().get(node).map(|node| node.id) {
+                    cx.out.broadcast(LeadershipMessage::Distances { node, round_trips_ms: round_trips_ms.clone() });
+                }
+            }
             (Via::From(node, _), Remote::Stops) => {
                 if let Some(node) = cx.links.nodes().get(node) {
                     cx.out.broadcast(LeadershipMessage::Stops { node: node.id, nonce: node.nonce });
@@ -391,23 +391,21 @@ impl Leaderships {
         }
     }
 
-    pub(crate) fn set_nodes(&mut self, now: Instant, before: &Nodes, nodes: &Nodes) {
+    pub(crate) fn set_nodes(&mut self, cx: &Context, now: Instant, inbox: &mut InboxService, before: &Nodes) {
+        let nodes = cx.links.nodes();
         self.balancer.set_nodes(now, before, nodes);
         self.table.set_nodes(nodes);
-        self.dead.extend(before.others.iter().map(|node| node.nonce));
-        nodes.others.iter().for_each(|node| _ = self.dead.remove(&node.nonce));
-        // Without a majority, this node may be the one that is cut off.
-        if 2 * (nodes.others.len() + 1) <= nodes.members.len() {
-            self.dead.clear();
+        if self.graces.set_nodes(now, before, nodes) {
+            for range in self.lifecycle.ranges_with_table(cx.layout) {
+                inbox.table_mut(cx, range).review_owners(now, self.graces.at(cx, now, range));
+            }
         }
     }
 
-    /// A node has died. Its routes are removed once no shard here uses its announcements.
+    /// A node is declared dead. Its owners are lost only with its links: if this shard is late, they may be back.
     pub(crate) fn remove_node(&mut self, cx: &mut Context, node: NodeIdx) {
         self.announcer.remove_peers(|peer| peer.node == node);
-        // Every shard learns of the death by itself, so each one notifies only its own ranges.
-        cx.out.send(cx.layout.shard, LeadershipMessage::OwnersLost { node, shard: None });
-        self.cleanup.remove_node(cx, node);
+        cx.out.broadcast(LeadershipMessage::Forget { node });
     }
 
     /// Drops a node's announcements because the link to it has closed.
@@ -426,7 +424,7 @@ impl Leaderships {
     /// A peer's link has ended. The peer notices that by itself, and drops this node's announcements.
     pub(crate) fn peer_down(&mut self, cx: &mut Context, peer: Peer) {
         self.announcer.remove_peers(|other| other == peer);
-        cx.out.broadcast(LeadershipMessage::OwnersLost { node: peer.node, shard: Some(peer.shard) });
+        cx.out.broadcast(LeadershipMessage::OwnersLost { peer });
     }
 
     pub(crate) fn next_timeout(&self) -> Option<Instant> {
@@ -460,22 +458,22 @@ impl Leaderships {
     }
 }
 
-/// Acknowledges an announcement or its end, also on a node without [`Leaderships`]. Returns false if the message
+/// Acknowledges an announcement, also on a node without [`Leaderships`]. Returns false if the message
 /// came over the wrong link.
 pub(crate) fn acknowledge(cx: &mut Context, via: Via, message: &Remote) -> bool {
     match (via, message) {
-        (Via::To(_), Remote::Leads { .. }) => cx.out.send_remote(via, None, &Remote::Follows),
-        (Via::To(_), &Remote::Ends { range, term }) => cx.out.send_remote(via, None, &Remote::Ended { range, term }),
+        (Via::To(_), Remote::Leads { .. }) => cx.send_remote(via, None, &Remote::Follows),
         (
             Via::From(..),
             Remote::Follows
             | Remote::Ended { .. }
             | Remote::FansOut
             | Remote::Cold
+            | Remote::Distances { .. }
             | Remote::Stops
             | Remote::Settled { .. },
         )
-        | (Via::To(_), Remote::Hold { .. } | Remote::Release { .. }) => {}
+        | (Via::To(_), Remote::Ends { .. } | Remote::Hold { .. } | Remote::Release { .. }) => {}
         _ => return false,
     }
     true

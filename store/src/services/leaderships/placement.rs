@@ -1,9 +1,13 @@
 //! Plans which nodes have the replicas of a range, and the leader's next step towards that. All functions are pure.
 
-use bifro_core::ids::{NodeId, RangeId, keyed_hash};
+use super::distances::Proximity;
+use crate::services::ranges::inbox_id;
+use bifro_core::ids::{NodeId, RangeId, RangeIdx, keyed_hash};
 use bifro_core::nodes::Nodes;
 use bifro_core::spread::Spread;
+use bifro_core::version::FeatureLevel;
 use bifro_raft::Membership;
+use std::collections::BTreeSet;
 
 /// The largest lag, in entries, at which a learner becomes a voter.
 pub(super) const LAG_MAX: u64 = 256;
@@ -41,6 +45,17 @@ pub(super) fn wanted(range: RangeId, hosts: &[NodeId], spread: &Spread) -> Vec<N
     wanted
 }
 
+/// The nodes that have the replicas of these ranges, unless replicas are moving.
+pub(crate) fn likely_replicas(nodes: &Nodes, mut ranges: impl Iterator<Item = RangeIdx>) -> BTreeSet<NodeId> {
+    let (hosts, mut all) = (nodes.hosts(), BTreeSet::new());
+    while all.len() < hosts.len()
+        && let Some(range) = ranges.next()
+    {
+        all.extend(wanted(inbox_id(range), &hosts, &nodes.spread));
+    }
+    all
+}
+
 /// The nodes that should have replicas for now. They differ from [`wanted`] in three cases: a new node replaces a
 /// dead voter before a live one if their zones allow it, no live replica is given up for a node that is away, and with
 /// zones one voter is replaced at a time.
@@ -66,18 +81,36 @@ pub(super) fn attainable(
     if drops_copies { voters } else { chosen }
 }
 
-/// The node that should lead instead of `me`, so that leaders are spread evenly. None unless all replicas are in place
-/// and that node is healthy and nearly up to date.
+/// The nodes of a range's replicas, the preferred leader first.
+///
+/// The nodes take turns from range to range. A shard has every nth range, so the turns slip by one after 48 ranges.
+/// Then the usual numbers of shards all get an even share. Release 0.4 keeps the order of [`wanted`].
+pub(super) fn leader_order(range: RangeId, mut wanted: Vec<NodeId>, level: FeatureLevel) -> Vec<NodeId> {
+    if let Some((_, RangeIdx(nth))) = range.parts().filter(|_| level >= FeatureLevel::V0_5 && !wanted.is_empty()) {
+        wanted.sort_unstable();
+        let turn = usize::from(nth + nth / 48) % wanted.len();
+        wanted.rotate_left(turn);
+    }
+    wanted
+}
+
+/// The node that should lead instead of `me`, so that leaders are spread evenly over the near nodes. None unless all
+/// replicas are in place and that node is healthy and nearly up to date.
 pub(super) fn preferred_leader(
     me: NodeId,
     current: &Membership,
     wanted: &[NodeId],
     lag: impl Fn(NodeId) -> Option<u64>,
     is_well: impl Fn(NodeId) -> bool,
+    proximity: impl Fn(NodeId) -> Proximity,
 ) -> Option<NodeId> {
-    let preferred = *wanted.first()?;
-    let is_ready = is_placed(current, wanted) && lag(preferred).is_some_and(|lag| lag <= LAG_MAX) && is_well(preferred);
-    (preferred != me && is_ready).then_some(preferred)
+    let is_ready = |&node: &NodeId| lag(node).is_some_and(|lag| lag <= LAG_MAX) && is_well(node);
+    let mut near = wanted.iter().copied().filter(|&node| node == me || proximity(node) == Proximity::Near);
+    let preferred = match proximity(me) {
+        Proximity::Far => near.find(|node| *node != me && is_ready(node)),
+        _ => near.next().filter(|node| *node != me && is_ready(node)),
+    };
+    preferred.filter(|_| is_placed(current, wanted))
 }
 
 /// The lag by which a node is judged. None if it is dead. It is the maximum if the leader knows none or the node is
@@ -98,7 +131,7 @@ pub(crate) fn founding(range: RangeId, founders: &[NodeId]) -> Membership {
 
 /// The founder that should lead a range first. The balancer prefers the same one, so it has nothing to move later.
 pub(crate) fn first_leader(range: RangeId, founders: &[NodeId]) -> Option<NodeId> {
-    wanted(range, founders, &Spread::default()).first().copied()
+    leader_order(range, wanted(range, founders, &Spread::default()), FeatureLevel::NEWEST).first().copied()
 }
 
 /// The next step of the leader `me`. None if all is in place, or a change is in progress. `wanted` comes from

@@ -23,13 +23,12 @@ use crate::services::ranges::inbox_id;
 use bifro_core::ids::{NodeId, RangeIdx};
 use bifro_core::time::Instant;
 use bifro_core::timing::{LEADERS_BALANCED_AFTER, TRANSFER_PREPARED_WITHIN, TRANSFER_QUEUED_MAX};
-use bifro_core::version::LinkVersion;
 use std::collections::BTreeMap;
 
 /// How much a transfer is needed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Urgency {
-    /// It is given up if it cannot be prepared in time.
+    /// It is given up if it cannot be prepared in time, or would drop messages.
     Optional,
     /// It goes ahead even then.
     Required,
@@ -69,6 +68,8 @@ pub(crate) struct Transfers {
     last_round: u64,
     /// A transfer has made clients wait in vain. The next one would probably do the same.
     resting_until: Instant,
+    /// When the transfer of a range was last given up to save its QoS 0 messages.
+    declined_at: BTreeMap<RangeIdx, Instant>,
     /// The nonce of the last process of each node that has begun to stop.
     stopping: BTreeMap<NodeId, u64>,
 }
@@ -93,6 +94,11 @@ impl Transfers {
     /// Whether a transfer was overdue lately.
     pub(super) fn is_resting(&self, now: Instant) -> bool {
         now < self.resting_until
+    }
+
+    /// Whether a range was too full to move lately. It must not take the turn of the others.
+    pub(super) fn has_declined(&self, now: Instant, range: RangeIdx) -> bool {
+        self.declined_at.get(&range).is_some_and(|&at| now.since(at) < LEADERS_BALANCED_AFTER)
     }
 
     pub(super) fn handle_stop(&mut self, node: NodeId, nonce: u64) {
@@ -131,7 +137,16 @@ impl Transfers {
             if transfer.stage == Stage::Queued && (may_begin || transfer.deadline <= now) {
                 (transfer.stage, transfer.deadline) = (Stage::Wanted, now + TRANSFER_PREPARED_WITHIN);
             }
-            while let Some(next) = transfer.next_stage(cx, now, inbox, &mut self.last_round) {
+            if transfer.urgency == Urgency::Optional && transfer.would_drop(cx, inbox) {
+                cx.metrics.transfers_declined.add(1);
+                self.declined_at.insert(range, now);
+                keep(cx, inbox, range);
+                return false;
+            }
+            // Answers that are read after the deadline prove nothing, because their holds may end before the election.
+            while now < transfer.deadline
+                && let Some(next) = transfer.next_stage(cx, now, inbox, &mut self.last_round)
+            {
                 transfer.stage = next;
             }
             if transfer.stage != Stage::Electing {
@@ -154,6 +169,11 @@ impl Transfers {
 }
 
 impl Transfer {
+    fn would_drop(&self, cx: &Context, inbox: &InboxService) -> bool {
+        let is_beginning = self.stage == Stage::Wanted && inbox.serves(cx, self.range);
+        self.dropped > 0 || is_beginning && inbox.table(cx, self.range).would_drop_in_transfer()
+    }
+
     /// Begins the next stage, if this one is over.
     fn next_stage(
         &mut self,
@@ -169,7 +189,7 @@ impl Transfer {
         Some(match self.stage {
             Stage::Electing => return None,
             _ if self.urgency == Urgency::Immediate => self.elect(cx, now),
-            Stage::Wanted if !can_all_hold(cx) => self.elect(cx, now),
+            Stage::Wanted if cx.is_planted(Mutation::TransferUnprepared) => self.elect(cx, now),
             Stage::Wanted if inbox.serves(cx, range) => {
                 inbox.table_mut(cx, range).pause_for_transfer();
                 Stage::Pausing
@@ -224,11 +244,4 @@ impl Transfer {
 fn keep(cx: &mut Context, inbox: &mut InboxService, range: RangeIdx) {
     inbox.table_mut(cx, range).cancel_transfer();
     cx.out.broadcast(LeadershipMessage::Release { range });
-}
-
-/// Nodes of release 0.3 would go on sending.
-pub(super) fn can_all_hold(cx: &Context) -> bool {
-    let is_current = |node| cx.links.version(node) >= LinkVersion::RELAYS;
-    let all_are_current = cx.links.nodes().members.iter().all(|member| member.duties.has_health_monitor());
-    all_are_current && cx.links.up().into_iter().all(is_current) && !cx.is_planted(Mutation::TransferUnprepared)
 }

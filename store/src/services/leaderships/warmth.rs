@@ -34,9 +34,9 @@ pub(super) fn report(cx: &mut Context, dist: &mut DistService, is_stopping: bool
     let is_fetching = dist.ranges(cx).is_some_and(|ranges| ranges.is_fetching());
     if is_stopping || is_fetching || cx.host.as_ref().is_some_and(Host::is_warming) {
         for node in cx.links.up() {
-            cx.out.send_remote(Via::To(node), None, &Remote::Cold);
+            cx.send_remote(Via::To(node), None, &Remote::Cold);
             if is_stopping {
-                cx.out.send_remote(Via::To(node), None, &Remote::Stops);
+                cx.send_remote(Via::To(node), None, &Remote::Stops);
             }
         }
     }

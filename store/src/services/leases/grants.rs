@@ -14,31 +14,29 @@ use std::collections::BTreeMap;
 pub(crate) struct Grants {
     /// The time of the latest grant to each live node.
     granted_at: BTreeMap<NodeIdx, Instant>,
-    granted_this_turn: Vec<NodeIdx>,
+    /// Requests wait for the next turn. Only its time is surely later than theirs, and leases are counted from it.
+    requests: Vec<(NodeIdx, u64)>,
     /// Nodes that are declared dead, and when their leases are surely over.
     dead: BTreeMap<NodeIdx, Instant>,
 }
 
 impl Grants {
-    /// Grants a lease, but only to a live node, and over the link that carries the routes.
-    pub(crate) fn grant(&mut self, cx: &mut Context, now: Instant, node: NodeIdx, at: u64) {
-        if cx.links.is_up(node) {
-            self.granted_at.insert(node, now);
-            self.granted_this_turn.push(node);
-            cx.out.send_remote(Via::To(node), None, &Remote::LeaseGranted { at });
-        }
+    /// A node asks for a lease that begins at its time `at`.
+    pub(crate) fn request(&mut self, node: NodeIdx, at: u64) {
+        self.requests.push((node, at));
     }
 
-    /// Moves the time of the previous turn's grants to `now`. Their requests may have arrived at any time during that
-    /// turn.
-    pub(crate) fn begin_turn(&mut self, now: Instant) {
-        for node in self.granted_this_turn.drain(..) {
-            if let Some(granted_at) = self.granted_at.get_mut(&node) {
-                *granted_at = now;
-            } else if let Some(over) = self.dead.get_mut(&node) {
-                *over = now + ROUTE_LEASE_OVER;
+    /// Grants the leases that were requested in the last turn, but only to live nodes, and over the links that carry
+    /// the routes. Returns false if there was no request.
+    pub(crate) fn begin_turn(&mut self, cx: &mut Context, now: Instant) -> bool {
+        let has_requests = !self.requests.is_empty();
+        for (node, at) in self.requests.drain(..) {
+            if cx.links.is_up(node) {
+                self.granted_at.insert(node, now);
+                cx.send_remote(Via::To(node), None, &Remote::LeaseGranted { at });
             }
         }
+        has_requests
     }
 
     /// Nodes that are declared dead and may still hold a lease.
@@ -59,7 +57,7 @@ impl Grants {
     }
 
     pub(crate) fn next_timeout(&self) -> Option<Instant> {
-        self.dead.values().copied().min()
+        if self.requests.is_empty() { self.dead.values().copied().min() } else { Some(Instant::default()) }
     }
 
     /// Returns the dead nodes whose leases are over now.

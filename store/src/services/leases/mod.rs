@@ -12,7 +12,8 @@
 //! The request comes before the grant, so t ≤ e in true time. If B's clock is at most a tenth slower than A's, the
 //! lease is over when A's clock shows e + `ROUTE_LEASE_OVER`, whatever was delayed or paused. That is how long r waits
 //! for a node that is declared dead ([`Grants`]). A killed process stops renewing at once, and declaring it dead takes
-//! about as long (a probe, then 800 ms of suspicion), so the lease adds no delay then.
+//! about as long (a probe, then 800 ms of suspicion), so the lease adds no delay then. If B's clock may have stood
+//! still, B [gives its leases up](bifro_core::pause).
 //!
 //! Without a lease, B counts A as *unsynced*: any message may concern A. If A is out of reach, publishers wait for its
 //! answer or its death. Short pauses do no harm, because two renewals may be lost.
@@ -52,10 +53,18 @@ pub(crate) fn next_renewal(now: Instant) -> Instant {
 pub enum SyncState {
     /// This node has all routes and a valid lease.
     Synced,
-    /// This node had all routes, but the lease has expired.
+    /// This node has the routes of shared groups and a valid lease. It is fetching the other routes.
+    Copying,
+    /// This node had these routes, but the lease has expired.
     Expired,
     /// Some routes may be missing or out of date.
     Unsynced,
+}
+
+impl SyncState {
+    pub(crate) const fn has_lease(self) -> bool {
+        matches!(self, Self::Synced | Self::Copying)
+    }
 }
 
 /// A message about leases between the shards of a node.
@@ -70,14 +79,14 @@ pub enum LeaseMessage {
 #[derive(Debug, Default)]
 struct Lease {
     until: Instant,
-    /// The latest report to the shards here was [`SyncState::Synced`].
-    is_synced: bool,
+    /// The latest report to the shards here, if it rests on this lease.
+    reported: Option<SyncState>,
 }
 
 /// The leases that this shard holds, and which nodes are synced according to all shards here.
 #[derive(Debug)]
 pub(crate) struct Leases {
-    /// The start of the turn.
+    /// The start of the turn, by the lease clock.
     now: Instant,
     /// One for each peer whose link to this shard is up.
     held: BTreeMap<Peer, Lease>,
@@ -85,11 +94,15 @@ pub(crate) struct Leases {
     until: Instant,
     renew_at: Option<Instant>,
     is_retiring: bool,
-    /// The latest report of each shard here about each peer, unless it was [`SyncState::Unsynced`]. While a peer moves
-    /// between a relayed and a direct link, two shards report on it, in any order.
-    reports: BTreeMap<(Peer, ShardId), SyncState>,
+    /// The latest report about each peer that has a lease.
+    reports: BTreeMap<Peer, SyncState>,
     cells: CellView,
     unsynced: Vec<NodeIdx>,
+    /// Those of them that publishers wait for.
+    awaited: Vec<NodeIdx>,
+    /// The others, and until when. See [`Self::pass_over`].
+    passed_over: BTreeMap<NodeIdx, Instant>,
+    copying: Vec<NodeIdx>,
     /// See [`Self::is_cut_off`].
     cut_off_until: Option<Instant>,
 }
@@ -105,6 +118,9 @@ impl Leases {
             reports: BTreeMap::new(),
             cells: CellView::new(shard, cells),
             unsynced: Vec::new(),
+            awaited: Vec::new(),
+            passed_over: BTreeMap::new(),
+            copying: Vec::new(),
             cut_off_until: None,
         }
     }
@@ -118,6 +134,24 @@ impl Leases {
     #[inline]
     pub(crate) fn unsynced(&self) -> &[NodeIdx] {
         &self.unsynced
+    }
+
+    /// The unsynced nodes that publishers wait for.
+    #[inline]
+    pub(crate) fn awaited(&self) -> &[NodeIdx] {
+        &self.awaited
+    }
+
+    /// Nodes that are [`SyncState::Copying`].
+    #[inline]
+    pub(crate) fn copying(&self) -> &[NodeIdx] {
+        &self.copying
+    }
+
+    /// Goes by the old routes of a node that is about to return, for as long as a lease lasts. The node must be
+    /// [told](super::absences).
+    pub(crate) fn pass_over(&mut self, now: Instant, node: NodeIdx) {
+        self.passed_over.insert(node, now + ROUTE_LEASE);
     }
 
     /// Whether this node has just lost its coalition. Its leases on ranges may still run, but it must not use them: it
@@ -139,31 +173,30 @@ impl Leases {
     /// paused learns from its own links that time has passed, whatever the other shards know.
     pub(crate) fn refresh(&mut self, links: &Links) {
         self.cells.read(self.now);
-        let is_valid = |&(peer, at): &(Peer, ShardId)| self.is_synced_at(peer, at);
-        let is_synced = |node: &Node| {
-            links.arrivals_of(node.idx).filter(is_valid).count() >= usize::from(node.shards) && links.is_up(node.idx)
-        };
-        self.unsynced = links.nodes().others.iter().filter(|node| !is_synced(node)).map(|node| node.idx).collect();
-    }
-
-    /// Whether some shard of this node has all routes of a peer, and a valid lease.
-    pub(crate) fn is_synced(&self, links: &Links, peer: Peer) -> bool {
-        self.is_synced_at(peer, links.arrives_at(peer))
-    }
-
-    fn is_synced_at(&self, peer: Peer, at: ShardId) -> bool {
-        self.cells.trusts(at) && self.reports.get(&(peer, at)) == Some(&SyncState::Synced)
+        self.unsynced.clear();
+        self.copying.clear();
+        for &Node { idx: node, shards, .. } in &links.nodes().others {
+            let mut reports =
+                self.reports.range(Peer { node, shard: ShardId(0) }..Peer { node, shard: ShardId(shards) });
+            let valid = reports.clone().filter(|(peer, _)| self.cells.trusts(links.arrives_at(**peer))).count();
+            self.unsynced.extend((valid < shards.into() || !links.is_up(node)).then_some(node));
+            self.copying.extend(reports.any(|(_, state)| *state == SyncState::Copying).then_some(node));
+        }
+        self.passed_over.retain(|node, until| {
+            self.now < *until && (self.unsynced.contains(node) || links.nodes().get(*node).is_none())
+        });
+        self.awaited = self.unsynced.iter().copied().filter(|node| !self.passed_over.contains_key(node)).collect();
     }
 
     /// Checks the leases. Returns true if some have expired, in which case reports were sent.
     pub(crate) fn begin_turn(&mut self, cx: &mut Context, now: Instant) -> bool {
-        self.now = self.now.max(now);
+        self.now = self.now.max(cx.lease_clock.read(now, ROUTE_LEASE));
         self.cut_off_until.take_if(|until| *until <= now);
-        if self.until <= now {
+        if self.until <= self.now {
             self.expire(cx);
             return true;
         }
-        if self.cells.is_stale(now) {
+        if self.cells.is_stale(self.now) || !self.passed_over.is_empty() {
             self.refresh(&cx.links);
         }
         false
@@ -172,8 +205,7 @@ impl Leases {
     fn expire(&mut self, cx: &mut Context) {
         let mut expired = Vec::new();
         for (&peer, lease) in &mut self.held {
-            if lease.is_synced && lease.until <= self.now {
-                lease.is_synced = false;
+            if lease.until <= self.now && lease.reported.take().is_some() {
                 expired.push(peer);
             }
         }
@@ -188,7 +220,7 @@ impl Leases {
             // The end of the previous link was not reported.
             self.report(cx, peer, SyncState::Unsynced);
         }
-        cx.out.send_remote(peer.via(), None, &Remote::RenewLease { at: now.as_micros() });
+        cx.send_remote(peer.via(), None, &Remote::RenewLease { at: now.as_micros() });
     }
 
     pub(crate) fn peer_down(&mut self, cx: &mut Context, peer: Peer) {
@@ -198,9 +230,9 @@ impl Leases {
 
     /// A node has died. Other shards may learn that later than this one.
     pub(crate) fn remove_node(&mut self, cx: &mut Context, node: NodeIdx) {
-        self.reports.retain(|(peer, _), _| peer.node != node);
+        self.reports.retain(|peer, _| peer.node != node);
         let lost: Vec<_> = self.held.extract_if(.., |peer, _| peer.node == node).collect();
-        for (peer, _) in lost.into_iter().filter(|(_, lease)| lease.is_synced) {
+        for (peer, _) in lost.into_iter().filter(|(_, lease)| lease.reported.is_some()) {
             self.report(cx, peer, SyncState::Unsynced);
         }
     }
@@ -221,7 +253,7 @@ impl Leases {
         }
         self.renew_at = (!self.held.is_empty()).then_some(next_renewal(now));
         for peer in self.held.keys().filter(|_| !self.is_retiring) {
-            cx.out.send_remote(peer.via(), None, &Remote::RenewLease { at: now.as_micros() });
+            cx.send_remote(peer.via(), None, &Remote::RenewLease { at: now.as_micros() });
         }
     }
 
@@ -233,46 +265,40 @@ impl Leases {
         self.publish();
     }
 
-    pub(crate) fn holds(&self, peer: Peer) -> bool {
-        self.held.get(&peer).is_some_and(|lease| lease.until > self.now)
-    }
-
-    /// All routes of a peer are in place, and this shard holds its lease.
-    pub(crate) fn set_synced(&mut self, cx: &mut Context, peer: Peer) {
-        if let Some(lease) = self.held.get_mut(&peer).filter(|lease| !lease.is_synced) {
-            lease.is_synced = true;
-            self.report(cx, peer, SyncState::Synced);
+    /// These routes of a peer are in place. That counts only while this shard holds its lease.
+    pub(crate) fn set_state(&mut self, cx: &mut Context, peer: Peer, state: SyncState) {
+        if let Some(lease) = self.held.get_mut(&peer).filter(|lease| lease.until > self.now)
+            && lease.reported.replace(state) != Some(state)
+        {
+            self.report(cx, peer, state);
         }
     }
 
     pub(crate) fn handle(&mut self, cx: &mut Context, from: ShardId, message: LeaseMessage) {
         match message {
-            LeaseMessage::Report { peer, state } => self.handle_report(&mut cx.links, from, peer, state),
+            LeaseMessage::Report { peer, state } => self.handle_report(&cx.links, from, peer, state),
             LeaseMessage::Query { node } => {
-                for (&peer, _) in self.held.iter().filter(|(peer, lease)| peer.node == node && lease.is_synced) {
-                    cx.out.send(from, LeaseMessage::Report { peer, state: SyncState::Synced });
+                for (&peer, lease) in self.held.iter().filter(|(peer, _)| peer.node == node) {
+                    if let Some(state) = lease.reported {
+                        cx.out.send(from, LeaseMessage::Report { peer, state });
+                    }
                 }
             }
         }
     }
 
-    fn handle_report(&mut self, links: &mut Links, from: ShardId, peer: Peer, state: SyncState) {
-        if state != SyncState::Synced {
+    fn handle_report(&mut self, links: &Links, from: ShardId, peer: Peer, state: SyncState) {
+        if state.has_lease() {
+            self.reports.insert(peer, state);
+        } else {
             self.cells.count_loss_received(from);
+            self.reports.remove(&peer);
         }
-        match state {
-            SyncState::Synced => _ = self.reports.insert((peer, from), state),
-            SyncState::Expired => _ = self.reports.entry((peer, from)).and_modify(|report| *report = state),
-            SyncState::Unsynced => _ = self.reports.remove(&(peer, from)),
-        }
-        let reports = self.reports.range((peer, ShardId(0))..=(peer, ShardId(u16::MAX)));
-        let best = reports.max_by_key(|&(&(_, shard), &state)| (state == SyncState::Synced, shard == from));
-        links.set_arrival(peer, best.map(|(&(_, shard), _)| shard));
         self.refresh(links);
     }
 
     fn report(&mut self, cx: &mut Context, peer: Peer, state: SyncState) {
-        if state != SyncState::Synced {
+        if !state.has_lease() {
             self.cells.count_loss_sent();
         }
         cx.out.broadcast(LeaseMessage::Report { peer, state });
@@ -286,7 +312,12 @@ impl Leases {
     }
 
     fn first_expiry(&self) -> Instant {
-        self.held.values().filter(|lease| lease.is_synced).map(|lease| lease.until).min().unwrap_or(Instant::NEVER)
+        self.held
+            .values()
+            .filter(|lease| lease.reported.is_some())
+            .map(|lease| lease.until)
+            .min()
+            .unwrap_or(Instant::NEVER)
     }
 
     pub(crate) fn validate(&self, links: &Links) {

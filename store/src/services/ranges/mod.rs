@@ -7,6 +7,7 @@ pub(crate) use set::RangeSet;
 
 use crate::host::{Gate, Host};
 use bifro_core::ids::{InboxSeq, RangeId, RangeIdx, RangeKind};
+use bifro_core::metrics::ShardMetrics;
 use bifro_core::time::Instant;
 use bifro_range::changes::Changes;
 use std::collections::VecDeque;
@@ -119,18 +120,23 @@ impl<M: Machine> Range<M> {
     }
 
     /// Hands large changes to the host early. They become one entry, which must be small enough to replicate.
-    pub(crate) fn record_if_large(&mut self, host: &mut Host) {
+    pub(crate) fn record_if_large(&mut self, host: &mut Host, metrics: &ShardMetrics) {
         if self.machine.changes().is_some_and(|changes| changes.len() >= ENTRY_BYTES) {
-            self.record(host);
+            self.record(host, metrics);
         }
     }
 
     /// Hands the turn's changes to the host.
-    fn record(&mut self, host: &mut Host) {
+    fn record(&mut self, host: &mut Host, metrics: &ShardMetrics) {
         let id = self.id();
         self.machine.seal();
         if let Some(changes) = self.machine.changes().filter(|changes| changes.is_due()) {
+            let blobs = changes.take_required();
             host.record(id, changes.take());
+            host.require(id, blobs);
+            if self.held.back().is_some_and(|(gate, _)| *gate == host.recorded(id)) {
+                metrics.awaited_log_entries.add(host.membership(id).map_or(1, |members| members.voters.len() as u64));
+            }
         }
     }
 }

@@ -4,7 +4,9 @@
 use super::{Machine, Range};
 use crate::host::Host;
 use bifro_core::ids::RangeIdx;
+use bifro_core::metrics::ShardMetrics;
 use bifro_core::time::Instant;
+use bifro_range::changes::Changes;
 use std::collections::BTreeSet;
 use std::ops::{Index, IndexMut};
 
@@ -57,9 +59,14 @@ impl<M: Machine, const N: usize> RangeSet<M, N> {
         (0..self.ranges.len()).for_each(|at| change(&mut self[at].machine));
     }
 
+    /// Makes all postponed changes due.
+    pub(crate) fn hasten(&mut self) {
+        self.change_all(|machine| machine.changes().into_iter().for_each(Changes::hasten));
+    }
+
     /// Hands the turn's changes to the host.
-    pub(crate) fn record(&mut self, host: &mut Host) {
-        self.touched.iter().for_each(|&at| self.ranges[at].record(host));
+    pub(crate) fn record(&mut self, host: &mut Host, metrics: &ShardMetrics) {
+        self.touched.iter().for_each(|&at| self.ranges[at].record(host, metrics));
     }
 
     /// The sums over all machines.

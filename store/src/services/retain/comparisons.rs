@@ -11,6 +11,7 @@
 //! ```
 //! It goes in steps of bounded size. Each ends with `StepSent`, and the next begins at `StepAnswered`, so neither a
 //! turn nor the link's queue grows with the number of topics. Later changes are [replicated](super::replication).
+//! Steps take the bulk lane. Their size follows a [`Window`], and their messages count against `store.move_mib_per_s`.
 //!
 //! Equal digests mean equal contents, whichever ranges they come from. So nodes that divide topics differently, as
 //! those without storage do, still converge: they offer everything.
@@ -19,8 +20,9 @@ use super::RetainService;
 use super::paging::{Item, Purpose};
 use crate::services::context::Context;
 use crate::services::wire::{Offer, Remote};
+use crate::window::Window;
 use bifro_core::ids::{NodeIdx, RangeIdx, TenantIdx};
-use bifro_core::ports::Via;
+use bifro_core::ports::{Lane, Via};
 use bifro_core::roles::Roles;
 use bifro_core::time::Instant;
 use bifro_range::retain::{BUCKETS, Bookmark, bucket_of};
@@ -28,10 +30,10 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ops::ControlFlow;
 
 /// Ranges whose digests are sent in one step. Few in tests, like the next two, so that other events come in between.
-const STEP_RANGES: usize = if cfg!(test) { 1 } else { 32 };
+const STEP_RANGES: usize = if cfg!(test) { 1 } else { 16 };
 /// Topics that one step looks at.
 pub(in crate::services) const STEP_TOPICS: usize = if cfg!(test) { 4 } else { 1_000 };
-/// A step ends when its messages and offered topics have this size.
+/// A step ends when its messages and offered topics have this size, or that of the window.
 pub(in crate::services) const STEP_BYTES: usize = if cfg!(test) { 1 << 10 } else { 512 << 10 };
 
 /// Buckets of a range whose versions are to be offered.
@@ -49,6 +51,21 @@ pub(super) struct Comparison {
     ranges: Vec<RangeIdx>,
     listings: VecDeque<Listing>,
     wanted: VecDeque<(TenantIdx, String)>,
+    window: Window,
+    /// The size and time of the step that is not answered yet.
+    in_flight: Option<(usize, Instant)>,
+    /// Set while the next step must wait for `store.move_mib_per_s`.
+    resumes_at: Option<Instant>,
+}
+
+impl Comparison {
+    fn step_bytes(&self, cx: &Context) -> usize {
+        self.window.bytes().min(STEP_BYTES).min(cx.host.as_ref().map_or(usize::MAX, |host| host.cells.move_bytes_max()))
+    }
+
+    pub(super) fn next_timeout(&self) -> Option<Instant> {
+        self.resumes_at.filter(|_| self.in_flight.is_none())
+    }
 }
 
 impl RetainService {
@@ -79,10 +96,30 @@ impl RetainService {
         }
     }
 
+    pub(super) fn handle_step_answered(&mut self, cx: &mut Context, now: Instant, node: NodeIdx) {
+        let Some(comparison) = self.comparisons.get_mut(&node) else { return };
+        let Some((bytes, sent_at)) = comparison.in_flight.take() else { return };
+        comparison.window.confirm(bytes, now.since(sent_at));
+        if comparison.resumes_at.is_none_or(|at| at <= now) {
+            self.send_step(cx, now, node);
+        }
+    }
+
+    /// Sends the steps that have waited for the limit.
+    pub(super) fn resume_comparisons(&mut self, cx: &mut Context, now: Instant) {
+        while let Some((&node, _)) =
+            self.comparisons.iter().find(|(_, it)| it.next_timeout().is_some_and(|at| at <= now))
+        {
+            self.send_step(cx, now, node);
+        }
+    }
+
     /// Begins the next step, with the messages that the node wants.
-    pub(super) fn send_step(&mut self, cx: &mut Context, now: Instant, node: NodeIdx) {
-        let (mut items, mut bytes) = (Vec::new(), 0);
-        while bytes < STEP_BYTES
+    fn send_step(&mut self, cx: &mut Context, now: Instant, node: NodeIdx) {
+        let Some(comparison) = self.comparisons.get_mut(&node) else { return };
+        comparison.resumes_at = None;
+        let (mut items, mut bytes, bytes_max) = (Vec::new(), 0, comparison.step_bytes(cx));
+        while bytes < bytes_max
             && let Some((tenant, topic)) = self.comparisons.get_mut(&node).and_then(|it| it.wanted.pop_front())
         {
             let range = cx.tenants.get(tenant).map(|tenant| cx.layout.range_of(tenant, &topic));
@@ -97,35 +134,38 @@ impl RetainService {
     /// Sends a step whose messages are in memory now.
     pub(super) fn finish_step(&mut self, cx: &mut Context, now: Instant, node: NodeIdx, items: Vec<Item>) {
         let Some(mut comparison) = self.comparisons.remove(&node) else { return };
-        let (via, mut bytes) = (Via::To(node), 0);
+        let (via, mut bytes, bytes_max) = (Via::To(node), 0, comparison.step_bytes(cx));
         for Item { tenant, replica } in items {
             let Some(replica) = replica.map(|replica| replica.encode(now)) else { continue };
             bytes += replica.len();
-            cx.out.send_remote(via, Some(tenant), &Remote::Retain { token: None, replica });
+            cx.send_remote_in(Lane::Bulk, via, Some(tenant), &Remote::Retain { token: None, replica });
         }
+        comparison.resumes_at = cx.host.as_ref().and_then(|host| host.charge_move(now, bytes));
         if !comparison.listings.is_empty() {
-            self.send_offers(cx, via, &mut comparison.listings, bytes);
+            bytes += self.send_offers(cx, via, &mut comparison.listings, bytes_max.saturating_sub(bytes));
         } else if !comparison.ranges.is_empty() {
             for range in comparison.ranges.split_off(comparison.ranges.len().saturating_sub(STEP_RANGES)) {
                 let digests = self.table(cx, range).digests().0.to_vec();
-                cx.out.send_remote(via, None, &Remote::Digests { range: range.0, digests });
+                bytes += size_of_val(&*digests);
+                cx.send_remote(via, None, &Remote::Digests { range: range.0, digests });
             }
         } else if comparison.wanted.is_empty() {
-            cx.out.send_remote(via, None, &Remote::RetainedSynced);
+            cx.send_remote(via, None, &Remote::RetainedSynced);
             self.compared.insert(node);
             return;
         }
-        cx.out.send_remote(via, None, &Remote::StepSent);
+        cx.send_remote(via, None, &Remote::StepSent);
+        comparison.in_flight = Some((bytes, now));
         self.comparisons.insert(node, comparison);
     }
 
-    /// Fills a step that has `bytes` already.
-    fn send_offers(&self, cx: &mut Context, via: Via, listings: &mut VecDeque<Listing>, mut bytes: usize) {
+    /// Fills the room that is left in a step. Returns the bytes that it has used.
+    fn send_offers(&self, cx: &mut Context, via: Via, listings: &mut VecDeque<Listing>, room: usize) -> usize {
         let mut offers: BTreeMap<TenantIdx, Vec<Offer>> = BTreeMap::new();
-        let mut visited = 0;
+        let (mut visited, mut bytes) = (0, 0);
         while let Some(listing) = listings.front_mut() {
             let rest = self.table(cx, listing.range).walk(&listing.from, |tenant, topic, version| {
-                if visited == STEP_TOPICS || bytes >= STEP_BYTES {
+                if visited == STEP_TOPICS || bytes >= room {
                     return ControlFlow::Break(());
                 }
                 visited += 1;
@@ -142,7 +182,8 @@ impl RetainService {
             listings.pop_front();
         }
         for (tenant, offers) in offers {
-            cx.out.send_remote(via, Some(tenant), &Remote::Offer { offers });
+            cx.send_remote(via, Some(tenant), &Remote::Offer { offers });
         }
+        bytes
     }
 }

@@ -14,7 +14,7 @@ use bifro_core::roles::Roles;
 use bifro_core::time::Instant;
 use bifro_core::traffic::Service;
 use bifro_range::retain::{Replica, Version};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -34,16 +34,17 @@ pub(super) enum Operation {
 struct Lookup {
     tenant: TenantIdx,
     operation: Operation,
-    /// The node that was asked; none while no retain node is reachable.
-    retain_node: Option<NodeIdx>,
-    /// When the lookup fails if it still has no retain node.
-    deadline: Instant,
     found: Vec<RetainedMessage>,
 }
 
 /// The open lookups of this shard.
 #[derive(Debug, Default)]
-pub(super) struct Lookups(BTreeMap<ReqId, Lookup>);
+pub(super) struct Lookups {
+    /// With the node that was asked.
+    sent: BTreeMap<ReqId, (NodeIdx, Lookup)>,
+    /// While no retain node is reachable. Each with the time at which it fails, the earliest first.
+    waiting: VecDeque<(Instant, ReqId, Lookup)>,
+}
 
 impl Lookups {
     /// Asks a retain node, now or as soon as one is reachable.
@@ -55,43 +56,42 @@ impl Lookups {
         tenant: TenantIdx,
         operation: Operation,
     ) {
-        let deadline = now + RETAIN_NODE_TIMEOUT;
-        self.0.insert(req, Lookup { tenant, operation, retain_node: None, deadline, found: Vec::new() });
+        self.waiting.push_back((now + RETAIN_NODE_TIMEOUT, req, Lookup { tenant, operation, found: Vec::new() }));
         self.send_waiting(cx, now);
     }
 
-    /// Sends the lookups that have no retain node yet.
+    /// Sends the lookups that have no retain node yet, if one is reachable.
     pub(super) fn send_waiting(&mut self, cx: &mut Context, now: Instant) {
-        for (&ReqId(req), lookup) in self.0.iter_mut().filter(|(_, lookup)| lookup.retain_node.is_none()) {
-            let Some(node) = choose_retain_node(cx, lookup.tenant) else { continue };
-            lookup.retain_node = Some(node);
+        while let Some(node) = self.waiting.front().and_then(|(_, _, lookup)| choose_retain_node(cx, lookup.tenant))
+            && let Some((_, ReqId(req), lookup)) = self.waiting.pop_front()
+        {
             let message = match &lookup.operation {
                 Operation::Set(retained) => {
-                    let replica = Replica { retained: retained.clone(), version: Version::OLDEST }.encode(now);
+                    let retained = RetainedMessage { message: retained.message.unloaded(), ..retained.clone() };
+                    let replica = Replica { retained, version: Version::OLDEST }.encode(now);
                     Remote::SetRetained { req, replica }
                 }
                 Operation::Find(filter) => Remote::FindRetained { req, filter: filter.to_string() },
             };
-            cx.out.send_remote(Via::To(node), Some(lookup.tenant), &message);
+            cx.send_remote(Via::To(node), Some(lookup.tenant), &message);
+            self.sent.insert(ReqId(req), (node, lookup));
         }
     }
 
     /// The link to a node has ended. Its lookups go to another retain node.
     pub(super) fn fail_over(&mut self, cx: &mut Context, now: Instant, node: NodeIdx) {
-        for lookup in self.0.values_mut().filter(|lookup| lookup.retain_node == Some(node)) {
-            lookup.retain_node = None;
-            lookup.deadline = now + RETAIN_NODE_TIMEOUT;
-            lookup.found.clear();
+        for (req, (_, lookup)) in self.sent.extract_if(.., |_, (asked, _)| *asked == node) {
+            self.waiting.push_back((now + RETAIN_NODE_TIMEOUT, req, Lookup { found: Vec::new(), ..lookup }));
         }
         self.send_waiting(cx, now);
     }
 
     pub(super) fn next_timeout(&self) -> Option<Instant> {
-        self.0.values().filter(|lookup| lookup.retain_node.is_none()).map(|lookup| lookup.deadline).min()
+        self.waiting.front().map(|(deadline, ..)| *deadline)
     }
 
     pub(super) fn handle_timeout(&mut self, cx: &mut Context, now: Instant) {
-        for (req, lookup) in self.0.extract_if(.., |_, lookup| lookup.retain_node.is_none() && lookup.deadline <= now) {
+        while let Some((_, req, lookup)) = self.waiting.pop_front_if(|(deadline, ..)| *deadline <= now) {
             match lookup.operation {
                 Operation::Set(_) => {
                     cx.out.complete(Completion::RetainSet { req, result: Err(PortError::Unavailable) });
@@ -116,7 +116,7 @@ impl Lookups {
         match answer {
             Remote::RetainedSet { req, is_refused } => {
                 if self.sent_to(node, ReqId(req)).is_some() {
-                    self.0.remove(&ReqId(req));
+                    self.sent.remove(&ReqId(req));
                     let result = if is_refused { Err(PortError::QuotaExceeded) } else { Ok(()) };
                     cx.out.complete(Completion::RetainSet { req: ReqId(req), result });
                 }
@@ -128,8 +128,8 @@ impl Lookups {
                     lookup.found.push(replica.retained);
                 }
                 if let Some(key) = more {
-                    cx.out.send_remote(Via::To(node), None, &Remote::FindOn { key });
-                } else if let Some(lookup) = self.0.remove(&ReqId(req)) {
+                    cx.send_remote(Via::To(node), None, &Remote::FindOn { key });
+                } else if let Some((_, lookup)) = self.sent.remove(&ReqId(req)) {
                     cx.out.complete(Completion::Retained { req: ReqId(req), messages: lookup.found, rest: None });
                 }
             }
@@ -139,17 +139,16 @@ impl Lookups {
     }
 
     fn sent_to(&mut self, node: NodeIdx, req: ReqId) -> Option<&mut Lookup> {
-        self.0.get_mut(&req).filter(|lookup| lookup.retain_node == Some(node))
+        self.sent.get_mut(&req).filter(|(asked, _)| *asked == node).map(|(_, lookup)| lookup)
     }
 
     pub(super) fn validate(&self, links: &crate::services::links::Links) {
-        let mut retain_nodes = self.0.values().filter_map(|lookup| lookup.retain_node);
-        assert!(retain_nodes.all(|node| links.is_up(node)), "a lookup fails over when its link ends");
+        assert!(self.sent.values().all(|(node, _)| links.is_up(*node)), "a lookup fails over when its link ends");
     }
 
     #[cfg(test)]
     pub(super) fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.sent.is_empty() && self.waiting.is_empty()
     }
 }
 

@@ -3,6 +3,7 @@
 use super::branches::Reach;
 use crate::services::links::Peer;
 use bifro_core::ids::{RangeIdx, ReqId, TenantIdx};
+use bifro_core::ports::Flush;
 use bifro_core::ports::{PortError, RetainedMessage};
 use bifro_range::retain::{Digests, Find, Reached, Replica, Version};
 
@@ -23,13 +24,13 @@ pub enum Progress {
 #[derive(Debug)]
 pub enum RetainMessage {
     /// Sets or clears a topic's message. Answered by `SetDone`.
-    Set { req: ReqId, range: RangeIdx, tenant: TenantIdx, retained: RetainedMessage },
+    Set { req: ReqId, range: RangeIdx, tenant: TenantIdx, retained: RetainedMessage, flush: Flush },
     /// Comes before `SetDone` on a single node: searches find the message.
     Visible { req: ReqId },
     /// The message is stored and replicated, or it is refused.
     SetDone { req: ReqId, result: Result<(), PortError> },
     /// Stores another node's message or deletion, if it is newer. With `req`, it is answered by `Merged`.
-    Merge { req: Option<ReqId>, range: RangeIdx, tenant: TenantIdx, replica: Replica },
+    Merge { req: Option<ReqId>, range: RangeIdx, tenant: TenantIdx, replica: Replica, flush: Flush },
     /// The merge is durable.
     Merged { req: ReqId },
     /// The digests of a peer's range `theirs`, from its link of this `generation`. `Differing` answers, if need be.

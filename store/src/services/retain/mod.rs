@@ -30,19 +30,18 @@ pub(super) use comparisons::{STEP_BYTES, STEP_TOPICS};
 pub(crate) use message::RetainMessage;
 pub(crate) use summary::Summaries;
 
+use super::blobs::{self, Need, Waiter};
 use super::context::{Context, Layout};
 use super::ranges::RangeSet;
 use super::wire::Remote;
-use bifro_core::client::Client;
-use bifro_core::ids::{NodeIdx, ReqId, ShardId, TenantIdx};
-use bifro_core::message::Message;
+use bifro_core::ids::{NodeIdx, RangeIdx, ReqId, ShardId, TenantIdx};
 use bifro_core::nodes::{Node, Nodes};
-use bifro_core::ports::{Completion, RetainedMessage, RetainedRest};
+use bifro_core::ports::{Completion, Flush, RetainedMessage, RetainedRest};
 use bifro_core::roles::Roles;
 use bifro_core::tenant::TenantCtx;
 use bifro_core::time::Instant;
 use bifro_range::ReplyTo;
-use bifro_range::retain::{FindLimits, RetainEffect, RetainTable};
+use bifro_range::retain::{FindLimits, Replica, RetainEffect, RetainTable};
 use branches::Branches;
 use comparisons::Comparison;
 use conversion::Conversion;
@@ -55,7 +54,6 @@ use replication::Replication;
 use requests::{RemoteRequests, remote_request_of};
 use searches::{Page, Searches};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::Arc;
 use steps::Steps;
 
 /// Searches that have waited and are begun in one turn.
@@ -116,12 +114,11 @@ impl RetainService {
         now: Instant,
         req: ReqId,
         tenant: &TenantCtx,
-        publisher: &Client,
-        message: &Arc<Message>,
+        retained: RetainedMessage,
+        flush: Flush,
     ) {
-        let retained = RetainedMessage { message: message.clone(), publisher: publisher.clone() };
         if cx.links.has_role(Roles::RETAIN) {
-            send_set(cx, req, tenant, retained);
+            send_set(cx, req, tenant, retained, flush);
         } else {
             self.lookups.start(cx, now, req, tenant.idx, Operation::Set(retained));
         }
@@ -174,20 +171,17 @@ impl RetainService {
     fn execute(&mut self, cx: &mut Context, now: Instant, from: ShardId, message: RetainMessage) {
         let to = |req| ReplyTo { node: NodeIdx::HERE, shard: from, announcement: 0, req };
         match message {
-            RetainMessage::Set { req, range, tenant, retained } => {
-                self.store(cx, now, to(req), range, tenant, &retained)
+            RetainMessage::Set { req, range, tenant, retained, flush } => {
+                self.store(cx, now, to(req), (range, tenant), &retained, flush)
             }
             RetainMessage::Visible { req } => cx.out.complete(Completion::RetainVisible { req }),
             RetainMessage::SetDone { req, result } => match remote_request_of(req) {
                 Some(key) => self.requests.answer_set(cx, key, result),
                 None => cx.out.complete(Completion::RetainSet { req, result }),
             },
-            RetainMessage::Merge { req, range, tenant, replica } => self.write(cx, now, range, |table, cx, effects| {
-                if let Some(tenant) = cx.tenants.get(tenant) {
-                    table.merge(now, tenant, replica);
-                }
-                effects.extend(req.map(|req| RetainEffect::Merged { to: to(req) }));
-            }),
+            RetainMessage::Merge { req, range, tenant, replica, flush } => {
+                self.merge(cx, now, req.map(to), (range, tenant), replica, flush)
+            }
             RetainMessage::Merged { req } => self.replication.handle_merged(cx, req),
             RetainMessage::Compare { peer, generation, range, theirs, digests } => {
                 let buckets = self.table(cx, range).digests().differing(&digests);
@@ -198,7 +192,7 @@ impl RetainService {
             RetainMessage::Differing { peer, generation, theirs, buckets } => {
                 // The peer's next link begins its own comparison.
                 if cx.links.generation(peer) == generation {
-                    cx.out.send_remote(peer.via(), None, &Remote::Differing { range: theirs, buckets });
+                    cx.send_remote(peer.via(), None, &Remote::Differing { range: theirs, buckets });
                 }
             }
             RetainMessage::Progress { peer, progress } => {
@@ -220,7 +214,7 @@ impl RetainService {
                 }
             }
             RetainMessage::Wanted { peer, tenant, topics } => {
-                cx.out.send_remote(peer.via(), Some(tenant), &Remote::Want { topics });
+                cx.send_remote(peer.via(), Some(tenant), &Remote::Want { topics });
             }
             RetainMessage::Find { req, range, find, is_later } => self.search(cx, now, to(req), range, *find, is_later),
             RetainMessage::FindAll { req, reach, find } => self.search_all(cx, now, to(req), reach, &find),
@@ -230,6 +224,36 @@ impl RetainService {
                 }
             }
         }
+    }
+
+    /// Stores another node's change. If nobody waits for it, its blob follows later, and holds up no range.
+    fn merge(
+        &mut self,
+        cx: &mut Context,
+        now: Instant,
+        to: Option<ReplyTo>,
+        (range, tenant): (RangeIdx, TenantIdx),
+        replica: Replica,
+        flush: Flush,
+    ) {
+        let message = replica.retained.message.clone();
+        if let Some(blob) = message.blob().filter(|_| to.is_none()) {
+            blobs::want(cx, blob.clone(), Need::Disk, None, Waiter::Retained);
+        }
+        self.write(cx, now, range, flush, |table, cx, _, effects| {
+            if let Some(tenant) = cx.tenants.get(tenant) {
+                table.merge(now, tenant, replica);
+            }
+            if let Some(to) = to {
+                ranges::require_blob(table, &message);
+                effects.push(RetainEffect::Merged { to });
+            }
+        });
+    }
+
+    /// The retain nodes that have all messages of this shard, though perhaps not their blobs.
+    pub(crate) fn compared<'a>(&'a self, nodes: &'a Nodes) -> impl Iterator<Item = NodeIdx> {
+        retain_nodes(nodes).map(|node| node.idx).filter(|node| self.compared.contains(node))
     }
 
     fn answer_search(&mut self, cx: &mut Context, now: Instant, req: ReqId, page: Page) {
@@ -270,7 +294,7 @@ fn retain_nodes(nodes: &Nodes) -> impl Iterator<Item = &Node> {
     nodes.others.iter().filter(|node| node.duties.roles.has(Roles::RETAIN))
 }
 
-fn send_set(cx: &mut Context, req: ReqId, tenant: &TenantCtx, retained: RetainedMessage) {
+fn send_set(cx: &mut Context, req: ReqId, tenant: &TenantCtx, retained: RetainedMessage, flush: Flush) {
     let range = cx.layout.range_of(tenant, retained.message.topic());
-    cx.out.send_to_range(range, RetainMessage::Set { req, range, tenant: tenant.idx, retained });
+    cx.out.send_to_range(range, RetainMessage::Set { req, range, tenant: tenant.idx, retained, flush });
 }

@@ -127,7 +127,9 @@ impl RetainService {
         let (mut unread, mut spans) = (BTreeMap::<_, Vec<_>>::new(), BTreeMap::<_, Vec<_>>::new());
         for (at, Item { tenant, replica }) in items.iter().enumerate() {
             let (Some(Replica { retained, .. }), Some(of)) = (replica, cx.tenants.get(*tenant)) else { continue };
-            let Some(topic) = retained.message.payload().is_empty().then(|| retained.message.topic()) else { continue };
+            let Some(topic) = (retained.message.payload_bytes() == 0).then(|| retained.message.topic()) else {
+                continue;
+            };
             let range = cx.layout.range_of(of, topic);
             if let Some((keys, _)) = self.table(cx, range).paged_out(*tenant, topic) {
                 cx.metrics.retained_disk_reads.add(1);
@@ -178,7 +180,7 @@ impl RetainService {
 
     fn answer(&mut self, cx: &mut Context, now: Instant, items: Vec<Item>, purpose: Purpose) {
         let messages = |items: Vec<Item>| {
-            items.into_iter().filter_map(|item| item.replica).filter(|it| !it.retained.message.payload().is_empty())
+            items.into_iter().filter_map(|item| item.replica).filter(|it| it.retained.message.payload_bytes() > 0)
         };
         match purpose {
             Purpose::Search(to, reached) => {

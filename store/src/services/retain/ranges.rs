@@ -3,15 +3,19 @@
 use super::branches::Reach;
 use super::conversion::follow_format;
 use super::paging::{Item, Purpose};
+use super::replication::Replication;
 use super::{RetainMessage, RetainService};
 use crate::host::{Host, HostError};
 use crate::services::context::Context;
 use crate::services::ranges::{Machine, RangeSet};
 use bifro_core::admin::{Reply, RetainedScan, Slice, Versioned};
-use bifro_core::ids::{NodeId, RangeId, RangeIdx, RangeKind, TenantIdx};
-use bifro_core::ports::{PortError, RetainedMessage};
+use bifro_core::ids::{NodeId, NodeIdx, RangeId, RangeIdx, RangeKind, TenantIdx};
+use bifro_core::message::Message;
+use bifro_core::metrics::ShardMetrics;
+use bifro_core::ports::{Flush, PortError, RetainedMessage};
 use bifro_core::tenant::TenantCtx;
 use bifro_core::time::{Calendar, Instant, earlier};
+use bifro_core::timing::RETAINED_POSTPONED_MAX;
 use bifro_range::ReplyTo;
 use bifro_range::changes::Changes;
 use bifro_range::limits::RETAINED_FIND_STEPS_MAX;
@@ -36,6 +40,9 @@ const LISTED_BYTES: usize = 1 << 20;
 /// Bytes of payloads that a range keeps of those that it loads at the start.
 const LOADED_CACHE_BYTES: u64 = 64 << 10;
 
+/// With this many bytes, the changes of a range are worth a sync.
+const POSTPONED_BYTES_MAX: usize = 64 << 10;
+
 impl Machine for RetainTable {
     type Effect = RetainEffect;
 
@@ -54,8 +61,15 @@ pub(super) fn figures(table: &RetainTable) -> [u64; 5] {
     [table.messages(), table.bytes(), table.cleared_bytes(), table.resident_bytes(), table.cached_bytes()]
 }
 
+/// Delays the table's changes until the blob of a message is stored.
+pub(super) fn require_blob(table: &mut RetainTable, message: &Message) {
+    if let Some((blob, changes)) = message.blob().zip(table.changes()) {
+        changes.require(blob);
+    }
+}
+
 fn has_paged_out(messages: &[RetainedMessage]) -> bool {
-    messages.iter().any(|retained| retained.message.payload().is_empty())
+    messages.iter().any(|retained| retained.message.payload_bytes() == 0)
 }
 
 /// How much of [`SEARCHED_PER_TURN`] is spent.
@@ -129,9 +143,14 @@ impl RetainService {
         }
     }
 
+    /// Makes all postponed changes due.
+    pub(crate) fn hasten(&mut self) {
+        self.ranges.hasten();
+    }
+
     /// Hands the turn's changes to the host.
-    pub(crate) fn record(&mut self, host: &mut Host) {
-        self.ranges.record(host);
+    pub(crate) fn record(&mut self, host: &mut Host, metrics: &ShardMetrics) {
+        self.ranges.record(host, metrics);
     }
 
     /// Carries out the effects whose changes are durable now.
@@ -141,14 +160,17 @@ impl RetainService {
         self.carry_out(cx, now);
     }
 
-    pub(crate) fn update_metrics(&mut self, cx: &Context) {
+    /// A node that is being drained is not in sync with the nodes that still lack its blobs.
+    pub(crate) fn update_metrics(&mut self, cx: &Context, lacking_blobs: usize) {
         let metrics = &cx.metrics;
         let [messages, bytes, cleared_bytes, resident_bytes, _] = self.ranges.sums();
         metrics.retained_messages.set(messages);
         metrics.retained_bytes.set(bytes);
         metrics.retained_resident_bytes.set(resident_bytes);
         metrics.retained_cleared_bytes.set(cleared_bytes);
-        metrics.retained_unsynced_links.set(cx.links.nodes().others.len().saturating_sub(self.compared.len()) as u64);
+        metrics
+            .retained_unsynced_links
+            .set((cx.links.nodes().others.len().saturating_sub(self.compared.len()) + lacking_blobs) as u64);
     }
 
     /// One slice of an operator's list. Topics are spread evenly, so a few from each range make a run without gaps.
@@ -186,23 +208,27 @@ impl RetainService {
         cx: &mut Context,
         now: Instant,
         to: ReplyTo,
-        range: RangeIdx,
-        tenant: TenantIdx,
+        (range, tenant): (RangeIdx, TenantIdx),
         RetainedMessage { message, publisher }: &RetainedMessage,
+        flush: Flush,
     ) {
-        self.write(cx, now, range, |table, cx, effects| {
+        self.write(cx, now, range, flush, |table, cx, replication, effects| {
             let result = match cx.tenants.get(tenant) {
                 None => Err(PortError::Unavailable),
-                Some(_) if !message.payload().is_empty() && cx.is_short_of_space_for(tenant) => {
+                Some(_) if message.payload_bytes() > 0 && cx.is_short_of_space_for(tenant) => {
                     Err(PortError::QuotaExceeded)
                 }
-                Some(tenant) => table.set(now, tenant, publisher, message),
+                Some(tenant) => table.set(now, tenant, publisher, message).inspect(|()| require_blob(table, message)),
             };
             if result.is_ok()
                 && cx.links.is_clustered()
                 && let Some(replica) = table.replica(tenant, message.topic())
             {
-                effects.push(RetainEffect::Changed { to, tenant, replica: replica.encode(now) });
+                let (may_repeat, replica) = (table.may_repeat(now, replica.version), replica.encode(now));
+                effects.push(match may_repeat {
+                    true => RetainEffect::Changed { to, tenant, replica },
+                    false => RetainEffect::Stored { token: replication.start(cx, to, tenant, replica, flush) },
+                });
             } else {
                 effects.push(RetainEffect::Set { to, result });
             }
@@ -253,16 +279,27 @@ impl RetainService {
         }
     }
 
-    /// Changes a range. The effects wait until the change is durable.
+    /// Changes a range. The effects wait until the change is durable, unless it is postponed.
     pub(super) fn write(
         &mut self,
         cx: &mut Context,
         now: Instant,
         range: RangeIdx,
-        call: impl FnOnce(&mut RetainTable, &Context, &mut Vec<RetainEffect>),
+        flush: Flush,
+        call: impl FnOnce(&mut RetainTable, &mut Context, &mut Replication, &mut Vec<RetainEffect>),
     ) {
         let range = &mut self.ranges[cx.layout.local(range)];
-        call(&mut range.machine, cx, &mut self.effects);
+        let may_wait = flush == Flush::Postponed && !cx.is_stopping && !range.machine.has_changes();
+        call(&mut range.machine, cx, &mut self.replication, &mut self.effects);
+        let may_wait = may_wait && !matches!(self.effects.last(), Some(RetainEffect::Changed { .. }));
+        match range.machine.changes() {
+            Some(changes) if may_wait && changes.len() < POSTPONED_BYTES_MAX && !changes.requires_blobs() => {
+                changes.postpone(now.next_tick(RETAINED_POSTPONED_MAX));
+            }
+            // The call may have changed nothing, because of a change that is only postponed.
+            Some(changes) => changes.hasten(),
+            None => {}
+        }
         self.branches.follow(range.idx, &mut range.machine);
         if let Some(host) = &cx.host {
             range.gate(host, &mut self.effects);
@@ -290,7 +327,11 @@ impl RetainService {
         let mut effects = std::mem::take(&mut self.effects);
         for effect in effects.drain(..) {
             match effect {
-                RetainEffect::Changed { to, tenant, replica } => self.replication.start(cx, to, tenant, replica),
+                RetainEffect::Changed { to, tenant, replica } => {
+                    let token = self.replication.start(cx, to, tenant, replica, Flush::Awaited);
+                    self.replication.confirm(cx, token, &[NodeIdx::HERE]);
+                }
+                RetainEffect::Stored { token } => self.replication.confirm(cx, token, &[NodeIdx::HERE]),
                 RetainEffect::Merged { to } => cx.out.send(to.shard, RetainMessage::Merged { req: to.req }),
                 RetainEffect::Set { to, result } => {
                     cx.out.send(to.shard, RetainMessage::SetDone { req: to.req, result });

@@ -7,9 +7,10 @@ use crate::services::context::Context;
 use crate::services::links::Peer;
 use crate::services::wire::{Remote, is_filter};
 use bifro_core::ids::{NodeId, NodeIdx, RangeIdx, TenantIdx};
+use bifro_core::pause::Pause;
+use bifro_core::ports::Flush;
 use bifro_core::ports::Via;
 use bifro_core::time::{Instant, earlier};
-use bifro_core::version::LinkVersion;
 use bifro_range::retain::{FindLimits, Replica};
 
 impl RetainService {
@@ -25,8 +26,8 @@ impl RetainService {
         self.ranges.change_all(|table| table.set_memory_budget(bytes / ranges));
     }
 
-    pub(crate) fn begin_turn(&mut self, now: Instant) {
-        self.requests.begin_turn(now);
+    pub(crate) fn handle_pause(&mut self, pause: Pause) {
+        self.requests.handle_pause(pause);
     }
 
     /// Returns false if the message is invalid.
@@ -44,14 +45,18 @@ impl RetainService {
             (Via::To(node), None, Remote::Differing { range, buckets }) => {
                 return self.list_buckets(cx, node, RangeIdx(range), &buckets);
             }
-            (Via::To(node), None, Remote::StepAnswered) => self.send_step(cx, now, node),
+            (Via::To(node), None, Remote::StepAnswered) => self.handle_step_answered(cx, now, node),
             (Via::To(node), _, answer) => return self.lookups.receive_answer(cx, now, node, answer),
             (Via::From(node, shard), None, Remote::FindOn { key }) => {
                 self.requests.send_more(cx, now, &mut self.searches, Peer { node, shard }, key);
             }
             (Via::From(node, shard), Some(tenant), Remote::Retain { token, replica }) => {
                 let Ok(replica) = Replica::decode(&replica, now) else { return false };
-                self.replication.merge(cx, Peer { node, shard }, tenant, token, replica);
+                self.replication.merge(cx, Peer { node, shard }, tenant, token, replica, Flush::Awaited);
+            }
+            (Via::From(node, shard), Some(tenant), Remote::RetainLazily { token, replica }) => {
+                let Ok(replica) = Replica::decode(&replica, now) else { return false };
+                self.replication.merge(cx, Peer { node, shard }, tenant, Some(token), replica, Flush::Postponed);
             }
             (Via::From(node, shard), Some(tenant), Remote::Offer { offers }) => {
                 compare_offers(cx, Peer { node, shard }, tenant, offers);
@@ -82,10 +87,10 @@ impl RetainService {
         let Some(tenant) = cx.tenants.get(tenant).cloned() else { return true };
         match request {
             // It could replace a newer value. This ends the link, and the peer repeats what is still open.
-            Remote::SetRetained { .. } if self.requests.may_be_stale(peer) => return false,
+            Remote::SetRetained { .. } if self.requests.may_be_stale(now, peer) => return false,
             Remote::SetRetained { req, replica } => {
                 let Ok(replica) = Replica::decode(&replica, now) else { return false };
-                send_set(cx, self.requests.admit(peer, tenant.idx, req, ""), &tenant, replica.retained);
+                send_set(cx, self.requests.admit(peer, tenant.idx, req, ""), &tenant, replica.retained, Flush::Awaited);
             }
             Remote::FindRetained { req, filter } if is_filter(&filter) => {
                 let req = self.requests.admit(peer, tenant.idx, req, &filter);
@@ -134,11 +139,10 @@ impl RetainService {
         self.lookups.fail_over(cx, now, node);
     }
 
-    pub(crate) fn peer_up(&mut self, cx: &mut Context, peer: Peer, version: LinkVersion) {
+    pub(crate) fn peer_up(&mut self, cx: &mut Context, peer: Peer) {
         self.requests.add_peer(peer);
         self.steps.remove_peer(peer);
-        // In envelopes, a node of 0.3 does not say when all is sent, so there is nothing to wait for.
-        report(cx, peer, if version > LinkVersion::ENVELOPES { Progress::Begun } else { Progress::Finished });
+        report(cx, peer, Progress::Begun);
     }
 
     pub(crate) fn peer_down(&mut self, cx: &mut Context, peer: Peer) {
@@ -149,11 +153,13 @@ impl RetainService {
 
     pub(crate) fn next_cluster_timeout(&self) -> Option<Instant> {
         let held = (!self.held.is_empty()).then(|| self.freshness.fresh_at());
-        earlier(self.lookups.next_timeout(), earlier(held, self.repeat_at))
+        let steps = self.comparisons.values().filter_map(|comparison| comparison.next_timeout()).min();
+        earlier(earlier(self.lookups.next_timeout(), steps), earlier(held, self.repeat_at))
     }
 
     pub(crate) fn handle_cluster_timeout(&mut self, cx: &mut Context, now: Instant, unsynced: &[NodeIdx]) {
         self.lookups.handle_timeout(cx, now);
+        self.resume_comparisons(cx, now);
         self.repeat_if_due(cx, now);
         self.freshness.follow_leases(&cx.links, now, unsynced);
         self.freshness.review(&cx.links, now);

@@ -1,8 +1,8 @@
 //! Copies each change of a retained message to all retain nodes. [`bifro_range::retain`] decides which version wins.
 //!
-//! The publisher is answered when all retain nodes have stored the change. It does not wait for a node whose link has
-//! lapsed, which catches up over its next link. Nor does it wait for an impaired node (one that the cluster
-//! has found slow), which stores the change when it can.
+//! A change travels while it is synced here. The publisher is answered when all retain nodes have stored it. It does
+//! not wait for a node whose link has lapsed, which catches up over its next link. Nor does it wait for an impaired
+//! node (one that the cluster has found slow), which stores the change when it can.
 
 use super::RetainMessage;
 use crate::services::context::Context;
@@ -10,13 +10,14 @@ use crate::services::links::{Links, NodeList, Peer};
 use crate::services::token_of;
 use crate::services::wire::Remote;
 use bifro_core::ids::{NodeIdx, ReqId, TenantIdx};
-use bifro_core::ports::Via;
+use bifro_core::ports::{Flush, Via};
 use bifro_core::roles::Roles;
+use bifro_core::version::LinkVersion;
 use bifro_range::ReplyTo;
 use bifro_range::retain::Replica;
 use slab::Slab;
 
-/// A change made here that some retain nodes have not confirmed.
+/// A change made here that some retain nodes have not confirmed, perhaps including this one.
 #[derive(Debug)]
 struct Outgoing {
     /// None once only impaired nodes are awaited. The entry stays, so that a late answer cannot hit a reused token.
@@ -44,22 +45,33 @@ pub(super) struct Replication {
 }
 
 impl Replication {
-    /// Sends a change that is durable here to the other retain nodes.
-    pub(super) fn start(&mut self, cx: &mut Context, to: ReplyTo, tenant: TenantIdx, replica: Vec<u8>) {
+    /// Sends a change to the other retain nodes. Call [`Self::confirm`] with its token when it is stored here.
+    pub(super) fn start(
+        &mut self,
+        cx: &mut Context,
+        to: ReplyTo,
+        tenant: TenantIdx,
+        replica: Vec<u8>,
+        flush: Flush,
+    ) -> u32 {
         let links = &cx.links;
         let retain_nodes = |nodes: NodeList| nodes.into_iter().filter(|&node| links.node_has_role(node, Roles::RETAIN));
-        let awaited: NodeList = retain_nodes(links.not_lapsed()).filter(|&node| !is_impaired(links, node)).collect();
+        let others = retain_nodes(links.not_lapsed()).filter(|&node| !is_impaired(links, node));
+        let awaited = others.chain([NodeIdx::HERE]).collect();
         let (impaired, healthy): (NodeList, NodeList) =
             retain_nodes(links.up()).partition(|&node| is_impaired(links, node));
         if !impaired.is_empty() {
-            cx.out.send_to_nodes(&impaired, tenant, &Remote::Retain { token: None, replica: replica.clone() });
+            cx.send_to_nodes(&impaired, tenant, &Remote::Retain { token: None, replica: replica.clone() });
         }
-        if awaited.is_empty() {
-            return cx.out.send(to.shard, RetainMessage::SetDone { req: to.req, result: Ok(()) });
-        }
-        let message = Remote::Retain { token: Some(token_of(self.outgoing.vacant_key())), replica };
-        cx.out.send_to_nodes(&healthy, tenant, &message);
+        let token = token_of(self.outgoing.vacant_key());
+        let is_known = |&node: &NodeIdx| cx.links.version(node) >= LinkVersion::V0_5;
+        let message = match flush {
+            Flush::Postponed if healthy.iter().all(is_known) => Remote::RetainLazily { token, replica },
+            _ => Remote::Retain { token: Some(token), replica },
+        };
+        cx.send_to_nodes(&healthy, tenant, &message);
         self.outgoing.insert(Outgoing { to: Some(to), tenant, message, awaited });
+        token
     }
 
     /// Stops waiting for `nodes` to store a change. Answers the publisher once no healthy node is awaited.
@@ -85,7 +97,12 @@ impl Replication {
 
     pub(super) fn resend(&self, cx: &mut Context, node: NodeIdx) {
         for (_, change) in self.outgoing.iter().filter(|(_, change)| change.awaited.contains(&node)) {
-            cx.out.send_remote(Via::To(node), Some(change.tenant), &change.message);
+            // The node may have come back with the previous release.
+            let message = match change.message.clone() {
+                Remote::RetainLazily { token, replica } => Remote::Retain { token: Some(token), replica },
+                message => message,
+            };
+            cx.send_remote(Via::To(node), Some(change.tenant), &message);
         }
     }
 
@@ -97,11 +114,12 @@ impl Replication {
         tenant: TenantIdx,
         token: Option<u32>,
         replica: Replica,
+        flush: Flush,
     ) {
         if !cx.links.has_role(Roles::RETAIN) {
             // The sender does not know yet that this node is not a retain node.
             if let Some(token) = token {
-                cx.out.send_remote(peer.via(), None, &Remote::Retained { token });
+                cx.send_remote(peer.via(), None, &Remote::Retained { token });
             }
             return;
         }
@@ -109,7 +127,7 @@ impl Replication {
         let range = cx.layout.range_of(tenant, replica.retained.message.topic());
         let generation = cx.links.generation(peer);
         let req = token.map(|token| ReqId(self.incoming.insert(Incoming { peer, generation, token }) as u64));
-        let merge = RetainMessage::Merge { req, range, tenant: tenant.idx, replica };
+        let merge = RetainMessage::Merge { req, range, tenant: tenant.idx, replica, flush };
         cx.out.send_to_range(range, merge);
     }
 
@@ -117,14 +135,17 @@ impl Replication {
         if let Some(Incoming { peer, generation, token }) = self.incoming.try_remove(req.0 as usize)
             && cx.links.generation(peer) == generation
         {
-            cx.out.send_remote(peer.via(), None, &Remote::Retained { token });
+            cx.send_remote(peer.via(), None, &Remote::Retained { token });
         }
     }
 
     pub(super) fn validate(&self, links: &Links) {
         for (_, change) in &self.outgoing {
             assert!(!change.awaited.is_empty(), "a confirmed change is forgotten");
-            assert!(change.awaited.iter().all(|node| links.not_lapsed().contains(node)), "awaited nodes may answer");
+            assert!(
+                change.awaited.iter().all(|node| *node == NodeIdx::HERE || links.not_lapsed().contains(node)),
+                "awaited nodes may answer"
+            );
         }
     }
 

@@ -5,9 +5,10 @@ use crate::services::context::Context;
 use crate::services::links::Peer;
 use crate::services::wire::Remote;
 use bifro_core::ids::{ReqId, TenantIdx};
+use bifro_core::pause::Pause;
 use bifro_core::ports::{PortError, RetainedMessage, RetainedRest};
 use bifro_core::time::Instant;
-use bifro_core::timing::{ROUTE_LEASE, STALE_INPUT_READ_WITHIN};
+use bifro_core::timing::STALE_INPUT_READ_WITHIN;
 use bifro_range::retain::{Replica, Version};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -42,16 +43,14 @@ struct RemoteRequest {
 pub(super) struct RemoteRequests {
     open: BTreeMap<u64, RemoteRequest>,
     last: u64,
-    turned_at: Option<Instant>,
-    /// For a short time after a freeze: the end of that time, and the peers with a newer link.
+    /// For a short time after a pause: the end of that time, and the peers with a newer link.
     doubt: Option<(Instant, BTreeSet<Peer>)>,
 }
 
 impl RemoteRequests {
-    pub(super) fn begin_turn(&mut self, now: Instant) {
-        self.doubt.take_if(|(until, _)| *until <= now);
-        if self.turned_at.replace(now).is_some_and(|before| now.since(before) > ROUTE_LEASE) {
-            self.doubt = Some((now + STALE_INPUT_READ_WITHIN, BTreeSet::new()));
+    pub(super) fn handle_pause(&mut self, pause: Pause) {
+        if pause.may_be_long() {
+            self.doubt = Some((pause.ended_at + STALE_INPUT_READ_WITHIN, BTreeSet::new()));
         }
     }
 
@@ -61,9 +60,9 @@ impl RemoteRequests {
         }
     }
 
-    /// Whether a request may have waited through a freeze, while its sender went on with another retain node.
-    pub(super) fn may_be_stale(&self, peer: Peer) -> bool {
-        self.doubt.as_ref().is_some_and(|(_, relinked)| !relinked.contains(&peer))
+    /// Whether a request may have waited through a pause, while its sender went on with another retain node.
+    pub(super) fn may_be_stale(&self, now: Instant, peer: Peer) -> bool {
+        self.doubt.as_ref().is_some_and(|(until, relinked)| now < *until && !relinked.contains(&peer))
     }
 
     /// Returns the id that the request has on this node.
@@ -82,7 +81,7 @@ impl RemoteRequests {
 
     pub(super) fn answer_set(&mut self, cx: &mut Context, id: u64, result: Result<(), PortError>) {
         if let Some(RemoteRequest { peer, req, .. }) = self.open.remove(&id) {
-            cx.out.send_remote(peer.via(), None, &Remote::RetainedSet { req, is_refused: result.is_err() });
+            cx.send_remote(peer.via(), None, &Remote::RetainedSet { req, is_refused: result.is_err() });
         }
     }
 
@@ -114,7 +113,7 @@ impl RemoteRequests {
         }
         let more = (request.unsent.len() > 0 || request.rest.is_some()).then_some(id);
         let chunk = Remote::FoundRetained { req: request.req, more, replicas };
-        cx.out.send_remote(request.peer.via(), Some(request.tenant), &chunk);
+        cx.send_remote(request.peer.via(), Some(request.tenant), &chunk);
         if more.is_none() {
             self.open.remove(&id);
         }

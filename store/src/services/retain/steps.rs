@@ -39,7 +39,7 @@ impl Steps {
         step.awaited -= 1;
         if step.awaited == 0 {
             self.open.remove(&peer);
-            cx.out.send_remote(peer.via(), None, &Remote::StepAnswered);
+            cx.send_remote(peer.via(), None, &Remote::StepAnswered);
         }
     }
 

@@ -86,8 +86,13 @@ impl RangeServices {
             (Some(leader), _) if leader == to => return Ok(()),
             (leader, _) if leader != Some(nodes.me) => TransferError::NotLeader { leader },
             (_, Some(heir)) if heir != to => TransferError::Transferring { to: heir },
+            _ if self.inbox.serves(&self.cx, range) && self.inbox.table(&self.cx, range).would_drop_in_transfer() => {
+                return Err(format!(
+                    "{id} has too many queued QoS 0 messages to pass on: try again when they are delivered"
+                ));
+            }
             _ => {
-                transfers.begin(now, range, to, Urgency::Required);
+                transfers.begin(now, range, to, Urgency::Optional);
                 return Ok(());
             }
         };

@@ -1,5 +1,6 @@
 //! Routes the events of a cluster to the services: nodes, links, remote messages and their timers.
 
+use crate::host::Frame;
 use crate::services::leases::LeaseMessage;
 use crate::services::links::Peer;
 use crate::services::mutation::Mutation;
@@ -9,7 +10,6 @@ use bifro_core::ids::{NodeIdx, TenantIdx};
 use bifro_core::nodes::{Node, Nodes};
 use bifro_core::ports::Via;
 use bifro_core::time::{Instant, earlier};
-use bifro_core::version::LinkVersion;
 use std::sync::Arc;
 
 impl RangeServices {
@@ -18,8 +18,9 @@ impl RangeServices {
         let new = self.cx.links.set_nodes(now, nodes);
         new.iter().for_each(|&node| self.dist.grants_mut().add_node(node));
         if let Some(leaderships) = &mut self.leaderships {
-            leaderships.set_nodes(now, &before, nodes);
+            leaderships.set_nodes(&self.cx, now, &mut self.inbox, &before);
         }
+        self.absences.set_nodes(now, &before, nodes);
         if let Some(mut ranges) = self.dist.ranges(&mut self.cx) {
             if ranges.is_coalition(nodes) {
                 self.leases.regain_coalition();
@@ -32,6 +33,7 @@ impl RangeServices {
             self.retain.repeat_after_loss(&self.cx, now, gone);
         }
         self.leases.refresh(&self.cx.links);
+        self.update_peers();
         self.dict.nodes_changed(&mut self.cx, now);
         self.retain.nodes_changed(&mut self.cx, now);
         // Each shard learns of membership changes independently. Another shard may have reported a returning node as
@@ -41,7 +43,7 @@ impl RangeServices {
         }
     }
 
-    /// A node has died or left. Its connections and subscribers have gone with it.
+    /// A node has left, or is declared dead.
     fn remove_node(&mut self, now: Instant, &Node { idx: node, id, .. }: &Node) {
         let cx = &mut self.cx;
         let may_hold_lease = self.dist.grants_mut().remove_node(now, node);
@@ -57,12 +59,11 @@ impl RangeServices {
         if let Some(host) = &mut cx.host {
             host.node_down(now, id);
         }
-        match &mut self.leaderships {
-            Some(leaderships) => leaderships.remove_node(cx, node),
-            None => self.dist.imports_mut().remove_peers(cx, &cx.links.generations_of(node)),
+        if let Some(leaderships) = &mut self.leaderships {
+            leaderships.remove_node(cx, node);
         }
         if !may_hold_lease {
-            self.release_additions(self.dist.waiting_for(&[node]), &[node]);
+            self.skip_nodes(now, &[node]);
         }
         self.retain.stop_waiting(&mut self.cx, &[node]);
         self.retain.link_down(&mut self.cx, now, node);
@@ -74,6 +75,10 @@ impl RangeServices {
         }
         self.leases.refresh(&self.cx.links);
         self.jobs.link_up(&mut self.cx, now, node);
+        // A node that has the digests may count this shard as synced, so workers and reports go first.
+        self.absences.link_up(&mut self.cx, now, node);
+        self.copies.set_completed(node, None);
+        self.dist.exports().send_digests(&mut self.cx, node);
         let removed = self.dist.resend_additions(&mut self.cx, node);
         self.release_additions(removed, &[node]);
         self.retain.resend_changes(&mut self.cx, node);
@@ -95,26 +100,27 @@ impl RangeServices {
         self.retain.link_down(&mut self.cx, now, node);
     }
 
-    pub(super) fn handle_peer_up(&mut self, now: Instant, peer: Peer, version: LinkVersion) {
+    pub(super) fn handle_peer_up(&mut self, now: Instant, peer: Peer) {
         self.cx.links.accept(peer);
         self.jobs.lose_peers(&mut self.cx, |other| other == peer);
-        self.retain.peer_up(&mut self.cx, peer, version);
+        self.retain.peer_up(&mut self.cx, peer);
         dict::announce_link(&mut self.cx, peer, true);
-        self.dist.imports_mut().peer_up(peer);
+        self.dist.imports_mut().peer_up(&self.cx, peer);
         self.leases.peer_up(&mut self.cx, now, peer);
         if let Some(leaderships) = &mut self.leaderships {
             leaderships.peer_up(&mut self.cx, peer);
         }
     }
 
-    pub(super) fn handle_peer_down(&mut self, now: Instant, peer: Peer) {
+    pub(super) fn handle_peer_down(&mut self, peer: Peer) {
+        self.cx.links.end_incoming(peer);
         if let Some(leaderships) = &mut self.leaderships {
             leaderships.peer_down(&mut self.cx, peer);
         }
         dict::announce_link(&mut self.cx, peer, false);
         self.jobs.lose_peers(&mut self.cx, |other| other == peer);
         self.retain.peer_down(&mut self.cx, peer);
-        self.dist.imports_mut().peer_down(now, peer);
+        self.dist.imports_mut().peer_down(peer);
         self.leases.peer_down(&mut self.cx, peer);
     }
 
@@ -139,7 +145,14 @@ impl RangeServices {
             (Recipient::Ranges, Via::To(node), None, Remote::RangeReplies { notes }) => {
                 self.dist.ranges(cx).is_some_and(|mut ranges| ranges.receive_replies(node, notes))
             }
+            (Recipient::Ranges, _, None, Remote::Renew(asked)) => {
+                self.leaderships.is_none() || dist::route_renewal(cx, via, asked)
+            }
+            (Recipient::Ranges, _, None, Remote::Renewed(answer)) => {
+                self.dist.ranges(cx).is_some_and(|mut ranges| ranges.receive_renewed(via.node(), &answer))
+            }
             (Recipient::Inbox, .., Remote::Inbox(message)) => inbox::receive_remote(cx, now, via, tenant, message),
+            (Recipient::Blobs, .., Remote::Blob(message)) => self.blobs.receive_remote(cx, now, via, message),
             (Recipient::Jobs, .., message) => self.jobs.receive_remote(cx, now, via, tenant, message),
             (Recipient::Retain, .., message) => {
                 self.retain.follow_leases(cx, now, self.leases.unsynced());
@@ -149,61 +162,23 @@ impl RangeServices {
                 if let Some(leaderships) = &mut self.leaderships {
                     leaderships.receive_remote(cx, now, &mut self.inbox, via, &message);
                 } else if let Remote::Hold { range, round } = message {
-                    cx.out.send_remote(via, None, &Remote::Settled { range, round });
+                    cx.send_remote(via, None, &Remote::Settled { range, round });
                 }
                 leaderships::acknowledge(cx, via, &message)
             }
             (Recipient::Host, Via::From(node, _), None, Remote::Raft { frame }) => {
-                self.leaderships.is_none() || leaderships::route_frame(cx, node, &frame)
+                Frame::from_older(&frame).is_some_and(|frame| leaderships::route_frame(cx, node, frame))
+            }
+            (Recipient::Host, Via::From(node, _), None, Remote::Replicate(frame)) => {
+                leaderships::route_frame(cx, node, frame)
             }
             _ => false,
         }
     }
 
-    /// A peer sends its routes, or grants a lease on them.
-    fn handle_exporter(&mut self, now: Instant, peer: Peer, tenant: Option<TenantIdx>, message: Remote) -> bool {
-        let cx = &mut self.cx;
-        match (tenant, message) {
-            (Some(tenant), Remote::Add { token, route, nth }) => {
-                self.dist.import_route(cx, peer, token, (tenant, Arc::new(route.into())), nth);
-            }
-            (Some(tenant), Remote::Remove { route, nth }) => {
-                self.dist.imports_mut().remove(cx, peer, (tenant, Arc::new(route.into())), nth);
-            }
-            (None, Remote::RoutesSynced) => {
-                self.dist.imports_mut().set_complete(peer);
-                self.dist.imports_mut().try_finish_sync(cx, &mut self.leases, peer);
-            }
-            (None, Remote::LeaseGranted { at }) => {
-                self.leases.extend(now, peer, Instant::from_micros(at));
-                self.dist.imports_mut().try_finish_sync(cx, &mut self.leases, peer);
-            }
-            _ => return false,
-        }
-        true
-    }
-
-    /// A node confirms a route of this shard, or asks for a lease.
-    fn handle_importer(&mut self, now: Instant, node: NodeIdx, message: &Remote) -> bool {
-        match *message {
-            Remote::Added { token } => self.release_additions([token], &[node]),
-            Remote::RenewLease { at } => self.dist.grants_mut().grant(&mut self.cx, now, node, at),
-            _ => return false,
-        }
-        true
-    }
-
-    /// These additions of routes no longer wait for these nodes.
-    fn release_additions(&mut self, tokens: impl IntoIterator<Item = u32>, nodes: &[NodeIdx]) {
-        for token in tokens {
-            if let Some(added) = self.dist.stop_waiting(&mut self.cx, token, nodes) {
-                self.dispatch_added(added);
-            }
-        }
-    }
-
     pub(super) fn cluster_timeout(&self) -> Option<Instant> {
-        let links = earlier(self.cx.links.next_timeout(), self.syncs.next_timeout());
+        let links =
+            earlier(self.cx.links.next_timeout(), earlier(self.syncs.next_timeout(), self.absences.next_timeout()));
         let leases = earlier(self.dist.grants().next_timeout(), self.leases.next_timeout());
         let leases = earlier(leases, earlier(self.dist.imports().next_timeout(), self.dist.next_range_timeout()));
         let requests = earlier(self.inbox.next_leader_timeout(), self.retain.next_cluster_timeout());
@@ -214,18 +189,21 @@ impl RangeServices {
     pub(super) fn handle_cluster_timeout(&mut self, now: Instant) {
         let lapsed = self.cx.links.handle_timeout(now);
         if !lapsed.is_empty() {
-            self.release_additions(self.dist.waiting_for(&lapsed), &lapsed);
+            self.skip_nodes(now, &lapsed);
             self.retain.stop_waiting(&mut self.cx, &lapsed);
         }
         let expired = self.dist.grants_mut().handle_timeout(now);
         if !expired.is_empty() {
-            self.release_additions(self.dist.waiting_for(&expired), &expired);
+            self.skip_nodes(now, &expired);
         }
         self.leases.handle_timeout(&mut self.cx, now);
         if let Some(mut ranges) = self.dist.ranges(&mut self.cx) {
             ranges.handle_timeout(now);
         }
-        self.dist.imports_mut().handle_timeout(&mut self.cx, now, &self.leases);
+        self.handle_route_timeout(now);
+        if self.jobs.is_held() && self.cluster().are_receivers_known() {
+            self.jobs.with_crew(&mut self.cx, |crew| crew.release(now));
+        }
         if let Some(leaderships) = &mut self.leaderships {
             leaderships.handle_timeout(&mut self.cx, now, &self.inbox, &mut self.dist);
         }

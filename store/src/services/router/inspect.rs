@@ -16,6 +16,7 @@ impl RangeServices {
         self.dict.validate(cx);
         self.dist.validate(cx);
         self.inbox.validate();
+        self.blobs.validate();
         self.jobs.dispatchers.validate();
         self.retain.validate(cx);
         if let Some(leaderships) = &self.leaderships {

@@ -4,14 +4,19 @@
 //! [`cluster`] the events from other nodes, and [`admin`] the operator's commands.
 
 mod admin;
+mod blobs;
 mod cluster;
 mod inspect;
 mod jobs;
 mod open;
 mod ports;
+mod routes;
 
 pub use open::{Cells, Placement};
 
+use super::absences::Reported;
+use super::blobs::BlobService;
+use super::dict::DictMessage;
 use super::dist::{Added, RangeEvent, Requester};
 use super::leaderships::LeadershipMessage;
 use super::leases::LeaseMessage;
@@ -21,8 +26,9 @@ use super::wire::Remote;
 use super::{Message, RangeServices};
 use crate::host::Host;
 use bifro_core::admin::StoreCommand;
-use bifro_core::ids::{RangeId, RangeKind, ShardId, TenantIdx};
+use bifro_core::ids::{NodeIdx, RangeId, RangeKind, ShardId, TenantIdx};
 use bifro_core::nodes::Nodes;
+use bifro_core::pause::{LeaseClock, Pause};
 use bifro_core::ports::{ClusterView, Completion, Out, Policy, Via};
 use bifro_core::ranges::{RangeAnswer, RangeCommand};
 use bifro_core::tenant::TenantCtx;
@@ -52,8 +58,7 @@ impl RangeServices {
         if !self.cx.links.is_clustered() {
             return false;
         }
-        self.dist.grants_mut().begin_turn(now);
-        self.retain.begin_turn(now);
+        let has_granted = self.dist.grants_mut().begin_turn(&mut self.cx, now);
         let have_expired = self.leases.begin_turn(&mut self.cx, now);
         let has_answered = self.dist.ranges(&mut self.cx).is_some_and(|mut ranges| ranges.begin_turn(now));
         if have_expired || has_answered {
@@ -61,7 +66,28 @@ impl RangeServices {
         } else if let Some(leaderships) = &mut self.leaderships {
             leaderships.follow_table(&mut self.cx, now, &mut self.dist);
         }
-        have_expired || has_answered
+        has_granted || have_expired || has_answered
+    }
+
+    /// The shard has stood still. The leases that this may have outlasted end now.
+    pub fn handle_pause(&mut self, pause: Pause) {
+        if pause.is_hidden {
+            self.cx.lease_clock.void_until(pause.ended_at);
+        }
+        self.retain.handle_pause(pause);
+        if pause.may_be_long() {
+            self.dict.handle_pause(pause.ended_at);
+        }
+        if pause.may_be_long() && self.leaderships.is_some() {
+            self.jobs.with_crew(&mut self.cx, |crew| crew.hold());
+        }
+        self.begin_turn(pause.ended_at);
+        self.run_local(pause.ended_at);
+    }
+
+    /// The clock of this shard's leases.
+    pub const fn lease_clock(&self) -> LeaseClock {
+        self.cx.lease_clock
     }
 
     /// The shard has had no input until `now`. It has no effects.
@@ -83,6 +109,7 @@ impl RangeServices {
         }
         self.inbox.handle_timeout(&mut self.cx, now, &mut self.dist);
         self.retain.handle_timeout(&mut self.cx, now);
+        self.blobs.handle_timeout(&mut self.cx, now);
         self.jobs.with_crew(&mut self.cx, |crew| crew.handle_timeout(now));
         self.run_local(now);
     }
@@ -102,6 +129,7 @@ impl RangeServices {
         }
         let has_worked = self.cx.host.as_mut().is_some_and(|host| host.poll(now));
         if has_worked {
+            self.blobs.poll(&mut self.cx, now);
             self.release_durable(now);
             self.take_reads(now);
             self.follow_host();
@@ -136,12 +164,15 @@ impl RangeServices {
             leaderships.advance_transfers(&mut self.cx, now, &mut self.inbox, &mut self.dist);
             self.run_local(now);
         }
+        self.hand_over_blobs();
         if let Some(host) = &mut self.cx.host {
-            self.inbox.record(host);
-            self.retain.record(host);
+            self.inbox.record(host, &self.cx.metrics);
+            self.retain.record(host, &self.cx.metrics);
             host.end_turn(now);
             self.cx.metrics.store_held_bytes.set(host.held_bytes());
         }
+        // A keeper on this shard may answer at once, and then the host has more to do.
+        let has_asked = BlobService::follow_host(&mut self.cx);
         if !self.turn.is_recovered {
             self.inbox.restore_routes(&mut self.cx, &mut self.dist);
             self.run_local(now);
@@ -156,7 +187,8 @@ impl RangeServices {
         self.inbox.forget_answered(&self.cx);
         self.retain.trim_cache(&self.cx);
         self.update_metrics();
-        let has_more = !self.dist.table.is_published() || self.cx.host.as_ref().is_some_and(Host::has_reads);
+        let has_more =
+            has_asked || !self.dist.table.is_published() || self.cx.host.as_ref().is_some_and(Host::has_reads);
         self.turn.is_touched = self.has_loaded() || has_more;
         self.turn.ranges_due_at = self.ranges_timeout();
         !self.cx.out.is_empty() || has_more
@@ -207,6 +239,7 @@ impl RangeServices {
         self.jobs.dispatchers.set_memory_budget(bytes);
         self.dist.table.set_memory_budget(bytes);
         self.retain.set_memory_budget(bytes);
+        self.blobs.set_memory_budget(bytes);
         self.cx.host.iter_mut().for_each(|host| host.set_memory_budget(bytes));
     }
 
@@ -217,10 +250,18 @@ impl RangeServices {
         self.retain.set_calendar(calendar);
     }
 
+    /// Takes the time of a round trip to a node. Call it about once a second for each node, on one shard.
+    pub fn note_round_trip(&mut self, node: NodeIdx, time: Duration) {
+        if let Some((leaderships, node)) = self.leaderships.as_mut().zip(self.cx.links.nodes().get(node)) {
+            leaderships.balancer_mut().distances.add_sample(node.id, time);
+        }
+    }
+
     /// The membership has changed.
     pub fn set_nodes(&mut self, now: Instant, nodes: &Arc<Nodes>) {
         if self.cx.links.is_clustered() {
             self.handle_nodes(now, nodes);
+            self.blobs.review(&mut self.cx, now, None);
             self.run_local(now);
         }
     }
@@ -230,12 +271,12 @@ impl RangeServices {
         if !self.cx.links.is_clustered() {
             return;
         }
-        let (Via::To(node) | Via::From(node, _)) = via;
-        self.cx.links.set_version(node, version);
+        self.cx.links.set_version(via.node(), version);
         match via {
             Via::To(node) => self.handle_link_up(now, node),
-            Via::From(node, shard) => self.handle_peer_up(now, Peer { node, shard }, version),
+            Via::From(node, shard) => self.handle_peer_up(now, Peer { node, shard }),
         }
+        self.blobs.review(&mut self.cx, now, Some(via));
         self.run_local(now);
     }
 
@@ -246,22 +287,27 @@ impl RangeServices {
         }
         match via {
             Via::To(node) => self.handle_link_down(now, node),
-            Via::From(node, shard) => self.handle_peer_down(now, Peer { node, shard }),
+            Via::From(node, shard) => self.handle_peer_down(Peer { node, shard }),
         }
+        self.blobs.review(&mut self.cx, now, Some(via));
         self.run_local(now);
     }
 
     /// Takes a message from another node. Returns false if it is invalid. Then the link must be closed.
     pub fn receive_remote(&mut self, now: Instant, via: Via, tenant: Option<TenantIdx>, bytes: &[u8]) -> bool {
-        let is_valid = Remote::decode(bytes).is_some_and(|message| self.dispatch_remote(now, via, tenant, message));
+        let message = Remote::decode(self.cx.links.version(via.node()), bytes);
+        let is_valid = message.is_some_and(|message| self.dispatch_remote(now, via, tenant, message));
         if is_valid {
             self.run_local(now);
         }
         is_valid
     }
 
-    /// The node is to stop `within` this time: transfers its leaderships to other nodes.
+    /// The node is to stop `within` this time: writes what was postponed, and transfers its leaderships to other nodes.
     pub fn hand_over(&mut self, now: Instant, within: Duration) {
+        self.cx.is_stopping = true;
+        self.inbox.hasten();
+        self.retain.hasten();
         if let Some(leaderships) = &mut self.leaderships {
             leaderships.balancer_mut().begin_stop(&self.cx, now, &self.inbox, within);
         }
@@ -302,6 +348,8 @@ impl RangeServices {
     pub fn administer(&mut self, now: Instant, command: StoreCommand) {
         let cx = &mut self.cx;
         match command {
+            StoreCommand::LoadBlob(id, reply) => self.load_for_operator(now, id, reply),
+            StoreCommand::StoreBlob(blob, reply) => self.store_for_operator(now, blob, reply),
             StoreCommand::Ranges(reply) => reply.send(self.inbox.served_ranges(cx)),
             StoreCommand::Sessions(range, scan, reply) => {
                 reply.send(self.inbox.serves_here(cx, range).then(|| self.inbox.table(cx, range).scan(&scan)));
@@ -338,11 +386,11 @@ impl RangeServices {
             is_replicated: table.is_some(),
             are_ranges_led: table.is_none_or(|table| table.unled() == 0),
             are_ranges_known: self.are_ranges_known() || self.cx.is_planted(Mutation::RouteWithoutLease),
-            has_previous_release: self.cx.links.has_previous_release(),
             leads: table.map_or(&[], |table| table.leads()),
             leads_version: table.map_or(0, |table| table.changes()),
             transfers: self.leaderships.as_ref().map_or(&[], |leaderships| leaderships.holds.ranges()),
-            unsynced: self.leases.unsynced(),
+            unsynced: self.leases.awaited(),
+            copying: self.leases.copying(),
             inbox_ranges: self.cx.layout.ranges,
         }
     }
@@ -386,7 +434,16 @@ impl RangeServices {
     fn dispatch(&mut self, now: Instant, from: ShardId, message: Message) {
         let cx = &mut self.cx;
         match message {
-            Message::Dict(message) => self.dict.handle(cx, now, message),
+            Message::Blob(message) => self.dispatch_blob(now, from, message),
+            Message::Dict(message) => {
+                if let DictMessage::Registered { conn, .. } = message
+                    && conn.node == NodeIdx::HERE
+                    && let Some(client) = self.dict.client(conn.slot)
+                {
+                    self.absences.note_client(cx, client, self.leases.unsynced());
+                }
+                self.dict.handle(cx, now, message);
+            }
             Message::Dist(message) => {
                 if let Some(added) = self.dist.handle(cx, from, message) {
                     self.dispatch_added(added);
@@ -418,6 +475,13 @@ impl RangeServices {
                     self.dict.set_sync_state(now, peer.node, state);
                 }
                 self.leases.handle(cx, from, message);
+                self.update_peers();
+            }
+            Message::Reported(Reported { by, missed, passed_until }) => {
+                cx.out.complete(Completion::Missed(missed));
+                if let Some(until) = passed_until {
+                    self.copies.note_use(cx, now, by, until);
+                }
             }
         }
     }
@@ -436,7 +500,8 @@ impl RangeServices {
                 self.dist.ranges(cx).expect("a copy has added the route").route_added(range, step);
             }
             Requester::Peer { peer, generation, token } => {
-                self.dist.imports_mut().confirm(cx, &mut self.leases, peer, generation, token);
+                self.dist.imports_mut().confirm(cx, peer, generation, token);
+                self.dist.imports_mut().advance(cx, &mut self.leases, peer);
             }
         }
     }
@@ -485,13 +550,16 @@ impl RangeServices {
     /// The first timeout of a range, of jobs or of the host.
     fn ranges_timeout(&self) -> Option<Instant> {
         let host = earlier(self.cx.host.as_ref().and_then(Host::next_timeout), self.jobs.next_timeout());
-        earlier(host, earlier(self.inbox.next_timeout(&self.cx), self.retain.ranges_timeout()))
+        earlier(
+            earlier(host, self.blobs.next_timeout()),
+            earlier(self.inbox.next_timeout(&self.cx), self.retain.ranges_timeout()),
+        )
     }
 
     fn update_metrics(&mut self) {
         let metrics = &*self.cx.metrics;
         self.inbox.update_metrics(metrics);
-        self.retain.update_metrics(&self.cx);
+        self.retain.update_metrics(&self.cx, self.blobs.offers.unconfirmed_handovers());
         metrics.store_stalled.set(self.cx.host.as_ref().is_some_and(Host::is_stalled).into());
         if let Some(leaderships) = &self.leaderships {
             metrics.ranges_unled.set(leaderships.table().unled() as u64);

@@ -3,6 +3,8 @@
 use super::Turn;
 use crate::fatal::{Fatal, Wake};
 use crate::host::{Host, HostError, Node, StorageCells};
+use crate::services::absences::{Absences, Copies};
+use crate::services::blobs::BlobService;
 use crate::services::context::{Context, Layout};
 use crate::services::dict::DictService;
 use crate::services::dist::{DistService, RangeRoutes, RouteCells};
@@ -99,6 +101,7 @@ impl RangeServices {
             services.inbox.load(&services.cx, &host, now, range, tenant)?;
         }
         services.cx.host = Some(host);
+        services.blobs.start(&services.cx, now);
         Ok(services)
     }
 
@@ -133,6 +136,7 @@ impl RangeServices {
         }
         services.retain.doubt_clock(now + CLOCK_DOUBTED_FOR);
         services.cx.host = Some(host);
+        services.blobs.start(&services.cx, now);
         services.follow_leaders(tenant, fatal, node.cells());
         services.follow_host();
         Ok(services.join(genesis.node))
@@ -218,9 +222,12 @@ impl RangeServices {
             dist: DistService::new(&layout, cells.routes),
             inbox: InboxService::new(&layout, cells.retained.clone()),
             jobs: JobService::default(),
+            blobs: BlobService::new(),
             retain: RetainService::new(&layout, cells.retained),
             leases: Leases::new(shard, cells.leases),
             syncs: Syncs::default(),
+            absences: Absences::default(),
+            copies: Copies::default(),
             leaderships: None,
             turn: Turn { is_touched: true, ..Turn::default() },
         }

@@ -8,8 +8,8 @@ use bifro_core::client::Client;
 use bifro_core::ids::{ConnRef, InboxSeq, NodeIdx, RangeIdx, ReqId, ShardId, Slot, TenantIdx};
 use bifro_core::message::Message;
 use bifro_core::ports::{
-    AttachTerms, Completion, DetachState, ErrandState, GroupName, InHand, InboxOwner, InboxPlaces, Matches, Origin,
-    PortError, Receiver, RetainedRest, StoredErrand, SubOptions,
+    AttachTerms, Completion, DetachState, ErrandState, Flush, GroupName, InHand, InboxOwner, InboxPlaces, Matches,
+    Origin, PortError, Receiver, RetainedMessage, RetainedRest, StoredErrand, SubOptions,
 };
 use bifro_core::roles::Roles;
 use bifro_core::round::Standing;
@@ -51,6 +51,8 @@ impl RangeServices {
         receiver: Receiver,
     ) {
         let route = Route { tenant: tenant.idx, filter: Arc::new(RouteFilter::new(filter, group)), receiver };
+        let awaited = self.cx.links.not_lapsed();
+        self.copies.skip(&mut self.cx, now, |node| !awaited.contains(&node));
         self.dist.add_route(&mut self.cx, Requester::Driver(req), route);
         self.run_local(now);
     }
@@ -80,7 +82,13 @@ impl RangeServices {
 impl RangeServices {
     /// Stores `message` as its topic's retained message, or clears the topic if the payload is empty [MQTT-3.3.1-10].
     pub fn set(&mut self, now: Instant, req: ReqId, tenant: &TenantCtx, publisher: &Client, message: &Arc<Message>) {
-        self.retain.set(&mut self.cx, now, req, tenant, publisher, message);
+        let retained = RetainedMessage { message: message.clone(), publisher: publisher.clone() };
+        self.set_with(now, req, tenant, retained, Flush::Awaited);
+    }
+
+    /// As [`Self::set`], with a choice of when the message is on the disk.
+    pub fn set_with(&mut self, now: Instant, req: ReqId, tenant: &TenantCtx, retained: RetainedMessage, flush: Flush) {
+        self.retain.set(&mut self.cx, now, req, tenant, retained, flush);
         self.run_local(now);
     }
 
@@ -123,11 +131,7 @@ impl RangeServices {
             return self.cx.out.complete(Completion::Attached { req, result: Err(PortError::Unavailable) });
         }
         let range = self.cx.layout.range_of(tenant, &client.client_id);
-        let mut client = client.clone();
-        if self.cx.links.has_previous_release() {
-            // Such a leader could not read the request.
-            Client::make_mut(&mut client).credentials = Default::default();
-        }
+        let client = client.clone();
         self.ask(now, range, InboxRequest::Attach { req, conn, tenant: tenant.idx, client, terms });
     }
 
@@ -262,8 +266,12 @@ impl RangeServices {
     pub fn finish_errand(&mut self, now: Instant, req: ReqId, errand: StoredErrand) {
         let Self { inbox, cx, dist, .. } = self;
         let to = ReplyTo { node: NodeIdx::HERE, shard: cx.layout.shard, announcement: 0, req };
-        inbox.call(cx, dist, errand.inbox.0, |table, _, effects| {
-            let result = if table.finish_errand(now, errand, effects) { Ok(()) } else { Err(PortError::Unavailable) };
+        inbox.call(cx, dist, errand.inbox.0, |table, cx, effects| {
+            let was_open = match cx.is_stopping {
+                true => table.finish_errand(now, errand, effects),
+                false => table.finish_errand_lazily(now, errand, cx.repeatable_will_qos(), effects),
+            };
+            let result = if was_open { Ok(()) } else { Err(PortError::Unavailable) };
             effects.push(InboxEffect::Inserted { to, result });
         });
         self.run_local(now);
@@ -276,9 +284,6 @@ impl RangeServices {
 
     /// As [`Self::commit`], for messages that the client may not read. Those of shared groups go to other members.
     pub fn hand_back(&mut self, now: Instant, req: ReqId, owner: InboxOwner<'_>, seqs: Vec<InboxSeq>) {
-        if self.cx.links.has_previous_release() {
-            return self.commit(now, owner, seqs);
-        }
         self.ask(now, owner.inbox.0, InboxRequest::HandBack { req, owner: owner_ref(&owner), seqs });
     }
 

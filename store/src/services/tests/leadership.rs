@@ -71,7 +71,7 @@ impl Alone {
         let (address, duties) = (([127, 0, 0, 1], 1).into(), Duties::default());
         let other = Other { idx: OTHER, id: NodeId(2), nonce: 1, address, shards: 1, duties, is_well: true };
         alone.services.set_nodes(alone.now, &Arc::new(Nodes { others: vec![other], ..Nodes::alone(ME) }));
-        alone.services.link_up(alone.now, Via::To(OTHER), LinkVersion::QUEUES);
+        alone.services.link_up(alone.now, Via::To(OTHER), LinkVersion::NEWEST);
         alone
     }
 
@@ -87,7 +87,7 @@ impl Alone {
         self.services.handle_timeout(self.now);
         let mut out = Out::default();
         self.services.drain(&mut out);
-        let is_report = |send: &&RemoteSend| Remote::decode(&send.bytes) == Some(Remote::FansOut);
+        let is_report = |send: &&RemoteSend| Remote::decode(LinkVersion::NEWEST, &send.bytes) == Some(Remote::FansOut);
         out.remote.iter().filter(is_report).count()
     }
 
@@ -125,10 +125,7 @@ fn a_route_outlives_the_leadership() {
     alone.services.run_local(alone.now);
     assert!(!alone.services.cluster().are_ranges_led);
     assert_eq!(alone.services.dist.table.section().count(), 1);
-    assert!(
-        alone.services.dist.exports().keys(&alone.services.cx).is_empty(),
-        "it belongs to the range, not to the node"
-    );
+    assert!(alone.services.dist.exports().is_empty(), "it belongs to the range, not to the node");
 }
 
 #[test]
@@ -148,7 +145,12 @@ fn other_nodes_are_told_again_and_again_while_broadcasts_wait() {
 fn leaders_stay_for_a_while_after_another_node_reports_broadcasts_unless_this_one_drains() {
     let (mut alone, nodes) = (Alone::linked(), Nodes::alone(ME));
     assert!(!alone.keeps_leaders(Duration::ZERO, &nodes));
-    assert!(alone.services.receive_remote(alone.now, Via::From(OTHER, ShardId(0)), None, &Remote::FansOut.encode()));
+    assert!(alone.services.receive_remote(
+        alone.now,
+        Via::From(OTHER, ShardId(0)),
+        None,
+        &Remote::FansOut.encode(LinkVersion::NEWEST)
+    ));
     let times = [FANOUT_REPORT_LASTS / 2, FANOUT_REPORT_LASTS];
     assert_eq!(times.map(|after| alone.keeps_leaders(after, &nodes)), [true, false]);
     let members = vec![Member { id: ME, duties: Duties { is_draining: true, ..Duties::default() } }];

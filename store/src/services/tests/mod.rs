@@ -195,8 +195,18 @@ const fn slot(index: u32) -> Slot {
 
 fn message(topic: &str, payload: &str, qos: QoS) -> Arc<Published> {
     let (payload, publisher) = (payload.as_bytes(), PublisherKey(1));
-    MessageView { topic, properties: &[], payload, sender: &[], qos, retain: true, expiry_at: None, publisher }
-        .to_message()
+    MessageView {
+        topic,
+        properties: &[],
+        payload,
+        blob: None,
+        sender: &[],
+        qos,
+        retain: true,
+        expiry_at: None,
+        publisher,
+    }
+    .to_message()
 }
 
 fn text(message: &Published) -> String {

@@ -2,6 +2,7 @@
 
 mod catching_up;
 mod client_ids;
+mod copying;
 mod lease;
 mod replicas;
 mod returning;
@@ -13,6 +14,7 @@ use bifro_core::ids::NodeId;
 use bifro_core::nodes::{Away, Member, Node, Nodes};
 use bifro_core::ports::{GroupName, Receiver};
 use bifro_core::roles::Duties;
+use bifro_core::timing::CONNECTION_GRACE;
 use bifro_core::timing::{LINK_LAPSE, ROUTE_LEASE_OVER};
 use bifro_core::traffic::Traffic;
 use bifro_core::version::LinkVersion;
@@ -41,8 +43,6 @@ struct Cluster {
     impaired: Option<usize>,
     traffic: Arc<Traffic>,
     links: BTreeMap<Key, Link>,
-    /// Links arrive at another shard than the one dialled, as relayed ones may.
-    is_relayed: bool,
     /// Of the links that come up from now on.
     version: LinkVersion,
     rng: Prng,
@@ -72,8 +72,7 @@ impl Cluster {
             impaired: None,
             traffic: Arc::default(),
             links: BTreeMap::new(),
-            is_relayed: false,
-            version: LinkVersion::QUEUES,
+            version: LinkVersion::NEWEST,
             rng: Prng::new(seed),
         };
         for from in 0..nodes {
@@ -129,7 +128,7 @@ impl Cluster {
 
     /// Where a shard's link to a node arrives.
     fn lands_on(&self, shard: u16, to: usize) -> ShardId {
-        ShardId((shard + u16::from(self.is_relayed)) % self.nodes[to].shards.len() as u16)
+        ShardId(shard % self.nodes[to].shards.len() as u16)
     }
 
     fn link(&mut self, (from, shard, to): Key) {
@@ -170,6 +169,7 @@ impl Cluster {
             let member = |node: usize| Member { id: NodeId(node as u64 + 100), duties: self.duties[node] };
             let members = (0..self.nodes.len()).map(member).collect();
             let nodes = Arc::new(Nodes {
+                levels: Default::default(),
                 state: Default::default(),
                 me: NodeId(me as u64 + 100),
                 others: others.collect(),
@@ -177,6 +177,7 @@ impl Cluster {
                 away: Away::default(),
                 traffic: self.traffic.clone(),
                 spread: Default::default(),
+                grace: CONNECTION_GRACE,
             });
             for shard in 0..self.nodes[me].shards.len() as u16 {
                 self.call(me, ShardId(shard), |services, now, _| services.set_nodes(now, &nodes));
@@ -497,8 +498,7 @@ fn a_group_has_its_members_of_all_nodes_on_each() {
     let members = |cluster: &mut Cluster| {
         cluster.nodes[1].matches(ShardId(0), "a/1").groups.first().map_or_else(Vec::new, |group| group.members.clone())
     };
-    let of =
-        |node, shard, nth| Receiver::Remote { node: idx(node), shard: ShardId(shard), nth, importer: ShardId(shard) };
+    let of = |node, shard, nth| Receiver::Remote { node: idx(node), shard: ShardId(shard), nth };
     assert_eq!(members(&mut cluster), [of(0, 0, 0), of(2, 1, 0), of(2, 1, 1), of(2, 1, 2)]);
     cluster.unsubscribe(2, 1, "a/1", Some(&group), 0);
     cluster.run_until_idle();
@@ -506,44 +506,4 @@ fn a_group_has_its_members_of_all_nodes_on_each() {
     cluster.kill(2);
     cluster.run_until_idle();
     assert_eq!(members(&mut cluster), [of(0, 0, 0)]);
-}
-
-/// The one link of node 0 arrives at shard 0 of node 1, then at shard 1.
-fn move_link(cluster: &mut Cluster) {
-    cluster.is_relayed = true;
-    cluster.link((0, 0, 1));
-    cluster.run_until_idle();
-}
-
-#[test]
-fn a_shard_that_hears_late_of_a_death_leaves_the_routes_of_a_newer_link_alone() {
-    let mut cluster = Cluster::new(6, 2);
-    cluster.subscribe(0, 0, "a/1", None, 1);
-    cluster.run_until_idle();
-    cluster.notice((0, 0, 1));
-    move_link(&mut cluster);
-    let alone = Arc::new(Nodes::alone(NodeId(101)));
-    cluster.call(1, ShardId(0), |services, now, _| services.set_nodes(now, &alone));
-    cluster.run_until_idle();
-    assert_eq!(cluster.nodes[1].gauge(|metrics| metrics.routes.read()), 1);
-}
-
-#[test]
-fn a_shard_drops_the_routes_of_a_link_that_has_moved() {
-    let mut cluster = Cluster::new(7, 2);
-    cluster.subscribe(0, 0, "a/1", None, 1);
-    cluster.subscribe(0, 0, "a/2", None, 2);
-    cluster.run_until_idle();
-    cluster.cut((0, 0, 1));
-    cluster.notice((0, 0, 1));
-    cluster.unsubscribe(0, 0, "a/2", None, 2);
-    let routes = |cluster: &Cluster| cluster.nodes[1].gauge(|metrics| metrics.routes.read());
-    cluster.advance_by(2 * ROUTE_LEASE_OVER);
-    assert_eq!(routes(&cluster), 2, "no other shard has the routes yet");
-    move_link(&mut cluster);
-    for _ in 0..5 {
-        cluster.advance_by(ROUTE_LEASE_OVER / 4);
-    }
-    assert_eq!(routes(&cluster), 1);
-    assert_eq!(cluster.reached_in_the_end(1, "a/1"), [0]);
 }

@@ -15,7 +15,7 @@ use bifro_core::time::Instant;
 use rkyv::{Archive, Deserialize, Serialize};
 
 /// A message about an inbox. `shard` and `announcement` are always those of the [`Caller`].
-#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize, serde::Serialize, serde::Deserialize)]
 pub(crate) enum RemoteInbox {
     /// For the node that leads `range` in `term`.
     Request { shard: u16, range: u16, term: u64, announcement: u32, request: WireRequest },

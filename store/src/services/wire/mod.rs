@@ -1,22 +1,31 @@
-//! Messages between the services of two nodes. The bytes are rkyv's unaligned archive of [`Remote`], and are checked
-//! when they are read. They contain no tenant index, because that differs between nodes: the driver adds the name.
+//! Messages between the services of two nodes. They contain no tenant index, because that differs between nodes: the
+//! driver adds the name.
+//!
+//! A [`Remote`] is encoded with postcard, which has no padding and writes small numbers in few bytes. Release 0.4 reads
+//! rkyv's unaligned archive instead, which pads every message to the largest.
 
 mod inbox;
 pub(crate) mod parts;
 
 pub(crate) use inbox::{Received, RemoteInbox};
 
-use super::dist::{Note, Reply, Request};
-use crate::host::frame;
+use super::absences::Report;
+use super::blobs::RemoteBlob;
+use super::dist::{Digest, Note, Renewal, Reply, Request};
+use crate::host::Frame;
 use bifro_core::ids::{ConnRef, NodeId, NodeIdx, ShardId, Slot};
 use bifro_core::limits::TOPIC_LEVELS_HARD_MAX;
-use bifro_core::ports::GroupName;
+use bifro_core::ports::{GroupName, Lane};
 use bifro_core::version::LinkVersion;
 use bifro_mqtt::topic::{ParsedFilter, TopicLimits};
 use bifro_range::dist::RouteFilter;
 use bifro_range::retain::Version;
 use rkyv::rancor::Error;
+use rkyv::with::Skip;
 use rkyv::{Archive, Deserialize, Serialize};
+
+/// Most messages fit into this, so their buffers need not grow.
+const USUAL_BYTES: usize = 448;
 
 /// Whether the text is a valid filter within the limits that apply to all tenants [MQTT-1.5.3] [MQTT5-1.5.4].
 pub(crate) fn is_filter(text: &str) -> bool {
@@ -27,8 +36,9 @@ pub(crate) fn is_filter(text: &str) -> bool {
 
 /// A message from the services of a shard to those of another node.
 ///
-/// The variant order is part of the format. A message marked "back" travels over the receiver's link.
-#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+/// The order of the variants and the size of the largest are part of the format. So a new variant goes last, in a box
+/// if it is large. A message marked "back" travels over the receiver's link.
+#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize, serde::Serialize, serde::Deserialize)]
 pub(crate) enum Remote {
     /// The sender has a route. `nth` numbers the members of a group. With `token`, it is answered by `Added`.
     Add { token: Option<u32>, route: Route, nth: u32 },
@@ -36,14 +46,18 @@ pub(crate) enum Remote {
     Added { token: u32 },
     /// The sender no longer has the route.
     Remove { route: Route, nth: u32 },
-    /// Ends the sync of routes: the sender has sent all of them over this link.
+    /// Ends the answer to `FetchRoutes`. Release 0.4 sends it after all its routes.
     RoutesSynced,
     /// Back: asks for a lease on the receiver's routes. `at` is the sender's time, in microseconds.
     RenewLease { at: u64 },
     /// Grants the lease that was requested at `at`.
     LeaseGranted { at: u64 },
     /// A [`bifro_range::retain::Replica`]. With `token`, it is answered by `Retained`.
-    Retain { token: Option<u32>, replica: Vec<u8> },
+    Retain {
+        token: Option<u32>,
+        #[serde(with = "serde_bytes")]
+        replica: Vec<u8>,
+    },
     /// Back: the sender has stored it.
     Retained { token: u32 },
     /// The versions of the sender's retained topics.
@@ -51,7 +65,11 @@ pub(crate) enum Remote {
     /// Back: asks for the offered topics that the sender lacks.
     Want { topics: Vec<String> },
     /// Asks a retain node to set or clear a retained message. The replica has no version yet.
-    SetRetained { req: u64, replica: Vec<u8> },
+    SetRetained {
+        req: u64,
+        #[serde(with = "serde_bytes")]
+        replica: Vec<u8>,
+    },
     /// Back: all retain nodes have stored it, or a quota has refused it.
     RetainedSet { req: u64, is_refused: bool },
     /// Asks a retain node for the retained messages that match a filter.
@@ -60,13 +78,16 @@ pub(crate) enum Remote {
     FoundRetained { req: u64, more: Option<u64>, replicas: Vec<Vec<u8>> },
     /// Requests the next chunk.
     FindOn { key: u64 },
-    /// Raft messages, as a frame of the hosts.
-    Raft { frame: Vec<u8> },
+    /// `Replicate` for release 0.4.
+    Raft {
+        #[serde(with = "serde_bytes")]
+        frame: Vec<u8>,
+    },
     /// Back: the sender leads a range, and the receiver's node has its routes. Answered by `Follows`.
     Leads { range: u16, term: u64 },
-    /// Back: that leadership is over. Answered by `Ended`.
+    /// Back: that leadership is over.
     Ends { range: u16, term: u64 },
-    /// The sender has dropped the announcement. Only release 0.3 waits for this.
+    /// Release 0.4 answers `Ends` with it. Nobody waits for that.
     Ended { range: u16, term: u64 },
     /// Acknowledges the oldest unacknowledged `Leads` of this link.
     Follows,
@@ -98,8 +119,7 @@ pub(crate) enum Remote {
     RangeRequests { notes: Vec<Note<Request>> },
     /// Back: the same.
     RangeReplies { notes: Vec<Note<Reply>> },
-    /// Back: the sender prepares the transfer of a range. Answered by `Settled`. This and all later messages need
-    /// [`LinkVersion::RELAYS`].
+    /// Back: the sender prepares the transfer of a range. Answered by `Settled`.
     Hold { range: u16, round: u64 },
     /// The sender holds its messages for the range, and none is on the way.
     Settled { range: u16, round: u64 },
@@ -110,14 +130,50 @@ pub(crate) enum Remote {
     /// The sender has repeated all its registrations over this link, except those of its `kicked` connections.
     ClientIdsSynced { kicked: Vec<Conn> },
     /// A [`bifro_range::jobs::FromWorker`] about the sender's worker with this number.
-    FromWorker { number: u64, bytes: Vec<u8> },
+    FromWorker {
+        number: u64,
+        #[serde(with = "serde_bytes")]
+        bytes: Vec<u8>,
+    },
     /// Back: a [`bifro_range::jobs::ToWorker`].
-    ToWorker { bytes: Vec<u8> },
+    ToWorker {
+        #[serde(with = "serde_bytes")]
+        bytes: Vec<u8>,
+    },
+    /// The round trips from the sender to other nodes, by their ids. It is repeated while one of them is long.
+    Distances { round_trips_ms: Vec<(u64, u16)> },
+    /// The sender's buckets of routes that are not empty, and the seed of their hashes. It precedes all routes.
+    RouteDigests { seed: u64, digests: Vec<(u16, Digest)> },
+    /// Back: asks for the routes of these buckets, and says whether an earlier link has brought all routes.
+    FetchRoutes { buckets: Vec<u16>, was_complete: bool },
+    /// Some routes of those buckets, each with its `nth`.
+    Routes { routes: Vec<(Route, u32)> },
+    /// Back: the sender has all routes.
+    RoutesCopied,
+    /// What the sender has done without the receiver's node. Answered by `MissedNoted`.
+    Missed(Report),
+    /// Back: all shards of the sender's node get that report.
+    MissedNoted,
+    /// About a blob, in either direction.
+    Blob(RemoteBlob),
+    /// Raft messages and snapshots.
+    Replicate(#[rkyv(with = Skip)] Frame),
+    /// Renews the leases of ranges, over a link in either direction. Answered by `Renewed`, over the same link.
+    Renew(#[rkyv(with = Skip)] Renewal),
+    /// The ranges of a `Renew` for which the answer is yes.
+    Renewed(#[rkyv(with = Skip)] Renewal),
+    /// As `Retain`, but it is answered before it is on the disk.
+    RetainLazily {
+        token: u32,
+        #[serde(with = "serde_bytes")]
+        replica: Vec<u8>,
+    },
 }
 
 /// The part of the services that handles a [`Remote`].
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Recipient {
+    Blobs,
     Dict,
     Dist,
     Ranges,
@@ -129,32 +185,45 @@ pub(crate) enum Recipient {
 }
 
 impl Remote {
-    pub(crate) fn encode(&self) -> Vec<u8> {
-        rkyv::to_bytes::<Error>(self).expect("plain values can be archived").into_vec()
+    pub(crate) fn encode(&self, version: LinkVersion) -> Vec<u8> {
+        if version < LinkVersion::V0_5 {
+            return rkyv::to_bytes::<Error>(self).expect("plain values can be archived").into_vec();
+        }
+        let room = if let Self::Replicate(frame) = self { frame.bytes() } else { 0 };
+        postcard::to_extend(self, Vec::with_capacity(USUAL_BYTES + room)).expect("plain values can be serialised")
     }
 
     /// The oldest link that carries the message. Senders of new inbox requests check the link themselves.
     pub(crate) const fn needs(&self) -> LinkVersion {
         match self {
-            Self::Hold { .. }
-            | Self::Settled { .. }
-            | Self::Release { .. }
-            | Self::Stops
-            | Self::ClientIdsSynced { .. }
-            | Self::FromWorker { .. }
-            | Self::ToWorker { .. } => LinkVersion::RELAYS,
-            _ => LinkVersion::ENVELOPES,
+            Self::Distances { .. }
+            | Self::RouteDigests { .. }
+            | Self::FetchRoutes { .. }
+            | Self::Routes { .. }
+            | Self::RoutesCopied
+            | Self::Missed(_)
+            | Self::MissedNoted
+            | Self::Blob(_)
+            | Self::Replicate(_)
+            | Self::Renew(_)
+            | Self::Renewed(_)
+            | Self::RetainLazily { .. } => LinkVersion::V0_5,
+            _ => LinkVersion::V0_4,
         }
     }
 
-    /// Whether it may overtake earlier messages, so that a backlog does not look like a silence.
-    pub(crate) fn is_urgent(&self) -> bool {
+    /// Its usual lane. What a timer waits for is urgent, so that a backlog does not look like a silence.
+    pub(crate) fn lane(&self) -> Lane {
         match self {
-            Self::RenewLease { .. } | Self::LeaseGranted { .. } | Self::FansOut => true,
-            Self::Raft { frame } => frame::is_urgent(frame),
-            Self::RangeRequests { notes } => notes.iter().all(|note| note.body.is_urgent()),
-            Self::RangeReplies { notes } => notes.iter().all(|note| note.body.is_urgent()),
-            _ => false,
+            Self::RenewLease { .. } | Self::LeaseGranted { .. } | Self::Renew(_) | Self::Renewed(_) | Self::FansOut => {
+                Lane::Urgent
+            }
+            Self::RangeRequests { notes } if notes.iter().all(|note| note.body.is_urgent()) => Lane::Urgent,
+            Self::RangeReplies { notes } if notes.iter().all(|note| note.body.is_urgent()) => Lane::Urgent,
+            Self::Digests { .. } | Self::Offer { .. } | Self::StepSent | Self::RetainedSynced => Lane::Bulk,
+            // A denial must not pass the pieces before it.
+            Self::Blob(RemoteBlob::Piece { .. } | RemoteBlob::Absent { .. }) => Lane::Bulk,
+            _ => Lane::Control,
         }
     }
 
@@ -170,11 +239,21 @@ impl Remote {
             | Self::Remove { .. }
             | Self::RoutesSynced
             | Self::RenewLease { .. }
-            | Self::LeaseGranted { .. } => Recipient::Dist,
-            Self::RangeRequests { .. } | Self::RangeReplies { .. } => Recipient::Ranges,
+            | Self::LeaseGranted { .. }
+            | Self::RouteDigests { .. }
+            | Self::FetchRoutes { .. }
+            | Self::Routes { .. }
+            | Self::RoutesCopied
+            | Self::Missed(_)
+            | Self::MissedNoted => Recipient::Dist,
+            Self::RangeRequests { .. } | Self::RangeReplies { .. } | Self::Renew(_) | Self::Renewed(_) => {
+                Recipient::Ranges
+            }
             Self::Inbox(_) => Recipient::Inbox,
+            Self::Blob(_) => Recipient::Blobs,
             Self::FromWorker { .. } | Self::ToWorker { .. } => Recipient::Jobs,
             Self::Retain { .. }
+            | Self::RetainLazily { .. }
             | Self::Retained { .. }
             | Self::Offer { .. }
             | Self::Want { .. }
@@ -197,19 +276,23 @@ impl Remote {
             | Self::Settled { .. }
             | Self::Release { .. }
             | Self::Stops
+            | Self::Distances { .. }
             | Self::Cold => Recipient::Leaderships,
-            Self::Raft { .. } => Recipient::Host,
+            Self::Raft { .. } | Self::Replicate(_) => Recipient::Host,
         }
     }
 
     /// None if the bytes are not a valid message.
-    pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
-        rkyv::from_bytes::<Self, Error>(bytes).ok()
+    pub(crate) fn decode(version: LinkVersion, bytes: &[u8]) -> Option<Self> {
+        if version < LinkVersion::V0_5 {
+            return rkyv::from_bytes::<Self, Error>(bytes).ok().filter(|message| message.needs() <= version);
+        }
+        postcard::take_from_bytes(bytes).ok().and_then(|(message, rest)| rest.is_empty().then_some(message))
     }
 }
 
 /// A filter, alone or with its group.
-#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize, serde::Serialize, serde::Deserialize)]
 pub(crate) struct Route {
     filter: String,
     /// Its name, and whether it is ordered.
@@ -231,7 +314,7 @@ impl From<Route> for RouteFilter {
 }
 
 /// A topic, and the version of its message or deletion.
-#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize, serde::Serialize, serde::Deserialize)]
 pub(crate) struct Offer {
     pub(crate) topic: String,
     at: u64,
@@ -249,7 +332,7 @@ impl Offer {
 }
 
 /// A connection of the node that sends or receives it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize, serde::Serialize, serde::Deserialize)]
 pub(crate) struct Conn {
     shard: u16,
     index: u32,
@@ -271,74 +354,4 @@ impl From<ConnRef> for Conn {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn messages_are_read_as_they_were_written_and_what_is_cut_short_is_refused() {
-        let group = Some(GroupName { name: "g".into(), ordered: true });
-        let route = RouteFilter { filter: "a/+/#".into(), group };
-        let conn = ConnRef { node: NodeIdx(3), shard: ShardId(1), slot: Slot { index: 7, generation: 9 } };
-        assert_eq!(RouteFilter::from(Route::from(&route)), route);
-        assert_eq!(Conn::from(conn).of(NodeIdx(3)), conn);
-        let messages = [
-            Remote::Add { token: Some(1), route: Route::from(&route), nth: 2 },
-            Remote::RoutesSynced,
-            Remote::Register { req: None, conn: conn.into(), client_id: "a client of some length".into() },
-        ];
-        for message in messages {
-            let bytes = message.encode();
-            assert_eq!(Remote::decode(&bytes), Some(message));
-            assert_eq!(Remote::decode(&bytes[..bytes.len() - 1]), None);
-        }
-    }
-
-    /// One message of each kind, including each inbox message.
-    fn every_message() -> Vec<Remote> {
-        let group = Some(GroupName { name: "g".into(), ordered: true });
-        let route = Route::from(&RouteFilter { filter: "a/+/#".into(), group });
-        let conn = Conn { shard: 1, index: 7, generation: 9 };
-        let (token, req, range, term) = (3, 4, 5, 6);
-        let replica = b"a replica".to_vec();
-        let offers = vec![Offer::new("t", Version { at: 8, node: NodeId(2) })];
-        let mut messages = vec![
-            Remote::Add { token: Some(token), route: route.clone(), nth: 2 },
-            Remote::Added { token },
-            Remote::Remove { route, nth: 2 },
-            Remote::RoutesSynced,
-            Remote::Retain { token: None, replica: replica.clone() },
-            Remote::Retained { token },
-            Remote::Offer { offers },
-            Remote::Want { topics: vec!["t".to_owned()] },
-            Remote::SetRetained { req, replica: replica.clone() },
-            Remote::RetainedSet { req, is_refused: true },
-            Remote::FindRetained { req, filter: "a/#".to_owned() },
-            Remote::FoundRetained { req, more: Some(11), replicas: vec![replica] },
-            Remote::FindOn { key: 11 },
-            Remote::Raft { frame: b"a frame".to_vec() },
-            Remote::Leads { range, term },
-            Remote::Ends { range, term },
-            Remote::Ended { range, term },
-            Remote::Register { req: Some(req), conn, client_id: "a client of some length".to_owned() },
-            Remote::Registered { conn, req },
-            Remote::Kick { conn },
-            Remote::Unregister { conn, client_id: "c".to_owned() },
-        ];
-        messages.extend(inbox::tests::all().into_iter().map(Remote::Inbox));
-        messages
-    }
-
-    #[test]
-    fn messages_are_as_recorded() {
-        let frames: Vec<Vec<u8>> = every_message().iter().map(Remote::encode).collect();
-        crate::recorded::check("services", &frames, |bytes| {
-            let message = Remote::decode(bytes)?;
-            // The recording uses the names of version 0.1. Names are not sent on the wire.
-            let meaning = format!("{message:?}")
-                .replace("RoutesSynced", "Told")
-                .replace("ForgetOrigins", "Settle")
-                .replace("OriginsForgotten", "Settled");
-            Some((meaning, message.encode()))
-        });
-    }
-}
+pub(crate) mod tests;

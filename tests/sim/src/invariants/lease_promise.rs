@@ -8,7 +8,7 @@ use std::time::Duration;
 
 /// Whether a batch contains a vote request for a leadership transfer.
 pub(crate) fn is_released_by(batch: &Batch) -> bool {
-    batch.messages.iter().any(|(_, message)| matches!(message.body, Body::Vote { transfer: true, .. }))
+    batch.iter().any(|(_, message)| matches!(message.body, Body::Vote { transfer: true, .. }))
 }
 
 /// What one replica has promised.

@@ -15,14 +15,8 @@ pub(crate) struct Promises {
 
 /// Checks an outgoing batch.
 pub(crate) fn check(world: &mut World, disk: &Disk, from: NodeId, to: NodeId, batch: &Batch) {
-    let small = batch.beats.iter().map(|beat| (beat.range, beat.term));
-    let small = small.chain(batch.replies.iter().map(|reply| (reply.range, reply.term)));
-    for (range, term) in small {
-        let durable = disk.stored(range).map_or(Term(0), |stored| stored.hard_state.term);
-        assert!(term <= durable, "promises: {from} speaks in term {} of {range} before that is durable", term.0);
-    }
     let nothing = Stored::default();
-    for (range, message) in &batch.messages {
+    for (range, message) in batch {
         let stored = disk.stored(*range).unwrap_or(&nothing);
         world.checks[range.0 as usize].promises.check(stored, from, to, message);
     }

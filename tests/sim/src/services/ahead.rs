@@ -2,10 +2,11 @@
 //! random run hardly ever does.
 
 use super::cluster::Simulation;
-use super::messages::{ConnId, FILTERS, Login, Mark, TOPICS, ToServer};
+use super::messages::{ConnId, FILTERS, Login, Mark, TOPICS, ToServer, Will};
 use super::order::index;
 use super::scripts::{IGNORED, STABILISATION};
 use bifro_core::client::Version;
+use bifro_core::message::QoS;
 use std::time::Duration;
 
 /// Long enough for a message to be written and consumed.
@@ -45,6 +46,7 @@ pub(super) fn acknowledged_messages_outlive_a_kill(simulation: &mut Simulation) 
         simulation.world.report.acknowledged += 1;
     }
     qos_2_waits_for_the_disk(simulation);
+    a_will_with_qos_2_comes_once(simulation);
 }
 
 fn qos_2_waits_for_the_disk(simulation: &mut Simulation) {
@@ -58,6 +60,25 @@ fn qos_2_waits_for_the_disk(simulation: &mut Simulation) {
     assert!(simulation.messages(again).contains(&sent[0]), "a QoS 2 message was sent before it was durable");
 }
 
+fn a_will_with_qos_2_comes_once(simulation: &mut Simulation) {
+    let pair = simulation.pair();
+    let mark = simulation.next_mark(0, true);
+    let will = Some(Will { mark, qos: QoS::ExactlyOnce, delay: Duration::ZERO });
+    // In some seeds, the two sessions are in different ranges.
+    let client_id = format!("device {}", simulation.world.rng.below(100));
+    let device = simulation.log_in(0, Login { will, ..Login::persistent(client_id, Version::V5) });
+    simulation.run_for(PAUSE);
+    simulation.send_to_server(device, ToServer::Broken);
+    simulation.run_for(PAUSE);
+    // Its entry also deletes the note that would stop a second copy of the will.
+    let later = simulation.publish_as(&pair, 0, true);
+    simulation.kill_all_when(|simulation| simulation.has_received(pair.session, later));
+    assert!(simulation.has_received(pair.session, mark));
+    let again = simulation.pair().session;
+    simulation.run_for(2 * STABILISATION);
+    assert!(!simulation.has_received(again, mark), "a will with QoS 2 comes twice");
+}
+
 impl Simulation {
     /// Connects both clients to random nodes, and wakes the session's range.
     fn pair(&mut self) -> Pair {
@@ -69,9 +90,13 @@ impl Simulation {
         Pair { session, sender }
     }
 
-    fn publish_as(&mut self, pair: &Pair, publisher: u32, once: bool) -> Mark {
+    fn next_mark(&mut self, publisher: u32, once: bool) -> Mark {
         self.world.report.published += 1;
-        let mark = Mark { publisher, topic: index(&TOPICS, "c") as u32, seq: self.world.report.published as u32, once };
+        Mark { publisher, topic: index(&TOPICS, "c") as u32, seq: self.world.report.published as u32, once }
+    }
+
+    fn publish_as(&mut self, pair: &Pair, publisher: u32, once: bool) -> Mark {
+        let mark = self.next_mark(publisher, once);
         let exactly_once = ToServer::PublishOnce { mark, packet_id: 1, is_repeated: false };
         self.send_to_server(pair.sender, if once { exactly_once } else { ToServer::Publish(mark) });
         mark

@@ -2,7 +2,7 @@
 
 use super::connections::Conn;
 use super::endings::{Actor, Endings};
-use super::endpoint::{LinkOutput, Note, Parcel};
+use super::endpoint::{LinkInput, LinkOutput, Note, Parcel};
 use super::health::Datagram;
 use super::invariants::Checks;
 use super::invariants::endings::Promise;
@@ -86,7 +86,9 @@ pub(crate) enum Event {
     Parcel {
         link: LinkId,
         way: usize,
+        lane: Lane,
     },
+    Link(Place, Box<LinkInput>),
     Note {
         link: LinkId,
         way: usize,
@@ -167,7 +169,7 @@ impl World {
 pub(crate) struct Simulation {
     pub(crate) world: World,
     pub(crate) nodes: Vec<Node>,
-    genesis: ClusterGenesis,
+    pub(super) genesis: ClusterGenesis,
     pub(super) links: BTreeMap<LinkId, Link>,
     pub(super) conns: BTreeMap<ConnId, Conn>,
     pub(crate) subscribers: Vec<Subscriber>,
@@ -270,8 +272,7 @@ impl Simulation {
 
     fn episode(&mut self) {
         if self.world.settings.has_endings {
-            let is_newest = self.world.link_version == LinkVersion::NEWEST || self.nodes.len() == 1;
-            self.begin_endings(if is_newest { Promise::Safe } else { Promise::SafeWhileCalm }, self.nodes.len());
+            self.begin_endings(Promise::Safe, self.nodes.len());
             self.endings.accounts.faults_begin();
         }
         let begin = self.world.queue.now();
@@ -318,7 +319,8 @@ impl Simulation {
             Event::Health { from, to, datagram } => self.handle_health(from, to, datagram),
             Event::HealthRead { from, to, datagram } => self.read_health(from, to, datagram),
             Event::Call { link, from, to, shard } => self.call_arrives(link, from, to, shard),
-            Event::Parcel { link, way } => self.parcel_arrives(link, way),
+            Event::Parcel { link, way, lane } => self.parcel_arrives(link, way, lane),
+            Event::Link(to, input) => self.deliver_link_input(to, *input),
             Event::Note { link, way, note } => self.note_arrives(link, way, note),
             Event::ToServer { conn, what } => self.deliver_to_server(conn, what),
             Event::ToClient { conn, what } => self.deliver_to_client(conn, what),
@@ -381,7 +383,7 @@ impl Simulation {
         let now = self.world.queue.now();
         let Place { node, boot, shard } = place;
         let paused_until = self.nodes[node].paused_until(Some(shard));
-        let clock = self.nodes[node].now(now);
+        let clock = self.nodes[node].reading(now);
         let Some(process) = self.nodes[node].process.as_mut().filter(|process| process.boot == boot) else { return };
         let index = usize::from(shard);
         if process.turns[index] != Some(now) || process.shards[index].has_stopped {
@@ -408,7 +410,7 @@ impl Simulation {
         self.world.report.inquired += turning.metrics.publishes_inquired.read() - inquired;
         self.world.report.spared += turning.metrics.inbox_writes_spared.read() - spared;
         let links = std::mem::take(&mut turning.uplinks.transport_mut().outputs);
-        let (next, has_stopped) = (turning.next_turn(clock), turning.has_stopped);
+        let (next, has_stopped) = (turning.next_turn(clock.now), turning.has_stopped);
         for event in process.losses.try_iter() {
             self.world.narrate(|| format!("n{node} reports {event:?}"));
             if event.kind == EventKind::WillDistError {
@@ -445,7 +447,7 @@ impl Simulation {
             if let LinkOutput::Parcel(_, Parcel::Run(lane, run)) = output {
                 self.world.report.batches += 1;
                 self.world.report.link_bytes += run.len() as u64;
-                self.world.report.relayed += u64::from(*lane == Lane::Bulk);
+                self.world.report.bulk += u64::from(*lane == Lane::Bulk);
                 self.world.trace.note(&[run.len() as u64]);
             }
         }
@@ -459,12 +461,13 @@ impl Simulation {
     /// Starts the writes and jobs that the shards have queued for the storage.
     fn begin_storing(&mut self, node: usize) {
         let now = self.world.queue.now();
+        let stall = Duration::from_micros(self.nodes[node].unsynced_until.0.saturating_sub(now.0));
         let slow = if self.nodes[node].slow_until > now { Duration::from_secs(2) } else { Duration::ZERO };
         let Some(process) = &mut self.nodes[node].process else { return };
         let boot = process.boot;
         if !process.is_writing && process.storage.begin_write() {
             process.is_writing = true;
-            let took = within(&mut self.world.rng, self.world.weather.sync + slow);
+            let took = within(&mut self.world.rng, self.world.weather.sync + slow) + stall;
             self.world.queue.after(took, Event::Written { node, boot, took });
         }
         if !process.does_jobs && process.storage.has_jobs() {

@@ -4,6 +4,7 @@ use super::cluster::{Event, Simulation};
 use super::endings::Actor;
 use super::links::Place;
 use super::messages::{ConnId, ToClient, ToServer};
+use super::pauses::BACK_WITHIN;
 use crate::options::within;
 use crate::queue::Moment;
 
@@ -72,6 +73,9 @@ impl Simulation {
     pub(super) fn send_to_server(&mut self, id: ConnId, what: ToServer) {
         let (now, delay) = (self.world.queue.now(), within(&mut self.world.rng, self.world.weather.client));
         let Some(conn) = self.conns.get_mut(&id).filter(|conn| !conn.is_left) else { return };
+        if let Some(survival) = &mut self.checks.survival {
+            survival.client_sends(id, &what);
+        }
         conn.is_left = matches!(what, ToServer::Disconnect | ToServer::EndSession | ToServer::Broken);
         conn.to_server = conn.to_server.max(now + delay);
         let at = conn.to_server;
@@ -94,6 +98,9 @@ impl Simulation {
         let (now, delay) = (self.world.queue.now(), within(&mut self.world.rng, self.world.weather.client));
         let Some(conn) = self.conns.get_mut(&id).filter(|conn| conn.is_open) else { return };
         assert!(!(conn.must_be_refused && matches!(what, ToClient::Accepted { .. })), "a drained node admits {id:?}");
+        if let Some(survival) = &mut self.checks.survival {
+            survival.broker_sends(id, now < self.nodes[conn.place.node].frozen_until + BACK_WITHIN, &what);
+        }
         conn.is_open = !matches!(what, ToClient::Closed);
         conn.to_client = conn.to_client.max(now + delay);
         let at = conn.to_client;

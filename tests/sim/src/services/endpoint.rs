@@ -1,10 +1,14 @@
 //! One shard's end of the simulated links, in place of QUIC. [`super::links`] carries what the ends send.
 //!
 //! Time-outs work as in quinn-proto: the idle timer restarts when something is read, and at the first send after that.
+//! The real [`Ways`] chooses the relays.
 
-use bifro_core::time::Instant;
+use bifro_core::nodes::Node;
+use bifro_core::rng::Prng;
+use bifro_core::time::{Instant, earlier};
 use bifro_core::timing::{LINK_IDLE, LINK_KEEP_ALIVE};
 use bifro_net::links::limits::HANDSHAKE;
+use bifro_net::links::relay::{Effect, Header, Hop, Kind, Place, Ways};
 use bifro_net::links::{Hello, Lane, LinkCounters, LinkEvent, LinkId, LinkVersion, SendError, Transport};
 use bytes::Bytes;
 use std::collections::{BTreeMap, VecDeque};
@@ -35,6 +39,10 @@ pub(crate) enum LinkInput {
     Called(LinkId),
     Parcel(LinkId, Parcel),
     Note(LinkId, Note),
+    /// A datagram for this shard was lost, so its acknowledgement is overdue now.
+    Overdue(Place),
+    /// A probe of a way, or its answer, with the token.
+    Probe(Hop, Header, u64),
 }
 
 /// Output to the network.
@@ -43,6 +51,7 @@ pub(crate) enum LinkOutput {
     Dial(LinkId, SocketAddr),
     Parcel(LinkId, Parcel),
     Note(LinkId, Note),
+    Probe(Hop, Header, u64),
     /// This end has closed. Its parcels in flight are lost.
     Over(LinkId),
 }
@@ -69,12 +78,13 @@ pub(crate) struct Endpoint {
     /// No link expires before this.
     expires_at: Instant,
     events: Vec<LinkEvent>,
+    pub(crate) ways: Ways,
     pub(crate) inputs: VecDeque<LinkInput>,
     pub(crate) outputs: Vec<LinkOutput>,
 }
 
 impl Endpoint {
-    pub(crate) const fn new(me: Hello, version: LinkVersion, now: Instant) -> Self {
+    pub(crate) fn new(me: Hello, version: LinkVersion, now: Instant) -> Self {
         Self {
             me,
             version,
@@ -84,6 +94,10 @@ impl Endpoint {
             ping_at: now,
             expires_at: now,
             events: Vec::new(),
+            ways: Ways::new(
+                Place { nonce: me.nonce, shard: me.shard.0 },
+                Prng::new(me.nonce).derive(me.shard.0.into()),
+            ),
             inputs: VecDeque::new(),
             outputs: Vec::new(),
         }
@@ -102,6 +116,15 @@ impl Endpoint {
         self.outputs.push(LinkOutput::Over(link));
         if end.is_up || end.dialled {
             self.events.push(LinkEvent::Down { link, was_up: end.is_up, reason: reason.into() });
+        }
+    }
+
+    fn receive_probe(&mut self, hop: Hop, header: Header, token: u64) {
+        match (hop, header.kind) {
+            _ if !self.ways.admits(hop, header) => {}
+            (Hop::Relay, _) => self.outputs.push(LinkOutput::Probe(Hop::Destination, header, token)),
+            (Hop::Destination, Kind::Answer) => self.ways.handle_answer(self.now, header, token),
+            (Hop::Destination, _) => self.ways.handle_probe(self.now, header, token),
         }
     }
 
@@ -128,6 +151,10 @@ impl Endpoint {
 }
 
 impl Transport for Endpoint {
+    fn set_nodes(&mut self, nodes: &[Node]) {
+        self.ways.set_nodes(nodes);
+    }
+
     fn dial(&mut self, now: Instant, address: SocketAddr) -> LinkId {
         (self.now, self.dials) = (now, self.dials + 1);
         // Both ends use the same id, so it is unique in the whole cluster.
@@ -168,6 +195,8 @@ impl Transport for Endpoint {
                 LinkInput::Parcel(link, parcel) => self.receive(link, Some(parcel)),
                 LinkInput::Note(link, Note::Ping) => self.receive(link, None),
                 LinkInput::Note(link, Note::Close) => self.end(link, "closed by the peer"),
+                LinkInput::Overdue(peer) => self.ways.handle_overdue(now, peer),
+                LinkInput::Probe(hop, header, token) => self.receive_probe(hop, header, token),
             }
         }
         if self.expires_at <= now {
@@ -176,6 +205,12 @@ impl Transport for Endpoint {
             }
             self.expires_at =
                 self.ends.values().map(|end| end.expires_at).fold(now + LINK_IDLE.min(HANDSHAKE), Ord::min);
+        }
+        self.ways.handle_timeout(now);
+        while let Some(effect) = self.ways.pop_effect() {
+            if let Effect::Send(header, token) = effect {
+                self.outputs.push(LinkOutput::Probe(header.first_hop(), header, token));
+            }
         }
         events.append(&mut self.events);
     }
@@ -196,7 +231,7 @@ impl Transport for Endpoint {
     }
 
     fn next_timeout(&self) -> Option<Instant> {
-        Some(self.expires_at.min(self.ping_at))
+        earlier(Some(self.expires_at.min(self.ping_at)), self.ways.next_timeout())
     }
 
     fn has_more(&self) -> bool {

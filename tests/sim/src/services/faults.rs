@@ -1,6 +1,7 @@
 //! Fault injection: picks one of the kinds enabled for the episode. Every fault ends by itself, at the latest when the
 //! episode heals.
 
+use super::cable::Cable;
 use super::cluster::{Event, Simulation};
 use super::links::Place;
 use super::options::{Kind, ZONES};
@@ -22,6 +23,9 @@ impl Simulation {
         if !self.faulty {
             return;
         }
+        if self.checks.survival.is_some() {
+            return self.pause_briefly();
+        }
         let delay = around(&mut self.world.rng, self.world.weather.pace);
         self.world.queue.after(delay, Event::Fault);
         let faults = [
@@ -34,6 +38,8 @@ impl Simulation {
             Kind::Drains,
             Kind::Zones,
             Kind::Ports,
+            Kind::Bandwidth,
+            Kind::Syncs,
         ];
         let possible: Vec<Kind> = faults.into_iter().filter(|kind| self.world.weather.has(*kind)).collect();
         if possible.is_empty() {
@@ -48,6 +54,8 @@ impl Simulation {
             Kind::Drains => self.drain(),
             Kind::Zones => self.lose_zone(),
             Kind::Ports => self.break_ports(),
+            Kind::Bandwidth => self.narrow_cables(),
+            Kind::Syncs => self.stall_syncs(),
             _ => self.slow_disk(),
         }
     }
@@ -164,8 +172,7 @@ impl Simulation {
     fn freeze(&mut self) {
         self.world.report.freezes += 1;
         let (until, node) = (self.fault_end(&[1_000, 3_000, 10_000]), self.victim());
-        self.world.narrate(|| format!("n{node} stands still until {until}"));
-        self.nodes[node].frozen_until = until;
+        self.pause(node, until);
     }
 
     fn stall(&mut self) {
@@ -212,6 +219,28 @@ impl Simulation {
             self.world.narrate(|| format!("n{node} loses datagrams until {until}"));
             self.nodes[node].lossy_until = until;
         }
+    }
+
+    /// One node, or all.
+    fn victims(&mut self) -> std::ops::Range<usize> {
+        let node = self.victim();
+        if self.world.rng.below(3) == 0 { 0..self.nodes.len() } else { node..node + 1 }
+    }
+
+    fn narrow_cables(&mut self) {
+        self.world.report.narrow_cables += 1;
+        let (until, nodes) = (self.fault_end(&[2_000, 6_000, 20_000]), self.victims());
+        let bytes_per_s = pick(&mut self.world.rng, &[3_000, 20_000, 100_000]);
+        self.world
+            .narrate(|| format!("the cables of nodes {nodes:?} carry {bytes_per_s} bytes a second until {until}"));
+        self.nodes[nodes].iter_mut().for_each(|node| node.cable = Cable::narrow(bytes_per_s, until));
+    }
+
+    fn stall_syncs(&mut self) {
+        self.world.report.sync_stalls += 1;
+        let (until, nodes) = (self.fault_end(&[500, 4_000, 8_000]), self.victims());
+        self.world.narrate(|| format!("the syncs of nodes {nodes:?} stand still until {until}"));
+        self.nodes[nodes].iter_mut().for_each(|node| node.unsynced_until = until);
     }
 
     fn slow_disk(&mut self) {

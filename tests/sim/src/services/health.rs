@@ -46,6 +46,7 @@ impl Simulation {
         while let Some(effect) = self.nodes[from].process.as_mut().and_then(|process| process.monitor.poll_effect()) {
             match effect {
                 Effect::Send(to, message) => self.send_health(from, node::at(to), &Datagram::Message(message.into())),
+                Effect::ReportFullNetwork(_) => unreachable!("the simulated vitals count no traffic"),
                 Effect::ProbeLinks(to, links, sent_at) => {
                     let shards = self.nodes[from].closed_until.len() as u16;
                     for link in 0..links {

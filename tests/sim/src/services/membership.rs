@@ -2,6 +2,7 @@
 
 use super::cluster::{Event, Simulation};
 use super::node;
+use bifro_core::pause::Reading;
 use bifro_core::time::earlier;
 use bifro_net::broker::Command;
 use bifro_swim::{Effect, Message as Membership};
@@ -45,9 +46,13 @@ impl Simulation {
     /// Executes the effects of a node's membership protocol.
     pub(super) fn follow_membership(&mut self, node: usize) {
         let now = self.world.queue.now();
-        let clock = self.nodes[node].now(now);
+        let reading @ Reading { now: clock, .. } = self.nodes[node].reading(now);
         let Some(process) = &mut self.nodes[node].process else { return };
+        process.announce_level(self.world.link_version, &self.genesis.founders);
         process.swim.validate();
+        if let Some(pause) = process.pauses.check(reading) {
+            process.monitor.handle_pause(clock, pause);
+        }
         let mut sent = Vec::new();
         while let Some(effect) = process.swim.poll_effect() {
             match effect {
@@ -62,12 +67,13 @@ impl Simulation {
         }
         let (nodes, peers, boot) =
             (process.nodes(clock, self.world.options.has_zones()), process.swim.peers(), process.boot);
+        let records = process.swim.records();
         if nodes.is_some() {
             self.world.narrate(|| format!("n{node} has {:?}", process.monitor.verdicts()));
         }
         let next = earlier(process.swim.next_timeout(), Some(process.monitor.next_timeout()));
         let next = next.map(|at| self.nodes[node].clock.when(at).max(now + Duration::from_micros(100)));
-        self.nodes[node].peers = peers;
+        (self.nodes[node].peers, self.nodes[node].records) = (peers, records);
         self.execute_health_effects(node);
         for (to, message) in sent {
             self.send_membership(node, to, message);

@@ -1,5 +1,6 @@
 //! The topics, filters and packets of the simulated clients.
 
+use bifro_core::blob::BLOB_BYTES_MIN;
 use bifro_core::client::Version;
 use bifro_core::message::QoS;
 use bifro_mqtt::topic::filter_matches;
@@ -12,19 +13,34 @@ pub(crate) const TOPICS: [&str; 7] = ["a/1", "a/2", "b/1", "b/x/y", "c", "r/1", 
 pub(crate) const RETAINED_FROM: usize = 5;
 
 /// The filters that clients subscribe to.
-pub(crate) const FILTERS: [&str; 11] =
-    ["a/1", "a/+", "b/#", "+/1", "#", "c", "b/x/y", "r/+", "$share/mixed/#", "$share/sessions/+/1", "$queue/q"];
+pub(crate) const FILTERS: [&str; 12] = [
+    "a/1",
+    "a/+",
+    "b/#",
+    "+/1",
+    "#",
+    "c",
+    "b/x/y",
+    "r/+",
+    "$share/mixed/#",
+    "$share/sessions/+/1",
+    "$queue/q",
+    "quiet",
+];
 
 /// The filter `#`.
 pub(crate) const EVERYTHING: usize = 4;
 
-/// Filters from this index on are shared. Members of the first group may have sessions; those of the second all do.
+/// The two filters from this index on are shared. Members of the first group may have sessions; the others all do.
 pub(crate) const GROUPS_FROM: usize = 8;
 pub(crate) const MIXED: usize = GROUPS_FROM;
 pub(crate) const SESSIONS: usize = GROUPS_FROM + 1;
 
 /// The filter of workers.
 pub(crate) const JOBS: usize = 10;
+
+/// A filter that matches no topic.
+pub(crate) const QUIET: usize = 11;
 
 /// A filter without its `$share` prefix.
 pub(crate) fn filter_of(filter: usize) -> &'static str {
@@ -49,17 +65,39 @@ pub(crate) struct Mark {
 
 impl Mark {
     /// Without these, a retained payload would be too short to be paged out.
-    pub(crate) const PADDING_BYTES: usize = 64;
+    const PADDING_BYTES: usize = 64;
+    /// Some messages of these publishers are large enough to become blobs.
+    const WITH_BLOBS: std::ops::Range<u32> = 2..4;
+
+    /// The most padding in a run with so many publishers.
+    pub(crate) const fn padding_bytes_max(publishers: usize) -> usize {
+        if publishers as u32 > Self::WITH_BLOBS.start { BLOB_BYTES_MIN } else { Self::PADDING_BYTES }
+    }
+
+    /// The `nth` of the messages with QoS 1 that become blobs.
+    pub(crate) const fn with_blob(topic: u32, nth: u32) -> Self {
+        Self { publisher: Self::WITH_BLOBS.start, topic, seq: 8 * nth + 5, once: false }
+    }
+
+    fn padding_bytes(self) -> usize {
+        match self.seq % 8 {
+            5 if Self::WITH_BLOBS.contains(&self.publisher) => BLOB_BYTES_MIN,
+            _ if self.is_retained() => Self::PADDING_BYTES,
+            _ => 0,
+        }
+    }
 
     pub(crate) fn payload(self) -> impl Iterator<Item = u8> {
-        let padding = std::iter::repeat_n(0, if self.is_retained() { Self::PADDING_BYTES } else { 0 });
+        let padding = std::iter::repeat_n(self.seq as u8, self.padding_bytes());
         [self.publisher, self.topic, self.seq, self.once.into()].into_iter().flat_map(u32::to_le_bytes).chain(padding)
     }
 
     /// The message with this payload.
     pub(crate) fn of(payload: &[u8]) -> Self {
         let word = |at: usize| u32::from_le_bytes(*payload[at..].first_chunk().expect("payloads arrive whole"));
-        Self { publisher: word(0), topic: word(4), seq: word(8), once: word(12) == 1 }
+        let mark = Self { publisher: word(0), topic: word(4), seq: word(8), once: word(12) == 1 };
+        assert!(mark.payload().eq(payload.iter().copied()), "{mark:?} has arrived with other bytes");
+        mark
     }
 
     /// Whether it is to be retained.

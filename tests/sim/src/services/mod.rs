@@ -14,6 +14,7 @@
 
 mod ahead;
 mod broker;
+mod cable;
 mod cluster;
 mod connections;
 pub mod costs;
@@ -31,13 +32,16 @@ mod mqtt;
 mod node;
 pub mod options;
 mod order;
+mod pauses;
 mod publisher;
 mod queues;
 mod report;
 mod restarts;
+mod scarcity;
 mod scripts;
 mod shard;
 mod sick;
+mod splits;
 mod subscriber;
 mod upgrade;
 

@@ -2,6 +2,7 @@
 //! underlay.
 
 use super::broker::{self, Unrestricted};
+use super::cable::Cable;
 use super::cluster::World;
 use super::options::{Settings, ZONES};
 use super::scripts::Script;
@@ -12,6 +13,7 @@ use bifro_core::event::{Event, EventKind};
 use bifro_core::ids::{ClusterId, NodeId, NodeIdx, ShardId};
 use bifro_core::metrics::ShardMetrics;
 use bifro_core::nodes::{Away, Member as Belonging, Node as Other, Nodes};
+use bifro_core::pause::{PauseDetector, Reading};
 use bifro_core::roles::{Duties, Roles};
 use bifro_core::spread::Spread;
 use bifro_core::time::Instant;
@@ -26,7 +28,7 @@ use bifro_store::host::{Disk, Node as Storage, Replication, StoreConfig};
 use bifro_store::kv::{FjallConfig, SpaceLimits};
 use bifro_store::services::{Cells, Placement, RangeServices};
 use bifro_store::wal::WalConfig;
-use bifro_swim::{Announcement, Config, Health, Incarnation, Member, Peer, Status, Swim};
+use bifro_swim::{Announcement, Config, Health, Incarnation, Member, Peer, Record, Status, Swim};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::{Arc, mpsc};
@@ -42,10 +44,13 @@ pub(crate) struct Node {
     pub(crate) id: NodeId,
     pub(crate) shards: u16,
     pub(crate) clock: Clock,
-    disk: Disk,
-    /// The start count and the known peers, which a real node keeps in its data directory.
+    /// How far the boot clock and the wall clock are ahead of `clock`.
+    pub(crate) ahead: Reading,
+    pub(crate) disk: Disk,
+    /// The start count, the known peers and the records, which a real node keeps in its data directory.
     starts: u32,
     pub(crate) peers: Vec<Peer>,
+    pub(crate) records: Vec<Record>,
     pub(crate) process: Option<Process>,
     /// The node is being drained. This survives restarts.
     pub(crate) is_draining: bool,
@@ -56,6 +61,9 @@ pub(crate) struct Node {
     /// When the port of each shard opens again.
     pub(crate) closed_until: Vec<Moment>,
     pub(crate) lossy_until: Moment,
+    pub(crate) cable: Cable,
+    /// No sync that begins before this ends before it.
+    pub(crate) unsynced_until: Moment,
 }
 
 /// A node's process. Dropping it simulates a kill.
@@ -69,6 +77,8 @@ pub(crate) struct Process {
     pub(crate) stop_by: Option<Moment>,
     pub(crate) swim: Swim,
     pub(crate) monitor: Monitor,
+    /// That of the membership thread.
+    pub(crate) pauses: PauseDetector,
     /// The turns and syncs so far.
     pub(crate) counters: Vitals,
     /// The time by which the process has discovered all live nodes.
@@ -105,8 +115,10 @@ impl Node {
             shards,
             clock,
             disk: Disk::default(),
+            ahead: Reading::default(),
             starts: 0,
             peers: Vec::new(),
+            records: Vec::new(),
             process: None,
             is_draining: false,
             frozen_until: Moment(0),
@@ -114,12 +126,14 @@ impl Node {
             slow_until: Moment(0),
             closed_until: vec![Moment(0); shards.into()],
             lossy_until: Moment(0),
+            cable: Cable::default(),
+            unsynced_until: Moment(0),
         }
     }
 
     fn open_storage(&self, boot: u64, cluster: &ClusterGenesis, world: &World, fatal: Fatal) -> Storage {
         let (id, config) = (self.id, config(&world.settings));
-        // During an upgrade, a range is led by both releases in turn.
+        // An upgrade may begin with data of release 0.3, which lacks the summaries of queues.
         let is_upgrade = world.link_version < LinkVersion::NEWEST || world.options.script == Some(Script::Upgrade);
         let storage = Storage::simulated(id, cluster.clone(), &self.disk, config, fatal)
             .unwrap_or_else(|error| panic!("{id} does not start: {error}"))
@@ -144,6 +158,7 @@ impl Node {
             let (wake, registry): (Wake, _) = (Arc::new(|| {}), tenants.clone());
             let find = Arc::new(move |name: &str| registry.intern(&name.into()).expect("there are few tenants"));
             let services = RangeServices::clustered(placement, &storage, wake, fatal.clone(), now, find);
+            let services = services.map(|all| all.with_blobs_from(1));
             let services = services.map(|all| if id.0.is_multiple_of(2) { all.without_retained_cache() } else { all });
             let parts = BrokerParts {
                 shard,
@@ -158,7 +173,7 @@ impl Node {
                 tenants: tenants.clone(),
             };
             let me = Hello { cluster: None, node: id, starts: self.starts, nonce: boot, shard, shards: self.shards };
-            Shard::new(parts, me, world.link_version, now)
+            Shard::new(parts, me, world.link_version, self.reading(world.queue.now()))
         });
         let shards = shards.collect();
         self.starts += 1;
@@ -169,11 +184,12 @@ impl Node {
             address: address(index),
             shards: self.shards,
             health: Health::Well,
-            duties: Duties { is_draining: self.is_draining, roles: roles_of(world.link_version) },
+            duties: Duties::new(Roles::ALL, self.is_draining),
         };
         let health = bifro_health::Config::new(&Config::default(), cluster.founders == [id]);
         let monitor = Monitor::new(health, me.clone(), world.rng.derive(boot).derive(1), now);
         let mut swim = Swim::new(Config::default(), me, self.peers.clone(), world.rng.derive(boot), now);
+        swim.restore_records(self.records.clone());
         swim.set_seeds((0..cluster.founders.len()).map(address).collect(), now);
         self.process = Some(Process {
             boot,
@@ -183,6 +199,7 @@ impl Node {
             stop_by: None,
             swim,
             monitor,
+            pauses: PauseDetector::new(self.reading(world.queue.now())),
             counters: Vitals { turns: vec![0; self.shards.into()], ..Vitals::default() },
             met_at: now + Config::default().eviction_grace,
             turns: vec![None; self.shards.into()],
@@ -200,6 +217,11 @@ impl Node {
         self.clock.read(at)
     }
 
+    /// The reading of all its clocks.
+    pub(crate) fn reading(&self, at: Moment) -> Reading {
+        Reading { now: self.now(at), ..self.ahead }
+    }
+
     /// Until when the node, or the given shard, is paused.
     pub(crate) fn paused_until(&self, shard: Option<u16>) -> Moment {
         shard.map_or(self.frozen_until, |shard| self.frozen_until.max(self.stalled_until[usize::from(shard)]))
@@ -207,6 +229,14 @@ impl Node {
 }
 
 impl Process {
+    /// Announces the node's feature level, as the underlay does. The previous release announces none.
+    pub(crate) fn announce_level(&mut self, links: LinkVersion, founders: &[NodeId]) {
+        if links == LinkVersion::NEWEST {
+            self.swim.describe("", self.storage.cells().format().level());
+            self.swim.finish_founding(founders);
+        }
+    }
+
     /// The membership view for the shards, if it has changed. Mirrors `cmd/src/node/watcher.rs`.
     pub(crate) fn nodes(&mut self, now: Instant, has_zones: bool) -> Option<Arc<Nodes>> {
         let members: Vec<Member> =
@@ -230,7 +260,9 @@ impl Process {
         let away = Away { gone, left: left.collect(), ..Away::default() };
         let zone = |member: &Belonging| (member.id, ((member.id.0 - 100) as usize % ZONES).to_string().into());
         let spread = Spread { zones: belonging.iter().filter(|_| has_zones).map(zone).collect(), ..Spread::default() };
-        let nodes = Nodes { state, others, members: belonging, away, spread, ..Nodes::alone(me) };
+        let levels =
+            bifro_swim::levels(me, &members, &Vec::from_iter(self.swim.unseen().copied()), &self.swim.records());
+        let nodes = Nodes { state, others, members: belonging, away, spread, levels, ..Nodes::alone(me) };
         if self.sent.as_deref() == Some(&nodes) {
             return None;
         }
@@ -270,10 +302,4 @@ fn loss_sink() -> (EventSink, mpsc::Receiver<Event>) {
         }
     });
     (events, losses)
-}
-
-/// Nodes with the links of release 0.3 also announce that release, so they treat each other as during an upgrade.
-fn roles_of(links: LinkVersion) -> Roles {
-    let roles = Duties::default().roles;
-    if links < LinkVersion::RELAYS { roles.without(Roles::HEALTH_MONITOR) } else { roles }
 }

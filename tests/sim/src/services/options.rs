@@ -23,6 +23,8 @@ pub const CLIENTS_STOP_AFTER: Duration = Duration::from_secs(32);
 /// Deadline after healing for all publishes to be answered, all messages delivered and all queues empty.
 pub const DRAINED_WITHIN: Duration = Duration::from_secs(45);
 
+/// How much later the files of delivered blobs must be gone.
+pub const COLLECTED_WITHIN: Duration = Duration::from_secs(40);
 /// How long a broker lets a publish wait.
 pub const PUBLISH_DEADLINE: Duration = Duration::from_secs(10);
 
@@ -116,7 +118,7 @@ pub enum Kind {
     Cuts,
     /// A cut that comes and goes every other second.
     Flaps,
-    /// A process is paused for up to 20 s.
+    /// A machine is paused for up to 20 s. Its monotonic clock may stop too.
     Freezes,
     /// One shard of a process is paused while its underlay keeps running.
     Stalls,
@@ -134,13 +136,17 @@ pub enum Kind {
     Zones,
     /// The port of one shard is closed, or all ports of one node lose many datagrams.
     Ports,
+    /// The cable of one node, or of all, has less bandwidth than the clients need.
+    Bandwidth,
+    /// The syncs of one node, or of all, stand still for seconds.
+    Syncs,
     /// Connections with wills end, and members leave their groups with a backlog.
     Endings,
 }
 
 impl Kind {
     /// Every kind, with its name on the command line.
-    pub const ALL: [(Self, &'static str); 13] = [
+    pub const ALL: [(Self, &'static str); 15] = [
         (Self::Crashes, "crashes"),
         (Self::Cuts, "cuts"),
         (Self::Flaps, "flaps"),
@@ -153,6 +159,8 @@ impl Kind {
         (Self::Load, "load"),
         (Self::Zones, "zones"),
         (Self::Ports, "ports"),
+        (Self::Bandwidth, "bandwidth"),
+        (Self::Syncs, "syncs"),
         (Self::Endings, "endings"),
     ];
 
@@ -267,6 +275,7 @@ impl Weather {
                 Kind::Drains => drains,
                 Kind::Load => !work.is_zero(),
                 Kind::Ports => rng.derive(3).below(100) < 55,
+                Kind::Bandwidth | Kind::Syncs => rng.derive(kind as u64).below(100) < 40,
                 // It holds for a whole run: see `Settings::has_endings`.
                 Kind::Endings => false,
                 Kind::Zones => options.has_zones(),

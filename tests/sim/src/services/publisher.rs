@@ -236,10 +236,7 @@ impl Simulation {
         }
         self.world.report.refused += 1;
         let at = self.checks.delivery.published_at(mark);
-        // With the links of 0.3, balancing acts like a short failure, in which QoS 2 may be refused.
-        let is_older = self.world.link_version < bifro_net::links::LinkVersion::RELAYS;
-        let may_refuse = self.queues.may_refuse() || is_older && mark.once;
-        let since = self.seen.led_since.filter(|since| at > Some(*since) && !may_refuse);
+        let since = self.seen.led_since.filter(|since| at > Some(*since) && !self.queues.may_refuse());
         assert!(since.is_none(), "{mark:?}, published at {at:?}, is refused, and all is well since {since:?}");
         self.checks.delivery.refused(mark);
     }

@@ -49,6 +49,10 @@ counters! {
     stalls: "stalls",
     /// Disks that were slow.
     disk_faults: "slow disks",
+    /// Times that syncs stood still.
+    sync_stalls: "stalled syncs",
+    /// Times that cables were narrow.
+    narrow_cables: "narrow cables",
     /// Ports that were closed or lossy.
     port_faults: "closed or lossy ports",
     /// Drains started.
@@ -61,6 +65,8 @@ counters! {
     link_bytes: "bytes over links",
     /// Messages of membership.
     gossip: "messages of membership",
+    /// Batches on the bulk lane.
+    bulk: "bulk batches",
     /// Batches relayed through a third node.
     relayed: "relayed batches",
     /// Processes that were asked to stop, and closed their connections.

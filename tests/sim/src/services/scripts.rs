@@ -40,6 +40,12 @@ pub enum Script {
     BeyondACut,
     /// As [`Self::BeyondACut`], but the client has no session, and the cut is too short for any node to seem dead.
     BeyondAHiccup,
+    /// A client subscribes while a machine is paused. It gets what the clients of that machine publish afterwards.
+    BeyondAPause,
+    /// Random episodes in which machines pause for a few seconds. Only clients that miss a message are disconnected.
+    ShortPauses,
+    /// A split lasts about as long as a publish may wait. Publishers repeat their messages elsewhere, and order holds.
+    LongSplit,
     /// A node is cut off, and takes its peers for dead at once. Only its own subscriber is disconnected.
     TakenForDead,
     /// Nothing fails. Packets take effect in order, and retained and live messages are one sequence.
@@ -48,6 +54,8 @@ pub enum Script {
     AheadOfTheDisk,
     /// One node has a closed port, a stuck shard, packet loss or a slow disk. The others go on while that lasts.
     SickNode,
+    /// All disks stall, cables are full, or two nodes need a relay. No leader changes, and no lease ends.
+    Scarcity,
     /// Leaders move all the time, and a node drains or restarts. Nothing is lost, repeated, reordered, refused or late.
     Maintenance,
     /// A node is cut off during a QoS 2 publish, and returns before the client repeats it elsewhere. It comes once.
@@ -64,16 +72,20 @@ pub enum Script {
 
 impl Script {
     /// Every script, with its name on the command line.
-    pub const ALL: [(Self, &'static str); 15] = [
+    pub const ALL: [(Self, &'static str); 19] = [
         (Self::OneOfThree, "one-of-three"),
         (Self::Restarts, "restarts"),
         (Self::TwoOfFive, "two-of-five"),
         (Self::BeyondACut, "beyond-a-cut"),
         (Self::BeyondAHiccup, "beyond-a-hiccup"),
+        (Self::BeyondAPause, "beyond-a-pause"),
+        (Self::ShortPauses, "short-pauses"),
+        (Self::LongSplit, "long-split"),
         (Self::TakenForDead, "taken-for-dead"),
         (Self::InOrder, "in-order"),
         (Self::AheadOfTheDisk, "ahead-of-the-disk"),
         (Self::SickNode, "sick-node"),
+        (Self::Scarcity, "scarcity"),
         (Self::Maintenance, "maintenance"),
         (Self::LateSteps, "late-steps"),
         (Self::BrokenLink, "broken-link"),
@@ -94,15 +106,17 @@ impl Script {
             Self::Workers => ([3, 3, 4, 1][seed as usize % 4], 3),
             Self::WorkersInMaintenance => (3, 6),
             Self::TwoOfFive => (5, 40),
-            Self::OneOfThree => (3, 12),
+            Self::OneOfThree | Self::Scarcity => (3, 12),
             Self::Maintenance => (3 + seed as usize % 2, 6),
             // With one range, a node that is cut off may lead all there are.
             Self::BeyondACut if seed.is_multiple_of(2) => (3, 1),
             Self::BeyondACut => (5, 10),
             Self::BeyondAHiccup => (3, 1),
+            Self::ShortPauses => return super::pauses::cluster(seed, options),
+            Self::BeyondAPause | Self::LongSplit => (3, 3),
             Self::SickNode => (if seed.is_multiple_of(2) { 3 } else { 5 }, 10),
             Self::TakenForDead | Self::InOrder | Self::LateSteps | Self::BrokenLink | Self::Upgrade => (3, 6),
-            Self::AheadOfTheDisk => (if seed % 4 == 3 { 1 } else { 3 }, 1),
+            Self::AheadOfTheDisk => (if seed % 4 == 3 { 1 } else { 3 }, 3),
         };
         let has_one_clock = self == Self::Maintenance && seed % 3 != 2;
         let publishers = if self == Self::Workers { 2 } else { 0 };
@@ -124,7 +138,11 @@ impl Script {
             Self::TwoOfFive => two_of_five_nodes_die(simulation),
             Self::BeyondACut => subscribe_beyond_a_cut(simulation, persistent(seed), 2 * STABILISATION),
             Self::BeyondAHiccup => subscribe_beyond_a_cut(simulation, Login::transient(ConnId(0)), HICCUP),
+            Self::Scarcity => super::scarcity::leaders_and_leases_stay(simulation, seed),
             Self::SickNode => super::sick::healthy_nodes_go_on(simulation, seed),
+            Self::BeyondAPause => super::pauses::subscribe_during_a_pause(simulation, seed),
+            Self::LongSplit => super::splits::repeated_messages_keep_their_order(simulation),
+            Self::ShortPauses => super::pauses::clients_stay(simulation),
             Self::TakenForDead => nodes_take_each_other_for_dead(simulation),
             Self::Maintenance => super::maintenance::nobody_notices(simulation, seed % 4 == 2),
             Self::LateSteps => steps_of_an_earlier_connection_come_late(simulation),
@@ -141,8 +159,8 @@ impl Script {
 /// A topic, with the filter that matches it alone.
 #[derive(Clone, Copy)]
 pub(super) struct Channel {
-    topic: u32,
-    filter: usize,
+    pub(super) topic: u32,
+    pub(super) filter: usize,
 }
 
 impl Channel {
@@ -155,7 +173,7 @@ impl Channel {
 /// A client that publishes with QoS 1, and notes when.
 pub(super) struct Sender {
     pub(super) conn: ConnId,
-    topic: u32,
+    pub(super) topic: u32,
     pub(super) sent: Vec<(Mark, Moment)>,
 }
 

@@ -5,6 +5,7 @@ use super::messages::{ConnId, FILTERS, Mark, ToClient, ToServer};
 use super::mqtt::Mqtt;
 use bifro_core::ids::{ShardId, Slot};
 use bifro_core::metrics::ShardMetrics;
+use bifro_core::pause::{PauseDetector, Reading};
 use bifro_core::time::{Calendar, Instant, earlier};
 use bifro_mqtt::session::Session;
 use bifro_mqtt::wire::Wire;
@@ -28,7 +29,7 @@ pub(crate) struct Inputs {
 pub(crate) struct Outputs {
     pub(crate) clients: Vec<(ConnId, ToClient)>,
     pub(crate) mesh: Vec<(ShardId, ShardMessage)>,
-    /// Publishes that may have failed, whether or not their client is notified.
+    /// Publishes whose refusal was sent, whether or not their client reads it.
     pub(crate) given_up: Vec<Mark>,
     /// The packets, frames and deliveries that the turn has handled.
     pub(crate) work: usize,
@@ -48,7 +49,6 @@ struct Unanswered {
     mark: Mark,
     /// Set for QoS 2.
     packet_id: Option<u16>,
-    deadline: Instant,
 }
 
 pub(crate) struct Shard {
@@ -59,6 +59,7 @@ pub(crate) struct Shard {
     /// The shard has been drained and runs no more turns.
     pub(crate) has_stopped: bool,
     settings: Arc<BrokerSettings>,
+    pauses: PauseDetector,
     is_listening: bool,
     sockets: BTreeMap<Slot, Socket>,
     unanswered: Vec<Unanswered>,
@@ -66,7 +67,8 @@ pub(crate) struct Shard {
 }
 
 impl Shard {
-    pub(crate) fn new(parts: BrokerParts, me: Hello, version: LinkVersion, now: Instant) -> Self {
+    pub(crate) fn new(parts: BrokerParts, me: Hello, version: LinkVersion, reading: Reading) -> Self {
+        let now = reading.now;
         Self {
             metrics: parts.metrics.clone(),
             settings: parts.settings.clone(),
@@ -74,6 +76,7 @@ impl Shard {
             uplinks: Uplinks::new(Endpoint::new(me, version, now), me),
             inputs: Inputs::default(),
             has_stopped: false,
+            pauses: PauseDetector::new(reading),
             is_listening: true,
             sockets: BTreeMap::new(),
             unanswered: Vec::new(),
@@ -87,16 +90,18 @@ impl Shard {
     }
 
     /// One turn, in the order that [`Broker`] prescribes.
-    pub(crate) fn turn(&mut self, now: Instant) -> Outputs {
-        let timeouts = self.metrics.publish_timeouts.read();
+    pub(crate) fn turn(&mut self, reading: Reading) -> Outputs {
+        let now = reading.now;
+        if let Some(pause) = self.pauses.check(reading) {
+            self.broker.handle_pause(pause);
+        }
         self.broker.begin_turn(now);
         if self.inputs.clients.is_empty() && self.inputs.mesh.is_empty() {
             self.broker.note_idle();
         }
         if self.broker.is_clock_due() {
-            self.broker.set_clock(Calendar::default());
+            self.broker.set_clock(Calendar::ahead_by(reading.wall_ahead_us));
         }
-        self.uplinks.begin_turn(&mut self.broker);
         self.broker.poll_services();
         for (slot, wire) in self.inputs.sent.drain(..) {
             self.broker.handle_sent(slot, wire, None);
@@ -125,9 +130,6 @@ impl Shard {
         self.uplinks.flush(&mut self.broker);
         self.outputs.mesh.extend(self.broker.drain_to_peers());
         self.carry_out_ring_ops();
-        if self.metrics.publish_timeouts.read() > timeouts {
-            self.give_up_overdue(now);
-        }
         self.outputs.work += self.broker.work();
         std::mem::take(&mut self.outputs)
     }
@@ -147,13 +149,17 @@ impl Shard {
     }
 
     /// When the next turn is due without new input.
-    pub(crate) fn next_turn(&self, now: Instant) -> Instant {
+    pub(crate) fn next_turn(&mut self, now: Instant) -> Instant {
         let is_readable = |conn| self.slot_of(conn).is_none_or(|slot| !self.sockets[&slot].is_paused);
         let has_input = !self.inputs.sent.is_empty() || self.inputs.clients.iter().any(|(conn, _)| is_readable(*conn));
         if has_input || self.broker.has_more() || self.uplinks.has_more() {
             return now;
         }
-        earlier(self.broker.next_deadline(), self.uplinks.next_timeout()).into_iter().fold(now + HEARTBEAT, Ord::min)
+        let next = earlier(self.broker.next_deadline(), self.uplinks.next_timeout())
+            .into_iter()
+            .fold(now + HEARTBEAT, Ord::min);
+        self.pauses.sleep_until(next);
+        next
     }
 
     fn slot_of(&self, conn: ConnId) -> Option<Slot> {
@@ -178,7 +184,7 @@ impl Shard {
             ToServer::PublishOnce { mark, packet_id, .. } => (mark, Some(packet_id)),
             _ => return,
         };
-        self.unanswered.push(Unanswered { conn, mark, packet_id, deadline: now + self.settings.publish_deadline });
+        self.unanswered.push(Unanswered { conn, mark, packet_id });
     }
 
     fn accept(&mut self, now: Instant, conn: ConnId, mqtt: Mqtt) {
@@ -208,6 +214,7 @@ impl Shard {
             }
             // The simulated network takes every byte at once.
             RingOp::Measure(slot) => self.broker.handle_outflow(slot, bifro_net::ring::Outflow::default()),
+            RingOp::LimitUnsent(..) => {}
             RingOp::Limit(..) => unreachable!("no simulated tenant has a bandwidth limit"),
             RingOp::StopListening => self.is_listening = false,
         }
@@ -229,15 +236,6 @@ impl Shard {
             }
             self.outputs.clients.push((*conn, packet));
         }
-    }
-
-    /// Handles a publish timeout seen in the metrics. A disconnected or MQTT 3 client does not learn which publish
-    /// timed out, so all unanswered publishes of a connection with an overdue one count as given up.
-    fn give_up_overdue(&mut self, now: Instant) {
-        let overdue: Vec<_> =
-            self.unanswered.iter().filter(|open| open.deadline <= now).map(|open| open.conn).collect();
-        let theirs = self.unanswered.iter().filter(|open| overdue.contains(&open.conn));
-        self.outputs.given_up.extend(theirs.map(|open| open.mark));
     }
 }
 

@@ -7,16 +7,13 @@ use crate::connectors::proxy::Proxy;
 use bifro_core::client::Version;
 use bifro_core::message::QoS;
 use bifro_tests::cluster::LONG_QUEUES;
-use bifro_tests::foreign::{is_here, on_path};
+use bifro_tests::foreign::find_server;
 use bifro_tests::process::{Crashed, fresh_dir};
 use bifro_tests::{Broker, Client, ConnectOptions};
 use std::fs::{self, File};
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::{Child, Command};
-
-/// Debian installs the broker outside the `PATH` of ordinary users.
-const DEBIAN_MOSQUITTO: &str = "/usr/sbin/mosquitto";
 
 pub(super) struct Mosquitto {
     /// A listener for anonymous clients.
@@ -28,8 +25,7 @@ pub(super) struct Mosquitto {
 impl Mosquitto {
     /// `None` if it is not installed.
     pub(super) fn start(options: &str, files: &[(&str, &str)]) -> Option<Self> {
-        let program = if on_path("mosquitto") { "mosquitto" } else { DEBIAN_MOSQUITTO };
-        is_here("mosquitto", on_path(program) || Path::new(program).exists()).then_some(())?;
+        let program = find_server("mosquitto")?;
         let (address, dir) = (free_address(), fresh_dir("mosquitto"));
         // Started by root, it would change to a user who may be unable to read the directory.
         let conf = format!(

@@ -348,7 +348,9 @@ fn a_topic_that_is_denied_with_a_disconnect_holds_only_itself() {
         peer.client.send_bytes(&[0xe0, 1, Reason::NOT_AUTHORIZED.0]);
         is_good
     };
-    assert!((0..5).any(has_passed));
+    // Random pauses decide how often the denied topic is tried first.
+    let began = std::time::Instant::now();
+    assert!((0..).take_while(|_| began.elapsed() < 3 * bifro_tests::PATIENCE).any(has_passed));
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use crate::connectors::manual;
 use crate::connectors::nodes::{self, dead_letters, free_address, publish, until, until_empty, until_state};
 use bifro_tests::PATIENCE;
-use bifro_tests::foreign::is_here;
+use bifro_tests::foreign::has;
 use serde_json::{Value, json};
 use std::io::Write;
 use std::net::{SocketAddr, TcpStream};
@@ -46,7 +46,7 @@ impl Drop for Influx {
 /// InfluxDB refuses the third device, because it allows two values for a tag.
 #[test]
 fn the_recipe_gives_one_point_for_each_good_message() {
-    if !is_here("InfluxDB", Command::new("influxd").arg("version").output().is_ok()) {
+    if !has(&["influxd"]) {
         return;
     }
     let address = free_address();

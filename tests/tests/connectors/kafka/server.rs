@@ -2,7 +2,7 @@
 
 use crate::connectors::nodes::free_address;
 use crate::connectors::proxy::Proxy;
-use bifro_tests::foreign::{is_here, on_path};
+use bifro_tests::foreign::{has, is_here};
 use bifro_tests::tls::Authority;
 use bifro_tests::{PATIENCE, process};
 use krafka::admin::{AclBinding, AclOperation, AclPatternType, AclPermissionType, AclResourceType};
@@ -46,7 +46,7 @@ fn jars() -> PathBuf {
 }
 
 fn is_installed() -> bool {
-    is_here("Apache Kafka", on_path("java") && jars().is_dir())
+    has(&["java"]) && is_here("Apache Kafka", jars().is_dir())
 }
 
 impl Kafka {

@@ -3,6 +3,7 @@
 use super::server::Server;
 use super::{NAME, config, connector, problem};
 use crate::connectors::nodes::{self, publish, until_empty, until_state};
+use bifro_tests::foreign::has;
 use bifro_tests::tls::Authority;
 use serde_json::json;
 use std::net::TcpListener;
@@ -143,6 +144,9 @@ fn a_silent_host_is_passed_over_and_each_cause_is_named() {
 /// Such certificates are their own CA or have no extensions. Issuer, time and name are still checked.
 #[test]
 fn certificates_from_plain_openssl_commands_are_verified() {
+    if !has(&["openssl"]) {
+        return;
+    }
     let Some(mut server) = Server::new() else { return };
     let node = nodes::one("", &[]);
     let request = "req -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=localhost";

@@ -3,7 +3,7 @@
 use super::server::Server;
 use super::{NAME, connector};
 use crate::connectors::nodes::{self, free_address, publish, until_empty, until_state};
-use bifro_tests::foreign::is_here;
+use bifro_tests::foreign::find_server;
 use std::net::SocketAddr;
 use std::process::Child;
 
@@ -12,9 +12,7 @@ pub(crate) struct PgBouncer(Child);
 impl PgBouncer {
     /// Its clients share two server processes, which change with each transaction.
     pub(crate) fn start(server: &Server, address: SocketAddr) -> Option<Self> {
-        let path = std::env::var("PATH").unwrap_or_default() + ":/usr/sbin";
-        let program = std::env::split_paths(&path).map(|dir| dir.join("pgbouncer")).find(|file| file.is_file());
-        let program = is_here("PgBouncer", program.is_some()).then_some(program)??;
+        let program = find_server("pgbouncer")?;
         let settings = format!(
             "[databases]\npostgres = host=127.0.0.1 port={}\n[pgbouncer]\nlisten_addr = {}\nlisten_port = {}\n\
              unix_socket_dir =\nauth_type = scram-sha-256\nauth_file = pooler.users\n\

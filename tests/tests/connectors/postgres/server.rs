@@ -3,7 +3,7 @@
 use crate::connectors::nodes::{free_address, until};
 use crate::connectors::outages::{Arrival, Target};
 use crate::connectors::proxy::Proxy;
-use bifro_tests::foreign::is_here;
+use bifro_tests::foreign::find;
 use bifro_tests::tls::{Authority, Identity};
 use std::fs::{self, Permissions};
 use std::net::SocketAddr;
@@ -41,9 +41,7 @@ impl Server {
     pub(crate) fn new() -> Option<Self> {
         let debian =
             fs::read_dir("/usr/lib/postgresql").into_iter().flatten().flatten().map(|it| it.path().join("bin"));
-        let path = std::env::var_os("PATH").unwrap_or_default();
-        let programs = debian.chain(std::env::split_paths(&path)).find(|dir| dir.join("initdb").is_file());
-        let programs = is_here("PostgreSQL", programs.is_some()).then_some(programs)??;
+        let programs = find("initdb", debian)?.canonicalize().unwrap().with_file_name("");
         let address = free_address();
         let dir = std::env::temp_dir().join(format!("bifro-postgres-{}-{}", std::process::id(), address.port()));
         fs::create_dir(&dir).unwrap();

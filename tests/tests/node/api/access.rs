@@ -121,7 +121,7 @@ fn the_key_of_a_tenant_neither_sees_nor_touches_another() {
     for (operation, fields) in reads {
         let (status, answer) = acme.call(&operation, &fields);
         assert!(status != 200 || !answer.to_string().contains("zenith"), "{operation}: {answer}");
-        let is_of_cluster = ["/nodes", "/ranges", "/traffic", "/listeners", "/backup", "/history", "/plans"]
+        let is_of_cluster = ["/nodes", "/ranges", "/traffic", "/listeners", "/backup", "/blob", "/history", "/plans"]
             .iter()
             .any(|route| operation.ends_with(route))
             || operation.contains("/connector");

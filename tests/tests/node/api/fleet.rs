@@ -2,13 +2,15 @@
 
 use super::{node, node_with};
 use bifro_core::client::Version;
+use bifro_core::message::QoS;
 use bifro_mqtt::reason::Reason;
 use bifro_tests::api::{Api, Device};
 use bifro_tests::process::binaries;
-use bifro_tests::{Broker, ConnectOptions, release};
+use bifro_tests::{Broker, ConnectOptions};
 use ring::digest::{SHA256, digest};
 use serde_json::json;
 use std::fs::File;
+use std::process::Command;
 
 const SALT: &str = "00112233445566778899aabbccddeeff";
 const PASSWORD: &str = "hunter2";
@@ -121,23 +123,6 @@ fn a_name_with_a_slash_works_where_the_tenant_is_clear() {
 }
 
 #[test]
-fn hashes_and_rules_that_the_previous_release_cannot_check_wait_for_the_upgrade() {
-    let Some(previous) = release::released() else { return };
-    let (mut nodes, import) = (release::three(&previous), json!({ "csv": user_file() }));
-    let upgraded = nodes.remove(2).stop().restart_as(&binaries().join("bifro-uring"));
-    nodes.push(upgraded);
-    release::until_served(&nodes);
-    let (status, problem) = Api::of(&nodes[2]).call("POST /users/import", &import);
-    assert!(status == 409 && problem.to_string().contains("needs 0.4 on all nodes"), "{problem}");
-    for (rule, status) in [("deny all eq #", 409), ("deny all ${claim.site}/#", 409), ("deny all %u/#", 200)] {
-        assert_eq!(Api::of(&nodes[2]).call("PUT /rules", &json!({ "scope": "tenant", "rules": [rule] })).0, status);
-    }
-    assert_eq!(Api::of(&nodes[2]).call("POST /users", &json!({ "user": "site/7" })).0, 409);
-    users(&nodes[2], "import input", "user_id,password,is_superuser\nboss,chosen,true", 0);
-    assert_eq!(Api::of(&nodes[0]).ok("GET /user", &json!({ "user": "boss" }))["roles"], json!(["superuser"]));
-}
-
-#[test]
 fn a_trial_names_the_provider_and_the_cause_but_no_secret() {
     let (broker, api) = node();
     api.ok("POST /users/import", &json!({ "csv": user_file() }));
@@ -166,4 +151,44 @@ fn a_trial_names_the_provider_and_the_cause_but_no_secret() {
     }
     let customer = api.with_new_key("root", "admin", None).with_new_key("a", "admin", Some("acme"));
     assert_eq!(customer.call("POST /users/try", &json!({})).0, 403);
+}
+
+#[test]
+fn the_command_that_an_import_advises_changes_only_the_rights_of_its_superusers() {
+    const TENANT: &str = "o'neill&co";
+    let (broker, api) = node();
+    let file = format!("{}boss,{},{SALT},true\n", user_file(), sha256([SALT, PASSWORD]));
+    users(&broker, "import input", &file, 0);
+    let advice = || {
+        let said = users(&broker, &format!("import input --hash sha256:prefix --tenant {TENANT}"), &file, 0);
+        said.split('`').nth(1).map(str::to_owned)
+    };
+    assert_eq!(advice(), None, "rules for the role would close the tenant");
+    api.ctl(&["rules", "set", "--tenant", TENANT, "allow all own"], 0);
+    let line = format!("./{}", advice().expect("a command"));
+    let pasted = Command::new("sh").args(["-c", &line]).current_dir(binaries()).output();
+    assert!(pasted.as_ref().is_ok_and(|it| it.status.success() && it.stderr.is_empty()), "{pasted:?}");
+    for (tenant, user, may_do_all) in [("default", "meter", true), (TENANT, "meter", false), (TENANT, "boss", true)] {
+        let mut client = device(&format!("{tenant}/{user}")).connect(broker.tcp()).expect(user);
+        assert_eq!(["own", "other"].map(|topic| !client.publish_acked(topic, b"").is_error()), [true, may_do_all]);
+    }
+    assert_eq!(advice(), None, "it would replace the rules of the role");
+}
+
+#[test]
+fn the_manuals_rule_for_everything_keeps_queues_closed_and_others_get_a_warning() {
+    let (broker, api) = node();
+    let warns = |rules: &[&str]| {
+        api.ok("PUT /rules", &json!({ "scope": "tenant", "rules": rules }))["warnings"].to_string().contains("queue")
+    };
+    assert!(warns(&["allow all dollar #"]) && warns(&["allow subscribe dollar +/+", "deny all $queue/#"]));
+    assert!(warns(&["deny all user=ann $queue/#", "deny publish $queue/#", "allow all dollar #"]));
+    assert!(!warns(&["allow all #", "allow publish dollar #", "allow all dollar +/+/state"]));
+
+    let row = include_str!("../../../../docs/from-emqx.md").lines().find(|line| line.contains("{allow, all}"));
+    let cell = row.and_then(|row| row.split('|').nth(2)).expect("a row of the table");
+    assert!(!warns(&Vec::from_iter(cell.split('`').skip(1).step_by(2))));
+    users(&broker, "import input", &user_file(), 0);
+    let mut meter = device("meter").connect(broker.tcp()).expect("admitted");
+    assert_eq!(["$queue/orders", "$other", "#"].map(|it| meter.subscribe(it, QoS::AtLeastOnce)), [0x87, 1, 1]);
 }

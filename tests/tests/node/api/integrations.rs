@@ -6,6 +6,7 @@ use bifro_core::message::QoS;
 use bifro_mqtt::packet::Packet;
 use bifro_mqtt::reason::Reason;
 use bifro_tests::api::{Api, Device};
+use bifro_tests::foreign::has;
 use bifro_tests::{Client, ConnectOptions, PATIENCE};
 use serde_json::{Value, json};
 use std::io::{BufRead, BufReader};
@@ -120,6 +121,9 @@ impl Drop for Mock {
 
 #[test]
 fn events_are_signed_and_repeated_until_they_are_taken_and_settings_are_fetched() {
+    if !has(&["python3"]) {
+        return;
+    }
     const SECRET: &str = "a-secret-of-both-ends";
     let suspicious = Mock::start("0", "another-secret-than-that");
     let url = suspicious.line().rsplit(' ').next().expect("its URL").to_owned();
@@ -150,6 +154,9 @@ fn events_are_signed_and_repeated_until_they_are_taken_and_settings_are_fetched(
 
 #[test]
 fn a_service_rules_on_topics_filters_and_wills_and_its_absence_loses_no_message() {
+    if !has(&["python3"]) {
+        return;
+    }
     const SECRET: &str = "a-secret-of-both-ends";
     let mock = Mock::start("0", SECRET);
     let url = mock.line().rsplit(' ').next().expect("its URL").to_owned();

@@ -12,8 +12,6 @@ use std::process::{Child, Command};
 use std::sync::Arc;
 use tungstenite::{ClientRequestBuilder, Message};
 
-const PROGRAM: &str = "/usr/sbin/haproxy";
-
 /// Texts, each with its replacement.
 type Changes<'a> = &'a [(&'a str, &'a str)];
 
@@ -35,7 +33,7 @@ struct Proxied {
 
 impl Proxied {
     fn start(protocol: &str, of_broker: Changes<'_>, of_proxy: Changes<'_>) -> Option<Self> {
-        foreign::is_here("HAProxy", std::path::Path::new(PROGRAM).exists()).then_some(())?;
+        let program = foreign::find_server("haproxy")?;
         let ca = Authority::new("devices");
         let server = ca.issue("proxy", &["localhost", "acme.test", "zenith.test"], false);
         let (own, trusted) = (server.certificate + &server.key, ca.pem());
@@ -49,7 +47,7 @@ impl Proxied {
         // HAProxy inherits its socket, so that the system chooses the port.
         let socket = TcpListener::bind("127.0.0.1:0").expect("a free port");
         let address = socket.local_addr().expect("it is bound");
-        let mut command = Command::new(PROGRAM);
+        let mut command = Command::new(program);
         command.args(["-db", "-n", "50", "-f"]).arg(config).current_dir(&broker.dir).stdin(OwnedFd::from(socket));
         Some(Self { haproxy: command.spawn().expect("HAProxy starts"), broker, ca, address })
     }

@@ -3,6 +3,7 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use bifro_tests::foreign::find;
 use ring::rand::SystemRandom;
 use ring::signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, KeyPair, RSA_PKCS1_SHA256, RsaKeyPair};
 use ring::{hmac, rsa};
@@ -44,7 +45,7 @@ impl Signer {
     pub(super) fn rsa() -> Option<Self> {
         let arguments =
             ["genpkey", "-quiet", "-algorithm", "RSA", "-pkeyopt", "rsa_keygen_bits:2048", "-outform", "DER"];
-        let output = Command::new("openssl").args(arguments).output().ok()?;
+        let output = Command::new(find("openssl", [])?).args(arguments).output().expect("openssl runs");
         assert!(output.status.success(), "openssl: {}", String::from_utf8_lossy(&output.stderr));
         // Older versions of openssl write PKCS #1 here, newer ones PKCS #8.
         let pair = RsaKeyPair::from_pkcs8(&output.stdout).or_else(|_| RsaKeyPair::from_der(&output.stdout));

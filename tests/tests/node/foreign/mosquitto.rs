@@ -7,7 +7,7 @@ use bifro_core::message::QoS;
 use bifro_mqtt::packet::Packet;
 use bifro_mqtt::property::{PropertyId, PropertyWriter};
 use bifro_tests::Client;
-use bifro_tests::foreign::{is_here, on_path};
+use bifro_tests::foreign::has;
 use std::process::Command;
 use std::time::Duration;
 
@@ -160,7 +160,7 @@ fn large(route: &Route<'_>) {
 }
 
 fn all_scenarios(transport: &str) {
-    if !is_here("mosquitto_pub", on_path("mosquitto_pub") && on_path("mosquitto_sub")) {
+    if !has(&["mosquitto_pub", "mosquitto_sub"]) {
         return;
     }
     let mut stand = Stand::start();
@@ -199,7 +199,7 @@ fn mosquitto_over_a_unix_socket() {
 /// [MQTT5-3.3.2-15] [MQTT5-3.3.2-16] [MQTT5-3.3.2-17] [MQTT5-3.3.2-18] [MQTT5-3.3.2-20]
 #[test]
 fn properties_reach_mosquitto_unaltered_and_in_order() {
-    if !is_here("mosquitto_sub", on_path("mosquitto_sub")) {
+    if !has(&["mosquitto_sub"]) {
         return;
     }
     let stand = Stand::start();
@@ -234,7 +234,7 @@ fn properties_reach_mosquitto_unaltered_and_in_order() {
 /// Section 4.10 of MQTT 5.
 #[test]
 fn a_request_of_mosquitto_rr_is_answered() {
-    if !is_here("mosquitto_rr", on_path("mosquitto_rr")) {
+    if !has(&["mosquitto_rr"]) {
         return;
     }
     let stand = Stand::start();

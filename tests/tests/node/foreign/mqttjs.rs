@@ -2,14 +2,13 @@
 
 use super::stand::Stand;
 use super::tool::run;
-use bifro_tests::foreign::{checkout, is_here, on_path};
+use bifro_tests::foreign::{checkout, has, is_here};
 use std::process::Command;
 use std::time::Duration;
 
 fn all_scenarios(transports: &[&str]) {
     let dir = checkout().join("tests/js");
-    let found = on_path("node") && dir.join("node_modules/mqtt").is_dir();
-    if !is_here("MQTT.js (npm ci in tests/js)", found) {
+    if !has(&["node"]) || !is_here("MQTT.js (npm ci in tests/js)", dir.join("node_modules/mqtt").is_dir()) {
         return;
     }
     let mut stand = Stand::start();

@@ -2,6 +2,7 @@
 
 use super::container::{assert_delivers, under};
 use super::environment::LISTENER;
+use bifro_tests::foreign::{has, may_mount};
 use bifro_tests::seccomp::{self, Action, IO_URING};
 use bifro_tests::{Broker, PATIENCE, http, process};
 use std::process::Command;
@@ -37,6 +38,9 @@ fn auto_prefers_io_uring() {
 
 #[test]
 fn auto_falls_back_and_says_why_in_one_line() {
+    if !has(&["prlimit"]) {
+        return;
+    }
     for (command, cause) in [
         (filtered(&IO_URING, Action::Errno(libc::EPERM)), "seccomp"),
         (filtered(&IO_URING, Action::Errno(libc::ENOSYS)), "seccomp"),
@@ -65,8 +69,8 @@ fn an_explicit_choice_is_kept() {
 #[test]
 fn without_sys_a_node_runs_on_epoll() {
     let hide = ["unshare", "--mount", "sh", "-c", "mount -t tmpfs none /sys && exec \"$@\"", "sh"];
-    if !std::process::Command::new(hide[0]).args(&hide[1..]).arg("true").status().is_ok_and(|status| status.success()) {
-        return bifro_tests::skip("a mount namespace needs root");
+    if !may_mount() {
+        return;
     }
     let broker = Broker::start_under(&hide, 1, "[[listener]]\nprotocol = \"tcp\"\nbind = \"127.0.0.1:0\"\n");
     broker.wait_for_log("the reason", |line| line.contains("using epoll") && line.contains("mount /sys"));

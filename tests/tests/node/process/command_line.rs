@@ -1,5 +1,6 @@
 //! What the command line checks and prints, without a node.
 
+use bifro_tests::foreign::has;
 use bifro_tests::process;
 use bifro_tests::tls::Authority;
 use std::path::PathBuf;
@@ -89,6 +90,9 @@ fn check_config_warns_of_what_will_keep_clients_away() {
 
 #[test]
 fn each_program_writes_its_man_pages_and_completions() {
+    if !has(&["bash"]) {
+        return;
+    }
     let dir = Dir::new();
     for (name, word) in [("bifro-uring", "volatile"), ("bifroctl", "passwd"), ("bifro-bench", "fanout")] {
         let write = |to: PathBuf| Command::new(process::binaries().join(name)).arg("--write-manuals").arg(to).output();

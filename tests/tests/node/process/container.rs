@@ -5,6 +5,7 @@ use super::environment::LISTENER;
 use bifro_core::client::Version;
 use bifro_core::message::QoS;
 use bifro_mqtt::packet::Packet;
+use bifro_tests::foreign::{has, may_unshare};
 use bifro_tests::{Broker, Client, PATIENCE, process};
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -23,6 +24,9 @@ pub(super) fn under(tool: &[&str], program: &str) -> Command {
 
 #[test]
 fn a_node_starts_in_a_small_address_space_and_survives_the_signals_of_other_brokers() {
+    if !has(&["prlimit"]) {
+        return;
+    }
     for mib in [512_u64, 1_024, 1_536, 2_048] {
         let command = under(&["prlimit", &format!("--as={}", mib << 20)], "bifro-uring");
         let mut broker = Broker::launch(command, 1, Broker::directory(LISTENER, &[])).until_ready();
@@ -37,8 +41,9 @@ fn a_node_starts_in_a_small_address_space_and_survives_the_signals_of_other_brok
 }
 
 /// A tool that runs `script` in a mount namespace of its own.
-const fn with_mounts(script: &str) -> [&str; 7] {
-    ["unshare", "--map-root-user", "--mount", "sh", "-ec", script, "sh"]
+fn with_mounts(script: &str) -> Option<[&str; 7]> {
+    let tool = ["unshare", "--map-root-user", "--mount", "sh", "-ec", script, "sh"];
+    (has(&["mount"]) && may_unshare(&tool[1..3])).then_some(tool)
 }
 
 pub(super) fn assert_delivers(broker: &Broker) {
@@ -63,6 +68,9 @@ fn assert_refused(tool: &[&str], dir: &Path, reason: &str) -> Broker {
 
 #[test]
 fn an_arbitrary_user_runs_on_a_volume_once_it_is_writable() {
+    if !may_unshare(&ARBITRARY_USER[1..3]) {
+        return;
+    }
     let dir = Broker::directory(LISTENER, &[]);
     let (volume, lost) = (dir.join("data"), dir.join("data/lost+found"));
     fs::create_dir_all(&lost).expect("a directory");
@@ -82,7 +90,7 @@ fn an_arbitrary_user_runs_on_a_volume_once_it_is_writable() {
 
 #[test]
 fn a_read_only_data_directory_is_refused_unless_nothing_is_kept() {
-    let tool = with_mounts("mkdir -p data; mount -t tmpfs -o ro none data; exec \"$@\"");
+    let Some(tool) = with_mounts("mkdir -p data; mount -t tmpfs -o ro none data; exec \"$@\"") else { return };
     assert_refused(&tool, &Broker::directory(LISTENER, &[]), "is on a read-only file system; mount a writable volume");
     assert_delivers(&Broker::start_under(&tool, 1, &format!("{LISTENER}[store]\ndurability = \"volatile\"")));
 }
@@ -90,10 +98,12 @@ fn a_read_only_data_directory_is_refused_unless_nothing_is_kept() {
 /// The control group is made of plain files, which takes no privileges.
 #[test]
 fn limits_of_the_control_group_size_the_node() {
-    let tool = with_mounts(
+    let Some(tool) = with_mounts(
         "g=/sys/fs/cgroup; mount -t tmpfs none $g; echo 209715200 >$g/memory.max; echo 50000 100000 >$g/cpu.max
          exec \"$@\"",
-    );
+    ) else {
+        return;
+    };
     let broker = Broker::start_under(&tool, 0, LISTENER);
     broker.wait_for_log("one shard", |line| line.contains("\"shards\":1,"));
     broker.wait_for_metric("bifro_memory_budget_bytes", |bytes| bytes == f64::from(120 << 20));

@@ -4,6 +4,7 @@ use super::command_line::Dir;
 use super::container::under;
 use super::environment::LISTENER;
 use bifro_tests::Broker;
+use bifro_tests::foreign::has;
 use bifro_tests::seccomp::{self, Action, IO_URING};
 use std::net::UdpSocket;
 use std::path::Path;
@@ -38,6 +39,9 @@ fn a_good_machine_passes_and_nothing_is_left_behind() {
 
 #[test]
 fn what_stops_a_node_fails_and_a_fallback_only_warns() {
+    if !has(&["prlimit"]) {
+        return;
+    }
     let dir = Dir(Broker::directory(LISTENER, &[]));
     for (mode, exit_code, start) in [("auto", 0, "warn  back end"), ("io_uring", 1, "FAIL  back end")] {
         let mut command = with(&format!("BIFRO_NODE__IO={mode}"));
@@ -77,6 +81,9 @@ fn a_running_node_holds_its_ports_and_directory_and_answers_as_a_seed() {
 
 #[test]
 fn a_limit_of_the_address_space_is_named_and_the_budget_follows() {
+    if !has(&["prlimit"]) {
+        return;
+    }
     let dir = Dir(Broker::directory(LISTENER, &[]));
     let report = doctor(under(&["prlimit", "--as=2097152000"], "bifroctl"), &dir.0, 0);
     assert_line(&report, "warn  other limits", "RLIMIT_AS or RLIMIT_DATA is 2000 MiB");

@@ -2,10 +2,13 @@
 
 use super::load::Load;
 use super::site::{ACL, Site};
-use crate::node::auth::{admitted, login};
+use crate::node::auth::{admitted, login, password_file};
 use bifro_core::client::Version;
 use bifro_core::message::QoS;
 use bifro_mqtt::reason::Reason;
+use bifro_tests::Broker;
+use bifro_tests::api::Api;
+use serde_json::json;
 
 /// A way to break a file: its name, what is written into it, and what the log must say (besides the name).
 struct Breakage {
@@ -85,4 +88,53 @@ fn a_broken_file_of_each_kind_changes_nothing_and_is_named() {
     site.reload_succeeds();
     load.advance();
     load.finish();
+}
+
+fn is_refusal_shown(site: &Site) -> bool {
+    let status = Api::of(&site.broker).ok("GET /status", &json!({}));
+    let is_shown = status["cluster"]["reload_refused_by"] == json!([status["node"]]);
+    assert_eq!(site.broker.metric("bifro_api_reload_refused"), f64::from(is_shown));
+    is_shown
+}
+
+#[test]
+fn beside_a_broken_file_the_others_take_rights_away_and_give_none() {
+    for broken in ["acl", "passwords", "server.key", "node.toml"] {
+        let site = Site::start();
+        let enter = |user: &str| login(site.broker.tcp(), Version::V5, user, Some((user, &format!("{user}-password"))));
+        let read = |name: &str| std::fs::read_to_string(site.broker.dir.join(name)).expect("a file");
+        let [mut alice, mut admin] = ["alice", "admin"].map(|user| enter(user).expect(user));
+        let kept = String::from_iter(read("passwords").split_inclusive('\n').filter(|it| !it.starts_with("admin:")));
+        site.write("passwords", &(kept + &String::from_utf8_lossy(&password_file(&["new"]))));
+        site.write("acl", "deny all area/secret\nallow all #\n");
+        let mended = read(broken);
+        site.write(broken, "alow all #");
+        // The second time, what the first has left must not count as the old state.
+        for _ in 0..2 {
+            assert!(site.broker.reload().contains("reload refused") && is_refusal_shown(&site), "{broken}");
+            let may = ["area/open", "area/secret", "other"].map(|topic| !alice.publish_acked(topic, b"").is_error());
+            assert_eq!(may, [true, broken == "acl", false], "{broken}");
+            assert_eq!(["admin", "new"].map(|user| enter(user).is_ok()), [broken == "passwords", false], "{broken}");
+        }
+        if broken != "passwords" {
+            admin.expect_disconnect(Reason::NOT_AUTHORIZED);
+        }
+        site.write(broken, &mended);
+        site.reload_succeeds();
+        assert!(!is_refusal_shown(&site) && enter("new").is_ok() && !alice.publish_acked("other", b"").is_error());
+    }
+}
+
+#[test]
+fn beside_broken_rules_a_provider_can_be_removed_but_not_added() {
+    let listener = |auth| format!("[[listener]]\nprotocol = 'tcp'\nbind = '127.0.0.1:0'\nauth = ['{auth}']\n");
+    let [before, after] = [["anonymous", "users"], ["users", "anonymous"]].map(|it| it.map(listener).concat());
+    let broker = Broker::start_with(1, &format!("{before}[acl]\nfile = 'acl'"), &[("acl", b"allow all #")]);
+    let config = std::fs::read_to_string(broker.dir.join("node.toml")).expect("a file");
+    std::fs::write(broker.dir.join("node.toml"), config.replace(&before, &after)).expect("a file");
+    for (rules, expected) in [("alow all #", [false, false]), ("allow all #", [false, true])] {
+        std::fs::write(broker.dir.join("acl"), rules).expect("a file");
+        broker.reload();
+        assert_eq!([0, 1].map(|nth| login(broker.nth_address("tcp", nth), Version::V5, "c", None).is_ok()), expected);
+    }
 }

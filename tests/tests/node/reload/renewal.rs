@@ -204,3 +204,23 @@ fn half_written_files_change_nothing() {
     site.login(site.open(), &stolen).expect("it is off the list");
     connected.expect_silence();
 }
+
+#[test]
+fn a_broken_key_delays_neither_a_revocation_nor_the_removal_of_a_ca() {
+    let (site, third) = (Mutual::start(Authority::new("first"), &[]), Authority::new("third"));
+    let [stolen, foreign, new] = [&site.ca, &site.second, &third].map(|ca| ca.issue("device", &[], false));
+    let [mut revoked, mut of_removed] = [&stolen, &foreign].map(|it| site.login(site.open(), it).expect("admitted"));
+    let key = fs::read_to_string(site.broker.dir.join("tls.key")).expect("a file");
+    site.write("tls.key", "no key");
+    site.write("ca.pem", &site.ca.pem());
+    of_removed.expect_disconnect(Reason::NOT_AUTHORIZED);
+    site.write("ca.pem", &(site.ca.pem() + &third.pem()));
+    site.write("crl.pem", &site.ca.revoke(&[&stolen]));
+    revoked.expect_disconnect(Reason::NOT_AUTHORIZED);
+    site.assert_shut_out(&new);
+    site.broker.wait_for_metric("bifro_api_reload_refused", |refused| refused == 1.0);
+
+    site.write("tls.key", &key);
+    site.broker.wait_for_metric("bifro_api_reload_refused", |refused| refused == 0.0);
+    site.login(site.open(), &new).expect("admitted");
+}

@@ -14,7 +14,7 @@ pub enum Target {
     Rewrite,
     /// The journal of the key-value base, which holds its checkpoints.
     Journal,
-    /// Everything else of the base.
+    /// Everything else of the base, and the blobs.
     Tables,
     /// Any file that the base's background thread writes in a flush or compaction.
     Worker,

@@ -63,6 +63,7 @@ pub(super) fn run(site: &Site<'_>, rng: &mut Prng) -> Checked {
                 topic: &topic,
                 properties: &[],
                 payload: payload.as_bytes(),
+                blob: None,
                 sender: &[],
                 qos: QoS::AtLeastOnce,
                 retain: true,

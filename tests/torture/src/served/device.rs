@@ -5,6 +5,7 @@ use super::Shards;
 use super::history::{History, Numbered, Operation, RETAINED_TOPICS};
 use super::shards::Acknowledging;
 use crate::seat::Shared;
+use bifro_core::blob::{BLOB_BYTES_MIN, Blob, BlobId};
 use bifro_core::client::{Client, ClientInfo, Transport, Version};
 use bifro_core::ids::{ConnRef, NodeIdx, PublisherKey, ReqId, ShardId, Slot, TenantIdx};
 use bifro_core::message::{Message, MessageView, QoS};
@@ -49,10 +50,24 @@ async fn until<T>(mut found: impl FnMut() -> Option<T>) -> T {
     poll_fn(|_| found().map_or(Poll::Pending, Poll::Ready)).await
 }
 
-fn message(topic: &str, payload: &[u8]) -> Arc<Message> {
+/// Every second large payload is a blob. Its key has the numbers of its client and its operation.
+fn message(client: usize, topic: &str, payload: &[u8]) -> Arc<Message> {
+    let number = Numbered::number_in(payload);
+    let blob = (payload.len() >= BLOB_BYTES_MIN && number.is_multiple_of(2))
+        .then(|| Blob::loaded(BlobId::of([client as u64, number], payload), payload.to_vec().into()));
     let (qos, publisher) = (QoS::AtLeastOnce, PublisherKey(1));
-    MessageView { topic, properties: &[], payload, sender: &[], qos, retain: false, expiry_at: None, publisher }
-        .to_message()
+    MessageView {
+        topic,
+        properties: &[],
+        payload,
+        blob: blob.as_ref(),
+        sender: &[],
+        qos,
+        retain: false,
+        expiry_at: None,
+        publisher,
+    }
+    .to_message()
 }
 
 /// The identity of a client.
@@ -109,7 +124,7 @@ impl<'a> Device<'a> {
             }
             Operation::Retain(topic) => {
                 let (topic, payload) = self.retained(topic);
-                let message = message(&topic, &payload);
+                let message = message(self.number, &topic, &payload);
                 self.ask(|s, now, req, tenant| s.set(now, req, tenant, &self.client, &message)).await?;
             }
         }
@@ -122,14 +137,25 @@ impl<'a> Device<'a> {
             let (topic, expected) = self.retained(topic);
             let answer = self.ask(|s, now, req, tenant| s.find(now, req, tenant, &topic)).await?;
             let Completion::Retained { messages, .. } = answer else { return Err(format!("{answer:?}")) };
-            let found = messages.first().map_or(&[][..], |retained| retained.message.payload());
+            let found = match messages.first() {
+                Some(retained) => self.payload_of(&retained.message).await?,
+                None => Vec::new(),
+            };
             if found != expected {
-                let [found, expected] = [found, &expected].map(Numbered::number_in);
+                let [found, expected] = [&found[..], &expected].map(Numbered::number_in);
                 return Err(format!("{topic} retains message {found}, which is not message {expected}"));
             }
         }
         self.receivers().await?;
         if self.history.queue.is_some() { self.read_queue(false).await } else { Ok(()) }
+    }
+
+    async fn payload_of(&self, message: &Message) -> Result<Vec<u8>, String> {
+        let Some(blob) = message.blob() else { return Ok(message.payload().to_vec()) };
+        match self.ask(|s, now, req, _| s.load_blob(now, req, message, None, true)).await? {
+            Completion::BlobLoaded { bytes: Some(bytes), .. } => Ok(bytes.to_vec()),
+            _ => Err(format!("the blob {} is lost", blob.id())),
+        }
     }
 
     /// A topic and what it must retain.
@@ -146,7 +172,7 @@ impl<'a> Device<'a> {
     }
 
     async fn publish(&self) -> Result<(), String> {
-        let message = message(&self.client.client_id, &self.newest().bytes());
+        let message = message(self.number, &self.client.client_id, &self.newest().bytes());
         for (range, places) in &self.receivers().await?.inboxes {
             self.ask(|s, now, req, tenant| s.insert(now, req, tenant.idx, (*range, places), &message, None)).await?;
         }
@@ -198,8 +224,9 @@ impl<'a> Device<'a> {
                     || in_flight.next().or_else(|| self.shards.borrow_mut().pushed.get_mut(&self.conn)?.pop_front());
                 let lost = || (began.elapsed() > PUSHED_WITHIN).then(|| Err(format!("message {} is lost", expected.0)));
                 let found = until(|| next().map(Ok).or_else(lost)).await?;
-                match Numbered::number_in(found.message.payload()) {
-                    number if found.message.payload() == expected.bytes() => previous = Some(number),
+                let payload = self.payload_of(&found.message).await?;
+                match Numbered::number_in(&payload) {
+                    number if payload == expected.bytes() => previous = Some(number),
                     number if previous == Some(number) => {}
                     number if takes && previous.is_none() && number < expected.0 => taken.extend(found.seq),
                     number => return Err(format!("message {number} has come, which is not message {}", expected.0)),

@@ -40,7 +40,10 @@ pub(super) struct Acknowledging {
 
 impl Acknowledging {
     fn commit(&self, services: &mut RangeServices, now: Instant, conn: ConnRef, pushed: &[InboxMessage]) {
-        let copies = pushed.iter().filter(|it| Numbered::number_in(it.message.payload()) == self.number);
+        let number = |it: &InboxMessage| {
+            it.message.blob().map_or_else(|| Numbered::number_in(it.message.payload()), |blob| blob.id().key[1])
+        };
+        let copies = pushed.iter().filter(|it| number(it) == self.number);
         let Self { ref client, inbox, epoch, .. } = *self;
         let owner = InboxOwner { conn, client, tenant: TenantIdx(0), inbox, epoch };
         services.commit(now, owner, copies.filter_map(|copy| copy.seq).collect());
@@ -141,6 +144,7 @@ impl Shards {
                 match completion {
                     Completion::Attached { req, .. }
                     | Completion::Detached { req }
+                    | Completion::BlobLoaded { req, .. }
                     | Completion::InboxSubscribed { req, .. }
                     | Completion::Inserted { req, .. }
                     | Completion::RetainSet { req, .. }

@@ -12,7 +12,7 @@ use bifro_tests::client::ConnectOptions;
 use bifro_tests::cluster::{LONG_QUEUES, cluster_of};
 use bifro_tests::curve::{Curve, Line};
 use bifro_tests::process::DEFAULT_RANGES;
-use bifro_tests::release::{in_first_format, released};
+use bifro_tests::release::{all_upgraded_from, released};
 use bifro_tests::repeater::Repeater;
 use bifro_tests::{Broker, Client};
 use serde_json::json;
@@ -132,8 +132,8 @@ pub(crate) fn weather(fleet: &Fleet, plan: Plan) -> Result<Curve, String> {
         1 => vec![Broker::start(plan.shards.unwrap_or(2), &config)],
         count => cluster_of(count, plan.shards.unwrap_or(1), &config),
     };
-    if previous.is_some() {
-        nodes = nodes.into_iter().map(in_first_format).collect();
+    if let Some(previous) = &previous {
+        nodes = all_upgraded_from(previous, nodes);
     }
     settle(&nodes)?;
     let mut kept = Kept::begin(&nodes[0]);

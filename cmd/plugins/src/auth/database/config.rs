@@ -1,7 +1,7 @@
 //! `[auth.database]`.
 
 use crate::auth::LoadError;
-use crate::auth::config::{Secret, within};
+use crate::auth::config::{ProviderKind, Secret, within};
 use crate::auth::hash::HashScheme;
 use bifro_api_types::connectors::ConnectorConfig;
 use bifro_connect::sql::Pool;
@@ -19,6 +19,7 @@ pub struct DatabaseConfig {
     pub key_file: Option<PathBuf>,
     pub user_query: String,
     pub rules_query: Option<String>,
+    pub rules_for_all_logins: Option<bool>,
     pub hash: HashScheme,
     pub timeout_s: u32,
     pub pool_size: u32,
@@ -37,6 +38,7 @@ impl Default for DatabaseConfig {
             key_file: None,
             user_query: String::new(),
             rules_query: None,
+            rules_for_all_logins: None,
             hash: HashScheme::default(),
             timeout_s: 5,
             pool_size: 8,
@@ -49,11 +51,25 @@ impl Default for DatabaseConfig {
 
 impl DatabaseConfig {
     pub(in crate::auth) fn check(&self) -> Result<(), LoadError> {
+        if self.rules_for_all_logins == Some(true) && self.rules_query.is_none() {
+            return Err(LoadError::setting("auth.database.rules_for_all_logins", "it needs rules_query"));
+        }
         within("auth.database.timeout_s", self.timeout_s, 1, 60)?;
         within("auth.database.pool_size", self.pool_size, 1, 256)?;
         within("auth.database.queue_max", self.queue_max, 0, 1_000_000)?;
         within("auth.database.cache_ttl_s", self.cache_ttl_s, 0, 86_400)?;
         within("auth.database.cache_entries_max", self.cache_entries_max, 1, 10_000_000)
+    }
+
+    /// Warns if some of these providers admit clients without their rules, and nothing says that this is meant.
+    pub(in crate::auth) fn warn_of_other_logins(&self, methods: &[Vec<ProviderKind>]) {
+        let other = methods.iter().flatten().find(|kind| **kind != ProviderKind::Database);
+        if let (Some(other), Some(_), None) = (other, &self.rules_query, self.rules_for_all_logins) {
+            tracing::warn!(
+                "auth.database.rules_query does not restrict clients that log in through {other}: set \
+                 auth.database.rules_for_all_logins to true, or to false if you want that"
+            );
+        }
     }
 
     pub(in crate::auth) fn paths(&mut self) -> impl Iterator<Item = &mut PathBuf> {

@@ -33,7 +33,8 @@ impl Drift {
         let Self::Narrowed(rules) = self else { return *self != Self::Revoked };
         // The values of placeholders follow the receipt.
         let values = client.rules.iter().skip_while(|rule| notes::read(rule, notes::DATABASE).is_none());
-        let changed = ClientInfo { rules: rules.iter().chain(values).cloned().collect(), ..client.clone() };
+        let (own, _) = notes::split_at_rows(&client.rules);
+        let changed = ClientInfo { rules: own.iter().chain(rules).chain(values).cloned().collect(), ..client.clone() };
         let levels = [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce].into_iter();
         let mut manners = levels.flat_map(|qos| [false, true].map(|retain| Manner::message(qos, retain)));
         let permits = |client, manner| acl.permits(client, Action::Publish, topic, manner);

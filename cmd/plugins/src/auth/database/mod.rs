@@ -7,6 +7,7 @@
 mod config;
 mod drift;
 mod go_auth;
+mod other_logins;
 mod query;
 mod rows;
 
@@ -29,7 +30,7 @@ use bifro_connect::sql::{Pool, QueryError, Table};
 use bifro_core::client::ClientInfo;
 use bifro_core::credentials::{Credentials, Fingerprint, Proof, U56};
 use bifro_core::plugin::{Effect, Grant, Refusal, Rule};
-use bifro_core::tenant::DEFAULT_TENANT;
+use bifro_core::tenant::{DEFAULT_TENANT, TenantName};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -47,8 +48,8 @@ pub(super) struct Database {
     pool: Pool,
     user_query: Query,
     rules_query: Option<Query>,
-    /// The placeholder that names the user.
-    identifier: &'static str,
+    /// The placeholder that names the user. `None` if the database has only rules.
+    identifier: Option<&'static str>,
     scheme: HashScheme,
     /// Logins that wait for the database.
     admitted: FairTurns,
@@ -56,6 +57,8 @@ pub(super) struct Database {
     queue: CallQueue,
     /// Successful logins only, so that a new user or password works at once.
     logins: AnswerCache<Arc<Found>>,
+    /// The rules of clients that other providers have admitted.
+    rules: AnswerCache<Arc<other_logins::Rules>>,
     ttl: Duration,
     /// How often the cache was cleared. It outlives a reload, as logins in progress do.
     epoch: Arc<AtomicU64>,
@@ -79,13 +82,35 @@ struct Found {
 #[derive(Serialize, Deserialize)]
 struct Receipt(Values, [u64; 2]);
 
+impl Receipt {
+    fn of(client: &ClientInfo) -> Option<Self> {
+        serde_json::from_str(notes::find(client, notes::DATABASE)?).ok()
+    }
+
+    fn note(&self) -> Rule {
+        notes::note(notes::DATABASE, &serde_json::to_string(self).expect("strings and numbers"))
+    }
+}
+
 /// Of the user, and of its rules. The same on all nodes, because receipts are stored with sessions.
 fn digests(Account { hash, tenant, user, rules, .. }: &Account) -> [u64; 2] {
+    let login = [hash.secret(), tenant.as_deref().unwrap_or_default().as_bytes(), user.as_bytes()];
+    [Fingerprint::of(&login).to_bits(), digest(rules)]
+}
+
+fn digest(rules: &[Rule]) -> u64 {
     let kind = |rule: &Rule| [rule.effect as u8, rule.action.map_or(u8::MAX, |action| action as u8)];
     let kinds = Vec::from_iter(rules.iter().flat_map(kind));
-    let login = [hash.secret(), tenant.as_deref().unwrap_or_default().as_bytes(), user.as_bytes()];
-    let rules = Vec::from_iter(rules.iter().map(|rule| rule.pattern.as_bytes()).chain([&*kinds]));
-    [Fingerprint::of(&login).to_bits(), Fingerprint::of(&rules).to_bits()]
+    Fingerprint::of(&Vec::from_iter(rules.iter().map(|rule| rule.pattern.as_bytes()).chain([&*kinds]))).to_bits()
+}
+
+/// Tells rows that are not usable from a database that has failed.
+fn answered<T>(outcome: Result<T, QueryError>) -> Result<Result<T, String>, CallError> {
+    match outcome {
+        Ok(found) => Ok(Ok(found)),
+        Err(QueryError::Value(why)) => Ok(Err(why)),
+        Err(QueryError::Failed(why)) => Err(CallError::Database(why)),
+    }
 }
 
 fn refuse(call: &Call, refusal: Refusal, why: impl Into<String>) -> Answer {
@@ -101,12 +126,15 @@ impl Database {
     ) -> Result<Self, LoadError> {
         let pool = config.pool()?;
         let user_query = Query::parse("user_query", &config.user_query, &pool)?;
-        let advice = "write a query that finds the user by ${username}, ${clientid} or a field of the certificate";
+        let identifier = user_query.identifier();
+        let has_only_rules = config.user_query.is_empty() && config.rules_for_all_logins == Some(true);
+        if identifier.is_none() && !has_only_rules {
+            let advice = "write a query that finds the user by ${username}, ${clientid} or a field of the certificate";
+            return Err(LoadError::setting("auth.database.user_query", advice));
+        }
         let timeout = Duration::from_secs(config.timeout_s.into());
         Ok(Self {
-            identifier: user_query
-                .identifier()
-                .ok_or_else(|| LoadError::setting("auth.database.user_query", advice))?,
+            identifier,
             user_query,
             rules_query: config
                 .rules_query
@@ -118,6 +146,7 @@ impl Database {
             admitted: FairTurns::new((config.pool_size + config.queue_max).into()),
             queue: CallQueue::new(FairTurns::capped(config.pool_size.into()), timeout),
             logins: AnswerCache::new(config.cache_entries_max)?,
+            rules: AnswerCache::new(config.cache_entries_max)?,
             ttl: Duration::from_secs(config.cache_ttl_s.into()),
             epoch: before.map(|before| before.epoch.clone()).unwrap_or_default(),
             verified: AnswerCache::new(config.cache_entries_max)?,
@@ -139,14 +168,17 @@ impl Database {
         self.epoch.fetch_add(1, Ordering::SeqCst);
     }
 
-    fn is_current(&self, found: &Found) -> bool {
-        found.epoch == self.epoch.load(Ordering::SeqCst)
+    fn is_current(&self, epoch: u64) -> bool {
+        epoch == self.epoch.load(Ordering::SeqCst)
     }
 
     pub(super) async fn drift(&self, client: &ClientInfo) -> Result<Drift, CallError> {
-        let receipt = notes::find(client, notes::DATABASE).and_then(|text| serde_json::from_str(text).ok());
         // A session from a backup has none, so its password may have changed.
-        let Some(Receipt(values, [login, _])) = receipt else { return Ok(Drift::Revoked) };
+        let Some(Receipt(values, [login, _])) = Receipt::of(client) else { return Ok(Drift::Revoked) };
+        if let ([_, ..], rows) = notes::split_at_rows(&client.rules) {
+            let found = self.queue.run(&client.tenant, self.look_up_rules(&values)).await?;
+            return Ok(found.map_or(Drift::Revoked, |found| Drift::between(rows, &found.rules)));
+        }
         let found = self.queue.run(&client.tenant, self.look_up(&values)).await?;
         let found = found.ok().flatten().filter(|found| digests(&found.account)[0] == login);
         Ok(found.map_or(Drift::Revoked, |found| Drift::between(&client.rules, &found.account.rules)))
@@ -155,15 +187,11 @@ impl Database {
     async fn look_up(&self, values: &Values) -> Result<Lookup, CallError> {
         let epoch = self.epoch.load(Ordering::SeqCst);
         // The box keeps a login small while it waits.
-        match Box::pin(self.read(values)).await {
-            Ok(account) => Ok(Ok(account.map(|account| Found { account, epoch }))),
-            Err(QueryError::Value(why)) => Ok(Err(why)),
-            Err(QueryError::Failed(why)) => Err(CallError::Database(why)),
-        }
+        answered(Box::pin(self.read(values)).await.map(|account| account.map(|account| Found { account, epoch })))
     }
 
     async fn read(&self, asked: &Values) -> Result<Option<Account>, QueryError> {
-        let Some(user) = asked.get(self.identifier) else { return Ok(None) };
+        let Some(user) = self.identifier.and_then(|name| asked.get(name)) else { return Ok(None) };
         let (tenant, mut values) = (asked.get(TENANT).map(String::as_str), asked.clone());
         values.insert(TENANT.to_owned(), tenant.unwrap_or(DEFAULT_TENANT).to_owned());
         let read = |table: &Table| rows::account(table, self.scheme, tenant, user);
@@ -176,25 +204,54 @@ impl Database {
         if account.is_superuser {
             account.rules.extend(notes::of_terms(Terms { matching: Matching::Dollar, ..Terms::default() }));
             account.rules.push(Rule { effect: Effect::Allow, action: None, pattern: "#".into() });
-        } else if let Some(query) = &self.rules_query {
+        } else {
             values.insert(USERNAME.to_owned(), account.user.to_string());
             values.extend(account.tenant.as_ref().map(|tenant| (TENANT.to_owned(), tenant.to_string())));
-            (account.rules, account.left_out) =
-                query.run(&self.pool, &values, PERMISSIONS_MAX + 1, rows::rules).await?;
-            if account.rules.is_empty() {
-                account.rules.push(notes::note(notes::CLOSED, ""));
-            }
+            (account.rules, account.left_out) = self.read_rules(&values).await?;
         }
         Ok(Some(account))
     }
 
-    fn warn_of_rows(&self, call: &Call, account: &Account) {
-        let Some(why) = &account.left_out else { return };
+    /// The rules, and [`Account::left_out`].
+    async fn read_rules(&self, values: &Values) -> Result<(Vec<Rule>, Option<String>), QueryError> {
+        let Some(query) = &self.rules_query else { return Ok((Vec::new(), None)) };
+        let (mut rules, left_out) = query.run(&self.pool, values, PERMISSIONS_MAX + 1, rows::rules).await?;
+        if rules.is_empty() {
+            rules.push(notes::note(notes::CLOSED, ""));
+        }
+        Ok((rules, left_out))
+    }
+
+    /// A place among the logins that wait, or the refusal.
+    fn admit(&self, call: &Call, tenant: Option<&TenantName>) -> Result<Turn, Answer> {
+        self.admitted.try_take_many(&tenant.cloned().unwrap_or_default(), call.places()).ok_or_else(|| {
+            let why = "too many logins wait for the database: auth.database.queue_max is reached";
+            self.fail(call, &CallError::Database(why.to_owned()))
+        })
+    }
+
+    /// Runs `lookup` in its turn. Returns what it has found, or the refusal.
+    async fn ask<T>(
+        &self,
+        call: &Call,
+        place: &Turn,
+        lookup: impl Future<Output = Result<Result<T, String>, CallError>>,
+    ) -> Result<T, Answer> {
+        let asked = async { if call.is_abandoned() { Err(CallError::Abandoned) } else { lookup.await } };
+        match self.queue.run(&place.tenant, asked).await {
+            Ok(found) => found.map_err(|why| refuse(call, Refusal::NotAuthorized, why)),
+            Err(CallError::Abandoned) => Err(Answer::Refused(Refusal::Unavailable)),
+            Err(error) => Err(self.fail(call, &error)),
+        }
+    }
+
+    fn warn_of_rows(&self, call: &Call, user: &str, left_out: Option<&str>) {
+        let Some(why) = left_out else { return };
         call.explain(why);
         let key = self.warned.key(&[Some(why.as_bytes())]);
         if self.warned.answer(&key, call.now()).is_none() {
             self.warned.remember(key, (), WARNED_TTL, call.now());
-            tracing::warn!(user = ?account.user, "auth.database.{why}");
+            tracing::warn!(?user, "auth.database.{why}");
         }
     }
 
@@ -207,29 +264,27 @@ impl Database {
 impl Provider for Database {
     fn attempt(self: Arc<Self>, call: &Arc<Call>) -> Attempt {
         let request = &call.request;
-        let (Some(password), None) = (&request.password, &request.enhanced) else {
+        let (Some(password), None, Some(_)) = (&request.password, &request.enhanced, self.identifier) else {
             return Attempt::Now(Answer::NotMine);
         };
         let names = self.rules_query.iter().chain([&self.user_query]).flat_map(|query| &query.names).chain([&TENANT]);
         let values: Values = names.filter_map(|&name| Some((name.to_owned(), query::value(request, name)?))).collect();
         let fields = values.iter().flat_map(|(name, value)| [name.as_bytes(), value.as_bytes()]);
         let key = self.logins.key(&Vec::from_iter(fields.chain([&**password]).map(Some)));
-        let cached = self.logins.answer(&key, call.now()).filter(|found| self.is_current(found) && !call.is_trial());
+        let cached =
+            self.logins.answer(&key, call.now()).filter(|found| self.is_current(found.epoch) && !call.is_trial());
         if let Some(found) = cached {
             return Attempt::Now(grant(call, &found.account, values));
         }
-        let Some(place) = self.admitted.try_take_many(&request.tenant.clone().unwrap_or_default(), call.places())
-        else {
-            let why = "too many logins wait for the database: auth.database.queue_max is reached";
-            return Attempt::Now(self.fail(call, &CallError::Database(why.to_owned())));
-        };
-        Attempt::Wait(Box::pin(Login { database: self, call: call.clone(), values, key }.ask(place)))
+        match self.admit(call, request.tenant.as_ref()) {
+            Ok(place) => Attempt::Wait(Box::pin(Login { database: self, call: call.clone(), values, key }.ask(place))),
+            Err(refusal) => Attempt::Now(refusal),
+        }
     }
 }
 
 fn grant(call: &Call, account: &Account, values: Values) -> Answer {
-    let receipt = serde_json::to_string(&Receipt(values, digests(account))).expect("strings and a number");
-    let rules = account.rules.iter().cloned().chain([notes::note(notes::DATABASE, &receipt)]).collect();
+    let rules = account.rules.iter().cloned().chain([Receipt(values, digests(account)).note()]).collect();
     let proof = Proof::Database(U56::from_bits(call.date().as_micros() / 1_000));
     let credentials = Credentials { proof, certificate: None };
     let (tenant, user) = (account.tenant.clone(), account.user.clone());
@@ -247,17 +302,13 @@ struct Login {
 impl Login {
     async fn ask(self, place: Turn) -> Answer {
         let Self { database, call, values, .. } = &self;
-        let asked =
-            async { if call.is_abandoned() { Err(CallError::Abandoned) } else { database.look_up(values).await } };
-        match database.queue.run(&place.tenant, asked).await {
-            Ok(Ok(Some(found))) => self.verify(found),
-            Ok(Ok(None)) => {
+        match database.ask(call, &place, database.look_up(values)).await {
+            Ok(Some(found)) => self.verify(found),
+            Ok(None) => {
                 call.explain("user_query: no row for this user");
                 Answer::NotMine
             }
-            Ok(Err(why)) => refuse(call, Refusal::NotAuthorized, why),
-            Err(CallError::Abandoned) => Answer::Refused(Refusal::Unavailable),
-            Err(error) => database.fail(call, &error),
+            Err(refusal) => refusal,
         }
     }
 
@@ -293,10 +344,10 @@ impl Login {
             return refuse(&call, Refusal::BadCredentials, why);
         }
         // A refresh since the query has not seen this client.
-        if !database.is_current(&found) {
+        if !database.is_current(found.epoch) {
             return Answer::Again;
         }
-        database.warn_of_rows(&call, &found.account);
+        database.warn_of_rows(&call, &found.account.user, found.account.left_out.as_deref());
         let answer = grant(&call, &found.account, values);
         if !call.is_trial() {
             database.logins.remember(key, Arc::new(found), database.ttl, call.now());

@@ -36,8 +36,31 @@ pub(super) fn value(request: &AuthRequest, name: &str) -> Option<String> {
     }
 }
 
+/// A placeholder of EMQX 4 or mosquitto that a column is compared with, and our name for it. Elsewhere it may be meant
+/// for a topic.
+fn foreign_placeholder(text: &str) -> Option<(&'static str, &'static str)> {
+    let known = [
+        ("%u", USERNAME),
+        ("%c", CLIENT_ID),
+        ("%a", ADDRESS),
+        ("%C", "cert_common_name"),
+        ("%d", "cert_subject"),
+        ("%s", USERNAME),
+    ];
+    let text = text.replace('"', "'");
+    known.into_iter().find(|(old, _)| {
+        text.match_indices(&format!("'{old}'")).any(|(at, _)| {
+            let before = text[..at].to_lowercase();
+            before.trim_end().ends_with('=') || before.contains("where")
+        })
+    })
+}
+
 impl Query {
     pub(super) fn parse(key: &'static str, mut text: &str, pool: &Pool) -> Result<Self, LoadError> {
+        if let Some((old, name)) = foreign_placeholder(text) {
+            tracing::warn!("auth.database.{key} takes {old} literally, and may miss rows that deny: write ${{{name}}}");
+        }
         let (mut sql, mut names) = (String::new(), Vec::new());
         let known = Vec::from_iter(identifying().chain([TENANT, ADDRESS]));
         while let Some((before, rest)) = text.split_once("${") {

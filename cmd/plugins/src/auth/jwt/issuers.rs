@@ -35,16 +35,33 @@ impl Issuers {
         before: Option<&Self>,
     ) -> Result<Option<Self>, LoadError> {
         let mut old_tables = before.map(|before| before.tables.clone()).unwrap_or_default();
-        let (mut tables, mut by_issuer) = (Vec::new(), HashMap::new());
+        let mut tables = Vec::new();
         for config in configs {
             // An old table has one heir at most; two that shared its fetcher would count its failures twice.
             let same = old_tables.iter().position(|old| remote::is_same(&old.config, config));
             let old = same.map(|at| old_tables.remove(at));
-            let table = Arc::new(Jwt::load(config, runtime, old.as_deref())?);
-            by_issuer.extend(config.issuers().iter().map(|issuer| (issuer.clone(), Arc::clone(&table))));
-            tables.push(table);
+            tables.push(Arc::new(Jwt::load(config, runtime, old.as_deref())?));
         }
-        Ok((!tables.is_empty()).then_some(Self { tables, by_issuer }))
+        Ok(Self::of(tables))
+    }
+
+    /// Drops the tables whose issuers `configs` no longer has, and loads each other one again if it can.
+    pub(in crate::auth) fn narrowed(&self, configs: &[JwtConfig], runtime: &tokio::runtime::Handle) -> Option<Self> {
+        let renew = |old: &Arc<Jwt>| {
+            let had = old.config.issuers();
+            let config =
+                configs.iter().find(|new| new.issuers() == had || new.issuers().iter().any(|it| had.contains(it)))?;
+            let adds_none = config.issuers().iter().all(|issuer| had.contains(issuer));
+            let heir_of = Some(&**old).filter(|old| remote::is_same(&old.config, config));
+            let new = adds_none.then(|| Jwt::load(config, runtime, heir_of).ok()).flatten();
+            Some(new.map_or_else(|| old.clone(), Arc::new))
+        };
+        Self::of(self.tables.iter().filter_map(renew).collect())
+    }
+
+    fn of(tables: Vec<Arc<Jwt>>) -> Option<Self> {
+        let named = tables.iter().flat_map(|table| table.config.issuers().iter().map(|it| (it.clone(), table.clone())));
+        (!tables.is_empty()).then_some(Self { by_issuer: named.collect(), tables })
     }
 
     /// Fetches of key sets that failed.

@@ -108,6 +108,12 @@ impl ScramFile {
         self.credentials.values().filter_map(|one| Some(one.identity.as_ref()?.line(&one.stored_key)))
     }
 
+    /// Leaves out the users that `older` lacks.
+    pub(super) fn among(mut self, older: &Self) -> Self {
+        self.credentials.retain(|login, _| older.has(login));
+        self
+    }
+
     pub(super) fn has(&self, login: &str) -> bool {
         self.credentials.contains_key(login)
     }

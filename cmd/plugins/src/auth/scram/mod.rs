@@ -48,6 +48,11 @@ impl Scram {
         Ok(Self { file: ScramFile::load(&config.path)? })
     }
 
+    /// Leaves out the users that `older` lacks.
+    pub(super) fn among(self, older: &Self) -> Self {
+        Self { file: self.file.among(&older.file) }
+    }
+
     /// Tenant and user of each line that a newer file lacks, or has with another key.
     pub(super) fn revoked_by(&self, newer: Option<&Self>) -> Vec<(Option<TenantName>, Box<str>)> {
         self.file.revoked_by(newer.map(|newer| &newer.file))

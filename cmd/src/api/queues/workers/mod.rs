@@ -1,9 +1,6 @@
 //! What the API has to do with workers: it tells the shards which queues there are, and shows how their jobs are doing.
 //! The shards hand out the jobs.
 
-pub(super) mod older;
-
-use super::catalog::Catalog;
 use super::partitions::{PartitionKey, call_leader, check, check_revision};
 use super::status::{Condition, Status};
 use super::{QueueKey, Queues};
@@ -39,12 +36,11 @@ pub(super) struct Staff {
 
 #[derive(Debug, Default)]
 pub(super) struct Workers {
-    /// The digest of the catalog that the shards have, and whether they hand out jobs.
-    installed: tokio::sync::Mutex<(Option<u64>, bool)>,
+    /// The digest of the catalog that the shards have.
+    installed: tokio::sync::Mutex<Option<u64>>,
     /// As of the last round.
     staff: Mutex<BTreeMap<QueueKey, Staff>>,
     troubles: Mutex<BTreeMap<PartitionKey, Trouble>>,
-    older: older::Workers,
 }
 
 impl Workers {
@@ -56,24 +52,27 @@ impl Workers {
 /// Gives the shards the catalog, if it has changed.
 pub(super) async fn install(queues: &Queues) {
     let mut installed = queues.workers.installed.lock().await;
-    let (catalog, dispatches) = (queues.catalog(), !older::is_needed(queues));
-    if *installed == (catalog.digest, dispatches) {
+    let catalog = queues.catalog();
+    if *installed == catalog.digest {
         return;
     }
     let copy_mark = queues.directory.copy_mark().map_or(0, |mark| mark.0);
-    let mut jobs = JobCatalog { queues: BTreeMap::new(), dispatches, copy_mark };
+    let mut jobs = JobCatalog { queues: BTreeMap::new(), copy_mark };
     for (QueueKey { tenant, name }, it) in catalog.declared() {
-        let consumer = it.definition.connector().map_or(Consumer::Workers(it.shape.jobs), |_| Consumer::Connector);
+        let consumer = match it.definition.connector() {
+            Some(_) => Consumer::Connector,
+            None => Consumer::Workers(it.shape.jobs, it.shape.terms.filters.clone()),
+        };
         jobs.queues.entry(tenant.clone()).or_default().insert(name.clone(), consumer);
     }
     let jobs = Arc::new(jobs);
     if queues.local.shards.ask_all(SHARD_TIMEOUT, |reply| AdminCommand::JobCatalog(jobs.clone(), reply)).await.is_ok() {
-        *installed = (catalog.digest, dispatches);
+        *installed = catalog.digest;
     }
 }
 
 /// One round: asks the shards for their workers and troubles.
-pub(super) async fn run(api: &Arc<Api>, catalog: &Catalog) {
+pub(super) async fn run(api: &Arc<Api>) {
     let command = |reply| AdminCommand::Store(StoreCommand::Jobs(JobCommand::Report(reply)));
     let Ok(shards) = api.local.shards.ask_all(SHARD_TIMEOUT, command).await else { return };
     let (mut staff, mut all_troubles, workers) = (BTreeMap::new(), BTreeMap::new(), &api.queues.workers);
@@ -81,9 +80,6 @@ pub(super) async fn run(api: &Arc<Api>, catalog: &Catalog) {
         let keyed = |(id, trouble)| (PartitionKey { tenant: tenant.to_string(), id }, trouble);
         all_troubles.extend(troubles.into_iter().map(keyed));
         staff.insert(QueueKey { tenant: tenant.to_string(), name: queue.to_string() }, Staff { count, has_qos_0 });
-    }
-    if older::is_needed(&api.queues) {
-        staff = older::run(api, catalog).await;
     }
     for (key, _) in staff.iter().filter(|(key, now)| now.has_qos_0 && !workers.of(key).has_qos_0) {
         tracing::warn!(tenant = key.tenant, queue = key.name, "{QOS_0}");
@@ -98,20 +94,19 @@ pub(super) async fn run(api: &Arc<Api>, catalog: &Catalog) {
     *before = all_troubles;
 }
 
-/// How a partition that this node leads is doing. `None` if it needs [the reader of release 0.3](older::read).
-pub(super) fn condition(queues: &Queues, partition: &PartitionKey) -> Option<Condition> {
+/// How a partition that this node leads is doing.
+pub(super) fn condition(queues: &Queues, partition: &PartitionKey) -> Condition {
     let (state, problem) = match lock(&queues.workers.troubles).get(partition) {
         Some(Trouble::LettersFull) => (QueueState::Held, Some(LETTERS_FULL.to_owned())),
         Some(Trouble::Retrying(Some(failure))) => (QueueState::Retrying, Some(format!("a job is retried: {failure}"))),
         Some(Trouble::Retrying(None)) => (QueueState::Retrying, Some("a job is retried".to_owned())),
         Some(Trouble::Crowded) => (QueueState::Running, Some(CROWDED.to_owned())),
         None if queues.workers.of(&partition.queue()).count == 0 => {
-            return Some(Condition::idle(QueueState::Waiting, None));
+            return Condition::idle(QueueState::Waiting, None);
         }
-        None if older::is_needed(queues) => return None,
         None => (QueueState::Running, None),
     };
-    Some(Condition { reader: Some(queues.local.node().0), state, problem })
+    Condition { reader: Some(queues.local.node().0), state, problem }
 }
 
 /// A [`JobCommand::Skip`], unless the queue was declared after this revision.
@@ -140,7 +135,7 @@ impl Call for SkipJob {
 pub(in crate::api) async fn skip_job(api: &Arc<Api>, found: &Status) -> Result<Option<u64>, Problem> {
     let is_for_workers =
         api.queues.catalog().get(&found.key.queue()).is_some_and(|it| it.definition.connector().is_none());
-    if !is_for_workers || older::is_needed(&api.queues) {
+    if !is_for_workers {
         return Ok(None);
     }
     let call = &SkipJob(found.key.clone(), found.revision);

@@ -35,6 +35,7 @@ fn view<'a>(properties: &'a [u8], payload: &'a [u8]) -> MessageView<'a> {
         topic: "a/topic",
         properties,
         payload,
+        blob: None,
         sender: &[],
         qos: QoS::ExactlyOnce,
         retain: true,

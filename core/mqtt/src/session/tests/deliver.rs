@@ -134,6 +134,18 @@ fn a_congested_connection_drops_qos0_beyond_its_spare_room_and_keeps_the_rest_un
 }
 
 #[test]
+fn a_congested_connection_keeps_a_burst_of_blobs_and_what_follows_it_up_to_its_window() {
+    let mut rig = Rig::connected(V311, TenantSettings { inbox_bytes_max: 32 << 20, ..TenantSettings::default() });
+    rig.congested = true;
+    for _ in 0..3 {
+        assert_eq!(rig.deliver_blob(1 << 20), Delivered::Queued);
+        assert_eq!(rig.deliver(AtMostOnce, "a", "small").0, Delivered::Queued);
+    }
+    assert_eq!(rig.deliver_blob(1 << 20), Delivered::Queued);
+    assert_eq!(rig.deliver(AtMostOnce, "a", "small").0, Delivered::Dropped(DropReason::ChannelError));
+}
+
+#[test]
 fn a_full_queue_drops_old_qos0_first_and_then_what_is_new() {
     let settings = TenantSettings { inbox_messages_max: 2, send_maximum: 1, ..TenantSettings::default() };
     for (drops_oldest, last) in [(true, Delivered::Queued), (false, Delivered::Dropped(DropReason::Overflow))] {
@@ -219,6 +231,7 @@ fn message_view() -> &'static MessageView<'static> {
         topic: "a",
         properties: &[],
         payload: b"2",
+        blob: None,
         sender: &[],
         qos: AtLeastOnce,
         retain: false,

@@ -9,6 +9,7 @@ use crate::property::{Properties, PropertyWriter};
 use crate::reason::Reason;
 use crate::session::{Cx, Delivered, Delivery, Effect, Origin, Outbox, Session, Tally, Token};
 use crate::wire::Wire;
+use bifro_core::blob::{Blob, BlobId};
 use bifro_core::client::{ClientInfo, Transport, Version};
 use bifro_core::ids::{InboxSeq, PublisherKey, RangeIdx, Slot, TenantIdx};
 use bifro_core::message::{Message, MessageView, QoS};
@@ -263,6 +264,15 @@ impl Rig {
         self.step(|session, cx, out| session.deliver(cx, &mut fanout, delivery, out))
     }
 
+    /// Delivers a loaded blob of this size with QoS 0.
+    pub(super) fn deliver_blob(&mut self, bytes: usize) -> Delivered {
+        let payload = alloc::vec![0; bytes];
+        let blob = Blob::loaded(BlobId::of([0; 2], &payload), payload.into());
+        let message = message("a", "", QoS::AtMostOnce).view().with_blob(&blob);
+        let mut fanout = Fanout::of(&message, self.now);
+        self.step(|session, cx, out| session.deliver(cx, &mut fanout, &delivery(QoS::AtMostOnce), out)).0
+    }
+
     pub(super) fn inbox(&mut self, messages: Vec<InboxMessage>) -> Lines {
         self.step(|session, cx, out| session.handle_inbox(cx, messages, out)).1
     }
@@ -341,6 +351,7 @@ pub(super) fn message(topic: &str, payload: &str, qos: QoS) -> Arc<Message> {
         topic,
         properties: &[],
         payload: payload.as_bytes(),
+        blob: None,
         sender: &[],
         qos,
         retain: false,

@@ -2,6 +2,7 @@
 
 use super::super::*;
 use super::{LEVELS, any_filter, any_topic, filters, on_a_small_stack, topics};
+use crate::topic::Shapes;
 use alloc::collections::BTreeSet;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -32,9 +33,10 @@ impl Divided {
 
     /// The filters, sorted, and the steps.
     fn search(&self, tenant: u32, topic: &str) -> (Vec<&str>, usize) {
-        let (search, mut found) = (Search::new(root(tenant), topic), Vec::new());
+        let shapes = Shapes(self.0.iter().fold(0, |all, index| all | index.shapes().0));
+        let (search, mut found) = (Search::new(root(tenant), topic, shapes), Vec::new());
         let indexes = search.prefixes().map(|prefix| &self.0[(prefix % 3) as usize]);
-        let steps = search.run(indexes, |filter| found.push(filter.as_str()));
+        let steps = search.run(indexes, |_, filter| found.push(filter.as_str()));
         found.sort_unstable();
         (found, steps)
     }
@@ -97,7 +99,8 @@ proptest! {
 fn no_search_visits_a_node_twice_whatever_the_filters_and_topic() {
     let shape = |bits: u32| Vec::from_iter((0..10).map(|at| if bits >> at & 1 == 1 { "+" } else { "a" })).join("/");
     let index = Divided::of(&Vec::from_iter((0..1 << 10).map(shape)));
-    let nodes = (1 << 11) - 1;
+    // Filters of this length need no nodes for their first five levels, but a search tries the beginnings of its topic.
+    let nodes = (1 << 11) - (1 << 6) + 6;
     let (found, steps) = index.search(0, &["a"; 10].join("/"));
     assert_eq!((found.len(), steps), (1 << 10, nodes + (10 << 10)), "and each filter is compared once");
     assert_eq!(index.search(0, &["a"; 1_010].join("/")), (Vec::new(), nodes + 1_000));
@@ -106,7 +109,7 @@ fn no_search_visits_a_node_twice_whatever_the_filters_and_topic() {
 #[test]
 fn plus_filters_of_every_length_cost_a_few_steps_per_level() {
     let index = Divided::of(&Vec::from_iter((1..=1_024).map(|levels| ["+"].repeat(levels).join("/"))));
-    assert_eq!(index.search(0, &["a"; 1_024].join("/")).1, 4 * 1_024);
+    assert_eq!(index.search(0, &["a"; 1_024].join("/")).1, 4 * 1_024 - 5);
     assert_eq!(index.search(0, "x").1, 4);
 }
 
@@ -131,4 +134,26 @@ fn a_search_does_not_look_at_the_filters_of_other_devices() {
         assert_eq!(index.search(0, "f/401/x").0, [&filters[401]]);
         index.assert_empty_without(&filters);
     }
+}
+
+#[test]
+fn filters_that_differ_only_behind_a_wildcard_have_different_prefixes() {
+    for pattern in ["cmd/+/ID", "+/+/ID/#", "dev/+/cmd/ID", "a/+/b/+/c/ID/x/+"] {
+        let prefixes = (0..100).map(|id| root(0).prefix_of(&pattern.replace("ID", &alloc::format!("{id}"))));
+        assert_eq!(BTreeSet::from_iter(prefixes).len(), 100, "{pattern}");
+    }
+}
+
+#[test]
+fn filters_around_the_length_of_a_shape_are_all_found_once() {
+    let mut filters = Vec::new();
+    for (levels, wildcards) in (5..=8).flat_map(|levels| (0..1_u32 << levels).map(move |bits| (levels, bits))) {
+        let filter = Vec::from_iter((0..levels).map(|n| if wildcards >> n & 1 == 1 { "+" } else { "a" })).join("/");
+        filters.extend([filter.clone() + "/#", filter]);
+    }
+    let index = Divided::of(&filters);
+    for topic in ["a/a/a/a/a", "a/b/a/a/a/a", "a/a/a/a/a/a/b", "b/a/a/a/a/a/a/a", "a/a/a/a/a/a/a/b/a"] {
+        assert_eq!(index.search(0, topic).0, matching(&filters, topic), "{topic}");
+    }
+    index.assert_empty_without(&filters);
 }

@@ -84,20 +84,14 @@ fn a_session_detaches_with_the_exchanges_that_succeeded() {
 }
 
 #[test]
-fn a_publish_of_a_clean_session_is_numbered_and_sent_again_unless_an_older_node_is_present() {
-    for has_previous_release in [false, true] {
-        let mut bench = Bench::new(in_inbox());
-        (bench.driver.has_inbox, bench.driver.cluster.has_previous_release) = (false, has_previous_release);
-        let effects = [
-            bench.publish(7, ExactlyOnce),
-            bench.complete(2, Err(PortError::Unavailable)),
-            bench.wait(RETRY_INTERVAL),
-            bench.complete(3, Ok(())),
-        ];
-        let numbered = &["#2 insert m7 once", "#3 insert m7 once", "#4 fence in range 1", "ack m7"][..];
-        assert_eq!(
-            effects.concat(),
-            if has_previous_release { &["#2 insert m7", "refuse m7: Unavailable"] } else { numbered }
-        );
-    }
+fn a_publish_of_a_clean_session_is_numbered_and_sent_again() {
+    let mut bench = Bench::new(in_inbox());
+    bench.driver.has_inbox = false;
+    let effects = [
+        bench.publish(7, ExactlyOnce),
+        bench.complete(2, Err(PortError::Unavailable)),
+        bench.wait(RETRY_INTERVAL),
+        bench.complete(3, Ok(())),
+    ];
+    assert_eq!(effects.concat(), ["#2 insert m7 once", "#3 insert m7 once", "#4 fence in range 1", "ack m7"]);
 }

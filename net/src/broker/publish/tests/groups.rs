@@ -63,22 +63,6 @@ fn a_repetition_is_offered_only_to_a_group_that_cannot_have_it() {
 }
 
 #[test]
-fn a_retry_for_all_receivers_skips_a_group_that_was_served_meanwhile() {
-    let mut bench = Bench::new(Matches { nodes: vec![NODE], ..group(&[INBOX]) });
-    (bench.driver.is_repeated, bench.driver.cluster.has_previous_release) = (true, true);
-    assert_eq!(bench.publish(7, QoS::ExactlyOnce), ["#3 node: forward m7 once"]);
-    bench.handle(Event::LinkDown(Via::To(NODE)));
-    assert_eq!(bench.wait(RETRY_INTERVAL)[2], "#7 node: inquire");
-    bench.handle(Event::Found { req: ReqId(5), groups: &[], given: &[] });
-    bench.handle(Event::Found { req: ReqId(6), groups: &[], given: &[] });
-    bench.peer(Peer::Found { publish: ReqId(2), groups: Vec::new() });
-    bench.reply(7, NodeReply::Found(&[]));
-    assert_eq!(bench.wait(RETRY_INTERVAL), ["#9 offer once if Full"]);
-    bench.complete(9, Ok(()));
-    assert_eq!(bench.wait(RETRY_INTERVAL), ["#10 node: forward m7 once"]);
-}
-
-#[test]
 fn an_inquiry_that_lacks_an_answer_begins_again() {
     let mut bench = Bench::new(group(&[INBOX]));
     bench.driver.is_repeated = true;

@@ -1,5 +1,6 @@
 //! The router alone: each test passes events and compares the exact list of effects.
 
+mod blobs;
 mod errands;
 mod exactly_once;
 mod groups;
@@ -12,6 +13,7 @@ use super::outbox::RETRY_INTERVAL;
 use super::*;
 use crate::broker::frames::ForwardError;
 use crate::links::LinkVersion;
+use bifro_core::blob::{Blob, BlobId};
 use bifro_core::client::{ClientInfo, Transport, Version};
 use bifro_core::ids::{NodeId, PublisherKey, RangeIdx, ReqId, Slot, TenantIdx};
 use bifro_core::message::{MessageView, QoS};
@@ -53,7 +55,7 @@ struct Recorder {
 }
 
 fn describe(effect: Effect<'_>) -> String {
-    let text = |payload| String::from_utf8_lossy(payload);
+    let text = |payload: &[u8]| String::from_utf8_lossy(payload.trim_ascii_end()).into_owned();
     let once = |origin: Option<Origin>| if origin.is_some() { " once" } else { "" };
     match effect {
         Effect::Deliver { view, .. } => format!("deliver {}", text(view.payload)),
@@ -66,10 +68,13 @@ fn describe(effect: Effect<'_>) -> String {
         Effect::CloseUnanswered(_) => "close: unanswered".into(),
         Effect::RangeSettled(token) => format!("settled {token}"),
         Effect::ErrandDone(_) => "errand done".into(),
+        Effect::Miss(..) => "missed".into(),
         Effect::Resume(_) => "resume".into(),
         Effect::Detach(departure) => format!("detach with {:?}", departure.state.received_qos2),
         Effect::Ask(ReqId(id), request) => match request {
             ServiceRequest::FinishErrand(_) => format!("#{id} delete errand"),
+            ServiceRequest::Stage { .. } => format!("#{id} stage"),
+            ServiceRequest::LoadBlob { .. } => format!("#{id} load"),
             ServiceRequest::PauseErrand(_) => "pause errand".into(),
             ServiceRequest::Retain { message, .. } => format!("#{id} retain {}", text(message.payload())),
             ServiceRequest::Insert { message, origin, .. } => {
@@ -133,8 +138,20 @@ impl Driver for Recorder {
         self.receivers.clone()
     }
 
+    fn make_blob(&mut self, payload: &[u8], _: &Matches, _: bool) -> Option<Arc<Blob>> {
+        Some(Blob::loaded(BlobId::of([0, self.last_id], payload), payload.to_vec().into()))
+    }
+
     fn connected(&self, _: Slot) -> Option<Version> {
         self.connected
+    }
+
+    fn answers_next(&self, _: Slot, _: PublishToken) -> bool {
+        true
+    }
+
+    fn node_with(&self, _: u64) -> Option<NodeIdx> {
+        None
     }
 
     fn is_ending(&self, _: Slot) -> bool {
@@ -170,10 +187,6 @@ impl Driver for Recorder {
 
     fn link(&self, _: NodeIdx) -> Option<LinkState> {
         Some(self.link)
-    }
-
-    fn version_of(&self, _: Caller) -> LinkVersion {
-        LinkVersion::NEWEST
     }
 
     fn followed_by(&self, _: Caller) -> u64 {
@@ -214,11 +227,11 @@ impl Bench {
                 is_replicated: true,
                 are_ranges_led: true,
                 are_ranges_known: true,
-                has_previous_release: false,
                 leads: &[],
                 leads_version: 0,
                 transfers: &[],
                 unsynced: &[],
+                copying: &[],
                 inbox_ranges: 2,
             },
             receivers: Rc::new(receivers),
@@ -278,9 +291,19 @@ impl Bench {
     }
 }
 
-fn view(payload: &str, qos: QoS) -> MessageView<'_> {
+pub(super) fn view(payload: &str, qos: QoS) -> MessageView<'_> {
     let (payload, publisher) = (payload.as_bytes(), PublisherKey(1));
-    MessageView { topic: "t", properties: &[], payload, sender: &[], qos, retain: false, expiry_at: None, publisher }
+    MessageView {
+        topic: "t",
+        properties: &[],
+        payload,
+        blob: None,
+        sender: &[],
+        qos,
+        retain: false,
+        expiry_at: None,
+        publisher,
+    }
 }
 
 fn client() -> Arc<ClientInfo> {

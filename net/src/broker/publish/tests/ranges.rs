@@ -180,17 +180,6 @@ fn only_the_ranges_that_have_missed_a_message_get_it_again() {
 }
 
 #[test]
-fn a_retry_goes_to_all_if_an_older_node_cannot_tell_its_destinations_apart() {
-    let mut bench = Bench::new(Matches { nodes: vec![NODE], ..in_both_ranges() });
-    bench.set_leads(&[HERE, THERE]);
-    bench.driver.cluster.has_previous_release = true;
-    bench.publish(1, AtLeastOnce);
-    bench.complete(2, Ok(()));
-    bench.handle(Event::LinkDown(Via::To(NODE)));
-    assert_eq!(bench.wait(RETRY_INTERVAL), ["#4 insert m1", "#5 node: forward m1"]);
-}
-
-#[test]
 fn a_node_stores_a_retry_in_the_named_ranges_alone_and_names_those_that_it_has_lost() {
     let mut bench = Bench::new(Matches { live: on_shard(0).live, ..in_both_ranges() });
     let target = Target::Ranges(&[RangeIdx(1)]);

@@ -75,7 +75,7 @@ fn messages_leave_their_line_in_order_for_the_receivers_of_that_moment() {
 }
 
 #[test]
-fn a_barrier_goes_only_where_qos_0_has_just_gone_and_where_it_is_understood() {
+fn a_barrier_goes_only_where_qos_0_has_just_gone_and_over_a_link_that_is_up() {
     let barrier = || Event::Barrier(PublisherKey(1));
     let mut bench = Bench::new(on_node());
     assert_eq!(bench.handle(barrier()), NOTHING);
@@ -83,7 +83,7 @@ fn a_barrier_goes_only_where_qos_0_has_just_gone_and_where_it_is_understood() {
     assert_eq!([bench.handle(barrier()), bench.handle(Event::EndOfTurn)], [&["#2 node: barrier"][..], &[]]);
     assert!(bench.router.watch_line(PublisherKey(1), CONN));
     assert_eq!(bench.reply(2, NodeReply::Done(Ok(()))), ["resume"]);
-    bench.driver.link.version = Some(LinkVersion::ENVELOPES);
+    bench.driver.link.version = None;
     assert_eq!(bench.handle(barrier()), NOTHING);
     bench.driver.link.version = Some(LinkVersion::NEWEST);
     bench.wait(bifro_core::timing::LINE_WAIT_MAX);
@@ -125,7 +125,7 @@ fn the_later_publishes_of_a_client_that_has_left_expire_with_its_first() {
 
 #[test]
 fn a_dead_node_is_waited_for_only_if_its_sessions_go_on() {
-    for (is_replicated, effects) in [(false, &["ack m1"][..]), (true, &[])] {
+    for (is_replicated, effects) in [(false, &["missed", "ack m1"][..]), (true, &[])] {
         let mut bench = Bench::new(on_node());
         bench.driver.cluster.is_replicated = is_replicated;
         bench.publish(1, AtLeastOnce);

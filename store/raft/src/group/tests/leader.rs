@@ -9,7 +9,7 @@ use bifro_core::ids::NodeId;
 use bytes::Bytes;
 use core::time::Duration;
 
-fn accepted(matched: u64) -> Body {
+pub(super) fn accepted(matched: u64) -> Body {
     Body::Accepted { matched: Index(matched), round: Round(1) }
 }
 
@@ -18,7 +18,7 @@ fn propose(rig: &mut Rig) -> u64 {
 }
 
 /// The appends to `to`, as (index before, indexes).
-fn appends(effects: &[Effect], to: NodeId) -> Vec<(u64, Vec<u64>)> {
+pub(super) fn appends(effects: &[Effect], to: NodeId) -> Vec<(u64, Vec<u64>)> {
     let sent = effects.iter().filter_map(|effect| match effect {
         Effect::Send { to: receiver, message, .. } if *receiver == to => Some(&message.body),
         _ => None,

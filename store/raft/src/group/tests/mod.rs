@@ -1,6 +1,7 @@
 //! Compares the exact effects of a replica in each situation.
 
 mod busy;
+mod catching_up;
 mod election;
 mod follower;
 mod force;

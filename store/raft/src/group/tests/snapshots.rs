@@ -98,7 +98,9 @@ fn entries_no_longer_in_memory_are_fetched_for_a_slow_peer() {
     rig.group.handle_applied(rig.now, Index(4));
     rig.poll();
     assert!(rig.group.tail_bytes() <= 1 << 20);
-    let effects = rig.receive(N3, 1, Body::Accepted { matched: Index(1), round: Round(1) });
+    rig.receive(N3, 1, Body::Accepted { matched: Index(1), round: Round(1) });
+    rig.group.send_piece(rig.now, N3, usize::MAX);
+    let effects = rig.poll();
     let fetch = Effect::Fetch { fetch: FetchId(1), first: Index(2), last: Index(4), bytes_max: 512 << 10 };
     assert!(effects.contains(&fetch), "{effects:?}");
     let entry =
@@ -108,7 +110,8 @@ fn entries_no_longer_in_memory_are_fetched_for_a_slow_peer() {
     assert!(
         matches!(&effects[0], Effect::Send { to: N3, message, .. } if matches!(&message.body, Body::Append { prev, entries, .. } if prev.index == Index(1) && entries.len() == 1))
     );
-    assert!(matches!(effects[1], Effect::Fetch { fetch: FetchId(2), first: Index(3), .. }), "and the next");
+    rig.group.send_piece(rig.now, N3, usize::MAX);
+    assert!(matches!(rig.poll()[0], Effect::Fetch { fetch: FetchId(2), first: Index(3), .. }), "and the next");
 }
 
 /// A node that joined later has the log from its start, but not the members that the group started with.

@@ -84,6 +84,7 @@ impl Queue {
         let mut moved = PagedOut::default();
         for (seq, queued) in content.entries.extract_if(.., |_, queued| is_idle(queued)) {
             moved.push(seq, queued.bytes.into(), queued.expiry_at, queued.queued_s);
+            content.unloaded_bytes -= queued.unloaded_bytes();
             left(queued.stored);
         }
         if moved.is_empty() {

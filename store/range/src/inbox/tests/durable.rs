@@ -5,6 +5,7 @@ mod backlogs;
 mod ending;
 mod exchanges;
 mod owed;
+mod postponing;
 mod transfer;
 mod wills;
 

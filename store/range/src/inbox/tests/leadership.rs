@@ -52,18 +52,15 @@ fn of_node(node: u16) -> ConnRef {
 #[test]
 fn a_session_whose_owner_is_lost_goes_on_as_after_a_broken_connection() {
     let mut led = Led::by(of_node(3));
-    let lost = |led: &mut Led, node| {
-        let effects =
-            led.run(|led, effects| led.table.lose_owners(at(3), |conn| conn.node == NodeIdx(node), false, effects));
-        effects.iter().map(line).collect::<Vec<_>>()
-    };
-    assert!(lost(&mut led, 4).is_empty(), "another node's connections are lost");
-    assert_eq!(lost(&mut led, 3), ["lost 7"]);
-    assert!(lost(&mut led, 3).is_empty(), "it is lost once");
+    for (node, until) in [(4, None), (3, Some(at(8)))] {
+        led.run(|led, effects| led.table.lose_owners(at(3), |conn| conn.node == NodeIdx(node), effects));
+        assert_eq!(led.table.next_timeout(), until);
+    }
+    led.run(|led, effects| led.table.handle_timeout(at(8), effects));
     // A late detach from the lost connection is ignored.
     let state = DetachState { expiry_s: 0, ..DetachState::default() };
     let owner = led.owner;
-    led.run(|led, effects| led.table.detach(at(4), TO, owner, &client("c"), state, effects));
+    led.run(|led, effects| led.table.detach(at(9), TO, owner, &client("c"), state, effects));
     let tenant = led.tenant.clone();
     let effects = led.run(|led, effects| {
         led.table.attach(at(90), TO, of_node(4), &client("c"), &tenant, AttachTerms::default(), effects);
@@ -75,16 +72,23 @@ fn a_session_whose_owner_is_lost_goes_on_as_after_a_broken_connection() {
 #[test]
 fn a_session_whose_owner_is_lost_expires_by_the_terms_of_its_attach() {
     let mut led = Led::by(of_node(3));
-    led.run(|led, effects| led.table.lose_owners(at(3), |_| true, false, effects));
-    assert_eq!(led.table.next_timeout(), Some(at(103)));
-    led.run(|led, effects| led.table.handle_timeout(at(103), effects));
+    led.run(|led, effects| led.table.lose_owners(at(3), |_| true, effects));
+    // Its node is declared dead, and returns without it.
+    for (now, grace, until) in [(4, Some(at(14)), 14), (13, None, 18), (15, None, 18)] {
+        led.table.review_owners(at(now), |_| grace);
+        assert_eq!(led.table.next_timeout(), Some(at(until)));
+    }
+    led.run(|led, effects| led.table.handle_timeout(at(18), effects));
+    assert_eq!(led.table.next_timeout(), Some(at(118)));
+    led.run(|led, effects| led.table.handle_timeout(at(118), effects));
     assert_eq!(led.table.totals().inboxes, 0);
 }
 
 #[test]
 fn the_nodes_own_connections_are_never_lost_without_a_word() {
     let mut led = Led::by(conn(1));
-    assert!(led.run(|led, effects| led.table.lose_owners(at(3), |_| true, false, effects)).is_empty());
+    assert!(led.run(|led, effects| led.table.lose_owners(at(3), |_| true, effects)).is_empty());
+    assert_eq!(led.table.next_timeout(), None);
 }
 
 #[test]
@@ -135,7 +139,7 @@ fn push_lines(effects: &[InboxEffect]) -> Vec<String> {
 #[test]
 fn a_connection_that_is_synced_of_again_goes_on_and_is_pushed_only_what_it_lacks() {
     let mut led = Led::by(of_node(3));
-    assert!(led.run(|led, effects| led.table.lose_owners(at(3), |_| true, true, effects)).is_empty());
+    assert!(led.run(|led, effects| led.table.lose_owners(at(3), |_| true, effects)).is_empty());
     let in_hand = InHand { seqs: vec![], next: InboxSeq(1) };
     let owner = led.owner;
     let effects = led.run(|led, effects| led.table.reattach(at(4), (of_node(3), 0), owner, &in_hand, effects));
@@ -154,7 +158,7 @@ fn a_connection_that_goes_on_hears_that_it_is_the_owner_also_if_it_lacks_nothing
     led.run(|led, effects| {
         _ = led.table.commit(at(3), &AckWait::default(), owner, &[InboxSeq(0), InboxSeq(1)], effects)
     });
-    assert!(led.run(|led, effects| led.table.lose_owners(at(3), |_| true, true, effects)).is_empty());
+    assert!(led.run(|led, effects| led.table.lose_owners(at(3), |_| true, effects)).is_empty());
     let in_hand = InHand { seqs: vec![], next: InboxSeq(2) };
     let effects = led.run(|led, effects| led.table.reattach(at(4), (of_node(3), 0), owner, &in_hand, effects));
     assert!(matches!(&*effects, [InboxEffect::Push { messages, .. }] if messages.is_empty()), "{effects:?}");
@@ -177,12 +181,13 @@ fn what_waits_behind_messages_that_are_being_fetched_was_not_in_flight() {
     };
     led.run(|led, effects| {
         _ = led.table.commit(at(3), &AckWait::default(), owner, &[InboxSeq(0), InboxSeq(1)], effects);
-        led.table.lose_owners(at(3), |_| true, false, effects);
+        led.table.lose_owners(at(3), |_| true, effects);
+        led.table.handle_timeout(at(3) + REATTACH_WITHIN, effects);
     });
     insert(&mut led, "rests");
     assert_eq!(push_lines(&attach(&mut led)), ["attached present=true", "fetch"]);
     insert(&mut led, "waits behind it");
-    led.run(|led, effects| led.table.lose_owners(at(4), |_| true, true, effects));
+    led.run(|led, effects| led.table.lose_owners(at(4), |_| true, effects));
     let effects = attach(&mut led);
     let Some(InboxEffect::Attached { result: Ok(attached), .. }) = effects.first() else { panic!("{effects:?}") };
     assert!(attached.in_flight.is_empty(), "{:?}", attached.in_flight);
@@ -193,7 +198,7 @@ fn what_waits_behind_messages_that_are_being_fetched_was_not_in_flight() {
 #[test]
 fn a_connection_that_does_not_go_on_in_time_counts_as_broken() {
     let mut led = Led::by(of_node(3));
-    led.run(|led, effects| led.table.lose_owners(at(3), |_| true, true, effects));
+    led.run(|led, effects| led.table.lose_owners(at(3), |_| true, effects));
     let until = at(3) + REATTACH_WITHIN;
     assert_eq!(led.table.next_timeout(), Some(until));
     led.run(|led, effects| led.table.handle_timeout(until, effects));
@@ -207,7 +212,7 @@ fn a_connection_that_does_not_go_on_in_time_counts_as_broken() {
 #[test]
 fn a_connection_that_another_has_taken_over_from_is_refused() {
     let mut led = Led::by(of_node(3));
-    led.run(|led, effects| led.table.lose_owners(at(3), |_| true, true, effects));
+    led.run(|led, effects| led.table.lose_owners(at(3), |_| true, effects));
     let tenant = led.tenant.clone();
     led.run(|led, effects| {
         led.table.attach(at(4), TO, of_node(4), &client("c"), &tenant, AttachTerms::default(), effects);
@@ -220,7 +225,7 @@ fn a_connection_that_another_has_taken_over_from_is_refused() {
 #[test]
 fn a_connection_that_leaves_while_it_is_expected_leaves_what_it_has_in_hand() {
     let mut led = Led::by(of_node(3));
-    led.run(|led, effects| led.table.lose_owners(at(3), |_| true, true, effects));
+    led.run(|led, effects| led.table.lose_owners(at(3), |_| true, effects));
     let in_hand = InHand { seqs: vec![InboxSeq(1)], next: InboxSeq(2) };
     let in_flight = vec![(InboxSeq(1).packet_id(), false, Left::Stored(InboxSeq(1)))];
     let state = DetachState { in_hand, in_flight, expiry_s: 100, ..DetachState::default() };

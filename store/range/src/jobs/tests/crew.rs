@@ -221,3 +221,13 @@ fn a_job_is_blamed_for_a_disconnect_only_if_the_worker_was_not_leaving_anyway() 
     let at_its_first_job = Rig::new(64, 1).call(|crew| crew.close(at(0), CONN, Departure::Orderly));
     assert_eq!(at_its_first_job, ["offers 0", "p0t1: 0 Failed(Left)"]);
 }
+
+#[test]
+fn after_a_pause_no_job_is_sent_that_another_worker_may_have_done() {
+    let mut rig = Rig::new(1, 2);
+    rig.call(Crew::hold);
+    assert_eq!(rig.finish(0, 0, Fate::Done), ["p0t1: 0 Done"]);
+    assert_eq!(rig.order(1, 1, Order::Take(vec![job(7)])), NOTHING);
+    assert_eq!(rig.call(|crew| crew.release(at(0))), ["p0t1: 1 Returned", "p1t1: 7 Returned"]);
+    assert_eq!(rig.order(1, 1, Order::Take(vec![job(7)])), ["send [7]"]);
+}

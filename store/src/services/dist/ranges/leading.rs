@@ -18,6 +18,7 @@ use bifro_core::ids::{NodeId, NodeIdx, RangeIdx, TenantIdx};
 use bifro_core::ports::Receiver;
 use bifro_core::time::Instant;
 use bifro_core::timing::{EARLIER_LEASES_OVER, ROUTE_LEASE_OVER, ROUTE_LEASE_STALE};
+use bifro_core::version::LinkVersion;
 use bifro_raft::Membership;
 use bifro_range::dist::{PackedRoute, RouteSet};
 use bifro_range::inbox::InboxTable;
@@ -39,6 +40,8 @@ struct Watcher {
     installed: Option<u64>,
     /// When the last question was asked to which it has answered that the term is current.
     current_at: Option<Instant>,
+    /// The replicas that its last grant has named.
+    replicas: Option<Replicas>,
 }
 
 impl Watcher {
@@ -81,6 +84,16 @@ impl Leading {
 
     pub(super) fn remove_watcher(&mut self, node: NodeIdx) {
         self.watchers.retain(|watcher| watcher.sender.peer.node != node);
+    }
+
+    fn watcher_mut(&mut self, node: NodeIdx) -> Option<&mut Watcher> {
+        self.watchers.iter_mut().find(|watcher| watcher.sender.peer.node == node)
+    }
+
+    /// Whether a majority has confirmed the term lately.
+    fn may_grant(&self, env: &Env<'_>) -> bool {
+        let now = env.cx.lease_clock.read(env.common.now, ROUTE_LEASE_STALE);
+        self.current_at.is_some_and(|at| now < at + ROUTE_LEASE_STALE)
     }
 
     /// This node, and those watchers that count and have a change.
@@ -152,8 +165,17 @@ impl Range {
         }
         let (id, now, asks_with) = (node.id, env.common.now, Some(digest));
         let counts_from = env.cx.links.met_at(node.idx).unwrap_or(now) + ROUTE_LEASE_OVER;
-        let watcher =
-            Watcher { id, sender, watch, counts_from, asks_with, renews_at: None, installed: None, current_at: None };
+        let watcher = Watcher {
+            id,
+            sender,
+            watch,
+            counts_from,
+            asks_with,
+            renews_at: None,
+            installed: None,
+            current_at: None,
+            replicas: None,
+        };
         watcher.send(&mut env.common.post, self.idx, Item::IsTermCurrent { at: now.as_micros() });
         leading.remove_watcher(node.idx);
         leading.watchers.push(watcher);
@@ -186,16 +208,49 @@ impl Range {
                 self.serve_watchers(env);
             }
             Report::TermIsCurrent { at } => {
-                watcher.current_at = Some(Instant::from_micros(at).min(env.common.now));
-                self.count_voters(env);
+                self.note_term_is_current(env, sender.peer.node, Instant::from_micros(at).min(env.common.now));
             }
         }
+    }
+
+    /// A node has answered the question that was asked at `at`.
+    pub(super) fn note_term_is_current(&mut self, env: &mut Env<'_>, node: NodeIdx, at: Instant) {
+        if let Role::Leading(leading) = &mut self.role
+            && let Some(watcher) = leading.watcher_mut(node)
+        {
+            watcher.current_at = watcher.current_at.max(Some(at));
+            self.count_voters(env);
+        }
+    }
+
+    /// Grants a lease to a watcher that has nothing to learn. Otherwise it returns false, and the grant is a note.
+    pub(super) fn grant_unchanged(&mut self, env: &mut Env<'_>, node: NodeIdx, at: u64) -> bool {
+        let (Role::Leading(leading), Some(members)) = (&mut self.role, membership(env.cx, self.idx)) else {
+            return false;
+        };
+        let (seq, may_grant) = (leading.seq, leading.may_grant(env));
+        let Some(watcher) = leading.watcher_mut(node) else { return false };
+        if !may_grant || watcher.installed != Some(seq) || watcher.replicas != Some(members.into()) {
+            watcher.renews_at = Some(at);
+            self.serve_watchers(env);
+            return false;
+        }
+        let id = watcher.id;
+        if !env.cx.is_planted(Mutation::ForgetRenewedHolder) {
+            leading.holders.add(env.common.now, id);
+        }
+        true
     }
 
     pub(super) fn ask_voters(&mut self, env: &mut Env<'_>) {
         let (Role::Leading(leading), Some(members)) = (&self.role, membership(env.cx, self.idx)) else { return };
         for watcher in leading.watchers.iter().filter(|watcher| members.is_voter(watcher.id)) {
-            watcher.send(&mut env.common.post, self.idx, Item::IsTermCurrent { at: env.common.now.as_micros() });
+            let node = watcher.sender.peer.node;
+            if env.cx.links.version(node) >= LinkVersion::V0_5 {
+                env.common.post.renewal(node).ask_term(&env.cx.layout, self.idx);
+            } else {
+                watcher.send(&mut env.common.post, self.idx, Item::IsTermCurrent { at: env.common.now.as_micros() });
+            }
         }
         let replicas = members.into();
         self.set_replicas(env, replicas);
@@ -221,7 +276,7 @@ impl Range {
     /// Begins the streams and grants the leases that were asked for, if the term was confirmed lately.
     fn serve_watchers(&mut self, env: &mut Env<'_>) {
         let (Role::Leading(leading), Some(members)) = (&mut self.role, membership(env.cx, self.idx)) else { return };
-        if leading.current_at.is_none_or(|at| at + ROUTE_LEASE_STALE <= env.common.now) {
+        if !leading.may_grant(env) {
             return;
         }
         for watcher in &mut leading.watchers {
@@ -232,7 +287,8 @@ impl Range {
             if let Some(at) = watcher.renews_at.take() {
                 leading.holders.add(env.common.now, watcher.id);
                 let (confirmed, seq, digest) = (leading.confirmed, leading.seq, self.copy.routes().digest());
-                let item = Item::Granted { at, confirmed, seq, digest, replicas: Replicas::from(members) };
+                let replicas = watcher.replicas.insert(members.into()).clone();
+                let item = Item::Granted { at, confirmed, seq, digest, replicas };
                 watcher.send(&mut env.common.post, self.idx, item);
             }
         }

@@ -11,6 +11,8 @@
 //!   just said that there is no later term.
 //! - If the leader grants nothing, a [`coalition`] of nodes *vouches* for the copy ([`vouching`]).
 //!
+//! The ranges of a shard share their messages for this ([`renewal`]).
+//!
 //! SUBACK waits until these nodes have the route in their sections:
 //! 1. Each node to which this leader has granted a lease that may still run.
 //! 2. A coalition. It shares a node with every coalition that vouches. If that node had the route when it vouched, it
@@ -29,11 +31,13 @@ mod holders;
 mod leading;
 mod notes;
 mod post;
+mod renewal;
 mod vouching;
 mod watching;
 
 pub(crate) use notes::{Note, Reply, Request};
 pub(crate) use post::{RangeMessage, route_requests};
+pub(crate) use renewal::{Renewal, route_renewal};
 
 use super::Route;
 use super::additions::Additions;
@@ -41,9 +45,10 @@ use crate::services::FindTenant;
 use crate::services::context::{Context, Layout};
 use crate::services::inbox::Leader;
 use crate::services::leases::{RangeCells, next_renewal};
-use bifro_core::ids::{NodeIdx, RangeIdx};
+use crate::services::wire::Remote;
+use bifro_core::ids::{NodeIdx, RangeIdx, ShardId};
 use bifro_core::nodes::Nodes;
-use bifro_core::ports::{self, PortError};
+use bifro_core::ports::{self, PortError, Via};
 use bifro_core::time::Instant;
 use bifro_core::timing::{ROUTE_LEASE, ROUTE_LEASE_RENEWAL, ROUTE_LEASE_STALE};
 use bifro_range::ReplyTo;
@@ -130,12 +135,19 @@ struct Env<'a> {
     common: &'a mut Common,
 }
 
+/// What another node has asked.
+enum Asked {
+    Notes(Sender, Vec<Note<Request>>),
+    /// With its link, and the shard where that ends.
+    Renewal(Via, ShardId, Renewal),
+}
+
 /// The copies of the ranges of one shard.
 pub(crate) struct RangeRoutes {
     ranges: Vec<Range>,
     common: Common,
     /// Requests wait for the next turn. Only its time is surely later than theirs, and leases are counted from it.
-    requests: Vec<(Sender, Vec<Note<Request>>)>,
+    requests: Vec<Asked>,
     renew_at: Instant,
 }
 
@@ -197,7 +209,7 @@ impl RangeRoutes {
 /// [`RangeRoutes`], with the rest of the shard at hand.
 pub(crate) struct Ranges<'a> {
     ranges: &'a mut Vec<Range>,
-    requests: &'a mut Vec<(Sender, Vec<Note<Request>>)>,
+    requests: &'a mut Vec<Asked>,
     renew_at: &'a mut Instant,
     env: Env<'a>,
 }
@@ -215,9 +227,12 @@ impl Ranges<'_> {
     pub(crate) fn begin_turn(&mut self, now: Instant) -> bool {
         self.env.common.now = self.env.common.now.max(now);
         let has_requests = !self.requests.is_empty();
-        for (sender, notes) in std::mem::take(self.requests) {
-            for Note { range, body } in notes {
-                self.call(RangeIdx(range), |range, env| range.handle_request(env, sender, body));
+        for asked in std::mem::take(self.requests) {
+            match asked {
+                Asked::Notes(sender, notes) => notes.into_iter().for_each(|Note { range, body }| {
+                    self.call(RangeIdx(range), |range, env| range.handle_request(env, sender, body));
+                }),
+                Asked::Renewal(via, arrival, renewal) => self.answer_renewal(via, arrival, &renewal),
             }
         }
         has_requests
@@ -259,7 +274,7 @@ impl Ranges<'_> {
     pub(crate) fn end_turn(&mut self) {
         let Env { cx, common, .. } = &mut self.env;
         common.fetches.send_next(&mut common.post);
-        common.post.flush(cx);
+        common.post.flush(cx, common.now);
         if std::mem::take(&mut common.must_wake) {
             cx.out.broadcast(RangeMessage::Leased);
         }
@@ -267,7 +282,9 @@ impl Ranges<'_> {
 
     pub(crate) fn handle(&mut self, message: RangeMessage) {
         match message {
-            RangeMessage::Requests { sender, notes } => self.requests.push((sender, notes)),
+            RangeMessage::Requests { sender, notes } => self.requests.push(Asked::Notes(sender, notes)),
+            RangeMessage::Renew { via, arrival, asked } => self.requests.push(Asked::Renewal(via, arrival, asked)),
+            RangeMessage::Renewed { via, answer } => self.env.cx.send_remote(via, None, &Remote::Renewed(answer)),
             RangeMessage::Replies { peer, notes } => post::send_replies(self.env.cx, peer, notes),
             RangeMessage::Replicas { range, replicas } => self.env.common.coalition.set(range, replicas),
             RangeMessage::Leased => {}
@@ -395,6 +412,6 @@ impl Range {
         self.is_based = true;
         let before = env.common.cells.extend(self.idx, from + ROUTE_LEASE);
         // The turn of another shard may have begun later than this one.
-        env.common.must_wake |= before < env.common.now + ROUTE_LEASE_RENEWAL / 2;
+        env.common.must_wake |= before < env.cx.lease_clock.read(env.common.now, ROUTE_LEASE) + ROUTE_LEASE_RENEWAL / 2;
     }
 }

@@ -8,14 +8,14 @@ use bifro_range::dist::{BUCKETS, PackedRoute, records};
 use rkyv::{Archive, Deserialize, Serialize};
 
 /// A request or a reply, with its range.
-#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize, serde::Serialize, serde::Deserialize)]
 pub struct Note<T> {
     pub(crate) range: u16,
     pub(crate) body: T,
 }
 
 /// Goes over the sender's link.
-#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize, serde::Serialize, serde::Deserialize)]
 pub enum Request {
     /// Asks the leader of a term for a stream of [`Item`]s. `watch` is the sender's number for the stream.
     Watch { watch: u32, term: u64, digest: u64 },
@@ -28,7 +28,7 @@ pub enum Request {
 }
 
 /// What a watcher tells its leader.
-#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize, serde::Serialize, serde::Deserialize)]
 pub enum Report {
     /// All routes up to this change are in the sections. The sender has vouched for `holders`.
     Installed { seq: u64, holders: Vec<u64> },
@@ -36,13 +36,12 @@ pub enum Report {
     Renew { at: u64 },
     /// Answers `IsTermCurrent`: the sender's replica knows no later term.
     TermIsCurrent { at: u64 },
-    /// The sender has led the term before. Only `holders` may have a lease from it, or from an earlier leader. Needs
-    /// [`LinkVersion::RELAYS`](bifro_core::version::LinkVersion::RELAYS).
+    /// The sender has led the term before. Only `holders` may have a lease from it, or from an earlier leader.
     Preceded { holders: Vec<u64> },
 }
 
 /// Goes back over the receiver's link.
-#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize, serde::Serialize, serde::Deserialize)]
 pub enum Reply {
     /// From the leader.
     Stream { watch: u32, item: Item },
@@ -53,12 +52,17 @@ pub enum Reply {
 }
 
 /// What a leader tells a watcher.
-#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize, serde::Serialize, serde::Deserialize)]
 pub enum Item {
     /// The leader's copy after change `seq`. All later changes follow. `digests` is empty if the copies are equal.
     Digests { seq: u64, digests: Vec<u64> },
     /// The next change.
-    Changed { seq: u64, is_added: bool, record: Vec<u8> },
+    Changed {
+        seq: u64,
+        is_added: bool,
+        #[serde(with = "serde_bytes")]
+        record: Vec<u8>,
+    },
     /// Grants the lease that was requested at `at`, to a copy that has change `confirmed`. It may overtake changes.
     /// `digest` is that of the leader's copy after change `seq`.
     Granted { at: u64, confirmed: u64, seq: u64, digest: u64, replicas: Replicas },
@@ -106,6 +110,7 @@ impl Reply {
 mod tests {
     use super::*;
     use crate::services::wire::Remote;
+    use crate::services::wire::tests::check_recorded;
     use bifro_core::ids::{NodeId, Slot};
     use bifro_raft::Membership;
     use bifro_range::dist::RouteSet;
@@ -121,7 +126,12 @@ mod tests {
         let mut routes = RouteSet::new(7);
         routes.insert(&record("a/+"));
         let (watch, fetch, term, at, seq, digest) = (1, 2, 3, 4, 5, routes.digest());
-        let reports = [Report::Installed { seq, holders: vec![6] }, Report::Renew { at }, Report::TermIsCurrent { at }];
+        let reports = [
+            Report::Installed { seq, holders: vec![6] },
+            Report::Renew { at },
+            Report::TermIsCurrent { at },
+            Report::Preceded { holders: vec![6] },
+        ];
         let requests = [
             Request::Watch { watch, term, digest },
             Request::Fetch { fetch, buckets: routes.differing(&[0; BUCKETS]) },
@@ -141,10 +151,7 @@ mod tests {
         let replies = replies.into_iter().chain(items.map(|item| Reply::Stream { watch, item }));
         let requests = requests.map(|body| Remote::RangeRequests { notes: vec![Note { range: 9, body }] });
         let replies = replies.map(|body| Remote::RangeReplies { notes: vec![Note { range: 9, body }] });
-        let frames: Vec<_> = requests.chain(replies).map(|message| message.encode()).collect();
-        crate::recorded::check("range-routes", &frames, |bytes| {
-            Remote::decode(bytes).map(|message| (format!("{message:?}"), message.encode()))
-        });
+        check_recorded("range-routes", &Vec::from_iter(requests.chain(replies)));
     }
 
     #[test]

@@ -6,11 +6,13 @@
 
 use super::coalition::Replicas;
 use super::notes::{Note, Reply, Report, Request};
+use super::renewal::Renewal;
 use crate::services::context::Context;
 use crate::services::links::Peer;
 use crate::services::wire::Remote;
 use bifro_core::ids::{NodeIdx, RangeIdx, ShardId};
 use bifro_core::ports::Via;
+use bifro_core::time::Instant;
 use std::collections::BTreeMap;
 
 /// Where a request has come from.
@@ -28,6 +30,10 @@ pub enum RangeMessage {
     Requests { sender: Sender, notes: Vec<Note<Request>> },
     /// Replies for a peer whose link arrives at the receiver.
     Replies { peer: Peer, notes: Vec<Note<Reply>> },
+    /// A renewal that names ranges of the receiver. It came over the link `via`, which ends at the shard `arrival`.
+    Renew { via: Via, arrival: ShardId, asked: Renewal },
+    /// The answer, for a link that ends at the receiver.
+    Renewed { via: Via, answer: Renewal },
     /// To all shards: the replicas of a range have changed.
     Replicas { range: RangeIdx, replicas: Replicas },
     /// To all shards: a range has a lease again.
@@ -41,6 +47,7 @@ pub(super) struct Post {
     replies: BTreeMap<(Sender, bool), Vec<Note<Reply>>>,
     /// Each of these reports includes the earlier ones of its range, so only the last is sent.
     installed: BTreeMap<RangeIdx, (NodeIdx, Request)>,
+    renewals: BTreeMap<NodeIdx, Renewal>,
 }
 
 impl Post {
@@ -55,13 +62,20 @@ impl Post {
         self.replies.entry((to, body.is_urgent())).or_default().push(Note { range: range.0, body });
     }
 
-    pub(super) fn flush(&mut self, cx: &mut Context) {
+    pub(super) fn renewal(&mut self, node: NodeIdx) -> &mut Renewal {
+        self.renewals.entry(node).or_default()
+    }
+
+    pub(super) fn flush(&mut self, cx: &mut Context, now: Instant) {
+        while let Some((node, renewal)) = self.renewals.pop_first() {
+            renewal.send(cx, now, node);
+        }
         while let Some((range, (node, body))) = self.installed.pop_first() {
             self.requests.entry((node, false)).or_default().push(Note { range: range.0, body });
         }
         while let Some(((node, _), notes)) = self.requests.pop_first() {
             if cx.links.is_up(node) {
-                cx.out.send_remote(Via::To(node), None, &Remote::RangeRequests { notes });
+                cx.send_remote(Via::To(node), None, &Remote::RangeRequests { notes });
             }
         }
         while let Some(((Sender { peer, arrival }, _), notes)) = self.replies.pop_first() {
@@ -71,7 +85,7 @@ impl Post {
 }
 
 pub(super) fn send_replies(cx: &mut Context, peer: Peer, notes: Vec<Note<Reply>>) {
-    cx.out.send_remote(peer.via(), None, &Remote::RangeReplies { notes });
+    cx.send_remote(peer.via(), None, &Remote::RangeReplies { notes });
 }
 
 /// Splits a peer's requests among the shards of their ranges. Returns false if one names no range.

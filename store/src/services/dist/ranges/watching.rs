@@ -12,8 +12,10 @@ use super::copy::Then;
 use super::fetching::Purpose;
 use super::notes::{Item, Report, Request};
 use super::{Env, Range, RangeMessage, Role};
+use crate::services::context::Context;
 use crate::services::inbox::Leader;
 use crate::services::ranges::inbox_id;
+use bifro_core::ids::NodeIdx;
 use bifro_core::time::Instant;
 use bifro_core::version::LinkVersion;
 
@@ -33,6 +35,10 @@ pub(super) struct Watch {
     received: u64,
     /// The last change that is in the sections.
     installed: u64,
+    /// A renewal that is not later than this belongs to an earlier watch.
+    began_at: Instant,
+    /// The digest of the copy when a grant has last shown that it equals the leader's.
+    checked: Option<u64>,
 }
 
 impl Range {
@@ -48,8 +54,9 @@ impl Range {
         let (Role::Idle, Some(leader)) = (&self.role, self.leader) else { return };
         if env.cx.links.nodes().get(leader.node).is_some() {
             env.common.last_watch = env.common.last_watch.wrapping_add(1);
-            let number = env.common.last_watch;
-            self.role = Role::Watching(Watch { number, leader, stage: Stage::Asking, received: 0, installed: 0 });
+            let (number, stage, began_at) = (env.common.last_watch, Stage::Asking, env.common.now);
+            let watch = Watch { number, leader, stage, received: 0, installed: 0, began_at, checked: None };
+            self.role = Role::Watching(watch);
             self.renew_watch(env);
         }
     }
@@ -62,7 +69,9 @@ impl Range {
     }
 
     pub(super) fn renew_watch(&mut self, env: &mut Env<'_>) {
-        let Role::Watching(Watch { number, leader, stage, .. }) = self.role else { return self.watch(env) };
+        let Role::Watching(Watch { number, leader, stage, checked, .. }) = self.role else { return self.watch(env) };
+        // Only a note can be answered by `Unknown`, so one follows a renewal that was not granted.
+        let is_unchanged = checked == Some(self.copy.routes().digest()) && self.is_granted(env.common.now);
         match stage {
             Stage::Asking => {
                 let request = Request::Watch { watch: number, term: leader.term, digest: self.copy.routes().digest() };
@@ -70,6 +79,9 @@ impl Range {
             }
             Stage::Fetching => {}
             Stage::InStep if env.common.is_retiring => {}
+            Stage::InStep if is_unchanged && env.cx.links.version(leader.node) >= LinkVersion::V0_5 => {
+                env.common.post.renewal(leader.node).ask_lease(&env.cx.layout, self.idx);
+            }
             Stage::InStep => self.report(env, Report::Renew { at: env.common.now.as_micros() }),
         }
     }
@@ -81,8 +93,7 @@ impl Range {
         };
         match (item, watch.stage) {
             (Item::IsTermCurrent { at }, _) => {
-                let term = env.cx.host.as_ref().and_then(|host| host.term(inbox_id(self.idx)));
-                if term.is_some_and(|term| term <= watch.leader.term) {
+                if self.is_term_current(env.cx) {
                     self.report(env, Report::TermIsCurrent { at });
                 }
             }
@@ -110,6 +121,7 @@ impl Range {
             (Item::Granted { at, confirmed, seq, digest, replicas }, Stage::InStep)
                 if seq != watch.received || digest == self.copy.routes().digest() =>
             {
+                watch.checked = (seq == watch.received).then_some(digest);
                 if confirmed <= watch.received {
                     // The time comes from the peer, so cap it.
                     self.take_grant(Instant::from_micros(at).min(env.common.now));
@@ -120,11 +132,23 @@ impl Range {
         }
     }
 
+    /// Whether this node's replica knows no later term than that of the leader which it watches.
+    pub(super) fn is_term_current(&self, cx: &Context) -> bool {
+        let term = cx.host.as_ref().and_then(|host| host.term(inbox_id(self.idx)));
+        matches!((&self.role, term), (Role::Watching(watch), Some(term)) if term <= watch.leader.term)
+    }
+
+    /// A node has granted the lease that the renewal of `at` has asked for.
+    pub(super) fn take_unchanged_grant(&mut self, node: NodeIdx, at: Instant) {
+        if matches!(self.role, Role::Watching(watch) if watch.leader.node == node && watch.began_at < at) {
+            self.take_grant(at);
+        }
+    }
+
     /// Spares the direct successor of this node the wait for unknown leases.
     fn pass_legacy(&mut self, env: &mut Env<'_>) {
         if let (Some(legacy), Some(leader)) = (self.legacy.take(), self.leader)
             && legacy.term + 1 == leader.term
-            && env.cx.links.version(leader.node) >= LinkVersion::RELAYS
         {
             let holders = legacy.holders.at(env.common.now).map(|node| node.0).collect();
             self.report(env, Report::Preceded { holders });

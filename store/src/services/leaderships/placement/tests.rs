@@ -191,17 +191,39 @@ fn leaders_spread_over_the_nodes_once_these_have_everything() {
     let all = nodes(1..=3);
     let voters = wanted(RANGE, &all);
     let members = Membership::new(voters.clone(), []);
-    assert_eq!(preferred_leader(voters[1], &members, &voters, |_| Some(0), |_| true), Some(voters[0]));
-    assert_eq!(preferred_leader(voters[1], &members, &voters, |_| Some(0), |_| false), None, "it is not well");
-    assert_eq!(preferred_leader(voters[0], &members, &voters, |_| Some(0), |_| true), None, "it leads already");
-    assert_eq!(preferred_leader(voters[1], &members, &voters, |_| None, |_| true), None, "it is away");
     assert_eq!(
-        preferred_leader(voters[1], &members, &voters, |_| Some(LAG_MAX + 1), |_| true),
+        preferred_leader(voters[1], &members, &voters, |_| Some(0), |_| true, |_| Proximity::Near),
+        Some(voters[0])
+    );
+    assert_eq!(
+        preferred_leader(voters[1], &members, &voters, |_| Some(0), |_| false, |_| Proximity::Near),
+        None,
+        "it is not well"
+    );
+    assert_eq!(
+        preferred_leader(voters[0], &members, &voters, |_| Some(0), |_| true, |_| Proximity::Near),
+        None,
+        "it leads already"
+    );
+    assert_eq!(
+        preferred_leader(voters[1], &members, &voters, |_| None, |_| true, |_| Proximity::Near),
+        None,
+        "it is away"
+    );
+    assert_eq!(
+        preferred_leader(voters[1], &members, &voters, |_| Some(LAG_MAX + 1), |_| true, |_| Proximity::Near),
         None,
         "it lacks too much"
     );
     assert_eq!(
-        preferred_leader(voters[1], &Membership::single(voters[1]), &voters, |_| Some(0), |_| true),
+        preferred_leader(
+            voters[1],
+            &Membership::single(voters[1]),
+            &voters,
+            |_| Some(0),
+            |_| true,
+            |_| Proximity::Near
+        ),
         None,
         "replicas move"
     );
@@ -329,4 +351,23 @@ fn five_voters_in_three_zones_survive_another_zone_only_if_all_live() {
     assert!(spread.survives_another(&voters, |_| true));
     assert!(!spread.survives_another(&voters, |node| node != NodeId(2)));
     assert!(Spread::default().survives_another(&voters, |node| node != NodeId(2)), "without zones, one more node");
+}
+
+#[test]
+fn every_shard_of_three_nodes_leads_about_a_third_of_its_ranges() {
+    let founders = [NodeId(71), NodeId(5), NodeId(23)];
+    for shards in [1, 2, 4, 6, 8, 12, 16, 24, 32] {
+        for (shard, node) in (0..shards).flat_map(|shard| founders.map(|node| (shard, node))) {
+            let ranges = (shard..256).step_by(shards.into()).map(|range| inbox_id(RangeIdx(range)));
+            let led = ranges.clone().filter(|&range| first_leader(range, &founders) == Some(node)).count();
+            assert!(led <= ranges.count() / 3 + 2, "shard {shard} of {shards} leads {led}");
+        }
+    }
+}
+
+#[test]
+fn beside_the_previous_release_its_choice_of_leaders_stays() {
+    let (range, wanted) = (inbox_id(RangeIdx(1)), vec![NodeId(3), NodeId(1), NodeId(2)]);
+    assert_eq!(leader_order(range, wanted.clone(), FeatureLevel::V0_4), wanted);
+    assert_eq!(leader_order(range, wanted, FeatureLevel::V0_5), [2, 3, 1].map(NodeId));
 }

@@ -92,7 +92,10 @@ impl Cluster {
     fn watch(&mut self, key: Key) -> Vec<Vec<Remote>> {
         let mut portions = Vec::new();
         loop {
-            let queued = self.links[&key].there.iter().map(|send| Remote::decode(&send.bytes).expect("valid"));
+            let queued = self.links[&key]
+                .there
+                .iter()
+                .map(|send| Remote::decode(LinkVersion::NEWEST, &send.bytes).expect("valid"));
             let portion: Vec<_> = queued.collect();
             portion.iter().for_each(|_| self.carry(key, true));
             portions.push(portion);
@@ -115,7 +118,6 @@ fn a_node_that_is_back_from_a_cut_answers_with_current_messages_only() {
         cluster.retain_all(0, "new");
         cluster.retain(0, 0, "t/00", "");
         assert_eq!(cluster.retained(away), all("old"), "it reaches nobody, and serves what it has");
-        cluster.is_relayed = seed % 3 == 0;
         cluster.announce_nodes();
         cluster.link_all(away);
         for answer in cluster.search_throughout(away) {
@@ -273,21 +275,6 @@ fn what_a_node_lacks_is_sent_in_steps_of_bounded_size() {
 }
 
 #[test]
-fn nodes_converge_over_a_path_in_envelopes() {
-    for key in [(0, 0, 1), (1, 1, 0)] {
-        let mut cluster = Cluster::settled(8, 2);
-        cluster.isolate(1);
-        cluster.retain_all(key.0, "new");
-        cluster.version = LinkVersion::ENVELOPES;
-        cluster.announce_nodes();
-        cluster.link_all(1);
-        let portions = cluster.watch(key);
-        assert_eq!(portions.iter().map(|portion| offered(portion)).max(), Some(STEP_TOPICS));
-        assert_eq!(cluster.retained(key.2), all("new"));
-    }
-}
-
-#[test]
 fn a_link_that_ends_at_any_point_of_a_comparison_leaves_nothing_out() {
     for seed in 0..30 {
         let mut cluster = Cluster::settled(seed, 2);
@@ -314,7 +301,7 @@ fn digests_of_another_length_and_buckets_of_another_shard_s_range_are_refused() 
     ];
     for (via, message) in messages {
         let receive = |services: &mut RangeServices, now, _: &TenantCtx| {
-            services.receive_remote(now, via, None, &message.encode())
+            services.receive_remote(now, via, None, &message.encode(LinkVersion::NEWEST))
         };
         assert!(!cluster.call(1, ShardId(0), receive), "{message:?}");
     }

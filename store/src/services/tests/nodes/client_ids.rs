@@ -52,7 +52,7 @@ fn a_request_that_a_link_has_lost_is_made_again_over_the_next() {
 }
 
 #[test]
-fn a_kick_that_a_link_has_lost_takes_the_next_link_wherever_that_arrives() {
+fn a_kick_that_a_link_has_lost_takes_the_next_link() {
     for (seed, is_noticed) in (0..20).map(|seed| (seed, seed % 2 == 0)) {
         let mut cluster = Cluster::new(seed, 2);
         let (id, key) = (cluster.id_managed_by(1), (0, 0, 1));
@@ -65,7 +65,6 @@ fn a_kick_that_a_link_has_lost_takes_the_next_link_wherever_that_arrives() {
         cluster.connect(1, 0, 2, &id);
         cluster.run_until_idle();
         assert!(kicked(&cluster.completed(0)).is_empty());
-        cluster.is_relayed = true;
         cluster.link(key);
         cluster.run_until_idle();
         assert_eq!(kicked(&cluster.completed(0)), [1], "seed {seed}");

@@ -1,8 +1,6 @@
 //! Route leases, with nodes that are wrongly declared dead and shards that are paused.
 
 use super::*;
-use crate::services::leases::{LeaseMessage, SyncState};
-use crate::services::links::Peer;
 use bifro_core::timing::{ROUTE_LEASE, ROUTE_LEASE_OVER};
 
 #[test]
@@ -68,19 +66,4 @@ fn a_loss_that_is_reported_and_not_yet_received_counts() {
     cluster.link((0, 0, 1));
     cluster.run_until_idle();
     assert_eq!(cluster.nodes[1].shards[1].cluster().unsynced, []);
-}
-
-#[test]
-fn late_reports_about_a_relayed_link_do_not_hide_the_direct_link() {
-    for end in [SyncState::Expired, SyncState::Unsynced] {
-        let mut cluster = Cluster::new(5, 2);
-        let peer = Peer { node: idx(0), shard: ShardId(0) };
-        // The direct link arrives at shard 0, which has reported it. The relayed link before it arrived at shard 1.
-        let shard = &mut cluster.nodes[1].shards[0];
-        for state in [SyncState::Synced, end] {
-            shard.leases.handle(&mut shard.cx, ShardId(1), LeaseMessage::Report { peer, state });
-        }
-        assert_eq!(shard.cluster().unsynced, []);
-        assert_eq!(shard.cx.links.arrives_at(peer), ShardId(0));
-    }
 }

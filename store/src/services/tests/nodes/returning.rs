@@ -1,7 +1,7 @@
 //! A node is declared dead and returns as the same process. The shards of another node learn that at different times.
 
 use super::*;
-use crate::services::inbox::{Caller, Envelope, InboxAnswer, InboxRequest, LeaderRequest};
+use crate::services::inbox::{Caller, InboxAnswer, InboxRequest};
 use crate::services::leaderships::{LeadershipMessage, Leaderships};
 use crate::services::wire::Remote;
 use bifro_core::nodes::Member;
@@ -10,8 +10,10 @@ use bifro_core::roles::Duties;
 
 /// Node 1 hears that `leader` leads range 0.
 fn announce(cluster: &mut Cluster, leader: NodeIdx, term: u64) {
-    let leads = Remote::Leads { range: 0, term }.encode();
-    cluster.call(1, ShardId(0), |services, now, _| services.receive_remote(now, Via::To(leader), None, &leads));
+    cluster.call(1, ShardId(0), |services, now, _| {
+        let leads = Remote::Leads { range: 0, term }.encode(services.cx.links.version(leader));
+        services.receive_remote(now, Via::To(leader), None, &leads)
+    });
 }
 
 /// Node 0 with one shard, and node 1 with two, which tracks the leaders of `ranges` ranges.
@@ -81,26 +83,6 @@ fn carry_all(cluster: &mut Cluster) {
     }
 }
 
-/// Node 0 makes a new link, which arrives at the second shard of node 1 and is not synced.
-fn relay_link(cluster: &mut Cluster) {
-    cluster.is_relayed = true;
-    cluster.link((0, 0, 1));
-    cluster.links.get_mut(&(0, 0, 1)).expect("it was just made").back.clear();
-}
-
-/// Delivers the messages between the shards of node 1, and none over a link.
-fn settle_shards(cluster: &mut Cluster) {
-    while cluster.nodes[1].mesh.values().any(|queue| !queue.is_empty()) {
-        cluster.nodes[1].step();
-    }
-    cluster.post(1);
-}
-
-/// How often a message is on its way back over the link of node 0.
-fn times_sent(cluster: &Cluster, message: &[u8]) -> usize {
-    cluster.links[&(0, 0, 1)].back.iter().filter(|send| send.bytes == message).count()
-}
-
 #[test]
 fn a_node_is_synced_also_on_a_shard_that_learns_late_of_its_return() {
     let mut cluster = two_nodes(0);
@@ -156,7 +138,7 @@ fn client_ids_registered_after_a_return_are_kept_by_a_shard_that_learns_late_of_
 fn what_a_node_announcements_after_its_return_is_not_forgotten_with_what_it_announced_before() {
     let mut cluster = two_nodes(1);
     come_back_to_the_first_shard(&mut cluster);
-    let announcement = Remote::Leads { range: 0, term: 1 }.encode();
+    let announcement = Remote::Leads { range: 0, term: 1 }.encode(LinkVersion::NEWEST);
     let read = cluster
         .call(1, ShardId(0), |services, now, _| services.receive_remote(now, Via::To(idx(0)), None, &announcement));
     assert!(read && cluster.nodes[1].shards[0].cluster().are_ranges_led);
@@ -177,7 +159,7 @@ fn a_peer_follows_a_leadership_when_it_has_acknowledged_it_and_a_successor_fails
     cluster.cut((0, 0, 1));
     cluster.notice((0, 0, 1));
     cluster.link((0, 0, 1));
-    let (via, follows) = (Via::From(idx(0), ShardId(0)), Remote::Follows.encode());
+    let (via, follows) = (Via::From(idx(0), ShardId(0)), Remote::Follows.encode(LinkVersion::NEWEST));
     for expected in [[false, false], [false, true], [true, true]] {
         let services = &cluster.nodes[1].shards[0];
         let followed = Some(services.followed_by(idx(0), ShardId(0)));
@@ -194,47 +176,6 @@ fn a_peer_follows_a_leadership_when_it_has_acknowledged_it_and_a_successor_fails
     assert!(lead.node == Some(idx(0)) && lead.announced_here.is_some(), "this node has not stepped down yet");
 }
 
-/// The end of the old link makes the ranges wait for owners that have already reattached over the new one.
-#[test]
-fn ranges_are_announced_again_over_a_link_that_has_moved_when_the_old_one_ends() {
-    let mut cluster = two_nodes(2);
-    for range in [0, 1] {
-        let leads = Message::Leadership(LeadershipMessage::Leads { range: RangeIdx(range), term: 1 });
-        cluster.call(1, ShardId(1), |services, now, _| services.receive(now, ShardId(0), leads));
-    }
-    relay_link(&mut cluster);
-    let (caller, range) = (Caller { node: idx(0), shard: ShardId(0), announcement: 2 }, RangeIdx(0));
-    let request = InboxRequest::Discard { req: ReqId(1), tenant: TENANT, client: client("c") };
-    let relayed = Message::Inbox(Envelope::ToLeader(Box::new(LeaderRequest { caller, range, term: 1, request })));
-    cluster.call(1, ShardId(0), |services, now, _| services.receive(now, ShardId(1), relayed));
-    cluster.call(1, ShardId(0), |services, now, _| services.link_down(now, Via::From(idx(0), ShardId(0))));
-    settle_shards(&mut cluster);
-    let announced = [0, 1].map(|range| times_sent(&cluster, &Remote::Leads { range, term: 1 }.encode()));
-    assert_eq!(announced, [1, 0], "nothing has come over the new link for the shard of range 1");
-}
-
-/// Otherwise the first pushes after a reattach would be dropped, and later ones delivered.
-#[test]
-fn answers_take_the_newest_link_of_their_caller_before_it_is_synced() {
-    let mut cluster = Cluster::new(1, 2);
-    cluster.nodes[1].shards.iter_mut().for_each(|services| services.inbox.replicate(&services.cx.layout));
-    relay_link(&mut cluster);
-    let (range, client) = (RangeIdx(0), client("c"));
-    // The second request is a late one from the old link.
-    let answers = [(2, ShardId(1)), (1, ShardId(0))].map(|(announcement, arrived_at)| {
-        let (caller, req) = (Caller { node: idx(0), shard: ShardId(0), announcement }, ReqId(announcement.into()));
-        let request = InboxRequest::Discard { req, tenant: TENANT, client: client.clone() };
-        let request = Envelope::ToLeader(Box::new(LeaderRequest { caller, range, term: 1, request }));
-        cluster.call(1, ShardId(0), |services, now, _| {
-            services.inbox.serve(&services.cx, range, 1);
-            services.receive(now, arrived_at, Message::Inbox(request));
-        });
-        Remote::Inbox(InboxAnswer::Detached { req }.to_wire(caller, Instant::default())).encode()
-    });
-    settle_shards(&mut cluster);
-    assert_eq!(answers.map(|answer| times_sent(&cluster, &answer)), [1, 1]);
-}
-
 /// Otherwise a paused shard would publish what it reads from a connection whose client has moved elsewhere.
 #[test]
 fn a_connection_owns_its_inbox_again_only_when_the_next_leader_has_said_so() {
@@ -243,7 +184,8 @@ fn a_connection_owns_its_inbox_again_only_when_the_next_leader_has_said_so() {
     cluster.run_until_idle();
     let (req, range, conn, client) = (ReqId(1), RangeIdx(0), conn(ShardId(0), 7), client("c"));
     let answer = |cluster: &mut Cluster, announcement, answer: InboxAnswer| {
-        let bytes = Remote::Inbox(answer.to_wire(Caller::of(conn, announcement), Instant::default())).encode();
+        let bytes = Remote::Inbox(answer.to_wire(Caller::of(conn, announcement), Instant::default()))
+            .encode(LinkVersion::NEWEST);
         cluster.call(1, ShardId(0), |services, now, _| services.receive_remote(now, Via::To(idx(0)), None, &bytes));
     };
     let push = || InboxAnswer::Push { conn, messages: Vec::new() };

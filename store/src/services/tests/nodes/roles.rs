@@ -116,7 +116,6 @@ fn with_nobody_to_ask_for_long_nothing_is_set_or_found() {
     let (found, kept) = (cluster.find(1), cluster.retain(1, 0, "a", "lost"));
     cluster.run_until_idle();
     assert!(cluster.completed(1).is_empty(), "somebody may come");
-    // One long step would be a freeze.
     (0..12).for_each(|_| cluster.advance_by(Duration::from_millis(500)));
     let completed = cluster.completed(1);
     let is_refused = |of: &Completion| matches!(of, Completion::RetainSet { req, result: Err(PortError::Unavailable) } if *req == kept);

@@ -4,16 +4,19 @@ use super::*;
 use crate::services::inbox::{ExchangeStep, InboxRequest};
 use crate::services::wire::Remote;
 use bifro_core::client::{Client, ClientInfo, Peer, Transport, Version};
-use bifro_core::ids::{ConnRef, InboxSeq, PublisherKey, ReqId, Slot, TenantIdx};
+use bifro_core::credentials::{Credentials, Proof, Reliance, U56};
+use bifro_core::ids::{ConnRef, InboxSeq, NodeId, PublisherKey, ReqId, Slot, TenantIdx};
 use bifro_core::limits::TOPIC_LEVELS_HARD_MAX;
 use bifro_core::message::{Message, MessageView, QoS};
 use bifro_core::plugin::{Action, Effect, Rule};
 use bifro_core::ports::{
     AttachTerms, Attached, Cut, DetachState, FutureWill, Given, InFlight, InHand, InboxMessage, Left, OpenLookup,
-    Origin, PortError, RetainedRest, SubOptions, Subscribed,
+    Origin, PortError, RetainedMessage, RetainedRest, SubOptions, Subscribed,
 };
 use bifro_core::settings::{Quota, QuotaLimits, TenantSettings};
+use bifro_core::version::LinkVersion;
 use bifro_range::inbox::OwnerRef;
+use bifro_range::retain::{self, Replica};
 use proptest::prelude::*;
 use std::num::{NonZeroU16, NonZeroU32};
 use std::sync::Arc;
@@ -70,12 +73,31 @@ fn client() -> Client {
     })
 }
 
+/// Clients with each kind of proof, and with the transports, versions and addresses that [`client`] lacks.
+fn logins() -> [Client; 4] {
+    let [secret, own, issuer] = [1, 2, 3].map(U56::from_bits);
+    let reliance = Arc::new(Reliance { certificates: [own][..].into(), authorities: [issuer][..].into(), port: 8_883 });
+    let peer = Some(Peer { ip: std::net::Ipv6Addr::LOCALHOST.into(), port: 4 });
+    [
+        (Transport::Tcp, Version::V31, peer, Proof::User(secret), None),
+        (Transport::Tls, Version::V5, peer, Proof::None, Some(reliance)),
+        (Transport::Ws, Version::V5, peer, Proof::File(secret), None),
+        (Transport::Unix, Version::V5, None, Proof::Database(secret), None),
+    ]
+    .map(|(transport, version, peer, proof, certificate)| {
+        let credentials = Credentials { proof, certificate };
+        let rules = [Rule { effect: Effect::Allow, action: Some(Action::Subscribe), pattern: "#".into() }].into();
+        Arc::new(ClientInfo { transport, version, peer, rules, credentials, ..Arc::unwrap_or_clone(client()) })
+    })
+}
+
 /// A message with properties that expires 3 s after `now`.
 fn message(payload: &[u8], now: Instant) -> Arc<Message> {
     let properties = b"\x01\x01\x26\x00\x03key\x00\x05value";
     let (qos, publisher) = (QoS::ExactlyOnce, PublisherKey(77));
     let expiry_at = Some(now + Duration::from_secs(3));
-    MessageView { topic: "a/b", properties, payload, sender: &[], qos, retain: true, expiry_at, publisher }.to_message()
+    MessageView { topic: "a/b", properties, payload, blob: None, sender: &[], qos, retain: true, expiry_at, publisher }
+        .to_message()
 }
 
 fn queued(seq: Option<u64>, now: Instant) -> InboxMessage {
@@ -115,6 +137,14 @@ fn attached(now: Instant) -> Attached {
     }
 }
 
+fn lookups() -> Vec<OpenLookup> {
+    let rest = Some(Box::new(RetainedRest { range: RANGE, topic: "a/b".into(), within: (3, u64::MAX) }));
+    vec![
+        OpenLookup { full: "a/#".into(), rest, cut: Some(InboxSeq(7)) },
+        OpenLookup { full: "b".into(), rest: None, cut: None },
+    ]
+}
+
 fn in_hand() -> InHand {
     InHand { seqs: vec![InboxSeq(1 << 60), InboxSeq(3)], next: InboxSeq(u64::MAX) }
 }
@@ -142,7 +172,8 @@ fn requests(node: NodeIdx, now: Instant) -> Vec<InboxRequest> {
     let (delay, expiry) = (Duration::from_secs(u64::from(u32::MAX)), Some(Duration::from_secs(1)));
     let will = Some(FutureWill { delay, expiry, message: message(b"will", now) });
     let step = |step| InboxRequest::Step { req, step };
-    vec![
+    let looking = Box::new(DetachState { lookups: lookups(), ..detach_state(now) });
+    let mut requests = vec![
         InboxRequest::Attach {
             req,
             conn,
@@ -153,7 +184,7 @@ fn requests(node: NodeIdx, now: Instant) -> Vec<InboxRequest> {
         InboxRequest::Attach { req, conn, tenant, client: client.clone(), terms: AttachTerms::default() },
         InboxRequest::Discard { req, tenant, client: client.clone() },
         InboxRequest::Detach { req, owner, client: client.clone(), state: Box::new(detach_state(now)) },
-        InboxRequest::Detach { req, owner, client, state: Box::default() },
+        InboxRequest::Detach { req, owner, client: client.clone(), state: Box::default() },
         InboxRequest::Subscribe {
             req,
             owner,
@@ -171,7 +202,19 @@ fn requests(node: NodeIdx, now: Instant) -> Vec<InboxRequest> {
         InboxRequest::ForgetOrigins { token: u32::MAX, origins: [origin(RangeIdx(0)), origin(RANGE)].into() },
         InboxRequest::Commit { owner, done: vec![InboxSeq(0), InboxSeq(u64::MAX)] },
         InboxRequest::Reattach { conn, owner, in_hand: in_hand() },
-    ]
+        InboxRequest::Detach { req, owner, client, state: looking },
+        InboxRequest::HandBack { req, owner, seqs: vec![InboxSeq(5)] },
+        InboxRequest::Subscribe { req, owner, filter: "a".into(), options: options(None), wants_retained: true },
+        InboxRequest::CommitRetained { owner },
+    ];
+    requests.extend(logins().map(|client| InboxRequest::Attach {
+        req,
+        conn,
+        tenant,
+        client,
+        terms: AttachTerms::default(),
+    }));
+    requests
 }
 
 /// Sample answers and pushes.
@@ -192,6 +235,16 @@ fn answers(node: NodeIdx, now: Instant) -> Vec<InboxAnswer> {
     ];
     answers.extend(refusals.map(|refusal| InboxAnswer::Attached { req, result: Err(refusal) }));
     answers.extend(refusals.map(|refusal| InboxAnswer::Subscribed { req, result: Err(refusal) }));
+    let apart = || Attached { is_apart: true, ..attached(now) };
+    let inherited = Attached { lookups: lookups(), will: Some((client(), message(b"will", now))), ..apart() };
+    let cut = Some(Cut { seq: InboxSeq(7), has_backlog: true, has_qos0: false });
+    answers.extend([
+        InboxAnswer::Attached { req, result: Ok(Box::new(apart())) },
+        InboxAnswer::Attached { req, result: Ok(Box::new(inherited)) },
+        InboxAnswer::Subscribed { req, result: Ok(Subscribed { existed: false, cut }) },
+        InboxAnswer::Done { req, result: Err(PortError::NotOwner) },
+        InboxAnswer::AskAgain { req },
+    ]);
     answers
 }
 
@@ -214,7 +267,7 @@ pub(in crate::services::wire) fn all() -> Vec<RemoteInbox> {
 }
 
 fn carry(message: &RemoteInbox) -> Option<RemoteInbox> {
-    match Remote::decode(&Remote::Inbox(message.clone()).encode()) {
+    match Remote::decode(LinkVersion::NEWEST, &Remote::Inbox(message.clone()).encode(LinkVersion::NEWEST)) {
         Some(Remote::Inbox(message)) => Some(message),
         _ => None,
     }
@@ -242,53 +295,14 @@ fn everything_that_is_said_arrives_with_all_that_belongs_to_it() {
 }
 
 #[test]
-fn the_requests_about_owed_retained_messages_arrive() {
-    let (owner, options) = (owner(), options(None));
-    let subscribe = InboxRequest::Subscribe { req: REQ, owner, filter: "a".into(), options, wants_retained: true };
-    for request in [subscribe, InboxRequest::CommitRetained { owner }] {
-        let received = carry(&write(request.clone())).and_then(read).expect("just written");
-        assert_eq!(format!("{received:?}"), format!("{:?}", Received::Request(to_leader(request))));
-    }
-}
-
-#[test]
-fn cuts_and_what_a_session_passes_to_its_next_connection_arrive() {
-    let rest = Some(Box::new(RetainedRest { range: RANGE, topic: "a/b".into(), within: (3, u64::MAX) }));
-    let lookups = vec![
-        OpenLookup { full: "a/#".into(), rest, cut: Some(InboxSeq(7)) },
-        OpenLookup { full: "b".into(), rest: None, cut: None },
-    ];
-    let cut = Some(Cut { seq: InboxSeq(7), has_backlog: true, has_qos0: false });
-    let subscribed = || InboxAnswer::Subscribed { req: REQ, result: Ok(Subscribed { existed: false, cut }) };
-    let detach = |now| {
-        let state = Box::new(DetachState { lookups: lookups.clone(), ..detach_state(now) });
-        InboxRequest::Detach { req: REQ, owner: owner(), client: client(), state }
-    };
-    let answer = |now| {
-        let will = Some((client(), message(b"will", now)));
-        let attached = Attached { is_apart: true, lookups: lookups.clone(), will, ..attached(now) };
-        InboxAnswer::Attached { req: REQ, result: Ok(Box::new(attached)) }
-    };
-    for (message, expected) in [
-        (write(detach(SENT_AT)), Received::Request(to_leader(detach(READ_AT)))),
-        (answer(SENT_AT).to_wire(caller(NODE), SENT_AT), Received::Answer(caller(NodeIdx::HERE), answer(READ_AT))),
-        (subscribed().to_wire(caller(NODE), SENT_AT), Received::Answer(caller(NodeIdx::HERE), subscribed())),
-    ] {
-        let received = carry(&message).and_then(read).expect("just written");
-        assert_eq!(format!("{received:?}"), format!("{expected:?}"));
-    }
-}
-
-#[test]
-fn a_session_apart_arrives_as_such() {
-    let attached = Attached { is_apart: true, ..attached(SENT_AT) };
-    let answer = InboxAnswer::Attached { req: REQ, result: Ok(Box::new(attached)) };
-    let message = answer.to_wire(caller(NODE), SENT_AT);
-    let is_apart = |message: &RemoteInbox| match read(carry(message).expect("it can be read")) {
-        Some(Received::Answer(_, InboxAnswer::Attached { result: Ok(attached), .. })) => attached.is_apart,
-        other => panic!("{other:?}"),
-    };
-    assert!(is_apart(&message));
+fn retained_messages_and_their_deletions_are_as_recorded() {
+    let replicas = [&b"value"[..], b""].map(|payload| {
+        let retained = RetainedMessage { message: message(payload, SENT_AT), publisher: client() };
+        Replica { retained, version: retain::Version { at: 8, node: NodeId(2) } }.encode(SENT_AT)
+    });
+    crate::recorded::check("retained", &replicas, |bytes| {
+        Replica::decode(bytes, SENT_AT).ok().map(|replica| (format!("{replica:?}"), replica.encode(SENT_AT)))
+    });
 }
 
 #[test]
@@ -296,7 +310,9 @@ fn a_request_is_known_by_the_number_it_is_answered_by() {
     let answered: Vec<_> = answers(NODE, READ_AT).iter().filter_map(InboxAnswer::key).collect();
     for request in requests(NODE, READ_AT) {
         match request {
-            InboxRequest::Commit { .. } | InboxRequest::Reattach { .. } => assert_eq!(request.key(RANGE), None),
+            InboxRequest::Commit { .. } | InboxRequest::CommitRetained { .. } | InboxRequest::Reattach { .. } => {
+                assert_eq!(request.key(RANGE), None)
+            }
             InboxRequest::ForgetOrigins { token, .. } => {
                 let answer = InboxAnswer::OriginsForgotten { token, range: RANGE };
                 assert_eq!(request.key(RANGE), answer.key());
@@ -313,7 +329,7 @@ fn a_client_is_of_the_tenant_under_whose_name_it_comes() {
         let RemoteInbox::Request { request, .. } = &message else { continue };
         let (needs_tenant, has_client) = match request {
             WireRequest::Attach { .. } | WireRequest::Discard { .. } => (true, true),
-            WireRequest::Detach { .. } => (false, true),
+            WireRequest::Detach { .. } | WireRequest::DetachLooking { .. } => (false, true),
             _ => (false, false),
         };
         let under = |tenant: Option<&TenantCtx>| message.clone().read(NODE, tenant, READ_AT).is_some();
@@ -350,10 +366,10 @@ fn what_no_client_can_have_subscribed_is_refused() {
 /// length. What matters is that no prefix is taken for the whole, and that none panics.
 #[test]
 fn what_is_cut_short_is_never_taken_for_the_whole() {
-    for message in all() {
-        let bytes = Remote::Inbox(message.clone()).encode();
+    for (version, message) in LinkVersion::SPOKEN.iter().flat_map(|&it| all().into_iter().map(move |one| (it, one))) {
+        let bytes = Remote::Inbox(message.clone()).encode(version);
         for len in 0..bytes.len() {
-            if let Some(Remote::Inbox(part)) = Remote::decode(&bytes[..len]) {
+            if let Some(Remote::Inbox(part)) = Remote::decode(version, &bytes[..len]) {
                 assert_ne!(part, message, "{len} of {} bytes", bytes.len());
                 read(part);
             }
@@ -380,13 +396,13 @@ fn a_record_that_is_cut_short_or_goes_on_is_refused_wherever_it_is() {
 
 proptest! {
     #[test]
-    fn a_flipped_byte_never_panics(which in 0_usize..1_000, at in 0_usize..100_000, flip in 1_u8..) {
+    fn a_flipped_byte_never_panics(which in 0_usize..1_000, at in 0_usize..100_000, flip in 1_u8.., version in prop::sample::select(LinkVersion::SPOKEN)) {
         let mut all = all();
         let message = all.swap_remove(which % all.len());
-        let mut bytes = Remote::Inbox(message).encode();
+        let mut bytes = Remote::Inbox(message).encode(version);
         let at = at % bytes.len();
         bytes[at] ^= flip;
-        if let Some(Remote::Inbox(message)) = Remote::decode(&bytes) {
+        if let Some(Remote::Inbox(message)) = Remote::decode(version, &bytes) {
             // Anything that decodes must encode again consistently.
             if let Some(received) = read(message) {
                 let again = match &received {

@@ -1,5 +1,5 @@
 //! An acknowledged message reaches every session that subscribed before it was published. For each publisher and topic,
-//! first deliveries to a session are in publish order. Messages that a node gave up at their deadline are exempt from
+//! first deliveries to a session are in publish order. Messages that a node has answered with an error are exempt from
 //! the order, because the publisher may resend them after later ones. These are the QoS 1 rules of the history checker
 //! in bifro-tests.
 //!
@@ -7,7 +7,7 @@
 //! messages of the same QoS [MQTT5-4.6.0-6].
 //!
 //! A connection without a session gets a QoS 2 message at most once. It gets every acknowledged message that was
-//! published after its SUBACK, or is closed. With the links of 0.3, that holds only while the cluster is healthy.
+//! published after its SUBACK, or is closed.
 
 use super::super::messages::{ConnId, FILTERS, Mark, TOPICS, is_for};
 use super::groups::Groups;
@@ -23,7 +23,7 @@ struct Sent {
     /// The sessions in `promised` that have not received it yet.
     owed: BTreeSet<usize>,
     is_acknowledged: bool,
-    /// A node gave up on the message, whether or not the publisher was notified.
+    /// A node has refused the message, whether or not the publisher has read that.
     is_given_up: bool,
     /// Its publisher has sent it again on a new connection, or it was open when a node lost an answer.
     is_resent: bool,
@@ -180,13 +180,13 @@ impl Delivery {
         assert!(is_new || !mark.once, "{conn:?} without a session gets {mark:?} a second time");
     }
 
-    /// Finds an acknowledged message, published after `healthy_since`, that a subscribed listener did not receive.
-    pub(crate) fn missed_by_listener(&self, healthy_since: Moment) -> Option<(ConnId, Mark)> {
+    /// Finds an acknowledged message that a subscribed listener did not receive.
+    pub(crate) fn missed_by_listener(&self) -> Option<(ConnId, Mark)> {
         self.listening.iter().find_map(|(&conn, listening)| {
             let (filter, since) = listening.since?;
             let is_missed = |(mark, sent): &(&Mark, &Sent)| {
                 sent.is_acknowledged
-                    && sent.at > since.max(healthy_since)
+                    && sent.at > since
                     && is_for(mark.topic, filter)
                     && !listening.received.contains(mark)
             };

@@ -29,8 +29,6 @@ pub(crate) enum Promise {
     /// Anything may fail.
     #[default]
     Safe,
-    /// The links are those of 0.3, which keeps these rules only while nothing fails.
-    SafeWhileCalm,
 }
 
 /// Who gets one copy of a message.
@@ -322,9 +320,6 @@ impl Accounts {
     }
 
     fn blame(&self, findings: &mut Findings, rule: &str, mark: Mark, what: impl FnOnce() -> String) {
-        if self.promise == Promise::SafeWhileCalm && !self.is_calm(mark) {
-            return;
-        }
         let (history, kind) = (&self.histories[source(mark).0], if is_will(mark) { "will" } else { "message" });
         findings.add(format!("{rule}: {kind}, QoS {}", history.habits.qos as u8), || {
             let sent = self.published.get(&mark).map_or_else(String::new, |of| format!(", sent at {},", of.at));

@@ -2,9 +2,9 @@
 //! answered and delivered, the queue has drained, and all nodes have the same retained messages.
 
 use super::super::cluster::Simulation;
-use super::super::messages::{ConnId, Mark};
+use super::super::messages::{Mark, RETAINED_FROM, TOPICS};
 use super::super::node::Process;
-use super::super::options::{DRAINED_WITHIN, LED_WITHIN, MEMBERS_WITHIN, PUBLISH_DEADLINE};
+use super::super::options::{COLLECTED_WITHIN, DRAINED_WITHIN, LED_WITHIN, MEMBERS_WITHIN, PUBLISH_DEADLINE};
 use super::super::publisher::Publisher;
 use super::super::shard::Shard;
 use crate::queue::Moment;
@@ -65,8 +65,10 @@ impl Simulation {
             assert!(seen.drained || since < within, "{} after {within:?}", self.what_is_left());
         } else if seen.drained && !seen.all {
             let differing = self.compare_retained();
-            seen.all = differing.is_none();
-            assert!(seen.all || since < within, "{} after {within:?}", differing.unwrap_or_default());
+            let orphans = self.orphaned_blobs();
+            seen.all = differing.is_none() && orphans.is_none();
+            assert!(differing.is_none() || since < within, "{} after {within:?}", differing.unwrap_or_default());
+            assert!(seen.all || since < within + COLLECTED_WITHIN, "{}", orphans.unwrap_or_default());
         }
         if seen.drained && !seen.all {
             self.read_retained();
@@ -76,6 +78,14 @@ impl Simulation {
 
     fn processes(&self) -> impl Iterator<Item = (usize, &Process)> {
         self.nodes.iter().enumerate().filter_map(|(at, node)| Some((at, node.process.as_ref()?)))
+    }
+
+    /// When all is delivered, only retained messages need blobs.
+    fn orphaned_blobs(&self) -> Option<String> {
+        let mut files = self.nodes.iter().map(|node| node.disk.blobs()).enumerate();
+        files
+            .find(|(_, files)| files.len() > TOPICS.len() - RETAINED_FROM)
+            .map(|(at, files)| format!("n{at} keeps the blobs {files:?}"))
     }
 
     fn lacking_members(&self) -> Option<String> {
@@ -136,7 +146,11 @@ impl Simulation {
     /// Describes state that the brokers still hold although the clients are idle.
     fn leftover(&self) -> Option<String> {
         let mut clients = BTreeSet::new();
-        if let Some(conn) = self.shards().flat_map(Shard::conns).find(|conn| !clients.insert(self.conns[conn].client)) {
+        let is_second = |conn: &_| {
+            let client = self.conns[conn].client;
+            client != crate::services::connections::ClientKey::Script && !clients.insert(client)
+        };
+        if let Some(conn) = self.shards().flat_map(Shard::conns).find(is_second) {
             return Some(format!("{:?} has two connections, one is {conn:?}", self.conns[&conn].client));
         }
         self.shards().any(|shard| !shard.broker.is_idle()).then(|| "a publish is still under way".into())
@@ -148,18 +162,11 @@ impl Simulation {
         answered
             && live
             && self.checks.delivery.is_all_received()
-            && self.missed_by_listener().is_none()
+            && self.checks.delivery.missed_by_listener().is_none()
             && self.queued() == 0
             && self.leftover().is_none()
             && self.left_in_queue().is_none()
             && self.left_of_endings().is_none()
-    }
-
-    /// Finds a message that a client without a session missed.
-    fn missed_by_listener(&self) -> Option<(ConnId, Mark)> {
-        let are_gaps_reported = self.world.link_version >= bifro_net::links::LinkVersion::RELAYS;
-        let since = if are_gaps_reported { Moment::default() } else { self.seen.led_since? };
-        self.checks.delivery.missed_by_listener(since)
     }
 
     fn what_is_left(&self) -> String {
@@ -170,7 +177,7 @@ impl Simulation {
         let unanswered: Vec<Mark> = self.publishers.iter().flat_map(|publisher| publisher.waits_for()).collect();
         let away = self.subscribers.iter().filter(|subscriber| !subscriber.is_live()).count();
         self.describe_shards();
-        let (leftover, missed, queued) = (self.leftover(), self.missed_by_listener(), self.queued());
+        let (leftover, missed, queued) = (self.leftover(), self.checks.delivery.missed_by_listener(), self.queued());
         format!(
             "{unanswered:?} not answered, {away} subscribers away, {queued} messages queued, listeners miss {missed:?}, left over: {leftover:?}"
         )

@@ -9,6 +9,7 @@ pub(crate) mod owners;
 pub(crate) mod queue;
 mod resending;
 mod retained;
+pub(crate) mod survival;
 pub(crate) mod wills;
 
 /// The state of the invariant checks.
@@ -17,6 +18,8 @@ pub(crate) struct Checks {
     pub(crate) delivery: delivery::Delivery,
     pub(crate) owners: owners::Owners,
     pub(crate) resending: resending::Resending,
+    /// Set if short pauses are the only faults.
+    pub(crate) survival: Option<survival::Survival>,
     readers: Vec<retained::Reader>,
 }
 
@@ -26,6 +29,7 @@ impl Checks {
             delivery: delivery::Delivery::new(subscribers),
             owners: owners::Owners::default(),
             resending: resending::Resending::default(),
+            survival: None,
             readers: Vec::new(),
         }
     }

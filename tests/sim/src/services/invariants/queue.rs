@@ -17,7 +17,7 @@ use bifro_mqtt::topic::filter_matches;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// No simulated entry is larger. The last entry that a log takes may exceed its bound.
-const ENTRY_BYTES_MAX: u64 = 128 + Mark::PADDING_BYTES as u64;
+const ENTRY_BYTES_MAX: u64 = 128;
 
 /// The target refuses one message in so many, until it was seen among the dead letters.
 const BAD_ONE_IN: u32 = 10;
@@ -219,11 +219,12 @@ impl Ledger {
     }
 
     /// Checks what a leader says about its partition.
-    pub(crate) fn reported(&mut self, index: usize, report: &PartitionReport) {
+    pub(crate) fn reported(&mut self, index: usize, report: &PartitionReport, padding_bytes_max: usize) {
         let PartitionReport { terms, backlog, dead_letters, dropped, .. } = report;
         let bytes = dead_letters.bytes().max(if terms.drops_oldest { 0 } else { backlog.bytes() });
         assert!(
-            bytes < terms.bytes_max * u64::from(report.id.share.partitions) + ENTRY_BYTES_MAX,
+            bytes
+                < terms.bytes_max * u64::from(report.id.share.partitions) + ENTRY_BYTES_MAX + padding_bytes_max as u64,
             "a full partition has taken more: {report:?}"
         );
         assert!(terms.drops_oldest || *dropped == 0, "a full partition drops instead of refusing: {report:?}");

@@ -220,7 +220,7 @@ impl Simulation {
 
     fn note_report(&mut self, place: Place, index: usize, report: &PartitionReport) {
         let Queues { ledger, partitions, report: counts, .. } = &mut self.queues;
-        ledger.reported(index, report);
+        ledger.reported(index, report, super::messages::Mark::padding_bytes_max(self.publishers.len()));
         let Partition { seen, refused, .. } = &mut partitions[index];
         let before = refused.insert((place.boot, place.shard), report.refused).unwrap_or(0);
         counts.refused += report.refused.saturating_sub(before);

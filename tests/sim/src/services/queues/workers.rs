@@ -54,8 +54,8 @@ impl Simulation {
 
     pub(super) fn install_catalog(&mut self, place: Place) {
         if self.queues.workers.as_mut().is_some_and(|workers| workers.informed.insert((place.boot, place.shard))) {
-            let queues = [(DEFAULT_TENANT.into(), [(NAME.into(), Consumer::Workers(TERMS))].into())].into();
-            let catalog = Arc::new(JobCatalog { queues, dispatches: true, copy_mark: 0 });
+            let queues = [(DEFAULT_TENANT.into(), [(NAME.into(), Consumer::Workers(TERMS, Vec::new()))].into())].into();
+            let catalog = Arc::new(JobCatalog { queues, copy_mark: 0 });
             self.command(place, AdminCommand::JobCatalog(catalog, Reply::new(drop)));
         }
     }

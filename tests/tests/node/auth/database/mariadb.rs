@@ -3,7 +3,7 @@
 use crate::connectors::nodes::{free_address, until};
 use crate::connectors::postgres::server::send;
 use crate::connectors::proxy::Proxy;
-use bifro_tests::foreign::is_here;
+use bifro_tests::foreign::{has, is_here};
 use bifro_tests::tls::{Authority, Identity};
 use std::fs;
 use std::net::SocketAddr;
@@ -26,7 +26,7 @@ pub(crate) struct MariaDb {
 impl MariaDb {
     /// `None` if MariaDB is not installed.
     pub(super) fn new() -> Option<Self> {
-        is_here("MariaDB", fs::exists(PROGRAM).unwrap()).then_some(())?;
+        (has(&["mariadb", "mariadb-install-db"]) && is_here("MariaDB", fs::exists(PROGRAM).unwrap())).then_some(())?;
         let address = free_address();
         let dir = std::env::temp_dir().join(format!("bifro-mariadb-{}-{}", std::process::id(), address.port()));
         fs::create_dir(&dir).unwrap();

@@ -21,6 +21,7 @@ mod bad_input;
 mod changes;
 mod connections;
 mod mariadb;
+mod other_logins;
 mod recipes;
 
 use super::{admitted, login};

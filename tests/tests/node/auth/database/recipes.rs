@@ -6,7 +6,6 @@ use bifro_core::message::QoS;
 use bifro_mqtt::packet::Packet;
 use bifro_tests::ConnectOptions;
 use bifro_tests::api::Api;
-use bifro_tests::release::{in_first_format, released};
 use serde_json::json;
 
 /// For each topic: `p` if the client may publish, and `s` if it may subscribe.
@@ -115,28 +114,6 @@ fn rows_with_qos_or_retain_apply_to_such_messages_only(database: Database) {
         };
         assert_eq!(Client::open(broker.tcp(), Version::V5).login(&options).is_err(), retain);
     }
-}
-
-#[test]
-fn the_previous_release_reads_no_row_as_a_wider_right() {
-    let Some((previous, database)) = released().zip(Database::postgres()) else { return };
-    ["ann", "bob"].into_iter().for_each(|user| database.add_user(user));
-    database.add_rules("ann", &["allow all plain", "deny all ann/${cert_common_name}", "allow all #"]);
-    database.sql("INSERT INTO mqtt_acl VALUES ('bob', 'allow', 'all', '#', NULL, 0)");
-    let node = in_first_format(database.broker(&recipe("EMQX")));
-    Api::of(&node).ctl(&["rules", "set", "--platform", "allow all #"], 0);
-    for (user, topic) in [("ann", "ann/a"), ("bob", "bob/a"), ("ann", "plain")] {
-        assert!(may_retain(&mut connect(&node, user), topic));
-    }
-    Api::of(&node).ctl(&["rules", "set", "--platform", "allow all other"], 0);
-    let path = node.dir.join("node.toml");
-    let config = std::fs::read_to_string(&path).unwrap().replace(&database.table(&recipe("EMQX")), "");
-    std::fs::write(path, config.replace("\"database\"", "\"anonymous\"")).unwrap();
-    let node = node.stop().restart_as(&previous);
-    let mut reader = Client::connect(node.tcp(), Version::V5, "reader");
-    reader.subscribe("#", QoS::AtMostOnce);
-    assert!(matches!(reader.recv_publish().packet(), Packet::Publish(publish) if publish.topic == "plain"));
-    reader.expect_silence();
 }
 
 #[test]

@@ -1,9 +1,9 @@
-//! The previous release does not know that sessions have credentials.
+//! Sessions with credentials go between this release and the previous one.
 
 use super::{kept, subscribed};
 use bifro_tests::api::{Api, Device, USERS_LISTENER};
 use bifro_tests::cluster::{SECRET, free_address, table, wait_for};
-use bifro_tests::release::{in_first_format, released, until_served};
+use bifro_tests::release::{released, until_served, upgraded_from};
 use bifro_tests::{Broker, process};
 use serde_json::json;
 
@@ -15,7 +15,7 @@ fn the_previous_release_opens_such_sessions_and_leads_them_for_this_one() {
         let config = format!("{USERS_LISTENER}{}", table(bind, &[seed], ""));
         Broker::start_with(1, &config, &[("cluster.secret", SECRET)])
     };
-    let node = in_first_format(start(seed));
+    let node = upgraded_from(&previous, start(seed));
     let device = Device::add(&Api::of(&node), "default", "dev");
     let ids = || (0..process::RANGES).map(|number| kept(&number.to_string()));
     ids().for_each(|id| subscribed(device.connect_with(node.tcp(), id).ok(), &["news"]).disconnect());

@@ -5,7 +5,7 @@ use super::{Outcome, Site, assert_contains, free_addresses, has_mosquitto, run_s
 use bifro_core::client::Version;
 use bifro_core::message::QoS;
 use bifro_mqtt::packet::Packet;
-use bifro_tests::foreign::{is_here, on_path};
+use bifro_tests::foreign::{has, is_here};
 use bifro_tests::{Broker, Client, ConnectOptions};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
@@ -135,8 +135,10 @@ fn follow_steps(site: &Site, import: &Outcome, node: &Broker) {
 fn clients_get_the_same_results_as_with_the_plugin() {
     let directories = [&format!("/usr/lib/{ARCH}-linux-gnu"), "/usr/lib", "/usr/lib64", "/usr/local/lib"];
     let libraries = directories.map(|directory| format!("{directory}/mosquitto_dynamic_security.so"));
-    let library = libraries.iter().find(|path| Path::new(path).exists()).filter(|_| on_path("mosquitto_ctrl"));
-    let is_installed = has_mosquitto() && is_here("mosquitto's dynamic security plugin", library.is_some());
+    let library = libraries.iter().find(|path| Path::new(path).exists());
+    let is_installed = has_mosquitto()
+        && has(&["mosquitto_ctrl"])
+        && is_here("mosquitto's dynamic security plugin", library.is_some());
     let Some(library) = library.filter(|_| is_installed) else { return };
     let [old] = free_addresses();
     let listener = format!("listener {} 127.0.0.1\nallow_anonymous true\nset_tcp_nodelay true", old.port());

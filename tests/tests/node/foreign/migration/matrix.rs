@@ -5,17 +5,13 @@ use bifro_core::client::Version;
 use bifro_core::message::QoS;
 use bifro_mqtt::packet::Packet;
 use bifro_mqtt::reason::Reason;
-use bifro_tests::client::Stream;
 use bifro_tests::tls::{Authority, client_config, dial};
-use bifro_tests::{Broker, Client, ConnectOptions, PATIENCE};
+use bifro_tests::websocket::WebSocketStream;
+use bifro_tests::{Broker, Client, ConnectOptions};
 use rustls::ClientConfig;
-use std::collections::{BTreeSet, VecDeque};
-use std::io::{self, Read, Write};
+use std::collections::BTreeSet;
 use std::net::{SocketAddr, TcpStream};
 use std::sync::Arc;
-use std::time::Duration;
-use tungstenite::client::IntoClientRequest;
-use tungstenite::{Message, WebSocket};
 
 const ACL: &str = "\
 topic read public/#
@@ -83,7 +79,10 @@ fn connect(addresses: [SocketAddr; 3], (transport, login): &Case, id: &str, vers
     let mut client = match transport {
         Transport::Tcp => Client::open(addresses[0], version),
         Transport::Tls(config) => Client::over(Box::new(dial(addresses[1], config).ok()?), version),
-        Transport::WebSocket => Client::over(Box::new(WebSocketStream::open(addresses[2])), version),
+        Transport::WebSocket => Client::over(
+            Box::new(WebSocketStream::over(TcpStream::connect(addresses[2]).expect("the broker listens"))),
+            version,
+        ),
     };
     let credentials = login.map(|(user, password)| (user.to_owned(), password.to_owned()));
     client.send_bytes(&ConnectOptions { credentials, ..ConnectOptions::new(version, id) }.encode());
@@ -185,47 +184,4 @@ fn clients_get_the_same_results_with_settings_per_listener() {
     let tcp = "per_listener_settings true\nallow_anonymous false\npassword_file passwd\nacl_file acl";
     let ws = "allow_anonymous true\npassword_file passwd\nacl_file acl";
     compare([tcp, "acl_file acl", ws], 11, &["c1 gets guests/inbox from c7", "c2 gets devices/c2/key from c2"]);
-}
-
-/// The binary messages of a WebSocket as a byte stream.
-struct WebSocketStream {
-    socket: WebSocket<TcpStream>,
-    unread: VecDeque<u8>,
-}
-
-impl WebSocketStream {
-    fn open(address: SocketAddr) -> Self {
-        let stream = TcpStream::connect(address).expect("the broker listens");
-        stream.set_read_timeout(Some(PATIENCE)).expect("a positive timeout");
-        let mut request = format!("ws://{address}/mqtt").into_client_request().expect("a request");
-        request.headers_mut().insert("Sec-WebSocket-Protocol", "mqtt".parse().expect("a header"));
-        Self { socket: tungstenite::client(request, stream).expect("an upgrade").0, unread: VecDeque::new() }
-    }
-}
-
-impl Read for WebSocketStream {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        while self.unread.is_empty() {
-            if let Message::Binary(bytes) = self.socket.read().map_err(io::Error::other)? {
-                self.unread.extend(bytes);
-            }
-        }
-        self.unread.read(buffer)
-    }
-}
-
-impl Write for WebSocketStream {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.socket.send(Message::binary(bytes.to_vec())).map(|()| bytes.len()).map_err(io::Error::other)
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
-    }
-}
-
-impl Stream for WebSocketStream {
-    fn set_timeout(&mut self, timeout: Duration) {
-        self.socket.get_mut().set_timeout(timeout);
-    }
 }

@@ -7,19 +7,16 @@ mod import;
 mod matrix;
 
 use super::tool::{Program, run_short};
-use bifro_tests::foreign::{is_here, on_path};
+use bifro_tests::foreign::{find_server, has};
 use bifro_tests::process::{binaries, fresh_dir};
 use bifro_tests::tls::Authority;
 use std::fs;
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::Command;
 
-/// Debian installs the broker outside the `PATH` of ordinary users.
-const DEBIAN_MOSQUITTO: &str = "/usr/sbin/mosquitto";
-
 fn has_mosquitto() -> bool {
-    is_here("mosquitto", on_path("mosquitto") || Path::new(DEBIAN_MOSQUITTO).exists())
+    find_server("mosquitto").is_some() && has(&["mosquitto_passwd"])
 }
 
 /// mosquitto cannot listen on port 0, so its ports are chosen beforehand.
@@ -87,11 +84,11 @@ impl Site {
     }
 
     fn start_mosquitto(&self) -> Program {
-        let program = if on_path("mosquitto") { "mosquitto" } else { DEBIAN_MOSQUITTO };
+        let program = find_server("mosquitto").expect("the test has looked for it");
         // Started by root, it would change to a user who may be unable to read the site.
         self.write("mosquitto.conf", &(self.read("mosquitto.conf") + "\nuser root\n"));
         // Its log on standard output is buffered, the one on standard error is not.
-        let script = format!("exec {program} -c mosquitto.conf 2>&1");
+        let script = format!("exec {} -c mosquitto.conf 2>&1", program.display());
         let mut broker = Program::start(Command::new("sh").args(["-c", &script]).current_dir(&self.0));
         broker.wait_for("start", |line| {
             assert!(!line.contains("Error"), "{line}");

@@ -54,7 +54,7 @@ fn a_deletion_waits_for_its_timer() {
     let mut kept = prompt();
     assert!(!kept.table.has_changes());
     let due = kept.table.next_timeout().unwrap();
-    assert_eq!(due, kept.now + bifro_core::timing::DELETIONS_POSTPONED_MAX);
+    assert_eq!(due, kept.now + bifro_core::timing::CHANGES_POSTPONED_MAX);
     kept.table.handle_timeout(due, &mut vec![]);
     assert!(kept.table.has_changes());
     assert_eq!(kept.table.next_timeout(), None);

@@ -59,9 +59,9 @@ fn the_next_leader_or_process_repeats_a_will_until_it_is_finished() {
 #[test]
 fn the_next_leader_does_not_wait_for_a_connection_whose_process_has_died() {
     let mut kept = next_leader(&connected(0, 0, false));
-    kept.table.stop_expecting(kept.now, |nonce| nonce == SECOND.nonce);
+    kept.table.review_owners(kept.now, |nonce| (nonce == Some(SECOND.nonce)).then_some(kept.now));
     assert!(after(&mut kept, Duration::ZERO).is_empty());
-    kept.table.stop_expecting(kept.now, |nonce| nonce == FIRST.nonce);
+    kept.table.review_owners(kept.now, |nonce| (nonce == Some(FIRST.nonce)).then_some(kept.now));
     assert_eq!(after(&mut kept, Duration::ZERO), WILL);
 }
 

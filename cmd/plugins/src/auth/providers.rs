@@ -1,0 +1,166 @@
+//! Loads the providers that a configuration names, and builds the chain of each listener.
+
+use super::anonymous::Anonymous;
+use super::certificate::Certificate;
+use super::chain::{Chain, Engines, Provider};
+use super::config::{AnonymousConfig, AuthConfig, ProviderKind};
+use super::database::Database;
+use super::error::LoadError;
+use super::jwt::Issuers;
+use super::password::PasswordFile;
+use super::scram::Scram;
+use super::tenants::ListenerTenants;
+use super::users::Users;
+use super::webhook::Webhook;
+use bifro_core::config::ListenerConfig;
+use bifro_core::tenant::DEFAULT_TENANT;
+use bifro_net::broker::RevokedUsers;
+use std::collections::HashSet;
+use std::sync::Arc;
+
+/// One load of the configuration.
+#[derive(Debug)]
+pub(super) struct Providers {
+    pub(super) chains: Vec<Arc<Chain>>,
+    pub(super) password: Option<Arc<PasswordFile>>,
+    /// It has no configuration, so a reload keeps it with its cache.
+    pub(super) users: Arc<Users>,
+    pub(super) scram: Option<Arc<Scram>>,
+    pub(super) jwt: Option<Arc<Issuers>>,
+    pub(super) http: Option<Arc<Webhook>>,
+    pub(super) database: Option<Arc<Database>>,
+    certificate: Option<Arc<Certificate>>,
+    anonymous: AnonymousConfig,
+    /// Those that the configuration or a file of users names.
+    pub(super) tenants: HashSet<Box<str>>,
+}
+
+impl Providers {
+    pub(super) fn load(
+        config: &AuthConfig,
+        methods: &[Vec<ProviderKind>],
+        listeners: &[ListenerConfig],
+        engines: &Engines,
+        before: Option<&Self>,
+    ) -> Result<Self, LoadError> {
+        let password =
+            optional(config.password_file.as_ref(), |config| PasswordFile::load(config, Arc::clone(&engines.pool)))?;
+        let users = match before {
+            Some(before) => before.users.clone(),
+            None => Arc::new(Users::new(Arc::clone(&engines.pool))?),
+        };
+        let scram = optional(config.scram.as_ref(), Scram::load)?;
+        let old_jwt = before.and_then(|before| before.jwt.as_deref());
+        let jwt = Issuers::load(&config.jwt_tables(), &engines.runtime, old_jwt)?.map(Arc::new);
+        let http = optional(config.http.as_ref(), Webhook::new)?;
+        let old_database = before.and_then(|before| before.database.as_deref());
+        let database =
+            optional(config.database.as_ref(), |config| Database::new(config, engines.pool.clone(), old_database))?;
+        let certificate = optional(config.certificate.as_ref(), Certificate::load)?;
+        let (chains, tenants, anonymous) = (Vec::new(), HashSet::new(), config.anonymous.clone());
+        let loaded = Self { chains, password, users, scram, jwt, http, database, certificate, anonymous, tenants };
+        let loaded = loaded.chained(config, methods, listeners)?;
+        loaded.users.weak.set_enabled(config.replace_weak_hashes);
+        config.database.iter().for_each(|database| database.warn_of_other_logins(methods));
+        Ok(loaded)
+    }
+
+    /// See [`super::AuthPlane::revoke`].
+    pub(super) fn narrowed(
+        &self,
+        config: &AuthConfig,
+        methods: &[Vec<ProviderKind>],
+        Engines { pool, runtime }: &Engines,
+    ) -> Self {
+        let mut narrowed = Self {
+            chains: Vec::new(),
+            password: renewed(self.password.as_ref(), config.password_file.as_ref(), |config, old| {
+                Ok(PasswordFile::load(config, pool.clone())?.among(old))
+            }),
+            users: self.users.clone(),
+            scram: renewed(self.scram.as_ref(), config.scram.as_ref(), |it, old| Ok(Scram::load(it)?.among(old))),
+            jwt: self.jwt.as_ref().and_then(|old| old.narrowed(&config.jwt_tables(), runtime)).map(Arc::new),
+            http: self.http.clone().filter(|_| config.http.is_some()),
+            database: self.database.clone().filter(|_| config.database.is_some()),
+            certificate: self.certificate.clone().filter(|_| config.certificate.is_some()),
+            anonymous: self.anonymous.clone(),
+            tenants: self.tenants.clone(),
+        };
+        narrowed.anonymous.loopback_only |= config.anonymous.loopback_only;
+        for (old, wanted) in self.chains.iter().zip(methods) {
+            let kept = old.kinds.iter().filter(|kind| wanted.contains(kind));
+            let kept = kept.filter_map(|&kind| Some((kind, narrowed.provider(kind, old.kinds.len() == 1)?)));
+            let (kinds, providers) = kept.unzip();
+            narrowed.chains.push(Arc::new(Chain { providers, kinds, ..Chain::clone(old) }));
+        }
+        narrowed
+    }
+
+    fn provider(&self, kind: ProviderKind, is_alone: bool) -> Option<Arc<dyn Provider>> {
+        Some(match kind {
+            ProviderKind::Anonymous => Arc::new(Anonymous::new(&self.anonymous, is_alone)),
+            ProviderKind::PasswordFile => self.password.clone()?,
+            ProviderKind::Users => self.users.clone(),
+            ProviderKind::Scram => self.scram.clone()?,
+            ProviderKind::Jwt => self.jwt.clone()?,
+            ProviderKind::Database => self.database.clone()?,
+            ProviderKind::Http => self.http.clone()?,
+            ProviderKind::Certificate => self.certificate.clone()?,
+        })
+    }
+
+    /// Fills in `chains` and `tenants`.
+    fn chained(
+        mut self,
+        config: &AuthConfig,
+        methods: &[Vec<ProviderKind>],
+        listeners: &[ListenerConfig],
+    ) -> Result<Self, LoadError> {
+        let rules_all = config.database.as_ref().is_some_and(|it| it.rules_for_all_logins == Some(true));
+        for (listener, kinds) in methods.iter().enumerate() {
+            let tenants = ListenerTenants::new(listener, listeners, methods);
+            let rules = self.database.clone().filter(|_| rules_all);
+            let mut chain = Chain { client_id: config.client_id, tenants, rules, ..Chain::default() };
+            for kind in kinds {
+                let missing = LoadError::NotConfigured { listener, provider: *kind };
+                chain.providers.push(self.provider(*kind, kinds.len() == 1).ok_or(missing)?);
+                chain.kinds.push(*kind);
+            }
+            self.chains.push(Arc::new(chain));
+        }
+        let of_listeners = listeners.iter().flat_map(|it| it.tenant.iter().chain(it.tenant_by_server_name.values()));
+        let mut tenants = HashSet::from_iter(config.tenants().chain(of_listeners).map(|name| name.as_str().into()));
+        let of_passwords = self.password.iter().flat_map(|file| file.revoked_by(None));
+        let of_files = of_passwords.chain(self.scram.iter().flat_map(|file| file.revoked_by(None)));
+        tenants.extend(of_files.filter_map(|(tenant, _)| tenant.as_deref().map(Box::from)));
+        Ok(Self { tenants, ..self })
+    }
+
+    /// Users whose credentials are missing or different in `newer`.
+    pub(super) fn revoked_by(&self, newer: &Self) -> RevokedUsers {
+        let mut revoked = RevokedUsers::new();
+        let passwords = self.password.iter().flat_map(|file| file.revoked_by(newer.password.as_deref()));
+        let scram = self.scram.iter().flat_map(|file| file.revoked_by(newer.scram.as_deref()));
+        for (tenant, user) in passwords.chain(scram) {
+            let tenant = tenant.unwrap_or_else(|| DEFAULT_TENANT.into());
+            revoked.entry(tenant).or_default().insert(user);
+        }
+        revoked
+    }
+}
+
+fn optional<C, P>(
+    config: Option<&C>,
+    load: impl FnOnce(&C) -> Result<P, LoadError>,
+) -> Result<Option<Arc<P>>, LoadError> {
+    config.map(load).transpose().map(|provider| provider.map(Arc::new))
+}
+
+/// Loads a provider again if it is still configured, and keeps the old one if that fails.
+fn renewed<C, P>(
+    old: Option<&Arc<P>>,
+    config: Option<&C>,
+    load: impl FnOnce(&C, &P) -> Result<P, LoadError>,
+) -> Option<Arc<P>> {
+    old.zip(config).map(|(old, config)| load(config, old).map_or_else(|_| old.clone(), Arc::new))
+}

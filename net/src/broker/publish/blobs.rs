@@ -1,0 +1,141 @@
+//! A message with a [blob](bifro_core::blob) waits in its publisher's [line](super::line), so that it holds up nobody
+//! else. On the publisher's node it waits until the blob is staged. On any other node it waits until it is loaded.
+//!
+//! A retained message is set only after that, and so are the later retained messages of its publisher.
+
+use super::event::Awaited;
+use super::line::Place;
+use super::routing::{Publish, Scope};
+use super::{Driver, Router, ServiceRequest};
+use bifro_core::blob::BlobBytes;
+use bifro_core::client::Client;
+use bifro_core::ids::{NodeIdx, PublisherKey, ReqId};
+use bifro_core::ports::PortError;
+use bifro_core::time::Instant;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+/// How often the deadlines of the waiting messages are extended. The blob service gives up on silent nodes itself.
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
+
+#[derive(Debug, Default)]
+pub(super) struct BlobWaits {
+    places: BTreeSet<Place>,
+    /// Retained messages that are not being set yet.
+    deferred: BTreeMap<Place, Client>,
+    report_at: Instant,
+}
+
+impl BlobWaits {
+    pub(super) fn next_timeout(&self) -> Option<Instant> {
+        (!self.places.is_empty()).then_some(self.report_at)
+    }
+
+    fn first_deferred(&self, publisher: PublisherKey) -> Option<Place> {
+        self.deferred.range(Place::all_of(publisher)).next().map(|(place, _)| *place)
+    }
+
+    /// Returns false, and does nothing, unless an earlier retained message of the publisher is deferred.
+    pub(super) fn defer(&mut self, place: Place, client: &Client) -> bool {
+        self.first_deferred(place.publisher()).is_some() && self.deferred.insert(place, client.clone()).is_none()
+    }
+}
+
+impl Router {
+    /// Makes a blob of a new message's payload. Returns false, and does nothing, if that would not pay.
+    #[inline(never)]
+    pub(super) fn stage(
+        &mut self,
+        publish: &Publish<'_>,
+        scope: &Scope,
+        retain_for: Option<&Client>,
+        driver: &mut impl Driver,
+    ) -> bool {
+        let (matches, is_retained) = (&driver.matches(publish.tenant, publish.view.topic), retain_for.is_some());
+        let Some(blob) = driver.make_blob(publish.view.payload, matches, is_retained) else { return false };
+        let message = &publish.view.with_blob(&blob);
+        let publish = &mut Publish { view: &message.view(), owned: Some(message.clone()), ..*publish };
+        let place = self.await_blob(publish, scope, is_retained, driver);
+        self.blob_waits.deferred.extend(retain_for.map(|client| (place, client.clone())));
+        self.ask(ServiceRequest::Stage { message, matches, is_retained }, Awaited::Blob(place), driver);
+        true
+    }
+
+    /// Routes a forwarded message when its blob is here.
+    #[cold]
+    pub(super) fn load(&mut self, publish: &mut Publish<'_>, scope: &Scope, from: NodeIdx, driver: &mut impl Driver) {
+        let place = self.await_blob(publish, scope, false, driver);
+        self.ask(ServiceRequest::LoadBlob { message: &publish.message(), from }, Awaited::Blob(place), driver);
+    }
+
+    fn await_blob(
+        &mut self,
+        publish: &mut Publish<'_>,
+        scope: &Scope,
+        is_retained: bool,
+        driver: &mut impl Driver,
+    ) -> Place {
+        let place = self.line_up(publish, scope, is_retained, driver);
+        self.lines.message_at(place).expect("it was just put there").awaits_blob = true;
+        self.blob_waits.places.insert(place);
+        place
+    }
+
+    /// A blob is staged, is loaded with these `bytes`, or could not be loaded.
+    pub(super) fn blob_ready(&mut self, req: ReqId, bytes: Option<BlobBytes>, driver: &mut impl Driver) {
+        let Some(Awaited::Blob(place)) = self.requests.remove(&req) else { return };
+        self.blob_waits.places.remove(&place);
+        let Some(waiting) = self.lines.message_at(place) else { return };
+        let blob = waiting.message.blob().expect("it has waited for one");
+        blob.resolve(bytes);
+        waiting.awaits_blob = false;
+        if blob.bytes().is_none() {
+            self.give_up_at(place, driver);
+        }
+        self.continue_behind_blobs(place.publisher(), driver);
+    }
+
+    /// Whether a message that this publisher has sent to this shard is on its way to other nodes as a blob.
+    pub(crate) fn is_staging(&self, publisher: PublisherKey) -> bool {
+        self.lines.behind_staging(publisher).next().is_some()
+    }
+
+    /// Drops such a message and the later ones. None is acknowledged, and each could undo a newer one.
+    pub(super) fn withdraw_staged(&mut self, publisher: PublisherKey, driver: &mut impl Driver) {
+        for place in Vec::from_iter(self.lines.behind_staging(publisher)) {
+            self.blob_waits.places.remove(&place);
+            self.give_up_at(place, driver);
+        }
+        self.continue_behind_blobs(publisher, driver);
+    }
+
+    fn give_up_at(&mut self, place: Place, driver: &mut impl Driver) {
+        let Some(ack) = self.lines.message_at(place).map(|waiting| waiting.ack) else { return };
+        self.lines.remove(place);
+        match ack.id() {
+            Some(id) => self.part_done(id, Err(PortError::Unavailable), driver),
+            None => self.metrics.dropped_payload_lost.add(1),
+        }
+    }
+
+    fn continue_behind_blobs(&mut self, publisher: PublisherKey, driver: &mut impl Driver) {
+        while let Some(first) = self.blob_waits.first_deferred(publisher)
+            && !self.blob_waits.places.contains(&first)
+            && let Some(client) = self.blob_waits.deferred.remove(&first)
+        {
+            self.begin_retaining(first, &client, driver);
+        }
+        self.advance_line(publisher, driver);
+    }
+
+    /// Keeps the messages that wait for blobs, and those behind them, from being late.
+    pub(super) fn report_blob_progress(&mut self, driver: &mut impl Driver) {
+        if self.blob_waits.next_timeout().is_some_and(|at| at <= driver.now()) {
+            self.blob_waits.report_at = driver.now() + PROGRESS_INTERVAL;
+            let publishers = BTreeSet::from_iter(self.blob_waits.places.iter().map(|place| place.publisher()));
+            let waiting =
+                Vec::from_iter(publishers.into_iter().flat_map(|publisher| self.lines.publishes_of(publisher)));
+            waiting.into_iter().for_each(|id| self.note_progress(id, driver));
+        }
+    }
+}

@@ -1,0 +1,247 @@
+//! Keeps a replica from recording a reference before this node has stored the [blob](bifro_core::blob).
+//!
+//! A leader delays its proposal, a follower delays the leader's entries, and a snapshot is not installed. So whatever
+//! Raft promises of an entry holds for its blobs too. Usually the blobs have come first, and the delay is one turn.
+//!
+//! A follower does without a blob that its leader lacks. The leader had that blob when it appended the entry, so it has
+//! since applied the deletion of the reference. Therefore a node that catches up fetches only what is still needed.
+//!
+//! Until the reference is applied, the blob is *pinned*, which protects it from [collection](super::marking).
+
+use super::{Gate, Host};
+use bifro_core::blob::{Blob, BlobId};
+use bifro_core::ids::{NodeId, RangeId};
+use bifro_core::time::Instant;
+use bifro_raft::{Body, Entry, EntryKind, Index, Message};
+use bifro_range::changes::{Changes, referenced_blob};
+use bifro_range::span::Pair;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+
+/// Bytes of entries that wait for blobs on one shard. At the limit, those behind a waiting entry are dropped, and Raft
+/// sends them again.
+const DELAYED_BYTES_MAX: usize = 4 << 20;
+
+/// The host's request to store a blob on this node. [`Host::blob_stored`] answers it.
+#[derive(Debug)]
+pub(crate) struct BlobRequest {
+    pub(crate) range: RangeId,
+    pub(crate) token: u64,
+    pub(crate) blob: Arc<Blob>,
+    /// `None` if this node leads.
+    pub(crate) leader: Option<NodeId>,
+}
+
+/// The blobs that something needs.
+struct Needed {
+    token: u64,
+    ids: Vec<BlobId>,
+    unanswered: usize,
+}
+
+struct Delayed {
+    from: NodeId,
+    message: Message,
+    needed: Needed,
+}
+
+#[derive(Default)]
+struct RangeBlobs {
+    /// For the recorded batches that are not proposed yet.
+    unproposed: VecDeque<(Gate, Needed)>,
+    appends: VecDeque<Delayed>,
+    /// For the chunks of the incoming snapshot.
+    chunks: Vec<Needed>,
+    /// Each with the index at which its reference is applied.
+    pins: Vec<(Index, BlobId)>,
+}
+
+impl RangeBlobs {
+    fn needed(&mut self) -> impl Iterator<Item = &mut Needed> {
+        let appends = self.appends.iter_mut().map(|delayed| &mut delayed.needed);
+        self.unproposed.iter_mut().map(|(_, needed)| needed).chain(appends).chain(&mut self.chunks)
+    }
+}
+
+/// The blobs that the replicas of a shard wait for, or have pinned.
+#[derive(Default)]
+pub(super) struct ReplicaBlobs {
+    ranges: BTreeMap<RangeId, RangeBlobs>,
+    requests: Vec<BlobRequest>,
+    last_token: u64,
+    delayed_bytes: usize,
+}
+
+/// The blobs to which an entry adds references, each with the entry's index.
+pub(super) fn pins_of(entry: &Entry) -> impl Iterator<Item = (Index, BlobId)> {
+    Changes::blobs(data_of(entry)).map(|id| (entry.id.index, id))
+}
+
+fn data_of(entry: &Entry) -> &[u8] {
+    if let EntryKind::Data(data) = &entry.kind { data } else { &[] }
+}
+
+fn entries_of(message: &Message) -> &[Entry] {
+    if let Body::Append { entries, .. } = &message.body { entries } else { &[] }
+}
+
+fn size_of_append(message: &Message) -> usize {
+    size_of::<Delayed>() + entries_of(message).iter().map(|entry| data_of(entry).len()).sum::<usize>()
+}
+
+impl ReplicaBlobs {
+    fn request(&mut self, range: RangeId, leader: Option<NodeId>, blobs: impl Iterator<Item = Arc<Blob>>) -> Needed {
+        self.last_token += 1;
+        let (token, first) = (self.last_token, self.requests.len());
+        self.requests.extend(blobs.map(|blob| BlobRequest { range, token, blob, leader }));
+        let ids = Vec::from_iter(self.requests[first..].iter().map(|request| request.blob.id()));
+        Needed { token, unanswered: ids.len(), ids }
+    }
+
+    pub(super) fn pin(&mut self, range: RangeId, pins: Vec<(Index, BlobId)>) {
+        if !pins.is_empty() {
+            self.ranges.entry(range).or_default().pins.extend(pins);
+        }
+    }
+
+    /// The first batch that must not be proposed yet.
+    pub(super) fn first_blocked(&self, range: RangeId) -> Option<Gate> {
+        self.ranges.get(&range)?.unproposed.iter().find(|(_, needed)| needed.unanswered > 0).map(|(gate, _)| *gate)
+    }
+
+    /// The batches up to `gate` are in the log up to `index`.
+    pub(super) fn note_proposed(&mut self, range: RangeId, gate: Gate, index: Index) {
+        let Some(blobs) = self.ranges.get_mut(&range) else { return };
+        while let Some((_, needed)) = blobs.unproposed.pop_front_if(|(of, _)| *of <= gate) {
+            blobs.pins.extend(needed.ids.into_iter().map(|id| (index, id)));
+        }
+    }
+
+    pub(super) fn end_leadership(&mut self, range: RangeId) {
+        self.ranges.entry(range).and_modify(|blobs| blobs.unproposed.clear());
+    }
+
+    /// Returns a message unless it has to wait for blobs, or behind entries that do.
+    #[inline]
+    pub(super) fn admit(&mut self, range: RangeId, from: NodeId, message: Message) -> Option<Message> {
+        let is_behind = || self.ranges.get(&range).is_some_and(|blobs| !blobs.appends.is_empty());
+        match &message.body {
+            Body::Append { entries, .. } if is_behind() || entries.iter().flat_map(pins_of).next().is_some() => {
+                self.delay(range, from, message)
+            }
+            _ => Some(message),
+        }
+    }
+
+    #[cold]
+    fn delay(&mut self, range: RangeId, from: NodeId, message: Message) -> Option<Message> {
+        let last_index = |message: &Message| entries_of(message).last().map(|entry| entry.id.index);
+        if let Some(last) = self.ranges.get(&range).and_then(|blobs| blobs.appends.back()) {
+            if message.term > last.message.term {
+                self.drop_appends(range);
+                return self.admit(range, from, message);
+            }
+            // The leader repeats what has no answer.
+            let is_new = message.term == last.message.term && last_index(&message) > last_index(&last.message);
+            if !is_new || self.delayed_bytes >= DELAYED_BYTES_MAX {
+                return None;
+            }
+        }
+        let needed = self.request(
+            range,
+            Some(from),
+            entries_of(&message).iter().flat_map(pins_of).map(|(_, id)| Blob::pending(id)),
+        );
+        self.delayed_bytes += size_of_append(&message);
+        self.ranges.entry(range).or_default().appends.push_back(Delayed { from, message, needed });
+        None
+    }
+
+    fn drop_appends(&mut self, range: RangeId) {
+        let dropped = self.ranges.get_mut(&range).into_iter().flat_map(|blobs| blobs.appends.drain(..));
+        self.delayed_bytes -= dropped.map(|delayed| size_of_append(&delayed.message)).sum::<usize>();
+    }
+
+    fn pop_admitted(&mut self, range: RangeId) -> Option<(NodeId, Message)> {
+        let blobs = self.ranges.get_mut(&range)?;
+        let Delayed { from, message, .. } = blobs.appends.pop_front_if(|first| first.needed.unanswered == 0)?;
+        blobs.pins.extend(entries_of(&message).iter().flat_map(pins_of));
+        self.delayed_bytes -= size_of_append(&message);
+        Some((from, message))
+    }
+
+    /// Requests the blobs of a chunk of the snapshot that ends at `index`.
+    pub(super) fn take_chunk(&mut self, range: RangeId, from: NodeId, index: Index, pairs: &[Pair]) {
+        let blobs = pairs.iter().filter_map(|(key, value)| referenced_blob(key, value).map(Blob::pending));
+        let needed = self.request(range, Some(from), blobs);
+        if needed.unanswered > 0 {
+            let blobs = self.ranges.entry(range).or_default();
+            blobs.pins.extend(needed.ids.iter().map(|id| (index, *id)));
+            blobs.chunks.push(needed);
+        }
+    }
+
+    /// Whether the chunks so far have all their blobs.
+    pub(super) fn has_snapshot(&self, range: RangeId) -> bool {
+        self.ranges.get(&range).is_none_or(|blobs| blobs.chunks.is_empty())
+    }
+
+    pub(super) fn abandon_snapshot(&mut self, range: RangeId) {
+        self.ranges.entry(range).and_modify(|blobs| blobs.chunks.clear());
+    }
+
+    /// Drops the pins for which `is_applied` holds.
+    pub(super) fn unpin(&mut self, is_applied: impl Fn(RangeId, Index) -> bool) {
+        self.ranges.retain(|range, blobs| {
+            blobs.pins.retain(|(index, _)| !is_applied(*range, *index));
+            !blobs.pins.is_empty() || blobs.needed().next().is_some()
+        });
+    }
+
+    /// All blobs that are pinned, or are about to be.
+    pub(super) fn pinned(&mut self) -> BTreeSet<BlobId> {
+        let mut all = BTreeSet::new();
+        for blobs in self.ranges.values_mut() {
+            all.extend(blobs.pins.iter().map(|(_, id)| id));
+            all.extend(blobs.needed().flat_map(|needed| &needed.ids));
+        }
+        all
+    }
+}
+
+impl Host {
+    /// The batch that was recorded last is not proposed before these blobs are stored.
+    #[inline]
+    pub(crate) fn require(&mut self, range: RangeId, blobs: Vec<Arc<Blob>>) {
+        if !blobs.is_empty() && self.ranges.get(&range).is_some_and(|hosted| hosted.is_known_to_lead()) {
+            let needed = self.blobs.request(range, None, blobs.into_iter());
+            let gate = self.recorded(range);
+            self.blobs.ranges.entry(range).or_default().unproposed.push_back((gate, needed));
+        }
+    }
+
+    pub(crate) fn take_blob_requests(&mut self) -> Vec<BlobRequest> {
+        std::mem::take(&mut self.blobs.requests)
+    }
+
+    /// The blob of a request is stored, or the replica can do without it. Call [`Host::end_turn`] later in the turn.
+    pub(crate) fn blob_stored(&mut self, now: Instant, range: RangeId, token: u64) {
+        let Some(blobs) = self.blobs.ranges.get_mut(&range) else { return };
+        let Some(needed) = blobs.needed().find(|needed| needed.token == token) else { return };
+        needed.unanswered -= 1;
+        blobs.chunks.retain(|needed| needed.unanswered > 0);
+        while let Some((from, message)) = self.blobs.pop_admitted(range) {
+            self.handle_batch(now, from, vec![(range, message)]);
+        }
+    }
+
+    /// No node has sent the blob of a request, and its leader is gone.
+    pub(crate) fn blob_failed(&mut self, now: Instant, range: RangeId, token: u64) {
+        let Some(blobs) = self.blobs.ranges.get(&range) else { return };
+        if blobs.appends.iter().any(|delayed| delayed.needed.token == token) {
+            self.blobs.drop_appends(range);
+        } else if blobs.chunks.iter().any(|needed| needed.token == token) {
+            self.fail_incoming(now, range, &"its node is gone");
+        }
+    }
+}
