@@ -3,7 +3,8 @@
 # namespace. Run `cargo build --release -p bifro-uring -p bifro-bench` first, or name their directory in BIFRO_BINARIES.
 #
 #   scripts/fleet.sh [--devices 10000] [--nodes 3] [--shards 1] [--zones COUNT] [--delay MS] [--front-first] [--maintenance]
-#                    [--cpu PERCENT] [--fault 120] [--minutes 60] [--out target/fleet] [EVENT...] [-- OPTION...]
+#                    [--bandwidth MBIT] [--sync MS] [--counters] [--cpu PERCENT]
+#                    [--fault 120] [--minutes 60] [--out target/fleet] [EVENT...] [-- OPTION...]
 #
 #   kill:I    stop:I    start:I   SIGKILL; SIGTERM, until it has ended; start it again, until it is ready
 #   freeze:I  thaw:I              SIGSTOP; SIGCONT, until it is ready
@@ -13,6 +14,18 @@
 #   balance   wait:SECONDS        wait until replicas and leaders have stopped moving; just wait
 #
 # I is a node other than 1, or several: kill:4,5. Without events all kinds but `front` are run, which takes about ten minutes.
+#
+# scripts/cloud.sh combines the following events. These two may also hit node 1, and the devices wait for their node:
+#
+#   pause:SECONDS:I               SIGSTOP, and SIGCONT after this time
+#   suspend:SECONDS:I             the same, and its monotonic clock stands still meanwhile (needs cc)
+#
+#   catch-up:I  fill:I            as start and join, until all replicas are in place and up to date
+#   bandwidth:MBIT                changes --bandwidth; 0 lifts the limit
+#   checkpoints                   wait for the end of a round of checkpoints, or for a minute without one
+#   load:MB                       stores so much for absent sessions
+#   broadcast:MB                  one message for the sessions of the OPTIONs --receivers and --absent, until the former have it
+#   collect:COUNT                 so many of the absent ones connect, until they have it
 #
 # The next events last for --fault seconds, and are then cured. I is one node, and no client stays connected to it.
 #
@@ -34,7 +47,10 @@
 # --maintenance adds all kinds of packet, and fails if clients of other nodes notice anything. Without events, it restarts the
 #   nodes from 2 on in turn, adds a node, drains and stops node 3, and waits for the balancer.
 # --zones 3 puts nodes 1, 4, 7 into one zone, 2, 5, 8 into the next, and so on.
-# --delay 5 delays packets between zones by 5 ms each way, but not those of clients. It needs vde2 and vde-wirefilter.
+# --delay 5 delays packets between zones, or without zones between nodes, by 5 ms each way (needs cc).
+# --bandwidth 100 lets each node send and receive 100 Mbit/s. Neither this nor the delay applies to clients.
+# --sync 2 makes each sync of each node 2 ms longer (needs cc).
+# --counters counts the bytes between nodes, and gives each node a loop device that counts its writes.
 # --front-first makes node 1 a front end, so that every node that stores something can be harmed.
 # --cpu 25 confines each node to a quarter of a core, by a cgroup of its own.
 # OPTIONs go to `bifro-bench fleet`. The run is broken off after --minutes. The result and the nodes' logs stay in --out, where
@@ -55,6 +71,8 @@ readonly CPU_PERIOD_US=100000
 
 # shellcheck source=scripts/fleet/faults.sh
 source "$ROOT/scripts/fleet/faults.sh"
+# shellcheck source=scripts/fleet/machines.sh
+source "$ROOT/scripts/fleet/machines.sh"
 
 fail() { echo "fleet.sh: $*" >&2; exit 2; }
 usage() { sed -n '2,/^set/s/^# \{0,1\}//p' "$SELF"; exit 2; }
@@ -81,38 +99,6 @@ await() {
 is_ready() {
     if has_ended "$1"; then fail "node $1 has ended: see its log"; fi
     hub "$BINARIES/bifroctl" health --ready --admin "$(admin "$1")" > /dev/null 2>&1
-}
-
-zone() { echo $((($1 - 1) % FLEET_ZONES + 1)); }
-bridge_of() { if [ -n "$FLEET_DELAY" ]; then echo "hub$(zone "$1")"; else echo hub1; fi; }
-mac_of() { printf '02:00:00:00:00:%02x' "${1#hub}"; }
-
-# One bridge for all nodes, or with a delay one for each zone. The generator has its address on each.
-make_hub() {
-    local bridges=1 one other
-    if [ -n "$FLEET_DELAY" ]; then bridges=$FLEET_ZONES; fi
-    ip netns add "$(space 0)"
-    for ((one = 1; one <= bridges; one++)); do
-        ip -n "$(space 0)" link add "hub$one" address "$(mac_of "hub$one")" type bridge
-        ip -n "$(space 0)" addr add "$NETWORK.254/32" dev "hub$one"
-        ip -n "$(space 0)" link set "hub$one" up
-        for ((other = 1; other < one; other++)); do make_wire "$one" "$other"; done
-    done
-}
-
-# make_wire ZONE ZONE. Its ends are isolated from other wires, so no packet goes round in a circle.
-make_wire() {
-    local end
-    for end in "$1-$2" "$2-$1"; do
-        ip -n "$(space 0)" tuntap add "wire$end" mode tap
-        ip -n "$(space 0)" link set "wire$end" master "hub${end%-*}" up
-        ip -n "$(space 0)" link set "wire$end" type bridge_slave isolated on
-    done
-    # dpipe makes a process group of its own. A wire that has to wait for a CPU loses packets, so it goes first.
-    ip netns exec "$(space 0)" chrt --fifo 1 \
-        dpipe vde_plug "tap://wire$1-$2" = wirefilter -d "$FLEET_DELAY" = vde_plug "tap://wire$2-$1" > /dev/null 2>&1 < /dev/null &
-    echo $! >> "$FLEET_STATE/wires"
-    disown
 }
 
 # Where cgroups with a limit on CPU time can be made: version 2, or else version 1.
@@ -156,15 +142,8 @@ make_node() {
     local i=$1
     mkdir "$FLEET_STATE/n$i"
     if [ -n "$FLEET_CGROUPS" ]; then make_cgroup "$i"; fi
-    ip netns add "$(space "$i")"
-    ip -n "$(space 0)" link add "node$i" type veth peer name eth0 netns "$(space "$i")"
-    ip -n "$(space 0)" link set "node$i" master "$(bridge_of "$i")" up
-    ip -n "$(space 0)" route add "$NETWORK.$i/32" dev "$(bridge_of "$i")"
-    ip -n "$(space "$i")" addr add "$NETWORK.$i/24" dev eth0
-    ip -n "$(space "$i")" link set eth0 up
-    ip -n "$(space "$i")" link set lo up
-    # By ARP the node would also learn the bridges of other zones, and answer its clients over a wire.
-    ip -n "$(space "$i")" neighbour add "$NETWORK.254" lladdr "$(mac_of "$(bridge_of "$i")")" dev eth0
+    if [ -n "$FLEET_COUNTERS" ]; then make_volume "$i"; fi
+    plug_in "$i"
     cat > "$FLEET_STATE/n$i/node.toml" <<END
 [node]
 data_dir = "data"
@@ -191,7 +170,7 @@ make_front_end() { printf '[roles]\n%s = false\n%s = false\n%s = false\n' inbox 
 launch() {
     local dir=$FLEET_STATE/n$1 preload=()
     [[ -d $dir && ! -e $dir/pid ]] || fail "node $1 runs already, or has not joined"
-    if [ -e "$dir/hinder" ]; then preload=("LD_PRELOAD=$FLEET_STATE/hinder.so"); fi
+    if [ -e "$dir/hinder" ]; then preload=("LD_PRELOAD=$FLEET_STATE/hinder.so" "HINDER_SYNC_MS=$FLEET_SYNC"); fi
     # Each of these programs becomes the next one: the process id is the broker's.
     (cd "$dir" && confine "$1" && exec ip netns exec "$(space "$1")" setsid env -u BIFRO_BINARIES -u BIFRO_BENCH "${preload[@]}" \
         "$BINARIES/bifro-uring" --cores "$FLEET_SHARDS" --config node.toml >> "../../node-$1.log" 2>&1 < /dev/null) &
@@ -248,6 +227,34 @@ count_elections() {
     mv "$FLEET_STATE/terms.new" "$FLEET_STATE/terms"
 }
 
+count_checkpoints() {
+    local i
+    for i in $(nodes); do
+        if [ -e "$FLEET_STATE/n$i/pid" ]; then metric "$i" bifro_kv_checkpoints_total; fi
+    done
+}
+
+makes_no_checkpoints() { [ "$(count_checkpoints)" = "$(sleep 2; count_checkpoints)" ]; }
+
+# A round begins every minute, but quiet ranges skip it.
+await_checkpoints() {
+    local deadline=$((SECONDS + 65))
+    while ((SECONDS < deadline)) && makes_no_checkpoints; do :; done
+    await "the end of the checkpoints" makes_no_checkpoints
+}
+
+ranges() { hub curl -sf --noproxy '*' -m 10 "http://$(admin 1)/ranges"; }
+note_commits() { ranges | jq -e '[.ranges[] | {(.range): .committed}] | add' > "$FLEET_STATE/commits"; }
+
+# Whether node I has replicas, none is moving, and all have applied what was committed at `note_commits`.
+has_caught_up() {
+    # The list of ranges takes CPU time from the nodes, and a share of the links.
+    sleep 1
+    [[ $(metric "$1" bifro_ranges_held) -gt 0 && $(placement) != *moving* ]] &&
+        ranges | jq -en --slurpfile commits "$FLEET_STATE/commits" 'input | all(.ranges[] | select(.kind == "inbox");
+            $commits[0][.range] as $commit | .voters + .learners - [.replicas[] | select(.applied >= $commit).node] == [])' > /dev/null
+}
+
 metric() { metrics "$1" | awk -v name="$2" '$1 == name { print $2 }'; }
 has_routes() { is_ready "$1" && [ "$(metric "$1" bifro_routes_unknown)" = 0 ]; }
 
@@ -289,6 +296,11 @@ drive() {
     case $event in
         balance) await "the balancer" is_balanced; report_moves; return ;;
         elections) count_elections; return ;;
+        checkpoints) await_checkpoints; return ;;
+        counters) print_counters; return ;;
+        bandwidth) set_bandwidth "$1"; return ;;
+        pause | suspend) stand_still "$event" "$@"; return ;;
+        catch-up | fill) await "the list of ranges" note_commits ;;
         sick) begin_fault "$@"; return ;;
         flap | overload) start_job fault "$event" "$@"; return ;;
         cure) cure "$@"; return ;;
@@ -301,7 +313,7 @@ drive() {
             stop) signal TERM "$i" ;;
             freeze) signal STOP "$i" ;;
             thaw) signal CONT "$i" ;;
-            start | join) launch "$i" ;;
+            start | join | catch-up | fill) launch "$i" ;;
             front) make_front_end "$i"; launch "$i" ;;
             drain) drain "$i" --no-wait ;;
         esac
@@ -310,6 +322,7 @@ drive() {
         case $event in
             kill | stop) await "the end of node $i" has_ended "$i"; rm "$FLEET_STATE/n$i/pid" ;;
             start | join | thaw | heal) await "node $i" is_ready "$i" ;;
+            catch-up | fill) await "node $i" is_ready "$i"; await "the replicas of node $i" has_caught_up "$i" ;;
             front) await "the routes of node $i" has_routes "$i"; report_front_end "$i" ;;
             drain) drain "$i" ;;
         esac
@@ -325,14 +338,12 @@ clean_up() {
     trap '' INT TERM
     # `timeout` passes the signal on to the generator and its driver.
     if [ -n "$GENERATOR" ] && kill "$GENERATOR" 2> /dev/null; then wait "$GENERATOR" || true; fi
-    for i in fault states; do end_job "$i" || true; done
+    for i in fault states delay; do end_job "$i" || true; done
     for i in $(nodes); do
         if [ -e "$FLEET_STATE/n$i/pid" ] && ! has_ended "$i"; then drive kill "$i"; fi
     done
-    if [ -e "$FLEET_STATE/wires" ]; then
-        while read -r i; do kill -- "-$i" 2> /dev/null || true; done < "$FLEET_STATE/wires"
-    fi
-    for i in $(nodes) 0; do ip netns del "$(space "$i")" 2> /dev/null || true; done
+    for i in $(nodes); do remove_volume "$i" || true; done
+    for i in $(nodes) 0 router; do ip netns del "$(space "$i")" 2> /dev/null || true; done
     if [ -n "$FLEET_CGROUPS" ]; then
         for i in $(nodes); do await "the last thread of node $i" remove_cgroup "$i"; done
     fi
@@ -344,11 +355,12 @@ found() {
     local count=$1 seeds='' i joining
     shift
     head -c 32 /dev/urandom | base64 > "$FLEET_STATE/secret"
-    make_hub
+    make_network
     for i in $(seq "$count"); do seeds+="${seeds:+, }\"$NETWORK.$i:$CLUSTER_PORT\""; done
-    joining=$(printf '%s\n' "$@" | sed -En 's/^(join|front|sick:newcomer):([0-9,]*)$/\2/p' | tr , ' ')
+    joining=$(printf '%s\n' "$@" | sed -En 's/^(join|fill|front|sick:newcomer):([0-9,]*)$/\2/p' | tr , ' ')
     for i in $(seq "$count") $joining; do make_node "$i" "$seeds"; done
     if [ -n "$FLEET_FRONT_FIRST" ]; then make_front_end 1; fi
+    if [ -n "$FLEET_BANDWIDTH$FLEET_COUNTERS" ]; then set_bandwidth "${FLEET_BANDWIDTH:-0}"; fi
     prepare_faults "$@"
     # shellcheck disable=SC2046 # One word for each node.
     drive start $(seq "$count")
@@ -359,6 +371,7 @@ found() {
 main() {
     local devices=10000 count=3 fault=120 minutes=60 out=$ROOT/target/fleet events=() targets=() maintenance=() status=0 i
     export FLEET_SHARDS=1 FLEET_ZONES='' FLEET_DELAY='' FLEET_FRONT_FIRST='' FLEET_CPU='' FLEET_CGROUPS=''
+    export FLEET_BANDWIDTH='' FLEET_SYNC='' FLEET_COUNTERS=''
     while (($#)); do
         case $1 in
             --devices) devices=${2:?}; shift ;;
@@ -366,6 +379,9 @@ main() {
             --shards) FLEET_SHARDS=${2:?}; shift ;;
             --zones) FLEET_ZONES=${2:?}; shift ;;
             --delay) FLEET_DELAY=${2:?}; shift ;;
+            --bandwidth) FLEET_BANDWIDTH=${2:?}; shift ;;
+            --sync) FLEET_SYNC=${2:?}; shift ;;
+            --counters) FLEET_COUNTERS=yes ;;
             --front-first) FLEET_FRONT_FIRST=yes ;;
             --maintenance) maintenance=("$1") ;;
             --cpu) FLEET_CPU=${2:?}; shift ;;
@@ -375,6 +391,7 @@ main() {
             --) shift; break ;;
             -*) usage ;;
             sick:* | flap:*) check_fault "$1"; events+=("$1" "cure:${1#*:}") ;;
+            pause:* | suspend:*) check_fault "$1"; events+=("$1") ;;
             overload) events+=("$1" "cure:$1") ;;
             *) events+=("$1") ;;
         esac
@@ -393,10 +410,8 @@ main() {
     [[ -x $BINARIES/bifro-uring && -x $BINARIES/bifroctl && -x $BENCH ]] || fail "build first: cargo build --release -p bifro-uring -p bifro-bench"
     [ "$(id -u)" -eq 0 ] || fail "network namespaces need root"
     hash ip curl jq || fail "install iproute2, curl and jq"
-    if [ -n "$FLEET_DELAY" ]; then
-        [ -n "$FLEET_ZONES" ] || fail "--delay needs --zones"
-        hash dpipe vde_plug wirefilter || fail "--delay: install vde2 and vde-wirefilter"
-    fi
+    [[ $FLEET_BANDWIDTH$FLEET_SYNC${FLEET_DELAY/./} =~ ^[0-9]*$ ]] || fail "--bandwidth and --sync take whole numbers, and --delay a number"
+    [ -z "$FLEET_DELAY$FLEET_SYNC" ] || hash cc || fail "--delay and --sync: install a C compiler"
     if [[ -n $FLEET_CPU || ${events[*]} =~ :cpu=|overload ]]; then
         [[ $FLEET_CPU =~ ^([1-9][0-9]*)?$ ]] || fail "--cpu takes a percentage of one core, such as 25"
         # The driver runs under `ip netns exec`, which mounts another /sys. It finds the cgroups through this process.
@@ -415,7 +430,7 @@ main() {
     # In the background, because the shell takes no signal while it waits for a command.
     BIFRO_BINARIES=$BINARIES timeout "${minutes}m" ip netns exec "$(space 0)" "$BENCH" fleet --devices "$devices" "${targets[@]}" \
         --driver "$SELF" --elections --fault "$fault" --json "$out/fleet.json" --html "$out/fleet.html" \
-        "${maintenance[@]}" "$@" "${events[@]}" &
+        ${FLEET_COUNTERS:+--counters} "${maintenance[@]}" "$@" "${events[@]}" &
     GENERATOR=$!
     wait "$GENERATOR" || status=$?
     GENERATOR=
@@ -425,7 +440,7 @@ main() {
 }
 
 if [ -n "${FLEET_STATE:-}" ]; then
-    if [ "$1" != elections ]; then note_event "$@"; fi
+    if [[ $1 != elections && $1 != counters ]]; then note_event "$@"; fi
     drive "$@"
 else
     main "$@"

@@ -9,26 +9,45 @@ readonly OVERLOAD_CPU=25
 
 # Checks an event before any node is started.
 check_fault() {
-    [[ $1 =~ ^(sick:($FAULTS)|flap:($FAULTS_THAT_FLAP)):[0-9]+$ ]] || fail "$1 is no event: see --help"
+    [[ $1 =~ ^(sick:($FAULTS)|flap:($FAULTS_THAT_FLAP)|(pause|suspend):[0-9]+):[0-9]+$ ]] || fail "$1 is no event: see --help"
     case $1 in
-        *:sleep:* | *:spin:* | *:sync=*) hash cc || fail "$1: install a C compiler" ;;
+        *:sleep:* | *:spin:* | *:sync=* | suspend:*) hash cc || fail "$1: install a C compiler" ;;
         *:port:* | *:link:* | *:loss=* | *:newcomer:*) hash nft || fail "$1: install nftables" ;;
     esac
 }
 
 # prepare_faults EVENT...: only the nodes that need hinder.c are started with it.
 prepare_faults() {
-    local event
+    local event hindered=${FLEET_SYNC:+$(nodes)} i
     for event; do
-        if [[ $event =~ :(sleep|spin|sync=[0-9]+): ]]; then
-            [ -e "$FLEET_STATE/hinder.so" ] || cc -O2 -shared -fPIC -o "$FLEET_STATE/hinder.so" "$ROOT/scripts/fleet/hinder.c"
-            hinder "${event##*:}" none
-        fi
+        if [[ $event =~ :(sleep|spin|sync=[0-9]+):|^suspend: ]]; then hindered+=" ${event##*:}"; fi
+    done
+    [ -z "$hindered" ] || cc -O2 -shared -fPIC -o "$FLEET_STATE/hinder.so" "$ROOT/scripts/fleet/hinder.c"
+    for i in $hindered; do
+        hinder "$i" none
+        echo 0 > "$FLEET_STATE/n$i/suspended"
     done
 }
 
 # hinder I ORDER. The file is not truncated, because the node has mapped it.
 hinder() { printf '%-32s' "$2" 1<> "$FLEET_STATE/n$1/hinder"; }
+
+has_stopped() { ! grep -qs '^State:.[^TZ]' "/proc/$(pid "$1")"/task/*/status; }
+
+# stand_still pause|suspend SECONDS I
+stand_still() {
+    local file=$FLEET_STATE/n$3/suspended total_s
+    signal STOP "$3"
+    # The clock of a thread that stood still for less than this time would go back.
+    await "the stop of node $3" has_stopped "$3"
+    if [ "$1" = suspend ]; then
+        total_s=$(($(cat "$file") + $2))
+        echo "$total_s" 1<> "$file"
+    fi
+    touch "$FLEET_STATE/changed"
+    sleep "$2"
+    signal CONT "$3"
+}
 
 # The thread of node I's last shard. Younger threads may have inherited its name.
 last_shard() {
