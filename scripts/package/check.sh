@@ -19,7 +19,7 @@ work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 
 shopt -s globstar
-shellcheck --external-sources scripts/{package,cluster,fleet,fleet/faults}.sh scripts/package/**/*.sh scripts/package/deb/p*
+shellcheck --external-sources scripts/{package,cloud,cluster,fleet,fleet/*}.sh scripts/package/**/*.sh scripts/package/deb/p*
 "$ruff" check --no-cache scripts/{package,monitoring,statefulset}
 "$ruff" format --no-cache --diff scripts/{package,monitoring,statefulset}
 

@@ -29,6 +29,24 @@ class Chart(unittest.TestCase):
                 result = subprocess.run(["bifro-uring", "--config", file.name, "--print-config"], capture_output=True)
                 self.assertEqual(result.returncode, 0, result.stderr)
 
+    def test_the_hook_refuses_what_would_keep_a_pod_from_starting(self) -> None:
+        for flag, named in {
+            FULL: "",
+            "--set=auth.acl=allow all a/#/b": "acl.conf:1",
+            "--set=config.node.corse=1": "corse",
+        }.items():
+            hook = self.render(flag, "--show-only=templates/check.yaml")
+            with self.subTest(flag), tempfile.TemporaryDirectory() as mounted:
+                container = hook["Pod"]["spec"]["containers"][0]
+                mount = container["volumeMounts"][0]["mountPath"]
+                for name, text in hook["ConfigMap"]["data"].items():
+                    Path(mounted, name).write_text(text.replace(mount, mounted))
+                command = [word.replace(mount, mounted) for word in container["command"]]
+                result = subprocess.run(command, capture_output=True, text=True)
+                self.assertEqual(result.returncode != 0, bool(named), result.stderr)
+                self.assertIn(named, result.stderr)
+        self.assertNotIn("Pod", self.render("--set=checkFirst=false"))
+
     def test_config_is_merged_over_the_charts_own(self):
         config = tomllib.loads(self.render(FULL)["ConfigMap"]["data"]["node.toml"])
         tenant = {"retain_enabled": False, "quota": {"total_session_memory_bytes": 10**10}}
@@ -67,6 +85,7 @@ class Chart(unittest.TestCase):
     def test_bad_values_are_refused_by_name(self):
         for value, named in {
             "replicaCount=3": "replicaCount",
+            "auth.acl=alow all #": "auth.acl, line 1",
             "replicas=0": "replicas",
             "listeners.tls.enabled=true": "tls.secret",
             "tls.secret=certificate": "listeners.tls.enabled",

@@ -74,7 +74,7 @@ def start_apart(release, pods):
     release.start(pods)
     for pod, log in logs.items():
         # An added pod has heard the other one, so together they are a majority of the chart's seeds.
-        waits = "waiting for a majority" if pod.ordinal == 0 else "belongs to this node): heard 1 of 2"
+        waits = "waiting for all seeds" if pod.ordinal == 0 else "belongs to this node): heard 1 of 2"
 
         def has_decided(log=log, waits=waits):
             if "the cluster is known" in (text := log.read_text()):

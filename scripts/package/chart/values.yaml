@@ -15,7 +15,7 @@ podManagementPolicy: Parallel
 minReadySeconds: 15
 
 cluster:
-  # How many of the first pods are seeds: 1, 3 or 5, capped by `replicas`. Pod 0 founds the cluster with a majority.
+  # How many of the first pods are seeds: 1, 3 or 5, capped by `replicas`. Pod 0 founds the cluster when all answer.
   seeds: 3
   # Secret whose key `secret` (16 characters or more) the pods share. Default: one is generated and kept.
   # Required with Argo CD and `helm template`, which would generate a new one each time.
@@ -56,6 +56,9 @@ config:
   tenant_defaults:
     # A client that moves to another pod has not failed.
     no_will_at_shutdown: true
+
+# Before an installation or upgrade, a pod checks `config`, `listeners` and `auth.acl` with the new image.
+checkFirst: true
 
 # Names of more Secrets to mount at /etc/bifro-uring/secrets/NAME, for `config` to refer to.
 extraSecrets: []

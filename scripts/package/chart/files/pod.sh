@@ -38,6 +38,15 @@ seeds() {
     done
 }
 
+# The one pod that is late may be the only one that still has its volume. This key is not in node.toml, because an
+# image of 0.4 would refuse it.
+wait_for_all_seeds() {
+    if ! grep -q '^wait_for_all_seeds' "$CONFIG/node.toml" &&
+        bifro-uring --config "$CONFIG/node.toml" --print-config | grep -q '^wait_for_all_seeds'; then
+        export BIFRO_CLUSTER__WAIT_FOR_ALL_SEEDS="${BIFRO_CLUSTER__WAIT_FOR_ALL_SEEDS:-true}"
+    fi
+}
+
 # Sets `staying` to the addresses of the pods that are ready and not terminating, and `higher` to those of all pods with
 # a higher ordinal. Fails if the release is being uninstalled.
 look_at_pods() {
@@ -132,8 +141,16 @@ hold() {
 case $1 in
     run)
         # Seeds from `config` or `extraEnv` are left as they are.
-        if [ -e "$CONFIG/seed-count" ]; then export BIFRO_CLUSTER__SEEDS="${BIFRO_CLUSTER__SEEDS:-[$(seeds)]}"; fi
+        if [ -e "$CONFIG/seed-count" ]; then
+            export BIFRO_CLUSTER__SEEDS="${BIFRO_CLUSTER__SEEDS:-[$(seeds)]}"
+            wait_for_all_seeds
+        fi
         exec bifro-uring --config "$CONFIG/node.toml"
+        ;;
+    check)
+        # Secrets are not read, because they may be created later, with the release.
+        bifro-uring --config "$CONFIG/node.toml" --print-config >/dev/null
+        [ ! -e "$CONFIG/acl.conf" ] || env -i PATH="$PATH" BIFRO_ACL__FILE="$CONFIG/acl.conf" bifro-uring --check-config
         ;;
     started)
         bifroctl health

@@ -67,3 +67,15 @@
   {{- fail "no listener uses tls.secret: set listeners.tls.enabled or listeners.wss.enabled" }}
 {{- end }}
 {{- end }}
+
+{{/* The settings that differ between pods. */}}
+{{- define "bifro.env" -}}
+- name: POD_IP
+  valueFrom: {fieldRef: {fieldPath: status.podIP}}
+# Not the pod's name, which may still resolve to its previous address.
+- name: BIFRO_CLUSTER__ADVERTISE
+  value: "{{ ternary "[$(POD_IP)]" "$(POD_IP)" (eq .Values.cluster.ipFamily "IPv6") }}:7946"
+# Kubernetes copies this label from the pod's machine. Without it the value is empty, which is no zone.
+- name: BIFRO_CLUSTER__ZONE
+  valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}
+{{- end }}

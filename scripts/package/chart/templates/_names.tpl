@@ -29,3 +29,7 @@ labels:
 {{- define "bifro.port" -}}
 {{ get (dict "tcp" 1883 "ws" 8083 "tls" 8883 "wss" 8084) . }}
 {{- end }}
+
+{{- define "bifro.image" -}}
+{{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}
+{{- end }}

@@ -4,6 +4,9 @@ metadata:
   name: {{ include "bifro.name" . }}
   {{- include "bifro.metadata" . | nindent 2 }}
 data:
+  {{- include "bifro.files" . }}
+
+{{- define "bifro.files" }}
   node.toml: |
     {{- include "bifro.config" . | trim | nindent 4 }}
   pod.sh: |
@@ -21,3 +24,4 @@ data:
   {{- with .Values.auth.acl }}
   acl.conf: {{ toJson . }}
   {{- end }}
+{{- end }}

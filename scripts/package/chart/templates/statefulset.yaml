@@ -1,6 +1,6 @@
 {{- include "bifro.refuseUnsafeScaling" . }}
 {{- $name := include "bifro.name" . }}
-{{- $image := printf "%s:%s" .Values.image.repository (.Values.image.tag | default .Chart.AppVersion) }}
+{{- $image := include "bifro.image" . }}
 {{- $secrets := concat (list .Values.auth.passwordSecret .Values.tls.secret) .Values.extraSecrets | compact | uniq }}
 {{- $reloads := or $secrets .Values.auth.acl }}
 {{- $script := "/etc/bifro-uring/config/pod.sh" }}
@@ -67,14 +67,7 @@ spec:
           imagePullPolicy: {{ .Values.image.pullPolicy }}
           command: [sh, {{ $script }}, run]
           env:
-            - name: POD_IP
-              valueFrom: {fieldRef: {fieldPath: status.podIP}}
-            # Not the pod's name, which may still resolve to its previous address.
-            - name: BIFRO_CLUSTER__ADVERTISE
-              value: "{{ ternary "[$(POD_IP)]" "$(POD_IP)" (eq .Values.cluster.ipFamily "IPv6") }}:7946"
-            # Kubernetes copies this label from the pod's machine. Without it the value is empty, which is no zone.
-            - name: BIFRO_CLUSTER__ZONE
-              valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}
+            {{- include "bifro.env" . | nindent 12 }}
             {{- range .Values.extraEnv }}
             - {{ toJson . }}
             {{- end }}
