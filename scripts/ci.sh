@@ -63,6 +63,8 @@ install_packages() {
     [ -e /usr/include/mbedtls/ssl.h ] || missing+=(libmbedtls-dev)
     [ -e /usr/include/wolfssl/ssl.h ] || missing+=(libwolfssl-dev)
     command -v nft >/dev/null || missing+=(nftables)
+    command -v ip >/dev/null || missing+=(iproute2)
+    command -v xz >/dev/null || missing+=(xz-utils)
     command -v strace >/dev/null || missing+=(strace)
     compgen -G '/usr/lib/*/faketime' >/dev/null || missing+=(libfaketime)
     command -v valgrind >/dev/null || missing+=(valgrind)
@@ -303,18 +305,26 @@ run_steps() {
     done
 }
 
-# Tests of running brokers mostly wait. Steps that only compute use that time, at the lowest priority.
-run_all() {
-    run_steps format features licences advisories lint build
+# in_background LOG STEP...: runs steps at the lowest priority.
+in_background() {
     (
         renice -n 19 -p $BASHPID >/dev/null
-        run_steps simulate clippy doc mutations fuzz release
-    ) >"$results/background" 2>&1 &
-    local background=$!
+        run_steps "${@:2}"
+    ) >"$results/$1" 2>&1 &
+    background+=($!)
+}
+
+# Tests of running brokers mostly wait. Steps that only compute use that time.
+run_all() {
+    local background=()
+    run_steps format features licences advisories lint build
+    in_background checks.out simulate clippy doc mutations fuzz
+    # The release build has a lock of its own, and ends with minutes on one core.
+    in_background release.out release
     # epoll needs the lock of the build directory, which clippy and doc hold at first.
     run_steps test clients dashboard epoll packaging openapi differential torture soak
-    wait $background
-    cat "$results/background"
+    wait "${background[@]}"
+    cat "$results"/*.out
     run_steps growth counts instructions
 }
 

@@ -31,7 +31,7 @@ jobs:
         run: cargo install --locked cargo-deny
       - name: Build earlier releases, for the upgrade tests
         run: |
-          for release in BIFRO_RELEASED=5778573 BIFRO_RELEASED_0_2=4cb2353; do
+          for release in BIFRO_RELEASED=b947960 BIFRO_RELEASED_0_3=5778573 BIFRO_RELEASED_0_2=4cb2353; do
             commit=${release#*=}
             released=~/.cache/bifro-uring/released/$commit
             if [ ! -x "$released/bin/bifro-uring" ]; then
