@@ -6,6 +6,9 @@ use std::time::Duration;
 
 /// Minimum number of samples needed to detect growth.
 const LINES_MIN: usize = 12;
+/// Something has grown only if so many earlier lines lie below its level at the end, or all in a shorter run. A few low
+/// lines prove nothing: a restart may just have met an empty log, and the next five may not.
+const LINES_BELOW_MIN: usize = 10;
 const MIB: f64 = (1 << 20) as f64;
 
 /// Prints a line, ignoring errors.
@@ -104,7 +107,8 @@ impl Curve {
                 values[values.len() * percentile / 100]
             };
             let (second, last) = (level(&self.0[third..2 * third]), level(&self.0[2 * third..]));
-            let grows = last > 1.5 * second && last > second + slack;
+            let below = self.0[..2 * third].iter().filter(|line| value(line) < last).count();
+            let grows = last > 1.5 * second && last > second + slack && below >= LINES_BELOW_MIN.min(2 * third);
             grows.then(|| format!("{name} grows: {second:.1} in the second third of the run, {last:.1} in the last"))
         })
     }
@@ -138,6 +142,29 @@ mod tests {
         for (name, column) in COLUMNS {
             let levels = (0..30).map(|restart| if restart == 25 { 100 } else { restart.min(10) });
             assert_eq!(Curve(levels.map(column).collect()).growth(), None, "{name}");
+        }
+    }
+
+    /// After a start, memory follows the part of the log that was read again. These are two minutes of one node.
+    const MEMORY_MIB: [u64; 16] = [239, 279, 291, 495, 648, 459, 492, 524, 278, 261, 498, 695, 499, 427, 627, 449];
+
+    fn of_memory(mib: impl Iterator<Item = u64>) -> Curve {
+        Curve(mib.map(|mib| Line { memory_bytes: mib << 20, ..Line::default() }).collect())
+    }
+
+    #[test]
+    fn memory_that_comes_in_waves_passes_in_every_phase() {
+        for phase in 0..MEMORY_MIB.len() {
+            let mib = MEMORY_MIB.into_iter().cycle().skip(phase).take(MEMORY_MIB.len());
+            assert_eq!(of_memory(mib).growth(), None, "{phase}");
+        }
+    }
+
+    #[test]
+    fn a_leak_shows_below_the_waves_and_a_longer_run_finds_a_smaller_one() {
+        for (restarts, leak_mib) in [(16, 40), (160, 10)] {
+            let mib = (0..restarts).zip(MEMORY_MIB.into_iter().cycle()).map(|(restart, mib)| mib + restart * leak_mib);
+            assert!(of_memory(mib).growth().is_some(), "{restarts}");
         }
     }
 
