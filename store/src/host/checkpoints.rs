@@ -24,7 +24,7 @@ const NORMAL_PACE: Pace = Pace { round: Duration::from_secs(60), step: Duration:
 const LOW_SPACE_PACE: Pace = Pace { round: Duration::from_secs(5), step: Duration::from_millis(50) };
 
 /// One in so many rounds includes the [quiet](HostedRange::is_quiet) ranges.
-const ROUNDS_PER_QUIET: u32 = 60;
+const ROUNDS_PER_QUIET: u32 = 6 * 60;
 
 /// A range may exceed its write buffer limit while all write buffers together use less than 1/N of their limits. With
 /// hundreds of ranges, each limit fits only a few large messages, so a single busy range would otherwise write messages

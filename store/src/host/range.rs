@@ -28,9 +28,9 @@ pub(super) const LEADERSHIPS_MAX: u64 = u64::MAX >> BATCH_BITS;
 /// How many no-op entries an idle range may collect before it is checkpointed. Each new leader appends one.
 const IDLE_ENTRIES_MAX: u64 = 64;
 
-/// A range that has applied fewer bytes since its checkpoint is quiet. A checkpoint writes about a third of this in
-/// syncs alone.
-const QUIET_BYTES_MAX: usize = 64 << 10;
+/// A range that has applied fewer bytes since its checkpoint is quiet. A checkpoint writes about a tenth of this in
+/// syncs alone, and 256 quiet ranges keep at most 64 MiB in the log.
+pub(super) const QUIET_BYTES_MAX: usize = 256 << 10;
 
 /// Appends that the log refused for lack of space.
 #[derive(Clone, Copy, Debug)]

@@ -12,12 +12,12 @@ fn pass(rig: &mut Rig, time: Duration) {
 }
 
 #[test]
-fn a_range_that_has_changed_little_waits_an_hour_for_its_checkpoint_unless_it_has_deleted_a_record() {
+fn a_range_that_has_changed_little_waits_six_hours_for_its_checkpoint_unless_it_has_deleted_a_record() {
     let dir = tempfile::tempdir().expect("a directory");
     let mut rig = Rig::open(&dir, config());
     let gate = rig.record(A, b"k", Some(b"1"));
     rig.wait(A, gate);
-    pass(&mut rig, Duration::from_secs(3_500));
+    pass(&mut rig, Duration::from_secs(6 * 3_600 - 100));
     assert_eq!(figure(&rig, "kv_checkpoints"), 0);
     pass(&mut rig, Duration::from_secs(200));
     rig.turn_until(|rig| figure(rig, "kv_checkpoints") == 1 && rig.host.ranges[&A].is_rested());
@@ -31,7 +31,8 @@ fn a_range_that_has_changed_little_waits_an_hour_for_its_checkpoint_unless_it_ha
 fn an_idle_range_has_a_checkpoint_within_minutes_and_then_none() {
     let dir = tempfile::tempdir().expect("a directory");
     let mut rig = Rig::open(&dir, config());
-    let gates = [A, B].map(|range| (range, rig.record(range, b"k", Some(&[1; 64 << 10]))));
+    let gates =
+        [A, B].map(|range| (range, rig.record(range, b"k", Some(&vec![1; super::super::range::QUIET_BYTES_MAX]))));
     gates.into_iter().for_each(|(range, gate)| rig.wait(range, gate));
     pass(&mut rig, Duration::from_secs(50));
     assert_eq!(figure(&rig, "kv_checkpoints"), 0);
