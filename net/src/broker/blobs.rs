@@ -50,8 +50,9 @@ impl Broker {
         }
     }
 
-    /// Whether blobs are published faster than other nodes take them.
+    /// Whether blobs or large messages are published faster than other nodes take them.
     pub(super) fn are_blobs_behind(&self) -> bool {
-        self.services().offered_bytes() > OFFERED_BYTES_MAX.min(self.clients.budget.bytes() / 4)
+        let bytes = self.services().offered_bytes().max(self.router.crowded_large_bytes());
+        bytes > OFFERED_BYTES_MAX.min(self.clients.budget.bytes() / 4)
     }
 }

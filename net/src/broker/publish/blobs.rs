@@ -1,7 +1,8 @@
 //! A message with a [blob](bifro_core::blob) waits in its publisher's [line](super::line), so that it holds up nobody
 //! else. On the publisher's node it waits until the blob is staged. On any other node it waits until it is loaded.
 //!
-//! A retained message is set only after that, and so are the later retained messages of its publisher.
+//! A [large](super::large) message waits in the same way, until there is room for it. A retained message is set only
+//! after its wait, and so are the later retained messages of its publisher.
 
 use super::event::Awaited;
 use super::line::Place;
@@ -18,9 +19,18 @@ use std::time::Duration;
 /// How often the deadlines of the waiting messages are extended. The blob service gives up on silent nodes itself.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Wait {
+    Blob,
+    /// A large message waits for the earlier ones of its publisher, so that it takes no room in vain.
+    Earlier,
+    /// Then it waits for its turn.
+    Turn,
+}
+
 #[derive(Debug, Default)]
 pub(super) struct BlobWaits {
-    places: BTreeSet<Place>,
+    places: BTreeMap<Place, Wait>,
     /// Retained messages that are not being set yet.
     deferred: BTreeMap<Place, Client>,
     report_at: Instant,
@@ -42,21 +52,31 @@ impl BlobWaits {
 }
 
 impl Router {
-    /// Makes a blob of a new message's payload. Returns false, and does nothing, if that would not pay.
+    /// Makes a blob of a new message's payload if that pays, or else lines the message up if it is large. Returns false
+    /// if it has done neither.
     #[inline(never)]
     pub(super) fn stage(
         &mut self,
-        publish: &Publish<'_>,
+        publish: &mut Publish<'_>,
         scope: &Scope,
         retain_for: Option<&Client>,
         driver: &mut impl Driver,
     ) -> bool {
         let (matches, is_retained) = (&driver.matches(publish.tenant, publish.view.topic), retain_for.is_some());
-        let Some(blob) = driver.make_blob(publish.view.payload, matches, is_retained) else { return false };
+        let Some(blob) = driver.make_blob(publish.view.payload, matches, is_retained) else {
+            // A will cannot come in a burst of one client, and its node may have to end soon.
+            if !matches!(scope, Scope::Cluster) || !self.is_large(publish.view.payload.len(), matches, is_retained) {
+                return false;
+            }
+            let place = self.begin_wait(Wait::Earlier, publish, scope, retain_for, driver);
+            self.continue_behind_blobs(place.publisher(), driver);
+            self.admit_large(driver);
+            self.metrics.large_publishes_deferred.add(self.blob_waits.places.contains_key(&place).into());
+            return true;
+        };
         let message = &publish.view.with_blob(&blob);
         let publish = &mut Publish { view: &message.view(), owned: Some(message.clone()), ..*publish };
-        let place = self.await_blob(publish, scope, is_retained, driver);
-        self.blob_waits.deferred.extend(retain_for.map(|client| (place, client.clone())));
+        let place = self.begin_wait(Wait::Blob, publish, scope, retain_for, driver);
         self.ask(ServiceRequest::Stage { message, matches, is_retained }, Awaited::Blob(place), driver);
         true
     }
@@ -64,38 +84,48 @@ impl Router {
     /// Routes a forwarded message when its blob is here.
     #[cold]
     pub(super) fn load(&mut self, publish: &mut Publish<'_>, scope: &Scope, from: NodeIdx, driver: &mut impl Driver) {
-        let place = self.await_blob(publish, scope, false, driver);
+        let place = self.begin_wait(Wait::Blob, publish, scope, None, driver);
         self.ask(ServiceRequest::LoadBlob { message: &publish.message(), from }, Awaited::Blob(place), driver);
     }
 
-    fn await_blob(
+    fn begin_wait(
         &mut self,
+        wait: Wait,
         publish: &mut Publish<'_>,
         scope: &Scope,
-        is_retained: bool,
+        retain_for: Option<&Client>,
         driver: &mut impl Driver,
     ) -> Place {
-        let place = self.line_up(publish, scope, is_retained, driver);
-        self.lines.message_at(place).expect("it was just put there").awaits_blob = true;
-        self.blob_waits.places.insert(place);
+        let place = self.line_up(publish, scope, retain_for.is_some(), driver);
+        self.lines.message_at(place).expect("it was just put there").awaits_payload = true;
+        self.blob_waits.places.insert(place, wait);
+        self.blob_waits.deferred.extend(retain_for.map(|client| (place, client.clone())));
         place
+    }
+
+    pub(super) fn end_wait(&mut self, place: Place, driver: &mut impl Driver) {
+        self.blob_waits.places.remove(&place);
+        if let Some(waiting) = self.lines.message_at(place) {
+            waiting.awaits_payload = false;
+        }
+        self.continue_behind_blobs(place.publisher(), driver);
     }
 
     /// A blob is staged, is loaded with these `bytes`, or could not be loaded.
     pub(super) fn blob_ready(&mut self, req: ReqId, bytes: Option<BlobBytes>, driver: &mut impl Driver) {
         let Some(Awaited::Blob(place)) = self.requests.remove(&req) else { return };
-        self.blob_waits.places.remove(&place);
-        let Some(waiting) = self.lines.message_at(place) else { return };
-        let blob = waiting.message.blob().expect("it has waited for one");
-        blob.resolve(bytes);
-        waiting.awaits_blob = false;
-        if blob.bytes().is_none() {
-            self.give_up_at(place, driver);
+        if let Some(waiting) = self.lines.message_at(place) {
+            let blob = waiting.message.blob().expect("it has waited for one");
+            blob.resolve(bytes);
+            if blob.bytes().is_none() {
+                self.give_up_at(place, driver);
+            }
         }
-        self.continue_behind_blobs(place.publisher(), driver);
+        self.end_wait(place, driver);
     }
 
-    /// Whether a message that this publisher has sent to this shard is on its way to other nodes as a blob.
+    /// Whether a message that this publisher has sent to this shard is on its way to other nodes as a blob, or waits
+    /// for room.
     pub(crate) fn is_staging(&self, publisher: PublisherKey) -> bool {
         self.lines.behind_staging(publisher).next().is_some()
     }
@@ -119,8 +149,13 @@ impl Router {
     }
 
     fn continue_behind_blobs(&mut self, publisher: PublisherKey, driver: &mut impl Driver) {
+        if let Some((&first, wait @ Wait::Earlier)) = self.blob_waits.places.range_mut(Place::all_of(publisher)).next()
+        {
+            *wait = Wait::Turn;
+            self.large.turns.push_back(first);
+        }
         while let Some(first) = self.blob_waits.first_deferred(publisher)
-            && !self.blob_waits.places.contains(&first)
+            && !self.blob_waits.places.contains_key(&first)
             && let Some(client) = self.blob_waits.deferred.remove(&first)
         {
             self.begin_retaining(first, &client, driver);
@@ -132,7 +167,8 @@ impl Router {
     pub(super) fn report_blob_progress(&mut self, driver: &mut impl Driver) {
         if self.blob_waits.next_timeout().is_some_and(|at| at <= driver.now()) {
             self.blob_waits.report_at = driver.now() + PROGRESS_INTERVAL;
-            let publishers = BTreeSet::from_iter(self.blob_waits.places.iter().map(|place| place.publisher()));
+            self.large.expire(driver.now());
+            let publishers = BTreeSet::from_iter(self.blob_waits.places.keys().map(|place| place.publisher()));
             let waiting =
                 Vec::from_iter(publishers.into_iter().flat_map(|publisher| self.lines.publishes_of(publisher)));
             waiting.into_iter().for_each(|id| self.note_progress(id, driver));

@@ -197,7 +197,8 @@ impl Router {
 
     fn expire(&mut self, id: ReqId, driver: &mut impl Driver) {
         let Some(pending) = self.pending.remove(&id) else { return };
-        let is_late = pending.failed != Some(PortError::QuotaExceeded) && !matches!(pending.waiter, Waiter::Errand);
+        let is_late = pending.failed != Some(PortError::QuotaExceeded)
+            && !matches!(pending.waiter, Waiter::Errand | Waiter::Receipt);
         self.metrics.publish_timeouts.add(is_late.into());
         let is_done = pending.failed.is_none() && pending.exchange.as_ref().is_some_and(|exchange| exchange.is_noted());
         let is_done = is_done || Mutation::AcknowledgeAtDeadline.is_planted();

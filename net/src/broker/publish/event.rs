@@ -159,6 +159,7 @@ impl Router {
             Event::Draining => self.release_errands(driver),
             Event::Timeout => {
                 self.report_blob_progress(driver);
+                self.admit_large(driver);
                 self.expire_lines(driver);
                 self.expire_due(driver);
                 self.continue_transfers(driver);

@@ -174,7 +174,7 @@ impl Router {
         match pending.waiter {
             Waiter::Session(conn, _) => !pending.is_exchange() || driver.owns_inbox(conn),
             Waiter::Errand => self.errands[id].is_led_here(driver),
-            Waiter::Node(_) | Waiter::Operator(_) | Waiter::Barrier(_) => true,
+            Waiter::Node(_) | Waiter::Operator(_) | Waiter::Barrier(_) | Waiter::Receipt => true,
         }
     }
 

@@ -49,8 +49,10 @@ pub(super) struct Waiting {
     pub(super) message: Arc<Message>,
     pub(super) ack: Ack,
     pub(super) scope: Scope,
-    /// See [`super::blobs`].
-    pub(super) awaits_blob: bool,
+    /// It waits for its [blob](super::blobs), or for room because it is [large](super::large).
+    pub(super) awaits_payload: bool,
+    /// The pending entry for the barrier that follows a large message with QoS 0.
+    pub(super) receipt: Option<ReqId>,
     /// It waits until lookups of retained messages find it.
     is_retaining: bool,
 }
@@ -141,12 +143,12 @@ impl Lines {
         self.lines.get(&publisher).into_iter().flat_map(|line| &line.entries).filter_map(|(_, entry)| entry.publish())
     }
 
-    /// The first message that was published here and waits for its blob, and those of this node behind it.
+    /// The first message that was published here and waits because of its payload, and those of this node behind it.
     pub(super) fn behind_staging(&self, publisher: PublisherKey) -> impl Iterator<Item = Place> {
         let entries = self.lines.get(&publisher).into_iter().flat_map(|line| &line.entries);
         entries
             .filter(|(_, entry)| matches!(entry, InLine::Message(Waiting { scope: Scope::Cluster, .. })))
-            .skip_while(|(_, entry)| !matches!(entry, InLine::Message(Waiting { awaits_blob: true, .. })))
+            .skip_while(|(_, entry)| !matches!(entry, InLine::Message(Waiting { awaits_payload: true, .. })))
             .map(move |(number, _)| Place(publisher, *number))
     }
 
@@ -207,7 +209,7 @@ impl InLine {
         !matches!(
             self,
             Self::SentBarrier(_)
-                | Self::Message(Waiting { is_retaining: true, .. } | Waiting { awaits_blob: true, .. })
+                | Self::Message(Waiting { is_retaining: true, .. } | Waiting { awaits_payload: true, .. })
         )
     }
 }
@@ -300,7 +302,7 @@ impl Router {
         self.restart_deadline(publish.ack, scope, None);
         let (tenant, message, ack, scope) = (publish.tenant, publish.message(), publish.ack, scope.clone());
         self.lines.bytes += message.footprint_bytes() as u64;
-        let waiting = Waiting { tenant, message, ack, scope, awaits_blob: false, is_retaining };
+        let waiting = Waiting { tenant, message, ack, scope, awaits_payload: false, receipt: None, is_retaining };
         self.lines.push(publish.view.publisher, InLine::Message(waiting))
     }
 
@@ -364,7 +366,7 @@ impl Router {
     }
 
     fn leave_line(&mut self, place: Place, waiting: Waiting, driver: &mut impl Driver) {
-        let Waiting { tenant, ref message, ack, ref scope, .. } = waiting;
+        let Waiting { tenant, ref message, ack, ref scope, receipt, .. } = waiting;
         let is_behind_held =
             self.lines.holding > 0 && self.lines.lines.get(&place.0).is_some_and(|line| !line.held.is_empty());
         let matches = &driver.matches(tenant, message.topic());
@@ -380,6 +382,9 @@ impl Router {
             self.restart_deadline(ack, scope, Some(driver.now()));
             let mut publish = Publish { tenant, view: &message.view(), owned: Some(message.clone()), ack };
             self.dispatch(&mut publish, scope, matches, driver);
+        }
+        if let Some(id) = receipt {
+            self.send_barrier(place.0, id, true, driver);
         }
     }
 

@@ -5,6 +5,7 @@
 //! | [`routing`] | hands a message to its receivers |
 //! | [`mod@line`], [`barrier`] | the order of one publisher's messages, while one of them waits |
 //! | [`blobs`] | large payloads, which travel apart from their messages |
+//! | [`large`] | limits the large payloads that travel in their messages |
 //! | [`outbox`], [`resending`] | messages whose destination has no leader, or has not answered |
 //! | [`transfers`] | holds messages while a range changes its leader as planned |
 //! | [`shards`], [`nodes`] | receivers on other shards and other nodes |
@@ -32,6 +33,7 @@ mod errand;
 mod event;
 mod exactly_once;
 mod inquiry;
+mod large;
 mod latency;
 mod line;
 mod local_members;
@@ -92,6 +94,7 @@ pub(super) struct Router {
     lines: line::Lines,
     local_members: local_members::LocalMembers,
     blob_waits: blobs::BlobWaits,
+    large: large::LargeMessages,
     trails: barrier::Trails,
     outboxes: outbox::Outboxes,
     errands: ByRequest<errand::Errand>,
@@ -115,7 +118,7 @@ impl Router {
         Self {
             shard,
             answers: (0..settings.shards).map(|_| shards::Answers::default()).collect(),
-            window: window::Window::new(settings.shards),
+            window: window::Window::of_publishes(settings.shards),
             settings,
             metrics,
             rng,
@@ -124,6 +127,7 @@ impl Router {
             lines: line::Lines::default(),
             local_members: local_members::LocalMembers::default(),
             blob_waits: blobs::BlobWaits::default(),
+            large: large::LargeMessages::default(),
             trails: barrier::Trails::default(),
             outboxes: outbox::Outboxes::default(),
             errands: ByRequest::default(),
@@ -154,6 +158,9 @@ impl Router {
 
     /// When [`Event::Timeout`] is due.
     pub(super) fn next_timeout(&self) -> Option<Instant> {
+        if self.large.is_due() {
+            return Some(Instant::default());
+        }
         let retries = earlier(self.outboxes.next_timeout(), self.redeliveries.next_timeout());
         let waiting = earlier(self.lines.next_timeout(), self.blob_waits.next_timeout());
         earlier(earlier(self.deadlines.next_timeout(), waiting), earlier(retries, self.transfers.next_timeout()))
@@ -176,6 +183,7 @@ impl Router {
         }
         self.deadlines.validate(&self.pending);
         self.lines.validate();
+        self.large.validate();
         self.outboxes.validate();
         self.held.validate();
     }

@@ -103,7 +103,9 @@ impl Router {
                 self.held.by_conn.remove(&(conn, id));
                 self.answer(id, &held, Ok(()), driver);
             }
-            Waiter::Operator(_) | Waiter::Errand | Waiter::Barrier(_) => self.answer(id, &held, Ok(()), driver),
+            Waiter::Operator(_) | Waiter::Errand | Waiter::Barrier(_) | Waiter::Receipt => {
+                self.answer(id, &held, Ok(()), driver)
+            }
             Waiter::Node(caller) => driver.apply(Effect::Reply(caller, NodeReply::CaughtUp)),
         }
     }

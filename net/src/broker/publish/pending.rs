@@ -23,6 +23,8 @@ pub(super) enum Waiter {
     Errand,
     /// The line of this publisher waits for a barrier.
     Barrier(PublisherKey),
+    /// The window of [large](super::large) messages waits for the barrier behind one with QoS 0.
+    Receipt,
 }
 
 impl Waiter {
@@ -140,7 +142,7 @@ impl Router {
     #[inline]
     pub(super) fn finish_routing(&mut self, ack: Ack, matched: bool, driver: &mut impl Driver) {
         match ack {
-            Ack::None | Ack::Direct(Waiter::Barrier(_) | Waiter::Errand) => {}
+            Ack::None | Ack::Direct(Waiter::Barrier(_) | Waiter::Errand | Waiter::Receipt) => {}
             Ack::Direct(Waiter::Operator(req)) => {
                 driver.apply(Effect::AnswerOperator(req, Published::Done { matched }))
             }
@@ -167,7 +169,7 @@ impl Router {
             exchange.part_failed(error);
         }
         // An errand has no deadline, and may have waited through an outage.
-        let is_timed = pending.failed.is_none() && !matches!(pending.waiter, Waiter::Errand);
+        let is_timed = pending.failed.is_none() && !matches!(pending.waiter, Waiter::Errand | Waiter::Receipt);
         if pending.parts > 0 {
             if is_timed {
                 self.deadlines.latency.note_answer(driver.now(), pending.since, self.settings.publish_deadline);
@@ -175,6 +177,7 @@ impl Router {
             return;
         }
         let has_failed = pending.failed.is_some();
+        self.large.note_answer(driver.now(), id);
         if pending.exchange.is_some() && self.advance_exchange(id, driver) {
             return;
         }
@@ -184,7 +187,7 @@ impl Router {
         let Some(pending) = self.pending.remove(&id) else { return };
         if is_timed && pending.failed.is_none() {
             self.deadlines.latency.note_success(driver.now(), pending.since, self.settings.publish_deadline);
-            self.window.note_success(driver.now().since(pending.since), self.pending.len());
+            self.window.note_success(driver.now().since(pending.since), self.pending.len(), 1);
         }
         match pending.failed {
             None if pending.behind > 0 => self.hold(id, pending, driver),
@@ -208,6 +211,7 @@ impl Router {
             self.forget_number(exchange, result.is_err(), driver);
         }
         match pending.waiter {
+            Waiter::Receipt => {}
             Waiter::Errand => self.finish_errand(id, result, driver),
             Waiter::Barrier(publisher) => self.barrier_passed(publisher, driver),
             Waiter::Operator(req) => driver.apply(Effect::AnswerOperator(req, outcome)),

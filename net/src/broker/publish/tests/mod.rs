@@ -4,6 +4,7 @@ mod blobs;
 mod errands;
 mod exactly_once;
 mod groups;
+mod large;
 mod ranges;
 mod routing;
 mod transfers;
@@ -52,6 +53,7 @@ struct Recorder {
     standing: Standing,
     slow_receiver: Option<Slot>,
     link: LinkState,
+    makes_blobs: bool,
 }
 
 fn describe(effect: Effect<'_>) -> String {
@@ -139,7 +141,7 @@ impl Driver for Recorder {
     }
 
     fn make_blob(&mut self, payload: &[u8], _: &Matches, _: bool) -> Option<Arc<Blob>> {
-        Some(Blob::loaded(BlobId::of([0, self.last_id], payload), payload.to_vec().into()))
+        self.makes_blobs.then(|| Blob::loaded(BlobId::of([0, self.last_id], payload), payload.to_vec().into()))
     }
 
     fn connected(&self, _: Slot) -> Option<Version> {
@@ -244,6 +246,7 @@ impl Bench {
             standing: Standing::Ready,
             slow_receiver: None,
             link: LinkState { version: Some(LinkVersion::NEWEST), is_full: false },
+            makes_blobs: true,
         };
         Self { router, driver }
     }
