@@ -99,8 +99,9 @@ impl Router {
     fn count_large(&mut self, place: Place, driver: &mut impl Driver) {
         let Some(Waiting { tenant, message, ack, .. }) = self.lines.message_at(place) else { return };
         let (matches, ack, bytes) = (driver.matches(*tenant, message.topic()), ack.id(), message.payload().len());
-        // It would fill the window, but no link. A planned change of leader ends too soon for that.
-        if driver.cluster().lacks_leader(&matches) && driver.cluster().has_lost_leader() {
+        // These would fill the window, but no link. A planned change of leader ends too soon for that.
+        let is_abandoned = ack.is_some_and(|id| !self.pending.contains_key(&id));
+        if is_abandoned || driver.cluster().lacks_leader(&matches) && driver.cluster().has_lost_leader() {
             return;
         }
         let id = ack.unwrap_or_else(|| self.enter(Waiter::Receipt, None, driver));

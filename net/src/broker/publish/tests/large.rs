@@ -89,6 +89,18 @@ fn a_message_for_a_range_without_a_leader_takes_no_room_but_the_others_do() {
 }
 
 #[test]
+fn the_messages_of_a_client_that_was_closed_take_no_room() {
+    let mut bench = Bench::without_blobs(on_node());
+    bench.driver.connected = Some(Version::V311);
+    bench.publish_padded("a0", 2, QoS::AtLeastOnce);
+    (0..10).for_each(|_| _ = bench.publish_padded("a1", WINDOW_BYTES_MIN, QoS::AtLeastOnce));
+    let is_closed = |effects: Vec<String>| effects.iter().any(|effect| effect == "close: unanswered");
+    assert!((0..40).any(|_| is_closed(bench.wait(PROMPT))));
+    bench.wait(COUNTED_FOR);
+    assert_eq!(sent(&bench.publish_padded("b1", WINDOW_BYTES_MIN, QoS::AtMostOnce)).0, ["b1"]);
+}
+
+#[test]
 fn a_retained_message_is_copied_only_in_its_turn() {
     let mut bench = Bench::without_blobs(on_node());
     let first = bench.publish_padded("a1", WINDOW_BYTES_MIN, QoS::AtLeastOnce);
