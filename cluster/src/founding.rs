@@ -301,7 +301,9 @@ impl Founder {
         let without_vote = without_vote.iter().map(|&seat| self.seeds[seat].why_without_vote());
         let missing = missing.chain(without_vote).collect::<Vec<_>>().join(", ");
         let needed = seeds / 2 + 1;
-        let text = if is_seed && self.waits_for_all {
+        let text = if missing.is_empty() {
+            format!("all {seeds} seeds answer, and have not yet agreed on the new cluster")
+        } else if is_seed && self.waits_for_all {
             format!(
                 "waiting for all seeds before it creates a cluster: heard {reachable} of {seeds}; not heard: \
                  {missing}; start them, or set cluster.wait_for_all_seeds = false if they hold no data"
