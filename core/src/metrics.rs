@@ -132,6 +132,7 @@ metric_cells! {
         packets_received: Counter, "MQTT packets received.";
         publishes_deferred: Counter, "Times that a publish has waited for the answer to an earlier one of its client, because the shard has too many under way.";
         large_publishes_deferred: Counter, "Messages of at least 16 KiB that have waited, because the links to other nodes were busy with earlier ones.";
+        backlog_pages_deferred: Counter, "Parts of backlogs that have waited, because the link to their client's node was busy with earlier ones.";
         publishes_received: Counter, "PUBLISH packets received.";
         publishes_sent: Counter, "PUBLISH packets sent.";
         publishes_unmatched: Counter, "Messages published that nobody had subscribed to.";

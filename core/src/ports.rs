@@ -274,7 +274,7 @@ pub enum Completion {
         /// The requests.
         reqs: Vec<ReqId>,
     },
-    /// Messages for the live owner of an inbox, in order.
+    /// Messages for the live owner of an inbox, in order. There may be none.
     InboxPush {
         /// Connection on this shard.
         conn: ConnRef,

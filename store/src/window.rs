@@ -22,11 +22,16 @@ pub(crate) struct Window {
 
 impl Default for Window {
     fn default() -> Self {
-        Self { bytes: BYTES_MIN, shortest: Duration::MAX }
+        Self::within(Duration::MAX)
     }
 }
 
 impl Window {
+    /// For a transfer that takes no round trip beyond this for the distance to its receiver.
+    pub(crate) const fn within(distance_max: Duration) -> Self {
+        Self { bytes: BYTES_MIN, shortest: distance_max }
+    }
+
     /// More may be sent while fewer bytes are unconfirmed.
     pub(crate) const fn bytes(&self) -> usize {
         self.bytes
@@ -37,6 +42,13 @@ impl Window {
         self.shortest = self.shortest.min(took);
         let (is_late, step) = (took > 2 * self.shortest + QUEUED_MAX, bytes.min(self.bytes) / 2);
         self.bytes = if is_late { self.bytes - step } else { self.bytes + step }.clamp(BYTES_MIN, BYTES_MAX);
+    }
+
+    /// As [`Self::confirm`], if the window has held nothing back. Then nothing speaks for a larger one.
+    pub(crate) fn confirm_without_growth(&mut self, bytes: usize, took: Duration) {
+        let before = self.bytes;
+        self.confirm(bytes, took);
+        self.bytes = self.bytes.min(before);
     }
 }
 

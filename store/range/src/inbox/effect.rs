@@ -108,6 +108,11 @@ pub enum InboxEffect {
         /// How soon it is needed.
         priority: Priority,
     },
+    /// The pushes that a fetch has caused lie before this. The table's owner adds it, to learn when they go out.
+    PagePushed {
+        /// The fetch.
+        id: u64,
+    },
     /// Read the chunks of a queue's log in `first..end`, limited by
     /// [`BATCH_CHUNKS_MAX`](crate::limits::BATCH_CHUNKS_MAX) and [`BATCH_BYTES_MAX`](crate::limits::BATCH_BYTES_MAX),
     /// and pass them to [`InboxTable::chunks_read`](super::InboxTable::chunks_read).

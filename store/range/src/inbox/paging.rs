@@ -28,7 +28,7 @@ use crate::record::{Reader, RecordError, read_message};
 use crate::span::{Pair, Priority};
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
-use bifro_core::ids::{InboxSeq, Slot};
+use bifro_core::ids::{ConnRef, InboxSeq, Slot};
 use bifro_core::limits::INBOX_PUSH_WINDOW;
 use bifro_core::time::{Calendar, Instant, earlier};
 use hashbrown::HashMap;
@@ -81,6 +81,26 @@ impl InboxTable {
     #[inline]
     pub const fn set_allowance(&mut self, allowance: Allowance) {
         self.accounts.allowance = allowance;
+    }
+
+    /// The connection that gets the messages of an open fetch, and the bytes of its session's paged-out messages.
+    pub fn receiver_of(&self, fetch: u64) -> Option<(ConnRef, u64)> {
+        let inbox = self.fetching(fetch)?;
+        let Presence::Attached(conn, ..) = inbox.presence else { return None };
+        inbox.is_paging_in().then(|| (conn, inbox.queue.paged_out().bytes))
+    }
+
+    /// A fetch is delayed. Retained messages that wait for the backlog must not take its silence for its end.
+    pub fn announce_page(&self, fetch: u64, effects: &mut Vec<InboxEffect>) {
+        if let Some(inbox) = self.fetching(fetch).filter(|inbox| !inbox.activity.owed.is_empty())
+            && let Presence::Attached(conn, announcement, _) = inbox.presence
+        {
+            effects.push(InboxEffect::Push { conn, announcement, messages: Vec::new() });
+        }
+    }
+
+    fn fetching(&self, fetch: u64) -> Option<&Inbox> {
+        self.inboxes.occupant(*self.accounts.fetches.open.get(&fetch)?)
     }
 
     /// The answer to [`InboxEffect::Fetch`].
@@ -204,7 +224,7 @@ impl Inbox {
         effects.push(InboxEffect::Fetch { id, span: queued_keys(self.slot, from..to), priority });
     }
 
-    fn cancel_fetch(&mut self, accounts: &mut Accounts) {
+    pub(super) fn cancel_fetch(&mut self, accounts: &mut Accounts) {
         if let Some(Fetch { id, .. }) = self.queue.paged_out_mut().and_then(|paged_out| paged_out.fetch.take()) {
             accounts.fetches.open.remove(&id);
         }

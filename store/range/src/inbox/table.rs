@@ -264,6 +264,10 @@ impl InboxTable {
             // The old owner has not reported its messages in flight. A message must not be resent after its PUBREC.
             inbox.restore_in_flight(PushHistory::Table);
         }
+        // The page may wait for room on the link to another node.
+        if inbox.is_paging_in() && !matches!(before, Presence::Attached(owner, ..) if owner.node == conn.node) {
+            inbox.cancel_fetch(&mut self.accounts);
+        }
         inbox.rewind();
         inbox.queue.restart_silence(now);
         let attached = inbox.resumed(range, durable);

@@ -28,7 +28,7 @@ pub enum InboxAnswer {
     Found { req: ReqId, groups: Vec<u64>, given: Vec<Given> },
     /// One range has forgotten the origins.
     OriginsForgotten { token: u32, range: RangeIdx },
-    /// Messages for the owner. An empty push only confirms the ownership.
+    /// Messages for the owner. An empty push confirms the ownership, and that a backlog goes on.
     Push { conn: ConnRef, messages: Vec<InboxMessage> },
     /// The connection no longer owns its session.
     Lost { conn: ConnRef },
@@ -62,8 +62,8 @@ impl InboxAnswer {
             Self::Done { req, result } => Completion::InboxDone { req, result },
             Self::Found { req, groups, given } => Completion::Found { req, groups, given },
             Self::Lost { conn } => Completion::InboxLost { conn },
-            Self::Push { conn, messages } if !messages.is_empty() => Completion::InboxPush { conn, messages },
-            Self::Push { .. } | Self::OriginsForgotten { .. } => return None,
+            Self::Push { conn, messages } => Completion::InboxPush { conn, messages },
+            Self::OriginsForgotten { .. } => return None,
         })
     }
 

@@ -1,9 +1,11 @@
 //! How requests and answers of the inbox are addressed, between shards and between nodes. Nothing here depends on
 //! which operations exist.
 
+use super::backlogs::PageId;
 use super::{InboxAnswer, InboxRequest, Insertion};
 use crate::services::blobs;
 use crate::services::context::Context;
+use crate::services::links::Peer;
 use crate::services::wire::{Received, Remote, RemoteInbox};
 use bifro_core::ids::{ConnRef, NodeIdx, RangeIdx, ReqId, ShardId, TenantIdx};
 use bifro_core::ports::{PortError, Via};
@@ -21,6 +23,12 @@ pub enum Envelope {
     ToLeader(Box<LeaderRequest>),
     /// A leader's answer. Goes to the caller's shard, or to the shard where the caller's link arrives.
     FromLeader { caller: Caller, answer: Box<InboxAnswer> },
+    /// The pushes of a page of a backlog have left their range. Stays on its shard.
+    PagePushed(PageId),
+    /// Asks for the receipt of that page. Goes to the shard where the peer's link arrives.
+    PageSent { to: Peer, page: PageId },
+    /// The receipt, for the shard of the range.
+    PageReceived(PageId),
     /// Stores a message. Answered by `Inserted`.
     Insert(Insertion),
     /// The message is stored, or refused.
@@ -88,6 +96,26 @@ pub(super) fn answer_remote(cx: &mut Context, now: Instant, caller: Caller, answ
 
 /// Passes a message from another node to the shard that it is for. Returns false if it is invalid.
 pub(crate) fn receive_remote(
+    cx: &mut Context,
+    now: Instant,
+    via: Via,
+    tenant: Option<TenantIdx>,
+    message: Remote,
+) -> bool {
+    match (via, message) {
+        (_, Remote::Inbox(message)) => return receive_addressed(cx, now, via, tenant, message),
+        (Via::To(_), Remote::PageSent { range, fetch }) => {
+            cx.send_remote(via, None, &Remote::PageReceived { range, fetch });
+        }
+        (Via::From(..), Remote::PageReceived { range, fetch }) if range < cx.layout.ranges => {
+            cx.out.send_to_range(RangeIdx(range), Envelope::PageReceived((RangeIdx(range), fetch)));
+        }
+        _ => return false,
+    }
+    true
+}
+
+fn receive_addressed(
     cx: &mut Context,
     now: Instant,
     via: Via,

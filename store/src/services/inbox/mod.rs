@@ -15,6 +15,7 @@ mod admin;
 mod ahead;
 mod answer;
 mod arrival;
+mod backlogs;
 mod client;
 mod envelope;
 mod fanout;
@@ -36,6 +37,7 @@ use super::links::Peer;
 use super::mutation::Mutation;
 use super::ranges::RangeSet;
 use super::retain::Summaries;
+use super::wire::Remote;
 use bifro_core::ids::{NodeIdx, RangeIdx, ReqId, ShardId, Slot};
 use bifro_core::ports::{Completion, DetachState, InHand, InboxOwner};
 use bifro_core::time::{Calendar, Instant};
@@ -59,6 +61,7 @@ pub(crate) struct InboxService {
     retained: Summaries,
     resumptions: Resumptions,
     fanouts: fanout::Fanouts,
+    backlogs: backlogs::Backlogs,
     /// Oldest first.
     unwritten: VecDeque<ahead::Unwritten>,
     commands: admin::Commands,
@@ -86,6 +89,7 @@ impl InboxService {
             retained,
             resumptions: Resumptions::default(),
             fanouts: fanout::Fanouts::default(),
+            backlogs: backlogs::Backlogs::default(),
             unwritten: VecDeque::new(),
             commands: admin::Commands::default(),
             operations: partitions::Operations::default(),
@@ -194,6 +198,11 @@ impl InboxService {
                 }
             }
             Envelope::FromLeader { caller, answer } => envelope::answer_remote(cx, now, caller, *answer),
+            Envelope::PagePushed(page) => self.page_pushed(cx, now, page),
+            Envelope::PageSent { to, page: (range, fetch) } => {
+                cx.send_remote(to.via(), None, &Remote::PageSent { range: range.0, fetch });
+            }
+            Envelope::PageReceived(page) => self.page_received(cx, now, page),
             Envelope::Insert(insertion) => self.admit(cx, now, dist, sender.reply_to(insertion.req), insertion),
             Envelope::Inserted { req, result } => cx.out.complete(Completion::Inserted { req, result }),
             Envelope::Progress { reqs } => cx.out.complete(Completion::InboxProgress { reqs }),
@@ -259,6 +268,7 @@ impl InboxService {
         assert!(!self.has_resumptions_to_start(), "a resumption starts within the call that causes it");
         self.ranges.validate(InboxTable::validate);
         self.fanouts.validate();
+        self.backlogs.validate();
         self.client.iter().for_each(|client| client.validate());
     }
 }

@@ -135,6 +135,7 @@ impl InboxService {
         self.terms[at] = None;
         self.commands.abandon(range);
         self.operations.abandon(range);
+        self.abandon_pages(cx, range);
         // Held effects include removals of routes that the table has already dropped.
         let mut effects: Vec<_> = self.ranges[at].take_held().collect();
         self.abandon_unwritten(cx, range, &mut effects);
@@ -200,13 +201,14 @@ impl InboxService {
         if self.fanouts.is_due() || !self.retired.is_empty() {
             Some(Instant::default())
         } else {
-            earlier(self.ranges.next_timeout(), self.next_write(cx))
+            earlier(self.ranges.next_timeout(), earlier(self.next_write(cx), self.backlogs.check_at))
         }
     }
 
     pub(crate) fn handle_timeout(&mut self, cx: &mut Context, now: Instant, dist: &mut DistService) {
         self.continue_fanouts(cx, now, dist);
         self.write_overdue(cx, now, dist);
+        self.check_pages(cx, now, dist);
         self.retired.pop_front_if(|(_, table)| table.free_some());
         for range in self.ranges.due(now) {
             self.call(cx, dist, range, |table, _, effects| table.handle_timeout(now, effects));
@@ -272,13 +274,17 @@ impl InboxService {
         range: RangeIdx,
         read: ReadDone,
     ) {
+        let is_paced = self.page_read(cx, now, range, &read);
         let ReadDone { range: id, token, page, referenced } = read;
         let fetched = Fetched { records: &page.pairs, next: page.next.as_deref(), referenced: &referenced };
         let mut result = Ok(());
         match (token >> 32) as u32 {
             PEEK => result = self.peeked(cx, token as u32, fetched),
             PARTITION => self.chunks_read(cx, now, token as u32, page.pairs),
-            _ => self.call(cx, dist, range, |table, _, out| result = table.fetched(now, token, fetched, out)),
+            _ => self.call(cx, dist, range, |table, _, effects| {
+                result = table.fetched(now, token, fetched, effects);
+                effects.extend(is_paced.then_some(InboxEffect::PagePushed { id: token }));
+            }),
         }
         if let (Err(error), Some(host)) = (result, &cx.host) {
             host.fail(id, &error);
@@ -347,8 +353,10 @@ impl InboxService {
             InboxEffect::Behind { to } => cx.out.send(to.shard, Envelope::Behind { req: to.req }),
             InboxEffect::CaughtUp { to } => send_caught_up(cx, to),
             InboxEffect::Fetch { id, span, priority } => {
-                fetch(cx, range, Read { priority, ..Read::new(id, vec![span], self.allowance.page(priority)) });
+                let read = Read { priority, ..Read::new(id, vec![span], self.allowance.page(priority)) };
+                self.fetch_paced(cx, range, read);
             }
+            InboxEffect::PagePushed { id } => cx.out.send_to_range(range, Envelope::PagePushed((range, id))),
             InboxEffect::ReadChunks { to, first, end } => read_chunks(cx, range, to, first, end),
             InboxEffect::AddRoute { tenant, route: filter, receiver } => {
                 if let Receiver::Inbox { inbox, subscription, .. } = receiver {

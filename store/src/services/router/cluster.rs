@@ -50,6 +50,7 @@ impl RangeServices {
         cx.links.remove_node(node);
         self.syncs.cancel(node);
         self.leases.remove_node(cx, node);
+        self.inbox.link_down(cx, node);
         self.jobs.link_down(cx, now, node);
         self.jobs.lose_peers(cx, |peer| peer.node == node);
         self.dict.remove_node(cx, now, node);
@@ -88,6 +89,7 @@ impl RangeServices {
 
     pub(super) fn handle_link_down(&mut self, now: Instant, node: NodeIdx) {
         self.cx.links.set_down(now, node);
+        self.inbox.link_down(&mut self.cx, node);
         self.jobs.link_down(&mut self.cx, now, node);
         self.leases.refresh(&self.cx.links);
         self.syncs.cancel(node);
@@ -151,7 +153,7 @@ impl RangeServices {
             (Recipient::Ranges, _, None, Remote::Renewed(answer)) => {
                 self.dist.ranges(cx).is_some_and(|mut ranges| ranges.receive_renewed(via.node(), &answer))
             }
-            (Recipient::Inbox, .., Remote::Inbox(message)) => inbox::receive_remote(cx, now, via, tenant, message),
+            (Recipient::Inbox, .., message) => inbox::receive_remote(cx, now, via, tenant, message),
             (Recipient::Blobs, .., Remote::Blob(message)) => self.blobs.receive_remote(cx, now, via, message),
             (Recipient::Jobs, .., message) => self.jobs.receive_remote(cx, now, via, tenant, message),
             (Recipient::Retain, .., message) => {

@@ -73,7 +73,10 @@ impl RangeServices {
                 dist.imports_mut().compare(peer, seed, &digests.into_iter().collect())
             }
             (None, Remote::RoutesSynced) => dist.imports_mut().finish_fetch(cx, peer),
-            (None, Remote::LeaseGranted { at }) => self.leases.extend(now, peer, Instant::from_micros(at)),
+            (None, Remote::LeaseGranted { at }) => {
+                self.inbox.note_round_trip(peer.node, now.since(Instant::from_micros(at)));
+                self.leases.extend(now, peer, Instant::from_micros(at));
+            }
             (None, Remote::Missed(report)) => {
                 let reported = report.arrive(cx, now, peer.node);
                 cx.out.broadcast(reported);

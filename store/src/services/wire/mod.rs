@@ -168,6 +168,10 @@ pub(crate) enum Remote {
         #[serde(with = "serde_bytes")]
         replica: Vec<u8>,
     },
+    /// Back: follows the pushes of one page of a backlog. Answered by `PageReceived`.
+    PageSent { range: u16, fetch: u64 },
+    /// Those pushes have left the link.
+    PageReceived { range: u16, fetch: u64 },
 }
 
 /// The part of the services that handles a [`Remote`].
@@ -207,7 +211,9 @@ impl Remote {
             | Self::Replicate(_)
             | Self::Renew(_)
             | Self::Renewed(_)
-            | Self::RetainLazily { .. } => LinkVersion::V0_5,
+            | Self::RetainLazily { .. }
+            | Self::PageSent { .. }
+            | Self::PageReceived { .. } => LinkVersion::V0_5,
             _ => LinkVersion::V0_4,
         }
     }
@@ -249,7 +255,7 @@ impl Remote {
             Self::RangeRequests { .. } | Self::RangeReplies { .. } | Self::Renew(_) | Self::Renewed(_) => {
                 Recipient::Ranges
             }
-            Self::Inbox(_) => Recipient::Inbox,
+            Self::Inbox(_) | Self::PageSent { .. } | Self::PageReceived { .. } => Recipient::Inbox,
             Self::Blob(_) => Recipient::Blobs,
             Self::FromWorker { .. } | Self::ToWorker { .. } => Recipient::Jobs,
             Self::Retain { .. }

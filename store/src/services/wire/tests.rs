@@ -92,6 +92,8 @@ fn every_message() -> Vec<Remote> {
         }),
         Remote::MissedNoted,
         Remote::RetainLazily { token, replica: b"a replica".to_vec() },
+        Remote::PageSent { range, fetch: 27 },
+        Remote::PageReceived { range, fetch: 27 },
     ]);
     messages.extend(blob_messages().map(Remote::Blob));
     messages

@@ -2,7 +2,7 @@
 
 use super::cable::Cable;
 use super::cluster::Simulation;
-use super::messages::{Mark, ToServer};
+use super::messages::{FILTERS, Mark, RETAINED_FROM, ToClient, ToServer};
 use super::options::COLLECTED_WITHIN;
 use super::scripts::{Channel, STABILISATION, Sender, persistent};
 use bifro_health::Verdicts;
@@ -10,6 +10,9 @@ use std::time::Duration;
 
 /// Longer than any verdict takes, and shorter than the deadline of a publish.
 const FAULT: Duration = Duration::from_secs(7);
+/// The smallest windows of four shards and the fleet's CONNECTs take over a second on the narrow cable, and a message may
+/// cross it twice. All backlogs take about nine seconds.
+const BYSTANDER_WAIT_MAX: Duration = Duration::from_secs(3);
 
 pub(super) fn leaders_and_leases_stay(simulation: &mut Simulation, seed: u64) {
     let channel = Channel::of("c");
@@ -43,7 +46,43 @@ pub(super) fn leaders_and_leases_stay(simulation: &mut Simulation, seed: u64) {
     }
     if seed % 4 == 2 {
         blobs_stay_while_one_node_fetches(simulation, &senders[0]);
+    } else if seed % 4 == 1 {
+        backlogs_delay_only_themselves(simulation);
     }
+}
+
+/// A fleet returns to the node with the narrow cable. Its backlogs need that cable for several seconds.
+fn backlogs_delay_only_themselves(simulation: &mut Simulation) {
+    let (channel, other) = (Channel::of("a/1"), Channel::of("b/x/y"));
+    let fleet = || (100..300).map(persistent);
+    let absent = Vec::from_iter(fleet().map(|login| simulation.subscribe(1, login, channel)));
+    let mut senders = [simulation.sender(0, channel), simulation.sender(0, other)];
+    let bystander = simulation.subscribe(2, persistent(300), other);
+    simulation.run_for(STABILISATION);
+    absent.into_iter().for_each(|conn| simulation.send_to_server(conn, ToServer::Disconnect));
+    simulation.run_for(STABILISATION);
+    simulation.publish_for(&mut senders[..1], Duration::from_secs(6));
+    let retained = Mark { publisher: senders[0].conn.0 as u32, topic: RETAINED_FROM as u32, seq: 0, once: false };
+    simulation.send_to_server(senders[0].conn, ToServer::Publish(retained));
+    simulation.run_for(STABILISATION);
+
+    let began = simulation.now();
+    simulation.nodes[2].cable = Cable::narrow(200_000, began + 4 * STABILISATION);
+    let returned = Vec::from_iter(fleet().map(|login| simulation.log_in(2, login)));
+    // A retained message comes after the backlog, however long that waits.
+    let filter = FILTERS.iter().position(|filter| *filter == "r/+").expect("it is one of them");
+    returned.iter().for_each(|&conn| simulation.send_to_server(conn, ToServer::ReadRetained(filter)));
+    simulation.publish_for(&mut senders[1..], 2 * STABILISATION);
+    simulation.run_for(STABILISATION);
+    for &(mark, sent_at) in &senders[1].sent {
+        let is_it = |packet: &ToClient| matches!(packet, ToClient::Message { mark: of, .. } if *of == mark);
+        let waited = simulation.heard_at(bystander, is_it).expect("it arrives").since(sent_at);
+        assert!(waited < BYSTANDER_WAIT_MAX, "another client has waited for {waited:?}");
+    }
+    let backlog = Vec::from_iter(senders[0].sent.iter().map(|(mark, _)| *mark).chain([retained]));
+    assert!(returned.iter().all(|&conn| simulation.messages(conn) == backlog), "a backlog is not whole and in order");
+    let last_at = returned.iter().filter_map(|conn| simulation.heard[conn].last()).map(|(at, _)| at.since(began)).max();
+    assert!(last_at > Some(2 * BYSTANDER_WAIT_MAX), "the cable is not narrow enough: {last_at:?}");
 }
 
 /// The last blobs wait for the narrow cable much longer than a file without a reference is kept.

@@ -85,6 +85,24 @@ fn a_record_that_is_missing_is_damage() {
 }
 
 #[test]
+fn a_client_that_moves_to_another_node_does_not_wait_for_the_page_of_its_old_connection() {
+    let mut kept = Kept::new();
+    kept.attach(1, false);
+    kept.subscribe(1, "a/#", QOS1);
+    kept.detach(1, 100);
+    kept.insert("one", QoS::AtLeastOnce, None);
+    let fetches = [(1, 1), (1, 2), (2, 3)].map(|(node, index)| {
+        let (conn, mut effects) = (ConnRef { node: NodeIdx(node), ..conn(index) }, vec![]);
+        let terms = AttachTerms { clean_start: false, expiry_s: 100, will: None };
+        kept.table.attach(kept.now, TO, conn, &client("c1"), &kept.tenant.clone(), terms, &mut effects);
+        effects.iter().find_map(|effect| if let InboxEffect::Fetch { id, .. } = effect { Some(*id) } else { None })
+    });
+    let [Some(old), None, Some(new)] = fetches else { panic!("{fetches:?}") };
+    let node_of = |fetch| kept.table.receiver_of(fetch).map(|(conn, _)| conn.node);
+    assert_eq!([old, new].map(node_of), [None, Some(NodeIdx(2))]);
+}
+
+#[test]
 fn an_absent_session_without_messages_keeps_no_queue_and_numbers_go_on() {
     let is_small = |kept: &Kept| {
         kept.table.inboxes.iter().all(|inbox| !inbox.queue.content.is_allocated() && !inbox.activity.is_allocated())
