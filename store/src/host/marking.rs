@@ -4,6 +4,7 @@
 //! that appears later is covered by its pin.
 
 use super::Host;
+use super::incoming::Incoming;
 use crate::blobs::Marks;
 use crate::kv::{KvError, Page, Priority, Scan};
 use bifro_core::blob::BlobId;
@@ -66,7 +67,8 @@ impl Host {
                 marking.add_page(Page::default());
                 continue;
             };
-            if marking.request.is_some() {
+            // The last step of a snapshot replaces the space, and the new one would not know the read.
+            if marking.request.is_some() || range.incoming.as_ref().is_some_and(Incoming::is_finishing) {
                 return None;
             }
             let first = Scan::of(reference_keys(), PAGE);

@@ -1,6 +1,8 @@
 //! Replicas whose log was compacted away while they were gone.
 
 use super::cluster::{Cluster, RANGE};
+use crate::host::incoming::Incoming;
+use crate::host::range::HostedRange;
 use std::time::Duration;
 
 /// A cluster with limits so small that checkpoints are frequent and a snapshot has many chunks.
@@ -70,6 +72,26 @@ fn amid_a_snapshot() -> (Cluster, usize) {
     cluster.net.cut.clear();
     cluster.until("some of it is there", |cluster| has_chunks(cluster, behind));
     (cluster, behind)
+}
+
+#[test]
+fn the_search_for_blobs_waits_while_a_snapshot_replaces_the_space() {
+    fn range(cluster: &Cluster, at: usize) -> &HostedRange {
+        cluster.seats[at].as_ref().and_then(|seat| seat.host.ranges.get(&RANGE)).expect("it has a replica")
+    }
+    let mut cluster = small();
+    cluster.write(10_000..10_100, 200);
+    cluster.until("all read from disk", |cluster| (0..3).all(|at| !range(cluster, at).space.is_all_hot()));
+    let behind = leave_behind(&mut cluster);
+    cluster.net.cut.clear();
+    cluster
+        .until("the last step", |cluster| range(cluster, behind).incoming.as_ref().is_some_and(Incoming::is_finishing));
+    cluster.host(behind).begin_marking();
+    assert!(cluster.host(behind).continue_marking().is_none() && range(&cluster, behind).space.is_idle());
+    cluster.await_agreement(&[0, 1, 2]);
+    while cluster.host(behind).continue_marking().is_none() {
+        cluster.until("a page is read", |cluster| range(cluster, behind).space.is_idle());
+    }
 }
 
 #[test]
