@@ -10,8 +10,8 @@ use std::time::Duration;
 
 /// Longer than any verdict takes, and shorter than the deadline of a publish.
 const FAULT: Duration = Duration::from_secs(7);
-/// The smallest windows of four shards and the fleet's CONNECTs take over a second on the narrow cable, and a message may
-/// cross it twice. All backlogs take about nine seconds.
+/// The smallest windows of four shards and the fleet's CONNECTs take over a second on the narrow cable, and a message
+/// may cross it twice. All backlogs take about nine seconds.
 const BYSTANDER_WAIT_MAX: Duration = Duration::from_secs(3);
 
 pub(super) fn leaders_and_leases_stay(simulation: &mut Simulation, seed: u64) {
