@@ -66,20 +66,20 @@ const SERVICES_SEEDS: u64 = 120;
 fn known_seed(name: &str) -> u64 {
     match name {
         "StoreWithoutNote" | "SendQos2Ahead" | "TransferUnprepared" | "RouteUnsynced" | "ForwardWithoutOrigin" => 1,
-        "RefuseInSilence" | "AnswerAtOnce" | "SkipNoting" | "AnswerBeforeDeletions" => 2,
-        "RetryNewestFirst" | "AcknowledgeInsteadOfRetry" => 3,
-        "ConfirmStepsOfOthers" => 4,
+        "RefuseInSilence" | "AnswerAtOnce" | "SkipNoting" | "AnswerBeforeDeletions" | "NumberErrandsAnew" => 2,
+        "AcknowledgeInsteadOfRetry" => 3,
+        "ConfirmStepsOfOthers" | "RetryNewestFirst" => 4,
         "ForgetRenewedHolder" | "SkipInquiry" | "StopWithConnections" => 6,
         "DropDeclinedOffers" => 7,
         "TrustStoppedClock" => 8,
         "AcknowledgeAtDeadline" => 10,
         "PageOutUnapplied" => 11,
-        "OvertakeRetries" => 12,
-        "ConfirmLostInsertions" => 15,
         "DeliverRepetitions" => 18,
-        "RouteBeforeRetaining" => 28,
-        "GiveWithoutNote" => 57,
+        "ConfirmLostInsertions" => 26,
+        "RouteBeforeRetaining" | "OvertakeRetries" => 28,
         "ConfirmWithoutCoalition" => 69,
+        // This one is so rare that the other seeds may all miss it.
+        "GiveWithoutNote" => 1_000,
         _ => 0,
     }
 }
@@ -152,7 +152,7 @@ const fn finder(mutation: QueueMutation) -> (&'static str, u64) {
         QueueMutation::IgnoreHeldJobs => ("a job is repeated", 0),
         QueueMutation::SettleSuspects => ("no worker has finished it", 0),
         QueueMutation::LeaveKeysFree => ("a key is with two workers", 0),
-        QueueMutation::RepeatDeadLetters => ("is a dead letter a second time", 18),
+        QueueMutation::RepeatDeadLetters => ("is a dead letter a second time", 3),
     }
 }
 
