@@ -90,9 +90,9 @@ impl PauseDetector {
         Self { last: reading, due_at: reading.now }
     }
 
-    /// The thread sleeps by its own choice, and checks again at this time or earlier.
-    pub const fn sleep_until(&mut self, at: Instant) {
-        self.due_at = at;
+    /// The thread sleeps by its own choice, and checks again at this time or earlier. A time in the past means at once.
+    pub fn sleep_until(&mut self, at: Instant) {
+        self.due_at = at.max(self.last.now);
     }
 
     /// Returns the pause since the last check, if there was one.
@@ -162,6 +162,13 @@ mod tests {
             let detector = &mut PauseDetector::new(Reading::default());
             assert_eq!([check(detector, clocks), check(detector, clocks)], [Some(pause), None]);
         }
+    }
+
+    #[test]
+    fn a_timer_that_is_long_overdue_is_no_pause() {
+        let detector = &mut PauseDetector::new(Reading::at(Instant::from_micros(5_000_000)));
+        detector.sleep_until(Instant::default());
+        assert_eq!(check(detector, [5_001; 3]), None);
     }
 
     #[test]

@@ -158,8 +158,7 @@ impl Shard {
         let next = earlier(self.broker.next_deadline(), self.uplinks.next_timeout())
             .into_iter()
             .fold(now + HEARTBEAT, Ord::min);
-        // A timer that is due at once lies in the past. The next turn would look like the end of a pause.
-        self.pauses.sleep_until(next.max(now));
+        self.pauses.sleep_until(next);
         next
     }
 
