@@ -60,7 +60,7 @@ impl Host {
         if !still_leads {
             range.end_leadership();
             self.blobs.end_leadership(id);
-            self.reads.forget(id);
+            self.cancel_reads(id);
             self.unproposed.remove(&id);
             self.changes.push(Change::Follows { range: id, leader: leader.filter(|_| role != Role::Leader), term });
         }

@@ -4,7 +4,6 @@
 //! that appears later is covered by its pin.
 
 use super::Host;
-use super::incoming::Incoming;
 use crate::blobs::Marks;
 use crate::kv::{KvError, Page, Priority, Scan};
 use bifro_core::blob::BlobId;
@@ -67,8 +66,7 @@ impl Host {
                 marking.add_page(Page::default());
                 continue;
             };
-            // The last step of a snapshot replaces the space, and the new one would not know the read.
-            if marking.request.is_some() || range.incoming.as_ref().is_some_and(Incoming::is_finishing) {
+            if marking.request.is_some() || range.is_being_replaced() {
                 return None;
             }
             let first = Scan::of(reference_keys(), PAGE);

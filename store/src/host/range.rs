@@ -137,6 +137,11 @@ impl HostedRange {
         self.leadership.is_some() && self.leadership == self.reported
     }
 
+    /// Whether the last step of a snapshot is replacing the space. The new space would not know a read that begins now.
+    pub(super) fn is_being_replaced(&self) -> bool {
+        self.incoming.as_ref().is_some_and(Incoming::is_finishing)
+    }
+
     pub(super) const fn leaderships_left(&self) -> u64 {
         self.leaderships_left
     }

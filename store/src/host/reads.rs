@@ -50,8 +50,7 @@ pub struct ReadDone {
 }
 
 struct Wanted {
-    /// `None` if the leadership has ended since the read began.
-    range: Option<RangeId>,
+    range: RangeId,
     read: Read,
     /// Set while the records that it refers to are read.
     page: Option<Page>,
@@ -69,15 +68,8 @@ pub(super) struct Reads {
 }
 
 impl Reads {
-    /// Cancels the reads of a range whose leadership has ended.
-    pub(super) fn forget(&mut self, range: RangeId) {
-        self.waiting.iter_mut().for_each(|waiting| waiting.retain(|wanted| wanted.range != Some(range)));
-        self.done.retain(|done| done.range != range);
-        self.in_flight.values_mut().for_each(|wanted| _ = wanted.range.take_if(|of| *of == range));
-    }
-
     /// Answers a read, or has it go on with the records that the page refers to.
-    fn finish(&mut self, range: RangeId, Wanted { mut read, page: first, .. }: Wanted, page: Page) {
+    fn finish(&mut self, Wanted { range, mut read, page: first }: Wanted, page: Page) {
         read.spans.clear();
         if let Some(references) = read.references.take() {
             page.pairs.iter().for_each(|(key, value)| references(key, value, &mut read.spans));
@@ -90,7 +82,7 @@ impl Reads {
             return self.done.push(ReadDone { range, token: read.token, page, referenced });
         }
         read.limits.0 = usize::MAX;
-        self.waiting[read.priority as usize].push_front(Wanted { range: Some(range), read, page: Some(page) });
+        self.waiting[read.priority as usize].push_front(Wanted { range, read, page: Some(page) });
     }
 }
 
@@ -99,7 +91,7 @@ impl Host {
     /// leadership ends first. A read error in the base ends the process.
     pub fn read(&mut self, range: RangeId, read: Read) {
         let priority = read.priority;
-        self.reads.waiting[priority as usize].push_back(Wanted { range: Some(range), read, page: None });
+        self.reads.waiting[priority as usize].push_back(Wanted { range, read, page: None });
         self.drive_reads(priority);
     }
 
@@ -113,15 +105,27 @@ impl Host {
         !self.reads.done.is_empty()
     }
 
+    /// Cancels the reads of a range whose leadership has ended. Their places are free at once, because a replica that
+    /// is deleted gives no results.
+    pub(super) fn cancel_reads(&mut self, range: RangeId) {
+        let Reads { waiting, running, in_flight, done } = &mut self.reads;
+        waiting.iter_mut().for_each(|waiting| waiting.retain(|wanted| wanted.range != range));
+        done.retain(|done| done.range != range);
+        for (_, wanted) in in_flight.extract_if(|_, wanted| wanted.range == range) {
+            running[wanted.read.priority as usize] -= 1;
+        }
+        Priority::ALL.into_iter().for_each(|priority| self.drive_reads(priority));
+    }
+
     fn drive_reads(&mut self, priority: Priority) {
         let lane = priority as usize;
         while self.reads.running[lane] < READS_MAX[lane] {
             let Some(wanted) = self.reads.waiting[lane].pop_front() else { return };
-            let Some((id, range)) = wanted.range.and_then(|id| Some((id, self.ranges.get_mut(&id)?))) else { continue };
+            let Some(range) = self.ranges.get_mut(&wanted.range) else { continue };
             let Read { spans, limits, .. } = &wanted.read;
             let scans: Arc<[Scan]> = spans.iter().map(|span| Scan::of(span.clone(), *limits)).collect();
             if range.space.is_all_hot() {
-                self.reads.finish(id, wanted, range.space.scan_buffer(&scans));
+                self.reads.finish(wanted, range.space.scan_buffer(&scans));
                 continue;
             }
             self.last_request += 1;
@@ -143,10 +147,9 @@ impl Host {
     pub(super) fn handle_owners_read(&mut self, request: u64, page: Result<Page, KvError>) {
         let Some(wanted) = self.reads.in_flight.remove(&request) else { return };
         self.reads.running[wanted.read.priority as usize] -= 1;
-        match (wanted.range, page) {
-            (Some(range), Ok(page)) => self.reads.finish(range, wanted, page),
-            (Some(range), Err(error)) => self.fail(range, &error),
-            (None, _) => {}
+        match page {
+            Ok(page) => self.reads.finish(wanted, page),
+            Err(error) => self.fail(wanted.range, &error),
         }
         Priority::ALL.into_iter().for_each(|priority| self.drive_reads(priority));
     }

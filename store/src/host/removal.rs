@@ -184,8 +184,7 @@ impl Host {
     /// Deletes a replica. `removed` is the position that another node reported. Does nothing during the last step of a
     /// snapshot install. The removal is reported again later.
     fn remove_replica(&mut self, id: RangeId, removed: LogId) {
-        let finishes = |range: &HostedRange| range.incoming.as_ref().is_some_and(|incoming| incoming.is_finishing());
-        if self.ranges.get(&id).is_none_or(finishes) {
+        if self.ranges.get(&id).is_none_or(HostedRange::is_being_replaced) {
             return;
         }
         self.abandon(id);
@@ -194,6 +193,7 @@ impl Host {
         tombstone.removed = tombstone.removed.max(removed);
         tracing::info!(range = %id, removed = %tombstone.removed, "this node is no longer a member of the range; its replica is deleted");
         self.unproposed.remove(&id);
+        self.cancel_reads(id);
         self.checkpoints.forget(id);
         self.follow_refill(id);
         self.changes.push(Change::Follows { range: id, leader: None, term: tombstone.term });

@@ -1,7 +1,6 @@
 //! Replicas whose log was compacted away while they were gone.
 
 use super::cluster::{Cluster, RANGE};
-use crate::host::incoming::Incoming;
 use crate::host::range::HostedRange;
 use std::time::Duration;
 
@@ -84,8 +83,7 @@ fn the_search_for_blobs_waits_while_a_snapshot_replaces_the_space() {
     cluster.until("all read from disk", |cluster| (0..3).all(|at| !range(cluster, at).space.is_all_hot()));
     let behind = leave_behind(&mut cluster);
     cluster.net.cut.clear();
-    cluster
-        .until("the last step", |cluster| range(cluster, behind).incoming.as_ref().is_some_and(Incoming::is_finishing));
+    cluster.until("the last step", |cluster| range(cluster, behind).is_being_replaced());
     cluster.host(behind).begin_marking();
     assert!(cluster.host(behind).continue_marking().is_none() && range(&cluster, behind).space.is_idle());
     cluster.await_agreement(&[0, 1, 2]);
