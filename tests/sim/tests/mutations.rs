@@ -78,8 +78,6 @@ fn known_seed(name: &str) -> u64 {
         "ConfirmLostInsertions" => 26,
         "RouteBeforeRetaining" | "OvertakeRetries" => 28,
         "ConfirmWithoutCoalition" => 69,
-        // This one is so rare that the other seeds may all miss it.
-        "GiveWithoutNote" => 1_000,
         _ => 0,
     }
 }
@@ -106,6 +104,7 @@ fn script(name: &str) -> Option<services::Script> {
         | "PostponeQos2Wills"
         | "OvertakeHeldPushes" => Some(services::Script::AheadOfTheDisk),
         "ConfirmStepsOfOthers" => Some(services::Script::LateSteps),
+        "GiveWithoutNote" => Some(services::Script::DyingMember),
         "TrustOldSummaries" | "ConvertWithoutBody" => Some(services::Script::Upgrade),
         "AcknowledgeLostForwards" => Some(services::Script::BrokenLink),
         "TransferUnprepared" => Some(services::Script::Maintenance),

@@ -138,6 +138,11 @@ fn late_steps_of_an_earlier_connection_repeat_no_message() {
 }
 
 #[test]
+fn one_member_of_a_group_gets_a_qos_2_message_although_a_node_dies() {
+    assert!(run(0..4, &Options { script: Some(Script::DyingMember), ..Options::new(3, 1) }).acknowledged > 0);
+}
+
+#[test]
 fn messages_under_way_on_a_link_that_breaks_are_sent_again() {
     assert!(run(0..2, &Options { script: Some(Script::BrokenLink), ..Options::new(3, 1) }).acknowledged > 0);
 }

@@ -20,6 +20,7 @@ mod connections;
 pub mod costs;
 mod endings;
 mod endpoint;
+mod exactly_once;
 mod faults;
 mod health;
 mod invariants;

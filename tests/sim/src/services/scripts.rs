@@ -18,7 +18,7 @@ pub(super) const STABILISATION: Duration = Duration::from_secs(6);
 pub(super) const IGNORED: u32 = u32::MAX;
 
 /// Time between two publishes of a client.
-const PACE: Duration = Duration::from_millis(50);
+pub(super) const PACE: Duration = Duration::from_millis(50);
 
 /// A cut that ends before any lease does.
 const HICCUP: Duration = Duration::from_millis(150);
@@ -60,6 +60,8 @@ pub enum Script {
     Maintenance,
     /// A node is cut off during a QoS 2 publish, and returns before the client repeats it elsewhere. It comes once.
     LateSteps,
+    /// A node dies while its member of a shared group is offered QoS 2 messages. Only one member gets each.
+    DyingMember,
     /// A node loses its links with messages under way. All nodes stay alive, and the subscriber gets every message.
     BrokenLink,
     /// Leaders move between nodes that keep the summaries of queues and nodes that do not. Backlogs stay whole.
@@ -72,7 +74,7 @@ pub enum Script {
 
 impl Script {
     /// Every script, with its name on the command line.
-    pub const ALL: [(Self, &'static str); 19] = [
+    pub const ALL: [(Self, &'static str); 20] = [
         (Self::OneOfThree, "one-of-three"),
         (Self::Restarts, "restarts"),
         (Self::TwoOfFive, "two-of-five"),
@@ -88,6 +90,7 @@ impl Script {
         (Self::Scarcity, "scarcity"),
         (Self::Maintenance, "maintenance"),
         (Self::LateSteps, "late-steps"),
+        (Self::DyingMember, "dying-member"),
         (Self::BrokenLink, "broken-link"),
         (Self::Upgrade, "upgrade"),
         (Self::Workers, "workers"),
@@ -115,7 +118,8 @@ impl Script {
             Self::ShortPauses => return super::pauses::cluster(seed, options),
             Self::BeyondAPause | Self::LongSplit => (3, 3),
             Self::SickNode => (if seed.is_multiple_of(2) { 3 } else { 5 }, 10),
-            Self::TakenForDead | Self::InOrder | Self::LateSteps | Self::BrokenLink | Self::Upgrade => (3, 6),
+            Self::TakenForDead | Self::InOrder | Self::BrokenLink | Self::Upgrade => (3, 6),
+            Self::LateSteps | Self::DyingMember => (3, 6),
             Self::AheadOfTheDisk => (if seed % 4 == 3 { 1 } else { 3 }, 3),
         };
         let has_one_clock = self == Self::Maintenance && seed % 3 != 2;
@@ -145,7 +149,8 @@ impl Script {
             Self::ShortPauses => super::pauses::clients_stay(simulation),
             Self::TakenForDead => nodes_take_each_other_for_dead(simulation),
             Self::Maintenance => super::maintenance::nobody_notices(simulation, seed % 4 == 2),
-            Self::LateSteps => steps_of_an_earlier_connection_come_late(simulation),
+            Self::LateSteps => super::exactly_once::steps_of_an_earlier_connection_come_late(simulation),
+            Self::DyingMember => super::exactly_once::a_member_dies_with_its_node(simulation),
             Self::BrokenLink => link_breaks_under_messages(simulation),
             Self::Upgrade => super::upgrade::backlogs_stay_whole(simulation),
             Self::Workers => simulation.run(),
@@ -321,32 +326,6 @@ fn nodes_take_each_other_for_dead(simulation: &mut Simulation) {
             }
         }
     }
-}
-
-fn steps_of_an_earlier_connection_come_late(simulation: &mut Simulation) {
-    let channel = Channel::of("c");
-    let (subscriber, first) = (simulation.subscribe(0, persistent(0), channel), simulation.log_in(2, persistent(1)));
-    simulation.run_for(Duration::from_secs(1));
-    let mark = Mark { publisher: 0, topic: channel.topic, seq: 0, once: true };
-    simulation.send_to_server(first, ToServer::PublishOnce { mark, packet_id: 1, is_repeated: false });
-    simulation.run_for(Duration::from_micros(400));
-    // The node must return before the deadline of the publish.
-    let until = simulation.now() + Duration::from_secs(3);
-    (0..2).for_each(|to| simulation.world.network.cut(2, to, until));
-    // It may still learn that the message is stored, but cannot record it as received.
-    simulation.run_for(PACE);
-    (0..2).for_each(|from| simulation.world.network.cut(from, 2, until));
-    simulation.run_for(Duration::from_secs(2));
-    let is_answered = simulation.heard_at(first, |packet| matches!(packet, ToClient::Received { .. })).is_some();
-    let second = simulation.log_in(1, persistent(1));
-    simulation.run_for(STABILISATION);
-    if !is_answered {
-        simulation.send_to_server(second, ToServer::PublishOnce { mark, packet_id: 1, is_repeated: true });
-        simulation.world.report.acknowledged += 1;
-    }
-    simulation.run_for(STABILISATION);
-    let copies = simulation.heard[&subscriber].iter().filter(|(_, packet)| matches!(packet, ToClient::Message { .. }));
-    assert_eq!(copies.count(), 1, "a QoS 2 message comes once");
 }
 
 pub(super) fn persistent(number: u64) -> Login {
