@@ -19,7 +19,7 @@ pub use matches::{GroupMatch, InboxPlaces, LivePlaces, Matches, Receiver};
 
 use crate::absence::Missed;
 use crate::client::Client;
-use crate::ids::{ConnRef, NodeIdx, RangeIdx, ReqId, ShardId, Slot, TenantIdx};
+use crate::ids::{ConnRef, InboxSeq, NodeIdx, RangeIdx, ReqId, ShardId, Slot, TenantIdx};
 use crate::message::{Message, QoS};
 use crate::plugin::Authorizer;
 use crate::round::Standing;
@@ -280,6 +280,13 @@ pub enum Completion {
         conn: ConnRef,
         /// The messages.
         messages: Vec<InboxMessage>,
+    },
+    /// The answer to `find_backlog`. It follows the pushes of all messages before `begins_at` that still exist.
+    InboxBacklog {
+        /// Connection on this shard.
+        conn: ConnRef,
+        /// No message before this one waits in the inbox.
+        begins_at: InboxSeq,
     },
     /// Every lookup finds the message of this `set` now, though it is not durable yet. Without this
     /// completion, that holds from [`Completion::RetainSet`] on.

@@ -90,7 +90,7 @@ pub const ENDING_WAIT_MAX: Duration = Duration::from_secs(1);
 /// How long a client id waits for the presence event of its last connection. This outlasts a failover.
 pub const PRESENCE_WAIT_MAX: Duration = Duration::from_secs(4);
 
-/// A session takes the backlog of its inbox as ended if nothing is pushed for this long, although there is room.
+/// If its inbox pushes nothing for this long, although there is room, a session asks whether the backlog has ended.
 pub const BACKLOG_SILENCE_MAX: Duration = Duration::from_secs(3);
 
 /// How long a connection that is taken over may go on with its packets, even if they take effect steadily.

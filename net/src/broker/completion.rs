@@ -291,6 +291,9 @@ impl Broker {
                 self.route(Event::Found { req, groups: &groups, given: &given })
             }
             Completion::InboxPush { conn, messages } => self.requests().handle_push(conn, messages),
+            Completion::InboxBacklog { conn, begins_at } => {
+                self.clients.with_session(conn.slot, |session, cx, out| session.handle_backlog(cx, begins_at, out));
+            }
             Completion::Retained { req, messages, rest } => self.requests().handle_retained(req, messages, rest),
             Completion::RetainedUnavailable { req } => self.requests().handle_retained_unavailable(req),
             Completion::WillDue { client, will, stored } => self.will_due(client, will, stored),

@@ -92,6 +92,7 @@ impl Broker {
                 self.requests().with_inbox(slot, |services, now, owner| services.hand_back(now, req, owner, seqs));
             }
             Effect::CommitRetained => self.requests().with_inbox(slot, RangeServices::commit_retained),
+            Effect::FindBacklog => self.requests().with_inbox(slot, RangeServices::find_backlog),
             Effect::JobEnded(ticket, fate) => self.finish_jobs(slot, std::iter::once(ticket), fate),
             Effect::Reattach(in_hand) => {
                 self.metrics.inboxes_moved.add(1);

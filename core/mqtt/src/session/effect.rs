@@ -191,6 +191,8 @@ pub enum Effect {
     HandBack(Vec<InboxSeq>),
     /// Tell the durable inbox that the client has the retained messages of all its subscriptions.
     CommitRetained,
+    /// Ask the inbox where its backlog begins. An answer, if one comes, is for `Session::handle_backlog`.
+    FindBacklog,
     /// The delivery of the job with this ticket has ended without success.
     JobEnded(InboxSeq, Fate),
     /// Report the received messages to the inbox's new leader.

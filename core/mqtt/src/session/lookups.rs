@@ -76,8 +76,8 @@ pub(super) struct Lookups {
     pub(super) behind: VecDeque<Behind>,
     /// The bytes of their pages.
     pub(super) page_bytes: usize,
-    /// When they go on anyway, because the end of the backlog has left the inbox in another way.
-    pub(super) backlog_ends_at: Option<Instant>,
+    /// When the inbox is asked whether the end of the backlog has left it in another way.
+    pub(super) backlog_silent_at: Option<Instant>,
     /// A page of each is being looked up.
     pub(super) asked: BTreeMap<Token, Lookup>,
     /// These go on when the queue is empty.

@@ -237,10 +237,10 @@ impl Session {
     fn take_due(&mut self, cx: &Cx<'_>, next: Option<InboxSeq>, out: &mut Outbox<'_>) -> Option<Behind> {
         let is_sent = self.is_all_sent(out);
         let lookups = &mut self.requests.as_deref_mut()?.lookups;
-        lookups.backlog_ends_at = None;
+        lookups.backlog_silent_at = None;
         let first = lookups.behind.front_mut()?;
         if first.backlog_end > next {
-            lookups.backlog_ends_at = Some(cx.now + BACKLOG_SILENCE_MAX);
+            lookups.backlog_silent_at = Some(cx.now + BACKLOG_SILENCE_MAX);
             return None;
         }
         first.backlog_end = None;
@@ -276,16 +276,24 @@ impl Session {
         }
     }
 
-    /// Nothing was pushed or acknowledged for [`BACKLOG_SILENCE_MAX`]. The backlog has ended, unless the inbox waits
-    /// for the client, or for messages that are held here.
+    /// Nothing was pushed or acknowledged for [`BACKLOG_SILENCE_MAX`]. The inbox may wait for the client, or for
+    /// messages that are held here. Otherwise only the inbox knows whether the rest is late or has expired.
     pub(super) fn handle_silent_backlog(&mut self, cx: &Cx<'_>, out: &mut Outbox<'_>) {
         let is_idle = self.outbound.as_deref().is_none_or(|it| it.is_clear() && it.in_flight.is_empty());
         match self.requests.as_deref().map(|requests| &requests.lookups) {
-            Some(lookups) if !self.blocks_inbox(lookups) => self.pass_backlog(cx, Some(InboxSeq(u64::MAX)), out),
+            Some(lookups) if !self.blocks_inbox(lookups) => out.effects.push(Effect::FindBacklog),
             Some(lookups) if is_idle => self.send_ahead(cx, lookups.held.len(), out),
             _ => {}
         }
         self.continue_retained(cx, out);
+    }
+
+    /// Answer to [`Effect::FindBacklog`]: no message before `begins_at` is still to come.
+    pub fn handle_backlog(&mut self, cx: &Cx<'_>, begins_at: InboxSeq, out: &mut Outbox<'_>) {
+        if self.is_connected() {
+            self.pass_backlog(cx, Some(begins_at), out);
+            self.drain(cx, out);
+        }
     }
 
     /// Holds a live message behind the retained ones.

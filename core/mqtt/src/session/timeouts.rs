@@ -20,7 +20,7 @@ impl Session {
         }
         let resend_at = self.outbound.as_deref().and_then(|outbound| outbound.resend_at);
         let next = earlier(earlier(self.keep_alive_deadline(), self.expires_at()), resend_at);
-        self.requests.as_deref().map_or(next, |requests| earlier(next, requests.lookups.backlog_ends_at))
+        self.requests.as_deref().map_or(next, |requests| earlier(next, requests.lookups.backlog_silent_at))
     }
 
     /// Fires what is due.
@@ -35,7 +35,7 @@ impl Session {
         if is_due(self.keep_alive_deadline()) {
             return self.fail(cx, Violation::KeepAlive, out); // [MQTT-3.1.2-24] [MQTT5-3.1.2-22]
         }
-        if is_due(self.requests.as_deref().and_then(|requests| requests.lookups.backlog_ends_at)) {
+        if is_due(self.requests.as_deref().and_then(|requests| requests.lookups.backlog_silent_at)) {
             self.handle_silent_backlog(cx, out);
         }
         self.resend(cx, out);

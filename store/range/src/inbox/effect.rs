@@ -8,7 +8,7 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use bifro_core::client::Client;
 use bifro_core::event::Event;
-use bifro_core::ids::{ConnRef, TenantIdx};
+use bifro_core::ids::{ConnRef, InboxSeq, TenantIdx};
 use bifro_core::message::Message;
 use bifro_core::ports::{Attached, ConnectionId, Given, InboxMessage, PortError, Receiver, StoredErrand, Subscribed};
 
@@ -97,6 +97,15 @@ pub enum InboxEffect {
         announcement: u32,
         /// The messages, in order.
         messages: Vec<InboxMessage>,
+    },
+    /// Tells the owner which messages it need not wait for. It keeps its order with the pushes.
+    Backlog {
+        /// The owner.
+        conn: ConnRef,
+        /// As in [`InboxEffect::Push`].
+        announcement: u32,
+        /// The messages before this one are pushed, or gone.
+        begins_at: InboxSeq,
     },
     /// Read the records of a span and those that they [refer to](super::referenced_by), and pass them to
     /// [`InboxTable::fetched`](super::InboxTable::fetched). [`Allowance::page`](super::Allowance::page) has the limits.

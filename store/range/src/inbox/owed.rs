@@ -4,7 +4,8 @@
 //! the next connection looks everything up again behind the queued messages, as if it had just subscribed.
 
 use super::accounts::Accounts;
-use super::session::Inbox;
+use super::effect::InboxEffect;
+use super::session::{Inbox, Presence};
 use super::table::{InboxTable, OwnerRef};
 use alloc::boxed::Box;
 use alloc::collections::BTreeSet;
@@ -29,6 +30,15 @@ impl InboxTable {
             }
         }
         self.accounts.put_subscription(slot, place, subscription, activity.owed.contains(&place));
+    }
+
+    /// Retained messages wait for older messages. These may be on their way, or may have expired.
+    pub fn find_backlog(&self, owner: OwnerRef, effects: &mut Vec<InboxEffect>) {
+        if let Some(inbox) = self.inboxes.occupant(owner.inbox).filter(|inbox| inbox.epoch == owner.epoch)
+            && let Presence::Attached(conn, announcement, _) = inbox.presence
+        {
+            effects.push(InboxEffect::Backlog { conn, announcement, begins_at: inbox.queue.first_waiting() });
+        }
     }
 
     /// The client has all its retained messages. As with any [commit](Self::commit), nobody waits for the write.

@@ -85,22 +85,9 @@ impl InboxTable {
 
     /// The connection that gets the messages of an open fetch, and the bytes of its session's paged-out messages.
     pub fn receiver_of(&self, fetch: u64) -> Option<(ConnRef, u64)> {
-        let inbox = self.fetching(fetch)?;
+        let inbox = self.inboxes.occupant(*self.accounts.fetches.open.get(&fetch)?)?;
         let Presence::Attached(conn, ..) = inbox.presence else { return None };
         inbox.is_paging_in().then(|| (conn, inbox.queue.paged_out().bytes))
-    }
-
-    /// A fetch is delayed. Retained messages that wait for the backlog must not take its silence for its end.
-    pub fn announce_page(&self, fetch: u64, effects: &mut Vec<InboxEffect>) {
-        if let Some(inbox) = self.fetching(fetch).filter(|inbox| !inbox.activity.owed.is_empty())
-            && let Presence::Attached(conn, announcement, _) = inbox.presence
-        {
-            effects.push(InboxEffect::Push { conn, announcement, messages: Vec::new() });
-        }
-    }
-
-    fn fetching(&self, fetch: u64) -> Option<&Inbox> {
-        self.inboxes.occupant(*self.accounts.fetches.open.get(&fetch)?)
     }
 
     /// The answer to [`InboxEffect::Fetch`].

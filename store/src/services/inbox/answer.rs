@@ -28,8 +28,10 @@ pub enum InboxAnswer {
     Found { req: ReqId, groups: Vec<u64>, given: Vec<Given> },
     /// One range has forgotten the origins.
     OriginsForgotten { token: u32, range: RangeIdx },
-    /// Messages for the owner. An empty push confirms the ownership, and that a backlog goes on.
+    /// Messages for the owner. An empty push confirms the ownership.
     Push { conn: ConnRef, messages: Vec<InboxMessage> },
+    /// No message before `begins_at` waits to be pushed.
+    Backlog { conn: ConnRef, begins_at: InboxSeq },
     /// The connection no longer owns its session.
     Lost { conn: ConnRef },
 }
@@ -46,7 +48,7 @@ impl InboxAnswer {
             | Self::Done { req, .. }
             | Self::Found { req, .. } => Some(RequestKey::Driver(*req)),
             Self::OriginsForgotten { token, range } => Some(RequestKey::Resumption(*token, *range)),
-            Self::Push { .. } | Self::Lost { .. } => None,
+            Self::Push { .. } | Self::Backlog { .. } | Self::Lost { .. } => None,
         }
     }
 
@@ -63,6 +65,7 @@ impl InboxAnswer {
             Self::Found { req, groups, given } => Completion::Found { req, groups, given },
             Self::Lost { conn } => Completion::InboxLost { conn },
             Self::Push { conn, messages } => Completion::InboxPush { conn, messages },
+            Self::Backlog { conn, begins_at } => Completion::InboxBacklog { conn, begins_at },
             Self::OriginsForgotten { .. } => return None,
         })
     }
@@ -96,6 +99,7 @@ impl InboxAnswer {
             }
             Self::OriginsForgotten { token, range } => WireAnswer::OriginsForgotten { token: *token, range: range.0 },
             Self::Lost { conn } => WireAnswer::Lost { conn: (*conn).into() },
+            Self::Backlog { conn, begins_at } => WireAnswer::Backlog { conn: (*conn).into(), begins_at: begins_at.0 },
             Self::Push { conn, messages } => {
                 let messages = Queued::of_all(messages, now);
                 return RemoteInbox::Push { conn: (*conn).into(), announcement, messages };
@@ -122,6 +126,7 @@ pub(crate) enum WireAnswer {
     Inherited { req: u64, inheritance: Box<Inheritance> },
     SubscribedAt { req: u64, existed: bool, seq: u64, has_backlog: bool, has_qos0: bool },
     AskAgain { req: u64 },
+    Backlog { conn: Conn, begins_at: u64 },
 }
 
 impl WireAnswer {
@@ -159,6 +164,9 @@ impl WireAnswer {
             }
             Self::OriginsForgotten { token, range } => InboxAnswer::OriginsForgotten { token, range: RangeIdx(range) },
             Self::Lost { conn } => InboxAnswer::Lost { conn: conn.of(NodeIdx::HERE) },
+            Self::Backlog { conn, begins_at } => {
+                InboxAnswer::Backlog { conn: conn.of(NodeIdx::HERE), begins_at: InboxSeq(begins_at) }
+            }
         })
     }
 }

@@ -13,13 +13,11 @@ use super::ranges::fetch;
 use super::{Envelope, InboxService};
 use crate::host::{Read, ReadDone};
 use crate::services::context::Context;
-use crate::services::dist::DistService;
 use crate::services::links::Peer;
 use crate::services::ranges::inbox_id;
 use crate::window::Window;
 use bifro_core::ids::{NodeIdx, RangeIdx};
 use bifro_core::time::Instant;
-use bifro_core::timing::BACKLOG_SILENCE_MAX;
 use bifro_core::version::LinkVersion;
 use bifro_range::span::Priority;
 use std::collections::{BTreeMap, VecDeque};
@@ -31,9 +29,8 @@ const PACED_BYTES_MIN: u64 = 4 << 10;
 const DISTANCE_MAX: Duration = Duration::from_millis(200);
 /// After this time, a receipt was probably lost with its link. The page leaves the window.
 const COUNTED_FOR: Duration = Duration::from_secs(2);
-/// How often the receivers of waiting pages hear that their backlog goes on.
+/// How often the pages under way are searched for such receipts.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-const _: () = assert!(2 * CHECK_INTERVAL.as_millis() < BACKLOG_SILENCE_MAX.as_millis());
 /// A queue of pages that was alone for a time owes the other one no more than this.
 const LEAD_BYTES_MAX: isize = 256 << 10;
 
@@ -163,11 +160,6 @@ impl Backlogs {
         self.release_if(|_, page| page.pushed_at.is_some_and(|at| at + COUNTED_FOR <= now));
     }
 
-    fn waiting(&self) -> impl Iterator<Item = PageId> {
-        let pages = self.flows.values().flat_map(|flow| flow.first_pages.iter().chain(&flow.later_pages));
-        pages.map(|(range, read)| (*range, read.token))
-    }
-
     /// The next table of the range uses the same ids for other fetches.
     fn remove_range(&mut self, range: RangeIdx) {
         self.release_if(|(of, _), _| of == range);
@@ -242,12 +234,9 @@ impl InboxService {
         }
     }
 
-    pub(super) fn check_pages(&mut self, cx: &mut Context, now: Instant, dist: &mut DistService) {
+    pub(super) fn check_pages(&mut self, cx: &mut Context, now: Instant) {
         if self.backlogs.check_at.is_some_and(|at| at <= now) {
             self.backlogs.expire(now);
-            for (range, fetch) in Vec::from_iter(self.backlogs.waiting()) {
-                self.call(cx, dist, range, |table, _, effects| table.announce_page(fetch, effects));
-            }
             self.admit_all_pages(cx);
         }
     }

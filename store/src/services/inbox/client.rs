@@ -139,6 +139,9 @@ impl InboxClient {
                 }
                 _ => false,
             },
+            InboxAnswer::Backlog { conn, .. } => {
+                matches!(self.attachments.get(&conn.slot), Some((range, Attachment::Confirmed)) if is_current(*range))
+            }
             InboxAnswer::Lost { conn } => {
                 self.attachments.get(&conn.slot).is_some_and(|(range, _)| is_current(*range)) && self.detach(conn.slot)
             }

@@ -208,7 +208,7 @@ impl InboxService {
     pub(crate) fn handle_timeout(&mut self, cx: &mut Context, now: Instant, dist: &mut DistService) {
         self.continue_fanouts(cx, now, dist);
         self.write_overdue(cx, now, dist);
-        self.check_pages(cx, now, dist);
+        self.check_pages(cx, now);
         self.retired.pop_front_if(|(_, table)| table.free_some());
         for range in self.ranges.due(now) {
             self.call(cx, dist, range, |table, _, effects| table.handle_timeout(now, effects));
@@ -349,6 +349,9 @@ impl InboxService {
                 Some(held) => held.extend(messages),
                 None => self.answer(cx, Caller::of(conn, announcement), InboxAnswer::Push { conn, messages }),
             },
+            InboxEffect::Backlog { conn, announcement, begins_at } => {
+                self.answer(cx, Caller::of(conn, announcement), InboxAnswer::Backlog { conn, begins_at });
+            }
             InboxEffect::Inserted { to, result } => send_inserted(cx, to, result),
             InboxEffect::Behind { to } => cx.out.send(to.shard, Envelope::Behind { req: to.req }),
             InboxEffect::CaughtUp { to } => send_caught_up(cx, to),

@@ -43,6 +43,8 @@ pub enum InboxRequest {
     HandBack { req: ReqId, owner: OwnerRef, seqs: Vec<InboxSeq> },
     /// The client has all its retained messages. Not answered.
     CommitRetained { owner: OwnerRef },
+    /// The owner waits for the end of its backlog. Answered by `Backlog`, but not repeated for a new leader.
+    FindBacklog { owner: OwnerRef },
 }
 
 /// A step of a QoS 2 exchange.
@@ -83,7 +85,9 @@ impl InboxRequest {
             | Self::HandBack { req, .. }
             | Self::Step { req, .. } => Some(RequestKey::Driver(*req)),
             Self::ForgetOrigins { token, .. } => Some(RequestKey::Resumption(*token, range)),
-            Self::Reattach { .. } | Self::Commit { .. } | Self::CommitRetained { .. } => None,
+            Self::Reattach { .. } | Self::Commit { .. } | Self::CommitRetained { .. } | Self::FindBacklog { .. } => {
+                None
+            }
         }
     }
 
@@ -122,6 +126,7 @@ impl InboxRequest {
                 | Self::Reattach { .. }
                 | Self::Commit { .. }
                 | Self::CommitRetained { .. }
+                | Self::FindBacklog { .. }
         )
     }
 
@@ -175,6 +180,7 @@ impl InboxRequest {
                 table.forget_origins(now, to(ReqId(token.into())), &origins, effects);
             }
             Self::CommitRetained { owner } => table.commit_retained(now, owner),
+            Self::FindBacklog { owner } => table.find_backlog(owner, effects),
             Self::Commit { owner, done } => {
                 // The process may have stood still between reading the clock and pushing. This turn is a later one.
                 if !may_go_ahead(cx, now, table.range()) {
@@ -226,6 +232,7 @@ impl InboxRequest {
                 }
             }
             Self::CommitRetained { owner } => WireRequest::CommitRetained { owner: (*owner).into() },
+            Self::FindBacklog { owner } => WireRequest::FindBacklog { owner: (*owner).into() },
             Self::Unsubscribe { req, owner, filter } => {
                 WireRequest::Unsubscribe { req: req.0, owner: (*owner).into(), filter: filter.to_string() }
             }
@@ -317,6 +324,9 @@ pub(crate) enum WireRequest {
     CommitRetained {
         owner: Owner,
     },
+    FindBacklog {
+        owner: Owner,
+    },
 }
 
 impl WireRequest {
@@ -357,6 +367,7 @@ impl WireRequest {
                 state: Box::new(DetachState { lookups: Lookup::read_all(lookups)?, ..state.read(now)? }),
             },
             Self::CommitRetained { owner } => InboxRequest::CommitRetained { owner: owner.into() },
+            Self::FindBacklog { owner } => InboxRequest::FindBacklog { owner: owner.into() },
             Self::Subscribe { req, owner, filter, options }
             | Self::SubscribeRetained { req, owner, filter, options } => {
                 let (filter, options) = (is_filter(&filter).then(|| filter.into())?, options.read()?);

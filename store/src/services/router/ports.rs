@@ -175,6 +175,15 @@ impl RangeServices {
         self.ask(now, owner.inbox.0, InboxRequest::CommitRetained { owner: owner_ref(&owner) });
     }
 
+    /// Asks for [`Completion::InboxBacklog`]. It does not come if the leader changes meanwhile.
+    pub fn find_backlog(&mut self, now: Instant, owner: InboxOwner<'_>) {
+        if self.inbox.has_old_leader(&self.cx, owner.inbox.0) {
+            // Release 0.4 cannot say. It does not pace backlogs, so its silence is taken for their end.
+            return self.cx.out.complete(Completion::InboxBacklog { conn: owner.conn, begins_at: InboxSeq(u64::MAX) });
+        }
+        self.ask(now, owner.inbox.0, InboxRequest::FindBacklog { owner: owner_ref(&owner) });
+    }
+
     /// Removes a subscription.
     pub fn unsubscribe(&mut self, now: Instant, req: ReqId, owner: InboxOwner<'_>, filter: &str) {
         let request = InboxRequest::Unsubscribe { req, owner: owner_ref(&owner), filter: filter.into() };

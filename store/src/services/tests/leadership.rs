@@ -6,7 +6,7 @@ use crate::host::{Disk, Node, Replication, StoreConfig};
 use crate::kv::{FjallConfig, SpaceLimits};
 use crate::services::wire::Remote;
 use crate::wal::WalConfig;
-use bifro_core::ids::{ClusterId, NodeId};
+use bifro_core::ids::{ClusterId, InboxSeq, NodeId};
 use bifro_core::nodes::{Member, Node as Other, Nodes};
 use bifro_core::ports::{InboxOwner, Origin, PortError};
 use bifro_core::roles::Duties;
@@ -126,6 +126,24 @@ fn a_route_outlives_the_leadership() {
     assert!(!alone.services.cluster().are_ranges_led);
     assert_eq!(alone.services.dist.table.section().count(), 1);
     assert!(alone.services.dist.exports().is_empty(), "it belongs to the range, not to the node");
+}
+
+#[test]
+fn a_leader_is_asked_for_the_backlog_unless_it_is_of_release_0_4() {
+    for (version, is_asked) in [(LinkVersion::V0_5, true), (LinkVersion::V0_4, false)] {
+        let mut alone = Alone::linked();
+        let (now, via, mut out) = (alone.now, Via::To(OTHER), Out::default());
+        alone.services.link_down(now, via);
+        alone.services.link_up(now, via, version);
+        assert!(alone.services.receive_remote(now, via, None, &Remote::Leads { range: 0, term: 9 }.encode(version)));
+        alone.services.drain(&mut Out::default());
+
+        let (conn, inbox) = (conn(ShardId(0), 1), (RangeIdx(0), slot(0)));
+        alone.services.find_backlog(now, InboxOwner { conn, client: &client("c"), tenant: TENANT, inbox, epoch: 1 });
+        alone.services.drain(&mut out);
+        let has_ended = matches!(out.completions[..], [Completion::InboxBacklog { begins_at: InboxSeq(u64::MAX), .. }]);
+        assert_eq!((out.remote.len(), has_ended), (is_asked.into(), !is_asked), "{version:?}");
+    }
 }
 
 #[test]

@@ -12,6 +12,7 @@ pub(crate) use inbox::{Received, RemoteInbox};
 use super::absences::Report;
 use super::blobs::RemoteBlob;
 use super::dist::{Digest, Note, Renewal, Reply, Request};
+use super::inbox::{WireAnswer, WireRequest};
 use crate::host::Frame;
 use bifro_core::ids::{ConnRef, NodeId, NodeIdx, ShardId, Slot};
 use bifro_core::limits::TOPIC_LEVELS_HARD_MAX;
@@ -197,7 +198,7 @@ impl Remote {
         postcard::to_extend(self, Vec::with_capacity(USUAL_BYTES + room)).expect("plain values can be serialised")
     }
 
-    /// The oldest link that carries the message. Senders of new inbox requests check the link themselves.
+    /// The oldest link that carries the message.
     pub(crate) const fn needs(&self) -> LinkVersion {
         match self {
             Self::Distances { .. }
@@ -213,7 +214,11 @@ impl Remote {
             | Self::Renewed(_)
             | Self::RetainLazily { .. }
             | Self::PageSent { .. }
-            | Self::PageReceived { .. } => LinkVersion::V0_5,
+            | Self::PageReceived { .. }
+            | Self::Inbox(
+                RemoteInbox::Request { request: WireRequest::FindBacklog { .. }, .. }
+                | RemoteInbox::Answer { answer: WireAnswer::Backlog { .. }, .. },
+            ) => LinkVersion::V0_5,
             _ => LinkVersion::V0_4,
         }
     }

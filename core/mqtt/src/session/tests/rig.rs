@@ -455,6 +455,7 @@ fn line(effect: &Effect, shows_events: bool) -> Option<String> {
         Effect::PublishWill(will) => format!("will {} q{}", will.topic(), will.view().qos as u8),
         Effect::JobEnded(ticket, fate) => format!("job {} {fate:?}", ticket.0),
         Effect::CommitRetained => "commit retained".into(),
+        Effect::FindBacklog => "find backlog".into(),
         Effect::Commit(done) => format!("commit {:?}", done.iter().map(|seq| seq.0).collect::<Vec<_>>()),
         Effect::Detach { state, .. } => {
             let text = |message: &InboxMessage| String::from_utf8_lossy(message.message.payload()).into_owned();

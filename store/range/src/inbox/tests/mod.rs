@@ -117,6 +117,7 @@ fn line(effect: &InboxEffect) -> String {
         InboxEffect::Fetch { priority: Priority::Bulk, .. } => "fetch more".into(),
         InboxEffect::Fetch { .. } => "fetch in the background".into(),
         InboxEffect::PagePushed { .. } => unreachable!("only the owner of a table adds it"),
+        InboxEffect::Backlog { begins_at, .. } => format!("backlog from {}", begins_at.0),
         InboxEffect::ReadChunks { .. } => "read chunks".into(),
         InboxEffect::Lost { conn, .. } => format!("lost {}", conn.slot.index),
         InboxEffect::AddRoute { route, .. } => format!("add route {}", route.filter),

@@ -206,6 +206,7 @@ fn requests(node: NodeIdx, now: Instant) -> Vec<InboxRequest> {
         InboxRequest::HandBack { req, owner, seqs: vec![InboxSeq(5)] },
         InboxRequest::Subscribe { req, owner, filter: "a".into(), options: options(None), wants_retained: true },
         InboxRequest::CommitRetained { owner },
+        InboxRequest::FindBacklog { owner },
     ];
     requests.extend(logins().map(|client| InboxRequest::Attach {
         req,
@@ -244,6 +245,7 @@ fn answers(node: NodeIdx, now: Instant) -> Vec<InboxAnswer> {
         InboxAnswer::Subscribed { req, result: Ok(Subscribed { existed: false, cut }) },
         InboxAnswer::Done { req, result: Err(PortError::NotOwner) },
         InboxAnswer::AskAgain { req },
+        InboxAnswer::Backlog { conn, begins_at: InboxSeq(8) },
     ]);
     answers
 }
@@ -310,7 +312,10 @@ fn a_request_is_known_by_the_number_it_is_answered_by() {
     let answered: Vec<_> = answers(NODE, READ_AT).iter().filter_map(InboxAnswer::key).collect();
     for request in requests(NODE, READ_AT) {
         match request {
-            InboxRequest::Commit { .. } | InboxRequest::CommitRetained { .. } | InboxRequest::Reattach { .. } => {
+            InboxRequest::Commit { .. }
+            | InboxRequest::CommitRetained { .. }
+            | InboxRequest::FindBacklog { .. }
+            | InboxRequest::Reattach { .. } => {
                 assert_eq!(request.key(RANGE), None)
             }
             InboxRequest::ForgetOrigins { token, .. } => {

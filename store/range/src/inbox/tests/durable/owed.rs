@@ -1,6 +1,7 @@
 //! Retained messages that a session is owed, through crashes.
 
 use super::*;
+use bifro_core::limits::INBOX_PUSH_WINDOW;
 use bifro_core::ports::{OpenLookup, RetainedRest};
 
 fn subscribed() -> (Kept, OwnerRef) {
@@ -36,6 +37,24 @@ fn they_are_owed_until_the_owner_commits_them_which_needs_no_write_at_once() {
     assert!(!kept.table.has_changes());
     kept.write();
     assert!(owed_after_crash(&kept).is_empty());
+}
+
+#[test]
+fn only_the_owner_learns_where_its_backlog_begins() {
+    let (mut kept, owner) = subscribed();
+    let begins_at = |kept: &Kept, owner| {
+        let mut effects = Vec::new();
+        kept.table.find_backlog(owner, &mut effects);
+        effects.pop().map(|effect| {
+            if let InboxEffect::Backlog { begins_at, .. } = effect { begins_at.0 } else { panic!("{effect:?}") }
+        })
+    };
+    assert_eq!(begins_at(&kept, owner), Some(1));
+    kept.tenant = tenant(1_000);
+    (0..2 * INBOX_PUSH_WINDOW).for_each(|_| _ = kept.insert("more", QoS::AtLeastOnce, None));
+    assert_eq!(begins_at(&kept, owner), Some(INBOX_PUSH_WINDOW as u64));
+    assert_eq!(begins_at(&kept, OwnerRef { epoch: 0, ..owner }), None);
+    assert_eq!(begins_at(&kept.recovered().0, owner), None, "a new leader does not know what the owner has");
 }
 
 #[test]
