@@ -2,6 +2,8 @@
 
 use super::cluster::{Cluster, RANGE};
 use crate::host::range::HostedRange;
+use crate::host::{Host, Read};
+use bifro_range::span::{Priority, Span};
 use std::time::Duration;
 
 /// A cluster with limits so small that checkpoints are frequent and a snapshot has many chunks.
@@ -73,11 +75,12 @@ fn amid_a_snapshot() -> (Cluster, usize) {
     (cluster, behind)
 }
 
+fn range(cluster: &Cluster, at: usize) -> &HostedRange {
+    cluster.seats[at].as_ref().and_then(|seat| seat.host.ranges.get(&RANGE)).expect("it has a replica")
+}
+
 #[test]
 fn the_search_for_blobs_waits_while_a_snapshot_replaces_the_space() {
-    fn range(cluster: &Cluster, at: usize) -> &HostedRange {
-        cluster.seats[at].as_ref().and_then(|seat| seat.host.ranges.get(&RANGE)).expect("it has a replica")
-    }
     let mut cluster = small();
     cluster.write(10_000..10_100, 200);
     cluster.until("all read from disk", |cluster| (0..3).all(|at| !range(cluster, at).space.is_all_hot()));
@@ -90,6 +93,23 @@ fn the_search_for_blobs_waits_while_a_snapshot_replaces_the_space() {
     while cluster.host(behind).continue_marking().is_none() {
         cluster.until("a page is read", |cluster| range(cluster, behind).space.is_idle());
     }
+}
+
+#[test]
+fn cancelled_reads_keep_no_place_although_they_have_no_result_yet() {
+    let mut cluster = small();
+    cluster.write(10_000..10_100, 200);
+    let leader = cluster.await_leader();
+    cluster.until("it reads from disk", |cluster| !range(cluster, leader).space.is_all_hot());
+    let host = cluster.host(leader);
+    let begins = |host: &mut Host| {
+        let before = host.last_request;
+        host.read(RANGE, Read { priority: Priority::Background, ..Read::new(0, vec![Span::ALL], (1, 1)) });
+        host.last_request > before && host.is_owners_read(host.last_request)
+    };
+    assert!((0..100).any(|_| !begins(host)), "there is a limit");
+    host.cancel_reads(RANGE);
+    assert!(begins(host));
 }
 
 #[test]
