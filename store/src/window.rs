@@ -17,19 +17,20 @@ const QUEUED_MAX: Duration = Duration::from_millis(75);
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Window {
     bytes: usize,
+    bytes_min: usize,
     shortest: Duration,
 }
 
 impl Default for Window {
     fn default() -> Self {
-        Self::within(Duration::MAX)
+        Self::new(BYTES_MIN, Duration::MAX)
     }
 }
 
 impl Window {
-    /// For a transfer that takes no round trip beyond this for the distance to its receiver.
-    pub(crate) const fn within(distance_max: Duration) -> Self {
-        Self { bytes: BYTES_MIN, shortest: distance_max }
+    /// For a transfer that takes no round trip beyond `distance_max` for the distance to its receiver.
+    pub(crate) const fn new(bytes_min: usize, distance_max: Duration) -> Self {
+        Self { bytes: bytes_min, bytes_min, shortest: distance_max }
     }
 
     /// More may be sent while fewer bytes are unconfirmed.
@@ -41,7 +42,7 @@ impl Window {
     pub(crate) fn confirm(&mut self, bytes: usize, took: Duration) {
         self.shortest = self.shortest.min(took);
         let (is_late, step) = (took > 2 * self.shortest + QUEUED_MAX, bytes.min(self.bytes) / 2);
-        self.bytes = if is_late { self.bytes - step } else { self.bytes + step }.clamp(BYTES_MIN, BYTES_MAX);
+        self.bytes = if is_late { self.bytes - step } else { self.bytes + step }.clamp(self.bytes_min, BYTES_MAX);
     }
 
     /// As [`Self::confirm`], if the window has held nothing back. Then nothing speaks for a larger one.

@@ -88,6 +88,12 @@ pub const INBOX_FIRST_FETCH_MESSAGES_MAX: usize = if cfg!(test) { 3 } else { 8 }
 /// Bytes read by one fetch, beside [`INBOX_FETCH_MESSAGES_MAX`]. A larger message is fetched alone.
 pub const INBOX_FETCH_BYTES_MAX: usize = 256 << 10;
 
+/// A shorter backlog never waits for room on a link. So a device that wakes up for a few messages needs no receipt.
+pub const INBOX_PACED_BYTES_MIN: u64 = 4 << 10;
+
+/// A client that is this far behind may wait for a full link. The age of a message is up to 1 s too high.
+pub const INBOX_PACED_AFTER: Duration = Duration::from_millis(1_250);
+
 /// The size at which a chunk of a queue's log ends before the end of its turn.
 pub const CHUNK_BYTES: usize = if cfg!(test) { 200 } else { 64 << 10 };
 

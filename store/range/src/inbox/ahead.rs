@@ -109,7 +109,10 @@ impl InboxTable {
         let inbox = self.inboxes.occupant_mut(place.0)?;
         let Presence::Attached(conn, announcement, _) = inbox.presence else { return None };
         let bytes = queued_bytes(message);
-        if !inbox.keeps_up(settings, bytes) || message.expiry_at().is_some_and(|at| at <= now) {
+        if !inbox.keeps_up(settings, bytes)
+            || inbox.must_pace(now, message)
+            || message.expiry_at().is_some_and(|at| at <= now)
+        {
             return None;
         }
         let delivery = inbox.merge(&[place], message).filter(|delivery| delivery.qos != QoS::AtMostOnce)?;

@@ -92,6 +92,7 @@ impl InboxTable {
         let terms = inbox.presence.take_terms().expect("an owner was expected");
         inbox.presence = Presence::Attached(conn, announcement, terms);
         inbox.reclaim(in_hand, &mut self.accounts);
+        inbox.pace_backlog(conn, &mut self.accounts);
         let before = effects.len();
         inbox.push(now, &mut self.accounts, effects);
         if !effects[before..].iter().any(|effect| matches!(effect, InboxEffect::Push { .. })) {

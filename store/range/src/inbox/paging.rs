@@ -4,9 +4,9 @@
 //!   oldest │ in flight │ waiting in memory │ paged out: counted in a summary          │ newest
 //!                                          ▲ fetch, when less than a window waits before it
 //! ```
-//! A new message is paged out if the session has no owner, if an older one is paged out, or if enough wait in memory
-//! ([`INBOX_RESIDENT_MAX`], [`INBOX_RESIDENT_BYTES_MAX`]). Messages without a record (QoS 0) never are. Paging in
-//! pauses while the session has used up its [`Allowance`].
+//! A new message is paged out if the session has no owner, if an older one is paged out, if enough wait in memory
+//! ([`INBOX_RESIDENT_MAX`], [`INBOX_RESIDENT_BYTES_MAX`]), or if it [must be paced](Inbox::must_pace). Messages without
+//! a record (QoS 0) never are. Paging in pauses while the session has used up its [`Allowance`].
 //!
 //! A session has at most one fetch in progress. It pages messages in, or it *sweeps*: it deletes the expired ones.
 //! Like any effect, [`InboxEffect::Fetch`] runs only when all earlier changes are durable and applied. So it finds all
@@ -23,13 +23,16 @@ use super::session::{Inbox, Presence};
 use super::shared::Readers;
 use super::summaries::key_of_readers;
 use super::table::InboxTable;
-use crate::limits::{INBOX_FETCH_BYTES_MAX, INBOX_RESIDENT_BYTES_MAX, INBOX_RESIDENT_MAX};
+use crate::limits::{
+    INBOX_FETCH_BYTES_MAX, INBOX_PACED_AFTER, INBOX_PACED_BYTES_MIN, INBOX_RESIDENT_BYTES_MAX, INBOX_RESIDENT_MAX,
+};
 use crate::record::{Reader, RecordError, read_message};
 use crate::span::{Pair, Priority};
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
-use bifro_core::ids::{ConnRef, InboxSeq, Slot};
+use bifro_core::ids::{ConnRef, InboxSeq, NodeIdx, Slot};
 use bifro_core::limits::INBOX_PUSH_WINDOW;
+use bifro_core::message::Message;
 use bifro_core::time::{Calendar, Instant, earlier};
 use hashbrown::HashMap;
 
@@ -139,11 +142,32 @@ impl Inbox {
         !self.has_owner() || self.queue.paged_out().first().is_some() || is_crowded && waiting > 0
     }
 
+    /// Whether a message goes to the disk first, so that its read is paced. A publisher is answered when a majority has
+    /// its message. So nothing else keeps large pushes from piling up on the link to the owner's node.
+    #[inline]
+    pub(super) fn must_pace(&self, now: Instant, message: &Message) -> bool {
+        message.payload().len() as u64 >= INBOX_PACED_BYTES_MIN
+            && message.blob().is_none()
+            && matches!(self.presence, Presence::Attached(conn, ..) if conn.node != NodeIdx::HERE)
+            && self.queue.oldest_at().is_some_and(|at| now.since(at) >= INBOX_PACED_AFTER)
+    }
+
     /// Pages out what waits in memory, if the client is absent.
     pub(super) fn page_out(&mut self, accounts: &mut Accounts) {
-        if !matches!(self.presence, Presence::Detached { .. }) || self.has_ended() {
-            return;
+        if matches!(self.presence, Presence::Detached { .. }) && !self.has_ended() {
+            self.page_out_waiting(accounts);
         }
+    }
+
+    /// Pages out the backlog of an owner on another node that reattaches. Only reads are paced, and all owners of a
+    /// range reattach at once.
+    pub(super) fn pace_backlog(&mut self, conn: ConnRef, accounts: &mut Accounts) {
+        if conn.node != NodeIdx::HERE && self.queue.bytes() >= INBOX_PACED_BYTES_MIN {
+            self.page_out_waiting(accounts);
+        }
+    }
+
+    fn page_out_waiting(&mut self, accounts: &mut Accounts) {
         let mut is_any = false;
         self.queue.page_out_all(|stored| {
             is_any = true;

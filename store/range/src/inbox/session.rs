@@ -278,7 +278,7 @@ impl Inbox {
     pub(super) fn enqueue(&mut self, now: Instant, resident: Resident, stored: Stored, accounts: &mut Accounts) {
         let (InboxMessage { message, qos, .. }, seq) = (&resident.message, self.queue.end());
         let bytes = queued_bytes(message);
-        if is_kept(*qos) && stored != Stored::Nowhere && self.is_paging_out(bytes) {
+        if is_kept(*qos) && stored != Stored::Nowhere && (self.is_paging_out(bytes) || self.must_pace(now, message)) {
             self.queue.put_paged_out(seq, Some(now), bytes, message.expiry_at());
             accounts.put_paged_out(self.slot, seq, &resident, stored);
         } else {

@@ -19,12 +19,14 @@ use crate::window::Window;
 use bifro_core::ids::{NodeIdx, RangeIdx};
 use bifro_core::time::Instant;
 use bifro_core::version::LinkVersion;
+use bifro_range::limits::INBOX_PACED_BYTES_MIN;
 use bifro_range::span::Priority;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-/// A shorter backlog never waits. A device that wakes up for a few messages needs no receipt either.
-const PACED_BYTES_MIN: u64 = 4 << 10;
+/// The smallest windows of all shards of a node together, and that of one shard.
+const NODE_WINDOW_BYTES_MIN: usize = 64 << 10;
+const WINDOW_BYTES_MIN: usize = 2 << 10;
 /// The longest round trip that counts as distance, until a shorter one is measured.
 const DISTANCE_MAX: Duration = Duration::from_millis(200);
 /// After this time, a receipt was probably lost with its link. The page leaves the window.
@@ -59,14 +61,11 @@ struct Flow {
     lead_bytes: isize,
 }
 
-impl Default for Flow {
-    fn default() -> Self {
-        let window = Window::within(DISTANCE_MAX);
+impl Flow {
+    const fn new(window: Window) -> Self {
         Self { window, bytes: 0, first_pages: VecDeque::new(), later_pages: VecDeque::new(), lead_bytes: 0 }
     }
-}
 
-impl Flow {
     const fn is_full(&self) -> bool {
         self.bytes >= self.window.bytes()
     }
@@ -77,8 +76,9 @@ impl Flow {
 }
 
 /// The pages that wait or are under way. It does no I/O.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Backlogs {
+    first_window: Window,
     flows: BTreeMap<NodeIdx, Flow>,
     under_way: BTreeMap<PageId, UnderWay>,
     /// Set while pages are under way.
@@ -86,9 +86,19 @@ pub(super) struct Backlogs {
 }
 
 impl Backlogs {
+    pub(super) fn new(shards: u16) -> Self {
+        let first_window =
+            Window::new((NODE_WINDOW_BYTES_MIN / usize::from(shards)).max(WINDOW_BYTES_MIN), DISTANCE_MAX);
+        Self { first_window, flows: BTreeMap::new(), under_way: BTreeMap::new(), check_at: None }
+    }
+
+    fn flow(&mut self, node: NodeIdx) -> &mut Flow {
+        self.flows.entry(node).or_insert(Flow::new(self.first_window))
+    }
+
     /// Returns true if the page has to wait.
     fn enqueue(&mut self, node: NodeIdx, range: RangeIdx, read: Read) -> bool {
-        let flow = self.flows.entry(node).or_default();
+        let flow = self.flow(node);
         let pages = if read.priority == Priority::Urgent { &mut flow.first_pages } else { &mut flow.later_pages };
         pages.push_back((range, read));
         flow.is_full()
@@ -106,7 +116,7 @@ impl Backlogs {
     }
 
     fn count(&mut self, page: PageId, under_way: UnderWay) {
-        self.flows.entry(under_way.to.node).or_default().bytes += under_way.bytes;
+        self.flow(under_way.to.node).bytes += under_way.bytes;
         self.under_way.insert(page, under_way);
     }
 
@@ -152,7 +162,7 @@ impl Backlogs {
     }
 
     fn note_round_trip(&mut self, node: NodeIdx, took: Duration) {
-        self.flows.entry(node).or_default().window.confirm(0, took);
+        self.flow(node).window.confirm(0, took);
     }
 
     fn expire(&mut self, now: Instant) {
@@ -186,9 +196,9 @@ impl Backlogs {
 impl InboxService {
     /// Reads a page, now or when the window of its receiver has room.
     pub(super) fn fetch_paced(&mut self, cx: &mut Context, range: RangeIdx, read: Read) {
-        let is_paced = |node| cx.links.is_up(node) && cx.links.version(node) >= LinkVersion::V0_5;
+        let is_paced = |node| node != NodeIdx::HERE && cx.links.version(node) >= LinkVersion::V0_5;
         match self.table(cx, range).receiver_of(read.token) {
-            Some((conn, bytes)) if bytes >= PACED_BYTES_MIN && is_paced(conn.node) => {
+            Some((conn, bytes)) if bytes >= INBOX_PACED_BYTES_MIN && is_paced(conn.node) => {
                 cx.metrics.backlog_pages_deferred.add(self.backlogs.enqueue(conn.node, range, read).into());
                 self.admit_pages(cx, conn.node);
             }
@@ -251,9 +261,11 @@ impl InboxService {
         self.backlogs.note_round_trip(node, took);
     }
 
-    /// The link to a node is down. Its clients may connect elsewhere, and must not wait for its receipts there.
+    /// The link to a node is down. The waiting pages end with one message each, because the link may be back soon.
     pub(crate) fn link_down(&mut self, cx: &mut Context, node: NodeIdx) {
-        self.backlogs.remove_node(node).for_each(|(range, read)| fetch_if_led(cx, range, read));
+        for (range, read) in self.backlogs.remove_node(node) {
+            fetch_if_led(cx, range, Read { limits: (1, read.limits.1), ..read });
+        }
     }
 }
 
@@ -272,11 +284,16 @@ mod tests {
     const NODE: NodeIdx = NodeIdx(1);
     const PROMPT: Duration = Duration::from_millis(1);
 
-    #[derive(Default)]
     struct Bench {
         backlogs: Backlogs,
         now: Instant,
         sync_time: Duration,
+    }
+
+    impl Default for Bench {
+        fn default() -> Self {
+            Self { backlogs: Backlogs::new(2), now: Instant::default(), sync_time: Duration::ZERO }
+        }
     }
 
     impl Bench {
@@ -324,6 +341,15 @@ mod tests {
         (10..20).for_each(|token| _ = bench.enqueue(0, token, Priority::Bulk));
         assert_eq!([PROMPT; 3].map(|took| bench.round(took)), [32, 48, 72]);
         assert_eq!([Duration::from_millis(100); 4].map(|took| bench.round(took)), [108, 54, 32, 32]);
+    }
+
+    #[test]
+    fn more_shards_send_no_more_at_first() {
+        for shards in [1, 4, 32] {
+            let mut bench = Bench { backlogs: Backlogs::new(shards), ..Bench::default() };
+            bench.enqueue(0, 1, Priority::Urgent);
+            assert_eq!(bench.round(PROMPT) * usize::from(shards), 64);
+        }
     }
 
     #[test]

@@ -90,7 +90,7 @@ impl InboxService {
             retained,
             resumptions: Resumptions::default(),
             fanouts: fanout::Fanouts::default(),
-            backlogs: backlogs::Backlogs::default(),
+            backlogs: backlogs::Backlogs::new(layout.shards),
             unwritten: VecDeque::new(),
             commands: admin::Commands::default(),
             operations: partitions::Operations::default(),

@@ -72,7 +72,10 @@ fn backlogs_delay_only_themselves(simulation: &mut Simulation) {
     // A retained message comes after the backlog, however long that waits.
     let filter = FILTERS.iter().position(|filter| *filter == "r/+").expect("it is one of them");
     returned.iter().for_each(|&conn| simulation.send_to_server(conn, ToServer::ReadRetained(filter)));
-    simulation.publish_for(&mut senders[1..], 2 * STABILISATION);
+    simulation.publish_for(&mut senders[1..], STABILISATION / 2);
+    // All its sessions reattach then, and their backlogs are still paced.
+    simulation.close_links_of(2);
+    simulation.publish_for(&mut senders[1..], STABILISATION * 3 / 2);
     simulation.run_for(STABILISATION);
     for &(mark, sent_at) in &senders[1].sent {
         let is_it = |packet: &ToClient| matches!(packet, ToClient::Message { mark: of, .. } if *of == mark);

@@ -494,7 +494,8 @@ impl Moving {
 
     fn publish(&mut self, qos: QoS) {
         self.sent += 1;
-        self.kept.insert(&format!("{}", self.sent), qos, None);
+        // A few of them are a backlog that is paced.
+        self.kept.insert(&format!("{:500}", self.sent), qos, None);
         self.take_pushed();
     }
 
@@ -503,7 +504,7 @@ impl Moving {
         let pushed = self.kept.pushed.entry(name(1)).or_default();
         for message in pushed.iter().filter(|message| message.seq.is_some_and(|seq| seq >= self.next)) {
             if message.qos != QoS::AtMostOnce {
-                self.received.push(String::from_utf8(message.message.payload().to_vec()).expect("a number"));
+                self.received.push(String::from_utf8_lossy(message.message.payload()).trim().into());
             }
         }
         pushed.retain(|message| message.seq.is_some());
@@ -525,8 +526,8 @@ impl Moving {
         pushed.drain(..pushed.len().min(lost_commits.into()));
         let in_hand = InHand { seqs: pushed.iter().filter_map(|message| message.seq).collect(), next: self.next };
         let owner = self.kept.owner(1).expect("attached");
-        let lines =
-            self.kept.run(|kept, effects| kept.table.reattach(kept.now, (conn(1), 0), owner, &in_hand, effects));
+        let conn = ConnRef { node: NodeIdx((self.term % 2) as u16), ..conn(1) };
+        let lines = self.kept.run(|kept, effects| kept.table.reattach(kept.now, (conn, 0), owner, &in_hand, effects));
         assert!(!lines.iter().any(|line| line.starts_with("lost")), "{lines:?}");
         self.take_pushed();
     }

@@ -3,7 +3,7 @@
 use super::super::queue::{Queue, Stored};
 use super::*;
 use crate::changes::{Change, Changes};
-use crate::limits::RETIRED_PER_STEP_MAX;
+use crate::limits::{INBOX_PACED_BYTES_MIN, RETIRED_PER_STEP_MAX};
 use bifro_core::ports::{InHand, InboxPlaces, Left};
 use bifro_core::timing::REATTACH_WITHIN;
 use core::time::Duration;
@@ -162,6 +162,40 @@ fn a_connection_that_goes_on_hears_that_it_is_the_owner_also_if_it_lacks_nothing
     let in_hand = InHand { seqs: vec![], next: InboxSeq(2) };
     let effects = led.run(|led, effects| led.table.reattach(at(4), (of_node(3), 0), owner, &in_hand, effects));
     assert!(matches!(&*effects, [InboxEffect::Push { messages, .. }] if messages.is_empty()), "{effects:?}");
+}
+
+#[test]
+fn a_backlog_is_read_again_for_an_owner_on_another_node_so_that_it_is_paced() {
+    for (node, is_fetched) in [(0, false), (3, true)] {
+        let mut led = Led::by(of_node(3));
+        let (owner, tenant) = (led.owner, led.tenant.clone());
+        let large = message(&"x".repeat(INBOX_PACED_BYTES_MIN as usize), QoS::AtLeastOnce);
+        led.run(|led, effects| {
+            led.table.insert(at(3), TO, &tenant, &[(owner.inbox, 0)], &large, None, effects);
+            led.table.lose_owners(at(3), |_| true, effects);
+        });
+        let in_hand = InHand { seqs: vec![InboxSeq(0)], next: InboxSeq(1) };
+        let effects = led.run(|led, effects| led.table.reattach(at(4), (of_node(node), 0), owner, &in_hand, effects));
+        let Some(InboxEffect::Push { messages, .. }) = effects.last() else { panic!("{effects:?}") };
+        let expected = if is_fetched { (0, true) } else { (2, false) };
+        assert_eq!((messages.len(), matches!(effects[0], InboxEffect::Fetch { .. })), expected);
+    }
+}
+
+#[test]
+fn a_large_message_is_paced_only_for_an_owner_on_another_node_that_is_behind() {
+    let large = INBOX_PACED_BYTES_MIN as usize;
+    for (node, now, bytes, is_paced) in
+        [(3, 4, large, true), (0, 4, large, false), (3, 3, large, false), (3, 4, large - 1, false)]
+    {
+        let mut led = Led::by(of_node(node));
+        let (places, tenant) = ([(led.owner.inbox, 0)], led.tenant.clone());
+        let message = message(&"x".repeat(bytes), QoS::AtLeastOnce);
+        let effects = led.run(|led, effects| led.table.insert(at(now), TO, &tenant, &places, &message, None, effects));
+        let is_fetched = effects.iter().any(|effect| matches!(effect, InboxEffect::Fetch { .. }));
+        let is_pushed = effects.iter().any(|effect| matches!(effect, InboxEffect::Push { .. }));
+        assert_eq!((is_fetched, is_pushed), (is_paced, !is_paced), "{node} {now} {bytes}");
+    }
 }
 
 /// Otherwise the client would receive it before the messages being fetched [MQTT-4.6.0-6].
