@@ -155,6 +155,7 @@ metric_cells! {
         dropped_qos0_slow: Counter, "QoS 0 messages dropped because the subscriber's connection was over its high-water mark.";
         dropped_queue_full: Counter, "Messages dropped because a session's queue was full.";
         dropped_payload_lost: Counter, "Messages not sent because no node has their large payload any more.";
+        dropped_taken_over: Counter, "QoS 0 messages that still waited for a full link when the next connection of their publisher took over.";
         dropped_oversize: Counter, "Messages not sent because they exceed the client's Maximum Packet Size.";
         dropped_expired: Counter, "Messages that expired before delivery.";
         dropped_permission: Counter, "Messages not delivered because permission was refused or revoked.";

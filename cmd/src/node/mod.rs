@@ -315,6 +315,7 @@ fn broker_settings(
         publish_deadline: Duration::from_millis(limits.publish_deadline_ms.into()),
         shard_budget_bytes: (config::memory::budget_bytes(&config.node) / u64::from(shards)).max(1),
         stored: Default::default(),
+        large: Default::default(),
         turn_bytes_per_conn: limits.turn_bytes as usize,
         drain_per_s: config.node.drain_per_s,
         nonce,

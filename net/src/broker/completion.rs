@@ -360,6 +360,7 @@ impl Broker {
                 self.clients.with_session(slot, |session, cx, out| session.handle_attached(cx, empty, out));
             }
             Some(Awaited::Leave { conn, client, tenant }) => {
+                self.route(Event::Detached(conn.slot));
                 self.endings.leave(&self.clients, &mut self.services, LastStep::ReleaseClientId(conn, client, tenant));
             }
             _ => {}

@@ -66,6 +66,7 @@ pub use command::{Command, RangeReply, Reload};
 pub use mutation::Mutation;
 pub use opening::Gate;
 pub use peer::ShardMessage;
+pub use publish::LargeWindow;
 pub use publish::{FORWARDED_PAYLOAD_MAX, PeerMessage};
 pub use queues::QueueHooks;
 pub use revocation::RevokedUsers;

@@ -1,6 +1,6 @@
 //! The part of the configuration that the broker needs.
 
-use super::StoredMemory;
+use super::{LargeWindow, StoredMemory};
 use crate::limiter::ConnLimiter;
 use crate::stage::ListenerStages;
 use bifro_core::client::Transport;
@@ -24,6 +24,8 @@ pub struct BrokerSettings {
     pub shard_budget_bytes: u64,
     /// Lets a shard store more than its part of the budget.
     pub stored: StoredMemory,
+    /// Limits the large messages that are on their way to other nodes.
+    pub large: Arc<LargeWindow>,
     /// Bytes one connection may have served per turn before others get their share.
     pub turn_bytes_per_conn: usize,
     /// Clients redirected per second, over all shards, while the node is being drained.

@@ -17,8 +17,7 @@
 use super::Broker;
 use super::clients::Clients;
 use super::completion::{Awaited, Port};
-use super::ending::LastStep;
-use super::publish::{Departure, Principal};
+use super::publish::{Departure, Event, Principal};
 use bifro_core::client::Client;
 use bifro_core::event::{Event as Report, EventKind};
 use bifro_core::ids::{ConnRef, RangeIdx, Slot};
@@ -193,7 +192,7 @@ impl Broker {
         let state = DetachState { will: self.wills.take_for_leader(slot), ..DetachState::default() };
         let departure =
             Departure { conn: self.clients.conn_ref(slot), client, tenant, inbox, epoch, state, undecided: Vec::new() };
-        self.endings.leave(&self.clients, &mut self.services, LastStep::Detach(Box::new(departure)));
+        self.route(Event::Departing(Box::new(departure)));
         true
     }
 }

@@ -5,6 +5,7 @@
 //! after its wait, and so are the later retained messages of its publisher.
 
 use super::event::Awaited;
+use super::large::Turn;
 use super::line::Place;
 use super::routing::{Publish, Scope};
 use super::{Driver, Router, ServiceRequest};
@@ -64,8 +65,7 @@ impl Router {
     ) -> bool {
         let (matches, is_retained) = (&driver.matches(publish.tenant, publish.view.topic), retain_for.is_some());
         let Some(blob) = driver.make_blob(publish.view.payload, matches, is_retained) else {
-            // A will cannot come in a burst of one client, and its node may have to end soon.
-            if !matches!(scope, Scope::Cluster) || !self.is_large(publish.view.payload.len(), matches, is_retained) {
+            if scope.is_forwarded() || !self.is_large(publish.view.payload.len(), matches, is_retained) {
                 return false;
             }
             let place = self.begin_wait(Wait::Earlier, publish, scope, retain_for, driver);
@@ -118,7 +118,8 @@ impl Router {
             let blob = waiting.message.blob().expect("it has waited for one");
             blob.resolve(bytes);
             if blob.bytes().is_none() {
-                self.give_up_at(place, driver);
+                let is_silent = self.give_up_at(place, driver);
+                self.metrics.dropped_payload_lost.add(is_silent.into());
             }
         }
         self.end_wait(place, driver);
@@ -134,25 +135,24 @@ impl Router {
     pub(super) fn withdraw_staged(&mut self, publisher: PublisherKey, driver: &mut impl Driver) {
         for place in Vec::from_iter(self.lines.behind_staging(publisher)) {
             self.blob_waits.places.remove(&place);
-            self.give_up_at(place, driver);
+            let is_silent = self.give_up_at(place, driver);
+            self.metrics.dropped_taken_over.add(is_silent.into());
         }
         self.continue_behind_blobs(publisher, driver);
     }
 
-    fn give_up_at(&mut self, place: Place, driver: &mut impl Driver) {
-        let Some(ack) = self.lines.message_at(place).map(|waiting| waiting.ack) else { return };
+    /// Drops a message. Returns true if nobody learns of that, because it has QoS 0.
+    fn give_up_at(&mut self, place: Place, driver: &mut impl Driver) -> bool {
+        let Some(ack) = self.lines.message_at(place).map(|waiting| waiting.ack) else { return false };
         self.lines.remove(place);
-        match ack.id() {
-            Some(id) => self.part_done(id, Err(PortError::Unavailable), driver),
-            None => self.metrics.dropped_payload_lost.add(1),
-        }
+        ack.id().map(|id| self.part_done(id, Err(PortError::Unavailable), driver)).is_none()
     }
 
     fn continue_behind_blobs(&mut self, publisher: PublisherKey, driver: &mut impl Driver) {
         if let Some((&first, wait @ Wait::Earlier)) = self.blob_waits.places.range_mut(Place::all_of(publisher)).next()
         {
             *wait = Wait::Turn;
-            self.large.turns.push_back(first);
+            self.large.turns.push_back(Turn::Message(first));
         }
         while let Some(first) = self.blob_waits.first_deferred(publisher)
             && !self.blob_waits.places.contains_key(&first)
@@ -167,7 +167,6 @@ impl Router {
     pub(super) fn report_blob_progress(&mut self, driver: &mut impl Driver) {
         if self.blob_waits.next_timeout().is_some_and(|at| at <= driver.now()) {
             self.blob_waits.report_at = driver.now() + PROGRESS_INTERVAL;
-            self.large.expire(driver.now());
             let publishers = BTreeSet::from_iter(self.blob_waits.places.keys().map(|place| place.publisher()));
             let waiting =
                 Vec::from_iter(publishers.into_iter().flat_map(|publisher| self.lines.publishes_of(publisher)));

@@ -26,6 +26,10 @@ pub(crate) struct Departure {
 }
 
 impl Departure {
+    pub(super) fn will_bytes(&self) -> usize {
+        self.state.will.as_ref().map_or(0, |(_, will)| will.payload().len())
+    }
+
     fn decide(&mut self, token: PublishToken, is_taken: bool) {
         let Some(at) = self.undecided.iter().position(|&(undecided, _)| undecided == token) else { return };
         let (_, packet_id) = self.undecided.swap_remove(at);

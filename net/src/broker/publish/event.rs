@@ -1,6 +1,7 @@
 //! What goes into the [`Router`], and which of its parts handles it.
 
 use super::errand::Principal;
+use super::large::Receipt;
 use super::line::Place;
 use super::pending::{Ack, Waiter};
 use super::redelivery::HandedBack;
@@ -39,6 +40,8 @@ pub(crate) enum Event<'a> {
     Attached(&'a Attached),
     /// A closed session wants to detach from its inbox.
     Departing(Box<Departure>),
+    /// Answers [`Effect::Detach`].
+    Detached(Slot),
     /// A session has ended.
     Closed(Slot),
     /// A client has messages to acknowledge, but is not read until its own publishes are answered.
@@ -125,7 +128,8 @@ impl Router {
             }
             Event::HandedBack(left) => self.redeliveries.push(driver.now(), left),
             Event::Attached(attached) => self.forget_received(attached, driver),
-            Event::Departing(departure) => self.departures.begin(departure, driver),
+            Event::Departing(departure) => self.depart(departure, driver),
+            Event::Detached(conn) => self.large.note_receipt(driver.now(), Receipt::Detach(conn)),
             Event::Closed(conn) => {
                 self.expire_refused(conn, driver);
                 self.release_all(conn, driver);
@@ -159,6 +163,7 @@ impl Router {
             Event::Draining => self.release_errands(driver),
             Event::Timeout => {
                 self.report_blob_progress(driver);
+                self.large.expire(driver.now());
                 self.admit_large(driver);
                 self.expire_lines(driver);
                 self.expire_due(driver);

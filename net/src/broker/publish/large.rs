@@ -1,18 +1,24 @@
 //! Large messages that are too small to be [blobs](super::blobs). They share the ordinary lane with all other clients,
 //! so a burst of them would make everybody wait on a thin link.
 //!
-//! A shard therefore has only a [`Window`] of their bytes on the way to other nodes. The others wait in their
-//! [lines](super::line), and their publishers take turns. Nobody answers for a QoS 0 message, so a
-//! [barrier](super::barrier) follows it as its *receipt*.
+//! A node therefore has only a [`LargeWindow`] of their bytes on the way to other nodes. The others wait in their
+//! [lines](super::line). Shards take turns, and so do the publishers of each shard. Nobody answers for a QoS 0 message,
+//! so a [barrier](super::barrier) follows it as its *receipt*.
+//!
+//! A large will needs room twice: when its session [departs](super::departure) and hands it to its range, and when that
+//! range publishes it.
 
+use super::departure::Departure;
 use super::line::{Place, Waiting};
 use super::pending::Waiter;
-use super::window::Window;
 use super::{Driver, Router};
-use bifro_core::ids::ReqId;
+use bifro_core::ids::{ReqId, Slot};
 use bifro_core::ports::Matches;
 use bifro_core::time::Instant;
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 /// The smallest large payload. It takes 13 ms at 10 Mbit/s.
@@ -23,54 +29,136 @@ pub(super) const WINDOW_BYTES_MIN: usize = 128 << 10;
 pub(super) const PROMPT: Duration = Duration::from_millis(250);
 /// After this time, a message probably waits for a node that has failed. It leaves the window.
 pub(super) const COUNTED_FOR: Duration = Duration::from_secs(2);
+/// How often a waiting shard looks whether other shards have made room.
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-#[derive(Debug)]
-pub(super) struct LargeMessages {
-    window: Window,
-    /// By pending entry: since when a message is in the window, and its size.
-    under_way: BTreeMap<ReqId, (Instant, usize)>,
-    bytes: usize,
-    /// The next message of each publisher that waits. It may also hold messages that were withdrawn.
-    pub(super) turns: VecDeque<Place>,
+/// The window that all shards of a node share. With one for each, sixteen messages would be under way at least.
+///
+/// It is a queue of bytes. A message draws a ticket with its position, and goes when few bytes before it are open.
+#[derive(Debug, Default)]
+pub struct LargeWindow {
+    drawn_bytes: AtomicU64,
+    done_bytes: AtomicU64,
+    /// The size of the window above [`WINDOW_BYTES_MIN`].
+    grown_bytes: AtomicU64,
 }
 
-impl Default for LargeMessages {
-    fn default() -> Self {
-        let window = Window::new(WINDOW_BYTES_MIN, PROMPT);
-        Self { window, under_way: BTreeMap::new(), bytes: 0, turns: VecDeque::new() }
+#[derive(Clone, Copy, Debug)]
+struct Ticket {
+    position: u64,
+    bytes: u64,
+}
+
+impl LargeWindow {
+    fn bytes(&self) -> u64 {
+        WINDOW_BYTES_MIN as u64 + self.grown_bytes.load(Relaxed)
     }
+
+    fn open_bytes_before(&self, position: u64) -> u64 {
+        position.saturating_sub(self.done_bytes.load(Relaxed))
+    }
+
+    fn draw(&self, bytes: u64) -> Ticket {
+        Ticket { position: self.drawn_bytes.fetch_add(bytes, Relaxed), bytes }
+    }
+
+    fn admits(&self, ticket: Ticket) -> bool {
+        self.open_bytes_before(ticket.position) < self.bytes()
+    }
+
+    fn give_back(&self, ticket: Ticket) {
+        self.done_bytes.fetch_add(ticket.bytes, Relaxed);
+    }
+
+    /// The message of a ticket is answered. The window grows only while at least half of it is used.
+    fn finish(&self, ticket: Ticket, took: Duration) {
+        if took > PROMPT {
+            _ = self.grown_bytes.fetch_update(Relaxed, Relaxed, |grown| Some(grown.saturating_sub(ticket.bytes)));
+        } else if 2 * self.open_bytes_before(self.drawn_bytes.load(Relaxed)) >= self.bytes() {
+            self.grown_bytes.fetch_add(ticket.bytes, Relaxed);
+        }
+        self.give_back(ticket);
+    }
+}
+
+/// What waits for room.
+#[derive(Debug)]
+pub(super) enum Turn {
+    Message(Place),
+    Departure(Box<Departure>),
+}
+
+/// What shows that the other nodes have it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Receipt {
+    /// This pending entry has all its answers.
+    Answers(ReqId),
+    /// The session of this connection has detached.
+    Detach(Slot),
+}
+
+/// The large messages of one shard.
+#[derive(Debug)]
+pub(super) struct LargeMessages {
+    window: Arc<LargeWindow>,
+    /// Since when each is in the window.
+    under_way: BTreeMap<Receipt, (Instant, Ticket)>,
+    /// The next message of each publisher that waits. It may also hold messages that were withdrawn.
+    pub(super) turns: VecDeque<Turn>,
+    /// The ticket of the first of them.
+    ticket: Option<Ticket>,
+    poll_at: Instant,
+    /// No message under way is overdue before then.
+    expire_at: Instant,
 }
 
 impl LargeMessages {
-    /// Whether a message waits although there is room for it.
-    pub(super) fn is_due(&self) -> bool {
-        !self.turns.is_empty() && !self.window.is_full(self.bytes)
+    pub(super) fn new(window: Arc<LargeWindow>) -> Self {
+        let (poll_at, expire_at) = Default::default();
+        Self { window, under_way: BTreeMap::new(), turns: VecDeque::new(), ticket: None, poll_at, expire_at }
     }
 
-    /// A pending entry has all its answers.
+    pub(super) fn next_timeout(&self) -> Option<Instant> {
+        match self.ticket {
+            Some(ticket) if !self.window.admits(ticket) => Some(self.poll_at),
+            _ if !self.turns.is_empty() => Some(Instant::default()),
+            _ => (!self.under_way.is_empty()).then_some(self.expire_at),
+        }
+    }
+
     #[inline]
-    pub(super) fn note_answer(&mut self, now: Instant, id: ReqId) {
-        if self.bytes > 0 {
-            self.release(now, id);
+    pub(super) fn note_receipt(&mut self, now: Instant, receipt: Receipt) {
+        if !self.under_way.is_empty() {
+            self.release(now, receipt);
         }
     }
 
     #[inline(never)]
-    fn release(&mut self, now: Instant, id: ReqId) {
-        let Some((since, bytes)) = self.under_way.remove(&id) else { return };
-        self.bytes -= bytes;
-        // A message that has filled the window alone must let it grow too.
-        self.window.note_success(now.since(since), self.bytes + bytes / 2, bytes);
+    fn release(&mut self, now: Instant, receipt: Receipt) {
+        if let Some((since, ticket)) = self.under_way.remove(&receipt) {
+            self.window.finish(ticket, now.since(since));
+        }
     }
 
     /// Releases the messages that have waited for too long, and those whose entries were given up.
+    #[inline]
     pub(super) fn expire(&mut self, now: Instant) {
-        let overdue = self.under_way.iter().filter(|(_, (since, _))| now.since(*since) >= COUNTED_FOR);
-        Vec::from_iter(overdue.map(|(id, _)| *id)).into_iter().for_each(|id| self.release(now, id));
+        if !self.under_way.is_empty() && self.expire_at <= now {
+            let overdue = self.under_way.extract_if(.., |_, (since, _)| now.since(*since) >= COUNTED_FOR);
+            overdue.for_each(|(_, (since, ticket))| self.window.finish(ticket, now.since(since)));
+            self.expire_at = self.under_way.values().map(|(since, _)| *since).min().unwrap_or(now) + COUNTED_FOR;
+        }
+    }
+
+    /// Takes the ticket of the first message if there is room for it.
+    fn take_room(&mut self, now: Instant, bytes: usize) -> Option<Ticket> {
+        self.ticket.get_or_insert_with(|| self.window.draw(bytes as u64));
+        self.poll_at = now + POLL_INTERVAL;
+        self.ticket.take_if(|ticket| self.window.admits(*ticket))
     }
 
     pub(super) fn validate(&self) {
-        assert_eq!(self.bytes, self.under_way.values().map(|(_, bytes)| bytes).sum::<usize>());
+        assert!(self.ticket.is_none() || !self.turns.is_empty(), "a ticket belongs to a message");
     }
 }
 
@@ -86,27 +174,63 @@ impl Router {
         if self.large.turns.is_empty() { 0 } else { self.lines.bytes() }
     }
 
+    /// Lets a session detach, after its turn if it hands over a large will.
+    pub(super) fn depart(&mut self, departure: Box<Departure>, driver: &mut impl Driver) {
+        // One with open publishes must not miss their answers.
+        if departure.will_bytes() < LARGE_BYTES_MIN || self.nodes.is_empty() || !departure.undecided.is_empty() {
+            return self.departures.begin(departure, driver);
+        }
+        self.large.turns.push_back(Turn::Departure(departure));
+        self.admit_large(driver);
+    }
+
     /// Lets messages go on while the window has room.
     pub(super) fn admit_large(&mut self, driver: &mut impl Driver) {
-        while self.large.is_due()
-            && let Some(place) = self.large.turns.pop_front()
-        {
-            self.count_large(place, driver);
-            self.end_wait(place, driver);
+        while let Some(turn) = self.large.turns.front() {
+            let needed = match turn {
+                Turn::Message(place) => self.room_needed(*place, driver),
+                Turn::Departure(departure) => Some(departure.will_bytes()),
+            };
+            let ticket = needed.and_then(|bytes| self.large.take_room(driver.now(), bytes));
+            if needed.is_some() && ticket.is_none() {
+                return;
+            }
+            // The message has waited with a ticket, and needs it no more.
+            self.large.ticket.take().into_iter().for_each(|unused| self.large.window.give_back(unused));
+            match self.large.turns.pop_front().expect("it was just there") {
+                Turn::Message(place) => {
+                    if let Some(ticket) = ticket {
+                        let receipt = Receipt::Answers(self.await_receipt(place, driver));
+                        self.large.under_way.insert(receipt, (driver.now(), ticket));
+                    }
+                    self.end_wait(place, driver);
+                }
+                Turn::Departure(departure) => {
+                    let receipt = Receipt::Detach(departure.conn.slot);
+                    self.large.under_way.extend(ticket.map(|ticket| (receipt, (driver.now(), ticket))));
+                    self.departures.begin(departure, driver);
+                }
+            }
         }
     }
 
-    fn count_large(&mut self, place: Place, driver: &mut impl Driver) {
-        let Some(Waiting { tenant, message, ack, .. }) = self.lines.message_at(place) else { return };
-        let (matches, ack, bytes) = (driver.matches(*tenant, message.topic()), ack.id(), message.payload().len());
-        // These would fill the window, but no link. A planned change of leader ends too soon for that.
-        let is_abandoned = ack.is_some_and(|id| !self.pending.contains_key(&id));
-        if is_abandoned || driver.cluster().lacks_leader(&matches) && driver.cluster().has_lost_leader() {
-            return;
-        }
+    /// The size of a waiting message, unless it would fill the window but no link.
+    fn room_needed(&mut self, place: Place, driver: &mut impl Driver) -> Option<usize> {
+        let Waiting { tenant, message, ack, .. } = self.lines.message_at(place)?;
+        let is_abandoned = ack.id().is_some_and(|id| !self.pending.contains_key(&id));
+        // A planned change of leader ends soon, so its messages count.
+        let is_unled = driver.cluster().has_lost_leader() && {
+            let matches = driver.matches(*tenant, message.topic());
+            driver.cluster().lacks_leader(&matches)
+        };
+        (!is_abandoned && !is_unled).then(|| message.payload().len())
+    }
+
+    /// The pending entry that ends when the other nodes have a message.
+    fn await_receipt(&mut self, place: Place, driver: &mut impl Driver) -> ReqId {
+        let ack = self.lines.message_at(place).expect("it needs room").ack.id();
         let id = ack.unwrap_or_else(|| self.enter(Waiter::Receipt, None, driver));
-        self.lines.message_at(place).expect("it was just there").receipt = ack.is_none().then_some(id);
-        self.large.under_way.insert(id, (driver.now(), bytes));
-        self.large.bytes += bytes;
+        self.lines.message_at(place).expect("it needs room").receipt = ack.is_none().then_some(id);
+        id
     }
 }

@@ -58,6 +58,7 @@ pub(super) use departure::Departure;
 pub(super) use effect::{Driver, Effect, LinkState, Qos2Publish, ServiceRequest};
 pub(super) use errand::Principal;
 pub(super) use event::Event;
+pub use large::LargeWindow;
 pub use message::PeerMessage;
 pub(super) use message::{Caller, Forward, NodeReply, NodeRequest, PublishRef, Target};
 pub use nodes::FORWARDED_PAYLOAD_MAX;
@@ -118,7 +119,8 @@ impl Router {
         Self {
             shard,
             answers: (0..settings.shards).map(|_| shards::Answers::default()).collect(),
-            window: window::Window::of_publishes(settings.shards),
+            window: window::Window::new(settings.shards),
+            large: large::LargeMessages::new(settings.large.clone()),
             settings,
             metrics,
             rng,
@@ -127,7 +129,6 @@ impl Router {
             lines: line::Lines::default(),
             local_members: local_members::LocalMembers::default(),
             blob_waits: blobs::BlobWaits::default(),
-            large: large::LargeMessages::default(),
             trails: barrier::Trails::default(),
             outboxes: outbox::Outboxes::default(),
             errands: ByRequest::default(),
@@ -158,11 +159,9 @@ impl Router {
 
     /// When [`Event::Timeout`] is due.
     pub(super) fn next_timeout(&self) -> Option<Instant> {
-        if self.large.is_due() {
-            return Some(Instant::default());
-        }
         let retries = earlier(self.outboxes.next_timeout(), self.redeliveries.next_timeout());
-        let waiting = earlier(self.lines.next_timeout(), self.blob_waits.next_timeout());
+        let waiting =
+            earlier(self.lines.next_timeout(), earlier(self.blob_waits.next_timeout(), self.large.next_timeout()));
         earlier(earlier(self.deadlines.next_timeout(), waiting), earlier(retries, self.transfers.next_timeout()))
     }
 
@@ -173,7 +172,8 @@ impl Router {
 
     /// Whether no publish is under way.
     pub(super) fn is_idle(&self) -> bool {
-        self.pending.is_empty() && self.held.is_empty() && self.departures.is_empty() && self.queued_bytes() == 0
+        let is_departing = !self.departures.is_empty() || !self.large.turns.is_empty();
+        self.pending.is_empty() && self.held.is_empty() && !is_departing && self.queued_bytes() == 0
     }
 
     /// Panics if an invariant is broken.

@@ -4,6 +4,7 @@
 //! handed out. A publish whose receivers are all on this shard is answered without ever entering the table.
 
 use super::exactly_once::Exchange;
+use super::large::Receipt;
 use super::{Caller, Driver, Effect, NodeReply, PublishRef, Router};
 use crate::broker::frames::ForwardError;
 use bifro_core::ids::{PublisherKey, ReqId, Slot, TenantIdx};
@@ -177,7 +178,7 @@ impl Router {
             return;
         }
         let has_failed = pending.failed.is_some();
-        self.large.note_answer(driver.now(), id);
+        self.large.note_receipt(driver.now(), Receipt::Answers(id));
         if pending.exchange.is_some() && self.advance_exchange(id, driver) {
             return;
         }
@@ -187,7 +188,7 @@ impl Router {
         let Some(pending) = self.pending.remove(&id) else { return };
         if is_timed && pending.failed.is_none() {
             self.deadlines.latency.note_success(driver.now(), pending.since, self.settings.publish_deadline);
-            self.window.note_success(driver.now().since(pending.since), self.pending.len(), 1);
+            self.window.note_success(driver.now().since(pending.since), self.pending.len());
         }
         match pending.failed {
             None if pending.behind > 0 => self.hold(id, pending, driver),

@@ -15,21 +15,16 @@ const WINDOW_MIN: usize = 64;
 /// A publish that succeeds within this time is prompt. A slow disk or a far node needs less.
 const PROMPT: Duration = Duration::from_millis(500);
 
-/// It counts publishes, or the bytes of [large](super::large) ones.
 #[derive(Debug)]
 pub(super) struct Window {
     size: usize,
     size_min: usize,
-    prompt: Duration,
 }
 
 impl Window {
-    pub(super) const fn new(size_min: usize, prompt: Duration) -> Self {
-        Self { size: size_min, size_min, prompt }
-    }
-
-    pub(super) fn of_publishes(shards: u16) -> Self {
-        Self::new((NODE_WINDOW_MIN / usize::from(shards)).max(WINDOW_MIN), PROMPT)
+    pub(super) fn new(shards: u16) -> Self {
+        let size_min = (NODE_WINDOW_MIN / usize::from(shards)).max(WINDOW_MIN);
+        Self { size: size_min, size_min }
     }
 
     #[inline]
@@ -37,14 +32,14 @@ impl Window {
         under_way >= self.size
     }
 
-    /// A publish of this `weight` has succeeded, beside others that are still `under_way`.
+    /// A publish has succeeded, beside others that are still `under_way`.
     #[inline]
-    pub(super) fn note_success(&mut self, took: Duration, under_way: usize, weight: usize) {
-        if took > self.prompt {
-            self.size = self.size.saturating_sub(weight).max(self.size_min);
+    pub(super) fn note_success(&mut self, took: Duration, under_way: usize) {
+        if took > PROMPT {
+            self.size = (self.size - 1).max(self.size_min);
         } else if self.is_full(2 * under_way) {
             // Answers come in batches, so half of a full window has been answered on average.
-            self.size += weight;
+            self.size += 1;
         }
     }
 }
@@ -55,14 +50,14 @@ mod tests {
 
     /// Answers a full window in one batch.
     fn answer_all(window: &mut Window, took: Duration) -> usize {
-        (0..window.size).rev().for_each(|under_way| window.note_success(took, under_way, 1));
+        (0..window.size).rev().for_each(|under_way| window.note_success(took, under_way));
         window.size
     }
 
     #[test]
     fn it_grows_while_it_is_used_and_answers_are_prompt_and_collapses_with_late_ones() {
-        let mut window = Window::of_publishes(16);
-        (0..1_000).for_each(|_| window.note_success(Duration::ZERO, 3, 1));
+        let mut window = Window::new(16);
+        (0..1_000).for_each(|_| window.note_success(Duration::ZERO, 3));
         assert_eq!(window.size, WINDOW_MIN);
         assert_eq!([PROMPT; 3].map(|took| answer_all(&mut window, took)), [85, 113, 151]);
         assert_eq!(answer_all(&mut window, PROMPT * 2), WINDOW_MIN);

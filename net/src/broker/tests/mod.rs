@@ -171,6 +171,7 @@ impl Node {
             publish_deadline: Duration::from_secs(5),
             shard_budget_bytes: setup.budget_bytes,
             stored: Default::default(),
+            large: Default::default(),
             turn_bytes_per_conn: 64 << 10,
             drain_per_s: 100,
             seed: SEED,

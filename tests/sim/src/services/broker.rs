@@ -59,6 +59,7 @@ pub(super) fn settings(shards: u16, seed: u64, nonce: u64) -> BrokerSettings {
         publish_deadline: PUBLISH_DEADLINE,
         shard_budget_bytes: 1 << 30,
         stored: Default::default(),
+        large: Default::default(),
         turn_bytes_per_conn: 64 << 10,
         drain_per_s: 20,
         seed,

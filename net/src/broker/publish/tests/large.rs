@@ -1,8 +1,10 @@
 //! Large messages that are no blobs.
 
-use super::super::large::{COUNTED_FOR, LARGE_BYTES_MIN, PROMPT, WINDOW_BYTES_MIN};
+use super::super::large::{COUNTED_FOR, LARGE_BYTES_MIN, LargeMessages, POLL_INTERVAL, PROMPT, WINDOW_BYTES_MIN};
 use super::ranges::{HERE, NOBODY};
 use super::*;
+use bifro_core::ids::ConnRef;
+use bifro_core::ports::DetachState;
 
 const DONE: NodeReply<'_> = NodeReply::Done(Ok(()));
 
@@ -57,6 +59,73 @@ fn publishers_take_turns_and_only_their_own_small_messages_wait() {
 }
 
 #[test]
+fn the_shards_of_a_node_take_turns_in_one_window() {
+    let window = Arc::default();
+    let mut shards = [(); 3].map(|()| Bench::without_blobs(on_node()));
+    shards.iter_mut().for_each(|bench| bench.router.large = LargeMessages::new(Arc::clone(&window)));
+    let mut effects = shards[0].publish_padded("a1", WINDOW_BYTES_MIN, QoS::AtLeastOnce);
+    for (shard, text) in [(1, "b1"), (2, "c1"), (0, "a2")] {
+        assert_eq!(shards[shard].publish_padded(text, WINDOW_BYTES_MIN, QoS::AtLeastOnce), NOTHING);
+    }
+    for (shard, text) in [(0, "b1"), (1, "c1"), (2, "a2")] {
+        assert_eq!(sent(&shards[shard].answer_after(PROMPT * 2, &effects)).0, [""; 0]);
+        assert_eq!(shards[(shard + 2) % 3].wait(POLL_INTERVAL), NOTHING);
+        let next = &mut shards[(shard + 1) % 3];
+        effects = next.wait(POLL_INTERVAL);
+        assert_eq!(sent(&effects).0, [text]);
+    }
+    // The last one gets no answer. Nothing waits on its shard, and yet it makes room.
+    assert_eq!(shards[1].publish_padded("b2", WINDOW_BYTES_MIN, QoS::AtLeastOnce), NOTHING);
+    assert_eq!(shards[0].wait(COUNTED_FOR), NOTHING);
+    assert_eq!(sent(&shards[1].wait(POLL_INTERVAL)).0, ["b2"]);
+}
+
+#[test]
+fn a_will_waits_for_room_too() {
+    let mut bench = Bench::without_blobs(on_node());
+    let first = bench.publish_padded("a1", WINDOW_BYTES_MIN, QoS::AtLeastOnce);
+    let (payload, client) = ("will".to_owned() + &" ".repeat(LARGE_BYTES_MIN), &client());
+    let (view, principal) = (&view(&payload, QoS::AtMostOnce), Principal::Nobody);
+    assert_eq!(bench.handle(Event::Announce { tenant: TENANT, view, client, principal }), NOTHING);
+    assert_eq!(sent(&bench.answer_after(PROMPT, &first)).0, ["will"]);
+}
+
+#[test]
+fn sessions_hand_large_wills_to_their_ranges_in_turn() {
+    let mut bench = Bench::without_blobs(on_node());
+    let slot = |index| Slot { index, generation: 0 };
+    let detached = [(0, WINDOW_BYTES_MIN), (1, LARGE_BYTES_MIN), (2, LARGE_BYTES_MIN - 1)].map(|(index, bytes)| {
+        let will = Some((Duration::ZERO, view(&" ".repeat(bytes), QoS::AtMostOnce).to_message()));
+        let departure = Departure {
+            conn: ConnRef { node: NodeIdx::HERE, shard: ShardId(0), slot: slot(index) },
+            client: client(),
+            tenant: TENANT,
+            inbox: (RangeIdx(0), slot(index)),
+            epoch: 1,
+            state: DetachState { will, ..DetachState::default() },
+            undecided: Vec::new(),
+        };
+        bench.handle(Event::Departing(Box::new(departure))).len()
+    });
+    assert_eq!(detached, [1, 0, 1]);
+    assert!(!bench.router.is_idle());
+    bench.handle(Event::Detached(slot(0)));
+    assert_eq!(bench.wait(Duration::ZERO), ["detach with []"]);
+}
+
+#[test]
+fn the_waiting_messages_of_a_connection_that_is_taken_over_are_counted() {
+    let mut bench = Bench::without_blobs(on_node());
+    ["a1", "b1", "b2", "c1"]
+        .into_iter()
+        .for_each(|text| _ = bench.publish_padded(text, WINDOW_BYTES_MIN, QoS::AtMostOnce));
+    bench.handle(Event::Overtaken(PublisherKey(b'b'.into())));
+    let metrics = &bench.router.metrics;
+    assert_eq!([metrics.dropped_taken_over.read(), metrics.dropped_payload_lost.read()], [2, 0]);
+    assert_eq!(sent(&bench.wait(COUNTED_FOR)).0, ["c1"]);
+}
+
+#[test]
 fn more_go_at_once_while_answers_are_prompt() {
     let mut bench = Bench::without_blobs(on_node());
     let mut effects =
@@ -65,7 +134,7 @@ fn more_go_at_once_while_answers_are_prompt() {
         effects = bench.answer_after(took, &effects);
         sent(&effects).0.len()
     });
-    assert_eq!(counts, [2, 3, 4, 6, 1]);
+    assert_eq!(counts, [2, 4, 7, 11, 1]);
 }
 
 #[test]

@@ -212,6 +212,7 @@ impl Bench {
             publish_deadline: DEADLINE,
             shard_budget_bytes: 0,
             stored: Default::default(),
+            large: Default::default(),
             turn_bytes_per_conn: 0,
             drain_per_s: 100,
             seed: 0,
