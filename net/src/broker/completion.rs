@@ -9,7 +9,7 @@ use super::{Broker, Mutation};
 use bifro_core::admin::Reply;
 use bifro_core::blob::Blob;
 use bifro_core::client::Client;
-use bifro_core::ids::{ConnRef, ReqId, Slot, TenantIdx};
+use bifro_core::ids::{ConnRef, InboxSeq, ReqId, Slot, TenantIdx};
 use bifro_core::plugin::AuthOutcome;
 use bifro_core::ports::{
     Attached, Completion, InboxMessage, InboxOwner, Matches, Out, PortError, RetainedMessage, RetainedRest,
@@ -187,6 +187,15 @@ impl Requests<'_> {
         self.clients.with_session(conn.slot, |session, cx, out| session.handle_inbox(cx, messages, out));
     }
 
+    fn handle_backlog(&mut self, conn: ConnRef, begins_at: InboxSeq) {
+        self.clients.with_session(conn.slot, |session, cx, out| session.handle_backlog(cx, begins_at, out));
+    }
+
+    fn handle_unsubscribed(&mut self, req: ReqId) {
+        let Some(Awaited::InboxUnsubscribe(slot, token)) = self.services.requests.remove(&req) else { return };
+        self.clients.with_session(slot, |session, cx, out| session.handle_unsubscribed(cx, token, out));
+    }
+
     fn handle_subscribed(&mut self, req: ReqId, result: Result<Subscribed, PortError>) {
         let Some(Awaited::InboxSubscribe(slot, token)) = self.services.requests.remove(&req) else { return };
         let result = result.map(|answer| answer.cut);
@@ -273,11 +282,7 @@ impl Broker {
             Completion::AskAgain { req } => self.requests().attach_again(req),
             Completion::Detached { req } => self.handle_detached(req),
             Completion::InboxSubscribed { req, result } => self.requests().handle_subscribed(req, result),
-            Completion::InboxUnsubscribed { req, .. } => {
-                if let Some(Awaited::InboxUnsubscribe(slot, token)) = self.services.requests.remove(&req) {
-                    self.clients.with_session(slot, |session, cx, out| session.handle_unsubscribed(cx, token, out));
-                }
-            }
+            Completion::InboxUnsubscribed { req, .. } => self.requests().handle_unsubscribed(req),
             Completion::Inserted { req, result } => self.route(Event::Completed(req, result)),
             Completion::RetainVisible { req } => self.route(Event::Visible(req)),
             Completion::RetainSet { req, result } => self.handle_retain_set(req, result),
@@ -291,9 +296,7 @@ impl Broker {
                 self.route(Event::Found { req, groups: &groups, given: &given })
             }
             Completion::InboxPush { conn, messages } => self.requests().handle_push(conn, messages),
-            Completion::InboxBacklog { conn, begins_at } => {
-                self.clients.with_session(conn.slot, |session, cx, out| session.handle_backlog(cx, begins_at, out));
-            }
+            Completion::InboxBacklog { conn, begins_at } => self.requests().handle_backlog(conn, begins_at),
             Completion::Retained { req, messages, rest } => self.requests().handle_retained(req, messages, rest),
             Completion::RetainedUnavailable { req } => self.requests().handle_retained_unavailable(req),
             Completion::WillDue { client, will, stored } => self.will_due(client, will, stored),

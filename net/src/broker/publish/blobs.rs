@@ -30,14 +30,14 @@ enum Wait {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct BlobWaits {
+pub(super) struct PayloadWaits {
     places: BTreeMap<Place, Wait>,
     /// Retained messages that are not being set yet.
     deferred: BTreeMap<Place, Client>,
     report_at: Instant,
 }
 
-impl BlobWaits {
+impl PayloadWaits {
     pub(super) fn next_timeout(&self) -> Option<Instant> {
         (!self.places.is_empty()).then_some(self.report_at)
     }
@@ -69,9 +69,9 @@ impl Router {
                 return false;
             }
             let place = self.begin_wait(Wait::Earlier, publish, scope, retain_for, driver);
-            self.continue_behind_blobs(place.publisher(), driver);
+            self.continue_behind_payloads(place.publisher(), driver);
             self.admit_large(driver);
-            self.metrics.large_publishes_deferred.add(self.blob_waits.places.contains_key(&place).into());
+            self.metrics.large_publishes_deferred.add(self.payload_waits.places.contains_key(&place).into());
             return true;
         };
         let message = &publish.view.with_blob(&blob);
@@ -98,17 +98,17 @@ impl Router {
     ) -> Place {
         let place = self.line_up(publish, scope, retain_for.is_some(), driver);
         self.lines.message_at(place).expect("it was just put there").awaits_payload = true;
-        self.blob_waits.places.insert(place, wait);
-        self.blob_waits.deferred.extend(retain_for.map(|client| (place, client.clone())));
+        self.payload_waits.places.insert(place, wait);
+        self.payload_waits.deferred.extend(retain_for.map(|client| (place, client.clone())));
         place
     }
 
     pub(super) fn end_wait(&mut self, place: Place, driver: &mut impl Driver) {
-        self.blob_waits.places.remove(&place);
+        self.payload_waits.places.remove(&place);
         if let Some(waiting) = self.lines.message_at(place) {
             waiting.awaits_payload = false;
         }
-        self.continue_behind_blobs(place.publisher(), driver);
+        self.continue_behind_payloads(place.publisher(), driver);
     }
 
     /// A blob is staged, is loaded with these `bytes`, or could not be loaded.
@@ -134,11 +134,11 @@ impl Router {
     /// Drops such a message and the later ones. None is acknowledged, and each could undo a newer one.
     pub(super) fn withdraw_staged(&mut self, publisher: PublisherKey, driver: &mut impl Driver) {
         for place in Vec::from_iter(self.lines.behind_staging(publisher)) {
-            self.blob_waits.places.remove(&place);
+            self.payload_waits.places.remove(&place);
             let is_silent = self.give_up_at(place, driver);
             self.metrics.dropped_taken_over.add(is_silent.into());
         }
-        self.continue_behind_blobs(publisher, driver);
+        self.continue_behind_payloads(publisher, driver);
     }
 
     /// Drops a message. Returns true if nobody learns of that, because it has QoS 0.
@@ -148,26 +148,27 @@ impl Router {
         ack.id().map(|id| self.part_done(id, Err(PortError::Unavailable), driver)).is_none()
     }
 
-    fn continue_behind_blobs(&mut self, publisher: PublisherKey, driver: &mut impl Driver) {
-        if let Some((&first, wait @ Wait::Earlier)) = self.blob_waits.places.range_mut(Place::all_of(publisher)).next()
+    fn continue_behind_payloads(&mut self, publisher: PublisherKey, driver: &mut impl Driver) {
+        if let Some((&first, wait @ Wait::Earlier)) =
+            self.payload_waits.places.range_mut(Place::all_of(publisher)).next()
         {
             *wait = Wait::Turn;
             self.large.turns.push_back(Turn::Message(first));
         }
-        while let Some(first) = self.blob_waits.first_deferred(publisher)
-            && !self.blob_waits.places.contains_key(&first)
-            && let Some(client) = self.blob_waits.deferred.remove(&first)
+        while let Some(first) = self.payload_waits.first_deferred(publisher)
+            && !self.payload_waits.places.contains_key(&first)
+            && let Some(client) = self.payload_waits.deferred.remove(&first)
         {
             self.begin_retaining(first, &client, driver);
         }
         self.advance_line(publisher, driver);
     }
 
-    /// Keeps the messages that wait for blobs, and those behind them, from being late.
-    pub(super) fn report_blob_progress(&mut self, driver: &mut impl Driver) {
-        if self.blob_waits.next_timeout().is_some_and(|at| at <= driver.now()) {
-            self.blob_waits.report_at = driver.now() + PROGRESS_INTERVAL;
-            let publishers = BTreeSet::from_iter(self.blob_waits.places.keys().map(|place| place.publisher()));
+    /// Keeps the messages that wait for blobs or for room, and those behind them, from being late.
+    pub(super) fn report_payload_progress(&mut self, driver: &mut impl Driver) {
+        if self.payload_waits.next_timeout().is_some_and(|at| at <= driver.now()) {
+            self.payload_waits.report_at = driver.now() + PROGRESS_INTERVAL;
+            let publishers = BTreeSet::from_iter(self.payload_waits.places.keys().map(|place| place.publisher()));
             let waiting =
                 Vec::from_iter(publishers.into_iter().flat_map(|publisher| self.lines.publishes_of(publisher)));
             waiting.into_iter().for_each(|id| self.note_progress(id, driver));

@@ -162,7 +162,7 @@ impl Router {
             Event::LinkDown(Via::From(node, shard)) => self.drop_forwarded_by(node, shard),
             Event::Draining => self.release_errands(driver),
             Event::Timeout => {
-                self.report_blob_progress(driver);
+                self.report_payload_progress(driver);
                 self.large.expire(driver.now());
                 self.admit_large(driver);
                 self.expire_lines(driver);

@@ -94,7 +94,7 @@ pub(super) struct Router {
     deadlines: deadline::Deadlines,
     lines: line::Lines,
     local_members: local_members::LocalMembers,
-    blob_waits: blobs::BlobWaits,
+    payload_waits: blobs::PayloadWaits,
     large: large::LargeMessages,
     trails: barrier::Trails,
     outboxes: outbox::Outboxes,
@@ -128,7 +128,7 @@ impl Router {
             deadlines: deadline::Deadlines::default(),
             lines: line::Lines::default(),
             local_members: local_members::LocalMembers::default(),
-            blob_waits: blobs::BlobWaits::default(),
+            payload_waits: blobs::PayloadWaits::default(),
             trails: barrier::Trails::default(),
             outboxes: outbox::Outboxes::default(),
             errands: ByRequest::default(),
@@ -161,7 +161,7 @@ impl Router {
     pub(super) fn next_timeout(&self) -> Option<Instant> {
         let retries = earlier(self.outboxes.next_timeout(), self.redeliveries.next_timeout());
         let waiting =
-            earlier(self.lines.next_timeout(), earlier(self.blob_waits.next_timeout(), self.large.next_timeout()));
+            earlier(self.lines.next_timeout(), earlier(self.payload_waits.next_timeout(), self.large.next_timeout()));
         earlier(earlier(self.deadlines.next_timeout(), waiting), earlier(retries, self.transfers.next_timeout()))
     }
 

@@ -84,7 +84,7 @@ impl Router {
         driver: &mut impl Driver,
     ) {
         let place = self.line_up(publish, scope, true, driver);
-        if !self.blob_waits.defer(place, client) {
+        if !self.payload_waits.defer(place, client) {
             self.begin_retaining(place, client, driver);
         }
     }
