@@ -44,15 +44,16 @@ pub(super) fn leaders_and_leases_stay(simulation: &mut Simulation, seed: u64) {
         assert!(simulation.acknowledged_at(senders[0].conn, mark).is_some(), "{mark:?} has failed");
         simulation.world.report.acknowledged += 1;
     }
-    if seed % 4 == 2 {
-        blobs_stay_while_one_node_fetches(simulation, &senders[0]);
-    } else if seed % 4 == 1 {
-        backlogs_delay_only_themselves(simulation);
+    match seed % 4 {
+        1 => backlogs_delay_only_themselves(simulation, false),
+        2 => blobs_stay_while_one_node_fetches(simulation, &senders[0]),
+        3 => backlogs_delay_only_themselves(simulation, true),
+        _ => {}
     }
 }
 
 /// A fleet returns to the node with the narrow cable. Its backlogs need that cable for several seconds.
-fn backlogs_delay_only_themselves(simulation: &mut Simulation) {
+fn backlogs_delay_only_themselves(simulation: &mut Simulation, loses_links: bool) {
     let (channel, other) = (Channel::of("a/1"), Channel::of("b/x/y"));
     let fleet = || (100..300).map(persistent);
     let absent = Vec::from_iter(fleet().map(|login| simulation.subscribe(1, login, channel)));
@@ -72,11 +73,19 @@ fn backlogs_delay_only_themselves(simulation: &mut Simulation) {
     // A retained message comes after the backlog, however long that waits.
     let filter = FILTERS.iter().position(|filter| *filter == "r/+").expect("it is one of them");
     returned.iter().for_each(|&conn| simulation.send_to_server(conn, ToServer::ReadRetained(filter)));
-    simulation.publish_for(&mut senders[1..], STABILISATION / 2);
-    // All its sessions reattach then, and their backlogs are still paced.
-    simulation.close_links_of(2);
-    simulation.publish_for(&mut senders[1..], STABILISATION * 3 / 2);
-    simulation.run_for(STABILISATION);
+    if loses_links {
+        // A bystander would have to reattach too, so its wait says little. The pages are counted instead.
+        simulation.run_for(STABILISATION / 3);
+        simulation.close_links_of(2);
+        simulation.run_for(Duration::from_millis(10));
+        let before = deferred_pages(simulation);
+        simulation.run_for(3 * STABILISATION);
+        let deferred = deferred_pages(simulation) - before;
+        assert!(deferred >= returned.len() as u64 / 2, "only {deferred} pages have waited after the links were lost");
+    } else {
+        simulation.publish_for(&mut senders[1..], 2 * STABILISATION);
+        simulation.run_for(STABILISATION);
+    }
     for &(mark, sent_at) in &senders[1].sent {
         let is_it = |packet: &ToClient| matches!(packet, ToClient::Message { mark: of, .. } if *of == mark);
         let waited = simulation.heard_at(bystander, is_it).expect("it arrives").since(sent_at);
@@ -99,6 +108,11 @@ fn blobs_stay_while_one_node_fetches(simulation: &mut Simulation, sender: &Sende
     let shards = simulation.nodes[1].process.iter().flat_map(|process| &process.shards);
     let written: u64 = shards.map(|shard| shard.metrics.blob_written_bytes.read()).sum();
     assert_eq!(written as usize, marks.iter().flat_map(|mark| mark.payload()).count(), "each blob is written once");
+}
+
+fn deferred_pages(simulation: &Simulation) -> u64 {
+    let shards = simulation.nodes.iter().flat_map(|node| &node.process).flat_map(|process| &process.shards);
+    shards.map(|shard| shard.metrics.backlog_pages_deferred.read()).sum()
 }
 
 fn leads_versions(simulation: &Simulation) -> Vec<u64> {

@@ -5,7 +5,7 @@ use bifro_core::limits::INBOX_PUSH_WINDOW;
 use bifro_core::ports::{OpenLookup, RetainedRest};
 
 fn subscribed() -> (Kept, OwnerRef) {
-    let mut kept = Kept::new();
+    let mut kept = Kept { tenant: tenant(1_000), ..Kept::new() };
     kept.attach(1, false);
     let owner = kept.owners["c1"];
     for (full, wants_retained) in [("a/#", true), ("b", true), ("c", false), ("b", false)] {
@@ -50,7 +50,6 @@ fn only_the_owner_learns_where_its_backlog_begins() {
         })
     };
     assert_eq!(begins_at(&kept, owner), Some(1));
-    kept.tenant = tenant(1_000);
     (0..2 * INBOX_PUSH_WINDOW).for_each(|_| _ = kept.insert("more", QoS::AtLeastOnce, None));
     assert_eq!(begins_at(&kept, owner), Some(INBOX_PUSH_WINDOW as u64));
     assert_eq!(begins_at(&kept, OwnerRef { epoch: 0, ..owner }), None);
