@@ -142,8 +142,17 @@ impl Queue {
 
     /// Where a subscription that is made now begins.
     pub(super) fn cut(&self) -> Cut {
+        self.cut_behind(|queued| queued.stage == Stage::Waiting)
+    }
+
+    /// As [`Self::cut`], if the messages that were pushed may not have arrived. They count as backlog too.
+    pub(super) fn cut_in_doubt(&self) -> Cut {
+        self.cut_behind(|_| true)
+    }
+
+    fn cut_behind(&self, is_backlog: impl Fn(&Queued) -> bool) -> Cut {
         // The numbers leap at a new leader, and the session waits until it has had the message before the cut.
-        let last = self.content.entries.iter().rfind(|(_, queued)| queued.stage == Stage::Waiting);
+        let last = self.content.entries.iter().rfind(|(_, queued)| is_backlog(queued));
         let end = last.map(|(seq, _)| InboxSeq(seq.0 + 1)).max(self.paged_out().first().map(|_| self.paged_out().to));
         Cut {
             seq: end.unwrap_or(self.end()),

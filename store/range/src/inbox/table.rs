@@ -388,7 +388,9 @@ impl InboxTable {
             effects.push(InboxEffect::Subscribed { to, result: Err(PortError::NotOwner) });
             return;
         };
-        let cut = Some(inbox.queue.cut());
+        // A request that is repeated for a new leader or link comes before the owner says which messages it has.
+        let in_doubt = matches!(inbox.presence, Presence::Expected { .. }) || inbox.presence.is_stale(to.announcement);
+        let cut = Some(if in_doubt { inbox.queue.cut_in_doubt() } else { inbox.queue.cut() });
         if let Some(subscription) = inbox.subscriptions.find_mut(full) {
             // In place, so that no message is missed [MQTT-3.8.4-3] [MQTT5-3.8.4-3] [MQTT5-3.8.4-4].
             let has_changed = core::mem::replace(&mut subscription.options, options) != options;

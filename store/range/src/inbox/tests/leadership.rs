@@ -165,6 +165,18 @@ fn a_connection_that_goes_on_hears_that_it_is_the_owner_also_if_it_lacks_nothing
 }
 
 #[test]
+fn a_subscription_waits_for_pushes_that_may_be_lost_with_their_link() {
+    for (is_lost, announcement, has_backlog) in [(false, 0, false), (true, 0, true), (false, 1, true)] {
+        let mut led = Led::by(of_node(3));
+        let (owner, to) = (led.owner, ReplyTo { announcement, ..TO });
+        led.run(|led, effects| led.table.lose_owners(at(3), |_| is_lost, effects));
+        let effects = led.run(|led, effects| led.table.subscribe(to, owner, "a/#", QOS1, effects));
+        let [InboxEffect::Subscribed { result: Ok(answer), .. }] = &*effects else { panic!("{effects:?}") };
+        assert_eq!(answer.cut.map(|cut| (cut.seq, cut.has_backlog)), Some((InboxSeq(2), has_backlog)));
+    }
+}
+
+#[test]
 fn a_backlog_is_read_again_for_an_owner_on_another_node_so_that_it_is_paced() {
     for (node, is_fetched) in [(0, false), (3, true)] {
         let mut led = Led::by(of_node(3));
