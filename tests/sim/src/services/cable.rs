@@ -14,6 +14,8 @@ pub(crate) struct Cable {
     bytes_per_s: u64,
     /// For each direction: when the ordinary lane and the bulk lane have sent all that they have.
     free_at: [(Moment, Moment); 2],
+    /// The longest time that a message on the ordinary lane has needed.
+    pub(crate) longest_wait: Duration,
 }
 
 impl Cable {
@@ -33,6 +35,7 @@ impl Cable {
             Lane::Urgent => (now + LINK_QUEUE).min(*control),
             Lane::Control => {
                 *control = *control + time;
+                self.longest_wait = self.longest_wait.max(Duration::from_micros(control.0 - now.0));
                 *control
             }
             Lane::Bulk => {

@@ -74,14 +74,12 @@ fn backlogs_delay_only_themselves(simulation: &mut Simulation, loses_links: bool
     let filter = FILTERS.iter().position(|filter| *filter == "r/+").expect("it is one of them");
     returned.iter().for_each(|&conn| simulation.send_to_server(conn, ToServer::ReadRetained(filter)));
     if loses_links {
-        // A bystander would have to reattach too, so its wait says little. The pages are counted instead.
+        // A bystander would have to reattach too, and so cross the cable several times. The cable shows one crossing.
         simulation.run_for(STABILISATION / 3);
-        simulation.close_links_of(2);
-        simulation.run_for(Duration::from_millis(10));
-        let before = deferred_pages(simulation);
+        (0..3).for_each(|node| simulation.close_links_of(node));
         simulation.run_for(3 * STABILISATION);
-        let deferred = deferred_pages(simulation) - before;
-        assert!(deferred >= returned.len() as u64 / 2, "only {deferred} pages have waited after the links were lost");
+        let waited = simulation.nodes[2].cable.longest_wait;
+        assert!(waited < BYSTANDER_WAIT_MAX, "the backlogs have filled the cable for {waited:?}");
     } else {
         simulation.publish_for(&mut senders[1..], 2 * STABILISATION);
         simulation.run_for(STABILISATION);
@@ -92,7 +90,9 @@ fn backlogs_delay_only_themselves(simulation: &mut Simulation, loses_links: bool
         assert!(waited < BYSTANDER_WAIT_MAX, "another client has waited for {waited:?}");
     }
     let backlog = Vec::from_iter(senders[0].sent.iter().map(|(mark, _)| *mark).chain([retained]));
-    assert!(returned.iter().all(|&conn| simulation.messages(conn) == backlog), "a backlog is not whole and in order");
+    for &conn in &returned {
+        assert_eq!(simulation.messages(conn), backlog, "the backlog of {conn:?} is not whole and in order");
+    }
     let last_at = returned.iter().filter_map(|conn| simulation.heard[conn].last()).map(|(at, _)| at.since(began)).max();
     assert!(last_at > Some(2 * BYSTANDER_WAIT_MAX), "the cable is not narrow enough: {last_at:?}");
 }
@@ -108,11 +108,6 @@ fn blobs_stay_while_one_node_fetches(simulation: &mut Simulation, sender: &Sende
     let shards = simulation.nodes[1].process.iter().flat_map(|process| &process.shards);
     let written: u64 = shards.map(|shard| shard.metrics.blob_written_bytes.read()).sum();
     assert_eq!(written as usize, marks.iter().flat_map(|mark| mark.payload()).count(), "each blob is written once");
-}
-
-fn deferred_pages(simulation: &Simulation) -> u64 {
-    let shards = simulation.nodes.iter().flat_map(|node| &node.process).flat_map(|process| &process.shards);
-    shards.map(|shard| shard.metrics.backlog_pages_deferred.read()).sum()
 }
 
 fn leads_versions(simulation: &Simulation) -> Vec<u64> {
