@@ -56,6 +56,7 @@ pub enum Command {
     ///   bench/public.toml    the loads of published benchmarks
     ///   bench/nats.toml      commands to persistent sessions, beside three nodes of NATS
     ///   bench/topics.toml    retained values on a million topics
+    ///   bench/nodes.toml     what grows with 3, 6 and 12 nodes
     ///   bench/scaling.toml   the speed-up with a CPU for each shard; the generator takes half of the machine
     ///   bench/storm.toml     15,000 devices boot at once, and then lose their connections at once
     #[command(verbatim_doc_comment)]
@@ -339,7 +340,7 @@ pub struct CompareOptions {
     #[arg(long, value_delimiter = ',')]
     pub brokers: Vec<String>,
     /// Setups to run instead of the file's brokers, comma-separated: NODESxSHARDS such as 3x16, old:NODESxSHARDS,
-    /// flashmq (from PATH) or mosquitto.
+    /// 6x1:retain=3 (three nodes have that role), nats:NODES, nats-sync:NODES, flashmq (from PATH) or mosquitto.
     #[arg(long, value_delimiter = ',')]
     pub setups: Vec<String>,
     /// The program of the setups that begin with `old:`.

@@ -59,12 +59,13 @@ fn thread_shares(runs: &[Report]) -> Option<String> {
     (!all.threads_us.is_empty()).then(|| all.shares())
 }
 
-/// Whether the ratio of `setup` to `base` shows the effect of one change: of the program, the shards or the nodes.
+/// Whether the ratio of `setup` to `base` shows the effect of one change: of the program, the shards, the nodes or
+/// their roles.
 fn is_base(setup: &str, base: &str) -> bool {
     let Some(one) = Shape::parse(setup).filter(|one| !one.is_old && setup != base) else { return false };
     let Some(base) = Shape::parse(base) else { return (one.nodes, one.shards) == (1, 1) };
     let smaller = if one.shards > 1 { Shape { shards: 1, ..one } } else { Shape { nodes: 1, ..one } };
-    base == smaller || base == Shape { is_old: true, ..one }
+    base == smaller || base == Shape { is_old: true, ..one } || base == Shape { retaining: None, ..one }
 }
 
 fn heading(setup: &str) -> String {

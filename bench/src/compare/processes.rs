@@ -100,6 +100,7 @@ impl Node {
             ("{admin_port}", broker.admin_address(node).map_or(0, |address| address.port()).to_string()),
             ("{cluster_port}", broker.cluster_ports.get(usize::from(node)).unwrap_or(&0).to_string()),
             ("{node}", node.to_string()),
+            ("{retain}", broker.retains(node).to_string()),
             ("{bin}", bin.display().to_string()),
             ("{dir}", dir.display().to_string()),
             ("{config}", config.display().to_string()),

@@ -1,5 +1,5 @@
-//! Brokers that a name describes in full: `NODESxSHARDS`, `old:NODESxSHARDS`, `nats:NODES`, `nats-sync:NODES`,
-//! `flashmq` and `mosquitto`.
+//! Brokers that a name describes in full: `NODESxSHARDS`, `old:NODESxSHARDS`, `NODESxSHARDS:retain=NODES`,
+//! `nats:NODES`, `nats-sync:NODES`, `flashmq` and `mosquitto`.
 
 use super::{Broker, Config};
 use std::net::TcpListener;
@@ -53,14 +53,20 @@ pub(super) struct Shape {
     pub(super) is_old: bool,
     pub(super) nodes: u8,
     pub(super) shards: u8,
+    /// Only so many nodes have the role `retain`.
+    pub(super) retaining: Option<u8>,
 }
 
 impl Shape {
     pub(super) fn parse(name: &str) -> Option<Self> {
         let old = name.strip_prefix("old:");
-        let (nodes, shards) = old.unwrap_or(name).split_once('x')?;
+        let (nodes, rest) = old.unwrap_or(name).split_once('x')?;
         let count = |text: &str| text.parse().ok().filter(|&count: &u8| count > 0);
-        Some(Self { is_old: old.is_some(), nodes: count(nodes)?, shards: count(shards)? })
+        let (shards, retaining) = match rest.split_once(":retain=") {
+            Some((shards, retaining)) => (shards, Some(count(retaining)?)),
+            None => (rest, None),
+        };
+        Some(Self { is_old: old.is_some(), nodes: count(nodes)?, shards: count(shards)?, retaining })
     }
 }
 
@@ -111,6 +117,9 @@ impl Config {
             config += "[cluster]\nbind = \"127.0.0.1:{cluster_port}\"\nsecret_file = \"{dir}/secret\"\n";
             config += &format!("seeds = {seeds:?}\n");
         }
+        if shape.retaining.is_some() {
+            config += "[roles]\nretain = {retain}\n";
+        }
         Ok(Broker {
             command: [&*program, "--cores", &shape.shards.to_string(), "--config", "{config}"].map(Into::into).into(),
             admin_port: Some(take(shape.nodes.into())?),
@@ -142,6 +151,13 @@ impl Config {
     }
 }
 
+impl Broker {
+    /// Whether a node has the role `retain`.
+    pub(super) fn retains(&self, node: u16) -> bool {
+        Shape::parse(&self.name).and_then(|shape| shape.retaining).is_none_or(|first| node < first.into())
+    }
+}
+
 fn nats(nodes: NonZeroU8, sync: &str, take: &mut impl FnMut(u16) -> Result<u16, String>) -> Result<Broker, String> {
     let mut config = NATS.replace("{sync}", sync);
     let cluster_ports: Vec<_> = (0..nodes.get()).map(|_| take(1)).collect::<Result<_, _>>()?;
@@ -160,7 +176,8 @@ fn other_broker(name: &str) -> Result<Broker, String> {
         "mosquitto" => "",
         _ => {
             return Err(format!(
-                "{name} is no setup: use NODESxSHARDS, old:NODESxSHARDS, nats:NODES, nats-sync:NODES, flashmq or mosquitto"
+                "{name} is no setup: use NODESxSHARDS, old:NODESxSHARDS, NODESxSHARDS:retain=NODES, nats:NODES, \
+                 nats-sync:NODES, flashmq or mosquitto"
             ));
         }
     };
@@ -186,6 +203,16 @@ mod tests {
         assert_eq!(config.generator_cpus, [2, 3, 6, 7]);
         let of_nodes = [0, 1, 2].map(|node| config.cpus_of(&config.brokers[0], node));
         assert_eq!(of_nodes, [Some(&[0, 1][..]), Some(&[4, 5]), None]);
+    }
+
+    #[test]
+    fn only_the_first_nodes_retain_if_the_setup_says_so() {
+        let config = scaling(&["4x1:retain=3", "4x1"]).expect("valid");
+        let roles = |broker: &Broker| [0, 1, 2, 3].map(|node| broker.retains(node));
+        assert_eq!(roles(&config.brokers[0]), [true, true, true, false]);
+        assert_eq!(roles(&config.brokers[1]), [true; 4]);
+        assert!(config.brokers[0].config.contains("retain = {retain}"));
+        assert!(scaling(&["4x1:retain=0"]).is_err());
     }
 
     #[test]
