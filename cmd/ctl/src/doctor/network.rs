@@ -118,7 +118,7 @@ fn ping(bind: SocketAddr, server: SocketAddr) -> io::Result<Duration> {
     for _ in 0..PROBES {
         let (start, mut answer) = (Instant::now(), [0; PROBE_BYTES]);
         socket.send(&probe)?;
-        match socket.recv(&mut answer) {
+        match receive(&socket, &mut answer) {
             Ok(_) if answer[1..].starts_with(&expected) => return Ok(start.elapsed()),
             Ok(_) => return Err(io::Error::other("the reply is not QUIC")),
             Err(error) if error.kind() == ErrorKind::WouldBlock => {}
@@ -126,4 +126,14 @@ fn ping(bind: SocketAddr, server: SocketAddr) -> io::Result<Duration> {
         }
     }
     Err(ErrorKind::TimedOut.into())
+}
+
+/// The kernel does not restart an interrupted call that has a timeout.
+fn receive(socket: &UdpSocket, datagram: &mut [u8]) -> io::Result<usize> {
+    loop {
+        match socket.recv(datagram) {
+            Err(error) if error.kind() == ErrorKind::Interrupted => {}
+            result => return result,
+        }
+    }
 }

@@ -8,7 +8,8 @@ use bifro_tests::foreign::has;
 use bifro_tests::seccomp::{self, Action, IO_URING};
 use std::net::UdpSocket;
 use std::path::Path;
-use std::process::Command;
+use std::process::{Command, Stdio};
+use std::time::Duration;
 
 /// The report on the `node.toml` in `dir`, which must end with `exit_code`.
 #[track_caller]
@@ -77,6 +78,24 @@ fn a_running_node_holds_its_ports_and_directory_and_answers_as_a_seed() {
     let report = doctor(with(&format!("BIFRO_CLUSTER__SEEDS=['{live}', '{silent}']")), &dir.0, 0);
     assert_line(&report, "ok    seed", &format!("{live} answers"));
     assert_line(&report, "warn  seed", &format!("{silent} does not answer"));
+}
+
+#[test]
+fn an_interrupted_wait_for_a_seed_goes_on() {
+    let seed = UdpSocket::bind("127.0.0.1:0").expect("a socket");
+    seed.set_read_timeout(Some(Duration::from_secs(60))).expect("a timeout");
+    let dir = Dir(Broker::directory(&format!("{LISTENER}[cluster]\nbind = \"127.0.0.1:0\"\n"), &[]));
+    let mut command = with(&format!("BIFRO_CLUSTER__SEEDS=['{}']", seed.local_addr().expect("it is bound")));
+    command.args(["doctor", "--config", "node.toml"]).current_dir(&dir.0).stdout(Stdio::piped());
+    let bifroctl = command.spawn().expect("it runs");
+    seed.recv(&mut [0]).expect("a probe");
+    for signal in [libc::SIGSTOP, libc::SIGCONT].repeat(5) {
+        // SAFETY: the process is a child that nobody has waited for, so the id is still its own.
+        unsafe { libc::kill(bifroctl.id().cast_signed(), signal) };
+        std::thread::sleep(Duration::from_millis(20));
+    }
+    let report = bifroctl.wait_with_output().expect("it ends").stdout;
+    assert_line(&String::from_utf8_lossy(&report), "warn  seed", "does not answer (timed out)");
 }
 
 #[test]
