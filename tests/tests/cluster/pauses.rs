@@ -6,6 +6,7 @@ use super::roles::Workloads;
 use super::wills::{await_topics, with_will};
 use bifro_core::client::Version;
 use bifro_core::message::QoS;
+use bifro_core::timing::ROUTE_LEASE_OVER;
 use bifro_mqtt::packet::Packet;
 use bifro_mqtt::reason::Reason;
 use bifro_tests::api::Api;
@@ -116,6 +117,11 @@ fn clean(id: &str) -> ConnectOptions {
 
 /// Pauses one of so many nodes again and again, each time until `other` and all `leaders` have gone on without it.
 fn keeps_its_clients(paused: &Broker, other: &Broker, leaders: &[Broker], nodes: usize) {
+    // A copy of the routes counts as complete only after a lease. Until then, a pause costs every clean subscriber.
+    for node in leaders.iter().chain([paused, other]) {
+        node.wait_for_metric("bifro_nodes_unheard", |unheard| unheard == 0.0);
+    }
+    std::thread::sleep(ROUTE_LEASE_OVER);
     let (mut office, mut publisher) =
         (subscribed(other, &clean("office"), "gone/#"), Client::connect(other.tcp(), Version::V5, "publisher"));
     let persistent = |n| ConnectOptions { clean: false, ..with_will(n) };
@@ -125,13 +131,17 @@ fn keeps_its_clients(paused: &Broker, other: &Broker, leaders: &[Broker], nodes:
     let mut passed_over =
         [subscribed(paused, &persistent(24), "$share/g/jobs"), subscribed(paused, &with_will(25), "$share/g/jobs")];
     let mut member = subscribed(other, &clean("member"), "$share/g/jobs");
-    for round in ["first", "second", "third"] {
-        let mut missing = ["+/x", "$share/alone/missed/x"].map(|filter| subscribed(paused, &clean(filter), filter));
+    // All connect before the first pause. A CONNECT right after one may have waited through it, and is refused.
+    let rounds = ["first", "second", "third"].map(|round| {
+        let filters = [format!("+/{round}"), format!("$share/alone/missed/{round}")];
+        (round, filters.map(|filter| subscribed(paused, &clean(&filter), &filter)))
+    });
+    for (round, mut missing) in rounds {
         stop(paused);
         for node in leaders.iter().chain([other]) {
             wait_for(node, &[vec!["alive"; nodes - 1], vec!["dead"]].concat());
         }
-        ["news", "missed/x"]
+        ["news", &format!("missed/{round}")]
             .into_iter()
             .for_each(|topic| assert!(!publisher.publish_acked(topic, round.as_bytes()).is_error()));
         for _ in 0..8 {
