@@ -173,6 +173,9 @@ pub struct Broker {
     /// The `{cluster_port}` of each node, if this is the cluster of a setup.
     #[serde(skip)]
     pub(super) cluster_ports: Vec<u16>,
+    /// The `{health_port}` of each node of NATS, which takes connections before it can serve them.
+    #[serde(skip)]
+    pub(super) health_ports: Vec<u16>,
 }
 
 impl Broker {

@@ -99,6 +99,7 @@ impl Node {
             ("{tls_port}", broker.address(node, true).port().to_string()),
             ("{admin_port}", broker.admin_address(node).map_or(0, |address| address.port()).to_string()),
             ("{cluster_port}", broker.cluster_ports.get(usize::from(node)).unwrap_or(&0).to_string()),
+            ("{health_port}", broker.health_ports.get(usize::from(node)).unwrap_or(&0).to_string()),
             ("{node}", node.to_string()),
             ("{retain}", broker.retains(node).to_string()),
             ("{bin}", bin.display().to_string()),
@@ -166,8 +167,10 @@ impl Drop for Node {
 }
 
 fn has_formed(broker: &Broker) -> bool {
+    let is_healthy = |&port: &u16| get(([127, 0, 0, 1], port).into(), "/healthz").is_some();
     let metrics = Metrics::read(&broker.admin_addresses());
-    metrics.is_ok_and(|metrics| FORMING.iter().all(|gauge| metrics.sum(gauge) <= Some(0.0)))
+    broker.health_ports.iter().all(is_healthy)
+        && metrics.is_ok_and(|metrics| FORMING.iter().all(|gauge| metrics.sum(gauge) <= Some(0.0)))
 }
 
 /// The messages that the nodes have not written so far. `None` if the broker does not tell.

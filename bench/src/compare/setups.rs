@@ -43,6 +43,7 @@ const FLASHMQ_LIMITS: &str = "max_qos_msg_pending_per_client 65535\nmax_qos_byte
 const NATS: &str = r#"
 server_name: n{node}
 listen: 127.0.0.1:-1
+http: 127.0.0.1:{health_port}
 mqtt { listen: 127.0.0.1:{port}, js_api_timeout: "30s" }
 jetstream { store_dir: "{dir}/data", sync_interval: {sync}, limits { default_max_consumers: -1 } }
 "#;
@@ -166,7 +167,8 @@ fn nats(nodes: NonZeroU8, sync: &str, take: &mut impl FnMut(u16) -> Result<u16, 
         config += &format!("cluster {{ name: bench, listen: 127.0.0.1:{{cluster_port}}, routes: {routes:?} }}\n");
     }
     let command = ["nats-server", "--config", "{config}"].map(Into::into).into();
-    Ok(Broker { command, nodes: Some(nodes), optional: true, config, cluster_ports, ..Broker::default() })
+    let health_ports = (0..nodes.get()).map(|_| take(1)).collect::<Result<_, _>>()?;
+    Ok(Broker { command, nodes: Some(nodes), optional: true, config, cluster_ports, health_ports, ..Broker::default() })
 }
 
 /// FlashMQ or mosquitto, as in the main comparison.
