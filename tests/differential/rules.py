@@ -105,7 +105,7 @@ def retained_come_first(model: Model, outcome: Outcome, session: Session) -> Ite
     """A SUBSCRIBE brings a value for each retained topic, before anything that its client publishes after SUBACK.
 
     When a connection ends, its unsent retained messages join the end of the queue. So they may follow a message that
-    is in the queue by then. If it is a newer one of their topic, they are left out.
+    is in the queue by then.
     """
     arrivals = _arrivals(model, outcome, session)
     places: dict[Sending, int] = {}
@@ -117,8 +117,6 @@ def retained_come_first(model: Model, outcome: Outcome, session: Session) -> Ite
         marker_at, marker = next(prompt, (0, None))
         for topic, choices in retained_owed(model, change).items():
             first = min((places[sending] for sending in choices if sending in places), default=None)
-            if first is None and _has_inherited_newer(model, outcome, change, topic):
-                continue
             if first is None:
                 rule = "retained-missing" if change.link.end is None else "retained-missing-after-resume"
                 if any(got.retain and got.topic == topic and may_be_read(model, change, it) for got, it in arrivals):
@@ -128,16 +126,6 @@ def retained_come_first(model: Model, outcome: Outcome, session: Session) -> Ite
             elif marker and marker_at < first:
                 text = f"{session.client} got its own {marker.message.name} before the retained message of {topic}"
                 yield Finding("retained-late", text, False, (marker,))
-
-
-def _has_inherited_newer(model: Model, outcome: Outcome, change: Change, topic: str) -> bool:
-    """Whether a later connection got a live message of the topic, which was sent between `change` and its CONNECT."""
-    return any(
-        not got.retain and got.topic == topic and change.step < model.sendings[got.name].step < link.step
-        for link in change.link.session.links
-        for got in outcome.on(link).messages
-        if got.name in model.sendings
-    )
 
 
 def _follows(change: Change, sending: Sending) -> bool:

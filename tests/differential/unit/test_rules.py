@@ -112,12 +112,6 @@ class Rules(TestCase):
         self.assert_rules(model, {"|marker m1*": "", "marker|m1*": "retained-late"})
         self.assert_rules(stored(*subscribed, PERSISTENT, marker), {"|m1* marker": "", "|marker m1*": "retained-late"})
 
-    def test_only_a_newer_message_of_its_topic_in_the_queue_replaces_a_retained_one(self) -> None:
-        subscribed, missing = (Subscribe("S", "t/#", 1), Wait("S")), "retained-missing-after-resume"
-        self.assert_rules(stored(*subscribed, pub("P", "m2"), Wait("P"), PERSISTENT), {"|m2": "", "m2|": missing})
-        self.assert_rules(stored(*subscribed, pub("P", "m2", topic="t/b"), Wait("P"), PERSISTENT), {"|m2": missing})
-        self.assert_rules(stored(*subscribed, PERSISTENT, Wait("S"), pub("P", "m2")), {"|m2": missing})
-
     def test_the_retained_copy_of_a_marker_is_no_marker(self) -> None:
         model = stored(Subscribe("S", "t/#", 1), Wait("S"), pub("S", "marker", topic="t/b", retain=True))
         self.assert_rules(model, {"marker* m1* marker": "retained-wrong"})  # too few topics for pages
