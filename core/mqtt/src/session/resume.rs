@@ -152,7 +152,7 @@ impl Session {
             };
             state.in_flight.push((message.packet_id, released, left));
         }
-        // Retained messages join the end of the inbox, where they must not follow a newer message of their topic.
+        // Retained messages join the end of the inbox, where they must not follow a newer value of their topic.
         let mut newer = BTreeSet::<(bool, Box<str>)>::new();
         let key = |queued: &Queued| (queued.qos == QoS::AtMostOnce, queued.message.topic().into());
         let has_unstored = outbound.queue.iter().any(|queued| queued.seq.is_none());
@@ -160,7 +160,9 @@ impl Session {
         for queued in outbound.queue.into_items().rev() {
             match (queued.resumes, queued.seq) {
                 (Some(packet_id), Some(seq)) => resent.push((packet_id, false, Left::Stored(seq))),
-                (None, Some(seq)) if has_unstored && !seq.is_ticket() => _ = newer.insert(key(&queued)),
+                (None, Some(seq)) if has_unstored && !seq.is_ticket() && queued.message.retain() => {
+                    newer.insert(key(&queued));
+                }
                 (None, None) if (queued.qos != QoS::AtMostOnce || queued.exempt) && !newer.contains(&key(&queued)) => {
                     state.waiting.push(queued.into_inbox_message())
                 }

@@ -316,8 +316,9 @@ fn stored_messages_go_ahead_before_their_inbox_stops_pushing() {
 }
 
 #[test]
-fn a_retained_message_that_a_break_leaves_unsent_follows_older_messages_and_no_newer_one() {
-    for (is_older, expected) in [(true, &["lamp=live", "lamp=kept"][..]), (false, &["lamp=live"])] {
+fn a_retained_message_that_a_break_leaves_unsent_comes_later_unless_a_newer_value_replaces_it() {
+    let both = &["lamp=live", "lamp=kept"][..];
+    for (is_older, is_retained, expected) in [(true, false, both), (false, false, both), (false, true, &both[..1])] {
         let mut node = four_shards();
         let properties = [PERSISTENT, &[0x21, 0, 1]].concat();
         let (device, panel) = (node.client(0, "device"), node.client_with(1, Version::V5, "panel", &properties, 0));
@@ -342,7 +343,10 @@ fn a_retained_message_that_a_break_leaves_unsent_follows_older_messages_and_no_n
                     &Packet::Subscribe(Subscribe { packet_id: id(99), properties: Properties::default(), filters }),
                 );
                 node.settle();
-                node.publish(device, "lamp", b"live", Some(2));
+                match is_retained {
+                    true => node.retain_acknowledged(device, "lamp", "live"),
+                    false => node.publish(device, "lamp", b"live", Some(2)),
+                }
             }
             node.settle();
         }
