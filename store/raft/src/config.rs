@@ -11,7 +11,7 @@ pub struct Config {
     /// after one to two times this. A leader checks this often that a quorum has answered within this time, and
     /// steps down if none does within three more heartbeats.
     pub election_timeout: Duration,
-    /// The interval between a leader's heartbeats, unless the group is quiet.
+    /// The interval between a leader's heartbeats while a peer needs attention. See also [`Self::steady_heartbeat`].
     pub heartbeat: Duration,
     /// The idle time after which a leader quiesces the group. `None` disables quiescence.
     pub quiesce_after: Option<Duration>,
@@ -70,6 +70,12 @@ impl Config {
     /// refuse other candidates, minus the clock drift.
     pub fn lease(&self) -> Duration {
         self.election_timeout * (100 - self.clock_drift_percent) / 100
+    }
+
+    /// The interval between a leader's heartbeats while all peers keep up. By default, that is the interval at which
+    /// the links renew their leases. So a shard wakes up once for both, however many groups it leads.
+    pub fn steady_heartbeat(&self) -> Duration {
+        self.heartbeat.max(self.election_timeout / 4)
     }
 
     /// How long a replica listens after it has noticed a silence, before it acts on it.

@@ -82,7 +82,10 @@ impl Group {
 
     /// All groups of a shard beat at the same moments, so that their heartbeats share one frame for each peer.
     fn arm_heartbeat(&mut self) {
-        self.timers.set(Timer::Heartbeat, self.now.next_tick(self.config.heartbeat));
+        let State::Leader(leader) = &self.state else { return };
+        let is_steady = leader.peers.values().all(|peer| peer.keeps_up(self.now, self.config.heartbeat));
+        let interval = if is_steady { self.config.steady_heartbeat() } else { self.config.heartbeat };
+        self.timers.set(Timer::Heartbeat, self.now.next_tick(interval));
     }
 
     fn arm_quorum_check(&mut self) {

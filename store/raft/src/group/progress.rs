@@ -155,6 +155,11 @@ impl Progress {
         self.has_inflight() && now.since(self.waits_since) >= time
     }
 
+    /// Whether the peer takes new entries as they come, and none has waited for `patience`.
+    pub(super) fn keeps_up(&self, now: Instant, patience: Duration) -> bool {
+        self.mode == Mode::Stream && self.catch_up.is_none() && !self.has_waited(now, patience)
+    }
+
     /// A heartbeat has overtaken the appends in flight, or they are lost. For pieces the former is normal, so they are
     /// checked only once in each `patience`.
     pub(super) fn doubt(&mut self, now: Instant, patience: Duration) {

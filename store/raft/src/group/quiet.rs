@@ -51,7 +51,7 @@ impl Group {
         let last = self.log.last().index;
         let done = self.log.applied() == last && self.log.durable() == last && !self.members.current().is_joint();
         let waiting = leader.transfer.is_some() || !leader.reads.is_empty() || leader.peers.is_empty();
-        let silence_max = self.config.heartbeat * 3;
+        let silence_max = self.config.steady_heartbeat() + self.config.heartbeat * 2;
         let caught_up = leader.peers.values().all(|peer| {
             !peer.is_down && peer.knows_committed(last) && self.now.since(peer.last_contact) <= silence_max
         });

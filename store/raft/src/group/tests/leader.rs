@@ -2,10 +2,11 @@
 
 use super::rig::*;
 use crate::types::{Index, LogId, WriteId};
-use crate::{Body, Effect, ProposeError, Role, Round, Violation};
+use crate::{Body, Config, Effect, ProposeError, Role, Round, Violation};
 use alloc::vec;
 use alloc::vec::Vec;
 use bifro_core::ids::NodeId;
+use bifro_core::timing::ROUTE_LEASE_RENEWAL;
 use bytes::Bytes;
 use core::time::Duration;
 
@@ -84,6 +85,23 @@ fn an_empty_learner_gets_a_short_log_or_else_a_snapshot() {
         (appends(&effects, learner).iter().map(|(_, entries)| entries.len()).sum::<usize>(), wants_snapshot)
     };
     assert_eq!([30, 31].map(first_for_learner), [(32, false), (0, true)]);
+}
+
+#[test]
+fn heartbeats_go_with_the_renewals_of_leases_while_all_peers_keep_up() {
+    let mut rig = Rig::established_leader();
+    let interval = |rig: &mut Rig| {
+        rig.time_out();
+        rig.time_out();
+        rig.group.next_timeout().expect("it beats").since(rig.now)
+    };
+    assert_eq!(interval(&mut rig), Config::DEFAULT.heartbeat, "n3 is probed");
+    rig.receive(N3, 1, accepted(1));
+    assert_eq!(interval(&mut rig), ROUTE_LEASE_RENEWAL);
+    assert_eq!(rig.group.next_timeout(), Some(rig.now.next_tick(ROUTE_LEASE_RENEWAL)));
+    propose(&mut rig);
+    rig.poll();
+    assert_eq!(interval(&mut rig), Config::DEFAULT.heartbeat, "an entry waits for its answers");
 }
 
 #[test]
