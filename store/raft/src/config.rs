@@ -37,8 +37,8 @@ pub struct Config {
     /// A peer that has missed more bytes of committed entries gets them at the pace of the host. Up to this size, all
     /// groups may send at the same moment.
     pub missed_bytes_max: usize,
-    /// Bytes of entries kept in memory beyond those that are not durable or not applied yet. Older ones are fetched
-    /// back from the log when a slow peer needs them.
+    /// Bytes of entries kept in memory for slow peers, beyond those that are not durable or not applied yet. Older ones
+    /// are fetched back from the log.
     pub tail_bytes_max: usize,
     /// Bytes of committed entries handed out to be applied before the first of them is reported applied.
     pub apply_bytes_max: usize,

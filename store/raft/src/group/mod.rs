@@ -37,6 +37,7 @@ pub use catch_up::Backlog;
 use crate::config::Config;
 use crate::effect::{Effect, FetchId, Role};
 use crate::error::{RestoreError, Violation};
+use crate::limits::SPARE_TAIL_BYTES;
 use crate::log::Log;
 use crate::membership::Membership;
 use crate::message::{Body, Message, Round};
@@ -484,7 +485,7 @@ fn restore(
         }
         log.restore(entry);
         log.mark_restored_applied(index.min(checkpoint.last.index));
-        log.evict(config.tail_bytes_max, config.pending_bytes_max);
+        log.evict(config, index, SPARE_TAIL_BYTES);
     }
     if log.term_at(checkpoint.last.index) != Some(checkpoint.last.term) {
         // The crash came between the installation of a snapshot and the log's restart.

@@ -3,6 +3,7 @@
 use super::durable::PendingWrite;
 use super::{Group, State};
 use crate::effect::{Effect, LogWrite};
+use crate::limits::SPARE_TAIL_BYTES;
 use crate::message::{Body, Message};
 use crate::types::WriteId;
 use alloc::vec::Vec;
@@ -48,9 +49,20 @@ impl Group {
         self.hand_out_appliable();
         out.append(&mut self.events);
         self.answer_reads(out);
-        // Only peers need applied entries.
-        let is_alone = matches!(&self.state, State::Leader(leader) if leader.peers.is_empty());
-        self.log.evict(if is_alone { 0 } else { self.config.tail_bytes_max }, self.config.pending_bytes_max);
+        self.evict();
+    }
+
+    /// Only peers need applied entries. A follower does not know which.
+    fn evict(&mut self) {
+        let last = self.log.last().index;
+        let (replicated, spare_bytes) = match &self.state {
+            State::Leader(leader) => match leader.peers.values().map(|peer| peer.matched).min() {
+                Some(slowest) => (slowest, SPARE_TAIL_BYTES),
+                None => (last, 0),
+            },
+            _ => (last, SPARE_TAIL_BYTES),
+        };
+        self.log.evict(&self.config, replicated, spare_bytes);
     }
 
     fn announce_role(&mut self, out: &mut Vec<Effect>) {

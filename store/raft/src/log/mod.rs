@@ -13,6 +13,7 @@ mod terms;
 #[cfg(test)]
 mod tests;
 
+use crate::config::Config;
 use crate::effect::LogWrite;
 use crate::types::{Entry, Index, LogId, Term};
 use alloc::vec::Vec;
@@ -265,11 +266,15 @@ impl Log {
             && self.tail.cost_after(first.previous()).saturating_sub(self.tail.cost_after(self.committed)) <= bytes_max
     }
 
-    /// Evicts durable entries from memory: applied ones above `bytes_max`, unapplied ones above
-    /// `bytes_max + pending_max`.
-    pub(crate) fn evict(&mut self, bytes_max: usize, pending_max: usize) {
+    /// Evicts durable entries from memory. The peers have those up to `replicated`, so only `spare_bytes` of them stay
+    /// once they are applied.
+    pub(crate) fn evict(&mut self, config: &Config, replicated: Index, spare_bytes: usize) {
         while let Some(first) = self.tail.first().filter(|&first| first <= self.durable) {
-            let allowed = if first <= self.applied { bytes_max } else { bytes_max.saturating_add(pending_max) };
+            let allowed = match (first <= self.applied, first <= replicated) {
+                (true, true) => spare_bytes.min(config.tail_bytes_max),
+                (true, false) => config.tail_bytes_max,
+                (false, _) => config.tail_bytes_max.saturating_add(config.pending_bytes_max),
+            };
             if self.tail.cost() <= allowed {
                 break;
             }

@@ -1,6 +1,7 @@
 //! Checks the log against a simple model: a list of all entries.
 
 use super::Log;
+use crate::config::Config;
 use crate::types::{Entry, EntryKind, Index, LogId};
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -81,7 +82,10 @@ fn carry_out(step: Step, log: &mut Log, model: &mut Model) {
             log.compact(Index(to));
             model.start = model.start.max(to);
         }
-        Step::Evict(bytes) => log.evict(bytes, bytes),
+        Step::Evict(bytes) => {
+            let config = Config { tail_bytes_max: bytes, pending_bytes_max: bytes, ..Config::DEFAULT };
+            log.evict(&config, Index(log.last().index.0 / 2), bytes / 2);
+        }
         Step::Truncate(_) => {}
     }
 }

@@ -86,6 +86,22 @@ fn while_a_snapshot_is_installed_nothing_is_applied() {
 }
 
 #[test]
+fn entries_leave_the_memory_when_all_peers_have_them() {
+    let mut rig = Rig::established_leader();
+    for _ in 0..10 {
+        rig.group.propose(rig.now, bytes::Bytes::from(vec![0; 10_000])).expect("it leads");
+    }
+    rig.poll();
+    rig.group.handle_durable(rig.now, WriteId(3));
+    rig.receive(N2, 1, Body::Accepted { matched: Index(11), round: Round(1) });
+    rig.group.handle_applied(rig.now, Index(11));
+    rig.poll();
+    assert!(rig.group.tail_bytes() > 100_000, "n3 lacks them");
+    rig.receive(N3, 1, Body::Accepted { matched: Index(11), round: Round(1) });
+    assert!((10_000..=crate::limits::SPARE_TAIL_BYTES).contains(&rig.group.tail_bytes()));
+}
+
+#[test]
 fn entries_no_longer_in_memory_are_fetched_for_a_slow_peer() {
     let mut rig = Rig::established_leader();
     // Three entries of a megabyte: the tail keeps one megabyte of what is durable and applied.
