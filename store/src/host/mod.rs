@@ -63,6 +63,7 @@ mod standby;
 mod tests;
 mod throttle;
 mod unused;
+mod write_time;
 
 pub(crate) use blobs::BlobRequest;
 pub use cells::StorageCells;

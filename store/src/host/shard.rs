@@ -19,6 +19,7 @@ use super::restore::{Found, Replica, restore};
 use super::rounds::Round;
 use super::standby::Standbys;
 use super::throttle::Throttle;
+use super::write_time::WriteTime;
 use super::{Genesis, Node, Replication, StorageCells};
 use crate::blobs::BlobPort;
 use crate::fatal::{Fatal, Wake};
@@ -74,6 +75,7 @@ pub struct Host {
     /// Ranges with batches to propose.
     pub(super) unproposed: BTreeSet<RangeId>,
     round: Option<Round>,
+    write_time: WriteTime,
     /// Ranges that have applied nothing since the start.
     pub(super) unreplayed: BTreeSet<RangeId>,
     /// Ranges that are being loaded.
@@ -170,6 +172,7 @@ impl Host {
             marking: None,
             unproposed: BTreeSet::new(),
             round: None,
+            write_time: WriteTime::default(),
             unreplayed: BTreeSet::new(),
             loading: BTreeSet::new(),
             receiving: BTreeSet::new(),
@@ -243,6 +246,11 @@ impl Host {
     /// The gate of the last batch that is committed, durable and applied. The default if there is no replica here.
     pub fn applied(&self, range: RangeId) -> Gate {
         self.ranges.get(&range).map(HostedRange::applied).unwrap_or_default()
+    }
+
+    /// How long a write takes at the moment, until it is applied, with a margin under load.
+    pub(crate) fn write_time(&self, now: Instant) -> Duration {
+        self.write_time.with_margin(now)
     }
 
     /// Moves the ranges in which gates were reached since the last call into `reached`.
@@ -349,6 +357,7 @@ impl Host {
     /// Ends the turn: proposes what was recorded, and hands the turn's writes to the log as one batch.
     pub fn end_turn(&mut self, now: Instant) {
         self.round.take_if(|round| round.is_over(now, &self.ranges));
+        self.write_time.follow(now, &self.ranges);
         let is_gathering = self.round.is_some();
         for range in self.take_proposing() {
             self.propose(now, range, is_gathering);
@@ -395,6 +404,7 @@ impl Host {
                 Ok(at) => {
                     let gate = range.proposed(at.index);
                     self.blobs.note_proposed(id, gate, at.index);
+                    self.write_time.note_proposed(now, id, gate);
                     self.round = has_peers.then(|| Round::begin(now, id, gate)).or(self.round);
                 }
                 // Retry in the next turn. A leadership transfer that fails ends by its own timeout.

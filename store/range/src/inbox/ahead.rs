@@ -43,6 +43,8 @@ use core::time::Duration;
 
 /// A shard that never runs out of input waits this many times as long.
 const BUSY_FACTOR: u32 = 50;
+/// Slow writes make the wait at most this many times as long.
+const SLOW_WRITE_FACTOR: u32 = 10;
 
 /// How long a message stays unwritten.
 ///
@@ -50,16 +52,23 @@ const BUSY_FACTOR: u32 = 50;
 /// So the wait ends when the shard has run out of input.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct AckWait {
-    /// The time that a client has. With zero, every message is written.
+    /// The least time that a client has. With zero, every message is written.
     pub limit: Duration,
+    /// How long a write takes at the moment.
+    pub write_time: Duration,
     /// The last moment at which the shard had no input.
     pub idle_at: Instant,
 }
 
 impl AckWait {
+    /// The time that a client has now. Load slows down clients as well as writes, and more writes would add to it.
+    pub fn current(&self) -> Duration {
+        self.write_time.clamp(self.limit, self.limit * SLOW_WRITE_FACTOR)
+    }
+
     /// Whether the wait is over for a message that was pushed at `since`.
     pub fn is_over(&self, now: Instant, since: Instant) -> bool {
-        self.idle_at.since(since) >= self.limit || now.since(since) >= self.limit * BUSY_FACTOR
+        self.idle_at.since(since) >= self.current() || now.since(since) >= self.limit * BUSY_FACTOR
     }
 }
 

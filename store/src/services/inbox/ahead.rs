@@ -68,7 +68,7 @@ impl InboxService {
 
     /// When the oldest unwritten message is written, if the shard is idle by then.
     pub(super) fn next_write(&self, cx: &Context) -> Option<Instant> {
-        self.unwritten.front().map(|oldest| oldest.since + cx.ack_wait.limit)
+        self.unwritten.front().map(|oldest| oldest.since + cx.ack_wait.current())
     }
 
     /// Writes the messages whose wait is over.

@@ -169,6 +169,7 @@ impl RangeServices {
             self.inbox.record(host, &self.cx.metrics);
             self.retain.record(host, &self.cx.metrics);
             host.end_turn(now);
+            self.cx.ack_wait.write_time = host.write_time(now);
             self.cx.metrics.store_held_bytes.set(host.held_bytes());
         }
         // A keeper on this shard may answer at once, and then the host has more to do.

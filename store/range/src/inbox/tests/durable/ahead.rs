@@ -3,7 +3,8 @@
 use super::*;
 use crate::inbox::numbers::RESERVED;
 
-const WAIT: AckWait = AckWait { limit: Duration::from_millis(2), idle_at: Instant::from_micros(0) };
+const WAIT: AckWait =
+    AckWait { limit: Duration::from_millis(2), write_time: Duration::ZERO, idle_at: Instant::from_micros(0) };
 const ANSWER: &str = "inserted Ok(())";
 
 impl Kept {
@@ -101,6 +102,13 @@ fn a_busy_shard_waits_longer_but_not_for_ever() {
     let is_over = |after_ms| WAIT.is_over(at(1) + Duration::from_millis(after_ms), at(1));
     assert_eq!([is_over(99), is_over(100)], [false, true]);
     assert!(AckWait::default().is_over(at(1), at(1)));
+}
+
+#[test]
+fn a_client_has_as_long_as_a_write_takes_within_bounds() {
+    let current_ms = |wait, write_ms| AckWait { write_time: Duration::from_millis(write_ms), ..wait }.current();
+    assert_eq!([1, 8, 500].map(|write_ms| current_ms(WAIT, write_ms).as_millis()), [2, 8, 20]);
+    assert_eq!(current_ms(AckWait::default(), 8), Duration::ZERO, "every message is still written");
 }
 
 #[test]
