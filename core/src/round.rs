@@ -50,6 +50,9 @@ impl Standing {
 /// busy, each message would cost one request per member.
 const REMOTE_OFFERS_FOR_READY: u8 = 8;
 
+/// After this many offers of any kind, a round ends early if a busy member has been seen.
+const OFFERS_FOR_READY: usize = 64;
+
 /// After this many offers to other shards, the round ends early if an acceptable member has been seen.
 const REMOTE_OFFERS_MAX: u8 = 64;
 
@@ -121,7 +124,8 @@ impl Round {
             self.best = (standing, self.at);
         }
         self.untried -= 1;
-        let ends_early = self.remote_offers >= REMOTE_OFFERS_MAX && self.best.0 <= self.limit;
+        let has_sought = self.best.0 == Standing::Busy && members - self.untried as usize >= OFFERS_FOR_READY;
+        let ends_early = (has_sought || self.remote_offers >= REMOTE_OFFERS_MAX) && self.best.0 <= self.limit;
         if self.untried > 0 && !ends_early {
             self.at = if self.at() + 1 == members { 0 } else { self.at + 1 };
             return Ok(false);
@@ -219,6 +223,14 @@ mod tests {
             assert_eq!(round.declined(Busy, 100), Ok(false));
         }
         assert_eq!((round.offer_remotely(), round.threshold()), (Busy, Ready));
+    }
+
+    #[test]
+    fn a_large_busy_group_is_not_searched_to_its_end() {
+        let mut members = [Busy; 8_000];
+        assert_eq!(offered(&members, 0, Full).1, OFFERS_FOR_READY + 1);
+        members[..7_000].fill(Silent);
+        assert_eq!(offered(&members, 0, Full).0, Ok(7_000), "a member that acknowledges is worth the search");
     }
 
     #[test]

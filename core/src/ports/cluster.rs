@@ -71,8 +71,13 @@ impl ClusterView<'_> {
 
     /// Whether a group needs a range that has no leader. An ordered one needs all its members, any other just one.
     pub fn lacks_leader_for(&self, group: &GroupMatch) -> bool {
-        let mut are_unled = group.members.iter().map(|member| self.node_of(member).is_none());
-        if group.group.ordered { are_unled.any(|is_unled| is_unled) } else { are_unled.all(|is_unled| is_unled) }
+        let is_unled = |range| self.lead(range).node.is_none();
+        if group.group.ordered {
+            return group.ranges().any(is_unled);
+        }
+        // Members without an inbox come first or last.
+        let mut ends = group.members.first().into_iter().chain(group.members.last());
+        ends.all(|member| matches!(member, Receiver::Inbox { .. })) && group.ranges().all(is_unled)
     }
 
     /// Whether a range is among [`Self::transfers`].

@@ -44,7 +44,7 @@ pub struct GroupMatch {
     pub group: GroupName,
     /// The filter it shares, without prefix.
     pub filter: Box<str>,
-    /// Members, in a stable order.
+    /// Members, sorted.
     pub members: Vec<Receiver>,
     /// The positions in `members` of persistent sessions on this node that are known to be disconnected, ascending.
     pub away: Vec<u32>,
@@ -70,6 +70,33 @@ impl GroupMatch {
         }
         nth + low
     }
+
+    /// The ranges of the persistent members, each once. It does not visit all members.
+    pub fn ranges(&self) -> impl Iterator<Item = RangeIdx> {
+        let first = self.members.partition_point(|member| matches!(member, Receiver::Live { .. }));
+        distinct(&self.members[first..], |member| match member {
+            Receiver::Inbox { range, .. } => Some(*range),
+            Receiver::Live { .. } | Receiver::Remote { .. } => None,
+        })
+    }
+
+    /// The other nodes that have members without an inbox, each once. It does not visit all members.
+    pub fn nodes(&self) -> impl Iterator<Item = NodeIdx> {
+        let first = self.members.partition_point(|member| !matches!(member, Receiver::Remote { .. }));
+        distinct(&self.members[first..], |member| match member {
+            Receiver::Remote { node, .. } => Some(*node),
+            Receiver::Live { .. } | Receiver::Inbox { .. } => None,
+        })
+    }
+}
+
+/// The homes of sorted receivers, up to the first receiver without one. A binary search skips each run.
+fn distinct<T: Copy + Eq>(mut rest: &[Receiver], home: impl Fn(&Receiver) -> Option<T>) -> impl Iterator<Item = T> {
+    core::iter::from_fn(move || {
+        let next = home(rest.first()?)?;
+        rest = &rest[rest.partition_point(|receiver| home(receiver) == Some(next))..];
+        Some(next)
+    })
 }
 
 /// Slots of one shard's fan-out table; shared because they cross shards with each message.
@@ -125,5 +152,35 @@ impl Matches {
             groups: self.groups.clone(),
             missed: self.missed.clone(),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_group_names_each_range_and_each_node_once() {
+        let slot = |index| Slot { index, generation: 0 };
+        let live = (0..3).map(|n| Receiver::Live { shard: ShardId(2), slot: slot(n) });
+        let inboxes = [(1, 0), (1, 1), (4, 0), (7, 0), (7, 1), (7, 2)].map(|(range, n)| Receiver::Inbox {
+            range: RangeIdx(range),
+            inbox: slot(n),
+            subscription: 0,
+        });
+        let remote = [(2, 0), (2, 1), (3, 0)].map(|(node, nth)| Receiver::Remote {
+            node: NodeIdx(node),
+            shard: ShardId(0),
+            nth,
+        });
+        let group = |members| {
+            let group = GroupName { name: "g".into(), ordered: false };
+            GroupMatch { group, filter: "t".into(), members, away: Vec::new() }
+        };
+        let mixed = group(live.clone().chain(inboxes).chain(remote).collect());
+        assert!(mixed.ranges().eq([1, 4, 7].map(RangeIdx)));
+        assert!(mixed.nodes().eq([2, 3].map(NodeIdx)));
+        let local = group(live.collect());
+        assert_eq!((local.ranges().count(), local.nodes().count()), (0, 0));
     }
 }

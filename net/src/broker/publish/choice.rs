@@ -3,14 +3,14 @@
 //! - `$share` draws one of the members that are connected, as far as the routes know. If that one is on another node,
 //!   a member of this node may take its place. So fewer messages cross the network. No member gets more than twice its
 //!   share, or less than half.
-//! - `$oshare` hashes the publisher to a member, connected or not, and skips it only if its queue is full. So the
-//!   messages of one publisher stay in order while the group does not change. Each node numbers the members in its own
-//!   way, so two nodes may hash one key to different members.
+//! - `$oshare` [hashes](super::seats) the publisher to a member, connected or not, and skips it only if its queue is
+//!   full. So the messages of one publisher stay in order while the group does not change. Each node numbers the
+//!   members in its own way, so two nodes may hash one key to different members.
 
 use super::local_members::LocalMembers;
-use bifro_core::ids::{NodeIdx, PublisherKey, Slot};
+use bifro_core::ids::NodeIdx;
 use bifro_core::message::MessageView;
-use bifro_core::ports::{ClusterView, GroupMatch, Receiver};
+use bifro_core::ports::{ClusterView, GroupMatch};
 use bifro_core::rng::Prng;
 use bifro_core::round::{Round, Standing};
 use std::sync::Arc;
@@ -26,7 +26,7 @@ pub(super) fn first_round(
 ) -> Round {
     let members = group.members.len();
     if group.group.ordered {
-        let first = rendezvous(message.publisher, &group.members);
+        let first = local.member_of(message.publisher, group, cluster);
         return Round::new(first, members, Standing::Away, limit, Prng::new(message.publisher.0));
     }
     let connected = members - group.away.len();
@@ -57,43 +57,11 @@ fn substitute(near: &[u32], connected: usize, rng: &mut Prng) -> Option<usize> {
     near.get(rng.below(lots as u64) as usize).map(|&at| at as usize)
 }
 
-/// Highest random weight (Thaler, Ravishankar 1998) over the members.
-fn rendezvous(publisher: PublisherKey, members: &[Receiver]) -> usize {
-    let weight = |receiver: &Receiver| {
-        let (home, slot, salt) = match receiver {
-            Receiver::Live { shard, slot } => (shard.0, *slot, 0),
-            Receiver::Inbox { range, inbox, subscription } => (range.0, *inbox, u64::from(*subscription) + 1),
-            Receiver::Remote { node, shard, nth, .. } => {
-                (shard.0, Slot { index: *nth, generation: node.0.into() }, 1 << 40)
-            }
-        };
-        let place = u64::from(slot.index) << 32 | u64::from(slot.generation);
-        Prng::new(publisher.0).derive(place).derive(salt << 16 | u64::from(home)).next_u64()
-    };
-    members.iter().enumerate().max_by_key(|(_, member)| weight(member)).map_or(0, |(index, _)| index)
-}
-
 #[cfg(test)]
 mod tests {
     use super::super::local_members::tests::{group, view};
     use super::*;
-    use bifro_core::ids::ShardId;
     use bifro_core::ports::Lead;
-
-    fn member(index: u32) -> Receiver {
-        Receiver::Live { shard: ShardId(0), slot: Slot { index, generation: 0 } }
-    }
-
-    #[test]
-    fn a_publisher_keeps_its_member_when_another_one_leaves() {
-        let members: Vec<_> = (0..8).map(member).collect();
-        for publisher in (0..100).map(PublisherKey) {
-            let chosen = members[rendezvous(publisher, &members)];
-            let others: Vec<_> =
-                members.iter().copied().filter(|&other| other == chosen || other != member(3)).collect();
-            assert_eq!(others[rendezvous(publisher, &others)], chosen);
-        }
-    }
 
     /// How often each of six members is asked first, in hundredths of a fair share. The first `near` are on this node.
     fn shares(near: usize, away: &[u32]) -> [usize; 6] {
@@ -115,15 +83,5 @@ mod tests {
         assert_eq!(shares(2, &[]), [200, 200, 50, 50, 50, 50]);
         assert_eq!(shares(4, &[]), [125, 125, 125, 125, 50, 50]);
         assert_eq!(shares(2, &[0]), [0, 200, 75, 75, 75, 75]);
-    }
-
-    #[test]
-    fn publishers_spread_over_the_members() {
-        let members: Vec<_> = (0..4).map(member).collect();
-        let mut counts = [0; 4];
-        for publisher in (0..4000).map(PublisherKey) {
-            counts[rendezvous(publisher, &members)] += 1;
-        }
-        assert!(counts.iter().all(|&count| (800..1200).contains(&count)), "{counts:?}");
     }
 }

@@ -1,31 +1,60 @@
-//! Remembers which members of a shared group are on this node, so that a message needs no scan.
+//! Remembers what was found out about the members of a shared group, so that a message needs no scan.
 
-use bifro_core::ids::{NodeIdx, keyed_hash};
+use super::seats::{self, SMALL_GROUP_MEMBERS, Seats};
+use bifro_core::ids::{NodeIdx, PublisherKey};
 use bifro_core::ports::{ClusterView, GroupMatch, Receiver};
-use std::sync::Arc;
+use hashbrown::HashMap;
+use std::sync::{Arc, Weak};
 
-/// Groups that are remembered at most. Groups that share a place replace each other, which costs only time.
-const PLACES: usize = 256;
+/// The memory of an entry, counted in members.
+const ENTRY_WEIGHT: usize = 8;
+/// Up to this weight, entries of outdated groups may stay.
+const PURGED_WEIGHT_MIN: usize = 4_096;
 
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 struct Known {
     /// A group that changes is a new allocation. Keeping this one prevents that another gets its address.
-    group: Arc<GroupMatch>,
+    group: Weak<GroupMatch>,
+    weight: usize,
     leads_version: u64,
     /// The positions of the connected members of this node.
-    connected: Vec<u32>,
+    connected: Option<Vec<u32>>,
     /// What [`LocalMembers::of`] returns for a sender that has followed the leaderships up to this version.
     here: Option<(u64, Arc<GroupMatch>)>,
+    seats: Option<Seats>,
 }
 
-/// Empty until a group has a member on another node.
+/// Empty until a group has a member on another node, or is large and ordered.
 #[derive(Debug, Default)]
-pub(super) struct LocalMembers(Vec<Option<Known>>);
+pub(super) struct LocalMembers {
+    /// By the address of the group. Its name would not do, because many tenants use the same one.
+    groups: HashMap<usize, Known>,
+    weight: usize,
+    /// The weight that the last purge has left.
+    purged_weight: usize,
+}
 
 impl LocalMembers {
     /// The positions of a group's members that are on this node, and are not known to be disconnected.
     pub(super) fn connected(&mut self, group: &Arc<GroupMatch>, cluster: &ClusterView<'_>) -> &[u32] {
-        &self.known(group, cluster).connected
+        self.known(group, cluster).connected.get_or_insert_with(|| {
+            let is_here = |at: usize| cluster.node_of(&group.members[at]) == Some(NodeIdx::HERE);
+            (0..group.members.len()).filter(|&at| is_here(at) && !group.is_away(at)).map(|at| at as u32).collect()
+        })
+    }
+
+    /// The position of the member that gets a publisher's messages in an ordered group.
+    pub(super) fn member_of(
+        &mut self,
+        publisher: PublisherKey,
+        group: &Arc<GroupMatch>,
+        cluster: &ClusterView<'_>,
+    ) -> usize {
+        let members = &group.members;
+        if members.len() <= SMALL_GROUP_MEMBERS {
+            return seats::scan(publisher, members);
+        }
+        self.known(group, cluster).seats.get_or_insert_with(|| Seats::of(members)).walk(publisher, members)
     }
 
     /// The members of a group that are on this node, as far as the sender has `followed` its leaderships.
@@ -41,16 +70,21 @@ impl LocalMembers {
     }
 
     fn known(&mut self, group: &Arc<GroupMatch>, cluster: &ClusterView<'_>) -> &mut Known {
-        self.0.resize(PLACES, None);
-        let place = keyed_hash(0, &[group.group.name.as_bytes(), group.filter.as_bytes()]) as usize % PLACES;
-        let place = &mut self.0[place];
-        place.take_if(|known| !Arc::ptr_eq(&known.group, group) || known.leads_version != cluster.leads_version);
-        place.get_or_insert_with(|| {
-            let is_here = |at: usize| cluster.node_of(&group.members[at]) == Some(NodeIdx::HERE);
-            let connected = (0..group.members.len()).filter(|&at| is_here(at) && !group.is_away(at));
-            let connected = connected.map(|at| at as u32).collect();
-            Known { group: group.clone(), leads_version: cluster.leads_version, connected, here: None }
-        })
+        if self.weight > PURGED_WEIGHT_MIN.max(2 * self.purged_weight) {
+            self.groups.retain(|_, known| known.group.strong_count() > 0);
+            self.weight = self.groups.values().map(|known| known.weight).sum();
+            self.purged_weight = self.weight;
+        }
+        let leads_version = cluster.leads_version;
+        let known = self.groups.entry(Arc::as_ptr(group).addr()).or_insert_with(|| {
+            let weight = ENTRY_WEIGHT + group.members.len();
+            self.weight += weight;
+            Known { group: Arc::downgrade(group), weight, leads_version, connected: None, here: None, seats: None }
+        });
+        if known.leads_version != leads_version {
+            (known.leads_version, known.connected, known.here) = (leads_version, None, None);
+        }
+        known
     }
 }
 
@@ -108,5 +142,17 @@ pub(super) mod tests {
         let moved = [leads[0], here(5), leads[2]];
         assert_eq!(known.of(&all, 5, &view(&moved, 5)).members, all.members);
         assert_eq!(known.of(&group(&[1]), 5, &view(&moved, 5)).members, [member(1)]);
+    }
+
+    #[test]
+    fn thousands_of_groups_with_one_name_are_all_remembered_and_outdated_ones_are_forgotten() {
+        let (mut known, cluster) = (LocalMembers::default(), view(&[], 1));
+        let groups = Vec::from_iter((0..5_000).map(|_| group(&[0, 1])));
+        let selected = Vec::from_iter(groups.iter().map(|group| known.of(group, 1, &cluster)));
+        for _ in 0..100_000 {
+            known.of(&group(&[0, 1]), 1, &cluster);
+        }
+        assert!(groups.iter().zip(&selected).all(|(group, first)| Arc::ptr_eq(first, &known.of(group, 1, &cluster))));
+        assert!(known.groups.len() < 3 * groups.len(), "{} entries", known.groups.len());
     }
 }

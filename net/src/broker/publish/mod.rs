@@ -46,6 +46,7 @@ mod pending;
 mod redelivery;
 mod resending;
 mod routing;
+mod seats;
 mod shards;
 mod shared;
 mod storing;

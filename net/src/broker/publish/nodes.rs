@@ -10,7 +10,6 @@ use super::outbox::Destination;
 use super::pending::Ack;
 use super::routing::Publish;
 use super::shared::Offer;
-use super::transfers::ranges_of;
 use super::{Driver, Effect, Forward, NodeReply, NodeRequest, PublishRef, Router, Target};
 use crate::broker::Mutation;
 use crate::broker::frames::ForwardError;
@@ -78,7 +77,7 @@ impl Open {
         match self {
             Self::Forget(..) | Self::Barrier(_) | Self::Inquiry(_) => false,
             Self::Forward(_, receivers) => receivers.ranges.contains(&range),
-            Self::Offer(offer) => ranges_of(&offer.group).any(|of| of == range),
+            Self::Offer(offer) => offer.group.ranges().any(|of| of == range),
         }
     }
 }

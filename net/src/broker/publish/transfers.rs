@@ -9,7 +9,7 @@ use super::pending::Ack;
 use super::shared::Offer;
 use super::{Driver, Effect, Router};
 use bifro_core::ids::{PublisherKey, RangeIdx};
-use bifro_core::ports::{GroupMatch, Matches, Receiver};
+use bifro_core::ports::Matches;
 use bifro_core::time::Instant;
 use bifro_core::timing::TRANSFER_CHECK_INTERVAL;
 use std::mem::take;
@@ -50,14 +50,6 @@ impl Transfers {
     }
 }
 
-/// The ranges of the persistent members of a group.
-pub(super) fn ranges_of(group: &GroupMatch) -> impl Iterator<Item = RangeIdx> {
-    group.members.iter().filter_map(|member| match member {
-        Receiver::Inbox { range, .. } => Some(*range),
-        Receiver::Live { .. } | Receiver::Remote { .. } => None,
-    })
-}
-
 /// Whether one of these ranges is in transfer.
 #[inline]
 pub(super) fn any_in_transfer(mut ranges: impl Iterator<Item = RangeIdx>, driver: &impl Driver) -> bool {
@@ -68,7 +60,7 @@ pub(super) fn any_in_transfer(mut ranges: impl Iterator<Item = RangeIdx>, driver
 impl Offer {
     /// The ranges that it may need. That of the publisher notes who gets an exchange.
     pub(super) fn ranges(&self) -> impl Iterator<Item = RangeIdx> {
-        ranges_of(&self.group).chain(self.origin.as_ref().map(|origin| origin.inbox.0))
+        self.group.ranges().chain(self.origin.as_ref().map(|origin| origin.inbox.0))
     }
 }
 
@@ -82,7 +74,7 @@ impl Router {
     #[cold]
     fn ranges_for(&self, matches: &Matches, ack: Ack) -> impl Iterator<Item = RangeIdx> {
         let own = ack.id().and_then(|id| Some(self.pending.get(&id)?.exchange.as_ref()?.origin.inbox.0));
-        let groups = matches.groups.iter().flat_map(|group| ranges_of(group));
+        let groups = matches.groups.iter().flat_map(|group| group.ranges());
         matches.inboxes.iter().map(|(range, _)| *range).chain(groups).chain(own)
     }
 

@@ -8,9 +8,10 @@
 use super::routes::{FilterRoutes, Peers, matches_of};
 use crate::limits::{CACHE_SMALL_SET_BYTES, CACHE_TOPICS_BYTES_MAX};
 use alloc::rc::{Rc, Weak};
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 use bifro_core::ids::TenantIdx;
-use bifro_core::ports::{Matches, Receiver};
+use bifro_core::ports::{GroupMatch, Matches, Receiver};
 use bifro_core::queue::Share;
 use core::hash::BuildHasher;
 use core::ops::Range;
@@ -45,6 +46,34 @@ struct Set {
     bytes: usize,
 }
 
+/// The groups that sets keep in memory, also after the group has changed. Many sets may share one, which counts once.
+#[derive(Debug, Default)]
+struct HeldGroups {
+    sets: HashMap<*const GroupMatch, usize>,
+    bytes: usize,
+}
+
+impl HeldGroups {
+    fn hold(&mut self, matches: &Matches) {
+        for group in &matches.groups {
+            let sets = self.sets.entry(Arc::as_ptr(group)).or_default();
+            self.bytes += if *sets == 0 { group.members.len() * PLACE_BYTES } else { 0 };
+            *sets += 1;
+        }
+    }
+
+    fn release(&mut self, matches: &Matches) {
+        for group in &matches.groups {
+            let sets = self.sets.get_mut(&Arc::as_ptr(group)).expect("a set holds its groups");
+            *sets -= 1;
+            if *sets == 0 {
+                self.sets.remove(&Arc::as_ptr(group));
+                self.bytes -= group.members.len() * PLACE_BYTES;
+            }
+        }
+    }
+}
+
 /// The match cache of one shard.
 #[derive(Debug, Default)]
 pub struct MatchCache {
@@ -56,6 +85,7 @@ pub struct MatchCache {
     /// By the first versions of their filters, so that a new version replaces the old one.
     sets: HashMap<Numbers, Set>,
     sets_bytes: usize,
+    groups: HeldGroups,
     peers: Peers,
 }
 
@@ -75,7 +105,7 @@ impl MatchCache {
 
     /// The estimated size in bytes.
     pub fn bytes(&self) -> usize {
-        self.topics_bytes() + self.sets_bytes
+        self.topics_bytes() + self.sets_bytes + self.groups.bytes
     }
 
     fn topics_bytes(&self) -> usize {
@@ -129,7 +159,10 @@ impl MatchCache {
     }
 
     fn insert(&mut self, key: &Numbers, versions: &Numbers, matches: Matches) -> &Set {
-        self.sets_bytes -= self.sets.remove(key).map_or(0, |old| old.bytes);
+        if let Some(old) = self.sets.remove(key) {
+            self.sets_bytes -= old.bytes;
+            self.groups.release(&old.matches);
+        }
         if self.bytes() > self.bytes_max {
             self.keep_only(|_| false);
         }
@@ -138,6 +171,7 @@ impl MatchCache {
         layouts.dedup();
         let bytes = SET_BYTES + (key.len() + places(&matches)) * PLACE_BYTES;
         self.sets_bytes += bytes;
+        self.groups.hold(&matches);
         let set = Set { versions: versions.clone(), matches: Rc::new(matches), layouts, bytes };
         self.sets.entry(key.clone()).or_insert(set)
     }
@@ -146,15 +180,15 @@ impl MatchCache {
     fn keep_only(&mut self, is_kept: impl Fn(&Set) -> bool) {
         self.topics.clear();
         self.names.clear();
-        self.sets.retain(|_, set| is_kept(set));
-        self.sets_bytes = self.sets.values().map(|set| set.bytes).sum();
+        for (_, set) in self.sets.extract_if(|_, set| !is_kept(set)) {
+            self.sets_bytes -= set.bytes;
+            self.groups.release(&set.matches);
+        }
     }
 }
 
-/// The members of groups count, because a set keeps them in memory after their group has changed.
+/// The elements of a set, without the members of its groups.
 fn places(Matches { live, inboxes, nodes, groups, missed }: &Matches) -> usize {
     let lists = live.iter().map(|(_, places)| places.len()).chain(inboxes.iter().map(|(_, places)| places.len()));
-    lists.chain(groups.iter().map(|group| group.members.len())).map(|places| 2 + places).sum::<usize>()
-        + nodes.len()
-        + missed.len()
+    lists.map(|places| 2 + places).sum::<usize>() + 2 * groups.len() + nodes.len() + missed.len()
 }

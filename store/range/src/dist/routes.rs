@@ -149,7 +149,7 @@ impl Peers {
     /// The group without its members on absent nodes. None if it has no others.
     fn present(&self, group: &Arc<GroupMatch>) -> Option<Arc<GroupMatch>> {
         let mut group = group.clone();
-        if group.members.iter().any(|member| self.absent_node(member).is_some()) {
+        if group.nodes().any(|node| !self.live.contains(&node)) {
             // Members on other nodes come last, so the positions in `away` stay right.
             Arc::make_mut(&mut group).members.retain(|member| self.absent_node(member).is_none());
         }
@@ -168,10 +168,9 @@ pub(super) fn matches_of(filters: &[(&str, &FilterRoutes)], peers: &Peers) -> Ma
             }
         }
         for group in routes.groups() {
-            let absent = group.members.iter().filter_map(|member| peers.absent_node(member));
             match peers.present(group) {
                 Some(group) => groups.push(group),
-                None => missed.extend(absent.map(|node| (node, filter_id(filter, Some(&group.group))))),
+                None => missed.extend(group.nodes().map(|node| (node, filter_id(filter, Some(&group.group))))),
             }
         }
     }

@@ -181,6 +181,22 @@ fn a_large_set_is_made_again_only_if_one_of_its_filters_changes() {
 }
 
 #[test]
+fn a_group_counts_once_however_many_sets_have_it() {
+    let (mut dist, group) = (Driven::with(&[]), RouteFilter::parse("$share/g/dev/#"));
+    let join = |dist: &mut Driven, member| dist.section.add(TENANT, &group, live(0, member), u32::MAX);
+    (0..8_000).for_each(|member| assert_eq!(join(&mut dist, member), Ok(true)));
+    (0..100).for_each(|device| assert_eq!(dist.add(&format!("dev/{device}"), live(1, device)), Ok(true)));
+    let copies = |dist: &mut Driven, devices| {
+        (0..devices).for_each(|device| assert_eq!(dist.matched(&format!("dev/{device}")).groups.len(), 1));
+        dist.cache.bytes() / (8_000 * size_of::<Receiver>())
+    };
+    assert_eq!(copies(&mut dist, 100), 1);
+    assert_eq!(join(&mut dist, 8_000), Ok(true));
+    assert_eq!(copies(&mut dist, 99), 2, "the last set keeps the old group");
+    assert_eq!(copies(&mut dist, 100), 1);
+}
+
+#[test]
 fn a_cache_keeps_to_its_limit_and_stays_right() {
     let mut dist = Driven { cache: MatchCache::new(10_000), ..Driven::with(&[]) };
     for index in 0..300 {
