@@ -16,6 +16,10 @@ use std::time::Duration;
 /// Time for unread bytes to arrive after a pause, before Keep Alive is checked again.
 const RESUME_GRACE: Duration = Duration::from_secs(1);
 
+/// A shard checks about this many paused publishers in this time. So a large fleet does not slow down every turn.
+const STARVED_PER_CHECK: usize = 500;
+const STARVED_CHECK_INTERVAL: Duration = Duration::from_millis(1);
+
 impl Clients {
     /// Pauses a publisher until the shard has memory again.
     pub(crate) fn pause_for_budget(&mut self, slot: Slot) {
@@ -30,9 +34,10 @@ impl Clients {
 
     /// Resumes publishers that were paused because of the memory budget.
     pub(crate) fn resume_starved(&mut self) {
-        if self.starved.is_empty() {
+        if self.starved.is_empty() || self.now < self.starved_check_at {
             return;
         }
+        self.starved_check_at = self.now + STARVED_CHECK_INTERVAL * (self.starved.len() / STARVED_PER_CHECK) as u32;
         let Self { conns, budget, tenants, .. } = self;
         let is_free = |conn: &Conn| {
             conn.session.awaits_acknowledgement() || budget.is_relieved(tenants.ctx(conn.session.tenant()))

@@ -77,6 +77,7 @@ pub(crate) struct Clients {
     pub(super) resumable: Vec<Slot>,
     /// Connections that are paused because the shard is over its budget, each once.
     pub(super) starved: Vec<Slot>,
+    starved_check_at: Instant,
     /// Closed connections whose subscriptions are still being removed.
     pub(super) leaving: VecDeque<Slot>,
     /// What the ring has to do at the end of the turn.
@@ -128,6 +129,7 @@ impl Clients {
             dirty: Vec::new(),
             resumable: Vec::new(),
             starved: Vec::new(),
+            starved_check_at: Instant::default(),
             ring_ops: VecDeque::new(),
             leaving: VecDeque::new(),
             work: 0,
