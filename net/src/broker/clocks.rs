@@ -4,13 +4,15 @@
 //! a later process or another node reads, and for external timestamps, such as those in tokens. The shard reads the
 //! wall clock once a second and passes any step on to the users of dates.
 //!
-//! Stored dates must mean the same on all nodes, so each node requests the time over every link that supports it.
+//! Stored dates must mean the same on all nodes, so shard 0 requests the time from the other nodes, and tells the other
+//! shards. These ask only a node whose clock they do not know yet.
+//!
 //! Stored dates follow the median clock. Of an even number, either middle one may be right: see [`Calendar::between`].
 //! Tokens are checked against the local clock, so that no other node influences who is admitted here.
 
 use super::completion::Port;
 use super::remotes::Remotes;
-use super::{Broker, frames};
+use super::{Broker, ShardMessage, frames};
 use bifro_core::ids::{NodeIdx, ShardId};
 use bifro_core::metrics::ShardMetrics;
 use bifro_core::nodes::Nodes;
@@ -162,7 +164,8 @@ impl Broker {
         self.clocks.others.retain(|node, _| nodes.contains(node));
         self.clocks.report_difference(self.shard, &self.metrics, &self.nodes);
         for node in nodes {
-            if let Some(batch) = self.remotes.batch(Via::To(node)) {
+            let must_ask = self.shard == ShardId(0) || !self.clocks.others.contains_key(&node);
+            if must_ask && let Some(batch) = self.remotes.batch(Via::To(node)) {
                 frames::put_ask_date(self.now, batch);
             }
         }
@@ -177,9 +180,17 @@ impl Broker {
         if asked_at > self.now || took > ROUND_TRIP_MAX {
             return;
         }
-        let here = self.clocks.own.date(asked_at + took / 2);
-        let ahead_us = i64::try_from(i128::from(date.as_micros()) - i128::from(here.as_micros()));
-        self.clocks.note(node, ahead_us.unwrap_or(i64::MAX));
+        let ahead_us = i64::try_from(i128::from(date.as_micros()) - i128::from((asked_at + took / 2).as_micros()));
+        let clock = Calendar::ahead_by(ahead_us.unwrap_or(i64::MAX));
+        if self.shard == ShardId(0) {
+            self.broadcast(|| ShardMessage::Clock(node, clock));
+        }
+        self.note_clock(node, clock);
+    }
+
+    /// Records the wall clock of another node.
+    pub(super) fn note_clock(&mut self, node: NodeIdx, clock: Calendar) {
+        self.clocks.note(node, clock.ahead_us().saturating_sub(self.clocks.own.ahead_us()));
         self.clocks.report_difference(self.shard, &self.metrics, &self.nodes);
         self.clocks.agree_on_dates(&mut self.services);
     }

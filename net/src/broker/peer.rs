@@ -2,9 +2,9 @@
 
 use super::Broker;
 use super::publish::{Event, PeerMessage};
-use bifro_core::ids::ShardId;
+use bifro_core::ids::{NodeIdx, ShardId};
 use bifro_core::tenant::TenantCtx;
-use bifro_core::time::Instant;
+use bifro_core::time::{Calendar, Instant};
 use std::sync::Arc;
 
 /// Heap bytes assumed for a message of the services. Inserted payloads are counted by their inboxes.
@@ -23,6 +23,8 @@ pub enum ShardMessage {
     Drained,
     /// Other nodes have routed messages without this node, until this time.
     Gap(Instant),
+    /// The wall clock of another node.
+    Clock(NodeIdx, Calendar),
 }
 
 impl ShardMessage {
@@ -31,7 +33,7 @@ impl ShardMessage {
         let heap_bytes = match self {
             Self::Service(_) => SERVICE_MESSAGE_BYTES,
             Self::Publish(message) => message.heap_bytes(),
-            Self::Tenant(_) | Self::Drained | Self::Gap(_) => 0,
+            Self::Tenant(_) | Self::Drained | Self::Gap(_) | Self::Clock(..) => 0,
         };
         size_of::<Self>() + heap_bytes
     }
@@ -51,6 +53,7 @@ impl Broker {
             }
             ShardMessage::Drained => self.peers_drained += 1,
             ShardMessage::Gap(ended_at) => self.gaps.begin_closing(ended_at),
+            ShardMessage::Clock(node, clock) => self.note_clock(node, clock),
         }
         self.run_effects();
     }

@@ -76,6 +76,19 @@ fn dates_at_rest_go_by_the_clock_that_most_nodes_have_and_of_two_by_the_later() 
 }
 
 #[test]
+fn only_shard_0_goes_on_asking_and_all_shards_learn_of_a_step() {
+    let mut cluster = Cluster::new(3);
+    agreed(&mut cluster, &[0, 0, 0]);
+    let asks = |broker: &mut Broker| {
+        broker.set_clock(ahead(0));
+        broker.remotes.has_requests()
+    };
+    assert_eq!(Vec::from_iter(cluster.nodes[2].brokers.iter_mut().map(asks)), [true, false, false]);
+    cluster.settle();
+    assert_eq!(agreed(&mut cluster, &[300, 300, 0])[2], [300; 3]);
+}
+
+#[test]
 fn of_two_clocks_the_earlier_decides_what_has_expired() {
     let mut cluster = Cluster::new(2);
     agreed(&mut cluster, &[0, 7200]);
