@@ -65,18 +65,17 @@ const SERVICES_SEEDS: u64 = 120;
 /// messages between shards or nodes shifts these seeds, and `--nocapture` shows the new ones.
 fn known_seed(name: &str) -> u64 {
     match name {
-        "StoreWithoutNote" | "SendQos2Ahead" | "TransferUnprepared" | "RouteUnsynced" | "ForwardWithoutOrigin" => 1,
-        "RefuseInSilence" | "AnswerAtOnce" | "SkipNoting" | "AnswerBeforeDeletions" | "NumberErrandsAnew" => 2,
-        "AcknowledgeInsteadOfRetry" => 3,
+        "StoreWithoutNote" | "SendQos2Ahead" | "TransferUnprepared" => 1,
+        "RefuseInSilence" | "AnswerAtOnce" | "SkipNoting" | "AnswerBeforeDeletions" => 2,
+        "AcknowledgeInsteadOfRetry" | "RouteUnsynced" | "ForwardWithoutOrigin" => 3,
         "ConfirmStepsOfOthers" | "RetryNewestFirst" => 4,
         "ForgetRenewedHolder" | "SkipInquiry" | "StopWithConnections" => 6,
-        "DropDeclinedOffers" => 7,
-        "TrustStoppedClock" => 8,
-        "AcknowledgeAtDeadline" => 10,
+        "DropDeclinedOffers" | "NumberErrandsAnew" => 7,
+        "TrustStoppedClock" | "DeliverRepetitions" => 8,
         "PageOutUnapplied" => 11,
-        "DeliverRepetitions" => 18,
+        "AcknowledgeAtDeadline" => 14,
         "ConfirmLostInsertions" => 26,
-        "RouteBeforeRetaining" | "OvertakeRetries" => 28,
+        "OvertakeRetries" => 29,
         "ConfirmWithoutCoalition" => 69,
         _ => 0,
     }

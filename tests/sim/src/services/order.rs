@@ -11,6 +11,8 @@ const ROUNDS: u32 = 20;
 const BURST: u32 = 12;
 /// Long enough for every packet to take effect.
 const SETTLING: Duration = Duration::from_secs(1);
+/// How long a busy shard lets its input wait. That is no fault yet.
+const LATENESS: Duration = Duration::from_millis(100);
 
 const DEVICE: u32 = 0;
 const ASKER: u32 = 1;
@@ -41,15 +43,9 @@ pub(super) fn packets_take_effect_in_order(simulation: &mut Simulation) {
             let wait = if is_last { within(&mut simulation.world.rng, 2 * way) } else { way };
             simulation.run_for(wait);
         }
-        simulation.send_to_server(panel, ToServer::ReadRetained(index(&FILTERS, "r/+")));
-        simulation.run_for(SETTLING);
-        let got = simulation.messages_from(DEVICE, panel);
-        for topic in RETAINED_FROM as u32..TOPICS.len() as u32 {
-            let last = |marks: &[Mark]| marks.iter().rfind(|mark| mark.topic == topic).copied();
-            assert_eq!(last(&got), last(&sent), "a subscriber ends with a value that was replaced");
-        }
-        simulation.send_to_server(panel, ToServer::Disconnect);
+        simulation.expect_newest_values(panel, &sent);
     }
+    (0..ROUNDS).for_each(|round| simulation.subscribe_beside_a_late_shard(round, &mut sent));
     let seqs = |marks: &[Mark]| marks.iter().map(|mark| mark.seq).collect::<Vec<_>>();
     assert_eq!(seqs(&simulation.messages_from(DEVICE, watcher)), seqs(&sent), "messages are lost or out of order");
     assert_eq!(seqs(&simulation.messages_from(ASKER, asker)), answers, "a publish misses a change of subscription");
@@ -69,6 +65,36 @@ impl Simulation {
             self.run_for(Duration::from_micros(100));
         }
         conn
+    }
+
+    /// Subscribes while a shard is late that may have to store the new values. They may be routed only afterwards.
+    fn subscribe_beside_a_late_shard(&mut self, round: u32, sent: &mut Vec<Mark>) {
+        let (panel, device) = (self.enter(&format!("late panel {round}")), self.enter("device"));
+        let until = self.now() + LATENESS;
+        for node in &mut self.nodes {
+            let shard = self.world.rng.below(node.stalled_until.len() as u64) as usize;
+            // Otherwise SUBACK would mostly wait for one of them.
+            if self.world.rng.below(2) == 0 {
+                node.stalled_until[shard] = until;
+            }
+        }
+        for topic in RETAINED_FROM as u32..TOPICS.len() as u32 {
+            sent.push(Mark { publisher: DEVICE, topic, seq: sent.len() as u32, once: false });
+            self.send_to_server(device, ToServer::Publish(sent[sent.len() - 1]));
+        }
+        self.run_for(LATENESS / 4);
+        self.expect_newest_values(panel, sent);
+    }
+
+    fn expect_newest_values(&mut self, panel: ConnId, sent: &[Mark]) {
+        self.send_to_server(panel, ToServer::ReadRetained(index(&FILTERS, "r/+")));
+        self.run_for(SETTLING);
+        let got = self.messages_from(DEVICE, panel);
+        for topic in RETAINED_FROM as u32..TOPICS.len() as u32 {
+            let last = |marks: &[Mark]| marks.iter().rfind(|mark| mark.topic == topic).copied();
+            assert_eq!(last(&got), last(sent), "a subscriber ends with a value that was replaced");
+        }
+        self.send_to_server(panel, ToServer::Disconnect);
     }
 
     /// Publishes before, within and after a subscription. Returns the number of the one message that must come back.
