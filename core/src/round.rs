@@ -3,8 +3,8 @@
 //! A *round* offers the message to each member in turn, together with a threshold. A member accepts if its [`Standing`]
 //! is at least as good as the threshold. Otherwise it declines and reports its standing. If all decline, the next round
 //! starts at the best member, with that member's standing as the threshold. So a message is dropped only if the queues
-//! of all members that were tried are full. Each round relaxes the threshold, so there are at most five. Most messages
-//! need a single offer.
+//! of all members are full. In a large group, the caller must see to that: see [`Round::is_giving_up`]. Each round
+//! relaxes the threshold, so there are at most five. Most messages need a single offer.
 
 use crate::pace::{Backlog, Window};
 use crate::rng::Prng;
@@ -110,6 +110,19 @@ impl Round {
     /// Ends the search for a member that is ready.
     pub fn accept_busy(&mut self) {
         self.threshold = self.threshold.max(Standing::Busy).min(self.limit);
+    }
+
+    /// Whether the message would be dropped after this answer, although some members were not asked. The caller may
+    /// [ask one of them](Self::go_to) instead of recording the answer.
+    #[must_use]
+    pub fn is_giving_up(&self, standing: Standing) -> bool {
+        let is_cut_short = self.remote_offers >= REMOTE_OFFERS_MAX && self.untried > 1;
+        is_cut_short && self.best.0.min(standing) == Standing::Full && self.limit == Standing::Full
+    }
+
+    /// Makes another member the current one.
+    pub const fn go_to(&mut self, at: u32) {
+        self.at = at;
     }
 
     /// Records that the current member has declined, and advances to the next. Returns true if a new round begins.
@@ -238,6 +251,7 @@ mod tests {
         let (mut round, mut offers) = (Round::new(0, 10_000, Ready, Full, Prng::new(7)), 0);
         while round.offer_remotely() < Full {
             offers += 1;
+            assert_eq!((round.is_giving_up(Full), round.is_giving_up(Away)), (offers == REMOTE_OFFERS_MAX, false));
             round.declined(Full, 10_000).expect("a full queue will do in the end");
         }
         assert_eq!(offers, REMOTE_OFFERS_MAX);

@@ -1,8 +1,10 @@
 //! Remembers what was found out about the members of a shared group, so that a message needs no scan.
 
 use super::seats::{self, SMALL_GROUP_MEMBERS, Seats};
+use super::sweep::Sweep;
 use bifro_core::ids::{NodeIdx, PublisherKey};
 use bifro_core::ports::{ClusterView, GroupMatch, Receiver};
+use bifro_core::time::Instant;
 use hashbrown::HashMap;
 use std::sync::{Arc, Weak};
 
@@ -10,8 +12,10 @@ use std::sync::{Arc, Weak};
 const ENTRY_WEIGHT: usize = 8;
 /// Up to this weight, entries of outdated groups may stay.
 const PURGED_WEIGHT_MIN: usize = 4_096;
+/// Seats cost about as much as this many scans. So a group that changes between its messages gets none.
+const SCANS_MAX: u8 = 4;
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Known {
     /// A group that changes is a new allocation. Keeping this one prevents that another gets its address.
     group: Weak<GroupMatch>,
@@ -21,10 +25,13 @@ struct Known {
     connected: Option<Vec<u32>>,
     /// What [`LocalMembers::of`] returns for a sender that has followed the leaderships up to this version.
     here: Option<(u64, Arc<GroupMatch>)>,
+    /// Messages that have scanned the group for want of `seats`.
+    scans: u8,
     seats: Option<Seats>,
+    sweep: Option<Sweep>,
 }
 
-/// Empty until a group has a member on another node, or is large and ordered.
+/// Empty until a group has a member on another node, or is large.
 #[derive(Debug, Default)]
 pub(super) struct LocalMembers {
     /// By the address of the group. Its name would not do, because many tenants use the same one.
@@ -54,7 +61,25 @@ impl LocalMembers {
         if members.len() <= SMALL_GROUP_MEMBERS {
             return seats::scan(publisher, members);
         }
-        self.known(group, cluster).seats.get_or_insert_with(|| Seats::of(members)).walk(publisher, members)
+        let known = self.known(group, cluster);
+        if known.scans < SCANS_MAX {
+            known.scans += 1;
+            return seats::scan(publisher, members);
+        }
+        known.seats.get_or_insert_with(|| Seats::of(members)).walk(publisher, members)
+    }
+
+    /// The search for room in a group, for a message that came at `since`.
+    pub(super) fn sweep(
+        &mut self,
+        now: Instant,
+        since: Instant,
+        group: &Arc<GroupMatch>,
+        cluster: &ClusterView<'_>,
+    ) -> &mut Sweep {
+        let sweep = &mut self.known(group, cluster).sweep;
+        sweep.take_if(|sweep| sweep.is_outdated(since));
+        sweep.get_or_insert_with(|| Sweep::begin(now, group.members.len()))
     }
 
     /// The members of a group that are on this node, as far as the sender has `followed` its leaderships.
@@ -79,7 +104,7 @@ impl LocalMembers {
         let known = self.groups.entry(Arc::as_ptr(group).addr()).or_insert_with(|| {
             let weight = ENTRY_WEIGHT + group.members.len();
             self.weight += weight;
-            Known { group: Arc::downgrade(group), weight, leads_version, connected: None, here: None, seats: None }
+            Known { group: Arc::downgrade(group), weight, leads_version, ..Known::default() }
         });
         if known.leads_version != leads_version {
             (known.leads_version, known.connected, known.here) = (leads_version, None, None);

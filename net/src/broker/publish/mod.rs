@@ -50,6 +50,7 @@ mod seats;
 mod shards;
 mod shared;
 mod storing;
+mod sweep;
 #[cfg(test)]
 mod tests;
 mod transfers;

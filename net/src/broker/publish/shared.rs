@@ -87,17 +87,6 @@ impl From<PortError> for Failure {
 }
 
 impl Offer {
-    /// Moves on to the next member.
-    ///
-    /// # Errors
-    /// The best standing among the members, if none takes the message.
-    fn pass_on(&mut self, standing: Standing) -> Result<(), Standing> {
-        if self.round.declined(standing, self.group.members.len())? {
-            self.declined.clear();
-        }
-        Ok(())
-    }
-
     /// Records the answer of another node.
     pub(super) fn note_answer(&mut self, node: NodeIdx, result: Result<(), PortError>) {
         self.giver.take_if(|_| result != Err(PortError::Unavailable));
@@ -237,10 +226,29 @@ impl Router {
                     standing
                 }
             };
-            if let Err(best) = offer.pass_on(standing) {
+            if let Err(best) = self.pass_on(&mut offer, standing, driver) {
                 return self.all_declined(offer, best, driver);
             }
         }
+    }
+
+    /// Moves on to the next member.
+    ///
+    /// # Errors
+    /// The best standing among the members, if none takes the message.
+    fn pass_on(&mut self, offer: &mut Offer, standing: Standing, driver: &impl Driver) -> Result<(), Standing> {
+        if offer.round.is_giving_up(standing) {
+            let sweep = self.local_members.sweep(driver.now(), offer.since, &offer.group, &driver.cluster());
+            sweep.strike(offer.round.at());
+            if let Some(at) = sweep.next_member() {
+                offer.round.go_to(at);
+                return Ok(());
+            }
+        }
+        if offer.round.declined(standing, offer.group.members.len())? {
+            offer.declined.clear();
+        }
+        Ok(())
     }
 
     /// Asks another node. Returns the standing of its members if that is clear without asking.
@@ -286,7 +294,7 @@ impl Router {
             Ok(()) | Err(PortError::Declined(_)) => return self.complete(offer.publish, driver),
             Err(error) => return self.fail_offer(offer, error.into(), driver),
         };
-        match offer.pass_on(standing) {
+        match self.pass_on(&mut offer, standing, driver) {
             Ok(()) => self.offer(offer, driver),
             Err(best) => {
                 // Without replicas no session moves, so the members have left.

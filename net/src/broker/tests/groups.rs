@@ -115,6 +115,25 @@ fn no_queue_overflows_while_another_member_has_room() {
 }
 
 #[test]
+fn a_large_group_drops_nothing_before_its_last_queue_is_full() {
+    const MEMBERS: usize = 300;
+    for filter in [FILTER, "$oshare/workers/jobs"] {
+        let mut node = with_queues_of(1);
+        for n in 0..MEMBERS {
+            let worker = node.persistent(n % 2, &format!("w{n}"));
+            node.subscribed(worker, filter, QoS::AtLeastOnce);
+            node.end(worker);
+        }
+        let office = node.client(0, "office");
+        (0..MEMBERS / 20).for_each(|_| publish(&mut node, office, 20));
+        let dropped = |node: &Node| (0..2).map(|shard| node.metrics(shard).dropped_queue_full.read()).sum::<u64>();
+        assert_eq!(dropped(&node), 0, "{filter}");
+        publish(&mut node, office, 20);
+        assert_eq!(dropped(&node), 20, "{filter}");
+    }
+}
+
+#[test]
 fn a_message_is_dropped_only_when_all_queues_are_full() {
     let mut node = with_queues_of(5);
     let (office, workers) = (node.client(1, "office"), workers(&mut node, 4));
