@@ -32,7 +32,7 @@ fn heartbeats_and_entries_of_one_turn_travel_in_frames_of_their_own() {
     cluster.write(0..1, 10);
     let leader = cluster.await_leader();
     cluster.record(leader, b"k", b"v");
-    let now = cluster.now + cluster.settings.replication.raft.heartbeat;
+    let now = cluster.now + cluster.settings.replication.raft.steady_heartbeat();
     let host = cluster.host(leader);
     host.poll(now);
     host.end_turn(now);
