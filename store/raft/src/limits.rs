@@ -25,5 +25,5 @@ pub const MESSAGES_HELD_MAX: usize = 1_024;
 const _: () = assert!(MEMBERS_MAX > 1 && READS_PENDING_MAX > 0 && MESSAGE_ENTRIES_MAX > 0, "somebody must fit");
 
 /// Bytes of applied entries that stay in memory although no peer is known to lack them. After an election, they save a
-/// read for a peer that is a little behind. Each group has its own, so more would soon fill the caches of the CPU.
+/// read for a peer that is a little behind. Each group has its own, so this is small.
 pub const SPARE_TAIL_BYTES: usize = 16 << 10;

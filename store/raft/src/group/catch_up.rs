@@ -4,7 +4,6 @@
 //! The host may send pieces on a slower lane than other appends. A peer would reject appends that overtake each other.
 //! So a catch-up begins and ends only while nothing is in flight.
 
-use super::progress::Mode;
 use super::{Group, State};
 use crate::types::Index;
 use bifro_core::ids::NodeId;
@@ -63,10 +62,8 @@ impl Group {
             return;
         }
         let keeps_up = |node| {
-            leader.peers.get(&node).is_none_or(|peer| {
-                let is_stuck = peer.is_down || peer.has_waited(self.now, self.config.election_timeout / 2);
-                peer.mode == Mode::Stream && !peer.is_behind() && !is_stuck
-            })
+            let patience = self.config.election_timeout / 2;
+            leader.peers.get(&node).is_none_or(|peer| !peer.is_down && peer.keeps_up(self.now, patience))
         };
         let members = self.members.current();
         let lacks_quorum = self.log.committed() < self.log.last().index && !members.reached_by_quorum(keeps_up);
