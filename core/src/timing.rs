@@ -120,6 +120,9 @@ pub const JOINS_GATHERED_FOR: Duration = Duration::from_secs(3);
 /// node that died before the change is known to be dead.
 pub const VOTERS_KEPT_FOR: Duration = Duration::from_secs(3);
 
+/// After a step of the clock, a leader has learnt of it and has rewritten its dates within this time.
+pub const DATES_REWRITTEN_WITHIN: Duration = Duration::from_secs(5);
+
 /// Leaderships are balanced only when no node has come or gone for this long.
 pub const LEADERS_BALANCED_AFTER: Duration = Duration::from_secs(30);
 

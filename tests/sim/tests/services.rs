@@ -163,6 +163,11 @@ fn no_lease_outlasts_a_pause_whichever_clocks_count_it() {
 }
 
 #[test]
+fn an_old_pause_does_not_delay_wills() {
+    assert!(run(0..4, &Options { script: Some(Script::AfterAPause), ..Options::new(3, 1) }).acknowledged > 0);
+}
+
+#[test]
 fn messages_that_are_repeated_after_a_split_keep_their_order() {
     let report = run(0..6, &Options { script: Some(Script::LongSplit), ..Options::new(3, 1) });
     assert!(report.acknowledged > 0 && report.refused > 0, "{report}");

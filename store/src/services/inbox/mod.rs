@@ -17,6 +17,7 @@ mod answer;
 mod arrival;
 mod backlogs;
 mod client;
+mod clock_steps;
 mod envelope;
 mod fanout;
 mod insertion;
@@ -40,10 +41,11 @@ use super::retain::Summaries;
 use super::wire::Remote;
 use bifro_core::ids::{NodeIdx, RangeIdx, ReqId, ShardId, Slot};
 use bifro_core::ports::{Completion, DetachState, InHand, InboxOwner};
-use bifro_core::time::{Calendar, Instant};
+use bifro_core::time::Instant;
 use bifro_core::version::LinkVersion;
 use bifro_range::inbox::{Allowance, InboxEffect, InboxTable, OwnerRef, Retired};
 use client::InboxClient;
+use clock_steps::ClockSteps;
 use resumption::Resumptions;
 use std::collections::VecDeque;
 
@@ -55,8 +57,7 @@ pub(crate) struct InboxService {
     allowance: Allowance,
     /// For each range here, the term in which this node serves it. Unused without replication.
     terms: Vec<Option<u64>>,
-    /// For each range, the calendar before a step forward, until this node next loads the range.
-    stepped_from: Vec<Option<Calendar>>,
+    pub(crate) clock_steps: ClockSteps,
     /// None without replication.
     client: Option<Box<InboxClient>>,
     retained: Summaries,
@@ -85,7 +86,7 @@ impl InboxService {
             budget_bytes: u64::MAX,
             allowance: Allowance::default(),
             terms: layout.local_ranges().map(|_| None).collect(),
-            stepped_from: layout.local_ranges().map(|_| None).collect(),
+            clock_steps: ClockSteps::new(layout.local_ranges().count()),
             client: None,
             retained,
             resumptions: Resumptions::default(),

@@ -182,16 +182,15 @@ impl InboxService {
         }
         let mut table = InboxTable::durable(range, cx.layout.seed);
         table.set_calendar(self.table(cx, range).calendar());
-        if let Some(before) = self.stepped_from[cx.layout.local(range)].take() {
+        if let Some(before) = self.clock_steps.take(cx.layout.local(range)) {
             table.expect_dates_of(before);
         }
         table
     }
 
     pub(crate) fn set_calendar(&mut self, calendar: Calendar) {
-        for (local, from) in self.stepped_from.iter_mut().enumerate() {
-            let before = from.unwrap_or(self.ranges[local].machine.calendar());
-            *from = Some(before).filter(|&before| !calendar.gain_over(before).is_zero());
+        for local in 0..self.terms.len() {
+            self.clock_steps.note(local, self.ranges[local].machine.calendar(), calendar);
         }
         self.ranges.change_all(|table| table.set_calendar(calendar));
     }

@@ -439,9 +439,12 @@ impl Leaderships {
         &mut self,
         cx: &mut Context,
         now: Instant,
-        inbox: &InboxService,
+        inbox: &mut InboxService,
         dist: &mut DistService,
     ) {
+        if self.balancer.next_timeout() <= now {
+            inbox.clock_steps.forget_old(cx, now);
+        }
         self.balancer.handle_timeout(cx, now, inbox, dist, self.table.unled(), self.lifecycle.ranges_led(cx.layout));
     }
 

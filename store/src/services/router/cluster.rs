@@ -207,7 +207,7 @@ impl RangeServices {
             self.jobs.with_crew(&mut self.cx, |crew| crew.release(now));
         }
         if let Some(leaderships) = &mut self.leaderships {
-            leaderships.handle_timeout(&mut self.cx, now, &self.inbox, &mut self.dist);
+            leaderships.handle_timeout(&mut self.cx, now, &mut self.inbox, &mut self.dist);
         }
         self.inbox.handle_leader_timeout(&mut self.cx, now);
         self.syncs.step(&mut self.cx, &self.dist, &self.dict);

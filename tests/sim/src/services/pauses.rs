@@ -45,6 +45,10 @@ impl Simulation {
     pub(super) fn pause(&mut self, node: usize, until: Moment) {
         let counted =
             pick(&mut self.world.rng, &[CountedBy::All, CountedBy::All, CountedBy::BootAndWall, CountedBy::Wall]);
+        self.pause_counted(node, until, counted);
+    }
+
+    fn pause_counted(&mut self, node: usize, until: Moment, counted: CountedBy) {
         self.world.narrate(|| format!("n{node} stands still until {until}, counted by {counted:?}"));
         let (now, node) = (self.now(), &mut self.nodes[node]);
         node.frozen_until = node.frozen_until.max(until);
@@ -70,6 +74,27 @@ pub(super) fn subscribe_during_a_pause(simulation: &mut Simulation, seed: u64) {
     for &(mark, _) in &senders[0].sent {
         assert!(simulation.acknowledged_at(senders[0].conn, mark).is_some(), "{mark:?} is not acknowledged");
         assert!(simulation.has_received(subscriber, mark), "{mark:?} was acknowledged, and never came");
+        simulation.world.report.acknowledged += 1;
+    }
+}
+
+pub(super) fn wills_keep_their_delay(simulation: &mut Simulation) {
+    let (channel, delay) = (Channel::of("c"), 2 * SECOND);
+    simulation.pause_counted(2, simulation.now() + SHORT_PAUSE_MAX, CountedBy::Wall);
+    simulation.run_for(SHORT_PAUSE_MAX + 15 * SECOND);
+    let subscriber = simulation.subscribe(0, persistent(0), channel);
+    let devices = Vec::from_iter((1..=24).map(|number| {
+        let mark = Mark { publisher: number, topic: channel.topic, seq: 0, once: false };
+        let will = Some(Will { mark, qos: QoS::AtLeastOnce, delay });
+        (simulation.log_in(0, Login { will, ..persistent(number.into()) }), mark)
+    }));
+    simulation.run_for(SECOND);
+    devices.iter().for_each(|&(conn, _)| simulation.send_to_server(conn, ToServer::Broken));
+    simulation.run_for(SECOND / 10);
+    simulation.kill(1);
+    simulation.run_for(delay + 2 * SECOND);
+    for (_, mark) in devices {
+        assert!(simulation.has_received(subscriber, mark), "the will {mark:?} is late");
         simulation.world.report.acknowledged += 1;
     }
 }

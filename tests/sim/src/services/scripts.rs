@@ -42,6 +42,8 @@ pub enum Script {
     BeyondAHiccup,
     /// A client subscribes while a machine is paused. It gets what the clients of that machine publish afterwards.
     BeyondAPause,
+    /// A machine pauses with a stopped clock. Much later it becomes a leader, and publishes delayed wills on time.
+    AfterAPause,
     /// Random episodes in which machines pause for a few seconds. Only clients that miss a message are disconnected.
     ShortPauses,
     /// A split lasts about as long as a publish may wait. Publishers repeat their messages elsewhere, and order holds.
@@ -74,13 +76,14 @@ pub enum Script {
 
 impl Script {
     /// Every script, with its name on the command line.
-    pub const ALL: [(Self, &'static str); 20] = [
+    pub const ALL: [(Self, &'static str); 21] = [
         (Self::OneOfThree, "one-of-three"),
         (Self::Restarts, "restarts"),
         (Self::TwoOfFive, "two-of-five"),
         (Self::BeyondACut, "beyond-a-cut"),
         (Self::BeyondAHiccup, "beyond-a-hiccup"),
         (Self::BeyondAPause, "beyond-a-pause"),
+        (Self::AfterAPause, "after-a-pause"),
         (Self::ShortPauses, "short-pauses"),
         (Self::LongSplit, "long-split"),
         (Self::TakenForDead, "taken-for-dead"),
@@ -119,10 +122,10 @@ impl Script {
             Self::BeyondAPause | Self::LongSplit => (3, 3),
             Self::SickNode => (if seed.is_multiple_of(2) { 3 } else { 5 }, 10),
             Self::TakenForDead | Self::InOrder | Self::BrokenLink | Self::Upgrade => (3, 6),
-            Self::LateSteps | Self::DyingMember => (3, 6),
+            Self::LateSteps | Self::DyingMember | Self::AfterAPause => (3, 6),
             Self::AheadOfTheDisk => (if seed % 4 == 3 { 1 } else { 3 }, 3),
         };
-        let has_one_clock = self == Self::Maintenance && seed % 3 != 2;
+        let has_one_clock = self == Self::AfterAPause || self == Self::Maintenance && seed % 3 != 2;
         let publishers = if self == Self::Workers { 2 } else { 0 };
         let settings =
             Settings { has_one_clock, publishers, has_endings: false, ..Settings::without_clients(seed, ranges) };
@@ -145,6 +148,7 @@ impl Script {
             Self::Scarcity => super::scarcity::leaders_and_leases_stay(simulation, seed),
             Self::SickNode => super::sick::healthy_nodes_go_on(simulation, seed),
             Self::BeyondAPause => super::pauses::subscribe_during_a_pause(simulation, seed),
+            Self::AfterAPause => super::pauses::wills_keep_their_delay(simulation),
             Self::LongSplit => super::splits::repeated_messages_keep_their_order(simulation),
             Self::ShortPauses => super::pauses::clients_stay(simulation),
             Self::TakenForDead => nodes_take_each_other_for_dead(simulation),
