@@ -29,6 +29,9 @@ const ROUND_TRIP_MAX: Duration = Duration::from_millis(500);
 /// A difference of this size means that a clock was stepped or is wrong. Less is harmless to dates in seconds.
 const STEP_US: u64 = 1_000_000;
 
+/// The clock for stored dates follows a change of this size, such as a pause. Less may be the error of a comparison.
+const FOLLOWED_US: u64 = ROUND_TRIP_MAX.as_micros() as u64 / 2;
+
 /// How far another node's clock is ahead, in microseconds.
 #[derive(Clone, Copy, Debug, Default)]
 struct Offset {
@@ -117,7 +120,7 @@ impl Clocks {
     /// Notifies the services if the clock for stored dates has changed.
     fn agree_on_dates(&mut self, services: &mut Port) {
         let agreed = self.median();
-        if agreed.distance_us(self.agreed) >= STEP_US {
+        if agreed.distance_us(self.agreed) >= FOLLOWED_US {
             self.agreed = agreed;
             services.ask().set_calendar(agreed);
         }

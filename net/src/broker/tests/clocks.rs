@@ -49,6 +49,15 @@ fn a_clock_that_was_set_is_counted_once_and_one_that_drifts_is_not() {
     }
 }
 
+#[test]
+fn dates_follow_a_pause_of_less_than_a_second() {
+    let mut node = Node::new(Setup::default());
+    for (ahead_us, followed_us) in [(200_000, 0), (700_000, 700_000)] {
+        node.set_clock(Calendar::ahead_by(ahead_us));
+        assert_eq!(node.brokers[0].clocks.agreed().ahead_us(), followed_us);
+    }
+}
+
 /// By how many seconds dates at rest are ahead on each shard, once all nodes have asked each other; their clocks are
 /// ahead by `clocks`.
 fn agreed(cluster: &mut Cluster, clocks: &[i64]) -> Vec<Vec<i64>> {
