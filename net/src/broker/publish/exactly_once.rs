@@ -141,9 +141,9 @@ impl Exchange {
     }
 
     /// Whether the deadline is suspended. A receiver may have the message, and a client that misses the error would
-    /// send it again.
-    pub(super) const fn must_not_fail(&self) -> bool {
-        (self.is_handed_out || self.is_repeated) && !self.origin.is_numbered()
+    /// send it again. Or the inbox may have the identifier, and would take the next message with it for a repetition.
+    pub(super) fn must_not_fail(&self) -> bool {
+        (self.is_handed_out || self.is_repeated || self.phase != Phase::Taking) && !self.origin.is_numbered()
     }
 }
 

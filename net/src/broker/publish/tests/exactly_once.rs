@@ -16,6 +16,15 @@ fn an_exchange_is_taken_then_noted_then_forgotten_then_answered() {
     assert_eq!(bench.complete(5, Ok(())), ["ack m7"]);
 }
 
+/// After a refusal the client would use the identifier again, and no PUBREL would take it out of the inbox.
+#[test]
+fn an_exchange_without_receivers_is_not_refused_while_it_is_being_noted() {
+    let mut bench = Bench::new(Matches::default());
+    assert_eq!(bench.publish(7, ExactlyOnce), ["#3 note packet 7"]);
+    assert_eq!(bench.wait(2 * DEADLINE), NOTHING);
+    assert_eq!(bench.complete(3, Ok(())), ["ack m7"]);
+}
+
 #[test]
 fn a_retry_skips_the_connections_here_and_everybody_is_asked_to_forget() {
     let mut bench = Bench::new(Matches { nodes: vec![NODE], ..on_shard(0) });
