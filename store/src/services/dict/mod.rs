@@ -21,7 +21,7 @@ use bifro_core::ports::{Completion, Via};
 use bifro_core::settings::SessionOwner;
 use bifro_core::tenant::TenantCtx;
 use bifro_core::time::Instant;
-use bifro_core::timing::CLIENT_IDS_SYNCED_AFTER;
+use bifro_core::timing::{CLIENT_IDS_SYNCED_AFTER, STALE_INPUT_READ_WITHIN};
 use bifro_range::dict::{DictEffect, OwnerTable};
 use hashbrown::{HashMap, HashSet};
 use registrations::Registration;
@@ -61,10 +61,23 @@ struct Link {
 /// The time after a pause of this node. Other nodes may have granted its client ids meanwhile, so what they register
 /// again is newer than what this shard has known, or reads from an old link.
 struct Return {
-    until: Instant,
+    since: Instant,
     new_links: BTreeSet<Peer>,
-    /// The connections that have registered since, here or over those links.
+    /// The connections that have surely registered since.
     current: HashSet<ConnRef>,
+}
+
+impl Return {
+    fn until(&self) -> Instant {
+        self.since + CLIENT_IDS_SYNCED_AFTER
+    }
+
+    /// An old link that has outlived the pause is as good as a new one, once what waited in it is read.
+    fn is_current(&self, now: Instant, conn: ConnRef) -> bool {
+        conn.node == NodeIdx::HERE
+            || self.new_links.contains(&Peer { node: conn.node, shard: conn.shard })
+            || now >= self.since + STALE_INPUT_READ_WITHIN
+    }
 }
 
 /// One shard's part of the session dict.
@@ -112,7 +125,7 @@ impl DictService {
             DictMessage::Register { req: Some(req), conn, tenant, client } => {
                 self.confirm(conn);
                 self.owners.register(now, tenant, &client, conn, req, &mut effects);
-                self.note_current(conn);
+                self.note_current(now, conn);
             }
             DictMessage::Register { req: None, conn, tenant, client } => {
                 self.confirm(conn);
@@ -131,7 +144,7 @@ impl DictService {
                     ),
                     None => self.owners.reregister(tenant, &client, conn, &mut effects),
                 }
-                self.note_current(conn);
+                self.note_current(now, conn);
             }
             DictMessage::Unregister { conn, tenant, client } => {
                 self.owners.unregister(now, tenant, &client, conn, &mut effects);
@@ -173,14 +186,11 @@ impl DictService {
     }
 
     pub(crate) fn handle_pause(&mut self, now: Instant) {
-        self.returned =
-            Some(Return { until: now + CLIENT_IDS_SYNCED_AFTER, new_links: BTreeSet::new(), current: HashSet::new() });
+        self.returned = Some(Return { since: now, new_links: BTreeSet::new(), current: HashSet::new() });
     }
 
-    fn note_current(&mut self, conn: ConnRef) {
-        if let Some(it) = &mut self.returned
-            && (conn.node == NodeIdx::HERE || it.new_links.contains(&Peer { node: conn.node, shard: conn.shard }))
-        {
+    fn note_current(&mut self, now: Instant, conn: ConnRef) {
+        if let Some(it) = self.returned.as_mut().filter(|it| it.is_current(now, conn)) {
             it.current.insert(conn);
         }
     }
@@ -211,12 +221,12 @@ impl DictService {
     }
 
     pub(crate) fn next_timeout(&self) -> Option<Instant> {
-        bifro_core::time::earlier(self.owners.next_timeout(), self.returned.as_ref().map(|it| it.until))
+        bifro_core::time::earlier(self.owners.next_timeout(), self.returned.as_ref().map(Return::until))
     }
 
     pub(crate) fn handle_timeout(&mut self, cx: &mut Context, now: Instant) {
         let mut effects = Vec::new();
-        self.returned.take_if(|it| it.until <= now);
+        self.returned.take_if(|it| it.until() <= now);
         self.owners.handle_timeout(now, &mut effects);
         self.send_effects(cx, effects);
     }

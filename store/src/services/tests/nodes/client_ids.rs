@@ -130,3 +130,30 @@ fn halves_that_come_together_keep_one_of_two_connections_with_one_client_id() {
         assert_eq!(kicks.len(), 1, "seed {seed}: {kicks:?}");
     }
 }
+
+#[test]
+fn a_client_that_has_left_an_absent_node_keeps_its_id_at_a_node_that_had_paused_before() {
+    for seed in 0..20 {
+        let mut cluster = Cluster::new(seed, 3);
+        let id = cluster.id_managed_by(2);
+        cluster.connect(1, 0, 1, &id);
+        cluster.run_until_idle();
+        for shard in 0..cluster.nodes[2].shards.len() as u16 {
+            cluster.call(2, ShardId(shard), |services, now, _| services.dict.handle_pause(now));
+        }
+        cluster.advance_by(bifro_core::timing::STALE_INPUT_READ_WITHIN);
+        let absent = Vec::from_iter(cluster.links.keys().copied().filter(|&(from, _, to)| from == 1 || to == 1));
+        for &key in &absent {
+            cluster.cut(key);
+            cluster.notice(key);
+        }
+        cluster.set_views(|me, other| me == 1 || other != 1);
+        let moved = cluster.connect(0, 0, 2, &id);
+        cluster.run_until_idle();
+        assert!(cluster.completed(0).iter().any(registered(moved)), "seed {seed}");
+        cluster.announce_nodes();
+        absent.iter().for_each(|&key| cluster.link(key));
+        cluster.run_until_idle();
+        assert_eq!([0, 1].map(|node| kicked(&cluster.completed(node))), [vec![], vec![1]], "seed {seed}");
+    }
+}
