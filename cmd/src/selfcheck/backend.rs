@@ -2,10 +2,15 @@
 
 use super::{Lack, raise_to_hard};
 use bifro_core::config::IoMode;
-use bifro_net::ring::{Backend, probe};
+use bifro_net::ring::{Backend, RingConfig, can_lock, probe};
 
 /// Lockable memory that a shard needs on io_uring, in bytes; glommio refuses less.
 const MEMLOCK_MIN: u64 = 512 << 10;
+
+/// What a shard locks with a small ring: 256 KiB for its executor, 160 for the ring, and some to spare.
+const LOCKED_BYTES: u64 = 448 << 10;
+/// With this much for each shard, the rings have their full size. They then leave half to other processes.
+const MEMLOCK_AMPLE: u64 = 1_600 << 10;
 
 /// Where glommio learns of the CPUs.
 const TOPOLOGY: &str = "/sys/devices/system/cpu";
@@ -21,8 +26,10 @@ pub fn choose(mode: IoMode, shards: u64) -> Result<(Backend, Option<String>), La
     // This raises the limit, so it comes before the probe.
     let memlock = check_memlock(lockable_bytes(), shards);
     let topology = std::fs::metadata(TOPOLOGY).err().map(|_| format!("its executor reads {TOPOLOGY}: mount /sys"));
-    let reasons: Vec<String> =
-        probe().err().map(|refusal| refusal.to_string()).into_iter().chain(memlock.err()).chain(topology).collect();
+    let refusal = probe().err().map(|refusal| refusal.to_string());
+    let reasons = Vec::from_iter(refusal.into_iter().chain(memlock.err()).chain(topology));
+    // Only now, because a seccomp filter may kill whoever tries io_uring.
+    let reasons = if reasons.is_empty() { Vec::from_iter(memlock_in_use(shards)) } else { reasons };
     if reasons.is_empty() {
         return Ok((Backend::IoUring, None));
     }
@@ -31,6 +38,21 @@ pub fn choose(mode: IoMode, shards: u64) -> Result<(Backend, Option<String>), La
         return Err(Lack::IoUring(reason));
     }
     Ok((Backend::Epoll, Some(format!("using epoll, which needs more system calls than io_uring: {reason}"))))
+}
+
+fn memlock_in_use(shards: u64) -> Option<String> {
+    let need = u32::try_from(LOCKED_BYTES * shards.max(1)).unwrap_or(u32::MAX);
+    (lockable_bytes() != u64::MAX && !can_lock(need)).then(|| {
+        "other processes of this user hold the lockable memory that it needs; raise RLIMIT_MEMLOCK (`ulimit -l`; \
+         systemd: LimitMEMLOCK=infinity; Docker: --ulimit memlock=-1)"
+            .to_owned()
+    })
+}
+
+/// The sizes of a shard's ring, so that the first shards leave lockable memory for the last.
+pub(crate) fn ring_sizes(shards: u16) -> RingConfig {
+    let (full, is_ample) = (RingConfig::default(), lockable_bytes() / u64::from(shards.max(1)) >= MEMLOCK_AMPLE);
+    if is_ample { full } else { RingConfig { entries: full.entries / 4, cq_entries: full.cq_entries / 4, ..full } }
 }
 
 /// Raises `RLIMIT_MEMLOCK` as far as allowed and returns it; `u64::MAX` is unlimited.

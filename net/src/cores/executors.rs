@@ -26,9 +26,8 @@ use std::time::Duration;
 /// Exit status after a panic on a shard: `EX_SOFTWARE` of sysexits.
 pub const SHARD_PANIC_EXIT_CODE: i32 = 70;
 
-/// Memory each executor registers for its file I/O: glommio needs half a MiB, its default of ten exceeds common limits
-/// of lockable memory.
-const IO_MEMORY_BYTES: usize = 512 << 10;
+/// The least that glommio takes. It locks three times as much, for file I/O that no shard does.
+const IO_MEMORY_BYTES: usize = 64 << 10;
 /// The period of glommio's preemption timer, long enough that it never fires.
 ///
 /// If the timer expires before the first poll for work, glommio 0.9 sleeps in its reactor even though tasks are

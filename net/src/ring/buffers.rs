@@ -129,6 +129,14 @@ impl Buffers {
         unsafe { ring.submitter().register_buf_ring_with_flags(address, self.count, BUFFER_GROUP, 0) }
     }
 
+    /// Has `ring` lock the memory, and release it at once.
+    pub(super) fn try_locking(&self, ring: &IoUring) -> io::Result<()> {
+        let all = libc::iovec { iov_base: self.mapping.as_ptr().cast(), iov_len: self.mapping_bytes };
+        // SAFETY: that is the mapping, and the ring makes no request with it.
+        unsafe { ring.submitter().register_buffers(&[all]) }?;
+        ring.submitter().unregister_buffers()
+    }
+
     /// Notes that the kernel handed out buffer `id` in a completion.
     ///
     /// # Panics

@@ -41,7 +41,7 @@ pub use buffers::BufferId;
 pub use listener::{listener_tcp, listener_unix};
 pub use outflow::{Outflow, UNSENT_BYTES_MAX};
 pub use park::Waker;
-pub use probe::{UringUnavailable, explain, probe};
+pub use probe::{UringUnavailable, can_lock, explain, probe};
 
 use accept::Acceptor;
 use bifro_core::ids::Slot;

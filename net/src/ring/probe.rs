@@ -48,6 +48,12 @@ pub fn probe() -> Result<(), UringUnavailable> {
     Uring::new(&config, &mut buffers).map(drop)
 }
 
+/// Whether io_uring could lock so many bytes now. All processes of a user share the limit, also in other containers.
+pub fn can_lock(bytes: u32) -> bool {
+    let tried = io_uring::IoUring::new(2).and_then(|ring| Buffers::new(1, bytes)?.try_locking(&ring));
+    tried.err().is_none_or(|error| error.raw_os_error() != Some(libc::ENOMEM))
+}
+
 /// The cause of an error of io_uring on this host, and its remedy. Also fits the errors of glommio's executors.
 pub fn explain(error: &io::Error) -> String {
     let host = Host {
@@ -81,7 +87,9 @@ impl Host {
                 format!("a seccomp filter hides it, or kernel {release} lacks it; on 6.1 or newer, {SECCOMP_REMEDY}")
             }
             Some(libc::ENOMEM) => {
-                "too little lockable memory; raise RLIMIT_MEMLOCK (ulimit -l, LimitMEMLOCK=) to 8 MiB or more".into()
+                "this user's processes have used up the lockable memory; raise RLIMIT_MEMLOCK (ulimit -l, \
+                 LimitMEMLOCK=), or set node.io = \"epoll\""
+                    .into()
             }
             Some(libc::EMFILE | libc::ENFILE) => {
                 "no descriptor is left; raise RLIMIT_NOFILE (ulimit -n, LimitNOFILE=)".into()

@@ -47,18 +47,31 @@ impl std::fmt::Debug for Uring {
     }
 }
 
+/// A ring is not made smaller than this for lack of memory.
+const ENTRIES_MIN: u32 = 64;
+
+/// Since Linux 6.14 the queues count as locked memory. Smaller ones cost only more system calls.
+fn set_up(entries: u32, cq_entries: u32) -> io::Result<IoUring> {
+    let ring = IoUring::builder()
+        .setup_single_issuer()
+        .setup_defer_taskrun()
+        .setup_taskrun_flag()
+        .setup_submit_all()
+        .setup_cqsize(cq_entries)
+        .build(entries);
+    match ring {
+        Err(error) if error.raw_os_error() == Some(libc::ENOMEM) && entries > ENTRIES_MIN => {
+            set_up(entries / 4, cq_entries / 4)
+        }
+        ring => ring,
+    }
+}
+
 impl Uring {
     /// Sets up the ring, registers `buffers`, and checks that the kernel supports every operation that the ring uses.
     pub(super) fn new(config: &RingConfig, buffers: &mut Buffers) -> Result<Self, UringUnavailable> {
         let refused = |operation| move |error| UringUnavailable { operation, error };
-        let ring: IoUring = IoUring::builder()
-            .setup_single_issuer()
-            .setup_defer_taskrun()
-            .setup_taskrun_flag()
-            .setup_submit_all()
-            .setup_cqsize(config.cq_entries)
-            .build(config.entries)
-            .map_err(refused("io_uring_setup"))?;
+        let ring = set_up(config.entries, config.cq_entries).map_err(refused("io_uring_setup"))?;
         let mut supported = Probe::new();
         ring.submitter().register_probe(&mut supported).map_err(refused("io_uring_register"))?;
         if let Some(&(operation, _)) = OPCODES.iter().find(|(_, code)| !supported.is_supported(*code)) {

@@ -58,6 +58,19 @@ fn auto_falls_back_and_says_why_in_one_line() {
 }
 
 #[test]
+fn nodes_with_many_shards_start_within_the_usual_limit_of_locked_memory() {
+    if !has(&["prlimit", "setpriv"]) || !may_mount() || seccomp::is_io_uring_refused() {
+        return;
+    }
+    // Root is exempt only through this capability. No other process of root is charged.
+    let limited = ["prlimit", "--memlock=8388608", "setpriv", "--bounding-set=-ipc_lock", "--inh-caps=-ipc_lock"];
+    let first = Broker::begin_by(under(&limited, "bifro-uring"), 16, LISTENER).until_ready();
+    let warnings = assert_runs_on(Broker::begin_by(under(&limited, "bifro-uring"), 16, LISTENER), "epoll");
+    assert!(matches!(&warnings[..], [one] if one.contains("other processes of this user")), "{warnings:?}");
+    assert_runs_on(first, "io_uring");
+}
+
+#[test]
 fn an_explicit_choice_is_kept() {
     assert!(assert_runs_on(launch(filtered(&IO_URING, Action::Kill), "epoll"), "epoll").is_empty());
     let mut refused = launch(filtered(&IO_URING, Action::Errno(libc::EPERM)), "io_uring");
