@@ -5,9 +5,15 @@ use crate::fleet::FleetOptions;
 use bifro_core::client::Version;
 use bifro_core::message::QoS;
 use clap::{Args, Parser, Subcommand, ValueEnum};
-use std::net::SocketAddr;
+use std::net::{SocketAddr, ToSocketAddrs};
 use std::path::PathBuf;
 use std::time::Duration;
+
+/// The address of `HOST:PORT`. IPv4 is preferred, because a broker on `localhost` often listens only there.
+pub(crate) fn resolve(text: &str) -> Result<SocketAddr, String> {
+    let found = text.to_socket_addrs().map_err(|error| format!("{error}; write HOST:PORT"))?;
+    found.min_by_key(SocketAddr::is_ipv6).ok_or_else(|| "the host has no address".to_owned())
+}
 
 /// Loads an MQTT broker, checks every message, compares brokers. Exits with 1 when a check fails.
 #[derive(Debug, Parser)]
@@ -93,7 +99,7 @@ impl From<Protocol> for Version {
 #[derive(Args, Clone, Debug)]
 pub struct LoadOptions {
     /// Broker; several are used in turn.
-    #[arg(long = "target", default_value = "127.0.0.1:1883")]
+    #[arg(long = "target", default_value = "127.0.0.1:1883", value_parser = resolve)]
     pub targets: Vec<SocketAddr>,
     /// Broker for the publishers, if it differs from the subscribers'; several are used in turn.
     #[arg(long)]
@@ -163,7 +169,7 @@ pub struct LoadOptions {
     #[arg(long = "target-pid")]
     pub target_pids: Vec<u32>,
     /// Admin address of a bifro-uring node, for messages between shards, wake-ups and datagrams; several are summed.
-    #[arg(long = "target-admin")]
+    #[arg(long = "target-admin", value_parser = resolve)]
     pub target_admins: Vec<SocketAddr>,
     /// Writes the result as JSON.
     #[arg(long)]

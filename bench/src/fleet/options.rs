@@ -13,7 +13,7 @@ pub(super) const BROADCAST_MB_MAX: usize = 15;
 #[derive(Args, Clone, Debug)]
 pub struct FleetOptions {
     /// The nodes 1, 2 and so on. Bystanders and the fleet's backend use node 1.
-    #[arg(long = "target", default_value = "127.0.0.1:1883")]
+    #[arg(long = "target", default_value = "127.0.0.1:1883", value_parser = crate::options::resolve)]
     pub targets: Vec<SocketAddr>,
     /// The nodes' processes, for CPU time and memory.
     #[arg(long = "target-pid")]
