@@ -5,6 +5,7 @@
 //! not fit are dropped and counted. A hung terminal must not stop a shard.
 
 mod events;
+mod journal;
 mod lines;
 mod printable;
 mod queue;
@@ -13,6 +14,7 @@ mod repeats;
 
 pub use events::EventLog;
 pub use events::{shown, shown_claim};
+pub use journal::as_error;
 pub use lines::Lines;
 pub use printable::printable;
 pub use reasons::{Origins, Overridden, Reasons};
@@ -46,7 +48,8 @@ impl Logging {
     pub fn start(config: &LogConfig, shards: usize) -> Result<Self, SetGlobalDefaultError> {
         let queue = LineQueue::start(std::io::stderr());
         let (layer, filter) = reload::Layer::new(targets(config.level));
-        let lines = line_layer(config.format, std::io::stderr().is_terminal(), queue.clone());
+        let writer = journal::Prefixed::new(queue.clone(), journal::is_journal());
+        let lines = line_layer(config.format, std::io::stderr().is_terminal(), writer);
         tracing::subscriber::set_global_default(Registry::default().with(layer).with(lines))?;
         Ok(Self { filter, queue, events: Arc::new(EventLog::new(shards, config)) })
     }
