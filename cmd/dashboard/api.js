@@ -31,7 +31,10 @@ export function encode(query) {
 async function request(path, query, options) {
   const token = localStorage.getItem(TOKEN);
   const headers = { ...options.headers, ...(token && { "X-Bifro-Token": token }) };
-  const response = await fetch(`api/v1${path}${encode(query)}`, { ...options, headers }).catch(() => {
+  const response = await fetch(`${path[0] === "/" ? "api/v1" : ""}${path}${encode(query)}`, {
+    ...options,
+    headers,
+  }).catch(() => {
     throw new Problem(0, "the node does not respond");
   });
   if (response.ok) return response;
@@ -80,6 +83,31 @@ export async function signIn(key) {
   const response = await request("/login", {}, { method: "POST", headers: { Authorization: `Bearer ${key}` } });
   localStorage.setItem(TOKEN, (await response.json()).token);
   login.dispatchEvent(new Event("begun"));
+}
+
+const oidc = async (step, fields) => {
+  const body = JSON.stringify({ ...fields, redirect_uri: location.origin + location.pathname });
+  return (await request(`oidc/${step}`, {}, { method: "POST", body })).json();
+};
+
+/** Goes to the identity provider. Only this tab knows the verifier, so only it can finish the sign-in. */
+export async function leaveToSignIn() {
+  const { url, verifier } = await oidc("begin", {});
+  sessionStorage.setItem(TOKEN, JSON.stringify([verifier, location.hash]));
+  location.assign(url);
+}
+
+/** Finishes the sign-in if the identity provider has just sent the browser back. */
+export async function returnToSignIn() {
+  const { code, state, error, error_description } = Object.fromEntries(new URLSearchParams(location.search));
+  if (!state) return;
+  const [verifier, hash] = JSON.parse(sessionStorage.getItem(TOKEN) ?? '["", ""]');
+  sessionStorage.removeItem(TOKEN);
+  history.replaceState(null, "", location.pathname + hash);
+  // Anybody can write a link with an error text.
+  if (!verifier) throw new Problem(403, "this tab has not begun the sign-in: try again");
+  if (!code) throw new Problem(403, `the identity provider says: ${error_description ?? error}`);
+  await signIn((await oidc("finish", { code, state, verifier })).key);
 }
 
 export async function signOut() {

@@ -1,6 +1,6 @@
 // The frame around all pages: sign-in, navigation, and the health that is always in sight.
 
-import { get, hasToken, login, signOut } from "./api.js";
+import { get, hasToken, login, returnToSignIn, signOut } from "./api.js";
 import { examine } from "./findings.js";
 import { short } from "./format.js";
 import { Who, useWho } from "./hooks.js";
@@ -162,11 +162,13 @@ function App() {
     login.addEventListener("begun", identify);
     const hasKeys = document.documentElement.dataset.hasKeys === "true";
     // A token may be left from a broker that had this address before.
-    const first =
+    const first = () =>
       hasKeys && !hasToken()
         ? Promise.reject()
         : identify().catch((problem) => (hasKeys ? Promise.reject(problem) : identify()));
-    first.catch((problem) => setState((old) => ({ reason: old.reason || (problem?.message ?? "") })));
+    returnToSignIn()
+      .then(first)
+      .catch((problem) => setState((old) => ({ reason: old.reason || (problem?.message ?? "") })));
   }, []);
   return html`
     ${who && html`<${Who.Provider} value=${who} key=${who.id}><${Frame} themes=${themes} /><//>`}

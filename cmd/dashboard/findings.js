@@ -80,6 +80,8 @@ function* ofNodes(status, changes) {
     const text = `Node ${short(node)} has refused a reload, and may not start again: its log names the invalid file`;
     yield { level: "warn", text, ...way };
   }
+  if (status.cluster?.is_rebalance_due)
+    yield { level: "info", text: "Some nodes have many more clients than others: a rebalance is due", ...way };
   for (const node of status.cluster?.distant ?? []) {
     yield { level: "info", text: `Node ${short(node)} is far from the others, which lead in its place`, ...way };
   }

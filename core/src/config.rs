@@ -6,11 +6,13 @@
 pub mod address;
 mod cidr;
 mod cluster;
+mod oidc;
 mod roles;
 mod store;
 
 pub use cidr::{Cidr, CidrError};
 pub use cluster::{ClusterConfig, ClusterTlsConfig};
+pub use oidc::{OidcConfig, OidcGrant};
 pub use roles::RolesConfig;
 pub use store::{StoreConfig, StoreDurability};
 
@@ -173,6 +175,9 @@ pub struct AdminConfig {
     /// `[admin.tls]`: with it, `bind` serves HTTPS only.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub tls: Option<TlsConfig>,
+    /// `[admin.oidc]`: with it, people can sign in with their company's account.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub oidc: Option<OidcConfig>,
 }
 
 impl Default for AdminConfig {
@@ -198,6 +203,7 @@ impl Default for AdminConfig {
             webhook_ca_file: String::new(),
             webhook_proxy_url: String::new(),
             tls: None,
+            oidc: None,
         }
     }
 }

@@ -8,7 +8,7 @@
 //!
 //! | record | text |
 //! |---|---|
-//! | of a node | `groups=blue,canary reference=broker-1.example.com:1883 zone=eu-1a replicas=5` |
+//! | of a node | `groups=blue,canary reference=broker-1.example.com:1883 zone=eu-1a replicas=5 host=broker-1` |
 //! | `traffic/mqtt/acme-` | `blue=9 green=1` |
 
 use crate::ids::{NodeId, keyed_hash};
@@ -32,6 +32,8 @@ const GROUPS_MAX: usize = 8;
 const GROUP_BYTES_MAX: usize = 32;
 /// Longest zone name, in bytes: that of a label in Kubernetes.
 const ZONE_BYTES_MAX: usize = 63;
+/// Longest host name, in bytes, as in Linux.
+const HOST_BYTES_MAX: usize = 64;
 /// Longest Server Reference that a node advertises, in bytes.
 const REFERENCE_BYTES_MAX: usize = 200;
 
@@ -155,6 +157,8 @@ pub struct Place {
     pub zone: Option<Box<str>>,
     /// The replicas that it wants for each range, unless that is the default.
     pub replicas: Option<u8>,
+    /// The name of its machine or pod.
+    pub host: Option<Box<str>>,
 }
 
 impl Place {
@@ -171,6 +175,12 @@ impl Place {
     /// If the name of the zone is invalid.
     pub fn check_zone(&self) -> Result<(), TrafficError> {
         self.zone.iter().try_for_each(|zone| check_name(zone, "zone", ZONE_BYTES_MAX))
+    }
+
+    /// # Errors
+    /// If the name of the host is invalid.
+    pub fn check_host(&self) -> Result<(), TrafficError> {
+        self.host.iter().try_for_each(|host| check_name(host, "host", HOST_BYTES_MAX))
     }
 
     /// # Errors
@@ -193,6 +203,7 @@ impl fmt::Display for Place {
             self.reference.as_ref().map(|reference| format!("reference={reference}")),
             self.zone.as_ref().map(|zone| format!("zone={zone}")),
             self.replicas.map(|replicas| format!("replicas={replicas}")),
+            self.host.as_ref().map(|host| format!("host={host}")),
         ];
         f.write_str(&fields.into_iter().flatten().collect::<Vec<_>>().join(" "))
     }
@@ -209,11 +220,13 @@ impl FromStr for Place {
                 "groups" => place.groups = value.split(',').map(Box::from).collect(),
                 "reference" => place.reference = Some(value.into()),
                 "zone" => place.zone = Some(value.into()),
+                "host" => place.host = Some(value.into()),
                 "replicas" => place.replicas = value.parse().ok().filter(|replicas| REPLICAS.contains(replicas)),
                 _ => {}
             }
         }
         place.check_zone()?;
+        place.check_host()?;
         place.check_groups()?;
         place.check_reference()?;
         Ok(place)

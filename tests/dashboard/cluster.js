@@ -36,7 +36,7 @@ function passwordLine(user) {
   return `${user}:$6$${salt.toString("base64")}$${createHash("sha512").update(PASSWORD).update(salt).digest("base64")}\n`;
 }
 
-const configuration = (port, seeds, auth) => `
+const configuration = (port, seeds, auth, extra) => `
 [node]
 pin = false
 cores = 1
@@ -64,6 +64,7 @@ client_connected = "debug"
 total_connections = ${QUOTA}
 [tenant.globex.quota]
 total_connections = 500
+${extra}
 `;
 
 export class Cluster {
@@ -72,7 +73,7 @@ export class Cluster {
   key = "";
 
   /** @param {string} program @param {string} logs a directory @param {string[]} auth providers of the listeners */
-  constructor(program, logs, auth = ["password_file", "anonymous"]) {
+  constructor(program, logs, auth = ["password_file", "anonymous"], extra = "") {
     // Below the ports that the kernel gives to clients.
     const base = 20_000 + 100 * randomInt(100);
     const ports = [base, base + 30, base + 60];
@@ -89,6 +90,7 @@ export class Cluster {
           port,
           ports.map((other) => `127.0.0.1:${other + 2}`),
           auth,
+          extra,
         ),
       );
       const child = spawn(program, ["--config", "node.toml"], { cwd, stdio: ["ignore", log, log] });

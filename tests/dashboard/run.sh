@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Tests the dashboard in headless Chromium, against three nodes. Needs Node.js and `chromium`.
-# Usage: run.sh [tenants] [queues] [dashboard]. The last of these tests has 10,000 clients. Default: all.
+# Usage: run.sh [tenants] [queues] [company] [dashboard]. The last of these tests has 10,000 clients. Default: all.
 #
 #   BIFRO_BINARIES     where bifro-uring is (default: target/release)
 #   BIFRO_ARTIFACTS    screenshots and logs go to `dashboard` in it (default: target/artifacts)
@@ -15,7 +15,7 @@ rm -rf "$artifacts"
 tests/dashboard/install.sh
 ulimit -n "$(ulimit -Hn)"
 echo "screenshots and logs: $artifacts"
-(($#)) || set -- tenants queues dashboard
+(($#)) || set -- tenants queues company dashboard
 status=0
 for name; do
     mkdir -p "$artifacts/$name"

@@ -150,7 +150,7 @@ impl Manual {
         let mut path = vec![command[0].clone()];
         for word in &command[1..] {
             let help = self.help(&path);
-            if word.starts_with('-') {
+            if word.starts_with('-') && word != "-" {
                 let flag = word.split('=').next().unwrap_or_default();
                 if !help.flags.contains(flag) {
                     return Some(word.clone());

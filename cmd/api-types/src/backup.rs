@@ -18,6 +18,10 @@ endpoints! {
     ReadBackup: GET "/backup", ClusterAdmin, Query<BackupQuery> => BackupPage;
     /// Read a large payload that a page of a backup names.
     ReadBlob: GET "/backup/blob", ClusterAdmin, Query<BlobQuery> => SavedBlob;
+    /// Record that a backup of the whole cluster is stored and verified.
+    ///
+    /// The newest such time is the metric `bifro_api_backup_timestamp_seconds` of every node.
+    RecordBackup: POST "/backup/verified", ClusterAdmin, Body<VerifiedBackup> => Changed;
     /// Restore a page of a backup. What it has replaces what has the same name.
     ///
     /// Send the pages in order. After status 503, send the same page again. After status 412, the cluster lacks a
@@ -48,6 +52,13 @@ pub struct BackupQuery {
 pub struct BlobQuery {
     /// `blob` of a queued message.
     pub id: String,
+}
+
+/// A good backup.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct VerifiedBackup {
+    pub began_at: Timestamp,
 }
 
 /// A large payload.

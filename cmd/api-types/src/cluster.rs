@@ -1,7 +1,7 @@
 //! Nodes, traffic rules and listeners.
 
-use crate::Page;
 use crate::request::{Body, Nothing, Query};
+use crate::{Page, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use utoipa::ToSchema;
@@ -17,6 +17,15 @@ endpoints! {
     UndrainNode: POST "/nodes/undrain", ClusterAdmin, Body<NodeName> => Done;
     /// Remove a dead or drained node.
     RemoveNode: POST "/nodes/remove", ClusterAdmin, Body<Removal> => Done;
+    /// Begin to move clients from the fullest nodes, until all nodes have about as many.
+    ///
+    /// Connections are closed at `node.drain_per_s`, without wills. The clients must reconnect through a load balancer,
+    /// or follow a Server Reference.
+    StartRebalance: POST "/nodes/rebalance", ClusterAdmin, Query<Nothing> => Rebalance;
+    /// Show the rebalance that runs, or ran last.
+    ShowRebalance: GET "/nodes/rebalance", ClusterViewer, Query<Nothing> => Rebalance;
+    /// End a rebalance early.
+    CancelRebalance: DELETE "/nodes/rebalance", ClusterAdmin, Query<Nothing> => Rebalance;
     /// Finish an upgrade: all nodes change to the newest data format. Afterwards the previous release cannot start.
     FinishUpgrade: POST "/nodes/finish-upgrade", ClusterAdmin, Query<Nothing> => Done;
     /// List the traffic rules, and the groups of nodes.
@@ -32,6 +41,29 @@ endpoints! {
 pub struct Done {
     /// What has happened, for people.
     pub detail: String,
+}
+
+/// The progress of a rebalance.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct Rebalance {
+    pub state: RebalanceState,
+    pub began_at: Timestamp,
+    /// Connections that it has closed. A client that comes back to a full node is moved again.
+    pub moved: u64,
+    /// The connections of each node that takes clients, by its id.
+    pub connections: BTreeMap<String, u64>,
+    /// For people.
+    pub detail: String,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum RebalanceState {
+    Running,
+    /// The nodes have about as many clients.
+    Done,
+    /// It was cancelled, or cannot go on.
+    Stopped,
 }
 
 /// What `GET /cluster` answers.
@@ -76,6 +108,9 @@ pub struct NodePage {
     /// Its zone, if it has one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub zone: Option<String>,
+    /// The name of its machine or pod, if it has announced one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub host: Option<String>,
     /// It is being drained.
     pub draining: bool,
     /// Its load, if that was requested and the node replied.

@@ -64,6 +64,10 @@ pub struct ClusterStatus {
     #[serde(default)]
     #[schema(required)]
     pub distant: Vec<String>,
+    /// Some nodes have many more clients than others.
+    #[serde(default)]
+    #[schema(required)]
+    pub is_rebalance_due: bool,
 }
 
 /// The figures of one node. Rates follow from two of these.

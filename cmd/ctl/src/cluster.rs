@@ -3,13 +3,14 @@
 use super::Console;
 use super::endpoint::Admin;
 use super::error::CtlError;
+use super::rebalance::RebalanceArgs;
 use bifro_api_types::cluster::{ClusterPage, Done, LoadPage, NodePage, route};
-use bifro_api_types::ranges::RangesPage;
+use bifro_api_types::ranges::{RangePage, RangesPage};
 use bifro_api_types::request::{Nothing, Query};
 use bifro_core::roles::Roles;
 use clap::{Args, Subcommand};
 use reqwest::Method;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Path and query of the request.
 const PAGE: &str = "/cluster?loads";
@@ -20,7 +21,7 @@ pub(crate) struct ClusterArgs {
     #[command(flatten)]
     admin: Admin,
     /// Print the node's response as JSON.
-    #[arg(long)]
+    #[arg(long, global = true)]
     json: bool,
     #[command(subcommand)]
     command: Option<Command>,
@@ -30,10 +31,15 @@ pub(crate) struct ClusterArgs {
 enum Command {
     /// Change all nodes to the newest data format. After this, you cannot go back to the previous release.
     FinishUpgrade,
+    /// Move clients from the fullest nodes until all have about as many, and wait until that is done.
+    Rebalance(RebalanceArgs),
 }
 
 impl ClusterArgs {
     pub(crate) fn run(&self, console: &mut Console<'_>) -> Result<(), CtlError> {
+        if let Some(Command::Rebalance(args)) = &self.command {
+            return args.run(console, &self.admin, self.json);
+        }
         if let Some(Command::FinishUpgrade) = self.command {
             let body = self.admin.open()?.send(route::FinishUpgrade, &Query(Nothing {}))?;
             let Done { detail } = self.admin.read("outcome", &body)?;
@@ -43,8 +49,10 @@ impl ClusterArgs {
         if self.json {
             return print(console, &format!("{body}\n"));
         }
-        print(console, &table(&read(&self.admin, &body)?))?;
-        let RangesPage { survives, moving, upgrade, .. } = ranges(&self.admin)?;
+        let page = read(&self.admin, &body)?;
+        print(console, &table(&page))?;
+        let RangesPage { ranges, survives, moving, upgrade, .. } = ranges(&self.admin)?;
+        print(console, &unlisted(&page, &ranges))?;
         let lines = [survives.map(|it| format!("the cluster {}", it.detail)), moving.map(|it| it.to_string()), upgrade];
         print(console, &lines.into_iter().flatten().map(|line| line + "\n").collect::<String>())
     }
@@ -76,8 +84,10 @@ fn table(page: &ClusterPage) -> String {
         Some(cluster) => format!("cluster {cluster}\n"),
         None => String::new(),
     };
-    text +=
-        &line(["NODE", "ADDRESS", "STATUS", "HEALTH", "STARTS", "SHARDS", "LEADS", "REPLICAS", "CONNECTIONS", "ROLES"]);
+    let heading = ["NODE", "ADDRESS", "STATUS", "HEALTH", "STARTS", "SHARDS", "LEADS", "REPLICAS", "CONNECTIONS"];
+    let width = page.nodes.iter().map(|node| roles(node).len()).fold("ROLES".len(), usize::max);
+    // The host is last, because scripts count the columns.
+    text += &format!("{}  {:<width$}  HOST\n", line(heading), "ROLES");
     for node in &page.nodes {
         let is_known = node.status != "unseen";
         let count = |count: u32| if is_known { count.to_string() } else { "-".to_owned() };
@@ -96,8 +106,9 @@ fn table(page: &ClusterPage) -> String {
             &load(|load| load.led.into()),
             &load(|load| load.replicas.into()),
             &load(|load| load.connections),
-            &if is_known { roles(node) } else { "-".to_owned() },
         ]);
+        let roles = if is_known { roles(node) } else { "-".to_owned() };
+        text += &format!("  {roles:<width$}  {}\n", node.host.as_deref().unwrap_or("-"));
     }
     let mut zones = BTreeMap::<&str, Vec<&str>>::new();
     for node in &page.nodes {
@@ -110,10 +121,21 @@ fn table(page: &ClusterPage) -> String {
     text
 }
 
-fn line([id, address, status, health, starts, shards, led, replicas, connections, roles]: [&str; 10]) -> String {
+/// A node learns nothing about those that had stopped before it started, such as the one whose place it takes. So only
+/// the ranges name them.
+fn unlisted(page: &ClusterPage, ranges: &[RangePage]) -> String {
+    let named = ranges.iter().flat_map(|range| range.voters.iter().chain(&range.outgoing).chain(&range.learners));
+    let is_unlisted = |id: &&String| page.local.is_some() && page.nodes.iter().all(|node| node.id != **id);
+    let advice = |id| {
+        format!("{id} has replicas, but is down. Start it. If its disk is lost: `bifroctl node remove {id} --lost`\n")
+    };
+    named.filter(is_unlisted).collect::<BTreeSet<_>>().into_iter().map(advice).collect()
+}
+
+fn line([id, address, status, health, starts, shards, led, replicas, connections]: [&str; 9]) -> String {
     format!(
         "{id:<22} {address:<22} {status:<8} {health:<8} {starts:>6} {shards:>6} {led:>5} {replicas:>8} \
-         {connections:>11}  {roles}\n"
+         {connections:>11}"
     )
 }
 

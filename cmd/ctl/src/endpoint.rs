@@ -109,9 +109,7 @@ impl Admin {
             (None, None) => Caller::new("ca_file", ca_file, timeout)?,
             _ => return Err(CtlError::Usage("a client certificate needs both cert_file and key_file".to_owned())),
         };
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-        let runtime = runtime.map_err(|source| CtlError::Connect { server: server.clone(), source })?;
-        Ok(Endpoint { server, base, is_direct, key, caller, runtime })
+        Ok(Endpoint { server, is_direct, ..Endpoint::new(base, key, caller)? })
     }
 
     /// Sends a request without a body, and returns the answer.
@@ -127,6 +125,13 @@ impl Admin {
 }
 
 impl Endpoint {
+    /// `base` is a URL without a slash at its end.
+    pub(crate) fn new(base: String, key: Option<String>, caller: Caller) -> Result<Self, CtlError> {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+        let runtime = runtime.map_err(|source| CtlError::Connect { server: base.clone(), source })?;
+        Ok(Self { server: base.clone(), base, is_direct: false, key, caller, runtime })
+    }
+
     /// As `--url` takes it.
     pub(crate) fn server(&self) -> &str {
         &self.server

@@ -17,9 +17,11 @@ mod manage;
 mod node;
 mod options;
 mod passwd;
+mod pod;
 mod progress;
 mod publish;
 mod range;
+mod rebalance;
 mod server;
 mod service;
 mod subscribe;
@@ -54,7 +56,7 @@ enum Command {
     Passwd(passwd::PasswdArgs),
     /// Make certificates for the nodes of a cluster.
     Certs(certs::CertsArgs),
-    /// Show the nodes of the cluster, or finish an upgrade.
+    /// Show the nodes of the cluster, spread its clients evenly, or finish an upgrade.
     Cluster(cluster::ClusterArgs),
     /// Drain a node, or remove it from the cluster.
     Node(node::NodeArgs),
@@ -74,6 +76,9 @@ enum Command {
     Pub(publish::PublishArgs),
     /// Subscribe and print the messages.
     Sub(subscribe::SubscribeArgs),
+    /// The command, probes and hooks of a pod of the Helm chart.
+    #[command(hide = true)]
+    Pod(pod::PodArgs),
 }
 
 /// The tool's standard streams, which tests replace.
@@ -114,6 +119,7 @@ impl Cli {
             Command::Copy(args) => args.run(console),
             Command::Pub(args) => args.run(console),
             Command::Sub(args) => args.run(console),
+            Command::Pod(args) => args.run(console),
         }
     }
 

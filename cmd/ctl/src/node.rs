@@ -119,7 +119,7 @@ fn alone() -> CtlError {
 }
 
 /// Decides from the list of ranges, which nodes of earlier releases give too. So it serves during an upgrade.
-fn can_stop(admin: &Admin, nodes: &[String], reserves: bool) -> Result<String, CtlError> {
+pub(crate) fn can_stop(admin: &Admin, nodes: &[String], reserves: bool) -> Result<String, CtlError> {
     let cluster = page(admin)?;
     let local = cluster.local.ok_or_else(alone)?;
     let ids = if nodes.is_empty() {
@@ -153,7 +153,7 @@ pub(crate) fn parse_node_id(node: &str) -> Result<String, CtlError> {
     node.parse().map(|id: NodeId| id.to_string()).map_err(wrong)
 }
 
-fn send_command(admin: &Admin, node: &str, command: &str) -> Result<String, CtlError> {
+pub(crate) fn send_command(admin: &Admin, node: &str, command: &str) -> Result<String, CtlError> {
     admin.ask(Method::POST, &format!("/cluster/nodes/{node}/{command}"))
 }
 

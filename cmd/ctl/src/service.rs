@@ -181,6 +181,7 @@ mod tests {
     fn node(status: &str, load: Option<LoadPage>) -> NodePage {
         NodePage {
             zone: None,
+            host: None,
             id: "n7".to_owned(),
             address: "127.0.0.1:7946".to_owned(),
             status: status.to_owned(),

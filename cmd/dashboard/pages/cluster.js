@@ -86,6 +86,15 @@ function askToRemove(node) {
   });
 }
 
+function askToRebalance() {
+  ask({
+    title: "Rebalance the clients?",
+    body: html`<p>The fullest nodes close connections gradually, without wills, until all have about as many.</p>`,
+    verb: "Rebalance",
+    run: () => command("/nodes/rebalance", {}),
+  });
+}
+
 /** @param {Node} node @param {Node[]} all @param {string} local a node cannot remove itself */
 function actions(node, all, local) {
   const button = (verb, question) =>
@@ -132,6 +141,7 @@ export function Cluster() {
       cell: ({ id }) => html`<b>${short(id)}</b><span class="muted minor">${id.slice(short(id).length)}</span>`,
     },
     { name: "State", cell: state },
+    { name: "Host", style: "minor", cell: (node) => node.host },
     { name: "Address", style: "minor", cell: (node) => node.address },
     {
       name: "Roles",
@@ -154,6 +164,12 @@ export function Cluster() {
   return html`
     <${Card} title="Nodes">
       <${Survival} version=${status.changed_at} />
+      ${
+        status.cluster?.is_rebalance_due &&
+        html`<p class="notice info">
+          A rebalance is due. ${who.mayAdminister && html`<button onClick=${askToRebalance}>Rebalance</button>`}
+        </p>`
+      }
       <${Table} label="All nodes" identify="id" ...${{ columns, rows }} />
     <//>
     <${Card} title="Timeline"><${Timeline} /><//>

@@ -1,12 +1,13 @@
 // Signing in, and making the first key.
 
-import { send, signIn } from "../api.js";
+import { leaveToSignIn, send, signIn } from "../api.js";
 import { Brand, Failure, Field } from "../parts/basics.js";
 import { useSubmit } from "../parts/dialog.js";
 import { html, useEffect, useState } from "../preact.js";
 
 export function SignIn({ reason }) {
   const { isBusy, problem, onSubmit } = useSubmit(({ key }) => signIn(key.trim()));
+  const company = useSubmit(leaveToSignIn);
   useEffect(() => void (document.title = "Sign in · bifro-uring"), []);
   return html`
     <main class="sign-in">
@@ -14,6 +15,11 @@ export function SignIn({ reason }) {
         <${Brand} />
         <h1>Sign in</h1>
         ${reason && html`<p class="notice info">${reason}</p>`}
+        ${
+          document.documentElement.dataset.hasOidc === "true" &&
+          html`<button class="primary" form="company">Sign in with your company's account</button>`
+        }
+        <${Failure} problem=${company.problem} />
         <${Field} label="API key">
           <input name="key" type="password" autocomplete="current-password" required autofocus />
         <//>
@@ -21,6 +27,7 @@ export function SignIn({ reason }) {
         <button class="primary" aria-disabled=${isBusy}>Sign in</button>
         <p class="muted">An admin can create a key with <code>bifroctl keys add NAME --role viewer</code>.</p>
       </form>
+      <form id="company" hidden onSubmit=${company.onSubmit} />
     </main>
   `;
 }

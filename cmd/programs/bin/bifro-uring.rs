@@ -3,6 +3,7 @@
 use bifro_cmd::cli::Arguments;
 use bifro_cmd::config::{Environment, Loaded, Source};
 use bifro_cmd::node::{self, StartError};
+use bifro_cmd::{logging, selfcheck};
 use std::error::Error;
 use std::io::Write;
 use std::process::ExitCode;
@@ -12,7 +13,7 @@ fn main() -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             // If standard error is closed, only the exit code is left.
-            let _ = writeln!(std::io::stderr(), "bifro-uring: {error}");
+            let _ = write!(std::io::stderr(), "{}", logging::as_error(&format!("bifro-uring: {error}")));
             error.downcast_ref().map_or(ExitCode::FAILURE, StartError::exit_code)
         }
     }
@@ -37,6 +38,7 @@ fn run(arguments: Arguments) -> Result<(), Box<dyn Error>> {
         return Ok(());
     }
     if arguments.salvage {
+        selfcheck::directory::become_owner(loaded.config.node.data_dir.as_ref())?;
         writeln!(std::io::stdout(), "{}", node::salvage(&loaded)?)?;
         return Ok(());
     }

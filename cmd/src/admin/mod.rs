@@ -176,6 +176,7 @@ fn router(context: &Arc<Context>, metrics_need_key: bool) -> Router {
     }
     let for_browsers = with_key
         .route_layer(from_fn_with_state(api.clone(), api::guard))
+        .merge(api::oidc::router(api.clone()))
         .route("/dashboard/{*name}", get(api::dashboard_files::file))
         .route("/", get(index).options(async || ()));
     for_browsers.layer(from_fn_with_state(context.clone(), guard::guard)).merge(open).with_state(context.clone())

@@ -17,8 +17,10 @@ use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use bifro_api_types::keys::{Principal, Role};
 use bifro_api_types::{Problem, Timestamp};
 use bifro_core::config::AdminConfig;
+use bifro_core::ids::hex;
 use bifro_core::tenant::DEFAULT_TENANT;
 use ring::digest::{SHA256, digest};
+use ring::rand::{SystemRandom, generate};
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
@@ -33,6 +35,15 @@ const KEY_NEEDED: &str = "a key is needed: send `Authorization: Bearer KEY`, or 
 
 pub(super) fn hash(key: &str) -> String {
     URL_SAFE_NO_PAD.encode(digest(&SHA256, key.as_bytes()))
+}
+
+/// The id and the text of a new key.
+pub(super) fn new_key(id_prefix: &str) -> Result<(String, String), Problem> {
+    let random = generate::<[u8; 40]>(&SystemRandom::new())
+        .map_err(|_| Problem::unavailable("the system gives no random numbers"))?;
+    let digits = hex(&random.expose());
+    let (id, secret) = digits.split_at(16);
+    Ok(([id_prefix, id].concat(), format!("bfk_{id_prefix}{id}_{secret}")))
 }
 
 /// Reads a file with one secret.
@@ -132,6 +143,8 @@ pub(super) fn is_local(connection: &Connection, headers: &HeaderMap) -> bool {
 pub(super) struct Access {
     /// The hash of the key in `admin.key_file`.
     file: Option<String>,
+    /// How the ids of valid logins begin. None without `[admin.oidc]`.
+    login_ids: Option<String>,
     directory: Arc<Directory>,
     policies: Arc<Policies>,
     /// When each key was last used here, by id.
@@ -139,8 +152,19 @@ pub(super) struct Access {
 }
 
 impl Access {
-    pub(super) fn new(file: Option<String>, directory: Arc<Directory>, policies: Arc<Policies>) -> Self {
-        Self { file, directory, policies, used_at: Mutex::default() }
+    pub(super) fn new(
+        file: Option<String>,
+        login_ids: Option<String>,
+        directory: Arc<Directory>,
+        policies: Arc<Policies>,
+    ) -> Self {
+        Self { file, login_ids, directory, policies, used_at: Mutex::default() }
+    }
+
+    /// The key or login with this id, unless it has ended.
+    fn stored(&self, id: &str) -> Option<StoredKey> {
+        let is_current = !StoredKey::is_login(id) || self.login_ids.as_ref().is_some_and(|ids| id.starts_with(ids));
+        self.directory.get_at(&StoredKey::record(id), clock::now()).filter(|_| is_current)
     }
 
     pub(super) const fn has_file(&self) -> bool {
@@ -170,7 +194,7 @@ impl Access {
         match principal.id.as_deref() {
             None => !self.has_keys(),
             Some(_) if self.is_suspended(principal) => false,
-            Some(id) => id == FILE_KEY || self.directory.get::<StoredKey>(&StoredKey::record(id)).is_some(),
+            Some(id) => id == FILE_KEY || self.stored(id).is_some(),
         }
     }
 
@@ -181,8 +205,10 @@ impl Access {
             return Some(admin(Some(FILE_KEY), "admin.key_file"));
         }
         let id = key.split('_').nth(1)?;
-        let stored = self.directory.get::<StoredKey>(&StoredKey::record(id)).filter(|stored| stored.hash == hashed)?;
-        lock(&self.used_at).insert(id.to_owned(), clock::now());
+        let stored = self.stored(id).filter(|stored| stored.hash == hashed)?;
+        if !StoredKey::is_login(id) {
+            lock(&self.used_at).insert(id.to_owned(), clock::now());
+        }
         Some(Principal { id: Some(id.to_owned()), name: stored.name, role: stored.role, tenant: stored.tenant })
     }
 
@@ -190,7 +216,7 @@ impl Access {
     fn signed_in(&self, headers: &HeaderMap) -> Option<String> {
         cookie::open(headers, clock::now(), |id| match id {
             FILE_KEY => self.file.clone(),
-            id => self.directory.get::<StoredKey>(&StoredKey::record(id)).map(|stored| stored.hash),
+            id => self.stored(id).map(|stored| stored.hash),
         })
     }
 

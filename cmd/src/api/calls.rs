@@ -70,8 +70,8 @@ macro_rules! calls {
 }
 
 fn all_calls() -> Vec<Served> {
-    let maintenance =
-        [cluster::drain::calls(), cluster::intents::calls(), cluster::stop::calls(), cluster::upgrade::calls()];
+    use cluster::{drain, intents, rebalance, stop, upgrade};
+    let maintenance = [drain::calls(), intents::calls(), rebalance::calls(), stop::calls(), upgrade::calls()];
     let of_cluster = [maintenance.concat(), cluster::moving::calls(), dashboard::recorder::calls(), detours::calls()];
     let others = [figures::calls(), locate::calls(), refusals::calls(), replication::calls(), streams::calls()];
     let of_tenants =

@@ -18,6 +18,9 @@ metric_cells! {
         files_damaged: Gauge, "Files of keys, users or settings that wait to be refilled. Until then the node is not ready.";
         files_repaired: Counter, "Damaged files that were replaced, apart from the log and the tables.";
         reload_refused: Gauge, "1 if the last reload was refused, or changed TLS files cannot be used. The log names the file.";
+        sign_ins_failed: Counter, "Sign-ins through the identity provider that failed, or found too many others waiting.";
+        backup_timestamp_seconds: Gauge, "When the last good backup of the cluster began, in seconds since 1970. 0 if none was recorded.";
+        clients_rebalanced: Counter, "Connections that this node has closed for a rebalance.";
         users: Gauge, "Users that the management API keeps.";
         accounts_bytes: Gauge, "Memory of users and their rules, deleted ones included.";
         quota_rounds: Counter, "Rounds in which this node has divided the quotas that hold for the whole cluster.";

@@ -27,6 +27,7 @@ mod local;
 mod locate;
 mod logouts;
 mod metrics;
+pub(crate) mod oidc;
 mod pace;
 mod pauses;
 pub(crate) mod problem;
@@ -84,6 +85,7 @@ pub(crate) struct Api {
     /// The other nodes.
     peers: calls::Peers,
     intents: cluster::intents::Intents,
+    rebalancer: cluster::rebalance::Rebalancer,
     /// The records that all nodes share.
     directory: Arc<Directory>,
     accounts: Arc<Accounts>,
@@ -100,6 +102,8 @@ pub(crate) struct Api {
     queues: queues::Queues,
     deletions: deletion::Deletions,
     access: access::Access,
+    /// None without `[admin.oidc]`.
+    oidc: Option<oidc::Oidc>,
     audit: audit::Audit,
     turns: connection::Turns,
     cursors: cursors::Cursors,
@@ -145,9 +149,12 @@ impl Api {
             webhooks.as_ref().map(|webhooks| fetched::Fetched::open(webhooks, data_dir)).transpose()?.flatten();
         let (is_in_cluster, saved) =
             (loaded.config.cluster.is_some(), fetched.as_ref().map(|it| it.saved.clone() as _));
+        let oidc = config.oidc.as_ref().map(oidc::Oidc::load).transpose()?;
+        let login_ids = oidc.as_ref().map(|oidc| oidc.id_prefix.clone());
         Ok(Arc::new(Self {
             files: files::Files::open(data_dir, is_in_cluster, [directory.clone(), accounts.clone()], saved)?,
             intents: cluster::intents::Intents::default(),
+            rebalancer: cluster::rebalance::Rebalancer::new(loaded.config.node.drain_per_s),
             peers: calls::Peers::new(local.clone(), Duration::from_secs(eviction_grace_s.into())),
             enforcer: Arc::new(enforcement::Enforcer::new(local.clone(), directory.clone(), revocations)),
             accounts,
@@ -160,7 +167,13 @@ impl Api {
             waivers: waivers::Waivers::default(),
             queues: queues::Queues::new(loaded, local.clone(), directory.clone())?,
             deletions: deletion::Deletions::default(),
-            access: access::Access::new(access::file_key(config)?, directory.clone(), local.policies.clone()),
+            access: access::Access::new(
+                access::file_key(config)?,
+                login_ids,
+                directory.clone(),
+                local.policies.clone(),
+            ),
+            oidc,
             audit: audit::Audit::new(data_dir),
             turns: connection::Turns::default(),
             cursors: cursors::Cursors::default(),
@@ -179,6 +192,7 @@ impl Api {
         let config = &loaded.config.admin;
         queues::Queues::check(loaded)?;
         access::file_key(config)?;
+        config.oidc.as_ref().map(oidc::Oidc::load).transpose()?;
         webhooks::Service::load(config).map(drop)
     }
 
@@ -283,6 +297,7 @@ impl Api {
         let (damaged, repaired) = self.files.counts();
         self.local.metrics.files_damaged.set(damaged);
         self.local.metrics.files_repaired.set(repaired);
+        self.local.metrics.backup_timestamp_seconds.set(routes::last_backup(self).map_or(0, |at| at.0 / 1_000));
         self.local.metrics.clone()
     }
 

@@ -36,7 +36,12 @@ pub(super) struct Override<'t> {
 impl Environment {
     /// The variables of this process.
     pub fn of_process() -> Self {
-        let variables = std::env::vars_os().map(|(name, value)| (name.to_string_lossy().into_owned(), value));
+        Self::from_variables(std::env::vars_os())
+    }
+
+    /// These variables. Of two with one name, the later counts.
+    pub fn from_variables(variables: impl Iterator<Item = (OsString, OsString)>) -> Self {
+        let variables = variables.map(|(name, value)| (name.to_string_lossy().into_owned(), value));
         Self(variables.filter(|(name, _)| name.starts_with(PREFIX)).collect())
     }
 

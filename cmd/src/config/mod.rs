@@ -29,6 +29,7 @@ pub use environment::Environment;
 pub use error::{ConfigError, ConfigErrors};
 pub use queues::QueuesConfig;
 pub use reload::{Reload, diff};
+pub(crate) use rules::PLACE_BYTES_MAX;
 
 use crate::acl::AclConfig;
 use crate::auth::{AuthConfig, ListenerChains, LoadError};
@@ -178,6 +179,8 @@ impl Loaded {
         let mut broken = rules::check(&document, &config, &auth);
         broken.extend(roles);
         broken.extend(auth.check().err().map(|error| auth_error(&document, error)));
+        let oidc = config.admin.oidc.as_ref().and_then(|oidc| crate::auth::oidc::check(oidc).err());
+        broken.extend(oidc.map(|error| auth_error(&document, error)));
         if !broken.is_empty() {
             return Err(ConfigErrors(broken));
         }
@@ -246,15 +249,16 @@ impl Loaded {
         };
         let cluster = self.config.cluster.iter_mut().flat_map(|cluster| {
             let tls = cluster.tls.iter_mut().flat_map(|tls| [&mut tls.ca, &mut tls.certificate, &mut tls.key]);
-            cluster.secret_file.iter_mut().chain(tls)
+            cluster.secret_file.iter_mut().chain(&mut cluster.accepted_secret_file).chain(tls)
         });
         let node = std::iter::once(&mut self.config.node.data_dir).chain(cluster);
         let listeners = self.config.listener.iter_mut();
         let listeners =
             listeners.flat_map(|listener| listener.path.iter_mut().chain(listener.tls.iter_mut().flat_map(files_of)));
-        let AdminConfig { key_file, webhook_secret_file, webhook_ca_file, tls, .. } = &mut self.config.admin;
+        let AdminConfig { key_file, webhook_secret_file, webhook_ca_file, tls, oidc, .. } = &mut self.config.admin;
         let admin = [key_file, webhook_secret_file, webhook_ca_file].into_iter().filter(|path| !path.is_empty());
-        let admin = admin.chain(tls.iter_mut().flat_map(files_of));
+        let oidc = oidc.iter_mut().flat_map(|oidc| oidc.client_secret_file.iter_mut().chain(&mut oidc.ca_file));
+        let admin = admin.chain(tls.iter_mut().flat_map(files_of)).chain(oidc);
         for path in node.chain(listeners).chain(admin).chain(self.queues.files()) {
             // Both parts are UTF-8 unless the directory is not; then the path stays as written rather than being
             // mangled.
@@ -280,7 +284,7 @@ struct Printed<'a> {
     queues: QueuesConfig,
 }
 
-/// Adds the location to an error in `[auth]`.
+/// Adds the location to an error in `[auth]` or `[admin.oidc]`.
 fn auth_error(document: &Document<'_>, error: LoadError) -> ConfigError {
     match error {
         LoadError::Setting { key, problem } => document.error(&key, problem),

@@ -45,6 +45,8 @@ pub(super) fn check(document: &Document<'_>, config: &NodeConfig, auth: &AuthCon
     check_process(&mut report, config);
     check_webhooks(&mut report, &config.admin);
     check_admin_tls(&mut report, &config.admin);
+    let has_no_page = config.admin.oidc.is_some() && config.admin.bind.is_none();
+    report.refuse(has_no_page, "admin.oidc", "does nothing while admin.bind is empty");
     if let Some(cluster) = &config.cluster {
         check_cluster(&mut report, cluster);
         check_announcement(&mut report, &cluster.place(&config.store));
@@ -107,6 +109,8 @@ fn check_cluster(report: &mut Report<'_, '_>, cluster: &ClusterConfig) {
         "cluster.bind",
         "other machines can reach it, so it needs cluster.secret_file, [cluster.tls] or both: only a peer with the secret, or with a certificate of the CA, can then join",
     );
+    let lacks_own = cluster.accepted_secret_file.is_some() && cluster.secret_file.is_none();
+    report.refuse(lacks_own, "cluster.accepted_secret_file", "does nothing without cluster.secret_file");
     let unspecified = cluster.bind.ip().is_unspecified();
     report.refuse(
         unspecified && cluster.advertise.is_none() && cluster.seeds.is_empty(),
@@ -129,7 +133,7 @@ fn check_cluster(report: &mut Report<'_, '_>, cluster: &ClusterConfig) {
 }
 
 /// The text of a node's record. A record has 512 bytes, and `store.replicas` may change later.
-const PLACE_BYTES_MAX: usize = 490;
+pub(crate) const PLACE_BYTES_MAX: usize = 490;
 
 fn check_announcement(report: &mut Report<'_, '_>, place: &Place) {
     let checks =
@@ -213,8 +217,13 @@ fn check_auth(report: &mut Report<'_, '_>, at: &str, listener: &ListenerConfig, 
     );
     let twice = listener.auth.iter().enumerate().any(|(i, method)| listener.auth[..i].contains(method));
     report.refuse(twice, &key, "a method is named twice");
-    let is_mixed = listener.auth.contains(&AuthMethod::Configured) && listener.auth.len() > 1;
-    report.refuse(is_mixed, &key, "\"configured\" cannot be combined with other methods");
+    let others = listener.auth.strip_prefix(&[AuthMethod::Users]).unwrap_or(&listener.auth);
+    let is_mixed = others.contains(&AuthMethod::Configured) && others.len() > 1;
+    report.refuse(
+        is_mixed,
+        &key,
+        "\"configured\" cannot be combined with other methods, except with \"users\" before it",
+    );
     let missing = listener.auth.iter().find_map(|method| match method {
         AuthMethod::PasswordFile if auth.password_file.is_none() => Some("password_file"),
         AuthMethod::Scram if auth.scram.is_none() => Some("scram"),

@@ -68,6 +68,7 @@ fn every_cluster_key() -> ClusterConfig {
     ClusterConfig {
         advertise: Some(cluster.bind.to_string()),
         secret_file: Some(String::new()),
+        accepted_secret_file: Some(String::new()),
         tls: Some(tls),
         ..cluster
     }
@@ -95,7 +96,7 @@ fn everything() -> Loaded {
     all.config.cluster = Some(every_cluster_key());
     // The providers' sections are spelt out by what they print once required and optional keys are given.
     let optional = load(&uncommented_reference()).expect("the optional keys are in order");
-    (all.auth, all.queues) = (optional.auth, optional.queues);
+    (all.auth, all.queues, all.config.admin.oidc) = (optional.auth, optional.queues, optional.config.admin.oidc);
     let jwt = all.auth.jwt.as_mut().expect("the reference shows [auth.jwt]");
     for file in [&mut jwt.secret_file, &mut jwt.public_key_file, &mut jwt.jwks_file] {
         *file = Some(PathBuf::new());

@@ -5,15 +5,17 @@ use super::address::advertised;
 use super::listeners::once_free;
 use super::storage::Storage;
 use super::watcher::Watcher;
+use crate::auth::LoadError;
 use crate::cells::warn;
 use crate::cells::{ClusterCell, ShardBeat, ShardsCell, now_s};
-use crate::config::Loaded;
+use crate::config::{Loaded, PLACE_BYTES_MAX};
 use bifro_cluster::identity::Identity;
 use bifro_cluster::{CallHandler, Certificates, Entrance, Founding, Place, Secret, Settings, ShardPorts, Underlay};
-use bifro_core::config::ClusterConfig;
+use bifro_core::config::{ClusterConfig, StoreConfig};
 use bifro_core::ids::{ClusterId, NodeId, ShardId};
 use bifro_core::metrics::ShardMetrics;
 use bifro_core::timing::LINK_IDLE;
+use bifro_core::traffic;
 use bifro_genesis::{ClusterGenesis, Draft};
 use bifro_health::Vitals;
 use bifro_net::broker::Command;
@@ -45,19 +47,30 @@ const SECRET_CHARACTERS_MIN: usize = 16;
 /// The configured secret, or an empty one. The rules allow that only with certificates or on loopback.
 pub(super) fn secret(config: &ClusterConfig) -> Result<Secret, StartError> {
     let Some(file) = &config.secret_file else { return Ok(Secret::new("")) };
-    let refuse = |problem: String| StartError::Secret { file: file.clone(), problem };
+    let own = read_secret(file).map_err(|problem| StartError::Secret { file: file.clone(), problem })?;
+    let Some(file) = &config.accepted_secret_file else { return Ok(own) };
+    let refuse = |problem| LoadError::setting("cluster.accepted_secret_file", format!("{file}: {problem}"));
+    Ok(own.accepting(read_secret(file).map_err(refuse)?))
+}
+
+fn read_secret(file: &str) -> Result<Secret, String> {
     // A byte-order mark is kept, because the previous release treats it as part of the secret.
-    let bytes = read_bytes(Path::new(file), SECRET_BYTES_MAX).map_err(|fault| refuse(fault.problem))?;
-    let text = String::from_utf8(bytes)
-        .map_err(|_| refuse("is no text; `openssl rand -hex 32` makes a good one".to_owned()))?;
+    let bytes = read_bytes(Path::new(file), SECRET_BYTES_MAX).map_err(|fault| fault.problem)?;
+    let text = String::from_utf8(bytes).map_err(|_| "is no text; `openssl rand -hex 32` makes a good one")?;
     let length = text.trim().chars().count();
     if length < SECRET_CHARACTERS_MIN {
         let advice = "`openssl rand -hex 32` makes a good one; it must be the same on all nodes";
-        return Err(refuse(format!(
-            "has {length} characters, and at least {SECRET_CHARACTERS_MIN} are needed: {advice}"
-        )));
+        return Err(format!("has {length} characters, and at least {SECRET_CHARACTERS_MIN} are needed: {advice}"));
     }
     Ok(Secret::new(&text))
+}
+
+/// What this node announces. The name of its machine is only for people, so it is left out if it does not fit.
+pub(super) fn place(config: &ClusterConfig, store: &StoreConfig) -> traffic::Place {
+    let name = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
+    let place = traffic::Place { host: Some(name.trim().into()), ..config.place(store) };
+    let fits = place.check_host().is_ok() && place.to_string().len() <= PLACE_BYTES_MAX;
+    if fits { place } else { config.place(store) }
 }
 
 /// Loads the cluster's certificates, if configured, and warns if they expire soon.
@@ -186,7 +199,7 @@ impl Member {
             shards: self.hello.shards,
             shard_ports: self.shard_ports,
             roles: process.storage.roles(),
-            place: config.place(&loaded.config.store).to_string(),
+            place: place(config, &loaded.config.store).to_string(),
             level: process.storage.cells().format().level(),
             founders: process.storage.founders(),
             load: Box::new(move |is_draining| load(&metrics, listeners, is_draining)),

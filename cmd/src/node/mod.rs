@@ -371,7 +371,7 @@ fn io_settings(loaded: &Loaded, shards: u16, backend: Backend) -> (ExecutorsConf
         buffer_bytes: config.limits.ring_buffer_bytes,
         turn_bytes: config.limits.turn_bytes as usize,
         spin: Duration::from_micros(config.node.spin_us.into()),
-        ..RingConfig::default()
+        ..selfcheck::backend::ring_sizes(shards)
     };
     (ExecutorsConfig { backend, shards, pin, name: "shard".to_owned() }, ring)
 }

@@ -106,7 +106,7 @@ impl Reloader {
         logging.apply(&next.config.log);
         let reload = self.send_rights(next, acl, revoked, logging);
         if let Some(cluster) = &next.config.cluster {
-            self.admin.cluster.set_place(&cluster.place(&next.config.store));
+            self.admin.cluster.set_place(&super::cluster::place(cluster, &next.config.store));
         }
         if let Some(storage) = self.admin.storage.get() {
             storage.set_move_limit(next.config.store.move_bytes_per_s());

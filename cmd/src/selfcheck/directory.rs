@@ -1,4 +1,4 @@
-//! Explains why this process cannot write to a data directory. Changes nothing.
+//! Who can write to a data directory, and why this process cannot.
 
 use std::ffi::CString;
 use std::os::unix::ffi::OsStrExt;
@@ -71,4 +71,24 @@ pub fn access(path: &Path, mode: libc::c_int) -> io::Result<()> {
     let path = CString::new(path.as_os_str().as_bytes())?;
     // SAFETY: `path` is a C string that lives through the call.
     if unsafe { libc::access(path.as_ptr(), mode) } == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
+}
+
+/// Makes root the user that owns `dir`, for good. Then it sees what the node sees, and the node can use its files.
+///
+/// # Errors
+/// The system refuses the change.
+pub fn become_owner(dir: &Path) -> io::Result<()> {
+    // SAFETY: the call takes no arguments and cannot fail.
+    let is_root = unsafe { libc::geteuid() } == 0;
+    let Some(owner) = dir.metadata().ok().filter(|found| is_root && found.uid() != 0) else { return Ok(()) };
+    let (user, group) = (owner.uid(), owner.gid());
+    // SAFETY: the list of groups has the stated length, and lives through the call.
+    if unsafe { libc::setgroups(1, &raw const group) == 0 && libc::setgid(group) == 0 && libc::setuid(user) == 0 } {
+        return Ok(());
+    }
+    let error = io::Error::last_os_error();
+    Err(io::Error::other(format!(
+        "cannot become user {user}, who owns {} ({error}): run this as that user",
+        dir.display()
+    )))
 }

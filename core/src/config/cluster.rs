@@ -25,6 +25,8 @@ pub struct ClusterConfig {
     pub wait_for_all_seeds: bool,
     /// File with the cluster's shared secret.
     pub secret_file: Option<String>,
+    /// File with one more secret that other nodes may prove.
+    pub accepted_secret_file: Option<String>,
     /// The zone of this node. The replicas of a range are spread over the zones.
     pub zone: Option<String>,
     /// Groups that this node belongs to, for traffic rules.
@@ -61,6 +63,7 @@ impl ClusterConfig {
             replicas: Some(store.replicas).filter(|&replicas| replicas != REPLICAS[0]),
             groups: self.groups.iter().map(|group| group.as_str().into()).collect(),
             reference: self.server_reference.as_deref().map(Into::into),
+            host: None,
         }
     }
 }
@@ -73,6 +76,7 @@ impl Default for ClusterConfig {
             seeds: Vec::new(),
             wait_for_all_seeds: false,
             secret_file: None,
+            accepted_secret_file: None,
             zone: None,
             groups: Vec::new(),
             server_reference: None,

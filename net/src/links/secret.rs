@@ -25,23 +25,34 @@ pub enum End {
 
 /// The shared secret. It may be empty for nodes that have certificates or are reachable only from their own machine.
 #[derive(Clone)]
-pub struct Secret(hmac::Key);
+pub struct Secret {
+    own: hmac::Key,
+    /// Peers may prove this one instead, while the secret changes node by node.
+    accepted: Option<hmac::Key>,
+}
 
 impl Secret {
     /// Creates it from the file's contents, without surrounding whitespace.
     pub fn new(text: &str) -> Self {
-        Self(hmac::Key::new(hmac::HMAC_SHA256, text.trim().as_bytes()))
+        Self { own: hmac::Key::new(hmac::HMAC_SHA256, text.trim().as_bytes()), accepted: None }
+    }
+
+    /// Also accepts the peers that prove `other`.
+    #[must_use]
+    pub fn accepting(self, other: Self) -> Self {
+        Self { accepted: Some(other.own), ..self }
     }
 
     /// The proof that `end` must send. `None` if the export fails because the session is closed or not yet established.
     pub fn proof(&self, end: End, export: impl FnOnce(&mut [u8], &[u8], &[u8]) -> bool) -> Option<[u8; PROOF_BYTES]> {
-        let tag = hmac::sign(&self.0, &exported(end, export)?);
+        let tag = hmac::sign(&self.own, &exported(end, export)?);
         tag.as_ref().try_into().ok()
     }
 
     /// Verifies the proof from `end` in constant time.
     pub fn verify(&self, end: End, proof: &[u8], export: impl FnOnce(&mut [u8], &[u8], &[u8]) -> bool) -> bool {
-        exported(end, export).is_some_and(|exported| hmac::verify(&self.0, &exported, proof).is_ok())
+        let mut keys = std::iter::once(&self.own).chain(&self.accepted);
+        exported(end, export).is_some_and(|exported| keys.any(|key| hmac::verify(key, &exported, proof).is_ok()))
     }
 }
 
@@ -90,7 +101,7 @@ mod tests {
         let secret = Secret::new("s3cret");
         let gone = |_: &mut [u8], _: &[u8], _: &[u8]| false;
         assert_eq!(secret.proof(End::Dialler, gone), None);
-        let of_zeroes = hmac::sign(&secret.0, &[0; 32]);
+        let of_zeroes = hmac::sign(&secret.own, &[0; 32]);
         assert!(!secret.verify(End::Dialler, of_zeroes.as_ref(), gone));
     }
 }

@@ -282,3 +282,20 @@ fn a_mistyped_id_is_not_removed_as_lost_unless_that_is_forced() {
     let (is_done, told) = bifroctl(&[&remove[..], &["--force"]].concat());
     assert!(is_done, "{told}");
 }
+
+#[test]
+fn the_node_that_takes_the_place_of_a_lost_one_names_it() {
+    let (seeds, lost_at) = ([free_address(), free_address()], free_address());
+    let start = |address| begin(address, &seeds[..1], "", SECRET).until_ready();
+    let (kept, lost) = (seeds.map(start), start(lost_at));
+    wait_for(&kept[0], &["alive"; 3]);
+    until("the third node has replicas", || lost.metric("bifro_ranges_led") > 0.0);
+    let gone = id(&lost);
+    assert!(lost.terminate().success());
+    wait_for(&kept[0], &["alive", "alive", "left"]);
+    // It takes no replicas, so the ranges keep the lost voter.
+    let new = begin(free_address(), &seeds[..1], "[roles]\ninbox = false\n", SECRET).until_ready();
+    let (_, told) = bifroctl(&["cluster", "--admin", &new.address("admin").to_string()]);
+    assert!(told.contains(&format!("`bifroctl node remove {gone} --lost`")), "{told}");
+    assert!(bifroctl(&["node", "remove", &gone, "--lost", "--admin", &new.address("admin").to_string()]).0);
+}

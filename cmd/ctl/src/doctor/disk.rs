@@ -17,7 +17,13 @@ const MEASURE_FOR: Duration = Duration::from_secs(2);
 /// A median above this is typical of rotating disks and throttled volumes.
 const SYNC_SLOW: Duration = Duration::from_millis(10);
 
-pub(super) fn examine(config: &NodeConfig) -> Report {
+/// Whether a process holds the lock of the data directory.
+pub(super) fn is_in_use(config: &NodeConfig) -> bool {
+    let lock = File::open(Path::new(&config.node.data_dir).join("LOCK"));
+    lock.is_ok_and(|lock| matches!(lock.try_lock_shared(), Err(fs::TryLockError::WouldBlock)))
+}
+
+pub(super) fn examine(config: &NodeConfig, is_running: bool) -> Report {
     const SUBJECT: &str = "data directory";
     if config.store.durability == StoreDurability::Volatile {
         return vec![(SUBJECT, Verdict::Ok("none, because store.durability is \"volatile\"".to_owned()))];
@@ -28,7 +34,7 @@ pub(super) fn examine(config: &NodeConfig) -> Report {
     }
     let existing = directory::nearest_existing(dir);
     vec![
-        (SUBJECT, contents(dir)),
+        (SUBJECT, if is_running { Verdict::Ok(format!("{}: the node runs", dir.display())) } else { contents(dir) }),
         ("disk space", space(&existing, config.store.disk_reserve_mib.into())),
         ("fsync", sync_latency(&existing)),
     ]

@@ -8,13 +8,20 @@ use super::Console;
 use super::error::CtlError;
 use bifro_node::config::{Environment, Loaded, Source};
 use bifro_node::node;
+use bifro_node::selfcheck::directory;
 use clap::Args;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+
+/// Where the chart and the packages have the configuration.
+const INSTALLED: [&str; 2] = [crate::pod::CONFIG, "/etc/bifro-uring/node.toml"];
+/// The variables of the systemd unit.
+const UNIT_VARIABLES: &str = "/etc/default/bifro-uring";
 
 /// Checks this machine for a node.
 #[derive(Debug, Args)]
 pub(super) struct DoctorArgs {
-    /// The node's configuration file. BIFRO_ variables apply as they do for the node.
+    /// The node's configuration file. Default: that of the installed package, if any. BIFRO_ variables apply as they do
+    /// for the node.
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
 }
@@ -49,13 +56,18 @@ impl DoctorArgs {
     }
 
     fn examine(&self) -> Report {
-        let source = self.config.clone().map_or(Source::Defaults, Source::File);
-        let loaded = match Loaded::load_with(source, &Environment::of_process()) {
+        let installed = INSTALLED.iter().map(PathBuf::from).find(|file| self.config.is_none() && file.exists());
+        let environment = if installed.is_some() { environment_of_unit() } else { Environment::of_process() };
+        let source = self.config.clone().or_else(|| installed.clone()).map_or(Source::Defaults, Source::File);
+        let loaded = match Loaded::load_with(source, &environment) {
             Ok(loaded) => loaded,
             Err(errors) => {
                 return errors.0.iter().map(|error| ("configuration", Verdict::Fail(error.to_string()))).collect();
             }
         };
+        if let Some(Err(error)) = installed.map(|_| directory::become_owner(Path::new(&loaded.config.node.data_dir))) {
+            return vec![("user", Verdict::Fail(error.to_string()))];
+        }
         let files = match node::check(&loaded) {
             Ok(()) => Verdict::Ok(loaded.source.to_string()),
             Err(error) => Verdict::Fail(error.to_string()),
@@ -63,8 +75,21 @@ impl DoctorArgs {
         let (config, shards) = (&loaded.config, node::shard_count(&loaded));
         let mut report = vec![("configuration", files)];
         report.extend(machine::examine(config, shards));
-        report.extend(disk::examine(config));
-        report.extend(network::examine(config, shards));
+        let is_running = self.config.is_none() && disk::is_in_use(config);
+        report.extend(disk::examine(config, is_running));
+        report.extend(network::examine(config, shards, is_running));
         report
     }
+}
+
+/// The variables of this process over those of the unit.
+fn environment_of_unit() -> Environment {
+    let text = std::fs::read_to_string(UNIT_VARIABLES).unwrap_or_default();
+    let unquoted = |value: &str| {
+        let inner = ['"', '\''].iter().find_map(|&quote| value.strip_prefix(quote)?.strip_suffix(quote));
+        inner.unwrap_or(value).to_owned()
+    };
+    let lines = text.lines().filter_map(|line| line.split_once('='));
+    let of_unit = lines.map(|(name, value)| (name.trim().into(), unquoted(value.trim()).into()));
+    Environment::from_variables(of_unit.chain(std::env::vars_os()))
 }

@@ -20,7 +20,18 @@ const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 /// A QUIC server may ignore a first datagram that is smaller.
 const PROBE_BYTES: usize = 1_200;
 
-pub(super) fn examine(config: &NodeConfig, shards: u16) -> Report {
+pub(super) fn examine(config: &NodeConfig, shards: u16, is_running: bool) -> Report {
+    let running = || vec![("ports", Verdict::Ok("not checked, because the node runs".to_owned()))];
+    let mut report = if is_running { running() } else { ports(config, shards) };
+    if let Some(cluster) = &config.cluster {
+        report.push(("UDP buffers", socket_buffer_warning().map_or(Verdict::Ok("large enough".into()), Verdict::Warn)));
+        report.extend(cluster.advertise.iter().map(|name| ("advertise", advertised(name, cluster.bind))));
+        report.extend(cluster.seeds.iter().map(|name| ("seed", seed(name, cluster))));
+    }
+    report
+}
+
+fn ports(config: &NodeConfig, shards: u16) -> Report {
     // The sockets stay open, so that overlapping addresses collide as they would in the node.
     let mut held = Vec::new();
     let mut tcp = |address| bound(&format!("TCP {address}"), listener_tcp(address, 1, false).map(|fd| held.push(fd)));
@@ -30,13 +41,7 @@ pub(super) fn examine(config: &NodeConfig, shards: u16) -> Report {
         report.extend(listener.path.iter().map(|path| ("listener", bound(path, socket_path(Path::new(path))))));
     }
     report.extend(config.admin.bind.map(|address| ("admin", tcp(address))));
-    drop(held);
-    if let Some(cluster) = &config.cluster {
-        report.push(("cluster ports", cluster_ports(cluster.bind, shards)));
-        report.push(("UDP buffers", socket_buffer_warning().map_or(Verdict::Ok("large enough".into()), Verdict::Warn)));
-        report.extend(cluster.advertise.iter().map(|name| ("advertise", advertised(name, cluster.bind))));
-        report.extend(cluster.seeds.iter().map(|name| ("seed", seed(name, cluster))));
-    }
+    report.extend(config.cluster.iter().map(|cluster| ("cluster ports", cluster_ports(cluster.bind, shards))));
     report
 }
 

@@ -200,6 +200,7 @@ pub(super) fn read(
             .ok()
             .filter(|line| (line.kind == Kind::BifroUringBackup) == (number == 1));
         let Line { kind, data, sha256 } = line.ok_or_else(|| match number {
+            1 if bytes.is_empty() => refuse("the backup is empty: the command that was to write it has failed"),
             1 => refuse("this file was not written by `bifroctl backup`; if it is compressed, unpack it first"),
             _ if bytes.ends_with(b"\n") => damaged(),
             _ => refuse("the backup ends too early: it was interrupted, or copied in part"),
@@ -262,7 +263,8 @@ mod tests {
             (file[..file.len() - 9].to_owned(), "f:4: the backup ends too early"),
             (file.repeat(2), "f:4: the backup ends here"),
             (file.replace("\"format\":1", "\"format\":2"), "f:1: it has format 2"),
-            (String::new(), "f:1: this file was not written"),
+            (String::new(), "f:1: the backup is empty"),
+            ("{}".to_owned(), "f:1: this file was not written"),
         ] {
             assert!(verify(&text).is_err_and(|problem| problem.starts_with(expected)), "{expected}");
         }

@@ -3,16 +3,18 @@
 use super::archive::{self, Contents, Writer};
 use super::blobs::{BlobIndex, SavedBlobs};
 use super::pages::split;
-use super::{Done, Shell, persist};
+use super::{Done, Shell, persist, series};
 use crate::Console;
-use crate::endpoint::Endpoint;
+use crate::endpoint::{Admin, Endpoint};
 use crate::error::CtlError;
 use crate::progress::Progress;
-use bifro_api_types::backup::{BAN_RECORDS, BLOBS_FORMAT, BackupEntry, BackupQuery, RULE_RECORDS, RestoredPage, route};
+use bifro_api_types::backup::{
+    BAN_RECORDS, BLOBS_FORMAT, BackupEntry, BackupQuery, RULE_RECORDS, RestoredPage, VerifiedBackup, route,
+};
 use bifro_api_types::keys::route::Whoami;
 use bifro_api_types::queues::QueuesQuery;
 use bifro_api_types::queues::route::ListQueues;
-use bifro_api_types::request::{Nothing, Paged, Paging, Query};
+use bifro_api_types::request::{Body, Nothing, Paged, Paging, Query};
 use bifro_api_types::tenants::TenantQuery;
 use bifro_api_types::tenants::route::{Overview, ShowTenant};
 use clap::Args;
@@ -23,7 +25,9 @@ use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 use signal_hook::low_level::emulate_default_handler;
 use std::fs::{self, File, OpenOptions};
-use std::io::{self, BufReader, Write};
+use std::io::{self, BufReader, Read, Write};
+use std::num::NonZeroUsize;
+use std::os::fd::AsRawFd;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
@@ -37,13 +41,46 @@ pub(crate) struct BackupArgs {
     force: bool,
 }
 
-impl BackupArgs {
-    pub(super) fn run(&self, shell: &mut Shell<'_, '_>) -> Done {
-        self.save(shell, None)
-    }
+#[derive(Debug, Args)]
+pub(crate) struct ClusterBackupArgs {
+    #[command(flatten)]
+    to: BackupArgs,
+    /// FILE is a directory: add a backup to it, verify that, record it in the cluster, and keep only the newest N.
+    #[arg(long, value_name = "N", conflicts_with = "force")]
+    keep: Option<NonZeroUsize>,
+}
 
+impl ClusterBackupArgs {
+    pub(super) fn run(&self, shell: &mut Shell<'_, '_>) -> Done {
+        let (Some(keep), directory) = (self.keep, &self.to.file) else { return self.to.save(shell, None).map(drop) };
+        if directory.as_os_str() == "-" {
+            return Err(CtlError::Usage("--keep needs a directory, and cannot write to standard output".to_owned()));
+        }
+        let new = BackupArgs { file: series::next(directory)?, force: false };
+        series::remove_abandoned(directory)?;
+        let contents = new.save(shell, None)?;
+        shell.note(&format!("verified {}", new.file.display()));
+        series::prune(directory, &new.file, keep.get())?;
+        record(shell.endpoint, &mut Progress::new(shell.console.notes), &contents)
+    }
+}
+
+/// Tells the cluster of a good backup.
+fn record(endpoint: &Endpoint, progress: &mut Progress<'_>, contents: &Contents) -> Done {
+    if contents.tenant.is_some() {
+        return Err(CtlError::Usage("this is the export of one tenant, and is not recorded as a backup".to_owned()));
+    }
+    let backup = Body(VerifiedBackup { began_at: super::flag("record", &contents.began_at)? });
+    match persist(progress, || endpoint.send(route::RecordBackup, &backup)) {
+        Err(CtlError::Problem { status: 404, .. }) => progress.note("not recorded: the node runs an older release"),
+        outcome => _ = outcome?,
+    }
+    Ok(())
+}
+
+impl BackupArgs {
     /// Saves one tenant, or all.
-    pub(super) fn save(&self, shell: &mut Shell<'_, '_>, tenant: Option<&str>) -> Done {
+    pub(super) fn save(&self, shell: &mut Shell<'_, '_>, tenant: Option<&str>) -> Result<Contents, CtlError> {
         // A wrong address or key is reported at once. The pages are complete or fail, whatever this answer lacks.
         shell.endpoint.send(Whoami, &Query(Nothing {}))?;
         let (Self { file, force }, Console { output, notes, .. }) = (self, &mut *shell.console);
@@ -51,11 +88,11 @@ impl BackupArgs {
         if file.as_os_str() == "-" {
             let contents = copy(shell.endpoint, tenant, &mut progress, output, &CtlError::Output)?;
             progress.note(&format!("saved: {contents}"));
-            return Ok(());
+            return Ok(contents);
         }
         if file.exists() && !(*force && file.is_file()) {
             return Err(CtlError::Usage(format!(
-                "{}: exists already; --force replaces a regular file",
+                "{}: exists already; --force replaces a regular file, and --keep adds to a directory",
                 file.display()
             )));
         }
@@ -66,14 +103,13 @@ impl BackupArgs {
             OpenOptions::new().write(true).create_new(true).mode(0o600).open(&partial).map_err(unwritable)?;
         let saved = copy(shell.endpoint, tenant, &mut progress, &mut written, &unwritable).and_then(|contents| {
             let directory = file.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
-            let durable = written
-                .sync_all()
-                .and_then(|()| fs::rename(&partial, file))
-                .and_then(|()| File::open(directory)?.sync_all());
+            written.sync_all().map_err(unwritable)?;
+            Stored::of(&partial).verify()?;
+            let durable = fs::rename(&partial, file).and_then(|()| File::open(directory)?.sync_all());
             durable.map(|()| contents).map_err(unwritable)
         });
         let contents = saved.inspect_err(|_| drop(fs::remove_file(&partial)))?;
-        shell.report(&contents, &format!("saved: {contents}"))
+        shell.report(&contents, &format!("saved: {contents}")).map(|()| contents)
     }
 }
 
@@ -140,14 +176,60 @@ fn copy(
     }
 }
 
-fn read(file: &Path, take: impl FnMut(&str, u64, &Contents) -> Done) -> Result<Contents, CtlError> {
-    let opened = File::open(file).map_err(CtlError::file(file, "read it"))?;
-    archive::read(&file.display().to_string(), BufReader::new(opened), take)
+const STANDARD_INPUT: &str = "standard input";
+
+/// A backup that can be read more than once.
+struct Stored {
+    /// For messages.
+    name: String,
+    file: PathBuf,
+    /// The copy of what has come through a pipe. It has no name on the disk, so it ends with this process.
+    _copy: Option<File>,
+}
+
+impl Stored {
+    fn of(file: &Path) -> Self {
+        Self { name: file.display().to_string(), file: file.to_owned(), _copy: None }
+    }
+
+    fn find(file: &Path, input: &mut dyn Read) -> Result<Self, CtlError> {
+        if file.as_os_str() == "-" {
+            Self::copy(STANDARD_INPUT.to_owned(), input)
+        } else if file.is_dir() {
+            Ok(Self::of(&series::newest(file)?))
+        } else if file.is_file() {
+            Ok(Self::of(file))
+        } else {
+            Self::copy(file.display().to_string(), &mut File::open(file).map_err(CtlError::file(file, "read it"))?)
+        }
+    }
+
+    fn copy(name: String, from: &mut dyn Read) -> Result<Self, CtlError> {
+        let copy = tempfile::tempfile().and_then(|mut copy| io::copy(from, &mut copy).map(|_| copy));
+        let copy = copy.map_err(|error| {
+            let directory = std::env::temp_dir();
+            CtlError::Usage(format!(
+                "{name}: cannot be copied to {} ({error}), and nothing was restored: set TMPDIR to a directory with \
+                 room for the backup",
+                directory.display()
+            ))
+        })?;
+        Ok(Self { name, file: format!("/proc/self/fd/{}", copy.as_raw_fd()).into(), _copy: Some(copy) })
+    }
+
+    fn read(&self, take: impl FnMut(&str, u64, &Contents) -> Done) -> Result<Contents, CtlError> {
+        let opened = File::open(&self.file).map_err(CtlError::file(&self.file, "read it"))?;
+        archive::read(&self.name, BufReader::new(opened), take)
+    }
+
+    fn verify(&self) -> Result<Contents, CtlError> {
+        self.read(|_, _, _| Ok(()))
+    }
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct RestoreArgs {
-    /// The backup. It is checked before anything is restored.
+    /// The backup, `-` for standard input, or a directory for its newest. It is checked before anything is restored.
     file: PathBuf,
     /// Restore into a cluster, or a tenant, that has data. What the backup has replaces what has the same name.
     #[arg(long)]
@@ -160,15 +242,10 @@ impl RestoreArgs {
     }
 
     pub(super) fn restore(&self, shell: &mut Shell<'_, '_>, needs_one_tenant: bool) -> Done {
-        if self.file.exists() && !self.file.is_file() {
-            return Err(CtlError::Usage(format!(
-                "{}: is read more than once, so it must be a regular file",
-                self.file.display()
-            )));
-        }
-        let whole = read(&self.file, |_, _, _| Ok(()))?;
+        let stored = Stored::find(&self.file, shell.console.input)?;
+        let whole = stored.verify()?;
         if needs_one_tenant && whole.tenant.is_none() {
-            let file = self.file.display();
+            let file = stored.name;
             return Err(CtlError::Usage(format!(
                 "{file}: this is the backup of a whole cluster: use `bifroctl restore`"
             )));
@@ -184,7 +261,7 @@ impl RestoreArgs {
         // Restrictions come first, so that an import that stops leaves no data without its rules.
         let passes: &[bool] = if whole.has_restrictions() { &[true, false] } else { &[false] };
         let restored = passes.iter().try_for_each(|&restrictions| {
-            self.send(shell.endpoint, &mut progress, |entry| is_restriction(entry) == restrictions)
+            Self::send(&stored, shell.endpoint, &mut progress, |entry| is_restriction(entry) == restrictions)
         });
         let contents = restored.map(|()| whole).inspect_err(|_| {
             progress.note("the restore is incomplete: remove the cause, and run it again with --force")
@@ -198,11 +275,16 @@ impl RestoreArgs {
         shell.report(&contents, &format!("restored: {contents}"))
     }
 
-    fn send(&self, endpoint: &Endpoint, progress: &mut Progress<'_>, is_due: impl Fn(&BackupEntry) -> bool) -> Done {
+    fn send(
+        stored: &Stored,
+        endpoint: &Endpoint,
+        progress: &mut Progress<'_>,
+        is_due: impl Fn(&BackupEntry) -> bool,
+    ) -> Done {
         let unreadable =
             |error| CtlError::Usage(format!("a page of the backup is not understood ({error}): use a newer bifroctl"));
-        let mut blobs = BlobIndex::new(&self.file);
-        let sent = read(&self.file, |page, offset, before| {
+        let mut blobs = BlobIndex::new(&stored.file);
+        let sent = stored.read(|page, offset, before| {
             let mut page: RestoredPage = serde_json::from_str(page).map_err(unreadable)?;
             page.entries.retain(&is_due);
             blobs.add(offset, &page);
@@ -258,8 +340,13 @@ fn check_empty(shell: &mut Shell<'_, '_>, tenant: Option<&str>) -> Done {
 
 #[derive(Debug, Args)]
 pub(crate) struct VerifyArgs {
-    /// The backup.
+    /// The backup, `-` for standard input, or a directory for its newest.
     file: PathBuf,
+    /// If it is whole, record it in the cluster as the last good backup.
+    #[arg(long)]
+    record: bool,
+    #[command(flatten)]
+    admin: Admin,
     /// Print JSON.
     #[arg(long)]
     json: bool,
@@ -267,7 +354,16 @@ pub(crate) struct VerifyArgs {
 
 impl VerifyArgs {
     pub(super) fn run(&self, console: &mut Console<'_>) -> Done {
-        let contents = read(&self.file, |_, _, _| Ok(()))?;
+        let contents = match &self.file {
+            file if file.as_os_str() == "-" => {
+                archive::read(STANDARD_INPUT, BufReader::new(&mut *console.input), |_, _, _| Ok(()))?
+            }
+            directory if directory.is_dir() => Stored::of(&series::newest(directory)?).verify()?,
+            file => Stored::of(file).verify()?,
+        };
+        if self.record {
+            record(&self.admin.open()?, &mut Progress::new(console.notes), &contents)?;
+        }
         let text = if self.json {
             json!(contents).to_string()
         } else {

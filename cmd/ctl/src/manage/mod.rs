@@ -13,6 +13,7 @@ mod pages;
 mod plans;
 mod queues;
 mod rules;
+mod series;
 mod sessions;
 mod tenants;
 mod text;
@@ -83,7 +84,7 @@ pub(super) enum ManageCommand {
     /// Show who sends most and who is slow, live.
     Top(With<live::TopArgs>),
     /// Copy all data of a running cluster into a file.
-    Backup(With<backup::BackupArgs>),
+    Backup(With<backup::ClusterBackupArgs>),
     /// Fill a new cluster from a backup.
     Restore(With<backup::RestoreArgs>),
     /// Check a backup without restoring it.
@@ -134,7 +135,7 @@ impl ManageCommand {
             Self::Trace(with) => with.run(console, live::TraceArgs::run),
             Self::Tail(with) => with.run(console, live::TailArgs::run),
             Self::Top(with) => with.run(console, live::TopArgs::run),
-            Self::Backup(with) => with.run(console, backup::BackupArgs::run),
+            Self::Backup(with) => with.run(console, backup::ClusterBackupArgs::run),
             Self::Restore(with) => with.run(console, backup::RestoreArgs::run),
             Self::Verify(args) => args.run(console),
         }

@@ -149,7 +149,7 @@ impl TenantsArgs {
             }
             TenantsCommand::Suspend { tenant } => shell.change(route::SuspendTenant, name(tenant), "tenants suspended"),
             TenantsCommand::Resume { tenant } => shell.change(route::ResumeTenant, name(tenant), "tenants resumed"),
-            TenantsCommand::Export { tenant, to } => to.save(shell, Some(tenant)),
+            TenantsCommand::Export { tenant, to } => to.save(shell, Some(tenant)).map(drop),
             TenantsCommand::Import(from) => from.restore(shell, true),
             TenantsCommand::Delete { tenant, keep_closed, yes } => delete(shell, tenant, *keep_closed, *yes),
         }

@@ -259,10 +259,15 @@ pub(super) fn redacted(url: &Url) -> &str {
 ///
 /// # Errors
 /// [`CallError`].
-pub async fn body(mut response: Response, bytes_max: usize) -> Result<Vec<u8>, CallError> {
+pub async fn body(response: Response, bytes_max: usize) -> Result<Vec<u8>, CallError> {
     if !response.status().is_success() {
         return Err(CallError::Status(response.status().as_u16()));
     }
+    any_body(response, bytes_max).await
+}
+
+/// As [`body`], whatever the status.
+pub(super) async fn any_body(mut response: Response, bytes_max: usize) -> Result<Vec<u8>, CallError> {
     let mut body = Vec::new();
     while let Some(chunk) = response.chunk().await? {
         if body.len() + chunk.len() > bytes_max {

@@ -44,6 +44,7 @@ pub use self::client_id::ClientIdRule;
 pub use self::config::{AuthConfig, ProviderKind};
 pub use self::database::Drift;
 pub use self::error::LoadError;
+pub use self::jwt::oidc;
 pub use self::users::generate_secret;
 pub use chain::NO_PROVIDER;
 

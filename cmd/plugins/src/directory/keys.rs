@@ -20,9 +20,25 @@ pub struct StoredKey {
 
 impl StoredKey {
     pub const RECORDS: &str = bifro_api_types::backup::KEY_RECORDS;
+    /// The beginning of the id of a *login*: the key that a person gets for a sign-in.
+    pub const LOGIN_IDS: &str = "login-";
 
+    pub fn is_login(id: &str) -> bool {
+        id.starts_with(Self::LOGIN_IDS)
+    }
+
+    /// Logins have records apart, which the index, lists and backups leave out.
     pub fn record(id: &str) -> String {
-        [Self::RECORDS, id].concat()
+        [if Self::is_login(id) { "login/" } else { Self::RECORDS }, id].concat()
+    }
+
+    /// The record that revokes a key. Only that of a login is ever forgotten, so no node can bring a key back.
+    pub fn revocation(id: &str, now: Timestamp) -> Record {
+        if Self::is_login(id) {
+            Record::deletion(Self::record(id), now)
+        } else {
+            Record::new(Self::record(id), &(), None)
+        }
     }
 
     /// The id and the key, if the record is a key that is not revoked.

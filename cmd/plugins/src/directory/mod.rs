@@ -108,6 +108,11 @@ impl Directory {
         T::deserialize(&self.tables().records.get(key)?.value).ok()
     }
 
+    /// As [`Self::get`], but a record is absent as soon as its time has come.
+    pub fn get_at<T: DeserializeOwned>(&self, key: &str, now: Timestamp) -> Option<T> {
+        T::deserialize(&self.tables().records.get(key).filter(|record| !record.is_forgotten(now))?.value).ok()
+    }
+
     /// The time in the version of a record, or 0.
     pub fn version_of(&self, key: &str) -> u64 {
         self.tables().records.get(key).map_or(0, |record| record.version.0)

@@ -59,7 +59,7 @@ impl Record {
         keyed_hash(self.version.0, &[&self.version.1.to_le_bytes(), self.key.as_bytes()])
     }
 
-    fn is_forgotten(&self, now: Timestamp) -> bool {
+    pub(super) fn is_forgotten(&self, now: Timestamp) -> bool {
         self.forget_at.is_some_and(|at| at <= now)
     }
 }

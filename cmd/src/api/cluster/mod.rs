@@ -6,6 +6,7 @@ pub(super) mod intents;
 pub(super) mod moving;
 pub(crate) mod nodes;
 pub(crate) mod ranges;
+pub(super) mod rebalance;
 pub(crate) mod recovery;
 pub(crate) mod stop;
 mod survival;

@@ -9,6 +9,7 @@ use bifro_api_types::cluster::{ClusterPage, LoadPage, NodePage};
 use bifro_cluster::Handle;
 use bifro_core::ids::NodeId;
 use bifro_core::ranges::ReplicaReport;
+use bifro_core::traffic::Place;
 use bifro_health::Verdict;
 use bifro_swim::{AdminCommand, Announcement, Answer, Health, Load, Member, Peer, Status};
 use std::collections::BTreeMap;
@@ -34,11 +35,12 @@ fn page_of(cell: &ClusterCell, loads: &BTreeMap<NodeId, Load>) -> ClusterPage {
     let Some(handle) = cell.handle() else { return ClusterPage { cluster: None, local: None, nodes: Vec::new() } };
     let view = handle.view.get();
     let places = traffic(&view.records).places;
-    let zone = |id| places.get(&id).and_then(|place| place.zone.as_deref()).map(str::to_owned);
-    let known = |node: &Announcement, status| NodePage {
-        load: loads.get(&node.id).map(load),
-        zone: zone(node.id),
-        ..row(node, status)
+    let placed = |id, page| {
+        let Place { zone, host, .. } = places.get(&id).cloned().unwrap_or_default();
+        NodePage { zone: zone.map(String::from), host: host.map(String::from), ..page }
+    };
+    let known = |node: &Announcement, status| {
+        placed(node.id, NodePage { load: loads.get(&node.id).map(load), ..row(node, status) })
     };
     let running = |node: &Announcement, status| judged(known(node, status), node, view.verdicts.of(node.id));
     let member = |member: &Member| match (member.status, &member.announcement) {
@@ -52,7 +54,7 @@ fn page_of(cell: &ClusterCell, loads: &BTreeMap<NodeId, Load>) -> ClusterPage {
         }
         (Status::Removed, node) => row(node, "removed"),
     };
-    let unseen = view.unseen.iter().map(|peer| NodePage { zone: zone(peer.id), ..unknown(peer, "unseen") });
+    let unseen = view.unseen.iter().map(|peer| placed(peer.id, unknown(peer, "unseen")));
     let mut nodes: Vec<_> = view.members.iter().map(member).chain(unseen).chain([running(&view.me, "alive")]).collect();
     nodes.sort_by(|one, other| one.id.cmp(&other.id));
     ClusterPage { cluster: view.cluster.map(|cluster| cluster.to_string()), local: Some(view.me.id.to_string()), nodes }
@@ -80,6 +82,7 @@ fn row(announcement: &Announcement, status: &str) -> NodePage {
         roles: announcement.duties.roles.names().map(str::to_owned).collect(),
         draining: announcement.duties.is_draining,
         zone: None,
+        host: None,
         load: None,
     }
 }
@@ -114,6 +117,7 @@ fn unknown(peer: &Peer, status: &str) -> NodePage {
         roles: Vec::new(),
         draining: false,
         zone: None,
+        host: None,
         load: None,
     }
 }

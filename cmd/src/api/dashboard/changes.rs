@@ -13,8 +13,16 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 /// Changes of each of the three kinds that a node keeps, so that a flood of one kind leaves the others.
 const KEPT: usize = 256;
 /// Routes whose use is traffic, not a change.
-const ROUTINE: [&str; 7] =
-    ["/connector/test", "/login", "/publish", "/publish/batch", "/subscriptions", "/backup", "/restore"];
+const ROUTINE: [&str; 8] = [
+    "/connector/test",
+    "/login",
+    "/publish",
+    "/publish/batch",
+    "/subscriptions",
+    "/backup",
+    "/backup/verified",
+    "/restore",
+];
 /// The fields that name what a request is about, the most telling first.
 const SUBJECTS: [&str; 10] =
     ["name", "client_id", "value", "topic", "filter", "range", "node", "user", "tenant", "plan"];

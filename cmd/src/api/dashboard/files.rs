@@ -93,8 +93,9 @@ fn with_headers(content_type: &'static str, response: impl IntoResponse) -> Resp
 /// The page, if the request asks for HTML.
 pub(crate) fn page(api: &Api, headers: &HeaderMap) -> Option<Response> {
     let accepted = headers.get(header::ACCEPT)?.to_str().ok()?;
-    // The mark spares the page a request that is bound to fail.
-    let page = || INDEX.replace("data-has-keys=\"\"", &format!("data-has-keys=\"{}\"", api.access.has_keys()));
+    // The marks spare the page requests that are bound to fail.
+    let marks = format!("data-has-keys=\"{}\" data-has-oidc=\"{}\"", api.access.has_keys(), api.oidc.is_some());
+    let page = || INDEX.replace("data-has-keys=\"\"", &marks);
     accepted.contains("text/html").then(|| with_headers("text/html; charset=utf-8", page()))
 }
 

@@ -3,7 +3,7 @@
 use super::{Answer, Route, serve};
 use crate::api::Api;
 use crate::api::calls::Call;
-use crate::api::cluster::{drain, nodes, ranges, recovery, stop, traffic, upgrade};
+use crate::api::cluster::{drain, nodes, ranges, rebalance, recovery, stop, traffic, upgrade};
 use bifro_api_types::cluster::{
     ClusterPage, Done, Listener, NodeName, NodeNames, Removal, TrafficPage, TrafficRule, route,
 };
@@ -23,6 +23,9 @@ pub(super) fn routes() -> Vec<Route> {
         serve(route::ReserveStop, reserve_stop),
         serve(route::UndrainNode, undrain_node),
         serve(route::RemoveNode, remove_node),
+        serve(route::StartRebalance, |api, _, _| async move { rebalance::start(&api).await }),
+        serve(route::ShowRebalance, |api, _, _| async move { rebalance::latest(&api, false).await }),
+        serve(route::CancelRebalance, |api, _, _| async move { rebalance::latest(&api, true).await }),
         serve(route::FinishUpgrade, finish_upgrade),
         serve(range_route::ListRanges, list_ranges),
         serve(range_route::LeadRange, lead_range),

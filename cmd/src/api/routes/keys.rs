@@ -1,7 +1,7 @@
 //! API keys: list, add, revoke.
 
 use super::{Answer, Route, serve};
-use crate::api::access::{Permissions, hash};
+use crate::api::access::{Permissions, hash, new_key};
 use crate::api::calls::Call;
 use crate::api::{Api, clock, replication};
 use crate::directory::keys::StoredKey;
@@ -9,8 +9,6 @@ use crate::directory::{Directory, Record};
 use bifro_api_types::keys::{CreatedKey, Key, KeyQuery, NewKey, Principal, route};
 use bifro_api_types::request::{Body, Nothing, Paged, Query};
 use bifro_api_types::{Changed, Page, Problem, Timestamp};
-use bifro_core::ids::hex;
-use ring::rand::{SystemRandom, generate};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use std::time::Duration;
@@ -85,11 +83,7 @@ async fn add_key(
             format!("allowed are 1 to {NAME_BYTES_MAX} bytes, without control characters"),
         ));
     }
-    let random = generate::<[u8; 40]>(&SystemRandom::new())
-        .map_err(|_| Problem::unavailable("the system gives no random numbers"))?;
-    let digits = hex(&random.expose());
-    let (id, secret) = digits.split_at(16);
-    let key = format!("bfk_{id}_{secret}");
+    let (id, key) = new_key("")?;
     let stored = StoredKey { name, role, tenant, hash: hash(&key), created_at: clock::now(), created_by: who.name };
     if api.directory.keys(|keys| keys.has_name_of(&stored)) {
         let detail = format!("a key is called {:?} already: revoke it, or choose another name", stored.name);
@@ -107,9 +101,9 @@ async fn add_key(
             "the first key must have the role admin and no tenant: once one exists, nothing works without a key";
         return Err(Problem::conflict(detail).at("role"));
     }
-    let record = Record::new(StoredKey::record(id), &stored, None).by(who.tenant);
+    let record = Record::new(StoredKey::record(&id), &stored, None).by(who.tenant);
     let unanswered = replication::write(&api, vec![record]).await?;
-    Ok(CreatedKey { id: id.to_owned(), key, unanswered })
+    Ok(CreatedKey { id, key, unanswered })
 }
 
 async fn revoke_key(api: Arc<Api>, who: Principal, Query(KeyQuery { id }): Query<KeyQuery>) -> Answer<Changed> {
@@ -119,16 +113,12 @@ async fn revoke_key(api: Arc<Api>, who: Principal, Query(KeyQuery { id }): Query
         .filter(|key| who.tenant.is_none() || who.tenant == key.tenant);
     let key = key.ok_or_else(|| Problem::not_found(format!("there is no key with the id {id:?}")).at("id"))?;
     let is_last_admin = key.is_cluster_admin() && api.directory.keys(|keys| keys.cluster_admins == 1 && keys.count > 1);
-    if is_last_admin && !api.access.has_file() {
+    if is_last_admin && !StoredKey::is_login(&id) && !api.access.has_file() {
         return Err(Problem::conflict(
             "nobody could manage the remaining keys: add another admin first, or revoke them",
         ));
     }
-    // It is never forgotten, so that no node can bring the key back, however long it was away.
-    Ok(Changed::of(
-        1,
-        replication::write(&api, vec![Record::new(StoredKey::record(&id), &(), None).by(who.tenant)]).await?,
-    ))
+    Ok(Changed::of(1, replication::write(&api, vec![StoredKey::revocation(&id, clock::now()).by(who.tenant)]).await?))
 }
 
 async fn whoami(_: Arc<Api>, who: Principal, _: Query<Nothing>) -> Answer<Principal> {

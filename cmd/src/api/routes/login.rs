@@ -3,7 +3,8 @@
 use super::{Answer, Route, Transport, serve_raw};
 use crate::api::access::presented;
 use crate::api::dashboard::cookie::{self, LIFETIME};
-use crate::api::{Api, clock};
+use crate::api::{Api, clock, replication};
+use crate::directory::keys::StoredKey;
 use axum::Json;
 use axum::http::{HeaderMap, HeaderName, header};
 use axum::response::{AppendHeaders, IntoResponse, Response};
@@ -44,11 +45,14 @@ async fn sign_in(
 }
 
 async fn sign_out(
-    _: Arc<Api>,
-    _: Principal,
+    api: Arc<Api>,
+    who: Principal,
     _: Query<Nothing>,
     Transport { headers, .. }: Transport,
 ) -> Answer<Response> {
+    if let Some(id) = who.id.filter(|id| StoredKey::is_login(id)) {
+        replication::write(&api, vec![StoredKey::revocation(&id, clock::now()).by(who.tenant)]).await?;
+    }
     let cookie = cookie::emptied(&headers).map(|pair| set_cookie(&pair, Duration::ZERO, &headers));
     Ok((AppendHeaders(cookie), Json(Login { token: None, expires_at: clock::now() })).into_response())
 }

@@ -9,6 +9,7 @@ mod connectors;
 mod entries;
 mod history;
 mod keys;
+mod last_backup;
 mod login;
 mod messages;
 mod plans;
@@ -30,6 +31,7 @@ mod usage;
 mod user_writer;
 mod users;
 
+pub(super) use last_backup::last_backup;
 pub(super) use queues::erase_queues;
 pub(super) use refresh::Reviews;
 pub(super) use retained::erase_retained;
@@ -128,7 +130,8 @@ fn routes() -> impl Iterator<Item = Route> {
     let of_clients =
         [bans::routes, blobs::routes, clients::routes, sessions::routes, subscriptions::routes, top::routes];
     let of_data = [backup::routes, messages::routes, restore::routes, retained::routes, streams::routes];
-    let of_cluster = [cluster::routes, history::routes, keys::routes, login::routes, status::routes];
+    let of_cluster =
+        [cluster::routes, history::routes, keys::routes, last_backup::routes, login::routes, status::routes];
     let of_tenants =
         [plans::routes, refresh::routes, rules::routes, tenants::routes, trial::routes, usage::routes, users::routes];
     let of_queues = [connectors::routes, queues::routes, queue_messages::routes];

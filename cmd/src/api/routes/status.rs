@@ -3,7 +3,7 @@
 
 use super::{Answer, Route, Transport, serve, serve_raw};
 use crate::api::calls::Call;
-use crate::api::cluster::nodes;
+use crate::api::cluster::{nodes, rebalance};
 use crate::api::dashboard::recorder;
 use crate::api::figures::Count;
 use crate::api::local::Local;
@@ -163,6 +163,8 @@ async fn status(api: &Arc<Api>, who: &Principal) -> Status {
     keep_fullest(&mut quotas);
     keep_worst(&mut queues);
     let nodes = nodes::page(&api.state().cluster).nodes;
+    let clients_of = |id: &str| by_node.iter().find(|of| of.node == id).map(|of| of.figures.clients);
+    let is_rebalance_due = rebalance::is_due(api, clients_of);
     Status {
         node: api.local.node().to_string(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
@@ -179,6 +181,7 @@ async fn status(api: &Arc<Api>, who: &Principal) -> Status {
             refusals,
             reload_refused_by,
             distant,
+            is_rebalance_due,
         }),
         unanswered,
     }

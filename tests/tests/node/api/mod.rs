@@ -1,6 +1,7 @@
 //! The management API of one node.
 
 mod access;
+mod backups;
 mod clients;
 mod ctl;
 mod data;

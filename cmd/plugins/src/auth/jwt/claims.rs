@@ -31,7 +31,7 @@ pub(super) fn to_grant(
     claims: &Claims,
     now: Instant,
 ) -> Result<Grant, String> {
-    let expires_at = check_times(config, claims, now)?;
+    let expires_at = check_times(claims, now, Duration::from_secs(config.leeway_s.into()), config.require_exp)?;
     check_named(claims, "iss", config.issuers(), || config.key(config.issuer_key()))?;
     check_named(claims, "aud", &config.audience, || config.key("audience"))?;
     required::check_claims(config, request, claims)?;
@@ -96,8 +96,12 @@ pub(super) fn find<'a>(claims: &'a Claims, name: &str) -> Result<Option<&'a Valu
 }
 
 /// Checks `exp` and `nbf`. Returns when the token expires, leeway included.
-fn check_times(config: &JwtConfig, claims: &Claims, now: Instant) -> Result<Option<Instant>, String> {
-    let leeway = Duration::from_secs(config.leeway_s.into());
+pub(super) fn check_times(
+    claims: &Claims,
+    now: Instant,
+    leeway: Duration,
+    needs_exp: bool,
+) -> Result<Option<Instant>, String> {
     let apart = |one: Instant, other: Instant| one.as_unix_secs().saturating_sub(other.as_unix_secs());
     if let Some(nbf) = claims.get("nbf") {
         let begins_at = instant(nbf).ok_or("its nbf is not a time")?;
@@ -106,7 +110,7 @@ fn check_times(config: &JwtConfig, claims: &Claims, now: Instant) -> Result<Opti
         }
     }
     let Some(exp) = claims.get("exp") else {
-        return if config.require_exp { Err("it has no exp, and require_exp is on".to_owned()) } else { Ok(None) };
+        return if needs_exp { Err("it has no exp, and require_exp is on".to_owned()) } else { Ok(None) };
     };
     let expires_at = instant(exp).ok_or("its exp is not a time")? + leeway;
     if expires_at <= now {
@@ -116,7 +120,7 @@ fn check_times(config: &JwtConfig, claims: &Claims, now: Instant) -> Result<Opti
 }
 
 /// A `NumericDate`: seconds since the epoch, perhaps with a fraction.
-fn instant(value: &Value) -> Option<Instant> {
+pub(super) fn instant(value: &Value) -> Option<Instant> {
     if let Some(seconds) = value.as_u64() {
         return Some(Instant::from_micros(seconds.saturating_mul(1_000_000)));
     }
@@ -126,7 +130,12 @@ fn instant(value: &Value) -> Option<Instant> {
 }
 
 /// Checks that a claim, a string or a list of strings, names one of `accepted`. An empty `accepted` allows anything.
-fn check_named(claims: &Claims, claim: &str, accepted: &[String], key: impl Fn() -> String) -> Result<(), String> {
+pub(super) fn check_named(
+    claims: &Claims,
+    claim: &str,
+    accepted: &[String],
+    key: impl Fn() -> String,
+) -> Result<(), String> {
     let is_accepted = |value: &Value| value.as_str().is_some_and(|name| accepted.iter().any(|other| other == name));
     let found = claims.get(claim);
     let passes = accepted.is_empty()
@@ -147,7 +156,7 @@ pub(super) fn shown(value: &Value) -> String {
     value.to_string().chars().take(SHOWN_CHARS_MAX).collect()
 }
 
-fn text<'a>(claims: &'a Claims, claim: &str) -> Result<&'a str, String> {
+pub(super) fn text<'a>(claims: &'a Claims, claim: &str) -> Result<&'a str, String> {
     find(claims, claim)?
         .and_then(Value::as_str)
         .ok_or_else(|| format!("its claim {claim:?} is missing or not a string"))

@@ -69,11 +69,17 @@ pub(super) fn key_set_url(issuer: &str, origin: &Url, body: &[u8]) -> Result<Url
         };
         return Err(format!("its issuer is {}, not {issuer:?}; {remedy}", shown(&document.issuer.into())));
     }
-    let url = web_url(&document.jwks_uri).map_err(|problem| format!("its jwks_uri {problem}"))?;
+    endpoint(origin, "jwks_uri", &document.jwks_uri)
+}
+
+/// Parses the URL that the document from `origin` has in its member `name`.
+///
+/// # Errors
+/// Why it is not trusted.
+pub(super) fn endpoint(origin: &Url, name: &str, text: &str) -> Result<Url, String> {
+    let url = web_url(text).map_err(|problem| format!("its {name} {problem}"))?;
     if origin.scheme() == "https" && url.scheme() != "https" {
-        return Err(
-            "its jwks_uri is plain http, where others could replace the keys; make the issuer use https".to_owned()
-        );
+        return Err(format!("its {name} is plain http, which others could read or change; make the issuer use https"));
     }
     Ok(url)
 }

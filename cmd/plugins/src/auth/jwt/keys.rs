@@ -42,16 +42,20 @@ pub(super) enum Unverified {
 impl Unverified {
     /// The reason for the log, where the keys are those of `config`.
     pub(super) fn explain(self, config: &JwtConfig) -> String {
-        let reason = match self {
+        if self == Self::Algorithm {
+            let key = config.key("algorithms");
+            return format!("the token is signed by an algorithm that the keys, or {key}, do not permit");
+        }
+        format!("{}{}", self.reason(), config.mention())
+    }
+
+    pub(super) const fn reason(self) -> &'static str {
+        match self {
             Self::Malformed => "the token is malformed, or demands an extension",
-            Self::Algorithm => {
-                let key = config.key("algorithms");
-                return format!("the token is signed by an algorithm that the keys, or {key}, do not permit");
-            }
+            Self::Algorithm => "the token is signed by an algorithm that the keys do not permit",
             Self::UnknownKey => "the token is signed with a key that is not among those configured",
             Self::Signature => "the token's signature is wrong: it was made with another key, or changed since",
-        };
-        format!("{reason}{}", config.mention())
+        }
     }
 }
 

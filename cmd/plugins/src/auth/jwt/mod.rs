@@ -10,6 +10,7 @@ mod claims;
 mod discovery;
 mod issuers;
 mod keys;
+pub mod oidc;
 mod remote;
 mod required;
 mod tables;
