@@ -16,6 +16,11 @@ fail() {
 
 has_systemd() { [ -d /run/systemd/system ]; }
 
+accepts_its_files() {
+    systemd-run --quiet --wait --pipe --collect --uid $NAME --property EnvironmentFile=-/etc/default/$NAME \
+        $PREFIX/bin/$NAME --config $CONFIG --check-config </dev/null >/dev/null
+}
+
 copy_files() {
     find bin lib share -type f | while read -r file; do
         case $file in bin/*) mode=755 ;; *) mode=644 ;; esac
@@ -39,6 +44,9 @@ install_all() {
     copy_files
     if has_systemd; then
         systemctl daemon-reload
+        if systemctl --quiet is-active $NAME && ! accepts_its_files; then
+            fail "the earlier program goes on running. Correct the file, then run: systemctl restart $NAME"
+        fi
         if $upgrade; then systemctl try-restart $NAME; else systemctl enable --now $NAME; fi
         echo "Installed. The configuration is $CONFIG; see systemctl status $NAME."
     else
@@ -48,7 +56,7 @@ install_all() {
 
 remove_all() {
     [ -e $MANIFEST ] || fail "nothing is installed: there is no $MANIFEST"
-    if has_systemd; then systemctl disable --now $NAME; fi
+    if has_systemd; then systemctl disable --now $NAME $NAME-backup.timer; fi
     while read -r file; do rm -f "$PREFIX/$file"; done <$MANIFEST
     rm $MANIFEST
     [ ! -d $PREFIX/share/doc/$NAME ] || find $PREFIX/share/doc/$NAME -type d -empty -delete
