@@ -263,6 +263,13 @@ packaging() {
     build && scripts/package/check.sh
 }
 
+# An installation and a rollout of the chart. tests/kubernetes/run.sh has the other tests.
+kubernetes() {
+    build || return 1
+    local -x BIFRO_BINARIES="$CARGO_TARGET_DIR/debug" BIFRO_KUBE_VALUES=minReadySeconds=3,shutdown.delaySeconds=2
+    tests/kubernetes/run.sh -k install_and_rollout
+}
+
 run_step() {
     case $1 in
         build) step build build ;;
@@ -288,6 +295,7 @@ run_step() {
         openapi) step openapi openapi ;;
         dashboard) step dashboard dashboard ;;
         packaging) step packaging packaging ;;
+        kubernetes) step kubernetes kubernetes ;;
         torture) step torture torture ;;
         fuzz) step fuzz fuzz ;;
         instructions) step instructions scripts/instructions.sh ;;
@@ -322,7 +330,7 @@ run_all() {
     # The release build has a lock of its own, and ends with minutes on one core.
     in_background release.out release
     # epoll needs the lock of the build directory, which clippy and doc hold at first.
-    run_steps test clients dashboard epoll packaging openapi differential torture soak
+    run_steps test clients dashboard epoll packaging kubernetes openapi differential torture soak
     wait "${background[@]}"
     cat "$results"/*.out
     run_steps growth counts instructions

@@ -346,3 +346,13 @@ tests:
       - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
         eval_time: 20m
         exp_samples: [{labels: '{alertname="BifroReloadRefused", instance="bad"}', value: 1}]
+
+  - interval: 1m
+    input_series:
+      - {series: 'bifro_api_backup_timestamp_seconds{job="never", instance="a"}', values: 0x1700}
+      - {series: 'bifro_api_backup_timestamp_seconds{job="nightly", instance="a"}', values: 60x1440 86460x260}
+      - {series: 'bifro_api_backup_timestamp_seconds{job="failing", instance="a"}', values: 60x1700}
+    promql_expr_test:
+      - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
+        eval_time: 27h
+        exp_samples: [{labels: '{alertname="BifroBackupOld", job="failing"}', value: 1}]

@@ -20,8 +20,10 @@ trap 'rm -rf "$work"' EXIT
 
 shopt -s globstar
 shellcheck --external-sources scripts/{package,cloud,cluster,fleet,fleet/*}.sh scripts/package/**/*.sh scripts/package/deb/p*
-"$ruff" check --no-cache scripts/{package,monitoring,statefulset}
-"$ruff" format --no-cache --diff scripts/{package,monitoring,statefulset}
+shellcheck --external-sources tests/kubernetes/*.sh
+"$ruff" check --no-cache --config scripts/ruff.toml scripts/{package,monitoring} tests/kubernetes
+"$ruff" format --no-cache --config scripts/ruff.toml --diff scripts/{package,monitoring} tests/kubernetes
+mypy --strict --cache-dir "$TOOLS/mypy" tests/kubernetes
 
 helm lint --quiet --strict scripts/package/chart
 helm lint --quiet --strict scripts/package/chart --values scripts/package/chart/ci/full-values.yaml
@@ -38,15 +40,3 @@ systemd-analyze security --offline=yes --threshold=25 "$unit" | tail -n 1
 bifro-uring --config scripts/package/systemd/node.toml --print-config >/dev/null
 
 python3 -B -m unittest scripts/*/test_*.py
-
-# The chart's pods, with a network and names of namespaces that nothing else sees.
-if unshare --net --mount --uts true 2>/dev/null; then
-    need ip iproute2
-    BIFRO_CLUSTER=check BIFRO_URING=$binaries/bifro-uring BIFROCTL=$binaries/bifroctl unshare --net --mount sh -ec '
-        ip link set lo up
-        mkdir -p /run/netns
-        mount -t tmpfs none /run/netns
-        scripts/cluster.sh statefulset test --only scale'
-else
-    echo "SKIPPED scaling: the chart's pods need root"
-fi

@@ -1,5 +1,6 @@
 """Renders the chart and has the broker check the result. check.sh runs this, with helm and the broker on PATH."""
 
+import shutil
 import subprocess
 import tempfile
 import tomllib
@@ -20,7 +21,11 @@ class Chart(unittest.TestCase):
     def render(self, *flags):
         result = helm(*flags)
         self.assertEqual(result.returncode, 0, result.stderr)
-        return {manifest["kind"]: manifest for manifest in yaml.safe_load_all(result.stdout)}
+        # Of the ConfigMaps, one with node.toml comes last.
+        manifests = sorted(
+            filter(None, yaml.safe_load_all(result.stdout)), key=lambda one: "pod.sh" in one.get("data", {})
+        )
+        return {manifest["kind"]: manifest for manifest in manifests}
 
     def test_the_broker_accepts_the_configuration(self):
         for flag in ("--set=replicas=3", "--set=replicas=1", FULL):
@@ -29,23 +34,50 @@ class Chart(unittest.TestCase):
                 result = subprocess.run(["bifro-uring", "--config", file.name, "--print-config"], capture_output=True)
                 self.assertEqual(result.returncode, 0, result.stderr)
 
-    def test_the_hook_refuses_what_would_keep_a_pod_from_starting(self) -> None:
-        for flag, named in {
-            FULL: "",
-            "--set=auth.acl=allow all a/#/b": "acl.conf:1",
-            "--set=config.node.corse=1": "corse",
+    def test_the_new_values_have_their_defaults_after_reuse_values(self) -> None:
+        values = yaml.safe_load((CHART / "values.yaml").read_text())
+        for key, default in yaml.safe_load((CHART / "files/new-values.yaml").read_text()).items():
+            is_partial = key in ("image", "cluster", "service")
+            self.assertEqual(values[key] | default if is_partial else default, values[key], key)
+
+    def test_it_is_a_subchart_with_a_condition(self) -> None:
+        with tempfile.TemporaryDirectory() as parent:
+            shutil.copytree(CHART, Path(parent, "charts/bifro-uring"))
+            dependency = {"name": "bifro-uring", "version": "*", "condition": "bifro-uring.enabled"}
+            chart = {"apiVersion": "v2", "name": "site", "version": "1.0.0", "dependencies": [dependency]}
+            Path(parent, "Chart.yaml").write_text(yaml.safe_dump(chart))
+            rendered = subprocess.check_output(
+                ["helm", "template", parent, "--set=bifro-uring.enabled=true"], text=True
+            )
+        self.assertIn("kind: StatefulSet", rendered)
+
+    def test_a_key_is_generated_only_where_it_is_kept(self) -> None:
+        for flag, is_generated in {
+            "--set=replicas=3": True,
+            "--is-upgrade": False,
+            "--set=cluster.existingSecret=as-with-argo": False,
+            "--set=apiKey.create=false": False,
+            "--set=config.admin.key_file=/own": False,
         }.items():
-            hook = self.render(flag, "--show-only=templates/check.yaml")
-            with self.subTest(flag), tempfile.TemporaryDirectory() as mounted:
-                container = hook["Pod"]["spec"]["containers"][0]
-                mount = container["volumeMounts"][0]["mountPath"]
-                for name, text in hook["ConfigMap"]["data"].items():
-                    Path(mounted, name).write_text(text.replace(mount, mounted))
-                command = [word.replace(mount, mounted) for word in container["command"]]
-                result = subprocess.run(command, capture_output=True, text=True)
-                self.assertEqual(result.returncode != 0, bool(named), result.stderr)
-                self.assertIn(named, result.stderr)
-        self.assertNotIn("Pod", self.render("--set=checkFirst=false"))
+            self.assertEqual("/etc/bifro-uring/admin/key" in helm(flag).stdout, is_generated, flag)
+
+    def test_the_usual_values_reach_their_places(self) -> None:
+        all_kinds = self.render(FULL, "--set=fullnameOverride=broker,image.digest=sha256:ab")
+        pod = all_kinds["StatefulSet"]["spec"]["template"]["spec"]
+        self.assertEqual(
+            (all_kinds["StatefulSet"]["metadata"]["name"], pod["serviceAccountName"]), ("broker", "broker")
+        )
+        self.assertEqual(set(pod["affinity"]), {"nodeAffinity", "podAntiAffinity"})
+        broker = pod["containers"][0]
+        self.assertEqual((broker["args"], broker["image"][-10:]), (["--cores", "2"], "@sha256:ab"))
+        self.assertEqual(
+            {mount["name"] for mount in broker["volumeMounts"]}, {"data", *(v["name"] for v in pod["volumes"])}
+        )
+        for kind, manifest in all_kinds.items():
+            self.assertEqual(manifest["metadata"]["labels"]["example.com/cost-centre"], "7", kind)
+        groups = all_kinds["PrometheusRule"]["spec"]["groups"]
+        self.assertEqual(groups[0], yaml.safe_load((CHART / "files/alerts.yml").read_text())["groups"][0])
+        self.assertEqual(groups[1]["rules"][0]["alert"], "BifroBackupMissing")
 
     def test_config_is_merged_over_the_charts_own(self):
         config = tomllib.loads(self.render(FULL)["ConfigMap"]["data"]["node.toml"])
@@ -53,6 +85,8 @@ class Chart(unittest.TestCase):
         self.assertEqual(config["tenant"], {"example.com": tenant})
         self.assertIs(config["node"]["pin"], False)
         self.assertEqual(set(config["listener"][1]["tls"]), {"certificate", "key", "min_version"})
+        self.assertEqual((config["queue"][0]["name"], config["connector"][0]["name"]), ("jobs", "hook"))
+        self.assertEqual(config["listener"][-1]["bind"], "[::]:1884")
 
     def test_pods_restart_for_config_but_not_for_scale_or_rules(self):
         def template(*flags):
@@ -73,20 +107,19 @@ class Chart(unittest.TestCase):
         own = '--set-json=topologySpreadConstraints=[{"topologyKey":"rack","whenUnsatisfiable":"DoNotSchedule"}]'
         self.assertEqual(constraints(own), [("rack", "DoNotSchedule")])
 
-    def test_a_pod_waits_for_others_only_if_they_can_come(self):
-        for value, seconds in {"replicas=3": "600", "replicas=2": "0", "podManagementPolicy=OrderedReady": "0"}.items():
-            self.assertEqual(self.render(f"--set={value}")["ConfigMap"]["data"]["wait-seconds"], seconds, value)
-
     def test_the_users_own_seeds_are_kept(self):
-        files = self.render("--set=config.cluster.seeds={other:7946}")["ConfigMap"]["data"]
-        self.assertEqual(tomllib.loads(files["node.toml"])["cluster"]["seeds"], ["other:7946"])
-        self.assertNotIn("seed-count", files)
+        all_kinds = self.render("--set=config.cluster.seeds={other:7946}")
+        self.assertEqual(tomllib.loads(all_kinds["ConfigMap"]["data"]["node.toml"])["cluster"]["seeds"], ["other:7946"])
+        self.assertNotIn("POD_SEEDS", str(all_kinds["StatefulSet"]))
 
     def test_bad_values_are_refused_by_name(self):
         for value, named in {
             "replicaCount=3": "replicaCount",
             "auth.acl=alow all #": "auth.acl, line 1",
-            "replicas=0": "replicas",
+            "replicas=-1": "replicas",
+            "backup.kep=3": "kep",
+            "backup.enabled=true,apiKey.create=false": "apiKey.existingSecret",
+            "service.loadBalancerIP=192.0.2.1": "service.type=LoadBalancer",
             "listeners.tls.enabled=true": "tls.secret",
             "tls.secret=certificate": "listeners.tls.enabled",
             "listeners.tcp.enabled=false": "no listener",

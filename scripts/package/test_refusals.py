@@ -1,4 +1,4 @@
-"""Which changes of `replicas` the chart refuses. Helm looks the release up in a mock of the Kubernetes API."""
+"""Which changes the chart refuses. Helm looks the release up in a mock of the Kubernetes API."""
 
 import copy
 import json
@@ -13,7 +13,8 @@ from tempfile import TemporaryDirectory
 import yaml
 
 TEMPLATE = ["helm", "template", "bifro", str(Path(__file__).parent / "chart"), "--namespace=mqtt"]
-TEMPLATE += ["--set=networkPolicy.enabled=false,podDisruptionBudget.enabled=false"]
+TEMPLATE += ["--set=networkPolicy.enabled=false,podDisruptionBudget.enabled=false,rbac.create=false"]
+TEMPLATE += ["--set=serviceAccount.create=false,serviceAccount.name=own"]
 PODS = "/api/v1/namespaces/mqtt/pods"
 
 
@@ -57,14 +58,14 @@ class Refusals(unittest.TestCase):
 
     def install(self, values):
         """Returns the pods, which are all ready."""
-        manifests = {one["kind"]: one for one in yaml.safe_load_all(self.helm("--set", values).stdout)}
+        rendered = self.helm("--show-only=templates/statefulset.yaml", "--set", values).stdout
+        manifests = {one["kind"]: one for one in yaml.safe_load_all(rendered)}
         spec = manifests["StatefulSet"]["spec"]
         status = {"conditions": [{"type": "Ready", "status": "True"}]}
         pod = {"apiVersion": "v1", "kind": "Pod", "status": status, **spec["template"]}
         pods = {f"{PODS}/bifro-{ordinal}": copy.deepcopy(pod) for ordinal in range(spec["replicas"])}
         self.api.objects = DISCOVERY | pods
         self.api.objects["/apis/apps/v1/namespaces/mqtt/statefulsets/bifro"] = manifests["StatefulSet"]
-        self.api.objects["/api/v1/namespaces/mqtt/configmaps/bifro"] = manifests["ConfigMap"]
         return list(pods.values())
 
     def upgrade(self, values, refusal=None):
@@ -87,17 +88,20 @@ class Refusals(unittest.TestCase):
 
     def test_a_pod_of_an_older_chart_must_be_drained(self):
         last = self.install("replicas=4")[-1]
-        last["spec"]["containers"][0]["command"] = ["bifro-uring", "--config", "node.toml"]
-        del self.api.objects["/api/v1/namespaces/mqtt/configmaps/bifro"]["data"]["scale-seconds"]
+        self.upgrade("replicas=3,serviceAccount.name=default", "without rbac.create")
+        last["spec"]["volumes"] = [volume for volume in last["spec"]["volumes"] if volume["name"] != "live"]
         self.upgrade("replicas=3", "bifro-3 runs an older chart")
         last["status"]["conditions"][0]["status"] = "False"
         self.upgrade("replicas=3")
 
-    def test_the_pods_must_have_time_to_leave(self):
-        self.install("replicas=9")
-        self.upgrade("replicas=4")
-        self.upgrade("replicas=3", "may need 720 s")
-        self.upgrade("replicas=3,shutdown.waitSeconds=720", "in a separate upgrade")
-        for value in ("shutdown.waitSeconds=720", "podManagementPolicy=OrderedReady"):
-            self.install(f"replicas=9,{value}")
-            self.upgrade(f"replicas=3,{value}")
+    def test_the_secret_changes_only_in_steps(self) -> None:
+        self.install("cluster.existingSecret=old")
+        self.upgrade("cluster.existingSecret=new", "first set cluster.acceptedSecret=new")
+        self.upgrade("cluster.existingSecret=old,cluster.acceptedSecret=new")
+        self.install("cluster.existingSecret=old,cluster.acceptedSecret=new")
+        self.upgrade("cluster.existingSecret=new", "still uses the secret in old")
+        self.upgrade("cluster.existingSecret=new,cluster.acceptedSecret=old")
+        for name in ("old", "copy"):
+            secret = {"apiVersion": "v1", "kind": "Secret", "data": {"secret": "c2FtZQ=="}}
+            self.api.objects[f"/api/v1/namespaces/mqtt/secrets/{name}"] = secret
+        self.upgrade("cluster.existingSecret=copy")

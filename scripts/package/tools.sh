@@ -64,4 +64,4 @@ use_python() {
     PATH=$venv/bin:$PATH
 }
 
-use_test_python() { use_python PyYAML==6.0.3 paho-mqtt==2.2.0; }
+use_test_python() { use_python PyYAML==6.0.3 paho-mqtt==2.2.0 mypy==2.4.1; }

@@ -1,8 +1,16 @@
+# Change the name in the labels, and the name of all resources. Neither can be changed after the installation.
+nameOverride: ""
+fullnameOverride: ""
+# Labels for all resources.
+commonLabels: {}
+
 image:
   # Where you pushed the result of `scripts/package.sh image`. The default fits one loaded into kind or minikube.
   repository: localhost/bifro-uring
   # Default: the chart's appVersion.
   tag: ""
+  # Such as sha256:…. It replaces the tag.
+  digest: ""
   pullPolicy: IfNotPresent
   # Such as [{name: registry-login}].
   pullSecrets: []
@@ -20,12 +28,22 @@ cluster:
   # Secret whose key `secret` (16 characters or more) the pods share. Default: one is generated and kept.
   # Required with Argo CD and `helm template`, which would generate a new one each time.
   existingSecret: ""
+  # A second such Secret that the pods accept from each other, while you change the secret: see docs/kubernetes.md.
+  acceptedSecret: ""
   # DNS domain of the Kubernetes cluster.
   domain: cluster.local
   # Family of the pods' primary addresses: IPv4 or IPv6.
   ipFamily: IPv4
 
-# All clients are refused until passwordSecret, anonymous or a provider in config.auth is set.
+# The admin key for the dashboard, `bifroctl` in the pods, and backups.
+apiKey:
+  # A new installation generates one. Without a key, the admin port is open to whoever reaches it.
+  create: true
+  # Secret whose key `key` (16 characters or more) is used instead. Set it with Argo CD and `helm template`.
+  existingSecret: ""
+
+# The users that you create in the dashboard or with `bifroctl users add` can always log in. These admit more clients,
+# and so does a provider in config.auth.
 auth:
   # Secret whose key `passwords` is a file written by `bifroctl passwd` or mosquitto_passwd.
   passwordSecret: ""
@@ -38,7 +56,8 @@ tls:
   # Secret of type kubernetes.io/tls, for the listeners tls and wss. Mounted at /etc/bifro-uring/secrets/NAME.
   secret: ""
 
-# `port` is that of the Service. `config` takes keys of a [[listener]] in node.toml, such as {auth: [jwt]}.
+# `port` is that of the Service. You can add `nodePort`.
+# `config` takes keys of a [[listener]] in node.toml, such as {auth: [jwt]}.
 listeners:
   tcp: {enabled: true, port: 1883, config: {}}
   ws: {enabled: false, port: 8083, config: {}}
@@ -46,6 +65,7 @@ listeners:
   wss: {enabled: false, port: 8084, config: {}}
 
 # Tables of node.toml, merged over what the chart sets. A change restarts the pods one by one.
+# queue, connector and listener are lists.
 config:
   node:
     # 0 would start a shard for every core of the machine, unless there is a CPU limit.
@@ -59,11 +79,21 @@ config:
 
 # Before an installation or upgrade, a pod checks `config`, `listeners` and `auth.acl` with the new image.
 checkFirst: true
+# Each pod runs `bifro-uring --salvage` before it starts. This is for a single pod whose data is damaged.
+salvage: false
 
 # Names of more Secrets to mount at /etc/bifro-uring/secrets/NAME, for `config` to refer to.
 extraSecrets: []
 # More environment variables of the broker, as in a container's `env`.
 extraEnv: []
+extraEnvFrom: []
+# More arguments of the broker.
+extraArgs: []
+# More volumes of the pod, and their mounts in the broker's container.
+extraVolumes: []
+extraVolumeMounts: []
+extraInitContainers: []
+extraContainers: []
 
 shutdown:
   # How long a terminating pod keeps serving, until load balancers have dropped it.
@@ -89,8 +119,39 @@ service:
   annotations: {}
   # For NodePort and LoadBalancer. Local preserves the clients' addresses.
   externalTrafficPolicy: Local
+  labels: {}
+  loadBalancerClass: ""
+  loadBalancerIP: ""
+  loadBalancerSourceRanges: []
+  # For the listeners in config.listener, such as [{name: legacy, port: 1884}].
+  extraPorts: []
 
-# Closes all ports but the listeners to other pods, because the admin endpoint is open until an API key exists.
+# A CronJob that writes backups to a volume, verifies them, and removes old ones.
+backup:
+  enabled: false
+  # In the time zone of the control plane, which is usually UTC.
+  schedule: "0 2 * * *"
+  keep: 7
+  # The volume. `helm uninstall` keeps it.
+  size: 20Gi
+  storageClass: ""
+  existingClaim: ""
+  # What the suspended CronJob NAME-restore passes to `bifroctl restore`. A directory stands for its newest backup.
+  restoreArgs: [/backups]
+  resources:
+    requests: {cpu: 100m, memory: 256Mi}
+
+serviceAccount:
+  create: true
+  # Default: the name of the release's resources, or `default` if none is created.
+  name: ""
+  annotations: {}
+# Lets a terminating pod read its StatefulSet and namespace, to learn whether it will come back. Without that right it
+# assumes a restart, so drain the pods yourself before you scale down.
+rbac:
+  create: true
+
+# Closes all ports but the listeners to other pods.
 networkPolicy:
   enabled: true
   # Who may reach the admin endpoint, such as Prometheus: entries of a NetworkPolicy's `from`.
@@ -102,6 +163,14 @@ serviceMonitor:
   interval: 15s
   # Labels by which your Prometheus selects ServiceMonitors.
   labels: {}
+# The alerts, for the Prometheus Operator.
+prometheusRule:
+  enabled: false
+  labels: {}
+# The dashboard, as a ConfigMap for Grafana's sidecar.
+grafanaDashboard:
+  enabled: false
+  labels: {grafana_dashboard: "1"}
 
 # Lets evictions take one pod at a time.
 podDisruptionBudget:
@@ -114,6 +183,8 @@ resources:
 
 # Whether a machine of its own for each pod is `preferred` or `required`.
 antiAffinity: preferred
+# The pod's affinity. A podAntiAffinity in it replaces antiAffinity.
+affinity: {}
 # Whether an even spread of the pods over zones is `preferred` or `required`. topologySpreadConstraints replaces it.
 zoneSpread: preferred
 

@@ -1,28 +1,57 @@
 {{/* At most 52 characters: Kubernetes appends a hash to a StatefulSet's name and uses that as a label. */}}
 {{- define "bifro.name" -}}
-{{- $name := ternary .Release.Name (printf "%s-%s" .Release.Name .Chart.Name) (contains "bifro" .Release.Name) -}}
-{{- $name | replace "." "-" | trunc 52 | trimSuffix "-" -}}
+{{- $name := ternary .Release.Name (printf "%s-%s" .Release.Name (include "bifro.app" .)) (contains (.Values.nameOverride | default "bifro") .Release.Name) -}}
+{{- .Values.fullnameOverride | default $name | replace "." "-" | trunc 52 | trimSuffix "-" -}}
 {{- end }}
 
-{{/* The DNS name of a pod. Takes (list $ ORDINAL). */}}
-{{- define "bifro.host" -}}
-{{- $root := first . -}}
-{{- $name := include "bifro.name" $root -}}
-{{ $name }}-{{ last . }}.{{ $name }}-headless.{{ $root.Release.Namespace }}.svc.{{ $root.Values.cluster.domain }}
+{{- define "bifro.app" -}}
+{{ .Values.nameOverride | default .Chart.Name }}
+{{- end }}
+
+{{/* The DNS name of the headless Service. Those of the pods are below it. */}}
+{{- define "bifro.domain" -}}
+{{ include "bifro.name" . }}-headless.{{ .Release.Namespace }}.svc.{{ .Values.cluster.domain }}
 {{- end }}
 
 {{- define "bifro.selector" -}}
-app.kubernetes.io/name: {{ .Chart.Name }}
+app.kubernetes.io/name: {{ include "bifro.app" . }}
 app.kubernetes.io/instance: {{ .Release.Name | quote }}
 {{- end }}
 
-{{/* Namespace and labels; more labels may follow it. */}}
+{{/* The labels of the pods that run `bifroctl`. The Services must not select them. */}}
+{{- define "bifro.toolSelector" -}}
+app.kubernetes.io/name: {{ include "bifro.app" . }}-tool
+app.kubernetes.io/instance: {{ .Release.Name | quote }}
+{{- end }}
+
+{{/* Name, namespace and labels. Takes (list $ SUFFIX_OF_THE_NAME MORE_LABELS...). */}}
 {{- define "bifro.metadata" -}}
-namespace: {{ .Release.Namespace | quote }}
+{{- $root := first . -}}
+{{- $labels := include "bifro.selector" $root | fromYaml -}}
+{{- $_ := merge $labels (dict "app.kubernetes.io/version" $root.Chart.AppVersion "app.kubernetes.io/managed-by" $root.Release.Service) -}}
+{{- range append (slice . 2) $root.Values.commonLabels }}{{ $_ := merge $labels (. | default dict) }}{{ end -}}
+name: {{ include "bifro.name" $root }}{{ index . 1 }}
+namespace: {{ $root.Release.Namespace | quote }}
 labels:
-  {{- include "bifro.selector" . | nindent 2 }}
-  app.kubernetes.io/version: {{ .Chart.AppVersion | quote }}
-  app.kubernetes.io/managed-by: {{ .Release.Service }}
+  {{- toYaml $labels | nindent 2 }}
+{{- end }}
+
+{{- define "bifro.serviceAccount" -}}
+{{ .Values.serviceAccount.name | default (ternary (include "bifro.name" .) "default" .Values.serviceAccount.create) }}
+{{- end }}
+
+{{/*
+The Secret with the API key, if there is one. An upgrade adds none, because that would lock out the users' scripts. Nor
+does Argo CD, which looks nothing up, and so would generate a new key each time.
+*/}}
+{{- define "bifro.keySecret" -}}
+{{- $own := printf "%s-admin" (include "bifro.name" .) -}}
+{{- if .Values.apiKey.existingSecret -}}
+  {{- .Values.apiKey.existingSecret -}}
+{{- else if and .Values.apiKey.create (not (dig "admin" "key_file" "" .Values.config)) -}}
+  {{- $isKept := or (not .Values.cluster.existingSecret) (lookup "v1" "ConfigMap" .Release.Namespace "kube-root-ca.crt") -}}
+  {{- if or (and .Release.IsInstall $isKept) (lookup "v1" "Secret" .Release.Namespace $own) }}{{ $own }}{{ end -}}
+{{- end -}}
 {{- end }}
 
 {{/* The container port of a listener. Fixed, so that the Service can have one below 1024. */}}
@@ -31,5 +60,6 @@ labels:
 {{- end }}
 
 {{- define "bifro.image" -}}
-{{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}
+{{- $image := .Values.image -}}
+{{ $image.repository }}{{ if $image.digest }}@{{ $image.digest }}{{ else }}:{{ $image.tag | default .Chart.AppVersion }}{{ end }}
 {{- end }}

@@ -1,27 +1,37 @@
+{{- include "bifro.completeValues" . }}
 apiVersion: v1
 kind: ConfigMap
 metadata:
-  name: {{ include "bifro.name" . }}
-  {{- include "bifro.metadata" . | nindent 2 }}
+  {{- include "bifro.metadata" (list $ "-live") | nindent 2 }}
 data:
-  {{- include "bifro.files" . }}
+  {{- include "bifro.liveFiles" . | nindent 2 }}
+---
+# Each revision has a ConfigMap of its own, so a pod that crashes during an upgrade starts as it did before.
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  {{- include "bifro.metadata" (list $ (include "bifro.revision" .)) | nindent 2 }}
+  annotations: {argocd.argoproj.io/sync-options: PruneLast=true}
+data:
+  {{- include "bifro.revisionFiles" . | nindent 2 }}
 
-{{- define "bifro.files" }}
-  node.toml: |
-    {{- include "bifro.config" . | trim | nindent 4 }}
-  pod.sh: |
-    {{- .Files.Get "files/pod.sh" | trim | nindent 4 }}
-  last-pod: {{ include "bifro.host" (list . (sub .Values.replicas 1)) }}
-  {{- /* Fewer than three pods are always needed. OrderedReady replaces no pod while another one terminates. */}}
-  {{- $waits := and (ge (int .Values.replicas) 3) (eq .Values.podManagementPolicy "Parallel") }}
-  wait-seconds: {{ ternary .Values.shutdown.waitSeconds 0 $waits | int | quote }}
-  scale-seconds: {{ .Values.shutdown.waitSeconds | int | quote }}
-  absent-seconds: {{ include "bifro.absentSeconds" . | quote }}
-  policy: {{ .Values.podManagementPolicy }}
-  {{- if not (hasKey (.Values.config.cluster | default dict) "seeds") }}
-  seed-count: {{ min .Values.replicas .Values.cluster.seeds | quote }}
-  {{- end }}
-  {{- with .Values.auth.acl }}
-  acl.conf: {{ toJson . }}
-  {{- end }}
+{{- /* Those of earlier revisions stay while a pod has them. */}}
+{{- $name := include "bifro.name" . }}
+{{- $installed := lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
+{{- $volumes := dig "spec" "template" "spec" "volumes" list $installed }}
+{{- range until (dig "spec" "replicas" 0 $installed | int) }}
+  {{- $pod := lookup "v1" "Pod" $.Release.Namespace (printf "%s-%d" $name .) }}
+  {{- $volumes = concat $volumes (dig "spec" "volumes" list $pod) }}
+{{- end }}
+{{- $earlier := list }}
+{{- range $volumes }}{{ if eq .name "config" }}{{ $earlier = append $earlier .configMap.name }}{{ end }}{{ end }}
+{{- range without (uniq $earlier) (print $name (include "bifro.revision" .)) }}
+{{- with lookup "v1" "ConfigMap" $.Release.Namespace . }}
+---
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  {{- include "bifro.metadata" (list $ (trimPrefix $name .metadata.name)) | nindent 2 }}
+data: {{ toJson .data }}
+{{- end }}
 {{- end }}

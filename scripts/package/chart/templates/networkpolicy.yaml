@@ -1,9 +1,9 @@
+{{- include "bifro.completeValues" . }}
 {{- if .Values.networkPolicy.enabled }}
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
-  name: {{ include "bifro.name" . }}
-  {{- include "bifro.metadata" . | nindent 2 }}
+  {{- include "bifro.metadata" (list $ "") | nindent 2 }}
 spec:
   podSelector:
     matchLabels:
@@ -20,9 +20,11 @@ spec:
         - port: {{ include "bifro.port" $protocol }}
         {{- end }}
         {{- end }}
-    {{- with .Values.networkPolicy.adminFrom }}
-    - from: {{ toJson . }}
+        {{- range .Values.service.extraPorts }}
+        - port: {{ .targetPort | default .port }}
+        {{- end }}
+    {{- $tools := dict "podSelector" (dict "matchLabels" (include "bifro.toolSelector" . | fromYaml)) }}
+    - from: {{ prepend (.Values.networkPolicy.adminFrom | default list) $tools | toJson }}
       ports:
         - port: 9091
-    {{- end }}
 {{- end }}

@@ -1,9 +1,9 @@
+{{- include "bifro.completeValues" . }}
 {{- if .Values.podDisruptionBudget.enabled }}
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
-  name: {{ include "bifro.name" . }}
-  {{- include "bifro.metadata" . | nindent 2 }}
+  {{- include "bifro.metadata" (list $ "") | nindent 2 }}
 spec:
   # A range has three replicas however many pods there are.
   maxUnavailable: 1

@@ -1,16 +1,18 @@
+{{- include "bifro.completeValues" . }}
 {{- include "bifro.refuseUnsafeScaling" . }}
+{{- include "bifro.refuseSplittingSecret" . }}
 {{- $name := include "bifro.name" . }}
 {{- $image := include "bifro.image" . }}
 {{- $secrets := concat (list .Values.auth.passwordSecret .Values.tls.secret) .Values.extraSecrets | compact | uniq }}
 {{- $reloads := or $secrets .Values.auth.acl }}
 {{- $script := "/etc/bifro-uring/config/pod.sh" }}
 {{- $shutdown := .Values.shutdown }}
-{{- $hookSeconds := add $shutdown.delaySeconds $shutdown.waitSeconds (ternary $shutdown.drainSeconds 0 $shutdown.drain) -}}
+{{- $ownSecrets := dict "cluster" (.Values.cluster.existingSecret | default $name) "accepted" .Values.cluster.acceptedSecret "admin" (include "bifro.keySecret" .) }}
+{{- $hookSeconds := add $shutdown.delaySeconds $shutdown.waitSeconds (ternary $shutdown.drainSeconds 0 $shutdown.drain) }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
-  name: {{ include "bifro.name" . }}
-  {{- include "bifro.metadata" . | nindent 2 }}
+  {{- include "bifro.metadata" (list $ "") | nindent 2 }}
 spec:
   serviceName: {{ $name }}-headless
   replicas: {{ .Values.replicas }}
@@ -22,14 +24,11 @@ spec:
   template:
     metadata:
       labels:
-        {{- merge (include "bifro.selector" . | fromYaml) .Values.podLabels | toYaml | nindent 8 }}
+        {{- merge (include "bifro.selector" . | fromYaml) .Values.podLabels .Values.commonLabels | toYaml | nindent 8 }}
       annotations:
-        {{- /* `replicas` caps the seeds, but a change of it must restart no pod. */}}
-        {{- $uncapped := set (deepCopy .Values) "replicas" .Values.cluster.seeds }}
-        {{- $config := include "bifro.config" (dict "Values" $uncapped "Release" .Release "Chart" .Chart) }}
-        {{- $checksum := dict "checksum/config" (sha256sum $config) }}
-        {{- merge $checksum .Values.podAnnotations | toYaml | nindent 8 }}
+        {{- merge (dict "kubectl.kubernetes.io/default-container" "broker") .Values.podAnnotations | toYaml | nindent 8 }}
     spec:
+      serviceAccountName: {{ include "bifro.serviceAccount" . }}
       automountServiceAccountToken: false
       enableServiceLinks: false
       {{- if $reloads }}
@@ -54,6 +53,10 @@ spec:
           labelSelector: {{ toJson $peers }}
       {{- end }}
       affinity:
+        {{- range $kind, $terms := .Values.affinity }}
+        {{ $kind }}: {{ toJson $terms }}
+        {{- end }}
+        {{- if not (hasKey .Values.affinity "podAntiAffinity") }}
         podAntiAffinity:
           {{- $term := dict "topologyKey" "kubernetes.io/hostname" "labelSelector" $peers }}
           {{- if eq .Values.antiAffinity "required" }}
@@ -61,13 +64,23 @@ spec:
           {{- else }}
           preferredDuringSchedulingIgnoredDuringExecution: [{weight: 100, podAffinityTerm: {{ toJson $term }}}]
           {{- end }}
+        {{- end }}
       containers:
         - name: broker
           image: {{ quote $image }}
           imagePullPolicy: {{ .Values.image.pullPolicy }}
           command: [sh, {{ $script }}, run]
-          env:
+          {{- with .Values.extraArgs }}
+          args: {{ toJson . }}
+          {{- end }}
+          envFrom: &sources {{ toJson .Values.extraEnvFrom }}
+          env: &variables
             {{- include "bifro.env" . | nindent 12 }}
+            # For `bifroctl restore -`.
+            - {name: TMPDIR, value: /var/lib/bifro-uring}
+            {{- if not (contains "\"BIFROCTL_KEY\"" (toJson .Values.extraEnv)) }}
+            {{- include "bifro.keyEnv" . | nindent 12 }}
+            {{- end }}
             {{- range .Values.extraEnv }}
             - {{ toJson . }}
             {{- end }}
@@ -104,9 +117,13 @@ spec:
                   - sh
                   - {{ $script }}
                   - stop
-                  - {{ quote $shutdown.delaySeconds }}
+                  - --delay={{ int $shutdown.delaySeconds }}
+                  - --wait={{ int $shutdown.waitSeconds }}
                   {{- if $shutdown.drain }}
-                  - {{ quote $shutdown.drainSeconds }}
+                  - --drain={{ int $shutdown.drainSeconds }}
+                  {{- end }}
+                  {{- if eq .Values.podManagementPolicy "OrderedReady" }}
+                  - --in-order
                   {{- end }}
           terminationMessagePolicy: FallbackToLogsOnError
           resources: {{ toJson .Values.resources }}
@@ -114,25 +131,70 @@ spec:
           volumeMounts: &mounts
             - {name: data, mountPath: /var/lib/bifro-uring}
             - {name: config, mountPath: /etc/bifro-uring/config, readOnly: true}
-            - {name: cluster, mountPath: /etc/bifro-uring/cluster, readOnly: true}
+            - {name: live, mountPath: /etc/bifro-uring/live, readOnly: true}
+            - {name: account, mountPath: /var/run/secrets/bifro-uring, readOnly: true}
+            {{- range $volume, $secret := $ownSecrets }}
+            {{- if $secret }}
+            - {name: {{ $volume }}, mountPath: /etc/bifro-uring/{{ $volume }}, readOnly: true}
+            {{- end }}
+            {{- end }}
             {{- range $index, $secret := $secrets }}
             - {name: secret-{{ $index }}, mountPath: /etc/bifro-uring/secrets/{{ $secret }}, readOnly: true}
+            {{- end }}
+            {{- range .Values.extraVolumeMounts }}
+            - {{ toJson . }}
             {{- end }}
         {{- if $reloads }}
         - name: reloader
           image: {{ quote $image }}
           imagePullPolicy: {{ .Values.image.pullPolicy }}
-          command: [sh, {{ $script }}, reload-on-change]
+          command: [sh, {{ $script }}, watch]
           resources:
             limits: {cpu: 50m, memory: 32Mi}
           securityContext: {{ toJson .Values.securityContext }}
           volumeMounts: *mounts
         {{- end }}
+        {{- range .Values.extraContainers }}
+        - {{ toJson . }}
+        {{- end }}
+      {{- if or .Values.extraInitContainers .Values.salvage }}
+      initContainers:
+        {{- range .Values.extraInitContainers }}
+        - {{ toJson . }}
+        {{- end }}
+        {{- if .Values.salvage }}
+        - name: salvage
+          image: {{ quote $image }}
+          imagePullPolicy: {{ .Values.image.pullPolicy }}
+          command: [sh, {{ $script }}, run, --salvage]
+          envFrom: *sources
+          env: *variables
+          resources: {{ toJson .Values.resources }}
+          securityContext: {{ toJson .Values.securityContext }}
+          volumeMounts: *mounts
+        {{- end }}
+      {{- end }}
       volumes:
         - name: config
-          configMap: {name: {{ $name }}}
-        - name: cluster
-          secret: {secretName: {{ .Values.cluster.existingSecret | default $name | quote }}, defaultMode: 0440}
+          configMap: {name: {{ $name }}{{ include "bifro.revision" . }}}
+        - name: live
+          configMap: {name: {{ $name }}-live}
+        # For the preStop hook, apart from the usual place, where every client of Kubernetes would find it.
+        - name: account
+          projected:
+            sources:
+              - serviceAccountToken: {path: token}
+              - configMap: {name: kube-root-ca.crt, optional: true}
+              - downwardAPI: {items: [{path: namespace, fieldRef: {fieldPath: metadata.namespace}}]}
+        {{- range $volume, $secret := $ownSecrets }}
+        {{- if $secret }}
+        - name: {{ $volume }}
+          secret: {secretName: {{ quote $secret }}, defaultMode: 0440}
+        {{- end }}
+        {{- end }}
+        {{- range .Values.extraVolumes }}
+        - {{ toJson . }}
+        {{- end }}
         {{- range $index, $secret := $secrets }}
         - name: secret-{{ $index }}
           secret: {secretName: {{ quote $secret }}, defaultMode: 0440}

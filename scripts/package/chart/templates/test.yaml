@@ -1,0 +1,32 @@
+{{- include "bifro.completeValues" . }}
+{{- $name := include "bifro.name" . }}
+apiVersion: v1
+kind: Pod
+metadata:
+  name: {{ $name }}-test
+  namespace: {{ .Release.Namespace | quote }}
+  labels: {{ include "bifro.toolLabels" . }}
+  annotations:
+    linkerd.io/inject: disabled
+    helm.sh/hook: test
+spec:
+  {{- include "bifro.toolPod" . | nindent 2 }}
+      command: [sh, -exc]
+      args:
+        - |
+          {{- range until (int .Values.replicas) }}
+          bifroctl health --ready --url {{ $name }}-{{ . }}.{{ include "bifro.domain" $ }}:9091
+          {{- end }}
+          {{- range .Values.listeners }}
+          {{- if .enabled }}
+          nc -w 5 {{ $name }} {{ .port }} -e true
+          {{- end }}
+          {{- end }}
+          {{- if include "bifro.keySecret" . }}
+          bifroctl cluster
+          {{- end }}
+      env:
+        - {name: BIFROCTL_URL, value: "{{ $name }}-admin:9091"}
+        {{- include "bifro.keyEnv" . | nindent 8 }}
+      resources:
+        limits: {cpu: 100m, memory: 64Mi}
