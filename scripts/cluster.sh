@@ -14,7 +14,6 @@
 #   scripts/cluster.sh mute A B      nothing gets from A to B (network namespaces only)
 #   scripts/cluster.sh heal          everything gets everywhere again
 #   scripts/cluster.sh down          end everything; the data stays until the next `up`
-#   scripts/cluster.sh statefulset   run the Helm chart's pods as Kubernetes would, on 10.78.0: see its --help
 #
 # Node I: MQTT on 10.77.0.I:1883 and admin on 10.77.0.I:9091, or on loopback MQTT on port 18830+I and admin on 19090+I.
 # Everything is below target/cluster. BIFRO_URING and BIFROCTL name other binaries than those that were built last; BIFRO_CLUSTER names
@@ -202,14 +201,6 @@ down() {
     if in_namespaces 2>/dev/null; then remove_network; fi
 }
 
-statefulset() {
-    source scripts/package/tools.sh
-    need ip iproute2
-    need_helm
-    use_test_python
-    exec python3 -Bu scripts/statefulset "$STATE-sts" "${BIFRO_CLUSTER_NETWORK:-10.78.0}" "$BROKER" "$CTL" "$@"
-}
-
 case ${1:-} in
     up) up "${2:-3}" "${3:-}" ;;
     status) for i in $(nodes); do echo "--- node $i"; inside "$i" "$CTL" cluster --admin "$(admin "$i")" || true; done ;;
@@ -222,6 +213,5 @@ case ${1:-} in
     mute) route "${2:?which nodes?}" add "${3:?which nodes?}" ;;
     heal) heal ;;
     down) down ;;
-    statefulset) statefulset "${@:2}" ;;
     *) sed -n '2,/^set/s/^# \{0,1\}//p' "$0"; exit 2 ;;
 esac

@@ -71,8 +71,8 @@ stage() {
     gzip -9n "$share"/man/man1/*
     install -Dm644 README.md CHANGELOG.md LICENSE -t "$share/doc/$NAME"
     # At their paths in the repository, so that the pages' links work.
-    cp -r --parents --no-preserve=mode docs cmd/node.toml cmd/examples \
-        $SOURCES/{image/node.toml,chart/values.yaml,systemd/$NAME.service} \
+    cp -r --dereference --parents --no-preserve=mode docs compose.yaml cmd/node.toml cmd/examples \
+        $SOURCES/{image/node.toml,chart/{values.yaml,files/{alerts.yml,dashboard.json}},systemd/$NAME.service} \
         scripts/monitoring/{{alerts,prometheus,otel-collector}.yml,dashboard.json,telegraf.conf} "$share/doc/$NAME"
     python3 $SOURCES/notices.py "$TARGET" "${crates[@]}" >"$share/doc/$NAME/copyright"
 }
@@ -81,8 +81,8 @@ package_tar() {
     local name=$NAME-$VERSION-linux-$ARCH
     stage
     cp -al "$work/prefix" "$work/$name"
-    install -Dm644 $SOURCES/systemd/$NAME.service -t "$work/$name/lib/systemd/system"
-    sed -i 's|/usr/bin/|/usr/local/bin/|' "$work/$name/lib/systemd/system/$NAME.service"
+    install -Dm644 $SOURCES/systemd/$NAME* -t "$work/$name/lib/systemd/system"
+    sed -i 's|/usr/bin/|/usr/local/bin/|' "$work/$name"/lib/systemd/system/*.service
     install -Dm644 $SOURCES/systemd/node.toml -t "$work/$name/etc"
     install $SOURCES/tar/install.sh "$work/$name"
     file=$name.tar.gz
@@ -99,7 +99,7 @@ package_deb() {
     install -D $SOURCES/deb/{postinst,prerm,postrm} -t "$root/DEBIAN"
     cp -al "$work/prefix" "$root/usr"
     mv "$root"/usr/share/zsh/{site-functions,vendor-completions}
-    install -Dm644 $SOURCES/systemd/$NAME.service -t "$root/lib/systemd/system"
+    install -Dm644 $SOURCES/systemd/$NAME* -t "$root/lib/systemd/system"
     install -Dm644 $SOURCES/systemd/node.toml -t "$root/etc/$NAME"
     echo /etc/$NAME/node.toml >"$root/DEBIAN/conffiles"
     (cd "$root" && find lib usr -type f | sort | xargs md5sum >DEBIAN/md5sums)

@@ -4,6 +4,7 @@ name: CI
 on:
   push:
     branches: [main]
+    tags: ["v*"]
   pull_request:
 
 permissions:
@@ -42,3 +43,40 @@ jobs:
           done
       # The tests of power loss and of network cuts need root.
       - run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" .ci/run
+
+  packages:
+    if: github.ref_type == 'tag'
+    needs: ci
+    strategy:
+      matrix:
+        include:
+          - {runner: ubuntu-24.04, kinds: tar deb image chart}
+          - {runner: ubuntu-24.04-arm, kinds: tar deb image}
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 90
+    steps:
+      - uses: actions/checkout@v4
+      - uses: azure/setup-helm@v4
+      - name: The tag must name the version
+        run: grep -qxF "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
+      # The base of the image needs root.
+      - run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" scripts/package.sh ${{ matrix.kinds }}
+      - uses: actions/upload-artifact@v4
+        with:
+          name: ${{ matrix.runner }}
+          path: target/package/*
+
+  # A maintainer adds the notes, and publishes the draft.
+  release:
+    needs: packages
+    runs-on: ubuntu-24.04
+    permissions:
+      contents: write
+    steps:
+      - uses: actions/download-artifact@v4
+        with:
+          merge-multiple: true
+      - run: gh release create "$GITHUB_REF_NAME" --draft --verify-tag --title "$GITHUB_REF_NAME" ./*
+        env:
+          GH_TOKEN: ${{ github.token }}
+          GH_REPO: ${{ github.repository }}

@@ -1,10 +1,10 @@
 #!/usr/bin/env bash
 # Builds packages and uses them: install, start, messages with mosquitto's clients, upgrade, removal. Needs root.
 #
-#   scripts/package/test.sh [deb] [tar] [image]
+#   scripts/package/test.sh [deb] [tar] [image] [source]
 #
 # The .deb and the archive each get a fresh Debian that boots systemd in a container. BIFRO_BINARIES is passed on to
-# package.sh.
+# package.sh. `source` tests the image of the Dockerfile, whose build takes a quarter of an hour.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 source scripts/package/tools.sh
@@ -65,7 +65,7 @@ make_network() {
 # mqtt pub|sub ARGUMENT...: from outside for the image; the service admits local clients only.
 mqtt() {
     local from=$NAMESPACE host=127.0.0.1
-    if [ "$kind" = image ]; then from=$OUTSIDE host=$ADDRESS; fi
+    if [[ $kind = image || $kind = source ]]; then from=$OUTSIDE host=$ADDRESS; fi
     ip netns exec $from timeout 20 "mosquitto_$1" -h $host -q 1 "${@:2}"
 }
 
@@ -100,7 +100,7 @@ boot() {
 }
 
 # install_KIND REVISION
-install_deb() { inside sh -c "apt-get install -y -qq /packages/*-$1_*.deb" >/dev/null; }
+install_deb() { inside sh -c "apt-get install -y -qq --reinstall /packages/*-$1_*.deb" >/dev/null; }
 remove_deb() { inside apt-get remove -y -qq $NAME >/dev/null; }
 install_tar() { inside sh -c "tar -C /opt -xf /packages/*.tar.gz && /opt/$NAME-*/install.sh" >/dev/null; }
 remove_tar() { inside sh -c "/opt/$NAME-*/install.sh --remove" >/dev/null; }
@@ -132,6 +132,42 @@ test_unit() {
     inside rm /etc/default/$NAME
 }
 
+test_chores() {
+    local pid
+    step "an upgrade leaves a node running whose files it refuses; the journal shows errors by priority"
+    pid=$(property MainPID)
+    inside sh -c "echo 'corse = 1' >>$CONFIG"
+    "install_$kind" 1 2>"$work/said" || [ "$kind" = tar ]
+    grep -q corse "$work/said"
+    expect "$pid" "$(property MainPID)"
+    refuse inside systemctl reload $NAME
+    eventually inside journalctl --unit $NAME --priority err --grep 'reload refused'
+    refuse inside journalctl --unit $NAME --priority warning --grep 'reload done$'
+    inside sed -i /corse/d $CONFIG
+
+    step "doctor checks the installed node, whether it runs or not"
+    inside bifroctl doctor | grep -q "ok .* $CONFIG"
+    inside systemctl stop $NAME
+    inside bifroctl doctor >/dev/null
+
+    step "root salvages damaged data, and the service starts with it"
+    inside sh -ec "for file in /var/lib/$NAME/wal/*.raftlog; do
+        dd if=/dev/urandom of=\$file bs=64 count=1 seek=4 conv=notrunc status=none; done"
+    refuse inside systemctl start $NAME
+    inside journalctl --unit $NAME --priority err --grep=--salvage >/dev/null
+    inside $NAME --config $CONFIG --salvage | grep -q 'the rest is saved'
+    expect "" "$(inside find /var/lib/$NAME ! -user $NAME)"
+    inside systemctl start $NAME
+
+    step "the timer's backup brings back what is lost"
+    leave_data backup
+    inside systemctl enable --quiet --now $NAME-backup.timer
+    inside systemctl start $NAME-backup
+    inside sh -ec "systemctl stop $NAME; rm -r /var/lib/$NAME/*; systemctl start $NAME"
+    inside bifroctl restore /var/lib/$NAME-backups >/dev/null
+    find_data backup
+}
+
 test_service() {
     local pid
     boot
@@ -141,6 +177,7 @@ test_service() {
     leave_data first
     find_data first
     test_unit
+    test_chores
 
     step "an upgrade restarts the service, and keeps data and configuration"
     leave_data upgrade
@@ -222,8 +259,33 @@ test_image() {
     expect 1 "$(podman wait node)"
 }
 
+# Needs no registry: the bases come from mmdebstrap, and the builder has this machine's Rust and crates.
+test_source() {
+    local buildah=(buildah --root "$work/build" --runroot "$work/build-run" --storage-driver vfs) base container
+    local rust cargo=${CARGO_HOME:-$HOME/.cargo} tag=localhost/$NAME:source
+    rust=$(rustc --print sysroot)
+    need buildah buildah uidmap
+    for base in base:passwd builder:gcc,libc6-dev,ca-certificates; do
+        mmdebstrap --quiet --variant=essential --include="${base#*:}" bookworm "$work/base.tar"
+        container=$("${buildah[@]}" from scratch)
+        "${buildah[@]}" add --quiet "$container" "$work/base.tar" /
+        "${buildah[@]}" config --env "PATH=$rust/bin:/usr/sbin:/usr/bin" --env "CARGO_HOME=$cargo" \
+            --env CARGO_NET_OFFLINE=true "$container"
+        "${buildah[@]}" commit --quiet --rm "$container" "localhost/${base%:*}" >/dev/null
+    done
+    step "builds from the sources"
+    cargo fetch --quiet --locked
+    TMPDIR=$work "${buildah[@]}" build --quiet --format docker --isolation chroot --pull=never --tag $tag \
+        --volume "$rust:$rust:ro" --volume "$cargo:$cargo" --file scripts/package/image/Dockerfile \
+        --build-arg BASE=localhost/base --build-arg BUILDER=localhost/builder . >/dev/null
+    mkdir -p "$work/packages"
+    rm -f "$work"/packages/*-image-*.tar
+    "${buildah[@]}" push --quiet $tag "docker-archive:$work/packages/source-image-built.tar:$tag"
+    test_image
+}
+
 [ $# -gt 0 ] || set -- deb tar image
-for kind; do [[ $kind =~ ^(deb|tar|image)$ ]] || fail "usage: test.sh [deb] [tar] [image]"; done
+for kind; do [[ $kind =~ ^(deb|tar|image|source)$ ]] || fail "usage: test.sh [deb] [tar] [image] [source]"; done
 [ "$(id -u)" -eq 0 ] || fail "containers need root"
 type -P podman >/dev/null || install_packages podman
 need runc
@@ -233,9 +295,9 @@ need mosquitto_pub mosquitto-clients
 work=$(mktemp -d)
 trap 'clean_up $?' EXIT
 export BIFRO_PACKAGES=$work/packages BIFRO_REVISION=1
-scripts/package.sh "$@" >/dev/null
 make_network
 for kind; do
+    [ "$kind" = source ] || scripts/package.sh "$kind" >/dev/null
     "test_$kind"
     remove_container
     step ok
