@@ -46,7 +46,12 @@ spec:
           annotations: {linkerd.io/inject: disabled}
         spec:
           {{- include "bifro.toolPod" $ | nindent 10 }}
-              command: [bifroctl, {{ $verb }}]
+              # After a new installation, the Service's name has its old address for up to a minute.
+              command:
+                - sh
+                - -c
+                - for _ in $(seq 40); do bifroctl health --ready && break; sleep 3; done; exec bifroctl {{ $verb }} "$@"
+                - sh
               args: {{ toJson $arguments }}
               env:
                 - {name: BIFROCTL_URL, value: "{{ $name }}-admin:9091"}
