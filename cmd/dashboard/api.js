@@ -110,6 +110,9 @@ export async function returnToSignIn() {
   await signIn((await oidc("finish", { code, state, verifier })).key);
 }
 
+// Another tab has signed out.
+addEventListener("storage", ({ key, newValue }) => key === TOKEN && !newValue && location.reload());
+
 export async function signOut() {
   // Without the token the cookie is worthless, so this works even if the node is down.
   await send("delete", "/login", {}).catch(() => {});

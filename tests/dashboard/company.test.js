@@ -95,8 +95,17 @@ await step("a tenant's viewer signs in, and sees only that tenant", async () => 
 
 await step("an admin ends a person's sign-in", async () => {
   tab.forgive(/401/);
-  await cluster.call("DELETE", `/keys?id=${(await call("GET", "/whoami")).body.id}`);
+  await cluster.call("DELETE", "/keys?id=ann@example.com");
   await tab.sees("You have been signed out");
+});
+
+await step("a sign-in ends with its tenant", async () => {
+  tab.forgive(/40[13]/);
+  await signInAs("ann", "clients");
+  await tab.sees(/viewer of acme/, page.locator("footer"));
+  const { done, warning } = await cluster.call("DELETE", "/tenant?tenant=acme");
+  assert.ok(done && warning.includes("admin.oidc"), warning);
+  assert.equal((await call("GET", "/whoami")).status, 401);
 });
 
 await step("a person without a grant is refused, and the audit log names the person", async () => {

@@ -100,7 +100,7 @@ pub struct CreatedKey {
 #[into_params(parameter_in = Query)]
 #[serde(deny_unknown_fields)]
 pub struct KeyQuery {
-    /// The id of the key.
+    /// The id of the key. The name of a person ends all their sign-ins with OpenID Connect.
     pub id: String,
 }
 

@@ -164,7 +164,7 @@ impl Access {
     /// The key or login with this id, unless it has ended.
     fn stored(&self, id: &str) -> Option<StoredKey> {
         let is_current = !StoredKey::is_login(id) || self.login_ids.as_ref().is_some_and(|ids| id.starts_with(ids));
-        self.directory.get_at(&StoredKey::record(id), clock::now()).filter(|_| is_current)
+        self.directory.unexpired(&StoredKey::record(id), clock::now()).filter(|_| is_current)
     }
 
     pub(super) const fn has_file(&self) -> bool {

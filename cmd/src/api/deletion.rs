@@ -59,7 +59,8 @@ fn is_kept_closed(api: &Api, tenant: &str) -> bool {
 
 /// Warns if credentials from outside the API can bring a deleted tenant back.
 fn warn_if_open(api: &Api, tenant: &str) -> Option<String> {
-    let providers = Vec::from_iter(api.local.auth()?.outside_providers()).join(", ");
+    let grants = api.oidc.as_ref().filter(|oidc| oidc.may_grant(tenant)).map(|_| "admin.oidc".to_owned());
+    let providers = Vec::from_iter(api.local.auth()?.outside_providers().into_iter().chain(grants)).join(", ");
     (!providers.is_empty() && !api.local.policies.is_suspended(tenant)).then(|| {
         let warning = format!(
             "clients of {tenant:?} may still log in through {providers}, and the deleted rules no longer restrict \
@@ -191,6 +192,7 @@ async fn erase(erasure: &Erasure<'_>) -> Result<Vec<Unanswered>, Problem> {
     // A revoked key is never forgotten.
     let keys = api.directory.keys(|keys| keys.ids_of(tenant));
     let mut records: Vec<_> = keys.iter().map(|id| Record::new(StoredKey::record(id), &(), None)).collect();
+    records.extend(StoredKey::end_logins(&api.directory, now, |login| login.tenant.as_deref() == Some(tenant)));
     for prefix in [bans::RECORDS, SETTINGS].map(|kind| format!("{kind}{tenant}/")) {
         api.directory
             .read(&prefix, "", |all| records.extend(all.map(|record| Record::deletion(record.key.clone(), now))));

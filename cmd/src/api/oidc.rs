@@ -36,9 +36,8 @@ const FINISH: &str = "/oidc/finish";
 #[derive(Debug)]
 pub(super) struct Oidc {
     provider: Provider,
-    /// The beginning of the ids of logins. It changes with the provider and the grants, which ends earlier logins.
+    /// The beginning of the ids of logins. It depends on the provider and the grants, so logins under others fail.
     pub(super) id_prefix: String,
-    lifetime: Duration,
     turns: Semaphore,
 }
 
@@ -48,9 +47,18 @@ impl Oidc {
         Ok(Self {
             provider: Provider::load(config)?,
             id_prefix: [StoredKey::LOGIN_IDS, &hex(&digest(&SHA256, terms.as_bytes()).as_ref()[..8])].concat(),
-            lifetime: Duration::from_secs(config.lifetime_s.into()),
             turns: Semaphore::new(SIGN_INS_MAX),
         })
+    }
+
+    pub(super) fn lifetime(&self) -> Duration {
+        Duration::from_secs(self.provider.config().lifetime_s.into())
+    }
+
+    /// Whether somebody could sign in for this tenant.
+    pub(super) fn may_grant(&self, tenant: &str) -> bool {
+        let grants = &self.provider.config().grant;
+        grants.iter().any(|grant| grant.tenant_claim.is_some() || grant.tenant.as_deref() == Some(tenant))
     }
 }
 
@@ -88,6 +96,7 @@ fn decode<'a, T: Deserialize<'a>>(body: &'a [u8]) -> Result<T, Problem> {
 }
 
 fn explain(failure: Failure) -> Problem {
+    tracing::warn!("{}", crate::logging::printable(&failure.to_string()));
     match failure {
         Failure::Provider(_) => Problem::unavailable(failure.to_string()),
         Failure::Unproven(_) => Problem::forbidden(failure.to_string()),
@@ -125,7 +134,7 @@ async fn finish(api: &Arc<Api>, connection: &Connection, body: &[u8]) -> Result<
     // First, so that no login exists without its line.
     api.audit.record(&who, connection.peer, request, StatusCode::OK, None).await;
     let stored = StoredKey { created_by: name.clone(), name, role, tenant, hash: hash(&key), created_at: now };
-    let record = Record::new(StoredKey::record(&id), &stored, Some(now.after(oidc.lifetime))).by(who.tenant);
+    let record = Record::new(StoredKey::record(&id), &stored, Some(now.after(oidc.lifetime()))).by(who.tenant);
     replication::write(api, vec![record]).await?;
     Ok(json!({ "key": key }))
 }

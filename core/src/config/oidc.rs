@@ -18,6 +18,8 @@ pub struct OidcConfig {
     pub scopes: Vec<String>,
     /// The claim that names a person.
     pub name_claim: String,
+    /// Whether claims that the token lacks are asked of the provider.
+    pub ask_userinfo: bool,
     /// How long a sign-in lasts, in seconds.
     pub lifetime_s: u32,
     /// PEM file of the CAs to trust for the provider; none: the public ones.
@@ -52,6 +54,7 @@ impl Default for OidcConfig {
             client_secret_file: None,
             scopes: ["openid", "profile", "email"].map(String::from).into(),
             name_claim: "email".into(),
+            ask_userinfo: true,
             lifetime_s: 8 * 3_600,
             ca_file: None,
             proxy_url: None,

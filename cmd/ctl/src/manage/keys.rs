@@ -42,7 +42,7 @@ enum KeysCommand {
     },
     /// Revoke a key.
     Revoke {
-        /// Its id, or its name.
+        /// Its id, or its name. A person's name ends all their sign-ins with OpenID Connect.
         key: String,
     },
 }

@@ -1,6 +1,6 @@
 //! API keys as they are stored, and their index by tenant and name.
 
-use super::Record;
+use super::{Directory, Record};
 use bifro_api_types::Timestamp;
 use bifro_api_types::keys::Role;
 use serde::{Deserialize, Serialize};
@@ -22,6 +22,7 @@ impl StoredKey {
     pub const RECORDS: &str = bifro_api_types::backup::KEY_RECORDS;
     /// The beginning of the id of a *login*: the key that a person gets for a sign-in.
     pub const LOGIN_IDS: &str = "login-";
+    const LOGIN_RECORDS: &str = "login/";
 
     pub fn is_login(id: &str) -> bool {
         id.starts_with(Self::LOGIN_IDS)
@@ -29,7 +30,7 @@ impl StoredKey {
 
     /// Logins have records apart, which the index, lists and backups leave out.
     pub fn record(id: &str) -> String {
-        [if Self::is_login(id) { "login/" } else { Self::RECORDS }, id].concat()
+        [if Self::is_login(id) { Self::LOGIN_RECORDS } else { Self::RECORDS }, id].concat()
     }
 
     /// The record that revokes a key. Only that of a login is ever forgotten, so no node can bring a key back.
@@ -39,6 +40,14 @@ impl StoredKey {
         } else {
             Record::new(Self::record(id), &(), None)
         }
+    }
+
+    /// The records that end these logins.
+    pub fn end_logins(directory: &Directory, now: Timestamp, is_meant: impl Fn(&Self) -> bool) -> Vec<Record> {
+        directory.read(Self::LOGIN_RECORDS, "", |records| {
+            let meant = records.filter(|record| Self::deserialize(&record.value).is_ok_and(|login| is_meant(&login)));
+            meant.map(|record| Record::deletion(record.key.clone(), now)).collect()
+        })
     }
 
     /// The id and the key, if the record is a key that is not revoked.

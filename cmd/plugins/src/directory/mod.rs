@@ -109,7 +109,7 @@ impl Directory {
     }
 
     /// As [`Self::get`], but a record is absent as soon as its time has come.
-    pub fn get_at<T: DeserializeOwned>(&self, key: &str, now: Timestamp) -> Option<T> {
+    pub fn unexpired<T: DeserializeOwned>(&self, key: &str, now: Timestamp) -> Option<T> {
         T::deserialize(&self.tables().records.get(key).filter(|record| !record.is_forgotten(now))?.value).ok()
     }
 

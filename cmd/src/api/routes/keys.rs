@@ -107,11 +107,15 @@ async fn add_key(
 }
 
 async fn revoke_key(api: Arc<Api>, who: Principal, Query(KeyQuery { id }): Query<KeyQuery>) -> Answer<Changed> {
-    let key = api
-        .directory
-        .get::<StoredKey>(&StoredKey::record(&id))
-        .filter(|key| who.tenant.is_none() || who.tenant == key.tenant);
-    let key = key.ok_or_else(|| Problem::not_found(format!("there is no key with the id {id:?}")).at("id"))?;
+    let is_visible = |key: &StoredKey| who.tenant.is_none() || who.tenant == key.tenant;
+    let Some(key) = api.directory.get::<StoredKey>(&StoredKey::record(&id)).filter(is_visible) else {
+        let ends = StoredKey::end_logins(&api.directory, clock::now(), |login| login.name == id && is_visible(login));
+        if ends.is_empty() {
+            return Err(Problem::not_found(format!("there is no key with the id {id:?}")).at("id"));
+        }
+        let ends = Vec::from_iter(ends.into_iter().map(|end| end.by(who.tenant.clone())));
+        return Ok(Changed::of(ends.len(), replication::write(&api, ends).await?));
+    };
     let is_last_admin = key.is_cluster_admin() && api.directory.keys(|keys| keys.cluster_admins == 1 && keys.count > 1);
     if is_last_admin && !StoredKey::is_login(&id) && !api.access.has_file() {
         return Err(Problem::conflict(

@@ -3,6 +3,7 @@
 use super::{Answer, Route, Transport, serve_raw};
 use crate::api::access::presented;
 use crate::api::dashboard::cookie::{self, LIFETIME};
+use crate::api::oidc::Oidc;
 use crate::api::{Api, clock, replication};
 use crate::directory::keys::StoredKey;
 use axum::Json;
@@ -30,7 +31,7 @@ fn set_cookie(pair: &str, lifetime: Duration, request: &HeaderMap) -> (HeaderNam
 }
 
 async fn sign_in(
-    _: Arc<Api>,
+    api: Arc<Api>,
     who: Principal,
     _: Query<Nothing>,
     Transport { headers, .. }: Transport,
@@ -39,8 +40,9 @@ async fn sign_in(
     let (id, key) = who.id.zip(presented(&headers)).ok_or_else(|| Problem::forbidden("signing in takes a key"))?;
     let random = generate::<[u8; 32]>(&SystemRandom::new())
         .map_err(|_| Problem::unavailable("the system gives no random numbers"))?;
-    let (token, expires_at) = (URL_SAFE_NO_PAD.encode(random.expose()), clock::now().after(LIFETIME));
-    let cookie = set_cookie(&cookie::seal(&id, &key, &token, expires_at), LIFETIME, &headers);
+    let lifetime = api.oidc.as_ref().filter(|_| StoredKey::is_login(&id)).map_or(LIFETIME, Oidc::lifetime);
+    let (token, expires_at) = (URL_SAFE_NO_PAD.encode(random.expose()), clock::now().after(lifetime));
+    let cookie = set_cookie(&cookie::seal(&id, &key, &token, expires_at), lifetime, &headers);
     Ok(([cookie], Json(Login { token: Some(token), expires_at })).into_response())
 }
 

@@ -81,15 +81,13 @@ impl Attributes for Token {
     }
 }
 
-/// Finds a claim by its exact name, or else by reading the name as a dotted path.
+/// Finds a claim by its exact name, or else by reading the name as a dotted path. A step may contain dots itself.
 pub(super) fn find<'a>(claims: &'a Claims, name: &str) -> Result<Option<&'a Value>, String> {
-    if let Some(value) = claims.get(name) {
-        return Ok(Some(value));
-    }
     let (mut object, mut rest) = (claims, name);
-    while let Some((part, further)) = rest.split_once('.') {
-        let Some(value) = object.get(part) else { return Ok(None) };
-        object = value.as_object().ok_or_else(|| format!("there is no {name:?}: {part:?} is no object"))?;
+    while !object.contains_key(rest) {
+        let mut steps = rest.match_indices('.').map(|(at, _)| (&rest[..at], &rest[at + 1..]));
+        let Some((part, further)) = steps.find(|(part, _)| object.contains_key(*part)) else { break };
+        object = object[part].as_object().ok_or_else(|| format!("there is no {name:?}: {part:?} is no object"))?;
         rest = further;
     }
     Ok(object.get(rest))

@@ -8,12 +8,16 @@ use bifro_core::config::{OidcConfig, OidcGrant};
 use bifro_core::tenant::check_name;
 use serde::Deserialize;
 use serde_json::Value;
+use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
 /// The upper end is the life of the dashboard's cookie.
 const LIFETIME_S: RangeInclusive<u32> = 60..=43_200;
 /// A longer name is cut. It is that of the longest mail address.
 const NAME_CHARS_MAX: usize = 254;
+
+const EMAIL: &str = "email";
+const VERIFIED: &str = "email_verified";
 
 /// What a person may do.
 #[derive(Debug, PartialEq, Eq)]
@@ -39,6 +43,7 @@ pub fn check(config: &OidcConfig) -> Result<(), LoadError> {
     discovery::check_issuer_url(&config.issuer_url).map_err(|problem| refuse("issuer_url", problem))?;
     require(!config.client_id.is_empty(), "client_id", "missing: it is the dashboard's name at the provider")?;
     require(config.scopes.iter().any(|scope| scope == "openid"), "scopes", "must contain \"openid\"")?;
+    require(!config.name_claim.is_empty(), "name_claim", "must not be empty")?;
     let allowed = format!("is out of range: allowed is {} to {}", LIFETIME_S.start(), LIFETIME_S.end());
     require(LIFETIME_S.contains(&config.lifetime_s), "lifetime_s", &allowed)?;
     require(!config.grant.is_empty(), "grant", "missing: without an [[admin.oidc.grant]], nobody can sign in")?;
@@ -47,22 +52,58 @@ pub fn check(config: &OidcConfig) -> Result<(), LoadError> {
         role(grant).map_err(|problem| refuse(&key("role"), problem))?;
         require(!grant.claim.is_empty(), &key("claim"), "must not be empty")?;
         require(!grant.value.is_empty(), &key("value"), "must not be empty")?;
+        require(grant.tenant_claim.as_deref() != Some(""), &key("tenant_claim"), "must not be empty")?;
         require(grant.tenant.is_none() || grant.tenant_claim.is_none(), &key("tenant_claim"), "excludes tenant")?;
         grant.tenant.iter().try_for_each(|name| check_name(name)).map_err(|problem| refuse(&key("tenant"), problem))?;
     }
     Ok(())
 }
 
-/// The claims that the configuration reads.
-pub(super) fn claims_of(config: &OidcConfig) -> impl Iterator<Item = &String> {
-    let of_grants = config.grant.iter().flat_map(|grant| std::iter::once(&grant.claim).chain(&grant.tenant_claim));
-    of_grants.chain([&config.name_claim])
+fn has(claims: &Claims, name: &str) -> bool {
+    !matches!(claims::find(claims, name), Ok(None))
+}
+
+/// Whether further claims could not change the person's rights.
+pub(super) fn are_enough(config: &OidcConfig, claims: &Claims) -> bool {
+    for grant in &config.grant {
+        if !has(claims, &grant.claim) {
+            return false;
+        }
+        if fits(grant, claims) {
+            let mut needed =
+                grant.tenant_claim.as_deref().into_iter().chain((grant.claim == EMAIL).then_some(VERIFIED));
+            return needed.all(|name| has(claims, name));
+        }
+    }
+    true
+}
+
+/// The claims of the token, with those that only the userinfo has.
+pub(super) fn merge(mut token: Claims, mut userinfo: Claims) -> Claims {
+    if is_unverified(&userinfo) {
+        token.remove(VERIFIED);
+    }
+    userinfo.append(&mut token);
+    userinfo
+}
+
+/// At some providers, people enter their address themselves.
+fn is_unverified(claims: &Claims) -> bool {
+    claims.get(VERIFIED).is_some_and(|it| *it == false || *it == "false")
+}
+
+fn trusted<'a>(claims: &'a Claims, name: &str) -> Option<&'a Value> {
+    claims::find(claims, name).ok()?.filter(|_| name != EMAIL || !is_unverified(claims))
+}
+
+pub(super) fn has_name(config: &OidcConfig, claims: &Claims) -> bool {
+    has(claims, &config.name_claim)
 }
 
 pub(super) fn name(config: &OidcConfig, claims: &Claims) -> String {
-    let named = claims::text(claims, &config.name_claim).ok().filter(|name| !name.is_empty());
-    let name = named.or_else(|| claims::text(claims, "sub").ok()).unwrap_or_default();
-    name.chars().filter(|c| !c.is_control()).take(NAME_CHARS_MAX).collect()
+    let mut names = [&config.name_claim, "preferred_username", "sub"].into_iter();
+    let name = names.find_map(|claim| trusted(claims, claim)?.as_str().filter(|name| !name.is_empty()));
+    name.unwrap_or_default().chars().filter(|c| !c.is_control()).take(NAME_CHARS_MAX).collect()
 }
 
 fn fits(grant: &OidcGrant, claims: &Claims) -> bool {
@@ -71,13 +112,29 @@ fn fits(grant: &OidcGrant, claims: &Claims) -> bool {
         Value::Bool(_) | Value::Number(_) => grant.value.parse::<Value>().is_ok_and(|wanted| wanted == *value),
         _ => false,
     };
-    // At some providers, people enter their address themselves.
-    let is_unconfirmed = claims.get("email_verified").is_some_and(|it| *it == false || *it == "false");
-    match claims::find(claims, &grant.claim) {
-        _ if grant.claim == "email" && is_unconfirmed => false,
-        Ok(Some(Value::Array(values))) => values.iter().any(equals),
-        Ok(Some(value)) => equals(value),
-        _ => false,
+    match trusted(claims, &grant.claim) {
+        Some(Value::Array(values)) => values.iter().any(equals),
+        value => value.is_some_and(equals),
+    }
+}
+
+/// Keycloak names organizations in a list, or as the keys of an object.
+fn tenant(claims: &Claims, claim: &str) -> Result<String, String> {
+    let name = match trusted(claims, claim) {
+        Some(Value::String(name)) => Some(name.as_str()),
+        Some(Value::Array(names)) if names.len() == 1 => names[0].as_str(),
+        Some(Value::Object(names)) if names.len() == 1 => names.keys().next().map(String::as_str),
+        _ => None,
+    };
+    let name = name.ok_or_else(|| format!("tenant_claim must name one tenant, but {}", describe(claims, claim)))?;
+    check_name(name).map(|()| name.to_owned())
+}
+
+fn describe(claims: &Claims, name: &str) -> String {
+    match trusted(claims, name) {
+        Some(value) => format!("{name} is {}", claims::shown(value)),
+        None if name == EMAIL && has(claims, name) => format!("{name} is not verified"),
+        None => format!("{name} is missing"),
     }
 }
 
@@ -85,12 +142,13 @@ fn fits(grant: &OidcGrant, claims: &Claims) -> bool {
 /// Why the person has no rights.
 pub(super) fn decide(config: &OidcConfig, claims: &Claims) -> Result<Rights, String> {
     let Some(grant) = config.grant.iter().find(|grant| fits(grant, claims)) else {
+        let read = BTreeSet::from_iter(config.grant.iter().map(|grant| &grant.claim));
+        let values = Vec::from_iter(read.into_iter().map(|name| describe(claims, name))).join(", ");
         let names = Vec::from_iter(claims.keys().map(String::as_str)).join(", ");
-        return Err(format!("no [[admin.oidc.grant]] fits; the provider has sent the claims {names}"));
+        return Err(format!(
+            "no [[admin.oidc.grant]] fits, because {values}; the provider has sent the claims {names}"
+        ));
     };
-    let tenant = match &grant.tenant_claim {
-        Some(claim) => Some(claims::text(claims, claim).and_then(|name| check_name(name).map(|()| name.to_owned()))?),
-        None => grant.tenant.clone(),
-    };
-    Ok(Rights { role: role(grant)?, tenant })
+    let named = grant.tenant_claim.as_ref().map(|claim| tenant(claims, claim)).transpose()?;
+    Ok(Rights { role: role(grant)?, tenant: named.or_else(|| grant.tenant.clone()) })
 }

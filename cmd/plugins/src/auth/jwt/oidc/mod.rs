@@ -3,7 +3,8 @@
 //! No node keeps anything between the two steps, so a browser may come back to any of them. The browser keeps a random
 //! *verifier*, and `state`, `nonce` and the challenge of PKCE are all hashes of it.
 //!
-//! People sign in seldom. So the provider's document and keys are fetched each time, and are never out of date.
+//! People sign in seldom. So the provider's document and keys and the client's secret are read each time, and are
+//! never out of date.
 
 mod grants;
 #[cfg(test)]
@@ -20,7 +21,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bifro_core::config::OidcConfig;
 use bifro_core::time::Instant;
 use reqwest::header::{ACCEPT, CONTENT_TYPE};
-use reqwest::{Client, RequestBuilder, Url};
+use reqwest::{Client, RequestBuilder, StatusCode, Url};
 use ring::digest::{SHA256, digest};
 use serde::Deserialize;
 use serde_json::Value;
@@ -66,7 +67,6 @@ pub struct Callback {
 /// The identity provider of `[admin.oidc]`.
 pub struct Provider {
     config: OidcConfig,
-    client_secret: Option<String>,
     document_url: Url,
     caller: Caller,
 }
@@ -105,23 +105,26 @@ fn unusable(url: &Url, error: &CallError) -> Failure {
     Failure::Provider(format!("{}: {error}", http_client::redacted(url)))
 }
 
+fn read_secret(file: &str) -> Result<String, LoadError> {
+    let refuse = |problem: &str| LoadError::setting("admin.oidc.client_secret_file", format!("{file}: {problem}"));
+    let text = bifro_net::files::read_text(Path::new(file), SECRET_BYTES_MAX).map_err(|it| refuse(&it.problem))?;
+    match text.trim() {
+        "" => Err(refuse("is empty; for a public client, remove this key")),
+        secret if secret.contains('\n') => Err(refuse("has several lines; write only the secret into it")),
+        secret => Ok(secret.to_owned()),
+    }
+}
+
 impl Provider {
     /// Reads the files of a table that has passed [`check`]. The provider is not called.
     ///
     /// # Errors
     /// [`LoadError`], with the key.
     pub fn load(config: &OidcConfig) -> Result<Self, LoadError> {
-        let read = |file: &String| {
-            let refuse = |problem| LoadError::setting("admin.oidc.client_secret_file", format!("{file}: {problem}"));
-            let text =
-                bifro_net::files::read_text(Path::new(file), SECRET_BYTES_MAX).map_err(|it| refuse(it.problem))?;
-            let secret = Some(text.trim().to_owned()).filter(|secret| !secret.is_empty());
-            secret.ok_or_else(|| refuse("is empty; for a public client, remove this key".to_owned()))
-        };
+        config.client_secret_file.as_deref().map(read_secret).transpose()?;
         let proxy = http_client::parse_proxy("admin.oidc.proxy_url", config.proxy_url.as_deref())?;
         let ca_file = config.ca_file.as_deref().map(Path::new);
         Ok(Self {
-            client_secret: config.client_secret_file.as_ref().map(read).transpose()?,
             document_url: discovery::document_url(&http_client::parse_url(
                 "admin.oidc.issuer_url",
                 &config.issuer_url,
@@ -129,6 +132,11 @@ impl Provider {
             caller: Caller::through(proxy.as_ref(), "admin.oidc.ca_file", ca_file, TIMEOUT)?,
             config: config.clone(),
         })
+    }
+
+    /// Its table.
+    pub const fn config(&self) -> &OidcConfig {
+        &self.config
     }
 
     /// Where a browser goes to sign in. `verifier` must be random, and known only to that browser.
@@ -165,16 +173,21 @@ impl Provider {
         check_token(&self.config, &claims, &derive("nonce ", &callback.verifier), now)
             .map_err(|problem| Failure::Unproven(format!("the provider's token is wrong: {problem}")))?;
         // Many providers keep names and groups out of the token. A missing claim could make a later grant decide.
-        if let Some((url, token)) = endpoints.userinfo.zip(access_token)
-            && grants::claims_of(&self.config).any(|name| matches!(claims::find(&claims, name), Ok(None)))
+        let are_enough = grants::are_enough(&self.config, &claims);
+        if let Some((url, token)) = endpoints.userinfo.zip(access_token).filter(|_| self.config.ask_userinfo)
+            && !(are_enough && grants::has_name(&self.config, &claims))
         {
-            let parse = |body: &[u8]| serde_json::from_slice::<Claims>(body).map_err(|error| error.to_string());
-            let mut about = self.read(&url, Some(&token), parse).await?;
-            if about.get("sub") != claims.get("sub") {
-                return Err(Failure::Unproven("the provider's userinfo is about another person".to_owned()));
+            let parse = |body: &[u8]| serde_json::from_slice::<Claims>(body).map_err(|_| "it is no JSON".to_owned());
+            match self.read(&url, Some(&token), parse).await {
+                Ok(about) if about.get("sub") == claims.get("sub") => claims = grants::merge(claims, about),
+                Ok(_) => return Err(Failure::Unproven("the provider's userinfo is about another person".to_owned())),
+                Err(Failure::Provider(why)) if !are_enough => {
+                    return Err(Failure::Provider(format!(
+                        "{why}; if the token has all claims, set ask_userinfo = false"
+                    )));
+                }
+                Err(_) => {}
             }
-            about.append(&mut claims);
-            claims = about;
         }
         Ok(Person { name: grants::name(&self.config, &claims), rights: grants::decide(&self.config, &claims) })
     }
@@ -210,15 +223,39 @@ impl Provider {
 
     /// Exchanges the code for tokens.
     async fn redeem(&self, endpoints: &Endpoints, callback: &Callback) -> Result<Tokens, Failure> {
-        let (url, id) = (&endpoints.token, self.config.client_id.as_str());
-        let basic = self.client_secret.as_deref().filter(|_| endpoints.takes_basic);
+        let (url, secret) = (&endpoints.token, self.config.client_secret_file.as_deref().map(read_secret).transpose());
+        let secret = secret.map_err(|error| Failure::Provider(error.to_string()))?;
+        let basic = secret.as_deref().filter(|_| endpoints.takes_basic);
+        let (mut status, mut answer) = self.present(url, callback, basic, secret.as_deref()).await?;
+        // The document lists the methods of all clients. This one may be registered for the other method.
+        if basic.is_some() && answer["error"] == "invalid_client" {
+            (status, answer) = self.present(url, callback, None, secret.as_deref()).await?;
+        }
+        let told = || claims::shown(answer.get("error_description").unwrap_or(&answer["error"]));
+        match answer["error"].as_str() {
+            Some("invalid_grant") => Err(Failure::Unproven(format!("the provider says {}; sign in again", told()))),
+            Some(_) => Err(Failure::Provider(format!("it says {}; check client_id and client_secret_file", told()))),
+            None if !status.is_success() => Err(unusable(url, &CallError::Status(status.as_u16()))),
+            None => Tokens::deserialize(&answer).map_err(|_| unusable(url, &CallError::Content("no ID token".into()))),
+        }
+    }
+
+    /// Sends the code. Without `basic`, the secret is in the form.
+    async fn present(
+        &self,
+        url: &Url,
+        callback: &Callback,
+        basic: Option<&str>,
+        secret: Option<&str>,
+    ) -> Result<(StatusCode, Value), Failure> {
+        let id = self.config.client_id.as_str();
         let form = form_urlencoded::Serializer::new(String::new())
             .append_pair("grant_type", "authorization_code")
             .append_pair("code", &callback.code)
             .append_pair("redirect_uri", &callback.redirect_uri)
             .append_pair("code_verifier", &callback.verifier)
             .extend_pairs(basic.is_none().then_some(("client_id", id)))
-            .extend_pairs(self.client_secret.iter().filter(|_| basic.is_none()).map(|it| ("client_secret", it)))
+            .extend_pairs(secret.filter(|_| basic.is_none()).map(|it| ("client_secret", it)))
             .finish();
         // RFC 6749, 2.3.1.
         let encode = |text: &str| String::from_iter(form_urlencoded::byte_serialize(text.as_bytes()));
@@ -230,14 +267,7 @@ impl Provider {
         let response = self.caller.send(request).await.map_err(|error| unusable(url, &error))?;
         let status = response.status();
         let body = http_client::any_body(response, KEYS_BYTES_MAX).await.map_err(|error| unusable(url, &error))?;
-        let answer: Value = serde_json::from_slice(&body).unwrap_or_default();
-        let told = || claims::shown(answer.get("error_description").unwrap_or(&answer["error"]));
-        match answer["error"].as_str() {
-            Some("invalid_grant") => Err(Failure::Unproven(format!("the provider says {}; sign in again", told()))),
-            Some(_) => Err(Failure::Provider(format!("it says {}; check client_id and client_secret_file", told()))),
-            None if !status.is_success() => Err(unusable(url, &CallError::Status(status.as_u16()))),
-            None => Tokens::deserialize(&answer).map_err(|_| unusable(url, &CallError::Content("no ID token".into()))),
-        }
+        Ok((status, serde_json::from_slice(&body).unwrap_or_default()))
     }
 }
 

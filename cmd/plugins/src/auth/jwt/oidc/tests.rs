@@ -46,19 +46,30 @@ async fn sign_in(changes: Value, userinfo: Value) -> Result<Person, Failure> {
         "token_endpoint": format!("{issuer}token"), "userinfo_endpoint": format!("{issuer}me"),
     });
     let answer = |body: Value| move || std::future::ready(Json(body.clone()));
+    // The document does not say that this client must send its secret in the form.
+    let redeem = async move |form: String| match form.ends_with("&client_secret=new") {
+        true => Json(json!({ "id_token": token, "access_token": "a" })),
+        false => Json(json!({ "error": "invalid_client" })),
+    };
     let router = Router::new()
         .route("/.well-known/openid-configuration", get(answer(document)))
         .route("/keys", get(answer(json!({ "keys": [{ "kty": "OKP", "crv": "Ed25519", "x": public }] }))))
-        .route("/token", post(answer(json!({ "id_token": token, "access_token": "a" }))))
+        .route("/token", post(redeem))
         .route("/me", get(answer(userinfo)));
     tokio::spawn(axum::serve(listener, router).into_future());
-    let provider = Provider::load(&config(&issuer)).expect("no files");
+    let secret = std::env::temp_dir().join(format!("bifro-oidc-{}", derive("", &issuer)));
+    std::fs::write(&secret, "old\n").expect("a file");
+    let config = OidcConfig { client_secret_file: secret.to_str().map(str::to_owned), ..config(&issuer) };
+    let provider = Provider::load(&config).expect("a good secret");
+    std::fs::write(&secret, "new\n").expect("a file");
     let (verifier, state) = (VERIFIER.to_owned(), derive("state ", VERIFIER));
     let callback = Callback { code: "c".to_owned(), state, verifier, redirect_uri: issuer };
     let now = Instant::from_micros(NOW_S * 1_000_000);
     let of_a_stranger = Callback { verifier: "another browser".to_owned(), ..callback.clone() };
     assert!(provider.finish(&of_a_stranger, now).await.is_err_and(|it| it.to_string().contains("has not begun")));
-    provider.finish(&callback, now).await
+    let outcome = provider.finish(&callback, now).await;
+    std::fs::remove_file(secret).expect("the file exists");
+    outcome
 }
 
 #[tokio::test]
@@ -93,12 +104,16 @@ async fn the_first_grant_that_fits_decides() {
         (json!({ "realm": support }), json!({}), "7", None),
         (json!({ "realm": support, "org": "" }), json!({}), "7", None),
         (json!({ "groups": "acme-old" }), json!({ "email": "a\nb" }), "ab", None),
+        (json!({ "groups": [], "email": "root@example.com", "email_verified": false }), json!({}), "7", None),
+        (json!({ "groups": [], "email": "root@example.com" }), json!({ "email_verified": false }), "7", None),
         (
-            json!({ "groups": [], "email": "root@example.com", "email_verified": false }),
+            json!({ "realm": support, "org": { "globex": {} }, "preferred_username": "ann" }),
             json!({}),
-            "root@example.com",
-            None,
+            "ann",
+            rights(Role::Operator, Some("globex")),
         ),
+        (json!({ "realm": support, "org": ["globex"] }), json!({}), "7", rights(Role::Operator, Some("globex"))),
+        (json!({ "realm": support, "org": ["globex", "acme"] }), json!({}), "7", None),
     ] {
         userinfo["sub"] = "7".into();
         let person = sign_in(changes.clone(), userinfo).await.expect("a good token");
@@ -106,10 +121,29 @@ async fn the_first_grant_that_fits_decides() {
     }
 }
 
+#[tokio::test]
+async fn a_broken_userinfo_refuses_only_those_whose_rights_depend_on_it() {
+    let root = json!({ "email": "root@example.com", "email_verified": true, "groups": null });
+    assert!(sign_in(root, json!("a token")).await.is_ok_and(|person| person.rights.is_ok()));
+    let outcome = sign_in(json!({}), json!("a token")).await;
+    assert!(matches!(&outcome, Err(Failure::Provider(why)) if why.contains("ask_userinfo")), "{outcome:?}");
+}
+
+#[test]
+fn a_refusal_shows_the_claims_that_the_grants_read() {
+    let mut config = config("");
+    config.grant[1].claim = "access.my.app.roles".into();
+    let claims = json!({ "email": "a@b", "email_verified": false, "access": { "my.app": { "roles": "/support" } } });
+    let why = grants::decide(&config, claims.as_object().expect("an object")).expect_err("no grant fits");
+    assert!(why.contains(r#"access.my.app.roles is "/support", email is not verified, groups is missing"#), "{why}");
+}
+
 #[test]
 fn a_table_that_cannot_work_is_refused_by_its_key() {
     type Mistake = fn(&mut OidcConfig);
-    let mistakes: [(Mistake, &str); 7] = [
+    let mistakes: [(Mistake, &str); 9] = [
+        (|config| config.name_claim.clear(), "name_claim"),
+        (|config| config.grant[1].tenant_claim = Some(String::new()), "grant[1].tenant_claim"),
         (|config| config.issuer_url.clear(), "issuer_url"),
         (|config| config.client_id.clear(), "client_id"),
         (|config| config.scopes.clear(), "scopes"),
