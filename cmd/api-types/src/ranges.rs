@@ -138,7 +138,8 @@ impl RangePage {
     /// Whether a majority of its voters answers and is up to date, without the nodes that `fail` and `more` others.
     pub fn has_majority(&self, fail: &[&str], more: usize) -> bool {
         let is_able = |replica: &&ReplicaPage| {
-            !replica.refilling && !fail.contains(&&*replica.node) && replica.behind.is_none_or(|lag| lag <= BEHIND)
+            let is_current = !replica.refilling && !replica.cut_off && replica.behind.is_none_or(|lag| lag <= BEHIND);
+            is_current && !fail.contains(&&*replica.node)
         };
         let is_majority = |voters: &[String]| {
             let able = self.replicas.iter().filter(is_able).filter(|replica| voters.contains(&replica.node));
@@ -181,6 +182,9 @@ pub struct ReplicaPage {
     /// It has lost data or is new, and does not count until the leader has filled it.
     #[serde(default)]
     pub refilling: bool,
+    /// The range has a leader, but this replica does not hear it.
+    #[serde(default)]
+    pub cut_off: bool,
 }
 
 /// What the cluster would survive now.

@@ -11,7 +11,7 @@ use crate::cells::{ClusterCell, ShardBeat, ShardsCell, now_s};
 use crate::config::{Loaded, PLACE_BYTES_MAX};
 use bifro_cluster::identity::Identity;
 use bifro_cluster::{CallHandler, Certificates, Entrance, Founding, Place, Secret, Settings, ShardPorts, Underlay};
-use bifro_core::config::{ClusterConfig, StoreConfig};
+use bifro_core::config::{ClusterConfig, NodeConfig, StoreConfig};
 use bifro_core::ids::{ClusterId, NodeId, ShardId};
 use bifro_core::metrics::ShardMetrics;
 use bifro_core::timing::LINK_IDLE;
@@ -27,6 +27,7 @@ use bifro_net::mesh::InletSender;
 use bifro_store::fatal::exit_process;
 use bifro_store::host::{NodeDir, random};
 use bifro_swim::{Config, Load};
+use ring::digest::{SHA256, digest};
 use std::io;
 use std::net::{SocketAddr, UdpSocket};
 use std::path::Path;
@@ -51,6 +52,19 @@ pub(super) fn secret(config: &ClusterConfig) -> Result<Secret, StartError> {
     let Some(file) = &config.accepted_secret_file else { return Ok(own) };
     let refuse = |problem| LoadError::setting("cluster.accepted_secret_file", format!("{file}: {problem}"));
     Ok(own.accepting(read_secret(file).map_err(refuse)?))
+}
+
+/// The key that names a secret's file, and a hash of that file.
+pub(super) type Fingerprint = (&'static str, Vec<u8>);
+
+pub(super) fn fingerprints(config: &NodeConfig) -> Vec<Fingerprint> {
+    let Some(ClusterConfig { secret_file, accepted_secret_file, .. }) = &config.cluster else { return Vec::new() };
+    let hash = |file: &String| {
+        let bytes = read_bytes(Path::new(file), SECRET_BYTES_MAX).unwrap_or_default();
+        digest(&SHA256, bytes.trim_ascii()).as_ref().to_vec()
+    };
+    let files = [("cluster.secret_file", secret_file), ("cluster.accepted_secret_file", accepted_secret_file)];
+    files.into_iter().filter_map(|(key, file)| Some((key, hash(file.as_ref()?)))).collect()
 }
 
 fn read_secret(file: &str) -> Result<Secret, String> {

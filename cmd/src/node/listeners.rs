@@ -84,8 +84,14 @@ pub(super) fn reasons(loaded: &Loaded, acl: Arc<AclAuthorizer>) -> Reasons {
     Reasons::new(loaded, loaded.config.listener.iter().map(name).collect(), acl)
 }
 
+/// The protocol and the address of each listener.
+pub(super) fn addresses(listeners: &[ListenerConfig], sockets: &[Sockets]) -> Vec<(&'static str, String)> {
+    let protocols = listeners.iter().map(|listener| protocol_name(listener.protocol));
+    protocols.zip(sockets.iter().map(|sockets| sockets.address.clone())).collect()
+}
+
 /// The protocol as the configuration writes it.
-pub(super) const fn protocol_name(protocol: Protocol) -> &'static str {
+const fn protocol_name(protocol: Protocol) -> &'static str {
     match protocol {
         Protocol::Tcp => "tcp",
         Protocol::Tls => "tls",

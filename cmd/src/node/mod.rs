@@ -156,8 +156,7 @@ fn run_logged(loaded: Loaded, shards: u16, logging: &Arc<Logging>) -> Result<(),
     api.revocations().set_authorities(&settings);
     let sockets = loaded.config.listener.iter().map(|listener| listeners::open(listener, shards));
     let sockets = sockets.collect::<Result<Vec<_>, _>>()?;
-    let protocols = loaded.config.listener.iter().map(|listener| listeners::protocol_name(listener.protocol));
-    let listeners: Vec<_> = protocols.zip(sockets.iter().map(|sockets| sockets.address.clone())).collect();
+    let listeners = listeners::addresses(&loaded.config.listener, &sockets);
     let links = member.as_mut().map(cluster::Member::take_links).unwrap_or_default();
     let (seeds, senders) = seeds(&loaded, metrics, beats, sockets, links);
     state.shards.show(senders.clone());
@@ -178,6 +177,7 @@ fn run_logged(loaded: Loaded, shards: u16, logging: &Arc<Logging>) -> Result<(),
         admin_tls: admin.tls().cloned(),
         cluster_tls,
         renewals,
+        secrets: cluster::fingerprints(&loaded.config),
     };
     let _signals = handle_signals(reloader, logging.clone(), readiness.clone(), senders.clone(), &notifier)?;
     drop(early);

@@ -4,6 +4,7 @@
 //! Invariant: if any file is wrong, the log says which file and line, and nobody gains a right. But the other files
 //! still take rights away.
 
+use super::cluster::{Fingerprint, fingerprints};
 use super::listeners::{self, ListenerError};
 use super::renewal::Renewals;
 use crate::acl::AclAuthorizer;
@@ -42,6 +43,8 @@ pub(super) struct Reloader {
     pub(super) admin_tls: Option<Arc<TlsCell>>,
     pub(super) cluster_tls: Option<Certificates>,
     pub(super) renewals: Renewals,
+    /// Of the cluster's secrets at the start.
+    pub(super) secrets: Vec<Fingerprint>,
 }
 
 impl Reloader {
@@ -52,6 +55,7 @@ impl Reloader {
                 let difference = config::diff(&self.loaded, &new);
                 let next = Loaded { config: difference.config, ..new };
                 let outcome = self.try_reload(&next, logging).map(|()| difference.needs_restart);
+                let outcome = outcome.map(|keys| [keys, self.changed_secrets()].concat());
                 (next, outcome)
             }
             Err(error) => (self.refused.take().unwrap_or_else(|| self.loaded.clone()), Err(error.into())),
@@ -69,6 +73,11 @@ impl Reloader {
             Err(error) => tracing::error!(%error, "reload refused, nothing has changed but what valid files revoke"),
         }
         outcome.is_ok()
+    }
+
+    fn changed_secrets(&self) -> Vec<String> {
+        let changed = fingerprints(&self.loaded.config).into_iter().filter(|now| !self.secrets.contains(now));
+        changed.map(|(key, _)| key.to_owned()).collect()
     }
 
     pub(super) fn show_refusal(&self) {

@@ -245,9 +245,9 @@ impl<T: Transport> Uplinks<T> {
                 node = %node.id,
                 %endpoint,
                 %reason,
-                "a node is alive, but its shard cannot be reached: open the UDP ports that follow the port of \
-                 cluster.bind, one for each shard. Publishers wait for that node, unless a third node relays their \
-                 messages"
+                "a node is alive, but its shard cannot be reached: unless the reason names the secret or a \
+                 certificate, open the UDP ports that follow the port of cluster.bind, one for each shard. Publishers \
+                 wait for that node, unless a third node relays their messages"
             );
         }
     }

@@ -1,10 +1,11 @@
 //! The cluster's secret changes node by node.
 
-use super::replication::resume;
+use super::departures::node;
+use super::replication::{resume, until_replicated};
 use bifro_core::client::Version;
 use bifro_core::message::QoS;
-use bifro_tests::cluster::{SECRET, cluster, until_linked};
-use bifro_tests::{Broker, Client};
+use bifro_tests::cluster::{SECRET, cluster, id, until_linked};
+use bifro_tests::{Broker, Client, until};
 
 const NEW: &[u8] = b"another secret that is long enough";
 
@@ -39,4 +40,31 @@ fn all_nodes_stay_linked_while_the_secret_changes_and_the_old_one_is_refused_aft
     assert_eq!(resume(&nodes[1], "away").0.recv_publishes(9).len(), 9);
     let _outdated = restart(nodes.remove(2), SECRET, Some(NEW));
     nodes[0].wait_for_metric("bifro_cluster_handshakes_refused_total", |refused| refused > 0.0);
+}
+
+#[test]
+fn no_node_approves_a_stop_while_two_others_refuse_each_other() {
+    let mut nodes = cluster(3);
+    for (own, accepted) in [(SECRET, NEW), (SECRET, NEW), (NEW, SECRET), (NEW, SECRET)] {
+        until_replicated(&nodes);
+        let restarted = restart(nodes.remove(0), own, Some(accepted)).until_ready();
+        nodes.push(restarted);
+        nodes = until_linked(nodes, 1);
+    }
+    until_replicated(&nodes);
+    // The first node has missed the second round, and the last one has its third.
+    let (_ahead, between) = (restart(nodes.remove(2), NEW, None), &nodes[1]);
+    until("the pair that refuses each other is seen", || {
+        let (is_approved, told) = node(between, "can-stop", &id(between));
+        !is_approved && told.contains("does not hear the leader")
+    });
+}
+
+#[test]
+fn a_reload_says_that_a_new_secret_needs_a_restart() {
+    let node = cluster(1).remove(0);
+    assert!(!node.reload().contains("restart"));
+    std::fs::write(node.dir.join("cluster.secret"), NEW).expect("a file");
+    let told = node.reload();
+    assert!(told.contains("only with a restart") && told.contains("cluster.secret_file"), "{told}");
 }

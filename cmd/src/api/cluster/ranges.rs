@@ -11,6 +11,7 @@ use bifro_api_types::ranges::{BEHIND, RangePage, RangesPage, ReplicaPage};
 use bifro_cluster::Handle;
 use bifro_core::ids::{NodeId, RangeId, RangeKind};
 use bifro_core::ranges::{Held, RangeAnswer, RangeCommand, ReplicaReport};
+use bifro_core::timing::ELECTION_TIMEOUT;
 use bifro_core::timing::api::TRANSFER_TIMEOUT;
 use bifro_swim::{AdminCommand, Status};
 use std::collections::{BTreeMap, BTreeSet};
@@ -93,6 +94,12 @@ pub(super) const fn is_refilling(replica: &ReplicaReport) -> bool {
     replica.voters.is_empty()
 }
 
+/// The asking node may reach two nodes that cannot reach each other. A range at rest shows no lag then.
+fn is_cut_off(replica: &ReplicaReport, best: &ReplicaReport) -> bool {
+    let is_voter = best.voters.contains(&replica.node) && !is_refilling(replica);
+    best.leads() && is_voter && Duration::from_millis(replica.leaderless_ms) >= ELECTION_TIMEOUT
+}
+
 /// The most up-to-date replica: the leader of the newest term, else the complete one with the newest log.
 pub(super) fn best(replicas: &[ReplicaReport]) -> Option<&ReplicaReport> {
     replicas.iter().max_by_key(|one| {
@@ -142,6 +149,7 @@ fn replica_page(one: &ReplicaReport, best: &ReplicaReport) -> ReplicaPage {
         log_entries: one.log_entries,
         behind: best.lags.iter().find(|(node, _)| *node == one.node).map(|(_, lag)| *lag),
         refilling: is_refilling(one),
+        cut_off: is_cut_off(one, best),
     }
 }
 
@@ -162,6 +170,9 @@ fn health(best: &ReplicaReport, replicas: &[ReplicaReport]) -> String {
     }
     for voter in best.voters.iter().filter(|voter| !here.contains(voter)) {
         wrong.push(format!("{voter} does not answer"));
+    }
+    for one in replicas.iter().filter(|one| is_cut_off(one, best)) {
+        wrong.push(format!("{} does not hear the leader", one.node));
     }
     for (node, lag) in best.lags.iter().filter(|(node, lag)| here.contains(node) && *lag > BEHIND) {
         wrong.push(format!("{node} is {lag} entries behind"));
