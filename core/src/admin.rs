@@ -54,6 +54,11 @@ pub trait Selection: Send + Sync + fmt::Debug {
     /// Whether the client is selected, as far as its identity decides that.
     fn has_client(&self, client: &ClientInfo) -> bool;
 
+    /// Whether an action also reaches a client that has no CONNACK yet.
+    fn has_connecting(&self) -> bool {
+        true
+    }
+
     /// Whether a clean session counts too if a range keeps its will.
     fn has_kept_wills(&self) -> bool {
         false

@@ -30,6 +30,9 @@ impl RebalanceArgs {
             false => endpoint.send(route::StartRebalance, &nothing)?,
         };
         let mut progress = Progress::new(console.notes);
+        if !self.cancel && !self.no_wait {
+            progress.note("the rebalance goes on if you interrupt this command; --cancel ends it");
+        }
         let rebalance = loop {
             let rebalance: Rebalance = admin.read("rebalance", &body)?;
             if self.no_wait || rebalance.state != RebalanceState::Running {

@@ -65,7 +65,8 @@ pub enum SubscriptionChange {
 
 impl Clients {
     pub(super) fn scan(&mut self, scan: &Scan, action: &ClientAction) -> Slice<ClientReport> {
-        let (conns, wants_connecting) = (&self.conns, !matches!(action, ClientAction::Report));
+        let conns = &self.conns;
+        let wants_connecting = !matches!(action, ClientAction::Report) && scan.selection.has_connecting();
         let slice = scan.run(conns.bound(), |at, work| {
             let conn = conns.get(conns.at(at)?)?;
             let session = &conn.session;

@@ -64,11 +64,12 @@ fn no_operation_works_with_a_wrong_key_and_no_viewer_writes() {
         assert_eq!([&open, &revoked, &forged].map(|api| api.call(&operation, &fields).0), [401; 3], "{operation}");
         let is_write = !operation.starts_with("GET") && !operation.ends_with("/login");
         let names = |parts: &[&str]| parts.iter().any(|part| operation.contains(part));
-        let is_for_admins = names(&["/keys", "/backup", "/restore", "/nodes/", "/ranges/", "PUT /traffic"])
+        let is_for_admins = names(&["/keys", "/backup", "/restore", "/ranges/", "PUT /traffic"])
+            || is_write && names(&["/nodes/"])
             || is_write && names(&["/tenant", "/plan", "/user", "/rules", "/connector", "PUT /queue", "DELETE /queue"]);
         let is_for_operators = is_write || operation == "GET /queue/messages";
         fields["unknown"] = 1.into();
-        let has_no_body = names(&["POST /login", "/finish-upgrade"]);
+        let has_no_body = names(&["POST /login", "/finish-upgrade", "POST /nodes/rebalance"]);
         let operation = if has_no_body { operation + "?unknown=1" } else { operation };
         let expected = [is_for_operators || is_for_admins, is_for_admins, false]
             .map(|is_denied| if is_denied { 403 } else { 400 });
@@ -124,7 +125,7 @@ fn the_key_of_a_tenant_neither_sees_nor_touches_another() {
         let is_of_cluster = ["/nodes", "/ranges", "/traffic", "/listeners", "/backup", "/blob", "/history", "/plans"]
             .iter()
             .any(|route| operation.ends_with(route))
-            || operation.contains("/connector");
+            || ["/connector", "/nodes/"].iter().any(|route| operation.contains(route));
         assert_eq!(status == 403, is_of_cluster, "{operation}");
     }
     let overview = acme.ok("GET /overview", &json!({}));

@@ -38,6 +38,11 @@ impl Selection for Movable {
         let is_wanted = self.moves.get(&name(client)).map_or(!self.were_moved, |&n| self.were_moved && n < MOVES_MAX);
         is_wanted && client.transport != Transport::Unix
     }
+
+    /// Many programs take a refusal for final.
+    fn has_connecting(&self) -> bool {
+        false
+    }
 }
 
 /// The default only counts, and forgets the moves of a rebalance.
