@@ -7,6 +7,14 @@ use bifro_node::auth::LoadError;
 use std::io;
 use std::path::{Path, PathBuf};
 
+fn remedy(error: &io::Error) -> &'static str {
+    match error.kind() {
+        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => "make room on that disk",
+        io::ErrorKind::AlreadyExists | io::ErrorKind::NotADirectory => "another file is in the way",
+        _ => "check the permissions of the file and its directory",
+    }
+}
+
 /// Why a command failed.
 #[derive(Debug, thiserror::Error)]
 pub enum CtlError {
@@ -14,7 +22,7 @@ pub enum CtlError {
     #[error(transparent)]
     Load(#[from] LoadError),
     /// A file cannot be written.
-    #[error("{path}: cannot {action} ({source}); check the permissions of the file and its directory")]
+    #[error("{path}: cannot {action} ({source}); {}", remedy(source))]
     File {
         /// The file.
         path: PathBuf,

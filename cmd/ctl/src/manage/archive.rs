@@ -201,6 +201,9 @@ pub(super) fn read(
             .filter(|line| (line.kind == Kind::BifroUringBackup) == (number == 1));
         let Line { kind, data, sha256 } = line.ok_or_else(|| match number {
             1 if bytes.is_empty() => refuse("the backup is empty: the command that was to write it has failed"),
+            1 if [&b"\xef\xbb\xbf"[..], b"\xff\xfe"].iter().any(|mark| bytes.starts_with(mark)) => {
+                refuse("an editor or PowerShell has changed its encoding: convert it to UTF-8 without a BOM")
+            }
             1 => refuse("this file was not written by `bifroctl backup`; if it is compressed, unpack it first"),
             _ if bytes.ends_with(b"\n") => damaged(),
             _ => refuse("the backup ends too early: it was interrupted, or copied in part"),

@@ -60,7 +60,9 @@ impl ClusterBackupArgs {
         series::remove_abandoned(directory)?;
         let contents = new.save(shell, None)?;
         shell.note(&format!("verified {}", new.file.display()));
-        series::prune(directory, &new.file, keep.get())?;
+        for note in series::prune(directory, &new.file, keep.get(), |file| Stored::of(file).verify().map(drop))? {
+            shell.note(&note);
+        }
         record(shell.endpoint, &mut Progress::new(shell.console.notes), &contents)
     }
 }

@@ -12,12 +12,22 @@ const SUFFIX: &str = ".jsonl";
 const STAMP: &str = "00000000T000000.000Z";
 /// A partial file that has not grown for so long was left by a backup that was killed.
 const ABANDONED_AFTER: Duration = Duration::from_secs(3_600);
+const CLOCKS_DIFFER_BY: Duration = Duration::from_secs(3_600);
 
 /// The file for a backup that begins now. Creates the directory.
 pub(super) fn next(directory: &Path) -> Result<PathBuf, CtlError> {
     DirBuilder::new().recursive(true).mode(0o700).create(directory).map_err(CtlError::file(directory, "create it"))?;
-    let stamp = humantime::format_rfc3339_millis(SystemTime::now()).to_string().replace(['-', ':'], "");
-    Ok(directory.join([PREFIX, &stamp, SUFFIX].concat()))
+    Ok(named(directory, SystemTime::now()))
+}
+
+fn named(directory: &Path, at: SystemTime) -> PathBuf {
+    let stamp = humantime::format_rfc3339_millis(at).to_string().replace(['-', ':'], "");
+    directory.join([PREFIX, &stamp, SUFFIX].concat())
+}
+
+fn from_the_future(file: &Path) -> Option<String> {
+    let is_ahead = file > named(file.parent()?, SystemTime::now() + CLOCKS_DIFFER_BY);
+    is_ahead.then(|| format!("{}: its date is in the future, so a clock is or was wrong", file.display()))
 }
 
 /// What follows the name of a backup in the name of `file`.
@@ -37,7 +47,8 @@ fn list(directory: &Path, is_wanted: fn(&str) -> bool) -> Result<Vec<PathBuf>, C
 
 pub(super) fn newest(directory: &Path) -> Result<PathBuf, CtlError> {
     let none = || CtlError::NotFound(format!("{}: has no backup of `--keep`: name a file", directory.display()));
-    list(directory, str::is_empty)?.into_iter().next().ok_or_else(none)
+    let newest = list(directory, str::is_empty)?.into_iter().next().ok_or_else(none)?;
+    from_the_future(&newest).map_or(Ok(newest), |doubt| Err(CtlError::Usage(format!("{doubt}: name a file"))))
 }
 
 /// Removes what killed backups have left. It may be what has filled the disk.
@@ -47,9 +58,28 @@ pub(super) fn remove_abandoned(directory: &Path) -> Result<(), CtlError> {
     partial.iter().filter(|file| age(file) > Some(ABANDONED_AFTER)).try_for_each(|file| remove(file))
 }
 
-/// Keeps `new`, and the newest others up to `keep` in all. `new` may not be the newest if the clock was wrong.
-pub(super) fn prune(directory: &Path, new: &Path, keep: usize) -> Result<(), CtlError> {
-    list(directory, str::is_empty)?.iter().filter(|file| *file != new).skip(keep - 1).try_for_each(|file| remove(file))
+/// Removes all that are older than `keep` good ones, `new` included. Returns what to tell of each file that it has
+/// removed or not counted.
+pub(super) fn prune(
+    directory: &Path,
+    new: &Path,
+    keep: usize,
+    verify: impl Fn(&Path) -> Result<(), CtlError>,
+) -> Result<Vec<String>, CtlError> {
+    let (mut good, mut notes) = (1, Vec::new());
+    for file in list(directory, str::is_empty)?.iter().filter(|file| *file != new) {
+        if let Some(doubt) = from_the_future(file) {
+            notes.push(format!("not counted: {doubt}"));
+        } else if good == keep {
+            remove(file)?;
+            notes.push(format!("removed {}", file.display()));
+        } else if let Err(damage) = verify(file) {
+            notes.push(format!("not counted: {damage}"));
+        } else {
+            good += 1;
+        }
+    }
+    Ok(notes)
 }
 
 fn remove(file: &Path) -> Result<(), CtlError> {
@@ -65,15 +95,19 @@ mod tests {
         let directory = tempfile::tempdir().expect("a directory");
         let (directory, name) = (directory.path(), |year| format!("bifro-{year}0101T020000.000Z.jsonl"));
         let removed = [name(2001), name(2002), name(2003) + ".partial-1"];
-        let kept = [name(2001) + ".gz", name(2004) + ".partial-2", name(2999), "bifro-by-hand.jsonl".to_owned()];
+        let (good, damaged, foreign) = (name(2005), name(2006), "bifro-by-hand.jsonl".to_owned());
+        let kept = [name(2001) + ".gz", name(2004) + ".partial-2", good, damaged, name(2999), foreign];
         let new = next(directory).expect("a name");
         for file in removed.iter().chain(&kept).map(|name| directory.join(name)).chain([new.clone()]) {
             let age = if file.ends_with(&kept[1]) { Duration::ZERO } else { 2 * ABANDONED_AFTER };
             fs::File::create(file).and_then(|it| it.set_modified(SystemTime::now() - age)).expect("a file");
         }
-        remove_abandoned(directory).and_then(|()| prune(directory, &new, 2)).expect("removed");
+        let verify = |file: &Path| if file.ends_with(&kept[3]) { Err(CtlError::Usage("cut".into())) } else { Ok(()) };
+        let notes = remove_abandoned(directory).and_then(|()| prune(directory, &new, 2, verify)).expect("removed");
+        assert!(notes.len() == 4 && notes[0].contains("future") && notes[1] == "not counted: cut", "{notes:?}");
+        assert!(newest(directory).is_err_and(|error| error.to_string().contains("future")));
         assert_eq!(removed.map(|name| directory.join(name).exists()), [false; 3]);
-        assert_eq!(kept.map(|name| directory.join(name).exists()), [true; 4]);
+        assert_eq!(kept.map(|name| directory.join(name).exists()), [true; 6]);
         assert!(new.exists() && rest_of(&new) == Some(""));
     }
 }
