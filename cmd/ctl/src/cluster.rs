@@ -84,10 +84,8 @@ fn table(page: &ClusterPage) -> String {
         Some(cluster) => format!("cluster {cluster}\n"),
         None => String::new(),
     };
-    let heading = ["NODE", "ADDRESS", "STATUS", "HEALTH", "STARTS", "SHARDS", "LEADS", "REPLICAS", "CONNECTIONS"];
-    let width = page.nodes.iter().map(|node| roles(node).len()).fold("ROLES".len(), usize::max);
-    // The host is last, because scripts count the columns.
-    text += &format!("{}  {:<width$}  HOST\n", line(heading), "ROLES");
+    text +=
+        &line(["NODE", "ADDRESS", "STATUS", "HEALTH", "STARTS", "SHARDS", "LEADS", "REPLICAS", "CONNECTIONS", "ROLES"]);
     for node in &page.nodes {
         let is_known = node.status != "unseen";
         let count = |count: u32| if is_known { count.to_string() } else { "-".to_owned() };
@@ -106,19 +104,26 @@ fn table(page: &ClusterPage) -> String {
             &load(|load| load.led.into()),
             &load(|load| load.replicas.into()),
             &load(|load| load.connections),
+            &if is_known { roles(node) } else { "-".to_owned() },
         ]);
-        let roles = if is_known { roles(node) } else { "-".to_owned() };
-        text += &format!("  {roles:<width$}  {}\n", node.host.as_deref().unwrap_or("-"));
     }
-    let mut zones = BTreeMap::<&str, Vec<&str>>::new();
-    for node in &page.nodes {
-        node.zone.iter().for_each(|zone| zones.entry(zone).or_default().push(&node.id));
+    // Not in columns, because scripts read those from both ends.
+    let hosts = groups(page, "host", |node| node.host.as_deref());
+    if hosts.len() > 1 {
+        text += &hosts.concat();
     }
-    for (zone, nodes) in zones {
-        text += &format!("zone {zone}: {}\n", nodes.join(" "));
-    }
+    text += &groups(page, "zone", |node| node.zone.as_deref()).concat();
     text.extend(page.nodes.iter().filter_map(|node| Some(format!("{}\n", node.detail.as_ref()?))));
     text
+}
+
+/// A line for each host or zone, with its nodes.
+fn groups(page: &ClusterPage, kind: &str, of: fn(&NodePage) -> Option<&str>) -> Vec<String> {
+    let mut groups = BTreeMap::<&str, Vec<&str>>::new();
+    for node in &page.nodes {
+        of(node).into_iter().for_each(|name| groups.entry(name).or_default().push(&node.id));
+    }
+    groups.into_iter().map(|(name, nodes)| format!("{kind} {name}: {}\n", nodes.join(" "))).collect()
 }
 
 /// A node learns nothing about those that had stopped before it started, such as the one whose place it takes. So only
@@ -132,10 +137,10 @@ fn unlisted(page: &ClusterPage, ranges: &[RangePage]) -> String {
     named.filter(is_unlisted).collect::<BTreeSet<_>>().into_iter().map(advice).collect()
 }
 
-fn line([id, address, status, health, starts, shards, led, replicas, connections]: [&str; 9]) -> String {
+fn line([id, address, status, health, starts, shards, led, replicas, connections, roles]: [&str; 10]) -> String {
     format!(
         "{id:<22} {address:<22} {status:<8} {health:<8} {starts:>6} {shards:>6} {led:>5} {replicas:>8} \
-         {connections:>11}"
+         {connections:>11}  {roles}\n"
     )
 }
 

@@ -9,7 +9,7 @@ use bifro_core::timing::{PLACEMENT_INTERVAL, VOTERS_KEPT_FOR};
 use bifro_mqtt::packet::Packet;
 use bifro_mqtt::reason::Reason;
 use bifro_tests::client::{Client, ConnectOptions};
-use bifro_tests::cluster::{LONG_QUEUES, SECRET, begin, cluster_with_ids, free_address, id, page, wait_for};
+use bifro_tests::cluster::{LONG_QUEUES, SECRET, begin, cluster_with_ids, free_address, id, page, ranges, wait_for};
 use bifro_tests::{Broker, PATIENCE, until};
 use std::collections::HashSet;
 use std::net::{SocketAddr, TcpStream};
@@ -289,7 +289,8 @@ fn the_node_that_takes_the_place_of_a_lost_one_names_it() {
     let start = |address| begin(address, &seeds[..1], "", SECRET).until_ready();
     let (kept, lost) = (seeds.map(start), start(lost_at));
     wait_for(&kept[0], &["alive"; 3]);
-    until("the third node has replicas", || lost.metric("bifro_ranges_led") > 0.0);
+    lost.wait_for_metric("bifro_ranges_held", |held| held >= ranges());
+    until_replicated(&[&kept[0], &kept[1], &lost]);
     let gone = id(&lost);
     assert!(lost.terminate().success());
     wait_for(&kept[0], &["alive", "alive", "left"]);
