@@ -100,9 +100,9 @@ boot() {
 }
 
 # install_KIND REVISION
-install_deb() { inside sh -c "apt-get install -y -qq --reinstall /packages/*-$1_*.deb" >/dev/null; }
+install_deb() { inside sh -c "apt-get install -y -qq --reinstall /packages/*-$1_*.deb" >"$work/said"; }
 remove_deb() { inside apt-get remove -y -qq $NAME >/dev/null; }
-install_tar() { inside sh -c "tar -C /opt -xf /packages/*.tar.gz && /opt/$NAME-*/install.sh" >/dev/null; }
+install_tar() { inside sh -c "tar -C /opt -xf /packages/*.tar.gz && /opt/$NAME-*/install.sh" >"$work/said" 2>&1; }
 remove_tar() { inside sh -c "/opt/$NAME-*/install.sh --remove" >/dev/null; }
 
 test_unit() {
@@ -137,7 +137,7 @@ test_chores() {
     step "an upgrade leaves a node running whose files it refuses; the journal shows errors by priority"
     pid=$(property MainPID)
     inside sh -c "echo 'corse = 1' >>$CONFIG"
-    "install_$kind" 1 2>"$work/said" || [ "$kind" = tar ]
+    "install_$kind" 1 || [ "$kind" = tar ]
     grep -q corse "$work/said"
     expect "$pid" "$(property MainPID)"
     refuse inside systemctl reload $NAME
@@ -146,7 +146,7 @@ test_chores() {
     inside sed -i /corse/d $CONFIG
 
     step "doctor checks the installed node, whether it runs or not"
-    inside bifroctl doctor | grep -q "ok .* $CONFIG"
+    inside bifroctl doctor | grep "ok .* $CONFIG" >/dev/null
     inside systemctl stop $NAME
     inside bifroctl doctor >/dev/null
 
@@ -155,7 +155,7 @@ test_chores() {
         dd if=/dev/urandom of=\$file bs=64 count=1 seek=4 conv=notrunc status=none; done"
     refuse inside systemctl start $NAME
     inside journalctl --unit $NAME --priority err --grep=--salvage >/dev/null
-    inside $NAME --config $CONFIG --salvage | grep -q 'the rest is saved'
+    inside $NAME --config $CONFIG --salvage | grep 'the rest is saved' >/dev/null
     expect "" "$(inside find /var/lib/$NAME ! -user $NAME)"
     inside systemctl start $NAME
 

@@ -40,6 +40,15 @@ class Chart(unittest.TestCase):
             is_partial = key in ("image", "cluster", "service")
             self.assertEqual(values[key] | default if is_partial else default, values[key], key)
 
+    def test_an_empty_value_means_none(self) -> None:
+        for key in ("podAnnotations", "podLabels", "extraSecrets", "config", "listeners.tcp.config", "config.log.a"):
+            self.assertNotIn("null", self.render(f"--set={key}=null")["ConfigMap"]["data"]["node.toml"], key)
+
+    def test_long_names_stay_apart(self) -> None:
+        names = [f"--set=backup.enabled=true,fullnameOverride={'x' * 50}{end}" for end in "ab"]
+        one, other = (self.render(name)["CronJob"]["metadata"]["name"] for name in names)
+        self.assertTrue(one != other and len(one) <= 52, one)
+
     def test_it_is_a_subchart_with_a_condition(self) -> None:
         with tempfile.TemporaryDirectory() as parent:
             shutil.copytree(CHART, Path(parent, "charts/bifro-uring"))

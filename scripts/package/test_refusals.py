@@ -16,6 +16,7 @@ TEMPLATE = ["helm", "template", "bifro", str(Path(__file__).parent / "chart"), "
 TEMPLATE += ["--set=networkPolicy.enabled=false,podDisruptionBudget.enabled=false,rbac.create=false"]
 TEMPLATE += ["--set=serviceAccount.create=false,serviceAccount.name=own"]
 PODS = "/api/v1/namespaces/mqtt/pods"
+SETS = "/apis/apps/v1/namespaces/mqtt/statefulsets"
 
 
 def resources(version, *kinds):
@@ -65,7 +66,7 @@ class Refusals(unittest.TestCase):
         pod = {"apiVersion": "v1", "kind": "Pod", "status": status, **spec["template"]}
         pods = {f"{PODS}/bifro-{ordinal}": copy.deepcopy(pod) for ordinal in range(spec["replicas"])}
         self.api.objects = DISCOVERY | pods
-        self.api.objects["/apis/apps/v1/namespaces/mqtt/statefulsets/bifro"] = manifests["StatefulSet"]
+        self.api.objects[f"{SETS}/bifro"] = manifests["StatefulSet"]
         return list(pods.values())
 
     def upgrade(self, values, refusal=None):
@@ -73,6 +74,22 @@ class Refusals(unittest.TestCase):
         self.assertEqual(result.returncode, 1 if refusal else 0, result.stderr)
         if refusal:
             self.assertIn(refusal, result.stderr)
+        return result.stdout
+
+    def test_an_upgrade_adds_a_key_only_if_there_are_no_pods_yet(self):
+        self.install("replicas=3")
+        self.api.objects["/api/v1/namespaces/mqtt/configmaps/kube-root-ca.crt"] = {"kind": "ConfigMap"}
+        self.assertNotIn("name: BIFROCTL_KEY", self.upgrade("replicas=3"))
+        del self.api.objects[f"{SETS}/bifro"]
+        self.assertIn("name: BIFROCTL_KEY", self.upgrade("replicas=3"))
+
+    def test_the_name_stays(self):
+        self.install("replicas=3")
+        running = self.api.objects[f"{SETS}/bifro"]
+        running["metadata"]["annotations"] = {"meta.helm.sh/release-name": "bifro"}
+        self.api.objects[SETS] = {"apiVersion": "apps/v1", "kind": "StatefulSetList", "items": [running]}
+        self.upgrade("replicas=3")
+        self.upgrade("fullnameOverride=other", "cannot change from bifro to other")
 
     def test_the_pods_that_stay_must_be_ready(self):
         pods = self.install("replicas=3")

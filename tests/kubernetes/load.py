@@ -5,7 +5,7 @@ import time
 from collections import Counter
 
 from paho.mqtt import client as mqtt
-from paho.mqtt.enums import CallbackAPIVersion
+from paho.mqtt.enums import CallbackAPIVersion, MessageState
 from paho.mqtt.packettypes import PacketTypes
 from paho.mqtt.properties import Properties
 from paho.mqtt.reasoncodes import ReasonCode
@@ -37,6 +37,7 @@ class Client(threading.Thread):
             time.sleep(0.2)
             if not self.online:
                 continue
+            self.remember_releases()
             try:
                 self.mqtt.connect(*self.address, keepalive=10, clean_start=False, properties=properties)
             except OSError:
@@ -45,6 +46,12 @@ class Client(threading.Thread):
                 if self.mqtt.is_connected():
                     self.step()
             self.mqtt.disconnect()
+
+    def remember_releases(self) -> None:
+        """After a failed attempt to connect, paho would send PUBLISH again in place of PUBREL: a second message."""
+        for message in self.mqtt._out_messages.values():
+            if message.state == MessageState.MQTT_MS_RESEND_PUBREL:
+                message.state = MessageState.MQTT_MS_WAIT_FOR_PUBCOMP
 
     def step(self) -> None:
         """Called over and over while connected."""

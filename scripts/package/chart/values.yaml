@@ -37,7 +37,7 @@ cluster:
 
 # The admin key for the dashboard, `bifroctl` in the pods, and backups.
 apiKey:
-  # A new installation generates one. Without a key, the admin port is open to whoever reaches it.
+  # A new installation generates one. Without a key, whoever reaches the admin port can drain and remove nodes.
   create: true
   # Secret whose key `key` (16 characters or more) is used instead. Set it with Argo CD and `helm template`.
   existingSecret: ""

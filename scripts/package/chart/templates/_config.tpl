@@ -3,7 +3,7 @@
 {{- $parts := list -}}
 {{- if kindIs "map" . -}}
   {{- range $key, $value := . -}}
-    {{- $parts = append $parts (printf "%q = %s" $key (include "bifro.toml" $value)) -}}
+    {{- if not (kindIs "invalid" $value) }}{{ $parts = append $parts (printf "%q = %s" $key (include "bifro.toml" $value)) }}{{ end -}}
   {{- end -}}
   { {{ join ", " $parts }} }
 {{- else if kindIs "slice" . -}}
@@ -16,7 +16,9 @@
 
 {{- define "bifro.table" -}}
 {{- range $key, $value := . }}
+{{- if not (kindIs "invalid" $value) }}
 {{ ternary $key (quote $key) (regexMatch "^[a-z0-9_]+$" $key) }} = {{ include "bifro.toml" $value }}
+{{- end }}
 {{- end }}
 {{- end }}
 
@@ -64,7 +66,7 @@
   {{- $_ := set $table "tls" (dict "certificate" (print $stem ".crt") "key" (print $stem ".key")) }}
 {{- end }}
 [[listener]]
-{{- include "bifro.table" (mergeOverwrite $table (deepCopy $listener.config)) }}
+{{- include "bifro.table" (mergeOverwrite $table (deepCopy ($listener.config | default dict))) }}
 {{- end }}
 {{- end }}
 {{- range $name, $tables := pick .Values.config "listener" "queue" "connector" }}

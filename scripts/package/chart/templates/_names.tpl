@@ -1,7 +1,7 @@
 {{/* At most 52 characters: Kubernetes appends a hash to a StatefulSet's name and uses that as a label. */}}
 {{- define "bifro.name" -}}
 {{- $name := ternary .Release.Name (printf "%s-%s" .Release.Name (include "bifro.app" .)) (contains (.Values.nameOverride | default "bifro") .Release.Name) -}}
-{{- .Values.fullnameOverride | default $name | replace "." "-" | trunc 52 | trimSuffix "-" -}}
+{{- .Values.fullnameOverride | default $name | lower | replace "." "-" | trunc 52 | trimSuffix "-" -}}
 {{- end }}
 
 {{- define "bifro.app" -}}
@@ -14,7 +14,7 @@
 {{- end }}
 
 {{- define "bifro.selector" -}}
-app.kubernetes.io/name: {{ include "bifro.app" . }}
+app.kubernetes.io/name: {{ include "bifro.app" . | quote }}
 app.kubernetes.io/instance: {{ .Release.Name | quote }}
 {{- end }}
 
@@ -49,8 +49,12 @@ does Argo CD, which looks nothing up, and so would generate a new key each time.
 {{- if .Values.apiKey.existingSecret -}}
   {{- .Values.apiKey.existingSecret -}}
 {{- else if and .Values.apiKey.create (not (dig "admin" "key_file" "" .Values.config)) -}}
-  {{- $isKept := or (not .Values.cluster.existingSecret) (lookup "v1" "ConfigMap" .Release.Namespace "kube-root-ca.crt") -}}
-  {{- if or (and .Release.IsInstall $isKept) (lookup "v1" "Secret" .Release.Namespace $own) }}{{ $own }}{{ end -}}
+  {{- $isNew := and .Release.IsInstall (not .Values.cluster.existingSecret) -}}
+  {{- /* To Helm, the second attempt of an installation is an upgrade. So is a new subchart. */ -}}
+  {{- if lookup "v1" "ConfigMap" .Release.Namespace "kube-root-ca.crt" -}}
+    {{- $isNew = not (lookup "apps/v1" "StatefulSet" .Release.Namespace (include "bifro.name" .)) -}}
+  {{- end -}}
+  {{- if or $isNew (lookup "v1" "Secret" .Release.Namespace $own) }}{{ $own }}{{ end -}}
 {{- end -}}
 {{- end }}
 

@@ -1,5 +1,17 @@
 {{/* Changes that would harm the running release. `helm template` looks nothing up, and so never fails here. */}}
 
+{{/* Fails if the release has pods under another name. The new ones would have empty volumes. */}}
+{{- define "bifro.refuseRenaming" -}}
+{{- $name := include "bifro.name" . -}}
+{{- if and .Release.IsUpgrade .Chart.IsRoot -}}
+  {{- range lookup "apps/v1" "StatefulSet" .Release.Namespace "" | dig "items" list -}}
+    {{- if and (eq (dig "metadata" "annotations" "meta.helm.sh/release-name" "" .) $.Release.Name) (ne .metadata.name $name) -}}
+      {{- fail (printf "the name cannot change from %s to %s, because the volumes have it: restore nameOverride and fullnameOverride" .metadata.name $name) -}}
+    {{- end -}}
+  {{- end -}}
+{{- end -}}
+{{- end }}
+
 {{/* Fails if the preStop hooks could not finish a step down. */}}
 {{- define "bifro.refuseUnsafeScaling" -}}
 {{- $name := include "bifro.name" . -}}

@@ -1,6 +1,8 @@
 {{/* Adds the new values that `--reuse-values` leaves out. Each template begins with this. */}}
 {{- define "bifro.completeValues" -}}
 {{- include "bifro.fillIn" (list .Values (.Files.Get "files/new-values.yaml" | fromYaml) 1) -}}
+{{- /* Helm deletes a key that a values file leaves empty. */ -}}
+{{- include "bifro.fillIn" (list .Values (dict "config" dict "podAnnotations" dict "podLabels" dict "extraSecrets" list) 0) -}}
 {{- end }}
 
 {{/* Takes (list VALUES DEFAULTS DEPTH). `merge` would replace a false. */}}

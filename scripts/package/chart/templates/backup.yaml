@@ -27,7 +27,8 @@ kind: CronJob
 metadata:
   {{- /* The name of a CronJob has at most 52 characters. */}}
   {{- $metadata := include "bifro.metadata" (list $ "") | fromYaml }}
-  {{- set $metadata "name" (printf "%s-%s" (trunc 44 $name | trimSuffix "-") $verb) | toYaml | nindent 2 }}
+  {{- $short := ternary $name (print (trunc 38 $name) (sha256sum $name | trunc 6)) (le (len $name) 44) }}
+  {{- set $metadata "name" (printf "%s-%s" $short $verb) | toYaml | nindent 2 }}
 spec:
   {{- if eq $verb "backup" }}
   schedule: {{ quote $backup.schedule }}
@@ -37,6 +38,8 @@ spec:
   suspend: true
   {{- end }}
   concurrencyPolicy: Forbid
+  # Their logs name the files.
+  successfulJobsHistoryLimit: {{ int $backup.keep }}
   jobTemplate:
     spec:
       backoffLimit: {{ eq $verb "backup" | ternary 3 0 }}
@@ -52,6 +55,7 @@ spec:
                 - -c
                 - for _ in $(seq 40); do bifroctl health --ready && break; sleep 3; done; exec bifroctl {{ $verb }} "$@"
                 - sh
+              workingDir: /backups
               args: {{ toJson $arguments }}
               env:
                 - {name: BIFROCTL_URL, value: "{{ $name }}-admin:9091"}

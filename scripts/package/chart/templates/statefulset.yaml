@@ -1,4 +1,5 @@
 {{- include "bifro.completeValues" . }}
+{{- include "bifro.refuseRenaming" . }}
 {{- include "bifro.refuseUnsafeScaling" . }}
 {{- include "bifro.refuseSplittingSecret" . }}
 {{- $name := include "bifro.name" . }}
@@ -29,6 +30,8 @@ spec:
         {{- merge (dict "kubectl.kubernetes.io/default-container" "broker") .Values.podAnnotations | toYaml | nindent 8 }}
     spec:
       serviceAccountName: {{ include "bifro.serviceAccount" . }}
+      # The older name of that field. Unless Helm knows it, a rollback to a chart without an account leaves it set.
+      serviceAccount: {{ include "bifro.serviceAccount" . }}
       automountServiceAccountToken: false
       enableServiceLinks: false
       {{- if $reloads }}

@@ -14,16 +14,18 @@ spec:
       command: [sh, -exc]
       args:
         - |
+          # DNS keeps the old address of a pod for a while.
+          retry() { for _ in $(seq 20); do "$@" && return; sleep 3; done; "$@"; }
           {{- range until (int .Values.replicas) }}
-          bifroctl health --ready --url {{ $name }}-{{ . }}.{{ include "bifro.domain" $ }}:9091
+          retry bifroctl health --ready --url {{ $name }}-{{ . }}.{{ include "bifro.domain" $ }}:9091
           {{- end }}
           {{- range .Values.listeners }}
           {{- if .enabled }}
-          nc -w 5 {{ $name }} {{ .port }} -e true
+          retry nc -w 5 {{ $name }} {{ .port }} -e true
           {{- end }}
           {{- end }}
           {{- if include "bifro.keySecret" . }}
-          bifroctl cluster
+          retry bifroctl cluster
           {{- end }}
       env:
         - {name: BIFROCTL_URL, value: "{{ $name }}-admin:9091"}
