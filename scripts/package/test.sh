@@ -265,7 +265,7 @@ test_source() {
     local rust cargo=${CARGO_HOME:-$HOME/.cargo} tag=localhost/$NAME:source
     rust=$(rustc --print sysroot)
     need buildah buildah uidmap
-    for base in base:passwd builder:gcc,libc6-dev,ca-certificates; do
+    for base in base:passwd builder:gcc,libc6-dev,ca-certificates,git; do
         mmdebstrap --quiet --variant=essential --include="${base#*:}" bookworm "$work/base.tar"
         container=$("${buildah[@]}" from scratch)
         "${buildah[@]}" add --quiet "$container" "$work/base.tar" /
