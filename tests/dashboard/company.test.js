@@ -101,11 +101,12 @@ await step("an admin ends a person's sign-in", async () => {
 
 await step("a sign-in ends with its tenant", async () => {
   tab.forgive(/40[13]/);
-  await signInAs("ann", "clients");
+  await signInAs("ann", "sessions");
   await tab.sees(/viewer of acme/, page.locator("footer"));
   const { done, warning } = await cluster.call("DELETE", "/tenant?tenant=acme");
   assert.ok(done && warning.includes("admin.oidc"), warning);
   assert.equal((await call("GET", "/whoami")).status, 401);
+  await tab.sees("You have been signed out");
 });
 
 await step("a person without a grant is refused, and the audit log names the person", async () => {
@@ -156,3 +157,4 @@ await step("keys work while the provider is down", async () => {
 await browser.close();
 cluster.stop();
 balancer.close();
+provider.stop();
