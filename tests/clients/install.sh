@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Installs a kit, which is pinned libraries with their adapters built, and prints its directory.
 #
-#   tests/clients/install.sh paho1|paho2|node|go|java|mosquitto|linters|openapi
+#   tests/clients/install.sh paho1|paho2|node|go|telegraf|java|mosquitto|linters|openapi
 #
 # Kits are in the user's cache, named by a hash of their pins. Missing programs come by apt-get (root or sudo).
 set -euo pipefail
@@ -22,9 +22,9 @@ need() {
     command -v "$1" >/dev/null || install_packages "${@:2}"
 }
 
-# fetch_once FUNCTION PINS: sets $kit, and has the function fill it unless it has done so for these pins.
+# fetch_once FUNCTION PINS [KIT]: sets $kit, and has the function fill it unless it has done so for these pins.
 fetch_once() {
-    kit=$CACHE/$name-$(sha256sum <"$2" | cut -c 1-12)
+    kit=$CACHE/${3:-$name}-$(sha256sum <"$2" | cut -c 1-12)
     [ ! -e "$kit/complete" ] || return 0
     rm -rf "$kit"
     mkdir "$kit"
@@ -55,6 +55,11 @@ fetch_go() {
     chmod -R +x "$kit/go/bin" "$kit/go/pkg/tool"
 }
 
+# The pins are arguments of `go install`. Their tags leave out all plugins that the suite does not need.
+fetch_telegraf() {
+    GOBIN=$kit CGO_ENABLED=0 xargs --arg-file "$1" "$GOROOT/bin/go" install -ldflags=-w
+}
+
 fetch_java() {
     need mvn maven
     cp "$1" "$kit"
@@ -74,6 +79,11 @@ install_kit() {
         go)
             fetch_once fetch_go adapters/go/go.mod
             GOROOT=$kit/go CGO_ENABLED=0 "$kit/go/bin/go" build -C adapters/go -buildvcs=false -o "$kit/adapter"
+            ;;
+        telegraf)
+            need mosquitto_pub mosquitto-clients
+            fetch_once fetch_go adapters/go/go.mod go
+            GOROOT=$kit/go fetch_once fetch_telegraf adapters/telegraf.txt
             ;;
         java)
             need javac default-jdk-headless

@@ -11,7 +11,7 @@ from pathlib import Path
 from . import table
 from .brokers import MOSQUITTOS
 from .catalogue import CLIENTS, MEASURED, QUICK
-from .client import QOS_LEVELS, Case, install
+from .client import Case, cases_of, install
 from .faults import CheckError
 from .figures import print_figures
 from .suite import Suite
@@ -56,10 +56,11 @@ def prepare_cases(options: argparse.Namespace) -> list[Case]:
     clients = [client for client in CLIENTS if client.name in names]
     for client in clients:
         install(client.kit)
+        install((client.publisher or client).kit)
     if options.strict:
         clients = [replace(client, quirks=(), needs=()) for client in clients]
-    levels = (1,) if options.figures else QOS_LEVELS
-    return [Case(client, version, qos) for client in clients for version in client.versions for qos in levels]
+    cases = [case for client in clients for version in client.versions for case in cases_of(client, version)]
+    return [case for case in cases if case.qos == 1 or not options.figures]
 
 
 def run_checks(options: argparse.Namespace, broker: str) -> bool:

@@ -1,16 +1,22 @@
 """The brokers that clients are run against, on ports that stay theirs from one start to the next."""
 
 import getpass
+import json
 import re
 import signal
 import socket
 from abc import ABC, abstractmethod
+from contextlib import closing
+from http.client import HTTPConnection
 from pathlib import Path
+from typing import Any
 
 from .client import Case
+from .faults import CheckError
 from .process import Process
 
 HOST = "127.0.0.1"
+API_TIMEOUT_S = 45
 # What each name adds to mosquitto's configuration.
 MOSQUITTOS = {"mosquitto": "", "mosquitto-unbounded": "max_queued_messages 0\nmax_inflight_messages 0"}
 
@@ -62,13 +68,35 @@ class Bifro(Broker):
     READY_LINE = r"\bready\b"
     KILL_SIGNAL = signal.SIGKILL
 
+    def __init__(self, program: str, directory: Path, case: Case) -> None:
+        super().__init__(program, directory, case)
+        self._admin_reservation = reserve_port()
+        self._admin_port = self._admin_reservation.getsockname()[1]
+
+    async def close(self) -> None:
+        await super().close()
+        self._admin_reservation.close()
+
+    def call(self, method: str, path: str, body: dict[str, Any] | None = None) -> dict[str, Any]:
+        """A request to the management API."""
+        with closing(HTTPConnection(HOST, self._admin_port, timeout=API_TIMEOUT_S)) as api:
+            try:
+                api.request(method, f"/api/v1/{path}", body and json.dumps(body), {"Content-Type": "application/json"})
+                response = api.getresponse()
+                answer = response.read()
+            except OSError as error:
+                raise CheckError(f"{method} {path}: {error}") from error
+        if response.status >= 300:
+            raise CheckError(f"{method} {path}: {response.status} {answer.decode()}")
+        return json.loads(answer or "{}")
+
     def configure(self) -> list[str]:
         (self.directory / "node.toml").write_text(f"""
 [node]
 cores = 2
 pin = false
 [admin]
-bind = ""
+bind = "{HOST}:{self._admin_port}"
 [[listener]]
 protocol = "{self.scheme}"
 bind = "{HOST}:{self.port}"

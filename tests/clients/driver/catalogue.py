@@ -1,8 +1,9 @@
 """The clients of the suite, in the order of the table."""
 
+import signal
 import sys
 
-from . import quirks
+from . import quirks, recipes
 from .client import SUITE, Client
 
 
@@ -15,13 +16,34 @@ def java(library: str) -> tuple[str, ...]:
     return ("java", *short_lived, "-cp", "{kit}/classes:{kit}/lib/*", "Adapter", library)
 
 
+MQTTJS = Client("mqttjs", "MQTT.js 5.17", "node", ("node", "{kit}/mqttjs.js"))
+
 CLIENTS = (
     Client("paho1", "paho-mqtt 1.6", "paho1", python("with_paho.py")),
     Client("paho2", "paho-mqtt 2.2", "paho2", python("with_paho.py")),
     Client("aiomqtt", "aiomqtt 2.5", "paho2", python("with_aiomqtt.py"), quirks=quirks.AIOMQTT),
-    Client("mqttjs", "MQTT.js 5.17", "node", ("node", "{kit}/mqttjs.js")),
+    MQTTJS,
     Client("mqttjs-ws", "MQTT.js 5.17, WebSocket", "node", ("node", "{kit}/mqttjs.js"), scheme="ws"),
-    Client("node-red", "Node-RED 4.1", "node", ("node", "{kit}/node-red.js"), quirks=quirks.NODE_RED),
+    Client(
+        "node-red",
+        "Node-RED 4.1",
+        "node",
+        ("env", f"RECIPE={recipes.NODE_RED}", "node", "{kit}/node-red.js"),
+        quirks=quirks.NODE_RED,
+        # At an orderly stop, it unsubscribes unless the recipe prevents that.
+        stop_signal=signal.SIGTERM,
+    ),
+    Client(
+        "telegraf",
+        "Telegraf 1.39",
+        "telegraf",
+        ("env", f"RECIPE={recipes.TELEGRAF}", "TELEGRAF={kit}/telegraf", *python("with_telegraf.py")),
+        versions=("3.1.1",),
+        qos_levels=(1,),
+        needs=(recipes.TELEGRAF_WINDOW,),
+        jobs_per_worker=recipes.TELEGRAF_JOBS,
+        publisher=MQTTJS,
+    ),
     Client("paho-go", "paho Go 1.5", "go", ("{kit}/adapter", "paho"), versions=("3.1.1",), quirks=quirks.PAHO_GO),
     Client("autopaho", "autopaho 0.24", "go", ("{kit}/adapter", "autopaho"), versions=("5",), quirks=quirks.AUTOPAHO),
     Client("hivemq", "HiveMQ client 1.3", "java", java("hivemq")),
@@ -52,4 +74,4 @@ CLIENTS = (
 
 # Both connect again within a second or two, and have no fault to be tolerated.
 QUICK = ("paho2", "mqttjs")
-MEASURED = ("mosquitto-tools", "paho2", "mqttjs", "node-red")
+MEASURED = ("mosquitto-tools", "paho2", "mqttjs", "node-red", "telegraf")

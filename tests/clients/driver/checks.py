@@ -1,6 +1,11 @@
-"""What every client must get through. Each check but the first finds both peers connected, and leaves them so."""
+"""What every client must get through.
 
+Each check but the first finds the publisher and the subscriber connected, and leaves them so.
+"""
+
+from .client import TOPIC
 from .faults import CheckError, Fault
+from .peer import Peer
 from .stand import Stand
 
 # More than a window of messages in flight.
@@ -22,7 +27,7 @@ async def connect(stand: Stand, _tolerated: set[Fault]) -> None:
 
 
 async def session(stand: Stand, tolerated: set[Fault]) -> None:
-    await stand.subscriber.end()
+    await stand.subscriber.end(stand.case.client.stop_signal)
     numbers = stand.publish(BATCH)
     await expect_acknowledged(stand, numbers)
     await stand.start_peer(stand.subscriber)
@@ -51,21 +56,51 @@ async def kill(stand: Stand, tolerated: set[Fault]) -> None:
     await audit(stand, numbers, tolerated | {Fault.REPEATED} if stand.case.qos == 1 else tolerated)
 
 
+async def group(stand: Stand, tolerated: set[Fault]) -> None:
+    members = await stand.add_subscribers(["member1", "member2"], f"$share/g/{TOPIC}")
+    numbers = stand.publish(BATCH)
+    await audit(stand, numbers, tolerated, members)
+    if not all(numbers & member.got.keys() for member in members):
+        raise CheckError("one member has received everything")
+
+
+async def worker(stand: Stand, tolerated: set[Fault]) -> None:
+    """The worker finds a backlog, and then gets new jobs. A second one would idle: all jobs have the same key."""
+
+    def status(field: str) -> int:
+        return stand.broker.call("GET", "queue?name=jobs")[field]
+
+    queue = {"name": "jobs", "filters": [TOPIC], "jobs_per_worker": stand.case.client.jobs_per_worker}
+    stand.broker.call("PUT", "queue", queue)
+    numbers = stand.publish(BATCH // 2)
+    await expect_acknowledged(stand, numbers)
+    await stand.expect("the queue has the jobs", lambda: status("messages") >= len(numbers))
+    workers = await stand.add_subscribers(["worker"], f"$share/$queue:jobs/{TOPIC}")
+    await audit(stand, numbers | stand.publish(BATCH // 2), tolerated, workers)
+    await stand.expect("the queue becomes empty", lambda: status("messages") == 0)
+    if dead_letters := status("dead_letters"):
+        raise CheckError(f"{dead_letters} jobs have become dead letters")
+
+
 async def expect_acknowledged(stand: Stand, numbers: set[int]) -> None:
     if not await stand.wait(lambda: numbers <= stand.publisher.acked):
         raise CheckError(f"never acknowledged: {summary(numbers - stand.publisher.acked)}")
 
 
-async def audit(stand: Stand, numbers: set[int], tolerated: set[Fault]) -> None:
+async def audit(stand: Stand, numbers: set[int], tolerated: set[Fault], receivers: list[Peer] | None = None) -> None:
     """All are acknowledged, all that are acknowledged arrive, and none twice: but for what is tolerated."""
-    got = stand.subscriber.got
+    counts = [peer.got for peer in receivers or [stand.subscriber]]
+
+    def missing() -> set[int]:
+        return owed.difference(*counts)
+
     if Fault.UNCONFIRMED not in tolerated:
         await expect_acknowledged(stand, numbers)
     owed = numbers & stand.publisher.acked
-    if Fault.LOST not in tolerated and not await stand.wait(lambda: owed <= got.keys()):
-        raise CheckError(f"acknowledged, but missing: {summary(owed - got.keys())}")
+    if Fault.LOST not in tolerated and not await stand.wait(lambda: not missing()):
+        raise CheckError(f"acknowledged, but missing: {summary(missing())}")
     await stand.wait(lambda: False, QUIET_S)
-    repeated = {number for number in numbers if got[number] > 1}
+    repeated = {number for number in numbers if sum(got[number] for got in counts) > 1}
     if repeated and Fault.REPEATED not in tolerated:
         raise CheckError(f"arrived more than once: {summary(repeated)}")
 
@@ -75,4 +110,5 @@ def summary(numbers: set[int]) -> str:
 
 
 # `session` comes before any message: a subscriber that is killed forgets its part of those in flight.
-CHECKS = {"connect": connect, "session": session, "flood": flood, "kill": kill}
+# `group` and `worker` come last: their sessions and their queue would take part in every later check.
+CHECKS = {"connect": connect, "session": session, "flood": flood, "kill": kill, "group": group, "worker": worker}

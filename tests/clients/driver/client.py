@@ -1,6 +1,7 @@
 """A client library: how its adapter is installed and started."""
 
 import functools
+import signal
 import subprocess
 import sys
 from dataclasses import dataclass
@@ -9,7 +10,9 @@ from pathlib import Path
 from .faults import Fault, Need, Quirk
 
 SUITE = Path(__file__).resolve().parent.parent
+PAGE = SUITE.parent.parent / "docs/clients.md"
 QOS_LEVELS = (1, 2)
+TOPIC = "numbers"
 
 
 @functools.cache
@@ -29,11 +32,17 @@ class Client:
     command: tuple[str, ...]
     """Starts the adapter; `{kit}` stands for the kit's directory."""
     versions: tuple[str, ...] = ("3.1.1", "5")
+    qos_levels: tuple[int, ...] = QOS_LEVELS
     scheme: str = "tcp"
     quirks: tuple[Quirk, ...] = ()
     needs: tuple[Need, ...] = ()
+    jobs_per_worker: int | None = None
     attempts: int = 2
     """More for a client that now and then fails by itself."""
+    stop_signal: signal.Signals = signal.SIGKILL
+    """Ends the subscriber in the check `session`."""
+    publisher: "Client | None" = None
+    """Publishes for a client that only subscribes."""
 
 
 @dataclass(frozen=True)
@@ -47,9 +56,10 @@ class Case:
     def __str__(self) -> str:
         return f"{self.client.name}, MQTT {self.version}, QoS {self.qos}"
 
-    def command(self, role: str, url: str) -> list[str]:
-        adapter = [word.replace("{kit}", install(self.client.kit)) for word in self.client.command]
-        return [*adapter, role, url, self.version, str(self.qos)]
+    def command(self, role: str, url: str, topic_filter: str) -> list[str]:
+        client = (self.client.publisher or self.client) if role == "publisher" else self.client
+        adapter = [word.replace("{kit}", install(client.kit)) for word in client.command]
+        return [*adapter, role, url, self.version, str(self.qos), topic_filter]
 
     def settings(self) -> list[str]:
         return [need.setting for need in self.client.needs if self.version == need.version and self.qos in need.qos]
@@ -60,3 +70,7 @@ class Case:
             for quirk in self.client.quirks
             if check in quirk.checks and self.version in quirk.versions and self.qos in quirk.qos
         }
+
+
+def cases_of(client: Client, version: str) -> list[Case]:
+    return [Case(client, version, qos) for qos in client.qos_levels]

@@ -19,7 +19,7 @@ class Fault(Enum):
 
 @dataclass(frozen=True)
 class Quirk:
-    """A fault that a client has with mosquitto too. It is tolerated, not demanded: most are a matter of timing."""
+    """A fault whose cause is in the client. It is tolerated, not demanded: most are a matter of timing."""
 
     fault: Fault
     note: str

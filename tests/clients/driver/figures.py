@@ -16,6 +16,8 @@ MESSAGES = 10_000
 ROUNDS = 3
 # Longer than Node-RED takes to connect again.
 PATIENCE_S = 6
+# The rate omits the last messages: Telegraf holds an incomplete batch until its timer fires.
+TIMED_SHARE = 0.9
 
 
 @dataclass(frozen=True)
@@ -37,7 +39,8 @@ async def measure(case: Case, broker: str) -> Measurement:
         except CheckError as error:
             print(f"{case}, {broker}: {error}", file=sys.stderr)
         delivered = len(acked & got.keys())
-        per_second = delivered / (stand.subscriber.last_got_at - begin) if delivered else 0
+        timed = int(delivered * TIMED_SHARE)
+        per_second = timed / (stand.subscriber.got_at[timed - 1] - begin) if timed else 0
         return Measurement(len(acked), delivered, per_second)
 
 

@@ -5,18 +5,20 @@ from collections import Counter
 from collections.abc import Iterable
 from pathlib import Path
 
+from .client import TOPIC
 from .process import Process
 
 
 class Peer(Process):
-    def __init__(self, role: str, directory: Path):
+    def __init__(self, role: str, directory: Path, topic_filter: str = TOPIC):
         super().__init__(role, directory)
+        self.filter = topic_filter
         self.connections = 0
         self.is_subscribed = False
         self.acked: set[int] = set()
         self.got: Counter[int] = Counter()
         self.copies_max = 0
-        self.last_got_at = 0.0
+        self.got_at: list[float] = []
 
     def __str__(self) -> str:
         return f"{self.name}: {self.connections} connections, {len(self.acked)} acknowledged, {len(self.got)} received"
@@ -34,7 +36,7 @@ class Peer(Process):
             case ["got", number] if number.isdigit():
                 self.got[int(number)] += 1
                 self.copies_max = max(self.copies_max, self.got[int(number)])
-                self.last_got_at = time.monotonic()
+                self.got_at.append(time.monotonic())
             case ["acked", number] if number.isdigit():
                 self.acked.add(int(number))
             case ["connected"]:

@@ -1,4 +1,4 @@
-"""What clients get wrong with mosquitto too, and what they need of this broker. `--strict` shows both."""
+"""What clients get wrong by themselves, and what they need of this broker. `--strict` shows both."""
 
 from .faults import Fault, Need, Quirk
 
@@ -16,8 +16,7 @@ AUTOPAHO = (Quirk(Fault.UNCONFIRMED, "`Publish` fails if the client is offline, 
 PAHO_JAVA = (
     Quirk(
         Fault.UNCONFIRMED,
-        "`publish` throws while the client is offline. Sometimes the client never reconnects, even to mosquitto. "
-        "So the test tries this client up to four times.",
+        "`publish` throws while the client is offline. Sometimes it never reconnects, so the suite tries four times.",
     ),
     Quirk(
         Fault.REPEATED,
@@ -35,8 +34,8 @@ MOSQUITTO_TOOLS = (
     ),
     Quirk(
         Fault.UNUSABLE,
-        "With MQTT 5, `mosquitto_sub` may exit with a protocol error when the broker resends QoS 2 messages. "
-        "This happens even if the broker respects the Receive Maximum.",
+        "With MQTT 5, `mosquitto_sub` may exit with a protocol error when the broker resends QoS 2 messages, "
+        "even within the Receive Maximum.",
         versions=("5",),
         qos=(2,),
     ),
@@ -44,18 +43,23 @@ MOSQUITTO_TOOLS = (
 MOSQUITTO_BRIDGE = (
     Quirk(
         Fault.UNUSABLE,
-        "With MQTT 5, the bridge sets no Session Expiry Interval, so its session ends with its connection.",
+        "With MQTT 5, it sets no Session Expiry Interval, so its session ends with its connection.",
         checks=("session",),
         versions=("5",),
     ),
-    Quirk(Fault.LOST, "After a disconnect, it misses all messages until it subscribes again.", versions=("5",)),
+    Quirk(Fault.LOST, "It then misses all messages until it subscribes again.", versions=("5",)),
     Quirk(Fault.UNUSABLE, "With QoS 2, it may also close the new connection.", versions=("5",), qos=(2,)),
+    Quirk(
+        Fault.UNUSABLE,
+        "It also sets No Local, which MQTT 5 forbids with `$share`. Unlike this broker, mosquitto accepts that.",
+        checks=("group", "worker"),
+        versions=("5",),
+    ),
 )
 
 NO_TOPIC_ALIASES = Need(
     "topic_alias_max = 0",
     "With MQTT 5, the client resends publishes with the topic aliases of the previous connection. "
-    "This is a protocol error, so both bifro-uring and mosquitto disconnect the client after every reconnect. "
-    "The tests avoid this by disabling aliases with `topic_alias_max = 0`.",
+    "This protocol error ends every new connection, unless aliases are disabled.",
     version="5",
 )

@@ -1,4 +1,4 @@
-"""A broker with a publisher and a subscriber of one library, and waiting for them."""
+"""A broker with a publisher and subscribers of one library, and waiting for them."""
 
 import asyncio
 import tempfile
@@ -27,14 +27,14 @@ class Stand:
         self.broker = make_broker(program, directory, case)
         self.publisher = Peer("publisher", directory)
         self.subscriber = Peer("subscriber", directory)
-        self.peers = (self.publisher, self.subscriber)
+        self.peers = [self.publisher, self.subscriber]
         self._published = 0
 
     async def __aenter__(self) -> "Stand":
         return self
 
     async def __aexit__(self, *_error) -> None:
-        await asyncio.gather(self.publisher.end(), self.subscriber.end(), self.broker.close())
+        await asyncio.gather(*(peer.end() for peer in self.peers), self.broker.close())
         self._directory.cleanup()
 
     async def start_broker(self) -> None:
@@ -42,7 +42,15 @@ class Stand:
         await self.expect("the broker is ready", lambda: self.broker.is_ready)
 
     async def start_peer(self, peer: Peer) -> None:
-        await peer.spawn(self.case.command(peer.name, self.broker.url))
+        await peer.spawn(self.case.command(peer.name, self.broker.url, peer.filter))
+
+    async def add_subscribers(self, roles: list[str], topic_filter: str) -> list[Peer]:
+        added = [Peer(role, Path(self._directory.name), topic_filter) for role in roles]
+        self.peers += added
+        for peer in added:
+            await self.start_peer(peer)
+        await self.expect(f"{topic_filter} gets SUBACK", lambda: all(peer.is_subscribed for peer in added))
+        return added
 
     def publish(self, count: int) -> set[int]:
         """Hands the publisher numbers that it has not had before, all at once."""

@@ -6,6 +6,7 @@ import shutil
 import time
 from dataclasses import dataclass
 
+from .brokers import MOSQUITTOS
 from .checks import CHECKS
 from .client import Case
 from .faults import CheckError, Fault
@@ -61,7 +62,7 @@ class Suite:
         async with Stand(case, self.broker, scratch_directory()) as stand:
             for name, check in CHECKS.items():
                 tolerated = case.tolerated(name)
-                if Fault.UNUSABLE in tolerated:
+                if Fault.UNUSABLE in tolerated or (name == "worker" and self.broker in MOSQUITTOS):
                     continue
                 try:
                     await check(stand, tolerated)

@@ -6,11 +6,10 @@ from collections.abc import Iterable
 
 from .catalogue import CLIENTS
 from .checks import CHECKS
-from .client import QOS_LEVELS, SUITE, Case, Client
+from .client import PAGE, QOS_LEVELS, Case, Client, cases_of
 from .faults import Fault
 from .suite import Outcome
 
-PAGE = SUITE.parent.parent / "docs/clients.md"
 BEGIN = "<!-- From here on written by scripts/clients.sh --write -->\n"
 END = "<!-- End of what the suite writes -->\n"
 PAGE_WIDTH = 120
@@ -44,7 +43,7 @@ def by_qos(texts: list[str]) -> str:
 def client_row(client: Client, version: str, outcomes: dict[Case, Outcome], written: list[str]) -> str:
     """The row as it was found now; as it is written, if the client has not run."""
     cells = [client.title, f"`{client.name}`", version]
-    cases = [Case(client, version, qos) for qos in QOS_LEVELS]
+    cases = cases_of(client, version)
     if cases[0] not in outcomes:
         return next((line for line in written if line.startswith(row(cells))), row(cells))
     for check in CHECKS:

@@ -44,8 +44,8 @@ func connectAutopaho(asked job) (client, error) {
 	return autopahoClient{library, asked.qos, turns}, library.AwaitConnection(context.Background())
 }
 
-func (c autopahoClient) subscribe() error {
-	request := paho.Subscribe{Subscriptions: []paho.SubscribeOptions{{Topic: topic, QoS: c.qos}}}
+func (c autopahoClient) subscribe(filter string) error {
+	request := paho.Subscribe{Subscriptions: []paho.SubscribeOptions{{Topic: filter, QoS: c.qos}}}
 	_, err := c.library.Subscribe(context.Background(), &request)
 	return err
 }

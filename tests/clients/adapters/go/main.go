@@ -23,7 +23,7 @@ type job struct {
 
 // client is a library that is connected.
 type client interface {
-	subscribe() error
+	subscribe(filter string) error
 	// publish calls report, sooner or later.
 	publish(payload string)
 }
@@ -39,8 +39,8 @@ func report(payload string, err error) {
 }
 
 func main() {
-	if len(os.Args) != 6 || libraries[os.Args[1]] == nil {
-		log.Fatal("usage: adapter paho|autopaho ROLE URL VERSION QOS")
+	if len(os.Args) != 7 || libraries[os.Args[1]] == nil {
+		log.Fatal("usage: adapter paho|autopaho ROLE URL VERSION QOS FILTER")
 	}
 	qos, err := strconv.ParseUint(os.Args[5], 10, 2)
 	if err != nil {
@@ -52,8 +52,8 @@ func main() {
 	if err != nil {
 		log.Fatal(err)
 	}
-	if asked.role == "subscriber" {
-		if err := connected.subscribe(); err != nil {
+	if asked.role != "publisher" {
+		if err := connected.subscribe(os.Args[6]); err != nil {
 			log.Fatal(err)
 		}
 		fmt.Println("subscribed")

@@ -22,8 +22,8 @@ func connectPaho(asked job) (client, error) {
 	return pahoClient{library, asked.qos}, await(library.Connect())
 }
 
-func (c pahoClient) subscribe() error {
-	return await(c.library.Subscribe(topic, c.qos, nil))
+func (c pahoClient) subscribe(filter string) error {
+	return await(c.library.Subscribe(filter, c.qos, nil))
 }
 
 func (c pahoClient) publish(payload string) {

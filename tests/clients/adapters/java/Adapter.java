@@ -13,7 +13,7 @@ interface Adapter {
     record Job(String role, URI url, int qos) {}
 
     /** Returns when the broker has answered. */
-    void subscribe() throws Exception;
+    void subscribe(String filter) throws Exception;
 
     /** Calls {@link #report}, sooner or later. */
     void publish(String payload) throws InterruptedException;
@@ -39,8 +39,8 @@ interface Adapter {
             case "paho" -> isV5 ? new Paho5(job) : new Paho3(job);
             default -> throw new IllegalArgumentException("no such library: " + arguments[0]);
         };
-        if (job.role().equals("subscriber")) {
-            adapter.subscribe();
+        if (!job.role().equals("publisher")) {
+            adapter.subscribe(arguments[5]);
             System.out.println("subscribed");
         }
         var lines = new BufferedReader(new InputStreamReader(System.in, UTF_8));

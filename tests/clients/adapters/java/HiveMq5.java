@@ -24,8 +24,8 @@ final class HiveMq5 implements Adapter {
     }
 
     @Override
-    public void subscribe() {
-        client.subscribeWith().topicFilter(TOPIC).qos(qos).send().join();
+    public void subscribe(String filter) {
+        client.subscribeWith().topicFilter(filter).qos(qos).send().join();
     }
 
     @Override

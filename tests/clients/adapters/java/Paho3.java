@@ -23,8 +23,8 @@ final class Paho3 implements Adapter, MqttCallbackExtended {
     }
 
     @Override
-    public void subscribe() throws MqttException {
-        client.subscribe(TOPIC, qos).waitForCompletion();
+    public void subscribe(String filter) throws MqttException {
+        client.subscribe(filter, qos).waitForCompletion();
     }
 
     @Override

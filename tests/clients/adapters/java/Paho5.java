@@ -27,8 +27,8 @@ final class Paho5 implements Adapter, MqttCallback {
     }
 
     @Override
-    public void subscribe() throws MqttException {
-        client.subscribe(TOPIC, qos).waitForCompletion();
+    public void subscribe(String filter) throws MqttException {
+        client.subscribe(filter, qos).waitForCompletion();
     }
 
     @Override

@@ -4,7 +4,7 @@ import console from "node:console";
 import mqtt from "mqtt";
 import { SESSION_EXPIRY_S, TOPIC, job, onPayload, say } from "./protocol.js";
 
-const { role, url, protocolVersion, qos } = job;
+const { role, url, protocolVersion, qos, filter } = job;
 const client = mqtt.connect(url, {
   clientId: role,
   protocolVersion,
@@ -17,7 +17,7 @@ client.on("error", (error) => console.error(error.message));
 onPayload((payload) => {
   client.publish(TOPIC, payload, { qos }, (error) => say(`${error ? "failed" : "acked"} ${payload}`));
 });
-if (role === "subscriber") {
-  await client.subscribeAsync(TOPIC, { qos });
+if (role !== "publisher") {
+  await client.subscribeAsync(filter, { qos });
   say("subscribed");
 }

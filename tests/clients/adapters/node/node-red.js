@@ -1,32 +1,32 @@
 // Adapter for Node-RED: its runtime, without editor or HTTP server, runs a flow with "mqtt in" or "mqtt out".
+// The variable RECIPE has the values of the broker node, from docs/clients.md.
 
 import { writeFileSync } from "node:fs";
 import { createRequire } from "node:module";
 import process from "node:process";
-import { SESSION_EXPIRY_S, TOPIC, job, onPayload, say } from "./protocol.js";
+import { TOPIC, job, onPayload, say } from "./protocol.js";
 
 // The package declares no types.
 const RED = createRequire(import.meta.url)("node-red");
 
+const subscribes = job.role !== "publisher";
 const flow = [
   { id: "flow", type: "tab" },
   {
+    ...JSON.parse(process.env.RECIPE ?? ""),
     id: "broker",
-    type: "mqtt-broker",
     broker: job.url,
     clientid: job.role,
     protocolVersion: job.protocolVersion,
-    cleansession: false,
-    sessionExpiry: SESSION_EXPIRY_S,
   },
   {
     id: "mqtt",
     z: "flow",
     x: 0,
     y: 0,
-    type: job.role === "subscriber" ? "mqtt in" : "mqtt out",
+    type: subscribes ? "mqtt in" : "mqtt out",
     broker: "broker",
-    topic: TOPIC,
+    topic: subscribes ? job.filter : TOPIC,
     qos: String(job.qos),
     wires: [["sink"]],
   },
@@ -70,4 +70,5 @@ RED.init({
 RED.hooks.add("onReceive", onReceive);
 RED.hooks.add("onComplete", onComplete);
 RED.events.once("flows:started", onStarted);
+process.on("SIGTERM", () => RED.stop().then(() => process.exit()));
 await RED.start();

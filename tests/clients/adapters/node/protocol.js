@@ -6,12 +6,13 @@ import { createInterface } from "node:readline";
 export const SESSION_EXPIRY_S = 3600;
 export const TOPIC = "numbers";
 
-const [role, url, version, qos] = process.argv.slice(2);
+const [role, url, version, qos, filter] = process.argv.slice(2);
 
 /** What the command line asks for. The role is the client id as well. */
 export const job = {
   role,
   url,
+  filter,
   protocolVersion: /** @type {4 | 5} */ (version === "5" ? 5 : 4),
   qos: /** @type {1 | 2} */ (Number(qos)),
 };

@@ -22,12 +22,17 @@ class Job:
     port: int
     is_v5: bool
     qos: int
+    filter: str
 
     @classmethod
     def from_arguments(cls) -> "Job":
-        role, url, version, qos = sys.argv[1:]
+        role, url, version, qos, topic_filter = sys.argv[1:]
         address = urlsplit(url)
-        return cls(role, address.hostname, address.port, version == "5", int(qos))
+        return cls(role, address.hostname, address.port, version == "5", int(qos), topic_filter)
+
+    @property
+    def subscribes(self) -> bool:
+        return self.role != "publisher"
 
 
 def say(line: str) -> None:

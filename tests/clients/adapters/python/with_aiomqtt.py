@@ -26,13 +26,13 @@ async def publish(client: aiomqtt.Client, job: Job, waiting: asyncio.Queue) -> N
 async def stay_connected(job: Job, waiting: asyncio.Queue) -> None:
     options = client_options(job, aiomqtt.ProtocolVersion.V5) | connect_options(job)
     client = aiomqtt.Client(job.host, job.port, identifier=job.role, **options)
-    must_subscribe = job.role == "subscriber"
+    must_subscribe = job.subscribes
     while True:
         try:
             async with client, asyncio.TaskGroup() as tasks:
                 say("connected")
                 if must_subscribe:
-                    await client.subscribe(TOPIC, job.qos)
+                    await client.subscribe(job.filter, job.qos)
                     must_subscribe = False
                     say("subscribed")
                 for _ in range(PUBLISHING_TASKS):

@@ -30,7 +30,7 @@ connection far
 address {job.host}:{job.port}
 remote_clientid {job.role}
 bridge_protocol_version {"mqttv50" if job.is_v5 else "mqttv311"}
-topic {TOPIC} {"in" if job.role == "subscriber" else "out"} {job.qos}
+topic {f"{job.filter} in" if job.subscribes else f"{TOPIC} out"} {job.qos}
 """
 
 
@@ -78,9 +78,9 @@ def main() -> None:
     job = Job.from_arguments()
     log = BridgeLog(job)
     near = ["--unix", SOCKET, "-c", "-i", "near", "-t", TOPIC, "-q", str(job.qos)]
-    if job.role == "subscriber":
+    if job.subscribes:
         subscribe_in_advance(near)
-    program = ["mosquitto_sub"] if job.role == "subscriber" else ["mosquitto_pub", "-l"]
+    program = ["mosquitto_sub"] if job.subscribes else ["mosquitto_pub", "-l"]
     with mosquitto(NEAR_SIDE + far_side(job), log.on_line), running(program + near, report_message) as tool:
         for payload in payloads():
             log.waiting.append(payload)

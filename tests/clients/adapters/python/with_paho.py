@@ -24,8 +24,8 @@ def main() -> None:
     client.on_subscribe = lambda *_: say("subscribed")
     client.on_message = lambda _client, _userdata, message: say(f"got {message.payload.decode()}")
     client.connect(job.host, job.port, **connect_options(job))
-    if job.role == "subscriber":
-        client.subscribe(TOPIC, job.qos)
+    if job.subscribes:
+        client.subscribe(job.filter, job.qos)
     client.loop_start()
     for payload in payloads():
         sent.append(payload)
