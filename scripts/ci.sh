@@ -93,7 +93,7 @@ sys.exit(m.version('paho-mqtt') != '$PAHO_VERSION')" 2>/dev/null && return 0
 
 install_js_client() {
     [ -f tests/js/package-lock.json ] || return 0
-    [ -d tests/js/node_modules/mqtt ] && return 0
+    [ -d tests/js/node_modules/sparkplug-client ] && return 0
     npm ci --prefix tests/js --no-audit --no-fund --loglevel=error
 }
 

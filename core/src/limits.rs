@@ -15,7 +15,8 @@ pub const MATCH_CACHE_BYTES_MAX: usize = 256 << 20;
 /// The match cache is also limited to the shard's memory budget divided by this.
 pub const MATCH_CACHE_BUDGET_PARTS: usize = 8;
 
-/// Messages an inbox pushes to its live owner ahead of commits; beyond it they wait in the inbox.
+/// Messages an inbox pushes to its live owner ahead of commits, unless `send_maximum` is higher. Others wait in the
+/// inbox.
 pub const INBOX_PUSH_WINDOW: usize = 128;
 
 /// A connection above its high-water mark queues QoS 0 until that many bytes are queued. One large message takes even a
@@ -32,7 +33,7 @@ pub const HELD_FROM_INBOX_MAX: usize = INBOX_PUSH_WINDOW / 2;
 pub const INBOX_OVERHEAD_BYTES: u64 = 1_024;
 
 /// A connected subscriber with this many waiting messages is behind, and its publishers wait for it. The limit is lower
-/// if its queue holds fewer than twice as many.
+/// if its queue holds fewer than twice as many, and rises with a `send_maximum` above [`INBOX_PUSH_WINDOW`].
 pub const BEHIND_MESSAGES_MAX: usize = 1_000;
 
 /// Bytes one connection may have served per turn before the next one gets its share.

@@ -48,6 +48,8 @@ pub struct MessageView<'a> {
     pub qos: QoS,
     /// Retain flag as published.
     pub retain: bool,
+    /// It is a will, which later messages of any QoS must not overtake. Records do not keep this.
+    pub is_will: bool,
     /// When the message expires, if it does [MQTT5-3.3.2-5].
     pub expiry_at: Option<Instant>,
     /// Who published it.
@@ -92,7 +94,7 @@ impl MessageView<'_> {
             topic_len: u16::try_from(self.topic.len()).expect("a topic name has a two-byte length"),
             properties_len: u32::try_from(self.properties.len()).expect("properties fit a packet"),
             qos: self.qos,
-            flags: u8::from(self.retain) * RETAIN + u8::from(has_sender) * SENDER,
+            flags: u8::from(self.retain) * RETAIN + u8::from(has_sender) * SENDER + u8::from(self.is_will) * WILL,
             expiry_at: self.expiry_at,
             publisher: self.publisher,
         })
@@ -140,6 +142,7 @@ impl core::ops::Deref for Body {
 const RETAIN: u8 = 1;
 /// The body ends with the sender and its length. Messages without one pay nothing for it.
 const SENDER: u8 = 2;
+const WILL: u8 = 4;
 
 impl Message {
     /// The size of the loaded message, for budgets and quotas. The sender does not count, because a session's
@@ -187,6 +190,11 @@ impl Message {
     /// The retain flag as published.
     pub const fn retain(&self) -> bool {
         self.flags & RETAIN != 0
+    }
+
+    /// See [`MessageView::is_will`].
+    pub const fn is_will(&self) -> bool {
+        self.flags & WILL != 0
     }
 
     /// Who published it.
@@ -250,6 +258,7 @@ impl Message {
             sender,
             qos: self.qos,
             retain: self.retain(),
+            is_will: self.is_will(),
             expiry_at: self.expiry_at,
             publisher: self.publisher,
         }

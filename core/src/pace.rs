@@ -21,7 +21,7 @@
 //! acknowledged.
 
 use crate::ids::Slot;
-use crate::limits::BEHIND_MESSAGES_MAX;
+use crate::limits::{BEHIND_MESSAGES_MAX, INBOX_PUSH_WINDOW};
 use crate::settings::TenantSettings;
 use crate::time::Instant;
 use alloc::collections::{BTreeSet, VecDeque};
@@ -61,8 +61,10 @@ pub struct Window {
 impl Window {
     /// A fraction of the tenant's queue limits, which leaves room for publishes in flight.
     pub fn of(settings: &TenantSettings) -> Self {
+        // A receiver may acknowledge only when its window is full.
+        let behind_max = BEHIND_MESSAGES_MAX + settings.push_window() - INBOX_PUSH_WINDOW;
         Self {
-            messages: (settings.inbox_messages_max as usize / 2).min(BEHIND_MESSAGES_MAX),
+            messages: (settings.inbox_messages_max as usize / 2).min(behind_max),
             bytes: settings.inbox_bytes_max / 8,
             for_slow: (settings.inbox_messages_max as usize / 2, settings.inbox_bytes_max / 2),
             patience: Duration::from_millis(settings.stalled_subscriber_ms.into()),

@@ -5,6 +5,8 @@ mod quota;
 pub use quota::{FanOut, Quota, RATE_PART_SCALE};
 
 use crate::event::Setting;
+use crate::ids::InboxSeq;
+use crate::limits::INBOX_PUSH_WINDOW;
 use crate::limits::TOPIC_LEVELS_HARD_MAX;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -41,11 +43,29 @@ pub struct AutoSubscription {
     /// Maximum QoS.
     pub qos: u8,
     /// No Local.
+    #[serde(alias = "nl", deserialize_with = "flag")]
     pub no_local: bool,
     /// Retain As Published.
+    #[serde(alias = "rap", deserialize_with = "flag")]
     pub retain_as_published: bool,
     /// Retain Handling.
+    #[serde(alias = "rh")]
     pub retain_handling: u8,
+}
+
+/// EMQX has the short names, and writes 0 and 1.
+fn flag<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<bool, D::Error> {
+    #[derive(Deserialize)]
+    #[serde(untagged, expecting = "expected true or false")]
+    enum Flag {
+        Truth(bool),
+        Number(u8),
+    }
+    match Flag::deserialize(deserializer)? {
+        Flag::Truth(truth) => Ok(truth),
+        Flag::Number(number @ (0 | 1)) => Ok(number == 1),
+        Flag::Number(_) => Err(serde::de::Error::custom("expected true or false")),
+    }
 }
 
 /// Behaviour of the broker towards one tenant's clients. Every field is a key of `[tenant_defaults]` and
@@ -79,6 +99,8 @@ pub struct TenantSettings {
     pub payload_format_validation: bool,
     /// Keep retained messages.
     pub retain_enabled: bool,
+    /// Retain the births of Sparkplug B under `$sparkplug/certificates/`.
+    pub sparkplug_aware: bool,
     /// Accept filters with wildcards.
     pub wildcard_subscription_enabled: bool,
     /// Accept subscription identifiers.
@@ -168,6 +190,13 @@ pub struct TenantSettings {
     pub retained_match_bytes_max: u64,
 }
 
+impl TenantSettings {
+    /// The messages that an inbox pushes ahead of commits. Each needs a packet identifier.
+    pub fn push_window(&self) -> usize {
+        usize::from(self.send_maximum.min(InboxSeq::PACKET_IDS)).max(INBOX_PUSH_WINDOW)
+    }
+}
+
 impl Default for TenantSettings {
     fn default() -> Self {
         Self {
@@ -184,6 +213,7 @@ impl Default for TenantSettings {
             force_transient: false,
             payload_format_validation: true,
             retain_enabled: true,
+            sparkplug_aware: false,
             wildcard_subscription_enabled: true,
             subscription_identifier_enabled: true,
             shared_subscription_enabled: true,

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Installs a kit, which is pinned libraries with their adapters built, and prints its directory.
 #
-#   tests/clients/install.sh paho1|paho2|node|go|telegraf|java|mosquitto|linters|openapi
+#   tests/clients/install.sh paho1|paho2|node|go|telegraf|java|tahu|mosquitto|linters|openapi
 #
 # Kits are in the user's cache, named by a hash of their pins. Missing programs come by apt-get (root or sudo).
 set -euo pipefail
@@ -85,10 +85,10 @@ install_kit() {
             fetch_once fetch_go adapters/go/go.mod go
             GOROOT=$kit/go fetch_once fetch_telegraf adapters/telegraf.txt
             ;;
-        java)
+        java | tahu)
             need javac default-jdk-headless
-            fetch_once fetch_java adapters/java/pom.xml
-            javac -Xlint:all -Werror --release 17 -cp "$kit/lib/*" -d "$kit/classes" adapters/java/*.java
+            fetch_once fetch_java "adapters/$name/pom.xml"
+            javac -Xlint:all -Werror --release 17 -cp "$kit/lib/*" -d "$kit/classes" "adapters/$name"/*.java
             ;;
         mosquitto)
             need mosquitto_pub mosquitto-clients

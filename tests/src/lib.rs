@@ -13,6 +13,7 @@ pub mod process;
 pub mod release;
 pub mod repeater;
 pub mod seccomp;
+pub mod sparkplug;
 pub mod stream;
 pub mod tls;
 pub mod websocket;

@@ -97,6 +97,7 @@ fn fanout(criterion: &mut Criterion) {
         sender: &[],
         qos: QoS::AtLeastOnce,
         retain: false,
+        is_will: false,
         expiry_at: None,
         publisher: PublisherKey(1),
     };

@@ -117,6 +117,7 @@ fn message(qos: QoS) -> Arc<Message> {
         sender: &[],
         qos,
         retain: false,
+        is_will: false,
         expiry_at: None,
         publisher,
     }

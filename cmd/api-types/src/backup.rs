@@ -125,7 +125,7 @@ pub enum BackupEntry {
     },
     Retained {
         publisher: Identity,
-        message: ShownMessage,
+        message: Box<ShownMessage>,
     },
     Queue(QueuedEntries),
     /// A setting of a tenant or a plan, a queue or a connector, a user, a list of rules, a figure of usage, a ban or a

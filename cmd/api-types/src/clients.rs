@@ -147,6 +147,9 @@ pub struct Client {
     pub subscriptions: usize,
     /// Messages that it has not acknowledged yet.
     pub in_flight: usize,
+    /// Set while it has as many of these as it may. It names the setting.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub window_full: Option<String>,
     /// Messages that wait at the connection. More may wait in its persistent session.
     pub queued: usize,
     pub queued_bytes: usize,

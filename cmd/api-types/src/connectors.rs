@@ -47,6 +47,28 @@ impl ConnectorKind {
     }
 }
 
+/// The format of the payloads that a connector reads.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum PayloadFormat {
+    #[default]
+    Json,
+    Cbor,
+    Protobuf,
+    Sparkplug,
+}
+
+impl PayloadFormat {
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Json => "json",
+            Self::Cbor => "cbor",
+            Self::Protobuf => "protobuf",
+            Self::Sparkplug => "sparkplug",
+        }
+    }
+}
+
 /// A connector, as `[[connector]]` declares it. The manual explains templates, and which keys each kind has.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
@@ -68,6 +90,21 @@ pub struct ConnectorConfig {
     /// Keep the messages in the queue, and do not contact the target.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub paused: bool,
+    /// A payload of this format becomes JSON before anything else reads it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub decode: Option<PayloadFormat>,
+    /// protobuf: the text of a `.proto` file.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub schema: Option<String>,
+    /// protobuf: a `.proto` file, or a file that `protoc -o` has written.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub schema_file: Option<String>,
+    /// protobuf: the type of the payloads, if the schema has several.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub schema_message: Option<String>,
+    /// sparkplug: whether to ask an edge node for its births if they are missing. Default: true.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rebirth: Option<bool>,
     /// A condition in CEL, such as `json.temperature > 30`. Other records are left out.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub when: Option<String>,
@@ -154,6 +191,9 @@ pub struct ConnectorConfig {
     /// postgres: the columns of a unique key. A record updates the row that has its key.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub upsert: Vec<String>,
+    /// postgres: whether a column keeps its value in an upsert if the new one is NULL. Default: false.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub keep_old_values: Option<bool>,
 
     /// kafka: a template for the key of a record.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -204,6 +244,10 @@ pub struct ConnectorConfig {
 }
 
 impl ConnectorConfig {
+    pub fn is_sparkplug(&self) -> bool {
+        self.decode == Some(PayloadFormat::Sparkplug)
+    }
+
     /// The connector's queue.
     pub fn queue(&self) -> QueueConfig {
         // A bridge has one connection, and a connector that sends nothing needs a partition only to have a reader.
@@ -213,7 +257,8 @@ impl ConnectorConfig {
             tenant: self.tenant.clone(),
             filters: self.filters.clone(),
             partitions: self.partitions.or(needs_one.then_some(1)),
-            partition_by: self.partition_by.clone(),
+            // The fourth level names the edge node, whose births and data must stay together.
+            partition_by: self.partition_by.clone().or_else(|| self.is_sparkplug().then(|| "topic.4".to_owned())),
             max_mib: self.max_mib,
             when_full: self.when_full,
             keep_s: self.keep_s,

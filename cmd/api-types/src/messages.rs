@@ -92,6 +92,9 @@ pub struct ShownMessage {
     pub payload: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub payload_base64: Option<String>,
+    /// A payload of Sparkplug B as JSON, or the beginning of that.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub decoded: Option<Box<str>>,
     /// The size of the whole payload.
     pub payload_bytes: usize,
     /// Only the beginning of the payload is shown.
@@ -106,7 +109,7 @@ pub struct ShownMessage {
 impl ShownMessage {
     pub fn text_bytes(&self) -> usize {
         let payload = self.payload.as_ref().or(self.payload_base64.as_ref()).map_or(0, String::len);
-        self.topic.len() + payload + self.properties.text_bytes()
+        self.topic.len() + payload + self.decoded.as_deref().map_or(0, str::len) + self.properties.text_bytes()
     }
 }
 

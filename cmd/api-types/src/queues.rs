@@ -163,6 +163,13 @@ pub struct Queue {
     pub state: QueueState,
     /// The error of that partition, or else a warning.
     pub problem: Option<String>,
+    /// What may be intended, or else is a mistake: a condition that has never matched, a field that was always missing,
+    /// or workers that have no room for more jobs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub notice: Option<String>,
+    /// A message that shows what `notice` says. Only for keys that may read the queue's messages.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sample: Option<Sample>,
     pub messages: u64,
     pub bytes: u64,
     /// How full the fullest partition is.
@@ -185,6 +192,14 @@ pub struct Queue {
     pub workers: usize,
     pub partitions: Vec<QueuePartition>,
     pub unanswered: Vec<Unanswered>,
+}
+
+/// A message as a connector has seen it.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct Sample {
+    pub topic: String,
+    /// The beginning of the payload, or of one element.
+    pub payload: String,
 }
 
 /// A message in a queue.

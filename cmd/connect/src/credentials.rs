@@ -1,5 +1,6 @@
 //! Passwords and certificates of a connector. Call these for each new connection, so that changed files take effect.
 
+use crate::decode::Decoder;
 use crate::{ConfigError, Fault};
 use bifro_api_types::connectors::ConnectorConfig;
 use rustls::pki_types::pem::PemObject;
@@ -23,27 +24,36 @@ pub fn hide_in_path(place: &str) -> String {
     Vec::from_iter(place.split('/').enumerate().map(|(at, it)| if is_token(at, it) { HIDDEN } else { it })).join("/")
 }
 
-fn wrong(key: &str, file: &str, problem: impl std::fmt::Display) -> Fault {
+pub(crate) fn wrong(key: &str, file: &str, problem: impl std::fmt::Display) -> Fault {
     Fault::Standing(format!("{key}: {file}: {problem}"))
 }
 
-/// The text of the file that `key` names.
-pub(crate) fn read(key: &str, file: &str) -> Result<String, Fault> {
+/// The content of the file that `key` names.
+pub(crate) fn read_bytes(key: &str, file: &str) -> Result<Vec<u8>, Fault> {
     let mut bytes = Vec::new();
     let read = std::fs::File::open(file).and_then(|opened| opened.take(FILE_BYTES_MAX).read_to_end(&mut bytes));
-    read.map_err(|error| wrong(key, file, error))?;
+    read.map(|_| bytes).map_err(|error| wrong(key, file, error))
+}
+
+/// The same as text. MySQL ends its certificates with a NUL.
+pub(crate) fn read(key: &str, file: &str) -> Result<String, Fault> {
+    let mut bytes = read_bytes(key, file)?;
+    if bytes.ends_with(b"-\n\0") {
+        bytes.pop();
+    }
     bifro_core::text::decode(bytes).map_err(|_| wrong(key, file, "it is not text: save it as UTF-8"))
 }
 
 /// Reads the files that a connector names.
 ///
 /// # Errors
-/// If one cannot be read.
+/// If one cannot be read, or a schema is wrong.
 pub fn check_files(config: &ConnectorConfig) -> Result<(), Fault> {
     let ConnectorConfig { password_file, secret_file, ca_file, cert_file, key_file, .. } = config;
     let keys = ["password_file", "secret_file", "ca_file", "cert_file", "key_file"];
     let mut files = keys.into_iter().zip([password_file, secret_file, ca_file, cert_file, key_file]);
-    files.try_for_each(|(key, file)| file.as_ref().map_or(Ok(()), |file| read(key, file).map(drop)))
+    files.try_for_each(|(key, file)| file.as_ref().map_or(Ok(()), |file| read(key, file).map(drop)))?;
+    Decoder::new(config).prepare()
 }
 
 /// `password`, or the first line of `password_file`.

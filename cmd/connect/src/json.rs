@@ -11,36 +11,6 @@ use std::fmt;
 use std::ops::Range;
 use std::sync::OnceLock;
 
-/// The keys and indexes that lead to a value.
-pub(crate) type Path = Vec<Box<str>>;
-
-/// Takes a path such as `.air["PM2.5"].0` off the front of `text`. It ends before `}`.
-pub(crate) fn take_path(text: &mut &str) -> Path {
-    let mut path = Path::new();
-    loop {
-        if let Some((key, rest)) = quoted_step(text) {
-            path.push(key);
-            *text = rest;
-        } else if let Some(rest) = text.strip_prefix('.') {
-            let ends = |at: &usize| rest[*at..].starts_with(['.', '}']) || quoted_step(&rest[*at..]).is_some();
-            let end = rest.char_indices().map(|(at, _)| at).find(ends).unwrap_or(rest.len());
-            path.push(rest[..end].into());
-            *text = &rest[end..];
-        } else {
-            return path;
-        }
-    }
-}
-
-fn quoted_step(text: &str) -> Option<(Box<str>, &str)> {
-    if let Some(inner) = text.strip_prefix("['") {
-        return inner.split_once("']").map(|(key, rest)| (key.into(), rest));
-    }
-    let inner = text.strip_prefix('[')?;
-    let mut strings = serde_json::Deserializer::from_str(inner).into_iter();
-    Some((strings.next()?.ok()?, inner[strings.byte_offset()..].strip_prefix(']')?))
-}
-
 /// A decimal number as JSON writes it. Devices also write `+2`, `021.5`, `.5` and `5.`.
 pub(crate) fn as_number(text: &str) -> Option<Cow<'_, str>> {
     let (text, is_json) = (text.trim(), |text: &str| text.parse::<serde_json::Number>().is_ok());
@@ -110,6 +80,15 @@ impl Document {
         let root = root(text).or_else(|_| root(repaired.insert(repair(text))));
         let root = root.map_err(|error| format!("the payload is not JSON: {error}"))?;
         Ok(Self { text: text.to_owned(), repaired, root })
+    }
+
+    /// Takes what a decoder has written.
+    pub(crate) fn of(text: String) -> Self {
+        Self {
+            root: Node { key: Key::Span(0..0), span: 0..text.len(), members: OnceLock::new() },
+            text,
+            repaired: None,
+        }
     }
 
     pub(crate) const fn root(&self) -> Json<'_> {
@@ -234,18 +213,15 @@ impl<'a> Json<'a> {
         self.nodes().iter().map(move |node| Self { node, ..self })
     }
 
-    /// Of members with the same key, the last one counts.
+    /// Of members with the same key, the last one counts. A negative index counts from the end.
     pub(crate) fn member(self, step: &str) -> Option<Self> {
         let (nodes, text) = (self.nodes(), &self.document.text);
         let node = if self.is_array() {
-            nodes.get(step.parse::<usize>().ok()?)?
+            let index = step.parse::<isize>().ok()?;
+            nodes.get(usize::try_from(index).ok().or_else(|| nodes.len().checked_add_signed(index))?)?
         } else {
             nodes[..nodes.partition_point(|node| node.key(text) <= step)].last().filter(|it| it.key(text) == step)?
         };
         Some(Self { node, ..self })
-    }
-
-    pub(crate) fn at(self, path: &[Box<str>]) -> Option<Self> {
-        path.iter().try_fold(self, |value, step| value.member(step))
     }
 }

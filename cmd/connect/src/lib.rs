@@ -9,6 +9,7 @@
 mod backoff;
 mod copy;
 mod credentials;
+mod decode;
 mod driver;
 mod http;
 mod json;
@@ -16,6 +17,7 @@ mod kafka;
 mod local;
 mod mqtt;
 mod partition;
+mod path;
 mod postgres;
 mod record;
 mod select;
@@ -29,18 +31,21 @@ mod trial;
 pub use backoff::Backoff;
 pub use copy::CopyMark;
 pub use credentials::{HIDDEN, check_files, hide_in_path};
+pub use decode::made_up_sample;
 pub use driver::{Plan, read};
 pub use http::read_properties;
 pub use partition::{Deposed, Limit, Partition, claim, store};
 pub use record::{Decoded, Record, RecordId};
-pub use select::Selection;
+pub use select::{Findings, doubts};
 pub use signer::Signer;
 pub use target::{CONNECTOR_CLIENT_PREFIX, ConfigError, Context, Fault, Inlet, Lane, Outcome, Sink, Target};
-pub use trial::{Preview, preview, rehearse};
+pub use trial::{Preview, Trial};
 
 use bifro_api_types::connectors::ConnectorConfig;
 use bifro_api_types::connectors::ConnectorKind::{self, Http, Kafka, Local, Mqtt, Postgres};
+use select::Selection;
 use std::sync::Arc;
+use template::Field;
 
 /// Checks the keys of a connector, except those of its queue.
 ///
@@ -58,8 +63,10 @@ pub fn target(config: &ConnectorConfig) -> Result<Arc<dyn Target>, ConfigError> 
     if config.hold_s.is_some_and(|seconds| seconds > 86_400) {
         return Err(ConfigError::new("hold_s", "allowed is 0 to 86400"));
     }
-    Selection::new(config)?;
-    check_elements(config)?;
+    decode::check(config)?;
+    if !Selection::new(config)?.has_items() {
+        check_elements(config)?;
+    }
     match config.kind {
         Local => local::target(config),
         _ if config.url.is_empty() => Err(ConfigError::new("url", "name the address of the target")),
@@ -72,11 +79,8 @@ pub fn target(config: &ConnectorConfig) -> Result<Arc<dyn Target>, ConfigError> 
 
 /// Refuses templates that name an element when there is no array.
 fn check_elements(config: &ConnectorConfig) -> Result<(), ConfigError> {
-    let ConnectorConfig { url, body, topic, key, headers, columns, .. } = config;
-    let mut templates =
-        [body, topic, key].into_iter().flatten().chain([url]).chain(headers.values()).chain(columns.values());
-    let names_elements = |text: &String| template::Template::parse("", text, "").is_ok_and(|it| it.names_elements());
-    if config.each.is_none() && templates.any(names_elements) {
+    let is_of_element = |(_, field): (&str, &Field)| matches!(field, Field::Item(_) | Field::Index);
+    if template::all(config).any(|(_, template)| template.fields().any(is_of_element)) {
         return Err(ConfigError::new("each", "${item} and ${index} need an array, such as each = \"json.readings\""));
     }
     Ok(())
@@ -114,6 +118,7 @@ fn check_keys(config: &ConnectorConfig) -> Result<(), ConfigError> {
         ("remote_prefix", config.remote_prefix.is_some(), &[Mqtt]),
         ("retain", config.retain.is_some(), &[Mqtt, Local]),
         ("upsert", !config.upsert.is_empty(), &[Postgres]),
+        ("keep_old_values", config.keep_old_values.is_some(), &[Postgres]),
         ("compression", config.compression.is_some(), &[Kafka]),
         ("tombstones", config.tombstones.is_some(), &[Kafka]),
         ("properties", config.properties.is_some(), &[Kafka]),

@@ -35,6 +35,7 @@ struct Rendered<'a> {
     topic: String,
     properties: Vec<u8>,
     payload: Cow<'a, [u8]>,
+    expires_at_us: Option<u64>,
 }
 
 pub(crate) fn target(config: &ConnectorConfig) -> Result<Arc<dyn Target>, ConfigError> {
@@ -68,18 +69,19 @@ impl Local {
         if passed.len() >= HOPS_MAX {
             return Err(format!("the message has passed {HOPS_MAX} connectors, which is the limit"));
         }
-        let (topic, mut properties) = (self.topic.render_topic(record)?, Vec::new());
+        let (topic, mut properties) =
+            (self.topic.render_topic(record)?, record.passed_properties(self.body.is_payload()));
         check_topic(&topic)?;
-        let mut writer = PropertyWriter::new(&mut properties);
-        writer.pair(PropertyId::UserProperty, "bifro-id", &record.id.to_string());
-        for mark in passed.into_iter().chain([mark]) {
-            writer.pair(PropertyId::UserProperty, VIA, mark);
-        }
-        Ok(Rendered { topic, properties, payload: self.body.render(record)? })
+        PropertyWriter::new(&mut properties).pair(PropertyId::UserProperty, VIA, mark);
+        Ok(Rendered { topic, properties, payload: self.body.render(record)?, expires_at_us: record.expires_at_us })
     }
 
-    fn entry<'a>(&self, Rendered { topic, properties, payload }: &'a Rendered<'_>) -> PartitionEntry<'a> {
-        PartitionEntry { properties, qos: self.qos, retain: self.retain, ..PartitionEntry::new(topic, payload) }
+    fn entry<'a>(
+        &self,
+        Rendered { topic, properties, payload, expires_at_us }: &'a Rendered<'_>,
+    ) -> PartitionEntry<'a> {
+        let (qos, retain, expires_at_us) = (self.qos, self.retain, *expires_at_us);
+        PartitionEntry { properties, qos, retain, expires_at_us, ..PartitionEntry::new(topic, payload) }
     }
 }
 

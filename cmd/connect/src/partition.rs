@@ -1,6 +1,6 @@
 //! How a reader claims its partition, and changes it.
 
-use crate::{Backoff, Fault};
+use crate::{Backoff, Fault, Findings};
 use bifro_core::queue::{Note, PartitionOp, PartitionOutcome};
 use futures_util::future::BoxFuture;
 
@@ -11,6 +11,9 @@ pub trait Partition: Sync {
 
     /// Shows the current fault to operators, or that there is none.
     fn report(&self, fault: Option<Fault>);
+
+    /// Shows operators what has never happened.
+    fn observe(&self, findings: Findings);
 
     /// Counts that the reader has reached a limit.
     fn count(&self, limit: Limit);
@@ -29,6 +32,12 @@ pub enum Limit {
     ConditionBytes,
     /// The lanes that are held at once.
     Holds,
+    /// The depth of a binary payload.
+    PayloadNesting,
+    /// The size of a binary payload, or of its JSON.
+    PayloadBytes,
+    /// The size of a partition's Sparkplug births.
+    Births,
 }
 
 /// The reader has lost its partition: to another reader, to another leader, or because it was deleted.

@@ -3,6 +3,8 @@
 use crate::Limit;
 use crate::json::{Document, Json};
 use bifro_core::queue::{EntryId, PartitionEntry};
+use bifro_decode::sparkplug;
+use bifro_mqtt::property::{Properties, PropertyId, PropertyValue, PropertyWriter};
 use std::fmt;
 use std::ops::Deref;
 use std::sync::OnceLock;
@@ -10,13 +12,19 @@ use std::sync::OnceLock;
 /// Bytes at most that one value of a message may have in all the message's records together.
 const REPEATED_BYTES_MAX: usize = 16 << 20;
 
-/// A message whose payload is parsed when that is first needed, and only once.
+/// The user property with the id of the record from which a message was made.
+pub(crate) const ID_PROPERTY: &str = "bifro-id";
+
+/// A message whose payload is parsed when that is first needed, and only once. A binary one is JSON already.
 #[derive(Debug)]
 pub struct Decoded<'a> {
     entry: PartitionEntry<'a>,
     json: OnceLock<Result<Document, String>>,
     senml: OnceLock<Result<Document, String>>,
     exceeded: OnceLock<Limit>,
+    is_binary: bool,
+    /// With the names and types of its birth.
+    pub(crate) sparkplug: Option<sparkplug::Payload>,
 }
 
 fn root(parsed: &Result<Document, String>) -> Result<Json<'_>, String> {
@@ -25,13 +33,34 @@ fn root(parsed: &Result<Document, String>) -> Result<Json<'_>, String> {
 
 impl<'a> Decoded<'a> {
     /// Parses nothing yet.
-    pub const fn new(entry: PartitionEntry<'a>) -> Self {
-        Self { entry, json: OnceLock::new(), senml: OnceLock::new(), exceeded: OnceLock::new() }
+    pub fn new(entry: PartitionEntry<'a>) -> Self {
+        let (json, senml, exceeded) = (OnceLock::new(), OnceLock::new(), OnceLock::new());
+        Self { entry, json, senml, exceeded, is_binary: false, sparkplug: None }
+    }
+
+    /// A message whose payload has the `format`, and gives this JSON.
+    pub(crate) fn binary(entry: PartitionEntry<'a>, format: &str, json: Result<String, bifro_decode::Error>) -> Self {
+        let message = Self { is_binary: true, ..Self::new(entry) };
+        let json = json.map(Document::of).or_else(|error| {
+            let reason = format!("the payload cannot be decoded as {format}: {error}");
+            match error {
+                bifro_decode::Error::Malformed(_) => Err(reason),
+                bifro_decode::Error::TooDeep => message.exceed(Limit::PayloadNesting, reason),
+                bifro_decode::Error::TooLarge(..) => message.exceed(Limit::PayloadBytes, reason),
+            }
+        });
+        Self { json: json.into(), ..message }
+    }
+
+    /// The JSON of a binary payload.
+    pub(crate) fn decoded(&self) -> Option<Result<Json<'_>, String>> {
+        self.is_binary.then(|| self.json())
     }
 
     /// The message as one record.
-    pub const fn whole(&self) -> Record<'_> {
+    pub fn whole(&self) -> Record<'_> {
         let PartitionEntry { id: EntryId { incarnation, number }, payload, .. } = self.entry;
+        let payload = self.decoded().and_then(Result::ok).map_or(payload, |json| json.raw().as_bytes());
         Record { id: RecordId { incarnation, number, item: None }, payload, message: self, item: None, siblings: 1 }
     }
 
@@ -101,7 +130,7 @@ impl fmt::Display for RecordId {
 pub struct Record<'a> {
     /// Its id.
     pub id: RecordId,
-    /// The element as JSON, or else the message's payload.
+    /// The element as JSON, or else the message's payload, decoded if it is binary.
     pub payload: &'a [u8],
     pub(crate) message: &'a Decoded<'a>,
     pub(crate) item: Option<Json<'a>>,
@@ -110,6 +139,31 @@ pub struct Record<'a> {
 }
 
 impl Record<'_> {
+    /// The time of receipt. Its last digits come from the id. Otherwise a time series would keep only one of the
+    /// messages of a burst.
+    pub(crate) fn time_ns(&self) -> u64 {
+        self.received_at_us.saturating_mul(1_000).saturating_add(self.id.number % 1_000)
+    }
+
+    /// The properties of a message that is made of it, with its id. Those that describe the payload stay only with it.
+    pub(crate) fn passed_properties(&self, keeps_payload: bool) -> Vec<u8> {
+        let mut block = Vec::with_capacity(self.properties.len() + 64);
+        let mut writer = PropertyWriter::new(&mut block);
+        let is_replaced = !keeps_payload || self.message.is_binary;
+        for (id, value) in Properties::new(self.properties).iter() {
+            match (id, value) {
+                (PropertyId::PayloadFormatIndicator | PropertyId::ContentType, _) if is_replaced => continue,
+                (_, PropertyValue::Byte(byte)) => writer.byte(id, byte),
+                (_, PropertyValue::Str(text)) => writer.str(id, text),
+                (_, PropertyValue::Binary(bytes)) => writer.binary(id, bytes),
+                (_, PropertyValue::Pair(name, value)) if name != ID_PROPERTY => writer.pair(id, name, value),
+                _ => continue,
+            };
+        }
+        writer.pair(PropertyId::UserProperty, ID_PROPERTY, &self.id.to_string());
+        block
+    }
+
     /// Checks the size of something that each record of the message repeats.
     pub(crate) fn check_repeated(&self, bytes: usize) -> Result<(), String> {
         self.message.check_repeated(bytes, self.siblings)

@@ -1,7 +1,11 @@
 //! What a connector would do with a sample.
 
-use crate::{Selection, Target};
+use crate::decode::Decoder;
+use crate::select::{Selected, Watch};
+use crate::{ConfigError, Decoded, Selection, Target};
+use bifro_api_types::connectors::ConnectorConfig;
 use bifro_core::queue::PartitionEntry;
+use std::collections::BTreeSet;
 
 /// Records of a sample that are shown, and tried at the target.
 const SHOWN_MAX: usize = 20;
@@ -15,31 +19,51 @@ pub struct Preview {
     pub problem: Option<String>,
 }
 
-/// Renders the records of a sample.
-pub fn preview(target: &dyn Target, selection: &Selection, entry: PartitionEntry<'_>) -> Preview {
-    let ((message, only), mut selected) = (selection.unmark(entry), Vec::new());
-    selection.select(&message, only.as_ref(), &mut selected);
-    let (mut shown, mut hidden, mut problem) = (Vec::new(), 0, None);
-    for (record, verdict) in selected {
-        match (verdict.and_then(|()| target.sample(&record)), record.id.item) {
-            (Ok(text), _) if shown.len() < SHOWN_MAX => shown.push(text),
-            (Ok(_), _) => hidden += 1,
-            (Err(reason), Some(index)) => problem = problem.or(Some(format!("element {index}: {reason}"))),
-            (Err(reason), None) => problem = Some(reason),
-        }
-    }
-    shown.extend((hidden > 0).then(|| format!("and {hidden} more")));
-    Preview { records: (!shown.is_empty()).then(|| shown.join("\n\n")), problem }
+/// A sample, as a new reader would decode it.
+pub struct Trial<'a> {
+    selection: Selection,
+    message: Decoded<'a>,
+    only: Option<BTreeSet<u32>>,
 }
 
-/// Why the target would refuse one of the sample's first records.
-pub async fn rehearse(target: &dyn Target, selection: &Selection, entry: PartitionEntry<'_>) -> Option<String> {
-    let ((message, only), mut selected) = (selection.unmark(entry), Vec::new());
-    selection.select(&message, only.as_ref(), &mut selected);
-    for (record, _) in selected.iter().take(SHOWN_MAX) {
-        if let Some(problem) = target.rehearse(record).await {
-            return Some(problem);
-        }
+impl<'a> Trial<'a> {
+    /// # Errors
+    /// If the declaration or its schema is wrong.
+    pub fn new(config: &ConnectorConfig, entry: PartitionEntry<'a>) -> Result<Self, ConfigError> {
+        let (selection, mut decoder) = (Selection::new(config)?, Decoder::new(config));
+        decoder.prepare().map_err(|fault| ConfigError::new("decode", fault.to_string()))?;
+        let (entry, only) = selection.unmark(entry);
+        Ok(Self { selection, message: decoder.decode(entry, 0, 0), only })
     }
-    None
+
+    pub(crate) fn records(&self) -> Vec<Selected<'_>> {
+        let mut selected = Vec::new();
+        self.selection.select(&self.message, self.only.as_ref(), &mut Watch::default(), &mut selected);
+        selected
+    }
+
+    /// Renders its records.
+    pub fn preview(&self, target: &dyn Target) -> Preview {
+        let (mut shown, mut hidden, mut problem) = (Vec::new(), 0, None);
+        for (record, verdict) in self.records() {
+            match (verdict.and_then(|()| target.sample(&record)), record.id.item) {
+                (Ok(text), _) if shown.len() < SHOWN_MAX => shown.push(text),
+                (Ok(_), _) => hidden += 1,
+                (Err(reason), Some(index)) => problem = problem.or(Some(format!("element {index}: {reason}"))),
+                (Err(reason), None) => problem = Some(reason),
+            }
+        }
+        shown.extend((hidden > 0).then(|| format!("and {hidden} more")));
+        Preview { records: (!shown.is_empty()).then(|| shown.join("\n\n")), problem }
+    }
+
+    /// Why the target would refuse one of its first records.
+    pub async fn rehearse(&self, target: &dyn Target) -> Option<String> {
+        for (record, _) in self.records().iter().take(SHOWN_MAX) {
+            if let Some(problem) = target.rehearse(record).await {
+                return Some(problem);
+            }
+        }
+        None
+    }
 }

@@ -5,6 +5,8 @@ use super::options::{ConnectOptions, parse_qos};
 use super::{Console, CtlError};
 use bifro_core::client::Version;
 use bifro_core::message::QoS;
+use bifro_decode::PAYLOAD_BYTES_MAX;
+use bifro_decode::sparkplug::Viewer;
 use bifro_mqtt::codec::encode;
 use bifro_mqtt::packet::{Ack, Packet, PacketId, Publish, SubAck, Subscribe, SubscribeFilter, SubscribeFilters};
 use bifro_mqtt::property::Properties;
@@ -13,7 +15,7 @@ use bifro_mqtt::topic::ParsedFilter;
 use bifro_node::auth::grant::PATTERN_LIMITS;
 use clap::Args;
 use std::collections::HashSet;
-use std::io::{self, Write};
+use std::io::{self, IsTerminal, Write};
 use std::num::NonZeroU16;
 
 /// Arguments of `bifroctl sub`.
@@ -36,6 +38,9 @@ pub(crate) struct SubscribeArgs {
     /// Print the topic before each payload, and on standard error when the subscription is made.
     #[arg(long, short)]
     verbose: bool,
+    /// Print Sparkplug B as JSON, with names for the aliases whose births have come. Default: only on a terminal.
+    #[arg(long, num_args = 0..=1, default_missing_value = "true", value_name = "BOOL")]
+    decode: Option<bool>,
 }
 
 /// The result of handling a packet from the broker.
@@ -69,6 +74,7 @@ impl SubscribeArgs {
             subscribed: false,
             printed: 0,
             awaiting_pubrel: HashSet::new(),
+            viewer: self.decode.unwrap_or_else(|| io::stdout().is_terminal()).then(Viewer::default),
         }
         .run(&mut connection, console)?;
         connection.close()
@@ -99,6 +105,7 @@ struct Subscriber<'a> {
     printed: u64,
     /// QoS 2 messages that await PUBREL; duplicates are not printed [MQTT-4.3.3-2] [MQTT5-4.3.3-10].
     awaiting_pubrel: HashSet<PacketId>,
+    viewer: Option<Viewer>,
 }
 
 impl Subscriber<'_> {
@@ -188,7 +195,8 @@ impl Subscriber<'_> {
             output.write_all(publish.topic.as_bytes())?;
             output.write_all(b" ")?;
         }
-        output.write_all(publish.payload)?;
+        let decoded = self.viewer.as_mut().and_then(|it| it.show(publish.topic, publish.payload, PAYLOAD_BYTES_MAX));
+        output.write_all(decoded.as_ref().map_or(publish.payload, String::as_bytes))?;
         output.write_all(b"\n")?;
         output.flush()?;
         Ok(Received::Message { printed: true, reply })

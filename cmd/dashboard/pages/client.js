@@ -120,6 +120,7 @@ const connectionFacts = (client) => [
   ["Received from client", `${count(client.messages_received, "message")}, ${bytes(client.bytes_received)}`],
   ["Sent to client", `${count(client.messages_sent, "message")}, ${bytes(client.bytes_sent)}`],
   ["Not acknowledged", count(client.in_flight, "message")],
+  ["Window is full", client.window_full],
   ["Waiting to be sent", `${count(client.queued, "message")}, ${bytes(client.queued_bytes + client.unsent_bytes)}`],
   ["Will topic", id(client.will_topic)],
   ["Credentials expire at", asTime(client.credentials_expire_at)],

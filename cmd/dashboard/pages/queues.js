@@ -148,6 +148,7 @@ export function Queue({ parameters: { tenant, name } }) {
     ...FIGURES.map(({ name, cell }) => [name, cell(queue)]),
     ["Refused or dropped", count(queue.refused + queue.dropped, "message")],
     ["Expired or left out", count((queue.expired ?? 0) + (queue.left_out ?? 0), "message")],
+    ["Sample", queue.sample && asId(`${queue.sample.topic} ${queue.sample.payload}`)],
   ];
   // Only the platform decides what a connector delivers.
   const mayReplay = who.mayOperate && !(queue.connector && who.tenant);
@@ -159,6 +160,7 @@ export function Queue({ parameters: { tenant, name } }) {
     <${Failure} problem=${problem} />
     <${Unanswered} of=${queue.unanswered} />
     <${Failure} problem=${queue.problem && { message: queue.problem }} />
+    ${queue.notice && html`<p class="notice warn">${asId(queue.notice)}</p>`}
     <${Card} title="Summary"><${Facts} facts=${facts} /><//>
     ${keeps && html`<${Kept} queue=${queue} onReplay=${mayReplay && (() => askToReplayKept(query, reload))} />`}
     <${Card} title="Partitions"><${Table} label="All partitions" columns=${PARTITIONS} rows=${queue.partitions} /><//>

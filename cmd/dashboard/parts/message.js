@@ -15,7 +15,8 @@ function hex(base64, most) {
 }
 
 /** @param {Schema<"Message">} message */
-export function preview({ payload, payload_base64 }) {
+export function preview({ payload, payload_base64, decoded }) {
+  if (decoded) return html`<span class="muted">Sparkplug</span> ${asId(decoded.replace(/^.*?"metrics":/, ""))}`;
   if (payload_base64) return html`<span class="muted">hex</span> ${asId(hex(payload_base64, 48))}`;
   return payload ? asId(payload) : html`<span class="muted">empty</span>`;
 }
@@ -31,8 +32,10 @@ export function messageLink(title, message, facts) {
 
 /** @param {{ message: Schema<"Message">, facts?: [string, unknown][] }} _ */
 export function MessageDetails({ message, facts = [] }) {
-  const { topic, payload, payload_base64, payload_bytes, truncated, expires_at, properties } = message;
-  const text = payload ?? hex(payload_base64 ?? "", SHOWN_MAX);
+  const { topic, payload, payload_base64, decoded, payload_bytes, truncated, expires_at, properties } = message;
+  const metrics = decoded?.replace(/(?<=[[,])(?=\{"(name|problem)":)/g, "\n  ");
+  const text = metrics ?? payload ?? hex(payload_base64 ?? "", SHOWN_MAX);
+  const label = decoded ? "Payload as JSON" : payload_base64 ? "Payload in hexadecimal" : "Payload";
   const id = (value) => value && asId(value);
   const own = [
     ["Topic", id(topic)],
@@ -51,6 +54,6 @@ export function MessageDetails({ message, facts = [] }) {
     .map((part, index) => (index % 2 ? part : html`<${Text} text=${part} />`));
   return html`
     <${Facts} facts=${[...own, ...facts]} />
-    <pre tabindex="0" role="group" aria-label=${payload_base64 ? "Payload in hexadecimal" : "Payload"}>${laidOut}</pre>
+    <pre tabindex="0" role="group" aria-label=${label}>${laidOut}</pre>
   `;
 }

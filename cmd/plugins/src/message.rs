@@ -14,6 +14,7 @@ use bifro_core::plugin::{Action, Effect, Rule};
 use bifro_core::queue::PartitionEntry;
 use bifro_core::settings::TenantSettings;
 use bifro_core::time::Instant;
+use bifro_decode::sparkplug::Viewer;
 use bifro_mqtt::property::{Properties, PropertyId, PropertyWriter};
 use bifro_mqtt::topic::{TopicLimits, check_name};
 use std::sync::Arc;
@@ -21,6 +22,8 @@ use std::time::Duration;
 
 /// Bytes of a payload that lists and streams show.
 pub const PREVIEW_BYTES: usize = 4_096;
+/// Bytes of a payload that is decoded to be shown. A shard does that for a stream.
+const DECODED_BYTES_MAX: usize = 64 << 10;
 /// Bytes of all properties together: the room that a packet has for them.
 const PROPERTIES_BYTES_MAX: usize = 65_535;
 
@@ -109,6 +112,7 @@ pub fn build(new: NewMessage, settings: &TenantSettings, now: Instant) -> Result
         sender: &[],
         qos,
         retain,
+        is_will: false,
         expiry_at,
         publisher,
     }
@@ -129,6 +133,7 @@ pub fn plain(topic: &str, payload: &[u8]) -> Arc<Message> {
         sender: &[],
         qos,
         retain: false,
+        is_will: false,
         expiry_at: None,
         publisher,
     }
@@ -166,10 +171,13 @@ pub fn show(clock: &ClusterClock, view: &MessageView<'_>, bytes_max: usize) -> S
     };
     // JSON would spend six bytes on each control character.
     let text = text.filter(|text| !text.bytes().any(|byte| byte < b' ' && !b"\t\n\r".contains(&byte)));
+    let decoded = Viewer::default().show(view.topic, view.payload, DECODED_BYTES_MAX).filter(|_| !shown.is_empty());
+    let decoded = decoded.map(|json| json[..json.floor_char_boundary(bytes_max)].into());
     ShownMessage {
         topic: view.topic.to_owned(),
         payload_base64: text.is_none().then(|| STANDARD.encode(shown)),
         payload: text.map(str::to_owned),
+        decoded,
         payload_bytes: view.payload_bytes(),
         truncated,
         qos: view.qos as u8,
@@ -191,8 +199,19 @@ pub fn rebuild(clock: &ClusterClock, shown: &ShownMessage) -> Result<Arc<Message
     let (qos, properties) = (qos(shown.qos)?, &write_properties(&shown.properties)?);
     let expiry_at = shown.expires_at.map(|date| clock.instant(date));
     let (topic, retain, publisher) = (&shown.topic, shown.retain, OPERATOR);
-    Ok(MessageView { topic, properties, payload, blob: None, sender: &[], qos, retain, expiry_at, publisher }
-        .to_message())
+    Ok(MessageView {
+        topic,
+        properties,
+        payload,
+        blob: None,
+        sender: &[],
+        qos,
+        retain,
+        is_will: false,
+        expiry_at,
+        publisher,
+    }
+    .to_message())
 }
 
 /// Shows an entry of a queue.
@@ -206,6 +225,7 @@ pub fn show_entry(clock: &ClusterClock, partition: u8, entry: &PartitionEntry<'_
         sender: &[],
         qos,
         retain,
+        is_will: false,
         expiry_at: None,
         publisher: OPERATOR,
     };

@@ -37,6 +37,9 @@ metric_cells! {
         arrays_too_large: Counter, "Dead letters of connectors whose records would repeat too many bytes of their message.";
         conditions_too_deep: Counter, "Dead letters of connectors whose condition reads a value with too many levels.";
         conditions_too_costly: Counter, "Dead letters of connectors whose condition reads too many bytes.";
+        payloads_too_deep: Counter, "Dead letters of connectors whose binary payload has too many levels.";
+        payloads_too_large: Counter, "Dead letters of connectors whose binary payload is too large, packed, unpacked or as JSON.";
+        births_refused: Counter, "Births of Sparkplug that a connector's partition had no room for.";
         connectors_crowded: Counter, "Times that a connector's partition tried no further key, because too many keys were failing.";
         batches_stalled: Counter, "HTTP batches that held up their partition twice, and were then divided to find the cause.";
         streams: Gauge, "Open streams of events.";

@@ -217,7 +217,7 @@ impl Api {
         quotas::start(&self).await;
         queues::start(&self).await;
         deletion::start(&self);
-        self.warn_of_rules();
+        self.warn_of_unknown_names();
         spawn(usage::measure(self.clone()));
         spawn(dashboard::recorder::record(self));
     }
@@ -259,8 +259,11 @@ impl Api {
         &self.enforcer.revocations
     }
 
-    /// Warns of rules in `acl.file` whose tenant may be misspelt.
-    pub(crate) fn warn_of_rules(&self) {
+    /// Warns of plans, and of tenants in `acl.file`, that may be misspelt.
+    pub(crate) fn warn_of_unknown_names(&self) {
+        for plan in self.local.policies.missing_plans() {
+            tracing::warn!("there is no plan {plan:?}, so its quotas do not apply: see `bifroctl plans`");
+        }
         self.state().events.acl().warn_of_tenants(|tenant| self.knows_tenant(tenant));
     }
 

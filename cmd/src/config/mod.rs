@@ -22,6 +22,7 @@ pub(crate) mod secrets;
 mod tenants;
 #[cfg(test)]
 mod tests;
+mod warnings;
 
 pub use crate::logging::Lines;
 pub use bounds::bound;
@@ -30,6 +31,7 @@ pub use error::{ConfigError, ConfigErrors};
 pub use queues::QueuesConfig;
 pub use reload::{Reload, diff};
 pub(crate) use rules::PLACE_BYTES_MAX;
+pub(crate) use warnings::warnings;
 
 use crate::acl::AclConfig;
 use crate::auth::{AuthConfig, ListenerChains, LoadError};

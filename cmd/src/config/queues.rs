@@ -150,8 +150,8 @@ impl Definition {
 
 /// The paths that a connector names.
 pub(crate) fn files_of(config: &mut ConnectorConfig) -> impl Iterator<Item = &mut String> {
-    let ConnectorConfig { password_file, secret_file, ca_file, cert_file, key_file, .. } = config;
-    [password_file, secret_file, ca_file, cert_file, key_file].into_iter().flatten()
+    let ConnectorConfig { password_file, secret_file, ca_file, cert_file, key_file, schema_file, .. } = config;
+    [password_file, secret_file, ca_file, cert_file, key_file, schema_file].into_iter().flatten()
 }
 
 /// The queues and connectors of a file.

@@ -89,11 +89,12 @@ fn check_files(loaded: &Loaded) -> Result<(), StartError> {
     admin::load_certificates(&loaded.config.admin)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     AuthPlane::new(&loaded.auth, &loaded.auth_chains(), &loaded.config.listener, runtime.handle().clone())?;
-    warn_of_empty_chains(loaded);
+    warn_of_config(loaded);
     Ok(())
 }
 
-fn warn_of_empty_chains(loaded: &Loaded) {
+fn warn_of_config(loaded: &Loaded) {
+    crate::config::warnings(loaded).iter().for_each(|warning| tracing::warn!("{warning}"));
     let chains = loaded.config.listener.iter().zip(loaded.auth_chains());
     let closed: Vec<_> = chains.filter(|(_, chain)| chain.is_empty()).map(|(one, _)| listeners::name(one)).collect();
     if !closed.is_empty() {
@@ -491,7 +492,7 @@ fn announce(
     if let Some(underlay) = underlay {
         tracing::info!(protocol = "cluster", address = %underlay.address(), "listening");
     }
-    warn_of_empty_chains(loaded);
+    warn_of_config(loaded);
     if cfg!(debug_assertions) {
         tracing::info!("this build is not fully optimised: for production or benchmarks, use `cargo build --release`");
     }

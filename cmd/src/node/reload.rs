@@ -121,7 +121,8 @@ impl Reloader {
             storage.set_move_limit(next.config.store.move_bytes_per_s());
         }
         self.api.reload_queues(next);
-        self.api.warn_of_rules();
+        self.api.warn_of_unknown_names();
+        super::warn_of_config(next);
         wait_for_shards(&reload);
         Ok(())
     }

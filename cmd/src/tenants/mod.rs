@@ -158,6 +158,13 @@ impl Policies {
         self.read().plans.clone()
     }
 
+    /// The plans that tenants have, but that do not exist.
+    pub(crate) fn missing_plans(&self) -> BTreeSet<String> {
+        let layers = self.read();
+        let named = layers.names().map(String::as_str).chain([""]).map(|tenant| layers.plan_of(tenant));
+        named.filter(|plan| !plan.is_empty() && !layers.plans.contains_key(*plan)).map(str::to_owned).collect()
+    }
+
     /// The plan of a tenant, if it has one.
     pub(crate) fn plan_of(&self, tenant: &str) -> Option<String> {
         Some(self.read().plan_of(tenant).to_owned()).filter(|plan| !plan.is_empty())

@@ -1,6 +1,7 @@
 //! Random changes and questions to the two topic indexes, held against plain lists and `filter_matches`; and their cost
-//! at scale. `BIFRO_FUZZ_SECONDS` (default 1) is how long each fuzzer runs, `BIFRO_FUZZ_SEED` (default 1) what it
-//! begins with, `BIFRO_TOPIC_SCALE` (default 20,000) how many filters the cost is measured with.
+//! at scale. `BIFRO_TOPIC_SCALE` (default 20,000) is how many filters the cost is measured with.
+
+mod fuzzing;
 
 use bifro_core::ids::TenantIdx;
 use bifro_core::rng::Prng;
@@ -8,46 +9,16 @@ use bifro_mqtt::topic::{
     FilterIndex, ParsedFilter, Root, Search, TopicError, TopicLimits, TopicTree, check_filter, check_name,
     filter_covers, filter_matches, filters_overlap,
 };
+use fuzzing::{below, from_env, fuzz};
 use std::collections::BTreeMap;
 use std::hint::black_box;
 use std::ops::ControlFlow;
-use std::str::FromStr;
 use std::time::{Duration, Instant};
 
 const LIMITS: TopicLimits = TopicLimits { bytes_max: 40, levels_max: 6, level_bytes_max: 8 };
 /// Levels that are alike in bytes, or lie next to `/` and `$` in byte order.
 const LEVELS: &[&str] = &["a", "b", "", "a!", "a0", "a.", "$", "$x", "%", "é", "文", "A", " "];
 const ODD_LEVELS: &[&str] = &["#", "a+", "+#", "\u{0}"];
-
-fn from_env<T: FromStr>(key: &str, default: T) -> T {
-    std::env::var(key).ok().and_then(|value| value.parse().ok()).unwrap_or(default)
-}
-
-/// Runs rounds with seeds counted up until the time is over; a failing round names its seed.
-fn fuzz(round: impl Fn(&mut Prng)) {
-    let end = Instant::now() + Duration::from_secs(from_env("BIFRO_FUZZ_SECONDS", 1));
-    let mut seed = from_env("BIFRO_FUZZ_SEED", 1_u64);
-    while Instant::now() < end {
-        let named = SeedOnPanic(seed);
-        round(&mut Prng::new(seed));
-        drop(named);
-        seed += 1;
-    }
-}
-
-struct SeedOnPanic(u64);
-
-impl Drop for SeedOnPanic {
-    fn drop(&mut self) {
-        if std::thread::panicking() {
-            eprintln!("failed with BIFRO_FUZZ_SEED={}", self.0);
-        }
-    }
-}
-
-fn below(rng: &mut Prng, bound: usize) -> usize {
-    usize::try_from(rng.below(bound as u64)).expect("below a usize")
-}
 
 fn topic(rng: &mut Prng) -> String {
     // Few levels and few of them distinct, so that topics and filters meet.

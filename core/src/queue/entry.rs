@@ -61,7 +61,8 @@ pub struct PartitionEntry<'a> {
     pub reason: &'a str,
     /// It is a dead letter that came from a connector's target, and could not be published.
     pub is_incoming: bool,
-    /// A connector has delivered some of its records, and has named the others in the first property.
+    /// A connector has made it of a part of a message. Either its first property names the records that are left, or it
+    /// is Sparkplug, has only those, and belongs to no birth any more.
     pub is_partial: bool,
 }
 
@@ -83,6 +84,12 @@ impl<'a> PartitionEntry<'a> {
             is_incoming: false,
             is_partial: false,
         }
+    }
+
+    /// Whether a replay has copied it from another queue. It then has an ordinal as its number. Other numbers follow
+    /// the clock.
+    pub const fn is_copy(&self) -> bool {
+        self.id.number < self.received_at_us
     }
 
     const fn parts(&self) -> [&'a [u8]; 6] {

@@ -2,6 +2,7 @@
 //!
 //! A queue has *partitions*. Each lives in a range, subscribes to the queue's filters, and has two logs: its backlog
 //! and its dead letters. One *reader* at a time consumes the backlog. A log is stored as numbered *chunks* of entries.
+//! A reader that must remember earlier messages keeps a *journal* in a third log.
 
 mod entry;
 mod layout;
@@ -10,7 +11,7 @@ mod pool;
 
 pub use entry::{Entries, EntryId, PartitionEntry};
 pub use layout::{FIRST_QUEUE_SUBSCRIPTION, KEY_LEVEL_MAX, PARTITIONS_MAX, PartitionId, Share};
-pub use note::{NOTE_ITEMS_MAX, Note, Settlement};
+pub use note::{JournalEntry, NOTE_ITEMS_MAX, Note, Settlement};
 pub use pool::{Pool, Stake, Usage};
 
 use crate::ids::{PublisherKey, keyed_hash};
@@ -32,7 +33,7 @@ pub fn connector_key(queue: &str) -> PublisherKey {
     PublisherKey(keyed_hash(0, &[b"connector", queue.as_bytes()]))
 }
 
-/// One of the two logs of a partition.
+/// One of the logs of a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum LogKind {
@@ -40,6 +41,9 @@ pub enum LogKind {
     Backlog,
     /// The messages that the reader has given up.
     DeadLetters,
+    /// Only readers use it, so no request and no backup can name it.
+    #[serde(skip)]
+    Journal,
 }
 
 /// A place between two entries of a log. Later places are greater.
@@ -135,6 +139,8 @@ pub enum PartitionOp {
     Settle(Box<Settlement>),
     /// Read a log from a place on, or from its beginning if that is later.
     Read(LogKind, Position),
+    /// As [`Self::Read`], for the journal.
+    ReadJournal(Position),
     /// Empty a log. The kept entries end with the backlog.
     Clear(LogKind),
     /// Move the dead letters of a batch to the backlog, as new entries. Does nothing unless they are the first ones.

@@ -127,6 +127,20 @@ pub struct Settlement {
     pub expired: u64,
     /// Entries that a connector has left out since then.
     pub left_out: u64,
+    /// What the reader has learnt since then.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub journal: Option<JournalEntry>,
+}
+
+/// An addition to a reader's journal. To shorten the journal, the reader appends a *copy* of all that it still needs.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct JournalEntry {
+    /// One entry, whose payload only the reader understands.
+    pub entry: Entries,
+    /// It is the first entry of a copy.
+    pub begins_copy: bool,
+    /// It is the last one, so the entries before the copy are deleted.
+    pub ends_copy: bool,
 }
 
 #[cfg(test)]

@@ -34,6 +34,8 @@ enum Selection {
 pub(super) struct Evacuation {
     selection: Selection,
     per_s: u32,
+    /// The credit for one client. It grows with the shards, which share the rate.
+    price: u64,
     earned_at: Instant,
     credit: u64,
     /// The next slot to scan.
@@ -41,12 +43,13 @@ pub(super) struct Evacuation {
 }
 
 impl Evacuation {
-    const fn new(now: Instant, per_s: u32, selection: Selection) -> Self {
-        Self { selection, per_s, earned_at: now, credit: CREDIT_PER_CLIENT, place: 0 }
+    const fn new(now: Instant, per_s: u32, shards: u16, selection: Selection) -> Self {
+        let price = CREDIT_PER_CLIENT * shards as u64;
+        Self { selection, per_s, price, earned_at: now, credit: price, place: 0 }
     }
 
     fn earn(&mut self, now: Instant) {
-        let credit_max = (BURST.as_micros() as u64 * u64::from(self.per_s)).max(CREDIT_PER_CLIENT);
+        let credit_max = (BURST.as_micros() as u64 * u64::from(self.per_s)).max(self.price);
         let elapsed = u64::try_from(now.since(self.earned_at).as_micros()).unwrap_or(u64::MAX);
         self.credit = elapsed.saturating_mul(self.per_s.into()).saturating_add(self.credit).min(credit_max);
         self.earned_at = now;
@@ -54,7 +57,7 @@ impl Evacuation {
 
     /// The next slot below `bound` to scan, if there is credit for a client.
     fn next(&mut self, bound: u32) -> Option<u32> {
-        if self.credit < CREDIT_PER_CLIENT || self.is_over() {
+        if self.credit < self.price || self.is_over() {
             return None;
         }
         if let Selection::Misplaced(left) = &mut self.selection {
@@ -71,7 +74,7 @@ impl Evacuation {
     }
 
     const fn spend(&mut self) {
-        self.credit -= CREDIT_PER_CLIENT;
+        self.credit -= self.price;
     }
 }
 
@@ -107,10 +110,10 @@ impl Broker {
             true => Some(Selection::All),
             false => has_rules.then(|| Selection::Misplaced(self.clients.conns.bound())),
         };
-        let per_s = (self.settings.drain_per_s / u32::from(self.settings.shards)).max(1);
+        let (per_s, shards) = (self.settings.drain_per_s, self.settings.shards);
         self.evacuation = match (self.evacuation.take(), selection) {
             (Some(under_way), Some(selection)) => Some(Evacuation { selection, ..under_way }),
-            (None, Some(selection)) => Some(Evacuation::new(self.now, per_s, selection)),
+            (None, Some(selection)) => Some(Evacuation::new(self.now, per_s, shards, selection)),
             (_, None) => None,
         };
     }
@@ -154,7 +157,7 @@ mod tests {
     fn clients_are_told_at_the_stated_rate_however_often_it_is_asked() {
         let start = Instant::from_micros(1_000_000);
         for step_ms in [1, 10, 70] {
-            let mut evacuation = Evacuation::new(start, 500, Selection::All);
+            let mut evacuation = Evacuation::new(start, 1_000, 2, Selection::All);
             let mut told = 0;
             for step in 0..(10_000 / step_ms) {
                 evacuation.earn(start + Duration::from_millis(step * step_ms));
@@ -170,7 +173,7 @@ mod tests {
     #[test]
     fn places_are_looked_at_one_after_the_other_and_nothing_is_saved_up() {
         let start = Instant::from_micros(1_000_000);
-        let mut evacuation = Evacuation::new(start, 20, Selection::All);
+        let mut evacuation = Evacuation::new(start, 20, 1, Selection::All);
         assert_eq!([evacuation.next(2), evacuation.next(2), evacuation.next(2)], [Some(0), Some(1), Some(0)]);
         evacuation.spend();
         assert_eq!(evacuation.next(2), None);
@@ -181,7 +184,7 @@ mod tests {
     #[test]
     fn who_may_be_misplaced_is_looked_at_once() {
         let start = Instant::from_micros(1_000_000);
-        let mut evacuation = Evacuation::new(start, 20, Selection::Misplaced(3));
+        let mut evacuation = Evacuation::new(start, 20, 1, Selection::Misplaced(3));
         assert_eq!(core::array::from_fn(|_| evacuation.next(3)), [Some(0), Some(1), Some(2), None]);
         assert!(evacuation.is_over());
     }

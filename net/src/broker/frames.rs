@@ -55,6 +55,8 @@ const RETAIN: u8 = 1 << 2;
 const SENDER: u8 = 1 << 4;
 /// The id of a blob stands in place of the payload. Since [`LinkVersion::V0_5`](crate::links::LinkVersion::V0_5).
 const BLOB: u8 = 1 << 5;
+/// Release 0.4 ignores it.
+const WILL: u8 = 1 << 6;
 /// No expiry.
 const NEVER: u64 = u64::MAX;
 /// Maximum size of a message frame, excluding strings, properties and payload.
@@ -301,12 +303,13 @@ const fn has_reusable_head(forward: &Forward<'_>) -> bool {
 /// QoS and flags of a message, as one byte.
 fn flags(forward: &Forward<'_>) -> u8 {
     let flag = |set: bool, flag: u8| if set { flag } else { 0 };
-    let MessageView { qos, retain, sender, blob, .. } = forward.message;
+    let MessageView { qos, retain, sender, blob, is_will, .. } = forward.message;
     qos as u8
         | flag(retain, RETAIN)
         | flag(forward.unsynced, UNSYNCED)
         | flag(!sender.is_empty(), SENDER)
         | flag(blob.is_some(), BLOB)
+        | flag(is_will, WILL)
 }
 
 fn put_message(forward: &Forward<'_>, now: Instant, block: &mut BytesMut) {

@@ -39,7 +39,7 @@ impl Broker {
 
     /// Publishes the will of a client that has gone.
     pub(super) fn publish_will(&mut self, tenant: TenantIdx, client: &Client, will: &Message, principal: Principal) {
-        let view = &will.view();
+        let view = &MessageView { is_will: true, ..will.view() };
         self.metrics.wills_published.add(1);
         self.clients.report(Report::of(EventKind::WillDisted, Some(client), "will published").on(view.topic));
         self.clients.observe_message(tenant, Some(client), view);

@@ -137,6 +137,7 @@ impl Broker {
             sender: &[],
             qos,
             retain: false,
+            is_will: false,
             expiry_at: None,
             publisher,
         };

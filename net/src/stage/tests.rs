@@ -158,6 +158,7 @@ fn shared_payloads_go_out_in_their_place() {
         sender: &[],
         qos: QoS::AtMostOnce,
         retain: false,
+        is_will: false,
         expiry_at: None,
         publisher: PublisherKey(1),
     };

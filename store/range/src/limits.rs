@@ -87,6 +87,8 @@ pub const INBOX_FIRST_FETCH_MESSAGES_MAX: usize = if cfg!(test) { 3 } else { 8 }
 
 /// Bytes read by one fetch, beside [`INBOX_FETCH_MESSAGES_MAX`]. A larger message is fetched alone.
 pub const INBOX_FETCH_BYTES_MAX: usize = 256 << 10;
+/// Both grow with a window above [`INBOX_PUSH_WINDOW`], but a page of more bytes would hold up its shard.
+pub const WIDE_FETCH_BYTES_MAX: usize = 1 << 20;
 
 /// A shorter backlog never waits for room on a link. So a device that wakes up for a few messages needs no receipt.
 pub const INBOX_PACED_BYTES_MIN: u64 = 4 << 10;

@@ -45,4 +45,5 @@ mod underlay;
 mod upgrade;
 mod votes;
 mod wills;
+mod windows;
 mod zones;

@@ -137,3 +137,29 @@ fn a_queue_learns_of_the_end_of_each_connection_of_a_killed_node() {
         assert_eq!(connections(&mut worker(&nodes[0]), "node_lost".into()), begun);
     }
 }
+
+/// Sparkplug and many devices say "offline" with QoS 1, and "online" with QoS 0.
+#[test]
+fn no_message_with_qos_0_overtakes_the_will_before_it() {
+    const RETURNS: usize = 60;
+    let nodes = replicated(3);
+    let mut readers = Vec::from_iter(nodes.iter().enumerate().map(|(at, node)| resume(node, &format!("r{at}")).0));
+    // One message fills its window, so the later ones wait.
+    let narrow = ConnectOptions { properties: vec![0x21, 0, 1], ..ConnectOptions::new(Version::V5, "narrow") };
+    readers.push(Client::connect_with(nodes[1].tcp(), &narrow).0);
+    readers.iter_mut().for_each(|reader| _ = reader.subscribe("gone/0", QoS::AtLeastOnce));
+    for node in nodes.iter().cycle().take(RETURNS) {
+        let (mut device, _) = Client::connect_with(node.tcp(), &with_will(0));
+        device.publish("gone/0", b"online", QoS::AtMostOnce, false);
+        // This waits until the message has reached the other nodes.
+        device.subscribe("other", QoS::AtMostOnce);
+    }
+    for (at, reader) in readers.iter_mut().enumerate() {
+        let mut balance = 0;
+        for received in reader.recv_publishes(2 * RETURNS) {
+            let is_birth = matches!(received.packet(), Packet::Publish(publish) if publish.payload == b"online");
+            balance += if is_birth { 1 } else { -1 };
+            assert!(balance <= 1, "reader {at} has got two births without the will between them");
+        }
+    }
+}

@@ -4,7 +4,8 @@ use super::manual::recipe;
 use super::nodes::{self, dead_letters, publish, until_empty, until_queue};
 use bifro_core::client::Version;
 use bifro_core::message::QoS;
-use bifro_mqtt::packet::Packet;
+use bifro_mqtt::packet::{Packet, Publish};
+use bifro_mqtt::property::{PropertyId, PropertyWriter};
 use bifro_tests::api::Api;
 use bifro_tests::{Broker, Client};
 use serde_json::json;
@@ -83,4 +84,25 @@ fn a_trial_shows_each_record_and_what_is_left_out() {
     assert_eq!(["out/0", "out/1", "out/2"].map(|topic| shown.contains(topic)), [true, false, true], "{shown}");
     assert!(trial("bob", "[5]", 0).contains("would be left out"));
     assert!(trial("ann", "[5,\"x\"]", 1).contains("the test failed"));
+}
+
+#[test]
+fn a_message_keeps_its_expiry_and_its_properties() {
+    let node =
+        nodes::one(&[local("same", "in", "out/same"), local("new", "in", "out/new") + "body = 'x'"].concat(), &[]);
+    let (mut client, mut properties) = (Client::connect(node.tcp(), Version::V5, "client"), Vec::new());
+    client.subscribe("out/#", QoS::AtLeastOnce);
+    PropertyWriter::new(&mut properties)
+        .u32(PropertyId::MessageExpiryInterval, 100)
+        .str(PropertyId::ContentType, "text/csv")
+        .str(PropertyId::ResponseTopic, "reply")
+        .pair(PropertyId::UserProperty, "unit", "C");
+    client.publish_with("in", b"1", QoS::AtMostOnce, false, &properties);
+    for received in client.recv_publishes(2) {
+        let Packet::Publish(Publish { topic, properties, .. }) = received.packet() else { panic!("{received:?}") };
+        assert!(matches!(properties.message_expiry, Some(80..=100)), "{received:?}");
+        assert_eq!(properties.all.content_type(), (topic == "out/same").then_some("text/csv"));
+        assert_eq!(properties.all.response_topic(), Some("reply"));
+        assert_eq!(properties.all.user_properties().next(), Some(("unit", "C")));
+    }
 }

@@ -1,10 +1,11 @@
 //! The recipes in the manual, so that tests run exactly what users copy.
 
-const PAGE: &str = include_str!("../../../docs/connectors.md");
+const PAGES: &str = concat!(include_str!("../../../docs/connectors.md"), include_str!("../../../docs/payloads.md"));
 
 /// The code blocks under a heading. Together they may have ten lines.
 pub(crate) fn recipe(heading: &str) -> Vec<&'static str> {
-    let section = PAGE.split("\n##").find(|it| it.starts_with(&format!("# {heading}\n"))).expect(heading);
+    let section =
+        PAGES.split("\n#").find(|it| it.trim_start_matches('#').starts_with(&format!(" {heading}\n"))).expect(heading);
     let blocks = Vec::from_iter(section.split("```").skip(1).step_by(2).map(|it| it.split_once('\n').unwrap().1));
     assert!((1..=10).contains(&blocks.concat().lines().count()), "{heading}: {blocks:?}");
     blocks

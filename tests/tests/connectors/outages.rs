@@ -53,9 +53,14 @@ pub(crate) trait Target {
     fn arrivals(&mut self) -> Vec<Arrival>;
 }
 
+/// How long the target cannot be reached.
+pub(super) fn cut() -> Duration {
+    Duration::from_secs(std::env::var("BIFRO_CUT_SECONDS").map_or(3, |text| text.parse().unwrap()))
+}
+
 /// Runs the scenario with publishers of this QoS, and checks what has arrived.
 pub(crate) fn run<T: Target>(target: &mut T, qos: QoS) {
-    let cut = Duration::from_secs(std::env::var("BIFRO_CUT_SECONDS").map_or(3, |text| text.parse().unwrap()));
+    let cut = cut();
     let toml = format!("[[connector]]\nname = \"{NAME}\"\n{KEYS}\n{}\n", target.keys());
     let mut nodes = nodes::three(&toml, &[]);
     let (load, began) = (Load::start(&nodes, qos), Instant::now());

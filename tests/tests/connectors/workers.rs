@@ -409,3 +409,20 @@ fn an_expired_job_is_counted() {
     assert_eq!(job(&client.recv_publish()).1, 0);
     assert_eq!(until_empty(&node, "jobs")["expired"], 1);
 }
+
+#[test]
+fn a_worker_that_answers_in_batches_gets_its_full_number_and_the_limit_is_named() {
+    let node = nodes::one(&format!("{JOBS}jobs_per_worker = 100\n"), &[]);
+    publish(&node, (0..500).map(|number| (format!("jobs/{number}"), "1")));
+    let mut worker = worker(&node, Version::V311, "batches");
+    for round in 0..5 {
+        let batch = Vec::from_iter((0..100).map(|_| worker.recv()));
+        worker.expect_silence();
+        if round == 0 {
+            let names_limit = |queue: &Value| queue["notice"].as_str().is_some_and(|it| it.contains("jobs_per_worker"));
+            until_queue(&node, "jobs", names_limit);
+        }
+        batch.iter().for_each(|received| answer(&mut worker, received, 0));
+    }
+    assert!(until_empty(&node, "jobs")["notice"].is_null());
+}

@@ -111,3 +111,19 @@ fn a_delayed_publish_is_an_ordinary_one_and_the_log_says_so() {
     let line = broker.wait_for_log("the warning", |line| line.contains("not delayed"));
     assert!(["WARN", "sender", "$delayed/600/lamp"].iter().all(|word| line.contains(word)), "{line}");
 }
+
+#[test]
+fn a_subscription_at_connect_takes_the_keys_of_emqx_and_lowers_no_qos() {
+    let broker =
+        Broker::start(1, "[tenant_defaults]\nauto_subscribe = [{ topic = 'a', qos = 0, nl = 1, rap = 0, rh = 0 }]");
+    let options = ConnectOptions { clean: false, ..ConnectOptions::new(V311, "device") };
+    let (mut device, _) = Client::connect_with(broker.tcp(), &options);
+    device.publish_acked("a", b"its own");
+    device.expect_silence();
+    assert_eq!(device.subscribe("a", QoS::AtLeastOnce), 1);
+    device.disconnect();
+    let (mut device, _) = Client::connect_with(broker.tcp(), &options);
+    device.publish_acked("other", b"");
+    Client::connect(broker.tcp(), V5, "back end").publish_acked("a", b"");
+    assert!(matches!(device.recv_publish().packet(), Packet::Publish(publish) if publish.qos == QoS::AtLeastOnce));
+}

@@ -3,13 +3,14 @@
 //! A message leaves the queue only after the target has its records, or in the step that makes it a dead letter. What a
 //! write has decided is durable before the next write begins.
 
+mod journal;
 mod lanes;
 mod round;
 #[cfg(test)]
 mod tests;
 
 use crate::partition::store;
-use crate::{Backoff, ConfigError, Deposed, Fault, Limit, Outcome, Partition, Record, Selection, Sink};
+use crate::{Backoff, ConfigError, Deposed, Fault, Inlet, Limit, Outcome, Partition, Record, Selection, Sink};
 use bifro_api_types::connectors::ConnectorConfig;
 use bifro_core::queue::{Batch, Note, PartitionOp, PartitionOutcome, Position, Settlement, Share};
 use futures_util::future::BoxFuture;
@@ -39,6 +40,7 @@ const VAIN_PAUSE_MAX: Duration = Duration::from_millis(250);
 
 /// What the driver needs to know of a declaration.
 pub struct Plan {
+    config: ConnectorConfig,
     selection: Selection,
     share: Share,
     patience: Duration,
@@ -54,6 +56,7 @@ impl Plan {
     /// If `each` or `when` is wrong.
     pub fn new(config: &ConnectorConfig, share: Share) -> Result<Self, ConfigError> {
         Ok(Self {
+            config: config.clone(),
             selection: Selection::new(config)?,
             share,
             patience: Duration::from_secs(config.hold_s.unwrap_or(60).into()),
@@ -63,7 +66,8 @@ impl Plan {
     }
 }
 
-/// Carries the backlog to the sink. The future is boxed, so that it is compiled and optimised in this crate.
+/// Carries the backlog to the sink. Sparkplug needs an inlet for its commands. The future is boxed, so that it is
+/// compiled and optimised in this crate.
 ///
 /// # Errors
 /// When the reader is deposed. Nothing else ends it.
@@ -72,12 +76,14 @@ pub fn read<'a>(
     (epoch, note): (u64, Note),
     plan: &'a Plan,
     sink: &'a mut dyn Sink,
+    inlet: Option<&'a dyn Inlet>,
 ) -> BoxFuture<'a, Result<Infallible, Deposed>> {
     let driver = Driver {
         partition,
         epoch,
         plan,
         sink,
+        inlet,
         progress: Progress::new(plan, note),
         serial: 0,
         stored_head: Position::default(),
@@ -86,6 +92,8 @@ pub fn read<'a>(
         backoff: Backoff::default(),
         vain_pause: Duration::ZERO,
         linger_until: None,
+        journal_bytes: 0,
+        copy_bytes: 0,
     };
     Box::pin(driver.run())
 }
@@ -107,6 +115,7 @@ struct Driver<'a> {
     epoch: u64,
     plan: &'a Plan,
     sink: &'a mut dyn Sink,
+    inlet: Option<&'a dyn Inlet>,
     progress: Progress,
     serial: u64,
     stored_head: Position,
@@ -117,12 +126,16 @@ struct Driver<'a> {
     backoff: Backoff,
     vain_pause: Duration,
     linger_until: Option<Instant>,
+    /// The size of the [journal], and of the last copy that this reader has written into it.
+    journal_bytes: usize,
+    copy_bytes: usize,
 }
 
 impl Driver<'_> {
     /// New messages and held lanes take turns.
     async fn run(mut self) -> Result<Infallible, Deposed> {
         let (partition, epoch) = (self.partition, self.epoch);
+        self.load_births().await?;
         let mut news = Box::pin(fetch(partition, epoch, Position::default()));
         loop {
             let retry_at = self.progress.lanes.next_retry(Instant::now()).map(|(at, _)| at);
@@ -146,6 +159,10 @@ impl Driver<'_> {
 
     /// Works on a batch.
     async fn round(&mut self, (asked, batch): (Position, Box<Batch>)) -> Result<(), Deposed> {
+        if let Err(fault) = self.progress.decoder.prepare() {
+            self.partition.report(Some(fault));
+            return self.pause(WATCH_INTERVAL).await;
+        }
         if batch.from > asked {
             self.progress.lanes.drop_before(Instant::now(), batch.from);
             self.stored_head = self.stored_head.max(batch.from);
@@ -153,6 +170,8 @@ impl Driver<'_> {
         self.progress.lanes.begin(Instant::now(), batch.from);
         let (messages, end) = self.progress.open_messages(self.plan, &batch);
         let mut round = Round::new(self.plan, self.sink, &mut self.progress, &messages, end);
+        self.progress.watch.take_news().into_iter().for_each(|findings| self.partition.observe(findings));
+        self.follow_up_births().await;
         let pause = match self.linger(&round.records) {
             Some(pause) => pause,
             None => self.deliver(&mut round).await?,
@@ -162,7 +181,8 @@ impl Driver<'_> {
         let is_held = matches!(self.outage, Some(Fault::Standing(_)));
         self.progress.resize(self.plan, round.records.is_empty() || is_held || self.linger_until.is_some());
         round.finish(Instant::now(), &mut self.progress);
-        let is_small = end.messages - batch.from.messages < LARGE_BATCH;
+        let taken = end.messages - batch.from.messages;
+        let is_small = taken < LARGE_BATCH && batch.iter().nth(taken as usize).is_none();
         self.pause(if is_small { pause.max(GATHER) } else { pause }).await
     }
 
@@ -205,14 +225,20 @@ impl Driver<'_> {
     /// Stores what the round has achieved, and shows what is wrong.
     async fn settle(&mut self, round: &mut Round<'_>) -> Result<(), Deposed> {
         if let Some(settlement) = round.settle(&mut self.progress, self.stored_head) {
-            (self.serial, self.stored_head) = (self.serial + 1, settlement.upto);
-            let settlement = Settlement { epoch: self.epoch, serial: self.serial, ..settlement };
-            store(self.partition, PartitionOp::Settle(settlement.into())).await?;
+            let journal = self.take_birth_changes();
+            self.store(Settlement { journal, ..settlement }).await?;
+            self.shorten_journal().await?;
             round.exceeded.drain(..).for_each(|limit| self.partition.count(limit));
         }
         let outage = self.outage.clone().filter(|_| !round.records.is_empty());
         self.partition.report(outage.or_else(|| self.progress.lanes.fault()));
         Ok(())
+    }
+
+    async fn store(&mut self, settlement: Settlement) -> Result<(), Deposed> {
+        (self.serial, self.stored_head) = (self.serial + 1, settlement.upto);
+        let settlement = Settlement { epoch: self.epoch, serial: self.serial, ..settlement };
+        store(self.partition, PartitionOp::Settle(settlement.into())).await
     }
 
     async fn pause(&mut self, pause: Duration) -> Result<(), Deposed> {

@@ -2,6 +2,8 @@
 
 use super::Plan;
 use super::lanes::Lanes;
+use crate::decode::Decoder;
+use crate::select::Watch;
 use crate::{Decoded, Fault, Lane, Limit, Outcome, Record, Sink};
 use bifro_core::ids::keyed_hash;
 use bifro_core::queue::{Batch, Entries, Note, PartitionEntry, Position, Settlement};
@@ -15,13 +17,20 @@ const RECORDS_MAX: usize = 8_192;
 /// Rounds shrink to this size while the target is slow or down, because what a round leaves is selected again.
 const RECORDS_MIN: usize = 256;
 
+/// A round takes no further message when it has decoded this many bytes for each record that it may have. A target
+/// that waits for a full batch gets more.
+const DECODED_BYTES_PER_RECORD: usize = 128;
+const DECODED_BYTES_PER_BATCHED_RECORD: usize = 1_024;
+
 /// Characters of a dead letter's reason. It may quote the target's answer.
 const REASON_CHARACTERS_MAX: usize = 1_000;
 
-/// What outlasts a round. Only the note also outlasts the reader.
+/// What outlasts a round. Only the note and the births also outlast the reader.
 pub(super) struct Progress {
     pub(super) lanes: Lanes,
-    note: Note,
+    pub(super) note: Note,
+    pub(super) decoder: Decoder,
+    pub(super) watch: Watch,
     /// The messages of which only some records have an outcome.
     begun: BTreeMap<Position, Tally>,
     round_size: usize,
@@ -62,7 +71,8 @@ pub(super) struct Message<'a> {
 
 impl Progress {
     pub(super) fn new(plan: &Plan, note: Note) -> Self {
-        Self { lanes: Lanes::new(plan.patience), note, begun: BTreeMap::new(), round_size: RECORDS_MAX }
+        let (decoder, watch) = (Decoder::new(&plan.config), plan.selection.watch(&plan.config));
+        Self { lanes: Lanes::new(plan.patience), note, decoder, watch, begun: BTreeMap::new(), round_size: RECORDS_MAX }
     }
 
     /// Adapts the size of rounds to whether the target has kept up with the last one.
@@ -71,12 +81,18 @@ impl Progress {
         self.round_size = size.clamp(RECORDS_MIN, RECORDS_MAX).max(plan.batch);
     }
 
-    /// The open messages of a batch, and the place behind the batch.
-    pub(super) fn open_messages<'a>(&self, plan: &Plan, batch: &'a Batch) -> (Vec<Message<'a>>, Position) {
+    /// The first open messages of a batch, and the place behind them.
+    pub(super) fn open_messages<'a>(&mut self, plan: &Plan, batch: &'a Batch) -> (Vec<Message<'a>>, Position) {
         let (mut messages, mut place, head) = (Vec::new(), batch.from, self.lanes.head());
+        let mut room = (self.round_size * DECODED_BYTES_PER_RECORD).max(plan.batch * DECODED_BYTES_PER_BATCHED_RECORD);
         for (entry, behind) in batch.iter() {
+            if room == 0 {
+                break;
+            }
             if place >= head && !self.note.is_settled(place.messages) {
-                let (decoded, only) = plan.selection.unmark(entry);
+                let (unmarked, only) = plan.selection.unmark(entry);
+                let decoded = self.decoder.decode(unmarked, place.messages, head.messages);
+                room = room.saturating_sub(decoded.decoded().and_then(Result::ok).map_or(0, |json| json.raw().len()));
                 messages.push(Message { place, entry, decoded, only });
             }
             place = behind;
@@ -132,7 +148,8 @@ impl<'a> Round<'a> {
             let mut slot = Slot { message, lane, open: None, tally: Tally::default() };
             if progress.lanes.admits(lane) {
                 slot.tally = progress.begun.remove(&message.place).unwrap_or_default();
-                examined += plan.selection.select(&message.decoded, message.only.as_ref(), &mut selected);
+                examined +=
+                    plan.selection.select(&message.decoded, message.only.as_ref(), &mut progress.watch, &mut selected);
                 round.left_out += u64::from(selected.is_empty());
                 for (record, verdict) in selected.drain(..) {
                     match verdict {
@@ -233,6 +250,12 @@ impl<'a> Round<'a> {
     fn write_letter(&self, Slot { message, tally, .. }: &Slot<'_>, out: &mut Vec<u8>) {
         let Some((item, reason)) = &tally.reason else { return };
         let mut reason = String::from_iter(reason.chars().take(REASON_CHARACTERS_MAX));
+        if self.plan.config.is_sparkplug() {
+            let is_bad = |index| item.is_none() || tally.bad.contains(&index);
+            let resolved = message.decoded.sparkplug.as_ref().map(|payload| payload.encode(is_bad));
+            let payload = resolved.as_deref().unwrap_or(message.entry.payload);
+            return PartitionEntry { reason: &reason, payload, is_partial: true, ..message.entry }.write(out);
+        }
         let mut marked = None;
         if let Some(index) = item {
             reason = format!("element {index}: {reason}");

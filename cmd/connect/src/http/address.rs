@@ -1,6 +1,6 @@
 //! The URL of a service. Its path and query are a template, so no message can choose the host.
 
-use crate::template::{ENCODED_IN_URLS, Template};
+use crate::template::{ENCODED_IN_URLS, Field, Template};
 use crate::{ConfigError, HIDDEN, Record, hide_in_path};
 use percent_encoding::{percent_decode_str, percent_encode};
 use reqwest::Url;
@@ -38,6 +38,10 @@ impl Address {
 
     pub(super) fn is_constant(&self) -> bool {
         self.rest.is_constant()
+    }
+
+    pub(super) fn has_id(&self) -> bool {
+        self.rest.fields().any(|(_, field)| *field == Field::Id)
     }
 
     /// The parts that may be secrets: the user, long segments of the path, and the values in the query.

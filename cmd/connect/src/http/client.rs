@@ -36,6 +36,8 @@ pub(super) struct Client {
     basic: Option<(String, Option<String>)>,
     signer: Option<Signer>,
     has_constant_head: bool,
+    /// The URL has the id of its record. So a conflict shows that the service has the record.
+    has_id_in_url: bool,
     secrets: Secrets,
     made_at: Instant,
 }
@@ -61,7 +63,8 @@ impl Client {
             secrets.extend([STANDARD.encode(format!("{user}:{password}")), password]);
         }
         let secrets = Secrets::new(secrets.iter().map(String::as_str));
-        Ok(Self { pool, basic, signer, has_constant_head, secrets, made_at: Instant::now() })
+        let has_id_in_url = service.address.has_id();
+        Ok(Self { pool, basic, signer, has_constant_head, has_id_in_url, secrets, made_at: Instant::now() })
     }
 
     pub(super) fn is_fresh(&self) -> bool {
@@ -97,10 +100,11 @@ impl Client {
         {
             text.extend_from_slice(&chunk);
         }
-        if answer.status().is_success() {
+        let pause = answer.headers().get(RETRY_AFTER).and_then(|value| pause(value.to_str().ok()?, SystemTime::now()));
+        let is_repetition = answer.status() == StatusCode::CONFLICT && self.has_id_in_url && pause.is_none();
+        if answer.status().is_success() || is_repetition {
             return Ok(());
         }
-        let pause = answer.headers().get(RETRY_AFTER).and_then(|value| pause(value.to_str().ok()?, SystemTime::now()));
         Err(verdict(answer.status(), &self.secrets.excerpt(&text), pause, self.has_constant_head))
     }
 }
@@ -130,12 +134,13 @@ fn verdict(status: StatusCode, excerpt: &str, pause: Option<Duration>, has_const
         408 | 429 | 503 => Failure::Service(Fault::Passing(answered, pause)),
         500..600 if pause.is_some() => Failure::Service(Fault::Passing(answered, pause)),
         500..600 => Failure::Request(Fault::passing(answered)),
-        400 | 413 | 415 | 422 => Failure::Request(Fault::Bad(answered)),
+        // The service still works on the first request with this id.
+        409 if pause.is_some() => Failure::Request(Fault::Passing(answered, pause)),
+        400 | 409 | 413 | 415 | 422 => Failure::Request(Fault::Bad(answered)),
         // The URL or a header is too long.
         414 | 431 if !has_constant_head => Failure::Request(Fault::Bad(answered)),
         401 if has_constant_head => Failure::Service(standing("check user, password, secret and headers")),
         401 | 403 => Failure::Request(standing("check user, password, secret and headers")),
-        409 => Failure::Request(standing("if the service has this id already, it should answer 2xx")),
         300..400 => Failure::Request(standing("redirects are not followed, so put the final address into url")),
         _ => Failure::Request(standing("check url, and that the service takes POST there")),
     }
@@ -190,8 +195,8 @@ mod tests {
             ("all wait", &[408, 429, 503][..]),
             ("all are held", &[401]),
             ("passing", &[500, 502, 504]),
-            ("standing", &[301, 307, 403, 404, 405, 409, 414, 431]),
-            ("bad", &[400, 413, 415, 422]),
+            ("standing", &[301, 307, 403, 404, 405, 414, 431]),
+            ("bad", &[400, 409, 413, 415, 422]),
         ] {
             assert!(statuses.iter().all(|&status| kind(status, true) == expected), "{expected}");
         }

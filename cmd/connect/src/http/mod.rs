@@ -54,6 +54,8 @@ struct Service {
     /// Each record ends with a line end. Otherwise a batch is a JSON array.
     has_lines: bool,
     batch: usize,
+    /// See [`Share::key_level`](bifro_core::queue::Share::key_level).
+    key_level: u8,
     /// Secrets are read again after each fault, but their form deserves only one warning.
     warning: Once,
 }
@@ -94,6 +96,7 @@ impl Service {
             content,
             has_lines: config.format.is_some() || batch > 1 && is_text,
             batch: batch as usize,
+            key_level: config.queue().partition_by.and_then(|by| by.strip_prefix("topic.")?.parse().ok()).unwrap_or(0),
             warning: Once::new(),
         };
         if batch > 1 && !service.has_constant_head() {

@@ -32,8 +32,7 @@ pub(super) struct Poster {
 impl Service {
     /// The key of a record in the connector's queue.
     pub(super) fn key<'a>(&self, record: &Record<'a>) -> &'a str {
-        let level = self.config.partition_by.as_deref().and_then(|by| by.strip_prefix("topic.")?.parse().ok());
-        Share { partitions: 1, key_level: level.unwrap_or(0), index: 0 }.key(record.topic)
+        Share { partitions: 1, key_level: self.key_level, index: 0 }.key(record.topic)
     }
 }
 

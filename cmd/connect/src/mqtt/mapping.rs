@@ -1,16 +1,14 @@
 //! What a message becomes on its way out or in: topic, QoS, retain flag, properties and payload.
 
 use super::message::Message;
+use crate::record::ID_PROPERTY;
 use crate::template::{Body, Template};
 use crate::{ConfigError, Record, target};
 use bifro_api_types::connectors::ConnectorConfig;
 use bifro_core::message::QoS;
 use bifro_core::queue::PartitionEntry;
-use bifro_mqtt::property::{Properties, PropertyId, PropertyValue, PropertyWriter};
+use bifro_mqtt::property::Properties;
 use bifro_mqtt::topic::{TopicLimits, check_filter, check_name, filter_matches, filters_overlap};
-
-/// The user property with the id of the entry.
-const ID_PROPERTY: &str = "bifro-id";
 
 /// Filters in `incoming` at most. Each has a packet identifier of its own.
 pub(super) const INCOMING_MAX: usize = 1_000;
@@ -122,7 +120,7 @@ impl Mapping {
         check_name(&topic, &ANY_TOPIC).map_err(|error| format!("its topic on the far side is not valid: {error}"))?;
         Ok(Message {
             topic,
-            properties: self.properties(entry),
+            properties: entry.passed_properties(self.body.is_none()),
             payload: self.body.as_ref().map_or(Ok(entry.payload.into()), |body| body.render(entry))?.into_owned(),
             qos: entry.qos.min(self.qos),
             retain: entry.retain && self.retain,
@@ -136,24 +134,6 @@ impl Mapping {
         }
         let rest = entry.topic.strip_prefix(&self.local_prefix).ok_or("its topic does not begin with local_prefix")?;
         Ok([&self.remote_prefix, rest].concat())
-    }
-
-    fn properties(&self, entry: &Record<'_>) -> Vec<u8> {
-        let mut block = Vec::with_capacity(entry.properties.len() + 64);
-        let mut writer = PropertyWriter::new(&mut block);
-        for (id, value) in Properties::new(entry.properties).iter() {
-            match (id, value) {
-                // These describe the payload that the template has replaced.
-                (PropertyId::PayloadFormatIndicator | PropertyId::ContentType, _) if self.body.is_some() => continue,
-                (_, PropertyValue::Byte(byte)) => writer.byte(id, byte),
-                (_, PropertyValue::Str(text)) => writer.str(id, text),
-                (_, PropertyValue::Binary(bytes)) => writer.binary(id, bytes),
-                (_, PropertyValue::Pair(name, value)) if name != ID_PROPERTY => writer.pair(id, name, value),
-                _ => continue,
-            };
-        }
-        writer.pair(PropertyId::UserProperty, ID_PROPERTY, &entry.id.to_string());
-        block
     }
 
     /// Whether a filter of `incoming` matches a topic of the far side.

@@ -49,7 +49,11 @@ fn listed(items: impl Iterator<Item = String>) -> String {
 
 fn on_conflict(target: &Postgres) -> String {
     let (keys, others): (Vec<&Column>, Vec<_>) = target.columns.iter().partition(|column| column.is_key);
-    let updates = listed(others.iter().map(|column| format!("{0} = excluded.{0}", column.quoted)));
+    let update = |Column { quoted, .. }: &Column| match target.keeps_old_values {
+        true => format!("{quoted} = coalesce(excluded.{quoted}, bifro_old.{quoted})"),
+        false => format!("{quoted} = excluded.{quoted}"),
+    };
+    let updates = listed(others.into_iter().map(update));
     match listed(keys.iter().map(|column| column.quoted.clone())) {
         keys if keys.is_empty() => keys,
         keys if updates.is_empty() => format!("ON CONFLICT ({keys}) DO NOTHING"),
@@ -97,8 +101,11 @@ impl Insert {
         let arrays = listed((0..values.len()).map(|at| format!("unnest(${}) AS c{at}", at + 5)));
         let all = format!("(SELECT unnest($3) AS number, unnest($4) AS place, {arrays}) AS bifro_row");
         let (new, row) = (format!("{all} WHERE number > ({PREVIOUS})"), values.join(", "));
-        let into =
-            format!("INSERT INTO {} ({})", target.table, listed(target.columns.iter().map(|it| it.quoted.clone())));
+        let into = format!(
+            "INSERT INTO {} AS bifro_old ({})",
+            target.table,
+            listed(target.columns.iter().map(|it| it.quoted.clone()))
+        );
         let one = format!("{into} VALUES ({row}) {};", on_conflict(target));
         let insert = Self {
             bulk: format!("{into} SELECT {row} FROM {new} {}", on_conflict(target)),

@@ -28,15 +28,30 @@ use writer::Writer;
 const DEFAULT_TABLE: &str = "mqtt_messages";
 
 /// Name, type and template.
-const DEFAULT_COLUMNS: [(&str, &str, &str); 8] = [
-    ("id", "text", "${id}"),
-    ("time", "timestamptz", "${time}"),
-    ("tenant", "text", "${tenant}"),
-    ("client_id", "text", "${client_id}"),
-    ("topic", "text", "${topic}"),
-    ("qos", "smallint", "${qos}"),
-    ("retain", "boolean", "${retain}"),
-    ("payload", "bytea", "${payload}"),
+type Columns = [(&'static str, &'static str, &'static str); 8];
+
+const DEFAULT_COLUMNS: Columns = [
+    ("id", "text NOT NULL", "${id}"),
+    ("time", "timestamptz NOT NULL", "${time}"),
+    ("tenant", "text NOT NULL", "${tenant}"),
+    ("client_id", "text NOT NULL", "${client_id}"),
+    ("topic", "text NOT NULL", "${topic}"),
+    ("qos", "smallint NOT NULL", "${qos}"),
+    ("retain", "boolean NOT NULL", "${retain}"),
+    ("payload", "bytea NOT NULL", "${payload}"),
+];
+
+const SPARKPLUG_TABLE: &str = "sparkplug_metrics";
+
+const SPARKPLUG_COLUMNS: Columns = [
+    ("time", "timestamptz NOT NULL", "${item.time}"),
+    ("group_id", "text NOT NULL", "${json.group}"),
+    ("node", "text NOT NULL", "${json.node}"),
+    ("device", "text NOT NULL", "${json.device}"),
+    ("name", "text NOT NULL", "${item.name}"),
+    ("type", "text NOT NULL", "${item.type}"),
+    ("value", "text", "${item.value}"),
+    ("number", "float8", "${item.number}"),
 ];
 
 /// PostgreSQL would cut a longer name.
@@ -47,7 +62,10 @@ struct Postgres {
     timeout: Duration,
     /// Quoted for SQL.
     table: String,
-    creates_table: bool,
+    /// The name and the columns of the table, if the connector creates it.
+    created: Option<(&'static str, &'static Columns)>,
+    /// In an upsert, NULL does not replace a value.
+    keeps_old_values: bool,
     columns: Vec<Column>,
 }
 
@@ -55,21 +73,25 @@ pub(crate) fn target(config: &ConnectorConfig) -> Result<Arc<dyn Target>, Config
     if config.table.is_none() && !config.columns.is_empty() {
         return Err(ConfigError::new("table", "name the table that has these columns"));
     }
-    let table = config.table.as_deref().unwrap_or(DEFAULT_TABLE);
+    let default =
+        if config.is_sparkplug() { (SPARKPLUG_TABLE, &SPARKPLUG_COLUMNS) } else { (DEFAULT_TABLE, &DEFAULT_COLUMNS) };
+    let table = config.table.as_deref().unwrap_or(default.0);
     let table = table.splitn(2, '.').map(|name| quoted("table", name)).collect::<Result<Vec<_>, _>>()?.join(".");
     let column = |name: &str, template: &str| {
         Column::parse(name, template, crate::target::tenant(config), config.upsert.iter().any(|key| key == name))
     };
     let columns: Result<_, _> = if config.columns.is_empty() {
-        DEFAULT_COLUMNS.iter().map(|(name, _, template)| column(name, template)).collect()
+        default.1.iter().map(|(name, _, template)| column(name, template)).collect()
     } else {
         config.columns.iter().map(|(name, template)| column(name, template)).collect()
     };
     let (server, timeout) = (Server::parse(config)?, crate::target::timeout(config));
-    let target = Postgres { server, timeout, table, creates_table: config.table.is_none(), columns: columns? };
+    let (created, keeps_old_values) = (config.table.is_none().then_some(default), config.keep_old_values == Some(true));
+    let target = Postgres { server, timeout, table, created, keeps_old_values, columns: columns? };
     match config.upsert.iter().find(|key| !target.has_column(key)) {
         Some(key) => Err(ConfigError::new("upsert", format!("{key:?} has no template: add it to columns"))),
-        None if target.creates_table && target.upserts() => Err(ConfigError::new("table", "upsert needs this key")),
+        None if keeps_old_values && !target.upserts() => Err(ConfigError::new("keep_old_values", "it needs upsert")),
+        None if created.is_some() && target.upserts() => Err(ConfigError::new("table", "upsert needs this key")),
         None => Ok(Arc::new(target)),
     }
 }

@@ -4,7 +4,7 @@ use super::insert::{Insert, Rows};
 use super::positions::{self, Positions};
 use super::server::Connection;
 use super::table::Table;
-use super::{DEFAULT_COLUMNS, DEFAULT_TABLE, Postgres, faults};
+use super::{Postgres, faults};
 use crate::{Fault, Record};
 use futures_util::future::{join, join3, join4};
 use std::time::{Duration, Instant};
@@ -97,9 +97,9 @@ impl Session {
         let client = &connection.client;
         client.batch_execute(&begin(target)).await.map_err(faults::of)?;
         create(client, positions::TABLE, positions::COLUMNS).await.map_err(faults::of)?;
-        if target.creates_table {
-            let columns = DEFAULT_COLUMNS.map(|(name, type_name, _)| format!("{name} {type_name} NOT NULL"));
-            create(client, DEFAULT_TABLE, &columns.join(", ")).await.map_err(faults::of)?;
+        if let Some((table, columns)) = target.created {
+            let columns = columns.map(|(name, type_name, _)| format!("{name} {type_name}"));
+            create(client, table, &columns.join(", ")).await.map_err(faults::of)?;
         }
         let insert = Insert::fit(client, target, Table::describe(client, target).await?).await?;
         Ok(Self { connection, insert, fitted_at: Instant::now(), expects_errors: false })

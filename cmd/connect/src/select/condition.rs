@@ -3,10 +3,12 @@
 //! Each path such as `json.air.temperature` is replaced by a variable. So only the values that the condition names are
 //! converted, and an error can name them. There are no loops, so the size of these values bounds the cost.
 
-use crate::json::{Json, Path, as_number};
+use super::absence::{self, Relation};
+use super::binding::{Binder, Input, Usage};
+use super::syntax::Prepared;
+use crate::json::{Json, as_number};
 use crate::template::{Field, Value as Plain};
 use crate::{Limit, Record};
-use cel::common::ast::{CallExpr, Expr, LiteralValue, operators};
 use cel::parser::PrattParser;
 use cel::{Context, Env, ExecutionError, IdedExpr, Value};
 use std::collections::HashMap;
@@ -16,7 +18,7 @@ use std::sync::{Arc, LazyLock};
 pub(super) const READ_BYTES_MAX: usize = 8 << 20;
 
 /// Levels of an expression, and of a value that it reads. Both are evaluated by recursion.
-const DEPTH_MAX: u16 = 24;
+pub(super) const DEPTH_MAX: u16 = 24;
 
 /// Larger whole numbers would lose digits as doubles.
 const EXACT_DOUBLE_MAX: u64 = 1 << 53;
@@ -24,153 +26,16 @@ const EXACT_DOUBLE_MAX: u64 = 1 << 53;
 /// Characters of a value that an error quotes.
 const QUOTED_CHARACTERS_MAX: usize = 40;
 
-static ENV: LazyLock<Arc<Env>> = LazyLock::new(|| Arc::new(Env::stdlib()));
+pub(super) static ENV: LazyLock<Arc<Env>> = LazyLock::new(|| Arc::new(Env::stdlib()));
 
-const NAMES: &str = "topic, level[N], client_id, user, qos, retain, payload, content_type, property.NAME, json, and \
-                     with `each` also item and index";
-
-const TYPES: [&str; 8] = ["bool", "bytes", "double", "int", "list", "map", "null_type", "string"];
-
-const ARITHMETIC: [&str; 5] =
-    [operators::ADD, operators::SUBSTRACT, operators::MULTIPLY, operators::DIVIDE, operators::NEGATE];
-const ORDERINGS: [&str; 4] = [operators::LESS, operators::LESS_EQUALS, operators::GREATER, operators::GREATER_EQUALS];
-
-/// A value of the message that the condition uses.
-struct Input {
-    /// As in the condition.
-    name: String,
-    variable: String,
-    field: Field,
-    usage: Usage,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Usage {
-    Any,
-    /// It is used like a number, so a text such as `"21.5"` means a number too.
-    Number,
-    /// It is the argument of `has`.
-    Presence,
-}
+const SYNTAX: &str = r#"compare with ==, join with && and ||, and write a key with other signs as json["a:b"]"#;
 
 pub(super) struct Condition {
     expression: IdedExpr,
     inputs: Vec<Input>,
     source_bytes: usize,
-}
-
-/// The name and the steps of an expression such as `json.a["b"][0]`.
-fn as_path(expr: &Expr) -> Option<(&str, Path)> {
-    let (mut expr, mut steps) = (expr, Path::new());
-    loop {
-        let (inner, step) = match expr {
-            Expr::Ident(name) => return Some((name, steps.into_iter().rev().collect())),
-            Expr::Select(select) => (&*select.operand, select.field.clone()),
-            Expr::Call(call) if call.func_name == operators::INDEX => match &call.args.get(1)?.expr {
-                Expr::Literal(LiteralValue::String(key)) => (&call.args[0], key.inner().to_owned()),
-                Expr::Literal(LiteralValue::Int(index)) => (&call.args[0], index.inner().to_string()),
-                _ => return None,
-            },
-            _ => return None,
-        };
-        steps.push(step.into());
-        expr = &inner.expr;
-    }
-}
-
-fn field(name: &str, path: Path, has_items: bool) -> Option<Field> {
-    match (name, &path[..]) {
-        ("json", _) => Some(Field::Json(path)),
-        ("item", _) if has_items => Some(Field::Item(path)),
-        ("index", []) if has_items => Some(Field::Index),
-        ("level", [level]) => Field::parse(&format!("topic.{level}"), ""),
-        ("property", [name]) => Some(Field::Property(name.clone())),
-        ("topic" | "client_id" | "user" | "qos" | "retain" | "payload" | "content_type", []) => Field::parse(name, ""),
-        _ => None,
-    }
-}
-
-/// How a call uses its arguments.
-fn usage_in(call: &CallExpr) -> Result<Usage, String> {
-    if call.func_name.starts_with(char::is_alphabetic) {
-        let unknown = || format!("the function {} is unknown", call.func_name);
-        return ENV.function(&call.func_name).map(|_| Usage::Any).ok_or_else(unknown);
-    }
-    if call.func_name == operators::MODULO && call.args.iter().any(may_be_double) {
-        return Err("% needs whole numbers, as in int(json.count) % 2".to_owned());
-    }
-    let is_numeric =
-        !call.args.iter().any(is_text) && ORDERINGS.iter().chain(&ARITHMETIC).any(|it| *it == call.func_name);
-    Ok(if is_numeric || call.args.iter().any(has_number) { Usage::Number } else { Usage::Any })
-}
-
-/// Whether it is a text, or is joined from one.
-fn is_text(part: &IdedExpr) -> bool {
-    let is_literal = |it: &IdedExpr| matches!(it.expr, Expr::Literal(LiteralValue::String(_)));
-    is_literal(part)
-        || matches!(&part.expr, Expr::Call(call) if call.func_name == operators::ADD && call.args.iter().any(is_literal))
-}
-
-/// Whether it is a number, or a list with one.
-fn has_number(part: &IdedExpr) -> bool {
-    let is_number = |it: &IdedExpr| matches!(it.expr, Expr::Literal(LiteralValue::Int(_) | LiteralValue::Double(_)));
-    is_number(part) || matches!(&part.expr, Expr::List(list) if list.elements.iter().any(is_number))
-}
-
-/// Whether it is a double or a value of the message, or is calculated from one.
-fn may_be_double(part: &IdedExpr) -> bool {
-    let mut parts = vec![part];
-    while let Some(IdedExpr { expr, .. }) = parts.pop() {
-        match expr {
-            Expr::Call(call) if ARITHMETIC.contains(&&*call.func_name) => parts.extend(&call.args),
-            _ if matches!(expr, Expr::Literal(LiteralValue::Double(_))) || as_path(expr).is_some() => return true,
-            _ => {}
-        }
-    }
-    false
-}
-
-/// CEL does not mix integers and doubles in arithmetic. So the `2` in `json.a * 2` becomes `2.0`.
-fn widen_integers(call: &mut CallExpr) {
-    if ARITHMETIC.contains(&&*call.func_name) && call.args.iter().any(may_be_double) {
-        for IdedExpr { expr, .. } in &mut call.args {
-            if let Expr::Literal(LiteralValue::Int(whole)) = expr {
-                *expr = Expr::Literal(LiteralValue::Double((*whole.inner() as f64).into()));
-            }
-        }
-    }
-}
-
-/// Checks an expression, and replaces its paths by variables.
-fn bind(expr: &mut Expr, usage: Usage, depth: u16, has_items: bool, inputs: &mut Vec<Input>) -> Result<(), String> {
-    if depth > DEPTH_MAX {
-        return Err(format!("it is nested more than {DEPTH_MAX} levels deep"));
-    }
-    if let Some((root, path)) = as_path(expr).filter(|(name, _)| !TYPES.contains(name)) {
-        let name = path.iter().fold(root.to_owned(), |name, step| name + "." + step);
-        let field = field(root, path, has_items).ok_or_else(|| format!("{name} is unknown: there are {NAMES}"))?;
-        let usage = if matches!(expr, Expr::Select(select) if select.test) { Usage::Presence } else { usage };
-        let variable = format!("input{}", inputs.len());
-        *expr = Expr::Ident(variable.clone());
-        inputs.push(Input { name, variable, field, usage });
-        return Ok(());
-    }
-    let (usage, parts): (_, Vec<&mut IdedExpr>) = match expr {
-        Expr::Literal(_) | Expr::Ident(_) => return Ok(()),
-        Expr::Call(call) => {
-            widen_integers(call);
-            (usage_in(call)?, call.target.as_deref_mut().into_iter().chain(&mut call.args).collect())
-        }
-        Expr::List(list) => (Usage::Any, list.elements.iter_mut().collect()),
-        // `json.probe-1.celsius` would be a subtraction, and never true.
-        Expr::Select(select) if matches!(select.operand.expr, Expr::Literal(_)) => {
-            return Err(r#"write a key with a hyphen in brackets, as in json["probe-1"].celsius"#.to_owned());
-        }
-        Expr::Select(select) => (Usage::Any, vec![&mut select.operand]),
-        Expr::Comprehension(_) => return Err("it cannot have loops: use `each` to test each element".to_owned()),
-        Expr::Map(_) | Expr::Struct(_) | Expr::Unspecified => return Err("it cannot build objects".to_owned()),
-    };
-    parts.into_iter().try_for_each(|part| bind(&mut part.expr, usage, depth + 1, has_items, inputs))
+    /// The first part that cannot do what it seems to say.
+    doubt: Option<String>,
 }
 
 /// As CEL prescribes for JSON, numbers are doubles. So `21` and `21.0` behave alike.
@@ -225,9 +90,9 @@ impl Input {
         spend(record, budget, plain.as_bytes().len())?;
         let text = str::from_utf8(plain.as_bytes()).map_err(|_| "it is not UTF-8")?;
         Ok(match plain {
-            Plain::Null => (self.usage == Usage::Any).then_some(Value::Null),
+            Plain::Null => (self.usage != Usage::Number).then_some(Value::Null),
             Plain::Json(_) if text.starts_with('"') => Some(convert(record, record.message.json()?, 1)?),
-            Plain::Json(_) => Some(scalar(text)),
+            Plain::Json(_) if self.usage != Usage::Text => Some(scalar(text)),
             _ if self.usage == Usage::Number => Some(as_number(text).map_or_else(|| text.into(), |it| scalar(&it))),
             _ => Some(text.into()),
         })
@@ -242,14 +107,45 @@ impl Input {
 
 impl Condition {
     pub(super) fn parse(source: &str, has_items: bool) -> Result<Self, String> {
-        let parsed = PrattParser::new().max_recursion_depth(DEPTH_MAX).parse(source);
-        let mut expression = parsed.map_err(|all| match all.errors.first() {
-            Some(error) => format!("at column {}: {}", error.pos.1, error.msg),
+        let prepared = &Prepared::of(source);
+        let parsed = PrattParser::new().max_recursion_depth(DEPTH_MAX).parse(&prepared.source);
+        let parsed = parsed.map_err(|all| match all.errors.first() {
+            Some(error) => format!("at column {}: {}; {SYNTAX}", error.pos.1, prepared.restore(&error.msg)),
             None => all.to_string(),
-        })?;
-        let mut inputs = Vec::new();
-        bind(&mut expression.expr, Usage::Any, 1, has_items, &mut inputs)?;
-        Ok(Self { expression, inputs, source_bytes: source.len() })
+        });
+        let mut binder = Binder { prepared, has_items, inputs: Vec::new(), doubt: prepared.hyphen.as_deref() };
+        let bound = parsed.and_then(|mut it| binder.bind(&mut it.expr, Usage::Any, 1).map(|()| it));
+        let expression = bound.map_err(|problem| prepared.hyphen.clone().unwrap_or(problem))?;
+        Ok(Self {
+            expression,
+            inputs: binder.inputs,
+            source_bytes: source.len(),
+            doubt: binder.doubt.map(str::to_owned),
+        })
+    }
+
+    /// The name and the field of each value that it reads.
+    pub(super) fn fields(&self) -> impl Iterator<Item = (&str, &Field)> {
+        self.inputs.iter().filter(|input| input.usage != Usage::Presence).map(|input| (&*input.name, &input.field))
+    }
+
+    /// What to write instead, if it cannot do what it seems to say.
+    pub(super) fn doubt(&self, may_be_missing: impl Fn(&Field) -> bool) -> Option<String> {
+        let surprises = |(_, missing): &(&str, &Field)| {
+            let relation = |variable: &str| match self.inputs.iter().find(|input| input.variable == variable) {
+                Some(input) if input.field == **missing && input.usage == Usage::Presence => Relation::IsPresence,
+                Some(input) if input.field == **missing => Relation::IsMissing,
+                _ => Relation::Unrelated,
+            };
+            may_be_missing(missing) && absence::surprises(&self.expression.expr, &relation)
+        };
+        self.doubt.clone().or_else(|| {
+            let (name, _) = self.fields().find(surprises)?;
+            Some(format!(
+                "this leaves out all messages without {name}. To deliver them, write `(!has({name}) || …)` for that \
+                 part. To leave them out, write `has({name}) && …`"
+            ))
+        })
     }
 
     /// The condition is false if its result depends on a missing value. It fails if that value is unclear instead.

@@ -1,11 +1,22 @@
 //! Which records a message gives: the keys `each` and `when`.
 
+mod absence;
+mod binding;
 mod condition;
+mod doubts;
 pub(crate) mod senml;
+mod syntax;
 #[cfg(test)]
 mod tests;
+mod watch;
 
-use crate::json::{Json, Path, take_path};
+pub use doubts::doubts;
+pub use watch::Findings;
+pub(crate) use watch::Watch;
+
+use crate::json::Json;
+use crate::path::{Path, follow, take_path};
+use crate::template::{self, Field};
 use crate::{ConfigError, Decoded, Limit, Record};
 use bifro_api_types::connectors::ConnectorConfig;
 use bifro_core::queue::PartitionEntry;
@@ -26,11 +37,13 @@ const ELEMENTS_PROPERTY: &str = "bifro-elements";
 enum Array {
     At(Path),
     Senml,
+    /// The metrics of Sparkplug. Their decoder limits their number.
+    Metrics,
 }
 
 /// The default gives each message as one record.
 #[derive(Default)]
-pub struct Selection {
+pub(crate) struct Selection {
     /// With its source.
     each: Option<(String, Array)>,
     when: Option<Condition>,
@@ -67,27 +80,42 @@ impl Selection {
     ///
     /// # Errors
     /// If `each` or `when` is wrong.
-    pub fn new(config: &ConnectorConfig) -> Result<Self, ConfigError> {
+    pub(crate) fn new(config: &ConnectorConfig) -> Result<Self, ConfigError> {
         for (key, source) in [("each", &config.each), ("when", &config.when)] {
             if source.as_ref().is_some_and(|it| it.len() > SOURCE_BYTES_MAX || it.contains('\0')) {
                 return Err(ConfigError::new(key, format!("it can have {SOURCE_BYTES_MAX} bytes, and no NUL")));
             }
         }
         let each = config.each.as_ref().map(|source| Ok((source.clone(), array(source)?))).transpose()?;
+        let each = each.or_else(|| config.is_sparkplug().then(|| ("json.metrics".to_owned(), Array::Metrics)));
         let when = config.when.as_ref().map(|source| Condition::parse(source, each.is_some())).transpose();
         Ok(Self { each, when: when.map_err(|problem| ConfigError::new("when", problem))? })
     }
 
+    /// Whether messages have elements.
+    pub(crate) const fn has_items(&self) -> bool {
+        self.each.is_some()
+    }
+
+    /// Begins to watch the fields of the declaration.
+    pub(crate) fn watch(&self, config: &ConnectorConfig) -> Watch {
+        let watched = |(name, field): (&str, &Field)| field.may_be_missing().then(|| (name.to_owned(), field.clone()));
+        let mut watch = Watch::default();
+        watch.in_when.extend(self.when.iter().flat_map(Condition::fields).filter_map(watched));
+        template::all(config)
+            .for_each(|(_, template)| watch.in_templates.extend(template.fields().filter_map(watched)));
+        watch
+    }
+
     /// Takes [`ELEMENTS_PROPERTY`] off an entry. Returns its indexes, unless they are those of another array.
-    pub(crate) fn unmark<'a>(&self, entry: PartitionEntry<'a>) -> (Decoded<'a>, Option<BTreeSet<u32>>) {
-        let mark = Properties::new(entry.properties).iter().next().filter(|_| entry.is_partial);
-        let Some((_, PropertyValue::Pair(ELEMENTS_PROPERTY, value))) = mark else {
-            return (Decoded::new(entry), None);
-        };
+    pub(crate) fn unmark<'a>(&self, entry: PartitionEntry<'a>) -> (PartitionEntry<'a>, Option<BTreeSet<u32>>) {
+        let is_marked = entry.is_partial && !matches!(self.each, Some((_, Array::Metrics)));
+        let mark = Properties::new(entry.properties).iter().next().filter(|_| is_marked);
+        let Some((_, PropertyValue::Pair(ELEMENTS_PROPERTY, value))) = mark else { return (entry, None) };
         let list = self.each.as_ref().and_then(|(source, _)| value.strip_prefix(source)?.strip_prefix(':'));
         let only = list.and_then(|list| list.split(',').map(|index| index.parse().ok()).collect());
         let properties = &entry.properties[property(value).len()..];
-        (Decoded::new(PartitionEntry { properties, is_partial: false, ..entry }), only)
+        (PartitionEntry { properties, is_partial: false, ..entry }, only)
     }
 
     /// The properties of a dead letter for some elements of a message.
@@ -102,41 +130,54 @@ impl Selection {
         &self,
         message: &'a Decoded<'a>,
         only: Option<&BTreeSet<u32>>,
+        watch: &mut Watch,
         out: &mut Vec<Selected<'a>>,
     ) -> usize {
         let mut budget = condition::READ_BYTES_MAX;
         let mut test = |record: Record<'a>| self.when.as_ref().map_or(Ok(true), |it| it.test(&record, &mut budget));
         let mut add = |record, verdict: Result<bool, String>| {
+            if let Ok(has_matched) = verdict {
+                watch.see(&record, has_matched);
+            }
             if verdict != Ok(false) {
                 out.push((record, verdict.map(drop)));
             }
         };
-        let whole = message.whole();
-        match self.each.as_ref().map(|(source, array)| find(message, source, array)) {
-            None => add(whole, test(whole)),
-            Some(Ok(array)) => {
+        let (whole, array) = (message.whole(), self.each.as_ref().map(|(source, array)| find(message, source, array)));
+        match message.decoded().transpose().and(array.transpose()) {
+            Ok(None) => add(whole, test(whole)),
+            Ok(Some(array)) => {
                 let is_wanted = |it: &Record<'_>| only.zip(it.id.item).is_none_or(|(only, at)| only.contains(&at));
                 for record in message.elements(array).filter(is_wanted) {
-                    let resolved = record.item.filter(|_| matches!(self.each, Some((_, Array::Senml))));
-                    add(record, resolved.map_or(Ok(()), senml::check).and_then(|()| test(record)));
+                    add(record, self.check(&record).and_then(|()| test(record)));
                 }
                 return array.members().len();
             }
-            // A message that the condition rules out needs no array.
-            Some(Err(_)) if test(whole) == Ok(false) => {}
-            Some(Err(reason)) => add(whole, Err(reason)),
+            // A message that the condition rules out needs no array, and no decoding.
+            Err(reason) => add(whole, if test(whole) == Ok(false) { Ok(false) } else { Err(reason) }),
         }
         1
+    }
+
+    /// Fails for an element that stands for its problem.
+    fn check(&self, record: &Record<'_>) -> Result<(), String> {
+        let problem = match self.each {
+            Some((_, Array::Senml)) => record.item,
+            Some((_, Array::Metrics)) => record.item.and_then(|metric| metric.member("problem")),
+            _ => None,
+        };
+        problem.map(Json::string).transpose()?.flatten().map_or(Ok(()), |problem| Err(problem.into_owned()))
     }
 }
 
 fn find<'a>(message: &'a Decoded<'_>, source: &str, array: &Array) -> Result<Json<'a>, String> {
     let missing = || format!("each: the message has no {source}");
+    let checked = |array| check_array(message, source, array).map(|()| array);
     let array = match array {
-        Array::At(path) => message.json()?.at(path).ok_or_else(missing)?,
-        Array::Senml => message.senml()?,
+        Array::At(path) => checked(follow(message.json()?, path).ok_or_else(missing)?)?,
+        Array::Senml => checked(message.senml()?)?,
+        Array::Metrics => message.json()?.member("metrics").ok_or_else(missing)?,
     };
-    check_array(message, source, array)?;
-    let whole = message.whole();
-    message.check_repeated(whole.bytes() - whole.payload.len(), array.members().len()).map(|()| array)
+    let repeated = PartitionEntry { payload: &[], ..*message.whole() }.bytes();
+    message.check_repeated(repeated, array.members().len()).map(|()| array)
 }

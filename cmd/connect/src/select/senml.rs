@@ -6,7 +6,8 @@ use serde_json::value::{RawValue, to_raw_value};
 use std::collections::BTreeMap;
 
 /// A smaller time counts from now (section 4.5.3).
-const ABSOLUTE_SECONDS_MIN: f64 = (1 << 28) as f64;
+const ABSOLUTE_NANOS_MIN: i128 = NANOS_PER_SECOND << 28;
+const NANOS_PER_SECOND: i128 = 1_000_000_000;
 
 const BASE_FIELDS: [&str; 6] = ["bn", "bt", "bu", "bv", "bs", "bver"];
 const VALUE_FIELDS: [&str; 5] = ["v", "vs", "vb", "vd", "s"];
@@ -27,7 +28,7 @@ pub(crate) fn resolve(message: &Decoded<'_>) -> Result<Document, String> {
             bases.insert(base.key(), base);
         }
         if !record.is_object() || !record.members().all(|field| is_base(&field)) {
-            let resolved = match fields(record, &bases, received_at_us as f64 / 1e6) {
+            let resolved = match fields(record, &bases, i128::from(received_at_us) * 1_000) {
                 Ok(fields) => to_raw_value(&fields),
                 Err(problem) => to_raw_value(&format!("SenML record {index}: {problem}")),
             };
@@ -37,12 +38,7 @@ pub(crate) fn resolve(message: &Decoded<'_>) -> Result<Document, String> {
     Document::parse(&serde_json::to_vec(&records).expect("they are JSON"))
 }
 
-/// Fails for a bad record of a resolved pack.
-pub(super) fn check(record: Json<'_>) -> Result<(), String> {
-    record.string()?.map_or(Ok(()), |problem| Err(problem.into_owned()))
-}
-
-fn fields<'a>(record: Json<'a>, bases: &Bases<'a>, now: f64) -> Result<Fields<'a>, String> {
+fn fields<'a>(record: Json<'a>, bases: &Bases<'a>, now_ns: i128) -> Result<Fields<'a>, String> {
     let (base, own) = (|key| bases.get(key).copied(), |key| record.member(key));
     if VALUE_FIELDS.iter().all(|key| own(key).is_none()) {
         return Err(format!("it has none of the fields {}", VALUE_FIELDS.join(", ")));
@@ -56,10 +52,10 @@ fn fields<'a>(record: Json<'a>, bases: &Bases<'a>, now: f64) -> Result<Fields<'a
         let json = field.checked().map_err(|problem| format!("{key}: {problem}"))?;
         fields.insert(key, RawValue::from_string(json.to_owned()).map_err(|error| error.to_string())?);
     }
+    let time = nanos(base("bt"))? + nanos(own("t"))?;
+    fields.insert("t", seconds(if time < ABSOLUTE_NANOS_MIN { now_ns + time } else { time }));
     let mut set = |key, value: serde_json::Value| fields.insert(key, to_raw_value(&value).expect("it is JSON"));
     set("n", (text(base("bn"))? + &text(own("n"))?).into());
-    let time = sum(base("bt"), own("t"))?;
-    set("t", if time < ABSOLUTE_SECONDS_MIN { now + time } else { time }.into());
     if let unit @ Some(_) = own("u").or(base("bu")) {
         set("u", text(unit)?.into());
     }
@@ -74,6 +70,29 @@ fn fields<'a>(record: Json<'a>, bases: &Bases<'a>, now: f64) -> Result<Fields<'a
 fn text(field: Option<Json<'_>>) -> Result<String, String> {
     let Some(field) = field else { return Ok(String::new()) };
     field.string()?.map(String::from).ok_or_else(|| format!("{} is not text", field.key()))
+}
+
+/// A double could not tell times apart that differ by less than a quarter of a microsecond.
+fn nanos(seconds: Option<Json<'_>>) -> Result<i128, String> {
+    let Some(field) = seconds else { return Ok(0) };
+    let (mantissa, exponent) = field.raw().split_once(['e', 'E']).unwrap_or((field.raw(), "0"));
+    let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
+    let fraction = fraction.get(..24).unwrap_or(fraction);
+    let exact = || {
+        let digits: i128 = [whole, fraction].concat().parse().ok()?;
+        let shift = i32::from(exponent.parse::<i16>().ok()?) + 9 - fraction.len() as i32;
+        let factor = 10_i128.checked_pow(shift.unsigned_abs());
+        let nanos = if shift < 0 { factor.map_or(0, |factor| digits / factor) } else { digits.checked_mul(factor?)? };
+        (nanos.unsigned_abs() < 1 << 100).then_some(nanos)
+    };
+    exact().ok_or_else(|| format!("{} is not a number", field.key()))
+}
+
+fn seconds(nanos: i128) -> Box<RawValue> {
+    let (sign, size) = (if nanos < 0 { "-" } else { "" }, nanos.abs());
+    let fraction = format!("{:09}", size % NANOS_PER_SECOND);
+    let text = format!("{sign}{}.{:0<1}", size / NANOS_PER_SECOND, fraction.trim_end_matches('0'));
+    RawValue::from_string(text).expect("it is a number")
 }
 
 fn sum(base: Option<Json<'_>>, own: Option<Json<'_>>) -> Result<f64, String> {

@@ -14,6 +14,7 @@ const THINGS: &str = r#"{"end_device_ids":{"device_id":"soil-3"},"received_at":"
     {"gateway_ids":{"gateway_id":"barn"},"rssi":-112},{"rssi":"weak"}]}}"#;
 const SENML: &str = r#"[{"bn":"tank:","bt":1.7723664e9,"bu":"Cel","n":"top","v":21.50},{"n":"top","t":-5,"v":21},
     {"bn":"pump:","bv":100,"bt":0},{"n":"speed","u":"Hz","t":-1,"v":2}]"#;
+const NANOS: &str = r#"[{"bt":1.7723664e9,"t":1e-9,"v":1},{"t":0.000000002,"v":2},{"t":-0.5,"v":3}]"#;
 
 fn selection(each: &str, when: &str) -> Result<Selection, ConfigError> {
     let [each, when] = [each, when].map(|text| (!text.is_empty()).then(|| text.to_owned()));
@@ -28,7 +29,7 @@ fn message(payload: &str) -> Decoded<'_> {
 /// The records, with `; ` between them. A bad one is `!` and its reason.
 fn records(payload: &str, each: &str, when: &str, body: &str) -> String {
     let (message, body, mut selected) = (message(payload), Body::parse(body, "t").unwrap(), Vec::new());
-    selection(each, when).unwrap().select(&message, None, &mut selected);
+    selection(each, when).unwrap().select(&message, None, &mut Watch::default(), &mut selected);
     let show = |(record, verdict): Selected<'_>| match verdict.and_then(|()| body.render(&record)) {
         Ok(bytes) => String::from_utf8_lossy(&bytes).into_owned(),
         Err(reason) => format!("!{reason}"),
@@ -96,6 +97,99 @@ fn a_condition_selects_leaves_out_or_names_the_field() {
 }
 
 #[test]
+fn templates_conditions_and_arrays_have_the_same_paths() {
+    let payload =
+        r#"{"list":[{"x":1},{"x":2}],"Motor[0]":3,"größe":4,"a-b":{"in":5},"@t":6,"box":{"length":7},"s":"äb"}"#;
+    for (path, expected) in [
+        ("json.list[0].x", 1),
+        ("json.list.0.x", 1),
+        ("json.list[-1].x", 2),
+        (r#"json["list"][1]['x']"#, 2),
+        (r#"json["Motor[0]"]"#, 3),
+        ("json.größe", 4),
+        (r#"json["a-b"].in"#, 5),
+        ("json.@t", 6),
+        ("json.box.length", 7),
+        ("json.list.length", 2),
+        ("json.s.length", 2),
+    ] {
+        let when = format!("has({path}) && {path} == {expected}");
+        assert_eq!(records(payload, "", &when, &format!("${{{path}?}}")), expected.to_string(), "{path}");
+    }
+    for level in ["topic.2", "topic[2]", "level[2]", "level[-1]"] {
+        assert_eq!(records("", "", &format!("{level} == 'attic'"), &format!("${{{level}}}")), "attic");
+    }
+    assert_eq!(records("[[1],[2,3]]", "json[-1]", "", "${item}"), "2; 3");
+    assert_eq!(records(payload, "", "!has(json.list[2]) && !has(level[3]) && 'json.s' != json.s", "yes"), "yes");
+}
+
+#[test]
+fn whole_numbers_mix_with_others() {
+    let entry = PartitionEntry::new("meters/7", br#"{"id":7,"sum":5,"list":[2,3]}"#);
+    for when in ["json.id == level[2]", "json.sum / size(json.list) == 2.5", "double(level[2]) / 2 == 3.5"] {
+        let config = ConnectorConfig { when: Some(when.to_owned()), ..ConnectorConfig::default() };
+        assert!(matches!(&crate::Trial::new(&config, entry).unwrap().records()[..], [(_, Ok(()))]), "{when}");
+    }
+}
+
+#[test]
+fn what_cannot_be_meant_is_doubted_with_the_remedy() {
+    let doubt = |keys: serde_json::Value| {
+        let mut all = serde_json::json!({ "name": "a", "kind": "http", "url": "http://h", "filters": ["a/+/#"] });
+        all.as_object_mut().unwrap().extend(keys.as_object().unwrap().clone());
+        doubts(&serde_json::from_value(all).unwrap()).first().map(ToString::to_string).unwrap_or_default()
+    };
+    for (key, text, expected) in [
+        ("when", "json.mode != 'test'", "without json.mode. To deliver them, write `(!has(json.mode) || …)`"),
+        ("when", "json.error == null", "without json.error"),
+        ("when", "json.v > 1 && !(property.source in ['a'])", "without property.source"),
+        ("when", "!json.muted", "without json.muted"),
+        ("when", "level[3] != 'availability'", "without level[3]"),
+        ("when", "level[2] != 'test' && user != 'test' && json.v != null", ""),
+        ("when", "!has(json.mode) || json.mode != 'test'", ""),
+        ("when", "has(json['a-b']) && json['a-b'] != 1", ""),
+        ("when", "json.t > 0 && json.t != 85", ""),
+        ("when", "json.a-json.b > 1 && json.c - 1 > 0", ""),
+        ("when", "json.air.probe-1 > 5", r#"as in json.air["probe-1"]"#),
+        ("when", "json.c * (9 / 5) > 1", "drops the remainder"),
+        ("when", "topic == 'a/+/b'", "a topic has no wildcards"),
+        ("when", "retain == 1", "true or false"),
+        ("when", "json.a + 1", "neither true nor false"),
+        ("body", "${json.air?.t?}", "one ? at the end"),
+        ("body", "${json.t|int?}", "one conversion"),
+        ("body", "${json.t|number|json?}", r#"write ["t|number"]"#),
+        ("body", "${json.t ?? 0}", "no functions, defaults"),
+        ("body", r#"${json["a|b"]} ${json.Outdoor Temp (C)} ${json.l[0][1]|number?}"#, ""),
+        ("each", "json.list[*]", "`each` takes all elements"),
+    ] {
+        let found = doubt(serde_json::json!({ key: text }));
+        assert!(found.contains(expected) && found.is_empty() == expected.is_empty(), "{text}: {found}");
+    }
+    assert!(doubt(serde_json::json!({ "format": "influx", "url": "http://h/write?precision=us" })).ends_with("=u"));
+    assert!(doubt(serde_json::json!({ "decode": "sparkplug", "body": "${item.ts?}" })).contains("item has the keys"));
+    assert_eq!(doubt(serde_json::json!({ "decode": "sparkplug", "when": "item.name != 'bdSeq'" })), "");
+}
+
+#[test]
+fn partitions_report_only_what_none_has_seen() {
+    let (when, body) = (Some("json.t > 30 || json.alarm".to_owned()), Some("${json.unit?}".to_owned()));
+    let config = ConnectorConfig { when, body, ..ConnectorConfig::default() };
+    let selection = Selection::new(&config).unwrap();
+    let findings = |payload| {
+        let mut watch = selection.watch(&config);
+        selection.select(&message(payload), None, &mut watch, &mut Vec::new());
+        watch.take_news().unwrap()
+    };
+    let notice = |one, other| {
+        findings(one).merge(findings(other)).notice().map(|it| it.replace("since the connector's last start, ", ""))
+    };
+    let never = "`when` has matched no message, and no message has had json.alarm";
+    assert_eq!(notice(r#"{"t":1}"#, r#"{"T":40}"#).unwrap(), never);
+    assert_eq!(notice(r#"{"alarm":false}"#, r#"{"t":40}"#).unwrap(), "no message has had json.unit");
+    assert_eq!(notice(r#"{"alarm":true}"#, r#"{"t":40,"unit":"C"}"#), None);
+}
+
+#[test]
 fn a_number_may_have_a_plus_or_be_padded() {
     for (text, number) in [("+2", "2"), (" 021.5", "21.5"), ("-.5", "-0.5"), ("000", "0"), ("+10.E+02", "10E+02")] {
         assert_eq!(records(text, "", &format!("payload == {number}"), "${payload|number}"), number);
@@ -109,9 +203,9 @@ fn a_number_may_have_a_plus_or_be_padded() {
 fn a_publisher_cannot_mark_elements() {
     let (selection, properties) = (selection("json", "").unwrap(), &property("json:1")[..]);
     for (is_partial, expected) in [(false, (properties, None)), (true, (&[], Some([1].into())))] {
-        let (message, only) =
+        let (entry, only) =
             selection.unmark(PartitionEntry { properties, is_partial, ..PartitionEntry::new("t", b"") });
-        assert_eq!((message.whole().properties, only), expected);
+        assert_eq!((entry.properties, only), expected);
     }
 }
 
@@ -124,6 +218,7 @@ fn each_element_is_a_record() {
         (THINGS, gateways, "item.rssi > -100", heard, "soil-3 -71; !when: item.rssi is `weak`"),
         (SENML, "senml", "", "${item.n} ${item.v} ${item.u} ${item.t|unix_s}", resolved),
         (r#"[{"v":7},{"v":1,"t":"now"}]"#, "senml", "", "${item.v}", "7; !SenML record 1: t is not a number"),
+        (NANOS, "senml", "", "${item.t}", "1772366400.000000001; 1772366400.000000002; 1772366399.5"),
         ("[7]", "json", "", "${id}", "0000000000000000-0000000000000000-0"),
         ("[]", "json", "", "x", ""),
         (ZIGBEE, "json.update", "", "x", "!each: json.update is not an array"),
@@ -178,8 +273,8 @@ fn each_place_of_a_point_has_its_escapes() {
             r#"{"m":"a b","t":"c,d=e","f":"1.5","i":21.0,"s":"\" \\","at":1772366400.25}"#,
             r#"a\ b,t=c\,d\=e f=1.5,i=21i,s="\" \\" 1772366400250"#,
         ),
-        (r#"{"m":"a","f":"+021.5","i":"-07"}"#, "a f=21.5,i=-7i"),
-        (r#"{"m":"a","t":"","i":-2}"#, "a i=-2i"),
+        (r#"{"m":"a","f":"+021.5","i":"-07"}"#, "a f=21.5,i=-7i 1800000000000"),
+        (r#"{"m":"a","t":"","i":-2}"#, "a i=-2i 1800000000000"),
         (r#"{"m":"a","f":1,"at":7}"#, "!${json.at}: it is neither a Unix time"),
         (r#"{"m":"a"}"#, "!the message has a value for none"),
         (r##"{"m":"#a","f":1}"##, "!the measurement cannot"),

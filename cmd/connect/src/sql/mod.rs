@@ -27,7 +27,10 @@ pub struct Table {
 /// Why a query has no result.
 #[derive(Debug, thiserror::Error)]
 pub enum QueryError {
-    /// A parameter or a row is the cause. Queries with other parameters can succeed.
+    /// A parameter does not fit the type that it is compared with, so no row has it.
+    #[error("{0}")]
+    Unfit(String),
+    /// A row is the cause. Queries with other parameters can succeed.
     #[error("{0}")]
     Value(String),
     /// The server, the network or the query is the cause.
@@ -35,12 +38,12 @@ pub enum QueryError {
     Failed(String),
 }
 
-impl QueryError {
-    /// The server's own message is left out, because it quotes the value.
-    fn unfit(state: &str) -> Self {
-        Self::Value(format!("a value does not fit its SQL type or character set (SQLSTATE {state})"))
-    }
+/// The server's own message is left out, because it quotes the value.
+fn unfit(state: &str) -> String {
+    format!("a value does not fit its SQL type or character set (SQLSTATE {state})")
+}
 
+impl QueryError {
     fn not_text(column: &str) -> Self {
         Self::Value(format!("the column {column} is not UTF-8 text, an integer or a boolean: convert it in the query"))
     }
@@ -129,7 +132,9 @@ impl Pool {
                 // The server may have restarted, or a table has changed since the query was prepared.
                 Err(QueryError::Failed(_)) if !is_new => continue,
                 Err(QueryError::Failed(_)) => {}
-                Ok(_) | Err(QueryError::Value(_)) => self.idle().push((Instant::now(), connection)),
+                Ok(_) | Err(QueryError::Unfit(_) | QueryError::Value(_)) => {
+                    self.idle().push((Instant::now(), connection))
+                }
             }
             return result;
         }

@@ -1,6 +1,6 @@
 //! Queries on MySQL and MariaDB.
 
-use super::{QueryError, Table};
+use super::{QueryError, Table, unfit};
 use crate::{ConfigError, credentials};
 use bifro_api_types::connectors::ConnectorConfig;
 use mysql_async::consts::ColumnType;
@@ -12,8 +12,14 @@ use std::time::Duration;
 /// The errors for a parameter with a character that the column's character set lacks.
 const CHARACTER_ERRORS: [u16; 2] = [1267, 3988];
 
+/// The library forgives a wrong host name only if the text of the error has this word. Since rustls has reworded that
+/// error, only the expected name can bring the word into it. The chain is verified before the name.
+const ANY_HOST: &str = "NotValidForName";
+
 pub(super) struct Server {
     options: Opts,
+    /// The certificates that MySQL makes for itself name no host.
+    verifies_host: bool,
     config: ConnectorConfig,
 }
 
@@ -29,18 +35,26 @@ impl Server {
         let url =
             config.url.strip_prefix("mariadb:").map_or_else(|| config.url.clone(), |rest| format!("mysql:{rest}"));
         let options = Opts::from_url(&url).ok().filter(|_| !is_cut).ok_or_else(|| ConfigError::new("url", form))?;
-        Ok(Self { options, config: config.clone() })
+        let verifies_host = !url.split(['?', '&']).any(|pair| pair == "verify_identity=false");
+        Ok(Self { options, verifies_host, config: config.clone() })
     }
 
     /// A CA or a client certificate rules out plain text.
     fn tls(&self) -> Option<SslOpts> {
         let path = |file: &String| PathBuf::from(file).into();
-        let tls = match &self.config.ca_file {
+        let mut tls = match &self.config.ca_file {
             Some(file) => Some(SslOpts::default().with_root_certs(vec![path(file)]).with_disable_built_in_roots(true)),
             None => self.options.ssl_opts().cloned(),
         };
-        let (Some(certificate), Some(key)) = (&self.config.cert_file, &self.config.key_file) else { return tls };
-        Some(tls.unwrap_or_default().with_client_identity(Some(ClientIdentity::new(path(certificate), path(key)))))
+        if let (Some(certificate), Some(key)) = (&self.config.cert_file, &self.config.key_file) {
+            tls = Some(
+                tls.unwrap_or_default().with_client_identity(Some(ClientIdentity::new(path(certificate), path(key)))),
+            );
+        }
+        let any_host = |tls: SslOpts| {
+            tls.with_danger_skip_domain_validation(true).with_danger_tls_hostname_override(Some(ANY_HOST))
+        };
+        if self.verifies_host { tls } else { tls.map(any_host) }
     }
 
     pub(super) async fn connect(&self, timeout: Duration) -> Result<Connection, QueryError> {
@@ -56,11 +70,13 @@ impl Server {
             .ssl_opts(self.tls())
             .prefer_socket(false)
             .init(vec![settings]);
-        let advice = "check the server, url, the password and the certificates";
-        Conn::new(options)
-            .await
-            .map(Connection)
-            .map_err(|error| QueryError::Failed(format!("{}: {advice}", text(&error))))
+        Conn::new(options).await.map(Connection).map_err(|error| {
+            let advice = match text(&error).contains("not valid for name") {
+                true => "to check only its CA, add ?verify_identity=false to url",
+                false => "check the server, url, the password and the certificates",
+            };
+            QueryError::Failed(format!("{}: {advice}", text(&error)))
+        })
     }
 }
 
@@ -112,9 +128,8 @@ fn text(error: &Error) -> String {
 impl From<Error> for QueryError {
     fn from(error: Error) -> Self {
         match &error {
-            Error::Server(answer) if answer.state.starts_with("22") || CHARACTER_ERRORS.contains(&answer.code) => {
-                Self::unfit(&answer.state)
-            }
+            Error::Server(answer) if CHARACTER_ERRORS.contains(&answer.code) => Self::Unfit(unfit(&answer.state)),
+            Error::Server(answer) if answer.state.starts_with("22") => Self::Value(unfit(&answer.state)),
             _ => Self::Failed(text(&error)),
         }
     }

@@ -3,7 +3,7 @@
 //! A pooler may give each transaction to another server process, which other applications use too. So the timeout and
 //! the statement of a query end with its transaction.
 
-use super::{QueryError, Table};
+use super::{QueryError, Table, unfit};
 use crate::postgres::{faults, server};
 use bytes::BytesMut;
 use futures_util::future::join3;
@@ -80,8 +80,11 @@ fn cells(row: &Row) -> Result<Vec<Option<String>>, QueryError> {
 
 impl From<Error> for QueryError {
     fn from(error: Error) -> Self {
+        // In each language, the context of an error in a parameter has its number, such as `$1`.
+        let is_of_parameter = error.as_db_error().and_then(|it| it.where_()).is_some_and(|it| it.contains(" $"));
         match error.as_db_error().map(|answer| (answer.code().code(), answer.message())) {
-            Some((state, _)) if state.starts_with("22") => Self::unfit(state),
+            Some((state, _)) if state.starts_with("22") && is_of_parameter => Self::Unfit(unfit(state)),
+            Some((state, _)) if state.starts_with("22") => Self::Value(unfit(state)),
             Some((state, message)) => Self::Failed(faults::text(state, message)),
             None => Self::Failed(faults::of(error).to_string()),
         }

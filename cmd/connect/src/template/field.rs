@@ -1,7 +1,8 @@
 //! The values of a record that templates and conditions can name.
 
 use crate::Record;
-use crate::json::{Json, Path, take_path};
+use crate::json::Json;
+use crate::path::{self, Path, Step, take_path};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bifro_mqtt::property::Properties;
@@ -16,14 +17,13 @@ pub(crate) enum Field {
     Id,
     Time,
     TimeMs,
-    /// Its last digits come from the id. Otherwise a time series would keep only one of the messages of a burst.
     TimeNs,
     Tenant(Box<str>),
     ClientId,
     User,
     Topic,
-    /// Counted from 1.
-    Level(usize),
+    /// Counted from 1, or from -1 at the end.
+    Level(isize),
     Qos,
     Retain,
     Payload,
@@ -32,7 +32,7 @@ pub(crate) enum Field {
     Item(Path),
     Index,
     ContentType,
-    Property(Box<str>),
+    Property(Step),
 }
 
 /// The value of a placeholder.
@@ -65,32 +65,51 @@ impl Value<'_> {
 
 impl Field {
     pub(crate) fn parse(name: &str, tenant: &str) -> Option<Self> {
-        if let Some((root @ ("json" | "item"), mut rest)) = name.split_at_checked("json".len()) {
-            let path = take_path(&mut rest);
-            return rest.is_empty().then(|| if root == "json" { Self::Json(path) } else { Self::Item(path) });
+        if let Some(name) = name.strip_prefix("property.") {
+            return Some(Self::Property(Step::bare(name)));
         }
-        Some(match name.split_once('.') {
-            Some(("topic", level)) => Self::Level(level.parse().ok().filter(|&level| level > 0)?),
-            Some(("property", name)) => Self::Property(name.into()),
-            Some(_) => return None,
-            None => match name {
-                "id" => Self::Id,
-                "time" => Self::Time,
-                "time_ms" => Self::TimeMs,
-                "time_ns" => Self::TimeNs,
-                "tenant" => Self::Tenant(tenant.into()),
-                "client_id" => Self::ClientId,
-                "user" => Self::User,
-                "topic" => Self::Topic,
-                "qos" => Self::Qos,
-                "retain" => Self::Retain,
-                "payload" => Self::Payload,
-                "payload_base64" => Self::PayloadBase64,
-                "index" => Self::Index,
-                "content_type" => Self::ContentType,
-                _ => return None,
-            },
+        let (root, mut rest) = name.split_at(name.find(['.', '[']).unwrap_or(name.len()));
+        let path = take_path(&mut rest);
+        Self::at(root, path, tenant).filter(|_| rest.is_empty())
+    }
+
+    /// The field with this name and these steps behind it.
+    pub(crate) fn at(root: &str, path: Path, tenant: &str) -> Option<Self> {
+        Some(match (root, &path[..]) {
+            ("json", _) => Self::Json(path),
+            ("item", _) => Self::Item(path),
+            ("topic" | "level", [level]) => Self::Level(level.key.parse().ok().filter(|&level| level != 0)?),
+            ("property", [name]) => Self::Property(name.clone()),
+            ("id", []) => Self::Id,
+            ("time", []) => Self::Time,
+            ("time_ms", []) => Self::TimeMs,
+            ("time_ns", []) => Self::TimeNs,
+            ("tenant", []) => Self::Tenant(tenant.into()),
+            ("client_id", []) => Self::ClientId,
+            ("user", []) => Self::User,
+            ("topic", []) => Self::Topic,
+            ("qos", []) => Self::Qos,
+            ("retain", []) => Self::Retain,
+            ("payload", []) => Self::Payload,
+            ("payload_base64", []) => Self::PayloadBase64,
+            ("index", []) => Self::Index,
+            ("content_type", []) => Self::ContentType,
+            _ => return None,
         })
+    }
+
+    /// The keys that it names.
+    pub(crate) fn steps(&self) -> &[Step] {
+        match self {
+            Self::Json(path) | Self::Item(path) => path,
+            Self::Property(name) => std::slice::from_ref(name),
+            _ => &[],
+        }
+    }
+
+    /// Whether some messages lack it.
+    pub(crate) fn may_be_missing(&self) -> bool {
+        !self.steps().is_empty() || matches!(self, Self::Level(_) | Self::ContentType)
     }
 
     /// Whether a publisher can choose the characters of the value.
@@ -98,13 +117,18 @@ impl Field {
         !matches!(self, Self::Id | Self::Time | Self::TimeMs | Self::Tenant(_) | Self::PayloadBase64)
     }
 
-    /// The part of the JSON that it names, if there is one.
-    pub(crate) fn json<'a>(&self, record: &Record<'a>) -> Result<Option<Json<'a>>, String> {
+    /// The JSON in which its steps begin.
+    fn root<'a>(&self, record: &Record<'a>) -> Result<Option<Json<'a>>, String> {
         Ok(match self {
-            Self::Json(path) => record.message.json()?.at(path),
-            Self::Item(path) => record.item.ok_or(NO_ELEMENT)?.at(path),
+            Self::Json(_) => Some(record.message.json()?),
+            Self::Item(_) => Some(record.item.ok_or(NO_ELEMENT)?),
             _ => None,
         })
+    }
+
+    /// The part of the JSON that it names, if there is one.
+    pub(crate) fn json<'a>(&self, record: &Record<'a>) -> Result<Option<Json<'a>>, String> {
+        Ok(self.root(record)?.and_then(|root| path::follow(root, self.steps())))
     }
 
     fn json_value<'a>(&self, record: &Record<'a>, json: Json<'a>) -> Result<Value<'a>, String> {
@@ -128,23 +152,28 @@ impl Field {
             Self::Id => Value::Text(record.id.to_string().into()),
             Self::Time => Value::Text(humantime::format_rfc3339_micros(time).to_string().into()),
             Self::TimeMs => Value::Json((record.received_at_us / 1_000).to_string().into()),
-            Self::TimeNs => Value::Json(format!("{}{:03}", record.received_at_us, record.id.number % 1_000).into()),
+            Self::TimeNs => Value::Json(record.time_ns().to_string().into()),
             Self::Tenant(tenant) => text(tenant),
             Self::ClientId => text(record.client_id),
             Self::User => text(record.user),
             Self::Topic => text(record.topic),
-            Self::Level(level) => return Ok(record.topic.split('/').nth(level - 1).map(text)),
+            Self::Level(level @ 1..) => return Ok(record.topic.split('/').nth(level.unsigned_abs() - 1).map(text)),
+            Self::Level(level) => return Ok(record.topic.rsplit('/').nth(level.unsigned_abs() - 1).map(text)),
             Self::Qos => Value::Json(["0", "1", "2"][record.qos as usize].into()),
             Self::Retain => Value::Json(if record.retain { "true" } else { "false" }.into()),
             Self::Payload => Value::Bytes(record.payload),
             Self::PayloadBase64 => Value::Text(STANDARD.encode(record.payload).into()),
-            Self::Json(_) | Self::Item(_) => {
-                return self.json(record)?.map(|it| self.json_value(record, it)).transpose();
-            }
+            Self::Json(path) | Self::Item(path) => match self.json(record)? {
+                Some(json) => self.json_value(record, json)?,
+                None => {
+                    let length = self.root(record)?.and_then(|root| path::length(root, path));
+                    return Ok(length.map(|length| Value::Json(length.to_string().into())));
+                }
+            },
             Self::Index => Value::Json(record.id.item.ok_or(NO_ELEMENT)?.to_string().into()),
             Self::ContentType => return Ok(properties.content_type().map(text)),
             Self::Property(wanted) => {
-                return Ok(properties.user_properties().find(|(name, _)| *name == &**wanted).map(|it| text(it.1)));
+                return Ok(properties.user_properties().find(|(name, _)| *name == &*wanted.key).map(|it| text(it.1)));
             }
         }))
     }

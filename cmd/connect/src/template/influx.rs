@@ -144,14 +144,31 @@ fn parts(line: Template) -> Option<Vec<Part>> {
     (has_field && !is_quoted && parts.iter().all(Part::is_complete)).then_some(parts)
 }
 
+fn precision(url: &str) -> Option<&str> {
+    url.split(['?', '&']).find_map(|pair| pair.strip_prefix("precision="))
+}
+
+/// InfluxDB 1 takes a precision that it does not know for nanoseconds.
+pub(crate) fn precision_doubt(url: &str) -> Option<ConfigError> {
+    let known = match precision(url).filter(|_| !url.contains("/api/"))? {
+        "us" | "microsecond" => "u",
+        "millisecond" => "ms",
+        "second" => "s",
+        _ => return None,
+    };
+    Some(ConfigError::new("url", format!("InfluxDB 1 would put these points into 1970: write precision={known}")))
+}
+
 /// The parameter `precision` of the URL, in the spellings of InfluxDB 1 to 3.
 fn unit_ns(url: &str) -> Result<u64, ConfigError> {
-    match url.split(['?', '&']).find_map(|pair| pair.strip_prefix("precision=")) {
+    match precision(url) {
         None | Some("n" | "ns" | "nanosecond" | "auto") => Ok(1),
         Some("u" | "us" | "microsecond") => Ok(1_000),
         Some("ms" | "millisecond") => Ok(1_000_000),
         Some("s" | "second") => Ok(1_000_000_000),
-        Some(_) => Err(ConfigError::new("url", "its precision can be ns, us, ms or s")),
+        Some(_) => {
+            Err(ConfigError::new("url", "its precision can be ns, ms, s, and u for /write or us for /api/v2/write"))
+        }
     }
 }
 
@@ -162,11 +179,12 @@ impl Points {
         Ok(Self { lines: text.trim().split('\n').map(line).collect::<Result<_, _>>()?, unit_ns: unit_ns(url)? })
     }
 
-    /// A line without any field is left out. At least one line must remain.
+    /// A line without any field is left out. At least one line must remain. A line without a time gets the time of
+    /// receipt, because the server would give all lines of a batch the same, and keep only the last.
     pub(crate) fn render(&self, record: &Record<'_>) -> Result<Vec<u8>, String> {
         let mut out = String::new();
         for line in &self.lines {
-            let (line_start, mut has_field) = (out.len(), false);
+            let (line_start, mut has_field, mut has_time) = (out.len(), false, false);
             for part in line {
                 let start = out.len();
                 out.push_str(match part.role {
@@ -177,6 +195,7 @@ impl Points {
                 });
                 if part.render(record, self.unit_ns, &mut out)? {
                     has_field |= part.role == Role::Field;
+                    has_time |= part.role == Role::Time;
                 } else {
                     out.truncate(start);
                 }
@@ -185,8 +204,10 @@ impl Points {
                 out.truncate(line_start);
             } else if out[line_start..].starts_with(['#', ',', ' ']) {
                 return Err("the measurement cannot be empty, or begin with #".to_owned());
-            } else {
+            } else if has_time {
                 out.push('\n');
+            } else {
+                out.push_str(&format!(" {}\n", record.time_ns() / self.unit_ns));
             }
         }
         if out.is_empty() { Err("the message has a value for none of the fields".to_owned()) } else { Ok(out.into()) }

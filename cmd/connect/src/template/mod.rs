@@ -8,10 +8,11 @@ mod influx;
 
 pub(crate) use conversion::ENCODED_IN_URLS;
 pub(crate) use field::{Field, Value};
-pub(crate) use influx::Points;
+pub(crate) use influx::{Points, precision_doubt};
 
-use crate::json::take_path;
+use crate::path::take_path;
 use crate::{ConfigError, Record};
+use bifro_api_types::connectors::{ConnectorConfig, ConnectorKind};
 use conversion::Conversion;
 use serde_json::value::RawValue;
 use std::borrow::Cow;
@@ -125,11 +126,12 @@ impl Template {
         self.0.iter().all(|piece| matches!(piece, Piece::Text(_)))
     }
 
-    /// Whether it needs the key `each`.
-    pub(crate) fn names_elements(&self) -> bool {
-        self.0
-            .iter()
-            .any(|it| matches!(it, Piece::Placeholder(Placeholder { field: Field::Item(_) | Field::Index, .. })))
+    /// The name and the field of each placeholder.
+    pub(crate) fn fields(&self) -> impl Iterator<Item = (&str, &Field)> {
+        self.0.iter().filter_map(|piece| match piece {
+            Piece::Placeholder(placeholder) => Some((&*placeholder.name, &placeholder.field)),
+            Piece::Text(_) => None,
+        })
     }
 
     /// The text, with `value` in place of each placeholder.
@@ -241,6 +243,17 @@ impl Template {
     }
 }
 
+/// Each template for outgoing records that can be parsed, with its key.
+pub(crate) fn all(config: &ConnectorConfig) -> impl Iterator<Item = (String, Template)> {
+    let ConnectorConfig { url, body, topic, key, headers, columns, kind, .. } = config;
+    let url = Some(url).filter(|_| *kind == ConnectorKind::Http);
+    let single = [("url", url), ("body", body.as_ref()), ("topic", topic.as_ref()), ("key", key.as_ref())];
+    let tables = [("headers", headers), ("columns", columns)].into_iter();
+    let members = tables.flat_map(|(table, all)| all.iter().map(move |(name, text)| (format!("{table}.{name}"), text)));
+    let texts = single.into_iter().filter_map(|(key, text)| Some((key.to_owned(), text?))).chain(members);
+    texts.filter_map(|(key, text)| Some((key, Template::parse("", text, "").ok()?)))
+}
+
 /// The template of a body. One that begins with `{` or `[` is JSON.
 #[derive(Clone, Debug)]
 pub(crate) struct Body {
@@ -265,6 +278,14 @@ impl Body {
         self.is_json
     }
 
+    /// Whether it is the payload, and nothing else.
+    pub(crate) fn is_payload(&self) -> bool {
+        matches!(
+            &self.template.0[..],
+            [Piece::Placeholder(Placeholder { field: Field::Payload, conversion: None, .. })]
+        )
+    }
+
     /// Whether some values make it JSON, as they can with `${payload}`.
     pub(crate) fn may_be_json(&self) -> bool {
         self.is_json || serde_json::from_str::<&RawValue>(&self.template.outline("1")).is_ok()
@@ -273,12 +294,10 @@ impl Body {
     /// The template `${payload}` costs no copy.
     pub(crate) fn render<'a>(&'a self, record: &Record<'a>) -> Result<Cow<'a, [u8]>, String> {
         let mut out = Vec::new();
-        match &self.template.0[..] {
-            [Piece::Placeholder(Placeholder { field: Field::Payload, conversion: None, .. })] => {
-                return Ok(record.payload.into());
-            }
-            _ if self.is_json => self.template.render_json(record, &mut out)?,
-            _ => self.render_text(record, &mut out)?,
+        match self.is_json {
+            true => self.template.render_json(record, &mut out)?,
+            false if self.is_payload() => return Ok(record.payload.into()),
+            false => self.render_text(record, &mut out)?,
         }
         Ok(out.into())
     }

@@ -5,14 +5,16 @@ use super::conf::{Conf, Directive, Section, split_word};
 use std::path::Path;
 
 /// The plugin of mosquitto 2.1 that takes the place of `persistence true`.
-const PERSISTENCE: &str = "mosquitto_persist_sqlite";
+pub(super) const PERSISTENCE: &str = "mosquitto_persist_sqlite";
 
-/// Whether a plugin stores sessions and retained messages.
-pub(super) fn persists(conf: &Conf) -> bool {
+pub(super) const SPARKPLUG: &str = "mosquitto_sparkplug_aware";
+
+/// Whether any listener has this plugin.
+pub(super) fn is_loaded(conf: &Conf, plugin: &str) -> bool {
     let sections = [&conf.global, &conf.default_listener].into_iter().chain(&conf.listeners);
     sections.flat_map(|section| &section.0).any(|line| match line.key.as_str() {
-        "plugin" | "global_plugin" => name_of(&line.value) == Some(PERSISTENCE),
-        "plugin_load" => name_of(split_word(&line.value).1) == Some(PERSISTENCE),
+        "plugin" | "global_plugin" => name_of(&line.value) == Some(plugin),
+        "plugin_load" => name_of(split_word(&line.value).1) == Some(plugin),
         _ => false,
     })
 }
@@ -56,7 +58,7 @@ impl<'c> Plugins<'c> {
         let has_files = self.password_file.or(self.acl_file).is_some() || has("password_file") || has("acl_file");
         let (option, file) = match name_of(library)? {
             // These restrict nobody's access.
-            PERSISTENCE | "mosquitto_sparkplug_aware" => return Some(()),
+            PERSISTENCE | SPARKPLUG => return Some(()),
             _ if self.dynamic_file.is_some() => return None,
             "mosquitto_dynamic_security" if !has_files => ("config_file", &mut self.dynamic_file),
             "mosquitto_password_file" => ("password_file", &mut self.password_file),

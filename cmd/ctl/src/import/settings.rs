@@ -50,7 +50,7 @@ pub(super) fn translate(
     report: &mut Report,
 ) -> Result<Settings, LoadError> {
     let (mut settings, global) = (Settings::default(), &conf.global);
-    let persists = global.boolean("persistence")?.unwrap_or(false) || plugins::persists(conf);
+    let persists = global.boolean("persistence")?.unwrap_or(false) || plugins::is_loaded(conf, plugins::PERSISTENCE);
     // A volatile node would forget its users at a restart, and cannot have queues.
     settings.set(
         "store",
@@ -59,6 +59,9 @@ pub(super) fn translate(
     );
     settings.set("node", "data_dir", "data");
     settings.set(TENANTS, "qos0_queue_offline", global.boolean("queue_qos0_messages")?.unwrap_or(false));
+    if plugins::is_loaded(conf, plugins::SPARKPLUG) {
+        settings.set(TENANTS, "sparkplug_aware", true);
+    }
     if let Some(available) = global.boolean("retain_available")? {
         settings.set(TENANTS, "retain_enabled", available);
     }

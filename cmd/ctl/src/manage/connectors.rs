@@ -4,6 +4,8 @@ use super::queues::{Deletion, details, fullness, lag};
 use super::text::Column;
 use super::{Done, Shell};
 use crate::error::CtlError;
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
 use bifro_api_types::connectors::{Connector, ConnectorConfig, ConnectorTrial, TrialResult, route};
 use bifro_api_types::messages::{MessageProperties, NewMessage};
 use bifro_api_types::queues::{QueueName, QueuesQuery};
@@ -24,7 +26,7 @@ const CONNECTORS: &[Column<Connector>] = &[
     ("FULL", |row| fullness(&row.queue)),
     ("LAG", |row| lag(&row.queue)),
     ("DEAD", |row| json!(row.queue.dead_letters)),
-    ("PROBLEM", |row| json!(row.queue.problem)),
+    ("PROBLEM", |row| json!(row.queue.problem.as_ref().or(row.queue.notice.as_ref()))),
 ];
 
 #[derive(Debug, Args)]
@@ -74,6 +76,9 @@ struct Trial {
     /// The payload of the sample.
     #[arg(long, requires = "topic", default_value = r#"{"value":21.5}"#, allow_hyphen_values = true)]
     payload: String,
+    /// A file with the payload, for a binary one.
+    #[arg(long, requires = "topic", conflicts_with = "payload", value_name = "FILE")]
+    payload_file: Option<PathBuf>,
     /// The client id of the sample's sender.
     #[arg(long, requires = "topic", value_name = "CLIENT_ID")]
     from_client: Option<String>,
@@ -143,7 +148,7 @@ impl ConnectorArgs {
         };
         for config in configs {
             let name = config.as_ref().map_or(subject, |config| &config.name).clone();
-            let (connector, message) = (config.is_none().then(|| self.named(&name)), trial.sample());
+            let (connector, message) = (config.is_none().then(|| self.named(&name)), trial.sample()?);
             let (client_id, user) = (trial.from_client.clone(), trial.from_user.clone());
             let result = shell
                 .call(route::TestConnector, Body(ConnectorTrial { connector, config, message, client_id, user }))?;
@@ -158,18 +163,22 @@ impl ConnectorArgs {
 }
 
 impl Trial {
-    fn sample(&self) -> Option<NewMessage> {
-        Some(NewMessage {
+    fn sample(&self) -> Result<Option<NewMessage>, CtlError> {
+        let payload = match &self.payload_file {
+            Some(file) => std::fs::read(file).map_err(CtlError::file(file, "read it"))?,
+            None => self.payload.clone().into_bytes(),
+        };
+        Ok(self.topic.clone().map(|topic| NewMessage {
             tenant: None,
-            topic: self.topic.clone()?,
-            payload: Some(self.payload.clone()),
-            payload_base64: None,
+            topic,
+            payload: None,
+            payload_base64: Some(STANDARD.encode(payload)),
             payload_json: None,
             qos: 1,
             retain: false,
             expiry_s: None,
             properties: MessageProperties::default(),
-        })
+        }))
     }
 }
 

@@ -158,14 +158,20 @@ fn describe(event: &StreamEvent) -> String {
         ("reason", json!(event.reason)),
     ];
     fields.extend(of_packet.iter().map(|(name, value)| (name.as_str(), value.clone())));
-    if let Some(ShownMessage { topic, qos, retain, truncated, payload, payload_base64, .. }) = message.as_deref() {
+    if let Some(ShownMessage { topic, qos, retain, truncated, payload, payload_base64, decoded, .. }) =
+        message.as_deref()
+    {
         fields.extend([
             ("topic", json!(topic)),
             ("qos", json!(qos)),
             ("retain", json!(retain)),
             ("truncated", json!(truncated)),
         ]);
-        fields.extend([("payload", json!(payload)), ("payload_base64", json!(payload_base64))]);
+        fields.extend([
+            ("payload", json!(payload)),
+            ("payload_base64", json!(payload_base64)),
+            ("decoded", json!(decoded)),
+        ]);
     }
     fields.retain(|(_, value)| !value.is_null() && *value != false);
     let head = format!("{at} {}{client} {what}", printable(node));

@@ -23,7 +23,7 @@ const QUEUES: &[Column<Queue>] = &[
     ("FULL", fullness),
     ("LAG", lag),
     ("DEAD", |row| json!(row.dead_letters)),
-    ("PROBLEM", |row| json!(row.problem)),
+    ("PROBLEM", |row| json!(row.problem.as_ref().or(row.notice.as_ref()))),
 ];
 
 const PARTITIONS: &[Column<QueuePartition>] = &[
@@ -45,7 +45,7 @@ const ENTRIES: &[Column<QueueEntry>] = &[
     ("RECEIVED", |row| json!(row.received_at)),
     ("CLIENT", |row| json!(row.client_id)),
     ("TOPIC", |row| json!(row.message.topic)),
-    ("PAYLOAD", |row| json!(row.message.payload)),
+    ("PAYLOAD", |row| json!(row.message.decoded.as_deref().or(row.message.payload.as_deref()))),
     ("BASE64", |row| json!(row.message.payload_base64)),
     ("REASON", |row| json!(row.reason)),
 ];

@@ -83,7 +83,11 @@ pub fn check(row: &UserRow) -> Result<(), Problem> {
 pub fn read(bytes: Vec<u8>, options: Options<'_>) -> Result<Sheet, NotText> {
     let (text, mut sheet) = (text::decode(bytes)?, Sheet::default());
     let mut add = |line, fields: Fields| sheet.add(line, fields, options);
-    if json::is_json(&text) { json::read(&text, &mut add) } else { read_csv(&text, &mut add) }?;
+    if json::is_json(&text) {
+        json::read(&text, &mut add)?;
+    } else {
+        sheet.left_out = read_csv(&text, &mut add)?;
+    }
     sheet.check_unique()?;
     Ok(sheet)
 }
@@ -91,7 +95,8 @@ pub fn read(bytes: Vec<u8>, options: Options<'_>) -> Result<Sheet, NotText> {
 /// Takes the fields of the user in a line.
 type AddUser<'a> = dyn FnMut(usize, Fields) -> Result<(), String> + 'a;
 
-fn read_csv(text: &str, add: &mut AddUser<'_>) -> Result<(), NotText> {
+/// Returns the numbers of the columns that it has left out.
+fn read_csv(text: &str, add: &mut AddUser<'_>) -> Result<Vec<usize>, NotText> {
     let headers = b",;\t|".iter().filter_map(|&separator| {
         let is_header = |(_, row): &(_, StringRecord)| row.iter().any(|cell| Column::named(cell) == Some(Column::User));
         let (line, header) = rows(text, separator).take(TITLE_ROWS_MAX).find(is_header)?;
@@ -108,7 +113,11 @@ fn read_csv(text: &str, add: &mut AddUser<'_>) -> Result<(), NotText> {
         let fields = read_row(&columns, &row, is_padded, separator.into());
         fields.and_then(|fields| add(line, fields)).map_err(|problem| NotText { line, problem })?;
     }
-    Ok(())
+    Ok((1..).zip(&header).filter(|(_, heading)| is_unknown(heading)).map(|(number, _)| number).collect())
+}
+
+fn is_unknown(heading: &str) -> bool {
+    Column::named(heading).is_none() && !heading.trim().is_empty()
 }
 
 /// The rows that are not empty, with their lines.
@@ -126,12 +135,14 @@ fn rows(text: &str, separator: u8) -> impl Iterator<Item = (usize, StringRecord)
 
 /// `None` for a column without a heading.
 fn columns_of(header: &StringRecord) -> Result<Vec<Option<Column>>, String> {
+    // Beside the user alone, it may be the password in another language.
+    let has_only_users = header.iter().filter_map(Column::named).all(|it| matches!(it, Column::User | Column::Ignored));
     let mut columns = Vec::new();
     for (heading, number) in header.iter().zip(1..) {
-        let column = Column::named(heading);
-        if column.is_none() && !heading.trim().is_empty() {
+        if is_unknown(heading) && (has_only_users || Column::is_resembled_by(heading)) {
             return Err(format!("column {number} is unknown: remove it, or call it {}", Column::NAMES));
         }
+        let column = Column::named(heading).or(is_unknown(heading).then_some(Column::Ignored));
         if column.is_some_and(|column| column != Column::Ignored) && columns.contains(&column) {
             return Err(format!("column {number} repeats an earlier one: remove one of them"));
         }
@@ -263,6 +274,17 @@ mod tests {
     }
 
     #[test]
+    fn a_column_that_resembles_none_of_ours_is_left_out_with_a_notice() {
+        let text = "user,Site,password,Installed on\na,Berlin,pw,\"1 May, 2026\"\n";
+        assert_eq!(users(text), users("user,password\na,pw"));
+        let notice = read(text.into(), Options::default()).expect("a table").notice();
+        assert_eq!(
+            notice.as_deref(),
+            Some("column 2 is unknown, and is left out; column 4 is unknown, and is left out")
+        );
+    }
+
+    #[test]
     fn an_empty_cell_neither_enables_nor_disables() {
         let rows = users("user,disabled\na,\nb, \nc,\"\"\nd,no\n").expect("a table");
         assert_eq!(Vec::from_iter(rows.iter().map(|row| row.disabled)), [None, None, None, Some(false)]);
@@ -273,6 +295,8 @@ mod tests {
         for (text, expected) in [
             ("alice,hunter2\n", "line 1: there is no header"),
             ("user,hunter2\n", "line 1: column 2 is unknown"),
+            ("user,roles,pasword\n", "line 1: column 3 is unknown"),
+            ("user,password,Is Active\n", "line 1: column 3 is unknown"),
             ("user,password\n\na,hunter2\n\n\na,x\n", "line 6: \"a\" is in line 3 too"),
             ("user,password\na,hunter2,3\n", "line 2: cell 3 has no heading"),
             ("user,password\na,\"hunter2\nb,x\n", "line 2: cell 2 goes on in the next line"),

@@ -13,12 +13,13 @@ use std::sync::Arc;
 use x509_parser::certificate::X509Certificate;
 use x509_parser::extensions::GeneralName;
 use x509_parser::prelude::FromDer;
-use x509_parser::x509::AttributeTypeAndValue;
+use x509_parser::x509::{AttributeTypeAndValue, X509Name};
 
 /// The fields of a certificate that rules and queries can name.
-pub(crate) const FIELDS: [&str; 7] = [
+pub(crate) const FIELDS: [&str; 8] = [
     "cert_common_name",
     "cert_subject",
+    "cert_dn",
     "cert_organization",
     "cert_organizational_unit",
     "cert_dns",
@@ -35,6 +36,7 @@ pub(crate) fn field(request: &AuthRequest, name: &str) -> Option<String> {
     match name {
         "cert_common_name" => user(&certificate, CertificateField::CommonName).ok(),
         "cert_subject" => Some(certificate.subject().to_string()),
+        "cert_dn" => distinguished_name(certificate.subject()),
         "cert_organization" => tenant(&certificate, TenantField::Organization).ok(),
         "cert_organizational_unit" => tenant(&certificate, TenantField::OrganizationalUnit).ok(),
         "cert_dns" => user(&certificate, CertificateField::Dns).ok(),
@@ -42,6 +44,43 @@ pub(crate) fn field(request: &AuthRequest, name: &str) -> Option<String> {
         "cert_uri" => user(&certificate, CertificateField::Uri).ok(),
         _ => None,
     }
+}
+
+/// The types of attributes that have a short name in RFC 4514, and those that OpenSSL and EMQX add.
+const SHORT_NAMES: [(&str, &str); 14] = [
+    ("2.5.4.3", "CN"),
+    ("2.5.4.4", "SN"),
+    ("2.5.4.5", "serialNumber"),
+    ("2.5.4.6", "C"),
+    ("2.5.4.7", "L"),
+    ("2.5.4.8", "ST"),
+    ("2.5.4.9", "STREET"),
+    ("2.5.4.10", "O"),
+    ("2.5.4.11", "OU"),
+    ("2.5.4.12", "title"),
+    ("2.5.4.42", "GN"),
+    ("0.9.2342.19200300.100.1.1", "UID"),
+    ("0.9.2342.19200300.100.1.25", "DC"),
+    ("1.2.840.113549.1.9.1", "emailAddress"),
+];
+
+/// As RFC 4514 writes it: the last part first, as in `CN=meter,O=Acme\, Inc.,C=DE`.
+fn distinguished_name(name: &X509Name<'_>) -> Option<String> {
+    let attribute = |attribute: &AttributeTypeAndValue<'_>| {
+        let (id, value) = (attribute.attr_type().to_id_string(), attribute.as_str().ok()?);
+        let mut text =
+            SHORT_NAMES.iter().find(|(known, _)| *known == id).map_or(id.as_str(), |it| it.1).to_owned() + "=";
+        for (at, character) in value.char_indices() {
+            let is_at_edge = at == 0 && "# ".contains(character) || at + 1 == value.len() && character == ' ';
+            text.extend((is_at_edge || "\"+,;<>\\\0".contains(character)).then_some('\\'));
+            if character == '\0' { text.push_str("00") } else { text.push(character) }
+        }
+        Some(text)
+    };
+    let parts = name.iter().map(|part| Some(part.iter().map(attribute).collect::<Option<Vec<_>>>()?.join("+")));
+    let mut parts = parts.collect::<Option<Vec<_>>>()?;
+    parts.reverse();
+    Some(parts.join(","))
 }
 
 /// The provider.
@@ -169,4 +208,22 @@ fn tenant(certificate: &X509Certificate<'_>, field: TenantField) -> Result<Strin
 
 fn text(value: &AttributeTypeAndValue<'_>) -> Result<String, &'static str> {
     value.as_str().map(str::to_owned).map_err(|_| "a name that is not text")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rcgen::{CertificateParams, DistinguishedName, DnType, KeyPair};
+
+    #[test]
+    fn a_distinguished_name_has_the_order_and_the_escapes_of_rfc_4514() {
+        let mut params = CertificateParams::default();
+        params.distinguished_name = DistinguishedName::new();
+        params.distinguished_name.push(DnType::CountryName, "DE");
+        params.distinguished_name.push(DnType::OrganizationName, "Acme, Inc.");
+        params.distinguished_name.push(DnType::CommonName, "#zähler+1 ");
+        let certificate = params.self_signed(&KeyPair::generate().unwrap()).unwrap();
+        let (_, parsed) = x509_parser::parse_x509_certificate(certificate.der()).unwrap();
+        assert_eq!(distinguished_name(parsed.subject()).unwrap(), r"CN=\#zähler\+1\ ,O=Acme\, Inc.,C=DE");
+    }
 }

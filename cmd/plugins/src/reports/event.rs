@@ -178,6 +178,7 @@ pub(super) fn of_packet(
                 sender: &[],
                 qos: publish.qos,
                 retain: publish.retain,
+                is_will: false,
                 expiry_at,
                 publisher: PublisherKey(0),
             };

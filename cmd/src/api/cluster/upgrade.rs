@@ -60,7 +60,7 @@ impl Call for RaiseFormat {
 }
 
 /// Names a member that runs 0.4, or that may come back with it.
-fn older_member(api: &Api) -> Option<String> {
+pub(in crate::api) fn older_member(api: &Api) -> Option<String> {
     let view = api.state().cluster.view()?;
     let (id, _) = view.levels().behind().find(|(_, level)| *level < FeatureLevel::V0_5)?;
     let runs = view.running().any(|node| node.id == id);

@@ -19,7 +19,7 @@ use crate::config::secrets;
 use bifro_api_types::Problem;
 use bifro_api_types::connectors::{ConnectorConfig, ConnectorKind};
 use bifro_api_types::queues::QueueState;
-use bifro_connect::{Context, Deposed, Fault, Inlet, Limit, Partition, Plan, Sink};
+use bifro_connect::{Context, Deposed, Fault, Findings, Inlet, Limit, Partition, Plan, Sink};
 use bifro_core::ids::{NodeId, keyed_hash};
 use bifro_core::metrics::Cell;
 use bifro_core::queue::{PartitionOp, PartitionOutcome};
@@ -58,6 +58,7 @@ pub(super) struct Link {
     pub(super) partition: PartitionKey,
     leader: Member,
     faults: Mutex<[Option<Fault>; 3]>,
+    findings: Mutex<Option<Findings>>,
     letter_logged_at: Mutex<Option<Instant>>,
 }
 
@@ -99,7 +100,8 @@ impl Link {
         };
         let worst = lock(&self.faults).iter().flatten().map(|fault| (state_of(fault), fault.to_string())).max();
         let (state, problem) = worst.unzip();
-        Condition { reader: Some(self.api.local.node().0), state: state.unwrap_or_default(), problem }
+        let findings = lock(&self.findings).clone();
+        Condition { reader: Some(self.api.local.node().0), state: state.unwrap_or_default(), problem, findings }
     }
 }
 
@@ -123,6 +125,10 @@ impl Partition for Link {
         self.set_fault(Part::Writes, fault);
     }
 
+    fn observe(&self, findings: Findings) {
+        *lock(&self.findings) = Some(findings);
+    }
+
     fn count(&self, limit: Limit) {
         let metrics = self.api.metrics();
         let counter = match limit {
@@ -130,6 +136,9 @@ impl Partition for Link {
             Limit::RepeatedBytes => &metrics.arrays_too_large,
             Limit::Nesting => &metrics.conditions_too_deep,
             Limit::ConditionBytes => &metrics.conditions_too_costly,
+            Limit::PayloadNesting => &metrics.payloads_too_deep,
+            Limit::PayloadBytes => &metrics.payloads_too_large,
+            Limit::Births => &metrics.births_refused,
             Limit::Holds => &metrics.connectors_crowded,
         };
         counter.add_shared(1);
@@ -206,7 +215,9 @@ async fn read(link: Arc<Link>, definition: Definition) -> Result<(), Deposed> {
             if let Some(copy) = link.api.directory.copy_mark() {
                 sink = copy.wrap(sink);
             }
-            bifro_connect::read(&*link, (epoch, note), &plan, &mut *sink).await.map(|never| match never {})
+            let inlet = config.is_sparkplug().then(|| Publisher::new(link.clone(), epoch));
+            let inlet = inlet.as_ref().map(|it| it as &dyn Inlet);
+            bifro_connect::read(&*link, (epoch, note), &plan, &mut *sink, inlet).await.map(|never| match never {})
         }
         Err(fault) => {
             link.report(Some(fault));
@@ -240,9 +251,15 @@ impl Call for RunReader {
         let Some(leader) = api.peers.members().0.into_iter().find(|member| member.id == leader) else {
             return Ok(None);
         };
-        let (faults, letter_logged_at) = Default::default();
-        let link =
-            Arc::new(Link { api: api.clone(), partition: self.partition.clone(), leader, faults, letter_logged_at });
+        let (faults, findings, letter_logged_at) = Default::default();
+        let link = Arc::new(Link {
+            api: api.clone(),
+            partition: self.partition.clone(),
+            leader,
+            faults,
+            findings,
+            letter_logged_at,
+        });
         running.remove(&self.partition);
         let (task, condition) =
             (readers.runtime(&api.local).spawn(read(link.clone(), definition.clone())), link.condition());

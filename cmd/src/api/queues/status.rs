@@ -7,19 +7,24 @@ use super::{QueueKey, Queues};
 use crate::api::calls::Call;
 use crate::api::walk::{RETRY_PAUSE, no_leader};
 use crate::api::{Api, clock, lock};
-use bifro_api_types::queues::{DeclaredIn, Queue, QueuePartition, QueueState};
+use bifro_api_types::queues::{DeclaredIn, Queue, QueuePartition, QueueState, Sample};
 use bifro_api_types::status::{QueueTrouble, TroubledQueue};
 use bifro_api_types::{Problem, Timestamp, Unanswered};
+use bifro_connect::Findings;
 use bifro_core::ids::NodeId;
 use bifro_core::queue::{PartitionReport, Position, QueueSelector, Terms};
 use bifro_core::timing::FAILOVER;
 use bifro_mqtt::topic::filter_matches;
+use bifro_net::broker::TenantPolicy;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Instant;
 
 const STALLED_AFTER_MS: u64 = 60_000;
+
+/// From this lag on, a backlog beyond the windows of all workers is no mere burst.
+const BEHIND_AFTER_MS: u64 = 3_000;
 
 pub(super) const UNDECLARED: &str =
     "the queue is no longer declared: it takes no messages, and keeps its backlog until you declare or delete it";
@@ -35,12 +40,14 @@ pub(super) struct Condition {
     pub(super) reader: Option<u64>,
     pub(super) state: QueueState,
     pub(super) problem: Option<String>,
+    #[serde(default)]
+    pub(super) findings: Option<Findings>,
 }
 
 impl Condition {
     /// Without a reader.
     pub(super) const fn idle(state: QueueState, problem: Option<String>) -> Self {
-        Self { reader: None, state, problem }
+        Self { reader: None, state, problem, findings: None }
     }
 }
 
@@ -56,6 +63,8 @@ pub(crate) struct Status {
     /// The bytes that its backlog may have now.
     #[serde(default)]
     pub(in crate::api) room: u64,
+    #[serde(default)]
+    findings: Option<Findings>,
 }
 
 /// Divides the queue's bound in proportion to the backlogs, so that the fullest partition is as full as the queue.
@@ -68,7 +77,8 @@ fn part_of_bound(PartitionReport { id, terms, backlog, room, .. }: &PartitionRep
 impl Status {
     pub(super) fn of(queues: &Queues, catalog: &Catalog, key: &PartitionKey, report: &PartitionReport) -> Self {
         let condition = lock(&queues.conditions).get(key).cloned();
-        let Condition { reader, state, problem } = condition.unwrap_or(Condition::idle(QueueState::Waiting, None));
+        let Condition { reader, state, problem, findings } =
+            condition.unwrap_or(Condition::idle(QueueState::Waiting, None));
         let PartitionReport { backlog, dead_letters, dropped, refused, .. } = *report;
         let [.., kept_bytes] = report.usage();
         let shown = QueuePartition {
@@ -91,7 +101,14 @@ impl Status {
             refused,
         };
         let revision = catalog.revision(&key.queue());
-        Self { key: key.clone(), shown, tails: [backlog.tail, dead_letters.tail], revision, room: report.room }
+        Self {
+            key: key.clone(),
+            shown,
+            tails: [backlog.tail, dead_letters.tail],
+            revision,
+            room: report.room,
+            findings,
+        }
     }
 
     /// Its tenant and its queue.
@@ -190,6 +207,19 @@ fn incomplete(declared: &Declared, partitions: &[Status]) -> Option<String> {
     Some(format!("{missing} partitions have no leader, or are not made yet: see `bifroctl range list`"))
 }
 
+/// Names the setting, if more jobs wait than the workers may have.
+fn full_windows(queues: &Queues, declared: &Declared, queue: &Queue) -> Option<String> {
+    let (jobs, send_maximum) = (declared.shape.jobs.window, queues.local.policies.policy(&queue.tenant).0.send_maximum);
+    let is_behind = queue.messages > u64::from(jobs.min(send_maximum)) * queue.workers as u64;
+    let setting = if send_maximum < jobs { "the tenant's send_maximum" } else { "jobs_per_worker" };
+    (queue.workers > 0 && is_behind && queue.lag_ms >= BEHIND_AFTER_MS).then(|| {
+        format!(
+            "jobs wait, and a worker gets at most {} at once: add workers, or raise {setting} if they answer in batches",
+            jobs.min(send_maximum)
+        )
+    })
+}
+
 pub(in crate::api) fn show(queues: &Queues, key: &QueueKey, partitions: &[Status], unanswered: &[Unanswered]) -> Queue {
     let catalog = queues.catalog();
     let (declared, shown) = (catalog.get(key), partitions.iter().map(|status| &status.shown));
@@ -203,15 +233,22 @@ pub(in crate::api) fn show(queues: &Queues, key: &QueueKey, partitions: &[Status
         (catalog.queues.get(key).is_some_and(|known| known.is_disputed), DISPUTED),
     ];
     let problem = problem.or_else(|| warnings.iter().find(|(applies, _)| *applies).map(|it| it.1.to_owned()));
+    let connector = declared.and_then(|declared| declared.definition.connector());
+    let problem = problem.or_else(|| Some(bifro_connect::doubts(connector?).first()?.to_string()));
+    let findings = partitions.iter().filter_map(|status| status.findings.clone()).reduce(Findings::merge);
+    let notice = findings.as_ref().and_then(Findings::notice);
+    let sample = findings.filter(|_| notice.is_some()).map(|it| Sample { topic: it.sample.0, payload: it.sample.1 });
     let percent = |partition: &QueuePartition| (100 * partition.bytes).checked_div(partition.bytes_max);
-    Queue {
+    let queue = Queue {
         tenant: key.tenant.clone(),
         name: key.name.clone(),
         declared_in: declared.map_or(DeclaredIn::Nowhere, |declared| declared.declared_in),
         config: declared.map(|declared| declared.shape.config.clone()),
-        connector: declared.and_then(|declared| declared.definition.connector()).map(|connector| connector.kind),
+        connector: connector.map(|connector| connector.kind),
         state,
         problem,
+        notice,
+        sample,
         messages: sum(|partition| partition.messages),
         bytes: sum(|partition| partition.bytes),
         full_percent: shown.clone().filter_map(percent).max().unwrap_or(0).min(100) as u32,
@@ -227,5 +264,6 @@ pub(in crate::api) fn show(queues: &Queues, key: &QueueKey, partitions: &[Status
         workers: workers.count,
         partitions: shown.clone().cloned().collect(),
         unanswered: unanswered.to_vec(),
-    }
+    };
+    Queue { notice: queue.notice.clone().or_else(|| full_windows(queues, declared?, &queue)), ..queue }
 }

@@ -27,6 +27,7 @@ use bifro_api_types::Problem;
 use bifro_api_types::backup::{BLOBS_FORMAT, BackupEntry, BackupPage, BackupQuery, FORMAT, Queued, route};
 use bifro_api_types::clients::{ClientName, Selector};
 use bifro_api_types::keys::Principal;
+use bifro_api_types::messages::ShownMessage;
 use bifro_api_types::request::Query;
 use bifro_api_types::tenants::TenantName;
 use bifro_core::admin::{SessionOp, SessionOutcome, SessionReport, Slice};
@@ -144,6 +145,11 @@ impl Call for ExportSessions {
     }
 }
 
+/// A backup needs the payload only once.
+fn saved(message: ShownMessage) -> ShownMessage {
+    ShownMessage { decoded: None, ..message }
+}
+
 /// Leaves out messages with QoS 0, and those whose blob is gone.
 async fn export_messages(local: &Local, queue: &[InboxMessage], names_blobs: bool) -> Answer<Vec<Queued>> {
     let mut all = Vec::new();
@@ -152,7 +158,7 @@ async fn export_messages(local: &Local, queue: &[InboxMessage], names_blobs: boo
         let message = show_queued(local, queued, if blob.is_some() { 0 } else { usize::MAX }).await?;
         if blob.is_some() || !message.truncated {
             let (subscription_ids, check) = (queued.subscription_ids.to_vec(), queued.check_delivery);
-            all.push(Queued { message, blob, subscription_ids, check });
+            all.push(Queued { message: saved(message), blob, subscription_ids, check });
         }
     }
     Ok(all)
@@ -349,12 +355,12 @@ impl Call for ExportRetained {
                         return Ok((entries.all, Some(at)));
                     }
                     let (publisher, message) =
-                        (identity_of(&retained.publisher), blobs::show(&api.local, view, usize::MAX).await?);
+                        (identity_of(&retained.publisher), saved(blobs::show(&api.local, view, usize::MAX).await?));
                     if message.truncated {
                         continue;
                     }
                     let bytes = publisher.text_bytes() + message.text_bytes();
-                    entries.push((at, version, BackupEntry::Retained { publisher, message }), bytes);
+                    entries.push((at, version, BackupEntry::Retained { publisher, message: Box::new(message) }), bytes);
                 }
                 from = slice.next;
             }

@@ -17,8 +17,11 @@ use bifro_api_types::keys::Principal;
 use bifro_api_types::request::{Body, Paged, Query, check_limit};
 use bifro_api_types::{Changed, Page, Problem, Unanswered};
 use bifro_core::admin::SLICE_WORK;
+use bifro_core::client::{ClientInfo, Version};
 use bifro_core::timing::api::LONG_CALL_TIMEOUT;
 use bifro_mqtt::reason::Reason;
+use bifro_mqtt::session::Status;
+use bifro_net::broker::TenantPolicy;
 use bifro_net::broker::{AdminCommand, ClientAction, ClientReport, Disconnection};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -44,6 +47,22 @@ impl Item for Client {
     }
 }
 
+/// Says what limits a client that has all the messages that it may have.
+fn full_window(api: &Api, client: &ClientInfo, Status { in_flight, window, .. }: &Status) -> Option<String> {
+    (*in_flight >= usize::from(*window) && *window > 0).then(|| {
+        let settings = api.local.policies.policy(&client.tenant).0;
+        let setting = match *window {
+            window if window == settings.send_maximum => "the tenant's send_maximum",
+            window if client.version != Version::V5 && window == settings.mqtt_3_qos2_send_maximum => {
+                "the tenant's mqtt_3_qos2_send_maximum"
+            }
+            _ if client.version == Version::V5 => "the client's own Receive Maximum",
+            _ => "send_maximum as it was when the client connected",
+        };
+        format!("it gets no more until it acknowledges: {setting} is {window}")
+    })
+}
+
 pub(super) fn shown_client(
     api: &Api,
     ClientReport { client, status, traffic, unsent_bytes, .. }: ClientReport,
@@ -63,6 +82,7 @@ pub(super) fn shown_client(
         session_expiry_s: status.expiry_s,
         subscriptions: status.subscriptions,
         in_flight: status.in_flight,
+        window_full: full_window(api, &client, &status),
         queued: status.queued,
         queued_bytes: status.queued_bytes,
         unsent_bytes,

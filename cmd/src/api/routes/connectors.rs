@@ -1,9 +1,10 @@
 //! Connectors: declare, list, try and delete them.
 
-use super::queues::{check_author, declare, delete, find, invalid, missing, named, page};
+use super::queues::{check_author, declare, delete, find, for_key, invalid, missing, named, page};
 use super::{Answer, Route, serve, serve_change};
 use crate::api::access::Permissions;
 use crate::api::calls::Call;
+use crate::api::cluster::upgrade::older_member;
 use crate::api::queues::read;
 use crate::api::queues::{self, Arrival, QueueKey, Queues, status};
 use crate::api::{Api, clock, message, replication};
@@ -14,7 +15,7 @@ use bifro_api_types::keys::Principal;
 use bifro_api_types::queues::{DeclaredIn, Queue, QueueDeletion, QueueName, QueuesQuery};
 use bifro_api_types::request::{Body, Paged, Query};
 use bifro_api_types::{Changed, Page, Problem};
-use bifro_connect::{Preview, Selection, preview, rehearse};
+use bifro_connect::{Preview, Trial, doubts, made_up_sample};
 use bifro_core::queue::{Entries, LogKind, PartitionEntry, Position};
 use bifro_core::timing::api::WORK_TIMEOUT;
 use bifro_mqtt::topic::filter_matches;
@@ -50,25 +51,38 @@ async fn list_connectors(
     who: Principal,
     Paged(query, paging): Paged<QueuesQuery>,
 ) -> Answer<Page<Connector>> {
-    page(&api, who.checked_scope(query.tenant)?, &paging, |key, queue| shown(&api.queues, key, queue)).await
+    page(&api, who.checked_scope(query.tenant)?, &paging, |key, queue| shown(&api.queues, key, for_key(&who, queue)))
+        .await
 }
 
 async fn show_connector(api: Arc<Api>, who: Principal, Query(query): Query<QueueName>) -> Answer<Connector> {
     let key = named(&who, query.tenant, query.name)?;
     declared(&api.queues, &key).ok_or_else(|| missing("connector", &key))?;
     let (partitions, unanswered) = find(&api, &key).await?;
-    shown(&api.queues, &key, status::show(&api.queues, &key, &partitions, &unanswered))
+    shown(&api.queues, &key, for_key(&who, status::show(&api.queues, &key, &partitions, &unanswered)))
         .ok_or_else(|| missing("connector", &key))
 }
 
 /// Fills in the tenant, and the secrets that are sent as they were shown.
 fn complete(queues: &Queues, who: &Principal, mut config: ConnectorConfig) -> Answer<ConnectorConfig> {
     let key = named(who, config.tenant.take(), config.name.clone())?;
-    if let Some(before) = declared(queues, &key) {
-        secrets::reveal(&mut config, &before);
-    }
+    let before = declared(queues, &key);
+    before.iter().for_each(|before| secrets::reveal(&mut config, before));
     secrets::check_revealed(&config).map_err(invalid)?;
-    Ok(ConnectorConfig { tenant: Some(key.tenant), ..config })
+    // What was accepted once can be declared again, as a pause does.
+    let known = before.as_ref().map(doubts).unwrap_or_default();
+    match doubts(&config).into_iter().find(|doubt| !known.contains(doubt)) {
+        Some(doubt) => Err(invalid(doubt)),
+        None => Ok(ConnectorConfig { tenant: Some(key.tenant), ..config }),
+    }
+}
+
+/// A node of 0.4 cannot read a declaration with these keys, and would stop filling its queue.
+fn check_members(api: &Api, config: &ConnectorConfig) -> Answer<()> {
+    match older_member(api).filter(|_| config.decode.is_some() || config.keep_old_values.is_some()) {
+        Some(older) => Err(Problem::conflict(format!("decode and keep_old_values need 0.5 on all nodes, but {older}"))),
+        None => Ok(()),
+    }
 }
 
 async fn set_connector(
@@ -84,6 +98,7 @@ async fn set_connector(
     let mut changed = Changed::of(1, Vec::new());
     if !only_resumes {
         check_author(&api.queues, &key)?;
+        check_members(&api, &config)?;
         changed =
             declare(&api, &who, &arrival, Definition::Connector(complete(&api.queues, &who, config)?.into())).await?;
     }
@@ -125,27 +140,35 @@ impl Call for TryConnector {
         let config = config.or_else(|| api.queues.own_file(&key)?.connector().cloned());
         let Some(config) = config.filter(|_| api.queues.runs_connectors) else { return Ok(None) };
         let target = secrets::check_revealed(&config).and_then(|()| bifro_connect::target(&config)).map_err(invalid)?;
-        let (node, selection) = (api.local.node().to_string(), Selection::new(&config).map_err(invalid)?);
+        let node = api.local.node().to_string();
         let trial = async move {
             let (entry, deadline) = (sample.iter().next(), Instant::now() + WORK_TIMEOUT);
             let target_problem = match timeout_at(deadline, target.probe()).await {
                 Ok(outcome) => outcome.err().map(|fault| fault.to_string()),
                 Err(_) => Some(format!("the target has not answered within {} s", WORK_TIMEOUT.as_secs())),
             };
-            let Preview { records, problem } = entry.map(|it| preview(&*target, &selection, it)).unwrap_or_default();
-            let sample_problem = match entry {
-                Some(entry) if !config.filters.iter().any(|filter| filter_matches(filter, entry.topic)) => {
+            let trial = entry.map(|entry| Trial::new(&config, entry)).transpose().map_err(invalid)?;
+            let Preview { records, problem } = trial.as_ref().map(|it| it.preview(&*target)).unwrap_or_default();
+            let sample_problem = match entry.zip(trial) {
+                Some((entry, _)) if !config.filters.iter().any(|filter| filter_matches(filter, entry.topic)) => {
                     Some(format!("no filter matches the topic {:?}", entry.topic))
                 }
-                Some(entry) if target_problem.is_none() && problem.is_none() => {
-                    timeout_at(deadline, rehearse(&*target, &selection, entry)).await.unwrap_or_default()
+                Some((_, trial)) if target_problem.is_none() && problem.is_none() => {
+                    timeout_at(deadline, trial.rehearse(&*target)).await.unwrap_or_default()
                 }
                 _ => problem,
             };
             let is_sample_left_out = entry.is_some() && records.is_none() && sample_problem.is_none();
-            TrialResult { node, target_problem, sample: records, sample_problem, is_sample_left_out, is_sample_made_up }
+            Ok(TrialResult {
+                node,
+                target_problem,
+                sample: records,
+                sample_problem,
+                is_sample_left_out,
+                is_sample_made_up,
+            })
         };
-        api.queues.on_connector_thread(trial).await.map(Some)
+        api.queues.on_connector_thread(trial).await?.map(Some)
     }
 }
 
@@ -185,12 +208,14 @@ async fn test_connector(api: Arc<Api>, who: Principal, Body(trial): Body<Connect
                 (trial.client_id.as_deref().unwrap_or(entry.client_id), &trial.user.unwrap_or_default());
             Some(Entries::from_iter([PartitionEntry { client_id, user, ..entry }]))
         }
+        // Its data needs a birth, which a trial does not have.
+        None if config.is_sparkplug() => None,
         None => first_entry(&api, &key).await,
     };
     let is_sample_made_up = real.is_none();
     let sample = real.unwrap_or_else(|| {
-        let topic = config.filters.first().map(|filter| filter.replace(['+', '#'], "sample"));
-        topic.iter().map(|topic| just_received(PartitionEntry::new(topic, br#"{"value":21.5}"#))).collect()
+        let made_up = made_up_sample(&config);
+        made_up.iter().map(|(topic, payload)| just_received(PartitionEntry::new(topic, payload))).collect()
     });
     let call = TryConnector { key, config: (!is_in_file).then_some(config), sample, is_sample_made_up };
     let mut members = api.peers.members().0;

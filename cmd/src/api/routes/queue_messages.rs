@@ -147,7 +147,10 @@ async fn skip_first(api: &Arc<Api>, partition: &Status) -> Answer<u64> {
     let Some((entry, behind)) = batch.iter().find(|(_, behind)| !note.is_settled(behind.messages - 1)) else {
         return Ok(0);
     };
-    let letter = Entries::from_iter([PartitionEntry { reason: "an operator has skipped it", ..entry }]);
+    let is_sparkplug =
+        super::connectors::declared(&api.queues, &partition.key.queue()).is_some_and(|it| it.is_sparkplug());
+    let (reason, is_partial) = ("an operator has skipped it", entry.is_partial || is_sparkplug);
+    let letter = Entries::from_iter([PartitionEntry { reason, is_partial, ..entry }]);
     match change(api, partition, PartitionOp::Commit(epoch, Some(behind), letter)).await? {
         PartitionOutcome::Done(count) => Ok(count.min(1)),
         _ => Err(Problem::unavailable("the reader has started again: try again")),

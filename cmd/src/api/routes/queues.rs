@@ -8,7 +8,7 @@ use crate::api::queues::{self, Arrival, QueueKey, Queues, change};
 use crate::api::{Api, replication};
 use crate::config::queues::{Definition, check_queue_name};
 use crate::directory::Record;
-use bifro_api_types::keys::Principal;
+use bifro_api_types::keys::{Principal, Role};
 use bifro_api_types::queues::{Queue, QueueConfig, QueueDeletion, QueueName, QueuesQuery, route};
 use bifro_api_types::request::{Body, Paged, Paging, Query};
 use bifro_api_types::{Changed, Page, Problem, Unanswered};
@@ -53,10 +53,11 @@ pub(super) async fn find_whole(api: &Arc<Api>, key: &QueueKey) -> Answer<Vec<Sta
     survey_whole(api, key.clone().into()).await?.remove(key).ok_or_else(|| missing("queue", key))
 }
 
-/// The error of a connector may name its target, which is not for the keys of a tenant.
-fn for_key(who: &Principal, mut queue: Queue) -> Queue {
+/// The error of a connector may name its target, which is not for the keys of a tenant. A viewer reads no queue.
+pub(super) fn for_key(who: &Principal, mut queue: Queue) -> Queue {
+    queue.sample.take_if(|_| who.role < Role::Operator);
     if who.tenant.is_some() && queue.connector.is_some() {
-        queue.problem = None;
+        (queue.problem, queue.notice, queue.sample) = (None, None, None);
         queue.partitions.iter_mut().for_each(|partition| partition.problem = None);
     }
     queue

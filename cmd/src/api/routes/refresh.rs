@@ -58,8 +58,7 @@ impl Call for Refresh {
             if reviews.done == reviews.asked {
                 spawn(review_until_done(api.clone(), auth.clone()));
             }
-            // MySQL admits a user under each spelling of its name.
-            reviews.waiting.insert(Self { user: self.user.map(|user| user.to_lowercase()), ..self });
+            reviews.waiting.insert(Self { user: self.user.as_deref().and_then(spelling), ..self });
             reviews.asked += 1;
             number = reviews.asked;
         });
@@ -81,6 +80,12 @@ pub(in crate::api) struct Progress {
     waiting: HashSet<Refresh>,
 }
 
+/// MySQL admits a user under each spelling of its name. Only the collation knows those beyond ASCII, such as `ánn`. So
+/// they give `None`, which stands for any user.
+fn spelling(user: &str) -> Option<String> {
+    user.bytes().all(|byte| matches!(byte, b' '..=b'~')).then(|| user.trim_end().to_lowercase())
+}
+
 /// The clients of the database that a request names, or that have one of the receipts.
 #[derive(Clone, Debug, Default)]
 struct Due {
@@ -95,9 +100,11 @@ impl Selection for Due {
         if receipt.is_empty() && notes::database_date(client).is_none() {
             return false;
         }
-        let names_user = |tenant: Option<String>| {
-            let mut users = [None, Some(client.user.to_lowercase())].into_iter();
-            users.any(|user| self.requests.contains(&Refresh { tenant: tenant.clone(), user }))
+        let names_user = |tenant: Option<String>| match spelling(&client.user) {
+            None => self.requests.iter().any(|request| request.tenant == tenant),
+            user => {
+                [None, user].into_iter().any(|user| self.requests.contains(&Refresh { tenant: tenant.clone(), user }))
+            }
         };
         self.receipts.contains(receipt) || names_user(None) || names_user(Some(client.tenant.to_string()))
     }

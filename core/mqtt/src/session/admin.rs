@@ -23,6 +23,8 @@ pub struct Status {
     pub last_packet_at: Instant,
     /// Messages that the client has not acknowledged yet.
     pub in_flight: usize,
+    /// The most that it may have.
+    pub window: u16,
     /// Messages that wait at the connection. More may wait in the inbox.
     pub queued: usize,
     /// Their bytes.
@@ -46,6 +48,7 @@ impl Session {
             is_persistent: self.is_persistent(),
             last_packet_at: self.last_packet_at,
             in_flight: outbound.map_or(0, |outbound| outbound.in_flight.len()),
+            window: outbound.map_or(self.send_window, |outbound| outbound.window_max.min(self.send_window)),
             queued: outbound.map_or(0, |outbound| outbound.queue.len()),
             queued_bytes: self.queued_bytes(),
             subscriptions: self.subscriptions.as_deref().map_or(0, |table| table.len()),

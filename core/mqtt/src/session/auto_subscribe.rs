@@ -26,7 +26,9 @@ impl Session {
                 request.codes[code_at] = Reason::TOPIC_FILTER_INVALID.0;
                 continue;
             };
-            let qos = QoS::from_bits(qos).unwrap_or(QoS::ExactlyOnce);
+            // The client may have subscribed with a higher QoS in an earlier connection.
+            let before = self.subscriptions.as_deref().and_then(|table| table.find(filter)).map(|it| it.options.qos);
+            let qos = QoS::from_bits(qos).unwrap_or(QoS::ExactlyOnce).max(before.unwrap_or(QoS::AtMostOnce));
             let filter = SubscribeFilter { filter, qos, no_local, retain_as_published, retain_handling };
             self.subscribe_to(cx, &filter, None, code_at, &mut request, out);
         }

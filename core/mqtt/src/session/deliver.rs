@@ -2,7 +2,7 @@
 //! its encoding.
 //!
 //! While the queue is not empty, new messages are queued too, so that no message overtakes another of its topic and QoS
-//! [MQTT-4.6.0-6] [MQTT5-4.6.0-6]. QoS 0 waits only for QoS 0: see [`super::queue`].
+//! [MQTT-4.6.0-6] [MQTT5-4.6.0-6]. QoS 0 has a lane of its own: see [`super::queue`].
 
 use super::alias::AliasUse;
 use super::exchange::{Delivered, Delivery};
@@ -43,7 +43,7 @@ impl Session {
         if self.is_holding() {
             return self.hold_behind_retained(cx, message, delivery, out);
         }
-        if self.must_queue(delivery.qos) || out.congested || message.awaits_blob() {
+        if self.must_queue(delivery.qos, delivery.seq) || out.congested || message.awaits_blob() {
             return self.hold(cx, message, delivery, out);
         }
         self.transmit(cx, message, delivery, None, out)
@@ -51,10 +51,12 @@ impl Session {
 
     /// Whether a new message must wait for the send window, or behind queued ones.
     #[inline]
-    pub(super) fn must_queue(&self, qos: QoS) -> bool {
+    pub(super) fn must_queue(&self, qos: QoS, seq: Option<InboxSeq>) -> bool {
         match self.outbound.as_deref() {
             None => false,
-            Some(outbound) if qos == QoS::AtMostOnce => outbound.queue.has_next(outbound.has_room(self.send_window)),
+            Some(outbound) if qos == QoS::AtMostOnce => {
+                outbound.queue.holds_qos0(seq.is_some() || outbound.has_room(self.send_window))
+            }
             Some(outbound) => !outbound.is_clear() || !outbound.has_room(self.send_window),
         }
     }
@@ -69,7 +71,8 @@ impl Session {
         burst: &mut Burst,
         out: &mut Outbox<'_>,
     ) -> bool {
-        let is_clear = self.is_connected() && !out.congested && !self.must_queue(QoS::AtMostOnce) && !self.is_holding();
+        let is_clear =
+            self.is_connected() && !out.congested && !self.must_queue(QoS::AtMostOnce, None) && !self.is_holding();
         let fits = self.client_packet_bytes_max == 0 || burst.bytes() <= self.client_packet_bytes_max as usize;
         if !is_clear || !fits || self.flags.has(Flag::ChecksAll) || settings.debug_mode || self.aliases_out().is_some()
         {
@@ -107,10 +110,7 @@ impl Session {
     /// Whether a queued message is waiting only for room on the wire. The driver calls [`Session::handle_writable`]
     /// when the wire has drained.
     pub fn wants_writable(&self) -> bool {
-        let has_next = |outbound: &Outbound| {
-            let has_room = outbound.has_room(self.send_window);
-            outbound.queue.has_next(has_room) && !outbound.queue.awaits_blob(has_room)
-        };
+        let has_next = |outbound: &Outbound| outbound.queue.can_send(outbound.has_room(self.send_window));
         self.is_connected() && self.outbound.as_deref().is_some_and(has_next)
     }
 

@@ -45,6 +45,7 @@ impl PublishRequest<'_> {
             sender: &[],
             qos: self.qos,
             retain: self.retain,
+            is_will: false,
             expiry_at: self.expiry_at,
             publisher,
         }

@@ -3,7 +3,7 @@
 //!
 //! Messages keep their order, except that QoS 0 overtakes QoS 1 and 2 while the window is full. Order is only
 //! guaranteed per topic and QoS [MQTT-4.6.0-6] [MQTT5-4.6.0-6], and a client that acknowledges nothing still receives
-//! QoS 0.
+//! QoS 0. It never overtakes a will, because the next connection's messages must be the last word.
 //!
 //! A transient session's queue has the same limits as an inbox. Inbox messages and retained messages are exempt,
 //! because their sources bound them.
@@ -80,6 +80,8 @@ pub(super) struct Queue {
     unacknowledged: VecDeque<(u64, Queued)>,
     /// The next sequence number.
     next: u64,
+    /// QoS 0 does not overtake the messages below this number.
+    ordered_below: u64,
     /// Bytes of all messages.
     bytes: usize,
     /// The part of them that is blobs.
@@ -102,9 +104,10 @@ impl Queue {
         self.acknowledged.is_empty() && self.unacknowledged.is_empty()
     }
 
-    /// Whether QoS 0 messages are queued, so that new ones must queue too.
-    pub(super) fn has_qos0(&self) -> bool {
-        !self.unacknowledged.is_empty()
+    /// Whether a new QoS 0 message must queue too.
+    pub(super) fn holds_qos0(&self, has_room: bool) -> bool {
+        let is_ahead = |(place, _): &(u64, Queued)| has_room || *place < self.ordered_below;
+        !self.unacknowledged.is_empty() || self.acknowledged.front().is_some_and(is_ahead)
     }
 
     /// All messages, with QoS 1 and 2 in order.
@@ -112,37 +115,22 @@ impl Queue {
         self.acknowledged.into_iter().chain(self.unacknowledged).map(|(_, queued)| queued)
     }
 
-    /// The lane of the message that is to be sent next, if any may be. Without room in the send window QoS 0 passes the
-    /// others.
-    fn next_lane(&mut self, has_room: bool) -> Option<&mut VecDeque<(u64, Queued)>> {
-        let Self { acknowledged, unacknowledged, .. } = self;
-        let place = |lane: &VecDeque<(u64, Queued)>| lane.front().map(|(place, _)| *place);
-        match (place(acknowledged).filter(|_| has_room), place(unacknowledged)) {
-            (None, None) => None,
-            (Some(one), Some(other)) if one > other => Some(unacknowledged),
-            (None, Some(_)) => Some(unacknowledged),
-            (Some(_), _) => Some(acknowledged),
-        }
-    }
-
-    /// Whether a message waits that may be sent.
-    pub(super) fn has_next(&self, has_room: bool) -> bool {
-        self.has_qos0() || has_room && !self.acknowledged.is_empty()
-    }
-
-    /// Whether the message that is to be sent next waits for its blob.
+    /// The message that is to be sent next, if any may be. Without room in the send window QoS 0 passes the others.
     #[inline]
-    pub(super) fn awaits_blob(&self, has_room: bool) -> bool {
-        let next = || {
-            self.acknowledged
-                .front()
-                .filter(|_| has_room)
-                .into_iter()
-                .chain(self.unacknowledged.front())
-                .min_by_key(|(place, _)| *place)
+    fn next_up(&self, has_room: bool) -> Option<&Queued> {
+        let next = match (self.acknowledged.front(), self.unacknowledged.front()) {
+            (Some((one, _)), Some(qos0)) if *one > qos0.0 || !has_room && *one >= self.ordered_below => Some(qos0),
+            (None, qos0) => qos0,
+            (first, _) => first.filter(|_| has_room),
         };
-        self.blob_bytes > 0
-            && next().and_then(|(_, queued)| queued.message.blob()).is_some_and(|blob| blob.is_pending())
+        next.map(|(_, queued)| queued)
+    }
+
+    /// Whether a message waits that may be sent, and does not wait for its blob.
+    #[inline]
+    pub(super) fn can_send(&self, has_room: bool) -> bool {
+        let is_loaded = |next: &Queued| self.blob_bytes == 0 || next.message.blob().is_none_or(|it| !it.is_pending());
+        self.next_up(has_room).is_some_and(is_loaded)
     }
 
     pub(super) const fn blob_bytes(&self) -> usize {
@@ -197,6 +185,10 @@ impl Queue {
             self.counted_bytes += bytes;
             self.counted_qos0 += usize::from(is_qos0);
         }
+        // An inbox numbers QoS 0 only if it had to wait there, which may have been for a will.
+        if queued.message.is_will() || is_qos0 && queued.seq.is_some() {
+            self.ordered_below = self.next + 1;
+        }
         let lane = if is_qos0 { &mut self.unacknowledged } else { &mut self.acknowledged };
         lane.push_back((self.next, queued));
         self.next += 1;
@@ -205,7 +197,8 @@ impl Queue {
     /// Takes the first message that may be sent.
     #[inline(always)]
     pub(super) fn pop(&mut self, has_room: bool) -> Option<Queued> {
-        let lane = self.next_lane(has_room)?;
+        let is_qos0 = self.next_up(has_room)?.qos == QoS::AtMostOnce;
+        let lane = if is_qos0 { &mut self.unacknowledged } else { &mut self.acknowledged };
         let (_, queued) = lane.pop_front()?;
         if lane.is_empty() && lane.capacity() > CAPACITY_KEPT {
             *lane = VecDeque::new();

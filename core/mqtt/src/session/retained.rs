@@ -347,7 +347,7 @@ impl Session {
         let start = out.wire.len();
         for queued in held {
             let (message, delivery) = (&mut Fanout::of(&queued.message, cx.now), &queued.delivery());
-            if self.must_queue(delivery.qos)
+            if self.must_queue(delivery.qos, delivery.seq)
                 || message.awaits_blob()
                 || out.congested
                 || out.wire.len() - start >= out.share

@@ -6,7 +6,7 @@ use super::subscriptions::{group_of, parse_accepted};
 use super::{Cx, Effect, Outbox, Session, Token, Violation};
 use crate::packet::{Subscribe, SubscribeFilter};
 use crate::reason::Reason;
-use crate::topic::{ParsedFilter, TopicLimits, checked_form, stored_form};
+use crate::topic::{ParsedFilter, TopicLimits, WorkerFilter, checked_form, stored_form};
 use alloc::format;
 use bifro_core::client::Version;
 use bifro_core::event::{EventKind, Setting};
@@ -102,7 +102,11 @@ impl Session {
         if parsed.group.is_some() && !settings.shared_subscription_enabled {
             return refuse(Reason::SHARED_SUBSCRIPTIONS_NOT_SUPPORTED);
         }
-        if parsed.has_wildcard && !settings.wildcard_subscription_enabled {
+        // The filter of a worker selects nothing.
+        if parsed.has_wildcard
+            && !settings.wildcard_subscription_enabled
+            && WorkerFilter::parse(filter.filter).is_none()
+        {
             return refuse(Reason::WILDCARD_SUBSCRIPTIONS_NOT_SUPPORTED);
         }
         if subscription_id.is_some() && !settings.subscription_identifier_enabled {

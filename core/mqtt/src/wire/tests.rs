@@ -13,6 +13,7 @@ fn message(payload: &[u8]) -> Arc<Message> {
         sender: &[],
         qos: QoS::AtMostOnce,
         retain: false,
+        is_will: false,
         expiry_at: None,
         publisher: PublisherKey(0),
     };

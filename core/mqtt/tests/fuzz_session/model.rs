@@ -416,6 +416,7 @@ impl Model {
             sender: &[],
             qos: self.qos(),
             retain: false,
+            is_will: false,
             expiry_at: self.chance(5).then(|| self.now + Duration::from_secs(2)),
             publisher: PublisherKey(self.random.below(2) + 4),
         };

@@ -23,6 +23,7 @@ fn message(payload: &[u8]) -> MessageView<'_> {
         sender: &[],
         qos: QoS::ExactlyOnce,
         retain: true,
+        is_will: false,
         expiry_at: Some(NOW + Duration::from_millis(1_500)),
         publisher: PublisherKey(77),
     }

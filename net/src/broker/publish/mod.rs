@@ -24,6 +24,7 @@
 mod barrier;
 mod blobs;
 mod by_request;
+mod certificates;
 mod choice;
 mod deadline;
 mod delivered;

@@ -3,6 +3,7 @@
 //! A message from another node is never forwarded to a third.
 
 use super::Effect;
+use super::certificates::SPARKPLUG;
 use super::exactly_once::Exchange;
 use super::outbox::Destination;
 use super::pending::{Ack, Waiter};
@@ -112,6 +113,9 @@ impl Router {
         driver: &mut impl Driver,
     ) {
         self.begin(&mut Publish { tenant, view, owned: None, ack }, &Scope::Cluster, retain_for, driver);
+        if view.topic.starts_with(SPARKPLUG) {
+            self.certify(tenant, view, driver);
+        }
     }
 
     #[inline]

@@ -161,6 +161,7 @@ fn recover_will(node: &mut Node) {
         sender: &[],
         qos: QoS::AtLeastOnce,
         retain: false,
+        is_will: false,
         expiry_at: None,
         publisher: PublisherKey(0),
     }

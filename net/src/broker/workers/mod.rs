@@ -84,8 +84,19 @@ impl Workers {
         }
         let expiry_at = entry.expires_at_us.map(|at| calendar.moment(Instant::from_micros(at)));
         let (PartitionEntry { topic, payload, qos, .. }, publisher) = (*entry, PublisherKey::NOBODY);
-        MessageView { topic, properties, payload, blob: None, sender: &[], qos, retain: false, expiry_at, publisher }
-            .to_message()
+        MessageView {
+            topic,
+            properties,
+            payload,
+            blob: None,
+            sender: &[],
+            qos,
+            retain: false,
+            is_will: false,
+            expiry_at,
+            publisher,
+        }
+        .to_message()
     }
 }
 

@@ -16,6 +16,7 @@ fn wire_with_cuts(cuts: usize, payload: usize) -> (Wire, Vec<u8>) {
         sender: &[],
         qos: QoS::AtMostOnce,
         retain: false,
+        is_will: false,
         expiry_at: None,
         publisher: PublisherKey(0),
     };

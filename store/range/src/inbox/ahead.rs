@@ -22,6 +22,7 @@
 //! [`numbers`](super::numbers) protects a client that acknowledges a lost message on its next connection.
 
 use super::accounts::Accounts;
+use super::allowance::Allowance;
 use super::effect::InboxEffect;
 use super::queue::Stored;
 use super::queued_bytes;
@@ -33,7 +34,6 @@ use alloc::sync::Arc;
 use alloc::vec;
 use alloc::vec::Vec;
 use bifro_core::ids::{InboxSeq, Slot};
-use bifro_core::limits::INBOX_PUSH_WINDOW;
 use bifro_core::message::{Message, QoS};
 use bifro_core::pace::{Backlog, Window};
 use bifro_core::settings::TenantSettings;
@@ -118,7 +118,8 @@ impl InboxTable {
         let inbox = self.inboxes.occupant_mut(place.0)?;
         let Presence::Attached(conn, announcement, _) = inbox.presence else { return None };
         let bytes = queued_bytes(message);
-        if !inbox.keeps_up(settings, bytes)
+        if !inbox.keeps_up(settings, self.accounts.allowance, bytes)
+            || message.is_will()
             || inbox.must_pace(now, message)
             || message.expiry_at().is_some_and(|at| at <= now)
         {
@@ -159,10 +160,10 @@ impl InboxTable {
 
 impl Inbox {
     /// Whether a message of `bytes` can be pushed at once, and its publisher need not be slowed down.
-    fn keeps_up(&self, settings: &TenantSettings, bytes: u64) -> bool {
+    fn keeps_up(&self, settings: &TenantSettings, allowance: Allowance, bytes: u64) -> bool {
         let backlog = self.queue.backlog();
         let grown = Backlog { messages: backlog.messages + 1, bytes: backlog.bytes + bytes, ..backlog };
-        self.queue.can_push_next(INBOX_PUSH_WINDOW)
+        self.queue.can_push_next(self.window(allowance))
             && self.limit(settings, bytes).is_none()
             && !Window::of(settings).is_exceeded_by(&grown)
     }

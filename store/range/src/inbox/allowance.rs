@@ -3,10 +3,11 @@
 use super::table::Totals;
 use crate::limits::{
     INBOX_ALLOWANCE_BYTES_MIN, INBOX_FETCH_BYTES_MAX, INBOX_FETCH_MESSAGES_MAX, INBOX_FIRST_FETCH_MESSAGES_MAX,
-    OFFLINE_QOS0_BUDGET_PARTS, PAGED_IN_BUDGET_PARTS,
+    OFFLINE_QOS0_BUDGET_PARTS, PAGED_IN_BUDGET_PARTS, WIDE_FETCH_BYTES_MAX,
 };
 use crate::span::Priority;
 use bifro_core::fair;
+use bifro_core::limits::INBOX_PUSH_WINDOW;
 
 /// The bytes of messages that one session may have in memory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,12 +45,15 @@ impl Allowance {
         resident_bytes < self.offline_bytes
     }
 
-    /// The records and the bytes at which the page of a fetch ends.
-    pub fn page(self, priority: Priority) -> (usize, usize) {
-        let bytes = (self.paged_in_bytes / 2).min(INBOX_FETCH_BYTES_MAX as u64) as usize;
+    /// The records and the bytes at which the page of a fetch ends. A fetch can take a round trip, so a wider window
+    /// gets larger pages.
+    pub fn page(self, priority: Priority, window: usize) -> (usize, usize) {
+        let scaled = |limit: usize| limit * window / INBOX_PUSH_WINDOW;
+        let bytes =
+            (self.paged_in_bytes / 2).min(scaled(INBOX_FETCH_BYTES_MAX).min(WIDE_FETCH_BYTES_MAX) as u64) as usize;
         match priority {
             Priority::Urgent => (INBOX_FIRST_FETCH_MESSAGES_MAX, bytes),
-            Priority::Bulk => (INBOX_FETCH_MESSAGES_MAX, bytes),
+            Priority::Bulk => (scaled(INBOX_FETCH_MESSAGES_MAX), bytes),
             // No client delays these messages.
             Priority::Background => (INBOX_FETCH_MESSAGES_MAX, INBOX_FETCH_BYTES_MAX),
         }

@@ -3,8 +3,8 @@
 //! While a client keeps up, the deletions wait for the next write of the range, which saves a sync for each message. If
 //! they are lost, the client gets these messages again.
 //!
-//! With a backlog, they are written before more is pushed. A new leader relies on that: only the first
-//! [`INBOX_PUSH_WINDOW`](bifro_core::limits::INBOX_PUSH_WINDOW) records of a queue can be in flight.
+//! With a backlog, they are written before more is pushed. A new leader relies on that: only the first records of
+//! a queue can be in flight, as many as the window in the session's record.
 
 use super::ahead::AckWait;
 use super::effect::InboxEffect;

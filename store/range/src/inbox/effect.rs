@@ -116,6 +116,8 @@ pub enum InboxEffect {
         span: Span,
         /// How soon it is needed.
         priority: Priority,
+        /// The receiver's window, which sets the size of the page.
+        window: usize,
     },
     /// The pushes that a fetch has caused lie before this. The table's owner adds it, to learn when they go out.
     PagePushed {

@@ -16,7 +16,6 @@ use alloc::vec::Vec;
 use bifro_core::client::Client;
 use bifro_core::event::{DropReason, Event, EventKind};
 use bifro_core::ids::Slot;
-use bifro_core::limits::INBOX_PUSH_WINDOW;
 use bifro_core::message::{Message, QoS};
 use bifro_core::origins::Seen;
 use bifro_core::overflow::{Overflow, QueueLimit};
@@ -279,14 +278,18 @@ impl Inbox {
             self.write_unwritten(accounts, effects);
         }
         self.enqueue(now, Resident { message: inbox_message, shared }, stored, accounts);
+        if message.is_will() {
+            self.queue.note_will();
+        }
         self.queue.begin_silence(now);
         self.push(now, accounts, effects);
     }
 
     /// Whether QoS 0 bypasses the queue, oldest message first. It does if there is no backlog, or if the backlog
-    /// waits for acknowledgements.
+    /// waits for acknowledgements. It never passes a will.
     fn passes_qos0(&self, allowance: Allowance) -> bool {
-        !self.queue.has_backlog() || self.queue.outstanding() >= INBOX_PUSH_WINDOW || self.is_paused(allowance)
+        let is_stuck = || self.queue.outstanding() >= self.window(allowance) || self.is_paused(allowance);
+        (!self.queue.has_backlog() || is_stuck()) && !self.queue.may_have_will()
     }
 
     /// How ready the inbox is for a message of `bytes`. An owner that may still reattach counts as connected.

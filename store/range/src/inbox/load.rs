@@ -10,7 +10,7 @@ use super::load_queues::{QueueLoader, was_attached};
 use super::numbers;
 use super::paging::read_readers;
 use super::partition::{Owner, Partition};
-use super::partition_annex::{self, KEPT, PROGRESS};
+use super::partition_annex::{self, JOURNAL, KEPT, PROGRESS};
 use super::queue::{Queued, Resident, Stage, Stored};
 use super::queued_record::{Envelope, read_qos};
 use super::retired::Retired;
@@ -23,12 +23,11 @@ use crate::dist::RouteFilter;
 use crate::record::{Reader, RecordError, read_client, read_message};
 use crate::span::Span;
 use alloc::boxed::Box;
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use bifro_core::client::split_id;
 use bifro_core::ids::{InboxSeq, Slot, publisher_key};
-use bifro_core::limits::INBOX_PUSH_WINDOW;
 use bifro_core::origins::Note;
 use bifro_core::ports::{FutureWill, Given, Receiver, SubOptions};
 use bifro_core::settings::Resource;
@@ -219,7 +218,7 @@ impl Loader {
             [MARK] => self.table.accounts.summaries.mark = Some(Mark::read(&mut value)?),
             [SUMMARY] => _ = self.queues.summaries.insert(key.slot()?, Summary::read(&mut value)?),
             [READERS] => _ = self.queues.readers.insert(u64::from_be_bytes(key.take()?), read_readers(&mut value)?),
-            [kind @ (PROGRESS | KEPT)] => self.table.partitions.load_annex(kind, key.slot()?, &mut value)?,
+            [kind @ (PROGRESS | KEPT | JOURNAL)] => self.table.partitions.load_annex(kind, key.slot()?, &mut value)?,
             _ => return Err(RecordError::Value("kind of key")),
         }
         key.finish().and(value.finish())
@@ -379,7 +378,7 @@ impl Inbox {
     /// Marks messages that may have reached the client to be resent with the same packet identifier [MQTT-4.4.0-1].
     pub(super) fn restore_in_flight(&mut self, history: PushHistory) {
         self.activity.to_mut().in_flight.retain(|&(_, _, seq)| self.queue.entry(seq).is_some());
-        let known: Vec<InboxSeq> = self.activity.in_flight.iter().map(|&(_, _, seq)| seq).collect();
+        let known: BTreeSet<InboxSeq> = self.activity.in_flight.iter().map(|&(_, _, seq)| seq).collect();
         let window = if history == PushHistory::Record { 0 } else { self.pushed_at_most() };
         let was_pushed = |queued: &Queued| history == PushHistory::Unknown || queued.stage != Stage::Waiting;
         let pushed = self.queue.iter().take(window).filter(|(_, queued)| was_pushed(queued));
@@ -395,13 +394,9 @@ impl Inbox {
 impl Inbox {
     /// The most messages that can have been pushed: the longest prefix of the window with distinct packet identifiers.
     fn pushed_at_most(&self) -> usize {
-        let mut used: Vec<NonZeroU16> = Vec::with_capacity(INBOX_PUSH_WINDOW);
-        let fresh = |(seq, _): &(InboxSeq, &Queued)| {
-            let is_fresh = !used.contains(&seq.packet_id());
-            used.push(seq.packet_id());
-            is_fresh
-        };
-        self.queue.front().take(INBOX_PUSH_WINDOW).take_while(fresh).count()
+        // The window may be that of a new owner already.
+        let (window, mut used) = (self.window_max().max(self.queue.outstanding()), BTreeSet::new());
+        self.queue.front().take(window).take_while(|(seq, _)| used.insert(seq.packet_id())).count()
     }
 }
 

@@ -18,7 +18,6 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use bifro_core::ids::{InboxSeq, Slot};
-use bifro_core::limits::INBOX_PUSH_WINDOW;
 use bifro_core::message::Message;
 use bifro_core::time::Instant;
 use hashbrown::HashMap;
@@ -108,10 +107,12 @@ impl QueueLoader {
         let (slot, (envelope, message)) = (inbox.slot, Envelope::read_whole(value)?);
         let older = self.last.filter(|(last, _)| *last == slot).map_or(0, |(_, count)| count);
         self.last = Some((slot, older + 1));
-        let may_be_in_flight = was_attached(inbox) && older < INBOX_PUSH_WINDOW
-            || self.held.contains(&(slot, seq))
-            || inbox.activity.in_flight.iter().any(|(_, _, one)| *one == seq);
-        let Some(measured) = self.measured.as_mut().filter(|_| !may_be_in_flight) else {
+        let may_be_in_flight = || {
+            was_attached(inbox) && older < inbox.window_max()
+                || self.held.contains(&(slot, seq))
+                || inbox.activity.in_flight.iter().any(|(_, _, one)| *one == seq)
+        };
+        let Some(measured) = self.measured.as_mut().filter(|_| !may_be_in_flight()) else {
             self.kept.push((slot, seq, envelope, message));
             return Ok(());
         };

@@ -31,7 +31,6 @@ use crate::span::{Pair, Priority};
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use bifro_core::ids::{ConnRef, InboxSeq, NodeIdx, Slot};
-use bifro_core::limits::INBOX_PUSH_WINDOW;
 use bifro_core::message::Message;
 use bifro_core::time::{Calendar, Instant, earlier};
 use hashbrown::HashMap;
@@ -186,7 +185,7 @@ impl Inbox {
     #[inline]
     pub(super) fn prefetch(&mut self, accounts: &mut Accounts, effects: &mut Vec<InboxEffect>) {
         if self.queue.paged_out().first().is_some() && !self.is_paging_in() && !self.is_paused(accounts.allowance) {
-            let ahead = if self.queue.resident_bytes() > INBOX_RESIDENT_BYTES_MAX { 1 } else { INBOX_PUSH_WINDOW };
+            let ahead = if self.queue.resident_bytes() > INBOX_RESIDENT_BYTES_MAX { 1 } else { self.window_max() };
             if !self.queue.has_waiting_in_front(ahead) {
                 let has_nothing = self.queue.outstanding() == 0;
                 self.fetch_page(if has_nothing { Priority::Urgent } else { Priority::Bulk }, accounts, effects);
@@ -232,7 +231,8 @@ impl Inbox {
         changes.hasten();
         let (id, to) = (accounts.fetches.begin(self.slot), paged_out.to);
         paged_out.fetch = Some(Fetch { id, from, to, sweep });
-        effects.push(InboxEffect::Fetch { id, span: queued_keys(self.slot, from..to), priority });
+        let (span, window) = (queued_keys(self.slot, from..to), self.window_max());
+        effects.push(InboxEffect::Fetch { id, span, priority, window });
     }
 
     pub(super) fn cancel_fetch(&mut self, accounts: &mut Accounts) {

@@ -1,6 +1,6 @@
 //! The partitions of queues: their state, their records, and how they take messages.
 //!
-//! A partition is an inbox that no client can own, and two [logs](super::log). The inbox has the subscriptions, so
+//! A partition is an inbox that no client can own, and its [logs](super::log). The inbox has the subscriptions, so
 //! routes, standbys and changes of leader work as they do for sessions. Its client id is empty, which no client's is.
 
 use super::accounts::{Kind, key};
@@ -9,7 +9,7 @@ use super::effect::InboxEffect;
 use super::log::Log;
 use super::mutation::Mutation;
 use super::paging::Fetches;
-use super::partition_annex::{self, Progress};
+use super::partition_annex::{self, Journal, Progress};
 use super::partition_room::SPACE;
 use super::session::Inbox;
 use super::table::InboxTable;
@@ -24,6 +24,7 @@ use alloc::vec::Vec;
 use bifro_core::client::split_id;
 use bifro_core::event::{Event, EventKind, Setting};
 use bifro_core::ids::{PublisherKey, Slot};
+use bifro_core::limits::INBOX_PUSH_WINDOW;
 use bifro_core::message::{MessageView, QoS};
 use bifro_core::overflow::QueueLimit;
 use bifro_core::queue::{
@@ -37,6 +38,7 @@ use smallvec::SmallVec;
 pub(super) struct Partition {
     pub(super) backlog: Log,
     pub(super) dead_letters: Log,
+    pub(super) journal: Journal,
     pub(super) progress: Progress,
     pub(super) stake: Stake,
     /// Its equal share of the queue's bound.
@@ -99,6 +101,7 @@ impl Partition {
         Self {
             backlog: Log::new(slot, LogKind::Backlog),
             dead_letters: Log::new(slot, LogKind::DeadLetters),
+            journal: Journal::new(Log::new(slot, LogKind::Journal)),
             progress: Progress::default(),
             stake: Stake::default(),
             bytes_max: 0,
@@ -119,6 +122,7 @@ impl Partition {
         match kind {
             LogKind::Backlog => &mut self.backlog,
             LogKind::DeadLetters => &mut self.dead_letters,
+            LogKind::Journal => &mut self.journal.log,
         }
     }
 
@@ -151,12 +155,13 @@ impl Partition {
                 id: fetches.begin(slot),
                 span: Span { from, to: Some(to) },
                 priority: Priority::Bulk,
+                window: INBOX_PUSH_WINDOW,
             });
         }
     }
 
     fn is_swept(&self) -> bool {
-        self.backlog.is_swept() && self.dead_letters.is_swept()
+        self.backlog.is_swept() && self.dead_letters.is_swept() && self.journal.log.is_swept()
     }
 
     fn write(&self, writer: &mut Writer<'_>) {
@@ -265,6 +270,7 @@ impl InboxTable {
                 }
                 log.sweep(changes);
             }
+            partition.journal.sweep(partition.owner.is_none(), changes);
             let key = key(Kind::Partition, Some(slot), &[]);
             if !partition.is_swept() {
                 *sweep_at = earlier(*sweep_at, Some(*changed_at + REMOVAL_PAUSE));

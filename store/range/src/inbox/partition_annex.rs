@@ -1,11 +1,11 @@
-//! The two records that a partition has besides its own, once it needs them: its [`Progress`], and what it
-//! [keeps](super::kept).
+//! The records that a partition has besides its own, once it needs them: its [`Progress`], what it
+//! [keeps](super::kept), and the state of its [`Journal`].
 //!
-//! Their keys follow those of the [summaries](super::summaries), so release 0.3 ignores them. It only moves the head
-//! forward, deletes chunks and deletes partitions. The load drops what that has outdated.
+//! Their keys follow those of the [summaries](super::summaries), so a release ignores those that it does not know. It
+//! only moves the head forward, deletes chunks and deletes partitions. The load drops what that has outdated.
 
 use super::accounts::Key;
-use super::log::{read_runs, write_runs};
+use super::log::{Log, read_runs, write_runs};
 use super::partition::{Partition, Partitions};
 use super::summaries::{READERS, key_of};
 use crate::changes::Changes;
@@ -13,14 +13,15 @@ use crate::record::{Reader, RecordError, Writer};
 use crate::span::Span;
 use alloc::vec::Vec;
 use bifro_core::ids::Slot;
-use bifro_core::queue::{EntryId, Note};
+use bifro_core::queue::{EntryId, JournalEntry, LogKind, Note, Position};
 
 pub(super) const PROGRESS: u8 = READERS + 1;
 pub(super) const KEPT: u8 = READERS + 2;
+pub(super) const JOURNAL: u8 = READERS + 3;
 
 /// The keys of all these records.
 pub(super) fn keys() -> Span {
-    Span::new(&key_of(PROGRESS, &[]), &key_of(KEPT + 1, &[]))
+    Span::new(&key_of(PROGRESS, &[]), &key_of(JOURNAL + 1, &[]))
 }
 
 fn key(kind: u8, slot: Slot) -> Key {
@@ -69,6 +70,46 @@ impl Progress {
     }
 }
 
+/// What a reader leaves to the next one.
+#[derive(Debug)]
+pub(super) struct Journal {
+    pub(super) log: Log,
+    /// Where the last copy has begun. If a new leader lacks it, the next copy deletes more.
+    copy_from: Position,
+    /// Its record is out of date.
+    is_changed: bool,
+}
+
+impl Journal {
+    pub(super) fn new(log: Log) -> Self {
+        Self { log, copy_from: Position::default(), is_changed: false }
+    }
+
+    pub(super) fn append(
+        &mut self,
+        JournalEntry { entry, begins_copy, ends_copy }: &JournalEntry,
+        changes: &mut Changes,
+    ) {
+        if *begins_copy {
+            self.copy_from = self.log.state.tail;
+        }
+        entry.iter().for_each(|entry| self.log.append(&entry, changes));
+        self.log.seal(changes);
+        if *ends_copy {
+            self.log.consume(self.copy_from);
+        }
+        self.is_changed = true;
+    }
+
+    pub(super) fn sweep(&mut self, is_deleted: bool, changes: &mut Changes) {
+        if is_deleted {
+            self.log.clear(changes);
+        }
+        self.is_changed |= !self.log.is_swept();
+        self.log.sweep(changes);
+    }
+}
+
 impl Partition {
     pub(super) fn write_annex(&mut self, slot: Slot, changes: &mut Changes) {
         if core::mem::take(&mut self.progress.is_changed) {
@@ -77,11 +118,14 @@ impl Partition {
         if core::mem::take(&mut self.backlog.kept.is_changed) {
             changes.put(&key(KEPT, slot), false, |out| self.backlog.kept.write(&mut Writer::begin(out)));
         }
+        if core::mem::take(&mut self.journal.is_changed) {
+            changes.put(&key(JOURNAL, slot), false, |out| self.journal.log.write(&mut Writer::begin(out)));
+        }
     }
 }
 
 pub(super) fn delete(slot: Slot, changes: &mut Changes) {
-    [PROGRESS, KEPT].into_iter().for_each(|kind| changes.delete(&key(kind, slot)));
+    [PROGRESS, KEPT, JOURNAL].into_iter().for_each(|kind| changes.delete(&key(kind, slot)));
 }
 
 impl Partitions {
@@ -90,6 +134,7 @@ impl Partitions {
         let mut partition = self.all.remove(&slot).unwrap_or_else(|| Partition::new(slot, None, 0));
         match kind {
             PROGRESS => partition.progress = Progress::read(value)?,
+            JOURNAL => partition.journal = Journal::new(Log::read(slot, LogKind::Journal, value)?),
             _ => partition.backlog.read_kept(value)?,
         }
         self.restore(slot, partition);

@@ -44,7 +44,7 @@ impl Partition {
     }
 
     pub(super) fn settle(&mut self, now_us: u64, settlement: Settlement, changes: &mut Changes) -> PartitionOutcome {
-        let Settlement { epoch, serial, upto, oldest_at_us, mut note, dead, expired, left_out } = settlement;
+        let Settlement { epoch, serial, upto, oldest_at_us, mut note, dead, expired, left_out, journal } = settlement;
         let (last_epoch, last_serial) = self.progress.settlement;
         if epoch == last_epoch && serial <= last_serial && !Mutation::RepeatDeadLetters.is_planted() {
             return PartitionOutcome::Done(0);
@@ -53,6 +53,7 @@ impl Partition {
         if outcome == PartitionOutcome::Full {
             return outcome;
         }
+        journal.iter().for_each(|entry| self.journal.append(entry, changes));
         let (state, progress) = (&mut self.backlog.state, &mut self.progress);
         state.oldest_at_us = oldest_at_us.filter(|_| upto == state.head).unwrap_or(state.oldest_at_us);
         note.forget_before(state.head.messages);
@@ -61,7 +62,8 @@ impl Partition {
             note = note.stored();
         }
         // A settlement that only moves the head can be repeated, so its serial needs no record.
-        progress.is_changed |= note != progress.note || !dead.as_bytes().is_empty() || expired + left_out > 0;
+        progress.is_changed |=
+            note != progress.note || !dead.as_bytes().is_empty() || expired + left_out > 0 || journal.is_some();
         (progress.settlement, progress.note) = ((epoch, serial), note);
         progress.expired += expired;
         progress.left_out += left_out;

@@ -125,9 +125,10 @@ impl InboxTable {
             (None, _) => return done(to, PartitionOutcome::Missing, effects),
         };
         let partition = &self.partitions.all[&slot];
-        let Partition { backlog, dead_letters, .. } = partition;
+        let Partition { backlog, dead_letters, journal, .. } = partition;
         let is_empty = backlog.first() == backlog.state.tail && dead_letters.state.messages() == 0;
         let in_backlog = |from, epoch| Reading { slot, kind: LogKind::Backlog, from, epoch };
+        let plain = |kind, from| Reading { slot, kind, from, epoch: None };
         let is_fenced = |epoch| partition.has_fenced(epoch);
         let outcome = match op {
             PartitionOp::Next(epoch) | PartitionOp::Ahead(epoch, _) | PartitionOp::Commit(epoch, ..)
@@ -143,8 +144,10 @@ impl InboxTable {
                 return self.read_or_wait(to, in_backlog(backlog.waiting_from(from), Some(epoch)), effects);
             }
             PartitionOp::Read(kind, from) => {
-                let from = [backlog, dead_letters][kind as usize].waiting_from(from);
-                return self.read(to, Reading { slot, kind, from, epoch: None }, effects);
+                return self.read(to, plain(kind, [backlog, dead_letters][kind as usize].waiting_from(from)), effects);
+            }
+            PartitionOp::ReadJournal(from) => {
+                return self.read(to, plain(LogKind::Journal, journal.log.waiting_from(from)), effects);
             }
             PartitionOp::ReadKept(from, since_us) => {
                 let first = backlog.kept.first_since(since_us).unwrap_or(backlog.state.head);

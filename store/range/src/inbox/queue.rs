@@ -92,6 +92,8 @@ pub(super) struct Content {
     cursor: u64,
     /// Messages below this sequence number were dated by an earlier process or leader.
     inherited: InboxSeq,
+    /// No message from this number on is a will.
+    wills_below: InboxSeq,
     /// Messages whose records were written before the clock was set, and the calendar of that time.
     dated: Vec<(Range<InboxSeq>, Calendar)>,
     waiting: usize,
@@ -113,6 +115,7 @@ impl Empty for Content {
         entries: BTreeMap::new(),
         cursor: 0,
         inherited: InboxSeq(0),
+        wills_below: InboxSeq(0),
         dated: Vec::new(),
         waiting: 0,
         waiting_qos0: BTreeSet::new(),
@@ -161,11 +164,23 @@ impl Queue {
         }
     }
 
-    /// Notes that the messages queued so far were dated by an earlier process or leader.
+    /// Notes that the messages queued so far were dated by an earlier process or leader. Any of them may be a will.
     pub(super) fn inherit(&mut self) {
         if let Some(content) = self.content.get_mut() {
-            content.inherited = InboxSeq(self.next);
+            (content.inherited, content.wills_below) = (InboxSeq(self.next), InboxSeq(self.next));
         }
+    }
+
+    /// Notes that the newest message is a will.
+    pub(super) fn note_will(&mut self) {
+        self.content.to_mut().wills_below = self.end();
+    }
+
+    /// Whether the client may not have got a will yet.
+    #[inline]
+    pub(super) fn may_have_will(&self) -> bool {
+        let oldest = || self.content.entries.keys().next().copied().into_iter().chain(self.paged_out().first()).min();
+        self.content.wills_below > InboxSeq(0) && oldest().is_some_and(|seq| seq < self.content.wills_below)
     }
 
     /// The clock has been set. The messages that this table has written keep their remaining lifetime.

@@ -2,6 +2,7 @@
 
 use super::accounts::{Accounts, is_kept};
 use super::ahead::Ahead;
+use super::allowance::Allowance;
 use super::effect::InboxEffect;
 use super::queue::{Queue, Queued, Resident, SharedSources, Stored};
 use super::queued_bytes;
@@ -39,6 +40,8 @@ pub(super) struct Terms {
     pub(super) is_reported: bool,
     /// The end of the [reserved numbers](super::numbers).
     pub(super) reserved_to: InboxSeq,
+    /// By how many messages its window exceeds [`INBOX_PUSH_WINDOW`].
+    pub(super) widened_by: u16,
 }
 
 /// Whether the session has an owner.
@@ -326,14 +329,34 @@ impl Inbox {
         for (seq, queued) in self.queue.reclaim(in_hand) {
             accounts.delete_queued(self.slot, seq, &queued);
         }
-        self.activity.to_mut().in_flight.retain(|(_, _, seq)| in_hand.seqs.contains(seq));
+        let held = BTreeSet::from_iter(&in_hand.seqs);
+        self.activity.to_mut().in_flight.retain(|(_, _, seq)| held.contains(seq));
+    }
+
+    /// The most messages that its owner can have.
+    #[inline]
+    pub(super) const fn window_max(&self) -> usize {
+        match &self.presence {
+            Presence::Attached(_, _, terms) | Presence::Expected { terms, .. } => {
+                INBOX_PUSH_WINDOW + terms.widened_by as usize
+            }
+            Presence::Detached { .. } => INBOX_PUSH_WINDOW,
+        }
+    }
+
+    /// The messages that its owner may have now. The connection holds copies, so a wider window needs spare memory.
+    #[inline]
+    pub(super) fn window(&self, allowance: Allowance) -> usize {
+        let is_short =
+            self.queue.outstanding() >= INBOX_PUSH_WINDOW && allowance.is_used_up_by(self.queue.resident_bytes());
+        if is_short { INBOX_PUSH_WINDOW } else { self.window_max() }
     }
 
     /// Pushes as much as the window allows to the live owner.
     pub(super) fn push(&mut self, now: Instant, accounts: &mut Accounts, effects: &mut Vec<InboxEffect>) {
         let Presence::Attached(conn, announcement, _) = self.presence else { return };
         let (mut messages, mut expired) = (Vec::new(), Vec::new());
-        self.queue.push(now, INBOX_PUSH_WINDOW, &mut messages, &mut expired);
+        self.queue.push(now, self.window(accounts.allowance), &mut messages, &mut expired);
         self.drop_expired(&expired, accounts);
         if !messages.is_empty() {
             effects.push(InboxEffect::Push { conn, announcement, messages });

@@ -22,10 +22,12 @@ use alloc::vec::Vec;
 use bifro_core::client::{Client, ClientInfo};
 use bifro_core::event::{Event, EventKind};
 use bifro_core::ids::{ConnRef, InboxSeq, RangeIdx, Slot, TenantIdx, publisher_key};
+use bifro_core::limits::INBOX_PUSH_WINDOW;
 use bifro_core::pace::Pace;
 use bifro_core::ports::{
     AttachTerms, Attached, ConnectionId, DetachState, PortError, Receiver, SubOptions, Subscribed,
 };
+use bifro_core::settings::TenantSettings;
 use bifro_core::settings::{Resource, SessionOwner};
 use bifro_core::tenant::TenantCtx;
 use bifro_core::time::{Calendar, Instant};
@@ -163,7 +165,7 @@ impl InboxTable {
             let is_none = |inbox: &Inbox| inbox.keeps_only_a_will && inbox.subscriptions.iter().next().is_none();
             let is_over = |inbox: &Inbox| inbox.is_expired(now) || is_none(inbox);
             if !terms.clean_start && !self.inboxes.occupant(slot).is_some_and(is_over) {
-                self.resume(now, to, conn, client, slot, terms, effects);
+                self.resume(now, to, conn, client, slot, (terms, &tenant.settings), effects);
                 return;
             }
             // Clean Start discards the session, which thereby ends [MQTT-3.1.2-6] [MQTT5-3.1.2-4].
@@ -178,7 +180,7 @@ impl InboxTable {
             effects.push(InboxEffect::Attached { to, result: Err(PortError::QuotaExceeded) });
             return;
         }
-        let presence = attached_by(conn, to.announcement, terms, InboxSeq(0));
+        let presence = attached_by(conn, to.announcement, (terms, &tenant.settings), InboxSeq(0));
         let slot = self.open(tenant, client, is_apart, keeps_only_a_will, presence);
         let epoch = self.last_epoch;
         self.put_session(slot);
@@ -240,7 +242,7 @@ impl InboxTable {
         applicant: Applicant,
         client: &Client,
         slot: Slot,
-        terms: AttachTerms,
+        terms: (AttachTerms, &TenantSettings),
         effects: &mut Vec<InboxEffect>,
     ) {
         let (range, durable, conn) = (self.range, self.accounts.is_durable(), applicant.conn);
@@ -561,11 +563,11 @@ fn answer(waiting: Waiting, effects: &mut Vec<InboxEffect>) {
 fn attached_by(
     Applicant { conn, id, is_reported }: Applicant,
     announcement: u32,
-    terms: AttachTerms,
+    (AttachTerms { expiry_s, will, .. }, settings): (AttachTerms, &TenantSettings),
     next: InboxSeq,
 ) -> Presence {
-    let AttachTerms { expiry_s, will, .. } = terms;
+    let widened_by = (settings.push_window() - INBOX_PUSH_WINDOW) as u16;
     let connection = id.filter(|_| is_reported || will.is_some()).map(Box::new);
-    let terms = Terms { expiry_s, will, connection, is_reported, reserved_to: reserve_from(next) };
+    let terms = Terms { expiry_s, will, connection, is_reported, reserved_to: reserve_from(next), widened_by };
     Presence::Attached(conn, announcement, Box::new(terms))
 }

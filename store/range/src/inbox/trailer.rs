@@ -16,6 +16,8 @@ use smallvec::SmallVec;
 const IS_REPORTED: u64 = 1;
 const IS_BEGUN: u64 = 2;
 const HAS_CREDENTIALS: u64 = 4;
+/// From this bit on, the flags have [`Terms::widened_by`](super::session::Terms::widened_by).
+const WIDENED_SHIFT: u32 = 16;
 /// From this bit on, the flags count the words of the credentials beyond [`Credentials::WORDS_MIN`].
 const MORE_WORDS_SHIFT: u32 = 32;
 
@@ -28,7 +30,8 @@ pub(super) fn entries(inbox: &Inbox) -> impl ExactSizeIterator<Item = InFlightFi
     let farewell = &inbox.activity.farewell;
     let (connection, mut flags) = match &inbox.presence {
         Presence::Attached(_, _, terms) | Presence::Expected { terms, .. } => {
-            (terms.connection.as_deref(), IS_REPORTED * u64::from(terms.is_reported))
+            let widened = u64::from(terms.widened_by) << WIDENED_SHIFT;
+            (terms.connection.as_deref(), widened | (IS_REPORTED * u64::from(terms.is_reported)))
         }
         Presence::Detached { .. } => (farewell.lost.as_deref(), IS_BEGUN * u64::from(farewell.is_begun)),
     };
@@ -69,6 +72,7 @@ pub(super) fn restore(inbox: &mut Inbox, mut in_flight: Vec<InFlightField>) -> I
     });
     if let Presence::Expected { terms, .. } = &mut inbox.presence {
         (terms.reserved_to, terms.connection, terms.is_reported) = (first_unused, connection, flags & IS_REPORTED != 0);
+        terms.widened_by = (flags >> WIDENED_SHIFT) as u16;
     } else if connection.is_some() || flags & IS_BEGUN != 0 {
         let farewell = &mut inbox.activity.to_mut().farewell;
         (farewell.lost, farewell.is_begun) = (connection, flags & IS_BEGUN != 0);

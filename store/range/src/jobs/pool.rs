@@ -2,6 +2,7 @@
 //!
 //! Each job that a worker has binds a key, and later jobs of that key fill the dispatcher's memory. So a slow worker
 //! must have few. Its window halves when a job takes much longer than usual, and otherwise grows with each job.
+//! With `jobs_per_worker` the window is fixed, because a worker that answers in batches would look slow.
 
 use super::WorkerRef;
 use super::limits::{BUSY_FOR, FIRST_WINDOW, RECALL_AFTER, SLOW_FACTOR, SLOW_FROM};
@@ -69,11 +70,13 @@ impl Pool {
     }
 
     /// Adds or changes a worker. Each `partition` of a queue begins with another one.
-    pub(super) fn offer(&mut self, worker: WorkerRef, window: u16, partition: u8) {
+    pub(super) fn offer(&mut self, worker: WorkerRef, window: u16, is_paced: bool, partition: u8) {
         let number = (self.members.len() as u64).wrapping_sub(partition.into()) % u64::from(PARTITIONS_MAX);
         let turn = Turn { number, ..Turn::default() };
         self.members.entry(worker).or_insert(Member { window: FIRST_WINDOW, turn, ..Member::default() });
-        self.change(worker, |member| member.offered = window);
+        self.change(worker, |member| {
+            (member.offered, member.window) = (window, if is_paced { member.window } else { window });
+        });
     }
 
     pub(super) fn remove(&mut self, worker: WorkerRef) {

@@ -91,6 +91,7 @@ mod tests {
             sender: &[],
             qos: QoS::ExactlyOnce,
             retain: true,
+            is_will: false,
             expiry_at,
             publisher: PublisherKey(7),
         }

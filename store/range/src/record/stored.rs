@@ -70,6 +70,7 @@ pub(crate) fn read_view<'a>(reader: &mut Reader<'a>) -> Result<ReadMessage<'a>, 
         sender: &[],
         qos: QoS::from_bits(qos & !NAMES_BLOB).ok_or(RecordError::Value("QoS"))?,
         retain: reader.flag()?,
+        is_will: false,
         expiry_at: reader.maybe_instant()?,
         publisher: PublisherKey(reader.u64()?),
     };

@@ -35,6 +35,7 @@ fn encoded() -> Vec<u8> {
         sender: &[],
         qos: QoS::ExactlyOnce,
         retain: true,
+        is_will: false,
         expiry_at: Some(Instant::from_micros(7)),
         publisher: PublisherKey(11),
     };

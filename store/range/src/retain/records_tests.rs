@@ -84,6 +84,7 @@ impl Driven {
             sender: &[],
             qos: QoS::AtLeastOnce,
             retain: true,
+            is_will: false,
             expiry_at: expiry_at.map(at),
             publisher: PublisherKey(1),
         };

@@ -26,6 +26,7 @@ fn message(topic: &str, payload: &str, expiry_at: Option<Instant>) -> Arc<Messag
         sender: &[],
         qos: QoS::AtLeastOnce,
         retain: true,
+        is_will: false,
         expiry_at,
         publisher,
     }

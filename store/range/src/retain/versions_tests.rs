@@ -26,8 +26,19 @@ fn at(millis: u64) -> Instant {
 fn message(topic: &str, payload: &str, expiry_at: Option<Instant>) -> Arc<Message> {
     let (payload, publisher) = (payload.as_bytes(), PublisherKey(1));
     let qos = QoS::AtLeastOnce;
-    MessageView { topic, properties: &[], payload, blob: None, sender: &[], qos, retain: true, expiry_at, publisher }
-        .to_message()
+    MessageView {
+        topic,
+        properties: &[],
+        payload,
+        blob: None,
+        sender: &[],
+        qos,
+        retain: true,
+        is_will: false,
+        expiry_at,
+        publisher,
+    }
+    .to_message()
 }
 
 struct Node {

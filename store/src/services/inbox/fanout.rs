@@ -209,6 +209,7 @@ mod tests {
             sender: &[],
             qos,
             retain: false,
+            is_will: false,
             expiry_at: None,
             publisher,
         };

@@ -354,8 +354,8 @@ impl InboxService {
             InboxEffect::Inserted { to, result } => send_inserted(cx, to, result),
             InboxEffect::Behind { to } => cx.out.send(to.shard, Envelope::Behind { req: to.req }),
             InboxEffect::CaughtUp { to } => send_caught_up(cx, to),
-            InboxEffect::Fetch { id, span, priority } => {
-                let read = Read { priority, ..Read::new(id, vec![span], self.allowance.page(priority)) };
+            InboxEffect::Fetch { id, span, priority, window } => {
+                let read = Read { priority, ..Read::new(id, vec![span], self.allowance.page(priority, window)) };
                 self.fetch_paced(cx, range, read);
             }
             InboxEffect::PagePushed { id } => cx.out.send_to_range(range, Envelope::PagePushed((range, id))),

@@ -203,6 +203,7 @@ fn message(topic: &str, payload: &str, qos: QoS) -> Arc<Published> {
         sender: &[],
         qos,
         retain: true,
+        is_will: false,
         expiry_at: None,
         publisher,
     }

@@ -263,7 +263,7 @@ fn a_record_that_stalls_its_batch_is_found_and_then_holds_up_only_its_key() {
 
 #[test]
 fn a_message_is_given_up_only_while_others_pass() {
-    for (batch, status) in [(1, 409), (50, 500)] {
+    for (batch, status) in [(1, 404), (50, 500)] {
         let service = Service::new();
         service.answer(move |_| status);
         let keys = format!("partitions = 1\nhold_s = 0\nbatch = {batch}\nbody = '${{json}}'");

@@ -72,3 +72,18 @@ fn the_recipe_gives_one_point_for_each_good_message() {
     assert_eq!(row("SELECT device,celsius,note FROM air LIMIT 1"), json!([device, -1.5, note]));
     assert_eq!(row("SELECT count(celsius),sum(celsius),count(note) FROM air"), json!([102, 4949.5, 1]));
 }
+
+#[test]
+fn lines_without_a_time_do_not_replace_each_other() {
+    if !has(&["influxd"]) {
+        return;
+    }
+    let address = free_address();
+    let toml = manual::configuration("InfluxDB", "127.0.0.1:8086", &address.to_string());
+    let node = nodes::one(&toml.replace(" ${time_ns}", ""), &[]);
+    let influx = Influx::start(&node.dir, address);
+    influx.query("CREATE DATABASE iot");
+    publish(&node, (0..100).map(|value| ("sensors/a", json!({ "temperature": value }).to_string())));
+    until_empty(&node, "influx");
+    assert_eq!(influx.query("SELECT count(celsius) FROM air")["results"][0]["series"][0]["values"][0][1], 100);
+}

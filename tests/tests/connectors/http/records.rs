@@ -46,3 +46,14 @@ fn each_limit_of_arrays_and_conditions_counts_its_dead_letters() {
     }
     assert_eq!(until_empty(&node, HOOK)["dead_letters"], 4);
 }
+
+#[test]
+fn a_conflict_holds_no_key() {
+    for (path, dead_letters) in [("/${id}", 0), ("", 2)] {
+        let service = Service::new();
+        service.answer(|_| 409);
+        let node = nodes::one(&hook(&(url(service.address) + path), ""), &[]);
+        publish(&node, [("telemetry/a", "1"), ("telemetry/a", "2")]);
+        assert_eq!(until_empty(&node, HOOK)["dead_letters"], dead_letters);
+    }
+}

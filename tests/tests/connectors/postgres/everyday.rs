@@ -39,3 +39,15 @@ fn the_last_value_of_each_device() {
     until_empty(&node, "latest");
     assert_eq!(server.sql("SELECT * FROM latest ORDER BY device"), "d0|38\nd1|39");
 }
+
+#[test]
+fn a_missing_field_can_keep_its_old_value() {
+    let Some(server) = Server::new() else { return };
+    server.sql("CREATE TABLE latest (device text PRIMARY KEY, a int, b int)");
+    let keys = "table = 'latest'\nupsert = ['device']\nkeep_old_values = true\n\
+                columns = { device = '${topic.2}', a = '${json.a?}', b = '${json.b?}' }";
+    let node = nodes::one(&super::connector(&server.url("admin"), keys), &[]);
+    publish(&node, [("t/x", r#"{"a":1}"#), ("t/x", r#"{"b":2}"#), ("t/x", r#"{"a":3}"#), ("t/y", r#"{"b":4}"#)]);
+    until_empty(&node, super::NAME);
+    assert_eq!(server.sql("SELECT * FROM latest ORDER BY device"), "x|3|2\ny||4");
+}

@@ -84,12 +84,12 @@ impl Server {
         String::from_utf8(output.stdout).unwrap().trim_end().to_owned()
     }
 
-    pub(super) fn until_sql(&self, sql: &str, expected: &str) {
+    pub(crate) fn until_sql(&self, sql: &str, expected: &str) {
         until(&format!("{sql} gives {expected}"), || self.sql(sql) == expected);
     }
 
     /// The URL through the proxy.
-    pub(super) fn url(&self, user: &str) -> String {
+    pub(crate) fn url(&self, user: &str) -> String {
         format!("postgres://{user}@{}/postgres", self.proxy.address)
     }
 

@@ -67,6 +67,7 @@ pub(super) fn run(site: &Site<'_>, rng: &mut Prng) -> Checked {
                 sender: &[],
                 qos: QoS::AtLeastOnce,
                 retain: true,
+                is_will: false,
                 expiry_at,
                 publisher: PublisherKey(1),
             };

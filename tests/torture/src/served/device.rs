@@ -64,6 +64,7 @@ fn message(client: usize, topic: &str, payload: &[u8]) -> Arc<Message> {
         sender: &[],
         qos,
         retain: false,
+        is_will: false,
         expiry_at: None,
         publisher,
     }

@@ -1,6 +1,6 @@
-//! How fast a backlog of JSON becomes rows with many columns, also if some rows are bad.
+//! How fast JSON becomes rows with many columns, also if some rows are bad, and how fast Sparkplug becomes rows.
 //!
-//! `BIFRO_POSTGRES_URL` names a database in which `psql` may replace the table `bifro_wide`.
+//! `BIFRO_POSTGRES_URL` names a database in which `psql` may replace the tables `bifro_wide` and `sparkplug_metrics`.
 
 use crate::connectors::{ROUNDS, queue, row, until};
 use crate::cpus::cpu_of;
@@ -9,6 +9,7 @@ use bifro_core::client::Version;
 use bifro_core::message::QoS;
 use bifro_tests::api::Api;
 use bifro_tests::process::DEFAULT_RANGES;
+use bifro_tests::sparkplug::Edge;
 use bifro_tests::{Broker, Client, PATIENCE};
 use serde_json::{Value, json};
 use std::process::Command;
@@ -77,4 +78,33 @@ pub(crate) fn measure() -> Vec<Row> {
     ];
     let rounds = |bad: Option<Value>| (0..ROUNDS).map(|_| drain(&url, choose(200_000, 5_000), bad.as_ref())).collect();
     cases.map(|(what, bad)| row(what, rounds(bad))).into()
+}
+
+/// Metrics per second of the broker's CPU time and of real time, from the first publish until the last row.
+fn plant(url: &str, metrics: u64, per_message: u64) -> [f64; 2] {
+    sql(url, "DROP TABLE IF EXISTS sparkplug_metrics");
+    let keys = "name = 'out'\nkind = 'postgres'\nfilters = ['spBv1.0/#']\ndecode = 'sparkplug'";
+    let broker = Broker::start(1, &format!("{DEFAULT_RANGES}[[connector]]\n{keys}\nurl = '{url}'\n"));
+    let (mut edges, names) = (Vec::from_iter((0..DEVICES).map(Edge::new)), Vec::from_iter(names()));
+    let (values, rounds) =
+        (Vec::from_iter((0..per_message).map(|alias| (alias, -87))), metrics / per_message / DEVICES);
+    let mut client = Client::connect(broker.tcp(), Version::V5, "devices");
+    let (cpu, began) = (cpu_of(broker.pid()), Instant::now());
+    for round in 0..=rounds {
+        for edge in &mut edges {
+            let (topic, payload) = if round == 0 { edge.birth(&names) } else { edge.data(&values) };
+            client.publish(&topic, &payload, QoS::AtLeastOnce, false);
+        }
+        (0..DEVICES).for_each(|_| _ = client.recv());
+    }
+    until("all is written", 30 * PATIENCE, || queue(&broker, "messages") == 0);
+    let times = [cpu_of(broker.pid()).saturating_sub(cpu), began.elapsed()];
+    assert_eq!(sql(url, "SELECT count(*) FROM sparkplug_metrics WHERE number = -87"), metrics.to_string());
+    times.map(|time| metrics as f64 / time.as_secs_f64())
+}
+
+pub(crate) fn sparkplug() -> Vec<Row> {
+    let Ok(url) = std::env::var("BIFRO_POSTGRES_URL") else { return Vec::new() };
+    let rounds = |count| (0..ROUNDS).map(|_| plant(&url, choose(500_000, 10_000), count)).collect();
+    [20, 1].map(|count| row(&format!("Sparkplug, {count} metrics in a message"), rounds(count))).into()
 }

@@ -83,6 +83,7 @@ fn main() {
         ("durable", durable::measure),
         ("connectors", connectors::measure),
         ("columns", columns::measure),
+        ("sparkplug", columns::sparkplug),
         ("backlog", connectors::backlog),
         ("workers", workers::measure),
         ("api", api::measure),

@@ -43,6 +43,35 @@ impl Column {
         })
     }
 
+    /// Whether an unknown heading may mean one of ours. Leaving that out could enable a user, or lose its password.
+    pub(super) fn is_resembled_by(heading: &str) -> bool {
+        const PARTS: [&str; 19] = [
+            "user",
+            "login",
+            "pass",
+            "pw",
+            "secret",
+            "hash",
+            "salt",
+            "role",
+            "group",
+            "abled",
+            "activ",
+            "lock",
+            "ban",
+            "status",
+            "state",
+            "super",
+            "admin",
+            "tenant",
+            "namespace",
+        ];
+        let heading = heading.trim().to_lowercase();
+        let is_misspelt = |name: &str| strsim::damerau_levenshtein(&heading, name) <= name.len() / 4;
+        PARTS.iter().any(|part| heading.contains(part))
+            || ["password", "salt", "roles", "disabled"].into_iter().any(is_misspelt)
+    }
+
     pub(super) const fn name(self) -> &'static str {
         match self {
             Self::User => "name",
@@ -107,18 +136,22 @@ pub struct Sheet {
     /// By their tenant, if the file or the options name it.
     pub users: BTreeMap<Option<String>, Vec<UserRow>>,
     has_assumed_scheme: bool,
+    /// The numbers of the unknown columns. Their headings could be passwords, if the header is missing.
+    pub(super) left_out: Vec<usize>,
 }
 
 impl Sheet {
-    /// What the operator should check, because a wrong scheme shows only at a login.
+    /// What the operator should check. A wrong scheme shows only at a login.
     pub fn notice(&self) -> Option<String> {
-        self.has_assumed_scheme.then(|| {
+        let columns = self.left_out.iter().map(|number| format!("column {number} is unknown, and is left out"));
+        let scheme = self.has_assumed_scheme.then(|| {
             format!(
                 "the file does not name its algorithm, so EMQX's default {} is assumed: check one login with \
                  `bifroctl users try`. If that fails, run `bifroctl users import` with --hash",
                 HashScheme::default()
             )
-        })
+        });
+        columns.chain(scheme).reduce(|all, next| all + "; " + &next)
     }
 
     pub(super) fn add(&mut self, line: usize, fields: Fields, options: Options<'_>) -> Result<(), String> {

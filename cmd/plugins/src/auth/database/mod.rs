@@ -108,7 +108,7 @@ fn digest(rules: &[Rule]) -> u64 {
 fn answered<T>(outcome: Result<T, QueryError>) -> Result<Result<T, String>, CallError> {
     match outcome {
         Ok(found) => Ok(Ok(found)),
-        Err(QueryError::Value(why)) => Ok(Err(why)),
+        Err(QueryError::Unfit(why) | QueryError::Value(why)) => Ok(Err(why)),
         Err(QueryError::Failed(why)) => Err(CallError::Database(why)),
     }
 }
@@ -195,8 +195,11 @@ impl Database {
         let (tenant, mut values) = (asked.get(TENANT).map(String::as_str), asked.clone());
         values.insert(TENANT.to_owned(), tenant.unwrap_or(DEFAULT_TENANT).to_owned());
         let read = |table: &Table| rows::account(table, self.scheme, tenant, user);
-        let Some(mut account) = self.user_query.run(&self.pool, &values, USER_ROWS_MAX + 1, read).await? else {
-            return Ok(None);
+        let mut account = match self.user_query.run(&self.pool, &values, USER_ROWS_MAX + 1, read).await {
+            Ok(Some(account)) => account,
+            // Another provider may know a name that the column cannot hold.
+            Ok(None) | Err(QueryError::Unfit(_)) => return Ok(None),
+            Err(error) => return Err(error),
         };
         if account.tenant.is_none() && self.user_query.names.contains(&TENANT) {
             account.tenant = tenant.map(Into::into);

@@ -44,7 +44,7 @@ fn foreign_placeholder(text: &str) -> Option<(&'static str, &'static str)> {
         ("%c", CLIENT_ID),
         ("%a", ADDRESS),
         ("%C", "cert_common_name"),
-        ("%d", "cert_subject"),
+        ("%d", "cert_dn"),
         ("%s", USERNAME),
     ];
     let text = text.replace('"', "'");
@@ -93,7 +93,7 @@ impl Query {
     ) -> Result<T, QueryError> {
         let values = Vec::from_iter(self.names.iter().map(|name| values.get(*name).map(String::as_str)));
         pool.query(&self.sql, &values, rows_max).await.and_then(|table| read(&table)).map_err(|mut error| {
-            let (QueryError::Value(text) | QueryError::Failed(text)) = &mut error;
+            let (QueryError::Unfit(text) | QueryError::Value(text) | QueryError::Failed(text)) = &mut error;
             *text = format!("{}: {text}", self.key);
             error
         })

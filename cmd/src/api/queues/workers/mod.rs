@@ -106,7 +106,7 @@ pub(super) fn condition(queues: &Queues, partition: &PartitionKey) -> Condition 
         }
         None => (QueueState::Running, None),
     };
-    Condition { reader: Some(queues.local.node().0), state, problem }
+    Condition { reader: Some(queues.local.node().0), state, problem, findings: None }
 }
 
 /// A [`JobCommand::Skip`], unless the queue was declared after this revision.

@@ -39,6 +39,7 @@ fn view<'a>(properties: &'a [u8], payload: &'a [u8]) -> MessageView<'a> {
         sender: &[],
         qos: QoS::ExactlyOnce,
         retain: true,
+        is_will: false,
         expiry_at: None,
         publisher: PublisherKey(1),
     }

@@ -235,6 +235,7 @@ fn message_view() -> &'static MessageView<'static> {
         sender: &[],
         qos: AtLeastOnce,
         retain: false,
+        is_will: false,
         expiry_at: None,
         publisher: bifro_core::ids::PublisherKey(1),
     };

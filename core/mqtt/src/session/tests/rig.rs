@@ -355,6 +355,7 @@ pub(super) fn message(topic: &str, payload: &str, qos: QoS) -> Arc<Message> {
         sender: &[],
         qos,
         retain: false,
+        is_will: false,
         expiry_at: None,
         publisher: PublisherKey(1),
     };

@@ -305,6 +305,7 @@ pub(super) fn view(payload: &str, qos: QoS) -> MessageView<'_> {
         sender: &[],
         qos,
         retain: false,
+        is_will: false,
         expiry_at: None,
         publisher,
     }

@@ -82,6 +82,7 @@ fn message_with(payload: &str, qos: QoS, expiry_at: Option<Instant>, publisher: 
         sender: &[],
         qos,
         retain: true,
+        is_will: false,
         expiry_at,
         publisher,
     }

@@ -129,7 +129,7 @@ impl Dispatcher {
         if !self.pool.has(worker) {
             self.orders.push((worker, Order::Greet));
         }
-        self.pool.offer(worker, window, self.share.index);
+        self.pool.offer(worker, window, self.terms.is_paced, self.share.index);
     }
 
     /// A worker is gone, or cannot be reached. That is not the fault of its jobs.
@@ -270,7 +270,9 @@ impl Dispatcher {
         match (job.state, fate) {
             (State::Dying, _) => return,
             (State::Out { worker, .. }, _) if worker != from => return,
-            (State::Out { since, .. }, Some(Fate::Done)) => self.pool.note_pace(from, now.since(since)),
+            (State::Out { since, .. }, Some(Fate::Done)) if self.terms.is_paced => {
+                self.pool.note_pace(from, now.since(since))
+            }
             (State::Out { .. }, Some(Fate::Returned)) => self.pool.note_busy(now, from),
             _ => {}
         }

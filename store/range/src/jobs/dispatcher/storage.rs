@@ -185,6 +185,7 @@ impl Dispatcher {
         note.forget_before(upto.messages);
         self.note.forget_before(self.jobs.keys().next().copied().unwrap_or(upto.messages));
         out.push(DispatcherEffect::Commit(Settlement {
+            journal: None,
             epoch: storage.epoch,
             serial: storage.commits + 1,
             upto,

@@ -46,7 +46,7 @@ struct Rig {
 impl Rig {
     /// Its workers have these windows, and have not answered the greeting yet.
     fn greeting(note: Note, windows: &[u16]) -> Self {
-        let mut dispatcher = Dispatcher::new(at(0), SHARE, TERMS, 1, note);
+        let mut dispatcher = Dispatcher::new(at(0), SHARE, JobTerms { is_paced: true, ..TERMS }, 1, note);
         (0..).zip(windows).for_each(|(number, &window)| dispatcher.handle_offer(worker(number), window));
         let mut rig = Self { dispatcher, now: at(0), bytes_max: OPEN_BYTES_MAX, steps: 0 };
         let greetings = (0..windows.len()).map(|number| format!("w{number} Greet"));

@@ -207,3 +207,14 @@ fn a_refresh_follows_clients_that_leave_while_it_waits_for_the_database() {
     nodes[1].wait_for_log("the end", |line| line.contains("refresh done"));
     assert_eq!(published_wills(&nodes, &users), json!(["kept"]));
 }
+
+#[test]
+fn a_refresh_finds_each_spelling_that_the_collation_accepts() {
+    let Some(database) = Database::mariadb() else { return };
+    database.add_user("ann");
+    let broker = database.broker(&recipe("EMQX"));
+    let clients = ["ANN", "ann ", "ánn"].map(|name| admitted(broker.tcp(), name, name, PASSWORD));
+    database.sql("DELETE FROM mqtt_user");
+    Api::of(&broker).ctl(&["users", "refresh", "ann"], 0);
+    clients.into_iter().for_each(|mut client| client.expect_disconnect(Reason::NOT_AUTHORIZED));
+}

@@ -112,6 +112,16 @@ fn tls_is_verified_and_has_no_fallback(mut database: Database) {
     connect(&broker, "ann");
     expect_refusal(&start(&other, "@localhost"), "ann", Reason::SERVER_UNAVAILABLE, "UnknownIssuer");
     expect_refusal(&start(&authority, "@127.0.0.1"), "ann", Reason::SERVER_UNAVAILABLE, "not valid for name");
+    if matches!(database, Database::MariaDb(_)) {
+        // The certificates that MySQL makes for itself name no host, and their files end with a NUL.
+        let start = |trusted: &Authority| {
+            let (ca, config) = (trusted.pem() + "\0", config.replace("/mqtt\"", "/mqtt?verify_identity=false\""));
+            let files = [("ca", &*ca), ("cert", &client.certificate), ("key", &client.key), ("password", "p@ssw0rd")];
+            Broker::start_with(1, &config, &files.map(|(name, text)| (name, text.as_bytes())))
+        };
+        connect(&start(&authority), "ann");
+        expect_refusal(&start(&other), "ann", Reason::SERVER_UNAVAILABLE, "UnknownIssuer");
+    }
 }
 
 #[test]

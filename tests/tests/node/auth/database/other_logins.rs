@@ -107,3 +107,13 @@ fn rules_that_would_not_apply_get_a_warning() {
         assert_eq!(warning.map(|line| expected.is_some_and(|it| line.contains(it))), expected.map(|_| true), "{log:?}");
     }
 }
+
+#[test]
+fn a_name_that_does_not_fit_the_column_goes_to_the_next_provider() {
+    let Some(database) = Database::postgres() else { return };
+    database.sql("ALTER TABLE mqtt_user ALTER username TYPE uuid USING username::uuid");
+    let keys = "user_query = 'SELECT password_hash FROM mqtt_user WHERE username = ${username}'";
+    let others =
+        LISTENER.replace("\"database\"", "'database', 'anonymous'") + "[auth.anonymous]\nignore_credentials = true";
+    assert_eq!(refusal(&Broker::start_with(1, &(database.table(keys) + &others), &[]), "no uuid"), None);
+}

@@ -2,7 +2,7 @@
 
 use super::*;
 use PartitionOp::{Ahead, Settle};
-use bifro_core::queue::{NOTE_ITEMS_MAX, Note, Settlement};
+use bifro_core::queue::{JournalEntry, NOTE_ITEMS_MAX, Note, Settlement};
 
 pub(super) fn settlement(rig: &Rig, serial: u64, settled: impl IntoIterator<Item = u64>) -> Settlement {
     let mut note = Note::default();
@@ -70,4 +70,33 @@ fn a_note_that_an_older_release_has_outdated_is_harmless() {
     });
     rig.wait_until(at(2));
     assert!(rig.resume().is_empty() && !rig.records.keys().any(|key| disk::is_summary(key)));
+}
+
+#[test]
+fn a_journal_is_replaced_only_by_a_whole_copy_and_goes_with_its_partition() {
+    let mut rig = Rig::new(terms(100, false));
+    let steps: [(bool, bool, &[u32]); 5] = [
+        (false, false, &[1]),
+        (true, false, &[1, 2]),
+        (true, false, &[1, 2, 3]),
+        (false, true, &[3, 4]),
+        (false, false, &[3, 4, 5]),
+    ];
+    for (serial, (begins_copy, ends_copy, expected)) in (1..).zip(steps) {
+        let entry = Entries::from_iter([PartitionEntry::new("", serial.to_string().as_bytes())]);
+        let journal = Some(JournalEntry { entry, begins_copy, ends_copy });
+        for _ in 0..2 {
+            assert_eq!(
+                rig.run(Settle(Settlement { journal: journal.clone(), ..settlement(&rig, serial, []) }.into())),
+                Done(0)
+            );
+        }
+        if !begins_copy {
+            rig.restart();
+        }
+        assert_eq!(payloads(&rig.batch(PartitionOp::ReadJournal(Position::default()))), expected);
+    }
+    rig.run(Delete);
+    rig.wait_until(at(2));
+    assert_eq!(Vec::from_iter(rig.records.into_keys()), [[1]]);
 }

@@ -1,0 +1,123 @@
+//! Paths to values, such as `json.gateways[0]["PM2.5"]`. Templates, conditions and `each` have the same ones.
+
+use crate::json::Json;
+
+/// What a key without brackets should not contain, because it looks like a feature that paths do not have.
+const MISLEADING: [&str; 10] = ["?", "|", "[", "]", "*", "()", ":-", " + ", " - ", " / "];
+
+const CONVERSIONS: &str =
+    "there can be one conversion: number, rfc3339, unix_s, unix_ms, unix_us, unix_ns, json, csv, url or xml";
+
+/// A key, or an index. A negative index counts from the end.
+#[derive(Clone, Debug, Eq)]
+pub(crate) struct Step {
+    pub(crate) key: Box<str>,
+    /// It was written after a dot.
+    is_bare: bool,
+}
+
+pub(crate) type Path = Vec<Step>;
+
+impl PartialEq for Step {
+    fn eq(&self, other: &Self) -> bool {
+        self.key == other.key
+    }
+}
+
+fn is_index(text: &str) -> bool {
+    text.parse::<isize>().is_ok()
+}
+
+/// Splits `list[0][1]` into `list` and its indexes.
+fn split_indexes(mut key: &str) -> (&str, Vec<&str>) {
+    let mut indexes = Vec::new();
+    while let Some((front, index)) =
+        key.strip_suffix(']').and_then(|it| it.rsplit_once('[')).filter(|it| is_index(it.1))
+    {
+        key = front;
+        indexes.push(index);
+    }
+    indexes.reverse();
+    (key, indexes)
+}
+
+impl Step {
+    pub(crate) fn bare(key: &str) -> Self {
+        Self { key: key.into(), is_bare: true }
+    }
+
+    pub(crate) fn exact(key: &str) -> Self {
+        Self { key: key.into(), is_bare: false }
+    }
+
+    /// Takes `["key"]`, `['key']` or `[0]` off the front of `text`.
+    pub(crate) fn take_bracket(text: &mut &str) -> Option<Self> {
+        let index = || text.strip_prefix('[')?.split_once(']').filter(|(index, _)| is_index(index));
+        let (key, rest) = quoted(text).or_else(|| index().map(|(index, rest)| (index.into(), rest)))?;
+        *text = rest;
+        Some(Self { key, is_bare: false })
+    }
+
+    /// PLCs have keys such as `Motor[0]`. So that is an index only where there is no such key.
+    fn follow<'a>(&self, value: Json<'a>) -> Option<Json<'a>> {
+        value.member(&self.key).or_else(|| {
+            let (key, indexes) = split_indexes(Some(&self.key).filter(|key| self.is_bare && key.ends_with(']'))?);
+            let array = if key.is_empty() { value } else { value.member(key)? };
+            indexes.into_iter().try_fold(array, Json::member)
+        })
+    }
+
+    /// What to write instead, if it was probably not meant as a key.
+    pub(crate) fn doubt(&self) -> Option<String> {
+        let (key, indexes) = split_indexes(&self.key);
+        let advice = match MISLEADING.into_iter().find(|part| key.contains(part)) {
+            _ if !self.is_bare => return None,
+            Some("|") => CONVERSIONS,
+            Some("?") if !key.contains("??") => "one ? at the end makes the whole path optional",
+            Some("[" | "]") => "an index is one whole number, and `each` takes all elements",
+            Some(_) => "a path has no functions, defaults or arithmetic",
+            None if key.trim() != key || key.is_empty() && indexes.is_empty() => "remove the extra dot or blank",
+            None => return None,
+        };
+        let key = serde_json::Value::from(&*self.key);
+        Some(format!("{key} would be read as a key: {advice}. If the key has this name, write [{key}]"))
+    }
+}
+
+fn quoted(text: &str) -> Option<(Box<str>, &str)> {
+    if let Some(inner) = text.strip_prefix("['") {
+        return inner.split_once("']").map(|(key, rest)| (key.into(), rest));
+    }
+    let inner = text.strip_prefix('[')?;
+    let mut strings = serde_json::Deserializer::from_str(inner).into_iter();
+    Some((strings.next()?.ok()?, inner[strings.byte_offset()..].strip_prefix(']')?))
+}
+
+/// Takes the steps such as `.air["PM2.5"][0]` off the front of `text`. They end before `}`.
+pub(crate) fn take_path(text: &mut &str) -> Path {
+    let mut path = Path::new();
+    loop {
+        if let Some(step) = Step::take_bracket(text) {
+            path.push(step);
+        } else if let Some(rest) = text.strip_prefix('.') {
+            let ends = |at: &usize| rest[*at..].starts_with(['.', '}']) || quoted(&rest[*at..]).is_some();
+            let end = rest.char_indices().map(|(at, _)| at).find(ends).unwrap_or(rest.len());
+            path.push(Step::bare(&rest[..end]));
+            *text = &rest[end..];
+        } else {
+            return path;
+        }
+    }
+}
+
+/// The value at the end of a path.
+pub(crate) fn follow<'a>(from: Json<'a>, path: &[Step]) -> Option<Json<'a>> {
+    path.iter().try_fold(from, |value, step| step.follow(value))
+}
+
+/// The length of an array or a text, if the path ends with `.length`.
+pub(crate) fn length(from: Json<'_>, path: &[Step]) -> Option<usize> {
+    let (_, front) = path.split_last().filter(|(last, _)| last.is_bare && &*last.key == "length")?;
+    let value = follow(from, front)?;
+    if value.is_array() { Some(value.members().len()) } else { Some(value.string().ok()??.chars().count()) }
+}

@@ -1,0 +1,84 @@
+//! Finds what a declaration allows, but what cannot do what its author means.
+//!
+//! The API refuses such a declaration if it is new. One that was stored, or is in a file, keeps its meaning and gets a
+//! warning, because it may be intended, and must not stop a node after an upgrade.
+
+use super::{Array, Selection};
+use crate::ConfigError;
+use crate::path::Step;
+use crate::template::{self, Field};
+use bifro_api_types::connectors::{ConnectorConfig, ConnectorKind, PayloadFormat};
+
+const OF_MESSAGE: [&str; 7] = ["group", "node", "device", "message", "time", "seq", "metrics"];
+const OF_METRIC: [&str; 7] = ["name", "type", "value", "number", "time", "historical", "properties"];
+
+/// What to write instead, by key.
+pub fn doubts(config: &ConnectorConfig) -> Vec<ConfigError> {
+    let Ok(Selection { each, when }) = Selection::new(config) else { return Vec::new() };
+    let mut found = Vec::new();
+    let mut add = |key: &str, doubt: Option<String>| found.extend(doubt.map(|doubt| ConfigError::new(key, doubt)));
+    for (key, template) in template::all(config) {
+        add(
+            &key,
+            template.fields().find_map(|(name, field)| Some(format!("${{{name}}}: {}", of_field(config, field)?))),
+        );
+    }
+    if let Some((_, Array::At(path))) = &each {
+        add("each", path.iter().find_map(Step::doubt));
+    }
+    if let Some(when) = &when {
+        let unknown = when.fields().find_map(|(name, field)| Some(format!("{name}: {}", of_field(config, field)?)));
+        add("when", unknown.or_else(|| when.doubt(|field| may_be_missing(config, field))));
+    }
+    found.extend(template::precision_doubt(&config.url).filter(|_| config.format.as_deref() == Some("influx")));
+    found.extend(idle_keys(config));
+    found
+}
+
+/// The keys that another one leaves without effect.
+fn idle_keys(it: &ConnectorConfig) -> impl Iterator<Item = ConfigError> {
+    let is_plain = it.url.starts_with("http://") || it.url.contains("sslmode=disable");
+    let (sends_nothing, gets_nothing) =
+        (it.filters.is_empty(), it.kind == ConnectorKind::Kafka && it.incoming.is_empty());
+    let (without_tls, only_out, only_in) =
+        ("url turns TLS off", "it is for what goes out, and filters is empty", "incoming is empty");
+    [
+        ("ca_file", it.ca_file.is_some() && is_plain, without_tls),
+        ("cert_file", it.cert_file.is_some() && is_plain, without_tls),
+        ("when", it.when.is_some() && sends_nothing, only_out),
+        ("each", it.each.is_some() && sends_nothing, only_out),
+        ("body", it.body.is_some() && sends_nothing, only_out),
+        ("topic", it.topic.is_some() && sends_nothing, only_out),
+        ("rate", it.rate.is_some() && sends_nothing, only_out),
+        ("qos", it.qos.is_some() && gets_nothing, only_in),
+        ("start", it.start.is_some() && gets_nothing, only_in),
+        ("incoming_topic", it.incoming_topic.is_some() && gets_nothing, only_in),
+    ]
+    .into_iter()
+    .filter(|(_, is_idle, _)| *is_idle)
+    .map(|(key, _, why)| ConfigError::new(key, format!("it has no effect, because {why}: remove it")))
+}
+
+fn of_field(config: &ConnectorConfig, field: &Field) -> Option<String> {
+    field.steps().iter().find_map(Step::doubt).or_else(|| {
+        let (known, root) = match field {
+            Field::Json(_) if config.is_sparkplug() => (OF_MESSAGE, "json"),
+            Field::Item(_) if config.is_sparkplug() => (OF_METRIC, "item"),
+            _ => return None,
+        };
+        let key = field.steps().first()?.key.split('[').next()?;
+        (!known.contains(&key)).then(|| format!("with Sparkplug, {root} has the keys {}", known.join(", ")))
+    })
+}
+
+fn may_be_missing(config: &ConnectorConfig, field: &Field) -> bool {
+    let levels = |filter: &String| filter.split('/').filter(|level| *level != "#").count();
+    match (field, field.steps()) {
+        (Field::Level(level), _) => config.filters.iter().any(|filter| levels(filter) < level.unsigned_abs()),
+        (Field::Json(_) | Field::Item(_), [_]) if config.is_sparkplug() => false,
+        (Field::Item(_), [step]) if config.each.as_deref() == Some("senml") => !["n", "t"].contains(&&*step.key),
+        // A field that a device leaves out usually has its default.
+        (Field::Json(_) | Field::Item(_), _) if config.decode == Some(PayloadFormat::Protobuf) => false,
+        _ => field.may_be_missing(),
+    }
+}
