@@ -43,6 +43,9 @@ pub struct RangesPage {
     /// Nodes that are draining, stopping, or reserved for a stop.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub leaving: Vec<String>,
+    /// Pairs of live nodes that cannot reach each other directly.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub apart: Vec<(String, String)>,
     /// What is left to do of an upgrade, for people.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub upgrade: Option<String>,
@@ -57,7 +60,13 @@ impl RangesPage {
     /// The ranges of sessions that need one of these nodes for a majority.
     pub fn needing(&self, nodes: &[&str]) -> Vec<&RangePage> {
         let is_hit = |range: &&RangePage| range.all_voters().any(|voter| nodes.contains(&voter));
-        self.of_sessions().filter(is_hit).filter(|range| !range.has_majority(nodes, 0)).collect()
+        let keeps_majority = |range: &RangePage| {
+            // Two nodes that are apart may both hear the leader now, but they cannot elect the next one together.
+            let stays = |node: &str| !nodes.contains(&node) && range.all_voters().any(|voter| voter == node);
+            let apart = self.apart.iter().filter(|(one, other)| stays(one) && stays(other)).map(|(one, _)| &**one);
+            range.has_majority(&Vec::from_iter(apart.chain(nodes.iter().copied())), 0)
+        };
+        self.of_sessions().filter(is_hit).filter(|range| !keeps_majority(range)).collect()
     }
 
     /// Whether a replica lacks a committed entry. A second page, read [`STRAGGLING`] later, shows if that lasts.
@@ -84,7 +93,8 @@ impl RangesPage {
         let others: Vec<&str> = self.leaving.iter().map(String::as_str).filter(|id| !nodes.contains(id)).collect();
         let mut hit = self.needing(&[nodes, &others].concat());
         hit.retain(|range| range.all_voters().any(|voter| nodes.contains(&voter)));
-        let why = format!("{} ranges would have no majority, such as {}", hit.len(), hit.first()?.describe());
+        let mut why = format!("{} ranges would have no majority, such as {}", hit.len(), hit.first()?.describe());
+        why.extend(self.apart.first().map(|(one, other)| format!(". {one} and {other} cannot reach each other")));
         Some(match others[..] {
             [] => why,
             _ => format!("{why}. Draining, stopping or reserved for a stop: {}", others.join(" ")),

@@ -4,6 +4,7 @@
 //! the shards of this node use a relay: they notice a broken connection long before a call would.
 
 use super::calls::{Call, Encoded, Peers, read_answer};
+use super::tasks::join_all;
 use super::{Api, lock};
 use bifro_api_types::Problem;
 use bifro_core::ids::NodeId;
@@ -11,7 +12,7 @@ use bifro_swim::Announcement;
 use futures_util::future::{BoxFuture, select_ok};
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
-use std::collections::HashMap;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -21,7 +22,7 @@ const WAY_KEPT_FOR: Duration = Duration::from_secs(2);
 /// The direct way is tested first, and one more third node after each such time.
 const HEAD_START: Duration = Duration::from_millis(50);
 
-calls! { Ping = "ping", Forward = "forward" }
+calls! { Ping = "ping", Forward = "forward", Unreached = "unreached" }
 
 /// Tests a way.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -35,6 +36,38 @@ impl Call for Ping {
     async fn run(self, _: &Arc<Api>) -> Result<(), Problem> {
         Ok(())
     }
+}
+
+/// Asks a node which live nodes it cannot reach directly. It tests them only while its shards miss a link.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct Unreached {}
+
+impl Call for Unreached {
+    const TIMEOUT: Duration = Duration::from_secs(1);
+    const IS_SERVED_EARLY: bool = true;
+    type Answer = Vec<u64>;
+
+    async fn run(self, api: &Arc<Api>) -> Result<Vec<u64>, Problem> {
+        let misses_link =
+            api.local.state.metrics.iter().any(|it| it.links_relayed.read() + it.nodes_unheard.read() > 0);
+        let others = api.peers.others().into_iter().filter(|_| misses_link);
+        let tests = others
+            .filter_map(|member| Some((member.id.0, member.remote?)))
+            .map(|(id, to)| async move { api.peers.send(&to, Encoded::of(Ping {})).await.is_err().then_some(id) });
+        Ok(join_all(Vec::from_iter(tests)).await.into_iter().flatten().collect())
+    }
+}
+
+/// The pairs of nodes that both answer this one, but not each other.
+pub(super) async fn apart(api: &Arc<Api>) -> Vec<(String, String)> {
+    let members = api.peers.members().0.into_iter();
+    let asked = members.map(|member| async move { Some((member.id.0, api.call(&member, Unreached {}).await.ok()?)) });
+    let answers = BTreeMap::from_iter(join_all(Vec::from_iter(asked)).await.into_iter().flatten());
+    let pairs =
+        answers.iter().flat_map(|(&one, others)| others.iter().map(move |&other| (one.min(other), one.max(other))));
+    let pairs =
+        BTreeSet::from_iter(pairs.filter(|(one, other)| answers.contains_key(one) && answers.contains_key(other)));
+    pairs.into_iter().map(|(one, other)| (NodeId(one).to_string(), NodeId(other).to_string())).collect()
 }
 
 /// Passes a call on. The second hop is always direct, so no call can go round in a circle.

@@ -56,7 +56,7 @@ fn no_node_approves_a_stop_while_two_others_refuse_each_other() {
     let (_ahead, between) = (restart(nodes.remove(2), NEW, None), &nodes[1]);
     until("the pair that refuses each other is seen", || {
         let (is_approved, told) = node(between, "can-stop", &id(between));
-        !is_approved && told.contains("does not hear the leader")
+        !is_approved && told.contains("cannot reach each other")
     });
 }
 

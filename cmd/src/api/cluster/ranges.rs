@@ -31,11 +31,12 @@ pub(super) struct Reports {
 
 /// All ranges.
 pub(crate) async fn page(api: &Arc<Api>) -> RangesPage {
-    let (page, leaving, upgrade) =
-        futures_util::future::join3(reported(api), super::intents::Leaving::ask(api), upgrade::status(api)).await;
+    let (leaving, apart) = (super::intents::Leaving::ask(api), crate::api::detours::apart(api));
+    let (page, leaving, apart, upgrade) =
+        futures_util::future::join4(reported(api), leaving, apart, upgrade::status(api)).await;
     let view = api.state().cluster.view().filter(|view| view.cluster.is_some());
     let survives = view.map(|view| survival::of(&page, &survival::zones(&view)));
-    RangesPage { survives, moving: moving::of(api, &page).await, leaving: leaving.announced(), upgrade, ..page }
+    RangesPage { survives, moving: moving::of(api, &page).await, leaving: leaving.announced(), apart, upgrade, ..page }
 }
 
 /// The ranges as their replicas report them, without any judgement.
@@ -49,6 +50,7 @@ pub(super) async fn reported(api: &Arc<Api>) -> RangesPage {
         survives: None,
         moving: None,
         leaving: Vec::new(),
+        apart: Vec::new(),
         upgrade: None,
     }
 }

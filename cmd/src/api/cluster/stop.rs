@@ -4,12 +4,13 @@ use super::intents::{Intend, Intent, Leaving, STOP_RESERVED_FOR, decide};
 use super::nodes::{find, parse};
 use super::{joined, ranges};
 use crate::api::calls::Call;
+use crate::api::detours;
 use crate::api::tasks::join_all;
 use crate::api::{Api, queues};
 use bifro_api_types::Problem;
 use bifro_api_types::ranges::STRAGGLING;
 use bifro_core::ids::NodeId;
-use futures_util::future::join;
+use futures_util::future::join3;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -66,7 +67,7 @@ pub(super) async fn keep_majorities(
     leaving: &Leaving,
 ) -> Result<(), Problem> {
     let handle = joined(&api.state().cluster)?;
-    let (loads, mut page) = join(handle.loads(), ranges::reported(api)).await;
+    let (loads, mut page, apart) = join3(handle.loads(), ranges::reported(api), detours::apart(api)).await;
     if page.has_stragglers() {
         tokio::time::sleep(STRAGGLING).await;
         page = ranges::reported(api).await.without_stragglers(&page);
@@ -77,6 +78,7 @@ pub(super) async fn keep_majorities(
     let stays = |id| leaving.stays(id) && loads.get(&id).is_some_and(|load| !load.is_draining);
     let hosts: BTreeSet<_> = page.of_sessions().flat_map(|range| &range.replicas).map(|it| it.node.clone()).collect();
     page.leaving = hosts.into_iter().filter(|node| !parse(node).is_ok_and(stays)).collect();
+    page.apart = apart;
     let names: Vec<String> = stopping.iter().map(ToString::to_string).collect();
     let objection = page.objection_to_stop(&names.iter().map(String::as_str).collect::<Vec<_>>());
     objection.map_or(Ok(()), |why| Err(Problem::conflict(why)))

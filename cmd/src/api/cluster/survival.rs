@@ -114,6 +114,15 @@ mod tests {
     }
 
     #[test]
+    fn a_node_is_needed_while_the_two_others_cannot_reach_each_other() {
+        let apart = |voters| RangesPage { apart: vec![("a".into(), "b".into())], ..page(voters, "", voters) };
+        assert!(apart("abc").objection_to_stop(&["c"]).unwrap().ends_with("a and b cannot reach each other"));
+        for (voters, node) in [("abc", "a"), ("abc", "b"), ("acd", "c"), ("abcde", "c")] {
+            assert_eq!(apart(voters).objection_to_stop(&[node]), None, "{node} of {voters}");
+        }
+    }
+
+    #[test]
     fn a_replica_that_lacks_one_entry_for_long_does_not_count_for_a_stop() {
         let with_logs = |committed, lasts: [u64; 3]| {
             let mut page = page("abc", "", "abc");
