@@ -153,7 +153,8 @@ impl Backlogs {
     fn note_receipt(&mut self, now: Instant, page: PageId) -> Option<NodeIdx> {
         let took = now.since(self.under_way.get(&page)?.pushed_at?);
         let (UnderWay { to, bytes, .. }, flow) = self.release(page)?;
-        if flow.has_waiting() {
+        // A session reads one page at a time. So if it is alone, the window cuts its pages, and none of them waits.
+        if flow.has_waiting() || 2 * bytes > flow.window.bytes() {
             flow.window.confirm(bytes, took);
         } else {
             flow.window.confirm_without_growth(bytes, took);
@@ -335,12 +336,23 @@ mod tests {
         let mut bench = Bench { sync_time: Duration::from_millis(300), ..Bench::default() };
         bench.backlogs.note_round_trip(NODE, PROMPT);
         for token in 0..10 {
-            bench.enqueue(0, token, Priority::Bulk);
-            assert_eq!(bench.round(PROMPT), 32, "no page has waited");
+            bench.backlogs.enqueue(NODE, RangeIdx(0), Read::new(token, Vec::new(), (256, 16 << 10)));
+            assert_eq!(bench.round(PROMPT), 16, "the window has held nothing back");
         }
         (10..20).for_each(|token| _ = bench.enqueue(0, token, Priority::Bulk));
         assert_eq!([PROMPT; 3].map(|took| bench.round(took)), [32, 48, 72]);
         assert_eq!([Duration::from_millis(100); 4].map(|took| bench.round(took)), [108, 54, 32, 32]);
+    }
+
+    #[test]
+    fn a_lone_session_gets_larger_pages_while_its_receipts_are_prompt() {
+        let mut bench = Bench::default();
+        bench.backlogs.note_round_trip(NODE, PROMPT);
+        let pages = [1, 1, 1, 100, 100].map(|took_ms| {
+            bench.enqueue(0, 1, Priority::Bulk);
+            bench.round(Duration::from_millis(took_ms))
+        });
+        assert_eq!(pages, [32, 48, 72, 108, 54]);
     }
 
     #[test]
