@@ -4,11 +4,12 @@ use crate::json::Writer;
 use crate::{DEPTH_MAX, Error, PAYLOAD_BYTES_MAX};
 use ciborium_ll::{Decoder, Header, simple, tag};
 use std::borrow::Cow;
+use std::collections::BTreeSet;
 
 const DECIMAL_FRACTION: u64 = 4;
 
-/// Binary fractions and references to earlier values. Without their tag, they would show another value.
-const UNSUPPORTED_TAGS: [u64; 3] = [5, 25, 29];
+/// Other fractions, and references to earlier values. Without their tag, they would show another value.
+const UNSUPPORTED_TAGS: [u64; 4] = [5, 25, 29, 30];
 
 /// The first byte of a float with 64 bits.
 const DOUBLE: u8 = 0xfb;
@@ -102,7 +103,7 @@ impl<'a> Reader<'a> {
         Ok(())
     }
 
-    fn key(&mut self) -> Result<(), Error> {
+    fn key(&mut self) -> Result<Cow<'a, [u8]>, Error> {
         let header = self.header()?;
         let key = match integer(header) {
             Some(label @ -6..=8) if self.is_senml => SENML_KEYS[(label + 6) as usize].as_bytes().into(),
@@ -111,7 +112,7 @@ impl<'a> Reader<'a> {
             None => return Err(Error::malformed("a key is neither text nor an integer")),
         };
         self.out.key(text(&key)?);
-        Ok(())
+        Ok(key)
     }
 
     fn value(&mut self, depth: usize) -> Result<(), Error> {
@@ -150,8 +151,11 @@ impl<'a> Reader<'a> {
             }
             Header::Map(mut left) => {
                 self.out.raw("{");
+                let mut keys = BTreeSet::new();
                 while self.has_more(&mut left) {
-                    self.key()?;
+                    if let Some(key) = keys.replace(self.key()?) {
+                        return Err(Error::malformed(format!("it has the key `{:.40}` twice", text(&key)?)));
+                    }
                     self.value(depth + 1)?;
                 }
                 self.out.raw("}");
@@ -196,6 +200,7 @@ mod tests {
             (b"21.5", "3 bytes follow"),
             (b"\x9b\xff\xff\xff\xff\xff\xff\xff\xff", "ends within"),
             (b"\xa1\x80\x01", "a key is neither"),
+            (b"\xa2\x01\x01\x611\x02", "the key `1` twice"),
             (b"\x61\xff", "not UTF-8"),
             (b"\xd8\x19\x00", "the tag 25"),
             (&[0x81; 100_000], "nested more than 64"),

@@ -4,7 +4,9 @@
 
 use crate::json::Writer;
 use crate::{DEPTH_MAX, Error};
-use prost_reflect::{Cardinality, DescriptorPool, DynamicMessage, MessageDescriptor, ReflectMessage, SerializeOptions};
+use prost_reflect::{
+    Cardinality, DescriptorPool, DynamicMessage, MessageDescriptor, ReflectMessage, SerializeOptions, Value,
+};
 use protox::file::{File, FileResolver, GoogleFileResolver};
 use serde_json::ser::Formatter;
 use std::io;
@@ -14,6 +16,10 @@ pub const PAYLOAD_BYTES_MAX: usize = crate::PAYLOAD_BYTES_MAX / 4;
 
 /// The name of the schema in its error messages.
 const FILE_NAME: &str = "schema.proto";
+
+const DURATION: &str = "google.protobuf.Duration";
+
+const NO_EDITIONS: &str = r#"editions are not supported: begin the schema with syntax = "proto2"; or "proto3""#;
 
 const OPTIONS: SerializeOptions =
     SerializeOptions::new().stringify_64_bit_integers(false).use_proto_field_name(true).skip_default_fields(false);
@@ -43,7 +49,13 @@ impl Schema {
             let problem = format!("{error:?}").replace(&format!("{FILE_NAME}:"), "line ");
             let remedy = "; only google/protobuf/… can be imported. For several files, use the output of \
                           `protoc --include_imports -o FILE` as schema_file";
-            if error.is_file_not_found() { problem + remedy } else { problem }
+            match problem.split_once("invalid group name") {
+                // The library has this text for a wrong path too.
+                Some((line, _)) if !source.contains("group ") => format!("{line}the import is not found{remedy}"),
+                _ if error.is_file_not_found() => problem + remedy,
+                _ if problem.contains("found 'edition'") => NO_EDITIONS.to_owned(),
+                _ => problem,
+            }
         })?;
         Self::find(&compiler.descriptor_pool(), message)
     }
@@ -51,8 +63,15 @@ impl Schema {
     /// Takes what `protoc -o` writes. `None` if the bytes are something else.
     pub fn of_descriptors(bytes: &[u8], message: Option<&str>) -> Option<Result<Self, String>> {
         let set: prost_reflect::prost_types::FileDescriptorSet = prost::Message::decode(bytes).ok()?;
-        let pool = (!set.file.is_empty()).then(|| DescriptorPool::from_file_descriptor_set(set))?;
-        let pool = pool.map_err(|error| format!("{error}: run protoc with --include_imports"));
+        if set.file.iter().any(|file| file.syntax() == "editions") {
+            return Some(Err(NO_EDITIONS.to_owned()));
+        }
+        let has_files = !set.file.is_empty();
+        // The library panics while it describes some mistakes.
+        let build = || DescriptorPool::from_file_descriptor_set(set).map_err(|error| error.to_string());
+        let pool =
+            has_files.then(|| std::panic::catch_unwind(build).unwrap_or_else(|_| Err("it is damaged".into())))?;
+        let pool = pool.map_err(|problem| format!("{problem}: run protoc with --include_imports"));
         Some(pool.and_then(|pool| Self::find(&pool, message)))
     }
 
@@ -61,12 +80,21 @@ impl Schema {
         if let Some(exact) = name.and_then(|name| pool.get_message_by_name(name)) {
             return Ok(Self(exact));
         }
-        let mut found = own().filter(|it| name.map_or(it.parent_message().is_none(), |name| it.name() == name));
+        // The last file is the one that imports the others.
+        let is_main =
+            |it: &MessageDescriptor| it.parent_message().is_none() && Some(it.parent_file()) == pool.files().last();
+        let mut found = own().filter(|it| name.map_or_else(|| is_main(it), |name| it.name() == name));
         match (found.next(), found.next()) {
             (Some(only), None) => Ok(Self(only)),
             _ if own().next().is_none() => Err("it declares no message".to_owned()),
             _ => {
-                let names = Vec::from_iter(own().take(20).map(|it| it.full_name().to_owned()));
+                let names = Vec::from_iter(
+                    own()
+                        .filter(is_main)
+                        .chain(own().filter(|it| !is_main(it)))
+                        .take(20)
+                        .map(|it| it.full_name().to_owned()),
+                );
                 Err(format!("set schema_message to one of its messages: {}", names.join(", ")))
             }
         }
@@ -78,8 +106,13 @@ impl Schema {
     /// If the payload is no such message.
     pub fn to_json(&self, payload: &[u8]) -> Result<String, Error> {
         Error::check_size(payload.len(), PAYLOAD_BYTES_MAX, "bytes")?;
-        let message = DynamicMessage::decode(self.0.clone(), payload).map_err(Error::malformed)?;
+        let message = DynamicMessage::decode(self.0.clone(), payload).map_err(|error| {
+            Error::malformed(format!("{error}; it must be one {}, without base64 or a length before it", self.0.name()))
+        })?;
         check_type(&message)?;
+        if self.0.parent_pool().get_message_by_name(DURATION).is_some() && has_bad_duration(&message) {
+            return Err(Error::malformed("the seconds and the nanoseconds of a duration have different signs"));
+        }
         let (mut out, mut depth) = (Writer::default(), 0);
         let mut serializer = serde_json::Serializer::with_formatter(&mut out, Nesting(&mut depth));
         let written = message.serialize_with_options(&mut serializer, &OPTIONS);
@@ -98,6 +131,25 @@ fn check_type(message: &DynamicMessage) -> Result<(), Error> {
     let mut required = descriptor.fields().filter(|field| field.cardinality() == Cardinality::Required);
     let missing = required.find(|field| !message.has_field(field));
     missing.map_or(Ok(()), |field| Err(Error::malformed(format!("it lacks the required field {}", field.name()))))
+}
+
+/// The library would give such a duration the wrong sign.
+fn has_bad_duration(message: &DynamicMessage) -> bool {
+    fn is_within(value: &Value) -> bool {
+        match value {
+            Value::Message(message) => has_bad_duration(message),
+            Value::List(values) => values.iter().any(is_within),
+            Value::Map(values) => values.values().any(is_within),
+            _ => false,
+        }
+    }
+    let sign = |value: &Value| value.as_i64().or_else(|| value.as_i32().map(i64::from)).unwrap_or(0).signum();
+    let mut values = message.fields().map(|(_, value)| value);
+    if message.descriptor().full_name() == DURATION {
+        values.map(sign).product::<i64>() < 0 && message.fields().count() > 1
+    } else {
+        values.any(is_within)
+    }
 }
 
 /// Counts the open objects. The library decodes each `Any` when it writes it, with no limit for all of them together.
@@ -119,7 +171,7 @@ impl Formatter for Nesting<'_> {
 mod tests {
     use super::*;
     use prost::Message;
-    use prost_reflect::prost_types::Any;
+    use prost_reflect::prost_types::{Any, Duration, FileDescriptorProto, FileDescriptorSet};
 
     const METER: &str = r#"syntax = "proto3";
         package acme;
@@ -151,6 +203,9 @@ mod tests {
         for payload in [&br#"{"celsius":21.5}"#[..], b"\x78\x01", b"\x15\x66", b"\x0d\0\0\0\0", b"ON"] {
             assert!(matches!(schema.to_json(payload), Err(Error::Malformed(_))), "{payload:?}");
         }
+        let span = Schema::compile("import 'google/protobuf/duration.proto';", Some(DURATION)).unwrap();
+        let of = |seconds, nanos| span.to_json(&Duration { seconds, nanos }.encode_to_vec()).is_ok();
+        assert_eq!([of(1, -1), of(-1, -1), of(-1, 0), of(0, 0)], [false, true, true, true]);
         let old = Schema::compile("message Old { required int32 a = 1; optional int32 b = 2; }", None).unwrap();
         assert_eq!(old.to_json(b"\x10\x01"), Err(Error::malformed("it lacks the required field a")));
     }
@@ -176,6 +231,8 @@ mod tests {
             ("message A {} message B {}", None, "set schema_message to one of its messages: A, B"),
             (METER, Some("Readings"), "set schema_message to one of its messages: acme.Reading"),
             ("", None, "it declares no message"),
+            ("import \"../a.proto\";", None, "line 1:8: the import is not found; only google"),
+            ("edition = \"2023\";", None, "editions are not supported"),
         ] {
             let error = Schema::compile(source, message).unwrap_err();
             assert!(error.starts_with(expected), "{error}");
@@ -187,6 +244,13 @@ mod tests {
         let descriptors = Schema::compile(METER, None).unwrap().0.parent_pool().encode_to_vec();
         let schema = Schema::of_descriptors(&descriptors, Some("acme.Reading")).unwrap().unwrap();
         assert!(schema.to_json(b"\x08\x07").unwrap().contains("serial_no"));
+        for syntax in ["editions", "other"] {
+            let file =
+                FileDescriptorProto { name: Some("a".into()), syntax: Some(syntax.into()), ..Default::default() };
+            assert!(
+                Schema::of_descriptors(&FileDescriptorSet { file: vec![file] }.encode_to_vec(), None).unwrap().is_err()
+            );
+        }
         assert!(Schema::of_descriptors(format!("\n{METER}").as_bytes(), None).is_none());
     }
 }

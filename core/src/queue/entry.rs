@@ -18,6 +18,7 @@ const HEAD_BYTES: usize = 2 + 4 * size_of::<u64>() + 6 * size_of::<u32>();
 const RETAIN: u8 = 1 << 2;
 const INCOMING: u8 = 1 << 3;
 const PARTIAL: u8 = 1 << 4;
+const FOLLOWS_GAP: u8 = 1 << 5;
 
 /// Names an entry for good: a repeated delivery has the same id, and so has the entry in a backup.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -64,6 +65,8 @@ pub struct PartitionEntry<'a> {
     /// A connector has made it of a part of a message. Either its first property names the records that are left, or it
     /// is Sparkplug, has only those, and belongs to no birth any more.
     pub is_partial: bool,
+    /// Its partition has missed messages just before it, because it was full or had other filters.
+    pub follows_gap: bool,
 }
 
 impl<'a> PartitionEntry<'a> {
@@ -83,6 +86,7 @@ impl<'a> PartitionEntry<'a> {
             reason: "",
             is_incoming: false,
             is_partial: false,
+            follows_gap: false,
         }
     }
 
@@ -110,7 +114,7 @@ impl<'a> PartitionEntry<'a> {
         let flag = |is_set: bool, flag: u8| if is_set { flag } else { 0 };
         out.reserve(self.bytes());
         let flags = flag(self.retain, RETAIN) | flag(self.is_incoming, INCOMING) | flag(self.is_partial, PARTIAL);
-        out.extend([FORMAT, self.qos as u8 | flags]);
+        out.extend([FORMAT, self.qos as u8 | flags | flag(self.follows_gap, FOLLOWS_GAP)]);
         for number in [self.id.incarnation, self.id.number, self.received_at_us, self.expires_at_us.unwrap_or(0)] {
             out.extend_from_slice(&number.to_le_bytes());
         }
@@ -146,6 +150,7 @@ impl<'a> PartitionEntry<'a> {
             reason: text(reason)?,
             is_incoming: flags & INCOMING != 0,
             is_partial: flags & PARTIAL != 0,
+            follows_gap: flags & FOLLOWS_GAP != 0,
         })
     }
 }

@@ -182,3 +182,30 @@ fn people_see_the_metrics_as_json() {
     until_queue(&node, "q", |queue| queue["messages"] == 2);
     assert!(Api::of(&node).ctl(&["queue", "messages", "q"], 0).contains("heat"));
 }
+
+#[test]
+fn a_birth_that_the_queue_has_missed_ends_the_aliases_although_seq_fits() {
+    let (service, mut edge) = (Service::new(), Edge::new("e"));
+    let (mut node, mut config) = (nodes::one("", &[]), connector(NAME, &service));
+    (config["partitions"], config["max_mib"], config["keep_s"]) = (json!(1), json!(1), json!(0));
+    for (round, (key, away)) in (1..).zip([("paused", json!(true)), ("filters", json!(["spBv1.0/other/#"]))]) {
+        Api::of(&node).ok("PUT /connector", &config);
+        publish(&node, [edge.birth(&["old"])]);
+        until_empty(&node, NAME);
+        let mut other = config.clone();
+        other[key] = away;
+        Api::of(&node).ok("PUT /connector", &other);
+        until_queue(&node, NAME, |queue| key == "filters" || queue["state"] == "paused");
+        publish(&node, [("spBv1.0/STATE/host", vec![b' '; 1 << 20])]);
+        let ((topic, birth), mut device) =
+            (edge.birth(&["new"]), Client::connect(node.tcp(), Version::V5, "publisher"));
+        device.publish(&topic, &birth, QoS::AtMostOnce, false);
+        until_queue(&node, NAME, |queue| key == "filters" || queue["dropped"] == 1);
+        device.disconnect();
+        node = node.stop().restart();
+        Api::of(&node).ok("PUT /connector", &config);
+        until_empty(&node, NAME);
+        publish(&node, [edge.data(&[(0, 1)])]);
+        assert_eq!((until_empty(&node, NAME)["dead_letters"].clone(), service.messages()), (json!(round), vec![]));
+    }
+}

@@ -6,7 +6,7 @@
 use crate::{ConfigError, Decoded};
 use bifro_api_types::connectors::ConnectorConfig;
 use bifro_core::queue::PartitionEntry;
-use bifro_decode::sparkplug::{Births, Doubt, Kind, NAMESPACE, Payload, Topic, rebirth_request};
+use bifro_decode::sparkplug::{Births, Doubt, Kind, NAMESPACE, Payload, Source, Topic, rebirth_request};
 use bifro_decode::{Error, PAYLOAD_BYTES_MAX};
 use std::collections::{BTreeSet, HashMap};
 use std::time::{Duration, Instant};
@@ -73,17 +73,19 @@ impl Plant {
     }
 
     pub(super) fn decode<'a>(&mut self, entry: PartitionEntry<'a>, ordinal: u64, oldest_open: u64) -> Decoded<'a> {
+        let replay = entry.is_copy().then_some(entry.id.incarnation);
+        let source = Source { client_id: entry.client_id, replay, follows_gap: entry.follows_gap && !entry.is_partial };
         let Some(topic) = Topic::parse(entry.topic).filter(|topic| topic.kind != Kind::Command) else {
-            self.births.scan(ordinal, None, None, oldest_open);
+            self.births.scan(ordinal, source, None, oldest_open);
             let is_of_host = Topic::parse(entry.topic).is_some() || entry.topic.split('/').nth(1) == Some("STATE");
             let other = || Error::Malformed(format!("its topic is not {NAMESPACE}/GROUP/MESSAGE/NODE[/DEVICE]"));
             let json = is_of_host.then(|| r#"{"metrics":[]}"#.to_owned()).ok_or_else(other);
             return Decoded::binary(entry, "Sparkplug", json);
         };
-        let (payload, is_new) = (Payload::parse(entry.payload, PAYLOAD_BYTES_MAX), ordinal >= self.births.next());
+        let payload = Payload::parse(entry.payload, PAYLOAD_BYTES_MAX).map(|it| it.sent_on(&topic));
+        let is_new = ordinal >= self.births.next();
         let message = (!entry.is_partial).then_some((&topic, payload.as_ref().ok()));
-        let replay = entry.is_copy().then_some(entry.id.incarnation);
-        self.refused_births += u64::from(!self.births.scan(ordinal, replay, message, oldest_open));
+        self.refused_births += u64::from(!self.births.scan(ordinal, source, message, oldest_open));
         let table =
             if entry.is_partial { Err(Doubt::NoBirth) } else { self.births.table(ordinal, entry.is_copy(), &topic) };
         let (resolved, doubt) =

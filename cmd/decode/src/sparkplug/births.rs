@@ -31,6 +31,8 @@ pub enum Doubt {
     Death,
     #[error("messages of its edge node are missing since the last birth, and one of them may have been a new birth")]
     Gap,
+    #[error("two clients have published as this edge node since its last birth: give each its own name")]
+    Twins,
     #[error("the last birth could not be decoded")]
     BadBirth,
     #[error("the births of this partition exceed the limit of {} MiB: use more partitions", TABLE_BYTES_MAX >> 20)]
@@ -61,6 +63,20 @@ pub(super) struct Last {
     /// The replay that has copied it.
     #[prost(uint64, optional, tag = "3")]
     replay: Option<u64>,
+    /// A hash of its client id.
+    #[prost(fixed32, optional, tag = "4")]
+    sender: Option<u32>,
+}
+
+/// How a message has come into its stream.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Source<'a> {
+    /// Its publisher, if that is known.
+    pub client_id: &'a str,
+    /// The replay that has copied it from another stream.
+    pub replay: Option<u64>,
+    /// The stream has missed messages before it.
+    pub follows_gap: bool,
 }
 
 /// The births of one stream.
@@ -136,32 +152,34 @@ impl Births {
     }
 
     /// Takes the message at `place`, unless it was scanned before. `message` is `None` if it is not from an edge node,
-    /// and lacks its payload if that is malformed. `replay` names the replay that has copied it from another stream.
-    /// If room is short, the births before `oldest_open` end.
+    /// and lacks its payload if that is malformed. If room is short, the births before `oldest_open` end.
     ///
     /// Returns false if the message is a birth that has found no room.
     pub fn scan(
         &mut self,
         place: u64,
-        replay: Option<u64>,
+        Source { client_id, replay, follows_gap }: Source<'_>,
         message: Option<(&Topic<'_>, Option<&Payload>)>,
         oldest_open: u64,
     ) -> bool {
         if place < self.next {
             return true;
         }
-        if place > std::mem::replace(&mut self.next, place + 1) {
+        if place > std::mem::replace(&mut self.next, place + 1) || follows_gap {
             Vec::from_iter(self.nodes.keys().cloned()).iter().for_each(|key| self.end(key, "", place, Doubt::Gap));
         }
         let Some((topic, payload)) = message.filter(|(topic, _)| topic.kind != Kind::Command) else { return true };
         let (key, is_of_node) = (key(topic, replay.is_some()), topic.device.is_empty());
         let before = self.nodes.get(&key).map(|node| node.last).unwrap_or_default();
         let (seq, session) = (payload.and_then(|it| it.seq).map(|seq| seq as u8), payload.and_then(Payload::session));
-        let mut last = Last { seq: seq.map(u32::from).or(before.seq), replay, ..before };
+        let mut hash = flate2::Crc::new();
+        hash.update(client_id.as_bytes());
+        let sender = (!client_id.is_empty()).then(|| hash.sum());
+        let mut last = Last { seq: seq.map(u32::from).or(before.seq), replay, sender, ..before };
         let follows = seq.zip(before.seq).is_none_or(|(seq, before)| seq == (before as u8).wrapping_add(1));
         match topic.kind {
             Kind::Birth if is_of_node => {
-                last = Last { seq: seq.map(u32::from), session: session.map(u32::from), replay }
+                last = Last { seq: seq.map(u32::from), session: session.map(u32::from), ..last }
             }
             // The will of an earlier connection can come late through a bridge.
             Kind::Death if is_of_node => {
@@ -170,6 +188,9 @@ impl Births {
                     self.end(&key, "", place, Doubt::Death);
                 }
                 return true;
+            }
+            _ if sender.zip(before.sender).is_some_and(|(now, before)| now != before) => {
+                self.end(&key, "", place, Doubt::Twins);
             }
             _ if !follows || replay != before.replay => self.end(&key, "", place, Doubt::Gap),
             _ => {}

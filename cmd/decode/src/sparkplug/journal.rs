@@ -11,7 +11,7 @@ use prost::Message;
 const ENTRY_BYTES: usize = if cfg!(test) { 100 } else { 256 << 10 };
 
 /// Their indexes are stored.
-const DOUBTS: [Doubt; 4] = [Doubt::Gap, Doubt::Death, Doubt::BadBirth, Doubt::Full];
+const DOUBTS: [Doubt; 5] = [Doubt::Gap, Doubt::Death, Doubt::BadBirth, Doubt::Full, Doubt::Twins];
 
 #[derive(Clone, PartialEq, Message)]
 struct Entry {

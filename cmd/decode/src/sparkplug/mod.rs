@@ -13,7 +13,7 @@ mod tests;
 mod value;
 mod wire;
 
-pub use births::{Births, Doubt, TABLE_BYTES_MAX};
+pub use births::{Births, Doubt, Source, TABLE_BYTES_MAX};
 pub use payload::{METRICS_MAX, Payload, rebirth_request};
 pub use table::Table;
 
@@ -78,8 +78,8 @@ impl Viewer {
     /// The message as JSON, if it is Sparkplug. It may have `bytes_max` when it is unpacked.
     pub fn show(&mut self, topic: &str, payload: &[u8], bytes_max: usize) -> Option<String> {
         let topic = Topic::parse(topic.strip_prefix("$sparkplug/certificates/").unwrap_or(topic))?;
-        let (payload, place) = (Payload::parse(payload, bytes_max), self.0.next());
-        self.0.scan(place, None, Some((&topic, payload.as_ref().ok())), place);
+        let (payload, place) = (Payload::parse(payload, bytes_max).map(|it| it.sent_on(&topic)), self.0.next());
+        self.0.scan(place, Source::default(), Some((&topic, payload.as_ref().ok())), place);
         self.0.take_changes();
         payload.ok()?.resolve(self.0.table(place, false, &topic).ok()).ok()?.to_json(&topic, None, None).ok()
     }

@@ -1,21 +1,25 @@
 //! The payload of one message: unpacked, resolved with its birth, and written as JSON.
 
 use super::table::{Definition, Table};
-use super::value::{BOOLEAN, write_properties};
+use super::value::{BOOLEAN, UINT_64, write_properties};
 use super::wire::{self, Metric, Scalar, Template};
-use super::{Doubt, Topic};
+use super::{Doubt, Kind, Topic};
 use crate::json::Writer;
 use crate::{DEPTH_MAX, Error, PAYLOAD_BYTES_MAX};
 use bytes::Bytes;
 use flate2::read::{GzDecoder, ZlibDecoder};
 use prost::Message;
-use std::io::Read;
+use std::io::{Read, Write};
+use std::time::{Duration, UNIX_EPOCH};
 
 /// Metrics of one message at most, with the members of its templates.
 pub const METRICS_MAX: usize = 100_000;
 
 /// The `uuid` of a payload whose `body` is the real payload.
 const COMPRESSED: &[u8] = b"SPBV1.0_COMPRESSED";
+
+/// The year 10000.
+const TIME_MS_END: u64 = 253_402_300_800_000;
 
 const GZIP_MAGIC: [u8; 2] = [0x1f, 0x8b];
 
@@ -106,6 +110,17 @@ impl Payload {
         Ok(Self { timestamp: payload.timestamp, seq: payload.seq, metrics })
     }
 
+    /// The one metric in the death of an edge node is `bdSeq`, even if it has only an alias.
+    #[must_use]
+    pub fn sent_on(mut self, topic: &Topic<'_>) -> Self {
+        if let ([only], Kind::Death, "") = (&mut self.metrics[..], topic.kind, topic.device)
+            && only.name.is_empty()
+        {
+            (only.name, only.datatype) = ("bdSeq".into(), if only.datatype == 0 { UINT_64 } else { only.datatype });
+        }
+        self
+    }
+
     /// The number that ties an edge node's death to its birth.
     pub(super) fn session(&self) -> Option<u8> {
         match self.metrics.iter().find(|metric| metric.name == "bdSeq")?.scalar()? {
@@ -158,7 +173,7 @@ impl Payload {
         out.member("node", topic.node);
         out.member("device", topic.device);
         out.member("message", topic.message);
-        out.member("time", time);
+        write_time(time.filter(|ms| *ms < TIME_MS_END), &mut out)?;
         out.member("seq", self.seq);
         out.key("metrics");
         out.raw("[");
@@ -166,7 +181,7 @@ impl Payload {
             out.element();
             out.raw("{");
             let start = out.len();
-            if let Err(problem) = write_metric(metric, time, doubt, &mut out) {
+            if let Err(problem) = write_metric(metric, time, doubt.filter(|_| topic.kind != Kind::Birth), &mut out) {
                 out.check_size()?;
                 out.truncate(start);
                 write_problem(metric, &problem.to_string(), &mut out);
@@ -179,6 +194,21 @@ impl Payload {
     }
 }
 
+/// As text too, because a target could not tell the unit of a small number. Devices without a clock send such times.
+fn write_time(time_ms: Option<u64>, out: &mut Writer) -> Result<(), Error> {
+    out.member("time_ms", time_ms);
+    out.key("time");
+    match time_ms {
+        None => out.raw("null"),
+        Some(TIME_MS_END..) => return Err(Error::malformed("its time is not in milliseconds since 1970")),
+        Some(ms) => {
+            let time = humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(ms));
+            write!(out, "\"{time}\"").map_err(Error::malformed)?;
+        }
+    }
+    Ok(())
+}
+
 fn write_metric(metric: &Metric, time: Option<u64>, doubt: Option<Doubt>, out: &mut Writer) -> Result<(), Error> {
     let unknown = |what: &str| match doubt {
         Some(doubt) => Error::malformed(format!("its {what} is unknown: {doubt}")),
@@ -189,7 +219,7 @@ fn write_metric(metric: &Metric, time: Option<u64>, doubt: Option<Doubt>, out: &
     }
     out.member("name", str::from_utf8(&metric.name).map_err(|_| Error::malformed("its name is not UTF-8"))?);
     metric.write_value(metric.known_type().ok_or_else(|| unknown("type"))?, out)?;
-    out.member("time", metric.timestamp.or(time));
+    write_time(metric.timestamp.or(time), out)?;
     out.member("historical", metric.is_historical);
     if let Some(properties) = &metric.properties {
         out.key("properties");

@@ -57,6 +57,10 @@ fn each_type_has_its_value() {
         (Metric { float: Some(1.0), ..typed(INT16) }, unfit("Int16")),
         (Metric { is_null: true, ..int(INT16, 0) }, Value::Null),
         (Metric { text: Some(Bytes::from_static(b"\xff")), ..typed(12) }, unfit("String")),
+        (
+            Metric { timestamp: Some(1 << 50), ..int(INT16, 0) },
+            json!("metric \"m\": its time is not in milliseconds since 1970"),
+        ),
         (int(0, 0xffa9), json!("metric \"m\": its type is unknown")),
         (packed(17, b"\0\xff"), json!("AP8=")),
         (packed(23, b"\xa9\xff\x01\0"), json!([-87, 1])),
@@ -85,8 +89,8 @@ fn members_of_templates_are_metrics() {
     let parent = Metric { alias: Some(4), timestamp: Some(7), ..Metric::default() };
     let data = instance(parent, Metric { int: Some(0xffff), properties, ..typed(0) }, false);
     let expected = json!([{
-        "name": "pump/m", "type": "Int16", "value": -1, "number": -1, "time": 7, "historical": false,
-        "properties": { "Quality": 192 }
+        "name": "pump/m", "type": "Int16", "value": -1, "number": -1, "time_ms": 7, "historical": false,
+        "time": "1970-01-01T00:00:00.007Z", "properties": { "Quality": 192 }
     }]);
     assert_eq!(shown(viewer, "NDATA/n", &payload(Some(1), &[data])), expected);
     let deep = (0..1_000).fold(typed(INT16), |member, _| instance(typed(19), member, false));
@@ -123,7 +127,12 @@ fn scan(births: &mut Births, place: u64, replay: Option<u64>, (topic, seq, name)
     };
     let bytes = if name == "garbage" { name.into() } else { payload(seq, &[Metric { alias: Some(1), ..metric }]) };
     let (topic, parsed) = (format!("spBv1.0/plant/{topic}"), Payload::parse(&bytes, PAYLOAD_BYTES_MAX));
-    births.scan(place, replay, Topic::parse(&topic).as_ref().map(|topic| (topic, parsed.as_ref().ok())), place)
+    births.scan(
+        place,
+        Source { replay, ..Source::default() },
+        Topic::parse(&topic).as_ref().map(|topic| (topic, parsed.as_ref().ok())),
+        place,
+    )
 }
 
 fn name_at(births: &Births, place: u64, is_copy: bool, topic: &str) -> Result<String, Doubt> {
@@ -210,6 +219,29 @@ fn at_the_limit_old_births_end_before_new_ones_are_refused() {
     assert!(refused > 0 && births.bytes() <= TABLE_BYTES_MAX);
     assert!(!scan(births, 1_100, None, ("NBIRTH/n", Some(0), "other")));
     assert_eq!(name_at(births, 1_100, false, "NDATA/n"), Err(Doubt::Full));
+}
+
+#[test]
+fn a_known_gap_and_a_second_client_end_the_aliases_although_seq_fits() {
+    let [birth, data] = ["spBv1.0/plant/NBIRTH/n", "spBv1.0/plant/NDATA/n"].map(|topic| Topic::parse(topic).unwrap());
+    let sent = Payload::parse(&payload(None, &[Metric { alias: Some(1), ..typed(3) }]), PAYLOAD_BYTES_MAX).unwrap();
+    let own = Source { client_id: "a", ..Source::default() };
+    for (source, expected) in [
+        (own, Ok("m".to_owned())),
+        (Source { follows_gap: true, ..own }, Err(Doubt::Gap)),
+        (Source { client_id: "b", ..own }, Err(Doubt::Twins)),
+    ] {
+        let births = &mut Births::default();
+        births.scan(0, own, Some((&birth, Some(&sent))), 0);
+        births.scan(1, source, Some((&data, Some(&sent))), 0);
+        assert_eq!(name_at(births, 1, false, "NDATA/n"), expected);
+    }
+}
+
+#[test]
+fn a_death_needs_no_birth_for_its_alias() {
+    let death = payload(None, &[Metric { alias: Some(1), long: Some(3), ..Metric::default() }]);
+    assert_eq!(shown(&mut Viewer::default(), "NDEATH/n", &death)[0]["name"], "bdSeq");
 }
 
 #[test]

@@ -22,6 +22,7 @@ enum Form {
     Other,
 }
 
+pub(super) const UINT_64: u32 = 8;
 const FLOAT: u32 = 9;
 const DOUBLE: u32 = 10;
 pub(super) const BOOLEAN: u32 = 11;
@@ -127,6 +128,9 @@ fn unpack(element: u32, bytes: &[u8]) -> Option<Box<dyn Iterator<Item = Scalar<'
 /// An object for each row.
 fn write_data_set(bytes: &Bytes, out: &mut Writer) -> Result<(), Error> {
     let DataSet { columns, types, rows } = wire::decode(bytes)?;
+    if std::collections::BTreeSet::from_iter(&columns).len() < columns.len() {
+        return Err(Error::malformed("two of its columns have the same name"));
+    }
     out.raw("[");
     for row in &rows {
         let Row { cells } = wire::decode(row)?;

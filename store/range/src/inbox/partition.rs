@@ -325,7 +325,10 @@ impl InboxTable {
                     .on(message.topic)
                     .because_of(limit));
             }
-            self.partitions.change(now, slot).into_iter().for_each(|partition| partition.dropped += 1);
+            if let Some(partition) = self.partitions.change(now, slot) {
+                partition.dropped += 1;
+                partition.journal.set_gap(true);
+            }
         }
         Ok(takers)
     }
@@ -355,10 +358,11 @@ impl InboxTable {
         };
         for &slot in takers {
             let Some(partition) = self.partitions.change(now, slot) else { continue };
-            let id = partition.take_id(received_at_us);
+            let (id, follows_gap) = (partition.take_id(received_at_us), partition.journal.set_gap(false));
+            let entry = &PartitionEntry { id, follows_gap, ..entry };
             match message.blob {
-                Some(blob) => partition.backlog.append_blob(&PartitionEntry { id, ..entry }, blob, changes),
-                None => partition.backlog.append(&PartitionEntry { id, ..entry }, changes),
+                Some(blob) => partition.backlog.append_blob(entry, blob, changes),
+                None => partition.backlog.append(entry, changes),
             }
             partition.wake(effects);
             partition.trim(slot, changes, &mut self.accounts.fetches, effects);

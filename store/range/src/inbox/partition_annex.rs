@@ -76,13 +76,31 @@ pub(super) struct Journal {
     pub(super) log: Log,
     /// Where the last copy has begun. If a new leader lacks it, the next copy deletes more.
     copy_from: Position,
+    /// The partition has missed messages since its last entry, so what the journal says may be outdated.
+    has_gap: bool,
     /// Its record is out of date.
     is_changed: bool,
 }
 
 impl Journal {
     pub(super) fn new(log: Log) -> Self {
-        Self { log, copy_from: Position::default(), is_changed: false }
+        Self { log, copy_from: Position::default(), has_gap: false, is_changed: false }
+    }
+
+    /// Returns the earlier value.
+    pub(super) const fn set_gap(&mut self, has_gap: bool) -> bool {
+        self.is_changed |= self.has_gap != has_gap;
+        core::mem::replace(&mut self.has_gap, has_gap)
+    }
+
+    fn write(&self, writer: &mut Writer<'_>) {
+        self.log.write(writer);
+        writer.u8(self.has_gap.into());
+    }
+
+    fn read(slot: Slot, value: &mut Reader<'_>) -> Result<Self, RecordError> {
+        let log = Log::read(slot, LogKind::Journal, value)?;
+        Ok(Self { has_gap: value.flag()?, ..Self::new(log) })
     }
 
     pub(super) fn append(
@@ -119,7 +137,7 @@ impl Partition {
             changes.put(&key(KEPT, slot), false, |out| self.backlog.kept.write(&mut Writer::begin(out)));
         }
         if core::mem::take(&mut self.journal.is_changed) {
-            changes.put(&key(JOURNAL, slot), false, |out| self.journal.log.write(&mut Writer::begin(out)));
+            changes.put(&key(JOURNAL, slot), false, |out| self.journal.write(&mut Writer::begin(out)));
         }
     }
 }
@@ -134,7 +152,7 @@ impl Partitions {
         let mut partition = self.all.remove(&slot).unwrap_or_else(|| Partition::new(slot, None, 0));
         match kind {
             PROGRESS => partition.progress = Progress::read(value)?,
-            JOURNAL => partition.journal = Journal::new(Log::read(slot, LogKind::Journal, value)?),
+            JOURNAL => partition.journal = Journal::read(slot, value)?,
             _ => partition.backlog.read_kept(value)?,
         }
         self.restore(slot, partition);

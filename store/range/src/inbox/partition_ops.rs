@@ -164,7 +164,7 @@ impl InboxTable {
             }
             PartitionOp::Declare(terms, _) => return self.declare(now, to, slot, id, &terms, effects),
             PartitionOp::Close => {
-                self.keep_filters(to, slot, &[], effects);
+                self.keep_filters(now, to, slot, &[], effects);
                 PartitionOutcome::Done(0)
             }
             PartitionOp::Prune if !is_empty || !self.filters(slot).is_empty() => PartitionOutcome::Full,
@@ -218,16 +218,17 @@ impl InboxTable {
         }
         // A new filter may cover an old one, and its route is not in place yet. So a later declaration removes the old.
         if self.inboxes.occupant(slot).is_some_and(|inbox| inbox.subscriptions.are_all_added()) {
-            self.keep_filters(to, slot, &terms.filters, effects);
+            self.keep_filters(now, to, slot, &terms.filters, effects);
         }
         effects.push(InboxEffect::Done { to, result: Ok(()) });
         Pending::Answers(terms.filters.len() + 1, PartitionOutcome::Done(0))
     }
 
-    fn keep_filters(&mut self, to: ReplyTo, slot: Slot, kept: &[String], effects: &mut Vec<InboxEffect>) {
+    fn keep_filters(&mut self, now: Instant, to: ReplyTo, slot: Slot, kept: &[String], effects: &mut Vec<InboxEffect>) {
         let Some(epoch) = self.inboxes.occupant(slot).map(|inbox| inbox.epoch) else { return };
         for filter in self.filters(slot).iter().filter(|filter| !kept.contains(filter)) {
             self.unsubscribe(to, OwnerRef { inbox: slot, epoch }, filter, effects);
+            self.partitions.change(now, slot).into_iter().for_each(|partition| _ = partition.journal.set_gap(true));
         }
     }
 
