@@ -72,8 +72,11 @@ impl Step {
         let (key, indexes) = split_indexes(&self.key);
         let advice = match MISLEADING.into_iter().find(|part| key.contains(part)) {
             _ if !self.is_bare => return None,
+            Some("|" | "?") if key.contains("default") || key.contains("??") => {
+                "with ? at its end, a missing value is null"
+            }
             Some("|") => CONVERSIONS,
-            Some("?") if !key.contains("??") => "one ? at the end makes the whole path optional",
+            Some("?") if !key.contains(':') => "one ? at the end makes the whole path optional",
             Some("[" | "]") => "an index is one whole number, and `each` takes all elements",
             Some(_) => "a path has no functions, defaults or arithmetic",
             None if key.trim() != key || key.is_empty() && indexes.is_empty() => "remove the extra dot or blank",
@@ -110,9 +113,16 @@ pub(crate) fn take_path(text: &mut &str) -> Path {
     }
 }
 
-/// The value at the end of a path.
-pub(crate) fn follow<'a>(from: Json<'a>, path: &[Step]) -> Option<Json<'a>> {
-    path.iter().try_fold(from, |value, step| step.follow(value))
+/// The value at the end of a path. Where `pm2` is missing, `pm2.5` is one key.
+pub(crate) fn follow<'a>(mut value: Json<'a>, mut path: &[Step]) -> Option<Json<'a>> {
+    while let Some((step, rest)) = path.split_first() {
+        (value, path) = step.follow(value).map(|member| (member, rest)).or_else(|| {
+            let (digits, rest) =
+                rest.split_first().filter(|(next, _)| step.is_bare && next.is_bare && is_index(&next.key))?;
+            Some((value.member(&format!("{}.{}", step.key, digits.key))?, rest))
+        })?;
+    }
+    Some(value)
 }
 
 /// The length of an array or a text, if the path ends with `.length`.

@@ -2,12 +2,13 @@
 
 use super::condition::{DEPTH_MAX, ENV};
 use super::syntax::Prepared;
+use crate::json::as_number;
 use crate::path::{Path, Step};
 use crate::template::Field;
 use cel::IdedExpr;
 use cel::common::ast::{CallExpr, Expr, LiteralValue, operators};
 
-const NAMES: &str = "topic, level[N], client_id, user, qos, retain, time_ms, payload, content_type, property.NAME, \
+const NAMES: &str = "topic, level[N] from 1 on, client_id, user, qos, retain, time_ms, payload, content_type, property.NAME, \
                      json, and with `each` also item and index";
 
 const FUNCTIONS: &str = "has, size, contains, startsWith, endsWith, int, double, string and type";
@@ -18,6 +19,7 @@ const ARITHMETIC: [&str; 5] =
     [operators::ADD, operators::SUBSTRACT, operators::MULTIPLY, operators::DIVIDE, operators::NEGATE];
 const ORDERINGS: [&str; 4] = [operators::LESS, operators::LESS_EQUALS, operators::GREATER, operators::GREATER_EQUALS];
 const EQUALITIES: [&str; 2] = [operators::EQUALS, operators::NOT_EQUALS];
+const LOGIC: [&str; 3] = [operators::LOGICAL_AND, operators::LOGICAL_OR, operators::LOGICAL_NOT];
 
 /// A value of the message that the condition uses.
 pub(super) struct Input {
@@ -33,14 +35,20 @@ pub(super) enum Usage {
     Any,
     /// It is used like a number, so a text such as `"21.5"` means a number too.
     Number,
-    /// It is compared with what is always text, such as a level of the topic. So a number means its digits.
+    /// The same in a calculation with a constant. That is a double, so a very large whole number must become one too.
+    Double,
+    /// It is compared with a text, such as a level of the topic. So a number means its digits.
     Text,
+    /// It is used like `true` or `false`, so these words and 1 and 0 mean that too.
+    Truth,
     /// It is the argument of `has`.
     Presence,
 }
 
 pub(super) struct Binder<'a> {
     pub(super) prepared: &'a Prepared,
+    /// What to write, if the condition has a habit of another language.
+    pub(super) habit: Option<&'static str>,
     pub(super) has_items: bool,
     pub(super) inputs: Vec<Input>,
     pub(super) doubt: Option<&'a str>,
@@ -74,6 +82,10 @@ fn is_text(part: &IdedExpr) -> bool {
     let is_literal = |it: &IdedExpr| text_of(it).is_some();
     is_literal(part)
         || matches!(&part.expr, Expr::Call(call) if call.func_name == operators::ADD && call.args.iter().any(is_literal))
+}
+
+fn is_call(part: &IdedExpr, names: &[&str]) -> bool {
+    matches!(&part.expr, Expr::Call(call) if names.contains(&&*call.func_name))
 }
 
 /// Whether it is a number, or a list with one.
@@ -151,21 +163,29 @@ impl Binder<'_> {
     fn usage_in(&self, call: &CallExpr) -> Result<Usage, String> {
         let name = &*call.func_name;
         if name.starts_with(char::is_alphabetic) {
-            let unknown = || format!("the function {name} is unknown: there are {FUNCTIONS}");
+            let remedy = || self.habit.map_or_else(|| format!("there are {FUNCTIONS}"), str::to_owned);
+            let unknown = || format!("the function {name} is unknown: {}", remedy());
             return ENV.function(name).map(|_| Usage::Any).ok_or_else(unknown);
         }
         if name == operators::MODULO && call.args.iter().any(may_be_double) {
             return Err("% needs whole numbers, as in int(json.count) % 2".to_owned());
         }
         let is_numeric = !call.args.iter().any(is_text) && (ORDERINGS.contains(&name) || ARITHMETIC.contains(&name));
-        let is_always_text = |part| {
+        let is_always_text = |part: &IdedExpr| {
             use Field::{ClientId, ContentType, Level, Property, Topic, User};
             matches!(self.field(part), Some(Topic | Level(_) | ClientId | User | ContentType | Property(_)))
         };
-        Ok(if is_numeric || call.args.iter().any(has_number) {
+        let equals = |test: &dyn Fn(&IdedExpr) -> bool| EQUALITIES.contains(&name) && call.args.iter().any(test);
+        let is_in_texts = name == operators::IN
+            && matches!(&call.args[..], [_, IdedExpr { expr: Expr::List(list), .. }] if list.elements.iter().all(is_text));
+        Ok(if is_numeric && ARITHMETIC.contains(&name) && call.args.iter().any(has_number) {
+            Usage::Double
+        } else if is_numeric || call.args.iter().any(has_number) {
             Usage::Number
-        } else if EQUALITIES.contains(&name) && call.args.iter().any(is_always_text) {
+        } else if equals(&is_always_text) || equals(&is_text) || is_in_texts {
             Usage::Text
+        } else if LOGIC.contains(&name) || equals(&|it| matches!(it.expr, Expr::Literal(LiteralValue::Boolean(_)))) {
+            Usage::Truth
         } else {
             Usage::Any
         })
@@ -176,13 +196,29 @@ impl Binder<'_> {
         let names = |wanted: Field| parts().any(|part| self.field(part).as_ref() == Some(&wanted));
         if depth == 1 && ARITHMETIC.contains(&name) {
             Some("the result is neither true nor false: compare it with something")
-        } else if name == operators::DIVIDE && call.args.iter().all(is_integer) {
+        } else if name == operators::DIVIDE
+            && call.args.iter().all(is_integer)
+            && !parts().any(|it| is_call(it, &["int"]))
+        {
             Some("this divides whole numbers, and drops the remainder: write 9.0 / 5, or size(json.list) / 2.0")
         } else if names(Field::Topic) && parts().filter_map(text_of).any(|text| text.contains(['+', '#'])) {
             Some("a topic has no wildcards: put them into filters, or compare levels, as in level[3] == \"state\"")
         } else if names(Field::Retain) && EQUALITIES.contains(&name) && parts().any(|it| has_number(it) || is_text(it))
         {
             Some("retain is true or false")
+        } else if ORDERINGS.contains(&name) && parts().filter_map(text_of).any(|text| as_number(text).is_some()) {
+            Some("this compares texts, in which \"4\" is above \"30\": write the number without quotes")
+        } else if ORDERINGS.contains(&name) && parts().any(|part| is_call(part, &ORDERINGS)) {
+            Some("write a range as json.a > 1 && json.a < 2")
+        } else if LOGIC.contains(&name) && parts().any(|it| has_number(it) || is_text(it)) {
+            Some("each side of && and || needs its own comparison. For several values, write json.a in [\"x\", \"y\"]")
+        } else if parts().any(|part| is_call(part, &["type"])) && parts().any(is_text) {
+            Some("a type has no quotes: double for a number, string, bool, list or map")
+        } else if name == "contains"
+            && parts().filter_map(text_of).any(|text| text.trim_matches('|').contains('|'))
+            && names(Field::Topic)
+        {
+            Some("there are no regular expressions: join several tests with ||")
         } else {
             None
         }

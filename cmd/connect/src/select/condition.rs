@@ -5,6 +5,7 @@
 
 use super::absence::{self, Relation};
 use super::binding::{Binder, Input, Usage};
+use super::habits;
 use super::syntax::Prepared;
 use crate::json::{Json, as_number};
 use crate::template::{Field, Value as Plain};
@@ -28,7 +29,8 @@ const QUOTED_CHARACTERS_MAX: usize = 40;
 
 pub(super) static ENV: LazyLock<Arc<Env>> = LazyLock::new(|| Arc::new(Env::stdlib()));
 
-const SYNTAX: &str = r#"compare with ==, join with && and ||, and write a key with other signs as json["a:b"]"#;
+const SYNTAX: &str =
+    r#"compare with ==, join with && and ||, negate with !, and write a key with other signs as json["a:b"]"#;
 
 pub(super) struct Condition {
     expression: IdedExpr,
@@ -45,6 +47,14 @@ fn scalar(json: &str) -> Value {
         (_, Ok(whole), _) if whole > EXACT_DOUBLE_MAX => Value::UInt(whole),
         (.., Ok(number)) => Value::Float(number),
         _ => json.parse().map_or(Value::Null, Value::Bool),
+    }
+}
+
+fn truth(text: &str) -> Option<bool> {
+    match text.trim() {
+        "true" | "True" | "TRUE" | "1" => Some(true),
+        "false" | "False" | "FALSE" | "0" => Some(false),
+        _ => None,
     }
 }
 
@@ -89,11 +99,23 @@ impl Input {
         let Some(plain) = plain else { return Ok(None) };
         spend(record, budget, plain.as_bytes().len())?;
         let text = str::from_utf8(plain.as_bytes()).map_err(|_| "it is not UTF-8")?;
+        let is_number = matches!(self.usage, Usage::Number | Usage::Double);
         Ok(match plain {
-            Plain::Null => (self.usage != Usage::Number).then_some(Value::Null),
+            Plain::Null => (!is_number).then_some(Value::Null),
+            _ if self.usage == Usage::Double
+                && let Some(Ok(number)) = as_number(text).map(|it| it.parse::<f64>()) =>
+            {
+                Some(number.into())
+            }
             Plain::Json(_) if text.starts_with('"') => Some(convert(record, record.message.json()?, 1)?),
+            _ if self.usage == Usage::Truth
+                && let Some(truth) = truth(text) =>
+            {
+                Some(truth.into())
+            }
+            Plain::Json(_) if is_number && let Ok(truth) = text.parse::<bool>() => Some(f64::from(truth).into()),
             Plain::Json(_) if self.usage != Usage::Text => Some(scalar(text)),
-            _ if self.usage == Usage::Number => Some(as_number(text).map_or_else(|| text.into(), |it| scalar(&it))),
+            _ if is_number => Some(as_number(text).map_or_else(|| text.into(), |it| scalar(&it))),
             _ => Some(text.into()),
         })
     }
@@ -107,14 +129,18 @@ impl Input {
 
 impl Condition {
     pub(super) fn parse(source: &str, has_items: bool) -> Result<Self, String> {
-        let prepared = &Prepared::of(source);
+        let (prepared, habit) = (&Prepared::of(source), habits::remedy(source));
+        let remedy = habit.unwrap_or(SYNTAX);
         let parsed = PrattParser::new().max_recursion_depth(DEPTH_MAX).parse(&prepared.source);
         let parsed = parsed.map_err(|all| match all.errors.first() {
-            Some(error) => format!("at column {}: {}; {SYNTAX}", error.pos.1, prepared.restore(&error.msg)),
+            Some(error) if error.msg.contains("invalid int") => {
+                "write a u after a whole number from 2^63 on".to_owned()
+            }
+            Some(error) => format!("at column {}: {}; {remedy}", error.pos.1, prepared.restore(&error.msg)),
             None => all.to_string(),
         });
-        let mut binder = Binder { prepared, has_items, inputs: Vec::new(), doubt: prepared.hyphen.as_deref() };
-        let bound = parsed.and_then(|mut it| binder.bind(&mut it.expr, Usage::Any, 1).map(|()| it));
+        let mut binder = Binder { prepared, habit, has_items, inputs: Vec::new(), doubt: prepared.hyphen.as_deref() };
+        let bound = parsed.and_then(|mut it| binder.bind(&mut it.expr, Usage::Truth, 1).map(|()| it));
         let expression = bound.map_err(|problem| prepared.hyphen.clone().unwrap_or(problem))?;
         Ok(Self {
             expression,
@@ -164,8 +190,15 @@ impl Condition {
             Err(ExecutionError::UndeclaredReference(name)) if self.inputs.iter().any(|it| it.variable == *name) => {
                 return unclear.map_or(Ok(false), Err);
             }
-            Ok(_) => "the result is neither true nor false".to_owned(),
-            Err(error) => error.to_string(),
+            Ok(_) => {
+                "the result is neither true nor false: compare it, or ask with has(…) whether it is there".to_owned()
+            }
+            Err(error) => match error.to_string() {
+                problem if problem.contains("'contains' applied to 'list") => {
+                    r#"for an array, write "a" in json.list"#.to_owned()
+                }
+                problem => problem,
+            },
         };
         let values = Vec::from_iter(self.inputs.iter().filter_map(|input| input.quote(record)));
         Err(format!("when: {}: {problem}", values.join(", ")))

@@ -9,8 +9,8 @@ use crate::path::Step;
 use crate::template::{self, Field};
 use bifro_api_types::connectors::{ConnectorConfig, ConnectorKind, PayloadFormat};
 
-const OF_MESSAGE: [&str; 7] = ["group", "node", "device", "message", "time", "seq", "metrics"];
-const OF_METRIC: [&str; 7] = ["name", "type", "value", "number", "time", "historical", "properties"];
+const OF_MESSAGE: [&str; 8] = ["group", "node", "device", "message", "time", "time_ms", "seq", "metrics"];
+const OF_METRIC: [&str; 8] = ["name", "type", "value", "number", "time", "time_ms", "historical", "properties"];
 
 /// What to write instead, by key.
 pub fn doubts(config: &ConnectorConfig) -> Vec<ConfigError> {
@@ -22,6 +22,8 @@ pub fn doubts(config: &ConnectorConfig) -> Vec<ConfigError> {
             &key,
             template.fields().find_map(|(name, field)| Some(format!("${{{name}}}: {}", of_field(config, field)?))),
         );
+        let foreign = template.texts().find_map(|text| foreign_placeholder(text, key == "topic"));
+        add(&key, foreign.map(|it| format!("{it} would be sent as it is: write a placeholder such as ${{json.a}}, ${{topic.2}} or ${{client_id}}")));
     }
     if let Some((_, Array::At(path))) = &each {
         add("each", path.iter().find_map(Step::doubt));
@@ -33,6 +35,24 @@ pub fn doubts(config: &ConnectorConfig) -> Vec<ConfigError> {
     found.extend(template::precision_doubt(&config.url).filter(|_| config.format.as_deref() == Some("influx")));
     found.extend(idle_keys(config));
     found
+}
+
+/// Finds a placeholder of another program, such as `{{name}}`, `{topic.2}`, `$json.a` or `%c`.
+fn foreign_placeholder(text: &str, is_topic: bool) -> Option<&str> {
+    let is_path = |text: &str| match text.split_once('.') {
+        Some(("json" | "item" | "payload", key)) => !key.is_empty() && !key.contains([' ', '/']),
+        Some(("topic", level)) => level.parse::<u8>().is_ok(),
+        _ => false,
+    };
+    let is_name =
+        |text: &str| is_path(text) || ["topic", "payload", "client_id", "clientid", "user", "username"].contains(&text);
+    let is_in_braces = |word: &&str| word.strip_prefix('{').and_then(|it| it.strip_suffix('}')).is_some_and(is_name);
+    let is_of_topic = |level: &&str| matches!(level.as_bytes(), [b'%', b'c' | b'u'] | [b'$', b'1'..=b'9']);
+    let words = || text.split([' ', '"', '/', '=', ',', ':']);
+    (text.find("{{").and_then(|at| text.get(at..at + text[at..].find("}}")? + 2)))
+        .or_else(|| words().find(|word| is_in_braces(word) || word.strip_prefix('$').is_some_and(is_path)))
+        .or_else(|| text.split('"').find(|whole| is_path(whole)))
+        .or_else(|| text.split('/').find(is_of_topic).filter(|_| is_topic))
 }
 
 /// The keys that another one leaves without effect.

@@ -4,6 +4,7 @@ mod absence;
 mod binding;
 mod condition;
 mod doubts;
+mod habits;
 pub(crate) mod senml;
 mod syntax;
 #[cfg(test)]

@@ -6,8 +6,7 @@ use serde_json::value::{RawValue, to_raw_value};
 use std::collections::BTreeMap;
 
 /// A smaller time counts from now (section 4.5.3).
-const ABSOLUTE_NANOS_MIN: i128 = NANOS_PER_SECOND << 28;
-const NANOS_PER_SECOND: i128 = 1_000_000_000;
+const ABSOLUTE_NANOS_MIN: i128 = 1_000_000_000 << 28;
 
 const BASE_FIELDS: [&str; 6] = ["bn", "bt", "bu", "bv", "bs", "bver"];
 const VALUE_FIELDS: [&str; 5] = ["v", "vs", "vb", "vd", "s"];
@@ -52,8 +51,9 @@ fn fields<'a>(record: Json<'a>, bases: &Bases<'a>, now_ns: i128) -> Result<Field
         let json = field.checked().map_err(|problem| format!("{key}: {problem}"))?;
         fields.insert(key, RawValue::from_string(json.to_owned()).map_err(|error| error.to_string())?);
     }
-    let time = nanos(base("bt"))? + nanos(own("t"))?;
-    fields.insert("t", seconds(if time < ABSOLUTE_NANOS_MIN { now_ns + time } else { time }));
+    // A double could not tell times apart that differ by less than a quarter of a microsecond.
+    let time = scaled(base("bt"), 9)? + scaled(own("t"), 9)?;
+    fields.insert("t", unscaled(if time < ABSOLUTE_NANOS_MIN { now_ns + time } else { time }, 9));
     let mut set = |key, value: serde_json::Value| fields.insert(key, to_raw_value(&value).expect("it is JSON"));
     set("n", (text(base("bn"))? + &text(own("n"))?).into());
     if let unit @ Some(_) = own("u").or(base("bu")) {
@@ -61,7 +61,7 @@ fn fields<'a>(record: Json<'a>, bases: &Bases<'a>, now_ns: i128) -> Result<Field
     }
     for (base_key, key) in [("bv", "v"), ("bs", "s")] {
         if base(base_key).and(own(key)).is_some() {
-            set(key, sum(base(base_key), own(key))?.into());
+            fields.insert(key, sum(base(base_key), own(key))?);
         }
     }
     Ok(fields)
@@ -72,32 +72,38 @@ fn text(field: Option<Json<'_>>) -> Result<String, String> {
     field.string()?.map(String::from).ok_or_else(|| format!("{} is not text", field.key()))
 }
 
-/// A double could not tell times apart that differ by less than a quarter of a microsecond.
-fn nanos(seconds: Option<Json<'_>>) -> Result<i128, String> {
-    let Some(field) = seconds else { return Ok(0) };
+/// The number times ten to the power of `places`, without what is left after the point.
+fn scaled(number: Option<Json<'_>>, places: i32) -> Result<i128, String> {
+    let Some(field) = number else { return Ok(0) };
     let (mantissa, exponent) = field.raw().split_once(['e', 'E']).unwrap_or((field.raw(), "0"));
     let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
     let fraction = fraction.get(..24).unwrap_or(fraction);
     let exact = || {
         let digits: i128 = [whole, fraction].concat().parse().ok()?;
-        let shift = i32::from(exponent.parse::<i16>().ok()?) + 9 - fraction.len() as i32;
+        let shift = i32::from(exponent.parse::<i16>().ok()?) + places - fraction.len() as i32;
         let factor = 10_i128.checked_pow(shift.unsigned_abs());
-        let nanos = if shift < 0 { factor.map_or(0, |factor| digits / factor) } else { digits.checked_mul(factor?)? };
-        (nanos.unsigned_abs() < 1 << 100).then_some(nanos)
+        let scaled =
+            if shift < 0 { factor.map_or(0, |factor| digits / factor) } else { digits.checked_mul(factor?)? };
+        (scaled.unsigned_abs() < 1 << 124).then_some(scaled)
     };
     exact().ok_or_else(|| format!("{} is not a number", field.key()))
 }
 
-fn seconds(nanos: i128) -> Box<RawValue> {
-    let (sign, size) = (if nanos < 0 { "-" } else { "" }, nanos.abs());
-    let fraction = format!("{:09}", size % NANOS_PER_SECOND);
-    let text = format!("{sign}{}.{:0<1}", size / NANOS_PER_SECOND, fraction.trim_end_matches('0'));
+fn unscaled(scaled: i128, places: u32) -> Box<RawValue> {
+    let (sign, size, one) = (if scaled < 0 { "-" } else { "" }, scaled.abs(), 10_i128.pow(places));
+    let fraction = format!("{:01$}", size % one, places as usize);
+    let text = format!("{sign}{}.{:0<1}", size / one, fraction.trim_end_matches('0'));
     RawValue::from_string(text).expect("it is a number")
 }
 
-fn sum(base: Option<Json<'_>>, own: Option<Json<'_>>) -> Result<f64, String> {
-    base.into_iter().chain(own).try_fold(0.0, |sum, field| {
+/// It is exact, unless a number is very large or very small.
+fn sum(base: Option<Json<'_>>, own: Option<Json<'_>>) -> Result<Box<RawValue>, String> {
+    let rough = base.into_iter().chain(own).try_fold(0.0, |sum, field| {
         let sum = field.raw().parse().ok().map(|number: f64| sum + number);
         sum.filter(|sum| sum.is_finite()).ok_or_else(|| format!("{} is not a number", field.key()))
+    })?;
+    Ok(match (scaled(base, 18), scaled(own, 18)) {
+        (Ok(base), Ok(own)) if rough.abs() > 1e-3 => unscaled(base + own, 18),
+        _ => to_raw_value(&rough).expect("it is finite"),
     })
 }

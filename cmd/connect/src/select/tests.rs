@@ -158,8 +158,19 @@ fn what_cannot_be_meant_is_doubted_with_the_remedy() {
         ("body", "${json.air?.t?}", "one ? at the end"),
         ("body", "${json.t|int?}", "one conversion"),
         ("body", "${json.t|number|json?}", r#"write ["t|number"]"#),
-        ("body", "${json.t ?? 0}", "no functions, defaults"),
+        ("body", "${json.t ?? 0}", "with ? at its end"),
         ("body", r#"${json["a|b"]} ${json.Outdoor Temp (C)} ${json.l[0][1]|number?}"#, ""),
+        ("when", "json.t > '30'", "without quotes"),
+        ("when", "-80 < json.rssi < -40", "write a range"),
+        ("when", "json.a == 'x' || 'y'", "its own comparison"),
+        ("when", "type(json.a) == 'number'", "a type has no quotes"),
+        ("when", "topic.contains('A|B')", "no regular expressions"),
+        ("body", "it is {{ t }} C", "{{ t }} would be sent as it is"),
+        ("body", "it is {json.t} C", "{json.t} would be sent"),
+        ("body", "t=$json.t", "$json.t would be sent"),
+        ("body", r#"{"t": "json.t"}"#, "json.t would be sent"),
+        ("topic", "out/%c", "%c would be sent"),
+        ("body", r#"{"a": {"b": "$${json.t} costs $1, see json.org"}}"#, ""),
         ("each", "json.list[*]", "`each` takes all elements"),
     ] {
         let found = doubt(serde_json::json!({ key: text }));
@@ -168,6 +179,50 @@ fn what_cannot_be_meant_is_doubted_with_the_remedy() {
     assert!(doubt(serde_json::json!({ "format": "influx", "url": "http://h/write?precision=us" })).ends_with("=u"));
     assert!(doubt(serde_json::json!({ "decode": "sparkplug", "body": "${item.ts?}" })).contains("item has the keys"));
     assert_eq!(doubt(serde_json::json!({ "decode": "sparkplug", "when": "item.name != 'bdSeq'" })), "");
+}
+
+#[test]
+fn a_value_has_the_type_of_what_it_is_compared_with() {
+    let payload = r#"{"port":2,"on":true,"open":"false","one":1,"pm2.5":50,"ns":1772366400123456789}"#;
+    let of_text = "json.port == '2' && json.port in ['1', '2'] && json.on == 'true' && json.port != 'x'";
+    for when in [
+        of_text,
+        "json.on == 1 && json.ns / 1000000 > 5",
+        "json.open == false && !json.open",
+        "json.one && json.pm2.5 > 35",
+    ] {
+        assert_eq!(records(payload, "", when, "yes"), "yes", "{when}");
+    }
+    assert_eq!(records("true", "", "payload == true", "[${topic.2}] is on"), "[attic] is on");
+}
+
+#[test]
+fn the_habits_of_other_languages_get_their_remedy() {
+    for (when, remedy) in [
+        ("json.a IS NOT NULL", "json.a != null"),
+        ("json.a not in [1]", "!(json.a in"),
+        ("json.a in ('x', 'y')", "square brackets"),
+        ("(json.a ?? 1) > 0", "has(json.a) ? json.a"),
+        ("json.a | float > 0", "no filters"),
+        ("json.list.includes('a')", "in json.list"),
+        ("json.list.some(it => it > 1)", "set each"),
+        ("json.a & 4", "% 2 == 1"),
+        ("level[0] == 'a'", "from 1 on"),
+    ] {
+        let problem = selection("", when).err().unwrap().to_string();
+        assert!(problem.contains(remedy), "{when}: {problem}");
+    }
+    for remedy in ["int(json.a) / 4 % 2 == 1", "(has(json.b) ? json.b : 100) > 20", "type(json.a) == double"] {
+        assert_eq!(records(r#"{"a":5}"#, "", remedy, "yes"), "yes", "{remedy}");
+    }
+}
+
+#[test]
+fn a_level_of_a_topic_is_one_plain_value() {
+    let message = message(r#"{"null":null,"object":{},"name":"hall/lamp"}"#);
+    let topic = |text| crate::template::Template::parse("", text, "").unwrap().render_topic(&message.whole());
+    assert!(["${json.null}", "${json.object}", "${json.name}"].map(topic).iter().all(Result::is_err));
+    assert_eq!(topic("${raw.json.name}/${json.null?}").unwrap(), "hall/lamp/");
 }
 
 #[test]
@@ -218,6 +273,13 @@ fn each_element_is_a_record() {
         (THINGS, gateways, "item.rssi > -100", heard, "soil-3 -71; !when: item.rssi is `weak`"),
         (SENML, "senml", "", "${item.n} ${item.v} ${item.u} ${item.t|unix_s}", resolved),
         (r#"[{"v":7},{"v":1,"t":"now"}]"#, "senml", "", "${item.v}", "7; !SenML record 1: t is not a number"),
+        (
+            r#"[{"bv":20.1,"v":0.1},{"bv":10,"v":9007199254740993}]"#,
+            "senml",
+            "",
+            "${item.v}",
+            "20.2; 9007199254741003.0",
+        ),
         (NANOS, "senml", "", "${item.t}", "1772366400.000000001; 1772366400.000000002; 1772366399.5"),
         ("[7]", "json", "", "${id}", "0000000000000000-0000000000000000-0"),
         ("[]", "json", "", "x", ""),

@@ -134,6 +134,11 @@ impl Template {
         })
     }
 
+    /// The parts outside the placeholders.
+    pub(crate) fn texts(&self) -> impl Iterator<Item = &str> {
+        self.0.iter().filter_map(|piece| if let Piece::Text(text) = piece { Some(&**text) } else { None })
+    }
+
     /// The text, with `value` in place of each placeholder.
     pub(crate) fn outline(&self, value: &str) -> String {
         self.0.iter().map(|piece| if let Piece::Text(text) = piece { text } else { value }).collect()
@@ -158,11 +163,7 @@ impl Template {
     /// For each piece of a text body, the bytes with which a value could leave its place. The format of the body is
     /// unknown, so they cannot be escaped.
     fn delimiters(&self) -> Vec<Vec<u8>> {
-        let texts = self.0.iter().filter_map(|piece| match piece {
-            Piece::Text(text) => Some(text.as_bytes()),
-            Piece::Placeholder(_) => None,
-        });
-        let (values, text) = (self.0.len() - texts.clone().count(), Vec::from_iter(texts).concat());
+        let (values, text) = (self.fields().count(), String::from_iter(self.texts()).into_bytes());
         let is_one_value = values == 1 && text.trim_ascii().is_empty();
         let separators = Vec::from_iter(SEPARATORS.iter().copied().filter(|byte| text.contains(byte)));
         let last = self.0.iter().rposition(|piece| matches!(piece, Piece::Placeholder(_)));
@@ -191,7 +192,8 @@ impl Template {
         self.0.iter().enumerate().map(of_piece).collect()
     }
 
-    /// An MQTT topic. Only `${topic}` may have levels. Otherwise a publisher could choose where its message goes.
+    /// An MQTT topic. Only `${topic}` and raw values may have levels. Otherwise a publisher could choose where its
+    /// message goes.
     pub(crate) fn render_topic(&self, record: &Record<'_>) -> Result<String, String> {
         let mut topic = String::new();
         for piece in &self.0 {
@@ -200,8 +202,15 @@ impl Template {
                 Piece::Placeholder(placeholder) => {
                     let value = placeholder.value(record)?;
                     let text = value.as_text()?;
-                    if text.contains('/') && placeholder.field != Field::Topic {
-                        return Err("a value for one level of the topic contains /".to_owned());
+                    let Placeholder { name, field, is_optional, is_raw, .. } = placeholder;
+                    if value == Value::Null && !is_optional
+                        || matches!(value, Value::Json(_)) && text.starts_with(['{', '['])
+                    {
+                        return Err(placeholder.blame("a level of the topic cannot be null, an object or an array"));
+                    } else if text.contains('/') && *field != Field::Topic && !is_raw {
+                        return Err(format!(
+                            "a value for one level of the topic contains /; ${{raw.{name}}} would allow that"
+                        ));
                     }
                     topic.push_str(text);
                 }
@@ -254,7 +263,7 @@ pub(crate) fn all(config: &ConnectorConfig) -> impl Iterator<Item = (String, Tem
     texts.filter_map(|(key, text)| Some((key, Template::parse("", text, "").ok()?)))
 }
 
-/// The template of a body. One that begins with `{` or `[` is JSON.
+/// The template of a body. One that begins with `{` or `[` is JSON, unless it is like `[alarm] text`.
 #[derive(Clone, Debug)]
 pub(crate) struct Body {
     template: Template,
@@ -265,10 +274,17 @@ pub(crate) struct Body {
 
 impl Body {
     pub(crate) fn parse(text: &str, tenant: &str) -> Result<Self, ConfigError> {
-        let (template, is_json) = (Template::parse("body", text, tenant)?, text.trim_start().starts_with(['{', '[']));
+        let template = Template::parse("body", text, tenant)?;
+        let outline = template.outline("null");
+        let has_label = outline.split_once("] ").is_some_and(|_| !outline.trim_end().ends_with([']', '}', ',']));
+        let is_json = text.trim_start().starts_with('{') || text.trim_start().starts_with('[') && !has_label;
         if is_json {
-            serde_json::from_str::<&RawValue>(&template.outline("null")).map_err(|error| {
-                ConfigError::new("body", format!("it begins like JSON, but is not JSON around its values: {error}"))
+            serde_json::from_str::<&RawValue>(&outline).map_err(|error| {
+                let problem = format!("it begins like JSON, but is not JSON around its values: {error}");
+                ConfigError::new(
+                    "body",
+                    problem + r#". Write it as {"key": ${json.key}}, with one placeholder for a value"#,
+                )
             })?;
         }
         Ok(Self { delimiters: template.delimiters(), template, is_json })
