@@ -157,6 +157,8 @@ pub struct AuthRequest {
     pub server_name: Option<Box<str>>,
     /// The tenant, if the listener or the server name decides it. The [`Authenticator`] sets it for its providers.
     pub tenant: Option<TenantName>,
+    /// The names and values of the User Properties of CONNECT. Only the first request has them.
+    pub user_properties: Vec<(Box<str>, Box<str>)>,
     /// Enhanced authentication [MQTT5-4.12], if the client asked for it.
     pub enhanced: Option<EnhancedAuth>,
 }

@@ -101,6 +101,8 @@ pub struct TenantSettings {
     pub retain_enabled: bool,
     /// Retain the births of Sparkplug B under `$sparkplug/certificates/`.
     pub sparkplug_aware: bool,
+    /// Add the client id, the user and the time of arrival to each message, as user properties.
+    pub sender_properties: bool,
     /// Accept filters with wildcards.
     pub wildcard_subscription_enabled: bool,
     /// Accept subscription identifiers.
@@ -214,6 +216,7 @@ impl Default for TenantSettings {
             payload_format_validation: true,
             retain_enabled: true,
             sparkplug_aware: false,
+            sender_properties: false,
             wildcard_subscription_enabled: true,
             subscription_identifier_enabled: true,
             shared_subscription_enabled: true,

@@ -261,6 +261,13 @@ impl<'a> Properties<'a> {
         })
     }
 
+    /// Appends all properties to `out`, except the User Properties with these names.
+    pub fn copy_without(&self, names: &[&str], out: &mut Vec<u8>) {
+        let is_named =
+            |field: &Field<'_>| matches!(field.value(), Some(PropertyValue::Pair(name, _)) if names.contains(&name));
+        self.fields().filter(|field| !is_named(field)).for_each(|field| out.extend_from_slice(field.encoded));
+    }
+
     /// The part of a PUBLISH's or will's properties that goes to subscribers unaltered and in its order
     /// [MQTT5-3.3.2-18]: all but expiry, delay, alias and subscription identifiers. Borrowed if it is contiguous.
     pub fn forwardable(&self) -> Cow<'a, [u8]> {

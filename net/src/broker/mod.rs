@@ -45,6 +45,7 @@ mod queues;
 mod receiving;
 mod remotes;
 mod revocation;
+mod senders;
 mod settings;
 mod shard;
 mod stale;
@@ -154,6 +155,7 @@ pub struct Broker {
     revocation: revocation::Revocation,
     admin: admin::Admin,
     queues: queues::Queues,
+    senders: senders::SenderBuffers,
     workers: workers::Workers,
     // Buffers that are reused: timers that are due, and bytes that TLS or WebSocket have unwrapped.
     due: Vec<Slot>,
@@ -194,6 +196,7 @@ impl Broker {
             revocation: revocation::Revocation::default(),
             admin: admin::Admin::default(),
             queues: queues::Queues::default(),
+            senders: senders::SenderBuffers::default(),
             workers: workers::Workers::default(),
             due: Vec::new(),
             app: Vec::new(),

@@ -43,7 +43,9 @@ impl Broker {
         self.metrics.wills_published.add(1);
         self.clients.report(Report::of(EventKind::WillDisted, Some(client), "will published").on(view.topic));
         self.clients.observe_message(tenant, Some(client), view);
-        self.with_sender(client, view, |this, view| this.route(Event::Announce { tenant, view, client, principal }));
+        self.with_sender((tenant, client), view, |this, view| {
+            this.route(Event::Announce { tenant, view, client, principal })
+        });
     }
 
     /// Releases the publishes whose slow receivers have made room in this turn.

@@ -1,4 +1,4 @@
-//! What a shard adds while the cluster has queues: the senders of messages, and presence events.
+//! What a shard adds while the cluster has queues: presence events.
 //!
 //! A presence event is published like a will. So it waits for a leader instead of being dropped, and a client id is not
 //! released before the end of its connection is stored. The events of one client are thus in order, on whichever nodes
@@ -12,7 +12,7 @@ use bifro_core::ids::{PublisherKey, ShardId, Slot, TenantIdx};
 use bifro_core::message::{MessageView, QoS};
 use bifro_core::ports::{ConnectionId, Policy, StoredErrand};
 use bifro_core::timing::PRESENCE_WAIT_MAX;
-use bifro_mqtt::session::{Closed, PublishToken};
+use bifro_mqtt::session::Closed;
 use std::sync::Arc;
 
 /// Words the presence events that queues want. It runs on the shards, so it must neither block nor lock.
@@ -32,8 +32,6 @@ pub trait QueueHooks: Send + Sync + std::fmt::Debug {
 pub(super) struct Queues {
     /// `None` while there is no queue.
     pub(super) hooks: Option<Arc<dyn QueueHooks>>,
-    /// A buffer for [`MessageView::sender`].
-    sender: Vec<u8>,
     /// The node has said whether there are queues.
     is_known: bool,
     /// Connections that were lost before that.
@@ -69,32 +67,6 @@ impl Broker {
             authorizer: self.clients.authorizer.clone(),
             wants_presence: Box::new(move |tenant| hooks.as_ref().is_some_and(|hooks| hooks.wants_presence(tenant))),
         });
-    }
-
-    /// Calls `route` with a message that names its sender, if there are queues.
-    #[inline(never)]
-    pub(super) fn with_sender(
-        &mut self,
-        client: &ClientInfo,
-        view: &MessageView<'_>,
-        route: impl FnOnce(&mut Self, &MessageView<'_>),
-    ) {
-        if self.queues.hooks.is_none() {
-            return route(self, view);
-        }
-        let mut sender = std::mem::take(&mut self.queues.sender);
-        sender.clear();
-        [&*client.client_id, "\0", &*client.user].iter().for_each(|part| sender.extend_from_slice(part.as_bytes()));
-        route(self, &MessageView { sender: &sender, ..*view });
-        self.queues.sender = sender;
-    }
-
-    /// Routes a client's publish with its sender.
-    #[inline(never)]
-    pub(super) fn publish_with_sender(&mut self, slot: Slot, view: &MessageView<'_>, token: Option<PublishToken>) {
-        let Some((client, tenant)) = self.clients.identity(slot) else { return };
-        let (retain_for, waiter) = (view.retain.then_some(&client), token.map(|token| (slot, token)));
-        self.with_sender(&client, view, |this, view| this.route(Event::Publish { tenant, view, retain_for, waiter }));
     }
 
     /// Keeps the client id of a closing connection until its end is published.
@@ -141,6 +113,8 @@ impl Broker {
             expiry_at: None,
             publisher,
         };
-        self.with_sender(client, &view, |this, view| this.route(Event::Announce { tenant, view, client, principal }));
+        self.with_sender((tenant, client), &view, |this, view| {
+            this.route(Event::Announce { tenant, view, client, principal })
+        });
     }
 }

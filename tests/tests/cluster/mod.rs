@@ -33,6 +33,7 @@ mod retained;
 mod roles;
 mod routes;
 mod secrets;
+mod senders;
 mod sick;
 mod slowed;
 mod splits;

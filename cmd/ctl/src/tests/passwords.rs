@@ -30,6 +30,7 @@ fn log_in(config: &AuthConfig, provider: ProviderKind, user: &str, password: &st
         certificate: None,
         server_name: None,
         tenant: None,
+        user_properties: Vec::new(),
         enhanced: None,
     };
     let (sender, outcomes) = mpsc::channel();

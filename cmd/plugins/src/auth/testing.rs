@@ -68,6 +68,7 @@ pub(crate) fn plain_request() -> AuthRequest {
         certificate: None,
         server_name: None,
         tenant: None,
+        user_properties: Vec::new(),
         enhanced: None,
     }
 }

@@ -1,15 +1,16 @@
 //! Authentication by an HTTP service.
 //!
 //! The broker POSTs JSON: `listener` (index), `protocol_version` (3, 4, 5), `transport`, `peer` (address and port, or
-//! null), `client_id`, `username` (or null), `password` (or null) or, if that is not UTF-8, `password_base64`, and
-//! `certificate` (DER in Base64, or null). The service answers with status 200 and at most 64 KiB of JSON:
+//! null), `client_id`, `username` (or null), `password` (or null) or, if that is not UTF-8, `password_base64`,
+//! `certificate` (DER in Base64, or null), and any `user_properties`. The service answers with status 200 and at most
+//! 64 KiB of JSON:
 //! ```json
 //! {"result": "allow", "tenant": "acme", "user": "alice", "expires_at": 1767225600,
 //!  "acl": [{"permission": "allow", "action": "publish", "topic": "devices/%c/#"}]}
 //! ```
 //! `result` is `allow`, `deny` or `ignore` (ask the next provider); the rest counts for `allow` only. Without `user`
 //! the client's user name is used. `expires_at` is in seconds since the epoch. Where `acl` is present it is complete:
-//! what it does not allow is denied; see `permissions`.
+//! what it does not allow is denied; see `permissions`. `claims` has the values of `${claim.NAME}` in rules.
 //!
 //! Services written for EMQX may answer with `expire_at`, `client_attrs` and `is_superuser` (which allows `#`),
 //! or without a body: status 204 allows, 401 and 403 deny.
@@ -23,13 +24,15 @@ use super::config::HttpConfig;
 use super::error::LoadError;
 use super::grant::{close_rules, push_rule};
 use super::http_client::{self, CallError, CallQueue, Caller, FailureLog};
+use super::jwt::Token;
 use super::name::check_user;
 use super::permissions::{self, Permission};
 use super::terms::Terms;
 use crate::turns::FairTurns;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use bifro_core::plugin::{AuthRequest, ClientCertificate, Effect, Grant, Refusal, Rule};
+use bifro_api_types::messages::UserProperty;
+use bifro_core::plugin::{Attributes, AuthRequest, ClientCertificate, Effect, Grant, Refusal, Rule};
 use bifro_core::tenant::{TenantName, check_name, claimed_by};
 use bifro_core::time::Instant as Date;
 use reqwest::header::{HeaderMap, HeaderName, HeaderValue};
@@ -80,6 +83,7 @@ struct Allowance {
     user: Box<str>,
     rules: Vec<Rule>,
     expires_at: Option<Date>,
+    claims: Option<Arc<Token>>,
 }
 
 #[derive(Serialize)]
@@ -98,6 +102,8 @@ struct Question<'a> {
     cert_common_name: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     tenant: Option<&'a str>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    user_properties: Vec<UserProperty>,
 }
 
 #[derive(Deserialize)]
@@ -122,7 +128,9 @@ struct Reply {
     expires_at: Option<u64>,
     #[serde(default)]
     is_superuser: Option<bool>,
-    /// Ignored: EMQX uses it for templates, which this broker does not have.
+    #[serde(default)]
+    claims: Option<serde_json::Map<String, serde_json::Value>>,
+    /// Ignored: a service that was written for EMQX does not know the rules that name claims here.
     #[serde(default, rename = "client_attrs")]
     _attributes: Option<IgnoredAny>,
 }
@@ -198,6 +206,8 @@ impl Webhook {
     /// The cache key: everything sent to the service except the port, which changes with each connection.
     fn key(&self, request: &AuthRequest) -> CacheKey {
         let address = request.peer.map(|peer| peer.ip().to_string());
+        let properties =
+            Vec::from_iter(request.user_properties.iter().flat_map(|(name, value)| [&**name, value])).join("\0");
         self.cache.key(&[
             Some(&request.listener.to_be_bytes()),
             Some(&[request.version as u8]),
@@ -208,6 +218,7 @@ impl Webhook {
             request.password.as_deref(),
             request.certificate.as_ref().map(ClientCertificate::as_bytes),
             request.tenant.as_deref().map(str::as_bytes),
+            Some(properties.as_bytes()),
         ])
     }
 }
@@ -242,6 +253,8 @@ impl<'a> Question<'a> {
     fn of(request: &'a AuthRequest) -> Self {
         let password = request.password.as_deref();
         let text = password.and_then(|bytes| std::str::from_utf8(bytes).ok());
+        let property =
+            |(name, value): &(Box<str>, Box<str>)| UserProperty { name: name.to_string(), value: value.to_string() };
         Self {
             listener: request.listener,
             protocol_version: request.version as u8,
@@ -254,6 +267,7 @@ impl<'a> Question<'a> {
             certificate: request.certificate.as_ref().and_then(ClientCertificate::der).map(|der| STANDARD.encode(der)),
             cert_common_name: super::certificate::field(request, "cert_common_name"),
             tenant: request.tenant.as_deref(),
+            user_properties: request.user_properties.iter().map(property).collect(),
         }
     }
 }
@@ -297,6 +311,7 @@ impl Decision {
             allowance.rules = permissions::rules(&list)?;
         }
         allowance.expires_at = reply.expires_at.map(|s| Date::from_micros(s.saturating_mul(1_000_000)));
+        allowance.claims = reply.claims.map(|claims| Arc::new(Token::of_service(claims)));
         Ok(Self::Allow(allowance))
     }
 
@@ -306,11 +321,12 @@ impl Decision {
                 call.explain("the service allows the client until a time in the past");
                 Answer::Refused(Refusal::BadCredentials)
             }
-            Self::Allow(Allowance { tenant, user, rules, expires_at }) => Answer::Granted(Box::new(Grant {
+            Self::Allow(Allowance { tenant, user, rules, expires_at, claims }) => Answer::Granted(Box::new(Grant {
                 tenant: tenant.clone(),
                 user: user.clone(),
                 rules: rules.clone(),
                 expires_at: *expires_at,
+                attributes: claims.iter().map(|claims| claims.clone() as Arc<dyn Attributes>).collect(),
                 ..Grant::default()
             })),
             Self::Deny(status) => {
@@ -331,7 +347,8 @@ impl Decision {
 impl Allowance {
     /// Grants the client's own user name, with permissions from the ACL file.
     fn plain(request: &AuthRequest) -> Self {
-        Self { tenant: None, user: request.username.clone().unwrap_or_default(), rules: Vec::new(), expires_at: None }
+        let user = request.username.clone().unwrap_or_default();
+        Self { tenant: None, user, rules: Vec::new(), expires_at: None, claims: None }
     }
 }
 

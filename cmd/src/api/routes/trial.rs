@@ -58,6 +58,7 @@ fn request_of(listeners: &[(&str, String)], login: TrialLogin) -> Answer<AuthReq
         certificate,
         server_name: login.server_name.and_then(|name| server_name(name.as_bytes())),
         tenant: None,
+        user_properties: Vec::new(),
         enhanced: None,
     })
 }

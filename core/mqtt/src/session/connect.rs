@@ -6,6 +6,7 @@ use super::{Cx, Effect, Origin, Outbox, Session, Stage, Violation};
 use crate::packet::Connect;
 use alloc::boxed::Box;
 use alloc::format;
+use alloc::vec::Vec;
 use bifro_core::client::Version;
 use bifro_core::event::Unauthenticated;
 use bifro_core::plugin::{AuthRequest, EnhancedAuth, Grant};
@@ -115,6 +116,7 @@ fn connecting(cx: &Cx<'_>, origin: &Origin, connect: &Connect<'_>) -> Result<Con
         certificate: origin.certificate.clone().filter(|_| is_enhanced),
         server_name: origin.server_name.clone().filter(|_| is_enhanced),
         tenant: None,
+        user_properties: Vec::new(),
         enhanced,
     };
     let expiry_asked_s = match connect.version {
@@ -146,6 +148,11 @@ fn first_step(origin: &Origin, connect: &Connect<'_>, connecting: &Connecting) -
         certificate: origin.certificate.clone(),
         server_name: origin.server_name.clone(),
         elsewhere: origin.elsewhere.clone(),
+        user_properties: connect
+            .properties
+            .user_properties()
+            .map(|(name, value)| (name.into(), value.into()))
+            .collect(),
         ..connecting.request.clone()
     }
 }

@@ -97,7 +97,7 @@ impl Broker {
         self.clients.budget.note_publish(tenant, bytes);
         self.clients.observe_message(tenant, Some(client), view);
         let retain_for = view.retain.then_some(client);
-        self.with_sender(client, view, |this, view| {
+        self.with_sender((tenant, client), view, |this, view| {
             this.route(Event::OperatorPublish { tenant, view, retain_for, req })
         });
     }

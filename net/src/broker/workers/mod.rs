@@ -15,7 +15,6 @@ use bifro_mqtt::topic::{WorkerFilter, filter_covers};
 use std::collections::BTreeSet;
 use std::fmt::{Display, Write};
 use std::sync::Arc;
-use std::time::{Duration, UNIX_EPOCH};
 
 /// What a shard keeps for workers.
 #[derive(Default)]
@@ -65,23 +64,13 @@ impl Workers {
     fn message_of(&mut self, calendar: Calendar, entry: &PartitionEntry<'_>, delivery: u32) -> Arc<Message> {
         let Self { catalog, properties, text, .. } = self;
         let id = EntryId { incarnation: entry.id.incarnation ^ catalog.copy_mark, ..entry.id };
-        let time = humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_micros(entry.received_at_us));
-        let added: [(_, &dyn Display); 5] = [
-            ("bifro-id", &id),
-            ("bifro-time", &time),
-            ("bifro-client-id", &entry.client_id),
-            ("bifro-user", &entry.user),
-            ("bifro-delivery", &delivery),
-        ];
         entry.properties.clone_into(properties);
-        // Even an empty one is added, so that the last of each name is never the publisher's.
-        for (name, value) in added {
+        for (name, value) in [("bifro-id", &id as &dyn Display), ("bifro-delivery", &delivery)] {
             text.clear();
-            // Only a time after the year 9999 fails, and stays empty.
             let _ = write!(text, "{value}");
-            let value = &text[..text.floor_char_boundary(u16::MAX.into())];
-            PropertyWriter::new(properties).pair(PropertyId::UserProperty, name, value);
+            PropertyWriter::new(properties).pair(PropertyId::UserProperty, name, text);
         }
+        super::senders::append_sender(properties, entry.received_at_us, entry.client_id, entry.user);
         let expiry_at = entry.expires_at_us.map(|at| calendar.moment(Instant::from_micros(at)));
         let (PartitionEntry { topic, payload, qos, .. }, publisher) = (*entry, PublisherKey::NOBODY);
         MessageView {

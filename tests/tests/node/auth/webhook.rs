@@ -4,8 +4,10 @@ use super::webhook_server::Server;
 use super::{VERSIONS, login, refusal};
 use bifro_core::client::Version;
 use bifro_core::message::QoS;
+use bifro_mqtt::property::{PropertyId, PropertyWriter};
 use bifro_mqtt::reason::Reason;
-use bifro_tests::Broker;
+use bifro_tests::api::Api;
+use bifro_tests::{Broker, Client, ConnectOptions};
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
@@ -93,4 +95,21 @@ fn the_service_names_user_tenant_and_rules() {
     let mut stranger = login(broker.tcp(), Version::V5, "d1", Some(("allowed", "pw"))).expect("allowed");
     assert_eq!(stranger.publish_acked("devices/d1/reading", b"stranger"), Reason::NO_MATCHING_SUBSCRIBERS);
     client.expect_silence();
+}
+
+#[test]
+fn the_service_gets_the_user_properties_and_returns_values_for_rules() {
+    let service = Server::start();
+    let broker = broker(service.address);
+    Api::of(&broker).ctl(&["rules", "set", "allow all sites/${claim.site}/#"], 0);
+    for (site, rights) in [("berlin", [true, false]), ("oslo", [false, true]), ("#", [false, false])] {
+        let credentials = Some(("placed".into(), "pw".into()));
+        let mut options = ConnectOptions { credentials, ..ConnectOptions::new(Version::V5, "c") };
+        PropertyWriter::new(&mut options.properties).pair(PropertyId::UserProperty, "site", site);
+        let (mut client, _) = Client::connect_with(broker.tcp(), &options);
+        assert_eq!(
+            ["sites/berlin/a", "sites/oslo/a"].map(|topic| !client.publish_acked(topic, b"").is_error()),
+            rights
+        );
+    }
 }

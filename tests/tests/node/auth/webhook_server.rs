@@ -26,7 +26,7 @@ impl Server {
             let mut silent = Vec::new();
             for stream in listener.incoming().map_while(Result::ok) {
                 let Some((head, question)) = read_request(&stream) else { break };
-                let answer = answer(question["username"].as_str().unwrap_or_default());
+                let answer = answer(&question);
                 log.lock().expect("no panic while it is held").push((head, question));
                 match answer {
                     Some((status, body)) => respond(&stream, status, &body),
@@ -55,7 +55,8 @@ impl Drop for Server {
 }
 
 /// Status and body; none for no answer at all.
-fn answer(user: &str) -> Option<(&'static str, String)> {
+fn answer(question: &Value) -> Option<(&'static str, String)> {
+    let user = question["username"].as_str().unwrap_or_default();
     let acl = json!([
         {"permission": "deny", "action": "publish", "topic": "devices/%c/secret"},
         {"permission": "allow", "action": "all", "topic": "devices/%c/#"},
@@ -64,6 +65,7 @@ fn answer(user: &str) -> Option<(&'static str, String)> {
     match user {
         "allowed" => ok(json!({"result": "allow"})),
         "renamed" => ok(json!({"result": "allow", "user": "somebody", "tenant": "acme", "acl": acl})),
+        "placed" => ok(json!({"result": "allow", "claims": {"site": question["user_properties"][0]["value"]}})),
         "denied" => ok(json!({"result": "deny"})),
         "ignored" => ok(json!({"result": "ignore"})),
         "failing" => Some(("500 Internal Server Error", json!({"result": "allow"}).to_string())),

@@ -55,9 +55,9 @@ pub(super) fn to_grant(
     Ok(Grant { tenant, user: user.into(), rules, expires_at, ..Grant::default() })
 }
 
-/// A verified token, as the source of `${claim.NAME}` in rules.
-#[derive(Debug)]
-pub(super) struct Token {
+/// A verified token, or the answer of a login service, as the source of `${claim.NAME}` in rules.
+#[derive(Debug, PartialEq, Eq)]
+pub(in crate::auth) struct Token {
     claims: Claims,
     is_of_tenants_issuer: bool,
 }
@@ -65,6 +65,10 @@ pub(super) struct Token {
 impl Token {
     pub(super) const fn new(config: &JwtConfig, claims: Claims) -> Self {
         Self { claims, is_of_tenants_issuer: config.index.is_some() && config.tenant.is_some() }
+    }
+
+    pub(in crate::auth) const fn of_service(claims: Claims) -> Self {
+        Self { claims, is_of_tenants_issuer: false }
     }
 }
 

@@ -15,6 +15,7 @@ mod remote;
 mod required;
 mod tables;
 
+pub(super) use self::claims::Token;
 pub(super) use self::issuers::Issuers;
 pub(super) use self::tables::check_tables;
 
@@ -125,7 +126,7 @@ impl Jwt {
             Ok(claims) => match claims::to_grant(&self.config, &call.request, &claims, call.date()) {
                 Ok(mut grant) => {
                     self.warn_of_audience(&claims);
-                    grant.attributes.push(Arc::new(claims::Token::new(&self.config, claims)));
+                    grant.attributes.push(Arc::new(Token::new(&self.config, claims)));
                     return Answer::Granted(Box::new(grant));
                 }
                 Err(problem) => {

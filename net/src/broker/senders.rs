@@ -1,0 +1,80 @@
+//! Adds to a message who has sent it: for queues, and for subscribers if the tenant has `sender_properties`.
+
+use super::Broker;
+use super::publish::Event;
+use bifro_core::client::ClientInfo;
+use bifro_core::ids::{Slot, TenantIdx};
+use bifro_core::message::MessageView;
+use bifro_mqtt::property::{Properties, PropertyId, PropertyWriter};
+use bifro_mqtt::session::PublishToken;
+use std::io::Write;
+use std::time::{Duration, UNIX_EPOCH};
+
+/// The user properties with the time of arrival, the client id and the user.
+const NAMES: [&str; 3] = ["bifro-time", "bifro-client-id", "bifro-user"];
+
+/// Buffers for the parts of a message that name its sender.
+#[derive(Debug, Default)]
+pub(super) struct SenderBuffers {
+    sender: Vec<u8>,
+    properties: Vec<u8>,
+}
+
+/// Appends the three properties. Even an empty one is added, so that the last of each name is never the publisher's.
+pub(super) fn append_sender(properties: &mut Vec<u8>, received_at_us: u64, client_id: &str, user: &str) {
+    let mut time = [0; "2026-03-01T12:00:00.000Z".len()];
+    // Only a time after the year 9999 fails, and stays empty.
+    let written = write!(
+        &mut time[..],
+        "{}",
+        humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_micros(received_at_us))
+    );
+    let time = written.ok().and_then(|()| str::from_utf8(&time).ok()).unwrap_or_default();
+    for (name, value) in NAMES.into_iter().zip([time, client_id, user]) {
+        let value = &value[..value.floor_char_boundary(u16::MAX.into())];
+        PropertyWriter::new(properties).pair(PropertyId::UserProperty, name, value);
+    }
+}
+
+impl Broker {
+    #[inline(always)]
+    pub(super) fn names_senders(&self, tenant: TenantIdx) -> bool {
+        self.queues.hooks.is_some() || self.clients.tenants.ctx(tenant).settings.sender_properties
+    }
+
+    /// Calls `route` with a message that names its sender, if anybody needs that.
+    #[inline(never)]
+    pub(super) fn with_sender(
+        &mut self,
+        (tenant, client): (TenantIdx, &ClientInfo),
+        view: &MessageView<'_>,
+        route: impl FnOnce(&mut Self, &MessageView<'_>),
+    ) {
+        let (mut buffers, mut view) = (std::mem::take(&mut self.senders), *view);
+        let SenderBuffers { sender, properties } = &mut buffers;
+        if self.queues.hooks.is_some() {
+            sender.clear();
+            [&*client.client_id, "\0", &*client.user].iter().for_each(|part| sender.extend_from_slice(part.as_bytes()));
+            view.sender = sender;
+        }
+        if self.clients.tenants.ctx(tenant).settings.sender_properties {
+            properties.clear();
+            Properties::new(view.properties).copy_without(&NAMES, properties);
+            let received_at = self.clocks.agreed().date(self.now);
+            append_sender(properties, received_at.as_micros(), &client.client_id, &client.user);
+            view.properties = properties;
+        }
+        route(self, &view);
+        self.senders = buffers;
+    }
+
+    /// Routes a client's publish with its sender.
+    #[inline(never)]
+    pub(super) fn publish_with_sender(&mut self, slot: Slot, view: &MessageView<'_>, token: Option<PublishToken>) {
+        let Some((client, tenant)) = self.clients.identity(slot) else { return };
+        let (retain_for, waiter) = (view.retain.then_some(&client), token.map(|token| (slot, token)));
+        self.with_sender((tenant, &client), view, |this, view| {
+            this.route(Event::Publish { tenant, view, retain_for, waiter })
+        });
+    }
+}
