@@ -266,6 +266,7 @@ fn a_node_without_a_disk_has_no_queues() {
     let node = nodes::one("[store]\ndurability = \"volatile\"\n", &[]);
     let (status, problem) = Api::of(&node).call("PUT /queue", &declaration());
     assert!(status == 409 && problem["detail"].as_str().unwrap().contains("on disk"), "{problem}");
+    assert!(Api::of(&node).list("/queues", &json!({})).is_empty());
 }
 
 /// Right after a kill, some partitions have no leader. A backup and a deletion must not overlook them.

@@ -153,7 +153,7 @@ pub(super) async fn declare(
     definition: Definition,
 ) -> Answer<Changed> {
     let key = QueueKey::of(&definition.check().map_err(invalid)?);
-    if api.state().storage.get().is_none() && api.peers.is_alone() {
+    if !api.accounts.has_disk() && api.peers.is_alone() {
         return Err(Problem::conflict(queues::NEEDS_DISK));
     }
     let _turn = queues::admit(api, &key.tenant, &definition).await?;
