@@ -261,10 +261,9 @@ impl<'a> Properties<'a> {
         })
     }
 
-    /// Appends all properties to `out`, except the User Properties with these names.
+    /// Appends all properties to `out`, except the User Properties with these names in any case.
     pub fn copy_without(&self, names: &[&str], out: &mut Vec<u8>) {
-        let is_named =
-            |field: &Field<'_>| matches!(field.value(), Some(PropertyValue::Pair(name, _)) if names.contains(&name));
+        let is_named = |field: &Field<'_>| matches!(field.value(), Some(PropertyValue::Pair(name, _)) if names.iter().any(|it| it.eq_ignore_ascii_case(name)));
         self.fields().filter(|field| !is_named(field)).for_each(|field| out.extend_from_slice(field.encoded));
     }
 

@@ -13,7 +13,7 @@ const SETTING: &str = "[tenant_defaults]\nsender_properties = true\n";
 
 fn forged() -> Vec<u8> {
     let mut properties = Vec::new();
-    for name in ["bifro-user", "unit", "bifro-client-id", "bifro-time", "bifro-user"] {
+    for name in ["bifro-user", "unit", "bifro-client-id", "bifro-time", "Bifro-User"] {
         PropertyWriter::new(&mut properties).pair(PropertyId::UserProperty, name, "admin");
     }
     properties
