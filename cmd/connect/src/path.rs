@@ -5,6 +5,9 @@ use crate::json::Json;
 /// What a key without brackets should not contain, because it looks like a feature that paths do not have.
 const MISLEADING: [&str; 10] = ["?", "|", "[", "]", "*", "()", ":-", " + ", " - ", " / "];
 
+pub(crate) const NO_CALCULATIONS: &str =
+    "a template does not calculate: leave that to the target, or declare a connector with `when` for each case";
+
 const CONVERSIONS: &str =
     "there can be one conversion: number, rfc3339, unix_s, unix_ms, unix_us, unix_ns, json, csv, url or xml";
 
@@ -72,13 +75,13 @@ impl Step {
         let (key, indexes) = split_indexes(&self.key);
         let advice = match MISLEADING.into_iter().find(|part| key.contains(part)) {
             _ if !self.is_bare => return None,
-            Some("|" | "?") if key.contains("default") || key.contains("??") => {
-                "with ? at its end, a missing value is null"
+            Some(_) if ["default", "??", ":-"].iter().any(|part| key.contains(part)) => {
+                "with ? at its end, a missing value is null. For another value, add a connector with `when`"
             }
             Some("|") => CONVERSIONS,
             Some("?") if !key.contains(':') => "one ? at the end makes the whole path optional",
             Some("[" | "]") => "an index is one whole number, and `each` takes all elements",
-            Some(_) => "a path has no functions, defaults or arithmetic",
+            Some(_) => NO_CALCULATIONS,
             None if key.trim() != key || key.is_empty() && indexes.is_empty() => "remove the extra dot or blank",
             None => return None,
         };

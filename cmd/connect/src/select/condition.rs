@@ -98,7 +98,10 @@ impl Input {
         }
         let Some(plain) = plain else { return Ok(None) };
         spend(record, budget, plain.as_bytes().len())?;
-        let text = str::from_utf8(plain.as_bytes()).map_err(|_| "it is not UTF-8")?;
+        let text = match str::from_utf8(plain.as_bytes()) {
+            Err(_) if self.usage == Usage::Any => return Ok(Some(plain.as_bytes().to_vec().into())),
+            text => text.map_err(|_| "it is not UTF-8")?,
+        };
         let is_number = matches!(self.usage, Usage::Number | Usage::Double);
         Ok(match plain {
             Plain::Null => (!is_number).then_some(Value::Null),
@@ -169,7 +172,7 @@ impl Condition {
             let (name, _) = self.fields().find(surprises)?;
             Some(format!(
                 "this leaves out all messages without {name}. To deliver them, write `(!has({name}) || …)` for that \
-                 part. To leave them out, write `has({name}) && …`"
+                 part. To leave them out, write `{name} != null && …`"
             ))
         })
     }
@@ -197,10 +200,14 @@ impl Condition {
                 problem if problem.contains("'contains' applied to 'list") => {
                     r#"for an array, write "a" in json.list"#.to_owned()
                 }
+                problem if problem.contains("no matching overload") => {
+                    "a value has the wrong type: test it first, as in type(json.a) == double && json.a > 1".to_owned()
+                }
                 problem => problem,
             },
         };
-        let values = Vec::from_iter(self.inputs.iter().filter_map(|input| input.quote(record)));
+        let mut values = Vec::from_iter(self.inputs.iter().filter_map(|input| input.quote(record)));
+        values.dedup();
         Err(format!("when: {}: {problem}", values.join(", ")))
     }
 }

@@ -55,7 +55,9 @@ pub(crate) type Selected<'a> = (Record<'a>, Result<(), String>);
 
 fn check_array(message: &Decoded<'_>, name: &str, value: Json<'_>) -> Result<(), String> {
     match value.members().len() {
-        _ if !value.is_array() => Err(format!("each: {name} is not an array")),
+        _ if !value.is_array() => {
+            Err(format!("each: {name} is not an array: remove each, and name its members in templates"))
+        }
         ..=ELEMENTS_MAX => Ok(()),
         count => message
             .exceed(Limit::Elements, format!("each: {name} has {count} elements, and the limit is {ELEMENTS_MAX}")),

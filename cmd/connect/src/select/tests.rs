@@ -149,6 +149,8 @@ fn what_cannot_be_meant_is_doubted_with_the_remedy() {
         ("when", "!has(json.mode) || json.mode != 'test'", ""),
         ("when", "has(json['a-b']) && json['a-b'] != 1", ""),
         ("when", "json.t > 0 && json.t != 85", ""),
+        ("when", "json.a != null && json.a != '' && json.b != null && !json.b", ""),
+        ("body", "${json.t * 1.8}", "leave that to the target"),
         ("when", "json.a-json.b > 1 && json.c - 1 > 0", ""),
         ("when", "json.air.probe-1 > 5", r#"as in json.air["probe-1"]"#),
         ("when", "json.c * (9 / 5) > 1", "drops the remainder"),
@@ -193,6 +195,14 @@ fn a_value_has_the_type_of_what_it_is_compared_with() {
     ] {
         assert_eq!(records(payload, "", when, "yes"), "yes", "{when}");
     }
+    for (payload, expected) in [("{}", ""), (r#"{"a":null}"#, ""), (r#"{"a":false}"#, "yes")] {
+        assert_eq!(records(payload, "", "json.a != null && !json.a", "yes"), expected);
+    }
+    let config = ConnectorConfig { when: Some("size(payload) == 2".to_owned()), ..ConnectorConfig::default() };
+    assert!(matches!(
+        &crate::Trial::new(&config, PartitionEntry::new("t", b"\0\xff")).unwrap().records()[..],
+        [(_, Ok(()))]
+    ));
     assert_eq!(records("true", "", "payload == true", "[${topic.2}] is on"), "[attic] is on");
 }
 

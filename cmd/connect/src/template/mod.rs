@@ -10,7 +10,7 @@ pub(crate) use conversion::ENCODED_IN_URLS;
 pub(crate) use field::{Field, Value};
 pub(crate) use influx::{Points, precision_doubt};
 
-use crate::path::take_path;
+use crate::path::{NO_CALCULATIONS, take_path};
 use crate::{ConfigError, Record};
 use bifro_api_types::connectors::{ConnectorConfig, ConnectorKind};
 use conversion::Conversion;
@@ -61,7 +61,10 @@ impl Placeholder {
             plain.rsplit_once('|').and_then(|(name, it)| Some((name.trim(), Conversion::parse(it.trim())?)));
         let (name, conversion) = converted.map_or((whole, None), |(name, conversion)| (name, Some(conversion)));
         let (name, is_optional) = name.strip_suffix('?').map_or((name, plain != whole), |name| (name, true));
-        let field = Field::parse(name, tenant).ok_or_else(|| format!("${{{name}}} is unknown: there are {NAMES}"))?;
+        let field = Field::parse(name, tenant).ok_or_else(|| match name.trim().contains([' ', '+', '(', '=']) {
+            true => format!("${{{name}}} is unknown: {NO_CALCULATIONS}"),
+            false => format!("${{{name}}} is unknown: there are {NAMES}"),
+        })?;
         Ok(Self { name: name.into(), field, conversion, is_optional, is_quoted, is_raw })
     }
 
