@@ -124,6 +124,22 @@ await step("kept messages are copied to a new queue, from a chosen time on", asy
   await untilQueue("audit", ({ messages }) => messages === 2);
 });
 
+await step("a condition that never holds shows a sample, and Sparkplug is shown as JSON", async () => {
+  const keys = { kind: "local", filters: ["spBv1.0/#"], decode: "sparkplug", rebirth: false, topic: "out" };
+  await cluster.call("PUT", "/connector", { name: "plant", ...keys, when: "item.name == 'cold'" });
+  // The Int16 "heat" is -87, and the alias 7 has no birth.
+  const payload_base64 = Buffer.from("120c0a0468656174200250a9ff03120410075001", "hex").toString("base64");
+  await cluster.call("POST", "/publish", { topic: "spBv1.0/hall/NDATA/press", payload_base64, qos: 1 });
+  await untilQueue("plant", ({ dead_letters, notice }) => dead_letters === 1 && notice);
+  await page.getByRole("link", { name: "Queues", exact: true }).click();
+  await page.getByRole("link", { name: "plant" }).click();
+  await tab.sees("`when` has matched no message");
+  await tab.sees('"name":"heat","type":"Int16","value":-87', tab.card("Summary"));
+  await tab.button("spBv1.0/hall/NDATA/press").click();
+  await tab.sees('{"problem":"alias 7', page.getByLabel("Payload as JSON"));
+  await tab.inspect("queue-sparkplug");
+});
+
 cluster.stop();
 service.close().closeAllConnections();
 await browser.close();

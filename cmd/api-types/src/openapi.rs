@@ -147,7 +147,11 @@ pub fn describe() -> Value {
     users::describe(&mut all, "users");
     queues::describe(&mut all, "queues");
     connectors::describe(&mut all, "connectors");
-    let schemas: Value = all.schemas.into_iter().map(|(name, schema)| (name, json!(schema))).collect();
+    let mut schemas = serde_json::Map::new();
+    for (name, schema) in all.schemas {
+        let earlier = schemas.insert(name.clone(), json!(schema));
+        assert!(earlier.is_none_or(|earlier| earlier == schemas[&name]), "two types have the name {name}");
+    }
     let scheme = |name| json!({ "type": "http", "scheme": name });
     json!({
         "openapi": "3.1.0",

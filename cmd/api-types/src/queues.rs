@@ -169,7 +169,7 @@ pub struct Queue {
     pub notice: Option<String>,
     /// A message that shows what `notice` says. Only for keys that may read the queue's messages.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub sample: Option<Sample>,
+    pub sample: Option<SampleMessage>,
     pub messages: u64,
     pub bytes: u64,
     /// How full the fullest partition is.
@@ -196,7 +196,7 @@ pub struct Queue {
 
 /// A message as a connector has seen it.
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
-pub struct Sample {
+pub struct SampleMessage {
     pub topic: String,
     /// The beginning of the payload, or of one element.
     pub payload: String,

@@ -45,6 +45,7 @@ pub struct RangesPage {
     pub leaving: Vec<String>,
     /// Pairs of live nodes that cannot reach each other directly.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schema(value_type = Vec<Vec<String>>)]
     pub apart: Vec<(String, String)>,
     /// What is left to do of an upgrade, for people.
     #[serde(default, skip_serializing_if = "Option::is_none")]

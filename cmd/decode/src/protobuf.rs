@@ -146,7 +146,7 @@ fn has_bad_duration(message: &DynamicMessage) -> bool {
     let sign = |value: &Value| value.as_i64().or_else(|| value.as_i32().map(i64::from)).unwrap_or(0).signum();
     let mut values = message.fields().map(|(_, value)| value);
     if message.descriptor().full_name() == DURATION {
-        values.map(sign).product::<i64>() < 0 && message.fields().count() > 1
+        matches!(Vec::from_iter(values.map(sign))[..], [1, -1] | [-1, 1])
     } else {
         values.any(is_within)
     }

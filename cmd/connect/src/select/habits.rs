@@ -8,7 +8,7 @@ const REMEDIES: [(&[&str], &str); 16] = [
     (&["=>", "[*]", ".some(", ".any("], "to test each element, set each = \"json.list\", and write item.a > 1"),
     (&[" is not null"], "write json.a != null"),
     (&[" is null"], "write !has(json.a) || json.a == null"),
-    (&[" not in "], "write has(json.a) && !(json.a in [1, 2])"),
+    (&[" not in "], "write json.a != null && !(json.a in [1, 2])"),
     (&[" in ("], "a list has square brackets, as in json.a in [1, 2]"),
     (&[" between "], "write json.a >= 1 && json.a <= 2"),
     (&[" like ", "=~", "match", "substr", "regex"], "test a text with startsWith, endsWith or contains"),

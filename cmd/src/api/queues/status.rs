@@ -7,7 +7,7 @@ use super::{QueueKey, Queues};
 use crate::api::calls::Call;
 use crate::api::walk::{RETRY_PAUSE, no_leader};
 use crate::api::{Api, clock, lock};
-use bifro_api_types::queues::{DeclaredIn, Queue, QueuePartition, QueueState, Sample};
+use bifro_api_types::queues::{DeclaredIn, Queue, QueuePartition, QueueState, SampleMessage};
 use bifro_api_types::status::{QueueTrouble, TroubledQueue};
 use bifro_api_types::{Problem, Timestamp, Unanswered};
 use bifro_connect::Findings;
@@ -237,7 +237,8 @@ pub(in crate::api) fn show(queues: &Queues, key: &QueueKey, partitions: &[Status
     let problem = problem.or_else(|| Some(bifro_connect::doubts(connector?).first()?.to_string()));
     let findings = partitions.iter().filter_map(|status| status.findings.clone()).reduce(Findings::merge);
     let notice = findings.as_ref().and_then(Findings::notice);
-    let sample = findings.filter(|_| notice.is_some()).map(|it| Sample { topic: it.sample.0, payload: it.sample.1 });
+    let sample =
+        findings.filter(|_| notice.is_some()).map(|it| SampleMessage { topic: it.sample.0, payload: it.sample.1 });
     let percent = |partition: &QueuePartition| (100 * partition.bytes).checked_div(partition.bytes_max);
     let queue = Queue {
         tenant: key.tenant.clone(),
