@@ -258,7 +258,7 @@ fn cut_networks_make_halves_and_healed_ones_one_cluster() {
         std::thread::sleep(Duration::from_secs(2));
     }
     eprintln!("one cluster {:?} after cuts that came and went", whole());
-    // A node that has flapped can be shut out seconds later, and then closes its clients. Its probation doubles each time.
+    // A node that has flapped can be shut out seconds later, and then closes its clients.
     let start = Instant::now();
     while network.ctl(4, &["cluster", "--json"]).contains("impaired") {
         assert!(start.elapsed() < Duration::from_secs(256), "a node is sick after the longest probation");

@@ -1,6 +1,6 @@
 //! Random declarations, payloads and rules. No parser may panic, and each result is compared with a simple model.
 
-#[path = "../../core/mqtt/tests/fuzzing/mod.rs"]
+#[path = "../../../core/mqtt/tests/fuzzing/mod.rs"]
 mod fuzzing;
 
 use bifro_connect::{Trial, doubts, target};
@@ -154,7 +154,8 @@ fn damaged_binary_payloads_give_json_or_nothing() {
 
 #[test]
 fn a_wrong_rule_names_its_line_and_a_deny_allows_nothing() {
-    let config = AclConfig { file: Some(bifro_tests::process::fresh_dir("fuzz").join("rules")) };
+    let dir = tempfile::tempdir().unwrap();
+    let config = AclConfig { file: Some(dir.path().join("rules")) };
     let client = ClientInfo {
         tenant: "t".into(),
         user: "a".into(),
