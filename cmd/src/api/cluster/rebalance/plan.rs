@@ -8,6 +8,9 @@ const DUE: Tolerance = Tolerance { percent: 20, clients: 10 };
 const DONE: Tolerance = Tolerance { percent: 5, clients: 2 };
 /// For each node, so many clients may return in vain. A fair load balancer does that once in 500 million times.
 const RETURNS_IN_VAIN_MAX: u64 = 20;
+/// Clients that leave by themselves look like moved ones that are away, and make the shares too large. So it is also
+/// done if it is no longer due, and has not improved for this long.
+const SETTLED: Duration = Duration::from_secs(15);
 /// How long clients may take to return.
 const PATIENCE: Duration = Duration::from_secs(150);
 
@@ -60,6 +63,8 @@ impl Plan {
                 "the clients return to the same nodes. Let them connect through a load balancer that has all nodes \
                  and no affinity, or set cluster.server_reference for MQTT 5",
             )
+        } else if elapsed - since >= SETTLED && !is_due(counts) {
+            Step::Done
         } else if elapsed - since >= PATIENCE {
             Step::GiveUp("the clients that were moved have not reconnected. Start it again when they have")
         } else {
@@ -103,6 +108,13 @@ mod tests {
     fn no_more_clients_move_than_must() {
         assert_eq!(run(&mut [0, 53, 104], |_| Some(0)), (Step::Done, 51));
         assert_eq!(run(&mut [1_000, 1_020, 990], |_| Some(0)), (Step::Done, 0));
+    }
+
+    #[test]
+    fn it_ends_well_although_a_few_clients_have_left_for_good() {
+        let (mut counts, mut targets) = ([64, 0, 0], [Some(1); 19].into_iter().chain([Some(2); 20]).chain([None; 3]));
+        assert_eq!(run(&mut counts, |_| targets.next().flatten()), (Step::Done, 42));
+        assert_eq!(counts, [22, 19, 20]);
     }
 
     #[test]
