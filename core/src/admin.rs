@@ -5,11 +5,12 @@
 
 use crate::blob::{Blob, BlobBytes, BlobId};
 use crate::client::{Client, ClientInfo};
+use crate::delayed::{DelayedOp, DelayedOutcome, ServedSchedules};
 use crate::ids::{InboxSeq, NodeId, RangeIdx, ShardId, Slot, TenantIdx};
 use crate::ports::{InboxMessage, PortError, RetainedMessage, SubOptions};
 use crate::queue::{PartitionId, PartitionOp, PartitionOutcome, PartitionReport, QueueSelector};
 use crate::ranges::Placement;
-use crate::tenant::TenantCtx;
+use crate::tenant::{TenantCtx, TenantName};
 use crate::time::Instant;
 use alloc::boxed::Box;
 use alloc::sync::Arc;
@@ -249,6 +250,10 @@ pub enum StoreCommand {
     Partitions(QueueSelector, Reply<ServedPartitions>),
     /// Operate on one partition. The shard must know the tenant.
     Partition(Arc<TenantCtx>, PartitionId, PartitionOp, Reply<PartitionOutcome>),
+    /// Count the delayed messages of a tenant.
+    Schedules(TenantName, Reply<ServedSchedules>),
+    /// Operate on the delayed messages that a tenant has in one range.
+    Delayed(Arc<TenantCtx>, RangeIdx, DelayedOp, Reply<DelayedOutcome>),
     /// A command about the jobs of workers.
     Jobs(crate::jobs::JobCommand),
     /// Look a client id up in the shard's part of the session dict, whatever its user. The answer is `None` if that

@@ -241,6 +241,9 @@ impl PublisherKey {
 
     /// The key of the presence events for queues.
     pub const PRESENCE: Self = Self(u64::MAX);
+
+    /// The key of the commands that wait for a reply.
+    pub const REQUESTS: Self = Self(u64::MAX - 1);
 }
 
 /// The key that identifies a client as a publisher, on every shard of this process.

@@ -13,6 +13,7 @@ pub mod blob;
 pub mod client;
 pub mod config;
 pub mod credentials;
+pub mod delayed;
 pub mod delivered;
 pub mod event;
 pub mod fair;

@@ -19,6 +19,7 @@ pub use matches::{GroupMatch, InboxPlaces, LivePlaces, Matches, Receiver};
 
 use crate::absence::Missed;
 use crate::client::Client;
+use crate::delayed::DelayedMessage;
 use crate::ids::{ConnRef, InboxSeq, NodeIdx, RangeIdx, ReqId, ShardId, Slot, TenantIdx};
 use crate::message::{Message, QoS};
 use crate::plugin::Authorizer;
@@ -324,6 +325,8 @@ pub enum Completion {
         /// Set if its session keeps it until `finish_errand`.
         stored: Option<StoredErrand>,
     },
+    /// A delayed message is due. Its range keeps it until `finish_errand`, and its place until `vacate_errand`.
+    DelayedDue(Box<(DelayedMessage, StoredErrand)>),
     /// A connection has ended without detaching, and a queue wants presence events.
     OwnerLost {
         /// Its client.

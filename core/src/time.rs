@@ -113,6 +113,11 @@ impl Calendar {
         self.ahead_us
     }
 
+    /// The same for the clock by which dates are read.
+    pub const fn read_ahead_us(self) -> i64 {
+        self.read_ahead_us
+    }
+
     /// Converts an instant of this process to wall-clock time.
     #[must_use]
     pub const fn date(self, at: Instant) -> Instant {

@@ -45,6 +45,7 @@ pub struct Levels {
     /// Empty except during an upgrade.
     behind: BTreeMap<NodeId, FeatureLevel>,
     lowest: FeatureLevel,
+    is_finished: bool,
 }
 
 impl Default for Levels {
@@ -59,7 +60,7 @@ impl Levels {
     pub fn new(members: impl IntoIterator<Item = (NodeId, FeatureLevel)>, is_finished: bool) -> Self {
         let behind: BTreeMap<_, _> = members.into_iter().filter(|(_, level)| *level < FeatureLevel::NEWEST).collect();
         let highest = if is_finished { FeatureLevel::NEWEST } else { FeatureLevel::V0_5 };
-        Self { lowest: behind.values().copied().fold(highest, Ord::min), behind }
+        Self { lowest: behind.values().copied().fold(highest, Ord::min), behind, is_finished }
     }
 
     /// The level of a member.
@@ -70,6 +71,12 @@ impl Levels {
     /// The level that all members have. It is the newest only if no node of the previous release can join either.
     pub const fn lowest(&self) -> FeatureLevel {
         self.lowest
+    }
+
+    /// Whether no member can go back to the previous release. Unlike [`Self::lowest`], this stays true while a node
+    /// joins whose level is not known yet.
+    pub fn has_no_way_back(&self) -> bool {
+        self.is_finished || self.behind.is_empty()
     }
 
     /// The members below the newest level.

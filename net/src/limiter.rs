@@ -69,12 +69,13 @@ impl ConnRefusal {
 pub struct Descriptors {
     most: u64,
     used: AtomicU64,
+    lent: AtomicU32,
 }
 
 impl Descriptors {
     /// A pool with this many descriptors, all free.
     pub const fn new(most: u64) -> Self {
-        Self { most, used: AtomicU64::new(0) }
+        Self { most, used: AtomicU64::new(0), lent: AtomicU32::new(0) }
     }
 
     /// The size of the pool.
@@ -90,6 +91,26 @@ impl Descriptors {
     /// Whether one is left.
     pub fn has_room(&self) -> bool {
         self.free() > 0
+    }
+
+    /// Takes one for a connection to the admin endpoint, unless `lent_max` are taken so. The last quarter of the pool
+    /// is only for clients.
+    pub fn lend(self: &Arc<Self>, lent_max: u32) -> Option<LentDescriptor> {
+        (self.free() > self.most / 4 && try_increment(&self.lent, lent_max)).then(|| {
+            self.used.fetch_add(1, Ordering::Relaxed);
+            LentDescriptor(self.clone())
+        })
+    }
+}
+
+/// Dropping it gives the descriptor back.
+#[derive(Debug)]
+pub struct LentDescriptor(Arc<Descriptors>);
+
+impl Drop for LentDescriptor {
+    fn drop(&mut self) {
+        self.0.used.fetch_sub(1, Ordering::Relaxed);
+        self.0.lent.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
@@ -169,7 +190,7 @@ impl ConnLimiter {
     }
 
     /// The descriptor pool that all listeners share.
-    pub fn descriptors(&self) -> &Descriptors {
+    pub const fn descriptors(&self) -> &Arc<Descriptors> {
         &self.descriptors
     }
 

@@ -83,7 +83,7 @@ impl Fixture {
     fn step<R>(&mut self, act: impl FnOnce(&mut Session, &Cx<'_>, &mut Outbox<'_>) -> R) -> R {
         self.wire.clear();
         self.effects.clear();
-        let cx = Cx { now: NOW, tenant: &self.tenant, authorizer: &Everything, over_budget: false };
+        let cx = Cx { now: NOW, tenant: &self.tenant, authorizer: &Everything, over_budget: false, delays: None };
         let mut out = Outbox {
             wire: &mut self.wire,
             effects: &mut self.effects,

@@ -73,7 +73,8 @@ pub struct SavedBlob {
 pub struct BackupPage {
     /// The format of the entries.
     pub format: u32,
-    /// Objects with one field each: `session`, `messages`, `subscriptions`, `ended`, `retained`, `queue` or `record`.
+    /// Objects with one field each: `session`, `messages`, `subscriptions`, `ended`, `retained`, `queue`, `delayed`
+    /// or `record`.
     #[schema(value_type = Vec<serde_json::Value>)]
     pub entries: Vec<BackupEntry>,
     /// None on the last page.
@@ -128,6 +129,7 @@ pub enum BackupEntry {
         message: Box<ShownMessage>,
     },
     Queue(QueuedEntries),
+    Delayed(Box<SavedDelayed>),
     /// A setting of a tenant or a plan, a queue or a connector, a user, a list of rules, a figure of usage, a ban or a
     /// key.
     Record {
@@ -151,6 +153,7 @@ impl BackupEntry {
                 Some(&session.tenant)
             }
             Self::Queue(queued) => Some(&queued.tenant),
+            Self::Delayed(saved) => Some(&saved.publisher.tenant),
             Self::Record { .. } => None,
         }
     }
@@ -166,6 +169,20 @@ pub struct QueuedEntries {
     pub log: LogKind,
     pub count: u64,
     pub entries: Entries,
+}
+
+/// A delayed message. Its times count microseconds, which keeps the order of messages.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct SavedDelayed {
+    pub id: String,
+    pub due_at_us: u64,
+    pub received_at_us: u64,
+    /// For how long it may be delivered once it is due.
+    pub expiry_us: Option<u64>,
+    pub publisher: Identity,
+    /// It has its whole payload, even if that has a name.
+    pub queued: Queued,
 }
 
 /// A client, as it was authenticated.

@@ -13,6 +13,7 @@ pub mod bans;
 pub mod clients;
 pub mod cluster;
 pub mod connectors;
+pub mod delayed;
 pub mod keys;
 pub mod messages;
 pub mod openapi;

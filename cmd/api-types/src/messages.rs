@@ -9,12 +9,18 @@ use utoipa::ToSchema;
 endpoints! {
     /// Publish a message.
     ///
-    /// With QoS 1 or 2 the answer means what an acknowledgement means.
+    /// With QoS 1 or 2 the answer means what an acknowledgement means. A message for `$delayed/SECONDS/TOPIC` is
+    /// stored, and published to `TOPIC` later.
     Publish: POST "/publish", Operator, Body<NewMessage> => Receipt;
     /// Publish several messages. Those to one topic keep their order.
     ///
     /// If one is invalid, none is published.
     PublishBatch: POST "/publish/batch", Operator, Body<Batch> => Receipts;
+    /// Publish a command, and wait for the reply.
+    ///
+    /// Status 404 means that nobody subscribes to the topic, 504 that no reply has come in time, and 429 that too many
+    /// requests of the tenant wait.
+    SendRequest: POST "/request", Operator, Body<NewRequest> => Replied;
 }
 
 /// A user property.
@@ -79,6 +85,53 @@ pub struct NewMessage {
     pub properties: MessageProperties,
 }
 
+/// A command that expects a reply. It has at most one of the three payloads.
+///
+/// `${id}` stands for the id of the request in `topic`, `reply_topic`, `payload` and `payload_json`. MQTT 5 devices
+/// also get the id as Correlation Data, and `reply_topic` as Response Topic.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct NewRequest {
+    /// The tenant. Default: the key's, or `default`.
+    pub tenant: Option<String>,
+    #[schema(min_length = 1, max_length = 65535)]
+    pub topic: String,
+    /// The payload as text.
+    pub payload: Option<String>,
+    /// The payload as base64.
+    pub payload_base64: Option<String>,
+    /// The payload as JSON.
+    #[schema(value_type = Option<serde_json::Value>)]
+    #[serde(default, deserialize_with = "even_null", skip_serializing_if = "Option::is_none")]
+    pub payload_json: Option<Box<RawValue>>,
+    /// Default: 1, or the tenant's `maximum_qos` if that is 0.
+    #[schema(maximum = 2)]
+    pub qos: Option<u8>,
+    #[serde(default)]
+    pub properties: MessageProperties,
+    /// How long to wait. The command expires then.
+    #[schema(minimum = 1, maximum = 60, default = 10)]
+    pub timeout_s: Option<u32>,
+    /// The topic of the reply, or a filter. Default: `replies/${id}`.
+    pub reply_topic: Option<String>,
+    /// The field of a JSON reply that has the id, such as `id` or `header.rid`. Without this, the id must be in the
+    /// topic of the reply if `reply_topic` has `${id}`, and otherwise in its Correlation Data.
+    pub id_field: Option<String>,
+    /// Your own id, of letters, digits and `-_.:`. Never use one twice. Default: a random number of 15 digits.
+    #[schema(min_length = 1, max_length = 128)]
+    pub id: Option<String>,
+}
+
+/// The reply to a command.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct Replied {
+    /// The id of the request.
+    pub id: String,
+    /// From the command to the reply.
+    pub elapsed_ms: u64,
+    pub reply: ShownMessage,
+}
+
 fn even_null<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<Option<Box<RawValue>>, D::Error> {
     Deserialize::deserialize(deserializer).map(Some)
 }
@@ -118,6 +171,9 @@ impl ShownMessage {
 pub struct Receipt {
     /// Sessions and shared groups that subscribed to the topic just before. None if a node has not answered.
     pub receivers: Option<u64>,
+    /// When a delayed message is due.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub due_at: Option<Timestamp>,
     /// In a batch: why this message has failed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub problem: Option<Problem>,

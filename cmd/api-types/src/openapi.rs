@@ -2,8 +2,8 @@
 
 use crate::request::Request;
 use crate::{
-    Access, Endpoint, PREFIX, Page, Problem, backup, bans, clients, cluster, connectors, keys, messages, plans, queues,
-    ranges, retained, rules, sessions, status, streams, subscriptions, tenants, usage, users,
+    Access, Endpoint, PREFIX, Page, Problem, backup, bans, clients, cluster, connectors, delayed, keys, messages,
+    plans, queues, ranges, retained, rules, sessions, status, streams, subscriptions, tenants, usage, users,
 };
 use serde_json::{Value, json};
 use utoipa::openapi::path::Parameter;
@@ -132,6 +132,7 @@ pub fn describe() -> Value {
     bans::describe(&mut all, "bans");
     clients::describe(&mut all, "clients");
     cluster::describe(&mut all, "cluster");
+    delayed::describe(&mut all, "delayed");
     keys::describe(&mut all, "keys");
     messages::describe(&mut all, "messages");
     plans::describe(&mut all, "tenants");

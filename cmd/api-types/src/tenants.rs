@@ -23,7 +23,7 @@ endpoints! {
     SuspendTenant: POST "/tenant/suspend", ClusterAdmin, Body<TenantName> => Changed;
     /// End the suspension of a tenant.
     ResumeTenant: POST "/tenant/resume", ClusterAdmin, Body<TenantName> => Changed;
-    /// Delete a tenant with its sessions, retained messages, users, rules, keys, bans, settings and usage.
+    /// Delete a tenant with its sessions, messages, users, rules, keys, bans, settings and usage.
     ///
     /// Repeat the request, on any node, until the answer says `done`. Until then the tenant is suspended.
     DeleteTenant: DELETE "/tenant", ClusterAdmin, Query<DeletionQuery> => TenantDeletion;
@@ -40,7 +40,7 @@ pub struct Figures {
     /// Of these, the ones whose client is connected.
     pub sessions_connected: u64,
     pub subscriptions: u64,
-    /// Bytes queued in persistent sessions.
+    /// Bytes in persistent sessions, queues and delayed messages.
     pub queued_bytes: u64,
     /// Retained messages.
     pub retained: u64,
@@ -202,7 +202,7 @@ pub struct Setting {
     pub key: String,
     /// The value in force on the node that answers.
     pub value: Value,
-    /// `api`, `webhook`, `tenant`, `plan`, `tenant_defaults` or `default`; the first wins.
+    /// `api`, `webhook`, `tenant`, `plan`, `tenant_defaults`, `upgrade` or `default`; the first wins.
     pub source: String,
     /// For a quota: the highest use on any node, or the use of all nodes if `quota_scope` is `cluster`.
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -87,6 +87,7 @@ pub(crate) struct Endpoint {
     key: Option<String>,
     caller: Caller,
     runtime: tokio::runtime::Runtime,
+    timeout: std::cell::Cell<Duration>,
 }
 
 impl Admin {
@@ -129,7 +130,7 @@ impl Endpoint {
     pub(crate) fn new(base: String, key: Option<String>, caller: Caller) -> Result<Self, CtlError> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let runtime = runtime.map_err(|source| CtlError::Connect { server: base.clone(), source })?;
-        Ok(Self { server: base.clone(), base, is_direct: false, key, caller, runtime })
+        Ok(Self { server: base.clone(), base, is_direct: false, key, caller, runtime, timeout: CTL_TIMEOUT.into() })
     }
 
     /// As `--url` takes it.
@@ -141,10 +142,15 @@ impl Endpoint {
         CtlError::Admin { server: self.server.clone(), problem }
     }
 
+    /// For a route that is silent for this long by design.
+    pub(crate) fn wait_longer(&self, by: Duration) {
+        self.timeout.set(CTL_TIMEOUT + by);
+    }
+
     fn wait<T>(&self, step: impl Future<Output = Result<T, CallError>>) -> Result<T, CtlError> {
-        let outcome = self.runtime.block_on(async { tokio::time::timeout(CTL_TIMEOUT, step).await });
-        outcome.map_err(|_| self.fault(format!("does not answer within {CTL_TIMEOUT:?}")))?.map_err(|error| match error
-        {
+        let timeout = self.timeout.get();
+        let outcome = self.runtime.block_on(async { tokio::time::timeout(timeout, step).await });
+        outcome.map_err(|_| self.fault(format!("does not answer within {timeout:?}")))?.map_err(|error| match error {
             CallError::Transport(error) if is_tls_failure(&error) => {
                 CtlError::Tls { server: self.server.clone(), problem: cause(&error) }
             }

@@ -3,6 +3,7 @@
 use super::connection::{Connection, success};
 use super::options::{ConnectOptions, parse_qos};
 use super::{Console, CtlError};
+use bifro_core::delayed::{DELAY_SECONDS_MAX, PREFIX};
 use bifro_core::message::QoS;
 use bifro_mqtt::codec::encode;
 use bifro_mqtt::packet::{Ack, Packet, PacketId, Publish, PublishProperties};
@@ -32,6 +33,10 @@ pub(crate) struct PublishArgs {
     /// Have the broker retain the message; an empty one clears what is retained.
     #[arg(long, short)]
     retain: bool,
+    /// Have the broker publish it later: after seconds, or a duration such as 15m. The same as the topic
+    /// `$delayed/SECONDS/TOPIC`.
+    #[arg(long, value_parser = delay)]
+    delay: Option<u64>,
     /// How often to publish each message.
     #[arg(long, short = 'C', default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..))]
     count: u64,
@@ -65,10 +70,11 @@ struct Payload {
 
 impl PublishArgs {
     pub(crate) fn run(&self, console: &mut Console<'_>) -> Result<(), CtlError> {
-        check_name(&self.topic, &PATTERN_LIMITS)
+        let topic = with_delay(&self.topic, self.delay);
+        check_name(&topic, &PATTERN_LIMITS)
             .map_err(|error| CtlError::Usage(format!("{:?} is not a topic name ({error})", self.topic)))?;
         let whole = self.payload.whole(console.input)?;
-        let mut publisher = Publisher { args: self, connection: Connection::open(&self.connect)? };
+        let mut publisher = Publisher { args: self, topic, connection: Connection::open(&self.connect)? };
         publisher.check()?;
         match whole {
             Some(payload) => publisher.publish(&payload, console)?,
@@ -93,6 +99,16 @@ impl Payload {
     }
 }
 
+/// Reads the value of `--delay`. In a topic, a longer one would be a date.
+pub(crate) fn delay(text: &str) -> Result<u64, String> {
+    let too_long = || format!("a delay has at most {DELAY_SECONDS_MAX} seconds, about 497 days");
+    Some(super::manage::seconds(text)?).filter(|seconds| *seconds <= DELAY_SECONDS_MAX).ok_or_else(too_long)
+}
+
+pub(crate) fn with_delay(topic: &str, seconds: Option<u64>) -> String {
+    seconds.map_or_else(|| topic.to_owned(), |seconds| format!("{PREFIX}{seconds}/{topic}"))
+}
+
 fn read_file(path: &Path) -> Result<Vec<u8>, LoadError> {
     source::read(path, PAYLOAD_BYTES_MAX)
 }
@@ -109,6 +125,7 @@ fn read_all(input: &mut dyn Read) -> Result<Vec<u8>, CtlError> {
 
 struct Publisher<'a> {
     args: &'a PublishArgs,
+    topic: String,
     connection: Connection,
 }
 
@@ -148,7 +165,7 @@ impl Publisher<'_> {
             let matched = self.publish_once(payload)?;
             if self.args.verbose {
                 let nobody = if matched { "" } else { ", nobody subscribes to it" };
-                writeln!(console.notes, "published {} bytes to {}{nobody}", payload.len(), self.args.topic)
+                writeln!(console.notes, "published {} bytes to {}{nobody}", payload.len(), self.topic)
                     .map_err(CtlError::output)?;
             }
         }
@@ -163,7 +180,7 @@ impl Publisher<'_> {
             dup: false,
             qos,
             retain: self.args.retain,
-            topic: &self.args.topic,
+            topic: &self.topic,
             packet_id,
             properties: PublishProperties::default(),
             payload,

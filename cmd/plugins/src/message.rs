@@ -8,6 +8,7 @@ use bifro_api_types::queues::QueueEntry;
 use bifro_api_types::{Problem, Timestamp};
 use bifro_connect::read_properties;
 use bifro_core::client::{Client, ClientInfo, Transport, Version};
+use bifro_core::delayed;
 use bifro_core::ids::PublisherKey;
 use bifro_core::message::{Message, MessageView, QoS};
 use bifro_core::plugin::{Action, Effect, Rule};
@@ -141,12 +142,14 @@ pub fn plain(topic: &str, payload: &[u8]) -> Arc<Message> {
 }
 
 /// The identity under which an operator publishes to `topic`. Its own rule allows that, because the publisher of a
-/// retained message is checked at each delivery.
+/// retained message is checked at each delivery, and that of a delayed one when it is due.
 pub fn publisher(tenant: &str, user: &str, topic: &str) -> Client {
-    let pattern = match topic.split('/').next() {
-        Some(first) if first.starts_with('$') => format!("{first}/#"),
-        _ => "#".to_owned(),
+    let rule = |topic: &str| {
+        let first = topic.split('/').next().filter(|first| first.starts_with('$'));
+        let pattern = first.map_or_else(|| "#".to_owned(), |first| format!("{first}/#"));
+        Rule { effect: Effect::Allow, action: Some(Action::Publish), pattern: pattern.into() }
     };
+    let target = delayed::parse(topic, Instant::NEVER).and_then(Result::ok).map(|(_, target)| target);
     Arc::new(ClientInfo {
         tenant: tenant.into(),
         user: user.into(),
@@ -154,7 +157,7 @@ pub fn publisher(tenant: &str, user: &str, topic: &str) -> Client {
         version: Version::V5,
         transport: Transport::Tcp,
         peer: None,
-        rules: [Rule { effect: Effect::Allow, action: Some(Action::Publish), pattern: pattern.into() }].into(),
+        rules: [topic].into_iter().chain(target).map(rule).collect(),
         expires_at: None,
         credentials: Default::default(),
     })

@@ -140,20 +140,21 @@ pub(crate) fn start_with(config: &AdminConfig, state: AdminState, api: Arc<Api>)
         has_tls: tls.is_some(),
     });
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let serve = |key: &str, address: SocketAddr, router, tls, connections_max| {
+    let serve = |key: &str, address: SocketAddr, router, tls, connections_max, api| {
         let _entered = runtime.enter();
         let named = |error: io::Error| io::Error::new(error.kind(), format!("{key} = \"{address}\": {error}"));
         let listener = server::bind(address).map_err(named)?;
         let address = listener.local_addr();
-        runtime.spawn(Server { router, tls, connections_max, metrics: metrics.clone() }.run(listener));
+        runtime.spawn(Server { router, tls, connections_max, api, metrics: metrics.clone() }.run(listener));
         address
     };
     let all = |address| {
-        serve("admin.bind", address, router(&context, config.metrics_need_key), tls.clone(), ADMIN_CONNECTIONS_MAX)
+        let (router, api) = (router(&context, config.metrics_need_key), Some(context.api.clone()));
+        serve("admin.bind", address, router, tls.clone(), ADMIN_CONNECTIONS_MAX, api)
     };
     let monitoring = |address| {
         let router = monitoring::probes().merge(monitoring::metrics_route()).with_state(context.clone());
-        serve("admin.monitoring_bind", address, router, None, MONITORING_CONNECTIONS_MAX)
+        serve("admin.monitoring_bind", address, router, None, MONITORING_CONNECTIONS_MAX, None)
     };
     let address = config.bind.map(all).transpose()?;
     let monitoring_address = config.monitoring_bind.map(monitoring).transpose()?;

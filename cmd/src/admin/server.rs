@@ -1,10 +1,11 @@
 //! Serves HTTP/1 with limits on connections, duration and header size. There is no keep-alive, since scrapes are
 //! seconds apart and an idle connection would only take up room.
 //!
-//! A new connection always gets in. At the limit it displaces the oldest one that the API has not admitted, such as one
-//! that has sent nothing. The API admits fewer connections than the limit, so a probe never waits for it.
+//! A new connection always gets in. At the limit it borrows a descriptor from the clients' pool, as requests that wait
+//! for replies do. If it cannot, it displaces the oldest one that the API has not admitted, such as one that has sent
+//! nothing. The API admits fewer connections than the limit, so a probe never waits for it.
 
-use crate::api::{ApiMetrics, Connection};
+use crate::api::{Api, ApiMetrics, Connection};
 use axum::Router;
 use bifro_net::stage::tls::TlsCell;
 use hyper::body::Incoming;
@@ -32,7 +33,7 @@ pub(super) const HEADER_BYTES_MAX: usize = 16 << 10;
 const HEADERS_MAX: usize = 64;
 
 /// Connections that wait in the kernel. Beyond it, a probe's handshake would be repeated only after a second.
-const BACKLOG: u32 = 1_024;
+const BACKLOG: u32 = 4_096;
 
 /// How long to wait when the process is out of descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
@@ -56,6 +57,8 @@ pub(super) struct Server {
     pub(super) router: Router,
     pub(super) tls: Option<Arc<TlsCell>>,
     pub(super) connections_max: usize,
+    /// Set if it may borrow descriptors.
+    pub(super) api: Option<Arc<Api>>,
     pub(super) metrics: Arc<ApiMetrics>,
 }
 
@@ -70,8 +73,8 @@ impl Server {
             match listener.accept().await {
                 Ok((stream, peer)) => {
                     is_failing = false;
-                    server.make_room(&mut open);
                     let connection = Arc::new(Connection::new(peer, stream.local_addr().ok()));
+                    server.make_room(&mut open, &connection);
                     open.push((Arc::downgrade(&connection), tokio::spawn(server.clone().serve(stream, connection))));
                     // Lets it read its request before later connections can displace it.
                     tokio::task::yield_now().await;
@@ -86,10 +89,11 @@ impl Server {
         }
     }
 
-    fn make_room(&self, open: &mut Open) {
-        open.retain(|(_, task)| !task.is_finished());
+    fn make_room(&self, open: &mut Open, new: &Connection) {
+        open.retain(|(connection, task)| !task.is_finished() && connection.upgrade().is_none_or(|it| !it.is_apart()));
         let may_go = |(connection, _): &(Weak<Connection>, _)| connection.upgrade().is_none_or(|it| !it.is_admitted());
         if open.len() >= self.connections_max
+            && !self.api.as_ref().is_some_and(|api| api.set_apart(new))
             && let Some(oldest) = open.iter().position(may_go)
         {
             self.metrics.connections_displaced.add(1);

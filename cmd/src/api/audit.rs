@@ -1,6 +1,6 @@
 //! The audit log: one line of JSON for each write to this node's endpoint, in the data directory and in the log.
 
-use super::{clock, lock};
+use super::clock;
 use axum::http::{Method, StatusCode, Uri};
 use bifro_api_types::keys::Principal;
 use bifro_api_types::{PREFIX, Problem};
@@ -13,8 +13,9 @@ use std::io::{self, Write};
 use std::net::SocketAddr;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::Mutex;
 
 /// At this size the file becomes `audit.log.1`, in place of the one before.
 const FILE_BYTES_MAX: u64 = 64 << 20;
@@ -26,7 +27,7 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Where the lines go.
 #[derive(Debug)]
 pub(super) struct Audit {
-    /// None on a node without a disk. The lock keeps a rotation and a write apart.
+    /// None on a node without a disk. With the lock, thousands of requests that end at once need one thread.
     file: Option<Arc<Mutex<PathBuf>>>,
 }
 
@@ -63,11 +64,14 @@ impl Audit {
             "at": clock::now(), "key": key, "key_id": key_id, "key_tenant": who.tenant, "peer": peer,
             "request": request, "body": body, "status": status, "problem": problem,
         });
-        let writing = tokio::task::spawn_blocking(move || {
-            let file = lock(&file);
-            if let Err(error) = append(&file, &(crate::logging::printable(&line.to_string()) + "\n")) {
-                tracing::error!(file = %file.display(), %error, "a line of the audit log is only in this log");
-            }
+        let writing = tokio::spawn(async move {
+            let file = file.lock_owned().await;
+            let write = move || {
+                if let Err(error) = append(&file, &(crate::logging::printable(&line.to_string()) + "\n")) {
+                    tracing::error!(file = %file.display(), %error, "a line of the audit log is only in this log");
+                }
+            };
+            tokio::task::spawn_blocking(write).await
         });
         // The write goes on.
         let _ = tokio::time::timeout(WRITE_TIMEOUT, writing).await;

@@ -1,16 +1,20 @@
 //! An HTTP connection, and the limits on the requests that the API works on at one time.
 
+use super::local::Local;
 use super::lock;
 use super::streams::STREAMS_MAX;
 use crate::config::ADMIN_CONNECTIONS_MAX;
 use crate::turns::{FairTurns, Turn};
 use axum::http::StatusCode;
 use bifro_api_types::Problem;
+use bifro_core::tenant::TenantName;
 use bifro_core::timing::api::{REQUEST_DEADLINE, TURN_WAIT_MAX};
+use bifro_net::limiter::LentDescriptor;
 use futures_util::future::OptionFuture;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
+use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout};
 
@@ -29,6 +33,12 @@ const SMALL_BODY_BYTES: usize = 64 << 10;
 const RANKINGS_MAX: u64 = 8;
 /// Passwords that a node hashes for the API at one time. Each takes a core, and 19 MiB.
 const HASHES_MAX: u64 = 1;
+/// Requests of one tenant that wait for a reply. Those of small tenants can add a quarter.
+const REPLIES_AWAITED_MAX: u64 = 10_000;
+/// A request with a larger command counts once for each such part of it.
+const COMMAND_BYTES: usize = 16 << 10;
+/// Connections that a node has besides [`ADMIN_CONNECTIONS_MAX`]: those requests, and new ones that may become such.
+const LENT_CONNECTIONS_MAX: u32 = 16_384;
 
 const _: () = assert!(RUNNING_MAX + WAITING_MAX + STREAMS_MAX + 64 <= ADMIN_CONNECTIONS_MAX, "probes have room");
 
@@ -40,6 +50,7 @@ pub(crate) struct Connection {
     pub(super) is_from_this_machine: bool,
     is_admitted: AtomicBool,
     is_stream: AtomicBool,
+    descriptor: OnceLock<LentDescriptor>,
     /// When it is closed, and its place among the [`RUNNING_MAX`].
     turn: Mutex<(Instant, Option<Place>)>,
 }
@@ -52,12 +63,30 @@ impl Connection {
         let is_from_this_machine =
             peer.ip().to_canonical().is_loopback() || own.is_some_and(|own| own.ip() == peer.ip());
         let turn = Mutex::new((Instant::now() + REQUEST_DEADLINE, None));
-        Self { peer, is_from_this_machine, is_admitted: false.into(), is_stream: false.into(), turn }
+        Self {
+            peer,
+            is_from_this_machine,
+            is_admitted: false.into(),
+            is_stream: false.into(),
+            descriptor: OnceLock::new(),
+            turn,
+        }
     }
 
     /// Whether it counts against the limits of the API.
     pub(crate) fn is_admitted(&self) -> bool {
         self.is_admitted.load(Ordering::Relaxed)
+    }
+
+    /// Whether it has a descriptor from the pool of the clients. Then it needs no place among the others.
+    pub(crate) fn is_apart(&self) -> bool {
+        self.descriptor.get().is_some()
+    }
+
+    /// Tries to make it so.
+    pub(super) fn set_apart(&self, local: &Local) -> bool {
+        let lend = || local.descriptors()?.lend(LENT_CONNECTIONS_MAX);
+        self.is_apart() || lend().is_some_and(|lent| self.descriptor.set(lent).is_ok())
     }
 
     pub(crate) fn is_stream(&self) -> bool {
@@ -87,6 +116,7 @@ pub(super) struct Turns {
     tenants_waiting: FairTurns,
     body_bytes: FairTurns,
     rankings: FairTurns,
+    replies: FairTurns,
     pub(super) hashes: FairTurns,
 }
 
@@ -99,6 +129,7 @@ impl Default for Turns {
             tenants_waiting: FairTurns::new(TENANTS_WAITING_MAX),
             body_bytes: FairTurns::new(BODIES_BYTES_MAX as u64),
             rankings: FairTurns::capped(RANKINGS_MAX),
+            replies: FairTurns::new(REPLIES_AWAITED_MAX),
             hashes: FairTurns::new(HASHES_MAX),
         }
     }
@@ -127,6 +158,30 @@ impl Turns {
         connection.is_admitted.store(turn.is_some(), Ordering::Relaxed);
         *lock(&connection.turn) = (Instant::now() + REQUEST_DEADLINE, Some(turn.ok_or_else(busy)?));
         Ok(())
+    }
+
+    /// Admits a request that waits for the reply to a command, in place of [`Self::admit`].
+    pub(super) fn await_reply(
+        &self,
+        connection: &Connection,
+        local: &Local,
+        tenant: &TenantName,
+        command_bytes: usize,
+        timeout: Duration,
+    ) -> Result<Turn, Problem> {
+        let too_many =
+            |why: &str| Problem::new(StatusCode::TOO_MANY_REQUESTS, format!("too many requests wait: {why}"));
+        let turn =
+            self.replies.try_take_many(tenant, command_bytes.div_ceil(COMMAND_BYTES) as u64).ok_or_else(|| {
+                too_many(&format!(
+                    "a node takes {REPLIES_AWAITED_MAX} of a tenant, and fewer if they are large. Send fewer at once"
+                ))
+            })?;
+        if !connection.set_apart(local) {
+            return Err(too_many("the node is short of file descriptors. Send fewer at once, or raise `ulimit -n`"));
+        }
+        lock(&connection.turn).0 = Instant::now() + timeout + REQUEST_DEADLINE;
+        Ok(turn)
     }
 
     /// Waits until there is room for a body of this size.

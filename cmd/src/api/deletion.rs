@@ -1,7 +1,7 @@
 //! Deletes a tenant with everything that it has.
 //!
 //! ```text
-//! mark it, which suspends it ─► sessions, retained messages, queues ─► users, rules, usage ─► keys, bans, settings,
+//! mark it, which suspends it ─► sessions, messages, queues ─► users, rules, usage ─► keys, bans, settings,
 //! the mark
 //! ```
 //! Every step can be repeated, and the mark goes last. So any node can go on with a deletion that was interrupted.
@@ -10,7 +10,7 @@
 //! whether the deletion is still the same. Its own records may be old, because it may have been frozen.
 
 use super::calls::{Answers, Call};
-use super::routes::{erase_queues, erase_retained, operate, scan_range};
+use super::routes::{erase_delayed, erase_queues, erase_retained, operate, scan_range};
 use super::selector::session_key;
 use super::tasks::{join_all, spawn};
 use super::walk::{self, Part, no_leader};
@@ -179,7 +179,8 @@ async fn erase(erasure: &Erasure<'_>) -> Result<Vec<Unanswered>, Problem> {
     // What the last clients have sent may still be on its way, so the last pass must be a second one that finds
     // nothing.
     for pass in 0.. {
-        let erased = erase_sessions(erasure).await? + erase_retained(api, erasure).await?;
+        let delayed = erase_delayed(api, erasure).await?;
+        let erased = delayed + erase_sessions(erasure).await? + erase_retained(api, erasure).await?;
         let queued = if erasure.goes_on().await? { erase_queues(api, tenant).await? } else { 0 };
         if erased + queued == 0 && pass > 0 {
             break;

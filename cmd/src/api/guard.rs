@@ -16,7 +16,9 @@ use axum::response::Response;
 use bifro_api_types::keys::Principal;
 use bifro_api_types::{Access, PREFIX, Problem};
 use bifro_core::timing::api::REQUEST_DEADLINE;
+use futures_util::future::OptionFuture;
 use std::sync::Arc;
+use tokio::sync::oneshot;
 
 /// Bytes of a request's body: the largest payload of a cluster as base64, and some room.
 const BODY_BYTES_MAX: usize = 24 << 20;
@@ -51,7 +53,10 @@ pub(crate) async fn guard(State(api): State<Arc<Api>>, mut request: Request, nex
             return problem::response(refusal);
         }
     };
-    if let Err(refusal) = api.turns.admit(&connection, who.tenant.as_deref()).await {
+    // Its route admits it, because the limit depends on the tenant in its body.
+    let awaits_reply =
+        request.method() == Method::POST && request.uri().path().strip_prefix(PREFIX) == Some("/request");
+    if !awaits_reply && let Err(refusal) = api.turns.admit(&connection, who.tenant.as_deref()).await {
         metrics.requests_refused.add(1);
         return problem::response(refusal);
     }
@@ -61,22 +66,39 @@ pub(crate) async fn guard(State(api): State<Arc<Api>>, mut request: Request, nex
         return run(allowed, request.map(|_| Body::empty()), next).await;
     }
     // On its own task, so that a caller who hangs up can neither cut a write in two nor escape the audit.
-    let written = tokio::spawn(async move {
-        let (parts, body) = request.into_parts();
-        let (method, uri) = (parts.method.clone(), parts.uri.clone());
-        let read = read_body(&api.local, &api.turns, &who, &parts, body).await;
-        let body = read.as_ref().map(|(body, _)| body.clone()).unwrap_or_default();
-        let allowed = read.as_ref().map_err(Problem::clone).and(allowed);
-        let response = run(allowed, Request::from_parts(parts, body.clone().into()), next).await;
-        if response.status().is_success() {
-            lock(&api.history.changes).see_request(&who, &method, &uri, &body);
-        }
-        api.audit
-            .record(&who, connection.peer, (&method, &uri, &body), response.status(), response.extensions().get())
-            .await;
-        response
-    });
+    let (_caller, hung_up) = oneshot::channel();
+    let written = tokio::spawn(write(api, connection, who, allowed, (request, next), awaits_reply.then_some(hung_up)));
     written.await.unwrap_or_else(|_| problem::response(Problem::new(StatusCode::INTERNAL_SERVER_ERROR, "see the log")))
+}
+
+/// Runs a request that is audited. With `hung_up`, it only waits for a reply, and ends when its caller has gone.
+async fn write(
+    api: Arc<Api>,
+    connection: Arc<Connection>,
+    who: Principal,
+    allowed: Result<(), Problem>,
+    (request, next): (Request, Next),
+    hung_up: Option<oneshot::Receiver<()>>,
+) -> Response {
+    let (parts, body) = request.into_parts();
+    let (method, uri) = (parts.method.clone(), parts.uri.clone());
+    let (body, room, allowed) = match read_body(&api.local, &api.turns, &who, &parts, body).await {
+        Ok((body, room)) => (body, room, allowed),
+        Err(problem) => (Bytes::new(), None, Err(problem)),
+    };
+    let _room = room.filter(|_| hung_up.is_none());
+    let response = tokio::select! {
+        response = run(allowed, Request::from_parts(parts, body.clone().into()), next) => response,
+        Some(_) = OptionFuture::from(hung_up) => {
+            problem::response(Problem::new(StatusCode::REQUEST_TIMEOUT, "the caller has hung up"))
+        }
+    };
+    if response.status().is_success() {
+        lock(&api.history.changes).see_request(&who, &method, &uri, &body);
+    }
+    let (status, problem) = (response.status(), response.extensions().get());
+    api.audit.record(&who, connection.peer, (&method, &uri, &body), status, problem).await;
+    response
 }
 
 fn may_change_queue(request: &Request) -> bool {

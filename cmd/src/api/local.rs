@@ -14,6 +14,7 @@ use bifro_core::ports::PortError;
 use bifro_core::settings::Resource;
 use bifro_net::broker::TenantRegistry;
 use bifro_net::clock::Clock;
+use bifro_net::limiter::Descriptors;
 use bifro_plugins::reports::Reporter;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
@@ -32,6 +33,8 @@ pub(crate) struct Process {
     /// Protocol and address of each listener.
     pub(crate) listeners: Vec<(&'static str, String)>,
     pub(crate) auth: AuthPlane,
+    /// The pool of the clients' connections.
+    pub(crate) descriptors: Option<Arc<Descriptors>>,
 }
 
 #[derive(Debug)]
@@ -85,6 +88,10 @@ impl Local {
 
     pub(super) fn auth(&self) -> Option<&AuthPlane> {
         self.process.get().map(|process| &process.auth)
+    }
+
+    pub(super) fn descriptors(&self) -> Option<&Arc<Descriptors>> {
+        self.process.get()?.descriptors.as_ref()
     }
 
     /// The threads that call web services for logins, permissions and events.

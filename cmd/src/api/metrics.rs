@@ -9,6 +9,9 @@ metric_cells! {
         requests_unauthorized: Counter, "Requests without a valid key.";
         requests_too_large: Counter, "Requests refused for the size of their body.";
         requests_refused: Counter, "Requests refused because too many others, or too many bytes of bodies, were waiting.";
+        replies_awaited: Gauge, "Requests that wait for the reply to their command.";
+        replies_missed: Counter, "Requests whose command had subscribers, but got no reply in time.";
+        replies_refused: Counter, "Requests refused because too many others were waiting for replies.";
         connections_displaced: Counter, "Idle or slow connections that were closed to make room for a new one.";
         handshakes_failed: Counter, "TLS handshakes with the admin endpoint that failed or timed out.";
         client_scans: Counter, "Searches for one client that scanned all connections, because the session dict was incomplete.";

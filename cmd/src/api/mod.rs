@@ -286,6 +286,11 @@ impl Api {
         self.queues.statuses()
     }
 
+    /// Gives a new connection a descriptor from the pool of the clients, if that has one to spare.
+    pub(crate) fn set_apart(&self, connection: &Connection) -> bool {
+        connection.set_apart(&self.local)
+    }
+
     pub(crate) fn state(&self) -> &AdminState {
         &self.local.state
     }

@@ -155,8 +155,8 @@ fn run_logged(loaded: Loaded, shards: u16, logging: &Arc<Logging>) -> Result<(),
     let auth = auth_plane(&loaded, shards, &api)?.attached(api.accounts().clone(), tenants.clone());
     api.revocations().set_file_lines(auth.file_lines());
     api.revocations().set_authorities(&settings);
-    let sockets = loaded.config.listener.iter().map(|listener| listeners::open(listener, shards));
-    let sockets = sockets.collect::<Result<Vec<_>, _>>()?;
+    let sockets: Vec<_> =
+        loaded.config.listener.iter().map(|it| listeners::open(it, shards)).collect::<Result<_, _>>()?;
     let listeners = listeners::addresses(&loaded.config.listener, &sockets);
     let links = member.as_mut().map(cluster::Member::take_links).unwrap_or_default();
     let (seeds, senders) = seeds(&loaded, metrics, beats, sockets, links);
@@ -165,6 +165,7 @@ fn run_logged(loaded: Loaded, shards: u16, logging: &Arc<Logging>) -> Result<(),
     let executors = spawn_shards(&loaded, shards, backend, seeds, common.clone())?;
     stalls::start(stalls::watched(beats, &executors, &senders), loaded.config.admin.stall_s, logging.clone())?;
     let Common { settings, auth, tenants, .. } = common;
+    let descriptors = settings.listeners.first().map(|listener| listener.limiter.descriptors().clone());
     let reloader = Reloader {
         loaded: loaded.clone(),
         refused: None,
@@ -191,7 +192,7 @@ fn run_logged(loaded: Loaded, shards: u16, logging: &Arc<Logging>) -> Result<(),
     let underlay = member.map(|member| member.join(&loaded, &process, &state.cluster, calls));
     admin.run(api.clone().fetch_lost_settings());
     storage.wait_for_leaders(metrics);
-    admin.run(api.clone().start(api::Process { node, nonce, listeners: listeners.clone(), auth }));
+    admin.run(api.clone().start(api::Process { node, nonce, listeners: listeners.clone(), auth, descriptors }));
     storage.admit_clients();
     readiness.enter(Phase::Ready);
     announce(&loaded, &listeners, &admin, underlay.as_ref(), shards, connections_fit, backend);

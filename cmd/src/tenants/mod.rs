@@ -72,6 +72,10 @@ struct Layers {
     plans: BTreeMap<String, Overrides>,
 }
 
+/// The plan with the defaults of an earlier release that an upgrade has kept. It applies to all tenants, below the
+/// file. No other plan can have this name.
+pub(crate) const KEPT_DEFAULTS: &str = "$upgrade";
+
 /// A source of settings besides the file.
 #[derive(Clone, Copy, Debug)]
 enum Override {
@@ -106,6 +110,15 @@ impl Layers {
     fn planned(&self, tenant: &str) -> impl Iterator<Item = (&String, &Value)> {
         let all = self.plans.get(self.plan_of(tenant)).into_iter().flatten();
         all.filter(move |(key, _)| !self.lines.has(&format!("tenant.{tenant}.{key}")))
+    }
+
+    /// The [kept defaults](KEPT_DEFAULTS) for which a tenant has no other value.
+    fn kept(&self, tenant: &str) -> impl Iterator<Item = (&String, &Value)> {
+        let is_in_file = move |key| {
+            self.lines.has(&format!("tenant.{tenant}.{key}")) || self.lines.has(&format!("tenant_defaults.{key}"))
+        };
+        let all = self.plans.get(KEPT_DEFAULTS).into_iter().flatten();
+        all.filter(move |(key, _)| !is_in_file(*key) && self.override_of(tenant, key).is_none())
     }
 
     fn is_deleting(&self, tenant: &str) -> bool {
@@ -150,12 +163,14 @@ impl Policies {
             true => self.write().plans.remove(plan),
             false => self.write().plans.insert(plan.to_owned(), overrides),
         };
-        let on_plan = registry.all().into_iter().filter(|tenant| tenant.settings.plan == plan);
+        let on_plan = registry.all().into_iter().filter(|tenant| tenant.settings.plan == plan || plan == KEPT_DEFAULTS);
         on_plan.map(|tenant| tenant.name.to_string()).filter(|name| registry.refresh(name)).collect()
     }
 
     pub(crate) fn plans(&self) -> BTreeMap<String, Overrides> {
-        self.read().plans.clone()
+        let mut plans = self.read().plans.clone();
+        plans.remove(KEPT_DEFAULTS);
+        plans
     }
 
     /// The plans that tenants have, but that do not exist.
@@ -240,6 +255,7 @@ impl Policies {
             Some(Override::Plan) => "plan",
             None if layers.lines.has(&format!("tenant.{tenant}.{key}")) => "tenant",
             None if layers.lines.has(&format!("tenant_defaults.{key}")) => "tenant_defaults",
+            None if layers.kept(tenant).any(|(kept, _)| kept == key) => "upgrade",
             None => "default",
         };
         values.iter().map(|(key, value)| (key.clone(), value.clone(), source(key))).collect()
@@ -291,7 +307,7 @@ impl TenantPolicy for Policies {
         let layers = self.read();
         let (settings, quota) = layers.file.policy(tenant);
         let own = layers.fetched.get(tenant).into_iter().chain(layers.set.get(tenant)).flatten();
-        let mut overrides = layers.planned(tenant).chain(own).peekable();
+        let mut overrides = layers.kept(tenant).chain(layers.planned(tenant)).chain(own).peekable();
         if overrides.peek().is_none() {
             return (settings, quota);
         }
@@ -308,6 +324,7 @@ impl TenantPolicy for Policies {
         let (new_settings, new_quota) = nest(all);
         let mut settings = serde_json::from_value(new_settings.into()).unwrap_or(settings);
         settings.suspended |= layers.is_deleting(tenant);
+        settings.has_kept_defaults = layers.kept(tenant).next().is_some();
         settings.session_expiry_min_s = settings.session_expiry_min_s.min(settings.session_expiry_max_s);
         if self.is_clustered {
             settings.payload_bytes_max = settings.payload_bytes_max.min(FORWARDED_PAYLOAD_MAX);
@@ -353,6 +370,25 @@ mod tests {
         assert_eq!(registry.find("a").map(|tenant| tenant.settings.topic_levels_max), Some(256), "0 is out of range");
         assert_eq!(policies.set_fetched(BTreeMap::new(), &registry), ["a"]);
         assert_eq!(registry.find("a").map(|tenant| tenant.settings.maximum_qos), Some(0));
+    }
+
+    #[test]
+    fn a_default_that_an_upgrade_has_kept_is_below_all_other_sources() {
+        let policies = policies();
+        let registry = TenantRegistry::new(policies.clone());
+        registry.intern(&"b".into());
+        let kept = overrides(&json!({ "maximum_qos": 1, "send_maximum": 1 }));
+        assert_eq!(policies.set_plan(KEPT_DEFAULTS, kept, &registry), ["default", "b"]);
+        policies.set("c", overrides(&json!({ "maximum_qos": 2 })), &registry);
+        for (tenant, key, value, source) in [
+            ("a", "maximum_qos", 0, "tenant"),
+            ("b", "maximum_qos", 1, "upgrade"),
+            ("b", "send_maximum", 5, "tenant_defaults"),
+            ("c", "maximum_qos", 2, "api"),
+        ] {
+            assert!(policies.explain(tenant).contains(&(key.to_owned(), value.into(), source)), "{tenant} {key}");
+        }
+        assert_eq!(policies.plans(), BTreeMap::new());
     }
 
     #[test]

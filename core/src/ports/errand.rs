@@ -1,13 +1,14 @@
 //! Messages that a range publishes itself, and stores until their receivers have them.
 
 use super::Origin;
+use crate::delayed::DelayedId;
 use crate::ids::{InboxSeq, RangeIdx, ShardId, Slot};
 use crate::time::Instant;
 
-/// An errand in a session of a range on this shard.
+/// An errand in a session or a schedule of a range on this shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StoredErrand {
-    /// The session.
+    /// The session, or the schedule of a delayed message.
     pub inbox: (RangeIdx, Slot),
     /// Which of its errands.
     pub kind: ErrandKind,
@@ -19,7 +20,7 @@ pub struct StoredErrand {
     pub is_repeated: bool,
 }
 
-/// What a session has to publish.
+/// What a range has to publish.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ErrandKind {
     /// The will of the connection with this epoch.
@@ -28,6 +29,8 @@ pub enum ErrandKind {
     Loss(u64),
     /// The queued message at this place, for another member of its group.
     HandBack(InboxSeq),
+    /// A delayed message that is due.
+    Delayed(DelayedId),
 }
 
 impl StoredErrand {
@@ -38,6 +41,8 @@ impl StoredErrand {
             ErrandKind::Will(epoch) => (0, epoch),
             ErrandKind::Loss(epoch) => (1, epoch),
             ErrandKind::HandBack(seq) => (2, seq.0),
+            // No date is as small as the numbers above.
+            ErrandKind::Delayed(id) => (id.due, id.number),
         };
         let (range, Slot { index, generation }) = self.inbox;
         Origin::numbered(Some(range), self.leadership, [u64::from(index) << 32 | u64::from(generation), kind, number])

@@ -2,7 +2,7 @@
 
 use super::GroupName;
 use crate::ids::{NodeIdx, RangeIdx, ShardId, Slot};
-use crate::queue::Share;
+use crate::queue::{FIRST_QUEUE_SUBSCRIPTION, Share};
 use alloc::boxed::Box;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -120,7 +120,21 @@ pub struct Matches {
     pub missed: Vec<(NodeIdx, u64)>,
 }
 
+/// Stands for the delayed messages of a range. It looks like the partition of a queue, because it needs the same: the
+/// sender field, and the disk for any QoS.
+const SCHEDULE: (Slot, u32) = (Slot { index: u32::MAX, generation: 0 }, FIRST_QUEUE_SUBSCRIPTION);
+
 impl Matches {
+    /// The only receiver of a [delayed](crate::delayed) message until it is due.
+    pub fn of_schedule(range: RangeIdx) -> Self {
+        Self { inboxes: [(range, [SCHEDULE].into())].into(), ..Self::default() }
+    }
+
+    /// Whether it comes from [`Self::of_schedule`].
+    pub fn is_schedule(&self) -> bool {
+        matches!(&self.inboxes[..], [(_, places)] if **places == [SCHEDULE])
+    }
+
     /// Whether there are no receivers.
     pub const fn is_empty(&self) -> bool {
         self.live.is_empty() && self.inboxes.is_empty() && self.nodes.is_empty() && self.groups.is_empty()

@@ -269,6 +269,13 @@ impl Quota {
         true
     }
 
+    /// As [`Self::acquire_queued`], for a delayed message. These leave an eighth of the limit to the sessions, which
+    /// must have room for them when they are due.
+    pub fn acquire_delayed(&self, range: RangeIdx, bytes: u64) -> bool {
+        let reserve = self.of(QUEUED).level_max().map_or(0, |most| most / 8);
+        self.has_room(QUEUED, bytes.saturating_add(reserve)) && self.acquire_queued(range, bytes)
+    }
+
     /// As [`Self::release`], for such messages.
     pub fn release_queued(&self, range: RangeIdx, bytes: u64) {
         replace(self.stripe(range).unwrap_or(&self.of(QUEUED).used), bytes, 0);

@@ -10,6 +10,11 @@ pub const CTL_TIMEOUT: Duration = Duration::from_secs(20);
 /// Time limit for a whole request, including the response.
 pub const REQUEST_DEADLINE: Duration = Duration::from_secs(15);
 
+/// How long a command waits for its reply by default, and at most. This comes on top of the limits above.
+pub const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
+/// See [`REPLY_TIMEOUT`].
+pub const REPLY_TIMEOUT_MAX: Duration = Duration::from_secs(60);
+
 /// How long a request waits for its turn, or for room for its body.
 pub const TURN_WAIT_MAX: Duration = Duration::from_secs(10);
 

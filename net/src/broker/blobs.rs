@@ -46,6 +46,7 @@ impl Broker {
         match self.services.requests.remove(&req) {
             Some(Awaited::Blob(key)) => self.clients.blob_loaded(key, bytes),
             Some(Awaited::OperatorBlob(retention)) => self.set_for_operator(*retention),
+            Some(Awaited::DelayedBlob(tenant, due)) => self.delayed_blob_loaded(tenant, &due, bytes),
             _ => self.route(Event::BlobReady(req, bytes)),
         }
     }

@@ -160,6 +160,7 @@ impl Broker {
         self.metrics.links_older.set(self.remotes.older());
         self.compare_clocks();
         self.clocks.agree_on_dates(&mut self.services);
+        self.update_delays();
     }
 
     fn compare_clocks(&mut self) {
@@ -196,6 +197,7 @@ impl Broker {
         self.clocks.note(node, clock.ahead_us().saturating_sub(self.clocks.own.ahead_us()));
         self.clocks.report_difference(self.shard, &self.metrics, &self.nodes);
         self.clocks.agree_on_dates(&mut self.services);
+        self.update_delays();
     }
 }
 

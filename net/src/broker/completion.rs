@@ -3,8 +3,10 @@
 use super::admin::Retention;
 use super::clients::BlobKey;
 use super::clients::Clients;
+use super::delayed::Due;
 use super::ending::LastStep;
 use super::publish::{Departure, Event, HandedBack};
+use super::rights::Undecided;
 use super::{Broker, Mutation};
 use bifro_core::admin::Reply;
 use bifro_core::blob::Blob;
@@ -42,6 +44,8 @@ pub(super) enum Awaited {
     Leave { conn: ConnRef, client: Client, tenant: TenantIdx },
     /// Subscriptions that wait for the route of this place of the fan-out table.
     Route(Slot),
+    /// Requests that wait for the route of this listener for replies.
+    ReplyRoute(Slot),
     /// A persistent session's subscription.
     InboxSubscribe(Slot, Token),
     /// A persistent session's unsubscription.
@@ -54,6 +58,8 @@ pub(super) enum Awaited {
     Released(Slot, PacketId),
     /// Connections wait for this blob.
     Blob(BlobKey),
+    /// The blob of a delayed message is loaded.
+    DelayedBlob(TenantIdx, Due),
     /// The blob of an operator's retained message is staged.
     OperatorBlob(Box<Retention>),
     /// An operator sets a retained message.
@@ -246,8 +252,7 @@ impl Broker {
 
     pub(super) fn handle_completion(&mut self, completion: Completion) {
         // In a cluster, routing waits by itself.
-        if let (Some(early), Completion::WillDue { .. } | Completion::OwnerLost { .. } | Completion::Redeliver { .. }) =
-            (&mut self.early, &completion)
+        if let Some(early) = self.early.as_mut().filter(|_| is_errand(&completion))
             && !self.services.peek().cluster().is_replicated
         {
             return early.push(completion);
@@ -300,6 +305,7 @@ impl Broker {
             Completion::Retained { req, messages, rest } => self.requests().handle_retained(req, messages, rest),
             Completion::RetainedUnavailable { req } => self.requests().handle_retained_unavailable(req),
             Completion::WillDue { client, will, stored } => self.will_due(client, will, stored),
+            Completion::DelayedDue(due) => self.decide_or_hold(Undecided::Delayed(due)),
             Completion::OwnerLost { client, connection, stored } => self.publish_loss(client, connection, stored),
             Completion::Redeliver { tenant, filter, group, message, stored } => {
                 self.route(Event::HandedBack(HandedBack { tenant, filter, group, message, stored: Some(stored) }));
@@ -382,4 +388,9 @@ impl Broker {
             self.revocation.authenticated(&mut self.clients, req, slot);
         }
     }
+}
+
+const fn is_errand(completion: &Completion) -> bool {
+    use Completion::{DelayedDue, OwnerLost, Redeliver, WillDue};
+    matches!(completion, WillDue { .. } | DelayedDue(_) | OwnerLost { .. } | Redeliver { .. })
 }

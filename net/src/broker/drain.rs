@@ -99,7 +99,7 @@ impl Broker {
         let is_detaching = self.services.requests.values().any(|awaited| matches!(awaited, Awaited::Leave { .. }));
         if (is_detaching
             || self.router.has_unrepeatable()
-            || self.wills.has_held()
+            || !self.held.is_empty()
             || self.endings.has_last_steps()
             || self.services.peek().has_workers())
             && drain.may_wait(self.now, &self.nodes)

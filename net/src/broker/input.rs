@@ -325,7 +325,7 @@ impl Broker {
                 let publisher = self.clients.conns.get(slot).and_then(|conn| conn.session.client());
                 self.clients.observe_message(tenant, publisher, view);
             }
-            if self.names_senders(tenant) {
+            if self.may_need_sender(tenant, view.topic) {
                 self.publish_with_sender(slot, view, request.token);
             } else {
                 self.route(publish::Event::Publish { tenant, view, retain_for: client.as_ref(), waiter });

@@ -26,6 +26,7 @@ mod clients;
 mod clocks;
 mod command;
 mod completion;
+mod delayed;
 mod drain;
 mod effects;
 mod ending;
@@ -45,6 +46,7 @@ mod queues;
 mod receiving;
 mod remotes;
 mod revocation;
+mod rights;
 mod senders;
 mod settings;
 mod shard;
@@ -56,8 +58,8 @@ mod wills;
 mod workers;
 
 pub use admin::{
-    AdminCommand, Bans, ClientAction, ClientReport, Decisions, Disconnection, Receivers, SubscriptionChange,
-    TopicService,
+    AdminCommand, Bans, ClientAction, ClientReport, Decisions, Disconnection, ExpectedReply, IdPlace, Receivers,
+    SubscriptionChange, TopicService,
 };
 pub use clients::budget::StoredMemory;
 pub use clients::conn::{RingOp, Traffic};
@@ -143,6 +145,7 @@ pub struct Broker {
     gaps: gaps::Gaps,
     stale: stale::Stale,
     wills: wills::KeptWills,
+    held: rights::Held,
     endings: ending::Endings,
     /// Messages that fell due before all shards had recovered; `None` afterwards.
     early: Option<Vec<Completion>>,
@@ -188,6 +191,7 @@ impl Broker {
             gaps: gaps::Gaps::default(),
             stale: stale::Stale::default(),
             wills: wills::KeptWills::default(),
+            held: rights::Held::new(),
             endings: ending::Endings::default(),
             early: Some(Vec::new()),
             draining: None,
@@ -202,6 +206,7 @@ impl Broker {
             app: Vec::new(),
         };
         broker.share_policy();
+        broker.update_delays();
         broker
     }
 
@@ -271,7 +276,7 @@ impl Broker {
         self.continue_evacuation();
         self.continue_gaps();
         self.continue_catching_up();
-        self.release_held_wills();
+        self.release_held();
         if self.revocation.is_scanning() {
             self.revocation.scan(&mut self.clients);
             self.run_effects();
@@ -339,7 +344,7 @@ impl Broker {
         let is_polling = self.is_draining()
             || self.is_evacuating()
             || !self.clients.starved.is_empty()
-            || self.wills.has_held()
+            || !self.held.is_empty()
             || self.stale.is_polling();
         let drain = is_polling.then_some(self.now + drain::STEP);
         let clients = earlier(self.clients.wheel.next(), self.clients.slow.next_timeout());

@@ -43,9 +43,12 @@ impl Broker {
         self.metrics.wills_published.add(1);
         self.clients.report(Report::of(EventKind::WillDisted, Some(client), "will published").on(view.topic));
         self.clients.observe_message(tenant, Some(client), view);
-        self.with_sender((tenant, client), view, |this, view| {
-            this.route(Event::Announce { tenant, view, client, principal })
-        });
+        let announce =
+            |this: &mut Self, view: &MessageView<'_>| this.route(Event::Announce { tenant, view, client, principal });
+        if !self.with_sender((tenant, client), view, announce) {
+            // Its topic was an ordinary one at CONNECT, and stays one.
+            announce(self, view);
+        }
     }
 
     /// Releases the publishes whose slow receivers have made room in this turn.
@@ -115,6 +118,7 @@ impl ShardDriver<'_> {
                 services.stage(now, req, message, matches, is_retained)
             }
             ServiceRequest::LoadBlob { message, from } => services.load_blob(now, req, message, Some(from), false),
+            ServiceRequest::VacateErrand(errand) => services.vacate_errand(now, errand),
             ServiceRequest::PauseErrand(errand) => services.pause_errand(errand),
             ServiceRequest::Retain { tenant, client, message, flush } => {
                 let retained = RetainedMessage { message: message.clone(), publisher: client.clone() };

@@ -46,6 +46,7 @@ impl Broker {
         }
         self.place_clients(nodes);
         self.services.ask().set_nodes(self.now, nodes);
+        self.update_delays();
         self.route(Event::Nodes(nodes));
         // The services know by now that this node is alone, so wills are left to the leaders of their ranges.
         if !nodes.state.works() {

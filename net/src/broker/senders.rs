@@ -2,9 +2,10 @@
 
 use super::Broker;
 use super::publish::Event;
-use bifro_core::client::ClientInfo;
+use bifro_core::client::Client;
 use bifro_core::ids::{Slot, TenantIdx};
 use bifro_core::message::MessageView;
+use bifro_core::time::Instant;
 use bifro_mqtt::property::{Properties, PropertyId, PropertyWriter};
 use bifro_mqtt::session::PublishToken;
 use std::io::Write;
@@ -38,15 +39,33 @@ pub(super) fn append_sender(properties: &mut Vec<u8>, received_at_us: u64, clien
 
 impl Broker {
     #[inline(always)]
-    pub(super) fn names_senders(&self, tenant: TenantIdx) -> bool {
-        self.queues.hooks.is_some() || self.clients.tenants.ctx(tenant).settings.sender_properties
+    pub(super) fn may_need_sender(&self, tenant: TenantIdx, topic: &str) -> bool {
+        self.queues.hooks.is_some()
+            || self.clients.tenants.ctx(tenant).settings.sender_properties
+            || topic.starts_with('$')
     }
 
-    /// Calls `route` with a message that names its sender, if anybody needs that.
+    /// Calls `route` with a new message as its receivers need it: in an envelope if it is delayed, and otherwise with
+    /// its sender. Returns false if its delay is invalid.
     #[inline(never)]
     pub(super) fn with_sender(
         &mut self,
-        (tenant, client): (TenantIdx, &ClientInfo),
+        (tenant, client): (TenantIdx, &Client),
+        view: &MessageView<'_>,
+        route: impl FnOnce(&mut Self, &MessageView<'_>),
+    ) -> bool {
+        if let Some(parsed) = self.clients.cx(tenant).delay_of(view.topic) {
+            return self.with_envelope(client, parsed, view, route);
+        }
+        self.with_sender_at((tenant, client), self.clocks.agreed().date(self.now), view, route);
+        true
+    }
+
+    /// Calls `route` with a message that names its sender, if anybody needs that.
+    pub(super) fn with_sender_at(
+        &mut self,
+        (tenant, client): (TenantIdx, &Client),
+        received_at: Instant,
         view: &MessageView<'_>,
         route: impl FnOnce(&mut Self, &MessageView<'_>),
     ) {
@@ -60,7 +79,6 @@ impl Broker {
         if self.clients.tenants.ctx(tenant).settings.sender_properties {
             properties.clear();
             Properties::new(view.properties).copy_without(&NAMES, properties);
-            let received_at = self.clocks.agreed().date(self.now);
             append_sender(properties, received_at.as_micros(), &client.client_id, &client.user);
             view.properties = properties;
         }
@@ -72,9 +90,10 @@ impl Broker {
     #[inline(never)]
     pub(super) fn publish_with_sender(&mut self, slot: Slot, view: &MessageView<'_>, token: Option<PublishToken>) {
         let Some((client, tenant)) = self.clients.identity(slot) else { return };
-        let (retain_for, waiter) = (view.retain.then_some(&client), token.map(|token| (slot, token)));
+        let waiter = token.map(|token| (slot, token));
+        // The session has checked the delay.
         self.with_sender((tenant, &client), view, |this, view| {
-            this.route(Event::Publish { tenant, view, retain_for, waiter })
+            this.route(Event::Publish { tenant, view, retain_for: view.retain.then_some(&client), waiter })
         });
     }
 }

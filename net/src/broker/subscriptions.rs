@@ -94,7 +94,12 @@ impl Requests<'_> {
     }
 
     pub(super) fn handle_route_added(&mut self, req: ReqId, result: Result<(), PortError>) {
-        let Some(Awaited::Route(place)) = self.services.requests.remove(&req) else { return };
+        let place = match self.services.requests.remove(&req) {
+            Some(Awaited::Route(place)) => place,
+            // Only the route of a shared group can be refused.
+            Some(Awaited::ReplyRoute(place)) => return self.clients.replies.route_added(place),
+            _ => return,
+        };
         let Some(route) = self.clients.route_mut(place) else { return };
         let waiting = match std::mem::replace(route, Route::Added) {
             Route::Adding(expected, waiting) if expected == req => waiting,

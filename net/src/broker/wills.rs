@@ -18,32 +18,17 @@ use super::Broker;
 use super::clients::Clients;
 use super::completion::{Awaited, Port};
 use super::publish::{Departure, Event, Principal};
+use super::rights::Undecided;
 use bifro_core::client::Client;
 use bifro_core::event::{Event as Report, EventKind};
 use bifro_core::ids::{ConnRef, RangeIdx, Slot};
 use bifro_core::message::{Message, MessageView};
-use bifro_core::plugin::{Action, Manner};
-use bifro_core::ports::{AttachTerms, Attached, DetachState, ErrandState, InHand, InboxOwner, PortError, StoredErrand};
-use bifro_core::time::Instant;
-use bifro_core::timing::WILL_HELD_MAX;
+use bifro_core::ports::{AttachTerms, Attached, DetachState, InHand, InboxOwner, PortError, StoredErrand};
 use hashbrown::HashMap;
-use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Held wills that are decided in one turn.
-const RELEASED_PER_TURN: usize = 256;
-
-/// A stored will that fell due while this node may have lacked a revocation.
-#[derive(Debug)]
-struct HeldWill {
-    since: Instant,
-    client: Client,
-    will: Arc<Message>,
-    stored: StoredErrand,
-}
-
-/// The inboxes that hold the wills of transient sessions, and the wills that wait on this shard.
+/// The inboxes that hold the wills of transient sessions.
 #[derive(Debug, Default)]
 pub(super) struct KeptWills {
     /// Places and epochs of the inboxes, by connection.
@@ -52,15 +37,9 @@ pub(super) struct KeptWills {
     is_volatile: bool,
     /// Wills of closing connections that go to the leader with their detach.
     for_leaders: HashMap<Slot, Arc<Message>>,
-    /// Oldest first.
-    held: VecDeque<HeldWill>,
 }
 
 impl KeptWills {
-    pub(super) fn has_held(&self) -> bool {
-        !self.held.is_empty()
-    }
-
     /// The will that a closing connection leaves to its leader, with its delay.
     pub(super) fn take_for_leader(&mut self, slot: Slot) -> Option<(Duration, Arc<Message>)> {
         self.for_leaders.remove(&slot).map(|will| (Duration::ZERO, will))
@@ -133,42 +112,21 @@ impl Broker {
     /// Takes a will that a session has kept. Only a stored one can wait: its range holds the next connection back.
     pub(super) fn will_due(&mut self, client: Client, will: Arc<Message>, stored: Option<StoredErrand>) {
         match stored {
-            Some(stored) if !self.clients.authorizer.is_current(Duration::ZERO) => {
-                self.wills.held.push_back(HeldWill { since: self.now, client, will, stored });
-            }
-            _ => self.decide_will(&client, &will, stored),
-        }
-    }
-
-    /// Decides the held wills for which this node has caught up, or has tried long enough.
-    pub(super) fn release_held_wills(&mut self) {
-        for _ in 0..RELEASED_PER_TURN {
-            let Some(age) = self.wills.held.front().map(|held| self.now.since(held.since)) else { return };
-            let is_current = self.clients.authorizer.is_current(age);
-            let Some(held) = self.wills.held.pop_front_if(|_| is_current || age >= WILL_HELD_MAX) else { return };
-            // The next leader may have it by now.
-            if self.services().errand_state(held.stored) != ErrandState::Gone {
-                self.metrics.will_check_timeouts.add((!is_current).into());
-                self.decide_will(&held.client, &held.will, Some(held.stored));
-            }
+            Some(stored) => self.decide_or_hold(Undecided::Will(client, will, stored)),
+            None => self.decide_will(&client, &will, None),
         }
     }
 
     /// Publishes a will that is due, or drops it.
-    fn decide_will(&mut self, client: &Client, will: &Message, stored: Option<StoredErrand>) {
+    pub(super) fn decide_will(&mut self, client: &Client, will: &Message, stored: Option<StoredErrand>) {
         let cluster = self.services.peek().cluster();
         // Nothing holds the client's next connection back for a will that is not stored.
         let would_be_late = stored.is_none() && (cluster.has_lost_leader() || !cluster.are_receivers_known());
-        // Users, settings and rules may have changed while it waited.
-        let revocation = self.clients.authorizer.revocation(client, Action::Publish);
-        let manner = Manner::message(will.qos(), will.retain());
-        let is_allowed =
-            revocation.is_none() && self.clients.authorizer.permits(client, Action::Publish, will.topic(), manner);
-        let why = match self.intern_tenant(&client.tenant).filter(|tenant| is_allowed && !tenant.settings.suspended) {
-            None => revocation.unwrap_or("no permission to publish the will"),
-            Some(_) if would_be_late => "a will is dropped: its session has ended while a range has no leader",
-            Some(tenant) => {
-                return self.publish_will(tenant.idx, client, will, stored.map_or(Principal::Nobody, Principal::Range));
+        let why = match self.right_to_publish(client, will) {
+            Err(why) => why,
+            Ok(_) if would_be_late => "a will is dropped: its session has ended while a range has no leader",
+            Ok(tenant) => {
+                return self.publish_will(tenant, client, will, stored.map_or(Principal::Nobody, Principal::Range));
             }
         };
         self.metrics.dropped_wills.add(1);

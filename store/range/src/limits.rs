@@ -187,3 +187,24 @@ pub const RETAINED_CLEARED_BUDGET_PARTS: u64 = 32;
 /// Bytes of the queued QoS 0 messages that a range passes to its next leader. Publishers wait while they are written.
 /// The rest is dropped, and counted in `bifro_transfers_dropped_qos0_total`.
 pub const TRANSFERRED_QOS0_BYTES_MAX: u64 = 8 << 20;
+
+/// A delayed message is read from the disk this long before it is due.
+pub const DELAYED_READ_AHEAD: Duration = Duration::from_secs(1);
+
+/// Due messages that a shard has on their way, from all its schedules together. More would delay other publishers.
+pub const DELAYED_SENDING_MAX: u64 = 2_048;
+
+/// The same for one schedule: at least, however many are busy, and at most.
+pub const DELAYED_WINDOW: (u64, u64) = if cfg!(test) { (2, 2) } else { (4, 128) };
+
+/// Bytes of due messages that one schedule has on their way, and that it has read ahead. A larger message goes alone.
+pub const DELAYED_WINDOW_BYTES: u64 = if cfg!(test) { 1_000 } else { 128 << 10 };
+
+/// Such a message waits while the shard has this many bytes of due messages on their way.
+pub const DELAYED_SENDING_BYTES_MAX: u64 = 32 << 20;
+
+/// The time until it tries again.
+pub const DELAYED_LARGE_PAUSE: Duration = Duration::from_millis(20);
+
+/// Schedules that one call of the timer serves. The others follow in the next call, which is due at once.
+pub const SCHEDULES_SERVED_PER_CALL_MAX: usize = 4;

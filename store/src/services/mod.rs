@@ -53,6 +53,7 @@ mod wire;
 
 #[cfg(feature = "mutations")]
 pub use bifro_range::inbox::Mutation as QueueMutation;
+pub use bifro_range::record::DelayEnvelope;
 pub use leaderships::FindTenant;
 pub use message::Message;
 #[cfg(feature = "mutations")]

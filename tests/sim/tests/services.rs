@@ -133,6 +133,13 @@ fn clients_do_not_notice_planned_changes_of_leader() {
 }
 
 #[test]
+fn delayed_messages_come_once_and_never_early_through_failures_and_maintenance() {
+    for (script, seeds) in [(Script::Delays, 0..8), (Script::DelaysInMaintenance, 0..4)] {
+        assert!(run(seeds, &Options { script: Some(script), ..Options::new(3, 1) }).acknowledged > 0);
+    }
+}
+
+#[test]
 fn late_steps_of_an_earlier_connection_repeat_no_message() {
     assert!(run(0..4, &Options { script: Some(Script::LateSteps), ..Options::new(3, 1) }).acknowledged > 0);
 }

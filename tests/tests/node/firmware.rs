@@ -19,7 +19,7 @@ response_information = "replies/%t/%c"
 "#;
 
 fn start() -> Broker {
-    Broker::start_with(2, CONFIG, &[("acl", b"deny subscribe secret\nallow all #\nallow all $delayed/#\n")])
+    Broker::start_with(2, CONFIG, &[("acl", b"deny subscribe secret\nallow all #\n")])
 }
 
 /// Returns when the subscriptions are in force, because a publish waits for them.
@@ -99,17 +99,6 @@ fn response_information_has_the_names_of_a_client_that_asks() {
         let Packet::ConnAck(ack) = received.packet() else { panic!("{received:?}") };
         assert_eq!(ack.properties.response_information(), expected);
     }
-}
-
-#[test]
-fn a_delayed_publish_is_an_ordinary_one_and_the_log_says_so() {
-    let broker = start();
-    let mut client = Client::connect(broker.tcp(), V5, "c");
-    client.subscribe("$delayed/#", QoS::AtLeastOnce);
-    Client::connect(broker.tcp(), V311, "sender").publish_acked("$delayed/600/lamp", b"off");
-    expect(&mut client, "$delayed/600/lamp");
-    let line = broker.wait_for_log("the warning", |line| line.contains("not delayed"));
-    assert!(["WARN", "sender", "$delayed/600/lamp"].iter().all(|word| line.contains(word)), "{line}");
 }
 
 #[test]

@@ -62,6 +62,7 @@ pub(super) struct Contents {
     subscriptions: usize,
     queued: usize,
     retained: usize,
+    delayed: usize,
     settings: usize,
     bans: usize,
     pub(super) keys: usize,
@@ -95,6 +96,7 @@ impl Contents {
             Ended(IgnoredAny),
             Retained(IgnoredAny),
             Queue { count: usize },
+            Delayed(IgnoredAny),
             Record { key: String },
         }
         #[derive(Deserialize)]
@@ -108,6 +110,7 @@ impl Contents {
                 Counted::Subscriptions { subscriptions } => self.subscriptions += subscriptions.len(),
                 Counted::Ended(_) => self.sessions = self.sessions.saturating_sub(1),
                 Counted::Queue { count } => self.queued += count,
+                Counted::Delayed(_) => self.delayed += 1,
                 Counted::Retained(_) => self.retained += 1,
                 Counted::Record { key } if key.starts_with(KEY_RECORDS) => self.keys += 1,
                 Counted::Record { key } if key.starts_with(BAN_RECORDS) => self.bans += 1,
@@ -130,6 +133,9 @@ impl fmt::Display for Contents {
             f,
             "{sessions} sessions, {subscriptions} subscriptions, {queued} queued and {retained} retained messages, "
         )?;
+        if self.delayed > 0 {
+            write!(f, "{} delayed messages, ", self.delayed)?;
+        }
         write!(f, "{settings} settings, {bans} bans, {keys} keys")?;
         match (self.users, self.rule_lists) {
             (0, 0) => Ok(()),

@@ -3,17 +3,22 @@
 use super::text::Column;
 use super::{Done, Shell, refuse_flag, seconds};
 use crate::error::CtlError;
+use crate::publish::{delay, with_delay};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use bifro_api_types::Endpoint;
 use bifro_api_types::messages::route::Publish;
-use bifro_api_types::messages::{MessageProperties, NewMessage, UserProperty};
+use bifro_api_types::messages::{MessageProperties, NewMessage, ShownMessage, UserProperty};
 use bifro_api_types::request::{Body, Query};
-use bifro_api_types::retained::{DeleteQuery, FilterQuery, Retained, TopicQuery, route};
+use bifro_api_types::retained::{DeleteQuery, Deleted, FilterQuery, Retained, TopicQuery, route};
 use bifro_node::logging::printable;
 use clap::{ArgGroup, Args, Subcommand};
 use serde_json::json;
 use std::io::IsTerminal;
 use std::path::PathBuf;
+
+const NOT_DELAYED: &str = "the message is not delayed: $delayed/ is an ordinary topic here. It needs a disk, a finished \
+                           upgrade, and the tenant's delayed_publish = true";
 
 const RETAINED: &[Column<Retained>] = &[
     ("TOPIC", |row| json!(row.message.topic)),
@@ -24,43 +29,45 @@ const RETAINED: &[Column<Retained>] = &[
     ("PAYLOAD", |row| json!(row.message.payload)),
 ];
 
-// A message, with the flags that `bifroctl pub` has for it.
+// What all commands that publish have.
 #[derive(Debug, Args)]
 #[command(group = ArgGroup::new("payload").required(true))]
-struct Message {
+pub(super) struct Content {
     /// The topic.
     #[arg(long, short)]
-    topic: String,
+    pub(super) topic: String,
     /// The payload.
     #[arg(long, short, group = "payload", allow_hyphen_values = true)]
     message: Option<String>,
     /// A file with the payload; `-` for standard input.
     #[arg(long, short, group = "payload")]
     file: Option<PathBuf>,
+    /// The Content Type.
+    #[arg(long)]
+    content_type: Option<String>,
+    /// A user property; may be repeated.
+    #[arg(long, value_name = "NAME=VALUE", value_parser = super::tenants::pair)]
+    property: Vec<(String, String)>,
+}
+
+// A message, with the flags that `bifroctl pub` has for it.
+#[derive(Debug, Args)]
+struct Message {
+    #[command(flatten)]
+    content: Content,
     /// 0, 1 or 2.
     #[arg(long, short, default_value_t = 0)]
     qos: u8,
     /// How long it may be delivered: seconds, or a duration such as 15m.
     #[arg(long, value_parser = seconds)]
     expiry: Option<u64>,
-    /// The Content Type.
-    #[arg(long)]
-    content_type: Option<String>,
     /// The Response Topic.
     #[arg(long)]
     response_topic: Option<String>,
-    /// A user property; may be repeated.
-    #[arg(long, value_name = "NAME=VALUE", value_parser = super::tenants::pair)]
-    property: Vec<(String, String)>,
 }
 
-impl Message {
-    fn body(
-        &self,
-        shell: &mut Shell<'_, '_>,
-        tenant: Option<&str>,
-        retain: bool,
-    ) -> Result<Body<NewMessage>, CtlError> {
+impl Content {
+    pub(super) fn payload(&self, shell: &mut Shell<'_, '_>) -> Result<Vec<u8>, CtlError> {
         let mut payload = self.message.clone().unwrap_or_default().into_bytes();
         match &self.file {
             Some(file) if file.as_os_str() == "-" => {
@@ -73,16 +80,31 @@ impl Message {
             Some(file) => payload = std::fs::read(file).map_err(CtlError::file(file, "read it"))?,
             None => {}
         }
-        let properties = MessageProperties {
+        Ok(payload)
+    }
+
+    pub(super) fn properties(&self) -> MessageProperties {
+        MessageProperties {
             content_type: self.content_type.clone(),
-            response_topic: self.response_topic.clone(),
             user_properties: self.property.iter().cloned().map(|(name, value)| UserProperty { name, value }).collect(),
             ..MessageProperties::default()
-        };
+        }
+    }
+}
+
+impl Message {
+    fn body(
+        &self,
+        shell: &mut Shell<'_, '_>,
+        tenant: Option<&str>,
+        retain: bool,
+    ) -> Result<Body<NewMessage>, CtlError> {
+        let payload = self.content.payload(shell)?;
+        let properties = MessageProperties { response_topic: self.response_topic.clone(), ..self.content.properties() };
         let too_long = |_| CtlError::Usage(format!("--expiry: MQTT allows at most {} s", u32::MAX));
         Ok(Body(NewMessage {
             tenant: tenant.map(str::to_owned),
-            topic: self.topic.clone(),
+            topic: self.content.topic.clone(),
             payload: None,
             payload_base64: Some(STANDARD.encode(payload)),
             payload_json: None,
@@ -101,6 +123,9 @@ pub(crate) struct PublishArgs {
     /// Also keep it as the topic's retained message.
     #[arg(long, short)]
     retain: bool,
+    /// Publish it later: after seconds, or a duration such as 15m. The same as the topic `$delayed/SECONDS/TOPIC`.
+    #[arg(long, value_parser = delay)]
+    delay: Option<u64>,
     /// The tenant. Default: the key's, or `default`.
     #[arg(long)]
     tenant: Option<String>,
@@ -108,10 +133,15 @@ pub(crate) struct PublishArgs {
 
 impl PublishArgs {
     pub(super) fn run(&self, shell: &mut Shell<'_, '_>) -> Done {
-        let body = self.content.body(shell, self.tenant.as_deref(), self.retain)?;
+        let mut body = self.content.body(shell, self.tenant.as_deref(), self.retain)?;
+        body.0.topic = with_delay(&body.0.topic, self.delay);
         let receipt = shell.call(Publish, body)?;
         let receivers = receipt.receivers.map_or_else(|| "unknown".to_owned(), |count| count.to_string());
-        shell.report(&receipt, &format!("published; receivers: {receivers}"))
+        match receipt.due_at {
+            Some(due_at) => shell.report(&receipt, &format!("due at {due_at}; receivers now: {receivers}")),
+            None if self.delay.is_some() => Err(CtlError::Usage(NOT_DELAYED.to_owned())),
+            None => shell.report(&receipt, &format!("published; receivers: {receivers}")),
+        }
     }
 }
 
@@ -158,7 +188,10 @@ impl RetainedArgs {
             (None, filter) => {
                 shell.list(route::ListRetained, FilterQuery { tenant: tenant.clone(), filter }, *limit, RETAINED)
             }
-            (Some(RetainedCommand::Get { topic }), None) => print_payload(shell, one(topic)),
+            (Some(RetainedCommand::Get { topic }), None) => {
+                let answer = shell.call(route::ReadRetained, one(topic))?;
+                print_payload(shell, &answer, &answer.message)
+            }
             (Some(RetainedCommand::Set(message)), None) => {
                 let body = message.body(shell, tenant.as_deref(), true)?;
                 shell.change(route::SetRetained, body, "messages set")
@@ -168,33 +201,39 @@ impl RetainedArgs {
             }
             (Some(RetainedCommand::Delete { topic: None, yes }), Some(filter)) => delete_matching(
                 shell,
+                route::DeleteMatching,
                 &DeleteQuery { tenant: tenant.clone(), filter, dry_run: Some(!yes), cursor: None },
+                "deleted",
             ),
             _ => Err(CtlError::Usage("give a topic; or, to list or delete, --filter instead".to_owned())),
         }
     }
 }
 
-fn print_payload(shell: &mut Shell<'_, '_>, query: Query<TopicQuery>) -> Done {
-    let answer = shell.call(route::ReadRetained, query)?;
-    let binary = answer.message.payload_base64.as_ref().and_then(|text| STANDARD.decode(text).ok());
-    let payload = binary.as_deref().unwrap_or_else(|| answer.message.payload.as_deref().unwrap_or_default().as_bytes());
+/// Prints the payload of the message in an answer; into a pipe or a file exactly as it is.
+pub(super) fn print_payload(shell: &mut Shell<'_, '_>, answer: &impl serde::Serialize, message: &ShownMessage) -> Done {
+    let binary = message.payload_base64.as_ref().and_then(|text| STANDARD.decode(text).ok());
+    let payload = binary.as_deref().unwrap_or_else(|| message.payload.as_deref().unwrap_or_default().as_bytes());
     if shell.json || std::io::stdout().is_terminal() {
         let text: String = String::from_utf8_lossy(payload).lines().map(|line| printable(line) + "\n").collect();
-        return shell.report(&answer, &text);
+        return shell.report(answer, &text);
     }
     shell.console.output.write_all(payload).map_err(CtlError::output)
 }
 
-fn delete_matching(shell: &mut Shell<'_, '_>, query: &DeleteQuery) -> Done {
-    let mut sum = shell.call(route::DeleteMatching, Query(query.clone()))?;
+/// `done` says what happens to the messages.
+pub(super) fn delete_matching<E>(shell: &mut Shell<'_, '_>, route: E, query: &DeleteQuery, done: &str) -> Done
+where
+    E: Endpoint<Request = Query<DeleteQuery>, Answer = Deleted>,
+{
+    let mut sum = shell.call(route, Query(query.clone()))?;
     while let cursor @ Some(_) = sum.next_cursor.take() {
-        let part = shell.call(route::DeleteMatching, Query(DeleteQuery { cursor, ..query.clone() }))?;
+        let part = shell.call(route, Query(DeleteQuery { cursor, ..query.clone() }))?;
         (sum.count, sum.next_cursor) = (sum.count + part.count, part.next_cursor);
     }
     if !sum.dry_run {
-        return shell.report(&sum, &format!("messages deleted: {}", sum.count));
+        return shell.report(&sum, &format!("messages {done}: {}", sum.count));
     }
     let topics: String = sum.topics.iter().map(|topic| format!("  {}\n", printable(topic))).collect();
-    shell.report(&sum, &format!("messages that match: {}\n{topics}nothing was deleted: add --yes", sum.count))
+    shell.report(&sum, &format!("messages that match: {}\n{topics}nothing was {done}: add --yes", sum.count))
 }

@@ -6,12 +6,14 @@ mod bans;
 mod blobs;
 mod clients;
 mod connectors;
+mod delayed;
 mod keys;
 mod live;
 mod messages;
 mod pages;
 mod plans;
 mod queues;
+mod request;
 mod rules;
 mod series;
 mod sessions;
@@ -53,6 +55,10 @@ pub(super) enum ManageCommand {
     Retained(With<messages::RetainedArgs>),
     /// Publish a message as an operator, without an MQTT connection.
     Publish(With<messages::PublishArgs>),
+    /// Publish a command, and print the reply.
+    Request(With<request::RequestArgs>),
+    /// List or cancel delayed messages.
+    Delayed(With<delayed::DelayedArgs>),
     /// List queues; show, set, read, purge, replay or delete one.
     #[command(alias = "queues")]
     Queue(With<queues::QueueArgs>),
@@ -121,6 +127,8 @@ impl ManageCommand {
             Self::Subs(with) => with.run(console, sessions::SubsArgs::run),
             Self::Retained(with) => with.run(console, messages::RetainedArgs::run),
             Self::Publish(with) => with.run(console, messages::PublishArgs::run),
+            Self::Request(with) => with.run(console, request::RequestArgs::run),
+            Self::Delayed(with) => with.run(console, delayed::DelayedArgs::run),
             Self::Queue(with) => with.run(console, queues::QueueArgs::run),
             Self::Connector(with) => with.run(console, connectors::ConnectorArgs::run),
             Self::Ban(with) => with.run(console, bans::BanArgs::run),
@@ -278,7 +286,7 @@ fn refuse_flag(name: &str, is_given: bool) -> Done {
 }
 
 /// Reads a duration such as `90`, `15m` or `7d` as seconds.
-fn seconds(text: &str) -> Result<u64, String> {
+pub(super) fn seconds(text: &str) -> Result<u64, String> {
     let with_unit = |_| humantime::parse_duration(text).map(|duration| duration.as_secs());
     text.parse().or_else(with_unit).map_err(|_| "expected seconds, or a duration such as 15m, 12h or 7d".to_owned())
 }

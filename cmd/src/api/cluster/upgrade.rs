@@ -5,7 +5,11 @@
 
 use crate::api::Api;
 use crate::api::calls::{Answers, Call};
+use crate::api::replication;
+use crate::api::routes::{can_delay, setting_records};
+use crate::directory::PLANS;
 use crate::spares;
+use crate::tenants::KEPT_DEFAULTS;
 use bifro_api_types::Problem;
 use bifro_core::ids::NodeId;
 use bifro_core::version::FeatureLevel;
@@ -54,6 +58,8 @@ impl Call for RaiseFormat {
         if let Some(handle) = api.state().cluster.handle() {
             handle.set_level(FeatureLevel::NEWEST).await;
         }
+        // The question makes the shards look at the format.
+        can_delay(&api.local).await?;
         tracing::info!("the upgrade is finished: the data directory has format {FORMAT}, which 0.4 cannot open");
         Ok(())
     }
@@ -111,11 +117,21 @@ pub(super) async fn status(api: &Arc<Api>) -> Option<String> {
     (ranges > 0).then(|| format!("the nodes are converting their data to format {FORMAT}; ranges left: {ranges}"))
 }
 
+/// With the newest format, `$delayed/` could delay messages. An upgrade must not change what a topic means.
+async fn keep_defaults(api: &Arc<Api>) -> Result<(), Problem> {
+    if api.call_all(ReportFormat {}).await.split().0.flatten().any(|node| node.format < FORMAT) {
+        let kept = [("delayed_publish".to_owned(), false.into())].into();
+        replication::write(api, setting_records(PLANS, KEPT_DEFAULTS, kept)).await?;
+    }
+    Ok(())
+}
+
 pub(in crate::api) async fn finish(api: &Arc<Api>) -> Result<String, Problem> {
     require_this_release(api)?;
     if let Some(why) = failures(api.call_all(ReportFormat {}).await) {
         return Err(too_early(&why));
     }
+    keep_defaults(api).await?;
     if let Some(why) = failures(api.call_all(RaiseFormat {}).await) {
         return Err(Problem::unavailable(format!("{why}. Other nodes may have finished the upgrade: try again")));
     }
@@ -128,7 +144,8 @@ pub(in crate::api) async fn finish(api: &Arc<Api>) -> Result<String, Problem> {
         return Ok(format!("the running nodes use data format {FORMAT}, but {absent}. Repeat this when it is back"));
     }
     Ok(format!(
-        "the upgrade is finished: the running nodes use data format {FORMAT}, and convert older data in the background"
+        "the upgrade is finished: the running nodes use data format {FORMAT}, and convert older data in the background. \
+         To let $delayed/ delay messages, set delayed_publish = true"
     ))
 }
 

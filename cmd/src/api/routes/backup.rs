@@ -1,16 +1,17 @@
 //! Reads all that a cluster stores, page by page, while it runs.
 //!
 //! The order is that of a restore: settings of plans and tenants, sessions, retained messages, queues, quotas, users
-//! with rules and usage, bans, keys.
-//! Users come after it so that their clients wait for their sessions.
+//! with rules and usage, bans, delayed messages, keys.
+//! Users come late so that their clients wait for their sessions. A delayed message may be due at once, and needs all.
 //!
 //! A page is complete or fails, and can be asked for again.
 
+use super::delayed_backup::{DelayedOffset, export_delayed};
 use super::entries::{identity_of, owner_of, subscribed_of};
 use super::queue_backup::{LogOffset, export_declarations, export_entries};
 use super::retained::{retain_nodes, scan_retained};
 use super::sessions::{operate, scan_range, show_queued};
-use super::{Answer, Route, blobs, serve};
+use super::{Answer, Route, blobs, can_delay, serve};
 use crate::accounts::{Book, Key};
 use crate::api::access::Permissions;
 use crate::api::calls::Call;
@@ -61,6 +62,7 @@ enum Position {
     Quotas(String),
     Accounts(String),
     Bans(String),
+    Delayed(DelayedOffset),
     Keys,
 }
 
@@ -376,6 +378,8 @@ async fn export(
     only: Option<&str>,
     names_blobs: bool,
 ) -> Answer<(Vec<BackupEntry>, Option<Position>)> {
+    // The keys of one tenant would lock everybody else out of a cluster that has no keys.
+    let keys = only.is_none().then_some(Position::Keys);
     Ok(match position {
         Position::Tenants(from) => {
             let (entries, rest) = export_settings(&api.directory, &from, only, |key| !is_quota(key));
@@ -408,8 +412,13 @@ async fn export(
         }
         Position::Bans(from) => {
             let (entries, rest) = export_records(&api.directory, &below(bans::RECORDS, only), &from, |_| true);
-            // The keys of one tenant would lock everybody else out of a cluster that has no keys.
-            (entries, rest.map(Position::Bans).or(only.is_none().then_some(Position::Keys)))
+            let first = (only.unwrap_or_default().to_owned(), Default::default());
+            let next = if can_delay(&api.local).await? { Some(Position::Delayed(first)) } else { keys };
+            (entries, rest.map(Position::Bans).or(next))
+        }
+        Position::Delayed(from) => {
+            let (entries, rest) = export_delayed(api, from, only).await?;
+            (entries, rest.map(Position::Delayed).or(keys))
         }
         // All on one page, because a restore that began without a key cannot go on once one exists.
         Position::Keys => (api.directory.read(StoredKey::RECORDS, "", |keys| keys.cloned().map(entry).collect()), None),

@@ -1,17 +1,19 @@
 //! Publishes messages.
 
-use super::{Answer, Route, serve};
-use crate::api::Api;
+use super::{Answer, Route, can_delay, serve};
 use crate::api::access::Permissions;
 use crate::api::calls::Call;
 use crate::api::local::Local;
 use crate::api::message::{self, publisher};
-use bifro_api_types::Problem;
+use crate::api::{Api, clock};
 use bifro_api_types::keys::Principal;
 use bifro_api_types::messages::{Batch, NewMessage, Receipt, Receipts, route};
 use bifro_api_types::request::Body;
+use bifro_api_types::{Problem, Timestamp};
 use bifro_core::client::Client;
+use bifro_core::delayed::{self, Delay};
 use bifro_core::message::Message;
+use bifro_core::time::Instant;
 use bifro_core::timing::api::{SHARD_TIMEOUT, WORK_TIMEOUT};
 use bifro_mqtt::session::Published;
 use bifro_net::broker::{AdminCommand, TenantPolicy};
@@ -73,22 +75,50 @@ pub(super) fn prepare(local: &Local, who: &Principal, new: NewMessage) -> Result
     Ok((publisher(&tenant, &who.name, message.view().topic), message))
 }
 
+/// A message that is ready to be published.
+struct Outgoing {
+    client: Client,
+    message: Arc<Message>,
+    /// The topic that its receivers subscribe to.
+    topic: String,
+    due_at: Option<Timestamp>,
+}
+
+/// As [`prepare`], and checks the delay of `$delayed/N/TOPIC`. `can` remembers [`can_delay`].
+async fn outgoing(local: &Local, who: &Principal, new: NewMessage, can: &mut Option<bool>) -> Answer<Outgoing> {
+    let ((client, message), today) = (prepare(local, who, new)?, clock::now());
+    let parsed = delayed::parse(message.topic(), Instant::from_micros(today.0 * 1_000));
+    let parsed = parsed.filter(|_| local.policies.policy(&client.tenant).0.delayed_publish);
+    if parsed.is_some() && can.is_none() {
+        *can = Some(can_delay(local).await?);
+    }
+    let parsed =
+        parsed.filter(|_| *can == Some(true)).transpose().map_err(|why| Problem::invalid("topic", why.text()))?;
+    let due_at = parsed.map(|(delay, _)| match delay {
+        Delay::For(time) => today.after(time),
+        Delay::Until(date) => today.max(Timestamp(date.as_micros() / 1_000)),
+    });
+    let topic = parsed.map_or(message.topic(), |(_, topic)| topic).to_owned();
+    Ok(Outgoing { client, message, topic, due_at })
+}
+
 /// All go through one shard, which keeps the order within each topic.
-async fn deliver(api: &Arc<Api>, messages: &[(Client, Arc<Message>)]) -> Vec<Receipt> {
-    let target =
-        |(client, message): &(Client, Arc<Message>)| (client.tenant.to_string(), message.view().topic.to_owned());
+async fn deliver(api: &Arc<Api>, messages: &[Outgoing]) -> Vec<Receipt> {
+    let target = |one: &Outgoing| (one.client.tenant.to_string(), one.topic.clone());
     let targets: Vec<_> = messages.iter().map(target).collect::<BTreeSet<_>>().into_iter().collect();
     let counts = count_receivers(api, CountReceivers(targets.clone())).await.unwrap_or_default();
     let receivers: BTreeMap<_, _> = targets.into_iter().zip(counts).collect();
-    let send = |(client, message): (Client, Arc<Message>)| {
+    let send = |one: &Outgoing| {
+        let (client, message) = (one.client.clone(), one.message.clone());
         api.local.shards.ask(0, WORK_TIMEOUT, |reply| AdminCommand::Publish(client, message, reply))
     };
-    let outcomes = join_all(messages.iter().cloned().map(send).collect::<Vec<_>>()).await;
-    let receipt = |(message, outcome): (&(Client, _), _)| Receipt {
+    let outcomes = join_all(messages.iter().map(send).collect::<Vec<_>>()).await;
+    let receipt = |(message, outcome): (&Outgoing, _)| Receipt {
+        due_at: message.due_at,
         receivers: receivers.get(&target(message)).copied(),
         problem: match outcome {
             Ok(Published::Done { .. }) => None,
-            Ok(Published::Failed(error)) => Some(api.local.refused(&message.0.tenant, error)),
+            Ok(Published::Failed(error)) => Some(api.local.refused(&message.client.tenant, error)),
             Err(_) => Some(Problem::unavailable("not all receivers have taken the message in time; some may have it")),
         },
     };
@@ -96,7 +126,7 @@ async fn deliver(api: &Arc<Api>, messages: &[(Client, Arc<Message>)]) -> Vec<Rec
 }
 
 async fn publish(api: Arc<Api>, who: Principal, Body(new): Body<NewMessage>) -> Answer<Receipt> {
-    let mut receipt = deliver(&api, &[prepare(&api.local, &who, new)?]).await.remove(0);
+    let mut receipt = deliver(&api, &[outgoing(&api.local, &who, new, &mut None).await?]).await.remove(0);
     receipt.problem.take().map_or(Ok(receipt), Err)
 }
 
@@ -104,9 +134,11 @@ async fn publish_batch(api: Arc<Api>, who: Principal, Body(batch): Body<Batch>) 
     if batch.messages.len() > BATCH_MAX {
         return Err(Problem::invalid("messages", format!("a batch has at most {BATCH_MAX} messages: send several")));
     }
-    let prepare =
-        |(at, new)| prepare(&api.local, &who, new).map_err(|problem| problem.within(&format!("messages[{at}]")));
-    let messages: Vec<_> = batch.messages.into_iter().enumerate().map(prepare).collect::<Result<_, _>>()?;
+    let (mut messages, mut can_delay) = (Vec::new(), None);
+    for (at, new) in batch.messages.into_iter().enumerate() {
+        let checked = outgoing(&api.local, &who, new, &mut can_delay).await;
+        messages.push(checked.map_err(|problem| problem.within(&format!("messages[{at}]")))?);
+    }
     let receipts = deliver(&api, &messages).await;
     Ok(Receipts { failed: receipts.iter().filter(|receipt| receipt.problem.is_some()).count(), receipts })
 }

@@ -6,6 +6,9 @@ mod blobs;
 mod clients;
 mod cluster;
 mod connectors;
+mod delayed;
+mod delayed_backup;
+mod delayed_walk;
 mod entries;
 mod history;
 mod keys;
@@ -17,6 +20,7 @@ mod queue_backup;
 mod queue_messages;
 mod queues;
 mod refresh;
+mod request;
 mod restore;
 mod retained;
 mod rules;
@@ -31,11 +35,14 @@ mod usage;
 mod user_writer;
 mod users;
 
+pub(super) use delayed::erase_delayed;
+pub(super) use delayed_walk::can_delay;
 pub(super) use last_backup::last_backup;
 pub(super) use queues::erase_queues;
 pub(super) use refresh::Reviews;
 pub(super) use retained::erase_retained;
 pub(super) use sessions::{operate, scan_range};
+pub(super) use tenants::setting_records;
 
 use super::access::Permissions;
 use super::calls::Served;
@@ -129,7 +136,15 @@ async fn respond(api: Arc<Api>, request: Request, access: Access, handler: Arc<H
 fn routes() -> impl Iterator<Item = Route> {
     let of_clients =
         [bans::routes, blobs::routes, clients::routes, sessions::routes, subscriptions::routes, top::routes];
-    let of_data = [backup::routes, messages::routes, restore::routes, retained::routes, streams::routes];
+    let of_data = [
+        backup::routes,
+        delayed::routes,
+        messages::routes,
+        request::routes,
+        restore::routes,
+        retained::routes,
+        streams::routes,
+    ];
     let of_cluster =
         [cluster::routes, history::routes, keys::routes, last_backup::routes, login::routes, status::routes];
     let of_tenants =
@@ -141,7 +156,15 @@ fn routes() -> impl Iterator<Item = Route> {
 
 pub(super) fn calls() -> Vec<Served> {
     let of_clients = [clients::calls, refresh::calls, sessions::calls, subscriptions::calls, top::calls];
-    let of_data = [backup::calls, connectors::calls, messages::calls, restore::calls, retained::calls];
+    let of_data = [
+        backup::calls,
+        connectors::calls,
+        delayed_backup::calls,
+        delayed_walk::calls,
+        messages::calls,
+        restore::calls,
+        retained::calls,
+    ];
     let of_cluster = [cluster::calls, history::calls, keys::calls, status::calls, tenants::calls, user_writer::calls];
     of_clients.into_iter().chain(of_data).chain(of_cluster).flat_map(|calls| calls()).collect()
 }

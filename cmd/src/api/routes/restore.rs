@@ -1,6 +1,7 @@
 //! Writes the pages of a backup into a running cluster. A page may be repeated until the next one is sent.
 
 use super::blobs::RestoredBlobs;
+use super::delayed_backup::restore_delayed;
 use super::entries::{check_ids, client_of, subscription_of};
 use super::queue_backup::{is_declaration, restore_entries, restored_declaration};
 use super::retained::retain;
@@ -78,18 +79,19 @@ async fn restoring(
             (session.clone(), SessionOp::Subscribe(all))
         }
         BackupEntry::Ended { session } => (session.clone(), SessionOp::End),
-        BackupEntry::Retained { .. } | BackupEntry::Queue(_) | BackupEntry::Record { .. } => return Ok(None),
+        BackupEntry::Retained { .. } | BackupEntry::Queue(_) | BackupEntry::Delayed(_) | BackupEntry::Record { .. } => {
+            return Ok(None);
+        }
     }))
 }
 
-/// Every node that has ranges gets all entries, and applies those of the ranges that it leads.
-async fn restore_sessions(api: &Arc<Api>, entries: Vec<BackupEntry>) -> Result<(), Problem> {
-    let (layout, count) = (walk::read_layout(api).await, entries.len());
+/// Every node that has ranges gets all `count` entries, and answers with the indexes of those that it has applied.
+pub(super) async fn import(api: &Arc<Api>, count: usize, import: impl Call<Answer = Vec<usize>>) -> Answer<()> {
+    let layout = walk::read_layout(api).await;
     if layout.parts.values().any(Option::is_none) {
         return Err(walk::no_leader());
     }
     let hosts = if layout.hosts.is_empty() { vec![api.peers.me()] } else { layout.hosts };
-    let import = Import(entries);
     let mut applied = BTreeSet::new();
     for answer in join_all(hosts.iter().map(|host| api.call(host, import.clone())).collect::<Vec<_>>()).await {
         applied.extend(answer?);
@@ -171,7 +173,7 @@ async fn restore(api: Arc<Api>, _: Principal, Body(page): Body<RestoredPage>) ->
 
 async fn restore_page(api: &Arc<Api>, page: RestoredPage) -> Answer<Changed> {
     let (count, mut sessions, mut retained, mut records) = (page.entries.len(), Vec::new(), Vec::new(), Vec::new());
-    let (book, mut accounts) = (api.accounts.book(), Vec::new());
+    let (book, mut accounts, mut delayed) = (api.accounts.book(), Vec::new(), Vec::new());
     for (at, entry) in page.entries.into_iter().enumerate() {
         let within = |problem: Problem| problem.within(&format!("entries[{at}]"));
         match entry {
@@ -179,6 +181,7 @@ async fn restore_page(api: &Arc<Api>, page: RestoredPage) -> Answer<Changed> {
                 client_of(&publisher).map_err(within)?,
                 message::rebuild(&api.local.clock, &message).map_err(within)?,
             )),
+            BackupEntry::Delayed(saved) => delayed.push(*saved),
             BackupEntry::Queue(queued) => restore_entries(api, queued).await.map_err(within)?,
             BackupEntry::Record { key, value, .. } if is_declaration(&key) => {
                 records.push(restored_declaration(api, key, &value).await.map_err(within)?);
@@ -196,13 +199,16 @@ async fn restore_page(api: &Arc<Api>, page: RestoredPage) -> Answer<Changed> {
         }
     }
     if !sessions.is_empty() {
-        restore_sessions(api, sessions).await?;
+        import(api, sessions.len(), Import(sessions)).await?;
     }
     for chunk in retained.chunks(SENT_AT_ONCE) {
         retain(&api.local, chunk.to_vec()).await?;
     }
     if !accounts.is_empty() {
         crate::api::accounts::write(api, accounts).await?;
+    }
+    if !delayed.is_empty() {
+        restore_delayed(api, delayed).await?;
     }
     Ok(Changed::of(count, if records.is_empty() { Vec::new() } else { replication::write(api, records).await? }))
 }

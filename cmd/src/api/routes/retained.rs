@@ -183,7 +183,7 @@ async fn find_retained(
     call_retain_node(api, read).await?.0.pop().ok_or(missing)
 }
 
-fn checked(filter: Option<String>) -> Result<Option<String>, Problem> {
+pub(super) fn checked(filter: Option<String>) -> Result<Option<String>, Problem> {
     let check =
         |filter: &str| check_filter(filter, &ANY_TOPIC).map_err(|error| Problem::invalid("filter", error.to_string()));
     filter.as_deref().map_or(Ok(()), check).map(|()| filter)

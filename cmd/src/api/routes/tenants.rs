@@ -148,7 +148,7 @@ pub(super) fn changed_settings(api: &Api, mut all: Overrides, changes: &Override
 }
 
 /// The records that make these changes to a tenant or a plan.
-pub(super) fn setting_records(prefix: &str, name: &str, changes: Overrides) -> Vec<Record> {
+pub(in crate::api) fn setting_records(prefix: &str, name: &str, changes: Overrides) -> Vec<Record> {
     let record = |(key, value): (String, Value)| match format!("{prefix}{name}/{key}") {
         key if value.is_null() => Record::deletion(key, clock::now()),
         key => Record::new(key, &value, None),

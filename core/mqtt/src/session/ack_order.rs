@@ -11,6 +11,7 @@ use crate::packet::PacketId;
 use crate::reason::Reason;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
+use bifro_core::delayed::DelayError;
 use bifro_core::message::QoS;
 use bifro_core::time::Instant;
 
@@ -53,6 +54,8 @@ pub(super) enum Answer {
     Send(Reason),
     /// PUBACK or PUBREC with an error that names the exceeded payload limit.
     TooLarge,
+    /// PUBACK or PUBREC with an error that says what is wrong with the delay.
+    BadDelay(DelayError),
     /// No answer. MQTT 3.x has no negative acknowledgement, so the client must retry.
     Nothing,
 }

@@ -3,14 +3,14 @@
 //! A driver that has such a service calls [`Session::question`] before it feeds a packet. If there is one, the packet
 //! waits until [`Session::handle_decisions`]. A decision can only deny what the access rules allow.
 
-use super::{Session, Stage};
+use super::{Cx, Session, Stage};
 use crate::packet::Packet;
 use crate::topic::{ParsedFilter, TopicLimits, check_name, checked_form, stored_form};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
+use bifro_core::delayed;
 use bifro_core::limits::PERMISSION_CACHE_ENTRIES_MAX;
 use bifro_core::plugin::Action;
-use bifro_core::settings::TenantSettings;
 use bifro_core::time::Instant;
 use hashbrown::HashMap;
 
@@ -60,7 +60,8 @@ impl Session {
 
     /// What the service must be asked before `packet` is handled. If anything, the session takes no packet meanwhile.
     /// Topics that are refused anyway are left out.
-    pub fn question(&mut self, now: Instant, settings: &TenantSettings, packet: &Packet<'_>) -> Option<Question> {
+    pub fn question(&mut self, cx: &Cx<'_>, packet: &Packet<'_>) -> Option<Question> {
+        let (now, settings) = (cx.now, &cx.tenant.settings);
         let limits = TopicLimits::of(settings);
         let is_open = |action, topic: &str| self.decision(action, topic).is_none_or(|(_, until)| until <= now);
         let question = match packet {
@@ -68,7 +69,7 @@ impl Session {
             Packet::Publish(publish) => {
                 let aliased = || self.aliases.as_ref()?.inbound.find(publish.properties.topic_alias?);
                 let aliased = publish.topic.is_empty().then(aliased).flatten();
-                let topic = aliased.as_deref().unwrap_or(publish.topic);
+                let topic = cx.target_of(aliased.as_deref().unwrap_or(publish.topic));
                 (is_open(Action::Publish, topic) && check_name(topic, &limits).is_ok())
                     .then(|| Question { action: Action::Publish, topics: [topic.into()].into() })?
             }
@@ -93,9 +94,11 @@ impl Session {
     pub fn will_question(&self) -> Option<Question> {
         let Stage::Connecting(connecting) = &self.stage else { return None };
         let topic = &connecting.will.as_deref()?.topic;
+        // Its tenant decides which of the two counts, and is not known yet.
+        let target = delayed::parse(topic, Instant::NEVER).and_then(Result::ok).map(|(_, target)| target.into());
         self.decision(Action::Publish, topic)
             .is_none()
-            .then(|| Question { action: Action::Publish, topics: [topic.clone()].into() })
+            .then(|| Question { action: Action::Publish, topics: [topic.clone()].into_iter().chain(target).collect() })
     }
 
     /// Takes the service's answer, which holds `until` then. A topic without one is denied.

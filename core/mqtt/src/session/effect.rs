@@ -7,6 +7,7 @@ use alloc::boxed::Box;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use bifro_core::client::{Client, Transport};
+use bifro_core::delayed::{self, Delay, DelayError};
 use bifro_core::event::{DropReason, Event};
 use bifro_core::ids::InboxSeq;
 use bifro_core::jobs::Fate;
@@ -14,7 +15,7 @@ use bifro_core::message::Message;
 use bifro_core::plugin::{AuthRequest, Authorizer, ClientCertificate};
 use bifro_core::ports::{AttachTerms, DetachState, GroupName, InHand, RetainedRest, SubOptions};
 use bifro_core::tenant::TenantCtx;
-use bifro_core::time::Instant;
+use bifro_core::time::{Calendar, Instant};
 use core::net::SocketAddr;
 
 use crate::reason::Reason;
@@ -30,6 +31,24 @@ pub struct Cx<'a> {
     pub authorizer: &'a dyn Authorizer,
     /// The tenant may use no more memory: new CONNECTs are refused with 0x97 (3.x: 3), and queues take nothing more.
     pub over_budget: bool,
+    /// The clock for dates, if this node can store delayed messages.
+    pub delays: Option<&'a Calendar>,
+}
+
+impl Cx<'_> {
+    /// The delay and `TOPIC` of `$delayed/N/TOPIC`, unless that is an ordinary topic here.
+    #[inline]
+    pub fn delay_of<'t>(&self, topic: &'t str) -> Option<Result<(Delay, &'t str), DelayError>> {
+        if !topic.starts_with('$') || !self.tenant.settings.delayed_publish {
+            return None;
+        }
+        delayed::parse(topic, self.delays?.date(self.now))
+    }
+
+    /// The topic that a message is for, now or later. Access rules apply to that.
+    pub fn target_of<'t>(&self, topic: &'t str) -> &'t str {
+        self.delay_of(topic).and_then(Result::ok).map_or(topic, |(_, target)| target)
+    }
 }
 
 /// Where the machine's outputs go. One `Outbox` serves one session: its effects are carried out before those vectors
@@ -84,6 +103,8 @@ pub struct Tally {
     pub dropped_permission: u32,
     /// Publishes beyond a client's or tenant's publish rate.
     pub publish_rate_exceeded: u32,
+    /// Publishes with an invalid delay.
+    pub delayed_refused: u32,
 }
 
 impl Tally {

@@ -27,6 +27,7 @@ use alloc::rc::Rc;
 use alloc::string::String;
 use alloc::vec::Vec;
 use bifro_core::client::Version;
+use bifro_core::delayed::DelayError;
 use bifro_core::event::{EventKind, Setting};
 use bifro_core::message::QoS;
 use bifro_core::plugin::Manner;
@@ -53,6 +54,8 @@ enum Denial {
     PayloadFormat,
     /// The topic is too long or has too many levels.
     Topic,
+    /// The topic is not a valid `$delayed/N/TOPIC`.
+    Delay(DelayError),
     /// The payload is too large. Holds its size in bytes.
     Payload(usize),
     /// The whole packet is too large. Holds its size in bytes.
@@ -318,6 +321,7 @@ impl Session {
         {
             return Err(Denial::PayloadFormat); // [MQTT5-3.3.2.3.2]
         }
+        let topic = cx.delay_of(topic).map_or(Ok(topic), |it| it.map(|(_, target)| target)).map_err(Denial::Delay)?;
         if !self.may_publish(cx, topic, Manner::message(publish.qos, publish.retain), out) {
             return Err(Denial::Permission);
         }
@@ -339,6 +343,10 @@ impl Session {
             Denial::PayloadFormat => (Answer::Send(Reason::PAYLOAD_FORMAT_INVALID), EventKind::BadPacket),
             Denial::Permission => (Answer::Send(Reason::NOT_AUTHORIZED), EventKind::PubActionDisallow),
             Denial::Topic => (Answer::Send(Reason::TOPIC_NAME_INVALID), EventKind::InvalidTopic),
+            Denial::Delay(error) => {
+                out.tally.delayed_refused += 1;
+                (Answer::BadDelay(error), EventKind::InvalidTopic)
+            }
             Denial::Payload(_) | Denial::Packet(_) => (Answer::TooLarge, EventKind::OversizePublish),
         };
         let cut = topic.char_indices().nth(SHOWN_TOPIC_CHARS).filter(|_| matches!(denial, Denial::Topic));
@@ -346,7 +354,7 @@ impl Session {
         let mut event = self.event_of(kind, &detail(cx, denial, topic)).on(shown);
         event.qos = Some(qos);
         event.setting = match denial {
-            Denial::Permission => None,
+            Denial::Permission | Denial::Delay(_) => None,
             Denial::PayloadFormat => Some(&Setting::Tenant("payload_format_validation")),
             Denial::Topic => topic_limit(cx, topic),
             Denial::Payload(_) | Denial::Packet(_) => Some(&Setting::Tenant("payload_bytes_max")),
@@ -395,7 +403,12 @@ impl Session {
         while let Some(ready) = self.inbound.as_deref_mut().and_then(|inbound| inbound.next_ready()) {
             match ready.answer {
                 Answer::Nothing => continue,
-                Answer::TooLarge => self.refuse_as_too_large(cx, &ready, out),
+                Answer::TooLarge => {
+                    let limit = cx.tenant.settings.payload_bytes_max;
+                    let text = format!("the payload is larger than payload_bytes_max = {limit}");
+                    self.refuse_with_text(&ready, Reason::QUOTA_EXCEEDED, &text, out);
+                }
+                Answer::BadDelay(error) => self.refuse_with_text(&ready, Reason::TOPIC_NAME_INVALID, error.text(), out),
                 // No size check: this is no longer than the CONNACK, which fitted.
                 Answer::Send(Reason::SUCCESS) => {
                     let kind = if ready.qos2 { AckKind::PubRec } else { AckKind::PubAck };
@@ -423,17 +436,15 @@ impl Session {
         self.send(&if ready.qos2 { Packet::PubRec(ack) } else { Packet::PubAck(ack) }, out)
     }
 
-    /// Acknowledgements have no code for an oversize packet. A reason string explains it, if the client wants one
-    /// [MQTT5-3.1.2-29] and it fits [MQTT5-3.4.2-2] [MQTT5-3.5.2-2].
-    fn refuse_as_too_large(&self, cx: &Cx<'_>, ready: &Ready, out: &mut Outbox<'_>) {
+    /// For a refusal that no code explains. It has a reason string, if the client wants one [MQTT5-3.1.2-29] and it
+    /// fits [MQTT5-3.4.2-2] [MQTT5-3.5.2-2].
+    fn refuse_with_text(&self, ready: &Ready, reason: Reason, text: &str, out: &mut Outbox<'_>) {
         let mut block = Vec::new();
         if !self.flags.has(Flag::NoProblemInformation) {
-            let limit = cx.tenant.settings.payload_bytes_max;
-            let text = format!("the payload is larger than payload_bytes_max = {limit}");
-            PropertyWriter::new(&mut block).str(PropertyId::ReasonString, &text);
+            PropertyWriter::new(&mut block).str(PropertyId::ReasonString, text);
         }
-        if !self.acknowledge_publish(ready, Reason::QUOTA_EXCEEDED, &block, out) {
-            self.acknowledge_publish(ready, Reason::QUOTA_EXCEEDED, &[], out);
+        if !self.acknowledge_publish(ready, reason, &block, out) {
+            self.acknowledge_publish(ready, reason, &[], out);
         }
     }
 
@@ -499,6 +510,7 @@ fn detail(cx: &Cx<'_>, denial: Denial, topic: &str) -> String {
             settings.topic_levels_max,
             settings.topic_level_bytes_max
         ),
+        Denial::Delay(error) => format!("refused: {}", error.text()),
         Denial::PayloadFormat => Violation::PayloadFormat.detail().into(),
         Denial::Permission => String::new(),
     }

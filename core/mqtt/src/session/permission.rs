@@ -77,7 +77,7 @@ impl Session {
         let ask = || cx.authorizer.permits(client, Action::Publish, topic, manner);
         let read =
             |it: &mut Verdicts| *it.publish[manner.qos as usize][usize::from(manner.retain)].get_or_insert_with(ask);
-        self.permissions.get_or_insert_default().with(topic, || warn_if_delayed(client, topic, out), read)
+        self.permissions.get_or_insert_default().with(topic, || warn_if_not_delayed(cx, client, topic, out), read)
             && !self.is_ruled_out(Action::Publish, topic)
     }
 
@@ -112,10 +112,12 @@ impl Session {
     }
 }
 
-/// EMQX publishes `$delayed/SECONDS/TOPIC` to `TOPIC` later. Here such a command would vanish unnoticed.
-fn warn_if_delayed(client: &Client, topic: &str, out: &mut Outbox<'_>) {
-    if topic.starts_with("$delayed/") {
-        let detail = "the message is not delayed: $delayed/ is an ordinary topic here, so publish it when it is due";
+/// A command that should have been delayed must not vanish unnoticed.
+fn warn_if_not_delayed(cx: &Cx<'_>, client: &Client, topic: &str, out: &mut Outbox<'_>) {
+    let settings = &cx.tenant.settings;
+    if topic.starts_with(bifro_core::delayed::PREFIX) && (settings.delayed_publish || settings.has_kept_defaults) {
+        let detail = "the message is not delayed: that needs node.data_dir. After an upgrade from 0.4, finish it and \
+                      set delayed_publish = true. To keep $delayed/ an ordinary topic, set it to false";
         out.event(Event::of(EventKind::NotDelayed, Some(client), detail).on(topic));
     }
 }

@@ -40,6 +40,8 @@ violations! {
     WillTopicMalformed: TOPIC_NAME_INVALID, MalformedWillTopic, "the will topic is not a topic name";
     /// The will topic is longer or deeper than allowed.
     WillTopicInvalid: TOPIC_NAME_INVALID, MalformedWillTopic, "the will topic breaks a limit";
+    /// The will topic is not a valid `$delayed/N/TOPIC`.
+    WillDelayInvalid: TOPIC_NAME_INVALID, MalformedWillTopic, "the will topic is not a valid $delayed/SECONDS/TOPIC";
     /// Larger than the setting allows.
     WillTooLarge: PACKET_TOO_LARGE, ResourceThrottled, "the will payload is too large";
     /// [MQTT5-3.2.2-12]

@@ -86,6 +86,9 @@ impl Session {
         check_name(&will.topic, &TopicLimits::of(settings)).map_err(|error| {
             if error.is_limit() { Violation::WillTopicInvalid } else { Violation::WillTopicMalformed }
         })?;
+        if cx.delay_of(&will.topic).is_some_and(|delay| delay.is_err()) {
+            return Err(Violation::WillDelayInvalid);
+        }
         if will.qos as u8 > settings.maximum_qos {
             return Err(Violation::WillQos); // [MQTT5-3.2.2-12]
         }
@@ -98,15 +101,15 @@ impl Session {
         if settings.payload_format_validation && will.payload_is_utf8 && core::str::from_utf8(&will.payload).is_err() {
             return Err(Violation::WillPayloadFormat);
         }
-        if !self.may_publish_will(cx, will) || self.is_ruled_out(Action::Publish, &will.topic) {
+        if !self.may_publish_will(cx, will) || self.is_ruled_out(Action::Publish, cx.target_of(&will.topic)) {
             return Err(Violation::WillDenied);
         }
         Ok(())
     }
 
     fn may_publish_will(&self, cx: &Cx<'_>, will: &Will) -> bool {
-        let manner = Manner::message(will.qos, will.retain);
-        self.client.as_deref().is_some_and(|client| cx.authorizer.permits(client, Action::Publish, &will.topic, manner))
+        let (topic, manner) = (cx.target_of(&will.topic), Manner::message(will.qos, will.retain));
+        self.client.as_deref().is_some_and(|client| cx.authorizer.permits(client, Action::Publish, topic, manner))
     }
 
     /// The will to publish if the process ends before the connection.

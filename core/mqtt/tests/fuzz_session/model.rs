@@ -166,7 +166,13 @@ impl Model {
     fn step<R>(&mut self, act: impl FnOnce(&mut Session, &Cx<'_>, &mut Outbox<'_>) -> R) -> R {
         let (mut wire, mut effects, mut tally) = (Wire::default(), Vec::new(), Tally::default());
         let congested = self.random.below(6) == 0;
-        let cx = Cx { now: self.now, tenant: &self.tenant, authorizer: &self.authorizer, over_budget: false };
+        let cx = Cx {
+            now: self.now,
+            tenant: &self.tenant,
+            authorizer: &self.authorizer,
+            over_budget: false,
+            delays: Some(&const { bifro_core::time::Calendar::ahead_by(0) }),
+        };
         let mut out = Outbox { wire: &mut wire, effects: &mut effects, tally: &mut tally, congested, share: 4096 };
         let was_closed = self.session.is_closed();
         let result = act(&mut self.session, &cx, &mut out);

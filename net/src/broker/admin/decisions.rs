@@ -9,7 +9,7 @@ use bifro_core::event::{Event, EventKind};
 use bifro_core::ids::{ShardId, Slot};
 use bifro_mqtt::packet::Packet;
 use bifro_mqtt::reason::Reason;
-use bifro_mqtt::session::{Effect, Expulsion, Identity, Question};
+use bifro_mqtt::session::{Cx, Effect, Expulsion, Identity, Question};
 use std::time::Duration;
 
 /// Decides which topics clients may use.
@@ -39,9 +39,9 @@ impl Admin {
         let (Some(service), Some(conn)) = (&self.topic_service, clients.conns.get_mut(slot)) else {
             return false;
         };
-        let settings = &clients.tenants.ctx(conn.session.tenant()).settings;
-        let Some((question, client)) = conn.session.question(clients.now, settings, packet).zip(conn.session.client())
-        else {
+        let (tenant, authorizer) = (clients.tenants.ctx(conn.session.tenant()), &*clients.authorizer);
+        let cx = Cx { now: clients.now, tenant, authorizer, over_budget: false, delays: clients.delays.as_ref() };
+        let Some((question, client)) = conn.session.question(&cx, packet).zip(conn.session.client()) else {
             return false;
         };
         service.ask(clients.shard, slot, client.clone(), question);

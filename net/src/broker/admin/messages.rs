@@ -1,16 +1,17 @@
-//! An operator publishes, sets retained messages, and counts receivers.
+//! An operator publishes, waits for replies, sets retained messages, and counts receivers.
 
-use super::Admin;
+use super::{Admin, ExpectedReply};
 use crate::broker::Broker;
 use crate::broker::clients::Clients;
 use crate::broker::completion::{Awaited, Requests};
 use crate::broker::publish::Event;
 use bifro_core::admin::Reply;
 use bifro_core::client::Client;
+use bifro_core::delayed::ENVELOPE_PREFIX;
 use bifro_core::ids::{ReqId, ShardId, TenantIdx};
-use bifro_core::message::Message;
+use bifro_core::message::{Message, MessageView, QoS};
 use bifro_core::origins::group_id;
-use bifro_core::ports::{Matches, PortError};
+use bifro_core::ports::{Matches, PortError, Receiver};
 use bifro_core::settings::Resource;
 use bifro_core::tenant::TenantCtx;
 use bifro_core::tenant::TenantName;
@@ -96,10 +97,38 @@ impl Broker {
         self.admin.publishes.insert(req, OperatorPublish { tenant, bytes, reply });
         self.clients.budget.note_publish(tenant, bytes);
         self.clients.observe_message(tenant, Some(client), view);
-        let retain_for = view.retain.then_some(client);
-        self.with_sender((tenant, client), view, |this, view| {
-            this.route(Event::OperatorPublish { tenant, view, retain_for, req })
+        let is_routed = self.with_sender((tenant, client), view, |this, view| {
+            // The answer for a delayed message says that it is stored, whatever its QoS is.
+            let is_delayed = view.topic.starts_with(ENVELOPE_PREFIX);
+            let view =
+                &MessageView { qos: view.qos.max(if is_delayed { QoS::AtLeastOnce } else { view.qos }), ..*view };
+            this.route(Event::OperatorPublish { tenant, view, retain_for: view.retain.then_some(client), req })
         });
+        if !is_routed {
+            self.admin.answer_publish(&mut self.clients, req, Published::Done { matched: false });
+        }
+    }
+
+    pub(super) fn expect_reply(
+        &mut self,
+        expected: &Arc<ExpectedReply>,
+        ready: Reply<bool>,
+        answer: Reply<Arc<Message>>,
+    ) {
+        let Some(tenant) = self.intern_tenant(&expected.tenant) else { return };
+        if let Some(slot) = self.clients.replies.expect(tenant.idx, expected, ready, answer) {
+            let (req, receiver) =
+                (self.services.expect(Awaited::ReplyRoute(slot)), Receiver::Live { shard: self.shard, slot });
+            self.services.ask().add_route(self.now, req, &tenant, &expected.filter, None, receiver);
+        }
+    }
+
+    pub(super) fn forget_reply(&mut self, expected: &Arc<ExpectedReply>) {
+        let Some(tenant) = self.clients.tenants.find(&expected.tenant) else { return };
+        if let Some(slot) = self.clients.replies.forget(tenant, expected) {
+            let receiver = Receiver::Live { shard: self.shard, slot };
+            self.services.ask().remove_route(self.now, tenant, &expected.filter, None, receiver);
+        }
     }
 
     pub(super) fn retain_for_operator(

@@ -10,6 +10,8 @@ pub use connections::{ClientAction, ClientReport, Disconnection, SubscriptionCha
 pub use decisions::{Decisions, TopicService};
 pub use messages::Receivers;
 
+pub use super::clients::replies::{ExpectedReply, IdPlace};
+
 use super::{Broker, Observers, QueueHooks, RevokedUsers};
 use bifro_core::admin::{Reply, Scan, Slice, StoreCommand};
 use bifro_core::client::{Client, ClientInfo};
@@ -44,6 +46,10 @@ pub enum AdminCommand {
     Subscription(Slot, SubscriptionChange, Reply<Reason>),
     /// Publish a message in the name of a client, whose permissions are not checked.
     Publish(Client, Arc<Message>, Reply<Published>),
+    /// Wait for a reply. The first answer says that it cannot be missed any more, or is false if the id is in use.
+    ExpectReply(Arc<ExpectedReply>, Reply<bool>, Reply<Arc<Message>>),
+    /// End that wait, also after the reply.
+    ForgetReply(Arc<ExpectedReply>),
     /// Set or clear a retained message without delivering it.
     Retain(Client, Arc<Message>, Reply<Result<(), PortError>>),
     /// Count the receivers of a topic.
@@ -90,6 +96,8 @@ impl Broker {
                 self.admin.change_subscription(&mut self.clients, slot, &change, reply)
             }
             AdminCommand::Publish(client, message, reply) => self.publish_for_operator(&client, &message, reply),
+            AdminCommand::ExpectReply(expected, ready, answer) => self.expect_reply(&expected, ready, answer),
+            AdminCommand::ForgetReply(expected) => self.forget_reply(&expected),
             AdminCommand::Retain(client, message, reply) => self.retain_for_operator(&client, &message, reply),
             AdminCommand::Receivers(tenant, topic, reply) => self.requests().find_receivers(&tenant, &topic, reply),
             AdminCommand::Tenant(name, reply) => {
@@ -127,7 +135,11 @@ impl Broker {
                 self.set_job_catalog(catalog);
                 reply.send(());
             }
-            AdminCommand::Store(command) => self.services.ask().administer(self.now, command),
+            AdminCommand::Store(command) => {
+                // An operator may just have finished the upgrade.
+                self.update_delays();
+                self.services.ask().administer(self.now, command);
+            }
         }
         self.run_effects();
     }

@@ -76,6 +76,9 @@ impl Clients {
         let mut merged = std::mem::take(&mut self.merged);
         self.fanout.merge(places, fanout.view.publisher, &mut merged);
         loop {
+            if !self.replies.is_empty() {
+                self.replies.offer(places, &fanout.view);
+            }
             self.charge_fan_out(tenant, &fanout.view, merged.len());
             for one in &merged {
                 self.deliver_one(tenant, fanout, one.conn, one.options, &one.ids, None);
@@ -95,7 +98,7 @@ impl Clients {
     ) {
         // Deliveries only write to buffers and queues, so the table cannot change during the loop. The subscribers are
         // moved out so that `self` can be borrowed.
-        let Some(entry) = self.fanout.entry_mut(place) else { return };
+        let Some(entry) = self.fanout.entry_mut(place) else { return self.replies.offer(&[place], &fanout.view) };
         let subscribers = std::mem::take(&mut entry.subscribers);
         loop {
             self.charge_fan_out(tenant, &fanout.view, subscribers.len());
@@ -192,8 +195,13 @@ impl Clients {
             shared: shared.copied(),
         };
         let tenant = self.tenants.ctx(tenant);
-        let cx =
-            Cx { now: self.now, tenant, authorizer: &*self.authorizer, over_budget: self.budget.is_overrun(tenant) };
+        let cx = Cx {
+            now: self.now,
+            tenant,
+            authorizer: &*self.authorizer,
+            over_budget: self.budget.is_overrun(tenant),
+            delays: None,
+        };
         conn.congested = conn.congested || conn.outgoing_bytes() > self.budget.high_water_bytes();
         let (session, mut out) = self.outboxes.lend(conn);
         let delivered = session.deliver(&cx, fanout, &delivery, &mut out);

@@ -18,6 +18,7 @@ mod outboxes;
 mod pace;
 mod parts;
 mod progress;
+pub(super) mod replies;
 mod shaping;
 mod throttle;
 
@@ -34,7 +35,7 @@ use bifro_core::plugin::Authorizer;
 use bifro_core::rng::Prng;
 use bifro_core::settings::Resource;
 use bifro_core::tenant::TenantCtx;
-use bifro_core::time::Instant;
+use bifro_core::time::{Calendar, Instant};
 use bifro_mqtt::codec::FanoutScratch;
 use bifro_mqtt::packet::Packet;
 use bifro_mqtt::reason::Reason;
@@ -64,8 +65,11 @@ pub(crate) struct Clients {
     pub(super) conns: ConnTable,
     /// Subscriptions of the sessions without an inbox.
     fanout: FanoutTable,
+    pub(super) replies: replies::Replies,
     pub(super) tenants: TenantTable,
     pub(super) authorizer: Arc<dyn Authorizer>,
+    /// See [`Cx::delays`].
+    pub(super) delays: Option<Calendar>,
     pub(super) budget: Budget,
     pub(super) blobs: blobs::HeldBlobs,
     pub(super) wheel: Wheel<Slot>,
@@ -119,9 +123,11 @@ impl Clients {
             slowed_at: Instant::default(),
             conns: ConnTable::default(),
             fanout: FanoutTable::default(),
+            replies: replies::Replies::default(),
             outboxes: Outboxes::new(settings.turn_bytes_per_conn, tenants.traffic_table()),
             tenants,
             authorizer,
+            delays: None,
             blobs: blobs::HeldBlobs::default(),
             budget: Budget::new(settings.shard_budget_bytes, settings.write_high_water_bytes, settings.shards),
             wheel: Wheel::new(now, TICK),
@@ -145,6 +151,12 @@ impl Clients {
             acks: Vec::new(),
             framed_bytes: 0,
         }
+    }
+
+    /// What a session of this tenant would be told, if memory were plenty.
+    pub(super) fn cx(&self, tenant: TenantIdx) -> Cx<'_> {
+        let (tenant, authorizer) = (self.tenants.ctx(tenant), &*self.authorizer);
+        Cx { now: self.now, tenant, authorizer, over_budget: false, delays: self.delays.as_ref() }
     }
 
     pub(super) const fn fanout(&self) -> &FanoutTable {
@@ -181,7 +193,7 @@ impl Clients {
         let conn = self.conns.get_mut(slot)?;
         let tenant = self.tenants.ctx(conn.session.tenant());
         let over_budget = self.budget.is_exhausted(tenant);
-        let cx = Cx { now: self.now, tenant, authorizer: &*self.authorizer, over_budget };
+        let cx = Cx { now: self.now, tenant, authorizer: &*self.authorizer, over_budget, delays: self.delays.as_ref() };
         conn.congested = conn.congested || conn.outgoing_bytes() > self.budget.high_water_bytes();
         let (session, mut out) = self.outboxes.lend(conn);
         let result = call(session, &cx, &mut out);
@@ -232,7 +244,7 @@ impl Clients {
             Packet::Connect(_) => self.budget.is_exhausted_for_all(),
             _ => self.budget.is_exhausted(tenant),
         };
-        let cx = Cx { now: self.now, tenant, authorizer: &*self.authorizer, over_budget };
+        let cx = Cx { now: self.now, tenant, authorizer: &*self.authorizer, over_budget, delays: self.delays.as_ref() };
         conn.mark_dirty(&mut self.dirty);
         let (session, mut out) = self.outboxes.lend(conn);
         session.handle_packet(&cx, packet, &mut out)
@@ -250,7 +262,7 @@ impl Clients {
         // A stored session's memory is freed only if its client can return.
         let may_resume = conn.session.asks_to_resume() && self.budget.admits_returning(tenant);
         let over_budget = self.budget.is_exhausted(tenant) && !may_resume;
-        let cx = Cx { now: self.now, tenant, authorizer: &*self.authorizer, over_budget };
+        let cx = Cx { now: self.now, tenant, authorizer: &*self.authorizer, over_budget, delays: self.delays.as_ref() };
         let (session, mut out) = self.outboxes.lend(conn);
         session.handle_identified(&cx, tenant.idx, key, &mut out);
         self.recount(slot);
@@ -297,6 +309,7 @@ impl Clients {
         metrics.dropped_oversize.add(tally.dropped_oversize.into());
         metrics.dropped_expired.add(tally.dropped_expired.into());
         metrics.dropped_permission.add(tally.dropped_permission.into());
+        metrics.delayed_refused.add(tally.delayed_refused.into());
         metrics.publish_rate_exceeded.add(tally.publish_rate_exceeded.into());
     }
 

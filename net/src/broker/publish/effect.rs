@@ -88,6 +88,7 @@ pub(crate) enum ServiceRequest<'a> {
         worst: Standing,
     },
     FinishErrand(StoredErrand),
+    VacateErrand(StoredErrand),
     PauseErrand(StoredErrand),
     NoteReceived(Origin),
     NoteGiven {

@@ -1,5 +1,5 @@
-//! An *errand* is a message that the broker publishes itself: a will, a presence event, or a message that a member of a
-//! group has [handed back](super::redelivery). Nobody would repeat it, so it has no deadline.
+//! An *errand* is a message that the broker publishes itself: a will, a presence event, a delayed message, or one that
+//! a member of a group has [handed back](super::redelivery). Nobody would repeat it, so it has no deadline.
 //!
 //! Most errands belong to a range that this shard leads, which stores them until they are done. If the leadership ends
 //! first, the next leader begins again, with the same [number](super::numbered).
@@ -13,7 +13,7 @@ use bifro_core::client::Client;
 use bifro_core::event::{Event as Report, EventKind};
 use bifro_core::ids::{NodeIdx, PublisherKey, ReqId, Slot, TenantIdx};
 use bifro_core::message::{Message, MessageView};
-use bifro_core::ports::{ErrandState, PortError, StoredErrand};
+use bifro_core::ports::{ErrandKind, ErrandState, PortError, StoredErrand};
 use bifro_core::timing::WILL_AWAITED_MAX;
 use std::sync::Arc;
 
@@ -29,7 +29,7 @@ pub(crate) enum Principal {
 /// What an errand delivers.
 #[derive(Debug)]
 pub(super) enum Purpose {
-    /// The will or a presence event of this client.
+    /// The will, a presence event or a delayed message of this client.
     Announce(Client),
     /// A message for one group.
     HandBack(Destination),
@@ -46,6 +46,10 @@ pub(super) struct Errand {
 impl Errand {
     pub(super) const fn stored(&self) -> Option<StoredErrand> {
         if let Principal::Range(stored) = self.principal { Some(stored) } else { None }
+    }
+
+    pub(super) fn is_delayed(&self) -> bool {
+        self.stored().is_some_and(|stored| matches!(stored.kind, ErrandKind::Delayed(_)))
     }
 
     pub(super) fn state(&self, driver: &impl Driver) -> ErrandState {
@@ -91,7 +95,7 @@ impl Router {
         id
     }
 
-    /// Routes a will or a presence event, and retains it if it asks for that.
+    /// Routes a will, a presence event or a delayed message, and retains it if it asks for that.
     pub(super) fn announce(
         &mut self,
         tenant: TenantIdx,
@@ -126,6 +130,10 @@ impl Router {
         }
         self.unstore(id, None, driver);
         let Some(errand) = self.errands.remove(&id) else { return };
+        if let Some(stored) = errand.stored().filter(|_| errand.is_delayed()) {
+            let req = driver.next_id();
+            driver.apply(Effect::Ask(req, ServiceRequest::VacateErrand(stored)));
+        }
         if let Principal::Connection(conn) = errand.principal {
             driver.apply(Effect::ErrandDone(conn));
         }
@@ -142,6 +150,9 @@ impl Router {
         let (counter, kind, client, what) = match &errand.purpose {
             Purpose::Announce(client) if errand.message.publisher() == PublisherKey::PRESENCE => {
                 (&self.metrics.dropped_presence, EventKind::PubDistError, Some(client), "a presence event")
+            }
+            Purpose::Announce(client) if errand.is_delayed() => {
+                (&self.metrics.dropped_delayed, EventKind::PubDistError, Some(client), "a delayed message")
             }
             Purpose::Announce(client) => {
                 (&self.metrics.dropped_wills, EventKind::WillDistError, Some(client), "a will")

@@ -10,6 +10,7 @@
 //! A client with too many unanswered publishes is not read, so it cannot acknowledge anything. If it has messages to
 //! acknowledge, its answers are released. Otherwise clients that publish to each other could wait in a circle.
 
+use super::errand::Errand;
 use super::event::Awaited;
 use super::pending::{Pending, Waiter};
 use super::{Driver, Effect, NodeReply, PublishRef, Router};
@@ -78,12 +79,13 @@ impl Router {
 
     /// All receivers have taken a publish over, and some are slow.
     pub(super) fn hold(&mut self, id: ReqId, pending: Pending, driver: &mut impl Driver) {
+        let is_paced = |id| self.is_handed_back(id) || self.errands.get(&id).is_some_and(Errand::is_delayed);
         match pending.waiter {
             Waiter::Session(conn, _) if !pending.waiter.has_left(driver) && !driver.is_ending(conn) => {
                 self.held.by_conn.insert((conn, id));
             }
             Waiter::Operator(_) => {}
-            Waiter::Errand if self.is_handed_back(id) && !self.redeliveries.is_draining => {
+            Waiter::Errand if is_paced(id) && !self.redeliveries.is_draining => {
                 self.unstore(id, None, driver);
             }
             // The publisher's node holds the answer back.

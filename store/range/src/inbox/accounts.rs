@@ -20,7 +20,7 @@
 //! | transferred, slot, sequence | a queued message of QoS 0; only during a transfer |
 //! | chunk, slot, log, number | entries of that partition; not loaded |
 //!
-//! The [summaries](super::summaries) of the queues come last.
+//! The [summaries](super::summaries) of the queues and the [delayed messages](super::delayed) come last.
 
 use super::allowance::Allowance;
 use super::paging::Fetches;

@@ -23,6 +23,7 @@ impl InboxTable {
         if before == calendar {
             return;
         }
+        self.schedules.follow(before, calendar);
         let (slots, read_by) = (self.slots(), self.dates_read_by.take().unwrap_or(before));
         for slot in &slots {
             self.inboxes.occupant_mut(*slot).into_iter().for_each(|inbox| inbox.queue.end_calendar(before));

@@ -7,6 +7,7 @@ use alloc::boxed::Box;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use bifro_core::client::Client;
+use bifro_core::delayed::{DelayedMessage, DelayedOutcome};
 use bifro_core::event::Event;
 use bifro_core::ids::{ConnRef, InboxSeq, TenantIdx};
 use bifro_core::message::Message;
@@ -205,6 +206,24 @@ pub enum InboxEffect {
         message: Arc<Message>,
         /// As for a will.
         stored: StoredErrand,
+    },
+    /// Publish a delayed message. The table keeps it like a will.
+    DelayedDue(Box<(DelayedMessage, StoredErrand)>),
+    /// Read records, and pass them to [`InboxTable::delayed_read`](super::InboxTable::delayed_read).
+    ReadDelayed {
+        /// Names the read within its table.
+        schedule: u32,
+        /// The keys, in order.
+        spans: Vec<Span>,
+        /// The number of records at which the page ends.
+        limit: usize,
+    },
+    /// Answer to [`InboxTable::operate_on_delayed`](super::InboxTable::operate_on_delayed).
+    DelayedDone {
+        /// Names the operation.
+        token: u32,
+        /// Its outcome.
+        outcome: DelayedOutcome,
     },
     /// Report an event to operators.
     Event(Event),

@@ -5,6 +5,7 @@
 //! 3. the shared messages among those that stay in memory.
 
 use super::accounts::{Kind, SESSION_KEYS};
+use super::delayed::{self, SCHEDULE};
 use super::effect::InboxEffect;
 use super::load_queues::{QueueLoader, was_attached};
 use super::numbers;
@@ -124,7 +125,8 @@ impl Loader {
                 let sessions = Span::new(SESSION_KEYS.start, SESSION_KEYS.end);
                 let others = Span::new(&[Kind::Received as u8], &[Kind::Chunk as u8]);
                 let summaries = Span::new(&summaries::key_of(MARK, &[]), &summaries::key_of(READERS, &[]));
-                ([Kind::Counter.keys(), sessions, others, summaries, partition_annex::keys()].into(), Step::Queues)
+                let (annexes, schedules) = (partition_annex::keys(), delayed::keys());
+                ([Kind::Counter.keys(), sessions, others, summaries, annexes, schedules].into(), Step::Queues)
             }
             Step::Queues => match table.accounts.summaries.mark {
                 Some(Mark { term, shared_below })
@@ -156,7 +158,7 @@ impl Loader {
         tenant: impl FnOnce(&str) -> Arc<TenantCtx>,
     ) -> Result<(), RecordError> {
         if let Some(key) = key.strip_prefix(&summaries::PREFIX) {
-            return self.summary(Key(key), Reader::dated(value, self.table.accounts.calendar)?);
+            return self.summary(Key(key), Reader::dated(value, self.table.accounts.calendar)?, tenant);
         }
         let (&kind, numbers) = key.split_first().ok_or(RecordError::Truncated)?;
         let kind = Kind::of(kind)?;
@@ -213,12 +215,18 @@ impl Loader {
         key.finish().and(value.finish())
     }
 
-    fn summary(&mut self, mut key: Key<'_>, mut value: Reader<'_>) -> Result<(), RecordError> {
+    fn summary(
+        &mut self,
+        mut key: Key<'_>,
+        mut value: Reader<'_>,
+        tenant: impl FnOnce(&str) -> Arc<TenantCtx>,
+    ) -> Result<(), RecordError> {
         match key.take()? {
             [MARK] => self.table.accounts.summaries.mark = Some(Mark::read(&mut value)?),
             [SUMMARY] => _ = self.queues.summaries.insert(key.slot()?, Summary::read(&mut value)?),
             [READERS] => _ = self.queues.readers.insert(u64::from_be_bytes(key.take()?), read_readers(&mut value)?),
             [kind @ (PROGRESS | KEPT | JOURNAL)] => self.table.partitions.load_annex(kind, key.slot()?, &mut value)?,
+            [SCHEDULE] => self.table.schedules.load(u32::from_be_bytes(key.take()?), &mut value, tenant)?,
             _ => return Err(RecordError::Value("kind of key")),
         }
         key.finish().and(value.finish())
@@ -317,6 +325,8 @@ impl Loader {
         (table.is_replicated, table.leadership) = (first.is_some(), first.unwrap_or_default().0);
         table.accounts.forget_old_numbers(now);
         table.inboxes.restored(last_generation);
+        let calendar = table.accounts.calendar;
+        table.schedules.start(now, table.dates_read_by.unwrap_or(calendar), calendar);
         for (slot, first_unused) in sessions {
             let Some(inbox) = table.inboxes.occupant_mut(slot) else { continue };
             let was_attached = was_attached(inbox);

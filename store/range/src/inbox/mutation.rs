@@ -1,4 +1,4 @@
-//! Mistakes that can be planted in the partitions of queues, to show that the simulator finds them. Without the feature
+//! Mistakes that can be planted in queues and schedules, to show that the simulator finds them. Without the feature
 //! `mutations` none is planted, and the compiler removes the branches.
 
 /// One mistake.
@@ -30,6 +30,12 @@ pub enum Mutation {
     SettleSuspects,
     /// A job that is with a worker does not bind its key.
     LeaveKeysFree,
+    /// A delayed message is sent as soon as it is read from the disk.
+    SendWhenRead,
+    /// A delayed message with QoS 2 is stored without its origin.
+    DelayWithoutNote,
+    /// A new leader takes the delayed messages that were begun for sent.
+    SkipBegun,
 }
 
 #[cfg(feature = "mutations")]
@@ -40,7 +46,7 @@ std::thread_local! {
 #[cfg(feature = "mutations")]
 impl Mutation {
     /// All of them.
-    pub const ALL: [Self; 13] = [
+    pub const ALL: [Self; 16] = [
         Self::SkipFence,
         Self::CommitAtOnce,
         Self::CommitToTail,
@@ -54,6 +60,9 @@ impl Mutation {
         Self::IgnoreHeldJobs,
         Self::SettleSuspects,
         Self::LeaveKeysFree,
+        Self::SendWhenRead,
+        Self::DelayWithoutNote,
+        Self::SkipBegun,
     ];
 
     /// Plants a mistake, or none, in all partitions of this thread.

@@ -248,12 +248,14 @@ impl InboxTable {
         self.accounts.changes.as_ref().is_some_and(Changes::is_due)
             || !self.partitions.changed.is_empty()
             || self.has_summaries_to_seal()
+            || self.schedules.has_changes()
     }
 
     /// Adds the open chunks, the records of changed partitions and the summaries to the changes. Call it before they
     /// are taken.
     pub fn seal(&mut self) {
         self.seal_summaries();
+        self.seal_schedules();
         let (Partitions { all, changed, sweep_at, changed_at }, Some(changes)) =
             (&mut self.partitions, &mut self.accounts.changes)
         else {

@@ -14,7 +14,7 @@ impl Retired {
     /// Frees about [`RETIRED_PER_STEP_MAX`] sessions, subscriptions and messages. Returns true if none is left.
     pub fn free_some(&mut self) -> bool {
         let table = &mut self.0;
-        let mut budget = RETIRED_PER_STEP_MAX;
+        let mut budget = RETIRED_PER_STEP_MAX - table.schedules.free_some(RETIRED_PER_STEP_MAX);
         while budget > 0 {
             let Some(last) = table.inboxes.bound().checked_sub(1) else {
                 return table.accounts.shared.free_some(budget) < budget;

@@ -1,6 +1,7 @@
 //! All persistent sessions of one partition.
 
 use super::accounts::Accounts;
+use super::delayed::Schedules;
 use super::effect::InboxEffect;
 use super::index::Index;
 use super::load::PushHistory;
@@ -100,6 +101,7 @@ pub struct InboxTable {
     /// Publishers that wait for slow clients.
     pub(super) pace: Pace<ReplyTo>,
     pub(super) partitions: Partitions,
+    pub(super) schedules: Schedules,
     pub(super) transfer: Option<Transfer>,
     /// The [batch](Changes::batch) that has the last [postponed](super::postponing) end of a connection with a will.
     pub(super) will_postponed_in: Option<u16>,
@@ -123,6 +125,7 @@ impl InboxTable {
             waiters: BTreeMap::new(),
             pace: Pace::default(),
             partitions: Partitions::default(),
+            schedules: Schedules::default(),
             transfer: None,
             will_postponed_in: None,
         }
@@ -527,6 +530,7 @@ impl InboxTable {
     /// If one does not hold.
     pub fn validate(&self) {
         assert_eq!(self.index.len(), self.inboxes.len());
+        self.schedules.validate();
         let (mut sessions, mut messages, mut bytes, mut resident_bytes) = (0, 0, 0, 0);
         for inbox in self.inboxes.iter() {
             let found = self.index.find(&self.inboxes, inbox.tenant, &inbox.id());

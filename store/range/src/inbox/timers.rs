@@ -1,4 +1,4 @@
-//! The timers of a table: owners that do not return, wills, and the expiry of sessions and messages.
+//! The timers of a table: owners that do not return, wills, delayed messages, and expiry.
 
 use super::effect::InboxEffect;
 use super::session::Presence;
@@ -11,7 +11,8 @@ use bifro_core::time::{Instant, earlier};
 impl InboxTable {
     /// When [`InboxTable::handle_timeout`] must be called next.
     pub fn next_timeout(&self) -> Option<Instant> {
-        let sessions = self.deadlines.next().filter(|_| self.transfer.is_none());
+        let sessions =
+            earlier(self.deadlines.next(), self.schedules.next_timeout()).filter(|_| self.transfer.is_none());
         let next = earlier(earlier(sessions, self.pace.next_timeout()), self.partitions.sweep_at);
         let next = earlier(next, self.postponed_until());
         if self.redated.is_empty() && self.dates_read_by.is_none() { next } else { Some(Instant::default()) }
@@ -24,6 +25,9 @@ impl InboxTable {
         self.accounts.changes.iter_mut().for_each(|changes| changes.hasten_if_due(now));
         self.partitions.handle_timeout(now, self.accounts.calendar.date(now).as_micros());
         self.release_stalled(now, effects);
+        if self.transfer.is_none() {
+            self.serve_schedules(now, effects);
+        }
         let mut held = 0;
         for _ in 0..SESSIONS_EXPIRED_PER_CALL_MAX {
             if held >= REMOVED_PER_STEP_MAX || self.transfer.is_some() {

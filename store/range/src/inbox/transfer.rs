@@ -26,15 +26,16 @@ pub(super) struct Transfer {
 }
 
 impl InboxTable {
-    /// Leaves further wills, expiries and hand-backs to the next leader.
+    /// Leaves further wills, delayed messages, expiries and hand-backs to the next leader.
     pub fn pause_for_transfer(&mut self) {
         self.transfer.get_or_insert_default();
     }
 
-    /// Whether a will or a handed-back message is on its way to its receivers.
+    /// Whether an errand is on its way to its receivers.
     pub fn is_sending(&self) -> bool {
         let is_offering = |inbox: &Inbox| inbox.on_offer().any(|seq| !self.is_paused(inbox.slot, seq));
         self.inboxes.iter().any(|inbox| inbox.activity.farewell.is_sending || is_offering(inbox))
+            || self.schedules.is_sending()
     }
 
     /// See `RangeServices::pause_errand`.

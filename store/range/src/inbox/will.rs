@@ -141,10 +141,12 @@ impl InboxTable {
             ErrandKind::HandBack(seq) => inbox.has_ended() && inbox.queue.entry(seq).is_some(),
             kind => inbox.activity.farewell.is_sending && kind == inbox.next_errand(),
         };
-        match self.waiters.get(&slot).and_then(|waiters| waiters.arrival) {
-            _ if errand.leadership != self.leadership || !self.inboxes.occupant(slot).is_some_and(has_it) => {
-                ErrandState::Gone
-            }
+        let (is_kept, waiters) = match errand.kind {
+            ErrandKind::Delayed(id) => (self.schedules.is_open(slot.index, id), None),
+            _ => (self.inboxes.occupant(slot).is_some_and(has_it), self.waiters.get(&slot)),
+        };
+        match waiters.and_then(|waiters| waiters.arrival) {
+            _ if errand.leadership != self.leadership || !is_kept => ErrandState::Gone,
             Some((_, since)) => ErrandState::Awaited(since),
             None if matches!(errand.kind, ErrandKind::HandBack(seq) if self.is_paused(slot, seq)) => {
                 ErrandState::Paused
@@ -157,6 +159,9 @@ impl InboxTable {
     /// Deletes an errand that is published or given up. Returns false if the table does not have it.
     pub fn finish_errand(&mut self, now: Instant, errand: StoredErrand, effects: &mut Vec<InboxEffect>) -> bool {
         let (slot, is_open) = (errand.inbox.1, self.errand_state(errand) != ErrandState::Gone);
+        if let ErrandKind::Delayed(id) = errand.kind {
+            return is_open && self.finish_delayed(slot.index, id);
+        }
         let Some(inbox) = self.inboxes.occupant_mut(slot).filter(|_| is_open) else { return false };
         if let ErrandKind::HandBack(seq) = errand.kind {
             inbox.remove(seq, &mut self.accounts);

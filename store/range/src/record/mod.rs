@@ -8,12 +8,15 @@
 //! them. Encodings sent to another node hold the sender's instants unchanged, plus the send time ([`encode_message`]).
 
 mod carried;
+mod delayed;
 mod stored;
 #[cfg(test)]
 mod tests;
 
 pub(crate) use carried::to_local_clock;
 pub use carried::{decode_client, decode_message, encode_client, encode_login, encode_message};
+pub use delayed::DelayEnvelope;
+pub(crate) use delayed::{read_delayed, write_delayed};
 pub(crate) use stored::{ReadMessage, read_client, read_message, read_view, write_client, write_message, write_view};
 
 use crate::limits::RECORD_BYTES_MAX;

@@ -17,6 +17,7 @@
 use super::Route;
 use crate::services::context::{Context, Layout};
 use arc_swap::ArcSwap;
+use bifro_core::delayed::ENVELOPE_PREFIX;
 use bifro_core::ids::TenantIdx;
 use bifro_core::limits::{MATCH_CACHE_BUDGET_PARTS, MATCH_CACHE_BYTES_MAX};
 use bifro_core::ports::{Matches, PortError};
@@ -111,6 +112,14 @@ impl RouteTable {
 
     #[inline(never)]
     fn search(&mut self, cx: &Context, tenant: TenantIdx, topic: &str, stamp: u64, work: &mut usize) -> Rc<Matches> {
+        if let Some(target) = topic.strip_prefix(ENVELOPE_PREFIX) {
+            return Rc::new(
+                cx.tenants
+                    .get(tenant)
+                    .map(|it| Matches::of_schedule(cx.layout.range_of(it, target)))
+                    .unwrap_or_default(),
+            );
+        }
         let search = Search::new(Root::new(cx.layout.seed, tenant), topic, self.cells.shapes(tenant));
         let owners = search.prefixes().map(|prefix| cx.layout.owner_of(prefix));
         let snapshots: SmallVec<[_; 8]> = owners

@@ -8,6 +8,7 @@ use super::{Envelope, InboxService};
 use crate::services::context::Context;
 use crate::services::dist::DistService;
 use crate::services::mutation::Mutation;
+use bifro_core::delayed::ENVELOPE_PREFIX;
 use bifro_core::event::{Event, EventKind, Setting};
 use bifro_core::ids::{NodeIdx, RangeIdx, ReqId, TenantIdx};
 use bifro_core::message::{Message, QoS};
@@ -17,6 +18,7 @@ use bifro_core::round::Standing;
 use bifro_core::time::Instant;
 use bifro_range::ReplyTo;
 use bifro_range::inbox::InboxEffect;
+use bifro_range::record::DelayEnvelope;
 use std::sync::Arc;
 
 /// One message for some inboxes of one range.
@@ -99,6 +101,9 @@ impl InboxService {
         if !self.serves(cx, insertion.range) {
             return refuse_unled(cx, to);
         }
+        if DelayEnvelope::is_one(&insertion.message) {
+            return self.store_delayed(cx, now, dist, to, insertion);
+        }
         let narrowed = self.without_barred(cx, insertion);
         let insertion @ Insertion { range, tenant, places, message, .. } = narrowed.as_ref().unwrap_or(insertion);
         let origin = insertion.origin.filter(|_| !cx.is_planted(Mutation::StoreWithoutNote));
@@ -171,9 +176,10 @@ pub(super) fn refuse_unled(cx: &mut Context, to: ReplyTo) {
     send_inserted(cx, to, result);
 }
 
-fn refuse_for_space(to: ReplyTo, message: &Message, effects: &mut Vec<InboxEffect>) {
+pub(super) fn refuse_for_space(to: ReplyTo, message: &Message, effects: &mut Vec<InboxEffect>) {
     let detail = "a message could not be queued: the node's disk is nearly full";
-    let event = Event::of(EventKind::OutOfTenantResource, None, detail).on(message.topic());
+    let event =
+        Event::of(EventKind::OutOfTenantResource, None, detail).on(message.topic().trim_start_matches(ENVELOPE_PREFIX));
     effects.push(InboxEffect::Event(event.because_of(&Setting::Node("store.disk_reserve_mib"))));
     effects.push(InboxEffect::Inserted { to, result: Err(PortError::QuotaExceeded) });
 }

@@ -18,6 +18,7 @@ mod arrival;
 mod backlogs;
 mod client;
 mod clock_steps;
+mod delayed;
 mod envelope;
 mod fanout;
 mod insertion;
@@ -43,18 +44,20 @@ use bifro_core::ids::{NodeIdx, RangeIdx, ReqId, ShardId, Slot};
 use bifro_core::ports::{Completion, DetachState, InHand, InboxOwner};
 use bifro_core::time::Instant;
 use bifro_core::version::LinkVersion;
-use bifro_range::inbox::{Allowance, InboxEffect, InboxTable, OwnerRef, Retired};
+use bifro_range::inbox::{Allowance, InboxEffect, InboxTable, OwnerRef, Retired, SendWindow};
 use client::InboxClient;
 use clock_steps::ClockSteps;
+use ranges::FIGURES;
 use resumption::Resumptions;
 use std::collections::VecDeque;
 
 /// One shard's part of the inbox service.
 pub(crate) struct InboxService {
-    ranges: RangeSet<InboxTable, 7>,
+    ranges: RangeSet<InboxTable, FIGURES>,
     /// The shard's memory budget, and what each session may use of it.
     budget_bytes: u64,
     allowance: Allowance,
+    send_window: SendWindow,
     /// For each range here, the term in which this node serves it. Unused without replication.
     terms: Vec<Option<u64>>,
     pub(crate) clock_steps: ClockSteps,
@@ -68,6 +71,7 @@ pub(crate) struct InboxService {
     unwritten: VecDeque<ahead::Unwritten>,
     commands: admin::Commands,
     operations: partitions::Operations,
+    delayed: delayed::DelayedCommands,
     /// The routes of sessions loaded at startup. They are added in the first turn, when all tenants are known.
     recovered: Vec<(RangeIdx, InboxEffect)>,
     /// The tables of past leaderships that are not freed yet. At most one for each range.
@@ -85,6 +89,7 @@ impl InboxService {
             ranges: RangeSet::new(tables, ranges::figures),
             budget_bytes: u64::MAX,
             allowance: Allowance::default(),
+            send_window: SendWindow::default(),
             terms: layout.local_ranges().map(|_| None).collect(),
             clock_steps: ClockSteps::new(layout.local_ranges().count()),
             client: None,
@@ -95,6 +100,7 @@ impl InboxService {
             unwritten: VecDeque::new(),
             commands: admin::Commands::default(),
             operations: partitions::Operations::default(),
+            delayed: delayed::DelayedCommands::default(),
             recovered: Vec::new(),
             retired: VecDeque::new(),
             dropped_reported: (0, 0),

@@ -1,6 +1,7 @@
 //! Loads, calls and retires the inbox tables of this shard, and carries out their effects.
 
 use super::admin::PEEK;
+use super::delayed::{self, DELAYED};
 use super::insertion::{refuse_unled, send_caught_up, send_inserted};
 use super::partitions::{PARTITION, read_chunks};
 use super::{Caller, Envelope, InboxAnswer, InboxService};
@@ -16,7 +17,9 @@ use bifro_core::tenant::TenantCtx;
 use bifro_core::time::{Calendar, Instant, earlier};
 use bifro_range::ReplyTo;
 use bifro_range::changes::Changes;
-use bifro_range::inbox::{Allowance, Fetched, InboxEffect, InboxTable, Loader, Retired, Totals, referenced_by};
+use bifro_range::inbox::{
+    Allowance, DelayedTotals, Fetched, InboxEffect, InboxTable, Loader, Retired, SendWindow, Totals, referenced_by,
+};
 use std::sync::Arc;
 
 impl Machine for InboxTable {
@@ -46,13 +49,28 @@ impl Machine for InboxTable {
     }
 }
 
-pub(super) const fn figures(table: &InboxTable) -> [u64; 7] {
+pub(super) const FIGURES: usize = 11;
+
+pub(super) const fn figures(table: &InboxTable) -> [u64; FIGURES] {
     let Totals { inboxes, messages, bytes, resident_bytes, receiving, dropped_full, dropped_expired } = table.totals();
-    [inboxes, messages, bytes, resident_bytes, receiving, dropped_full, dropped_expired]
+    let DelayedTotals { messages: delayed, bytes: delayed_bytes, busy, sending_bytes } = table.delayed_totals();
+    [
+        inboxes,
+        messages,
+        bytes,
+        resident_bytes,
+        receiving,
+        dropped_full,
+        dropped_expired,
+        delayed,
+        delayed_bytes,
+        busy,
+        sending_bytes,
+    ]
 }
 
 impl InboxService {
-    pub(crate) const fn ranges(&self) -> &crate::services::ranges::RangeSet<InboxTable, 7> {
+    pub(crate) const fn ranges(&self) -> &crate::services::ranges::RangeSet<InboxTable, FIGURES> {
         &self.ranges
     }
 
@@ -135,6 +153,7 @@ impl InboxService {
         self.terms[at] = None;
         self.commands.abandon(range);
         self.operations.abandon(range);
+        self.delayed.abandon(range);
         self.abandon_pages(cx, range);
         // Held effects include removals of routes that the table has already dropped.
         let mut effects: Vec<_> = self.ranges[at].take_held().collect();
@@ -209,8 +228,12 @@ impl InboxService {
         self.write_overdue(cx, now, dist);
         self.check_pages(cx, now);
         self.retired.pop_front_if(|(_, table)| table.free_some());
+        let window = if cx.is_stopping { SendWindow::CLOSED } else { self.send_window };
         for range in self.ranges.due(now) {
-            self.call(cx, dist, range, |table, _, effects| table.handle_timeout(now, effects));
+            self.call(cx, dist, range, |table, _, effects| {
+                table.set_send_window(window);
+                table.handle_timeout(now, effects);
+            });
         }
     }
 
@@ -280,6 +303,9 @@ impl InboxService {
         match (token >> 32) as u32 {
             PEEK => result = self.peeked(cx, token as u32, fetched),
             PARTITION => self.chunks_read(cx, now, token as u32, page.pairs),
+            DELAYED => self.call(cx, dist, range, |table, _, effects| {
+                result = table.delayed_read(now, token as u32, fetched, effects);
+            }),
             _ => self.call(cx, dist, range, |table, _, effects| {
                 result = table.fetched(now, token, fetched, effects);
                 effects.extend(is_paced.then_some(InboxEffect::PagePushed { id: token }));
@@ -291,7 +317,12 @@ impl InboxService {
     }
 
     pub(crate) fn update_metrics(&mut self, metrics: &ShardMetrics) {
-        let [inboxes, messages, bytes, resident_bytes, receiving, full, expired] = self.ranges.sums();
+        let [inboxes, messages, bytes, resident_bytes, receiving, full, expired, delayed @ ..] = self.ranges.sums();
+        let delayed =
+            DelayedTotals { messages: delayed[0], bytes: delayed[1], busy: delayed[2], sending_bytes: delayed[3] };
+        self.send_window = SendWindow::of(delayed);
+        metrics.delayed_messages.set(delayed.messages);
+        metrics.delayed_bytes.set(delayed.bytes);
         self.allowance = Allowance::of(self.budget_bytes, Totals { resident_bytes, receiving, ..Totals::default() });
         metrics.inboxes_receiving.set(receiving);
         metrics.inboxes.set(inboxes);
@@ -372,22 +403,30 @@ impl InboxService {
             InboxEffect::Mark { tenant, route: filter, member, is_away } => {
                 Route { tenant, filter, receiver: member }.mark(cx, is_away);
             }
-            InboxEffect::WillDue { client, will, stored } => {
-                cx.out.complete(Completion::WillDue { client, will, stored })
-            }
-            InboxEffect::OwnerLost { client, connection, stored } => {
-                cx.out.complete(Completion::OwnerLost { client, connection, stored });
-            }
+            InboxEffect::ReadDelayed { schedule, spans, limit } => delayed::read(cx, range, schedule, spans, limit),
+            InboxEffect::DelayedDone { token, outcome } => self.delayed.answer(token, outcome),
             InboxEffect::AskAgain { to } => self.answer(cx, to, InboxAnswer::AskAgain { req: to.req }),
-            InboxEffect::Redeliver { tenant, route, message, stored } => {
-                if let Some(group) = route.group.clone() {
-                    let filter = route.filter.clone();
-                    cx.out.complete(Completion::Redeliver { tenant, filter, group, message, stored });
-                }
-            }
-            InboxEffect::Event(event) => cx.out.complete(Completion::Event(event)),
+            InboxEffect::WillDue { .. }
+            | InboxEffect::DelayedDue(_)
+            | InboxEffect::OwnerLost { .. }
+            | InboxEffect::Redeliver { .. }
+            | InboxEffect::Event(_) => completion_of(effect).into_iter().for_each(|it| cx.out.complete(it)),
         }
     }
+}
+
+/// What the driver gets for an effect that is addressed to nobody: an errand or an event.
+fn completion_of(effect: InboxEffect) -> Option<Completion> {
+    Some(match effect {
+        InboxEffect::WillDue { client, will, stored } => Completion::WillDue { client, will, stored },
+        InboxEffect::DelayedDue(due) => Completion::DelayedDue(due),
+        InboxEffect::OwnerLost { client, connection, stored } => Completion::OwnerLost { client, connection, stored },
+        InboxEffect::Redeliver { tenant, route, message, stored } => {
+            Completion::Redeliver { tenant, filter: route.filter.clone(), group: route.group.clone()?, message, stored }
+        }
+        InboxEffect::Event(event) => Completion::Event(event),
+        _ => return None,
+    })
 }
 
 /// Reads queued messages, and the shared messages that they refer to.

@@ -368,6 +368,13 @@ impl RangeServices {
                 self.inbox.operate(cx, now, &mut self.dist, (&tenant, &id), op, reply);
                 self.run_local(now);
             }
+            StoreCommand::Schedules(tenant, reply) => {
+                reply.send(self.inbox.served_schedules(&self.cx, &tenant, self.can_delay()));
+            }
+            StoreCommand::Delayed(tenant, range, op, reply) => {
+                self.inbox.operate_on_delayed(cx, now, &mut self.dist, (&tenant, range), op, reply);
+                self.run_local(now);
+            }
             StoreCommand::Jobs(command) => {
                 self.jobs.dispatchers.administer(cx, command);
                 self.run_local(now);

@@ -1,5 +1,6 @@
 //! The four ports. Each call goes to its service, and then the shard handles the resulting local messages.
 
+use crate::data_dir::BLOBS_FORMAT;
 use crate::services::RangeServices;
 use crate::services::dist::{Requester, Route};
 use crate::services::inbox::{ExchangeStep, InboxRequest, Insertion, owner_ref};
@@ -284,6 +285,22 @@ impl RangeServices {
             effects.push(InboxEffect::Inserted { to, result });
         });
         self.run_local(now);
+    }
+
+    /// A delayed message is over, and its receivers have room, so the next one may take its place.
+    pub fn vacate_errand(&mut self, now: Instant, errand: StoredErrand) {
+        self.inbox.call(&mut self.cx, &mut self.dist, errand.inbox.0, |table, _, _| table.vacate_errand(now, errand));
+        self.run_local(now);
+    }
+
+    /// Whether ranges can store delayed messages: they have a disk, and no leader is of a release that ignores them.
+    pub fn can_delay(&self) -> bool {
+        match &self.leaderships {
+            Some(_) => self.cx.links.nodes().levels.has_no_way_back(),
+            None => {
+                !self.cx.links.is_clustered() && self.cx.host.as_ref().is_some_and(|it| it.format() >= BLOBS_FORMAT)
+            }
+        }
     }
 
     /// Lets a planned change of leader go ahead without a handed-back message, which must not be on its way.

@@ -33,7 +33,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// The initial reading of the clocks. It is Unix time, as on a real node.
-const EPOCH: Instant = Instant::from_micros(1_700_000_000_000_000);
+pub(super) const EPOCH: Instant = Instant::from_micros(1_700_000_000_000_000);
 /// How far a clock may be ahead.
 const SKEW: Duration = Duration::from_secs(600);
 /// Interval between liveness checks after healing.

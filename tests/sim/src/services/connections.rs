@@ -70,12 +70,13 @@ impl Simulation {
     }
 
     /// Sends a packet from a client.
-    pub(super) fn send_to_server(&mut self, id: ConnId, what: ToServer) {
+    pub(super) fn send_to_server(&mut self, id: ConnId, mut what: ToServer) {
         let (now, delay) = (self.world.queue.now(), within(&mut self.world.rng, self.world.weather.client));
         let Some(conn) = self.conns.get_mut(&id).filter(|conn| !conn.is_left) else { return };
         if let Some(survival) = &mut self.checks.survival {
             survival.client_sends(id, &what);
         }
+        self.checks.delays.iter_mut().for_each(|delays| delays.client_sends(now, conn.client, &mut what));
         conn.is_left = matches!(what, ToServer::Disconnect | ToServer::EndSession | ToServer::Broken);
         conn.to_server = conn.to_server.max(now + delay);
         let at = conn.to_server;
@@ -101,6 +102,7 @@ impl Simulation {
         if let Some(survival) = &mut self.checks.survival {
             survival.broker_sends(id, now < self.nodes[conn.place.node].frozen_until + BACK_WITHIN, &what);
         }
+        self.checks.delays.iter().for_each(|delays| delays.broker_sends(now, conn.client, &what));
         conn.is_open = !matches!(what, ToClient::Closed);
         conn.to_client = conn.to_client.max(now + delay);
         let at = conn.to_client;

@@ -1,6 +1,7 @@
 //! Only planned operations happen. Clients must see what they would see in a cluster at rest.
 
 use super::cluster::Simulation;
+use super::delays::delay_of;
 use super::invariants::endings::Promise;
 use super::messages::{ConnId, EVERYTHING, Login, MIXED, Mark, ToClient, ToServer};
 use super::options::WAIT_MAX;
@@ -79,13 +80,18 @@ fn check_streams(simulation: &Simulation, readers: &[ConnId], members: &[ConnId]
         })
     };
     let mut of_group: Vec<_> = members.iter().flat_map(received).collect();
+    let delay = |mark| if simulation.checks.delays.is_some() { delay_of(mark) } else { Duration::ZERO };
+    let stream = |(mark, _): &(Mark, Moment)| (mark.publisher, delay(*mark));
     of_group.sort_by_key(|(mark, _)| mark.seq);
-    sent.sort_by_key(|(mark, _)| mark.publisher);
+    sent.sort_by_key(stream);
     for mut got in readers.iter().map(|conn| received(conn).collect()).chain([of_group]) {
-        got.sort_by_key(|(mark, _)| mark.publisher);
+        got.sort_by_key(stream);
         for ((mark, sent_at), (found, at)) in sent.iter().zip(&got) {
             assert_eq!(found, mark, "at {at}, a message is lost, repeated or out of order");
-            assert!(at.since(*sent_at) <= WAIT_MAX, "{mark:?} was sent at {sent_at}, and arrived at {at}");
+            assert!(
+                at.since(*sent_at) <= delay(*mark) + WAIT_MAX,
+                "{mark:?} was sent at {sent_at}, and arrived at {at}"
+            );
         }
         assert_eq!(got.len(), sent.len());
     }

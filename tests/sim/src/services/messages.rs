@@ -121,6 +121,8 @@ pub(crate) struct Login {
     pub(crate) user: Option<&'static str>,
     pub(crate) receive_max: Option<u16>,
     pub(crate) will: Option<Will>,
+    /// It publishes to `$delayed/`.
+    pub(crate) delays: bool,
 }
 
 /// The will in a CONNECT.
@@ -133,7 +135,16 @@ pub(crate) struct Will {
 
 impl Login {
     pub(crate) const fn persistent(client_id: String, version: Version) -> Self {
-        Self { client_id, version, is_persistent: true, starts_clean: false, user: None, receive_max: None, will: None }
+        Self {
+            client_id,
+            version,
+            is_persistent: true,
+            starts_clean: false,
+            user: None,
+            receive_max: None,
+            will: None,
+            delays: false,
+        }
     }
 
     /// A client that exists for one connection.

@@ -18,6 +18,7 @@ mod cable;
 mod cluster;
 mod connections;
 pub mod costs;
+mod delays;
 mod endings;
 mod endpoint;
 mod exactly_once;

@@ -1,5 +1,6 @@
 //! Encodes and decodes the MQTT packets of a simulated client.
 
+use super::delays::delay_of;
 use super::messages::{FILTERS, Login, Mark, TOPICS, ToClient, ToServer};
 use bifro_core::client::Version;
 use bifro_core::message::QoS;
@@ -25,6 +26,7 @@ const LAST_CHOSEN_ID: u16 = 100;
 #[derive(Debug)]
 pub(super) struct Mqtt {
     version: Version,
+    delays: bool,
     last_id: u16,
     /// Unanswered QoS 1 publishes.
     publishes: BTreeMap<PacketId, Mark>,
@@ -84,8 +86,8 @@ fn publish(mark: Mark, packet_id: Option<PacketId>, dup: bool, payload: &mut Vec
 }
 
 impl Mqtt {
-    pub(super) const fn new(version: Version) -> Self {
-        Self { version, last_id: LAST_CHOSEN_ID, publishes: BTreeMap::new(), filters: BTreeMap::new() }
+    pub(super) const fn new(&Login { version, delays, .. }: &Login) -> Self {
+        Self { version, delays, last_id: LAST_CHOSEN_ID, publishes: BTreeMap::new(), filters: BTreeMap::new() }
     }
 
     fn next_id(&mut self) -> PacketId {
@@ -97,7 +99,8 @@ impl Mqtt {
     pub(super) fn encode(&mut self, request: &ToServer) -> Option<Vec<u8>> {
         let (packet_id, properties, mut scratch) = (self.next_id(), Properties::default(), Vec::new());
         let mut parts = Default::default();
-        let packet = match *request {
+        let topic;
+        let mut packet = match *request {
             ToServer::Connect(ref login) => connect(login, &mut parts),
             ToServer::PublishAtMostOnce(mark) => publish(mark, None, false, &mut scratch),
             ToServer::Subscribe(filter) | ToServer::ReadRetained(filter) => {
@@ -136,6 +139,10 @@ impl Mqtt {
             ToServer::Broken => return None,
         };
         let mut bytes = Vec::new();
+        if let (Packet::Publish(publish), true) = (&mut packet, self.delays) {
+            topic = format!("$delayed/{}/{}", delay_of(Mark::of(publish.payload)).as_secs(), publish.topic);
+            publish.topic = &topic;
+        }
         encode(&packet, self.version, &mut bytes);
         Some(bytes)
     }

@@ -72,11 +72,15 @@ pub enum Script {
     Workers,
     /// Leaders move while workers have jobs. No job is repeated, and each bad one keeps its count of deliveries.
     WorkersInMaintenance,
+    /// Random episodes in which all messages are delayed. None comes early, whichever node has a wrong clock.
+    Delays,
+    /// As [`Self::Maintenance`], with delayed messages. Each comes on time, and only once.
+    DelaysInMaintenance,
 }
 
 impl Script {
     /// Every script, with its name on the command line.
-    pub const ALL: [(Self, &'static str); 21] = [
+    pub const ALL: [(Self, &'static str); 23] = [
         (Self::OneOfThree, "one-of-three"),
         (Self::Restarts, "restarts"),
         (Self::TwoOfFive, "two-of-five"),
@@ -98,6 +102,8 @@ impl Script {
         (Self::Upgrade, "upgrade"),
         (Self::Workers, "workers"),
         (Self::WorkersInMaintenance, "workers-in-maintenance"),
+        (Self::Delays, "delays"),
+        (Self::DelaysInMaintenance, "delays-in-maintenance"),
     ];
 
     /// Its name on the command line.
@@ -113,7 +119,8 @@ impl Script {
             Self::WorkersInMaintenance => (3, 6),
             Self::TwoOfFive => (5, 40),
             Self::OneOfThree | Self::Scarcity => (3, 12),
-            Self::Maintenance => (3 + seed as usize % 2, 6),
+            Self::Delays => return super::delays::cluster(seed, options),
+            Self::Maintenance | Self::DelaysInMaintenance => (3 + seed as usize % 2, 6),
             // With one range, a node that is cut off may lead all there are.
             Self::BeyondACut if seed.is_multiple_of(2) => (3, 1),
             Self::BeyondACut => (5, 10),
@@ -125,7 +132,8 @@ impl Script {
             Self::LateSteps | Self::DyingMember | Self::AfterAPause => (3, 6),
             Self::AheadOfTheDisk => (if seed % 4 == 3 { 1 } else { 3 }, 3),
         };
-        let has_one_clock = self == Self::AfterAPause || self == Self::Maintenance && seed % 3 != 2;
+        let has_one_clock =
+            matches!(self, Self::AfterAPause | Self::DelaysInMaintenance) || self == Self::Maintenance && seed % 3 != 2;
         let publishers = if self == Self::Workers { 2 } else { 0 };
         let settings =
             Settings { has_one_clock, publishers, has_endings: false, ..Settings::without_clients(seed, ranges) };
@@ -133,6 +141,9 @@ impl Script {
         let mut simulation = Simulation::with_settings(seed, Options { nodes, has_queue, ..options.clone() }, settings);
         if has_queue {
             simulation.add_workers(self == Self::WorkersInMaintenance);
+        }
+        if self == Self::DelaysInMaintenance {
+            simulation.begin_delays();
         }
         simulation
     }
@@ -152,12 +163,14 @@ impl Script {
             Self::LongSplit => super::splits::repeated_messages_keep_their_order(simulation),
             Self::ShortPauses => super::pauses::clients_stay(simulation),
             Self::TakenForDead => nodes_take_each_other_for_dead(simulation),
-            Self::Maintenance => super::maintenance::nobody_notices(simulation, seed % 4 == 2),
+            Self::Maintenance | Self::DelaysInMaintenance => {
+                super::maintenance::nobody_notices(simulation, seed % 4 == 2)
+            }
             Self::LateSteps => super::exactly_once::steps_of_an_earlier_connection_come_late(simulation),
             Self::DyingMember => super::exactly_once::a_member_dies_with_its_node(simulation),
             Self::BrokenLink => link_breaks_under_messages(simulation),
             Self::Upgrade => super::upgrade::backlogs_stay_whole(simulation),
-            Self::Workers => simulation.run(),
+            Self::Workers | Self::Delays => simulation.run(),
             Self::WorkersInMaintenance => simulation.workers_notice_no_maintenance(seed % 2 == 1),
             Self::InOrder => super::order::packets_take_effect_in_order(simulation),
             Self::AheadOfTheDisk => super::ahead::acknowledged_messages_outlive_a_kill(simulation),

@@ -168,7 +168,7 @@ impl Shard {
 
     fn read(&mut self, now: Instant, conn: ConnId, request: ToServer) {
         if let ToServer::Connect(login) = &request {
-            self.accept(now, conn, Mqtt::new(login.version));
+            self.accept(now, conn, Mqtt::new(login));
         }
         let Some((&slot, socket)) = self.sockets.iter_mut().find(|(_, socket)| socket.conn == conn) else { return };
         if socket.is_paused {

@@ -40,7 +40,7 @@ fn a_decision_is_waited_for_and_holds_for_its_time() {
     let mut rig = Rig::connected(V5, TenantSettings::default());
     let ask = |rig: &mut Rig, topic| {
         let packet = Packet::Publish(publish(QoS::AtLeastOnce, 1, topic, "x"));
-        rig.step(|session, cx, _| (session.question(cx.now, &cx.tenant.settings, &packet), session.wants_packets())).0
+        rig.step(|session, cx, _| (session.question(cx, &packet), session.wants_packets())).0
     };
     let question = Question { action: Action::Publish, topics: ["t".into()].into() };
     assert_eq!(ask(&mut rig, "t/#"), (None, true), "it is refused anyway");

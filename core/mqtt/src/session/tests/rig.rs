@@ -126,7 +126,13 @@ impl Rig {
     /// Does one step and writes down what came out: packets first, then effects.
     pub(super) fn step<R>(&mut self, act: impl FnOnce(&mut Session, &Cx<'_>, &mut Outbox<'_>) -> R) -> (R, Lines) {
         let (mut wire, mut effects) = (Wire::default(), Vec::new());
-        let cx = Cx { now: self.now, tenant: &self.tenant, authorizer: &self.acl, over_budget: self.over_budget };
+        let cx = Cx {
+            now: self.now,
+            tenant: &self.tenant,
+            authorizer: &self.acl,
+            over_budget: self.over_budget,
+            delays: Some(&const { bifro_core::time::Calendar::ahead_by(0) }),
+        };
         let mut out = Outbox {
             wire: &mut wire,
             effects: &mut effects,

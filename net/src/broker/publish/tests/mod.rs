@@ -78,6 +78,7 @@ fn describe(effect: Effect<'_>) -> String {
             ServiceRequest::Stage { .. } => format!("#{id} stage"),
             ServiceRequest::LoadBlob { .. } => format!("#{id} load"),
             ServiceRequest::PauseErrand(_) => "pause errand".into(),
+            ServiceRequest::VacateErrand(_) => "vacate errand".into(),
             ServiceRequest::Retain { message, .. } => format!("#{id} retain {}", text(message.payload())),
             ServiceRequest::Insert { message, origin, .. } => {
                 format!("#{id} insert {}{}", text(message.payload()), once(origin))

@@ -44,7 +44,11 @@ pub(super) struct Page {
 
 impl Page {
     pub(super) fn read(all: &Records, span: &Span) -> Self {
-        let mut rest = scan(all, span);
+        Self::read_all(all, core::slice::from_ref(span))
+    }
+
+    pub(super) fn read_all(all: &Records, spans: &[Span]) -> Self {
+        let mut rest = spans.iter().flat_map(|span| scan(all, span));
         let (records, mut spans) = (Vec::from_iter(rest.by_ref().take(INBOX_FETCH_MESSAGES_MAX)), vec![]);
         records.iter().for_each(|(key, value)| referenced_by(key, value, &mut spans));
         // As if the limit of bytes were reached after two shared messages.

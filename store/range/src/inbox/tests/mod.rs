@@ -1,6 +1,7 @@
 //! Exact effects of the inbox machine, driven without any other.
 
 mod dates;
+mod delayed;
 mod disk;
 mod durable;
 mod leadership;
@@ -95,6 +96,9 @@ fn line(effect: &InboxEffect) -> String {
     match effect {
         InboxEffect::Attached { result: Ok(attached), .. } => format!("attached present={}", attached.present),
         InboxEffect::Attached { result: Err(refusal), .. } => format!("attach refused {refusal:?}"),
+        InboxEffect::DelayedDue(_) | InboxEffect::ReadDelayed { .. } | InboxEffect::DelayedDone { .. } => {
+            "delayed".into()
+        }
         InboxEffect::Resume { .. } => "attached when settled".into(),
         InboxEffect::OriginsForgotten { .. } => "settled".into(),
         InboxEffect::Done { result, .. } => format!("done: {result:?}"),

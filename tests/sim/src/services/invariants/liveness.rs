@@ -136,7 +136,7 @@ impl Simulation {
     }
 
     fn queued(&self) -> u64 {
-        self.shards().map(|shard| shard.metrics.inbox_messages.read()).sum()
+        self.shards().map(|shard| shard.metrics.inbox_messages.read() + shard.metrics.delayed_messages.read()).sum()
     }
 
     pub(crate) fn shards(&self) -> impl Iterator<Item = &Shard> {

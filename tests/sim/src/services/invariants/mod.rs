@@ -20,6 +20,8 @@ pub(crate) struct Checks {
     pub(crate) resending: resending::Resending,
     /// Set if short pauses are the only faults.
     pub(crate) survival: Option<survival::Survival>,
+    /// Set if the publishers delay their messages.
+    pub(crate) delays: Option<super::delays::Delays>,
     readers: Vec<retained::Reader>,
 }
 
@@ -30,6 +32,7 @@ impl Checks {
             owners: owners::Owners::default(),
             resending: resending::Resending::default(),
             survival: None,
+            delays: None,
             readers: Vec::new(),
         }
     }

@@ -1,0 +1,46 @@
+//! Delayed messages: those that were published to `$delayed/N/TOPIC`, and are not due yet.
+
+use crate::messages::ShownMessage;
+use crate::request::{Paged, Query};
+use crate::retained::{DeleteQuery, Deleted, FilterQuery};
+use crate::{Changed, Page, Timestamp};
+use serde::{Deserialize, Serialize};
+use utoipa::{IntoParams, ToSchema};
+
+endpoints! {
+    /// List the delayed messages of a tenant, the next one first.
+    ListDelayed: GET "/delayed", Viewer, Paged<FilterQuery> => Page<Delayed>;
+    /// Cancel the delayed messages that a filter matches. By default this only counts them.
+    CancelMatching: DELETE "/delayed", Operator, Query<DeleteQuery> => Deleted;
+    /// Cancel one delayed message.
+    ///
+    /// After status 200 it never arrives. Status 404 means that it does not wait, for example because it was sent.
+    CancelDelayed: DELETE "/delayed/message", Operator, Query<IdQuery> => Changed;
+}
+
+/// A delayed message.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct Delayed {
+    pub id: String,
+    pub due_at: Timestamp,
+    pub received_at: Timestamp,
+    /// Who has published it; `$api` for an operator.
+    pub client_id: String,
+    /// Its user, or the name of the operator's key.
+    pub user: String,
+    /// For how long it may be delivered once it is due.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub expiry_s: Option<u64>,
+    /// Its topic is the one without the delay.
+    pub message: ShownMessage,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+#[serde(deny_unknown_fields)]
+pub struct IdQuery {
+    /// The tenant. Default: the key's, or `default`.
+    pub tenant: Option<String>,
+    /// `id` from the list.
+    pub id: String,
+}

@@ -1,0 +1,92 @@
+//! Delayed publish: sends a message for `$delayed/N/TOPIC` to its range, and publishes it when that says it is due.
+
+use super::Broker;
+use super::completion::Awaited;
+use super::publish::{Event, Principal};
+use bifro_core::blob::BlobBytes;
+use bifro_core::client::Client;
+use bifro_core::delayed::{Delay, DelayError, DelayedMessage};
+use bifro_core::event::{Event as Report, EventKind};
+use bifro_core::ids::TenantIdx;
+use bifro_core::message::{MessageView, QoS};
+use bifro_core::ports::{ErrandState, StoredErrand};
+use bifro_store::services::DelayEnvelope;
+
+/// A delayed message that its range keeps until it is published.
+pub(super) type Due = Box<(DelayedMessage, StoredErrand)>;
+
+impl Broker {
+    /// Tells the sessions whether `$delayed/` delays, and by which clock.
+    pub(super) fn update_delays(&mut self) {
+        self.clients.delays = self.services().can_delay().then(|| self.clocks.agreed());
+    }
+
+    /// Calls `route` with the envelope of a delayed publish. Returns false, and reports it, if the delay is invalid.
+    pub(super) fn with_envelope(
+        &mut self,
+        client: &Client,
+        parsed: Result<(Delay, &str), DelayError>,
+        view: &MessageView<'_>,
+        route: impl FnOnce(&mut Self, &MessageView<'_>),
+    ) -> bool {
+        match parsed {
+            Ok((delay, topic)) => {
+                let today = self.clocks.agreed().date(self.now);
+                let envelope = DelayEnvelope::new(delay, &MessageView { topic, ..*view }, client, self.now, today);
+                route(self, &envelope.around(view));
+            }
+            Err(error) => {
+                self.metrics.delayed_refused.add(1);
+                self.clients.report(Report::of(EventKind::InvalidTopic, Some(client), error.text()).on(view.topic));
+            }
+        }
+        parsed.is_ok()
+    }
+
+    /// Publishes a message that is due, or drops it.
+    pub(super) fn decide_delayed(&mut self, due: Due) {
+        let (DelayedMessage { client, message, .. }, stored) = &*due;
+        match self.right_to_publish(client, message) {
+            Err(why) => self.drop_delayed(&due, why),
+            Ok(_) if stored.is_repeated && message.qos() == QoS::AtMostOnce => {
+                self.drop_delayed(&due, "it has QoS 0, and may have been sent before a failure");
+            }
+            Ok(tenant) if message.blob().is_some() => {
+                let message = message.clone();
+                let req = self.services.expect(Awaited::DelayedBlob(tenant, due));
+                self.services.ask().load_blob(self.now, req, &message, None, true);
+            }
+            Ok(tenant) => self.publish_delayed(tenant, &due, message.payload()),
+        }
+    }
+
+    /// The blob of a due message is loaded, or no node has it.
+    pub(super) fn delayed_blob_loaded(&mut self, tenant: TenantIdx, due: &Due, bytes: Option<BlobBytes>) {
+        match bytes {
+            // The next leader has it.
+            _ if self.services().errand_state(due.1) == ErrandState::Gone => {}
+            Some(payload) => self.publish_delayed(tenant, due, &payload),
+            None => self.drop_delayed(due, "no node has its payload any more"),
+        }
+    }
+
+    fn publish_delayed(&mut self, tenant: TenantIdx, due: &Due, payload: &[u8]) {
+        let (DelayedMessage { client, received_at, lifetime, message }, stored) = &**due;
+        let expiry_at = lifetime.map(|lifetime| self.now + lifetime);
+        let view = &MessageView { payload, blob: None, expiry_at, ..message.view() };
+        self.metrics.delayed_published.add(1);
+        self.clients.work += 1;
+        self.clients.observe_message(tenant, Some(client), view);
+        self.with_sender_at((tenant, client), *received_at, view, |this, view| {
+            this.route(Event::Announce { tenant, view, client, principal: Principal::Range(*stored) })
+        });
+    }
+
+    fn drop_delayed(&mut self, due: &Due, why: &str) {
+        let (DelayedMessage { client, message, .. }, stored) = &**due;
+        let detail = format!("a delayed message is dropped: {why}");
+        self.metrics.dropped_delayed.add(1);
+        self.clients.report(Report::of(EventKind::PubDistError, Some(client), detail).on(message.topic()));
+        self.services.ask().vacate_errand(self.now, *stored);
+    }
+}
