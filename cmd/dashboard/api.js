@@ -77,6 +77,19 @@ export async function send(method, path, fields) {
   return (await request(path, query, { method: method.toUpperCase(), body })).json();
 }
 
+/**
+ * Counts or deletes what a filter matches. The API ends a request after three seconds, and says where to go on.
+ * @param {"/retained" | "/delayed"} path
+ */
+export async function sweep(path, tenant, filter, dry_run) {
+  let [total, cursor] = [0, /** @type {string | null | undefined} */ (undefined)];
+  do {
+    const answer = await send("delete", path, { tenant, filter, dry_run, cursor });
+    [total, cursor] = [total + answer.count, answer.next_cursor];
+  } while (cursor);
+  return total;
+}
+
 /** Exchanges a key for a cookie and a token. The key is not kept. @param {string} key */
 export async function signIn(key) {
   if (!/^[!-~]+$/.test(key)) throw new Problem(401, "a key contains only ASCII characters and no spaces");

@@ -8,6 +8,7 @@ import { Bans } from "./pages/bans.js";
 import { Client } from "./pages/client.js";
 import { Clients, Sessions } from "./pages/clients.js";
 import { Cluster } from "./pages/cluster.js";
+import { Delayed } from "./pages/delayed.js";
 import { Overview } from "./pages/overview.js";
 import { Plans } from "./pages/plans.js";
 import { Queue, Queues } from "./pages/queues.js";
@@ -40,6 +41,7 @@ const PAGES = [
   { name: "tail", section: "Topics", tab: "Tail and publish", view: Tail },
   { name: "subscribers", section: "Topics", tab: "Subscribers", view: Subscribers },
   { name: "retained", section: "Topics", tab: "Retained", view: Retained },
+  { name: "delayed", section: "Topics", tab: "Delayed", view: Delayed },
   { name: "queues", section: "Queues", view: Queues },
   { name: "queue", section: "Queues", subject: "name", view: Queue },
   { name: "tenants", section: "Tenants", tab: "All tenants", view: Tenants },

@@ -12,6 +12,7 @@ import { flags, messageLink, preview } from "../parts/message.js";
 import { html, useEffect, useRef, useState } from "../preact.js";
 import { extended, ratesBetween, useLive } from "../status.js";
 import { askToBan } from "./bans.js";
+import { RequestCard } from "./request.js";
 import { SUBSCRIPTION_COLUMNS } from "./topics.js";
 
 const POLL_MS = 3_000;
@@ -242,5 +243,6 @@ export function Client({ parameters: { tenant, client_id = "", user } }) {
         }
       <//>
     </div>
+    ${who.mayOperate && (connection || session) && html`<${RequestCard} name=${name} />`}
   `;
 }

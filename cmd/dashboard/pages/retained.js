@@ -1,6 +1,6 @@
 // The retained messages as a tree: read them, and delete one or a branch.
 
-import { get, send } from "../api.js";
+import { get, send, sweep } from "../api.js";
 import { bytes, count } from "../format.js";
 import { useWho } from "../hooks.js";
 import { Search, asId } from "../parts/basics.js";
@@ -58,21 +58,11 @@ async function read(tenant, topic) {
   });
 }
 
-/** Counts or deletes what a filter matches. The API ends a request after three seconds, and says where to go on. */
-async function sweep(tenant, filter, dry_run) {
-  let [total, cursor] = [0, /** @type {string | null | undefined} */ (undefined)];
-  do {
-    const answer = await send("delete", "/retained", { tenant, filter, dry_run, cursor });
-    [total, cursor] = [total + answer.count, answer.next_cursor];
-  } while (cursor);
-  return total;
-}
-
 /** @param {string | undefined} tenant @param {Row} row */
 async function askToDelete(tenant, { path, leaf }, onDone) {
   // `a/#` would also match `a`, which has a row of its own.
   const target = leaf ? path : `${path}+/#`;
-  const matching = leaf ? 1 : await sweep(tenant, target, true);
+  const matching = leaf ? 1 : await sweep("/retained", tenant, target, true);
   ask({
     title: html`Delete ${!leaf && "everything below "}${asId(path)}?`,
     body: html`
@@ -85,7 +75,7 @@ async function askToDelete(tenant, { path, leaf }, onDone) {
     run: async () => {
       const deleted = leaf
         ? (await send("delete", "/retained/message", { tenant, topic: path })).count
-        : await sweep(tenant, target, false);
+        : await sweep("/retained", tenant, target, false);
       onDone();
       return `Deleted ${count(deleted, "retained message")}.`;
     },

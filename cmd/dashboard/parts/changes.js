@@ -20,6 +20,8 @@ const REQUESTS = {
   "PUT /retained/message": ["set the retained message of", "retained"],
   "DELETE /retained/message": ["deleted the retained message of", "retained"],
   "DELETE /retained": ["deleted the retained messages of", "retained"],
+  "DELETE /delayed/message": ["cancelled a delayed message of", "delayed"],
+  "DELETE /delayed": ["cancelled the delayed messages of", "delayed"],
   "PUT /queue": ["set the queue", "queues"],
   "DELETE /queue": ["deleted the queue", "queues"],
   "DELETE /queue/messages": ["purged the queue", "queues"],

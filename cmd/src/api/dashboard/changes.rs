@@ -13,11 +13,12 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 /// Changes of each of the three kinds that a node keeps, so that a flood of one kind leaves the others.
 const KEPT: usize = 256;
 /// Routes whose use is traffic, not a change.
-const ROUTINE: [&str; 8] = [
+const ROUTINE: [&str; 9] = [
     "/connector/test",
     "/login",
     "/publish",
     "/publish/batch",
+    "/request",
     "/subscriptions",
     "/backup",
     "/backup/verified",
@@ -97,7 +98,7 @@ impl Changes {
         let mut fields: Map<String, Value> = serde_json::from_slice(body).unwrap_or_default();
         fields.extend(query.map(|(name, value)| (name.into_owned(), value.into())));
         let dry_run = fields.get("dry_run").and_then(Value::as_str).unwrap_or("true");
-        let is_dry_run = path == "/retained" && !dry_run.eq_ignore_ascii_case("false")
+        let is_dry_run = matches!(path, "/retained" | "/delayed") && !dry_run.eq_ignore_ascii_case("false")
             || fields.get("dry_run") == Some(&true.into());
         // Only admins may know of keys.
         if ROUTINE.contains(&path) || method.is_safe() || is_dry_run || path == "/keys" {
