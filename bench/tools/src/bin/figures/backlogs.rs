@@ -21,7 +21,7 @@ use std::time::{Duration, Instant};
 
 const LONG_QUEUES: &str = "[tenant_defaults]\ninbox_messages_max = 1000000\ninbox_bytes_max = 1000000000\n";
 /// Enough sessions to be in nearly every range.
-const WATCHED: u32 = 1_000;
+pub(crate) const WATCHED: u32 = 1_000;
 const PATIENCE: Duration = Duration::from_secs(60);
 
 /// One node fills a backlog, and all its sessions return at once with a cold page cache.
@@ -56,20 +56,27 @@ pub(crate) fn failover() -> Vec<Row> {
     let mut rows = Vec::new();
     for each in [0, backlog] {
         let count = fill(&nodes[0], sessions, each, PAYLOAD_BYTES);
-        for (event, end) in [("killed", Broker::crash as fn(_) -> _), ("stopped", Broker::stop)] {
-            until_settled(&nodes);
-            let node = nodes.pop().expect("there are three");
-            let (ended, watch) = watch(nodes[0].tcp(), 0..WATCHED, 0, || {
-                let ended = end(node);
-                std::thread::sleep(Duration::from_secs(5));
-                ended
-            });
-            let what = format!("{count} queued messages: the longest wait of a publisher when a node is {event}");
-            rows.push(Row::new(what, format!("{:.2?}", watch.longest)));
-            nodes.push(ended.restart());
-        }
+        rows.extend(waits_at_failures(&mut nodes, &format!("{count} queued messages")));
     }
     rows
+}
+
+/// Kills a node, and later stops it. The first [`WATCHED`] sessions must exist.
+pub(crate) fn waits_at_failures(nodes: &mut Vec<Broker>, load: &str) -> [Row; 2] {
+    [("killed", Broker::crash as fn(_) -> _), ("stopped", Broker::stop)].map(|(event, end)| {
+        until_settled(nodes);
+        let node = nodes.pop().expect("there are three");
+        let (ended, watch) = watch(nodes[0].tcp(), 0..WATCHED, 0, || {
+            let ended = end(node);
+            std::thread::sleep(Duration::from_secs(5));
+            ended
+        });
+        nodes.push(ended.restart());
+        Row::new(
+            format!("{load}: the longest wait of a publisher when a node is {event}"),
+            format!("{:.2?}", watch.longest),
+        )
+    })
 }
 
 /// A node with 5 GB of backlog dies, and an empty one takes its place. Then a second node dies.
@@ -104,7 +111,7 @@ fn cluster_settings(node: &str) -> String {
     format!("{node}{DEFAULT_RANGES}{LONG_QUEUES}")
 }
 
-fn three_nodes(settings: &str) -> ([SocketAddr; 3], Vec<Broker>) {
+pub(crate) fn three_nodes(settings: &str) -> ([SocketAddr; 3], Vec<Broker>) {
     let seeds = [(); 3].map(|()| free_address());
     let nodes = seeds.map(|bind| begin(bind, &seeds, &cluster_settings(settings), SECRET));
     let nodes = Vec::from(nodes.map(Broker::until_ready));
@@ -113,7 +120,7 @@ fn three_nodes(settings: &str) -> ([SocketAddr; 3], Vec<Broker>) {
 }
 
 /// Waits until every node has all replicas, and the last one has taken over the ranges that it should lead.
-fn until_settled(nodes: &[Broker]) {
+pub(crate) fn until_settled(nodes: &[Broker]) {
     nodes.iter().for_each(|node| until_accepted(&nodes[0], &["node", "can-stop", &id(node)]));
     let last = nodes.last().expect("there are nodes");
     let led = || last.metric("bifro_ranges_led");
@@ -172,14 +179,14 @@ fn drain(broker: &Broker, sessions: u32, count: u64) -> Duration {
 
 /// What a publisher has seen.
 #[derive(Default)]
-struct Watch {
+pub(crate) struct Watch {
     count: u64,
     /// The longest time until one message for each session was acknowledged.
-    longest: Duration,
+    pub(crate) longest: Duration,
 }
 
 /// Publishes to these sessions ten times a second while `event` runs. The numbers of the messages begin at `first`.
-fn watch<T>(address: SocketAddr, sessions: Range<u32>, first: u64, event: impl FnOnce() -> T) -> (T, Watch) {
+pub(crate) fn watch<T>(address: SocketAddr, sessions: Range<u32>, first: u64, event: impl FnOnce() -> T) -> (T, Watch) {
     let (mut client, is_over) = (Client::connect(address, Version::V5, "watch"), AtomicBool::new(false));
     let publish = || {
         let mut watch = Watch::default();

@@ -13,6 +13,7 @@ mod cluster;
 mod columns;
 mod connectors;
 mod cpus;
+mod delayed;
 mod durable;
 mod flow;
 mod forwarding;
@@ -24,6 +25,7 @@ mod memory;
 mod neighbours;
 mod ranges;
 mod replicated;
+mod requests;
 mod rolling;
 mod straggler;
 mod syscalls;
@@ -86,6 +88,9 @@ fn main() {
         ("sparkplug", columns::sparkplug),
         ("backlog", connectors::backlog),
         ("workers", workers::measure),
+        ("delayed", delayed::waiting),
+        ("due", delayed::due),
+        ("requests", requests::measure),
         ("api", api::measure),
         ("users", users::measure),
         ("logins", logins::measure),
