@@ -73,7 +73,7 @@ impl Inner {
         keyspace.rotate_memtable().map(drop).map_err(complaint::failed)
     }
 
-    fn wait_for_worker(&self, is_done: impl Fn() -> bool) -> Result<(), KvError> {
+    pub(super) fn wait_for_worker(&self, is_done: impl Fn() -> bool) -> Result<(), KvError> {
         while !is_done() {
             self.pause_for_worker()?;
         }

@@ -9,6 +9,8 @@ use super::complaint;
 use super::error::KvError;
 use super::fjall_base::{FjallBase, Inner, Place, RESTING_RESERVE, classify};
 use fjall::{AbstractTree, Keyspace};
+use lsm_tree::merge::Merger;
+use lsm_tree::{InternalValue, Table};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, PoisonError};
 
@@ -27,6 +29,16 @@ const SEALED_BYTES: u64 = 16 << 20;
 /// Bytes of a keyspace's tables and memtables, approximately.
 pub(super) fn held_bytes(data: &Keyspace) -> u64 {
     data.tree.disk_space() + data.tree.active_memtable().size() + data.sealed_memtable_count() as u64 * SEALED_BYTES
+}
+
+type Records<'a> = Box<dyn Iterator<Item = lsm_tree::Result<InternalValue>> + 'a>;
+
+/// Reads a table past the block cache. Otherwise a backlog that nobody reads would fill that, and push out what is hot.
+fn records_of(table: &Table) -> Records<'_> {
+    match table.scan() {
+        Ok(records) => Box::new(records),
+        Err(error) => Box::new(std::iter::once(Err(error))),
+    }
 }
 
 impl Inner {
@@ -109,14 +121,24 @@ impl FjallBase {
         if scanned_len > 0 && written.abs_diff(scanned_len) <= scanned_len / 8 {
             return Ok(None);
         }
-        let mut left = 0;
-        for guard in place.data.iter() {
-            let (key, value) = guard.into_inner().map_err(|error| classify(space, b"", error))?;
-            left += (key.len() + value.len()) as u64;
+        let tree = &place.data.tree;
+        let memtable = tree.active_memtable();
+        self.inner.wait_for_worker(|| place.data.sealed_memtable_count() == 0)?;
+        let (version, mut left, mut last_key) = (tree.current_version(), 0, None);
+        let runs = version.iter_levels().flat_map(|level| level.iter());
+        let mut sources = Vec::from_iter(runs.map(|run| -> Records<'_> { Box::new(run.iter().flat_map(records_of)) }));
+        sources.push(Box::new(memtable.iter().map(Ok)));
+        // The newest record of a key comes first.
+        for record in Merger::new(sources) {
+            let InternalValue { key, value } = record.map_err(|error| classify(space, b"", error.into()))?;
+            if last_key.as_ref() != Some(&key.user_key) && !key.is_tombstone() {
+                left += (key.user_key.len() + value.len()) as u64;
+            }
             if left > bytes_max {
                 place.scanned_len.store(written, Ordering::Relaxed);
                 return Ok(None);
             }
+            last_key = Some(key.user_key);
         }
         Ok(Some(left))
     }

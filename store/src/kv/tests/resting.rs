@@ -52,6 +52,15 @@ fn an_emptied_space_gives_back_all_but_what_is_left() {
     [usize::MAX, 1].into_iter().for_each(empty_a_space);
 }
 
+#[test]
+fn a_full_space_is_examined_without_filling_the_cache() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let base = open(dir.path(), 1);
+    commit(&base, 0..20_000, Some(&[7; 1_000]), 1, true);
+    assert!(base.inner.place(SPACE).expect("there").scanned_len.load(std::sync::atomic::Ordering::Relaxed) > 0);
+    assert!(base.inner.database.cache_size() < 100_000, "{} bytes", base.inner.database.cache_size());
+}
+
 fn empty_a_space(table_bytes_min: usize) {
     let dir = tempfile::tempdir().expect("a directory");
     let base = open(dir.path(), table_bytes_min);
