@@ -21,6 +21,12 @@ pub(super) struct SenderBuffers {
     properties: Vec<u8>,
 }
 
+/// Replaces `copy` with all properties but the three.
+pub(super) fn copy_without_sender(properties: &[u8], copy: &mut Vec<u8>) {
+    copy.clear();
+    Properties::new(properties).copy_without(&NAMES, copy);
+}
+
 /// Appends the three properties. Even an empty one is added, so that the last of each name is never the publisher's.
 pub(super) fn append_sender(properties: &mut Vec<u8>, received_at_us: u64, client_id: &str, user: &str) {
     let mut time = [0; "2026-03-01T12:00:00.000Z".len()];
@@ -77,8 +83,7 @@ impl Broker {
             view.sender = sender;
         }
         if self.clients.tenants.ctx(tenant).settings.sender_properties {
-            properties.clear();
-            Properties::new(view.properties).copy_without(&NAMES, properties);
+            copy_without_sender(view.properties, properties);
             append_sender(properties, received_at.as_micros(), &client.client_id, &client.user);
             view.properties = properties;
         }

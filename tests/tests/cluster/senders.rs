@@ -73,3 +73,15 @@ fn only_the_tenant_with_the_setting_gets_the_user_also_from_mqtt_3_and_the_api()
     bob.1.publish_with("t", b"", QoS::AtMostOnce, false, &forged());
     assert_eq!(properties(&bob.1.recv_publish()).matches("=admin").count(), 5);
 }
+
+#[test]
+fn a_worker_gets_each_property_once() {
+    let node = Broker::start(1, SETTING);
+    Api::of(&node).ok("PUT /queue", &json!({ "name": "jobs", "filters": ["t"] }));
+    let mut worker = Client::connect(node.tcp(), Version::V5, "worker");
+    worker.subscribe("$share/$queue:jobs/#", QoS::AtLeastOnce);
+    Client::connect(node.tcp(), Version::V5, "d").publish_acked("t", b"");
+    let all = properties(&worker.recv_publish());
+    let after_id = all.strip_prefix("bifro-id=").and_then(|rest| rest.split_once(' ')).map(|(_, rest)| rest);
+    assert_eq!(after_id, Some("bifro-time bifro-client-id=d bifro-user= bifro-delivery=1"), "{all}");
+}

@@ -2,6 +2,7 @@
 //! decides what they get and when.
 
 use super::Broker;
+use super::senders::{append_sender, copy_without_sender};
 use bifro_core::event::{Event, EventKind};
 use bifro_core::ids::{InboxSeq, PublisherKey, Slot};
 use bifro_core::jobs::{Consumer, Departure, Fate, Handout, JobCatalog, Offer};
@@ -61,16 +62,29 @@ impl Workers {
     }
 
     /// An MQTT 5 worker gets the id, the sender, the time and the number of the delivery as user properties.
-    fn message_of(&mut self, calendar: Calendar, entry: &PartitionEntry<'_>, delivery: u32) -> Arc<Message> {
+    /// With `is_stamped`, the tenant has `sender_properties`, so the entry may name its sender already.
+    fn message_of(
+        &mut self,
+        calendar: Calendar,
+        entry: &PartitionEntry<'_>,
+        delivery: u32,
+        is_stamped: bool,
+    ) -> Arc<Message> {
         let Self { catalog, properties, text, .. } = self;
         let id = EntryId { incarnation: entry.id.incarnation ^ catalog.copy_mark, ..entry.id };
-        entry.properties.clone_into(properties);
-        for (name, value) in [("bifro-id", &id as &dyn Display), ("bifro-delivery", &delivery)] {
+        let mut add = |properties: &mut Vec<u8>, name, value: &dyn Display| {
             text.clear();
             let _ = write!(text, "{value}");
             PropertyWriter::new(properties).pair(PropertyId::UserProperty, name, text);
+        };
+        if is_stamped {
+            copy_without_sender(entry.properties, properties);
+        } else {
+            entry.properties.clone_into(properties);
         }
-        super::senders::append_sender(properties, entry.received_at_us, entry.client_id, entry.user);
+        add(properties, "bifro-id", &id);
+        append_sender(properties, entry.received_at_us, entry.client_id, entry.user);
+        add(properties, "bifro-delivery", &delivery);
         let expiry_at = entry.expires_at_us.map(|at| calendar.moment(Instant::from_micros(at)));
         let (PartitionEntry { topic, payload, qos, .. }, publisher) = (*entry, PublisherKey::NOBODY);
         MessageView {
@@ -144,9 +158,11 @@ impl Broker {
     }
 
     pub(super) fn send_jobs(&mut self, Handout { conn, queue, first, jobs }: Handout) {
+        let tenant = self.clients.conns.get(conn).map(|it| it.session.tenant());
+        let is_stamped = tenant.is_some_and(|tenant| self.clients.tenants.ctx(tenant).settings.sender_properties);
         let message_of = |(delivery, entry): &(u32, Arc<[u8]>)| {
             let entry = PartitionEntry::read(&mut &**entry).expect("an entry is checked when it reaches a node");
-            self.workers.message_of(self.clocks.agreed(), &entry, *delivery)
+            self.workers.message_of(self.clocks.agreed(), &entry, *delivery, is_stamped)
         };
         let messages = Vec::from_iter(jobs.iter().map(message_of));
         if !self.deliver_jobs(conn, &queue, first, &messages) {
