@@ -153,6 +153,8 @@ pub struct Quota {
     queued: [Stripe; 16],
     /// One of [`PUBLISH_RATES`] or [`LOOKUP_RATES`] has a limit.
     slows_clients: AtomicBool,
+    /// See [`Quota::is_suspended`].
+    is_suspended: AtomicBool,
     /// The memory of subscriptions and their routes.
     filter_bytes: AtomicU64,
     /// The part of the session memory that waits to be sent to clients.
@@ -194,6 +196,16 @@ impl Quota {
         }
         self.slows_clients
             .store(PUBLISH_RATES.iter().chain(&LOOKUP_RATES).any(|&rate| limits.limit(rate) != 0), Relaxed);
+    }
+
+    /// The tenant's setting `suspended`, for ranges, which keep the quota and get no new settings.
+    pub fn is_suspended(&self) -> bool {
+        self.is_suspended.load(Relaxed)
+    }
+
+    /// Sets that.
+    pub fn set_suspended(&self, is_suspended: bool) {
+        self.is_suspended.store(is_suspended, Relaxed);
     }
 
     /// Whether it has a limit that [`Self::waive_storage`] lifts.

@@ -46,7 +46,7 @@ impl Broker {
     /// Publishes a message that is due, or drops it.
     pub(super) fn decide_delayed(&mut self, due: Due) {
         let (DelayedMessage { client, message, .. }, stored) = &*due;
-        match self.right_to_publish(client, message) {
+        match self.right_to_publish(client, message, false) {
             Err(why) => self.drop_delayed(&due, why),
             Ok(_) if stored.is_repeated && message.qos() == QoS::AtMostOnce => {
                 self.drop_delayed(&due, "it has QoS 0, and may have been sent before a failure");

@@ -64,11 +64,17 @@ impl Broker {
     }
 
     /// The tenant in which a client may publish a message now, or why it may not.
-    pub(super) fn right_to_publish(&mut self, client: &Client, message: &Message) -> Result<TenantIdx, &'static str> {
+    pub(super) fn right_to_publish(
+        &mut self,
+        client: &Client,
+        message: &Message,
+        is_will: bool,
+    ) -> Result<TenantIdx, &'static str> {
         if let Some(revocation) = self.clients.authorizer.revocation(client, Action::Publish) {
             return Err(revocation);
         }
-        let tenant = self.intern_tenant(&client.tenant).filter(|tenant| !tenant.settings.suspended);
+        // Delayed messages wait during a suspension. One that had begun before it goes on.
+        let tenant = self.intern_tenant(&client.tenant).filter(|tenant| !(is_will && tenant.settings.suspended));
         let tenant = tenant.ok_or("the tenant is suspended")?.idx;
         let (topic, manner) =
             (self.clients.cx(tenant).target_of(message.topic()), Manner::message(message.qos(), message.retain()));

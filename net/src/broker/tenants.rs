@@ -38,6 +38,7 @@ impl Inner {
         let old = &self.tenants[index];
         let (settings, limits) = self.policy.policy(&old.name);
         old.quota.set_limits(&limits);
+        old.quota.set_suspended(settings.suspended);
         old.quota.divide(self.nodes_of(&settings));
         let new = TenantCtx { idx: old.idx, name: old.name.clone(), settings, quota: old.quota.clone() };
         self.tenants[index] = Arc::new(new);
@@ -71,6 +72,7 @@ impl TenantRegistry {
         }
         let (settings, limits) = inner.policy.policy(name);
         let quota = Arc::new(Quota::new(&limits));
+        quota.set_suspended(settings.suspended);
         quota.divide(inner.nodes_of(&settings));
         let tenant =
             Arc::new(TenantCtx { idx: TenantIdx(u32::try_from(index).ok()?), name: name.clone(), settings, quota });

@@ -122,7 +122,7 @@ impl Broker {
         let cluster = self.services.peek().cluster();
         // Nothing holds the client's next connection back for a will that is not stored.
         let would_be_late = stored.is_none() && (cluster.has_lost_leader() || !cluster.are_receivers_known());
-        let why = match self.right_to_publish(client, will) {
+        let why = match self.right_to_publish(client, will, true) {
             Err(why) => why,
             Ok(_) if would_be_late => "a will is dropped: its session has ended while a range has no leader",
             Ok(tenant) => {

@@ -15,7 +15,9 @@ use crate::inbox::effect::InboxEffect;
 use crate::inbox::mutation::Mutation;
 use crate::inbox::queued_bytes;
 use crate::inbox::summaries::key_of;
-use crate::limits::{DELAYED_LARGE_PAUSE, DELAYED_READ_AHEAD, DELAYED_WINDOW, DELAYED_WINDOW_BYTES};
+use crate::limits::{
+    DELAYED_LARGE_PAUSE, DELAYED_READ_AHEAD, DELAYED_SUSPENDED_PAUSE, DELAYED_WINDOW, DELAYED_WINDOW_BYTES,
+};
 use crate::record::{Reader, RecordError, Writer, write_delayed};
 use crate::span::Span;
 use alloc::collections::{BTreeMap, VecDeque};
@@ -220,6 +222,9 @@ impl Schedule {
     fn send_at(&self, now: Instant, window: SendWindow) -> Option<Instant> {
         let (id, first) = self.ready.front()?;
         let (due, bytes) = (self.clock.moment(id.due), queued_bytes(&first.message));
+        if self.quota.is_suspended() && *id > self.begun {
+            return Some(due.max(now.next_tick(DELAYED_SUSPENDED_PAUSE)));
+        }
         // A blob is loaded on its way, so later messages would overtake it.
         let is_large = bytes > DELAYED_WINDOW_BYTES || first.message.blob().is_some();
         if self.sending.is_empty() {
