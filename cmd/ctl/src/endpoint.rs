@@ -185,7 +185,14 @@ impl Endpoint {
                 .filter_map(|(name, value)| Some((name, value?)))
                 .fold(request, |request, (name, value)| request.header(name, value))
         };
-        let response = self.wait(self.caller.send(request))?;
+        let response = if method == Method::POST {
+            self.wait(self.caller.send_once(request)).map_err(|error| match error {
+                CtlError::Admin { problem, .. } => self.fault(format!("{problem}. The request may have taken effect")),
+                other => other,
+            })?
+        } else {
+            self.wait(self.caller.send(request))?
+        };
         if response.status().is_success() { Ok(response) } else { Err(self.refusal(path, response)?) }
     }
 

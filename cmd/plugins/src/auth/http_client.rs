@@ -161,6 +161,17 @@ impl Caller {
             sent => Ok(sent?),
         }
     }
+
+    /// As [`Self::send`], for a request that must not run twice. It takes a new connection, which cannot be stale.
+    ///
+    /// # Errors
+    /// [`CallError::Transport`] or [`CallError::Proxy`].
+    pub async fn send_once(&self, request: impl Fn(&Client) -> RequestBuilder) -> Result<Response, CallError> {
+        match request(&self.fresh).send().await {
+            Err(error) if self.has_proxy && error.is_connect() => Err(CallError::Proxy(error)),
+            sent => Ok(sent?),
+        }
+    }
 }
 
 /// The calls that wait for one service. A service that is only busy makes them slower, and fails none.
