@@ -88,7 +88,7 @@ pub struct NewMessage {
 /// A command that expects a reply. It has at most one of the three payloads.
 ///
 /// `${id}` stands for the id of the request in `topic`, `reply_topic`, `payload` and `payload_json`. MQTT 5 devices
-/// also get the id as Correlation Data, and `reply_topic` as Response Topic.
+/// also get the id as Correlation Data, and `reply_topic` as Response Topic if it has no wildcard.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct NewRequest {
@@ -104,9 +104,10 @@ pub struct NewRequest {
     #[schema(value_type = Option<serde_json::Value>)]
     #[serde(default, deserialize_with = "even_null", skip_serializing_if = "Option::is_none")]
     pub payload_json: Option<Box<RawValue>>,
-    /// Default: 1, or the tenant's `maximum_qos` if that is 0.
+    /// With 1 or 2, a command that was in flight is sent again when its device returns, even after the timeout.
     #[schema(maximum = 2)]
-    pub qos: Option<u8>,
+    #[serde(default)]
+    pub qos: u8,
     #[serde(default)]
     pub properties: MessageProperties,
     /// How long to wait. The command expires then.

@@ -34,6 +34,7 @@ pub use credentials::{HIDDEN, check_files, hide_in_path};
 pub use decode::made_up_sample;
 pub use driver::{Plan, read};
 pub use http::read_properties;
+pub use json::lenient_json;
 pub use partition::{Deposed, Limit, Partition, claim, store};
 pub use record::{Decoded, Record, RecordId};
 pub use select::{Findings, doubts};

@@ -16,9 +16,9 @@ use std::time::Duration;
 pub(crate) struct RequestArgs {
     #[command(flatten)]
     content: Content,
-    /// 0, 1 or 2. Default: 1.
-    #[arg(long, short)]
-    qos: Option<u8>,
+    /// With 1 or 2, a command that was in flight is sent again when its device returns, even after the timeout.
+    #[arg(long, short, default_value_t = 0)]
+    qos: u8,
     /// How long to wait, up to 60 s. The command expires then.
     #[arg(long, value_parser = seconds, default_value_t = REPLY_TIMEOUT.as_secs())]
     timeout: u64,

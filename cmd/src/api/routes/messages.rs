@@ -52,6 +52,11 @@ impl Call for CountReceivers {
     }
 }
 
+/// Whether all nodes say that a topic has no subscriber.
+pub(super) async fn has_no_receiver(api: &Arc<Api>, tenant: &str, topic: &str) -> bool {
+    count_receivers(api, CountReceivers(vec![(tenant.to_owned(), topic.to_owned())])).await == Some(vec![0])
+}
+
 /// The number of receivers for each pair. `None` if a node has not answered.
 async fn count_receivers(api: &Arc<Api>, call: CountReceivers) -> Option<Vec<u64>> {
     let mut sums = vec![(0_u64, 0_u64, BTreeSet::<u64>::new()); call.0.len()];

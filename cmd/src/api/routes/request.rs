@@ -3,7 +3,7 @@
 //! A shard of this node listens for the reply before the command is published. Waiting requests have a limit of their
 //! own, so they take no turn from other routes.
 
-use super::messages::prepare;
+use super::messages::{has_no_receiver, prepare};
 use super::{Answer, Route, Transport, json, serve_raw};
 use crate::api::access::Permissions;
 use crate::api::local::Local;
@@ -17,6 +17,7 @@ use bifro_api_types::Problem;
 use bifro_api_types::keys::Principal;
 use bifro_api_types::messages::{MessageProperties, NewMessage, NewRequest, Replied, route};
 use bifro_api_types::request::Body;
+use bifro_connect::lenient_json;
 use bifro_core::admin::Reply;
 use bifro_core::client::Client;
 use bifro_core::ids::{PublisherKey, keyed_hash};
@@ -24,8 +25,8 @@ use bifro_core::message::{Message, MessageView};
 use bifro_core::timing::api::{REPLY_TIMEOUT, REPLY_TIMEOUT_MAX};
 use bifro_mqtt::property::Properties;
 use bifro_mqtt::session::Published;
-use bifro_mqtt::topic::check_filter;
-use bifro_net::broker::{AdminCommand, ExpectedReply, IdPlace, TenantPolicy};
+use bifro_mqtt::topic::{check_filter, filter_matches};
+use bifro_net::broker::{AdminCommand, ExpectedReply, IdPlace};
 use serde_json::value::RawValue;
 use std::collections::HashMap;
 use std::hash::{BuildHasher, RandomState};
@@ -67,15 +68,17 @@ impl IdPlace for Place {
             Self::Level(level, before, after) => {
                 Some(message.topic.split('/').nth(*level)?.strip_prefix(before)?.strip_suffix(after)?.into())
             }
-            Self::Field(keys) => {
-                // Firmware in C often sends the zero that ends its string.
-                let text = str::from_utf8(message.payload).ok()?.trim_start_matches('\u{feff}').trim_end_matches('\0');
-                let member = |json, key| serde_json::from_str::<HashMap<String, &RawValue>>(json).ok()?.remove(key);
-                let value = keys.iter().try_fold(text, |json, key| member(json, key).map(RawValue::get))?;
-                Some(serde_json::from_str(value).unwrap_or_else(|_| value.to_owned()).into_bytes())
-            }
+            Self::Field(keys) => field_of(&lenient_json(message.payload), keys).map(String::into_bytes),
         }
     }
+}
+
+/// A string without its quotes, or a number as an integer.
+fn field_of(json: &str, keys: &[String]) -> Option<String> {
+    let member = |json, key| serde_json::from_str::<HashMap<String, &RawValue>>(json).ok()?.remove(key);
+    let value = keys.iter().try_fold(json, |json, key| member(json, key).map(RawValue::get))?;
+    let double = || value.parse::<f64>().ok().filter(|_| value.contains(['.', 'e', 'E']));
+    Some(serde_json::from_str(value).unwrap_or_else(|_| double().map_or_else(|| value.to_owned(), |it| it.to_string())))
 }
 
 /// A double holds it exactly, so it may pass through JSON as a number. Only the command tells it.
@@ -101,6 +104,9 @@ fn id_of(new: &NewRequest) -> Answer<String> {
 fn listening(reply_topic: &str, id_field: Option<&str>, id: &str) -> Answer<(String, Place)> {
     let invalid = |detail| Problem::invalid("reply_topic", detail);
     check_filter(&reply_topic.replace(ID, id), &ANY_TOPIC).map_err(|error| invalid(error.to_string()))?;
+    if reply_topic.starts_with(bifro_core::delayed::PREFIX) {
+        return Err(invalid("a reply cannot be delayed".to_owned()));
+    }
     let mut levels = Vec::from_iter(reply_topic.split('/'));
     let around = levels.iter().enumerate().find_map(|(at, level)| Some((at, level.split_once(ID)?)));
     let place = match (id_field, around) {
@@ -120,7 +126,7 @@ fn listening(reply_topic: &str, id_field: Option<&str>, id: &str) -> Answer<(Str
 }
 
 /// The command, with the id filled in.
-fn command(new: NewRequest, id: &str, reply_topic: &str, qos: u8, timeout: Duration) -> Answer<NewMessage> {
+fn command(new: NewRequest, id: &str, reply_topic: &str, timeout: Duration) -> Answer<NewMessage> {
     if new.properties.response_topic.is_some() || new.properties.correlation_data_base64.is_some() {
         return Err(Problem::invalid("properties", "the request sets these two itself: give `reply_topic` and `id`"));
     }
@@ -135,7 +141,7 @@ fn command(new: NewRequest, id: &str, reply_topic: &str, qos: u8, timeout: Durat
         payload: new.payload.map(|text| text.replace(ID, id)),
         payload_base64: new.payload_base64,
         payload_json: payload_json.map_err(|error| Problem::invalid("payload_json", error.to_string()))?,
-        qos,
+        qos: new.qos,
         retain: false,
         expiry_s: Some(timeout.as_secs() as u32),
         properties: MessageProperties {
@@ -147,7 +153,8 @@ fn command(new: NewRequest, id: &str, reply_topic: &str, qos: u8, timeout: Durat
 }
 
 async fn request(api: &Arc<Api>, who: &Principal, connection: &Connection, new: NewRequest) -> Answer<Replied> {
-    let (local, tenant, id) = (&api.local, who.tenant(new.tenant.clone())?, id_of(&new)?);
+    who.tenant(new.tenant.clone())?;
+    let (local, id) = (&api.local, id_of(&new)?);
     let timeout = new.timeout_s.map_or(REPLY_TIMEOUT, |seconds| Duration::from_secs(seconds.into()));
     if timeout.is_zero() || timeout > REPLY_TIMEOUT_MAX {
         return Err(Problem::invalid("timeout_s", format!("give 1 to {} seconds", REPLY_TIMEOUT_MAX.as_secs())));
@@ -155,16 +162,19 @@ async fn request(api: &Arc<Api>, who: &Principal, connection: &Connection, new: 
     let reply_topic = new.reply_topic.clone().unwrap_or_else(|| REPLY_TOPIC.to_owned());
     let (filter, place) = listening(&reply_topic, new.id_field.as_deref(), &id)?;
     let awaited = match &place {
-        Place::Correlation => " with the Correlation Data of the command".to_owned(),
+        Place::Correlation => " with the Correlation Data of the command (MQTT 5)".to_owned(),
         Place::Level(..) => String::new(),
         Place::Field(keys) => format!(" with {id} in the JSON field {}", keys.join(".")),
     };
-    let qos = new.qos.unwrap_or_else(|| local.policies.policy(&tenant).0.maximum_qos.min(1));
-    let (client, command) = prepare(local, who, command(new, &id, &reply_topic, qos, timeout)?)?;
+    let (client, command) = prepare(local, who, command(new, &id, &reply_topic, timeout)?)?;
     let _turn = api
         .turns
         .await_reply(connection, local, &client.tenant, command.footprint_bytes(), timeout)
         .inspect_err(|_| local.metrics.replies_refused.add(1))?;
+    // Otherwise the request's own listener would count as a subscriber.
+    if filter_matches(&filter, command.topic()) && has_no_receiver(api, &client.tenant, command.topic()).await {
+        return Err(nobody_listens(&command));
+    }
     let (tenant, id_place) = (client.tenant.clone(), Box::new(place));
     let wait = Wait::new(local, ExpectedReply { tenant, filter: filter.into(), id_place, id: id.as_bytes().into() });
     let began = Instant::now();
@@ -179,6 +189,10 @@ async fn request(api: &Arc<Api>, who: &Principal, connection: &Connection, new: 
     }
     let elapsed_ms = began.elapsed().as_millis() as u64;
     Ok(Replied { id, elapsed_ms, reply: message::show(&local.clock, &reply.view(), usize::MAX) })
+}
+
+fn nobody_listens(command: &Message) -> Problem {
+    Problem::not_found(format!("nobody subscribes to {:?}", command.topic()))
 }
 
 /// A shard listens for a reply until this is dropped.
@@ -209,17 +223,15 @@ impl Wait {
         let published = local.shards.ask(*shard, timeout, |reply| AdminCommand::Publish(client, sent, reply));
         let failure = async {
             match published.await {
-                Ok(Published::Done { matched: false }) => {
-                    Problem::not_found(format!("nobody subscribes to {:?}", command.topic()))
-                }
+                Ok(Published::Done { matched: false }) => nobody_listens(command),
                 Ok(Published::Failed(error)) => local.refused(&expected.tenant, error),
                 Ok(Published::Done { .. }) => std::future::pending().await,
-                Err(problem) => problem,
+                Err(_) => Problem::unavailable("a node is slow or down: the command may have run"),
             }
         };
         tokio::select! {
             biased;
-            reply = answered => reply.map(Some).map_err(|_| Problem::unavailable("the node stops: use another one")),
+            reply = answered => reply.map(Some).map_err(|_| Problem::unavailable("the node stops: the command may have run")),
             () = tokio::time::sleep_until(deadline) => Ok(None),
             problem = failure => Err(problem),
         }
@@ -264,9 +276,13 @@ mod tests {
     #[test]
     fn the_id_is_found_in_json_as_firmware_writes_it() {
         let id = |payload| found("res", Some("head.id"), "res", payload).1;
-        for payload in
-            [r#"{"head":{"id":7}}"#, r#" {"a":[1], "head": {"id": "7"}}"#, "\u{feff}{\"head\":{\"id\":7}}\n\0"]
-        {
+        for payload in [
+            r#"{"head":{"id":7}}"#,
+            r#"{"t":nan,"head":{"id":7.0}}"#,
+            "{\"a\":\"\n\",\"head\":{\"id\":0.7e1}}",
+            r#" {"a":[1], "head": {"id": "7"}}"#,
+            "\u{feff}{\"head\":{\"id\":7}}\n\0",
+        ] {
             assert_eq!(id(payload).as_deref(), Some("7"), "{payload}");
         }
         assert_eq!([r#"{"id":7}"#, r#"{"head":7}"#, r#"{"head":{"id":7"#, "7", ""].map(id), [const { None }; 5]);
