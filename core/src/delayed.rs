@@ -51,7 +51,7 @@ impl DelayError {
     pub const fn text(self) -> &'static str {
         match self {
             Self::NoNumber => "the delay is not a whole number: write $delayed/SECONDS/TOPIC",
-            Self::TooLong => "the delay is too long: give at most 42949669 seconds, or a Unix time in seconds",
+            Self::TooLong => "the delay is too long: the limit is 42949669 seconds (497 days), also for a Unix time",
             Self::NoTopic => "no topic follows the delay: write $delayed/SECONDS/TOPIC",
             Self::Nested => "the topic has two delays: write $delayed/ only once",
         }

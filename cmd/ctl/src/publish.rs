@@ -99,6 +99,9 @@ impl Payload {
     }
 }
 
+pub(crate) const NOT_DELAYED: &str = "the message is not delayed: it has gone to an ordinary topic that begins with \
+                                      $delayed/. A delay needs a disk, a finished upgrade and delayed_publish = true";
+
 /// Reads the value of `--delay`. In a topic, a longer one would be a date.
 pub(crate) fn delay(text: &str) -> Result<u64, String> {
     let too_long = || format!("a delay has at most {DELAY_SECONDS_MAX} seconds, about 497 days");
@@ -163,6 +166,10 @@ impl Publisher<'_> {
     fn publish(&mut self, payload: &[u8], console: &mut Console<'_>) -> Result<(), CtlError> {
         for _ in 0..self.args.count {
             let matched = self.publish_once(payload)?;
+            // The receivers of a delayed message are not known yet, so its acknowledgement never says this.
+            if !matched && self.args.delay.is_some() {
+                return Err(CtlError::Usage(NOT_DELAYED.to_owned()));
+            }
             if self.args.verbose {
                 let nobody = if matched { "" } else { ", nobody subscribes to it" };
                 writeln!(console.notes, "published {} bytes to {}{nobody}", payload.len(), self.topic)

@@ -175,11 +175,15 @@ pub(super) fn once_free<T>(attempt: impl Fn() -> io::Result<T>) -> io::Result<T>
     }
 }
 
+pub(super) fn open_all(listeners: &[ListenerConfig], shards: u16) -> Result<Vec<Sockets>, ListenerError> {
+    listeners.iter().map(|listener| open(listener, shards)).collect()
+}
+
 /// Opens a listener on every shard: SO_REUSEPORT spreads TCP connections; a Unix socket is shared by duplicates.
 ///
 /// # Errors
 /// When the system refuses.
-pub(super) fn open(listener: &ListenerConfig, shards: u16) -> Result<Sockets, ListenerError> {
+fn open(listener: &ListenerConfig, shards: u16) -> Result<Sockets, ListenerError> {
     let bind = |source| ListenerError::Bind { name: name(listener), source };
     // The system caps it anyway (net.core.somaxconn).
     let backlog = i32::try_from(listener.backlog).unwrap_or(i32::MAX);

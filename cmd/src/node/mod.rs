@@ -155,8 +155,7 @@ fn run_logged(loaded: Loaded, shards: u16, logging: &Arc<Logging>) -> Result<(),
     let auth = auth_plane(&loaded, shards, &api)?.attached(api.accounts().clone(), tenants.clone());
     api.revocations().set_file_lines(auth.file_lines());
     api.revocations().set_authorities(&settings);
-    let sockets: Vec<_> =
-        loaded.config.listener.iter().map(|it| listeners::open(it, shards)).collect::<Result<_, _>>()?;
+    let sockets = listeners::open_all(&loaded.config.listener, shards)?;
     let listeners = listeners::addresses(&loaded.config.listener, &sockets);
     let links = member.as_mut().map(cluster::Member::take_links).unwrap_or_default();
     let (seeds, senders) = seeds(&loaded, metrics, beats, sockets, links);

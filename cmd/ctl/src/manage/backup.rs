@@ -11,10 +11,12 @@ use crate::progress::Progress;
 use bifro_api_types::backup::{
     BAN_RECORDS, BLOBS_FORMAT, BackupEntry, BackupQuery, RULE_RECORDS, RestoredPage, VerifiedBackup, route,
 };
+use bifro_api_types::delayed::route::ListDelayed;
 use bifro_api_types::keys::route::Whoami;
 use bifro_api_types::queues::QueuesQuery;
 use bifro_api_types::queues::route::ListQueues;
 use bifro_api_types::request::{Body, Nothing, Paged, Paging, Query};
+use bifro_api_types::retained::FilterQuery;
 use bifro_api_types::tenants::TenantQuery;
 use bifro_api_types::tenants::route::{Overview, ShowTenant};
 use clap::Args;
@@ -318,6 +320,12 @@ fn first_filled_queue(shell: &mut Shell<'_, '_>, tenant: Option<&str>) -> Option
     }
 }
 
+/// A node of an older release has no such route, and no delayed messages.
+pub(super) fn has_delayed(shell: &mut Shell<'_, '_>, tenant: &str) -> bool {
+    let query = FilterQuery { tenant: Some(tenant.to_owned()), filter: None };
+    shell.call(ListDelayed, Paged(query, Paging { cursor: None, limit: Some(1) })).is_ok_and(|it| !it.items.is_empty())
+}
+
 /// Refuses a cluster, or a tenant, that has data.
 fn check_empty(shell: &mut Shell<'_, '_>, tenant: Option<&str>) -> Done {
     let query = Query(TenantQuery { tenant: tenant.map(str::to_owned) });
@@ -330,6 +338,9 @@ fn check_empty(shell: &mut Shell<'_, '_>, tenant: Option<&str>) -> Done {
     let has = match (figures.sessions, figures.retained, users) {
         (0, 0, 0) => match first_filled_queue(shell, tenant) {
             Some(name) => format!("messages in the queue {name:?}, which a restore would add to"),
+            None if figures.queued_bytes > 0 && tenant.is_none_or(|tenant| has_delayed(shell, tenant)) => {
+                "delayed or kept messages".to_owned()
+            }
             None => return Ok(()),
         },
         (0, 0, users) => format!("{users} users"),

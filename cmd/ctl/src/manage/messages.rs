@@ -3,7 +3,7 @@
 use super::text::Column;
 use super::{Done, Shell, refuse_flag, seconds};
 use crate::error::CtlError;
-use crate::publish::{delay, with_delay};
+use crate::publish::{NOT_DELAYED, delay, with_delay};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bifro_api_types::Endpoint;
@@ -16,9 +16,6 @@ use clap::{ArgGroup, Args, Subcommand};
 use serde_json::json;
 use std::io::IsTerminal;
 use std::path::PathBuf;
-
-const NOT_DELAYED: &str = "the message is not delayed: $delayed/ is an ordinary topic here. It needs a disk, a finished \
-                           upgrade, and the tenant's delayed_publish = true";
 
 const RETAINED: &[Column<Retained>] = &[
     ("TOPIC", |row| json!(row.message.topic)),

@@ -1,7 +1,7 @@
 //! Retained messages: list, read, set and delete them. None of that is delivered to subscribers.
 
 use super::messages::prepare;
-use super::{Answer, Route, serve};
+use super::{Answer, Route, can_delay, serve};
 use crate::api::Api;
 use crate::api::access::Permissions;
 use crate::api::calls::{Call, Member, Peers};
@@ -22,7 +22,7 @@ use bifro_core::message::Message;
 use bifro_core::ports::RetainedMessage;
 use bifro_core::timing::api::WORK_TIMEOUT;
 use bifro_mqtt::topic::{check_filter, check_name};
-use bifro_net::broker::AdminCommand;
+use bifro_net::broker::{AdminCommand, TenantPolicy};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -240,6 +240,10 @@ async fn read_retained(api: Arc<Api>, who: Principal, Query(query): Query<TopicQ
 async fn set_retained(api: Arc<Api>, who: Principal, Body(mut new): Body<NewMessage>) -> Answer<Changed> {
     new.retain = true;
     let (client, message) = prepare(&api.local, &who, new)?;
+    let may_delay = || api.local.policies.policy(&client.tenant).0.delayed_publish;
+    if message.topic().starts_with(bifro_core::delayed::PREFIX) && may_delay() && can_delay(&api.local).await? {
+        return Err(Problem::invalid("topic", "this route cannot delay a message: publish it with `retain`"));
+    }
     if message.payload().is_empty() {
         return Err(Problem::invalid("payload", "MQTT retains no empty message: use DELETE"));
     }
