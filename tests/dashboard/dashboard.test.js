@@ -7,6 +7,7 @@ import { setTimeout as sleep } from "node:timers/promises";
 import { fileURLToPath } from "node:url";
 import { Tab, launch } from "./browser.js";
 import { Cluster, until } from "./cluster.js";
+import { attempt, publish, subscribe } from "./mqtt.js";
 import { CROWD, HOSTILE, HOSTILE_TENANT, HOSTILE_USER, MARKUP, QUOTA, RESTLESS, WANTED } from "./names.js";
 import { story } from "./story.js";
 
@@ -170,6 +171,49 @@ await step("a retained message is read and deleted, and then a branch", async ()
   await tab.button("Delete", tab.rows("config/")).click();
   await tab.confirm(/deletes 2 retained messages/, "Delete", /Deleted 2 retained messages/);
   await tab.sees(/^0 retained messages$/, page.getByRole("status"));
+});
+
+await step("a request is sent from the page of a client, and its reply is read", async () => {
+  const device = await attempt(second.mqtt, "heater");
+  assert.ok(device);
+  device.write(subscribe("heater/+"));
+  await once(device, "data");
+  device.on("data", (command) => {
+    const id = /heater\/(\d+)temperature/.exec(command.toString())?.[1];
+    if (id) device.write(publish(`replies/${id}`, "21.5 degrees"));
+  });
+  await tab.go("client", { tenant: "default", client_id: "heater" });
+  const card = tab.card("Request");
+  const send = async (topic, command) => {
+    await card.getByLabel("Command topic").fill(topic);
+    await card.getByLabel("Command", { exact: true }).fill(command);
+    await tab.button("Send the request", card).click();
+  };
+  await send("heater/${id}", "temperature");
+  await tab.sees(/Reply after \d+ ms.*21\.5 degrees/s, card);
+  await tab.inspect("request");
+  await card.getByLabel("Seconds to wait").fill("1");
+  await send("heater/${id}", "unknown");
+  await tab.sees("no reply has come", card.getByRole("alert"));
+  tab.forgive(/504.*request/);
+  device.destroy();
+});
+
+await step("a delayed message is cancelled, and then a branch", async () => {
+  for (const room of ["cellar", "hall", "roof"]) {
+    await cluster.call("POST", "/publish", { topic: `$delayed/3600/lamps/${room}`, payload: "off", qos: 1 });
+  }
+  await tab.go("delayed", { filter: "lamps/#" });
+  await tab.sees(/^3 delayed messages$/, page.getByRole("status"));
+  await tab.inspect("delayed");
+  await tab.button("Cancel", tab.rows("lamps/hall")).click();
+  await tab.confirm("lamps/hall", "Cancel the message", "The message is cancelled.");
+  await tab.sees(/^2 delayed messages$/, page.getByRole("status"));
+  const { items } = await cluster.call("GET", "/delayed");
+  assert.deepEqual(items.map(({ message }) => message.topic).sort(), ["lamps/cellar", "lamps/roof"]);
+  await tab.button("Cancel all that match").click();
+  await tab.confirm(/cancels 2 delayed messages/, "Cancel the messages", /Cancelled 2 messages/);
+  await tab.sees(/^0 delayed messages$/, page.getByRole("status"));
 });
 
 await step("a tenant at its quota stands out, and settings are checked like the file", async () => {

@@ -73,7 +73,7 @@ impl Drop for SmallDisk {
 }
 
 /// Has a node lead a range, as soon as all know that it is well.
-fn lead(node: &Broker, name: &str) {
+pub(crate) fn lead(node: &Broker, name: &str) {
     let start = Instant::now();
     loop {
         let (done, told) = range(node, &["lead", name, "--node", &id(node)]);

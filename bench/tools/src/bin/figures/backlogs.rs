@@ -120,7 +120,7 @@ pub(crate) fn three_nodes(settings: &str) -> ([SocketAddr; 3], Vec<Broker>) {
 }
 
 /// Waits until every node has all replicas, and the last one has taken over the ranges that it should lead.
-pub(crate) fn until_settled(nodes: &[Broker]) {
+fn until_settled(nodes: &[Broker]) {
     nodes.iter().for_each(|node| until_accepted(&nodes[0], &["node", "can-stop", &id(node)]));
     let last = nodes.last().expect("there are nodes");
     let led = || last.metric("bifro_ranges_led");

@@ -1,6 +1,6 @@
 //! Delayed messages on three nodes: what they cost while they wait, and how punctual they are.
 
-use crate::backlogs::{WATCHED, three_nodes, until_settled, waits_at_failures, watch};
+use crate::backlogs::{WATCHED, three_nodes, waits_at_failures, watch};
 use crate::durable::{PAYLOAD_BYTES, away, make_sessions, send_all};
 use crate::{Row, choose};
 use bifro_core::message::QoS;
@@ -11,6 +11,8 @@ use bifro_tests::load::{Incoming, Swarm};
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 const PATIENCE: Duration = Duration::from_secs(120);
+/// Long enough for a whole round of checkpoints.
+const REST: Duration = Duration::from_secs(130);
 
 /// Memory and failover with none, 100,000 and five million waiting messages, each for a topic of its own.
 pub(crate) fn waiting() -> Vec<Row> {
@@ -23,11 +25,12 @@ pub(crate) fn waiting() -> Vec<Row> {
         let added = send_all(nodes[0].tcp(), topics, PAYLOAD_BYTES, (QoS::AtLeastOnce, false));
         let (load, rate) = (format!("{count} delayed messages"), added as f64 / began.elapsed().as_secs_f64());
         stored += added;
-        until_settled(&nodes);
-        std::thread::sleep(choose(Duration::from_secs(45), Duration::ZERO));
+        let memory = |nodes: &[Broker]| Vec::from_iter(nodes.iter().map(|node| node.resident_bytes() >> 20));
+        let at_once = memory(&nodes);
+        std::thread::sleep(if count == 0 { Duration::ZERO } else { choose(REST, Duration::from_secs(1)) });
         assert_eq!(nodes.iter().map(|node| node.metric("bifro_delayed_messages")).sum::<f64>(), count as f64);
-        let memory = Vec::from_iter(nodes.iter().map(|node| node.resident_bytes() >> 20));
-        rows.push(Row::new(format!("{load}: stored; memory of the nodes"), format!("{rate:.0}/s; {memory:?} MiB")));
+        let figure = format!("{rate:.0}/s; {at_once:?} MiB; {:?} MiB", memory(&nodes));
+        rows.push(Row::new(format!("{load}: stored; memory of the nodes at once, and at rest"), figure));
         rows.extend(waits_at_failures(&mut nodes, &load));
     }
     rows

@@ -1,0 +1,271 @@
+//! Delayed publish on one node.
+
+use super::{connect, kept, node, node_with, of_user, text};
+use bifro_core::client::Version::{V5, V311};
+use bifro_core::message::QoS;
+use bifro_mqtt::packet::Packet;
+use bifro_mqtt::property::{PropertyId, PropertyWriter};
+use bifro_mqtt::reason::Reason;
+use bifro_tests::api::{Api, Device};
+use bifro_tests::release::{released, upgraded_from};
+use bifro_tests::{Broker, Client, ConnectOptions};
+use serde_json::{Value, json};
+use std::time::{Duration, Instant, UNIX_EPOCH};
+
+fn subscribed(broker: &Broker, options: &ConnectOptions, filter: &str) -> Client {
+    let mut client = connect(broker, options);
+    assert_eq!(client.subscribe(filter, QoS::AtLeastOnce), 1);
+    client
+}
+
+fn listener(broker: &Broker, filter: &str) -> Client {
+    subscribed(broker, &ConnectOptions::new(V5, ""), filter)
+}
+
+fn waiting(api: &Api, query: &Value) -> Vec<String> {
+    api.column("/delayed", query, "/message/topic")
+}
+
+#[test]
+fn messages_come_when_they_are_due_and_keep_their_order() {
+    let (broker, api) = node();
+    let (mut device, mut sender) = (listener(&broker, "lamp"), Client::connect(broker.tcp(), V311, "sender"));
+    let (began, today) = (Instant::now(), UNIX_EPOCH.elapsed().expect("after 1970").as_secs());
+    sender.publish_acked(&format!("$delayed/{}/lamp", today + 5), b"by date");
+    (0..300).for_each(|n| _ = sender.publish("$delayed/2/lamp", n.to_string().as_bytes(), QoS::AtMostOnce, false));
+    assert!(api.ok("POST /publish", &json!({ "topic": "$delayed/600/lamp", "qos": 1 }))["due_at"].is_string());
+    assert_eq!(text(&device.recv_publish()), "lamp=0");
+    assert!(began.elapsed() >= Duration::from_secs(2));
+    let rest = Vec::from_iter(device.recv_publishes(300).iter().map(text));
+    assert_eq!(Vec::from_iter(rest.iter().filter(|it| *it != "lamp=by date")).len(), 299);
+    assert!(rest.iter().filter_map(|it| it["lamp=".len()..].parse::<u32>().ok()).eq(1..300));
+    assert!(UNIX_EPOCH.elapsed().expect("after 1970").as_secs() >= today + 5);
+    sender.publish_acked(&format!("$delayed/{}/lamp", today - 60), b"overdue");
+    assert_eq!(text(&device.recv_publish()), "lamp=overdue");
+    assert_eq!(waiting(&api, &json!({})), ["lamp"]);
+    broker.wait_for_metric("bifro_delayed_messages", |count| count == 1.0);
+    assert_eq!(broker.metric("bifro_delayed_published_total"), 302.0);
+}
+
+#[test]
+fn flags_properties_and_a_large_payload_survive_a_crash() {
+    let broker = Broker::start(2, "[tenant_defaults]\npayload_bytes_max = 2000000");
+    subscribed(&broker, &kept("device"), "#").disconnect();
+    let (mut sender, mut properties) = (Client::connect(broker.tcp(), V5, "sender"), vec![0x02, 0, 0, 0, 60]);
+    PropertyWriter::new(&mut properties).pair(PropertyId::UserProperty, "unit", "lux");
+    let large = Vec::from_iter((0..1_500_000).map(|n: u32| n as u8));
+    sender.publish_with("$delayed/3/image", &large, QoS::AtLeastOnce, true, &properties);
+    assert!(matches!(sender.recv().packet(), Packet::PubAck(ack) if !ack.reason.is_error()));
+    let broker = broker.crash().restart();
+    let mut received = vec![connect(&broker, &kept("device")).recv_publish()];
+    Api::of(&broker).until("GET /retained", &json!({}), |page| page["items"][0]["message"]["topic"] == "image");
+    received.push(listener(&broker, "image").recv_publish());
+    for one in &received {
+        let Packet::Publish(publish) = one.packet() else { panic!("not a publish: {one:?}") };
+        assert!(publish.topic == "image" && publish.payload == large);
+        assert_eq!(Vec::from_iter(publish.properties.all.user_properties()), [("unit", "lux")]);
+    }
+}
+
+#[test]
+fn the_expiry_begins_when_a_message_is_due() {
+    let (broker, _) = node();
+    let mut device = listener(&broker, "lamp");
+    device.publish_with("$delayed/3/lamp", b"", QoS::AtMostOnce, false, &[0x02, 0, 0, 0, 2]);
+    assert_eq!(text(&device.recv_publish()), "lamp=");
+}
+
+#[test]
+fn a_wrong_delay_is_refused_with_its_reason_and_never_sent() {
+    let (broker, api) = node();
+    let (mut all, mut sender) = (listener(&broker, "#"), Client::connect(broker.tcp(), V5, "sender"));
+    all.subscribe("$delayed/#", QoS::AtLeastOnce);
+    for (rest, why) in [
+        ("10s/a", "not a whole number"),
+        ("-1/a", "not a whole number"),
+        ("99999999/a", "too long"),
+        ("1800000000000/a", "too long"),
+        ("5", "no topic"),
+        ("5/$delayed/5/a", "two delays"),
+    ] {
+        let topic = format!("$delayed/{rest}");
+        sender.publish(&topic, b"", QoS::AtLeastOnce, false);
+        let answer = sender.recv();
+        let Packet::PubAck(ack) = answer.packet() else { panic!("{topic}: {answer:?}") };
+        assert_eq!(ack.reason, Reason::TOPIC_NAME_INVALID, "{topic}");
+        assert!(String::from_utf8_lossy(answer.bytes()).contains(why), "{topic}: {answer:?}");
+        assert!(api.ctl(&["publish", "-t", &topic, "-m", ""], 1).contains(why), "{topic}");
+    }
+    Client::connect(broker.tcp(), V311, "old").publish_acked("$delayed/soon/a", b"");
+    broker.wait_for_metric("bifro_delayed_refused_total", |refused| refused == 7.0);
+    let will = Some(("$delayed/soon/a".to_owned(), Vec::new(), QoS::AtMostOnce, false, Vec::new()));
+    let refusal = Client::open(broker.tcp(), V5).login(&ConnectOptions { will, ..ConnectOptions::new(V5, "will") });
+    assert_eq!(refusal.err(), Some(Reason::TOPIC_NAME_INVALID));
+    all.expect_silence();
+    assert_eq!(waiting(&api, &json!({})), [""; 0]);
+}
+
+#[test]
+fn a_will_can_be_delayed() {
+    let (broker, api) = node();
+    let will = Some(("$delayed/600/gone".to_owned(), Vec::new(), QoS::AtLeastOnce, false, Vec::new()));
+    drop(connect(&broker, &ConnectOptions { will, ..ConnectOptions::new(V311, "device") }));
+    let page = api.until("GET /delayed", &json!({}), |page| page["items"][0].is_object());
+    assert_eq!([&page["items"][0]["client_id"], &page["items"][0]["message"]["topic"]], ["device", "gone"]);
+}
+
+#[test]
+fn rules_apply_to_the_topic_and_a_right_that_has_ended_ends_the_messages() {
+    let (broker, api) = node_with("", "[acl]\nfile = \"acl\"\n", &[("acl", b"deny publish secret\nallow all #\n")]);
+    let mut reader = subscribed(&broker, &of_user("acme/ann", ConnectOptions::new(V5, "reader")), "#");
+    let mut senders = ["removed", "denied", "kept"].map(|user| {
+        let mut sender = Device::add(&api, "acme", user).connect(broker.tcp()).expect("its secret");
+        assert_eq!(sender.publish_acked("$delayed/0/secret", b""), Reason::NOT_AUTHORIZED);
+        (user, sender)
+    });
+    let due = UNIX_EPOCH.elapsed().expect("after 1970").as_secs() + 5;
+    for (user, sender) in &mut senders {
+        assert_eq!(sender.publish_acked(&format!("$delayed/{due}/lamp"), user.as_bytes()), Reason::SUCCESS);
+    }
+    api.ok("DELETE /user", &json!({ "tenant": "acme", "user": "removed" }));
+    api.ok("PUT /rules", &json!({ "tenant": "acme", "scope": "user", "name": "denied", "rules": ["deny all lamp"] }));
+    assert_eq!(text(&reader.recv_publish()), "lamp=kept");
+    reader.expect_silence();
+    assert_eq!(broker.metric("bifro_dropped_delayed_total"), 2.0);
+}
+
+#[test]
+fn waiting_messages_count_for_the_quota_and_one_beyond_it_is_refused() {
+    let broker = Broker::start(2, "[tenant_defaults.quota]\ntotal_persistent_session_space_bytes = 100000");
+    let (api, mut device) = (Api::of(&broker), listener(&broker, "#"));
+    let mut sender = Client::connect(broker.tcp(), V5, "sender");
+    let mut send = || sender.publish_acked("$delayed/600/a", &[0; 10_000]);
+    let answers = Vec::from_iter((0..10).map(|_| send()));
+    assert_eq!(answers[7..], [Reason::SUCCESS, Reason::QUOTA_EXCEEDED, Reason::QUOTA_EXCEEDED]);
+    let large = json!({ "topic": "$delayed/0/a", "qos": 1, "payload": "x".repeat(10_000) });
+    assert_eq!(api.call("POST /publish", &large).0, 409);
+    api.until("GET /tenant", &json!({}), |it| it["figures"]["queued_bytes"].as_u64().is_some_and(|all| all > 80_000));
+    device.expect_silence();
+    assert_eq!(broker.metric("bifro_delayed_refused_total"), 3.0);
+    api.ctl(&["delayed", "cancel", "--filter", "#", "--yes"], 0);
+    assert_eq!(send(), Reason::SUCCESS);
+}
+
+#[test]
+fn the_list_has_the_next_message_first_and_a_cancelled_one_is_gone_after_a_crash() {
+    let (broker, api) = node();
+    let message = |n: usize| json!({ "topic": format!("$delayed/{}/{}/{n}", 9_000 - 10 * n, n % 2), "qos": 1 });
+    api.ok("POST /publish/batch", &json!({ "messages": Vec::from_iter((0..250).map(message)) }));
+    let all = api.list("/delayed", &json!({ "limit": 7 }));
+    let topics = all.iter().map(|it| it["message"]["topic"].as_str().expect("a topic").to_owned());
+    assert!(topics.eq((0..250).rev().map(|n| format!("{}/{n}", n % 2))));
+    let id = all[1]["id"].as_str().expect("an id");
+    assert!(api.ctl(&["delayed", "--filter", "0/248"], 0).contains(id));
+    api.ctl(&["delayed", "cancel", id], 0);
+    assert_eq!(api.call("DELETE /delayed/message", &json!({ "id": id })).0, 404);
+    assert_eq!(api.refusal("DELETE /delayed/message", &json!({ "id": "7" })), (400, "id".to_owned()));
+    assert_eq!(api.ok("DELETE /delayed", &json!({ "filter": "1/#" }))["count"], 125);
+    assert_eq!(waiting(&api, &json!({})).len(), 249, "that has only counted them");
+    api.ctl(&["delayed", "cancel", "--filter", "1/#", "--yes"], 0);
+    let broker = broker.crash().restart();
+    let left = waiting(&Api::of(&broker), &json!({}));
+    assert!(left.len() == 124 && left.iter().all(|topic| topic.starts_with("0/") && topic != "0/248"), "{left:?}");
+}
+
+#[test]
+fn a_tenant_sees_cancels_and_gets_only_its_own_and_they_go_with_it() {
+    let (broker, open) = node();
+    let root = open.with_new_key("root", "admin", None);
+    let [acme, zenith] = ["acme", "zenith"].map(|tenant| root.with_new_key(tenant, "admin", Some(tenant)));
+    let [mut ann, mut zoe] =
+        ["acme/ann", "zenith/zoe"].map(|user| subscribed(&broker, &of_user(user, ConnectOptions::new(V5, "c")), "#"));
+    ann.publish_acked("$delayed/600/of-acme", b"");
+    zoe.publish_acked("$delayed/600/of-zenith", b"");
+    assert_eq!([waiting(&acme, &json!({})), waiting(&zenith, &json!({}))], [["of-acme"], ["of-zenith"]]);
+    let id = acme.list("/delayed", &json!({}))[0]["id"].clone();
+    assert_eq!(zenith.call("GET /delayed", &json!({ "tenant": "acme" })).0, 403);
+    assert_eq!(zenith.call("DELETE /delayed/message", &json!({ "tenant": "acme", "id": id })).0, 403);
+    assert_eq!(zenith.call("DELETE /delayed/message", &json!({ "id": id })).0, 404);
+    assert_eq!(zenith.ok("DELETE /delayed", &json!({ "filter": "#", "dry_run": false }))["count"], 1);
+    acme.ok("POST /publish", &json!({ "topic": "$delayed/0/now", "qos": 1 }));
+    assert_eq!(text(&ann.recv_publish()), "now=");
+    zoe.expect_silence();
+    zoe.publish_acked("$delayed/600/of-zenith", b"");
+    assert_eq!(waiting(&acme, &json!({})), ["of-acme"]);
+    root.ctl(&["tenants", "delete", "acme", "--yes"], 0);
+    assert_eq!(["acme", "zenith"].map(|tenant| waiting(&root, &json!({ "tenant": tenant })).len()), [0, 1]);
+}
+
+#[test]
+fn messages_wait_while_their_tenant_is_suspended() {
+    let (broker, api) = node();
+    let options = of_user("acme/ann", kept("lamp"));
+    let mut lamp = subscribed(&broker, &options, "#");
+    let due = UNIX_EPOCH.elapsed().expect("after 1970").as_secs() + 4;
+    lamp.publish_acked(&format!("$delayed/{due}/lamp"), b"off");
+    api.ctl(&["tenants", "suspend", "acme"], 0);
+    bifro_tests::until("it is overdue", || UNIX_EPOCH.elapsed().expect("after 1970").as_secs() > due);
+    assert_eq!(waiting(&api, &json!({ "tenant": "acme" })), ["lamp"]);
+    api.ctl(&["tenants", "resume", "acme"], 0);
+    assert_eq!(text(&connect(&broker, &options).recv_publish()), "lamp=off");
+}
+
+#[test]
+fn a_tenant_with_only_delayed_messages_is_not_empty() {
+    let (broker, api) = node();
+    api.ctl(&["publish", "--delay", "1h", "-t", "lamp", "-m", "", "-q", "1", "--tenant", "acme"], 0);
+    let file = broker.dir.join("backup").to_string_lossy().into_owned();
+    api.ctl(&["tenants", "export", "acme", &file], 0);
+    assert!(api.ctl(&["tenants", "delete", "acme"], 1).contains("has delayed"));
+    assert!(api.ctl(&["tenants", "import", &file], 1).contains("has delayed"));
+    api.ctl(&["backup", &format!("{file}-whole")], 0);
+    assert!(api.ctl(&["restore", &format!("{file}-whole")], 1).contains("has delayed"));
+    api.ctl(&["tenants", "import", &file, "--force"], 0);
+    assert_eq!(waiting(&api, &json!({ "tenant": "acme" })), ["lamp"]);
+    assert!(api.ctl(&["retained", "set", "-t", "$delayed/1/lamp", "-m", "on"], 1).contains("cannot delay"));
+}
+
+/// Runs `bifroctl pub --delay`, which must end with `code`.
+fn publish_later(broker: &Broker, code: i32) -> String {
+    let server = broker.tcp().to_string();
+    Api::of(broker).ctl(&["pub", "--host", &server, "-q", "1", "--delay", "1h", "-t", "nobody", "-m", ""], code)
+}
+
+fn is_ordinary(broker: &Broker) -> bool {
+    let mut client = listener(broker, "$delayed/#");
+    client.subscribe("lamp", QoS::AtLeastOnce);
+    Client::connect(broker.tcp(), V311, "sender").publish_acked("$delayed/0/lamp", b"");
+    text(&client.recv_publish()) == "$delayed/0/lamp="
+}
+
+#[test]
+fn the_setting_keeps_such_topics_ordinary() {
+    let broker = Broker::start(1, "[tenant_defaults]\ndelayed_publish = false");
+    let api = Api::of(&broker);
+    assert!(publish_later(&broker, 1).contains("not delayed"));
+    assert!(is_ordinary(&broker));
+    assert!(api.ctl(&["publish", "--delay", "5", "-t", "lamp", "-m", ""], 1).contains("delayed_publish"));
+    api.ctl(&["tenants", "set", "default", "delayed_publish=true"], 0);
+    assert!(!is_ordinary(&broker));
+    publish_later(&broker, 0);
+    assert_eq!(waiting(&api, &json!({})), ["nobody"]);
+    assert!(!broker.log_lines().concat().contains("not delayed"));
+}
+
+#[test]
+fn an_upgrade_keeps_such_topics_ordinary_until_the_setting_is_chosen() {
+    let Some(before) = released() else { return };
+    let broker = upgraded_from(&before, Broker::start(2, ""));
+    assert!(is_ordinary(&broker));
+    assert!(Api::of(&broker).ctl(&["cluster", "finish-upgrade"], 0).contains("delayed_publish = true"));
+    assert!(is_ordinary(&broker));
+    let broker = broker.crash().restart();
+    assert!(is_ordinary(&broker));
+    let line = broker.wait_for_log("the warning", |line| line.contains("not delayed"));
+    assert!(["WARN", "sender", "$delayed/0/lamp"].iter().all(|word| line.contains(word)), "{line}");
+    Api::of(&broker).ctl(&["tenants", "set", "default", "delayed_publish=true"], 0);
+    assert!(!is_ordinary(&broker));
+    let new = Broker::start(1, "");
+    Api::of(&new).ctl(&["cluster", "finish-upgrade"], 0);
+    assert!(!is_ordinary(&new));
+}
