@@ -295,10 +295,19 @@ impl Accounts {
             Audience::Session(_) => true,
             // After a failure, the broker cannot know which messages it has sent to a member that was connected.
             Audience::Group(QUITTERS) if mark.once && !self.is_calm(mark) => false,
+            // A member gets QoS 2 only when the publisher's session has noted that. So that session must still exist.
+            Audience::Group(_) if mark.once && self.is_withdrawn(mark) => false,
             Audience::Group(group) => !is_qos0 && is_for(mark.topic, group),
             Audience::Clean => self.clean_since < self.published.get(&mark).map_or(self.life(mark).opened, |of| of.at),
             Audience::Retained => mark.is_retained(),
         }
+    }
+
+    /// Whether the publisher has discarded its session before the message was acknowledged.
+    fn is_withdrawn(&self, mark: Mark) -> bool {
+        let (device, life) = source(mark);
+        self.published.get(&mark).is_some_and(|published| !published.is_acknowledged)
+            && self.histories[device].lives.get(life + 1).is_some_and(|next| next.starts_clean)
     }
 
     fn fate(&self, mark: Mark) -> Fate {
