@@ -101,6 +101,11 @@ impl DelayedId {
         Self { due, number: arrival << 10 | range.0 as u64 }
     }
 
+    /// When the message has arrived, by the clock of its range.
+    pub const fn arrival(self) -> u64 {
+        self.number >> 10
+    }
+
     /// Both parts as one number, which sorts alike.
     pub const fn to_bits(self) -> u128 {
         (self.due as u128) << 64 | self.number as u128
@@ -128,6 +133,20 @@ impl fmt::Display for DelayedId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:x}-{:x}", self.due, self.number)
     }
+}
+
+/// How far this node's clock for dates may be ahead. A message waits that much longer, so that it is never early.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ClockLead {
+    /// Ahead of another node, as it was measured.
+    pub known: Duration,
+    /// What it may have in addition, over the clock of an earlier leader.
+    pub unknown: Duration,
+}
+
+impl ClockLead {
+    /// All clocks agree exactly.
+    pub const NONE: Self = Self { known: Duration::ZERO, unknown: Duration::ZERO };
 }
 
 /// A message that waits, with all that its publication needs.

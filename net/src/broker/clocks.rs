@@ -13,6 +13,7 @@
 use super::completion::Port;
 use super::remotes::Remotes;
 use super::{Broker, ShardMessage, frames};
+use bifro_core::delayed::ClockLead;
 use bifro_core::ids::{NodeIdx, ShardId};
 use bifro_core::metrics::ShardMetrics;
 use bifro_core::nodes::Nodes;
@@ -49,6 +50,10 @@ pub(super) struct Clocks {
     agreed: Calendar,
     read_at: Instant,
     others: BTreeMap<NodeIdx, Offset>,
+    /// [`Self::lead_over`] for the last nodes that have gone, whose ranges this one may lead now.
+    lead_over_gone: Duration,
+    /// What the services know of [`Self::lead`].
+    told_lead: ClockLead,
     /// The current difference has been logged.
     is_reported: bool,
 }
@@ -62,6 +67,22 @@ impl Clocks {
             .map(|offset| if offset.unsigned_abs() < STEP_US { 0 } else { offset })
             .map(|offset| self.own.ahead_us().saturating_add(offset));
         Calendar::between(earlier, later)
+    }
+
+    /// How far this clock is ahead of some others, although the difference is too small to be corrected.
+    fn lead_over(&self, is_meant: impl Fn(&NodeIdx) -> bool) -> Option<Duration> {
+        let behind = self.others.iter().filter(|(node, _)| is_meant(node)).map(|(_, it)| it.confirmed_us.min(0));
+        behind
+            .map(|us| Some(us.unsigned_abs()).filter(|us| *us < STEP_US).unwrap_or(0))
+            .max()
+            .map(Duration::from_micros)
+    }
+
+    /// Two nodes may each have missed a small change of their clocks, in opposite directions.
+    fn lead(&self) -> ClockLead {
+        // Rounded, because each comparison has another result.
+        let known = Duration::from_millis(self.lead_over(|_| true).unwrap_or_default().as_millis() as u64);
+        ClockLead { known, unknown: Duration::from_micros(2 * FOLLOWED_US) + self.lead_over_gone.saturating_sub(known) }
     }
 
     /// Makes a comparison due at once. A new link calls for one before any date is stored.
@@ -124,6 +145,10 @@ impl Clocks {
             self.agreed = agreed;
             services.ask().set_calendar(agreed);
         }
+        let lead = self.lead();
+        if std::mem::replace(&mut self.told_lead, lead) != lead {
+            services.ask().set_clock_lead(lead);
+        }
     }
 }
 
@@ -165,6 +190,9 @@ impl Broker {
 
     fn compare_clocks(&mut self) {
         let nodes = self.remotes.nodes();
+        if let Some(lead) = self.clocks.lead_over(|node| !nodes.contains(node)) {
+            self.clocks.lead_over_gone = lead;
+        }
         self.clocks.others.retain(|node, _| nodes.contains(node));
         self.clocks.report_difference(self.shard, &self.metrics, &self.nodes);
         for node in nodes {
@@ -204,6 +232,15 @@ impl Broker {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_lead_counts_only_slower_clocks_that_are_not_corrected() {
+        let mut clocks = Clocks::default();
+        for (node, ahead_us) in [(1, 900_000), (2, -700_000), (3, -5_000_000)] {
+            (0..2).for_each(|_| clocks.note(NodeIdx(node), ahead_us));
+        }
+        assert_eq!(clocks.lead(), ClockLead { known: Duration::from_millis(700), unknown: Duration::from_millis(500) });
+    }
 
     #[test]
     fn one_reply_with_an_old_time_is_not_reported() {

@@ -40,6 +40,7 @@ use super::mutation::Mutation;
 use super::ranges::RangeSet;
 use super::retain::Summaries;
 use super::wire::Remote;
+use bifro_core::delayed::ClockLead;
 use bifro_core::ids::{NodeIdx, RangeIdx, ReqId, ShardId, Slot};
 use bifro_core::ports::{Completion, DetachState, InHand, InboxOwner};
 use bifro_core::time::Instant;
@@ -58,6 +59,7 @@ pub(crate) struct InboxService {
     budget_bytes: u64,
     allowance: Allowance,
     send_window: SendWindow,
+    pub(super) clock_lead: ClockLead,
     /// For each range here, the term in which this node serves it. Unused without replication.
     terms: Vec<Option<u64>>,
     pub(crate) clock_steps: ClockSteps,
@@ -90,6 +92,7 @@ impl InboxService {
             budget_bytes: u64::MAX,
             allowance: Allowance::default(),
             send_window: SendWindow::default(),
+            clock_lead: ClockLead::NONE,
             terms: layout.local_ranges().map(|_| None).collect(),
             clock_steps: ClockSteps::new(layout.local_ranges().count()),
             client: None,

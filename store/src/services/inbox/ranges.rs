@@ -320,7 +320,7 @@ impl InboxService {
         let [inboxes, messages, bytes, resident_bytes, receiving, full, expired, delayed @ ..] = self.ranges.sums();
         let delayed =
             DelayedTotals { messages: delayed[0], bytes: delayed[1], busy: delayed[2], sending_bytes: delayed[3] };
-        self.send_window = SendWindow::of(delayed);
+        self.send_window = SendWindow::of(delayed, self.clock_lead);
         metrics.delayed_messages.set(delayed.messages);
         metrics.delayed_bytes.set(delayed.bytes);
         self.allowance = Allowance::of(self.budget_bytes, Totals { resident_bytes, receiving, ..Totals::default() });

@@ -26,6 +26,7 @@ use super::wire::Remote;
 use super::{Message, RangeServices};
 use crate::host::Host;
 use bifro_core::admin::StoreCommand;
+use bifro_core::delayed::ClockLead;
 use bifro_core::ids::{NodeIdx, RangeId, RangeKind, ShardId, TenantIdx};
 use bifro_core::nodes::Nodes;
 use bifro_core::pause::{LeaseClock, Pause};
@@ -249,6 +250,12 @@ impl RangeServices {
         self.turn.is_touched = true;
         self.inbox.set_calendar(calendar);
         self.retain.set_calendar(calendar);
+    }
+
+    /// Says how far that calendar may be ahead of those of other nodes.
+    pub const fn set_clock_lead(&mut self, lead: ClockLead) {
+        self.turn.is_touched = true;
+        self.inbox.clock_lead = lead;
     }
 
     /// Takes the time of a round trip to a node. Call it about once a second for each node, on one shard.

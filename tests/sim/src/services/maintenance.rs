@@ -81,6 +81,8 @@ fn check_streams(simulation: &Simulation, readers: &[ConnId], members: &[ConnId]
     };
     let mut of_group: Vec<_> = members.iter().flat_map(received).collect();
     let delay = |mark| if simulation.checks.delays.is_some() { delay_of(mark) } else { Duration::ZERO };
+    // The next leader lets a delayed message wait longer, because its clock may be ahead.
+    let late_max = WAIT_MAX + Duration::from_millis(if simulation.checks.delays.is_some() { 500 } else { 0 });
     let stream = |(mark, _): &(Mark, Moment)| (mark.publisher, delay(*mark));
     of_group.sort_by_key(|(mark, _)| mark.seq);
     sent.sort_by_key(stream);
@@ -89,7 +91,7 @@ fn check_streams(simulation: &Simulation, readers: &[ConnId], members: &[ConnId]
         for ((mark, sent_at), (found, at)) in sent.iter().zip(&got) {
             assert_eq!(found, mark, "at {at}, a message is lost, repeated or out of order");
             assert!(
-                at.since(*sent_at) <= delay(*mark) + WAIT_MAX,
+                at.since(*sent_at) <= delay(*mark) + late_max,
                 "{mark:?} was sent at {sent_at}, and arrived at {at}"
             );
         }

@@ -27,7 +27,7 @@ use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
-use bifro_core::delayed::DelayedId;
+use bifro_core::delayed::{ClockLead, DelayedId};
 use bifro_core::event::{Event, EventKind};
 use bifro_core::ids::Slot;
 use bifro_core::message::Message;
@@ -74,22 +74,23 @@ impl DelayedTotals {
 pub struct SendWindow {
     messages: usize,
     admits_large: bool,
+    lead: ClockLead,
 }
 
 impl SendWindow {
     /// For a node that stops.
-    pub const CLOSED: Self = Self { messages: 0, admits_large: false };
+    pub const CLOSED: Self = Self { messages: 0, admits_large: false, lead: ClockLead::NONE };
 
     /// For a shard with these totals.
-    pub fn of(DelayedTotals { busy, sending_bytes, .. }: DelayedTotals) -> Self {
+    pub fn of(DelayedTotals { busy, sending_bytes, .. }: DelayedTotals, lead: ClockLead) -> Self {
         let messages = (DELAYED_SENDING_MAX / (busy + 1)).clamp(DELAYED_WINDOW.0, DELAYED_WINDOW.1) as usize;
-        Self { messages, admits_large: sending_bytes < DELAYED_SENDING_BYTES_MAX }
+        Self { messages, admits_large: sending_bytes < DELAYED_SENDING_BYTES_MAX, lead }
     }
 }
 
 impl Default for SendWindow {
     fn default() -> Self {
-        Self::of(DelayedTotals::default())
+        Self::of(DelayedTotals::default(), ClockLead::NONE)
     }
 }
 

@@ -23,7 +23,7 @@ use crate::span::Span;
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
-use bifro_core::delayed::{Delay, DelayedId, DelayedMessage};
+use bifro_core::delayed::{ClockLead, Delay, DelayedId, DelayedMessage};
 use bifro_core::ids::RangeIdx;
 use bifro_core::settings::{Quota, Resource};
 use bifro_core::tenant::{TenantCtx, TenantName};
@@ -54,6 +54,8 @@ pub(super) struct Schedule {
     pub(super) clock: Clock,
     /// No arrival, and no time of a begun message, is later.
     last: u64,
+    /// The same at the load: an earlier leader has stored the messages that arrived until then.
+    last_inherited: u64,
     /// Messages up to this one may have reached receivers. It is durable before they do.
     pub(super) begun: DelayedId,
     /// The same at the load.
@@ -87,6 +89,7 @@ impl Schedule {
             quota: tenant.quota.clone(),
             clock,
             last: 0,
+            last_inherited: 0,
             begun: DelayedId::default(),
             inherited: DelayedId::default(),
             waiting: (0, 0),
@@ -125,7 +128,20 @@ impl Schedule {
         let empty = Self::new(index, &find_tenant(name), Clock::new(Calendar::default()));
         empty.quota.recount(Resource::TotalPersistentSessionSpaceBytes, 0, waiting.1);
         let (tenant, unread) = (name.into(), Some(if Mutation::SkipBegun.is_planted() { begun.next() } else { first }));
-        Ok((Self { tenant, last, begun, inherited: begun, waiting, unread, is_stored: true, ..empty }, clock))
+        Ok((
+            Self {
+                tenant,
+                last,
+                last_inherited: last,
+                begun,
+                inherited: begun,
+                waiting,
+                unread,
+                is_stored: true,
+                ..empty
+            },
+            clock,
+        ))
     }
 
     pub(super) fn key(&self, id: DelayedId) -> Key {
@@ -218,10 +234,15 @@ impl Schedule {
         self.waiting.0 == 0 && !has_inherited && !is_in_use
     }
 
+    /// When a message is surely due.
+    fn due_at(&self, id: DelayedId, ClockLead { known, unknown }: ClockLead) -> Instant {
+        self.clock.moment(id.due) + if id.arrival() <= self.last_inherited { known + unknown } else { known }
+    }
+
     /// When the first ready message may be sent. `None` while the window has no room for it.
     fn send_at(&self, now: Instant, window: SendWindow) -> Option<Instant> {
         let (id, first) = self.ready.front()?;
-        let (due, bytes) = (self.clock.moment(id.due), queued_bytes(&first.message));
+        let (due, bytes) = (self.due_at(*id, window.lead), queued_bytes(&first.message));
         if self.quota.is_suspended() && *id > self.begun {
             return Some(due.max(now.next_tick(DELAYED_SUSPENDED_PAUSE)));
         }

@@ -4,7 +4,7 @@ use super::disk::{self, Page, Records};
 use super::*;
 use crate::changes::{Change, Changes};
 use crate::record::DelayEnvelope;
-use bifro_core::delayed::{Delay, DelayedId, DelayedOp, DelayedOutcome, DelayedScan, WaitingMessage};
+use bifro_core::delayed::{ClockLead, Delay, DelayedId, DelayedOp, DelayedOutcome, DelayedScan, WaitingMessage};
 use bifro_core::ports::{ErrandState, Origin, StoredErrand};
 use bifro_core::time::Calendar;
 use core::time::Duration;
@@ -163,6 +163,17 @@ impl Rig {
 const NONE: [&str; 0] = [];
 
 #[test]
+fn a_clock_that_may_be_ahead_waits_longer_and_most_for_the_messages_of_an_earlier_leader() {
+    let mut rig = Rig::new();
+    rig.delay(10, "inherited");
+    let mut next = rig.successor(0);
+    let lead = ClockLead { known: Duration::from_secs(2), unknown: Duration::from_secs(4) };
+    next.table.set_send_window(SendWindow::of(DelayedTotals::default(), lead));
+    next.delay(20, "own");
+    assert_eq!([15, 16, 21, 23].map(|seconds| next.drain(seconds)), [&[][..], &["inherited"], &[], &["own"]]);
+}
+
+#[test]
 fn messages_come_when_they_are_due_and_leave_no_record() {
     let mut rig = Rig::new();
     for (seconds, payload) in [(60, "c"), (10, "a"), (10, "b"), (0, "now")] {
@@ -197,7 +208,8 @@ fn a_large_message_goes_alone_and_waits_while_the_shard_has_too_many() {
     let (mut rig, large) = (Rig::new(), "x".repeat(1_000));
     ["a", &large, "b"].iter().for_each(|payload| _ = rig.delay(1, payload));
     assert_eq!(rig.run_to(2), ["a"]);
-    rig.table.set_send_window(SendWindow::of(DelayedTotals { sending_bytes: u64::MAX, ..DelayedTotals::default() }));
+    let crowded = DelayedTotals { sending_bytes: u64::MAX, ..DelayedTotals::default() };
+    rig.table.set_send_window(SendWindow::of(crowded, ClockLead::NONE));
     assert_eq!(rig.drain(3), NONE);
     rig.table.set_send_window(SendWindow::default());
     assert_eq!(rig.run_to(4), [large]);
