@@ -24,7 +24,7 @@ export function RequestCard({ name }) {
     html`<${Field} label=${label} wide=${field === "topic"}><input name=${field} ...${{ ...PLAIN, ...more }} /><//>`;
   return html`
     <${Card} title="Request">
-      <form onSubmit=${onSubmit}>
+      <form class="stack" onSubmit=${onSubmit}>
         <div class="filters">
           ${input("Command topic", "topic", { required: true, list: "subscribed" })}
           ${input("Reply topic", "reply_topic", { placeholder: "replies/${id}" })}
