@@ -321,7 +321,7 @@ impl Session {
         {
             return Err(Denial::PayloadFormat); // [MQTT5-3.3.2.3.2]
         }
-        let topic = cx.delay_of(topic).map_or(Ok(topic), |it| it.map(|(_, target)| target)).map_err(Denial::Delay)?;
+        let topic = if topic.starts_with('$') { checked_target(cx, topic).map_err(Denial::Delay)? } else { topic };
         if !self.may_publish(cx, topic, Manner::message(publish.qos, publish.retain), out) {
             return Err(Denial::Permission);
         }
@@ -491,6 +491,13 @@ impl Session {
     pub fn qos2_publish(&self, token: PublishToken) -> Option<(PacketId, bool)> {
         self.inbound.as_deref()?.qos2_publish(token)
     }
+}
+
+/// Like [`Cx::target_of`], but an invalid delay is an error.
+#[cold]
+#[inline(never)]
+fn checked_target<'t>(cx: &Cx<'_>, topic: &'t str) -> Result<&'t str, DelayError> {
+    cx.delay_of(topic).map_or(Ok(topic), |parsed| parsed.map(|(_, target)| target))
 }
 
 /// The log text for a refused publish.

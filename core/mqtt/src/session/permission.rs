@@ -113,6 +113,7 @@ impl Session {
 }
 
 /// A command that should have been delayed must not vanish unnoticed.
+#[cold]
 fn warn_if_not_delayed(cx: &Cx<'_>, client: &Client, topic: &str, out: &mut Outbox<'_>) {
     let settings = &cx.tenant.settings;
     if topic.starts_with(bifro_core::delayed::PREFIX) && (settings.delayed_publish || settings.has_kept_defaults) {
