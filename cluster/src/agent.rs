@@ -26,10 +26,10 @@ use bifro_core::time::{Instant, earlier};
 use bifro_core::timing::{ADMIN_QUERY_TIMEOUT, SEED_CALL_INTERVAL};
 use bifro_core::version::FeatureLevel;
 use bifro_health::{Monitor, Vitals};
-use bifro_net::clock::Clock;
 use bifro_swim::{
     AdminCommand, Announcement, Answer, Config, Effect, Event, Health, Incarnation, Key, Load, Member, Status, Swim,
 };
+use bifro_transport::clock::Clock;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;

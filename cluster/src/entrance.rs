@@ -11,7 +11,7 @@ use crate::probing::Arrival;
 use crate::view::UnderlayMetrics;
 use bifro_core::ids::{ClusterId, NodeId};
 use bifro_genesis::ClusterGenesis;
-use bifro_net::links::{Certificates, Secret};
+use bifro_transport::links::{Certificates, Secret};
 use std::net::{SocketAddr, UdpSocket};
 use std::sync::Arc;
 use std::thread::JoinHandle;

@@ -1,7 +1,7 @@
 //! Errors that prevent the underlay from starting.
 
 use bifro_core::ids::{ClusterId, NodeId};
-use bifro_net::links::tls::TlsError;
+use bifro_transport::links::tls::TlsError;
 use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;

@@ -5,7 +5,7 @@
 //! ```
 
 use bifro_core::ids::ClusterId;
-use bifro_net::links::PROOF_BYTES;
+use bifro_transport::links::PROOF_BYTES;
 use std::net::SocketAddr;
 
 /// An endpoint's cluster membership.

@@ -39,7 +39,7 @@ mod shard_ports;
 mod view;
 
 pub use agent::{Handle, RangesDone, Settings, Underlay};
-pub use bifro_net::links::{Certificates, Secret};
+pub use bifro_transport::links::{Certificates, Secret};
 pub use calls::{CALL_BYTES_MAX, CallHandler};
 pub use entrance::{Entrance, Place};
 pub use error::{ClaimError, FoundingError, UnderlayError};

@@ -3,8 +3,8 @@
 use crate::frame::{self, Kind};
 use bifro_core::ids::NodeIdx;
 use bifro_core::time::Instant;
-use bifro_net::links::Echo;
 use bifro_swim::Announcement;
+use bifro_transport::links::Echo;
 use quinn::udp::{RecvMeta, Transmit};
 use quinn::{AsyncUdpSocket, Runtime, TokioRuntime, UdpPoller};
 use std::io::{self, IoSliceMut};

@@ -2,8 +2,8 @@
 
 use bifro_core::ids::NodeIdx;
 use bifro_core::time::Instant;
-use bifro_net::links::{Echo, Links};
 use bifro_swim::Announcement;
+use bifro_transport::links::{Echo, Links};
 use std::io;
 use std::net::UdpSocket;
 use tokio::sync::mpsc;

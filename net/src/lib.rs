@@ -1,23 +1,5 @@
-//! Shards, mesh, the network ring, listener stages and the MQTT driver.
+//! Programs that use `bifro_cmd` name the types in its signatures by these paths, so the paths must stay. The product
+//! itself uses the two crates directly.
 
-pub mod any_server;
-pub mod broker;
-pub mod clock;
-pub mod cores;
-pub mod files;
-pub mod limiter;
-pub mod links;
-pub mod mesh;
-#[cfg(test)]
-#[path = "../../tests/fixtures/recorded.rs"]
-mod recorded;
-pub mod ring;
-pub mod stage;
-pub mod wheel;
-
-/// A shard allocates and frees millions of small objects in any order. glibc's allocator spent half of a shard's time
-/// searching and merging free lists while ten million messages were queued.
-///
-/// Every allocation runs code of the crate that declares the allocator, so that crate must be optimised.
-#[global_allocator]
-static HEAP: mimalloc::MiMalloc = mimalloc::MiMalloc;
+pub use bifro_broker as broker;
+pub use bifro_transport::*;

@@ -27,98 +27,35 @@ const FILE_LINES_TARGET: usize = 600;
 /// Files above the target.
 const LONG_FILES: usize = 0;
 
-/// Each crate with the workspace crates it may depend on. The product depends on neither tests nor bench.
-const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
-    ("core", &[]),
-    ("core/mqtt", &["bifro-core"]),
-    ("net", &["bifro-core", "bifro-mqtt", "bifro-store"]),
-    ("cluster/swim", &["bifro-core"]),
-    ("cluster/genesis", &["bifro-core"]),
-    ("cluster/health", &["bifro-core", "bifro-swim"]),
-    ("cluster", &["bifro-core", "bifro-genesis", "bifro-health", "bifro-net", "bifro-swim"]),
-    ("store/raft", &["bifro-core"]),
-    ("store/range", &["bifro-core", "bifro-mqtt"]),
-    ("store", &["bifro-core", "bifro-genesis", "bifro-mqtt", "bifro-raft", "bifro-range"]),
-    (
-        ".",
-        &[
-            "bifro-api-types",
-            "bifro-cluster",
-            "bifro-core",
-            "bifro-ctl",
-            "bifro-manuals",
-            "bifro-mqtt",
-            "bifro-net",
-            "bifro-node",
-            "bifro-store",
-        ],
-    ),
-    (
-        "cmd",
-        &[
-            "bifro-core",
-            "bifro-genesis",
-            "bifro-mqtt",
-            "bifro-raft",
-            "bifro-range",
-            "bifro-net",
-            "bifro-store",
-            "bifro-swim",
-            "bifro-health",
-            "bifro-cluster",
-            "bifro-api-types",
-            "bifro-connect",
-            "bifro-plugins",
-        ],
-    ),
-    ("cmd/manuals", &[]),
-    ("cmd/plugins", &["bifro-api-types", "bifro-connect", "bifro-core", "bifro-decode", "bifro-mqtt", "bifro-net"]),
-    ("cmd/api-types", &["bifro-core"]),
-    ("cmd/connect", &["bifro-api-types", "bifro-core", "bifro-decode", "bifro-mqtt"]),
-    ("cmd/decode", &[]),
-    (
-        "cmd/ctl",
-        &[
-            "bifro-api-types",
-            "bifro-connect",
-            "bifro-core",
-            "bifro-decode",
-            "bifro-mqtt",
-            "bifro-net",
-            "bifro-node",
-            "bifro-store",
-        ],
-    ),
-    ("bench", &["bifro-core", "bifro-manuals", "bifro-mqtt"]),
-    ("bench/limit", &["bifro-core", "bifro-mqtt", "bifro-net"]),
-    (
-        "bench/tools",
-        &[
-            "bifro-core",
-            "bifro-genesis",
-            "bifro-mqtt",
-            "bifro-net",
-            "bifro-raft",
-            "bifro-range",
-            "bifro-store",
-            "bifro-tests",
-        ],
-    ),
-    ("tests", &["bifro-core", "bifro-mqtt", "bifro-raft", "bifro-range", "bifro-net", "bifro-store"]),
-    ("tests/torture", &["bifro-core", "bifro-raft", "bifro-range", "bifro-store"]),
-    (
-        "tests/sim",
-        &[
-            "bifro-core",
-            "bifro-genesis",
-            "bifro-mqtt",
-            "bifro-net",
-            "bifro-raft",
-            "bifro-store",
-            "bifro-swim",
-            "bifro-health",
-        ],
-    ),
+/// Each crate with the workspace crates it may depend on, without `bifro-`. The product depends on neither tests nor
+/// bench.
+const MAY_DEPEND_ON: &[(&str, &str)] = &[
+    ("core", ""),
+    ("core/mqtt", "core"),
+    ("net", "broker transport"),
+    ("net/transport", "core mqtt"),
+    ("net/broker", "core mqtt store transport"),
+    ("cluster/swim", "core"),
+    ("cluster/health", "core swim"),
+    ("cluster/genesis", "core"),
+    ("cluster", "core genesis health swim transport"),
+    ("store/raft", "core"),
+    ("store/range", "core mqtt"),
+    ("store", "core genesis mqtt raft range"),
+    ("cmd", "api-types broker cluster connect core genesis health mqtt plugins store swim transport"),
+    ("cmd/api-types", "core"),
+    ("cmd/connect", "api-types core decode mqtt"),
+    ("cmd/ctl", "api-types core decode mqtt node store transport"),
+    ("cmd/decode", ""),
+    ("cmd/manuals", ""),
+    ("cmd/plugins", "api-types broker connect core decode mqtt transport"),
+    ("bench", "core manuals mqtt"),
+    ("bench/limit", "core mqtt transport"),
+    ("bench/tools", "core genesis mqtt raft range store tests transport"),
+    ("tests", "core mqtt"),
+    ("tests/sim", "broker core genesis health mqtt raft store swim transport"),
+    ("tests/torture", "core raft range store"),
+    (".", "api-types cluster core ctl manuals mqtt net node store"),
 ];
 
 /// The modules of `bifro-plugins` and `bifro-node`, the lowest first. Each may use only those before it.
@@ -362,9 +299,9 @@ fn crates_depend_on_those_below_them() {
         let manifest: toml::Table = manifest.parse().expect("a manifest is TOML");
         for section in ["dependencies", "dev-dependencies", "build-dependencies"] {
             let dependencies = manifest.get(section).and_then(toml::Value::as_table).cloned().unwrap_or_default();
-            let ours = dependencies.keys().filter(|name| name.starts_with("bifro-"));
-            let wrong = ours.filter(|name| !allowed.contains(&name.as_str()));
-            found.extend(wrong.map(|name| format!("{path}/Cargo.toml: {section}: {name}")));
+            let ours = dependencies.keys().filter_map(|name| name.strip_prefix("bifro-"));
+            let wrong = ours.filter(|name| !allowed.split(' ').any(|allowed| allowed == *name));
+            found.extend(wrong.map(|name| format!("{path}/Cargo.toml: {section}: bifro-{name}")));
         }
     }
     assert_none(&found, "dependencies point upwards");

@@ -2,8 +2,8 @@
 
 use bifro_core::ids::ShardId;
 use bifro_mqtt::wire::Wire;
-use bifro_net::mesh::mesh;
-use bifro_net::ring::{Event, Ring, RingConfig, listener_tcp};
+use bifro_transport::mesh::mesh;
+use bifro_transport::ring::{Event, Ring, RingConfig, listener_tcp};
 use criterion::{Criterion, Throughput};
 use std::hint::black_box;
 use std::io::{Read, Write};

@@ -6,10 +6,10 @@
 use super::Console;
 use super::error::CtlError;
 use bifro_core::ids::hex;
-use bifro_net::links::tls::SERVER_NAME;
-use bifro_net::links::{Certificates, ClusterPem};
-use bifro_net::stage::tls::PemFile;
 use bifro_node::auth::source;
+use bifro_transport::links::tls::SERVER_NAME;
+use bifro_transport::links::{Certificates, ClusterPem};
+use bifro_transport::stage::tls::PemFile;
 use clap::{Args, Subcommand};
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose,

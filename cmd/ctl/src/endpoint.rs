@@ -49,7 +49,7 @@ impl Settings {
         if let Some(path) =
             directory.map(|directory| PathBuf::from(directory).join("bifroctl.toml")).filter(|path| path.exists())
         {
-            let text = bifro_net::files::read_text(&path, 64 << 10);
+            let text = bifro_transport::files::read_text(&path, 64 << 10);
             let text = text.map_err(|fault| CtlError::Usage(format!("{}: {}", fault.path, fault.problem)))?;
             // The parser's own message would quote the line, which may hold the key.
             settings = toml::from_str(&text).map_err(|error| {

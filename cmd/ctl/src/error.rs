@@ -2,8 +2,8 @@
 
 use bifro_mqtt::codec::DecodeError;
 use bifro_mqtt::reason::Reason;
-use bifro_net::links::CertificateFault;
 use bifro_node::auth::LoadError;
+use bifro_transport::links::CertificateFault;
 use std::io;
 use std::path::{Path, PathBuf};
 

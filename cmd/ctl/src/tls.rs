@@ -2,9 +2,9 @@
 
 use super::error::CtlError;
 use super::options::ConnectOptions;
-use bifro_net::any_server::AnyServer;
-use bifro_net::stage::tls::PemFile;
 use bifro_node::auth::LoadError;
+use bifro_transport::any_server::AnyServer;
+use bifro_transport::stage::tls::PemFile;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 use std::net::TcpStream;
@@ -20,7 +20,7 @@ pub(crate) fn wrap(
     socket: TcpStream,
 ) -> Result<StreamOwned<ClientConnection, TcpStream>, CtlError> {
     let fail = |problem: String| CtlError::Tls { server: options.server(), problem };
-    let provider = Arc::new(bifro_net::stage::tls::classical_provider());
+    let provider = Arc::new(bifro_transport::stage::tls::classical_provider());
     let builder = ClientConfig::builder_with_provider(Arc::clone(&provider))
         .with_safe_default_protocol_versions()
         .map_err(|error| fail(error.to_string()))?;

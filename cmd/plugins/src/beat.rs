@@ -1,7 +1,7 @@
 //! Shows that a shard is alive.
 
 use bifro_core::time::Instant;
-use bifro_net::clock::Clock;
+use bifro_transport::clock::Clock;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;

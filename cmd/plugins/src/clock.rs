@@ -2,7 +2,7 @@
 
 use bifro_api_types::Timestamp;
 use bifro_core::time::{Calendar, Instant};
-use bifro_net::clock::Clock;
+use bifro_transport::clock::Clock;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::{SystemTime, UNIX_EPOCH};
 

@@ -47,7 +47,7 @@ impl Reading {
             threads: field(20),
             start_s: booted_s.zip(field(22)).map(|(boot, ticks)| boot + ticks as f64 / TICKS_PER_S),
             virtual_bytes: field(23),
-            resident_bytes: field(24).map(|pages| pages * bifro_net::cores::page_bytes() as u64),
+            resident_bytes: field(24).map(|pages| pages * bifro_transport::cores::page_bytes() as u64),
             ..Self::default()
         }
     }

@@ -7,7 +7,7 @@
 
 use crate::api::{Api, ApiMetrics, Connection};
 use axum::Router;
-use bifro_net::stage::tls::TlsCell;
+use bifro_transport::stage::tls::TlsCell;
 use hyper::body::Incoming;
 use hyper::service::{Service, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};

@@ -24,7 +24,7 @@ fn state() -> AdminState {
     let limited = QuotaLimits { total_connections: 10, ..QuotaLimits::default() };
     let tenant = |name: &str| (TenantName::from(name), Arc::new(Quota::new(&limited)));
     AdminState {
-        backend: bifro_net::ring::Backend::Epoll,
+        backend: bifro_transport::ring::Backend::Epoll,
         metrics: vec![Arc::default(), Arc::default()],
         beats: vec![Arc::default(), Arc::default()],
         tenants: Arc::new(Tenants(vec![tenant("acme"), tenant("b\"\n"), tenant("third"), tenant("fourth")])),

@@ -48,7 +48,7 @@ pub(super) fn new_key(id_prefix: &str) -> Result<(String, String), Problem> {
 
 /// Reads a file with one secret.
 fn read_secret(setting: &'static str, file: &str) -> Result<String, LoadError> {
-    let text = bifro_net::files::read_text(Path::new(file), 4_096)
+    let text = bifro_transport::files::read_text(Path::new(file), 4_096)
         .map_err(|fault| LoadError::setting(setting, format!("{file}: {}", fault.problem)))?;
     let secret = text.trim();
     if secret.len() < SECRET_CHARACTERS_MIN || !secret.bytes().all(|byte| byte.is_ascii_graphic()) {

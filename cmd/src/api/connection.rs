@@ -9,7 +9,7 @@ use axum::http::StatusCode;
 use bifro_api_types::Problem;
 use bifro_core::tenant::TenantName;
 use bifro_core::timing::api::{REQUEST_DEADLINE, TURN_WAIT_MAX};
-use bifro_net::limiter::LentDescriptor;
+use bifro_transport::limiter::LentDescriptor;
 use futures_util::future::OptionFuture;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -6,10 +6,10 @@ use super::{Api, usage};
 use crate::accounts::Accounts;
 use bifro_api_types::tenants::{Figures, Totals};
 use bifro_api_types::{Problem, Unanswered};
+use bifro_broker::TenantPolicy;
 use bifro_core::metrics::{ShardMetrics, TenantTraffic};
 use bifro_core::settings::{QuotaScope, Resource};
 use bifro_core::tenant::TenantCtx;
-use bifro_net::broker::TenantPolicy;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 

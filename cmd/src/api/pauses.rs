@@ -3,7 +3,7 @@
 use super::{Api, lock};
 use bifro_core::pause::{Pause, PauseDetector};
 use bifro_core::timing::ROUTE_LEASE_RENEWAL;
-use bifro_net::clock::Clock;
+use bifro_transport::clock::Clock;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 

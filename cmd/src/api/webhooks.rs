@@ -71,7 +71,7 @@ impl Service {
 
 fn load_signer(file: &str) -> Result<Signer, LoadError> {
     const SETTING: &str = "admin.webhook_secret_file";
-    let text = bifro_net::files::read_text(Path::new(file), SECRET_FILE_BYTES_MAX)
+    let text = bifro_transport::files::read_text(Path::new(file), SECRET_FILE_BYTES_MAX)
         .map_err(|fault| LoadError::setting(SETTING, format!("{file}: {}", fault.problem)))?;
     let signer = Signer::parse(&text).map_err(|problem| LoadError::setting(SETTING, format!("{file} {problem}")))?;
     signer.warn_of_text(SETTING);

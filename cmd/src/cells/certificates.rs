@@ -1,8 +1,8 @@
 //! The certificates that the node presents, and when they expire.
 
 use bifro_core::config::{ClientAuth, TlsConfig, TlsVersion};
-use bifro_net::links::Certificates;
-use bifro_net::stage::tls::{
+use bifro_transport::links::Certificates;
+use bifro_transport::stage::tls::{
     self, CertificateSource, ListenerTls, PemFile, Revocation, Term, TlsCell, TlsConfigError, TlsSource,
 };
 use prometheus_client::collector::Collector;
@@ -133,7 +133,7 @@ pub fn now_s() -> i64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use bifro_net::stage::tls::{CertificateSource, PemFile, TlsSource, load};
+    use bifro_transport::stage::tls::{CertificateSource, PemFile, TlsSource, load};
     use prometheus_client::encoding::text;
     use prometheus_client::registry::Registry;
 

@@ -16,13 +16,13 @@ pub use health::{Phase, Readiness};
 pub use shards::ShardsCell;
 
 use crate::logging::EventLog;
+use bifro_broker::TenantRegistry;
 use bifro_core::ids::RangeId;
 use bifro_core::metrics::{ShardMetrics, TenantTraffic};
 use bifro_core::settings::Quota;
 use bifro_core::tenant::TenantName;
-use bifro_net::broker::TenantRegistry;
-use bifro_net::ring::Backend;
 use bifro_store::host::StorageCells;
+use bifro_transport::ring::Backend;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
 

@@ -1,9 +1,9 @@
 //! Sends a range command to all shards of this node without blocking. The last shard to answer delivers the combined
 //! result.
 
+use bifro_broker::{Command, RangeReply};
 use bifro_core::ranges::{RangeAnswer, RangeCommand};
-use bifro_net::broker::{Command, RangeReply};
-use bifro_net::mesh::InletSender;
+use bifro_transport::mesh::InletSender;
 use std::fmt;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
@@ -71,7 +71,7 @@ fn take(gathering: &Mutex<Gathering>, answer: RangeAnswer) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use bifro_net::mesh::inlet;
+    use bifro_transport::mesh::inlet;
     use std::sync::mpsc;
 
     #[test]

@@ -5,7 +5,7 @@
 
 use super::error::{ConfigError, ConfigErrors};
 use super::keys::{Keys, Kind, PREFIX, SEPARATOR, Segment};
-use bifro_net::files::read_text;
+use bifro_transport::files::read_text;
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
 use std::fmt;

@@ -36,7 +36,7 @@ pub(crate) use warnings::warnings;
 use crate::acl::AclConfig;
 use crate::auth::{AuthConfig, ListenerChains, LoadError};
 use bifro_core::config::{AdminConfig, AuthMethod, NodeConfig, StoreDurability, TlsConfig};
-use bifro_net::files::{FileFault, read_text, resolve};
+use bifro_transport::files::{FileFault, read_text, resolve};
 use document::Document;
 use serde::Serialize;
 use std::path::{Path, PathBuf};

@@ -18,7 +18,7 @@ use bifro_core::settings::AutoSubscription;
 use bifro_core::tenant;
 use bifro_core::traffic::Place;
 use bifro_mqtt::topic::{ParsedFilter, check_name, template};
-use bifro_net::stage::tls::RECORD_BYTES;
+use bifro_transport::stage::tls::RECORD_BYTES;
 use std::collections::HashMap;
 use std::net::SocketAddr;
 

@@ -2,8 +2,8 @@
 
 use crate::admin::AdminHandle;
 use crate::cells::{CertificateCell, Terms, now_s, warn};
-use bifro_net::broker::BrokerSettings;
-use bifro_net::links::Certificates;
+use bifro_broker::BrokerSettings;
+use bifro_transport::links::Certificates;
 use std::time::Duration;
 
 /// Time between checks.

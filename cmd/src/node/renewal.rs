@@ -9,9 +9,9 @@
 use super::listeners;
 use super::reload::{Reloader, send};
 use crate::cells::{load_revocations, load_tls};
+use bifro_broker::Command;
 use bifro_core::config::{ClusterTlsConfig, NodeConfig, TlsConfig};
-use bifro_net::broker::Command;
-use bifro_net::stage::tls::TlsCell;
+use bifro_transport::stage::tls::TlsCell;
 use std::collections::BTreeMap;
 use std::error::Error;
 use std::os::unix::fs::MetadataExt;

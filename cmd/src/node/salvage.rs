@@ -5,14 +5,14 @@ use super::storage::{directory, repair_of, store_config};
 use crate::api::files;
 use crate::config::Loaded;
 use crate::tenants::Policies;
+use bifro_broker::TenantRegistry;
 use bifro_core::ids::{RangeId, ShardId};
 use bifro_core::tenant::TenantName;
 use bifro_genesis::ClusterGenesis;
-use bifro_net::broker::TenantRegistry;
-use bifro_net::clock::Clock;
 use bifro_store::fatal::exit_process;
 use bifro_store::host::{HostError, Node, NodeDir, Repaired};
 use bifro_store::services::{Cells, Placement, RangeServices};
+use bifro_transport::clock::Clock;
 use std::path::Path;
 use std::sync::Arc;
 

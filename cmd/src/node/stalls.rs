@@ -8,9 +8,9 @@
 
 use crate::cells::ShardBeat;
 use crate::logging::Logging;
-use bifro_net::broker::Command;
-use bifro_net::cores::{Executors, SHARD_PANIC_EXIT_CODE, ShardThread};
-use bifro_net::mesh::InletSender;
+use bifro_broker::Command;
+use bifro_transport::cores::{Executors, SHARD_PANIC_EXIT_CODE, ShardThread};
+use bifro_transport::mesh::InletSender;
 use std::fmt;
 use std::io;
 use std::path::Path;

@@ -3,6 +3,7 @@
 use super::{StartError, restart};
 use crate::config::{Loaded, memory};
 use crate::selfcheck;
+use bifro_broker::{Gate, TenantRegistry};
 use bifro_cluster::identity;
 use bifro_core::config::StoreDurability;
 use bifro_core::ids::{NodeId, RangeId, RangeIdx, RangeKind, ShardId};
@@ -11,7 +12,6 @@ use bifro_core::roles::Roles;
 use bifro_core::tenant::TenantName;
 use bifro_core::time::Instant;
 use bifro_genesis::ClusterGenesis;
-use bifro_net::broker::{Gate, TenantRegistry};
 use bifro_store::fatal::{Wake, exit_process};
 use bifro_store::host::{HostError, Node, NodeDir, Repair, Replication, StorageCells, StoreConfig, random};
 use bifro_store::kv::{FjallConfig, SpaceLimits, files_cached};

@@ -2,14 +2,14 @@
 
 use super::zones::Zones;
 use crate::cells::traffic;
+use bifro_broker::Command;
 use bifro_cluster::View;
 use bifro_core::config::ClusterConfig;
 use bifro_core::ids::{NodeId, NodeIdx};
 use bifro_core::nodes::{Away, Member as Belonging, Node, Nodes};
 use bifro_core::roles::Roles;
-use bifro_net::broker::Command;
-use bifro_net::mesh::InletSender;
 use bifro_swim::{Announcement, Member as Peer, Status};
+use bifro_transport::mesh::InletSender;
 use std::collections::{HashMap, HashSet};
 use std::net::SocketAddr;
 use std::sync::Arc;

@@ -2,7 +2,7 @@
 
 use super::{Lack, raise_to_hard};
 use bifro_core::config::IoMode;
-use bifro_net::ring::{Backend, RingConfig, can_lock, probe};
+use bifro_transport::ring::{Backend, RingConfig, can_lock, probe};
 
 /// Lockable memory that a shard needs on io_uring, in bytes; glommio refuses less.
 const MEMLOCK_MIN: u64 = 512 << 10;

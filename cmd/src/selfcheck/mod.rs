@@ -6,8 +6,8 @@ pub mod limits;
 
 use crate::config::memory;
 use bifro_core::config::{ListenerConfig, NodeConfig, ProcessConfig, Protocol};
-use bifro_net::ring::Backend;
 use bifro_store::kv::files_cached;
+use bifro_transport::ring::Backend;
 use std::fs;
 use std::io;
 use std::time::UNIX_EPOCH;
@@ -55,7 +55,7 @@ impl Needs {
     /// The part of `limit` that clients cannot use, so that the log, the key-value engine, links and the admin endpoint
     /// keep working. It includes accepts that are already pending when the limit is reached.
     fn descriptors_reserved(&self, limit: u64) -> u64 {
-        let under_way = 2 * u64::from(bifro_net::ring::ACCEPTS) * self.shards * self.listeners;
+        let under_way = 2 * u64::from(bifro_transport::ring::ACCEPTS) * self.shards * self.listeners;
         self.descriptors_min() + under_way + OTHER_FILES + files_cached(limit) as u64
     }
 }
@@ -110,7 +110,7 @@ pub fn run(config: &NodeConfig, shards: u16) -> Result<Findings, Vec<Lack>> {
     match (connection_capacity(&needs), backend::choose(config.node.io, needs.shards)) {
         (Ok((connections_fit, shortage)), Ok((backend, fallback))) => {
             let (kernel, memory) = (kernel_warning(&kernel_release()), memory_warning(&config.node));
-            let buffers = config.cluster.as_ref().and_then(|_| bifro_net::links::socket_buffer_warning());
+            let buffers = config.cluster.as_ref().and_then(|_| bifro_transport::links::socket_buffer_warning());
             let warnings =
                 [kernel, fallback, shortage, memory, limits::warning(needs.shards), buffers, clock_warning()];
             Ok(Findings { backend, connections_fit, warnings: warnings.into_iter().flatten().collect() })

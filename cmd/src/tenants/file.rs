@@ -1,8 +1,8 @@
 //! The settings of tenants in the configuration file.
 
+use bifro_broker::{FORWARDED_PAYLOAD_MAX, TenantPolicy};
 use bifro_core::config::{NodeConfig, TenantConfig};
 use bifro_core::settings::{QuotaLimits, TenantSettings};
-use bifro_net::broker::{FORWARDED_PAYLOAD_MAX, TenantPolicy};
 use std::collections::BTreeMap;
 
 /// `[tenant_defaults]` and `[tenant.NAME]`.

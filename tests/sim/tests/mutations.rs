@@ -1,7 +1,7 @@
 //! Tests the simulator itself: it must detect every injected bug within a fixed number of seeds.
 #![cfg(feature = "mutations")]
 
-use bifro_net::broker::Mutation as BrokerMutation;
+use bifro_broker::Mutation as BrokerMutation;
 use bifro_raft::Mutation;
 use bifro_sim::{Failure, Options, minimise, scripts, services, simulate};
 use bifro_store::services::{Mutation as ServicesMutation, QueueMutation};

@@ -2,9 +2,9 @@
 
 use super::{Report, Verdict};
 use bifro_core::config::{IoMode, NodeConfig, ProcessConfig};
-use bifro_net::cores;
 use bifro_node::config::memory;
 use bifro_node::selfcheck::{self, Needs, backend, limits};
+use bifro_transport::cores;
 
 pub(super) fn examine(config: &NodeConfig, shards: u16) -> Report {
     let (needs, release) = (Needs::of(config, shards), selfcheck::kernel_release());

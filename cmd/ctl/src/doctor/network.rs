@@ -2,11 +2,11 @@
 
 use super::{Report, Verdict};
 use bifro_core::config::{ClusterConfig, NodeConfig};
-use bifro_net::links::socket_buffer_warning;
-use bifro_net::ring::listener_tcp;
 use bifro_node::node::{bind_remedy, look_up};
 use bifro_node::selfcheck::directory;
 use bifro_store::host::random;
+use bifro_transport::links::socket_buffer_warning;
+use bifro_transport::ring::listener_tcp;
 use std::io::{self, ErrorKind};
 use std::net::{SocketAddr, UdpSocket};
 use std::os::unix::fs::FileTypeExt;

@@ -2,8 +2,8 @@
 
 use super::FILE_BYTES_MAX;
 use bifro_core::text::{self, NotText};
-use bifro_net::files::read_bytes;
 use bifro_node::auth::LoadError;
+use bifro_transport::files::read_bytes;
 use std::collections::BTreeSet;
 use std::fmt;
 use std::path::Path;

@@ -7,9 +7,9 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bifro_api_types::request::Body;
 use bifro_api_types::users::{LoginStep, LoginVerdict, ProviderVerdict, TrialLogin, route};
-use bifro_net::stage::tls::PemFile;
 use bifro_node::auth::LoadError;
 use bifro_node::logging::printable;
+use bifro_transport::stage::tls::PemFile;
 use clap::Args;
 use std::path::{Path, PathBuf};
 

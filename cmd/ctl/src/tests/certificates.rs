@@ -2,7 +2,7 @@
 
 use super::{TempDir, bifroctl, is_refused, mode, temp_dir};
 use bifro_core::config::ClusterTlsConfig;
-use bifro_net::links::{CertificateFault, Certificates};
+use bifro_transport::links::{CertificateFault, Certificates};
 use rcgen::{BasicConstraints, CertificateParams, IsCa, KeyPair, date_time_ymd};
 use std::fs;
 use std::path::Path;

@@ -265,12 +265,13 @@ fn tls_server()
 -> (impl FnOnce(TcpStream) -> rustls::StreamOwned<rustls::ServerConnection, TcpStream>, tempfile::NamedTempFile) {
     let certified = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).expect("a certificate");
     let key = rustls::pki_types::PrivateKeyDer::Pkcs8(certified.signing_key.serialize_der().into());
-    let config = rustls::ServerConfig::builder_with_provider(Arc::new(bifro_net::stage::tls::classical_provider()))
-        .with_safe_default_protocol_versions()
-        .expect("versions")
-        .with_no_client_auth()
-        .with_single_cert(vec![certified.cert.der().clone()], key)
-        .expect("a matching key");
+    let config =
+        rustls::ServerConfig::builder_with_provider(Arc::new(bifro_transport::stage::tls::classical_provider()))
+            .with_safe_default_protocol_versions()
+            .expect("versions")
+            .with_no_client_auth()
+            .with_single_cert(vec![certified.cert.der().clone()], key)
+            .expect("a matching key");
     let connection = rustls::ServerConnection::new(Arc::new(config)).expect("a connection");
     (move |socket| rustls::StreamOwned::new(connection, socket), temp_file(&certified.cert.pem()))
 }

@@ -29,7 +29,7 @@ use arc_swap::{ArcSwap, ArcSwapOption};
 use bifro_api_types::Timestamp;
 use bifro_core::pause::Reading;
 use bifro_core::time::Instant;
-use bifro_net::clock::Clock;
+use bifro_transport::clock::Clock;
 use futures_util::future::BoxFuture;
 use std::io;
 use std::path::Path;

@@ -8,7 +8,7 @@ use bifro_core::plugin::{AuthRequest, ClientCertificate, Grant, Refusal};
 use bifro_core::tenant::TenantName;
 use bifro_core::tenant::check_name;
 use bifro_core::time::Instant;
-use bifro_net::stage::tls::{Authorities, PemFile};
+use bifro_transport::stage::tls::{Authorities, PemFile};
 use std::sync::Arc;
 use x509_parser::certificate::X509Certificate;
 use x509_parser::extensions::GeneralName;

@@ -6,7 +6,7 @@
 use super::client_id::ClientIdRule;
 use super::database::DatabaseConfig;
 use super::error::LoadError;
-use bifro_net::files::resolve;
+use bifro_transport::files::resolve;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;

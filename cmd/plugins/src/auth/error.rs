@@ -2,7 +2,7 @@
 //! node does not start. Nothing is ever partly loaded.
 
 use super::config::ProviderKind;
-use bifro_net::files::FileFault;
+use bifro_transport::files::FileFault;
 use std::io;
 use std::path::{Path, PathBuf};
 

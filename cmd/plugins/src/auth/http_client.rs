@@ -5,7 +5,7 @@
 use super::error::LoadError;
 use crate::turns::FairTurns;
 use bifro_core::tenant::TenantName;
-use bifro_net::stage::tls::PemFile;
+use bifro_transport::stage::tls::PemFile;
 use reqwest::{Client, Proxy, RequestBuilder, Response, Url};
 use rustls::client::WantsClientCert;
 use rustls::{CertificateError, ClientConfig, ConfigBuilder, RootCertStore};
@@ -293,7 +293,7 @@ fn trusting(
     key: &'static str,
     ca_file: Option<&Path>,
 ) -> Result<ConfigBuilder<ClientConfig, WantsClientCert>, LoadError> {
-    let builder = ClientConfig::builder_with_provider(Arc::new(bifro_net::stage::tls::classical_provider()));
+    let builder = ClientConfig::builder_with_provider(Arc::new(bifro_transport::stage::tls::classical_provider()));
     let builder =
         builder.with_safe_default_protocol_versions().map_err(|error| LoadError::setting(key, error.to_string()))?;
     Ok(builder.with_root_certificates(roots(ca_file)?))

@@ -12,9 +12,9 @@ use super::scram::Scram;
 use super::tenants::ListenerTenants;
 use super::users::Users;
 use super::webhook::Webhook;
+use bifro_broker::RevokedUsers;
 use bifro_core::config::ListenerConfig;
 use bifro_core::tenant::DEFAULT_TENANT;
-use bifro_net::broker::RevokedUsers;
 use std::collections::HashSet;
 use std::sync::Arc;
 

@@ -1,7 +1,7 @@
-//! Reads credential and rule files through [`bifro_net::files`]: whole, with a size limit, in any supported encoding.
+//! Reads credential and rule files through [`bifro_transport::files`]: whole, with a size limit, in any supported encoding.
 
 use super::error::LoadError;
-use bifro_net::files;
+use bifro_transport::files;
 use std::path::Path;
 
 /// Reads a file's raw bytes.

@@ -266,7 +266,7 @@ fn the_innermost_cause_of_a_failure_is_told() {
 
     let made = rcgen::generate_simple_self_signed(vec!["localhost".to_owned()]).expect("a certificate");
     let key = rustls::pki_types::PrivateKeyDer::try_from(made.signing_key.serialize_der()).expect("a key");
-    let provider = Arc::new(bifro_net::stage::tls::classical_provider());
+    let provider = Arc::new(bifro_transport::stage::tls::classical_provider());
     let tls = rustls::ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
     let tls = tls.expect("versions").with_no_client_auth().with_single_cert(vec![made.cert.der().clone()], key);
     let (tls, listener) = (Arc::new(tls.expect("a pair")), TcpListener::bind("127.0.0.1:0").expect("a port"));

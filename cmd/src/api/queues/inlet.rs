@@ -4,6 +4,7 @@ use super::readers::{Link, Part};
 use super::status::full_queue;
 use crate::api::message;
 use bifro_api_types::Timestamp;
+use bifro_broker::{AdminCommand, TenantPolicy};
 use bifro_connect::{Backoff, CONNECTOR_CLIENT_PREFIX, Fault, Inlet};
 use bifro_core::client::{Client, ClientInfo};
 use bifro_core::message::{Message, MessageView, QoS};
@@ -12,7 +13,6 @@ use bifro_core::settings::TenantSettings;
 use bifro_core::timing::api::WORK_TIMEOUT;
 use bifro_mqtt::session::Published;
 use bifro_mqtt::topic::{TopicLimits, check_name};
-use bifro_net::broker::{AdminCommand, TenantPolicy};
 use futures_util::future::{BoxFuture, join_all};
 use std::sync::Arc;
 

@@ -6,6 +6,7 @@ use crate::api::Api;
 use crate::api::calls::{Call, Member};
 use crate::api::walk::{RETRY_PAUSE, no_leader};
 use bifro_api_types::Problem;
+use bifro_broker::AdminCommand;
 use bifro_core::admin::StoreCommand;
 use bifro_core::ids::RangeIdx;
 use bifro_core::queue::{
@@ -14,7 +15,6 @@ use bifro_core::queue::{
 use bifro_core::ranges::Placement;
 use bifro_core::timing::FAILOVER;
 use bifro_core::timing::api::{SHARD_TIMEOUT, WORK_TIMEOUT};
-use bifro_net::broker::AdminCommand;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use serde::{Deserialize, Serialize};

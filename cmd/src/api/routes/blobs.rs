@@ -11,12 +11,12 @@ use bifro_api_types::backup::{BlobQuery, Queued, SavedBlob, route};
 use bifro_api_types::keys::Principal;
 use bifro_api_types::messages::ShownMessage;
 use bifro_api_types::request::Query;
+use bifro_broker::AdminCommand;
 use bifro_core::admin::StoreCommand;
 use bifro_core::blob::{Blob, BlobBytes, BlobId};
 use bifro_core::ids::keyed_hash;
 use bifro_core::message::{Message, MessageView};
 use bifro_core::timing::api::WORK_TIMEOUT;
-use bifro_net::broker::AdminCommand;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 

@@ -16,13 +16,13 @@ use bifro_api_types::clients::{
 use bifro_api_types::keys::Principal;
 use bifro_api_types::request::{Body, Paged, Query, check_limit};
 use bifro_api_types::{Changed, Page, Problem, Unanswered};
+use bifro_broker::TenantPolicy;
+use bifro_broker::{AdminCommand, ClientAction, ClientReport, Disconnection};
 use bifro_core::admin::SLICE_WORK;
 use bifro_core::client::{ClientInfo, Version};
 use bifro_core::timing::api::LONG_CALL_TIMEOUT;
 use bifro_mqtt::reason::Reason;
 use bifro_mqtt::session::Status;
-use bifro_net::broker::TenantPolicy;
-use bifro_net::broker::{AdminCommand, ClientAction, ClientReport, Disconnection};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use std::time::Duration;

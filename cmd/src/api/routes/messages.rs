@@ -10,13 +10,13 @@ use bifro_api_types::keys::Principal;
 use bifro_api_types::messages::{Batch, NewMessage, Receipt, Receipts, route};
 use bifro_api_types::request::Body;
 use bifro_api_types::{Problem, Timestamp};
+use bifro_broker::{AdminCommand, TenantPolicy};
 use bifro_core::client::Client;
 use bifro_core::delayed::{self, Delay};
 use bifro_core::message::Message;
 use bifro_core::time::Instant;
 use bifro_core::timing::api::{SHARD_TIMEOUT, WORK_TIMEOUT};
 use bifro_mqtt::session::Published;
-use bifro_net::broker::{AdminCommand, TenantPolicy};
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -38,7 +38,7 @@ struct CountReceivers(Vec<(String, String)>);
 
 impl Call for CountReceivers {
     const TIMEOUT: Duration = Duration::from_secs(1);
-    /// For each pair, the fields of [`bifro_net::broker::Receivers`]. The third number is unused, but 0.4 expects it.
+    /// For each pair, the fields of [`bifro_broker::Receivers`]. The third number is unused, but 0.4 expects it.
     type Answer = Vec<(u64, u64, u64, Vec<u64>)>;
 
     async fn run(self, api: &Arc<Api>) -> Result<Self::Answer, Problem> {

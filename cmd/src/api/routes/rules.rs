@@ -14,10 +14,10 @@ use bifro_api_types::rules::{
 };
 use bifro_api_types::tenants::TenantQuery;
 use bifro_api_types::{Access, Page, Problem, Timestamp};
+use bifro_broker::{Bans, TenantPolicy};
 use bifro_core::client::{ClientInfo, Peer, Transport, Version};
 use bifro_core::plugin::{Action, Verdict};
 use bifro_mqtt::topic::{ParsedFilter, check_name};
-use bifro_net::broker::{Bans, TenantPolicy};
 use std::sync::Arc;
 
 pub(super) fn routes() -> Vec<Route> {

@@ -16,7 +16,7 @@ use bifro_api_types::users::{LoginVerdict, TrialLogin, route};
 use bifro_core::client::{ClientInfo, Version};
 use bifro_core::plugin::{Action, AuthOutcome, AuthRequest, ClientCertificate, Effect, Rule};
 use bifro_core::tenant::DEFAULT_TENANT;
-use bifro_net::stage::server_name;
+use bifro_transport::stage::server_name;
 use std::net::SocketAddr;
 use std::sync::Arc;
 

@@ -1,14 +1,14 @@
 //! How the simulated brokers are configured.
 
 use super::options::PUBLISH_DEADLINE;
+use bifro_broker::{BrokerSettings, ListenerSettings, TenantPolicy};
 use bifro_core::client::{ClientInfo, Transport};
 use bifro_core::ids::ReqId;
 use bifro_core::plugin::{Action, AuthOutcome, AuthRequest, Authenticator, Authorizer, Grant, Verdict};
 use bifro_core::settings::{QuotaLimits, TenantSettings};
 use bifro_core::time::Instant;
-use bifro_net::broker::{BrokerSettings, ListenerSettings, TenantPolicy};
-use bifro_net::limiter::{ConnLimiter, ConnLimits, Descriptors};
-use bifro_net::stage::ListenerStages;
+use bifro_transport::limiter::{ConnLimiter, ConnLimits, Descriptors};
+use bifro_transport::stage::ListenerStages;
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -4,8 +4,8 @@
 //! network, and bulk data gets what the ordinary lane leaves, but at least its share.
 
 use crate::queue::Moment;
-use bifro_net::links::Lane;
-use bifro_net::links::limits::{BULK_SHARE, LINK_QUEUE};
+use bifro_transport::links::Lane;
+use bifro_transport::links::limits::{BULK_SHARE, LINK_QUEUE};
 use std::time::Duration;
 
 #[derive(Debug, Default)]

@@ -27,8 +27,8 @@ use bifro_core::ids::ShardId;
 use bifro_core::rng::Prng;
 use bifro_core::time::Instant;
 use bifro_genesis::ClusterGenesis;
-use bifro_net::links::{Lane, LinkId, LinkVersion};
 use bifro_swim::Message as Membership;
+use bifro_transport::links::{Lane, LinkId, LinkVersion};
 use std::collections::BTreeMap;
 use std::time::Duration;
 

@@ -61,7 +61,7 @@ pub(super) fn cluster(seed: u64, options: &Options) -> Simulation {
 impl Simulation {
     /// Call it before a node starts. Only a cluster whose upgrade is finished delays messages.
     pub(super) fn begin_delays(&mut self) {
-        self.world.link_version = bifro_net::links::LinkVersion::NEWEST;
+        self.world.link_version = bifro_transport::links::LinkVersion::NEWEST;
         self.checks.delays = Some(Delays::default());
     }
 }

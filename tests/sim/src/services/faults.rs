@@ -8,7 +8,7 @@ use super::options::{Kind, ZONES};
 use crate::network::Cut;
 use crate::options::{around, pick, within};
 use crate::queue::Moment;
-use bifro_net::broker::Command;
+use bifro_broker::Command;
 use std::time::Duration;
 
 /// How long a process keeps running after it has begun to leave.

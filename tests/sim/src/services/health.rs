@@ -4,7 +4,7 @@ use super::cluster::{Event, Simulation};
 use super::node::{self, Process};
 use bifro_core::metrics::ShardMetrics;
 use bifro_health::{Effect, Message, Vitals};
-use bifro_net::links::Echo;
+use bifro_transport::links::Echo;
 
 /// A datagram on its way.
 #[derive(Clone, Debug)]

@@ -7,8 +7,8 @@ use super::options::Options;
 use crate::options::within;
 use crate::queue::Moment;
 use bifro_core::timing::LINK_OVERDUE;
-use bifro_net::links::relay::{self, Header, Hop, Kind};
-use bifro_net::links::{Lane, LinkId, LinkVersion};
+use bifro_transport::links::relay::{self, Header, Hop, Kind};
+use bifro_transport::links::{Lane, LinkId, LinkVersion};
 use std::collections::VecDeque;
 use std::time::Duration;
 

@@ -8,10 +8,10 @@ use super::options::WAIT_MAX;
 use super::scripts::{STABILISATION, persistent};
 use crate::options::within;
 use crate::queue::Moment;
+use bifro_broker::Command;
 use bifro_core::admin::Reply;
 use bifro_core::ids::{RangeId, RangeIdx, RangeKind};
 use bifro_core::ranges::RangeCommand;
-use bifro_net::broker::Command;
 use std::time::Duration;
 
 /// Each publisher sends this many messages.

@@ -2,9 +2,9 @@
 
 use super::cluster::{Event, Simulation};
 use super::node;
+use bifro_broker::Command;
 use bifro_core::pause::Reading;
 use bifro_core::time::earlier;
-use bifro_net::broker::Command;
 use bifro_swim::{Effect, Message as Membership};
 use std::time::Duration;
 

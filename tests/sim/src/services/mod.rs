@@ -78,7 +78,7 @@ pub struct Passed {
 /// If an invariant is violated.
 pub fn simulate(seed: u64, options: &Options) -> Result<Passed, Box<Failure>> {
     #[cfg(feature = "mutations")]
-    bifro_net::broker::Mutation::plant(options.broker_mutation);
+    bifro_broker::Mutation::plant(options.broker_mutation);
     #[cfg(feature = "mutations")]
     bifro_store::services::QueueMutation::plant(options.queue_mutation);
     let mut simulation = match options.script {

@@ -57,7 +57,7 @@ pub struct Options {
     pub mutation: Option<bifro_store::services::Mutation>,
     /// A bug to inject into every broker.
     #[cfg(feature = "mutations")]
-    pub broker_mutation: Option<bifro_net::broker::Mutation>,
+    pub broker_mutation: Option<bifro_broker::Mutation>,
     /// A bug to inject into every partition of the queue.
     #[cfg(feature = "mutations")]
     pub queue_mutation: Option<bifro_store::services::QueueMutation>,
@@ -68,8 +68,7 @@ impl Options {
     #[cfg(feature = "mutations")]
     pub fn plant(&mut self, name: &str) -> bool {
         self.mutation = bifro_store::services::Mutation::ALL.into_iter().find(|known| format!("{known:?}") == name);
-        self.broker_mutation =
-            bifro_net::broker::Mutation::ALL.iter().copied().find(|known| format!("{known:?}") == name);
+        self.broker_mutation = bifro_broker::Mutation::ALL.iter().copied().find(|known| format!("{known:?}") == name);
         self.queue_mutation =
             bifro_store::services::QueueMutation::ALL.into_iter().find(|known| format!("{known:?}") == name);
         self.mutation.is_some() || self.broker_mutation.is_some() || self.queue_mutation.is_some()

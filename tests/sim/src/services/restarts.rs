@@ -5,11 +5,11 @@ use super::messages::{ConnId, EVERYTHING, Login, ToClient, ToServer};
 use super::scripts::{Channel, STABILISATION, Sender, persistent};
 use super::shard::Shard;
 use crate::queue::Moment;
+use bifro_broker::Command;
 use bifro_core::admin::Reply;
 use bifro_core::ids::{RangeId, RangeIdx, RangeKind};
 use bifro_core::ranges::RangeCommand;
 use bifro_core::timing::TRANSFER_HOLD_MAX;
-use bifro_net::broker::Command;
 use std::time::Duration;
 
 /// The longest wait for an answer. It is less than users are promised, because computing takes no virtual time.

@@ -6,9 +6,9 @@ use super::messages::{ConnId, FILTERS, Login, Mark, TOPICS, ToClient, ToServer};
 use super::options::{Options, Settings};
 use crate::options::within;
 use crate::queue::Moment;
+use bifro_broker::Command;
 use bifro_core::client::Version;
 use bifro_core::nodes::Nodes;
-use bifro_net::broker::Command;
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -3,14 +3,14 @@
 use super::endpoint::Endpoint;
 use super::messages::{ConnId, FILTERS, Mark, ToClient, ToServer};
 use super::mqtt::Mqtt;
+use bifro_broker::{Broker, BrokerParts, BrokerSettings, Command, HEARTBEAT, RingOp, ShardMessage, Uplinks};
 use bifro_core::ids::{ShardId, Slot};
 use bifro_core::metrics::ShardMetrics;
 use bifro_core::pause::{PauseDetector, Reading};
 use bifro_core::time::{Calendar, Instant, earlier};
 use bifro_mqtt::session::Session;
 use bifro_mqtt::wire::Wire;
-use bifro_net::broker::{Broker, BrokerParts, BrokerSettings, Command, HEARTBEAT, RingOp, ShardMessage, Uplinks};
-use bifro_net::links::{Hello, LinkVersion};
+use bifro_transport::links::{Hello, LinkVersion};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
@@ -213,7 +213,7 @@ impl Shard {
                 self.outputs.clients.push((socket.conn, ToClient::Closed));
             }
             // The simulated network takes every byte at once.
-            RingOp::Measure(slot) => self.broker.handle_outflow(slot, bifro_net::ring::Outflow::default()),
+            RingOp::Measure(slot) => self.broker.handle_outflow(slot, bifro_transport::ring::Outflow::default()),
             RingOp::LimitUnsent(..) => {}
             RingOp::Limit(..) => unreachable!("no simulated tenant has a bandwidth limit"),
             RingOp::StopListening => self.is_listening = false,

@@ -11,8 +11,8 @@ mod relay;
 
 use bifro_core::ids::Slot;
 use bifro_mqtt::wire::Wire;
-use bifro_net::cores::{ExecutorsConfig, spawn_executors};
-use bifro_net::ring::{Backend, Event, Ring, RingConfig, listener_tcp};
+use bifro_transport::cores::{ExecutorsConfig, spawn_executors};
+use bifro_transport::ring::{Backend, Event, Ring, RingConfig, listener_tcp};
 use relay::Relay;
 use std::error::Error;
 use std::fs::File;

@@ -5,10 +5,10 @@ use super::super::invariants::queue::Settled;
 use super::super::links::Place;
 use super::{Bound, QueueEvent};
 use crate::options::within;
+use bifro_broker::{AdminCommand, Command};
 use bifro_core::admin::{Reply, ServedPartitions, StoreCommand};
 use bifro_core::queue::{PartitionOp, PartitionOutcome};
 use bifro_core::tenant::DEFAULT_TENANT;
-use bifro_net::broker::{AdminCommand, Command};
 
 /// One step of a reader. The reader ignores the events of its earlier steps.
 #[derive(Clone, Copy, Debug)]

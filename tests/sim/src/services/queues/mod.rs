@@ -14,6 +14,7 @@ use super::links::Place;
 use super::messages::{ConnId, Mark};
 use crate::options::{around, pick};
 use crate::queue::Moment;
+use bifro_broker::{AdminCommand, QueueHooks};
 use bifro_core::admin::{Reply, ServedPartitions, StoreCommand};
 use bifro_core::client::ClientInfo;
 use bifro_core::ids::{ShardId, Slot};
@@ -24,7 +25,6 @@ use bifro_core::queue::{
 use bifro_core::rng::Prng;
 use bifro_core::tenant::DEFAULT_TENANT;
 use bifro_mqtt::session::Closed;
-use bifro_net::broker::{AdminCommand, QueueHooks};
 use calls::{Answer, Attempt};
 use reader::Reader;
 use std::collections::BTreeMap;

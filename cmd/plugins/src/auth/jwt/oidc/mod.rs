@@ -107,7 +107,8 @@ fn unusable(url: &Url, error: &CallError) -> Failure {
 
 fn read_secret(file: &str) -> Result<String, LoadError> {
     let refuse = |problem: &str| LoadError::setting("admin.oidc.client_secret_file", format!("{file}: {problem}"));
-    let text = bifro_net::files::read_text(Path::new(file), SECRET_BYTES_MAX).map_err(|it| refuse(&it.problem))?;
+    let text =
+        bifro_transport::files::read_text(Path::new(file), SECRET_BYTES_MAX).map_err(|it| refuse(&it.problem))?;
     match text.trim() {
         "" => Err(refuse("is empty; for a public client, remove this key")),
         secret if secret.contains('\n') => Err(refuse("has several lines; write only the secret into it")),
