@@ -1,5 +1,5 @@
 //! A *blob* is a large payload that has an id of its own. Records and frames carry only the id, so the bytes go to each
-//! node once, and are stored there once. `bifro_store::services::blobs` moves and stores them.
+//! node once, and are stored there once. `bifro_services::blobs` moves and stores them.
 
 use alloc::boxed::Box;
 use alloc::sync::Arc;

@@ -1,7 +1,7 @@
 //! What the driver of a shard and its stateful services exchange. They use request ids and completions, not futures:
 //! the driver hands in a request, and its [`Completion`] appears in [`Out`], in the same call or a later one.
 //!
-//! Every shard owns one `RangeServices` of bifro-store, whose methods the comments here name. It puts messages for
+//! Every shard owns one `RangeServices` of bifro-services, whose methods the comments here name. It puts messages for
 //! other shards into [`Out::sends`]. The driver carries them over the mesh, in order for each pair of shards.
 
 mod cluster;

@@ -15,7 +15,7 @@ const QUEUED_MAX: Duration = Duration::from_millis(75);
 
 /// The window of one transfer to one node.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Window {
+pub struct Window {
     bytes: usize,
     bytes_min: usize,
     shortest: Duration,
@@ -29,24 +29,24 @@ impl Default for Window {
 
 impl Window {
     /// For a transfer that takes no round trip beyond `distance_max` for the distance to its receiver.
-    pub(crate) const fn new(bytes_min: usize, distance_max: Duration) -> Self {
+    pub const fn new(bytes_min: usize, distance_max: Duration) -> Self {
         Self { bytes: bytes_min, bytes_min, shortest: distance_max }
     }
 
     /// More may be sent while fewer bytes are unconfirmed.
-    pub(crate) const fn bytes(&self) -> usize {
+    pub const fn bytes(&self) -> usize {
         self.bytes
     }
 
     /// The receiver has confirmed a piece, this long after it was sent.
-    pub(crate) fn confirm(&mut self, bytes: usize, took: Duration) {
+    pub fn confirm(&mut self, bytes: usize, took: Duration) {
         self.shortest = self.shortest.min(took);
         let (is_late, step) = (took > 2 * self.shortest + QUEUED_MAX, bytes.min(self.bytes) / 2);
         self.bytes = if is_late { self.bytes - step } else { self.bytes + step }.clamp(self.bytes_min, BYTES_MAX);
     }
 
     /// As [`Self::confirm`], if the window has held nothing back. Then nothing speaks for a larger one.
-    pub(crate) fn confirm_without_growth(&mut self, bytes: usize, took: Duration) {
+    pub fn confirm_without_growth(&mut self, bytes: usize, took: Duration) {
         let before = self.bytes;
         self.confirm(bytes, took);
         self.bytes = self.bytes.min(before);

@@ -22,7 +22,7 @@ use bifro_core::time::Instant;
 use bifro_mqtt::packet::PacketId;
 use bifro_mqtt::reason::Reason;
 use bifro_mqtt::session::Token;
-use bifro_store::services::{Message, RangeServices};
+use bifro_services::{Message, RangeServices};
 use hashbrown::HashMap;
 use std::rc::Rc;
 use std::sync::Arc;

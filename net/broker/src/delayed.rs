@@ -10,7 +10,7 @@ use bifro_core::event::{Event as Report, EventKind};
 use bifro_core::ids::TenantIdx;
 use bifro_core::message::{MessageView, QoS};
 use bifro_core::ports::{ErrandState, StoredErrand};
-use bifro_store::services::DelayEnvelope;
+use bifro_services::DelayEnvelope;
 
 /// A delayed message that its range keeps until it is published.
 pub(super) type Due = Box<(DelayedMessage, StoredErrand)>;

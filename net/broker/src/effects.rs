@@ -17,7 +17,7 @@ use bifro_core::time::Instant;
 use bifro_mqtt::packet::PacketId;
 use bifro_mqtt::reason::Reason;
 use bifro_mqtt::session::{Closed, Effect, Identity, PublishToken};
-use bifro_store::services::RangeServices;
+use bifro_services::RangeServices;
 use std::sync::Arc;
 
 impl Requests<'_> {

@@ -88,7 +88,7 @@ use bifro_core::pause::Pause;
 use bifro_core::plugin::{Authenticator, Authorizer};
 use bifro_core::ports::Completion;
 use bifro_core::time::{Instant, earlier};
-use bifro_store::services::RangeServices;
+use bifro_services::RangeServices;
 use clients::Clients;
 use completion::Port;
 use publish::Router;

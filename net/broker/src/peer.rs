@@ -14,7 +14,7 @@ const SERVICE_MESSAGE_BYTES: usize = 256;
 #[derive(Debug)]
 pub enum ShardMessage {
     /// From services to services.
-    Service(bifro_store::services::Message),
+    Service(bifro_services::Message),
     /// From router to router.
     Publish(PeerMessage),
     /// A tenant that is new to the sender. It precedes any message that concerns the tenant.

@@ -48,36 +48,49 @@ pub struct Marks {
 
 /// The disk, compared with the [`Marks`] of all shards.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct Inventory {
-    pub(crate) files: u64,
-    pub(crate) bytes: u64,
-    pub(crate) unmarked: Vec<BlobId>,
-    pub(crate) missing: BTreeSet<BlobId>,
+pub struct Inventory {
+    /// The number of files.
+    pub files: u64,
+    /// Their size.
+    pub bytes: u64,
+    /// Files that no shard needs.
+    pub unmarked: Vec<BlobId>,
+    /// Referenced blobs without a file.
+    pub missing: BTreeSet<BlobId>,
     /// A pinned blob has no file. It counts as missing once its reference is applied.
-    pub(crate) lacks_pinned: bool,
+    pub lacks_pinned: bool,
 }
 
 /// What to do with one blob.
 #[derive(Debug)]
-pub(crate) enum Job {
+pub enum Job {
+    /// Reads the blob.
     Read,
     /// Writes the blob, unless it is there. Without bytes, it only looks.
     Store(Option<BlobBytes>),
+    /// Removes its file.
     Remove,
 }
 
 /// The state of a blob after a [`Job`].
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Found {
+pub enum Found {
+    /// It has no file.
     Absent,
+    /// It had a file already.
     Present,
+    /// Its file is new.
     Written,
+    /// Its bytes.
     Read(BlobBytes),
 }
 
+/// What the threads for blobs have finished.
 #[derive(Debug)]
-pub(crate) enum Done {
+pub enum Done {
+    /// Answers [`BlobPort::submit`].
     Job(BlobId, io::Result<Found>),
+    /// Answers [`BlobPort::take_inventory`].
     Inventory(io::Result<Inventory>),
 }
 
@@ -187,7 +200,7 @@ impl BlobStore {
 }
 
 /// A shard's handle to the [`BlobStore`].
-pub(crate) struct BlobPort {
+pub struct BlobPort {
     reads: Sender<Task>,
     writes: Sender<Task>,
     done: Arc<SegQueue<Done>>,
@@ -195,12 +208,14 @@ pub(crate) struct BlobPort {
 }
 
 impl BlobPort {
-    pub(crate) fn submit(&self, id: BlobId, job: Job) {
+    /// Queues a job. Reads do not wait behind writes.
+    pub fn submit(&self, id: BlobId, job: Job) {
         let queue = if matches!(job, Job::Read | Job::Store(None)) { &self.reads } else { &self.writes };
         self.push(queue, move |disk| Done::Job(id, run(disk, id, job)));
     }
 
-    pub(crate) fn take_inventory(&self, marks: Vec<Marks>) {
+    /// Compares the disk with the marks of all shards.
+    pub fn take_inventory(&self, marks: Vec<Marks>) {
         self.push(&self.writes, |disk| Done::Inventory(take_inventory(disk, marks)));
     }
 
@@ -213,7 +228,8 @@ impl BlobPort {
         })));
     }
 
-    pub(crate) fn poll(&self) -> Option<Done> {
+    /// The next finished job.
+    pub fn poll(&self) -> Option<Done> {
         self.done.pop()
     }
 

@@ -24,12 +24,15 @@ const DELAYED_BYTES_MAX: usize = 4 << 20;
 
 /// The host's request to store a blob on this node. [`Host::blob_stored`] answers it.
 #[derive(Debug)]
-pub(crate) struct BlobRequest {
-    pub(crate) range: RangeId,
-    pub(crate) token: u64,
-    pub(crate) blob: Arc<Blob>,
+pub struct BlobRequest {
+    /// The range that needs the blob.
+    pub range: RangeId,
+    /// Names the request in the answer.
+    pub token: u64,
+    /// The blob.
+    pub blob: Arc<Blob>,
     /// `None` if this node leads.
-    pub(crate) leader: Option<NodeId>,
+    pub leader: Option<NodeId>,
 }
 
 /// The blobs that something needs.
@@ -212,7 +215,7 @@ impl ReplicaBlobs {
 impl Host {
     /// The batch that was recorded last is not proposed before these blobs are stored.
     #[inline]
-    pub(crate) fn require(&mut self, range: RangeId, blobs: Vec<Arc<Blob>>) {
+    pub fn require(&mut self, range: RangeId, blobs: Vec<Arc<Blob>>) {
         if !blobs.is_empty() && self.ranges.get(&range).is_some_and(|hosted| hosted.is_known_to_lead()) {
             let needed = self.blobs.request(range, None, blobs.into_iter());
             let gate = self.recorded(range);
@@ -220,12 +223,13 @@ impl Host {
         }
     }
 
-    pub(crate) fn take_blob_requests(&mut self) -> Vec<BlobRequest> {
+    /// The blobs that must be stored on this node since the last call.
+    pub fn take_blob_requests(&mut self) -> Vec<BlobRequest> {
         std::mem::take(&mut self.blobs.requests)
     }
 
     /// The blob of a request is stored, or the replica can do without it. Call [`Host::end_turn`] later in the turn.
-    pub(crate) fn blob_stored(&mut self, now: Instant, range: RangeId, token: u64) {
+    pub fn blob_stored(&mut self, now: Instant, range: RangeId, token: u64) {
         let Some(blobs) = self.blobs.ranges.get_mut(&range) else { return };
         let Some(needed) = blobs.needed().find(|needed| needed.token == token) else { return };
         needed.unanswered -= 1;
@@ -236,7 +240,7 @@ impl Host {
     }
 
     /// No node has sent the blob of a request, and its leader is gone.
-    pub(crate) fn blob_failed(&mut self, now: Instant, range: RangeId, token: u64) {
+    pub fn blob_failed(&mut self, now: Instant, range: RangeId, token: u64) {
         let Some(blobs) = self.blobs.ranges.get(&range) else { return };
         if blobs.appends.iter().any(|delayed| delayed.needed.token == token) {
             self.blobs.drop_appends(range);

@@ -191,7 +191,7 @@ impl Host {
     }
 
     /// Counts bytes against `store.move_mib_per_s`. Returns when their sender may go on, if it must wait.
-    pub(crate) fn charge_move(&self, now: Instant, bytes: usize) -> Option<Instant> {
+    pub fn charge_move(&self, now: Instant, bytes: usize) -> Option<Instant> {
         self.kv.metrics().moved_bytes.add(bytes as u64);
         self.cells.reserve_move(now, bytes).filter(|at| *at > now)
     }

@@ -68,7 +68,8 @@ impl StorageCells {
         self.lacks_settings.store(lacks_settings, Ordering::Release);
     }
 
-    pub(crate) fn lacks_settings(&self) -> bool {
+    /// Whether the settings of tenants are lost and not fetched yet.
+    pub fn lacks_settings(&self) -> bool {
         self.lacks_settings.load(Ordering::Acquire)
     }
 
@@ -88,7 +89,7 @@ impl StorageCells {
     }
 
     /// The largest piece that suits the limit.
-    pub(crate) fn move_bytes_max(&self) -> usize {
+    pub fn move_bytes_max(&self) -> usize {
         self.move_limit().map_or(usize::MAX, |limit| (limit.get() * MOVE_BURST_US).div_ceil(1_000_000) as usize)
     }
 
@@ -120,7 +121,7 @@ impl StorageCells {
     }
 
     /// Records whether a range is leaderless. One shard reports this for the whole node.
-    pub(crate) fn set_unled(&self, range: RangeId, is_unled: bool) {
+    pub fn set_unled(&self, range: RangeId, is_unled: bool) {
         let mut unled = self.unled.lock().unwrap_or_else(PoisonError::into_inner);
         if is_unled {
             unled.entry(range).or_insert_with(Instant::now);

@@ -137,7 +137,7 @@ impl Checkpoints {
 
 impl Host {
     /// Frees the disk space of a range whose records have all been written again.
-    pub(crate) fn drop_replaced_records(&mut self, id: RangeId) {
+    pub fn drop_replaced_records(&mut self, id: RangeId) {
         let Some(range) = self.ranges.get_mut(&id) else { return };
         range.is_pinning = true;
         if range.wants_checkpoint() {

@@ -46,7 +46,8 @@ impl Marking {
 }
 
 impl Host {
-    pub(crate) fn begin_marking(&mut self) {
+    /// Begins to collect the blobs that this shard needs. [`Self::continue_marking`] goes on.
+    pub fn begin_marking(&mut self) {
         self.blobs.unpin(|id, index| match (self.ranges.get(&id), self.multi.group(id)) {
             // An entry may have been rejected or replaced, and then its index may never be reached.
             (Some(range), Some(group)) => {
@@ -59,7 +60,7 @@ impl Host {
     }
 
     /// Continues the marking, and returns its result at the end. That is `None` if a range could not be read.
-    pub(crate) fn continue_marking(&mut self) -> Option<Option<Marks>> {
+    pub fn continue_marking(&mut self) -> Option<Option<Marks>> {
         let marking = self.marking.as_mut()?;
         while let Some(id) = marking.unread.last() {
             let Some(range) = self.ranges.get_mut(id) else {

@@ -65,7 +65,7 @@ mod throttle;
 mod unused;
 mod write_time;
 
-pub(crate) use blobs::BlobRequest;
+pub use blobs::BlobRequest;
 pub use cells::StorageCells;
 pub use change::Change;
 pub use error::HostError;

@@ -124,7 +124,7 @@ impl Host {
     }
 
     /// Whether this node leads a range and has applied all earlier entries, so that [`Change::Leads`] was queued.
-    pub(crate) fn leads(&self, range: RangeId) -> bool {
+    pub fn leads(&self, range: RangeId) -> bool {
         self.ranges.get(&range).is_some_and(|hosted| hosted.leadership().is_some())
     }
 

@@ -51,9 +51,11 @@ const ENGINE_BUDGET_PARTS: u64 = 4;
 pub struct Host {
     pub(super) genesis: Genesis,
     pub(super) replication: Replication,
-    pub(crate) is_simulated: bool,
+    /// Whether it runs in the simulator.
+    pub is_simulated: bool,
     pub(super) ignores_summaries: bool,
-    pub(crate) cells: Arc<StorageCells>,
+    /// What other threads can read of the storage.
+    pub cells: Arc<StorageCells>,
     pub(super) multi: Multi,
     pub(super) log: Log,
     pub(super) kv: KvShard,
@@ -249,7 +251,7 @@ impl Host {
     }
 
     /// How long a write takes at the moment, until it is applied, with a margin under load.
-    pub(crate) fn write_time(&self, now: Instant) -> Duration {
+    pub fn write_time(&self, now: Instant) -> Duration {
         self.write_time.with_margin(now)
     }
 
@@ -258,17 +260,18 @@ impl Host {
         reached.append(&mut self.reached);
     }
 
-    pub(crate) const fn blob_port(&self) -> &BlobPort {
+    /// The way to the threads for blobs.
+    pub const fn blob_port(&self) -> &BlobPort {
         &self.blob_port
     }
 
     /// The format of the data directory.
-    pub(crate) fn format(&self) -> u32 {
+    pub fn format(&self) -> u32 {
         self.cells.format().number()
     }
 
     /// Reports how many ranges of this shard may have records of an earlier format.
-    pub(crate) fn set_unconverted(&self, ranges: usize) {
+    pub fn set_unconverted(&self, ranges: usize) {
         self.kv.metrics().ranges_unconverted.set(ranges as u64);
     }
 

@@ -17,7 +17,6 @@ use super::base::{Change, SpaceId, SpaceState};
 use super::error::KvError;
 use super::fjall_base::{Inner, Place, classify};
 use super::{complaint, record};
-use crate::services::mutation::Mutation;
 use crate::wal::free_bytes;
 use bifro_core::ids::{RangeId, RangeKind};
 use fjall::{AbstractTree, Keyspace};
@@ -49,7 +48,9 @@ impl Inner {
     /// Completes a checkpoint whose table was written just before a crash.
     pub(super) fn adopt_state_of_table(&self, space: SpaceId, mut place: Place) -> Result<(), KvError> {
         match state_of_table(space, &place.data)? {
-            _ if Mutation::from_environment() == Some(Mutation::IgnoreStateOfTable) => Ok(()),
+            // A planted mistake, which the torture must find.
+            #[cfg(feature = "mutations")]
+            _ if std::env::var("BIFRO_PLANTED").is_ok_and(|name| name == "IgnoreStateOfTable") => Ok(()),
             Some(state) if state.applied > place.state.applied => {
                 // The process may have been killed before it had synced the name of the table's version.
                 File::open(place.data.path())?.sync_all()?;

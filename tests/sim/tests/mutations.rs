@@ -3,8 +3,8 @@
 
 use bifro_broker::Mutation as BrokerMutation;
 use bifro_raft::Mutation;
+use bifro_services::{Mutation as ServicesMutation, QueueMutation};
 use bifro_sim::{Failure, Options, minimise, scripts, services, simulate};
-use bifro_store::services::{Mutation as ServicesMutation, QueueMutation};
 use std::fmt::Debug;
 
 /// Virtual minutes of each seed; even seeds have three nodes, odd ones five.

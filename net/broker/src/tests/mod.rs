@@ -37,7 +37,7 @@ use bifro_mqtt::packet::{
 use bifro_mqtt::property::Properties;
 use bifro_mqtt::reason::Reason;
 use bifro_mqtt::wire::Wire;
-use bifro_store::services::{Cells, Placement, RangeServices};
+use bifro_services::{Cells, Placement, RangeServices};
 use bifro_transport::limiter::{ConnLimiter, ConnLimits, Descriptors};
 use bifro_transport::ring::Outflow;
 use bifro_transport::stage::ListenerStages;

@@ -1,4 +1,4 @@
-//! A section and a cache. bifro-store tests how those of several shards work together.
+//! A section and a cache. bifro-services tests how those of several shards work together.
 
 use super::*;
 use crate::limits::CACHE_TOPICS_BYTES_MAX;

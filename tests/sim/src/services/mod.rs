@@ -80,7 +80,7 @@ pub fn simulate(seed: u64, options: &Options) -> Result<Passed, Box<Failure>> {
     #[cfg(feature = "mutations")]
     bifro_broker::Mutation::plant(options.broker_mutation);
     #[cfg(feature = "mutations")]
-    bifro_store::services::QueueMutation::plant(options.queue_mutation);
+    bifro_services::QueueMutation::plant(options.queue_mutation);
     let mut simulation = match options.script {
         Some(script) => script.cluster(seed, options),
         None => Simulation::new(seed, options.clone()),

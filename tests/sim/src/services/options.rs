@@ -4,7 +4,7 @@
 use super::scripts::Script;
 use crate::options::pick;
 use bifro_core::rng::Prng;
-use bifro_store::services::RangeServices;
+use bifro_services::RangeServices;
 use std::time::Duration;
 
 /// How much of an episode has faults.
@@ -54,23 +54,22 @@ pub struct Options {
     pub narrate_from: Option<u64>,
     /// A bug to inject into the services of every shard.
     #[cfg(feature = "mutations")]
-    pub mutation: Option<bifro_store::services::Mutation>,
+    pub mutation: Option<bifro_services::Mutation>,
     /// A bug to inject into every broker.
     #[cfg(feature = "mutations")]
     pub broker_mutation: Option<bifro_broker::Mutation>,
     /// A bug to inject into every partition of the queue.
     #[cfg(feature = "mutations")]
-    pub queue_mutation: Option<bifro_store::services::QueueMutation>,
+    pub queue_mutation: Option<bifro_services::QueueMutation>,
 }
 
 impl Options {
     /// Selects a mutation by name. Returns false if the name is unknown.
     #[cfg(feature = "mutations")]
     pub fn plant(&mut self, name: &str) -> bool {
-        self.mutation = bifro_store::services::Mutation::ALL.into_iter().find(|known| format!("{known:?}") == name);
+        self.mutation = bifro_services::Mutation::ALL.into_iter().find(|known| format!("{known:?}") == name);
         self.broker_mutation = bifro_broker::Mutation::ALL.iter().copied().find(|known| format!("{known:?}") == name);
-        self.queue_mutation =
-            bifro_store::services::QueueMutation::ALL.into_iter().find(|known| format!("{known:?}") == name);
+        self.queue_mutation = bifro_services::QueueMutation::ALL.into_iter().find(|known| format!("{known:?}") == name);
         self.mutation.is_some() || self.broker_mutation.is_some() || self.queue_mutation.is_some()
     }
 

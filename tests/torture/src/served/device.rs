@@ -13,7 +13,7 @@ use bifro_core::ports::{AttachTerms, Attached, Completion, DetachState, InboxOwn
 use bifro_core::rng::Prng;
 use bifro_core::tenant::TenantCtx;
 use bifro_core::time::Instant;
-use bifro_store::services::RangeServices;
+use bifro_services::RangeServices;
 use std::cell::RefCell;
 use std::convert::Infallible;
 use std::future::poll_fn;

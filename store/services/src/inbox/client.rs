@@ -1,0 +1,286 @@
+//! The caller's side of replicated ranges: requests and connections follow the leader when it changes.
+//!
+//! # Requests
+//! A request and its answer use the caller's own link, so they fail together. If the leader changes first, the request
+//! goes to the next one. It carries the term, and only the leader of that term executes it. So each leader executes it
+//! at most once, and the last execution counts. Answers and pushes are accepted from the current leader only.
+//! A [perishable](InboxRequest::perishable_req) request fails instead of waiting for the next leader.
+//!
+//! # Connections
+//! ```text
+//!              new leader          driver reattaches              leader pushes
+//! Confirmed ───────────────► Moved ─────────────────► Reattaching ─────────────► Confirmed
+//!     └─ no leader ─► Orphaned ─┘ new leader
+//! ```
+//! A connection tells the new leader which messages it has, and gets the rest. The leader knows from its records which
+//! sessions had owners, and waits [`REATTACH_WITHIN`](bifro_core::timing::REATTACH_WITHIN) for them. It does the same
+//! when it loses a link from a live node. A connection is closed if the leader refuses it, or if there is no leader
+//! for [`INBOX_ORPHANED_MAX`], or a longer grace. From then on, new connections are refused too.
+
+use super::request::RequestKey;
+use super::{Caller, InboxAnswer, InboxRequest, LeaderRequest};
+use crate::context::Context;
+use bifro_core::ids::{NodeIdx, RangeIdx, ReqId, Slot};
+use bifro_core::ports::{Completion, PortError};
+use bifro_core::time::Instant;
+use bifro_core::timing::INBOX_ORPHANED_MAX;
+use hashbrown::HashMap;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The announced leader of a range. A greater one is newer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Leader {
+    pub(crate) term: u64,
+    pub(crate) node: NodeIdx,
+    /// This shard's number for the announcement. A node that announces the same term again, over a new link, counts
+    /// as a new leader. Requests carry the number, and answers return it.
+    pub(crate) announcement: u32,
+}
+
+impl Leader {
+    fn send(self, cx: &mut Context, now: Instant, range: RangeIdx, request: InboxRequest) {
+        let caller = Caller { node: NodeIdx::HERE, shard: cx.layout.shard, announcement: self.announcement };
+        LeaderRequest { caller, range, term: self.term, request }.send(cx, now, self.node);
+    }
+}
+
+/// The state of a connection that has an inbox.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Attachment {
+    /// The leader has confirmed it as the owner.
+    Confirmed,
+    /// Its range has no leader.
+    Orphaned,
+    /// The driver was asked to reattach it.
+    Moved,
+    /// The new leader was asked, and may still refuse it.
+    Reattaching,
+}
+
+/// What waits for the planned transfer of a range.
+#[derive(Debug, Default)]
+struct Held {
+    /// Pending requests that no leader has been sent.
+    unsent: BTreeSet<RequestKey>,
+    /// Connections that the new leader may not have confirmed yet.
+    moved: Vec<Slot>,
+}
+
+/// This shard as a client of all inbox ranges.
+#[derive(Debug)]
+pub(crate) struct InboxClient {
+    /// The current leader of each range.
+    leaders: Vec<Option<Leader>>,
+    /// Requests that have not been answered yet.
+    pending: BTreeMap<RequestKey, (RangeIdx, InboxRequest)>,
+    attachments: HashMap<Slot, (RangeIdx, Attachment)>,
+    /// The same connections by range, so that a change of leader looks only at its own.
+    attached: Vec<BTreeSet<Slot>>,
+    /// Ranges that lost their leader or got a request without one, each with its deadline. `None` once it has passed.
+    leaderless: BTreeMap<RangeIdx, Option<Instant>>,
+    held: BTreeMap<RangeIdx, Held>,
+}
+
+impl InboxClient {
+    pub(super) fn new(ranges: u16) -> Self {
+        Self {
+            leaders: vec![None; ranges.into()],
+            pending: BTreeMap::new(),
+            attachments: HashMap::new(),
+            attached: vec![BTreeSet::new(); ranges.into()],
+            leaderless: BTreeMap::new(),
+            held: BTreeMap::new(),
+        }
+    }
+
+    pub(super) fn leader(&self, range: RangeIdx) -> Option<Leader> {
+        *self.leaders.get(range.index())?
+    }
+
+    pub(super) fn ask(&mut self, cx: &mut Context, now: Instant, range: RangeIdx, request: InboxRequest) {
+        let leader = self.leader(range);
+        if leader.is_none() {
+            let has_given_up = self
+                .leaderless
+                .entry(range)
+                .or_insert(Some(now + cx.links.nodes().grace.max(INBOX_ORPHANED_MAX)))
+                .is_none();
+            if has_given_up && let Some(req) = request.connect_req() {
+                return refuse_connect(cx, req);
+            }
+            if let Some(req) = request.perishable_req() {
+                return refuse_step(cx, req);
+            }
+        }
+        // A request that expects no answer is not kept: a message whose commit is lost is pushed again.
+        if let Some(key) = request.key(range) {
+            self.pending.insert(key, (range, request.clone()));
+            if let Some(held) = self.held.get_mut(&range).filter(|_| request.waits_for_transfer()) {
+                held.unsent.insert(key);
+                return;
+            }
+        }
+        if let Some(leader) = leader {
+            leader.send(cx, now, range, request);
+        }
+    }
+
+    /// Accepts an answer. Returns false if it is unexpected or not from the current leader.
+    pub(super) fn accept(&mut self, announcement: u32, answer: &InboxAnswer) -> bool {
+        let is_current = |range: RangeIdx| match self.leaders.get(range.index()) {
+            Some(Some(leader)) => leader.announcement == announcement,
+            _ => false,
+        };
+        match answer {
+            InboxAnswer::Push { conn, .. } => match self.attachments.get_mut(&conn.slot) {
+                Some((range, state @ (Attachment::Confirmed | Attachment::Reattaching))) if is_current(*range) => {
+                    *state = Attachment::Confirmed;
+                    true
+                }
+                _ => false,
+            },
+            InboxAnswer::Backlog { conn, .. } => {
+                matches!(self.attachments.get(&conn.slot), Some((range, Attachment::Confirmed)) if is_current(*range))
+            }
+            InboxAnswer::Lost { conn } => {
+                self.attachments.get(&conn.slot).is_some_and(|(range, _)| is_current(*range)) && self.detach(conn.slot)
+            }
+            _ => {
+                let key = answer.key().filter(|key| self.pending.get(key).is_some_and(|(range, _)| is_current(*range)));
+                let Some((range, request)) = key.and_then(|key| self.pending.remove(&key)) else { return false };
+                if let InboxRequest::Attach { conn, .. } = request
+                    && let InboxAnswer::Attached { result: Ok(_), .. } = answer
+                {
+                    self.attachments.insert(conn.slot, (range, Attachment::Confirmed));
+                    self.attached[range.index()].insert(conn.slot);
+                }
+                true
+            }
+        }
+    }
+
+    pub(super) fn is_confirmed(&self, conn: Slot) -> bool {
+        matches!(self.attachments.get(&conn), Some((_, Attachment::Confirmed)))
+    }
+
+    /// Returns whether a reattach is to be sent. If the leader has gone meanwhile, the driver is asked again later.
+    pub(super) fn begin_reattach(&mut self, conn: Slot) -> bool {
+        let Some(&(range, Attachment::Moved)) = self.attachments.get(&conn) else { return false };
+        let is_led = self.leader(range).is_some();
+        self.attachments.insert(conn, (range, if is_led { Attachment::Reattaching } else { Attachment::Orphaned }));
+        is_led
+    }
+
+    /// Returns false if the connection has lost its inbox already.
+    pub(super) fn detach(&mut self, conn: Slot) -> bool {
+        self.attachments.remove(&conn).is_some_and(|(range, _)| self.attached[range.index()].remove(&conn))
+    }
+
+    pub(super) fn set_leader(&mut self, cx: &mut Context, now: Instant, range: RangeIdx, leader: Option<Leader>) {
+        self.leaders[range.index()] = leader;
+        self.pending.retain(|_, (of, request)| {
+            let Some(req) = request.perishable_req().filter(|_| *of == range) else { return true };
+            refuse_step(cx, req);
+            false
+        });
+        let mut affected = Vec::new();
+        for &slot in &self.attached[range.index()] {
+            if let Some((_, state)) = self.attachments.get_mut(&slot).filter(|(_, state)| *state != Attachment::Moved) {
+                *state = if leader.is_some() { Attachment::Moved } else { Attachment::Orphaned };
+                affected.push(slot);
+            }
+        }
+        let Some(leader) = leader else {
+            self.leaderless.insert(range, Some(now + cx.links.nodes().grace.max(INBOX_ORPHANED_MAX)));
+            return;
+        };
+        self.leaderless.remove(&range);
+        for (_, request) in self.pending.values().filter(|(of, _)| *of == range) {
+            leader.send(cx, now, range, request.clone());
+        }
+        for &slot in &affected {
+            cx.out.complete(Completion::InboxMoved { conn: cx.layout.conn(slot) });
+        }
+        if let Some(held) = self.held.get_mut(&range) {
+            *held = Held { unsent: BTreeSet::new(), moved: affected };
+        }
+    }
+
+    /// Lets [some requests](InboxRequest::waits_for_transfer) wait for the next leader, or for [`Self::release`].
+    pub(crate) fn hold(&mut self, range: RangeIdx) {
+        self.held.entry(range).or_default();
+    }
+
+    /// Whether all such requests that were sent are answered.
+    pub(crate) fn is_settled(&self, range: RangeIdx) -> bool {
+        let mut open = self.pending.iter().filter(|(_, (of, request))| *of == range && request.waits_for_transfer());
+        self.held.get(&range).is_some_and(|held| open.all(|(key, _)| held.unsent.contains(key)))
+    }
+
+    /// Whether a connection waits for the new leader of a held range.
+    pub(crate) fn is_reattaching(&mut self, range: RangeIdx) -> bool {
+        let Some(Held { moved, .. }) = self.held.get_mut(&range) else { return false };
+        while moved.pop_if(|slot| self.attachments.get(slot) != Some(&(range, Attachment::Reattaching))).is_some() {}
+        !moved.is_empty()
+    }
+
+    pub(crate) fn release(&mut self, cx: &mut Context, now: Instant, range: RangeIdx) {
+        let (Some(held), Some(leader)) = (self.held.remove(&range), self.leader(range)) else { return };
+        for (_, request) in held.unsent.iter().filter_map(|key| self.pending.get(key)) {
+            leader.send(cx, now, range, request.clone());
+        }
+    }
+
+    pub(super) fn next_timeout(&self) -> Option<Instant> {
+        self.leaderless.values().flatten().copied().min()
+    }
+
+    /// Closes and refuses the connections of ranges that have had no leader for too long.
+    pub(super) fn handle_timeout(&mut self, cx: &mut Context, now: Instant) {
+        let mut due = BTreeSet::new();
+        for (&range, deadline) in &mut self.leaderless {
+            if deadline.take_if(|at| *at <= now).is_some() {
+                due.insert(range);
+            }
+        }
+        if due.is_empty() {
+            return;
+        }
+        tracing::warn!(
+            ranges = ?due,
+            "no leader for too long: check that a majority of the nodes with their replicas is alive, and reachable \
+             from this node"
+        );
+        for slot in due.iter().flat_map(|range| std::mem::take(&mut self.attached[range.index()])) {
+            self.attachments.remove(&slot);
+            cx.out.complete(Completion::InboxLost { conn: cx.layout.conn(slot) });
+        }
+        self.pending.retain(|_, (range, request)| {
+            let Some(req) = request.connect_req().filter(|_| due.contains(range)) else { return true };
+            refuse_connect(cx, req);
+            false
+        });
+    }
+
+    pub(super) fn validate(&self) {
+        let is_led = |range: &RangeIdx| self.leader(*range).is_some();
+        assert!(!self.leaderless.keys().any(is_led), "a range with a leader is not given up");
+        for (range, request) in self.pending.values().filter(|(range, _)| !is_led(range)) {
+            let has_deadline = matches!(self.leaderless.get(range), Some(Some(_)));
+            assert!(has_deadline || request.connect_req().is_none(), "no CONNECT waits without a deadline");
+        }
+        assert!(self.attachments.iter().all(|(slot, (range, _))| self.attached[range.index()].contains(slot)));
+        assert_eq!(self.attachments.len(), self.attached.iter().map(BTreeSet::len).sum::<usize>());
+        for (range, state) in self.attachments.values().filter(|(_, state)| *state != Attachment::Moved) {
+            assert_eq!(*state == Attachment::Orphaned, !is_led(range), "orphaned means that there is no leader");
+        }
+    }
+}
+
+fn refuse_connect(cx: &mut Context, req: ReqId) {
+    cx.out.complete(Completion::Attached { req, result: Err(PortError::Unavailable) });
+}
+
+fn refuse_step(cx: &mut Context, req: ReqId) {
+    cx.out.complete(Completion::InboxDone { req, result: Err(PortError::Unavailable) });
+}

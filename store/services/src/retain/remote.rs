@@ -1,0 +1,168 @@
+//! Handles messages from other nodes, link changes and membership changes for the retain service.
+
+use super::requests::REQUEST_BYTES_MAX;
+use super::steps::{compare_digests, compare_offers, report};
+use super::{Progress, RetainService, send_set};
+use crate::context::Context;
+use crate::links::Peer;
+use crate::wire::{Remote, is_filter};
+use bifro_core::ids::{NodeId, NodeIdx, RangeIdx, TenantIdx};
+use bifro_core::pause::Pause;
+use bifro_core::ports::Flush;
+use bifro_core::ports::Via;
+use bifro_core::time::{Instant, earlier};
+use bifro_range::retain::{FindLimits, Replica};
+
+impl RetainService {
+    /// From now on, changes get versions with this node's id.
+    pub(crate) fn join(&mut self, me: NodeId) {
+        self.ranges.change_all(|table| table.replicate(me));
+    }
+
+    /// Divides the shard's memory budget among its ranges, for their tombstones. The cached payloads share one part.
+    pub(crate) fn set_memory_budget(&mut self, bytes: u64) {
+        self.paging.set_memory_budget(bytes);
+        let ranges = self.ranges.all().len() as u64;
+        self.ranges.change_all(|table| table.set_memory_budget(bytes / ranges));
+    }
+
+    pub(crate) fn handle_pause(&mut self, pause: Pause) {
+        self.requests.handle_pause(pause);
+    }
+
+    /// Returns false if the message is invalid.
+    pub(crate) fn receive_remote(
+        &mut self,
+        cx: &mut Context,
+        now: Instant,
+        via: Via,
+        tenant: Option<TenantIdx>,
+        message: Remote,
+    ) -> bool {
+        match (via, tenant, message) {
+            (Via::To(node), None, Remote::Retained { token }) => self.replication.confirm(cx, token, &[node]),
+            (Via::To(node), Some(tenant), Remote::Want { topics }) => self.note_wanted(node, tenant, topics),
+            (Via::To(node), None, Remote::Differing { range, buckets }) => {
+                return self.list_buckets(cx, node, RangeIdx(range), &buckets);
+            }
+            (Via::To(node), None, Remote::StepAnswered) => self.handle_step_answered(cx, now, node),
+            (Via::To(node), _, answer) => return self.lookups.receive_answer(cx, now, node, answer),
+            (Via::From(node, shard), None, Remote::FindOn { key }) => {
+                self.requests.send_more(cx, now, &mut self.searches, Peer { node, shard }, key);
+            }
+            (Via::From(node, shard), Some(tenant), Remote::Retain { token, replica }) => {
+                let Ok(replica) = Replica::decode(&replica, now) else { return false };
+                self.replication.merge(cx, Peer { node, shard }, tenant, token, replica, Flush::Awaited);
+            }
+            (Via::From(node, shard), Some(tenant), Remote::RetainLazily { token, replica }) => {
+                let Ok(replica) = Replica::decode(&replica, now) else { return false };
+                self.replication.merge(cx, Peer { node, shard }, tenant, Some(token), replica, Flush::Postponed);
+            }
+            (Via::From(node, shard), Some(tenant), Remote::Offer { offers }) => {
+                compare_offers(cx, Peer { node, shard }, tenant, offers);
+            }
+            (Via::From(node, shard), None, Remote::Digests { range, digests }) => {
+                return compare_digests(cx, Peer { node, shard }, range, digests);
+            }
+            (Via::From(node, shard), None, Remote::StepSent) => self.steps.begin(cx, Peer { node, shard }),
+            (Via::From(node, shard), None, Remote::RetainedSynced) => {
+                report(cx, Peer { node, shard }, Progress::Finished);
+            }
+            (Via::From(node, shard), Some(tenant), request) => {
+                return self.serve_request(cx, now, Peer { node, shard }, tenant, request);
+            }
+            _ => return false,
+        }
+        true
+    }
+
+    fn serve_request(
+        &mut self,
+        cx: &mut Context,
+        now: Instant,
+        peer: Peer,
+        tenant: TenantIdx,
+        request: Remote,
+    ) -> bool {
+        let Some(tenant) = cx.tenants.get(tenant).cloned() else { return true };
+        match request {
+            // It could replace a newer value. This ends the link, and the peer repeats what is still open.
+            Remote::SetRetained { .. } if self.requests.may_be_stale(now, peer) => return false,
+            Remote::SetRetained { req, replica } => {
+                let Ok(replica) = Replica::decode(&replica, now) else { return false };
+                send_set(cx, self.requests.admit(peer, tenant.idx, req, ""), &tenant, replica.retained, Flush::Awaited);
+            }
+            Remote::FindRetained { req, filter } if is_filter(&filter) => {
+                let req = self.requests.admit(peer, tenant.idx, req, &filter);
+                let limits = FindLimits::of(&tenant.settings).within_bytes(REQUEST_BYTES_MAX);
+                self.start_search(cx, now, req, &tenant, &filter, limits);
+            }
+            _ => return false,
+        }
+        true
+    }
+
+    /// Takes the nodes that have no valid lease. Call it before a search is begun or handled, and before the effects of
+    /// any call are drained, because it also tells the other shards whether this one is fresh.
+    #[inline]
+    pub(crate) fn follow_leases(&mut self, cx: &Context, now: Instant, unsynced: &[NodeIdx]) {
+        self.freshness.follow_leases(&cx.links, now, unsynced);
+        self.summaries.of(cx.layout.shard).set_fresh_at(self.freshness.fresh_at());
+    }
+
+    /// Nodes may have become impaired, or become retain nodes.
+    pub(crate) fn nodes_changed(&mut self, cx: &mut Context, now: Instant) {
+        self.freshness.review(&cx.links, now);
+        self.replication.stop_waiting(cx, &[]);
+        self.lookups.send_waiting(cx, now);
+    }
+
+    /// Resends the changes that a node has not confirmed, over its new link.
+    pub(crate) fn resend_changes(&self, cx: &mut Context, node: NodeIdx) {
+        self.replication.resend(cx, node);
+    }
+
+    /// Stops waiting for nodes that have died or whose links have lapsed.
+    pub(crate) fn stop_waiting(&mut self, cx: &mut Context, nodes: &[NodeIdx]) {
+        self.replication.stop_waiting(cx, nodes);
+    }
+
+    pub(crate) fn link_up(&mut self, cx: &mut Context, now: Instant, node: NodeIdx) {
+        self.start_comparison(cx, now, node);
+        self.lookups.send_waiting(cx, now);
+    }
+
+    pub(crate) fn link_down(&mut self, cx: &mut Context, now: Instant, node: NodeIdx) {
+        self.comparisons.remove(&node);
+        self.paging.cancel_step(node);
+        self.compared.remove(&node);
+        self.lookups.fail_over(cx, now, node);
+    }
+
+    pub(crate) fn peer_up(&mut self, cx: &mut Context, peer: Peer) {
+        self.requests.add_peer(peer);
+        self.steps.remove_peer(peer);
+        report(cx, peer, Progress::Begun);
+    }
+
+    pub(crate) fn peer_down(&mut self, cx: &mut Context, peer: Peer) {
+        self.requests.remove_peer(peer);
+        self.steps.remove_peer(peer);
+        report(cx, peer, Progress::Lost);
+    }
+
+    pub(crate) fn next_cluster_timeout(&self) -> Option<Instant> {
+        let held = (!self.held.is_empty()).then(|| self.freshness.fresh_at());
+        let steps = self.comparisons.values().filter_map(|comparison| comparison.next_timeout()).min();
+        earlier(earlier(self.lookups.next_timeout(), steps), earlier(held, self.repeat_at))
+    }
+
+    pub(crate) fn handle_cluster_timeout(&mut self, cx: &mut Context, now: Instant, unsynced: &[NodeIdx]) {
+        self.lookups.handle_timeout(cx, now);
+        self.resume_comparisons(cx, now);
+        self.repeat_if_due(cx, now);
+        self.freshness.follow_leases(&cx.links, now, unsynced);
+        self.freshness.review(&cx.links, now);
+        self.release_searches(cx, now);
+    }
+}

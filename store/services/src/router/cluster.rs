@@ -1,0 +1,216 @@
+//! Routes the events of a cluster to the services: nodes, links, remote messages and their timers.
+
+use crate::leases::LeaseMessage;
+use crate::links::Peer;
+use crate::mutation::Mutation;
+use crate::wire::{Recipient, Remote};
+use crate::{RangeServices, dict, dist, inbox, leaderships};
+use bifro_core::ids::{NodeIdx, TenantIdx};
+use bifro_core::nodes::{Node, Nodes};
+use bifro_core::ports::Via;
+use bifro_core::time::{Instant, earlier};
+use bifro_store::host::Frame;
+use std::sync::Arc;
+
+impl RangeServices {
+    pub(super) fn handle_nodes(&mut self, now: Instant, nodes: &Arc<Nodes>) {
+        let before = self.cx.links.nodes().clone();
+        let new = self.cx.links.set_nodes(now, nodes);
+        new.iter().for_each(|&node| self.dist.grants_mut().add_node(node));
+        if let Some(leaderships) = &mut self.leaderships {
+            leaderships.set_nodes(&self.cx, now, &mut self.inbox, &before);
+        }
+        self.absences.set_nodes(now, &before, nodes);
+        if let Some(mut ranges) = self.dist.ranges(&mut self.cx) {
+            if ranges.is_coalition(nodes) {
+                self.leases.regain_coalition();
+            } else if ranges.is_coalition(&before) && !self.cx.is_planted(Mutation::RouteWhileCutOff) {
+                self.leases.lose_coalition(now);
+            }
+        }
+        for gone in before.others.iter().filter(|node| nodes.get(node.idx).is_none()) {
+            self.remove_node(now, gone);
+            self.retain.repeat_after_loss(&self.cx, now, gone);
+        }
+        self.leases.refresh(&self.cx.links);
+        self.update_peers();
+        self.dict.nodes_changed(&mut self.cx, now);
+        self.retain.nodes_changed(&mut self.cx, now);
+        // Each shard learns of membership changes independently. Another shard may have reported a returning node as
+        // synced before this one learned of its death, and dropped that report.
+        for node in new {
+            self.cx.out.broadcast(LeaseMessage::Query { node });
+        }
+    }
+
+    /// A node has left, or is declared dead.
+    fn remove_node(&mut self, now: Instant, &Node { idx: node, id, .. }: &Node) {
+        let cx = &mut self.cx;
+        let may_hold_lease = self.dist.grants_mut().remove_node(now, node);
+        cx.links.remove_node(node);
+        self.syncs.cancel(node);
+        self.leases.remove_node(cx, node);
+        self.inbox.link_down(cx, node);
+        self.jobs.link_down(cx, now, node);
+        self.jobs.lose_peers(cx, |peer| peer.node == node);
+        self.dict.remove_node(cx, now, node);
+        if let Some(mut ranges) = self.dist.ranges(cx) {
+            ranges.remove_node(node);
+        }
+        if let Some(host) = &mut cx.host {
+            host.node_down(now, id);
+        }
+        if let Some(leaderships) = &mut self.leaderships {
+            leaderships.remove_node(cx, node);
+        }
+        if !may_hold_lease {
+            self.skip_nodes(now, &[node]);
+        }
+        self.retain.stop_waiting(&mut self.cx, &[node]);
+        self.retain.link_down(&mut self.cx, now, node);
+    }
+
+    pub(super) fn handle_link_up(&mut self, now: Instant, node: NodeIdx) {
+        if !self.cx.links.set_up(node) {
+            return;
+        }
+        self.leases.refresh(&self.cx.links);
+        self.jobs.link_up(&mut self.cx, now, node);
+        // A node that has the digests may count this shard as synced, so workers and reports go first.
+        self.absences.link_up(&mut self.cx, now, node);
+        self.copies.set_completed(node, None);
+        self.dist.exports().send_digests(&mut self.cx, node);
+        let removed = self.dist.resend_additions(&mut self.cx, node);
+        self.release_additions(removed, &[node]);
+        self.retain.resend_changes(&mut self.cx, node);
+        self.syncs.start(&mut self.cx, node, &self.dist, &self.dict);
+        self.retain.link_up(&mut self.cx, now, node);
+    }
+
+    pub(super) fn handle_link_down(&mut self, now: Instant, node: NodeIdx) {
+        self.cx.links.set_down(now, node);
+        self.inbox.link_down(&mut self.cx, node);
+        self.jobs.link_down(&mut self.cx, now, node);
+        self.leases.refresh(&self.cx.links);
+        self.syncs.cancel(node);
+        if let Some(mut ranges) = self.dist.ranges(&mut self.cx) {
+            ranges.link_down(node);
+        }
+        if let Some(leaderships) = &mut self.leaderships {
+            leaderships.link_down(&mut self.cx, now, &mut self.inbox, node);
+        }
+        self.retain.link_down(&mut self.cx, now, node);
+    }
+
+    pub(super) fn handle_peer_up(&mut self, now: Instant, peer: Peer) {
+        self.cx.links.accept(peer);
+        self.jobs.lose_peers(&mut self.cx, |other| other == peer);
+        self.retain.peer_up(&mut self.cx, peer);
+        dict::announce_link(&mut self.cx, peer, true);
+        self.dist.imports_mut().peer_up(&self.cx, peer);
+        self.leases.peer_up(&mut self.cx, now, peer);
+        if let Some(leaderships) = &mut self.leaderships {
+            leaderships.peer_up(&mut self.cx, peer);
+        }
+    }
+
+    pub(super) fn handle_peer_down(&mut self, peer: Peer) {
+        self.cx.links.end_incoming(peer);
+        if let Some(leaderships) = &mut self.leaderships {
+            leaderships.peer_down(&mut self.cx, peer);
+        }
+        dict::announce_link(&mut self.cx, peer, false);
+        self.jobs.lose_peers(&mut self.cx, |other| other == peer);
+        self.retain.peer_down(&mut self.cx, peer);
+        self.dist.imports_mut().peer_down(peer);
+        self.leases.peer_down(&mut self.cx, peer);
+    }
+
+    /// Returns false if the message is invalid, or came over the wrong link.
+    pub(super) fn dispatch_remote(
+        &mut self,
+        now: Instant,
+        via: Via,
+        tenant: Option<TenantIdx>,
+        message: Remote,
+    ) -> bool {
+        let cx = &mut self.cx;
+        match (message.recipient(), via, tenant, message) {
+            (Recipient::Dict, .., message) => dict::receive_remote(cx, via, tenant, message),
+            (Recipient::Dist, Via::From(node, shard), _, message) => {
+                self.handle_exporter(now, Peer { node, shard }, tenant, message)
+            }
+            (Recipient::Dist, Via::To(node), None, message) => self.handle_importer(now, node, &message),
+            (Recipient::Ranges, Via::From(node, shard), None, Remote::RangeRequests { notes }) => {
+                self.leaderships.is_none() || dist::route_requests(cx, Peer { node, shard }, notes)
+            }
+            (Recipient::Ranges, Via::To(node), None, Remote::RangeReplies { notes }) => {
+                self.dist.ranges(cx).is_some_and(|mut ranges| ranges.receive_replies(node, notes))
+            }
+            (Recipient::Ranges, _, None, Remote::Renew(asked)) => {
+                self.leaderships.is_none() || dist::route_renewal(cx, via, asked)
+            }
+            (Recipient::Ranges, _, None, Remote::Renewed(answer)) => {
+                self.dist.ranges(cx).is_some_and(|mut ranges| ranges.receive_renewed(via.node(), &answer))
+            }
+            (Recipient::Inbox, .., message) => inbox::receive_remote(cx, now, via, tenant, message),
+            (Recipient::Blobs, .., Remote::Blob(message)) => self.blobs.receive_remote(cx, now, via, message),
+            (Recipient::Jobs, .., message) => self.jobs.receive_remote(cx, now, via, tenant, message),
+            (Recipient::Retain, .., message) => {
+                self.retain.follow_leases(cx, now, self.leases.unsynced());
+                self.retain.receive_remote(cx, now, via, tenant, message)
+            }
+            (Recipient::Leaderships, _, None, message) => {
+                if let Some(leaderships) = &mut self.leaderships {
+                    leaderships.receive_remote(cx, now, &mut self.inbox, via, &message);
+                } else if let Remote::Hold { range, round } = message {
+                    cx.send_remote(via, None, &Remote::Settled { range, round });
+                }
+                leaderships::acknowledge(cx, via, &message)
+            }
+            (Recipient::Host, Via::From(node, _), None, Remote::Raft { frame }) => {
+                Frame::from_older(&frame).is_some_and(|frame| leaderships::route_frame(cx, node, frame))
+            }
+            (Recipient::Host, Via::From(node, _), None, Remote::Replicate(frame)) => {
+                leaderships::route_frame(cx, node, frame)
+            }
+            _ => false,
+        }
+    }
+
+    pub(super) fn cluster_timeout(&self) -> Option<Instant> {
+        let links =
+            earlier(self.cx.links.next_timeout(), earlier(self.syncs.next_timeout(), self.absences.next_timeout()));
+        let leases = earlier(self.dist.grants().next_timeout(), self.leases.next_timeout());
+        let leases = earlier(leases, earlier(self.dist.imports().next_timeout(), self.dist.next_range_timeout()));
+        let requests = earlier(self.inbox.next_leader_timeout(), self.retain.next_cluster_timeout());
+        let leaderships = self.leaderships.as_ref().and_then(|leaderships| leaderships.next_timeout());
+        earlier(earlier(links, leases), earlier(requests, leaderships))
+    }
+
+    pub(super) fn handle_cluster_timeout(&mut self, now: Instant) {
+        let lapsed = self.cx.links.handle_timeout(now);
+        if !lapsed.is_empty() {
+            self.skip_nodes(now, &lapsed);
+            self.retain.stop_waiting(&mut self.cx, &lapsed);
+        }
+        let expired = self.dist.grants_mut().handle_timeout(now);
+        if !expired.is_empty() {
+            self.skip_nodes(now, &expired);
+        }
+        self.leases.handle_timeout(&mut self.cx, now);
+        if let Some(mut ranges) = self.dist.ranges(&mut self.cx) {
+            ranges.handle_timeout(now);
+        }
+        self.handle_route_timeout(now);
+        if self.jobs.is_held() && self.cluster().are_receivers_known() {
+            self.jobs.with_crew(&mut self.cx, |crew| crew.release(now));
+        }
+        if let Some(leaderships) = &mut self.leaderships {
+            leaderships.handle_timeout(&mut self.cx, now, &mut self.inbox, &mut self.dist);
+        }
+        self.inbox.handle_leader_timeout(&mut self.cx, now);
+        self.syncs.step(&mut self.cx, &self.dist, &self.dict);
+        self.retain.handle_cluster_timeout(&mut self.cx, now, self.leases.unsynced());
+    }
+}
