@@ -13,4 +13,6 @@ pub mod ctl {
     }
 }
 
-pub use bifro_node::{acl, admin, auth, cli, config, logging, node, selfcheck, signals};
+pub use bifro_access::{acl, auth};
+pub use bifro_events::logging;
+pub use bifro_node::{admin, cli, config, node, selfcheck, signals};

@@ -1,4 +1,4 @@
-//! A node put together, on top of [`bifro_plugins`]. Each module may use only those below it in this table.
+//! A node put together, on top of [`bifro_access`]. Each module may use only those below it in this table.
 //!
 //! | module | job |
 //! |---|---|
@@ -21,6 +21,3 @@ pub mod selfcheck;
 pub mod signals;
 mod spares;
 mod tenants;
-
-pub use bifro_plugins::{accounts, acl, auth, logging};
-use bifro_plugins::{directory, disk, journal, turns};

@@ -2,7 +2,7 @@
 //!
 //! An intact file always wins over its spare, because earlier releases change only the file.
 
-use crate::disk::{self, SALVAGE};
+use bifro_access::disk::{self, SALVAGE};
 use bifro_cluster::identity;
 use bifro_store::data_dir;
 use std::io::{self, Read, Write};

@@ -43,23 +43,24 @@ const MAY_DEPEND_ON: &[(&str, &str)] = &[
     ("store/range", "core mqtt"),
     ("store", "core genesis raft range"),
     ("store/services", "core genesis mqtt raft range store"),
-    ("cmd", "api-types broker cluster connect core genesis health mqtt plugins services store swim transport"),
+    ("cmd", "access api-types broker cluster connect core events genesis health mqtt services store swim transport"),
     ("cmd/api-types", "core"),
     ("cmd/connect", "api-types core decode mqtt"),
-    ("cmd/ctl", "api-types core decode mqtt node store transport"),
+    ("cmd/ctl", "access api-types core decode events mqtt node store transport"),
     ("cmd/decode", ""),
+    ("cmd/events", "access api-types broker connect core decode mqtt transport"),
     ("cmd/manuals", ""),
-    ("cmd/plugins", "api-types broker connect core decode mqtt transport"),
+    ("cmd/access", "api-types broker connect core mqtt transport"),
     ("bench", "core manuals mqtt"),
     ("bench/limit", "core mqtt transport"),
     ("bench/tools", "core genesis mqtt raft range store tests transport"),
     ("tests", "core mqtt"),
     ("tests/sim", "broker core genesis health mqtt raft services store swim transport"),
     ("tests/torture", "core raft range services store"),
-    (".", "api-types cluster core ctl manuals mqtt net node store"),
+    (".", "access api-types cluster core ctl events manuals mqtt net node store"),
 ];
 
-/// The modules of `bifro-plugins` and `bifro-node`, the lowest first. Each may use only those before it.
+/// The modules of `bifro-access` and `bifro-node`, the lowest first. Each may use only those before it.
 const NODE_MODULES: &[&str] = &[
     "beat",
     "clock",
@@ -322,7 +323,9 @@ fn every_crate_of_the_workspace_has_its_place() {
 fn the_modules_of_a_node_use_only_those_below_them() {
     let mut found = Vec::new();
     for source in rust_files() {
-        let path = ["cmd/src/", "cmd/plugins/src/"].iter().find_map(|sources| source.path.strip_prefix(sources));
+        let path = ["cmd/src/", "cmd/access/src/", "cmd/events/src/"]
+            .iter()
+            .find_map(|sources| source.path.strip_prefix(sources));
         let Some(module) = path.and_then(|path| path.split(['/', '.']).next()) else {
             continue;
         };

@@ -5,8 +5,8 @@
 
 use super::Console;
 use super::error::CtlError;
+use bifro_access::auth::source;
 use bifro_core::ids::hex;
-use bifro_node::auth::source;
 use bifro_transport::links::tls::SERVER_NAME;
 use bifro_transport::links::{Certificates, ClusterPem};
 use bifro_transport::stage::tls::PemFile;

@@ -5,12 +5,12 @@
 //! permissions; other users lose access.
 
 use super::error::CtlError;
-use bifro_node::auth::LoadError;
-use bifro_node::auth::hash::PasswordHash;
-use bifro_node::auth::name::parse_login;
-use bifro_node::auth::password::FILE_BYTES_MAX;
-use bifro_node::auth::scram::file::Credential;
-use bifro_node::auth::source;
+use bifro_access::auth::LoadError;
+use bifro_access::auth::hash::PasswordHash;
+use bifro_access::auth::name::parse_login;
+use bifro_access::auth::password::FILE_BYTES_MAX;
+use bifro_access::auth::scram::file::Credential;
+use bifro_access::auth::source;
 use std::ffi::OsString;
 use std::fs::{self, File, OpenOptions, Permissions};
 use std::io::{ErrorKind, Write};

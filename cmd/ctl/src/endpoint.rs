@@ -4,10 +4,10 @@
 
 use super::error::CtlError;
 use super::server::Server;
+use bifro_access::auth::http_client::{CallError, Caller, cause, is_tls_failure};
 use bifro_api_types::request::{Encoded, Request};
 use bifro_api_types::{Endpoint as Route, PREFIX, Problem};
 use bifro_core::timing::api::CTL_TIMEOUT;
-use bifro_node::auth::http_client::{CallError, Caller, cause, is_tls_failure};
 use clap::Args;
 use reqwest::{Method, Response, Url};
 use serde::Deserialize;

@@ -1,8 +1,8 @@
 //! What can go wrong in `bifroctl`. Each message says what happened, where, and what to do.
 
+use bifro_access::auth::LoadError;
 use bifro_mqtt::codec::DecodeError;
 use bifro_mqtt::reason::Reason;
-use bifro_node::auth::LoadError;
 use bifro_transport::links::CertificateFault;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -100,7 +100,7 @@ pub enum CtlError {
         problem: String,
     },
     /// The management API has refused a request.
-    #[error("{}", bifro_node::logging::printable(detail))]
+    #[error("{}", bifro_events::logging::printable(detail))]
     Problem {
         /// The HTTP status.
         status: u16,

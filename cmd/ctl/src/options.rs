@@ -2,9 +2,9 @@
 
 use super::error::CtlError;
 use super::server::Server;
+use bifro_access::auth::source;
 use bifro_core::client::Version;
 use bifro_core::message::QoS;
-use bifro_node::auth::source;
 use clap::{Args, ValueEnum};
 use std::path::PathBuf;
 use std::time::Duration;

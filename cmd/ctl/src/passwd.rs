@@ -2,9 +2,9 @@
 
 use super::credential_file::{Edit, Format, find, is_password};
 use super::{Console, CtlError};
-use bifro_node::auth::hash::hash_password;
-use bifro_node::auth::name::parse_login;
-use bifro_node::auth::scram::file::{Credential, ITERATIONS_DEFAULT, ITERATIONS_MAX, ITERATIONS_MIN};
+use bifro_access::auth::hash::hash_password;
+use bifro_access::auth::name::parse_login;
+use bifro_access::auth::scram::file::{Credential, ITERATIONS_DEFAULT, ITERATIONS_MAX, ITERATIONS_MIN};
 use clap::{Args, Subcommand};
 use std::io::{self, BufRead, BufReader, Read};
 use std::num::NonZeroU32;

@@ -3,15 +3,15 @@
 use super::connection::{Connection, success};
 use super::options::{ConnectOptions, parse_qos};
 use super::{Console, CtlError};
+use bifro_access::auth::LoadError;
+use bifro_access::auth::grant::PATTERN_LIMITS;
+use bifro_access::auth::source;
 use bifro_core::delayed::{DELAY_SECONDS_MAX, PREFIX};
 use bifro_core::message::QoS;
 use bifro_mqtt::codec::encode;
 use bifro_mqtt::packet::{Ack, Packet, PacketId, Publish, PublishProperties};
 use bifro_mqtt::reason::Reason;
 use bifro_mqtt::topic::check_name;
-use bifro_node::auth::LoadError;
-use bifro_node::auth::grant::PATTERN_LIMITS;
-use bifro_node::auth::source;
 use clap::Args;
 use std::io::{BufRead, BufReader, Read};
 use std::path::{Path, PathBuf};

@@ -3,6 +3,7 @@
 use super::connection::Connection;
 use super::options::{ConnectOptions, parse_qos};
 use super::{Console, CtlError};
+use bifro_access::auth::grant::PATTERN_LIMITS;
 use bifro_core::client::Version;
 use bifro_core::message::QoS;
 use bifro_decode::PAYLOAD_BYTES_MAX;
@@ -12,7 +13,6 @@ use bifro_mqtt::packet::{Ack, Packet, PacketId, Publish, SubAck, Subscribe, Subs
 use bifro_mqtt::property::Properties;
 use bifro_mqtt::reason::Reason;
 use bifro_mqtt::topic::ParsedFilter;
-use bifro_node::auth::grant::PATTERN_LIMITS;
 use clap::Args;
 use std::collections::HashSet;
 use std::io::{self, IsTerminal, Write};

@@ -2,7 +2,7 @@
 
 use super::error::CtlError;
 use super::options::ConnectOptions;
-use bifro_node::auth::LoadError;
+use bifro_access::auth::LoadError;
 use bifro_transport::any_server::AnyServer;
 use bifro_transport::stage::tls::PemFile;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};

@@ -27,7 +27,6 @@ pub use bifro_api_types::cluster::{ClusterPage, LoadPage, NodePage, PlacePage, R
 pub use bifro_api_types::ranges::{Leaderless, Moving, RangePage, RangesPage, ReplicaPage, Survival};
 
 use crate::api::{self, Api};
-use crate::auth::LoadError;
 use crate::cells::load_tls;
 use crate::config::{ADMIN_CONNECTIONS_MAX, Loaded, MONITORING_CONNECTIONS_MAX, Source};
 use crate::tenants::Policies;
@@ -37,6 +36,7 @@ use axum::http::{HeaderMap, header};
 use axum::middleware::from_fn_with_state;
 use axum::response::IntoResponse;
 use axum::routing::get;
+use bifro_access::auth::LoadError;
 use bifro_broker::TenantRegistry;
 use bifro_core::config::AdminConfig;
 use bifro_transport::clock::Clock;

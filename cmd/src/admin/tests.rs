@@ -1,12 +1,12 @@
 //! The endpoint over real sockets: what it answers, and what it does to clients that misbehave.
 
 use super::*;
-use crate::logging::EventLog;
 use bifro_core::config::LogConfig;
 use bifro_core::event::{Event, EventKind};
 use bifro_core::settings::{Quota, QuotaLimits, Resource};
 use bifro_core::tenant::TenantName;
 use bifro_core::timing::api::REQUEST_DEADLINE;
+use bifro_events::logging::EventLog;
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::time::Instant;

@@ -7,13 +7,13 @@
 
 use super::dashboard::cookie;
 use super::{Connection, clock, lock};
-use crate::auth::LoadError;
-use crate::directory::keys::StoredKey;
-use crate::directory::{Directory, Record};
 use crate::tenants::Policies;
 use axum::http::{HeaderMap, StatusCode, header};
 use base64::Engine;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
+use bifro_access::auth::LoadError;
+use bifro_access::directory::keys::StoredKey;
+use bifro_access::directory::{Directory, Record};
 use bifro_api_types::keys::{Principal, Role};
 use bifro_api_types::{Problem, Timestamp};
 use bifro_core::config::AdminConfig;

@@ -1,4 +1,4 @@
-//! Keeps the [accounts](crate::accounts) of all nodes equal, and puts their changes in force.
+//! Keeps the [accounts](bifro_access::accounts) of all nodes equal, and puts their changes in force.
 //!
 //! A write goes to the other nodes first, and fails unless it ends up on two disks. A node that has missed writes
 //! finds them by comparing: at its start, when another node appears, and every few seconds.
@@ -11,10 +11,10 @@ use super::files::refill::check_source;
 use super::tasks::spawn;
 use super::{Api, clock, deletion};
 use super::{pauses, replication};
-use crate::accounts::{AccountEntry, Book, Differences, Key, Runs, Summary};
-use crate::auth::users::UserSource;
 use crate::cells::Phase;
 use axum::http::StatusCode;
+use bifro_access::accounts::{AccountEntry, Book, Differences, Key, Runs, Summary};
+use bifro_access::auth::users::UserSource;
 use bifro_api_types::{Problem, Unanswered};
 use bifro_broker::TenantPolicy;
 use bifro_core::fair;

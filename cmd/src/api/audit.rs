@@ -67,7 +67,7 @@ impl Audit {
         let writing = tokio::spawn(async move {
             let file = file.lock_owned().await;
             let write = move || {
-                if let Err(error) = append(&file, &(crate::logging::printable(&line.to_string()) + "\n")) {
+                if let Err(error) = append(&file, &(bifro_events::logging::printable(&line.to_string()) + "\n")) {
                     tracing::error!(file = %file.display(), %error, "a line of the audit log is only in this log");
                 }
             };

@@ -6,11 +6,11 @@
 use super::enforcement::Enforcer;
 use super::tasks::spawn;
 use super::webhooks::Webhooks;
-use crate::auth::LoadError;
-use crate::auth::http_client::body as read_body;
-use crate::journal::{Draft, Journal, Journaled};
 use crate::tenants::{Overrides, flatten};
 use arc_swap::ArcSwap;
+use bifro_access::auth::LoadError;
+use bifro_access::auth::http_client::body as read_body;
+use bifro_access::journal::{Draft, Journal, Journaled};
 use reqwest::{Method, Url};
 use serde::Deserialize;
 use serde_json::{Map, Value};

@@ -3,7 +3,7 @@
 use super::calls::Call;
 use super::local::Local;
 use super::{Api, usage};
-use crate::accounts::Accounts;
+use bifro_access::accounts::Accounts;
 use bifro_api_types::tenants::{Figures, Totals};
 use bifro_api_types::{Problem, Unanswered};
 use bifro_broker::TenantPolicy;

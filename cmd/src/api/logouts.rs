@@ -5,13 +5,13 @@ use super::routes::scan_range;
 use super::selector::ANY_TOPIC;
 use super::walk::{self, Part};
 use super::{Api, accounts};
-use crate::accounts::Key;
-use crate::auth::notes;
+use bifro_access::accounts::Key;
+use bifro_access::auth::notes;
+use bifro_access::revocations::session_name;
 use bifro_api_types::{Problem, Timestamp};
 use bifro_core::admin::{SLICE_WORK, Scan, Selection, SessionReport};
 use bifro_core::client::{Client, ClientInfo};
 use bifro_mqtt::topic::ParsedFilter;
-use bifro_plugins::revocations::session_name;
 use std::sync::Arc;
 
 /// Entries in one call to the other nodes.

@@ -1,20 +1,20 @@
-//! The two steps by which a person signs in at the [identity provider](crate::auth::oidc). They need no key.
+//! The two steps by which a person signs in at the [identity provider](bifro_access::auth::oidc). They need no key.
 //!
 //! A sign-in ends in a *login*: an API key that expires, and is no part of lists or backups. So all nodes know it, and
 //! the cookie, the audit log and revocation work as for any key.
 
 use super::access::{hash, new_key};
 use super::{Api, Connection, clock, problem, replication};
-use crate::auth::LoadError;
-use crate::auth::oidc::{Callback, Failure, Person, Provider, Rights};
-use crate::directory::Record;
-use crate::directory::keys::StoredKey;
 use axum::body::Bytes;
 use axum::extract::{DefaultBodyLimit, State};
 use axum::http::{Method, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::post;
 use axum::{Extension, Json, Router};
+use bifro_access::auth::LoadError;
+use bifro_access::auth::oidc::{Callback, Failure, Person, Provider, Rights};
+use bifro_access::directory::Record;
+use bifro_access::directory::keys::StoredKey;
 use bifro_api_types::Problem;
 use bifro_api_types::keys::Principal;
 use bifro_core::config::OidcConfig;
@@ -96,7 +96,7 @@ fn decode<'a, T: Deserialize<'a>>(body: &'a [u8]) -> Result<T, Problem> {
 }
 
 fn explain(failure: Failure) -> Problem {
-    tracing::warn!("{}", crate::logging::printable(&failure.to_string()));
+    tracing::warn!("{}", bifro_events::logging::printable(&failure.to_string()));
     match failure {
         Failure::Provider(_) => Problem::unavailable(failure.to_string()),
         Failure::Unproven(_) => Problem::forbidden(failure.to_string()),

@@ -5,7 +5,7 @@ use super::calls::Call;
 use bifro_api_types::Problem;
 use bifro_api_types::clients::Refusal;
 use bifro_core::tenant::DEFAULT_TENANT;
-use bifro_plugins::reports::refusals::tenant_of;
+use bifro_events::reports::refusals::tenant_of;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
@@ -26,7 +26,7 @@ impl Call for Recall {
     type Answer = Vec<Refusal>;
 
     async fn run(self, api: &Arc<Api>) -> Result<Vec<Refusal>, Problem> {
-        let client_id = self.client_id.as_deref().map(crate::logging::shown);
+        let client_id = self.client_id.as_deref().map(bifro_events::logging::shown);
         let book = api.accounts.book();
         let is_wanted = |refusal: &Refusal| {
             let is_of_tenant = match (&refusal.tenant, self.tenant.as_deref()) {

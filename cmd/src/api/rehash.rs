@@ -4,7 +4,7 @@
 //! One that is lost is made again after a later login.
 
 use super::{Api, accounts};
-use crate::auth::weak::{WeakLogin, WeakLogins};
+use bifro_access::auth::weak::{WeakLogin, WeakLogins};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 

@@ -1,4 +1,4 @@
-//! Keeps the [directories](crate::directory) of all nodes equal.
+//! Keeps the [directories](bifro_access::directory) of all nodes equal.
 //!
 //! The newest version of a record wins, so a node can take a write while it is cut off. A write goes to all live nodes
 //! before it is answered. A node that has missed one finds out by comparing a digest with another node: at its start,
@@ -9,8 +9,8 @@ use super::files::refill::check_source;
 use super::tasks::{join_all, spawn};
 use super::{Api, clock, lock, pauses, queues};
 use crate::cells::Phase;
-use crate::directory::Record;
 use axum::http::StatusCode;
+use bifro_access::directory::Record;
 use bifro_api_types::{Problem, Timestamp, Unanswered};
 use serde::{Deserialize, Serialize};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};

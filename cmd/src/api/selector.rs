@@ -1,6 +1,6 @@
 //! Applies the conditions that select clients.
 
-pub(super) use bifro_plugins::selection::{ANY_TOPIC, address_of};
+pub(super) use bifro_events::selection::{ANY_TOPIC, address_of};
 
 use super::access::Permissions;
 use super::local::Local;
@@ -11,8 +11,8 @@ use bifro_core::admin::{Scan, SessionKey};
 use bifro_core::ids::TenantIdx;
 use bifro_core::settings::{Quota, QuotaLimits, TenantSettings};
 use bifro_core::tenant::TenantCtx;
+use bifro_events::selection::Selected;
 use bifro_mqtt::topic::check_name;
-use bifro_plugins::selection::Selected;
 use std::sync::Arc;
 
 /// Checks the conditions, and restricts them to what `who` may see.

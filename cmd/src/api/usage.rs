@@ -8,7 +8,7 @@ use super::calls::Call;
 use super::local::Local;
 use super::tasks::spawn;
 use super::{Api, clock, figures, lock};
-use crate::accounts::{AccountEntry, Accounts, Book, Key, day_of};
+use bifro_access::accounts::{AccountEntry, Accounts, Book, Key, day_of};
 use bifro_api_types::Problem;
 use bifro_api_types::tenants::Figures;
 use bifro_core::settings::Resource;

@@ -7,7 +7,7 @@ mod health;
 mod reach;
 mod shards;
 
-pub use bifro_plugins::beat::ShardBeat;
+pub use bifro_events::beat::ShardBeat;
 pub use certificates::{CertificateCell, Terms, now_s};
 pub(crate) use certificates::{load_revocations, load_tls, warn};
 pub use cluster::ClusterCell;
@@ -15,12 +15,12 @@ pub(crate) use cluster::traffic;
 pub use health::{Phase, Readiness};
 pub use shards::ShardsCell;
 
-use crate::logging::EventLog;
 use bifro_broker::TenantRegistry;
 use bifro_core::ids::RangeId;
 use bifro_core::metrics::{ShardMetrics, TenantTraffic};
 use bifro_core::settings::Quota;
 use bifro_core::tenant::TenantName;
+use bifro_events::logging::EventLog;
 use bifro_store::host::StorageCells;
 use bifro_transport::ring::Backend;
 use std::sync::atomic::AtomicU64;

@@ -1,6 +1,6 @@
 //! Turns a listener's `auth` list into the providers that it asks.
 
-use crate::auth::{AuthConfig, ProviderKind};
+use bifro_access::auth::{AuthConfig, ProviderKind};
 use bifro_core::config::{AuthMethod, ListenerConfig};
 
 /// The providers of `listener`, in the order in which they are asked.

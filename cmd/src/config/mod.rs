@@ -24,7 +24,7 @@ mod tenants;
 mod tests;
 mod warnings;
 
-pub use crate::logging::Lines;
+pub use bifro_events::logging::Lines;
 pub use bounds::bound;
 pub use environment::Environment;
 pub use error::{ConfigError, ConfigErrors};
@@ -33,8 +33,8 @@ pub use reload::{Reload, diff};
 pub(crate) use rules::PLACE_BYTES_MAX;
 pub(crate) use warnings::warnings;
 
-use crate::acl::AclConfig;
-use crate::auth::{AuthConfig, ListenerChains, LoadError};
+use bifro_access::acl::AclConfig;
+use bifro_access::auth::{AuthConfig, ListenerChains, LoadError};
 use bifro_core::config::{AdminConfig, AuthMethod, NodeConfig, StoreDurability, TlsConfig};
 use bifro_transport::files::{FileFault, read_text, resolve};
 use document::Document;
@@ -181,7 +181,7 @@ impl Loaded {
         let mut broken = rules::check(&document, &config, &auth);
         broken.extend(roles);
         broken.extend(auth.check().err().map(|error| auth_error(&document, error)));
-        let oidc = config.admin.oidc.as_ref().and_then(|oidc| crate::auth::oidc::check(oidc).err());
+        let oidc = config.admin.oidc.as_ref().and_then(|oidc| bifro_access::auth::oidc::check(oidc).err());
         broken.extend(oidc.map(|error| auth_error(&document, error)));
         if !broken.is_empty() {
             return Err(ConfigErrors(broken));

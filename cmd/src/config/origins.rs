@@ -1,7 +1,7 @@
 //! Tells the log where the keys of a configuration were set.
 
 use super::Loaded;
-use crate::logging::Origins;
+use bifro_events::logging::Origins;
 
 impl From<&Loaded> for Origins {
     fn from(loaded: &Loaded) -> Self {
@@ -13,9 +13,9 @@ impl From<&Loaded> for Origins {
 mod tests {
     use super::*;
     use crate::config::Source;
-    use crate::logging::Reasons;
     use bifro_core::client::{ClientInfo, Transport, Version};
     use bifro_core::event::{Event, EventKind, Setting};
+    use bifro_events::logging::Reasons;
     use std::sync::Arc;
 
     fn event(setting: &'static Setting) -> Event {

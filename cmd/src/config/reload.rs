@@ -2,7 +2,7 @@
 //! others need a restart and are reported.
 
 use super::{Loaded, Printed, QueuesConfig};
-use crate::auth::AuthConfig;
+use bifro_access::auth::AuthConfig;
 use bifro_core::config::{ListenerConfig, NodeConfig};
 use std::collections::BTreeMap;
 

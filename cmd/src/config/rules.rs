@@ -6,9 +6,9 @@ use super::chains;
 use super::document::Document;
 use super::error::ConfigError;
 use super::memory::BUDGET_MIB_MIN;
-use crate::auth::config::CertificateField;
-use crate::auth::grant::PATTERN_LIMITS;
-use crate::auth::{AuthConfig, ProviderKind};
+use bifro_access::auth::config::CertificateField;
+use bifro_access::auth::grant::PATTERN_LIMITS;
+use bifro_access::auth::{AuthConfig, ProviderKind};
 use bifro_core::config::address::split_host_port;
 use bifro_core::config::{
     AdminConfig, AuthMethod, ClientAuth, ClusterConfig, ListenerConfig, NodeConfig, Protocol, TenantConfig, TlsConfig,

@@ -4,7 +4,7 @@ mod jwt;
 mod listeners;
 
 use super::*;
-use crate::auth::ProviderKind;
+use bifro_access::auth::ProviderKind;
 use bifro_core::config::{
     ClientAuth, ClusterConfig, ClusterTlsConfig, ListenerConfig, Protocol, SniCertificate, TlsConfig,
 };
@@ -102,7 +102,7 @@ fn everything() -> Loaded {
         *file = Some(PathBuf::new());
     }
     let certificate = all.auth.certificate.as_mut().expect("the reference shows [auth.certificate]");
-    certificate.tenant_from = Some(crate::auth::config::TenantField::Organization);
+    certificate.tenant_from = Some(bifro_access::auth::config::TenantField::Organization);
     all
 }
 

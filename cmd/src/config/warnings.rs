@@ -3,7 +3,7 @@
 //! Earlier releases have accepted all of these. So unlike the [rules](super::rules), they stop no node.
 
 use super::{Loaded, Source};
-use crate::auth::{ClientIdRule, ProviderKind};
+use bifro_access::auth::{ClientIdRule, ProviderKind};
 use bifro_api_types::connectors::{ConnectorConfig, ConnectorKind};
 use bifro_core::config::{AdminConfig, AuthMethod};
 use bifro_core::settings::TenantSettings;

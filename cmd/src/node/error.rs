@@ -1,8 +1,8 @@
 //! Why a node does not start, in words for the person who started it.
 
 use super::listeners::ListenerError;
-use crate::auth::LoadError;
 use crate::selfcheck::{Lack, directory};
+use bifro_access::auth::LoadError;
 use bifro_cluster::{ClaimError, FoundingError, UnderlayError};
 use bifro_store::data_dir::DataDirError;
 use bifro_store::fatal;

@@ -1,12 +1,12 @@
 //! From `[[listener]]` to sockets and stages.
 
-use crate::acl::AclAuthorizer;
 use crate::cells::load_tls;
 use crate::config::Loaded;
-use crate::logging::Reasons;
+use bifro_access::acl::AclAuthorizer;
 use bifro_broker::ListenerSettings;
 use bifro_core::client::Transport;
 use bifro_core::config::{ListenerConfig, Protocol};
+use bifro_events::logging::Reasons;
 use bifro_transport::limiter::{ConnLimiter, ConnLimits, Descriptors};
 use bifro_transport::ring::{listener_tcp, listener_unix};
 use bifro_transport::stage::proxy::ProxyConfig;

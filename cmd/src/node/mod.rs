@@ -26,24 +26,24 @@ pub use apart::set_apart;
 pub use error::StartError;
 pub use salvage::salvage;
 
-use crate::acl::AclAuthorizer;
 use crate::admin::{self, AdminHandle};
 use crate::api::{self, Api};
-use crate::auth::{AuthConfig, AuthPlane};
 use crate::cells::{AdminState, CertificateCell, ClusterCell, Phase, Readiness, Registered, ShardBeat, ShardsCell};
 use crate::config;
 use crate::config::Loaded;
-use crate::logging;
-use crate::logging::Logging;
 use crate::selfcheck;
 use crate::selfcheck::Findings;
 use crate::signals::{self, Request};
 use crate::tenants::Policies;
+use bifro_access::acl::AclAuthorizer;
+use bifro_access::auth::{AuthConfig, AuthPlane};
+use bifro_access::revocations::Rights;
 use bifro_broker::{BrokerParts, BrokerSettings, Command, Shard, ShardMessage, ShardParts, TenantRegistry};
 use bifro_cluster::Underlay;
 use bifro_core::ids::{NodeId, ShardId};
 use bifro_core::metrics::ShardMetrics;
-use bifro_plugins::revocations::Rights;
+use bifro_events::logging;
+use bifro_events::logging::Logging;
 use bifro_store::fatal::Wake;
 use bifro_store::host::random;
 use bifro_transport::clock::Clock;
@@ -98,7 +98,7 @@ fn warn_of_config(loaded: &Loaded) {
     let chains = loaded.config.listener.iter().zip(loaded.auth_chains());
     let closed: Vec<_> = chains.filter(|(_, chain)| chain.is_empty()).map(|(one, _)| listeners::name(one)).collect();
     if !closed.is_empty() {
-        tracing::warn!("all clients of {} are refused; {}", closed.join(" and "), crate::auth::NO_PROVIDER);
+        tracing::warn!("all clients of {} are refused; {}", closed.join(" and "), bifro_access::auth::NO_PROVIDER);
     }
 }
 
@@ -393,7 +393,7 @@ fn spawn_shards(
         let seed = seeds.lock().unwrap_or_else(PoisonError::into_inner)[shard.index()].take();
         let seed = seed.expect("each shard is started once");
         let sender = seed.sender.clone();
-        let reply: crate::auth::Reply = Arc::new(move |req, outcome| {
+        let reply: bifro_access::auth::Reply = Arc::new(move |req, outcome| {
             // A full mailbox drops the answer; the client's CONNECT deadline then ends the attempt.
             let _ = sender.send(Command::Auth { req, outcome });
         });

@@ -5,9 +5,9 @@ mod file;
 
 use self::file::ConfiguredTenants;
 use crate::config::{self, Lines, Loaded, Source};
-use crate::logging::Overridden;
 use bifro_broker::{FORWARDED_PAYLOAD_MAX, TenantPolicy, TenantRegistry};
 use bifro_core::settings::{QuotaLimits, TenantSettings};
+use bifro_events::logging::Overridden;
 use serde_json::{Map, Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};

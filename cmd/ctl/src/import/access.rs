@@ -11,7 +11,7 @@ use super::listener::Listener;
 use super::passwords::{self, Passwords};
 use super::plugins::Plugins;
 use super::report::{Location, Report};
-use bifro_node::auth::{LoadError, ProviderKind};
+use bifro_access::auth::{LoadError, ProviderKind};
 
 const PLUGIN: &str = "listeners locked: plugins cannot be loaded, and this one may restrict access; add users with \
                       `bifroctl passwd add` and rules with [acl], or use [auth.http] or [auth.jwt]";

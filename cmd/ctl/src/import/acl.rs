@@ -5,9 +5,9 @@
 
 use super::conf::split_word;
 use super::report::{Location, Report, read_lines};
+use bifro_access::auth::LoadError;
+use bifro_access::auth::grant::PATTERN_LIMITS;
 use bifro_mqtt::topic::{check_filter, filter_covers};
-use bifro_node::auth::LoadError;
-use bifro_node::auth::grant::PATTERN_LIMITS;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 

@@ -5,8 +5,8 @@
 use super::conf::{Conf, Directive, Section};
 use super::listener::{self, Authorities};
 use super::report::{Location, Report};
+use bifro_access::auth::LoadError;
 use bifro_mqtt::topic::filters_overlap;
-use bifro_node::auth::LoadError;
 use toml::Value;
 
 const DEFAULT_PORT: u16 = 1883;

@@ -2,7 +2,7 @@
 
 use super::advice::{self, Scope};
 use super::report::{Location, Report, read_lines};
-use bifro_node::auth::LoadError;
+use bifro_access::auth::LoadError;
 use std::cell::Cell;
 use std::fs;
 use std::os::unix::ffi::OsStrExt;

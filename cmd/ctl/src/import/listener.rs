@@ -4,7 +4,7 @@ use super::FILE_BYTES_MAX;
 use super::access::{Access, Transport};
 use super::conf::{Conf, Directive, Section};
 use super::report::{Location, Report};
-use bifro_node::auth::{LoadError, source};
+use bifro_access::auth::{LoadError, source};
 use std::fs;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs};
 use std::path::{Path, PathBuf};

@@ -1,9 +1,9 @@
 //! Reads a mosquitto password file. The broker verifies mosquitto's hashes, so they are copied unchanged.
 
 use super::report::{Report, read_lines};
-use bifro_node::auth::LoadError;
-use bifro_node::auth::hash::PasswordHash;
-use bifro_node::auth::name::check_user;
+use bifro_access::auth::LoadError;
+use bifro_access::auth::hash::PasswordHash;
+use bifro_access::auth::name::check_user;
 use std::collections::{BTreeMap, HashMap};
 use std::path::Path;
 

@@ -1,8 +1,8 @@
 //! Positions in input files, and the notes about them that the user has to review.
 
 use super::FILE_BYTES_MAX;
+use bifro_access::auth::LoadError;
 use bifro_core::text::{self, NotText};
-use bifro_node::auth::LoadError;
 use bifro_transport::files::read_bytes;
 use std::collections::BTreeSet;
 use std::fmt;

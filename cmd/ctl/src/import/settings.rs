@@ -5,7 +5,7 @@ use super::dynamic::Accounts;
 use super::listener::Listener;
 use super::plugins;
 use super::report::Report;
-use bifro_node::auth::LoadError;
+use bifro_access::auth::LoadError;
 use bifro_node::config::bound;
 use std::collections::BTreeMap;
 use toml::Value;

@@ -5,7 +5,7 @@ use super::{Done, Shell, flag};
 use crate::error::CtlError;
 use bifro_api_types::keys::{Key, KeyQuery, NewKey, route};
 use bifro_api_types::request::{Body, LIMIT_MAX, Nothing, Paged, Paging, Query};
-use bifro_node::logging::printable;
+use bifro_events::logging::printable;
 use clap::{Args, Subcommand};
 use serde_json::json;
 

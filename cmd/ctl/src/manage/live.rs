@@ -12,7 +12,7 @@ use bifro_api_types::request::{Query, Request};
 use bifro_api_types::streams::{Kind, PresenceQuery, StreamEvent, TailQuery, TraceQuery, route};
 use bifro_api_types::tenants::route::Overview;
 use bifro_api_types::tenants::{Figures, TenantQuery};
-use bifro_node::logging::printable;
+use bifro_events::logging::printable;
 use clap::Args;
 use reqwest::Method;
 use serde_json::{Value, json};

@@ -11,7 +11,7 @@ use bifro_api_types::messages::route::Publish;
 use bifro_api_types::messages::{MessageProperties, NewMessage, ShownMessage, UserProperty};
 use bifro_api_types::request::{Body, Query};
 use bifro_api_types::retained::{DeleteQuery, Deleted, FilterQuery, Retained, TopicQuery, route};
-use bifro_node::logging::printable;
+use bifro_events::logging::printable;
 use clap::{ArgGroup, Args, Subcommand};
 use serde_json::json;
 use std::io::IsTerminal;

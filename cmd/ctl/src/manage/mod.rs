@@ -30,7 +30,7 @@ use super::error::CtlError;
 use super::progress::Progress;
 use bifro_api_types::request::{LIMIT_MAX, Paged, Paging};
 use bifro_api_types::{Changed, Endpoint as Route, Page, Unanswered};
-use bifro_node::logging::printable;
+use bifro_events::logging::printable;
 use clap::{Args, Subcommand};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};

@@ -3,13 +3,13 @@
 use super::text::Column;
 use super::{Done, Shell, flag};
 use crate::error::CtlError;
+use bifro_access::accounts::check_rules;
+use bifro_access::auth::source;
 use bifro_api_types::keys::route::Whoami;
 use bifro_api_types::request::{Body, Nothing, Query};
 use bifro_api_types::rules::{AccessQuery, NewRules, RuleScope, Rules, RulesChanged, RulesQuery, route};
 use bifro_api_types::tenants::TenantQuery;
-use bifro_node::accounts::check_rules;
-use bifro_node::auth::source;
-use bifro_node::logging::printable;
+use bifro_events::logging::printable;
 use clap::{Args, Subcommand};
 use serde::Deserialize;
 use serde::de::IgnoredAny;

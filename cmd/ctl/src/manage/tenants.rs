@@ -8,7 +8,7 @@ use bifro_api_types::request::{Body, Nothing, Query};
 use bifro_api_types::tenants::{
     DeletionQuery, NewTenant, Setting, Tenant, TenantChange, TenantName, TenantQuery, route,
 };
-use bifro_node::logging::printable;
+use bifro_events::logging::printable;
 use clap::{Args, Subcommand};
 use serde_json::{Map, Value, json};
 

@@ -1,6 +1,6 @@
 //! Answers as text for a terminal. What clients have named stays text there.
 
-use bifro_node::logging::printable;
+use bifro_events::logging::printable;
 use serde_json::Value;
 
 /// A longer cell does not widen its column for the other rows.

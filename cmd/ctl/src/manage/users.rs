@@ -6,12 +6,12 @@ use super::user_import::ImportArgs;
 use super::{Done, Shell, refuse_flag, seconds};
 use crate::error::CtlError;
 use crate::passwd::new_password;
+use bifro_access::accounts::sheet;
+use bifro_access::auth::hash::hash_password;
 use bifro_api_types::request::{Body, LIMIT_MAX, Paged, Paging, Query};
 use bifro_api_types::rules::{Refresh, route::RefreshUsers};
 use bifro_api_types::users::{NewUser, User, UserChange, UserChanged, UserQuery, UsersQuery, route};
-use bifro_node::accounts::sheet;
-use bifro_node::auth::hash::hash_password;
-use bifro_node::logging::printable;
+use bifro_events::logging::printable;
 use clap::{Arg, Args, Subcommand};
 use serde_json::json;
 

@@ -3,7 +3,7 @@
 use super::{Pod, variable};
 use crate::endpoint::Endpoint;
 use crate::error::CtlError;
-use bifro_node::auth::http_client::Caller;
+use bifro_access::auth::http_client::Caller;
 use reqwest::Method;
 use serde_json::Value;
 use std::path::Path;

@@ -10,7 +10,7 @@ use super::endpoint::Admin;
 use super::error::CtlError;
 use super::node::send_command;
 use super::progress::Progress;
-use bifro_node::acl::AclAuthorizer;
+use bifro_access::acl::AclAuthorizer;
 use bifro_node::config::{Environment, Loaded, Source};
 use clap::{Args, Subcommand};
 use reqwest::Method;

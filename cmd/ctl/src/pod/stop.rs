@@ -102,7 +102,7 @@ fn repeat(admin: &Admin, seconds: u64, mut step: impl FnMut() -> Result<(), CtlE
 fn say(text: &str) {
     let log = broker_pid().and_then(|pid| OpenOptions::new().append(true).open(format!("/proc/{pid}/fd/2")).ok());
     // The wait goes on without its explanation.
-    _ = log.map(|mut log| log.write_all(format!("preStop: {}\n", bifro_node::logging::printable(text)).as_bytes()));
+    _ = log.map(|mut log| log.write_all(format!("preStop: {}\n", bifro_events::logging::printable(text)).as_bytes()));
 }
 
 /// How many pods remain. An uninstall or a rollback takes away the right to ask Kubernetes. Then DNS tells whether any

@@ -2,12 +2,12 @@
 
 use super::{TempDir, bifroctl, is_refused, mode, temp_dir};
 use crate::CtlError;
+use bifro_access::auth::config::{PasswordFileConfig, ScramConfig};
+use bifro_access::auth::{AuthConfig, AuthPlane, ProviderKind};
 use bifro_core::client::{Transport, Version};
 use bifro_core::ids::{ReqId, ShardId};
 use bifro_core::plugin::{AuthOutcome, AuthRequest, Authenticator};
 use bifro_core::time::Instant;
-use bifro_node::auth::config::{PasswordFileConfig, ScramConfig};
-use bifro_node::auth::{AuthConfig, AuthPlane, ProviderKind};
 use std::fs;
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::Path;

@@ -1,12 +1,12 @@
 //! What has happened to nodes and ranges as this node saw it, and what operators have done through it.
 
 use crate::api::clock;
-use crate::logging::shown;
 use axum::http::{Method, Uri};
 use bifro_api_types::PREFIX;
 use bifro_api_types::cluster::NodePage;
 use bifro_api_types::keys::Principal;
 use bifro_api_types::status::{Change, What};
+use bifro_events::logging::shown;
 use serde_json::{Map, Value};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 

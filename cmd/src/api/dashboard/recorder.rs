@@ -15,7 +15,7 @@ use bifro_core::admin::StoreCommand;
 use bifro_core::ids::{RangeId, RangeIdx, RangeKind};
 use bifro_core::timing::FAILOVER;
 use bifro_core::timing::api::SHARD_TIMEOUT;
-use bifro_plugins::reports::refusals::is_refusal;
+use bifro_events::reports::refusals::is_refusal;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;

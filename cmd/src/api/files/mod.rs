@@ -1,4 +1,4 @@
-//! Looks after the files of the data directory outside the log and the tables: [journals](crate::journal), and the
+//! Looks after the files of the data directory outside the log and the tables: [journals](bifro_access::journal), and the
 //! files that have [spares].
 //!
 //! | damage is found | a node with peers | a single node |
@@ -11,10 +11,10 @@ pub(crate) mod salvage;
 
 use super::Api;
 use super::tasks::spawn;
-use crate::auth::LoadError;
-use crate::disk::SALVAGE;
-use crate::journal::{Journal, Journaled};
 use crate::spares;
+use bifro_access::auth::LoadError;
+use bifro_access::disk::SALVAGE;
+use bifro_access::journal::{Journal, Journaled};
 use bifro_cluster::identity::{self, Identity};
 use std::fs::{File, OpenOptions};
 use std::io;

@@ -1,11 +1,11 @@
 //! The part of `--salvage` for the identity and the journals. It comes first, because the storage needs the identity.
 
-use crate::accounts::Accounts;
 use crate::api::clock;
 use crate::api::fetched::Saved;
-use crate::directory::Directory;
-use crate::journal::Journaled;
 use crate::spares;
+use bifro_access::accounts::Accounts;
+use bifro_access::directory::Directory;
+use bifro_access::journal::Journaled;
 use std::io;
 use std::path::Path;
 

@@ -1,4 +1,4 @@
-//! Which queues there are. Every declaration is a record of the [directory](crate::directory), so all nodes know it.
+//! Which queues there are. Every declaration is a record of the [directory](bifro_access::directory), so all nodes know it.
 //!
 //! | key | value |
 //! |---|---|
@@ -12,7 +12,7 @@ use crate::api::clock;
 use crate::api::local::Local;
 use crate::config::queues::{Definition, Shape, files_of};
 use crate::config::secrets;
-use crate::directory::{Directory, REMEMBERED_FOR, Record};
+use bifro_access::directory::{Directory, REMEMBERED_FOR, Record};
 use bifro_api_types::queues::DeclaredIn;
 use bifro_core::ids::NodeId;
 use bifro_core::queue::QueueSelector;

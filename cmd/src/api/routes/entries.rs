@@ -2,7 +2,7 @@
 
 use crate::api::message::qos;
 use crate::api::selector::{ANY_TOPIC, address_of};
-use crate::auth::notes;
+use bifro_access::auth::notes;
 use bifro_api_types::Problem;
 use bifro_api_types::backup::{Identity, Permission, Subscribed};
 use bifro_core::admin::Subscription;

@@ -2,7 +2,7 @@
 
 use super::{Answer, Route, serve};
 use crate::api::{Api, clock, replication};
-use crate::directory::Record;
+use bifro_access::directory::Record;
 use bifro_api_types::backup::{VerifiedBackup, route};
 use bifro_api_types::keys::Principal;
 use bifro_api_types::request::Body;

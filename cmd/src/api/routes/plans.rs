@@ -3,8 +3,8 @@
 use super::tenants::{changed_settings, setting_records};
 use super::{Answer, Route, serve};
 use crate::api::{Api, replication};
-use crate::directory::PLANS;
 use crate::tenants::{Overrides, flatten};
+use bifro_access::directory::PLANS;
 use bifro_api_types::keys::Principal;
 use bifro_api_types::plans::{Plan, PlanChange, PlanQuery, route};
 use bifro_api_types::request::{Body, Nothing, Paged, Query};

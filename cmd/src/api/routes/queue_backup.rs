@@ -9,7 +9,7 @@ use crate::api::queues::status::survey_whole;
 use crate::api::queues::{self, PartitionKey, QueueKey, Queues, note_of, read};
 use crate::config::queues::Definition;
 use crate::config::secrets;
-use crate::directory::Record;
+use bifro_access::directory::Record;
 use bifro_api_types::Problem;
 use bifro_api_types::backup::{BackupEntry, QueuedEntries};
 use bifro_core::queue::{Entries, LogKind, PartitionId, Position, QueueSelector};

@@ -7,7 +7,7 @@ use crate::api::queues::status::{self, Status, Survey, survey, survey_whole};
 use crate::api::queues::{self, Arrival, QueueKey, Queues, change};
 use crate::api::{Api, replication};
 use crate::config::queues::{Definition, check_queue_name};
-use crate::directory::Record;
+use bifro_access::directory::Record;
 use bifro_api_types::keys::{Principal, Role};
 use bifro_api_types::queues::{Queue, QueueConfig, QueueDeletion, QueueName, QueuesQuery, route};
 use bifro_api_types::request::{Body, Paged, Paging, Query};

@@ -7,15 +7,15 @@ use super::queue_backup::{is_declaration, restore_entries, restored_declaration}
 use super::retained::retain;
 use super::sessions::operate;
 use super::{Answer, Route, serve};
-use crate::accounts::{self, Book, Key};
 use crate::api::calls::Call;
 use crate::api::local::Local;
 use crate::api::selector::session_key;
 use crate::api::tasks::join_all;
 use crate::api::walk::{self, no_leader};
 use crate::api::{Api, clock, message, replication, usage, waivers};
-use crate::directory::keys::StoredKey;
-use crate::directory::{PLANS, Record, SETTINGS, bans};
+use bifro_access::accounts::{self, Book, Key};
+use bifro_access::directory::keys::StoredKey;
+use bifro_access::directory::{PLANS, Record, SETTINGS, bans};
 use bifro_api_types::backup::{BLOBS_FORMAT, BackupEntry, FORMAT, RestoredPage, route};
 use bifro_api_types::clients::ClientName;
 use bifro_api_types::keys::Principal;

@@ -1,12 +1,12 @@
 //! Access rules of tenants, roles and users, and the question what they allow.
 
 use super::{Answer, Route, serve};
-use crate::accounts::{Key, check_rules};
-use crate::acl::Prediction;
 use crate::api::access::Permissions;
 use crate::api::accounts::Writing;
 use crate::api::selector::ANY_TOPIC;
 use crate::api::{Api, clock};
+use bifro_access::accounts::{Key, check_rules};
+use bifro_access::acl::Prediction;
 use bifro_api_types::keys::Principal;
 use bifro_api_types::request::{Body, Paged, Query};
 use bifro_api_types::rules::{

@@ -1,13 +1,13 @@
 //! Tenants: their figures, their settings and quotas, and their life from creation to deletion.
 
 use super::{Answer, Route, serve};
-use crate::accounts::Accounts;
 use crate::api::access::Permissions;
 use crate::api::calls::Call;
 use crate::api::local::Local;
 use crate::api::{Api, clock, deletion, figures, replication, usage};
-use crate::directory::{Record, SETTINGS, bans};
 use crate::tenants::{CREATED_AT, Overrides, flatten};
+use bifro_access::accounts::Accounts;
+use bifro_access::directory::{Record, SETTINGS, bans};
 use bifro_api_types::keys::Principal;
 use bifro_api_types::request::{Body, Nothing, Paged, Query};
 use bifro_api_types::tenants::{

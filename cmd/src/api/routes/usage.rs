@@ -1,12 +1,12 @@
 //! What tenants have used, by day. Only saved figures are shown, so a figure never falls.
 
 use super::{Answer, Route, Transport, serve, serve_raw};
-use crate::accounts::{Book, Key, USAGE_DAYS, day_of, sheet};
 use crate::api::access::Permissions;
 use crate::api::usage::{DayUsage, SaveUsage, sum};
 use crate::api::{Api, clock};
 use axum::http::header;
 use axum::response::{IntoResponse, Response};
+use bifro_access::accounts::{Book, Key, USAGE_DAYS, day_of, sheet};
 use bifro_api_types::keys::Principal;
 use bifro_api_types::request::{LIMIT_MAX, Paged, Query};
 use bifro_api_types::usage::{Usage, UsageQuery, route};

@@ -1,12 +1,12 @@
 //! Makes changes of users, on the [writer](at_writer) of their tenant. Their passwords are hashed already.
 
 use super::Answer;
-use crate::accounts::{AccountEntry, Key};
 use crate::api::accounts::{Writing, at_writer};
 use crate::api::calls::Call;
 use crate::api::{Api, clock};
-use crate::auth::users::{DisabledBy, StoredUser, generate_secret};
 use crate::cells::Phase;
+use bifro_access::accounts::{AccountEntry, Key};
+use bifro_access::auth::users::{DisabledBy, StoredUser, generate_secret};
 use bifro_api_types::Problem;
 use bifro_api_types::keys::Principal;
 use bifro_api_types::rules::RuleScope;

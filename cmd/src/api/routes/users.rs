@@ -2,14 +2,14 @@
 
 use super::user_writer::{Change, generate, in_row, missing, write};
 use super::{Answer, Route, serve};
-use crate::accounts::sheet::{self, SUPERUSER_ROLE};
-use crate::accounts::{AccountEntry, Book, Key, hashing};
 use crate::api::access::Permissions;
 use crate::api::connection::Turns;
 use crate::api::local::Local;
 use crate::api::{Api, clock, deletion};
-use crate::auth::hash::salt_of;
-use crate::auth::users::{DisabledBy, StoredUser, is_generated, is_weak};
+use bifro_access::accounts::sheet::{self, SUPERUSER_ROLE};
+use bifro_access::accounts::{AccountEntry, Book, Key, hashing};
+use bifro_access::auth::hash::salt_of;
+use bifro_access::auth::users::{DisabledBy, StoredUser, is_generated, is_weak};
 use bifro_api_types::keys::Principal;
 use bifro_api_types::request::{Body, Paged, Query};
 use bifro_api_types::users::{

@@ -12,7 +12,7 @@ mod presence;
 mod reader;
 mod ring;
 
-pub(super) use bifro_plugins::reports::{Spec, Stamped, Tap};
+pub(super) use bifro_events::reports::{Spec, Stamped, Tap};
 pub(super) use feed::calls;
 pub(super) use reader::{STREAMS_MAX, respond};
 
@@ -21,8 +21,8 @@ use super::lock;
 use super::tasks::join_all;
 use bifro_broker::{AdminCommand, Observer, Observers};
 use bifro_core::timing::api::SHARD_TIMEOUT;
-use bifro_plugins::reports::Taps;
-use bifro_plugins::reports::event;
+use bifro_events::reports::Taps;
+use bifro_events::reports::event;
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;

@@ -2,7 +2,7 @@
 
 use crate::import::FILE_BYTES_MAX;
 use crate::import::report::Location;
-use bifro_node::auth::{LoadError, source};
+use bifro_access::auth::{LoadError, source};
 use serde::de::{Error, IgnoredAny};
 use serde::{Deserialize, Deserializer};
 use serde_json::Value;

@@ -7,10 +7,10 @@
 use super::file::{Acl, Defaults, Role, Source};
 use crate::import::acl::{BRIDGE_STATE, quote};
 use crate::import::report::{Location, Report};
+use bifro_access::auth::LoadError;
+use bifro_access::auth::grant::PATTERN_LIMITS;
+use bifro_access::auth::intersection::{Intersection, split_shared};
 use bifro_mqtt::topic::{check_filter, filter_covers};
-use bifro_node::auth::LoadError;
-use bifro_node::auth::grant::PATTERN_LIMITS;
-use bifro_node::auth::intersection::{Intersection, split_shared};
 use std::cmp::Reverse;
 
 const UNKNOWN: &str = "ACL left out: mosquitto ignores its acltype too; correct the type and import again";

@@ -9,7 +9,7 @@ fn peer(ip: &str) -> Option<Peer> {
     Some(Peer { ip: ip.parse().expect("an address"), port: 5000 })
 }
 
-pub(crate) fn client(user: &str, client_id: &str) -> ClientInfo {
+fn client(user: &str, client_id: &str) -> ClientInfo {
     ClientInfo {
         tenant: "acme".into(),
         user: user.into(),

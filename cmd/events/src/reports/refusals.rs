@@ -2,7 +2,7 @@
 
 use super::Reporter;
 use crate::clock;
-use crate::lock;
+use bifro_access::lock;
 use bifro_api_types::clients::Refusal;
 use bifro_core::event::{Event, EventKind};
 use bifro_core::tenant::claimed_by;

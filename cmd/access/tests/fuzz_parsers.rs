@@ -3,12 +3,12 @@
 #[path = "../../../core/mqtt/tests/fuzzing/mod.rs"]
 mod fuzzing;
 
+use bifro_access::acl::{AclAuthorizer, AclConfig};
 use bifro_connect::{Trial, doubts, target};
 use bifro_core::client::{ClientInfo, Transport, Version};
 use bifro_core::plugin::{Action, Authorizer, Verdict};
 use bifro_core::queue::PartitionEntry;
 use bifro_core::rng::Prng;
-use bifro_plugins::acl::{AclAuthorizer, AclConfig};
 use fuzzing::{below, fuzz};
 use serde_json::{Value, json};
 

@@ -4,8 +4,8 @@
 //! changes hands. So a client that keeps coming holds its slot while a crowd connects once.
 
 use crate::clock;
-use crate::lock;
 use crate::logging::shown;
+use bifro_access::lock;
 use bifro_api_types::Timestamp;
 use bifro_api_types::status::Reconnecting;
 use bifro_core::event::{Event, EventKind};

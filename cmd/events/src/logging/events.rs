@@ -6,7 +6,7 @@
 
 use super::reasons::Reasons;
 use super::repeats::{Repeated, Repeats, WINDOW};
-use crate::acl::AclAuthorizer;
+use bifro_access::acl::AclAuthorizer;
 use bifro_core::config::{LogConfig, LogLevel};
 use bifro_core::event::{Event, EventKind};
 use std::net::SocketAddr;
@@ -268,13 +268,17 @@ fn log_at(level: u8, line: &Line<'_>) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::acl::tests::client;
+    use bifro_core::client::{Client, ClientInfo};
+
+    fn client(client_id: &str) -> Client {
+        ClientInfo { client_id: client_id.into(), ..(*crate::message::publisher("acme", "u", "t")).clone() }.into()
+    }
 
     #[test]
     fn a_fleet_is_counted_without_the_lock_and_nobody_is_missing_from_the_sum() {
         let (log, start) = (EventLog::new(2, &LogConfig::default()), Instant::now());
         let gets_line = |n: &usize| {
-            let event = Event::of(EventKind::ClientConnected, Some(&client("u", &n.to_string()).into()), "");
+            let event = Event::of(EventKind::ClientConnected, Some(&client(&n.to_string())), "");
             log.admit(&log.stripes[n % 2], &event)
         };
         assert_eq!((0..5_001).filter(gets_line).count(), 1_000);

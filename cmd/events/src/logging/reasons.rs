@@ -1,7 +1,7 @@
 //! Finds the file and line of the limit or rule that caused an event.
 
 use super::Lines;
-use crate::acl::AclAuthorizer;
+use bifro_access::acl::AclAuthorizer;
 use bifro_core::event::{Event, EventKind, Setting};
 use bifro_core::plugin::Action;
 use std::sync::Arc;

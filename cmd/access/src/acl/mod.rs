@@ -21,7 +21,7 @@ mod lists;
 mod pattern;
 mod reserved;
 #[cfg(test)]
-pub(crate) mod tests;
+mod tests;
 
 pub(crate) use self::lists::{ClientRules, RuleList, RuleSource};
 
@@ -238,7 +238,7 @@ fn has_own_rules(client: &ClientInfo) -> bool {
     notes::restricts(&client.rules)
 }
 
-/// Whether this is a [`crate::message::publisher`], which rules do not restrict. No login gives such an identity: a
+/// Whether this is a publisher of the API, which rules do not restrict. No login gives such an identity: a
 /// client's own rules always end with a deny or a note.
 pub(crate) fn is_operator(client: &ClientInfo) -> bool {
     client.peer.is_none()
