@@ -3,6 +3,14 @@
 //! The library expects to own its process. It sets the global allocator. [`node::run`] takes the signals, may start the
 //! program again with the same arguments, and exits the process after a fatal error.
 
+/// Loads, merges and checks the configuration.
+pub mod config {
+    pub use bifro_config::{
+        ConfigError, ConfigErrors, Environment, Lines, Loaded, QueuesConfig, REFERENCE, Reload, Source, bound, diff,
+        memory,
+    };
+}
+
 /// `bifroctl`, the tool of operators.
 pub mod ctl {
     pub use bifro_ctl::{Cli, Console, CtlError};
@@ -15,4 +23,4 @@ pub mod ctl {
 
 pub use bifro_access::{acl, auth};
 pub use bifro_events::logging;
-pub use bifro_node::{admin, cli, config, node, selfcheck, signals};
+pub use bifro_node::{admin, cli, node, selfcheck, signals};

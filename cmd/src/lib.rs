@@ -8,14 +8,12 @@
 //! | `cells` | what a running node shows of itself |
 //! | `tenants` | merges the settings of a tenant from all sources |
 //! | [`selfcheck`], [`signals`], [`cli`] | the process and its machine |
-//! | [`config`] | loads, merges and checks the configuration |
 //! | `spares` | second copies of the files with the node's identity |
 
 pub mod admin;
 mod api;
 mod cells;
 pub mod cli;
-pub mod config;
 pub mod node;
 pub mod selfcheck;
 pub mod signals;

@@ -43,10 +43,14 @@ const MAY_DEPEND_ON: &[(&str, &str)] = &[
     ("store/range", "core mqtt"),
     ("store", "core genesis raft range"),
     ("store/services", "core genesis mqtt raft range store"),
-    ("cmd", "access api-types broker cluster connect core events genesis health mqtt services store swim transport"),
+    (
+        "cmd",
+        "access api-types broker cluster config connect core events genesis health mqtt services store swim transport",
+    ),
     ("cmd/api-types", "core"),
+    ("cmd/config", "access api-types connect core events mqtt transport"),
     ("cmd/connect", "api-types core decode mqtt"),
-    ("cmd/ctl", "access api-types core decode events mqtt node store transport"),
+    ("cmd/ctl", "access api-types config core decode events mqtt node store transport"),
     ("cmd/decode", ""),
     ("cmd/events", "access api-types broker connect core decode mqtt transport"),
     ("cmd/manuals", ""),
@@ -57,7 +61,7 @@ const MAY_DEPEND_ON: &[(&str, &str)] = &[
     ("tests", "core mqtt"),
     ("tests/sim", "broker core genesis health mqtt raft services store swim transport"),
     ("tests/torture", "core raft range services store"),
-    (".", "access api-types cluster core ctl events manuals mqtt net node store"),
+    (".", "access api-types cluster config core ctl events manuals mqtt net node store"),
 ];
 
 /// The modules of `bifro-access` and `bifro-node`, the lowest first. Each may use only those before it.
@@ -77,7 +81,6 @@ const NODE_MODULES: &[&str] = &[
     "message",
     "reports",
     "spares",
-    "config",
     "cli",
     "signals",
     "selfcheck",

@@ -4,7 +4,7 @@ use super::Console;
 use super::cluster::print;
 use super::endpoint::Admin;
 use super::error::CtlError;
-use bifro_node::config::{Environment, Loaded, Source};
+use bifro_config::{Environment, Loaded, Source};
 use clap::Args;
 use reqwest::Method;
 use std::path::PathBuf;

@@ -28,7 +28,6 @@ pub use bifro_api_types::ranges::{Leaderless, Moving, RangePage, RangesPage, Rep
 
 use crate::api::{self, Api};
 use crate::cells::load_tls;
-use crate::config::{ADMIN_CONNECTIONS_MAX, Loaded, MONITORING_CONNECTIONS_MAX, Source};
 use crate::tenants::Policies;
 use axum::Router;
 use axum::extract::State;
@@ -38,6 +37,7 @@ use axum::response::IntoResponse;
 use axum::routing::get;
 use bifro_access::auth::LoadError;
 use bifro_broker::TenantRegistry;
+use bifro_config::{ADMIN_CONNECTIONS_MAX, Loaded, MONITORING_CONNECTIONS_MAX, Source};
 use bifro_core::config::AdminConfig;
 use bifro_transport::clock::Clock;
 use bifro_transport::stage::tls::{ListenerTls, TlsCell};

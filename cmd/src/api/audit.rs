@@ -50,7 +50,7 @@ impl Audit {
             (format!("{method} {}", uri.path()), summary_of_users(body))
         } else if uri.path().strip_prefix(PREFIX).is_some_and(|path| path.starts_with("/connector")) {
             let config = serde_json::from_slice(body).ok();
-            (format!("{method} {uri}"), config.map(|config| json!(crate::config::secrets::hide(&config))))
+            (format!("{method} {uri}"), config.map(|config| json!(bifro_config::secrets::hide(&config))))
         } else {
             (format!("{method} {uri}"), summary(body))
         };

@@ -3,10 +3,10 @@
 use super::local::Local;
 use super::lock;
 use super::streams::STREAMS_MAX;
-use crate::config::ADMIN_CONNECTIONS_MAX;
 use axum::http::StatusCode;
 use bifro_access::turns::{FairTurns, Turn};
 use bifro_api_types::Problem;
+use bifro_config::ADMIN_CONNECTIONS_MAX;
 use bifro_core::tenant::TenantName;
 use bifro_core::timing::api::{REQUEST_DEADLINE, TURN_WAIT_MAX};
 use bifro_transport::limiter::LentDescriptor;

@@ -58,7 +58,6 @@ pub(crate) use queues::status::Status as PartitionStatus;
 pub(crate) use routes::router;
 
 use crate::cells::AdminState;
-use crate::config::Loaded;
 use crate::tenants::Policies;
 use bifro_access::accounts::Accounts;
 use bifro_access::auth::LoadError;
@@ -66,6 +65,7 @@ use bifro_access::directory::Directory;
 use bifro_access::lock;
 use bifro_access::revocations::Revocations;
 use bifro_broker::{EventSink, TenantRegistry};
+use bifro_config::Loaded;
 use bifro_core::config::StoreDurability;
 use bifro_core::ids::{NodeId, ShardId};
 use bifro_events::message;

@@ -3,11 +3,11 @@
 use super::StartError;
 use super::storage::directory;
 use crate::api::clock;
-use crate::config::Loaded;
 use bifro_access::directory::Directory;
 use bifro_access::disk::SALVAGE;
 use bifro_access::journal::Journaled;
 use bifro_cluster::identity::Identity;
+use bifro_config::Loaded;
 use bifro_genesis::Ledger;
 use std::path::Path;
 

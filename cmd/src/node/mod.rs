@@ -29,8 +29,6 @@ pub use salvage::salvage;
 use crate::admin::{self, AdminHandle};
 use crate::api::{self, Api};
 use crate::cells::{AdminState, CertificateCell, ClusterCell, Phase, Readiness, Registered, ShardBeat, ShardsCell};
-use crate::config;
-use crate::config::Loaded;
 use crate::selfcheck;
 use crate::selfcheck::Findings;
 use crate::signals::{self, Request};
@@ -40,6 +38,7 @@ use bifro_access::auth::{AuthConfig, AuthPlane};
 use bifro_access::revocations::Rights;
 use bifro_broker::{BrokerParts, BrokerSettings, Command, Shard, ShardMessage, ShardParts, TenantRegistry};
 use bifro_cluster::Underlay;
+use bifro_config::{Loaded, memory};
 use bifro_core::ids::{NodeId, ShardId};
 use bifro_core::metrics::ShardMetrics;
 use bifro_events::logging;
@@ -94,7 +93,7 @@ fn check_files(loaded: &Loaded) -> Result<(), StartError> {
 }
 
 fn warn_of_config(loaded: &Loaded) {
-    crate::config::warnings(loaded).iter().for_each(|warning| tracing::warn!("{warning}"));
+    bifro_config::warnings(loaded).iter().for_each(|warning| tracing::warn!("{warning}"));
     let chains = loaded.config.listener.iter().zip(loaded.auth_chains());
     let closed: Vec<_> = chains.filter(|(_, chain)| chain.is_empty()).map(|(one, _)| listeners::name(one)).collect();
     if !closed.is_empty() {
@@ -291,8 +290,7 @@ pub fn shard_count(loaded: &Loaded) -> u16 {
 }
 
 fn auth_plane(loaded: &Loaded, shards: u16, api: &Api) -> Result<AuthPlane, StartError> {
-    let (cores, budget_bytes) =
-        (shards.min(cores::recommended_shards()), config::memory::budget_bytes(&loaded.config.node));
+    let (cores, budget_bytes) = (shards.min(cores::recommended_shards()), memory::budget_bytes(&loaded.config.node));
     let auth = AuthConfig { hash_threads: loaded.auth.hash_threads_for(cores, budget_bytes), ..loaded.auth.clone() };
     Ok(AuthPlane::new(&auth, &loaded.auth_chains(), &loaded.config.listener, api.webhook_runtime())?)
 }
@@ -314,7 +312,7 @@ fn broker_settings(
         write_high_water_bytes: limits.write_high_water_bytes as usize,
         stall_deadline: Duration::from_secs(limits.slow_subscriber_s.into()),
         publish_deadline: Duration::from_millis(limits.publish_deadline_ms.into()),
-        shard_budget_bytes: (config::memory::budget_bytes(&config.node) / u64::from(shards)).max(1),
+        shard_budget_bytes: (memory::budget_bytes(&config.node) / u64::from(shards)).max(1),
         stored: Default::default(),
         large: Default::default(),
         turn_bytes_per_conn: limits.turn_bytes as usize,

@@ -9,12 +9,12 @@ use super::listeners::{self, ListenerError};
 use super::renewal::Renewals;
 use crate::api::Api;
 use crate::cells::{AdminState, load_tls};
-use crate::config::{self, Loaded};
 use crate::tenants::Policies;
 use bifro_access::acl::AclAuthorizer;
 use bifro_access::auth::{AuthPlane, LoadError};
 use bifro_access::revocations::Rights;
 use bifro_broker::{BrokerSettings, Command, Reload, RevokedUsers, TenantRegistry};
+use bifro_config::Loaded;
 use bifro_core::config::NodeConfig;
 use bifro_events::logging::Logging;
 use bifro_transport::links::Certificates;
@@ -52,7 +52,7 @@ impl Reloader {
     pub(super) fn reload(&mut self, logging: &Logging) -> bool {
         let (next, outcome) = match self.loaded.load_again() {
             Ok(new) => {
-                let difference = config::diff(&self.loaded, &new);
+                let difference = bifro_config::diff(&self.loaded, &new);
                 let next = Loaded { config: difference.config, ..new };
                 let outcome = self.try_reload(&next, logging).map(|()| difference.needs_restart);
                 let outcome = outcome.map(|keys| [keys, self.changed_secrets()].concat());

@@ -1,10 +1,10 @@
 //! The node's storage, and how each shard gets its services over it.
 
 use super::{StartError, restart};
-use crate::config::{Loaded, memory};
 use crate::selfcheck;
 use bifro_broker::{Gate, TenantRegistry};
 use bifro_cluster::identity;
+use bifro_config::{Loaded, memory};
 use bifro_core::config::StoreDurability;
 use bifro_core::ids::{NodeId, RangeId, RangeIdx, RangeKind, ShardId};
 use bifro_core::metrics::ShardMetrics;

@@ -1,7 +1,7 @@
 //! Limits of the process that few systems set, and that make a start fail in ways that do not name them.
 
 use super::raise_to_hard;
-use crate::config::memory::{address_space_bytes, soft};
+use bifro_config::memory::{address_space_bytes, soft};
 
 /// The allocator reserves addresses a gibibyte at a time, so below this a node may run out with little memory in use.
 const ADDRESS_SPACE_MIB_MIN: u64 = 4 << 10;

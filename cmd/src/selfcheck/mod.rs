@@ -4,7 +4,7 @@ pub mod backend;
 pub mod directory;
 pub mod limits;
 
-use crate::config::memory;
+use bifro_config::memory;
 use bifro_core::config::{ListenerConfig, NodeConfig, ProcessConfig, Protocol};
 use bifro_store::kv::files_cached;
 use bifro_transport::ring::Backend;

@@ -4,8 +4,8 @@
 mod file;
 
 use self::file::ConfiguredTenants;
-use crate::config::{self, Lines, Loaded, Source};
 use bifro_broker::{FORWARDED_PAYLOAD_MAX, TenantPolicy, TenantRegistry};
+use bifro_config::{self as config, Lines, Loaded, Source};
 use bifro_core::settings::{QuotaLimits, TenantSettings};
 use bifro_events::logging::Overridden;
 use serde_json::{Map, Value, json};

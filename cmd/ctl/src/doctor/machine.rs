@@ -1,8 +1,8 @@
 //! Kernel, back end, resource limits and clock. The decisions are those of [`selfcheck`], which the node runs too.
 
 use super::{Report, Verdict};
+use bifro_config::memory;
 use bifro_core::config::{IoMode, NodeConfig, ProcessConfig};
-use bifro_node::config::memory;
 use bifro_node::selfcheck::{self, Needs, backend, limits};
 use bifro_transport::cores;
 

@@ -6,7 +6,7 @@ mod network;
 
 use super::Console;
 use super::error::CtlError;
-use bifro_node::config::{Environment, Loaded, Source};
+use bifro_config::{Environment, Loaded, Source};
 use bifro_node::node;
 use bifro_node::selfcheck::directory;
 use clap::Args;

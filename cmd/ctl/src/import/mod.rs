@@ -21,7 +21,7 @@ mod settings;
 use self::conf::{Conf, PathMap};
 use self::report::Report;
 use super::{Console, CtlError};
-use bifro_node::config::{Loaded, Source};
+use bifro_config::{Loaded, Source};
 use clap::{Args, Subcommand};
 use std::fs::{self, OpenOptions};
 use std::io::{ErrorKind, Write};

@@ -6,7 +6,7 @@ use super::listener::Listener;
 use super::plugins;
 use super::report::Report;
 use bifro_access::auth::LoadError;
-use bifro_node::config::bound;
+use bifro_config::bound;
 use std::collections::BTreeMap;
 use toml::Value;
 

@@ -10,8 +10,8 @@ use bifro_api_types::connectors::{Connector, ConnectorConfig, ConnectorTrial, Tr
 use bifro_api_types::messages::{MessageProperties, NewMessage};
 use bifro_api_types::queues::{QueueName, QueuesQuery};
 use bifro_api_types::request::{Body, Query};
+use bifro_config::{Environment, Loaded, Source};
 use bifro_events::logging::printable;
-use bifro_node::config::{Environment, Loaded, Source};
 use clap::{Args, Subcommand};
 use serde_json::json;
 use std::path::{Path, PathBuf};

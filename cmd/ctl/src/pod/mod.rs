@@ -11,7 +11,7 @@ use super::error::CtlError;
 use super::node::send_command;
 use super::progress::Progress;
 use bifro_access::acl::AclAuthorizer;
-use bifro_node::config::{Environment, Loaded, Source};
+use bifro_config::{Environment, Loaded, Source};
 use clap::{Args, Subcommand};
 use reqwest::Method;
 use std::collections::BTreeMap;

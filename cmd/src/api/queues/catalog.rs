@@ -10,10 +10,10 @@
 
 use crate::api::clock;
 use crate::api::local::Local;
-use crate::config::queues::{Definition, Shape, files_of};
-use crate::config::secrets;
 use bifro_access::directory::{Directory, REMEMBERED_FOR, Record};
 use bifro_api_types::queues::DeclaredIn;
+use bifro_config::queues::{Definition, Shape, files_of};
+use bifro_config::secrets;
 use bifro_core::ids::NodeId;
 use bifro_core::queue::QueueSelector;
 use serde::{Deserialize, Serialize};

@@ -7,9 +7,9 @@ use super::partitions::{PartitionKey, change, operate, try_change};
 use super::status::Status;
 use crate::api::Api;
 use crate::api::walk::{RETRY_PAUSE, no_leader};
-use crate::config::queues::Shape;
 use bifro_api_types::queues::{QueueState, ReplayProgress};
 use bifro_api_types::{Problem, Timestamp};
+use bifro_config::queues::Shape;
 use bifro_core::ids::keyed_hash;
 use bifro_core::queue::{
     Batch, Entries, EntryId, Note, PartitionEntry, PartitionId, PartitionOp, PartitionOutcome, Position,

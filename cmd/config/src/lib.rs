@@ -14,11 +14,11 @@ pub mod memory;
 mod origins;
 mod overrides;
 mod print;
-pub(crate) mod queues;
+pub mod queues;
 mod reload;
 mod roles;
 mod rules;
-pub(crate) mod secrets;
+pub mod secrets;
 mod tenants;
 #[cfg(test)]
 mod tests;
@@ -30,8 +30,8 @@ pub use environment::Environment;
 pub use error::{ConfigError, ConfigErrors};
 pub use queues::QueuesConfig;
 pub use reload::{Reload, diff};
-pub(crate) use rules::PLACE_BYTES_MAX;
-pub(crate) use warnings::warnings;
+pub use rules::PLACE_BYTES_MAX;
+pub use warnings::warnings;
 
 use bifro_access::acl::AclConfig;
 use bifro_access::auth::{AuthConfig, ListenerChains, LoadError};
@@ -46,9 +46,9 @@ use std::path::{Path, PathBuf};
 pub const REFERENCE: &str = include_str!("../../node.toml");
 
 /// Open connections on `admin.bind` at most. Requests and streams of the API can take only a part of them.
-pub(crate) const ADMIN_CONNECTIONS_MAX: usize = 512;
+pub const ADMIN_CONNECTIONS_MAX: usize = 512;
 /// Open connections on `admin.monitoring_bind` at most.
-pub(crate) const MONITORING_CONNECTIONS_MAX: usize = 64;
+pub const MONITORING_CONNECTIONS_MAX: usize = 64;
 
 /// Largest file: room for 100,000 tenants.
 const FILE_BYTES_MAX: usize = 64 << 20;

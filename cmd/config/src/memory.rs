@@ -63,12 +63,12 @@ fn cgroup_limits(root: &Path) -> Vec<u64> {
 }
 
 /// The address space that the process may map, in bytes.
-pub(crate) fn address_space_bytes() -> u64 {
+pub fn address_space_bytes() -> u64 {
     soft(libc::RLIMIT_AS).min(soft(libc::RLIMIT_DATA))
 }
 
 /// A soft limit of this process.
-pub(crate) fn soft(resource: libc::__rlimit_resource_t) -> u64 {
+pub fn soft(resource: libc::__rlimit_resource_t) -> u64 {
     let mut limit = libc::rlimit { rlim_cur: u64::MAX, rlim_max: u64::MAX };
     // SAFETY: `limit` is a valid rlimit that lives through the call. If it fails, nothing is limited.
     unsafe { libc::getrlimit(resource, &raw mut limit) };

@@ -12,7 +12,7 @@ impl From<&Loaded> for Origins {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::Source;
+    use crate::Source;
     use bifro_core::client::{ClientInfo, Transport, Version};
     use bifro_core::event::{Event, EventKind, Setting};
     use bifro_events::logging::Reasons;

@@ -133,7 +133,7 @@ fn check_cluster(report: &mut Report<'_, '_>, cluster: &ClusterConfig) {
 }
 
 /// The text of a node's record. A record has 512 bytes, and `store.replicas` may change later.
-pub(crate) const PLACE_BYTES_MAX: usize = 490;
+pub const PLACE_BYTES_MAX: usize = 490;
 
 fn check_announcement(report: &mut Report<'_, '_>, place: &Place) {
     let checks =

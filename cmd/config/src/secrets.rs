@@ -29,7 +29,7 @@ fn hide_in_url(url: &str) -> String {
 }
 
 /// A copy to show.
-pub(crate) fn hide(config: &ConnectorConfig) -> ConnectorConfig {
+pub fn hide(config: &ConnectorConfig) -> ConnectorConfig {
     let mut shown = ConnectorConfig { url: hide_in_url(&config.url), ..config.clone() };
     let secrets = shown.password.iter_mut().chain(&mut shown.secret).chain(shown.headers.values_mut());
     secrets.for_each(|secret| HIDDEN.clone_into(secret));
@@ -37,7 +37,7 @@ pub(crate) fn hide(config: &ConnectorConfig) -> ConnectorConfig {
 }
 
 /// Puts back the secrets that are sent as they were shown.
-pub(crate) fn reveal(config: &mut ConnectorConfig, before: &ConnectorConfig) {
+pub fn reveal(config: &mut ConnectorConfig, before: &ConnectorConfig) {
     if config.url == hide_in_url(&before.url) {
         config.url.clone_from(&before.url);
     }
@@ -52,7 +52,7 @@ pub(crate) fn reveal(config: &mut ConnectorConfig, before: &ConnectorConfig) {
 }
 
 /// Refuses a configuration that still has a hidden secret, as one from a backup does.
-pub(crate) fn check_revealed(config: &ConnectorConfig) -> Result<(), ConfigError> {
+pub fn check_revealed(config: &ConnectorConfig) -> Result<(), ConfigError> {
     let headers = config.headers.values().map(|value| ("headers", Some(value)));
     let others =
         [("url", Some(&config.url)), ("password", config.password.as_ref()), ("secret", config.secret.as_ref())];

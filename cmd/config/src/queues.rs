@@ -22,37 +22,43 @@ const FILTER_LIMITS: TopicLimits =
 /// A queue for workers, or a connector with its queue.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Definition {
+pub enum Definition {
+    /// A queue for workers.
     Queue(QueueConfig),
+    /// A connector, with its queue.
     Connector(Box<ConnectorConfig>),
 }
 
 /// The checked keys of a queue.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Shape {
-    pub(crate) tenant: String,
+pub struct Shape {
+    /// Its tenant.
+    pub tenant: String,
     /// With all defaults.
-    pub(crate) config: QueueConfig,
+    pub config: QueueConfig,
     /// The share of the first partition.
-    pub(crate) first: Share,
+    pub first: Share,
     /// Without a revision.
-    pub(crate) terms: Terms,
-    pub(crate) jobs: JobTerms,
+    pub terms: Terms,
+    /// How its workers are served.
+    pub jobs: JobTerms,
 }
 
 impl Shape {
-    pub(crate) fn partitions(&self) -> impl Iterator<Item = PartitionId> {
+    /// The ids of its partitions.
+    pub fn partitions(&self) -> impl Iterator<Item = PartitionId> {
         let id = |index| PartitionId { queue: self.config.name.clone(), share: Share { index, ..self.first } };
         (0..self.first.partitions).map(id)
     }
 
     /// Whether a partition is of this layout.
-    pub(crate) fn has(&self, share: Share) -> bool {
+    pub fn has(&self, share: Share) -> bool {
         Share { index: 0, ..share } == self.first
     }
 }
 
-pub(crate) fn check_queue_name(name: &str) -> Result<(), KeyError> {
+/// Checks the name of a queue or connector.
+pub fn check_queue_name(name: &str) -> Result<(), KeyError> {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
     if (1..=NAME_BYTES_MAX).contains(&name.len()) && name.bytes().all(is_allowed) {
         return Ok(());
@@ -96,7 +102,8 @@ fn job_terms(config: &mut QueueConfig) -> Result<JobTerms, KeyError> {
 }
 
 impl Definition {
-    pub(crate) fn connector(&self) -> Option<&ConnectorConfig> {
+    /// The connector, if it is one.
+    pub fn connector(&self) -> Option<&ConnectorConfig> {
         match self {
             Self::Queue(_) => None,
             Self::Connector(config) => Some(config),
@@ -104,7 +111,7 @@ impl Definition {
     }
 
     /// Checks all keys.
-    pub(crate) fn check(&self) -> Result<Shape, KeyError> {
+    pub fn check(&self) -> Result<Shape, KeyError> {
         let shape = self.shape()?;
         match self {
             Self::Connector(config) => drop(bifro_connect::target(config)?),
@@ -117,7 +124,7 @@ impl Definition {
     }
 
     /// Checks the keys of the queue.
-    pub(crate) fn shape(&self) -> Result<Shape, KeyError> {
+    pub fn shape(&self) -> Result<Shape, KeyError> {
         let mut config = match self {
             Self::Queue(config) => config.clone(),
             Self::Connector(config) => config.queue(),
@@ -149,7 +156,7 @@ impl Definition {
 }
 
 /// The paths that a connector names.
-pub(crate) fn files_of(config: &mut ConnectorConfig) -> impl Iterator<Item = &mut String> {
+pub fn files_of(config: &mut ConnectorConfig) -> impl Iterator<Item = &mut String> {
     let ConnectorConfig { password_file, secret_file, ca_file, cert_file, key_file, schema_file, .. } = config;
     [password_file, secret_file, ca_file, cert_file, key_file, schema_file].into_iter().flatten()
 }
@@ -184,7 +191,8 @@ impl QueuesConfig {
         if wrong.is_empty() { Ok(all) } else { Err(ConfigErrors(wrong)) }
     }
 
-    pub(crate) fn definitions(&self) -> impl Iterator<Item = Definition> {
+    /// All queues and connectors of the file.
+    pub fn definitions(&self) -> impl Iterator<Item = Definition> {
         let connectors = self.connector.iter().map(|config| Definition::Connector(config.clone().into()));
         self.queue.iter().cloned().map(Definition::Queue).chain(connectors)
     }
@@ -200,7 +208,7 @@ impl QueuesConfig {
 
 #[cfg(test)]
 mod tests {
-    use crate::config::{Environment, Loaded, Source};
+    use crate::{Environment, Loaded, Source};
 
     const HOOK: &str = "[[connector]]\nname = \"hook\"\nkind = \"http\"\nfilters = [\"t/#\"]\nurl = \"http://h/in\"\n";
 

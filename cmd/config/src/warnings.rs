@@ -35,7 +35,7 @@ impl Report<'_> {
 }
 
 /// One line for each.
-pub(crate) fn warnings(loaded: &Loaded) -> Vec<String> {
+pub fn warnings(loaded: &Loaded) -> Vec<String> {
     let (mut report, config) = (Report { loaded, warnings: Vec::new() }, &loaded.config);
     check_providers(&mut report);
     check_listeners(&mut report);

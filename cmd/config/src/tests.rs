@@ -542,7 +542,7 @@ fn what_is_printed_of_a_node_with_few_roles_is_read_again() {
 /// As they stand, but for the files that they name.
 #[test]
 fn the_examples_are_in_order() {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("examples");
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../examples");
     let mut found: Vec<(&str, Roles, SocketAddr)> = Vec::new();
     for kind in ["standard", "independent"] {
         for file in std::fs::read_dir(root.join(kind)).expect("a directory") {
