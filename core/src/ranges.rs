@@ -61,7 +61,7 @@ pub struct Held {
 /// An admin command to the replicas of a node. Every command must be safe to repeat.
 ///
 /// A new command is a variant at the end of this list, its execution in `store/services/src/router/admin.rs`, its route
-/// in `cmd/src/api/cluster/ranges.rs` and its subcommand in `cmd/ctl/src/range.rs`.
+/// in `cmd/control/src/cluster/ranges.rs` and its subcommand in `cmd/ctl/src/range.rs`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum RangeCommand {
     /// Report all replicas.

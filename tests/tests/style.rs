@@ -45,11 +45,12 @@ const MAY_DEPEND_ON: &[(&str, &str)] = &[
     ("store/services", "core genesis mqtt raft range store"),
     (
         "cmd",
-        "access api-types broker cluster config connect core events genesis health mqtt services store swim transport",
+        "access api-types broker cluster config connect control core events genesis health mqtt services store swim transport",
     ),
     ("cmd/api-types", "core"),
     ("cmd/config", "access api-types connect core events mqtt transport"),
     ("cmd/connect", "api-types core decode mqtt"),
+    ("cmd/control", "access api-types broker cluster config connect core events health mqtt store swim transport"),
     ("cmd/ctl", "access api-types config core decode events mqtt node store transport"),
     ("cmd/decode", ""),
     ("cmd/events", "access api-types broker connect core decode mqtt transport"),
@@ -64,31 +65,11 @@ const MAY_DEPEND_ON: &[(&str, &str)] = &[
     (".", "access api-types cluster config core ctl events manuals mqtt net node store"),
 ];
 
-/// The modules of `bifro-access` and `bifro-node`, the lowest first. Each may use only those before it.
-const NODE_MODULES: &[&str] = &[
-    "beat",
-    "clock",
-    "turns",
-    "auth",
-    "disk",
-    "journal",
-    "acl",
-    "logging",
-    "directory",
-    "accounts",
-    "revocations",
-    "selection",
-    "message",
-    "reports",
-    "spares",
-    "cli",
-    "signals",
-    "selfcheck",
-    "tenants",
-    "cells",
-    "api",
-    "admin",
-    "node",
+/// Crates with their modules, the lowest first. Each may use only those before it.
+const MODULES: &[(&str, &str)] = &[
+    ("cmd/access/src/", "turns auth disk journal acl directory accounts revocations"),
+    ("cmd/events/src/", "beat clock logging selection message reports"),
+    ("cmd/src/", "cli signals selfcheck api admin node"),
 ];
 
 /// Crates below the sans-IO line.
@@ -326,19 +307,18 @@ fn every_crate_of_the_workspace_has_its_place() {
 fn the_modules_of_a_node_use_only_those_below_them() {
     let mut found = Vec::new();
     for source in rust_files() {
-        let path = ["cmd/src/", "cmd/access/src/", "cmd/events/src/"]
-            .iter()
-            .find_map(|sources| source.path.strip_prefix(sources));
-        let Some(module) = path.and_then(|path| path.split(['/', '.']).next()) else {
+        let Some((path, modules)) = MODULES.iter().find_map(|(at, all)| Some((source.path.strip_prefix(at)?, all)))
+        else {
             continue;
         };
-        let Some(rank) = NODE_MODULES.iter().position(|known| *known == module) else {
-            assert_eq!(module, "lib", "add the module to NODE_MODULES");
+        let module = path.split(['/', '.']).next().unwrap_or_default();
+        let mut from_it = modules.split(' ').skip_while(|known| *known != module);
+        if from_it.next().is_none() {
+            assert_eq!(module, "lib", "add the module to MODULES");
             continue;
-        };
+        }
         // A group would hide its modules from this search.
-        let above: Vec<_> =
-            NODE_MODULES[rank + 1..].iter().chain(&["{"]).map(|name| format!("crate::{name}")).collect();
+        let above: Vec<_> = from_it.chain(["{"]).map(|name| format!("crate::{name}")).collect();
         found.extend(lines_where(&source, 0..test_lines_begin(&source), |line| {
             above.iter().any(|path| line.contains(path))
         }));
@@ -352,6 +332,13 @@ fn bifroctl_knows_the_api_only_by_its_types() {
     let found: Vec<_> =
         rust_files().iter().filter(|source| source.path.starts_with("cmd/ctl/")).flat_map(uses_server).collect();
     assert_none(&found, "use bifro_api_types");
+}
+
+#[test]
+fn the_control_plane_serves_no_http() {
+    let manifest = std::fs::read_to_string(root().join("cmd/control/Cargo.toml")).expect("a crate of the workspace");
+    let servers = manifest.lines().filter(|line| ["axum", "http", "hyper"].iter().any(|name| line.starts_with(name)));
+    assert_none(&servers.map(str::to_owned).collect::<Vec<_>>(), "requests and responses belong in cmd/src/api");
 }
 
 #[test]

@@ -5,8 +5,8 @@
 use super::AdminState;
 use super::process::Reading;
 use super::queue_metrics::QueueCollector;
-use crate::api::{Api, ApiMetrics};
 use bifro_cluster::{UnderlayMetrics, View};
+use bifro_control::{ApiMetrics, Control};
 use bifro_core::metrics::{BUCKETS_US, Histogram, Kind, ShardMetrics, TenantTraffic};
 use bifro_core::settings::{Quota, Resource};
 use bifro_core::tenant::TenantName;
@@ -36,7 +36,7 @@ const OTHER_IF_TAKEN: &str = "$other";
 /// Formatting failed, which only a bug in an encoder can cause.
 pub(super) fn encode(
     state: &AdminState,
-    api: &Api,
+    control: &Control,
     tenant_metrics_max: usize,
     per_shard: bool,
 ) -> Result<String, fmt::Error> {
@@ -50,15 +50,15 @@ pub(super) fn encode(
         node.register_collector(Box::new(StorageCollector(storage.clone())));
     }
     // An unknown number is left out, because zero would say that all is well.
-    if let Some(sessions) = api.sessions_unled() {
+    if let Some(sessions) = control.sessions_unled() {
         let help = "Persistent sessions in ranges without a leader, estimated from the last counts of leaders";
         node.register("sessions_unled", help, ConstGauge::new(i64::try_from(sessions).unwrap_or(i64::MAX)));
     }
     if let Some((metrics, view)) = state.cluster.metrics().zip(state.cluster.view()) {
         node.sub_registry_with_prefix("cluster").register_collector(Box::new(ClusterCollector(metrics.clone(), view)));
     }
-    node.sub_registry_with_prefix("api").register_collector(Box::new(ApiCollector(api.current_metrics())));
-    node.sub_registry_with_prefix("queue").register_collector(Box::new(QueueCollector(api.partitions())));
+    node.sub_registry_with_prefix("api").register_collector(Box::new(ApiCollector(control.current_metrics())));
+    node.sub_registry_with_prefix("queue").register_collector(Box::new(QueueCollector(control.partitions())));
     node.register_collector(Box::new(TrafficCollector::new(state, tenant_metrics_max)));
     node.register_collector(Box::new(EventCollector(state.clone())));
     node.register_collector(Box::new(state.certificates.clone()));

@@ -20,15 +20,13 @@ mod server;
 #[cfg(test)]
 mod tests;
 
-pub use crate::cells::{
-    AdminState, CertificateCell, ClusterCell, Phase, Readiness, ShardBeat, ShardsCell, TenantSource, Terms, now_s,
-};
 pub use bifro_api_types::cluster::{ClusterPage, LoadPage, NodePage, PlacePage, RulePage, TrafficPage};
 pub use bifro_api_types::ranges::{Leaderless, Moving, RangePage, RangesPage, ReplicaPage, Survival};
+pub use bifro_control::cells::{
+    AdminState, CertificateCell, ClusterCell, Phase, Readiness, ShardBeat, ShardsCell, TenantSource, Terms, now_s,
+};
 
 use crate::api::{self, Api};
-use crate::cells::load_tls;
-use crate::tenants::Policies;
 use axum::Router;
 use axum::extract::State;
 use axum::http::{HeaderMap, header};
@@ -38,6 +36,9 @@ use axum::routing::get;
 use bifro_access::auth::LoadError;
 use bifro_broker::TenantRegistry;
 use bifro_config::{ADMIN_CONNECTIONS_MAX, Loaded, MONITORING_CONNECTIONS_MAX, Source};
+use bifro_control::Control;
+use bifro_control::cells::load_tls;
+use bifro_control::tenants::Policies;
 use bifro_core::config::AdminConfig;
 use bifro_transport::clock::Clock;
 use bifro_transport::stage::tls::{ListenerTls, TlsCell};
@@ -101,7 +102,7 @@ impl Drop for AdminHandle {
 #[derive(Debug)]
 struct Context {
     state: AdminState,
-    api: Arc<Api>,
+    control: Arc<Control>,
     stall: Duration,
     tenant_metrics_max: usize,
     /// Accepted host names, besides private ones.
@@ -118,8 +119,8 @@ pub fn start(config: &AdminConfig, state: AdminState) -> io::Result<AdminHandle>
     loaded.config.admin = config.clone();
     let policies = Arc::new(Policies::of(&loaded));
     let tenants = Arc::new(TenantRegistry::new(policies.clone()));
-    let api = Api::new(&loaded, state.clone(), tenants, policies, Clock::start()).map_err(io::Error::other)?;
-    start_with(config, state, api)
+    let control = Control::new(&loaded, state.clone(), tenants, policies, Clock::start()).map_err(io::Error::other)?;
+    start_with(config, state, control)
 }
 
 /// Reads the files of `[admin.tls]`, if there is such a table.
@@ -127,30 +128,30 @@ pub(crate) fn load_certificates(config: &AdminConfig) -> Result<Option<ListenerT
     config.tls.as_ref().map(load_tls).transpose().map_err(|error| LoadError::setting("admin.tls", error.to_string()))
 }
 
-/// As [`start`], with the node's own management API.
-pub(crate) fn start_with(config: &AdminConfig, state: AdminState, api: Arc<Api>) -> io::Result<AdminHandle> {
+/// As [`start`], with the node's own control plane.
+pub(crate) fn start_with(config: &AdminConfig, state: AdminState, control: Arc<Control>) -> io::Result<AdminHandle> {
     let tls = load_certificates(config).map_err(io::Error::other)?.map(|tls| Arc::new(TlsCell::new(tls)));
-    let metrics = api.metrics().clone();
+    let metrics = control.metrics().clone();
     let context = Arc::new(Context {
         state,
-        api,
+        control,
         stall: Duration::from_secs(config.stall_s.into()),
         tenant_metrics_max: config.tenant_metrics_max as usize,
         hosts: config.hosts.clone(),
         has_tls: tls.is_some(),
     });
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let serve = |key: &str, address: SocketAddr, router, tls, connections_max, api| {
+    let serve = |key: &str, address: SocketAddr, router, tls, connections_max, control| {
         let _entered = runtime.enter();
         let named = |error: io::Error| io::Error::new(error.kind(), format!("{key} = \"{address}\": {error}"));
         let listener = server::bind(address).map_err(named)?;
         let address = listener.local_addr();
-        runtime.spawn(Server { router, tls, connections_max, api, metrics: metrics.clone() }.run(listener));
+        runtime.spawn(Server { router, tls, connections_max, control, metrics: metrics.clone() }.run(listener));
         address
     };
     let all = |address| {
-        let (router, api) = (router(&context, config.metrics_need_key), Some(context.api.clone()));
-        serve("admin.bind", address, router, tls.clone(), ADMIN_CONNECTIONS_MAX, api)
+        let (router, control) = (router(&context, config.metrics_need_key), Some(context.control.clone()));
+        serve("admin.bind", address, router, tls.clone(), ADMIN_CONNECTIONS_MAX, control)
     };
     let monitoring = |address| {
         let router = monitoring::probes().merge(monitoring::metrics_route()).with_state(context.clone());
@@ -169,22 +170,23 @@ pub(crate) fn start_with(config: &AdminConfig, state: AdminState, api: Arc<Api>)
 }
 
 fn router(context: &Arc<Context>, metrics_need_key: bool) -> Router {
-    let api = &context.api;
-    let (mut with_key, mut open) = (older::routes(api.clone()).merge(api::router(api.clone())), monitoring::probes());
+    let api = Api::new(context.control.clone());
+    let (mut with_key, mut open) =
+        (older::routes(context.control.clone()).merge(api::router(api.clone())), monitoring::probes());
     match metrics_need_key {
         true => with_key = with_key.merge(monitoring::metrics_route()),
         false => open = open.merge(monitoring::metrics_route()),
     }
     let for_browsers = with_key
         .route_layer(from_fn_with_state(api.clone(), api::guard))
-        .merge(api::oidc::router(api.clone()))
+        .merge(api::oidc::router(api))
         .route("/dashboard/{*name}", get(api::dashboard_files::file))
         .route("/", get(index).options(async || ()));
     for_browsers.layer(from_fn_with_state(context.clone(), guard::guard)).merge(open).with_state(context.clone())
 }
 
 async fn index(State(context): State<Arc<Context>>, headers: HeaderMap) -> impl IntoResponse {
-    let page = api::dashboard_files::page(&context.api, &headers);
+    let page = api::dashboard_files::page(&context.control, &headers);
     ([(header::VARY, "Accept")], page.unwrap_or_else(|| list_of_routes().into_response()))
 }
 

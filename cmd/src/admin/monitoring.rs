@@ -1,12 +1,12 @@
 //! The probes and the metrics. They need no key and never wait for the API, unless `admin.metrics_need_key` is set.
 
 use super::{Context, exposition, metrics};
-use crate::cells::Phase;
 use axum::Router;
 use axum::extract::{Query, State};
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
+use bifro_control::cells::Phase;
 use std::sync::Arc;
 
 pub(super) fn metrics_route() -> Router<Arc<Context>> {
@@ -39,7 +39,7 @@ async fn metrics_page(
     Query(query): Query<MetricsQuery>,
 ) -> Response {
     let accept = headers.get(header::ACCEPT).and_then(|accept| accept.to_str().ok()).unwrap_or_default();
-    match metrics::encode(&context.state, &context.api, context.tenant_metrics_max, query.per.is_some()) {
+    match metrics::encode(&context.state, &context.control, context.tenant_metrics_max, query.per.is_some()) {
         Ok(text) if exposition::prefers_openmetrics(accept) => {
             ([(header::CONTENT_TYPE, exposition::OPENMETRICS)], text).into_response()
         }

@@ -11,32 +11,33 @@
 //! POST /traffic/SERVICE?tenants=PREFIX&groups=WEIGHTS
 //! ```
 
-use crate::api::cluster::{drain, nodes, ranges, recovery, stop, traffic};
-use crate::api::{Api, problem};
+use crate::api::problem;
 use axum::extract::{Path, Query, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Json, Router};
 use bifro_api_types::Problem;
+use bifro_control::Control;
+use bifro_control::cluster::{drain, nodes, ranges, recovery, stop, traffic};
 use serde::Deserialize;
 use std::sync::Arc;
 
-type Shared = State<Arc<Api>>;
+type Shared = State<Arc<Control>>;
 
-pub(super) fn routes<S>(api: Arc<Api>) -> Router<S> {
+pub(super) fn routes<S>(control: Arc<Control>) -> Router<S> {
     Router::new()
         .route("/cluster", get(list_nodes))
         .route("/cluster/nodes/{node}/drain", post(drain_node))
         .route("/cluster/nodes/{node}/undrain", post(undrain_node))
         .route("/cluster/nodes/{node}/remove", post(remove_node))
         .route("/cluster/nodes/{node}/reserve-stop", post(reserve_stop))
-        .route("/ranges", get(async |State(api): Shared| Json(ranges::page(&api).await)))
+        .route("/ranges", get(async |State(control): Shared| Json(ranges::page(&control).await)))
         .route("/ranges/{range}/lead/{node}", post(lead_range))
         .route("/ranges/{range}/recover", post(recover_range))
-        .route("/traffic", get(async |State(api): Shared| Json(traffic::page(api.state()))))
+        .route("/traffic", get(async |State(control): Shared| Json(traffic::page(control.state()))))
         .route("/traffic/{service}", post(direct_traffic))
-        .with_state(api)
+        .with_state(control)
 }
 
 fn as_text(outcome: Result<String, Problem>) -> Response {
@@ -52,8 +53,8 @@ struct ClusterQuery {
     loads: Option<String>,
 }
 
-async fn list_nodes(State(api): Shared, Query(query): Query<ClusterQuery>) -> Response {
-    let state = api.state();
+async fn list_nodes(State(control): Shared, Query(query): Query<ClusterQuery>) -> Response {
+    let state = control.state();
     if state.seeds.is_some() && !state.cluster.has_joined() {
         return as_text(Err(Problem::unavailable(
             "the node has not joined its cluster yet: /foundedz and /readyz say more",
@@ -63,16 +64,16 @@ async fn list_nodes(State(api): Shared, Query(query): Query<ClusterQuery>) -> Re
         .into_response()
 }
 
-async fn drain_node(State(api): Shared, Path(node): Path<String>) -> Response {
-    as_text(drain::start(&api, &node).await)
+async fn drain_node(State(control): Shared, Path(node): Path<String>) -> Response {
+    as_text(drain::start(&control, &node).await)
 }
 
-async fn reserve_stop(State(api): Shared, Path(nodes): Path<String>) -> Response {
-    as_text(stop::reserve(&api, nodes.split(',').map(str::to_owned).collect()).await)
+async fn reserve_stop(State(control): Shared, Path(nodes): Path<String>) -> Response {
+    as_text(stop::reserve(&control, nodes.split(',').map(str::to_owned).collect()).await)
 }
 
-async fn undrain_node(State(api): Shared, Path(node): Path<String>) -> Response {
-    as_text(drain::cancel(&api, &node).await)
+async fn undrain_node(State(control): Shared, Path(node): Path<String>) -> Response {
+    as_text(drain::cancel(&control, &node).await)
 }
 
 #[derive(Deserialize)]
@@ -82,15 +83,15 @@ struct RemoveQuery {
     force: Option<String>,
 }
 
-async fn remove_node(State(api): Shared, Path(node): Path<String>, Query(query): Query<RemoveQuery>) -> Response {
+async fn remove_node(State(control): Shared, Path(node): Path<String>, Query(query): Query<RemoveQuery>) -> Response {
     as_text(match query.lost {
-        Some(_) => nodes::remove_lost(api.state(), &node, query.force.is_some()).await,
-        None => nodes::remove(api.state(), &node).await,
+        Some(_) => nodes::remove_lost(control.state(), &node, query.force.is_some()).await,
+        None => nodes::remove(control.state(), &node).await,
     })
 }
 
-async fn lead_range(State(api): Shared, Path((range, node)): Path<(String, String)>) -> Response {
-    as_text(ranges::transfer_leadership(api.state(), &range, &node).await)
+async fn lead_range(State(control): Shared, Path((range, node)): Path<(String, String)>) -> Response {
+    as_text(ranges::transfer_leadership(control.state(), &range, &node).await)
 }
 
 #[derive(Deserialize)]
@@ -99,9 +100,13 @@ struct RecoverQuery {
     accept_loss: Option<String>,
 }
 
-async fn recover_range(State(api): Shared, Path(range): Path<String>, Query(query): Query<RecoverQuery>) -> Response {
+async fn recover_range(
+    State(control): Shared,
+    Path(range): Path<String>,
+    Query(query): Query<RecoverQuery>,
+) -> Response {
     as_text(match query.accept_loss {
-        Some(_) => recovery::recover(api.state(), &range).await,
+        Some(_) => recovery::recover(control.state(), &range).await,
         None => Err(Problem::new(
             StatusCode::BAD_REQUEST,
             "data that only the lost replicas had will be lost: add ?accept-loss",
@@ -118,9 +123,9 @@ struct TrafficQuery {
 }
 
 async fn direct_traffic(
-    State(api): Shared,
+    State(control): Shared,
     Path(service): Path<String>,
     Query(query): Query<TrafficQuery>,
 ) -> Response {
-    as_text(traffic::direct(api.state(), &service, &query.tenants, query.groups.as_deref()).await)
+    as_text(traffic::direct(control.state(), &service, &query.tenants, query.groups.as_deref()).await)
 }

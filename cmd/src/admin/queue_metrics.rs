@@ -1,7 +1,7 @@
 //! The metrics of the partitions that this node leads.
 
-use crate::api::PartitionStatus;
 use bifro_api_types::queues::QueueState;
+use bifro_control::PartitionStatus;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, NoLabelSet};
 use prometheus_client::metrics::MetricType;

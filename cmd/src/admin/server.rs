@@ -5,8 +5,9 @@
 //! for replies do. If it cannot, it displaces the oldest one that the API has not admitted, such as one that has sent
 //! nothing. The API admits fewer connections than the limit, so a probe never waits for it.
 
-use crate::api::{Api, ApiMetrics, Connection};
+use crate::api::Connection;
 use axum::Router;
+use bifro_control::{ApiMetrics, Control};
 use bifro_transport::stage::tls::TlsCell;
 use hyper::body::Incoming;
 use hyper::service::{Service, service_fn};
@@ -58,7 +59,7 @@ pub(super) struct Server {
     pub(super) tls: Option<Arc<TlsCell>>,
     pub(super) connections_max: usize,
     /// Set if it may borrow descriptors.
-    pub(super) api: Option<Arc<Api>>,
+    pub(super) control: Option<Arc<Control>>,
     pub(super) metrics: Arc<ApiMetrics>,
 }
 
@@ -93,7 +94,7 @@ impl Server {
         open.retain(|(connection, task)| !task.is_finished() && connection.upgrade().is_none_or(|it| !it.is_apart()));
         let may_go = |(connection, _): &(Weak<Connection>, _)| connection.upgrade().is_none_or(|it| !it.is_admitted());
         if open.len() >= self.connections_max
-            && !self.api.as_ref().is_some_and(|api| api.set_apart(new))
+            && !self.control.as_ref().is_some_and(|control| new.set_apart(&control.local))
             && let Some(oldest) = open.iter().position(may_go)
         {
             self.metrics.connections_displaced.add(1);

@@ -1,9 +1,9 @@
 //! The audit log: one line of JSON for each write to this node's endpoint, in the data directory and in the log.
 
-use super::clock;
 use axum::http::{Method, StatusCode, Uri};
 use bifro_api_types::keys::Principal;
 use bifro_api_types::{PREFIX, Problem};
+use bifro_events::clock;
 use serde::de::IgnoredAny;
 use serde_json::value::RawValue;
 use serde_json::{Value, json};

@@ -1,12 +1,11 @@
 //! An HTTP connection, and the limits on the requests that the API works on at one time.
 
-use super::local::Local;
-use super::lock;
-use super::streams::STREAMS_MAX;
-use axum::http::StatusCode;
+use bifro_access::lock;
 use bifro_access::turns::{FairTurns, Turn};
 use bifro_api_types::Problem;
 use bifro_config::ADMIN_CONNECTIONS_MAX;
+use bifro_control::local::Local;
+use bifro_control::streams::STREAMS_MAX;
 use bifro_core::tenant::TenantName;
 use bifro_core::timing::api::{REQUEST_DEADLINE, TURN_WAIT_MAX};
 use bifro_transport::limiter::LentDescriptor;
@@ -29,10 +28,6 @@ const TENANTS_WAITING_MAX: u64 = 192;
 const BODIES_BYTES_MAX: usize = 96 << 20;
 /// Bodies up to this size never wait, so a slow upload cannot hold back a ban.
 const SMALL_BODY_BYTES: usize = 64 << 10;
-/// Rankings that a node makes at one time. Each holds a counter for each client.
-const RANKINGS_MAX: u64 = 8;
-/// Passwords that a node hashes for the API at one time. Each takes a core, and 19 MiB.
-const HASHES_MAX: u64 = 1;
 /// Requests of one tenant that wait for a reply. Those of small tenants can add a quarter.
 const REPLIES_AWAITED_MAX: u64 = 10_000;
 /// A request with a larger command counts once for each such part of it.
@@ -84,7 +79,7 @@ impl Connection {
     }
 
     /// Tries to make it so.
-    pub(super) fn set_apart(&self, local: &Local) -> bool {
+    pub(crate) fn set_apart(&self, local: &Local) -> bool {
         let lend = || local.descriptors()?.lend(LENT_CONNECTIONS_MAX);
         self.is_apart() || lend().is_some_and(|lent| self.descriptor.set(lent).is_ok())
     }
@@ -115,9 +110,7 @@ pub(super) struct Turns {
     tenants_running: FairTurns,
     tenants_waiting: FairTurns,
     body_bytes: FairTurns,
-    rankings: FairTurns,
     replies: FairTurns,
-    pub(super) hashes: FairTurns,
 }
 
 impl Default for Turns {
@@ -128,9 +121,7 @@ impl Default for Turns {
             tenants_running: FairTurns::new(TENANTS_RUNNING_MAX),
             tenants_waiting: FairTurns::new(TENANTS_WAITING_MAX),
             body_bytes: FairTurns::new(BODIES_BYTES_MAX as u64),
-            rankings: FairTurns::capped(RANKINGS_MAX),
             replies: FairTurns::new(REPLIES_AWAITED_MAX),
-            hashes: FairTurns::new(HASHES_MAX),
         }
     }
 }
@@ -143,8 +134,7 @@ impl Turns {
                 format!("a node runs {RUNNING_MAX} requests at once, and {WAITING_MAX} more can wait: try again");
             Problem::unavailable(detail)
         };
-        let too_many =
-            || Problem::new(StatusCode::TOO_MANY_REQUESTS, "too many requests of this tenant wait: send fewer at once");
+        let too_many = || Problem::too_many("too many requests of this tenant wait: send fewer at once");
         let tenant = tenant.map(Into::into);
         let _share =
             tenant.as_ref().map(|tenant| self.tenants_waiting.try_take(tenant).ok_or_else(too_many)).transpose()?;
@@ -169,8 +159,7 @@ impl Turns {
         command_bytes: usize,
         timeout: Duration,
     ) -> Result<Turn, Problem> {
-        let too_many =
-            |why: &str| Problem::new(StatusCode::TOO_MANY_REQUESTS, format!("too many requests wait: {why}"));
+        let too_many = |why: &str| Problem::too_many(format!("too many requests wait: {why}"));
         let turn =
             self.replies.try_take_many(tenant, command_bytes.div_ceil(COMMAND_BYTES) as u64).ok_or_else(|| {
                 too_many(&format!(
@@ -196,11 +185,6 @@ impl Turns {
                 BODIES_BYTES_MAX >> 20
             ))
         })
-    }
-
-    pub(super) async fn begin_ranking(&self, tenant: Option<&str>) -> Result<Turn, Problem> {
-        let busy = |_| Problem::unavailable(format!("a node makes {RANKINGS_MAX} rankings at once: try again"));
-        timeout(TURN_WAIT_MAX / 2, self.rankings.take(&tenant.unwrap_or_default().into(), 1)).await.map_err(busy)
     }
 }
 

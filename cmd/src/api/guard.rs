@@ -1,10 +1,9 @@
 //! What every request goes through, except those for probes, metrics and the dashboard's files.
 
-use super::access::{Permissions, is_local};
 use super::connection::Turns;
-use super::local::Local;
-use super::queues::Arrival;
-use super::{Api, Connection, lock, problem, replication};
+use super::credentials::{is_local, key_of};
+use super::dashboard::requests::change_of;
+use super::{Api, Connection, problem};
 use axum::body::{Body, Bytes, HttpBody};
 use axum::extract::{Request, State};
 use axum::http::request::Parts;
@@ -12,9 +11,14 @@ use axum::http::{Method, StatusCode, Uri};
 use axum::middleware::Next;
 use axum::response::Response;
 use bifro_access::journal::Journaled;
+use bifro_access::lock;
 use bifro_access::turns::Turn;
 use bifro_api_types::keys::Principal;
 use bifro_api_types::{Access, PREFIX, Problem};
+use bifro_control::api_keys::Permissions;
+use bifro_control::local::Local;
+use bifro_control::queues::Arrival;
+use bifro_control::replication;
 use bifro_core::timing::api::REQUEST_DEADLINE;
 use futures_util::future::OptionFuture;
 use std::sync::Arc;
@@ -31,21 +35,22 @@ const KEYS_DAMAGED: &str = "this node's copy of the keys is damaged, and is bein
 
 /// Authenticates a request, waits for its turn, and audits it if it writes.
 pub(crate) async fn guard(State(api): State<Arc<Api>>, mut request: Request, next: Next) -> Response {
-    let (metrics, is_api) = (api.metrics(), request.uri().path().starts_with(PREFIX));
+    let (metrics, is_api) = (api.control.metrics(), request.uri().path().starts_with(PREFIX));
     metrics.requests.add(is_api.into());
     let connection = request.extensions().get::<Arc<Connection>>().cloned().expect("the server adds it");
     // Only requests that never need a key pass, so that an operator can still remove lost nodes.
-    if api.directory.damage().is_some() && (is_api || !is_local(&connection, request.headers())) {
+    if api.control.directory.damage().is_some() && (is_api || !is_local(&connection, request.headers())) {
         return problem::response(Problem::unavailable(KEYS_DAMAGED));
     }
     if may_change_queue(&request) {
-        request.extensions_mut().insert(Arrival::now(&api));
+        request.extensions_mut().insert(Arrival::now(&api.control));
     }
-    replication::until_current(&api).await;
-    let who = match api.access.authenticate(&connection, request.headers(), is_api) {
+    replication::until_current(&api.control).await;
+    let key = key_of(request.headers(), &api.control.api_keys);
+    let who = match api.control.api_keys.authenticate(key, is_local(&connection, request.headers()), is_api) {
         Ok(who) => who,
         // The key may be one that this node has not fetched yet.
-        Err(_) if is_api && api.state().readiness.is_starting() => {
+        Err(_) if is_api && api.control.state().readiness.is_starting() => {
             return problem::response(Problem::unavailable(STARTING));
         }
         Err(refusal) => {
@@ -82,7 +87,7 @@ async fn write(
 ) -> Response {
     let (parts, body) = request.into_parts();
     let (method, uri) = (parts.method.clone(), parts.uri.clone());
-    let (body, room, allowed) = match read_body(&api.local, &api.turns, &who, &parts, body).await {
+    let (body, room, allowed) = match read_body(&api.control.local, &api.turns, &who, &parts, body).await {
         Ok((body, room)) => (body, room, allowed),
         Err(problem) => (Bytes::new(), None, Err(problem)),
     };
@@ -93,8 +98,10 @@ async fn write(
             problem::response(Problem::new(StatusCode::REQUEST_TIMEOUT, "the caller has hung up"))
         }
     };
-    if response.status().is_success() {
-        lock(&api.history.changes).see_request(&who, &method, &uri, &body);
+    if response.status().is_success()
+        && let Some(change) = change_of(&who, &method, &uri, &body)
+    {
+        lock(&api.control.history.changes).see_request(change);
     }
     let (status, problem) = (response.status(), response.extensions().get());
     api.audit.record(&who, connection.peer, (&method, &uri, &body), status, problem).await;
@@ -123,11 +130,11 @@ fn allow(api: &Api, who: &Principal, connection: &Connection, request: &Request)
     let (is_api, is_safe) = (request.uri().path().starts_with(PREFIX), request.method().is_safe());
     // A new node does not know yet whether its cluster has keys.
     let may_need_key = !is_safe && who.id.is_none() && !is_local(connection, request.headers());
-    if (is_api || may_need_key) && api.state().readiness.is_starting() {
+    if (is_api || may_need_key) && api.control.state().readiness.is_starting() {
         return Err(Problem::unavailable(STARTING));
     }
     let makes_key = request.method() == Method::POST && request.uri().path().strip_prefix(PREFIX) == Some("/keys");
-    if (makes_key || may_need_key) && !api.freshness.has_compared() {
+    if (makes_key || may_need_key) && !api.control.freshness.has_compared() {
         return Err(Problem::unavailable(
             "this node has reached no other node since its start, so its keys may be out of date: start another \
              node, or remove the lost nodes on this node's machine",

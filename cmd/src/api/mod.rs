@@ -1,317 +1,39 @@
-//! The management API, `/api/v1`. It runs on the admin thread, and any node answers for the whole cluster.
+//! The management API, `/api/v1`: translates between HTTP and the [control plane](bifro_control).
 //!
 //! ```text
-//! request ─► guard: key, turn, audit ─► a route ─► calls to this node and the others ─► commands to their shards
+//! request ─► guard: key, turn, audit ─► a route ─► an operation of the control plane
 //! ```
-//! [`bifro_api_types`] declares the routes, and [`routes`] has their handlers. [`Api`] only holds the parts together.
+//! [`bifro_api_types`] declares the routes, and [`routes`] has their handlers.
 
-#[macro_use]
-mod calls;
-
-mod access;
-mod accounts;
 mod audit;
-mod authorization;
-pub(crate) mod cluster;
 mod connection;
-mod cursors;
+mod credentials;
 mod dashboard;
-mod deletion;
-mod detours;
-mod enforcement;
-mod fetched;
-mod figures;
-pub(crate) mod files;
 mod guard;
-mod local;
-mod locate;
-mod logouts;
-mod metrics;
 pub(crate) mod oidc;
-mod pace;
-mod pauses;
 pub(crate) mod problem;
-mod queues;
-mod quotas;
-mod refusals;
-mod rehash;
-mod replication;
 mod routes;
-mod selector;
-mod shards;
-mod streams;
-mod sys;
-mod tasks;
-mod usage;
-mod waivers;
-mod walk;
-mod webhooks;
+mod sse;
 
-pub(crate) use bifro_events::clock;
 pub(crate) use connection::Connection;
 pub(crate) use dashboard::cookie::TOKEN_HEADER;
 pub(crate) use dashboard::files as dashboard_files;
 pub(crate) use guard::guard;
-pub(crate) use local::Process;
-pub(crate) use metrics::ApiMetrics;
-pub(crate) use queues::status::Status as PartitionStatus;
 pub(crate) use routes::router;
 
-use crate::cells::AdminState;
-use crate::tenants::Policies;
-use bifro_access::accounts::Accounts;
-use bifro_access::auth::LoadError;
-use bifro_access::directory::Directory;
-use bifro_access::lock;
-use bifro_access::revocations::Revocations;
-use bifro_broker::{EventSink, TenantRegistry};
-use bifro_config::Loaded;
-use bifro_core::config::StoreDurability;
-use bifro_core::ids::{NodeId, ShardId};
-use bifro_events::message;
-use bifro_transport::clock::Clock;
-use local::Local;
-use std::path::Path;
-use std::sync::{Arc, Mutex};
-use std::time::Duration;
-use tasks::spawn;
+use bifro_control::Control;
+use std::sync::Arc;
 
-/// How long a start or a stop waits for a web service, or for other nodes.
-const PATIENCE: Duration = Duration::from_secs(2);
-
-/// The management API of a node.
+/// The control plane, and what only HTTP needs.
+#[derive(Debug)]
 pub(crate) struct Api {
-    /// This node: its cells, its clock and its shards.
-    local: Arc<Local>,
-    /// The other nodes.
-    peers: calls::Peers,
-    intents: cluster::intents::Intents,
-    rebalancer: cluster::rebalance::Rebalancer,
-    /// The records that all nodes share.
-    directory: Arc<Directory>,
-    accounts: Arc<Accounts>,
-    files: files::Files,
-    writers: accounts::Writers,
-    /// Puts those records in force.
-    enforcer: Arc<enforcement::Enforcer>,
-    freshness: replication::Freshness,
-    pauses: pauses::Pauses,
-    meter: usage::Meter,
-    reviews: routes::Reviews,
-    quotas: quotas::Quotas,
-    waivers: waivers::Waivers,
-    queues: queues::Queues,
-    deletions: deletion::Deletions,
-    access: access::Access,
-    /// None without `[admin.oidc]`.
-    oidc: Option<oidc::Oidc>,
+    control: Arc<Control>,
     audit: audit::Audit,
     turns: connection::Turns,
-    cursors: cursors::Cursors,
-    history: dashboard::History,
-    streams: Arc<streams::Streams>,
-    sys: Arc<sys::Sys>,
-    /// None if no webhook is configured.
-    webhooks: Option<Arc<webhooks::Webhooks>>,
-    /// None without `admin.tenants_url`, and once its task runs.
-    fetched: Mutex<Option<fetched::Fetched>>,
-}
-
-impl std::fmt::Debug for Api {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Api").field("node", &self.local.node()).finish_non_exhaustive()
-    }
 }
 
 impl Api {
-    /// Reads what operators have set, and the files of `[admin]`. Before [`Self::start`], only repairs are written.
-    pub(crate) fn new(
-        loaded: &Loaded,
-        state: AdminState,
-        registry: Arc<TenantRegistry>,
-        policies: Arc<Policies>,
-        clock: Clock,
-    ) -> Result<Arc<Self>, LoadError> {
-        let config = &loaded.config.admin;
-        let is_durable = loaded.config.store.durability != StoreDurability::Volatile;
-        let data_dir = is_durable.then(|| Path::new(&loaded.config.node.data_dir));
-        let eviction_grace_s = loaded.config.cluster.as_ref().map_or(0, |cluster| cluster.eviction_grace_s);
-        let local = Arc::new(Local::new(state, registry, policies, clock));
-        let directory = Arc::new(Directory::open(data_dir, clock::now())?);
-        let webhooks = webhooks::Service::load(config)?
-            .map(|service| Arc::new(webhooks::Webhooks::new(local.clone(), service, config)));
-        let accounts = Arc::new(Accounts::open(data_dir, clock::now())?);
-        if loaded.config.cluster.is_some() {
-            // The shards can lead ranges, and find wills there, before the first comparison.
-            accounts.doubt();
-        }
-        let revocations = Arc::new(Revocations::open(data_dir, accounts.clone()));
-        let fetched =
-            webhooks.as_ref().map(|webhooks| fetched::Fetched::open(webhooks, data_dir)).transpose()?.flatten();
-        let (is_in_cluster, saved) =
-            (loaded.config.cluster.is_some(), fetched.as_ref().map(|it| it.saved.clone() as _));
-        let oidc = config.oidc.as_ref().map(oidc::Oidc::load).transpose()?;
-        let login_ids = oidc.as_ref().map(|oidc| oidc.id_prefix.clone());
-        Ok(Arc::new(Self {
-            files: files::Files::open(data_dir, is_in_cluster, [directory.clone(), accounts.clone()], saved)?,
-            intents: cluster::intents::Intents::default(),
-            rebalancer: cluster::rebalance::Rebalancer::new(loaded.config.node.drain_per_s),
-            peers: calls::Peers::new(local.clone(), Duration::from_secs(eviction_grace_s.into())),
-            enforcer: Arc::new(enforcement::Enforcer::new(local.clone(), directory.clone(), revocations)),
-            accounts,
-            writers: accounts::Writers::default(),
-            freshness: replication::Freshness::default(),
-            pauses: pauses::Pauses::new(clock),
-            meter: usage::Meter::default(),
-            reviews: routes::Reviews::default(),
-            quotas: quotas::Quotas::default(),
-            waivers: waivers::Waivers::default(),
-            queues: queues::Queues::new(loaded, local.clone(), directory.clone())?,
-            deletions: deletion::Deletions::default(),
-            access: access::Access::new(
-                access::file_key(config)?,
-                login_ids,
-                directory.clone(),
-                local.policies.clone(),
-            ),
-            oidc,
-            audit: audit::Audit::new(data_dir),
-            turns: connection::Turns::default(),
-            cursors: cursors::Cursors::default(),
-            history: dashboard::History::default(),
-            streams: Arc::new(streams::Streams::new(local.clone())),
-            sys: Arc::new(sys::Sys::new(local.clone(), config)),
-            fetched: fetched.into(),
-            webhooks,
-            directory,
-            local,
-        }))
-    }
-
-    /// Checks the files of `[admin]` and the queues, as a start would.
-    pub(crate) fn check(loaded: &Loaded) -> Result<(), LoadError> {
-        let config = &loaded.config.admin;
-        queues::Queues::check(loaded)?;
-        access::file_key(config)?;
-        config.oidc.as_ref().map(oidc::Oidc::load).transpose()?;
-        webhooks::Service::load(config).map(drop)
-    }
-
-    /// Puts bans and observers in force, and starts the background tasks. Call it before clients are admitted.
-    pub(crate) async fn start(self: Arc<Self>, process: Process) {
-        spawn(rehash::replace_weak_hashes(self.clone(), process.auth.weak_logins()));
-        self.local.start(process);
-        if let Some(webhooks) = &self.webhooks {
-            authorization::start(webhooks).await;
-            webhooks.start(&self.streams);
-        }
-        let fetched = lock(&self.fetched).take();
-        if let Some(fetched) = fetched {
-            fetched.start(self.enforcer.clone()).await;
-        }
-        sys::start(&self);
-        self.streams.start().await;
-        self.enforcer.start().await;
-        files::start(&self).await;
-        replication::start(&self).await;
-        accounts::start(&self).await;
-        quotas::start(&self).await;
-        queues::start(&self).await;
-        deletion::start(&self);
-        self.warn_of_unknown_names();
-        spawn(usage::measure(self.clone()));
-        spawn(dashboard::recorder::record(self));
-    }
-
-    /// Saves the usage, here and on the other nodes.
-    pub(crate) async fn save_usage(self: Arc<Self>) {
-        let _ = tokio::time::timeout(PATIENCE, usage::save_all(&self)).await;
-    }
-
-    /// Gives streams and the webhook a moment to take the last events.
-    pub(crate) async fn stop(self: Arc<Self>) {
-        // Memory can still repair a file, and the next start cannot.
-        let _ = tokio::time::timeout(PATIENCE, files::check(self.clone())).await;
-        self.streams.stop().await;
-        if let Some(webhooks) = &self.webhooks {
-            let _ = tokio::time::timeout(PATIENCE, webhooks.flush()).await;
-        }
-    }
-
-    /// Names this node in its events. Call it before the shards start.
-    pub(crate) fn identify(&self, node: NodeId, nonce: u64) {
-        self.local.reporter.process.get_or_init(|| (node, nonce));
-    }
-
-    pub(crate) fn event_sink(&self, shard: ShardId) -> EventSink {
-        let sys = self.sys.clone();
-        self.local.reporter.clone().sink(shard, Box::new(move |tenant| sys.note_subscriber(tenant)))
-    }
-
-    pub(crate) fn webhook_runtime(&self) -> tokio::runtime::Handle {
-        self.local.webhook_runtime().clone()
-    }
-
-    pub(crate) const fn accounts(&self) -> &Arc<Accounts> {
-        &self.accounts
-    }
-
-    pub(crate) fn revocations(&self) -> &Arc<Revocations> {
-        &self.enforcer.revocations
-    }
-
-    /// Warns of plans, and of tenants in `acl.file`, that may be misspelt.
-    pub(crate) fn warn_of_unknown_names(&self) {
-        for plan in self.local.policies.missing_plans() {
-            tracing::warn!("there is no plan {plan:?}, so its quotas do not apply: see `bifroctl plans`");
-        }
-        self.state().events.acl().warn_of_tenants(|tenant| self.knows_tenant(tenant));
-    }
-
-    /// Whether a tenant has settings, users or clients on this node.
-    fn knows_tenant(&self, tenant: &str) -> bool {
-        tenant == bifro_core::tenant::DEFAULT_TENANT
-            || self.local.policies.knows(tenant)
-            || self.local.registry.find(tenant).is_some()
-            || self.accounts.book().summary(tenant).users > 0
-            || self.local.auth().is_some_and(|auth| auth.names_tenant(tenant))
-    }
-
-    /// Puts the queues and connectors of a reloaded file in force.
-    pub(crate) fn reload_queues(&self, loaded: &Loaded) {
-        self.queues.set_file(loaded);
-    }
-
-    /// The partitions that this node leads.
-    pub(crate) fn partitions(&self) -> Arc<[PartitionStatus]> {
-        self.queues.statuses()
-    }
-
-    /// Gives a new connection a descriptor from the pool of the clients, if that has one to spare.
-    pub(crate) fn set_apart(&self, connection: &Connection) -> bool {
-        connection.set_apart(&self.local)
-    }
-
-    pub(crate) fn state(&self) -> &AdminState {
-        &self.local.state
-    }
-
-    pub(crate) fn metrics(&self) -> &Arc<ApiMetrics> {
-        &self.local.metrics
-    }
-
-    /// The metrics, with those that are measured only on demand.
-    pub(crate) fn current_metrics(&self) -> Arc<ApiMetrics> {
-        self.local.measure_logins();
-        let (damaged, repaired) = self.files.counts();
-        self.local.metrics.files_damaged.set(damaged);
-        self.local.metrics.files_repaired.set(repaired);
-        self.local.metrics.backup_timestamp_seconds.set(routes::last_backup(self).map_or(0, |at| at.0 / 1_000));
-        self.local.metrics.clone()
-    }
-
-    /// An estimate of the sessions in ranges without a leader.
-    pub(crate) fn sessions_unled(&self) -> Option<u64> {
-        lock(&self.history.recording).sessions_of(&self.state().unled())
+    pub(crate) fn new(control: Arc<Control>) -> Arc<Self> {
+        Arc::new(Self { audit: audit::Audit::new(control.data_dir.as_deref()), turns: Default::default(), control })
     }
 }

@@ -2,12 +2,12 @@
 
 use super::StartError;
 use super::storage::directory;
-use crate::api::clock;
 use bifro_access::directory::Directory;
 use bifro_access::disk::SALVAGE;
 use bifro_access::journal::Journaled;
 use bifro_cluster::identity::Identity;
 use bifro_config::Loaded;
+use bifro_events::clock;
 use bifro_genesis::Ledger;
 use std::path::Path;
 

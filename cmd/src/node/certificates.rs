@@ -1,8 +1,8 @@
 //! Warns of expiring certificates once a day, starting some weeks ahead.
 
 use crate::admin::AdminHandle;
-use crate::cells::{CertificateCell, Terms, now_s, warn};
 use bifro_broker::BrokerSettings;
+use bifro_control::cells::{CertificateCell, Terms, now_s, warn};
 use bifro_transport::links::Certificates;
 use std::time::Duration;
 

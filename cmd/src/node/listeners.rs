@@ -1,9 +1,9 @@
 //! From `[[listener]]` to sockets and stages.
 
-use crate::cells::load_tls;
 use bifro_access::acl::AclAuthorizer;
 use bifro_broker::ListenerSettings;
 use bifro_config::Loaded;
+use bifro_control::cells::load_tls;
 use bifro_core::client::Transport;
 use bifro_core::config::{ListenerConfig, Protocol};
 use bifro_events::logging::Reasons;

@@ -27,18 +27,20 @@ pub use error::StartError;
 pub use salvage::salvage;
 
 use crate::admin::{self, AdminHandle};
-use crate::api::{self, Api};
-use crate::cells::{AdminState, CertificateCell, ClusterCell, Phase, Readiness, Registered, ShardBeat, ShardsCell};
 use crate::selfcheck;
 use crate::selfcheck::Findings;
 use crate::signals::{self, Request};
-use crate::tenants::Policies;
 use bifro_access::acl::AclAuthorizer;
 use bifro_access::auth::{AuthConfig, AuthPlane};
 use bifro_access::revocations::Rights;
 use bifro_broker::{BrokerParts, BrokerSettings, Command, Shard, ShardMessage, ShardParts, TenantRegistry};
 use bifro_cluster::Underlay;
 use bifro_config::{Loaded, memory};
+use bifro_control::cells::{
+    AdminState, CertificateCell, ClusterCell, Phase, Readiness, Registered, ShardBeat, ShardsCell,
+};
+use bifro_control::tenants::Policies;
+use bifro_control::{Control, Process};
 use bifro_core::ids::{NodeId, ShardId};
 use bifro_core::metrics::ShardMetrics;
 use bifro_events::logging;
@@ -84,7 +86,7 @@ fn check_files(loaded: &Loaded) -> Result<(), StartError> {
         cluster::certificates(cluster)?;
     }
     AclAuthorizer::load(&loaded.acl)?;
-    Api::check(loaded)?;
+    Control::check(loaded)?;
     admin::load_certificates(&loaded.config.admin)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     AuthPlane::new(&loaded.auth, &loaded.auth_chains(), &loaded.config.listener, runtime.handle().clone())?;
@@ -137,29 +139,29 @@ fn run_logged(loaded: Loaded, shards: u16, logging: &Arc<Logging>) -> Result<(),
     let tenants = Arc::new(TenantRegistry::new(policies.clone()));
     let state = admin_state(&loaded, shards, backend, &tenants, logging, clock);
     let AdminState { metrics, beats, readiness, .. } = &state;
-    let api = Api::new(&loaded, state.clone(), tenants.clone(), policies.clone(), clock)?;
-    let acl = Arc::new(AclAuthorizer::load(&loaded.acl)?.with(api.accounts().clone()));
+    let control = Control::new(&loaded, state.clone(), tenants.clone(), policies.clone(), clock)?;
+    let acl = Arc::new(AclAuthorizer::load(&loaded.acl)?.with(control.accounts().clone()));
     logging.events().explain_with(listeners::reasons(&loaded, acl.clone()).with(policies.clone()));
     // Start this before waiting for the cluster, so that liveness probes succeed meanwhile.
-    let admin = admin::start_with(&loaded.config.admin, state.clone(), api.clone())?;
+    let admin = admin::start_with(&loaded.config.admin, state.clone(), control.clone())?;
     let notifier = Notifier::start(metrics, beats)?;
     let (storage, mut member) = found(&loaded, shards, clock, &notifier, readiness)?;
-    api.attach_storage(storage.cells());
+    control.attach_storage(storage.cells());
     let nonce = member.as_ref().map_or_else(random, |member| Ok(member.nonce()))?;
     let node = member.as_ref().map_or(NodeId(0), cluster::Member::node);
-    api.identify(node, nonce);
+    control.identify(node, nonce);
     let settings = Arc::new(broker_settings(&loaded, shards, connections_fit, storage.seed(), nonce)?);
     let cluster_tls = member.as_ref().and_then(|member| member.certificates.clone());
     certificates::watch(cluster_tls.clone(), &settings, &state.certificates, &admin);
-    let auth = auth_plane(&loaded, shards, &api)?.attached(api.accounts().clone(), tenants.clone());
-    api.revocations().set_file_lines(auth.file_lines());
-    api.revocations().set_authorities(&settings);
+    let auth = auth_plane(&loaded, shards, &control)?.attached(control.accounts().clone(), tenants.clone());
+    control.revocations().set_file_lines(auth.file_lines());
+    control.revocations().set_authorities(&settings);
     let sockets = listeners::open_all(&loaded.config.listener, shards)?;
     let listeners = listeners::addresses(&loaded.config.listener, &sockets);
     let links = member.as_mut().map(cluster::Member::take_links).unwrap_or_default();
     let (seeds, senders) = seeds(&loaded, metrics, beats, sockets, links);
     state.shards.show(senders.clone());
-    let common = Common { settings, auth, acl, tenants, storage: storage.clone(), api: api.clone(), clock };
+    let common = Common { settings, auth, acl, tenants, storage: storage.clone(), control: control.clone(), clock };
     let executors = spawn_shards(&loaded, shards, backend, seeds, common.clone())?;
     stalls::start(stalls::watched(beats, &executors, &senders), loaded.config.admin.stall_s, logging.clone())?;
     let Common { settings, auth, tenants, .. } = common;
@@ -171,7 +173,7 @@ fn run_logged(loaded: Loaded, shards: u16, logging: &Arc<Logging>) -> Result<(),
         auth: auth.clone(),
         tenants,
         policies,
-        api: api.clone(),
+        control: control.clone(),
         senders: senders.clone(),
         admin: state.clone(),
         admin_tls: admin.tls().cloned(),
@@ -186,28 +188,28 @@ fn run_logged(loaded: Loaded, shards: u16, logging: &Arc<Logging>) -> Result<(),
         return Err(error);
     }
     let process = cluster::Process { storage: &storage, metrics, beats, shards: &senders, ranges: &state.shards };
-    let calls = api.clone().call_handler(admin.runtime().clone());
+    let calls = control.clone().call_handler(admin.runtime().clone());
     let underlay = member.map(|member| member.join(&loaded, &process, &state.cluster, calls));
-    admin.run(api.clone().fetch_lost_settings());
+    admin.run(control.clone().fetch_lost_settings());
     storage.wait_for_leaders(metrics);
-    admin.run(api.clone().start(api::Process { node, nonce, listeners: listeners.clone(), auth, descriptors }));
+    admin.run(control.clone().start(Process { node, nonce, listeners: listeners.clone(), auth, descriptors }));
     storage.admit_clients();
     readiness.enter(Phase::Ready);
     announce(&loaded, &listeners, &admin, underlay.as_ref(), shards, connections_fit, backend);
     notifier.ready();
     executors.join();
-    finish(&admin, api, underlay);
+    finish(&admin, control, underlay);
     Ok(())
 }
 
 /// The steps that follow the end of the shards.
-fn finish(admin: &AdminHandle, api: Arc<Api>, underlay: Option<Underlay>) {
-    admin.run(api.clone().save_usage());
+fn finish(admin: &AdminHandle, control: Arc<Control>, underlay: Option<Underlay>) {
+    admin.run(control.clone().save_usage());
     // The other nodes wait for the shards of this one until it has left.
     if let Some(underlay) = underlay {
         underlay.leave();
     }
-    admin.run(api.stop());
+    admin.run(control.stop());
     tracing::info!("the node has ended");
 }
 
@@ -289,10 +291,10 @@ pub fn shard_count(loaded: &Loaded) -> u16 {
     }
 }
 
-fn auth_plane(loaded: &Loaded, shards: u16, api: &Api) -> Result<AuthPlane, StartError> {
+fn auth_plane(loaded: &Loaded, shards: u16, control: &Control) -> Result<AuthPlane, StartError> {
     let (cores, budget_bytes) = (shards.min(cores::recommended_shards()), memory::budget_bytes(&loaded.config.node));
     let auth = AuthConfig { hash_threads: loaded.auth.hash_threads_for(cores, budget_bytes), ..loaded.auth.clone() };
-    Ok(AuthPlane::new(&auth, &loaded.auth_chains(), &loaded.config.listener, api.webhook_runtime())?)
+    Ok(AuthPlane::new(&auth, &loaded.auth_chains(), &loaded.config.listener, control.webhook_runtime())?)
 }
 
 fn broker_settings(
@@ -357,7 +359,7 @@ struct Common {
     acl: Arc<AclAuthorizer>,
     tenants: Arc<TenantRegistry>,
     storage: Arc<Storage>,
-    api: Arc<Api>,
+    control: Arc<Control>,
     clock: Clock,
 }
 
@@ -385,8 +387,8 @@ fn spawn_shards(
     let (executors, ring) = io_settings(loaded, shards, backend);
     // A shard's parts cannot be shared, so each shard takes its own out of the list.
     let seeds: Mutex<Vec<Option<ShardSeed>>> = Mutex::new(seeds.into_iter().map(Some).collect());
-    let Common { settings, auth, acl, tenants, storage, api, clock } = common;
-    let rights = Arc::new(Rights { acl, revocations: api.revocations().clone(), settings: settings.clone() });
+    let Common { settings, auth, acl, tenants, storage, control, clock } = common;
+    let rights = Arc::new(Rights { acl, revocations: control.revocations().clone(), settings: settings.clone() });
     let start = move |shard: ShardId| {
         let seed = seeds.lock().unwrap_or_else(PoisonError::into_inner)[shard.index()].take();
         let seed = seed.expect("each shard is started once");
@@ -395,7 +397,7 @@ fn spawn_shards(
             // A full mailbox drops the answer; the client's CONNECT deadline then ends the attempt.
             let _ = sender.send(Command::Auth { req, outcome });
         });
-        let (events, beat) = (api.event_sink(shard), seed.beat.clone());
+        let (events, beat) = (control.event_sink(shard), seed.beat.clone());
         let authenticator = Box::new(auth.for_shard(shard, reply));
         let (settings, authorizer, tenants, storage) =
             (settings.clone(), rights.clone(), tenants.clone(), storage.clone());

@@ -3,7 +3,7 @@
 //! A thread extends the start timeout until the node is ready, because a restart would only begin the recovery or the
 //! wait for the cluster again. After that it feeds the watchdog, but only when every shard has run since the last time.
 
-use crate::cells::ShardBeat;
+use bifro_control::cells::ShardBeat;
 use bifro_core::metrics::ShardMetrics;
 use std::ffi::OsStr;
 use std::os::linux::net::SocketAddrExt;

@@ -7,14 +7,14 @@
 use super::cluster::{Fingerprint, fingerprints};
 use super::listeners::{self, ListenerError};
 use super::renewal::Renewals;
-use crate::api::Api;
-use crate::cells::{AdminState, load_tls};
-use crate::tenants::Policies;
 use bifro_access::acl::AclAuthorizer;
 use bifro_access::auth::{AuthPlane, LoadError};
 use bifro_access::revocations::Rights;
 use bifro_broker::{BrokerSettings, Command, Reload, RevokedUsers, TenantRegistry};
 use bifro_config::Loaded;
+use bifro_control::Control;
+use bifro_control::cells::{AdminState, load_tls};
+use bifro_control::tenants::Policies;
 use bifro_core::config::NodeConfig;
 use bifro_events::logging::Logging;
 use bifro_transport::links::Certificates;
@@ -37,7 +37,7 @@ pub(super) struct Reloader {
     pub(super) auth: AuthPlane,
     pub(super) tenants: Arc<TenantRegistry>,
     pub(super) policies: Arc<Policies>,
-    pub(super) api: Arc<Api>,
+    pub(super) control: Arc<Control>,
     pub(super) senders: Vec<InletSender<Command>>,
     pub(super) admin: AdminState,
     pub(super) admin_tls: Option<Arc<TlsCell>>,
@@ -81,7 +81,7 @@ impl Reloader {
     }
 
     pub(super) fn show_refusal(&self) {
-        self.api.metrics().reload_refused.set((self.refused.is_some() || self.renewals.has_refused()).into());
+        self.control.metrics().reload_refused.set((self.refused.is_some() || self.renewals.has_refused()).into());
     }
 
     /// Takes away the rights that the valid files of `next` no longer give.
@@ -107,7 +107,7 @@ impl Reloader {
                 cell.replace(certificate);
             }
         }
-        self.api.revocations().set_authorities(&self.settings);
+        self.control.revocations().set_authorities(&self.settings);
         if let Some((cell, certificates)) = self.admin_tls.as_ref().zip(admin_tls) {
             cell.replace(certificates);
         }
@@ -120,8 +120,8 @@ impl Reloader {
         if let Some(storage) = self.admin.storage.get() {
             storage.set_move_limit(next.config.store.move_bytes_per_s());
         }
-        self.api.reload_queues(next);
-        self.api.warn_of_unknown_names();
+        self.control.reload_queues(next);
+        self.control.warn_of_unknown_names();
         super::warn_of_config(next);
         wait_for_shards(&reload);
         Ok(())
@@ -135,11 +135,11 @@ impl Reloader {
         revoked: RevokedUsers,
         logging: &Logging,
     ) -> Arc<Reload> {
-        self.api.revocations().set_file_lines(self.auth.file_lines());
+        self.control.revocations().set_file_lines(self.auth.file_lines());
         let updating = self.policies.set_file(loaded);
         let tenants = self.tenants.reload(self.policies.clone());
         logging.events().explain_with(listeners::reasons(loaded, acl.clone()).with(self.policies.clone()));
-        let rights = Rights { acl, revocations: self.api.revocations().clone(), settings: self.settings.clone() };
+        let rights = Rights { acl, revocations: self.control.revocations().clone(), settings: self.settings.clone() };
         let reload = Arc::new(Reload { authorizer: Arc::new(rights), tenants, revoked: Arc::new(revoked) });
         for sender in &self.senders {
             send(sender, || Command::Reload(reload.clone()));
@@ -149,7 +149,7 @@ impl Reloader {
     }
 
     fn load_acl(&self, loaded: &Loaded) -> Result<AclAuthorizer, LoadError> {
-        Ok(AclAuthorizer::load(&loaded.acl)?.with(self.api.accounts().clone()))
+        Ok(AclAuthorizer::load(&loaded.acl)?.with(self.control.accounts().clone()))
     }
 
     fn load_certificates(&self, config: &NodeConfig) -> Result<Vec<(usize, ListenerTls)>, ListenerError> {

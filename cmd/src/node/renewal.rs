@@ -8,8 +8,8 @@
 
 use super::listeners;
 use super::reload::{Reloader, send};
-use crate::cells::{load_revocations, load_tls};
 use bifro_broker::Command;
+use bifro_control::cells::{load_revocations, load_tls};
 use bifro_core::config::{ClusterTlsConfig, NodeConfig, TlsConfig};
 use bifro_transport::stage::tls::TlsCell;
 use std::collections::BTreeMap;
@@ -138,7 +138,7 @@ impl Reloader {
                     let tls = config.listener[index].tls.as_ref()?;
                     files.renew(tls, self.settings.listeners[index].stages.tls.as_ref()?)?;
                     if tls.client_ca.is_some() {
-                        self.api.revocations().set_authorities(&self.settings);
+                        self.control.revocations().set_authorities(&self.settings);
                         self.senders.iter().for_each(|shard| send(shard, || Command::ReviewCertificates));
                     }
                 }

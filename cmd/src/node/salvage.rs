@@ -2,10 +2,10 @@
 
 use super::StartError;
 use super::storage::{directory, repair_of, store_config};
-use crate::api::files;
-use crate::tenants::Policies;
 use bifro_broker::TenantRegistry;
 use bifro_config::Loaded;
+use bifro_control::files;
+use bifro_control::tenants::Policies;
 use bifro_core::ids::{RangeId, ShardId};
 use bifro_core::tenant::TenantName;
 use bifro_genesis::ClusterGenesis;

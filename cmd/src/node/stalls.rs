@@ -6,8 +6,8 @@
 //!
 //! Time is counted in checks, one per second, so a pause of the whole process or machine is not taken for a stall.
 
-use crate::cells::ShardBeat;
 use bifro_broker::Command;
+use bifro_control::cells::ShardBeat;
 use bifro_events::logging::Logging;
 use bifro_transport::cores::{Executors, SHARD_PANIC_EXIT_CODE, ShardThread};
 use bifro_transport::mesh::InletSender;

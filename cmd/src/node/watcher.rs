@@ -1,9 +1,9 @@
 //! Passes the underlay's membership view to the shards, and warns of roles that no node has.
 
 use super::zones::Zones;
-use crate::cells::traffic;
 use bifro_broker::Command;
 use bifro_cluster::View;
+use bifro_control::cells::traffic;
 use bifro_core::config::ClusterConfig;
 use bifro_core::ids::{NodeId, NodeIdx};
 use bifro_core::nodes::{Away, Member as Belonging, Node, Nodes};

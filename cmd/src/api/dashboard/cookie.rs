@@ -8,11 +8,11 @@
 //! - the page's scripts lack the cookie, and never see the key again;
 //! - a backup has the hashes, but a cookie cannot be made from one: it must contain the key.
 
-use crate::api::access::hash;
 use axum::http::{HeaderMap, header};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bifro_api_types::Timestamp;
+use bifro_control::api_keys::hash;
 use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use ring::hmac;
 use std::time::Duration;

@@ -1,10 +1,10 @@
 //! Serves the files of the page, which are part of the program. They hold no data, so they need no key.
 
-use crate::api::Api;
-use crate::api::access::hash;
 use axum::extract::Path;
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
+use bifro_control::Control;
+use bifro_control::api_keys::hash;
 use std::sync::LazyLock;
 
 /// The page may load and call its own origin, and nothing else. Trusted Types make the browser refuse to turn any
@@ -93,10 +93,11 @@ fn with_headers(content_type: &'static str, response: impl IntoResponse) -> Resp
 }
 
 /// The page, if the request asks for HTML.
-pub(crate) fn page(api: &Api, headers: &HeaderMap) -> Option<Response> {
+pub(crate) fn page(control: &Control, headers: &HeaderMap) -> Option<Response> {
     let accepted = headers.get(header::ACCEPT)?.to_str().ok()?;
     // The marks spare the page requests that are bound to fail.
-    let marks = format!("data-has-keys=\"{}\" data-has-oidc=\"{}\"", api.access.has_keys(), api.oidc.is_some());
+    let marks =
+        format!("data-has-keys=\"{}\" data-has-oidc=\"{}\"", control.api_keys.has_keys(), control.oidc.is_some());
     let page = || INDEX.replace("data-has-keys=\"\"", &marks);
     accepted.contains("text/html").then(|| with_headers("text/html; charset=utf-8", page()))
 }

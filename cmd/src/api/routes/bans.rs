@@ -1,15 +1,17 @@
 //! Bans of client ids, users and networks.
 
 use super::clients::check_text;
-use super::{Answer, Route, serve};
-use crate::api::access::Permissions;
-use crate::api::{Api, clock, replication};
+use super::{Route, serve};
 use bifro_access::directory::bans::{RECORDS, in_force, network};
 use bifro_access::directory::{Directory, REMEMBERED_FOR, Record};
 use bifro_api_types::bans::{Ban, BanKind, BanQuery, BansQuery, NewBan, route};
 use bifro_api_types::keys::Principal;
 use bifro_api_types::request::{Body, Paged, Query};
 use bifro_api_types::{Changed, Page, Problem};
+use bifro_control::api_keys::Permissions;
+use bifro_control::operations::Answer;
+use bifro_control::{Control, replication};
+use bifro_events::clock;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -45,17 +47,17 @@ fn named(
     Ok((format!("{RECORDS}{}/{name}/{value}", tenant.as_deref().unwrap_or_default()), tenant, value))
 }
 
-async fn list_bans(api: Arc<Api>, who: Principal, Paged(query, paging): Paged<BansQuery>) -> Answer<Page<Ban>> {
+async fn list_bans(control: Arc<Control>, who: Principal, Paged(query, paging): Paged<BansQuery>) -> Answer<Page<Ban>> {
     let tenant = who.checked_scope(query.tenant)?;
     let prefix = tenant.map_or_else(|| RECORDS.to_owned(), |tenant| format!("{RECORDS}{tenant}/"));
     let (from, now): (String, _) =
-        (api.cursors.read("bans", paging.cursor.as_deref())?.unwrap_or_default(), clock::now());
-    api.directory.read(&prefix, &from, |records| {
+        (control.cursors.read("bans", paging.cursor.as_deref())?.unwrap_or_default(), clock::now());
+    control.directory.read(&prefix, &from, |records| {
         let mut bans = records.filter_map(|record| Some((&record.key, in_force(record, now)?)));
         let items = bans.by_ref().take(paging.limit()).map(|(_, ban)| ban).collect();
         Ok(Page {
             items,
-            next_cursor: bans.next().map(|(key, _)| api.cursors.write("bans", key)),
+            next_cursor: bans.next().map(|(key, _)| control.cursors.write("bans", key)),
             unanswered: Vec::new(),
         })
     })
@@ -71,7 +73,7 @@ fn check_unlocked(directory: &Directory, who: &Principal, key: &str) -> Result<(
     Ok(())
 }
 
-async fn add_ban(api: Arc<Api>, who: Principal, Body(new): Body<NewBan>) -> Answer<Changed> {
+async fn add_ban(control: Arc<Control>, who: Principal, Body(new): Body<NewBan>) -> Answer<Changed> {
     let ((key, tenant, value), now) = (named(&who, new.tenant, new.kind, new.value)?, clock::now());
     check_text("reason", new.reason.as_deref())?;
     let until = match (new.until, new.duration_s) {
@@ -82,20 +84,20 @@ async fn add_ban(api: Arc<Api>, who: Principal, Body(new): Body<NewBan>) -> Answ
         (_, Some(0)) => return Err(Problem::invalid("duration_s", "at least 1; leave it out for a ban without end")),
         (until, seconds) => until.or(seconds.map(|seconds| now.after(Duration::from_secs(seconds)))),
     };
-    check_unlocked(&api.directory, &who, &key)?;
+    check_unlocked(&control.directory, &who, &key)?;
     let (kind, reason, locked) = (new.kind, new.reason, who.tenant.is_none());
     let ban = Ban { tenant, kind, value, until, reason, created_at: now, created_by: who.name, locked };
     // It is remembered like a deletion, because it may have replaced a longer ban.
     let record = Record::new(key, &ban, until.map(|until| until.after(REMEMBERED_FOR))).by(who.tenant);
-    Ok(Changed::of(1, replication::write(&api, vec![record]).await?))
+    Ok(Changed::of(1, replication::write(&control, vec![record]).await?))
 }
 
-async fn remove_ban(api: Arc<Api>, who: Principal, Query(query): Query<BanQuery>) -> Answer<Changed> {
+async fn remove_ban(control: Arc<Control>, who: Principal, Query(query): Query<BanQuery>) -> Answer<Changed> {
     let (key, tenant, value) = named(&who, query.tenant, query.kind, query.value)?;
-    if api.directory.get::<Ban>(&key).is_none() {
+    if control.directory.get::<Ban>(&key).is_none() {
         let scope = tenant.map_or_else(|| "all tenants".to_owned(), |tenant| format!("the tenant {tenant:?}"));
         return Err(Problem::not_found(format!("there is no such ban of {value:?} for {scope}")));
     }
-    check_unlocked(&api.directory, &who, &key)?;
-    Ok(Changed::of(1, replication::write(&api, vec![Record::deletion(key, clock::now()).by(who.tenant)]).await?))
+    check_unlocked(&control.directory, &who, &key)?;
+    Ok(Changed::of(1, replication::write(&control, vec![Record::deletion(key, clock::now()).by(who.tenant)]).await?))
 }

@@ -1,36 +1,24 @@
 //! Connected clients: list, show, disconnect; and why others were refused.
 
-use super::sessions::{ambiguous, find_session};
-use super::{Answer, Route, serve};
-use crate::api::Api;
-use crate::api::access::Permissions;
-use crate::api::calls::Call;
-use crate::api::locate::Located;
-use crate::api::refusals::Recall;
-use crate::api::selector::{self, address_of};
-use crate::api::shards::{DISCONNECTED_PER_TURN, Position};
-use crate::api::walk::{self, Found, Item, Over, PageRequest, Part};
+use super::{Route, serve};
 use bifro_api_types::clients::{
     Client, ClientDetails, ClientName, ClientQuery, Disconnect, Refusal, RefusalQuery, Selector, route,
 };
 use bifro_api_types::keys::Principal;
 use bifro_api_types::request::{Body, Paged, Query, check_limit};
 use bifro_api_types::{Changed, Page, Problem, Unanswered};
-use bifro_broker::TenantPolicy;
-use bifro_broker::{AdminCommand, ClientAction, ClientReport, Disconnection};
-use bifro_core::admin::SLICE_WORK;
-use bifro_core::client::{ClientInfo, Version};
-use bifro_core::timing::api::LONG_CALL_TIMEOUT;
-use bifro_mqtt::reason::Reason;
-use bifro_mqtt::session::Status;
-use serde::{Deserialize, Serialize};
+use bifro_control::api_keys::Permissions;
+use bifro_control::locate::Located;
+use bifro_control::operations::Answer;
+use bifro_control::operations::clients::{ListClients, disconnect, find_client, newest_refusals};
+use bifro_control::operations::sessions::{ambiguous, find_session};
+use bifro_control::refusals::Recall;
+use bifro_control::walk::{self, Over};
+use bifro_control::{Control, selector};
 use std::sync::Arc;
-use std::time::Duration;
 
 /// Bytes of a text that an operator gives as a reason.
 const TEXT_BYTES_MAX: usize = 1_024;
-
-calls! { ListClients = "list_clients", FindClient = "find_client", DisconnectClients = "disconnect" }
 
 pub(super) fn routes() -> Vec<Route> {
     vec![
@@ -41,146 +29,24 @@ pub(super) fn routes() -> Vec<Route> {
     ]
 }
 
-impl Item for Client {
-    fn text_bytes(&self) -> usize {
-        self.client_id.len() + self.user.len() + self.will_topic.as_ref().map_or(0, String::len)
-    }
-}
-
-/// Says what limits a client that has all the messages that it may have.
-fn full_window(api: &Api, client: &ClientInfo, Status { in_flight, window, .. }: &Status) -> Option<String> {
-    (*in_flight >= usize::from(*window) && *window > 0).then(|| {
-        let settings = api.local.policies.policy(&client.tenant).0;
-        let setting = match *window {
-            window if window == settings.send_maximum => "the tenant's send_maximum",
-            window if client.version != Version::V5 && window == settings.mqtt_3_qos2_send_maximum => {
-                "the tenant's mqtt_3_qos2_send_maximum"
-            }
-            _ if client.version == Version::V5 => "the client's own Receive Maximum",
-            _ => "send_maximum as it was when the client connected",
-        };
-        format!("it gets no more until it acknowledges: {setting} is {window}")
-    })
-}
-
-pub(super) fn shown_client(
-    api: &Api,
-    ClientReport { client, status, traffic, unsent_bytes, .. }: ClientReport,
-) -> Client {
-    Client {
-        tenant: client.tenant.to_string(),
-        client_id: client.client_id.to_string(),
-        user: client.user.to_string(),
-        address: address_of(&client),
-        protocol: client.version.into(),
-        transport: client.transport.name().to_owned(),
-        node: api.local.node().to_string(),
-        connected_at: api.local.clock.date(traffic.since),
-        last_packet_at: api.local.clock.date(status.last_packet_at),
-        keep_alive_s: status.keep_alive_s,
-        persistent: status.is_persistent,
-        session_expiry_s: status.expiry_s,
-        subscriptions: status.subscriptions,
-        in_flight: status.in_flight,
-        window_full: full_window(api, &client, &status),
-        queued: status.queued,
-        queued_bytes: status.queued_bytes,
-        unsent_bytes,
-        messages_received: traffic.publishes_received,
-        messages_sent: status.publishes_sent,
-        bytes_received: traffic.bytes_received,
-        bytes_sent: traffic.bytes_sent,
-        will_topic: status.will_topic.map(String::from),
-        credentials_expire_at: client.expires_at.map(|at| api.local.clock.date(at)),
-    }
-}
-
-/// The newest refusals of all nodes.
-async fn newest_refusals(api: &Arc<Api>, recall: Recall) -> (Vec<Refusal>, Vec<Unanswered>) {
-    let limit = recall.limit;
-    let (nodes, unanswered) = api.call_all(recall).await.split();
-    let mut refusals: Vec<_> = nodes.flatten().collect();
-    refusals.sort_by_key(|refusal| std::cmp::Reverse(refusal.at));
-    refusals.truncate(limit);
-    (refusals, unanswered)
-}
-
-#[derive(Clone, Debug, Serialize, Deserialize)]
-struct ListClients(Selector, PageRequest);
-
-impl Call for ListClients {
-    type Answer = Found<Client>;
-
-    async fn run(self, api: &Arc<Api>) -> Result<Found<Client>, Problem> {
-        let Self(selector, step) = self;
-        let Part::Shard { shard, .. } = step.part else {
-            return Err(Problem::invalid("cursor", "it is of another list"));
-        };
-        api.local.shards.pace().await;
-        let scan = selector::scan(&selector, step.from.at, step.limit, false);
-        let slice =
-            api.local.shards.slice(shard, |reply| AdminCommand::Clients(scan, ClientAction::Report, reply)).await?;
-        Ok(step.collect(slice, |report| {
-            (
-                report.slot.index,
-                selector::has_state(&selector, true, report.status.queued).then(|| shown_client(api, report)),
-            )
-        }))
-    }
-}
-
-async fn list_clients(api: Arc<Api>, who: Principal, Paged(selector, paging): Paged<Selector>) -> Answer<Page<Client>> {
+async fn list_clients(
+    control: Arc<Control>,
+    who: Principal,
+    Paged(selector, paging): Paged<Selector>,
+) -> Answer<Page<Client>> {
     let selector = selector::restrict(selector, &who)?;
     let call = |step| ListClients(selector.clone(), step);
-    walk::page(&api, ("clients", Over::Shards), selector.node.as_deref(), &paging, call).await
+    walk::page(&control, ("clients", Over::Shards), selector.node.as_deref(), &paging, call).await
 }
 
-#[derive(Clone, Debug, Serialize, Deserialize)]
-struct FindClient {
-    #[serde(flatten)]
-    name: ClientName,
-    /// Where to look, if the session dict has said so.
-    at: Option<Vec<Position>>,
-}
-
-impl Call for FindClient {
-    /// Two are enough to tell that the name is ambiguous.
-    type Answer = Vec<Client>;
-
-    async fn run(self, api: &Arc<Api>) -> Result<Vec<Client>, Problem> {
-        let (scan, mut found) = (selector::scan(&self.name.selector(), 0, SLICE_WORK, false), Vec::new());
-        api.local
-            .shards
-            .for_clients_at(self.at.as_deref(), scan, ClientAction::Report, |_, report| {
-                found.extend((found.len() < 2).then(|| shown_client(api, report)))
-            })
-            .await?;
-        Ok(found)
-    }
-}
-
-/// The connection of a client, and the nodes that may have it but have not answered.
-pub(super) async fn find_client(
-    api: &Arc<Api>,
-    name: &ClientName,
-    located: &Located,
-) -> Result<(Option<Client>, Vec<Unanswered>), Problem> {
-    let (nodes, unanswered) = located.call(api, |at| FindClient { name: name.clone(), at }).await.split();
-    let found: Vec<_> = nodes.flatten().collect();
-    if found.iter().any(|client| client.user != found[0].user) {
-        return Err(ambiguous());
-    }
-    Ok((found.into_iter().max_by_key(|client| client.connected_at), unanswered))
-}
-
-async fn show_client(api: Arc<Api>, who: Principal, Query(query): Query<ClientQuery>) -> Answer<ClientDetails> {
+async fn show_client(control: Arc<Control>, who: Principal, Query(query): Query<ClientQuery>) -> Answer<ClientDetails> {
     let name = selector::resolve(query, &who)?;
     let (tenant, client_id) = (Some(name.tenant.clone()), Some(name.client_id.clone()));
     let recall = Recall { tenant, with_unauthenticated: who.tenant.is_none(), client_id, limit: 1 };
     let (connection, session, (mut refusals, _)) = tokio::join!(
-        async { find_client(&api, &name, &Located::find(&api, &name).await).await },
-        find_session(&api, &name),
-        newest_refusals(&api, recall)
+        async { find_client(&control, &name, &Located::find(&control, &name).await).await },
+        find_session(&control, &name),
+        newest_refusals(&control, recall)
     );
     let (connection, mut unanswered) = connection?;
     let session = match session {
@@ -199,59 +65,6 @@ async fn show_client(api: Arc<Api>, who: Principal, Query(query): Query<ClientQu
     Ok(ClientDetails { connection, session, last_refusal: refusals.pop(), unanswered })
 }
 
-#[derive(Clone, Debug, Serialize, Deserialize)]
-struct DisconnectClients {
-    #[serde(flatten)]
-    asked: Disconnect,
-    /// Where to look, if the session dict has said so.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    at: Option<Vec<Position>>,
-}
-
-impl Call for DisconnectClients {
-    const TIMEOUT: Duration = LONG_CALL_TIMEOUT;
-    type Answer = usize;
-
-    async fn run(self, api: &Arc<Api>) -> Result<usize, Problem> {
-        let Disconnect { tenant, client_id, user, reason, server_reference, permanently, will, .. } = self.asked;
-        let how = Disconnection {
-            reason: match (&server_reference, permanently) {
-                (None, _) => Reason::ADMINISTRATIVE_ACTION,
-                (Some(_), false) => Reason::USE_ANOTHER_SERVER,
-                (Some(_), true) => Reason::SERVER_MOVED,
-            },
-            detail: reason.as_deref().unwrap_or("disconnected by an operator").into(),
-            server_reference: server_reference.map(Box::from),
-            publishes_will: will.unwrap_or(true),
-        };
-        let scan = selector::scan(
-            &Selector { tenant, client_id, user, ..Selector::default() },
-            0,
-            DISCONNECTED_PER_TURN,
-            false,
-        );
-        let mut count = 0;
-        api.local
-            .shards
-            .for_clients_at(self.at.as_deref(), scan, ClientAction::Disconnect(Arc::new(how)), |_, _| count += 1)
-            .await?;
-        Ok(count)
-    }
-}
-
-/// Disconnects clients of `tenant` on all nodes. Returns how many, and the nodes that have not answered.
-pub(super) async fn disconnect(api: &Arc<Api>, tenant: String, asked: Disconnect) -> (usize, Vec<Unanswered>) {
-    let located = match asked.client_id.clone() {
-        Some(client_id) => {
-            Located::find(api, &ClientName { tenant: tenant.clone(), client_id, user: asked.user.clone() }).await
-        }
-        None => Located::UNKNOWN,
-    };
-    let asked = Disconnect { tenant: Some(tenant), ..asked };
-    let (counts, unanswered) = located.call(api, |at| DisconnectClients { asked: asked.clone(), at }).await.split();
-    (counts.sum(), unanswered)
-}
-
 /// Checks a text that may go into a packet or a record.
 pub(super) fn check_text(field: &str, text: Option<&str>) -> Result<(), Problem> {
     match text {
@@ -263,7 +76,7 @@ pub(super) fn check_text(field: &str, text: Option<&str>) -> Result<(), Problem>
     }
 }
 
-async fn disconnect_clients(api: Arc<Api>, who: Principal, Body(asked): Body<Disconnect>) -> Answer<Changed> {
+async fn disconnect_clients(control: Arc<Control>, who: Principal, Body(asked): Body<Disconnect>) -> Answer<Changed> {
     let tenant = who.tenant(asked.tenant.clone())?;
     if asked.all == (asked.client_id.is_some() || asked.user.is_some()) {
         return Err(Problem::invalid("client_id", "give client_id, user or both; or else `\"all\": true`"));
@@ -273,7 +86,7 @@ async fn disconnect_clients(api: Arc<Api>, who: Principal, Body(asked): Body<Dis
     }
     check_text("reason", asked.reason.as_deref())?;
     check_text("server_reference", asked.server_reference.as_deref())?;
-    let (count, unanswered) = disconnect(&api, tenant.clone(), asked.clone()).await;
+    let (count, unanswered) = disconnect(&control, tenant.clone(), asked.clone()).await;
     match (count, asked.client_id) {
         (0, Some(client_id)) if unanswered.is_empty() => {
             Err(ClientName { tenant, client_id, user: asked.user }.missing("connected client"))
@@ -282,10 +95,14 @@ async fn disconnect_clients(api: Arc<Api>, who: Principal, Body(asked): Body<Dis
     }
 }
 
-async fn list_refusals(api: Arc<Api>, who: Principal, Query(query): Query<RefusalQuery>) -> Answer<Page<Refusal>> {
+async fn list_refusals(
+    control: Arc<Control>,
+    who: Principal,
+    Query(query): Query<RefusalQuery>,
+) -> Answer<Page<Refusal>> {
     let (tenant, limit) = (who.scope(query.tenant)?, check_limit(query.limit)?);
     let (items, unanswered) = newest_refusals(
-        &api,
+        &control,
         Recall { with_unauthenticated: tenant.is_none(), tenant, client_id: query.client_id, limit },
     )
     .await;

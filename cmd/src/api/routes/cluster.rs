@@ -1,9 +1,6 @@
 //! Nodes, ranges, traffic rules and listeners. [`crate::api::cluster`] does the work.
 
-use super::{Answer, Route, serve};
-use crate::api::Api;
-use crate::api::calls::Call;
-use crate::api::cluster::{drain, nodes, ranges, rebalance, recovery, stop, traffic, upgrade};
+use super::{Route, serve};
 use bifro_api_types::cluster::{
     ClusterPage, Done, Listener, NodeName, NodeNames, Removal, TrafficPage, TrafficRule, route,
 };
@@ -11,10 +8,11 @@ use bifro_api_types::keys::Principal;
 use bifro_api_types::ranges::{Leadership, RangesPage, Recovery, route as range_route};
 use bifro_api_types::request::{Body, Nothing, Query};
 use bifro_api_types::{Page, Problem};
-use serde::{Deserialize, Serialize};
+use bifro_control::Control;
+use bifro_control::cluster::{drain, nodes, ranges, rebalance, recovery, stop, traffic, upgrade};
+use bifro_control::operations::Answer;
+use bifro_control::operations::cluster::ListListeners;
 use std::sync::Arc;
-
-calls! { ListListeners = "list_listeners" }
 
 pub(super) fn routes() -> Vec<Route> {
     vec![
@@ -23,9 +21,9 @@ pub(super) fn routes() -> Vec<Route> {
         serve(route::ReserveStop, reserve_stop),
         serve(route::UndrainNode, undrain_node),
         serve(route::RemoveNode, remove_node),
-        serve(route::StartRebalance, |api, _, _| async move { rebalance::start(&api).await }),
-        serve(route::ShowRebalance, |api, _, _| async move { rebalance::latest(&api, false).await }),
-        serve(route::CancelRebalance, |api, _, _| async move { rebalance::latest(&api, true).await }),
+        serve(route::StartRebalance, |control, _, _| async move { rebalance::start(&control).await }),
+        serve(route::ShowRebalance, |control, _, _| async move { rebalance::latest(&control, false).await }),
+        serve(route::CancelRebalance, |control, _, _| async move { rebalance::latest(&control, true).await }),
         serve(route::FinishUpgrade, finish_upgrade),
         serve(range_route::ListRanges, list_ranges),
         serve(range_route::LeadRange, lead_range),
@@ -40,80 +38,76 @@ fn done(detail: String) -> Done {
     Done { detail }
 }
 
-async fn list_nodes(api: Arc<Api>, _: Principal, _: Query<Nothing>) -> Answer<ClusterPage> {
-    Ok(nodes::with_loads(&api.state().cluster).await)
+async fn list_nodes(control: Arc<Control>, _: Principal, _: Query<Nothing>) -> Answer<ClusterPage> {
+    Ok(nodes::with_loads(&control.state().cluster).await)
 }
 
-async fn drain_node(api: Arc<Api>, _: Principal, Body(NodeName { node }): Body<NodeName>) -> Answer<Done> {
-    drain::start(&api, &node).await.map(done)
+async fn drain_node(control: Arc<Control>, _: Principal, Body(NodeName { node }): Body<NodeName>) -> Answer<Done> {
+    drain::start(&control, &node).await.map(done)
 }
 
-async fn reserve_stop(api: Arc<Api>, _: Principal, Body(NodeNames { nodes }): Body<NodeNames>) -> Answer<Done> {
-    stop::reserve(&api, nodes).await.map(done)
+async fn reserve_stop(control: Arc<Control>, _: Principal, Body(NodeNames { nodes }): Body<NodeNames>) -> Answer<Done> {
+    stop::reserve(&control, nodes).await.map(done)
 }
 
-async fn undrain_node(api: Arc<Api>, _: Principal, Body(NodeName { node }): Body<NodeName>) -> Answer<Done> {
-    drain::cancel(&api, &node).await.map(done)
+async fn undrain_node(control: Arc<Control>, _: Principal, Body(NodeName { node }): Body<NodeName>) -> Answer<Done> {
+    drain::cancel(&control, &node).await.map(done)
 }
 
-async fn remove_node(api: Arc<Api>, _: Principal, Body(Removal { node, lost, force }): Body<Removal>) -> Answer<Done> {
-    if lost { nodes::remove_lost(api.state(), &node, force).await } else { nodes::remove(api.state(), &node).await }
-        .map(done)
+async fn remove_node(
+    control: Arc<Control>,
+    _: Principal,
+    Body(Removal { node, lost, force }): Body<Removal>,
+) -> Answer<Done> {
+    if lost {
+        nodes::remove_lost(control.state(), &node, force).await
+    } else {
+        nodes::remove(control.state(), &node).await
+    }
+    .map(done)
 }
 
-async fn finish_upgrade(api: Arc<Api>, _: Principal, _: Query<Nothing>) -> Answer<Done> {
-    upgrade::finish(&api).await.map(done)
+async fn finish_upgrade(control: Arc<Control>, _: Principal, _: Query<Nothing>) -> Answer<Done> {
+    upgrade::finish(&control).await.map(done)
 }
 
-async fn list_ranges(api: Arc<Api>, _: Principal, _: Query<Nothing>) -> Answer<RangesPage> {
-    Ok(ranges::page(&api).await)
+async fn list_ranges(control: Arc<Control>, _: Principal, _: Query<Nothing>) -> Answer<RangesPage> {
+    Ok(ranges::page(&control).await)
 }
 
-async fn lead_range(api: Arc<Api>, _: Principal, Body(Leadership { range, node }): Body<Leadership>) -> Answer<Done> {
-    ranges::transfer_leadership(api.state(), &range, &node).await.map(done)
+async fn lead_range(
+    control: Arc<Control>,
+    _: Principal,
+    Body(Leadership { range, node }): Body<Leadership>,
+) -> Answer<Done> {
+    ranges::transfer_leadership(control.state(), &range, &node).await.map(done)
 }
 
-async fn recover_range(api: Arc<Api>, _: Principal, Body(asked): Body<Recovery>) -> Answer<Done> {
+async fn recover_range(control: Arc<Control>, _: Principal, Body(asked): Body<Recovery>) -> Answer<Done> {
     if !asked.accept_loss {
         return Err(Problem::invalid(
             "accept_loss",
             "data that only the lost replicas had will be lost: set this to true",
         ));
     }
-    recovery::recover(api.state(), &asked.range).await.map(done)
+    recovery::recover(control.state(), &asked.range).await.map(done)
 }
 
-async fn list_traffic(api: Arc<Api>, _: Principal, _: Query<Nothing>) -> Answer<TrafficPage> {
-    Ok(traffic::page(api.state()))
+async fn list_traffic(control: Arc<Control>, _: Principal, _: Query<Nothing>) -> Answer<TrafficPage> {
+    Ok(traffic::page(control.state()))
 }
 
-async fn direct_traffic(api: Arc<Api>, _: Principal, Body(rule): Body<TrafficRule>) -> Answer<Done> {
+async fn direct_traffic(control: Arc<Control>, _: Principal, Body(rule): Body<TrafficRule>) -> Answer<Done> {
     if let Some(odd) = rule.groups.keys().find(|group| group.contains(|c: char| c == '=' || c.is_whitespace())) {
         return Err(Problem::invalid("groups", format!("{odd:?} is not a valid group name")));
     }
     let groups = rule.groups.iter().map(|(group, weight)| format!("{group}={weight}")).collect::<Vec<_>>().join(" ");
-    traffic::direct(api.state(), &rule.service, &rule.tenants, (!groups.is_empty()).then_some(&groups)).await.map(done)
+    traffic::direct(control.state(), &rule.service, &rule.tenants, (!groups.is_empty()).then_some(&groups))
+        .await
+        .map(done)
 }
 
-#[derive(Clone, Debug, Serialize, Deserialize)]
-struct ListListeners {}
-
-impl Call for ListListeners {
-    type Answer = Vec<Listener>;
-
-    async fn run(self, api: &Arc<Api>) -> Result<Vec<Listener>, Problem> {
-        let listeners = api.local.listeners().iter().cloned();
-        Ok(listeners
-            .map(|(protocol, address)| Listener {
-                node: api.local.node().to_string(),
-                protocol: protocol.to_owned(),
-                address,
-            })
-            .collect())
-    }
-}
-
-async fn list_listeners(api: Arc<Api>, _: Principal, _: Query<Nothing>) -> Answer<Page<Listener>> {
-    let (nodes, unanswered) = api.call_all(ListListeners {}).await.split();
+async fn list_listeners(control: Arc<Control>, _: Principal, _: Query<Nothing>) -> Answer<Page<Listener>> {
+    let (nodes, unanswered) = control.call_all(ListListeners {}).await.split();
     Ok(Page { items: nodes.flatten().collect(), next_cursor: None, unanswered })
 }

@@ -1,13 +1,7 @@
 //! Connectors: declare, list, try and delete them.
 
-use super::queues::{check_author, declare, delete, find, for_key, invalid, missing, named, page};
-use super::{Answer, Route, serve, serve_change};
-use crate::api::access::Permissions;
-use crate::api::calls::Call;
-use crate::api::cluster::upgrade::older_member;
-use crate::api::queues::read;
-use crate::api::queues::{self, Arrival, QueueKey, Queues, status};
-use crate::api::{Api, clock, message, replication};
+use super::queues::{for_key, named};
+use super::{Route, serve, serve_change};
 use bifro_api_types::connectors::{Connector, ConnectorConfig, ConnectorTrial, TrialResult, route};
 use bifro_api_types::keys::Principal;
 use bifro_api_types::queues::{DeclaredIn, Queue, QueueDeletion, QueueName, QueuesQuery};
@@ -16,16 +10,16 @@ use bifro_api_types::{Changed, Page, Problem};
 use bifro_broker::TenantPolicy;
 use bifro_config::queues::Definition;
 use bifro_config::secrets;
-use bifro_connect::{Preview, Trial, doubts, made_up_sample};
-use bifro_core::queue::{Entries, LogKind, PartitionEntry, Position};
-use bifro_core::timing::api::WORK_TIMEOUT;
-use bifro_mqtt::topic::filter_matches;
-use serde::{Deserialize, Serialize};
+use bifro_connect::{doubts, made_up_sample};
+use bifro_control::api_keys::Permissions;
+use bifro_control::operations::Answer;
+use bifro_control::operations::connectors::{TryConnector, check_members, declared, first_entry};
+use bifro_control::operations::queues::{check_author, declare, delete, find, invalid, missing, page};
+use bifro_control::queues::{self, Arrival, QueueKey, Queues, status};
+use bifro_control::{Control, replication};
+use bifro_core::queue::{Entries, PartitionEntry};
+use bifro_events::{clock, message};
 use std::sync::Arc;
-use std::time::Duration;
-use tokio::time::{Instant, timeout_at};
-
-calls! { TryConnector = "try_connector" }
 
 pub(super) fn routes() -> Vec<Route> {
     vec![
@@ -37,29 +31,26 @@ pub(super) fn routes() -> Vec<Route> {
     ]
 }
 
-/// As it is declared: without secrets if that is in a file.
-pub(super) fn declared(queues: &Queues, key: &QueueKey) -> Option<ConnectorConfig> {
-    queues.catalog().get(key)?.definition.connector().cloned()
-}
-
 fn shown(queues: &Queues, key: &QueueKey, queue: Queue) -> Option<Connector> {
     Some(Connector { config: secrets::hide(&declared(queues, key)?), queue })
 }
 
 async fn list_connectors(
-    api: Arc<Api>,
+    control: Arc<Control>,
     who: Principal,
     Paged(query, paging): Paged<QueuesQuery>,
 ) -> Answer<Page<Connector>> {
-    page(&api, who.checked_scope(query.tenant)?, &paging, |key, queue| shown(&api.queues, key, for_key(&who, queue)))
-        .await
+    page(&control, who.checked_scope(query.tenant)?, &paging, |key, queue| {
+        shown(&control.queues, key, for_key(&who, queue))
+    })
+    .await
 }
 
-async fn show_connector(api: Arc<Api>, who: Principal, Query(query): Query<QueueName>) -> Answer<Connector> {
+async fn show_connector(control: Arc<Control>, who: Principal, Query(query): Query<QueueName>) -> Answer<Connector> {
     let key = named(&who, query.tenant, query.name)?;
-    declared(&api.queues, &key).ok_or_else(|| missing("connector", &key))?;
-    let (partitions, unanswered) = find(&api, &key).await?;
-    shown(&api.queues, &key, for_key(&who, status::show(&api.queues, &key, &partitions, &unanswered)))
+    declared(&control.queues, &key).ok_or_else(|| missing("connector", &key))?;
+    let (partitions, unanswered) = find(&control, &key).await?;
+    shown(&control.queues, &key, for_key(&who, status::show(&control.queues, &key, &partitions, &unanswered)))
         .ok_or_else(|| missing("connector", &key))
 }
 
@@ -77,129 +68,70 @@ fn complete(queues: &Queues, who: &Principal, mut config: ConnectorConfig) -> An
     }
 }
 
-/// A node of 0.4 cannot read a declaration with these keys, and would stop filling its queue.
-fn check_members(api: &Api, config: &ConnectorConfig) -> Answer<()> {
-    match older_member(api).filter(|_| config.decode.is_some() || config.keep_old_values.is_some()) {
-        Some(older) => Err(Problem::conflict(format!("decode and keep_old_values need 0.5 on all nodes, but {older}"))),
-        None => Ok(()),
-    }
-}
-
 async fn set_connector(
-    api: Arc<Api>,
+    control: Arc<Control>,
     who: Principal,
     arrival: Arrival,
     Body(config): Body<ConnectorConfig>,
 ) -> Answer<Changed> {
     let key = named(&who, config.tenant.clone(), config.name.clone())?;
-    let consent = api.directory.missing_consent(&key.tenant, &key.name).filter(|_| !config.paused);
+    let consent = control.directory.missing_consent(&key.tenant, &key.name).filter(|_| !config.paused);
     // In a copy, even the connector of a file must be resumed. That leaves its declaration as it is.
-    let only_resumes = consent.is_some() && declared(&api.queues, &key).is_some_and(|it| secrets::hide(&it) == config);
+    let only_resumes =
+        consent.is_some() && declared(&control.queues, &key).is_some_and(|it| secrets::hide(&it) == config);
     let mut changed = Changed::of(1, Vec::new());
     if !only_resumes {
-        check_author(&api.queues, &key)?;
-        check_members(&api, &config)?;
+        check_author(&control.queues, &key)?;
+        check_members(&control, &config)?;
         changed =
-            declare(&api, &who, &arrival, Definition::Connector(complete(&api.queues, &who, config)?.into())).await?;
+            declare(&control, &who, &arrival, Definition::Connector(complete(&control.queues, &who, config)?.into()))
+                .await?;
     }
     match consent {
-        Some(record) => Ok(Changed::of(1, replication::write(&api, vec![record]).await?)),
+        Some(record) => Ok(Changed::of(1, replication::write(&control, vec![record]).await?)),
         None => Ok(changed),
     }
 }
 
 async fn delete_connector(
-    api: Arc<Api>,
+    control: Arc<Control>,
     who: Principal,
     arrival: Arrival,
     Query(query): Query<QueueDeletion>,
 ) -> Answer<Changed> {
     let key = named(&who, query.tenant, query.name)?;
     // What is left of a connector that is no longer declared may be deleted too.
-    if api.queues.catalog().get(&key).is_some_and(|declared| declared.definition.connector().is_none()) {
+    if control.queues.catalog().get(&key).is_some_and(|declared| declared.definition.connector().is_none()) {
         return Err(missing("connector", &key));
     }
-    delete(&api, &who, &arrival, &key, query.force).await
-}
-
-/// Tries a configuration, or else the connector in the node's file. The answer is `None` if the node cannot run it.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-struct TryConnector {
-    key: QueueKey,
-    config: Option<ConnectorConfig>,
-    sample: Entries,
-    is_sample_made_up: bool,
-}
-
-impl Call for TryConnector {
-    const TIMEOUT: Duration = WORK_TIMEOUT.saturating_add(Duration::from_secs(1));
-    type Answer = Option<TrialResult>;
-
-    async fn run(self, api: &Arc<Api>) -> Result<Option<TrialResult>, Problem> {
-        let Self { key, config, sample, is_sample_made_up } = self;
-        let config = config.or_else(|| api.queues.own_file(&key)?.connector().cloned());
-        let Some(config) = config.filter(|_| api.queues.runs_connectors) else { return Ok(None) };
-        let target = secrets::check_revealed(&config).and_then(|()| bifro_connect::target(&config)).map_err(invalid)?;
-        let node = api.local.node().to_string();
-        let trial = async move {
-            let (entry, deadline) = (sample.iter().next(), Instant::now() + WORK_TIMEOUT);
-            let target_problem = match timeout_at(deadline, target.probe()).await {
-                Ok(outcome) => outcome.err().map(|fault| fault.to_string()),
-                Err(_) => Some(format!("the target has not answered within {} s", WORK_TIMEOUT.as_secs())),
-            };
-            let trial = entry.map(|entry| Trial::new(&config, entry)).transpose().map_err(invalid)?;
-            let Preview { records, problem } = trial.as_ref().map(|it| it.preview(&*target)).unwrap_or_default();
-            let sample_problem = match entry.zip(trial) {
-                Some((entry, _)) if !config.filters.iter().any(|filter| filter_matches(filter, entry.topic)) => {
-                    Some(format!("no filter matches the topic {:?}", entry.topic))
-                }
-                Some((_, trial)) if target_problem.is_none() && problem.is_none() => {
-                    timeout_at(deadline, trial.rehearse(&*target)).await.unwrap_or_default()
-                }
-                _ => problem,
-            };
-            let is_sample_left_out = entry.is_some() && records.is_none() && sample_problem.is_none();
-            Ok(TrialResult {
-                node,
-                target_problem,
-                sample: records,
-                sample_problem,
-                is_sample_left_out,
-                is_sample_made_up,
-            })
-        };
-        api.queues.on_connector_thread(trial).await?.map(Some)
-    }
-}
-
-/// The first entry of the backlog, if it can be read.
-async fn first_entry(api: &Arc<Api>, key: &QueueKey) -> Option<Entries> {
-    let partition = find(api, key).await.ok()?.0.into_iter().find(|status| status.shown.messages > 0)?;
-    let batch = read(api, &partition.key, LogKind::Backlog, Position::default()).await.ok()??;
-    Some(batch.iter().take(1).map(|(entry, _)| entry).collect())
+    delete(&control, &who, &arrival, &key, query.force).await
 }
 
 fn just_received(entry: PartitionEntry<'_>) -> PartitionEntry<'_> {
     PartitionEntry { received_at_us: clock::now().0 * 1_000, client_id: "sample-device", ..entry }
 }
 
-async fn test_connector(api: Arc<Api>, who: Principal, Body(trial): Body<ConnectorTrial>) -> Answer<TrialResult> {
+async fn test_connector(
+    control: Arc<Control>,
+    who: Principal,
+    Body(trial): Body<ConnectorTrial>,
+) -> Answer<TrialResult> {
     let (key, config, is_in_file) = match (trial.connector, trial.config) {
         (None, Some(config)) => {
-            let config = complete(&api.queues, &who, config)?;
+            let config = complete(&control.queues, &who, config)?;
             (QueueKey::of(&Definition::Connector(config.clone().into()).check().map_err(invalid)?), config, false)
         }
         (Some(name), None) => {
             let key = named(&who, name.tenant, name.name)?;
-            let is_in_file = api.queues.catalog().get(&key).is_some_and(|it| it.declared_in == DeclaredIn::File);
-            let config = declared(&api.queues, &key).ok_or_else(|| missing("connector", &key))?;
+            let is_in_file = control.queues.catalog().get(&key).is_some_and(|it| it.declared_in == DeclaredIn::File);
+            let config = declared(&control.queues, &key).ok_or_else(|| missing("connector", &key))?;
             (key, config, is_in_file)
         }
         _ => return Err(Problem::invalid("connector", "give either connector or config")),
     };
     let real = match trial.message {
         Some(new) => {
-            let message = message::build(new, &api.local.policies.policy(&key.tenant).0, api.local.clock.now());
+            let message = message::build(new, &control.local.policies.policy(&key.tenant).0, control.local.clock.now());
             let message = message.map_err(|problem| problem.within("message"))?;
             let view = message.view();
             let entry = just_received(PartitionEntry::new(view.topic, view.payload));
@@ -210,7 +142,7 @@ async fn test_connector(api: Arc<Api>, who: Principal, Body(trial): Body<Connect
         }
         // Its data needs a birth, which a trial does not have.
         None if config.is_sparkplug() => None,
-        None => first_entry(&api, &key).await,
+        None => first_entry(&control, &key).await,
     };
     let is_sample_made_up = real.is_none();
     let sample = real.unwrap_or_else(|| {
@@ -218,10 +150,10 @@ async fn test_connector(api: Arc<Api>, who: Principal, Body(trial): Body<Connect
         made_up.iter().map(|(topic, payload)| just_received(PartitionEntry::new(topic, payload))).collect()
     });
     let call = TryConnector { key, config: (!is_in_file).then_some(config), sample, is_sample_made_up };
-    let mut members = api.peers.members().0;
+    let mut members = control.peers.members().0;
     members.sort_by_key(|member| member.remote.is_some());
     for member in members {
-        if let Some(result) = api.call(&member, call.clone()).await? {
+        if let Some(result) = control.call(&member, call.clone()).await? {
             return Ok(result);
         }
     }

@@ -1,40 +1,26 @@
 //! The recent past: traffic, and what has changed. Nodes keep it in memory, so a node's share ends with its process.
 
-use super::{Answer, Route, serve};
-use crate::api::calls::Call;
-use crate::api::{Api, lock};
+use super::{Route, serve};
+use bifro_api_types::Page;
 use bifro_api_types::keys::Principal;
 use bifro_api_types::request::{Nothing, Query};
 use bifro_api_types::status::{Change, Sample, route};
-use bifro_api_types::{Page, Problem};
-use serde::{Deserialize, Serialize};
+use bifro_control::Control;
+use bifro_control::operations::Answer;
+use bifro_control::operations::history::{ListChanges, ListSamples};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
 /// Changes in an answer.
 const CHANGES_MAX: usize = 1_000;
-
-calls! { ListSamples = "list_samples", ListChanges = "list_changes" }
 
 pub(super) fn routes() -> Vec<Route> {
     vec![serve(route::ListSamples, list_samples), serve(route::ListChanges, list_changes)]
 }
 
-#[derive(Clone, Debug, Serialize, Deserialize)]
-struct ListSamples {}
-
-impl Call for ListSamples {
-    type Answer = Vec<Sample>;
-
-    async fn run(self, api: &Arc<Api>) -> Result<Vec<Sample>, Problem> {
-        Ok(lock(&api.history.recording).samples())
-    }
-}
-
-async fn list_samples(api: Arc<Api>, _: Principal, _: Query<Nothing>) -> Answer<Page<Sample>> {
-    let (nodes, unanswered) = api.call_all(ListSamples {}).await.split();
+async fn list_samples(control: Arc<Control>, _: Principal, _: Query<Nothing>) -> Answer<Page<Sample>> {
+    let (nodes, unanswered) = control.call_all(ListSamples {}).await.split();
     let nodes: Vec<_> = nodes.collect();
     // Some nodes may not have taken the newest sample yet.
     let complete = nodes.iter().filter_map(|samples| Some(samples.last()?.at)).min();
@@ -45,30 +31,8 @@ async fn list_samples(api: Arc<Api>, _: Principal, _: Query<Nothing>) -> Answer<
     Ok(Page { items: sums.into_values().collect(), next_cursor: None, unanswered })
 }
 
-#[derive(Clone, Debug, Serialize, Deserialize)]
-struct ListChanges {
-    tenant: Option<String>,
-}
-
-#[derive(Debug, Serialize, Deserialize)]
-struct Witnessed {
-    uptime: Duration,
-    seen: Vec<Change>,
-    own: Vec<Change>,
-}
-
-impl Call for ListChanges {
-    type Answer = Witnessed;
-
-    async fn run(self, api: &Arc<Api>) -> Result<Witnessed, Problem> {
-        let (changes, tenant) = (lock(&api.history.changes), self.tenant.as_deref());
-        let (seen, own) = (changes.seen(tenant).cloned().collect(), changes.own(tenant).cloned().collect());
-        Ok(Witnessed { uptime: api.local.uptime(), seen, own })
-    }
-}
-
-async fn list_changes(api: Arc<Api>, who: Principal, _: Query<Nothing>) -> Answer<Page<Change>> {
-    let (nodes, unanswered) = api.call_all(ListChanges { tenant: who.tenant }).await.split();
+async fn list_changes(control: Arc<Control>, who: Principal, _: Query<Nothing>) -> Answer<Page<Change>> {
+    let (nodes, unanswered) = control.call_all(ListChanges { tenant: who.tenant }).await.split();
     let mut nodes: Vec<_> = nodes.collect();
     // All see the same nodes come and go. The one that has run longest has seen most.
     let oldest = nodes.iter_mut().max_by_key(|node| node.uptime);

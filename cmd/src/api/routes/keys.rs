@@ -1,24 +1,22 @@
 //! API keys: list, add, revoke.
 
-use super::{Answer, Route, serve};
-use crate::api::access::{Permissions, hash, new_key};
-use crate::api::calls::Call;
-use crate::api::{Api, clock, replication};
+use super::{Route, serve};
 use bifro_access::directory::keys::StoredKey;
 use bifro_access::directory::{Directory, Record};
 use bifro_api_types::keys::{CreatedKey, Key, KeyQuery, NewKey, Principal, route};
 use bifro_api_types::request::{Body, Nothing, Paged, Query};
-use bifro_api_types::{Changed, Page, Problem, Timestamp};
-use serde::{Deserialize, Serialize};
+use bifro_api_types::{Changed, Page, Problem};
+use bifro_control::api_keys::{Permissions, hash, new_key};
+use bifro_control::operations::Answer;
+use bifro_control::operations::keys::LastUses;
+use bifro_control::{Control, replication};
+use bifro_events::clock;
 use std::sync::Arc;
-use std::time::Duration;
 
 /// Bytes of a key's name.
 const NAME_BYTES_MAX: usize = 128;
 /// Keys of one tenant, so that it cannot use up the records of all.
 const TENANT_KEYS_MAX: usize = 1_000;
-
-calls! { LastUses = "last_uses" }
 
 pub(super) fn routes() -> Vec<Route> {
     vec![
@@ -27,19 +25,6 @@ pub(super) fn routes() -> Vec<Route> {
         serve(route::RevokeKey, revoke_key),
         serve(route::Whoami, whoami),
     ]
-}
-
-/// Asks a node when these keys were last used there.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-struct LastUses(Vec<String>);
-
-impl Call for LastUses {
-    const TIMEOUT: Duration = Duration::from_secs(1);
-    type Answer = Vec<Option<Timestamp>>;
-
-    async fn run(self, api: &Arc<Api>) -> Result<Self::Answer, Problem> {
-        Ok(self.0.iter().map(|id| api.access.used_at(id)).collect())
-    }
 }
 
 /// Up to `count` of the keys that `who` may see, in the order of their ids, from `from` on.
@@ -53,9 +38,13 @@ fn visible(directory: &Directory, who: &Principal, from: &str, count: usize) -> 
     })
 }
 
-async fn list_keys(api: Arc<Api>, who: Principal, Paged(Nothing {}, paging): Paged<Nothing>) -> Answer<Page<Key>> {
-    let from: String = api.cursors.read("keys", paging.cursor.as_deref())?.unwrap_or_default();
-    let mut keys = visible(&api.directory, &who, &from, paging.limit() + 1).into_iter();
+async fn list_keys(
+    control: Arc<Control>,
+    who: Principal,
+    Paged(Nothing {}, paging): Paged<Nothing>,
+) -> Answer<Page<Key>> {
+    let from: String = control.cursors.read("keys", paging.cursor.as_deref())?.unwrap_or_default();
+    let mut keys = visible(&control.directory, &who, &from, paging.limit() + 1).into_iter();
     let show = |(id, StoredKey { name, role, tenant, created_at, created_by, .. })| Key {
         id,
         name,
@@ -66,13 +55,14 @@ async fn list_keys(api: Arc<Api>, who: Principal, Paged(Nothing {}, paging): Pag
         used_at: None,
     };
     let mut items: Vec<_> = keys.by_ref().take(paging.limit()).map(show).collect();
-    let (nodes, unanswered) = api.call_all(LastUses(items.iter().map(|key| key.id.clone()).collect())).await.split();
+    let (nodes, unanswered) =
+        control.call_all(LastUses(items.iter().map(|key| key.id.clone()).collect())).await.split();
     nodes.for_each(|uses| items.iter_mut().zip(uses).for_each(|(key, at)| key.used_at = key.used_at.max(at)));
-    Ok(Page { items, next_cursor: keys.next().map(|(id, _)| api.cursors.write("keys", &id)), unanswered })
+    Ok(Page { items, next_cursor: keys.next().map(|(id, _)| control.cursors.write("keys", &id)), unanswered })
 }
 
 async fn add_key(
-    api: Arc<Api>,
+    control: Arc<Control>,
     who: Principal,
     Body(NewKey { name, role, tenant }): Body<NewKey>,
 ) -> Answer<CreatedKey> {
@@ -85,14 +75,14 @@ async fn add_key(
     }
     let (id, key) = new_key("")?;
     let stored = StoredKey { name, role, tenant, hash: hash(&key), created_at: clock::now(), created_by: who.name };
-    if api.directory.keys(|keys| keys.has_name_of(&stored)) {
+    if control.directory.keys(|keys| keys.has_name_of(&stored)) {
         let detail = format!("a key is called {:?} already: revoke it, or choose another name", stored.name);
         return Err(Problem::conflict(detail).at("name"));
     }
     if stored
         .tenant
         .as_ref()
-        .is_some_and(|tenant| api.directory.keys(|keys| keys.ids_of(tenant).len()) >= TENANT_KEYS_MAX)
+        .is_some_and(|tenant| control.directory.keys(|keys| keys.ids_of(tenant).len()) >= TENANT_KEYS_MAX)
     {
         return Err(Problem::conflict(format!("a tenant has at most {TENANT_KEYS_MAX} keys: revoke some")));
     }
@@ -102,29 +92,34 @@ async fn add_key(
         return Err(Problem::conflict(detail).at("role"));
     }
     let record = Record::new(StoredKey::record(&id), &stored, None).by(who.tenant);
-    let unanswered = replication::write(&api, vec![record]).await?;
+    let unanswered = replication::write(&control, vec![record]).await?;
     Ok(CreatedKey { id, key, unanswered })
 }
 
-async fn revoke_key(api: Arc<Api>, who: Principal, Query(KeyQuery { id }): Query<KeyQuery>) -> Answer<Changed> {
+async fn revoke_key(control: Arc<Control>, who: Principal, Query(KeyQuery { id }): Query<KeyQuery>) -> Answer<Changed> {
     let is_visible = |key: &StoredKey| who.tenant.is_none() || who.tenant == key.tenant;
-    let Some(key) = api.directory.get::<StoredKey>(&StoredKey::record(&id)).filter(is_visible) else {
-        let ends = StoredKey::end_logins(&api.directory, clock::now(), |login| login.name == id && is_visible(login));
+    let Some(key) = control.directory.get::<StoredKey>(&StoredKey::record(&id)).filter(is_visible) else {
+        let ends =
+            StoredKey::end_logins(&control.directory, clock::now(), |login| login.name == id && is_visible(login));
         if ends.is_empty() {
             return Err(Problem::not_found(format!("there is no key with the id {id:?}")).at("id"));
         }
         let ends = Vec::from_iter(ends.into_iter().map(|end| end.by(who.tenant.clone())));
-        return Ok(Changed::of(ends.len(), replication::write(&api, ends).await?));
+        return Ok(Changed::of(ends.len(), replication::write(&control, ends).await?));
     };
-    let is_last_admin = key.is_cluster_admin() && api.directory.keys(|keys| keys.cluster_admins == 1 && keys.count > 1);
-    if is_last_admin && !StoredKey::is_login(&id) && !api.access.has_file() {
+    let is_last_admin =
+        key.is_cluster_admin() && control.directory.keys(|keys| keys.cluster_admins == 1 && keys.count > 1);
+    if is_last_admin && !StoredKey::is_login(&id) && !control.api_keys.has_file() {
         return Err(Problem::conflict(
             "nobody could manage the remaining keys: add another admin first, or revoke them",
         ));
     }
-    Ok(Changed::of(1, replication::write(&api, vec![StoredKey::revocation(&id, clock::now()).by(who.tenant)]).await?))
+    Ok(Changed::of(
+        1,
+        replication::write(&control, vec![StoredKey::revocation(&id, clock::now()).by(who.tenant)]).await?,
+    ))
 }
 
-async fn whoami(_: Arc<Api>, who: Principal, _: Query<Nothing>) -> Answer<Principal> {
+async fn whoami(_: Arc<Control>, who: Principal, _: Query<Nothing>) -> Answer<Principal> {
     Ok(who)
 }

@@ -1,10 +1,8 @@
 //! Signs a browser in and out. [`cookie`] says how that is kept.
 
-use super::{Answer, Route, Transport, serve_raw};
-use crate::api::access::presented;
+use super::{Http, Route, serve_raw};
+use crate::api::credentials::presented;
 use crate::api::dashboard::cookie::{self, LIFETIME};
-use crate::api::oidc::Oidc;
-use crate::api::{Api, clock, replication};
 use axum::Json;
 use axum::http::{HeaderMap, HeaderName, header};
 use axum::response::{AppendHeaders, IntoResponse, Response};
@@ -14,6 +12,10 @@ use bifro_access::directory::keys::StoredKey;
 use bifro_api_types::Problem;
 use bifro_api_types::keys::{Login, Principal, route};
 use bifro_api_types::request::{Nothing, Query};
+use bifro_control::identity_provider::Oidc;
+use bifro_control::operations::Answer;
+use bifro_control::{Control, replication};
+use bifro_events::clock;
 use ring::rand::{SystemRandom, generate};
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,29 +33,29 @@ fn set_cookie(pair: &str, lifetime: Duration, request: &HeaderMap) -> (HeaderNam
 }
 
 async fn sign_in(
-    api: Arc<Api>,
+    control: Arc<Control>,
     who: Principal,
     _: Query<Nothing>,
-    Transport { headers, .. }: Transport,
+    Http { headers, .. }: Http,
 ) -> Answer<Response> {
     // A cookie must not renew itself.
     let (id, key) = who.id.zip(presented(&headers)).ok_or_else(|| Problem::forbidden("signing in takes a key"))?;
     let random = generate::<[u8; 32]>(&SystemRandom::new())
         .map_err(|_| Problem::unavailable("the system gives no random numbers"))?;
-    let lifetime = api.oidc.as_ref().filter(|_| StoredKey::is_login(&id)).map_or(LIFETIME, Oidc::lifetime);
+    let lifetime = control.oidc.as_ref().filter(|_| StoredKey::is_login(&id)).map_or(LIFETIME, Oidc::lifetime);
     let (token, expires_at) = (URL_SAFE_NO_PAD.encode(random.expose()), clock::now().after(lifetime));
     let cookie = set_cookie(&cookie::seal(&id, &key, &token, expires_at), lifetime, &headers);
     Ok(([cookie], Json(Login { token: Some(token), expires_at })).into_response())
 }
 
 async fn sign_out(
-    api: Arc<Api>,
+    control: Arc<Control>,
     who: Principal,
     _: Query<Nothing>,
-    Transport { headers, .. }: Transport,
+    Http { headers, .. }: Http,
 ) -> Answer<Response> {
     if let Some(id) = who.id.filter(|id| StoredKey::is_login(id)) {
-        replication::write(&api, vec![StoredKey::revocation(&id, clock::now()).by(who.tenant)]).await?;
+        replication::write(&control, vec![StoredKey::revocation(&id, clock::now()).by(who.tenant)]).await?;
     }
     let cookie = cookie::emptied(&headers).map(|pair| set_cookie(&pair, Duration::ZERO, &headers));
     Ok((AppendHeaders(cookie), Json(Login { token: None, expires_at: clock::now() })).into_response())

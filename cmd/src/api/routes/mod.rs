@@ -7,16 +7,12 @@ mod clients;
 mod cluster;
 mod connectors;
 mod delayed;
-mod delayed_backup;
-mod delayed_walk;
-mod entries;
 mod history;
 mod keys;
 mod last_backup;
 mod login;
 mod messages;
 mod plans;
-mod queue_backup;
 mod queue_messages;
 mod queues;
 mod refresh;
@@ -32,21 +28,8 @@ mod tenants;
 mod top;
 mod trial;
 mod usage;
-mod user_writer;
 mod users;
 
-pub(super) use delayed::erase_delayed;
-pub(super) use delayed_walk::can_delay;
-pub(super) use last_backup::last_backup;
-pub(super) use queues::erase_queues;
-pub(super) use refresh::Reviews;
-pub(super) use retained::erase_retained;
-pub(super) use sessions::{operate, scan_range};
-pub(super) use tenants::setting_records;
-
-use super::access::Permissions;
-use super::calls::Served;
-use super::queues::Arrival;
 use super::{Api, Connection, problem};
 use axum::Router;
 use axum::extract::{Request, State};
@@ -56,45 +39,47 @@ use axum::routing::{MethodFilter, MethodRouter, any, get, on};
 use bifro_api_types::keys::Principal;
 use bifro_api_types::request::Request as _;
 use bifro_api_types::{Access, Endpoint, PREFIX, Problem, openapi};
+use bifro_control::Control;
+use bifro_control::api_keys::Permissions;
+use bifro_control::operations::Answer;
+use bifro_control::queues::Arrival;
 use futures_util::future::BoxFuture;
 use std::sync::{Arc, LazyLock};
 
 static DESCRIPTION: LazyLock<String> = LazyLock::new(|| format!("{:#}\n", openapi::describe()));
 
-type Answer<T> = Result<T, Problem>;
-
 /// A path with the handler of one method.
 type Route = (&'static str, MethodRouter<Arc<Api>>);
 
 /// Decodes a query and a body, and begins to answer.
-type Handler = dyn Fn(Arc<Api>, Principal, &str, &[u8], Transport) -> Answer<Responding> + Send + Sync;
+type Handler = dyn Fn(Arc<Control>, Principal, &str, &[u8], Http) -> Answer<Responding> + Send + Sync;
 type Responding = BoxFuture<'static, Answer<Response>>;
 
 /// What a handler may need of HTTP itself.
-struct Transport {
+struct Http {
+    api: Arc<Api>,
     headers: HeaderMap,
     connection: Arc<Connection>,
     arrival: Option<Arrival>,
 }
 
 /// Serves a route with a handler that takes its request and returns its answer.
-fn serve<E: Endpoint, F>(route: E, handler: fn(Arc<Api>, Principal, E::Request) -> F) -> Route
+fn serve<E: Endpoint, F>(route: E, handler: fn(Arc<Control>, Principal, E::Request) -> F) -> Route
 where
     F: Future<Output = Answer<E::Answer>> + Send + 'static,
 {
-    serve_raw(
-        route,
-        move |api, who, request, _| async move { json(serde_json::to_vec(&handler(api, who, request).await?)) },
-    )
+    serve_raw(route, move |control, who, request, _| async move {
+        json(serde_json::to_vec(&handler(control, who, request).await?))
+    })
 }
 
 /// As [`serve`], for a route that changes a queue.
-fn serve_change<E: Endpoint, F>(route: E, handler: fn(Arc<Api>, Principal, Arrival, E::Request) -> F) -> Route
+fn serve_change<E: Endpoint, F>(route: E, handler: fn(Arc<Control>, Principal, Arrival, E::Request) -> F) -> Route
 where
     F: Future<Output = Answer<E::Answer>> + Send + 'static,
 {
-    serve_raw(route, move |api, who, request, Transport { arrival, .. }| async move {
-        json(serde_json::to_vec(&handler(api, who, arrival.expect("the guard adds it"), request).await?))
+    serve_raw(route, move |control, who, request, Http { arrival, .. }| async move {
+        json(serde_json::to_vec(&handler(control, who, arrival.expect("the guard adds it"), request).await?))
     })
 }
 
@@ -106,11 +91,11 @@ fn json(body: serde_json::Result<Vec<u8>>) -> Answer<Response> {
 /// Serves a route with a handler that makes the response itself: a stream, or an answer with a cookie.
 fn serve_raw<E: Endpoint, H, F>(_: E, handler: H) -> Route
 where
-    H: Fn(Arc<Api>, Principal, E::Request, Transport) -> F + Send + Sync + 'static,
+    H: Fn(Arc<Control>, Principal, E::Request, Http) -> F + Send + Sync + 'static,
     F: Future<Output = Answer<Response>> + Send + 'static,
 {
-    let handler: Arc<Handler> = Arc::new(move |api, who, query, body, transport| {
-        Ok(Box::pin(handler(api, who, E::Request::decode(query, body)?, transport)))
+    let handler: Arc<Handler> = Arc::new(move |control, who, query, body, http| {
+        Ok(Box::pin(handler(control, who, E::Request::decode(query, body)?, http)))
     });
     (E::PATH, method_router(E::METHOD, E::ACCESS, handler))
 }
@@ -129,8 +114,9 @@ async fn respond(api: Arc<Api>, request: Request, access: Access, handler: Arc<H
     // The guard has read the body, within its limit.
     let body = axum::body::to_bytes(body, usize::MAX).await.unwrap_or_default();
     let connection = parts.extensions.remove().expect("the server adds it");
-    let transport = Transport { headers: parts.headers, connection, arrival: parts.extensions.remove() };
-    handler(api, who, parts.uri.query().unwrap_or_default(), &body, transport)?.await
+    let control = api.control.clone();
+    let http = Http { api, headers: parts.headers, connection, arrival: parts.extensions.remove() };
+    handler(control, who, parts.uri.query().unwrap_or_default(), &body, http)?.await
 }
 
 fn routes() -> impl Iterator<Item = Route> {
@@ -152,21 +138,6 @@ fn routes() -> impl Iterator<Item = Route> {
     let of_queues = [connectors::routes, queues::routes, queue_messages::routes];
     let all = of_clients.into_iter().chain(of_data).chain(of_cluster).chain(of_tenants).chain(of_queues);
     all.flat_map(|routes| routes())
-}
-
-pub(super) fn calls() -> Vec<Served> {
-    let of_clients = [clients::calls, refresh::calls, sessions::calls, subscriptions::calls, top::calls];
-    let of_data = [
-        backup::calls,
-        connectors::calls,
-        delayed_backup::calls,
-        delayed_walk::calls,
-        messages::calls,
-        restore::calls,
-        retained::calls,
-    ];
-    let of_cluster = [cluster::calls, history::calls, keys::calls, status::calls, tenants::calls, user_writer::calls];
-    of_clients.into_iter().chain(of_data).chain(of_cluster).flat_map(|calls| calls()).collect()
 }
 
 /// All routes below [`PREFIX`].

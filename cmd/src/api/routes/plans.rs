@@ -1,14 +1,14 @@
 //! Plans: settings and quotas that many tenants share.
 
-use super::tenants::{changed_settings, setting_records};
-use super::{Answer, Route, serve};
-use crate::api::{Api, replication};
-use crate::tenants::{Overrides, flatten};
-use bifro_access::directory::PLANS;
+use super::{Route, serve};
 use bifro_api_types::keys::Principal;
 use bifro_api_types::plans::{Plan, PlanChange, PlanQuery, route};
 use bifro_api_types::request::{Body, Nothing, Paged, Query};
 use bifro_api_types::{Changed, Page, Problem};
+use bifro_control::Control;
+use bifro_control::operations::Answer;
+use bifro_control::operations::plans::write_plan;
+use bifro_control::tenants::flatten;
 use serde_json::Value;
 use std::sync::Arc;
 
@@ -16,30 +16,25 @@ pub(super) fn routes() -> Vec<Route> {
     vec![serve(route::ListPlans, list_plans), serve(route::SetPlan, set_plan), serve(route::DeletePlan, delete_plan)]
 }
 
-async fn list_plans(api: Arc<Api>, _: Principal, Paged(Nothing {}, paging): Paged<Nothing>) -> Answer<Page<Plan>> {
-    let from: String = api.cursors.read("plans", paging.cursor.as_deref())?.unwrap_or_default();
-    let mut plans = api.local.policies.plans().split_off(&from).into_iter();
+async fn list_plans(
+    control: Arc<Control>,
+    _: Principal,
+    Paged(Nothing {}, paging): Paged<Nothing>,
+) -> Answer<Page<Plan>> {
+    let from: String = control.cursors.read("plans", paging.cursor.as_deref())?.unwrap_or_default();
+    let mut plans = control.local.policies.plans().split_off(&from).into_iter();
     let show =
-        |(name, settings): (String, _)| Plan { tenants: api.local.policies.on_plan(&name).len(), name, settings };
+        |(name, settings): (String, _)| Plan { tenants: control.local.policies.on_plan(&name).len(), name, settings };
     let items = plans.by_ref().take(paging.limit()).map(show).collect();
     Ok(Page {
         items,
-        next_cursor: plans.next().map(|(next, _)| api.cursors.write("plans", &next)),
+        next_cursor: plans.next().map(|(next, _)| control.cursors.write("plans", &next)),
         unanswered: Vec::new(),
     })
 }
 
-async fn write_plan(api: &Arc<Api>, plan: &str, changes: Overrides) -> Answer<Changed> {
-    let all = changed_settings(api, api.enforcer.overrides_of(PLANS, plan), &changes)?;
-    if let Some(tenant) = api.local.policies.on_plan(plan).pop_first().filter(|_| all.is_empty()) {
-        return Err(Problem::conflict(format!("the tenant {tenant:?} has this plan: give it another one first")));
-    }
-    api.local.policies.check_plan(all).map_err(|(key, problem)| Problem::invalid(&key, problem).within("settings"))?;
-    Ok(Changed::of(changes.len(), replication::write(api, setting_records(PLANS, plan, changes)).await?))
-}
-
 async fn set_plan(
-    api: Arc<Api>,
+    control: Arc<Control>,
     _: Principal,
     Body(PlanChange { plan, settings }): Body<PlanChange>,
 ) -> Answer<Changed> {
@@ -48,12 +43,16 @@ async fn set_plan(
     if settings.is_empty() {
         return Err(Problem::invalid("settings", "a plan needs at least one setting"));
     }
-    write_plan(&api, &plan, flatten(settings)).await
+    write_plan(&control, &plan, flatten(settings)).await
 }
 
-async fn delete_plan(api: Arc<Api>, _: Principal, Query(PlanQuery { plan }): Query<PlanQuery>) -> Answer<Changed> {
-    let settings = api.local.policies.plans().remove(&plan);
+async fn delete_plan(
+    control: Arc<Control>,
+    _: Principal,
+    Query(PlanQuery { plan }): Query<PlanQuery>,
+) -> Answer<Changed> {
+    let settings = control.local.policies.plans().remove(&plan);
     let settings = settings.ok_or_else(|| Problem::not_found(format!("there is no plan {plan:?}")).at("plan"))?;
-    let changed = write_plan(&api, &plan, settings.into_keys().map(|key| (key, Value::Null)).collect()).await?;
+    let changed = write_plan(&control, &plan, settings.into_keys().map(|key| (key, Value::Null)).collect()).await?;
     Ok(Changed { count: 1, ..changed })
 }

@@ -1,36 +1,25 @@
 //! Retained messages: list, read, set and delete them. None of that is delivered to subscribers.
 
-use super::messages::prepare;
-use super::{Answer, Route, can_delay, serve};
-use crate::api::Api;
-use crate::api::access::Permissions;
-use crate::api::calls::{Call, Member, Peers};
-use crate::api::deletion::Erasure;
-use crate::api::local::Local;
-use crate::api::message::{self, PREVIEW_BYTES};
-use crate::api::selector::ANY_TOPIC;
-use crate::api::tasks::join_all;
-use crate::api::walk::{PAGE_BYTES, PAGE_TIME};
+use super::{Route, serve};
 use bifro_api_types::keys::Principal;
 use bifro_api_types::messages::NewMessage;
 use bifro_api_types::request::{Body, Paged, Query};
 use bifro_api_types::retained::{DeleteQuery, Deleted, FilterQuery, Retained, TopicQuery, route};
 use bifro_api_types::{Changed, Page, Problem};
-use bifro_broker::{AdminCommand, TenantPolicy};
-use bifro_core::admin::{RetainedScan, Slice, StoreCommand, Versioned};
-use bifro_core::client::Client;
-use bifro_core::message::Message;
-use bifro_core::ports::RetainedMessage;
-use bifro_core::timing::api::WORK_TIMEOUT;
-use bifro_mqtt::topic::{check_filter, check_name};
-use serde::{Deserialize, Serialize};
+use bifro_broker::TenantPolicy;
+use bifro_control::Control;
+use bifro_control::api_keys::Permissions;
+use bifro_control::operations::messages::prepare;
+use bifro_control::operations::retained::{
+    DELETED_AT_ONCE, ReadRetained, call_retain_node, clear_retained, find_retained, retain,
+};
+use bifro_control::operations::{Answer, can_delay};
+use bifro_control::selector::ANY_TOPIC;
+use bifro_control::walk::PAGE_TIME;
+use bifro_events::message::PREVIEW_BYTES;
+use bifro_mqtt::topic::check_filter;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
-
-/// Messages that are deleted at once.
-const DELETED_AT_ONCE: usize = 1_000;
-
-calls! { ReadRetained = "read_retained" }
+use std::time::Instant;
 
 pub(super) fn routes() -> Vec<Route> {
     vec![
@@ -42,147 +31,6 @@ pub(super) fn routes() -> Vec<Route> {
     ]
 }
 
-/// Reads messages in the order of their topics.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-struct ReadRetained {
-    tenant: String,
-    filter: Option<String>,
-    from: String,
-    limit: usize,
-    payload_bytes_max: usize,
-}
-
-impl Call for ReadRetained {
-    const TIMEOUT: Duration = Duration::from_secs(6);
-    /// The messages, and the topic at which they go on.
-    type Answer = (Vec<Retained>, Option<String>);
-
-    async fn run(self, api: &Arc<Api>) -> Result<Self::Answer, Problem> {
-        let (began, mut items, mut bytes, mut next) = (Instant::now(), Vec::new(), 0, Some(self.from.into()));
-        while let Some(from) = next.take_if(|_| items.len() < self.limit && began.elapsed() < PAGE_TIME) {
-            let slice =
-                scan_retained(&api.local, &self.tenant, self.filter.as_deref(), from, self.limit - items.len()).await?;
-            next = slice.next;
-            for (RetainedMessage { message, publisher }, _) in slice.items {
-                let is_late = !items.is_empty() && began.elapsed() >= PAGE_TIME;
-                if items.len() == self.limit || bytes >= PAGE_BYTES || is_late {
-                    return Ok((items, Some(message.view().topic.to_owned())));
-                }
-                let message = super::blobs::show(&api.local, message.view(), self.payload_bytes_max).await?;
-                bytes += message.text_bytes() + publisher.client_id.len() + publisher.user.len();
-                items.push(Retained {
-                    message,
-                    client_id: publisher.client_id.to_string(),
-                    user: publisher.user.to_string(),
-                });
-            }
-        }
-        Ok((items, next.map(String::from)))
-    }
-}
-
-/// One slice of this node's copy, sorted and without gaps.
-pub(super) async fn scan_retained(
-    local: &Local,
-    tenant: &str,
-    filter: Option<&str>,
-    from: Box<str>,
-    limit: usize,
-) -> Result<Slice<Versioned, Box<str>>, Problem> {
-    let Some(tenant) = local.registry.find(tenant) else { return Ok(Slice { items: Vec::new(), next: None }) };
-    local.shards.pace().await;
-    let scan = &RetainedScan { tenant: tenant.idx, filter: filter.map(Box::from), from, limit };
-    let ask =
-        |shard| local.shards.slice(shard, |reply| AdminCommand::Store(StoreCommand::Retained(scan.clone(), reply)));
-    let slices =
-        join_all(local.shards.all().map(ask).collect::<Vec<_>>()).await.into_iter().collect::<Result<Vec<_>, _>>()?;
-    let next = slices.iter().filter_map(|slice| slice.next.clone()).min();
-    let mut items: Vec<_> = slices.into_iter().flat_map(|slice| slice.items).collect();
-    items.retain(|item| next.as_deref().is_none_or(|next| item.0.message.view().topic < next));
-    items.sort_unstable_by(|one, other| one.0.message.view().topic.cmp(other.0.message.view().topic));
-    Ok(Slice { items, next })
-}
-
-/// The live nodes that have a copy of the retained messages, this one first.
-pub(super) fn retain_nodes(peers: &Peers) -> Result<Vec<Member>, Problem> {
-    let mut retain_nodes: Vec<_> = peers.members().0.into_iter().filter(|member| member.keeps_retained).collect();
-    retain_nodes.sort_by_key(|member| member.remote.is_some());
-    if retain_nodes.is_empty() {
-        Err(Problem::unavailable("no live node has the role retain"))
-    } else {
-        Ok(retain_nodes)
-    }
-}
-
-/// Runs a call on the first of them that answers.
-async fn call_retain_node<C: Call>(api: &Arc<Api>, call: C) -> Result<C::Answer, Problem> {
-    let retain_nodes = retain_nodes(&api.peers)?;
-    let mut outcome = api.call(&retain_nodes[0], call.clone()).await;
-    for retain_node in &retain_nodes[1..] {
-        if outcome.as_ref().is_err_and(Problem::is_temporary) {
-            outcome = api.call(retain_node, call.clone()).await;
-        }
-    }
-    outcome
-}
-
-/// Stores messages, or clears their topics if they are empty.
-pub(super) async fn retain(local: &Local, messages: Vec<(Client, Arc<Message>)>) -> Result<(), Problem> {
-    let send =
-        |(client, message)| local.shards.ask(0, WORK_TIMEOUT, |reply| AdminCommand::Retain(client, message, reply));
-    let sent: Vec<_> = messages.iter().cloned().map(send).collect();
-    let mut outcomes = join_all(sent).await.into_iter().zip(messages);
-    outcomes.try_for_each(|(outcome, (client, _))| outcome?.map_err(|error| local.refused(&client.tenant, error)))
-}
-
-async fn clear_retained(local: &Local, by: &str, tenant: &str, found: &[Retained]) -> Result<(), Problem> {
-    let empty = |topic: &str| (message::publisher(tenant, by, topic), message::plain(topic, &[]));
-    retain(local, found.iter().map(|retained| empty(&retained.message.topic)).collect()).await
-}
-
-/// Clears all that any node has of a tenant. Returns how many messages it has found.
-pub(in crate::api) async fn erase_retained(api: &Arc<Api>, erasure: &Erasure<'_>) -> Answer<usize> {
-    let (tenant, mut count) = (erasure.tenant, 0);
-    for node in retain_nodes(&api.peers)? {
-        let mut next = Some(String::new());
-        while let Some(from) = next {
-            let read = ReadRetained {
-                tenant: tenant.to_owned(),
-                filter: None,
-                from,
-                limit: DELETED_AT_ONCE,
-                payload_bytes_max: 0,
-            };
-            let found;
-            (found, next) = api.call(&node, read).await?;
-            if !erasure.goes_on().await? {
-                return Ok(0);
-            }
-            clear_retained(&api.local, "", tenant, &found).await?;
-            count += found.len();
-        }
-    }
-    Ok(count)
-}
-
-async fn find_retained(
-    api: &Arc<Api>,
-    tenant: &str,
-    topic: String,
-    payload_bytes_max: usize,
-) -> Result<Retained, Problem> {
-    check_name(&topic, &ANY_TOPIC).map_err(|error| Problem::invalid("topic", error.to_string()))?;
-    let missing = Problem::not_found(format!("the tenant {tenant:?} has no retained message for {topic:?}"));
-    let read = ReadRetained {
-        tenant: tenant.to_owned(),
-        filter: Some(topic),
-        from: String::new(),
-        limit: 1,
-        payload_bytes_max,
-    };
-    call_retain_node(api, read).await?.0.pop().ok_or(missing)
-}
-
 pub(super) fn checked(filter: Option<String>) -> Result<Option<String>, Problem> {
     let check =
         |filter: &str| check_filter(filter, &ANY_TOPIC).map_err(|error| Problem::invalid("filter", error.to_string()));
@@ -190,29 +38,29 @@ pub(super) fn checked(filter: Option<String>) -> Result<Option<String>, Problem>
 }
 
 async fn list_retained(
-    api: Arc<Api>,
+    control: Arc<Control>,
     who: Principal,
     Paged(query, paging): Paged<FilterQuery>,
 ) -> Answer<Page<Retained>> {
     let (tenant, filter, from) = (
         who.tenant(query.tenant)?,
         checked(query.filter)?,
-        api.cursors.read("retained", paging.cursor.as_deref())?.unwrap_or_default(),
+        control.cursors.read("retained", paging.cursor.as_deref())?.unwrap_or_default(),
     );
     let (items, next) = call_retain_node(
-        &api,
+        &control,
         ReadRetained { tenant, filter, from, limit: paging.limit(), payload_bytes_max: PREVIEW_BYTES },
     )
     .await?;
-    Ok(Page { items, next_cursor: next.map(|topic| api.cursors.write("retained", &topic)), unanswered: Vec::new() })
+    Ok(Page { items, next_cursor: next.map(|topic| control.cursors.write("retained", &topic)), unanswered: Vec::new() })
 }
 
-async fn delete_matching(api: Arc<Api>, who: Principal, Query(query): Query<DeleteQuery>) -> Answer<Deleted> {
+async fn delete_matching(control: Arc<Control>, who: Principal, Query(query): Query<DeleteQuery>) -> Answer<Deleted> {
     let (tenant, filter, dry_run) =
         (who.tenant(query.tenant)?, checked(Some(query.filter))?, query.dry_run.unwrap_or(true));
     // A dry run's cursor would make the deletion skip what was counted.
     let list = if dry_run { "matching" } else { "deleted" };
-    let mut next = Some(api.cursors.read(list, query.cursor.as_deref())?.unwrap_or_default());
+    let mut next = Some(control.cursors.read(list, query.cursor.as_deref())?.unwrap_or_default());
     let (began, mut count, mut topics) = (Instant::now(), 0, Vec::new());
     while let Some(from) = next.take_if(|_| began.elapsed() < PAGE_TIME) {
         let read = ReadRetained {
@@ -223,35 +71,35 @@ async fn delete_matching(api: Arc<Api>, who: Principal, Query(query): Query<Dele
             payload_bytes_max: 0,
         };
         let found;
-        (found, next) = call_retain_node(&api, read).await?;
+        (found, next) = call_retain_node(&control, read).await?;
         if !dry_run {
-            clear_retained(&api.local, &who.name, &tenant, &found).await?;
+            clear_retained(&control.local, &who.name, &tenant, &found).await?;
         }
         count += found.len();
         topics.extend(found.into_iter().map(|retained| retained.message.topic).take(10 - topics.len()));
     }
-    Ok(Deleted { dry_run, count, topics, next_cursor: next.map(|topic| api.cursors.write(list, &topic)) })
+    Ok(Deleted { dry_run, count, topics, next_cursor: next.map(|topic| control.cursors.write(list, &topic)) })
 }
 
-async fn read_retained(api: Arc<Api>, who: Principal, Query(query): Query<TopicQuery>) -> Answer<Retained> {
-    find_retained(&api, &who.tenant(query.tenant)?, query.topic, usize::MAX).await
+async fn read_retained(control: Arc<Control>, who: Principal, Query(query): Query<TopicQuery>) -> Answer<Retained> {
+    find_retained(&control, &who.tenant(query.tenant)?, query.topic, usize::MAX).await
 }
 
-async fn set_retained(api: Arc<Api>, who: Principal, Body(mut new): Body<NewMessage>) -> Answer<Changed> {
+async fn set_retained(control: Arc<Control>, who: Principal, Body(mut new): Body<NewMessage>) -> Answer<Changed> {
     new.retain = true;
-    let (client, message) = prepare(&api.local, &who, new)?;
-    let may_delay = || api.local.policies.policy(&client.tenant).0.delayed_publish;
-    if message.topic().starts_with(bifro_core::delayed::PREFIX) && may_delay() && can_delay(&api.local).await? {
+    let (client, message) = prepare(&control.local, &who, new)?;
+    let may_delay = || control.local.policies.policy(&client.tenant).0.delayed_publish;
+    if message.topic().starts_with(bifro_core::delayed::PREFIX) && may_delay() && can_delay(&control.local).await? {
         return Err(Problem::invalid("topic", "this route cannot delay a message: publish it with `retain`"));
     }
     if message.payload().is_empty() {
         return Err(Problem::invalid("payload", "MQTT retains no empty message: use DELETE"));
     }
-    retain(&api.local, vec![(client, message)]).await.map(|()| Changed::of(1, Vec::new()))
+    retain(&control.local, vec![(client, message)]).await.map(|()| Changed::of(1, Vec::new()))
 }
 
-async fn delete_retained(api: Arc<Api>, who: Principal, Query(query): Query<TopicQuery>) -> Answer<Changed> {
+async fn delete_retained(control: Arc<Control>, who: Principal, Query(query): Query<TopicQuery>) -> Answer<Changed> {
     let tenant = who.tenant(query.tenant)?;
-    let found = find_retained(&api, &tenant, query.topic, 0).await?;
-    clear_retained(&api.local, &who.name, &tenant, &[found]).await.map(|()| Changed::of(1, Vec::new()))
+    let found = find_retained(&control, &tenant, query.topic, 0).await?;
+    clear_retained(&control.local, &who.name, &tenant, &[found]).await.map(|()| Changed::of(1, Vec::new()))
 }

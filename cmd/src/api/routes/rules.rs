@@ -1,12 +1,7 @@
 //! Access rules of tenants, roles and users, and the question what they allow.
 
-use super::{Answer, Route, serve};
-use crate::api::access::Permissions;
-use crate::api::accounts::Writing;
-use crate::api::selector::ANY_TOPIC;
-use crate::api::{Api, clock};
+use super::{Route, serve};
 use bifro_access::accounts::{Key, check_rules};
-use bifro_access::acl::Prediction;
 use bifro_api_types::keys::Principal;
 use bifro_api_types::request::{Body, Paged, Query};
 use bifro_api_types::rules::{
@@ -14,9 +9,16 @@ use bifro_api_types::rules::{
 };
 use bifro_api_types::tenants::TenantQuery;
 use bifro_api_types::{Access, Page, Problem, Timestamp};
-use bifro_broker::{Bans, TenantPolicy};
+use bifro_broker::TenantPolicy;
+use bifro_control::Control;
+use bifro_control::accounts::Writing;
+use bifro_control::api_keys::Permissions;
+use bifro_control::operations::Answer;
+use bifro_control::operations::rules::{barrier, why_unknown};
+use bifro_control::selector::ANY_TOPIC;
 use bifro_core::client::{ClientInfo, Peer, Transport, Version};
 use bifro_core::plugin::{Action, Verdict};
+use bifro_events::clock;
 use bifro_mqtt::topic::{ParsedFilter, check_name};
 use std::sync::Arc;
 
@@ -29,15 +31,19 @@ pub(super) fn routes() -> Vec<Route> {
     ]
 }
 
-async fn list_rules(api: Arc<Api>, who: Principal, Paged(query, paging): Paged<TenantQuery>) -> Answer<Page<Rules>> {
-    let (book, prefix) = (api.accounts.book(), Key::of_rules(&who.tenant(query.tenant)?));
-    let from: String = api.cursors.read("rules", paging.cursor.as_deref())?.unwrap_or_default();
+async fn list_rules(
+    control: Arc<Control>,
+    who: Principal,
+    Paged(query, paging): Paged<TenantQuery>,
+) -> Answer<Page<Rules>> {
+    let (book, prefix) = (control.accounts.book(), Key::of_rules(&who.tenant(query.tenant)?));
+    let from: String = control.cursors.read("rules", paging.cursor.as_deref())?.unwrap_or_default();
     let (mut items, mut bytes) = (Vec::new(), 0);
     for entry in book.below(&prefix, &from) {
-        if items.len() == paging.limit() || bytes >= crate::api::walk::PAGE_BYTES {
+        if items.len() == paging.limit() || bytes >= bifro_control::walk::PAGE_BYTES {
             return Ok(Page {
                 items,
-                next_cursor: Some(api.cursors.write("rules", &entry.text())),
+                next_cursor: Some(control.cursors.write("rules", &entry.text())),
                 unanswered: Vec::new(),
             });
         }
@@ -58,47 +64,40 @@ fn key_of<'a>(who: &Principal, tenant: &'a str, scope: RuleScope, name: Option<&
     Ok(Key::Rules { tenant, scope, name: name.unwrap_or_default() })
 }
 
-async fn set_rules(api: Arc<Api>, who: Principal, Body(new): Body<NewRules>) -> Answer<RulesChanged> {
+async fn set_rules(control: Arc<Control>, who: Principal, Body(new): Body<NewRules>) -> Answer<RulesChanged> {
     let tenant = &who.tenant(new.tenant.clone())?;
     let (key, list) = (key_of(&who, tenant, new.scope, new.name.as_deref())?, check_rules(&new)?);
     let (count, mut warnings) = (list.len(), list.warnings(tenant));
-    if who.tenant.is_none() && !api.knows_tenant(tenant) {
+    if who.tenant.is_none() && !control.knows_tenant(tenant) {
         warnings
             .push(format!("the tenant {tenant:?} has no settings, users or clients on this node; check its spelling"));
     }
-    let writing = Writing::begin(&api, tenant).await?;
+    let writing = Writing::begin(&control, tenant).await?;
     let entry = writing.book.stamp(key, &new.rules, clock::now());
     Ok(RulesChanged { count, warnings, unanswered: writing.commit(vec![entry]).await? })
 }
 
-async fn delete_rules(api: Arc<Api>, who: Principal, Query(query): Query<RulesQuery>) -> Answer<RulesChanged> {
+async fn delete_rules(control: Arc<Control>, who: Principal, Query(query): Query<RulesQuery>) -> Answer<RulesChanged> {
     let tenant = &who.tenant(query.tenant)?;
     let key = key_of(&who, tenant, query.scope, query.name.as_deref())?;
-    let writing = Writing::begin(&api, tenant).await?;
+    let writing = Writing::begin(&control, tenant).await?;
     if writing.book.entry(&key.text()).is_none_or(|entry| entry.is_deleted()) {
         return Err(Problem::not_found(format!("the tenant {tenant:?} has no such list of rules")));
     }
     let deletion = writing.book.stamp(key, &(), clock::now());
     let (shared_before, unanswered) =
         (writing.book.summary(tenant).shared_lists, writing.commit(vec![deletion]).await?);
-    let opens = shared_before > 0 && api.accounts.book().summary(tenant).shared_lists == 0;
+    let opens = shared_before > 0 && control.accounts.book().summary(tenant).shared_lists == 0;
     let warning = "the tenant and its roles have no rules now. For users without their own rules, only acl.file and \
                    the platform's rules apply";
     Ok(RulesChanged { count: 1, warnings: Vec::from_iter(opens.then(|| warning.to_owned())), unanswered })
 }
 
-/// Why a client cannot connect at all.
-pub(super) fn barrier(api: &Api, client: &ClientInfo) -> Option<String> {
-    if api.local.policies.is_suspended(&client.tenant) {
-        return Some("the tenant is suspended".to_owned());
-    }
-    if api.accounts.book().user(&client.tenant, &client.user).is_some_and(|user| user.disabled.is_some()) {
-        return Some("the user is disabled".to_owned());
-    }
-    api.directory.bans()?.of_client(client).map(str::to_owned)
-}
-
-async fn check_access(api: Arc<Api>, who: Principal, Query(query): Query<AccessQuery>) -> Answer<AccessDecision> {
+async fn check_access(
+    control: Arc<Control>,
+    who: Principal,
+    Query(query): Query<AccessQuery>,
+) -> Answer<AccessDecision> {
     let invalid = |error: bifro_mqtt::topic::TopicError| Problem::invalid("topic", error.to_string());
     let (action, is_shared) = match query.action {
         AccessAction::Publish => check_name(&query.topic, &ANY_TOPIC).map(|()| (Action::Publish, false)),
@@ -121,16 +120,18 @@ async fn check_access(api: Arc<Api>, who: Principal, Query(query): Query<AccessQ
         expires_at: None,
         credentials: Default::default(),
     };
-    if let Some(decided_by) = barrier(&api, &client) {
+    if let Some(decided_by) = barrier(&control, &client) {
         return Ok(AccessDecision { allowed: false, partly: false, decided_by, unknown: None });
     }
-    let acl = api.state().events.acl();
+    let acl = control.state().events.acl();
     let prediction = acl.predict(&client, action, &query.topic);
-    let unknown = why_unknown(&api, prediction);
+    let unknown = why_unknown(&control, prediction);
     let (allowed, partly) = match prediction.verdict {
         Verdict::Allowed => (true, false),
         Verdict::Partly => (true, true),
-        Verdict::Beyond if !is_shared && api.local.policies.policy(&client.tenant).0.partial_subscription_enabled => {
+        Verdict::Beyond
+            if !is_shared && control.local.policies.policy(&client.tenant).0.partial_subscription_enabled =>
+        {
             let decided_by = "no rule allows the whole filter, but some allow a part of it".to_owned();
             return Ok(AccessDecision { allowed: true, partly: true, decided_by, unknown });
         }
@@ -139,18 +140,4 @@ async fn check_access(api: Arc<Api>, who: Principal, Query(query): Query<AccessQ
     let open = || "no rules restrict this client".to_owned();
     let decided_by = acl.explain(&client, action, &query.topic).unwrap_or_else(open);
     Ok(AccessDecision { allowed, partly, decided_by, unknown })
-}
-
-/// A check has no login, so it lacks the permissions and the values of placeholders that a login brings.
-fn why_unknown(api: &Api, prediction: Prediction) -> Option<String> {
-    if prediction.needs_attributes {
-        return Some("a rule for this topic needs a value from the client's token or certificate".to_owned());
-    }
-    let auth = api.local.auth().filter(|_| !prediction.precedes_login)?;
-    let mut providers = auth.outside_providers();
-    providers.extend(auth.has_rules_for_all_logins().then(|| "database".to_owned()));
-    let bring_rules = Vec::from_iter(["database", "http", "jwt"].into_iter().filter(|name| providers.contains(*name)));
-    (!bring_rules.is_empty()).then(|| {
-        format!("a login through {} can bring rules, which `bifroctl users try` lists", bring_rules.join(" or "))
-    })
 }

@@ -1,33 +1,18 @@
 //! Persistent sessions: list, show, peek into the queue, clear it, end the session.
 
-use super::clients::disconnect;
-use super::{Answer, Route, serve};
-use crate::api::Api;
-use crate::api::calls::Call;
-use crate::api::local::Local;
-use crate::api::message::{PREVIEW_BYTES, qos};
-use crate::api::selector::{self, ANY_TOPIC, address_of, session_key};
-use crate::api::walk::{self, Found, Item, Over, PageRequest, Part, RETRY_PAUSE, no_leader};
+use super::{Route, serve};
 use bifro_api_types::clients::{ClientName, ClientQuery, Disconnect, Selector};
 use bifro_api_types::keys::Principal;
 use bifro_api_types::messages::ShownMessage;
 use bifro_api_types::request::{Paged, Query};
 use bifro_api_types::sessions::{Session, route};
-use bifro_api_types::{Changed, Page, Problem};
-use bifro_broker::AdminCommand;
-use bifro_core::admin::{Scan, SessionKey, SessionOp, SessionOutcome, SessionReport, Slice, StoreCommand};
-use bifro_core::ids::{InboxSeq, RangeIdx};
-use bifro_core::ports::{InboxMessage, SubOptions};
-use bifro_core::timing::FAILOVER;
-use bifro_core::timing::api::WORK_TIMEOUT;
-use bifro_mqtt::topic::ParsedFilter;
-use futures_util::StreamExt;
-use futures_util::stream::FuturesUnordered;
-use serde::{Deserialize, Serialize};
+use bifro_api_types::{Changed, Page};
+use bifro_control::operations::Answer;
+use bifro_control::operations::clients::disconnect;
+use bifro_control::operations::sessions::{ListSessions, Op, Outcome, find_session, on_session};
+use bifro_control::walk::{self, Over};
+use bifro_control::{Control, selector};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
-
-calls! { ListSessions = "list_sessions", OnSession = "on_session" }
 
 pub(super) fn routes() -> Vec<Route> {
     vec![
@@ -39,247 +24,60 @@ pub(super) fn routes() -> Vec<Route> {
     ]
 }
 
-impl Item for Session {
-    fn text_bytes(&self) -> usize {
-        self.client_id.len() + self.user.len()
-    }
-}
-
-/// What to do to a session.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) enum Op {
-    Report,
-    Peek { from: u64, limit: usize },
-    End,
-    Clear,
-    Subscribe { filter: String, qos: u8 },
-    Unsubscribe { filter: String },
-}
-
-/// What has come of it.
-#[derive(Debug, Serialize, Deserialize)]
-pub(super) enum Outcome {
-    Missing,
-    /// The connection has to make the change.
-    Connected,
-    Changed(usize),
-    Report(Box<Session>),
-    Queue(Vec<ShownMessage>, Option<u64>),
-}
-
-pub(super) fn ambiguous() -> Problem {
-    Problem::conflict("several users have this client id: name the user").at("user")
-}
-
-fn shown_session(local: &Local, report: &SessionReport) -> Session {
-    Session {
-        tenant: report.client.tenant.to_string(),
-        client_id: report.client.client_id.to_string(),
-        user: report.client.user.to_string(),
-        address: address_of(&report.client),
-        protocol: report.client.version.into(),
-        node: local.node().to_string(),
-        connected: report.is_connected,
-        expires_at: report.expires_at.map(|at| local.clock.date(at)),
-        subscriptions: report.subscription_count,
-        queued: report.queued,
-        queued_bytes: report.queued_bytes,
-        oldest_at: report.oldest_at.map(|at| local.clock.date(at)),
-    }
-}
-
-/// A queued message as it would be delivered.
-pub(super) async fn show_queued(local: &Local, queued: &InboxMessage, bytes_max: usize) -> Answer<ShownMessage> {
-    let mut view = queued.message.view();
-    (view.qos, view.retain) = (queued.qos, queued.retain);
-    super::blobs::show(local, view, bytes_max).await
-}
-
-/// One slice of the sessions of a range that this node serves.
-pub(in crate::api) async fn scan_range(local: &Local, part: Part, scan: Scan) -> Result<Slice<SessionReport>, Problem> {
-    let Part::Range { range, .. } = part else { return Err(Problem::invalid("cursor", "it is of another list")) };
-    local.shards.pace().await;
-    let command = |reply| AdminCommand::Store(StoreCommand::Sessions(RangeIdx(range), scan, reply));
-    local.shards.slice(usize::from(range) % local.shards.all().len(), command).await?.ok_or_else(no_leader)
-}
-
-/// Sends an operation to the shards at once. The future gives the outcome of the one that serves the session.
-pub(in crate::api) fn operate(
-    local: &Local,
-    key: &SessionKey,
-    op: &SessionOp,
-) -> impl Future<Output = Result<SessionOutcome, Problem>> + use<> {
-    let ask = |shard| {
-        let (key, op) = (key.clone(), op.clone());
-        local.shards.ask(shard, WORK_TIMEOUT, move |reply| AdminCommand::Store(StoreCommand::Session(key, op, reply)))
-    };
-    let asked: Vec<_> = local.shards.all().map(ask).collect();
-    async {
-        let mut outcome = Ok(SessionOutcome::Elsewhere);
-        for answer in asked {
-            match answer.await {
-                Ok(SessionOutcome::Elsewhere) => {}
-                Ok(served) => return Ok(served),
-                Err(problem) => outcome = Err(problem),
-            }
-        }
-        outcome
-    }
-}
-
-/// Applies an operation on the node that serves the session.
-pub(super) async fn on_session(api: &Arc<Api>, name: &ClientName, op: Op) -> Result<Outcome, Problem> {
-    let began = Instant::now();
-    loop {
-        let (members, _) = api.peers.members();
-        let mut calls: FuturesUnordered<_> =
-            members.iter().map(|member| api.call(member, OnSession(name.clone(), op.clone()))).collect();
-        let (mut is_missing, mut problem) = (false, no_leader());
-        while let Some(answer) = calls.next().await {
-            match answer {
-                Ok(None) => {}
-                // Nodes without a disk each have their own sessions.
-                Ok(Some(Outcome::Missing)) => is_missing = true,
-                Ok(Some(outcome)) => return Ok(outcome),
-                Err(temporary) if temporary.is_temporary() => problem = temporary,
-                Err(refusal) => return Err(refusal),
-            }
-        }
-        if is_missing || began.elapsed() >= FAILOVER {
-            return if is_missing { Ok(Outcome::Missing) } else { Err(problem) };
-        }
-        tokio::time::sleep(RETRY_PAUSE).await;
-    }
-}
-
-pub(super) async fn find_session(api: &Arc<Api>, name: &ClientName) -> Result<Option<Session>, Problem> {
-    Ok(if let Outcome::Report(session) = on_session(api, name, Op::Report).await? { Some(*session) } else { None })
-}
-
-#[derive(Clone, Debug, Serialize, Deserialize)]
-struct ListSessions(Selector, PageRequest);
-
-impl Call for ListSessions {
-    type Answer = Found<Session>;
-
-    async fn run(self, api: &Arc<Api>) -> Result<Found<Session>, Problem> {
-        let Self(selector, step) = self;
-        let slice =
-            scan_range(&api.local, step.part, selector::scan(&selector, step.from.at, step.limit, false)).await?;
-        Ok(step.collect(slice, |report| {
-            (
-                report.slot.index,
-                selector::has_state(&selector, report.is_connected, report.queued)
-                    .then(|| shown_session(&api.local, &report)),
-            )
-        }))
-    }
-}
-
-/// An operation on a session. The answer is `None` on nodes that do not serve its range.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-struct OnSession(ClientName, Op);
-
-impl Call for OnSession {
-    const TIMEOUT: Duration = WORK_TIMEOUT;
-    type Answer = Option<Outcome>;
-
-    async fn run(self, api: &Arc<Api>) -> Result<Option<Outcome>, Problem> {
-        let (key, mut cleared) = (session_key(&api.local, &self.0), 0);
-        let mut op = match self.1 {
-            Op::Report => SessionOp::Report,
-            Op::Peek { from, limit } => SessionOp::Peek(InboxSeq(from), limit),
-            Op::End => SessionOp::End,
-            Op::Clear => SessionOp::Clear(InboxSeq(u64::MAX)),
-            Op::Unsubscribe { filter } => SessionOp::Unsubscribe(filter.into()),
-            Op::Subscribe { filter, qos: level } => {
-                // The client's permissions apply when it is back. A group cannot wait for that.
-                let check_deliveries =
-                    ParsedFilter::parse(&filter, &ANY_TOPIC).is_ok_and(|parsed| parsed.group.is_none());
-                let (qos, subscription_id) = (qos(level)?, None);
-                let options =
-                    SubOptions { qos, no_local: false, retain_as_published: false, subscription_id, check_deliveries };
-                SessionOp::Subscribe(vec![(filter.into(), options)])
-            }
-        };
-        loop {
-            return Ok(Some(match operate(&api.local, &key, &op).await? {
-                SessionOutcome::Elsewhere => return Ok(None),
-                SessionOutcome::Refused(error) => return Err(api.local.refused(&key.tenant.name, error)),
-                SessionOutcome::Ambiguous => return Err(ambiguous()),
-                SessionOutcome::Cleared(count, Some(below)) => {
-                    (cleared, op) = (cleared + count, SessionOp::Clear(below));
-                    continue;
-                }
-                SessionOutcome::Cleared(count, None) | SessionOutcome::Changed(count) => {
-                    Outcome::Changed(cleared + count)
-                }
-                SessionOutcome::Missing => Outcome::Missing,
-                SessionOutcome::Connected => Outcome::Connected,
-                SessionOutcome::Report(report) => Outcome::Report(Box::new(shown_session(&api.local, &report))),
-                SessionOutcome::Queue(Slice { items, next }) => {
-                    let mut shown = Vec::new();
-                    for queued in &items {
-                        shown.push(show_queued(&api.local, queued, PREVIEW_BYTES).await?);
-                    }
-                    Outcome::Queue(shown, next.map(|seq| seq.0))
-                }
-            }));
-        }
-    }
-}
-
 const SESSION: &str = "persistent session";
 
 async fn list_sessions(
-    api: Arc<Api>,
+    control: Arc<Control>,
     who: Principal,
     Paged(selector, paging): Paged<Selector>,
 ) -> Answer<Page<Session>> {
     let selector = selector::restrict(selector, &who)?;
     let call = |step| ListSessions(selector.clone(), step);
-    walk::page(&api, ("sessions", Over::Ranges), selector.node.as_deref(), &paging, call).await
+    walk::page(&control, ("sessions", Over::Ranges), selector.node.as_deref(), &paging, call).await
 }
 
-async fn show_session(api: Arc<Api>, who: Principal, Query(query): Query<ClientQuery>) -> Answer<Session> {
+async fn show_session(control: Arc<Control>, who: Principal, Query(query): Query<ClientQuery>) -> Answer<Session> {
     let name = selector::resolve(query, &who)?;
-    find_session(&api, &name).await?.ok_or_else(|| name.missing(SESSION))
+    find_session(&control, &name).await?.ok_or_else(|| name.missing(SESSION))
 }
 
-async fn end_session(api: Arc<Api>, who: Principal, Query(query): Query<ClientQuery>) -> Answer<Changed> {
+async fn end_session(control: Arc<Control>, who: Principal, Query(query): Query<ClientQuery>) -> Answer<Changed> {
     let name = selector::resolve(query, &who)?;
-    let session = find_session(&api, &name).await?.ok_or_else(|| name.missing(SESSION))?;
+    let session = find_session(&control, &name).await?.ok_or_else(|| name.missing(SESSION))?;
     let name = ClientName { user: Some(session.user), ..name };
     if session.connected {
         // The end would close the connection too, but the client would read that as a takeover.
         let (ClientName { tenant, client_id, user }, reason) =
             (name.clone(), "an operator has ended the session".to_owned());
         disconnect(
-            &api,
+            &control,
             tenant,
             Disconnect { client_id: Some(client_id), user, reason: Some(reason), ..Disconnect::default() },
         )
         .await;
     }
-    on_session(&api, &name, Op::End).await?;
+    on_session(&control, &name, Op::End).await?;
     Ok(Changed::of(1, Vec::new()))
 }
 
 async fn peek_queue(
-    api: Arc<Api>,
+    control: Arc<Control>,
     who: Principal,
     Paged(query, paging): Paged<ClientQuery>,
 ) -> Answer<Page<ShownMessage>> {
     let (name, from) =
-        (selector::resolve(query, &who)?, api.cursors.read("queue", paging.cursor.as_deref())?.unwrap_or(0));
-    let Outcome::Queue(items, next) = on_session(&api, &name, Op::Peek { from, limit: paging.limit() }).await? else {
+        (selector::resolve(query, &who)?, control.cursors.read("queue", paging.cursor.as_deref())?.unwrap_or(0));
+    let Outcome::Queue(items, next) = on_session(&control, &name, Op::Peek { from, limit: paging.limit() }).await?
+    else {
         return Err(name.missing(SESSION));
     };
-    Ok(Page { items, next_cursor: next.map(|seq| api.cursors.write("queue", &seq)), unanswered: Vec::new() })
+    Ok(Page { items, next_cursor: next.map(|seq| control.cursors.write("queue", &seq)), unanswered: Vec::new() })
 }
 
-async fn clear_queue(api: Arc<Api>, who: Principal, Query(query): Query<ClientQuery>) -> Answer<Changed> {
+async fn clear_queue(control: Arc<Control>, who: Principal, Query(query): Query<ClientQuery>) -> Answer<Changed> {
     let name = selector::resolve(query, &who)?;
-    let Outcome::Changed(count) = on_session(&api, &name, Op::Clear).await? else { return Err(name.missing(SESSION)) };
+    let Outcome::Changed(count) = on_session(&control, &name, Op::Clear).await? else {
+        return Err(name.missing(SESSION));
+    };
     Ok(Changed::of(count, Vec::new()))
 }

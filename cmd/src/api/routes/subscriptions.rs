@@ -1,31 +1,19 @@
 //! Subscriptions: list them, and subscribe or unsubscribe on behalf of a client.
 
-use super::clients::find_client;
-use super::sessions::{Op, Outcome, ambiguous, find_session, on_session, scan_range};
-use super::{Answer, Route, serve};
-use crate::api::calls::Call;
-use crate::api::locate::Located;
-use crate::api::message::qos;
-use crate::api::shards::Position;
-use crate::api::walk::{self, Found, Item, Over, PageRequest, Part};
-use crate::api::{Api, selector};
-use bifro_api_types::clients::{ClientName, ClientQuery, Selector};
+use super::{Route, serve};
+use bifro_api_types::clients::{ClientQuery, Selector};
 use bifro_api_types::keys::Principal;
 use bifro_api_types::request::{Body, Paged, Query};
-use bifro_api_types::sessions::Session;
 use bifro_api_types::subscriptions::{NewSubscription, Subscription, SubscriptionQuery, route};
 use bifro_api_types::{Changed, Page, Problem};
-use bifro_broker::{AdminCommand, ClientAction, SubscriptionChange, TenantPolicy};
-use bifro_core::admin::{self, SLICE_WORK};
-use bifro_core::client::Client;
-use bifro_core::timing::api::WORK_TIMEOUT;
-use bifro_mqtt::reason::Reason;
-use bifro_mqtt::topic::{ParsedFilter, TopicLimits, stored_form};
-use serde::{Deserialize, Serialize};
+use bifro_broker::TenantPolicy;
+use bifro_control::operations::Answer;
+use bifro_control::operations::subscriptions::{ListSubscriptions, change_subscription};
+use bifro_control::walk::{self, Over};
+use bifro_control::{Control, selector};
+use bifro_events::message::qos;
+use bifro_mqtt::topic::{ParsedFilter, TopicLimits};
 use std::sync::Arc;
-use std::time::Duration;
-
-calls! { ListSubscriptions = "list_subscriptions", ChangeConnected = "change_subscription" }
 
 pub(super) fn routes() -> Vec<Route> {
     vec![
@@ -35,158 +23,20 @@ pub(super) fn routes() -> Vec<Route> {
     ]
 }
 
-impl Item for Subscription {
-    fn text_bytes(&self) -> usize {
-        self.client_id.len() + self.user.len() + self.filter.len()
-    }
-}
-
-/// In the order of their filters, so that a cursor can point between two.
-fn listed(
-    client: Client,
-    mut all: Vec<admin::Subscription>,
-    persistent: bool,
-    connected: bool,
-) -> impl Iterator<Item = Subscription> {
-    all.sort_unstable_by(|one, other| one.0.cmp(&other.0));
-    all.into_iter().map(move |(filter, options)| Subscription {
-        tenant: client.tenant.to_string(),
-        client_id: client.client_id.to_string(),
-        user: client.user.to_string(),
-        filter: filter.into(),
-        qos: options.qos as u8,
-        no_local: options.no_local,
-        retain_as_published: options.retain_as_published,
-        subscription_id: options.subscription_id.map(u32::from),
-        persistent,
-        connected,
-    })
-}
-
-#[derive(Clone, Debug, Serialize, Deserialize)]
-struct ListSubscriptions(Selector, PageRequest);
-
-impl Call for ListSubscriptions {
-    type Answer = Found<Subscription>;
-
-    async fn run(self, api: &Arc<Api>) -> Result<Found<Subscription>, Problem> {
-        let Self(selector, step) = self;
-        let scan = selector::scan(&selector, step.from.at, step.limit, true);
-        let only_if = |is_wanted: bool, all| if is_wanted { all } else { Vec::new() };
-        let Part::Shard { shard, .. } = step.part else {
-            return Ok(step.collect(scan_range(&api.local, step.part, scan).await?, |session| {
-                let all = only_if(
-                    selector::has_state(&selector, session.is_connected, session.queued),
-                    session.subscriptions,
-                );
-                (session.slot.index, listed(session.client, all, true, session.is_connected))
-            }));
-        };
-        api.local.shards.pace().await;
-        let slice =
-            api.local.shards.slice(shard, |reply| AdminCommand::Clients(scan, ClientAction::Report, reply)).await?;
-        Ok(step.collect(slice, |report| {
-            // Those of a persistent session are listed with its range.
-            let all = only_if(
-                !report.status.is_persistent && selector::has_state(&selector, true, report.status.queued),
-                report.subscriptions,
-            );
-            (report.slot.index, listed(report.client, all, false, true))
-        }))
-    }
-}
-
 async fn list_subscriptions(
-    api: Arc<Api>,
+    control: Arc<Control>,
     who: Principal,
     Paged(selector, paging): Paged<Selector>,
 ) -> Answer<Page<Subscription>> {
     let selector = selector::restrict(selector, &who)?;
     let call = |step| ListSubscriptions(selector.clone(), step);
-    walk::page(&api, ("subscriptions", Over::Both), selector.node.as_deref(), &paging, call).await
+    walk::page(&control, ("subscriptions", Over::Both), selector.node.as_deref(), &paging, call).await
 }
 
-/// Subscribes a connected client with a QoS, or unsubscribes it. The answer is the code that the client would get.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-struct ChangeConnected {
-    name: ClientName,
-    filter: String,
-    qos: Option<u8>,
-    /// Where to look, if the session dict has said so.
-    at: Option<Vec<Position>>,
-}
-
-impl Call for ChangeConnected {
-    const TIMEOUT: Duration = WORK_TIMEOUT;
-    type Answer = Option<u8>;
-
-    async fn run(self, api: &Arc<Api>) -> Result<Option<u8>, Problem> {
-        let (scan, mut found) = (selector::scan(&self.name.selector(), 0, SLICE_WORK, false), None);
-        api.local
-            .shards
-            .for_clients_at(self.at.as_deref(), scan, ClientAction::Report, |shard, report| {
-                found = Some((shard, report.slot))
-            })
-            .await?;
-        let Some((shard, slot)) = found else { return Ok(None) };
-        let change = match self.qos {
-            Some(level) => SubscriptionChange::Add(self.filter.into(), qos(level)?),
-            None => SubscriptionChange::Remove(self.filter.into()),
-        };
-        Ok(Some(
-            api.local.shards.ask(shard, WORK_TIMEOUT, |reply| AdminCommand::Subscription(slot, change, reply)).await?.0,
-        ))
-    }
-}
-
-async fn change_subscription(api: &Arc<Api>, name: ClientName, filter: String, qos: Option<u8>) -> Answer<Changed> {
-    let (filter, located) = (stored_form(&filter).to_owned(), Located::find(api, &name).await);
-    if name.user.is_none()
-        && let (Some(client), _) = find_client(api, &name, &located).await?
-    {
-        let is_other = |session: Option<Session>| session.is_some_and(|session| session.user != client.user);
-        // A client without a persistent session needs no leader.
-        if find_session(api, &name).await.map_or_else(|problem| !problem.is_temporary(), is_other) {
-            return Err(ambiguous());
-        }
-    }
-    let (codes, unanswered) =
-        located.call(api, |at| ChangeConnected { name: name.clone(), filter: filter.clone(), qos, at }).await.split();
-    let none = Problem::not_found(format!("the client has no subscription to {filter:?}")).at("filter");
-    let code = match codes.flatten().next() {
-        Some(code) => Reason(code),
-        None => match on_session(
-            api,
-            &name,
-            qos.map_or(Op::Unsubscribe { filter: filter.clone() }, |qos| Op::Subscribe { filter, qos }),
-        )
-        .await?
-        {
-            Outcome::Changed(0) if qos.is_none() => Reason::NO_SUBSCRIPTION_EXISTED,
-            Outcome::Changed(_) => Reason::SUCCESS,
-            Outcome::Missing if unanswered.is_empty() => return Err(name.missing("client or persistent session")),
-            _ => {
-                return Err(Problem::unavailable(
-                    unanswered
-                        .first()
-                        .map_or("the client is connecting or disconnecting: try again", |node| &node.reason),
-                ));
-            }
-        },
-    };
-    match code {
-        Reason::NO_SUBSCRIPTION_EXISTED => Err(none),
-        code if code.is_error() => {
-            Err(Problem::conflict(format!("the client itself would be refused, with {code}")).at("filter"))
-        }
-        _ => Ok(Changed::of(1, Vec::new())),
-    }
-}
-
-async fn subscribe(api: Arc<Api>, who: Principal, Body(new): Body<NewSubscription>) -> Answer<Changed> {
+async fn subscribe(control: Arc<Control>, who: Principal, Body(new): Body<NewSubscription>) -> Answer<Changed> {
     let NewSubscription { tenant, client_id, user, filter, qos: level } = new;
     let name = selector::resolve(ClientQuery { tenant, client_id, user }, &who)?;
-    let (settings, _) = api.local.policies.policy(&name.tenant);
+    let (settings, _) = control.local.policies.policy(&name.tenant);
     let parsed = ParsedFilter::parse(&filter, &TopicLimits::of(&settings))
         .map_err(|error| Problem::invalid("filter", error.to_string()))?;
     if parsed.has_wildcard && !settings.wildcard_subscription_enabled
@@ -198,11 +48,11 @@ async fn subscribe(api: Arc<Api>, who: Principal, Body(new): Body<NewSubscriptio
         ));
     }
     let qos = Some((qos(level)? as u8).min(settings.maximum_qos));
-    change_subscription(&api, name, filter, qos).await
+    change_subscription(&control, name, filter, qos).await
 }
 
-async fn unsubscribe(api: Arc<Api>, who: Principal, Query(query): Query<SubscriptionQuery>) -> Answer<Changed> {
+async fn unsubscribe(control: Arc<Control>, who: Principal, Query(query): Query<SubscriptionQuery>) -> Answer<Changed> {
     let SubscriptionQuery { tenant, client_id, user, filter } = query;
     let name = selector::resolve(ClientQuery { tenant, client_id, user }, &who)?;
-    change_subscription(&api, name, filter, None).await
+    change_subscription(&control, name, filter, None).await
 }

@@ -1,27 +1,25 @@
 //! Tenants: their figures, their settings and quotas, and their life from creation to deletion.
 
-use super::{Answer, Route, serve};
-use crate::api::access::Permissions;
-use crate::api::calls::Call;
-use crate::api::local::Local;
-use crate::api::{Api, clock, deletion, figures, replication, usage};
-use crate::tenants::{CREATED_AT, Overrides, flatten};
-use bifro_access::accounts::Accounts;
-use bifro_access::directory::{Record, SETTINGS, bans};
+use super::{Route, serve};
+use bifro_access::directory::{Record, SETTINGS};
 use bifro_api_types::keys::Principal;
 use bifro_api_types::request::{Body, Nothing, Paged, Query};
 use bifro_api_types::tenants::{
     DeletionQuery, Figures, NewTenant, Overview, Setting, Tenant, TenantChange, TenantDeletion, TenantDetails,
-    TenantName, TenantQuery, TenantState, route,
+    TenantName, TenantQuery, route,
 };
 use bifro_api_types::{Changed, Page, Problem};
-use bifro_core::settings::Resource;
-use serde::{Deserialize, Serialize};
+use bifro_control::api_keys::Permissions;
+use bifro_control::operations::Answer;
+pub(crate) use bifro_control::operations::tenants::{
+    ListTenants, OnNode, change, checked_records, existing, exists, shown,
+};
+use bifro_control::tenants::{CREATED_AT, flatten};
+use bifro_control::{Control, deletion, figures, replication};
+use bifro_events::clock;
 use serde_json::Value;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
-
-calls! { ListTenants = "list_tenants" }
 
 pub(super) fn routes() -> Vec<Route> {
     vec![
@@ -36,187 +34,65 @@ pub(super) fn routes() -> Vec<Route> {
     ]
 }
 
-/// Asks a node for the tenants that it knows, in the order of their names.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-struct ListTenants {
-    from: String,
-    /// The only tenant of interest.
-    only: Option<String>,
-    limit: usize,
-}
-
-/// A tenant on one node.
-#[derive(Debug, Serialize, Deserialize)]
-struct OnNode {
-    name: String,
-    figures: Figures,
-}
-
-impl Call for ListTenants {
-    /// With `only`, also the use of each quota.
-    type Answer = Vec<(OnNode, BTreeMap<String, u64>)>;
-
-    async fn run(self, api: &Arc<Api>) -> Result<Self::Answer, Problem> {
-        let (book, is_wanted) = (api.accounts.book(), |name: &str| *name >= *self.from);
-        let names: BTreeSet<String> = match &self.only {
-            Some(only) => [only.clone()].into(),
-            None => {
-                // The registry never forgets a name.
-                let is_left = |name: &str| {
-                    book.gone_at(name) == 0 || figures::of_name(&api.local, &api.accounts, name) != Figures::default()
-                };
-                let met = api.local.registry.all();
-                let met = met.iter().map(|tenant| &*tenant.name).filter(|name| is_wanted(name) && is_left(name));
-                let with_users = book.tenants().filter(|name| is_wanted(name));
-                met.chain(with_users).map(str::to_owned).chain(api.local.policies.names(is_wanted)).collect()
-            }
-        };
-        let report = |name: String| {
-            let tenant = api.local.registry.find(&name).filter(|_| self.only.is_some());
-            let used = |&resource: &Resource| {
-                Some((format!("quota.{}", resource.key()), tenant.as_ref()?.quota.used(resource)))
-            };
-            (
-                OnNode { figures: figures::of_name(&api.local, &api.accounts, &name), name },
-                Resource::ALL.iter().filter_map(used).collect(),
-            )
-        };
-        Ok(names.into_iter().take(self.limit).map(report).collect())
-    }
-}
-
-/// Completes the figures that the nodes in `answered` have given.
-fn shown(local: &Local, accounts: &Accounts, name: String, figures: Figures, answered: &[String]) -> Tenant {
-    let policies = &local.policies;
-    let state = match policies.is_suspended(&name) {
-        true if policies.is_deleting(&name) => TenantState::Deleting,
-        true => TenantState::Suspended,
-        false => TenantState::Active,
-    };
-    let (plan, users) = (policies.plan_of(&name), accounts.book().summary(&name).users);
-    Tenant { figures: usage::with_absent(accounts, &name, figures, answered), name, state, plan, users }
-}
-
 async fn list_tenants(
-    api: Arc<Api>,
+    control: Arc<Control>,
     who: Principal,
     Paged(Nothing {}, paging): Paged<Nothing>,
 ) -> Answer<Page<Tenant>> {
-    let from = api.cursors.read("tenants", paging.cursor.as_deref())?.unwrap_or_default();
-    let answers = api.call_all(ListTenants { from, only: who.tenant, limit: paging.limit() + 1 }).await;
+    let from = control.cursors.read("tenants", paging.cursor.as_deref())?.unwrap_or_default();
+    let answers = control.call_all(ListTenants { from, only: who.tenant, limit: paging.limit() + 1 }).await;
     let (answered, (nodes, unanswered)) = (answers.nodes(), answers.split());
     let mut joined = BTreeMap::<String, Figures>::new();
     for (OnNode { name, figures }, _) in nodes.flatten() {
         joined.entry(name).and_modify(|sum| *sum = sum.join(figures)).or_insert(figures);
     }
     let mut tenants =
-        joined.into_iter().map(|(name, figures)| shown(&api.local, &api.accounts, name, figures, &answered));
+        joined.into_iter().map(|(name, figures)| shown(&control.local, &control.accounts, name, figures, &answered));
     let items = tenants.by_ref().take(paging.limit()).collect();
-    Ok(Page { items, next_cursor: tenants.next().map(|next| api.cursors.write("tenants", &next.name)), unanswered })
+    Ok(Page { items, next_cursor: tenants.next().map(|next| control.cursors.write("tenants", &next.name)), unanswered })
 }
 
-async fn show_tenant(api: Arc<Api>, who: Principal, Query(query): Query<TenantQuery>) -> Answer<TenantDetails> {
+async fn show_tenant(control: Arc<Control>, who: Principal, Query(query): Query<TenantQuery>) -> Answer<TenantDetails> {
     let name = who.tenant(query.tenant)?;
-    let answers = api.call_all(ListTenants { from: String::new(), only: Some(name.clone()), limit: 1 }).await;
+    let answers = control.call_all(ListTenants { from: String::new(), only: Some(name.clone()), limit: 1 }).await;
     let (answered, (nodes, unanswered)) = (answers.nodes(), answers.split());
-    let (nodes, summed) = (Vec::from_iter(nodes.flatten()), figures::summed_quotas(&api.local, &name));
+    let (nodes, summed) = (Vec::from_iter(nodes.flatten()), figures::summed_quotas(&control.local, &name));
     let setting = |(key, value, source): (String, _, &str)| {
         let by_node = nodes.iter().filter_map(|(_, used)| used.get(&key).copied());
         let used = if summed.contains(&key) { by_node.sum() } else { by_node.max().unwrap_or(0) };
         Setting { used: key.starts_with("quota.").then_some(used), key, value, source: source.to_owned() }
     };
-    let settings = api.local.policies.explain(&name).into_iter().map(setting).collect();
+    let settings = control.local.policies.explain(&name).into_iter().map(setting).collect();
     let figures = nodes.iter().fold(Figures::default(), |sum, (tenant, _)| sum.join(tenant.figures));
-    let Tenant { name, figures, state, plan, users } = shown(&api.local, &api.accounts, name, figures, &answered);
+    let Tenant { name, figures, state, plan, users } =
+        shown(&control.local, &control.accounts, name, figures, &answered);
     Ok(TenantDetails { name, figures, state, plan, users, settings, unanswered })
 }
 
-/// All settings of a tenant or a plan, once these changes are made.
-pub(super) fn changed_settings(api: &Api, mut all: Overrides, changes: &Overrides) -> Result<Overrides, Problem> {
-    let known = api.local.policies.explain("");
-    let is_known = |key: &String| known.iter().any(|(known, ..)| known == key);
-    if let Some((key, _)) =
-        changes.iter().find(|(key, value)| value.is_null() && !is_known(key) && !all.contains_key(*key))
-    {
-        return Err(Problem::invalid(key, "there is no such key").within("settings"));
-    }
-    // What a later release has set does not stand in the way.
-    all.retain(|key, _| is_known(key));
-    all.extend(changes.clone());
-    all.retain(|_, value| !value.is_null());
-    Ok(all)
+async fn set_tenant(control: Arc<Control>, who: Principal, Body(new): Body<TenantChange>) -> Answer<Changed> {
+    change(&control, &who.tenant(Some(new.tenant))?, flatten(new.settings)).await
 }
 
-/// The records that make these changes to a tenant or a plan.
-pub(in crate::api) fn setting_records(prefix: &str, name: &str, changes: Overrides) -> Vec<Record> {
-    let record = |(key, value): (String, Value)| match format!("{prefix}{name}/{key}") {
-        key if value.is_null() => Record::deletion(key, clock::now()),
-        key => Record::new(key, &value, None),
-    };
-    changes.into_iter().map(record).collect()
-}
-
-fn checked_records(api: &Api, tenant: &str, changes: Overrides) -> Result<Vec<Record>, Problem> {
-    let policies = &api.local.policies;
-    if policies.is_deleting(tenant) {
-        return Err(Problem::conflict("the tenant is being deleted: repeat the deletion until it is done"));
-    }
-    let all = changed_settings(api, api.enforcer.overrides_of(SETTINGS, tenant), &changes)?;
-    policies.check_set(tenant, all).map_err(|(key, problem)| Problem::invalid(&key, problem).within("settings"))?;
-    match changes.get("plan").and_then(Value::as_str) {
-        Some(plan) if !plan.is_empty() && !policies.plans().contains_key(plan) => {
-            Err(Problem::invalid("settings.plan", format!("there is no plan {plan:?}: make it first")))
-        }
-        _ => Ok(setting_records(SETTINGS, tenant, changes)),
-    }
-}
-
-async fn change(api: &Arc<Api>, tenant: &str, changes: Overrides) -> Answer<Changed> {
-    let count = changes.len();
-    let unanswered = replication::write(api, checked_records(api, tenant, changes)?).await?;
-    Ok(Changed::of(count, unanswered))
-}
-
-async fn set_tenant(api: Arc<Api>, who: Principal, Body(new): Body<TenantChange>) -> Answer<Changed> {
-    change(&api, &who.tenant(Some(new.tenant))?, flatten(new.settings)).await
-}
-
-/// Whether anything belongs to this name.
-async fn exists(api: &Arc<Api>, tenant: &str) -> bool {
-    api.local.policies.knows(tenant)
-        || api.accounts.book().summary(tenant).has_any()
-        || api.directory.keys(|keys| !keys.ids_of(tenant).is_empty())
-        || api.directory.read(&format!("{}{tenant}/", bans::RECORDS), "", |bans| bans.next().is_some())
-        || figures::count(api, vec![tenant.to_owned()]).await.0.in_scope().0 != Figures::default()
-}
-
-/// A typing error must not look like a success.
-pub(super) async fn existing(api: &Arc<Api>, who: &Principal, TenantName { tenant }: TenantName) -> Answer<String> {
-    let tenant = who.tenant(Some(tenant))?;
-    let missing = Problem::not_found(format!("there is no tenant {tenant:?}")).at("tenant");
-    exists(api, &tenant).await.then_some(tenant).ok_or(missing)
-}
-
-async fn create_tenant(api: Arc<Api>, who: Principal, Body(new): Body<NewTenant>) -> Answer<Changed> {
+async fn create_tenant(control: Arc<Control>, who: Principal, Body(new): Body<NewTenant>) -> Answer<Changed> {
     let tenant = who.tenant(Some(new.tenant))?;
-    let mut records = checked_records(&api, &tenant, flatten(new.settings))?;
-    if exists(&api, &tenant).await {
+    let mut records = checked_records(&control, &tenant, flatten(new.settings))?;
+    if exists(&control, &tenant).await {
         return Err(Problem::conflict(format!("the tenant {tenant:?} exists already: change it, or delete it first"))
             .at("tenant"));
     }
     records.push(Record::new(format!("{SETTINGS}{tenant}/{CREATED_AT}"), &clock::now(), None));
-    Ok(Changed::of(1, replication::write(&api, records).await?))
+    Ok(Changed::of(1, replication::write(&control, records).await?))
 }
 
-async fn suspend_tenant(api: Arc<Api>, who: Principal, Body(name): Body<TenantName>) -> Answer<Changed> {
-    let tenant = existing(&api, &who, name).await?;
-    change(&api, &tenant, [("suspended".to_owned(), true.into())].into()).await
+async fn suspend_tenant(control: Arc<Control>, who: Principal, Body(name): Body<TenantName>) -> Answer<Changed> {
+    let tenant = existing(&control, &who, name).await?;
+    change(&control, &tenant, [("suspended".to_owned(), true.into())].into()).await
 }
 
-async fn resume_tenant(api: Arc<Api>, who: Principal, Body(name): Body<TenantName>) -> Answer<Changed> {
-    let tenant = existing(&api, &who, name).await?;
-    let changed = change(&api, &tenant, [("suspended".to_owned(), Value::Null)].into()).await?;
-    if api.local.policies.is_suspended(&tenant) {
+async fn resume_tenant(control: Arc<Control>, who: Principal, Body(name): Body<TenantName>) -> Answer<Changed> {
+    let tenant = existing(&control, &who, name).await?;
+    let changed = change(&control, &tenant, [("suspended".to_owned(), Value::Null)].into()).await?;
+    if control.local.policies.is_suspended(&tenant) {
         return Err(Problem::conflict(
             "the configuration file or admin.tenants_url suspends this tenant too: change it there",
         ));
@@ -224,17 +100,21 @@ async fn resume_tenant(api: Arc<Api>, who: Principal, Body(name): Body<TenantNam
     Ok(changed)
 }
 
-async fn delete_tenant(api: Arc<Api>, who: Principal, Query(query): Query<DeletionQuery>) -> Answer<TenantDeletion> {
+async fn delete_tenant(
+    control: Arc<Control>,
+    who: Principal,
+    Query(query): Query<DeletionQuery>,
+) -> Answer<TenantDeletion> {
     let name = TenantName { tenant: query.tenant };
     // Another request may have finished the deletion.
-    let was_deleted = api.accounts.book().gone_at(&name.tenant) != 0;
-    let tenant = if was_deleted { name.tenant } else { existing(&api, &who, name).await? };
-    deletion::delete(&api, tenant, query.keep_closed).await
+    let was_deleted = control.accounts.book().gone_at(&name.tenant) != 0;
+    let tenant = if was_deleted { name.tenant } else { existing(&control, &who, name).await? };
+    deletion::delete(&control, tenant, query.keep_closed).await
 }
 
-async fn overview(api: Arc<Api>, who: Principal, Query(query): Query<TenantQuery>) -> Answer<Overview> {
+async fn overview(control: Arc<Control>, who: Principal, Query(query): Query<TenantQuery>) -> Answer<Overview> {
     let tenant = who.scope(query.tenant)?;
-    let (counted, unanswered) = figures::count(&api, tenant.iter().cloned().collect()).await;
+    let (counted, unanswered) = figures::count(&control, tenant.iter().cloned().collect()).await;
     let (figures, totals) = counted.in_scope();
     Ok(Overview {
         version: env!("CARGO_PKG_VERSION").to_owned(),

@@ -1,76 +1,22 @@
 //! The busiest and the slowest clients.
 
-use super::clients::shown_client;
-use super::{Answer, Route, serve};
-use crate::api::access::Permissions;
-use crate::api::calls::Call;
-use crate::api::{Api, selector};
-use bifro_api_types::clients::{Measure, Rank, Ranked, Selector, route};
+use super::{Route, serve};
+use bifro_api_types::Page;
+use bifro_api_types::clients::{Rank, Ranked, route};
 use bifro_api_types::keys::Principal;
 use bifro_api_types::request::{Query, check_limit};
-use bifro_api_types::{Page, Problem};
-use bifro_broker::{ClientAction, ClientReport};
-use bifro_core::admin::SLICE_WORK;
-use std::collections::{BTreeMap, HashMap};
+use bifro_control::Control;
+use bifro_control::api_keys::Permissions;
+use bifro_control::operations::Answer;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
-
-/// The time over which a rate is measured.
-const WINDOW: Duration = Duration::from_secs(1);
-
-calls! { Rank = "rank_clients" }
 
 pub(super) fn routes() -> Vec<Route> {
     vec![serve(route::RankClients, rank_clients)]
 }
 
-const fn measure(by: Measure, ClientReport { status, traffic, .. }: &ClientReport) -> u64 {
-    match by {
-        Measure::MessagesReceived => traffic.publishes_received,
-        Measure::MessagesSent => status.publishes_sent,
-        Measure::BytesReceived => traffic.bytes_received,
-        Measure::BytesSent => traffic.bytes_sent,
-        Measure::Backlog => (status.in_flight + status.queued) as u64,
-    }
-}
-
-impl Call for Rank {
-    const TIMEOUT: Duration = Duration::from_secs(10);
-    type Answer = Vec<Ranked>;
-
-    async fn run(self, api: &Arc<Api>) -> Result<Vec<Ranked>, Problem> {
-        let _turn = api.turns.begin_ranking(self.tenant.as_deref()).await?;
-        let (by, limit) = (self.by.unwrap_or_default(), check_limit(self.limit)?);
-        let scan = selector::scan(&Selector { tenant: self.tenant, ..Selector::default() }, 0, SLICE_WORK, false);
-        let (mut before, mut seconds, began) = (HashMap::new(), 1.0, Instant::now());
-        if by != Measure::Backlog {
-            let note = |shard, report: ClientReport| _ = before.insert((shard, report.slot), measure(by, &report));
-            api.local.shards.for_each_client(scan.clone(), ClientAction::Report, note).await?;
-            tokio::time::sleep(WINDOW.saturating_sub(began.elapsed())).await;
-            seconds = began.elapsed().as_secs_f64();
-        }
-        let mut top = BTreeMap::new();
-        let rank = |shard, report: ClientReport| {
-            let value = measure(by, &report).saturating_sub(before.get(&(shard, report.slot)).copied().unwrap_or(0));
-            if value > 0 {
-                top.insert((value, shard, report.slot), report);
-            }
-            if top.len() > limit {
-                top.pop_first();
-            }
-        };
-        api.local.shards.for_each_client(scan, ClientAction::Report, rank).await?;
-        let per_second = |value: u64| (value as f64 / seconds).ceil() as u64;
-        Ok(top
-            .into_iter()
-            .map(|((value, ..), report)| Ranked { value: per_second(value), client: shown_client(api, report) })
-            .collect())
-    }
-}
-
-async fn rank_clients(api: Arc<Api>, who: Principal, Query(asked): Query<Rank>) -> Answer<Page<Ranked>> {
+async fn rank_clients(control: Arc<Control>, who: Principal, Query(asked): Query<Rank>) -> Answer<Page<Ranked>> {
     let (tenant, limit) = (who.scope(asked.tenant)?, check_limit(asked.limit)?);
-    let (nodes, unanswered) = api.call_all(Rank { tenant, ..asked }).await.split();
+    let (nodes, unanswered) = control.call_all(Rank { tenant, ..asked }).await.split();
     let mut items: Vec<_> = nodes.flatten().collect();
     items.sort_by_key(|ranked| std::cmp::Reverse(ranked.value));
     items.truncate(limit);

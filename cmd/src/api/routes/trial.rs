@@ -1,10 +1,7 @@
 //! Tries a login for an operator. The answer tells whether any tenant's password is right, so it needs an admin of the
 //! whole cluster.
 
-use super::entries::transport_named;
-use super::rules::barrier;
-use super::{Answer, Route, serve};
-use crate::api::Api;
+use super::{Route, serve};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bifro_access::auth::notes;
@@ -13,6 +10,10 @@ use bifro_api_types::Problem;
 use bifro_api_types::keys::Principal;
 use bifro_api_types::request::Body;
 use bifro_api_types::users::{LoginVerdict, TrialLogin, route};
+use bifro_control::Control;
+use bifro_control::operations::Answer;
+use bifro_control::operations::entries::transport_named;
+use bifro_control::operations::rules::barrier;
 use bifro_core::client::{ClientInfo, Version};
 use bifro_core::plugin::{Action, AuthOutcome, AuthRequest, ClientCertificate, Effect, Rule};
 use bifro_core::tenant::DEFAULT_TENANT;
@@ -68,9 +69,9 @@ fn shown((Rule { effect, action, pattern }, terms): (&Rule, Terms<'_>)) -> Strin
     format!("{} {action} {terms}{pattern}", if *effect == Effect::Allow { "allow" } else { "deny" })
 }
 
-async fn try_login(api: Arc<Api>, _: Principal, Body(login): Body<TrialLogin>) -> Answer<LoginVerdict> {
-    let auth = api.local.auth().ok_or_else(|| Problem::unavailable("the node is starting: try again"))?;
-    let (request, clock) = (request_of(api.local.listeners(), login)?, &api.local.clock);
+async fn try_login(control: Arc<Control>, _: Principal, Body(login): Body<TrialLogin>) -> Answer<LoginVerdict> {
+    let auth = control.local.auth().ok_or_else(|| Problem::unavailable("the node is starting: try again"))?;
+    let (request, clock) = (request_of(control.local.listeners(), login)?, &control.local.clock);
     let (grant, steps) = match auth.try_login(request.clone(), clock.now(), clock.calendar()).await {
         (AuthOutcome::Granted(grant), steps) => (grant, steps),
         (AuthOutcome::Refused(_, why), steps) => {
@@ -91,7 +92,7 @@ async fn try_login(api: Arc<Api>, _: Principal, Body(login): Body<TrialLogin>) -
     };
     Ok(LoginVerdict {
         steps,
-        refusal: barrier(&api, &client),
+        refusal: barrier(&control, &client),
         tenant: Some(client.tenant.to_string()),
         user: Some(client.user.to_string()),
         permissions: notes::permissions(&client.rules).map(shown).collect(),

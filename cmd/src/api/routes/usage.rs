@@ -1,9 +1,6 @@
 //! What tenants have used, by day. Only saved figures are shown, so a figure never falls.
 
-use super::{Answer, Route, Transport, serve, serve_raw};
-use crate::api::access::Permissions;
-use crate::api::usage::{DayUsage, SaveUsage, sum};
-use crate::api::{Api, clock};
+use super::{Http, Route, serve, serve_raw};
 use axum::http::header;
 use axum::response::{IntoResponse, Response};
 use bifro_access::accounts::{Book, Key, USAGE_DAYS, day_of, sheet};
@@ -11,6 +8,11 @@ use bifro_api_types::keys::Principal;
 use bifro_api_types::request::{LIMIT_MAX, Paged, Query};
 use bifro_api_types::usage::{Usage, UsageQuery, route};
 use bifro_api_types::{Page, Problem, Timestamp};
+use bifro_control::Control;
+use bifro_control::api_keys::Permissions;
+use bifro_control::operations::Answer;
+use bifro_control::usage::{DayUsage, SaveUsage, sum};
+use bifro_events::clock;
 use std::sync::Arc;
 
 const HEADER: &str =
@@ -81,25 +83,29 @@ fn row(day: u32, tenant: &str, used: DayUsage) -> Usage {
     }
 }
 
-async fn list_usage(api: Arc<Api>, who: Principal, Paged(query, paging): Paged<UsageQuery>) -> Answer<Page<Usage>> {
+async fn list_usage(
+    control: Arc<Control>,
+    who: Principal,
+    Paged(query, paging): Paged<UsageQuery>,
+) -> Answer<Page<Usage>> {
     let selection = Selection::of(&who, query)?;
-    let (from, unanswered) = match api.cursors.read("usage", paging.cursor.as_deref())? {
+    let (from, unanswered) = match control.cursors.read("usage", paging.cursor.as_deref())? {
         Some(from) => (from, Vec::new()),
-        None => (selection.first.clone(), api.call_all(SaveUsage(selection.tenant.clone())).await.unanswered),
+        None => (selection.first.clone(), control.call_all(SaveUsage(selection.tenant.clone())).await.unanswered),
     };
-    let (items, next) = selection.page(&api.accounts.book(), &from, paging.limit());
-    Ok(Page { items, next_cursor: next.map(|next| api.cursors.write("usage", &next)), unanswered })
+    let (items, next) = selection.page(&control.accounts.book(), &from, paging.limit());
+    Ok(Page { items, next_cursor: next.map(|next| control.cursors.write("usage", &next)), unanswered })
 }
 
 async fn export_usage(
-    api: Arc<Api>,
+    control: Arc<Control>,
     who: Principal,
     Query(query): Query<UsageQuery>,
-    _: Transport,
+    _: Http,
 ) -> Answer<Response> {
     let selection = Selection::of(&who, query)?;
-    api.call_all(SaveUsage(selection.tenant.clone())).await;
-    let (book, mut table, mut next) = (api.accounts.book(), HEADER.to_owned(), Some(selection.first.clone()));
+    control.call_all(SaveUsage(selection.tenant.clone())).await;
+    let (book, mut table, mut next) = (control.accounts.book(), HEADER.to_owned(), Some(selection.first.clone()));
     while let Some(from) = next {
         let rows;
         (rows, next) = selection.page(&book, &from, LIMIT_MAX);

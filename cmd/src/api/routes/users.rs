@@ -1,11 +1,6 @@
 //! Users: list, add, change, delete, import.
 
-use super::user_writer::{Change, generate, in_row, missing, write};
-use super::{Answer, Route, serve};
-use crate::api::access::Permissions;
-use crate::api::connection::Turns;
-use crate::api::local::Local;
-use crate::api::{Api, clock, deletion};
+use super::{Route, serve};
 use bifro_access::accounts::sheet::{self, SUPERUSER_ROLE};
 use bifro_access::accounts::{AccountEntry, Book, Key, hashing};
 use bifro_access::auth::hash::salt_of;
@@ -17,15 +12,18 @@ use bifro_api_types::users::{
     UsersQuery, route,
 };
 use bifro_api_types::{Access, Changed, Page, Problem, Timestamp};
-use bifro_core::tenant::DEFAULT_TENANT;
+use bifro_control::api_keys::Permissions;
+use bifro_control::costly::Costly;
+use bifro_control::operations::Answer;
+use bifro_control::operations::user_writer::{Change, in_row, missing, write};
+use bifro_control::operations::users::{about_slash, check_not_in_file, hash, joined, notice, write_user};
+use bifro_control::{Control, deletion};
+use bifro_events::clock;
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
-use std::time::Duration;
 
 /// Passwords that the node hashes for one import. Each takes tens of milliseconds.
 const IMPORT_PASSWORDS_MAX: usize = 100;
-/// The longest time in which an old password still works.
-const KEEP_OLD_MAX: Duration = Duration::from_secs(366 * 24 * 3_600);
 
 pub(super) fn routes() -> Vec<Route> {
     vec![
@@ -57,14 +55,18 @@ fn shown(entry: &AccountEntry, with_hash: bool) -> Option<User> {
     })
 }
 
-async fn list_users(api: Arc<Api>, who: Principal, Paged(query, paging): Paged<UsersQuery>) -> Answer<Page<User>> {
+async fn list_users(
+    control: Arc<Control>,
+    who: Principal,
+    Paged(query, paging): Paged<UsersQuery>,
+) -> Answer<Page<User>> {
     let (tenant, with_hashes) = (who.tenant(query.tenant)?, query.with_hashes.unwrap_or(false));
     if with_hashes {
         who.require(Access::ClusterAdmin).map_err(|problem| problem.at("with_hashes"))?;
     }
     let prefix = Key::User { tenant: &tenant, name: query.prefix.as_deref().unwrap_or_default() }.text();
     let (book, from): (_, String) =
-        (api.accounts.book(), api.cursors.read("users", paging.cursor.as_deref())?.unwrap_or_default());
+        (control.accounts.book(), control.cursors.read("users", paging.cursor.as_deref())?.unwrap_or_default());
     // Deleted users count towards a page, so that each is quick.
     let mut entries = book.below(&prefix, &from);
     let items = entries
@@ -73,105 +75,30 @@ async fn list_users(api: Arc<Api>, who: Principal, Paged(query, paging): Paged<U
         .filter_map(|entry| shown(entry, with_hashes))
         .take(paging.limit())
         .collect();
-    let next_cursor = entries.next().map(|next| api.cursors.write("users", &next.text()));
+    let next_cursor = entries.next().map(|next| control.cursors.write("users", &next.text()));
     Ok(Page { items, next_cursor, unanswered: Vec::new() })
 }
 
-async fn show_user(api: Arc<Api>, who: Principal, Query(query): Query<UserQuery>) -> Answer<User> {
+async fn show_user(control: Arc<Control>, who: Principal, Query(query): Query<UserQuery>) -> Answer<User> {
     let (tenant, name) = (&who.tenant(query.tenant)?, &query.user);
-    let found = api.accounts.book().entry(&Key::User { tenant, name }.text()).and_then(|entry| shown(entry, false));
+    let found = control.accounts.book().entry(&Key::User { tenant, name }.text()).and_then(|entry| shown(entry, false));
     found.ok_or_else(|| missing(tenant, name))
 }
 
-/// Runs [`hashing::hash`] on another thread, if it is due.
-async fn hash(turns: &Turns, tenant: &str, row: &mut UserRow, salt: Option<&str>) -> Result<(), Problem> {
-    if !hashing::is_due(row, salt) {
-        return Ok(());
-    }
-    let _turn = turns.hashes.take(&tenant.into(), 1).await;
-    let (mut taken, salt) = (std::mem::take(row), salt.map(str::to_owned));
-    let hashed =
-        tokio::task::spawn_blocking(move || hashing::hash(&mut taken, salt.as_deref()).ok().map(|()| taken)).await;
-    *row = hashed.ok().flatten().ok_or_else(|| Problem::unavailable("the password could not be hashed: try again"))?;
-    Ok(())
-}
-
-/// Adds a user if `is_new`, and otherwise changes one.
-async fn write_user(api: &Arc<Api>, who: &Principal, change: UserChange, is_new: bool) -> Answer<UserChanged> {
-    let UserChange { tenant, user, password, password_hash, generate_secret, keep_old_s, roles, disabled } = change;
-    let (tenant, name, keep_old) = (&who.tenant(tenant)?, &user, Duration::from_secs(keep_old_s.unwrap_or(0)));
-    let mut row = UserRow { user: user.clone(), password, password_hash, roles, disabled, ..UserRow::default() };
-    sheet::check(&row)?;
-    let has_password = row.password.is_some() || row.password_hash.is_some();
-    if generate_secret && has_password {
-        return Err(Problem::invalid("generate_secret", "give a password, or have a secret generated, not both"));
-    }
-    if keep_old > KEEP_OLD_MAX || keep_old_s.is_some() && !has_password && !generate_secret {
-        return Err(Problem::invalid("keep_old_s", "this needs a new password, and is at most 366 days"));
-    }
-    hash(&api.turns, tenant, &mut row, None).await?;
-    let secret = (generate_secret || is_new && !has_password).then(|| generate(&mut row)).transpose()?;
-    check_not_in_file(&api.local, who, tenant, name)?;
-    let notice = joined([notice(api, tenant), about_slash(tenant, name).filter(|_| is_new)]);
-    let change = Change::One { row, keep_old, is_new };
-    let unanswered = write(api, who, tenant, change).await?.unanswered;
-    let login = if tenant == DEFAULT_TENANT && !name.contains('/') { name.clone() } else { format!("{tenant}/{name}") };
-    Ok(UserChanged { login, secret, notice, unanswered })
-}
-
-/// What the operator may not expect of a change of this tenant's users.
-fn notice(api: &Api, tenant: &str) -> Option<String> {
-    let is_new =
-        tenant != DEFAULT_TENANT && api.accounts.book().summary(tenant).bytes == 0 && !api.local.policies.knows(tenant);
-    if !api.accounts.is_in_use() {
-        Some("no listener of this node asks for these users: add \"users\" to the list `auth` of a listener".to_owned())
-    } else if !api.accounts.has_disk() && api.peers.is_alone() {
-        Some("store.durability is \"volatile\", so the node forgets its users when it stops".to_owned())
-    } else {
-        is_new.then(|| {
-            format!("the tenant {tenant:?} is new, and has the default settings: check that its name is right")
-        })
-    }
-}
-
-/// Other listeners take the first part of such a name for the tenant. The operator may have meant that too.
-fn about_slash(tenant: &str, name: &str) -> Option<String> {
-    name.contains('/').then(|| {
-        format!(
-            "{name:?} is a user of the tenant {tenant:?}. Clients can send a name with '/' only to a listener that \
-             sets `tenant`; elsewhere they must put \"{tenant}/\" before it"
-        )
-    })
-}
-
-fn joined(notices: impl IntoIterator<Item = Option<String>>) -> Option<String> {
-    notices.into_iter().flatten().reduce(|one, other| format!("{one}; {other}"))
-}
-
-/// Otherwise a customer could give itself the sessions and the rights of a user that the platform has set up.
-fn check_not_in_file(local: &Local, who: &Principal, tenant: &str, user: &str) -> Result<(), Problem> {
-    if who.tenant.is_some() && local.auth().is_some_and(|auth| auth.has_in_file(tenant, user)) {
-        return Err(
-            Problem::conflict(format!("the platform has a user {user:?} in a file: choose another name")).at("user")
-        );
-    }
-    Ok(())
-}
-
-async fn add_user(api: Arc<Api>, who: Principal, Body(new): Body<NewUser>) -> Answer<UserChanged> {
+async fn add_user(control: Arc<Control>, who: Principal, Body(new): Body<NewUser>) -> Answer<UserChanged> {
     let NewUser { tenant, user, password, password_hash, roles, disabled } = new;
     let change = UserChange { tenant, user, password, password_hash, roles, disabled, ..UserChange::default() };
-    write_user(&api, &who, change, true).await
+    write_user(&control, &who, change, true).await
 }
 
-async fn change_user(api: Arc<Api>, who: Principal, Body(change): Body<UserChange>) -> Answer<UserChanged> {
-    write_user(&api, &who, change, false).await
+async fn change_user(control: Arc<Control>, who: Principal, Body(change): Body<UserChange>) -> Answer<UserChanged> {
+    write_user(&control, &who, change, false).await
 }
 
-async fn delete_user(api: Arc<Api>, who: Principal, Query(query): Query<UserQuery>) -> Answer<Changed> {
+async fn delete_user(control: Arc<Control>, who: Principal, Query(query): Query<UserQuery>) -> Answer<Changed> {
     let tenant = who.tenant(query.tenant)?;
-    let mut unanswered = write(&api, &who, &tenant, Change::Delete(query.user.clone())).await?.unanswered;
-    unanswered.extend(deletion::erase_user(&api, tenant, query.user).await);
+    let mut unanswered = write(&control, &who, &tenant, Change::Delete(query.user.clone())).await?.unanswered;
+    unanswered.extend(deletion::erase_user(&control, tenant, query.user).await);
     Ok(Changed::of(1, unanswered))
 }
 
@@ -232,7 +159,7 @@ fn salts<'r>(book: &Book, tenant: &str, rows: impl Iterator<Item = &'r UserRow>)
 }
 
 /// Hashes the passwords of an import. A row with its user's present password gets the stored hash.
-async fn hash_rows(turns: &Turns, book: &Book, tenant: &str, rows: &mut [UserRow]) -> Result<(), Problem> {
+async fn hash_rows(costly: &Costly, book: &Book, tenant: &str, rows: &mut [UserRow]) -> Result<(), Problem> {
     let replaced = |row: &UserRow| book.user(tenant, &row.user).filter(|user| user.replaced_slow.is_some());
     let is_due = |row: &&UserRow| row.password.is_some() || hashing::needs_salt(row) && replaced(row).is_some();
     let due = Vec::from_iter(rows.iter().filter(is_due));
@@ -242,7 +169,7 @@ async fn hash_rows(turns: &Turns, book: &Book, tenant: &str, rows: &mut [UserRow
     let salts = salts(book, tenant, due.into_iter());
     for row in rows {
         let salt = salts.get(&row.user).map(String::as_str);
-        hash(turns, tenant, row, salt).await?;
+        hash(costly, tenant, row, salt).await?;
         if let Some(given) = row.slow_fingerprint.take()
             && let Some(user) = replaced(row).filter(|user| user.replaced_slow.as_ref() == Some(&given))
         {
@@ -252,21 +179,22 @@ async fn hash_rows(turns: &Turns, book: &Book, tenant: &str, rows: &mut [UserRow
     Ok(())
 }
 
-async fn import_users(api: Arc<Api>, who: Principal, Body(import): Body<UserImport>) -> Answer<UsersImported> {
+async fn import_users(control: Arc<Control>, who: Principal, Body(import): Body<UserImport>) -> Answer<UsersImported> {
     let UserImport { generate_secrets, dry_run, .. } = import;
-    let (tenant, book) = (&who.tenant(import.tenant.clone())?, api.accounts.book());
+    let (tenant, book) = (&who.tenant(import.tenant.clone())?, control.accounts.book());
     let (mut rows, about_file) = rows_of(tenant, import)?;
     rows.iter_mut().for_each(|row| resolve_superuser(&book, tenant, row));
     check_rows(&rows)?;
     for (at, row) in rows.iter().enumerate() {
-        check_not_in_file(&api.local, &who, tenant, &row.user).map_err(in_row(at, row.line))?;
+        check_not_in_file(&control.local, &who, tenant, &row.user).map_err(in_row(at, row.line))?;
     }
-    hash_rows(&api.turns, &book, tenant, &mut rows).await?;
+    hash_rows(&control.costly, &book, tenant, &mut rows).await?;
     let salts = salts(&book, tenant, rows.iter().filter(|row| dry_run && row.password_hash.is_none()));
-    let notice = joined([notice(&api, tenant), about_file, rows.iter().find_map(|row| about_slash(tenant, &row.user))]);
+    let notice =
+        joined([notice(&control, tenant), about_file, rows.iter().find_map(|row| about_slash(tenant, &row.user))]);
     Ok(UsersImported {
         salts,
         notice,
-        ..write(&api, &who, tenant, Change::Many { rows, generate_secrets, dry_run }).await?
+        ..write(&control, &who, tenant, Change::Many { rows, generate_secrets, dry_run }).await?
     })
 }

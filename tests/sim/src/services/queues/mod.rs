@@ -1,5 +1,5 @@
 //! A queue that the publishers feed. Its partitions are the code that ships. This module models what a node does around
-//! them (`cmd/src/api/queues`): it declares them, chooses their readers, and acts as an operator on dead letters.
+//! them (`cmd/control/src/queues`): it declares them, chooses their readers, and acts as an operator on dead letters.
 
 mod calls;
 mod reader;

@@ -1,0 +1,323 @@
+//! Keeps the [accounts](bifro_access::accounts) of all nodes equal, and puts their changes in force.
+//!
+//! A write goes to the other nodes first, and fails unless it ends up on two disks. A node that has missed writes
+//! finds them by comparing: at its start, when another node appears, and every few seconds.
+//!
+//! A node that was frozen, or cut off from half of the nodes, makes logins and wills wait until it has compared. While
+//! it is cut off, it admits the users that it knows.
+
+use super::calls::{Call, Member};
+use super::files::refill::check_source;
+use super::tasks::spawn;
+use super::{Control, clock, deletion};
+use super::{pauses, replication};
+use crate::cells::Phase;
+use bifro_access::accounts::{AccountEntry, Book, Differences, Key, Runs, Summary};
+use bifro_access::auth::users::UserSource;
+use bifro_api_types::{Problem, Unanswered};
+use bifro_broker::TenantPolicy;
+use bifro_core::fair;
+use bifro_core::ids::keyed_hash;
+use bifro_core::timing::ROUTE_LEASE_OVER;
+use futures_util::future::OptionFuture;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// The memory for users and rules on each node. One tenant can have all of it, and small tenants a quarter more.
+const ACCOUNTS_BYTES_MAX: u64 = 1 << 30;
+/// How often a node looks for nodes that have appeared.
+const WATCH_INTERVAL: Duration = Duration::from_millis(250);
+/// How often it compares with one other node.
+const COMPARE_INTERVAL: Duration = Duration::from_secs(3);
+/// How long logins wait for a live node that does not answer.
+const SILENCE_MAX: Duration = Duration::from_secs(3);
+
+calls! { Merge = "merge_accounts", Digest = "digest_accounts", Compare = "compare_accounts" }
+
+/// Gives a node entries. It answers when they are in force, and tells whether they are on a disk.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Merge(pub(super) Vec<AccountEntry>);
+
+impl Call for Merge {
+    const TIMEOUT: Duration = Duration::from_secs(6);
+    const IS_SERVED_EARLY: bool = true;
+    type Answer = bool;
+
+    async fn run(self, control: &Arc<Control>) -> Result<bool, Problem> {
+        // Usage must not be saved between a deletion and the reset of the counters.
+        let deletes = self.0.iter().any(|entry| matches!(entry.key(), Some(Key::Gone(_))));
+        let _saving = OptionFuture::from(deletes.then(|| control.meter.saving.lock())).await;
+        let (consequences, saved) = control.accounts.merge(self.0, clock::now()).await;
+        report_size(control);
+        if !control.state().readiness.is_starting() {
+            control.enforcer.apply_accounts(&consequences).await;
+            for tenant in &consequences.gone {
+                deletion::forget(control, tenant).await;
+            }
+        }
+        saved.map_err(|error| {
+            tracing::error!(%error, "users, rules and usage cannot be saved in node.data_dir");
+            let detail = format!("this is in force, but {} could not save it ({error})", control.local.node());
+            Problem::storage(detail)
+        })
+    }
+}
+
+fn report_size(control: &Control) {
+    let Summary { users, bytes, .. } = control.accounts.book().total();
+    control.metrics().users.set(users);
+    control.metrics().accounts_bytes.set(bytes);
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct Digest {}
+
+impl Call for Digest {
+    const IS_SERVED_EARLY: bool = true;
+    type Answer = u64;
+
+    async fn run(self, control: &Arc<Control>) -> Result<u64, Problem> {
+        check_source(&*control.accounts).map(|()| control.accounts.book().digest())
+    }
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct Compare(Runs);
+
+impl Call for Compare {
+    const IS_SERVED_EARLY: bool = true;
+    type Answer = Differences;
+
+    async fn run(self, control: &Arc<Control>) -> Result<Differences, Problem> {
+        Ok(control.accounts.book().differences(&self.0))
+    }
+}
+
+/// Runs a change of a tenant's users on one node, the *writer*. All nodes choose the same, so that two changes cannot
+/// undo each other. A node that is not ready answers `None`, and the next one takes over.
+pub(super) async fn at_writer<T, C: Call<Answer = Option<T>>>(
+    control: &Arc<Control>,
+    tenant: &str,
+    call: C,
+) -> Result<T, Problem> {
+    let mut live = control.peers.members_in_any_state().0;
+    if live.len() > 1 && !control.peers.works() {
+        live.retain(|member| member.remote.is_some());
+    }
+    live.sort_by_key(|member| keyed_hash(member.id.0, &[tenant.as_bytes()]));
+    for member in live {
+        let gone = async {
+            while control.peers.members_in_any_state().0.iter().any(|live| live.nonce == member.nonce) {
+                tokio::time::sleep(WATCH_INTERVAL).await;
+            }
+        };
+        tokio::select! {
+            answer = control.call(&member, call.clone()) => if let Some(answer) = answer? {
+                return Ok(answer);
+            },
+            () = gone => {}
+        }
+    }
+    Err(Problem::unavailable("no node is ready: try again"))
+}
+
+/// Makes the writes for one tenant wait for each other, so that each reads what the one before has written.
+#[derive(Debug)]
+pub(super) struct Writers([tokio::sync::Mutex<()>; 256]);
+
+impl Default for Writers {
+    fn default() -> Self {
+        Self(std::array::from_fn(|_| tokio::sync::Mutex::default()))
+    }
+}
+
+impl Writers {
+    pub(super) async fn turn(&self, tenant: &str) -> tokio::sync::MutexGuard<'_, ()> {
+        self.0[keyed_hash(0, &[tenant.as_bytes()]) as usize % self.0.len()].lock().await
+    }
+}
+
+/// A change of one tenant's entries. It holds the tenant's turn.
+pub struct Writing<'a> {
+    control: &'a Arc<Control>,
+    pub(super) tenant: &'a str,
+    pub book: Arc<Book>,
+    _turn: tokio::sync::MutexGuard<'a, ()>,
+}
+
+impl<'a> Writing<'a> {
+    pub async fn begin(control: &'a Arc<Control>, tenant: &'a str) -> Result<Self, Problem> {
+        if let Some(caught_up) = control.accounts.catching_up()
+            && !caught_up.await
+        {
+            return Err(Problem::unavailable("this node is fetching the changes that it has missed: try again"));
+        }
+        let _turn = control.writers.turn(tenant).await;
+        Ok(Self { control, tenant, book: control.accounts.book(), _turn })
+    }
+
+    /// How many users the tenant may still add. `None` without a limit.
+    pub(super) fn room(&self) -> Option<u64> {
+        let most = self.control.local.policies.policy(self.tenant).0.users_max;
+        (most != 0).then(|| u64::from(most).saturating_sub(self.book.summary(self.tenant).users))
+    }
+
+    /// Checks the limits. Entries that add no user and no list always pass.
+    pub(super) fn check(&self, entries: &[AccountEntry]) -> Result<(), Problem> {
+        let (mut added_users, mut added_bytes) = (0, 0);
+        for entry in entries {
+            let (before, now) =
+                (self.book.entry(entry.text()).map(Summary::of).unwrap_or_default(), Summary::of(entry));
+            added_users += now.users.saturating_sub(before.users);
+            // Disabling a user makes its entry a little longer.
+            added_bytes += now.bytes.saturating_sub(before.bytes + before.users * 32);
+        }
+        let (own, total) = (self.book.summary(self.tenant).bytes + added_bytes, self.book.total().bytes + added_bytes);
+        let detail = if self.control.local.policies.is_deleting(self.tenant) {
+            return Err(Problem::conflict("the tenant is being deleted"));
+        } else if let Some(room) = self.room().filter(|&room| added_users > room) {
+            format!("the tenant's users_max allows {room} more users: delete some, or have the limit raised")
+        } else if added_bytes > 0 && !fair::has_room(own, total, ACCOUNTS_BYTES_MAX) {
+            format!("the {} MiB for users and rules are used up: delete some", ACCOUNTS_BYTES_MAX >> 20)
+        } else {
+            return Ok(());
+        };
+        self.control.metrics().records_refused.add(1);
+        Err(Problem::conflict(detail))
+    }
+
+    pub async fn commit(self, entries: Vec<AccountEntry>) -> Result<Vec<Unanswered>, Problem> {
+        self.check(&entries)?;
+        write(self.control, entries).await
+    }
+}
+
+/// Gives entries to the other live nodes. Returns for each that has answered whether it has a disk.
+pub(super) async fn spread(control: &Arc<Control>, entries: &[AccountEntry]) -> (Vec<bool>, Vec<Unanswered>) {
+    let (saved, unanswered) =
+        control.call_some(|node| (node != control.local.node()).then(|| Merge(entries.to_vec()))).await.split();
+    (saved.collect(), unanswered)
+}
+
+/// Writes entries on all live nodes. The others, which it returns, fetch them later.
+pub(super) async fn write(control: &Arc<Control>, entries: Vec<AccountEntry>) -> Result<Vec<Unanswered>, Problem> {
+    if control.state().readiness.phase() == Phase::Draining {
+        return Err(Problem::unavailable("the node is stopping: use another node"));
+    }
+    let (saved, unanswered) = spread(control, &entries).await;
+    let elsewhere = saved.iter().filter(|&&is_on_disk| is_on_disk).count();
+    // A cluster that has fewer than two disks cannot do better.
+    let has_all = unanswered.is_empty() && (!saved.is_empty() || control.peers.is_alone());
+    let too_few = || {
+        let reasons = Vec::from_iter(unanswered.iter().map(|node| &*node.reason)).join("; ");
+        Problem::unavailable(format!(
+            "a change must be on the disks of two nodes ({reasons}). It may still take effect: repeat it when a second node is back"
+        ))
+    };
+    if elsewhere == 0 && !has_all {
+        return Err(too_few());
+    }
+    match Merge(entries).run(control).await {
+        _ if elsewhere >= 2 => Ok(unanswered),
+        Ok(is_on_disk) if is_on_disk || has_all => Ok(unanswered),
+        Ok(_) => Err(too_few()),
+        Err(problem) => Err(problem),
+    }
+}
+
+/// As [`fetch`]. Returns false if the node has not answered.
+async fn compare(control: &Arc<Control>, member: &Member) -> bool {
+    fetch(control, member).await.is_ok()
+}
+
+/// Fetches what another node has.
+pub(super) async fn fetch(control: &Arc<Control>, member: &Member) -> Result<(), Problem> {
+    let mut from = (control.call(member, Digest {}).await? != control.accounts.book().digest()).then(String::new);
+    while let Some(key) = from {
+        let Differences { entries, next } = control.call(member, Compare(control.accounts.book().runs(&key))).await?;
+        if !entries.is_empty() {
+            // A failure to save is logged, and the next write saves all.
+            let _ = Merge(entries).run(control).await;
+        }
+        from = next;
+    }
+    Ok(())
+}
+
+/// Fetches what the other nodes have, however long that takes. Then it starts the regular comparisons.
+pub(super) async fn start(control: &Arc<Control>) {
+    report_size(control);
+    if control.state().seeds.is_none() {
+        return;
+    }
+    let mut watch = Watch { compared: BTreeSet::new(), may_be_behind: true, failing_since: None, pauses: 0 };
+    watch.look(control).await;
+    let (watched, comparing) = (control.clone(), control.clone());
+    spawn(async move {
+        loop {
+            tokio::time::sleep(WATCH_INTERVAL).await;
+            watch.look(&watched).await;
+        }
+    });
+    spawn(async move {
+        for round in 0_usize.. {
+            tokio::time::sleep(COMPARE_INTERVAL).await;
+            let others = comparing.peers.others();
+            if let Some(other) = round.checked_rem(others.len()) {
+                compare(&comparing, &others[other]).await;
+            }
+        }
+    });
+}
+
+/// Decides whether logins and wills may go on.
+struct Watch {
+    /// The live processes with which this node has compared since they appeared.
+    compared: BTreeSet<u64>,
+    /// The other nodes may have made changes without this one.
+    may_be_behind: bool,
+    failing_since: Option<Instant>,
+    /// The number of pauses before the last look.
+    pauses: u64,
+}
+
+impl Watch {
+    async fn look(&mut self, control: &Arc<Control>) {
+        if std::mem::replace(&mut self.pauses, pauses::count(control)) != self.pauses {
+            (self.may_be_behind, self.compared) = (true, BTreeSet::new());
+        }
+        let (live, dead) = control.peers.members();
+        let is_cut_off = live.len() <= dead.len();
+        self.may_be_behind |= is_cut_off;
+        self.compared.retain(|nonce| live.iter().any(|member| member.nonce == *nonce));
+        let new: Vec<_> = live
+            .into_iter()
+            .filter(|member| member.remote.is_some() && !self.compared.contains(&member.nonce))
+            .collect();
+        let gives_up = self.failing_since.is_some_and(|since| since.elapsed() >= SILENCE_MAX);
+        let mut has_failed = false;
+        for member in &new {
+            if !self.may_be_behind || gives_up {
+                let (control, member) = (control.clone(), member.clone());
+                spawn(async move { _ = compare(&control, &member).await });
+            } else if compare(control, member).await {
+                // A suspension or a ban is in the directory.
+                replication::compare(control, member).await;
+            } else {
+                has_failed = true;
+                continue;
+            }
+            self.compared.insert(member.nonce);
+        }
+        if has_failed || pauses::count(control) != self.pauses {
+            self.failing_since.get_or_insert_with(Instant::now);
+            return control.accounts.doubt();
+        }
+        self.failing_since = None;
+        self.may_be_behind &= is_cut_off || new.is_empty();
+        // The others may be back at any moment, so each login waits for the next look.
+        control.accounts.confirm(if is_cut_off { Duration::ZERO } else { ROUTE_LEASE_OVER });
+    }
+}

@@ -1,0 +1,212 @@
+//! Who may do what: API keys, roles and tenants.
+//!
+//! | | no key has ever existed | a key exists | all keys are revoked |
+//! |---|---|---|---|
+//! | `/api/v1` | this machine | a key | this machine |
+//! | older routes | everybody | this machine, or a key for the whole cluster | this machine |
+
+use super::{clock, lock};
+use crate::tenants::Policies;
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use bifro_access::auth::LoadError;
+use bifro_access::directory::keys::StoredKey;
+use bifro_access::directory::{Directory, Record};
+use bifro_api_types::keys::{Principal, Role};
+use bifro_api_types::{Problem, Timestamp};
+use bifro_core::config::AdminConfig;
+use bifro_core::ids::hex;
+use bifro_core::tenant::DEFAULT_TENANT;
+use ring::digest::{SHA256, digest};
+use ring::rand::{SystemRandom, generate};
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::{Arc, Mutex};
+
+/// Characters of the shortest secret in a file.
+const SECRET_CHARACTERS_MIN: usize = 16;
+
+/// The id of the key in `admin.key_file`.
+const FILE_KEY: &str = "key_file";
+
+const KEY_NEEDED: &str = "a key is needed: send `Authorization: Bearer KEY`, or set BIFROCTL_KEY for bifroctl";
+
+pub fn hash(key: &str) -> String {
+    URL_SAFE_NO_PAD.encode(digest(&SHA256, key.as_bytes()))
+}
+
+/// The id and the text of a new key.
+pub fn new_key(id_prefix: &str) -> Result<(String, String), Problem> {
+    let random = generate::<[u8; 40]>(&SystemRandom::new())
+        .map_err(|_| Problem::unavailable("the system gives no random numbers"))?;
+    let digits = hex(&random.expose());
+    let (id, secret) = digits.split_at(16);
+    Ok(([id_prefix, id].concat(), format!("bfk_{id_prefix}{id}_{secret}")))
+}
+
+/// Reads a file with one secret.
+fn read_secret(setting: &'static str, file: &str) -> Result<String, LoadError> {
+    let text = bifro_transport::files::read_text(Path::new(file), 4_096)
+        .map_err(|fault| LoadError::setting(setting, format!("{file}: {}", fault.problem)))?;
+    let secret = text.trim();
+    if secret.len() < SECRET_CHARACTERS_MIN || !secret.bytes().all(|byte| byte.is_ascii_graphic()) {
+        let problem = format!(
+            "{file} must hold one word of at least {SECRET_CHARACTERS_MIN} ASCII characters; `openssl rand -hex 32` makes one"
+        );
+        return Err(LoadError::setting(setting, problem));
+    }
+    Ok(secret.to_owned())
+}
+
+/// The hash of the key in `admin.key_file`, if there is one.
+pub(super) fn file_key(config: &AdminConfig) -> Result<Option<String>, LoadError> {
+    (!config.key_file.is_empty())
+        .then(|| read_secret("admin.key_file", &config.key_file).map(|key| hash(&key)))
+        .transpose()
+}
+
+/// Keeps a request to what its key may see and do.
+pub trait Permissions {
+    /// The tenant that a list is restricted to.
+    fn scope(&self, asked: Option<String>) -> Result<Option<String>, Problem>;
+
+    fn require(&self, access: bifro_api_types::Access) -> Result<(), Problem>;
+
+    /// As [`Self::scope`], for a tenant that is stored or part of a record's name: it must be a valid name.
+    fn checked_scope(&self, asked: Option<String>) -> Result<Option<String>, Problem> {
+        self.scope(asked)?.map(|tenant| self.tenant(Some(tenant))).transpose()
+    }
+
+    /// The tenant of a single thing: the one asked for, else the key's, else the default tenant.
+    fn tenant(&self, asked: Option<String>) -> Result<String, Problem> {
+        let tenant = self.scope(asked)?.unwrap_or_else(|| DEFAULT_TENANT.to_owned());
+        bifro_core::tenant::check_name(&tenant).map_err(|problem| Problem::invalid("tenant", problem))?;
+        Ok(tenant)
+    }
+}
+
+impl Permissions for Principal {
+    fn scope(&self, asked: Option<String>) -> Result<Option<String>, Problem> {
+        match (&self.tenant, asked) {
+            (Some(own), Some(asked)) if *own != asked => {
+                Err(Problem::forbidden(format!("this key is for the tenant {own:?} alone")).at("tenant"))
+            }
+            (own, asked) => Ok(asked.or_else(|| own.clone())),
+        }
+    }
+
+    fn require(&self, access: bifro_api_types::Access) -> Result<(), Problem> {
+        if self.role < access.role() {
+            let (needed, has) = (access.role().name(), self.role.name());
+            return Err(Problem::forbidden(format!("this needs the role {needed}, and the key has {has}")));
+        }
+        match &self.tenant {
+            Some(own) if access.needs_cluster() => Err(Problem::forbidden(format!(
+                "this concerns the whole cluster, and the key is for the tenant {own:?}"
+            ))),
+            _ => Ok(()),
+        }
+    }
+}
+
+fn admin(id: Option<&str>, name: &str) -> Principal {
+    Principal { id: id.map(str::to_owned), name: name.to_owned(), role: Role::Admin, tenant: None }
+}
+
+/// The API keys and logins that this node accepts.
+#[derive(Debug)]
+pub struct ApiKeys {
+    /// The hash of the key in `admin.key_file`.
+    file: Option<String>,
+    /// How the ids of valid logins begin. None without `[admin.oidc]`.
+    login_ids: Option<String>,
+    directory: Arc<Directory>,
+    policies: Arc<Policies>,
+    /// When each key was last used here, by id.
+    used_at: Mutex<BTreeMap<String, Timestamp>>,
+}
+
+impl ApiKeys {
+    pub(super) fn new(
+        file: Option<String>,
+        login_ids: Option<String>,
+        directory: Arc<Directory>,
+        policies: Arc<Policies>,
+    ) -> Self {
+        Self { file, login_ids, directory, policies, used_at: Mutex::default() }
+    }
+
+    /// The key or login with this id, unless it has ended.
+    fn stored(&self, id: &str) -> Option<StoredKey> {
+        let is_current = !StoredKey::is_login(id) || self.login_ids.as_ref().is_some_and(|ids| id.starts_with(ids));
+        self.directory.unexpired(&StoredKey::record(id), clock::now()).filter(|_| is_current)
+    }
+
+    pub const fn has_file(&self) -> bool {
+        self.file.is_some()
+    }
+
+    pub fn has_keys(&self) -> bool {
+        self.has_file() || self.directory.keys(|keys| keys.count > 0)
+    }
+
+    /// The record that keeps the endpoint closed if `admin.key_file` is taken away later. None if there is no need.
+    pub(super) fn record_of_file(&self) -> Option<Record> {
+        let is_needed = self.has_file() && !self.directory.keys(|keys| keys.has_history);
+        is_needed.then(|| Record::new(StoredKey::record(FILE_KEY), &(), None))
+    }
+
+    pub(super) fn used_at(&self, id: &str) -> Option<Timestamp> {
+        lock(&self.used_at).get(id).copied()
+    }
+
+    fn is_suspended(&self, principal: &Principal) -> bool {
+        principal.tenant.as_ref().is_some_and(|tenant| self.policies.is_suspended(tenant))
+    }
+
+    /// Whether a principal would still be let in. Streams ask again and again.
+    pub fn still_admits(&self, principal: &Principal) -> bool {
+        match principal.id.as_deref() {
+            None => !self.has_keys(),
+            Some(_) if self.is_suspended(principal) => false,
+            Some(id) => id == FILE_KEY || self.stored(id).is_some(),
+        }
+    }
+
+    /// Only hashes are compared, so the time that this takes says nothing about a key.
+    fn owner_of(&self, key: &str) -> Option<Principal> {
+        let hashed = hash(key);
+        if self.file.as_ref() == Some(&hashed) {
+            return Some(admin(Some(FILE_KEY), "admin.key_file"));
+        }
+        let id = key.split('_').nth(1)?;
+        let stored = self.stored(id).filter(|stored| stored.hash == hashed)?;
+        if !StoredKey::is_login(id) {
+            lock(&self.used_at).insert(id.to_owned(), clock::now());
+        }
+        Some(Principal { id: Some(id.to_owned()), name: stored.name, role: stored.role, tenant: stored.tenant })
+    }
+
+    /// The hash of the key or login with this id.
+    pub fn hash_of(&self, id: &str) -> Option<String> {
+        if id == FILE_KEY { self.file.clone() } else { self.stored(id).map(|stored| stored.hash) }
+    }
+
+    /// Who has sent a request with this key. `is_api` is false for the routes from before `/api/v1`.
+    pub fn authenticate(&self, key: Option<String>, is_local: bool, is_api: bool) -> Result<Principal, Problem> {
+        let has_keys = self.has_keys();
+        let owner = key.as_deref().and_then(|key| self.owner_of(key));
+        let is_open = !has_keys && !self.directory.keys(|keys| keys.has_history);
+        let needs_no_key = if is_api { is_local && !has_keys && key.is_none() } else { is_local || is_open };
+        match owner {
+            Some(owner) if self.is_suspended(&owner) => Err(Problem::forbidden("the tenant of this key is suspended")),
+            Some(owner) => Ok(owner),
+            None if needs_no_key => Ok(admin(None, "without a key")),
+            None if key.is_some() => Err(Problem::unauthorized("the key is wrong, or was revoked")),
+            None if has_keys => Err(Problem::unauthorized(KEY_NEEDED)),
+            None => Err(Problem::unauthorized(
+                "no key exists, so the API accepts requests from this machine only: run `bifroctl keys add NAME --role admin` there",
+            )),
+        }
+    }
+}

@@ -1,0 +1,141 @@
+//! Starts and cancels the drain of a node.
+//!
+//! A drain is checked under an [intent](super::intents), so one that is refused has no effect.
+
+use super::intents::{Intend, Intent, Leaving, decide};
+use super::nodes::{find, refuse_unless_working};
+use super::stop::keep_majorities;
+use crate::calls::Call;
+use crate::cells::{ClusterCell, traffic};
+use crate::{Control, queues};
+use bifro_api_types::Problem;
+use bifro_cluster::{Handle, View};
+use bifro_core::ids::NodeId;
+use bifro_core::roles::Roles;
+use bifro_core::spread::REPLICAS;
+use bifro_swim::{AdminCommand, Announcement, Load, Status};
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+calls! { Drain = "drain_node" }
+
+pub async fn start(control: &Arc<Control>, node: &str) -> Result<String, Problem> {
+    let (handle, id) = find_running(&control.state().cluster, node, |id| {
+        format!("`bifroctl node remove {id}` lets others take its place")
+    })?;
+    refuse_unless_working(&handle, id)?;
+    decide(control, Drain { node: id.to_string() }).await
+}
+
+pub async fn cancel(control: &Arc<Control>, node: &str) -> Result<String, Problem> {
+    let (handle, id) = find_running(&control.state().cluster, node, |_| "start it, and then undrain it".to_owned())?;
+    // A reservation that this misses ends by itself.
+    let _ = Intend::CancelStops.send(control, id).await;
+    let was_draining = command(&handle, id, AdminCommand::ReportLoad).await?.is_draining;
+    command(&handle, id, AdminCommand::Drain(false)).await?;
+    Ok(format!("{id} {}", if was_draining { "is back in service" } else { "was not draining" }))
+}
+
+fn find_running(cell: &ClusterCell, node: &str, advice: fn(NodeId) -> String) -> Result<(Handle, NodeId), Problem> {
+    let (handle, id, status) = find(cell, node)?;
+    let stopped = || Problem::conflict(format!("{id} is not running: {}", advice(id)));
+    status.is_none_or(Status::is_present).then_some((handle, id)).ok_or_else(stopped)
+}
+
+async fn command(handle: &Handle, id: NodeId, command: AdminCommand) -> Result<Load, Problem> {
+    let silent =
+        || Problem::unavailable(format!("{id} has not answered: `bifroctl cluster` shows whether it is draining"));
+    handle.command(id, command).await.map(|answer| answer.load).ok_or_else(silent)
+}
+
+/// Asks a node to decide on a drain, and to start it.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct Drain {
+    node: String,
+}
+
+impl Call for Drain {
+    const TIMEOUT: Duration = Duration::from_secs(8);
+    type Answer = String;
+
+    async fn run(self, control: &Arc<Control>) -> Result<String, Problem> {
+        let _turn = control.intents.turn.lock().await;
+        let (handle, id, _) = find(&control.state().cluster, &self.node)?;
+        let (request, view) = (queues::random(), handle.view.get());
+        let started = check_and_start(control, &handle, id, request).await;
+        // A node that has not answered may still obey, so its intent is left to expire.
+        if !started.as_ref().is_err_and(Problem::is_temporary) {
+            let _ = Intend::Withdraw(request).send(control, id).await;
+        }
+        let (Load { replicas, connections, .. }, staying) = started?;
+        let wanted = traffic(&view.records).places.values().filter_map(|place| place.replicas).max();
+        let few = others_with(&view, id, Roles::INBOX, &staying)
+            .filter(|&hosts| hosts < wanted.unwrap_or(REPLICAS[0]).into())
+            .map(|hosts| {
+                format!(
+                    ". Only {hosts} other nodes can hold replicas, so there will be no more than {hosts} of each range"
+                )
+            });
+        Ok(format!(
+            "{id} is draining: {replicas} replicas and {connections} connections are left{}",
+            few.unwrap_or_default()
+        ))
+    }
+}
+
+/// Returns the load of the node, and those of the nodes without an intent.
+async fn check_and_start(
+    control: &Arc<Control>,
+    handle: &Handle,
+    id: NodeId,
+    request: u64,
+) -> Result<(Load, BTreeMap<NodeId, Load>), Problem> {
+    // A frozen node would obey the command whenever it wakes.
+    let silent = || Problem::unavailable(format!("{id} does not answer, so its drain was not started: try again"));
+    if Intend::Add(request, Intent::Drain).send(control, id).await.is_err() {
+        return Err(silent());
+    }
+    let leaving = Leaving::ask(control).await;
+    // Gossip may not have told of earlier drains yet, so the nodes are asked.
+    let (mut loads, view) = (handle.loads().await, handle.view.get());
+    let before = loads.remove(&id).ok_or_else(silent)?;
+    loads.retain(|&node, _| leaving.stays(node));
+    if !before.is_draining {
+        refuse_last(&view, id, &loads)?;
+        let stopping: BTreeSet<_> = leaving.stopping().filter(|&node| node != id).collect();
+        if let Some(other) = stopping.first().filter(|_| before.replicas > 0) {
+            keep_majorities(control, &stopping, &leaving).await.map_err(|Problem { detail, .. }| {
+                Problem::conflict(format!("{other} is about to stop, so drain {id} when it is back: {detail}"))
+            })?;
+        }
+    }
+    let load = command(handle, id, AdminCommand::Drain(true)).await?;
+    Ok((load, loads))
+}
+
+/// The number of nodes other than `id` that have `role`, work, and are not draining. `None` if `id` lacks the role.
+fn others_with(view: &View, id: NodeId, role: Roles, loads: &BTreeMap<NodeId, Load>) -> Option<usize> {
+    let members = view.members.iter().map(|member| &member.announcement).chain([&view.me]);
+    let (own, others): (Vec<_>, Vec<_>) =
+        members.filter(|node| node.duties.roles.has(role)).partition(|node| node.id == id);
+    let stays = |node: &&&Announcement| loads.get(&node.id).is_some_and(|load| !load.is_draining);
+    let works = |node: &&&Announcement| view.verdicts.of(node.id).state.works();
+    (!own.is_empty()).then(|| others.iter().filter(works).filter(stays).count())
+}
+
+/// Refuses to drain the last node that stores sessions, accepts clients, or keeps retained messages.
+fn refuse_last(view: &View, id: NodeId, loads: &BTreeMap<NodeId, Load>) -> Result<(), Problem> {
+    let duties = [
+        (Roles::INBOX, "replicas of persistent sessions"),
+        (Roles::MQTT, "clients"),
+        (Roles::RETAIN, "retained messages"),
+    ];
+    let Some((_, what)) = duties.into_iter().find(|(role, _)| others_with(view, id, *role, loads) == Some(0)) else {
+        return Ok(());
+    };
+    Err(Problem::conflict(format!(
+        "{id} is the last node for {what}: no other node can take them. Start or undrain another one first"
+    )))
+}

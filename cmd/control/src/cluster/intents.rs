@@ -1,0 +1,144 @@
+//! Keeps drains and stops from relying on each other's nodes.
+//!
+//! A request first leaves its *intent* on the node that is to go. Then it reads the intents of all nodes, and only then
+//! their loads and replicas. It relies on no node that has an intent or does not answer. Of two requests, at least one
+//! sees the other, also in a split. An intent has no other effect, and ends with its node's process.
+//!
+//! Both requests could be refused. To avoid that, one node normally [decides](decide) on all, one after the other.
+
+use crate::calls::Call;
+use crate::cells::Phase;
+use crate::tasks::join_all;
+use crate::{Control, lock};
+use bifro_api_types::Problem;
+use bifro_core::ids::NodeId;
+use bifro_core::timing::api::DRAIN_STARTED_WITHIN;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+calls! { Intend = "intend" }
+
+/// How long a stop stays reserved. A forgotten reservation blocks other maintenance for so long.
+pub(super) const STOP_RESERVED_FOR: Duration = Duration::from_secs(300);
+
+/// Why a node must not be relied on. Of several reasons, the last in this list counts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Intent {
+    Drain,
+    Stop,
+}
+
+/// The intents for this node.
+#[derive(Debug, Default)]
+pub(crate) struct Intents {
+    /// Each with its end, by the random number of its request.
+    open: Mutex<BTreeMap<u64, (Intent, Instant)>>,
+    /// Held while this node decides on a request.
+    pub(super) turn: tokio::sync::Mutex<()>,
+}
+
+impl Intents {
+    fn apply(&self, now: Instant, call: Intend) -> Option<Intent> {
+        let mut open = lock(&self.open);
+        open.retain(|_, (_, until)| now < *until);
+        match call {
+            Intend::Add(request, intent) => {
+                let lasts = if intent == Intent::Stop { STOP_RESERVED_FOR } else { DRAIN_STARTED_WITHIN };
+                open.insert(request, (intent, now + lasts));
+            }
+            Intend::Withdraw(request) => _ = open.remove(&request),
+            Intend::CancelStops => open.retain(|_, (intent, _)| *intent != Intent::Stop),
+            Intend::Read => {}
+        }
+        open.values().map(|(intent, _)| *intent).max()
+    }
+}
+
+/// Changes the intents of a node, and asks whether it is leaving.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Intend {
+    Add(u64, Intent),
+    Withdraw(u64),
+    CancelStops,
+    Read,
+}
+
+impl Call for Intend {
+    const TIMEOUT: Duration = Duration::from_secs(1);
+    const IS_SERVED_EARLY: bool = true;
+    type Answer = Option<Intent>;
+
+    async fn run(self, control: &Arc<Control>) -> Result<Option<Intent>, Problem> {
+        let stop = matches!(control.state().readiness.phase(), Phase::Draining).then_some(Intent::Stop);
+        let drain = control.state().cluster.view().filter(|view| view.me.duties.is_draining).map(|_| Intent::Drain);
+        Ok(control.intents.apply(Instant::now(), self).max(stop).max(drain))
+    }
+}
+
+impl Intend {
+    pub(super) async fn send(self, control: &Arc<Control>, to: NodeId) -> Result<(), Problem> {
+        let member = control.peers.members_in_any_state().0.into_iter().find(|member| member.id == to);
+        let member = member.ok_or_else(|| Problem::unavailable(format!("{to} is not running, or does not work")))?;
+        control.call(&member, self).await.map(drop)
+    }
+}
+
+/// What the live nodes say of their intents.
+pub(super) struct Leaving(BTreeMap<NodeId, Result<Option<Intent>, Problem>>);
+
+impl Leaving {
+    pub(super) async fn ask(control: &Arc<Control>) -> Self {
+        let mut asked = Vec::new();
+        for member in control.peers.members_in_any_state().0 {
+            asked.push(async move { (member.id, control.call(&member, Intend::Read).await) });
+        }
+        Self(join_all(asked).await.into_iter().collect())
+    }
+
+    /// Whether a node can be relied on.
+    pub(super) fn stays(&self, id: NodeId) -> bool {
+        matches!(self.0.get(&id), Some(Ok(None)))
+    }
+
+    /// The nodes with any intent.
+    pub(super) fn announced(&self) -> Vec<String> {
+        self.0.iter().filter(|(_, answer)| matches!(answer, Ok(Some(_)))).map(|(id, _)| id.to_string()).collect()
+    }
+
+    /// The nodes that are stopping, or are reserved for that.
+    pub(super) fn stopping(&self) -> impl Iterator<Item = NodeId> {
+        self.0.iter().filter(|(_, answer)| matches!(answer, Ok(Some(Intent::Stop)))).map(|(id, _)| *id)
+    }
+}
+
+/// Runs a request on the answering node with the lowest id, or else here.
+pub(super) async fn decide<C: Call>(control: &Arc<Control>, request: C) -> Result<C::Answer, Problem> {
+    let answering = super::joined(&control.state().cluster)?.loads().await;
+    let decider = control.peers.members().0.into_iter().find(|member| answering.contains_key(&member.id));
+    if let Some(decider) = decider.filter(|decider| decider.remote.is_some()) {
+        match control.call(&decider, request.clone()).await {
+            // It may be starting.
+            Err(problem) if problem.is_temporary() => {}
+            decided => return decided,
+        }
+    }
+    request.run(control).await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_reservation_outlasts_other_requests_but_not_its_time() {
+        let (intents, now) = (Intents::default(), Instant::now());
+        intents.apply(now, Intend::Add(1, Intent::Stop));
+        intents.apply(now, Intend::Add(2, Intent::Stop));
+        assert_eq!(intents.apply(now + DRAIN_STARTED_WITHIN, Intend::Withdraw(2)), Some(Intent::Stop));
+        assert_eq!(intents.apply(now + STOP_RESERVED_FOR, Intend::Read), None);
+    }
+}

@@ -1,0 +1,77 @@
+//! Traffic rules as the admin endpoint shows and changes them: see [`bifro_core::traffic`].
+
+use super::joined;
+use crate::cells::{AdminState, traffic};
+use bifro_api_types::Problem;
+use bifro_api_types::cluster::{PlacePage, RulePage, TrafficPage};
+use bifro_cluster::View;
+use bifro_core::ids::NodeId;
+use bifro_core::traffic::{Place, Rule, Service, Traffic, TrafficError, Weights};
+use bifro_swim::Key;
+
+/// All rules and groups.
+pub fn page(state: &AdminState) -> TrafficPage {
+    let Traffic { mut rules, places } = known(state);
+    rules.sort_by(|one, other| (one.service, &one.prefix).cmp(&(other.service, &other.prefix)));
+    let rule = |Rule { service, prefix, weights }| RulePage {
+        service: service.name().to_owned(),
+        tenants: String::from(prefix),
+        groups: weights.iter().map(|(group, weight)| (group.to_owned(), weight)).collect(),
+    };
+    let is_directed = |(_, place): &(NodeId, Place)| !place.groups.is_empty() || place.reference.is_some();
+    let node = |(id, place): (NodeId, Place)| PlacePage {
+        id: id.to_string(),
+        groups: place.groups.into_iter().map(String::from).collect(),
+        server_reference: place.reference.map(String::from),
+    };
+    TrafficPage {
+        rules: rules.into_iter().map(rule).collect(),
+        nodes: places.into_iter().filter(is_directed).map(node).collect(),
+    }
+}
+
+fn known(state: &AdminState) -> Traffic {
+    state.cluster.handle().map(|handle| traffic(&handle.view.get().records)).unwrap_or_default()
+}
+
+/// Assigns tenants to groups of nodes. Without `groups`, removes the rule.
+pub async fn direct(state: &AdminState, service: &str, tenants: &str, groups: Option<&str>) -> Result<String, Problem> {
+    let invalid = |error: TrafficError| Problem::malformed(error.to_string());
+    let service: Service = service.parse().map_err(invalid)?;
+    let weights = groups.map(str::parse::<Weights>).transpose().map_err(invalid)?;
+    let handle = joined(&state.cluster)?;
+    let is_known = known(state).rules.iter().any(|rule| rule.service == service && *rule.prefix == *tenants);
+    if weights.is_none() && !is_known {
+        return Err(Problem::not_found(format!("there is no such rule for {}", named(tenants))));
+    }
+    let text = weights.as_ref().map(ToString::to_string).unwrap_or_default();
+    if !handle.put_record(Key::Shared(Rule::key(service, tenants)), text).await {
+        return Err(Problem::conflict("there are too many rules, or the prefix is too long"));
+    }
+    let service_name = service.name();
+    Ok(match weights {
+        None => format!("{service_name}: {} now follow the other rules, or are served by any node", named(tenants)),
+        Some(weights) => {
+            let idle = idle_groups(&handle.view.get(), service, &weights);
+            let idle = match idle.as_slice() {
+                [] => String::new(),
+                idle => format!("; no live node belongs to {} yet", idle.join(", ")),
+            };
+            format!("{service_name}: {} are served by {weights}{idle}", named(tenants))
+        }
+    })
+}
+
+fn named(tenants: &str) -> String {
+    if tenants.is_empty() { "all tenants".to_owned() } else { format!("tenants {tenants}*") }
+}
+
+/// Groups without a live node that has the role.
+fn idle_groups(view: &View, service: Service, weights: &Weights) -> Vec<String> {
+    let traffic = traffic(&view.records);
+    let others = view.members.iter().filter(|member| member.status.is_present()).map(|member| &member.announcement);
+    let offering: Vec<NodeId> =
+        others.chain([&view.me]).filter(|node| node.duties.takes_on(service.role())).map(|node| node.id).collect();
+    let is_idle = |group: &str| !offering.iter().any(|&node| traffic.is_of(node, group));
+    weights.iter().filter(|(group, _)| is_idle(group)).map(|(group, _)| group.to_owned()).collect()
+}

@@ -1,0 +1,154 @@
+//! The step that finishes an upgrade: every node changes to the newest data format, which older releases refuse.
+//!
+//! Each node raises its own format, and with it its feature level. Then the cluster stops accepting nodes of the
+//! previous release. The step can be repeated.
+
+use crate::Control;
+use crate::calls::{Answers, Call};
+use crate::operations::{can_delay, setting_records};
+use crate::replication;
+use crate::spares;
+use crate::tenants::KEPT_DEFAULTS;
+use bifro_access::directory::PLANS;
+use bifro_api_types::Problem;
+use bifro_core::ids::NodeId;
+use bifro_core::version::FeatureLevel;
+use bifro_store::data_dir::FORMAT;
+use serde::{Deserialize, Serialize};
+use std::sync::Arc;
+use std::time::Duration;
+
+calls! { ReportFormat = "report_format", RaiseFormat = "raise_format" }
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct ReportFormat {}
+
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+struct Progress {
+    format: u32,
+    ranges_unconverted: u64,
+}
+
+impl Call for ReportFormat {
+    const TIMEOUT: Duration = Duration::from_secs(2);
+    type Answer = Option<Progress>;
+
+    async fn run(self, control: &Arc<Control>) -> Result<Self::Answer, Problem> {
+        let storage = control.state().storage.get();
+        Ok(storage
+            .map(|cells| Progress { format: cells.format().number(), ranges_unconverted: cells.ranges_unconverted() }))
+    }
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct RaiseFormat {}
+
+impl Call for RaiseFormat {
+    type Answer = ();
+
+    async fn run(self, control: &Arc<Control>) -> Result<(), Problem> {
+        let older = control.state().storage.get().filter(|cells| cells.format().number() < FORMAT);
+        let (Some(cells), Some(dir)) = (older.cloned(), control.files.dir.clone()) else { return Ok(()) };
+        // The caller may run 0.4, and mean format 2.
+        require_this_release(control)?;
+        let raised = tokio::task::spawn_blocking(move || spares::raise_format(&dir, cells.format())).await;
+        raised.unwrap_or_else(|panic| Err(panic.into())).map_err(|error| {
+            Problem::unavailable(format!("{} cannot write its file FORMAT: {error}", control.local.node()))
+        })?;
+        if let Some(handle) = control.state().cluster.handle() {
+            handle.set_level(FeatureLevel::NEWEST).await;
+        }
+        // The question makes the shards look at the format.
+        can_delay(&control.local).await?;
+        tracing::info!("the upgrade is finished: the data directory has format {FORMAT}, which 0.4 cannot open");
+        Ok(())
+    }
+}
+
+/// Names a member that runs 0.4, or that may come back with it.
+pub(crate) fn older_member(control: &Control) -> Option<String> {
+    let view = control.state().cluster.view()?;
+    let (id, _) = view.levels().behind().find(|(_, level)| *level < FeatureLevel::V0_5)?;
+    let runs = view.running().any(|node| node.id == id);
+    Some(if runs {
+        format!("{id} runs an older release")
+    } else {
+        format!("{id} is down, and last ran an older release{}", remedy(id))
+    })
+}
+
+/// Names a member that was down when the others raised their format.
+fn unfinished_member(control: &Control) -> Option<String> {
+    let view = control.state().cluster.view()?;
+    let (id, _) = view.levels().behind().find(|(id, _)| view.running().all(|node| node.id != *id))?;
+    Some(format!("{id} is down, and has an older data format{}", remedy(id)))
+}
+
+fn remedy(absent: NodeId) -> String {
+    format!(" (if it is gone for good, run `bifroctl node remove {absent} --lost`)")
+}
+
+fn require_this_release(control: &Control) -> Result<(), Problem> {
+    older_member(control).map_or(Ok(()), |why| Err(too_early(&why)))
+}
+
+fn too_early(why: &str) -> Problem {
+    Problem::conflict(format!("{why}. Nothing was changed. All nodes must be up, and run 0.5"))
+}
+
+/// What is left of an upgrade, for people.
+pub(super) async fn status(control: &Arc<Control>) -> Option<String> {
+    if let Some(older) = older_member(control) {
+        return Some(format!("the upgrade is in progress: {older}"));
+    }
+    let nodes = Vec::from_iter(control.call_all(ReportFormat {}).await.split().0.flatten());
+    let has_older_format = nodes.iter().any(|node| node.format < FORMAT);
+    if let Some(absent) = unfinished_member(control).filter(|_| !has_older_format) {
+        return Some(format!("the upgrade is not finished: {absent}"));
+    }
+    // Nodes that are all volatile have founded no cluster, and have nothing to finish.
+    let view = control.state().cluster.view().filter(|view| view.cluster.is_some());
+    if has_older_format || view.is_some_and(|view| view.levels().lowest() < FeatureLevel::NEWEST) {
+        let due = "the upgrade is not finished: when you no longer need the way back to 0.4, run `bifroctl cluster \
+                   finish-upgrade`";
+        return Some(due.to_owned());
+    }
+    let ranges: u64 = nodes.iter().map(|node| node.ranges_unconverted).sum();
+    (ranges > 0).then(|| format!("the nodes are converting their data to format {FORMAT}; ranges left: {ranges}"))
+}
+
+/// With the newest format, `$delayed/` could delay messages. An upgrade must not change what a topic means.
+async fn keep_defaults(control: &Arc<Control>) -> Result<(), Problem> {
+    if control.call_all(ReportFormat {}).await.split().0.flatten().any(|node| node.format < FORMAT) {
+        let kept = [("delayed_publish".to_owned(), false.into())].into();
+        replication::write(control, setting_records(PLANS, KEPT_DEFAULTS, kept)).await?;
+    }
+    Ok(())
+}
+
+pub async fn finish(control: &Arc<Control>) -> Result<String, Problem> {
+    require_this_release(control)?;
+    if let Some(why) = failures(control.call_all(ReportFormat {}).await) {
+        return Err(too_early(&why));
+    }
+    keep_defaults(control).await?;
+    if let Some(why) = failures(control.call_all(RaiseFormat {}).await) {
+        return Err(Problem::unavailable(format!("{why}. Other nodes may have finished the upgrade: try again")));
+    }
+    if let Some(handle) = control.state().cluster.handle()
+        && !handle.finish_upgrade().await
+    {
+        return Err(Problem::unavailable("the cluster has no room to record the upgrade: delete a traffic rule"));
+    }
+    if let Some(absent) = unfinished_member(control) {
+        return Ok(format!("the running nodes use data format {FORMAT}, but {absent}. Repeat this when it is back"));
+    }
+    Ok(format!(
+        "the upgrade is finished: the running nodes use data format {FORMAT}, and convert older data in the background. \
+         To let $delayed/ delay messages, set delayed_publish = true"
+    ))
+}
+
+fn failures<T>(Answers { unanswered, .. }: Answers<T>) -> Option<String> {
+    unanswered.into_iter().map(|node| node.reason).reduce(|all, one| format!("{all}; {one}"))
+}

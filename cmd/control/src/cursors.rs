@@ -1,0 +1,57 @@
+//! Cursors. One holds all there is to know of a position, so it works on any node and does not expire.
+//!
+//! The exception is one that is too long for a URL, because of a very long topic. The node keeps that for a while, and
+//! hands out its hash.
+
+use super::api_keys::hash;
+use super::lock;
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use bifro_api_types::Problem;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use std::collections::VecDeque;
+use std::sync::Mutex;
+
+/// Bytes of the longest cursor that is handed out. Proxies take request lines of 8 KiB.
+const CURSOR_BYTES_MAX: usize = 4_096;
+/// Longer cursors that a node keeps.
+const KEPT_MAX: usize = 128;
+/// Marks a hash. Base64 has no such character.
+const KEPT: char = '~';
+
+/// Long cursors with their hashes, the newest last.
+#[derive(Debug, Default)]
+pub struct Cursors(Mutex<VecDeque<(String, String)>>);
+
+impl Cursors {
+    pub fn write(&self, list: &str, position: &impl Serialize) -> String {
+        let cursor =
+            URL_SAFE_NO_PAD.encode(serde_json::to_vec(&(list, position)).expect("positions are numbers and strings"));
+        if cursor.len() <= CURSOR_BYTES_MAX {
+            return cursor;
+        }
+        let (short, mut kept) = (format!("{KEPT}{}", hash(&cursor)), lock(&self.0));
+        if kept.len() == KEPT_MAX {
+            kept.pop_front();
+        }
+        kept.push_back((short.clone(), cursor));
+        short
+    }
+
+    /// The position in a cursor, which must be from the same `list`.
+    pub fn read<P: DeserializeOwned>(&self, list: &str, cursor: Option<&str>) -> Result<Option<P>, Problem> {
+        let Some(cursor) = cursor.filter(|cursor| !cursor.is_empty()) else { return Ok(None) };
+        let kept = lock(&self.0);
+        let whole = kept.iter().find(|(short, _)| short == cursor).map_or(cursor, |(_, whole)| whole);
+        let read =
+            URL_SAFE_NO_PAD.decode(whole).ok().and_then(|json| serde_json::from_slice::<(String, P)>(&json).ok());
+        match read {
+            Some((of, position)) if of == list => Ok(Some(position)),
+            _ if whole.starts_with(KEPT) => {
+                Err(Problem::invalid("cursor", "this cursor is from another node, or has expired: begin again"))
+            }
+            _ => Err(Problem::invalid("cursor", "this is not a `next_cursor` of this list: begin again without one")),
+        }
+    }
+}

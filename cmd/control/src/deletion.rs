@@ -1,0 +1,297 @@
+//! Deletes a tenant with everything that it has.
+//!
+//! ```text
+//! mark it, which suspends it ─► sessions, messages, queues ─► users, rules, usage ─► keys, bans, settings,
+//! the mark
+//! ```
+//! Every step can be repeated, and the mark goes last. So any node can go on with a deletion that was interrupted.
+//!
+//! Another node may finish first, and then the name may have a new owner. So before each step, a node asks a majority
+//! whether the deletion is still the same. Its own records may be old, because it may have been frozen.
+
+use super::calls::{Answers, Call};
+use super::operations::{erase_delayed, erase_queues, erase_retained, operate, scan_range};
+use super::selector::session_key;
+use super::tasks::{join_all, spawn};
+use super::walk::{self, Part, no_leader};
+use super::{Control, accounts, clock, lock, replication};
+use crate::tenants::DELETING;
+use bifro_access::accounts::Key;
+use bifro_access::directory::keys::StoredKey;
+use bifro_access::directory::{Record, SETTINGS, bans};
+use bifro_api_types::clients::ClientName;
+use bifro_api_types::tenants::TenantDeletion;
+use bifro_api_types::{Problem, Unanswered};
+use bifro_broker::AdminCommand;
+use bifro_core::admin::{SLICE_WORK, Scan, Selection, SessionOp, SessionOutcome};
+use bifro_core::client::ClientInfo;
+use bifro_core::timing::api::{LONG_CALL_TIMEOUT, SHARD_TIMEOUT, WORK_TIMEOUT};
+use serde::{Deserialize, Serialize};
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+use tokio::sync::watch;
+
+/// How long the deletion of a user waits for the end of its sessions.
+const USER_WAIT: Duration = Duration::from_secs(3);
+/// The pause after a step has failed, and before the check that nothing has come late.
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+const SETTLE_PAUSE: Duration = Duration::from_millis(100);
+
+/// Ranges whose sessions are erased at one time.
+const RANGES_AT_ONCE: usize = 8;
+
+/// The value of the mark if the name stays suspended afterwards. Otherwise it is `true`.
+const KEEP_CLOSED: &str = "keep_closed";
+
+calls! { EraseSessions = "erase_sessions", ReadMark = "read_deletion_mark" }
+
+/// The deletions that this node works on.
+pub(super) type Deletions = Mutex<HashMap<String, watch::Receiver<TenantDeletion>>>;
+
+fn mark_of(tenant: &str) -> String {
+    format!("{SETTINGS}{tenant}/{DELETING}")
+}
+
+fn is_kept_closed(control: &Control, tenant: &str) -> bool {
+    control.directory.get::<String>(&mark_of(tenant)).is_some_and(|mark| mark == KEEP_CLOSED)
+}
+
+/// Warns if credentials from outside the API can bring a deleted tenant back.
+fn warn_if_open(control: &Control, tenant: &str) -> Option<String> {
+    let grants = control.oidc.as_ref().filter(|oidc| oidc.may_grant(tenant)).map(|_| "admin.oidc".to_owned());
+    let providers = Vec::from_iter(control.local.auth()?.outside_providers().into_iter().chain(grants)).join(", ");
+    (!providers.is_empty() && !control.local.policies.is_suspended(tenant)).then(|| {
+        let warning = format!(
+            "clients of {tenant:?} may still log in through {providers}, and the deleted rules no longer restrict \
+             them. To prevent that, run `bifroctl tenants delete` again with --keep-closed"
+        );
+        tracing::warn!("{warning}");
+        warning
+    })
+}
+
+/// Asks a node for the version of a tenant's mark, if that mark is deleted.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct ReadMark(String);
+
+impl Call for ReadMark {
+    const IS_SERVED_EARLY: bool = true;
+    type Answer = Option<u64>;
+
+    async fn run(self, control: &Arc<Control>) -> Result<Option<u64>, Problem> {
+        Ok(control.directory.deleted_at(&mark_of(&self.0)))
+    }
+}
+
+/// Whose data is erased, and for how long.
+pub(super) struct Erasure<'a> {
+    control: &'a Arc<Control>,
+    pub(super) tenant: &'a str,
+    /// Only the sessions of this deleted user.
+    user: Option<&'a str>,
+    /// The version of the mark when this began.
+    mark: u64,
+}
+
+impl Erasure<'_> {
+    /// Whether the name is still without a new owner.
+    pub(super) async fn goes_on(&self) -> Result<bool, Problem> {
+        if let Some(user) = self.user {
+            return Ok(self.control.accounts.book().user(self.tenant, user).is_none());
+        }
+        let Answers { answers, unanswered } = self.control.call_all(ReadMark(self.tenant.to_owned())).await;
+        let is_over = answers.iter().any(|(_, deleted_at)| deleted_at.is_some_and(|at| at > self.mark));
+        match unanswered.first() {
+            Some(silent) if !is_over && unanswered.len() >= answers.len() => Err(Problem::unavailable(&silent.reason)),
+            _ => Ok(!is_over),
+        }
+    }
+}
+
+/// Ends the sessions of a deleted user, so that a later user of that name does not get them.
+pub async fn erase_user(control: &Arc<Control>, tenant: String, user: String) -> Option<Unanswered> {
+    let (control, mut last) = (control.clone(), Problem::unavailable("it is under way"));
+    let (report, mut problems) = tokio::sync::mpsc::unbounded_channel();
+    spawn(async move {
+        while let Err(problem) =
+            erase_sessions(&Erasure { control: &control, tenant: &tenant, user: Some(&user), mark: 0 }).await
+        {
+            _ = report.send(problem);
+            tokio::time::sleep(RETRY_PAUSE).await;
+        }
+    });
+    let ended = async {
+        while let Some(problem) = problems.recv().await {
+            last = problem;
+        }
+    };
+    tokio::time::timeout(USER_WAIT, ended).await.err()?;
+    Some(Unanswered::new(
+        None,
+        Problem { detail: format!("the user's sessions are ended later: {}", last.detail), ..last },
+    ))
+}
+
+/// Begins a deletion or goes on with it, and waits for a while.
+pub async fn delete(control: &Arc<Control>, tenant: String, keep_closed: bool) -> Result<TenantDeletion, Problem> {
+    if keep_closed && !is_kept_closed(control, &tenant) {
+        replication::write(control, vec![Record::new(mark_of(&tenant), &KEEP_CLOSED, None)]).await?;
+    } else if !control.local.policies.is_deleting(&tenant) {
+        replication::write(control, vec![Record::new(mark_of(&tenant), &true, None)]).await?;
+    }
+    let mut progress = resume(control, tenant);
+    let _ = tokio::time::timeout(WORK_TIMEOUT, progress.wait_for(|progress| progress.done)).await;
+    Ok(progress.borrow().clone())
+}
+
+/// Goes on with the deletions that were under way when this node stopped.
+pub(super) fn start(control: &Arc<Control>) {
+    let names = control.local.policies.names(|_| true);
+    names
+        .into_iter()
+        .filter(|name| control.local.policies.is_deleting(name))
+        .for_each(|name| drop(resume(control, name)));
+}
+
+fn resume(control: &Arc<Control>, tenant: String) -> watch::Receiver<TenantDeletion> {
+    let mut deletions = lock(&control.deletions);
+    let begin = |tenant: &String| {
+        let (control, tenant, (report, progress)) =
+            (control.clone(), tenant.clone(), watch::channel(TenantDeletion::default()));
+        let mark = control.directory.version_of(&mark_of(&tenant));
+        spawn(async move {
+            let unanswered = loop {
+                match erase(&Erasure { control: &control, tenant: &tenant, user: None, mark }).await {
+                    Ok(unanswered) => break unanswered,
+                    Err(problem) => report.send_modify(|progress| progress.waiting_for = Some(problem.detail)),
+                }
+                tokio::time::sleep(RETRY_PAUSE).await;
+            };
+            lock(&control.deletions).remove(&tenant);
+            let warning = warn_if_open(&control, &tenant);
+            report.send_replace(TenantDeletion { done: true, waiting_for: None, warning, unanswered });
+        });
+        progress
+    };
+    deletions.entry(tenant).or_insert_with_key(begin).clone()
+}
+
+async fn erase(erasure: &Erasure<'_>) -> Result<Vec<Unanswered>, Problem> {
+    let &Erasure { control, tenant, .. } = erasure;
+    // What the last clients have sent may still be on its way, so the last pass must be a second one that finds
+    // nothing.
+    for pass in 0.. {
+        let delayed = erase_delayed(control, erasure).await?;
+        let erased = delayed + erase_sessions(erasure).await? + erase_retained(control, erasure).await?;
+        let queued = if erasure.goes_on().await? { erase_queues(control, tenant).await? } else { 0 };
+        if erased + queued == 0 && pass > 0 {
+            break;
+        }
+        tokio::time::sleep(SETTLE_PAUSE).await;
+    }
+    // Both are made before the question, so that they cannot hit what a new owner writes after it.
+    let now = clock::now();
+    let gone = control.accounts.book().stamp(Key::Gone(tenant), &true, now);
+    // A revoked key is never forgotten.
+    let keys = control.directory.keys(|keys| keys.ids_of(tenant));
+    let mut records: Vec<_> = keys.iter().map(|id| Record::new(StoredKey::record(id), &(), None)).collect();
+    records.extend(StoredKey::end_logins(&control.directory, now, |login| login.tenant.as_deref() == Some(tenant)));
+    for prefix in [bans::RECORDS, SETTINGS].map(|kind| format!("{kind}{tenant}/")) {
+        control
+            .directory
+            .read(&prefix, "", |all| records.extend(all.map(|record| Record::deletion(record.key.clone(), now))));
+    }
+    if is_kept_closed(control, tenant) {
+        let suspension = Record::new(format!("{SETTINGS}{tenant}/suspended"), &true, None);
+        records.retain(|record| record.key != suspension.key);
+        // It must be in force before the mark goes.
+        records.insert(0, suspension);
+    }
+    replication::stamp(control, &mut records, clock::now())?;
+    if !erasure.goes_on().await? {
+        return Ok(Vec::new());
+    }
+    accounts::write(control, vec![gone]).await?;
+    replication::send(control, records).await
+}
+
+async fn erase_sessions(erasure: &Erasure<'_>) -> Result<usize, Problem> {
+    let (control, tenant, user) = (erasure.control, erasure.tenant.to_owned(), erasure.user.map(str::to_owned));
+    // A range without sessions may still keep wills.
+    let (layout, mut erased) = (walk::read_layout_from(control, 0).await, 0);
+    let ranges = layout.parts.iter().filter(|(part, _)| matches!(part, Part::Range { .. }));
+    let pending: Option<Vec<_>> = ranges.map(|(&part, member)| Some((part, member.as_ref()?, 0))).collect();
+    let mut pending = pending.ok_or_else(walk::no_leader)?;
+    while !pending.is_empty() {
+        if !erasure.goes_on().await? {
+            return Ok(0);
+        }
+        let some = pending.split_off(pending.len().saturating_sub(RANGES_AT_ONCE));
+        let call = |&(part, member, from)| {
+            control.call(member, EraseSessions { tenant: tenant.clone(), user: user.clone(), part, from })
+        };
+        for (answer, &(part, member, _)) in join_all(Vec::from_iter(some.iter().map(call))).await.into_iter().zip(&some)
+        {
+            let (count, next) = answer?;
+            erased += count;
+            pending.extend(next.map(|from| (part, member, from)));
+        }
+    }
+    Ok(erased)
+}
+
+/// Ends the sessions of a tenant or a user in one slice of a range, without their wills.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct EraseSessions {
+    tenant: String,
+    user: Option<String>,
+    part: Part,
+    from: u32,
+}
+
+impl Selection for EraseSessions {
+    fn has_client(&self, client: &ClientInfo) -> bool {
+        *client.tenant == self.tenant && self.user.as_deref().is_none_or(|user| *client.user == *user)
+    }
+
+    fn has_kept_wills(&self) -> bool {
+        true
+    }
+}
+
+impl Call for EraseSessions {
+    const TIMEOUT: Duration = LONG_CALL_TIMEOUT;
+    /// Their number, and where the range goes on.
+    type Answer = (usize, Option<u32>);
+
+    async fn run(self, control: &Arc<Control>) -> Result<Self::Answer, Problem> {
+        let scan =
+            Scan { selection: Arc::new(self.clone()), from: self.from, limit: SLICE_WORK, lists_subscriptions: false };
+        let slice = scan_range(&control.local, self.part, scan).await?;
+        // The caller may have been frozen since it has asked.
+        if self.user.is_none() && !control.local.policies.is_deleting(&self.tenant) {
+            return Err(Problem::unavailable(format!("{} does not know of the deletion yet", control.local.node())));
+        }
+        let erasing = slice.items.iter().map(|session| {
+            let (client_id, user) = (session.client.client_id.to_string(), Some(session.client.user.to_string()));
+            let key = session_key(&control.local, &ClientName { tenant: self.tenant.clone(), client_id, user });
+            operate(&control.local, &key, &SessionOp::Erase)
+        });
+        for outcome in join_all(erasing.collect::<Vec<_>>()).await {
+            if matches!(outcome?, SessionOutcome::Elsewhere) {
+                return Err(no_leader());
+            }
+        }
+        Ok((slice.items.len(), slice.next))
+    }
+}
+
+/// Drops what this node remembers of a tenant that was deleted.
+pub(super) async fn forget(control: &Control, tenant: &str) {
+    // A shard that does not answer in time still runs the command.
+    let _ = control.local.shards.ask_all(SHARD_TIMEOUT, |reply| AdminCommand::ResetTraffic(tenant.into(), reply)).await;
+    control.meter.forget(tenant);
+    lock(&control.history.changes).forget(tenant);
+    control.local.reporter.forget(tenant);
+}

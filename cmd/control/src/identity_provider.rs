@@ -1,0 +1,43 @@
+//! The provider of `[admin.oidc]`, at which people sign in.
+
+use bifro_access::auth::LoadError;
+use bifro_access::auth::oidc::Provider;
+use bifro_access::directory::keys::StoredKey;
+use bifro_core::config::OidcConfig;
+use bifro_core::ids::hex;
+use ring::digest::{SHA256, digest};
+use serde_json::json;
+use std::time::Duration;
+use tokio::sync::Semaphore;
+
+/// Sign-ins that wait for the provider at one time. Anybody can begin one.
+pub const SIGN_INS_MAX: usize = 64;
+
+#[derive(Debug)]
+pub struct Oidc {
+    pub provider: Provider,
+    /// The beginning of the ids of logins. It depends on the provider and the grants, so logins under others fail.
+    pub id_prefix: String,
+    pub turns: Semaphore,
+}
+
+impl Oidc {
+    pub(super) fn load(config: &OidcConfig) -> Result<Self, LoadError> {
+        let terms = json!([config.issuer_url, config.client_id, config.grant]).to_string();
+        Ok(Self {
+            provider: Provider::load(config)?,
+            id_prefix: [StoredKey::LOGIN_IDS, &hex(&digest(&SHA256, terms.as_bytes()).as_ref()[..8])].concat(),
+            turns: Semaphore::new(SIGN_INS_MAX),
+        })
+    }
+
+    pub fn lifetime(&self) -> Duration {
+        Duration::from_secs(self.provider.config().lifetime_s.into())
+    }
+
+    /// Whether somebody could sign in for this tenant.
+    pub(super) fn may_grant(&self, tenant: &str) -> bool {
+        let grants = &self.provider.config().grant;
+        grants.iter().any(|grant| grant.tenant_claim.is_some() || grant.tenant.as_deref() == Some(tenant))
+    }
+}

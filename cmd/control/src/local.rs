@@ -1,0 +1,134 @@
+//! This node, as the API sees it.
+
+use super::ApiMetrics;
+use super::clock::ClusterClock;
+use super::shards::Shards;
+use super::tasks::start_threads;
+use crate::cells::AdminState;
+use crate::tenants::Policies;
+use bifro_access::auth::AuthPlane;
+use bifro_api_types::Problem;
+use bifro_broker::TenantRegistry;
+use bifro_core::event::Setting;
+use bifro_core::ids::NodeId;
+use bifro_core::ports::PortError;
+use bifro_core::settings::Resource;
+use bifro_events::reports::Reporter;
+use bifro_transport::clock::Clock;
+use bifro_transport::limiter::Descriptors;
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
+use tokio::runtime::Handle;
+
+/// Shards for each thread that calls web services.
+const SHARDS_PER_WEBHOOK_THREAD: usize = 2;
+
+/// What is known once the node's shards run.
+#[derive(Debug)]
+pub struct Process {
+    /// The node's id; 0 if it is alone.
+    pub node: NodeId,
+    /// Tells this process from others of the node.
+    pub nonce: u64,
+    /// Protocol and address of each listener.
+    pub listeners: Vec<(&'static str, String)>,
+    pub auth: AuthPlane,
+    /// The pool of the clients' connections.
+    pub descriptors: Option<Arc<Descriptors>>,
+}
+
+#[derive(Debug)]
+pub struct Local {
+    pub(super) state: AdminState,
+    pub(super) registry: Arc<TenantRegistry>,
+    pub policies: Arc<Policies>,
+    pub clock: ClusterClock,
+    pub(super) shards: Shards,
+    pub metrics: Arc<ApiMetrics>,
+    pub(super) reporter: Arc<Reporter>,
+    started: Instant,
+    process: OnceLock<Process>,
+    webhook_runtime: OnceLock<Handle>,
+}
+
+impl Local {
+    pub(super) fn new(state: AdminState, registry: Arc<TenantRegistry>, policies: Arc<Policies>, clock: Clock) -> Self {
+        Self {
+            shards: Shards::new(state.shards.clone(), state.metrics.len()),
+            clock: ClusterClock::new(clock),
+            reporter: Arc::new(Reporter::new(ClusterClock::new(clock), state.events.clone())),
+            metrics: Arc::default(),
+            started: Instant::now(),
+            process: OnceLock::new(),
+            webhook_runtime: OnceLock::new(),
+            state,
+            registry,
+            policies,
+        }
+    }
+
+    pub(super) fn start(&self, process: Process) {
+        // A node starts once.
+        let _ = self.process.set(process);
+    }
+
+    pub(super) fn node(&self) -> NodeId {
+        // Other nodes call this one before its shards run.
+        let announced = || self.state.cluster.view().map_or(NodeId(0), |view| view.me.id);
+        self.process.get().map_or_else(announced, |process| process.node)
+    }
+
+    pub(super) fn nonce(&self) -> u64 {
+        self.process.get().map_or(0, |process| process.nonce)
+    }
+
+    pub fn listeners(&self) -> &[(&'static str, String)] {
+        self.process.get().map_or(&[], |process| &process.listeners)
+    }
+
+    pub fn auth(&self) -> Option<&AuthPlane> {
+        self.process.get().map(|process| &process.auth)
+    }
+
+    pub fn descriptors(&self) -> Option<&Arc<Descriptors>> {
+        self.process.get()?.descriptors.as_ref()
+    }
+
+    /// The threads that call web services for logins, permissions and events.
+    pub(super) fn webhook_runtime(&self) -> &Handle {
+        let count = self.shards.all().len().div_ceil(SHARDS_PER_WEBHOOK_THREAD);
+        self.webhook_runtime.get_or_init(|| start_threads("webhook", count))
+    }
+
+    /// Copies the load of authentication into the metrics.
+    pub(super) fn measure_logins(&self) {
+        let Some(usage) = self.auth().map(AuthPlane::usage) else { return };
+        self.metrics.password_checks.set(usage.hashes_pending as u64);
+        self.metrics.password_checks_refused.set(usage.hashes_refused);
+        self.metrics.weak_hashes_postponed.set(usage.weak_hashes_postponed);
+        self.metrics.login_calls.set(usage.http_pending as u64);
+        self.metrics.database_logins.set(usage.database_pending);
+        self.metrics.database_failures.set(usage.database_failures);
+    }
+
+    pub(super) fn uptime(&self) -> Duration {
+        self.started.elapsed()
+    }
+
+    /// Why the storage has refused something of a tenant.
+    pub(super) fn refused(&self, tenant: &str, error: PortError) -> Problem {
+        if error != PortError::QuotaExceeded {
+            return Problem::unavailable("the storage is unavailable, so the outcome is unknown: try again");
+        }
+        Problem::conflict(
+            match self.registry.find(tenant).and_then(|tenant| tenant.quota.take_refusal(Resource::ALL)) {
+                Some(Setting::Tenant(key)) => format!("the tenant's {key} is reached"),
+                _ => {
+                    "a queue is full, subscriptions_per_session_max or a quota of the tenant is reached, or a node is \
+                  short of disk or memory"
+                        .to_owned()
+                }
+            },
+        )
+    }
+}

@@ -1,0 +1,424 @@
+//! Reads all that a cluster stores, page by page, while it runs.
+//!
+//! The order is that of a restore: settings of plans and tenants, sessions, retained messages, queues, quotas, users
+//! with rules and usage, bans, delayed messages, keys.
+//! Users come late so that their clients wait for their sessions. A delayed message may be due at once, and needs all.
+//!
+//! A page is complete or fails, and can be asked for again.
+
+use super::delayed_backup::{DelayedOffset, export_delayed};
+use super::entries::{identity_of, owner_of, subscribed_of};
+use super::queue_backup::{LogOffset, export_declarations, export_entries};
+use super::retained::{retain_nodes, scan_retained};
+use super::sessions::{operate, scan_range, show_queued};
+use super::{Answer, blobs, can_delay};
+use crate::Control;
+use crate::calls::Call;
+use crate::local::Local;
+use crate::queues::QueueKey;
+use crate::selector::{self, session_key};
+use crate::tasks::join_all;
+use crate::usage::{self, SaveUsage};
+use crate::walk::{self, PAGE_BYTES, PAGE_TIME, Part, no_leader};
+use bifro_access::accounts::{Book, Key};
+use bifro_access::directory::keys::StoredKey;
+use bifro_access::directory::{self, Directory, PLANS, Record, SETTINGS, bans};
+use bifro_api_types::Problem;
+use bifro_api_types::backup::{BackupEntry, Queued};
+use bifro_api_types::clients::{ClientName, Selector};
+use bifro_api_types::messages::ShownMessage;
+use bifro_core::admin::{SessionOp, SessionOutcome, SessionReport, Slice};
+use bifro_core::ids::{InboxSeq, Slot};
+use bifro_core::message::QoS;
+use bifro_core::ports::InboxMessage;
+use bifro_core::settings::Resource;
+use bifro_events::clock;
+use serde::{Deserialize, Serialize};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// Sessions, or messages, that are read from a shard at once.
+const READ_AT_ONCE: usize = 256;
+/// What an entry or a message counts towards the size of a page, besides its text.
+const OVERHEAD_BYTES: usize = 200;
+
+calls! { ExportSessions = "export_sessions", ExportRetained = "export_retained" }
+
+/// Where a backup goes on.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub enum Position {
+    Tenants(String),
+    Sessions(Part, SessionOffset),
+    Retained(ExportRetained),
+    Queues(QueueKey),
+    QueueEntries(Option<LogOffset>),
+    Quotas(String),
+    Accounts(String),
+    Bans(String),
+    Delayed(DelayedOffset),
+    Keys,
+}
+
+/// A session of a range, and how far its queue has been read.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct SessionOffset {
+    at: u32,
+    queue: Option<QueueOffset>,
+    /// Only the sessions of this tenant.
+    tenant: Option<String>,
+    /// As [`BackupQuery::blobs`].
+    #[serde(default)]
+    names_blobs: bool,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct QueueOffset {
+    session: ClientName,
+    /// Tells the session from a later one at its position.
+    generation: u32,
+    from: u64,
+    /// Messages that are in the backup.
+    place: usize,
+    /// Messages still to read. Later ones came after the backup began, and might never end.
+    left: usize,
+}
+
+/// The entries of a page.
+#[derive(Debug)]
+struct Entries<T = BackupEntry> {
+    all: Vec<T>,
+    bytes: usize,
+    began: Instant,
+}
+
+impl<T> Entries<T> {
+    fn new() -> Self {
+        Self { all: Vec::new(), bytes: 0, began: Instant::now() }
+    }
+
+    fn push(&mut self, entry: T, text_bytes: usize) {
+        self.all.push(entry);
+        self.bytes += text_bytes + OVERHEAD_BYTES;
+    }
+
+    fn is_full(&self) -> bool {
+        self.bytes >= PAGE_BYTES || self.began.elapsed() >= PAGE_TIME
+    }
+}
+
+/// Reads a page of the sessions of a range.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct ExportSessions(Part, SessionOffset);
+
+impl Call for ExportSessions {
+    const TIMEOUT: Duration = Duration::from_secs(10);
+    type Answer = (Vec<BackupEntry>, Option<SessionOffset>);
+
+    async fn run(self, control: &Arc<Control>) -> Result<Self::Answer, Problem> {
+        let (Self(part, SessionOffset { at, queue: mut begun, tenant, names_blobs }), mut entries) =
+            (self, Entries::new());
+        let (selector, mut from) = (Selector { tenant, ..Selector::default() }, Some(at));
+        while let Some(at) = from {
+            let slice = scan_range(&control.local, part, selector::scan(&selector, at, READ_AT_ONCE, true)).await?;
+            let first = slice.items.first().map(|session| session.slot);
+            if let Some(gone) = begun.take_if(|begun| first != Some(Slot { index: at, generation: begun.generation })) {
+                entries.push(BackupEntry::Ended { session: gone.session }, 0);
+            }
+            for session in slice.items {
+                let at = session.slot.index;
+                if entries.is_full() {
+                    return Ok((entries.all, Some(SessionOffset { at, queue: begun, tenant: None, names_blobs })));
+                }
+                if let Some(rest) =
+                    export_session(&control.local, session, begun.take(), names_blobs, &mut entries).await?
+                {
+                    return Ok((entries.all, Some(SessionOffset { at, queue: Some(rest), tenant: None, names_blobs })));
+                }
+            }
+            from = slice.next;
+        }
+        Ok((entries.all, None))
+    }
+}
+
+/// A backup needs the payload only once.
+fn saved(message: ShownMessage) -> ShownMessage {
+    ShownMessage { decoded: None, ..message }
+}
+
+/// Leaves out messages with QoS 0, and those whose blob is gone.
+async fn export_messages(local: &Local, queue: &[InboxMessage], names_blobs: bool) -> Answer<Vec<Queued>> {
+    let mut all = Vec::new();
+    for queued in queue.iter().filter(|queued| queued.qos != QoS::AtMostOnce) {
+        let blob = queued.message.blob().filter(|_| names_blobs).map(|blob| blob.id().to_string());
+        let message = show_queued(local, queued, if blob.is_some() { 0 } else { usize::MAX }).await?;
+        if blob.is_some() || !message.truncated {
+            let (subscription_ids, check) = (queued.subscription_ids.to_vec(), queued.check_delivery);
+            all.push(Queued { message: saved(message), blob, subscription_ids, check });
+        }
+    }
+    Ok(all)
+}
+
+/// Adds a session, or the rest of one. Returns where it goes on if the page is full.
+async fn export_session(
+    local: &Local,
+    session: SessionReport,
+    begun: Option<QueueOffset>,
+    names_blobs: bool,
+    entries: &mut Entries,
+) -> Result<Option<QueueOffset>, Problem> {
+    let client = owner_of(&session.client);
+    let (name, name_bytes) = (client.name(), client.text_bytes());
+    let key = session_key(local, &name);
+    let mut offset = begun.unwrap_or_else(|| {
+        // Only its connection knows how long a connected session may last.
+        let longest = Some(key.tenant.settings.session_expiry_max_s)
+            .filter(|&seconds| session.is_connected && seconds < u32::MAX);
+        let left = session.expires_at.map(|at| at.since(local.clock.now()).as_secs() + 1);
+        entries.push(BackupEntry::Session { client, expires_in_s: left.or(longest.map(u64::from)) }, name_bytes);
+        QueueOffset {
+            session: name.clone(),
+            generation: session.slot.generation,
+            from: 0,
+            place: 0,
+            left: session.queued,
+        }
+    });
+    while offset.left > 0 {
+        if entries.is_full() {
+            return Ok(Some(offset));
+        }
+        let peek = operate(local, &key, &SessionOp::Peek(InboxSeq(offset.from), offset.left.min(READ_AT_ONCE)));
+        let Slice { items, next } = match (peek.await?, operate(local, &key, &SessionOp::Report).await?) {
+            (SessionOutcome::Queue(slice), SessionOutcome::Report(still)) if still.slot == session.slot => slice,
+            (SessionOutcome::Elsewhere, _) | (_, SessionOutcome::Elsewhere) => return Err(no_leader()),
+            _ => {
+                entries.push(BackupEntry::Ended { session: name }, name_bytes);
+                return Ok(None);
+            }
+        };
+        let (messages, place) = (export_messages(local, &items, names_blobs).await?, offset.place);
+        offset.place += messages.len();
+        (offset.from, offset.left) = next.map_or((0, 0), |next| (next.0, offset.left.saturating_sub(items.len())));
+        if !messages.is_empty() {
+            let bytes: usize = messages.iter().map(|queued| queued.message.text_bytes() + OVERHEAD_BYTES).sum();
+            entries.push(BackupEntry::Messages { session: name.clone(), place, messages }, name_bytes + bytes);
+        }
+    }
+    if !session.subscriptions.is_empty() {
+        let bytes: usize = session.subscriptions.iter().map(|(filter, _)| filter.len() + OVERHEAD_BYTES / 2).sum();
+        let subscriptions = session.subscriptions.into_iter().map(subscribed_of).collect();
+        entries.push(BackupEntry::Subscriptions { session: name, subscriptions }, name_bytes + bytes);
+    }
+    Ok(None)
+}
+
+/// A node that has just come back may lack messages, and does not know. So a majority is asked.
+async fn export_retained(
+    control: &Arc<Control>,
+    from: ExportRetained,
+) -> Result<(Vec<BackupEntry>, Option<ExportRetained>), Problem> {
+    let retain_nodes = retain_nodes(&control.peers)?;
+    let asked: Vec<_> = retain_nodes[..=retain_nodes.len() / 2]
+        .iter()
+        .map(|retain_node| control.call(retain_node, from.clone()))
+        .collect();
+    let pages = join_all(asked).await.into_iter().collect::<Result<Vec<_>, _>>()?;
+    let next = pages.iter().filter_map(|(_, next)| next.clone()).min();
+    let mut all: Vec<_> = pages.into_iter().flat_map(|(page, _)| page).collect();
+    all.retain(|(at, ..)| next.as_ref().is_none_or(|next| at < next));
+    all.sort_by(|one, other| (&one.0, other.1).cmp(&(&other.0, one.1)));
+    all.dedup_by(|older, newer| older.0 == newer.0);
+    Ok((all.into_iter().map(|(.., entry)| entry).collect(), next))
+}
+
+async fn export_sessions(
+    control: &Arc<Control>,
+    from: Part,
+    offset: SessionOffset,
+    only: Option<&str>,
+    names_blobs: bool,
+) -> Answer<(Vec<BackupEntry>, Position)> {
+    let retained = Position::Retained(ExportRetained { tenant: only.unwrap_or_default().to_owned(), topic: "".into() });
+    let layout = walk::read_layout(control).await;
+    // Without replicas, a silent node has sessions that no other has.
+    if let Some(silent) = layout.unanswered.first().filter(|_| layout.hosts.is_empty()) {
+        return Err(Problem::unavailable(&silent.reason));
+    }
+    // The range has become empty.
+    if let Some(gone) = offset.queue.clone().filter(|_| !layout.parts.contains_key(&from)) {
+        return Ok((
+            vec![BackupEntry::Ended { session: gone.session }],
+            Position::Sessions(from, SessionOffset::default()),
+        ));
+    }
+    let mut parts = layout.parts.range(from..);
+    let Some((&part, member)) = parts.next() else {
+        return Ok((Vec::new(), retained));
+    };
+    let offset = if part == from { offset } else { SessionOffset::default() };
+    let export = ExportSessions(part, SessionOffset { tenant: only.map(str::to_owned), names_blobs, ..offset });
+    let (entries, rest) = control.call(member.as_ref().ok_or_else(walk::no_leader)?, export).await?;
+    let next =
+        rest.map(|offset| (part, offset)).or_else(|| parts.next().map(|(&part, _)| (part, SessionOffset::default())));
+    Ok((entries, next.map_or(retained, |(part, offset)| Position::Sessions(part, offset))))
+}
+
+/// A page of the records below `prefix`, and the key of the next.
+fn export_records(
+    directory: &Directory,
+    prefix: &str,
+    from: &str,
+    is_wanted: fn(&str) -> bool,
+) -> (Vec<BackupEntry>, Option<String>) {
+    let (records, next) = directory.read(prefix, from, directory::page);
+    (records.into_iter().filter(|record| is_wanted(&record.key)).map(entry).collect(), next)
+}
+
+/// A page of the settings of one tenant, or of all plans and tenants.
+fn export_settings(
+    directory: &Directory,
+    from: &str,
+    only: Option<&str>,
+    is_wanted: fn(&str) -> bool,
+) -> (Vec<BackupEntry>, Option<String>) {
+    if only.is_some() || from >= SETTINGS {
+        return export_records(directory, &below(SETTINGS, only), from, is_wanted);
+    }
+    let (entries, next) = export_records(directory, PLANS, from, is_wanted);
+    (entries, next.or_else(|| Some(SETTINGS.to_owned())))
+}
+
+fn below(prefix: &str, tenant: Option<&str>) -> String {
+    tenant.map_or_else(|| prefix.to_owned(), |tenant| format!("{prefix}{tenant}/"))
+}
+
+/// A page of users, rules and usage, and the key of the next.
+async fn export_accounts(control: &Arc<Control>, from: &str, only: Option<&str>) -> (Vec<BackupEntry>, Option<String>) {
+    if from.is_empty() {
+        control.call_all(SaveUsage(only.map(str::to_owned))).await;
+    }
+    control.local.shards.pace().await;
+    let (book, mut entries) = (control.accounts.book(), Entries::new());
+    let prefixes = only.map_or_else(|| vec![String::new()], |tenant| Book::prefixes_of(tenant, clock::now()));
+    for stored in prefixes.iter().flat_map(|prefix| book.below(prefix, from)) {
+        if entries.is_full() {
+            return (entries.all, Some(stored.text().to_owned()));
+        }
+        if let Some(value) =
+            stored.value().filter(|_| !stored.is_deleted() && !matches!(stored.key(), Some(Key::Gone(_))))
+        {
+            entries.push(
+                BackupEntry::Record { key: usage::key_in_backup(&book, stored), value, forget_at: None },
+                stored.bytes(),
+            );
+        }
+    }
+    (entries.all, None)
+}
+
+fn is_quota(key: &str) -> bool {
+    key.rsplit('/').next().is_some_and(|setting| setting.starts_with("quota."))
+}
+
+pub fn entry(Record { key, value, forget_at, .. }: Record) -> BackupEntry {
+    BackupEntry::Record { key, value, forget_at }
+}
+
+/// Reads a page of the retained messages, from this tenant and topic on.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct ExportRetained {
+    tenant: String,
+    topic: Box<str>,
+}
+
+impl Call for ExportRetained {
+    const TIMEOUT: Duration = Duration::from_secs(10);
+    /// Each entry comes with its place and its version.
+    type Answer = (Vec<(Self, (u64, u64), BackupEntry)>, Option<Self>);
+
+    async fn run(self, control: &Arc<Control>) -> Result<Self::Answer, Problem> {
+        let (mut tenants, mut entries) = (control.local.registry.all(), Entries::new());
+        tenants.retain(|tenant| *tenant.name >= *self.tenant && tenant.quota.used(Resource::TotalRetainTopics) > 0);
+        tenants.sort_unstable_by(|one, other| one.name.cmp(&other.name));
+        for tenant in tenants.iter().map(|tenant| &*tenant.name) {
+            let mut from = Some(if tenant == self.tenant { self.topic.clone() } else { "".into() });
+            while let Some(topic) = from {
+                let slice = scan_retained(&control.local, tenant, None, topic, READ_AT_ONCE).await?;
+                for (retained, version) in slice.items {
+                    let view = retained.message.view();
+                    let at = Self { tenant: tenant.to_owned(), topic: view.topic.into() };
+                    if entries.is_full() {
+                        return Ok((entries.all, Some(at)));
+                    }
+                    let (publisher, message) =
+                        (identity_of(&retained.publisher), saved(blobs::show(&control.local, view, usize::MAX).await?));
+                    if message.truncated {
+                        continue;
+                    }
+                    let bytes = publisher.text_bytes() + message.text_bytes();
+                    entries.push((at, version, BackupEntry::Retained { publisher, message: Box::new(message) }), bytes);
+                }
+                from = slice.next;
+            }
+        }
+        Ok((entries.all, None))
+    }
+}
+
+/// A page, and where the backup goes on. With `only`, it may still have sessions and messages of other tenants.
+pub async fn export(
+    control: &Arc<Control>,
+    position: Position,
+    only: Option<&str>,
+    names_blobs: bool,
+) -> Answer<(Vec<BackupEntry>, Option<Position>)> {
+    // The keys of one tenant would lock everybody else out of a cluster that has no keys.
+    let keys = only.is_none().then_some(Position::Keys);
+    Ok(match position {
+        Position::Tenants(from) => {
+            let (entries, rest) = export_settings(&control.directory, &from, only, |key| !is_quota(key));
+            let first = Position::Sessions(Part::Range { range: 0, node: None }, SessionOffset::default());
+            (entries, Some(rest.map_or(first, Position::Tenants)))
+        }
+        Position::Sessions(part, offset) => export_sessions(control, part, offset, only, names_blobs)
+            .await
+            .map(|(entries, next)| (entries, Some(next)))?,
+        Position::Retained(export) => {
+            let (entries, rest) = export_retained(control, export).await?;
+            let rest = rest.filter(|rest| only.is_none_or(|only| only == rest.tenant));
+            (entries, Some(rest.map_or(Position::Queues(QueueKey::default()), Position::Retained)))
+        }
+        Position::Queues(from) => {
+            let (entries, rest) = export_declarations(&control.queues, &from, only);
+            (entries, Some(rest.map_or(Position::QueueEntries(None), Position::Queues)))
+        }
+        Position::QueueEntries(offset) => {
+            let (entries, rest) = export_entries(control, offset, only).await?;
+            (entries, Some(if rest.is_some() { Position::QueueEntries(rest) } else { Position::Quotas(String::new()) }))
+        }
+        Position::Quotas(from) => {
+            let (entries, rest) = export_settings(&control.directory, &from, only, is_quota);
+            (entries, Some(rest.map_or(Position::Accounts(String::new()), Position::Quotas)))
+        }
+        Position::Accounts(from) => {
+            let (entries, rest) = export_accounts(control, &from, only).await;
+            (entries, Some(rest.map_or(Position::Bans(String::new()), Position::Accounts)))
+        }
+        Position::Bans(from) => {
+            let (entries, rest) = export_records(&control.directory, &below(bans::RECORDS, only), &from, |_| true);
+            let first = (only.unwrap_or_default().to_owned(), Default::default());
+            let next = if can_delay(&control.local).await? { Some(Position::Delayed(first)) } else { keys };
+            (entries, rest.map(Position::Bans).or(next))
+        }
+        Position::Delayed(from) => {
+            let (entries, rest) = export_delayed(control, from, only).await?;
+            (entries, rest.map(Position::Delayed).or(keys))
+        }
+        // All on one page, because a restore that began without a key cannot go on once one exists.
+        Position::Keys => {
+            (control.directory.read(StoredKey::RECORDS, "", |keys| keys.cloned().map(entry).collect()), None)
+        }
+    })
+}

@@ -1,0 +1,202 @@
+//! Walks through the delayed messages of a tenant in the order of their ids. Lists, cancellations and backups use it.
+//!
+//! In one step, every range that has some reads a few. The step is complete up to the first that any range has left.
+
+use super::entries::owner_of;
+use super::{Answer, blobs};
+use crate::Control;
+use crate::calls::Call;
+use crate::local::Local;
+use crate::tasks::join_all;
+use crate::walk::{PAGE_BYTES, PAGE_TIME, RETRY_PAUSE, no_leader};
+use bifro_api_types::backup::{Queued, SavedDelayed};
+use bifro_api_types::messages::ShownMessage;
+use bifro_broker::AdminCommand;
+use bifro_core::admin::StoreCommand;
+use bifro_core::delayed::{DelayedId, DelayedOp, DelayedOutcome, DelayedScan, ServedSchedules, WaitingMessage};
+use bifro_core::ids::RangeIdx;
+use bifro_core::tenant::TenantCtx;
+use bifro_core::timing::FAILOVER;
+use bifro_core::timing::api::{LONG_CALL_TIMEOUT, SHARD_TIMEOUT, WORK_TIMEOUT};
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// Messages that a node reads in one step of a search, a cancellation or a backup.
+pub const READ_AT_ONCE: usize = 2_048;
+
+/// What a message counts towards the size of a page, besides its text.
+const OVERHEAD_BYTES: usize = 400;
+
+calls! { Step = "walk_delayed" }
+
+/// A [`DelayedId`] between nodes and in cursors.
+pub type Place = (u64, u64);
+
+pub const fn place_of(id: DelayedId) -> Place {
+    (id.due, id.number)
+}
+
+const fn id_at((due, number): Place) -> DelayedId {
+    DelayedId { due, number }
+}
+
+/// One step of a walk.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Step {
+    pub tenant: String,
+    pub from: Place,
+    pub to: Option<Place>,
+    pub filter: Option<String>,
+    /// The messages that are wanted. A cancellation reports all that it has deleted.
+    pub limit: usize,
+    pub payload_bytes_max: usize,
+    pub cancels: bool,
+}
+
+/// What a step has found.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct Found {
+    pub messages: Vec<(Place, SavedDelayed)>,
+    pub next: Option<Place>,
+    /// The next tenant by name that has delayed messages.
+    pub(super) next_tenant: Option<String>,
+    /// The ranges that have answered.
+    ranges: Vec<u16>,
+}
+
+pub(super) async fn survey(local: &Local, tenant: &str) -> Answer<Vec<ServedSchedules>> {
+    local
+        .shards
+        .ask_all(SHARD_TIMEOUT, |reply| AdminCommand::Store(StoreCommand::Schedules(tenant.into(), reply)))
+        .await
+}
+
+/// Whether `$delayed/` delays on this node, unless a tenant's setting forbids it.
+pub async fn can_delay(local: &Local) -> Answer<bool> {
+    Ok(survey(local, "").await?.iter().any(|shard| shard.can_delay))
+}
+
+pub(super) fn operate(
+    local: &Local,
+    tenant: &Arc<TenantCtx>,
+    (shard, range): (usize, RangeIdx),
+    op: DelayedOp,
+) -> impl Future<Output = Answer<DelayedOutcome>> + use<> {
+    let tenant = tenant.clone();
+    local
+        .shards
+        .ask(shard, WORK_TIMEOUT, move |reply| AdminCommand::Store(StoreCommand::Delayed(tenant, range, op, reply)))
+}
+
+async fn saved(local: &Local, waiting: &WaitingMessage, payload_bytes_max: usize) -> Answer<SavedDelayed> {
+    let WaitingMessage { id, due_at, delayed } = waiting;
+    let message = blobs::show(local, delayed.message.view(), payload_bytes_max).await?;
+    let blob = delayed.message.blob().map(|blob| blob.id().to_string());
+    Ok(SavedDelayed {
+        id: id.to_string(),
+        due_at_us: due_at.as_micros(),
+        received_at_us: delayed.received_at.as_micros(),
+        expiry_us: delayed.lifetime.map(|time| time.as_micros() as u64),
+        publisher: owner_of(&delayed.client),
+        queued: Queued {
+            message: ShownMessage { decoded: None, ..message },
+            blob,
+            subscription_ids: Vec::new(),
+            check: false,
+        },
+    })
+}
+
+pub fn bytes_of(saved: &SavedDelayed) -> usize {
+    saved.publisher.text_bytes() + saved.queued.message.text_bytes() + OVERHEAD_BYTES
+}
+
+impl Step {
+    /// Has each range of this node read its share. Returns the messages unsorted.
+    async fn read(&self, local: &Local, found: &mut Found) -> Answer<Vec<WaitingMessage>> {
+        let (shards, mut filled) = (survey(local, &self.tenant).await?, Vec::new());
+        let topic = self.filter.as_deref().filter(|filter| !filter.contains(['+', '#']));
+        for (shard, ServedSchedules { placement, served, .. }) in shards.iter().enumerate() {
+            for &(range, waiting) in served {
+                if waiting > 0 && topic.is_none_or(|topic| placement.range_of(&self.tenant, topic) == range) {
+                    filled.push(((shard, range), waiting));
+                } else {
+                    found.ranges.push(range.0);
+                }
+            }
+        }
+        found.next_tenant = shards.iter().filter_map(|shard| shard.next_tenant.as_deref()).min().map(str::to_owned);
+        let Some(tenant) = local.registry.find(&self.tenant) else { return Ok(Vec::new()) };
+        let (total, mut messages) = (filled.iter().map(|(_, waiting)| waiting).sum::<u64>(), Vec::new());
+        let wanted = if self.filter.is_some() { READ_AT_ONCE } else { self.limit } as u64;
+        let ask = |&(place, waiting): &(_, u64)| {
+            let (limit, filter) = ((wanted * waiting / total + 4) as usize, self.filter.as_deref().map(Box::from));
+            let scan = DelayedScan { from: id_at(self.from), to: self.to.map(id_at), limit, filter };
+            operate(local, &tenant, place, if self.cancels { DelayedOp::Cancel(scan) } else { DelayedOp::List(scan) })
+        };
+        for (outcome, ((_, range), _)) in
+            join_all(Vec::from_iter(filled.iter().map(ask))).await.into_iter().zip(&filled)
+        {
+            if let Ok(DelayedOutcome::Done(mut some, next)) = outcome {
+                messages.append(&mut some);
+                found.next = found.next.into_iter().chain(next.map(place_of)).min();
+                found.ranges.push(range.0);
+            }
+        }
+        Ok(messages)
+    }
+
+    /// Takes this step on all nodes.
+    pub async fn take(&self, control: &Arc<Control>) -> Answer<Found> {
+        let (began, mut cancelled) = (Instant::now(), BTreeMap::new());
+        let Some(own) = survey(&control.local, "").await?.into_iter().find(|shard| shard.can_delay) else {
+            return Ok(Found::default());
+        };
+        control.local.shards.pace().await;
+        loop {
+            let nodes = Vec::from_iter(control.call_all(self.clone()).await.split().0);
+            let ranges = BTreeSet::from_iter(nodes.iter().flat_map(|node| node.ranges.iter().copied()));
+            let mut next = nodes.iter().filter_map(|node| node.next).min();
+            let next_tenant = nodes.iter().filter_map(|node| node.next_tenant.clone()).min();
+            let mut messages = std::mem::take(&mut cancelled);
+            messages.extend(nodes.into_iter().flat_map(|node| node.messages));
+            if ranges.len() == usize::from(own.placement.ranges) {
+                if !self.cancels {
+                    next = next.into_iter().chain(messages.keys().nth(self.limit).copied()).min();
+                    messages.retain(|place, _| next.is_none_or(|next| *place < next));
+                }
+                return Ok(Found { messages: messages.into_iter().collect(), next, next_tenant, ranges: Vec::new() });
+            }
+            if began.elapsed() >= FAILOVER {
+                return Err(no_leader());
+            }
+            cancelled.extend(messages.into_iter().filter(|_| self.cancels));
+            tokio::time::sleep(RETRY_PAUSE).await;
+        }
+    }
+}
+
+impl Call for Step {
+    const TIMEOUT: Duration = LONG_CALL_TIMEOUT;
+    type Answer = Found;
+
+    async fn run(self, control: &Arc<Control>) -> Answer<Found> {
+        let (began, mut found, mut bytes) = (Instant::now(), Found::default(), 0);
+        let mut messages = self.read(&control.local, &mut found).await?;
+        messages.sort_unstable_by_key(|waiting| waiting.id);
+        for waiting in messages {
+            let (place, count) = (place_of(waiting.id), found.messages.len());
+            let is_full = count == self.limit || bytes >= PAGE_BYTES || count > 0 && began.elapsed() >= PAGE_TIME;
+            if !self.cancels && (is_full || found.next.is_some_and(|next| place >= next)) {
+                found.next = found.next.into_iter().chain([place]).min();
+                break;
+            }
+            let saved = saved(&control.local, &waiting, self.payload_bytes_max).await?;
+            bytes += bytes_of(&saved);
+            found.messages.push((place, saved));
+        }
+        Ok(found)
+    }
+}

@@ -1,0 +1,255 @@
+//! Finds, declares and deletes queues.
+
+use super::Answer;
+use crate::queues::catalog::{BY_API, Catalog, withdrawal};
+use crate::queues::status::{self, Status, Survey, survey, survey_whole};
+use crate::queues::{self, Arrival, QueueKey, Queues, change};
+use crate::{Control, replication};
+use bifro_access::directory::Record;
+use bifro_api_types::keys::Principal;
+use bifro_api_types::queues::Queue;
+use bifro_api_types::request::Paging;
+use bifro_api_types::{Changed, Page, Problem, Unanswered};
+use bifro_config::queues::Definition;
+use bifro_connect::ConfigError;
+use bifro_core::queue::{LogKind, PartitionOp, PartitionOutcome, QueueSelector};
+use std::sync::Arc;
+
+/// Queues and connectors that the API declares in a cluster, and that the keys of a tenant declare for it.
+const QUEUES_MAX: usize = 20_000;
+const TENANTS_QUEUES_MAX: usize = 100;
+
+pub fn invalid(ConfigError { key, problem }: ConfigError) -> Problem {
+    Problem::invalid(&key, problem)
+}
+
+pub fn missing(what: &str, QueueKey { tenant, name }: &QueueKey) -> Problem {
+    Problem::not_found(format!("the tenant {tenant:?} has no {what} {name:?}")).at("name")
+}
+
+/// The partitions of a queue that exists.
+pub async fn find(control: &Arc<Control>, key: &QueueKey) -> Answer<(Vec<Status>, Vec<Unanswered>)> {
+    let Survey { mut queues, unanswered, .. } = survey(control, key.clone().into()).await;
+    Ok((queues.remove(key).ok_or_else(|| missing("queue", key))?, unanswered))
+}
+
+/// As [`find`], for a request that must reach all partitions.
+pub async fn find_whole(control: &Arc<Control>, key: &QueueKey) -> Answer<Vec<Status>> {
+    survey_whole(control, key.clone().into()).await?.remove(key).ok_or_else(|| missing("queue", key))
+}
+
+/// A page of the queues for which `item` gives something.
+pub async fn page<T>(
+    control: &Arc<Control>,
+    tenant: Option<String>,
+    paging: &Paging,
+    item: impl Fn(&QueueKey, Queue) -> Option<T>,
+) -> Answer<Page<T>> {
+    let from: QueueKey = control.cursors.read("queues", paging.cursor.as_deref())?.unwrap_or_default();
+    let Survey { queues, unanswered, .. } = survey(control, QueueSelector { tenant, name: None }).await;
+    let mut all = queues
+        .range(from..)
+        .filter_map(|(key, it)| Some((key, item(key, status::show(&control.queues, key, it, &[]))?)));
+    let items = all.by_ref().take(paging.limit()).map(|(_, item)| item).collect();
+    Ok(Page { items, next_cursor: all.next().map(|(key, _)| control.cursors.write("queues", key)), unanswered })
+}
+
+/// The API does not change what a file declares.
+pub fn check_author(queues: &Queues, key: &QueueKey) -> Answer<()> {
+    let catalog = queues.catalog();
+    match catalog.queues.get(key).and_then(|known| known.authors.iter().find(|author| *author != BY_API)) {
+        Some(node) => Err(Problem::conflict(format!("the configuration file of {node} declares it: change it there"))),
+        None => Ok(()),
+    }
+}
+
+/// Whether the API may replace what is declared now.
+fn check_replacement(queues: &Queues, who: &Principal, key: &QueueKey, new: &Definition) -> Answer<()> {
+    check_author(queues, key)?;
+    let catalog = queues.catalog();
+    let Some(old) = catalog.get(key) else {
+        let own = catalog.declared().filter(|(other, _)| other.tenant == key.tenant).count();
+        if catalog.declared().count() >= QUEUES_MAX || who.tenant.is_some() && own >= TENANTS_QUEUES_MAX {
+            queues.local.metrics.records_refused.add(1);
+            return Err(Problem::conflict(format!(
+                "a cluster has at most {QUEUES_MAX} queues, and the keys of a tenant make at most {TENANTS_QUEUES_MAX}"
+            )));
+        }
+        return Ok(());
+    };
+    let problem = if old.definition.connector().is_some() != new.connector().is_some() {
+        "a queue and a connector of one tenant cannot have the same name"
+    } else if !new.shape().is_ok_and(|shape| old.shape.has(shape.first)) {
+        "partitions and partition_by cannot be changed, because that would break the order: use a new name"
+    } else {
+        return Ok(());
+    };
+    Err(Problem::conflict(problem))
+}
+
+/// Gives records their versions. A declaration that this node has missed since the arrival is newer, and wins.
+fn stamped(
+    control: &Control,
+    who: &Principal,
+    arrival: &Arrival,
+    records: impl IntoIterator<Item = Record>,
+) -> Answer<Vec<Record>> {
+    let mut records = Vec::from_iter(records.into_iter().map(|record| record.by(who.tenant.clone())));
+    replication::stamp(control, &mut records, arrival.date)?;
+    Ok(records)
+}
+
+/// Refuses records that another request has overtaken. Two records of one node must never have the same version.
+async fn send_stamped(control: &Arc<Control>, records: Vec<Record>) -> Answer<Vec<Unanswered>> {
+    if records.iter().any(|record| control.directory.version_of(&record.key) >= record.written_at()) {
+        return Err(Problem::conflict(queues::OVERTAKEN));
+    }
+    replication::send(control, records).await
+}
+
+/// The leaders of the partitions may know a declaration that this node still lacks.
+fn newest_revision(catalog: &Catalog, key: &QueueKey, partitions: &[Status]) -> u64 {
+    partitions.iter().map(|it| it.revision).fold(catalog.revision(key), u64::max)
+}
+
+pub async fn declare(
+    control: &Arc<Control>,
+    who: &Principal,
+    arrival: &Arrival,
+    definition: Definition,
+) -> Answer<Changed> {
+    let key = QueueKey::of(&definition.check().map_err(invalid)?);
+    if !control.accounts.has_disk() && control.peers.is_alone() {
+        return Err(Problem::conflict(queues::NEEDS_DISK));
+    }
+    let _turn = queues::admit(control, &key.tenant, &definition).await?;
+    // A declaration takes over the backlog that is left under its name.
+    let must_survey = who.tenant.is_some() || arrival.follows_freeze();
+    let found = if must_survey { survey_whole(control, key.clone().into()).await?.remove(&key) } else { None };
+    let catalog = control.queues.catalog();
+    let revision = newest_revision(&catalog, &key, found.as_deref().unwrap_or_default());
+    // Copies of one service may declare the same queue at the same time.
+    if revision > catalog.revision(&key) || catalog.get(&key).is_none_or(|it| it.definition != definition) {
+        arrival.check(&key, revision)?;
+    }
+    check_replacement(&control.queues, who, &key, &definition)?;
+    found.map_or(Ok(()), |_| check_owner(&control.queues, who, &key))?;
+    let records = stamped(control, who, arrival, [Record::new(key.record(BY_API), &definition, None)])?;
+    let unanswered = send_stamped(control, records).await?;
+    queues::establish(control, &key).await.map_err(|problem| Problem {
+        detail: format!("the queue is declared, but does not get all its messages yet: {}", problem.detail),
+        ..problem
+    })?;
+    Ok(Changed::of(1, unanswered))
+}
+
+/// Only the platform decides what a connector delivers. A queue that is not declared may have been a connector, unless
+/// its newest record shows that the API has deleted it.
+fn check_owner(queues: &Queues, who: &Principal, key: &QueueKey) -> Answer<()> {
+    if who.tenant.is_none() {
+        return Ok(());
+    }
+    let catalog = queues.catalog();
+    let is_platforms = catalog.queues.get(key).is_none_or(|known| match &known.declared {
+        Some(declared) => declared.definition.connector().is_some(),
+        None => known.revision > queues.directory.version_of(&key.record(BY_API)),
+    });
+    if is_platforms {
+        return Err(Problem::forbidden("this queue belongs to the platform: it needs a key for the whole cluster"));
+    }
+    Ok(())
+}
+
+/// As [`find_whole`], for a request that changes what the queue holds.
+pub async fn find_own(
+    control: &Arc<Control>,
+    who: &Principal,
+    arrival: &Arrival,
+    key: &QueueKey,
+) -> Answer<Vec<Status>> {
+    let partitions = find_whole(control, key).await?;
+    arrival.check(key, newest_revision(&control.queues.catalog(), key, &partitions))?;
+    check_owner(&control.queues, who, key)?;
+    Ok(partitions)
+}
+
+/// Runs an operation on partitions, and counts the entries that it has concerned.
+pub async fn on_each(control: &Arc<Control>, partitions: &[Status], op: PartitionOp) -> Answer<usize> {
+    let mut count = 0;
+    for partition in partitions {
+        if let PartitionOutcome::Done(entries) = change(control, partition, op.clone()).await? {
+            count += entries as usize;
+        }
+    }
+    Ok(count)
+}
+
+/// `force` also withdraws the declarations of nodes that are down.
+pub async fn delete(
+    control: &Arc<Control>,
+    who: &Principal,
+    arrival: &Arrival,
+    key: &QueueKey,
+    force: bool,
+) -> Answer<Changed> {
+    let declaring_nodes = || {
+        let authors = control.queues.catalog().queues.get(key).map(|known| known.authors.clone());
+        authors.into_iter().flatten().filter(|author| author != BY_API)
+    };
+    let withdrawn = declaring_nodes().chain([BY_API.to_owned()]);
+    let records = stamped(control, who, arrival, withdrawn.map(|author| withdrawal(key.record(&author))))?;
+    let partitions = find_own(control, who, arrival, key).await?;
+    let is_live = |author: &str| control.peers.members().0.iter().any(|member| member.id.to_string() == author);
+    let may_override = force && who.tenant.is_none();
+    if let Some(node) = declaring_nodes().find(|node| is_live(node) || !may_override) {
+        return Err(Problem::conflict(format!(
+            "the configuration file of {node} declares it: remove it there; force works only while that node is down, \
+             and needs a key for the whole cluster"
+        )));
+    }
+    let held: u64 = partitions.iter().map(|it| it.shown.messages + it.shown.dead_letters).sum();
+    if held > 0 && !force {
+        let detail = format!("the queue has {held} messages or dead letters, which only force deletes");
+        return Err(Problem::conflict(detail).at("force"));
+    }
+    // A connector in a file may be waiting for the name, and must not get the backlog.
+    if force {
+        on_each(control, &partitions, PartitionOp::Delete).await?;
+    }
+    let unanswered = send_stamped(control, records).await?;
+    // Without force, a message that has come just now stays, and so does its partition. With force, a round may have
+    // made a partition again. A leader refuses for good only if a new declaration has taken the name.
+    let op = if force { PartitionOp::Delete } else { PartitionOp::Close };
+    if let Err(problem) = on_each(control, &partitions, op).await
+        && problem.is_temporary()
+    {
+        return Err(problem);
+    }
+    if !force {
+        for op in [PartitionOp::Forget, PartitionOp::Prune] {
+            let _ = on_each(control, &partitions, op).await;
+        }
+    }
+    Ok(Changed::of(1, unanswered))
+}
+
+/// Deletes the queues of a tenant that is being deleted. Returns the number of their entries.
+pub(crate) async fn erase_queues(control: &Arc<Control>, tenant: &str) -> Answer<usize> {
+    let catalog = control.queues.catalog();
+    let known = catalog.queues.iter().filter(|(key, _)| key.tenant == tenant);
+    let by_api = known.filter(|(_, known)| known.authors.iter().any(|author| author == BY_API));
+    let records: Vec<_> = by_api.map(|(key, _)| withdrawal(key.record(BY_API))).collect();
+    if !records.is_empty() {
+        replication::write(control, records).await?;
+    }
+    let found = survey_whole(control, QueueSelector { tenant: Some(tenant.to_owned()), name: None }).await?;
+    let catalog = control.queues.catalog();
+    let mut erased = 0;
+    for (key, partitions) in found {
+        // A queue that a file declares would be made again at once.
+        let op = if catalog.get(&key).is_some() { PartitionOp::Clear(LogKind::Backlog) } else { PartitionOp::Delete };
+        erased += on_each(control, &partitions, PartitionOp::Clear(LogKind::DeadLetters)).await?;
+        erased += on_each(control, &partitions, op).await?;
+    }
+    Ok(erased)
+}

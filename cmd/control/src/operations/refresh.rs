@@ -1,0 +1,217 @@
+//! Puts changes in the database of users in force for connected clients.
+
+use super::Answer;
+use crate::Control;
+use crate::calls::Call;
+use crate::logouts::{self, Login};
+use crate::shards::DISCONNECTED_PER_TURN;
+use crate::tasks::spawn;
+use bifro_access::auth::{AuthPlane, Drift, notes};
+use bifro_access::revocations::session_name;
+use bifro_api_types::Problem;
+use bifro_api_types::rules::Refresh;
+use bifro_broker::{ClientAction, ClientReport, Disconnection};
+use bifro_core::admin::{SLICE_WORK, Scan, Selection};
+use bifro_core::client::{Client, ClientInfo};
+use bifro_core::timing::api::{LONG_CALL_TIMEOUT, WORK_TIMEOUT};
+use bifro_mqtt::reason::Reason;
+use futures_util::{StreamExt, stream};
+use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
+
+/// Half of the default pool, so that logins continue.
+const QUERIES_AT_ONCE: usize = 4;
+const PAUSE_AFTER_FAILURE: Duration = Duration::from_secs(1);
+
+calls!(Refresh = "refresh_users");
+
+impl Call for Refresh {
+    const TIMEOUT: Duration = LONG_CALL_TIMEOUT;
+    /// Whether the node has a database.
+    type Answer = bool;
+
+    async fn run(self, control: &Arc<Control>) -> Answer<bool> {
+        let Some(auth) = control.local.auth().filter(|auth| auth.clear_database_cache()) else { return Ok(false) };
+        let mut number = 0;
+        control.reviews.send_modify(|reviews| {
+            if reviews.done == reviews.asked {
+                spawn(review_until_done(control.clone(), auth.clone()));
+            }
+            reviews.waiting.insert(Self { user: self.user.as_deref().and_then(spelling), ..self });
+            reviews.asked += 1;
+            number = reviews.asked;
+        });
+        let mut progress = control.reviews.subscribe();
+        let late = "it continues to compare its clients with the database, and logs when it is done";
+        let done = timeout(WORK_TIMEOUT, progress.wait_for(|reviews| reviews.done >= number)).await;
+        done.map(|_| true).map_err(|_| Problem::unavailable(late))
+    }
+}
+
+/// The requests for a refresh. One task on the API's thread runs while some are not done.
+pub(crate) type Reviews = watch::Sender<Progress>;
+
+#[derive(Default)]
+pub(crate) struct Progress {
+    asked: u64,
+    done: u64,
+    /// The requests that the task has not taken yet.
+    waiting: HashSet<Refresh>,
+}
+
+/// MySQL admits a user under each spelling of its name. Only the collation knows those beyond ASCII, such as `ánn`. So
+/// they give `None`, which stands for any user.
+fn spelling(user: &str) -> Option<String> {
+    user.bytes().all(|byte| matches!(byte, b' '..=b'~')).then(|| user.trim_end().to_lowercase())
+}
+
+/// The clients of the database that a request names, or that have one of the receipts.
+#[derive(Clone, Debug, Default)]
+struct Due {
+    requests: HashSet<Refresh>,
+    receipts: HashSet<String>,
+}
+
+impl Selection for Due {
+    fn has_client(&self, client: &ClientInfo) -> bool {
+        let receipt = receipt(client);
+        // A backup omits the receipt, and a leader of release 0.3 the proof.
+        if receipt.is_empty() && notes::database_date(client).is_none() {
+            return false;
+        }
+        let names_user = |tenant: Option<String>| match spelling(&client.user) {
+            None => self.requests.iter().any(|request| request.tenant == tenant),
+            user => {
+                [None, user].into_iter().any(|user| self.requests.contains(&Refresh { tenant: tenant.clone(), user }))
+            }
+        };
+        self.receipts.contains(receipt) || names_user(None) || names_user(Some(client.tenant.to_string()))
+    }
+}
+
+/// The logins for which the database has not answered, by receipt and session. They stay this node's task, because
+/// the client may leave or its range may move, and the node that has the session then may be done already.
+type Undecided = HashMap<(String, String), Login>;
+
+fn receipt(client: &ClientInfo) -> &str {
+    notes::find(client, notes::DATABASE).unwrap_or_default()
+}
+
+fn key(client: &ClientInfo) -> (String, String) {
+    (receipt(client).to_owned(), session_name(client))
+}
+
+fn keyed(login: Login) -> ((String, String), Login) {
+    (key(&login.client), login)
+}
+
+/// The clients with these [keys](key).
+#[derive(Debug)]
+struct Listed(HashSet<(String, String)>);
+
+impl Selection for Listed {
+    fn has_client(&self, client: &ClientInfo) -> bool {
+        !receipt(client).is_empty() && self.0.contains(&key(client))
+    }
+}
+
+/// `None` if the client has no will.
+fn keeps_will(control: &Control, login: &Login, drift: &Drift) -> Option<bool> {
+    login.will_topic.as_ref().map(|topic| drift.spares(&*control.state().events.acl(), &login.client, topic))
+}
+
+async fn review_until_done(control: Arc<Control>, auth: AuthPlane) {
+    let (mut due, mut undecided, mut asked) = (Due::default(), Undecided::new(), 0);
+    loop {
+        control.reviews.send_modify(|reviews| {
+            due.requests.extend(reviews.waiting.drain());
+            asked = reviews.asked;
+        });
+        if review(&control, &auth, due.clone(), &mut undecided).await.is_err() {
+            sleep(PAUSE_AFTER_FAILURE).await;
+            continue;
+        }
+        due = Due { receipts: undecided.keys().map(|(receipt, _)| receipt.clone()).collect(), ..Due::default() };
+        if due.receipts.is_empty() {
+            control.reviews.send_modify(|reviews| reviews.done = asked);
+            if control.reviews.borrow().asked == asked {
+                return tracing::info!("refresh done: the clients have been compared with the database");
+            }
+        }
+    }
+}
+
+/// Disconnects the outdated clients, and ends the revoked logins that have left a will or a place in a group behind.
+async fn review(control: &Arc<Control>, auth: &AuthPlane, due: Due, undecided: &mut Undecided) -> Answer<()> {
+    let scan = Scan { selection: Arc::new(due.clone()), from: 0, limit: SLICE_WORK, lists_subscriptions: false };
+    let mut connected = Vec::new();
+    let note = |_, it: ClientReport| connected.push(Login { client: it.client, will_topic: it.status.will_topic });
+    // Unlike a report, this action includes the clients that wait for CONNACK.
+    control.local.shards.for_each_client(scan, ClientAction::Recheck, note).await?;
+    let drifts = compare(control, auth, connected.iter()).await?;
+    disconnect(control, &connected, &drifts).await?;
+    connected.retain(|login| !drifts.contains_key(receipt(&login.client)));
+
+    undecided.extend(logouts::waiting(control, due).await?.into_iter().map(keyed));
+    let drifts = compare(control, auth, undecided.values()).await?;
+    let revoked = Vec::from_iter(undecided.iter().filter_map(|((receipt, _), login)| {
+        let drift = drifts.get(receipt).filter(|drift| !matches!(drift, Drift::Same | Drift::Widened))?;
+        Some((login.client.clone(), *drift == Drift::Revoked || keeps_will(control, login, drift) == Some(false)))
+    }));
+    logouts::write(control, &revoked).await?;
+    undecided.retain(|(receipt, _), _| !drifts.contains_key(receipt));
+    undecided.extend(connected.into_iter().map(keyed));
+    Ok(())
+}
+
+/// Disconnects the clients whose login has changed: first those that keep their will, and then all others.
+async fn disconnect(control: &Control, connected: &[Login], drifts: &HashMap<String, Drift>) -> Answer<()> {
+    let (reason, why) = (Reason::NOT_AUTHORIZED, "the user or its rules have changed in the database");
+    let changed = |receipt: &str| drifts.get(receipt).filter(|drift| **drift != Drift::Same);
+    let keeps =
+        |login: &&Login| changed(receipt(&login.client)).and_then(|it| keeps_will(control, login, it)) == Some(true);
+    let selection = Arc::new(Listed(connected.iter().filter(keeps).map(|login| key(&login.client)).collect()));
+    let scan = Scan { selection, from: 0, limit: DISCONNECTED_PER_TURN, lists_subscriptions: false };
+    let how = Disconnection { reason, detail: why.into(), server_reference: None, publishes_will: true };
+    control.local.shards.for_each_client(scan, ClientAction::Disconnect(Arc::new(how)), |_, _| {}).await?;
+    let receipts = drifts.keys().filter(|receipt| changed(receipt).is_some()).cloned().collect();
+    control.enforcer.disconnect(Arc::new(Due { receipts, ..Due::default() }), reason, why).await
+}
+
+/// Has an entry for each receipt for which the database has answered.
+async fn compare(
+    control: &Control,
+    auth: &AuthPlane,
+    logins: impl Iterator<Item = &Login>,
+) -> Answer<HashMap<String, Drift>> {
+    let clients = logins.map(|Login { client, .. }| (receipt(client).to_owned(), client.clone())).collect();
+    // A connection to the database stays on the threads on which it was opened.
+    let comparison = control.local.webhook_runtime().spawn(ask_database(auth.clone(), clients));
+    comparison.await.map_err(|error| Problem::unavailable(error.to_string()))
+}
+
+async fn ask_database(auth: AuthPlane, clients: HashMap<String, Client>) -> HashMap<String, Drift> {
+    let (auth, mut drifts, mut has_warned) = (&auth, HashMap::new(), false);
+    let ask = |(receipt, client): (String, Client)| async move {
+        let answer = auth.drift(&client).await;
+        if answer.is_err() {
+            sleep(PAUSE_AFTER_FAILURE).await;
+        }
+        (receipt, answer)
+    };
+    let mut answers = stream::iter(clients).map(ask).buffer_unordered(QUERIES_AT_ONCE);
+    while let Some((receipt, answer)) = answers.next().await {
+        match answer {
+            Ok(drift) => _ = drifts.insert(receipt, drift),
+            Err(_) if has_warned => {}
+            Err(error) => {
+                tracing::warn!(%error, "a refresh waits for the database; clients keep their rights meanwhile");
+                has_warned = true;
+            }
+        }
+    }
+    drifts
+}

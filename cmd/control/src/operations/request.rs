@@ -1,0 +1,237 @@
+//! Makes the command of a request, and waits on a shard for its reply.
+
+use super::Answer;
+use crate::local::Local;
+use crate::selector::ANY_TOPIC;
+use crate::tasks::spawn;
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use bifro_api_types::Problem;
+use bifro_api_types::messages::{MessageProperties, NewMessage, NewRequest};
+use bifro_broker::{AdminCommand, ExpectedReply, IdPlace};
+use bifro_connect::lenient_json;
+use bifro_core::admin::Reply;
+use bifro_core::client::Client;
+use bifro_core::ids::{PublisherKey, keyed_hash};
+use bifro_core::message::{Message, MessageView};
+use bifro_mqtt::property::Properties;
+use bifro_mqtt::session::Published;
+use bifro_mqtt::topic::check_filter;
+use serde_json::value::RawValue;
+use std::collections::HashMap;
+use std::hash::BuildHasher;
+use std::hash::RandomState;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::oneshot;
+
+pub const ID: &str = "${id}";
+pub const REPLY_TOPIC: &str = "replies/${id}";
+const ID_BYTES_MAX: usize = 128;
+
+/// The pause before a shard with a full mailbox is told again that a request has ended.
+const RETRY_PAUSE: Duration = Duration::from_millis(20);
+
+/// Where a reply has the id.
+#[derive(Debug)]
+pub enum Place {
+    Correlation,
+    /// In a level of its topic, between two texts.
+    Level(usize, String, String),
+    /// In its JSON, behind these keys.
+    Field(Vec<String>),
+}
+
+impl IdPlace for Place {
+    fn name(&self) -> String {
+        format!("{self:?}")
+    }
+
+    fn id_in(&self, message: &MessageView<'_>) -> Option<Vec<u8>> {
+        match self {
+            Self::Correlation => Properties::new(message.properties).correlation_data().map(<[u8]>::to_vec),
+            Self::Level(level, before, after) => {
+                Some(message.topic.split('/').nth(*level)?.strip_prefix(before)?.strip_suffix(after)?.into())
+            }
+            Self::Field(keys) => field_of(&lenient_json(message.payload), keys).map(String::into_bytes),
+        }
+    }
+}
+
+/// A string without its quotes, or a number as an integer.
+fn field_of(json: &str, keys: &[String]) -> Option<String> {
+    let member = |json, key| serde_json::from_str::<HashMap<String, &RawValue>>(json).ok()?.remove(key);
+    let value = keys.iter().try_fold(json, |json, key| member(json, key).map(RawValue::get))?;
+    let double = || value.parse::<f64>().ok().filter(|_| value.contains(['.', 'e', 'E']));
+    Some(serde_json::from_str(value).unwrap_or_else(|_| double().map_or_else(|| value.to_owned(), |it| it.to_string())))
+}
+
+/// A double holds it exactly, so it may pass through JSON as a number. Only the command tells it.
+fn random_id() -> String {
+    const FIRST: u64 = 100_000_000_000_000;
+    (FIRST + RandomState::new().hash_one(()) % (9 * FIRST)).to_string()
+}
+
+pub fn id_of(new: &NewRequest) -> Answer<String> {
+    let is_plain = |id: &str| id.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.:".contains(&byte));
+    let texts = [Some(&*new.topic), new.payload.as_deref(), new.payload_json.as_deref().map(RawValue::get)];
+    match &new.id {
+        Some(id) if (1..=ID_BYTES_MAX).contains(&id.len()) && is_plain(id) => Ok(id.clone()),
+        Some(_) => Err(Problem::invalid("id", format!("use 1 to {ID_BYTES_MAX} letters, digits and -_.:"))),
+        None if new.id_field.is_some() && !texts.into_iter().flatten().any(|text| text.contains(ID)) => Err(
+            Problem::invalid("id_field", "the command has no id to return: put ${id} into its payload, or give `id`"),
+        ),
+        None => Ok(random_id()),
+    }
+}
+
+/// The filter of the replies to all such requests, and where they have the id.
+pub fn listening(reply_topic: &str, id_field: Option<&str>, id: &str) -> Answer<(String, Place)> {
+    let invalid = |detail| Problem::invalid("reply_topic", detail);
+    check_filter(&reply_topic.replace(ID, id), &ANY_TOPIC).map_err(|error| invalid(error.to_string()))?;
+    if reply_topic.starts_with(bifro_core::delayed::PREFIX) {
+        return Err(invalid("a reply cannot be delayed".to_owned()));
+    }
+    let mut levels = Vec::from_iter(reply_topic.split('/'));
+    let around = levels.iter().enumerate().find_map(|(at, level)| Some((at, level.split_once(ID)?)));
+    let place = match (id_field, around) {
+        _ if reply_topic.matches(ID).count() > 1 => return Err(invalid("it may have ${id} only once".to_owned())),
+        (Some(field), _) if field.split('.').any(str::is_empty) || field.starts_with(['$', '/']) => {
+            return Err(Problem::invalid("id_field", "name the keys with dots between them, such as header.id"));
+        }
+        (Some(field), _) => Place::Field(field.split('.').map(str::to_owned).collect()),
+        (None, Some((at, (before, after)))) => Place::Level(at, before.to_owned(), after.to_owned()),
+        (None, None) => Place::Correlation,
+    };
+    // A wildcard does not match a first level that begins with `$`.
+    if let Some((at, _)) = around.filter(|(at, (before, _))| *at > 0 || !before.starts_with('$')) {
+        levels[at] = "+";
+    }
+    Ok((levels.join("/").replace(ID, id), place))
+}
+
+/// The command, with the id filled in.
+pub fn command(new: NewRequest, id: &str, reply_topic: &str, timeout: Duration) -> Answer<NewMessage> {
+    if new.properties.response_topic.is_some() || new.properties.correlation_data_base64.is_some() {
+        return Err(Problem::invalid("properties", "the request sets these two itself: give `reply_topic` and `id`"));
+    }
+    if new.topic.starts_with(bifro_core::delayed::PREFIX) {
+        return Err(Problem::invalid("topic", "a request cannot be delayed: publish such a command instead"));
+    }
+    let filled = |json: Box<RawValue>| RawValue::from_string(json.get().replace(ID, id));
+    let payload_json = new.payload_json.map(filled).transpose();
+    Ok(NewMessage {
+        tenant: new.tenant,
+        topic: new.topic.replace(ID, id),
+        payload: new.payload.map(|text| text.replace(ID, id)),
+        payload_base64: new.payload_base64,
+        payload_json: payload_json.map_err(|error| Problem::invalid("payload_json", error.to_string()))?,
+        qos: new.qos,
+        retain: false,
+        expiry_s: Some(timeout.as_secs() as u32),
+        properties: MessageProperties {
+            response_topic: (!reply_topic.contains(['+', '#'])).then(|| reply_topic.replace(ID, id)),
+            correlation_data_base64: Some(STANDARD.encode(id)),
+            ..new.properties
+        },
+    })
+}
+
+pub fn nobody_listens(command: &Message) -> Problem {
+    Problem::not_found(format!("nobody subscribes to {:?}", command.topic()))
+}
+
+/// A shard listens for a reply until this is dropped.
+pub struct Wait {
+    local: Arc<Local>,
+    shard: usize,
+    expected: Arc<ExpectedReply>,
+}
+
+impl Wait {
+    pub fn new(local: &Arc<Local>, expected: ExpectedReply) -> Self {
+        let shard = keyed_hash(0, &[expected.tenant.as_bytes(), expected.filter.as_bytes()]) as usize;
+        local.metrics.replies_awaited.add(1);
+        Self { local: local.clone(), shard: shard % local.shards.all().len(), expected: Arc::new(expected) }
+    }
+
+    /// Listens, publishes the command, and returns its reply. `None` if the time is over first.
+    pub async fn exchange(&self, client: Client, command: &Message, timeout: Duration) -> Answer<Option<Arc<Message>>> {
+        let (Self { local, shard, expected }, deadline) = (self, tokio::time::Instant::now() + timeout);
+        let (answer, answered) = oneshot::channel();
+        let answer = Reply::new(|reply| drop(answer.send(reply)));
+        let ready =
+            local.shards.ask(*shard, timeout, |ready| AdminCommand::ExpectReply(expected.clone(), ready, answer));
+        if !ready.await.map_err(|_| Problem::unavailable("a node is slow or down, so nothing was sent: try again"))? {
+            return Err(Problem::conflict("another request with this id waits: use a new id").at("id"));
+        }
+        let sent = MessageView { publisher: PublisherKey::REQUESTS, ..command.view() }.to_message();
+        let published = local.shards.ask(*shard, timeout, |reply| AdminCommand::Publish(client, sent, reply));
+        let failure = async {
+            match published.await {
+                Ok(Published::Done { matched: false }) => nobody_listens(command),
+                Ok(Published::Failed(error)) => local.refused(&expected.tenant, error),
+                Ok(Published::Done { .. }) => std::future::pending().await,
+                Err(_) => Problem::unavailable("a node is slow or down: the command may have run"),
+            }
+        };
+        tokio::select! {
+            biased;
+            reply = answered => reply.map(Some).map_err(|_| Problem::unavailable("the node stops: the command may have run")),
+            () = tokio::time::sleep_until(deadline) => Ok(None),
+            problem = failure => Err(problem),
+        }
+    }
+}
+
+impl Drop for Wait {
+    fn drop(&mut self) {
+        self.local.metrics.replies_awaited.sub(1);
+        let (local, shard, expected) = (self.local.clone(), self.shard, self.expected.clone());
+        let forget = move || local.shards.tell(shard, AdminCommand::ForgetReply(expected.clone()));
+        if !forget() {
+            spawn(async move {
+                while !forget() {
+                    tokio::time::sleep(RETRY_PAUSE).await;
+                }
+            });
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use bifro_events::message;
+
+    fn found(reply_topic: &str, id_field: Option<&str>, topic: &str, payload: &str) -> (String, Option<String>) {
+        let (filter, place) = listening(reply_topic, id_field, "7").expect("it is valid");
+        let id = place.id_in(&message::plain(topic, payload.as_bytes()).view());
+        (filter, id.map(|id| String::from_utf8(id).expect("text")))
+    }
+
+    #[test]
+    fn the_id_is_found_in_a_level_or_in_a_part_of_one() {
+        let expected = |filter: &str, id: Option<&str>| (filter.to_owned(), id.map(str::to_owned));
+        assert_eq!(found(REPLY_TOPIC, None, "replies/7", ""), expected("replies/+", Some("7")));
+        assert_eq!(found("res/+/?$rid=${id}", None, "res/200/?$rid=8", ""), expected("res/+/+", Some("8")));
+        assert_eq!(found("res/${id}.json", None, "res/8", ""), expected("res/+", None));
+        assert_eq!(found("$r${id}/a", None, "$r7/a", ""), expected("$r7/a", Some("7")));
+        assert_eq!(found("res", None, "res", "7"), expected("res", None));
+    }
+
+    #[test]
+    fn the_id_is_found_in_json_as_firmware_writes_it() {
+        let id = |payload| found("res", Some("head.id"), "res", payload).1;
+        for payload in [
+            r#"{"head":{"id":7}}"#,
+            r#"{"t":nan,"head":{"id":7.0}}"#,
+            "{\"a\":\"\n\",\"head\":{\"id\":0.7e1}}",
+            r#" {"a":[1], "head": {"id": "7"}}"#,
+            "\u{feff}{\"head\":{\"id\":7}}\n\0",
+        ] {
+            assert_eq!(id(payload).as_deref(), Some("7"), "{payload}");
+        }
+        assert_eq!([r#"{"id":7}"#, r#"{"head":7}"#, r#"{"head":{"id":7"#, "7", ""].map(id), [const { None }; 5]);
+    }
+}

@@ -1,0 +1,199 @@
+//! Writes the pages of a backup into a running cluster. A page may be repeated until the next one is sent.
+
+use super::Answer;
+use super::blobs::RestoredBlobs;
+use super::delayed_backup::restore_delayed;
+use super::entries::{check_ids, client_of, subscription_of};
+use super::queue_backup::{is_declaration, restore_entries, restored_declaration};
+use super::retained::retain;
+use super::sessions::operate;
+use crate::calls::Call;
+use crate::local::Local;
+use crate::selector::session_key;
+use crate::tasks::join_all;
+use crate::walk::{self, no_leader};
+use crate::{Control, replication, usage};
+use bifro_access::accounts::{self, Book, Key};
+use bifro_access::directory::keys::StoredKey;
+use bifro_access::directory::{PLANS, Record, SETTINGS, bans};
+use bifro_api_types::backup::{BackupEntry, RestoredPage};
+use bifro_api_types::clients::ClientName;
+use bifro_api_types::{Changed, Problem};
+use bifro_core::admin::{SessionOp, SessionOutcome};
+use bifro_core::ports::InboxMessage;
+use bifro_core::timing::api::LONG_CALL_TIMEOUT;
+use bifro_events::{clock, message};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Commands that are sent to the shards at once. Their mailboxes hold several times as many.
+const SENT_AT_ONCE: usize = 2_048;
+
+/// How the keys of the directory's records begin. The other records are accounts.
+const IN_DIRECTORY: [&str; 4] = [SETTINGS, PLANS, bans::RECORDS, StoredKey::RECORDS];
+/// Bytes of the key of an account at most.
+const KEY_BYTES_MAX: usize = 4_096;
+
+calls! { Import = "import_sessions" }
+
+/// The operation that restores an entry, if it is about a session.
+async fn restoring(
+    local: &Local,
+    entry: &BackupEntry,
+    blobs: &mut RestoredBlobs,
+) -> Result<Option<(ClientName, SessionOp)>, Problem> {
+    Ok(Some(match entry {
+        BackupEntry::Session { client, expires_in_s } => {
+            let expires_at =
+                expires_in_s.map(|seconds| local.clock.now() + Duration::from_secs(seconds.min(u32::MAX.into())));
+            (client.name(), SessionOp::Create(client_of(client)?, expires_at))
+        }
+        BackupEntry::Messages { session, place, messages } => {
+            let mut rebuilt = Vec::new();
+            for queued in messages {
+                check_ids(&queued.subscription_ids)?;
+                let (message, subscription_ids) =
+                    (blobs.rebuild(local, &session.tenant, queued).await?, queued.subscription_ids[..].into());
+                let (qos, retain) = (message.view().qos, message.view().retain);
+                rebuilt.push(InboxMessage {
+                    seq: None,
+                    message,
+                    qos,
+                    retain,
+                    subscription_ids,
+                    check_delivery: queued.check,
+                });
+            }
+            (session.clone(), SessionOp::Append(*place, rebuilt))
+        }
+        BackupEntry::Subscriptions { session, subscriptions } => {
+            let all = subscriptions.iter().map(subscription_of).collect::<Result<_, _>>()?;
+            (session.clone(), SessionOp::Subscribe(all))
+        }
+        BackupEntry::Ended { session } => (session.clone(), SessionOp::End),
+        BackupEntry::Retained { .. } | BackupEntry::Queue(_) | BackupEntry::Delayed(_) | BackupEntry::Record { .. } => {
+            return Ok(None);
+        }
+    }))
+}
+
+/// Every node that has ranges gets all `count` entries, and answers with the indexes of those that it has applied.
+pub(super) async fn import(control: &Arc<Control>, count: usize, import: impl Call<Answer = Vec<usize>>) -> Answer<()> {
+    let layout = walk::read_layout(control).await;
+    if layout.parts.values().any(Option::is_none) {
+        return Err(walk::no_leader());
+    }
+    let hosts = if layout.hosts.is_empty() { vec![control.peers.me()] } else { layout.hosts };
+    let mut applied = BTreeSet::new();
+    for answer in join_all(hosts.iter().map(|host| control.call(host, import.clone())).collect::<Vec<_>>()).await {
+        applied.extend(answer?);
+    }
+    if applied.len() == count { Ok(()) } else { Err(no_leader()) }
+}
+
+/// Gives a node entries about sessions. It answers with the indexes of those that it has applied.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct Import(Vec<BackupEntry>);
+
+impl Call for Import {
+    const TIMEOUT: Duration = LONG_CALL_TIMEOUT;
+    type Answer = Vec<usize>;
+
+    async fn run(self, control: &Arc<Control>) -> Result<Vec<usize>, Problem> {
+        let (mut operations, mut blobs) = (Vec::new(), RestoredBlobs::default());
+        for entry in &self.0 {
+            operations.extend(restoring(&control.local, entry, &mut blobs).await?);
+        }
+        for tenant in operations.iter().map(|(name, _)| &name.tenant).collect::<BTreeSet<_>>() {
+            control.enforcer.introduce(tenant).await?;
+        }
+        let mut outcomes = Vec::new();
+        for chunk in operations.chunks(SENT_AT_ONCE) {
+            outcomes.extend(
+                join_all(
+                    chunk
+                        .iter()
+                        .map(|(name, op)| operate(&control.local, &session_key(&control.local, name), op))
+                        .collect::<Vec<_>>(),
+                )
+                .await,
+            );
+        }
+        let mut applied = Vec::new();
+        for (at, (outcome, (name, _))) in outcomes.into_iter().zip(&operations).enumerate() {
+            let about = |what: &str| format!("session {:?} of the tenant {:?}: {what}", name.client_id, name.tenant);
+            match outcome? {
+                SessionOutcome::Elsewhere => {}
+                SessionOutcome::Refused(error) => {
+                    let problem = control.local.refused(&name.tenant, error);
+                    return Err(Problem { detail: about(&problem.detail), ..problem });
+                }
+                SessionOutcome::Connected => {
+                    return Err(Problem::unavailable(about(
+                        "its client has connected; keep clients away during a restore",
+                    )));
+                }
+                // If it is missing, it has expired since the page before.
+                _ => applied.push(at),
+            }
+        }
+        Ok(applied)
+    }
+}
+
+/// The entry that restores a user, a list of rules or a figure.
+fn account_of(book: &Book, key: &str, value: &Value) -> Result<Option<accounts::AccountEntry>, Problem> {
+    match Key::parse(key).filter(|_| key.len() <= KEY_BYTES_MAX) {
+        None | Some(Key::Gone(_) | Key::Logout { .. }) => {
+            Err(Problem::invalid("key", "this is not a setting, a user, a list of rules, a ban or a key"))
+        }
+        Some(key @ (Key::Total { .. } | Key::Usage { .. })) => Ok(usage::restored(book, key, value)),
+        Some(key) => Ok(Some(book.stamp(key, value, clock::now()))),
+    }
+}
+
+pub async fn restore_page(control: &Arc<Control>, page: RestoredPage) -> Answer<Changed> {
+    let (count, mut sessions, mut retained, mut records) = (page.entries.len(), Vec::new(), Vec::new(), Vec::new());
+    let (book, mut accounts, mut delayed) = (control.accounts.book(), Vec::new(), Vec::new());
+    for (at, entry) in page.entries.into_iter().enumerate() {
+        let within = |problem: Problem| problem.within(&format!("entries[{at}]"));
+        match entry {
+            BackupEntry::Retained { publisher, message } => retained.push((
+                client_of(&publisher).map_err(within)?,
+                message::rebuild(&control.local.clock, &message).map_err(within)?,
+            )),
+            BackupEntry::Delayed(saved) => delayed.push(*saved),
+            BackupEntry::Queue(queued) => restore_entries(control, queued).await.map_err(within)?,
+            BackupEntry::Record { key, value, .. } if is_declaration(&key) => {
+                records.push(restored_declaration(control, key, &value).await.map_err(within)?);
+            }
+            BackupEntry::Record { key, value, .. } if !IN_DIRECTORY.iter().any(|prefix| key.starts_with(prefix)) => {
+                accounts.extend(account_of(&book, &key, &value).map_err(within)?);
+            }
+            BackupEntry::Record { key, value, forget_at } => {
+                let is_revoked_here =
+                    key.starts_with(StoredKey::RECORDS) && control.directory.deleted_at(&key).is_some();
+                if !is_revoked_here {
+                    records.push(Record::new(key, &value, forget_at));
+                }
+            }
+            entry => sessions.push(entry),
+        }
+    }
+    if !sessions.is_empty() {
+        import(control, sessions.len(), Import(sessions)).await?;
+    }
+    for chunk in retained.chunks(SENT_AT_ONCE) {
+        retain(&control.local, chunk.to_vec()).await?;
+    }
+    if !accounts.is_empty() {
+        crate::accounts::write(control, accounts).await?;
+    }
+    if !delayed.is_empty() {
+        restore_delayed(control, delayed).await?;
+    }
+    Ok(Changed::of(count, if records.is_empty() { Vec::new() } else { replication::write(control, records).await? }))
+}

@@ -1,0 +1,177 @@
+//! Lists subscriptions, and changes those of a client.
+
+use super::Answer;
+use super::clients::find_client;
+use super::sessions::{Op, Outcome, ambiguous, find_session, on_session, scan_range};
+use crate::calls::Call;
+use crate::locate::Located;
+use crate::shards::Position;
+use crate::walk::{Found, Item, PageRequest, Part};
+use crate::{Control, selector};
+use bifro_api_types::clients::{ClientName, Selector};
+use bifro_api_types::sessions::Session;
+use bifro_api_types::subscriptions::Subscription;
+use bifro_api_types::{Changed, Problem};
+use bifro_broker::{AdminCommand, ClientAction, SubscriptionChange};
+use bifro_core::admin::{self, SLICE_WORK};
+use bifro_core::client::Client;
+use bifro_core::timing::api::WORK_TIMEOUT;
+use bifro_events::message::qos;
+use bifro_mqtt::reason::Reason;
+use bifro_mqtt::topic::stored_form;
+use serde::{Deserialize, Serialize};
+use std::sync::Arc;
+use std::time::Duration;
+
+calls! { ListSubscriptions = "list_subscriptions", ChangeConnected = "change_subscription" }
+
+impl Item for Subscription {
+    fn text_bytes(&self) -> usize {
+        self.client_id.len() + self.user.len() + self.filter.len()
+    }
+}
+
+/// In the order of their filters, so that a cursor can point between two.
+fn listed(
+    client: Client,
+    mut all: Vec<admin::Subscription>,
+    persistent: bool,
+    connected: bool,
+) -> impl Iterator<Item = Subscription> {
+    all.sort_unstable_by(|one, other| one.0.cmp(&other.0));
+    all.into_iter().map(move |(filter, options)| Subscription {
+        tenant: client.tenant.to_string(),
+        client_id: client.client_id.to_string(),
+        user: client.user.to_string(),
+        filter: filter.into(),
+        qos: options.qos as u8,
+        no_local: options.no_local,
+        retain_as_published: options.retain_as_published,
+        subscription_id: options.subscription_id.map(u32::from),
+        persistent,
+        connected,
+    })
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct ListSubscriptions(pub Selector, pub PageRequest);
+
+impl Call for ListSubscriptions {
+    type Answer = Found<Subscription>;
+
+    async fn run(self, control: &Arc<Control>) -> Result<Found<Subscription>, Problem> {
+        let Self(selector, step) = self;
+        let scan = selector::scan(&selector, step.from.at, step.limit, true);
+        let only_if = |is_wanted: bool, all| if is_wanted { all } else { Vec::new() };
+        let Part::Shard { shard, .. } = step.part else {
+            return Ok(step.collect(scan_range(&control.local, step.part, scan).await?, |session| {
+                let all = only_if(
+                    selector::has_state(&selector, session.is_connected, session.queued),
+                    session.subscriptions,
+                );
+                (session.slot.index, listed(session.client, all, true, session.is_connected))
+            }));
+        };
+        control.local.shards.pace().await;
+        let slice =
+            control.local.shards.slice(shard, |reply| AdminCommand::Clients(scan, ClientAction::Report, reply)).await?;
+        Ok(step.collect(slice, |report| {
+            // Those of a persistent session are listed with its range.
+            let all = only_if(
+                !report.status.is_persistent && selector::has_state(&selector, true, report.status.queued),
+                report.subscriptions,
+            );
+            (report.slot.index, listed(report.client, all, false, true))
+        }))
+    }
+}
+
+/// Subscribes a connected client with a QoS, or unsubscribes it. The answer is the code that the client would get.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct ChangeConnected {
+    name: ClientName,
+    filter: String,
+    qos: Option<u8>,
+    /// Where to look, if the session dict has said so.
+    at: Option<Vec<Position>>,
+}
+
+impl Call for ChangeConnected {
+    const TIMEOUT: Duration = WORK_TIMEOUT;
+    type Answer = Option<u8>;
+
+    async fn run(self, control: &Arc<Control>) -> Result<Option<u8>, Problem> {
+        let (scan, mut found) = (selector::scan(&self.name.selector(), 0, SLICE_WORK, false), None);
+        control
+            .local
+            .shards
+            .for_clients_at(self.at.as_deref(), scan, ClientAction::Report, |shard, report| {
+                found = Some((shard, report.slot))
+            })
+            .await?;
+        let Some((shard, slot)) = found else { return Ok(None) };
+        let change = match self.qos {
+            Some(level) => SubscriptionChange::Add(self.filter.into(), qos(level)?),
+            None => SubscriptionChange::Remove(self.filter.into()),
+        };
+        Ok(Some(
+            control
+                .local
+                .shards
+                .ask(shard, WORK_TIMEOUT, |reply| AdminCommand::Subscription(slot, change, reply))
+                .await?
+                .0,
+        ))
+    }
+}
+
+pub async fn change_subscription(
+    control: &Arc<Control>,
+    name: ClientName,
+    filter: String,
+    qos: Option<u8>,
+) -> Answer<Changed> {
+    let (filter, located) = (stored_form(&filter).to_owned(), Located::find(control, &name).await);
+    if name.user.is_none()
+        && let (Some(client), _) = find_client(control, &name, &located).await?
+    {
+        let is_other = |session: Option<Session>| session.is_some_and(|session| session.user != client.user);
+        // A client without a persistent session needs no leader.
+        if find_session(control, &name).await.map_or_else(|problem| !problem.is_temporary(), is_other) {
+            return Err(ambiguous());
+        }
+    }
+    let (codes, unanswered) = located
+        .call(control, |at| ChangeConnected { name: name.clone(), filter: filter.clone(), qos, at })
+        .await
+        .split();
+    let none = Problem::not_found(format!("the client has no subscription to {filter:?}")).at("filter");
+    let code = match codes.flatten().next() {
+        Some(code) => Reason(code),
+        None => match on_session(
+            control,
+            &name,
+            qos.map_or(Op::Unsubscribe { filter: filter.clone() }, |qos| Op::Subscribe { filter, qos }),
+        )
+        .await?
+        {
+            Outcome::Changed(0) if qos.is_none() => Reason::NO_SUBSCRIPTION_EXISTED,
+            Outcome::Changed(_) => Reason::SUCCESS,
+            Outcome::Missing if unanswered.is_empty() => return Err(name.missing("client or persistent session")),
+            _ => {
+                return Err(Problem::unavailable(
+                    unanswered
+                        .first()
+                        .map_or("the client is connecting or disconnecting: try again", |node| &node.reason),
+                ));
+            }
+        },
+    };
+    match code {
+        Reason::NO_SUBSCRIPTION_EXISTED => Err(none),
+        code if code.is_error() => {
+            Err(Problem::conflict(format!("the client itself would be refused, with {code}")).at("filter"))
+        }
+        _ => Ok(Changed::of(1, Vec::new())),
+    }
+}

@@ -1,0 +1,62 @@
+//! Ranks the clients of a node.
+
+use super::clients::shown_client;
+use crate::calls::Call;
+use crate::{Control, selector};
+use bifro_api_types::Problem;
+use bifro_api_types::clients::{Measure, Rank, Ranked, Selector};
+use bifro_api_types::request::check_limit;
+use bifro_broker::{ClientAction, ClientReport};
+use bifro_core::admin::SLICE_WORK;
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// The time over which a rate is measured.
+const WINDOW: Duration = Duration::from_secs(1);
+
+calls! { Rank = "rank_clients" }
+
+const fn measure(by: Measure, ClientReport { status, traffic, .. }: &ClientReport) -> u64 {
+    match by {
+        Measure::MessagesReceived => traffic.publishes_received,
+        Measure::MessagesSent => status.publishes_sent,
+        Measure::BytesReceived => traffic.bytes_received,
+        Measure::BytesSent => traffic.bytes_sent,
+        Measure::Backlog => (status.in_flight + status.queued) as u64,
+    }
+}
+
+impl Call for Rank {
+    const TIMEOUT: Duration = Duration::from_secs(10);
+    type Answer = Vec<Ranked>;
+
+    async fn run(self, control: &Arc<Control>) -> Result<Vec<Ranked>, Problem> {
+        let _turn = control.costly.begin_ranking(self.tenant.as_deref()).await?;
+        let (by, limit) = (self.by.unwrap_or_default(), check_limit(self.limit)?);
+        let scan = selector::scan(&Selector { tenant: self.tenant, ..Selector::default() }, 0, SLICE_WORK, false);
+        let (mut before, mut seconds, began) = (HashMap::new(), 1.0, Instant::now());
+        if by != Measure::Backlog {
+            let note = |shard, report: ClientReport| _ = before.insert((shard, report.slot), measure(by, &report));
+            control.local.shards.for_each_client(scan.clone(), ClientAction::Report, note).await?;
+            tokio::time::sleep(WINDOW.saturating_sub(began.elapsed())).await;
+            seconds = began.elapsed().as_secs_f64();
+        }
+        let mut top = BTreeMap::new();
+        let rank = |shard, report: ClientReport| {
+            let value = measure(by, &report).saturating_sub(before.get(&(shard, report.slot)).copied().unwrap_or(0));
+            if value > 0 {
+                top.insert((value, shard, report.slot), report);
+            }
+            if top.len() > limit {
+                top.pop_first();
+            }
+        };
+        control.local.shards.for_each_client(scan, ClientAction::Report, rank).await?;
+        let per_second = |value: u64| (value as f64 / seconds).ceil() as u64;
+        Ok(top
+            .into_iter()
+            .map(|((value, ..), report)| Ranked { value: per_second(value), client: shown_client(control, report) })
+            .collect())
+    }
+}

@@ -1,0 +1,171 @@
+//! Makes changes of users, on the [writer](at_writer) of their tenant. Their passwords are hashed already.
+
+use super::Answer;
+use crate::Control;
+use crate::accounts::{Writing, at_writer};
+use crate::calls::Call;
+use crate::cells::Phase;
+use bifro_access::accounts::{AccountEntry, Key};
+use bifro_access::auth::users::{DisabledBy, StoredUser, generate_secret};
+use bifro_api_types::Problem;
+use bifro_api_types::keys::Principal;
+use bifro_api_types::rules::RuleScope;
+use bifro_api_types::users::{GeneratedSecret, UserRow, UsersImported};
+use bifro_core::timing::api::LONG_CALL_TIMEOUT;
+use bifro_events::clock;
+use serde::{Deserialize, Serialize};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Earlier passwords of one user that still work. A wrong password is checked against each.
+const OLD_PASSWORDS_MAX: usize = 4;
+
+calls! { WriteUsers = "write_users" }
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub enum Change {
+    One { row: UserRow, keep_old: Duration, is_new: bool },
+    Many { rows: Vec<UserRow>, generate_secrets: bool, dry_run: bool },
+    Delete(String),
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct WriteUsers {
+    who: Principal,
+    tenant: String,
+    change: Change,
+}
+
+pub async fn write(control: &Arc<Control>, who: &Principal, tenant: &str, change: Change) -> Answer<UsersImported> {
+    at_writer(control, tenant, WriteUsers { who: who.clone(), tenant: tenant.to_owned(), change }).await
+}
+
+impl Call for WriteUsers {
+    const TIMEOUT: Duration = LONG_CALL_TIMEOUT;
+    const IS_SERVED_EARLY: bool = true;
+    type Answer = Option<UsersImported>;
+
+    async fn run(self, control: &Arc<Control>) -> Answer<Self::Answer> {
+        if control.state().readiness.phase() != Phase::Ready {
+            return Ok(None);
+        }
+        let (who, tenant) = (&self.who, &*self.tenant);
+        let writing = Writing::begin(control, tenant).await?;
+        let mut outcome = UsersImported { room: writing.room(), ..UsersImported::default() };
+        let (entries, dry_run) = match self.change {
+            Change::One { row, keep_old, is_new } => (vec![one(control, &writing, who, row, keep_old, is_new)?], false),
+            Change::Many { rows, generate_secrets, dry_run } => {
+                (many(&writing, who, rows, generate_secrets, &mut outcome).await?, dry_run)
+            }
+            Change::Delete(name) => (deletions(&writing, who, &name)?, false),
+        };
+        if dry_run || entries.is_empty() {
+            outcome.secrets.iter_mut().for_each(|new| new.secret = None);
+            return writing.check(&entries).map(|()| Some(outcome));
+        }
+        Ok(Some(UsersImported { unanswered: writing.commit(entries).await?, ..outcome }))
+    }
+}
+
+fn one(
+    control: &Control,
+    writing: &Writing<'_>,
+    who: &Principal,
+    row: UserRow,
+    keep_old: Duration,
+    is_new: bool,
+) -> Answer<AccountEntry> {
+    let (Writing { tenant, book, .. }, name) = (writing, &row.user.clone());
+    let before = match (book.user(tenant, name), is_new) {
+        (Some(_), true) => return Err(Problem::conflict(format!("the tenant has a user {name:?} already")).at("user")),
+        (None, false) => return Err(missing(tenant, name)),
+        (before, _) => before.unwrap_or_default(),
+    };
+    let user = changed(who, before, row, keep_old)?;
+    if !keep_old.is_zero() && user.kept(clock::now()).count() > OLD_PASSWORDS_MAX {
+        control.metrics().records_refused.add(1);
+        let remedy = "wait until one expires, or end all of them by a change that keeps none";
+        return Err(
+            Problem::conflict(format!("{OLD_PASSWORDS_MAX} old passwords still work: {remedy}")).at("keep_old_s")
+        );
+    }
+    Ok(book.stamp(Key::User { tenant, name }, &user, clock::now()))
+}
+
+async fn many(
+    Writing { tenant, book, .. }: &Writing<'_>,
+    who: &Principal,
+    rows: Vec<UserRow>,
+    generate_secrets: bool,
+    outcome: &mut UsersImported,
+) -> Answer<Vec<AccountEntry>> {
+    let mut entries = Vec::new();
+    for (at, mut row) in rows.into_iter().enumerate() {
+        let (name, here) = (row.user.clone(), in_row(at, row.line));
+        let before = book.user(tenant, &name);
+        if before.is_none() && row.password_hash.is_none() {
+            if !generate_secrets {
+                return Err(here(Problem::invalid("password", "a new user needs a password, or a generated secret")));
+            }
+            outcome.secrets.push(GeneratedSecret { user: name.clone(), secret: Some(generate(&mut row)?) });
+        }
+        let user = changed(who, before.clone().unwrap_or_default(), row, Duration::ZERO).map_err(here)?;
+        if before.as_ref() != Some(&user) {
+            *if before.is_some() { &mut outcome.changed } else { &mut outcome.added } += 1;
+            entries.push(book.stamp(Key::User { tenant, name: &name }, &user, clock::now()));
+        }
+        // The admin thread has other work too.
+        tokio::task::coop::consume_budget().await;
+    }
+    Ok(entries)
+}
+
+/// The entries that delete a user and its rules.
+fn deletions(Writing { tenant, book, .. }: &Writing<'_>, who: &Principal, name: &str) -> Answer<Vec<AccountEntry>> {
+    let user = book.user(tenant, name).ok_or_else(|| missing(tenant, name))?;
+    if who.tenant.is_some() && user.disabled == Some(DisabledBy::Platform) {
+        return Err(locked());
+    }
+    let keys = [Key::User { tenant, name }, Key::Rules { tenant, scope: RuleScope::User, name }];
+    let stored = keys.into_iter().filter(|key| book.entry(&key.text()).is_some());
+    Ok(stored.map(|key| book.stamp(key, &(), clock::now())).collect())
+}
+
+pub fn missing(tenant: &str, name: &str) -> Problem {
+    Problem::not_found(format!("the tenant {tenant:?} has no user {name:?}")).at("user")
+}
+
+fn locked() -> Problem {
+    Problem::forbidden("a key for the whole cluster has disabled this user, and only such a key can undo that")
+}
+
+/// Gives a row the hash of a new secret, and returns the secret.
+pub(super) fn generate(row: &mut UserRow) -> Result<String, Problem> {
+    let (secret, hash) = generate_secret().map_err(|error| Problem::unavailable(error.to_string()))?;
+    row.password_hash = Some(hash);
+    Ok(secret)
+}
+
+/// The user with the changes of a row, whose password is hashed.
+fn changed(who: &Principal, mut user: StoredUser, row: UserRow, keep_old: Duration) -> Result<StoredUser, Problem> {
+    let by = if who.tenant.is_some() { DisabledBy::Tenant } else { DisabledBy::Platform };
+    match row.disabled {
+        Some(true) => user.disabled = user.disabled.max(Some(by)),
+        Some(false) if user.disabled > Some(by) => return Err(locked().at("disabled")),
+        Some(false) => user.disabled = None,
+        None => {}
+    }
+    if let Some(hash) = row.password_hash {
+        user.set_hash(hash, keep_old, clock::now());
+    }
+    user.roles = row.roles.unwrap_or(user.roles);
+    Ok(user)
+}
+
+/// Says which row of an import has a problem.
+pub fn in_row(at: usize, line: Option<u64>) -> impl Fn(Problem) -> Problem {
+    move |problem| match line {
+        Some(line) => Problem { detail: format!("line {line}: {}", problem.detail), field: None, ..problem },
+        None => problem.within(&format!("users[{at}]")),
+    }
+}

@@ -1,0 +1,316 @@
+//! Which node reads a partition, and the readers of this node.
+//!
+//! The leader of a partition chooses its reader: itself if it can run the connector, and otherwise the first node that
+//! can. It repeats the choice in every round, and a reader ends when it is no longer chosen. That only keeps the nodes
+//! from competing. What makes a second reader harmless is the epoch that each reader claims from the partition.
+
+use super::catalog::Catalog;
+use super::inlet::Publisher;
+use super::partitions::{Led, OnPartition, PartitionKey};
+use super::status::Condition;
+use super::workers;
+use crate::calls::{Call, Member};
+use crate::local::Local;
+use crate::metrics::ApiMetrics;
+use crate::tasks::start_threads;
+use crate::{Control, lock};
+use bifro_api_types::Problem;
+use bifro_api_types::connectors::{ConnectorConfig, ConnectorKind};
+use bifro_api_types::queues::QueueState;
+use bifro_config::queues::Definition;
+use bifro_config::secrets;
+use bifro_connect::{Context, Deposed, Fault, Findings, Inlet, Limit, Partition, Plan, Sink};
+use bifro_core::ids::{NodeId, keyed_hash};
+use bifro_core::metrics::Cell;
+use bifro_core::queue::{PartitionOp, PartitionOutcome};
+use bifro_core::timing::api::READER_CHOSEN_FOR;
+use futures_util::future::BoxFuture;
+use futures_util::{StreamExt, stream};
+use serde::{Deserialize, Serialize};
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, OnceLock};
+use std::time::{Duration, Instant};
+use tokio::runtime::Handle;
+use tokio::task::JoinHandle;
+
+/// How often a reader logs that it makes dead letters.
+const LETTER_LOG_INTERVAL: Duration = Duration::from_secs(60);
+
+/// Shards for each thread that runs readers.
+const SHARDS_PER_THREAD: usize = 4;
+
+const PAUSED_IN_COPY: &str =
+    "this cluster is a copy: check the target, and run `bifroctl connector resume NAME --tenant TENANT`";
+
+calls! { RunReader = "run_reader" }
+
+/// The parts of a reader that can have a fault.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Part {
+    Writes,
+    Target,
+    Inlet,
+}
+
+/// A partition, as a reader on this node reaches it.
+pub(super) struct Link {
+    pub(super) control: Arc<Control>,
+    pub(super) partition: PartitionKey,
+    leader: Member,
+    faults: Mutex<[Option<Fault>; 3]>,
+    findings: Mutex<Option<Findings>>,
+    letter_logged_at: Mutex<Option<Instant>>,
+}
+
+impl Link {
+    /// Logs a fault when it is new, so that an outage does not fill the log.
+    pub(super) fn set_fault(&self, part: Part, fault: Option<Fault>) {
+        let (before, PartitionKey { tenant, id }) =
+            (std::mem::replace(&mut lock(&self.faults)[part as usize], fault.clone()), &self.partition);
+        let (queue, partition) = (&id.queue, id.share.index);
+        let text = |fault: &Option<Fault>| fault.as_ref().map(Fault::to_string);
+        match (text(&before), text(&fault), &fault) {
+            (before, now, _) if before == now => {}
+            (_, None, _) => tracing::info!(tenant, queue, partition, "the queue is delivered again"),
+            (_, problem, Some(Fault::Standing(_))) => {
+                tracing::error!(tenant, queue, partition, problem, "the queue is held until this is repaired");
+            }
+            (_, problem, _) => tracing::warn!(tenant, queue, partition, problem, "delivery has failed, and is retried"),
+        }
+    }
+
+    /// The reason is left out, because it may quote the payload.
+    fn log_dead_letter(&self) {
+        let mut logged_at = lock(&self.letter_logged_at);
+        if logged_at.is_none_or(|at| at.elapsed() >= LETTER_LOG_INTERVAL) {
+            let (tenant, queue) = (&self.partition.tenant, &self.partition.id.queue);
+            tracing::warn!(
+                tenant,
+                queue,
+                "a message is a dead letter: `bifroctl queue messages NAME --tenant TENANT --dead` says why"
+            );
+            *logged_at = Some(Instant::now());
+        }
+    }
+
+    fn condition(&self) -> Condition {
+        let state_of = |fault: &Fault| match fault {
+            Fault::Standing(_) => QueueState::Held,
+            _ => QueueState::Retrying,
+        };
+        let worst = lock(&self.faults).iter().flatten().map(|fault| (state_of(fault), fault.to_string())).max();
+        let (state, problem) = worst.unzip();
+        let findings = lock(&self.findings).clone();
+        Condition { reader: Some(self.control.local.node().0), state: state.unwrap_or_default(), problem, findings }
+    }
+}
+
+impl Partition for Link {
+    fn run(&self, op: PartitionOp) -> BoxFuture<'_, Option<PartitionOutcome>> {
+        Box::pin(async move {
+            let has_letters = match &op {
+                PartitionOp::Commit(.., letters) => letters.iter().next().is_some(),
+                PartitionOp::Settle(settlement) => settlement.dead.iter().next().is_some(),
+                _ => false,
+            };
+            let outcome = self.control.call(&self.leader, OnPartition(self.partition.clone(), op)).await.ok();
+            if has_letters && matches!(outcome, Some(PartitionOutcome::Done(_))) {
+                self.log_dead_letter();
+            }
+            outcome
+        })
+    }
+
+    fn report(&self, fault: Option<Fault>) {
+        self.set_fault(Part::Writes, fault);
+    }
+
+    fn observe(&self, findings: Findings) {
+        *lock(&self.findings) = Some(findings);
+    }
+
+    fn count(&self, limit: Limit) {
+        let metrics = self.control.metrics();
+        let counter = match limit {
+            Limit::Elements => &metrics.arrays_too_long,
+            Limit::RepeatedBytes => &metrics.arrays_too_large,
+            Limit::Nesting => &metrics.conditions_too_deep,
+            Limit::ConditionBytes => &metrics.conditions_too_costly,
+            Limit::PayloadNesting => &metrics.payloads_too_deep,
+            Limit::PayloadBytes => &metrics.payloads_too_large,
+            Limit::Births => &metrics.births_refused,
+            Limit::Holds => &metrics.connectors_crowded,
+        };
+        counter.add_shared(1);
+    }
+}
+
+struct Reader {
+    link: Arc<Link>,
+    definition: Definition,
+    chosen_at: Instant,
+    task: JoinHandle<Result<(), Deposed>>,
+}
+
+impl Drop for Reader {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}
+
+/// The readers of this node, and their threads.
+#[derive(Default)]
+pub(super) struct Readers {
+    running: Mutex<HashMap<PartitionKey, Reader>>,
+    runtime: OnceLock<Handle>,
+}
+
+impl Readers {
+    /// The threads start with the first reader, and end with the process.
+    pub(super) fn runtime(&self, local: &Local) -> &Handle {
+        self.runtime.get_or_init(|| start_threads("connector", local.shards.all().len().div_ceil(SHARDS_PER_THREAD)))
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        lock(&self.running).is_empty()
+    }
+
+    pub(super) fn stop(&self) {
+        lock(&self.running).clear();
+    }
+}
+
+fn open(link: &Arc<Link>, epoch: u64, config: &ConnectorConfig) -> Result<Box<dyn Sink>, Fault> {
+    let (mut config, copy) = (config.clone(), link.control.directory.copy_mark());
+    if let Some(copy) = copy {
+        copy.rename(&mut config);
+    }
+    let target = secrets::check_revealed(&config).and_then(|()| bifro_connect::target(&config));
+    let target = target.map_err(|error| Fault::Standing(error.to_string()))?;
+    let brings_in =
+        config.kind == ConnectorKind::Local || link.partition.id.share.index == 0 && !config.incoming.is_empty();
+    let inlet = brings_in.then(|| Arc::new(Publisher::new(link.clone(), epoch)) as Arc<dyn Inlet>);
+    let cluster =
+        link.control.queues.placement.get().map_or(0, |placement| keyed_hash(placement.seed, &[b"connectors"]));
+    let counter = |of: fn(&ApiMetrics) -> &Cell| {
+        let control = link.control.clone();
+        Arc::new(move |count| of(control.metrics()).add_shared(count))
+    };
+    let link = link.clone();
+    Ok(target.open(Context {
+        cluster: cluster ^ copy.map_or(0, |copy| copy.0),
+        inlet,
+        report: Arc::new(move |fault| link.set_fault(Part::Target, fault)),
+        missed: counter(|metrics| &metrics.records_missed),
+        skipped: counter(|metrics| &metrics.rows_skipped),
+        stalled: counter(|metrics| &metrics.batches_stalled),
+    }))
+}
+
+async fn read(link: Arc<Link>, definition: Definition) -> Result<(), Deposed> {
+    let Some(config) = definition.connector() else { return Ok(()) };
+    let (epoch, note) = bifro_connect::claim(&*link).await?;
+    let (sink, plan) = (open(&link, epoch, config), Plan::new(config, link.partition.id.share));
+    match sink.and_then(|sink| Ok((sink, plan.map_err(|error| Fault::Standing(error.to_string()))?))) {
+        Ok((mut sink, plan)) => {
+            if let Some(copy) = link.control.directory.copy_mark() {
+                sink = copy.wrap(sink);
+            }
+            let inlet = config.is_sparkplug().then(|| Publisher::new(link.clone(), epoch));
+            let inlet = inlet.as_ref().map(|it| it as &dyn Inlet);
+            bifro_connect::read(&*link, (epoch, note), &plan, &mut *sink, inlet).await.map(|never| match never {})
+        }
+        Err(fault) => {
+            link.report(Some(fault));
+            std::future::pending().await
+        }
+    }
+}
+
+/// The leader of a partition chooses a node as its reader. The answer is `None` if the node cannot read it.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct RunReader {
+    partition: PartitionKey,
+    leader: u64,
+}
+
+impl Call for RunReader {
+    const TIMEOUT: Duration = Duration::from_secs(2);
+    type Answer = Option<Condition>;
+
+    async fn run(self, control: &Arc<Control>) -> Result<Option<Condition>, Problem> {
+        let Some(definition) = control.queues.own_definition(&self.partition.queue()) else { return Ok(None) };
+        let (readers, leader) = (&control.queues.readers, NodeId(self.leader));
+        let mut running = lock(&readers.running);
+        if let Some(reader) = running.get_mut(&self.partition)
+            && (reader.link.leader.id, &reader.definition) == (leader, &definition)
+            && !reader.task.is_finished()
+        {
+            reader.chosen_at = Instant::now();
+            return Ok(Some(reader.link.condition()));
+        }
+        let Some(leader) = control.peers.members().0.into_iter().find(|member| member.id == leader) else {
+            return Ok(None);
+        };
+        let (faults, findings, letter_logged_at) = Default::default();
+        let link = Arc::new(Link {
+            control: control.clone(),
+            partition: self.partition.clone(),
+            leader,
+            faults,
+            findings,
+            letter_logged_at,
+        });
+        running.remove(&self.partition);
+        let (task, condition) =
+            (readers.runtime(&control.local).spawn(read(link.clone(), definition.clone())), link.condition());
+        running.insert(self.partition, Reader { link, definition, chosen_at: Instant::now(), task });
+        Ok(Some(condition))
+    }
+}
+
+/// Asks the reader of the last round first. If that fails, it asks this node, and then the others in an order that
+/// spreads the partitions over them.
+async fn choose(
+    control: &Arc<Control>,
+    catalog: &Catalog,
+    partition: &PartitionKey,
+    mut members: Vec<&Member>,
+) -> Condition {
+    let key = partition.queue();
+    match catalog.get(&key).map(|declared| declared.definition.connector()) {
+        Some(Some(connector)) if connector.paused => return Condition::idle(QueueState::Paused, None),
+        Some(Some(_)) if control.directory.missing_consent(&key.tenant, &key.name).is_some() => {
+            return Condition::idle(QueueState::Paused, Some(PAUSED_IN_COPY.to_owned()));
+        }
+        Some(Some(_)) => {}
+        Some(None) => return workers::condition(&control.queues, partition),
+        None => return Condition::idle(QueueState::Waiting, None),
+    }
+    let (before, name) =
+        (lock(&control.queues.conditions).get(partition).and_then(|it| it.reader), partition.id.to_string());
+    let rank = |member: &Member| keyed_hash(member.id.0, &[key.tenant.as_bytes(), name.as_bytes()]);
+    members.sort_by_cached_key(|member| (member.remote.is_some(), Some(member.id.0) != before, rank(member)));
+    for member in members {
+        let call = RunReader { partition: partition.clone(), leader: control.local.node().0 };
+        if let Ok(Some(condition)) = control.call(member, call).await {
+            return condition;
+        }
+    }
+    Condition::idle(QueueState::Held, Some(super::NEEDS_READER.to_owned()))
+}
+
+/// One round: chooses the readers of the partitions that this node leads, and ends readers that were not chosen.
+pub(super) async fn run(control: &Arc<Control>, catalog: &Catalog, led: &Led) {
+    let (began, members) = (Instant::now(), control.peers.members().0);
+    let choice =
+        async |key: &PartitionKey| (key.clone(), choose(control, catalog, key, members.iter().collect()).await);
+    let choices: Vec<_> = led.partitions.keys().map(choice).collect();
+    let conditions = stream::iter(choices).buffer_unordered(super::upkeep::AT_ONCE).collect().await;
+    *lock(&control.queues.conditions) = conditions;
+    lock(&control.queues.readers.running).retain(|partition, reader| {
+        let is_current = control.queues.own_definition(&partition.queue()).as_ref() == Some(&reader.definition);
+        let is_remote = reader.link.leader.remote.is_some();
+        is_current && (reader.chosen_at >= began || is_remote && reader.chosen_at.elapsed() < READER_CHOSEN_FOR)
+    });
+}

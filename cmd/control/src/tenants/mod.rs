@@ -1,0 +1,409 @@
+//! The settings of tenants from all sources. Each overrides those before it: `[tenant_defaults]`, the tenant's plan,
+//! `[tenant.NAME]`, `admin.tenants_url`, the API.
+
+mod file;
+
+use self::file::ConfiguredTenants;
+use bifro_broker::{FORWARDED_PAYLOAD_MAX, TenantPolicy, TenantRegistry};
+use bifro_config::{self as config, Lines, Loaded, Source};
+use bifro_core::settings::{QuotaLimits, TenantSettings};
+use bifro_events::logging::Overridden;
+use serde_json::{Map, Value, json};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+
+/// Values by their key in `[tenant.NAME]`, such as `maximum_qos` or `quota.total_connections`.
+pub(crate) type Overrides = BTreeMap<String, Value>;
+
+/// The API keeps these marks among the settings of a tenant. The first suspends it.
+pub(crate) const DELETING: &str = "deleting";
+pub const CREATED_AT: &str = "created_at";
+
+/// A key, and what is wrong with its value.
+type InvalidSetting = (String, String);
+
+/// Turns a table `quota` into keys with a dot.
+pub fn flatten(table: Map<String, Value>) -> Overrides {
+    let mut flat = Overrides::new();
+    for (key, value) in table {
+        match value {
+            Value::Object(quota) if key == "quota" => {
+                flat.extend(quota.into_iter().map(|(key, value)| (format!("quota.{key}"), value)));
+            }
+            value => drop(flat.insert(key, value)),
+        }
+    }
+    flat
+}
+
+/// The reverse of [`flatten`]: the settings, and the quota.
+fn nest(flat: Overrides) -> (Map<String, Value>, Map<String, Value>) {
+    let (mut settings, mut quota) = (Map::new(), Map::new());
+    for (key, value) in flat {
+        match key.strip_prefix("quota.") {
+            Some(resource) => quota.insert(resource.to_owned(), value),
+            None => settings.insert(key, value),
+        };
+    }
+    (settings, quota)
+}
+
+fn values(settings: &TenantSettings, quota: &QuotaLimits) -> Overrides {
+    let Value::Object(mut table) = json!(settings) else { unreachable!("a structure is an object") };
+    table.insert("quota".to_owned(), json!(quota));
+    flatten(table)
+}
+
+/// The policy of a node.
+#[derive(Debug)]
+pub struct Policies {
+    layers: RwLock<Layers>,
+    is_clustered: bool,
+    /// Held by a reload until its settings are on their way to the shards, so that they cannot overtake newer ones.
+    updating: Mutex<()>,
+}
+
+#[derive(Debug)]
+struct Layers {
+    file: ConfiguredTenants,
+    lines: Lines,
+    fetched: BTreeMap<String, Overrides>,
+    set: BTreeMap<String, Overrides>,
+    plans: BTreeMap<String, Overrides>,
+}
+
+/// The plan with the defaults of an earlier release that an upgrade has kept. It applies to all tenants, below the
+/// file. No other plan can have this name.
+pub(crate) const KEPT_DEFAULTS: &str = "$upgrade";
+
+/// A source of settings besides the file.
+#[derive(Clone, Copy, Debug)]
+enum Override {
+    Control,
+    Fetched,
+    Plan,
+}
+
+impl Layers {
+    /// The source of a tenant's value, unless that is the file.
+    fn override_of(&self, tenant: &str, key: &str) -> Option<Override> {
+        let has = |layer: &BTreeMap<String, Overrides>| layer.get(tenant).is_some_and(|of| of.contains_key(key));
+        if has(&self.set) {
+            Some(Override::Control)
+        } else if has(&self.fetched) {
+            Some(Override::Fetched)
+        } else {
+            self.planned(tenant).any(|(planned, _)| planned == key).then_some(Override::Plan)
+        }
+    }
+
+    /// The value that the API or `admin.tenants_url` gives.
+    fn own(&self, tenant: &str, key: &str) -> Option<&Value> {
+        [&self.set, &self.fetched].into_iter().find_map(|layer| layer.get(tenant)?.get(key))
+    }
+
+    fn plan_of(&self, tenant: &str) -> &str {
+        self.own(tenant, "plan").and_then(Value::as_str).unwrap_or(&self.file.table(tenant).settings.plan)
+    }
+
+    /// The settings of a tenant's plan, except those in its own table.
+    fn planned(&self, tenant: &str) -> impl Iterator<Item = (&String, &Value)> {
+        let all = self.plans.get(self.plan_of(tenant)).into_iter().flatten();
+        all.filter(move |(key, _)| !self.lines.has(&format!("tenant.{tenant}.{key}")))
+    }
+
+    /// The [kept defaults](KEPT_DEFAULTS) for which a tenant has no other value.
+    fn kept(&self, tenant: &str) -> impl Iterator<Item = (&String, &Value)> {
+        let is_in_file = move |key| {
+            self.lines.has(&format!("tenant.{tenant}.{key}")) || self.lines.has(&format!("tenant_defaults.{key}"))
+        };
+        let all = self.plans.get(KEPT_DEFAULTS).into_iter().flatten();
+        all.filter(move |(key, _)| !is_in_file(*key) && self.override_of(tenant, key).is_none())
+    }
+
+    fn is_deleting(&self, tenant: &str) -> bool {
+        self.set.get(tenant).is_some_and(|set| set.contains_key(DELETING))
+    }
+
+    fn names(&self) -> impl Iterator<Item = &String> {
+        self.file.names().chain(self.fetched.keys()).chain(self.set.keys())
+    }
+}
+
+impl Policies {
+    pub fn of(loaded: &Loaded) -> Self {
+        let (file, lines) = (ConfiguredTenants::of(&loaded.config), loaded.lines.clone());
+        let (fetched, set, plans) = Default::default();
+        let layers = RwLock::new(Layers { file, lines, fetched, set, plans });
+        Self { layers, is_clustered: loaded.config.cluster.is_some(), updating: Mutex::default() }
+    }
+
+    /// Takes a reloaded file. Nothing else changes settings until the guard is dropped.
+    pub fn set_file(&self, loaded: &Loaded) -> MutexGuard<'_, ()> {
+        let (updating, file) = (self.update(), ConfiguredTenants::of(&loaded.config));
+        let mut layers = self.write();
+        (layers.file, layers.lines) = (file, loaded.lines.clone());
+        updating
+    }
+
+    /// Takes what the API has set for a tenant. Returns whether the shards must be told.
+    pub(crate) fn set(&self, tenant: &str, overrides: Overrides, registry: &TenantRegistry) -> bool {
+        let _updating = self.update();
+        match overrides.is_empty() {
+            true => self.write().set.remove(tenant),
+            false => self.write().set.insert(tenant.to_owned(), overrides),
+        };
+        registry.refresh(tenant)
+    }
+
+    /// Takes the settings of a plan. Returns the tenants of which the shards must be told.
+    pub(crate) fn set_plan(&self, plan: &str, overrides: Overrides, registry: &TenantRegistry) -> Vec<String> {
+        let _updating = self.update();
+        match overrides.is_empty() {
+            true => self.write().plans.remove(plan),
+            false => self.write().plans.insert(plan.to_owned(), overrides),
+        };
+        let on_plan = registry.all().into_iter().filter(|tenant| tenant.settings.plan == plan || plan == KEPT_DEFAULTS);
+        on_plan.map(|tenant| tenant.name.to_string()).filter(|name| registry.refresh(name)).collect()
+    }
+
+    pub fn plans(&self) -> BTreeMap<String, Overrides> {
+        let mut plans = self.read().plans.clone();
+        plans.remove(KEPT_DEFAULTS);
+        plans
+    }
+
+    /// The plans that tenants have, but that do not exist.
+    pub(crate) fn missing_plans(&self) -> BTreeSet<String> {
+        let layers = self.read();
+        let named = layers.names().map(String::as_str).chain([""]).map(|tenant| layers.plan_of(tenant));
+        named.filter(|plan| !plan.is_empty() && !layers.plans.contains_key(*plan)).map(str::to_owned).collect()
+    }
+
+    /// The plan of a tenant, if it has one.
+    pub(crate) fn plan_of(&self, tenant: &str) -> Option<String> {
+        Some(self.read().plan_of(tenant).to_owned()).filter(|plan| !plan.is_empty())
+    }
+
+    /// The tenants with settings of their own that have this plan.
+    pub fn on_plan(&self, plan: &str) -> BTreeSet<String> {
+        let layers = self.read();
+        layers.names().filter(|name| layers.plan_of(name) == plan).cloned().collect()
+    }
+
+    pub(crate) fn is_deleting(&self, tenant: &str) -> bool {
+        self.read().is_deleting(tenant)
+    }
+
+    pub fn is_suspended(&self, tenant: &str) -> bool {
+        let layers = self.read();
+        let own = layers.own(tenant, "suspended").and_then(Value::as_bool);
+        layers.is_deleting(tenant) || own.unwrap_or(layers.file.table(tenant).settings.suspended)
+    }
+
+    /// Takes the answer of `admin.tenants_url`. Returns the tenants of which the shards must be told.
+    pub(crate) fn set_fetched(&self, fetched: BTreeMap<String, Overrides>, registry: &TenantRegistry) -> Vec<String> {
+        let _updating = self.update();
+        let changed: BTreeSet<String> = {
+            let mut layers = self.write();
+            let (old, new) = (std::mem::replace(&mut layers.fetched, fetched), &layers.fetched);
+            old.keys().chain(new.keys()).filter(|&name| old.get(name) != new.get(name)).cloned().collect()
+        };
+        changed.into_iter().filter(|name| registry.refresh(name)).collect()
+    }
+
+    /// Checks what `admin.tenants_url` gives for a tenant.
+    pub(crate) fn check_fetched(&self, tenant: &str, overrides: &Overrides) -> Result<(), InvalidSetting> {
+        check(&self.read().file.policy(tenant).0, overrides.clone())
+    }
+
+    /// Checks all that the API would have set for a tenant.
+    pub(crate) fn check_set(&self, tenant: &str, overrides: Overrides) -> Result<(), InvalidSetting> {
+        let layers = self.read();
+        let mut all = layers.fetched.get(tenant).cloned().unwrap_or_default();
+        all.extend(overrides);
+        check(&layers.file.policy(tenant).0, all)
+    }
+
+    /// Checks all settings of a plan.
+    pub(crate) fn check_plan(&self, overrides: Overrides) -> Result<(), InvalidSetting> {
+        if let Some(key) = ["plan", "suspended"].into_iter().find(|key| overrides.contains_key(*key)) {
+            return Err((key.to_owned(), "this is set for each tenant, not in a plan".to_owned()));
+        }
+        check(&self.read().file.table("").settings, overrides)
+    }
+
+    /// The names of tenants that have settings of their own, unsorted and possibly repeated.
+    pub(crate) fn names(&self, mut is_wanted: impl FnMut(&str) -> bool) -> Vec<String> {
+        self.read().names().filter(|name| is_wanted(name)).cloned().collect()
+    }
+
+    /// Whether a tenant has settings of its own.
+    pub(crate) fn knows(&self, tenant: &str) -> bool {
+        let Layers { file, fetched, set, .. } = &*self.read();
+        file.has_table(tenant) || fetched.contains_key(tenant) || set.contains_key(tenant)
+    }
+
+    /// Every key of a tenant, its value in force, and the source of that.
+    pub fn explain(&self, tenant: &str) -> Vec<(String, Value, &'static str)> {
+        let (settings, quota) = self.policy(tenant);
+        let layers = self.read();
+        let values = values(&settings, &quota);
+        let source = |key: &str| match layers.override_of(tenant, key) {
+            Some(Override::Control) => "api",
+            Some(Override::Fetched) => "webhook",
+            Some(Override::Plan) => "plan",
+            None if layers.lines.has(&format!("tenant.{tenant}.{key}")) => "tenant",
+            None if layers.lines.has(&format!("tenant_defaults.{key}")) => "tenant_defaults",
+            None if layers.kept(tenant).any(|(kept, _)| kept == key) => "upgrade",
+            None => "default",
+        };
+        values.iter().map(|(key, value)| (key.clone(), value.clone(), source(key))).collect()
+    }
+
+    fn update(&self) -> MutexGuard<'_, ()> {
+        self.updating.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn read(&self) -> RwLockReadGuard<'_, Layers> {
+        self.layers.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn write(&self) -> RwLockWriteGuard<'_, Layers> {
+        self.layers.write().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Checks values by loading them as a file.
+fn check(below: &TenantSettings, mut overrides: Overrides) -> Result<(), InvalidSetting> {
+    // A rule relates these two.
+    overrides.entry("session_expiry_min_s".to_owned()).or_insert(below.session_expiry_min_s.into());
+    overrides.entry("session_expiry_max_s".to_owned()).or_insert(below.session_expiry_max_s.into());
+    if let Some((key, value)) =
+        overrides.iter().find(|(key, value)| *key == "quota" || toml::Value::try_from(value).is_err())
+    {
+        return Err((key.clone(), format!("{value} is not a value of this key")));
+    }
+    let (mut table, quota) = nest(overrides);
+    table.insert("quota".to_owned(), quota.into());
+    let text = toml::to_string(&json!({ "tenant_defaults": table })).expect("each value is one of TOML");
+    let first = Loaded::parse(&text, Source::Defaults).err().and_then(|errors| errors.0.into_iter().next());
+    first.map_or(Ok(()), |error| Err((error.key.trim_start_matches("tenant_defaults.").to_owned(), error.problem)))
+}
+
+impl Overridden for Policies {
+    fn by(&self, tenant: &str, key: &str) -> Option<String> {
+        let layers = self.read();
+        Some(match layers.override_of(tenant, key)? {
+            Override::Control => "the API".to_owned(),
+            Override::Fetched => "admin.tenants_url".to_owned(),
+            Override::Plan => format!("the plan {:?}", layers.plan_of(tenant)),
+        })
+    }
+}
+
+impl TenantPolicy for Policies {
+    fn policy(&self, tenant: &str) -> (TenantSettings, QuotaLimits) {
+        let layers = self.read();
+        let (settings, quota) = layers.file.policy(tenant);
+        let own = layers.fetched.get(tenant).into_iter().chain(layers.set.get(tenant)).flatten();
+        let mut overrides = layers.kept(tenant).chain(layers.planned(tenant)).chain(own).peekable();
+        if overrides.peek().is_none() {
+            return (settings, quota);
+        }
+        let mut all = values(&settings, &quota);
+        // They were checked when they were set, but perhaps by another release.
+        for (key, value) in overrides {
+            let is_within = |(low, high)| value.as_i64().is_some_and(|number| (low..=high).contains(&number));
+            if let Some(old) = all.get_mut(key)
+                && config::bound(&format!("tenant_defaults.{key}")).is_none_or(is_within)
+            {
+                old.clone_from(value);
+            }
+        }
+        let (new_settings, new_quota) = nest(all);
+        let mut settings = serde_json::from_value(new_settings.into()).unwrap_or(settings);
+        settings.suspended |= layers.is_deleting(tenant);
+        settings.has_kept_defaults = layers.kept(tenant).next().is_some();
+        settings.session_expiry_min_s = settings.session_expiry_min_s.min(settings.session_expiry_max_s);
+        if self.is_clustered {
+            settings.payload_bytes_max = settings.payload_bytes_max.min(FORWARDED_PAYLOAD_MAX);
+            settings.will_bytes_max = settings.will_bytes_max.min(FORWARDED_PAYLOAD_MAX);
+        }
+        (settings, serde_json::from_value(new_quota.into()).unwrap_or(quota))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::sync::Arc;
+
+    fn overrides(table: &Value) -> Overrides {
+        flatten(table.as_object().cloned().expect("a table"))
+    }
+
+    fn policies() -> Arc<Policies> {
+        let file = "[tenant_defaults]\nsend_maximum = 5\nsession_expiry_min_s = 60\n[tenant.a]\nmaximum_qos = 0\nreceive_maximum = 7";
+        Arc::new(Policies::of(&Loaded::parse(file, Source::Defaults).expect("a valid file")))
+    }
+
+    #[test]
+    fn the_api_is_above_the_webhook_which_is_above_the_file() {
+        let policies = policies();
+        let registry = TenantRegistry::new(policies.clone());
+        let fetched = overrides(&json!({ "maximum_qos": 1, "quota": { "total_connections": 3 } }));
+        assert!(policies.set_fetched([("a".to_owned(), fetched)].into(), &registry).is_empty(), "no shard knows it");
+        registry.intern(&"a".into());
+        let set = overrides(&json!({ "quota.total_connections": 4, "of_a_later_release": 1, "topic_levels_max": 0 }));
+        assert!(policies.set("a", set, &registry));
+        let explained = policies.explain("a");
+        for (key, value, source) in [
+            ("quota.total_connections", 4, "api"),
+            ("maximum_qos", 1, "webhook"),
+            ("receive_maximum", 7, "tenant"),
+            ("send_maximum", 5, "tenant_defaults"),
+            ("topic_alias_max", 10, "default"),
+        ] {
+            assert!(explained.contains(&(key.to_owned(), value.into(), source)), "{key}");
+        }
+        assert_eq!(registry.find("a").map(|tenant| tenant.settings.topic_levels_max), Some(256), "0 is out of range");
+        assert_eq!(policies.set_fetched(BTreeMap::new(), &registry), ["a"]);
+        assert_eq!(registry.find("a").map(|tenant| tenant.settings.maximum_qos), Some(0));
+    }
+
+    #[test]
+    fn a_default_that_an_upgrade_has_kept_is_below_all_other_sources() {
+        let policies = policies();
+        let registry = TenantRegistry::new(policies.clone());
+        registry.intern(&"b".into());
+        let kept = overrides(&json!({ "maximum_qos": 1, "send_maximum": 1 }));
+        assert_eq!(policies.set_plan(KEPT_DEFAULTS, kept, &registry), ["default", "b"]);
+        policies.set("c", overrides(&json!({ "maximum_qos": 2 })), &registry);
+        for (tenant, key, value, source) in [
+            ("a", "maximum_qos", 0, "tenant"),
+            ("b", "maximum_qos", 1, "upgrade"),
+            ("b", "send_maximum", 5, "tenant_defaults"),
+            ("c", "maximum_qos", 2, "api"),
+        ] {
+            assert!(policies.explain(tenant).contains(&(key.to_owned(), value.into(), source)), "{tenant} {key}");
+        }
+        assert_eq!(policies.plans(), BTreeMap::new());
+    }
+
+    #[test]
+    fn values_are_checked_as_in_the_file() {
+        for (table, key, problem) in [
+            (json!({ "maximum_qos": 3 }), "maximum_qos", "allowed is 0 to 2"),
+            (json!({ "quota": { "total_connections": -1 } }), "quota.total_connections", "out of range"),
+            (json!({ "quota": { "total_connections": u64::MAX } }), "quota.total_connections", ""),
+            (json!({ "quota": 1 }), "quota", "not a value"),
+            (json!({ "maximum_qoss": 1 }), "maximum_qoss", "maximum_qos"),
+            (json!({ "retain_enabled": "no" }), "retain_enabled", ""),
+            (json!({ "session_expiry_max_s": 59 }), "session_expiry_min_s", "is above"),
+        ] {
+            let refusal = policies().check_set("a", overrides(&table)).expect_err(key);
+            assert!(refusal.0 == key && refusal.1.contains(problem), "{table}: {refusal:?}");
+        }
+    }
+}
