@@ -5,16 +5,16 @@
 //! other shards into [`Out::sends`]. The driver carries them over the mesh, in order for each pair of shards.
 
 mod cluster;
-mod errand;
 mod inbox;
+mod internal;
 mod matches;
 
 pub use cluster::{ClusterView, Lead};
-pub use errand::{ConnectionId, ErrandKind, ErrandState, StoredErrand};
 pub use inbox::{
     AttachTerms, Attached, Cut, DetachState, FutureWill, Given, InFlight, InHand, InboxMessage, InboxOwner, Left,
     OpenLookup, Origin, Subscribed,
 };
+pub use internal::{ConnectionId, InternalKind, InternalState, StoredPublish};
 pub use matches::{GroupMatch, InboxPlaces, LivePlaces, Matches, Receiver};
 
 use crate::absence::Missed;
@@ -322,19 +322,19 @@ pub enum Completion {
         client: Client,
         /// The will.
         will: Arc<Message>,
-        /// Set if its session keeps it until `finish_errand`.
-        stored: Option<StoredErrand>,
+        /// Set if its session keeps it until `finish_internal`.
+        stored: Option<StoredPublish>,
     },
-    /// A delayed message is due. Its range keeps it until `finish_errand`, and its place until `vacate_errand`.
-    DelayedDue(Box<(DelayedMessage, StoredErrand)>),
+    /// A delayed message is due. Its range keeps it until `finish_internal`, and its place until `vacate_internal`.
+    DelayedDue(Box<(DelayedMessage, StoredPublish)>),
     /// A connection has ended without detaching, and a queue wants presence events.
     OwnerLost {
         /// Its client.
         client: Client,
         /// The connection.
         connection: ConnectionId,
-        /// Where that fact stays until `finish_errand`.
-        stored: StoredErrand,
+        /// Where that fact stays until `finish_internal`.
+        stored: StoredPublish,
     },
     /// A message that the ended session of a member has left, for another member of its shared group.
     Redeliver {
@@ -346,8 +346,8 @@ pub enum Completion {
         group: GroupName,
         /// The message.
         message: Arc<Message>,
-        /// Where it stays until `finish_errand`.
-        stored: StoredErrand,
+        /// Where it stays until `finish_internal`.
+        stored: StoredPublish,
     },
     /// `stage` is done.
     BlobStaged {

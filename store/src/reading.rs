@@ -22,7 +22,7 @@ pub(crate) fn is_unreadable(error: &io::Error) -> bool {
 
 /// The speed of one thread's reads. The default has no limit.
 #[derive(Default)]
-pub(crate) struct Pace {
+pub(crate) struct ReadRate {
     bytes_per_s: Option<u64>,
     pub(crate) read_bytes: Cell,
     /// Bytes since the last pause.
@@ -31,7 +31,7 @@ pub(crate) struct Pace {
     parker: Parker,
 }
 
-impl Pace {
+impl ReadRate {
     pub(crate) fn of(bytes_per_s: u64) -> Self {
         Self { bytes_per_s: Some(bytes_per_s), ..Self::default() }
     }
@@ -73,7 +73,7 @@ impl Pace {
 
 struct Paced<'a> {
     file: File,
-    pace: &'a Pace,
+    pace: &'a ReadRate,
 }
 
 impl Read for Paced<'_> {
@@ -93,7 +93,7 @@ mod tests {
     fn reads_keep_their_pace_and_a_stop_is_no_damage() {
         let file = tempfile::NamedTempFile::new().expect("a file");
         file.as_file().set_len(5 << 20).expect("resized");
-        let (pace, begun) = (Pace::of(40 << 20), Instant::now());
+        let (pace, begun) = (ReadRate::of(40 << 20), Instant::now());
         let read = || io::copy(&mut pace.open(file.path())?, &mut io::sink());
         assert_eq!(read().expect("readable"), 5 << 20);
         assert!(begun.elapsed() >= Duration::from_millis(100));

@@ -12,7 +12,7 @@ use super::tasks::spawn;
 use super::{Control, clock, deletion};
 use super::{pauses, replication};
 use crate::cells::Phase;
-use bifro_access::accounts::{AccountEntry, Book, Differences, Key, Runs, Summary};
+use bifro_access::accounts::{AccountEntry, Differences, Key, Runs, Snapshot, Summary};
 use bifro_access::auth::users::UserSource;
 use bifro_api_types::{Problem, Unanswered};
 use bifro_broker::TenantPolicy;
@@ -66,7 +66,7 @@ impl Call for Merge {
 }
 
 fn report_size(control: &Control) {
-    let Summary { users, bytes, .. } = control.accounts.book().total();
+    let Summary { users, bytes, .. } = control.accounts.snapshot().total();
     control.metrics().users.set(users);
     control.metrics().accounts_bytes.set(bytes);
 }
@@ -79,7 +79,7 @@ impl Call for Digest {
     type Answer = u64;
 
     async fn run(self, control: &Arc<Control>) -> Result<u64, Problem> {
-        check_source(&*control.accounts).map(|()| control.accounts.book().digest())
+        check_source(&*control.accounts).map(|()| control.accounts.snapshot().digest())
     }
 }
 
@@ -91,7 +91,7 @@ impl Call for Compare {
     type Answer = Differences;
 
     async fn run(self, control: &Arc<Control>) -> Result<Differences, Problem> {
-        Ok(control.accounts.book().differences(&self.0))
+        Ok(control.accounts.snapshot().differences(&self.0))
     }
 }
 
@@ -143,7 +143,7 @@ impl Writers {
 pub struct Writing<'a> {
     control: &'a Arc<Control>,
     pub(super) tenant: &'a str,
-    pub book: Arc<Book>,
+    pub snapshot: Arc<Snapshot>,
     _turn: tokio::sync::MutexGuard<'a, ()>,
 }
 
@@ -155,13 +155,13 @@ impl<'a> Writing<'a> {
             return Err(Problem::unavailable("this node is fetching the changes that it has missed: try again"));
         }
         let _turn = control.writers.turn(tenant).await;
-        Ok(Self { control, tenant, book: control.accounts.book(), _turn })
+        Ok(Self { control, tenant, snapshot: control.accounts.snapshot(), _turn })
     }
 
     /// How many users the tenant may still add. `None` without a limit.
     pub(super) fn room(&self) -> Option<u64> {
         let most = self.control.local.policies.policy(self.tenant).0.users_max;
-        (most != 0).then(|| u64::from(most).saturating_sub(self.book.summary(self.tenant).users))
+        (most != 0).then(|| u64::from(most).saturating_sub(self.snapshot.summary(self.tenant).users))
     }
 
     /// Checks the limits. Entries that add no user and no list always pass.
@@ -169,12 +169,13 @@ impl<'a> Writing<'a> {
         let (mut added_users, mut added_bytes) = (0, 0);
         for entry in entries {
             let (before, now) =
-                (self.book.entry(entry.text()).map(Summary::of).unwrap_or_default(), Summary::of(entry));
+                (self.snapshot.entry(entry.text()).map(Summary::of).unwrap_or_default(), Summary::of(entry));
             added_users += now.users.saturating_sub(before.users);
             // Disabling a user makes its entry a little longer.
             added_bytes += now.bytes.saturating_sub(before.bytes + before.users * 32);
         }
-        let (own, total) = (self.book.summary(self.tenant).bytes + added_bytes, self.book.total().bytes + added_bytes);
+        let (own, total) =
+            (self.snapshot.summary(self.tenant).bytes + added_bytes, self.snapshot.total().bytes + added_bytes);
         let detail = if self.control.local.policies.is_deleting(self.tenant) {
             return Err(Problem::conflict("the tenant is being deleted"));
         } else if let Some(room) = self.room().filter(|&room| added_users > room) {
@@ -234,9 +235,10 @@ async fn compare(control: &Arc<Control>, member: &Member) -> bool {
 
 /// Fetches what another node has.
 pub(super) async fn fetch(control: &Arc<Control>, member: &Member) -> Result<(), Problem> {
-    let mut from = (control.call(member, Digest {}).await? != control.accounts.book().digest()).then(String::new);
+    let mut from = (control.call(member, Digest {}).await? != control.accounts.snapshot().digest()).then(String::new);
     while let Some(key) = from {
-        let Differences { entries, next } = control.call(member, Compare(control.accounts.book().runs(&key))).await?;
+        let Differences { entries, next } =
+            control.call(member, Compare(control.accounts.snapshot().runs(&key))).await?;
         if !entries.is_empty() {
             // A failure to save is logged, and the next write saves all.
             let _ = Merge(entries).run(control).await;

@@ -98,7 +98,7 @@ impl Erasure<'_> {
     /// Whether the name is still without a new owner.
     pub(super) async fn goes_on(&self) -> Result<bool, Problem> {
         if let Some(user) = self.user {
-            return Ok(self.control.accounts.book().user(self.tenant, user).is_none());
+            return Ok(self.control.accounts.snapshot().user(self.tenant, user).is_none());
         }
         let Answers { answers, unanswered } = self.control.call_all(ReadMark(self.tenant.to_owned())).await;
         let is_over = answers.iter().any(|(_, deleted_at)| deleted_at.is_some_and(|at| at > self.mark));
@@ -192,7 +192,7 @@ async fn erase(erasure: &Erasure<'_>) -> Result<Vec<Unanswered>, Problem> {
     }
     // Both are made before the question, so that they cannot hit what a new owner writes after it.
     let now = clock::now();
-    let gone = control.accounts.book().stamp(Key::Gone(tenant), &true, now);
+    let gone = control.accounts.snapshot().stamp(Key::Gone(tenant), &true, now);
     // A revoked key is never forgotten.
     let keys = control.directory.keys(|keys| keys.ids_of(tenant));
     let mut records: Vec<_> = keys.iter().map(|id| Record::new(StoredKey::record(id), &(), None)).collect();

@@ -42,7 +42,6 @@ pub mod locate;
 mod logouts;
 mod metrics;
 pub mod operations;
-mod pace;
 mod pauses;
 pub mod queues;
 mod quotas;
@@ -56,6 +55,7 @@ pub mod streams;
 mod sys;
 mod tasks;
 pub mod tenants;
+mod throttle;
 pub mod usage;
 pub mod waivers;
 pub mod walk;
@@ -282,7 +282,7 @@ impl Control {
         tenant == bifro_core::tenant::DEFAULT_TENANT
             || self.local.policies.knows(tenant)
             || self.local.registry.find(tenant).is_some()
-            || self.accounts.book().summary(tenant).users > 0
+            || self.accounts.snapshot().summary(tenant).users > 0
             || self.local.auth().is_some_and(|auth| auth.names_tenant(tenant))
     }
 

@@ -68,11 +68,11 @@ pub(super) async fn waiting(control: &Arc<Control>, among: impl Selection + 'sta
 /// Ends the places of these logins in groups, and their wills where the flag is set. A later login holds.
 pub(super) async fn write(control: &Arc<Control>, clients: &[(Client, bool)]) -> Result<(), Problem> {
     for some in clients.chunks(WRITTEN_AT_ONCE) {
-        let book = control.accounts.book();
+        let snapshot = control.accounts.snapshot();
         let entries = Vec::from_iter(some.iter().filter_map(|(client, ends_will)| {
             let date = notes::database_date(client)?;
             let key = Key::Logout { tenant: &client.tenant, session: &session_name(client) };
-            Some(book.stamp(key, ends_will, Timestamp(date.saturating_add(1))))
+            Some(snapshot.stamp(key, ends_will, Timestamp(date.saturating_add(1))))
         }));
         accounts::write(control, entries).await?;
     }

@@ -27,12 +27,12 @@ impl Call for Recall {
 
     async fn run(self, control: &Arc<Control>) -> Result<Vec<Refusal>, Problem> {
         let client_id = self.client_id.as_deref().map(bifro_events::logging::shown);
-        let book = control.accounts.book();
+        let snapshot = control.accounts.snapshot();
         let is_wanted = |refusal: &Refusal| {
             let is_of_tenant = match (&refusal.tenant, self.tenant.as_deref()) {
                 (None, _) if self.with_unauthenticated => true,
                 (None, Some(DEFAULT_TENANT)) if tenant_of(refusal).is_none() => {
-                    refusal.user.as_ref().is_some_and(|user| book.user(DEFAULT_TENANT, user).is_some())
+                    refusal.user.as_ref().is_some_and(|user| snapshot.user(DEFAULT_TENANT, user).is_some())
                 }
                 (_, Some(wanted)) => tenant_of(refusal) == Some(wanted),
                 (own, None) => own.is_some(),

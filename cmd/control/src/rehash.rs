@@ -27,8 +27,8 @@ pub(super) async fn replace_weak_hashes(control: Arc<Control>, logins: Arc<WeakL
 }
 
 async fn replace(control: &Arc<Control>, batch: Vec<WeakLogin>) {
-    let book = control.accounts.book();
-    let entry_of = move |login| book.with_stronger_hash(&login);
+    let snapshot = control.accounts.snapshot();
+    let entry_of = move |login| snapshot.with_stronger_hash(&login);
     let hashing = tokio::task::spawn_blocking(|| Vec::from_iter(batch.into_iter().filter_map(entry_of)));
     let entries = hashing.await.unwrap_or_default();
     let count = entries.len() as u64;

@@ -1,7 +1,7 @@
 //! Commands to the shards of this node.
 
-use super::pace::Pacer;
 use super::tasks::join_all;
+use super::throttle::Throttle;
 use crate::cells::ShardsCell;
 use bifro_api_types::Problem;
 use bifro_broker::{AdminCommand, ClientAction, ClientReport, Command};
@@ -26,17 +26,21 @@ pub(super) struct Shards {
     mailboxes: ShardsCell,
     /// One slice at a time for each shard, however many lists are being read.
     scanning: Vec<tokio::sync::Mutex<()>>,
-    pacer: Pacer,
+    throttle: Throttle,
 }
 
 impl Shards {
     pub(super) fn new(mailboxes: ShardsCell, count: usize) -> Self {
-        Self { mailboxes, scanning: (0..count).map(|_| tokio::sync::Mutex::new(())).collect(), pacer: Pacer::default() }
+        Self {
+            mailboxes,
+            scanning: (0..count).map(|_| tokio::sync::Mutex::new(())).collect(),
+            throttle: Throttle::default(),
+        }
     }
 
     /// Call it before each step of a list.
     pub(super) async fn pace(&self) {
-        self.pacer.wait(self.scanning.len()).await;
+        self.throttle.wait(self.scanning.len()).await;
     }
 
     pub(super) fn all(&self) -> std::ops::Range<usize> {

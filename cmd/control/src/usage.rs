@@ -8,7 +8,7 @@ use super::calls::Call;
 use super::local::Local;
 use super::tasks::spawn;
 use super::{Control, clock, figures, lock};
-use bifro_access::accounts::{AccountEntry, Accounts, Book, Key, day_of};
+use bifro_access::accounts::{AccountEntry, Accounts, Key, Snapshot, day_of};
 use bifro_api_types::Problem;
 use bifro_api_types::tenants::Figures;
 use bifro_core::settings::Resource;
@@ -75,9 +75,9 @@ impl Meter {
 }
 
 /// This node's total for a tenant, and the traffic that is not in it yet.
-fn unsaved(local: &Local, book: &Book, tenant: &str, counted: Traffic) -> (Traffic, Traffic) {
+fn unsaved(local: &Local, snapshot: &Snapshot, tenant: &str, counted: Traffic) -> (Traffic, Traffic) {
     let key = Key::Total { tenant, node: &local.node().to_string() }.text();
-    let total: Total = book.entry(&key).and_then(|entry| entry.value()).unwrap_or_default();
+    let total: Total = snapshot.entry(&key).and_then(|entry| entry.value()).unwrap_or_default();
     let saved = if total.process == local.nonce() { total.counted } else { Traffic::default() };
     (total.traffic, std::array::from_fn(|at| counted[at].saturating_sub(saved[at])))
 }
@@ -88,15 +88,15 @@ fn with_traffic(figures: Figures, [messages_received, messages_sent, bytes_recei
 
 /// Adds the traffic of this node's earlier processes to the figures of the running one.
 pub(super) fn with_earlier(local: &Local, accounts: &Accounts, tenant: &str, figures: Figures) -> Figures {
-    let (saved, new) = unsaved(local, &accounts.book(), tenant, traffic_of(&figures));
+    let (saved, new) = unsaved(local, &accounts.snapshot(), tenant, traffic_of(&figures));
     with_traffic(figures, sum(saved, new))
 }
 
 /// Adds the traffic of the nodes that have not `answered`.
 pub(super) fn with_absent(accounts: &Accounts, tenant: &str, figures: Figures, answered: &[String]) -> Figures {
-    let (book, prefix) = (accounts.book(), Key::Total { tenant, node: "" }.text());
+    let (snapshot, prefix) = (accounts.snapshot(), Key::Total { tenant, node: "" }.text());
     let absent =
-        book.below(&prefix, "").filter(|entry| !answered.iter().any(|node| *node == entry.text()[prefix.len()..]));
+        snapshot.below(&prefix, "").filter(|entry| !answered.iter().any(|node| *node == entry.text()[prefix.len()..]));
     with_traffic(
         figures,
         absent
@@ -106,15 +106,15 @@ pub(super) fn with_absent(accounts: &Accounts, tenant: &str, figures: Figures, a
 }
 
 /// Tells a tenant from the deleted ones of the same name, whose figures have begun at zero too.
-fn lifetime_of(book: &Book, tenant: &str) -> String {
-    format!("@{}", book.gone_at(tenant))
+fn lifetime_of(snapshot: &Snapshot, tenant: &str) -> String {
+    format!("@{}", snapshot.gone_at(tenant))
 }
 
 /// In a backup, the key of a figure ends with the lifetime in which it was counted.
-pub(super) fn key_in_backup(book: &Book, entry: &AccountEntry) -> String {
+pub(super) fn key_in_backup(snapshot: &Snapshot, entry: &AccountEntry) -> String {
     match entry.key() {
         Some(Key::Total { tenant, node } | Key::Usage { tenant, node, .. }) if !node.contains('@') => {
-            entry.text().to_owned() + &lifetime_of(book, tenant)
+            entry.text().to_owned() + &lifetime_of(snapshot, tenant)
         }
         _ => entry.text().to_owned(),
     }
@@ -122,14 +122,14 @@ pub(super) fn key_in_backup(book: &Book, entry: &AccountEntry) -> String {
 
 /// The entry that restores a figure. One of another lifetime keeps its key, and so adds up like that of a lost node.
 /// A figure that the cluster has stays, so it neither falls nor counts twice.
-pub(super) fn restored(book: &Book, key: Key<'_>, value: &Value) -> Option<AccountEntry> {
+pub(super) fn restored(snapshot: &Snapshot, key: Key<'_>, value: &Value) -> Option<AccountEntry> {
     let text = key.text();
-    let text = text.strip_suffix(&lifetime_of(book, key.tenant())).unwrap_or(&text);
-    let key = Key::parse(text).filter(|_| book.entry(text).is_none())?;
+    let text = text.strip_suffix(&lifetime_of(snapshot, key.tenant())).unwrap_or(&text);
+    let key = Key::parse(text).filter(|_| snapshot.entry(text).is_none())?;
     Some(match Total::deserialize(value) {
         // The process may still run, but its counters were reset.
-        Ok(Total { traffic, .. }) => book.stamp(key, &Total { traffic, ..Total::default() }, clock::now()),
-        Err(_) => book.stamp(key, value, clock::now()),
+        Ok(Total { traffic, .. }) => snapshot.stamp(key, &Total { traffic, ..Total::default() }, clock::now()),
+        Err(_) => snapshot.stamp(key, value, clock::now()),
     })
 }
 
@@ -162,16 +162,16 @@ async fn save(control: &Arc<Control>, tenants: &[Arc<TenantCtx>], day: u32) {
     let (node, process) = (&control.local.node().to_string(), control.local.nonce());
     for tenants in tenants.chunks(SAVED_AT_ONCE) {
         let saving = control.meter.saving.lock().await;
-        let (book, now, mut entries) = (control.accounts.book(), clock::now(), Vec::new());
+        let (snapshot, now, mut entries) = (control.accounts.snapshot(), clock::now(), Vec::new());
         for of in tenants.iter().filter(|tenant| !control.local.policies.is_deleting(&tenant.name)) {
             let (tenant, counted) = (&*of.name, traffic_of(&figures::of_tenant(&control.local, of)));
-            let (saved, new @ [a, b, c, d]) = unsaved(&control.local, &book, tenant, counted);
+            let (saved, new @ [a, b, c, d]) = unsaved(&control.local, &snapshot, tenant, counted);
             let sampled = &mut *lock(&control.meter.sampled);
             let own = sampled.entry(of.name.clone()).or_default();
             own.saved_at = Some(Instant::now());
             let used = [a, b, c, d, take_seconds(&mut own.connection_ms), take_seconds(&mut own.stored_byte_ms)];
             if new != Traffic::default() {
-                entries.push(book.stamp(
+                entries.push(snapshot.stamp(
                     Key::Total { tenant, node },
                     &Total { traffic: sum(saved, new), process, counted },
                     now,
@@ -179,8 +179,8 @@ async fn save(control: &Arc<Control>, tenants: &[Arc<TenantCtx>], day: u32) {
             }
             if used != DayUsage::default() {
                 let key = Key::Usage { day, tenant, node };
-                let before: DayUsage = book.entry(&key.text()).and_then(|entry| entry.value()).unwrap_or_default();
-                entries.push(book.stamp(key, &sum(before, used), now));
+                let before: DayUsage = snapshot.entry(&key.text()).and_then(|entry| entry.value()).unwrap_or_default();
+                entries.push(snapshot.stamp(key, &sum(before, used), now));
             }
         }
         if !entries.is_empty() {

@@ -51,7 +51,7 @@ use bifro_transport::clock::Clock;
 use bifro_transport::cores::{self, Executors, ExecutorsConfig, spawn_executors};
 use bifro_transport::limiter::Descriptors;
 use bifro_transport::links::{Hello, Links};
-use bifro_transport::mesh::{Inlet, InletSender, MeshEnd, inlet, lane_capacity, mesh};
+use bifro_transport::mesh::{Inlet, InletSender, MeshEnd, channel_capacity, inlet, mesh};
 use bifro_transport::ring::{Backend, Ring, RingConfig};
 use listeners::Sockets;
 use notify::Notifier;
@@ -332,7 +332,7 @@ fn seeds(
     links: Vec<(Links, Hello)>,
 ) -> (Vec<ShardSeed>, Vec<InletSender<Command>>) {
     let shards = u16::try_from(metrics.len()).expect("shards are counted in 16 bits");
-    let ends = mesh(shards, lane_capacity(shards, loaded.config.limits.mesh_capacity as usize));
+    let ends = mesh(shards, channel_capacity(shards, loaded.config.limits.mesh_capacity as usize));
     let mut by_shard: Vec<Vec<(u16, OwnedFd)>> = metrics.iter().map(|_| Vec::new()).collect();
     for (listener, sockets) in (0..).zip(sockets) {
         for (shard, fd) in by_shard.iter_mut().zip(sockets.fds) {

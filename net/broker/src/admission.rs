@@ -29,7 +29,7 @@ impl Broker {
             Stage::Unauthenticated(request) => {
                 let address = request.peer.map(|peer| peer.ip());
                 self.refuse_unless_working(slot)
-                    || self.refuse_if_draining(slot)
+                    || self.refuse_if_leaving(slot)
                     // A handshake uses the revocation lists from when the connection was opened.
                     || end_if_distrusted(&mut self.clients, slot)
                     || self.refuse_if_banned(slot, |bans| bans.before_authentication(&request.client_id, address))
@@ -81,7 +81,7 @@ impl Broker {
     }
 
     /// A client that authenticates again is connected already, and leaves at the pace of the drain.
-    fn refuse_if_draining(&mut self, slot: Slot) -> bool {
+    fn refuse_if_leaving(&mut self, slot: Slot) -> bool {
         let is_new = self.clients.conns.get(slot).is_some_and(|conn| !conn.session.is_connected());
         let is_refused = self.is_leaving() && is_new && !Mutation::AdmitWhileDraining.is_planted();
         if is_refused {

@@ -86,7 +86,7 @@ impl Broker {
                 self.run_effects();
             }
             Command::Admin(command) => self.administer(*command),
-            Command::Drain { within } => self.begin_drain(within),
+            Command::Drain { within } => self.begin_shutdown(within),
         }
     }
 }

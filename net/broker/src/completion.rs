@@ -15,7 +15,7 @@ use bifro_core::ids::{ConnRef, InboxSeq, ReqId, Slot, TenantIdx};
 use bifro_core::plugin::AuthOutcome;
 use bifro_core::ports::{
     Attached, Completion, InboxMessage, InboxOwner, Matches, Out, PortError, RetainedMessage, RetainedRest,
-    StoredErrand, Subscribed,
+    StoredPublish, Subscribed,
 };
 use bifro_core::settings::Resource;
 use bifro_core::time::Instant;
@@ -148,9 +148,9 @@ impl Port {
         self.asked
     }
 
-    pub(super) fn skip_errand(&mut self, now: Instant, stored: StoredErrand) {
+    pub(super) fn skip_internal(&mut self, now: Instant, stored: StoredPublish) {
         let req = self.next_id();
-        self.ask().finish_errand(now, req, stored);
+        self.ask().finish_internal(now, req, stored);
     }
 }
 
@@ -252,7 +252,7 @@ impl Broker {
 
     pub(super) fn handle_completion(&mut self, completion: Completion) {
         // In a cluster, routing waits by itself.
-        if let Some(early) = self.early.as_mut().filter(|_| is_errand(&completion))
+        if let Some(early) = self.early.as_mut().filter(|_| is_internal(&completion))
             && !self.services.peek().cluster().is_replicated
         {
             return early.push(completion);
@@ -390,7 +390,7 @@ impl Broker {
     }
 }
 
-const fn is_errand(completion: &Completion) -> bool {
+const fn is_internal(completion: &Completion) -> bool {
     use Completion::{DelayedDue, OwnerLost, Redeliver, WillDue};
     matches!(completion, WillDue { .. } | DelayedDue(_) | OwnerLost { .. } | Redeliver { .. })
 }

@@ -9,11 +9,11 @@ use bifro_core::delayed::{Delay, DelayError, DelayedMessage};
 use bifro_core::event::{Event as Report, EventKind};
 use bifro_core::ids::TenantIdx;
 use bifro_core::message::{MessageView, QoS};
-use bifro_core::ports::{ErrandState, StoredErrand};
+use bifro_core::ports::{InternalState, StoredPublish};
 use bifro_services::DelayEnvelope;
 
 /// A delayed message that its range keeps until it is published.
-pub(super) type Due = Box<(DelayedMessage, StoredErrand)>;
+pub(super) type Due = Box<(DelayedMessage, StoredPublish)>;
 
 impl Broker {
     /// Tells the sessions whether `$delayed/` delays, and by which clock.
@@ -64,7 +64,7 @@ impl Broker {
     pub(super) fn delayed_blob_loaded(&mut self, tenant: TenantIdx, due: &Due, bytes: Option<BlobBytes>) {
         match bytes {
             // The next leader has it.
-            _ if self.services().errand_state(due.1) == ErrandState::Gone => {}
+            _ if self.services().internal_state(due.1) == InternalState::Gone => {}
             Some(payload) => self.publish_delayed(tenant, due, &payload),
             None => self.drop_delayed(due, "no node has its payload any more"),
         }
@@ -87,6 +87,6 @@ impl Broker {
         let detail = format!("a delayed message is dropped: {why}");
         self.metrics.dropped_delayed.add(1);
         self.clients.report(Report::of(EventKind::PubDistError, Some(client), detail).on(message.topic()));
-        self.services.ask().vacate_errand(self.now, *stored);
+        self.services.ask().vacate_internal(self.now, *stored);
     }
 }

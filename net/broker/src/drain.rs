@@ -1,164 +1,191 @@
-//! Paces a drain. Sessions are closed at an even rate over a share of the available time. A minimum rate lets a node
-//! with few sessions finish early.
+//! Redirects clients to other nodes: all clients if this node is being drained, otherwise those that a traffic rule
+//! assigns elsewhere ([`bifro_core::traffic`]). New ones are refused. Connected ones are closed at a bounded rate, so
+//! that the other nodes are not overloaded. Unlike a shutdown ([`super::shutdown`]), this has no deadline and can be
+//! cancelled.
 
-use super::completion::Awaited;
-use super::publish::Event;
-use super::{Broker, Mutation, RingOp, ShardMessage};
-use bifro_core::nodes::Nodes;
+use super::Broker;
+use super::clients::Clients;
+use bifro_core::client::Version;
+use bifro_core::ids::Slot;
+use bifro_core::nodes::{Elsewhere, Nodes};
 use bifro_core::time::Instant;
-use bifro_core::timing::DETACH_TIMEOUT_WITH_MAJORITY;
+use bifro_core::traffic::Service;
 use bifro_mqtt::reason::Reason;
-use std::ops::Range;
+use std::sync::Arc;
 use std::time::Duration;
 
-/// Share of the time until the deadline in which all sessions are closed.
-const SHARE_PERCENT: u32 = 80;
-/// Minimum number of sessions closed per step.
-const STEP_MIN: u64 = 64;
-/// Length of a step.
-pub(super) const STEP: Duration = Duration::from_millis(10);
+/// Slots of the connection table that are scanned per turn.
+const PLACES_PER_TURN: u32 = 4_096;
+/// Credit accumulates for at most this long between turns.
+const BURST: Duration = Duration::from_millis(100);
+/// The credit needed to redirect one client. A rate of one client per second earns one unit per microsecond.
+const CREDIT_PER_CLIENT: u64 = 1_000_000;
 
-/// How long to wait after the last connection has closed for session state and wills to be stored. The wait is short
-/// because the leaders of the inboxes may be gone too.
-const DETACH_TIMEOUT: Duration = Duration::from_secs(1);
+/// Which clients are redirected.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Selection {
+    All,
+    /// Those assigned elsewhere. Holds the number of slots left to scan. New clients are checked when they connect.
+    Misplaced(u32),
+}
 
-/// Ending all sessions of a shard within a deadline.
+/// Sending clients of one shard elsewhere.
 #[derive(Debug)]
-pub(crate) struct Drain {
-    begun: Instant,
-    /// When the last session should be closed.
-    until: Instant,
-    deadline: Instant,
-    /// Sessions below this index have been closed.
-    closed: u32,
-    /// When the last connection closed.
-    empty_since: Option<Instant>,
-    announced: bool,
+pub(super) struct Drain {
+    selection: Selection,
+    per_s: u32,
+    /// The credit for one client. It grows with the shards, which share the rate.
+    price: u64,
+    earned_at: Instant,
+    credit: u64,
+    /// The next slot to scan.
+    place: u32,
 }
 
 impl Drain {
-    fn new(now: Instant, within: Duration) -> Self {
-        let until = now + within * SHARE_PERCENT / 100;
-        Self { begun: now, until, deadline: now + within, closed: 0, empty_since: None, announced: false }
+    const fn new(now: Instant, per_s: u32, shards: u16, selection: Selection) -> Self {
+        let price = CREDIT_PER_CLIENT * shards as u64;
+        Self { selection, per_s, price, earned_at: now, credit: price, place: 0 }
     }
 
-    /// The indexes below `bound` to close now. Each is returned once.
-    fn advance(&mut self, now: Instant, bound: u32) -> Range<u32> {
-        let elapsed = now.since(self.begun).as_micros();
-        let even = u128::from(bound) * elapsed / self.until.since(self.begun).as_micros().max(1);
-        let least = (elapsed / STEP.as_micros() + 1) * u128::from(STEP_MIN);
-        let target = u32::try_from(even.max(least)).unwrap_or(u32::MAX).min(bound).max(self.closed);
-        std::mem::replace(&mut self.closed, target)..target
+    fn earn(&mut self, now: Instant) {
+        let credit_max = (BURST.as_micros() as u64 * u64::from(self.per_s)).max(self.price);
+        let elapsed = u64::try_from(now.since(self.earned_at).as_micros()).unwrap_or(u64::MAX);
+        self.credit = elapsed.saturating_mul(self.per_s.into()).saturating_add(self.credit).min(credit_max);
+        self.earned_at = now;
     }
 
-    /// Whether to keep waiting for session state and wills. Called once the shard has no connections.
-    fn may_wait(&mut self, now: Instant, nodes: &Nodes) -> bool {
-        let hosts = nodes.hosts();
-        let running = hosts.iter().filter(|&&host| host == nodes.me || nodes.lives(host)).count();
-        let has_majority = !nodes.others.is_empty() && 2 * running > hosts.len();
-        let timeout = if has_majority { DETACH_TIMEOUT_WITH_MAJORITY } else { DETACH_TIMEOUT };
-        now.since(*self.empty_since.get_or_insert(now)) < timeout
+    /// The next slot below `bound` to scan, if there is credit for a client.
+    fn next(&mut self, bound: u32) -> Option<u32> {
+        if self.credit < self.price || self.is_over() {
+            return None;
+        }
+        if let Selection::Misplaced(left) = &mut self.selection {
+            *left -= 1;
+        }
+        let place = if self.place < bound { self.place } else { 0 };
+        self.place = place + 1;
+        Some(place)
     }
 
-    /// Returns true the first time, when the other shards must be notified that this one has drained.
-    const fn announce(&mut self) -> bool {
-        !std::mem::replace(&mut self.announced, true)
+    /// Whether the scan for misplaced clients is complete.
+    fn is_over(&self) -> bool {
+        self.selection == Selection::Misplaced(0)
+    }
+
+    const fn spend(&mut self) {
+        self.credit -= self.price;
+    }
+}
+
+impl Clients {
+    /// Redirects a client to a node that serves its tenant. Returns false if the client stays here.
+    pub(super) fn redirect(&mut self, nodes: &Nodes, slot: Slot) -> bool {
+        let Some(Elsewhere { reference }) = self.elsewhere(nodes, slot) else { return false };
+        self.metrics.redirected.add(1);
+        self.with_session(slot, |session, cx, out| session.close(cx, Reason::USE_ANOTHER_SERVER, reference, out));
+        true
+    }
+
+    /// Redirects a client from a draining node to one that accepts clients.
+    pub(super) fn send_elsewhere(&mut self, nodes: &Nodes, slot: Slot) {
+        let belongs = self.elsewhere(nodes, slot).and_then(|elsewhere| elsewhere.reference);
+        let reference = belongs.or_else(|| nodes.reference(slot.index.into(), |_| true));
+        self.with_session(slot, |session, cx, out| session.close(cx, Reason::USE_ANOTHER_SERVER, reference, out));
+    }
+
+    fn elsewhere<'n>(&self, nodes: &'n Nodes, slot: Slot) -> Option<Elsewhere<'n>> {
+        let (client, tenant) = self.identity(slot)?;
+        let supports_redirect = self.conns.get(slot)?.session.version() == Version::V5;
+        nodes.elsewhere(&self.tenants.ctx(tenant).name, &client.client_id, supports_redirect)
     }
 }
 
 impl Broker {
-    /// Stops accepting connections and begins to end all sessions.
-    pub(super) fn begin_drain(&mut self, within: Duration) {
-        self.clients.ring_ops.push_back(RingOp::StopListening);
-        self.draining.get_or_insert_with(|| Drain::new(self.now, within));
-        self.route(Event::Draining);
-        self.services.ask().hand_over(self.now, within);
+    /// Handles a change of membership, of this node's duties or of the traffic rules.
+    pub(super) fn place_clients(&mut self, nodes: &Arc<Nodes>) {
+        self.nodes = nodes.clone();
+        let has_rules = nodes.traffic.rules.iter().any(|rule| rule.service == Service::Mqtt);
+        let selection = match nodes.my_duties().is_draining {
+            true => Some(Selection::All),
+            false => has_rules.then(|| Selection::Misplaced(self.clients.conns.bound())),
+        };
+        let (per_s, shards) = (self.settings.drain_per_s, self.settings.shards);
+        self.drain = match (self.drain.take(), selection) {
+            (Some(under_way), Some(selection)) => Some(Drain { selection, ..under_way }),
+            (None, Some(selection)) => Some(Drain::new(self.now, per_s, shards, selection)),
+            (_, None) => None,
+        };
+    }
+
+    /// Redirects the next few clients.
+    pub(super) fn continue_drain(&mut self) {
+        let bound = self.clients.conns.bound();
+        let Some(drain) = &mut self.drain else { return };
+        drain.earn(self.now);
+        for _ in 0..bound.min(PLACES_PER_TURN) {
+            let Some(place) = drain.next(bound) else { break };
+            let connected = |slot: &Slot| self.clients.conns.get(*slot).is_some_and(|conn| conn.session.is_connected());
+            let Some(slot) = self.clients.conns.at(place).filter(connected) else { continue };
+            if drain.selection == Selection::All {
+                self.metrics.drained.add(1);
+                self.clients.send_elsewhere(&self.nodes, slot);
+            } else if !self.clients.redirect(&self.nodes, slot) {
+                continue;
+            }
+            drain.spend();
+        }
+        self.drain.take_if(|drain| drain.is_over());
         self.run_effects();
     }
 
-    pub(super) const fn is_draining(&self) -> bool {
-        self.draining.is_some()
+    pub(super) fn is_leaving(&self) -> bool {
+        self.drain.as_ref().is_some_and(|drain| drain.selection == Selection::All)
     }
 
-    /// Ends the next few sessions of a draining shard. Returns true when the deadline has passed or no shard has
-    /// connections left. Sessions on other shards may need this shard's data until then.
-    pub fn continue_drain(&mut self) -> bool {
-        let Some(drain) = &mut self.draining else { return false };
-        if self.now >= drain.deadline {
-            return true;
-        }
-        self.clients.close_all(drain.advance(self.now, self.clients.conns.bound()), Reason::SERVER_SHUTTING_DOWN);
-        self.run_effects();
-        let Some(drain) = &mut self.draining else { return false };
-        let has_connections = self.clients.conns.len() > 0 && !Mutation::StopWithConnections.is_planted();
-        // A range without a leader blocks publishers on other nodes.
-        if has_connections || !self.services.peek().is_handed_over() {
-            return false;
-        }
-        // Wait for session state, wills and the results of jobs to be stored.
-        let is_detaching = self.services.requests.values().any(|awaited| matches!(awaited, Awaited::Leave { .. }));
-        if (is_detaching
-            || self.router.has_unrepeatable()
-            || !self.held.is_empty()
-            || self.endings.has_last_steps()
-            || self.services.peek().has_workers())
-            && drain.may_wait(self.now, &self.nodes)
-        {
-            return false;
-        }
-        if self.router.is_redelivering(self.now) {
-            return false;
-        }
-        if drain.announce() {
-            self.broadcast(|| ShardMessage::Drained);
-        }
-        let are_all_drained = self.peers_drained + 1 >= self.settings.shards;
-        let Some(drain) = self.draining.as_mut().filter(|_| are_all_drained) else { return false };
-        drain.deadline = drain.deadline.min(self.now + self.services.ask().retire());
-        self.now >= drain.deadline
+    /// Whether clients are left to scan or redirect.
+    pub(super) fn is_draining(&self) -> bool {
+        self.drain.is_some() && self.clients.conns.len() > 0
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use bifro_core::ids::{NodeId, NodeIdx};
-    use bifro_core::nodes::{Member, Node};
-    use bifro_core::roles::Duties;
-
-    const START: Instant = Instant::from_micros(1_000_000);
 
     #[test]
-    fn many_sessions_are_told_at_an_even_rate_however_often_it_is_asked() {
-        let mut drain = Drain::new(START, Duration::from_secs(100));
-        let mut closed = 0;
-        for step in 0..=80_000 {
-            let range = drain.advance(START + Duration::from_millis(step), 1_000_000);
-            assert_eq!(range.start, closed);
-            closed = range.end;
-            assert!(range.len() <= 77, "{} at {step}", range.len());
+    fn clients_are_told_at_the_stated_rate_however_often_it_is_asked() {
+        let start = Instant::from_micros(1_000_000);
+        for step_ms in [1, 10, 70] {
+            let mut drain = Drain::new(start, 1_000, 2, Selection::All);
+            let mut told = 0;
+            for step in 0..(10_000 / step_ms) {
+                drain.earn(start + Duration::from_millis(step * step_ms));
+                while drain.next(1_000_000).is_some() {
+                    drain.spend();
+                    told += 1;
+                }
+            }
+            assert!((4_930..=5_001).contains(&told), "{told} in steps of {step_ms} ms");
         }
-        assert_eq!(closed, 1_000_000, "all have been told after four fifths of the time");
     }
 
     #[test]
-    fn a_few_sessions_are_told_at_once() {
-        let mut drain = Drain::new(START, Duration::from_secs(100));
-        assert_eq!(drain.advance(START, 10), 0..10);
-        assert_eq!(drain.advance(START, 10), 10..10);
-        assert!(drain.announce() && !drain.announce());
+    fn places_are_looked_at_one_after_the_other_and_nothing_is_saved_up() {
+        let start = Instant::from_micros(1_000_000);
+        let mut drain = Drain::new(start, 20, 1, Selection::All);
+        assert_eq!([drain.next(2), drain.next(2), drain.next(2)], [Some(0), Some(1), Some(0)]);
+        drain.spend();
+        assert_eq!(drain.next(2), None);
+        drain.earn(start + Duration::from_secs(3_600));
+        assert_eq!(drain.credit, 2 * CREDIT_PER_CLIENT);
     }
 
     #[test]
-    fn wills_are_waited_for_longer_while_most_nodes_run() {
-        let (duties, address) = (Duties::default(), ([127, 0, 0, 1], 1).into());
-        let other = Node { idx: NodeIdx(1), id: NodeId(2), nonce: 0, address, shards: 1, duties, is_well: true };
-        for (count, timeout) in [(3, DETACH_TIMEOUT_WITH_MAJORITY), (4, DETACH_TIMEOUT)] {
-            let members = (1..=count).map(|id| Member { id: NodeId(id), duties }).collect();
-            let nodes = Nodes { others: vec![other], members, ..Nodes::alone(NodeId(1)) };
-            let mut drain = Drain::new(START, Duration::from_secs(100));
-            let waits = [START, START + (timeout - STEP), START + timeout].map(|now| drain.may_wait(now, &nodes));
-            assert_eq!(waits, [true, true, false]);
-        }
+    fn who_may_be_misplaced_is_looked_at_once() {
+        let start = Instant::from_micros(1_000_000);
+        let mut drain = Drain::new(start, 20, 1, Selection::Misplaced(3));
+        assert_eq!(core::array::from_fn(|_| drain.next(3)), [Some(0), Some(1), Some(2), None]);
+        assert!(drain.is_over());
     }
 }

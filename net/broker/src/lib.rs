@@ -30,7 +30,6 @@ mod delayed;
 mod drain;
 mod effects;
 mod ending;
-mod evacuation;
 mod frames;
 mod gaps;
 mod greeting;
@@ -53,6 +52,7 @@ mod rights;
 mod senders;
 mod settings;
 mod shard;
+mod shutdown;
 mod stale;
 mod subscriptions;
 mod tenants;
@@ -125,7 +125,7 @@ pub struct BrokerParts {
 /// 2. What has come in: [`Self::open`], [`Self::receive`], the `handle_*` methods, [`Uplinks::turn`], and last
 ///    [`Self::end_read_empty`].
 /// 3. If latency matters: [`Self::flush_ahead`], [`Self::next_ring_op`].
-/// 4. [`Self::continue_drain`], [`Self::end_turn`].
+/// 4. [`Self::continue_shutdown`], [`Self::end_turn`].
 /// 5. What goes out: [`Uplinks::flush`], [`Self::drain_to_peers`], [`Self::next_ring_op`].
 ///
 /// The next turn is due at once if [`Self::has_more`], and otherwise at [`Self::next_deadline`].
@@ -153,11 +153,11 @@ pub struct Broker {
     /// Messages that fell due before all shards had recovered; `None` afterwards.
     early: Option<Vec<Completion>>,
     /// Set while the process is stopping.
-    draining: Option<drain::Drain>,
+    shutdown: Option<shutdown::Shutdown>,
     /// Other shards that are stopping and have no connections left.
-    peers_drained: u16,
+    peers_emptied: u16,
     /// Set while clients are being sent to other nodes.
-    evacuation: Option<evacuation::Evacuation>,
+    drain: Option<drain::Drain>,
     revocation: revocation::Revocation,
     admin: admin::Admin,
     queues: queues::Queues,
@@ -197,9 +197,9 @@ impl Broker {
             held: rights::Held::new(),
             endings: ending::Endings::default(),
             early: Some(Vec::new()),
-            draining: None,
-            peers_drained: 0,
-            evacuation: None,
+            shutdown: None,
+            peers_emptied: 0,
+            drain: None,
             revocation: revocation::Revocation::default(),
             admin: admin::Admin::default(),
             queues: queues::Queues::default(),
@@ -276,7 +276,7 @@ impl Broker {
     /// Fires timers and prepares the output of this turn. `mesh_bytes` wait for room in the mesh.
     pub fn end_turn(&mut self, mesh_bytes: u64) {
         self.handle_timers();
-        self.continue_evacuation();
+        self.continue_drain();
         self.continue_gaps();
         self.continue_catching_up();
         self.release_held();
@@ -344,15 +344,15 @@ impl Broker {
     /// When the next turn is due even if nothing arrives.
     pub fn next_deadline(&self) -> Option<Instant> {
         // Nothing wakes this shard when another frees the memory of a tenant's quota, or when the node has caught up.
-        let is_polling = self.is_draining()
-            || self.is_evacuating()
+        let is_polling = self.is_shutting_down()
+            || self.is_draining()
             || !self.clients.starved.is_empty()
             || !self.held.is_empty()
             || self.stale.is_polling();
-        let drain = is_polling.then_some(self.now + drain::STEP);
+        let poll = is_polling.then_some(self.now + shutdown::STEP);
         let clients = earlier(self.clients.wheel.next(), self.clients.slow.next_timeout());
         let clients = earlier(clients, earlier(self.endings.next_timeout(), self.arrivals.next_timeout()));
-        earlier(earlier(clients, drain), earlier(self.router.next_timeout(), self.services().next_timeout()))
+        earlier(earlier(clients, poll), earlier(self.router.next_timeout(), self.services().next_timeout()))
     }
 }
 

@@ -42,7 +42,7 @@ mutations! {
     /// Exactly once: connections without an inbox get a repeated publish again.
     DeliverRepetitions,
     /// Exactly once: the next leader sends a will or a handed-back message under a new number.
-    NumberErrandsAnew,
+    NumberInternalsAnew,
     /// Takeover: the old connection of a client id stays open.
     IgnoreKicks,
     /// Shared groups: a retry does not ask which groups have the message.
@@ -67,7 +67,7 @@ mutations! {
     TrustStoppedClock,
     /// Drain: a node that is being drained accepts new clients.
     AdmitWhileDraining,
-    /// Drain: a shard stops before its connections are closed.
+    /// Shutdown: a shard stops before its connections are closed.
     StopWithConnections,
 }
 

@@ -20,7 +20,7 @@ pub enum ShardMessage {
     /// A tenant that is new to the sender. It precedes any message that concerns the tenant.
     Tenant(Arc<TenantCtx>),
     /// The sender is stopping and has no connections left.
-    Drained,
+    Emptied,
     /// Other nodes have routed messages without this node, until this time.
     Gap(Instant),
     /// The wall clock of another node.
@@ -33,7 +33,7 @@ impl ShardMessage {
         let heap_bytes = match self {
             Self::Service(_) => SERVICE_MESSAGE_BYTES,
             Self::Publish(message) => message.heap_bytes(),
-            Self::Tenant(_) | Self::Drained | Self::Gap(_) | Self::Clock(..) => 0,
+            Self::Tenant(_) | Self::Emptied | Self::Gap(_) | Self::Clock(..) => 0,
         };
         size_of::<Self>() + heap_bytes
     }
@@ -51,7 +51,7 @@ impl Broker {
                     self.services.ask().set_tenant(tenant);
                 }
             }
-            ShardMessage::Drained => self.peers_drained += 1,
+            ShardMessage::Emptied => self.peers_emptied += 1,
             ShardMessage::Gap(ended_at) => self.gaps.begin_closing(ended_at),
             ShardMessage::Clock(node, clock) => self.note_clock(node, clock),
         }

@@ -16,7 +16,7 @@ use bifro_core::client::{Client, Version};
 use bifro_core::event::{Event as Report, EventKind};
 use bifro_core::ids::{NodeIdx, ReqId, ShardId, Slot, TenantIdx};
 use bifro_core::message::{Message, MessageView};
-use bifro_core::ports::{ClusterView, ErrandState, Matches, RetainedMessage, StoredErrand};
+use bifro_core::ports::{ClusterView, InternalState, Matches, RetainedMessage, StoredPublish};
 use bifro_core::round::Standing;
 use bifro_core::tenant::TenantCtx;
 use bifro_core::time::Instant;
@@ -113,13 +113,13 @@ impl ShardDriver<'_> {
     fn ask(&mut self, req: ReqId, request: ServiceRequest<'_>) {
         let (services, now) = (self.services.ask(), self.clients.now);
         match request {
-            ServiceRequest::FinishErrand(errand) => services.finish_errand(now, req, errand),
+            ServiceRequest::FinishInternal(internal) => services.finish_internal(now, req, internal),
             ServiceRequest::Stage { message, matches, is_retained } => {
                 services.stage(now, req, message, matches, is_retained)
             }
             ServiceRequest::LoadBlob { message, from } => services.load_blob(now, req, message, Some(from), false),
-            ServiceRequest::VacateErrand(errand) => services.vacate_errand(now, errand),
-            ServiceRequest::PauseErrand(errand) => services.pause_errand(errand),
+            ServiceRequest::VacateInternal(internal) => services.vacate_internal(now, internal),
+            ServiceRequest::PauseInternal(internal) => services.pause_internal(internal),
             ServiceRequest::Retain { tenant, client, message, flush } => {
                 let retained = RetainedMessage { message: message.clone(), publisher: client.clone() };
                 services.set_with(now, req, self.clients.tenants.ctx(tenant), retained, flush);
@@ -161,7 +161,7 @@ impl Driver for ShardDriver<'_> {
             Effect::CloseUnanswered(conn) => self.close_unanswered(conn),
             Effect::Detach(departure) => self.endings.leave(self.clients, self.services, LastStep::Detach(departure)),
             Effect::RangeSettled(token) => self.services.ask().range_settled(token),
-            Effect::ErrandDone(conn) => _ = self.endings.word_done(self.clients, self.services, conn),
+            Effect::InternalDone(conn) => _ = self.endings.word_done(self.clients, self.services, conn),
             Effect::Miss(node, filter) => {
                 let name = filter.map(|(tenant, id)| filter_name(&self.clients.tenants.ctx(tenant).name, id));
                 if !Mutation::HideGaps.is_planted() {
@@ -235,8 +235,8 @@ impl Driver for ShardDriver<'_> {
         Some(Qos2Publish { inbox, epoch, packet_id: packet_id.get(), is_repeated, version: session.version() })
     }
 
-    fn errand_state(&self, errand: StoredErrand) -> ErrandState {
-        self.services.peek().errand_state(errand)
+    fn internal_state(&self, internal: StoredPublish) -> InternalState {
+        self.services.peek().internal_state(internal)
     }
 
     fn owns_inbox(&self, conn: Slot) -> bool {

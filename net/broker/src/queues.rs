@@ -10,7 +10,7 @@ use super::publish::{Event, Principal};
 use bifro_core::client::{Client, ClientInfo};
 use bifro_core::ids::{PublisherKey, ShardId, Slot, TenantIdx};
 use bifro_core::message::{MessageView, QoS};
-use bifro_core::ports::{ConnectionId, Policy, StoredErrand};
+use bifro_core::ports::{ConnectionId, Policy, StoredPublish};
 use bifro_core::timing::PRESENCE_WAIT_MAX;
 use bifro_mqtt::session::Closed;
 use std::sync::Arc;
@@ -35,7 +35,7 @@ pub(super) struct Queues {
     /// The node has said whether there are queues.
     is_known: bool,
     /// Connections that were lost before that.
-    lost: Vec<(Client, ConnectionId, StoredErrand)>,
+    lost: Vec<(Client, ConnectionId, StoredPublish)>,
 }
 
 impl Queues {
@@ -84,11 +84,11 @@ impl Broker {
     }
 
     /// Publishes the end of a connection that has never detached from a range of this shard.
-    pub(super) fn publish_loss(&mut self, client: Client, connection: ConnectionId, stored: StoredErrand) {
+    pub(super) fn publish_loss(&mut self, client: Client, connection: ConnectionId, stored: StoredPublish) {
         let event = self.queues.hooks.as_ref().map(|hooks| hooks.loss(&client, connection));
         match event.filter(|_| self.queues.wants_presence(&client.tenant)).zip(self.intern_tenant(&client.tenant)) {
             Some((event, tenant)) => self.announce_presence(tenant.idx, &client, &event, Principal::Range(stored)),
-            None if self.queues.is_known => self.services.skip_errand(self.now, stored),
+            None if self.queues.is_known => self.services.skip_internal(self.now, stored),
             None => self.queues.lost.push((client, connection, stored)),
         }
     }

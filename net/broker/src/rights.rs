@@ -8,7 +8,7 @@ use bifro_core::client::Client;
 use bifro_core::ids::TenantIdx;
 use bifro_core::message::Message;
 use bifro_core::plugin::{Action, Manner};
-use bifro_core::ports::{ErrandState, StoredErrand};
+use bifro_core::ports::{InternalState, StoredPublish};
 use bifro_core::time::Instant;
 use bifro_core::timing::WILL_HELD_MAX;
 use std::collections::VecDeque;
@@ -21,7 +21,7 @@ const RELEASED_PER_TURN: usize = 256;
 /// A message that a range keeps until it is decided and published.
 #[derive(Debug)]
 pub(super) enum Undecided {
-    Will(Client, Arc<Message>, StoredErrand),
+    Will(Client, Arc<Message>, StoredPublish),
     Delayed(Due),
 }
 
@@ -49,7 +49,7 @@ impl Broker {
                 Undecided::Delayed(due) => due.1,
             };
             // The next leader may have it by now.
-            if self.services().errand_state(stored) != ErrandState::Gone {
+            if self.services().internal_state(stored) != InternalState::Gone {
                 self.metrics.will_check_timeouts.add((!is_current).into());
                 self.decide(message);
             }

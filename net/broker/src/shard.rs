@@ -113,8 +113,8 @@ enum Turn {
     Worked,
     /// There was nothing to do.
     Idle,
-    /// The shard has been drained: this was the last turn.
-    Drained,
+    /// The shard has shut down: this was the last turn.
+    Stopped,
 }
 
 impl Shard {
@@ -155,7 +155,7 @@ impl Shard {
         })
     }
 
-    /// Runs until the shard has been drained.
+    /// Runs until the shard has shut down.
     ///
     /// An `async fn` or an inlined function would be compiled in the caller's crate, which is less optimised.
     ///
@@ -175,7 +175,7 @@ impl Shard {
                     self.was_idle = true;
                     self.park().await?;
                 }
-                Turn::Drained => {
+                Turn::Stopped => {
                     self.ring.turn(&mut self.ring_events)?;
                     return Ok(());
                 }
@@ -213,15 +213,15 @@ impl Shard {
         }
         self.retry_accepts();
         self.open_when_recovered();
-        let drained = self.broker.continue_drain();
+        let has_stopped = self.broker.continue_shutdown();
         self.finish_turn();
         let metrics = &self.broker.metrics;
         metrics.turns.add(u64::from(worked));
         metrics.mesh_overflow.set(self.mesh.overflow_len() as u64);
         metrics.ring_enters.set(self.ring.counters().enters);
         let has_more = self.broker.has_more() || self.uplinks.as_ref().is_some_and(Uplinks::has_more);
-        Ok(match (drained, worked || has_more) {
-            (true, _) => Turn::Drained,
+        Ok(match (has_stopped, worked || has_more) {
+            (true, _) => Turn::Stopped,
             (false, true) => Turn::Worked,
             (false, false) => Turn::Idle,
         })
@@ -388,8 +388,8 @@ impl Shard {
 
     fn accept(&mut self, listener: u16, fd: OwnedFd, peer: Option<SocketAddr>) {
         self.broker.clients.work += ACCEPT_WORK;
-        if self.broker.is_draining() {
-            // Accepted just before the listeners closed. The drain would miss this connection, so drop it.
+        if self.broker.is_shutting_down() {
+            // Accepted just before the listeners closed. The shutdown would miss this connection, so drop it.
             return;
         }
         let settings = &self.broker.settings.listeners[usize::from(listener)];

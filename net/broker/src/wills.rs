@@ -23,7 +23,7 @@ use bifro_core::client::Client;
 use bifro_core::event::{Event as Report, EventKind};
 use bifro_core::ids::{ConnRef, RangeIdx, Slot};
 use bifro_core::message::{Message, MessageView};
-use bifro_core::ports::{AttachTerms, Attached, DetachState, InHand, InboxOwner, PortError, StoredErrand};
+use bifro_core::ports::{AttachTerms, Attached, DetachState, InHand, InboxOwner, PortError, StoredPublish};
 use hashbrown::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -110,7 +110,7 @@ impl Broker {
     }
 
     /// Takes a will that a session has kept. Only a stored one can wait: its range holds the next connection back.
-    pub(super) fn will_due(&mut self, client: Client, will: Arc<Message>, stored: Option<StoredErrand>) {
+    pub(super) fn will_due(&mut self, client: Client, will: Arc<Message>, stored: Option<StoredPublish>) {
         match stored {
             Some(stored) => self.decide_or_hold(Undecided::Will(client, will, stored)),
             None => self.decide_will(&client, &will, None),
@@ -118,7 +118,7 @@ impl Broker {
     }
 
     /// Publishes a will that is due, or drops it.
-    pub(super) fn decide_will(&mut self, client: &Client, will: &Message, stored: Option<StoredErrand>) {
+    pub(super) fn decide_will(&mut self, client: &Client, will: &Message, stored: Option<StoredPublish>) {
         let cluster = self.services.peek().cluster();
         // Nothing holds the client's next connection back for a will that is not stored.
         let would_be_late = stored.is_none() && (cluster.has_lost_leader() || !cluster.are_receivers_known());
@@ -131,7 +131,7 @@ impl Broker {
         };
         self.metrics.dropped_wills.add(1);
         self.clients.report(Report::of(EventKind::WillDistError, Some(client), why).on(will.topic()));
-        stored.into_iter().for_each(|stored| self.services.skip_errand(self.now, stored));
+        stored.into_iter().for_each(|stored| self.services.skip_internal(self.now, stored));
     }
 
     /// Publishes the will of the session that a new connection has ended, ahead of that connection's messages.

@@ -1,5 +1,5 @@
-//! Moves bytes: the [`ring`] of a shard, the [`mesh`] between shards, the [`links`] between nodes, and the [`stage`]s of
-//! a listener. It knows neither sessions nor storage.
+//! Moves bytes: the [`ring`] of a shard, the [`mesh`] between shards, the [`links`] between nodes, and the [`stage`]s
+//! of a listener. It knows neither sessions nor storage.
 
 pub mod any_server;
 pub mod clock;

@@ -70,7 +70,7 @@ pub const fn bit_of(shard: ShardId) -> ShardBits {
 
 /// The queue from one shard to another.
 #[derive(Debug)]
-struct Lane<M> {
+struct Channel<M> {
     queue: SegQueue<M>,
     /// The sender keeps to it.
     capacity: usize,
@@ -80,7 +80,7 @@ struct Lane<M> {
     starved: AtomicBool,
 }
 
-impl<M> Lane<M> {
+impl<M> Channel<M> {
     fn room(&self) -> usize {
         self.capacity - self.queue.len()
     }
@@ -94,24 +94,24 @@ impl<M> Lane<M> {
     }
 }
 
-/// The lanes that lead to one shard.
+/// The channels that lead to one shard.
 #[derive(Debug)]
 struct Incoming<M> {
     /// By sender.
-    lanes: Box<[Lane<M>]>,
-    /// The senders whose lanes may have messages, in the order in which they are served.
+    channels: Box<[Channel<M>]>,
+    /// The senders whose channels may have messages, in the order in which they are served.
     list: ArrayQueue<ShardId>,
 }
 
 impl<M> Incoming<M> {
     fn enlist(&self, sender: ShardId) {
-        if !self.lanes[sender.index()].is_listed.swap(true, Ordering::SeqCst) {
+        if !self.channels[sender.index()].is_listed.swap(true, Ordering::SeqCst) {
             self.list.push(sender).expect("no sender is listed twice");
         }
     }
 }
 
-/// A shard's outgoing side of a lane.
+/// A shard's outgoing side of a channel.
 #[derive(Debug)]
 struct Outgoing<M> {
     overflow: VecDeque<M>,
@@ -137,7 +137,7 @@ pub struct MeshEnd<M> {
 
 /// The capacity of each queue on a node with `shards` shards, if two shards would have `of_two`. More shards divide the
 /// same room for each receiver, so that memory does not grow with the square of their number.
-pub fn lane_capacity(shards: u16, of_two: usize) -> usize {
+pub fn channel_capacity(shards: u16, of_two: usize) -> usize {
     (2 * of_two / usize::from(shards.max(1))).max(2 * BEHIND).min(of_two)
 }
 
@@ -149,9 +149,10 @@ pub fn mesh<M: Send>(shards: u16, capacity: usize) -> Vec<MeshEnd<M>> {
     assert!(shards > 0 && capacity > 0);
     let count = usize::from(shards);
     let parked: Arc<[Parked]> = (0..count).map(|_| Parked::default()).collect();
-    let lane = |_| Lane { queue: SegQueue::new(), capacity, is_listed: false.into(), starved: false.into() };
-    let incoming: Arc<[_]> =
-        (0..count).map(|_| Incoming { lanes: (0..count).map(lane).collect(), list: ArrayQueue::new(count) }).collect();
+    let channel = |_| Channel { queue: SegQueue::new(), capacity, is_listed: false.into(), starved: false.into() };
+    let incoming: Arc<[_]> = (0..count)
+        .map(|_| Incoming { channels: (0..count).map(channel).collect(), list: ArrayQueue::new(count) })
+        .collect();
     let outgoing = |to| Outgoing {
         overflow: VecDeque::new(),
         room: 0,
@@ -192,13 +193,14 @@ impl<M: Send> MeshEnd<M> {
     /// # Panics
     /// If there is no such shard.
     pub fn send(&mut self, to: ShardId, message: M) {
-        let (lane, outgoing) = (&self.incoming[to.index()].lanes[self.shard.index()], &mut self.outgoing[to.index()]);
+        let (channel, outgoing) =
+            (&self.incoming[to.index()].channels[self.shard.index()], &mut self.outgoing[to.index()]);
         if !outgoing.touched && outgoing.overflow.is_empty() {
             self.unflushed.push(to);
-            outgoing.room = lane.room();
+            outgoing.room = channel.room();
         }
         if outgoing.room > 0 {
-            lane.queue.push(message);
+            channel.queue.push(message);
             (outgoing.room, outgoing.touched) = (outgoing.room - 1, true);
         } else {
             outgoing.overflow.push_back(message);
@@ -210,9 +212,9 @@ impl<M: Send> MeshEnd<M> {
     pub fn flush(&mut self) {
         self.unflushed.retain(|to| {
             let (incoming, outgoing) = (&self.incoming[to.index()], &mut self.outgoing[to.index()]);
-            let lane = &incoming.lanes[self.shard.index()];
-            let moved = if outgoing.overflow.is_empty() { 0 } else { lane.room().min(outgoing.overflow.len()) };
-            outgoing.overflow.drain(..moved).for_each(|message| lane.queue.push(message));
+            let channel = &incoming.channels[self.shard.index()];
+            let moved = if outgoing.overflow.is_empty() { 0 } else { channel.room().min(outgoing.overflow.len()) };
+            outgoing.overflow.drain(..moved).for_each(|message| channel.queue.push(message));
             self.overflow_len -= moved;
             if std::mem::take(&mut outgoing.touched) || moved > 0 {
                 incoming.enlist(self.shard);
@@ -233,16 +235,16 @@ impl<M: Send> MeshEnd<M> {
             && !incoming.list.is_empty()
             && let Some(from) = incoming.list.pop()
         {
-            let (lane, chunk) = (&incoming.lanes[from.index()], DRAIN_CHUNK.min(end - out.len()));
-            out.extend(std::iter::from_fn(|| lane.queue.pop()).take(chunk).map(|message| (from, message)));
-            lane.is_listed.store(false, Ordering::Release);
+            let (channel, chunk) = (&incoming.channels[from.index()], DRAIN_CHUNK.min(end - out.len()));
+            out.extend(std::iter::from_fn(|| channel.queue.pop()).take(chunk).map(|message| (from, message)));
+            channel.is_listed.store(false, Ordering::Release);
             fence(Ordering::SeqCst);
-            if !lane.queue.is_empty() {
+            if !channel.queue.is_empty() {
                 incoming.enlist(from);
             }
-            if lane.starved.load(Ordering::Relaxed)
-                && lane.has_caught_up()
-                && lane.starved.swap(false, Ordering::SeqCst)
+            if channel.starved.load(Ordering::Relaxed)
+                && channel.has_caught_up()
+                && channel.starved.swap(false, Ordering::SeqCst)
             {
                 self.outgoing[from.index()].bell.ring();
             }
@@ -254,12 +256,12 @@ impl<M: Send> MeshEnd<M> {
         self.overflow_len
     }
 
-    fn lane_to(&self, to: ShardId) -> &Lane<M> {
-        &self.incoming[to.index()].lanes[self.shard.index()]
+    fn channel_to(&self, to: ShardId) -> &Channel<M> {
+        &self.incoming[to.index()].channels[self.shard.index()]
     }
 
     fn peers_behind(&self) -> impl Iterator<Item = ShardId> {
-        let is_behind = |to: &&Outgoing<M>| !to.overflow.is_empty() || self.lane_to(to.bell.shard).is_behind();
+        let is_behind = |to: &&Outgoing<M>| !to.overflow.is_empty() || self.channel_to(to.bell.shard).is_behind();
         self.outgoing.iter().filter(is_behind).map(|to| to.bell.shard)
     }
 
@@ -278,14 +280,14 @@ impl<M: Send> MeshEnd<M> {
         let parked = self.outgoing[self.shard.index()].bell.parked();
         assert!(parked.waker.get().is_some(), "nobody could wake this shard");
         parked.flag.store(true, Ordering::SeqCst);
-        let ask_for_bell = |to| self.lane_to(to).starved.store(true, Ordering::SeqCst);
+        let ask_for_bell = |to| self.channel_to(to).starved.store(true, Ordering::SeqCst);
         self.unflushed.iter().copied().for_each(ask_for_bell);
         if awaited != 0 {
             self.peers_behind().for_each(ask_for_bell);
         }
         fence(Ordering::SeqCst);
         let stays_awake = !self.incoming[self.shard.index()].list.is_empty()
-            || self.unflushed.iter().any(|&to| self.lane_to(to).room() > 0)
+            || self.unflushed.iter().any(|&to| self.channel_to(to).room() > 0)
             || awaited != 0 && awaited & !self.behind() != 0;
         if stays_awake {
             self.unpark();

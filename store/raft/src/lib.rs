@@ -15,10 +15,10 @@
 //!
 //! # Durability is data
 //! [`Effect::Persist`] numbers each write; [`Effect::Send`] names the write that must be durable before the message may
-//! leave. The host keeps the message until then ([`Outbox`] does that), and reports [`Group::handle_durable`]. A leader
-//! sends its entries to its peers at once, and counts itself only when its own log is durable. Entries are handed out
-//! to be applied only when they are committed *and* durable here, so a checkpoint of the state machine never gets ahead
-//! of the log.
+//! leave. The host keeps the message until then ([`HeldMessages`] does that), and reports [`Group::handle_durable`]. A
+//! leader sends its entries to its peers at once, and counts itself only when its own log is durable. Entries are
+//! handed out to be applied only when they are committed *and* durable here, so a checkpoint of the state machine never
+//! gets ahead of the log.
 //!
 //! # Removing and re-creating a replica
 //! A replica that was removed from its group is deleted in one of two cases:
@@ -57,7 +57,7 @@ pub use error::{ChangeError, FetchError, ForceError, ProposeError, ReadError, Re
 pub use group::{Backlog, Group, Identity, Restored};
 pub use membership::{Membership, Poll};
 pub use message::{Body, Message, Round};
-pub use multi::{Batch, Multi, Outbox, Undelivered};
+pub use multi::{Batch, HeldMessages, Multi, Undelivered};
 #[cfg(feature = "mutations")]
 pub use mutation::Mutation;
 pub use types::{Entry, EntryKind, HardState, Index, LogId, ReadId, SnapshotMeta, Term, WriteId};

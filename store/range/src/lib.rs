@@ -11,7 +11,7 @@
 //! | [`dist::MatchCache`] | one shard's cached matches | nothing: one per shard |
 //! | [`inbox::InboxTable`] | persistent sessions | tenant, client id |
 //! | [`jobs::Dispatcher`] | the unfinished jobs of a partition | partition |
-//! | [`jobs::Crew`] | workers, and the jobs that they have | nothing: one per shard |
+//! | [`jobs::Supervisor`] | workers, and the jobs that they have | nothing: one per shard |
 //! | [`retain::RetainTable`] | retained messages | tenant, topic |
 #![no_std]
 extern crate alloc;

@@ -26,7 +26,7 @@ pub(crate) struct Context {
     pub(crate) tenants: Tenants,
     pub(crate) links: Links,
     pub(crate) lease_clock: LeaseClock,
-    pub(crate) out: Outbox,
+    pub(crate) out: Effects,
     /// The storage; none if nothing is stored.
     pub(crate) host: Option<Host>,
     pub(crate) ack_wait: AckWait,
@@ -40,7 +40,7 @@ pub(crate) struct Context {
 
 impl Context {
     pub(crate) fn new(layout: Layout, metrics: Arc<ShardMetrics>) -> Self {
-        let out = Outbox { layout, out: Out::default(), local: VecDeque::new() };
+        let out = Effects { layout, out: Out::default(), local: VecDeque::new() };
         Self {
             layout,
             tenants: Tenants::default(),
@@ -188,14 +188,14 @@ impl Tenants {
 }
 
 /// The effects of the services, in order: messages for shards and nodes, and completions for the driver.
-pub(crate) struct Outbox {
+pub(crate) struct Effects {
     layout: Layout,
     out: Out<Message>,
     /// Messages for this shard itself. Empty between two calls of the driver.
     local: VecDeque<Message>,
 }
 
-impl Outbox {
+impl Effects {
     pub(crate) fn send(&mut self, to: ShardId, message: impl Into<Message>) {
         if to == self.layout.shard {
             self.local.push_back(message.into());

@@ -9,7 +9,7 @@
 use super::BlobDisk;
 use crate::aside;
 use crate::data_dir::{self, BLOBS_FORMAT, DataDir, Format};
-use crate::reading::{Pace, is_unreadable};
+use crate::reading::{ReadRate, is_unreadable};
 use crate::wal::{Durability, WalConfig, free_bytes};
 use bifro_core::blob::BlobId;
 use std::fs::{self, File};
@@ -46,12 +46,12 @@ impl BlobFiles {
     }
 
     /// Reads all blobs, to find the damaged ones while other nodes still have good copies.
-    pub(crate) fn scan(&self, pace: &Pace) {
+    pub(crate) fn scan(&self, pace: &ReadRate) {
         // Any other error concerns the process and not the file, and the next scan tries again.
         _ = self.list().and_then(|all| all.into_iter().try_for_each(|id| self.read_at(pace, id).map(drop)));
     }
 
-    fn read_at(&self, pace: &Pace, id: BlobId) -> io::Result<Option<Vec<u8>>> {
+    fn read_at(&self, pace: &ReadRate, id: BlobId) -> io::Result<Option<Vec<u8>>> {
         let (path, mut bytes) = (self.path(id), Vec::new());
         let read = pace.open(&path).and_then(|file| {
             bytes.reserve_exact(id.size() + 1);
@@ -95,7 +95,7 @@ impl BlobDisk for BlobFiles {
     }
 
     fn read(&self, id: BlobId) -> io::Result<Option<Vec<u8>>> {
-        self.read_at(&Pace::default(), id)
+        self.read_at(&ReadRate::default(), id)
     }
 
     fn write(&self, id: BlobId, bytes: &[u8]) -> io::Result<()> {
@@ -158,7 +158,7 @@ mod tests {
             let dir = tempfile::tempdir().expect("a directory");
             let (_data, files, id) = with_one_blob(dir.path());
             fs::write(files.path(id), damaged).expect("a file");
-            files.scan(&Pace::default());
+            files.scan(&ReadRate::default());
             assert_eq!((files.list().ok(), files.read(id).ok()), (Some(Vec::new()), Some(None)));
             assert_eq!(
                 fs::read_to_string(dir.path().join(format!("damaged/blobs/{id}"))).expect("it is kept"),

@@ -19,9 +19,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// The pause between rounds, and between two checkpoints of a round. Each checkpoint costs a sync.
-const NORMAL_PACE: Pace = Pace { round: Duration::from_secs(60), step: Duration::from_millis(250) };
+const NORMAL_INTERVALS: Intervals = Intervals { round: Duration::from_secs(60), step: Duration::from_millis(250) };
 /// The pace while there is no disk space for new messages.
-const LOW_SPACE_PACE: Pace = Pace { round: Duration::from_secs(5), step: Duration::from_millis(50) };
+const LOW_SPACE_INTERVALS: Intervals = Intervals { round: Duration::from_secs(5), step: Duration::from_millis(50) };
 
 /// One in so many rounds includes the [quiet](HostedRange::is_quiet) ranges.
 const ROUNDS_PER_QUIET: u32 = 6 * 60;
@@ -31,7 +31,7 @@ const ROUNDS_PER_QUIET: u32 = 6 * 60;
 /// to the base just before they are consumed.
 const BORROW_SHARE: usize = 8;
 
-struct Pace {
+struct Intervals {
     round: Duration,
     step: Duration,
 }
@@ -51,7 +51,7 @@ impl Round {
     }
 
     fn next(&self, space: Space) -> Instant {
-        let Pace { round, step } = if space == Space::Short { LOW_SPACE_PACE } else { NORMAL_PACE };
+        let Intervals { round, step } = if space == Space::Short { LOW_SPACE_INTERVALS } else { NORMAL_INTERVALS };
         self.at.map_or(self.begun + round, |(_, at)| at + step)
     }
 }

@@ -75,7 +75,7 @@ impl NodeDir {
             }
         };
         let dir = Self { data, node };
-        // Release 0.3 leaves the witness behind when it deletes a cluster.
+        // Release 0.3 leaves the manifest behind when it deletes a cluster.
         let is_left = path.join(crate::wal::WITNESS).exists()
             && ![CLUSTER, "wal", "kv"].iter().any(|name| path.join(name).exists());
         if path.join(UNUSED).exists() || is_left {

@@ -21,8 +21,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::PathBuf;
 
-/// Without a witness, the lost part of the log is assumed to have fewer elections than this. It cannot be huge, because
-/// the positions in a session's queue have 23 bits for the term.
+/// Without a manifest, the lost part of the log is assumed to have fewer elections than this. It cannot be huge,
+/// because the positions in a session's queue have 23 bits for the term.
 const UNWITNESSED_TERMS_MAX: u64 = 100_000;
 
 /// What a repair must know about the node.

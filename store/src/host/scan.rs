@@ -4,7 +4,7 @@
 use super::{HostError, Node};
 use crate::aside::Aside;
 use crate::fatal::Fatal;
-use crate::reading::Pace;
+use crate::reading::ReadRate;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
@@ -26,7 +26,7 @@ bifro_core::metric_cells! {
 
 /// Ends the thread when it is dropped.
 pub(super) struct Scan {
-    pace: Arc<Pace>,
+    pace: Arc<ReadRate>,
     thread: Option<JoinHandle<()>>,
 }
 
@@ -54,14 +54,14 @@ impl Node {
         let (data, cells, wal) = (dir.data.path().to_owned(), self.cells(), self.wal.metrics());
         let alarm = alarm(Aside::of(&data), restart);
         base.set_alarm(alarm.clone());
-        let pace = Arc::new(Pace::of(SCAN_BYTES_PER_S));
+        let pace = Arc::new(ReadRate::of(SCAN_BYTES_PER_S));
         let (stop, aside) = (pace.clone(), Aside::of(&data));
         cells.scan.store_repairs_kept.set(aside.finished().count() as u64);
         let run = move || {
             let (metrics, mut due, mut failures) = (&cells.scan, Instant::now(), 0);
             while pace.pause(PAUSE.0) {
                 metrics.store_repairs_kept.set(aside.finished().count() as u64);
-                log.check_witness();
+                log.check_manifest();
                 let begun = Instant::now();
                 // A peer may be waiting for an entry that cannot be read.
                 let has_failed = std::mem::replace(&mut failures, wal.wal_read_failures.read()) != failures;

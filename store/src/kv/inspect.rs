@@ -8,7 +8,7 @@ use super::journal::{CATALOG, Journals};
 use super::keyspaces::{self, CURRENT, folder};
 use super::trees;
 use super::unflushed::{Needed, UNFLUSHED};
-use crate::reading::Pace;
+use crate::reading::ReadRate;
 use fjall::AbstractTree;
 use std::path::Path;
 use std::sync::PoisonError;
@@ -21,7 +21,7 @@ pub(super) const FORMAT: (&str, &[u8]) = ("version", b"FJL\x03");
 
 /// The checks of a start.
 pub(super) fn inspect(path: &Path) -> Result<Journals, KvError> {
-    let pace = Pace::default();
+    let pace = ReadRate::default();
     let named = roots(path)?;
     format(path)?;
     for folder in named.iter().map(|id| folder(path, *id)).filter(|folder| is_used(folder)) {
@@ -31,12 +31,12 @@ pub(super) fn inspect(path: &Path) -> Result<Journals, KvError> {
 }
 
 pub(super) fn format(path: &Path) -> Result<(), KvError> {
-    trees::verify_file(&path.join(FORMAT.0), xxhash_rust::xxh3::xxh3_128(FORMAT.1), &Pace::default())
+    trees::verify_file(&path.join(FORMAT.0), xxhash_rust::xxh3::xxh3_128(FORMAT.1), &ReadRate::default())
 }
 
 /// Checks the two keyspaces that say what the others hold. Returns the ids of all keyspaces that have a name.
 pub(super) fn roots(path: &Path) -> Result<Vec<u64>, KvError> {
-    [0, CATALOG].into_iter().try_for_each(|id| trees::verify(&folder(path, id), &Pace::default(), u64::MAX))?;
+    [0, CATALOG].into_iter().try_for_each(|id| trees::verify(&folder(path, id), &ReadRate::default(), u64::MAX))?;
     keyspaces::named(path)
 }
 
@@ -47,7 +47,7 @@ fn is_used(folder: &Path) -> bool {
 }
 
 pub(super) fn journals(path: &Path, named: &[u64]) -> Result<Journals, KvError> {
-    let journals = Journals::read(path, &Pace::default())?;
+    let journals = Journals::read(path, &ReadRate::default())?;
     journals.check_ends()?;
     named.iter().filter_map(|id| Needed::read(&folder(path, *id))).try_for_each(|needed| journals.check(needed))?;
     // fjall replays a flushed batch if a compaction has dropped its keys. So their deletion must follow.
@@ -60,7 +60,7 @@ pub(super) fn journals(path: &Path, named: &[u64]) -> Result<Journals, KvError> 
 
 impl FjallBase {
     /// Reads all files while they are in use. Returns the first damage, if there is any.
-    pub(crate) fn scan_files(&self, pace: &Pace) -> Option<KvError> {
+    pub(crate) fn scan_files(&self, pace: &ReadRate) -> Option<KvError> {
         let path = &self.inner.path;
         let live = || {
             let places = self.inner.places.read().unwrap_or_else(PoisonError::into_inner);

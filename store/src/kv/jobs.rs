@@ -21,7 +21,7 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 /// A shard's queue of finished jobs. Bounded by the jobs its spaces may have outstanding.
-pub(super) struct Lane {
+pub(super) struct DoneQueue {
     pub(super) done: SegQueue<KvDone>,
     pub(super) wake: Wake,
 }
@@ -43,7 +43,7 @@ pub(super) struct Job {
     pub(super) work: Work,
     /// The space's finished commits. A read reports how many of them it is sure to have seen.
     pub(super) commits: Arc<AtomicU64>,
-    pub(super) lane: Arc<Lane>,
+    pub(super) done_queue: Arc<DoneQueue>,
 }
 
 /// A finished job, to be given to [`super::KvSpace::complete`] of its space.
@@ -91,7 +91,7 @@ impl Job {
     }
 
     fn run(self, base: &dyn KvBase) {
-        let Self { space, work, commits, lane } = self;
+        let Self { space, work, commits, done_queue } = self;
         // Loaded before the read, so the result is at least this new.
         let mut seen = commits.load(Ordering::Acquire);
         let answer = match work {
@@ -127,8 +127,8 @@ impl Job {
             }
             Work::Abandon { install } => return drop(install),
         };
-        lane.done.push(KvDone { space, commits: seen, answer });
-        (lane.wake)();
+        done_queue.done.push(KvDone { space, commits: seen, answer });
+        (done_queue.wake)();
     }
 }
 

@@ -23,7 +23,7 @@
 
 use super::error::KvError;
 use super::unflushed::Needed;
-use crate::reading::{Pace, is_unreadable};
+use crate::reading::{ReadRate, is_unreadable};
 use std::fs::{File, OpenOptions};
 use std::io::{self, BufRead, BufReader, Read};
 use std::os::unix::fs::FileExt;
@@ -122,7 +122,7 @@ pub(crate) struct Journals {
 }
 
 impl Journals {
-    pub(super) fn read(dir: &Path, pace: &Pace) -> io::Result<Self> {
+    pub(super) fn read(dir: &Path, pace: &ReadRate) -> io::Result<Self> {
         let read = |(number, path): (u64, PathBuf)| Journal::read(number, path.clone(), pace.open(&path)?);
         Ok(Self { dir: dir.to_owned(), all: journals(dir)?.into_iter().map(read).collect::<io::Result<_>>()? })
     }
@@ -190,7 +190,7 @@ impl Journals {
 
 /// Concatenates the repaired journals. A crash midway duplicates some batches, which is harmless.
 pub(super) fn join(dir: &Path) -> io::Result<()> {
-    let journals = Journals::read(dir, &Pace::default())?.all;
+    let journals = Journals::read(dir, &ReadRate::default())?.all;
     let Some((newest, older)) = journals.split_last().filter(|(_, older)| !older.is_empty()) else {
         return Ok(());
     };

@@ -18,7 +18,7 @@ use super::unflushed::{Needed, UNFLUSHED};
 use super::{record, trees};
 use crate::aside::{self, Aside};
 use crate::data_dir::DataDir;
-use crate::reading::Pace;
+use crate::reading::ReadRate;
 use fjall::{AbstractTree, Keyspace};
 use std::path::Path;
 
@@ -97,7 +97,7 @@ impl Mending<'_> {
     /// Returns the sequence number up to which nothing is missing, if that is known.
     fn cut_journals(&self, path: &Path, named: &[u64]) -> Result<Option<u64>, KvError> {
         self.keep_all(path)?;
-        let journals = Journals::read(path, &Pace::default())?.cut_at_damage()?;
+        let journals = Journals::read(path, &ReadRate::default())?.cut_at_damage()?;
         let needed = named.iter().filter_map(|id| Needed::read(&folder(path, *id)));
         let exact_to = journals.last().filter(|&end| {
             let mut before = needed.filter(|needed| needed.first <= end);
@@ -110,7 +110,7 @@ impl Mending<'_> {
     /// Puts an empty keyspace in the place of a damaged one, so that fjall can open the base and delete it properly.
     fn mend_keyspace(&mut self, path: &Path, id: u64) -> Result<(), KvError> {
         let folder = folder(path, id);
-        if self.sound(trees::verify(&folder, &Pace::default(), u64::MAX))?.is_none() {
+        if self.sound(trees::verify(&folder, &ReadRate::default(), u64::MAX))?.is_none() {
             self.aside.keep(&folder, &kept_as(id))?;
             aside::remove(&folder)?;
             keyspaces::open_tree(&folder)?;

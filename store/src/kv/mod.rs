@@ -57,7 +57,7 @@ pub use transfer::{InstallStep, Transfer};
 
 use crate::fatal::{Fatal, Wake};
 use crossbeam_queue::SegQueue;
-use jobs::{JobQueue, Lane};
+use jobs::{DoneQueue, JobQueue};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -107,10 +107,10 @@ impl KvEngine {
 
     /// Creates a shard's handle. `wake` is called whenever [`KvShard::poll`] has something new.
     pub fn shard(&self, wake: Wake, limits: SpaceLimits) -> KvShard {
-        let lane = Arc::new(Lane { done: SegQueue::new(), wake });
+        let done_queue = Arc::new(DoneQueue { done: SegQueue::new(), wake });
         let (base, queue) = (self.base.clone(), self.runner.queue());
         self.shards.fetch_add(1, Ordering::Relaxed);
-        KvShard { base, queue, lane, limits, shards: self.shards.clone(), metrics: Arc::default() }
+        KvShard { base, queue, done_queue, limits, shards: self.shards.clone(), metrics: Arc::default() }
     }
 }
 
@@ -118,7 +118,7 @@ impl KvEngine {
 pub struct KvShard {
     base: Arc<dyn KvBase>,
     queue: JobQueue,
-    lane: Arc<Lane>,
+    done_queue: Arc<DoneQueue>,
     limits: SpaceLimits,
     /// How many share the base.
     shards: Arc<AtomicU64>,
@@ -133,8 +133,8 @@ impl KvShard {
     /// An error of the base.
     pub fn open(&self, id: SpaceId) -> Result<KvSpace, KvError> {
         let state = self.base.state(id)?;
-        let (queue, lane, metrics) = (self.queue.clone(), self.lane.clone(), self.metrics.clone());
-        Ok(KvSpace::new(id, state, self.limits.clone(), queue, lane, metrics))
+        let (queue, done_queue, metrics) = (self.queue.clone(), self.done_queue.clone(), self.metrics.clone());
+        Ok(KvSpace::new(id, state, self.limits.clone(), queue, done_queue, metrics))
     }
 
     /// A page of a space, read on this thread: for the start, at which all shards read side by side.
@@ -154,12 +154,12 @@ impl KvShard {
 
     /// Appends finished jobs to `out`, each for [`KvSpace::complete`] of its space.
     pub fn poll(&self, out: &mut Vec<KvDone>) {
-        out.extend(std::iter::from_fn(|| self.lane.done.pop()));
+        out.extend(std::iter::from_fn(|| self.done_queue.done.pop()));
     }
 
     /// Whether [`Self::poll`] would find nothing. Call it after announcing a park and before parking.
     pub fn is_quiet(&self) -> bool {
-        self.lane.done.is_empty()
+        self.done_queue.done.is_empty()
     }
 
     /// The limits of each space.

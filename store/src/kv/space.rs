@@ -16,7 +16,7 @@
 
 use super::base::{Page, Scan, SpaceId, SpaceState};
 use super::error::KvError;
-use super::jobs::{Answer, Job, JobQueue, KvDone, Lane, RequestedView, Work};
+use super::jobs::{Answer, DoneQueue, Job, JobQueue, KvDone, RequestedView, Work};
 use super::metrics::KvMetrics;
 use super::scans;
 use super::snapshot::KvSnapshot;
@@ -109,7 +109,7 @@ pub struct KvSpace {
     commits_seen: u64,
     reads: HashMap<u64, Read>,
     queue: JobQueue,
-    lane: Arc<Lane>,
+    done_queue: Arc<DoneQueue>,
     metrics: Arc<KvMetrics>,
 }
 
@@ -119,7 +119,7 @@ impl KvSpace {
         base: SpaceState,
         limits: SpaceLimits,
         queue: JobQueue,
-        lane: Arc<Lane>,
+        done_queue: Arc<DoneQueue>,
         metrics: Arc<KvMetrics>,
     ) -> Self {
         let (applied, is_rested) = (base.applied, !base.is_inhabited);
@@ -137,7 +137,7 @@ impl KvSpace {
             commits_seen: 0,
             reads,
             queue,
-            lane,
+            done_queue,
             metrics,
         }
     }
@@ -282,7 +282,12 @@ impl KvSpace {
     }
 
     fn push(&self, work: Work) {
-        self.queue.push(Job { space: self.id, work, commits: self.commits.clone(), lane: self.lane.clone() });
+        self.queue.push(Job {
+            space: self.id,
+            work,
+            commits: self.commits.clone(),
+            done_queue: self.done_queue.clone(),
+        });
     }
 
     /// Begins a checkpoint of everything applied so far, with a small record of the owner's. [`Outcome::Checkpointed`]

@@ -57,7 +57,7 @@ impl KvShard {
     }
 
     fn push_transfer(&self, space: SpaceId, work: Work) {
-        self.queue.push(Job { space, work, commits: Arc::default(), lane: self.lane.clone() });
+        self.queue.push(Job { space, work, commits: Arc::default(), done_queue: self.done_queue.clone() });
     }
 }
 

@@ -9,7 +9,7 @@
 
 use super::error::KvError;
 use super::keyspaces::CURRENT;
-use crate::reading::{Pace, is_unreadable};
+use crate::reading::{ReadRate, is_unreadable};
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Read};
 use std::path::Path;
@@ -22,7 +22,7 @@ pub(super) fn version(folder: &Path) -> io::Result<(u64, u128)> {
 }
 
 /// Checks that all tables exist, and reads them until `pace` has read `bytes_max` in total.
-pub(super) fn verify(folder: &Path, pace: &Pace, bytes_max: u64) -> Result<(), KvError> {
+pub(super) fn verify(folder: &Path, pace: &ReadRate, bytes_max: u64) -> Result<(), KvError> {
     let (version, checksum) = version(folder).map_err(|error| unread(&folder.join(CURRENT), error))?;
     let list = folder.join(format!("v{version}"));
     verify_file(&list, checksum, pace)?;
@@ -36,7 +36,7 @@ pub(super) fn verify(folder: &Path, pace: &Pace, bytes_max: u64) -> Result<(), K
     Ok(())
 }
 
-pub(super) fn verify_file(path: &Path, checksum: u128, pace: &Pace) -> Result<(), KvError> {
+pub(super) fn verify_file(path: &Path, checksum: u128, pace: &ReadRate) -> Result<(), KvError> {
     let hash = || {
         let (mut file, mut hasher) = (BufReader::with_capacity(128 << 10, pace.open(path)?), Xxh3::new());
         while let chunk @ [_, ..] = file.fill_buf()? {

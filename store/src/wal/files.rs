@@ -1,5 +1,5 @@
 //! The engine's file system: the operating system's, with four additions.
-//! - The witness learns of each sync, and of each file that is given up.
+//! - The manifest learns of each sync, and of each file that is given up.
 //! - Tests can inject a failure before each fsync.
 //! - An exhausted quota is reported as a full disk, the only case the engine handles.
 //! - A write to a rewrite file waits for space on a full disk, and any other failure ends the process. The
@@ -7,8 +7,8 @@
 //!   the purger writes these files.
 
 use super::error::is_full;
+use super::manifest::{FileId, Manifest, Queue, number_of};
 use super::shared::Shared;
-use super::witness::{FileId, Queue, Witness, number_of};
 use raft_engine::env::{DefaultFileSystem, FileSystem, Handle, Permission, WriteExt};
 use std::io::{self, Seek, SeekFrom, Write};
 use std::path::Path;
@@ -26,26 +26,26 @@ const RETRY: Duration = Duration::from_millis(100);
 pub(super) struct LogFiles {
     system: DefaultFileSystem,
     shared: Arc<Shared>,
-    witness: Arc<Witness>,
+    manifest: Arc<Manifest>,
 }
 
 impl LogFiles {
-    pub(super) fn new(shared: &Arc<Shared>, witness: Arc<Witness>) -> Self {
-        Self { system: DefaultFileSystem, shared: shared.clone(), witness }
+    pub(super) fn new(shared: &Arc<Shared>, manifest: Arc<Manifest>) -> Self {
+        Self { system: DefaultFileSystem, shared: shared.clone(), manifest }
     }
 
     fn file(&self, system: SystemHandle, path: &Path) -> LogFile {
         LogFile {
             system: system.into(),
             shared: self.shared.clone(),
-            witness: self.witness.clone(),
+            manifest: self.manifest.clone(),
             id: FileId::of(path),
             written: AtomicU64::new(0),
         }
     }
 
     fn give_up(&self, path: &Path) -> io::Result<()> {
-        FileId::of(path).map_or(Ok(()), |file| self.witness.set_purged(file))
+        FileId::of(path).map_or(Ok(()), |file| self.manifest.set_purged(file))
     }
 }
 
@@ -53,7 +53,7 @@ impl LogFiles {
 pub(super) struct LogFile {
     system: Arc<SystemHandle>,
     shared: Arc<Shared>,
-    witness: Arc<Witness>,
+    manifest: Arc<Manifest>,
     /// `None` for a file that waits to be reused.
     id: Option<FileId>,
     /// The writer's offset.
@@ -67,7 +67,7 @@ impl LogFile {
         }
         self.system.sync()?;
         if let Some(id) = self.id {
-            self.witness.set_synced(id, self.written.load(Ordering::Relaxed));
+            self.manifest.set_synced(id, self.written.load(Ordering::Relaxed));
         }
         Ok(())
     }

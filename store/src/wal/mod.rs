@@ -17,7 +17,7 @@
 //!   engine itself would, on ENOSPC, cut the half-written record off, begin a new file and try once more, so a failed
 //!   write leaves nothing behind;
 //! - what is read was verified: the engine checks the CRC-32 of the block an entry is in at every read, this module the
-//!   index, and `tail.rs` checks all files against the witness before the engine may cut one.
+//!   index, and `tail.rs` checks all files against the manifest before the engine may cut one.
 //!
 //! `cargo run --release -p bifro-store --example storage` measures it.
 
@@ -25,6 +25,7 @@ mod batch;
 mod config;
 mod error;
 mod files;
+mod manifest;
 mod metrics;
 mod port;
 mod purger;
@@ -39,23 +40,23 @@ mod spans;
 mod stepped;
 mod sums;
 mod tail;
-mod witness;
 mod writer;
 
 pub use batch::{GroupId, Record, WalBatch, WalEntry};
 pub use config::{Durability, SpaceProbe, SyncProbe, WalConfig};
 pub use error::{OpenError, WalError, is_full};
+pub(crate) use manifest::WITNESS;
 pub use metrics::WalMetrics;
 pub use port::{Token, WalEvent, WalPort};
 pub(crate) use remains::Remains;
 pub use space::{Space, disk_bytes, free_bytes};
 pub use stepped::MemoryLog;
-pub(crate) use witness::WITNESS;
 
 use crate::aside;
 use crate::data_dir::DataDir;
 use crate::fatal::{Fatal, Wake};
 use files::LogFiles;
+use manifest::{FileId, Manifest, Queue};
 use shared::{Log, Shared};
 use spans::Spans;
 use std::collections::HashMap;
@@ -63,7 +64,6 @@ use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 use std::thread::JoinHandle;
-use witness::{FileId, Queue, Witness};
 
 /// What the log holds of a group after a start.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -89,7 +89,7 @@ pub struct Wal {
     threads: Vec<JoinHandle<()>>,
     /// The engine, held here so that it is dropped after the threads exit.
     log: Option<Arc<Log>>,
-    witness: Option<Arc<Witness>>,
+    manifest: Option<Arc<Manifest>>,
     /// The simulator's replacement for the threads.
     steps: Option<stepped::Steps>,
 }
@@ -105,10 +105,10 @@ impl Wal {
         let failed = |source| OpenError::Io { path: dir.clone(), source };
         let inspected = tail::inspect(data.path(), config.durability)?;
         std::fs::create_dir_all(&dir).map_err(failed)?;
-        let witness = Arc::new(Witness::new(data.path(), inspected.trim(data.path()).map_err(failed)?));
+        let manifest = Arc::new(Manifest::new(data.path(), inspected.trim(data.path()).map_err(failed)?));
         let gauge = space::SpaceGauge::new(&dir, &config).map_err(failed)?;
         let shared = Arc::new(Shared::new(config, fatal));
-        let log = Arc::new(open_engine(&dir, &shared, witness.clone())?);
+        let log = Arc::new(open_engine(&dir, &shared, manifest.clone())?);
         if shared.is_dead() {
             return Err(failed(std::io::Error::other("a file cannot be synced")));
         }
@@ -119,16 +119,16 @@ impl Wal {
         shared.set_open();
         let groups = recovered(&log);
         let terms = groups.iter().flat_map(|found| &found.records).map(|(record, value)| record.term_in(value));
-        witness.begin(terms.max().unwrap_or(0)).map_err(failed)?;
+        manifest.begin(terms.max().unwrap_or(0)).map_err(failed)?;
         let mut spans = Spans::default();
         for found in &groups {
             spans.recovered(found.group, found.entries.start, found.entries.end);
         }
-        let writer = writer::Writer::new(shared.clone(), log.clone(), witness.clone(), gauge, spans);
+        let writer = writer::Writer::new(shared.clone(), log.clone(), manifest.clone(), gauge, spans);
         let (reader, purger) = ((shared.clone(), log.clone()), (shared.clone(), log.clone()));
         let mut wal = Self::without_threads(shared.clone());
-        (wal.log, wal.witness) = (Some(log), Some(witness.clone()));
-        wal.start("wal-witness", move || witness.run(&shared)).map_err(failed)?;
+        (wal.log, wal.manifest) = (Some(log), Some(manifest.clone()));
+        wal.start("wal-witness", move || manifest.run(&shared)).map_err(failed)?;
         wal.start("wal-writer", move || writer.run()).map_err(failed)?;
         wal.start("wal-reader", move || reader::run(&reader.0, &reader.1)).map_err(failed)?;
         wal.start("wal-purger", move || purger::run(&purger.0, &purger.1)).map_err(failed)?;
@@ -149,7 +149,7 @@ impl Wal {
 
     /// `None` in the simulator.
     pub(crate) fn scan(&self) -> Option<scan::LogScan> {
-        self.witness.clone().map(scan::LogScan)
+        self.manifest.clone().map(scan::LogScan)
     }
 
     /// Writes batches in any order, and waits until they are durable.
@@ -175,7 +175,7 @@ impl Wal {
     }
 
     fn without_threads(shared: Arc<Shared>) -> Self {
-        Self { shared, threads: Vec::new(), log: None, witness: None, steps: None }
+        Self { shared, threads: Vec::new(), log: None, manifest: None, steps: None }
     }
 
     fn start(&mut self, name: &str, run: impl FnOnce() + Send + 'static) -> std::io::Result<()> {
@@ -238,8 +238,8 @@ impl Drop for Wal {
     }
 }
 
-fn open_engine(dir: &Path, shared: &Arc<Shared>, witness: Arc<Witness>) -> Result<Log, OpenError> {
-    let files = Arc::new(LogFiles::new(shared, witness));
+fn open_engine(dir: &Path, shared: &Arc<Shared>, manifest: Arc<Manifest>) -> Result<Log, OpenError> {
+    let files = Arc::new(LogFiles::new(shared, manifest));
     let settings = shared.config.engine(dir.to_string_lossy().into_owned());
     Log::open_with_file_system(settings, files)
         .map_err(|source| OpenError::Engine { path: dir.to_owned(), source: Box::new(source) })

@@ -54,7 +54,7 @@ pub enum WalEvent {
 }
 
 /// What a port and the log's threads share.
-pub(super) struct Lane {
+pub(super) struct Mailbox {
     /// Towards the writer.
     pub(super) submitted: ArrayQueue<(Token, WalBatch)>,
     /// Bytes in `submitted`.
@@ -71,7 +71,7 @@ pub(super) struct Lane {
     pub(super) closed: AtomicBool,
 }
 
-impl Lane {
+impl Mailbox {
     fn new(batches: usize, wake: Wake) -> Self {
         Self {
             submitted: ArrayQueue::new(batches),
@@ -96,7 +96,7 @@ impl Lane {
 /// A shard's handle of the log.
 pub struct WalPort {
     shared: Arc<Shared>,
-    lane: Arc<Lane>,
+    mailbox: Arc<Mailbox>,
     submitted: Token,
     durable: Token,
     reads: usize,
@@ -104,9 +104,9 @@ pub struct WalPort {
 
 impl WalPort {
     pub(super) fn new(shared: Arc<Shared>, wake: Wake) -> Self {
-        let lane = Arc::new(Lane::new(shared.config.queue_batches, wake));
-        shared.add_lane(lane.clone());
-        Self { shared, lane, submitted: Token(0), durable: Token(0), reads: 0 }
+        let mailbox = Arc::new(Mailbox::new(shared.config.queue_batches, wake));
+        shared.add_mailbox(mailbox.clone());
+        Self { shared, mailbox, submitted: Token(0), durable: Token(0), reads: 0 }
     }
 
     /// Hands over a batch. Batches of a port are written in order.
@@ -115,16 +115,16 @@ impl WalPort {
     /// The batch itself, if the queue's limit of batches or bytes is reached or the log has failed: keep it, stop
     /// proposing, and try again after the next [`WalEvent::Durable`].
     pub fn submit(&mut self, batch: WalBatch) -> Result<Token, WalBatch> {
-        let queued = self.lane.submitted_bytes.load(Ordering::Relaxed);
+        let queued = self.mailbox.submitted_bytes.load(Ordering::Relaxed);
         let over = queued > 0 && queued + batch.bytes() > self.shared.config.queue_bytes;
         if over || self.shared.is_dead() {
             return Err(batch);
         }
         let (token, bytes) = (Token(self.submitted.0 + 1), batch.bytes());
         // Counted first: the writer subtracts as soon as it sees the batch.
-        self.lane.submitted_bytes.fetch_add(bytes, Ordering::Relaxed);
-        if let Err((_, batch)) = self.lane.submitted.push((token, batch)) {
-            self.lane.submitted_bytes.fetch_sub(bytes, Ordering::Relaxed);
+        self.mailbox.submitted_bytes.fetch_add(bytes, Ordering::Relaxed);
+        if let Err((_, batch)) = self.mailbox.submitted.push((token, batch)) {
+            self.mailbox.submitted_bytes.fetch_sub(bytes, Ordering::Relaxed);
             return Err(batch);
         }
         self.submitted = token;
@@ -139,7 +139,7 @@ impl WalPort {
             return false;
         }
         self.reads += 1;
-        self.shared.reads.push(ReadRequest { lane: self.lane.clone(), request, group, range, bytes_max });
+        self.shared.reads.push(ReadRequest { mailbox: self.mailbox.clone(), request, group, range, bytes_max });
         self.shared.reader.ring();
         true
     }
@@ -147,8 +147,8 @@ impl WalPort {
     /// Appends what has happened to `out`; at most one [`WalEvent::Durable`], the last.
     pub fn poll(&mut self, out: &mut Vec<WalEvent>) {
         // Read before the events: the refusals that the token covers are then among them.
-        let durable = Token(self.lane.durable.load(Ordering::Acquire));
-        while let Some(event) = self.lane.events.pop() {
+        let durable = Token(self.mailbox.durable.load(Ordering::Acquire));
+        while let Some(event) = self.mailbox.events.pop() {
             if matches!(event, WalEvent::Entries { .. }) {
                 self.reads -= 1;
             }
@@ -162,7 +162,7 @@ impl WalPort {
 
     /// Whether [`Self::poll`] would find nothing. Call it after announcing a park and before parking.
     pub fn is_quiet(&self) -> bool {
-        self.lane.events.is_empty() && self.lane.durable.load(Ordering::Acquire) == self.durable.0
+        self.mailbox.events.is_empty() && self.mailbox.durable.load(Ordering::Acquire) == self.durable.0
     }
 
     /// Whether new proposals are accepted. Costs one atomic load.
@@ -189,6 +189,6 @@ impl WalPort {
 
 impl Drop for WalPort {
     fn drop(&mut self) {
-        self.lane.closed.store(true, Ordering::Release);
+        self.mailbox.closed.store(true, Ordering::Release);
     }
 }

@@ -3,7 +3,7 @@
 
 use super::batch::{GroupId, WalEntry};
 use super::error::WalError;
-use super::port::{Lane, WalEvent};
+use super::port::{Mailbox, WalEvent};
 use super::shared::{Framing, Log, Shared, checked};
 use std::ops::Range;
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use std::time::Duration;
 
 /// A read requested by a port.
 pub(super) struct ReadRequest {
-    pub(super) lane: Arc<Lane>,
+    pub(super) mailbox: Arc<Mailbox>,
     pub(super) request: u64,
     pub(super) group: GroupId,
     pub(super) range: Range<u64>,
@@ -29,7 +29,7 @@ pub(super) fn run(shared: &Shared, log: &Log) {
     loop {
         while let Some(ask) = shared.reads.pop() {
             let result = read(shared, log, ask.group, ask.range, ask.bytes_max);
-            ask.lane.notify(WalEvent::Entries { request: ask.request, group: ask.group, result });
+            ask.mailbox.notify(WalEvent::Entries { request: ask.request, group: ask.group, result });
         }
         if shared.is_stopping() {
             return;

@@ -8,9 +8,9 @@
 //!          3 | 1 | key | value        3 | 2 | key                put a record; delete it
 //! ```
 
+use super::manifest::{FileId, Known, Queue};
 use super::records::{Header, intact, next_intact, parts};
 use super::sums::Sums;
-use super::witness::{FileId, Known, Queue};
 use super::{GroupId, Record, WalEntry};
 use protobuf::well_known_types::BytesValue;
 use protobuf::{CodedInputStream, Message};
@@ -24,9 +24,9 @@ use std::path::Path;
 pub(crate) struct Remains {
     /// Entries by index, each with the number of holes in the log before it. A hole may have replaced earlier entries.
     pub(crate) entries: BTreeMap<GroupId, BTreeMap<u64, (WalEntry, usize)>>,
-    /// The highest term in the witness and the readable records.
+    /// The highest term in the manifest and the readable records.
     pub(crate) term: u64,
-    /// No witness confirms that term.
+    /// No manifest confirms that term.
     pub(crate) is_term_guessed: bool,
     holes: usize,
 }

@@ -1,19 +1,19 @@
 //! Checks the synced records of a log that is in use.
 
 use super::OpenError;
+use super::manifest::{FileId, Manifest};
 use super::tail::intact_end;
-use super::witness::{FileId, Witness};
-use crate::reading::{Pace, is_unreadable};
+use crate::reading::{ReadRate, is_unreadable};
 use std::io::Read;
 use std::path::Path;
 use std::sync::Arc;
 
 /// What the background scan needs of a log.
-pub(crate) struct LogScan(pub(super) Arc<Witness>);
+pub(crate) struct LogScan(pub(super) Arc<Manifest>);
 
 impl LogScan {
-    /// Repairs the witness from memory, if it is damaged.
-    pub(crate) fn check_witness(&self) {
+    /// Repairs the manifest from memory, if it is damaged.
+    pub(crate) fn check_manifest(&self) {
         self.0.check();
     }
 
@@ -27,7 +27,7 @@ impl LogScan {
     }
 
     /// The first damage, if there is any.
-    pub(crate) fn run(&self, data: &Path, pace: &Pace) -> Option<OpenError> {
+    pub(crate) fn run(&self, data: &Path, pace: &ReadRate) -> Option<OpenError> {
         self.0.known().synced.into_iter().find_map(|(file, synced)| {
             let (path, mut bytes) = (file.path(data), Vec::with_capacity(synced as usize));
             let damage = match pace.open(&path).and_then(|open| open.take(synced).read_to_end(&mut bytes)) {

@@ -4,7 +4,7 @@ use super::batch::{WalEntry, index_of};
 use super::config::WalConfig;
 use super::files::LogFiles;
 use super::metrics::WalMetrics;
-use super::port::{Lane, WalEvent};
+use super::port::{Mailbox, WalEvent};
 use super::reader::ReadRequest;
 use super::space::Space;
 use crate::fatal::{Fatal, panic_message};
@@ -38,11 +38,11 @@ pub(super) struct Shared {
     pub(super) writer: Parker,
     pub(super) reader: Parker,
     pub(super) purger: Parker,
-    pub(super) witness: Parker,
+    pub(super) manifest: Parker,
     /// Bounded by the ports' own limits.
     pub(super) reads: SegQueue<ReadRequest>,
     /// Locked when a port is added, and by the writer once per turn; never on a shard's data path.
-    lanes: Mutex<Vec<Arc<Lane>>>,
+    mailboxes: Mutex<Vec<Arc<Mailbox>>>,
     /// The free bytes above the reserve, as the writer has last seen them.
     pub(super) spare_bytes: AtomicU64,
     short: AtomicBool,
@@ -61,9 +61,9 @@ impl Shared {
             writer: Parker::default(),
             reader: Parker::default(),
             purger: Parker::default(),
-            witness: Parker::default(),
+            manifest: Parker::default(),
             reads: SegQueue::new(),
-            lanes: Mutex::default(),
+            mailboxes: Mutex::default(),
             spare_bytes: AtomicU64::new(u64::MAX),
             short: AtomicBool::new(false),
             open: AtomicBool::new(false),
@@ -74,23 +74,23 @@ impl Shared {
         }
     }
 
-    pub(super) fn add_lane(&self, lane: Arc<Lane>) {
-        self.lanes.lock().unwrap_or_else(PoisonError::into_inner).push(lane);
+    pub(super) fn add_mailbox(&self, mailbox: Arc<Mailbox>) {
+        self.mailboxes.lock().unwrap_or_else(PoisonError::into_inner).push(mailbox);
     }
 
-    /// Copies the current lanes to `out`. Removes those of closed ports once they are empty.
-    pub(super) fn lanes(&self, out: &mut Vec<Arc<Lane>>) {
-        let mut lanes = self.lanes.lock().unwrap_or_else(PoisonError::into_inner);
-        lanes.retain(|lane| !lane.closed.load(Ordering::Acquire) || !lane.submitted.is_empty());
+    /// Copies the current mailboxes to `out`. Removes those of closed ports once they are empty.
+    pub(super) fn mailboxes(&self, out: &mut Vec<Arc<Mailbox>>) {
+        let mut mailboxes = self.mailboxes.lock().unwrap_or_else(PoisonError::into_inner);
+        mailboxes.retain(|mailbox| !mailbox.closed.load(Ordering::Acquire) || !mailbox.submitted.is_empty());
         out.clear();
-        out.extend(lanes.iter().cloned());
+        out.extend(mailboxes.iter().cloned());
     }
 
     /// Sends an event to every port.
     pub(super) fn notify_all(&self, event: &WalEvent) {
-        let mut lanes = Vec::new();
-        self.lanes(&mut lanes);
-        lanes.iter().for_each(|lane| lane.notify(event.clone()));
+        let mut mailboxes = Vec::new();
+        self.mailboxes(&mut mailboxes);
+        mailboxes.iter().for_each(|mailbox| mailbox.notify(event.clone()));
     }
 
     pub(super) fn space(&self) -> Space {
@@ -126,7 +126,7 @@ impl Shared {
     pub(super) fn stop(&self) {
         self.stopping.store(true, Ordering::Release);
         // A thread that is about to sleep checks the flag first, so none misses it.
-        [&self.writer, &self.reader, &self.purger, &self.witness].into_iter().for_each(Parker::ring);
+        [&self.writer, &self.reader, &self.purger, &self.manifest].into_iter().for_each(Parker::ring);
     }
 
     /// The threads have ended, and the engine is about to close its files.

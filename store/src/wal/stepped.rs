@@ -6,7 +6,7 @@
 use super::batch::{GroupId, Operation, Record, WalBatch, WalEntry, index_of};
 use super::config::WalConfig;
 use super::error::WalError;
-use super::port::{Lane, Token, WalEvent};
+use super::port::{Mailbox, Token, WalEvent};
 use super::shared::{Shared, checked};
 use super::{RecoveredGroup, Wal};
 use crate::fatal::Fatal;
@@ -28,7 +28,7 @@ struct Group {
 
 /// A batch of the write under way.
 struct Taken {
-    lane: Arc<Lane>,
+    mailbox: Arc<Mailbox>,
     token: Token,
     batch: WalBatch,
 }
@@ -119,11 +119,11 @@ impl Wal {
         if !under_way.is_empty() {
             return false;
         }
-        let mut lanes = Vec::new();
-        self.shared.lanes(&mut lanes);
-        for lane in lanes {
-            while let Some((token, batch)) = lane.submitted.pop() {
-                under_way.push(Taken { lane: lane.clone(), token, batch });
+        let mut mailboxes = Vec::new();
+        self.shared.mailboxes(&mut mailboxes);
+        for mailbox in mailboxes {
+            while let Some((token, batch)) = mailbox.submitted.pop() {
+                under_way.push(Taken { mailbox: mailbox.clone(), token, batch });
             }
         }
         !under_way.is_empty()
@@ -132,12 +132,12 @@ impl Wal {
     /// Makes the current write durable, and notifies its ports.
     pub fn finish_write(&self) {
         self.cut_write(usize::MAX);
-        for Taken { lane, token, batch } in
+        for Taken { mailbox, token, batch } in
             self.steps.iter().flat_map(|steps| std::mem::take(&mut *locked(&steps.under_way)))
         {
-            lane.submitted_bytes.fetch_sub(batch.bytes(), Ordering::Relaxed);
-            lane.durable.store(token.0, Ordering::Release);
-            (lane.wake)();
+            mailbox.submitted_bytes.fetch_sub(batch.bytes(), Ordering::Relaxed);
+            mailbox.durable.store(token.0, Ordering::Release);
+            (mailbox.wake)();
         }
     }
 
@@ -159,7 +159,7 @@ impl Wal {
         let mut found = false;
         while let Some(ask) = self.shared.reads.pop() {
             let result = steps.disk.read(ask.group, &ask.range, ask.bytes_max);
-            ask.lane.notify(WalEvent::Entries { request: ask.request, group: ask.group, result });
+            ask.mailbox.notify(WalEvent::Entries { request: ask.request, group: ask.group, result });
             found = true;
         }
         found

@@ -4,7 +4,7 @@
 //! verifies entries only when they are read. So it would silently drop acknowledged entries, and after a power cut it
 //! would serve a partial write.
 //!
-//! Nothing that the witness knows to be synced may be missing. What may be torn:
+//! Nothing that the manifest knows to be synced may be missing. What may be torn:
 //! - In append files, the last record, since each write is synced before the next. A bad record followed by an intact
 //!   one is damage.
 //! - In rewrite files, everything after the last sync. The files that it was copied from still exist.
@@ -12,9 +12,9 @@
 
 use super::config::Durability;
 use super::error::OpenError;
+use super::manifest::{FileId, Known, Queue};
 use super::records::{Header, intact, next_intact};
 use super::sums::Sums;
-use super::witness::{FileId, Known, Queue};
 use crate::reading::is_unreadable;
 use std::fs::OpenOptions;
 use std::io;

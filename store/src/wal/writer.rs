@@ -7,11 +7,11 @@
 use super::batch::{GroupId, Operation, WalBatch};
 use super::config::Durability;
 use super::error::{WalError, is_no_space};
-use super::port::{Lane, Token, WalEvent};
+use super::manifest::Manifest;
+use super::port::{Mailbox, Token, WalEvent};
 use super::shared::{Framing, Log, Shared};
 use super::space::{Space, SpaceGauge};
 use super::spans::{Spans, Verdict};
-use super::witness::Witness;
 use raft_engine::{Command, LogBatch};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -33,7 +33,7 @@ const SMALL_WRITE_BYTES: usize = 64 << 10;
 
 /// A batch being written.
 struct Taken {
-    lane: Arc<Lane>,
+    mailbox: Arc<Mailbox>,
     token: Token,
     batch: WalBatch,
 }
@@ -42,13 +42,13 @@ struct Taken {
 pub(super) struct Writer {
     shared: Arc<Shared>,
     log: Arc<Log>,
-    witness: Arc<Witness>,
+    manifest: Arc<Manifest>,
     gauge: SpaceGauge,
     refreshed_at: Instant,
     spans: Spans,
-    lanes: Vec<Arc<Lane>>,
+    mailboxes: Vec<Arc<Mailbox>>,
     taken: Vec<Taken>,
-    refused: Vec<(Arc<Lane>, WalEvent)>,
+    refused: Vec<(Arc<Mailbox>, WalEvent)>,
     merged: LogBatch,
 }
 
@@ -70,19 +70,19 @@ impl Writer {
     pub(super) fn new(
         shared: Arc<Shared>,
         log: Arc<Log>,
-        witness: Arc<Witness>,
+        manifest: Arc<Manifest>,
         gauge: SpaceGauge,
         spans: Spans,
     ) -> Self {
-        let (lanes, taken, refused) = Default::default();
+        let (mailboxes, taken, refused) = Default::default();
         Self {
             shared,
             log,
-            witness,
+            manifest,
             gauge,
             refreshed_at: Instant::now(),
             spans,
-            lanes,
+            mailboxes,
             taken,
             refused,
             merged: LogBatch::default(),
@@ -108,26 +108,26 @@ impl Writer {
         }
     }
 
-    /// Takes queued batches from all lanes, one from each in turn, up to the byte limit of a write.
+    /// Takes queued batches from all mailboxes, one from each in turn, up to the byte limit of a write.
     fn take(&mut self) {
-        self.shared.lanes(&mut self.lanes);
+        self.shared.mailboxes(&mut self.mailboxes);
         let mut bytes = 0;
         let mut any = true;
         while any && bytes < self.shared.config.turn_bytes {
             any = false;
-            for lane in &self.lanes {
-                let Some((token, batch)) = lane.submitted.pop() else { continue };
+            for mailbox in &self.mailboxes {
+                let Some((token, batch)) = mailbox.submitted.pop() else { continue };
                 any = true;
                 bytes += batch.bytes();
-                self.taken.push(Taken { lane: lane.clone(), token, batch });
+                self.taken.push(Taken { mailbox: mailbox.clone(), token, batch });
             }
         }
     }
 
     fn rest(&mut self) {
         let interval = if self.shared.space() == Space::Short { REFRESH_INTERVALS.1 } else { REFRESH_INTERVALS.0 };
-        let Self { shared, lanes, .. } = self;
-        let has_work = || shared.is_stopping() || lanes.iter().any(|lane| !lane.submitted.is_empty());
+        let Self { shared, mailboxes, .. } = self;
+        let has_work = || shared.is_stopping() || mailboxes.iter().any(|mailbox| !mailbox.submitted.is_empty());
         shared.writer.sleep(interval, has_work);
         self.refresh_if_due();
     }
@@ -153,7 +153,7 @@ impl Writer {
     /// Writes what was taken, syncs, reports.
     fn turn(&mut self) {
         self.refresh_if_due();
-        if let Err(error) = self.witness.cover_term(self.taken.iter().map(|one| one.batch.term()).max().unwrap_or(0)) {
+        if let Err(error) = self.manifest.cover_term(self.taken.iter().map(|one| one.batch.term()).max().unwrap_or(0)) {
             return self.shared.die(&format!("write-ahead log: recording a term failed: {error}"));
         }
         let counted = self.merge(true);
@@ -180,7 +180,8 @@ impl Writer {
         metrics.wal_refused_appends.add(self.refused.len() as u64);
         self.gauge.wrote(bytes as u64);
         self.publish_space();
-        let is_busy = counted.entries >= BUSY_ENTRIES_MIN && self.lanes.iter().any(|lane| !lane.submitted.is_empty());
+        let is_busy =
+            counted.entries >= BUSY_ENTRIES_MIN && self.mailboxes.iter().any(|mailbox| !mailbox.submitted.is_empty());
         self.report();
         if is_busy && bytes < SMALL_WRITE_BYTES && self.shared.config.durability == Durability::Fsync {
             std::thread::sleep(BUSY_INTERVAL.saturating_sub(started.elapsed()));
@@ -199,7 +200,7 @@ impl Writer {
         self.spans.roll_back();
         self.refused.clear();
         let mut counted = Merged::default();
-        for Taken { lane, token, batch } in &self.taken {
+        for Taken { mailbox, token, batch } in &self.taken {
             for step in &batch.steps {
                 let refused = add_step(&mut self.merged, &mut self.spans, step, |bytes| {
                     if appends { self.gauge.admit(counted.entry_bytes, bytes) } else { Err(self.gauge.refusal()) }
@@ -207,7 +208,7 @@ impl Writer {
                 match (refused, step) {
                     (Some((group, from, error)), _) => {
                         let event = WalEvent::Refused { token: *token, group, from, error };
-                        self.refused.push((lane.clone(), event));
+                        self.refused.push((mailbox.clone(), event));
                     }
                     (None, Operation::Append { entries, bytes, .. }) => {
                         counted.entries += entries.len() as u64;
@@ -254,21 +255,21 @@ impl Writer {
         }
     }
 
-    /// Refusals first, then tokens, then one wake per lane.
+    /// Refusals first, then tokens, then one wake per mailbox.
     fn report(&mut self) {
         self.spans.commit();
-        for (lane, event) in self.refused.drain(..) {
-            lane.events.push(event);
+        for (mailbox, event) in self.refused.drain(..) {
+            mailbox.events.push(event);
         }
-        for Taken { lane, token, batch } in &self.taken {
-            lane.submitted_bytes.fetch_sub(batch.bytes(), Ordering::Relaxed);
-            lane.durable.store(token.0, Ordering::Release);
+        for Taken { mailbox, token, batch } in &self.taken {
+            mailbox.submitted_bytes.fetch_sub(batch.bytes(), Ordering::Relaxed);
+            mailbox.durable.store(token.0, Ordering::Release);
         }
         self.taken.clear();
-        for lane in &self.lanes {
-            if lane.durable.load(Ordering::Relaxed) > lane.announced.load(Ordering::Relaxed) {
-                lane.announced.store(lane.durable.load(Ordering::Relaxed), Ordering::Relaxed);
-                (lane.wake)();
+        for mailbox in &self.mailboxes {
+            if mailbox.durable.load(Ordering::Relaxed) > mailbox.announced.load(Ordering::Relaxed) {
+                mailbox.announced.store(mailbox.durable.load(Ordering::Relaxed), Ordering::Relaxed);
+                (mailbox.wake)();
             }
         }
     }

@@ -70,7 +70,7 @@ fn known_seed(name: &str) -> u64 {
         "AcknowledgeInsteadOfRetry" | "RouteUnsynced" | "ForwardWithoutOrigin" => 3,
         "ConfirmStepsOfOthers" | "RetryNewestFirst" => 4,
         "ForgetRenewedHolder" | "SkipInquiry" | "StopWithConnections" => 6,
-        "DropDeclinedOffers" | "NumberErrandsAnew" => 7,
+        "DropDeclinedOffers" | "NumberInternalsAnew" => 7,
         "TrustStoppedClock" | "DeliverRepetitions" => 8,
         "PageOutUnapplied" => 11,
         "AcknowledgeAtDeadline" => 14,
@@ -120,7 +120,7 @@ fn missed<M: Copy + Debug>(mutations: &[M], plant: impl Fn(&mut services::Option
     let is_found = |mutation: M| {
         let name = format!("{mutation:?}");
         let mut options = services::Options { script: script(&name), ..services::Options::new(3, 1) };
-        if !matches!(&*name, "AttachBeforeWill" | "NumberErrandsAnew") {
+        if !matches!(&*name, "AttachBeforeWill" | "NumberInternalsAnew") {
             options.without.push(services::Kind::Endings);
         }
         plant(&mut options, mutation);

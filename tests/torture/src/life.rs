@@ -169,7 +169,7 @@ pub fn live(
             return Err(Box::new(Violation { seed, options, step: number, before, planned: fault, output, dir }));
         }
         before = Some(fault);
-        // One damage at a time, and not in the moment for which the witness of the log may be behind.
+        // One damage at a time, and not in the moment for which the manifest of the log may be behind.
         if life.damage && output.contains("started in") && matches!(fault, Fault::None | Fault::Kill) {
             damage(&dir.join("data/0"), &mut Prng::new(seed).derive(4).derive(number));
             tally.damaged += 1;

@@ -48,18 +48,18 @@ pub(super) fn list_of(entry: &AccountEntry, scope: RuleScope, name: &str) -> Rul
 
 impl RuleSource for Accounts {
     fn has_user(&self, client: &ClientInfo) -> bool {
-        self.book.load().user(&client.tenant, &client.user).is_some()
+        self.snapshot.load().user(&client.tenant, &client.user).is_some()
     }
 
     fn rules_of(&self, client: &ClientInfo) -> Option<ClientRules> {
-        let (book, tenant) = (self.book.load(), &*client.tenant);
-        let summary = Some(book.summary(tenant)).filter(|summary| summary.lists > 0)?;
+        let (snapshot, tenant) = (self.snapshot.load(), &*client.tenant);
+        let summary = Some(snapshot.summary(tenant)).filter(|summary| summary.lists > 0)?;
         let roles =
-            (summary.shared_lists > 0).then(|| book.user(tenant, &client.user)).flatten().map(|user| user.roles);
+            (summary.shared_lists > 0).then(|| snapshot.user(tenant, &client.user)).flatten().map(|user| user.roles);
         let of_roles = roles.iter().flatten().map(|role| (RuleScope::Role, &**role));
         let scopes = [(RuleScope::User, &*client.user)].into_iter().chain(of_roles).chain([(RuleScope::Tenant, "")]);
-        let own: Vec<_> = scopes.filter_map(|(scope, name)| book.list(tenant, scope, name)).collect();
+        let own: Vec<_> = scopes.filter_map(|(scope, name)| snapshot.list(tenant, scope, name)).collect();
         let is_closed = !own.is_empty() || summary.shared_lists > 0;
-        Some(ClientRules { platform: book.list(tenant, RuleScope::Platform, ""), own, is_closed })
+        Some(ClientRules { platform: snapshot.list(tenant, RuleScope::Platform, ""), own, is_closed })
     }
 }

@@ -3,7 +3,7 @@
 //! The node that asks cuts its entries into runs, and sends a digest of each. The other node answers with its entries
 //! in the runs whose digests differ. A question and an answer are both bounded, so a comparison may take many.
 
-use super::{AccountEntry, Book};
+use super::{AccountEntry, Snapshot};
 use serde::{Deserialize, Serialize};
 
 /// Entries in a run, and runs in a question.
@@ -28,7 +28,7 @@ pub struct Differences {
     pub next: Option<String>,
 }
 
-impl Book {
+impl Snapshot {
     pub fn runs(&self, from: &str) -> Runs {
         let (mut entries, mut runs) = (self.starting_at(from).peekable(), Vec::new());
         while runs.len() < RUNS_MAX && (runs.is_empty() || entries.peek().is_some()) {

@@ -3,24 +3,24 @@
 //! The newest version of an [`AccountEntry`] wins, so nodes agree whatever the order of writes. A deletion is an entry
 //! too, and is never forgotten. So no node can bring a user back, however long it was away.
 //!
-//! Readers take the current [`Book`] without a lock. A writer changes a copy on a thread of its own, and then replaces
-//! the book. So shards never wait, and neither does the admin thread.
+//! Readers take the current [`Snapshot`] without a lock. A writer changes a copy on a thread of its own, and then
+//! replaces the snapshot. So shards never wait, and neither does the admin thread.
 //!
 //! These entries are apart from the [directory](crate::directory), because nodes of release 0.2 copy all of that.
 
 mod access;
-mod book;
 mod differences;
 mod entry;
 pub mod hashing;
 pub mod sheet;
+mod snapshot;
 #[cfg(test)]
 mod tests;
 
 pub use access::check_rules;
-pub use book::{Book, Consequences, Summary, USAGE_DAYS, day_of};
 pub use differences::{Differences, Runs};
 pub use entry::{AccountEntry, Key};
+pub use snapshot::{Consequences, Snapshot, Summary, USAGE_DAYS, day_of};
 
 use crate::auth::LoadError;
 use crate::auth::users::{StoredUser, UserSource};
@@ -45,7 +45,7 @@ const CATCH_UP_WAIT: Duration = Duration::from_secs(8);
 
 #[derive(Debug)]
 pub struct Accounts {
-    book: ArcSwap<Book>,
+    snapshot: ArcSwap<Snapshot>,
     /// None on a node without a disk.
     journal: Option<Journal>,
     writer: Arc<tokio::sync::Mutex<()>>,
@@ -60,11 +60,11 @@ pub struct Accounts {
 
 impl Accounts {
     pub fn open(data_dir: Option<&Path>, now: Timestamp) -> Result<Self, LoadError> {
-        let mut book = Book::default();
-        let take = |entry: AccountEntry| _ = book.merge(&entry, now, &mut Consequences::default());
+        let mut snapshot = Snapshot::default();
+        let take = |entry: AccountEntry| _ = snapshot.merge(&entry, now, &mut Consequences::default());
         let journal = data_dir.map(|dir| Journal::open(dir.join(FILE), take)).transpose()?;
         Ok(Self {
-            book: ArcSwap::from_pointee(book),
+            snapshot: ArcSwap::from_pointee(snapshot),
             journal,
             writer: Arc::default(),
             clock: Clock::start(),
@@ -74,8 +74,8 @@ impl Accounts {
         })
     }
 
-    pub fn book(&self) -> Arc<Book> {
-        self.book.load_full()
+    pub fn snapshot(&self) -> Arc<Snapshot> {
+        self.snapshot.load_full()
     }
 
     pub const fn has_disk(&self) -> bool {
@@ -115,11 +115,12 @@ impl Accounts {
     ) -> (Consequences, io::Result<bool>) {
         let (accounts, turn) = (self.clone(), self.writer.clone().lock_owned().await);
         let merging = tokio::task::spawn_blocking(move || {
-            let (mut book, mut consequences) = (Book::clone(&accounts.book()), Consequences::default());
-            book.outdated(now).iter().for_each(|entry| book.remove(entry));
-            entries.retain(|entry| book.merge(entry, now, &mut consequences));
-            accounts.book.store(Arc::new(book.clone()));
-            let saved = accounts.journal().map_or(Ok(false), |journal| journal.save(&*accounts, &entries, book.len()));
+            let (mut snapshot, mut consequences) = (Snapshot::clone(&accounts.snapshot()), Consequences::default());
+            snapshot.outdated(now).iter().for_each(|entry| snapshot.remove(entry));
+            entries.retain(|entry| snapshot.merge(entry, now, &mut consequences));
+            accounts.snapshot.store(Arc::new(snapshot.clone()));
+            let saved =
+                accounts.journal().map_or(Ok(false), |journal| journal.save(&*accounts, &entries, snapshot.len()));
             drop(turn);
             (consequences, saved)
         });
@@ -133,13 +134,13 @@ impl Journaled for Accounts {
     }
 
     fn write_all(&self, draft: &mut Draft<'_>) -> io::Result<()> {
-        self.book().starting_at("").try_for_each(|entry| draft.add(entry))
+        self.snapshot().starting_at("").try_for_each(|entry| draft.add(entry))
     }
 }
 
 impl UserSource for Accounts {
     fn user(&self, tenant: &str, user: &str) -> Option<StoredUser> {
-        Some(self.book.load()).filter(|book| book.total().users > 0)?.user(tenant, user)
+        Some(self.snapshot.load()).filter(|snapshot| snapshot.total().users > 0)?.user(tenant, user)
     }
 
     fn catching_up(&self) -> Option<BoxFuture<'static, bool>> {

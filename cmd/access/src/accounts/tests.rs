@@ -18,18 +18,18 @@ fn user(hash: &str, roles: &[&str]) -> StoredUser {
     }
 }
 
-fn write(book: &mut Book, key: Key<'_>, value: &impl serde::Serialize) -> (AccountEntry, Consequences) {
-    let (entry, mut consequences) = (book.stamp(key, value, NOW), Consequences::default());
-    assert!(book.merge(&entry, NOW, &mut consequences));
+fn write(snapshot: &mut Snapshot, key: Key<'_>, value: &impl serde::Serialize) -> (AccountEntry, Consequences) {
+    let (entry, mut consequences) = (snapshot.stamp(key, value, NOW), Consequences::default());
+    assert!(snapshot.merge(&entry, NOW, &mut consequences));
     (entry, consequences)
 }
 
 /// Returns the number of entries that were sent.
-fn fetch(book: &mut Book, other: &Book) -> usize {
+fn fetch(snapshot: &mut Snapshot, other: &Snapshot) -> usize {
     let (mut from, mut sent) = (Some(String::new()), 0);
     while let Some(key) = from {
-        let Differences { entries, next } = other.differences(&book.runs(&key));
-        entries.iter().for_each(|entry| _ = book.merge(entry, NOW, &mut Consequences::default()));
+        let Differences { entries, next } = other.differences(&snapshot.runs(&key));
+        entries.iter().for_each(|entry| _ = snapshot.merge(entry, NOW, &mut Consequences::default()));
         assert!(next.as_ref().is_none_or(|next| *next > key), "it makes progress");
         (from, sent) = (next, sent + entries.len());
     }
@@ -38,23 +38,23 @@ fn fetch(book: &mut Book, other: &Book) -> usize {
 
 proptest! {
     #[test]
-    fn two_books_agree_after_each_has_fetched_from_the_other(writes in prop::collection::vec((0..3_u8, 0..2_u8, 0..40_u8, 0..30_u8), 0..300)) {
-        let mut books = [Book::default(), Book::default()];
+    fn two_nodes_agree_after_each_has_fetched_from_the_other(writes in prop::collection::vec((0..3_u8, 0..2_u8, 0..40_u8, 0..30_u8), 0..300)) {
+        let mut snapshots = [Snapshot::default(), Snapshot::default()];
         for (writer, tenant, name, what) in writes {
-            let (tenant, name, book) = (&*tenant.to_string(), &*name.to_string(), &mut books[usize::from(writer % 2)]);
+            let (tenant, name, snapshot) = (&*tenant.to_string(), &*name.to_string(), &mut snapshots[usize::from(writer % 2)]);
             let (entry, _) = match what {
-                0 => write(book, Key::Gone(tenant), &true),
-                1..8 => write(book, Key::User { tenant, name }, &()),
-                _ => write(book, Key::User { tenant, name }, &user(&what.to_string(), &[])),
+                0 => write(snapshot, Key::Gone(tenant), &true),
+                1..8 => write(snapshot, Key::User { tenant, name }, &()),
+                _ => write(snapshot, Key::User { tenant, name }, &user(&what.to_string(), &[])),
             };
             if writer == 2 {
-                books[1].merge(&entry, NOW, &mut Consequences::default());
+                snapshots[1].merge(&entry, NOW, &mut Consequences::default());
             }
         }
-        let [mut one, mut other] = books;
+        let [mut one, mut other] = snapshots;
         fetch(&mut one, &other);
         fetch(&mut other, &one);
-        let contents = |book: &Book| serde_json::to_string(&Vec::from_iter(book.starting_at(""))).expect("JSON");
+        let contents = |snapshot: &Snapshot| serde_json::to_string(&Vec::from_iter(snapshot.starting_at(""))).expect("JSON");
         prop_assert_eq!((contents(&one), one.digest(), one.total()), (contents(&other), other.digest(), other.total()));
         prop_assert_eq!(one.total().users, one.below("user/", "").filter(|entry| !entry.is_deleted()).count() as u64);
     }
@@ -62,44 +62,44 @@ proptest! {
 
 #[test]
 fn one_missed_write_costs_one_run() {
-    let mut book = Book::default();
-    (0..500).for_each(|n| _ = write(&mut book, Key::User { tenant: "t", name: &n.to_string() }, &user("h", &[])));
-    let mut behind = book.clone();
-    write(&mut book, Key::User { tenant: "t", name: "250" }, &());
-    assert_eq!((fetch(&mut behind, &book), behind.user("t", "250")), (4, None));
+    let mut snapshot = Snapshot::default();
+    (0..500).for_each(|n| _ = write(&mut snapshot, Key::User { tenant: "t", name: &n.to_string() }, &user("h", &[])));
+    let mut behind = snapshot.clone();
+    write(&mut snapshot, Key::User { tenant: "t", name: "250" }, &());
+    assert_eq!((fetch(&mut behind, &snapshot), behind.user("t", "250")), (4, None));
 }
 
 #[test]
 fn a_deleted_tenant_leaves_nothing_and_no_old_entry_returns() {
-    let mut book = Book::default();
+    let mut snapshot = Snapshot::default();
     let rules = Key::Rules { tenant: "t", scope: RuleScope::Role, name: "r" };
     let old = [
-        write(&mut book, Key::User { tenant: "t", name: "u" }, &user("h", &[])).0,
-        write(&mut book, rules, &["allow all #"]).0,
-        write(&mut book, Key::Usage { day: day_of(NOW) - 5, tenant: "t", node: "n" }, &1).0,
-        write(&mut book, Key::Total { tenant: "t", node: "n" }, &1).0,
+        write(&mut snapshot, Key::User { tenant: "t", name: "u" }, &user("h", &[])).0,
+        write(&mut snapshot, rules, &["allow all #"]).0,
+        write(&mut snapshot, Key::Usage { day: day_of(NOW) - 5, tenant: "t", node: "n" }, &1).0,
+        write(&mut snapshot, Key::Total { tenant: "t", node: "n" }, &1).0,
     ];
-    write(&mut book, Key::User { tenant: "t2", name: "u" }, &user("h", &[]));
-    assert_eq!(write(&mut book, Key::Gone("t"), &true).1.gone, ["t".to_owned()].into());
-    assert!(!old.iter().any(|entry| book.merge(entry, NOW, &mut Consequences::default())));
-    assert_eq!(Vec::from_iter(book.starting_at("").map(AccountEntry::text)), ["gone/t", "user/t2/u"]);
-    assert!(book.summary("t") == Summary::default() && book.list("t", RuleScope::Role, "r").is_none());
-    write(&mut book, Key::User { tenant: "t", name: "u" }, &user("next owner", &[]));
+    write(&mut snapshot, Key::User { tenant: "t2", name: "u" }, &user("h", &[]));
+    assert_eq!(write(&mut snapshot, Key::Gone("t"), &true).1.gone, ["t".to_owned()].into());
+    assert!(!old.iter().any(|entry| snapshot.merge(entry, NOW, &mut Consequences::default())));
+    assert_eq!(Vec::from_iter(snapshot.starting_at("").map(AccountEntry::text)), ["gone/t", "user/t2/u"]);
+    assert!(snapshot.summary("t") == Summary::default() && snapshot.list("t", RuleScope::Role, "r").is_none());
+    write(&mut snapshot, Key::User { tenant: "t", name: "u" }, &user("next owner", &[]));
 }
 
 #[test]
 fn usage_that_a_node_saves_before_it_learns_of_a_deletion_is_void() {
-    let (mut book, away) = (Book::default(), Book::default());
-    write(&mut book, Key::Gone("t"), &true);
+    let (mut snapshot, away) = (Snapshot::default(), Snapshot::default());
+    write(&mut snapshot, Key::Gone("t"), &true);
     let late = away.stamp(Key::Total { tenant: "t", node: "n" }, &56, Timestamp(NOW.0 + 30_000));
-    assert!(!book.merge(&late, NOW, &mut Consequences::default()));
+    assert!(!snapshot.merge(&late, NOW, &mut Consequences::default()));
 }
 
 #[test]
 fn clients_are_disconnected_unless_their_password_still_works() {
-    let (mut book, key) = (Book::default(), Key::User { tenant: "t", name: "u" });
+    let (mut snapshot, key) = (Snapshot::default(), Key::User { tenant: "t", name: "u" });
     let mut change = |user: Option<StoredUser>| {
-        let (_, consequences) = write(&mut book, key, &user);
+        let (_, consequences) = write(&mut snapshot, key, &user);
         (!consequences.revoked.is_empty(), !consequences.reruled.is_empty())
     };
     assert_eq!(change(Some(user("a", &[]))), (false, false));
@@ -112,29 +112,29 @@ fn clients_are_disconnected_unless_their_password_still_works() {
 #[test]
 fn a_stronger_hash_keeps_the_clients_and_undoes_no_change() {
     for weak in ["$md5-prefix$c2FsdHNhbHQ$AAAAAAAAAAAAAAAAAAAAAA", "$md5-disable$$AAAAAAAAAAAAAAAAAAAAAA"] {
-        let (mut book, key) = (Book::default(), Key::User { tenant: "t", name: "u" });
-        write(&mut book, key, &user(weak, &["role"]));
+        let (mut snapshot, key) = (Snapshot::default(), Key::User { tenant: "t", name: "u" });
+        write(&mut snapshot, key, &user(weak, &["role"]));
         let login = WeakLogin { tenant: "t".into(), user: "u".into(), hash: weak.into(), password: [1].into() };
-        let [entry, by_another_node] = [(); 2].map(|()| book.with_stronger_hash(&login).expect("it is weak"));
+        let [entry, by_another_node] = [(); 2].map(|()| snapshot.with_stronger_hash(&login).expect("it is weak"));
         assert_eq!(entry.digest(), by_another_node.digest());
-        let (mut unaware, mut consequences) = (book.clone(), Consequences::default());
+        let (mut unaware, mut consequences) = (snapshot.clone(), Consequences::default());
         let (deletion, _) = write(&mut unaware, key, &());
-        assert!(book.merge(&entry, NOW, &mut consequences) && !unaware.merge(&entry, NOW, &mut consequences));
+        assert!(snapshot.merge(&entry, NOW, &mut consequences) && !unaware.merge(&entry, NOW, &mut consequences));
         assert!(consequences.revoked.is_empty() && consequences.reruled.is_empty(), "{weak}");
-        assert_eq!(book.with_stronger_hash(&login), None);
-        assert!(book.merge(&deletion, NOW, &mut consequences));
+        assert_eq!(snapshot.with_stronger_hash(&login), None);
+        assert!(snapshot.merge(&deletion, NOW, &mut consequences));
     }
 }
 
 #[test]
 fn a_new_user_applies_to_clients_that_are_connected_under_its_name() {
-    let (mut book, key) = (Book::default(), Key::User { tenant: "t", name: "u" });
+    let (mut snapshot, key) = (Snapshot::default(), Key::User { tenant: "t", name: "u" });
     let disabled = StoredUser { disabled: Some(crate::auth::users::DisabledBy::Tenant), ..user("a", &[]) };
     for history in ["never known", "deleted"] {
-        assert!(write(&mut book, key, &disabled).1.revoked["t"].contains("u"), "{history}");
-        write(&mut book, key, &());
+        assert!(write(&mut snapshot, key, &disabled).1.revoked["t"].contains("u"), "{history}");
+        write(&mut snapshot, key, &());
     }
-    let with_role = write(&mut book, key, &user("a", &["guest"])).1;
+    let with_role = write(&mut snapshot, key, &user("a", &["guest"])).1;
     assert!(with_role.revoked.is_empty() && with_role.reruled.contains("t"));
 }
 
@@ -146,22 +146,22 @@ async fn format_1_is_read_and_written_and_old_usage_is_dropped() {
     let accounts = Arc::new(Accounts::open(Some(dir.path()), Timestamp(0)).expect("format 1"));
     let disabled = Some(crate::auth::users::DisabledBy::Platform);
     assert_eq!(
-        (accounts.user("t", "a"), accounts.book().len()),
+        (accounts.user("t", "a"), accounts.snapshot().len()),
         (Some(StoredUser { disabled, ..user("x", &["r"]) }), 2)
     );
-    let deletion = accounts.book().stamp(Key::User { tenant: "t", name: "a" }, &(), NOW);
+    let deletion = accounts.snapshot().stamp(Key::User { tenant: "t", name: "a" }, &(), NOW);
     assert!(accounts.merge(vec![deletion], NOW).await.1.expect("it is saved"));
     let written = std::fs::read_to_string(dir.path().join(FILE)).expect("it is there");
     assert_eq!(
         Vec::from_iter(written.lines().skip(1).map(str::trim_end)),
         [format!("[[\"user/t/a\",{},null]]", NOW.0)]
     );
-    assert_eq!(accounts.book().len(), 1);
+    assert_eq!(accounts.snapshot().len(), 1);
 }
 
 #[test]
 fn rules_apply_in_their_order_and_a_tenant_cannot_lift_a_deny_of_the_platform_or_the_file() {
-    let (mut book, accounts) = (Book::default(), Arc::new(Accounts::open(None, NOW).expect("no file")));
+    let (mut snapshot, accounts) = (Snapshot::default(), Arc::new(Accounts::open(None, NOW).expect("no file")));
     for (tenant, scope, name, rules) in [
         ("t", RuleScope::Platform, "", &["deny all fixed/#"][..]),
         ("t", RuleScope::User, "ann", &["# her own", "deny publish a/ann", "allow all fixed/x"]),
@@ -169,10 +169,10 @@ fn rules_apply_in_their_order_and_a_tenant_cannot_lift_a_deny_of_the_platform_or
         ("t", RuleScope::Tenant, "", &["deny all a/#", "allow all b"]),
         ("open", RuleScope::Platform, "", &["deny all fixed/#"]),
     ] {
-        write(&mut book, Key::Rules { tenant, scope, name }, &rules);
+        write(&mut snapshot, Key::Rules { tenant, scope, name }, &rules);
     }
-    write(&mut book, Key::User { tenant: "t", name: "ann" }, &user("h", &["unknown", "meter"]));
-    accounts.book.store(Arc::new(book));
+    write(&mut snapshot, Key::User { tenant: "t", name: "ann" }, &user("h", &["unknown", "meter"]));
+    accounts.snapshot.store(Arc::new(snapshot));
     let file = tempfile::NamedTempFile::new().expect("a file");
     std::fs::write(&file, "deny all secret/x\nallow all public\n").expect("it can be written");
     let load = |file| AclAuthorizer::load(&AclConfig { file }).expect("rules").with(accounts.clone());

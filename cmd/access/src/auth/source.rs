@@ -1,4 +1,5 @@
-//! Reads credential and rule files through [`bifro_transport::files`]: whole, with a size limit, in any supported encoding.
+//! Reads credential and rule files through [`bifro_transport::files`]: whole, with a size limit, in any supported
+//! encoding.
 
 use super::error::LoadError;
 use bifro_transport::files;

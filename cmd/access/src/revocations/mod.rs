@@ -76,7 +76,7 @@ impl Revocations {
         if user.as_ref().is_some_and(|user| user.disabled.is_some()) {
             return Some("the user is disabled");
         }
-        let entry_of = |key: Key<'_>| self.accounts.book().entry(&key.text()).cloned();
+        let entry_of = |key: Key<'_>| self.accounts.snapshot().entry(&key.text()).cloned();
         let is_revoked = match client.credentials.proof {
             Proof::None | Proof::Database(_) => false,
             Proof::User(hash) => {

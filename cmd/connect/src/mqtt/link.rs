@@ -4,7 +4,7 @@ use super::arrivals::Arrivals;
 use super::dial::{Session, Welcome, explain};
 use super::mapping::has_returned;
 use super::message::{Head, Message};
-use super::pace::Pace;
+use super::rate::SendRate;
 use super::subscriptions::Subscriptions;
 use super::window::{Blame, Offer, STATUS_ID, Window};
 use super::wire::{Transfer, Wire};
@@ -55,7 +55,7 @@ pub(super) fn open(bridge: Arc<Bridge>, context: Context) -> BridgeSink {
     let client_id = bridge.client_id(context.cluster);
     let link = Link {
         window: Window::default(),
-        pace: Pace::new(bridge.config.rate, Instant::now()),
+        pace: SendRate::new(bridge.config.rate, Instant::now()),
         is_on_fallback: false,
         arrivals: Arrivals::new(context.inlet.clone()),
         subscriptions: Subscriptions::new(&bridge.mapping),
@@ -161,7 +161,7 @@ struct Link {
     writes: mpsc::Receiver<Write>,
     caller: Option<Caller>,
     window: Window,
-    pace: Pace,
+    pace: SendRate,
     /// The last connection went to `fallback_url`.
     is_on_fallback: bool,
     arrivals: Arrivals,

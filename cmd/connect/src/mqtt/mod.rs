@@ -11,7 +11,7 @@ mod dial;
 mod link;
 mod mapping;
 mod message;
-mod pace;
+mod rate;
 mod subscriptions;
 mod window;
 mod wire;

@@ -10,7 +10,7 @@
 
 use super::dial::{Welcome, explain};
 use super::message::{Head, Message};
-use super::pace::Pace;
+use super::rate::SendRate;
 use crate::{Fault, RecordId};
 use bifro_core::message::QoS;
 use bifro_mqtt::codec::{AckKind, encode_ack};
@@ -292,7 +292,7 @@ impl Window {
     }
 
     /// Encodes as many messages as the limits allow.
-    pub(super) fn send(&mut self, far: &Welcome, pace: &mut Pace, now: Instant, now_us: u64, out: &mut Vec<u8>) {
+    pub(super) fn send(&mut self, far: &Welcome, pace: &mut SendRate, now: Instant, now_us: u64, out: &mut Vec<u8>) {
         let in_flight_max = far.receive_maximum.map_or(IN_FLIGHT_MAX, usize::from).min(IN_FLIGHT_MAX);
         let qos_2_max = far.receive_maximum.map_or(QOS_2_IN_FLIGHT_UNSAID, |_| QOS_2_IDS.len());
         while self.refusal.is_none()

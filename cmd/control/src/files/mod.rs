@@ -1,5 +1,5 @@
-//! Looks after the files of the data directory outside the log and the tables: [journals](bifro_access::journal), and the
-//! files that have [spares].
+//! Looks after the files of the data directory outside the log and the tables: [journals](bifro_access::journal), and
+//! the files that have [spares].
 //!
 //! | damage is found | a node with peers | a single node |
 //! |---|---|---|

@@ -20,7 +20,7 @@ use crate::selector::{self, session_key};
 use crate::tasks::join_all;
 use crate::usage::{self, SaveUsage};
 use crate::walk::{self, PAGE_BYTES, PAGE_TIME, Part, no_leader};
-use bifro_access::accounts::{Book, Key};
+use bifro_access::accounts::{Key, Snapshot};
 use bifro_access::directory::keys::StoredKey;
 use bifro_access::directory::{self, Directory, PLANS, Record, SETTINGS, bans};
 use bifro_api_types::Problem;
@@ -300,9 +300,9 @@ async fn export_accounts(control: &Arc<Control>, from: &str, only: Option<&str>)
         control.call_all(SaveUsage(only.map(str::to_owned))).await;
     }
     control.local.shards.pace().await;
-    let (book, mut entries) = (control.accounts.book(), Entries::new());
-    let prefixes = only.map_or_else(|| vec![String::new()], |tenant| Book::prefixes_of(tenant, clock::now()));
-    for stored in prefixes.iter().flat_map(|prefix| book.below(prefix, from)) {
+    let (snapshot, mut entries) = (control.accounts.snapshot(), Entries::new());
+    let prefixes = only.map_or_else(|| vec![String::new()], |tenant| Snapshot::prefixes_of(tenant, clock::now()));
+    for stored in prefixes.iter().flat_map(|prefix| snapshot.below(prefix, from)) {
         if entries.is_full() {
             return (entries.all, Some(stored.text().to_owned()));
         }
@@ -310,7 +310,7 @@ async fn export_accounts(control: &Arc<Control>, from: &str, only: Option<&str>)
             stored.value().filter(|_| !stored.is_deleted() && !matches!(stored.key(), Some(Key::Gone(_))))
         {
             entries.push(
-                BackupEntry::Record { key: usage::key_in_backup(&book, stored), value, forget_at: None },
+                BackupEntry::Record { key: usage::key_in_backup(&snapshot, stored), value, forget_at: None },
                 stored.bytes(),
             );
         }

@@ -1,4 +1,8 @@
 //! Puts changes in the database of users in force for connected clients.
+//!
+//! A client whose rules have changed is disconnected, because its stored session and its will have copies of them.
+//! An absent client loses its places in groups, unless it has only gained rights. A will is dropped only if the client
+//! could not set it again.
 
 use super::Answer;
 use crate::Control;

@@ -13,7 +13,7 @@ use crate::selector::session_key;
 use crate::tasks::join_all;
 use crate::walk::{self, no_leader};
 use crate::{Control, replication, usage};
-use bifro_access::accounts::{self, Book, Key};
+use bifro_access::accounts::{self, Key, Snapshot};
 use bifro_access::directory::keys::StoredKey;
 use bifro_access::directory::{PLANS, Record, SETTINGS, bans};
 use bifro_api_types::backup::{BackupEntry, RestoredPage};
@@ -145,19 +145,19 @@ impl Call for Import {
 }
 
 /// The entry that restores a user, a list of rules or a figure.
-fn account_of(book: &Book, key: &str, value: &Value) -> Result<Option<accounts::AccountEntry>, Problem> {
+fn account_of(snapshot: &Snapshot, key: &str, value: &Value) -> Result<Option<accounts::AccountEntry>, Problem> {
     match Key::parse(key).filter(|_| key.len() <= KEY_BYTES_MAX) {
         None | Some(Key::Gone(_) | Key::Logout { .. }) => {
             Err(Problem::invalid("key", "this is not a setting, a user, a list of rules, a ban or a key"))
         }
-        Some(key @ (Key::Total { .. } | Key::Usage { .. })) => Ok(usage::restored(book, key, value)),
-        Some(key) => Ok(Some(book.stamp(key, value, clock::now()))),
+        Some(key @ (Key::Total { .. } | Key::Usage { .. })) => Ok(usage::restored(snapshot, key, value)),
+        Some(key) => Ok(Some(snapshot.stamp(key, value, clock::now()))),
     }
 }
 
 pub async fn restore_page(control: &Arc<Control>, page: RestoredPage) -> Answer<Changed> {
     let (count, mut sessions, mut retained, mut records) = (page.entries.len(), Vec::new(), Vec::new(), Vec::new());
-    let (book, mut accounts, mut delayed) = (control.accounts.book(), Vec::new(), Vec::new());
+    let (snapshot, mut accounts, mut delayed) = (control.accounts.snapshot(), Vec::new(), Vec::new());
     for (at, entry) in page.entries.into_iter().enumerate() {
         let within = |problem: Problem| problem.within(&format!("entries[{at}]"));
         match entry {
@@ -171,7 +171,7 @@ pub async fn restore_page(control: &Arc<Control>, page: RestoredPage) -> Answer<
                 records.push(restored_declaration(control, key, &value).await.map_err(within)?);
             }
             BackupEntry::Record { key, value, .. } if !IN_DIRECTORY.iter().any(|prefix| key.starts_with(prefix)) => {
-                accounts.extend(account_of(&book, &key, &value).map_err(within)?);
+                accounts.extend(account_of(&snapshot, &key, &value).map_err(within)?);
             }
             BackupEntry::Record { key, value, forget_at } => {
                 let is_revoked_here =

@@ -10,7 +10,7 @@ pub fn barrier(control: &Control, client: &ClientInfo) -> Option<String> {
     if control.local.policies.is_suspended(&client.tenant) {
         return Some("the tenant is suspended".to_owned());
     }
-    if control.accounts.book().user(&client.tenant, &client.user).is_some_and(|user| user.disabled.is_some()) {
+    if control.accounts.snapshot().user(&client.tenant, &client.user).is_some_and(|user| user.disabled.is_some()) {
         return Some("the user is disabled".to_owned());
     }
     control.directory.bans()?.of_client(client).map(str::to_owned)

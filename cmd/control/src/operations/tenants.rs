@@ -41,18 +41,18 @@ impl Call for ListTenants {
     type Answer = Vec<(OnNode, BTreeMap<String, u64>)>;
 
     async fn run(self, control: &Arc<Control>) -> Result<Self::Answer, Problem> {
-        let (book, is_wanted) = (control.accounts.book(), |name: &str| *name >= *self.from);
+        let (snapshot, is_wanted) = (control.accounts.snapshot(), |name: &str| *name >= *self.from);
         let names: BTreeSet<String> = match &self.only {
             Some(only) => [only.clone()].into(),
             None => {
                 // The registry never forgets a name.
                 let is_left = |name: &str| {
-                    book.gone_at(name) == 0
+                    snapshot.gone_at(name) == 0
                         || figures::of_name(&control.local, &control.accounts, name) != Figures::default()
                 };
                 let met = control.local.registry.all();
                 let met = met.iter().map(|tenant| &*tenant.name).filter(|name| is_wanted(name) && is_left(name));
-                let with_users = book.tenants().filter(|name| is_wanted(name));
+                let with_users = snapshot.tenants().filter(|name| is_wanted(name));
                 met.chain(with_users).map(str::to_owned).chain(control.local.policies.names(is_wanted)).collect()
             }
         };
@@ -78,7 +78,7 @@ pub fn shown(local: &Local, accounts: &Accounts, name: String, figures: Figures,
         true => TenantState::Suspended,
         false => TenantState::Active,
     };
-    let (plan, users) = (policies.plan_of(&name), accounts.book().summary(&name).users);
+    let (plan, users) = (policies.plan_of(&name), accounts.snapshot().summary(&name).users);
     Tenant { figures: usage::with_absent(accounts, &name, figures, answered), name, state, plan, users }
 }
 
@@ -135,7 +135,7 @@ pub async fn change(control: &Arc<Control>, tenant: &str, changes: Overrides) ->
 /// Whether anything belongs to this name.
 pub async fn exists(control: &Arc<Control>, tenant: &str) -> bool {
     control.local.policies.knows(tenant)
-        || control.accounts.book().summary(tenant).has_any()
+        || control.accounts.snapshot().summary(tenant).has_any()
         || control.directory.keys(|keys| !keys.ids_of(tenant).is_empty())
         || control.directory.read(&format!("{}{tenant}/", bans::RECORDS), "", |bans| bans.next().is_some())
         || figures::count(control, vec![tenant.to_owned()]).await.0.in_scope().0 != Figures::default()

@@ -75,8 +75,8 @@ fn one(
     keep_old: Duration,
     is_new: bool,
 ) -> Answer<AccountEntry> {
-    let (Writing { tenant, book, .. }, name) = (writing, &row.user.clone());
-    let before = match (book.user(tenant, name), is_new) {
+    let (Writing { tenant, snapshot, .. }, name) = (writing, &row.user.clone());
+    let before = match (snapshot.user(tenant, name), is_new) {
         (Some(_), true) => return Err(Problem::conflict(format!("the tenant has a user {name:?} already")).at("user")),
         (None, false) => return Err(missing(tenant, name)),
         (before, _) => before.unwrap_or_default(),
@@ -89,11 +89,11 @@ fn one(
             Problem::conflict(format!("{OLD_PASSWORDS_MAX} old passwords still work: {remedy}")).at("keep_old_s")
         );
     }
-    Ok(book.stamp(Key::User { tenant, name }, &user, clock::now()))
+    Ok(snapshot.stamp(Key::User { tenant, name }, &user, clock::now()))
 }
 
 async fn many(
-    Writing { tenant, book, .. }: &Writing<'_>,
+    Writing { tenant, snapshot, .. }: &Writing<'_>,
     who: &Principal,
     rows: Vec<UserRow>,
     generate_secrets: bool,
@@ -102,7 +102,7 @@ async fn many(
     let mut entries = Vec::new();
     for (at, mut row) in rows.into_iter().enumerate() {
         let (name, here) = (row.user.clone(), in_row(at, row.line));
-        let before = book.user(tenant, &name);
+        let before = snapshot.user(tenant, &name);
         if before.is_none() && row.password_hash.is_none() {
             if !generate_secrets {
                 return Err(here(Problem::invalid("password", "a new user needs a password, or a generated secret")));
@@ -112,7 +112,7 @@ async fn many(
         let user = changed(who, before.clone().unwrap_or_default(), row, Duration::ZERO).map_err(here)?;
         if before.as_ref() != Some(&user) {
             *if before.is_some() { &mut outcome.changed } else { &mut outcome.added } += 1;
-            entries.push(book.stamp(Key::User { tenant, name: &name }, &user, clock::now()));
+            entries.push(snapshot.stamp(Key::User { tenant, name: &name }, &user, clock::now()));
         }
         // The admin thread has other work too.
         tokio::task::coop::consume_budget().await;
@@ -121,14 +121,14 @@ async fn many(
 }
 
 /// The entries that delete a user and its rules.
-fn deletions(Writing { tenant, book, .. }: &Writing<'_>, who: &Principal, name: &str) -> Answer<Vec<AccountEntry>> {
-    let user = book.user(tenant, name).ok_or_else(|| missing(tenant, name))?;
+fn deletions(Writing { tenant, snapshot, .. }: &Writing<'_>, who: &Principal, name: &str) -> Answer<Vec<AccountEntry>> {
+    let user = snapshot.user(tenant, name).ok_or_else(|| missing(tenant, name))?;
     if who.tenant.is_some() && user.disabled == Some(DisabledBy::Platform) {
         return Err(locked());
     }
     let keys = [Key::User { tenant, name }, Key::Rules { tenant, scope: RuleScope::User, name }];
-    let stored = keys.into_iter().filter(|key| book.entry(&key.text()).is_some());
-    Ok(stored.map(|key| book.stamp(key, &(), clock::now())).collect())
+    let stored = keys.into_iter().filter(|key| snapshot.entry(&key.text()).is_some());
+    Ok(stored.map(|key| snapshot.stamp(key, &(), clock::now())).collect())
 }
 
 pub fn missing(tenant: &str, name: &str) -> Problem {

@@ -61,7 +61,7 @@ pub async fn write_user(
 /// What the operator may not expect of a change of this tenant's users.
 pub fn notice(control: &Control, tenant: &str) -> Option<String> {
     let is_new = tenant != DEFAULT_TENANT
-        && control.accounts.book().summary(tenant).bytes == 0
+        && control.accounts.snapshot().summary(tenant).bytes == 0
         && !control.local.policies.knows(tenant);
     if !control.accounts.is_in_use() {
         Some("no listener of this node asks for these users: add \"users\" to the list `auth` of a listener".to_owned())

@@ -1,4 +1,5 @@
-//! Which queues there are. Every declaration is a record of the [directory](bifro_access::directory), so all nodes know it.
+//! Which queues there are. Every declaration is a record of the [directory](bifro_access::directory), so all nodes know
+//! it.
 //!
 //! | key | value |
 //! |---|---|

@@ -36,10 +36,10 @@ async fn list_rules(
     who: Principal,
     Paged(query, paging): Paged<TenantQuery>,
 ) -> Answer<Page<Rules>> {
-    let (book, prefix) = (control.accounts.book(), Key::of_rules(&who.tenant(query.tenant)?));
+    let (snapshot, prefix) = (control.accounts.snapshot(), Key::of_rules(&who.tenant(query.tenant)?));
     let from: String = control.cursors.read("rules", paging.cursor.as_deref())?.unwrap_or_default();
     let (mut items, mut bytes) = (Vec::new(), 0);
-    for entry in book.below(&prefix, &from) {
+    for entry in snapshot.below(&prefix, &from) {
         if items.len() == paging.limit() || bytes >= bifro_control::walk::PAGE_BYTES {
             return Ok(Page {
                 items,
@@ -73,7 +73,7 @@ async fn set_rules(control: Arc<Control>, who: Principal, Body(new): Body<NewRul
             .push(format!("the tenant {tenant:?} has no settings, users or clients on this node; check its spelling"));
     }
     let writing = Writing::begin(&control, tenant).await?;
-    let entry = writing.book.stamp(key, &new.rules, clock::now());
+    let entry = writing.snapshot.stamp(key, &new.rules, clock::now());
     Ok(RulesChanged { count, warnings, unanswered: writing.commit(vec![entry]).await? })
 }
 
@@ -81,13 +81,13 @@ async fn delete_rules(control: Arc<Control>, who: Principal, Query(query): Query
     let tenant = &who.tenant(query.tenant)?;
     let key = key_of(&who, tenant, query.scope, query.name.as_deref())?;
     let writing = Writing::begin(&control, tenant).await?;
-    if writing.book.entry(&key.text()).is_none_or(|entry| entry.is_deleted()) {
+    if writing.snapshot.entry(&key.text()).is_none_or(|entry| entry.is_deleted()) {
         return Err(Problem::not_found(format!("the tenant {tenant:?} has no such list of rules")));
     }
-    let deletion = writing.book.stamp(key, &(), clock::now());
+    let deletion = writing.snapshot.stamp(key, &(), clock::now());
     let (shared_before, unanswered) =
-        (writing.book.summary(tenant).shared_lists, writing.commit(vec![deletion]).await?);
-    let opens = shared_before > 0 && control.accounts.book().summary(tenant).shared_lists == 0;
+        (writing.snapshot.summary(tenant).shared_lists, writing.commit(vec![deletion]).await?);
+    let opens = shared_before > 0 && control.accounts.snapshot().summary(tenant).shared_lists == 0;
     let warning = "the tenant and its roles have no rules now. For users without their own rules, only acl.file and \
                    the platform's rules apply";
     Ok(RulesChanged { count: 1, warnings: Vec::from_iter(opens.then(|| warning.to_owned())), unanswered })

@@ -107,7 +107,7 @@ async fn delete_tenant(
 ) -> Answer<TenantDeletion> {
     let name = TenantName { tenant: query.tenant };
     // Another request may have finished the deletion.
-    let was_deleted = control.accounts.book().gone_at(&name.tenant) != 0;
+    let was_deleted = control.accounts.snapshot().gone_at(&name.tenant) != 0;
     let tenant = if was_deleted { name.tenant } else { existing(&control, &who, name).await? };
     deletion::delete(&control, tenant, query.keep_closed).await
 }

@@ -3,7 +3,7 @@
 use super::{Http, Route, serve, serve_raw};
 use axum::http::header;
 use axum::response::{IntoResponse, Response};
-use bifro_access::accounts::{Book, Key, USAGE_DAYS, day_of, sheet};
+use bifro_access::accounts::{Key, Snapshot, USAGE_DAYS, day_of, sheet};
 use bifro_api_types::keys::Principal;
 use bifro_api_types::request::{LIMIT_MAX, Paged, Query};
 use bifro_api_types::usage::{Usage, UsageQuery, route};
@@ -44,13 +44,13 @@ impl Selection {
     }
 
     /// Up to `limit` rows, and where they go on.
-    fn page(&self, book: &Book, (first, from): &Position, limit: usize) -> (Vec<Usage>, Option<Position>) {
+    fn page(&self, snapshot: &Snapshot, (first, from): &Position, limit: usize) -> (Vec<Usage>, Option<Position>) {
         let mut rows = Vec::new();
         for day in *first.max(&self.first.0)..=self.last_day {
             let of_tenant = |tenant| Key::Usage { day, tenant, node: "" }.text();
             let prefix = self.tenant.as_deref().map_or_else(|| Key::of_day(day), of_tenant);
             let mut entries =
-                book.below(&prefix, from).filter_map(|entry| Some((entry.key()?.tenant(), entry))).peekable();
+                snapshot.below(&prefix, from).filter_map(|entry| Some((entry.key()?.tenant(), entry))).peekable();
             while let Some(&(tenant, entry)) = entries.peek() {
                 if rows.len() == limit {
                     return (rows, Some((day, entry.text().to_owned())));
@@ -93,7 +93,7 @@ async fn list_usage(
         Some(from) => (from, Vec::new()),
         None => (selection.first.clone(), control.call_all(SaveUsage(selection.tenant.clone())).await.unanswered),
     };
-    let (items, next) = selection.page(&control.accounts.book(), &from, paging.limit());
+    let (items, next) = selection.page(&control.accounts.snapshot(), &from, paging.limit());
     Ok(Page { items, next_cursor: next.map(|next| control.cursors.write("usage", &next)), unanswered })
 }
 
@@ -105,10 +105,11 @@ async fn export_usage(
 ) -> Answer<Response> {
     let selection = Selection::of(&who, query)?;
     control.call_all(SaveUsage(selection.tenant.clone())).await;
-    let (book, mut table, mut next) = (control.accounts.book(), HEADER.to_owned(), Some(selection.first.clone()));
+    let (snapshot, mut table, mut next) =
+        (control.accounts.snapshot(), HEADER.to_owned(), Some(selection.first.clone()));
     while let Some(from) = next {
         let rows;
-        (rows, next) = selection.page(&book, &from, LIMIT_MAX);
+        (rows, next) = selection.page(&snapshot, &from, LIMIT_MAX);
         for row in rows {
             let traffic = [row.messages_received, row.messages_sent, row.bytes_received, row.bytes_sent];
             let figures = traffic.into_iter().chain([row.connection_seconds, row.stored_byte_seconds]);

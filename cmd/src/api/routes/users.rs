@@ -2,7 +2,7 @@
 
 use super::{Route, serve};
 use bifro_access::accounts::sheet::{self, SUPERUSER_ROLE};
-use bifro_access::accounts::{AccountEntry, Book, Key, hashing};
+use bifro_access::accounts::{AccountEntry, Key, Snapshot, hashing};
 use bifro_access::auth::hash::salt_of;
 use bifro_access::auth::users::{DisabledBy, StoredUser, is_generated, is_weak};
 use bifro_api_types::keys::Principal;
@@ -65,10 +65,10 @@ async fn list_users(
         who.require(Access::ClusterAdmin).map_err(|problem| problem.at("with_hashes"))?;
     }
     let prefix = Key::User { tenant: &tenant, name: query.prefix.as_deref().unwrap_or_default() }.text();
-    let (book, from): (_, String) =
-        (control.accounts.book(), control.cursors.read("users", paging.cursor.as_deref())?.unwrap_or_default());
+    let (snapshot, from): (_, String) =
+        (control.accounts.snapshot(), control.cursors.read("users", paging.cursor.as_deref())?.unwrap_or_default());
     // Deleted users count towards a page, so that each is quick.
-    let mut entries = book.below(&prefix, &from);
+    let mut entries = snapshot.below(&prefix, &from);
     let items = entries
         .by_ref()
         .take(16 * paging.limit())
@@ -81,7 +81,8 @@ async fn list_users(
 
 async fn show_user(control: Arc<Control>, who: Principal, Query(query): Query<UserQuery>) -> Answer<User> {
     let (tenant, name) = (&who.tenant(query.tenant)?, &query.user);
-    let found = control.accounts.book().entry(&Key::User { tenant, name }.text()).and_then(|entry| shown(entry, false));
+    let found =
+        control.accounts.snapshot().entry(&Key::User { tenant, name }.text()).and_then(|entry| shown(entry, false));
     found.ok_or_else(|| missing(tenant, name))
 }
 
@@ -128,9 +129,9 @@ fn rows_of(tenant: &str, UserImport { users, csv, hash, .. }: UserImport) -> Ans
 }
 
 /// Turns `is_superuser` into a change of the roles. The user's other roles stay.
-fn resolve_superuser(book: &Book, tenant: &str, row: &mut UserRow) {
+fn resolve_superuser(snapshot: &Snapshot, tenant: &str, row: &mut UserRow) {
     let Some(is_superuser) = row.is_superuser.take() else { return };
-    let mut roles = row.roles.clone().or_else(|| Some(book.user(tenant, &row.user)?.roles)).unwrap_or_default();
+    let mut roles = row.roles.clone().or_else(|| Some(snapshot.user(tenant, &row.user)?.roles)).unwrap_or_default();
     match (is_superuser, roles.iter().any(|role| role == SUPERUSER_ROLE)) {
         (true, false) => roles.insert(0, SUPERUSER_ROLE.to_owned()),
         (false, true) => roles.retain(|role| role != SUPERUSER_ROLE),
@@ -154,19 +155,20 @@ fn check_rows(rows: &[UserRow]) -> Result<(), Problem> {
 }
 
 /// The salts of the stored users that these rows name.
-fn salts<'r>(book: &Book, tenant: &str, rows: impl Iterator<Item = &'r UserRow>) -> BTreeMap<String, String> {
-    rows.filter_map(|row| Some((row.user.clone(), salt_of(&book.user(tenant, &row.user)?.hash)?.to_owned()))).collect()
+fn salts<'r>(snapshot: &Snapshot, tenant: &str, rows: impl Iterator<Item = &'r UserRow>) -> BTreeMap<String, String> {
+    rows.filter_map(|row| Some((row.user.clone(), salt_of(&snapshot.user(tenant, &row.user)?.hash)?.to_owned())))
+        .collect()
 }
 
 /// Hashes the passwords of an import. A row with its user's present password gets the stored hash.
-async fn hash_rows(costly: &Costly, book: &Book, tenant: &str, rows: &mut [UserRow]) -> Result<(), Problem> {
-    let replaced = |row: &UserRow| book.user(tenant, &row.user).filter(|user| user.replaced_slow.is_some());
+async fn hash_rows(costly: &Costly, snapshot: &Snapshot, tenant: &str, rows: &mut [UserRow]) -> Result<(), Problem> {
+    let replaced = |row: &UserRow| snapshot.user(tenant, &row.user).filter(|user| user.replaced_slow.is_some());
     let is_due = |row: &&UserRow| row.password.is_some() || hashing::needs_salt(row) && replaced(row).is_some();
     let due = Vec::from_iter(rows.iter().filter(is_due));
     if due.len() > IMPORT_PASSWORDS_MAX {
         return Err(too_many());
     }
-    let salts = salts(book, tenant, due.into_iter());
+    let salts = salts(snapshot, tenant, due.into_iter());
     for row in rows {
         let salt = salts.get(&row.user).map(String::as_str);
         hash(costly, tenant, row, salt).await?;
@@ -181,15 +183,15 @@ async fn hash_rows(costly: &Costly, book: &Book, tenant: &str, rows: &mut [UserR
 
 async fn import_users(control: Arc<Control>, who: Principal, Body(import): Body<UserImport>) -> Answer<UsersImported> {
     let UserImport { generate_secrets, dry_run, .. } = import;
-    let (tenant, book) = (&who.tenant(import.tenant.clone())?, control.accounts.book());
+    let (tenant, snapshot) = (&who.tenant(import.tenant.clone())?, control.accounts.snapshot());
     let (mut rows, about_file) = rows_of(tenant, import)?;
-    rows.iter_mut().for_each(|row| resolve_superuser(&book, tenant, row));
+    rows.iter_mut().for_each(|row| resolve_superuser(&snapshot, tenant, row));
     check_rows(&rows)?;
     for (at, row) in rows.iter().enumerate() {
         check_not_in_file(&control.local, &who, tenant, &row.user).map_err(in_row(at, row.line))?;
     }
-    hash_rows(&control.costly, &book, tenant, &mut rows).await?;
-    let salts = salts(&book, tenant, rows.iter().filter(|row| dry_run && row.password_hash.is_none()));
+    hash_rows(&control.costly, &snapshot, tenant, &mut rows).await?;
+    let salts = salts(&snapshot, tenant, rows.iter().filter(|row| dry_run && row.password_hash.is_none()));
     let notice =
         joined([notice(&control, tenant), about_file, rows.iter().find_map(|row| about_slash(tenant, &row.user))]);
     Ok(UsersImported {

@@ -11,12 +11,12 @@ use bifro_core::ids::{NodeIdx, PublisherKey, ReqId, ShardId};
 use bifro_core::time::Instant;
 use bifro_core::timing::LINE_WAIT_MAX;
 
-/// Trails of one shard. Publishers share them, which only makes a barrier visit more places.
-const TRAILS: usize = 1_024;
+/// Publishers of one shard share the slots, which only makes a barrier visit more places.
+const SLOTS: usize = 1_024;
 
 /// Where messages have gone. Shards and nodes share the bits, too.
 #[derive(Clone, Copy, Debug, Default)]
-struct Trail {
+struct Destinations {
     /// A barrier would not wait longer for the last of them.
     until: Instant,
     shards: u32,
@@ -25,11 +25,11 @@ struct Trail {
 
 /// Where the recent QoS 0 messages of each publisher have gone.
 #[derive(Debug)]
-pub(super) struct Trails(Box<[Trail; TRAILS]>);
+pub(super) struct RecentDestinations(Box<[Destinations; SLOTS]>);
 
-impl Default for Trails {
+impl Default for RecentDestinations {
     fn default() -> Self {
-        Self(Box::new([Trail::default(); TRAILS]))
+        Self(Box::new([Destinations::default(); SLOTS]))
     }
 }
 
@@ -37,15 +37,15 @@ const fn bit(index: usize) -> u32 {
     1 << (index % u32::BITS as usize)
 }
 
-impl Trails {
+impl RecentDestinations {
     #[inline]
-    fn extend(&mut self, publisher: PublisherKey, now: Instant) -> &mut Trail {
-        let trail = &mut self.0[publisher.0 as usize % TRAILS];
-        if trail.until <= now {
-            *trail = Trail::default();
+    fn extend(&mut self, publisher: PublisherKey, now: Instant) -> &mut Destinations {
+        let destinations = &mut self.0[publisher.0 as usize % SLOTS];
+        if destinations.until <= now {
+            *destinations = Destinations::default();
         }
-        trail.until = now + LINE_WAIT_MAX;
-        trail
+        destinations.until = now + LINE_WAIT_MAX;
+        destinations
     }
 
     /// A message has gone to this shard, or to any.
@@ -59,8 +59,8 @@ impl Trails {
         self.extend(publisher, now).nodes |= bit(node.0 as usize);
     }
 
-    fn get(&self, publisher: PublisherKey, now: Instant) -> Option<Trail> {
-        Some(self.0[publisher.0 as usize % TRAILS]).filter(|trail| now < trail.until)
+    fn get(&self, publisher: PublisherKey, now: Instant) -> Option<Destinations> {
+        Some(self.0[publisher.0 as usize % SLOTS]).filter(|destinations| now < destinations.until)
     }
 
     /// Whether a message of this publisher may still be on its way.
@@ -76,7 +76,7 @@ impl Router {
         self.line_up_barrier(publisher, Some(id), driver);
     }
 
-    /// Sends a barrier along the trail of a publisher. The pending entry `id` counts the answers.
+    /// Sends a barrier along the destinations of a publisher. The pending entry `id` counts the answers.
     pub(super) fn send_barrier(
         &mut self,
         publisher: PublisherKey,
@@ -84,15 +84,17 @@ impl Router {
         to_nodes: bool,
         driver: &mut impl Driver,
     ) {
-        let trail = self.trails.get(publisher, driver.now()).unwrap_or_default();
+        let destinations = self.recent_destinations.get(publisher, driver.now()).unwrap_or_default();
         let mut parts = 0;
         for (index, answers) in self.answers.iter_mut().enumerate() {
-            if trail.shards & bit(index) != 0 && index != self.shard.index() {
+            if destinations.shards & bit(index) != 0 && index != self.shard.index() {
                 answers.barriers.push(id);
                 parts += 1;
             }
         }
-        for node in self.live_nodes().into_iter().filter(|node| to_nodes && trail.nodes & bit(node.0 as usize) != 0) {
+        for node in
+            self.live_nodes().into_iter().filter(|node| to_nodes && destinations.nodes & bit(node.0 as usize) != 0)
+        {
             if driver.link(node).is_some_and(|link| link.is_up()) {
                 parts += u32::from(self.ask_node(node, NodeRequest::Barrier(publisher), Open::Barrier(id), driver));
             }

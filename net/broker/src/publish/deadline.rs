@@ -4,7 +4,7 @@
 //! the load that has delayed it. For the same reason, a publish is not late while the others succeed almost as slowly.
 //!
 //! A forwarded publish does not expire while it waits for its receivers. Its sender would retry it, behind the later
-//! ones that still wait here. Nor does an [errand](super::errand).
+//! ones that still wait here. Nor does an [internal publish](super::internal).
 //!
 //! An MQTT 5 client gets an error. MQTT 3 has no such error, and its clients repeat a publish only on their next
 //! connection. So their connection is closed [MQTT-4.8.0-2].
@@ -126,8 +126,8 @@ impl Router {
     fn handle_deadline(&mut self, id: ReqId, driver: &mut impl Driver) {
         let (now, deadline) = (driver.now(), self.settings.publish_deadline);
         let Some(Pending { waiter, exchange, since, progress_at, failed, .. }) = self.pending.get(&id) else { return };
-        let goes_on = match self.errands.get(&id) {
-            Some(errand) => !errand.is_abandoned(driver),
+        let goes_on = match self.internals.get(&id) {
+            Some(internal) => !internal.is_abandoned(driver),
             None if failed.is_none() && self.deadlines.latency.was_slow(now, *since, deadline) => true,
             None => progress_at.is_none_or(|at| now.since(at) < deadline),
         };
@@ -187,7 +187,7 @@ impl Router {
         let Some(pending) = self.pending.get(&id) else { return true };
         if pending.is_exchange() && (pending.waiter.has_left(driver) || pending.failed.is_some()) {
             self.part_done(id, Err(pending.failed.unwrap_or(PortError::Unavailable)), driver);
-        } else if matches!(pending.waiter, Waiter::Errand) && self.errands[&id].is_abandoned(driver) {
+        } else if matches!(pending.waiter, Waiter::InternalPublish) && self.internals[&id].is_abandoned(driver) {
             self.expire(id, driver);
         } else {
             return false;
@@ -198,7 +198,7 @@ impl Router {
     fn expire(&mut self, id: ReqId, driver: &mut impl Driver) {
         let Some(pending) = self.pending.remove(&id) else { return };
         let is_late = pending.failed != Some(PortError::QuotaExceeded)
-            && !matches!(pending.waiter, Waiter::Errand | Waiter::Receipt);
+            && !matches!(pending.waiter, Waiter::InternalPublish | Waiter::Receipt);
         self.metrics.publish_timeouts.add(is_late.into());
         let is_done = pending.failed.is_none() && pending.exchange.as_ref().is_some_and(|exchange| exchange.is_noted());
         let is_done = is_done || Mutation::AcknowledgeAtDeadline.is_planted();

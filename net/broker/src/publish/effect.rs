@@ -6,7 +6,7 @@ use bifro_core::client::{Client, Version};
 use bifro_core::event::Event as Report;
 use bifro_core::ids::{NodeIdx, RangeIdx, ReqId, ShardId, Slot, TenantIdx};
 use bifro_core::message::{Message, MessageView};
-use bifro_core::ports::{ClusterView, ErrandState, Flush, InboxPlaces, LivePlaces, Matches, Origin, StoredErrand};
+use bifro_core::ports::{ClusterView, Flush, InboxPlaces, InternalState, LivePlaces, Matches, Origin, StoredPublish};
 use bifro_core::round::Standing;
 use bifro_core::tenant::TenantCtx;
 use bifro_core::time::Instant;
@@ -34,8 +34,8 @@ pub(crate) enum Effect<'a> {
     CloseTakenOver(Slot),
     /// Close an MQTT 3 connection whose publish has failed.
     CloseUnanswered(Slot),
-    /// An errand of a closed connection is over.
-    ErrandDone(Slot),
+    /// An internal publish of a closed connection is over.
+    InternalDone(Slot),
     /// The line that a connection has waited for is empty.
     Resume(Slot),
     /// Detach a closed session from its inbox.
@@ -87,9 +87,9 @@ pub(crate) enum ServiceRequest<'a> {
         origin: Option<Origin>,
         worst: Standing,
     },
-    FinishErrand(StoredErrand),
-    VacateErrand(StoredErrand),
-    PauseErrand(StoredErrand),
+    FinishInternal(StoredPublish),
+    VacateInternal(StoredPublish),
+    PauseInternal(StoredPublish),
     NoteReceived(Origin),
     NoteGiven {
         origin: Origin,
@@ -176,8 +176,8 @@ pub(crate) trait Driver {
     /// The publish with this token, if it has QoS 2 and its session has a durable inbox.
     fn qos2_publish(&self, conn: Slot, token: PublishToken) -> Option<Qos2Publish>;
 
-    /// See `RangeServices::errand_state`.
-    fn errand_state(&self, errand: StoredErrand) -> ErrandState;
+    /// See `RangeServices::internal_state`.
+    fn internal_state(&self, internal: StoredPublish) -> InternalState;
 
     /// See `RangeServices::owns_inbox`.
     fn owns_inbox(&self, conn: Slot) -> bool;

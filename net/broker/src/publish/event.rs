@@ -1,6 +1,6 @@
 //! What goes into the [`Router`], and which of its parts handles it.
 
-use super::errand::Principal;
+use super::internal::Principal;
 use super::large::Receipt;
 use super::line::Place;
 use super::pending::{Ack, Waiter};
@@ -82,7 +82,7 @@ pub(crate) enum Event<'a> {
     LinkDown(Via),
 
     /// The shard is about to stop.
-    Draining,
+    ShuttingDown,
     /// Time has passed.
     Timeout,
     /// The turn ends.
@@ -160,7 +160,7 @@ impl Router {
             Event::Nodes(nodes) => self.set_nodes(nodes, driver),
             Event::LinkDown(Via::To(node)) => self.fail_link(node, driver),
             Event::LinkDown(Via::From(node, shard)) => self.drop_forwarded_by(node, shard),
-            Event::Draining => self.release_errands(driver),
+            Event::ShuttingDown => self.release_internals(driver),
             Event::Timeout => {
                 self.report_payload_progress(driver);
                 self.large.expire(driver.now());
@@ -187,7 +187,7 @@ impl Router {
 
     /// Whether messages are under way that nobody would repeat. A shard that stops waits for them.
     pub(crate) fn has_unrepeatable(&self) -> bool {
-        !self.lines.is_empty() || !self.errands.is_empty()
+        !self.lines.is_empty() || !self.internals.is_empty()
     }
 
     fn handle_completed(&mut self, req: ReqId, result: Result<(), PortError>, driver: &mut impl Driver) {

@@ -115,7 +115,7 @@ impl Exchange {
         self.will_be_repeated |= error == PortError::NotOwner;
     }
 
-    /// Whether its range is deleting a stored errand, and no earlier leader has sent it.
+    /// Whether its range is deleting a stored internal publish, and no earlier leader has sent it.
     pub(super) fn is_unstored(&self) -> bool {
         self.phase == Phase::Noting && !self.is_repeated
     }
@@ -168,12 +168,12 @@ impl Router {
 
     /// Whether a message may leave this shard now. An exchange waits until its connection is known to own its inbox:
     /// the client may have moved to another node, repeated the publish there, and completed it. For the same reason, an
-    /// errand waits until its range is known to be led here.
+    /// internal publish waits until its range is known to be led here.
     pub(super) fn may_send(&self, ack: Ack, driver: &impl Driver) -> bool {
         let Some((id, pending)) = ack.id().and_then(|id| self.pending.get_key_value(&id)) else { return true };
         match pending.waiter {
             Waiter::Session(conn, _) => !pending.is_exchange() || driver.owns_inbox(conn),
-            Waiter::Errand => self.errands[id].is_led_here(driver),
+            Waiter::InternalPublish => self.internals[id].is_led_here(driver),
             Waiter::Node(_) | Waiter::Operator(_) | Waiter::Barrier(_) | Waiter::Receipt => true,
         }
     }
@@ -210,7 +210,7 @@ impl Router {
         pending.parts > 0
     }
 
-    /// For a stored errand, *noting* is its deletion. Returns false for any other message.
+    /// For a stored internal publish, *noting* is its deletion. Returns false for any other message.
     fn await_unstoring(&mut self, id: ReqId, driver: &mut impl Driver) -> bool {
         let is_stored = self.unstore(id, Some(id), driver);
         if is_stored && let Some(exchange) = self.exchange(id) {

@@ -349,7 +349,7 @@ impl Router {
                 Some((number, InLine::Message(waiting))) => self.leave_line(Place(publisher, number), waiting, driver),
                 Some((_, InLine::ForwardedBarrier(id))) => self.send_barrier(publisher, id, false, driver),
                 Some(barrier @ (_, InLine::Barrier)) if !line.held.is_empty() => line.held.push_back(barrier),
-                Some((number, InLine::Barrier)) if self.trails.is_fresh(publisher, driver.now()) => {
+                Some((number, InLine::Barrier)) if self.recent_destinations.is_fresh(publisher, driver.now()) => {
                     let id = self.enter(Waiter::Barrier(publisher), None, driver);
                     self.lines
                         .lines

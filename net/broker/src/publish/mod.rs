@@ -14,7 +14,7 @@
 //! | [`pending`] | counts the answers, then answers the publisher |
 //! | [`deadline`], [`latency`], [`pace`] | an answer is late, or held back |
 //! | [`window`] | how many publishes are under way at once |
-//! | [`errand`] | wills and other messages that the broker publishes itself |
+//! | [`internal`] | wills and other messages that the broker publishes itself |
 //! | [`exactly_once`], [`numbered`], [`delivered`], [`inquiry`], [`departure`] | QoS 2 across crashes |
 //!
 //! # Invariants
@@ -30,10 +30,10 @@ mod deadline;
 mod delivered;
 mod departure;
 mod effect;
-mod errand;
 mod event;
 mod exactly_once;
 mod inquiry;
+mod internal;
 mod large;
 mod latency;
 mod line;
@@ -59,8 +59,8 @@ mod window;
 
 pub(super) use departure::Departure;
 pub(super) use effect::{Driver, Effect, LinkState, Qos2Publish, ServiceRequest};
-pub(super) use errand::Principal;
 pub(super) use event::Event;
+pub(super) use internal::Principal;
 pub use large::LargeWindow;
 pub use message::PeerMessage;
 pub(super) use message::{Caller, Forward, NodeReply, NodeRequest, PublishRef, Target};
@@ -99,9 +99,9 @@ pub(super) struct Router {
     local_members: local_members::LocalMembers,
     payload_waits: blobs::PayloadWaits,
     large: large::LargeMessages,
-    trails: barrier::Trails,
+    recent_destinations: barrier::RecentDestinations,
     outboxes: outbox::Outboxes,
-    errands: ByRequest<errand::Errand>,
+    internals: ByRequest<internal::InternalPublish>,
     transfers: transfers::Transfers,
     held: pace::Held,
     redeliveries: redelivery::Redeliveries,
@@ -132,9 +132,9 @@ impl Router {
             lines: line::Lines::default(),
             local_members: local_members::LocalMembers::default(),
             payload_waits: blobs::PayloadWaits::default(),
-            trails: barrier::Trails::default(),
+            recent_destinations: barrier::RecentDestinations::default(),
             outboxes: outbox::Outboxes::default(),
-            errands: ByRequest::default(),
+            internals: ByRequest::default(),
             transfers: transfers::Transfers::default(),
             held: pace::Held::default(),
             redeliveries: redelivery::Redeliveries::default(),

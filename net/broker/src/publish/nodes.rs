@@ -200,7 +200,7 @@ impl Router {
         }
         self.metrics.forwarded.add(1);
         let Some(id) = part else {
-            self.trails.note_node(forward.view.publisher, node, driver.now());
+            self.recent_destinations.note_node(forward.view.publisher, node, driver.now());
             return driver.apply(Effect::ToNode(node, 0, NodeRequest::Forward(&forward)));
         };
         if forward.view.qos == QoS::ExactlyOnce && !Mutation::ForwardWithoutOrigin.is_planted() {
@@ -226,7 +226,7 @@ impl Router {
             Target::Member { filter: &group.filter, name: &group.group.name, ordered: group.group.ordered, worst };
         let forward = Forward { tenant: offer.tenant, view, target, origin: offer.origin.as_deref().copied() };
         if offer.publish.is_none() && view.qos == QoS::AtMostOnce {
-            self.trails.note_node(view.publisher, node, driver.now());
+            self.recent_destinations.note_node(view.publisher, node, driver.now());
             driver.apply(Effect::ToNode(node, 0, NodeRequest::Forward(&forward)));
             return true;
         }

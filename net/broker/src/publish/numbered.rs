@@ -1,10 +1,10 @@
-//! QoS 2 for messages whose sender has no durable inbox: those of clean sessions and operators, and errands.
+//! QoS 2 for messages whose sender has no durable inbox: those of clean sessions and operators, and internal publishes.
 //!
 //! Such a message gets a [number](Origin::numbered) that is never used again. Receivers note it as they do for an
 //! [exchange](super::exactly_once), so it can be sent again safely. Nobody waits for the deletion of these notes.
 //!
-//! The notes of a stored errand are deleted only after the errand is, and only if no earlier leader has sent it. That
-//! leader might still be sending. Notes that stay are removed by their age.
+//! The notes of a stored internal publish are deleted only after the internal publish is, and only if no earlier leader
+//! has sent it. That leader might still be sending. Notes that stay are removed by their age.
 
 use super::exactly_once::Exchange;
 use super::pending::Pending;
@@ -12,7 +12,7 @@ use super::{Driver, Router};
 use crate::Mutation;
 use bifro_core::ids::ReqId;
 use bifro_core::message::QoS;
-use bifro_core::ports::{Origin, StoredErrand};
+use bifro_core::ports::{Origin, StoredPublish};
 
 impl Router {
     /// Numbers a QoS 2 message that ends with this process, unless it has an origin.
@@ -26,12 +26,12 @@ impl Router {
         }
     }
 
-    /// Numbers an errand of a range, if it has QoS 2.
-    pub(super) fn number_stored(&mut self, id: ReqId, stored: StoredErrand, qos: QoS) {
+    /// Numbers an internal publish of a range, if it has QoS 2.
+    pub(super) fn number_stored(&mut self, id: ReqId, stored: StoredPublish, qos: QoS) {
         if let Some(pending) = self.pending.get_mut(&id)
             && qos == QoS::ExactlyOnce
             && stored.is_durable
-            && !Mutation::NumberErrandsAnew.is_planted()
+            && !Mutation::NumberInternalsAnew.is_planted()
         {
             pending.exchange = Some(Exchange::new(stored.origin(), stored.is_repeated));
         }

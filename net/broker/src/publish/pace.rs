@@ -10,8 +10,8 @@
 //! A client with too many unanswered publishes is not read, so it cannot acknowledge anything. If it has messages to
 //! acknowledge, its answers are released. Otherwise clients that publish to each other could wait in a circle.
 
-use super::errand::Errand;
 use super::event::Awaited;
+use super::internal::InternalPublish;
 use super::pending::{Pending, Waiter};
 use super::{Driver, Effect, NodeReply, PublishRef, Router};
 use bifro_core::ids::{ReqId, Slot};
@@ -79,13 +79,13 @@ impl Router {
 
     /// All receivers have taken a publish over, and some are slow.
     pub(super) fn hold(&mut self, id: ReqId, pending: Pending, driver: &mut impl Driver) {
-        let is_paced = |id| self.is_handed_back(id) || self.errands.get(&id).is_some_and(Errand::is_delayed);
+        let is_paced = |id| self.is_handed_back(id) || self.internals.get(&id).is_some_and(InternalPublish::is_delayed);
         match pending.waiter {
             Waiter::Session(conn, _) if !pending.waiter.has_left(driver) && !driver.is_ending(conn) => {
                 self.held.by_conn.insert((conn, id));
             }
             Waiter::Operator(_) => {}
-            Waiter::Errand if is_paced(id) && !self.redeliveries.is_draining => {
+            Waiter::InternalPublish if is_paced(id) && !self.redeliveries.is_shutting_down => {
                 self.unstore(id, None, driver);
             }
             // The publisher's node holds the answer back.
@@ -105,17 +105,17 @@ impl Router {
                 self.held.by_conn.remove(&(conn, id));
                 self.answer(id, &held, Ok(()), driver);
             }
-            Waiter::Operator(_) | Waiter::Errand | Waiter::Barrier(_) | Waiter::Receipt => {
+            Waiter::Operator(_) | Waiter::InternalPublish | Waiter::Barrier(_) | Waiter::Receipt => {
                 self.answer(id, &held, Ok(()), driver)
             }
             Waiter::Node(caller) => driver.apply(Effect::Reply(caller, NodeReply::CaughtUp)),
         }
     }
 
-    /// The shard is about to stop, so errands wait for no slow receiver any more.
-    pub(super) fn release_errands(&mut self, driver: &mut impl Driver) {
-        self.redeliveries.is_draining = true;
-        BTreeSet::from_iter(self.errands.keys().copied()).into_iter().for_each(|id| self.release(id, driver));
+    /// The shard is about to stop, so internal publishes wait for no slow receiver any more.
+    pub(super) fn release_internals(&mut self, driver: &mut impl Driver) {
+        self.redeliveries.is_shutting_down = true;
+        BTreeSet::from_iter(self.internals.keys().copied()).into_iter().for_each(|id| self.release(id, driver));
     }
 
     /// Releases all answers for one client.

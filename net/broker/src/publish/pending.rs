@@ -21,7 +21,7 @@ pub(super) enum Waiter {
     Session(Slot, PublishToken),
     Node(Caller),
     Operator(ReqId),
-    Errand,
+    InternalPublish,
     /// The line of this publisher waits for a barrier.
     Barrier(PublisherKey),
     /// The window of [large](super::large) messages waits for the barrier behind one with QoS 0.
@@ -143,7 +143,7 @@ impl Router {
     #[inline]
     pub(super) fn finish_routing(&mut self, ack: Ack, matched: bool, driver: &mut impl Driver) {
         match ack {
-            Ack::None | Ack::Direct(Waiter::Barrier(_) | Waiter::Errand | Waiter::Receipt) => {}
+            Ack::None | Ack::Direct(Waiter::Barrier(_) | Waiter::InternalPublish | Waiter::Receipt) => {}
             Ack::Direct(Waiter::Operator(req)) => {
                 driver.apply(Effect::AnswerOperator(req, Published::Done { matched }))
             }
@@ -169,8 +169,8 @@ impl Router {
         if let (Some(exchange), Err(error)) = (&mut pending.exchange, result) {
             exchange.part_failed(error);
         }
-        // An errand has no deadline, and may have waited through an outage.
-        let is_timed = pending.failed.is_none() && !matches!(pending.waiter, Waiter::Errand | Waiter::Receipt);
+        // An internal publish has no deadline, and may have waited through an outage.
+        let is_timed = pending.failed.is_none() && !matches!(pending.waiter, Waiter::InternalPublish | Waiter::Receipt);
         if pending.parts > 0 {
             if is_timed {
                 self.deadlines.latency.note_answer(driver.now(), pending.since, self.settings.publish_deadline);
@@ -213,7 +213,7 @@ impl Router {
         }
         match pending.waiter {
             Waiter::Receipt => {}
-            Waiter::Errand => self.finish_errand(id, result, driver),
+            Waiter::InternalPublish => self.finish_internal(id, result, driver),
             Waiter::Barrier(publisher) => self.barrier_passed(publisher, driver),
             Waiter::Operator(req) => driver.apply(Effect::AnswerOperator(req, outcome)),
             Waiter::Session(conn, token) => {

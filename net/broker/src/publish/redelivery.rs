@@ -1,9 +1,9 @@
 //! Messages that a member of a shared group leaves behind, on their way to another member [MQTT5-4.8.2-4].
 //!
-//! Each becomes an [errand](super::errand), one window at a time, so that they go at the pace of slow members. They
-//! wait for room in a full group, unless they are in memory only and the shard is about to stop.
+//! Each becomes an [internal publish](super::internal), one window at a time, so that they go at the pace of slow
+//! members. They wait for room in a full group, unless they are in memory only and the shard is about to stop.
 
-use super::errand::{Errand, Principal, Purpose};
+use super::internal::{InternalPublish, Principal, Purpose};
 use super::outbox::{Destination, RETRY_INTERVAL};
 use super::pending::Ack;
 use super::routing::Publish;
@@ -11,7 +11,7 @@ use super::{Driver, Router};
 use bifro_core::ids::{ReqId, TenantIdx};
 use bifro_core::message::{Message, QoS};
 use bifro_core::origins::group_id;
-use bifro_core::ports::{ErrandState, GroupName, StoredErrand};
+use bifro_core::ports::{GroupName, InternalState, StoredPublish};
 use bifro_core::time::Instant;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -31,13 +31,13 @@ pub(crate) struct HandedBack {
     pub(crate) filter: Box<str>,
     pub(crate) group: GroupName,
     pub(crate) message: Arc<Message>,
-    pub(crate) stored: Option<StoredErrand>,
+    pub(crate) stored: Option<StoredPublish>,
 }
 
 /// The messages for one group.
 #[derive(Debug, Default)]
 struct Window {
-    queue: VecDeque<Errand>,
+    queue: VecDeque<InternalPublish>,
     open: usize,
     open_bytes: usize,
     refusing_since: Option<Instant>,
@@ -52,7 +52,7 @@ pub(super) struct Redeliveries {
     due_at: Instant,
     /// When the queues are next searched for messages whose range moves.
     search_at: Instant,
-    pub(super) is_draining: bool,
+    pub(super) is_shutting_down: bool,
 }
 
 impl Redeliveries {
@@ -68,7 +68,7 @@ impl Redeliveries {
         let to = Destination::Group(tenant, group_id(&filter, &group));
         (self.bytes, self.progress_at, self.due_at) = (self.bytes + message.footprint_bytes() as u64, now, now);
         let (principal, purpose) = (stored.map_or(Principal::Nobody, Principal::Range), Purpose::HandBack(to));
-        self.groups.entry(to).or_default().queue.push_back(Errand { tenant, message, principal, purpose });
+        self.groups.entry(to).or_default().queue.push_back(InternalPublish { tenant, message, principal, purpose });
     }
 
     pub(super) fn finish(&mut self, now: Instant, to: Destination, message: &Message, is_taken: bool) {
@@ -82,24 +82,24 @@ impl Redeliveries {
     }
 
     /// Takes the messages that may be offered now, and those that have gone with their range.
-    fn open(&mut self, driver: &mut impl Driver) -> Vec<(Destination, Errand)> {
+    fn open(&mut self, driver: &mut impl Driver) -> Vec<(Destination, InternalPublish)> {
         let (mut opened, searches) = (Vec::new(), self.search_at <= driver.now());
         self.due_at = driver.now() + RETRY_INTERVAL;
         self.search_at = if searches { self.due_at } else { self.search_at };
         for (&to, Window { queue, open, open_bytes, .. }) in &mut self.groups {
             let mut gone = VecDeque::new();
-            let is_gone = |errand: &Errand| errand.state(driver) == ErrandState::Gone;
+            let is_gone = |internal: &InternalPublish| internal.state(driver) == InternalState::Gone;
             if searches && queue.iter().any(is_gone) {
                 (gone, *queue) = std::mem::take(queue).into_iter().partition(is_gone);
             }
-            while let Some(errand) = (gone.pop_front())
+            while let Some(internal) = (gone.pop_front())
                 .or_else(|| queue.pop_front_if(|_| *open < WINDOW_MESSAGES && *open_bytes < WINDOW_BYTES))
             {
-                (*open, *open_bytes) = (*open + 1, *open_bytes + errand.message.footprint_bytes());
-                opened.push((to, errand));
+                (*open, *open_bytes) = (*open + 1, *open_bytes + internal.message.footprint_bytes());
+                opened.push((to, internal));
             }
             if searches {
-                queue.iter().for_each(|errand| errand.pause_if_urgent(driver));
+                queue.iter().for_each(|internal| internal.pause_if_urgent(driver));
             }
         }
         opened
@@ -113,16 +113,16 @@ impl Router {
     }
 
     pub(super) fn is_handed_back(&self, id: ReqId) -> bool {
-        matches!(self.errands.get(&id), Some(Errand { purpose: Purpose::HandBack(..), .. }))
+        matches!(self.internals.get(&id), Some(InternalPublish { purpose: Purpose::HandBack(..), .. }))
     }
 
     pub(super) fn continue_redelivery(&mut self, driver: &mut impl Driver) {
         if self.redeliveries.next_timeout().is_none_or(|at| at > driver.now()) {
             return;
         }
-        for (to, errand) in self.redeliveries.open(driver) {
-            let (tenant, message) = (errand.tenant, errand.message.clone());
-            let id = self.begin_errand(errand, driver);
+        for (to, internal) in self.redeliveries.open(driver) {
+            let (tenant, message) = (internal.tenant, internal.message.clone());
+            let id = self.begin_internal(internal, driver);
             if message.qos() == QoS::ExactlyOnce {
                 self.number(id, driver);
             }
@@ -135,15 +135,17 @@ impl Router {
 
     /// No member has taken a message. Returns whether it is offered again.
     pub(super) fn outlasts_refusal(&mut self, id: ReqId, driver: &mut impl Driver) -> bool {
-        let Some(errand @ Errand { purpose: Purpose::HandBack(to), .. }) = self.errands.get(&id) else { return false };
+        let Some(internal @ InternalPublish { purpose: Purpose::HandBack(to), .. }) = self.internals.get(&id) else {
+            return false;
+        };
         let Some(window) = self.redeliveries.groups.get_mut(to) else { return false };
-        errand.pause_if_urgent(driver);
+        internal.pause_if_urgent(driver);
         driver.now().since(*window.refusing_since.get_or_insert(driver.now())) < REFUSED_MAX
     }
 
     /// Whether a message waits while all members are full. Otherwise the limit of a member's queue applies to it.
     pub(super) fn waits_for_room(&self, id: ReqId) -> bool {
-        self.is_handed_back(id) && (!self.redeliveries.is_draining || self.errands[&id].stored().is_some())
+        self.is_handed_back(id) && (!self.redeliveries.is_shutting_down || self.internals[&id].stored().is_some())
     }
 
     /// A message has waited for a group that has no members now.

@@ -125,7 +125,7 @@ impl Router {
             (Destination::Range(range), _) => {
                 self.insert_into_inboxes(publish, &in_ranges(&matches, &[range]), |_| true, driver);
             }
-            (Destination::All, _) => self.hand_out(publish, &Scope::Errand, &matches, driver),
+            (Destination::All, _) => self.hand_out(publish, &Scope::InternalPublish, &matches, driver),
             (_, Some(group)) => self.offer_again(publish, group, driver),
             (Destination::Node(_), None) => note_missed(publish.tenant, &matches, driver),
             (Destination::Group(..), None) => {

@@ -41,7 +41,7 @@ pub(super) enum Scope {
     /// It was published here: the receivers on all nodes.
     Cluster,
     /// The same, for a message that waits for them whatever its QoS is.
-    Errand,
+    InternalPublish,
     /// It was forwarded: those of this node. With `groups`, also groups whose members are all here.
     /// It is stored only in leaderships that the sender has `followed`. Else it might overtake a message that is
     /// failing at the previous leader.
@@ -59,14 +59,14 @@ impl Scope {
     /// because the failure that makes it due often takes leaders away too.
     #[inline]
     pub(super) fn is_prompt(&self, qos: QoS) -> bool {
-        qos == QoS::AtMostOnce && !matches!(self, Self::Errand)
+        qos == QoS::AtMostOnce && !matches!(self, Self::InternalPublish)
     }
 
     /// Whether a match finds all receivers that this node has to serve.
     #[inline]
     pub(super) fn are_receivers_known(&self, driver: &impl Driver) -> bool {
         match self {
-            Self::Cluster | Self::Errand => {
+            Self::Cluster | Self::InternalPublish => {
                 driver.cluster().are_receivers_known() || Mutation::RouteUnsynced.is_planted()
             }
             // This node may have been replaced as a leader without knowing it, and lack routes since.
@@ -77,7 +77,7 @@ impl Scope {
 
     #[inline]
     pub(super) const fn is_forwarded(&self) -> bool {
-        !matches!(self, Self::Cluster | Self::Errand)
+        !matches!(self, Self::Cluster | Self::InternalPublish)
     }
 
     /// Whether a message can wait in an outbox.
@@ -174,10 +174,12 @@ impl Router {
         driver: &mut impl Driver,
     ) {
         match *scope {
-            Scope::Cluster | Scope::Errand if scope.may_wait(publish) && self.must_queue(publish, scope, driver) => {
+            Scope::Cluster | Scope::InternalPublish
+                if scope.may_wait(publish) && self.must_queue(publish, scope, driver) =>
+            {
                 self.enqueue(publish, Destination::All, driver);
             }
-            Scope::Cluster | Scope::Errand => self.hand_out(publish, scope, matches, driver),
+            Scope::Cluster | Scope::InternalPublish => self.hand_out(publish, scope, matches, driver),
             Scope::Connections => self.deliver_to_shards(publish, matches, driver),
             Scope::Node { groups, followed } => {
                 self.deliver_to_shards(publish, matches, driver);
@@ -204,7 +206,7 @@ impl Router {
     /// Whether no receiver may get a message yet.
     #[inline]
     fn must_queue(&self, publish: &Publish<'_>, scope: &Scope, driver: &impl Driver) -> bool {
-        let may_be_replaced = publish.view.qos == QoS::ExactlyOnce || matches!(scope, Scope::Errand);
+        let may_be_replaced = publish.view.qos == QoS::ExactlyOnce || matches!(scope, Scope::InternalPublish);
         may_be_replaced && !self.may_send(publish.ack, driver)
             || !self.outboxes.is_empty() && self.outboxes.has_earlier(Destination::All, publish)
     }

@@ -39,7 +39,7 @@ impl Router {
                 let (message, places, origin) = (publish.message(), places.clone(), origin.clone());
                 let publish = self.open_part(&mut publish.ack, driver);
                 if publish.is_none() {
-                    self.trails.note_shard(view.publisher, Some(*shard), driver.now());
+                    self.recent_destinations.note_shard(view.publisher, Some(*shard), driver.now());
                 }
                 send(*shard, Peer::Deliver { tenant, message, places, origin, publish }, driver);
             } else if self.note_delivery(origin.as_deref(), view) {

@@ -68,7 +68,7 @@ impl Router {
                 self.requests.insert(req, Awaited::Insertion(id, *range));
                 origin = self.exchange(id).map(|exchange| exchange.add_holder(Holder::Range(*range)));
             } else {
-                self.trails.note_shard(publish.view.publisher, None, driver.now());
+                self.recent_destinations.note_shard(publish.view.publisher, None, driver.now());
             }
             driver
                 .apply(Effect::Ask(req, ServiceRequest::Insert { tenant, inboxes: (*range, places), message, origin }));
@@ -93,7 +93,7 @@ impl Router {
         let Some(&mut Waiting { tenant, ref message, mut ack, ref scope, .. }) = self.lines.message_at(place) else {
             return;
         };
-        let (message, is_errand) = (&message.clone(), matches!(scope, Scope::Errand));
+        let (message, is_internal) = (&message.clone(), matches!(scope, Scope::InternalPublish));
         if ack.id().is_some_and(|id| !self.pending.contains_key(&id)) {
             return self.handle_visible(place, driver);
         }
@@ -101,7 +101,7 @@ impl Router {
         let mut retaining =
             Retaining { tenant, client: client.clone(), message: message.clone(), publish: part, place: None };
         // A will counts towards the rates, but they do not refuse it: nobody would send it again.
-        let is_admitted = driver.tenant(tenant).quota.borrow_retained(message, driver.now()) || is_errand;
+        let is_admitted = driver.tenant(tenant).quota.borrow_retained(message, driver.now()) || is_internal;
         // An empty payload clears the topic, which frees memory.
         if !is_admitted || driver.is_memory_exhausted(tenant) && !message.payload().is_empty() {
             self.retained(&retaining, Err(PortError::QuotaExceeded), driver);

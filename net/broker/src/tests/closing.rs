@@ -143,24 +143,24 @@ fn garbage_is_answered_with_nothing_and_closed() {
 }
 
 #[test]
-fn draining_tells_everybody_and_waits_for_the_other_shards() {
+fn a_shutdown_tells_everybody_and_waits_for_the_other_shards() {
     let mut node = Node::new(Setup { shards: 2, ..Setup::default() });
     let clients: Vec<_> = (0..300).map(|n| node.client(0, &format!("c{n}"))).collect();
     let silent = node.accept(0, Version::V5);
     node.command(|| Command::Drain { within: Duration::from_secs(20) });
     node.turn(1);
-    assert!(!node.drained[1], "the other shard's sessions may still need it");
+    assert!(!node.has_stopped[1], "the other shard's sessions may still need it");
     node.advance(Duration::from_secs(1));
     for client in clients {
         assert_eq!(node.hear(client), ["DISCONNECT 0x8b SERVER_SHUTTING_DOWN"]);
         assert_eq!(node.peers[client].end, Some(End::Closed));
     }
     assert!(!node.is_open(silent));
-    assert_eq!(node.drained, [true, true]);
+    assert_eq!(node.has_stopped, [true, true]);
 }
 
 #[test]
-fn draining_ends_at_the_deadline_whatever_clients_do() {
+fn a_shutdown_ends_at_the_deadline_whatever_clients_do() {
     let mut node = Node::new(Setup::default());
     let client = node.client(0, "c");
     node.subscribed(client, "t", QoS::AtMostOnce);
@@ -169,9 +169,9 @@ fn draining_ends_at_the_deadline_whatever_clients_do() {
     node.settle();
     node.command(|| Command::Drain { within: Duration::from_secs(1) });
     node.advance(Duration::from_millis(900));
-    assert!(!node.drained[0]);
+    assert!(!node.has_stopped[0]);
     node.advance(Duration::from_millis(200));
-    assert!(node.drained[0]);
+    assert!(node.has_stopped[0]);
 }
 
 /// What the shards hear when an operator drains their node, or does not want that any more.

@@ -149,7 +149,7 @@ struct Node {
     limiter: Arc<ConnLimiter>,
     registry: Arc<TenantRegistry>,
     now: Instant,
-    drained: Vec<bool>,
+    has_stopped: Vec<bool>,
 }
 
 impl Node {
@@ -215,7 +215,7 @@ impl Node {
             limiter,
             registry,
             now,
-            drained: vec![false; setup.shards.into()],
+            has_stopped: vec![false; setup.shards.into()],
         }
     }
 
@@ -245,7 +245,7 @@ impl Node {
             |slot| self.peers.iter().any(|it| (it.shard, it.slot) == (shard, slot) && !it.unread.is_empty());
         self.brokers[shard].end_read_empty(has_unread);
         self.brokers[shard].flush_ahead();
-        self.drained[shard] = self.brokers[shard].continue_drain();
+        self.has_stopped[shard] = self.brokers[shard].continue_shutdown();
         self.brokers[shard].end_turn(0);
         for (to, message) in std::mem::take(&mut self.brokers[shard].to_peers) {
             worked = true;

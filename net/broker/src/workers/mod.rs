@@ -1,4 +1,4 @@
-//! Connections with a [`WorkerFilter`]. This module is between their sessions and the shard's crew, which
+//! Connections with a [`WorkerFilter`]. This module is between their sessions and the shard's supervisor, which
 //! decides what they get and when.
 
 use super::Broker;
@@ -23,7 +23,7 @@ pub(super) struct Workers {
     catalog: Arc<JobCatalog>,
     /// The connections that have had such a subscription. There may be no such queue.
     candidates: BTreeSet<Slot>,
-    /// Those whose offers the crew may not know yet.
+    /// Those whose offers the supervisor may not know yet.
     changed: BTreeSet<Slot>,
     // Buffers for the properties of a job.
     properties: Vec<u8>,
@@ -131,7 +131,8 @@ impl Broker {
         }
     }
 
-    /// Tells the crew of changed workers. A new one waits for its SUBACK, which some clients expect before any job.
+    /// Tells the supervisor of changed workers. A new one waits for its SUBACK, which some clients expect before any
+    /// job.
     #[inline]
     pub(super) fn enrol_workers(&mut self) {
         if self.workers.changed.is_empty() {
@@ -153,7 +154,9 @@ impl Broker {
             (session.tenant(), offers.into_iter().filter_map(with_terms).collect())
         });
         if let Some((tenant, offers)) = found.filter(|_| self.workers.candidates.contains(&slot)) {
-            self.services.ask().with_crew(self.now, |crew| crew.set_offers(self.now, slot, tenant, offers));
+            self.services
+                .ask()
+                .with_supervisor(self.now, |supervisor| supervisor.set_offers(self.now, slot, tenant, offers));
         }
     }
 
@@ -185,7 +188,9 @@ impl Broker {
     #[inline]
     pub(super) fn finish_jobs(&mut self, slot: Slot, tickets: impl Iterator<Item = InboxSeq>, fate: Fate) {
         if self.workers.candidates.contains(&slot) {
-            self.services.ask().with_crew(self.now, |crew| crew.finish(self.now, slot, tickets, fate));
+            self.services
+                .ask()
+                .with_supervisor(self.now, |supervisor| supervisor.finish(self.now, slot, tickets, fate));
         }
     }
 
@@ -206,7 +211,7 @@ impl Broker {
                 Closed::ByClient => Departure::Orderly,
                 _ => Departure::Abrupt,
             };
-            self.services.ask().with_crew(self.now, |crew| crew.close(self.now, slot, departure));
+            self.services.ask().with_supervisor(self.now, |supervisor| supervisor.close(self.now, slot, departure));
         }
     }
 }

@@ -120,7 +120,7 @@ fn whoever_waits_for_a_peer_to_catch_up_is_woken_and_never_far_ahead() {
                         end.unpark();
                     }
                     ring.turn(&mut Vec::new()).expect("turn");
-                    assert!(end.lane_to(ShardId(1)).queue.len() <= BEHIND + BURST as usize);
+                    assert!(end.channel_to(ShardId(1)).queue.len() <= BEHIND + BURST as usize);
                 }
                 sleeps.fetch_add(ring.counters().sleeps, Ordering::Relaxed);
                 return;

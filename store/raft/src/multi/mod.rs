@@ -5,7 +5,7 @@ mod outbox;
 #[cfg(test)]
 mod tests;
 
-pub use outbox::Outbox;
+pub use outbox::HeldMessages;
 
 use crate::effect::Effect;
 use crate::error::Violation;
@@ -35,7 +35,7 @@ pub struct Multi {
     deadlines: BTreeSet<(Instant, RangeId)>,
     /// Groups with inputs since the last turn ended.
     touched: Vec<RangeId>,
-    outbox: Outbox,
+    outbox: HeldMessages,
     scratch: Vec<Effect>,
 }
 

@@ -12,7 +12,7 @@ use bifro_core::range_map::RangeMap;
 /// A message may be sent only when its write is reported durable. A group's messages keep their order, except that
 /// those which need not wait overtake those which do.
 #[derive(Debug, Default)]
-pub struct Outbox {
+pub struct HeldMessages {
     ready: Vec<(NodeId, RangeId, Message)>,
     /// A group keeps its buffer, because a follower holds a message for every append.
     held: RangeMap<Vec<Held>>,
@@ -25,7 +25,7 @@ struct Held {
     after: WriteId,
 }
 
-impl Outbox {
+impl HeldMessages {
     /// Queues an [`crate::Effect::Send`]. If the group has [`MESSAGES_HELD_MAX`] messages waiting, it is dropped, which
     /// the protocol treats as message loss.
     pub fn push(&mut self, range: RangeId, to: NodeId, message: Message, after: WriteId) {

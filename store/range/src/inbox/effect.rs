@@ -11,7 +11,7 @@ use bifro_core::delayed::{DelayedMessage, DelayedOutcome};
 use bifro_core::event::Event;
 use bifro_core::ids::{ConnRef, InboxSeq, TenantIdx};
 use bifro_core::message::Message;
-use bifro_core::ports::{Attached, ConnectionId, Given, InboxMessage, PortError, Receiver, StoredErrand, Subscribed};
+use bifro_core::ports::{Attached, ConnectionId, Given, InboxMessage, PortError, Receiver, StoredPublish, Subscribed};
 
 /// An effect of an [`InboxTable`](super::InboxTable), to be carried out in order.
 #[derive(Debug)]
@@ -179,8 +179,8 @@ pub enum InboxEffect {
         client: Client,
         /// The will.
         will: Arc<Message>,
-        /// Set if the session keeps it until [`InboxTable::finish_errand`](super::InboxTable::finish_errand).
-        stored: Option<StoredErrand>,
+        /// Set if the session keeps it until [`InboxTable::finish_internal`](super::InboxTable::finish_internal).
+        stored: Option<StoredPublish>,
     },
     /// Publish that a connection has ended without detaching.
     OwnerLost {
@@ -189,7 +189,7 @@ pub enum InboxEffect {
         /// The connection.
         connection: ConnectionId,
         /// As for a will.
-        stored: StoredErrand,
+        stored: StoredPublish,
     },
     /// A request that [`InboxTable::admit`](super::InboxTable::admit) has kept waiting is to be repeated.
     AskAgain {
@@ -205,10 +205,10 @@ pub enum InboxEffect {
         /// The message.
         message: Arc<Message>,
         /// As for a will.
-        stored: StoredErrand,
+        stored: StoredPublish,
     },
     /// Publish a delayed message. The table keeps it like a will.
-    DelayedDue(Box<(DelayedMessage, StoredErrand)>),
+    DelayedDue(Box<(DelayedMessage, StoredPublish)>),
     /// Read records, and pass them to [`InboxTable::delayed_read`](super::InboxTable::delayed_read).
     ReadDelayed {
         /// Names the read within its table.

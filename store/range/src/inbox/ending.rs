@@ -25,7 +25,7 @@ const REMAINS: &str = "\0ended ";
 impl InboxTable {
     /// Ends a session, or removes more of its remains.
     pub(super) fn end(&mut self, now: Instant, slot: Slot, effects: &mut Vec<InboxEffect>) {
-        let (range, errand) = (self.range(), self.errands_of(slot));
+        let (range, internal) = (self.range(), self.internals_of(slot));
         let Some(inbox) = self.inboxes.occupant_mut(slot) else { return };
         self.index.remove(inbox);
         inbox.give_up_waiting(&mut self.accounts, effects);
@@ -36,7 +36,7 @@ impl InboxTable {
         inbox.remove_some(range, &mut self.accounts, effects);
         // Its own routes go first, so that it is not chosen as a member again.
         if inbox.subscriptions.len() == 0 && self.transfer.is_none() {
-            inbox.give_up_messages(now, errand, &mut self.accounts, effects);
+            inbox.give_up_messages(now, internal, &mut self.accounts, effects);
         }
         inbox.update_accounts(&mut self.accounts);
         let is_empty = inbox.queue.len() + inbox.subscriptions.len() == 0;

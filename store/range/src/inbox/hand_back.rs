@@ -17,7 +17,7 @@ use alloc::vec::Vec;
 use bifro_core::event::{Event, EventKind};
 use bifro_core::ids::InboxSeq;
 use bifro_core::message::QoS;
-use bifro_core::ports::{ErrandKind, StoredErrand};
+use bifro_core::ports::{InternalKind, StoredPublish};
 use bifro_core::time::Instant;
 
 impl InboxTable {
@@ -95,7 +95,7 @@ impl Inbox {
     pub(super) fn give_up_messages(
         &mut self,
         now: Instant,
-        errand: impl Fn(ErrandKind, bool) -> StoredErrand,
+        internal: impl Fn(InternalKind, bool) -> StoredPublish,
         accounts: &mut Accounts,
         effects: &mut Vec<InboxEffect>,
     ) {
@@ -110,7 +110,7 @@ impl Inbox {
                 self.remove(seq, accounts);
                 continue;
             };
-            let (tenant, stored) = (self.tenant, errand(ErrandKind::HandBack(seq), queued.held));
+            let (tenant, stored) = (self.tenant, internal(InternalKind::HandBack(seq), queued.held));
             for route in shared.iter().cloned() {
                 effects.push(InboxEffect::Redeliver { tenant, route, message: message.message.clone(), stored });
             }

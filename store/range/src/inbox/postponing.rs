@@ -18,7 +18,7 @@ use crate::key::ReplyTo;
 use alloc::vec::Vec;
 use bifro_core::client::Client;
 use bifro_core::message::QoS;
-use bifro_core::ports::{DetachState, ErrandKind, StoredErrand};
+use bifro_core::ports::{DetachState, InternalKind, StoredPublish};
 use bifro_core::time::Instant;
 use bifro_core::timing::CHANGES_POSTPONED_MAX;
 
@@ -47,11 +47,11 @@ impl InboxTable {
         }
     }
 
-    /// As [`Self::finish_errand`], but nothing waits for the deletion of a will up to `will_qos_max`.
-    pub fn finish_errand_lazily(
+    /// As [`Self::finish_internal`], but nothing waits for the deletion of a will up to `will_qos_max`.
+    pub fn finish_internal_lazily(
         &mut self,
         now: Instant,
-        errand: StoredErrand,
+        internal: StoredPublish,
         will_qos_max: QoS,
         effects: &mut Vec<InboxEffect>,
     ) -> bool {
@@ -59,10 +59,10 @@ impl InboxTable {
             matches!(&inbox.presence, Presence::Detached { will: Some((_, will)), .. } if will.qos() <= will_qos_max)
                 && inbox.is_bare(inbox.is_expired(now))
         };
-        let may_wait = matches!(errand.kind, ErrandKind::Will(_))
+        let may_wait = matches!(internal.kind, InternalKind::Will(_))
             && self.may_postpone()
-            && self.inboxes.occupant(errand.inbox.1).is_some_and(is_harmless);
-        let was_open = self.finish_errand(now, errand, effects);
+            && self.inboxes.occupant(internal.inbox.1).is_some_and(is_harmless);
+        let was_open = self.finish_internal(now, internal, effects);
         if may_wait && was_open {
             self.postpone(now, true);
         }

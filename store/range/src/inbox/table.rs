@@ -95,7 +95,7 @@ pub struct InboxTable {
     pub(super) dates_read_by: Option<Calendar>,
     /// The table was loaded by the leader of a replicated range.
     pub(super) is_replicated: bool,
-    /// See [`StoredErrand::leadership`](bifro_core::ports::StoredErrand::leadership).
+    /// See [`StoredPublish::leadership`](bifro_core::ports::StoredPublish::leadership).
     pub(super) leadership: u64,
     pub(super) waiters: BTreeMap<Slot, Waiters>,
     /// Publishers that wait for slow clients.

@@ -44,7 +44,7 @@ impl InboxTable {
 
     /// Runs the due timers of a session without an owner, sets its next deadline and writes its record.
     pub(super) fn fire_and_write(&mut self, now: Instant, slot: Slot, effects: &mut Vec<InboxEffect>) {
-        let (range, errand) = (self.range(), self.errands_of(slot));
+        let (range, internal) = (self.range(), self.internals_of(slot));
         let Some(inbox) = self.inboxes.occupant_mut(slot) else { return };
         if matches!(inbox.presence, Presence::Expected { until: Some(until), .. } if until <= now) {
             inbox.give_up_owner(now);
@@ -55,7 +55,7 @@ impl InboxTable {
             dates.filter(|at| **at <= now).for_each(|at| *at = Instant::default());
         }
         if self.transfer.is_none() {
-            inbox.send_farewell(now, errand, effects);
+            inbox.send_farewell(now, internal, effects);
             if inbox.is_expired(now) && !inbox.activity.farewell.is_sending {
                 return self.end(now, slot, effects);
             }

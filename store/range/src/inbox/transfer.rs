@@ -14,7 +14,7 @@ use alloc::boxed::Box;
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use bifro_core::ids::{InboxSeq, RangeIdx, Slot};
-use bifro_core::ports::{ErrandKind, OpenLookup, RetainedRest, StoredErrand};
+use bifro_core::ports::{InternalKind, OpenLookup, RetainedRest, StoredPublish};
 
 /// A transfer that is being prepared.
 #[derive(Debug, Default)]
@@ -31,17 +31,17 @@ impl InboxTable {
         self.transfer.get_or_insert_default();
     }
 
-    /// Whether an errand is on its way to its receivers.
+    /// Whether an internal publish is on its way to its receivers.
     pub fn is_sending(&self) -> bool {
         let is_offering = |inbox: &Inbox| inbox.on_offer().any(|seq| !self.is_paused(inbox.slot, seq));
         self.inboxes.iter().any(|inbox| inbox.activity.farewell.is_sending || is_offering(inbox))
             || self.schedules.is_sending()
     }
 
-    /// See `RangeServices::pause_errand`.
-    pub fn pause_errand(&mut self, errand: StoredErrand) {
-        if let (Some(transfer), ErrandKind::HandBack(seq)) = (&mut self.transfer, errand.kind) {
-            transfer.paused.insert((errand.inbox.1, seq));
+    /// See `RangeServices::pause_internal`.
+    pub fn pause_internal(&mut self, internal: StoredPublish) {
+        if let (Some(transfer), InternalKind::HandBack(seq)) = (&mut self.transfer, internal.kind) {
+            transfer.paused.insert((internal.inbox.1, seq));
         }
     }
 

@@ -16,7 +16,7 @@ use alloc::vec::Vec;
 use bifro_core::client::Client;
 use bifro_core::ids::Slot;
 use bifro_core::message::Message;
-use bifro_core::ports::{ConnectionId, ErrandKind, ErrandState, PortError, StoredErrand};
+use bifro_core::ports::{ConnectionId, InternalKind, InternalState, PortError, StoredPublish};
 use bifro_core::tenant::TenantCtx;
 use bifro_core::time::{Instant, earlier};
 use bifro_core::timing::{ENDING_WAIT_MAX, PRESENCE_WAIT_MAX};
@@ -128,42 +128,42 @@ impl InboxTable {
         core::mem::take(&mut self.waiters).into_values().filter_map(|waiters| Some(waiters.arrival?.0)).collect()
     }
 
-    /// Names the errands of a session.
-    pub(super) fn errands_of(&self, slot: Slot) -> impl Fn(ErrandKind, bool) -> StoredErrand + use<> {
+    /// Names the internal publishes of a session.
+    pub(super) fn internals_of(&self, slot: Slot) -> impl Fn(InternalKind, bool) -> StoredPublish + use<> {
         let (inbox, leadership, is_durable) = ((self.range(), slot), self.leadership, self.accounts.is_durable());
-        move |kind, is_repeated| StoredErrand { inbox, kind, leadership, is_durable, is_repeated }
+        move |kind, is_repeated| StoredPublish { inbox, kind, leadership, is_durable, is_repeated }
     }
 
-    /// See `RangeServices::errand_state`.
-    pub fn errand_state(&self, errand: StoredErrand) -> ErrandState {
-        let slot = errand.inbox.1;
-        let has_it = |inbox: &Inbox| match errand.kind {
-            ErrandKind::HandBack(seq) => inbox.has_ended() && inbox.queue.entry(seq).is_some(),
-            kind => inbox.activity.farewell.is_sending && kind == inbox.next_errand(),
+    /// See `RangeServices::internal_state`.
+    pub fn internal_state(&self, internal: StoredPublish) -> InternalState {
+        let slot = internal.inbox.1;
+        let has_it = |inbox: &Inbox| match internal.kind {
+            InternalKind::HandBack(seq) => inbox.has_ended() && inbox.queue.entry(seq).is_some(),
+            kind => inbox.activity.farewell.is_sending && kind == inbox.next_internal(),
         };
-        let (is_kept, waiters) = match errand.kind {
-            ErrandKind::Delayed(id) => (self.schedules.is_open(slot.index, id), None),
+        let (is_kept, waiters) = match internal.kind {
+            InternalKind::Delayed(id) => (self.schedules.is_open(slot.index, id), None),
             _ => (self.inboxes.occupant(slot).is_some_and(has_it), self.waiters.get(&slot)),
         };
         match waiters.and_then(|waiters| waiters.arrival) {
-            _ if errand.leadership != self.leadership || !is_kept => ErrandState::Gone,
-            Some((_, since)) => ErrandState::Awaited(since),
-            None if matches!(errand.kind, ErrandKind::HandBack(seq) if self.is_paused(slot, seq)) => {
-                ErrandState::Paused
+            _ if internal.leadership != self.leadership || !is_kept => InternalState::Gone,
+            Some((_, since)) => InternalState::Awaited(since),
+            None if matches!(internal.kind, InternalKind::HandBack(seq) if self.is_paused(slot, seq)) => {
+                InternalState::Paused
             }
-            None if self.transfer.is_some() => ErrandState::Urgent,
-            None => ErrandState::Open,
+            None if self.transfer.is_some() => InternalState::Urgent,
+            None => InternalState::Open,
         }
     }
 
-    /// Deletes an errand that is published or given up. Returns false if the table does not have it.
-    pub fn finish_errand(&mut self, now: Instant, errand: StoredErrand, effects: &mut Vec<InboxEffect>) -> bool {
-        let (slot, is_open) = (errand.inbox.1, self.errand_state(errand) != ErrandState::Gone);
-        if let ErrandKind::Delayed(id) = errand.kind {
+    /// Deletes an internal publish that is published or given up. Returns false if the table does not have it.
+    pub fn finish_internal(&mut self, now: Instant, internal: StoredPublish, effects: &mut Vec<InboxEffect>) -> bool {
+        let (slot, is_open) = (internal.inbox.1, self.internal_state(internal) != InternalState::Gone);
+        if let InternalKind::Delayed(id) = internal.kind {
             return is_open && self.finish_delayed(slot.index, id);
         }
         let Some(inbox) = self.inboxes.occupant_mut(slot).filter(|_| is_open) else { return false };
-        if let ErrandKind::HandBack(seq) = errand.kind {
+        if let InternalKind::HandBack(seq) = internal.kind {
             inbox.remove(seq, &mut self.accounts);
             inbox.update_accounts(&mut self.accounts);
             self.set_deadline(slot);
@@ -201,21 +201,25 @@ impl Inbox {
             || will.as_ref().is_some_and(|(at, _)| *at <= now || self.is_expired(now))
     }
 
-    fn next_errand(&self) -> ErrandKind {
-        if self.activity.farewell.lost.is_some() { ErrandKind::Loss(self.epoch) } else { ErrandKind::Will(self.epoch) }
+    fn next_internal(&self) -> InternalKind {
+        if self.activity.farewell.lost.is_some() {
+            InternalKind::Loss(self.epoch)
+        } else {
+            InternalKind::Will(self.epoch)
+        }
     }
 
     /// Has the next part of the farewell published, if one is due. The caller writes the record.
     pub(super) fn send_farewell(
         &mut self,
         now: Instant,
-        errand: impl Fn(ErrandKind, bool) -> StoredErrand,
+        internal: impl Fn(InternalKind, bool) -> StoredPublish,
         effects: &mut Vec<InboxEffect>,
     ) {
         if self.activity.farewell.is_sending || !self.owes_farewell(now) {
             return;
         }
-        let (client, stored) = (self.client.clone(), errand(self.next_errand(), self.activity.farewell.is_begun));
+        let (client, stored) = (self.client.clone(), internal(self.next_internal(), self.activity.farewell.is_begun));
         let Presence::Detached { will, .. } = &mut self.presence else { return };
         if !stored.is_durable {
             return effects.extend(will.take().map(|(_, will)| InboxEffect::WillDue { client, will, stored: None }));

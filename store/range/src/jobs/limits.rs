@@ -20,7 +20,7 @@ pub(super) const ORDER_BYTES_MAX: usize = 4 << 20;
 /// Bytes of dead letters at which a commit is full. The rest go into the next one.
 pub(super) const LETTER_BYTES_MAX: usize = 1 << 20;
 
-/// Jobs that a partition gives to a worker whose pace it does not know yet.
+/// Jobs that a partition gives to a worker whose capacity it does not know yet.
 pub(super) const FIRST_WINDOW: u16 = 8;
 
 /// A worker's window shrinks if a job takes this many times as long as usual, and longer than [`SLOW_FROM`].
@@ -62,10 +62,10 @@ pub(super) const BUSY_FOR: Duration = Duration::from_secs(2);
 /// How long a new dispatcher waits for the answers to its greeting. A silent link has ended by then.
 pub(super) const GREETING_TIMEOUT: Duration = LINK_IDLE;
 
-/// How long a crew remembers the deliveries of a worker that has left, if no dispatcher confirms them.
+/// How long a supervisor remembers the deliveries of a worker that has left, if no dispatcher confirms them.
 pub(super) const FATES_KEPT_FOR: Duration = Duration::from_secs(60);
 
-/// Deadlines are rounded up to this, because a crew checks all its workers together.
+/// Deadlines are rounded up to this, because a supervisor checks all its workers together.
 pub(super) const DEADLINE_TICK: Duration = Duration::from_millis(100);
 
 const _: () = assert!(LINK_IDLE.as_millis() + FAILOVER.as_millis() < FATES_KEPT_FOR.as_millis(), "a leader may fail");

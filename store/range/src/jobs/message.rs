@@ -1,4 +1,4 @@
-//! What dispatchers and crews tell each other, and its encoding between nodes.
+//! What dispatchers and supervisors tell each other, and its encoding between nodes.
 
 use crate::record::{Reader, RecordError, Writer};
 use alloc::sync::Arc;
@@ -7,7 +7,7 @@ use bifro_core::ids::{NodeIdx, ShardId};
 use bifro_core::jobs::{Failure, Fate, Offer};
 use bifro_core::queue::{PartitionEntry, Share};
 
-/// A crew, and the way to it. Over a new link it is a new site, because messages may have been lost.
+/// A supervisor, and the way to it. Over a new link it is a new site, because messages may have been lost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Site {
     /// Its node.
@@ -21,7 +21,7 @@ pub struct Site {
 }
 
 impl Site {
-    /// The crew of a shard of this node.
+    /// The supervisor of a shard of this node.
     pub const fn here(shard: ShardId) -> Self {
         Self { node: NodeIdx::HERE, shard, gateway: shard, link: 0 }
     }
@@ -30,9 +30,9 @@ impl Site {
 /// A worker: one subscription of one connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct WorkerRef {
-    /// Its crew.
+    /// Its supervisor.
     pub site: Site,
-    /// The crew's number for it.
+    /// The supervisor's number for it.
     pub number: u64,
 }
 
@@ -92,7 +92,7 @@ pub enum Order {
 /// An order with its addresses.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ToWorker {
-    /// The number of the worker in its crew.
+    /// The number of the worker in its supervisor.
     pub worker: u64,
     /// The sender.
     pub from: DispatcherRef,
@@ -102,7 +102,7 @@ pub struct ToWorker {
     pub order: Order,
 }
 
-/// What a crew says about one of its workers.
+/// What a supervisor says about one of its workers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum FromWorker {
     /// For all shards: the worker is new, or has changed.

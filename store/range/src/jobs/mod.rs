@@ -1,29 +1,29 @@
 //! Hands the entries of queues to workers, as jobs.
 //!
 //! ```text
-//! partition ◄─ reads, commits ─ Dispatcher ── Order ──► Crew ── PUBLISH ──► worker
-//!            (the leader's shard)          ◄─ Report ──      ◄── PUBACK ──
+//! partition ◄─ reads, commits ─ Dispatcher ── Order ──► Supervisor ── PUBLISH ──► worker
+//!            (the leader's shard)          ◄─ Report ──            ◄── PUBACK ──
 //! ```
-//! A partition has one [`Dispatcher`], which chooses workers, counts deliveries and retries. A shard has one [`Crew`],
-//! which sees all jobs of a connection, from whichever partition. So the crew keeps the window and the deadlines, and
-//! sends a suspect alone.
+//! A partition has one [`Dispatcher`], which chooses workers, counts deliveries and retries. A shard has one
+//! [`Supervisor`], which sees all jobs of a connection, from whichever partition. So the supervisor keeps the window
+//! and the deadlines, and sends a suspect alone.
 //!
 //! # Why a change of leader repeats no job
-//! A crew remembers how each delivery has ended, until the dispatcher says that this is durable. A new dispatcher first
-//! greets every worker. From then on the crew ignores earlier dispatchers, and it answers with what it remembers and
-//! with the jobs that the worker still has. The dispatcher hands out nothing before all have answered.
+//! A supervisor remembers how each delivery has ended, until the dispatcher says that this is durable. A new dispatcher
+//! first greets every worker. From then on the supervisor ignores earlier dispatchers, and it answers with what it
+//! remembers and with the jobs that the worker still has. The dispatcher hands out nothing before all have answered.
 
-mod crew;
-mod desk;
+mod capacity;
 mod dispatcher;
 mod keys;
 pub mod limits;
 mod message;
-mod pace;
 mod pool;
+mod supervisor;
 #[cfg(test)]
 mod tests;
+mod workload;
 
-pub use crew::{Crew, CrewEffect};
 pub use dispatcher::{Dispatcher, DispatcherEffect};
 pub use message::{DispatcherRef, FromWorker, Job, JobRef, Order, Report, Site, ToWorker, WorkerRef};
+pub use supervisor::{Supervisor, SupervisorEffect};

@@ -24,14 +24,14 @@ struct Turn {
 
 #[derive(Debug, Default)]
 struct Member {
-    /// The window that the worker has offered, and the one that its pace allows.
+    /// The window that the worker has offered, and the one that its capacity allows.
     offered: u16,
     window: u16,
     jobs: usize,
     suspects: usize,
     turn: Turn,
     has_answered: bool,
-    /// When it last got a job, if its crew may not have sent all of them.
+    /// When it last got a job, if its supervisor may not have sent all of them.
     given_at: Option<Instant>,
 }
 

@@ -2,8 +2,9 @@
 //!
 //! A *staging* puts a blob on the disks of the nodes that are about to store its message. Only the publisher waits for
 //! that, and the ranges then find the blob in place. Safety does not depend on it, because each replica
-//! [checks](bifro_store::host::BlobRequest) for itself. So a staging does not wait for a node that is slow or has no link.
-//! While it waits for a thin link, it repeats its offers to the other nodes. They would collect their files otherwise.
+//! [checks](bifro_store::host::BlobRequest) for itself. So a staging does not wait for a node that is slow or has no
+//! link. While it waits for a thin link, it repeats its offers to the other nodes. They would collect their files
+//! otherwise.
 //!
 //! A *loan* follows a frame that names a blob to which perhaps no record refers.
 //!

@@ -415,7 +415,7 @@ impl InboxService {
     }
 }
 
-/// What the driver gets for an effect that is addressed to nobody: an errand or an event.
+/// What the driver gets for an effect that is addressed to nobody: an internal publish or an event.
 fn completion_of(effect: InboxEffect) -> Option<Completion> {
     Some(match effect {
         InboxEffect::WillDue { client, will, stored } => Completion::WillDue { client, will, stored },

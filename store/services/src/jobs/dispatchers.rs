@@ -1,7 +1,7 @@
 //! Starts, drives and ends the dispatchers of the partitions that this shard serves.
 //!
 //! Every shard knows all workers of the cluster. So a new leader can greet them at once. A dispatcher may be ended at
-//! any time, because the next one learns from the partition and the crews what it has known.
+//! any time, because the next one learns from the partition and the supervisors what it has known.
 
 use super::JobMessage;
 use crate::context::Context;

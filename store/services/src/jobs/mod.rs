@@ -1,10 +1,10 @@
-//! Carries jobs between the [dispatchers and crews](bifro_range::jobs) of all shards and nodes.
+//! Carries jobs between the [dispatchers and supervisors](bifro_range::jobs) of all shards and nodes.
 //!
 //! ```text
-//! crew ◄── its shard's own link ──► gateway: the shard where that link arrives ◄── mesh ──► dispatcher
+//! supervisor ◄── its shard's own link ──► gateway: the shard where that link arrives ◄── mesh ──► dispatcher
 //! ```
 //! All messages between a worker and a dispatcher take this one way, so they keep their order. When the link ends, the
-//! gateway declares its workers lost. The crew announces them again over the next link.
+//! gateway declares its workers lost. The supervisor announces them again over the next link.
 
 mod dispatchers;
 
@@ -14,7 +14,7 @@ use super::wire::Remote;
 use bifro_core::ids::{NodeIdx, TenantIdx};
 use bifro_core::ports::{Completion, Via};
 use bifro_core::time::{Instant, earlier};
-use bifro_range::jobs::{Crew, CrewEffect, FromWorker, Site, ToWorker, WorkerRef};
+use bifro_range::jobs::{FromWorker, Site, Supervisor, SupervisorEffect, ToWorker, WorkerRef};
 use dispatchers::Dispatchers;
 use std::collections::BTreeMap;
 
@@ -32,7 +32,7 @@ pub enum JobMessage {
 /// One shard's part in the way of jobs.
 #[derive(Default)]
 pub(crate) struct JobService {
-    crew: Crew,
+    supervisor: Supervisor,
     pub(crate) dispatchers: Dispatchers,
     /// The sites whose gateway is this shard.
     sites: BTreeMap<Peer, Site>,
@@ -40,46 +40,46 @@ pub(crate) struct JobService {
 }
 
 impl JobService {
-    /// Calls the crew, and carries out its effects.
-    pub(crate) fn with_crew(&mut self, cx: &mut Context, call: impl FnOnce(&mut Crew)) {
-        call(&mut self.crew);
+    /// Calls the supervisor, and carries out its effects.
+    pub(crate) fn with_supervisor(&mut self, cx: &mut Context, call: impl FnOnce(&mut Supervisor)) {
+        call(&mut self.supervisor);
         let site = Site::here(cx.layout.shard);
-        for effect in self.crew.effects() {
+        for effect in self.supervisor.effects() {
             match effect {
-                CrewEffect::Announce(tenant, number, message) => {
+                SupervisorEffect::Announce(tenant, number, message) => {
                     cx.send_to_nodes(&cx.links.up(), tenant, &to_wire(number, &message));
                     pass_on(cx, Some(tenant), WorkerRef { site, number }, message);
                 }
-                CrewEffect::Tell(NodeIdx::HERE, number, message) => {
+                SupervisorEffect::Tell(NodeIdx::HERE, number, message) => {
                     pass_on(cx, None, WorkerRef { site, number }, message)
                 }
-                CrewEffect::Tell(node, number, message) => {
+                SupervisorEffect::Tell(node, number, message) => {
                     cx.send_remote(Via::To(node), None, &to_wire(number, &message));
                 }
-                CrewEffect::Send(handout) => {
+                SupervisorEffect::Send(handout) => {
                     cx.metrics.jobs_sent.add(handout.jobs.len() as u64);
                     cx.metrics
                         .jobs_retried
                         .add(handout.jobs.iter().filter(|(delivery, _)| *delivery > 1).count() as u64);
                     cx.out.complete(Completion::Jobs(handout));
                 }
-                CrewEffect::Dismiss(slot) => cx.out.complete(Completion::WorkerHangs(slot)),
+                SupervisorEffect::Dismiss(slot) => cx.out.complete(Completion::WorkerHangs(slot)),
             }
         }
     }
 
     pub(crate) const fn is_held(&self) -> bool {
-        self.crew.is_held()
+        self.supervisor.is_held()
     }
 
     pub(crate) fn has_workers(&self) -> bool {
-        self.crew.offers().next().is_some()
+        self.supervisor.offers().next().is_some()
     }
 
     pub(crate) fn handle(&mut self, cx: &mut Context, now: Instant, message: JobMessage) {
         match message {
             JobMessage::Order(Site { node: NodeIdx::HERE, .. }, order) => {
-                self.with_crew(cx, |crew| crew.handle_order(now, NodeIdx::HERE, order));
+                self.with_supervisor(cx, |supervisor| supervisor.handle_order(now, NodeIdx::HERE, order));
             }
             JobMessage::Order(site, order) => {
                 let peer = Peer { node: site.node, shard: site.shard };
@@ -104,7 +104,7 @@ impl JobService {
         match (via, message) {
             (Via::To(node), Remote::ToWorker { bytes }) => {
                 let Ok(order) = ToWorker::decode(&bytes) else { return false };
-                self.with_crew(cx, |crew| crew.handle_order(now, node, order));
+                self.with_supervisor(cx, |supervisor| supervisor.handle_order(now, node, order));
             }
             (Via::From(node, shard), Remote::FromWorker { number, bytes }) => {
                 let Ok(message) = FromWorker::decode(&bytes) else { return false };
@@ -122,13 +122,13 @@ impl JobService {
     pub(crate) fn link_up(&mut self, cx: &mut Context, now: Instant, node: NodeIdx) {
         // The end of the previous link may not have been reported.
         self.link_down(cx, now, node);
-        for (tenant, number, offer) in self.crew.offers() {
+        for (tenant, number, offer) in self.supervisor.offers() {
             cx.send_remote(Via::To(node), Some(tenant), &to_wire(number, &FromWorker::Offers(offer.clone())));
         }
     }
 
     pub(crate) fn link_down(&mut self, cx: &mut Context, now: Instant, node: NodeIdx) {
-        self.with_crew(cx, |crew| crew.link_down(now, node));
+        self.with_supervisor(cx, |supervisor| supervisor.link_down(now, node));
     }
 
     /// The links from some peers have ended, or are replaced.
@@ -139,7 +139,7 @@ impl JobService {
     }
 
     pub(crate) fn next_timeout(&self) -> Option<Instant> {
-        earlier(self.crew.next_timeout(), self.dispatchers.next_timeout())
+        earlier(self.supervisor.next_timeout(), self.dispatchers.next_timeout())
     }
 }
 

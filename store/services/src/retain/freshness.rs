@@ -2,7 +2,7 @@
 //! messages.
 //!
 //! A shard has *caught up* with another retain node when all shards of that one have finished their
-//! [comparisons](super::comparisons), and its [lease](crate::leases) holds. The lease matters after a freeze:
+//! [comparisons](super::anti_entropy), and its [lease](crate::leases) holds. The lease matters after a freeze:
 //! it has ended by the clock, while the links still seem to be up.
 //!
 //! A shard is *behind* after its start, and once it is caught up with no majority of the retain nodes, itself included.

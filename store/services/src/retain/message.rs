@@ -7,7 +7,7 @@ use bifro_core::ports::Flush;
 use bifro_core::ports::{PortError, RetainedMessage};
 use bifro_range::retain::{Digests, Find, Reached, Replica, Version};
 
-/// An event in a peer's [comparison](super::comparisons) with this node.
+/// An event in a peer's [comparison](super::anti_entropy) with this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Progress {
     /// A link has come up.

@@ -6,11 +6,11 @@
 //! In a cluster, each node with the retain role is a *retain node*: it has all messages, and [`replication`] keeps the
 //! copies equal. A node without the role sends [`lookups`] to a retain node, which [serves them](requests).
 //!
-//! Retain nodes that meet make [`comparisons`], in [`steps`]. Meanwhile, searches may have to wait for [`freshness`].
-//! The loss of a node causes [`repeats`].
+//! Retain nodes that meet make [comparisons](anti_entropy), in [`steps`]. Meanwhile, searches may have to wait for
+//! [`freshness`]. The loss of a node causes [`repeats`].
 
+mod anti_entropy;
 mod branches;
-mod comparisons;
 mod conversion;
 mod freshness;
 mod lookups;
@@ -26,7 +26,7 @@ mod steps;
 mod summary;
 
 #[cfg(test)]
-pub(super) use comparisons::{STEP_BYTES, STEP_TOPICS};
+pub(super) use anti_entropy::{STEP_BYTES, STEP_TOPICS};
 pub(crate) use message::RetainMessage;
 pub(crate) use summary::Summaries;
 
@@ -34,6 +34,7 @@ use super::blobs::{self, Need, Waiter};
 use super::context::{Context, Layout};
 use super::ranges::RangeSet;
 use super::wire::Remote;
+use anti_entropy::Comparison;
 use bifro_core::ids::{NodeIdx, RangeIdx, ReqId, ShardId, TenantIdx};
 use bifro_core::nodes::{Node, Nodes};
 use bifro_core::ports::{Completion, Flush, RetainedMessage, RetainedRest};
@@ -43,7 +44,6 @@ use bifro_core::time::Instant;
 use bifro_range::ReplyTo;
 use bifro_range::retain::{FindLimits, Replica, RetainEffect, RetainTable};
 use branches::Branches;
-use comparisons::Comparison;
 use conversion::Conversion;
 use freshness::Freshness;
 use lookups::{Lookups, Operation};

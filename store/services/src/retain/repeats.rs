@@ -1,4 +1,4 @@
-//! Repeats the [comparisons](super::comparisons) after a node with retained messages has died or left. That node may
+//! Repeats the [comparisons](super::anti_entropy) after a node with retained messages has died or left. That node may
 //! have given a message to only some of the others, and their links stay up.
 //!
 //! The live node with the lowest id is the hub. All others compare with the hub, and then the hub compares with all

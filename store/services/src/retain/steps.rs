@@ -1,4 +1,4 @@
-//! The receiving side of a [comparison](super::comparisons).
+//! The receiving side of a [comparison](super::anti_entropy).
 //!
 //! The shard where the link arrives passes digests and offers on to their ranges. It answers a step when every shard
 //! has confirmed it: messages between two shards keep their order, so all answers to the step have been sent by then.

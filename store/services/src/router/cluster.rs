@@ -204,7 +204,7 @@ impl RangeServices {
         }
         self.handle_route_timeout(now);
         if self.jobs.is_held() && self.cluster().are_receivers_known() {
-            self.jobs.with_crew(&mut self.cx, |crew| crew.release(now));
+            self.jobs.with_supervisor(&mut self.cx, |supervisor| supervisor.release(now));
         }
         if let Some(leaderships) = &mut self.leaderships {
             leaderships.handle_timeout(&mut self.cx, now, &mut self.inbox, &mut self.dist);

@@ -3,7 +3,7 @@
 use crate::RangeServices;
 use bifro_core::jobs::JobCatalog;
 use bifro_core::time::Instant;
-use bifro_range::jobs::Crew;
+use bifro_range::jobs::Supervisor;
 use std::sync::Arc;
 
 impl RangeServices {
@@ -14,8 +14,8 @@ impl RangeServices {
     }
 
     /// Calls the workers of this shard.
-    pub fn with_crew(&mut self, now: Instant, call: impl FnOnce(&mut Crew)) {
-        self.jobs.with_crew(&mut self.cx, call);
+    pub fn with_supervisor(&mut self, now: Instant, call: impl FnOnce(&mut Supervisor)) {
+        self.jobs.with_supervisor(&mut self.cx, call);
         self.run_local(now);
     }
 
@@ -26,7 +26,7 @@ impl RangeServices {
 
     pub(super) fn advance_jobs(&mut self, now: Instant) {
         if !self.jobs.dispatchers.is_unused() {
-            // A crew announces its workers before its shard's routes.
+            // A supervisor announces its workers before its shard's routes.
             let knows_all_workers = self.leases.unsynced().is_empty();
             self.jobs.dispatchers.advance(&mut self.cx, now, &mut self.inbox, &mut self.dist, knows_all_workers);
             self.run_local(now);

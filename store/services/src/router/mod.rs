@@ -80,7 +80,7 @@ impl RangeServices {
             self.dict.handle_pause(pause.ended_at);
         }
         if pause.may_be_long() && self.leaderships.is_some() {
-            self.jobs.with_crew(&mut self.cx, |crew| crew.hold());
+            self.jobs.with_supervisor(&mut self.cx, |supervisor| supervisor.hold());
         }
         self.begin_turn(pause.ended_at);
         self.run_local(pause.ended_at);
@@ -111,7 +111,7 @@ impl RangeServices {
         self.inbox.handle_timeout(&mut self.cx, now, &mut self.dist);
         self.retain.handle_timeout(&mut self.cx, now);
         self.blobs.handle_timeout(&mut self.cx, now);
-        self.jobs.with_crew(&mut self.cx, |crew| crew.handle_timeout(now));
+        self.jobs.with_supervisor(&mut self.cx, |supervisor| supervisor.handle_timeout(now));
         self.run_local(now);
     }
 

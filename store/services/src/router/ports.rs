@@ -8,8 +8,8 @@ use bifro_core::client::Client;
 use bifro_core::ids::{ConnRef, InboxSeq, NodeIdx, RangeIdx, ReqId, ShardId, Slot, TenantIdx};
 use bifro_core::message::Message;
 use bifro_core::ports::{
-    AttachTerms, Completion, DetachState, ErrandState, Flush, GroupName, InHand, InboxOwner, InboxPlaces, Matches,
-    Origin, PortError, Receiver, RetainedMessage, RetainedRest, StoredErrand, SubOptions,
+    AttachTerms, Completion, DetachState, Flush, GroupName, InHand, InboxOwner, InboxPlaces, InternalState, Matches,
+    Origin, PortError, Receiver, RetainedMessage, RetainedRest, StoredPublish, SubOptions,
 };
 use bifro_core::roles::Roles;
 use bifro_core::round::Standing;
@@ -267,19 +267,20 @@ impl RangeServices {
         self.ask(now, owner.inbox.0, InboxRequest::Step { req, step: ExchangeStep::Hold(owner_ref(&owner), seq) });
     }
 
-    /// Whether an errand is still to be published here.
-    pub fn errand_state(&self, errand: StoredErrand) -> ErrandState {
-        self.inbox.table(&self.cx, errand.inbox.0).errand_state(errand)
+    /// Whether an internal publish is still to be published here.
+    pub fn internal_state(&self, internal: StoredPublish) -> InternalState {
+        self.inbox.table(&self.cx, internal.inbox.0).internal_state(internal)
     }
 
-    /// Deletes an errand that is published or given up. Completes with [`Completion::Inserted`] when that is durable.
-    pub fn finish_errand(&mut self, now: Instant, req: ReqId, errand: StoredErrand) {
+    /// Deletes an internal publish that is published or given up. Completes with [`Completion::Inserted`] when that is
+    /// durable.
+    pub fn finish_internal(&mut self, now: Instant, req: ReqId, internal: StoredPublish) {
         let Self { inbox, cx, dist, .. } = self;
         let to = ReplyTo { node: NodeIdx::HERE, shard: cx.layout.shard, announcement: 0, req };
-        inbox.call(cx, dist, errand.inbox.0, |table, cx, effects| {
+        inbox.call(cx, dist, internal.inbox.0, |table, cx, effects| {
             let was_open = match cx.is_stopping {
-                true => table.finish_errand(now, errand, effects),
-                false => table.finish_errand_lazily(now, errand, cx.repeatable_will_qos(), effects),
+                true => table.finish_internal(now, internal, effects),
+                false => table.finish_internal_lazily(now, internal, cx.repeatable_will_qos(), effects),
             };
             let result = if was_open { Ok(()) } else { Err(PortError::Unavailable) };
             effects.push(InboxEffect::Inserted { to, result });
@@ -288,8 +289,9 @@ impl RangeServices {
     }
 
     /// A delayed message is over, and its receivers have room, so the next one may take its place.
-    pub fn vacate_errand(&mut self, now: Instant, errand: StoredErrand) {
-        self.inbox.call(&mut self.cx, &mut self.dist, errand.inbox.0, |table, _, _| table.vacate_errand(now, errand));
+    pub fn vacate_internal(&mut self, now: Instant, internal: StoredPublish) {
+        self.inbox
+            .call(&mut self.cx, &mut self.dist, internal.inbox.0, |table, _, _| table.vacate_internal(now, internal));
         self.run_local(now);
     }
 
@@ -304,8 +306,8 @@ impl RangeServices {
     }
 
     /// Lets a planned change of leader go ahead without a handed-back message, which must not be on its way.
-    pub fn pause_errand(&mut self, errand: StoredErrand) {
-        self.inbox.table_mut(&self.cx, errand.inbox.0).pause_errand(errand);
+    pub fn pause_internal(&mut self, internal: StoredPublish) {
+        self.inbox.table_mut(&self.cx, internal.inbox.0).pause_internal(internal);
     }
 
     /// As [`Self::commit`], for messages that the client may not read. Those of shared groups go to other members.

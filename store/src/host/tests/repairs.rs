@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::harm::{Harm, stored_files};
-use crate::reading::Pace;
+use crate::reading::ReadRate;
 use std::fs;
 use std::path::Path;
 
@@ -115,8 +115,9 @@ fn the_scan_finds_damage_in_each_kind_of_file_of_a_running_node() {
             rig.record(A, b"last", Some(&[1; 7_000]));
             rig.turn_until(|rig| figure(rig, "kv_checkpoints") > 0);
             let (log, base) = (rig.node.wal.scan().expect("real"), rig.node.files.clone().expect("real").0);
-            let finds =
-                || log.run(dir.path(), &Pace::default()).is_some() || base.scan_files(&Pace::default()).is_some();
+            let finds = || {
+                log.run(dir.path(), &ReadRate::default()).is_some() || base.scan_files(&ReadRate::default()).is_some()
+            };
             assert!(!finds());
             let file = stored_files(dir.path()).into_iter().rfind(|file| file.to_string_lossy().contains(kind));
             harm.apply(&file.expect("there is one"), 500);
@@ -151,14 +152,14 @@ fn a_flipped_bit_in_the_number_of_a_checkpoint_brings_no_old_value_back() {
 }
 
 #[test]
-fn a_running_node_replaces_its_witness_and_so_notices_a_later_loss() {
+fn a_running_node_replaces_its_manifest_and_so_notices_a_later_loss() {
     for harm in HARMS {
         let dir = tempfile::tempdir().expect("a directory");
         let mut rig = Rig::open(&dir, config());
         let gate = rig.record(A, b"key", Some(&[1; 7_000]));
         rig.wait(A, gate);
         harm.apply(&dir.path().join("WITNESS"), 500);
-        rig.node.wal.scan().expect("real").check_witness();
+        rig.node.wal.scan().expect("real").check_manifest();
         drop(rig);
         Harm::Cut.apply(&dir.path().join("wal/0000000000000001.raftlog"), 500);
         let [(term, records), _] = start(dir.path());

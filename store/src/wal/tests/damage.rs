@@ -9,13 +9,13 @@ const A: GroupId = GroupId(1);
 /// Three batches of one entry each, with payloads that are easy to find. The sync of the last has not ended.
 fn written(dir: &Path) -> PathBuf {
     let mut bench = open(dir, small());
-    let mut witness = Vec::new();
+    let mut manifest = Vec::new();
     for index in 1..=3 {
-        witness = std::fs::read(dir.join(WITNESS)).expect("there");
+        manifest = std::fs::read(dir.join(WITNESS)).expect("there");
         bench.write(append(A, index..index + 1, format!("payload number {index}").as_bytes()));
     }
     drop(bench);
-    std::fs::write(dir.join(WITNESS), witness).expect("written");
+    std::fs::write(dir.join(WITNESS), manifest).expect("written");
     dir.join("wal").join(format!("{:016}.raftlog", 1))
 }
 

@@ -39,7 +39,7 @@ fn a_device_that_fails_while_the_log_is_opened_is_named_once() {
     failing.store(true, Ordering::Relaxed);
     let shared = Arc::new(Shared::new(config, noting(&reasons)));
     // As when the directory cannot be synced: the engine is dropped before the log is open.
-    drop(open_engine(dir.path(), &shared, witness_of(dir.path())));
+    drop(open_engine(dir.path(), &shared, manifest_of(dir.path())));
     assert_eq!(*reasons.lock().expect("not poisoned"), ["write-ahead log: syncing a file failed: the device is gone"]);
 }
 

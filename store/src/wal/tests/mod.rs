@@ -40,8 +40,8 @@ pub(super) fn small() -> WalConfig {
     }
 }
 
-fn witness_of(dir: &Path) -> Arc<Witness> {
-    Arc::new(Witness::new(dir, witness::Known::read(dir).expect("readable")))
+fn manifest_of(dir: &Path) -> Arc<Manifest> {
+    Arc::new(Manifest::new(dir, manifest::Known::read(dir).expect("readable")))
 }
 
 pub(super) fn try_open(dir: &Path, config: WalConfig, fatal: Fatal) -> Result<Bench, OpenError> {

@@ -25,9 +25,9 @@ fn engine_with(dir: &Path, config: WalConfig) -> Log {
     std::fs::create_dir_all(&wal).expect("a directory");
     let fatal: Fatal = Arc::new(|reason| panic!("fatal: {reason}"));
     let shared = Arc::new(Shared::new(config, fatal));
-    let witness = witness_of(dir);
-    witness.begin(0).expect("written");
-    open_engine(&wal, &shared, witness).expect("the engine opens")
+    let manifest = manifest_of(dir);
+    manifest.begin(0).expect("written");
+    open_engine(&wal, &shared, manifest).expect("the engine opens")
 }
 
 fn add(log: &Log, group: GroupId, range: Range<u64>, payload: &[u8]) {
@@ -62,7 +62,7 @@ fn moved(log: &Log) {
 
 fn files(dir: &Path, ending: &str) -> BTreeMap<u64, PathBuf> {
     let paths = std::fs::read_dir(dir.join("wal")).expect("a log").map(|entry| entry.expect("a file").path());
-    paths.filter_map(|path| Some((witness::number_of(&path, ending)?, path))).collect()
+    paths.filter_map(|path| Some((manifest::number_of(&path, ending)?, path))).collect()
 }
 
 fn rewritten(dir: &Path) -> PathBuf {
@@ -145,7 +145,7 @@ fn damage_in_what_was_moved_and_synced_is_called_damage() {
     let fatal: Fatal = Arc::new(|reason| panic!("fatal: {reason}"));
     let said = try_open(dir.path(), quiet(), fatal).err().expect("refused").to_string();
     assert!(said.contains(".rewrite is damaged at byte"), "{said}");
-    // Another version has left no witness: it may be a power cut's.
+    // Another version has left no manifest: it may be a power cut's.
     std::fs::remove_file(dir.path().join(WITNESS)).expect("removed");
     assert_eq!(idle(dir.path()).map(|read| read.len()), Ok(5));
 }
@@ -209,11 +209,11 @@ fn files_before_a_gap_go_if_the_gap_is_meant() {
         let log = engine(dir.path());
         traffic(&log, 1);
         drop(log);
-        let witness = witness_of(dir.path());
+        let manifest = manifest_of(dir.path());
         for number in [3, 4] {
             std::fs::remove_file(&files(dir.path(), ".raftlog")[&number]).expect("removed");
             if is_meant {
-                witness.set_purged(FileId { queue: Queue::Append, number }).expect("written");
+                manifest.set_purged(FileId { queue: Queue::Append, number }).expect("written");
             }
         }
         let refusal = try_open(dir.path(), quiet(), noting(&Reasons::default())).err();
@@ -232,5 +232,5 @@ fn files_that_the_previous_release_has_purged_are_not_missed() {
     std::fs::write(dir.path().join("wal/NOTE"), []).expect("written");
     drop(open(dir.path(), quiet()));
     std::fs::remove_file(&files(dir.path(), ".raftlog")[&2]).expect("removed");
-    assert!(tail::inspect(dir.path(), Durability::Fsync).is_err(), "the witness counts again");
+    assert!(tail::inspect(dir.path(), Durability::Fsync).is_err(), "the manifest counts again");
 }

@@ -125,7 +125,7 @@ impl Shard {
         if self.broker.services().is_recovered() {
             self.broker.publish_early();
         }
-        self.has_stopped = self.broker.continue_drain();
+        self.has_stopped = self.broker.continue_shutdown();
         self.broker.end_turn(0);
         self.uplinks.flush(&mut self.broker);
         self.outputs.mesh.extend(self.broker.drain_to_peers());

@@ -1,9 +1,9 @@
 //! The router alone: each test passes events and compares the exact list of effects.
 
 mod blobs;
-mod errands;
 mod exactly_once;
 mod groups;
+mod internal;
 mod large;
 mod ranges;
 mod routing;
@@ -18,7 +18,7 @@ use bifro_core::client::{ClientInfo, Transport, Version};
 use bifro_core::ids::{NodeId, PublisherKey, RangeIdx, ReqId, Slot, TenantIdx};
 use bifro_core::message::{MessageView, QoS};
 use bifro_core::nodes::Nodes;
-use bifro_core::ports::{ClusterView, ErrandState, Matches, Origin, PortError, StoredErrand, Via};
+use bifro_core::ports::{ClusterView, InternalState, Matches, Origin, PortError, StoredPublish, Via};
 use bifro_core::round::Standing;
 use bifro_core::settings::{Quota, QuotaLimits, TenantSettings};
 use bifro_core::tenant::TenantCtx;
@@ -48,7 +48,7 @@ struct Recorder {
     is_repeated: bool,
     owns_inbox: bool,
     has_inbox: bool,
-    errand: ErrandState,
+    internal: InternalState,
     followed: u64,
     standing: Standing,
     slow_receiver: Option<Slot>,
@@ -69,16 +69,16 @@ fn describe(effect: Effect<'_>) -> String {
         Effect::AnswerOperator(ReqId(id), outcome) => format!("answer operator #{id}: {outcome:?}"),
         Effect::CloseUnanswered(_) => "close: unanswered".into(),
         Effect::RangeSettled(token) => format!("settled {token}"),
-        Effect::ErrandDone(_) => "errand done".into(),
+        Effect::InternalDone(_) => "internal done".into(),
         Effect::Miss(..) => "missed".into(),
         Effect::Resume(_) => "resume".into(),
         Effect::Detach(departure) => format!("detach with {:?}", departure.state.received_qos2),
         Effect::Ask(ReqId(id), request) => match request {
-            ServiceRequest::FinishErrand(_) => format!("#{id} delete errand"),
+            ServiceRequest::FinishInternal(_) => format!("#{id} delete internal"),
             ServiceRequest::Stage { .. } => format!("#{id} stage"),
             ServiceRequest::LoadBlob { .. } => format!("#{id} load"),
-            ServiceRequest::PauseErrand(_) => "pause errand".into(),
-            ServiceRequest::VacateErrand(_) => "vacate errand".into(),
+            ServiceRequest::PauseInternal(_) => "pause internal".into(),
+            ServiceRequest::VacateInternal(_) => "vacate internal".into(),
             ServiceRequest::Retain { message, .. } => format!("#{id} retain {}", text(message.payload())),
             ServiceRequest::Insert { message, origin, .. } => {
                 format!("#{id} insert {}{}", text(message.payload()), once(origin))
@@ -110,8 +110,8 @@ fn describe(effect: Effect<'_>) -> String {
 
 impl Driver for Recorder {
     fn apply(&mut self, effect: Effect<'_>) {
-        if matches!(effect, Effect::Ask(_, ServiceRequest::FinishErrand(_))) {
-            self.errand = ErrandState::Gone;
+        if matches!(effect, Effect::Ask(_, ServiceRequest::FinishInternal(_))) {
+            self.internal = InternalState::Gone;
         }
         self.effects.push(describe(effect));
     }
@@ -172,8 +172,8 @@ impl Driver for Recorder {
         })
     }
 
-    fn errand_state(&self, _: StoredErrand) -> ErrandState {
-        self.errand
+    fn internal_state(&self, _: StoredPublish) -> InternalState {
+        self.internal
     }
 
     fn owns_inbox(&self, _: Slot) -> bool {
@@ -243,7 +243,7 @@ impl Bench {
             is_repeated: false,
             owns_inbox: true,
             has_inbox: true,
-            errand: ErrandState::Open,
+            internal: InternalState::Open,
             followed: 0,
             standing: Standing::Ready,
             slow_receiver: None,

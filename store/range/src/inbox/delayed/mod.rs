@@ -5,8 +5,8 @@
 //! | schedule, index | the tenant, the [`clock`], the first and the last begun message, the count of the others |
 //! | delayed, index, due, number | a message and its publisher; not loaded |
 //!
-//! A due message is an errand, like a [will](super::will): it is recorded as begun, published, and deleted when its
-//! receivers have it. So the next leader sends it again if this one fails, and knows that it is a repetition.
+//! A due message is an internal publish, like a [will](super::will): it is recorded as begun, published, and deleted
+//! when its receivers have it. So the next leader sends it again if this one fails, and knows that it is a repetition.
 
 mod clock;
 mod operations;
@@ -33,7 +33,7 @@ use bifro_core::ids::Slot;
 use bifro_core::message::Message;
 use bifro_core::origins::Seen;
 use bifro_core::overflow::QueueLimit;
-use bifro_core::ports::{ErrandKind, Origin, PortError, StoredErrand};
+use bifro_core::ports::{InternalKind, Origin, PortError, StoredPublish};
 use bifro_core::tenant::{TenantCtx, TenantName};
 use bifro_core::time::{Calendar, Instant};
 use clock::{Clock, StoredClock};
@@ -265,12 +265,12 @@ impl InboxTable {
         let (range, window) = (self.range(), self.schedules.window);
         for _ in 0..SCHEDULES_SERVED_PER_CALL_MAX {
             let Some(index) = self.schedules.deadlines.pop_due(now) else { return };
-            let errand = self.errands_of(Slot { index, generation: 0 });
+            let internal = self.internals_of(Slot { index, generation: 0 });
             let Some(schedule) = self.schedules.all.get_mut(&index) else { continue };
             while window.messages > 0
                 && let Some((id, delayed)) = schedule.begin_next(now, window, range)
             {
-                let stored = errand(ErrandKind::Delayed(id), id <= schedule.inherited);
+                let stored = internal(InternalKind::Delayed(id), id <= schedule.inherited);
                 effects.push(InboxEffect::DelayedDue(Box::new((delayed, stored))));
                 self.schedules.changed.insert(index);
             }
@@ -318,10 +318,10 @@ impl InboxTable {
         found.is_some_and(|(schedule, changes)| schedule.finish(id, changes))
     }
 
-    /// See `RangeServices::vacate_errand`.
-    pub fn vacate_errand(&mut self, now: Instant, errand: StoredErrand) {
-        let (ErrandKind::Delayed(id), index) = (errand.kind, errand.inbox.1.index) else { return };
-        if errand.leadership == self.leadership {
+    /// See `RangeServices::vacate_internal`.
+    pub fn vacate_internal(&mut self, now: Instant, internal: StoredPublish) {
+        let (InternalKind::Delayed(id), index) = (internal.kind, internal.inbox.1.index) else { return };
+        if internal.leadership == self.leadership {
             self.finish_delayed(index, id);
             self.schedules.all.entry(index).and_modify(|schedule| _ = schedule.sending.remove(&id));
             self.schedules.update(now, index);

@@ -5,7 +5,7 @@ use super::*;
 use crate::changes::{Change, Changes};
 use crate::record::DelayEnvelope;
 use bifro_core::delayed::{ClockLead, Delay, DelayedId, DelayedOp, DelayedOutcome, DelayedScan, WaitingMessage};
-use bifro_core::ports::{ErrandState, Origin, StoredErrand};
+use bifro_core::ports::{InternalState, Origin, StoredPublish};
 use bifro_core::time::Calendar;
 use core::time::Duration;
 use proptest::prelude::*;
@@ -23,7 +23,7 @@ struct Rig {
     read: Option<(u32, Page)>,
     /// Payloads that were sent. A repetition ends with `!`.
     sent: Vec<String>,
-    errands: Vec<StoredErrand>,
+    internals: Vec<StoredPublish>,
     outcome: Option<DelayedOutcome>,
 }
 
@@ -48,7 +48,7 @@ impl Rig {
             now: at(START),
             read: None,
             sent: vec![],
-            errands: vec![],
+            internals: vec![],
             outcome: None,
         }
     }
@@ -78,7 +78,7 @@ impl Rig {
                 InboxEffect::DelayedDue(due) => {
                     let payload = str::from_utf8(due.0.message.payload()).expect("text");
                     self.sent.push(format!("{payload}{}", if due.1.is_repeated { "!" } else { "" }));
-                    self.errands.push(due.1);
+                    self.internals.push(due.1);
                 }
                 InboxEffect::ReadDelayed { schedule, spans, .. } => {
                     assert!(self.read.replace((schedule, Page::read_all(&self.records, &spans))).is_none());
@@ -115,15 +115,15 @@ impl Rig {
     }
 
     fn finish_all(&mut self) {
-        for errand in core::mem::take(&mut self.errands) {
-            self.step(|table, now, _| table.vacate_errand(now, errand));
+        for internal in core::mem::take(&mut self.internals) {
+            self.step(|table, now, _| table.vacate_internal(now, internal));
         }
     }
 
     /// As [`Self::run_to`], with receivers that answer.
     fn drain(&mut self, seconds: u64) -> Vec<String> {
         let mut sent = self.run_to(seconds);
-        while !self.errands.is_empty() {
+        while !self.internals.is_empty() {
             self.finish_all();
             sent.extend(self.run_to(seconds));
         }
@@ -193,9 +193,9 @@ fn a_slow_receiver_keeps_the_window_shut_but_holds_up_no_transfer() {
     ["a", "b", "c", "d"].iter().for_each(|payload| _ = rig.delay(1, payload));
     assert_eq!(rig.run_to(2), ["a", "b"]);
     assert!(rig.table.is_sending());
-    for errand in rig.errands.clone() {
-        assert!(rig.step(|table, now, effects| table.finish_errand(now, errand, effects)));
-        assert_eq!(rig.table.errand_state(errand), ErrandState::Gone);
+    for internal in rig.internals.clone() {
+        assert!(rig.step(|table, now, effects| table.finish_internal(now, internal, effects)));
+        assert_eq!(rig.table.internal_state(internal), InternalState::Gone);
     }
     assert!(rig.run_to(3).is_empty() && !rig.table.is_sending());
     assert_eq!(rig.successor(0).drain(3), ["c", "d"]);

@@ -48,7 +48,7 @@ pub(super) struct Kept {
     /// The records of messages that its load has read.
     pub(super) messages_loaded: usize,
     /// Those that the table has begun.
-    errands: Vec<bifro_core::ports::StoredErrand>,
+    internals: Vec<bifro_core::ports::StoredPublish>,
 }
 
 impl Kept {
@@ -65,7 +65,7 @@ impl Kept {
             delayed: None,
             term: 0,
             messages_loaded: 0,
-            errands: vec![],
+            internals: vec![],
         }
     }
 
@@ -106,11 +106,11 @@ impl Kept {
         lines
     }
 
-    /// The receivers have all errands so far.
-    pub(super) fn finish_errands(&mut self) -> Vec<String> {
-        let errands = core::mem::take(&mut self.errands);
+    /// The receivers have all internal publishes so far.
+    pub(super) fn finish_internals(&mut self) -> Vec<String> {
+        let internals = core::mem::take(&mut self.internals);
         self.run(|kept, effects| {
-            errands.into_iter().for_each(|it| assert!(kept.table.finish_errand(kept.now, it, effects)))
+            internals.into_iter().for_each(|it| assert!(kept.table.finish_internal(kept.now, it, effects)))
         })
     }
 
@@ -135,7 +135,7 @@ impl Kept {
                 }
                 InboxEffect::WillDue { stored: Some(stored), .. }
                 | InboxEffect::OwnerLost { stored, .. }
-                | InboxEffect::Redeliver { stored, .. } => self.errands.push(stored),
+                | InboxEffect::Redeliver { stored, .. } => self.internals.push(stored),
                 InboxEffect::Fetch { id, span, .. } => fetches.push((id, span)),
                 _ => {}
             }
@@ -378,7 +378,7 @@ fn a_session_that_had_an_owner_goes_on_as_if_the_connection_had_broken_at_the_st
     };
     assert!(timeout(&mut kept, 1_004).is_empty());
     assert_eq!(timeout(&mut kept, 1_005), ["will of : will"]);
-    kept.finish_errands();
+    kept.finish_internals();
     let (mut kept, _) = kept.recovered();
     assert!(timeout(&mut kept, 1_099).is_empty(), "the will is published once");
     assert_eq!(timeout(&mut kept, 1_100), ["event mqtt_session_stop"]);
@@ -395,7 +395,7 @@ fn an_inbox_for_a_will_alone_outlives_the_process_and_is_no_session() {
     assert_eq!(kept.table.totals().inboxes, 0);
     let (mut next, _) = kept.recovered();
     assert_eq!(next.run(|kept, effects| kept.table.handle_timeout(kept.now, effects)), ["will of : will"]);
-    next.finish_errands();
+    next.finish_internals();
     assert_eq!(next.kinds(), [1], "it is published once");
     assert_eq!(kept.attach(1, false), ["attached present=false"], "there is nothing to go on with");
     kept.attach_with(1, terms);

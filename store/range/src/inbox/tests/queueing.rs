@@ -329,8 +329,9 @@ fn a_group_member_whose_session_ends_gives_back_what_others_may_still_get() {
     ];
     assert_eq!(lines, expected);
     for seq in [0, 2].map(InboxSeq) {
-        let stored = inbox.table.errands_of(inbox.owner().inbox)(bifro_core::ports::ErrandKind::HandBack(seq), false);
-        assert!(inbox.table.finish_errand(at(60), stored, &mut vec![]));
+        let stored =
+            inbox.table.internals_of(inbox.owner().inbox)(bifro_core::ports::InternalKind::HandBack(seq), false);
+        assert!(inbox.table.finish_internal(at(60), stored, &mut vec![]));
     }
     assert!(inbox.timeout(61).is_empty());
     inbox.assert_nothing_used();

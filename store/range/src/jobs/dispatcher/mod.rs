@@ -233,7 +233,8 @@ impl Dispatcher {
                 let Some(next) = self.keys.first_waiting(key).filter(|&it| !self.may_fail(it)) else {
                     break;
                 };
-                // A key stays within one order, because the crew may return its jobs before the next order arrives.
+                // A key stays within one order, because the supervisor may return its jobs before the next order
+                // arrives.
                 *bytes += self.jobs[&next].entry.len();
                 if *bytes > ORDER_BYTES_MAX {
                     break;

@@ -13,7 +13,7 @@ use core::mem::take;
 /// What a commit makes durable, beside the note.
 #[derive(Debug, Default)]
 struct Progress {
-    /// The deliveries that crews remember.
+    /// The deliveries that supervisors remember.
     reported: BTreeMap<WorkerRef, Vec<JobRef>>,
     expired: u64,
     /// The ordinals of the dead letters.

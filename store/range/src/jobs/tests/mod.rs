@@ -1,7 +1,7 @@
-//! The exact effects of dispatchers and crews, and the encoding of their messages.
+//! The exact effects of dispatchers and supervisors, and the encoding of their messages.
 
-mod crew;
 mod dispatcher;
+mod supervisor;
 
 use super::*;
 use alloc::vec::Vec;

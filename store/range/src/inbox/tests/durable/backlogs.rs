@@ -214,7 +214,7 @@ fn an_ended_session_hands_back_what_it_has_on_disk_in_order() {
     let mut lines = kept.attach(0, true);
     while kept.table.totals().messages > 0 {
         lines.extend(kept.pass_time(kept.now + Duration::from_secs(1)));
-        lines.extend(kept.finish_errands());
+        lines.extend(kept.finish_internals());
     }
     assert_eq!(Vec::from_iter(lines.iter().filter_map(|line| line.strip_prefix("redeliver a/b "))), numbers(8));
 }
@@ -240,7 +240,7 @@ fn slow_step(kept: &mut Kept, (what, who, detail): (u8, u32, u8)) {
         22..27 => kept.finish_fetch(detail),
         27 => drop(kept.pass_time(kept.now + Duration::from_secs(detail.into()))),
         28 => drop(kept.operate(who, SessionOp::Clear(InboxSeq(detail.into())))),
-        29 => drop(kept.finish_errands()),
+        29 => drop(kept.finish_internals()),
         _ => {
             // The connection leaves a retained message in flight, which joins the end of the queue.
             let Some(owner) = kept.owners.remove(&name(who)) else { return };

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::limits::{INBOX_FETCH_MESSAGES_MAX, REMOVAL_PAUSE, REMOVED_PER_STEP_MAX};
-use bifro_core::ports::ErrandKind;
+use bifro_core::ports::InternalKind;
 
 const STEP: u64 = REMOVED_PER_STEP_MAX as u64;
 
@@ -98,8 +98,8 @@ fn offers(numbers: core::ops::Range<u64>) -> Vec<String> {
 /// Other members have taken these messages. Returns what the next step does.
 fn taken(kept: &mut Kept, slot: Slot, numbers: core::ops::Range<u64>) -> Vec<String> {
     for seq in numbers.map(InboxSeq) {
-        let errand = kept.table.errands_of(slot)(ErrandKind::HandBack(seq), false);
-        kept.run(|kept, effects| assert!(kept.table.finish_errand(kept.now, errand, effects)));
+        let internal = kept.table.internals_of(slot)(InternalKind::HandBack(seq), false);
+        kept.run(|kept, effects| assert!(kept.table.finish_internal(kept.now, internal, effects)));
     }
     kept.now = kept.now + REMOVAL_PAUSE;
     kept.run(|kept, effects| kept.table.handle_timeout(kept.now, effects))
@@ -131,8 +131,11 @@ fn a_qos_2_message_is_handed_back_again_under_its_number_and_as_a_repetition() {
     taken(&mut kept, slot, 0..1);
     let (mut next, _) = kept.recovered();
     assert_eq!(taken(&mut next, slot, 0..0), offers(1..3));
-    assert_eq!(next.errands[0].origin(), kept.errands[1].origin());
-    assert_eq!([kept.errands[1], next.errands[0], next.errands[1]].map(|it| it.is_repeated), [false, true, false]);
+    assert_eq!(next.internals[0].origin(), kept.internals[1].origin());
+    assert_eq!(
+        [kept.internals[1], next.internals[0], next.internals[1]].map(|it| it.is_repeated),
+        [false, true, false]
+    );
     assert_eq!(taken(&mut next, slot, 0..0), offers(0..0), "the batch is on offer");
 }
 
@@ -148,6 +151,6 @@ fn a_message_that_a_member_may_not_read_goes_back_to_its_group_even_after_a_cras
     }
     let (mut next, _) = kept.recovered();
     assert_eq!(taken(&mut next, owner.inbox, 0..0), offers(1..2));
-    next.finish_errands();
+    next.finish_internals();
     assert_eq!((next.table.totals().messages, next.table.totals().inboxes), (1, 1));
 }

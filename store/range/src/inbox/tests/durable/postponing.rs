@@ -30,11 +30,11 @@ fn is_awaited((mut kept, state): (Kept, DetachState), will_qos_max: Option<QoS>)
 fn after_its_will(qos: QoS) -> Kept {
     let (mut kept, state) = connected(0, Some((qos, 0)));
     let effects = detach(&mut kept, state, LEASED);
-    let Some(&InboxEffect::WillDue { stored: Some(errand), .. }) = effects.first() else { panic!("{effects:?}") };
+    let Some(&InboxEffect::WillDue { stored: Some(internal), .. }) = effects.first() else { panic!("{effects:?}") };
     if kept.table.has_changes() {
         kept.write();
     }
-    assert!(kept.table.finish_errand_lazily(kept.now, errand, QoS::AtLeastOnce, &mut vec![]));
+    assert!(kept.table.finish_internal_lazily(kept.now, internal, QoS::AtLeastOnce, &mut vec![]));
     kept
 }
 

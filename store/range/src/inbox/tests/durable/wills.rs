@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::inbox::{Applicant, Arrival};
-use bifro_core::ports::{ConnectionId, ErrandState};
+use bifro_core::ports::{ConnectionId, InternalState};
 use bifro_core::timing::{ENDING_WAIT_MAX, REATTACH_WITHIN};
 
 const WILL: [&str; 1] = ["will of : will"];
@@ -43,15 +43,15 @@ fn the_next_leader_or_process_repeats_a_will_until_it_is_finished() {
     for expiry_s in [0, 100] {
         let mut kept = next_leader(&connected(expiry_s, 0, false));
         assert_eq!(after(&mut kept, REATTACH_WITHIN), WILL);
-        let first = kept.errands[0];
+        let first = kept.internals[0];
         for mut next in [next_leader(&kept), kept.recovered().0] {
             assert_eq!(after(&mut next, Duration::ZERO), WILL);
-            assert_eq!((first.is_repeated, next.errands[0].is_repeated), (false, true));
-            assert_eq!(next.errands[0].origin().inbox, first.origin().inbox);
-            assert_eq!(next.table.errand_state(first), ErrandState::Gone);
+            assert_eq!((first.is_repeated, next.internals[0].is_repeated), (false, true));
+            assert_eq!(next.internals[0].origin().inbox, first.origin().inbox);
+            assert_eq!(next.table.internal_state(first), InternalState::Gone);
         }
         assert!(after(&mut kept, Duration::from_secs(1_000)).is_empty(), "the session outlives its expiry");
-        kept.finish_errands();
+        kept.finish_internals();
         assert_eq!(kept.kinds(), [1]);
     }
 }
@@ -71,8 +71,8 @@ fn a_new_connection_waits_for_the_will_of_a_lost_one_but_not_for_its_own() {
         let mut kept = next_leader(&connected(expiry_s, 0, false));
         assert_eq!(arrive(&mut kept, FIRST, is_clean, true), None);
         assert_eq!(arrive(&mut kept, SECOND, is_clean, false).unwrap(), WILL);
-        assert_eq!(kept.table.errand_state(kept.errands[0]), ErrandState::Awaited(kept.now));
-        assert_eq!(kept.finish_errands(), ["ask again"]);
+        assert_eq!(kept.table.internal_state(kept.internals[0]), InternalState::Awaited(kept.now));
+        assert_eq!(kept.finish_internals(), ["ask again"]);
         assert_eq!(arrive(&mut kept, SECOND, is_clean, false), None);
     }
 }
@@ -85,7 +85,7 @@ fn a_connection_that_may_be_alive_has_a_moment_to_detach_without_its_will() {
     }
     assert_eq!(after(&mut silent, ENDING_WAIT_MAX), WILL);
     polite.detach(1, 100);
-    assert_eq!((arrive(&mut polite, SECOND, false, true), polite.errands), (None, vec![]));
+    assert_eq!((arrive(&mut polite, SECOND, false, true), polite.internals), (None, vec![]));
 }
 
 /// [MQTT5-3.1.3-9]
@@ -103,6 +103,6 @@ fn a_lost_connection_is_reported_by_its_name_through_any_crashes_and_before_its_
         kept = kept.recovered().0;
         assert_eq!(after(&mut kept, Duration::ZERO), [format!("report {FIRST:?}")]);
     }
-    assert_eq!(kept.finish_errands(), WILL);
+    assert_eq!(kept.finish_internals(), WILL);
     assert_eq!(after(&mut kept.recovered().0, Duration::ZERO), WILL);
 }

@@ -1,15 +1,15 @@
-//! `data/WITNESS`: a second record of what the log has promised. A log that is cut short looks complete, so only a
-//! record outside of it can show the loss.
+//! The manifest, `data/WITNESS`: a second record of what the log has promised. A log that is cut short looks complete,
+//! so only a record outside of it can show the loss.
 //! ```text
 //! highest term | last purged append file | last purged rewrite file | (queue, file, synced bytes)...     `sealed.rs`
 //! ```
-//! The witness never claims more than is durable, so no crash makes a sound log look damaged:
+//! The manifest never claims more than is durable, so no crash makes a sound log look damaged:
 //! - A length is written after its file is synced, and before the sync is reported. It is itself synced within
 //!   [`SYNC_INTERVAL`], so only a power cut can leave it behind.
 //! - A purge is synced before the file disappears, and a term before any replica can use it.
 //!
-//! Releases 0.2 and 0.3 ignore the witness and create `wal/NOTE`, which this release removes. So a note shows that the
-//! witness is out of date.
+//! Releases 0.2 and 0.3 ignore the manifest and create `wal/NOTE`, which this release removes. So a note shows that the
+//! manifest is out of date.
 
 use super::records::Header;
 use super::shared::Shared;
@@ -95,7 +95,7 @@ pub(super) struct Known {
     /// By queue, the last file that is no longer needed.
     pub(super) purged: [u64; 2],
     pub(super) synced: BTreeMap<FileId, u64>,
-    /// The witness is missing, torn or out of date. The rest is then what the files suggest.
+    /// The manifest is missing, torn or out of date. The rest is then what the files suggest.
     pub(super) is_guessed: bool,
 }
 
@@ -160,7 +160,7 @@ impl Known {
 }
 
 /// The open file. Only the log's threads use it.
-pub(super) struct Witness {
+pub(super) struct Manifest {
     data: PathBuf,
     state: Mutex<State>,
     is_unsynced: AtomicBool,
@@ -168,11 +168,11 @@ pub(super) struct Witness {
 
 struct State {
     known: Known,
-    /// `None` before [`Witness::begin`], and while the file cannot be written.
+    /// `None` before [`Manifest::begin`], and while the file cannot be written.
     file: Option<Arc<File>>,
 }
 
-impl Witness {
+impl Manifest {
     pub(super) fn new(data: &Path, known: Known) -> Self {
         Self { data: data.to_owned(), state: Mutex::new(State { known, file: None }), is_unsynced: false.into() }
     }
@@ -263,7 +263,7 @@ impl Witness {
     /// The thread that syncs the lengths.
     pub(super) fn run(&self, shared: &Shared) {
         while !shared.is_stopping() && !shared.is_dead() {
-            shared.witness.sleep(SYNC_INTERVAL, || shared.is_stopping());
+            shared.manifest.sleep(SYNC_INTERVAL, || shared.is_stopping());
             if self.is_unsynced.swap(false, Ordering::AcqRel) && self.write().is_err() {
                 self.is_unsynced.store(true, Ordering::Release);
             }

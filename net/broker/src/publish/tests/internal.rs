@@ -5,12 +5,12 @@ use super::ranges::{HERE, NOBODY};
 use super::*;
 use QoS::{AtLeastOnce, AtMostOnce, ExactlyOnce};
 use bifro_core::client::{ClientInfo, Transport};
-use bifro_core::ports::ErrandKind;
+use bifro_core::ports::InternalKind;
 use bifro_core::timing::WILL_AWAITED_MAX;
 
-const STORED: StoredErrand = StoredErrand {
+const STORED: StoredPublish = StoredPublish {
     inbox: (RangeIdx(0), CONN),
-    kind: ErrandKind::Will(1),
+    kind: InternalKind::Will(1),
     leadership: 1,
     is_durable: true,
     is_repeated: false,
@@ -18,7 +18,7 @@ const STORED: StoredErrand = StoredErrand {
 const HOUR: Duration = Duration::from_secs(3_600);
 
 impl Bench {
-    fn will(&mut self, qos: QoS, stored: StoredErrand) -> Vec<String> {
+    fn will(&mut self, qos: QoS, stored: StoredPublish) -> Vec<String> {
         let (tenant, user, client_id, rules) = ("t".into(), "".into(), "c".into(), [].into());
         let (version, transport) = (Version::V5, Transport::Tcp);
         let client = &Arc::new(ClientInfo {
@@ -62,7 +62,7 @@ fn a_will_of_any_qos_follows_the_leader_however_long_that_takes_and_stays_stored
         assert_eq!([bench.complete(2, Err(PortError::Unavailable)), bench.wait(HOUR)], [NOTHING; 2]);
         bench.set_leads(&[HERE, HERE]);
         assert_eq!(bench.handle(Event::Timeout), [format!("#3 insert w{once}")]);
-        assert_eq!(bench.complete(3, Ok(())), ["#4 delete errand"]);
+        assert_eq!(bench.complete(3, Ok(())), ["#4 delete internal"]);
     }
 }
 
@@ -75,8 +75,8 @@ fn the_notes_of_a_will_are_deleted_only_if_no_other_leader_can_send_it() {
     ];
     for (is_repeated, deleted, effects) in cases {
         let mut bench = Bench::new(in_inbox());
-        bench.will(ExactlyOnce, StoredErrand { is_repeated, ..STORED });
-        assert_eq!(bench.complete(2, Ok(())), ["#3 delete errand"]);
+        bench.will(ExactlyOnce, StoredPublish { is_repeated, ..STORED });
+        assert_eq!(bench.complete(2, Ok(())), ["#3 delete internal"]);
         assert_eq!(bench.complete(3, deleted), effects);
         assert!(bench.router.is_idle());
     }
@@ -87,18 +87,19 @@ fn a_will_is_left_to_the_next_leader() {
     let mut bench = Bench::new(in_inbox());
     bench.set_leads(&[NOBODY, HERE]);
     assert_eq!([bench.will(AtLeastOnce, STORED), bench.wait(HOUR)], [NOTHING; 2]);
-    bench.driver.errand = ErrandState::Gone;
+    bench.driver.internal = InternalState::Gone;
     assert_eq!(bench.wait(RETRY_INTERVAL), NOTHING);
     assert!(bench.router.is_idle() && !bench.router.has_unrepeatable());
 }
 
 #[test]
 fn a_will_that_keeps_its_client_out_is_dropped_only_for_lack_of_a_leader() {
-    for (leads, effects) in [(&[HERE, NOBODY], &["report WillDistError", "#2 delete errand"][..]), (&[HERE, HERE], &[])]
+    for (leads, effects) in
+        [(&[HERE, NOBODY], &["report WillDistError", "#2 delete internal"][..]), (&[HERE, HERE], &[])]
     {
         let mut bench = Bench::new(in_inbox());
         bench.set_leads(leads);
-        bench.driver.errand = ErrandState::Awaited(bench.driver.now);
+        bench.driver.internal = InternalState::Awaited(bench.driver.now);
         bench.will(AtLeastOnce, STORED);
         assert_eq!(bench.wait(WILL_AWAITED_MAX / 2), NOTHING);
         assert_eq!(bench.wait(WILL_AWAITED_MAX / 2), effects);
@@ -124,7 +125,7 @@ fn a_handed_back_message_is_dropped_when_its_group_has_refused_it_for_long() {
     bench.hand_back(AtLeastOnce);
     assert_eq!(bench.complete(2, Err(PortError::QuotaExceeded)), NOTHING);
     assert_eq!(bench.wait(HOUR), ["#3 offer if Away"]);
-    assert_eq!(bench.complete(3, Err(PortError::QuotaExceeded)), ["report PubDistError", "#4 delete errand"]);
+    assert_eq!(bench.complete(3, Err(PortError::QuotaExceeded)), ["report PubDistError", "#4 delete internal"]);
     assert!(bench.router.is_idle() && bench.router.metrics.dropped_handed_back.read() == 1);
 }
 
@@ -132,11 +133,11 @@ fn a_handed_back_message_is_dropped_when_its_group_has_refused_it_for_long() {
 fn handed_back_messages_go_one_window_at_a_time_and_no_change_of_leader_waits_for_their_group() {
     let mut bench = Bench::new(group(&[INBOX]));
     assert_eq!((0..300).flat_map(|_| bench.hand_back(AtLeastOnce)).count(), 256);
-    bench.driver.errand = ErrandState::Urgent;
-    assert_eq!(bench.wait(RETRY_INTERVAL), ["pause errand"; 44]);
-    assert_eq!(bench.complete(2, Err(PortError::Declined(Standing::Full))), ["pause errand"]);
-    bench.driver.errand = ErrandState::Paused;
+    bench.driver.internal = InternalState::Urgent;
+    assert_eq!(bench.wait(RETRY_INTERVAL), ["pause internal"; 44]);
+    assert_eq!(bench.complete(2, Err(PortError::Declined(Standing::Full))), ["pause internal"]);
+    bench.driver.internal = InternalState::Paused;
     assert_eq!(bench.wait(RETRY_INTERVAL), NOTHING);
-    bench.driver.errand = ErrandState::Open;
+    bench.driver.internal = InternalState::Open;
     assert_eq!(bench.wait(RETRY_INTERVAL).len(), 1, "the leader has stayed");
 }

@@ -6,8 +6,8 @@
 //! find out, a suspect to which that has happened is sent again only after the worker has had time to leave.
 
 use super::Job;
+use super::capacity::Capacity;
 use super::limits::{LEAVING_TIME, STAYING_ANSWERS};
-use super::pace::Pace;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use bifro_core::ids::InboxSeq;
@@ -37,7 +37,7 @@ struct Sent {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Desk {
+pub(super) struct Workload {
     /// The workers of the connection that take jobs.
     pub(super) workers: Vec<u64>,
     waiting: VecDeque<Task>,
@@ -50,10 +50,10 @@ pub(super) struct Desk {
     newest_answered: Option<InboxSeq>,
     answers: u64,
     /// Known from a suspect, until the worker answers out of order.
-    pace: Option<Pace>,
+    capacity: Option<Capacity>,
 }
 
-impl Desk {
+impl Workload {
     pub(super) fn sent(&self) -> impl ExactSizeIterator<Item = &Task> {
         self.sent.iter().map(|sent| &sent.task)
     }
@@ -79,7 +79,7 @@ impl Desk {
         let (count, may_leave) = (self.sent.len(), self.trial_at().is_some_and(|at| now < at));
         let task = self.waiting.pop_front_if(|next| {
             let Some(oldest) = self.sent.front() else { return !may_leave };
-            let keeps_pace = !next.is_paced || self.pace.is_none_or(|pace| count < pace.jobs.into());
+            let keeps_pace = !next.is_paced || self.capacity.is_none_or(|capacity| count < capacity.jobs.into());
             let has_room = count + self.overdue.len() < next.window.into() && keeps_pace;
             has_room && !oldest.task.job.is_suspect && !next.job.is_suspect
         })?;
@@ -113,24 +113,24 @@ impl Desk {
         let sent = self.sent.remove(at)?;
         if matches!(fate, Fate::Done | Fate::Failed(Failure::Refused(_))) {
             self.answers += 1;
-            self.pace = if at == 0 { self.pace_after(now, &sent) } else { None };
+            self.capacity = if at == 0 { self.pace_after(now, &sent) } else { None };
         }
         Some(sent.task)
     }
 
-    fn pace_after(&self, now: Instant, Sent { at, depth, task, .. }: &Sent) -> Option<Pace> {
+    fn pace_after(&self, now: Instant, Sent { at, depth, task, .. }: &Sent) -> Option<Capacity> {
         let took = now.since(*at);
-        let mut pace = self.pace.or((task.is_paced && task.job.is_suspect).then_some(Pace::UNKNOWN))?;
+        let mut capacity = self.capacity.or((task.is_paced && task.job.is_suspect).then_some(Capacity::UNKNOWN))?;
         if task.job.is_suspect {
-            pace.alone = pace.alone.max(took);
+            capacity.alone = capacity.alone.max(took);
         }
-        pace.adjust(*depth, took, task.ack_timeout);
-        Some(pace)
+        capacity.adjust(*depth, took, task.ack_timeout);
+        Some(capacity)
     }
 
     pub(super) fn deadline(&self) -> Option<Instant> {
         // The answer may be held back until the next job is done.
-        let held = self.pace.filter(|_| self.sent.len() > 1).map_or(Duration::ZERO, |pace| pace.alone);
+        let held = self.capacity.filter(|_| self.sent.len() > 1).map_or(Duration::ZERO, |capacity| capacity.alone);
         self.sent.front().map(|oldest| oldest.at.max(self.advanced_at) + oldest.task.ack_timeout + held)
     }
 

@@ -40,7 +40,7 @@ fn cpu_time(clock: libc::clockid_t) -> Duration {
 
 /// Decides on pauses.
 #[derive(Debug)]
-struct Pace {
+struct Backoff {
     /// The beginning of the window, and the verdict on the one before.
     window: Reading,
     is_busy: bool,
@@ -48,7 +48,7 @@ struct Pace {
     rested: Reading,
 }
 
-impl Pace {
+impl Backoff {
     fn new(now: Reading) -> Self {
         Self { window: now, is_busy: false, rested: now }
     }
@@ -76,13 +76,13 @@ impl Pace {
 
 /// Makes all readers of lists take those pauses.
 #[derive(Debug, Default)]
-pub(super) struct Pacer(tokio::sync::Mutex<Option<Pace>>);
+pub(super) struct Throttle(tokio::sync::Mutex<Option<Backoff>>);
 
-impl Pacer {
+impl Throttle {
     pub(super) async fn wait(&self, shards: usize) {
         let Ok(mut pace) = tokio::time::timeout(WAIT_MAX, self.0.lock()).await else { return };
         let now = Reading::now();
-        let pause = pace.get_or_insert_with(|| Pace::new(now)).pause(now, shards);
+        let pause = pace.get_or_insert_with(|| Backoff::new(now)).pause(now, shards);
         if !pause.is_zero() {
             tokio::time::sleep(pause).await;
         }
@@ -97,7 +97,7 @@ mod tests {
     fn only_a_busy_node_rests_and_only_for_recent_work() {
         let (start, ms) = (Instant::now(), Duration::from_millis);
         let reading = |at, own, others| Reading { at: start + ms(at), own: ms(own), others: ms(others) };
-        let mut pace = Pace::new(reading(0, 0, 0));
+        let mut pace = Backoff::new(reading(0, 0, 0));
         assert_eq!(pace.pause(reading(100, 80, 20), 1), ms(0), "the list itself is all the work");
         assert_eq!(pace.pause(reading(1_100, 200, 1_000), 1), ms(0), "a first page");
         assert_eq!(pace.pause(reading(1_105, 202, 1_003), 1), ms(2 * 24 - 3));

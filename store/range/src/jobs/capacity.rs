@@ -8,14 +8,14 @@ use super::limits::{PACED_JOBS_MIN, STOCK_DIVISOR, STOCK_TIME_MAX};
 use core::time::Duration;
 
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Pace {
+pub(super) struct Capacity {
     /// The longest time that the worker has needed for a job that it had alone.
     pub(super) alone: Duration,
     /// The jobs that it may have at once.
     pub(super) jobs: u16,
 }
 
-impl Pace {
+impl Capacity {
     pub(super) const UNKNOWN: Self = Self { alone: Duration::ZERO, jobs: u16::MAX };
 
     /// The worker has needed `took` for `count` jobs. If more jobs take no longer than one, the limit keeps growing.

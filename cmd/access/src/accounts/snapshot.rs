@@ -82,7 +82,7 @@ pub struct Consequences {
 }
 
 #[derive(Clone, Default)]
-pub struct Book {
+pub struct Snapshot {
     entries: Set<AccountEntry, CHUNK>,
     lists: Map<AccountEntry, Arc<RuleList>, CHUNK>,
     tenants: Map<TenantName, Summary, CHUNK>,
@@ -92,13 +92,13 @@ pub struct Book {
     digest: u64,
 }
 
-impl std::fmt::Debug for Book {
+impl std::fmt::Debug for Snapshot {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Book").field("total", &self.total).finish_non_exhaustive()
+        f.debug_struct("Snapshot").field("total", &self.total).finish_non_exhaustive()
     }
 }
 
-impl Book {
+impl Snapshot {
     pub fn len(&self) -> usize {
         self.entries.len()
     }

@@ -6,13 +6,13 @@ use std::time::{Duration, Instant};
 const CATCH_UP_MAX: Duration = Duration::from_millis(10);
 
 #[derive(Debug)]
-pub(super) struct Pace {
+pub(super) struct SendRate {
     /// The time between two messages. Zero is no limit.
     gap: Duration,
     next_at: Instant,
 }
 
-impl Pace {
+impl SendRate {
     /// `rate` is in messages per second, and not 0.
     pub(super) fn new(rate: Option<u32>, now: Instant) -> Self {
         Self { gap: rate.map_or(Duration::ZERO, |rate| Duration::from_secs(1) / rate), next_at: now }
@@ -35,7 +35,7 @@ mod tests {
     #[test]
     fn late_timers_cost_no_rate_and_a_pause_earns_no_burst() {
         let start = Instant::now();
-        let (mut pace, mut count) = (Pace::new(Some(1_000), start), 0);
+        let (mut pace, mut count) = (SendRate::new(Some(1_000), start), 0);
         for now in (60_000..=61_000).step_by(5).map(|ms| start + Duration::from_millis(ms)) {
             while pace.waits_until(now).is_none() {
                 pace.sent(now);

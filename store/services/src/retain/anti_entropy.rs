@@ -1,4 +1,4 @@
-//! Gives another retain node what it lacks, over a link that has just come up.
+//! Anti-entropy: gives another retain node what it lacks, over a link that has just come up.
 //!
 //! ```text
 //!   this shard                                   the other node

@@ -14,21 +14,23 @@ fn job(ordinal: u8) -> Job {
     Job { id: id(ordinal.into(), 1), is_suspect: false, is_on_trial: false, goes_first: false, entry: [ordinal].into() }
 }
 
-fn describe(effect: CrewEffect) -> String {
+fn describe(effect: SupervisorEffect) -> String {
     let report = |(id, fate): Report| format!(" {} {}", id.ordinal, fate.map_or("held".into(), |it| format!("{it:?}")));
     match effect {
-        CrewEffect::Announce(.., FromWorker::Offers(offer)) => format!("offers {}", offer.window),
-        CrewEffect::Announce(.., FromWorker::Gone(_)) => "gone".into(),
-        CrewEffect::Tell(NODE, 1, FromWorker::Reports { to, reports, .. }) => {
+        SupervisorEffect::Announce(.., FromWorker::Offers(offer)) => format!("offers {}", offer.window),
+        SupervisorEffect::Announce(.., FromWorker::Gone(_)) => "gone".into(),
+        SupervisorEffect::Tell(NODE, 1, FromWorker::Reports { to, reports, .. }) => {
             format!("p{}t{}:{}", to.number, to.term, String::from_iter(reports.into_iter().map(report)))
         }
-        CrewEffect::Send(handout) => format!("send {:?}", Vec::from_iter(handout.jobs.iter().map(|job| job.1[0]))),
-        CrewEffect::Dismiss(CONN) => "dismiss".into(),
+        SupervisorEffect::Send(handout) => {
+            format!("send {:?}", Vec::from_iter(handout.jobs.iter().map(|job| job.1[0])))
+        }
+        SupervisorEffect::Dismiss(CONN) => "dismiss".into(),
         other => panic!("{other:?}"),
     }
 }
 
-struct Rig(Crew);
+struct Rig(Supervisor);
 
 impl Rig {
     /// The worker has a second for each job. The first partition has given it `count` jobs.
@@ -38,7 +40,7 @@ impl Rig {
 
     fn with(terms: JobTerms, window: u8, count: u8) -> Self {
         let (mut rig, offer) =
-            (Self(Crew::default()), Offer { queue: "q".into(), window: window.into(), acknowledges: true });
+            (Self(Supervisor::default()), Offer { queue: "q".into(), window: window.into(), acknowledges: true });
         rig.0.set_offers(at(0), CONN, TenantIdx(0), vec![(offer, terms)]);
         assert_eq!(rig.order(0, 1, Order::Greet), [&format!("offers {window}"), "p0t1:"]);
         assert_eq!(rig.order(1, 1, Order::Greet), ["p1t1:"]);
@@ -47,23 +49,23 @@ impl Rig {
         rig
     }
 
-    fn call(&mut self, call: impl FnOnce(&mut Crew)) -> Vec<String> {
+    fn call(&mut self, call: impl FnOnce(&mut Supervisor)) -> Vec<String> {
         call(&mut self.0);
         self.0.effects().map(describe).collect()
     }
 
     fn order(&mut self, index: u8, term: u64, order: Order) -> Vec<String> {
         let (from, share) = (DispatcherRef { term, number: index.into(), shard: ShardId(0) }, Share { index, ..SHARE });
-        self.call(|crew| crew.handle_order(at(0), NODE, ToWorker { worker: 1, from, share, order }))
+        self.call(|supervisor| supervisor.handle_order(at(0), NODE, ToWorker { worker: 1, from, share, order }))
     }
 
     /// The client answers the job that was the `nth` to be sent.
     fn finish(&mut self, ms: u64, nth: u64, fate: Fate) -> Vec<String> {
-        self.call(|crew| crew.finish(at(ms), CONN, [InboxSeq(InboxSeq::FIRST_TICKET.0 + nth)], fate))
+        self.call(|supervisor| supervisor.finish(at(ms), CONN, [InboxSeq(InboxSeq::FIRST_TICKET.0 + nth)], fate))
     }
 
     fn wait(&mut self, ms: u64) -> Vec<String> {
-        self.call(|crew| crew.handle_timeout(at(ms)))
+        self.call(|supervisor| supervisor.handle_timeout(at(ms)))
     }
 }
 
@@ -83,7 +85,7 @@ fn a_suspect_is_alone_among_the_jobs_of_all_partitions() {
     assert_eq!(rig.order(1, 1, Order::Recall), NOTHING);
     assert_eq!(rig.finish(0, 0, Fate::Done), ["p0t1: 0 Done", "send [7]"]);
     assert_eq!(
-        rig.call(|crew| crew.close(at(0), CONN, Departure::Abrupt)),
+        rig.call(|supervisor| supervisor.close(at(0), CONN, Departure::Abrupt)),
         ["offers 0", "p0t1: 1 Returned", "p1t1: 7 Failed(Crashed)"]
     );
 }
@@ -94,7 +96,7 @@ fn of_the_jobs_of_a_lost_worker_only_the_oldest_and_the_repeated_ones_are_suspec
         let mut rig = Rig::new(8, 3);
         assert_eq!(rig.order(0, 1, Order::Take(vec![Job { id: id(3, 2), ..job(3) }])), ["send [3]"]);
         assert_eq!(rig.finish(0, 0, Fate::Done), ["p0t1: 0 Done"]);
-        let effects = rig.call(|crew| crew.close(at(0), CONN, departure));
+        let effects = rig.call(|supervisor| supervisor.close(at(0), CONN, departure));
         assert_eq!(effects, ["offers 0", "p0t1: 1 Suspected 2 Interrupted 3 Suspected"]);
     }
 }
@@ -136,7 +138,10 @@ fn a_new_dispatcher_learns_what_is_not_durable_and_the_old_one_is_ignored() {
 #[test]
 fn a_worker_that_unsubscribes_finishes_its_jobs_and_stays_until_that_is_durable() {
     let mut rig = Rig::new(1, 2);
-    assert_eq!(rig.call(|crew| crew.set_offers(at(0), CONN, TenantIdx(0), vec![])), ["offers 0", "p0t1: 1 Returned"]);
+    assert_eq!(
+        rig.call(|supervisor| supervisor.set_offers(at(0), CONN, TenantIdx(0), vec![])),
+        ["offers 0", "p0t1: 1 Returned"]
+    );
     assert_eq!(rig.order(0, 1, Order::Take(vec![job(2)])), ["p0t1: 2 Returned"]);
     assert_eq!(rig.finish(0, 0, Fate::Done), ["p0t1: 0 Done"]);
     assert_eq!(rig.order(0, 1, Order::Forget(vec![id(0, 1)])), ["gone"]);
@@ -145,8 +150,11 @@ fn a_worker_that_unsubscribes_finishes_its_jobs_and_stays_until_that_is_durable(
 #[test]
 fn a_lost_link_and_a_stop_of_the_broker_blame_no_job() {
     let mut rig = Rig::new(1, 2);
-    assert_eq!(rig.call(|crew| crew.link_down(at(0), NODE)), NOTHING);
-    assert_eq!(rig.call(|crew| crew.close(at(0), CONN, Departure::SentAway)), ["offers 0", "p0t1: 0 Returned", "gone"]);
+    assert_eq!(rig.call(|supervisor| supervisor.link_down(at(0), NODE)), NOTHING);
+    assert_eq!(
+        rig.call(|supervisor| supervisor.close(at(0), CONN, Departure::SentAway)),
+        ["offers 0", "p0t1: 0 Returned", "gone"]
+    );
 }
 
 /// A worker that has had a suspect for `job_ms`.
@@ -215,19 +223,19 @@ fn a_job_is_blamed_for_a_disconnect_only_if_the_worker_was_not_leaving_anyway() 
         (0..answers).for_each(|nth| _ = rig.finish(0, nth, Fate::Done));
         rig.order(1, 1, Order::Take(vec![Job { is_suspect: true, is_on_trial, ..job(7) }]));
         rig.wait(leaves_at_ms);
-        let effects = rig.call(|crew| crew.close(at(leaves_at_ms), CONN, Departure::Orderly));
+        let effects = rig.call(|supervisor| supervisor.close(at(leaves_at_ms), CONN, Departure::Orderly));
         assert_eq!(effects, ["offers 0", &format!("p1t1: 7 {expected}")]);
     }
-    let at_its_first_job = Rig::new(64, 1).call(|crew| crew.close(at(0), CONN, Departure::Orderly));
+    let at_its_first_job = Rig::new(64, 1).call(|supervisor| supervisor.close(at(0), CONN, Departure::Orderly));
     assert_eq!(at_its_first_job, ["offers 0", "p0t1: 0 Failed(Left)"]);
 }
 
 #[test]
 fn after_a_pause_no_job_is_sent_that_another_worker_may_have_done() {
     let mut rig = Rig::new(1, 2);
-    rig.call(Crew::hold);
+    rig.call(Supervisor::hold);
     assert_eq!(rig.finish(0, 0, Fate::Done), ["p0t1: 0 Done"]);
     assert_eq!(rig.order(1, 1, Order::Take(vec![job(7)])), NOTHING);
-    assert_eq!(rig.call(|crew| crew.release(at(0))), ["p0t1: 1 Returned", "p1t1: 7 Returned"]);
+    assert_eq!(rig.call(|supervisor| supervisor.release(at(0))), ["p0t1: 1 Returned", "p1t1: 7 Returned"]);
     assert_eq!(rig.order(1, 1, Order::Take(vec![job(7)])), ["send [7]"]);
 }

@@ -6,8 +6,8 @@
 //! ```
 //! A retired worker offers a window of 0. So a new dispatcher still greets it, and learns what it has done.
 
-use super::desk::{Desk, Task};
 use super::limits::{DEADLINE_TICK, FATES_KEPT_FOR};
+use super::workload::{Task, Workload};
 use super::{DispatcherRef, FromWorker, JobRef, Order, ToWorker};
 use alloc::collections::BTreeMap;
 use alloc::vec;
@@ -17,14 +17,14 @@ use bifro_core::jobs::{Departure, Failure, Fate, Handout, JobTerms, Offer};
 use bifro_core::queue::Share;
 use bifro_core::time::{Instant, earlier};
 
-/// What a [`Crew`] asks of its driver.
+/// What a [`Supervisor`] asks of its driver.
 #[derive(Debug, PartialEq, Eq)]
-pub enum CrewEffect {
+pub enum SupervisorEffect {
     /// Send a message about the worker with this number to all nodes.
     Announce(TenantIdx, u64, FromWorker),
     /// The same, to one node.
     Tell(NodeIdx, u64, FromWorker),
-    /// Send jobs to a client. Answer with [`Crew::finish`].
+    /// Send jobs to a client. Answer with [`Supervisor::finish`].
     Send(Handout),
     /// Close a connection that has stopped answering.
     Dismiss(Slot),
@@ -52,20 +52,20 @@ struct Worker {
 
 /// Passes jobs from dispatchers to the connections of a shard, and their fates back.
 #[derive(Debug, Default)]
-pub struct Crew {
+pub struct Supervisor {
     workers: BTreeMap<u64, Worker>,
-    desks: BTreeMap<Slot, Desk>,
+    workloads: BTreeMap<Slot, Workload>,
     last_number: u64,
     /// No deadline is earlier.
     check_at: Option<Instant>,
     /// See [`Self::hold`].
     is_held: bool,
-    effects: Vec<CrewEffect>,
+    effects: Vec<SupervisorEffect>,
 }
 
-impl Crew {
+impl Supervisor {
     /// Takes the effects of the calls so far.
-    pub fn effects(&mut self) -> impl Iterator<Item = CrewEffect> {
+    pub fn effects(&mut self) -> impl Iterator<Item = SupervisorEffect> {
         self.effects.drain(..)
     }
 
@@ -76,19 +76,19 @@ impl Crew {
 
     /// Sets the queues that a connection works for, each with its terms.
     pub fn set_offers(&mut self, now: Instant, conn: Slot, tenant: TenantIdx, offers: Vec<(Offer, JobTerms)>) {
-        let desk = self.desks.entry(conn).or_default();
-        let mut before = core::mem::take(&mut desk.workers);
+        let workload = self.workloads.entry(conn).or_default();
+        let mut before = core::mem::take(&mut workload.workers);
         for (offer, terms) in offers {
             let known = before.extract_if(.., |number| self.workers[number].offer.queue == offer.queue).next();
             self.last_number += u64::from(known.is_none());
             let number = known.unwrap_or(self.last_number);
             let old = self.workers.remove(&number);
             if old.as_ref().is_none_or(|old| old.offer != offer) {
-                self.effects.push(CrewEffect::Announce(tenant, number, FromWorker::Offers(offer.clone())));
+                self.effects.push(SupervisorEffect::Announce(tenant, number, FromWorker::Offers(offer.clone())));
             }
             let sources = old.map(|old| old.sources).unwrap_or_default();
             self.workers.insert(number, Worker { conn, tenant, offer, terms, sources, kept_until: None });
-            desk.workers.push(number);
+            workload.workers.push(number);
         }
         before.into_iter().for_each(|number| self.retire(now, number));
         self.send(now, conn);
@@ -98,17 +98,19 @@ impl Crew {
     pub fn close(&mut self, now: Instant, conn: Slot, departure: Departure) {
         let fate = match departure {
             Departure::SentAway => Fate::Returned,
-            Departure::Orderly if self.desks.get(&conn).is_some_and(Desk::may_have_had_enough) => Fate::Suspected,
+            Departure::Orderly if self.workloads.get(&conn).is_some_and(Workload::may_have_had_enough) => {
+                Fate::Suspected
+            }
             Departure::Orderly => Fate::Failed(Failure::Left),
             Departure::Abrupt => Fate::Failed(Failure::Crashed),
         };
-        self.clear_desk(now, conn, fate);
+        self.clear_workload(now, conn, fate);
     }
 
     /// The deliveries with these tickets have ended.
     pub fn finish(&mut self, now: Instant, conn: Slot, tickets: impl IntoIterator<Item = InboxSeq>, fate: Fate) {
         for ticket in tickets {
-            if let Some(task) = self.desks.get_mut(&conn).and_then(|desk| desk.finish(now, ticket, fate)) {
+            if let Some(task) = self.workloads.get_mut(&conn).and_then(|workload| workload.finish(now, ticket, fate)) {
                 self.end_delivery(now, conn, &task, fate);
             }
         }
@@ -129,18 +131,18 @@ impl Crew {
             Order::Greet => {
                 (source.node, source.dispatcher) = (node, from);
                 let mut reports = Vec::from_iter(source.fates.iter().map(|(&job, &fate)| (job, Some(fate))));
-                if let Some(desk) = self.desks.get_mut(&conn) {
-                    desk.take_waiting(is_its);
-                    reports.extend(desk.sent().filter(|task| is_its(task)).map(|task| (task.job.id, None)));
+                if let Some(workload) = self.workloads.get_mut(&conn) {
+                    workload.take_waiting(is_its);
+                    reports.extend(workload.sent().filter(|task| is_its(task)).map(|task| (task.job.id, None)));
                 }
                 let answer = FromWorker::Reports { to: from, are_all: true, reports };
-                self.effects.push(CrewEffect::Tell(node, number, answer));
+                self.effects.push(SupervisorEffect::Tell(node, number, answer));
             }
             Order::Take(jobs) => {
                 let tasks =
                     jobs.into_iter().map(|job| Task { worker: number, share, job, window, is_paced, ack_timeout });
-                match self.desks.get_mut(&conn).filter(|_| window > 0) {
-                    Some(desk) => tasks.for_each(|task| desk.push(task)),
+                match self.workloads.get_mut(&conn).filter(|_| window > 0) {
+                    Some(workload) => tasks.for_each(|task| workload.push(task)),
                     None => tasks.for_each(|task| self.report(&task, Fate::Returned)),
                 }
             }
@@ -156,10 +158,10 @@ impl Crew {
 
     /// The link to a node has ended. Its dispatchers give the unsent jobs to other workers.
     pub fn link_down(&mut self, now: Instant, node: NodeIdx) {
-        for desk in self.desks.values_mut() {
-            desk.take_waiting(|task| self.workers[&task.worker].sources[&task.share].node == node);
+        for workload in self.workloads.values_mut() {
+            workload.take_waiting(|task| self.workers[&task.worker].sources[&task.share].node == node);
         }
-        Vec::from_iter(self.desks.keys().copied()).into_iter().for_each(|conn| self.send(now, conn));
+        Vec::from_iter(self.workloads.keys().copied()).into_iter().for_each(|conn| self.send(now, conn));
     }
 
     /// Sends no jobs until [`Self::release`], because the shard has stood still. Other workers may have done these jobs
@@ -176,7 +178,7 @@ impl Crew {
     /// No outdated order can come any more. Returns the unsent jobs, so that only current dispatchers hand them out.
     pub fn release(&mut self, now: Instant) {
         self.is_held = false;
-        for conn in Vec::from_iter(self.desks.keys().copied()) {
+        for conn in Vec::from_iter(self.workloads.keys().copied()) {
             self.return_waiting(conn, |_| true);
             self.send(now, conn);
         }
@@ -192,13 +194,15 @@ impl Crew {
         if self.check_at.take_if(|at| *at <= now).is_none() {
             return;
         }
-        for conn in Vec::from_iter(self.desks.keys().copied()) {
-            while let Some(desk) = self.desks.get_mut(&conn).filter(|it| it.deadline().is_some_and(|at| at <= now)) {
-                if let Some(task) = desk.take_overdue() {
+        for conn in Vec::from_iter(self.workloads.keys().copied()) {
+            while let Some(workload) =
+                self.workloads.get_mut(&conn).filter(|it| it.deadline().is_some_and(|at| at <= now))
+            {
+                if let Some(task) = workload.take_overdue() {
                     self.end_delivery(now, conn, &task, Fate::Failed(Failure::Overdue));
                 } else {
-                    self.effects.push(CrewEffect::Dismiss(conn));
-                    self.clear_desk(now, conn, Fate::Failed(Failure::Overdue));
+                    self.effects.push(SupervisorEffect::Dismiss(conn));
+                    self.clear_workload(now, conn, Fate::Failed(Failure::Overdue));
                 }
             }
             self.send(now, conn);
@@ -211,18 +215,18 @@ impl Crew {
     }
 
     fn send(&mut self, now: Instant, conn: Slot) {
-        let Some(desk) = self.desks.get_mut(&conn).filter(|_| !self.is_held) else { return };
-        while let Some((ticket, Task { worker, job, .. })) = desk.send_next(now) {
+        let Some(workload) = self.workloads.get_mut(&conn).filter(|_| !self.is_held) else { return };
+        while let Some((ticket, Task { worker, job, .. })) = workload.send_next(now) {
             let (queue, job) = (&self.workers[worker].offer.queue, (job.id.delivery, job.entry.clone()));
             match self.effects.last_mut() {
-                Some(CrewEffect::Send(last)) if last.conn == conn && last.queue == *queue => last.jobs.push(job),
+                Some(SupervisorEffect::Send(last)) if last.conn == conn && last.queue == *queue => last.jobs.push(job),
                 _ => {
                     let handout = Handout { conn, queue: queue.clone(), first: ticket, jobs: vec![job] };
-                    self.effects.push(CrewEffect::Send(handout));
+                    self.effects.push(SupervisorEffect::Send(handout));
                 }
             }
         }
-        let deadline = desk.deadline().or(desk.trial_at());
+        let deadline = workload.deadline().or(workload.trial_at());
         self.check_by(deadline);
     }
 
@@ -236,8 +240,8 @@ impl Crew {
     }
 
     fn return_waiting(&mut self, conn: Slot, is_meant: impl Fn(&Task) -> bool) {
-        let Some(desk) = self.desks.get_mut(&conn) else { return };
-        desk.take_waiting(is_meant).iter().for_each(|task| self.report(task, Fate::Returned));
+        let Some(workload) = self.workloads.get_mut(&conn) else { return };
+        workload.take_waiting(is_meant).iter().for_each(|task| self.report(task, Fate::Returned));
     }
 
     fn report(&mut self, task: &Task, fate: Fate) {
@@ -248,26 +252,26 @@ impl Crew {
         }
         let report = (task.job.id, Some(fate));
         for effect in self.effects.iter_mut().rev() {
-            let CrewEffect::Tell(at, worker, FromWorker::Reports { to, reports, .. }) = effect else { break };
+            let SupervisorEffect::Tell(at, worker, FromWorker::Reports { to, reports, .. }) = effect else { break };
             if (*at, *worker, *to) == (*node, task.worker, *dispatcher) {
                 return reports.push(report);
             }
         }
         let reports = FromWorker::Reports { to: *dispatcher, are_all: false, reports: vec![report] };
-        self.effects.push(CrewEffect::Tell(*node, task.worker, reports));
+        self.effects.push(SupervisorEffect::Tell(*node, task.worker, reports));
     }
 
     /// Ends all work of a connection.
-    fn clear_desk(&mut self, now: Instant, conn: Slot, fate: Fate) {
-        let Some(desk) = self.desks.get_mut(&conn) else { return };
-        core::mem::take(&mut desk.workers).into_iter().for_each(|number| self.retire(now, number));
-        let sent = Vec::from_iter(self.desks.remove(&conn).into_iter().flat_map(Desk::into_sent));
+    fn clear_workload(&mut self, now: Instant, conn: Slot, fate: Fate) {
+        let Some(workload) = self.workloads.get_mut(&conn) else { return };
+        core::mem::take(&mut workload.workers).into_iter().for_each(|number| self.retire(now, number));
+        let sent = Vec::from_iter(self.workloads.remove(&conn).into_iter().flat_map(Workload::into_sent));
         for (nth, task) in sent.iter().enumerate() {
             let own = match fate {
                 // Only a job that was alone is blamed.
                 _ if sent.len() == 1 => fate,
                 Fate::Returned => fate,
-                // The worker may have had too many jobs. Suspects will show its pace.
+                // The worker may have had too many jobs. Suspects will show its capacity.
                 Fate::Failed(Failure::Overdue) => Fate::Suspected,
                 // Most workers end for reasons of their own, and each suspect occupies all threads of another one.
                 _ if nth > 0 && task.job.id.delivery == 1 => Fate::Interrupted,
@@ -281,7 +285,7 @@ impl Crew {
     fn retire(&mut self, now: Instant, number: u64) {
         let Some(Worker { conn, tenant, offer, .. }) = self.workers.get_mut(&number) else { return };
         offer.window = 0;
-        self.effects.push(CrewEffect::Announce(*tenant, number, FromWorker::Offers(offer.clone())));
+        self.effects.push(SupervisorEffect::Announce(*tenant, number, FromWorker::Offers(offer.clone())));
         let conn = *conn;
         self.return_waiting(conn, |task| task.worker == number);
         self.remove_if_done(now, number);
@@ -289,14 +293,18 @@ impl Crew {
 
     fn remove_if_done(&mut self, now: Instant, number: u64) {
         let Some(worker) = self.workers.get_mut(&number).filter(|worker| worker.offer.window == 0) else { return };
-        if self.desks.get(&worker.conn).is_some_and(|desk| desk.sent().any(|task| task.worker == number)) {
+        if self.workloads.get(&worker.conn).is_some_and(|workload| workload.sent().any(|task| task.worker == number)) {
             return;
         }
         let kept_until = *worker.kept_until.get_or_insert(now + FATES_KEPT_FOR);
         if now < kept_until && worker.sources.values().any(|source| !source.fates.is_empty()) {
             return self.check_by(Some(kept_until));
         }
-        self.effects.push(CrewEffect::Announce(worker.tenant, number, FromWorker::Gone(worker.offer.queue.clone())));
+        self.effects.push(SupervisorEffect::Announce(
+            worker.tenant,
+            number,
+            FromWorker::Gone(worker.offer.queue.clone()),
+        ));
         self.workers.remove(&number);
     }
 }

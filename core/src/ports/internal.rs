@@ -5,13 +5,13 @@ use crate::delayed::DelayedId;
 use crate::ids::{InboxSeq, RangeIdx, ShardId, Slot};
 use crate::time::Instant;
 
-/// An errand in a session or a schedule of a range on this shard.
+/// An internal publish in a session or a schedule of a range on this shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct StoredErrand {
+pub struct StoredPublish {
     /// The session, or the schedule of a delayed message.
     pub inbox: (RangeIdx, Slot),
-    /// Which of its errands.
-    pub kind: ErrandKind,
+    /// Which of its internal publishes.
+    pub kind: InternalKind,
     /// Greater for each later leader of the range.
     pub leadership: u64,
     /// It outlives this process.
@@ -22,7 +22,7 @@ pub struct StoredErrand {
 
 /// What a range has to publish.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ErrandKind {
+pub enum InternalKind {
     /// The will of the connection with this epoch.
     Will(u64),
     /// The presence event which says that the connection with this epoch is lost.
@@ -33,25 +33,25 @@ pub enum ErrandKind {
     Delayed(DelayedId),
 }
 
-impl StoredErrand {
+impl StoredPublish {
     /// Its number comes from its record, so every leader finds the same.
     #[must_use]
     pub fn origin(&self) -> Origin {
         let (kind, number) = match self.kind {
-            ErrandKind::Will(epoch) => (0, epoch),
-            ErrandKind::Loss(epoch) => (1, epoch),
-            ErrandKind::HandBack(seq) => (2, seq.0),
+            InternalKind::Will(epoch) => (0, epoch),
+            InternalKind::Loss(epoch) => (1, epoch),
+            InternalKind::HandBack(seq) => (2, seq.0),
             // No date is as small as the numbers above.
-            ErrandKind::Delayed(id) => (id.due, id.number),
+            InternalKind::Delayed(id) => (id.due, id.number),
         };
         let (range, Slot { index, generation }) = self.inbox;
         Origin::numbered(Some(range), self.leadership, [u64::from(index) << 32 | u64::from(generation), kind, number])
     }
 }
 
-/// What a range says about one of its errands.
+/// What a range says about one of its internal publishes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ErrandState {
+pub enum InternalState {
     /// It is to be published.
     Open,
     /// A planned change of leader waits for it.
