@@ -4,7 +4,7 @@ Each check but the first finds the publisher and the subscriber connected, and l
 """
 
 from .client import TOPIC
-from .faults import CheckError, Fault
+from .faults import CheckError, DeliveryError, Fault
 from .peer import Peer
 from .stand import Stand
 
@@ -98,11 +98,11 @@ async def audit(stand: Stand, numbers: set[int], tolerated: set[Fault], receiver
         await expect_acknowledged(stand, numbers)
     owed = numbers & stand.publisher.acked
     if Fault.LOST not in tolerated and not await stand.wait(lambda: not missing()):
-        raise CheckError(f"acknowledged, but missing: {summary(missing())}")
+        raise DeliveryError(f"acknowledged, but missing: {summary(missing())}")
     await stand.wait(lambda: False, QUIET_S)
     repeated = {number for number in numbers if sum(got[number] for got in counts) > 1}
     if repeated and Fault.REPEATED not in tolerated:
-        raise CheckError(f"arrived more than once: {summary(repeated)}")
+        raise DeliveryError(f"arrived more than once: {summary(repeated)}")
 
 
 def summary(numbers: set[int]) -> str:

@@ -8,6 +8,10 @@ class CheckError(Exception):
     """A check has failed."""
 
 
+class DeliveryError(CheckError):
+    """A message was lost or repeated. A second attempt could hide that, so there is none."""
+
+
 class Fault(Enum):
     """The values are what the table says."""
 

@@ -4,12 +4,12 @@ import asyncio
 import os
 import shutil
 import time
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from .brokers import MOSQUITTOS
 from .checks import CHECKS
 from .client import Case
-from .faults import CheckError, Fault
+from .faults import CheckError, DeliveryError, Fault
 from .stand import Stand
 
 MEMORY_DIRECTORY = "/dev/shm"
@@ -32,6 +32,7 @@ class Suite:
     broker: str
     jobs: int
     tries_again: bool
+    misdelivered: set[Case] = field(default_factory=set)
 
     async def run(self, cases: list[Case]) -> dict[Case, Outcome]:
         turns = asyncio.Semaphore(self.jobs)
@@ -43,7 +44,7 @@ class Suite:
         async with asyncio.TaskGroup() as group:
             tasks = {case: group.create_task(in_turn(case)) for case in cases}
         outcomes = {case: task.result() for case, task in tasks.items()}
-        failed = [case for case in cases if not all(outcomes[case].values())]
+        failed = [case for case in cases if not all(outcomes[case].values()) and case not in self.misdelivered]
         if self.tries_again and len(failed) <= SECOND_ATTEMPTS_MAX:
             for case in failed:
                 outcomes[case] = await self._try_again(case)
@@ -53,7 +54,7 @@ class Suite:
         for attempt in range(1, case.client.attempts):
             print(f"FAILED at attempt {attempt}, see above; once more, alone: {case}")
             outcome = await self._run_case(case)
-            if all(outcome.values()):
+            if all(outcome.values()) or case in self.misdelivered:
                 break
         return outcome
 
@@ -68,6 +69,8 @@ class Suite:
                     await check(stand, tolerated)
                 except CheckError as error:
                     print(f"FAILED  {case}: {name}: {error}", *stand.evidence(), sep="\n        ")
+                    if isinstance(error, DeliveryError):
+                        self.misdelivered.add(case)
                     return outcome | {name: False}
                 outcome[name] = True
         print(f"ok      {case}: {', '.join(outcome)} ({time.monotonic() - begin:.0f} s)")
