@@ -1,7 +1,23 @@
-//! The code of the two programs: the node for bifro-uring, and [`ctl`] for bifroctl.
+//! Runs the broker from your own `main`, or checks its configuration and access rules without a broker. The programs
+//! bifro-uring and bifroctl are built on this library.
+//!
+//! ```
+//! use bifro_cmd::config::{Loaded, Source};
+//!
+//! // `Source::File` reads a node.toml.
+//! let mut loaded = Loaded::load(Source::Defaults)?.with_cores(1)?.volatile();
+//! loaded.config.admin.tenant_metrics_max = 500;
+//! bifro_cmd::node::check(&loaded)?;
+//! assert!(loaded.to_annotated_toml().contains("tenant_metrics_max = 500"));
+//! // `bifro_cmd::node::run(loaded)` would now serve clients until SIGTERM.
+//! # Ok::<(), Box<dyn std::error::Error>>(())
+//! ```
 //!
 //! The library expects to own its process. It sets the global allocator. [`node::run`] takes the signals, may start the
 //! program again with the same arguments, and exits the process after a fatal error.
+//!
+//! The public items of a release stay in later ones. The types of the configuration can gain keys, so build them from
+//! their defaults: `AdminConfig { stall_s: 5, ..Default::default() }`.
 
 /// Loads, merges and checks the configuration.
 pub mod config {

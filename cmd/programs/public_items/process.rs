@@ -294,3 +294,11 @@ const _: fn() = || {
         prompt: &'static mut dyn FnMut(&str) -> io::Result<String>);
     let _: fn() -> ExitCode = ctl::main;
 };
+
+/// Types that gain keys can still be built from their defaults, which a private field would prevent.
+const _: fn() = || {
+    let _ = AdminConfig { stall_s: 5, ..Default::default() };
+    let _ = bifro_core::config::ClusterConfig { seeds: Vec::new(), ..Default::default() };
+    let _ = bifro_core::settings::TenantSettings { suspended: true, ..Default::default() };
+    let _ = auth::AuthConfig { hash_threads: 1, ..Default::default() };
+};
