@@ -209,6 +209,28 @@ fn every_configuration_is_taken() {
 }
 
 #[test]
+fn the_list_of_metrics_is_what_a_node_shows() {
+    let node = bifro_tests::cluster::cluster(1).remove(0);
+    let mut page = String::new();
+    bifro_tests::until("the last metric is known", || {
+        page = bifro_tests::http::get(node.address("admin"), "/metrics").body;
+        page.contains("# HELP bifro_sessions_unled")
+    });
+    let described = |kind| page.lines().filter_map(move |line| line.strip_prefix(kind)?.split_once(' '));
+    let types = BTreeMap::from_iter(described("# TYPE bifro_"));
+    let row =
+        |(name, help): (&str, &str)| format!("| `bifro_{name}` | {} | {} |\n", types[name], help.trim_end_matches('.'));
+    let rows = String::from_iter(BTreeMap::from_iter(described("# HELP bifro_")).into_iter().map(row));
+    let path = root().join("docs/metrics.md");
+    let before = std::fs::read_to_string(&path).expect("there is one");
+    let listed = [&before[..before.find("| `bifro_").expect("it has a table")], &rows].concat();
+    if std::env::var_os("UPDATE_METRICS").is_some() {
+        return std::fs::write(path, listed).expect("the checkout is writable");
+    }
+    assert!(listed == before, "docs/metrics.md is out of date: run this test with UPDATE_METRICS=1");
+}
+
+#[test]
 fn readme_is_short() {
     let readme = std::fs::read_to_string(root().join("README.md")).expect("there is one");
     let lines = readme.lines().count();
