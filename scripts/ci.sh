@@ -108,6 +108,7 @@ build() {
 }
 
 document() {
+    scripts/chart.py --check || return 1
     RUSTDOCFLAGS="-D warnings -A rustdoc::private_intra_doc_links" cargo doc --workspace --no-deps --document-private-items --locked --quiet
 }
 
@@ -173,14 +174,14 @@ mutations() {
     cargo test --workspace --locked --quiet --features bifro-sim/mutations --test mutations
 }
 
-# `cargo test` runs a few seeds. Here are more seeds, with the same build.
+# `cargo test` runs a few fixed seeds. Here are new ones. A violation is printed with the command that repeats it.
 simulate() {
-    local sim="$CARGO_TARGET_DIR/debug/bifro-sim" three
+    local sim="$CARGO_TARGET_DIR/debug/bifro-sim" seed="${BIFRO_SEED:-$(date +%s)}" three
     build || return 1
     # Each is one thread.
-    "$sim" services --seeds 12 --nodes 3 &
+    "$sim" services --seed "$seed" --seeds 12 --nodes 3 &
     three=$!
-    "$sim" --seeds 100 --minutes 10 --nodes 3 && "$sim" services --seeds 4 --nodes 5
+    "$sim" --seed "$seed" --seeds 100 --minutes 10 --nodes 3 && "$sim" services --seed "$seed" --seeds 4 --nodes 5
     local others=$?
     wait "$three" && [ $others -eq 0 ]
 }

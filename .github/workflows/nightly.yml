@@ -17,7 +17,7 @@ jobs:
         include:
           - {name: simulator, run: scripts/seeds.sh 120}
           - {name: soak, run: BIFRO_SOAK_MINUTES=45 .ci/run soak}
-          - {name: fuzzers, run: BIFRO_FUZZ_SECONDS=1800 .ci/run fuzz}
+          - {name: fuzzers, run: 'BIFRO_FUZZ_SEED=$(date +%s%3N) BIFRO_FUZZ_SECONDS=1800 .ci/run fuzz'}
     name: ${{ matrix.name }}
     runs-on: ubuntu-24.04
     timeout-minutes: 180
