@@ -6,7 +6,7 @@ from html import escape
 from pathlib import Path
 
 DOCS = Path(__file__).resolve().parent.parent / "docs"
-WIDTH, LABEL_WIDTH, BAR_WIDTH_MAX, BAR_HEIGHT = 860, 250, 330, 15
+WIDTH, LABEL_WIDTH, BAR_WIDTH_MAX, BAR_HEIGHT = 890, 250, 330, 15
 PEER, ONE_NODE, THREE_NODES = "#8b949e", "#1f5bd6", "#7fb0ff"
 LOADS = {
     "telemetry": "telemetry to a persistent group",

@@ -21,9 +21,9 @@ trap 'rm -rf "$work"' EXIT
 shopt -s globstar
 shellcheck --external-sources scripts/{package,cloud,cluster,fleet,fleet/*}.sh scripts/package/**/*.sh scripts/package/deb/p*
 shellcheck --external-sources tests/kubernetes/*.sh
-"$ruff" check --no-cache --config scripts/ruff.toml scripts/{package,monitoring} tests/kubernetes
-"$ruff" format --no-cache --config scripts/ruff.toml --diff scripts/{package,monitoring} tests/kubernetes
-mypy --strict --cache-dir "$TOOLS/mypy" tests/kubernetes
+"$ruff" check --no-cache --config scripts/ruff.toml scripts/{package,monitoring,chart.py} tests/kubernetes
+"$ruff" format --no-cache --config scripts/ruff.toml --diff scripts/{package,monitoring,chart.py} tests/kubernetes
+mypy --strict --cache-dir "$TOOLS/mypy" tests/kubernetes scripts/chart.py
 
 helm lint --quiet --strict scripts/package/chart
 helm lint --quiet --strict scripts/package/chart --values scripts/package/chart/ci/full-values.yaml
