@@ -40,6 +40,7 @@ impl Clock {
     }
 
     /// The current time.
+    #[inline]
     pub fn now(&self) -> Instant {
         let elapsed = u64::try_from(self.started.elapsed().as_micros()).unwrap_or(u64::MAX);
         Instant::from_micros(self.started_micros.saturating_add(elapsed))

@@ -234,6 +234,7 @@ impl BlobPort {
     }
 
     /// Whether [`Self::poll`] would find nothing.
+    #[inline]
     pub(crate) fn is_quiet(&self) -> bool {
         self.done.is_empty()
     }

@@ -241,21 +241,25 @@ impl Host {
     }
 
     /// The gate of the last recorded batch, on which all later effects depend. The default if there is no replica here.
+    #[inline]
     pub fn recorded(&self, range: RangeId) -> Gate {
         self.ranges.get(&range).map(HostedRange::recorded).unwrap_or_default()
     }
 
     /// The gate of the last batch that is committed, durable and applied. The default if there is no replica here.
+    #[inline]
     pub fn applied(&self, range: RangeId) -> Gate {
         self.ranges.get(&range).map(HostedRange::applied).unwrap_or_default()
     }
 
     /// How long a write takes at the moment, until it is applied, with a margin under load.
+    #[inline]
     pub fn write_time(&self, now: Instant) -> Duration {
         self.write_time.with_margin(now)
     }
 
     /// Moves the ranges in which gates were reached since the last call into `reached`.
+    #[inline]
     pub fn take_reached(&mut self, reached: &mut Vec<RangeId>) {
         reached.append(&mut self.reached);
     }
@@ -281,6 +285,7 @@ impl Host {
     }
 
     /// See [`WalPort::spare_bytes`](crate::wal::WalPort::spare_bytes).
+    #[inline]
     pub fn spare_bytes(&self) -> Option<u64> {
         self.log.port.spare_bytes()
     }
@@ -308,6 +313,7 @@ impl Host {
     }
 
     /// What the standbys and the engines count against the shard's memory budget.
+    #[inline]
     pub fn resident_bytes(&self) -> u64 {
         self.kv.resident_bytes(self.engine_bytes_max)
     }
@@ -323,6 +329,7 @@ impl Host {
     }
 
     /// Whether [`Host::poll`] has no work. Check it after announcing a park and before parking.
+    #[inline]
     pub fn is_quiet(&self) -> bool {
         self.log.port.is_quiet() && self.kv.is_quiet() && self.blob_port.is_quiet() && !self.has_load_due()
     }

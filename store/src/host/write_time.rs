@@ -42,6 +42,7 @@ impl WriteTime {
     }
 
     /// The average, in which the delay that load causes counts twice. Zero if nothing was written lately.
+    #[inline]
     pub(super) fn with_margin(&self, now: Instant) -> Duration {
         let average = self.average(now);
         average + average.saturating_sub(self.fastest.unwrap_or_default())

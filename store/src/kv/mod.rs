@@ -158,6 +158,7 @@ impl KvShard {
     }
 
     /// Whether [`Self::poll`] would find nothing. Call it after announcing a park and before parking.
+    #[inline]
     pub fn is_quiet(&self) -> bool {
         self.done_queue.done.is_empty()
     }
@@ -174,6 +175,7 @@ impl KvShard {
     }
 
     /// The memory of the standbys, and of the engines up to `engine_bytes_max`.
+    #[inline]
     pub(crate) fn resident_bytes(&self, engine_bytes_max: u64) -> u64 {
         self.metrics.standby_bytes.read() + self.metrics.engine_bytes.read().min(engine_bytes_max)
     }

@@ -161,6 +161,7 @@ impl WalPort {
     }
 
     /// Whether [`Self::poll`] would find nothing. Call it after announcing a park and before parking.
+    #[inline]
     pub fn is_quiet(&self) -> bool {
         self.mailbox.events.is_empty() && self.mailbox.durable.load(Ordering::Acquire) == self.durable.0
     }
@@ -171,6 +172,7 @@ impl WalPort {
     }
 
     /// The free bytes above the reserve. `None` while there are at least as many as the reserve itself.
+    #[inline]
     pub fn spare_bytes(&self) -> Option<u64> {
         let spare = self.shared.spare_bytes.load(Ordering::Relaxed);
         (spare < self.shared.config.reserve_bytes || self.space() == Space::Short).then_some(spare)

@@ -66,7 +66,7 @@ pub struct SessionOffset {
     queue: Option<QueueOffset>,
     /// Only the sessions of this tenant.
     tenant: Option<String>,
-    /// As [`BackupQuery::blobs`].
+    /// As [`BackupQuery::blobs`](bifro_api_types::backup::BackupQuery::blobs).
     #[serde(default)]
     names_blobs: bool,
 }

@@ -38,7 +38,7 @@ use bifro_core::time::{Calendar, Instant};
 use bifro_mqtt::codec::FanoutScratch;
 use bifro_mqtt::packet::Packet;
 use bifro_mqtt::reason::Reason;
-use bifro_mqtt::session::{Cx, Effect, Outbox, PublishRequest, Session};
+use bifro_mqtt::session::{Cx, Effect, Outbox, PublishRequest, Session, Tally};
 use bifro_transport::wheel::Wheel;
 pub(super) use blobs::BlobKey;
 use budget::Budget;
@@ -303,6 +303,10 @@ impl Clients {
         let tally = self.outboxes.take_tally();
         let metrics = &self.metrics;
         metrics.publishes_sent.add(tally.publishes_sent.into());
+        // Most turns drop and refuse nothing.
+        if tally == (Tally { publishes_sent: tally.publishes_sent, ..Tally::default() }) {
+            return;
+        }
         metrics.dropped_qos0_slow.add(tally.dropped_slow.into());
         metrics.dropped_queue_full.add(tally.dropped_queue_full.into());
         metrics.dropped_payload_lost.add(tally.dropped_payload_lost.into());

@@ -150,6 +150,7 @@ impl Buffers {
     }
 
     /// Puts a buffer back; the kernel sees it after some later [`Self::publish`].
+    #[inline]
     pub(super) fn recycle(&mut self, id: BufferId) {
         assert!(id.0 < self.count, "a buffer of another ring");
         assert!(self.spare.len() < usize::from(self.count - self.offered));
@@ -265,11 +266,10 @@ impl Buffers {
 
     /// Frees only whole pages: `madvise` rounds the length up, which would zero the neighbouring buffers.
     fn release(&mut self, id: u16) {
-        if !(self.buffer_bytes as usize).is_multiple_of(page_bytes())
-            || !std::mem::take(&mut self.resident[usize::from(id)])
-        {
+        if !self.resident[usize::from(id)] || !(self.buffer_bytes as usize).is_multiple_of(page_bytes()) {
             return;
         }
+        self.resident[usize::from(id)] = false;
         let address = self.buffer_ptr(id).cast_mut().cast();
         // SAFETY: whole pages of a private anonymous mapping that no slice refers to and that nobody writes to now:
         // they read as zeroes afterwards. Failure leaves them as they are.
@@ -280,6 +280,7 @@ impl Buffers {
     ///
     /// # Panics
     /// If `len` exceeds the size of a buffer.
+    #[inline]
     pub(super) fn slice(&self, id: &BufferId, len: u32) -> &[u8] {
         assert!(id.0 < self.count, "a buffer of another ring");
         assert!(len <= self.buffer_bytes);

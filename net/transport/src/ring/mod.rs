@@ -256,6 +256,7 @@ impl Ring {
     ///
     /// # Panics
     /// If the slot was closed.
+    #[inline]
     pub fn recv(&mut self, slot: Slot) {
         self.sockets.open_mut(slot).wanted = true;
         self.arm_recv(slot);
@@ -379,11 +380,13 @@ impl Ring {
     ///
     /// # Panics
     /// If `len` exceeds the size of a buffer.
+    #[inline]
     pub fn buffer(&self, buffer: &BufferId, len: u32) -> &[u8] {
         self.buffers.slice(buffer, len)
     }
 
     /// Gives a buffer back. The kernel may use it again from the next turn on.
+    #[inline]
     pub fn recycle(&mut self, buffer: BufferId) {
         self.buffers.recycle(buffer);
     }

@@ -9,13 +9,15 @@ use crate::context::Context;
 use crate::dist::{DistService, Requester, Route};
 use crate::mutation::Mutation;
 use crate::ranges::{Machine, inbox_id};
-use bifro_core::ids::{RangeIdx, RangeKind};
+use bifro_core::ids::{RangeIdx, RangeKind, TenantIdx};
+use bifro_core::message::Message;
 use bifro_core::metrics::ShardMetrics;
-use bifro_core::ports::{Completion, PortError, Receiver, Subscribed};
+use bifro_core::ports::{Completion, PortError, Receiver, StoredPublish, Subscribed};
 use bifro_core::tenant::TenantCtx;
 use bifro_core::time::{Calendar, Instant, earlier};
 use bifro_range::ReplyTo;
 use bifro_range::changes::Changes;
+use bifro_range::dist::RouteFilter;
 use bifro_range::inbox::{
     Allowance, DelayedTotals, Fetched, InboxEffect, InboxTable, Loader, Retired, SendWindow, Totals, referenced_by,
 };
@@ -406,27 +408,23 @@ impl InboxService {
             InboxEffect::ReadDelayed { schedule, spans, limit } => delayed::read(cx, range, schedule, spans, limit),
             InboxEffect::DelayedDone { token, outcome } => self.delayed.answer(token, outcome),
             InboxEffect::AskAgain { to } => self.answer(cx, to, InboxAnswer::AskAgain { req: to.req }),
-            InboxEffect::WillDue { .. }
-            | InboxEffect::DelayedDue(_)
-            | InboxEffect::OwnerLost { .. }
-            | InboxEffect::Redeliver { .. }
-            | InboxEffect::Event(_) => completion_of(effect).into_iter().for_each(|it| cx.out.complete(it)),
+            InboxEffect::WillDue { client, will, stored } => {
+                cx.out.complete(Completion::WillDue { client, will, stored });
+            }
+            InboxEffect::DelayedDue(due) => cx.out.complete(Completion::DelayedDue(due)),
+            InboxEffect::OwnerLost { client, connection, stored } => {
+                cx.out.complete(Completion::OwnerLost { client, connection, stored });
+            }
+            InboxEffect::Redeliver { tenant, route, message, stored } => redeliver(cx, tenant, &route, message, stored),
+            InboxEffect::Event(event) => cx.out.complete(Completion::Event(event)),
         }
     }
 }
 
-/// What the driver gets for an effect that is addressed to nobody: an internal publish or an event.
-fn completion_of(effect: InboxEffect) -> Option<Completion> {
-    Some(match effect {
-        InboxEffect::WillDue { client, will, stored } => Completion::WillDue { client, will, stored },
-        InboxEffect::DelayedDue(due) => Completion::DelayedDue(due),
-        InboxEffect::OwnerLost { client, connection, stored } => Completion::OwnerLost { client, connection, stored },
-        InboxEffect::Redeliver { tenant, route, message, stored } => {
-            Completion::Redeliver { tenant, filter: route.filter.clone(), group: route.group.clone()?, message, stored }
-        }
-        InboxEffect::Event(event) => Completion::Event(event),
-        _ => return None,
-    })
+fn redeliver(cx: &mut Context, tenant: TenantIdx, route: &RouteFilter, message: Arc<Message>, stored: StoredPublish) {
+    if let Some(group) = route.group.clone() {
+        cx.out.complete(Completion::Redeliver { tenant, filter: route.filter.clone(), group, message, stored });
+    }
 }
 
 /// Reads queued messages, and the shared messages that they refer to.

@@ -82,6 +82,7 @@ impl SendWindow {
     pub const CLOSED: Self = Self { messages: 0, admits_large: false, lead: ClockLead::NONE };
 
     /// For a shard with these totals.
+    #[inline]
     pub fn of(DelayedTotals { busy, sending_bytes, .. }: DelayedTotals, lead: ClockLead) -> Self {
         let messages = (DELAYED_SENDING_MAX / (busy + 1)).clamp(DELAYED_WINDOW.0, DELAYED_WINDOW.1) as usize;
         Self { messages, admits_large: sending_bytes < DELAYED_SENDING_BYTES_MAX, lead }
