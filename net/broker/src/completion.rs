@@ -187,6 +187,7 @@ impl Requests<'_> {
         }
     }
 
+    #[inline(always)]
     fn handle_push(&mut self, conn: ConnRef, mut messages: Vec<InboxMessage>) {
         messages.iter_mut().for_each(|queued| self.load_queued_blob(conn.slot, queued));
         self.clients.work += messages.len();

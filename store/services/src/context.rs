@@ -67,7 +67,7 @@ impl Context {
 
     /// As [`Self::is_short_of_space`]. Shortly before that, a tenant is refused if it stores more than is left, so that
     /// smaller tenants keep room.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn is_short_of_space_for(&self, tenant: TenantIdx) -> bool {
         let Some(spare) = self.host.as_ref().and_then(Host::spare_bytes) else { return false };
         let is_large = self.tenants.get(tenant).is_some_and(|tenant| tenant.quota.stored_bytes() >= spare);

@@ -167,6 +167,7 @@ impl WalPort {
     }
 
     /// Whether new proposals are accepted. Costs one atomic load.
+    #[inline]
     pub fn space(&self) -> Space {
         self.shared.space()
     }

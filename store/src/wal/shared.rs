@@ -93,6 +93,7 @@ impl Shared {
         mailboxes.iter().for_each(|mailbox| mailbox.notify(event.clone()));
     }
 
+    #[inline]
     pub(super) fn space(&self) -> Space {
         if self.short.load(Ordering::Relaxed) { Space::Short } else { Space::Ample }
     }

@@ -1,4 +1,4 @@
-//! Nodes, ranges, traffic rules and listeners. [`crate::api::cluster`] does the work.
+//! Nodes, ranges, traffic rules and listeners. [`bifro_control::cluster`] does the work.
 
 use super::{Route, serve};
 use bifro_api_types::cluster::{
