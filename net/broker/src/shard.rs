@@ -213,7 +213,7 @@ impl Shard {
         }
         self.retry_accepts();
         self.open_when_recovered();
-        let has_stopped = self.broker.is_shutting_down() && self.broker.continue_shutdown();
+        let has_stopped = self.broker.continue_shutdown();
         self.finish_turn();
         let metrics = &self.broker.metrics;
         metrics.turns.add(u64::from(worked));

@@ -82,7 +82,12 @@ impl Broker {
 
     /// Ends the next few sessions of a stopping shard. Returns true when the deadline has passed or no shard has
     /// connections left. Sessions on other shards may need this shard's data until then.
+    #[inline]
     pub fn continue_shutdown(&mut self) -> bool {
+        self.shutdown.is_some() && self.advance_shutdown()
+    }
+
+    fn advance_shutdown(&mut self) -> bool {
         let Some(shutdown) = &mut self.shutdown else { return false };
         if self.now >= shutdown.deadline {
             return true;
