@@ -50,6 +50,8 @@ pub struct MessageView<'a> {
     pub retain: bool,
     /// It is a will, which later messages of any QoS must not overtake. Records do not keep this.
     pub is_will: bool,
+    /// It was acknowledged before it fell due, so no receiver refuses it for lack of room. Records do not keep this.
+    pub was_delayed: bool,
     /// When the message expires, if it does [MQTT5-3.3.2-5].
     pub expiry_at: Option<Instant>,
     /// Who published it.
@@ -94,7 +96,10 @@ impl MessageView<'_> {
             topic_len: u16::try_from(self.topic.len()).expect("a topic name has a two-byte length"),
             properties_len: u32::try_from(self.properties.len()).expect("properties fit a packet"),
             qos: self.qos,
-            flags: u8::from(self.retain) * RETAIN + u8::from(has_sender) * SENDER + u8::from(self.is_will) * WILL,
+            flags: u8::from(self.retain) * RETAIN
+                + u8::from(has_sender) * SENDER
+                + u8::from(self.is_will) * WILL
+                + u8::from(self.was_delayed) * DELAYED,
             expiry_at: self.expiry_at,
             publisher: self.publisher,
         })
@@ -143,6 +148,7 @@ const RETAIN: u8 = 1;
 /// The body ends with the sender and its length. Messages without one pay nothing for it.
 const SENDER: u8 = 2;
 const WILL: u8 = 4;
+const DELAYED: u8 = 8;
 
 impl Message {
     /// The size of the loaded message, for budgets and quotas. The sender does not count, because a session's
@@ -195,6 +201,11 @@ impl Message {
     /// See [`MessageView::is_will`].
     pub const fn is_will(&self) -> bool {
         self.flags & WILL != 0
+    }
+
+    /// See [`MessageView::was_delayed`].
+    pub const fn was_delayed(&self) -> bool {
+        self.flags & DELAYED != 0
     }
 
     /// Who published it.
@@ -259,6 +270,7 @@ impl Message {
             qos: self.qos,
             retain: self.retain(),
             is_will: self.is_will(),
+            was_delayed: self.was_delayed(),
             expiry_at: self.expiry_at,
             publisher: self.publisher,
         }

@@ -195,9 +195,10 @@ metric_cells! {
         routes_fetched: Counter, "Routes of persistent sessions that this node lacked, and has fetched from another.";
         delayed_messages: Gauge, "Delayed messages that wait in the ranges that this node leads.";
         delayed_bytes: Gauge, "Their size, as it counts against quotas.";
+        delayed_held: Gauge, "Delayed messages that are due but wait, counted once for each tenant and range: the tenant is suspended, or the quota or the disk has no room.";
         delayed_published: Counter, "Delayed messages that were published because they were due.";
         delayed_refused: Counter, "Delayed messages that were not stored: their delay is invalid, or the quota or the disk has no room.";
-        dropped_delayed: Counter, "Delayed messages that some receiver has missed: it had no room, or the permission had ended.";
+        dropped_delayed: Counter, "Delayed messages that were dropped when they were due, for example because the permission had ended. The log has the reason.";
         dropped_wills: Counter, "Wills that some receiver has missed: it had no room or no leader, or the permission had ended.";
         will_check_timeouts: Counter, "Wills that this node has decided on before it could fetch the revocations that it had missed.";
         dropped_presence: Counter, "Presence events that some receiver has missed, because it had no room or no leader.";

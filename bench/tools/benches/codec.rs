@@ -98,6 +98,7 @@ fn fanout(criterion: &mut Criterion) {
         qos: QoS::AtLeastOnce,
         retain: false,
         is_will: false,
+        was_delayed: false,
         expiry_at: None,
         publisher: PublisherKey(1),
     };

@@ -118,6 +118,7 @@ fn message(qos: QoS) -> Arc<Message> {
         qos,
         retain: false,
         is_will: false,
+        was_delayed: false,
         expiry_at: None,
         publisher,
     }

@@ -114,6 +114,7 @@ pub fn build(new: NewMessage, settings: &TenantSettings, now: Instant) -> Result
         qos,
         retain,
         is_will: false,
+        was_delayed: false,
         expiry_at,
         publisher,
     }
@@ -135,6 +136,7 @@ pub fn plain(topic: &str, payload: &[u8]) -> Arc<Message> {
         qos,
         retain: false,
         is_will: false,
+        was_delayed: false,
         expiry_at: None,
         publisher,
     }
@@ -211,6 +213,7 @@ pub fn rebuild(clock: &ClusterClock, shown: &ShownMessage) -> Result<Arc<Message
         qos,
         retain,
         is_will: false,
+        was_delayed: false,
         expiry_at,
         publisher,
     }
@@ -229,6 +232,7 @@ pub fn show_entry(clock: &ClusterClock, partition: u8, entry: &PartitionEntry<'_
         qos,
         retain,
         is_will: false,
+        was_delayed: false,
         expiry_at: None,
         publisher: OPERATOR,
     };

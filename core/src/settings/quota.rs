@@ -161,6 +161,8 @@ pub struct Quota {
     unsent_bytes: AtomicU64,
     /// See [`Quota::kept_bytes`].
     kept_bytes: AtomicU64,
+    /// The part of the queued bytes that are delayed messages.
+    delayed_bytes: AtomicU64,
     /// See [`Quota::match_steps`].
     match_steps: AtomicU32,
     /// See [`Quota::logins`].
@@ -288,7 +290,19 @@ impl Quota {
         self.has_room(QUEUED, bytes.saturating_add(reserve)) && self.acquire_queued(range, bytes)
     }
 
-    /// As [`Self::release`], for such messages.
+    /// Replaces `counted` with `held` in the bytes of delayed messages, which are acquired already.
+    pub fn recount_delayed(&self, counted: u64, held: u64) {
+        replace(&self.delayed_bytes, counted, held);
+    }
+
+    /// Whether the sessions and queues of this node alone exceed the whole limit. Due messages can bring that about,
+    /// because each receiver counts. Those that still wait do not count, or they could wait for each other.
+    pub fn is_space_overdrawn(&self) -> bool {
+        let of_receivers = || self.used(QUEUED).saturating_sub(self.delayed_bytes.load(Relaxed));
+        self.of(QUEUED).enforced_limit().is_some_and(|limit| of_receivers() > limit)
+    }
+
+    /// As [`Self::release`], for queued and delayed messages.
     pub fn release_queued(&self, range: RangeIdx, bytes: u64) {
         replace(self.stripe(range).unwrap_or(&self.of(QUEUED).used), bytes, 0);
     }

@@ -73,7 +73,7 @@ impl Broker {
     fn publish_delayed(&mut self, tenant: TenantIdx, due: &Due, payload: &[u8]) {
         let (DelayedMessage { client, received_at, lifetime, message }, stored) = &**due;
         let expiry_at = lifetime.map(|lifetime| self.now + lifetime);
-        let view = &MessageView { payload, blob: None, expiry_at, ..message.view() };
+        let view = &MessageView { payload, blob: None, expiry_at, was_delayed: true, ..message.view() };
         self.metrics.delayed_published.add(1);
         self.clients.work += 1;
         self.clients.observe_message(tenant, Some(client), view);

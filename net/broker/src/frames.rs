@@ -58,6 +58,7 @@ const SENDER: u8 = 1 << 4;
 const BLOB: u8 = 1 << 5;
 /// Release 0.4 ignores it.
 const WILL: u8 = 1 << 6;
+const DELAYED: u8 = 1 << 7;
 /// No expiry.
 const NEVER: u64 = u64::MAX;
 /// Maximum size of a message frame, excluding strings, properties and payload.
@@ -304,13 +305,14 @@ const fn has_reusable_head(forward: &Forward<'_>) -> bool {
 /// QoS and flags of a message, as one byte.
 fn flags(forward: &Forward<'_>) -> u8 {
     let flag = |set: bool, flag: u8| if set { flag } else { 0 };
-    let MessageView { qos, retain, sender, blob, is_will, .. } = forward.message;
+    let MessageView { qos, retain, sender, blob, is_will, was_delayed, .. } = forward.message;
     qos as u8
         | flag(retain, RETAIN)
         | flag(forward.unsynced, UNSYNCED)
         | flag(!sender.is_empty(), SENDER)
         | flag(blob.is_some(), BLOB)
         | flag(is_will, WILL)
+        | flag(was_delayed, DELAYED)
 }
 
 fn put_message(forward: &Forward<'_>, now: Instant, block: &mut BytesMut) {

@@ -110,6 +110,7 @@ impl Broker {
             qos,
             retain: false,
             is_will: false,
+            was_delayed: false,
             expiry_at: None,
             publisher,
         };

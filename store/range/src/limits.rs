@@ -206,8 +206,8 @@ pub const DELAYED_SENDING_BYTES_MAX: u64 = 32 << 20;
 /// The time until it tries again.
 pub const DELAYED_LARGE_PAUSE: Duration = Duration::from_millis(20);
 
-/// How often a schedule with due messages looks whether its tenant is still suspended.
-pub const DELAYED_SUSPENDED_PAUSE: Duration = Duration::from_secs(1);
+/// How often a schedule with due messages looks whether it must still hold them.
+pub const DELAYED_HELD_PAUSE: Duration = Duration::from_secs(1);
 
 /// Schedules that one call of the timer serves. The others follow in the next call, which is due at once.
 pub const SCHEDULES_SERVED_PER_CALL_MAX: usize = 4;

@@ -53,6 +53,17 @@ fn a_full_queue_refuses_and_never_acknowledges() {
     assert_eq!(client.publish_acked("jobs/a", b"10"), Reason::SUCCESS);
 }
 
+/// The topics have their schedules on all nodes, so most messages reach the queue through a link.
+#[test]
+fn a_full_queue_takes_delayed_messages_because_they_are_acknowledged() {
+    let nodes = nodes::three(&format!("{JOBS}max_mib = 1\npartitions = 1\n"), &[]);
+    let mut client = Client::connect(nodes[0].tcp(), Version::V5, "new");
+    until("the queue is full", || client.publish_acked("jobs/a", &[b'7'; 100_000]) == Reason::QUOTA_EXCEEDED);
+    publish(&nodes[1], (0..50).map(|n| (format!("$delayed/1/jobs/{n}"), "8")));
+    until_queue(&nodes[0], "jobs", |queue| queue["messages"] == 11 + 50);
+    assert_eq!(client.publish_acked("jobs/a", b"9"), Reason::QUOTA_EXCEEDED);
+}
+
 #[test]
 fn one_key_has_as_much_room_as_many() {
     let (node, payload) = (nodes::one(&format!("{JOBS}max_mib = 1\n"), &[]), [b'7'; 20_000]);

@@ -60,6 +60,7 @@ impl Publisher {
             qos: QoS::from_bits(settings.maximum_qos).map_or(entry.qos, |most| entry.qos.min(most)),
             retain: entry.retain && settings.retain_enabled,
             is_will: false,
+            was_delayed: false,
             expiry_at: entry.expires_at_us.map(|at| self.link.control.local.clock.instant(Timestamp(at / 1_000))),
             publisher: connector_key(&self.link.partition.id.queue),
         };

@@ -179,6 +179,7 @@ pub(super) fn of_packet(
                 qos: publish.qos,
                 retain: publish.retain,
                 is_will: false,
+                was_delayed: false,
                 expiry_at,
                 publisher: PublisherKey(0),
             };

@@ -46,6 +46,7 @@ impl PublishRequest<'_> {
             qos: self.qos,
             retain: self.retain,
             is_will: false,
+            was_delayed: false,
             expiry_at: self.expiry_at,
             publisher,
         }

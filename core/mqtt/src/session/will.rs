@@ -71,6 +71,7 @@ impl Will {
             qos: self.qos,       // [MQTT-3.1.2-9]
             retain: self.retain, // [MQTT-3.1.2-16] [MQTT-3.1.2-17]
             is_will: false,
+            was_delayed: false,
             expiry_at,
             publisher,
         };

@@ -14,6 +14,7 @@ fn message(payload: &[u8]) -> Arc<Message> {
         qos: QoS::AtMostOnce,
         retain: false,
         is_will: false,
+        was_delayed: false,
         expiry_at: None,
         publisher: PublisherKey(0),
     };

@@ -423,6 +423,7 @@ impl Model {
             qos: self.qos(),
             retain: false,
             is_will: false,
+            was_delayed: false,
             expiry_at: self.chance(5).then(|| self.now + Duration::from_secs(2)),
             publisher: PublisherKey(self.random.below(2) + 4),
         };

@@ -191,6 +191,7 @@ fn forward<'a>(reader: &mut Reader<'a>, kind: u8, now: Instant) -> Option<Forwar
         qos: QoS::from_bits(flags & 3)?,
         retain: flags & RETAIN != 0,
         is_will: flags & WILL != 0,
+        was_delayed: flags & DELAYED != 0,
         expiry_at: left.map(|left| now + std::time::Duration::from_micros(left)),
         publisher,
     };

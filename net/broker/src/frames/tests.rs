@@ -24,6 +24,7 @@ fn message(payload: &[u8]) -> MessageView<'_> {
         qos: QoS::ExactlyOnce,
         retain: true,
         is_will: false,
+        was_delayed: false,
         expiry_at: Some(NOW + Duration::from_millis(1_500)),
         publisher: PublisherKey(77),
     }

@@ -11,7 +11,7 @@ use super::nodes::is_too_large;
 use super::outbox::Destination;
 use super::routing::{Publish, Scope};
 use super::shards::send;
-use super::storing::MEMORY_BUDGET;
+use super::storing::{MEMORY_BUDGET, lacks_memory};
 use super::transfers::any_in_transfer;
 use super::{Driver, Effect, PublishRef, Router, ServiceRequest};
 use crate::Mutation;
@@ -270,7 +270,7 @@ impl Router {
 
     fn offer_to_inbox(&mut self, member: (RangeIdx, Slot, u32), mut offer: Offer, driver: &mut impl Driver) {
         // A redelivery is in this shard's memory already.
-        if driver.is_memory_exhausted(offer.tenant) && offer.terms != Terms::HandedBack {
+        if lacks_memory(offer.tenant, &offer.message, driver) && offer.terms != Terms::HandedBack {
             let detail = "a message for a persistent member of a shared group is refused";
             let report = Report::of(EventKind::ServerBusy, None, detail).on(offer.message.topic());
             driver.report(offer.tenant, report.because_of(MEMORY_BUDGET));

@@ -103,7 +103,7 @@ impl Router {
         // A will counts towards the rates, but they do not refuse it: nobody would send it again.
         let is_admitted = driver.tenant(tenant).quota.borrow_retained(message, driver.now()) || is_internal;
         // An empty payload clears the topic, which frees memory.
-        if !is_admitted || driver.is_memory_exhausted(tenant) && !message.payload().is_empty() {
+        if !is_admitted || lacks_memory(tenant, message, driver) && !message.payload().is_empty() {
             self.retained(&retaining, Err(PortError::QuotaExceeded), driver);
             return self.handle_visible(place, driver);
         }
@@ -168,6 +168,11 @@ impl Router {
     }
 }
 
+/// Whether the memory budget refuses to store a message. Only a window of delayed messages is on its way at a time.
+pub(super) fn lacks_memory(tenant: TenantIdx, message: &Message, driver: &impl Driver) -> bool {
+    driver.is_memory_exhausted(tenant) && !message.was_delayed()
+}
+
 /// Checks the limits for storing a message in `inboxes` inboxes, and charges the tenant's quota.
 fn admit_fanout(
     tenant: TenantIdx,
@@ -178,7 +183,7 @@ fn admit_fanout(
     let tenant = driver.tenant(tenant);
     let bytes = inboxes.saturating_mul(message.footprint_bytes() as u64);
     let exceeds = |value, limit| limit != 0 && value > limit;
-    if driver.is_memory_exhausted(tenant.idx) {
+    if lacks_memory(tenant.idx, message, driver) {
         return Err((EventKind::ServerBusy, MEMORY_BUDGET));
     }
     if exceeds(inboxes, tenant.settings.persistent_fanout_max.into()) {

@@ -162,6 +162,7 @@ fn recover_will(node: &mut Node) {
         qos: QoS::AtLeastOnce,
         retain: false,
         is_will: false,
+        was_delayed: false,
         expiry_at: None,
         publisher: PublisherKey(0),
     }

@@ -96,6 +96,7 @@ impl Workers {
             qos,
             retain: false,
             is_will: false,
+            was_delayed: false,
             expiry_at,
             publisher,
         }

@@ -159,6 +159,7 @@ fn shared_payloads_go_out_in_their_place() {
         qos: QoS::AtMostOnce,
         retain: false,
         is_will: false,
+        was_delayed: false,
         expiry_at: None,
         publisher: PublisherKey(1),
     };

@@ -55,7 +55,7 @@ impl InboxTable {
     ///
     /// For QoS 1 and 2, the tenant's quota must have room for all inboxes. Otherwise none stores the message, and the
     /// answer is [`PortError::QuotaExceeded`]. An inbox at its own limit applies its overflow rule, which is not an
-    /// error. A full partition of a queue refuses the whole insertion.
+    /// error. A full partition of a queue refuses the whole insertion. Nothing refuses a delayed message.
     ///
     /// A duplicate with the same `origin` succeeds without being stored [MQTT-4.3.3-2] [MQTT5-4.3.3-10]. A stale copy
     /// that arrives after its publisher has moved on gets [`PortError::NotOwner`].
@@ -91,7 +91,7 @@ impl InboxTable {
             let Some(inbox) = self.inboxes.occupant(slot).filter(|inbox| !inbox.has_ended()) else { continue };
             deliveries.extend(inbox.merge(same_inbox, message).map(|delivery| (slot, delivery)));
         }
-        if self.reserve_all(&deliveries, queued_bytes(message)).is_err() {
+        if self.reserve_all(&deliveries, message).is_err() {
             let detail = "a message could not be queued: the tenant's persistent space is used up";
             let event = Event::of(EventKind::OutOfTenantResource, None, detail).on(message.topic());
             return refuse(to, event.in_tenant(&tenant.name).because_of(QueueLimit::TenantSpace.setting()), effects);
@@ -166,13 +166,18 @@ impl InboxTable {
     }
 
     /// Reserves the tenant's space for all deliveries that must not be lost, or for none.
-    fn reserve_all(&mut self, deliveries: &[(Slot, Delivery)], bytes: u64) -> Result<(), PortError> {
+    fn reserve_all(&mut self, deliveries: &[(Slot, Delivery)], message: &Message) -> Result<(), PortError> {
+        let bytes = queued_bytes(message);
         for (index, (slot, delivery)) in deliveries.iter().enumerate() {
             if delivery.qos == QoS::AtMostOnce {
                 continue;
             }
             let Some(inbox) = self.inboxes.occupant_mut(*slot) else { continue };
             if inbox.reserve(bytes, &self.accounts) {
+                continue;
+            }
+            if message.was_delayed() {
+                inbox.overdraw(bytes);
                 continue;
             }
             for (earlier, _) in &deliveries[..index] {

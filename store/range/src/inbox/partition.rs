@@ -311,9 +311,10 @@ impl InboxTable {
             let Some(owner) = partition.owner.as_ref().filter(|it| it.connector != message.publisher) else { continue };
             seen.push(slot);
             let bytes = (message.topic.len() + message.payload_bytes()) as u64;
-            let limit = if partition.is_full() && !Mutation::IgnoreBound.is_planted() {
+            let must_take = || message.was_delayed && message.qos != QoS::AtMostOnce;
+            let limit = if partition.is_full() && !must_take() && !Mutation::IgnoreBound.is_planted() {
                 &Setting::Node("max_mib")
-            } else if owner.quota.has_room(SPACE, bytes) {
+            } else if owner.quota.has_room(SPACE, bytes) || must_take() {
                 // The logs are charged when they are sealed.
                 takers.push(slot);
                 continue;

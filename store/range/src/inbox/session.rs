@@ -397,6 +397,12 @@ impl Inbox {
         admitted
     }
 
+    /// As [`Self::reserve`], even beyond the limit.
+    pub(super) fn overdraw(&mut self, bytes: u64) {
+        self.quota.recount(Resource::TotalPersistentSessionSpaceBytes, 0, bytes);
+        self.activity.to_mut().charged += bytes;
+    }
+
     /// Charges the loaded queue to the quota, even beyond its limit.
     pub(super) fn recount(&mut self) {
         let bytes = self.queue.bytes();

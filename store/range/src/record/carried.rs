@@ -92,6 +92,7 @@ mod tests {
             qos: QoS::ExactlyOnce,
             retain: true,
             is_will: false,
+            was_delayed: false,
             expiry_at,
             publisher: PublisherKey(7),
         }

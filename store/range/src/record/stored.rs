@@ -71,6 +71,7 @@ pub(crate) fn read_view<'a>(reader: &mut Reader<'a>) -> Result<ReadMessage<'a>, 
         qos: QoS::from_bits(qos & !NAMES_BLOB).ok_or(RecordError::Value("QoS"))?,
         retain: reader.flag()?,
         is_will: false,
+        was_delayed: false,
         expiry_at: reader.maybe_instant()?,
         publisher: PublisherKey(reader.u64()?),
     };

@@ -36,6 +36,7 @@ fn encoded() -> Vec<u8> {
         qos: QoS::ExactlyOnce,
         retain: true,
         is_will: false,
+        was_delayed: false,
         expiry_at: Some(Instant::from_micros(7)),
         publisher: PublisherKey(11),
     };

@@ -85,6 +85,7 @@ impl Driven {
             qos: QoS::AtLeastOnce,
             retain: true,
             is_will: false,
+            was_delayed: false,
             expiry_at: expiry_at.map(at),
             publisher: PublisherKey(1),
         };

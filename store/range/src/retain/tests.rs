@@ -27,6 +27,7 @@ fn message(topic: &str, payload: &str, expiry_at: Option<Instant>) -> Arc<Messag
         qos: QoS::AtLeastOnce,
         retain: true,
         is_will: false,
+        was_delayed: false,
         expiry_at,
         publisher,
     }

@@ -35,6 +35,7 @@ fn message(topic: &str, payload: &str, expiry_at: Option<Instant>) -> Arc<Messag
         qos,
         retain: true,
         is_will: false,
+        was_delayed: false,
         expiry_at,
         publisher,
     }

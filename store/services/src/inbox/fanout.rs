@@ -210,6 +210,7 @@ mod tests {
             qos,
             retain: false,
             is_will: false,
+            was_delayed: false,
             expiry_at: None,
             publisher,
         };

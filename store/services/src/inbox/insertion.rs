@@ -111,7 +111,8 @@ impl InboxService {
             // Nothing has changed, so the answer need not wait for the disk.
             return send_inserted(cx, to, Err(PortError::Declined(standing)));
         }
-        let is_refused = message.qos() != QoS::AtMostOnce && cx.is_short_of_space_for(*tenant);
+        let is_refused =
+            message.qos() != QoS::AtMostOnce && cx.is_short_of_space_for(*tenant) && !message.was_delayed();
         if !is_refused && self.store_ahead(cx, now, dist, to, insertion) {
             return;
         }

@@ -51,11 +51,11 @@ impl Machine for InboxTable {
     }
 }
 
-pub(super) const FIGURES: usize = 11;
+pub(super) const FIGURES: usize = 12;
 
 pub(super) const fn figures(table: &InboxTable) -> [u64; FIGURES] {
     let Totals { inboxes, messages, bytes, resident_bytes, receiving, dropped_full, dropped_expired } = table.totals();
-    let DelayedTotals { messages: delayed, bytes: delayed_bytes, busy, sending_bytes } = table.delayed_totals();
+    let DelayedTotals { messages: delayed, bytes: delayed_bytes, busy, sending_bytes, held } = table.delayed_totals();
     [
         inboxes,
         messages,
@@ -68,6 +68,7 @@ pub(super) const fn figures(table: &InboxTable) -> [u64; FIGURES] {
         delayed_bytes,
         busy,
         sending_bytes,
+        held,
     ]
 }
 
@@ -230,8 +231,9 @@ impl InboxService {
         self.write_overdue(cx, now, dist);
         self.check_pages(cx, now);
         self.retired.pop_front_if(|(_, table)| table.free_some());
-        let window = if cx.is_stopping { SendWindow::CLOSED } else { self.send_window };
         for range in self.ranges.due(now) {
+            let window =
+                if cx.is_stopping { SendWindow::CLOSED } else { self.send_window.with_space(cx.is_short_of_space()) };
             self.call(cx, dist, range, |table, _, effects| {
                 table.set_send_window(window);
                 table.handle_timeout(now, effects);
@@ -320,11 +322,17 @@ impl InboxService {
 
     pub(crate) fn update_metrics(&mut self, metrics: &ShardMetrics) {
         let [inboxes, messages, bytes, resident_bytes, receiving, full, expired, delayed @ ..] = self.ranges.sums();
-        let delayed =
-            DelayedTotals { messages: delayed[0], bytes: delayed[1], busy: delayed[2], sending_bytes: delayed[3] };
+        let delayed = DelayedTotals {
+            messages: delayed[0],
+            bytes: delayed[1],
+            busy: delayed[2],
+            sending_bytes: delayed[3],
+            held: delayed[4],
+        };
         self.send_window = SendWindow::of(delayed, self.clock_lead);
         metrics.delayed_messages.set(delayed.messages);
         metrics.delayed_bytes.set(delayed.bytes);
+        metrics.delayed_held.set(delayed.held);
         self.allowance = Allowance::of(self.budget_bytes, Totals { resident_bytes, receiving, ..Totals::default() });
         metrics.inboxes_receiving.set(receiving);
         metrics.inboxes.set(inboxes);

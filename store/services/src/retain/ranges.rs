@@ -215,7 +215,9 @@ impl RetainService {
         self.write(cx, now, range, flush, |table, cx, replication, effects| {
             let result = match cx.tenants.get(tenant) {
                 None => Err(PortError::Unavailable),
-                Some(_) if message.payload_bytes() > 0 && cx.is_short_of_space_for(tenant) => {
+                Some(_)
+                    if message.payload_bytes() > 0 && cx.is_short_of_space_for(tenant) && !message.was_delayed() =>
+                {
                     Err(PortError::QuotaExceeded)
                 }
                 Some(tenant) => table.set(now, tenant, publisher, message).inspect(|()| require_blob(table, message)),

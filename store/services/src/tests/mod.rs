@@ -204,6 +204,7 @@ fn message(topic: &str, payload: &str, qos: QoS) -> Arc<Published> {
         qos,
         retain: true,
         is_will: false,
+        was_delayed: false,
         expiry_at: None,
         publisher,
     }

@@ -152,6 +152,28 @@ fn waiting_messages_count_for_the_quota_and_one_beyond_it_is_refused() {
 }
 
 #[test]
+fn due_messages_wait_while_their_receivers_exceed_the_quota_and_none_is_lost() {
+    const COUNT: usize = 8;
+    let broker = Broker::start(2, "[tenant_defaults.quota]\ntotal_persistent_session_space_bytes = 100000");
+    let lamps = Vec::from_iter((0..12).map(|n| kept(&format!("lamp-{n}"))));
+    lamps.iter().for_each(|lamp| subscribed(&broker, lamp, "all").disconnect());
+    let mut sender = Client::connect(broker.tcp(), V5, "sender");
+    for n in 0..COUNT {
+        // The first message alone is too much for the quota.
+        let delay = if n == 0 { 3 } else { 5 };
+        assert_eq!(sender.publish_acked(&format!("$delayed/{delay}/all"), &[n as u8 + b'0'; 10_000]), Reason::SUCCESS);
+    }
+    broker.wait_for_metric("bifro_delayed_held", |schedules| schedules == 1.0);
+    assert_eq!(broker.metric("bifro_delayed_messages"), (COUNT - 1) as f64);
+    broker.wait_for_log("the cause", |line| line.contains("must wait") && line.contains("session_space_bytes"));
+    let mut lamps = Vec::from_iter(lamps.iter().map(|lamp| connect(&broker, lamp)));
+    for n in 0..COUNT {
+        lamps.iter_mut().for_each(|lamp| assert!(text(&lamp.recv_publish()).ends_with(&n.to_string())));
+    }
+    broker.wait_for_metric("bifro_delayed_held", |schedules| schedules == 0.0);
+}
+
+#[test]
 fn the_list_has_the_next_message_first_and_a_cancelled_one_is_gone_after_a_crash() {
     let (broker, api) = node();
     let message = |n: usize| json!({ "topic": format!("$delayed/{}/{}/{n}", 9_000 - 10 * n, n % 2), "qos": 1 });

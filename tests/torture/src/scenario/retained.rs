@@ -68,6 +68,7 @@ pub(super) fn run(site: &Site<'_>, rng: &mut Prng) -> Checked {
                 qos: QoS::AtLeastOnce,
                 retain: true,
                 is_will: false,
+                was_delayed: false,
                 expiry_at,
                 publisher: PublisherKey(1),
             };

@@ -65,6 +65,7 @@ fn message(client: usize, topic: &str, payload: &[u8]) -> Arc<Message> {
         qos,
         retain: false,
         is_will: false,
+        was_delayed: false,
         expiry_at: None,
         publisher,
     }

@@ -40,6 +40,7 @@ fn view<'a>(properties: &'a [u8], payload: &'a [u8]) -> MessageView<'a> {
         qos: QoS::ExactlyOnce,
         retain: true,
         is_will: false,
+        was_delayed: false,
         expiry_at: None,
         publisher: PublisherKey(1),
     }

@@ -236,6 +236,7 @@ fn message_view() -> &'static MessageView<'static> {
         qos: AtLeastOnce,
         retain: false,
         is_will: false,
+        was_delayed: false,
         expiry_at: None,
         publisher: bifro_core::ids::PublisherKey(1),
     };

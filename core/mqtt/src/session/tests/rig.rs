@@ -362,6 +362,7 @@ pub(super) fn message(topic: &str, payload: &str, qos: QoS) -> Arc<Message> {
         qos,
         retain: false,
         is_will: false,
+        was_delayed: false,
         expiry_at: None,
         publisher: PublisherKey(1),
     };

@@ -307,6 +307,7 @@ pub(super) fn view(payload: &str, qos: QoS) -> MessageView<'_> {
         qos,
         retain: false,
         is_will: false,
+        was_delayed: false,
         expiry_at: None,
         publisher,
     }

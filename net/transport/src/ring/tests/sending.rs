@@ -17,6 +17,7 @@ fn wire_with_cuts(cuts: usize, payload: usize) -> (Wire, Vec<u8>) {
         qos: QoS::AtMostOnce,
         retain: false,
         is_will: false,
+        was_delayed: false,
         expiry_at: None,
         publisher: PublisherKey(0),
     };

@@ -58,6 +58,8 @@ pub struct DelayedTotals {
     pub busy: u64,
     /// The bytes of those messages.
     pub sending_bytes: u64,
+    /// Schedules that hold their due messages.
+    pub held: u64,
 }
 
 impl DelayedTotals {
@@ -66,6 +68,7 @@ impl DelayedTotals {
         self.bytes = self.bytes + after.bytes - before.bytes;
         self.busy = self.busy + after.busy - before.busy;
         self.sending_bytes = self.sending_bytes + after.sending_bytes - before.sending_bytes;
+        self.held = self.held + after.held - before.held;
     }
 }
 
@@ -74,18 +77,25 @@ impl DelayedTotals {
 pub struct SendWindow {
     messages: usize,
     admits_large: bool,
+    is_short_of_space: bool,
     lead: ClockLead,
 }
 
 impl SendWindow {
     /// For a node that stops.
-    pub const CLOSED: Self = Self { messages: 0, admits_large: false, lead: ClockLead::NONE };
+    pub const CLOSED: Self = Self { messages: 0, admits_large: false, is_short_of_space: false, lead: ClockLead::NONE };
 
     /// For a shard with these totals.
     #[inline]
     pub fn of(DelayedTotals { busy, sending_bytes, .. }: DelayedTotals, lead: ClockLead) -> Self {
         let messages = (DELAYED_SENDING_MAX / (busy + 1)).clamp(DELAYED_WINDOW.0, DELAYED_WINDOW.1) as usize;
-        Self { messages, admits_large: sending_bytes < DELAYED_SENDING_BYTES_MAX, lead }
+        Self { messages, admits_large: sending_bytes < DELAYED_SENDING_BYTES_MAX, is_short_of_space: false, lead }
+    }
+
+    /// The same for a node whose disk may be nearly full. Due messages wait then.
+    #[must_use]
+    pub const fn with_space(self, is_short: bool) -> Self {
+        Self { is_short_of_space: is_short, ..self }
     }
 }
 
@@ -123,8 +133,7 @@ impl Schedules {
     fn update(&mut self, now: Instant, index: u32) {
         self.now = now;
         let Some(schedule) = self.all.get_mut(&index) else { return };
-        let totals = schedule.totals();
-        self.totals.replace(core::mem::replace(&mut schedule.counted, totals), totals);
+        schedule.recount(&mut self.totals);
         let is_empty = schedule.is_empty();
         let next = schedule.next_deadline(now, self.window).filter(|_| !is_empty && self.window.messages > 0);
         if let Some(before) = core::mem::replace(&mut schedule.deadline, next) {
@@ -275,6 +284,7 @@ impl InboxTable {
                 effects.push(InboxEffect::DelayedDue(Box::new((delayed, stored))));
                 self.schedules.changed.insert(index);
             }
+            effects.extend(schedule.note_hold(now, window).map(InboxEffect::Event));
             effects.extend(schedule.begin_read(now, window));
             self.schedules.update(now, index);
         }

@@ -16,7 +16,7 @@ use crate::inbox::mutation::Mutation;
 use crate::inbox::queued_bytes;
 use crate::inbox::summaries::key_of;
 use crate::limits::{
-    DELAYED_LARGE_PAUSE, DELAYED_READ_AHEAD, DELAYED_SUSPENDED_PAUSE, DELAYED_WINDOW, DELAYED_WINDOW_BYTES,
+    DELAYED_HELD_PAUSE, DELAYED_LARGE_PAUSE, DELAYED_READ_AHEAD, DELAYED_WINDOW, DELAYED_WINDOW_BYTES,
 };
 use crate::record::{Reader, RecordError, Writer, write_delayed};
 use crate::span::Span;
@@ -24,7 +24,9 @@ use alloc::collections::{BTreeMap, VecDeque};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use bifro_core::delayed::{ClockLead, Delay, DelayedId, DelayedMessage};
+use bifro_core::event::{Event, EventKind, Setting};
 use bifro_core::ids::RangeIdx;
+use bifro_core::overflow::QueueLimit;
 use bifro_core::settings::{Quota, Resource};
 use bifro_core::tenant::{TenantCtx, TenantName};
 use bifro_core::time::{Calendar, Instant, earlier};
@@ -71,6 +73,8 @@ pub(super) struct Schedule {
     pub(super) reading: Option<Reading>,
     pub(super) operations: VecDeque<Operation>,
     pub(super) deadline: Option<Instant>,
+    /// The first ready message is due, and meets an [obstacle](Self::obstacle).
+    is_held: bool,
     /// It has a record.
     pub(super) is_stored: bool,
     /// Its part of the table's totals.
@@ -100,6 +104,7 @@ impl Schedule {
             reading: None,
             operations: VecDeque::new(),
             deadline: None,
+            is_held: false,
             is_stored: false,
             counted: DelayedTotals::default(),
         }
@@ -207,6 +212,7 @@ impl Schedule {
 
     pub(super) fn release_quota(&self) {
         self.quota.release(Resource::TotalPersistentSessionSpaceBytes, self.waiting.1);
+        self.quota.recount_delayed(self.counted.bytes, 0);
     }
 
     /// Deletes a message that was sent. Returns false if it is not stored.
@@ -218,9 +224,17 @@ impl Schedule {
         true
     }
 
-    pub(super) fn totals(&self) -> DelayedTotals {
-        let (messages, bytes) = self.waiting;
-        DelayedTotals { messages, bytes, busy: (!self.sending.is_empty()).into(), sending_bytes: self.sending_bytes() }
+    fn totals(&self) -> DelayedTotals {
+        let ((messages, bytes), busy) = (self.waiting, (!self.sending.is_empty()).into());
+        let held = (self.is_held && !self.ready.is_empty()).into();
+        DelayedTotals { messages, bytes, busy, sending_bytes: self.sending_bytes(), held }
+    }
+
+    /// Brings its part of the table's totals and of the quota up to date.
+    pub(super) fn recount(&mut self, all: &mut DelayedTotals) {
+        let totals = self.totals();
+        self.quota.recount_delayed(self.counted.bytes, totals.bytes);
+        all.replace(core::mem::replace(&mut self.counted, totals), totals);
     }
 
     fn sending_bytes(&self) -> u64 {
@@ -239,12 +253,33 @@ impl Schedule {
         self.clock.moment(id.due) + if id.arrival() <= self.last_inherited { known + unknown } else { known }
     }
 
+    /// The setting because of which no message may begin. Receivers refuse none that has, so this is the only brake.
+    fn obstacle(&self, window: SendWindow) -> Option<&'static Setting> {
+        if self.quota.is_suspended() {
+            Some(&Setting::Tenant("suspended"))
+        } else if window.is_short_of_space {
+            Some(&Setting::Node("store.disk_reserve_mib"))
+        } else {
+            self.quota.is_space_overdrawn().then(|| QueueLimit::TenantSpace.setting())
+        }
+    }
+
+    /// Notes whether a due message is held. Returns the event when that begins.
+    pub(super) fn note_hold(&mut self, now: Instant, window: SendWindow) -> Option<Event> {
+        let due = self.ready.front().filter(|(id, _)| *id > self.begun && self.due_at(*id, window.lead) <= now);
+        let held = due.and_then(|(_, first)| Some((first, self.obstacle(window)?)));
+        let was_held = core::mem::replace(&mut self.is_held, held.is_some());
+        let (DelayedMessage { client, message, .. }, setting) = held.filter(|_| !was_held)?;
+        let event = Event::of(EventKind::OutOfTenantResource, Some(client), "a delayed message is due, but must wait");
+        Some(event.on(message.topic()).because_of(setting))
+    }
+
     /// When the first ready message may be sent. `None` while the window has no room for it.
     fn send_at(&self, now: Instant, window: SendWindow) -> Option<Instant> {
         let (id, first) = self.ready.front()?;
         let (due, bytes) = (self.due_at(*id, window.lead), queued_bytes(&first.message));
-        if self.quota.is_suspended() && *id > self.begun {
-            return Some(due.max(now.next_tick(DELAYED_SUSPENDED_PAUSE)));
+        if self.obstacle(window).is_some() && *id > self.begun {
+            return Some(due.max(now.next_tick(DELAYED_HELD_PAUSE)));
         }
         // A blob is loaded on its way, so later messages would overtake it.
         let is_large = bytes > DELAYED_WINDOW_BYTES || first.message.blob().is_some();

@@ -217,6 +217,27 @@ fn a_large_message_goes_alone_and_waits_while_the_shard_has_too_many() {
 }
 
 #[test]
+fn a_nearly_full_disk_holds_all_but_the_messages_that_were_begun() {
+    let mut rig = Rig::new();
+    ["a", "b", "c"].iter().for_each(|payload| _ = rig.delay(1, payload));
+    assert_eq!(rig.run_to(2), ["a", "b"]);
+    let mut next = rig.successor(0);
+    next.table.set_send_window(SendWindow::default().with_space(true));
+    assert_eq!(next.drain(3), ["a!", "b!"]);
+    assert_eq!((next.drain(9), next.table.delayed_totals().held), (vec![], 1));
+    next.table.set_send_window(SendWindow::default());
+    assert_eq!((next.drain(10), next.table.delayed_totals().held), (vec!["c".into()], 0));
+}
+
+#[test]
+fn waiting_messages_do_not_hold_each_other_when_the_quota_is_lowered() {
+    let mut rig = Rig::new();
+    ["a", "b", "c"].iter().for_each(|payload| _ = rig.delay(1, payload));
+    rig.tenant.quota.set_limits(&QuotaLimits { total_persistent_session_space_bytes: 1, ..QuotaLimits::default() });
+    assert_eq!(rig.drain(2), ["a", "b", "c"]);
+}
+
+#[test]
 fn the_next_leader_repeats_what_was_begun_and_nobody_can_cancel_that() {
     let mut rig = Rig::new();
     ["a", "b", "c"].iter().for_each(|payload| _ = rig.delay(1, payload));

@@ -84,6 +84,7 @@ fn message_with(payload: &str, qos: QoS, expiry_at: Option<Instant>, publisher: 
         qos,
         retain: true,
         is_will: false,
+        was_delayed: false,
         expiry_at,
         publisher,
     }

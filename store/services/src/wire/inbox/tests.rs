@@ -105,6 +105,7 @@ fn message(payload: &[u8], now: Instant) -> Arc<Message> {
         qos,
         retain: true,
         is_will: false,
+        was_delayed: false,
         expiry_at,
         publisher,
     }
