@@ -129,6 +129,8 @@ fn a_node_with_a_closed_port_closes_its_clients_and_counts_for_no_majority() {
     client.expect_disconnect(Reason::SERVER_BUSY);
     let login = Client::open(nodes[2].tcp(), Version::V5).login(&ConnectOptions::new(Version::V5, "c"));
     assert_eq!(login.err(), Some(Reason::SERVER_BUSY));
+    let (is_answered, why) = ctl(&nodes[2], &["request", "-t", "q/0", "-m", ""]);
+    assert!(!is_answered && why.contains("nothing was sent, so use another node"), "{why}");
     assert!(ctl(&nodes[0], &["cluster"]).1.contains("does not survive another failure"));
     assert_eq!([1, 2].map(|at| ctl(&nodes[0], &["node", "can-stop", &id(&nodes[at])]).0), [false, true]);
     ctl(&nodes[2], &["ban", "add", "thief"]);

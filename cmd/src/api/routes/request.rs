@@ -39,9 +39,13 @@ async fn request(control: &Arc<Control>, who: &Principal, http: &Http, new: NewR
     let awaited = match &place {
         Place::Correlation => " with the Correlation Data of the command (MQTT 5)".to_owned(),
         Place::Level(..) => String::new(),
-        Place::Field(keys) => format!(" with {id} in the JSON field {}", keys.join(".")),
+        Place::Field(keys) => format!(" that is valid JSON with {id} in the field {}", keys.join(".")),
     };
     let (client, command) = prepare(local, who, command(new, &id, &reply_topic, timeout)?)?;
+    // A command with QoS 0 would vanish, and its caller wait in vain.
+    if let Some(why) = control.state().cluster.why_unfit() {
+        return Err(Problem::unavailable(format!("nothing was sent, so use another node: {why}")));
+    }
     let _turn = http
         .api
         .turns

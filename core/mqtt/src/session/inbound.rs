@@ -378,7 +378,11 @@ impl Session {
             Published::Done { matched: false } if is_v5 => Answer::Send(Reason::NO_MATCHING_SUBSCRIBERS),
             Published::Done { .. } => Answer::Send(Reason::SUCCESS),
             Published::Failed(error) => {
-                self.event(EventKind::PubDistError, "not taken over", out);
+                let why = match error {
+                    PortError::QuotaExceeded => "a publish is refused: a queue, a quota or a disk has no room",
+                    _ => "a publish has failed: a node is slow or down",
+                };
+                self.event(EventKind::PubDistError, why, out);
                 match error {
                     _ if !is_v5 => Answer::Nothing,
                     PortError::QuotaExceeded => Answer::Send(Reason::QUOTA_EXCEEDED),

@@ -226,14 +226,15 @@ impl InboxService {
         }
     }
 
-    pub(crate) fn handle_timeout(&mut self, cx: &mut Context, now: Instant, dist: &mut DistService) {
+    /// A node that stops sends delayed messages until it has handed its ranges over. After that it `is_ending`.
+    pub(crate) fn handle_timeout(&mut self, cx: &mut Context, now: Instant, dist: &mut DistService, is_ending: bool) {
         self.continue_fanouts(cx, now, dist);
         self.write_overdue(cx, now, dist);
         self.check_pages(cx, now);
         self.retired.pop_front_if(|(_, table)| table.free_some());
         for range in self.ranges.due(now) {
             let window =
-                if cx.is_stopping { SendWindow::CLOSED } else { self.send_window.with_space(cx.is_short_of_space()) };
+                if is_ending { SendWindow::CLOSED } else { self.send_window.with_space(cx.is_short_of_space()) };
             self.call(cx, dist, range, |table, _, effects| {
                 table.set_send_window(window);
                 table.handle_timeout(now, effects);

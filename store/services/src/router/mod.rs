@@ -108,7 +108,8 @@ impl RangeServices {
         if self.cx.links.is_clustered() {
             self.handle_cluster_timeout(now);
         }
-        self.inbox.handle_timeout(&mut self.cx, now, &mut self.dist);
+        let is_ending = self.cx.is_stopping && self.is_handed_over();
+        self.inbox.handle_timeout(&mut self.cx, now, &mut self.dist, is_ending);
         self.retain.handle_timeout(&mut self.cx, now);
         self.blobs.handle_timeout(&mut self.cx, now);
         self.jobs.with_supervisor(&mut self.cx, |supervisor| supervisor.handle_timeout(now));

@@ -82,7 +82,7 @@ pub struct SendWindow {
 }
 
 impl SendWindow {
-    /// For a node that stops.
+    /// For a node that is about to end.
     pub const CLOSED: Self = Self { messages: 0, admits_large: false, is_short_of_space: false, lead: ClockLead::NONE };
 
     /// For a shard with these totals.
