@@ -24,6 +24,9 @@ pub const FIRST_FORMAT: u32 = 1;
 /// The first format with [blobs](bifro_core::blob).
 pub const BLOBS_FORMAT: u32 = 3;
 
+/// The first format in which ranges may share the entries of the log.
+pub const BUNDLES_FORMAT: u32 = 3;
+
 /// The text before the number in the marker file.
 const FORMAT_PREFIX: &str = "bifro-uring data format ";
 

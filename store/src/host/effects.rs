@@ -93,7 +93,7 @@ impl Host {
 
     /// Applies committed entries, on leaders and followers. They may include proposals of a deposed leader that its
     /// successor has committed: see [`super::range::HostedRange::end_leadership`].
-    fn apply(&mut self, now: Instant, id: RangeId, entries: &[Entry]) {
+    pub(super) fn apply(&mut self, now: Instant, id: RangeId, entries: &[Entry]) {
         let Some(last) = entries.last() else { return };
         let before = self.applied(id);
         for entry in entries {

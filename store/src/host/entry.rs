@@ -22,9 +22,14 @@ pub(super) fn from_wal(entry: &WalEntry) -> Option<Entry> {
     read_entry(entry.index(), entry.payload())
 }
 
-/// Appends an entry in its log encoding.
+/// Appends the index of an entry, the length of its log encoding in four bytes, and that encoding.
 pub(super) fn write_entry(out: &mut Vec<u8>, entry: &Entry) {
-    with_parts(entry, |parts| parts.iter().for_each(|part| out.extend_from_slice(part)));
+    with_parts(entry, |parts| {
+        let length = u32::try_from(parts.iter().map(|part| part.len()).sum::<usize>());
+        out.extend_from_slice(&entry.id.index.0.to_le_bytes());
+        out.extend_from_slice(&length.expect("an entry has far less than 4 GiB").to_le_bytes());
+        parts.iter().for_each(|part| out.extend_from_slice(part));
+    });
 }
 
 fn with_parts<T>(entry: &Entry, take: impl FnOnce(&[&[u8]]) -> T) -> T {
@@ -36,7 +41,7 @@ fn with_parts<T>(entry: &Entry, take: impl FnOnce(&[&[u8]]) -> T) -> T {
     take(&[&entry.id.term.0.to_le_bytes(), &[kind], content])
 }
 
-/// Decodes the entry at `index`. `bytes` must be exactly what [`write_entry`] wrote.
+/// Decodes the entry at `index`. `bytes` must be exactly its log encoding.
 pub(super) fn read_entry(index: u64, bytes: &[u8]) -> Option<Entry> {
     let mut reader = Reader(bytes);
     let term = reader.u64()?;

@@ -82,6 +82,9 @@ pub enum HostError {
         /// The cause.
         source: WalError,
     },
+    /// The entries that ranges share cannot be given back to them.
+    #[error("the log of the retained messages cannot be read: {0}; {SALVAGE_ADVICE}")]
+    Bundles(#[source] WalError),
     /// The key-value base has failed.
     #[error("{0}; {advice}", advice = .0.advice())]
     Kv(#[source] KvError),

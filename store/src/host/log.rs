@@ -106,14 +106,20 @@ impl Log {
         }
     }
 
-    /// Drops the entries of a range before `first_kept`.
-    pub(super) fn drop_before(&mut self, id: RangeId, first_kept: u64) {
-        self.batch.compact_to(GroupId(id.0), first_kept);
+    /// Adds an entry to the batch, and returns the token that is durable once the entry is.
+    pub(super) fn append(&mut self, group: GroupId, entry: WalEntry) -> Token {
+        self.batch.append(group, vec![entry]);
+        self.last_token()
+    }
+
+    /// Drops the entries of a group before `first_kept`.
+    pub(super) fn drop_before(&mut self, group: GroupId, first_kept: u64) {
+        self.batch.compact_to(group, first_kept);
     }
 
     /// Makes the log of a range begin after `start`.
     pub(super) fn compact(&mut self, id: RangeId, start: LogId, state: &HardState) {
-        self.drop_before(id, start.index.0 + 1);
+        self.drop_before(GroupId(id.0), start.index.0 + 1);
         self.batch.put_record(GroupId(id.0), LOG_START, write_log_id(Vec::new(), start));
         // Rewrite the hard state, or it would keep its old log file alive.
         self.batch.put_record(GroupId(id.0), Record::HARD_STATE, write_hard_state(state));
@@ -155,6 +161,14 @@ impl Log {
             // The log's queue is full. Keep adding to this batch until there is room.
             Err(batch) => self.batch = batch,
         }
+    }
+
+    fn note_refusal(&mut self, now: Instant, error: &WalError) {
+        let warned_at = self.refusal.map(|(warned_at, _)| warned_at).filter(|at| now.since(*at) < WARNING_INTERVAL);
+        if warned_at.is_none() {
+            tracing::warn!(%error, "the log accepts no more entries; they stay in memory, and the write is retried");
+        }
+        self.refusal = Some((warned_at.unwrap_or(now), now));
     }
 
     fn next_stall_check(&self) -> Option<Instant> {
@@ -204,6 +218,11 @@ impl Host {
                         }
                     }
                 }
+                self.apply_bundles(now, token);
+            }
+            WalEvent::Refused { group, from, error, .. } if group == self.bundles.group => {
+                self.bundles.handle_refused(now, from);
+                self.log.note_refusal(now, &error);
             }
             WalEvent::Refused { group, from, error, .. } => {
                 let id = RangeId(group.0);
@@ -212,21 +231,17 @@ impl Host {
                 let first = range.refused.map_or(from, |refused| refused.from.0.min(from));
                 range.refused = Some(RefusedAppend { from: Index(first), retry_at: now + STORAGE_RETRY, durable });
                 self.log.refused.insert(id);
-                let warned_at =
-                    self.log.refusal.map(|(warned_at, _)| warned_at).filter(|at| now.since(*at) < WARNING_INTERVAL);
-                if warned_at.is_none() {
-                    tracing::warn!(range = %id, %error, "the log accepts no more entries; they stay in memory, and the write is retried");
-                }
-                self.log.refusal = Some((warned_at.unwrap_or(now), now));
+                self.log.note_refusal(now, &error);
             }
+            WalEvent::Pinned { group } if group == self.bundles.group => self.unpin_bundles(),
             WalEvent::Pinned { group } => {
                 let id = RangeId(group.0);
-                let (Some(range), Some(log)) = (self.ranges.get_mut(&id), self.multi.group(id)) else { return };
+                let Some(range) = self.ranges.get_mut(&id) else { return };
                 let checkpointed = Index(range.space.checkpointed());
                 if range.applied_id().index > checkpointed {
                     range.is_pinning = true;
                     self.checkpoints.consider(id);
-                } else if log.log_start().index < checkpointed {
+                } else if self.multi.group(id).is_none_or(|log| log.log_start().index < checkpointed) {
                     // The checkpoint is current, so drop the entries that were kept for lagging peers.
                     range.is_unpinning = true;
                     self.compact(id, checkpointed);
@@ -273,6 +288,7 @@ impl Host {
         {
             tracing::info!("the log takes entries again");
         }
+        self.bundles.retry(now, &mut self.log);
         for id in self.log.refused.clone() {
             let Some(range) = self.ranges.get_mut(&id) else { continue };
             let Some(refused) = range.refused.take_if(|refused| refused.retry_at <= now) else { continue };

@@ -53,7 +53,8 @@ impl Host {
             (Some(range), Some(group)) => {
                 range.incoming.is_none() && index.min(group.last().index) <= range.applied_id().index
             }
-            _ => true,
+            (Some(range), None) => index <= range.applied_id().index,
+            (None, _) => true,
         });
         let unread = self.ranges.iter().map(|(id, _)| id).collect();
         self.marking = Some(Marking { unread, from: None, request: None, referenced: Some(BTreeSet::new()) });

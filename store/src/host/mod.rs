@@ -17,6 +17,8 @@
 //!   durable checkpoint;
 //! - a replica that cannot be restored from what the disk holds does not start until it is repaired (`repair.rs`).
 //!
+//! Ranges that are never replicated bypass Raft, and share the entries of the log (`bundles.rs`).
+//!
 //! # Leadership
 //! A range's machine exists only on the leader. [`Change::Leads`] reports that this node leads and that the space holds
 //! all committed state. The *owner* (the host's caller) then loads the space ([`Host::begin_load`]), builds the machine
@@ -30,6 +32,7 @@
 //! when they leave their group, and created when a leader or candidate contacts them (`removal.rs`).
 
 mod blobs;
+mod bundles;
 mod catch_up;
 mod cells;
 mod change;
@@ -62,6 +65,7 @@ mod standby;
 #[cfg(test)]
 mod tests;
 mod throttle;
+mod unbundle;
 mod unused;
 mod write_time;
 
@@ -202,6 +206,7 @@ impl Node {
         if inspected.is_none() && !groups.is_empty() {
             return Err(HostError::Damage(format!("{} is damaged: it is missing", data.join("kv").display())));
         }
+        let groups = unbundle::unbundle(&wal, groups)?;
         let committers = config.kv.committers;
         let (base, mut replayed) = std::thread::scope(|scope| {
             let replay = scope.spawn(|| wal.replay(&dir.data, &groups));

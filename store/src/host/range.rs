@@ -1,5 +1,6 @@
 //! The host's state for one replica.
 
+use super::bundles::Bundled;
 use super::entry::write_meta;
 use super::incoming::Incoming;
 use super::load::Load;
@@ -71,6 +72,8 @@ pub(super) struct HostedRange {
     reported: Option<Term>,
     leaderships_left: u64,
     pub(super) refused: Option<RefusedAppend>,
+    /// Set if it has no Raft group.
+    pub(super) bundled: Option<Bundled>,
     /// The earliest time to retry a failed checkpoint.
     pub(super) checkpoint_at: Instant,
     /// The log asks for a checkpoint.
@@ -110,6 +113,7 @@ impl HostedRange {
             reported: None,
             leaderships_left,
             refused: None,
+            bundled: None,
             checkpoint_at: Instant::default(),
             is_pinning: false,
             is_reclaim_due: false,
@@ -285,6 +289,11 @@ impl HostedRange {
             && sound
             && !self.space.is_checkpointing()
             && (self.is_pinning || self.is_reclaim_due || self.space.wants_checkpoint())
+    }
+
+    /// Whether it has applied changes since its last checkpoint began.
+    pub(super) const fn has_changed_since_checkpoint(&self) -> bool {
+        self.applied_bytes > 0
     }
 
     const fn is_behind(&self) -> bool {

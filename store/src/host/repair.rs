@@ -10,6 +10,7 @@
 //! A crash at any step leaves `damaged/repairing`, and the next repair continues.
 
 use super::entry::{LOG_START, from_wal, read_log_id, read_meta, write_hard_state, write_log_id};
+use super::unbundle::unbundle_remains;
 use super::{HostError, NodeDir, StoreConfig};
 use crate::aside::{self, Aside};
 use crate::fatal::Fatal;
@@ -73,7 +74,8 @@ impl NodeDir {
         }
         let checkpoint = |group: GroupId| base.state(SpaceId(group.0)).map_or(0, |state| state.applied);
         let source = if aside.has("wal") { &aside.path } else { self.data.path() };
-        let remains = Remains::read(source, &checkpoint).map_err(failed)?;
+        let mut remains = Remains::read(source, &checkpoint).map_err(failed)?;
+        unbundle_remains(&mut remains, &checkpoint);
         if aside.has("wal") {
             Wal::replace(&self.data).map_err(failed)?;
         }
@@ -156,7 +158,8 @@ pub(super) fn detached(groups: &[RecoveredGroup], base: &FjallBase) -> Result<Ve
     let mut checkpoints: BTreeMap<_, _> =
         base.spaces()?.into_iter().map(|(space, state)| (space.0, state.applied)).collect();
     let mut ranges = Vec::new();
-    for found in groups.iter().filter(|found| !found.entries.is_empty() || found.record(Record::HARD_STATE).is_some()) {
+    let logs = groups.iter().filter(|found| !found.group.has_bundles());
+    for found in logs.filter(|found| !found.entries.is_empty() || found.record(Record::HARD_STATE).is_some()) {
         let start = found
             .record(LOG_START)
             .and_then(read_log_id)

@@ -2,16 +2,40 @@
 
 use super::range::HostedRange;
 use super::shard::Host;
-use bifro_core::ids::NodeId;
+use bifro_core::ids::{NodeId, RangeId};
 use bifro_core::ranges::ReplicaReport;
 use bifro_core::time::Instant;
-use bifro_raft::{Group, Role};
+use bifro_raft::{Group, Index, LogId, Role, Term};
 
 impl Host {
     /// Reports on each local replica, in order. The owner fills in what the machines hold.
     pub fn report(&self, now: Instant) -> Vec<ReplicaReport> {
-        let here = self.multi.groups().filter_map(|group| Some((group, self.ranges.get(&group.identity().range)?)));
-        here.map(|(group, range)| report_of(now, group, range)).collect()
+        let report = |(id, range)| match self.multi.group(id) {
+            Some(group) => report_of(now, group, range),
+            None => report_of_bundled(id, self.genesis.node, range),
+        };
+        self.ranges.iter().map(report).collect()
+    }
+}
+
+fn report_of_bundled(id: RangeId, node: NodeId, range: &HostedRange) -> ReplicaReport {
+    let LogId { term: Term(term), index: Index(applied) } = range.applied_id();
+    ReplicaReport {
+        range: id,
+        node,
+        leader: Some(node),
+        leaderless_ms: 0,
+        term,
+        last_term: term,
+        last_index: applied,
+        committed: applied,
+        applied,
+        log_entries: applied - range.space.checkpointed(),
+        voters: vec![node],
+        outgoing: Vec::new(),
+        learners: Vec::new(),
+        lags: Vec::new(),
+        held: None,
     }
 }
 

@@ -127,7 +127,7 @@ fn checkpoint_of(range: RangeId, space: &KvSpace, founders: &Membership) -> Resu
     read_meta(space.meta()).filter(|meta| meta.last.index.0 == space.checkpointed()).ok_or(damaged)
 }
 
-fn records_of(range: RangeId, found: &RecoveredGroup) -> Result<(HardState, Option<LogId>), HostError> {
+pub(super) fn records_of(range: RangeId, found: &RecoveredGroup) -> Result<(HardState, Option<LogId>), HostError> {
     let damaged = |what| HostError::Damaged { range, what };
     let hard_state = match found.record(Record::HARD_STATE) {
         Some(bytes) => read_hard_state(bytes).ok_or_else(|| damaged("the record of term and vote"))?,

@@ -1,6 +1,7 @@
 //! The host of a shard, which runs the shard's Raft groups on the log and the key-value engine.
 
 use super::blobs::ReplicaBlobs;
+use super::bundles::Bundles;
 use super::catch_up::CatchUps;
 use super::change::Change;
 use super::checkpoints::Checkpoints;
@@ -24,8 +25,8 @@ use super::{Genesis, Node, Replication, StorageCells};
 use crate::blobs::BlobPort;
 use crate::fatal::{Fatal, Wake};
 use crate::kv::{KvDone, KvShard, SpaceId};
-use crate::wal::{Space, WalPort};
-use bifro_core::ids::{NodeId, RangeId};
+use crate::wal::{GroupId, Space, WalPort};
+use bifro_core::ids::{NodeId, RangeId, ShardId};
 use bifro_core::ports::Lane;
 use bifro_core::range_map::RangeMap;
 use bifro_core::time::{Instant, earlier};
@@ -39,7 +40,7 @@ use std::time::Duration;
 /// The maximum size of one entry's changes. A turn of a shard changes far less.
 const PROPOSAL_BYTES_MAX: usize = 256 << 20;
 /// Queued batches are joined into entries of about this size.
-const JOINED_BYTES: usize = 1 << 20;
+pub(super) const JOINED_BYTES: usize = 1 << 20;
 /// How often the memory of the engines is added up. It takes a visit to each range.
 const MEASURE_INTERVAL: Duration = Duration::from_millis(500);
 /// The engines count as at most the memory budget divided by this. They are set up to need less, but a start may replay
@@ -58,6 +59,7 @@ pub struct Host {
     pub cells: Arc<StorageCells>,
     pub(super) multi: Multi,
     pub(super) log: Log,
+    pub(super) bundles: Bundles,
     pub(super) kv: KvShard,
     pub(super) ranges: RangeMap<HostedRange>,
     pub(super) checkpoints: Checkpoints,
@@ -77,7 +79,7 @@ pub struct Host {
     /// Ranges with batches to propose.
     pub(super) unproposed: BTreeSet<RangeId>,
     round: Option<Round>,
-    write_time: WriteTime,
+    pub(super) write_time: WriteTime,
     /// Ranges that have applied nothing since the start.
     pub(super) unreplayed: BTreeSet<RangeId>,
     /// Ranges that are being loaded.
@@ -124,7 +126,7 @@ impl Host {
                     let Replica { mut group, hosted, obsolete_before, pins } = *found;
                     host.blobs.pin(range, pins);
                     if let Some(first_kept) = obsolete_before {
-                        host.log.drop_before(range, first_kept);
+                        host.log.drop_before(GroupId(range.0), first_kept);
                     }
                     if !group.membership().is_empty() && !group.membership().contains(host.genesis.node) {
                         host.removals.leave(range, now);
@@ -157,6 +159,7 @@ impl Host {
             cells: node.cells(),
             multi: Multi::default(),
             log: Log::new(wal),
+            bundles: Bundles::new(ShardId(0)),
             kv,
             ranges: RangeMap::default(),
             checkpoints: Checkpoints::new(now),
@@ -322,7 +325,7 @@ impl Host {
     pub fn next_timeout(&self) -> Option<Instant> {
         let storage =
             earlier(self.log.next_timeout(&self.ranges), self.checkpoints.next_timeout(&self.ranges, &self.log));
-        let storage = earlier(storage, self.has_load_due().then(Instant::default));
+        let storage = earlier(earlier(storage, self.bundles.retry_at), self.has_load_due().then(Instant::default));
         let storage = earlier(storage, self.round.filter(|_| !self.unproposed.is_empty()).map(|round| round.until()));
         let transfers = earlier(earlier(self.next_incoming(), self.next_offer()), self.catch_ups.next_timeout());
         earlier(earlier(self.multi.next_timeout(), storage), earlier(transfers, self.next_removal()))
@@ -372,6 +375,7 @@ impl Host {
         for range in self.take_proposing() {
             self.propose(now, range, is_gathering);
         }
+        self.bundles.close(&mut self.log);
         if self.measure_at <= now {
             self.measure_at = now + MEASURE_INTERVAL;
             self.kv.measure_engines(self.multi.groups().map(Group::tail_bytes).sum());
@@ -396,7 +400,9 @@ impl Host {
     }
 
     fn propose(&mut self, now: Instant, id: RangeId, is_gathering: bool) {
-        let (Some(range), Some(group)) = (self.ranges.get_mut(&id), self.multi.input(id)) else { return };
+        let (Some(range), Some(group)) = (self.ranges.get_mut(&id), self.multi.input(id)) else {
+            return self.bundle(now, id);
+        };
         // Leadership may have been lost, and even regained, in this turn. The recorded changes then belong to the
         // previous leadership, whose end is reported with the group's effects.
         if group.role() != Role::Leader || range.leadership() != Some(group.term()) {

@@ -38,7 +38,7 @@ impl Node {
     /// the blocking calls at startup.
     ///
     /// # Errors
-    /// Never fails. The signature matches [`Node::open`].
+    /// As [`Node::open`].
     pub fn simulated(
         node: NodeId,
         cluster: ClusterGenesis,
@@ -48,6 +48,7 @@ impl Node {
     ) -> Result<Self, HostError> {
         let StoreConfig { wal, space, replication, .. } = config;
         let (wal, groups) = Wal::stepped(&disk.log, wal, fatal);
+        let groups = super::unbundle::unbundle(&wal, groups)?;
         let recovered = Mutex::new(groups.into_iter().map(|group| (group.group, (group, Vec::new()))).collect());
         let (kv, cells) = (
             KvEngine::stepped(Arc::new(disk.base.clone())),

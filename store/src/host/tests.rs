@@ -1,5 +1,6 @@
 //! The host over a real log and base in a directory of its own.
 
+mod bundles;
 mod catching_up;
 mod checkpoints;
 mod cluster;
@@ -267,7 +268,7 @@ fn the_time_of_a_freeze_does_not_count_as_a_stall_of_the_disk() {
     let mut rig = Rig::open(&dir, config());
     let (log, woke_at) = (&mut rig.host.log, rig.now + Duration::from_secs(60));
     // Nobody polls the log, so this batch stays unconfirmed.
-    log.drop_before(A, 1);
+    log.drop_before(GroupId(A.0), 1);
     log.submit(rig.now);
     let mut now = woke_at;
     log.detect_stall(now);

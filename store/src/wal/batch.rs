@@ -7,6 +7,20 @@ use std::fmt;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct GroupId(pub u64);
 
+impl GroupId {
+    /// No range has such an id.
+    const FIRST_OF_BUNDLES: u64 = 0xff << 32;
+
+    /// The group whose entries hold those of several other groups of a shard.
+    pub(crate) const fn of_bundles(shard: u16) -> Self {
+        Self(Self::FIRST_OF_BUNDLES + shard as u64)
+    }
+
+    pub(crate) const fn has_bundles(self) -> bool {
+        self.0 >= Self::FIRST_OF_BUNDLES
+    }
+}
+
 /// Names one small record of a group; records live beside its entries, are kept in memory and survive compaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Record(pub u8);

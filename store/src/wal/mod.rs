@@ -152,6 +152,12 @@ impl Wal {
         self.manifest.clone().map(scan::LogScan)
     }
 
+    /// What the log holds now. For the start, before shards run.
+    pub(crate) fn groups(&self) -> Vec<RecoveredGroup> {
+        let stepped = || self.steps.as_ref().map(|steps| steps.disk.recovered());
+        self.log.as_deref().map(recovered).or_else(stepped).unwrap_or_default()
+    }
+
     /// Writes batches in any order, and waits until they are durable.
     pub(crate) fn write_now(&self, batches: Vec<WalBatch>) -> Result<(), WalError> {
         let caller = std::thread::current();
@@ -159,14 +165,16 @@ impl Wal {
         let (mut waiting, mut events) = (batches, Vec::new());
         while !self.shared.is_dead() {
             waiting = waiting.into_iter().filter_map(|batch| port.submit(batch).err()).collect();
-            let is_done = waiting.is_empty() && port.durable() >= port.submitted();
+            if self.begin_write() {
+                self.finish_write();
+            }
             port.poll(&mut events);
             for event in events.drain(..) {
                 if let WalEvent::Refused { error, .. } = event {
                     return Err(error);
                 }
             }
-            if is_done {
+            if waiting.is_empty() && port.durable() >= port.submitted() {
                 return Ok(());
             }
             std::thread::park_timeout(std::time::Duration::from_millis(10));

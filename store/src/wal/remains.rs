@@ -24,6 +24,8 @@ use std::path::Path;
 pub(crate) struct Remains {
     /// Entries by index, each with the number of holes in the log before it. A hole may have replaced earlier entries.
     pub(crate) entries: BTreeMap<GroupId, BTreeMap<u64, (WalEntry, usize)>>,
+    /// The entries of the groups that have bundles, in the same way. Those that were deleted are still right.
+    pub(crate) bundles: Vec<(WalEntry, usize)>,
     /// The highest term in the manifest and the readable records.
     pub(crate) term: u64,
     /// No manifest confirms that term.
@@ -85,6 +87,10 @@ impl Remains {
                         let stored = BytesValue::parse_from_bytes(block.get(begin..end)?).ok()?;
                         let entry = WalEntry::from_stored(stored).ok()?;
                         begin = end;
+                        if group.has_bundles() {
+                            self.bundles.push((entry, self.holes));
+                            continue;
+                        }
                         // A purge may stop after it has copied the first entries again.
                         let is_same = |(known, _): &(WalEntry, usize)| *known == entry;
                         if queue == Queue::Append || index > checkpoint && !entries.get(&index).is_some_and(is_same) {

@@ -35,7 +35,7 @@ struct Taken {
 
 /// The simulator's replacement for the threads.
 pub(super) struct Steps {
-    disk: MemoryLog,
+    pub(super) disk: MemoryLog,
     under_way: Mutex<Vec<Taken>>,
 }
 
@@ -78,7 +78,7 @@ impl MemoryLog {
         if found.is_empty() { Err(WalError::NotFound) } else { checked(found, range.start).map_err(WalError::Corrupt) }
     }
 
-    fn recovered(&self) -> Vec<RecoveredGroup> {
+    pub(super) fn recovered(&self) -> Vec<RecoveredGroup> {
         let recovered = |(&group, held): (&GroupId, &Group)| {
             let ends = held.entries.keys().next().zip(held.entries.keys().next_back());
             let entries = ends.map_or(0..0, |(&first, &last)| first..last + 1);

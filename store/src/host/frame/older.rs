@@ -129,7 +129,7 @@ fn write_body(out: &mut Vec<u8>, body: &Body) {
             put_log_id(out, *prev);
             put_u64(out, commit.0);
             put_u64(out, round.0);
-            entries.iter().for_each(|entry| put_entry(out, entry));
+            entries.iter().for_each(|entry| write_entry(out, entry));
         }
         Body::Accepted { matched, round } => {
             put_u64(out, matched.0);
@@ -166,11 +166,6 @@ fn put_sized(out: &mut Vec<u8>, bytes: &[u8]) {
     let len = u32::try_from(bytes.len()).expect("records are far smaller than 4 GiB");
     out.extend_from_slice(&len.to_le_bytes());
     out.extend_from_slice(bytes);
-}
-
-fn put_entry(out: &mut Vec<u8>, entry: &Entry) {
-    put_u64(out, entry.id.index.0);
-    put_with_length(out, |out| write_entry(out, entry));
 }
 
 fn put_with_length(out: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) {
