@@ -29,7 +29,10 @@ pub fn free_address() -> SocketAddr {
 }
 
 /// As [`free_address`], for at least two shards.
-fn free_address_for(shards: u16) -> SocketAddr {
+///
+/// # Panics
+/// If there is none left.
+pub fn free_address_for(shards: u16) -> SocketAddr {
     static GIVEN: AtomicU32 = AtomicU32::new(0);
     let triples = u32::from(PORTS.end - PORTS.start) / 3;
     // The process id gives concurrent test runs different starting points.

@@ -12,7 +12,7 @@ use bifro_mqtt::property::{PropertyId, PropertyWriter};
 use bifro_mqtt::reason::Reason;
 use bifro_tests::api::{Api, USERS_LISTENER};
 use bifro_tests::client::AckKind;
-use bifro_tests::cluster::{SECRET, free_address, table};
+use bifro_tests::cluster::{SECRET, free_address_for, table};
 use bifro_tests::foreign::checkout;
 use bifro_tests::release::released;
 use bifro_tests::{Broker, Client, ConnectOptions};
@@ -27,7 +27,7 @@ const PASSWORD: &str = "a recorded password";
 const KEY_FILE: &str = "key";
 
 fn directory() -> PathBuf {
-    let (listener, bind) = ("[[listener]]\nprotocol = \"tcp\"\nbind = \"127.0.0.1:0\"\n", free_address());
+    let (listener, bind) = ("[[listener]]\nprotocol = \"tcp\"\nbind = \"127.0.0.1:0\"\n", free_address_for(3));
     let config = format!("{listener}{USERS_LISTENER}{}", table(bind, &[bind], ENDLESS));
     Broker::directory(&config, &[("cluster.secret", SECRET)])
 }
