@@ -30,12 +30,9 @@ pub(super) fn entries_of(bundle: &[u8]) -> Option<Vec<(RangeId, u64, &[u8])>> {
     Some(entries)
 }
 
-/// What a range has in the bundles.
-pub(super) struct Bundled {
-    last: LogId,
-    /// The first entry after the beginning of each checkpoint, with its bundle. It stays until the base has it.
-    firsts: VecDeque<(Index, u64)>,
-}
+/// The bundles that a range still needs: its first entry after the beginning of each checkpoint, with the bundle that
+/// has it.
+pub(super) type Needed = VecDeque<(Index, u64)>;
 
 #[derive(Default)]
 struct Bundle {
@@ -101,7 +98,7 @@ impl Bundles {
 
     /// The first bundle that some range still needs.
     fn first_needed(&self, ranges: &RangeMap<HostedRange>) -> u64 {
-        let applied = ranges.values().filter_map(|range| Some(range.bundled.as_ref()?.firsts.front()?.1));
+        let applied = ranges.values().filter_map(|range| Some(range.bundles.as_ref()?.front()?.1));
         applied.min().unwrap_or(self.unapplied.front().unwrap_or(&self.open).index)
     }
 }
@@ -116,7 +113,7 @@ impl Host {
         self.bundles = Bundles::new(shard);
         for id in ranges {
             if let Some(range) = self.ranges.get_mut(&id).filter(|range| range.leadership().is_some()) {
-                range.bundled = Some(Bundled { last: range.applied_id(), firsts: VecDeque::new() });
+                range.bundles = Some(Needed::new());
                 self.multi.remove(id);
             }
         }
@@ -124,14 +121,12 @@ impl Host {
 
     /// Adds the recorded changes of a range to the open bundle.
     pub(super) fn bundle(&mut self, now: Instant, id: RangeId) {
-        let Some(range) = self.ranges.get_mut(&id) else { return };
+        let Some(range) = self.ranges.get_mut(&id).filter(|range| range.bundles.is_some()) else { return };
         let blocked = self.blobs.first_blocked(id);
-        while let Some(last) = range.bundled.as_ref().map(|it| it.last)
-            && self.bundles.unapplied_bytes < UNAPPLIED_BYTES_MAX
+        while self.bundles.unapplied_bytes < UNAPPLIED_BYTES_MAX
             && let Some(changes) = range.next_proposal(JOINED_BYTES, blocked)
         {
-            let at = LogId { index: last.index.next(), ..last };
-            range.bundled.iter_mut().for_each(|it| it.last = at);
+            let at = LogId { index: range.last_proposed().next(), ..range.applied_id() };
             let gate = range.proposed(at.index);
             self.blobs.note_proposed(id, gate, at.index);
             self.write_time.note_proposed(now, id, gate);
@@ -153,8 +148,8 @@ impl Host {
             for (id, entry) in bundle.entries {
                 let Some(range) = self.ranges.get_mut(&id) else { continue };
                 let is_first = !range.has_changed_since_checkpoint();
-                if let Some(bundled) = range.bundled.as_mut().filter(|it| is_first || it.firsts.is_empty()) {
-                    bundled.firsts.push_back((entry.id.index, bundle.index));
+                if let Some(needed) = range.bundles.as_mut().filter(|needed| is_first || needed.is_empty()) {
+                    needed.push_back((entry.id.index, bundle.index));
                 }
                 self.apply(now, id, &[entry]);
             }
@@ -164,8 +159,8 @@ impl Host {
     /// Makes the log of a range begin after its checkpoint, and drops the bundles that no range needs.
     pub(super) fn compact_bundles(&mut self, id: RangeId) {
         let Some(range) = self.ranges.get_mut(&id) else { return };
-        let (Some(bundled), Some(checkpoint)) = (&mut range.bundled, read_meta(range.space.meta())) else { return };
-        bundled.firsts.retain(|(index, _)| *index > checkpoint.last.index);
+        let (Some(needed), Some(checkpoint)) = (&mut range.bundles, read_meta(range.space.meta())) else { return };
+        needed.retain(|(index, _)| *index > checkpoint.last.index);
         // Both steps are in one batch. So the bundles always have what follows the start of each range's log.
         self.log.compact(id, checkpoint.last, &range.hard_state);
         self.log.drop_before(self.bundles.group, self.bundles.first_needed(&self.ranges));
@@ -174,7 +169,7 @@ impl Host {
     /// The log needs the space of old bundles, so their ranges must write checkpoints.
     pub(super) fn unpin_bundles(&mut self) {
         for (id, range) in self.ranges.iter_mut() {
-            if range.bundled.as_ref().is_some_and(|it| !it.firsts.is_empty()) {
+            if range.bundles.as_ref().is_some_and(|needed| !needed.is_empty()) {
                 range.is_pinning = true;
                 self.checkpoints.consider(id);
             }

@@ -189,9 +189,8 @@ impl Host {
     /// Compacts the log up to `applied`, which the base now contains. Keeps the entries needed by peers that lag
     /// slightly or are catching up from a snapshot.
     pub(super) fn compact(&mut self, id: RangeId, applied: Index) {
-        let (Some(group), Some(range)) = (self.multi.input(id), self.ranges.get_mut(&id)) else {
-            return self.compact_bundles(id);
-        };
+        let Some(group) = self.multi.input(id) else { return self.compact_bundles(id) };
+        let Some(range) = self.ranges.get_mut(&id) else { return };
         let kept = if std::mem::take(&mut range.is_unpinning) { 0 } else { self.replication.kept_entries };
         let lacking = group.membership().members().into_iter().filter_map(|node| group.matched(node)).min();
         let least = Index(applied.0.saturating_sub(kept));

@@ -1,6 +1,6 @@
 //! The host's state for one replica.
 
-use super::bundles::Bundled;
+use super::bundles::Needed;
 use super::entry::write_meta;
 use super::incoming::Incoming;
 use super::load::Load;
@@ -72,8 +72,8 @@ pub(super) struct HostedRange {
     reported: Option<Term>,
     leaderships_left: u64,
     pub(super) refused: Option<RefusedAppend>,
-    /// Set if it has no Raft group.
-    pub(super) bundled: Option<Bundled>,
+    /// Set if it writes bundles, and so has no Raft group.
+    pub(super) bundles: Option<Needed>,
     /// The earliest time to retry a failed checkpoint.
     pub(super) checkpoint_at: Instant,
     /// The log asks for a checkpoint.
@@ -113,7 +113,7 @@ impl HostedRange {
             reported: None,
             leaderships_left,
             refused: None,
-            bundled: None,
+            bundles: None,
             checkpoint_at: Instant::default(),
             is_pinning: false,
             is_reclaim_due: false,
@@ -235,6 +235,11 @@ impl HostedRange {
         let gate = Gate(self.recorded.0 - self.waiting.len() as u64);
         self.proposed.push_back((at, gate));
         gate
+    }
+
+    /// The index of the last proposal, or else of the last entry that is applied.
+    pub(super) fn last_proposed(&self) -> Index {
+        self.proposed.back().map_or(self.applied_id.index, |(index, _)| *index)
     }
 
     /// Applies the changes of a committed entry.

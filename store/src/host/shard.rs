@@ -400,9 +400,8 @@ impl Host {
     }
 
     fn propose(&mut self, now: Instant, id: RangeId, is_gathering: bool) {
-        let (Some(range), Some(group)) = (self.ranges.get_mut(&id), self.multi.input(id)) else {
-            return self.bundle(now, id);
-        };
+        let Some(group) = self.multi.input(id) else { return self.bundle(now, id) };
+        let Some(range) = self.ranges.get_mut(&id) else { return };
         // Leadership may have been lost, and even regained, in this turn. The recorded changes then belong to the
         // previous leadership, whose end is reported with the group's effects.
         if group.role() != Role::Leader || range.leadership() != Some(group.term()) {

@@ -1,8 +1,9 @@
-//! Three nodes with one range, on simulated storage: who takes it over while one of them is cold, busy or far away.
+//! Three nodes on simulated storage: who takes a range over while one of them is cold, busy or far away.
 
 use super::*;
 use crate::ranges::inbox_id;
 use crate::wire::Remote;
+use bifro_core::delayed::Delay;
 use bifro_core::ids::{ClusterId, NodeId};
 use bifro_core::nodes::{Member, Node as Other, Nodes};
 use bifro_core::ports::Completion;
@@ -12,6 +13,7 @@ use bifro_core::timing::LEADERS_BALANCED_AFTER;
 use bifro_core::version::LinkVersion;
 use bifro_genesis::ClusterGenesis;
 use bifro_range::inbox::SESSION_KEYS;
+use bifro_range::record::DelayEnvelope;
 use bifro_store::fatal::Fatal;
 use bifro_store::host::{Disk, Node, Replication, StoreConfig};
 use bifro_store::kv::{FjallConfig, SpaceLimits};
@@ -29,6 +31,8 @@ struct Trio {
     cold: Option<usize>,
     /// This node never says that it has settled.
     busy: Option<usize>,
+    /// The nodes that have sent a delayed message.
+    senders: Vec<usize>,
 }
 
 /// The index by which the others know a node.
@@ -36,16 +40,20 @@ const fn idx(at: usize) -> NodeIdx {
     NodeIdx(at as u16 + 1)
 }
 
-fn start(at: usize, now: Instant) -> (RangeServices, Node) {
-    let genesis = ClusterGenesis { cluster: ClusterId(1), seed: 1, ranges: 1, founders: IDS.to_vec() };
+fn start(at: usize, ranges: u16, now: Instant) -> (RangeServices, Node) {
+    let genesis = ClusterGenesis { cluster: ClusterId(1), seed: 1, ranges, founders: IDS.to_vec() };
     let (wal, kv, space) = (WalConfig::default(), FjallConfig::default(), SpaceLimits::default());
     let config = StoreConfig { wal, kv, space, replication: Replication::default() };
     let fatal: Fatal = Arc::new(|reason| panic!("{reason}"));
     let storage = Node::simulated(IDS[at], genesis, &Disk::default(), config, fatal.clone()).expect("nothing is wrong");
     let placement = Placement { shard: ShardId(0), shards: 1, metrics: Arc::default(), cells: Cells::new(1) };
-    let no_tenant = Arc::new(|_: &str| unreachable!("there are no sessions"));
-    let services = RangeServices::clustered(placement, &storage, Arc::new(|| {}), fatal, now, no_tenant);
+    let quota = Quota::new(&QuotaLimits::default()).into();
+    let tenant = Arc::new(TenantCtx { idx: TENANT, name: "t".into(), settings: TenantSettings::default(), quota });
+    let found = tenant.clone();
+    let services =
+        RangeServices::clustered(placement, &storage, Arc::new(|| {}), fatal, now, Arc::new(move |_| found.clone()));
     let mut services = services.expect("nothing is wrong");
+    services.set_tenant(tenant);
     let (address, duties) = (([127, 0, 0, 1], 1).into(), Duties::default());
     let peers = || (0..3).filter(|peer| *peer != at);
     let other = |at| Other { idx: idx(at), id: IDS[at], nonce: 1, address, shards: 1, duties, is_well: true };
@@ -59,8 +67,13 @@ fn start(at: usize, now: Instant) -> (RangeServices, Node) {
 
 impl Trio {
     fn new() -> Self {
+        Self::with_ranges(1)
+    }
+
+    fn with_ranges(ranges: u16) -> Self {
         let now = Instant::from_micros(1_000_000);
-        let mut trio = Self { nodes: (0..3).map(|at| start(at, now)).collect(), now, cold: None, busy: None };
+        let nodes = (0..3).map(|at| start(at, ranges, now)).collect();
+        let mut trio = Self { nodes, now, cold: None, busy: None, senders: Vec::new() };
         trio.pass(A_WHILE);
         trio
     }
@@ -84,9 +97,11 @@ impl Trio {
         services.end_turn(now);
         services.drain(&mut out);
         for completion in out.completions {
-            // There are no publishes that a transfer could wait for.
-            if let Completion::SettleRange { token, .. } = completion {
-                services.range_settled(token);
+            match completion {
+                // There are no publishes that a transfer could wait for.
+                Completion::SettleRange { token, .. } => services.range_settled(token),
+                Completion::DelayedDue(_) => self.senders.push(at),
+                _ => {}
             }
         }
         if storage.begin_write() {
@@ -145,6 +160,27 @@ fn a_node_that_stops_prefers_a_warm_successor() {
         trio.hand_over();
         assert_eq!(trio.leader(), (first + warm) % 3);
     }
+}
+
+#[test]
+fn a_node_that_stops_sends_the_delayed_messages_of_the_ranges_that_wait_for_their_wave() {
+    let mut trio = Trio::with_ranges(48);
+    let (now, message, stopping) = (trio.now, message("a", "", QoS::AtLeastOnce), &mut trio.nodes[0].0);
+    let last = (0..48).map(RangeIdx).rfind(|range| stopping.inbox.serves(&stopping.cx, *range)).expect("it leads some");
+    let envelope = DelayEnvelope::new(Delay::For(Duration::from_millis(500)), &message.view(), &client("c"), now, now);
+    stopping.insert(
+        now,
+        ReqId(1),
+        TENANT,
+        (last, &[].into_iter().collect()),
+        &envelope.around(&message.view()).to_message(),
+        None,
+    );
+    stopping.hand_over(now, 10 * A_WHILE);
+    // The first wave waits for this node.
+    trio.busy = Some(1);
+    trio.pass(Duration::from_secs(1));
+    assert_eq!(trio.senders, [0]);
 }
 
 #[test]
