@@ -1,5 +1,6 @@
 //! Slows lists and backups down while the node is busy, because the admin thread then takes its time from a shard.
 
+use rustix::time::{ClockId, clock_gettime};
 use std::time::{Duration, Instant};
 
 /// On a busy node, the admin thread rests this many times as long as it has worked for lists.
@@ -26,16 +27,13 @@ struct Reading {
 
 impl Reading {
     fn now() -> Self {
-        let own = cpu_time(libc::CLOCK_THREAD_CPUTIME_ID);
-        Self { at: Instant::now(), own, others: cpu_time(libc::CLOCK_PROCESS_CPUTIME_ID).saturating_sub(own) }
+        let own = cpu_time(ClockId::ThreadCPUTime);
+        Self { at: Instant::now(), own, others: cpu_time(ClockId::ProcessCPUTime).saturating_sub(own) }
     }
 }
 
-fn cpu_time(clock: libc::clockid_t) -> Duration {
-    let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
-    // SAFETY: the pointer is valid during the call. If that fails, the time stays zero and nothing is slowed down.
-    unsafe { libc::clock_gettime(clock, &raw mut time) };
-    Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
+fn cpu_time(clock: ClockId) -> Duration {
+    clock_gettime(clock).try_into().unwrap_or_default()
 }
 
 /// Decides on pauses.
