@@ -63,6 +63,7 @@ fn cgroup_limits(root: &Path) -> Vec<u64> {
 }
 
 /// The address space that the process may map, in bytes.
+#[doc(hidden)]
 pub fn address_space_bytes() -> u64 {
     soft(libc::RLIMIT_AS).min(soft(libc::RLIMIT_DATA))
 }

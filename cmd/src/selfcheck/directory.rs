@@ -77,6 +77,7 @@ pub fn access(path: &Path, mode: libc::c_int) -> io::Result<()> {
 ///
 /// # Errors
 /// The system refuses the change.
+#[doc(hidden)]
 pub fn become_owner(dir: &Path) -> io::Result<()> {
     // SAFETY: the call takes no arguments and cannot fail.
     let is_root = unsafe { libc::geteuid() } == 0;

@@ -95,6 +95,7 @@ impl AclAuthorizer {
     }
 
     /// Allows only what the rules of the last whole load allow too. `current` are the rules in force.
+    #[doc(hidden)]
     pub fn within(self, current: Arc<Self>) -> Self {
         Self { bound: Some(current.bound.clone().unwrap_or(current)), ..self }
     }

@@ -22,7 +22,10 @@ impl ClusterCell {
             handle.set_place(place.to_string());
         }
     }
+}
 
+#[doc(hidden)]
+impl ClusterCell {
     pub(crate) fn handle(&self) -> Option<&Handle> {
         self.0.get()
     }

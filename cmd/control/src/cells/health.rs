@@ -42,6 +42,7 @@ impl Readiness {
     }
 
     /// Whether the node still waits for its cluster or its data.
+    #[doc(hidden)]
     pub fn is_starting(&self) -> bool {
         matches!(self.phase(), Phase::Founding | Phase::Starting)
     }
