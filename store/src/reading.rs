@@ -2,9 +2,9 @@
 
 use crate::parker::Parker;
 use bifro_core::metrics::Cell;
+use rustix::fs::{Advice, fadvise};
 use std::fs::File;
 use std::io::{self, ErrorKind, Read};
-use std::os::fd::AsRawFd;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -41,8 +41,7 @@ impl ReadRate {
         let file = File::open(path)?;
         if self.bytes_per_s.is_some() {
             // The kernel's cache would hide what has happened on the disk.
-            // SAFETY: the descriptor is open, and the call passes no memory.
-            unsafe { libc::posix_fadvise(file.as_raw_fd(), 0, 0, libc::POSIX_FADV_DONTNEED) };
+            _ = fadvise(&file, 0, None, Advice::DontNeed);
         }
         Ok(Paced { file, pace: self })
     }

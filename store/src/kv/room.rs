@@ -2,10 +2,10 @@
 //! one.
 
 use super::error::KvError;
-use crate::wal::free_bytes;
+use crate::wal::{free_bytes, is_full};
+use rustix::fs::{FallocateFlags, fallocate};
 use std::fs::OpenOptions;
 use std::io;
-use std::os::fd::AsRawFd;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
@@ -29,11 +29,6 @@ pub(super) fn check(dir: &Path, bytes: u64, reserve_bytes: u64) -> Result<(), Kv
     }
 }
 
-/// Whether a disk or a quota is used up.
-fn is_full(error: &io::Error) -> bool {
-    matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
-}
-
 /// Allocates and frees `bytes` in an unnamed file. Succeeds on file systems that cannot preallocate.
 fn take(dir: &Path, bytes: u64) -> io::Result<()> {
     if bytes == 0 {
@@ -43,11 +38,7 @@ fn take(dir: &Path, bytes: u64) -> io::Result<()> {
         Err(error) if !is_full(&error) => return Ok(()),
         file => file?,
     };
-    // SAFETY: the descriptor is the file's, which is open until after the call.
-    let taken = match unsafe { libc::fallocate(file.as_raw_fd(), 0, 0, i64::try_from(bytes).unwrap_or(i64::MAX)) } {
-        0 => Ok(()),
-        _ => Err(io::Error::last_os_error()),
-    };
+    let taken = fallocate(&file, FallocateFlags::empty(), 0, bytes).map_err(io::Error::from);
     taken.or_else(|error| if is_full(&error) { Err(error) } else { Ok(()) })
 }
 
