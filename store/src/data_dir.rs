@@ -216,13 +216,17 @@ fn check_format(path: &Path) -> Result<u32, DataDirError> {
 }
 
 fn write_marker(path: &Path, format: u32) -> io::Result<()> {
-    // Rename into place, so that a crash cannot leave a partial marker.
-    let draft = path.join("FORMAT.new");
+    replace(path, "FORMAT", &marker_text(format))
+}
+
+/// Replaces a file by renaming, so that a crash cannot leave a partial file.
+pub(crate) fn replace(dir: &Path, name: &str, text: &str) -> io::Result<()> {
+    let draft = dir.join(format!("{name}.new"));
     let mut file = File::create(&draft)?;
-    file.write_all(marker_text(format).as_bytes())?;
+    file.write_all(text.as_bytes())?;
     file.sync_all()?;
-    std::fs::rename(&draft, path.join("FORMAT"))?;
-    File::open(path)?.sync_all()
+    std::fs::rename(&draft, dir.join(name))?;
+    File::open(dir)?.sync_all()
 }
 
 #[cfg(test)]

@@ -10,12 +10,12 @@
 //! last is `check N`, a CRC-32 of the preceding text. A file is replaced atomically: write a copy, sync, rename.
 
 use super::error::HostError;
-use crate::data_dir::DataDir;
+use crate::data_dir::{self, DataDir};
 use bifro_core::ids::{ClusterId, NodeId, keyed_hash};
 use bifro_genesis::{Ballot, ClusterGenesis, Ledger, Vote};
 use std::fmt::Write as _;
 use std::fs::File;
-use std::io::{self, Read, Write};
+use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
 const NODE: &str = "NODE";
@@ -277,17 +277,8 @@ fn read<T>(
     }
 }
 
-/// Replaces a file by renaming, so that a crash cannot leave a partial file.
 fn replace(dir: &Path, name: &str, text: &str) -> Result<(), HostError> {
-    let (path, draft) = (dir.join(name), dir.join(format!("{name}.new")));
-    let write = || {
-        let mut file = File::create(&draft)?;
-        file.write_all(text.as_bytes())?;
-        file.sync_all()?;
-        std::fs::rename(&draft, &path)?;
-        File::open(dir)?.sync_all()
-    };
-    write().map_err(|source| HostError::NodeFile { path: path.clone(), source })
+    data_dir::replace(dir, name, text).map_err(|source| HostError::NodeFile { path: dir.join(name), source })
 }
 
 /// An unpredictable random number.
