@@ -173,7 +173,7 @@ impl Host {
                 range.checkpoint_at = Instant::default();
                 self.checkpoints.consider(id);
                 self.compact(id, Index(applied));
-                if let Some((_, snapshot)) = snapshot {
+                if let Some(snapshot) = snapshot {
                     self.offer(now, id, snapshot);
                 }
                 None

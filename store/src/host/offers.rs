@@ -8,7 +8,7 @@ use super::catch_up::{Content, Fate};
 use super::entry::read_meta;
 use super::frame::Part;
 use super::shard::Host;
-use crate::kv::{KvError, KvSnapshot, Pair, SpaceId};
+use crate::kv::{KvError, KvSnapshot, Page, SpaceId};
 use bifro_core::ids::{NodeId, RangeId};
 use bifro_core::time::Instant;
 use bifro_core::timing::OFFER_IDLE_TIMEOUT;
@@ -158,7 +158,7 @@ impl Host {
                 continue;
             };
             // One at a time. A snapshot contains all applied entries, so it reaches the start of the log.
-            range.offers.making_for = range.snapshot(0).then_some(to);
+            range.offers.making_for = range.snapshot().then_some(to);
             receivers.extend(range.offers.making_for);
         }
     }
@@ -166,7 +166,7 @@ impl Host {
     /// Offers a completed snapshot to the peer for which it was made.
     pub(super) fn offer(&mut self, now: Instant, id: RangeId, snapshot: KvSnapshot) {
         let Some(range) = self.ranges.get_mut(&id) else { return };
-        let Some(meta) = read_meta(snapshot.meta()) else {
+        let Some(meta) = read_meta(&snapshot.state().meta) else {
             return (self.fatal)(&format!("{id}: the checkpoint just made has a damaged record"));
         };
         // No peer is waiting if the leadership has ended meanwhile.
@@ -254,14 +254,13 @@ impl Host {
         now: Instant,
         request: u64,
         snapshot: KvSnapshot,
-        result: Result<Vec<Pair>, KvError>,
+        result: Result<Page, KvError>,
     ) {
         let Some(Reading { range: id, to, last }) = self.offering.reading.remove(&request) else { return };
         let made = self.ranges.get_mut(&id).map(|range| &mut range.offers.made);
         let Some(offer) = made.and_then(|made| made.get_mut(&to)).filter(|offer| offer.last == last) else { return };
         match result {
-            Ok(pairs) => {
-                let next = snapshot.next_key().map(<[u8]>::to_vec);
+            Ok(Page { pairs, next }) => {
                 offer.snapshot = Some(snapshot);
                 let Some(chunk) = offer.chunk.as_mut().filter(|chunk| chunk.request == Some(request)) else { return };
                 chunk.lost_at = Some(now + chunk.patience);

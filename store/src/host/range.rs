@@ -329,9 +329,9 @@ impl HostedRange {
     }
 
     /// Starts a checkpoint that also yields a snapshot.
-    pub(super) fn snapshot(&mut self, request: u64) -> bool {
+    pub(super) fn snapshot(&mut self) -> bool {
         let meta = self.checkpoint_meta();
-        self.space.snapshot(request, &meta)
+        self.space.snapshot(&meta)
     }
 
     fn checkpoint_meta(&self) -> Vec<u8> {

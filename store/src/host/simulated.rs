@@ -26,11 +26,6 @@ impl Disk {
     pub fn blobs(&self) -> Vec<BlobId> {
         self.blobs.all().keys().copied().collect()
     }
-
-    /// Loses all blobs, and nothing else.
-    pub fn lose_blobs(&self) {
-        self.blobs.all().clear();
-    }
 }
 
 impl Node {

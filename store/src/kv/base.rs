@@ -70,11 +70,6 @@ impl Scan {
         self.to.as_ref().and_then(|to| to.strip_suffix(&[0])) == Some(&self.from)
     }
 
-    /// Whether the range holds `key`.
-    pub fn contains(&self, key: &[u8]) -> bool {
-        key >= self.from.as_slice() && self.to.as_ref().is_none_or(|to| key < to.as_slice())
-    }
-
     /// Whether no key can be in it.
     pub fn is_void(&self) -> bool {
         self.to.as_ref().is_some_and(|to| *to <= self.from)

@@ -4,11 +4,10 @@
 //! the same one. Transfers share one with the reads in the background. In the simulator, jobs wait for
 //! [`JobRunner::step`].
 
-use super::base::{Commit, KvBase, KvInstall, KvView, Page, Scan, SpaceId};
+use super::base::{Commit, KvBase, KvInstall, Page, Scan, SpaceId};
 use super::error::KvError;
 use super::scans;
-use super::snapshot::KvSnapshot;
-use super::transfer::{InstallStep, Transfer, install_piece, read_piece};
+use super::transfer::{InstallStep, KvSnapshot, Transfer, install_piece, read_piece};
 use super::write_buffer::WriteBuffer;
 use crate::fatal::{Fatal, Wake, panic_message};
 use crate::parker::Parker;
@@ -29,7 +28,7 @@ pub(super) struct DoneQueue {
 /// What is to be done for a space.
 pub(super) enum Work {
     Scan { request: u64, scans: Arc<[Scan]>, priority: Priority },
-    Commit { buffer: Arc<WriteBuffer>, applied: u64, meta: Arc<[u8]>, rests: bool, view: Option<u64> },
+    Commit { buffer: Arc<WriteBuffer>, applied: u64, meta: Arc<[u8]>, rests: bool, opens_view: bool },
     Compact,
     Drop,
     ReadSnapshot { request: u64, snapshot: KvSnapshot, from: Vec<u8>, bytes_max: usize },
@@ -65,12 +64,9 @@ impl KvDone {
     }
 }
 
-/// A view of the base after a commit, and the request that wanted it.
-pub(super) type RequestedView = (u64, Box<dyn KvView>);
-
 pub(super) enum Answer {
     Scanned { request: u64, result: Result<Vec<Page>, KvError> },
-    Committed { result: Result<Option<RequestedView>, KvError>, took: Duration, is_rested: bool },
+    Committed { result: Result<Option<KvSnapshot>, KvError>, took: Duration, is_rested: bool },
     Dropped { result: Result<(), KvError> },
     Transfer(Transfer),
 }
@@ -98,7 +94,7 @@ impl Job {
             Work::Scan { request, scans, .. } => {
                 Answer::Scanned { request, result: guarded(base, || scans::read(base, space, &scans)) }
             }
-            Work::Commit { buffer, applied, meta, rests, view } => {
+            Work::Commit { buffer, applied, meta, rests, opens_view } => {
                 let started = Instant::now();
                 let changes = Box::new(buffer.range(b"", None));
                 let commit = Commit { changes, bytes: buffer.bytes(), applied, meta: &meta, rests };
@@ -106,7 +102,7 @@ impl Job {
                 if result.is_ok() {
                     seen = commits.fetch_add(1, Ordering::AcqRel) + 1;
                 }
-                let view = |()| guarded(base, || view.map(|request| Ok((request, base.view(space)?))).transpose());
+                let view = |()| guarded(base, || opens_view.then(|| base.view(space)).transpose());
                 let is_rested = rests && !base.is_reclaim_postponed(space);
                 Answer::Committed { result: result.and_then(view), took: started.elapsed(), is_rested }
             }
@@ -117,8 +113,8 @@ impl Job {
                 return;
             }
             Work::Drop => Answer::Dropped { result: guarded(base, || base.drop_space(space)) },
-            Work::ReadSnapshot { request, mut snapshot, from, bytes_max } => {
-                let result = guarded(base, || read_piece(&mut snapshot, from, bytes_max));
+            Work::ReadSnapshot { request, snapshot, from, bytes_max } => {
+                let result = guarded(base, || read_piece(&*snapshot, from, bytes_max));
                 Answer::Transfer(Transfer::Read { request, snapshot, result })
             }
             Work::Install { request, step } => {

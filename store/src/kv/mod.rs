@@ -1,12 +1,12 @@
 //! The key-value engine under ranges: per range a write buffer in memory above a base that blocks.
 //!
 //! - The Raft log is the write buffer's log: nothing is synced here but checkpoints, and after a crash the log is
-//!   replayed from [`KvSpace::applied`] on.
+//!   replayed after [`KvSpace::checkpointed`].
 //! - A checkpoint freezes the write buffer and commits it with its applied index, atomically and synced, on another
 //!   thread; only [`Outcome::Checkpointed`] lets the log be compacted.
 //! - A key that comes and goes between two checkpoints ([`KvSpace::put_new`], then [`KvSpace::delete`]) never reaches
 //!   the base.
-//! - The shard asks memory ([`KvSpace::lookup`]); what memory does not know is asked of a thread and answered later.
+//! - The shard reads memory itself ([`KvSpace::scan_buffer`]). A thread reads the base, and answers later.
 //! - Every record has a checksum over its key and value, verified at every read: [`KvError::Corrupt`].
 //!
 //! ```text
@@ -14,7 +14,7 @@
 //!          ▲                                             │
 //!          └── complete(KvDone) ◄── KvShard::poll ◄──────┘ and a wake
 //! ```
-//! [`conformance`] is what a base must do, as code. The example `storage` measures what a checkpoint costs.
+//! [`conformance`] is what a base must do, as code. `bench/tools/src/bin/storage.rs` measures a checkpoint.
 
 mod base;
 mod compaction;
@@ -35,7 +35,6 @@ mod reclaim;
 mod record;
 mod room;
 mod scans;
-mod snapshot;
 mod space;
 mod tables;
 mod transfer;
@@ -51,9 +50,8 @@ pub use jobs::{JobRunner, KvDone};
 pub use memory::MemoryBase;
 pub(crate) use mend::Mending;
 pub use metrics::KvMetrics;
-pub use snapshot::KvSnapshot;
-pub use space::{Hot, KvSpace, Outcome, SpaceLimits};
-pub use transfer::{InstallStep, Transfer};
+pub use space::{KvSpace, Outcome, SpaceLimits};
+pub use transfer::{InstallStep, KvSnapshot, Transfer};
 
 use crate::fatal::{Fatal, Wake};
 use crossbeam_queue::SegQueue;
@@ -85,24 +83,6 @@ impl KvEngine {
     /// The job runner.
     pub fn runner(&self) -> &JobRunner {
         &self.runner
-    }
-
-    /// All spaces with the states of their last checkpoints. From memory.
-    ///
-    /// # Errors
-    /// An error of the base.
-    pub fn spaces(&self) -> Result<Vec<(SpaceId, SpaceState)>, KvError> {
-        self.base.spaces()
-    }
-
-    /// Begins to replace a space by a snapshot from a peer. Blocking, so on the transfer's own thread. Before
-    /// [`KvInstall::finish`] the owner ensures that no checkpoint of the space is running and applies nothing;
-    /// afterwards it drops its [`KvSpace`] and opens the space again.
-    ///
-    /// # Errors
-    /// An error of the base.
-    pub fn install(&self, space: SpaceId) -> Result<Box<dyn KvInstall>, KvError> {
-        self.base.install(space)
     }
 
     /// Creates a shard's handle. `wake` is called whenever [`KvShard::poll`] has something new.

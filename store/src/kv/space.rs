@@ -2,7 +2,7 @@
 //! elsewhere.
 //!
 //! ```text
-//!   put, delete ─► active buffer           lookup, scan: active, then frozen, then base
+//!   put, delete ─► active buffer           scan: active, then frozen, then base
 //!                      │ checkpoint: freeze
 //!                      ▼
 //!                  frozen buffer  ── commit with applied index, on a committer ────► base
@@ -16,10 +16,10 @@
 
 use super::base::{Page, Scan, SpaceId, SpaceState};
 use super::error::KvError;
-use super::jobs::{Answer, DoneQueue, Job, JobQueue, KvDone, RequestedView, Work};
+use super::jobs::{Answer, DoneQueue, Job, JobQueue, KvDone, Work};
 use super::metrics::KvMetrics;
 use super::scans;
-use super::snapshot::KvSnapshot;
+use super::transfer::KvSnapshot;
 use super::write_buffer::WriteBuffer;
 use bifro_range::span::Priority;
 use std::collections::HashMap;
@@ -42,17 +42,6 @@ impl Default for SpaceLimits {
     }
 }
 
-/// The result of looking a key up in memory.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Hot<'a> {
-    /// Its value.
-    Found(&'a [u8]),
-    /// It is not there.
-    Absent,
-    /// The base must be asked: [`KvSpace::scan`].
-    Cold,
-}
-
 /// The result of a finished job.
 pub enum Outcome {
     /// Answers [`KvSpace::scan`].
@@ -66,8 +55,8 @@ pub enum Outcome {
     Checkpointed {
         /// The index.
         applied: u64,
-        /// If it was asked for by [`KvSpace::snapshot`]: the request and the view.
-        snapshot: Option<(u64, KvSnapshot)>,
+        /// If it was asked for by [`KvSpace::snapshot`]: the view.
+        snapshot: Option<KvSnapshot>,
     },
     /// The base changed during a read, which is being retried.
     Again,
@@ -147,11 +136,6 @@ impl KvSpace {
         self.id
     }
 
-    /// Index of the last log entry whose writes are in: replay begins at the next.
-    pub fn applied(&self) -> u64 {
-        self.applied
-    }
-
     /// Index up to which the base has everything.
     pub const fn checkpointed(&self) -> u64 {
         self.base.applied
@@ -180,7 +164,7 @@ impl KvSpace {
     /// Sets a key that the caller knows to be absent (a fresh sequence number, say): if it is deleted before the next
     /// checkpoint, the base never sees it. A wrong claim brings an old value back when the key is deleted.
     pub fn put_new(&mut self, key: &[u8], value: &[u8]) {
-        debug_assert!(!matches!(self.lookup(key), Hot::Found(_)), "the key is there");
+        debug_assert!(self.lookup(key).is_none(), "the key is there");
         self.active.put(key, value, false);
         self.metrics.kv_writes.add(1);
     }
@@ -238,15 +222,9 @@ impl KvSpace {
         self.reads.is_empty() && !self.is_checkpointing()
     }
 
-    /// The result of looking a key up in memory.
-    pub fn lookup(&self, key: &[u8]) -> Hot<'_> {
-        let in_frozen = || self.frozen.as_ref().and_then(|frozen| frozen.buffer.find(key));
-        match self.active.find(key).or_else(in_frozen) {
-            Some(Some(value)) => Hot::Found(value),
-            Some(None) => Hot::Absent,
-            None if !self.base.is_inhabited => Hot::Absent,
-            None => Hot::Cold,
-        }
+    /// The value of a key, if it is in memory.
+    pub(super) fn lookup(&self, key: &[u8]) -> Option<&[u8]> {
+        self.layers().into_iter().flatten().find_map(|layer| layer.find(key)).flatten()
     }
 
     /// Scans memory only. The result is complete if the base has no keys in the range: before the first checkpoint, or
@@ -294,21 +272,21 @@ impl KvSpace {
     /// answers, or [`Outcome::Failed`]. False if one is running. After a failed one, what was frozen then is tried
     /// again, with its own index and record.
     pub fn checkpoint(&mut self, meta: &[u8]) -> bool {
-        self.begin(meta, false, None)
+        self.begin(meta, false, false)
     }
 
     /// As [`Self::checkpoint`], for an idle space. The base then reclaims the storage of deleted data, which takes
     /// longer.
     pub fn rest(&mut self, meta: &[u8]) -> bool {
-        self.begin(meta, true, None)
+        self.begin(meta, true, false)
     }
 
     /// As [`Self::checkpoint`], and then opens a view of it for a transfer.
-    pub fn snapshot(&mut self, request: u64, meta: &[u8]) -> bool {
-        self.begin(meta, false, Some(request))
+    pub fn snapshot(&mut self, meta: &[u8]) -> bool {
+        self.begin(meta, false, true)
     }
 
-    fn begin(&mut self, meta: &[u8], rests: bool, view: Option<u64>) -> bool {
+    fn begin(&mut self, meta: &[u8], rests: bool, opens_view: bool) -> bool {
         if self.is_checkpointing() {
             return false;
         }
@@ -319,7 +297,7 @@ impl KvSpace {
         });
         frozen.is_running = true;
         let (buffer, applied, meta) = (frozen.buffer.clone(), frozen.applied, frozen.meta.clone());
-        self.push(Work::Commit { buffer, applied, meta, rests, view });
+        self.push(Work::Commit { buffer, applied, meta, rests, opens_view });
         true
     }
 
@@ -362,13 +340,13 @@ impl KvSpace {
         Outcome::Failed { request: Some(request), error }
     }
 
-    fn complete_commit(&mut self, result: Result<Option<RequestedView>, KvError>, commits: u64) -> Outcome {
+    fn complete_commit(&mut self, result: Result<Option<KvSnapshot>, KvError>, commits: u64) -> Outcome {
         let frozen = self.frozen.as_mut().expect("a commit is of a frozen layer");
         frozen.is_running = false;
         // A commit may have succeeded and the view after it failed; then the layer is in the base, too, and stays until
         // the next.
-        let view = match result {
-            Ok(view) => view,
+        let snapshot = match result {
+            Ok(snapshot) => snapshot,
             Err(error) => {
                 self.metrics.kv_checkpoint_failures.add(1);
                 return Outcome::Failed { request: None, error };
@@ -382,7 +360,6 @@ impl KvSpace {
         self.metrics.kv_checkpoints.add(1);
         self.metrics.kv_checkpoint_bytes.add(buffer.bytes() as u64);
         self.metrics.kv_checkpoint_keys.add(buffer.len() as u64);
-        let snapshot = view.map(|(request, view)| (request, KvSnapshot::new(view)));
         Outcome::Checkpointed { applied, snapshot }
     }
 

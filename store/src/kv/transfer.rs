@@ -2,11 +2,16 @@
 //! for them.
 
 use super::KvShard;
-use super::base::{KvBase, KvInstall, Pair, SpaceId};
+use super::base::{KvBase, KvInstall, KvView, Page, Pair, Scan, SpaceId};
 use super::error::KvError;
 use super::jobs::{Answer, Job, KvDone, Work};
-use super::snapshot::KvSnapshot;
 use std::sync::Arc;
+
+/// Pairs of a chunk at most, whatever their size.
+const CHUNK_PAIRS: usize = 4096;
+
+/// A space as of one checkpoint. It keeps what it shows alive in the base; drop it soon.
+pub type KvSnapshot = Box<dyn KvView>;
 
 /// One step of installing a snapshot.
 pub struct InstallStep {
@@ -24,10 +29,10 @@ pub enum Transfer {
     Read {
         /// The caller's request id.
         request: u64,
-        /// The caller's snapshot, positioned after the pairs read.
+        /// The caller's snapshot.
         snapshot: KvSnapshot,
-        /// The pairs.
-        result: Result<Vec<Pair>, KvError>,
+        /// The pairs, and where the next chunk begins. Damage is an error, so that it does not spread to a peer.
+        result: Result<Page, KvError>,
     },
     /// Answers [`KvShard::install`].
     Installed {
@@ -74,9 +79,8 @@ impl KvDone {
     }
 }
 
-pub(super) fn read_piece(snapshot: &mut KvSnapshot, from: Vec<u8>, bytes_max: usize) -> Result<Vec<Pair>, KvError> {
-    snapshot.seek(from);
-    Ok(snapshot.next_chunk(bytes_max)?.unwrap_or_default())
+pub(super) fn read_piece(snapshot: &dyn KvView, from: Vec<u8>, bytes_max: usize) -> Result<Page, KvError> {
+    snapshot.scan(&Scan { from, to: None, limit: CHUNK_PAIRS, bytes_max })
 }
 
 pub(super) fn install_piece(

@@ -36,11 +36,7 @@ pub(super) struct WriteBuffer {
 pub(super) type Below = bool;
 
 fn cost(key: &[u8], slot: &Slot) -> usize {
-    let value = match slot {
-        Slot::Put { value, .. } => value.len(),
-        Slot::Gone => 0,
-    };
-    SLOT_BYTES + key.len() + value
+    SLOT_BYTES + key.len() + slot.value().map_or(0, <[u8]>::len)
 }
 
 impl WriteBuffer {

@@ -85,13 +85,13 @@ fn a_full_disk_keeps_the_buffer_and_the_checkpoint_is_tried_again() {
     assert!(space.checkpoint(b""));
     let failed = complete(&engine, &shard, &mut space);
     assert!(matches!(failed, Outcome::Failed { request: None, error: KvError::NoSpace { .. } }));
-    assert_eq!((space.lookup(b"a"), space.checkpointed()), (Hot::Found(b"1"), 0));
+    assert_eq!((space.lookup(b"a"), space.checkpointed()), (Some(&b"1"[..]), 0));
     space.put(b"b", b"2");
     space.set_applied(2);
     base.set_full(false);
     assert!(space.checkpoint(b""));
     assert!(matches!(complete(&engine, &shard, &mut space), Outcome::Checkpointed { applied: 1, .. }));
-    assert_eq!((space.lookup(b"b"), space.checkpointed()), (Hot::Found(b"2"), 1), "what came later is not in it");
+    assert_eq!((space.lookup(b"b"), space.checkpointed()), (Some(&b"2"[..]), 1), "what came later is not in it");
 }
 
 #[test]
@@ -121,23 +121,23 @@ fn a_snapshot_goes_over_in_chunks_and_can_be_resumed() {
         space.put(&number.to_be_bytes(), &[7; 100]);
     }
     space.set_applied(100);
-    assert!(space.snapshot(9, b"descriptor"));
-    let Outcome::Checkpointed { applied: 100, snapshot: Some((9, mut snapshot)) } =
-        complete(&engine, &shard, &mut space)
-    else {
+    assert!(space.snapshot(b"descriptor"));
+    let Outcome::Checkpointed { applied: 100, snapshot: Some(snapshot) } = complete(&engine, &shard, &mut space) else {
         panic!("a view of the checkpoint");
     };
     let mut install = to.install(SpaceId(1)).expect("begun");
-    let first = snapshot.next_chunk(1000).expect("read").expect("there is more");
+    let read = |from| transfer::read_piece(&*snapshot, from, 1000).expect("read");
+    let first = read(Vec::new()).pairs;
     let resume_at = first.last().expect("not empty").0.to_vec();
     install.add(&first).expect("added");
     // The connection broke after the first chunk: the last pair comes twice.
-    snapshot.seek(resume_at);
-    while let Some(chunk) = snapshot.next_chunk(1000).expect("read") {
-        assert!(chunk.len() < 15, "about a thousand bytes");
-        install.add(&chunk).expect("added");
+    let mut next = Some(resume_at);
+    while let Some(chunk) = next.map(read) {
+        assert!(chunk.pairs.len() < 15, "about a thousand bytes");
+        install.add(&chunk.pairs).expect("added");
+        next = chunk.next;
     }
-    install.finish(snapshot.applied(), snapshot.meta()).expect("finished");
+    install.finish(snapshot.state().applied, &snapshot.state().meta).expect("finished");
     let all = |base: &MemoryBase| conformance::everything(base, SpaceId(1), 7).expect("read");
     assert_eq!((all(&to), to.state(SpaceId(1)).expect("read").meta), (all(&from), b"descriptor".to_vec()));
 }

@@ -95,7 +95,7 @@ impl Run {
         self.base = self.base.copy();
         (self.engine, self.shard) = stepped(Arc::new(self.base.clone()));
         self.space = self.shard.open(SPACE).expect("opened");
-        let from = usize::try_from(self.space.applied()).expect("small");
+        let from = usize::try_from(self.space.checkpointed()).expect("small");
         for (index, entry) in self.log.iter().enumerate().skip(from) {
             apply(&mut self.space, entry, index as u64 + 1);
         }
