@@ -220,11 +220,11 @@ impl Host {
                 }
                 self.apply_bundles(now, token);
             }
-            WalEvent::Refused { group, from, error, .. } if group == self.bundles.group => {
+            WalEvent::Refused { group, from, error } if group == self.bundles.group => {
                 self.bundles.handle_refused(now, from);
                 self.log.note_refusal(now, &error);
             }
-            WalEvent::Refused { group, from, error, .. } => {
+            WalEvent::Refused { group, from, error } => {
                 let id = RangeId(group.0);
                 let Some(range) = self.ranges.get_mut(&id) else { return };
                 let durable = range.refused.and_then(|refused| refused.durable);
@@ -247,7 +247,7 @@ impl Host {
                     self.compact(id, checkpointed);
                 }
             }
-            WalEvent::Entries { request, result, .. } => {
+            WalEvent::Entries { request, result } => {
                 // The request is unknown if the replica was removed meanwhile.
                 if let Some((range, fetch)) = self.log.fetches.remove(&request) {
                     self.handle_entries(now, range, fetch, result);

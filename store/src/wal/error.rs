@@ -38,11 +38,10 @@ pub enum WalError {
 }
 
 impl WalError {
-    /// Classifies the engine's errors. `space` is called only for a full disk.
-    pub(super) fn from_engine(error: &raft_engine::Error, space: impl FnOnce() -> (u64, u64)) -> Self {
+    /// Classifies the engine's errors.
+    pub(super) fn from_engine(error: &raft_engine::Error, reserve_bytes: u64) -> Self {
         if is_no_space(error) {
-            let (free_bytes, reserve_bytes) = space();
-            return Self::NoSpace { free_bytes, reserve_bytes };
+            return Self::NoSpace { free_bytes: 0, reserve_bytes };
         }
         match error {
             raft_engine::Error::EntryCompacted => Self::Compacted { first: 0 },

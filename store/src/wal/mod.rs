@@ -19,7 +19,7 @@
 //! - what is read was verified: the engine checks the CRC-32 of the block an entry is in at every read, this module the
 //!   index, and `tail.rs` checks all files against the manifest before the engine may cut one.
 //!
-//! `cargo run --release -p bifro-store --example storage` measures it.
+//! `cargo run --release -p bifro-tools --bin storage` measures it.
 
 mod batch;
 mod config;

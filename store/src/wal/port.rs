@@ -26,8 +26,6 @@ pub enum WalEvent {
     /// An append was not written; the log of the group is as it was before. Everything else in its batch was written.
     /// Appends of the group that would leave a hole are refused likewise, until one begins at `from` or below.
     Refused {
-        /// The batch.
-        token: Token,
         /// The group.
         group: GroupId,
         /// First index of the append.
@@ -39,8 +37,6 @@ pub enum WalEvent {
     Entries {
         /// The caller's request id.
         request: u64,
-        /// The group that was read.
-        group: GroupId,
         /// The beginning of the range asked for: at least one entry, and as many as fit the byte limit.
         result: Result<Vec<WalEntry>, WalError>,
     },
@@ -91,6 +87,13 @@ impl Mailbox {
             (self.wake)();
         }
     }
+}
+
+/// A batch that is being written.
+pub(super) struct Taken {
+    pub(super) mailbox: Arc<Mailbox>,
+    pub(super) token: Token,
+    pub(super) batch: WalBatch,
 }
 
 /// A shard's handle of the log.

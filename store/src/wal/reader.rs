@@ -29,7 +29,7 @@ pub(super) fn run(shared: &Shared, log: &Log) {
     loop {
         while let Some(ask) = shared.reads.pop() {
             let result = read(shared, log, ask.group, ask.range, ask.bytes_max);
-            ask.mailbox.notify(WalEvent::Entries { request: ask.request, group: ask.group, result });
+            ask.mailbox.notify(WalEvent::Entries { request: ask.request, result });
         }
         if shared.is_stopping() {
             return;
@@ -99,7 +99,7 @@ fn attempt(
         Ok(Err(raft_engine::Error::EntryCompacted)) => {
             Err(WalError::Compacted { first: log.first_index(group.0).unwrap_or(last + 1) })
         }
-        Ok(Err(error)) => Err(WalError::from_engine(&error, || (0, shared.config.reserve_bytes))),
+        Ok(Err(error)) => Err(WalError::from_engine(&error, shared.config.reserve_bytes)),
         Err(panic) => Err(WalError::Corrupt(crate::fatal::panic_message(&*panic).to_owned())),
     }
 }

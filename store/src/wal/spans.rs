@@ -14,15 +14,6 @@ struct Span {
     refused: Option<u64>,
 }
 
-/// Whether an append may be written.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Verdict {
-    /// It joins or replaces what is there.
-    Fits,
-    /// It begins beyond the end, or below what was compacted.
-    Hole,
-}
-
 /// The spans, with an undo list for the write in progress.
 #[derive(Debug, Default)]
 pub(super) struct Spans {
@@ -37,11 +28,12 @@ impl Spans {
         self.groups.insert(group, Span { first, end, refused: None });
     }
 
-    pub(super) fn check(&self, group: GroupId, from: u64) -> Verdict {
-        let Some(span) = self.groups.get(&group) else { return Verdict::Fits };
+    /// Whether an append joins or replaces what is there. It must not begin beyond the end, or in what was compacted.
+    pub(super) fn fits(&self, group: GroupId, from: u64) -> bool {
+        let Some(span) = self.groups.get(&group) else { return true };
         let beyond_refused = span.refused.is_some_and(|refused| from > refused);
         let outside = span.first < span.end && !(span.first..=span.end).contains(&from);
-        if beyond_refused || outside { Verdict::Hole } else { Verdict::Fits }
+        !beyond_refused && !outside
     }
 
     fn change(&mut self, group: GroupId) -> &mut Span {
@@ -98,29 +90,28 @@ mod tests {
     #[test]
     fn an_append_joins_or_replaces_but_leaves_no_hole() {
         let spans = spans(5, 9);
-        let verdicts: Vec<Verdict> = [4, 5, 8, 9, 10].into_iter().map(|from| spans.check(GROUP, from)).collect();
-        assert_eq!(verdicts, [Verdict::Hole, Verdict::Fits, Verdict::Fits, Verdict::Fits, Verdict::Hole]);
+        assert_eq!([4, 5, 8, 9, 10].map(|from| spans.fits(GROUP, from)), [false, true, true, true, false]);
     }
 
     #[test]
     fn after_a_refusal_only_the_refused_append_or_an_earlier_one_fits() {
         let mut spans = Spans::default();
         spans.refuse(GROUP, 11);
-        assert_eq!(spans.check(GROUP, 12), Verdict::Hole);
-        assert_eq!(spans.check(GROUP, 11), Verdict::Fits);
+        assert!(!spans.fits(GROUP, 12));
+        assert!(spans.fits(GROUP, 11));
         spans.append(GROUP, 11, 2);
         spans.commit();
-        assert_eq!(spans.check(GROUP, 13), Verdict::Fits);
+        assert!(spans.fits(GROUP, 13));
     }
 
     #[test]
     fn a_log_compacted_beyond_its_end_begins_anywhere() {
         let mut spans = spans(1, 4);
         spans.compact(GROUP, 100);
-        assert_eq!(spans.check(GROUP, 100), Verdict::Fits);
+        assert!(spans.fits(GROUP, 100));
         spans.append(GROUP, 100, 1);
         spans.delete(GROUP);
         spans.roll_back();
-        assert_eq!(spans.check(GROUP, 100), Verdict::Hole, "the write failed");
+        assert!(!spans.fits(GROUP, 100), "the write failed");
     }
 }

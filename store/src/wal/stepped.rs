@@ -6,7 +6,7 @@
 use super::batch::{GroupId, Operation, Record, WalBatch, WalEntry, index_of};
 use super::config::WalConfig;
 use super::error::WalError;
-use super::port::{Mailbox, Token, WalEvent};
+use super::port::{Taken, WalEvent};
 use super::shared::{Shared, checked};
 use super::{RecoveredGroup, Wal};
 use crate::fatal::Fatal;
@@ -24,13 +24,6 @@ pub struct MemoryLog(Arc<Mutex<BTreeMap<GroupId, Group>>>);
 struct Group {
     entries: BTreeMap<u64, BytesValue>,
     records: BTreeMap<Record, Vec<u8>>,
-}
-
-/// A batch of the write under way.
-struct Taken {
-    mailbox: Arc<Mailbox>,
-    token: Token,
-    batch: WalBatch,
 }
 
 /// The simulator's replacement for the threads.
@@ -159,7 +152,7 @@ impl Wal {
         let mut found = false;
         while let Some(ask) = self.shared.reads.pop() {
             let result = steps.disk.read(ask.group, &ask.range, ask.bytes_max);
-            ask.mailbox.notify(WalEvent::Entries { request: ask.request, group: ask.group, result });
+            ask.mailbox.notify(WalEvent::Entries { request: ask.request, result });
             found = true;
         }
         found

@@ -4,14 +4,14 @@
 //! It knows the span of every group's log, since the engine would panic on a hole: a batch is checked against the spans
 //! as it is merged, and spans that a failed write had changed are put back.
 
-use super::batch::{GroupId, Operation, WalBatch};
+use super::batch::{GroupId, Operation};
 use super::config::Durability;
 use super::error::{WalError, is_no_space};
 use super::manifest::Manifest;
-use super::port::{Mailbox, Token, WalEvent};
+use super::port::{Mailbox, Taken, WalEvent};
 use super::shared::{Framing, Log, Shared};
 use super::space::{Space, SpaceGauge};
-use super::spans::{Spans, Verdict};
+use super::spans::Spans;
 use raft_engine::{Command, LogBatch};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -30,13 +30,6 @@ const BUSY_INTERVAL: Duration = Duration::from_millis(1);
 const BUSY_ENTRIES_MIN: u64 = 8;
 /// For a write of this size, the cost of the sync no longer matters.
 const SMALL_WRITE_BYTES: usize = 64 << 10;
-
-/// A batch being written.
-struct Taken {
-    mailbox: Arc<Mailbox>,
-    token: Token,
-    batch: WalBatch,
-}
 
 /// The state of the thread.
 pub(super) struct Writer {
@@ -200,15 +193,14 @@ impl Writer {
         self.spans.roll_back();
         self.refused.clear();
         let mut counted = Merged::default();
-        for Taken { mailbox, token, batch } in &self.taken {
+        for Taken { mailbox, batch, .. } in &self.taken {
             for step in &batch.steps {
                 let refused = add_step(&mut self.merged, &mut self.spans, step, |bytes| {
                     if appends { self.gauge.admit(counted.entry_bytes, bytes) } else { Err(self.gauge.refusal()) }
                 });
                 match (refused, step) {
                     (Some((group, from, error)), _) => {
-                        let event = WalEvent::Refused { token: *token, group, from, error };
-                        self.refused.push((mailbox.clone(), event));
+                        self.refused.push((mailbox.clone(), WalEvent::Refused { group, from, error }));
                     }
                     (None, Operation::Append { entries, bytes, .. }) => {
                         counted.entries += entries.len() as u64;
@@ -285,8 +277,7 @@ fn add_step(
     match step {
         Operation::Append { group, entries, bytes } => {
             let from = super::batch::index_of(&entries[0]);
-            let verdict = spans.check(*group, from);
-            let verdict = if verdict == Verdict::Fits { admit(*bytes) } else { Err(WalError::Hole { from }) };
+            let verdict = if spans.fits(*group, from) { admit(*bytes) } else { Err(WalError::Hole { from }) };
             if let Err(error) = verdict {
                 spans.refuse(*group, from);
                 return Some((*group, from, error));

@@ -108,7 +108,7 @@ fn without_space_appends_are_refused_and_everything_else_goes_on() {
     batch.compact_to(A, 3);
     let events = bench.write(batch);
     assert!(
-        matches!(&events[..], [WalEvent::Refused { group: A, from: 5, error: WalError::NoSpace { .. }, .. }]),
+        matches!(&events[..], [WalEvent::Refused { group: A, from: 5, error: WalError::NoSpace { .. } }]),
         "{events:?}"
     );
     assert_eq!(bench.read(A, 3..9), Ok(entries(3..5, b"before")), "reads and compaction go on");
