@@ -227,12 +227,6 @@ impl Underlay {
     }
 }
 
-impl std::fmt::Debug for Underlay {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Underlay").field("address", &self.address).finish_non_exhaustive()
-    }
-}
-
 /// The thread's input channels.
 pub(crate) struct Inputs {
     messages: mpsc::Receiver<Arrival>,

@@ -139,7 +139,7 @@ async fn exchange(
             datagram = connection.read_datagram() => datagram.ok()?.to_vec(),
             stream = connection.accept_uni() => stream.ok()?.read_to_end(BULK_BYTES).await.ok()?,
         };
-        let message = frame::unwrap(Kind::Membership, &frame).and_then(|payload| wire::decode(payload).ok())?;
+        let message = frame::unwrap(Kind::Membership, &frame).and_then(wire::decode)?;
         if let Some(refusal) = find_old_member(&message, id) {
             return Some(Err(refusal));
         }

@@ -167,9 +167,3 @@ impl Entrance {
         Underlay { address: self.at.bound, handle, leave: Some(leave), thread: Some(self.thread) }
     }
 }
-
-impl std::fmt::Debug for Entrance {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Entrance").field("address", &self.at.bound).finish_non_exhaustive()
-    }
-}

@@ -27,7 +27,7 @@ impl Arrival {
     /// `None` if the frame is malformed.
     pub(crate) fn decode(frame: &[u8]) -> Option<Self> {
         let payload = |kind| frame::unwrap(kind, frame);
-        let membership = || bifro_swim::wire::decode(payload(Kind::Membership)?).ok().map(Self::Membership);
+        let membership = || bifro_swim::wire::decode(payload(Kind::Membership)?).map(Self::Membership);
         let health = || bifro_health::Message::decode(payload(Kind::Health)?).map(Self::Health);
         let nonce = || payload(Kind::FullNetwork)?.try_into().ok().map(u64::from_le_bytes);
         membership().or_else(health).or_else(|| nonce().map(Self::FullNetwork))

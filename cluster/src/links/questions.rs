@@ -1,6 +1,6 @@
 //! Genesis requests and calls. Each has a stream of its own, on a connection that carries no membership messages.
 
-use super::Links;
+use super::{Links, NoLink};
 use crate::calls::{CALL_BYTES_MAX, CALLS_MAX};
 use crate::frame::{self, Kind};
 use crate::hello::Standing;
@@ -31,17 +31,8 @@ impl Links {
     /// Why there is no reply.
     pub(crate) async fn ask(&self, address: SocketAddr, question: &Question) -> Result<Reply, String> {
         let made = timeout(QUESTION_DIAL, self.connect(address, self.greeting(Standing::Asks))).await;
-        let connection = match made {
-            Ok(Ok((connection, _))) => connection,
-            Ok(Err(problem)) => {
-                self.0.metrics.connects_failed.add(1);
-                return Err(problem.into_text());
-            }
-            Err(_) => {
-                self.0.metrics.connects_failed.add(1);
-                return Err("no answer".to_owned());
-            }
-        };
+        let made = made.map_or_else(|_| Err("no answer".to_owned()), |made| made.map_err(NoLink::into_text));
+        let (connection, _) = made.inspect_err(|_| self.0.metrics.connects_failed.add(1))?;
         let frame = frame::wrap(Kind::Question, &bifro_genesis::wire::encode_question(question));
         let exchange = timeout(QUESTION, async {
             let (mut send, mut receive) = connection.open_bi().await.map_err(|error| error.to_string())?;

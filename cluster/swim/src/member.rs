@@ -104,12 +104,6 @@ pub struct Answer {
     pub ranges: RangeAnswer,
 }
 
-impl From<Load> for Answer {
-    fn from(load: Load) -> Self {
-        Self { load, ranges: RangeAnswer::default() }
-    }
-}
-
 /// A member's status, as its peers see it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Archive, Serialize, Deserialize)]
 pub enum Status {

@@ -95,9 +95,3 @@ impl Config {
         assert!(self.message_bytes_max > 0, "a message must carry something");
     }
 }
-
-impl Default for Config {
-    fn default() -> Self {
-        Self::DEFAULT
-    }
-}

@@ -171,16 +171,6 @@ fn not_leader(f: &mut fmt::Formatter<'_>, leader: Option<NodeId>) -> fmt::Result
     }
 }
 
-display_as!(ProposeError, self, f, {
-    Self::NotLeader { leader } => not_leader(f, *leader),
-    Self::Busy => f.write_str("too many entries wait to be applied"),
-    Self::Transferring { to } => write!(f, "leadership is going to {to}"),
-    Self::TooLarge { bytes_max } => write!(f, "larger than {bytes_max} bytes"),
-});
-display_as!(ReadError, self, f, {
-    Self::NotLeader { leader } => not_leader(f, *leader),
-    Self::Busy => f.write_str("too many reads are waiting"),
-});
 display_as!(ChangeError, self, f, {
     Self::NotLeader { leader } => not_leader(f, *leader),
     Self::Pending => f.write_str("another change is not committed yet"),
@@ -213,8 +203,4 @@ display_as!(RestoreError, self, f, {
     Self::BeginsAfterCheckpoint { log_start } => write!(f, "the log begins after {log_start}, but the checkpoint is older"),
     Self::Gap { before } => write!(f, "the log has a gap before {before}"),
     Self::TermForgotten { last } => write!(f, "the log ends with {last}, which is later than the stored term"),
-});
-display_as!(FetchError, self, f, {
-    Self::Compacted => f.write_str("no longer in the log"),
-    Self::Failed => f.write_str("the log could not be read"),
 });

@@ -280,7 +280,8 @@ fn a_command_goes_to_the_member_and_its_answer_comes_back() {
     assert!(node.command(NodeId(2), 7, AdminCommand::Drain(true)));
     assert_eq!(sent(&mut node), [(2, Body::Command { seq: 7, command: AdminCommand::Drain(true) }, vec![])]);
     assert!(!node.command(NodeId(3), 8, AdminCommand::ReportLoad), "nobody knows where that is");
-    let answer = Answer::from(Load { connections: 3, replicas: 2, led: 1, is_draining: true, ..Load::default() });
+    let load = Load { connections: 3, replicas: 2, led: 1, is_draining: true, ..Load::default() };
+    let answer = Answer { load, ..Answer::default() };
     node.handle_message(message(2, Body::CommandReply { seq: 7, answer: answer.clone() }, vec![]), at(1));
     assert_eq!(effects(&mut node), [Effect::Answered { from: NodeId(2), seq: 7, answer: answer.clone() }]);
     node.handle_message(message(2, Body::Command { seq: 9, command: AdminCommand::Leave }, vec![]), at(2));

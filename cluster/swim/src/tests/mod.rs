@@ -41,7 +41,10 @@ fn no_message_with_rumours_is_larger_than_a_datagram() {
         Body::Command { seq: u64::MAX, command: AdminCommand::Drain(true) },
         Body::CommandReply {
             seq: u64::MAX,
-            answer: Load { connections: u32::MAX, retained: u32::MAX, is_draining: true, ..Load::default() }.into(),
+            answer: Answer {
+                load: Load { connections: u32::MAX, retained: u32::MAX, is_draining: true, ..Load::default() },
+                ..Answer::default()
+            },
         },
         Body::Command {
             seq: u64::MAX,
@@ -53,7 +56,7 @@ fn no_message_with_rumours_is_larger_than_a_datagram() {
             Message { from: NodeId(u64::MAX), address, to: Some(NodeId(u64::MAX)), body, rumours: rumours.clone() };
         let bytes = wire::encode(&message);
         assert!(bytes.len() <= limits::DATAGRAM_BYTES, "{} bytes", bytes.len());
-        assert_eq!(wire::decode(&bytes), Ok(message));
+        assert_eq!(wire::decode(&bytes), Some(message));
     }
 }
 
@@ -66,7 +69,7 @@ fn what_is_no_message_is_refused_and_a_message_survives_the_wire() {
     let body = Body::Table { reports, records: Vec::new(), answer: true };
     let message = Message { from: NodeId(1), address: announcement.address, to: None, body, rumours: Vec::new() };
     let bytes = wire::encode(&message);
-    assert_eq!(wire::decode(&bytes), Ok(message.clone()));
+    assert_eq!(wire::decode(&bytes), Some(message.clone()));
     let mut rng = bifro_core::rng::Prng::new(1);
     for _ in 0..20_000 {
         let mut broken = bytes.to_vec();
@@ -76,11 +79,11 @@ fn what_is_no_message_is_refused_and_a_message_survives_the_wire() {
         }
         broken.truncate(broken.len() - rng.below(3) as usize);
         // It need not be refused, for what was changed may be a port; but whatever is read can be written again.
-        if let Ok(read) = wire::decode(&broken) {
+        if let Some(read) = wire::decode(&broken) {
             wire::encode(&read);
         }
     }
-    assert!(wire::decode(b"").is_err() && wire::decode(&[0xff; 64]).is_err());
+    assert!(wire::decode(b"").is_none() && wire::decode(&[0xff; 64]).is_none());
 }
 
 fn replica(range: RangeId, held: Option<Held>) -> ReplicaReport {
@@ -155,7 +158,7 @@ fn messages() -> Vec<Message> {
 fn messages_are_as_recorded() {
     let frames: Vec<Vec<u8>> = messages().iter().map(|message| wire::encode(message).into_vec()).collect();
     crate::recorded::check("membership", &frames, |bytes| {
-        let message = wire::decode(bytes).ok()?;
+        let message = wire::decode(bytes)?;
         Some((alloc::format!("{message:?}"), wire::encode(&message).into_vec()))
     });
 }
