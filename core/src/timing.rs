@@ -38,7 +38,7 @@ pub const ROUTE_LEASE_OVER: Duration = Duration::from_millis(1_000);
 pub const ROUTE_LEASE_RENEWAL: Duration = Duration::from_millis(250);
 
 /// A leader grants leases on its range for this long after its voters have confirmed its term. A node whose last grant
-/// is this old asks the other nodes to vouch for its routes.
+/// is this old asks the other nodes to attest to its routes.
 pub const ROUTE_LEASE_STALE: Duration = Duration::from_millis(450);
 
 /// This long after its election, a leader knows that all leases of earlier leaders are over.
@@ -233,7 +233,7 @@ const _: () = {
         "no long pause is missed"
     );
     assert!(ROUTE_LEASE_RENEWAL.as_millis() * 3 < ROUTE_LEASE.as_millis(), "two renewals may be late");
-    assert!(ROUTE_LEASE_RENEWAL.as_millis() < ROUTE_LEASE_STALE.as_millis(), "a healthy range needs no vouches");
+    assert!(ROUTE_LEASE_RENEWAL.as_millis() < ROUTE_LEASE_STALE.as_millis(), "a healthy range needs no attestations");
     assert!(ROUTE_LEASE_STALE.as_millis() < 2 * ROUTE_LEASE_RENEWAL.as_millis(), "a lease outlasts two polls");
     assert!(
         (ROUTE_LEASE_STALE.as_millis() + ROUTE_LEASE.as_millis()) * 11 <= EARLIER_LEASES_OVER.as_millis() * 10,

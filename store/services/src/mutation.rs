@@ -9,8 +9,8 @@ pub enum Mutation {
     RouteWithoutLease,
     /// A node that has lost its coalition routes publishes until its leases end.
     RouteWhileCutOff,
-    /// One node that vouches for the routes of a range is taken as enough.
-    VouchWithoutCoalition,
+    /// One node that attests to the routes of a range is taken as enough.
+    AttestWithoutCoalition,
     /// A leader grants leases without asking whether its term is current.
     GrantWithoutVoters,
     /// A leader does not record the leases that it grants in a renewal.
@@ -62,7 +62,7 @@ impl Mutation {
     pub const ALL: [Self; 23] = [
         Self::RouteWithoutLease,
         Self::RouteWhileCutOff,
-        Self::VouchWithoutCoalition,
+        Self::AttestWithoutCoalition,
         Self::GrantWithoutVoters,
         Self::ForgetRenewedHolder,
         Self::ConfirmWithoutCoalition,

@@ -85,7 +85,7 @@ fn known_seed(name: &str) -> u64 {
 fn script(name: &str) -> Option<services::Script> {
     match name {
         "RouteWithoutLease"
-        | "VouchWithoutCoalition"
+        | "AttestWithoutCoalition"
         | "GrantWithoutVoters"
         | "ForgetRenewedHolder"
         | "ConfirmWithoutCoalition"

@@ -48,7 +48,7 @@ impl Replicas {
 pub(super) struct Coalition {
     /// None until a leader of the range has been heard.
     ranges: Vec<Option<Replicas>>,
-    /// The last questions, sorted, with their answers. Every subscription and every vouch asks, and most ask the same.
+    /// The last questions, sorted, with their answers. Each subscription and attestation asks, and most ask the same.
     last: VecDeque<(NodeIds, bool)>,
 }
 

@@ -4,7 +4,7 @@
 //! changes are grouped into *steps*, and what follows from a step happens after all earlier steps.
 
 use super::Env;
-use super::vouching::Vouch;
+use super::attesting::Attestation;
 use crate::FindTenant;
 use crate::context::Context;
 use crate::dist::{Requester, Route};
@@ -24,7 +24,7 @@ pub(super) enum Then {
     Changed { watch: u32, seq: u64 },
     Fetched { fetch: u32 },
     Granted { at: Instant },
-    Vouched(Vouch),
+    Attested(Attestation),
 }
 
 /// What becomes of routes that another copy does not have.

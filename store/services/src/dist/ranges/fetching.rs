@@ -3,10 +3,10 @@
 //! A node that starts has to fetch everything. So only a few fetches run at a time, and each asks for its next buckets
 //! when the last ones are in the sections. That keeps turns short and links free.
 
+use super::attesting::Attestation;
 use super::copy::{Surplus, Then};
 use super::notes::Request;
 use super::post::Post;
-use super::vouching::Vouch;
 use super::{Env, Range};
 use bifro_core::ids::{NodeIdx, RangeIdx};
 use std::collections::VecDeque;
@@ -25,8 +25,8 @@ const SIMULATED_REPLY_BYTES: usize = 128;
 pub(super) enum Purpose {
     /// The copy must become equal to the leader's.
     Watch,
-    /// The copy must have all routes of the nodes that vouch, and whose copies have this digest.
-    Vouch(Vec<Vouch>, u64),
+    /// The copy must have all routes of the nodes that attest, and whose copies have this digest.
+    Attestation(Vec<Attestation>, u64),
 }
 
 #[derive(Debug)]
@@ -53,26 +53,26 @@ impl Fetches {
         self.queue.push_back(Fetch { number: self.last_number, range, node, purpose, buckets, is_asked: false });
     }
 
-    /// Equal copies are fetched only once, however many nodes vouch with them.
-    pub(super) fn push_for_vouch(
+    /// Equal copies are fetched only once, however many nodes attest with them.
+    pub(super) fn push_for_attestation(
         &mut self,
         range: RangeIdx,
         node: NodeIdx,
-        vouch: Vouch,
+        attestation: Attestation,
         digest: u64,
         buckets: Vec<u8>,
     ) {
         for fetch in self.queue.iter_mut().filter(|fetch| fetch.range == range) {
             match &mut fetch.purpose {
-                Purpose::Vouch(vouches, fetched) if *fetched == digest => {
-                    vouches.retain(|other| other.node != vouch.node);
-                    return vouches.push(vouch);
+                Purpose::Attestation(attestations, fetched) if *fetched == digest => {
+                    attestations.retain(|other| other.node != attestation.node);
+                    return attestations.push(attestation);
                 }
                 _ if fetch.node == node => return,
                 _ => {}
             }
         }
-        self.push(range, node, Purpose::Vouch(vec![vouch], digest), buckets);
+        self.push(range, node, Purpose::Attestation(vec![attestation], digest), buckets);
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -132,9 +132,9 @@ impl Range {
         if fetch.buckets.is_empty() {
             match fetches.queue.remove(at).map(|fetch| fetch.purpose) {
                 Some(Purpose::Watch) => self.set_in_step(env),
-                Some(Purpose::Vouch(vouches, digest)) => {
+                Some(Purpose::Attestation(attestations, digest)) => {
                     self.copy.set_includes(digest);
-                    vouches.into_iter().for_each(|vouch| self.count_vouch(env, vouch));
+                    attestations.into_iter().for_each(|attestation| self.count_attestation(env, attestation));
                 }
                 None => {}
             }

@@ -1,4 +1,4 @@
-//! The nodes that may hold a lease on a range because of this node. It has granted the lease, or vouched for it.
+//! The nodes that may hold a lease on a range because of this node. It has granted the lease, or attested to it.
 
 use bifro_core::ids::NodeId;
 use bifro_core::time::Instant;

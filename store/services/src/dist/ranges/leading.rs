@@ -30,7 +30,7 @@ struct Watcher {
     id: NodeId,
     sender: Sender,
     watch: u32,
-    /// When the leases are over for which an earlier process of that node may have vouched.
+    /// When the leases are over to which an earlier process of that node may have attested.
     counts_from: Instant,
     /// The digest of its copy, until its stream begins.
     asks_with: Option<u64>,
@@ -50,7 +50,7 @@ impl Watcher {
     }
 }
 
-/// The leases that may outlast a leadership of this node. There are no others, except those that were vouched for.
+/// The leases that may outlast a leadership of this node. There are no others, except those from attestations.
 #[derive(Debug)]
 pub(super) struct Legacy {
     pub(super) term: u64,
@@ -114,7 +114,7 @@ impl Range {
             routes.push(&record);
         }
         // If a successor was elected during the load, the copy may have routes that only the successor knows.
-        let is_replaced = self.term > term || self.vouches.iter().any(|vouch| vouch.term > term);
+        let is_replaced = self.term > term || self.attestations.iter().any(|attestation| attestation.term > term);
         self.copy.take_set(env, &routes, if is_replaced { Surplus::Keep } else { Surplus::Remove });
         let lacked = self.copy.end_step(Then::Opened { term });
         self.term = self.term.max(term);
@@ -195,7 +195,7 @@ impl Range {
         match report {
             Report::Preceded { holders } => {
                 holders.into_iter().for_each(|holder| leading.holders.add(env.common.now, NodeId(holder)));
-                // This node may have vouched before a restart, too. It has run since it met the watcher.
+                // This node may have attested before a restart, too. It has run since it met the watcher.
                 leading.unsure_until = leading.unsure_until.min(watcher.counts_from);
             }
             Report::Installed { seq, holders } => {

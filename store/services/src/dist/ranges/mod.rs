@@ -9,21 +9,22 @@
 //! subscription that was confirmed. A lease has one of two sources:
 //! - The leader grants it to a copy that has all confirmed changes. It does so only if a majority of the voters has
 //!   just said that there is no later term.
-//! - If the leader grants nothing, a [`coalition`] of nodes *vouches* for the copy ([`vouching`]).
+//! - If the leader grants nothing, a [`coalition`] of nodes *attests* to the copy ([`attesting`]).
 //!
 //! The ranges of a shard share their messages for this ([`renewal`]).
 //!
 //! SUBACK waits until these nodes have the route in their sections:
 //! 1. Each node to which this leader has granted a lease that may still run.
-//! 2. A coalition. It shares a node with every coalition that vouches. If that node had the route when it vouched, it
+//! 2. A coalition. It shares a node with every coalition that attests. If that node had the route when it attested, it
 //!    has passed it on. If not, it names the holder of the lease when it confirms the route, and rule 1 includes that
 //!    holder.
 //! 3. All members, for as long as a lease may run that this leader cannot know of: one from an earlier leader, or one
-//!    that a node had vouched for before it restarted.
+//!    that a node had attested to before it restarted.
 //!
 //! Rule 3 costs nothing after a planned transfer. The leader of the term before names all nodes for which it would have
 //! waited by rule 1, unless it was still bound by rule 3 itself. It grants no more, and no leader came between the two.
 
+mod attesting;
 mod coalition;
 mod copy;
 mod fetching;
@@ -32,7 +33,6 @@ mod leading;
 mod notes;
 mod post;
 mod renewal;
-mod vouching;
 mod watching;
 
 pub(crate) use notes::{Note, Reply, Request};
@@ -46,6 +46,7 @@ use crate::context::{Context, Layout};
 use crate::inbox::Leader;
 use crate::leases::{RangeCells, next_renewal};
 use crate::wire::Remote;
+use attesting::Attestation;
 use bifro_core::ids::{NodeIdx, RangeIdx, ShardId};
 use bifro_core::nodes::Nodes;
 use bifro_core::ports::{self, PortError, Via};
@@ -61,7 +62,6 @@ use leading::{Leading, Legacy};
 use post::{Post, Sender};
 use std::collections::VecDeque;
 use std::time::Duration;
-use vouching::Vouch;
 use watching::Watch;
 
 /// How often a SUBACK that is held checks whether the leases that it waits for are over.
@@ -99,14 +99,14 @@ struct Range {
     term: u64,
     /// The start of the last lease that a leader has granted.
     granted_at: Option<Instant>,
-    /// The start of the last lease that a coalition has vouched for.
-    vouched_at: Option<Instant>,
+    /// The start of the last lease that a coalition has attested to.
+    attested_at: Option<Instant>,
     /// The copy has had a lease, so it has all routes that this node has ever confirmed, also in an earlier process.
     is_based: bool,
-    /// The nodes for which this one has vouched.
+    /// The nodes to whose copies this one has attested.
     holders: Holders,
     legacy: Option<Legacy>,
-    vouches: Vec<Vouch>,
+    attestations: Vec<Attestation>,
 }
 
 /// What the ranges of a shard share.
@@ -160,11 +160,11 @@ impl RangeRoutes {
             leader: None,
             term: 0,
             granted_at: None,
-            vouched_at: None,
+            attested_at: None,
             is_based: false,
             holders: Holders::default(),
             legacy: None,
-            vouches: Vec::new(),
+            attestations: Vec::new(),
         };
         let common = Common {
             now: Instant::default(),
@@ -198,9 +198,11 @@ impl RangeRoutes {
     }
 
     pub(super) fn describe(&self) -> String {
-        let one = |Range { idx, role, granted_at, is_based, holders, vouches, copy, .. }: &Range| {
+        let one = |Range { idx, role, granted_at, is_based, holders, attestations, copy, .. }: &Range| {
             let digest = copy.routes().digest();
-            format!("{idx:?} {role:?}, {digest:x} granted {granted_at:?}, based {is_based}, {holders:?}, {vouches:?}")
+            format!(
+                "{idx:?} {role:?}, {digest:x} granted {granted_at:?}, based {is_based}, {holders:?}, {attestations:?}"
+            )
         };
         format!("{:?}, {:?}", self.ranges.iter().map(one).collect::<Vec<_>>(), self.common.fetches)
     }
@@ -365,7 +367,7 @@ impl Range {
                 let buckets = self.first_buckets(env, &buckets);
                 env.common.post.reply(sender, self.idx, Reply::Buckets { fetch, buckets });
             }
-            Request::Poll { at, digest } => self.vouch(env, sender, at, digest),
+            Request::Poll { at, digest } => self.attest(env, sender, at, digest),
         }
     }
 
@@ -373,7 +375,7 @@ impl Range {
         match reply {
             Reply::Stream { watch, item } => self.handle_item(env, watch, item),
             Reply::Buckets { fetch, buckets } => self.handle_buckets(env, fetch, &buckets),
-            Reply::Vouched { at, term, digests } => self.handle_vouched(env, node, at, term, &digests),
+            Reply::Attested { at, term, digests } => self.handle_attested(env, node, at, term, &digests),
         }
     }
 
@@ -392,7 +394,7 @@ impl Range {
                 Then::Changed { watch, seq } => self.change_installed(env, watch, seq),
                 Then::Fetched { fetch } => self.fetch_installed(env, fetch),
                 Then::Granted { at } => self.extend_lease(env, at),
-                Then::Vouched(vouch) => self.count_vouch(env, vouch),
+                Then::Attested(attestation) => self.count_attestation(env, attestation),
             }
         }
     }

@@ -23,14 +23,14 @@ pub enum Request {
     Watcher { watch: u32, report: Report },
     /// Asks any node for buckets of its copy. Answered by `Buckets`.
     Fetch { fetch: u32, buckets: Vec<u8> },
-    /// Asks a node to vouch for the sender's copy. Answered by `Vouched`, or not at all.
+    /// Asks a node to attest to the sender's copy. Answered by `Attested`, or not at all.
     Poll { at: u64, digest: u64 },
 }
 
 /// What a watcher tells its leader.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize, serde::Serialize, serde::Deserialize)]
 pub enum Report {
-    /// All routes up to this change are in the sections. The sender has vouched for `holders`.
+    /// All routes up to this change are in the sections. The sender has attested to the copies of `holders`.
     Installed { seq: u64, holders: Vec<u64> },
     /// Asks for a lease. Answered by `Granted`, as soon as the leader may grant one.
     Renew { at: u64 },
@@ -47,8 +47,8 @@ pub enum Reply {
     Stream { watch: u32, item: Item },
     /// The first of the buckets that were asked for, in that order.
     Buckets { fetch: u32, buckets: Vec<Vec<u8>> },
-    /// The sender vouches for a copy that has all its routes. `digests` is empty if the two copies are equal.
-    Vouched { at: u64, term: u64, digests: Vec<u64> },
+    /// The sender attests to a copy that has all its routes. `digests` is empty if the two copies are equal.
+    Attested { at: u64, term: u64, digests: Vec<u64> },
 }
 
 /// What a leader tells a watcher.
@@ -88,7 +88,7 @@ impl Reply {
     pub(crate) const fn is_urgent(&self) -> bool {
         match self {
             Self::Stream { item, .. } => matches!(item, Item::Granted { .. } | Item::IsTermCurrent { .. }),
-            Self::Vouched { .. } => true,
+            Self::Attested { .. } => true,
             Self::Buckets { .. } => false,
         }
     }
@@ -96,7 +96,7 @@ impl Reply {
     pub(super) fn is_valid(&self) -> bool {
         let is_route = |record: &[u8]| PackedRoute::read(record).is_some_and(|route| is_filter(route.filter));
         match self {
-            Self::Stream { item: Item::Digests { digests, .. }, .. } | Self::Vouched { digests, .. } => {
+            Self::Stream { item: Item::Digests { digests, .. }, .. } | Self::Attested { digests, .. } => {
                 matches!(digests.len(), 0 | BUCKETS)
             }
             Self::Stream { item: Item::Changed { record, .. }, .. } => is_route(record),
@@ -146,7 +146,7 @@ mod tests {
             Item::Unknown,
         ];
         let replies =
-            [Reply::Buckets { fetch, buckets: vec![record("a")] }, Reply::Vouched { at, term, digests: vec![] }];
+            [Reply::Buckets { fetch, buckets: vec![record("a")] }, Reply::Attested { at, term, digests: vec![] }];
         let requests = requests.into_iter().chain(reports.map(|report| Request::Watcher { watch, report }));
         let replies = replies.into_iter().chain(items.map(|item| Reply::Stream { watch, item }));
         let requests = requests.map(|body| Remote::RangeRequests { notes: vec![Note { range: 9, body }] });
@@ -158,13 +158,13 @@ mod tests {
     fn a_reply_is_valid_only_with_whole_records_valid_filters_and_all_digests() {
         let changed = |record| Reply::Stream { watch: 1, item: Item::Changed { seq: 1, is_added: true, record } };
         let buckets = |bucket| Reply::Buckets { fetch: 1, buckets: vec![Vec::new(), bucket] };
-        let vouched = |digests| Reply::Vouched { at: 1, term: 1, digests: vec![0; digests] };
+        let attested = |digests| Reply::Attested { at: 1, term: 1, digests: vec![0; digests] };
         let two = [record("a"), record("b/#")].concat();
-        for valid in [changed(record("a/+")), buckets(two.clone()), vouched(0), vouched(BUCKETS)] {
+        for valid in [changed(record("a/+")), buckets(two.clone()), attested(0), attested(BUCKETS)] {
             assert!(valid.is_valid(), "{valid:?}");
         }
         let cut = two[..two.len() - 1].to_vec();
-        for invalid in [changed(record("a/#/b")), changed(two), changed(Vec::new()), buckets(cut), vouched(3)] {
+        for invalid in [changed(record("a/#/b")), changed(two), changed(Vec::new()), buckets(cut), attested(3)] {
             assert!(!invalid.is_valid(), "{invalid:?}");
         }
     }

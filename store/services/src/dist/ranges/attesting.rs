@@ -1,10 +1,10 @@
 //! Leases on a range whose leader grants none. It may be dead, cut off, or without its majority.
 //!
-//! A node then *polls* the others. One that gets no grants either vouches: it shows its copy, and records the poller as
+//! A node then *polls* the others. One that gets no grants either attests: it shows its copy, and records the poller as
 //! a holder. The poller adds the routes that it lacks. It removes none, because it cannot know which copy is newer.
-//! With a coalition of vouches it has a lease.
+//! With the attestations of a coalition it has a lease.
 //!
-//! A node that still gets grants does not vouch. The leader lives then, and the poller would hold up every SUBACK.
+//! A node that still gets grants does not attest. The leader lives then, and the poller would hold up every SUBACK.
 
 use super::coalition::NodeIds;
 use super::copy::Then;
@@ -20,7 +20,7 @@ use bifro_range::dist::digest_of;
 
 /// A node's answer to a poll.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Vouch {
+pub(super) struct Attestation {
     pub(super) node: NodeId,
     /// The time of the poll.
     at: Instant,
@@ -31,7 +31,7 @@ pub(super) struct Vouch {
 impl Range {
     pub(super) fn poll(&mut self, env: &mut Env<'_>) {
         let now = env.common.now;
-        self.vouches.retain(|vouch| now < vouch.at + ROUTE_LEASE);
+        self.attestations.retain(|attestation| now < attestation.at + ROUTE_LEASE);
         // A new copy that has a leader waits for its turn to fetch. Polls would only add to that work.
         let is_filling = !self.is_based && matches!(self.role, Role::Watching(_));
         if self.is_granted(now) || is_filling || env.common.is_retiring {
@@ -43,49 +43,49 @@ impl Range {
             env.common.post.request(node.idx, self.idx, request);
         }
         if self.is_based {
-            self.copy.end_step(Then::Vouched(Vouch { node: nodes.me, at: now, term: self.term }));
+            self.copy.end_step(Then::Attested(Attestation { node: nodes.me, at: now, term: self.term }));
         }
     }
 
-    pub(super) fn vouch(&mut self, env: &mut Env<'_>, sender: Sender, at: u64, digest: u64) {
+    pub(super) fn attest(&mut self, env: &mut Env<'_>, sender: Sender, at: u64, digest: u64) {
         let Some(node) = env.cx.links.nodes().get(sender.peer.node) else { return };
         if self.is_based && !self.is_granted(env.common.now) {
             self.holders.add(env.common.now, node.id);
-            let reply = Reply::Vouched { at, term: self.term, digests: self.copy.digests_for(digest) };
+            let reply = Reply::Attested { at, term: self.term, digests: self.copy.digests_for(digest) };
             env.common.post.reply(sender, self.idx, reply);
         }
     }
 
-    pub(super) fn handle_vouched(&mut self, env: &mut Env<'_>, node: NodeIdx, at: u64, term: u64, digests: &[u64]) {
+    pub(super) fn handle_attested(&mut self, env: &mut Env<'_>, node: NodeIdx, at: u64, term: u64, digests: &[u64]) {
         let Some(id) = env.cx.links.nodes().get(node).map(|node| node.id) else { return };
-        let vouch = Vouch { node: id, at: Instant::from_micros(at).min(env.common.now), term };
+        let attestation = Attestation { node: id, at: Instant::from_micros(at).min(env.common.now), term };
         if matches!(&self.role, Role::Watching(watch) if watch.leader.term < term) {
             // That leader is replaced. Its stream might remove routes that its successor has added.
             self.end_watch(env);
         }
         let buckets = self.copy.lacking(digests);
         if buckets.is_empty() {
-            self.copy.end_step(Then::Vouched(vouch));
+            self.copy.end_step(Then::Attested(attestation));
         } else if !matches!(self.role, Role::Leading(_)) {
-            env.common.fetches.push_for_vouch(self.idx, node, vouch, digest_of(digests), buckets);
+            env.common.fetches.push_for_attestation(self.idx, node, attestation, digest_of(digests), buckets);
         }
     }
 
-    /// The sections have all routes of a node that vouches.
-    pub(super) fn count_vouch(&mut self, env: &mut Env<'_>, vouch: Vouch) {
-        self.vouches.retain(|other| other.node != vouch.node);
-        let at = self.vouches.partition_point(|other| other.at >= vouch.at);
-        self.vouches.insert(at, vouch);
+    /// The sections have all routes of a node that attests.
+    pub(super) fn count_attestation(&mut self, env: &mut Env<'_>, attestation: Attestation) {
+        self.attestations.retain(|other| other.node != attestation.node);
+        let at = self.attestations.partition_point(|other| other.at >= attestation.at);
+        self.attestations.insert(at, attestation);
         // The lease counts from the oldest poll that the coalition needs. Polls that would not extend it are not
         // counted.
         let mut nodes = NodeIds::new();
-        let polls = self.vouches.chunk_by(|one, next| one.at == next.at);
-        let last = polls.take_while(|poll| Some(poll[0].at) > self.vouched_at).find(|poll| {
-            nodes.extend(poll.iter().map(|vouch| vouch.node));
-            env.common.coalition.is_reached_by(&nodes) || env.cx.is_planted(Mutation::VouchWithoutCoalition)
+        let polls = self.attestations.chunk_by(|one, next| one.at == next.at);
+        let last = polls.take_while(|poll| Some(poll[0].at) > self.attested_at).find(|poll| {
+            nodes.extend(poll.iter().map(|attestation| attestation.node));
+            env.common.coalition.is_reached_by(&nodes) || env.cx.is_planted(Mutation::AttestWithoutCoalition)
         });
         if let Some(at) = last.map(|poll| poll[0].at) {
-            self.vouched_at = Some(at);
+            self.attested_at = Some(at);
             self.extend_lease(env, at);
         }
     }
