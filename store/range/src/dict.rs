@@ -115,11 +115,6 @@ pub struct OwnerTable {
 }
 
 impl OwnerTable {
-    /// An empty table.
-    pub fn new() -> Self {
-        Self::default()
-    }
-
     /// Client ids that have an owner.
     pub fn len(&self) -> usize {
         self.owners.len()

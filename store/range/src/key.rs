@@ -1,7 +1,9 @@
-//! Keys within a tenant, and where answers go.
+//! Keys and names within a tenant, and where answers go.
 
 use alloc::sync::Arc;
+use bifro_core::client::{Client, ClientInfo, Transport, Version};
 use bifro_core::ids::{NodeIdx, ReqId, ShardId, TenantIdx};
+use bifro_core::tenant::TenantName;
 use hashbrown::Equivalent;
 
 /// A client id or topic within its tenant, owned.
@@ -33,6 +35,21 @@ impl Equivalent<TenantKey> for TenantKeyRef<'_> {
     fn equivalent(&self, key: &TenantKey) -> bool {
         self.tenant == key.tenant && *self.name == *key.name
     }
+}
+
+/// A client of which only the names are known. Its other fields are placeholders.
+pub fn named_client(tenant: TenantName, user: &str, client_id: &str) -> Client {
+    Arc::new(ClientInfo {
+        tenant,
+        user: user.into(),
+        client_id: client_id.into(),
+        version: Version::V5,
+        transport: Transport::Tcp,
+        peer: None,
+        rules: [].into(),
+        expires_at: None,
+        credentials: Default::default(),
+    })
 }
 
 /// The address for the answer to a request.

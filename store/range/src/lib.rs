@@ -34,4 +34,4 @@ pub mod retain;
 mod slots;
 pub mod span;
 
-pub use key::{ReplyTo, TenantKey, TenantKeyRef};
+pub use key::{ReplyTo, TenantKey, TenantKeyRef, named_client};

@@ -32,7 +32,7 @@ impl Backlog {
     fn send(&mut self, cx: &mut Context, dist: &DistService, dict: &DictService) -> bool {
         let via = Via::To(self.node);
         if let Some(from) = self.bucket {
-            self.bucket = dist.exports().push_bucket(cx, self.node, from);
+            self.bucket = dist.exports.push_bucket(cx, self.node, from);
             if self.bucket.is_some() {
                 return true;
             }

@@ -190,7 +190,7 @@ fn beyond_the_limit_the_longest_waiting_is_kicked_unserved() {
 
 #[test]
 fn tenants_do_not_share_client_ids() {
-    let (mut dict, mut effects) = (OwnerTable::new(), vec![]);
+    let (mut dict, mut effects) = (OwnerTable::default(), vec![]);
     dict.register(at(0), CLIENT.tenant, &client(), conn(1), ReqId(1), &mut effects);
     dict.register(at(0), TenantIdx(1), &client(), conn(2), ReqId(2), &mut effects);
     assert_eq!(effects, [registered(1), registered(2)]);

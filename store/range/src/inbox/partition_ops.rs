@@ -6,15 +6,13 @@ use super::mutation::Mutation;
 use super::partition::{Owner, Partition};
 use super::session::Presence;
 use super::table::{InboxTable, OwnerRef};
-use crate::key::ReplyTo;
+use crate::key::{ReplyTo, named_client};
 use crate::record::RecordError;
 use crate::span::Pair;
 use alloc::boxed::Box;
 use alloc::format;
 use alloc::string::{String, ToString};
-use alloc::sync::Arc;
 use alloc::vec::Vec;
-use bifro_core::client::{ClientInfo, Transport, Version};
 use bifro_core::ids::Slot;
 use bifro_core::message::QoS;
 use bifro_core::ports::SubOptions;
@@ -178,17 +176,7 @@ impl InboxTable {
     }
 
     fn create_partition(&mut self, tenant: &TenantCtx, id: &PartitionId, incarnation: u64) -> Slot {
-        let client = Arc::new(ClientInfo {
-            tenant: tenant.name.clone(),
-            user: id.to_string().into(),
-            client_id: "".into(),
-            version: Version::V5,
-            transport: Transport::Tcp,
-            peer: None,
-            rules: Box::default(),
-            expires_at: None,
-            credentials: Default::default(),
-        });
+        let client = named_client(tenant.name.clone(), &id.to_string(), "");
         let slot = self.open(tenant, &client, true, false, Presence::Detached { expires_at: None, will: None });
         self.put_detached(slot);
         let owner = self.inboxes.occupant(slot).and_then(Owner::of);

@@ -238,11 +238,6 @@ impl RetainTable {
         }
     }
 
-    /// The number of tombstones.
-    pub fn cleared(&self) -> usize {
-        self.cleared.len()
-    }
-
     /// The size of all tombstones in bytes.
     pub const fn cleared_bytes(&self) -> u64 {
         self.cleared_bytes

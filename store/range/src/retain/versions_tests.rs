@@ -152,16 +152,16 @@ fn a_cleared_topic_is_remembered_for_a_week_and_not_brought_back() {
     one.set(at(0), "a", "x");
     one.send(at(0), "a", &mut other);
     one.set(at(1), "a", "");
-    assert_eq!((one.table.messages(), one.table.cleared()), (0, 1));
+    assert_eq!((one.table.messages(), one.table.cleared.len()), (0, 1));
     // The other node missed the change and offers its old message.
     other.send(at(2), "a", &mut one);
     assert_eq!(one.table.messages(), 0);
     one.send(at(2), "a", &mut other);
-    assert_eq!((other.table.messages(), other.table.cleared()), (0, 1));
+    assert_eq!((other.table.messages(), other.table.cleared.len()), (0, 1));
     let later = at(1) + RETAINED_CLEARED_FOR + RETAINED_EXPIRY_GRAIN;
     assert!(one.table.next_timeout().is_some_and(|at| at <= later));
     one.table.handle_timeout(later, &mut vec![]);
-    assert_eq!(one.table.cleared(), 0);
+    assert_eq!(one.table.cleared.len(), 0);
     assert_eq!(one.table.next_timeout(), None);
 }
 
@@ -174,7 +174,7 @@ fn a_message_that_has_expired_does_not_give_way_to_the_one_before_it_also_after_
     one.table.set(at(1), &one.tenant, &tests::publisher(), &newer).expect("no quota");
     for has_restarted in [false, true] {
         one.table.handle_timeout(at(10_000), &mut vec![]);
-        assert_eq!((one.table.messages(), one.table.cleared()), (0, 1));
+        assert_eq!((one.table.messages(), one.table.cleared.len()), (0, 1));
         away.send(at(11_000), "a", &mut one);
         assert_eq!(one.table.messages(), 0, "the other node is back, restarted: {has_restarted}");
         if !has_restarted {
@@ -182,7 +182,7 @@ fn a_message_that_has_expired_does_not_give_way_to_the_one_before_it_also_after_
         }
     }
     one.send(at(12_000), "a", &mut away);
-    assert_eq!((away.table.messages(), away.table.cleared()), (0, 1));
+    assert_eq!((away.table.messages(), away.table.cleared.len()), (0, 1));
 }
 
 #[test]
@@ -191,7 +191,7 @@ fn clearings_are_bounded_and_the_oldest_go_first() {
     for n in 0..=RETAINED_CLEARED_MAX as u64 {
         node.set(at(n * 2_000), &alloc::format!("{n}"), "");
     }
-    assert_eq!(node.table.cleared(), RETAINED_CLEARED_MAX);
+    assert_eq!(node.table.cleared.len(), RETAINED_CLEARED_MAX);
     assert_eq!(node.table.version(TenantIdx(0), "0"), None);
     assert!(node.table.version(TenantIdx(0), "1").is_some());
 }
@@ -204,11 +204,15 @@ fn clearings_take_a_small_part_of_the_memory_budget() {
     for n in 101..200 {
         node.set(at(n * 2_000), &alloc::format!("{n}"), "");
     }
-    assert_eq!(node.table.cleared(), 10);
+    assert_eq!(node.table.cleared.len(), 10);
     assert!(node.table.version(TenantIdx(0), "190").is_some());
     node.table.set_memory_budget(1);
     node.set(at(199 * 2_000), "0", "");
-    assert_eq!((node.table.cleared(), node.table.replica(TenantIdx(0), "0").is_some()), (1, true), "it must be sent");
+    assert_eq!(
+        (node.table.cleared.len(), node.table.replica(TenantIdx(0), "0").is_some()),
+        (1, true),
+        "it must be sent"
+    );
 }
 
 #[test]

@@ -128,7 +128,7 @@ impl BlobService {
 
     /// Returns false if the message is invalid.
     pub(crate) fn receive_remote(&mut self, cx: &mut Context, now: Instant, via: Via, message: RemoteBlob) -> bool {
-        let (Via::To(node) | Via::From(node, _)) = via;
+        let node = via.node();
         let is_valid = match message {
             RemoteBlob::Offer { id, .. } | RemoteBlob::Read { id, .. } if !id.is_valid() => false,
             RemoteBlob::Offer { token, need: Need::Disk, .. } if cx.is_short_of_space() => {

@@ -193,13 +193,9 @@ impl Offers {
     /// Ends the offers over a link that has begun or ended, to dead nodes, and for the disks of slow nodes.
     pub(super) fn review(&mut self, cx: &mut Context, changed: Option<Via>) {
         let is_over = |offer: &Offer| {
-            let (Via::To(node) | Via::From(node, _)) = offer.via;
+            let is_staging = matches!(offer.purpose, Purpose::Staging(_));
             changed == Some(offer.via)
-                || cx
-                    .links
-                    .nodes()
-                    .get(node)
-                    .is_none_or(|node| !node.is_well && matches!(offer.purpose, Purpose::Staging(_)))
+                || cx.links.nodes().get(offer.via.node()).is_none_or(|node| !node.is_well && is_staging)
         };
         let over = Vec::from_iter(self.open.iter().filter(|(_, offer)| is_over(offer)).map(|(token, _)| *token));
         over.into_iter().for_each(|token| self.end(cx, token));

@@ -15,7 +15,7 @@ use super::leases::SyncState;
 use super::links::Peer;
 use super::wire::Remote;
 use bifro_core::admin::{ConnectionPlace, SessionKey};
-use bifro_core::client::{Client, ClientInfo, Transport, Version, split_id};
+use bifro_core::client::{Client, split_id};
 use bifro_core::ids::{ConnRef, NodeIdx, ReqId, Slot, TenantIdx};
 use bifro_core::ports::{Completion, Via};
 use bifro_core::settings::SessionOwner;
@@ -23,6 +23,7 @@ use bifro_core::tenant::TenantCtx;
 use bifro_core::time::Instant;
 use bifro_core::timing::{CLIENT_IDS_SYNCED_AFTER, STALE_INPUT_READ_WITHIN};
 use bifro_range::dict::{DictEffect, OwnerTable};
+use bifro_range::named_client;
 use hashbrown::{HashMap, HashSet};
 use registrations::Registration;
 use std::collections::{BTreeMap, BTreeSet};
@@ -81,6 +82,7 @@ impl Return {
 }
 
 /// One shard's part of the session dict.
+#[derive(Default)]
 pub(crate) struct DictService {
     /// The owners of the client ids that this shard manages.
     owners: OwnerTable,
@@ -94,16 +96,6 @@ pub(crate) struct DictService {
 }
 
 impl DictService {
-    pub(crate) fn new() -> Self {
-        Self {
-            owners: OwnerTable::new(),
-            registrations: HashMap::new(),
-            links: BTreeMap::new(),
-            incomplete_until: Instant::default(),
-            returned: None,
-        }
-    }
-
     pub(crate) fn set_tenant(&mut self, tenant: &TenantCtx) {
         self.owners.share(tenant.idx, tenant.settings.session_owner == SessionOwner::ClientId);
     }
@@ -321,19 +313,8 @@ fn send_to_table(cx: &mut Context, tenant: TenantIdx, client: Client, message: i
     }
 }
 
-/// Builds the [`Client`] for a connection on another node. The dict reads only the tenant, user and client id, so the
-/// other fields are placeholders.
+/// Builds the [`Client`] for a connection on another node. The dict reads only the tenant, user and client id.
 fn remote_client(cx: &Context, tenant: TenantIdx, id: &str) -> Client {
     let (client_id, user) = split_id(id).unwrap_or((id, ""));
-    Arc::new(ClientInfo {
-        tenant: cx.tenants.get(tenant).map_or_else(|| "".into(), |tenant| tenant.name.clone()),
-        user: user.into(),
-        client_id: client_id.into(),
-        version: Version::V5,
-        transport: Transport::Tcp,
-        peer: None,
-        rules: [].into(),
-        expires_at: None,
-        credentials: Default::default(),
-    })
+    named_client(cx.tenants.get(tenant).map_or_else(|| "".into(), |tenant| tenant.name.clone()), user, client_id)
 }

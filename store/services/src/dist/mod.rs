@@ -109,9 +109,9 @@ pub(crate) struct DistService {
     additions: Additions,
     /// None if inboxes are not replicated.
     ranges: Option<Box<RangeRoutes>>,
-    exports: Exports,
-    imports: Imports,
-    grants: Grants,
+    pub(crate) exports: Exports,
+    pub(crate) imports: Imports,
+    pub(crate) grants: Grants,
 }
 
 impl DistService {
@@ -144,26 +144,6 @@ impl DistService {
 
     pub(crate) fn next_range_timeout(&self) -> Option<Instant> {
         self.ranges.as_ref()?.next_timeout()
-    }
-
-    pub(crate) const fn exports(&self) -> &Exports {
-        &self.exports
-    }
-
-    pub(crate) const fn imports(&self) -> &Imports {
-        &self.imports
-    }
-
-    pub(crate) const fn imports_mut(&mut self) -> &mut Imports {
-        &mut self.imports
-    }
-
-    pub(crate) const fn grants(&self) -> &Grants {
-        &self.grants
-    }
-
-    pub(crate) const fn grants_mut(&mut self) -> &mut Grants {
-        &mut self.grants
     }
 
     /// Handles a message. Returns the addition that it completes, if any.

@@ -122,7 +122,7 @@ fn receive_addressed(
     tenant: Option<TenantIdx>,
     message: RemoteInbox,
 ) -> bool {
-    let (Via::To(node) | Via::From(node, _)) = via;
+    let node = via.node();
     let known = tenant.and_then(|tenant| cx.tenants.get(tenant));
     if known.is_none() && tenant.is_some() {
         return true;

@@ -54,7 +54,7 @@ use std::collections::VecDeque;
 
 /// One shard's part of the inbox service.
 pub(crate) struct InboxService {
-    ranges: RangeSet<InboxTable, FIGURES>,
+    pub(crate) ranges: RangeSet<InboxTable, FIGURES>,
     /// The shard's memory budget, and what each session may use of it.
     budget_bytes: u64,
     allowance: Allowance,

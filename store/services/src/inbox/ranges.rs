@@ -73,10 +73,6 @@ pub(super) const fn figures(table: &InboxTable) -> [u64; FIGURES] {
 }
 
 impl InboxService {
-    pub(crate) const fn ranges(&self) -> &crate::ranges::RangeSet<InboxTable, FIGURES> {
-        &self.ranges
-    }
-
     pub(crate) fn table(&self, cx: &Context, range: RangeIdx) -> &InboxTable {
         &self.ranges[cx.layout.local(range)].machine
     }
@@ -273,16 +269,6 @@ impl InboxService {
     /// Answers a subscribe request whose route no node can miss any more.
     pub(crate) fn answer_subscribed(&mut self, cx: &mut Context, to: ReplyTo, result: Result<Subscribed, PortError>) {
         self.answer(cx, to, InboxAnswer::Subscribed { req: to.req, result });
-    }
-
-    /// Makes all postponed changes due.
-    pub(crate) fn hasten(&mut self) {
-        self.ranges.hasten();
-    }
-
-    /// Hands the turn's changes to the host.
-    pub(crate) fn record(&mut self, host: &mut Host, metrics: &ShardMetrics) {
-        self.ranges.record(host, metrics);
     }
 
     /// Carries out the effects whose changes are durable now.

@@ -85,7 +85,7 @@ pub(crate) struct Leaderships {
     announcer: Announcer,
     lifecycle: Lifecycle,
     cleanup: Cleanup,
-    balancer: Balancer,
+    pub(crate) balancer: Balancer,
     pub(crate) holds: Holds,
     /// When transfers and holds are next checked, if there are any.
     check_at: Instant,
@@ -139,10 +139,6 @@ impl Leaderships {
         if has_changed || self.coverage.is_stale(now) {
             self.coverage.read(now);
         }
-    }
-
-    pub(crate) const fn balancer_mut(&mut self) -> &mut Balancer {
-        &mut self.balancer
     }
 
     /// See `RangeServices::followed_by`.

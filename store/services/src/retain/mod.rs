@@ -61,7 +61,7 @@ pub(super) const RELEASED_PER_TURN: usize = if cfg!(test) { 2 } else { 64 };
 
 /// One shard's part of the retain service.
 pub(crate) struct RetainService {
-    ranges: RangeSet<RetainTable, 5>,
+    pub(crate) ranges: RangeSet<RetainTable, 5>,
     branches: Branches,
     summaries: Summaries,
     budget: SearchBudget,

@@ -6,11 +6,10 @@ use super::paging::{Item, Purpose};
 use super::replication::Replication;
 use super::{RetainMessage, RetainService};
 use crate::context::Context;
-use crate::ranges::{Machine, RangeSet};
+use crate::ranges::Machine;
 use bifro_core::admin::{Reply, RetainedScan, Slice, Versioned};
 use bifro_core::ids::{NodeId, NodeIdx, RangeId, RangeIdx, RangeKind, TenantIdx};
 use bifro_core::message::Message;
-use bifro_core::metrics::ShardMetrics;
 use bifro_core::ports::{Flush, PortError, RetainedMessage};
 use bifro_core::tenant::TenantCtx;
 use bifro_core::time::{Calendar, Instant, earlier};
@@ -91,10 +90,6 @@ impl SearchBudget {
 }
 
 impl RetainService {
-    pub(crate) const fn ranges(&self) -> &RangeSet<RetainTable, 5> {
-        &self.ranges
-    }
-
     pub(crate) fn table(&self, cx: &Context, range: RangeIdx) -> &RetainTable {
         &self.ranges[cx.layout.local(range)].machine
     }
@@ -141,16 +136,6 @@ impl RetainService {
         for range in self.ranges.due(now) {
             self.read(cx, now, range, |table, effects| table.handle_timeout(now, effects));
         }
-    }
-
-    /// Makes all postponed changes due.
-    pub(crate) fn hasten(&mut self) {
-        self.ranges.hasten();
-    }
-
-    /// Hands the turn's changes to the host.
-    pub(crate) fn record(&mut self, host: &mut Host, metrics: &ShardMetrics) {
-        self.ranges.record(host, metrics);
     }
 
     /// Carries out the effects whose changes are durable now.

@@ -69,18 +69,18 @@ impl RangeServices {
         if !is_here && !nodes.lives(to) {
             return Err(format!("{to} does not live"));
         }
-        if !is_here && leaderships.balancer_mut().transfers.is_leaving(&self.cx, to) {
+        if !is_here && leaderships.balancer.transfers.is_leaving(&self.cx, to) {
             return Err(format!("{to} is stopping: wait until it has started again"));
         }
         let is_well = if is_here { nodes.state.works() && !is_slow(&self.cx) } else { nodes.is_well(to) };
         if !is_well {
             return Err(format!("{to} is impaired, and would give {id} away at once: `bifroctl cluster` says why"));
         }
-        leaderships.balancer_mut().set_pinned(range, is_here);
+        leaderships.balancer.set_pinned(range, is_here);
         if is_here {
             return Ok(());
         }
-        let transfers = &mut leaderships.balancer_mut().transfers;
+        let transfers = &mut leaderships.balancer.transfers;
         let error = match (host.leader(id), transfers.heir(range)) {
             // The command is a duplicate.
             (Some(leader), _) if leader == to => return Ok(()),

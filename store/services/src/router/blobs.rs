@@ -139,7 +139,7 @@ impl RangeServices {
     pub(super) fn hand_over_blobs(&mut self) {
         if self.cx.links.is_clustered() && self.cx.links.nodes().my_duties().is_draining {
             for node in self.retain.compared(&self.cx.links.nodes().clone()) {
-                let blobs = self.retain.ranges().all().iter().flat_map(|range| range.machine.blobs());
+                let blobs = self.retain.ranges.all().iter().flat_map(|range| range.machine.blobs());
                 self.blobs.offers.hand_over(&mut self.cx, node, blobs);
             }
         }

@@ -16,7 +16,7 @@ impl RangeServices {
     pub(super) fn handle_nodes(&mut self, now: Instant, nodes: &Arc<Nodes>) {
         let before = self.cx.links.nodes().clone();
         let new = self.cx.links.set_nodes(now, nodes);
-        new.iter().for_each(|&node| self.dist.grants_mut().add_node(node));
+        new.iter().for_each(|&node| self.dist.grants.add_node(node));
         if let Some(leaderships) = &mut self.leaderships {
             leaderships.set_nodes(&self.cx, now, &mut self.inbox, &before);
         }
@@ -46,7 +46,7 @@ impl RangeServices {
     /// A node has left, or is declared dead.
     fn remove_node(&mut self, now: Instant, &Node { idx: node, id, .. }: &Node) {
         let cx = &mut self.cx;
-        let may_hold_lease = self.dist.grants_mut().remove_node(now, node);
+        let may_hold_lease = self.dist.grants.remove_node(now, node);
         cx.links.remove_node(node);
         self.syncs.cancel(node);
         self.leases.remove_node(cx, node);
@@ -79,7 +79,7 @@ impl RangeServices {
         // A node that has the digests may count this shard as synced, so workers and reports go first.
         self.absences.link_up(&mut self.cx, now, node);
         self.copies.set_completed(node, None);
-        self.dist.exports().send_digests(&mut self.cx, node);
+        self.dist.exports.send_digests(&mut self.cx, node);
         let removed = self.dist.resend_additions(&mut self.cx, node);
         self.release_additions(removed, &[node]);
         self.retain.resend_changes(&mut self.cx, node);
@@ -107,7 +107,7 @@ impl RangeServices {
         self.jobs.lose_peers(&mut self.cx, |other| other == peer);
         self.retain.peer_up(&mut self.cx, peer);
         dict::announce_link(&mut self.cx, peer, true);
-        self.dist.imports_mut().peer_up(&self.cx, peer);
+        self.dist.imports.peer_up(&self.cx, peer);
         self.leases.peer_up(&mut self.cx, now, peer);
         if let Some(leaderships) = &mut self.leaderships {
             leaderships.peer_up(&mut self.cx, peer);
@@ -122,7 +122,7 @@ impl RangeServices {
         dict::announce_link(&mut self.cx, peer, false);
         self.jobs.lose_peers(&mut self.cx, |other| other == peer);
         self.retain.peer_down(&mut self.cx, peer);
-        self.dist.imports_mut().peer_down(peer);
+        self.dist.imports.peer_down(peer);
         self.leases.peer_down(&mut self.cx, peer);
     }
 
@@ -181,8 +181,8 @@ impl RangeServices {
     pub(super) fn cluster_timeout(&self) -> Option<Instant> {
         let links =
             earlier(self.cx.links.next_timeout(), earlier(self.syncs.next_timeout(), self.absences.next_timeout()));
-        let leases = earlier(self.dist.grants().next_timeout(), self.leases.next_timeout());
-        let leases = earlier(leases, earlier(self.dist.imports().next_timeout(), self.dist.next_range_timeout()));
+        let leases = earlier(self.dist.grants.next_timeout(), self.leases.next_timeout());
+        let leases = earlier(leases, earlier(self.dist.imports.next_timeout(), self.dist.next_range_timeout()));
         let requests = earlier(self.inbox.next_leader_timeout(), self.retain.next_cluster_timeout());
         let leaderships = self.leaderships.as_ref().and_then(|leaderships| leaderships.next_timeout());
         earlier(earlier(links, leases), earlier(requests, leaderships))
@@ -194,7 +194,7 @@ impl RangeServices {
             self.skip_nodes(now, &lapsed);
             self.retain.stop_waiting(&mut self.cx, &lapsed);
         }
-        let expired = self.dist.grants_mut().handle_timeout(now);
+        let expired = self.dist.grants.handle_timeout(now);
         if !expired.is_empty() {
             self.skip_nodes(now, &expired);
         }

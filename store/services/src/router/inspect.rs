@@ -27,10 +27,10 @@ impl RangeServices {
     /// Work that the last turn could have done, and has left for a next turn that may not come soon.
     pub fn overlooked(&self) -> Option<&'static str> {
         let host = self.cx.host.as_ref()?;
-        if self.inbox.ranges().all().iter().any(|range| range.is_releasable(host)) {
+        if self.inbox.ranges.all().iter().any(|range| range.is_releasable(host)) {
             return Some("effects of sessions whose changes are applied");
         }
-        if self.retain.ranges().all().iter().any(|range| range.is_releasable(host)) {
+        if self.retain.ranges.all().iter().any(|range| range.is_releasable(host)) {
             return Some("effects of retained messages whose changes are applied");
         }
         (self.turn.is_touched && !self.has_loaded()).then_some("changes that nobody has proposed")
@@ -41,7 +41,7 @@ impl RangeServices {
         let leaderships = self.leaderships.as_ref().map(|leaderships| leaderships.describe()).unwrap_or_default();
         let (links, dist) = (self.cx.links.describe(), self.dist.describe());
         let is_syncing = self.syncs.next_timeout().is_some();
-        let ranges = self.inbox.ranges().all().iter();
+        let ranges = self.inbox.ranges.all().iter();
         let held: Vec<_> =
             ranges.map(|range| (range.idx, range.held_count(), range.machine.totals().messages)).collect();
         format!("{leaderships}; {links}; syncing {is_syncing}; {dist}; held {held:?}")

@@ -59,7 +59,7 @@ impl RangeServices {
         if !self.cx.links.is_clustered() {
             return false;
         }
-        let has_granted = self.dist.grants_mut().begin_turn(&mut self.cx, now);
+        let has_granted = self.dist.grants.begin_turn(&mut self.cx, now);
         let have_expired = self.leases.begin_turn(&mut self.cx, now);
         let has_answered = self.dist.ranges(&mut self.cx).is_some_and(|mut ranges| ranges.begin_turn(now));
         if have_expired || has_answered {
@@ -168,8 +168,8 @@ impl RangeServices {
         }
         self.hand_over_blobs();
         if let Some(host) = &mut self.cx.host {
-            self.inbox.record(host, &self.cx.metrics);
-            self.retain.record(host, &self.cx.metrics);
+            self.inbox.ranges.record(host, &self.cx.metrics);
+            self.retain.ranges.record(host, &self.cx.metrics);
             host.end_turn(now);
             self.cx.ack_wait.write_time = host.write_time(now);
             self.cx.metrics.store_held_bytes.set(host.held_bytes());
@@ -262,7 +262,7 @@ impl RangeServices {
     /// Takes the time of a round trip to a node. Call it about once a second for each node, on one shard.
     pub fn note_round_trip(&mut self, node: NodeIdx, time: Duration) {
         if let Some((leaderships, node)) = self.leaderships.as_mut().zip(self.cx.links.nodes().get(node)) {
-            leaderships.balancer_mut().distances.add_sample(node.id, time);
+            leaderships.balancer.distances.add_sample(node.id, time);
         }
     }
 
@@ -315,10 +315,10 @@ impl RangeServices {
     /// The node is to stop `within` this time: writes what was postponed, and transfers its leaderships to other nodes.
     pub fn hand_over(&mut self, now: Instant, within: Duration) {
         self.cx.is_stopping = true;
-        self.inbox.hasten();
-        self.retain.hasten();
+        self.inbox.ranges.hasten();
+        self.retain.ranges.hasten();
         if let Some(leaderships) = &mut self.leaderships {
-            leaderships.balancer_mut().begin_stop(&self.cx, now, &self.inbox, within);
+            leaderships.balancer.begin_stop(&self.cx, now, &self.inbox, within);
         }
         self.run_local(now);
     }
@@ -516,8 +516,8 @@ impl RangeServices {
                 self.dist.ranges(cx).expect("a copy has added the route").route_added(range, step);
             }
             Requester::Peer { peer, generation, token } => {
-                self.dist.imports_mut().confirm(cx, peer, generation, token);
-                self.dist.imports_mut().advance(cx, &mut self.leases, peer);
+                self.dist.imports.confirm(cx, peer, generation, token);
+                self.dist.imports.advance(cx, &mut self.leases, peer);
             }
         }
     }

@@ -214,7 +214,7 @@ impl RangeServices {
         let layout = Layout { shard, shards, ranges, seed };
         Self {
             cx: Context::new(layout, metrics),
-            dict: DictService::new(),
+            dict: DictService::default(),
             dist: DistService::new(&layout, cells.routes),
             inbox: InboxService::new(&layout, cells.retained.clone()),
             jobs: JobService::default(),

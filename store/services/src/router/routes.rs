@@ -54,25 +54,23 @@ impl RangeServices {
         let import = |tenant, route: Route, nth| ((tenant, Arc::new(route.into())), nth);
         match (tenant, message) {
             (Some(tenant), Remote::Add { token, route, nth }) => {
-                if let Some(route) = dist.imports_mut().add(cx, peer, import(tenant, route, nth)) {
+                if let Some(route) = dist.imports.add(cx, peer, import(tenant, route, nth)) {
                     dist.import_route(cx, peer, token, route);
                 }
             }
             (Some(tenant), Remote::Routes { routes }) => {
                 cx.metrics.routes_copied.add(routes.len() as u64);
                 for (route, nth) in routes {
-                    if let Some(route) = dist.imports_mut().add_fetched(cx, peer, import(tenant, route, nth)) {
+                    if let Some(route) = dist.imports.add_fetched(cx, peer, import(tenant, route, nth)) {
                         dist.import_route(cx, peer, None, route);
                     }
                 }
             }
-            (Some(tenant), Remote::Remove { route, nth }) => {
-                dist.imports_mut().remove(cx, peer, import(tenant, route, nth))
-            }
+            (Some(tenant), Remote::Remove { route, nth }) => dist.imports.remove(cx, peer, import(tenant, route, nth)),
             (None, Remote::RouteDigests { seed, digests }) => {
-                dist.imports_mut().compare(peer, seed, &digests.into_iter().collect())
+                dist.imports.compare(peer, seed, &digests.into_iter().collect())
             }
-            (None, Remote::RoutesSynced) => dist.imports_mut().finish_fetch(cx, peer),
+            (None, Remote::RoutesSynced) => dist.imports.finish_fetch(cx, peer),
             (None, Remote::LeaseGranted { at }) => {
                 self.inbox.note_round_trip(peer.node, now.since(Instant::from_micros(at)));
                 self.leases.extend(now, peer, Instant::from_micros(at));
@@ -84,7 +82,7 @@ impl RangeServices {
             }
             _ => return false,
         }
-        dist.imports_mut().advance(cx, &mut self.leases, peer);
+        dist.imports.advance(cx, &mut self.leases, peer);
         true
     }
 
@@ -92,12 +90,12 @@ impl RangeServices {
     pub(super) fn handle_importer(&mut self, now: Instant, node: NodeIdx, message: &Remote) -> bool {
         match *message {
             Remote::Added { token } => self.release_additions([token], &[node]),
-            Remote::RenewLease { at } => self.dist.grants_mut().request(node, at),
+            Remote::RenewLease { at } => self.dist.grants.request(node, at),
             Remote::FetchRoutes { ref buckets, was_complete } if buckets.is_sorted_by(|one, next| one < next) => {
                 if !was_complete {
                     self.copies.begin_anew(&mut self.cx, now, node);
                 }
-                self.dist.exports().send_buckets(&mut self.cx, node, buckets);
+                self.dist.exports.send_buckets(&mut self.cx, node, buckets);
             }
             Remote::RoutesCopied => self.copies.set_completed(node, Some(now)),
             Remote::MissedNoted => self.absences.confirm(node),
@@ -126,9 +124,9 @@ impl RangeServices {
         let is_synced = |node| self.cx.links.is_up(node) && !self.leases.unsynced().contains(&node);
         self.copies.settle(now, is_synced);
         for node in self.absences.handle_timeout(now, is_synced) {
-            self.dist.imports_mut().remove_node(node);
+            self.dist.imports.remove_node(node);
             self.copies.remove_node(node);
         }
-        self.dist.imports_mut().remove_dropped(&mut self.cx);
+        self.dist.imports.remove_dropped(&mut self.cx);
     }
 }

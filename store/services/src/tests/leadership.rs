@@ -93,7 +93,7 @@ impl Alone {
 
     fn keeps_leaders(&mut self, after: Duration, nodes: &Nodes) -> bool {
         let leaderships = self.services.leaderships.as_mut().expect("it is clustered");
-        leaderships.balancer_mut().waits_for_fanouts(self.now + after, nodes)
+        leaderships.balancer.waits_for_fanouts(self.now + after, nodes)
     }
 }
 
@@ -125,7 +125,7 @@ fn a_route_outlives_the_leadership() {
     alone.services.run_local(alone.now);
     assert!(!alone.services.cluster().are_ranges_led);
     assert_eq!(alone.services.dist.table.section().count(), 1);
-    assert!(alone.services.dist.exports().is_empty(), "it belongs to the range, not to the node");
+    assert!(alone.services.dist.exports.is_empty(), "it belongs to the range, not to the node");
 }
 
 #[test]
