@@ -3,7 +3,8 @@
 
 mod fuzzing;
 
-use bifro_core::ids::TenantIdx;
+use bifro_core::ids::{PublisherKey, TenantIdx};
+use bifro_core::message::{MessageView, QoS};
 use bifro_core::rng::Prng;
 use bifro_mqtt::topic::{
     FilterIndex, ParsedFilter, Root, Search, TopicError, TopicLimits, TopicTree, check_filter, check_name,
@@ -70,30 +71,59 @@ fn the_filter_index_agrees_with_a_list() {
     });
 }
 
+/// Sets the value of a topic, and returns the previous one.
+fn insert<V>(tree: &mut TopicTree<V>, topic: &str, value: V) -> Option<V> {
+    let view = MessageView {
+        topic,
+        properties: &[],
+        payload: &[],
+        blob: None,
+        sender: &[],
+        qos: QoS::AtMostOnce,
+        retain: true,
+        is_will: false,
+        was_delayed: false,
+        expiry_at: None,
+        publisher: PublisherKey(0),
+    };
+    let previous = remove(tree, topic);
+    tree.add(view.to_message(), value);
+    previous
+}
+
+fn remove<V>(tree: &mut TopicTree<V>, topic: &str) -> Option<V> {
+    tree.remove_entry(topic).map(|(_, value)| value)
+}
+
+fn value_of<'t, V>(tree: &'t TopicTree<V>, topic: &str) -> Option<&'t V> {
+    tree.entry(topic).map(|(_, value)| value)
+}
+
 #[test]
 fn the_topic_tree_agrees_with_a_map() {
     fuzz(|rng| {
-        let (mut tree, mut map): (TopicTree<u64>, BTreeMap<String, u64>) = (TopicTree::new(), BTreeMap::new());
+        let (mut tree, mut map): (TopicTree<u64>, BTreeMap<String, u64>) = (TopicTree::default(), BTreeMap::new());
         for _ in 0..rng.below(200) {
             let topic = topic(rng);
             match rng.below(8) {
                 0..5 => {
                     let value = rng.next_u64();
-                    assert_eq!(tree.insert(&topic, value), map.insert(topic, value));
+                    assert_eq!(insert(&mut tree, &topic, value), map.insert(topic, value));
                 }
-                5 => assert_eq!(tree.remove(&topic), map.remove(&topic)),
+                5 => assert_eq!(remove(&mut tree, &topic), map.remove(&topic)),
                 6 if rng.below(8) == 0 => {
                     let filter = filter(rng);
                     for (topic, value) in map.extract_if(.., |topic, _| filter_matches(&filter, topic)) {
-                        assert_eq!(tree.remove(&topic), Some(value), "{filter:?}");
+                        assert_eq!(remove(&mut tree, &topic), Some(value), "{filter:?}");
                     }
                 }
-                _ => assert_eq!(tree.get(&topic), map.get(&topic)),
+                _ => assert_eq!(value_of(&tree, &topic), map.get(&topic)),
             }
             let steps_max = if rng.below(2) == 0 { usize::MAX } else { 1 + below(rng, 6) };
             ask_tree(&tree, &map, &filter(rng), steps_max);
         }
-        assert!(tree.iter().eq(map.iter().map(|(topic, value)| (topic.as_str(), value))));
+        let entries = tree.entries_from("").map(|(message, value)| (message.topic(), value));
+        assert!(entries.eq(map.iter().map(|(topic, value)| (topic.as_str(), value))));
     });
 }
 
@@ -101,8 +131,8 @@ fn ask_tree(tree: &TopicTree<u64>, map: &BTreeMap<String, u64>, filter: &str, st
     assert_eq!(tree.len(), map.len());
     let (mut found, mut bookmark, mut pages) = (Vec::new(), Some(String::new()), 0);
     while let Some(from) = bookmark {
-        bookmark = tree.scan(filter, &from, steps_max, |topic, &value| {
-            found.push((topic.to_owned(), value));
+        bookmark = tree.scan(filter, &from, steps_max, |message, &value| {
+            found.push((message.topic().to_owned(), value));
             ControlFlow::Continue(())
         });
         pages += 1;
@@ -231,22 +261,22 @@ fn measure_routes(route: impl Fn(usize) -> String) {
 fn cost_of_the_topic_tree() {
     let (scale, asked) = (scale(), asked());
     let before = resident_bytes();
-    let mut tree = TopicTree::new();
+    let mut tree = TopicTree::default();
     let start = Instant::now();
     for n in 0..scale {
-        tree.insert(&published((n * 7_919) % scale), [n as u64, 0]);
+        insert(&mut tree, &published((n * 7_919) % scale), [n as u64, 0]);
     }
     let each = start.elapsed().as_nanos() / scale as u128;
     eprintln!("topic tree: insert {each} ns; {} bytes each", resident_bytes().saturating_sub(before) / tree.len());
     let count = |filter: &str| {
         let mut found = 0;
-        tree.for_each_match(filter, |_, value| {
+        tree.scan(filter, "", usize::MAX, |_, value| {
             found += usize::from(black_box(value[1]) == 0);
             ControlFlow::Continue(())
         });
         found
     };
-    measure("  get", &asked, |topic| usize::from(tree.get(topic).is_some()));
+    measure("  get", &asked, |topic| usize::from(value_of(&tree, topic).is_some()));
     let some = &asked[..asked.len().min(1_000)];
     measure("  plant/device/#", some, |topic| count(&topic.replace("state", "#")));
     measure("  +/device/+", some, |topic| count(&format!("+/{}/+", topic.split('/').nth(1).unwrap_or(""))));

@@ -29,7 +29,7 @@ pub use filter::{ParsedFilter, check_filter};
 pub use filter_index::{FilterIndex, Root, Search, Shapes};
 pub use name::{TopicError, TopicLimits, check_name};
 pub use relation::{filter_covers, filter_matches, filters_overlap};
-pub use topic_tree::{HasTopic, TopicTree};
+pub use topic_tree::TopicTree;
 pub use worker::{WorkerFilter, checked_form, stored_form};
 
 /// The beginning of the topics on which a broker reports about itself.

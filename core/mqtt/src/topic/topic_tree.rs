@@ -1,4 +1,4 @@
-//! A map from topic names to values, queried by filter: finds a subscription's retained messages and cached topics.
+//! A map from messages to values, ordered by topic and queried by filter: finds a subscription's retained messages.
 //!
 //! The tree is implicit: topics are stored in one ordered map, sorted by bytes, where every subtree is contiguous, and
 //! a filter is answered by stepping from candidate to candidate (`seek.rs`). This takes no memory for inner nodes,
@@ -11,7 +11,6 @@
 //! over levels.
 
 use super::seek::{Outcome, first_candidate, step};
-use alloc::boxed::Box;
 use alloc::collections::btree_map::{BTreeMap, Range};
 use alloc::string::String;
 use alloc::sync::Arc;
@@ -21,113 +20,43 @@ use core::cmp::Ordering;
 use core::ops::Bound::{Included, Unbounded};
 use core::ops::ControlFlow;
 
-/// What a [`TopicTree`] takes its topics from: a copy of the name, or a message that holds it anyway.
-pub trait HasTopic {
-    /// The topic name.
-    fn topic(&self) -> &str;
-
-    /// The same as bytes, for comparisons.
-    fn topic_bytes(&self) -> &[u8];
-}
-
-impl HasTopic for Box<str> {
-    fn topic(&self) -> &str {
-        self
-    }
-
-    fn topic_bytes(&self) -> &[u8] {
-        self.as_bytes()
-    }
-}
-
-impl HasTopic for Arc<Message> {
-    fn topic(&self) -> &str {
-        Message::topic(self)
-    }
-
-    fn topic_bytes(&self) -> &[u8] {
-        Message::topic_bytes(self)
-    }
-}
-
-/// Orders keys by their topics alone.
+/// Orders messages by their topics alone.
 #[derive(Clone, Debug)]
-struct ByTopic<K>(K);
+struct ByTopic(Arc<Message>);
 
-impl<K: HasTopic> Borrow<[u8]> for ByTopic<K> {
+impl Borrow<[u8]> for ByTopic {
     fn borrow(&self) -> &[u8] {
         self.0.topic_bytes()
     }
 }
 
-impl<K: HasTopic> Ord for ByTopic<K> {
+impl Ord for ByTopic {
     fn cmp(&self, other: &Self) -> Ordering {
         self.0.topic_bytes().cmp(other.0.topic_bytes())
     }
 }
 
-impl<K: HasTopic> PartialOrd for ByTopic<K> {
+impl PartialOrd for ByTopic {
     fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
         Some(self.cmp(other))
     }
 }
 
-impl<K: HasTopic> PartialEq for ByTopic<K> {
+impl PartialEq for ByTopic {
     fn eq(&self, other: &Self) -> bool {
         self.cmp(other).is_eq()
     }
 }
 
-impl<K: HasTopic> Eq for ByTopic<K> {}
+impl Eq for ByTopic {}
 
-/// A map from topic names to values that is searched by filters.
+/// A map that is searched by filters. Its keys are messages, one for each topic, so that a topic is stored once.
 #[derive(Clone, Debug)]
-pub struct TopicTree<V, K = Box<str>> {
-    topics: BTreeMap<ByTopic<K>, V>,
+pub struct TopicTree<V> {
+    topics: BTreeMap<ByTopic, V>,
 }
 
 impl<V> TopicTree<V> {
-    /// An empty tree.
-    pub const fn new() -> Self {
-        Self { topics: BTreeMap::new() }
-    }
-
-    /// Sets the value of a topic and returns the previous one.
-    pub fn insert(&mut self, topic: &str, value: V) -> Option<V> {
-        if let Some(current) = self.get_mut(topic) {
-            return Some(core::mem::replace(current, value));
-        }
-        self.topics.insert(ByTopic(topic.into()), value)
-    }
-
-    /// Topics and values, by topic.
-    pub fn iter(&self) -> impl Iterator<Item = (&str, &V)> {
-        self.iter_from("")
-    }
-
-    /// As [`TopicTree::iter`], beginning at `from`.
-    pub fn iter_from(&self, from: &str) -> impl Iterator<Item = (&str, &V)> {
-        self.entries_from(from).map(|(topic, value)| (&**topic, value))
-    }
-
-    /// Calls `found` for each topic that `filter` matches, in sorted order, until it breaks.
-    pub fn for_each_match(&self, filter: &str, found: impl FnMut(&str, &V) -> ControlFlow<()>) {
-        self.scan(filter, "", usize::MAX, found);
-    }
-
-    /// [`TopicTree::scan_entries`] for a tree of plain names.
-    pub fn scan(
-        &self,
-        filter: &str,
-        from: &str,
-        steps_max: usize,
-        mut found: impl FnMut(&str, &V) -> ControlFlow<()>,
-    ) -> Option<String> {
-        self.scan_entries(filter, from, steps_max, |topic, value| found(topic, value))
-    }
-}
-
-impl<V, K: HasTopic> TopicTree<V, K> {
     /// Number of topics.
     pub fn len(&self) -> usize {
         self.topics.len()
@@ -139,18 +68,13 @@ impl<V, K: HasTopic> TopicTree<V, K> {
     }
 
     /// Adds a topic that the tree does not have. To replace one, remove it first: the tree would keep the old key.
-    pub fn add(&mut self, key: K, value: V) {
+    pub fn add(&mut self, key: Arc<Message>, value: V) {
         let previous = self.topics.insert(ByTopic(key), value);
         debug_assert!(previous.is_none(), "the topic is new");
     }
 
-    /// The value of a topic.
-    pub fn get(&self, topic: &str) -> Option<&V> {
-        self.topics.get(topic.as_bytes())
-    }
-
     /// The key and value of a topic.
-    pub fn entry(&self, topic: &str) -> Option<(&K, &V)> {
+    pub fn entry(&self, topic: &str) -> Option<(&Arc<Message>, &V)> {
         self.topics.get_key_value(topic.as_bytes()).map(|(key, value)| (&key.0, value))
     }
 
@@ -159,19 +83,9 @@ impl<V, K: HasTopic> TopicTree<V, K> {
         self.topics.get_mut(topic.as_bytes())
     }
 
-    /// Removes a topic and returns its value.
-    pub fn remove(&mut self, topic: &str) -> Option<V> {
-        self.topics.remove(topic.as_bytes())
-    }
-
     /// Removes a topic and returns its key and value.
-    pub fn remove_entry(&mut self, topic: &str) -> Option<(K, V)> {
+    pub fn remove_entry(&mut self, topic: &str) -> Option<(Arc<Message>, V)> {
         self.topics.remove_entry(topic.as_bytes()).map(|(key, value)| (key.0, value))
-    }
-
-    /// Removes all topics.
-    pub fn clear(&mut self) {
-        self.topics.clear();
     }
 
     /// Frees unused memory. Topics that are added in their order leave the map's nodes half empty.
@@ -180,19 +94,19 @@ impl<V, K: HasTopic> TopicTree<V, K> {
     }
 
     /// Keys and values by topic, beginning at `from`.
-    pub fn entries_from(&self, from: &str) -> impl Iterator<Item = (&K, &V)> {
+    pub fn entries_from(&self, from: &str) -> impl Iterator<Item = (&Arc<Message>, &V)> {
         self.range_from(from).map(|(key, value)| (&key.0, value))
     }
 
     /// Calls `found` for each topic that `filter` matches, in sorted order, until it breaks or `steps_max` topics are
     /// visited. Starts at the bookmark `from` (empty for the beginning), and returns the next bookmark, or `None` at
     /// the end. A topic that exists throughout is reported exactly once across all pages, despite other changes.
-    pub fn scan_entries(
+    pub fn scan(
         &self,
         filter: &str,
         from: &str,
         steps_max: usize,
-        mut found: impl FnMut(&K, &V) -> ControlFlow<()>,
+        mut found: impl FnMut(&Arc<Message>, &V) -> ControlFlow<()>,
     ) -> Option<String> {
         let mut walk = Walk::new(self, filter, from);
         for _ in 0..steps_max {
@@ -205,20 +119,20 @@ impl<V, K: HasTopic> TopicTree<V, K> {
         walk.ahead.next().map(|(next, _)| String::from(next.0.topic()))
     }
 
-    fn range_from(&self, from: &str) -> Range<'_, ByTopic<K>, V> {
+    fn range_from(&self, from: &str) -> Range<'_, ByTopic, V> {
         self.topics.range::<[u8], _>((Included(from.as_bytes()), Unbounded))
     }
 }
 
-impl<V, K> Default for TopicTree<V, K> {
+impl<V> Default for TopicTree<V> {
     fn default() -> Self {
         Self { topics: BTreeMap::new() }
     }
 }
 
 /// What one step of a [`Walk`] saw.
-enum Look<'t, V, K> {
-    Match(&'t K, &'t V),
+enum Look<'t, V> {
+    Match(&'t Arc<Message>, &'t V),
     /// A topic that does not match.
     Other,
     /// No match is left.
@@ -226,23 +140,23 @@ enum Look<'t, V, K> {
 }
 
 /// A walk over the topics that match a filter.
-struct Walk<'t, 'f, V, K> {
-    tree: &'t TopicTree<V, K>,
+struct Walk<'t, 'f, V> {
+    tree: &'t TopicTree<V>,
     filter: &'f str,
     /// The topics not looked at yet, without those that cannot match.
-    ahead: Range<'t, ByTopic<K>, V>,
+    ahead: Range<'t, ByTopic, V>,
     target: String,
 }
 
-impl<'t, 'f, V, K: HasTopic> Walk<'t, 'f, V, K> {
-    fn new(tree: &'t TopicTree<V, K>, filter: &'f str, from: &str) -> Self {
+impl<'t, 'f, V> Walk<'t, 'f, V> {
+    fn new(tree: &'t TopicTree<V>, filter: &'f str, from: &str) -> Self {
         let mut target = String::new();
         first_candidate(filter, &mut target);
         Self { tree, filter, ahead: tree.range_from(from.max(target.as_str())), target }
     }
 
     /// Looks at one topic.
-    fn step(&mut self) -> Look<'t, V, K> {
+    fn step(&mut self) -> Look<'t, V> {
         let Some((ByTopic(key), value)) = self.ahead.next() else { return Look::End };
         match step(self.filter, key.topic(), &mut self.target) {
             Outcome::Match => return Look::Match(key, value),

@@ -135,7 +135,7 @@ impl RetainTable {
             ControlFlow::Continue(())
         };
         let bookmark = match &scan.filter {
-            Some(filter) => topics.scan_entries(filter, &scan.from, steps, visit).map(Box::from),
+            Some(filter) => topics.scan(filter, &scan.from, steps, visit).map(Box::from),
             None => {
                 let mut rest = topics.entries_from(&scan.from);
                 let _ = rest.by_ref().take(steps).try_for_each(|(message, entry)| visit(message, entry));

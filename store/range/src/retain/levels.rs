@@ -82,7 +82,7 @@ impl TenantRetained {
         mut found: impl FnMut(&Arc<Message>, &Metadata) -> ControlFlow<()>,
     ) -> (Option<String>, bool) {
         if named_levels(filter).next().is_none() {
-            return (self.topics.scan_entries(filter, from, RETAINED_FIND_STEPS_MAX, found), false);
+            return (self.topics.scan(filter, from, RETAINED_FIND_STEPS_MAX, found), false);
         }
         let (mut from, mut was_in_vain) = (String::from(from), false);
         for _ in 0..RETAINED_FIND_STEPS_MAX / RUN_STEPS {
@@ -93,7 +93,7 @@ impl TenantRetained {
                 }
             }
             let mut flow = None;
-            let next = self.topics.scan_entries(filter, &from, RUN_STEPS, |topic, it| *flow.insert(found(topic, it)));
+            let next = self.topics.scan(filter, &from, RUN_STEPS, |topic, it| *flow.insert(found(topic, it)));
             was_in_vain |= flow.is_none() && next.is_some();
             match next {
                 Some(next) if flow != Some(ControlFlow::Break(())) => from = next,

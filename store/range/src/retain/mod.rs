@@ -25,12 +25,12 @@ pub use versions::{Replica, Version};
 
 use crate::changes::Changes;
 use crate::deadlines::Deadlines;
-use crate::key::{ReplyTo, TenantKey};
+use crate::key::{ReplyTo, TenantKey, named_client};
 use crate::limits::{RETAINED_EXPIRED_PER_CALL_MAX, RETAINED_EXPIRY_GRAIN};
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
-use bifro_core::client::{self, Client, ClientInfo, Transport};
+use bifro_core::client::Client;
 use bifro_core::ids::{NodeId, TenantIdx};
 use bifro_core::limits::RETAINED_OVERHEAD_BYTES;
 use bifro_core::message::Message;
@@ -137,7 +137,7 @@ impl Metadata {
 
 #[derive(Debug)]
 struct TenantRetained {
-    topics: TopicTree<Metadata, Arc<Message>>,
+    topics: TopicTree<Metadata>,
     levels: levels::Levels,
     quota: Arc<Quota>,
     /// Stands in for the publishers of paged-out messages. Only its tenant is true.
@@ -146,23 +146,8 @@ struct TenantRetained {
 
 impl TenantRetained {
     fn new(tenant: &TenantCtx) -> Self {
-        let nobody = ClientInfo {
-            tenant: tenant.name.clone(),
-            user: "".into(),
-            client_id: "".into(),
-            version: client::Version::V5,
-            transport: Transport::Tcp,
-            peer: None,
-            rules: [].into(),
-            expires_at: None,
-            credentials: Default::default(),
-        };
-        Self {
-            topics: TopicTree::default(),
-            levels: levels::Levels::default(),
-            quota: tenant.quota.clone(),
-            nobody: Arc::new(nobody),
-        }
+        let nobody = named_client(tenant.name.clone(), "", "");
+        Self { topics: TopicTree::default(), levels: levels::Levels::default(), quota: tenant.quota.clone(), nobody }
     }
 }
 

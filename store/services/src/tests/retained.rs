@@ -2,6 +2,7 @@
 
 use super::*;
 use bifro_core::ports::PortError;
+use bifro_mqtt::topic::filter_matches;
 
 fn set(sim: &mut Sim, shard: ShardId, topic: &str, payload: &str) {
     let req = sim.req();
@@ -65,7 +66,7 @@ fn searches_for_few_topics_do_not_use_up_a_turn_beside_many_topics() {
 #[test]
 fn the_index_hides_no_match_with_empty_levels_parents_or_deep_topics() {
     let mut sim = with_many_ranges(4);
-    let mut model = bifro_mqtt::topic::TopicTree::new();
+    let mut model = BTreeMap::new();
     let name = |sim: &mut Sim, levels: &[&str]| {
         let levels: Vec<_> = (0..=sim.pick(3)).map(|_| levels[sim.pick(levels.len())]).collect();
         ["", "1/2/3/4/5/6/7/"][sim.pick(2)].to_owned() + &levels.join("/")
@@ -77,12 +78,9 @@ fn the_index_hides_no_match_with_empty_levels_parents_or_deep_topics() {
             continue;
         }
         set(&mut sim, ShardId(1), &topic, payload);
-        model.insert(&topic, payload);
-        let mut expected = Vec::new();
-        model.for_each_match(&filter, |topic, payload| {
-            expected.extend((!payload.is_empty()).then(|| format!("{topic}=x")));
-            std::ops::ControlFlow::Continue(())
-        });
+        model.insert(topic, payload);
+        let matching = model.iter().filter(|(topic, payload)| !payload.is_empty() && filter_matches(&filter, topic));
+        let expected = Vec::from_iter(matching.map(|(topic, _)| format!("{topic}=x")));
         assert_eq!(find(&mut sim, ShardId(0), &filter), expected, "{filter}");
         sim.advance(1);
     }

@@ -6,22 +6,52 @@ use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec;
 use alloc::vec::Vec;
+use bifro_core::ids::PublisherKey;
+use bifro_core::message::{MessageView, QoS};
 use core::ops::ControlFlow;
 use proptest::prelude::*;
 use std::format;
 
+/// Sets the value of a topic, and returns the previous one.
+fn insert<V>(tree: &mut TopicTree<V>, topic: &str, value: V) -> Option<V> {
+    let view = MessageView {
+        topic,
+        properties: &[],
+        payload: &[],
+        blob: None,
+        sender: &[],
+        qos: QoS::AtMostOnce,
+        retain: true,
+        is_will: false,
+        was_delayed: false,
+        expiry_at: None,
+        publisher: PublisherKey(0),
+    };
+    let previous = remove(tree, topic);
+    tree.add(view.to_message(), value);
+    previous
+}
+
+fn remove<V>(tree: &mut TopicTree<V>, topic: &str) -> Option<V> {
+    tree.remove_entry(topic).map(|(_, value)| value)
+}
+
+fn value_of<'t, V>(tree: &'t TopicTree<V>, topic: &str) -> Option<&'t V> {
+    tree.entry(topic).map(|(_, value)| value)
+}
+
 fn tree_of<'a>(topics: impl IntoIterator<Item = &'a str>) -> TopicTree<usize> {
-    let mut tree = TopicTree::new();
+    let mut tree = TopicTree::default();
     for (n, topic) in topics.into_iter().enumerate() {
-        tree.insert(topic, n);
+        insert(&mut tree, topic, n);
     }
     tree
 }
 
 fn matched<V>(tree: &TopicTree<V>, filter: &str) -> Vec<String> {
     let mut found = Vec::new();
-    tree.for_each_match(filter, |topic, _| {
-        found.push(topic.into());
+    tree.scan(filter, "", usize::MAX, |message, _| {
+        found.push(message.topic().into());
         ControlFlow::Continue(())
     });
     found
@@ -39,16 +69,25 @@ fn steps<V>(tree: &TopicTree<V>, filter: &str) -> usize {
 
 #[test]
 fn topics_are_set_changed_and_removed() {
-    let mut tree = TopicTree::new();
+    let mut tree = TopicTree::default();
     assert!(tree.is_empty());
-    assert_eq!((tree.insert("a/b", 1), tree.insert("a/b", 2), tree.insert("a", 3)), (None, Some(1), None));
+    assert_eq!(
+        (insert(&mut tree, "a/b", 1), insert(&mut tree, "a/b", 2), insert(&mut tree, "a", 3)),
+        (None, Some(1), None)
+    );
     if let Some(value) = tree.get_mut("a") {
         *value = 4;
     }
-    assert_eq!((tree.get("a"), tree.get("a/b"), tree.get("a/"), tree.len()), (Some(&4), Some(&2), None, 2));
-    assert_eq!(tree.iter().collect::<Vec<_>>(), [("a", &4), ("a/b", &2)]);
-    assert_eq!((tree.remove("a/b"), tree.remove("a/b"), tree.len()), (Some(2), None, 1));
-    tree.clear();
+    assert_eq!(
+        (value_of(&tree, "a"), value_of(&tree, "a/b"), value_of(&tree, "a/"), tree.len()),
+        (Some(&4), Some(&2), None, 2)
+    );
+    assert_eq!(
+        Vec::from_iter(tree.entries_from("").map(|(message, value)| (message.topic(), value))),
+        [("a", &4), ("a/b", &2)]
+    );
+    assert_eq!((remove(&mut tree, "a/b"), remove(&mut tree, "a/b"), tree.len()), (Some(2), None, 1));
+    assert_eq!(remove(&mut tree, "a"), Some(4));
     assert!(tree.is_empty());
 }
 
@@ -78,8 +117,8 @@ proptest! {
             let found = matched(&tree, &filter);
             prop_assert_eq!(found.iter().collect::<Vec<_>>(), hit.clone());
             prop_assert!(steps(&tree, &filter) <= tree.len() + 1);
-            prop_assert!(hit.iter().all(|topic| tree.remove(topic).is_some()));
-            prop_assert_eq!(tree.iter().map(|(topic, _)| topic).collect::<Vec<_>>(), missed);
+            prop_assert!(hit.iter().all(|topic| remove(&mut tree, topic).is_some()));
+            prop_assert_eq!(tree.entries_from("").map(|(message, _)| message.topic()).collect::<Vec<_>>(), missed);
             prop_assert_eq!(matched(&tree, &filter), [""; 0]);
         }
     }
@@ -98,13 +137,13 @@ proptest! {
         let (mut bookmark, mut page) = (Some(String::new()), 0);
         while let Some(from) = bookmark {
             let mut left = matches_max;
-            bookmark = tree.scan(&filter, &from, steps_max, |topic, _| {
-                found.push(String::from(topic));
+            bookmark = tree.scan(&filter, &from, steps_max, |message, _| {
+                found.push(String::from(message.topic()));
                 left -= 1;
                 if left == 0 { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
             });
             for topic in &passing {
-                if page % 2 == 0 { tree.insert(topic, 0) } else { tree.remove(topic) };
+                if page % 2 == 0 { insert(&mut tree, topic, 0) } else { remove(&mut tree, topic) };
             }
             page += 1;
         }
@@ -136,11 +175,11 @@ fn a_limit_stops_the_walk_and_the_bookmark_goes_on() {
 
 #[test]
 fn subtrees_that_cannot_match_are_passed_by_in_one_step() {
-    let mut tree = TopicTree::new();
+    let mut tree = TopicTree::default();
     for device in 0..50 {
         for sensor in 0..100 {
-            tree.insert(&format!("d{device:02}/s{sensor:02}/value"), ());
-            tree.insert(&format!("d{device:02}/s{sensor:02}/unit"), ());
+            insert(&mut tree, &format!("d{device:02}/s{sensor:02}/value"), ());
+            insert(&mut tree, &format!("d{device:02}/s{sensor:02}/unit"), ());
         }
     }
     assert_eq!(matched(&tree, "+/s50/value").len(), 50);
@@ -158,7 +197,7 @@ fn subtrees_that_cannot_match_are_passed_by_in_one_step() {
 fn hidden_topics_cost_a_wildcard_one_step_however_many_there_are() {
     let mut tree = tree_of(["a", "b"]);
     for n in 0..1_000 {
-        tree.insert(&format!("$SYS/{n}"), n);
+        insert(&mut tree, &format!("$SYS/{n}"), n);
     }
     assert_eq!(steps(&tree, "#"), 1 + 2);
     assert_eq!(matched(&tree, "+/5"), [""; 0]);
@@ -169,10 +208,10 @@ fn hidden_topics_cost_a_wildcard_one_step_however_many_there_are() {
 /// Hostile input 27: filters of many `+` cost one step per stored topic at most.
 #[test]
 fn filters_of_many_pluses_cost_no_more_than_the_topics_there_are() {
-    let mut tree = TopicTree::new();
+    let mut tree = TopicTree::default();
     for levels in 1..=256 {
-        tree.insert(&["a"].repeat(levels).join("/"), levels);
-        tree.insert(&["b"].repeat(levels).join("/"), levels);
+        insert(&mut tree, &["a"].repeat(levels).join("/"), levels);
+        insert(&mut tree, &["b"].repeat(levels).join("/"), levels);
     }
     for levels in [1, 128, 256, 1_024] {
         let pluses = ["+"].repeat(levels).join("/");
@@ -190,21 +229,21 @@ fn the_deepest_topics_take_no_stack() {
         let mut tree = tree_of([slashes.as_str(), "/", "a"]);
         assert_eq!(matched(&tree, "#").len(), 3);
         assert_eq!(matched(&tree, &(["+"].repeat(30_000).join("/") + "/#")), core::slice::from_ref(&slashes));
-        assert_eq!(tree.remove(&slashes), Some(0));
-        assert_eq!(tree.iter().map(|(topic, _)| topic).collect::<Vec<_>>(), ["/", "a"]);
+        assert_eq!(remove(&mut tree, &slashes), Some(0));
+        assert_eq!(tree.entries_from("").map(|(message, _)| message.topic()).collect::<Vec<_>>(), ["/", "a"]);
     });
 }
 
 #[test]
 fn filters_agree_with_a_map_over_a_changing_set() {
-    let (mut tree, mut map) = (TopicTree::new(), BTreeMap::new());
+    let (mut tree, mut map) = (TopicTree::default(), BTreeMap::new());
     let topics = topics(LEVELS, 3);
     for round in 0..5 {
         for (n, topic) in topics.iter().enumerate().skip(round).step_by(3) {
-            assert_eq!(tree.insert(topic, n), map.insert(topic.clone(), n));
+            assert_eq!(insert(&mut tree, topic, n), map.insert(topic.clone(), n));
         }
         for topic in topics.iter().skip(2 * round).step_by(5) {
-            assert_eq!(tree.remove(topic), map.remove(topic));
+            assert_eq!(remove(&mut tree, topic), map.remove(topic));
         }
         for filter in filters(LEVELS, 2) {
             let expected: Vec<&String> = map.keys().filter(|topic| filter_matches(&filter, topic)).collect();
