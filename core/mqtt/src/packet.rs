@@ -2,8 +2,6 @@
 
 mod filters;
 
-pub use filters::{SubscribeFilterIter, UnsubscribeFilterIter};
-
 use crate::property::Properties;
 use crate::reason::Reason;
 use alloc::borrow::Cow;

@@ -78,8 +78,11 @@ impl<'a> SubscribeFilters<'a> {
     }
 
     /// The filters in their order.
-    pub const fn iter(&self) -> SubscribeFilterIter<'a> {
-        SubscribeFilterIter { reader: Reader::new(self.raw), left: self.count }
+    pub fn iter(&self) -> impl ExactSizeIterator<Item = SubscribeFilter<'a>> + use<'a> {
+        let mut reader = Reader::new(self.raw);
+        // The entries are already validated, and the options of MQTT 5 are a superset of those of 3.x.
+        (0..self.count)
+            .map(move |_| read_filter(&mut reader, Version::V5).expect("the maker of the filters has checked them"))
     }
 
     /// How many filters there are.
@@ -92,38 +95,6 @@ impl<'a> SubscribeFilters<'a> {
         self.count == 0
     }
 }
-
-impl<'a> IntoIterator for &SubscribeFilters<'a> {
-    type Item = SubscribeFilter<'a>;
-    type IntoIter = SubscribeFilterIter<'a>;
-
-    fn into_iter(self) -> Self::IntoIter {
-        self.iter()
-    }
-}
-
-/// Iterator of [`SubscribeFilters::iter`].
-#[derive(Clone, Debug)]
-pub struct SubscribeFilterIter<'a> {
-    reader: Reader<'a>,
-    left: u32,
-}
-
-impl<'a> Iterator for SubscribeFilterIter<'a> {
-    type Item = SubscribeFilter<'a>;
-
-    fn next(&mut self) -> Option<Self::Item> {
-        self.left = self.left.checked_sub(1)?;
-        // The entries are already validated, and the options of MQTT 5 are a superset of those of 3.x.
-        Some(read_filter(&mut self.reader, Version::V5).expect("the maker of the filters has checked them"))
-    }
-
-    fn size_hint(&self) -> (usize, Option<usize>) {
-        (self.left as usize, Some(self.left as usize))
-    }
-}
-
-impl ExactSizeIterator for SubscribeFilterIter<'_> {}
 
 impl<'a> UnsubscribeFilters<'a> {
     /// Checks the rest of an UNSUBSCRIBE.
@@ -153,8 +124,9 @@ impl<'a> UnsubscribeFilters<'a> {
     }
 
     /// The filters in their order.
-    pub const fn iter(&self) -> UnsubscribeFilterIter<'a> {
-        UnsubscribeFilterIter { reader: Reader::new(self.raw), left: self.count }
+    pub fn iter(&self) -> impl ExactSizeIterator<Item = &'a str> + use<'a> {
+        let mut reader = Reader::new(self.raw);
+        (0..self.count).map(move |_| reader.string().expect("the maker of the filters has checked them"))
     }
 
     /// How many filters there are.
@@ -167,34 +139,3 @@ impl<'a> UnsubscribeFilters<'a> {
         self.count == 0
     }
 }
-
-impl<'a> IntoIterator for &UnsubscribeFilters<'a> {
-    type Item = &'a str;
-    type IntoIter = UnsubscribeFilterIter<'a>;
-
-    fn into_iter(self) -> Self::IntoIter {
-        self.iter()
-    }
-}
-
-/// Iterator of [`UnsubscribeFilters::iter`].
-#[derive(Clone, Debug)]
-pub struct UnsubscribeFilterIter<'a> {
-    reader: Reader<'a>,
-    left: u32,
-}
-
-impl<'a> Iterator for UnsubscribeFilterIter<'a> {
-    type Item = &'a str;
-
-    fn next(&mut self) -> Option<Self::Item> {
-        self.left = self.left.checked_sub(1)?;
-        Some(self.reader.string().expect("the maker of the filters has checked them"))
-    }
-
-    fn size_hint(&self) -> (usize, Option<usize>) {
-        (self.left as usize, Some(self.left as usize))
-    }
-}
-
-impl ExactSizeIterator for UnsubscribeFilterIter<'_> {}

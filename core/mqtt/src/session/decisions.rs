@@ -73,9 +73,7 @@ impl Session {
                 (is_open(Action::Publish, topic) && check_name(topic, &limits).is_ok())
                     .then(|| Question { action: Action::Publish, topics: [topic.into()].into() })?
             }
-            Packet::Subscribe(subscribe)
-                if subscribe.filters.iter().count() <= settings.filters_per_packet_max as usize =>
-            {
+            Packet::Subscribe(subscribe) if subscribe.filters.len() <= settings.filters_per_packet_max as usize => {
                 let parse = |full| ParsedFilter::parse(stored_form(full), &limits).ok();
                 let topics =
                     || subscribe.filters.iter().filter_map(|one| Some(checked_form(parse(one.filter)?.filter)));

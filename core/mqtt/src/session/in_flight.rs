@@ -18,7 +18,7 @@ use alloc::vec::Vec;
 use bifro_core::client::Version;
 use bifro_core::ids::InboxSeq;
 use bifro_core::message::{Message, QoS};
-use bifro_core::time::Instant;
+use bifro_core::time::{Instant, earlier};
 use core::num::NonZeroU32;
 use core::time::Duration;
 use smallvec::SmallVec;
@@ -138,11 +138,6 @@ impl Outbound {
         self.queue.is_empty()
     }
 
-    /// Bytes of queued messages.
-    pub(super) const fn queued_bytes(&self) -> usize {
-        self.queue.bytes()
-    }
-
     /// Starts the identifiers of a resumed session at `first`, to make a collision unlikely with one that only the
     /// client remembers.
     pub(super) const fn start_ids_at(&mut self, first: u16) {
@@ -231,13 +226,21 @@ impl Outbound {
                     encode(&pubrel(packet_id, Reason::SUCCESS), version, &mut wire.bytes);
                 } else {
                     let mut fanout = Fanout::of(&kept.message, now);
-                    let spec = resend_spec(version, packet_id, awaits, kept.retain, &kept.subscription_ids);
+                    let spec = PublishSpec {
+                        version,
+                        dup: true, // [MQTT-3.3.1-1]
+                        qos: if awaits == Awaits::Acknowledgement { QoS::AtLeastOnce } else { QoS::ExactlyOnce },
+                        retain: kept.retain,
+                        packet_id: Some(packet_id),
+                        alias: None,
+                        subscription_ids: &kept.subscription_ids,
+                        packet_bytes_max: 0,
+                    };
                     publishes += u32::from(fanout.append(&spec, wire));
                 }
             }
             if kept.resends < rule.times_max {
-                let due = kept.sent_at + rule.after;
-                next = Some(next.map_or(due, |next| next.min(due)));
+                next = earlier(next, Some(kept.sent_at + rule.after));
             }
         }
         self.resend_at = next;
@@ -284,26 +287,6 @@ impl Outbound {
 /// PUBREL for a message.
 pub(super) fn pubrel(packet_id: PacketId, reason: Reason) -> Packet<'static> {
     Packet::PubRel(Ack { packet_id, reason, properties: Properties::default() })
-}
-
-fn resend_spec<'a>(
-    version: Version,
-    packet_id: PacketId,
-    awaits: Awaits,
-    retain: bool,
-    subscription_ids: &'a [NonZeroU32],
-) -> PublishSpec<'a> {
-    let qos = if awaits == Awaits::Acknowledgement { QoS::AtLeastOnce } else { QoS::ExactlyOnce };
-    PublishSpec {
-        version,
-        dup: true, // [MQTT-3.3.1-1]
-        qos,
-        retain,
-        packet_id: Some(packet_id),
-        alias: None,
-        subscription_ids,
-        packet_bytes_max: 0,
-    }
 }
 
 #[cfg(test)]

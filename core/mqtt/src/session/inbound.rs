@@ -453,7 +453,7 @@ impl Session {
     }
 
     /// PUBREL: the client has released a QoS 2 message.
-    pub(super) fn handle_pubrel(&mut self, _cx: &Cx<'_>, ack: &Ack<'_>, out: &mut Outbox<'_>) {
+    pub(super) fn handle_pubrel(&mut self, ack: &Ack<'_>, out: &mut Outbox<'_>) {
         let packet_id = ack.packet_id;
         let durable = self.has_durable_inbox();
         let known = match self.inbound.as_deref_mut() {

@@ -218,7 +218,7 @@ impl Session {
             Packet::Publish(publish) => return self.handle_publish(cx, publish, out),
             Packet::PubAck(ack) => self.handle_puback(cx, ack, out),
             Packet::PubRec(ack) => self.handle_pubrec(cx, ack, out),
-            Packet::PubRel(ack) => self.handle_pubrel(cx, ack, out),
+            Packet::PubRel(ack) => self.handle_pubrel(ack, out),
             Packet::PubComp(ack) => self.handle_pubcomp(cx, ack, out),
             Packet::Subscribe(subscribe) => self.handle_subscribe(cx, subscribe, out),
             Packet::Unsubscribe(unsubscribe) => self.handle_unsubscribe(cx, unsubscribe, out),
@@ -363,7 +363,7 @@ impl Session {
     /// Bytes of queued messages.
     pub fn queued_bytes(&self) -> usize {
         let held = self.requests.as_deref().map_or(0, |requests| requests.lookups.bytes());
-        self.outbound.as_deref().map_or(0, Outbound::queued_bytes) + held
+        self.outbound.as_deref().map_or(0, |outbound| outbound.queue.bytes()) + held
     }
 
     /// The part of [`Self::queued_bytes`] that is blobs, which other sessions may hold too.

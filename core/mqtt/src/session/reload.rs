@@ -22,7 +22,7 @@ impl Session {
         }
         self.forget_permissions();
         // Queued and stored messages were accepted under the old permissions.
-        let waits = self.outbound.as_deref().is_some_and(|outbound| outbound.queued_bytes() > 0);
+        let waits = self.outbound.as_deref().is_some_and(|outbound| outbound.queue.bytes() > 0);
         self.flags.set(Flag::ChecksAll, self.flags.has(Flag::ChecksAll) || waits || self.inbox.is_some());
         if self.is_connected() && !self.redirect(cx, out) {
             self.recheck_subscriptions(cx, out);

@@ -64,7 +64,7 @@ impl Session {
             if filter.starts_with(SYS_PREFIX) {
                 out.event(self.event_of(EventKind::SubAcked, "resumed").on(&filter));
             }
-            self.subscriptions.get_or_insert_default().restore(filter, options);
+            self.subscriptions.get_or_insert_default().set(&filter, options, None);
         }
         // Permissions may have changed while the client was away.
         self.flags.set(Flag::ChecksAll, present);

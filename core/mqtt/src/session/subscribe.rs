@@ -43,7 +43,7 @@ impl Session {
         if subscribe.filters.iter().any(|filter| shares_without_local(&filter)) {
             return self.fail(cx, Violation::SharedNoLocal, out); // [MQTT5-3.8.3-4]
         }
-        let count = subscribe.filters.iter().count();
+        let count = subscribe.filters.len();
         let mut request = Request::new(Requester::Client(subscribe.packet_id), false, count, Token(self.next_token));
         let is_v5 = self.version == Version::V5;
         if count > settings.filters_per_packet_max as usize {

@@ -6,18 +6,10 @@ use crate::topic::{ParsedFilter, TopicLimits};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use bifro_core::id_table::{IdTable, fold};
-use bifro_core::limits::TOPIC_LEVELS_HARD_MAX;
 use bifro_core::ports::{GroupName, SubOptions};
 use bifro_core::settings::Resource;
 use core::hash::BuildHasher;
 use hashbrown::DefaultHashBuilder;
-
-/// Longest filter there can be, in bytes: its length has two bytes.
-const FILTER_BYTES_MAX: usize = 65_535;
-
-/// Limits that every previously accepted filter satisfies.
-const HARD_LIMITS: TopicLimits =
-    TopicLimits { bytes_max: FILTER_BYTES_MAX, levels_max: TOPIC_LEVELS_HARD_MAX, level_bytes_max: FILTER_BYTES_MAX };
 
 /// Larger tables get a hash index.
 const SCANNED_MAX: usize = 16;
@@ -110,11 +102,6 @@ impl Subscriptions {
         None
     }
 
-    /// A subscription of an earlier connection.
-    pub(super) fn restore(&mut self, full: Box<str>, options: SubOptions) {
-        self.set(&full, options, None);
-    }
-
     pub(super) fn remove(&mut self, full: &str) -> Option<Subscription> {
         let at = self.place(full)?;
         let removed = self.entries.swap_remove(at);
@@ -159,17 +146,16 @@ pub(super) fn split_filter(full: &str) -> (&str, Option<GroupName>) {
 
 /// Parses a full filter again. That cannot fail, because it was parsed at SUBSCRIBE.
 pub(super) fn parse_accepted(full: &str) -> ParsedFilter<'_> {
-    ParsedFilter::parse(full, &HARD_LIMITS).unwrap_or(ParsedFilter { group: None, filter: full, has_wildcard: false })
+    ParsedFilter::parse(full, &TopicLimits::HARD).unwrap_or(ParsedFilter {
+        group: None,
+        filter: full,
+        has_wildcard: false,
+    })
 }
 
 /// The group of a shared filter.
 pub(super) fn group_of(parsed: &ParsedFilter<'_>) -> Option<GroupName> {
     parsed.group.map(|(name, ordered)| GroupName { name: name.into(), ordered })
-}
-
-/// Whether a full filter that was accepted is shared.
-fn is_shared(full: &str) -> bool {
-    ParsedFilter::parse(full, &HARD_LIMITS).is_ok_and(|parsed| parsed.group.is_some())
 }
 
 impl Session {
@@ -201,7 +187,7 @@ impl Session {
             return;
         }
         cx.tenant.quota.release(Resource::TotalTransientSubscriptions, 1);
-        if is_shared(full) {
+        if parse_accepted(full).group.is_some() {
             cx.tenant.quota.release(Resource::TotalSharedSubscriptions, 1);
         }
     }

@@ -14,7 +14,7 @@ use bifro_core::settings::Resource;
 
 impl Session {
     pub(super) fn handle_unsubscribe(&mut self, cx: &Cx<'_>, unsubscribe: &Unsubscribe<'_>, out: &mut Outbox<'_>) {
-        let count = unsubscribe.filters.iter().count();
+        let count = unsubscribe.filters.len();
         let mut request = Request::new(Requester::Client(unsubscribe.packet_id), true, count, Token(self.next_token));
         let is_v5 = self.version == Version::V5;
         // A 3.x UNSUBACK cannot report failure, so limits apply only to MQTT 5. The work is bounded by the existing

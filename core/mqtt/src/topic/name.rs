@@ -22,6 +22,13 @@ pub struct TopicLimits {
 }
 
 impl TopicLimits {
+    /// What the protocol and the matchers can take. No tenant has higher limits.
+    pub const HARD: Self = Self {
+        bytes_max: TOPIC_BYTES_HARD_MAX,
+        levels_max: TOPIC_LEVELS_HARD_MAX,
+        level_bytes_max: TOPIC_BYTES_HARD_MAX,
+    };
+
     /// The limits of a tenant, lowered to what the protocol and the matchers can take.
     #[inline]
     pub fn of(settings: &TenantSettings) -> Self {

@@ -14,7 +14,6 @@ use super::blobs::RemoteBlob;
 use super::dist::{Digest, Note, Renewal, Reply, Request};
 use super::inbox::{WireAnswer, WireRequest};
 use bifro_core::ids::{ConnRef, NodeId, NodeIdx, ShardId, Slot};
-use bifro_core::limits::TOPIC_LEVELS_HARD_MAX;
 use bifro_core::ports::{GroupName, Lane};
 use bifro_core::version::LinkVersion;
 use bifro_mqtt::topic::{ParsedFilter, TopicLimits};
@@ -30,9 +29,7 @@ const USUAL_BYTES: usize = 448;
 
 /// Whether the text is a valid filter within the limits that apply to all tenants [MQTT-1.5.3] [MQTT5-1.5.4].
 pub(crate) fn is_filter(text: &str) -> bool {
-    let bytes_max = usize::from(u16::MAX);
-    let limits = TopicLimits { bytes_max, levels_max: TOPIC_LEVELS_HARD_MAX, level_bytes_max: bytes_max };
-    ParsedFilter::parse(text, &limits).is_ok()
+    ParsedFilter::parse(text, &TopicLimits::HARD).is_ok()
 }
 
 /// A message from the services of a shard to those of another node.

@@ -119,7 +119,7 @@ fn filters_are_walked_in_order_with_their_options() {
     assert_eq!((walked.filters.len(), walked.filters.iter().len()), (2, 2));
     assert!(!walked.filters.is_empty());
     assert!(walked.filters.iter().eq(filters));
-    assert_eq!((&walked.filters).into_iter().skip(1).len(), 1);
+    assert_eq!(walked.filters.iter().skip(1).len(), 1);
 }
 
 #[test]
@@ -148,7 +148,7 @@ fn sixty_four_thousand_filters_are_decoded() {
     let Packet::Unsubscribe(walked) = decoded(&bytes, Version::V311) else { panic!("an UNSUBSCRIBE") };
     assert_eq!((walked.filters.len(), walked.filters.iter().len()), (65_536, 65_536));
     assert!(walked.filters.iter().all(|filter| filter == "a/b"));
-    assert_eq!((&walked.filters).into_iter().count(), 65_536);
+    assert_eq!(walked.filters.iter().count(), 65_536);
     assert!(!walked.filters.is_empty());
 }
 
