@@ -202,8 +202,7 @@ fn run(
         }
     };
     let alarm = Arc::new(OnceLock::new());
-    // SAFETY: `gettid` has no arguments and cannot fail. glibc has a wrapper only from 2.30.
-    let thread = ShardThread { id: unsafe { libc::syscall(libc::SYS_gettid) } as libc::pid_t, alarm: alarm.clone() };
+    let thread = ShardThread { id: rustix::thread::gettid().as_raw_pid(), alarm: alarm.clone() };
     // A closed channel means that another shard failed to start.
     if ready.send(Ok((shard, thread))).is_err() || started.recv().is_err() {
         return;

@@ -6,6 +6,7 @@ mod executors;
 pub use cgroup::Throttling;
 pub use executors::{Executors, ExecutorsConfig, SHARD_PANIC_EXIT_CODE, ShardThread, SpawnError, spawn_executors};
 
+use rustix::thread::{CpuSet, sched_getaffinity};
 use std::collections::BTreeSet;
 use std::path::Path;
 
@@ -13,13 +14,9 @@ use std::path::Path;
 pub fn usable_cpus() -> Vec<usize> {
     let online = std::fs::read_to_string("/sys/devices/system/cpu/online").ok().and_then(|list| parse_list(&list));
     let admitted = affinity();
-    match online {
-        Some(online) => {
-            let both: Vec<usize> = admitted.iter().copied().filter(|cpu| online.contains(cpu)).collect();
-            if both.is_empty() { admitted } else { both }
-        }
-        None => admitted,
-    }
+    let is_online = |cpu: &usize| online.as_ref().is_none_or(|online| online.contains(cpu));
+    let both: Vec<usize> = admitted.iter().copied().filter(is_online).collect();
+    if both.is_empty() { admitted } else { both }
 }
 
 /// How many shards to run: one per usable CPU, but not more than the cgroup's CPU quota allows (rounded up).
@@ -50,20 +47,14 @@ fn shards_for(cpus: usize, quota_millicpus: Option<u64>) -> u16 {
 
 /// The CPUs in this thread's affinity mask.
 fn affinity() -> Vec<usize> {
-    // SAFETY: a mask of zeroes is an empty set.
-    let mut mask: libc::cpu_set_t = unsafe { std::mem::zeroed() };
-    // SAFETY: the size passed is that of the mask.
-    let known = unsafe { libc::sched_getaffinity(0, size_of::<libc::cpu_set_t>(), &raw mut mask) } == 0;
-    if !known {
+    match sched_getaffinity(None) {
+        Ok(mask) => (0..CpuSet::MAX_CPU).filter(|&cpu| mask.is_set(cpu)).collect(),
         // The host has more CPUs than the mask can hold. Fall back to their count.
-        return (0..std::thread::available_parallelism().map_or(1, usize::from)).collect();
+        Err(_) => (0..std::thread::available_parallelism().map_or(1, usize::from)).collect(),
     }
-    let bits = 8 * size_of::<libc::cpu_set_t>();
-    // SAFETY: the index stays below the number of bits of the mask.
-    (0..bits).filter(|cpu| unsafe { libc::CPU_ISSET(*cpu, &mask) }).collect()
 }
 
-/// Restricts the calling thread to `cpu`.
+/// Restricts the calling thread to `cpu`, which may be beyond what a [`CpuSet`] holds.
 fn pin_thread(cpu: usize) -> std::io::Result<()> {
     const BITS: usize = libc::c_ulong::BITS as usize;
     let mut mask: Vec<libc::c_ulong> = vec![0; cpu / BITS + 1];

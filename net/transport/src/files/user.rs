@@ -4,8 +4,7 @@ use std::path::PathBuf;
 
 /// The effective user id of this process.
 pub(super) fn effective() -> u32 {
-    // SAFETY: it has no arguments and cannot fail.
-    unsafe { libc::geteuid() }
+    rustix::process::geteuid().as_raw()
 }
 
 /// The user's name and number; the number alone if this machine does not list the name.

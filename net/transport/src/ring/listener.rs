@@ -3,7 +3,7 @@
 use socket2::{Domain, Protocol, SockAddr, Socket, Type};
 use std::io;
 use std::net::SocketAddr;
-use std::os::fd::{AsRawFd, OwnedFd};
+use std::os::fd::OwnedFd;
 use std::os::unix::fs::{FileTypeExt, PermissionsExt};
 use std::path::Path;
 
@@ -33,10 +33,7 @@ pub fn listener_unix(path: &Path, mode: u32, backlog: i32) -> io::Result<OwnedFd
     remove_stale(path)?;
     let socket = Socket::new(Domain::UNIX, Type::STREAM, None)?;
     // Linux gives the file the mode of the socket's inode, less the umask: it is never more open than `mode`.
-    // SAFETY: no pointers involved.
-    if unsafe { libc::fchmod(socket.as_raw_fd(), mode) } != 0 {
-        return Err(io::Error::last_os_error());
-    }
+    rustix::fs::fchmod(&socket, mode.into())?;
     socket.bind(&SockAddr::unix(path)?)?;
     std::fs::set_permissions(path, std::fs::Permissions::from_mode(mode))?;
     socket.listen(backlog)?;

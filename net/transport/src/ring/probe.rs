@@ -3,6 +3,7 @@
 use super::RingConfig;
 use super::buffers::Buffers;
 use super::uring::Uring;
+use rustix::thread::{SecureComputingMode, secure_computing_mode};
 use std::io;
 
 const SYSTEM_CALLS: [(&str, libc::c_long); 3] = [
@@ -100,8 +101,7 @@ impl Host {
 }
 
 fn has_seccomp_filter() -> bool {
-    // SAFETY: this option takes no pointers.
-    unsafe { libc::prctl(libc::PR_GET_SECCOMP) != 0 }
+    secure_computing_mode() != Ok(SecureComputingMode::Disabled)
 }
 
 /// Fails unless a child process survives the system call. systemd's `SystemCallFilter` kills the caller by default.
