@@ -57,7 +57,7 @@ pub(super) fn verifier(
         builder = builder.allow_unauthenticated();
     }
     let verifier = builder.build().map_err(|error| authorities.fault(error.to_string()))?;
-    Ok((Arc::new(NamingVerifier(verifier)), terms))
+    Ok((Arc::new(ReviewedVerifier { chains: verifier, review: record_refused }), terms))
 }
 
 /// Verifies a revocation list's signature if its issuer is among `authorities`.
@@ -114,20 +114,34 @@ pub(super) fn take_refused() -> Option<String> {
 }
 
 /// Records the subject of a rejected certificate.
-#[derive(Debug)]
-struct NamingVerifier(Arc<dyn ClientCertVerifier>);
+fn record_refused(certificate: &CertificateDer<'_>, verdict: Verdict) -> Verdict {
+    verdict.inspect_err(|_| {
+        let subject = X509Certificate::from_der(certificate).map(|(_, one)| one.subject().to_string());
+        REFUSED.set(subject.ok().map(|subject| subject.chars().take(SUBJECT_CHARS_MAX).collect()));
+    })
+}
 
-impl ClientCertVerifier for NamingVerifier {
+/// The outcome of verifying a client's certificate.
+pub(crate) type Verdict = Result<ClientCertVerified, rustls::Error>;
+
+/// Verifies as `chains` does, and passes the verdict on the client's own certificate through `review`.
+#[derive(Debug)]
+pub(crate) struct ReviewedVerifier {
+    pub(crate) chains: Arc<dyn ClientCertVerifier>,
+    pub(crate) review: fn(&CertificateDer<'_>, Verdict) -> Verdict,
+}
+
+impl ClientCertVerifier for ReviewedVerifier {
     fn offer_client_auth(&self) -> bool {
-        self.0.offer_client_auth()
+        self.chains.offer_client_auth()
     }
 
     fn client_auth_mandatory(&self) -> bool {
-        self.0.client_auth_mandatory()
+        self.chains.client_auth_mandatory()
     }
 
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        self.0.root_hint_subjects()
+        self.chains.root_hint_subjects()
     }
 
     fn verify_client_cert(
@@ -135,11 +149,8 @@ impl ClientCertVerifier for NamingVerifier {
         end_entity: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
-    ) -> Result<ClientCertVerified, rustls::Error> {
-        self.0.verify_client_cert(end_entity, intermediates, now).inspect_err(|_| {
-            let subject = X509Certificate::from_der(end_entity).map(|(_, one)| one.subject().to_string());
-            REFUSED.set(subject.ok().map(|subject| subject.chars().take(SUBJECT_CHARS_MAX).collect()));
-        })
+    ) -> Verdict {
+        (self.review)(end_entity, self.chains.verify_client_cert(end_entity, intermediates, now))
     }
 
     fn verify_tls12_signature(
@@ -148,7 +159,7 @@ impl ClientCertVerifier for NamingVerifier {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.0.verify_tls12_signature(message, cert, dss)
+        self.chains.verify_tls12_signature(message, cert, dss)
     }
 
     fn verify_tls13_signature(
@@ -157,10 +168,10 @@ impl ClientCertVerifier for NamingVerifier {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.0.verify_tls13_signature(message, cert, dss)
+        self.chains.verify_tls13_signature(message, cert, dss)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.0.supported_verify_schemes()
+        self.chains.supported_verify_schemes()
     }
 }

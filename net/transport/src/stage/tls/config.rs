@@ -12,7 +12,7 @@ use bifro_core::credentials::{Fingerprint, Reliance};
 use rustls::crypto::{CryptoProvider, ring};
 use rustls::server::NoServerSessionStorage;
 use rustls::sign::CertifiedKey;
-use rustls::{NamedGroup, ServerConfig, SupportedProtocolVersion, version};
+use rustls::{NamedGroup, ServerConfig, version};
 use std::ops::RangeInclusive;
 use std::sync::{Arc, PoisonError, RwLock};
 use thiserror::Error;
@@ -217,15 +217,22 @@ pub fn load(source: &TlsSource) -> Result<ListenerTls, TlsConfigError> {
         terms.push(term);
         doubts.extend(warning);
     }
-    let certificates = Arc::new(by_name(certificates)?);
+    if !(1..=CERTIFICATES_MAX).contains(&certificates.len()) {
+        return Err(TlsConfigError::CertificateCount { count: certificates.len() });
+    }
+    let certificates = Arc::new(CertificatesByName(certificates));
     let (verifier, lists) = clients::verifier(&source.client_auth, &source.revocation, &provider)?;
     terms.extend(lists);
     // A resumed session would not verify the client's certificate again: it may have expired since, or been revoked.
     let gives_tickets = !source.no_tickets && !verifier.offer_client_auth();
     let ticketer = gives_tickets.then(ring::Ticketer::new).transpose().map_err(TlsConfigError::Provider)?;
+    let versions: &[_] = match source.minimum {
+        TlsVersion::Tls12 => &[&version::TLS13, &version::TLS12],
+        TlsVersion::Tls13 => &[&version::TLS13],
+    };
     let configure = |provider| {
         let mut config = ServerConfig::builder_with_provider(provider)
-            .with_protocol_versions(versions(source.minimum))
+            .with_protocol_versions(versions)
             .map_err(TlsConfigError::Provider)?
             .with_client_cert_verifier(verifier.clone())
             .with_cert_resolver(certificates.clone());
@@ -255,25 +262,6 @@ pub fn load(source: &TlsSource) -> Result<ListenerTls, TlsConfigError> {
     });
     let ticket_secret = gives_tickets.then(|| TicketSecret::new(&private_keys));
     Ok(ListenerTls { config, offer, ticket_secret, terms: terms.into(), doubts, source: Arc::new(source.clone()) })
-}
-
-static FROM_TLS12: [&SupportedProtocolVersion; 2] = [&version::TLS13, &version::TLS12];
-static FROM_TLS13: [&SupportedProtocolVersion; 1] = [&version::TLS13];
-
-const fn versions(minimum: TlsVersion) -> &'static [&'static SupportedProtocolVersion] {
-    match minimum {
-        TlsVersion::Tls12 => &FROM_TLS12,
-        TlsVersion::Tls13 => &FROM_TLS13,
-    }
-}
-
-fn by_name(certificates: Vec<Arc<CertifiedKey>>) -> Result<CertificatesByName, TlsConfigError> {
-    let count = certificates.len();
-    let mut certificates = certificates.into_iter();
-    match certificates.next() {
-        Some(default) if count <= CERTIFICATES_MAX => Ok(CertificatesByName::new(default, certificates.collect())),
-        _ => Err(TlsConfigError::CertificateCount { count }),
-    }
 }
 
 fn certified_key(

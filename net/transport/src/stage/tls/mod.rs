@@ -24,6 +24,7 @@ mod x25519;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use clients::{ReviewedVerifier, Verdict};
 pub use config::{
     CERTIFICATES_MAX, CertificateSource, ClientAuth, ListenerTls, RECORD_BYTES, Revocation, TlsCell, TlsConfigError,
     TlsSource, TlsVersion, load,

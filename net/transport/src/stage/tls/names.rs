@@ -6,27 +6,16 @@ use rustls::server::{ClientHello, ParsedCertificate, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 use std::sync::Arc;
 
-/// A default certificate and others with names of their own.
+/// A listener's certificates. The first is the default.
 #[derive(Debug)]
-pub(super) struct CertificatesByName {
-    default: Arc<CertifiedKey>,
-    others: Vec<Arc<CertifiedKey>>,
-}
-
-impl CertificatesByName {
-    pub(super) const fn new(default: Arc<CertifiedKey>, others: Vec<Arc<CertifiedKey>>) -> Self {
-        Self { default, others }
-    }
-}
+pub(super) struct CertificatesByName(pub(super) Vec<Arc<CertifiedKey>>);
 
 impl ResolvesServerCert for CertificatesByName {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        let wanted = hello.server_name().filter(|_| !self.others.is_empty());
+        let wanted = hello.server_name().filter(|_| self.0.len() > 1);
         let wanted = wanted.and_then(|name| ServerName::try_from(name).ok());
-        let chosen = wanted.and_then(|name| {
-            std::iter::once(&self.default).chain(&self.others).find(|certificate| is_valid_for(certificate, &name))
-        });
-        Some(Arc::clone(chosen.unwrap_or(&self.default)))
+        let chosen = wanted.and_then(|name| self.0.iter().find(|certificate| is_valid_for(certificate, &name)));
+        chosen.or(self.0.first()).cloned()
     }
 }
 
