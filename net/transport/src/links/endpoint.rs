@@ -315,14 +315,13 @@ impl Links {
         self.counters.datagrams_received += 1;
         if Echo::decode(Echo::PROBE, &datagram).is_some_and(|echo| echo.nonce == self.config.me.nonce) {
             datagram[..Echo::ANSWER.len()].copy_from_slice(&Echo::ANSWER);
-            return self.socket.reply(arrival, &datagram);
+            return self.socket.reply(arrival.source, &datagram);
         }
         if let Some(echo) = Echo::decode(Echo::ANSWER, &datagram) {
             return (self.on_answer)(echo);
         }
         let Some((hop, header)) = Header::decode(&datagram) else {
-            let source = Source { remote: arrival.remote, local_ip: arrival.local_ip, ecn: arrival.ecn };
-            return self.handle_quic(now, source, None, datagram);
+            return self.handle_quic(now, arrival.source, None, datagram);
         };
         if self.handle_wrapped(now, hop, header, datagram).is_none() {
             self.counters.datagrams_ignored += 1;

@@ -8,6 +8,7 @@
 
 use super::secret::PROOF_BYTES;
 use bifro_core::ids::{ClusterId, NodeId, ShardId};
+use bytes::Buf;
 
 /// First bytes of a link.
 const MAGIC: [u8; 2] = *b"bl";
@@ -70,20 +71,14 @@ pub(super) fn is_valid_prefix(prefix: &[u8]) -> bool {
 /// Decodes a greeting and its proof. Returns `None` if the header or a field is invalid.
 pub(super) fn decode(frame: &[u8; FRAME_BYTES]) -> Option<(Hello, &[u8])> {
     let (header, payload) = frame.split_at(HEADER_BYTES);
-    let (proof, rest) = is_valid_prefix(header).then(|| payload.split_at(PROOF_BYTES))?;
-    let (cluster, rest) = rest.split_first_chunk()?;
-    let (node, rest) = rest.split_first_chunk()?;
-    let (nonce, rest) = rest.split_first_chunk()?;
-    let (starts, rest) = rest.split_first_chunk()?;
-    let (shard, rest) = rest.split_first_chunk()?;
-    let (shards, _) = rest.split_first_chunk()?;
+    let (proof, mut rest) = is_valid_prefix(header).then(|| payload.split_at(PROOF_BYTES))?;
     let hello = Hello {
-        cluster: Some(ClusterId(u64::from_le_bytes(*cluster))).filter(|cluster| cluster.0 != 0),
-        node: NodeId(u64::from_le_bytes(*node)),
-        nonce: u64::from_le_bytes(*nonce),
-        starts: u32::from_le_bytes(*starts),
-        shard: ShardId(u16::from_le_bytes(*shard)),
-        shards: u16::from_le_bytes(*shards),
+        cluster: Some(ClusterId(rest.get_u64_le())).filter(|cluster| cluster.0 != 0),
+        node: NodeId(rest.get_u64_le()),
+        nonce: rest.get_u64_le(),
+        starts: rest.get_u32_le(),
+        shard: ShardId(rest.get_u16_le()),
+        shards: rest.get_u16_le(),
     };
     (hello.shard.0 < hello.shards).then_some((hello, proof))
 }

@@ -90,11 +90,6 @@ impl Blocks {
         }
     }
 
-    /// Discards all queued messages.
-    pub fn clear(&mut self) {
-        *self = Self::default();
-    }
-
     fn finish_block(&mut self) {
         if !self.last.is_empty() {
             self.full.push_back(self.last.split().freeze());
@@ -265,9 +260,7 @@ mod tests {
             true
         });
         assert_eq!(got, [&b"one"[..], b"two", b"three", b"four"]);
-        blocks.push(&[0; 1000]);
-        blocks.clear();
-        assert_eq!((blocks.queued(), blocks.capacity()), (0, 0));
+        assert_eq!(blocks.queued(), 0);
     }
 
     #[test]

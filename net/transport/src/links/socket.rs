@@ -20,9 +20,7 @@ pub(super) struct Source {
 /// Consecutive datagrams from one sender, each of `stride` bytes. The last may be shorter.
 #[derive(Debug)]
 pub(super) struct Arrival {
-    pub(super) remote: SocketAddr,
-    pub(super) local_ip: Option<IpAddr>,
-    pub(super) ecn: Option<EcnCodepoint>,
+    pub(super) source: Source,
     pub(super) bytes: BytesMut,
     pub(super) stride: usize,
 }
@@ -84,13 +82,9 @@ impl Socket {
             Err(error) => return Err(error),
         };
         arrivals.extend(meta[..count].iter().zip(&slices).filter(|(meta, _)| meta.len > 0).map(|(meta, slice)| {
-            Arrival {
-                remote: meta.addr,
-                local_ip: meta.dst_ip,
-                ecn: meta.ecn.and_then(|ecn| EcnCodepoint::from_bits(ecn as u8)),
-                bytes: BytesMut::from(&slice[..meta.len]),
-                stride: meta.stride.max(1),
-            }
+            let ecn = meta.ecn.and_then(|ecn| EcnCodepoint::from_bits(ecn as u8));
+            let source = Source { remote: meta.addr, local_ip: meta.dst_ip, ecn };
+            Arrival { source, bytes: BytesMut::from(&slice[..meta.len]), stride: meta.stride.max(1) }
         }));
         Ok(count == RECEIVED_AT_ONCE)
     }
@@ -117,7 +111,7 @@ impl Socket {
     }
 
     /// As [`Self::answer`], with a datagram that is not QUIC.
-    pub(super) fn reply(&self, to: &Arrival, bytes: &[u8]) {
+    pub(super) fn reply(&self, to: Source, bytes: &[u8]) {
         let (destination, src_ip) = (to.remote, to.local_ip);
         self.answer(&Transmit { destination, ecn: None, size: bytes.len(), segment_size: None, src_ip }, bytes);
     }

@@ -90,8 +90,7 @@ struct Frame {
 impl Frames {
     /// Takes `bytes` from the client, appends payload of data frames to `app` and answers to control frames to `net`.
     pub(super) fn receive(&mut self, bytes: &[u8], app: &mut Vec<u8>, net: &mut Vec<u8>) -> Result<(), FrameViolation> {
-        let mut pong = None;
-        let result = self.decode(bytes, app, &mut pong, net);
+        let result = self.decode(bytes, app, net);
         if let Err(violation) = result {
             self.write_close(&violation.close_code().to_be_bytes(), net);
         }
@@ -108,13 +107,8 @@ impl Frames {
         self.peer_closed
     }
 
-    fn decode(
-        &mut self,
-        mut rest: &[u8],
-        app: &mut Vec<u8>,
-        pong: &mut Option<Vec<u8>>,
-        net: &mut Vec<u8>,
-    ) -> Result<(), FrameViolation> {
+    fn decode(&mut self, mut rest: &[u8], app: &mut Vec<u8>, net: &mut Vec<u8>) -> Result<(), FrameViolation> {
+        let mut pong = None;
         while !self.closed {
             let frame = match self.frame.take() {
                 Some(frame) => Some(frame),
@@ -127,7 +121,7 @@ impl Frames {
                 break;
             }
             match frame.control {
-                Some((Control::Ping, payload)) => *pong = Some(payload),
+                Some((Control::Ping, payload)) => pong = Some(payload),
                 Some((Control::Close, payload)) => {
                     check_close(&payload)?;
                     self.peer_closed = true;
@@ -136,7 +130,7 @@ impl Frames {
                 Some((Control::Pong | Control::Reserved(_), _)) | None => {}
             }
         }
-        if let Some(payload) = pong.take().filter(|_| !self.closed) {
+        if let Some(payload) = pong.filter(|_| !self.closed) {
             write_frame(OpCode::Control(Control::Pong), &payload, net);
         }
         Ok(())

@@ -78,10 +78,10 @@ fn status(request: &[u8]) -> (Result<(), WsError>, String) {
     (whole.0, text.lines().next().unwrap_or_default().to_owned())
 }
 
-fn refused(request: &[u8], refusal: UpgradeRefusal) {
+fn refused(request: &[u8], refusal: UpgradeRefusal, code: u16) {
     let (result, line) = status(request);
     assert_eq!(result, Err(WsError::Upgrade(refusal)));
-    assert!(line.starts_with(&format!("HTTP/1.1 {} ", refusal.status())), "{line}");
+    assert!(line.starts_with(&format!("HTTP/1.1 {code} ")), "{line}");
 }
 
 fn violation(bytes: &[u8], expected: FrameViolation) {
@@ -117,32 +117,32 @@ fn the_subprotocol_mqtt_is_chosen_if_offered_and_else_the_first_older_name() {
 fn a_wrong_subprotocol_or_none_is_refused() {
     for offered in ["", "Sec-WebSocket-Protocol: \r\n", "Sec-WebSocket-Protocol: MQTT, amqp\r\n"] {
         let request = upgrade_request("/mqtt", &format!("Sec-WebSocket-Version: 13\r\n{offered}"));
-        refused(&request, UpgradeRefusal::Subprotocol);
+        refused(&request, UpgradeRefusal::Subprotocol, 400);
     }
 }
 
 #[test]
 fn requests_that_are_not_a_websocket_upgrade_of_the_right_path_are_refused() {
-    refused(&upgrade_request("/other", GOOD), UpgradeRefusal::Path);
-    refused(&upgrade_request("/mqtt/", GOOD), UpgradeRefusal::Path);
-    refused(&upgrade_request("/mqtt", &GOOD.replace("13", "8")), UpgradeRefusal::Version);
-    refused(&upgrade_request("/mqtt", "Sec-WebSocket-Protocol: mqtt\r\n"), UpgradeRefusal::Version);
-    refused(b"GET /mqtt HTTP/1.1\r\nHost: localhost\r\n\r\n", UpgradeRefusal::NoUpgrade);
-    refused(b"GET /mqtt HTTP/1.0\r\nHost: localhost\r\n\r\n", UpgradeRefusal::Malformed);
-    refused(b"GET /mqtt\r\n\r\n", UpgradeRefusal::Malformed);
-    refused(b"POST /mqtt HTTP/1.1\r\n", UpgradeRefusal::Method);
+    refused(&upgrade_request("/other", GOOD), UpgradeRefusal::Path, 404);
+    refused(&upgrade_request("/mqtt/", GOOD), UpgradeRefusal::Path, 404);
+    refused(&upgrade_request("/mqtt", &GOOD.replace("13", "8")), UpgradeRefusal::Version, 426);
+    refused(&upgrade_request("/mqtt", "Sec-WebSocket-Protocol: mqtt\r\n"), UpgradeRefusal::Version, 426);
+    refused(b"GET /mqtt HTTP/1.1\r\nHost: localhost\r\n\r\n", UpgradeRefusal::NoUpgrade, 426);
+    refused(b"GET /mqtt HTTP/1.0\r\nHost: localhost\r\n\r\n", UpgradeRefusal::Malformed, 400);
+    refused(b"GET /mqtt\r\n\r\n", UpgradeRefusal::Malformed, 400);
+    refused(b"POST /mqtt HTTP/1.1\r\n", UpgradeRefusal::Method, 405);
     let short_key = String::from_utf8(upgrade_request("/mqtt", GOOD)).expect("text").replace("dGhl", "");
-    refused(short_key.as_bytes(), UpgradeRefusal::Malformed);
+    refused(short_key.as_bytes(), UpgradeRefusal::Malformed, 400);
 }
 
 #[test]
 fn a_request_longer_than_allowed_is_refused_at_the_limit() {
     let mut request = upgrade_request("/mqtt", &format!("{GOOD}X-Long: {}\r\n", "x".repeat(UPGRADE_BYTES_MAX)));
-    refused(&request, UpgradeRefusal::TooLong);
+    refused(&request, UpgradeRefusal::TooLong, 431);
     request.truncate(UPGRADE_BYTES_MAX - 1);
     assert_eq!(feed(&mut fresh(ws_config()), &request, 100), (Ok(()), Vec::new(), Vec::new()));
     let many = "X: y\r\n".repeat(200);
-    refused(&upgrade_request("/mqtt", &format!("{GOOD}{many}")), UpgradeRefusal::TooLong);
+    refused(&upgrade_request("/mqtt", &format!("{GOOD}{many}")), UpgradeRefusal::TooLong, 431);
 }
 
 /// TLS, or plain MQTT, on the WebSocket port.

@@ -23,7 +23,7 @@ const METHOD: &[u8] = b"GET ";
 /// Subprotocol names for MQTT. The first is standard; older clients use the others.
 const SUBPROTOCOLS: [&str; 3] = ["mqtt", "mqttv3.1", "mqttv3.1.1"];
 
-/// Why an upgrade was refused; each is answered with an HTTP response of [`UpgradeRefusal::status`].
+/// Why an upgrade was refused; each is answered with an HTTP error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum UpgradeRefusal {
     /// Not an HTTP/1.1 request, or without a valid WebSocket key.
@@ -53,18 +53,6 @@ pub enum UpgradeRefusal {
 }
 
 impl UpgradeRefusal {
-    /// The HTTP status that answers it.
-    pub const fn status(self) -> u16 {
-        match self {
-            Self::Malformed | Self::Subprotocol => 400,
-            Self::Origin => 403,
-            Self::Path => 404,
-            Self::Method => 405,
-            Self::NoUpgrade | Self::Version => 426,
-            Self::TooLong => 431,
-        }
-    }
-
     /// The complete HTTP response.
     const fn response(self) -> &'static [u8] {
         match self {
