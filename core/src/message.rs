@@ -58,7 +58,24 @@ pub struct MessageView<'a> {
     pub publisher: PublisherKey,
 }
 
-impl MessageView<'_> {
+impl<'a> MessageView<'a> {
+    /// A message without properties, sender, expiry and flags.
+    pub const fn new(topic: &'a str, payload: &'a [u8], qos: QoS, publisher: PublisherKey) -> Self {
+        Self {
+            topic,
+            properties: &[],
+            payload,
+            blob: None,
+            sender: &[],
+            qos,
+            retain: false,
+            is_will: false,
+            was_delayed: false,
+            expiry_at: None,
+            publisher,
+        }
+    }
+
     /// The size of the payload, also if it is not loaded.
     #[inline]
     pub fn payload_bytes(&self) -> usize {

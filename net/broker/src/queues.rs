@@ -100,20 +100,7 @@ impl Broker {
         (topic, payload): &(String, Vec<u8>),
         principal: Principal,
     ) {
-        let (qos, publisher) = (QoS::AtLeastOnce, PublisherKey::PRESENCE);
-        let view = MessageView {
-            topic,
-            properties: &[],
-            payload,
-            blob: None,
-            sender: &[],
-            qos,
-            retain: false,
-            is_will: false,
-            was_delayed: false,
-            expiry_at: None,
-            publisher,
-        };
+        let view = MessageView::new(topic, payload, QoS::AtLeastOnce, PublisherKey::PRESENCE);
         self.with_sender((tenant, client), &view, |this, view| {
             this.route(Event::Announce { tenant, view, client, principal })
         });

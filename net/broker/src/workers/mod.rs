@@ -86,21 +86,8 @@ impl Workers {
         append_sender(properties, entry.received_at_us, entry.client_id, entry.user);
         add(properties, "bifro-delivery", &delivery);
         let expiry_at = entry.expires_at_us.map(|at| calendar.moment(Instant::from_micros(at)));
-        let (PartitionEntry { topic, payload, qos, .. }, publisher) = (*entry, PublisherKey::NOBODY);
-        MessageView {
-            topic,
-            properties,
-            payload,
-            blob: None,
-            sender: &[],
-            qos,
-            retain: false,
-            is_will: false,
-            was_delayed: false,
-            expiry_at,
-            publisher,
-        }
-        .to_message()
+        let view = MessageView::new(entry.topic, entry.payload, entry.qos, PublisherKey::NOBODY);
+        MessageView { properties, expiry_at, ..view }.to_message()
     }
 }
 
