@@ -173,6 +173,10 @@ fn frame(kind: u8, bytes: usize, batch: &mut Blocks, write: impl FnOnce(&mut Byt
     });
 }
 
+fn put_numbers(kind: u8, numbers: &[u64], batch: &mut Blocks) {
+    frame(kind, size_of_val(numbers), batch, |block| numbers.iter().for_each(|&number| block.put_u64_le(number)));
+}
+
 /// Size of a string's length prefix.
 const TEXT_BYTES: usize = 2;
 
@@ -344,9 +348,7 @@ fn put_message(forward: &Forward<'_>, now: Instant, block: &mut BytesMut) {
 
 /// Appends a [`Frame::Taken`].
 pub(super) fn put_taken(publishes: &[u64], batch: &mut Blocks) {
-    frame(TAKEN, size_of_val(publishes), batch, |block| {
-        publishes.iter().for_each(|&publish| block.put_u64_le(publish))
-    });
+    put_numbers(TAKEN, publishes, batch);
 }
 
 /// Appends a [`Frame::Forget`].
@@ -379,10 +381,7 @@ pub(super) fn put_inquire(publish: u64, inquiry: &Inquiry, batch: &mut Blocks) {
 
 /// Appends a [`Frame::Barrier`].
 pub(super) fn put_barrier(publish: u64, publisher: PublisherKey, batch: &mut Blocks) {
-    frame(BARRIER, 2 * size_of::<u64>(), batch, |block| {
-        block.put_u64_le(publish);
-        block.put_u64_le(publisher.0);
-    });
+    put_numbers(BARRIER, &[publish, publisher.0], batch);
 }
 
 /// Appends a [`Frame::Found`].
@@ -411,7 +410,7 @@ pub(super) fn put_paced(publish: u64, is_behind: bool, batch: &mut Blocks) {
 
 /// Appends a [`Frame::Progress`].
 pub(super) fn put_progress(publish: u64, batch: &mut Blocks) {
-    frame(PROGRESS, size_of::<u64>(), batch, |block| block.put_u64_le(publish));
+    put_numbers(PROGRESS, &[publish], batch);
 }
 
 /// Appends a [`Frame::Missed`].
@@ -424,23 +423,17 @@ pub(super) fn put_missed(publish: u64, range: RangeIdx, batch: &mut Blocks) {
 
 /// Appends a [`Frame::AskDate`].
 pub(super) fn put_ask_date(asked_at: Instant, batch: &mut Blocks) {
-    frame(ASK_DATE, size_of::<u64>(), batch, |block| block.put_u64_le(asked_at.as_micros()));
+    put_numbers(ASK_DATE, &[asked_at.as_micros()], batch);
 }
 
 /// Appends a [`Frame::Date`].
 pub(super) fn put_date(asked_at: Instant, date: Instant, batch: &mut Blocks) {
-    frame(DATE, 2 * size_of::<u64>(), batch, |block| {
-        block.put_u64_le(asked_at.as_micros());
-        block.put_u64_le(date.as_micros());
-    });
+    put_numbers(DATE, &[asked_at.as_micros(), date.as_micros()], batch);
 }
 
 /// Appends a [`Frame::Gap`].
 pub(super) fn put_gap(at: Instant, sent_at: Instant, batch: &mut Blocks) {
-    frame(GAP, 2 * size_of::<u64>(), batch, |block| {
-        block.put_u64_le(at.as_micros());
-        block.put_u64_le(sent_at.as_micros());
-    });
+    put_numbers(GAP, &[at.as_micros(), sent_at.as_micros()], batch);
 }
 
 /// Omits the group, which the frame names separately.

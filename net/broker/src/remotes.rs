@@ -146,7 +146,7 @@ impl Remotes {
     /// `None` if the node is not alive.
     pub(super) fn state(&self, node: NodeIdx) -> Option<LinkState> {
         let to = self.links.get(&Via::To(node))?;
-        Some(LinkState { version: to.version, is_full: to.batch.queued() > NODE_QUEUE_BYTES })
+        Some(LinkState { is_up: to.version.is_some(), is_full: to.batch.queued() > NODE_QUEUE_BYTES })
     }
 
     pub(super) fn send_request(

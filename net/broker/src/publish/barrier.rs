@@ -95,7 +95,7 @@ impl Router {
         for node in
             self.live_nodes().into_iter().filter(|node| to_nodes && destinations.nodes & bit(node.0 as usize) != 0)
         {
-            if driver.link(node).is_some_and(|link| link.is_up()) {
+            if driver.link(node).is_some_and(|link| link.is_up) {
                 parts += u32::from(self.ask_node(node, NodeRequest::Barrier(publisher), Open::Barrier(id), driver));
             }
         }

@@ -11,7 +11,6 @@ use bifro_core::round::Standing;
 use bifro_core::tenant::TenantCtx;
 use bifro_core::time::Instant;
 use bifro_mqtt::session::{PublishToken, Published};
-use bifro_transport::links::LinkVersion;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -120,16 +119,9 @@ pub(crate) struct Qos2Publish {
 /// The link from this shard to a live node.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LinkState {
-    /// `None` while it is down.
-    pub(crate) version: Option<LinkVersion>,
+    pub(crate) is_up: bool,
     /// Its queue takes no more messages.
     pub(crate) is_full: bool,
-}
-
-impl LinkState {
-    pub(crate) const fn is_up(self) -> bool {
-        self.version.is_some()
-    }
 }
 
 /// The rest of the shard. It must not call the router back from here.

@@ -190,7 +190,7 @@ impl Router {
         let Some(link) = driver.link(node) else { return };
         let part = self.open_part(ack, driver);
         // Only a message whose publisher waits is queued for a link that is down.
-        if link.is_full || !link.is_up() && part.is_none() || is_too_large(forward.view) {
+        if link.is_full || !link.is_up && part.is_none() || is_too_large(forward.view) {
             self.metrics.forwards_failed.add(1);
             return match part {
                 Some(id) if is_too_large(forward.view) => self.part_done(id, Err(PortError::QuotaExceeded), driver),
@@ -218,7 +218,7 @@ impl Router {
         driver: &mut impl Driver,
     ) -> bool {
         let (view, group) = (&offer.message.view(), &offer.group);
-        if driver.link(node).is_none_or(|link| !link.is_up() || link.is_full) || is_too_large(view) {
+        if driver.link(node).is_none_or(|link| !link.is_up || link.is_full) || is_too_large(view) {
             return false;
         }
         self.metrics.forwarded.add(1);

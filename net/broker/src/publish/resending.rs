@@ -151,7 +151,7 @@ fn is_reachable(to: Destination, driver: &impl Driver) -> bool {
     let is_moving = matches!(to, Destination::Range(range) if cluster.is_in_transfer(range));
     let is_linked = |node| match driver.link(node) {
         _ if node == NodeIdx::HERE => true,
-        Some(link) => link.is_up() && !link.is_full,
+        Some(link) => link.is_up && !link.is_full,
         // The connections of a dead node need nothing more.
         None => matches!(to, Destination::Node(_)),
     };

@@ -23,7 +23,6 @@ use bifro_core::round::Standing;
 use bifro_core::settings::{Quota, QuotaLimits, TenantSettings};
 use bifro_core::tenant::TenantCtx;
 use bifro_mqtt::session::{PublishToken, Published};
-use bifro_transport::links::LinkVersion;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -247,7 +246,7 @@ impl Bench {
             followed: 0,
             standing: Standing::Ready,
             slow_receiver: None,
-            link: LinkState { version: Some(LinkVersion::NEWEST), is_full: false },
+            link: LinkState { is_up: true, is_full: false },
             makes_blobs: true,
         };
         Self { router, driver }

@@ -83,9 +83,9 @@ fn a_barrier_goes_only_where_qos_0_has_just_gone_and_over_a_link_that_is_up() {
     assert_eq!([bench.handle(barrier()), bench.handle(Event::EndOfTurn)], [&["#2 node: barrier"][..], &[]]);
     assert!(bench.router.watch_line(PublisherKey(1), CONN));
     assert_eq!(bench.reply(2, NodeReply::Done(Ok(()))), ["resume"]);
-    bench.driver.link.version = None;
+    bench.driver.link.is_up = false;
     assert_eq!(bench.handle(barrier()), NOTHING);
-    bench.driver.link.version = Some(LinkVersion::NEWEST);
+    bench.driver.link.is_up = true;
     bench.wait(bifro_core::timing::LINE_WAIT_MAX);
     assert_eq!(bench.handle(barrier()), NOTHING);
     assert!(bench.router.is_idle() && !bench.router.has_line(PublisherKey(1)));
