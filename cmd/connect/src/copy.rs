@@ -1,7 +1,7 @@
 //! A cluster that was started from copied data directories has the ids of its original. A target would take the two
 //! for one, and skip the original's messages or end its sessions. So the copy changes every id that a target sees.
 
-use crate::{Fault, Lane, Outcome, Record, Sink};
+use crate::{Fault, OrderingKey, Outcome, Record, Sink};
 use bifro_api_types::connectors::{ConnectorConfig, ConnectorKind};
 use futures_util::future::BoxFuture;
 
@@ -36,8 +36,8 @@ impl Sink for Marked {
         Box::pin(async move { self.1.write(&marked, outcomes).await })
     }
 
-    fn lane(&self, message: &Record<'_>) -> Lane {
-        self.1.lane(message)
+    fn ordering_key(&self, message: &Record<'_>) -> OrderingKey {
+        self.1.ordering_key(message)
     }
 }
 

@@ -30,7 +30,7 @@ pub enum Limit {
     Nesting,
     /// The bytes that a condition reads.
     ConditionBytes,
-    /// The lanes that are held at once.
+    /// The ordering keys that are held at once.
     Holds,
     /// The depth of a binary payload.
     PayloadNesting,

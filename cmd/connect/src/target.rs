@@ -56,11 +56,11 @@ impl Fault {
 pub enum Outcome {
     /// Nothing is known. The record is offered again.
     Open,
-    /// The sink still waits for the answer. Other lanes go on, and the record is offered again soon.
+    /// The sink still waits for the answer. Other ordering keys go on, and the record is offered again soon.
     Pending,
     /// The target has it for good.
     Written,
-    /// The record may be the cause. A passing or standing fault holds its lane, and other lanes go on.
+    /// The record may be the cause. A passing or standing fault holds its ordering key, and other keys go on.
     Refused(Fault),
 }
 
@@ -70,15 +70,15 @@ impl From<Result<(), Fault>> for Outcome {
     }
 }
 
-/// The messages of a lane are written in order. So they all wait while one of them fails.
+/// Messages with the same ordering key are written in order. So they all wait while one of them fails.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Lane {
-    /// One lane for each key of the queue.
-    Key,
-    /// One lane for each name at the target, such as a topic.
+pub enum OrderingKey {
+    /// The key that the message has in the queue.
+    OfQueue,
+    /// A name at the target, such as a topic.
     Named(String),
-    /// The whole partition is one lane.
-    Only,
+    /// The whole partition has one key.
+    Partition,
 }
 
 /// A key of the configuration is wrong.
@@ -133,9 +133,9 @@ pub trait Sink: Send {
         outcomes: &'a mut [Outcome],
     ) -> BoxFuture<'a, Result<(), Fault>>;
 
-    /// The lane of a whole message. It must be the same each time.
-    fn lane(&self, _: &Record<'_>) -> Lane {
-        Lane::Key
+    /// The ordering key of a whole message. It must be the same each time.
+    fn ordering_key(&self, _: &Record<'_>) -> OrderingKey {
+        OrderingKey::OfQueue
     }
 }
 

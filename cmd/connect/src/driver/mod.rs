@@ -3,8 +3,8 @@
 //! A message leaves the queue only after the target has its records, or in the step that makes it a dead letter. What a
 //! write has decided is durable before the next write begins.
 
+mod holds;
 mod journal;
-mod lanes;
 mod round;
 #[cfg(test)]
 mod tests;
@@ -28,13 +28,13 @@ const LARGE_BATCH: u64 = 512;
 /// How often a lingering reader looks whether its batch is full.
 const LINGER_STEP: Duration = Duration::from_millis(100);
 
-/// After this time a round begins no more writes, so that held lanes and new messages do not wait long for each other.
+/// After this time a round begins no more writes, so that held keys and new messages do not wait long for each other.
 const ROUND_TIME: Duration = Duration::from_secs(1);
 
 /// How often a reader turns to its partition in a long pause. So it notices a skip, a purge or a successor.
 const WATCH_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Each write in a row that achieves nothing adds this to the pause, which spares a target that fails in all lanes.
+/// Each write in a row that achieves nothing adds this to the pause, which spares a target that fails for all keys.
 const VAIN_PAUSE_STEP: Duration = Duration::from_millis(2);
 const VAIN_PAUSE_MAX: Duration = Duration::from_millis(250);
 
@@ -132,26 +132,26 @@ struct Driver<'a> {
 }
 
 impl Driver<'_> {
-    /// New messages and held lanes take turns.
+    /// New messages and held keys take turns.
     async fn run(mut self) -> Result<Infallible, Deposed> {
         let (partition, epoch) = (self.partition, self.epoch);
         self.load_births().await?;
         let mut news = Box::pin(fetch(partition, epoch, Position::default()));
         loop {
-            let retry_at = self.progress.lanes.next_retry(Instant::now()).map(|(at, _)| at);
+            let retry_at = self.progress.holds.next_retry(Instant::now()).map(|(at, _)| at);
             tokio::select! {
                 biased;
-                fetched = &mut news, if !self.progress.lanes.is_full() => {
+                fetched = &mut news, if !self.progress.holds.is_full() => {
                     self.round(fetched?).await?;
-                    if self.progress.lanes.is_full() {
+                    if self.progress.holds.is_full() {
                         partition.count(Limit::Holds);
                     }
-                    news.set(fetch(partition, epoch, self.progress.lanes.front()));
+                    news.set(fetch(partition, epoch, self.progress.holds.front()));
                 }
                 () = sleep_until(retry_at.unwrap_or_else(Instant::now)), if retry_at.is_some() => {}
             }
             let now = Instant::now();
-            if let Some((_, place)) = self.progress.lanes.next_retry(now).filter(|&(at, _)| at <= now) {
+            if let Some((_, place)) = self.progress.holds.next_retry(now).filter(|&(at, _)| at <= now) {
                 self.round(fetch(partition, epoch, place).await?).await?;
             }
         }
@@ -164,10 +164,10 @@ impl Driver<'_> {
             return self.pause(WATCH_INTERVAL).await;
         }
         if batch.from > asked {
-            self.progress.lanes.drop_before(Instant::now(), batch.from);
+            self.progress.holds.drop_before(Instant::now(), batch.from);
             self.stored_head = self.stored_head.max(batch.from);
         }
-        self.progress.lanes.begin(Instant::now(), batch.from);
+        self.progress.holds.begin(Instant::now(), batch.from);
         let (messages, end) = self.progress.open_messages(self.plan, &batch);
         let mut round = Round::new(self.plan, self.sink, &mut self.progress, &messages, end);
         self.progress.watch.take_news().into_iter().for_each(|findings| self.partition.observe(findings));
@@ -200,11 +200,11 @@ impl Driver<'_> {
     async fn deliver(&mut self, round: &mut Round<'_>) -> Result<Duration, Deposed> {
         let began = Instant::now();
         while !round.records.is_empty() && began.elapsed() < ROUND_TIME {
-            let records = &round.records[..round.offered(&self.progress.lanes).min(self.at_once)];
+            let records = &round.records[..round.offered(&self.progress.holds).min(self.at_once)];
             let mut outcomes = vec![Outcome::Open; records.len()];
             self.outage = self.sink.write(records, &mut outcomes).await.err();
             let half = reopen_group(&mut outcomes);
-            let has_progress = round.apply(Instant::now(), &mut self.progress.lanes, outcomes) > 0;
+            let has_progress = round.apply(Instant::now(), &mut self.progress.holds, outcomes) > 0;
             self.at_once = half.unwrap_or(self.at_once.saturating_mul(if has_progress { 2 } else { 1 }));
             self.settle(round).await?;
             if has_progress {
@@ -231,7 +231,7 @@ impl Driver<'_> {
             round.exceeded.drain(..).for_each(|limit| self.partition.count(limit));
         }
         let outage = self.outage.clone().filter(|_| !round.records.is_empty());
-        self.partition.report(outage.or_else(|| self.progress.lanes.fault()));
+        self.partition.report(outage.or_else(|| self.progress.holds.fault()));
         Ok(())
     }
 

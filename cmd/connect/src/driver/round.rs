@@ -1,10 +1,10 @@
 //! A *round*: the messages of one read, from their selection to their settlement. No I/O and no clock.
 
 use super::Plan;
-use super::lanes::Lanes;
+use super::holds::Holds;
 use crate::decode::Decoder;
 use crate::select::Watch;
-use crate::{Decoded, Fault, Lane, Limit, Outcome, Record, Sink};
+use crate::{Decoded, Fault, Limit, OrderingKey, Outcome, Record, Sink};
 use bifro_core::ids::keyed_hash;
 use bifro_core::queue::{Batch, Entries, Note, PartitionEntry, Position, Settlement};
 use std::collections::{BTreeMap, BTreeSet};
@@ -27,7 +27,7 @@ const REASON_CHARACTERS_MAX: usize = 1_000;
 
 /// What outlasts a round. Only the note and the births also outlast the reader.
 pub(super) struct Progress {
-    pub(super) lanes: Lanes,
+    pub(super) holds: Holds,
     pub(super) note: Note,
     pub(super) decoder: Decoder,
     pub(super) watch: Watch,
@@ -72,7 +72,7 @@ pub(super) struct Message<'a> {
 impl Progress {
     pub(super) fn new(plan: &Plan, note: Note) -> Self {
         let (decoder, watch) = (Decoder::new(&plan.config), plan.selection.watch(&plan.config));
-        Self { lanes: Lanes::new(plan.patience), note, decoder, watch, begun: BTreeMap::new(), round_size: RECORDS_MAX }
+        Self { holds: Holds::new(plan.patience), note, decoder, watch, begun: BTreeMap::new(), round_size: RECORDS_MAX }
     }
 
     /// Adapts the size of rounds to whether the target has kept up with the last one.
@@ -83,7 +83,7 @@ impl Progress {
 
     /// The first open messages of a batch, and the place behind them.
     pub(super) fn open_messages<'a>(&mut self, plan: &Plan, batch: &'a Batch) -> (Vec<Message<'a>>, Position) {
-        let (mut messages, mut place, head) = (Vec::new(), batch.from, self.lanes.head());
+        let (mut messages, mut place, head) = (Vec::new(), batch.from, self.holds.head());
         let mut room = (self.round_size * DECODED_BYTES_PER_RECORD).max(plan.batch * DECODED_BYTES_PER_BATCHED_RECORD);
         for (entry, behind) in batch.iter() {
             if room == 0 {
@@ -103,8 +103,9 @@ impl Progress {
 
 struct Slot<'a> {
     message: &'a Message<'a>,
-    lane: u64,
-    /// Its records without an outcome. `None` if its lane is not admitted.
+    /// The hash of its ordering key.
+    key: u64,
+    /// Its records without an outcome. `None` if its key is not admitted.
     open: Option<usize>,
     tally: Tally,
 }
@@ -140,13 +141,13 @@ impl<'a> Round<'a> {
                 round.end = message.place;
                 break;
             }
-            let lane = match sink.lane(&message.decoded.whole()) {
-                Lane::Key => keyed_hash(0, &[plan.share.key(message.entry.topic).as_bytes()]),
-                Lane::Named(name) => keyed_hash(1, &[name.as_bytes()]),
-                Lane::Only => 0,
+            let key = match sink.ordering_key(&message.decoded.whole()) {
+                OrderingKey::OfQueue => keyed_hash(0, &[plan.share.key(message.entry.topic).as_bytes()]),
+                OrderingKey::Named(name) => keyed_hash(1, &[name.as_bytes()]),
+                OrderingKey::Partition => 0,
             };
-            let mut slot = Slot { message, lane, open: None, tally: Tally::default() };
-            if progress.lanes.admits(lane) {
+            let mut slot = Slot { message, key, open: None, tally: Tally::default() };
+            if progress.holds.admits(key) {
                 slot.tally = progress.begun.remove(&message.place).unwrap_or_default();
                 examined +=
                     plan.selection.select(&message.decoded, message.only.as_ref(), &mut progress.watch, &mut selected);
@@ -168,40 +169,40 @@ impl<'a> Round<'a> {
     }
 
     /// How many records the next write may have. A suspect goes alone, so that it spoils no batch.
-    pub(super) fn offered(&self, lanes: &Lanes) -> usize {
+    pub(super) fn offered(&self, holds: &Holds) -> usize {
         match self.owners.first().map(|&owner| &self.slots[owner]) {
-            Some(first) if lanes.is_suspect(first.lane) => self.owners.partition_point(|&it| it == self.owners[0]),
+            Some(first) if holds.is_suspect(first.key) => self.owners.partition_point(|&it| it == self.owners[0]),
             _ => self.records.len(),
         }
     }
 
     /// Takes the outcomes of the first records. Returns how many of them are final.
-    pub(super) fn apply(&mut self, now: Instant, lanes: &mut Lanes, outcomes: Vec<Outcome>) -> usize {
+    pub(super) fn apply(&mut self, now: Instant, holds: &mut Holds, outcomes: Vec<Outcome>) -> usize {
         let (mut outcomes, mut finals) = (outcomes.into_iter(), 0);
         for (record, owner) in take(&mut self.records).into_iter().zip(take(&mut self.owners)) {
             let slot = &mut self.slots[owner];
-            let (lane, place) = (slot.lane, slot.message.place);
+            let (key, place) = (slot.key, slot.message.place);
             let outcome = match outcomes.next().unwrap_or(Outcome::Open) {
                 // What has overtaken a failed record is written again later, so that the last record stays the last.
-                _ if !lanes.admits(lane) => continue,
+                _ if !holds.admits(key) => continue,
                 Outcome::Open => {
                     self.records.push(record);
                     self.owners.push(owner);
                     continue;
                 }
                 Outcome::Pending => {
-                    lanes.wait(now, lane);
+                    holds.wait(now, key);
                     continue;
                 }
                 Outcome::Written => {
-                    lanes.pass(lane, place);
+                    holds.pass(key, place);
                     Ok(())
                 }
                 Outcome::Refused(Fault::Bad(reason) | Fault::BadAmong(reason)) => {
-                    lanes.release(lane);
+                    holds.release(key);
                     Err(reason)
                 }
-                Outcome::Refused(fault) if lanes.fail(now, lane, place, &fault) => {
+                Outcome::Refused(fault) if holds.fail(now, key, place, &fault) => {
                     Err(format!("it has failed while other messages passed: {fault}"))
                 }
                 Outcome::Refused(_) => continue,
@@ -213,15 +214,15 @@ impl<'a> Round<'a> {
         }
         // A sink may have left a record open before one that has failed.
         let open = take(&mut self.records).into_iter().zip(take(&mut self.owners));
-        (self.records, self.owners) = open.filter(|&(_, owner)| lanes.admits(self.slots[owner].lane)).unzip();
+        (self.records, self.owners) = open.filter(|&(_, owner)| holds.admits(self.slots[owner].key)).unzip();
         finals
     }
 
     /// What the partition must store, unless nothing has changed since its head was `stored_head`.
     pub(super) fn settle(&mut self, progress: &mut Progress, stored_head: Position) -> Option<Settlement> {
         let mut open = self.slots.iter().filter(|slot| slot.open != Some(0));
-        progress.lanes.advance(open.clone().map(|slot| (slot.lane, slot.message.place)), self.end);
-        let (upto, mut dead) = (progress.lanes.head(), Vec::new());
+        progress.holds.advance(open.clone().map(|slot| (slot.key, slot.message.place)), self.end);
+        let (upto, mut dead) = (progress.holds.head(), Vec::new());
         if self.complete.is_empty() && upto <= stored_head {
             return None;
         }
@@ -267,7 +268,7 @@ impl<'a> Round<'a> {
     }
 
     pub(super) fn finish(self, now: Instant, progress: &mut Progress) {
-        self.owners.iter().for_each(|&owner| progress.lanes.pass_turn(now, self.slots[owner].lane));
+        self.owners.iter().for_each(|&owner| progress.holds.pass_turn(now, self.slots[owner].key));
         for Slot { message, open, tally, .. } in self.slots {
             if open != Some(0) && !(tally.written.is_empty() && tally.bad.is_empty()) {
                 progress.begun.insert(message.place, tally);

@@ -1,6 +1,6 @@
-//! Rounds and lanes against a modelled partition and target, in virtual time.
+//! Rounds and holds against a modelled partition and target, in virtual time.
 
-use super::lanes::HOLDS_MAX;
+use super::holds::HOLDS_MAX;
 use super::*;
 use bifro_core::ids::keyed_hash;
 use bifro_core::queue::{Entries, EntryId, PartitionEntry};
@@ -56,13 +56,13 @@ impl Model {
         let batch =
             Batch { from, chunks: self.log[from.chunk as usize..].iter().take(self.sizes.0).cloned().collect() };
         if from > asked {
-            self.progress.lanes.drop_before(self.now, from);
+            self.progress.holds.drop_before(self.now, from);
         }
-        self.progress.lanes.begin(self.now, from);
+        self.progress.holds.begin(self.now, from);
         let (messages, end) = self.progress.open_messages(&self.plan, &batch);
         let mut round = Round::new(&self.plan, &ByKey, &mut self.progress, &messages, end);
         let (mut outcomes, mut stopped) = (Vec::new(), std::collections::HashSet::new());
-        for record in round.records.iter().take(round.offered(&self.progress.lanes).min(self.sizes.1)) {
+        for record in round.records.iter().take(round.offered(&self.progress.holds).min(self.sizes.1)) {
             let outcome = if stopped.contains(record.topic) { Outcome::Open } else { target(record) };
             match outcome {
                 Outcome::Written => self.written.push((record.topic.to_owned(), number(record))),
@@ -70,7 +70,7 @@ impl Model {
             }
             outcomes.push(outcome);
         }
-        round.apply(self.now, &mut self.progress.lanes, outcomes);
+        round.apply(self.now, &mut self.progress.holds, outcomes);
         if let Some(settlement) = round.settle(&mut self.progress, self.stored.upto) {
             assert!(settlement.upto >= self.stored.upto);
             self.dead.extend(settlement.dead.iter().map(|letter| letter.id.number));
@@ -82,8 +82,8 @@ impl Model {
     fn run(&mut self, steps: u32, mut target: impl FnMut(&Record<'_>) -> Outcome) {
         for _ in 0..steps {
             self.now += STEP;
-            self.round(self.progress.lanes.front(), &mut target);
-            if let Some((_, place)) = self.progress.lanes.next_retry(self.now).filter(|&(at, _)| at <= self.now) {
+            self.round(self.progress.holds.front(), &mut target);
+            if let Some((_, place)) = self.progress.holds.next_retry(self.now).filter(|&(at, _)| at <= self.now) {
                 self.round(place, &mut target);
             }
         }
@@ -159,11 +159,11 @@ fn the_messages_behind_a_poisonous_one_are_not_blamed() {
 }
 
 #[test]
-fn at_the_limit_of_held_lanes_further_ones_wait() {
+fn at_the_limit_of_held_keys_further_ones_wait() {
     let mut model = Model::new((4_096, usize::MAX));
     (0..HOLDS_MAX + 10).for_each(|key| model.publish(&key.to_string()));
     model.run(6, |_| fails_if(true));
-    assert_eq!(model.progress.lanes.front().messages, HOLDS_MAX as u64);
+    assert_eq!(model.progress.holds.front().messages, HOLDS_MAX as u64);
     model.now += Duration::from_secs(5);
     model.run(10, |_| Outcome::Written);
     assert_eq!((model.backlog(), model.written.len()), (0, 2 * (HOLDS_MAX + 10)));
@@ -181,7 +181,7 @@ fn rounds_shrink_for_a_slow_target_and_grow_again() {
 }
 
 #[test]
-fn a_lane_that_never_catches_up_leaves_turns_to_older_ones() {
+fn a_key_that_never_catches_up_leaves_turns_to_older_ones() {
     let mut model = Model::new((10, 2));
     model.publish("quiet");
     for step in 0..1_000 {

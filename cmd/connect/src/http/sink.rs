@@ -81,8 +81,8 @@ impl Poster {
                     return Some(fault);
                 }
             };
-            let holds_lane = *outcome == Outcome::Pending || has_failed(outcome);
-            if holds_lane || is_down.load(Ordering::Relaxed) || began.elapsed() >= WRITE_TIME {
+            let holds_key = *outcome == Outcome::Pending || has_failed(outcome);
+            if holds_key || is_down.load(Ordering::Relaxed) || began.elapsed() >= WRITE_TIME {
                 break;
             }
         }

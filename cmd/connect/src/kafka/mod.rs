@@ -13,6 +13,7 @@ use client::{Access, Client};
 use futures_util::future::BoxFuture;
 use record::{Incoming, Outgoing};
 use std::sync::Arc;
+use tokio::task::JoinSet;
 
 struct KafkaTarget {
     client: Client,
@@ -28,8 +29,8 @@ pub(crate) fn target(config: &ConnectorConfig) -> Result<Arc<dyn Target>, Config
 
 impl Target for KafkaTarget {
     fn open(self: Arc<Self>, context: Context) -> Box<dyn Sink> {
-        let source = context.inlet.clone().map(|inlet| tokio::spawn(source::run(self.clone(), inlet, context)));
-        Box::new(sink::KafkaSink::new(self, source))
+        let source = context.inlet.clone().map(|inlet| source::run(self.clone(), inlet, context));
+        Box::new(sink::KafkaSink::new(self, JoinSet::from_iter(source)))
     }
 
     fn probe(&self) -> BoxFuture<'_, Result<(), Fault>> {

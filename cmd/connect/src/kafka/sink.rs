@@ -6,7 +6,7 @@
 use super::KafkaTarget;
 use super::client::{Access, Client, fault, is_about_topic, is_missing};
 use super::record::RECORD_BYTES_MAX;
-use crate::{Fault, Lane, Outcome, Record, Sink};
+use crate::{Fault, OrderingKey, Outcome, Record, Sink};
 use bytes::BytesMut;
 use futures_util::future::BoxFuture;
 use krafka::admin::{AdminClient, ConfigResource, DescribeConfigsOptions};
@@ -17,7 +17,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::runtime::Handle;
-use tokio::task::JoinHandle;
+use tokio::task::JoinSet;
 
 /// Long enough that the producer sends nothing before a write is complete and flushed.
 const LINGER: Duration = Duration::from_millis(500);
@@ -44,7 +44,8 @@ pub(super) struct KafkaSink {
     window: usize,
     /// A topic was missing or denied. From then on topics are looked up first, because the producer waits for them.
     is_wary: bool,
-    source: Option<JoinHandle<()>>,
+    /// Dropping it ends the task that reads the `incoming` topics.
+    _source: JoinSet<()>,
 }
 
 struct Connection {
@@ -55,8 +56,8 @@ struct Connection {
 }
 
 impl KafkaSink {
-    pub(super) const fn new(target: Arc<KafkaTarget>, source: Option<JoinHandle<()>>) -> Self {
-        Self { target, connection: None, window: 1, is_wary: false, source }
+    pub(super) const fn new(target: Arc<KafkaTarget>, source: JoinSet<()>) -> Self {
+        Self { target, connection: None, window: 1, is_wary: false, _source: source }
     }
 
     /// Renders as many records as fit into a batch, and refuses those that cannot be sent.
@@ -135,14 +136,8 @@ impl Sink for KafkaSink {
         Box::pin(self.write_batch(records, outcomes))
     }
 
-    fn lane(&self, message: &Record<'_>) -> Lane {
-        self.target.outgoing.topic(message).map_or(Lane::Key, Lane::Named)
-    }
-}
-
-impl Drop for KafkaSink {
-    fn drop(&mut self) {
-        self.source.iter().for_each(JoinHandle::abort);
+    fn ordering_key(&self, message: &Record<'_>) -> OrderingKey {
+        self.target.outgoing.topic(message).map_or(OrderingKey::OfQueue, OrderingKey::Named)
     }
 }
 

@@ -9,7 +9,7 @@ use super::subscriptions::Subscriptions;
 use super::window::{Blame, Offer, STATUS_ID, Window};
 use super::wire::{Transfer, Wire};
 use super::{Bridge, now_us};
-use crate::{Backoff, CONNECTOR_CLIENT_PREFIX, Context, Fault, Lane, Outcome, Record, Sink, target};
+use crate::{Backoff, CONNECTOR_CLIENT_PREFIX, Context, Fault, OrderingKey, Outcome, Record, Sink, target};
 use bifro_core::message::QoS;
 use bifro_mqtt::codec::{AckKind, DecodeError};
 use bifro_mqtt::packet::{Disconnect, Packet};
@@ -96,8 +96,8 @@ impl Sink for BridgeSink {
         })
     }
 
-    fn lane(&self, message: &Record<'_>) -> Lane {
-        self.bridge.mapping.far_topic(message).map_or(Lane::Key, Lane::Named)
+    fn ordering_key(&self, message: &Record<'_>) -> OrderingKey {
+        self.bridge.mapping.far_topic(message).map_or(OrderingKey::OfQueue, OrderingKey::Named)
     }
 }
 

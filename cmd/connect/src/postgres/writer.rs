@@ -2,7 +2,7 @@
 
 use super::session::{Session, Written};
 use super::{Postgres, faults};
-use crate::{Context, Fault, Lane, Outcome, Record, RecordId, Sink};
+use crate::{Context, Fault, OrderingKey, Outcome, Record, RecordId, Sink};
 use futures_util::future::BoxFuture;
 use std::sync::Arc;
 
@@ -105,7 +105,7 @@ impl Sink for Writer {
         })
     }
 
-    fn lane(&self, _: &Record<'_>) -> Lane {
-        Lane::Only
+    fn ordering_key(&self, _: &Record<'_>) -> OrderingKey {
+        OrderingKey::Partition
     }
 }

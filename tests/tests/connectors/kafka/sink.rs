@@ -250,18 +250,18 @@ fn compression_tombstones_and_properties_are_used_only_if_asked_for() {
 #[test]
 fn a_missing_or_denied_topic_holds_only_itself() {
     let Some(kafka) = Kafka::shared() else { return };
-    kafka.allow(AclResourceType::Topic, "lane.denied", AclOperation::Describe);
-    ["lane.good", "lane.denied"].into_iter().for_each(|topic| kafka.create(topic, &[]));
-    let keys = format!("{ALL}partitions = 1\ntopic = 'lane.${{topic}}'\n{}", login("plain"));
-    let (node, topics) = (nodes::one(&connector("lanes", kafka.login, &keys), &[]), ["denied", "missing", "good"]);
+    kafka.allow(AclResourceType::Topic, "held.denied", AclOperation::Describe);
+    ["held.good", "held.denied"].into_iter().for_each(|topic| kafka.create(topic, &[]));
+    let keys = format!("{ALL}partitions = 1\ntopic = 'held.${{topic}}'\n{}", login("plain"));
+    let (node, topics) = (nodes::one(&connector("holds", kafka.login, &keys), &[]), ["denied", "missing", "good"]);
     publish(&node, ["1", "2"].into_iter().flat_map(|payload| topics.map(|topic| (topic, payload))));
-    nodes::until("the good topic has all", || kafka.read("lane.good").len() == 2);
-    until_state(&node, "lanes", "held", "topic lane.");
-    kafka.create("lane.missing", &[]);
-    kafka.allow(AclResourceType::Topic, "lane.denied", AclOperation::Write);
-    until_empty(&node, "lanes");
+    nodes::until("the good topic has all", || kafka.read("held.good").len() == 2);
+    until_state(&node, "holds", "held", "topic held.");
+    kafka.create("held.missing", &[]);
+    kafka.allow(AclResourceType::Topic, "held.denied", AclOperation::Write);
+    until_empty(&node, "holds");
     for topic in topics {
-        assert_eq!(values(&kafka.read(&format!("lane.{topic}"))), ["1", "2"], "{topic}");
+        assert_eq!(values(&kafka.read(&format!("held.{topic}"))), ["1", "2"], "{topic}");
     }
 }
 
