@@ -128,18 +128,18 @@ fn put_clear(version: bifro_core::client::Version, topic: &str, out: &mut Vec<u8
 /// If the broker cannot be reached or does not answer.
 pub fn session(options: &SessionOptions, stop: &AtomicBool) -> Outcome {
     on_this_thread(&options.load, async {
-        let lanes = || (0..options.publishers).map(|number| Lane { options, number });
-        try_join_all(lanes().map(Lane::subscribe)).await?;
+        let publishers = || (0..options.publishers).map(|number| Publisher { options, number });
+        try_join_all(publishers().map(Publisher::subscribe)).await?;
         let begin = Instant::now();
-        try_join_all(lanes().map(Lane::fill)).await?;
+        try_join_all(publishers().map(Publisher::fill)).await?;
         let queued_s = begin.elapsed().as_secs_f64();
-        let drained = try_join_all(lanes().map(|lane| lane.drain(stop))).await?;
+        let drained = try_join_all(publishers().map(|publisher| publisher.drain(stop))).await?;
         let (mut findings, mut latency) = (Findings::default(), latency_histogram());
         for (found, took) in drained.iter().flatten() {
             findings.add(found);
             latency.saturating_record(took.as_nanos() as u64);
         }
-        let drained_s = drained.iter().map(|lane| lane.iter().map(|(_, took)| took.as_secs_f64()).sum());
+        let drained_s = drained.iter().map(|sessions| sessions.iter().map(|(_, took)| took.as_secs_f64()).sum());
         let lost = |found: &Findings| u64::from(options.messages).saturating_sub(found.received - found.duplicates);
         Ok(Report {
             scenario: "session".into(),
@@ -157,12 +157,12 @@ pub fn session(options: &SessionOptions, stop: &AtomicBool) -> Outcome {
 
 /// One publisher of `session` and its share of the sessions, which it serves one after the other.
 #[derive(Clone, Copy)]
-struct Lane<'a> {
+struct Publisher<'a> {
     options: &'a SessionOptions,
     number: u32,
 }
 
-impl Lane<'_> {
+impl Publisher<'_> {
     fn sessions(self) -> impl Iterator<Item = u32> {
         (self.number..self.options.sessions).step_by(self.options.publishers as usize)
     }

@@ -1,12 +1,12 @@
 //! `devices`: what devices do all day, with MQTT 3.1.1 and QoS 1, and what one operation costs the broker.
 //!
-//! The calling thread gives all [`crew`]s one [`Step`] at a time, and measures. No single operation has a deadline: a
+//! The calling thread gives all [`worker`]s one [`Step`] at a time, and measures. No single operation has a deadline: a
 //! slow broker passes, and a run fails when nothing has advanced for `--patience`.
 
-mod crew;
 mod ledger;
 mod line;
 mod options;
+mod worker;
 
 pub use options::{Activity, DevicesOptions};
 
@@ -55,12 +55,12 @@ struct Site {
 }
 
 impl Site {
-    /// The numbers below `count` that belong to crew `index`.
+    /// The numbers below `count` that belong to worker `index`.
     fn share(&self, index: usize, count: u32) -> impl Iterator<Item = u32> + use<> {
         (index as u32..count).step_by(self.progress.cores.len())
     }
 
-    /// The number of crews that have not finished the present step.
+    /// The number of workers that have not finished the present step.
     fn working(&self) -> MutexGuard<'_, usize> {
         self.working.lock().expect("no thread panics while it counts")
     }
@@ -112,7 +112,7 @@ pub fn run(options: &DevicesOptions, stop: &AtomicBool) -> io::Result<Report> {
     });
     let start = |index| {
         let (site, (sender, steps)) = (site.clone(), mpsc::channel());
-        (sender, std::thread::spawn(move || crew::run(index, site, &steps)))
+        (sender, std::thread::spawn(move || worker::run(index, site, &steps)))
     };
     let report = Report {
         scenario: format!("devices {:?}", options.activity).to_lowercase(),
@@ -120,14 +120,14 @@ pub fn run(options: &DevicesOptions, stop: &AtomicBool) -> io::Result<Report> {
         target_before: proc::of_all(&load.target_pids, proc::usage),
         ..Report::default()
     };
-    let (steps, crews) = (0..site.progress.cores.len()).map(start).unzip();
-    let mut run = Run { site: &site, stop, steps, crews, report };
+    let (steps, workers) = (0..site.progress.cores.len()).map(start).unzip();
+    let mut run = Run { site: &site, stop, steps, workers, report };
     let outcome = run.conduct();
     site.progress.enter(Phase::Stop);
     let mut latency = latency_histogram();
-    for crew in run.crews {
-        let of_crew = crew.join().map_err(|_| io::Error::other("a worker panicked"))??;
-        latency.add(of_crew).expect("all have the same bounds");
+    for worker in run.workers {
+        let of_worker = worker.join().map_err(|_| io::Error::other("a worker panicked"))??;
+        latency.add(of_worker).expect("all have the same bounds");
     }
     outcome.map(|()| Report { latency: Latency::from(&latency), ..run.report })
 }
@@ -136,7 +136,7 @@ struct Run<'a> {
     site: &'a Site,
     stop: &'a AtomicBool,
     steps: Vec<mpsc::Sender<Step>>,
-    crews: Vec<JoinHandle<io::Result<Histogram<u64>>>>,
+    workers: Vec<JoinHandle<io::Result<Histogram<u64>>>>,
     report: Report,
 }
 
@@ -231,7 +231,7 @@ impl Run<'_> {
 
     fn begin(&self, step: Step) {
         *self.site.working() += self.steps.len();
-        // A crew that has ended returns its error when it is joined.
+        // A worker that has ended returns its error when it is joined.
         self.steps.iter().for_each(|steps| _ = steps.send(step));
     }
 
@@ -250,7 +250,7 @@ impl Run<'_> {
         is_settled
     }
 
-    /// Returns false if the broker makes no progress, or a crew has ended. After Ctrl-C it waits a second at most.
+    /// Returns false if the broker makes no progress, or a worker has ended. After Ctrl-C it waits a second at most.
     fn wait(&self, is_done: impl Fn() -> bool) -> bool {
         let (mut seen, mut since) = (0, Instant::now());
         while !is_done() {
@@ -259,7 +259,7 @@ impl Run<'_> {
                 (seen, since) = (advances, Instant::now());
             }
             let patience = Duration::from_secs(if is_stopped { 1 } else { self.site.options.patience });
-            if since.elapsed() > patience || self.crews.iter().any(JoinHandle::is_finished) {
+            if since.elapsed() > patience || self.workers.iter().any(JoinHandle::is_finished) {
                 return false;
             }
             std::thread::sleep(TICK);

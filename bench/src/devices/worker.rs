@@ -40,7 +40,7 @@ struct Device {
     line: Option<Line>,
 }
 
-struct Crew {
+struct Worker {
     index: usize,
     site: Arc<Site>,
     transport: Transport,
@@ -64,7 +64,7 @@ pub(super) fn run(index: usize, site: Arc<Site>, steps: &mpsc::Receiver<Step>) -
     let mut runtime =
         monoio::RuntimeBuilder::<monoio::FusionDriver>::new().with_entries(4096).enable_timer().build()?;
     let own = site.share(index, site.options.devices).map(|number| Device { number, turn: 0, line: None });
-    let crew = Rc::new(Crew {
+    let worker = Rc::new(Worker {
         index,
         transport: Transport::new(&site.options.load)?,
         root: format!("bench-{}", site.options.load.seed),
@@ -76,17 +76,17 @@ pub(super) fn run(index: usize, site: Arc<Site>, steps: &mpsc::Receiver<Step>) -
         site,
     });
     runtime.block_on(async move {
-        while crew.site.progress.phase() != Phase::Stop {
+        while worker.site.progress.phase() != Phase::Stop {
             if let Ok(step) = steps.try_recv() {
-                monoio::spawn(crew.clone().execute(step));
+                monoio::spawn(worker.clone().execute(step));
             }
             sleep(TICK).await;
         }
-        Ok(crew.latency.replace(latency_histogram()))
+        Ok(worker.latency.replace(latency_histogram()))
     })
 }
 
-impl Crew {
+impl Worker {
     async fn execute(self: Rc<Self>, step: Step) {
         let Site { options, progress, .. } = &*self.site;
         match step {
@@ -117,20 +117,20 @@ impl Crew {
     }
 
     fn spawn(self: &Rc<Self>, task: impl Future<Output = Outcome> + 'static) {
-        let crew = self.clone();
-        monoio::spawn(async move { crew.check(task.await) });
+        let worker = self.clone();
+        monoio::spawn(async move { worker.check(task.await) });
     }
 
     async fn with_all_devices(self: &Rc<Self>, step: Step, at_once: usize) {
         self.waiting.swap(&self.finished);
-        let lanes: Vec<_> = (0..at_once).map(|_| monoio::spawn(self.clone().lane(step))).collect();
-        for lane in lanes {
-            lane.await;
+        let tasks: Vec<_> = (0..at_once).map(|_| monoio::spawn(self.clone().serve_devices(step))).collect();
+        for task in tasks {
+            task.await;
         }
     }
 
     /// Serves one waiting device after the other.
-    async fn lane(self: Rc<Self>, step: Step) {
+    async fn serve_devices(self: Rc<Self>, step: Step) {
         while self.site.progress.phase() < Phase::Drain {
             let Some(mut device) = self.waiting.borrow_mut().pop_front() else { return };
             let (outcome, until) = match step {
