@@ -138,11 +138,6 @@ impl Births {
         self.next
     }
 
-    /// The memory that they take, roughly.
-    pub const fn bytes(&self) -> usize {
-        self.bytes
-    }
-
     /// The table that holds for the message at `place`, which must be scanned.
     ///
     /// # Errors

@@ -216,7 +216,7 @@ fn at_the_limit_old_births_end_before_new_ones_are_refused() {
     assert!((0..1_000).all(|place| scan(births, place, None, ("NBIRTH/n", Some(0), "again"))));
     let topics = (1_000..1_100).map(|place| (place, &*format!("NBIRTH/{place}").leak()));
     let refused = topics.filter(|&(place, topic)| !scan(births, place, None, (topic, Some(0), "new"))).count();
-    assert!(refused > 0 && births.bytes() <= TABLE_BYTES_MAX);
+    assert!(refused > 0 && births.bytes <= TABLE_BYTES_MAX);
     assert!(!scan(births, 1_100, None, ("NBIRTH/n", Some(0), "other")));
     assert_eq!(name_at(births, 1_100, false, "NDATA/n"), Err(Doubt::Full));
 }
