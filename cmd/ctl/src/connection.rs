@@ -6,10 +6,9 @@ use super::tls;
 use bifro_core::client::Version;
 use bifro_core::message::QoS;
 use bifro_mqtt::codec::{DecodeOptions, decode, encode};
-use bifro_mqtt::packet::{Ack, ConnAck, Connect, Disconnect, Packet, PacketId};
+use bifro_mqtt::packet::{Ack, Connect, Disconnect, Packet, PacketId};
 use bifro_mqtt::property::Properties;
 use bifro_mqtt::reason::Reason;
-use std::fmt;
 use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;
 use std::os::linux::net::TcpStreamExt;
@@ -44,7 +43,6 @@ pub(crate) struct Connection {
     queued: Vec<u8>,
     next_packet_id: PacketId,
     last_sent: Instant,
-    keep_alive: Duration,
     limits: Limits,
 }
 
@@ -55,14 +53,19 @@ pub(crate) struct Limits {
     pub(crate) retain: bool,
     pub(crate) packet_bytes: u32,
     pub(crate) receive_maximum: u16,
+    keep_alive: Duration,
 }
 
-impl fmt::Debug for Connection {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Connection")
-            .field("server", &self.server)
-            .field("version", &self.version)
-            .finish_non_exhaustive()
+impl Limits {
+    /// What the properties of a CONNACK say, with MQTT's defaults for the rest.
+    fn of(properties: &Properties<'_>) -> Self {
+        Self {
+            qos: properties.maximum_qos().unwrap_or(QoS::ExactlyOnce),
+            retain: properties.retain_available().unwrap_or(true),
+            packet_bytes: properties.maximum_packet_size().unwrap_or(PACKET_BYTES_MAX),
+            receive_maximum: properties.receive_maximum().unwrap_or(u16::MAX),
+            keep_alive: Duration::from_secs(properties.server_keep_alive().unwrap_or(KEEP_ALIVE_S).into()),
+        }
     }
 }
 
@@ -102,13 +105,7 @@ impl Connection {
             queued: Vec::new(),
             next_packet_id: PacketId::MIN,
             last_sent: Instant::now(),
-            keep_alive: Duration::from_secs(KEEP_ALIVE_S.into()),
-            limits: Limits {
-                qos: QoS::ExactlyOnce,
-                retain: true,
-                packet_bytes: PACKET_BYTES_MAX,
-                receive_maximum: u16::MAX,
-            },
+            limits: Limits::of(&Properties::default()),
         };
         connection.handshake(options, password.as_deref())?;
         Ok(connection)
@@ -128,21 +125,16 @@ impl Connection {
         };
         self.send(&Packet::Connect(connect))?;
         let answer = self.receive("waiting for CONNACK", self.timeout, |packet| match packet {
-            Packet::ConnAck(ack) => Some(Handshake::of(ack)),
+            Packet::ConnAck(ack) => Some((ack.reason, reason_detail(&ack.properties), Limits::of(&ack.properties))),
             _ => None,
         })?;
-        match answer {
-            Some(Some(Handshake { refusal: None, limits, keep_alive_s })) => {
-                self.limits = limits;
-                self.keep_alive = Duration::from_secs(keep_alive_s.unwrap_or(KEEP_ALIVE_S).into());
-                Ok(())
-            }
-            Some(Some(Handshake { refusal: Some((reason, detail)), .. })) => {
-                Err(self.refused("the connection", Reason::of_connack(reason), detail))
-            }
-            Some(None) => Err(self.protocol("the first packet is not CONNACK")),
-            None => Err(CtlError::Timeout { server: self.server.clone(), doing: "waiting for CONNACK" }),
+        let answer = answer.ok_or_else(|| self.timed_out("waiting for CONNACK"))?;
+        let (reason, detail, limits) = answer.ok_or_else(|| self.protocol("the first packet is not CONNACK"))?;
+        if reason != Reason::SUCCESS {
+            return Err(self.refused("the connection", Reason::of_connack(reason), detail));
         }
+        self.limits = limits;
+        Ok(())
     }
 
     pub(crate) const fn version(&self) -> Version {
@@ -160,16 +152,16 @@ impl Connection {
 
     /// How long to wait before [`Connection::keep_alive`] is due.
     pub(crate) fn idle_time(&self) -> Duration {
-        if self.keep_alive.is_zero() {
+        if self.limits.keep_alive.is_zero() {
             return Duration::from_secs(3_600);
         }
-        (self.keep_alive / 2).saturating_sub(self.last_sent.elapsed()).max(Duration::from_millis(10))
+        (self.limits.keep_alive / 2).saturating_sub(self.last_sent.elapsed()).max(Duration::from_millis(10))
     }
 
     /// Sends PINGREQ if nothing else was sent for half of Keep Alive [MQTT-3.1.2-23] [MQTT5-3.1.2-20]. Returns whether
     /// it did.
     pub(crate) fn keep_alive(&mut self) -> Result<bool, CtlError> {
-        if self.keep_alive.is_zero() || self.last_sent.elapsed() < self.keep_alive / 2 {
+        if self.limits.keep_alive.is_zero() || self.last_sent.elapsed() < self.limits.keep_alive / 2 {
             return Ok(false);
         }
         self.send(&Packet::PingReq)?;
@@ -225,8 +217,8 @@ impl Connection {
         let deadline = Instant::now() + timeout;
         let options = DecodeOptions { version: Some(self.version), packet_bytes_max: PACKET_BYTES_MAX };
         loop {
-            let decoded = decode(&self.received[self.consumed..], &options)
-                .map_err(|error| CtlError::malformed(&self.server, error))?;
+            let decoded =
+                decode(&self.received[self.consumed..], &options).map_err(|error| self.protocol(&error.to_string()))?;
             if let Some((packet, length)) = decoded {
                 if let Packet::Disconnect(Disconnect { reason, properties }) = packet {
                     return Err(self.refused("to go on", reason, reason_detail(&properties)));
@@ -301,29 +293,6 @@ impl Connection {
 /// An acknowledgement that reports success.
 pub(crate) fn success(packet_id: PacketId) -> Ack<'static> {
     Ack { packet_id, reason: Reason::SUCCESS, properties: Properties::default() }
-}
-
-/// The fields of a CONNACK that the tool uses.
-struct Handshake {
-    refusal: Option<(Reason, Option<String>)>,
-    limits: Limits,
-    keep_alive_s: Option<u16>,
-}
-
-impl Handshake {
-    fn of(ack: &ConnAck<'_>) -> Self {
-        let properties = &ack.properties;
-        Self {
-            refusal: (ack.reason != Reason::SUCCESS).then(|| (ack.reason, reason_detail(properties))),
-            limits: Limits {
-                qos: properties.maximum_qos().unwrap_or(QoS::ExactlyOnce),
-                retain: properties.retain_available().unwrap_or(true),
-                packet_bytes: properties.maximum_packet_size().unwrap_or(PACKET_BYTES_MAX),
-                receive_maximum: properties.receive_maximum().unwrap_or(u16::MAX),
-            },
-            keep_alive_s: properties.server_keep_alive(),
-        }
-    }
 }
 
 /// The Reason String, or else the Server Reference.

@@ -1,7 +1,6 @@
 //! What can go wrong in `bifroctl`. Each message says what happened, where, and what to do.
 
 use bifro_access::auth::LoadError;
-use bifro_mqtt::codec::DecodeError;
 use bifro_mqtt::reason::Reason;
 use bifro_transport::links::CertificateFault;
 use std::io;
@@ -197,9 +196,5 @@ impl CtlError {
 
     pub(crate) fn output(source: io::Error) -> Self {
         if source.kind() == io::ErrorKind::BrokenPipe { Self::OutputClosed } else { Self::Output(source) }
-    }
-
-    pub(crate) fn malformed(server: &str, error: DecodeError) -> Self {
-        Self::Protocol { server: server.to_owned(), problem: error.to_string() }
     }
 }

@@ -3,18 +3,17 @@
 use super::connection::{Connection, success};
 use super::options::{ConnectOptions, parse_qos};
 use super::{Console, CtlError};
-use bifro_access::auth::LoadError;
 use bifro_access::auth::grant::PATTERN_LIMITS;
 use bifro_access::auth::source;
 use bifro_core::delayed::{DELAY_SECONDS_MAX, PREFIX};
 use bifro_core::message::QoS;
-use bifro_mqtt::codec::encode;
-use bifro_mqtt::packet::{Ack, Packet, PacketId, Publish, PublishProperties};
+use bifro_mqtt::codec::{AckKind, encode};
+use bifro_mqtt::packet::{Packet, PacketId, Publish, PublishProperties};
 use bifro_mqtt::reason::Reason;
 use bifro_mqtt::topic::check_name;
 use clap::Args;
 use std::io::{BufRead, BufReader, Read};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 /// Largest payload: what a packet holds, less the longest topic.
 const PAYLOAD_BYTES_MAX: usize = 268_435_455 - 65_535 - 16;
@@ -92,7 +91,7 @@ impl Payload {
         }
         Ok(Some(match (&self.message, &self.file) {
             (Some(message), _) => message.clone().into_bytes(),
-            (None, Some(path)) => read_file(path)?,
+            (None, Some(path)) => source::read(path, PAYLOAD_BYTES_MAX)?,
             (None, None) if self.stdin => read_all(input)?,
             (None, None) => Vec::new(),
         }))
@@ -110,10 +109,6 @@ pub(crate) fn delay(text: &str) -> Result<u64, String> {
 
 pub(crate) fn with_delay(topic: &str, seconds: Option<u64>) -> String {
     seconds.map_or_else(|| topic.to_owned(), |seconds| format!("{PREFIX}{seconds}/{topic}"))
-}
-
-fn read_file(path: &Path) -> Result<Vec<u8>, LoadError> {
-    source::read(path, PAYLOAD_BYTES_MAX)
 }
 
 fn read_all(input: &mut dyn Read) -> Result<Vec<u8>, CtlError> {
@@ -204,33 +199,25 @@ impl Publisher<'_> {
         self.connection.send_bytes(&bytes)?;
         let Some(id) = packet_id else { return Ok(true) };
         if qos == QoS::AtLeastOnce {
-            return self.wait(id, "waiting for PUBACK", |packet| match packet {
-                Packet::PubAck(ack) => Some(*ack),
-                _ => None,
-            });
+            return self.wait(id, AckKind::PubAck, "waiting for PUBACK");
         }
-        let matched = self.wait(id, "waiting for PUBREC", |packet| match packet {
-            Packet::PubRec(ack) => Some(*ack),
-            _ => None,
-        })?;
+        let matched = self.wait(id, AckKind::PubRec, "waiting for PUBREC")?;
         self.connection.send(&Packet::PubRel(success(id)))?;
-        self.wait(id, "waiting for PUBCOMP", |packet| match packet {
-            Packet::PubComp(ack) => Some(*ack),
-            _ => None,
-        })?;
+        self.wait(id, AckKind::PubComp, "waiting for PUBCOMP")?;
         Ok(matched)
     }
 
-    /// Waits for the acknowledgement that `pick` recognises. False if its reason is that nobody subscribes.
-    fn wait(
-        &mut self,
-        id: PacketId,
-        doing: &'static str,
-        pick: impl for<'p> Fn(&Packet<'p>) -> Option<Ack<'p>>,
-    ) -> Result<bool, CtlError> {
-        let answer = self.connection.receive(doing, self.connection.timeout(), |packet| {
-            let ack = pick(packet).filter(|ack| ack.packet_id == id)?;
-            Some((ack.reason, ack.properties.reason_string().map(str::to_owned)))
+    /// Waits for an acknowledgement. False if its reason is that nobody subscribes.
+    fn wait(&mut self, id: PacketId, kind: AckKind, doing: &'static str) -> Result<bool, CtlError> {
+        let answer = self.connection.receive(doing, self.connection.timeout(), |packet| match (kind, packet) {
+            (AckKind::PubAck, Packet::PubAck(ack))
+            | (AckKind::PubRec, Packet::PubRec(ack))
+            | (AckKind::PubComp, Packet::PubComp(ack))
+                if ack.packet_id == id =>
+            {
+                Some((ack.reason, ack.properties.reason_string().map(str::to_owned)))
+            }
+            _ => None,
         })?;
         match answer {
             Some(Some((reason, detail))) if reason.is_error() => {

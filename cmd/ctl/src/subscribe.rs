@@ -1,6 +1,6 @@
 //! `bifroctl sub`: subscribes, and prints the payload of each message, followed by a line break.
 
-use super::connection::Connection;
+use super::connection::{Connection, success};
 use super::options::{ConnectOptions, parse_qos};
 use super::{Console, CtlError};
 use bifro_access::auth::grant::PATTERN_LIMITS;
@@ -8,8 +8,7 @@ use bifro_core::client::Version;
 use bifro_core::message::QoS;
 use bifro_decode::PAYLOAD_BYTES_MAX;
 use bifro_decode::sparkplug::Viewer;
-use bifro_mqtt::codec::encode;
-use bifro_mqtt::packet::{Ack, Packet, PacketId, Publish, SubAck, Subscribe, SubscribeFilter, SubscribeFilters};
+use bifro_mqtt::packet::{Packet, PacketId, Publish, SubAck, Subscribe, SubscribeFilter, SubscribeFilters};
 use bifro_mqtt::property::Properties;
 use bifro_mqtt::reason::Reason;
 use bifro_mqtt::topic::ParsedFilter;
@@ -45,14 +44,12 @@ pub(crate) struct SubscribeArgs {
 
 /// The result of handling a packet from the broker.
 enum Received {
-    /// SUBACK, with the index and reason code of each refused filter.
-    SubAck(Vec<(usize, Reason)>),
-    /// PUBLISH, printed unless it is a duplicate, with the acknowledgement to send.
-    Message { printed: bool, reply: Vec<u8> },
-    /// A packet that only needs this reply.
-    Reply(Vec<u8>),
-    /// PINGRESP.
-    Pong,
+    /// SUBACK that grants all filters.
+    Granted,
+    /// SUBACK, with the index and reason code of the first refused filter.
+    Refused(usize, Reason),
+    /// PUBLISH, PUBREL or PINGRESP, with the acknowledgement to send.
+    Handled(Option<Packet<'static>>),
     /// A packet that is not valid in this state.
     Unexpected,
 }
@@ -63,14 +60,13 @@ impl SubscribeArgs {
             ParsedFilter::parse(filter, &PATTERN_LIMITS)
                 .map_err(|error| CtlError::Usage(format!("{filter:?} is not a topic filter ({error})")))?;
         }
-        if self.no_retained && self.connect.version() != bifro_core::client::Version::V5 {
+        if self.no_retained && self.connect.version() != Version::V5 {
             return Err(CtlError::Usage("--no-retained needs MQTT 5".to_owned()));
         }
         let mut connection = Connection::open(&self.connect)?;
         self.subscribe(&mut connection)?;
         Subscriber {
             args: self,
-            version: connection.version(),
             subscribed: false,
             printed: 0,
             awaiting_pubrel: HashSet::new(),
@@ -100,7 +96,6 @@ impl SubscribeArgs {
 
 struct Subscriber<'a> {
     args: &'a SubscribeArgs,
-    version: Version,
     subscribed: bool,
     printed: u64,
     /// QoS 2 messages that await PUBREL; duplicates are not printed [MQTT-4.3.3-2] [MQTT5-4.3.3-10].
@@ -136,11 +131,10 @@ impl Subscriber<'_> {
         console: &mut Console<'_>,
     ) -> Result<(), CtlError> {
         match received {
-            Received::SubAck(refused) => {
-                if let Some((index, reason)) = refused.first() {
-                    let filter = self.args.topic.get(*index).map_or("", String::as_str);
-                    return Err(connection.refused(format!("the subscription to {filter}"), *reason, None));
-                }
+            Received::Refused(index, reason) => {
+                Err(connection.refused(format!("the subscription to {}", self.args.topic[index]), reason, None))
+            }
+            Received::Granted => {
                 self.subscribed = true;
                 if self.args.verbose {
                     writeln!(console.notes, "subscribed to {}", self.args.topic.join(", "))
@@ -148,12 +142,7 @@ impl Subscriber<'_> {
                 }
                 Ok(())
             }
-            Received::Message { printed, reply } => {
-                self.printed += u64::from(printed);
-                if reply.is_empty() { Ok(()) } else { connection.send_bytes(&reply) }
-            }
-            Received::Reply(reply) => connection.send_bytes(&reply),
-            Received::Pong => Ok(()),
+            Received::Handled(reply) => reply.map_or(Ok(()), |reply| connection.send(&reply)),
             Received::Unexpected => Err(connection.protocol("the broker sent an unexpected packet")),
         }
     }
@@ -161,12 +150,12 @@ impl Subscriber<'_> {
     fn handle(&mut self, packet: &Packet<'_>, output: &mut dyn Write) -> io::Result<Received> {
         Ok(match packet {
             Packet::SubAck(ack) if !self.subscribed => self.check(ack),
-            Packet::Publish(publish) => self.handle_publish(publish, output)?,
+            Packet::Publish(publish) => Received::Handled(self.handle_publish(publish, output)?),
             Packet::PubRel(ack) => {
                 self.awaiting_pubrel.remove(&ack.packet_id);
-                Received::Reply(self.reply(ack.packet_id, Packet::PubComp))
+                Received::Handled(Some(Packet::PubComp(success(ack.packet_id))))
             }
-            Packet::PingResp => Received::Pong,
+            Packet::PingResp => Received::Handled(None),
             _ => Received::Unexpected,
         })
     }
@@ -175,21 +164,22 @@ impl Subscriber<'_> {
         if ack.codes.len() != self.args.topic.len() {
             return Received::Unexpected; // [MQTT-3.8.4-5] [MQTT5-3.8.4-6]
         }
-        let reasons = ack.codes.iter().map(|code| Reason(*code)).enumerate();
-        Received::SubAck(reasons.filter(|(_, reason)| reason.is_error()).collect())
+        let refused = ack.codes.iter().map(|code| Reason(*code)).enumerate().find(|(_, reason)| reason.is_error());
+        refused.map_or(Received::Granted, |(index, reason)| Received::Refused(index, reason))
     }
 
-    fn handle_publish(&mut self, publish: &Publish<'_>, output: &mut dyn Write) -> io::Result<Received> {
+    /// Prints a message, unless it is a duplicate. Returns its acknowledgement.
+    fn handle_publish(&mut self, publish: &Publish<'_>, output: &mut dyn Write) -> io::Result<Option<Packet<'static>>> {
         let reply = match (publish.qos, publish.packet_id) {
-            (QoS::AtLeastOnce, Some(id)) => self.reply(id, Packet::PubAck),
+            (QoS::AtLeastOnce, Some(id)) => Some(Packet::PubAck(success(id))),
             (QoS::ExactlyOnce, Some(id)) => {
-                let reply = self.reply(id, Packet::PubRec);
+                let reply = Some(Packet::PubRec(success(id)));
                 if !self.awaiting_pubrel.insert(id) {
-                    return Ok(Received::Message { printed: false, reply });
+                    return Ok(reply);
                 }
                 reply
             }
-            _ => Vec::new(),
+            _ => None,
         };
         if self.args.verbose {
             output.write_all(publish.topic.as_bytes())?;
@@ -199,13 +189,7 @@ impl Subscriber<'_> {
         output.write_all(decoded.as_ref().map_or(publish.payload, String::as_bytes))?;
         output.write_all(b"\n")?;
         output.flush()?;
-        Ok(Received::Message { printed: true, reply })
-    }
-
-    fn reply<'p>(&self, packet_id: PacketId, kind: impl FnOnce(Ack<'p>) -> Packet<'p>) -> Vec<u8> {
-        let mut bytes = Vec::new();
-        let ack = Ack { packet_id, reason: Reason::SUCCESS, properties: Properties::default() };
-        encode(&kind(ack), self.version, &mut bytes);
-        bytes
+        self.printed += 1;
+        Ok(reply)
     }
 }
