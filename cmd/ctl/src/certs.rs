@@ -41,15 +41,8 @@ const NAME_CHARS_MAX: usize = 64;
 const KEY_MODE: u32 = 0o600;
 const CERTIFICATE_MODE: u32 = 0o644;
 
-/// Makes certificates for the nodes of a cluster.
-#[derive(Debug, Args)]
-pub(crate) struct CertsArgs {
-    #[command(subcommand)]
-    command: CertsCommand,
-}
-
 #[derive(Debug, Subcommand)]
-enum CertsCommand {
+pub(crate) enum CertsCommand {
     /// Create a CA: ca.pem, which all nodes need, and ca.key, which no node needs. Anyone with ca.key can add nodes.
     Ca {
         #[command(flatten)]
@@ -72,7 +65,7 @@ enum CertsCommand {
 }
 
 #[derive(Debug, Args)]
-struct Destination {
+pub(crate) struct Destination {
     /// Directory of the CA; created if needed.
     #[arg(long)]
     dir: PathBuf,
@@ -81,11 +74,11 @@ struct Destination {
     force: bool,
 }
 
-impl CertsArgs {
+impl CertsCommand {
     pub(crate) fn run(&self, console: &mut Console<'_>) -> Result<(), CtlError> {
-        match &self.command {
-            CertsCommand::Ca { destination, days } => make_ca(console, destination, *days),
-            CertsCommand::Node { destination, name, days } => make_node(console, destination, name, *days),
+        match self {
+            Self::Ca { destination, days } => make_ca(console, destination, *days),
+            Self::Node { destination, name, days } => make_node(console, destination, name, *days),
         }
     }
 }

@@ -1,10 +1,9 @@
 //! `bifroctl health`: a probe for containers that have no HTTP client.
 
-use super::Console;
 use super::cluster::print;
 use super::endpoint::Admin;
 use super::error::CtlError;
-use bifro_config::{Environment, Loaded, Source};
+use super::{Console, load_config};
 use clap::Args;
 use reqwest::Method;
 use std::path::PathBuf;
@@ -44,9 +43,7 @@ impl HealthArgs {
             let stated = stated.or_else(|| std::env::var("BIFRO_ADMIN__BIND").ok());
             return Ok(stated.unwrap_or_else(|| "127.0.0.1:9091".to_owned()));
         };
-        let loaded = Loaded::load_with(Source::File(file.clone()), &Environment::of_process())
-            .map_err(|errors| CtlError::Usage(errors.to_string()))?;
-        let admin = &loaded.config.admin;
+        let admin = load_config(file)?.config.admin;
         if admin.tls.is_some() && admin.monitoring_bind.is_none() {
             return Err(CtlError::Usage(
                 "admin.bind speaks TLS: set admin.monitoring_bind, or give --url https://NAME:PORT".to_owned(),

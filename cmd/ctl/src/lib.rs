@@ -32,9 +32,11 @@ mod tests;
 
 pub use self::error::CtlError;
 
+use bifro_config::{Environment, Loaded, Source};
 use clap::{Parser, Subcommand};
 use std::fmt;
 use std::io::{self, Read, Write};
+use std::path::Path;
 use std::process::ExitCode;
 
 const EXIT_CODES: &str =
@@ -53,32 +55,39 @@ enum Command {
     #[command(flatten)]
     Manage(Box<manage::ManageCommand>),
     /// Change or check a file of passwords or SCRAM credentials.
-    Passwd(passwd::PasswdArgs),
+    #[command(subcommand)]
+    Passwd(passwd::PasswdCommand),
     /// Make certificates for the nodes of a cluster.
-    Certs(certs::CertsArgs),
+    #[command(subcommand)]
+    Certs(certs::CertsCommand),
     /// Show the nodes of the cluster, spread its clients evenly, or finish an upgrade.
     Cluster(cluster::ClusterArgs),
     /// Drain a node, or remove it from the cluster.
-    Node(node::NodeArgs),
+    #[command(subcommand)]
+    Node(node::NodeCommand),
     /// Show ranges, transfer their leadership, or recover them after a loss of quorum.
-    Range(range::RangeArgs),
+    #[command(subcommand)]
+    Range(range::RangeCommand),
     /// Show what each node does.
-    Service(service::ServiceArgs),
+    #[command(subcommand)]
+    Service(service::ServiceCommand),
     /// Check this machine for a node: exit code 1 if one could not start.
     Doctor(doctor::DoctorArgs),
     /// Ask a node whether it is alive or ready: exit code 0 if so, otherwise 1.
     Health(health::HealthArgs),
     /// Translate the configuration of another broker.
-    Import(import::ImportArgs),
+    #[command(subcommand)]
+    Import(import::ImportCommand),
     /// Copy data from one broker to another.
-    Copy(copy::CopyArgs),
+    #[command(subcommand)]
+    Copy(copy::CopyCommand),
     /// Publish messages.
     Pub(publish::PublishArgs),
     /// Subscribe and print the messages.
     Sub(subscribe::SubscribeArgs),
     /// The command, probes and hooks of a pod of the Helm chart.
-    #[command(hide = true)]
-    Pod(pod::PodArgs),
+    #[command(subcommand, hide = true)]
+    Pod(pod::PodCommand),
 }
 
 /// The tool's standard streams, which tests replace.
@@ -107,19 +116,19 @@ impl Cli {
     pub fn run(&self, console: &mut Console<'_>) -> Result<(), CtlError> {
         match &self.command {
             Command::Manage(command) => command.run(console),
-            Command::Passwd(args) => args.run(console),
-            Command::Certs(args) => args.run(console),
+            Command::Passwd(command) => command.run(console),
+            Command::Certs(command) => command.run(console),
             Command::Cluster(args) => args.run(console),
-            Command::Node(args) => args.run(console),
-            Command::Range(args) => args.run(console),
-            Command::Service(args) => args.run(console),
+            Command::Node(command) => command.run(console),
+            Command::Range(command) => command.run(console),
+            Command::Service(command) => command.run(console),
             Command::Doctor(args) => args.run(console),
             Command::Health(args) => args.run(console),
-            Command::Import(args) => args.run(console),
-            Command::Copy(args) => args.run(console),
+            Command::Import(command) => command.run(console),
+            Command::Copy(command) => command.run(console),
             Command::Pub(args) => args.run(console),
             Command::Sub(args) => args.run(console),
-            Command::Pod(args) => args.run(console),
+            Command::Pod(command) => command.run(console),
         }
     }
 
@@ -137,4 +146,10 @@ impl Cli {
             }
         }
     }
+}
+
+/// Reads a configuration file as a node does, with the variables of this process.
+fn load_config(file: &Path) -> Result<Loaded, CtlError> {
+    Loaded::load_with(Source::File(file.to_owned()), &Environment::of_process())
+        .map_err(|errors| CtlError::Usage(errors.to_string()))
 }

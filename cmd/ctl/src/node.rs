@@ -15,15 +15,8 @@ use std::time::Duration;
 /// Interval between polls of a draining node.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Shows, drains or removes nodes.
-#[derive(Debug, Args)]
-pub(crate) struct NodeArgs {
-    #[command(subcommand)]
-    command: NodeCommand,
-}
-
 #[derive(Debug, Subcommand)]
-enum NodeCommand {
+pub(crate) enum NodeCommand {
     /// Show the nodes of the cluster, as `bifroctl cluster` does.
     List(ClusterArgs),
     /// Say whether these nodes can be stopped together now. Fails if a range would have no majority then.
@@ -66,28 +59,28 @@ enum NodeCommand {
 }
 
 #[derive(Debug, Args)]
-struct NodeOptions {
+pub(crate) struct NodeOptions {
     /// Id of the node, as `bifroctl cluster` shows it; without one, the node whose admin endpoint is asked.
     node: Option<String>,
     #[command(flatten)]
     admin: Admin,
 }
 
-impl NodeArgs {
+impl NodeCommand {
     pub(crate) fn run(&self, console: &mut Console<'_>) -> Result<(), CtlError> {
-        match &self.command {
-            NodeCommand::List(args) => args.run(console),
-            NodeCommand::CanStop { nodes, reserve, admin } => print(console, &can_stop(admin, nodes, *reserve)?),
-            NodeCommand::Drain { node, no_wait } => {
+        match self {
+            Self::List(args) => args.run(console),
+            Self::CanStop { nodes, reserve, admin } => print(console, &can_stop(admin, nodes, *reserve)?),
+            Self::Drain { node, no_wait } => {
                 let id = node.id(console)?;
                 print(console, &send_command(&node.admin, &id, "drain")?)?;
                 if *no_wait { Ok(()) } else { watch(console, &node.admin, &id) }
             }
-            NodeCommand::Undrain { node } => {
+            Self::Undrain { node } => {
                 let id = node.id(console)?;
                 print(console, &send_command(&node.admin, &id, "undrain")?)
             }
-            NodeCommand::Remove { node, lost, force, admin } => {
+            Self::Remove { node, lost, force, admin } => {
                 let command = match (lost, force) {
                     (true, true) => "remove?lost&force",
                     (true, false) => "remove?lost",

@@ -13,15 +13,8 @@ use std::path::PathBuf;
 /// Longest password, in bytes: what MQTT can carry.
 const PASSWORD_BYTES_MAX: usize = 65_535;
 
-/// Arguments of `bifroctl passwd`.
-#[derive(Debug, Args)]
-pub(crate) struct PasswdArgs {
-    #[command(subcommand)]
-    command: PasswdCommand,
-}
-
 #[derive(Debug, Subcommand)]
-enum PasswdCommand {
+pub(crate) enum PasswdCommand {
     /// Add a user, or change a user's password. Creates the file if there is none.
     Add {
         #[command(flatten)]
@@ -53,7 +46,7 @@ enum PasswdCommand {
 }
 
 #[derive(Debug, Args)]
-struct Account {
+pub(crate) struct Account {
     /// The credential file.
     file: PathBuf,
     /// The user; `tenant/user` names the tenant as well.
@@ -77,15 +70,15 @@ impl Account {
     }
 }
 
-impl PasswdArgs {
+impl PasswdCommand {
     pub(crate) fn run(&self, console: &mut Console<'_>) -> Result<(), CtlError> {
-        match &self.command {
-            PasswdCommand::Add { account, scram, iterations, password_stdin } => {
+        match self {
+            Self::Add { account, scram, iterations, password_stdin } => {
                 let iterations = scram.then_some(*iterations).and_then(NonZeroU32::new);
                 add(console, account, iterations, *password_stdin)
             }
-            PasswdCommand::Delete { account } => delete(console, account),
-            PasswdCommand::Verify { account, password_stdin } => verify(console, account, *password_stdin),
+            Self::Delete { account } => delete(console, account),
+            Self::Verify { account, password_stdin } => verify(console, account, *password_stdin),
         }
     }
 }

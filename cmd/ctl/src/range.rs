@@ -1,7 +1,7 @@
 //! `bifroctl range`: ranges with their leaders and replicas, through the admin endpoint of any node.
 
 use super::Console;
-use super::cluster::print;
+use super::cluster::{print, ranges};
 use super::endpoint::Admin;
 use super::error::CtlError;
 use super::node::parse_node_id;
@@ -10,17 +10,8 @@ use bifro_core::ids::{RangeId, RangeKind};
 use clap::{Args, Subcommand, ValueEnum};
 use reqwest::Method;
 
-const PAGE: &str = "/ranges";
-
-/// Shows ranges, transfers their leadership, and recovers them.
-#[derive(Debug, Args)]
-pub(crate) struct RangeArgs {
-    #[command(subcommand)]
-    command: RangeSubcommand,
-}
-
 #[derive(Debug, Subcommand)]
-enum RangeSubcommand {
+pub(crate) enum RangeCommand {
     /// Show all ranges with leader, voters and health.
     List {
         /// Only ranges with a replica on this node.
@@ -68,7 +59,7 @@ enum RangeSubcommand {
 
 /// What a range stores.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-enum Kind {
+pub(crate) enum Kind {
     /// Persistent sessions.
     Inbox,
     /// Retained messages.
@@ -76,7 +67,7 @@ enum Kind {
 }
 
 #[derive(Debug, Args)]
-struct Endpoint {
+pub(crate) struct Endpoint {
     #[command(flatten)]
     admin: Admin,
     /// Print JSON.
@@ -84,21 +75,21 @@ struct Endpoint {
     json: bool,
 }
 
-impl RangeArgs {
+impl RangeCommand {
     pub(crate) fn run(&self, console: &mut Console<'_>) -> Result<(), CtlError> {
-        match &self.command {
-            RangeSubcommand::List { node, kind, from } => {
+        match self {
+            Self::List { node, kind, from } => {
                 let node = node.as_deref().map(parse_node_id).transpose()?;
-                let mut page = from.page()?;
+                let mut page = ranges(&from.admin)?;
                 page.ranges.retain(|range| {
                     let is_of_kind = kind.is_none_or(|kind| range.kind == kind.name());
                     is_of_kind && node.as_ref().is_none_or(|node| range.replicas.iter().any(|one| one.node == *node))
                 });
                 from.print(console, &page, table)
             }
-            RangeSubcommand::Show { range, from } => {
+            Self::Show { range, from } => {
                 let name = parse_range(range)?;
-                let mut page = from.page()?;
+                let mut page = ranges(&from.admin)?;
                 page.ranges.retain(|range| range.range == name);
                 if page.ranges.is_empty() {
                     let silent = if page.silent.is_empty() { "" } else { " that answers" };
@@ -106,11 +97,11 @@ impl RangeArgs {
                 }
                 from.print(console, &page, details)
             }
-            RangeSubcommand::Lead { range, node, admin } => {
+            Self::Lead { range, node, admin } => {
                 let path = format!("/ranges/{}/lead/{}", parse_range(range)?, parse_node_id(node)?);
                 print(console, &admin.ask(Method::POST, &path)?)
             }
-            RangeSubcommand::Recover { range, admin, .. } => {
+            Self::Recover { range, admin, .. } => {
                 let range = range.as_deref().map_or(Ok("all".to_owned()), parse_range)?;
                 print(console, &admin.ask(Method::POST, &format!("/ranges/{range}/recover?accept-loss"))?)
             }
@@ -128,11 +119,6 @@ impl Kind {
 }
 
 impl Endpoint {
-    fn page(&self) -> Result<RangesPage, CtlError> {
-        let body = self.admin.ask(Method::GET, PAGE)?;
-        self.admin.read("list of ranges", &body)
-    }
-
     fn print(
         &self,
         console: &mut Console<'_>,

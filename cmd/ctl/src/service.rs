@@ -11,15 +11,8 @@ use clap::{Args, Subcommand};
 use reqwest::Method;
 use serde::Serialize;
 
-/// Shows the services of nodes, and assigns tenants to groups of nodes.
-#[derive(Debug, Args)]
-pub(crate) struct ServiceArgs {
-    #[command(subcommand)]
-    command: ServiceCommand,
-}
-
 #[derive(Debug, Subcommand)]
-enum ServiceCommand {
+pub(crate) enum ServiceCommand {
     /// Show the services of all current nodes, with the state of each.
     List {
         #[command(flatten)]
@@ -57,7 +50,7 @@ enum ServiceCommand {
 }
 
 #[derive(Debug, Args)]
-struct RuleOptions {
+pub(crate) struct RuleOptions {
     /// Apply to tenants whose names have this prefix; the longest matching prefix wins. Default: all.
     #[arg(long, value_name = "PREFIX", default_value = "")]
     tenants: String,
@@ -74,17 +67,18 @@ struct Row<'a> {
     state: String,
 }
 
-impl ServiceArgs {
+impl ServiceCommand {
     pub(crate) fn run(&self, console: &mut Console<'_>) -> Result<(), CtlError> {
-        match &self.command {
-            ServiceCommand::List { admin, json } => list(console, admin, *json),
-            ServiceCommand::Traffic { admin, json } => {
+        match self {
+            Self::List { admin, json } => list(console, admin, *json),
+            Self::Traffic { admin, json } => {
                 let body = admin.ask(Method::GET, "/traffic")?;
-                let text = if *json { format!("{body}\n") } else { traffic(&read_traffic(admin, &body)?) };
+                let text =
+                    if *json { format!("{body}\n") } else { traffic(&admin.read("list of traffic rules", &body)?) };
                 print(console, &text)
             }
-            ServiceCommand::Direct { service, groups, rule } => rule.submit(console, service, Some(&groups.join(" "))),
-            ServiceCommand::Undirect { service, rule } => rule.submit(console, service, None),
+            Self::Direct { service, groups, rule } => rule.submit(console, service, Some(&groups.join(" "))),
+            Self::Undirect { service, rule } => rule.submit(console, service, None),
         }
     }
 }
@@ -99,10 +93,6 @@ impl RuleOptions {
         let path = format!("{}?{}", place.path(), place.query().unwrap_or_default());
         print(console, &self.admin.ask(Method::POST, &path)?)
     }
-}
-
-fn read_traffic(admin: &Admin, body: &str) -> Result<TrafficPage, CtlError> {
-    admin.read("list of traffic rules", body)
 }
 
 fn traffic(page: &TrafficPage) -> String {

@@ -30,21 +30,14 @@ const STORE_ATTEMPTS: usize = 3;
 /// Why a message was not copied, by topic.
 type Failures = BTreeMap<String, String>;
 
-/// Arguments of `bifroctl copy`.
-#[derive(Debug, Args)]
-pub(super) struct CopyArgs {
-    #[command(subcommand)]
-    command: CopyCommand,
-}
-
 #[derive(Debug, Subcommand)]
-enum CopyCommand {
+pub(super) enum CopyCommand {
     /// Copy retained messages with their QoS and properties, and read them back. Exit code 1 if any is missing.
     Retained(Box<RetainedArgs>),
 }
 
 #[derive(Debug, Args)]
-struct RetainedArgs {
+pub(super) struct RetainedArgs {
     #[command(flatten)]
     source: SourceArgs,
     #[command(flatten)]
@@ -66,9 +59,9 @@ struct RetainedArgs {
     timeout: u64,
 }
 
-impl CopyArgs {
+impl CopyCommand {
     pub(super) fn run(&self, console: &mut Console<'_>) -> Result<(), CtlError> {
-        let CopyCommand::Retained(args) = &self.command;
+        let Self::Retained(args) = self;
         args.run(console)
     }
 }

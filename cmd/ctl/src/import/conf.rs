@@ -13,7 +13,7 @@ const UNIQUE: [&str; 7] = ["acl_file", "password_file", "cafile", "capath", "cer
 
 /// One `--map FROM=TO`.
 #[derive(Clone, Debug)]
-pub(super) struct PathMap {
+pub(crate) struct PathMap {
     from: PathBuf,
     to: PathBuf,
 }

@@ -22,7 +22,7 @@ use self::conf::{Conf, PathMap};
 use self::report::Report;
 use super::{Console, CtlError};
 use bifro_config::{Loaded, Source};
-use clap::{Args, Subcommand};
+use clap::Subcommand;
 use std::fs::{self, OpenOptions};
 use std::io::{ErrorKind, Write};
 use std::os::unix::fs::OpenOptionsExt;
@@ -31,15 +31,8 @@ use std::path::{Path, PathBuf};
 /// Largest input file.
 const FILE_BYTES_MAX: usize = 16 << 20;
 
-/// Arguments of `bifroctl import`.
-#[derive(Debug, Args)]
-pub(super) struct ImportArgs {
-    #[command(subcommand)]
-    command: ImportCommand,
-}
-
 #[derive(Debug, Subcommand)]
-enum ImportCommand {
+pub(super) enum ImportCommand {
     /// Write node.toml, acl.conf and passwords from a mosquitto.conf, and list the lines that have no counterpart.
     ///
     /// For the dynamic security plugin, also write users.csv and rules.jsonl.
@@ -62,9 +55,9 @@ struct OutputFile {
     mode: u32,
 }
 
-impl ImportArgs {
+impl ImportCommand {
     pub(super) fn run(&self, console: &mut Console<'_>) -> Result<(), CtlError> {
-        let ImportCommand::Mosquitto { conf, out, map } = &self.command;
+        let Self::Mosquitto { conf, out, map } = self;
         let conf = Conf::read(conf, map)?;
         let mut report = Report::default();
         let mut listeners = listener::translate(&conf, &mut report)?;

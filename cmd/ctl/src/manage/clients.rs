@@ -35,7 +35,7 @@ const REFUSALS: &[Column<Refusal>] = &[
 ];
 
 // The conditions of a list. Tenant and user also apply to the subcommands.
-#[derive(Clone, Debug, Args)]
+#[derive(Debug, Args)]
 pub(super) struct Conditions {
     /// Only in this tenant. Default: a list has all that the key may see, and a client is one of the key's tenant or of
     /// `default`.
@@ -79,34 +79,18 @@ pub(super) struct Conditions {
 impl Conditions {
     /// The conditions of a list.
     pub(super) fn selector(&self) -> Result<Selector, CtlError> {
-        let Self {
-            tenant,
-            user,
-            client_id,
-            id_prefix,
-            address,
-            node,
-            protocol,
-            filter,
-            topic,
-            connected,
-            queued_min,
-            ..
-        } = self.clone();
-        let address = address.map(|text| flag("address", &text)).transpose()?;
-        let protocol = protocol.map(|text| flag("protocol", &text)).transpose()?;
         Ok(Selector {
-            tenant,
-            user,
-            client_id,
-            id_prefix,
-            address,
-            node,
-            protocol,
-            filter,
-            topic,
-            connected,
-            queued_min,
+            tenant: self.tenant.clone(),
+            user: self.user.clone(),
+            client_id: self.client_id.clone(),
+            id_prefix: self.id_prefix.clone(),
+            address: self.address.as_deref().map(|text| flag("address", text)).transpose()?,
+            node: self.node.clone(),
+            protocol: self.protocol.as_deref().map(|text| flag("protocol", text)).transpose()?,
+            filter: self.filter.clone(),
+            topic: self.topic.clone(),
+            connected: self.connected,
+            queued_min: self.queued_min,
         })
     }
 

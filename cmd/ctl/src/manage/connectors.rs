@@ -10,7 +10,6 @@ use bifro_api_types::connectors::{Connector, ConnectorConfig, ConnectorTrial, Tr
 use bifro_api_types::messages::{MessageProperties, NewMessage};
 use bifro_api_types::queues::{QueueName, QueuesQuery};
 use bifro_api_types::request::{Body, Query};
-use bifro_config::{Environment, Loaded, Source};
 use bifro_events::logging::printable;
 use clap::{Args, Subcommand};
 use serde_json::json;
@@ -113,9 +112,8 @@ impl ConnectorArgs {
 
     /// Reads a file as a node would. The files that it names get absolute paths, because the node runs elsewhere.
     fn read(&self, file: &Path) -> Result<Vec<ConnectorConfig>, CtlError> {
-        let source = Source::File(std::path::absolute(file).map_err(CtlError::file(file, "find it"))?);
-        let loaded = Loaded::load_with(source, &Environment::of_process());
-        let configs = loaded.map_err(|errors| CtlError::Usage(errors.to_string()))?.queues.connector;
+        let absolute = std::path::absolute(file).map_err(CtlError::file(file, "find it"))?;
+        let configs = crate::load_config(&absolute)?.queues.connector;
         if configs.is_empty() {
             return Err(CtlError::Usage(format!("{}: it has no [[connector]] table", file.display())));
         }

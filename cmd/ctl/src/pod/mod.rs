@@ -4,16 +4,16 @@ mod kubernetes;
 mod seeds;
 mod stop;
 
-use super::Console;
 use super::cluster::page;
 use super::endpoint::Admin;
 use super::error::CtlError;
 use super::node::send_command;
 use super::progress::Progress;
+use super::{Console, load_config};
 use bifro_access::acl::AclAuthorizer;
-use bifro_config::{Environment, Loaded, Source};
-use clap::{Args, Subcommand};
+use clap::Subcommand;
 use reqwest::Method;
+use rustix::process::{Pid, Signal, kill_process};
 use std::collections::BTreeMap;
 use std::net::ToSocketAddrs;
 use std::os::unix::process::CommandExt;
@@ -32,14 +32,8 @@ const LOCK: &str = "/var/lib/bifro-uring/data/LOCK";
 const DRAINED: &str = "/var/lib/bifro-uring/drained-by-hook";
 const WATCH_INTERVAL: Duration = Duration::from_secs(2);
 
-#[derive(Debug, Args)]
-pub(crate) struct PodArgs {
-    #[command(subcommand)]
-    command: Command,
-}
-
 #[derive(Debug, Subcommand)]
-enum Command {
+pub(crate) enum PodCommand {
     /// Start the broker, with the seeds of this pod.
     Run {
         /// More arguments for it.
@@ -100,26 +94,26 @@ fn replicas_of_chart() -> Result<u32, CtlError> {
     text.trim().parse().map_err(|_| CtlError::Usage(format!("{}: is no number", file.display())))
 }
 
-fn broker_pid() -> Option<libc::pid_t> {
-    fs::read_to_string(LOCK).ok()?.trim().parse().ok().filter(|pid| *pid > 0)
+fn broker_pid() -> Option<Pid> {
+    fs::read_to_string(LOCK).ok()?.trim().parse().ok().filter(|pid| *pid > 0).and_then(Pid::from_raw)
 }
 
 fn local_id(admin: &Admin) -> Result<String, CtlError> {
     Ok(page(admin)?.local.unwrap_or_default())
 }
 
-impl PodArgs {
+impl PodCommand {
     pub(crate) fn run(&self, console: &mut Console<'_>) -> Result<(), CtlError> {
         let admin = Admin { url: Some("localhost:9091".to_owned()) };
         let probe = |path| admin.ask(Method::GET, path).map(drop);
-        match &self.command {
-            Command::Run { arguments } => Err(run(arguments)?),
-            Command::Check => {
-                let acl = load()?.acl;
+        match self {
+            Self::Run { arguments } => Err(run(arguments)?),
+            Self::Check => {
+                let acl = load_config(Path::new(CONFIG))?.acl;
                 let is_mounted = acl.file.as_ref().is_some_and(|file| file.starts_with(LIVE));
                 Ok(is_mounted.then(|| AclAuthorizer::load(&acl)).transpose().map(drop)?)
             }
-            Command::Started => {
+            Self::Started => {
                 probe("/healthz")?;
                 // This needs a node that has read its data. Until then the probe fails, and is repeated.
                 if Path::new(DRAINED).exists() {
@@ -129,19 +123,14 @@ impl PodArgs {
                 Ok(())
             }
             // A pod is created once those before it are ready, but they need it for a majority.
-            Command::ReadyInOrder => probe("/readyz").or_else(|unready| {
+            Self::ReadyInOrder => probe("/readyz").or_else(|unready| {
                 let last = Pod::this()?.host(replicas_of_chart()?.saturating_sub(1));
                 if resolves(&last) { Err(unready) } else { probe("/healthz") }
             }),
-            Command::Stop(args) => args.run(&Pod::this()?, &admin),
-            Command::Watch => watch(&mut Progress::new(console.notes), || probe("/healthz").is_ok()),
+            Self::Stop(args) => args.run(&Pod::this()?, &admin),
+            Self::Watch => watch(&mut Progress::new(console.notes), || probe("/healthz").is_ok()),
         }
     }
-}
-
-fn load() -> Result<Loaded, CtlError> {
-    Loaded::load_with(Source::File(CONFIG.into()), &Environment::of_process())
-        .map_err(|errors| CtlError::Usage(errors.to_string()))
 }
 
 /// Returns only if the broker cannot be started.
@@ -149,7 +138,7 @@ fn run(arguments: &[String]) -> Result<CtlError, CtlError> {
     let mut broker = process::Command::new("bifro-uring");
     // The chart leaves POD_SEEDS out if the user has named the seeds.
     if let Some(most) = env::var("POD_SEEDS").ok().and_then(|most| most.parse::<u32>().ok()) {
-        let (pod, lines) = (Pod::this()?, load()?.lines);
+        let (pod, lines) = (Pod::this()?, load_config(Path::new(CONFIG))?.lines);
         if env::var_os("BIFRO_CLUSTER__SEEDS").is_none() {
             let seeds = seeds::of(pod.ordinal, most.min(replicas_of_chart()?), |other| resolves(&pod.host(other)));
             let seeds = Vec::from_iter(seeds.map(|seed| format!("{}:7946", pod.host(seed))));
@@ -170,8 +159,7 @@ fn watch(progress: &mut Progress<'_>, is_running: impl Fn() -> bool) -> Result<(
     loop {
         std::thread::sleep(WATCH_INTERVAL);
         let current = mounted_files();
-        // SAFETY: the call takes two numbers.
-        let reload = |pid| unsafe { libc::kill(pid, libc::SIGHUP) } == 0;
+        let reload = |pid| kill_process(pid, Signal::HUP).is_ok();
         if current != loaded && is_running() && broker_pid().is_some_and(reload) {
             progress.note("mounted files have changed: asked the broker to reload");
             loaded = current;

@@ -27,7 +27,7 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 const REPLICAS_MIN: u32 = 3;
 
 #[derive(Debug, Args)]
-pub(super) struct StopArgs {
+pub(crate) struct StopArgs {
     /// Seconds for load balancers to drop the pod.
     #[arg(long)]
     delay: u64,
