@@ -2,7 +2,6 @@
 
 use crate::Problem;
 use crate::openapi::{Described, Description};
-use http::StatusCode;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -121,7 +120,7 @@ impl<T: Serialize + DeserializeOwned + ToSchema> Request for Body<T> {
             |problem| Problem { detail: "this route takes its fields in a JSON body".to_owned(), ..problem };
         read_query::<Nothing>(query).map_err(misplaced)?;
         let mut reader = serde_json::Deserializer::from_slice(body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(body));
-        let not_json = |error| Problem::new(StatusCode::BAD_REQUEST, format!("the body is not JSON: {error}"));
+        let not_json = |error| Problem::malformed(format!("the body is not JSON: {error}"));
         let body = serde_path_to_error::deserialize(&mut reader).map_err(|error| match error.inner().is_data() {
             true => malformed(&error),
             false => not_json(error.into_inner()),
@@ -152,7 +151,7 @@ fn malformed(error: &serde_path_to_error::Error<impl std::fmt::Display>) -> Prob
     // The value may be a password.
     let is_secret = path.contains("password") || path.starts_with("users");
     let expected = detail.rfind(", expected ").filter(|_| is_secret).map(|at| &detail[at + ", ".len()..]);
-    let problem = Problem::new(StatusCode::BAD_REQUEST, expected.unwrap_or(&detail));
+    let problem = Problem::malformed(expected.unwrap_or(&detail));
     match (path.as_str(), named) {
         (".", None) => problem,
         (".", Some(field)) => problem.at(field),

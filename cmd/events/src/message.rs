@@ -36,13 +36,12 @@ fn write_properties(properties: &MessageProperties) -> Result<Vec<u8>, Problem> 
     }
     let pairs = properties.user_properties.iter().flat_map(|pair| [&pair.name, &pair.value]);
     let texts = properties.content_type.iter().chain(&properties.response_topic).chain(pairs);
-    let whole = |detail: &str| Problem::new(reqwest::StatusCode::BAD_REQUEST, detail);
     if texts.clone().any(|text| text.contains('\0')) {
-        return Err(whole("MQTT allows no U+0000 in a text"));
+        return Err(Problem::malformed("MQTT allows no U+0000 in a text"));
     }
     if texts.map(|text| text.len() + 3).chain(correlation.as_ref().map(Vec::len)).sum::<usize>() > PROPERTIES_BYTES_MAX
     {
-        return Err(whole(&format!("all properties together may have {PROPERTIES_BYTES_MAX} bytes")));
+        return Err(Problem::malformed(format!("all properties together may have {PROPERTIES_BYTES_MAX} bytes")));
     }
     let mut block = Vec::new();
     let mut writer = PropertyWriter::new(&mut block);
@@ -102,45 +101,34 @@ pub fn build(new: NewMessage, settings: &TenantSettings, now: Instant) -> Result
     if new.properties.payload_is_utf8 && str::from_utf8(&payload).is_err() {
         return Err(Problem::invalid("properties.payload_is_utf8", "the payload is not UTF-8"));
     }
-    let properties = write_properties(&new.properties).map_err(|problem| problem.within("properties"))?;
+    let properties = &write_properties(&new.properties).map_err(|problem| problem.within("properties"))?;
     let expiry_at = new.expiry_s.map(|seconds| now + Duration::from_secs(seconds.into()));
-    let (topic, retain, publisher) = (&new.topic, new.retain, OPERATOR);
-    Ok(MessageView {
-        topic,
-        properties: &properties,
-        payload: &payload,
-        blob: None,
-        sender: &[],
-        qos,
-        retain,
-        is_will: false,
-        was_delayed: false,
-        expiry_at,
-        publisher,
-    }
-    .to_message())
+    Ok(MessageView { properties, qos, retain: new.retain, expiry_at, ..bare(&new.topic, &payload) }.to_message())
 }
 
 /// No client has this key, but by a chance of one in 2^64.
 const OPERATOR: PublisherKey = PublisherKey(0);
 
-/// A message of the broker itself, with QoS 0. An empty payload clears a retained message.
-pub fn plain(topic: &str, payload: &[u8]) -> Arc<Message> {
-    let (qos, publisher) = (QoS::AtMostOnce, OPERATOR);
+/// A message that no client has sent, with QoS 0 and without properties.
+pub(crate) const fn bare<'a>(topic: &'a str, payload: &'a [u8]) -> MessageView<'a> {
     MessageView {
         topic,
         properties: &[],
         payload,
         blob: None,
         sender: &[],
-        qos,
+        qos: QoS::AtMostOnce,
         retain: false,
         is_will: false,
         was_delayed: false,
         expiry_at: None,
-        publisher,
+        publisher: OPERATOR,
     }
-    .to_message()
+}
+
+/// A message of the broker itself, with QoS 0. An empty payload clears a retained message.
+pub fn plain(topic: &str, payload: &[u8]) -> Arc<Message> {
+    bare(topic, payload).to_message()
 }
 
 /// The identity under which an operator publishes to `topic`. Its own rule allows that, because the publisher of a
@@ -203,39 +191,13 @@ pub fn rebuild(clock: &ClusterClock, shown: &ShownMessage) -> Result<Arc<Message
     }
     let (qos, properties) = (qos(shown.qos)?, &write_properties(&shown.properties)?);
     let expiry_at = shown.expires_at.map(|date| clock.instant(date));
-    let (topic, retain, publisher) = (&shown.topic, shown.retain, OPERATOR);
-    Ok(MessageView {
-        topic,
-        properties,
-        payload,
-        blob: None,
-        sender: &[],
-        qos,
-        retain,
-        is_will: false,
-        was_delayed: false,
-        expiry_at,
-        publisher,
-    }
-    .to_message())
+    Ok(MessageView { properties, qos, retain: shown.retain, expiry_at, ..bare(&shown.topic, payload) }.to_message())
 }
 
 /// Shows an entry of a queue.
 pub fn show_entry(clock: &ClusterClock, partition: u8, entry: &PartitionEntry<'_>) -> QueueEntry {
     let PartitionEntry { topic, properties, payload, qos, retain, .. } = *entry;
-    let view = MessageView {
-        topic,
-        properties,
-        payload,
-        blob: None,
-        sender: &[],
-        qos,
-        retain,
-        is_will: false,
-        was_delayed: false,
-        expiry_at: None,
-        publisher: OPERATOR,
-    };
+    let view = MessageView { properties, qos, retain, ..bare(topic, payload) };
     let expires_at = entry.expires_at_us.map(|at| Timestamp(at / 1_000));
     QueueEntry {
         id: entry.id.to_string(),

@@ -9,7 +9,7 @@ use bifro_api_types::streams::{Kind, StreamEvent};
 use bifro_broker::ConnectionTerms;
 use bifro_core::client::ClientInfo;
 use bifro_core::event::Event;
-use bifro_core::ids::{PublisherKey, Slot};
+use bifro_core::ids::Slot;
 use bifro_core::message::MessageView;
 use bifro_core::ports::ConnectionId;
 use bifro_mqtt::packet::{Ack, Packet};
@@ -169,20 +169,9 @@ pub(super) fn of_packet(
                 .properties
                 .message_expiry
                 .map(|seconds| reporter.clock.now() + Duration::from_secs(seconds.into()));
-            let (topic, properties, payload) = (publish.topic, publish.properties.all.raw(), publish.payload);
-            let view = MessageView {
-                topic,
-                properties,
-                payload,
-                blob: None,
-                sender: &[],
-                qos: publish.qos,
-                retain: publish.retain,
-                is_will: false,
-                was_delayed: false,
-                expiry_at,
-                publisher: PublisherKey(0),
-            };
+            let (properties, qos, retain) = (publish.properties.all.raw(), publish.qos, publish.retain);
+            let view =
+                MessageView { properties, qos, retain, expiry_at, ..message::bare(publish.topic, publish.payload) };
             event.message = Some(Box::new(message::show(&reporter.clock, &view, PREVIEW_BYTES)));
         }
         _ => {}
