@@ -1,8 +1,9 @@
 //! Replaces, rereads and sets aside the small files of the data directory. All functions block.
 
+use rustix::fs::{Advice, fadvise};
+use rustix::io::Errno;
 use std::fs::{File, OpenOptions};
 use std::io::{self, ErrorKind};
-use std::os::fd::AsRawFd;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
@@ -44,14 +45,14 @@ pub fn set_aside(path: &Path) -> io::Result<()> {
 /// Opens a file so that reads come from the disk. The kernel's cache would hide damage until the next boot.
 pub fn open_uncached(path: &Path) -> io::Result<File> {
     let file = File::open(path)?;
-    // SAFETY: the descriptor is open, and the call touches no memory of this process.
-    unsafe { libc::posix_fadvise(file.as_raw_fd(), 0, 0, libc::POSIX_FADV_DONTNEED) };
+    let _ = fadvise(&file, 0, None, Advice::DontNeed);
     Ok(file)
 }
 
 /// Whether a read has failed because the data is gone, and not for lack of rights or descriptors.
 pub fn is_loss(error: &io::Error) -> bool {
-    matches!(error.kind(), ErrorKind::NotFound | ErrorKind::UnexpectedEof) || error.raw_os_error() == Some(libc::EIO)
+    matches!(error.kind(), ErrorKind::NotFound | ErrorKind::UnexpectedEof)
+        || Errno::from_io_error(error) == Some(Errno::IO)
 }
 
 #[cfg(test)]

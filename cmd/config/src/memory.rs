@@ -1,6 +1,7 @@
 //! The node's memory budget: the configured value, or 60 % of what the control group or the machine has.
 
 use bifro_core::config::ProcessConfig;
+use rustix::process::{Resource, getrlimit};
 use std::fs;
 use std::path::Path;
 
@@ -65,15 +66,7 @@ fn cgroup_limits(root: &Path) -> Vec<u64> {
 /// The address space that the process may map, in bytes.
 #[doc(hidden)]
 pub fn address_space_bytes() -> u64 {
-    soft(libc::RLIMIT_AS).min(soft(libc::RLIMIT_DATA))
-}
-
-/// A soft limit of this process.
-pub fn soft(resource: libc::__rlimit_resource_t) -> u64 {
-    let mut limit = libc::rlimit { rlim_cur: u64::MAX, rlim_max: u64::MAX };
-    // SAFETY: `limit` is a valid rlimit that lives through the call. If it fails, nothing is limited.
-    unsafe { libc::getrlimit(resource, &raw mut limit) };
-    limit.rlim_cur
+    [Resource::As, Resource::Data].into_iter().filter_map(|limit| getrlimit(limit).current).min().unwrap_or(u64::MAX)
 }
 
 #[cfg(test)]

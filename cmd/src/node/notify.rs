@@ -5,6 +5,7 @@
 
 use bifro_control::cells::ShardBeat;
 use bifro_core::metrics::ShardMetrics;
+use rustix::time::{ClockId, clock_gettime};
 use std::ffi::OsStr;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::ffi::OsStrExt;
@@ -177,8 +178,6 @@ fn watchdog_timeout() -> Option<Duration> {
 
 /// `CLOCK_MONOTONIC`, by which systemd matches a reload with its request.
 fn monotonic_us() -> i64 {
-    let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
-    // SAFETY: `time` is a valid timespec that lives through the call.
-    unsafe { libc::clock_gettime(libc::CLOCK_MONOTONIC, &raw mut time) };
+    let time = clock_gettime(ClockId::Monotonic);
     time.tv_sec * 1_000_000 + time.tv_nsec / 1_000
 }

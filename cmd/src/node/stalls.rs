@@ -241,8 +241,7 @@ mod tests {
         let (sender, receiver) = std::sync::mpsc::channel();
         let (end, ended) = std::sync::mpsc::channel::<()>();
         let thread = std::thread::spawn(move || {
-            // SAFETY: it takes nothing and cannot fail.
-            sender.send(unsafe { libc::gettid() }).expect("the test listens");
+            sender.send(rustix::thread::gettid().as_raw_pid()).expect("the test listens");
             let _ = ended.recv();
         });
         let id = receiver.recv().expect("it says so");

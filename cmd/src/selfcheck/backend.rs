@@ -3,6 +3,7 @@
 use super::{Lack, raise_to_hard};
 use bifro_core::config::IoMode;
 use bifro_transport::ring::{Backend, RingConfig, can_lock, probe};
+use rustix::process::Resource;
 
 /// Lockable memory that a shard needs on io_uring, in bytes; glommio refuses less.
 const MEMLOCK_MIN: u64 = 512 << 10;
@@ -57,7 +58,7 @@ pub(crate) fn ring_sizes(shards: u16) -> RingConfig {
 
 /// Raises `RLIMIT_MEMLOCK` as far as allowed and returns it; `u64::MAX` is unlimited.
 pub fn lockable_bytes() -> u64 {
-    raise_to_hard(libc::RLIMIT_MEMLOCK).unwrap_or(0)
+    raise_to_hard(Resource::Memlock)
 }
 
 /// Whether `have` bytes of lockable memory are enough for io_uring.

@@ -1,7 +1,7 @@
 //! Who can write to a data directory, and why this process cannot.
 
-use std::ffi::CString;
-use std::os::unix::ffi::OsStrExt;
+use rustix::fs::Access;
+use rustix::process::{getegid, geteuid};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
@@ -46,8 +46,7 @@ fn explain(dir: &Path, path: &Path, error: &io::Error) -> String {
             path.display()
         ),
         (io::ErrorKind::PermissionDenied, Ok(found)) => {
-            // SAFETY: neither call takes arguments or can fail.
-            let (user, group) = unsafe { (libc::geteuid(), libc::getegid()) };
+            let (user, group) = (geteuid().as_raw(), getegid().as_raw());
             let remedy = match dir.display() {
                 shown if !dir.exists() => format!("install -d -o {user} -g {group} '{shown}'"),
                 shown if found.uid() == user => format!("chmod -R u+rwX '{shown}'"),
@@ -68,9 +67,7 @@ fn explain(dir: &Path, path: &Path, error: &io::Error) -> String {
 
 /// access(2): whether this process may use `path` in the ways that `mode` lists.
 pub fn access(path: &Path, mode: libc::c_int) -> io::Result<()> {
-    let path = CString::new(path.as_os_str().as_bytes())?;
-    // SAFETY: `path` is a C string that lives through the call.
-    if unsafe { libc::access(path.as_ptr(), mode) } == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
+    Ok(rustix::fs::access(path, Access::from_bits_retain(mode.cast_unsigned()))?)
 }
 
 /// Makes root the user that owns `dir`, for good. Then it sees what the node sees, and the node can use its files.
@@ -79,10 +76,12 @@ pub fn access(path: &Path, mode: libc::c_int) -> io::Result<()> {
 /// The system refuses the change.
 #[doc(hidden)]
 pub fn become_owner(dir: &Path) -> io::Result<()> {
-    // SAFETY: the call takes no arguments and cannot fail.
-    let is_root = unsafe { libc::geteuid() } == 0;
-    let Some(owner) = dir.metadata().ok().filter(|found| is_root && found.uid() != 0) else { return Ok(()) };
+    let is_root = geteuid().is_root();
+    let Some(owner) = dir.metadata().ok().filter(|found| is_root && found.uid() != 0) else {
+        return Ok(());
+    };
     let (user, group) = (owner.uid(), owner.gid());
+    // Unlike the functions of rustix, these change all threads.
     // SAFETY: the list of groups has the stated length, and lives through the call.
     if unsafe { libc::setgroups(1, &raw const group) == 0 && libc::setgid(group) == 0 && libc::setuid(user) == 0 } {
         return Ok(());

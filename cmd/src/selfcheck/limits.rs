@@ -1,7 +1,8 @@
 //! Limits of the process that few systems set, and that make a start fail in ways that do not name them.
 
 use super::raise_to_hard;
-use bifro_config::memory::{address_space_bytes, soft};
+use bifro_config::memory::address_space_bytes;
+use rustix::process::{Resource, getrlimit};
 
 /// The allocator reserves addresses a gibibyte at a time, so below this a node may run out with little memory in use.
 const ADDRESS_SPACE_MIB_MIN: u64 = 4 << 10;
@@ -24,14 +25,14 @@ pub(crate) fn spare_address_space() {
 
 /// Warns of a small address space, too few threads, or a limit on the size of files.
 pub fn warning(shards: u64) -> Option<String> {
-    let (mib, threads) = (address_space_bytes() >> 20, raise_to_hard(libc::RLIMIT_NPROC).unwrap_or(u64::MAX));
+    let (mib, threads) = (address_space_bytes() >> 20, raise_to_hard(Resource::Nproc));
     let needed = THREADS_PER_SHARD * shards + OTHER_THREADS;
     if threads < needed {
         return Some(format!(
             "RLIMIT_NPROC is {threads}, and a node may need {needed} threads; raise it. Shell: `ulimit -u`. systemd: LimitNPROC="
         ));
     }
-    let file_mib = soft(libc::RLIMIT_FSIZE) >> 20;
+    let file_mib = getrlimit(Resource::Fsize).current.unwrap_or(u64::MAX) >> 20;
     if file_mib < FILE_MIB_MIN {
         return Some(format!(
             "RLIMIT_FSIZE is {file_mib} MiB, and a node is ended when a file reaches it; remove `ulimit -f`. systemd: LimitFSIZE="

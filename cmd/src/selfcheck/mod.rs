@@ -8,6 +8,7 @@ use bifro_config::memory;
 use bifro_core::config::{ListenerConfig, NodeConfig, ProcessConfig, Protocol};
 use bifro_store::kv::files_cached;
 use bifro_transport::ring::Backend;
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::fs;
 use std::io;
 use std::time::UNIX_EPOCH;
@@ -85,7 +86,7 @@ pub enum Lack {
         /// A generous limit that the system allows.
         advised: u64,
     },
-    /// A limit of the process cannot be read.
+    /// A limit of the process cannot be read. Only release 0.4 and earlier ones return this.
     #[error("resource limits cannot be read: {0}")]
     Limits(#[source] io::Error),
 }
@@ -164,9 +165,8 @@ pub fn clock_warning() -> Option<String> {
 
 /// How many connections fit the descriptor limit, with a warning if those are too few.
 pub fn connection_capacity(needs: &Needs) -> Result<(u64, Option<String>), Lack> {
-    let have = raise_to_hard(libc::RLIMIT_NOFILE).map_err(Lack::Limits)?;
     let system_max = fs::read_to_string("/proc/sys/fs/nr_open").ok().and_then(|text| text.trim().parse().ok());
-    check_descriptors(have, needs, system_max.unwrap_or(NR_OPEN_DEFAULT))
+    check_descriptors(descriptors(), needs, system_max.unwrap_or(NR_OPEN_DEFAULT))
 }
 
 /// `system_max` is `fs.nr_open`. No higher limit is advised, because it could not be set.
@@ -194,24 +194,17 @@ fn check_descriptors(have: u64, needs: &Needs, system_max: u64) -> Result<(u64, 
     Ok((fit, Some(warning)))
 }
 
-/// The descriptor limit of the process; `u64::MAX` if it cannot be read.
+/// The descriptor limit of the process; `u64::MAX` is unlimited.
 pub fn descriptors() -> u64 {
-    raise_to_hard(libc::RLIMIT_NOFILE).unwrap_or(u64::MAX)
+    raise_to_hard(Resource::Nofile)
 }
 
 /// Raises a soft limit to the hard one, as far as the system allows, and returns what is in force.
-fn raise_to_hard(resource: libc::__rlimit_resource_t) -> io::Result<u64> {
-    let mut limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
-    // SAFETY: `limit` is a valid rlimit that lives through the call.
-    if unsafe { libc::getrlimit(resource, &raw mut limit) } != 0 {
-        return Err(io::Error::last_os_error());
-    }
-    let raised = libc::rlimit { rlim_cur: limit.rlim_max, ..limit };
-    // SAFETY: `raised` is a valid rlimit that lives through the call.
-    if limit.rlim_cur < limit.rlim_max && unsafe { libc::setrlimit(resource, &raw const raised) } == 0 {
-        limit = raised;
-    }
-    Ok(limit.rlim_cur)
+fn raise_to_hard(resource: Resource) -> u64 {
+    let Rlimit { current, maximum } = getrlimit(resource);
+    let is_raised = current != maximum && setrlimit(resource, Rlimit { current: maximum, maximum }).is_ok();
+    let in_force = if is_raised { maximum } else { current };
+    in_force.unwrap_or(u64::MAX)
 }
 
 #[cfg(test)]
