@@ -15,7 +15,6 @@
 
 use super::doubts::doubt;
 use super::index::{Names, RuleIndex};
-use super::pattern::is_placeholder;
 use crate::auth::LoadError;
 use crate::auth::grant::PATTERN_LIMITS;
 use crate::auth::terms::{Matching, Terms, is_group};
@@ -23,6 +22,7 @@ use crate::auth::{notes, source};
 use bifro_core::client::ClientInfo;
 use bifro_core::plugin::{Action, Effect, Rule};
 use bifro_mqtt::topic::check_filter;
+use ipnet::IpNet;
 use std::collections::{BTreeSet, HashSet};
 use std::net::IpAddr;
 use std::path::Path;
@@ -43,20 +43,13 @@ pub(super) struct FileRule {
     user: Option<Box<str>>,
     client: Option<Box<str>>,
     tenant: Option<Box<str>>,
-    peer: Option<Network>,
+    peer: Option<IpNet>,
     /// Effect, action and pattern.
     pub(super) rule: Rule,
     matching: Matching,
     group: Option<Box<str>>,
     /// Its line in the file.
     line: usize,
-}
-
-/// Addresses with a common prefix.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-struct Network {
-    address: IpAddr,
-    prefix: u32,
 }
 
 /// The parsed file: its rules in order, and an index by client and topic.
@@ -119,13 +112,6 @@ impl RuleFile {
         let (named, mut seen) =
             (self.rules.iter().filter_map(|one| Some((one.line, one.tenant.as_deref()?))), BTreeSet::new());
         named.filter(move |(_, tenant)| seen.insert(*tenant) && !is_known(tenant)).take(WARNINGS_MAX)
-    }
-
-    /// Whether a rule has terms or a `${…}`, which 0.3 does not know.
-    pub(super) fn has_new_syntax(&self) -> bool {
-        self.rules
-            .iter()
-            .any(|one| one.terms() != Terms::default() || notes::placeholders(&one.rule.pattern).any(is_placeholder))
     }
 
     pub(super) fn len(&self) -> usize {
@@ -206,33 +192,23 @@ impl FileRule {
         names(&self.user, &client.user)
             && names(&self.client, &client.client_id)
             && names(&self.tenant, &client.tenant)
-            && self.peer.is_none_or(|network| client.peer.is_some_and(|peer| network.contains(peer.ip)))
+            && self.peer.is_none_or(|network| client.peer.is_some_and(|peer| is_in(network, peer.ip)))
     }
 }
 
-impl Network {
-    fn parse(text: &str) -> Option<Self> {
-        let (address, prefix) = match text.split_once('/') {
-            Some((address, prefix)) => (address, Some(prefix)),
-            None => (text, None),
-        };
-        let address: IpAddr = address.parse().ok()?;
-        let bits = if address.is_ipv4() { 32 } else { 128 };
-        let prefix = prefix.map_or(Some(bits), |prefix| prefix.parse().ok().filter(|prefix| *prefix <= bits))?;
-        Some(match address.to_canonical() {
-            // Clients' addresses are compared in this form.
-            plain if plain != address && prefix >= 96 => Self { address: plain, prefix: prefix - 96 },
-            _ => Self { address, prefix },
-        })
-    }
+fn is_in(network: IpNet, peer: IpAddr) -> bool {
+    network.contains(&peer.to_canonical())
+}
 
-    fn contains(&self, peer: IpAddr) -> bool {
-        let differ = match (self.address, peer.to_canonical()) {
-            (IpAddr::V4(a), IpAddr::V4(b)) => (u128::from(a.to_bits()) ^ u128::from(b.to_bits())) << 96,
-            (IpAddr::V6(a), IpAddr::V6(b)) => a.to_bits() ^ b.to_bits(),
-            _ => return false,
-        };
-        differ.leading_zeros() >= self.prefix
+fn parse_network(text: &str) -> Option<IpNet> {
+    let network = match text.split_once('/') {
+        Some((address, prefix)) => IpNet::new(address.parse().ok()?, prefix.parse().ok()?).ok()?,
+        None => IpNet::from(text.parse::<IpAddr>().ok()?),
+    };
+    match (network.addr().to_canonical(), network.prefix_len()) {
+        // Clients' addresses are compared in this form.
+        (plain, prefix @ 96..) if plain != network.addr() => IpNet::new(plain, prefix - 96).ok(),
+        _ => Some(network),
     }
 }
 
@@ -285,7 +261,7 @@ fn parse_rule(line: &str) -> Result<FileRule, String> {
             "peer" if parsed.peer.is_some() => return Err("`peer=` appears twice".to_owned()),
             "peer" => {
                 let network =
-                    Network::parse(value).ok_or_else(|| format!("{value:?} is not an address or a network"))?;
+                    parse_network(value).ok_or_else(|| format!("{value:?} is not an address or a network"))?;
                 parsed.peer = Some(network);
                 continue;
             }
@@ -343,23 +319,23 @@ mod tests {
         assert_eq!(&*parsed.rule.pattern, "x y/%c");
         assert_eq!((parsed.rule.effect, parsed.rule.action), (Effect::Allow, Some(Action::Publish)));
         let network = parsed.peer.expect("a network");
-        assert!(network.contains(IpAddr::from([10, 200, 0, 1])));
-        assert!(!network.contains(IpAddr::from([11, 0, 0, 1])));
+        assert!(is_in(network, IpAddr::from([10, 200, 0, 1])));
+        assert!(!is_in(network, IpAddr::from([11, 0, 0, 1])));
         assert_eq!(parse_rule("deny all user=\"\" #").expect("well-formed").user.as_deref(), Some(""));
     }
 
     #[test]
     fn networks_compare_by_prefix_in_one_family() {
-        let all = Network::parse("0.0.0.0/0").expect("valid");
-        assert!(all.contains(IpAddr::from([1, 2, 3, 4])));
-        assert!(all.contains("::ffff:1.2.3.4".parse().expect("valid")), "a mapped address is the one it maps");
-        assert!(!all.contains("2001:db8::1".parse().expect("valid")));
-        assert_eq!(Network::parse("::ffff:10.0.0.0/104"), Network::parse("10.0.0.0/8"));
-        let one = Network::parse("::1").expect("valid");
-        assert!(one.contains("::1".parse().expect("valid")));
-        assert!(!one.contains("::2".parse().expect("valid")));
+        let all = parse_network("0.0.0.0/0").expect("valid");
+        assert!(is_in(all, IpAddr::from([1, 2, 3, 4])));
+        assert!(is_in(all, "::ffff:1.2.3.4".parse().expect("valid")), "a mapped address is the one it maps");
+        assert!(!is_in(all, "2001:db8::1".parse().expect("valid")));
+        assert_eq!(parse_network("::ffff:10.0.0.0/104"), parse_network("10.0.0.0/8"));
+        let one = parse_network("::1").expect("valid");
+        assert!(is_in(one, "::1".parse().expect("valid")));
+        assert!(!is_in(one, "::2".parse().expect("valid")));
         for wrong in ["", "10.0.0.0/33", "10.0.0/8", "::/129", "10.0.0.0/", "10.0.0.0/-1"] {
-            assert_eq!(Network::parse(wrong), None, "{wrong:?}");
+            assert_eq!(parse_network(wrong), None, "{wrong:?}");
         }
     }
 

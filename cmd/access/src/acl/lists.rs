@@ -39,11 +39,6 @@ impl RuleList {
         self.rules.warnings().chain(others).map(|(line, why)| format!("line {line}: {why}")).collect()
     }
 
-    /// Whether 0.3 would misread it.
-    pub fn has_new_syntax(&self) -> bool {
-        self.rules.has_new_syntax()
-    }
-
     pub(super) fn describe(&self, place: u32) -> String {
         let number = self.rules.line_of(place);
         format!("{}, line {number}: {}", self.owner, self.lines[number - 1].trim())
