@@ -71,7 +71,7 @@ const fn transport(protocol: Protocol) -> Transport {
 
 /// What a listener is called in logs and messages.
 pub(super) fn name(listener: &ListenerConfig) -> String {
-    let protocol = protocol_name(listener.protocol);
+    let protocol = transport(listener.protocol).name();
     match (&listener.bind, &listener.path) {
         (Some(bind), _) => format!("{protocol} {bind}"),
         (None, Some(path)) => format!("{protocol} {path}"),
@@ -86,19 +86,8 @@ pub(super) fn reasons(loaded: &Loaded, acl: Arc<AclAuthorizer>) -> Reasons {
 
 /// The protocol and the address of each listener.
 pub(super) fn addresses(listeners: &[ListenerConfig], sockets: &[Sockets]) -> Vec<(&'static str, String)> {
-    let protocols = listeners.iter().map(|listener| protocol_name(listener.protocol));
+    let protocols = listeners.iter().map(|listener| transport(listener.protocol).name());
     protocols.zip(sockets.iter().map(|sockets| sockets.address.clone())).collect()
-}
-
-/// The protocol as the configuration writes it.
-const fn protocol_name(protocol: Protocol) -> &'static str {
-    match protocol {
-        Protocol::Tcp => "tcp",
-        Protocol::Tls => "tls",
-        Protocol::Ws => "ws",
-        Protocol::Wss => "wss",
-        Protocol::Unix => "unix",
-    }
 }
 
 fn networks(cidrs: &[bifro_core::config::Cidr]) -> Vec<IpNet> {

@@ -193,7 +193,7 @@ fn run_logged(loaded: Loaded, shards: u16, logging: &Arc<Logging>) -> Result<(),
     admin.run(control.clone().fetch_lost_settings());
     storage.wait_for_leaders(metrics);
     admin.run(control.clone().start(Process { node, nonce, listeners: listeners.clone(), auth, descriptors }));
-    storage.admit_clients();
+    storage.gate.admit_clients();
     readiness.enter(Phase::Ready);
     announce(&loaded, &listeners, &admin, underlay.as_ref(), shards, connections_fit, backend);
     notifier.ready();

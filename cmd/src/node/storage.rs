@@ -224,11 +224,6 @@ impl Storage {
             );
         }
     }
-
-    /// Lets the shards start accepting connections.
-    pub(super) fn admit_clients(&self) {
-        self.gate.admit_clients();
-    }
 }
 
 /// Only a node with peers repairs damage by itself. A single node would lose data, which its operator must decide.

@@ -128,10 +128,10 @@ pub struct PasswordFileConfig {
     pub path: PathBuf,
     /// Seconds a verified password is remembered (as a keyed hash, in memory, until the next reload), so that a storm
     /// of reconnecting clients does not cost an Argon2 run each. Default 300, 0 = off, at most 86,400.
-    #[serde(default = "defaults::password_cache_ttl_s")]
+    #[serde(default = "defaults::number::<300>")]
     pub cache_ttl_s: u32,
     /// Verified passwords remembered at most. Default 100,000, 1 to 10,000,000.
-    #[serde(default = "defaults::password_cache_entries_max")]
+    #[serde(default = "defaults::number::<100_000>")]
     pub cache_entries_max: u32,
 }
 
@@ -163,35 +163,28 @@ pub struct JwtConfig {
     #[serde(skip)]
     pub(super) index: Option<usize>,
     /// File with the secret of HS256, HS384, HS512; at least 32 bytes. Trailing line breaks are ignored.
-    #[serde(default)]
     pub secret_file: Option<PathBuf>,
     /// File with one PEM public key: RSA, P-256, P-384 or Ed25519.
-    #[serde(default)]
     pub public_key_file: Option<PathBuf>,
     /// File with a JSON Web Key Set.
-    #[serde(default)]
     pub jwks_file: Option<PathBuf>,
     /// URL of a JSON Web Key Set, `http://` or `https://`; symmetric keys in it are ignored.
-    #[serde(default)]
     pub jwks_url: Option<String>,
     /// The issuer, exactly as `iss` has it; its key set is found by OpenID discovery and fetched like `jwks_url`.
     /// Excludes `issuer`.
-    #[serde(default)]
     pub issuer_url: Option<String>,
     /// PEM file of the certificate authorities trusted for `jwks_url` or `issuer_url`. Default: the public web CAs.
-    #[serde(default)]
     pub ca_file: Option<PathBuf>,
     /// HTTP proxy for these requests, `http://HOST:PORT`. Default: none.
-    #[serde(default)]
     pub proxy_url: Option<String>,
     /// Seconds between scheduled fetches of `jwks_url`. Default 300, 10 to 86,400.
-    #[serde(default = "defaults::jwks_refresh_s")]
+    #[serde(default = "defaults::number::<300>")]
     pub jwks_refresh_s: u32,
     /// Seconds between fetches that tokens with an unknown key id cause. Default 30, 1 to 86,400.
-    #[serde(default = "defaults::jwks_refetch_min_s")]
+    #[serde(default = "defaults::number::<30>")]
     pub jwks_refetch_min_s: u32,
     /// Milliseconds a fetch of `jwks_url` may take. Default 5,000, 100 to 60,000.
-    #[serde(default = "defaults::http_timeout_ms")]
+    #[serde(default = "defaults::number::<5_000>")]
     pub jwks_timeout_ms: u32,
     /// Algorithms accepted, of HS256, HS384, HS512, RS256, RS384, RS512, PS256, PS384, PS512, ES256, ES384 and EdDSA.
     /// Default: all that fit the key's type. A token never chooses the type.
@@ -204,13 +197,10 @@ pub struct JwtConfig {
     #[serde(default = "defaults::user_claim")]
     pub user_claim: String,
     /// Claim that names the tenant; then required. Default: none, the tenant is `default`.
-    #[serde(default)]
     pub tenant_claim: Option<String>,
     /// Tenant of all tokens, whatever they claim. Default: none. Excludes `tenant_claim`.
-    #[serde(default)]
     pub tenant: Option<String>,
     /// Claim that must equal the client identifier; then required. Default: none.
-    #[serde(default)]
     pub client_id_claim: Option<String>,
     /// Claim with `{"pub": [...], "sub": [...], "all": [...]}` or a list of permissions; where present, whatever it
     /// does not allow is denied. Default `acl`.
@@ -227,7 +217,7 @@ pub struct JwtConfig {
     #[serde(default)]
     pub issuer: Vec<String>,
     /// Seconds by which clocks may differ. Default 5, at most 3,600.
-    #[serde(default = "defaults::leeway_s")]
+    #[serde(default = "defaults::number::<5>")]
     pub leeway_s: u32,
     /// Claims, each with a value that it must equal or contain, or with a list of such values. Default: none.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -258,31 +248,29 @@ pub struct HttpConfig {
     /// URL to POST to, `http://` or `https://`; without credentials, those belong into a header.
     pub url: String,
     /// PEM file of the certificate authorities trusted for `url`. Default: the public web CAs.
-    #[serde(default)]
     pub ca_file: Option<PathBuf>,
     /// HTTP proxy for these requests, `http://HOST:PORT`. Default: none.
-    #[serde(default)]
     pub proxy_url: Option<String>,
     /// Headers to send along, for example `Authorization`.
     #[serde(default)]
     pub headers: BTreeMap<String, Secret>,
     /// Milliseconds until an answer must be complete. Default 5,000, 100 to 60,000.
-    #[serde(default = "defaults::http_timeout_ms")]
+    #[serde(default = "defaults::number::<5_000>")]
     pub timeout_ms: u32,
     /// Maximum concurrent requests. Default 64, 1 to 4,096.
-    #[serde(default = "defaults::http_concurrency_max")]
+    #[serde(default = "defaults::number::<64>")]
     pub concurrency_max: u32,
     /// Maximum queued requests; further clients get 0x88 (3.x: 3). Default 16,384, at most 65,536.
-    #[serde(default = "defaults::http_queue_max")]
+    #[serde(default = "defaults::number::<16_384>")]
     pub queue_max: u32,
     /// Seconds an `allow` is remembered for the same credentials. Default 10, 0 = off, at most 86,400.
-    #[serde(default = "defaults::http_cache_ttl_s")]
+    #[serde(default = "defaults::number::<10>")]
     pub cache_ttl_s: u32,
     /// Seconds a `deny` or `ignore` is remembered for the same credentials. Default 2, 0 = off, at most 86,400.
-    #[serde(default = "defaults::http_negative_cache_ttl_s")]
+    #[serde(default = "defaults::number::<2>")]
     pub negative_cache_ttl_s: u32,
     /// Answers remembered at most. Default 100,000, 1 to 10,000,000.
-    #[serde(default = "defaults::password_cache_entries_max")]
+    #[serde(default = "defaults::number::<100_000>")]
     pub cache_entries_max: u32,
 }
 
@@ -329,35 +317,8 @@ pub struct CertificateConfig {
 }
 
 mod defaults {
-    pub(super) const fn password_cache_ttl_s() -> u32 {
-        300
-    }
-    pub(super) const fn password_cache_entries_max() -> u32 {
-        100_000
-    }
-    pub(super) const fn jwks_refresh_s() -> u32 {
-        300
-    }
-    pub(super) const fn jwks_refetch_min_s() -> u32 {
-        30
-    }
-    pub(super) const fn http_timeout_ms() -> u32 {
-        5_000
-    }
-    pub(super) const fn http_concurrency_max() -> u32 {
-        64
-    }
-    pub(super) const fn http_queue_max() -> u32 {
-        16_384
-    }
-    pub(super) const fn http_cache_ttl_s() -> u32 {
-        10
-    }
-    pub(super) const fn http_negative_cache_ttl_s() -> u32 {
-        2
-    }
-    pub(super) const fn leeway_s() -> u32 {
-        5
+    pub(super) const fn number<const N: u32>() -> u32 {
+        N
     }
     pub(super) const fn yes() -> bool {
         true
@@ -414,9 +375,7 @@ impl AuthConfig {
         }
         Ok(())
     }
-}
 
-impl AuthConfig {
     /// Whether the provider `jwt` is configured.
     pub fn has_jwt(&self) -> bool {
         self.jwt.is_some() || !self.jwt_issuer.is_empty()
@@ -459,8 +418,5 @@ pub(super) fn within(key: &str, value: u32, min: u32, max: u32) -> Result<(), Lo
 }
 
 pub(super) fn tenant(key: &str, name: Option<&str>) -> Result<(), LoadError> {
-    match name {
-        Some(name) => bifro_core::tenant::check_name(name).map_err(|problem| LoadError::setting(key, problem)),
-        None => Ok(()),
-    }
+    name.map_or(Ok(()), bifro_core::tenant::check_name).map_err(|problem| LoadError::setting(key, problem))
 }

@@ -8,7 +8,7 @@ use super::database::Database;
 use super::error::LoadError;
 use super::jwt::Issuers;
 use super::password::PasswordFile;
-use super::scram::Scram;
+use super::scram::ScramFile;
 use super::tenants::ListenerTenants;
 use super::users::Users;
 use super::webhook::Webhook;
@@ -25,7 +25,7 @@ pub(super) struct Providers {
     pub(super) password: Option<Arc<PasswordFile>>,
     /// It has no configuration, so a reload keeps it with its cache.
     pub(super) users: Arc<Users>,
-    pub(super) scram: Option<Arc<Scram>>,
+    pub(super) scram: Option<Arc<ScramFile>>,
     pub(super) jwt: Option<Arc<Issuers>>,
     pub(super) http: Option<Arc<Webhook>>,
     pub(super) database: Option<Arc<Database>>,
@@ -49,7 +49,7 @@ impl Providers {
             Some(before) => before.users.clone(),
             None => Arc::new(Users::new(Arc::clone(&engines.pool))?),
         };
-        let scram = optional(config.scram.as_ref(), Scram::load)?;
+        let scram = optional(config.scram.as_ref(), |config| ScramFile::load(&config.path))?;
         let old_jwt = before.and_then(|before| before.jwt.as_deref());
         let jwt = Issuers::load(&config.jwt_tables(), &engines.runtime, old_jwt)?.map(Arc::new);
         let http = optional(config.http.as_ref(), Webhook::new)?;
@@ -78,7 +78,9 @@ impl Providers {
                 Ok(PasswordFile::load(config, pool.clone())?.among(old))
             }),
             users: self.users.clone(),
-            scram: renewed(self.scram.as_ref(), config.scram.as_ref(), |it, old| Ok(Scram::load(it)?.among(old))),
+            scram: renewed(self.scram.as_ref(), config.scram.as_ref(), |it, old| {
+                Ok(ScramFile::load(&it.path)?.among(old))
+            }),
             jwt: self.jwt.as_ref().and_then(|old| old.narrowed(&config.jwt_tables(), runtime)).map(Arc::new),
             http: self.http.clone().filter(|_| config.http.is_some()),
             database: self.database.clone().filter(|_| config.database.is_some()),

@@ -78,6 +78,9 @@ impl Issuers {
     /// # Errors
     /// Why there is none.
     fn choose(&self, token: &str) -> Result<&Arc<Jwt>, String> {
+        if token.len() > TOKEN_BYTES_MAX {
+            return Err(format!("the token has {} bytes, and at most {TOKEN_BYTES_MAX} are read", token.len()));
+        }
         // A single table needs no choosing, and checks `iss` itself once the signature holds.
         if let [only] = self.tables.as_slice() {
             return Ok(only);
@@ -94,12 +97,12 @@ impl Issuers {
     }
 
     /// The token in a step, if it has one.
-    fn token(&self, call: &Call) -> Option<Result<Box<str>, Refusal>> {
+    fn token(&self, call: &Call) -> Option<Result<Box<str>, String>> {
         let request = &call.request;
         if let Some(enhanced) = &request.enhanced {
             let data = self.supports_method(&enhanced.method).then_some(enhanced.data.as_deref())?;
             let token = data.and_then(|bytes| std::str::from_utf8(bytes).ok());
-            return Some(token.map(Box::from).ok_or(Refusal::BadCredentials));
+            return Some(token.map(Box::from).ok_or_else(|| "the authentication data is not a token".to_owned()));
         }
         let text = match self.first().config.token {
             TokenField::Password => std::str::from_utf8(request.password.as_deref()?).ok()?,
@@ -111,27 +114,14 @@ impl Issuers {
 
 impl Provider for Issuers {
     fn attempt(self: Arc<Self>, call: &Arc<Call>) -> Attempt {
-        match self.token(call) {
-            None => {
-                call.explain(format!("there is no token in the place that {} names", self.first().config.key("token")));
-                Attempt::Now(Answer::NotMine)
-            }
-            Some(Ok(token)) if token.len() <= TOKEN_BYTES_MAX => match self.choose(&token) {
-                Ok(table) => Arc::clone(table).verify(call, token),
-                Err(problem) => {
-                    call.explain(problem);
-                    Attempt::Now(Answer::Refused(Refusal::BadCredentials))
-                }
-            },
-            Some(Ok(token)) => {
-                call.explain(format!("the token has {} bytes, and at most {TOKEN_BYTES_MAX} are read", token.len()));
-                Attempt::Now(Answer::Refused(Refusal::BadCredentials))
-            }
-            Some(Err(refusal)) => {
-                call.explain("the authentication data is not a token");
-                Attempt::Now(Answer::Refused(refusal))
-            }
-        }
+        let Some(token) = self.token(call) else {
+            call.explain(format!("there is no token in the place that {} names", self.first().config.key("token")));
+            return Attempt::Now(Answer::NotMine);
+        };
+        token.and_then(|token| Ok(self.choose(&token)?.clone().verify(call, token))).unwrap_or_else(|problem| {
+            call.explain(problem);
+            Attempt::Now(Answer::Refused(Refusal::BadCredentials))
+        })
     }
 
     fn supports_method(&self, method: &str) -> bool {

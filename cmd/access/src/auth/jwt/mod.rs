@@ -102,10 +102,7 @@ impl Jwt {
             Some(set) => matches!(set.verify(&token, &self.algorithms), Err(Unverified::UnknownKey)),
             None => true,
         };
-        if !is_unknown {
-            return Attempt::Now(self.decide(call, &token, known.as_deref()));
-        }
-        let Some(wait) = remote.refetch(finished) else {
+        let Some(wait) = is_unknown.then(|| remote.refetch(finished)).flatten() else {
             return Attempt::Now(self.decide(call, &token, known.as_deref()));
         };
         let call = Arc::clone(call);

@@ -56,9 +56,9 @@ impl Identity {
     }
 }
 
-/// The file in memory.
+/// The provider: the file in memory.
 #[derive(Clone)]
-pub(super) struct ScramFile {
+pub(in crate::auth) struct ScramFile {
     credentials: HashMap<Box<str>, Credential>,
     /// Derived from the file, so that decoys are the same on every node that has it, and after a restart.
     decoy_key: Key,
@@ -76,7 +76,7 @@ impl ScramFile {
     ///
     /// # Errors
     /// [`LoadError`], with file and line.
-    pub(super) fn load(path: &Path) -> Result<Self, LoadError> {
+    pub(in crate::auth) fn load(path: &Path) -> Result<Self, LoadError> {
         let mut credentials = HashMap::new();
         let (mut secret, mut iterations) = (Vec::new(), None);
         for (number, line) in source::read_lines(path, FILE_BYTES_MAX)? {
@@ -94,7 +94,7 @@ impl ScramFile {
     }
 
     /// Tenant and user of each line that a newer file lacks, or has with another key.
-    pub(super) fn revoked_by(&self, newer: Option<&Self>) -> Vec<(Option<TenantName>, Box<str>)> {
+    pub(in crate::auth) fn revoked_by(&self, newer: Option<&Self>) -> Vec<(Option<TenantName>, Box<str>)> {
         let newer = |login: &str| newer.and_then(|file| file.credentials.get(login));
         let gone = self
             .credentials
@@ -104,17 +104,17 @@ impl ScramFile {
         identities.map(|identity| (identity.tenant, identity.user)).collect()
     }
 
-    pub(super) fn lines(&self) -> impl Iterator<Item = Fingerprint> {
+    pub(in crate::auth) fn lines(&self) -> impl Iterator<Item = Fingerprint> {
         self.credentials.values().filter_map(|one| Some(one.identity.as_ref()?.line(&one.stored_key)))
     }
 
     /// Leaves out the users that `older` lacks.
-    pub(super) fn among(mut self, older: &Self) -> Self {
+    pub(in crate::auth) fn among(mut self, older: &Self) -> Self {
         self.credentials.retain(|login, _| older.has(login));
         self
     }
 
-    pub(super) fn has(&self, login: &str) -> bool {
+    pub(in crate::auth) fn has(&self, login: &str) -> bool {
         self.credentials.contains_key(login)
     }
 

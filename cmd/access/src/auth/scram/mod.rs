@@ -15,15 +15,14 @@
 mod exchange;
 pub mod file;
 
+pub(super) use self::file::ScramFile;
+
 use self::exchange::{ClientFinal, ClientFirst, Opening, proof_is_valid, server_first, server_signature};
-use self::file::{Credential, ScramFile};
+use self::file::Credential;
 use super::chain::{Answer, Attempt, Call, Provider};
-use super::config::ScramConfig;
-use super::error::LoadError;
 use super::name::file_key;
-use bifro_core::credentials::{Credentials, Fingerprint, Proof};
+use bifro_core::credentials::{Credentials, Proof};
 use bifro_core::plugin::{AuthRequest, EnhancedAuth, Grant, Refusal};
-use bifro_core::tenant::TenantName;
 use ring::rand::{SecureRandom, SystemRandom};
 use std::sync::Arc;
 
@@ -33,39 +32,7 @@ const METHOD: &str = "SCRAM-SHA-256";
 /// Bytes of randomness in the broker's nonce.
 const NONCE_BYTES: usize = 18;
 
-/// The provider.
-#[derive(Debug)]
-pub(super) struct Scram {
-    file: ScramFile,
-}
-
-impl Scram {
-    /// Loads the file as a whole.
-    ///
-    /// # Errors
-    /// [`LoadError`], with file and line.
-    pub(super) fn load(config: &ScramConfig) -> Result<Self, LoadError> {
-        Ok(Self { file: ScramFile::load(&config.path)? })
-    }
-
-    /// Leaves out the users that `older` lacks.
-    pub(super) fn among(self, older: &Self) -> Self {
-        Self { file: self.file.among(&older.file) }
-    }
-
-    /// Tenant and user of each line that a newer file lacks, or has with another key.
-    pub(super) fn revoked_by(&self, newer: Option<&Self>) -> Vec<(Option<TenantName>, Box<str>)> {
-        self.file.revoked_by(newer.map(|newer| &newer.file))
-    }
-
-    pub(super) fn lines(&self) -> impl Iterator<Item = Fingerprint> {
-        self.file.lines()
-    }
-
-    pub(super) fn has(&self, login: &str) -> bool {
-        self.file.has(login)
-    }
-
+impl ScramFile {
     fn answer(&self, request: &AuthRequest, enhanced: &EnhancedAuth) -> Answer {
         let message = enhanced.data.as_deref().and_then(|bytes| std::str::from_utf8(bytes).ok());
         let answer = match (&enhanced.state, message) {
@@ -88,7 +55,7 @@ impl Scram {
     fn open_with(&self, request: &AuthRequest, message: &str, nonce: &str) -> Option<Answer> {
         let first = ClientFirst::parse(message)?;
         let user = file_key(request, &first.user, |login| self.has(login)).into_owned();
-        let credential = self.file.credential_or_decoy(&user);
+        let credential = self.credential_or_decoy(&user);
         let opening = Opening {
             gs2_header: first.gs2_header.to_owned(),
             nonce: format!("{}{nonce}", first.nonce),
@@ -110,7 +77,7 @@ impl Scram {
         }
         let auth_message = format!("{},{},{}", opening.client_first_bare, opening.server_first, last.without_proof);
         // Look the user up again, since the file may have been reloaded. A decoy has no identity, so it always fails.
-        let Credential { stored_key, server_key, identity, .. } = self.file.credential_or_decoy(&opening.user);
+        let Credential { stored_key, server_key, identity, .. } = self.credential_or_decoy(&opening.user);
         let valid = proof_is_valid(&stored_key, auth_message.as_bytes(), &last.proof);
         let identity = identity.filter(|_| valid)?;
         let signature = server_signature(&server_key, auth_message.as_bytes());
@@ -124,7 +91,7 @@ impl Scram {
     }
 }
 
-impl Provider for Scram {
+impl Provider for ScramFile {
     fn attempt(self: Arc<Self>, call: &Arc<Call>) -> Attempt {
         Attempt::Now(match &call.request.enhanced {
             Some(enhanced) if self.supports_method(&enhanced.method) => self.answer(&call.request, enhanced),

@@ -13,26 +13,26 @@ const SALT: &str = "W22ZaJ0SNY7soEsUEjb6gQ==";
 const CLIENT_NONCE: &str = "rOprNGfwEbeRWgbNEkqO";
 const SERVER_NONCE: &str = "%hvYDpWUa2RaTCAfuxFIlj)hNlF$k0";
 
-fn provider(login: &str, password: &str) -> Scram {
+fn provider(login: &str, password: &str) -> ScramFile {
     let salt = STANDARD.decode(SALT).expect("the vector is Base64");
     let credential = Credential::derive(password.as_bytes(), &salt, NonZeroU32::new(4_096).expect("not zero"));
     let file = TempFile::new(&format!("# users\n{login}:{}\n", credential.to_line()));
-    Scram::load(&ScramConfig { path: file.path().to_owned() }).expect("loads")
+    ScramFile::load(file.path()).expect("loads")
 }
 
-fn step(scram: &Scram, state: Option<Box<[u8]>>, data: &str) -> Answer {
+fn step(scram: &ScramFile, state: Option<Box<[u8]>>, data: &str) -> Answer {
     let mut request = enhanced_request(METHOD, Some(data.as_bytes()));
     if let Some(enhanced) = &mut request.enhanced {
         enhanced.state = state;
     }
     let call = Arc::new(Call::new(request, Instant::from_micros(0)));
-    match Arc::new(Scram { file: scram.file.clone() }).attempt(&call) {
+    match Arc::new(scram.clone()).attempt(&call) {
         Attempt::Now(answer) => answer,
         _ => panic!("SCRAM answers at once"),
     }
 }
 
-fn opened(scram: &Scram, user: &str) -> (String, Box<[u8]>) {
+fn opened(scram: &ScramFile, user: &str) -> (String, Box<[u8]>) {
     match step(scram, None, &format!("n,,n={user},r={CLIENT_NONCE}")) {
         Answer::Continue { data, state } => (String::from_utf8(data.into()).expect("text"), state),
         other => panic!("expected a challenge, got {other:?}"),
