@@ -1,9 +1,10 @@
 //! A semaphore that tenants share [fairly](bifro_core::fair). The waiting tenant that holds least goes first.
 
+use crate::lock;
 use bifro_core::fair;
 use bifro_core::tenant::TenantName;
 use std::collections::{HashMap, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use tokio::sync::oneshot;
 
 /// Clones share the turns.
@@ -81,10 +82,6 @@ impl FairTurns {
         Self(Arc::new(Mutex::new(state)))
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn give(&self, state: &mut State, tenant: TenantName, amount: u64) -> Turn {
         state.total += amount;
         *state.held.entry(tenant.clone()).or_default() += amount;
@@ -93,7 +90,7 @@ impl FairTurns {
 
     /// What all tenants hold.
     pub fn taken(&self) -> u64 {
-        self.lock().total
+        lock(&self.0).total
     }
 
     /// One turn, if it is free.
@@ -103,7 +100,7 @@ impl FairTurns {
 
     /// As [`Self::try_take`], for an amount. One that exceeds the budget takes the budget.
     pub fn try_take_many(&self, tenant: &TenantName, amount: u64) -> Option<Turn> {
-        let state = &mut *self.lock();
+        let state = &mut *lock(&self.0);
         let amount = amount.min(state.budget).max(1);
         state.admits(tenant, amount).then(|| self.give(state, tenant.clone(), amount))
     }
@@ -111,7 +108,7 @@ impl FairTurns {
     /// Waits for `amount`, which is at least 1 and at most the budget.
     pub async fn take(&self, tenant: &TenantName, amount: u64) -> Turn {
         let woken = {
-            let state = &mut *self.lock();
+            let state = &mut *lock(&self.0);
             if state.admits(tenant, amount) {
                 return self.give(state, tenant.clone(), amount);
             }
@@ -128,7 +125,7 @@ impl FairTurns {
     fn wake(&self) {
         let mut woken = Vec::new();
         {
-            let state = &mut *self.lock();
+            let state = &mut *lock(&self.0);
             while let Some((tenant, waiter)) = state.next() {
                 woken.push((waiter.wake, self.give(state, tenant, waiter.amount)));
             }
@@ -141,7 +138,7 @@ impl FairTurns {
 impl Drop for Turn {
     fn drop(&mut self) {
         {
-            let state = &mut *self.turns.lock();
+            let state = &mut *lock(&self.turns.0);
             state.total -= self.amount;
             match state.own(&self.tenant) - self.amount {
                 0 => state.held.remove(&self.tenant),

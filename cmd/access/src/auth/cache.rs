@@ -10,7 +10,7 @@ use ring::rand::SystemRandom;
 use std::collections::HashMap;
 use std::fmt;
 use std::mem;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
 /// The HMAC of a request's fields.
@@ -81,10 +81,7 @@ impl<V: Clone> AnswerCache<V> {
     }
 
     fn lock(&self, key: &CacheKey) -> MutexGuard<'_, Generations<V>> {
-        // Every critical section leaves the maps valid, so poisoning can be ignored.
-        self.parts[usize::from(u16::from_le_bytes([key[0], key[1]])) % self.parts.len()]
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        crate::lock(&self.parts[usize::from(u16::from_le_bytes([key[0], key[1]])) % self.parts.len()])
     }
 }
 

@@ -15,6 +15,7 @@ use super::database::Database;
 use super::pool::{HashPool, Slot};
 use super::tenants::ListenerTenants;
 use super::users::UserSource;
+use crate::lock;
 use bifro_api_types::users::{LoginStep, ProviderVerdict};
 use bifro_broker::TenantRegistry;
 use bifro_core::credentials::Reliance;
@@ -26,7 +27,7 @@ use std::fmt;
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 /// Logged for a listener whose chain is empty: at the start, and for each client that it refuses.
 pub const NO_PROVIDER: &str = "no authentication is configured: set BIFRO_AUTH__PASSWORD_FILE__PATH=FILE to \
@@ -134,7 +135,7 @@ impl Call {
 
     /// What the providers have said in a trial.
     pub(super) fn steps(&self) -> Vec<LoginStep> {
-        self.trial.as_ref().map(|steps| crate::lock(steps).clone()).unwrap_or_default()
+        self.trial.as_ref().map(|steps| lock(steps).clone()).unwrap_or_default()
     }
 
     /// The users that the management API keeps.
@@ -179,11 +180,11 @@ impl Call {
     /// Records why the current provider returns [`Answer::Refused`] or [`Answer::NotMine`], and what to change. The
     /// text is logged after the provider's name, so keep it short and free of secrets.
     pub(super) fn explain(&self, why: impl Into<String>) {
-        *self.explanation.lock().unwrap_or_else(PoisonError::into_inner) = why.into();
+        *lock(&self.explanation) = why.into();
     }
 
     fn take_explanation(&self) -> String {
-        std::mem::take(&mut *self.explanation.lock().unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(&mut *lock(&self.explanation))
     }
 
     /// Marks the step as cancelled.
@@ -433,7 +434,7 @@ impl Run {
 
     fn note_step(&self, verdict: ProviderVerdict, detail: &str) {
         if let (Some(steps), Some(kind)) = (&self.call.trial, self.answering()) {
-            crate::lock(steps).push(LoginStep { provider: kind.to_string(), verdict, detail: detail.to_owned() });
+            lock(steps).push(LoginStep { provider: kind.to_string(), verdict, detail: detail.to_owned() });
         }
     }
 

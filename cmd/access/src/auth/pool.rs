@@ -5,6 +5,7 @@
 
 use super::chain::{Answer, Attempt, Call};
 use super::error::LoadError;
+use crate::lock;
 use crate::turns::{FairTurns, Turn};
 use bifro_core::lanes::Lanes;
 use bifro_core::plugin::Refusal;
@@ -12,7 +13,7 @@ use bifro_core::tenant::TenantName;
 use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::thread;
 
 type Job = Box<dyn FnOnce() + Send>;
@@ -47,12 +48,9 @@ impl fmt::Debug for Queue {
 }
 
 impl Queue {
-    fn lock(&self) -> MutexGuard<'_, Waiting> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn next(&self) -> Option<(Slot, Job)> {
-        let woken = self.changed.wait_while(self.lock(), |waiting| waiting.jobs.is_empty() && !waiting.is_closed);
+        let woken =
+            self.changed.wait_while(lock(&self.waiting), |waiting| waiting.jobs.is_empty() && !waiting.is_closed);
         woken.unwrap_or_else(PoisonError::into_inner).jobs.pop()
     }
 
@@ -116,7 +114,7 @@ impl HashPool {
 
     /// Queues a job.
     pub(super) fn submit(&self, slot: Slot, job: impl FnOnce() + Send + 'static) {
-        self.queue.lock().jobs.push(slot.tenant.clone(), (slot, Box::new(job)));
+        lock(&self.queue.waiting).jobs.push(slot.tenant.clone(), (slot, Box::new(job)));
         self.queue.changed.notify_one();
     }
 
@@ -142,7 +140,7 @@ fn count_login(call: &Call, tenant: Option<&str>) -> Result<(), Refusal> {
 
 impl Drop for HashPool {
     fn drop(&mut self) {
-        self.queue.lock().is_closed = true;
+        lock(&self.queue.waiting).is_closed = true;
         self.queue.changed.notify_all();
     }
 }

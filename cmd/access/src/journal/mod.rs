@@ -13,7 +13,7 @@ mod lines;
 mod tests;
 
 use crate::auth::LoadError;
-use crate::disk;
+use crate::{disk, lock};
 use lines::{FORMAT, Reading};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -21,8 +21,8 @@ use std::fs::{File, OpenOptions};
 use std::io::{self, BufRead, BufReader, BufWriter, Seek, SeekFrom, Write};
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// Outdated records that the file may have, beyond one for each current one.
 const OUTDATED_MAX: usize = 1_000;
@@ -112,14 +112,10 @@ impl Journal {
         self.repairs.load(SeqCst)
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Saves `new`, which are among the owner's `current` records. Returns false if that is left to [`Self::restore`].
     /// After a failure, the next call saves them too.
     pub fn save(&self, owner: &dyn Journaled, new: &[impl Serialize], current: usize) -> io::Result<bool> {
-        let state = &mut *self.state();
+        let state = &mut *lock(&self.state);
         if self.lacks_records.load(SeqCst) {
             return Ok(false);
         }
@@ -143,7 +139,7 @@ impl Journal {
 
     /// The owner has all records that it can get. They replace the file, which is set aside if it is damaged.
     pub fn restore(&self, owner: &dyn Journaled) -> io::Result<()> {
-        let state = &mut *self.state();
+        let state = &mut *lock(&self.state);
         if self.lacks_records.load(SeqCst) { self.repair(owner, state) } else { self.replace(owner, state) }?;
         self.lacks_records.store(false, SeqCst);
         Ok(())
@@ -151,7 +147,7 @@ impl Journal {
 
     /// Reads the next part of the file, and writes the file again if it is damaged or stale.
     pub fn check(&self, owner: &dyn Journaled) -> io::Result<()> {
-        let state = &mut *self.state();
+        let state = &mut *lock(&self.state);
         match state {
             _ if self.lacks_records.load(SeqCst) => Ok(()),
             State::Absent => Ok(()),
@@ -166,7 +162,7 @@ impl Journal {
 
     /// Writes the file again if it has more than the owner's `current` records.
     pub fn compact(&self, owner: &dyn Journaled, current: usize) -> io::Result<()> {
-        let state = &mut *self.state();
+        let state = &mut *lock(&self.state);
         let has_outdated = matches!(*state, State::Whole { records, .. } if records > current);
         if has_outdated && !self.lacks_records.load(SeqCst) { self.replace(owner, state) } else { Ok(()) }
     }

@@ -1,8 +1,9 @@
 //! The queue of formatted lines for the writer thread: one buffer, which the writer swaps for an empty one.
 
+use bifro_access::lock;
 use std::io::{self, Write};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 use tracing_subscriber::fmt::MakeWriter;
 
@@ -42,13 +43,6 @@ struct State {
     urgent: bool,
 }
 
-impl Shared {
-    fn lock(&self) -> MutexGuard<'_, State> {
-        // Nothing panics while holding the lock, and logging should continue even then.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
 impl LineQueue {
     /// Starts the thread that writes to `out`; it lives as long as the process.
     pub(super) fn start(out: impl Write + Send + 'static) -> Self {
@@ -69,7 +63,7 @@ impl LineQueue {
     /// Waits until everything queued so far is written, but not longer than `timeout`.
     pub(super) fn flush(&self, timeout: Duration) {
         let deadline = Instant::now() + timeout;
-        let mut state = self.shared.lock();
+        let mut state = lock(&self.shared.state);
         let awaited = state.taken + u64::from(!state.lines.is_empty());
         while state.written < awaited {
             let left = deadline.saturating_duration_since(Instant::now());
@@ -87,11 +81,10 @@ fn write_lines(shared: &Shared, dropped: &AtomicU64, mut out: impl Write) {
     let mut lines = Vec::new();
     // Lines lost since the last write that succeeded.
     let mut lost = 0;
-    let mut state = shared.lock();
+    let mut state = lock(&shared.state);
     loop {
-        while state.lines.is_empty() {
-            state = shared.changed.wait(state).unwrap_or_else(PoisonError::into_inner);
-        }
+        state =
+            shared.changed.wait_while(state, |state| state.lines.is_empty()).unwrap_or_else(PoisonError::into_inner);
         std::mem::swap(&mut lines, &mut state.lines);
         state.taken += 1;
         drop(state);
@@ -106,20 +99,18 @@ fn write_lines(shared: &Shared, dropped: &AtomicU64, mut out: impl Write) {
         }
         lines.clear();
         lines.shrink_to(KEPT_BYTES);
-        state = shared.lock();
+        state = lock(&shared.state);
         state.written += 1;
         shared.written.notify_all();
-        let resting = Instant::now();
-        while !std::mem::take(&mut state.urgent) && resting.elapsed() < WRITE_INTERVAL {
-            let left = WRITE_INTERVAL.saturating_sub(resting.elapsed());
-            (state, _) = shared.changed.wait_timeout(state, left).unwrap_or_else(PoisonError::into_inner);
-        }
+        let rested =
+            shared.changed.wait_timeout_while(state, WRITE_INTERVAL, |state| !std::mem::take(&mut state.urgent));
+        (state, _) = rested.unwrap_or_else(PoisonError::into_inner);
     }
 }
 
 impl Write for LineQueue {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        let mut state = self.shared.lock();
+        let mut state = lock(&self.shared.state);
         if state.lines.len() + line.len() > WAITING_BYTES_MAX {
             self.dropped.fetch_add(1, Ordering::Relaxed);
             return Ok(line.len());
