@@ -142,7 +142,7 @@ impl ApiKeys {
         self.directory.unexpired(&StoredKey::record(id), clock::now()).filter(|_| is_current)
     }
 
-    pub const fn has_file(&self) -> bool {
+    pub(super) const fn has_file(&self) -> bool {
         self.file.is_some()
     }
 

@@ -11,7 +11,7 @@ const RANKINGS_MAX: u64 = 8;
 const HASHES_MAX: u64 = 1;
 
 #[derive(Debug)]
-pub struct Costly {
+pub(super) struct Costly {
     rankings: FairTurns,
     pub(super) hashes: FairTurns,
 }

@@ -7,7 +7,7 @@ use super::api_keys::hash;
 use super::lock;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use bifro_api_types::Problem;
+use bifro_api_types::{Page, Problem};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::collections::VecDeque;
@@ -22,10 +22,10 @@ const KEPT: char = '~';
 
 /// Long cursors with their hashes, the newest last.
 #[derive(Debug, Default)]
-pub struct Cursors(Mutex<VecDeque<(String, String)>>);
+pub(super) struct Cursors(Mutex<VecDeque<(String, String)>>);
 
 impl Cursors {
-    pub fn write(&self, list: &str, position: &impl Serialize) -> String {
+    pub(super) fn write(&self, list: &str, position: &impl Serialize) -> String {
         let cursor =
             URL_SAFE_NO_PAD.encode(serde_json::to_vec(&(list, position)).expect("positions are numbers and strings"));
         if cursor.len() <= CURSOR_BYTES_MAX {
@@ -39,8 +39,13 @@ impl Cursors {
         short
     }
 
+    /// A page of `list`, which goes on at `next`. All nodes that were needed for it have answered.
+    pub(super) fn page<T>(&self, list: &str, items: Vec<T>, next: Option<impl Serialize>) -> Page<T> {
+        Page { items, next_cursor: next.map(|position| self.write(list, &position)), unanswered: Vec::new() }
+    }
+
     /// The position in a cursor, which must be from the same `list`.
-    pub fn read<P: DeserializeOwned>(&self, list: &str, cursor: Option<&str>) -> Result<Option<P>, Problem> {
+    pub(super) fn read<P: DeserializeOwned>(&self, list: &str, cursor: Option<&str>) -> Result<Option<P>, Problem> {
         let Some(cursor) = cursor.filter(|cursor| !cursor.is_empty()) else { return Ok(None) };
         let kept = lock(&self.0);
         let whole = kept.iter().find(|(short, _)| short == cursor).map_or(cursor, |(_, whole)| whole);

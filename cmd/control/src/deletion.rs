@@ -110,7 +110,7 @@ impl Erasure<'_> {
 }
 
 /// Ends the sessions of a deleted user, so that a later user of that name does not get them.
-pub async fn erase_user(control: &Arc<Control>, tenant: String, user: String) -> Option<Unanswered> {
+pub(super) async fn erase_user(control: &Arc<Control>, tenant: String, user: String) -> Option<Unanswered> {
     let (control, mut last) = (control.clone(), Problem::unavailable("it is under way"));
     let (report, mut problems) = tokio::sync::mpsc::unbounded_channel();
     spawn(async move {
@@ -134,7 +134,11 @@ pub async fn erase_user(control: &Arc<Control>, tenant: String, user: String) ->
 }
 
 /// Begins a deletion or goes on with it, and waits for a while.
-pub async fn delete(control: &Arc<Control>, tenant: String, keep_closed: bool) -> Result<TenantDeletion, Problem> {
+pub(super) async fn delete(
+    control: &Arc<Control>,
+    tenant: String,
+    keep_closed: bool,
+) -> Result<TenantDeletion, Problem> {
     if keep_closed && !is_kept_closed(control, &tenant) {
         replication::write(control, vec![Record::new(mark_of(&tenant), &KEEP_CLOSED, None)]).await?;
     } else if !control.local.policies.is_deleting(&tenant) {

@@ -31,7 +31,7 @@ pub struct Counted {
 
 impl Counted {
     /// The figures of the one tenant that was asked for; else those of all, with the totals that no tenant may see.
-    pub fn in_scope(mut self) -> (Figures, Option<Totals>) {
+    pub(super) fn in_scope(mut self) -> (Figures, Option<Totals>) {
         self.tenants.pop().map_or((self.all, Some(self.totals)), |own| (own, None))
     }
 }
@@ -73,7 +73,7 @@ pub(super) fn of_name(local: &Local, accounts: &Accounts, name: &str) -> Figures
 }
 
 /// The keys of a tenant's quotas against which the use of all nodes counts together.
-pub fn summed_quotas(local: &Local, tenant: &str) -> Vec<String> {
+pub(super) fn summed_quotas(local: &Local, tenant: &str) -> Vec<String> {
     let is_of_cluster = local.policies.policy(tenant).0.quota_scope == QuotaScope::Cluster;
     let summed = Resource::ALL.iter().filter(|resource| is_of_cluster && !resource.is_on_every_node());
     summed.map(|resource| format!("quota.{}", resource.key())).collect()

@@ -9,10 +9,10 @@
 //!
 //! | modules | job |
 //! |---|---|
-//! | [`operations`], [`walk`], [`locate`], [`selector`] | what operators ask about clients, messages and tenants |
+//! | [`operations`], [`walk`], `locate`, [`selector`] | what operators ask about clients, messages and tenants |
 //! | [`cluster`] | drains, stops, upgrades, and the recovery of ranges |
 //! | [`replication`], [`accounts`], [`files`] | keep the records of all nodes equal and intact |
-//! | [`tenants`], `enforcement`, `quotas`, [`usage`], [`deletion`] | the life of a tenant |
+//! | [`tenants`], `enforcement`, `quotas`, [`usage`], `deletion` | the life of a tenant |
 //! | [`queues`] | declares partitions, and runs the readers of connectors |
 //! | [`streams`], `webhooks`, `sys`, `history` | events, now and of the last hour |
 //! | [`api_keys`], [`identity_provider`] | who may use the API |
@@ -27,9 +27,9 @@ pub mod api_keys;
 mod authorization;
 pub mod cells;
 pub mod cluster;
-pub mod costly;
+mod costly;
 mod cursors;
-pub mod deletion;
+mod deletion;
 mod detours;
 mod enforcement;
 mod fetched;
@@ -38,14 +38,14 @@ pub mod files;
 mod history;
 pub mod identity_provider;
 pub mod local;
-pub mod locate;
+mod locate;
 mod logouts;
 mod metrics;
 pub mod operations;
 mod pauses;
 pub mod queues;
 mod quotas;
-pub mod refusals;
+mod refusals;
 mod rehash;
 pub mod replication;
 pub mod selector;
@@ -57,7 +57,7 @@ mod tasks;
 pub mod tenants;
 mod throttle;
 pub mod usage;
-pub mod waivers;
+mod waivers;
 pub mod walk;
 mod webhooks;
 
@@ -108,15 +108,15 @@ pub struct Control {
     reviews: operations::Reviews,
     quotas: quotas::Quotas,
     waivers: waivers::Waivers,
-    pub queues: queues::Queues,
+    queues: queues::Queues,
     deletions: deletion::Deletions,
     pub api_keys: api_keys::ApiKeys,
     /// None without `[admin.oidc]`.
     pub oidc: Option<identity_provider::Oidc>,
-    pub costly: costly::Costly,
+    costly: costly::Costly,
     /// None on a node without a disk.
     pub data_dir: Option<PathBuf>,
-    pub cursors: cursors::Cursors,
+    cursors: cursors::Cursors,
     pub history: history::History,
     pub streams: Arc<streams::Streams>,
     sys: Arc<sys::Sys>,
@@ -278,7 +278,7 @@ impl Control {
     }
 
     /// Whether a tenant has settings, users or clients on this node.
-    pub fn knows_tenant(&self, tenant: &str) -> bool {
+    fn knows_tenant(&self, tenant: &str) -> bool {
         tenant == bifro_core::tenant::DEFAULT_TENANT
             || self.local.policies.knows(tenant)
             || self.local.registry.find(tenant).is_some()

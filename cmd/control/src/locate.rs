@@ -39,12 +39,12 @@ impl Call for Locate {
 
 /// Where the connections of a client id are, if that is known.
 #[derive(Debug)]
-pub struct Located(Option<Vec<(u64, Position)>>);
+pub(super) struct Located(Option<Vec<(u64, Position)>>);
 
 impl Located {
     pub(super) const UNKNOWN: Self = Self(None);
 
-    pub async fn find(control: &Arc<Control>, name: &ClientName) -> Self {
+    pub(super) async fn find(control: &Arc<Control>, name: &ClientName) -> Self {
         let (parts, unanswered) = control.call_all(Locate(name.clone())).await.split();
         let places = parts.collect::<Option<Vec<_>>>().filter(|_| unanswered.is_empty());
         control.metrics().client_scans.add(places.is_none().into());

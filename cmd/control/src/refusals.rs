@@ -13,13 +13,13 @@ calls! { Recall = "recall_refusals" }
 
 /// Asks a node for its newest refusals.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Recall {
-    pub tenant: Option<String>,
+pub(super) struct Recall {
+    pub(super) tenant: Option<String>,
     /// Also clients that were not authenticated, whichever tenant they have claimed.
     #[serde(rename = "with_strangers")]
-    pub with_unauthenticated: bool,
-    pub client_id: Option<String>,
-    pub limit: usize,
+    pub(super) with_unauthenticated: bool,
+    pub(super) client_id: Option<String>,
+    pub(super) limit: usize,
 }
 
 impl Call for Recall {

@@ -16,7 +16,7 @@ use bifro_mqtt::topic::check_name;
 use std::sync::Arc;
 
 /// Checks the conditions, and restricts them to what `who` may see.
-pub fn restrict(selector: Selector, who: &Principal) -> Result<Selector, Problem> {
+pub(super) fn restrict(selector: Selector, who: &Principal) -> Result<Selector, Problem> {
     if let Some(topic) = &selector.topic {
         check_name(topic, &ANY_TOPIC).map_err(|error| Problem::invalid("topic", error.to_string()))?;
     }
@@ -24,7 +24,7 @@ pub fn restrict(selector: Selector, who: &Principal) -> Result<Selector, Problem
 }
 
 /// The name of one client that `who` may see.
-pub fn resolve(query: ClientQuery, who: &Principal) -> Result<ClientName, Problem> {
+pub(super) fn resolve(query: ClientQuery, who: &Principal) -> Result<ClientName, Problem> {
     Ok(ClientName { tenant: who.tenant(query.tenant)?, client_id: query.client_id, user: query.user })
 }
 

@@ -1,5 +1,6 @@
 //! Commands to the shards of this node.
 
+use super::operations::Answer;
 use super::tasks::join_all;
 use super::throttle::Throttle;
 use crate::cells::ShardsCell;
@@ -86,6 +87,11 @@ impl Shards {
         self.ask(shard, SHARD_TIMEOUT, command).await
     }
 
+    /// One slice of the clients of a shard, after an action on them.
+    pub(super) async fn clients(&self, shard: usize, scan: Scan, action: ClientAction) -> Answer<Slice<ClientReport>> {
+        self.slice(shard, |reply| AdminCommand::Clients(scan, action, reply)).await
+    }
+
     /// Visits the selected clients at `positions`. Without positions, goes through all connections.
     pub(super) async fn for_clients_at(
         &self,
@@ -96,8 +102,7 @@ impl Shards {
     ) -> Result<(), Problem> {
         let Some(positions) = positions else { return self.for_each_client(scan, action, visit).await };
         for &Position { shard, at } in positions {
-            let (scan, action) = (Scan { from: at, limit: 1, ..scan.clone() }, action.clone());
-            let slice = self.slice(shard, |reply| AdminCommand::Clients(scan, action, reply)).await?;
+            let slice = self.clients(shard, Scan { from: at, limit: 1, ..scan.clone() }, action.clone()).await?;
             slice.items.into_iter().for_each(|report| visit(shard, report));
         }
         Ok(())
@@ -114,8 +119,7 @@ impl Shards {
         for shard in self.all() {
             let mut from = Some(0);
             while let Some(at) = from.take() {
-                let (scan, action) = (Scan { from: at, ..scan.clone() }, action.clone());
-                match self.slice(shard, |reply| AdminCommand::Clients(scan, action, reply)).await {
+                match self.clients(shard, Scan { from: at, ..scan.clone() }, action.clone()).await {
                     Ok(Slice { items, next }) => {
                         items.into_iter().for_each(|report| visit(shard, report));
                         from = next;

@@ -71,7 +71,11 @@ fn tenant_named(control: &Control, name: &str) -> Option<Arc<TenantCtx>> {
 }
 
 /// Runs `work` without the storage quotas of `tenants`. A node that does not answer keeps its quotas.
-pub async fn during<T>(control: &Arc<Control>, mut tenants: BTreeSet<String>, work: impl Future<Output = T>) -> T {
+pub(super) async fn during<T>(
+    control: &Arc<Control>,
+    mut tenants: BTreeSet<String>,
+    work: impl Future<Output = T>,
+) -> T {
     tenants.retain(|name| tenant_named(control, name).is_some_and(|tenant| tenant.quota.limits_storage()));
     if tenants.is_empty() {
         return work.await;

@@ -17,9 +17,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// After this time a page ends, however few items it has.
-pub const PAGE_TIME: Duration = Duration::from_secs(3);
+pub(super) const PAGE_TIME: Duration = Duration::from_secs(3);
 /// After this many bytes of text a page ends.
-pub const PAGE_BYTES: usize = 2 << 20;
+pub(super) const PAGE_BYTES: usize = 2 << 20;
 /// The pause between attempts while a range has no leader.
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
@@ -94,7 +94,7 @@ pub(super) struct Parts {
     /// The number of the cluster's ranges. None if this node's ranges are its own.
     replicated: Option<u16>,
     /// Ranges with their numbers of sessions.
-    served: Vec<(u16, u64)>,
+    pub(super) served: Vec<(u16, u64)>,
 }
 
 impl Call for ListParts {

@@ -3,7 +3,7 @@
 //! ```text
 //! request ─► guard: key, turn, audit ─► a route ─► an operation of the control plane
 //! ```
-//! [`bifro_api_types`] declares the routes, and [`routes`] has their handlers.
+//! [`bifro_api_types`] declares the routes, and [`routes`] serves them.
 
 mod audit;
 mod connection;
@@ -13,7 +13,6 @@ mod guard;
 pub(crate) mod oidc;
 pub(crate) mod problem;
 mod routes;
-mod sse;
 
 pub(crate) use connection::Connection;
 pub(crate) use dashboard::cookie::TOKEN_HEADER;

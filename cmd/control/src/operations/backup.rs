@@ -11,8 +11,9 @@ use super::entries::{identity_of, owner_of, subscribed_of};
 use super::queue_backup::{LogOffset, export_declarations, export_entries};
 use super::retained::{retain_nodes, scan_retained};
 use super::sessions::{operate, scan_range, show_queued};
+use super::tenants::existing;
 use super::{Answer, blobs, can_delay};
-use crate::Control;
+use crate::api_keys::Permissions;
 use crate::calls::Call;
 use crate::local::Local;
 use crate::queues::QueueKey;
@@ -20,13 +21,16 @@ use crate::selector::{self, session_key};
 use crate::tasks::join_all;
 use crate::usage::{self, SaveUsage};
 use crate::walk::{self, PAGE_BYTES, PAGE_TIME, Part, no_leader};
+use crate::{Control, replication};
 use bifro_access::accounts::{Key, Snapshot};
 use bifro_access::directory::keys::StoredKey;
 use bifro_access::directory::{self, Directory, PLANS, Record, SETTINGS, bans};
-use bifro_api_types::Problem;
-use bifro_api_types::backup::{BackupEntry, Queued};
+use bifro_api_types::backup::{BLOBS_FORMAT, BackupEntry, BackupPage, BackupQuery, FORMAT, Queued, VerifiedBackup};
 use bifro_api_types::clients::{ClientName, Selector};
+use bifro_api_types::keys::Principal;
 use bifro_api_types::messages::ShownMessage;
+use bifro_api_types::tenants::TenantName;
+use bifro_api_types::{Changed, Problem, Timestamp};
 use bifro_core::admin::{SessionOp, SessionOutcome, SessionReport, Slice};
 use bifro_core::ids::{InboxSeq, Slot};
 use bifro_core::message::QoS;
@@ -37,6 +41,8 @@ use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+/// The record with the time of the last good backup.
+const LAST_BACKUP: &str = "backup/last";
 /// Sessions, or messages, that are read from a shard at once.
 const READ_AT_ONCE: usize = 256;
 /// What an entry or a message counts towards the size of a page, besides its text.
@@ -44,9 +50,42 @@ const OVERHEAD_BYTES: usize = 200;
 
 calls! { ExportSessions = "export_sessions", ExportRetained = "export_retained" }
 
+pub async fn read_backup(control: Arc<Control>, who: Principal, query: BackupQuery) -> Answer<BackupPage> {
+    let (only, position) = (who.checked_scope(query.tenant)?, control.cursors.read("backup", query.cursor.as_deref())?);
+    if let (Some(tenant), None) = (only.clone(), &position) {
+        existing(&control, &who, TenantName { tenant }).await?;
+    }
+    let (mut entries, next) = export(
+        &control,
+        position.unwrap_or(Position::Tenants(String::new())),
+        only.as_deref(),
+        query.blobs == Some(true),
+    )
+    .await?;
+    entries.retain(|entry| entry.tenant().zip(only.as_deref()).is_none_or(|(tenant, only)| tenant == only));
+    let has_blobs = entries.iter().flat_map(BackupEntry::messages).any(|queued| queued.blob.is_some());
+    let format = if has_blobs { BLOBS_FORMAT } else { FORMAT };
+    Ok(BackupPage { format, entries, next_cursor: next.map(|next| control.cursors.write("backup", &next)) })
+}
+
+/// The time of the last good backup.
+pub(crate) fn last_backup(control: &Control) -> Option<Timestamp> {
+    control.directory.get(LAST_BACKUP)
+}
+
+/// Only whoever stores a backup knows that it is good, so that side records it.
+pub async fn record_backup(control: Arc<Control>, _: Principal, backup: VerifiedBackup) -> Answer<Changed> {
+    // A time in the future would silence the alert.
+    let began_at = backup.began_at.min(clock::now());
+    if last_backup(&control) >= Some(began_at) {
+        return Ok(Changed::of(0, Vec::new()));
+    }
+    Ok(Changed::of(1, replication::write(&control, vec![Record::new(LAST_BACKUP.to_owned(), &began_at, None)]).await?))
+}
+
 /// Where a backup goes on.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub enum Position {
+enum Position {
     Tenants(String),
     Sessions(Part, SessionOffset),
     Retained(ExportRetained),
@@ -61,7 +100,7 @@ pub enum Position {
 
 /// A session of a range, and how far its queue has been read.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub struct SessionOffset {
+struct SessionOffset {
     at: u32,
     queue: Option<QueueOffset>,
     /// Only the sessions of this tenant.
@@ -322,13 +361,13 @@ fn is_quota(key: &str) -> bool {
     key.rsplit('/').next().is_some_and(|setting| setting.starts_with("quota."))
 }
 
-pub fn entry(Record { key, value, forget_at, .. }: Record) -> BackupEntry {
+fn entry(Record { key, value, forget_at, .. }: Record) -> BackupEntry {
     BackupEntry::Record { key, value, forget_at }
 }
 
 /// Reads a page of the retained messages, from this tenant and topic on.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct ExportRetained {
+struct ExportRetained {
     tenant: String,
     topic: Box<str>,
 }
@@ -368,7 +407,7 @@ impl Call for ExportRetained {
 }
 
 /// A page, and where the backup goes on. With `only`, it may still have sessions and messages of other tenants.
-pub async fn export(
+async fn export(
     control: &Arc<Control>,
     position: Position,
     only: Option<&str>,

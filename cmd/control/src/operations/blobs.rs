@@ -2,8 +2,10 @@
 
 use super::Answer;
 use crate::local::Local;
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
 use bifro_api_types::Problem;
-use bifro_api_types::backup::Queued;
+use bifro_api_types::backup::{BlobQuery, Queued, SavedBlob};
 use bifro_api_types::messages::ShownMessage;
 use bifro_broker::AdminCommand;
 use bifro_core::admin::StoreCommand;
@@ -15,12 +17,18 @@ use bifro_events::message;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-pub fn parse(field: &str, text: &str) -> Answer<BlobId> {
+/// A large payload for a backup.
+pub async fn read_blob(local: Arc<Local>, query: BlobQuery) -> Answer<SavedBlob> {
+    let bytes = load(&local, parse("id", &query.id)?).await?;
+    Ok(SavedBlob { payload_base64: bytes.map(|bytes| STANDARD.encode(&*bytes)) })
+}
+
+fn parse(field: &str, text: &str) -> Answer<BlobId> {
     BlobId::parse(text).ok_or_else(|| Problem::invalid(field, "this is not the name of a large payload"))
 }
 
 /// `None` if no node has it.
-pub async fn load(local: &Local, id: BlobId) -> Answer<Option<BlobBytes>> {
+async fn load(local: &Local, id: BlobId) -> Answer<Option<BlobBytes>> {
     let loaded = local.shards.ask(0, WORK_TIMEOUT, |reply| AdminCommand::Store(StoreCommand::LoadBlob(id, reply)));
     loaded.await.map_err(|_| Problem::unavailable("a large payload is on a node that is slow or down: try again"))
 }

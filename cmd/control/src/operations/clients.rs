@@ -1,17 +1,22 @@
-//! Finds and disconnects connected clients.
+//! Connected clients: list, show, disconnect; and why others were refused.
 
-use super::sessions::ambiguous;
+use super::Answer;
+use super::sessions::{ambiguous, find_session};
 use crate::Control;
+use crate::api_keys::Permissions;
 use crate::calls::Call;
 use crate::locate::Located;
 use crate::refusals::Recall;
 use crate::selector::{self, address_of};
 use crate::shards::{DISCONNECTED_PER_TURN, Position};
-use crate::walk::{Found, Item, PageRequest, Part};
-use bifro_api_types::clients::{Client, ClientName, Disconnect, Refusal, Selector};
-use bifro_api_types::{Problem, Unanswered};
-use bifro_broker::TenantPolicy;
-use bifro_broker::{AdminCommand, ClientAction, ClientReport, Disconnection};
+use crate::walk::{self, Found, Item, Over, PageRequest, Part};
+use bifro_api_types::clients::{
+    Client, ClientDetails, ClientName, ClientQuery, Disconnect, Refusal, RefusalQuery, Selector,
+};
+use bifro_api_types::keys::Principal;
+use bifro_api_types::request::{Paged, check_limit};
+use bifro_api_types::{Changed, Page, Problem, Unanswered};
+use bifro_broker::{ClientAction, ClientReport, Disconnection, TenantPolicy};
 use bifro_core::admin::SLICE_WORK;
 use bifro_core::client::{ClientInfo, Version};
 use bifro_core::timing::api::LONG_CALL_TIMEOUT;
@@ -21,7 +26,83 @@ use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use std::time::Duration;
 
+/// Bytes of a text that an operator gives as a reason.
+const TEXT_BYTES_MAX: usize = 1_024;
+
 calls! { ListClients = "list_clients", FindClient = "find_client", DisconnectClients = "disconnect" }
+
+pub async fn list_clients(
+    control: Arc<Control>,
+    who: Principal,
+    Paged(selector, paging): Paged<Selector>,
+) -> Answer<Page<Client>> {
+    let selector = selector::restrict(selector, &who)?;
+    let call = |step| ListClients(selector.clone(), step);
+    walk::page(&control, ("clients", Over::Shards), selector.node.as_deref(), &paging, call).await
+}
+
+pub async fn show_client(control: Arc<Control>, who: Principal, query: ClientQuery) -> Answer<ClientDetails> {
+    let name = selector::resolve(query, &who)?;
+    let (tenant, client_id) = (Some(name.tenant.clone()), Some(name.client_id.clone()));
+    let recall = Recall { tenant, with_unauthenticated: who.tenant.is_none(), client_id, limit: 1 };
+    let (connection, session, (mut refusals, _)) = tokio::join!(
+        async { find_client(&control, &name, &Located::find(&control, &name).await).await },
+        find_session(&control, &name),
+        newest_refusals(&control, recall)
+    );
+    let (connection, mut unanswered) = connection?;
+    let session = match session {
+        Err(problem) if problem.is_temporary() => {
+            unanswered.push(Unanswered::new(None, problem));
+            None
+        }
+        session => session?,
+    };
+    if connection.as_ref().zip(session.as_ref()).is_some_and(|(connection, session)| connection.user != session.user) {
+        return Err(ambiguous());
+    }
+    if connection.is_none() && session.is_none() && refusals.is_empty() && unanswered.is_empty() {
+        return Err(name.missing("client"));
+    }
+    Ok(ClientDetails { connection, session, last_refusal: refusals.pop(), unanswered })
+}
+
+/// Checks a text that may go into a packet or a record.
+pub(super) fn check_text(field: &str, text: Option<&str>) -> Result<(), Problem> {
+    match text {
+        Some(text) if text.len() > TEXT_BYTES_MAX || text.contains(char::is_control) => Err(Problem::invalid(
+            field,
+            format!("allowed are up to {TEXT_BYTES_MAX} bytes, without control characters"),
+        )),
+        _ => Ok(()),
+    }
+}
+
+pub async fn disconnect_clients(control: Arc<Control>, who: Principal, asked: Disconnect) -> Answer<Changed> {
+    let tenant = who.tenant(asked.tenant.clone())?;
+    if asked.all == (asked.client_id.is_some() || asked.user.is_some()) {
+        return Err(Problem::invalid("client_id", "give client_id, user or both; or else `\"all\": true`"));
+    }
+    if asked.permanently && asked.server_reference.is_none() {
+        return Err(Problem::invalid("permanently", "this does nothing without server_reference"));
+    }
+    check_text("reason", asked.reason.as_deref())?;
+    check_text("server_reference", asked.server_reference.as_deref())?;
+    let (count, unanswered) = disconnect(&control, tenant.clone(), asked.clone()).await;
+    match (count, asked.client_id) {
+        (0, Some(client_id)) if unanswered.is_empty() => {
+            Err(ClientName { tenant, client_id, user: asked.user }.missing("connected client"))
+        }
+        (count, _) => Ok(Changed::of(count, unanswered)),
+    }
+}
+
+pub async fn list_refusals(control: Arc<Control>, who: Principal, query: RefusalQuery) -> Answer<Page<Refusal>> {
+    let (tenant, limit) = (who.scope(query.tenant)?, check_limit(query.limit)?);
+    let recall = Recall { with_unauthenticated: tenant.is_none(), tenant, client_id: query.client_id, limit };
+    let (items, unanswered) = newest_refusals(&control, recall).await;
+    Ok(Page { items, next_cursor: None, unanswered })
+}
 
 impl Item for Client {
     fn text_bytes(&self) -> usize {
@@ -78,7 +159,7 @@ pub(super) fn shown_client(
 }
 
 /// The newest refusals of all nodes.
-pub async fn newest_refusals(control: &Arc<Control>, recall: Recall) -> (Vec<Refusal>, Vec<Unanswered>) {
+async fn newest_refusals(control: &Arc<Control>, recall: Recall) -> (Vec<Refusal>, Vec<Unanswered>) {
     let limit = recall.limit;
     let (nodes, unanswered) = control.call_all(recall).await.split();
     let mut refusals: Vec<_> = nodes.flatten().collect();
@@ -88,7 +169,7 @@ pub async fn newest_refusals(control: &Arc<Control>, recall: Recall) -> (Vec<Ref
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct ListClients(pub Selector, pub PageRequest);
+struct ListClients(Selector, PageRequest);
 
 impl Call for ListClients {
     type Answer = Found<Client>;
@@ -100,8 +181,7 @@ impl Call for ListClients {
         };
         control.local.shards.pace().await;
         let scan = selector::scan(&selector, step.from.at, step.limit, false);
-        let slice =
-            control.local.shards.slice(shard, |reply| AdminCommand::Clients(scan, ClientAction::Report, reply)).await?;
+        let slice = control.local.shards.clients(shard, scan, ClientAction::Report).await?;
         Ok(step.collect(slice, |report| {
             (
                 report.slot.index,
@@ -125,19 +205,14 @@ impl Call for FindClient {
 
     async fn run(self, control: &Arc<Control>) -> Result<Vec<Client>, Problem> {
         let (scan, mut found) = (selector::scan(&self.name.selector(), 0, SLICE_WORK, false), Vec::new());
-        control
-            .local
-            .shards
-            .for_clients_at(self.at.as_deref(), scan, ClientAction::Report, |_, report| {
-                found.extend((found.len() < 2).then(|| shown_client(control, report)))
-            })
-            .await?;
+        let note = |_, report| found.extend((found.len() < 2).then(|| shown_client(control, report)));
+        control.local.shards.for_clients_at(self.at.as_deref(), scan, ClientAction::Report, note).await?;
         Ok(found)
     }
 }
 
 /// The connection of a client, and the nodes that may have it but have not answered.
-pub async fn find_client(
+pub(super) async fn find_client(
     control: &Arc<Control>,
     name: &ClientName,
     located: &Located,
@@ -175,24 +250,16 @@ impl Call for DisconnectClients {
             server_reference: server_reference.map(Box::from),
             publishes_will: will.unwrap_or(true),
         };
-        let scan = selector::scan(
-            &Selector { tenant, client_id, user, ..Selector::default() },
-            0,
-            DISCONNECTED_PER_TURN,
-            false,
-        );
-        let mut count = 0;
-        control
-            .local
-            .shards
-            .for_clients_at(self.at.as_deref(), scan, ClientAction::Disconnect(Arc::new(how)), |_, _| count += 1)
-            .await?;
+        let selector = Selector { tenant, client_id, user, ..Selector::default() };
+        let scan = selector::scan(&selector, 0, DISCONNECTED_PER_TURN, false);
+        let (action, mut count) = (ClientAction::Disconnect(Arc::new(how)), 0);
+        control.local.shards.for_clients_at(self.at.as_deref(), scan, action, |_, _| count += 1).await?;
         Ok(count)
     }
 }
 
 /// Disconnects clients of `tenant` on all nodes. Returns how many, and the nodes that have not answered.
-pub async fn disconnect(control: &Arc<Control>, tenant: String, asked: Disconnect) -> (usize, Vec<Unanswered>) {
+pub(super) async fn disconnect(control: &Arc<Control>, tenant: String, asked: Disconnect) -> (usize, Vec<Unanswered>) {
     let located = match asked.client_id.clone() {
         Some(client_id) => {
             Located::find(control, &ClientName { tenant: tenant.clone(), client_id, user: asked.user.clone() }).await

@@ -1,17 +1,24 @@
-//! Checks a connector, and tries it on a node.
+//! Connectors: declare, list, try and delete them.
 
 use super::Answer;
-use super::queues::{find, invalid};
-use crate::Control;
+use super::queues::{check_author, declare, delete, find, for_key, invalid, missing, named, page};
+use crate::api_keys::Permissions;
 use crate::calls::Call;
 use crate::cluster::upgrade::older_member;
-use crate::queues::{QueueKey, Queues, read};
-use bifro_api_types::Problem;
-use bifro_api_types::connectors::{ConnectorConfig, TrialResult};
+use crate::queues::{self, Arrival, QueueKey, Queues, read, status};
+use crate::{Control, replication};
+use bifro_api_types::connectors::{Connector, ConnectorConfig, ConnectorTrial, TrialResult};
+use bifro_api_types::keys::Principal;
+use bifro_api_types::queues::{DeclaredIn, Queue, QueueDeletion, QueueName, QueuesQuery};
+use bifro_api_types::request::Paged;
+use bifro_api_types::{Changed, Page, Problem};
+use bifro_broker::TenantPolicy;
+use bifro_config::queues::Definition;
 use bifro_config::secrets;
-use bifro_connect::{Preview, Trial};
-use bifro_core::queue::{Entries, LogKind, Position};
+use bifro_connect::{Preview, Trial, doubts, made_up_sample};
+use bifro_core::queue::{Entries, LogKind, PartitionEntry, Position};
 use bifro_core::timing::api::WORK_TIMEOUT;
+use bifro_events::{clock, message};
 use bifro_mqtt::topic::filter_matches;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -20,13 +27,138 @@ use tokio::time::{Instant, timeout_at};
 
 calls! { TryConnector = "try_connector" }
 
+fn shown(queues: &Queues, key: &QueueKey, queue: Queue) -> Option<Connector> {
+    Some(Connector { config: secrets::hide(&declared(queues, key)?), queue })
+}
+
+pub async fn list_connectors(
+    control: Arc<Control>,
+    who: Principal,
+    Paged(query, paging): Paged<QueuesQuery>,
+) -> Answer<Page<Connector>> {
+    page(&control, who.checked_scope(query.tenant)?, &paging, |key, queue| {
+        shown(&control.queues, key, for_key(&who, queue))
+    })
+    .await
+}
+
+pub async fn show_connector(control: Arc<Control>, who: Principal, query: QueueName) -> Answer<Connector> {
+    let key = named(&who, query.tenant, query.name)?;
+    declared(&control.queues, &key).ok_or_else(|| missing("connector", &key))?;
+    let (partitions, unanswered) = find(&control, &key).await?;
+    shown(&control.queues, &key, for_key(&who, status::show(&control.queues, &key, &partitions, &unanswered)))
+        .ok_or_else(|| missing("connector", &key))
+}
+
+/// Fills in the tenant, and the secrets that are sent as they were shown.
+fn complete(queues: &Queues, who: &Principal, mut config: ConnectorConfig) -> Answer<ConnectorConfig> {
+    let key = named(who, config.tenant.take(), config.name.clone())?;
+    let before = declared(queues, &key);
+    before.iter().for_each(|before| secrets::reveal(&mut config, before));
+    secrets::check_revealed(&config).map_err(invalid)?;
+    // What was accepted once can be declared again, as a pause does.
+    let known = before.as_ref().map(doubts).unwrap_or_default();
+    match doubts(&config).into_iter().find(|doubt| !known.contains(doubt)) {
+        Some(doubt) => Err(invalid(doubt)),
+        None => Ok(ConnectorConfig { tenant: Some(key.tenant), ..config }),
+    }
+}
+
+pub async fn set_connector(
+    control: Arc<Control>,
+    who: Principal,
+    arrival: Arrival,
+    config: ConnectorConfig,
+) -> Answer<Changed> {
+    let key = named(&who, config.tenant.clone(), config.name.clone())?;
+    let consent = control.directory.missing_consent(&key.tenant, &key.name).filter(|_| !config.paused);
+    // In a copy, even the connector of a file must be resumed. That leaves its declaration as it is.
+    let only_resumes =
+        consent.is_some() && declared(&control.queues, &key).is_some_and(|it| secrets::hide(&it) == config);
+    let mut changed = Changed::of(1, Vec::new());
+    if !only_resumes {
+        check_author(&control.queues, &key)?;
+        check_members(&control, &config)?;
+        changed =
+            declare(&control, &who, &arrival, Definition::Connector(complete(&control.queues, &who, config)?.into()))
+                .await?;
+    }
+    match consent {
+        Some(record) => Ok(Changed::of(1, replication::write(&control, vec![record]).await?)),
+        None => Ok(changed),
+    }
+}
+
+pub async fn delete_connector(
+    control: Arc<Control>,
+    who: Principal,
+    arrival: Arrival,
+    query: QueueDeletion,
+) -> Answer<Changed> {
+    let key = named(&who, query.tenant, query.name)?;
+    // What is left of a connector that is no longer declared may be deleted too.
+    if control.queues.catalog().get(&key).is_some_and(|declared| declared.definition.connector().is_none()) {
+        return Err(missing("connector", &key));
+    }
+    delete(&control, &who, &arrival, &key, query.force).await
+}
+
+fn just_received(entry: PartitionEntry<'_>) -> PartitionEntry<'_> {
+    PartitionEntry { received_at_us: clock::now().0 * 1_000, client_id: "sample-device", ..entry }
+}
+
+pub async fn test_connector(control: Arc<Control>, who: Principal, trial: ConnectorTrial) -> Answer<TrialResult> {
+    let (key, config, is_in_file) = match (trial.connector, trial.config) {
+        (None, Some(config)) => {
+            let config = complete(&control.queues, &who, config)?;
+            (QueueKey::of(&Definition::Connector(config.clone().into()).check().map_err(invalid)?), config, false)
+        }
+        (Some(name), None) => {
+            let key = named(&who, name.tenant, name.name)?;
+            let is_in_file = control.queues.catalog().get(&key).is_some_and(|it| it.declared_in == DeclaredIn::File);
+            let config = declared(&control.queues, &key).ok_or_else(|| missing("connector", &key))?;
+            (key, config, is_in_file)
+        }
+        _ => return Err(Problem::invalid("connector", "give either connector or config")),
+    };
+    let real = match trial.message {
+        Some(new) => {
+            let message = message::build(new, &control.local.policies.policy(&key.tenant).0, control.local.clock.now());
+            let message = message.map_err(|problem| problem.within("message"))?;
+            let view = message.view();
+            let entry = just_received(PartitionEntry::new(view.topic, view.payload));
+            let entry = PartitionEntry { properties: view.properties, qos: view.qos, retain: view.retain, ..entry };
+            let (client_id, user) =
+                (trial.client_id.as_deref().unwrap_or(entry.client_id), &trial.user.unwrap_or_default());
+            Some(Entries::from_iter([PartitionEntry { client_id, user, ..entry }]))
+        }
+        // Its data needs a birth, which a trial does not have.
+        None if config.is_sparkplug() => None,
+        None => first_entry(&control, &key).await,
+    };
+    let is_sample_made_up = real.is_none();
+    let sample = real.unwrap_or_else(|| {
+        let made_up = made_up_sample(&config);
+        made_up.iter().map(|(topic, payload)| just_received(PartitionEntry::new(topic, payload))).collect()
+    });
+    let call = TryConnector { key, config: (!is_in_file).then_some(config), sample, is_sample_made_up };
+    let mut members = control.peers.members().0;
+    members.sort_by_key(|member| member.remote.is_some());
+    for member in members {
+        if let Some(result) = control.call(&member, call.clone()).await? {
+            return Ok(result);
+        }
+    }
+    Err(Problem::conflict(queues::NEEDS_READER))
+}
+
 /// As it is declared: without secrets if that is in a file.
-pub fn declared(queues: &Queues, key: &QueueKey) -> Option<ConnectorConfig> {
+pub(super) fn declared(queues: &Queues, key: &QueueKey) -> Option<ConnectorConfig> {
     queues.catalog().get(key)?.definition.connector().cloned()
 }
 
 /// A node of 0.4 cannot read a declaration with these keys, and would stop filling its queue.
-pub fn check_members(control: &Control, config: &ConnectorConfig) -> Answer<()> {
+fn check_members(control: &Control, config: &ConnectorConfig) -> Answer<()> {
     match older_member(control).filter(|_| config.decode.is_some() || config.keep_old_values.is_some()) {
         Some(older) => Err(Problem::conflict(format!("decode and keep_old_values need 0.5 on all nodes, but {older}"))),
         None => Ok(()),
@@ -35,11 +167,11 @@ pub fn check_members(control: &Control, config: &ConnectorConfig) -> Answer<()> 
 
 /// Tries a configuration, or else the connector in the node's file. The answer is `None` if the node cannot run it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct TryConnector {
-    pub key: QueueKey,
-    pub config: Option<ConnectorConfig>,
-    pub sample: Entries,
-    pub is_sample_made_up: bool,
+struct TryConnector {
+    key: QueueKey,
+    config: Option<ConnectorConfig>,
+    sample: Entries,
+    is_sample_made_up: bool,
 }
 
 impl Call for TryConnector {
@@ -84,7 +216,7 @@ impl Call for TryConnector {
 }
 
 /// The first entry of the backlog, if it can be read.
-pub async fn first_entry(control: &Arc<Control>, key: &QueueKey) -> Option<Entries> {
+async fn first_entry(control: &Arc<Control>, key: &QueueKey) -> Option<Entries> {
     let partition = find(control, key).await.ok()?.0.into_iter().find(|status| status.shown.messages > 0)?;
     let batch = read(control, &partition.key, LogKind::Backlog, Position::default()).await.ok()??;
     Some(batch.iter().take(1).map(|(entry, _)| entry).collect())

@@ -1,10 +1,84 @@
-//! Erases the delayed messages of a tenant.
+//! Delayed messages: list and cancel them.
 
 use super::Answer;
-use super::delayed_walk::{Place, READ_AT_ONCE, Step};
+use super::delayed_walk::{Found, Place, READ_AT_ONCE, Step, bytes_of, place_of};
+use super::retained::checked;
 use crate::Control;
+use crate::api_keys::Permissions;
 use crate::deletion::Erasure;
+use crate::walk::{PAGE_BYTES, PAGE_TIME};
+use bifro_api_types::backup::SavedDelayed;
+use bifro_api_types::delayed::{Delayed, IdQuery};
+use bifro_api_types::keys::Principal;
+use bifro_api_types::request::Paged;
+use bifro_api_types::retained::{DeleteQuery, Deleted, FilterQuery};
+use bifro_api_types::{Changed, Page, Problem, Timestamp};
+use bifro_core::delayed::DelayedId;
+use bifro_events::message::PREVIEW_BYTES;
 use std::sync::Arc;
+use std::time::Instant;
+
+fn shown(SavedDelayed { id, due_at_us, received_at_us, expiry_us, publisher, queued }: SavedDelayed) -> Delayed {
+    Delayed {
+        id,
+        due_at: Timestamp(due_at_us / 1_000),
+        received_at: Timestamp(received_at_us / 1_000),
+        client_id: publisher.client_id,
+        user: publisher.user,
+        expiry_s: expiry_us.map(|micros| micros.div_ceil(1_000_000)),
+        message: queued.message,
+    }
+}
+
+pub async fn list_delayed(
+    control: Arc<Control>,
+    who: Principal,
+    Paged(query, paging): Paged<FilterQuery>,
+) -> Answer<Page<Delayed>> {
+    let (tenant, filter) = (who.tenant(query.tenant)?, checked(query.filter)?);
+    let first = Step { tenant, filter, payload_bytes_max: PREVIEW_BYTES, ..Step::default() };
+    let mut next: Option<Place> = Some(control.cursors.read("delayed", paging.cursor.as_deref())?.unwrap_or_default());
+    let (began, mut items, mut bytes) = (Instant::now(), Vec::new(), 0);
+    while let Some(from) =
+        next.take_if(|_| items.len() < paging.limit() && bytes < PAGE_BYTES && began.elapsed() < PAGE_TIME)
+    {
+        let found = Step { from, limit: paging.limit() - items.len(), ..first.clone() }.take(&control).await?;
+        bytes += found.messages.iter().map(|(_, saved)| bytes_of(saved)).sum::<usize>();
+        items.extend(found.messages.into_iter().map(|(_, saved)| shown(saved)));
+        next = found.next;
+    }
+    Ok(control.cursors.page("delayed", items, next))
+}
+
+pub async fn cancel_matching(control: Arc<Control>, who: Principal, query: DeleteQuery) -> Answer<Deleted> {
+    let (tenant, filter, dry_run) =
+        (who.tenant(query.tenant)?, checked(Some(query.filter))?, query.dry_run.unwrap_or(true));
+    let first = Step { tenant, filter, limit: READ_AT_ONCE, cancels: !dry_run, ..Step::default() };
+    // A dry run's cursor would make the cancellation skip what was counted.
+    let list = if dry_run { "delayed_matching" } else { "cancelled" };
+    let mut next: Option<Place> = Some(control.cursors.read(list, query.cursor.as_deref())?.unwrap_or_default());
+    let (began, mut count, mut topics) = (Instant::now(), 0, Vec::new());
+    while let Some(from) = next.take_if(|_| began.elapsed() < PAGE_TIME) {
+        let found = Step { from, ..first.clone() }.take(&control).await?;
+        (count, next) = (count + found.messages.len(), found.next);
+        topics.extend(found.messages.into_iter().map(|(_, saved)| saved.queued.message.topic).take(10 - topics.len()));
+    }
+    Ok(Deleted { dry_run, count, topics, next_cursor: next.map(|place| control.cursors.write(list, &place)) })
+}
+
+pub async fn cancel_delayed(control: Arc<Control>, who: Principal, query: IdQuery) -> Answer<Changed> {
+    let tenant = who.tenant(query.tenant)?;
+    let id = DelayedId::parse(&query.id).ok_or_else(|| Problem::invalid("id", "this is not an `id` from the list"))?;
+    let mut step =
+        Step { tenant, from: place_of(id), to: Some(place_of(id.next())), limit: 1, cancels: true, ..Step::default() };
+    loop {
+        match step.take(&control).await? {
+            Found { messages, .. } if !messages.is_empty() => return Ok(Changed::of(messages.len(), Vec::new())),
+            Found { next: Some(next), .. } if Some(next) < step.to => step.from = next,
+            _ => return Err(Problem::not_found(format!("the message {id} does not wait: it was sent or cancelled"))),
+        }
+    }
+}
 
 /// Cancels all that a tenant has. Returns how many it has found.
 pub(crate) async fn erase_delayed(control: &Arc<Control>, erasure: &Erasure<'_>) -> Answer<usize> {

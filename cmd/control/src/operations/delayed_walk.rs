@@ -24,7 +24,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// Messages that a node reads in one step of a search, a cancellation or a backup.
-pub const READ_AT_ONCE: usize = 2_048;
+pub(super) const READ_AT_ONCE: usize = 2_048;
 
 /// What a message counts towards the size of a page, besides its text.
 const OVERHEAD_BYTES: usize = 400;
@@ -32,9 +32,9 @@ const OVERHEAD_BYTES: usize = 400;
 calls! { Step = "walk_delayed" }
 
 /// A [`DelayedId`] between nodes and in cursors.
-pub type Place = (u64, u64);
+pub(super) type Place = (u64, u64);
 
-pub const fn place_of(id: DelayedId) -> Place {
+pub(super) const fn place_of(id: DelayedId) -> Place {
     (id.due, id.number)
 }
 
@@ -44,22 +44,22 @@ const fn id_at((due, number): Place) -> DelayedId {
 
 /// One step of a walk.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub struct Step {
-    pub tenant: String,
-    pub from: Place,
-    pub to: Option<Place>,
-    pub filter: Option<String>,
+pub(super) struct Step {
+    pub(super) tenant: String,
+    pub(super) from: Place,
+    pub(super) to: Option<Place>,
+    pub(super) filter: Option<String>,
     /// The messages that are wanted. A cancellation reports all that it has deleted.
-    pub limit: usize,
-    pub payload_bytes_max: usize,
-    pub cancels: bool,
+    pub(super) limit: usize,
+    pub(super) payload_bytes_max: usize,
+    pub(super) cancels: bool,
 }
 
 /// What a step has found.
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub struct Found {
-    pub messages: Vec<(Place, SavedDelayed)>,
-    pub next: Option<Place>,
+pub(super) struct Found {
+    pub(super) messages: Vec<(Place, SavedDelayed)>,
+    pub(super) next: Option<Place>,
     /// The next tenant by name that has delayed messages.
     pub(super) next_tenant: Option<String>,
     /// The ranges that have answered.
@@ -74,7 +74,7 @@ pub(super) async fn survey(local: &Local, tenant: &str) -> Answer<Vec<ServedSche
 }
 
 /// Whether `$delayed/` delays on this node, unless a tenant's setting forbids it.
-pub async fn can_delay(local: &Local) -> Answer<bool> {
+pub(crate) async fn can_delay(local: &Local) -> Answer<bool> {
     Ok(survey(local, "").await?.iter().any(|shard| shard.can_delay))
 }
 
@@ -109,7 +109,7 @@ async fn saved(local: &Local, waiting: &WaitingMessage, payload_bytes_max: usize
     })
 }
 
-pub fn bytes_of(saved: &SavedDelayed) -> usize {
+pub(super) fn bytes_of(saved: &SavedDelayed) -> usize {
     saved.publisher.text_bytes() + saved.queued.message.text_bytes() + OVERHEAD_BYTES
 }
 
@@ -149,7 +149,7 @@ impl Step {
     }
 
     /// Takes this step on all nodes.
-    pub async fn take(&self, control: &Arc<Control>) -> Answer<Found> {
+    pub(super) async fn take(&self, control: &Arc<Control>) -> Answer<Found> {
         let (began, mut cancelled) = (Instant::now(), BTreeMap::new());
         let Some(own) = survey(&control.local, "").await?.into_iter().find(|shard| shard.can_delay) else {
             return Ok(Found::default());

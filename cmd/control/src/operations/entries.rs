@@ -102,7 +102,7 @@ pub(super) fn subscription_of(subscribed: &Subscribed) -> Result<Subscription, P
     ))
 }
 
-pub fn transport_named(name: &str) -> Transport {
+pub(super) fn transport_named(name: &str) -> Transport {
     let others = [Transport::Tls, Transport::Ws, Transport::Wss, Transport::Unix];
     others.into_iter().find(|one| one.name() == name).unwrap_or(Transport::Tcp)
 }

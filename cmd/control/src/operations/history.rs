@@ -1,18 +1,51 @@
-//! Reads a node's share of the [history](crate::history).
+//! The recent past: traffic, and what has changed. Nodes keep it in memory, so a node's share ends with its process.
 
+use super::Answer;
 use crate::Control;
 use crate::calls::Call;
 use bifro_access::lock;
-use bifro_api_types::Problem;
+use bifro_api_types::keys::Principal;
+use bifro_api_types::request::Nothing;
 use bifro_api_types::status::{Change, Sample};
+use bifro_api_types::{Page, Problem};
 use serde::{Deserialize, Serialize};
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+/// Changes in an answer.
+const CHANGES_MAX: usize = 1_000;
+
 calls! { ListSamples = "list_samples", ListChanges = "list_changes" }
 
+pub async fn list_samples(control: Arc<Control>, _: Principal, _: Nothing) -> Answer<Page<Sample>> {
+    let (nodes, unanswered) = control.call_all(ListSamples {}).await.split();
+    let nodes: Vec<_> = nodes.collect();
+    // Some nodes may not have taken the newest sample yet.
+    let complete = nodes.iter().filter_map(|samples| Some(samples.last()?.at)).min();
+    let mut sums = BTreeMap::<_, Sample>::new();
+    for sample in nodes.into_iter().flatten().filter(|sample| Some(sample.at) <= complete) {
+        sums.entry(sample.at).and_modify(|sum| sum.add(sample)).or_insert(sample);
+    }
+    Ok(Page { items: sums.into_values().collect(), next_cursor: None, unanswered })
+}
+
+pub async fn list_changes(control: Arc<Control>, who: Principal, _: Nothing) -> Answer<Page<Change>> {
+    let (nodes, unanswered) = control.call_all(ListChanges { tenant: who.tenant }).await.split();
+    let mut nodes: Vec<_> = nodes.collect();
+    // All see the same nodes come and go. The one that has run longest has seen most.
+    let oldest = nodes.iter_mut().max_by_key(|node| node.uptime);
+    let mut items = oldest.map(|node| std::mem::take(&mut node.seen)).unwrap_or_default();
+    let mut own: Vec<_> = nodes.into_iter().flat_map(|node| node.own).collect();
+    own.sort_by_key(|change| Reverse(change.at));
+    items.extend(own.into_iter().take(CHANGES_MAX.saturating_sub(items.len())));
+    items.sort_by_key(|change| Reverse(change.at));
+    Ok(Page { items, next_cursor: None, unanswered })
+}
+
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct ListSamples {}
+struct ListSamples {}
 
 impl Call for ListSamples {
     type Answer = Vec<Sample>;
@@ -23,15 +56,15 @@ impl Call for ListSamples {
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct ListChanges {
-    pub tenant: Option<String>,
+struct ListChanges {
+    tenant: Option<String>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-pub struct Witnessed {
-    pub uptime: Duration,
-    pub seen: Vec<Change>,
-    pub own: Vec<Change>,
+struct Witnessed {
+    uptime: Duration,
+    seen: Vec<Change>,
+    own: Vec<Change>,
 }
 
 impl Call for ListChanges {

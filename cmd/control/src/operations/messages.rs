@@ -6,10 +6,9 @@ use crate::api_keys::Permissions;
 use crate::calls::Call;
 use crate::local::Local;
 use bifro_api_types::keys::Principal;
-use bifro_api_types::messages::{NewMessage, Receipt};
+use bifro_api_types::messages::{Batch, NewMessage, Receipt, Receipts};
 use bifro_api_types::{Problem, Timestamp};
-use bifro_broker::AdminCommand;
-use bifro_broker::TenantPolicy;
+use bifro_broker::{AdminCommand, TenantPolicy};
 use bifro_core::client::Client;
 use bifro_core::delayed::{self, Delay};
 use bifro_core::message::Message;
@@ -24,7 +23,28 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+/// Messages in a batch at most.
+const BATCH_MAX: usize = 1_000;
+
 calls! { CountReceivers = "count_all_receivers" }
+
+pub async fn publish(control: Arc<Control>, who: Principal, new: NewMessage) -> Answer<Receipt> {
+    let mut receipt = deliver(&control, &[outgoing(&control.local, &who, new, &mut None).await?]).await.remove(0);
+    receipt.problem.take().map_or(Ok(receipt), Err)
+}
+
+pub async fn publish_batch(control: Arc<Control>, who: Principal, batch: Batch) -> Answer<Receipts> {
+    if batch.messages.len() > BATCH_MAX {
+        return Err(Problem::invalid("messages", format!("a batch has at most {BATCH_MAX} messages: send several")));
+    }
+    let (mut messages, mut can_delay) = (Vec::new(), None);
+    for (at, new) in batch.messages.into_iter().enumerate() {
+        let checked = outgoing(&control.local, &who, new, &mut can_delay).await;
+        messages.push(checked.map_err(|problem| problem.within(&format!("messages[{at}]")))?);
+    }
+    let receipts = deliver(&control, &messages).await;
+    Ok(Receipts { failed: receipts.iter().filter(|receipt| receipt.problem.is_some()).count(), receipts })
+}
 
 /// Counts the receivers that a node has for some pairs of tenant and topic.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -47,7 +67,7 @@ impl Call for CountReceivers {
 }
 
 /// Whether all nodes say that a topic has no subscriber.
-pub async fn has_no_receiver(control: &Arc<Control>, tenant: &str, topic: &str) -> bool {
+pub(super) async fn has_no_receiver(control: &Arc<Control>, tenant: &str, topic: &str) -> bool {
     count_receivers(control, CountReceivers(vec![(tenant.to_owned(), topic.to_owned())])).await == Some(vec![0])
 }
 
@@ -68,14 +88,14 @@ async fn count_receivers(control: &Arc<Control>, call: CountReceivers) -> Option
 }
 
 /// Checks a message, and names its publisher.
-pub fn prepare(local: &Local, who: &Principal, new: NewMessage) -> Result<(Client, Arc<Message>), Problem> {
+pub(super) fn prepare(local: &Local, who: &Principal, new: NewMessage) -> Result<(Client, Arc<Message>), Problem> {
     let tenant = who.tenant(new.tenant.clone())?;
     let message = message::build(new, &local.policies.policy(&tenant).0, local.clock.now())?;
     Ok((publisher(&tenant, &who.name, message.view().topic), message))
 }
 
 /// A message that is ready to be published.
-pub struct Outgoing {
+struct Outgoing {
     client: Client,
     message: Arc<Message>,
     /// The topic that its receivers subscribe to.
@@ -84,7 +104,7 @@ pub struct Outgoing {
 }
 
 /// As [`prepare`], and checks the delay of `$delayed/N/TOPIC`. `can` remembers [`can_delay`].
-pub async fn outgoing(local: &Local, who: &Principal, new: NewMessage, can: &mut Option<bool>) -> Answer<Outgoing> {
+async fn outgoing(local: &Local, who: &Principal, new: NewMessage, can: &mut Option<bool>) -> Answer<Outgoing> {
     let ((client, message), today) = (prepare(local, who, new)?, clock::now());
     let parsed = delayed::parse(message.topic(), Instant::from_micros(today.0 * 1_000));
     let parsed = parsed.filter(|_| local.policies.policy(&client.tenant).0.delayed_publish);
@@ -102,7 +122,7 @@ pub async fn outgoing(local: &Local, who: &Principal, new: NewMessage, can: &mut
 }
 
 /// All go through one shard, which keeps the order within each topic.
-pub async fn deliver(control: &Arc<Control>, messages: &[Outgoing]) -> Vec<Receipt> {
+async fn deliver(control: &Arc<Control>, messages: &[Outgoing]) -> Vec<Receipt> {
     let target = |one: &Outgoing| (one.client.tenant.to_string(), one.topic.clone());
     let targets: Vec<_> = messages.iter().map(target).collect::<BTreeSet<_>>().into_iter().collect();
     let counts = count_receivers(control, CountReceivers(targets.clone())).await.unwrap_or_default();

@@ -1,24 +1,24 @@
 //! What the control plane does for the requests of operators, with one module for each kind of thing. A module has the
-//! [calls](crate::calls) that run on each node, and the code that sends them.
+//! operations, which keep a request to what its key may see and do, and the [calls](crate::calls) that they send.
 
 pub mod backup;
+pub mod bans;
 pub mod blobs;
 pub mod clients;
 pub mod cluster;
 pub mod connectors;
-mod delayed;
+pub mod delayed;
 mod delayed_backup;
-pub mod delayed_walk;
-pub mod entries;
+mod delayed_walk;
+mod entries;
 pub mod history;
 pub mod keys;
-pub mod last_backup;
 pub mod messages;
 pub mod plans;
 mod queue_backup;
 pub mod queue_messages;
 pub mod queues;
-mod refresh;
+pub mod refresh;
 pub mod request;
 pub mod restore;
 pub mod retained;
@@ -27,13 +27,15 @@ pub mod sessions;
 pub mod status;
 pub mod subscriptions;
 pub mod tenants;
-mod top;
-pub mod user_writer;
+pub mod top;
+pub mod trial;
+pub mod usage;
+mod user_writer;
 pub mod users;
 
+pub(super) use backup::last_backup;
 pub(super) use delayed::erase_delayed;
-pub use delayed_walk::can_delay;
-pub(super) use last_backup::last_backup;
+pub(super) use delayed_walk::can_delay;
 pub(super) use queues::erase_queues;
 pub(super) use refresh::Reviews;
 pub(super) use retained::erase_retained;

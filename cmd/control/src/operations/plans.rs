@@ -1,22 +1,56 @@
-//! Stores a plan.
+//! Plans: settings and quotas that many tenants share.
 
 use super::Answer;
 use super::tenants::{changed_settings, setting_records};
-use crate::tenants::Overrides;
+use crate::tenants::{Overrides, flatten};
 use crate::{Control, replication};
 use bifro_access::directory::PLANS;
-use bifro_api_types::{Changed, Problem};
+use bifro_api_types::keys::Principal;
+use bifro_api_types::plans::{Plan, PlanChange, PlanQuery};
+use bifro_api_types::request::{Nothing, Paged};
+use bifro_api_types::{Changed, Page, Problem};
+use serde_json::Value;
 use std::sync::Arc;
 
-pub async fn write_plan(control: &Arc<Control>, plan: &str, changes: Overrides) -> Answer<Changed> {
+pub async fn list_plans(
+    control: Arc<Control>,
+    _: Principal,
+    Paged(Nothing {}, paging): Paged<Nothing>,
+) -> Answer<Page<Plan>> {
+    let from: String = control.cursors.read("plans", paging.cursor.as_deref())?.unwrap_or_default();
+    let mut plans = control.local.policies.plans().split_off(&from).into_iter();
+    let show =
+        |(name, settings): (String, _)| Plan { tenants: control.local.policies.on_plan(&name).len(), name, settings };
+    let items = plans.by_ref().take(paging.limit()).map(show).collect();
+    Ok(control.cursors.page("plans", items, plans.next().map(|(next, _)| next)))
+}
+
+pub async fn set_plan(
+    control: Arc<Control>,
+    _: Principal,
+    PlanChange { plan, settings }: PlanChange,
+) -> Answer<Changed> {
+    bifro_core::tenant::check_name(&plan)
+        .map_err(|problem| Problem::invalid("plan", problem.replace("tenant", "plan")))?;
+    if settings.is_empty() {
+        return Err(Problem::invalid("settings", "a plan needs at least one setting"));
+    }
+    write_plan(&control, &plan, flatten(settings)).await
+}
+
+pub async fn delete_plan(control: Arc<Control>, _: Principal, PlanQuery { plan }: PlanQuery) -> Answer<Changed> {
+    let settings = control.local.policies.plans().remove(&plan);
+    let settings = settings.ok_or_else(|| Problem::not_found(format!("there is no plan {plan:?}")).at("plan"))?;
+    let changed = write_plan(&control, &plan, settings.into_keys().map(|key| (key, Value::Null)).collect()).await?;
+    Ok(Changed { count: 1, ..changed })
+}
+
+async fn write_plan(control: &Arc<Control>, plan: &str, changes: Overrides) -> Answer<Changed> {
+    let policies = &control.local.policies;
     let all = changed_settings(control, control.enforcer.overrides_of(PLANS, plan), &changes)?;
-    if let Some(tenant) = control.local.policies.on_plan(plan).pop_first().filter(|_| all.is_empty()) {
+    if let Some(tenant) = policies.on_plan(plan).pop_first().filter(|_| all.is_empty()) {
         return Err(Problem::conflict(format!("the tenant {tenant:?} has this plan: give it another one first")));
     }
-    control
-        .local
-        .policies
-        .check_plan(all)
-        .map_err(|(key, problem)| Problem::invalid(&key, problem).within("settings"))?;
+    policies.check_plan(all).map_err(|(key, problem)| Problem::invalid(&key, problem).within("settings"))?;
     Ok(Changed::of(changes.len(), replication::write(control, setting_records(PLANS, plan, changes)).await?))
 }

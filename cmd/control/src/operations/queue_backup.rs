@@ -22,7 +22,7 @@ const DECLARATIONS_PER_PAGE: usize = 200;
 
 /// Where a backup goes on in a log, and where that log ended when the backup reached it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct LogOffset {
+pub(super) struct LogOffset {
     partition: PartitionKey,
     kind: LogKind,
     from: Position,

@@ -1,17 +1,134 @@
-//! Finds the target of a replay, and skips a message of a queue.
+//! The messages of queues: read, purge, replay and skip them.
 
 use super::Answer;
-use super::queues::find_own;
+use super::queues::{find_own, find_whole, named, on_each};
 use crate::Control;
 use crate::queues::status::Status;
-use crate::queues::{Arrival, QueueKey, change, note_of, read};
-use bifro_api_types::Problem;
+use crate::queues::{Arrival, PartitionKey, QueueKey, Replay, change, note_of, random, read, skip_job};
 use bifro_api_types::keys::Principal;
+use bifro_api_types::queues::{KeptReplay, QueueEntry, QueueLog, QueueName, QueueState, ReplayProgress};
+use bifro_api_types::request::Paged;
+use bifro_api_types::{Changed, Page, Problem, Timestamp};
 use bifro_config::queues::Shape;
 use bifro_core::queue::{Entries, LogKind, PartitionEntry, PartitionOp, PartitionOutcome, Position};
+use bifro_core::timing::api::WORK_TIMEOUT;
+use bifro_events::clock;
+use bifro_events::message::show_entry;
 use std::sync::Arc;
+use std::time::Instant;
 
-pub async fn find_target(
+const fn log_of(query: &QueueLog) -> LogKind {
+    if query.dead { LogKind::DeadLetters } else { LogKind::Backlog }
+}
+
+pub async fn read_queue(
+    control: Arc<Control>,
+    who: Principal,
+    Paged(query, paging): Paged<QueueLog>,
+) -> Answer<Page<QueueEntry>> {
+    let (kind, key) = (log_of(&query), named(&who, query.tenant, query.name)?);
+    let cursor: Option<(PartitionKey, Position)> = control.cursors.read("queue_messages", paging.cursor.as_deref())?;
+    let (mut items, partitions) = (Vec::new(), find_whole(&control, &key).await?);
+    for Status { key: partition, tails, .. } in &partitions {
+        let mut from = match &cursor {
+            Some((first, _)) if partition < first => continue,
+            Some((first, from)) if partition == first => *from,
+            _ => Position::default(),
+        };
+        let note = note_of(&control, partition, kind).await?;
+        while from < tails[kind as usize]
+            && let Some(batch) = read(&control, partition, kind, from).await?
+        {
+            for (entry, behind) in batch.iter() {
+                if items.len() == paging.limit() {
+                    return Ok(control.cursors.page("queue_messages", items, Some((partition, from))));
+                }
+                if !note.is_settled(behind.messages - 1) {
+                    items.push(show_entry(&control.local.clock, partition.id.share.index, &entry));
+                }
+                from = behind;
+            }
+        }
+    }
+    Ok(Page { items, next_cursor: None, unanswered: Vec::new() })
+}
+
+pub async fn purge_queue(control: Arc<Control>, who: Principal, arrival: Arrival, query: QueueLog) -> Answer<Changed> {
+    let (kind, key) = (log_of(&query), named(&who, query.tenant, query.name)?);
+    let partitions = find_own(&control, &who, &arrival, &key).await?;
+    let count = on_each(&control, &partitions, PartitionOp::Clear(kind)).await?;
+    if kind == LogKind::Backlog {
+        // The readers start again, without the batches and the faults that they have.
+        on_each(&control, &partitions, PartitionOp::Claim).await?;
+    }
+    Ok(Changed::of(count, Vec::new()))
+}
+
+/// Stops at the letters that there were at its start, because a replayed message may come back at once.
+pub async fn replay_queue(control: Arc<Control>, who: Principal, arrival: Arrival, name: QueueName) -> Answer<Changed> {
+    let (key, began, mut count) = (named(&who, name.tenant, name.name)?, Instant::now(), 0);
+    let drops_oldest = control.queues.catalog().get(&key).is_some_and(|declared| declared.shape.terms.drops_oldest);
+    for partition in find_own(&control, &who, &arrival, &key).await? {
+        let Status { shown, tails: [_, end], room, .. } = &partition;
+        while let Some(mut letters) = read(&control, &partition.key, LogKind::DeadLetters, Position::default()).await?
+            && letters.from.chunk < end.chunk
+        {
+            if drops_oldest && shown.bytes + end.bytes.saturating_sub(letters.from.bytes) > shown.bytes_max.max(*room) {
+                return Err(Problem::conflict("the queue would drop messages to make room: raise max_mib first"));
+            }
+            if began.elapsed() >= WORK_TIMEOUT {
+                return Err(Problem::unavailable(format!("{count} dead letters are replayed: try again for the rest")));
+            }
+            letters.chunks.truncate((end.chunk - letters.from.chunk) as usize);
+            if let PartitionOutcome::Done(replayed) = change(&control, &partition, PartitionOp::Replay(letters)).await?
+            {
+                count += replayed as usize;
+            }
+        }
+    }
+    Ok(Changed::of(count, Vec::new()))
+}
+
+pub async fn replay_kept(
+    control: Arc<Control>,
+    who: Principal,
+    arrival: Arrival,
+    request: KeptReplay,
+) -> Answer<ReplayProgress> {
+    let KeptReplay { tenant, name, since, until, into, id } = request;
+    let key = named(&who, tenant, name)?;
+    if since > clock::now() || until.is_some_and(|until| until <= since) {
+        return Err(Problem::invalid("since", "it must be in the past, and before `until`"));
+    }
+    let (target, sources) = match into.filter(|into| *into != key.name) {
+        Some(name) => (
+            Some(find_target(&control, &who, &arrival, &QueueKey { name, ..key.clone() }).await?),
+            find_whole(&control, &key).await?,
+        ),
+        None if until.is_some() => return Err(Problem::invalid("until", "it needs another queue in `into`")),
+        None => (None, find_own(&control, &who, &arrival, &key).await?),
+    };
+    if target.is_none() && control.queues.catalog().get(&key).is_none_or(|declared| declared.shape.terms.keep_s == 0) {
+        return Err(Problem::conflict("the queue keeps no delivered messages: declare it with keep_s"));
+    }
+    let micros = |at: Timestamp| at.0.saturating_mul(1_000);
+    let id = id.unwrap_or_else(|| format!("{:016x}", random()));
+    Replay { id, received_us: micros(since)..until.map_or(u64::MAX, micros), sources, target }.advance(&control).await
+}
+
+pub async fn skip_message(control: Arc<Control>, who: Principal, arrival: Arrival, name: QueueName) -> Answer<Changed> {
+    let (key, mut count) = (named(&who, name.tenant, name.name)?, 0);
+    for partition in find_own(&control, &who, &arrival, &key).await? {
+        if let Some(skipped) = skip_job(&control, &partition).await? {
+            count += skipped;
+        } else if matches!(partition.shown.state, QueueState::Held | QueueState::Retrying) {
+            count += skip_first(&control, &partition).await?;
+        }
+    }
+    Ok(Changed::of(count as usize, Vec::new()))
+}
+
+async fn find_target(
     control: &Arc<Control>,
     who: &Principal,
     arrival: &Arrival,
@@ -25,7 +142,7 @@ pub async fn find_target(
 }
 
 /// Does what a reader does with a bad message. That deposes the real reader, which starts again in the next round.
-pub async fn skip_first(control: &Arc<Control>, partition: &Status) -> Answer<u64> {
+async fn skip_first(control: &Arc<Control>, partition: &Status) -> Answer<u64> {
     let PartitionOutcome::Claimed(epoch) = change(control, partition, PartitionOp::Claim).await? else { return Ok(0) };
     let batch = read(control, &partition.key, LogKind::Backlog, Position::default()).await?.unwrap_or_default();
     let note = note_of(control, &partition.key, LogKind::Backlog).await?;

@@ -1,16 +1,17 @@
-//! Finds, declares and deletes queues.
+//! Queues: declare, list and delete them.
 
 use super::Answer;
+use crate::api_keys::Permissions;
 use crate::queues::catalog::{BY_API, Catalog, withdrawal};
 use crate::queues::status::{self, Status, Survey, survey, survey_whole};
 use crate::queues::{self, Arrival, QueueKey, Queues, change};
 use crate::{Control, replication};
 use bifro_access::directory::Record;
-use bifro_api_types::keys::Principal;
-use bifro_api_types::queues::Queue;
-use bifro_api_types::request::Paging;
+use bifro_api_types::keys::{Principal, Role};
+use bifro_api_types::queues::{Queue, QueueConfig, QueueDeletion, QueueName, QueuesQuery};
+use bifro_api_types::request::{Paged, Paging};
 use bifro_api_types::{Changed, Page, Problem, Unanswered};
-use bifro_config::queues::Definition;
+use bifro_config::queues::{Definition, check_queue_name};
 use bifro_connect::ConfigError;
 use bifro_core::queue::{LogKind, PartitionOp, PartitionOutcome, QueueSelector};
 use std::sync::Arc;
@@ -19,27 +20,75 @@ use std::sync::Arc;
 const QUEUES_MAX: usize = 20_000;
 const TENANTS_QUEUES_MAX: usize = 100;
 
-pub fn invalid(ConfigError { key, problem }: ConfigError) -> Problem {
+pub(super) fn named(who: &Principal, tenant: Option<String>, name: String) -> Answer<QueueKey> {
+    check_queue_name(&name).map_err(invalid)?;
+    Ok(QueueKey { tenant: who.tenant(tenant)?, name })
+}
+
+/// The error of a connector may name its target, which is not for the keys of a tenant. A viewer reads no queue.
+pub(super) fn for_key(who: &Principal, mut queue: Queue) -> Queue {
+    queue.sample.take_if(|_| who.role < Role::Operator);
+    if who.tenant.is_some() && queue.connector.is_some() {
+        (queue.problem, queue.notice, queue.sample) = (None, None, None);
+        queue.partitions.iter_mut().for_each(|partition| partition.problem = None);
+    }
+    queue
+}
+
+pub async fn list_queues(
+    control: Arc<Control>,
+    who: Principal,
+    Paged(query, paging): Paged<QueuesQuery>,
+) -> Answer<Page<Queue>> {
+    page(&control, who.checked_scope(query.tenant)?, &paging, |_, queue| Some(for_key(&who, queue))).await
+}
+
+pub async fn show_queue(control: Arc<Control>, who: Principal, query: QueueName) -> Answer<Queue> {
+    let key = named(&who, query.tenant, query.name)?;
+    let (partitions, unanswered) = find(&control, &key).await?;
+    Ok(for_key(&who, status::show(&control.queues, &key, &partitions, &unanswered)))
+}
+
+pub async fn set_queue(
+    control: Arc<Control>,
+    who: Principal,
+    arrival: Arrival,
+    mut config: QueueConfig,
+) -> Answer<Changed> {
+    config.tenant = Some(who.tenant(config.tenant)?);
+    declare(&control, &who, &arrival, Definition::Queue(config)).await
+}
+
+pub async fn delete_queue(
+    control: Arc<Control>,
+    who: Principal,
+    arrival: Arrival,
+    query: QueueDeletion,
+) -> Answer<Changed> {
+    delete(&control, &who, &arrival, &named(&who, query.tenant, query.name)?, query.force).await
+}
+
+pub(super) fn invalid(ConfigError { key, problem }: ConfigError) -> Problem {
     Problem::invalid(&key, problem)
 }
 
-pub fn missing(what: &str, QueueKey { tenant, name }: &QueueKey) -> Problem {
+pub(super) fn missing(what: &str, QueueKey { tenant, name }: &QueueKey) -> Problem {
     Problem::not_found(format!("the tenant {tenant:?} has no {what} {name:?}")).at("name")
 }
 
 /// The partitions of a queue that exists.
-pub async fn find(control: &Arc<Control>, key: &QueueKey) -> Answer<(Vec<Status>, Vec<Unanswered>)> {
+pub(super) async fn find(control: &Arc<Control>, key: &QueueKey) -> Answer<(Vec<Status>, Vec<Unanswered>)> {
     let Survey { mut queues, unanswered, .. } = survey(control, key.clone().into()).await;
     Ok((queues.remove(key).ok_or_else(|| missing("queue", key))?, unanswered))
 }
 
 /// As [`find`], for a request that must reach all partitions.
-pub async fn find_whole(control: &Arc<Control>, key: &QueueKey) -> Answer<Vec<Status>> {
+pub(super) async fn find_whole(control: &Arc<Control>, key: &QueueKey) -> Answer<Vec<Status>> {
     survey_whole(control, key.clone().into()).await?.remove(key).ok_or_else(|| missing("queue", key))
 }
 
 /// A page of the queues for which `item` gives something.
-pub async fn page<T>(
+pub(super) async fn page<T>(
     control: &Arc<Control>,
     tenant: Option<String>,
     paging: &Paging,
@@ -55,7 +104,7 @@ pub async fn page<T>(
 }
 
 /// The API does not change what a file declares.
-pub fn check_author(queues: &Queues, key: &QueueKey) -> Answer<()> {
+pub(super) fn check_author(queues: &Queues, key: &QueueKey) -> Answer<()> {
     let catalog = queues.catalog();
     match catalog.queues.get(key).and_then(|known| known.authors.iter().find(|author| *author != BY_API)) {
         Some(node) => Err(Problem::conflict(format!("the configuration file of {node} declares it: change it there"))),
@@ -112,7 +161,7 @@ fn newest_revision(catalog: &Catalog, key: &QueueKey, partitions: &[Status]) -> 
     partitions.iter().map(|it| it.revision).fold(catalog.revision(key), u64::max)
 }
 
-pub async fn declare(
+pub(super) async fn declare(
     control: &Arc<Control>,
     who: &Principal,
     arrival: &Arrival,
@@ -161,7 +210,7 @@ fn check_owner(queues: &Queues, who: &Principal, key: &QueueKey) -> Answer<()> {
 }
 
 /// As [`find_whole`], for a request that changes what the queue holds.
-pub async fn find_own(
+pub(super) async fn find_own(
     control: &Arc<Control>,
     who: &Principal,
     arrival: &Arrival,
@@ -174,7 +223,7 @@ pub async fn find_own(
 }
 
 /// Runs an operation on partitions, and counts the entries that it has concerned.
-pub async fn on_each(control: &Arc<Control>, partitions: &[Status], op: PartitionOp) -> Answer<usize> {
+pub(super) async fn on_each(control: &Arc<Control>, partitions: &[Status], op: PartitionOp) -> Answer<usize> {
     let mut count = 0;
     for partition in partitions {
         if let PartitionOutcome::Done(entries) = change(control, partition, op.clone()).await? {
@@ -185,7 +234,7 @@ pub async fn on_each(control: &Arc<Control>, partitions: &[Status], op: Partitio
 }
 
 /// `force` also withdraws the declarations of nodes that are down.
-pub async fn delete(
+pub(super) async fn delete(
     control: &Arc<Control>,
     who: &Principal,
     arrival: &Arrival,

@@ -12,8 +12,9 @@ use crate::shards::DISCONNECTED_PER_TURN;
 use crate::tasks::spawn;
 use bifro_access::auth::{AuthPlane, Drift, notes};
 use bifro_access::revocations::session_name;
-use bifro_api_types::Problem;
+use bifro_api_types::keys::Principal;
 use bifro_api_types::rules::Refresh;
+use bifro_api_types::{Changed, Problem};
 use bifro_broker::{ClientAction, ClientReport, Disconnection};
 use bifro_core::admin::{SLICE_WORK, Scan, Selection};
 use bifro_core::client::{Client, ClientInfo};
@@ -31,6 +32,14 @@ const QUERIES_AT_ONCE: usize = 4;
 const PAUSE_AFTER_FAILURE: Duration = Duration::from_secs(1);
 
 calls!(Refresh = "refresh_users");
+
+pub async fn refresh_users(control: Arc<Control>, _: Principal, refresh: Refresh) -> Answer<Changed> {
+    let (nodes, unanswered) = control.call_all(refresh).await.split();
+    match nodes.filter(|has_database| *has_database).count() {
+        0 if unanswered.is_empty() => Err(Problem::conflict("no node has [auth.database]")),
+        count => Ok(Changed::of(count, unanswered)),
+    }
+}
 
 impl Call for Refresh {
     const TIMEOUT: Duration = LONG_CALL_TIMEOUT;

@@ -1,40 +1,97 @@
-//! Makes the command of a request, and waits on a shard for its reply.
+//! Publishes a command, and waits for the reply.
+//!
+//! A shard of this node listens for the reply before the command is published.
 
 use super::Answer;
+use super::messages::{has_no_receiver, prepare};
+use crate::Control;
+use crate::api_keys::Permissions;
 use crate::local::Local;
 use crate::selector::ANY_TOPIC;
 use crate::tasks::spawn;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use bifro_access::turns::Turn;
 use bifro_api_types::Problem;
-use bifro_api_types::messages::{MessageProperties, NewMessage, NewRequest};
+use bifro_api_types::keys::Principal;
+use bifro_api_types::messages::{MessageProperties, NewMessage, NewRequest, Replied};
 use bifro_broker::{AdminCommand, ExpectedReply, IdPlace};
 use bifro_connect::lenient_json;
 use bifro_core::admin::Reply;
 use bifro_core::client::Client;
 use bifro_core::ids::{PublisherKey, keyed_hash};
 use bifro_core::message::{Message, MessageView};
+use bifro_core::tenant::TenantName;
+use bifro_core::timing::api::{REPLY_TIMEOUT, REPLY_TIMEOUT_MAX};
+use bifro_events::message;
 use bifro_mqtt::property::Properties;
 use bifro_mqtt::session::Published;
-use bifro_mqtt::topic::check_filter;
+use bifro_mqtt::topic::{check_filter, filter_matches};
+use reqwest::StatusCode;
 use serde_json::value::RawValue;
 use std::collections::HashMap;
-use std::hash::BuildHasher;
-use std::hash::RandomState;
+use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
 
-pub const ID: &str = "${id}";
-pub const REPLY_TOPIC: &str = "replies/${id}";
+const ID: &str = "${id}";
+const REPLY_TOPIC: &str = "replies/${id}";
 const ID_BYTES_MAX: usize = 128;
 
 /// The pause before a shard with a full mailbox is told again that a request has ended.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
+/// `admit` gets the tenant, the bytes of the command and the timeout. Its turn is held while the request waits.
+pub async fn send_request(
+    control: &Arc<Control>,
+    who: &Principal,
+    new: NewRequest,
+    admit: impl FnOnce(&TenantName, usize, Duration) -> Answer<Turn>,
+) -> Answer<Replied> {
+    who.tenant(new.tenant.clone())?;
+    let (local, id) = (&control.local, id_of(&new)?);
+    let timeout = new.timeout_s.map_or(REPLY_TIMEOUT, |seconds| Duration::from_secs(seconds.into()));
+    if timeout.is_zero() || timeout > REPLY_TIMEOUT_MAX {
+        return Err(Problem::invalid("timeout_s", format!("give 1 to {} seconds", REPLY_TIMEOUT_MAX.as_secs())));
+    }
+    let reply_topic = new.reply_topic.clone().unwrap_or_else(|| REPLY_TOPIC.to_owned());
+    let (filter, place) = listening(&reply_topic, new.id_field.as_deref(), &id)?;
+    let awaited = match &place {
+        Place::Correlation => " with the Correlation Data of the command (MQTT 5)".to_owned(),
+        Place::Level(..) => String::new(),
+        Place::Field(keys) => format!(" that is valid JSON with {id} in the field {}", keys.join(".")),
+    };
+    let (client, command) = prepare(local, who, command(new, &id, &reply_topic, timeout)?)?;
+    // A command with QoS 0 would vanish, and its caller wait in vain.
+    if let Some(why) = control.state().cluster.why_unfit() {
+        return Err(Problem::unavailable(format!("nothing was sent, so use another node: {why}")));
+    }
+    let _turn = admit(&client.tenant, command.footprint_bytes(), timeout)
+        .inspect_err(|_| local.metrics.replies_refused.add(1))?;
+    // Otherwise the request's own listener would count as a subscriber.
+    if filter_matches(&filter, command.topic()) && has_no_receiver(control, &client.tenant, command.topic()).await {
+        return Err(nobody_listens(&command));
+    }
+    let (tenant, id_place) = (client.tenant.clone(), Box::new(place));
+    let wait = Wait::new(local, ExpectedReply { tenant, filter: filter.into(), id_place, id: id.as_bytes().into() });
+    let began = Instant::now();
+    let Some(reply) = wait.exchange(client, &command, timeout).await? else {
+        local.metrics.replies_missed.add(1);
+        let (topic, seconds) = (reply_topic.replace(ID, &id), timeout.as_secs());
+        let detail = format!("no reply{awaited} has come on {topic:?} in {seconds} s: the command may have run");
+        return Err(Problem::new(StatusCode::GATEWAY_TIMEOUT, detail));
+    };
+    if !control.api_keys.still_admits(who) {
+        return Err(Problem::forbidden("the key has ended while the request waited"));
+    }
+    let elapsed_ms = began.elapsed().as_millis() as u64;
+    Ok(Replied { id, elapsed_ms, reply: message::show(&local.clock, &reply.view(), usize::MAX) })
+}
+
 /// Where a reply has the id.
 #[derive(Debug)]
-pub enum Place {
+enum Place {
     Correlation,
     /// In a level of its topic, between two texts.
     Level(usize, String, String),
@@ -72,7 +129,7 @@ fn random_id() -> String {
     (FIRST + RandomState::new().hash_one(()) % (9 * FIRST)).to_string()
 }
 
-pub fn id_of(new: &NewRequest) -> Answer<String> {
+fn id_of(new: &NewRequest) -> Answer<String> {
     let is_plain = |id: &str| id.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.:".contains(&byte));
     let texts = [Some(&*new.topic), new.payload.as_deref(), new.payload_json.as_deref().map(RawValue::get)];
     match &new.id {
@@ -86,7 +143,7 @@ pub fn id_of(new: &NewRequest) -> Answer<String> {
 }
 
 /// The filter of the replies to all such requests, and where they have the id.
-pub fn listening(reply_topic: &str, id_field: Option<&str>, id: &str) -> Answer<(String, Place)> {
+fn listening(reply_topic: &str, id_field: Option<&str>, id: &str) -> Answer<(String, Place)> {
     let invalid = |detail| Problem::invalid("reply_topic", detail);
     check_filter(&reply_topic.replace(ID, id), &ANY_TOPIC).map_err(|error| invalid(error.to_string()))?;
     if reply_topic.starts_with(bifro_core::delayed::PREFIX) {
@@ -111,7 +168,7 @@ pub fn listening(reply_topic: &str, id_field: Option<&str>, id: &str) -> Answer<
 }
 
 /// The command, with the id filled in.
-pub fn command(new: NewRequest, id: &str, reply_topic: &str, timeout: Duration) -> Answer<NewMessage> {
+fn command(new: NewRequest, id: &str, reply_topic: &str, timeout: Duration) -> Answer<NewMessage> {
     if new.properties.response_topic.is_some() || new.properties.correlation_data_base64.is_some() {
         return Err(Problem::invalid("properties", "the request sets these two itself: give `reply_topic` and `id`"));
     }
@@ -137,26 +194,26 @@ pub fn command(new: NewRequest, id: &str, reply_topic: &str, timeout: Duration) 
     })
 }
 
-pub fn nobody_listens(command: &Message) -> Problem {
+fn nobody_listens(command: &Message) -> Problem {
     Problem::not_found(format!("nobody subscribes to {:?}", command.topic()))
 }
 
 /// A shard listens for a reply until this is dropped.
-pub struct Wait {
+struct Wait {
     local: Arc<Local>,
     shard: usize,
     expected: Arc<ExpectedReply>,
 }
 
 impl Wait {
-    pub fn new(local: &Arc<Local>, expected: ExpectedReply) -> Self {
+    fn new(local: &Arc<Local>, expected: ExpectedReply) -> Self {
         let shard = keyed_hash(0, &[expected.tenant.as_bytes(), expected.filter.as_bytes()]) as usize;
         local.metrics.replies_awaited.add(1);
         Self { local: local.clone(), shard: shard % local.shards.all().len(), expected: Arc::new(expected) }
     }
 
     /// Listens, publishes the command, and returns its reply. `None` if the time is over first.
-    pub async fn exchange(&self, client: Client, command: &Message, timeout: Duration) -> Answer<Option<Arc<Message>>> {
+    async fn exchange(&self, client: Client, command: &Message, timeout: Duration) -> Answer<Option<Arc<Message>>> {
         let (Self { local, shard, expected }, deadline) = (self, tokio::time::Instant::now() + timeout);
         let (answer, answered) = oneshot::channel();
         let answer = Reply::new(|reply| drop(answer.send(reply)));
@@ -202,7 +259,6 @@ impl Drop for Wait {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use bifro_events::message;
 
     fn found(reply_topic: &str, id_field: Option<&str>, topic: &str, payload: &str) -> (String, Option<String>) {
         let (filter, place) = listening(reply_topic, id_field, "7").expect("it is valid");

@@ -12,12 +12,13 @@ use crate::local::Local;
 use crate::selector::session_key;
 use crate::tasks::join_all;
 use crate::walk::{self, no_leader};
-use crate::{Control, replication, usage};
+use crate::{Control, replication, usage, waivers};
 use bifro_access::accounts::{self, Key, Snapshot};
 use bifro_access::directory::keys::StoredKey;
 use bifro_access::directory::{PLANS, Record, SETTINGS, bans};
-use bifro_api_types::backup::{BackupEntry, RestoredPage};
+use bifro_api_types::backup::{BLOBS_FORMAT, BackupEntry, FORMAT, RestoredPage};
 use bifro_api_types::clients::ClientName;
+use bifro_api_types::keys::Principal;
 use bifro_api_types::{Changed, Problem};
 use bifro_core::admin::{SessionOp, SessionOutcome};
 use bifro_core::ports::InboxMessage;
@@ -38,6 +39,17 @@ const IN_DIRECTORY: [&str; 4] = [SETTINGS, PLANS, bans::RECORDS, StoredKey::RECO
 const KEY_BYTES_MAX: usize = 4_096;
 
 calls! { Import = "import_sessions" }
+
+pub async fn restore(control: Arc<Control>, _: Principal, page: RestoredPage) -> Answer<Changed> {
+    if !(FORMAT..=BLOBS_FORMAT).contains(&page.format) {
+        return Err(Problem::invalid(
+            "format",
+            format!("this release reads formats up to {BLOBS_FORMAT}: restore into a newer one"),
+        ));
+    }
+    let tenants = page.entries.iter().filter_map(BackupEntry::tenant).map(str::to_owned).collect();
+    waivers::during(&control, tenants, restore_page(&control, page)).await
+}
 
 /// The operation that restores an entry, if it is about a session.
 async fn restoring(
@@ -112,15 +124,8 @@ impl Call for Import {
         }
         let mut outcomes = Vec::new();
         for chunk in operations.chunks(SENT_AT_ONCE) {
-            outcomes.extend(
-                join_all(
-                    chunk
-                        .iter()
-                        .map(|(name, op)| operate(&control.local, &session_key(&control.local, name), op))
-                        .collect::<Vec<_>>(),
-                )
-                .await,
-            );
+            let sent = chunk.iter().map(|(name, op)| operate(&control.local, &session_key(&control.local, name), op));
+            outcomes.extend(join_all(Vec::from_iter(sent)).await);
         }
         let mut applied = Vec::new();
         for (at, (outcome, (name, _))) in outcomes.into_iter().zip(&operations).enumerate() {
@@ -155,7 +160,7 @@ fn account_of(snapshot: &Snapshot, key: &str, value: &Value) -> Result<Option<ac
     }
 }
 
-pub async fn restore_page(control: &Arc<Control>, page: RestoredPage) -> Answer<Changed> {
+async fn restore_page(control: &Arc<Control>, page: RestoredPage) -> Answer<Changed> {
     let (count, mut sessions, mut retained, mut records) = (page.entries.len(), Vec::new(), Vec::new(), Vec::new());
     let (snapshot, mut accounts, mut delayed) = (control.accounts.snapshot(), Vec::new(), Vec::new());
     for (at, entry) in page.entries.into_iter().enumerate() {

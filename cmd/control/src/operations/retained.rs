@@ -1,40 +1,112 @@
-//! Reads, stores and erases retained messages. None of that is delivered to subscribers.
+//! Retained messages: list, read, set and delete them. None of that is delivered to subscribers.
 
-use super::Answer;
+use super::messages::prepare;
+use super::{Answer, can_delay};
 use crate::Control;
+use crate::api_keys::Permissions;
 use crate::calls::{Call, Member, Peers};
 use crate::deletion::Erasure;
 use crate::local::Local;
 use crate::selector::ANY_TOPIC;
 use crate::tasks::join_all;
 use crate::walk::{PAGE_BYTES, PAGE_TIME};
-use bifro_api_types::Problem;
-use bifro_api_types::retained::Retained;
-use bifro_broker::AdminCommand;
+use bifro_api_types::keys::Principal;
+use bifro_api_types::messages::NewMessage;
+use bifro_api_types::request::Paged;
+use bifro_api_types::retained::{DeleteQuery, Deleted, FilterQuery, Retained, TopicQuery};
+use bifro_api_types::{Changed, Page, Problem};
+use bifro_broker::{AdminCommand, TenantPolicy};
 use bifro_core::admin::{RetainedScan, Slice, StoreCommand, Versioned};
 use bifro_core::client::Client;
 use bifro_core::message::Message;
 use bifro_core::ports::RetainedMessage;
 use bifro_core::timing::api::WORK_TIMEOUT;
-use bifro_events::message;
-use bifro_mqtt::topic::check_name;
+use bifro_events::message::{self, PREVIEW_BYTES};
+use bifro_mqtt::topic::{check_filter, check_name};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// Messages that are deleted at once.
-pub const DELETED_AT_ONCE: usize = 1_000;
+const DELETED_AT_ONCE: usize = 1_000;
 
 calls! { ReadRetained = "read_retained" }
 
+pub(super) fn checked(filter: Option<String>) -> Result<Option<String>, Problem> {
+    let check =
+        |filter: &str| check_filter(filter, &ANY_TOPIC).map_err(|error| Problem::invalid("filter", error.to_string()));
+    filter.as_deref().map_or(Ok(()), check).map(|()| filter)
+}
+
+pub async fn list_retained(
+    control: Arc<Control>,
+    who: Principal,
+    Paged(query, paging): Paged<FilterQuery>,
+) -> Answer<Page<Retained>> {
+    let (tenant, filter) = (who.tenant(query.tenant)?, checked(query.filter)?);
+    let from = control.cursors.read("retained", paging.cursor.as_deref())?.unwrap_or_default();
+    let read = ReadRetained { tenant, filter, from, limit: paging.limit(), payload_bytes_max: PREVIEW_BYTES };
+    let (items, next) = call_retain_node(&control, read).await?;
+    Ok(control.cursors.page("retained", items, next))
+}
+
+pub async fn delete_matching(control: Arc<Control>, who: Principal, query: DeleteQuery) -> Answer<Deleted> {
+    let (tenant, filter, dry_run) =
+        (who.tenant(query.tenant)?, checked(Some(query.filter))?, query.dry_run.unwrap_or(true));
+    // A dry run's cursor would make the deletion skip what was counted.
+    let list = if dry_run { "matching" } else { "deleted" };
+    let mut next = Some(control.cursors.read(list, query.cursor.as_deref())?.unwrap_or_default());
+    let (began, mut count, mut topics) = (Instant::now(), 0, Vec::new());
+    while let Some(from) = next.take_if(|_| began.elapsed() < PAGE_TIME) {
+        let found;
+        (found, next) = call_retain_node(&control, ReadRetained::to_delete(&tenant, filter.clone(), from)).await?;
+        if !dry_run {
+            clear_retained(&control.local, &who.name, &tenant, &found).await?;
+        }
+        count += found.len();
+        topics.extend(found.into_iter().map(|retained| retained.message.topic).take(10 - topics.len()));
+    }
+    Ok(Deleted { dry_run, count, topics, next_cursor: next.map(|topic| control.cursors.write(list, &topic)) })
+}
+
+pub async fn read_retained(control: Arc<Control>, who: Principal, query: TopicQuery) -> Answer<Retained> {
+    find_retained(&control, who.tenant(query.tenant)?, query.topic, usize::MAX).await
+}
+
+pub async fn set_retained(local: Arc<Local>, who: Principal, mut new: NewMessage) -> Answer<Changed> {
+    new.retain = true;
+    let (client, message) = prepare(&local, &who, new)?;
+    let may_delay = || local.policies.policy(&client.tenant).0.delayed_publish;
+    if message.topic().starts_with(bifro_core::delayed::PREFIX) && may_delay() && can_delay(&local).await? {
+        return Err(Problem::invalid("topic", "this route cannot delay a message: publish it with `retain`"));
+    }
+    if message.payload().is_empty() {
+        return Err(Problem::invalid("payload", "MQTT retains no empty message: use DELETE"));
+    }
+    retain(&local, vec![(client, message)]).await.map(|()| Changed::of(1, Vec::new()))
+}
+
+pub async fn delete_retained(control: Arc<Control>, who: Principal, query: TopicQuery) -> Answer<Changed> {
+    let tenant = who.tenant(query.tenant)?;
+    let found = find_retained(&control, tenant.clone(), query.topic, 0).await?;
+    clear_retained(&control.local, &who.name, &tenant, &[found]).await.map(|()| Changed::of(1, Vec::new()))
+}
+
 /// Reads messages in the order of their topics.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct ReadRetained {
-    pub tenant: String,
-    pub filter: Option<String>,
-    pub from: String,
-    pub limit: usize,
-    pub payload_bytes_max: usize,
+struct ReadRetained {
+    tenant: String,
+    filter: Option<String>,
+    from: String,
+    limit: usize,
+    payload_bytes_max: usize,
+}
+
+impl ReadRetained {
+    /// One step of a deletion, which needs no payloads.
+    fn to_delete(tenant: &str, filter: Option<String>, from: String) -> Self {
+        Self { tenant: tenant.to_owned(), filter, from, limit: DELETED_AT_ONCE, payload_bytes_max: 0 }
+    }
 }
 
 impl Call for ReadRetained {
@@ -101,7 +173,7 @@ pub(super) fn retain_nodes(peers: &Peers) -> Result<Vec<Member>, Problem> {
 }
 
 /// Runs a call on the first of them that answers.
-pub async fn call_retain_node<C: Call>(control: &Arc<Control>, call: C) -> Result<C::Answer, Problem> {
+async fn call_retain_node<C: Call>(control: &Arc<Control>, call: C) -> Result<C::Answer, Problem> {
     let retain_nodes = retain_nodes(&control.peers)?;
     let mut outcome = control.call(&retain_nodes[0], call.clone()).await;
     for retain_node in &retain_nodes[1..] {
@@ -113,7 +185,7 @@ pub async fn call_retain_node<C: Call>(control: &Arc<Control>, call: C) -> Resul
 }
 
 /// Stores messages, or clears their topics if they are empty.
-pub async fn retain(local: &Local, messages: Vec<(Client, Arc<Message>)>) -> Result<(), Problem> {
+pub(super) async fn retain(local: &Local, messages: Vec<(Client, Arc<Message>)>) -> Result<(), Problem> {
     let send =
         |(client, message)| local.shards.ask(0, WORK_TIMEOUT, |reply| AdminCommand::Retain(client, message, reply));
     let sent: Vec<_> = messages.iter().cloned().map(send).collect();
@@ -121,7 +193,7 @@ pub async fn retain(local: &Local, messages: Vec<(Client, Arc<Message>)>) -> Res
     outcomes.try_for_each(|(outcome, (client, _))| outcome?.map_err(|error| local.refused(&client.tenant, error)))
 }
 
-pub async fn clear_retained(local: &Local, by: &str, tenant: &str, found: &[Retained]) -> Result<(), Problem> {
+async fn clear_retained(local: &Local, by: &str, tenant: &str, found: &[Retained]) -> Result<(), Problem> {
     let empty = |topic: &str| (message::publisher(tenant, by, topic), message::plain(topic, &[]));
     retain(local, found.iter().map(|retained| empty(&retained.message.topic)).collect()).await
 }
@@ -132,15 +204,8 @@ pub(crate) async fn erase_retained(control: &Arc<Control>, erasure: &Erasure<'_>
     for node in retain_nodes(&control.peers)? {
         let mut next = Some(String::new());
         while let Some(from) = next {
-            let read = ReadRetained {
-                tenant: tenant.to_owned(),
-                filter: None,
-                from,
-                limit: DELETED_AT_ONCE,
-                payload_bytes_max: 0,
-            };
             let found;
-            (found, next) = control.call(&node, read).await?;
+            (found, next) = control.call(&node, ReadRetained::to_delete(tenant, None, from)).await?;
             if !erasure.goes_on().await? {
                 return Ok(0);
             }
@@ -151,20 +216,14 @@ pub(crate) async fn erase_retained(control: &Arc<Control>, erasure: &Erasure<'_>
     Ok(count)
 }
 
-pub async fn find_retained(
+async fn find_retained(
     control: &Arc<Control>,
-    tenant: &str,
+    tenant: String,
     topic: String,
     payload_bytes_max: usize,
-) -> Result<Retained, Problem> {
+) -> Answer<Retained> {
     check_name(&topic, &ANY_TOPIC).map_err(|error| Problem::invalid("topic", error.to_string()))?;
     let missing = Problem::not_found(format!("the tenant {tenant:?} has no retained message for {topic:?}"));
-    let read = ReadRetained {
-        tenant: tenant.to_owned(),
-        filter: Some(topic),
-        from: String::new(),
-        limit: 1,
-        payload_bytes_max,
-    };
+    let read = ReadRetained { tenant, filter: Some(topic), from: String::new(), limit: 1, payload_bytes_max };
     call_retain_node(control, read).await?.0.pop().ok_or(missing)
 }

@@ -1,12 +1,132 @@
-//! What would decide on a client besides its rules.
+//! Access rules of tenants, roles and users, and the question what they allow.
 
+use super::Answer;
 use crate::Control;
+use crate::accounts::Writing;
+use crate::api_keys::Permissions;
+use crate::selector::ANY_TOPIC;
+use crate::walk::PAGE_BYTES;
+use bifro_access::accounts::{Key, check_rules};
 use bifro_access::acl::Prediction;
-use bifro_broker::Bans;
-use bifro_core::client::ClientInfo;
+use bifro_api_types::keys::Principal;
+use bifro_api_types::request::Paged;
+use bifro_api_types::rules::{
+    AccessAction, AccessDecision, AccessQuery, NewRules, RuleScope, Rules, RulesChanged, RulesQuery,
+};
+use bifro_api_types::tenants::TenantQuery;
+use bifro_api_types::{Access, Page, Problem, Timestamp};
+use bifro_broker::{Bans, TenantPolicy};
+use bifro_core::client::{ClientInfo, Peer, Transport, Version};
+use bifro_core::plugin::{Action, Verdict};
+use bifro_events::clock;
+use bifro_mqtt::topic::{ParsedFilter, check_name};
+use std::sync::Arc;
+
+pub async fn list_rules(
+    control: Arc<Control>,
+    who: Principal,
+    Paged(query, paging): Paged<TenantQuery>,
+) -> Answer<Page<Rules>> {
+    let (snapshot, prefix) = (control.accounts.snapshot(), Key::of_rules(&who.tenant(query.tenant)?));
+    let from: String = control.cursors.read("rules", paging.cursor.as_deref())?.unwrap_or_default();
+    let (mut items, mut bytes) = (Vec::new(), 0);
+    for entry in snapshot.below(&prefix, &from) {
+        if items.len() == paging.limit() || bytes >= PAGE_BYTES {
+            return Ok(control.cursors.page("rules", items, Some(entry.text())));
+        }
+        bytes += entry.bytes();
+        if let (Some(Key::Rules { tenant, scope, name }), Some(rules)) = (entry.key(), entry.value()) {
+            let name = (!name.is_empty()).then(|| name.to_owned());
+            items.push(Rules { tenant: tenant.to_owned(), scope, name, rules, changed_at: Timestamp(entry.version()) });
+        }
+    }
+    Ok(Page { items, next_cursor: None, unanswered: Vec::new() })
+}
+
+/// The key of a list that `who` may change.
+fn key_of<'a>(who: &Principal, tenant: &'a str, scope: RuleScope, name: Option<&'a str>) -> Result<Key<'a>, Problem> {
+    if scope == RuleScope::Platform {
+        who.require(Access::ClusterAdmin).map_err(|problem| problem.at("scope"))?;
+    }
+    Ok(Key::Rules { tenant, scope, name: name.unwrap_or_default() })
+}
+
+pub async fn set_rules(control: Arc<Control>, who: Principal, new: NewRules) -> Answer<RulesChanged> {
+    let tenant = &who.tenant(new.tenant.clone())?;
+    let (key, list) = (key_of(&who, tenant, new.scope, new.name.as_deref())?, check_rules(&new)?);
+    let (count, mut warnings) = (list.len(), list.warnings(tenant));
+    if who.tenant.is_none() && !control.knows_tenant(tenant) {
+        warnings
+            .push(format!("the tenant {tenant:?} has no settings, users or clients on this node; check its spelling"));
+    }
+    let writing = Writing::begin(&control, tenant).await?;
+    let entry = writing.snapshot.stamp(key, &new.rules, clock::now());
+    Ok(RulesChanged { count, warnings, unanswered: writing.commit(vec![entry]).await? })
+}
+
+pub async fn delete_rules(control: Arc<Control>, who: Principal, query: RulesQuery) -> Answer<RulesChanged> {
+    let tenant = &who.tenant(query.tenant)?;
+    let key = key_of(&who, tenant, query.scope, query.name.as_deref())?;
+    let writing = Writing::begin(&control, tenant).await?;
+    if writing.snapshot.entry(&key.text()).is_none_or(|entry| entry.is_deleted()) {
+        return Err(Problem::not_found(format!("the tenant {tenant:?} has no such list of rules")));
+    }
+    let deletion = writing.snapshot.stamp(key, &(), clock::now());
+    let (shared_before, unanswered) =
+        (writing.snapshot.summary(tenant).shared_lists, writing.commit(vec![deletion]).await?);
+    let opens = shared_before > 0 && control.accounts.snapshot().summary(tenant).shared_lists == 0;
+    let warning = "the tenant and its roles have no rules now. For users without their own rules, only acl.file and \
+                   the platform's rules apply";
+    Ok(RulesChanged { count: 1, warnings: Vec::from_iter(opens.then(|| warning.to_owned())), unanswered })
+}
+
+pub async fn check_access(control: Arc<Control>, who: Principal, query: AccessQuery) -> Answer<AccessDecision> {
+    let invalid = |error: bifro_mqtt::topic::TopicError| Problem::invalid("topic", error.to_string());
+    let (action, is_shared) = match query.action {
+        AccessAction::Publish => check_name(&query.topic, &ANY_TOPIC).map(|()| (Action::Publish, false)),
+        AccessAction::Subscribe => {
+            ParsedFilter::parse(&query.topic, &ANY_TOPIC).map(|parsed| (Action::Subscribe, parsed.group.is_some()))
+        }
+    }
+    .map_err(invalid)?;
+    let ip = query.address.map(|address| address.parse()).transpose();
+    let ip = ip.map_err(|_| Problem::invalid("address", "expected an IP address, such as 10.0.0.7"))?;
+    let user = query.user.unwrap_or_default();
+    let client = ClientInfo {
+        tenant: who.tenant(query.tenant)?.into(),
+        client_id: query.client_id.unwrap_or_else(|| user.clone()).into(),
+        user: user.into(),
+        version: Version::V5,
+        transport: Transport::Tcp,
+        peer: ip.map(|ip| Peer { ip, port: 0 }),
+        rules: [].into(),
+        expires_at: None,
+        credentials: Default::default(),
+    };
+    if let Some(decided_by) = barrier(&control, &client) {
+        return Ok(AccessDecision { allowed: false, partly: false, decided_by, unknown: None });
+    }
+    let acl = control.state().events.acl();
+    let prediction = acl.predict(&client, action, &query.topic);
+    let unknown = why_unknown(&control, prediction);
+    let (allowed, partly) = match prediction.verdict {
+        Verdict::Allowed => (true, false),
+        Verdict::Partly => (true, true),
+        Verdict::Beyond
+            if !is_shared && control.local.policies.policy(&client.tenant).0.partial_subscription_enabled =>
+        {
+            let decided_by = "no rule allows the whole filter, but some allow a part of it".to_owned();
+            return Ok(AccessDecision { allowed: true, partly: true, decided_by, unknown });
+        }
+        Verdict::Beyond | Verdict::Denied => (false, false),
+    };
+    let open = || "no rules restrict this client".to_owned();
+    let decided_by = acl.explain(&client, action, &query.topic).unwrap_or_else(open);
+    Ok(AccessDecision { allowed, partly, decided_by, unknown })
+}
 
 /// Why a client cannot connect at all.
-pub fn barrier(control: &Control, client: &ClientInfo) -> Option<String> {
+pub(super) fn barrier(control: &Control, client: &ClientInfo) -> Option<String> {
     if control.local.policies.is_suspended(&client.tenant) {
         return Some("the tenant is suspended".to_owned());
     }
@@ -17,7 +137,7 @@ pub fn barrier(control: &Control, client: &ClientInfo) -> Option<String> {
 }
 
 /// A check has no login, so it lacks the permissions and the values of placeholders that a login brings.
-pub fn why_unknown(control: &Control, prediction: Prediction) -> Option<String> {
+fn why_unknown(control: &Control, prediction: Prediction) -> Option<String> {
     if prediction.needs_attributes {
         return Some("a rule for this topic needs a value from the client's token or certificate".to_owned());
     }

@@ -1,15 +1,18 @@
-//! Lists persistent sessions, and operates on one.
+//! Persistent sessions: list, show, peek into the queue, clear it, end the session.
 
 use super::Answer;
+use super::clients::disconnect;
 use crate::Control;
 use crate::calls::Call;
 use crate::local::Local;
 use crate::selector::{self, ANY_TOPIC, address_of, session_key};
-use crate::walk::{Found, Item, PageRequest, Part, RETRY_PAUSE, no_leader};
-use bifro_api_types::Problem;
-use bifro_api_types::clients::{ClientName, Selector};
+use crate::walk::{self, Found, Item, Over, PageRequest, Part, RETRY_PAUSE, no_leader};
+use bifro_api_types::clients::{ClientName, ClientQuery, Disconnect, Selector};
+use bifro_api_types::keys::Principal;
 use bifro_api_types::messages::ShownMessage;
+use bifro_api_types::request::Paged;
 use bifro_api_types::sessions::Session;
+use bifro_api_types::{Changed, Page, Problem};
 use bifro_broker::AdminCommand;
 use bifro_core::admin::{Scan, SessionKey, SessionOp, SessionOutcome, SessionReport, Slice, StoreCommand};
 use bifro_core::ids::{InboxSeq, RangeIdx};
@@ -26,6 +29,64 @@ use std::time::{Duration, Instant};
 
 calls! { ListSessions = "list_sessions", OnSession = "on_session" }
 
+const SESSION: &str = "persistent session";
+
+pub async fn list_sessions(
+    control: Arc<Control>,
+    who: Principal,
+    Paged(selector, paging): Paged<Selector>,
+) -> Answer<Page<Session>> {
+    let selector = selector::restrict(selector, &who)?;
+    let call = |step| ListSessions(selector.clone(), step);
+    walk::page(&control, ("sessions", Over::Ranges), selector.node.as_deref(), &paging, call).await
+}
+
+pub async fn show_session(control: Arc<Control>, who: Principal, query: ClientQuery) -> Answer<Session> {
+    let name = selector::resolve(query, &who)?;
+    find_session(&control, &name).await?.ok_or_else(|| name.missing(SESSION))
+}
+
+pub async fn end_session(control: Arc<Control>, who: Principal, query: ClientQuery) -> Answer<Changed> {
+    let name = selector::resolve(query, &who)?;
+    let session = find_session(&control, &name).await?.ok_or_else(|| name.missing(SESSION))?;
+    let name = ClientName { user: Some(session.user), ..name };
+    if session.connected {
+        // The end would close the connection too, but the client would read that as a takeover.
+        let (ClientName { tenant, client_id, user }, reason) =
+            (name.clone(), "an operator has ended the session".to_owned());
+        disconnect(
+            &control,
+            tenant,
+            Disconnect { client_id: Some(client_id), user, reason: Some(reason), ..Disconnect::default() },
+        )
+        .await;
+    }
+    on_session(&control, &name, Op::End).await?;
+    Ok(Changed::of(1, Vec::new()))
+}
+
+pub async fn peek_queue(
+    control: Arc<Control>,
+    who: Principal,
+    Paged(query, paging): Paged<ClientQuery>,
+) -> Answer<Page<ShownMessage>> {
+    let (name, from) =
+        (selector::resolve(query, &who)?, control.cursors.read("queue", paging.cursor.as_deref())?.unwrap_or(0));
+    let Outcome::Queue(items, next) = on_session(&control, &name, Op::Peek { from, limit: paging.limit() }).await?
+    else {
+        return Err(name.missing(SESSION));
+    };
+    Ok(control.cursors.page("queue", items, next))
+}
+
+pub async fn clear_queue(control: Arc<Control>, who: Principal, query: ClientQuery) -> Answer<Changed> {
+    let name = selector::resolve(query, &who)?;
+    let Outcome::Changed(count) = on_session(&control, &name, Op::Clear).await? else {
+        return Err(name.missing(SESSION));
+    };
+    Ok(Changed::of(count, Vec::new()))
+}
+
 impl Item for Session {
     fn text_bytes(&self) -> usize {
         self.client_id.len() + self.user.len()
@@ -34,7 +95,7 @@ impl Item for Session {
 
 /// What to do to a session.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub enum Op {
+pub(super) enum Op {
     Report,
     Peek { from: u64, limit: usize },
     End,
@@ -45,7 +106,7 @@ pub enum Op {
 
 /// What has come of it.
 #[derive(Debug, Serialize, Deserialize)]
-pub enum Outcome {
+pub(super) enum Outcome {
     Missing,
     /// The connection has to make the change.
     Connected,
@@ -54,7 +115,7 @@ pub enum Outcome {
     Queue(Vec<ShownMessage>, Option<u64>),
 }
 
-pub fn ambiguous() -> Problem {
+pub(super) fn ambiguous() -> Problem {
     Problem::conflict("several users have this client id: name the user").at("user")
 }
 
@@ -115,7 +176,7 @@ pub(crate) fn operate(
 }
 
 /// Applies an operation on the node that serves the session.
-pub async fn on_session(control: &Arc<Control>, name: &ClientName, op: Op) -> Result<Outcome, Problem> {
+pub(super) async fn on_session(control: &Arc<Control>, name: &ClientName, op: Op) -> Result<Outcome, Problem> {
     let began = Instant::now();
     loop {
         let (members, _) = control.peers.members();
@@ -139,12 +200,12 @@ pub async fn on_session(control: &Arc<Control>, name: &ClientName, op: Op) -> Re
     }
 }
 
-pub async fn find_session(control: &Arc<Control>, name: &ClientName) -> Result<Option<Session>, Problem> {
+pub(super) async fn find_session(control: &Arc<Control>, name: &ClientName) -> Result<Option<Session>, Problem> {
     Ok(if let Outcome::Report(session) = on_session(control, name, Op::Report).await? { Some(*session) } else { None })
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct ListSessions(pub Selector, pub PageRequest);
+struct ListSessions(Selector, PageRequest);
 
 impl Call for ListSessions {
     type Answer = Found<Session>;

@@ -1,5 +1,7 @@
-//! Collects all that tells whether something is wrong, with one call to each node.
+//! Collects all that tells whether something is wrong. It costs one call to each node, and reads only counters: no
+//! shard is asked.
 
+use super::Answer;
 use crate::calls::Call;
 use crate::cluster::{nodes, rebalance};
 use crate::figures::Count;
@@ -8,6 +10,7 @@ use crate::local::Local;
 use crate::{Control, PartitionStatus};
 use bifro_access::lock;
 use bifro_api_types::keys::Principal;
+use bifro_api_types::request::Nothing;
 use bifro_api_types::status::{
     ClusterStatus, NodeFigures, QuotaUse, Reconnecting, RefusalCount, Status, TroubledQueue,
 };
@@ -123,6 +126,10 @@ fn quotas_in_use(local: &Local, only: Option<&str>) -> Vec<QuotaUse> {
     }
     keep_fullest(&mut quotas);
     quotas
+}
+
+pub async fn show_status(control: Arc<Control>, who: Principal, _: Nothing) -> Answer<Status> {
+    Ok(status(&control, &who).await)
 }
 
 pub async fn status(control: &Arc<Control>, who: &Principal) -> Status {

@@ -1,4 +1,4 @@
-//! Lists subscriptions, and changes those of a client.
+//! Subscriptions: list them, and subscribe or unsubscribe on behalf of a client.
 
 use super::Answer;
 use super::clients::find_client;
@@ -6,24 +6,60 @@ use super::sessions::{Op, Outcome, ambiguous, find_session, on_session, scan_ran
 use crate::calls::Call;
 use crate::locate::Located;
 use crate::shards::Position;
-use crate::walk::{Found, Item, PageRequest, Part};
+use crate::walk::{self, Found, Item, Over, PageRequest, Part};
 use crate::{Control, selector};
-use bifro_api_types::clients::{ClientName, Selector};
+use bifro_api_types::clients::{ClientName, ClientQuery, Selector};
+use bifro_api_types::keys::Principal;
+use bifro_api_types::request::Paged;
 use bifro_api_types::sessions::Session;
-use bifro_api_types::subscriptions::Subscription;
-use bifro_api_types::{Changed, Problem};
-use bifro_broker::{AdminCommand, ClientAction, SubscriptionChange};
+use bifro_api_types::subscriptions::{NewSubscription, Subscription, SubscriptionQuery};
+use bifro_api_types::{Changed, Page, Problem};
+use bifro_broker::{AdminCommand, ClientAction, ClientReport, SubscriptionChange, TenantPolicy};
 use bifro_core::admin::{self, SLICE_WORK};
 use bifro_core::client::Client;
 use bifro_core::timing::api::WORK_TIMEOUT;
 use bifro_events::message::qos;
 use bifro_mqtt::reason::Reason;
-use bifro_mqtt::topic::stored_form;
+use bifro_mqtt::topic::{ParsedFilter, TopicLimits, stored_form};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use std::time::Duration;
 
 calls! { ListSubscriptions = "list_subscriptions", ChangeConnected = "change_subscription" }
+
+pub async fn list_subscriptions(
+    control: Arc<Control>,
+    who: Principal,
+    Paged(selector, paging): Paged<Selector>,
+) -> Answer<Page<Subscription>> {
+    let selector = selector::restrict(selector, &who)?;
+    let call = |step| ListSubscriptions(selector.clone(), step);
+    walk::page(&control, ("subscriptions", Over::Both), selector.node.as_deref(), &paging, call).await
+}
+
+pub async fn subscribe(control: Arc<Control>, who: Principal, new: NewSubscription) -> Answer<Changed> {
+    let NewSubscription { tenant, client_id, user, filter, qos: level } = new;
+    let name = selector::resolve(ClientQuery { tenant, client_id, user }, &who)?;
+    let (settings, _) = control.local.policies.policy(&name.tenant);
+    let parsed = ParsedFilter::parse(&filter, &TopicLimits::of(&settings))
+        .map_err(|error| Problem::invalid("filter", error.to_string()))?;
+    if parsed.has_wildcard && !settings.wildcard_subscription_enabled
+        || parsed.group.is_some() && !settings.shared_subscription_enabled
+    {
+        return Err(Problem::invalid(
+            "filter",
+            "the tenant's wildcard_subscription_enabled or shared_subscription_enabled is false",
+        ));
+    }
+    let qos = Some((qos(level)? as u8).min(settings.maximum_qos));
+    change_subscription(&control, name, filter, qos).await
+}
+
+pub async fn unsubscribe(control: Arc<Control>, who: Principal, query: SubscriptionQuery) -> Answer<Changed> {
+    let SubscriptionQuery { tenant, client_id, user, filter } = query;
+    let name = selector::resolve(ClientQuery { tenant, client_id, user }, &who)?;
+    change_subscription(&control, name, filter, None).await
+}
 
 impl Item for Subscription {
     fn text_bytes(&self) -> usize {
@@ -54,7 +90,7 @@ fn listed(
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct ListSubscriptions(pub Selector, pub PageRequest);
+struct ListSubscriptions(Selector, PageRequest);
 
 impl Call for ListSubscriptions {
     type Answer = Found<Subscription>;
@@ -73,8 +109,7 @@ impl Call for ListSubscriptions {
             }));
         };
         control.local.shards.pace().await;
-        let slice =
-            control.local.shards.slice(shard, |reply| AdminCommand::Clients(scan, ClientAction::Report, reply)).await?;
+        let slice = control.local.shards.clients(shard, scan, ClientAction::Report).await?;
         Ok(step.collect(slice, |report| {
             // Those of a persistent session are listed with its range.
             let all = only_if(
@@ -102,30 +137,20 @@ impl Call for ChangeConnected {
 
     async fn run(self, control: &Arc<Control>) -> Result<Option<u8>, Problem> {
         let (scan, mut found) = (selector::scan(&self.name.selector(), 0, SLICE_WORK, false), None);
-        control
-            .local
-            .shards
-            .for_clients_at(self.at.as_deref(), scan, ClientAction::Report, |shard, report| {
-                found = Some((shard, report.slot))
-            })
-            .await?;
+        let note = |shard, report: ClientReport| found = Some((shard, report.slot));
+        control.local.shards.for_clients_at(self.at.as_deref(), scan, ClientAction::Report, note).await?;
         let Some((shard, slot)) = found else { return Ok(None) };
         let change = match self.qos {
             Some(level) => SubscriptionChange::Add(self.filter.into(), qos(level)?),
             None => SubscriptionChange::Remove(self.filter.into()),
         };
-        Ok(Some(
-            control
-                .local
-                .shards
-                .ask(shard, WORK_TIMEOUT, |reply| AdminCommand::Subscription(slot, change, reply))
-                .await?
-                .0,
-        ))
+        let command = |reply| AdminCommand::Subscription(slot, change, reply);
+        let Reason(code) = control.local.shards.ask(shard, WORK_TIMEOUT, command).await?;
+        Ok(Some(code))
     }
 }
 
-pub async fn change_subscription(
+async fn change_subscription(
     control: &Arc<Control>,
     name: ClientName,
     filter: String,
@@ -146,15 +171,10 @@ pub async fn change_subscription(
         .await
         .split();
     let none = Problem::not_found(format!("the client has no subscription to {filter:?}")).at("filter");
+    let op = qos.map_or(Op::Unsubscribe { filter: filter.clone() }, |qos| Op::Subscribe { filter, qos });
     let code = match codes.flatten().next() {
         Some(code) => Reason(code),
-        None => match on_session(
-            control,
-            &name,
-            qos.map_or(Op::Unsubscribe { filter: filter.clone() }, |qos| Op::Subscribe { filter, qos }),
-        )
-        .await?
-        {
+        None => match on_session(control, &name, op).await? {
             Outcome::Changed(0) if qos.is_none() => Reason::NO_SUBSCRIPTION_EXISTED,
             Outcome::Changed(_) => Reason::SUCCESS,
             Outcome::Missing if unanswered.is_empty() => return Err(name.missing("client or persistent session")),

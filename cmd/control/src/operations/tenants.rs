@@ -1,16 +1,20 @@
-//! Lists tenants, and checks and stores their settings.
+//! Tenants: their figures, their settings and quotas, and their life from creation to deletion.
 
 use super::Answer;
 use crate::api_keys::Permissions;
 use crate::calls::Call;
 use crate::local::Local;
-use crate::tenants::Overrides;
-use crate::{Control, figures, replication, usage};
+use crate::tenants::{CREATED_AT, Overrides, flatten};
+use crate::{Control, deletion, figures, replication, usage};
 use bifro_access::accounts::Accounts;
 use bifro_access::directory::{Record, SETTINGS, bans};
 use bifro_api_types::keys::Principal;
-use bifro_api_types::tenants::{Figures, Tenant, TenantName, TenantState};
-use bifro_api_types::{Changed, Problem};
+use bifro_api_types::request::{Nothing, Paged};
+use bifro_api_types::tenants::{
+    DeletionQuery, Figures, NewTenant, Overview, Setting, Tenant, TenantChange, TenantDeletion, TenantDetails,
+    TenantName, TenantQuery, TenantState,
+};
+use bifro_api_types::{Changed, Page, Problem};
 use bifro_core::settings::Resource;
 use bifro_events::clock;
 use serde::{Deserialize, Serialize};
@@ -20,20 +24,108 @@ use std::sync::Arc;
 
 calls! { ListTenants = "list_tenants" }
 
+pub async fn list_tenants(
+    control: Arc<Control>,
+    who: Principal,
+    Paged(Nothing {}, paging): Paged<Nothing>,
+) -> Answer<Page<Tenant>> {
+    let from = control.cursors.read("tenants", paging.cursor.as_deref())?.unwrap_or_default();
+    let answers = control.call_all(ListTenants { from, only: who.tenant, limit: paging.limit() + 1 }).await;
+    let (answered, (nodes, unanswered)) = (answers.nodes(), answers.split());
+    let mut joined = BTreeMap::<String, Figures>::new();
+    for (OnNode { name, figures }, _) in nodes.flatten() {
+        joined.entry(name).and_modify(|sum| *sum = sum.join(figures)).or_insert(figures);
+    }
+    let mut tenants =
+        joined.into_iter().map(|(name, figures)| shown(&control.local, &control.accounts, name, figures, &answered));
+    let items = tenants.by_ref().take(paging.limit()).collect();
+    Ok(Page { items, next_cursor: tenants.next().map(|next| control.cursors.write("tenants", &next.name)), unanswered })
+}
+
+pub async fn show_tenant(control: Arc<Control>, who: Principal, query: TenantQuery) -> Answer<TenantDetails> {
+    let name = who.tenant(query.tenant)?;
+    let answers = control.call_all(ListTenants { from: String::new(), only: Some(name.clone()), limit: 1 }).await;
+    let (answered, (nodes, unanswered)) = (answers.nodes(), answers.split());
+    let (nodes, summed) = (Vec::from_iter(nodes.flatten()), figures::summed_quotas(&control.local, &name));
+    let setting = |(key, value, source): (String, _, &str)| {
+        let by_node = nodes.iter().filter_map(|(_, used)| used.get(&key).copied());
+        let used = if summed.contains(&key) { by_node.sum() } else { by_node.max().unwrap_or(0) };
+        Setting { used: key.starts_with("quota.").then_some(used), key, value, source: source.to_owned() }
+    };
+    let settings = control.local.policies.explain(&name).into_iter().map(setting).collect();
+    let figures = nodes.iter().fold(Figures::default(), |sum, (tenant, _)| sum.join(tenant.figures));
+    let Tenant { name, figures, state, plan, users } =
+        shown(&control.local, &control.accounts, name, figures, &answered);
+    Ok(TenantDetails { name, figures, state, plan, users, settings, unanswered })
+}
+
+pub async fn set_tenant(control: Arc<Control>, who: Principal, new: TenantChange) -> Answer<Changed> {
+    change(&control, &who.tenant(Some(new.tenant))?, flatten(new.settings)).await
+}
+
+pub async fn create_tenant(control: Arc<Control>, who: Principal, new: NewTenant) -> Answer<Changed> {
+    let tenant = who.tenant(Some(new.tenant))?;
+    let mut records = checked_records(&control, &tenant, flatten(new.settings))?;
+    if exists(&control, &tenant).await {
+        return Err(Problem::conflict(format!("the tenant {tenant:?} exists already: change it, or delete it first"))
+            .at("tenant"));
+    }
+    records.push(Record::new(format!("{SETTINGS}{tenant}/{CREATED_AT}"), &clock::now(), None));
+    Ok(Changed::of(1, replication::write(&control, records).await?))
+}
+
+pub async fn suspend_tenant(control: Arc<Control>, who: Principal, name: TenantName) -> Answer<Changed> {
+    let tenant = existing(&control, &who, name).await?;
+    change(&control, &tenant, [("suspended".to_owned(), true.into())].into()).await
+}
+
+pub async fn resume_tenant(control: Arc<Control>, who: Principal, name: TenantName) -> Answer<Changed> {
+    let tenant = existing(&control, &who, name).await?;
+    let changed = change(&control, &tenant, [("suspended".to_owned(), Value::Null)].into()).await?;
+    if control.local.policies.is_suspended(&tenant) {
+        return Err(Problem::conflict(
+            "the configuration file or admin.tenants_url suspends this tenant too: change it there",
+        ));
+    }
+    Ok(changed)
+}
+
+pub async fn delete_tenant(control: Arc<Control>, who: Principal, query: DeletionQuery) -> Answer<TenantDeletion> {
+    let name = TenantName { tenant: query.tenant };
+    // Another request may have finished the deletion.
+    let was_deleted = control.accounts.snapshot().gone_at(&name.tenant) != 0;
+    let tenant = if was_deleted { name.tenant } else { existing(&control, &who, name).await? };
+    deletion::delete(&control, tenant, query.keep_closed).await
+}
+
+pub async fn overview(control: Arc<Control>, who: Principal, query: TenantQuery) -> Answer<Overview> {
+    let tenant = who.scope(query.tenant)?;
+    let (counted, unanswered) = figures::count(&control, tenant.iter().cloned().collect()).await;
+    let (figures, totals) = counted.in_scope();
+    Ok(Overview {
+        version: env!("CARGO_PKG_VERSION").to_owned(),
+        at: clock::now(),
+        tenant,
+        figures,
+        totals,
+        unanswered,
+    })
+}
+
 /// Asks a node for the tenants that it knows, in the order of their names.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct ListTenants {
-    pub from: String,
+struct ListTenants {
+    from: String,
     /// The only tenant of interest.
-    pub only: Option<String>,
-    pub limit: usize,
+    only: Option<String>,
+    limit: usize,
 }
 
 /// A tenant on one node.
 #[derive(Debug, Serialize, Deserialize)]
-pub struct OnNode {
-    pub name: String,
-    pub figures: Figures,
+struct OnNode {
+    name: String,
+    figures: Figures,
 }
 
 impl Call for ListTenants {
@@ -71,7 +163,7 @@ impl Call for ListTenants {
 }
 
 /// Completes the figures that the nodes in `answered` have given.
-pub fn shown(local: &Local, accounts: &Accounts, name: String, figures: Figures, answered: &[String]) -> Tenant {
+fn shown(local: &Local, accounts: &Accounts, name: String, figures: Figures, answered: &[String]) -> Tenant {
     let policies = &local.policies;
     let state = match policies.is_suspended(&name) {
         true if policies.is_deleting(&name) => TenantState::Deleting,
@@ -111,7 +203,7 @@ pub(crate) fn setting_records(prefix: &str, name: &str, changes: Overrides) -> V
     changes.into_iter().map(record).collect()
 }
 
-pub fn checked_records(control: &Control, tenant: &str, changes: Overrides) -> Result<Vec<Record>, Problem> {
+fn checked_records(control: &Control, tenant: &str, changes: Overrides) -> Result<Vec<Record>, Problem> {
     let policies = &control.local.policies;
     if policies.is_deleting(tenant) {
         return Err(Problem::conflict("the tenant is being deleted: repeat the deletion until it is done"));
@@ -126,14 +218,14 @@ pub fn checked_records(control: &Control, tenant: &str, changes: Overrides) -> R
     }
 }
 
-pub async fn change(control: &Arc<Control>, tenant: &str, changes: Overrides) -> Answer<Changed> {
+async fn change(control: &Arc<Control>, tenant: &str, changes: Overrides) -> Answer<Changed> {
     let count = changes.len();
     let unanswered = replication::write(control, checked_records(control, tenant, changes)?).await?;
     Ok(Changed::of(count, unanswered))
 }
 
 /// Whether anything belongs to this name.
-pub async fn exists(control: &Arc<Control>, tenant: &str) -> bool {
+async fn exists(control: &Arc<Control>, tenant: &str) -> bool {
     control.local.policies.knows(tenant)
         || control.accounts.snapshot().summary(tenant).has_any()
         || control.directory.keys(|keys| !keys.ids_of(tenant).is_empty())
@@ -142,7 +234,11 @@ pub async fn exists(control: &Arc<Control>, tenant: &str) -> bool {
 }
 
 /// A typing error must not look like a success.
-pub async fn existing(control: &Arc<Control>, who: &Principal, TenantName { tenant }: TenantName) -> Answer<String> {
+pub(super) async fn existing(
+    control: &Arc<Control>,
+    who: &Principal,
+    TenantName { tenant }: TenantName,
+) -> Answer<String> {
     let tenant = who.tenant(Some(tenant))?;
     let missing = Problem::not_found(format!("there is no tenant {tenant:?}")).at("tenant");
     exists(control, &tenant).await.then_some(tenant).ok_or(missing)

@@ -1,11 +1,14 @@
-//! Ranks the clients of a node.
+//! The busiest and the slowest clients.
 
+use super::Answer;
 use super::clients::shown_client;
+use crate::api_keys::Permissions;
 use crate::calls::Call;
 use crate::{Control, selector};
-use bifro_api_types::Problem;
 use bifro_api_types::clients::{Measure, Rank, Ranked, Selector};
+use bifro_api_types::keys::Principal;
 use bifro_api_types::request::check_limit;
+use bifro_api_types::{Page, Problem};
 use bifro_broker::{ClientAction, ClientReport};
 use bifro_core::admin::SLICE_WORK;
 use std::collections::{BTreeMap, HashMap};
@@ -16,6 +19,15 @@ use std::time::{Duration, Instant};
 const WINDOW: Duration = Duration::from_secs(1);
 
 calls! { Rank = "rank_clients" }
+
+pub async fn rank_clients(control: Arc<Control>, who: Principal, asked: Rank) -> Answer<Page<Ranked>> {
+    let (tenant, limit) = (who.scope(asked.tenant)?, check_limit(asked.limit)?);
+    let (nodes, unanswered) = control.call_all(Rank { tenant, ..asked }).await.split();
+    let mut items: Vec<_> = nodes.flatten().collect();
+    items.sort_by_key(|ranked| std::cmp::Reverse(ranked.value));
+    items.truncate(limit);
+    Ok(Page { items, next_cursor: None, unanswered })
+}
 
 const fn measure(by: Measure, ClientReport { status, traffic, .. }: &ClientReport) -> u64 {
     match by {

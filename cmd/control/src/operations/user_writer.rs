@@ -23,7 +23,7 @@ const OLD_PASSWORDS_MAX: usize = 4;
 calls! { WriteUsers = "write_users" }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub enum Change {
+pub(super) enum Change {
     One { row: UserRow, keep_old: Duration, is_new: bool },
     Many { rows: Vec<UserRow>, generate_secrets: bool, dry_run: bool },
     Delete(String),
@@ -36,7 +36,12 @@ struct WriteUsers {
     change: Change,
 }
 
-pub async fn write(control: &Arc<Control>, who: &Principal, tenant: &str, change: Change) -> Answer<UsersImported> {
+pub(super) async fn write(
+    control: &Arc<Control>,
+    who: &Principal,
+    tenant: &str,
+    change: Change,
+) -> Answer<UsersImported> {
     at_writer(control, tenant, WriteUsers { who: who.clone(), tenant: tenant.to_owned(), change }).await
 }
 
@@ -131,7 +136,7 @@ fn deletions(Writing { tenant, snapshot, .. }: &Writing<'_>, who: &Principal, na
     Ok(stored.map(|key| snapshot.stamp(key, &(), clock::now())).collect())
 }
 
-pub fn missing(tenant: &str, name: &str) -> Problem {
+pub(super) fn missing(tenant: &str, name: &str) -> Problem {
     Problem::not_found(format!("the tenant {tenant:?} has no user {name:?}")).at("user")
 }
 
@@ -163,7 +168,7 @@ fn changed(who: &Principal, mut user: StoredUser, row: UserRow, keep_old: Durati
 }
 
 /// Says which row of an import has a problem.
-pub fn in_row(at: usize, line: Option<u64>) -> impl Fn(Problem) -> Problem {
+pub(super) fn in_row(at: usize, line: Option<u64>) -> impl Fn(Problem) -> Problem {
     move |problem| match line {
         Some(line) => Problem { detail: format!("line {line}: {}", problem.detail), field: None, ..problem },
         None => problem.within(&format!("users[{at}]")),

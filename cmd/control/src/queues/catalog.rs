@@ -63,10 +63,10 @@ pub(crate) fn withdrawal(record: String) -> Record {
 
 /// The declaration that holds.
 #[derive(Clone, Debug)]
-pub struct Declared {
-    pub definition: Definition,
-    pub shape: Shape,
-    pub declared_in: DeclaredIn,
+pub(crate) struct Declared {
+    pub(crate) definition: Definition,
+    pub(crate) shape: Shape,
+    pub(crate) declared_in: DeclaredIn,
 }
 
 /// What the records say about one queue.
@@ -85,7 +85,7 @@ pub(crate) struct Known {
 
 /// All queues, at one state of the directory.
 #[derive(Debug, Default)]
-pub struct Catalog {
+pub(crate) struct Catalog {
     pub(super) digest: Option<u64>,
     pub(crate) queues: BTreeMap<QueueKey, Arc<Known>>,
 }
@@ -132,7 +132,7 @@ impl Catalog {
         Self { digest, queues }
     }
 
-    pub fn get(&self, key: &QueueKey) -> Option<&Declared> {
+    pub(crate) fn get(&self, key: &QueueKey) -> Option<&Declared> {
         self.queues.get(key)?.declared.as_ref()
     }
 

@@ -64,7 +64,7 @@ const IDLE_ROUND: Duration = Duration::from_secs(10);
 /// A round visits every partition that this node leads. With thousands of them, rounds are rarer, whatever happens.
 const REST_PER_PARTITION: Duration = Duration::from_micros(500);
 
-pub const NEEDS_READER: &str =
+pub(super) const NEEDS_READER: &str =
     "no live node can run the connector: one needs roles.connector, and the newest declaration in its file";
 
 pub(super) const NEEDS_DISK: &str =
@@ -156,7 +156,7 @@ impl Queues {
     }
 
     /// The catalog as of now.
-    pub fn catalog(&self) -> Arc<Catalog> {
+    pub(super) fn catalog(&self) -> Arc<Catalog> {
         let mut catalog = lock(&self.catalog);
         if catalog.digest != Some(self.directory.digest()) {
             *catalog = Arc::new(catalog.renewed(&self.local, &self.directory));

@@ -4,6 +4,7 @@
 mod file;
 
 use self::file::ConfiguredTenants;
+use crate::lock;
 use bifro_broker::{FORWARDED_PAYLOAD_MAX, TenantPolicy, TenantRegistry};
 use bifro_config::{self as config, Lines, Loaded, Source};
 use bifro_core::settings::{QuotaLimits, TenantSettings};
@@ -17,7 +18,7 @@ pub(crate) type Overrides = BTreeMap<String, Value>;
 
 /// The API keeps these marks among the settings of a tenant. The first suspends it.
 pub(crate) const DELETING: &str = "deleting";
-pub const CREATED_AT: &str = "created_at";
+pub(crate) const CREATED_AT: &str = "created_at";
 
 /// A key, and what is wrong with its value.
 type InvalidSetting = (String, String);
@@ -140,7 +141,7 @@ impl Policies {
 
     /// Takes a reloaded file. Nothing else changes settings until the guard is dropped.
     pub fn set_file(&self, loaded: &Loaded) -> MutexGuard<'_, ()> {
-        let (updating, file) = (self.update(), ConfiguredTenants::of(&loaded.config));
+        let (updating, file) = (lock(&self.updating), ConfiguredTenants::of(&loaded.config));
         let mut layers = self.write();
         (layers.file, layers.lines) = (file, loaded.lines.clone());
         updating
@@ -148,7 +149,7 @@ impl Policies {
 
     /// Takes what the API has set for a tenant. Returns whether the shards must be told.
     pub(crate) fn set(&self, tenant: &str, overrides: Overrides, registry: &TenantRegistry) -> bool {
-        let _updating = self.update();
+        let _updating = lock(&self.updating);
         match overrides.is_empty() {
             true => self.write().set.remove(tenant),
             false => self.write().set.insert(tenant.to_owned(), overrides),
@@ -158,7 +159,7 @@ impl Policies {
 
     /// Takes the settings of a plan. Returns the tenants of which the shards must be told.
     pub(crate) fn set_plan(&self, plan: &str, overrides: Overrides, registry: &TenantRegistry) -> Vec<String> {
-        let _updating = self.update();
+        let _updating = lock(&self.updating);
         match overrides.is_empty() {
             true => self.write().plans.remove(plan),
             false => self.write().plans.insert(plan.to_owned(), overrides),
@@ -186,7 +187,7 @@ impl Policies {
     }
 
     /// The tenants with settings of their own that have this plan.
-    pub fn on_plan(&self, plan: &str) -> BTreeSet<String> {
+    pub(crate) fn on_plan(&self, plan: &str) -> BTreeSet<String> {
         let layers = self.read();
         layers.names().filter(|name| layers.plan_of(name) == plan).cloned().collect()
     }
@@ -195,7 +196,7 @@ impl Policies {
         self.read().is_deleting(tenant)
     }
 
-    pub fn is_suspended(&self, tenant: &str) -> bool {
+    pub(crate) fn is_suspended(&self, tenant: &str) -> bool {
         let layers = self.read();
         let own = layers.own(tenant, "suspended").and_then(Value::as_bool);
         layers.is_deleting(tenant) || own.unwrap_or(layers.file.table(tenant).settings.suspended)
@@ -203,7 +204,7 @@ impl Policies {
 
     /// Takes the answer of `admin.tenants_url`. Returns the tenants of which the shards must be told.
     pub(crate) fn set_fetched(&self, fetched: BTreeMap<String, Overrides>, registry: &TenantRegistry) -> Vec<String> {
-        let _updating = self.update();
+        let _updating = lock(&self.updating);
         let changed: BTreeSet<String> = {
             let mut layers = self.write();
             let (old, new) = (std::mem::replace(&mut layers.fetched, fetched), &layers.fetched);
@@ -259,10 +260,6 @@ impl Policies {
             None => "default",
         };
         values.iter().map(|(key, value)| (key.clone(), value.clone(), source(key))).collect()
-    }
-
-    fn update(&self) -> MutexGuard<'_, ()> {
-        self.updating.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn read(&self) -> RwLockReadGuard<'_, Layers> {

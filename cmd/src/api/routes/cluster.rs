@@ -6,7 +6,7 @@ use bifro_api_types::cluster::{
 };
 use bifro_api_types::keys::Principal;
 use bifro_api_types::ranges::{Leadership, RangesPage, Recovery, route as range_route};
-use bifro_api_types::request::{Body, Nothing, Query};
+use bifro_api_types::request::Nothing;
 use bifro_api_types::{Page, Problem};
 use bifro_control::Control;
 use bifro_control::cluster::{drain, nodes, ranges, rebalance, recovery, stop, traffic, upgrade};
@@ -38,27 +38,23 @@ fn done(detail: String) -> Done {
     Done { detail }
 }
 
-async fn list_nodes(control: Arc<Control>, _: Principal, _: Query<Nothing>) -> Answer<ClusterPage> {
+async fn list_nodes(control: Arc<Control>, _: Principal, _: Nothing) -> Answer<ClusterPage> {
     Ok(nodes::with_loads(&control.state().cluster).await)
 }
 
-async fn drain_node(control: Arc<Control>, _: Principal, Body(NodeName { node }): Body<NodeName>) -> Answer<Done> {
+async fn drain_node(control: Arc<Control>, _: Principal, NodeName { node }: NodeName) -> Answer<Done> {
     drain::start(&control, &node).await.map(done)
 }
 
-async fn reserve_stop(control: Arc<Control>, _: Principal, Body(NodeNames { nodes }): Body<NodeNames>) -> Answer<Done> {
+async fn reserve_stop(control: Arc<Control>, _: Principal, NodeNames { nodes }: NodeNames) -> Answer<Done> {
     stop::reserve(&control, nodes).await.map(done)
 }
 
-async fn undrain_node(control: Arc<Control>, _: Principal, Body(NodeName { node }): Body<NodeName>) -> Answer<Done> {
+async fn undrain_node(control: Arc<Control>, _: Principal, NodeName { node }: NodeName) -> Answer<Done> {
     drain::cancel(&control, &node).await.map(done)
 }
 
-async fn remove_node(
-    control: Arc<Control>,
-    _: Principal,
-    Body(Removal { node, lost, force }): Body<Removal>,
-) -> Answer<Done> {
+async fn remove_node(control: Arc<Control>, _: Principal, Removal { node, lost, force }: Removal) -> Answer<Done> {
     if lost {
         nodes::remove_lost(control.state(), &node, force).await
     } else {
@@ -67,23 +63,19 @@ async fn remove_node(
     .map(done)
 }
 
-async fn finish_upgrade(control: Arc<Control>, _: Principal, _: Query<Nothing>) -> Answer<Done> {
+async fn finish_upgrade(control: Arc<Control>, _: Principal, _: Nothing) -> Answer<Done> {
     upgrade::finish(&control).await.map(done)
 }
 
-async fn list_ranges(control: Arc<Control>, _: Principal, _: Query<Nothing>) -> Answer<RangesPage> {
+async fn list_ranges(control: Arc<Control>, _: Principal, _: Nothing) -> Answer<RangesPage> {
     Ok(ranges::page(&control).await)
 }
 
-async fn lead_range(
-    control: Arc<Control>,
-    _: Principal,
-    Body(Leadership { range, node }): Body<Leadership>,
-) -> Answer<Done> {
+async fn lead_range(control: Arc<Control>, _: Principal, Leadership { range, node }: Leadership) -> Answer<Done> {
     ranges::transfer_leadership(control.state(), &range, &node).await.map(done)
 }
 
-async fn recover_range(control: Arc<Control>, _: Principal, Body(asked): Body<Recovery>) -> Answer<Done> {
+async fn recover_range(control: Arc<Control>, _: Principal, asked: Recovery) -> Answer<Done> {
     if !asked.accept_loss {
         return Err(Problem::invalid(
             "accept_loss",
@@ -93,11 +85,11 @@ async fn recover_range(control: Arc<Control>, _: Principal, Body(asked): Body<Re
     recovery::recover(control.state(), &asked.range).await.map(done)
 }
 
-async fn list_traffic(control: Arc<Control>, _: Principal, _: Query<Nothing>) -> Answer<TrafficPage> {
+async fn list_traffic(control: Arc<Control>, _: Principal, _: Nothing) -> Answer<TrafficPage> {
     Ok(traffic::page(control.state()))
 }
 
-async fn direct_traffic(control: Arc<Control>, _: Principal, Body(rule): Body<TrafficRule>) -> Answer<Done> {
+async fn direct_traffic(control: Arc<Control>, _: Principal, rule: TrafficRule) -> Answer<Done> {
     if let Some(odd) = rule.groups.keys().find(|group| group.contains(|c: char| c == '=' || c.is_whitespace())) {
         return Err(Problem::invalid("groups", format!("{odd:?} is not a valid group name")));
     }
@@ -107,7 +99,7 @@ async fn direct_traffic(control: Arc<Control>, _: Principal, Body(rule): Body<Tr
         .map(done)
 }
 
-async fn list_listeners(control: Arc<Control>, _: Principal, _: Query<Nothing>) -> Answer<Page<Listener>> {
+async fn list_listeners(control: Arc<Control>, _: Principal, _: Nothing) -> Answer<Page<Listener>> {
     let (nodes, unanswered) = control.call_all(ListListeners {}).await.split();
     Ok(Page { items: nodes.flatten().collect(), next_cursor: None, unanswered })
 }

@@ -1,34 +1,10 @@
-//! The handlers of the routes that [`bifro_api_types`] declares. Each module lists its own in `routes()`.
+//! Serves the routes that [`bifro_api_types`] declares: checks the key's role, decodes the request, and encodes the
+//! answer. [`table`] lists them.
 
-mod backup;
-mod bans;
-mod blobs;
-mod clients;
 mod cluster;
-mod connectors;
-mod delayed;
-mod history;
-mod keys;
-mod last_backup;
 mod login;
-mod messages;
-mod plans;
-mod queue_messages;
-mod queues;
-mod refresh;
-mod request;
-mod restore;
-mod retained;
-mod rules;
-mod sessions;
-mod status;
 mod streams;
-mod subscriptions;
-mod tenants;
-mod top;
-mod trial;
-mod usage;
-mod users;
+mod table;
 
 use super::{Api, Connection, problem};
 use axum::Router;
@@ -37,7 +13,7 @@ use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodFilter, MethodRouter, any, get, on};
 use bifro_api_types::keys::Principal;
-use bifro_api_types::request::Request as _;
+use bifro_api_types::request::{Body, Paged, Query, Request as _};
 use bifro_api_types::{Access, Endpoint, PREFIX, Problem, openapi};
 use bifro_control::Control;
 use bifro_control::api_keys::Permissions;
@@ -45,6 +21,7 @@ use bifro_control::operations::Answer;
 use bifro_control::queues::Arrival;
 use futures_util::future::BoxFuture;
 use std::sync::{Arc, LazyLock};
+use table::routes;
 
 static DESCRIPTION: LazyLock<String> = LazyLock::new(|| format!("{:#}\n", openapi::describe()));
 
@@ -63,23 +40,56 @@ struct Http {
     arrival: Option<Arrival>,
 }
 
-/// Serves a route with a handler that takes its request and returns its answer.
-fn serve<E: Endpoint, F>(route: E, handler: fn(Arc<Control>, Principal, E::Request) -> F) -> Route
+/// The shape of a request. An operation does not know whether its input came in the query or in the body.
+trait Shape {
+    type Input;
+
+    fn input(self) -> Self::Input;
+}
+
+impl<T> Shape for Query<T> {
+    type Input = T;
+
+    fn input(self) -> T {
+        self.0
+    }
+}
+
+impl<T> Shape for Body<T> {
+    type Input = T;
+
+    fn input(self) -> T {
+        self.0
+    }
+}
+
+impl<T> Shape for Paged<T> {
+    type Input = Self;
+
+    fn input(self) -> Self {
+        self
+    }
+}
+
+/// Serves a route with an operation that takes its input and returns its answer.
+fn serve<E, I: 'static, F>(route: E, handler: fn(Arc<Control>, Principal, I) -> F) -> Route
 where
+    E: Endpoint<Request: Shape<Input = I>>,
     F: Future<Output = Answer<E::Answer>> + Send + 'static,
 {
     serve_raw(route, move |control, who, request, _| async move {
-        json(serde_json::to_vec(&handler(control, who, request).await?))
+        json(serde_json::to_vec(&handler(control, who, request.input()).await?))
     })
 }
 
 /// As [`serve`], for a route that changes a queue.
-fn serve_change<E: Endpoint, F>(route: E, handler: fn(Arc<Control>, Principal, Arrival, E::Request) -> F) -> Route
+fn serve_change<E, I: 'static, F>(route: E, handler: fn(Arc<Control>, Principal, Arrival, I) -> F) -> Route
 where
+    E: Endpoint<Request: Shape<Input = I>>,
     F: Future<Output = Answer<E::Answer>> + Send + 'static,
 {
     serve_raw(route, move |control, who, request, Http { arrival, .. }| async move {
-        json(serde_json::to_vec(&handler(control, who, arrival.expect("the guard adds it"), request).await?))
+        json(serde_json::to_vec(&handler(control, who, arrival.expect("the guard adds it"), request.input()).await?))
     })
 }
 
@@ -117,27 +127,6 @@ async fn respond(api: Arc<Api>, request: Request, access: Access, handler: Arc<H
     let control = api.control.clone();
     let http = Http { api, headers: parts.headers, connection, arrival: parts.extensions.remove() };
     handler(control, who, parts.uri.query().unwrap_or_default(), &body, http)?.await
-}
-
-fn routes() -> impl Iterator<Item = Route> {
-    let of_clients =
-        [bans::routes, blobs::routes, clients::routes, sessions::routes, subscriptions::routes, top::routes];
-    let of_data = [
-        backup::routes,
-        delayed::routes,
-        messages::routes,
-        request::routes,
-        restore::routes,
-        retained::routes,
-        streams::routes,
-    ];
-    let of_cluster =
-        [cluster::routes, history::routes, keys::routes, last_backup::routes, login::routes, status::routes];
-    let of_tenants =
-        [plans::routes, refresh::routes, rules::routes, tenants::routes, trial::routes, usage::routes, users::routes];
-    let of_queues = [connectors::routes, queues::routes, queue_messages::routes];
-    let all = of_clients.into_iter().chain(of_data).chain(of_cluster).chain(of_tenants).chain(of_queues);
-    all.flat_map(|routes| routes())
 }
 
 /// All routes below [`PREFIX`].

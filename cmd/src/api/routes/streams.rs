@@ -1,25 +1,34 @@
-//! Server-sent events: presence, the trace of a client, the tail of a filter.
+//! Server-sent events: presence, the trace of a client, the tail of a filter, and the status.
 
 use super::{Http, Route, serve_raw};
-use crate::api::sse::respond;
-use axum::response::Response;
+use crate::api::Connection;
+use axum::body::{Body, Bytes};
+use axum::response::{IntoResponse, Response};
 use bifro_api_types::Problem;
 use bifro_api_types::keys::Principal;
-use bifro_api_types::request::Query;
+use bifro_api_types::request::{Nothing, Query};
 use bifro_api_types::streams::{PresenceQuery, TailQuery, TraceQuery, route};
 use bifro_control::Control;
 use bifro_control::api_keys::Permissions;
 use bifro_control::operations::Answer;
+use bifro_control::operations::status::{INTERVAL, status};
 use bifro_control::selector::ANY_TOPIC;
-use bifro_control::streams::Spec;
+use bifro_control::streams::{Reader, Spec};
 use bifro_mqtt::topic::check_filter;
+use futures_util::{StreamExt, stream};
+use std::convert::Infallible;
 use std::sync::Arc;
+use std::time::Duration;
+
+/// The second header keeps nginx from buffering.
+const EVENT_STREAM_HEADERS: [(&str, &str); 2] = [("content-type", "text/event-stream"), ("x-accel-buffering", "no")];
 
 pub(super) fn routes() -> Vec<Route> {
     vec![
         serve_raw(route::StreamPresence, stream_presence),
         serve_raw(route::StreamTrace, stream_trace),
         serve_raw(route::StreamTail, stream_tail),
+        serve_raw(bifro_api_types::status::route::StreamStatus, stream_status),
     ]
 }
 
@@ -27,27 +36,71 @@ async fn stream_presence(
     control: Arc<Control>,
     who: Principal,
     Query(query): Query<PresenceQuery>,
-    Http { connection, headers, .. }: Http,
+    http: Http,
 ) -> Answer<Response> {
-    respond(&control, Spec::Presence { tenant: who.scope(query.tenant)? }, who, connection, &headers).await
+    respond(&control, Spec::Presence { tenant: who.scope(query.tenant)? }, who, http).await
 }
 
 async fn stream_trace(
     control: Arc<Control>,
     who: Principal,
     Query(TraceQuery { tenant, client_id }): Query<TraceQuery>,
-    Http { connection, headers, .. }: Http,
+    http: Http,
 ) -> Answer<Response> {
     let spec = Spec::Trace { tenant: who.scope(tenant)?, client_id, with_unauthenticated: who.tenant.is_none() };
-    respond(&control, spec, who, connection, &headers).await
+    respond(&control, spec, who, http).await
 }
 
 async fn stream_tail(
     control: Arc<Control>,
     who: Principal,
     Query(TailQuery { tenant, filter }): Query<TailQuery>,
-    Http { connection, headers, .. }: Http,
+    http: Http,
 ) -> Answer<Response> {
     check_filter(&filter, &ANY_TOPIC).map_err(|error| Problem::invalid("filter", error.to_string()))?;
-    respond(&control, Spec::Tail { tenant: who.tenant(tenant)?, filter }, who, connection, &headers).await
+    respond(&control, Spec::Tail { tenant: who.tenant(tenant)?, filter }, who, http).await
+}
+
+/// Answers with a stream of the cluster's events.
+async fn respond(control: &Arc<Control>, spec: Spec, who: Principal, http: Http) -> Answer<Response> {
+    let Http { connection, headers, .. } = http;
+    let last_id = headers.get("last-event-id").filter(|id| !id.is_empty()).map(|id| id.to_str().unwrap_or_default());
+    let (first, reader) = Reader::open(control, spec, who, last_id).await?;
+    // The server asks for more only when it could write, so a reader that has stalled runs into its deadline.
+    let rest = stream::unfold(reader, move |reader| {
+        connection.keep_streaming();
+        reader.next_chunk()
+    });
+    let chunks = stream::iter([Bytes::from(first)]).chain(rest);
+    Ok((EVENT_STREAM_HEADERS, Body::from_stream(chunks.map(Ok::<_, Infallible>))).into_response())
+}
+
+/// An open stream, which counts against the limits of streams.
+struct Watcher {
+    control: Arc<Control>,
+    who: Principal,
+    connection: Arc<Connection>,
+    pause: Duration,
+}
+
+impl Watcher {
+    async fn next_event(mut self) -> Option<(Result<String, Infallible>, Self)> {
+        self.connection.keep_streaming();
+        tokio::time::sleep(std::mem::replace(&mut self.pause, INTERVAL)).await;
+        let json = serde_json::to_string(&status(&self.control, &self.who).await).expect("a status is JSON");
+        self.control.api_keys.still_admits(&self.who).then(|| (Ok(format!("event: status\ndata: {json}\n\n")), self))
+    }
+}
+
+impl Drop for Watcher {
+    fn drop(&mut self) {
+        self.control.streams.release_reader(&self.who);
+    }
+}
+
+async fn stream_status(control: Arc<Control>, who: Principal, _: Query<Nothing>, http: Http) -> Answer<Response> {
+    control.streams.admit_reader(&who)?;
+    let watcher = Watcher { control, who, connection: http.connection, pause: Duration::ZERO };
+    let events = stream::unfold(watcher, Watcher::next_event);
+    Ok((EVENT_STREAM_HEADERS, Body::from_stream(events)).into_response())
 }

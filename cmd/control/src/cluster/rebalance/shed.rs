@@ -4,8 +4,8 @@ use crate::Control;
 use crate::calls::Call;
 use crate::shards::DISCONNECTED_PER_TURN;
 use bifro_api_types::Problem;
-use bifro_broker::{AdminCommand, ClientAction, Disconnection};
-use bifro_core::admin::{Scan, Selection, Slice};
+use bifro_broker::{ClientAction, Disconnection};
+use bifro_core::admin::{Scan, Selection};
 use bifro_core::client::{ClientInfo, Transport};
 use bifro_core::ids::keyed_hash;
 use bifro_mqtt::reason::Reason;
@@ -93,8 +93,8 @@ impl Call for Shed {
                 while let Some(from) = next.filter(|_| moved.len() < until) {
                     let limit = DISCONNECTED_PER_TURN.min(until - moved.len());
                     let scan = Scan { selection: selection.clone(), from, limit, lists_subscriptions: false };
-                    let command = |reply| AdminCommand::Clients(scan, ClientAction::Disconnect(how.clone()), reply);
-                    let slice: Slice<_> = control.local.shards.slice(shard, command).await?;
+                    let slice =
+                        control.local.shards.clients(shard, scan, ClientAction::Disconnect(how.clone())).await?;
                     moved.extend(slice.items.iter().map(|report| name(&report.client)));
                     next = slice.next;
                 }

@@ -1,19 +1,17 @@
 //! Tries a login for an operator. The answer tells whether any tenant's password is right, so it needs an admin of the
 //! whole cluster.
 
-use super::{Route, serve};
+use super::Answer;
+use super::entries::transport_named;
+use super::rules::barrier;
+use crate::Control;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bifro_access::auth::notes;
 use bifro_access::auth::terms::Terms;
 use bifro_api_types::Problem;
 use bifro_api_types::keys::Principal;
-use bifro_api_types::request::Body;
-use bifro_api_types::users::{LoginVerdict, TrialLogin, route};
-use bifro_control::Control;
-use bifro_control::operations::Answer;
-use bifro_control::operations::entries::transport_named;
-use bifro_control::operations::rules::barrier;
+use bifro_api_types::users::{LoginVerdict, TrialLogin};
 use bifro_core::client::{ClientInfo, Version};
 use bifro_core::plugin::{Action, AuthOutcome, AuthRequest, ClientCertificate, Effect, Rule};
 use bifro_core::tenant::DEFAULT_TENANT;
@@ -23,10 +21,6 @@ use std::sync::Arc;
 
 /// It has the form of the ids that the broker assigns.
 const ASSIGNED_ID: &str = "auto-00000000000000000000000000000000";
-
-pub(super) fn routes() -> Vec<Route> {
-    vec![serve(route::TryLogin, try_login)]
-}
 
 /// The index of the only listener that has this port or address.
 fn listener_named(listeners: &[(&str, String)], name: Option<&str>) -> Answer<usize> {
@@ -69,7 +63,7 @@ fn shown((Rule { effect, action, pattern }, terms): (&Rule, Terms<'_>)) -> Strin
     format!("{} {action} {terms}{pattern}", if *effect == Effect::Allow { "allow" } else { "deny" })
 }
 
-async fn try_login(control: Arc<Control>, _: Principal, Body(login): Body<TrialLogin>) -> Answer<LoginVerdict> {
+pub async fn try_login(control: Arc<Control>, _: Principal, login: TrialLogin) -> Answer<LoginVerdict> {
     let auth = control.local.auth().ok_or_else(|| Problem::unavailable("the node is starting: try again"))?;
     let (request, clock) = (request_of(control.local.listeners(), login)?, &control.local.clock);
     let (grant, steps) = match auth.try_login(request.clone(), clock.now(), clock.calendar()).await {

@@ -1,26 +1,21 @@
 //! Bans of client ids, users and networks.
 
+use super::Answer;
 use super::clients::check_text;
-use super::{Route, serve};
+use crate::api_keys::Permissions;
+use crate::{Control, replication};
 use bifro_access::directory::bans::{RECORDS, in_force, network};
 use bifro_access::directory::{Directory, REMEMBERED_FOR, Record};
-use bifro_api_types::bans::{Ban, BanKind, BanQuery, BansQuery, NewBan, route};
+use bifro_api_types::bans::{Ban, BanKind, BanQuery, BansQuery, NewBan};
 use bifro_api_types::keys::Principal;
-use bifro_api_types::request::{Body, Paged, Query};
+use bifro_api_types::request::Paged;
 use bifro_api_types::{Changed, Page, Problem};
-use bifro_control::api_keys::Permissions;
-use bifro_control::operations::Answer;
-use bifro_control::{Control, replication};
 use bifro_events::clock;
 use std::sync::Arc;
 use std::time::Duration;
 
 /// Bytes of what is banned, so that it fits the URL that removes the ban.
 const VALUE_BYTES_MAX: usize = 4_096;
-
-pub(super) fn routes() -> Vec<Route> {
-    vec![serve(route::ListBans, list_bans), serve(route::AddBan, add_ban), serve(route::RemoveBan, remove_ban)]
-}
 
 /// Checks what names a ban. Returns the key of its record, its tenant, and its value in one spelling.
 fn named(
@@ -47,7 +42,11 @@ fn named(
     Ok((format!("{RECORDS}{}/{name}/{value}", tenant.as_deref().unwrap_or_default()), tenant, value))
 }
 
-async fn list_bans(control: Arc<Control>, who: Principal, Paged(query, paging): Paged<BansQuery>) -> Answer<Page<Ban>> {
+pub async fn list_bans(
+    control: Arc<Control>,
+    who: Principal,
+    Paged(query, paging): Paged<BansQuery>,
+) -> Answer<Page<Ban>> {
     let tenant = who.checked_scope(query.tenant)?;
     let prefix = tenant.map_or_else(|| RECORDS.to_owned(), |tenant| format!("{RECORDS}{tenant}/"));
     let (from, now): (String, _) =
@@ -55,11 +54,7 @@ async fn list_bans(control: Arc<Control>, who: Principal, Paged(query, paging): 
     control.directory.read(&prefix, &from, |records| {
         let mut bans = records.filter_map(|record| Some((&record.key, in_force(record, now)?)));
         let items = bans.by_ref().take(paging.limit()).map(|(_, ban)| ban).collect();
-        Ok(Page {
-            items,
-            next_cursor: bans.next().map(|(key, _)| control.cursors.write("bans", key)),
-            unanswered: Vec::new(),
-        })
+        Ok(control.cursors.page("bans", items, bans.next().map(|(key, _)| key)))
     })
 }
 
@@ -73,7 +68,7 @@ fn check_unlocked(directory: &Directory, who: &Principal, key: &str) -> Result<(
     Ok(())
 }
 
-async fn add_ban(control: Arc<Control>, who: Principal, Body(new): Body<NewBan>) -> Answer<Changed> {
+pub async fn add_ban(control: Arc<Control>, who: Principal, new: NewBan) -> Answer<Changed> {
     let ((key, tenant, value), now) = (named(&who, new.tenant, new.kind, new.value)?, clock::now());
     check_text("reason", new.reason.as_deref())?;
     let until = match (new.until, new.duration_s) {
@@ -92,7 +87,7 @@ async fn add_ban(control: Arc<Control>, who: Principal, Body(new): Body<NewBan>)
     Ok(Changed::of(1, replication::write(&control, vec![record]).await?))
 }
 
-async fn remove_ban(control: Arc<Control>, who: Principal, Query(query): Query<BanQuery>) -> Answer<Changed> {
+pub async fn remove_ban(control: Arc<Control>, who: Principal, query: BanQuery) -> Answer<Changed> {
     let (key, tenant, value) = named(&who, query.tenant, query.kind, query.value)?;
     if control.directory.get::<Ban>(&key).is_none() {
         let scope = tenant.map_or_else(|| "all tenants".to_owned(), |tenant| format!("the tenant {tenant:?}"));

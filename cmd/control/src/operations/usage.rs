@@ -1,26 +1,19 @@
 //! What tenants have used, by day. Only saved figures are shown, so a figure never falls.
 
-use super::{Http, Route, serve, serve_raw};
-use axum::http::header;
-use axum::response::{IntoResponse, Response};
+use super::Answer;
+use crate::Control;
+use crate::api_keys::Permissions;
+use crate::usage::{DayUsage, SaveUsage, sum};
 use bifro_access::accounts::{Key, Snapshot, USAGE_DAYS, day_of, sheet};
 use bifro_api_types::keys::Principal;
-use bifro_api_types::request::{LIMIT_MAX, Paged, Query};
-use bifro_api_types::usage::{Usage, UsageQuery, route};
+use bifro_api_types::request::{LIMIT_MAX, Paged};
+use bifro_api_types::usage::{Usage, UsageQuery};
 use bifro_api_types::{Page, Problem, Timestamp};
-use bifro_control::Control;
-use bifro_control::api_keys::Permissions;
-use bifro_control::operations::Answer;
-use bifro_control::usage::{DayUsage, SaveUsage, sum};
 use bifro_events::clock;
 use std::sync::Arc;
 
 const HEADER: &str =
     "day,tenant,messages_received,messages_sent,bytes_received,bytes_sent,connection_seconds,stored_byte_seconds\n";
-
-pub(super) fn routes() -> Vec<Route> {
-    vec![serve(route::ListUsage, list_usage), serve_raw(route::ExportUsage, export_usage)]
-}
 
 /// A day, and the key within that day from which on rows are wanted.
 type Position = (u32, String);
@@ -83,7 +76,7 @@ fn row(day: u32, tenant: &str, used: DayUsage) -> Usage {
     }
 }
 
-async fn list_usage(
+pub async fn list_usage(
     control: Arc<Control>,
     who: Principal,
     Paged(query, paging): Paged<UsageQuery>,
@@ -97,12 +90,8 @@ async fn list_usage(
     Ok(Page { items, next_cursor: next.map(|next| control.cursors.write("usage", &next)), unanswered })
 }
 
-async fn export_usage(
-    control: Arc<Control>,
-    who: Principal,
-    Query(query): Query<UsageQuery>,
-    _: Http,
-) -> Answer<Response> {
+/// All selected rows, as CSV.
+pub async fn export_usage(control: Arc<Control>, who: Principal, query: UsageQuery) -> Answer<String> {
     let selection = Selection::of(&who, query)?;
     control.call_all(SaveUsage(selection.tenant.clone())).await;
     let (snapshot, mut table, mut next) =
@@ -118,5 +107,5 @@ async fn export_usage(
         }
         tokio::task::yield_now().await;
     }
-    Ok(([(header::CONTENT_TYPE, "text/csv; charset=utf-8")], table).into_response())
+    Ok(table)
 }

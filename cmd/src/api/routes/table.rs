@@ -1,0 +1,146 @@
+//! The [operation](bifro_control::operations) that serves each route.
+
+use super::{Http, Route, cluster, json, login, serve, serve_change, serve_raw, streams};
+use axum::http::header;
+use axum::response::{IntoResponse, Response};
+use bifro_api_types as api;
+use bifro_api_types::keys::Principal;
+use bifro_api_types::messages::NewRequest;
+use bifro_api_types::request::{Body, Query};
+use bifro_api_types::usage::UsageQuery;
+use bifro_control::Control;
+use bifro_control::operations::{
+    Answer, backup, bans, blobs, clients, connectors, delayed, history, keys, messages, plans, queue_messages, queues,
+    refresh, request, restore, retained, rules, sessions, status, subscriptions, tenants, top, trial, usage, users,
+};
+use std::sync::Arc;
+
+pub(super) fn routes() -> impl Iterator<Item = Route> {
+    let groups =
+        [of_clients, of_data, of_operators, of_tenants, of_queues, cluster::routes, login::routes, streams::routes];
+    groups.into_iter().flat_map(|routes| routes())
+}
+
+fn of_clients() -> Vec<Route> {
+    vec![
+        serve(api::bans::route::ListBans, bans::list_bans),
+        serve(api::bans::route::AddBan, bans::add_ban),
+        serve(api::bans::route::RemoveBan, bans::remove_ban),
+        serve(api::clients::route::ListClients, clients::list_clients),
+        serve(api::clients::route::ShowClient, clients::show_client),
+        serve(api::clients::route::DisconnectClients, clients::disconnect_clients),
+        serve(api::clients::route::ListRefusals, clients::list_refusals),
+        serve(api::sessions::route::ListSessions, sessions::list_sessions),
+        serve(api::sessions::route::ShowSession, sessions::show_session),
+        serve(api::sessions::route::EndSession, sessions::end_session),
+        serve(api::sessions::route::PeekQueue, sessions::peek_queue),
+        serve(api::sessions::route::ClearQueue, sessions::clear_queue),
+        serve(api::subscriptions::route::ListSubscriptions, subscriptions::list_subscriptions),
+        serve(api::subscriptions::route::Subscribe, subscriptions::subscribe),
+        serve(api::subscriptions::route::Unsubscribe, subscriptions::unsubscribe),
+        serve(api::clients::route::RankClients, top::rank_clients),
+    ]
+}
+
+fn of_data() -> Vec<Route> {
+    vec![
+        serve(api::backup::route::ReadBackup, backup::read_backup),
+        serve(api::backup::route::ReadBlob, |control, _, query| blobs::read_blob(control.local.clone(), query)),
+        serve(api::backup::route::RecordBackup, backup::record_backup),
+        serve(api::backup::route::Restore, restore::restore),
+        serve(api::delayed::route::ListDelayed, delayed::list_delayed),
+        serve(api::delayed::route::CancelMatching, delayed::cancel_matching),
+        serve(api::delayed::route::CancelDelayed, delayed::cancel_delayed),
+        serve(api::messages::route::Publish, messages::publish),
+        serve(api::messages::route::PublishBatch, messages::publish_batch),
+        serve_raw(api::messages::route::SendRequest, send_request),
+        serve(api::retained::route::ListRetained, retained::list_retained),
+        serve(api::retained::route::DeleteMatching, retained::delete_matching),
+        serve(api::retained::route::ReadRetained, retained::read_retained),
+        serve(api::retained::route::SetRetained, |control, who, new| {
+            retained::set_retained(control.local.clone(), who, new)
+        }),
+        serve(api::retained::route::DeleteRetained, retained::delete_retained),
+    ]
+}
+
+fn of_operators() -> Vec<Route> {
+    vec![
+        serve(api::status::route::ListSamples, history::list_samples),
+        serve(api::status::route::ListChanges, history::list_changes),
+        serve(api::keys::route::ListKeys, keys::list_keys),
+        serve(api::keys::route::AddKey, keys::add_key),
+        serve(api::keys::route::RevokeKey, keys::revoke_key),
+        serve(api::keys::route::Whoami, |_, who, _| async { Ok(who) }),
+        serve(api::status::route::ShowStatus, status::show_status),
+    ]
+}
+
+fn of_tenants() -> Vec<Route> {
+    vec![
+        serve(api::plans::route::ListPlans, plans::list_plans),
+        serve(api::plans::route::SetPlan, plans::set_plan),
+        serve(api::plans::route::DeletePlan, plans::delete_plan),
+        serve(api::rules::route::RefreshUsers, refresh::refresh_users),
+        serve(api::rules::route::ListRules, rules::list_rules),
+        serve(api::rules::route::SetRules, rules::set_rules),
+        serve(api::rules::route::DeleteRules, rules::delete_rules),
+        serve(api::rules::route::CheckAccess, rules::check_access),
+        serve(api::tenants::route::Overview, tenants::overview),
+        serve(api::tenants::route::CreateTenant, tenants::create_tenant),
+        serve(api::tenants::route::ListTenants, tenants::list_tenants),
+        serve(api::tenants::route::ShowTenant, tenants::show_tenant),
+        serve(api::tenants::route::SetTenant, tenants::set_tenant),
+        serve(api::tenants::route::SuspendTenant, tenants::suspend_tenant),
+        serve(api::tenants::route::ResumeTenant, tenants::resume_tenant),
+        serve(api::tenants::route::DeleteTenant, tenants::delete_tenant),
+        serve(api::users::route::TryLogin, trial::try_login),
+        serve(api::usage::route::ListUsage, usage::list_usage),
+        serve_raw(api::usage::route::ExportUsage, export_usage),
+        serve(api::users::route::ListUsers, users::list_users),
+        serve(api::users::route::AddUser, users::add_user),
+        serve(api::users::route::ImportUsers, users::import_users),
+        serve(api::users::route::ShowUser, |control, who, query| {
+            users::show_user(control.accounts.clone(), who, query)
+        }),
+        serve(api::users::route::ChangeUser, users::change_user),
+        serve(api::users::route::DeleteUser, users::delete_user),
+    ]
+}
+
+fn of_queues() -> Vec<Route> {
+    vec![
+        serve(api::connectors::route::ListConnectors, connectors::list_connectors),
+        serve(api::connectors::route::ShowConnector, connectors::show_connector),
+        serve_change(api::connectors::route::SetConnector, connectors::set_connector),
+        serve_change(api::connectors::route::DeleteConnector, connectors::delete_connector),
+        serve(api::connectors::route::TestConnector, connectors::test_connector),
+        serve(api::queues::route::ListQueues, queues::list_queues),
+        serve(api::queues::route::ShowQueue, queues::show_queue),
+        serve_change(api::queues::route::SetQueue, queues::set_queue),
+        serve_change(api::queues::route::DeleteQueue, queues::delete_queue),
+        serve(api::queues::route::ReadQueue, queue_messages::read_queue),
+        serve_change(api::queues::route::PurgeQueue, queue_messages::purge_queue),
+        serve_change(api::queues::route::ReplayQueue, queue_messages::replay_queue),
+        serve_change(api::queues::route::ReplayKept, queue_messages::replay_kept),
+        serve_change(api::queues::route::SkipMessage, queue_messages::skip_message),
+    ]
+}
+
+/// Waiting requests have a limit of their own, so they take no turn from other routes.
+async fn send_request(
+    control: Arc<Control>,
+    who: Principal,
+    Body(new): Body<NewRequest>,
+    http: Http,
+) -> Answer<Response> {
+    let replied = request::send_request(&control, &who, new, |tenant, bytes, timeout| {
+        http.api.turns.await_reply(&http.connection, &control.local, tenant, bytes, timeout)
+    });
+    json(serde_json::to_vec(&replied.await?))
+}
+
+async fn export_usage(control: Arc<Control>, who: Principal, query: Query<UsageQuery>, _: Http) -> Answer<Response> {
+    let table = usage::export_usage(control, who, query.0).await?;
+    Ok(([(header::CONTENT_TYPE, "text/csv; charset=utf-8")], table).into_response())
+}
