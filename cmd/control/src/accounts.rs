@@ -228,11 +228,6 @@ pub(super) async fn write(control: &Arc<Control>, entries: Vec<AccountEntry>) ->
     }
 }
 
-/// As [`fetch`]. Returns false if the node has not answered.
-async fn compare(control: &Arc<Control>, member: &Member) -> bool {
-    fetch(control, member).await.is_ok()
-}
-
 /// Fetches what another node has.
 pub(super) async fn fetch(control: &Arc<Control>, member: &Member) -> Result<(), Problem> {
     let mut from = (control.call(member, Digest {}).await? != control.accounts.snapshot().digest()).then(String::new);
@@ -268,7 +263,7 @@ pub(super) async fn start(control: &Arc<Control>) {
             tokio::time::sleep(COMPARE_INTERVAL).await;
             let others = comparing.peers.others();
             if let Some(other) = round.checked_rem(others.len()) {
-                compare(&comparing, &others[other]).await;
+                _ = fetch(&comparing, &others[other]).await;
             }
         }
     });
@@ -303,8 +298,8 @@ impl Watch {
         for member in &new {
             if !self.may_be_behind || gives_up {
                 let (control, member) = (control.clone(), member.clone());
-                spawn(async move { _ = compare(&control, &member).await });
-            } else if compare(control, member).await {
+                spawn(async move { _ = fetch(&control, &member).await });
+            } else if fetch(control, member).await.is_ok() {
                 // A suspension or a ban is in the directory.
                 replication::compare(control, member).await;
             } else {

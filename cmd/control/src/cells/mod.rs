@@ -8,10 +8,8 @@ mod reach;
 mod shards;
 
 pub use bifro_events::beat::ShardBeat;
-pub use certificates::{CertificateCell, Terms, now_s};
-pub use certificates::{load_revocations, load_tls, warn};
-pub use cluster::ClusterCell;
-pub use cluster::traffic;
+pub use certificates::{CertificateCell, Terms, load_revocations, load_tls, now_s, warn};
+pub use cluster::{ClusterCell, traffic};
 pub use health::{Phase, Readiness};
 pub use shards::ShardsCell;
 

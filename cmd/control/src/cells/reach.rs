@@ -5,13 +5,14 @@
 //! range at all, or is still starting.
 
 use super::AdminState;
+use crate::lock;
 use bifro_cluster::View;
 use bifro_core::ids::NodeId;
 use bifro_core::roles::Roles;
 use bifro_core::timing::OUTAGE_AFTER;
 use bifro_swim::{Member, Status};
 use std::collections::BTreeSet;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 use std::time::Duration;
 
 /// How long a starting node waits for the last leaders if no node is missing. Then it takes the loss as lasting.
@@ -22,12 +23,6 @@ const FIRST_LEADERS: Duration = Duration::from_secs(60);
 pub(super) struct Reach {
     /// The nodes that were evicted then, so that others took their replicas. `None` until every range has had a leader.
     replaced: Mutex<Option<BTreeSet<NodeId>>>,
-}
-
-impl Reach {
-    fn replaced(&self) -> MutexGuard<'_, Option<BTreeSet<NodeId>>> {
-        self.replaced.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 /// The nodes that hold replicas, this one included.
@@ -67,8 +62,9 @@ struct Outage {
     holders: Holders,
     /// Nodes that only an earlier process has met. Their roles are unknown.
     unseen: usize,
-    /// This process has never seen a leader for every range at once, and lacks the routes of some. If other nodes vouch
-    /// for them, the cluster has been running without these leaders, even if a new node knows of no failure.
+    /// This process has never seen a leader for every range at once, and lacks the routes of some. If other nodes have
+    /// confirmed those routes, the cluster has been running without these leaders, even if a new node knows of no
+    /// failure.
     is_starting: bool,
 }
 
@@ -97,7 +93,7 @@ impl AdminState {
         let Some(view) = self.cluster.view() else { return };
         if self.unled().is_empty() {
             let evicted = view.judged_members().filter(|member| member.evicted);
-            *self.readiness.reach.replaced() = Some(evicted.map(|member| member.announcement.id).collect());
+            *lock(&self.readiness.reach.replaced) = Some(evicted.map(|member| member.announcement.id).collect());
         }
     }
 
@@ -106,7 +102,7 @@ impl AdminState {
     pub fn why_out_of_reach(&self) -> Option<String> {
         let (cells, view) = (self.storage.get()?, self.cluster.handle()?.view.get());
         let (unled, longest) = cells.unled_for(OUTAGE_AFTER)?;
-        let replaced = self.readiness.reach.replaced();
+        let replaced = lock(&self.readiness.reach.replaced);
         let holders = Holders::count(&view, replaced.as_ref());
         let (ranges, unseen) = (cells.ranges(), view.unseen.len());
         let is_starting = replaced.is_none() && self.metrics.iter().any(|metrics| metrics.routes_unknown.read() > 0);

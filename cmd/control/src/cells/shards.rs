@@ -1,11 +1,12 @@
 //! Sends a range command to all shards of this node without blocking. The last shard to answer delivers the combined
 //! result.
 
+use crate::lock;
 use bifro_broker::{Command, RangeReply};
 use bifro_core::ranges::{RangeAnswer, RangeCommand};
 use bifro_transport::mesh::InletSender;
 use std::fmt;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock};
 
 /// Receives the combined answer.
 type Done = Box<dyn FnOnce(RangeAnswer) + Send>;
@@ -58,7 +59,7 @@ impl ShardsCell {
 }
 
 fn take(gathering: &Mutex<Gathering>, answer: RangeAnswer) {
-    let mut gathering = gathering.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut gathering = lock(gathering);
     gathering.answer.join(answer);
     gathering.left -= 1;
     if gathering.left == 0

@@ -69,20 +69,12 @@ fn row(announcement: &Announcement, status: &str) -> NodePage {
         Health::Impaired => "impaired",
     };
     NodePage {
-        id: announcement.id.to_string(),
-        address: announcement.address.to_string(),
-        status: status.to_owned(),
         health: health.to_owned(),
-        state: None,
-        cause: None,
-        detail: None,
         starts: announcement.incarnation.start,
         shards: announcement.shards,
         roles: announcement.duties.roles.names().map(str::to_owned).collect(),
         draining: announcement.duties.is_draining,
-        zone: None,
-        host: None,
-        load: None,
+        ..unknown(&Peer { id: announcement.id, address: announcement.address }, status)
     }
 }
 

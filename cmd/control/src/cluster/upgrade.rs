@@ -48,7 +48,7 @@ impl Call for RaiseFormat {
 
     async fn run(self, control: &Arc<Control>) -> Result<(), Problem> {
         let older = control.state().storage.get().filter(|cells| cells.format().number() < FORMAT);
-        let (Some(cells), Some(dir)) = (older.cloned(), control.files.dir.clone()) else { return Ok(()) };
+        let (Some(cells), Some(dir)) = (older.cloned(), control.data_dir.clone()) else { return Ok(()) };
         // The caller may run 0.4, and mean format 2.
         require_this_release(control)?;
         let raised = tokio::task::spawn_blocking(move || spares::raise_format(&dir, cells.format())).await;

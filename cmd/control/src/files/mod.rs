@@ -18,7 +18,7 @@ use bifro_access::journal::{Journal, Journaled};
 use bifro_cluster::identity::{self, Identity};
 use std::fs::{File, OpenOptions};
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
@@ -30,8 +30,6 @@ const CHECKS_PER_COMPACTION: u64 = 24 * 3_600 / CHECK_INTERVAL.as_secs();
 
 #[derive(Default)]
 pub(super) struct Files {
-    /// None on a node without a disk.
-    pub(super) dir: Option<PathBuf>,
     journals: Vec<Arc<dyn Journaled>>,
     spares_used: AtomicU64,
 }
@@ -79,7 +77,7 @@ impl Files {
             )));
         }
         let journals = shared.into_iter().chain(fetched).collect();
-        Ok(Self { dir: Some(dir.to_owned()), journals, spares_used: (damaged.len() as u64).into() })
+        Ok(Self { journals, spares_used: (damaged.len() as u64).into() })
     }
 
     fn damage(&self) -> impl Iterator<Item = &str> {
@@ -92,8 +90,7 @@ impl Files {
         (self.damage().count() as u64, rewritten + self.spares_used.load(Relaxed))
     }
 
-    fn check(&self) {
-        let Some(dir) = &self.dir else { return };
+    fn check(&self, dir: &Path) {
         let of_spares = spares::check(dir).map(|repairs| _ = self.spares_used.fetch_add(repairs, Relaxed));
         let of_journals = self.journals.iter().filter_map(|owner| Some(owner.journal()?.check(&**owner)));
         for error in of_journals.chain([of_spares]).filter_map(Result::err) {
@@ -104,8 +101,9 @@ impl Files {
 
 /// One step of the check.
 pub(super) async fn check(control: Arc<Control>) {
+    let Some(dir) = control.data_dir.clone() else { return };
     // A panic is logged where it happens.
-    let _ = tokio::task::spawn_blocking(move || control.files.check()).await;
+    let _ = tokio::task::spawn_blocking(move || control.files.check(&dir)).await;
 }
 
 /// Returns when no journal lacks records, and the files of an earlier release have checksums and spares.

@@ -6,15 +6,13 @@ use crate::cluster::nodes;
 use crate::figures::Count;
 use crate::local::Local;
 use crate::tasks::spawn;
+use crate::walk::ListParts;
 use crate::{Control, clock, lock};
 use bifro_api_types::ranges::Leaderless;
 use bifro_api_types::status::{RefusalCount, Sample};
 use bifro_api_types::{Problem, Timestamp};
-use bifro_broker::AdminCommand;
-use bifro_core::admin::StoreCommand;
 use bifro_core::ids::{RangeId, RangeIdx, RangeKind};
 use bifro_core::timing::FAILOVER;
-use bifro_core::timing::api::SHARD_TIMEOUT;
 use bifro_events::reports::refusals::is_refusal;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, VecDeque};
@@ -91,12 +89,7 @@ impl Call for ListLed {
     type Answer = Vec<(u16, u64)>;
 
     async fn run(self, control: &Arc<Control>) -> Result<Self::Answer, Problem> {
-        let shards = control
-            .local
-            .shards
-            .ask_all(SHARD_TIMEOUT, |reply| AdminCommand::Store(StoreCommand::Ranges(reply)))
-            .await?;
-        Ok(shards.iter().flat_map(|shard| &shard.served).map(|(range, sessions)| (range.0, *sessions)).collect())
+        Ok(ListParts {}.run(control).await?.served)
     }
 }
 
