@@ -10,7 +10,6 @@ use bifro_control::{ApiMetrics, Control};
 use bifro_core::metrics::{BUCKETS_US, Histogram, Kind, ShardMetrics, TenantTraffic};
 use bifro_core::settings::{Quota, Resource};
 use bifro_core::tenant::TenantName;
-use bifro_store::host::StorageCells;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric, MetricEncoder, NoLabelSet, text};
 use prometheus_client::metrics::MetricType;
@@ -45,10 +44,6 @@ pub(super) fn encode(
     let node = registry.sub_registry_with_prefix("bifro");
     node.register("build", "Version of the broker", Info::new([("version", env!("CARGO_PKG_VERSION"))]));
     node.register("io", "Kernel interface for sockets", Info::new([("backend", state.backend.name())]));
-    node.register_collector(Box::new(ShardCollector { shards: state.metrics.clone(), per_shard }));
-    if let Some(storage) = state.storage.get() {
-        node.register_collector(Box::new(StorageCollector(storage.clone())));
-    }
     // An unknown number is left out, because zero would say that all is well.
     if let Some(sessions) = control.sessions_unled() {
         let help = "Persistent sessions in ranges without a leader, estimated from the last counts of leaders";
@@ -59,8 +54,7 @@ pub(super) fn encode(
     }
     node.sub_registry_with_prefix("api").register_collector(Box::new(ApiCollector(control.current_metrics())));
     node.sub_registry_with_prefix("queue").register_collector(Box::new(QueueCollector(control.partitions())));
-    node.register_collector(Box::new(TrafficCollector::new(state, tenant_metrics_max)));
-    node.register_collector(Box::new(EventCollector(state.clone())));
+    node.register_collector(Box::new(NodeCollector { state: state.clone(), tenant_metrics_max, per_shard }));
     node.register_collector(Box::new(state.certificates.clone()));
     node.register_collector(Box::new(TenantCollector::new(state, tenant_metrics_max)));
     let mut page = String::new();
@@ -83,16 +77,25 @@ fn describe<'e>(
     encoder.encode_descriptor(name, help.trim_end_matches('.'), None, metric_type)
 }
 
-/// The log's cells, and those of all shards' spaces together.
+/// The shards, the storage, the traffic of tenants, and the events.
 #[derive(Debug)]
-struct StorageCollector(Arc<StorageCells>);
+struct NodeCollector {
+    state: AdminState,
+    tenant_metrics_max: usize,
+    per_shard: bool,
+}
 
-impl Collector for StorageCollector {
+impl Collector for NodeCollector {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        encode_cells(&mut encoder, |visit| self.0.each(visit))?;
-        self.0
-            .histograms()
-            .try_for_each(|(name, help, histogram)| encode_histogram(&mut encoder, name, help, &[histogram]))
+        encode_shards(&mut encoder, &self.state.metrics, self.per_shard)?;
+        if let Some(storage) = self.state.storage.get() {
+            encode_cells(&mut encoder, |visit| storage.each(visit))?;
+            for (name, help, histogram) in storage.histograms() {
+                encode_histogram(&mut encoder, name, help, &[histogram])?;
+            }
+        }
+        encode_traffic(&mut encoder, &self.state, self.tenant_metrics_max)?;
+        encode_events(&mut encoder, &self.state)
     }
 }
 
@@ -127,36 +130,23 @@ fn split_tenants(state: &AdminState, max: usize) -> (Tenants, Tenants, &'static 
 }
 
 /// The traffic of the listed tenants, and of all others together.
-#[derive(Debug)]
-struct TrafficCollector(Vec<(String, Vec<Arc<TenantTraffic>>)>);
-
-impl TrafficCollector {
-    fn new(state: &AdminState, max: usize) -> Self {
-        let (listed, others, label) = split_tenants(state, max);
-        let mut rows: Vec<_> = listed.iter().map(|(name, _)| (name.to_string(), state.tenants.traffic(name))).collect();
-        if !others.is_empty() {
-            rows.push((label.to_owned(), others.iter().flat_map(|(name, _)| state.tenants.traffic(name)).collect()));
-        }
-        Self(rows)
+fn encode_traffic(encoder: &mut DescriptorEncoder<'_>, state: &AdminState, max: usize) -> fmt::Result {
+    let (listed, others, label) = split_tenants(state, max);
+    let mut rows: Vec<_> = listed.iter().map(|(name, _)| (name.to_string(), state.tenants.traffic(name))).collect();
+    if !others.is_empty() {
+        rows.push((label.to_owned(), others.iter().flat_map(|(name, _)| state.tenants.traffic(name)).collect()));
     }
-}
-
-impl Collector for TrafficCollector {
-    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        let mut column = |name, help, read: fn(&TenantTraffic) -> u64| {
-            let mut metric = describe(&mut encoder, name, Kind::Counter, help)?;
-            self.0.iter().try_for_each(|(tenant, shards)| {
-                let sum = shards.iter().map(|shard| read(shard)).sum();
-                encode_value(Kind::Counter, sum, metric.encode_family(&[("tenant", tenant.as_str())])?)
-            })
-        };
-        column("tenant_publishes_received", "PUBLISH packets from a tenant's clients", |of| {
-            of.messages_received.read()
-        })?;
-        column("tenant_publishes_sent", "PUBLISH packets to a tenant's clients", |of| of.messages_sent.read())?;
-        column("tenant_received_bytes", "Bytes from a tenant's clients", |of| of.bytes_received.read())?;
-        column("tenant_sent_bytes", "Bytes to a tenant's clients", |of| of.bytes_sent.read())
-    }
+    let mut column = |name, help, read: fn(&TenantTraffic) -> u64| {
+        let mut metric = describe(encoder, name, Kind::Counter, help)?;
+        rows.iter().try_for_each(|(tenant, shards)| {
+            let sum = shards.iter().map(|shard| read(shard)).sum();
+            encode_value(Kind::Counter, sum, metric.encode_family(&[("tenant", tenant.as_str())])?)
+        })
+    };
+    column("tenant_publishes_received", "PUBLISH packets from a tenant's clients", |of| of.messages_received.read())?;
+    column("tenant_publishes_sent", "PUBLISH packets to a tenant's clients", |of| of.messages_sent.read())?;
+    column("tenant_received_bytes", "Bytes from a tenant's clients", |of| of.bytes_received.read())?;
+    column("tenant_sent_bytes", "Bytes to a tenant's clients", |of| of.bytes_sent.read())
 }
 
 /// The underlay's cells, and the sick nodes.
@@ -192,46 +182,37 @@ fn encode_cells(encoder: &mut DescriptorEncoder<'_>, each: impl FnOnce(VisitCell
     result
 }
 
-#[derive(Debug)]
-struct ShardCollector {
-    shards: Vec<Arc<ShardMetrics>>,
-    per_shard: bool,
-}
-
-impl Collector for ShardCollector {
-    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        // Every shard visits its cells in the same order, so a column is a metric.
-        let mut columns: Vec<(&'static str, Kind, &'static str, Vec<u64>)> = Vec::new();
-        for (shard, metrics) in self.shards.iter().enumerate() {
-            let mut column = 0;
-            metrics.each(|name, kind, help, value| {
-                if shard == 0 {
-                    columns.push((name, kind, help, Vec::with_capacity(self.shards.len())));
-                }
-                columns[column].3.push(value);
-                column += 1;
-            });
-        }
-        for (name, kind, help, values) in columns {
-            let mut metric = describe(&mut encoder, name, kind, help)?;
-            if self.per_shard {
-                for (shard, &value) in values.iter().enumerate() {
-                    let labels = [("shard", shard.to_string())];
-                    encode_value(kind, value, metric.encode_family(&labels)?)?;
-                }
-            } else if OF_THE_CLUSTER.contains(&name) {
-                encode_value(kind, values.iter().copied().max().unwrap_or(0), metric)?;
-            } else {
-                encode_value(kind, values.iter().fold(0, |sum, &value| sum.wrapping_add(value)), metric)?;
+fn encode_shards(encoder: &mut DescriptorEncoder<'_>, shards: &[Arc<ShardMetrics>], per_shard: bool) -> fmt::Result {
+    // Every shard visits its cells in the same order, so a column is a metric.
+    let mut columns: Vec<(&'static str, Kind, &'static str, Vec<u64>)> = Vec::new();
+    for (shard, metrics) in shards.iter().enumerate() {
+        let mut column = 0;
+        metrics.each(|name, kind, help, value| {
+            if shard == 0 {
+                columns.push((name, kind, help, Vec::with_capacity(shards.len())));
             }
-        }
-        for (column, (name, help, _)) in self.shards.iter().take(1).flat_map(|shard| shard.histograms()).enumerate() {
-            let parts: Vec<_> =
-                self.shards.iter().filter_map(|shard| Some(shard.histograms().nth(column)?.2)).collect();
-            encode_histogram(&mut encoder, name, help, &parts)?;
-        }
-        Ok(())
+            columns[column].3.push(value);
+            column += 1;
+        });
     }
+    for (name, kind, help, values) in columns {
+        let mut metric = describe(encoder, name, kind, help)?;
+        if per_shard {
+            for (shard, &value) in values.iter().enumerate() {
+                let labels = [("shard", shard.to_string())];
+                encode_value(kind, value, metric.encode_family(&labels)?)?;
+            }
+        } else if OF_THE_CLUSTER.contains(&name) {
+            encode_value(kind, values.iter().copied().max().unwrap_or(0), metric)?;
+        } else {
+            encode_value(kind, values.iter().fold(0, |sum, &value| sum.wrapping_add(value)), metric)?;
+        }
+    }
+    for (column, (name, help, _)) in shards.iter().take(1).flat_map(|shard| shard.histograms()).enumerate() {
+        let parts: Vec<_> = shards.iter().filter_map(|shard| Some(shard.histograms().nth(column)?.2)).collect();
+        encode_histogram(encoder, name, help, &parts)?;
+    }
+    Ok(())
 }
 
 fn encode_value(kind: Kind, value: u64, encoder: MetricEncoder<'_>) -> fmt::Result {
@@ -246,19 +227,14 @@ fn encode_gauge(value: u64, encoder: MetricEncoder<'_>) -> fmt::Result {
     ConstGauge::new(i64::try_from(value).unwrap_or(i64::MAX)).encode(encoder)
 }
 
-#[derive(Debug)]
-struct EventCollector(AdminState);
-
-impl Collector for EventCollector {
-    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        let mut events = encoder.encode_descriptor("events", "Events by kind", None, MetricType::Counter)?;
-        for (kind, count) in self.0.events.counts() {
-            ConstCounter::new(count).encode(events.encode_family(&[("kind", kind.name())])?)?;
-        }
-        let help = "Log lines dropped because standard error did not keep up or could not be written";
-        let dropped = encoder.encode_descriptor("log_lines_dropped", help, None, MetricType::Counter)?;
-        ConstCounter::new(self.0.lines_dropped.load(Ordering::Relaxed)).encode(dropped)
+fn encode_events(encoder: &mut DescriptorEncoder<'_>, state: &AdminState) -> fmt::Result {
+    let mut events = encoder.encode_descriptor("events", "Events by kind", None, MetricType::Counter)?;
+    for (kind, count) in state.events.counts() {
+        ConstCounter::new(count).encode(events.encode_family(&[("kind", kind.name())])?)?;
     }
+    let help = "Log lines dropped because standard error did not keep up or could not be written";
+    let dropped = encoder.encode_descriptor("log_lines_dropped", help, None, MetricType::Counter)?;
+    ConstCounter::new(state.lines_dropped.load(Ordering::Relaxed)).encode(dropped)
 }
 
 /// Usage and limit of one resource, for one tenant or for all others together.
