@@ -8,6 +8,7 @@ use crate::Console;
 use crate::endpoint::{Admin, Endpoint};
 use crate::error::CtlError;
 use crate::progress::Progress;
+use bifro_api_types::Page;
 use bifro_api_types::backup::{
     BAN_RECORDS, BLOBS_FORMAT, BackupEntry, BackupQuery, RULE_RECORDS, RestoredPage, VerifiedBackup, route,
 };
@@ -306,24 +307,39 @@ fn is_restriction(entry: &BackupEntry) -> bool {
     matches!(entry, BackupEntry::Record { key, .. } if key.starts_with(RULE_RECORDS) || key.starts_with(BAN_RECORDS))
 }
 
-fn first_filled_queue(shell: &mut Shell<'_, '_>, tenant: Option<&str>) -> Option<String> {
+/// An empty page if the node runs a release that has no such route, and so no such items.
+fn or_empty<T>(listed: Result<Page<T>, CtlError>) -> Result<Page<T>, CtlError> {
+    match listed {
+        Err(CtlError::Problem { status: 404, .. }) => {
+            Ok(Page { items: Vec::new(), next_cursor: None, unanswered: Vec::new() })
+        }
+        listed => listed,
+    }
+}
+
+fn first_filled_queue(shell: &mut Shell<'_, '_>, tenant: Option<&str>) -> Result<Option<String>, CtlError> {
     let mut cursor = None;
     loop {
         let query = Paged(QueuesQuery { tenant: tenant.map(str::to_owned) }, Paging { cursor, limit: None });
-        // A node of an older release has no such route, and no queues.
-        let page = shell.call(ListQueues, query).ok()?;
+        let page = or_empty(shell.call(ListQueues, query))?;
         let filled = page.items.into_iter().find(|queue| queue.messages + queue.dead_letters > 0);
         if filled.is_some() || page.next_cursor.is_none() {
-            return filled.map(|queue| queue.name);
+            return Ok(filled.map(|queue| queue.name));
         }
         cursor = page.next_cursor;
     }
 }
 
-/// A node of an older release has no such route, and no delayed messages.
-pub(super) fn has_delayed(shell: &mut Shell<'_, '_>, tenant: &str) -> bool {
-    let query = FilterQuery { tenant: Some(tenant.to_owned()), filter: None };
-    shell.call(ListDelayed, Paged(query, Paging { cursor: None, limit: Some(1) })).is_ok_and(|it| !it.items.is_empty())
+pub(super) fn has_delayed(shell: &mut Shell<'_, '_>, tenant: &str) -> Result<bool, CtlError> {
+    let mut cursor = None;
+    loop {
+        let query = FilterQuery { tenant: Some(tenant.to_owned()), filter: None };
+        let page = or_empty(shell.call(ListDelayed, Paged(query, Paging { cursor, limit: Some(1) })))?;
+        if !page.items.is_empty() || page.next_cursor.is_none() {
+            return Ok(!page.items.is_empty());
+        }
+        cursor = page.next_cursor;
+    }
 }
 
 /// Refuses a cluster, or a tenant, that has data.
@@ -336,9 +352,9 @@ fn check_empty(shell: &mut Shell<'_, '_>, tenant: Option<&str>) -> Done {
         None => ("the cluster".to_owned(), shell.call(Overview, query)?.figures, 0),
     };
     let has = match (figures.sessions, figures.retained, users) {
-        (0, 0, 0) => match first_filled_queue(shell, tenant) {
+        (0, 0, 0) => match first_filled_queue(shell, tenant)? {
             Some(name) => format!("messages in the queue {name:?}, which a restore would add to"),
-            None if figures.queued_bytes > 0 && tenant.is_none_or(|tenant| has_delayed(shell, tenant)) => {
+            None if figures.queued_bytes > 0 && tenant.map_or(Ok(true), |tenant| has_delayed(shell, tenant))? => {
                 "delayed or kept messages".to_owned()
             }
             None => return Ok(()),

@@ -159,7 +159,7 @@ impl TenantsArgs {
 fn delete(shell: &mut Shell<'_, '_>, tenant: &str, keep_closed: bool, is_confirmed: bool) -> Done {
     if !is_confirmed {
         let has = shell.call(route::ShowTenant, Query(TenantQuery { tenant: Some(tenant.to_owned()) }))?;
-        let delayed = if has_delayed(shell, tenant) { "delayed messages, " } else { "" };
+        let delayed = if has_delayed(shell, tenant)? { "delayed messages, " } else { "" };
         return Err(CtlError::Usage(format!(
             "the tenant {tenant:?} has {delayed}{} users, {} sessions and {} retained messages; add --yes to delete all of it",
             has.users, has.figures.sessions, has.figures.retained

@@ -2,7 +2,8 @@
 
 use bifro_tests::Broker;
 use bifro_tests::api::Api;
-use std::io::Write;
+use std::io::{BufRead, BufReader, Write};
+use std::net::{TcpListener, TcpStream};
 use std::process::Stdio;
 
 const METRIC: &str = "bifro_api_backup_timestamp_seconds";
@@ -60,4 +61,32 @@ fn a_backup_goes_through_pipes_and_one_that_is_cut_short_has_no_effect() {
     assert_eq!(piped(&api, &["restore", "-"], &backup).and(piped(&api, &["verify", "-", "--record"], &backup)), Ok(()));
     assert_eq!(api.ctl(&["retained", "get", "kept"], 0), "value");
     assert!(node.metric(METRIC) > 0.0);
+}
+
+#[test]
+fn a_restore_does_not_take_an_error_for_an_empty_queue() {
+    let broker = Broker::start(1, "");
+    let api = Api::of(&broker);
+    let file = broker.dir.join("backup").to_string_lossy().into_owned();
+    api.ctl(&["backup", &file], 0);
+    let (proxy, node) = (TcpListener::bind("127.0.0.1:0").expect("a port"), api.address);
+    let through = Api { address: proxy.local_addr().expect("its address"), key: None, headers: String::new() };
+    // Passes requests on, until one asks for the queues.
+    let refusing = std::thread::spawn(move || {
+        for mut caller in proxy.incoming().flatten() {
+            let lines = BufReader::new(&caller).lines().map_while(Result::ok).take_while(|line| !line.is_empty());
+            let head = Vec::from_iter(lines).join("\r\n");
+            if head.contains("/queues") {
+                return caller.write_all(b"HTTP/1.1 503 Service Unavailable\r\ncontent-length: 4\r\n\r\nbusy");
+            }
+            let mut node = TcpStream::connect(node)?;
+            write!(node, "{head}\r\nconnection: close\r\n\r\n")?;
+            std::io::copy(&mut node, &mut caller)?;
+        }
+        unreachable!("a listener has no end")
+    });
+    let output = through.command(&["restore", &file]).output().expect("bifroctl runs");
+    let said = String::from_utf8_lossy(&output.stderr);
+    assert!(!output.status.success() && said.contains("busy"), "{said}");
+    refusing.join().expect("the proxy ends").expect("the proxy works");
 }
