@@ -10,8 +10,8 @@ const WARNED_BEFORE_S: i64 = 21 * 86_400;
 
 /// The remedy for a listener's files.
 const BY_RELOAD: &str = "replace the file and send SIGHUP";
-/// The remedy for a node's cluster certificate.
-const BY_RESTART: &str = "replace the file and restart the node";
+/// The remedy for a node's cluster certificate, which a reload does not read.
+const BY_RENEWAL: &str = "replace the file, and the node reads it by itself";
 
 /// The validity period of a file's contents.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -33,7 +33,7 @@ impl Term {
             .map_err(|error| file.fault(format!("has a certificate that cannot be read: {error}")))?;
         let validity = certificate.validity();
         let term = Self::certificate(&file.name, validity.not_before.timestamp(), validity.not_after.timestamp());
-        Ok(Self { remedy: BY_RESTART, ..term })
+        Ok(Self { remedy: BY_RENEWAL, ..term })
     }
 
     /// The validity of a listener's certificate, in seconds since 1970.
