@@ -82,7 +82,7 @@ pub const COMPARISON_REPEAT_DELAY: Duration = Duration::from_secs(5);
 pub const RETURNING_RETAIN_NODE_WAIT: Duration = Duration::from_millis(100);
 
 /// How long a publisher's later packets wait for a disk or another node, only to keep their order.
-pub const LINE_WAIT_MAX: Duration = Duration::from_millis(500);
+pub const FIFO_WAIT_MAX: Duration = Duration::from_millis(500);
 
 /// How long the end of a connection waits for its next packet to take effect, and its client id for its will.
 pub const ENDING_WAIT_MAX: Duration = Duration::from_secs(1);

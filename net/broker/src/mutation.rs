@@ -17,8 +17,8 @@ macro_rules! mutations {
 }
 
 mutations! {
-    /// Order: a message passes one that waits in the line of its publisher.
-    PassLine,
+    /// Order: a message passes one that waits in the FIFO of its publisher.
+    PassFifo,
     /// Order: a PUBLISH does not wait for the SUBSCRIBE before it.
     PassSubscribe,
     /// Order: a retained message is routed before new subscribers would find it.

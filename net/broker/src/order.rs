@@ -54,6 +54,6 @@ impl Broker {
         if std::mem::take(&mut conn.has_sent_qos0) {
             self.route(Event::Barrier(publisher));
         }
-        owes_answers || self.router.watch_line(publisher, slot)
+        owes_answers || self.router.watch_fifo(publisher, slot)
     }
 }

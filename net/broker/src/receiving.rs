@@ -239,7 +239,7 @@ impl Broker {
     ) {
         let Some(tenant) = self.find_tenant(last.tenant) else { return self.metrics.forwards_received.add(1) };
         let message = MessageView { payload, ..last.message };
-        let may_skip_router = message.qos == QoS::AtMostOnce && !self.router.has_line(message.publisher);
+        let may_skip_router = message.qos == QoS::AtMostOnce && !self.router.has_fifo(message.publisher);
         let matches = may_skip_router.then(|| self.services.matches(tenant, message.topic, &mut self.clients.work));
         let Some(places) = matches.as_ref().and_then(|matches| only_live(matches, self.shard)) else {
             return self.receive_forward(

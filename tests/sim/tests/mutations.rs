@@ -94,7 +94,7 @@ fn script(name: &str) -> Option<services::Script> {
         "TrustStoppedClock" => Some(services::Script::BeyondAPause),
         "RefuseInSilence" => Some(services::Script::LongSplit),
         "SubscribeAlone" => Some(services::Script::BeyondAHiccup),
-        "PassLine" | "PassSubscribe" | "RouteBeforeRetaining" => Some(services::Script::InOrder),
+        "PassFifo" | "PassSubscribe" | "RouteBeforeRetaining" => Some(services::Script::InOrder),
         "OweOneRange" | "AcknowledgeForDeadNodes" => Some(services::Script::OneOfThree),
         "GoAheadWithoutLease"
         | "AnswerUnwritten"

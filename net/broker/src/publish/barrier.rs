@@ -1,7 +1,7 @@
 //! Waits until the QoS 0 messages of a publisher have reached their receivers.
 //!
 //! Nobody answers for a QoS 0 message. But a SUBSCRIBE, an UNSUBSCRIBE or the client's next connection takes another
-//! way, and must not overtake it. So a *barrier* follows the messages: through their [line](super::line), to each node
+//! way, and must not overtake it. So a *barrier* follows the messages: through their [FIFO](super::fifo), to each node
 //! that has got one, and to each shard there. It is answered like a publish.
 
 use super::nodes::Open;
@@ -9,7 +9,7 @@ use super::pending::Waiter;
 use super::{Caller, Driver, NodeRequest, Router};
 use bifro_core::ids::{NodeIdx, PublisherKey, ReqId, ShardId};
 use bifro_core::time::Instant;
-use bifro_core::timing::LINE_WAIT_MAX;
+use bifro_core::timing::FIFO_WAIT_MAX;
 
 /// Publishers of one shard share the slots, which only makes a barrier visit more places.
 const SLOTS: usize = 1_024;
@@ -44,7 +44,7 @@ impl RecentDestinations {
         if destinations.until <= now {
             *destinations = Destinations::default();
         }
-        destinations.until = now + LINE_WAIT_MAX;
+        destinations.until = now + FIFO_WAIT_MAX;
         destinations
     }
 
@@ -73,7 +73,7 @@ impl Router {
     /// Another node has sent a barrier behind the messages of a publisher.
     pub(super) fn receive_barrier(&mut self, caller: Caller, publisher: PublisherKey, driver: &mut impl Driver) {
         let id = self.enter(Waiter::Node(caller), None, driver);
-        self.line_up_barrier(publisher, Some(id), driver);
+        self.push_barrier(publisher, Some(id), driver);
     }
 
     /// Sends a barrier along the destinations of a publisher. The pending entry `id` counts the answers.

@@ -1,12 +1,12 @@
-//! A message with a [blob](bifro_core::blob) waits in its publisher's [line](super::line), so that it holds up nobody
+//! A message with a [blob](bifro_core::blob) waits in its publisher's [FIFO](super::fifo), so that it holds up nobody
 //! else. On the publisher's node it waits until the blob is staged. On any other node it waits until it is loaded.
 //!
 //! A [large](super::large) message waits in the same way, until there is room for it. A retained message is set only
 //! after its wait, and so are the later retained messages of its publisher.
 
 use super::event::Awaited;
+use super::fifo::Place;
 use super::large::Turn;
-use super::line::Place;
 use super::routing::{Publish, Scope};
 use super::{Driver, Router, ServiceRequest};
 use bifro_core::blob::BlobBytes;
@@ -53,7 +53,7 @@ impl PayloadWaits {
 }
 
 impl Router {
-    /// Makes a blob of a new message's payload if that pays, or else lines the message up if it is large. Returns false
+    /// Makes a blob of a new message's payload if that pays, or else enqueues the message if it is large. Returns false
     /// if it has done neither.
     #[inline(never)]
     pub(super) fn stage(
@@ -96,8 +96,8 @@ impl Router {
         retain_for: Option<&Client>,
         driver: &mut impl Driver,
     ) -> Place {
-        let place = self.line_up(publish, scope, retain_for.is_some(), driver);
-        self.lines.message_at(place).expect("it was just put there").awaits_payload = true;
+        let place = self.push_to_fifo(publish, scope, retain_for.is_some(), driver);
+        self.fifos.message_at(place).expect("it was just put there").awaits_payload = true;
         self.payload_waits.places.insert(place, wait);
         self.payload_waits.deferred.extend(retain_for.map(|client| (place, client.clone())));
         place
@@ -105,7 +105,7 @@ impl Router {
 
     pub(super) fn end_wait(&mut self, place: Place, driver: &mut impl Driver) {
         self.payload_waits.places.remove(&place);
-        if let Some(waiting) = self.lines.message_at(place) {
+        if let Some(waiting) = self.fifos.message_at(place) {
             waiting.awaits_payload = false;
         }
         self.continue_behind_payloads(place.publisher(), driver);
@@ -114,7 +114,7 @@ impl Router {
     /// A blob is staged, is loaded with these `bytes`, or could not be loaded.
     pub(super) fn blob_ready(&mut self, req: ReqId, bytes: Option<BlobBytes>, driver: &mut impl Driver) {
         let Some(Awaited::Blob(place)) = self.requests.remove(&req) else { return };
-        if let Some(waiting) = self.lines.message_at(place) {
+        if let Some(waiting) = self.fifos.message_at(place) {
             let blob = waiting.message.blob().expect("it has waited for one");
             blob.resolve(bytes);
             if blob.bytes().is_none() {
@@ -128,12 +128,12 @@ impl Router {
     /// Whether a message that this publisher has sent to this shard is on its way to other nodes as a blob, or waits
     /// for room.
     pub(crate) fn is_staging(&self, publisher: PublisherKey) -> bool {
-        self.lines.behind_staging(publisher).next().is_some()
+        self.fifos.behind_staging(publisher).next().is_some()
     }
 
     /// Drops such a message and the later ones. None is acknowledged, and each could undo a newer one.
     pub(super) fn withdraw_staged(&mut self, publisher: PublisherKey, driver: &mut impl Driver) {
-        for place in Vec::from_iter(self.lines.behind_staging(publisher)) {
+        for place in Vec::from_iter(self.fifos.behind_staging(publisher)) {
             self.payload_waits.places.remove(&place);
             let is_silent = self.give_up_at(place, driver);
             self.metrics.dropped_taken_over.add(is_silent.into());
@@ -143,8 +143,8 @@ impl Router {
 
     /// Drops a message. Returns true if nobody learns of that, because it has QoS 0.
     fn give_up_at(&mut self, place: Place, driver: &mut impl Driver) -> bool {
-        let Some(ack) = self.lines.message_at(place).map(|waiting| waiting.ack) else { return false };
-        self.lines.remove(place);
+        let Some(ack) = self.fifos.message_at(place).map(|waiting| waiting.ack) else { return false };
+        self.fifos.remove(place);
         ack.id().map(|id| self.part_done(id, Err(PortError::Unavailable), driver)).is_none()
     }
 
@@ -161,7 +161,7 @@ impl Router {
         {
             self.begin_retaining(first, &client, driver);
         }
-        self.advance_line(publisher, driver);
+        self.advance_fifo(publisher, driver);
     }
 
     /// Keeps the messages that wait for blobs or for room, and those behind them, from being late.
@@ -170,7 +170,7 @@ impl Router {
             self.payload_waits.report_at = driver.now() + PROGRESS_INTERVAL;
             let publishers = BTreeSet::from_iter(self.payload_waits.places.keys().map(|place| place.publisher()));
             let waiting =
-                Vec::from_iter(publishers.into_iter().flat_map(|publisher| self.lines.publishes_of(publisher)));
+                Vec::from_iter(publishers.into_iter().flat_map(|publisher| self.fifos.publishes_of(publisher)));
             waiting.into_iter().for_each(|id| self.note_progress(id, driver));
         }
     }

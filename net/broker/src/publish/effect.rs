@@ -35,7 +35,7 @@ pub(crate) enum Effect<'a> {
     CloseUnanswered(Slot),
     /// An internal publish of a closed connection is over.
     InternalDone(Slot),
-    /// The line that a connection has waited for is empty.
+    /// The FIFO that a connection has waited for is empty.
     Resume(Slot),
     /// Detach a closed session from its inbox.
     Detach(Box<Departure>),

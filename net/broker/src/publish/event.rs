@@ -1,8 +1,8 @@
 //! What goes into the [`Router`], and which of its parts handles it.
 
+use super::fifo::Place;
 use super::internal::Principal;
 use super::large::Receipt;
-use super::line::Place;
 use super::pending::{Ack, Waiter};
 use super::redelivery::HandedBack;
 use super::shared::Offer;
@@ -122,7 +122,7 @@ impl Router {
             Event::Announce { tenant, view, client, principal } => {
                 self.announce(tenant, view, client, principal, driver)
             }
-            Event::Barrier(publisher) => self.line_up_barrier(publisher, None, driver),
+            Event::Barrier(publisher) => self.push_barrier(publisher, None, driver),
             Event::OperatorPublish { tenant, view, retain_for, req } => {
                 self.publish(tenant, view, retain_for, Ack::Direct(Waiter::Operator(req)), driver);
             }
@@ -165,7 +165,7 @@ impl Router {
                 self.report_payload_progress(driver);
                 self.large.expire(driver.now());
                 self.admit_large(driver);
-                self.expire_lines(driver);
+                self.expire_fifos(driver);
                 self.expire_due(driver);
                 self.continue_transfers(driver);
                 self.resume_stalled(driver);
@@ -187,7 +187,7 @@ impl Router {
 
     /// Whether messages are under way that nobody would repeat. A shard that stops waits for them.
     pub(crate) fn has_unrepeatable(&self) -> bool {
-        !self.lines.is_empty() || !self.internals.is_empty()
+        !self.fifos.is_empty() || !self.internals.is_empty()
     }
 
     fn handle_completed(&mut self, req: ReqId, result: Result<(), PortError>, driver: &mut impl Driver) {

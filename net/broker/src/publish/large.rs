@@ -2,14 +2,14 @@
 //! so a burst of them would make everybody wait on a thin link.
 //!
 //! A node therefore has only a [`LargeWindow`] of their bytes on the way to other nodes. The others wait in their
-//! [lines](super::line). Shards take turns, and so do the publishers of each shard. Nobody answers for a QoS 0 message,
+//! [FIFOs](super::fifo). Shards take turns, and so do the publishers of each shard. Nobody answers for a QoS 0 message,
 //! so a [barrier](super::barrier) follows it as its *receipt*.
 //!
 //! A large will needs room twice: when its session [departs](super::departure) and hands it to its range, and when that
 //! range publishes it.
 
 use super::departure::Departure;
-use super::line::{Place, Waiting};
+use super::fifo::{Place, Waiting};
 use super::pending::Waiter;
 use super::{Driver, Router};
 use bifro_core::ids::{ReqId, Slot};
@@ -169,9 +169,9 @@ impl Router {
         bytes >= LARGE_BYTES_MIN && may_leave && !self.nodes.is_empty()
     }
 
-    /// The bytes in the lines, if large messages wait for room there.
+    /// The bytes in the FIFOs, if large messages wait for room there.
     pub(crate) fn crowded_large_bytes(&self) -> u64 {
-        if self.large.turns.is_empty() { 0 } else { self.lines.bytes() }
+        if self.large.turns.is_empty() { 0 } else { self.fifos.bytes() }
     }
 
     /// Lets a session detach, after its turn if it hands over a large will.
@@ -216,7 +216,7 @@ impl Router {
 
     /// The size of a waiting message, unless it would fill the window but no link.
     fn room_needed(&mut self, place: Place, driver: &mut impl Driver) -> Option<usize> {
-        let Waiting { tenant, message, ack, .. } = self.lines.message_at(place)?;
+        let Waiting { tenant, message, ack, .. } = self.fifos.message_at(place)?;
         let is_abandoned = ack.id().is_some_and(|id| !self.pending.contains_key(&id));
         // A planned change of leader ends soon, so its messages count.
         let is_unled = driver.cluster().has_lost_leader() && {
@@ -228,9 +228,9 @@ impl Router {
 
     /// The pending entry that ends when the other nodes have a message.
     fn await_receipt(&mut self, place: Place, driver: &mut impl Driver) -> ReqId {
-        let ack = self.lines.message_at(place).expect("it needs room").ack.id();
+        let ack = self.fifos.message_at(place).expect("it needs room").ack.id();
         let id = ack.unwrap_or_else(|| self.enter(Waiter::Receipt, None, driver));
-        self.lines.message_at(place).expect("it needs room").receipt = ack.is_none().then_some(id);
+        self.fifos.message_at(place).expect("it needs room").receipt = ack.is_none().then_some(id);
         id
     }
 }

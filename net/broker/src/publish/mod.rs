@@ -3,7 +3,7 @@
 //! | file | job |
 //! |---|---|
 //! | [`routing`] | hands a message to its receivers |
-//! | [`mod@line`], [`barrier`] | the order of one publisher's messages, while one of them waits |
+//! | [`fifo`], [`barrier`] | the order of one publisher's messages, while one of them waits |
 //! | [`blobs`] | large payloads, which travel apart from their messages |
 //! | [`large`] | limits the large payloads that travel in their messages |
 //! | [`outbox`], [`resending`] | messages whose destination has no leader, or has not answered |
@@ -32,11 +32,11 @@ mod departure;
 mod effect;
 mod event;
 mod exactly_once;
+mod fifo;
 mod inquiry;
 mod internal;
 mod large;
 mod latency;
-mod line;
 mod local_members;
 mod message;
 mod nodes;
@@ -95,7 +95,7 @@ pub(super) struct Router {
     pending: ByRequest<pending::Pending>,
     window: window::Window,
     deadlines: deadline::Deadlines,
-    lines: line::Lines,
+    fifos: fifo::Fifos,
     local_members: local_members::LocalMembers,
     payload_waits: blobs::PayloadWaits,
     large: large::LargeMessages,
@@ -129,7 +129,7 @@ impl Router {
             rng,
             pending: ByRequest::default(),
             deadlines: deadline::Deadlines::default(),
-            lines: line::Lines::default(),
+            fifos: fifo::Fifos::default(),
             local_members: local_members::LocalMembers::default(),
             payload_waits: blobs::PayloadWaits::default(),
             recent_destinations: barrier::RecentDestinations::default(),
@@ -164,13 +164,13 @@ impl Router {
     pub(super) fn next_timeout(&self) -> Option<Instant> {
         let retries = earlier(self.outboxes.next_timeout(), self.redeliveries.next_timeout());
         let waiting =
-            earlier(self.lines.next_timeout(), earlier(self.payload_waits.next_timeout(), self.large.next_timeout()));
+            earlier(self.fifos.next_timeout(), earlier(self.payload_waits.next_timeout(), self.large.next_timeout()));
         earlier(earlier(self.deadlines.next_timeout(), waiting), earlier(retries, self.transfers.next_timeout()))
     }
 
     /// Bytes of the messages that wait here. They count against the memory budget.
     pub(super) const fn queued_bytes(&self) -> u64 {
-        self.lines.bytes() + self.transfers.bytes() + self.outboxes.bytes() + self.redeliveries.bytes()
+        self.fifos.bytes() + self.transfers.bytes() + self.outboxes.bytes() + self.redeliveries.bytes()
     }
 
     /// Whether no publish is under way.
@@ -185,7 +185,7 @@ impl Router {
             assert!(pending.parts > 0, "{publish:?} waits for nothing");
         }
         self.deadlines.validate(&self.pending);
-        self.lines.validate();
+        self.fifos.validate();
         self.large.validate();
         self.outboxes.validate();
         self.held.validate();

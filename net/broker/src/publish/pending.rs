@@ -22,7 +22,7 @@ pub(super) enum Waiter {
     Node(Caller),
     Operator(ReqId),
     InternalPublish,
-    /// The line of this publisher waits for a barrier.
+    /// The FIFO of this publisher waits for a barrier.
     Barrier(PublisherKey),
     /// The window of [large](super::large) messages waits for the barrier behind one with QoS 0.
     Receipt,

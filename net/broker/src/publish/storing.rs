@@ -1,7 +1,7 @@
 //! Receivers that store a message: the inboxes of persistent sessions, and the retained messages.
 
 use super::event::Awaited;
-use super::line::{Place, Waiting};
+use super::fifo::{Place, Waiting};
 use super::outbox::Destination;
 use super::pending::Waiter;
 use super::routing::{Publish, Scope};
@@ -83,14 +83,14 @@ impl Router {
         client: &Client,
         driver: &mut impl Driver,
     ) {
-        let place = self.line_up(publish, scope, true, driver);
+        let place = self.push_to_fifo(publish, scope, true, driver);
         if !self.payload_waits.defer(place, client) {
             self.begin_retaining(place, client, driver);
         }
     }
 
     pub(super) fn begin_retaining(&mut self, place: Place, client: &Client, driver: &mut impl Driver) {
-        let Some(&mut Waiting { tenant, ref message, mut ack, ref scope, .. }) = self.lines.message_at(place) else {
+        let Some(&mut Waiting { tenant, ref message, mut ack, ref scope, .. }) = self.fifos.message_at(place) else {
             return;
         };
         let (message, is_internal) = (&message.clone(), matches!(scope, Scope::InternalPublish));
@@ -108,7 +108,7 @@ impl Router {
             return self.handle_visible(place, driver);
         }
         retaining.place = Some(place);
-        self.lines.limit_wait(driver.now(), driver.now(), place);
+        self.fifos.limit_wait(driver.now(), driver.now(), place);
         if Mutation::RouteBeforeRetaining.is_planted() {
             self.handle_visible(place, driver);
         }

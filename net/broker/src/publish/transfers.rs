@@ -1,7 +1,7 @@
 //! While a range changes its leader as planned, new messages for it wait, whatever their QoS is. The leader waits for
 //! the messages that are on their way.
 //!
-//! A message waits in the [line](super::line) of its publisher. An offer that is going round a group waits here. What
+//! A message waits in the [FIFO](super::fifo) of its publisher. An offer that is going round a group waits here. What
 //! another node has forwarded never waits, because the leader waits for it.
 
 use super::event::Awaited;
@@ -19,14 +19,14 @@ use std::mem::take;
 struct Settling {
     range: RangeIdx,
     token: u64,
-    /// Forwarded messages up to this place in the lines may be for the range.
+    /// Forwarded messages up to this place in the FIFOs may be for the range.
     last_place: u64,
 }
 
 /// What waits for transfers, and what they wait for.
 #[derive(Debug, Default)]
 pub(super) struct Transfers {
-    /// The publishers whose lines hold messages.
+    /// The publishers whose FIFOs hold messages.
     pub(super) publishers: Vec<PublisherKey>,
     offers: Vec<Offer>,
     offered_bytes: u64,
@@ -79,7 +79,7 @@ impl Router {
     }
 
     pub(super) fn settle_range(&mut self, range: RangeIdx, token: u64, driver: &mut impl Driver) {
-        self.try_settle(Settling { range, token, last_place: self.lines.last_number }, driver);
+        self.try_settle(Settling { range, token, last_place: self.fifos.last_number }, driver);
     }
 
     fn try_settle(&mut self, settling: Settling, driver: &mut impl Driver) {
@@ -91,7 +91,7 @@ impl Router {
         };
         let is_busy = self.requests.values().any(needs_range)
             || self.nodes.values().any(|node| node.has_request_for(range))
-            || self.lines.has_forwarded(last_place);
+            || self.fifos.has_forwarded(last_place);
         if !is_busy {
             driver.apply(Effect::RangeSettled(token));
         } else if driver.cluster().is_in_transfer(range) {
@@ -99,7 +99,7 @@ impl Router {
         }
     }
 
-    /// Answers the leaders that may go on, and routes what has waited long enough. Offers are older than the lines.
+    /// Answers the leaders that may go on, and routes what has waited long enough. Offers are older than the FIFOs.
     #[inline]
     pub(super) fn continue_transfers(&mut self, driver: &mut impl Driver) {
         if self.transfers.next_timeout().is_none_or(|at| at > driver.now()) {
@@ -108,6 +108,6 @@ impl Router {
         (self.transfers.check_at, self.transfers.offered_bytes) = (driver.now() + TRANSFER_CHECK_INTERVAL, 0);
         take(&mut self.transfers.settling).into_iter().for_each(|settling| self.try_settle(settling, driver));
         take(&mut self.transfers.offers).into_iter().for_each(|offer| self.offer(offer, driver));
-        take(&mut self.transfers.publishers).into_iter().for_each(|publisher| self.release_line(publisher, driver));
+        take(&mut self.transfers.publishers).into_iter().for_each(|publisher| self.release_fifo(publisher, driver));
     }
 }

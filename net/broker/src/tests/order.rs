@@ -3,7 +3,7 @@
 use super::nodes::Cluster;
 use super::*;
 use QoS::{AtLeastOnce, AtMostOnce};
-use bifro_core::timing::{ENDING_WAIT_MAX, LINE_WAIT_MAX, TAKEN_OVER_WAIT_MAX};
+use bifro_core::timing::{ENDING_WAIT_MAX, FIFO_WAIT_MAX, TAKEN_OVER_WAIT_MAX};
 use bifro_mqtt::packet::{Disconnect, Will};
 
 /// Keep the session for an hour.
@@ -225,7 +225,7 @@ fn a_subscribe_waits_until_qos_0_has_reached_other_nodes_but_only_so_long() {
             cluster.settle();
             assert_eq!(cluster.nodes[1].messages(watcher), ["t=1"]);
         } else {
-            node.advance(LINE_WAIT_MAX);
+            node.advance(FIFO_WAIT_MAX);
         }
         assert_eq!(cluster.nodes[0].hear(device), ["SUBACK 100 [1]"]);
         assert_eq!(cluster.nodes[0].metrics(0).order_timeouts.read(), u64::from(!is_reached));
@@ -239,9 +239,9 @@ fn a_retained_message_waits_for_its_copies_but_only_so_long() {
     cluster.subscribed(0, watcher, "lamp");
     let node = &mut cluster.nodes[0];
     node.retain(device, "lamp", "on");
-    node.advance(LINE_WAIT_MAX / 2);
+    node.advance(FIFO_WAIT_MAX / 2);
     assert!(node.hear(watcher).is_empty());
-    node.advance(LINE_WAIT_MAX / 2);
+    node.advance(FIFO_WAIT_MAX / 2);
     assert_eq!(node.messages(watcher), ["lamp=on"]);
     assert_eq!(node.metrics(0).order_timeouts.read(), 1);
 }

@@ -68,7 +68,7 @@ fn only_qos_0_leaves_a_line_while_some_ranges_are_unknown() {
 fn messages_leave_their_line_in_order_for_the_receivers_of_that_moment() {
     let mut bench = Bench::new(Matches::default());
     assert_eq!([bench.retain(), bench.publish(1, AtMostOnce)], [&["#1 retain r"][..], &[]]);
-    assert!(bench.router.watch_line(PublisherKey(1), CONN) && !bench.router.watch_line(PublisherKey(2), CONN));
+    assert!(bench.router.watch_fifo(PublisherKey(1), CONN) && !bench.router.watch_fifo(PublisherKey(2), CONN));
     bench.driver.receivers = Rc::new(on_shard(0));
     assert_eq!(bench.handle(Event::Visible(ReqId(1))), ["deliver r", "deliver m1", "resume"]);
     assert!(bench.router.is_idle());
@@ -81,14 +81,14 @@ fn a_barrier_goes_only_where_qos_0_has_just_gone_and_over_a_link_that_is_up() {
     assert_eq!(bench.handle(barrier()), NOTHING);
     bench.publish(1, AtMostOnce);
     assert_eq!([bench.handle(barrier()), bench.handle(Event::EndOfTurn)], [&["#2 node: barrier"][..], &[]]);
-    assert!(bench.router.watch_line(PublisherKey(1), CONN));
+    assert!(bench.router.watch_fifo(PublisherKey(1), CONN));
     assert_eq!(bench.reply(2, NodeReply::Done(Ok(()))), ["resume"]);
     bench.driver.link.is_up = false;
     assert_eq!(bench.handle(barrier()), NOTHING);
     bench.driver.link.is_up = true;
-    bench.wait(bifro_core::timing::LINE_WAIT_MAX);
+    bench.wait(bifro_core::timing::FIFO_WAIT_MAX);
     assert_eq!(bench.handle(barrier()), NOTHING);
-    assert!(bench.router.is_idle() && !bench.router.has_line(PublisherKey(1)));
+    assert!(bench.router.is_idle() && !bench.router.has_fifo(PublisherKey(1)));
 }
 
 #[test]
