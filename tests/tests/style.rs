@@ -45,7 +45,7 @@ const MAY_DEPEND_ON: &[(&str, &str)] = &[
     ("store/services", "core genesis mqtt raft range store"),
     (
         "cmd",
-        "access api-types broker cluster config connect control core events genesis health mqtt services store swim transport",
+        "access api-types broker cluster config control core events genesis health mqtt services store swim transport",
     ),
     ("cmd/api-types", "core"),
     ("cmd/config", "access api-types connect core events mqtt transport"),

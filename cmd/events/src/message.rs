@@ -111,19 +111,7 @@ const OPERATOR: PublisherKey = PublisherKey(0);
 
 /// A message that no client has sent, with QoS 0 and without properties.
 pub(crate) const fn bare<'a>(topic: &'a str, payload: &'a [u8]) -> MessageView<'a> {
-    MessageView {
-        topic,
-        properties: &[],
-        payload,
-        blob: None,
-        sender: &[],
-        qos: QoS::AtMostOnce,
-        retain: false,
-        is_will: false,
-        was_delayed: false,
-        expiry_at: None,
-        publisher: OPERATOR,
-    }
+    MessageView::new(topic, payload, QoS::AtMostOnce, OPERATOR)
 }
 
 /// A message of the broker itself, with QoS 0. An empty payload clears a retained message.

@@ -73,19 +73,7 @@ fn the_filter_index_agrees_with_a_list() {
 
 /// Sets the value of a topic, and returns the previous one.
 fn insert<V>(tree: &mut TopicTree<V>, topic: &str, value: V) -> Option<V> {
-    let view = MessageView {
-        topic,
-        properties: &[],
-        payload: &[],
-        blob: None,
-        sender: &[],
-        qos: QoS::AtMostOnce,
-        retain: true,
-        is_will: false,
-        was_delayed: false,
-        expiry_at: None,
-        publisher: PublisherKey(0),
-    };
+    let view = MessageView::new(topic, &[], QoS::AtMostOnce, PublisherKey(0));
     let previous = remove(tree, topic);
     tree.add(view.to_message(), value);
     previous

@@ -63,7 +63,7 @@ struct Outage {
     /// Nodes that only an earlier process has met. Their roles are unknown.
     unseen: usize,
     /// This process has never seen a leader for every range at once, and lacks the routes of some. If other nodes have
-    /// confirmed those routes, the cluster has been running without these leaders, even if a new node knows of no
+    /// attested those routes, the cluster has been running without these leaders, even if a new node knows of no
     /// failure.
     is_starting: bool,
 }
