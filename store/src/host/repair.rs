@@ -129,15 +129,17 @@ impl NodeDir {
             }
             batch.append(group, entries);
             batches.push(batch);
+            let kind = range.parts().map(|(kind, _)| kind);
             let outcome = match (is_shared, repair.has_peers, end.last > LogId::ZERO) {
                 (true, ..) => "do not vote here until their leaders have refilled them",
                 (_, true, _) => "get their retained messages from the other nodes again",
+                (.., true) if kind == Some(RangeKind::Retain) => "may have older or deleted retained messages again",
                 (.., true) => "may have lost their latest changes",
                 _ => "are empty now",
             };
-            outcomes.entry(outcome).or_default().push(range.to_string());
+            outcomes.entry((kind, outcome)).or_default().push(range.to_string());
         }
-        report.extend(outcomes.iter().map(|(outcome, ranges)| {
+        report.extend(outcomes.iter().map(|((_, outcome), ranges)| {
             let (named, more) = ranges.split_at(ranges.len().min(8));
             let more = if more.is_empty() { String::new() } else { format!(" and {} more", more.len()) };
             format!("these ranges {outcome}: {}{more}", named.join(", "))
