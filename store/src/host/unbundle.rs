@@ -1,6 +1,6 @@
 //! At a start, gives the entries in [bundles](super::bundles) back to the logs of their ranges.
 //!
-//! The bundles are deleted only after that. If the node crashes in between, the next start writes the same again.
+//! Bundles are deleted only after that, step by step. If the node crashes in between, the next start repeats one step.
 
 use super::HostError;
 use super::bundles::entries_of;
@@ -32,6 +32,10 @@ pub(super) fn unbundle(wal: &Wal, groups: Vec<RecoveredGroup>) -> Result<Vec<Rec
             let bundles = wal.read_now(group, unread.clone(), STEP_BYTES).map_err(HostError::Bundles)?;
             unread.start += bundles.len() as u64;
             write(wal, &appends(&bundles, &logs)?)?;
+            // In a write of its own: a full log refuses appends, but would still compact.
+            let mut compaction = WalBatch::default();
+            compaction.compact_to(group, unread.start);
+            write(wal, &compaction)?;
         }
         deletion.delete_group(group);
     }
@@ -68,7 +72,8 @@ fn write(wal: &Wal, batch: &WalBatch) -> Result<(), HostError> {
         match wal.write_now(vec![batch.clone()]) {
             Err(error @ WalError::NoSpace { .. }) => {
                 if !std::mem::replace(&mut has_warned, true) {
-                    tracing::warn!(%error, "the log accepts no more entries; the start waits until the disk has room");
+                    tracing::warn!(%error, "the start waits for free space, to copy recent retained messages within the log. \
+                         Free as much space as the log has, above half of the reserve");
                 }
                 std::thread::sleep(STORAGE_RETRY);
             }

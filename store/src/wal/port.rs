@@ -40,7 +40,8 @@ pub enum WalEvent {
         /// The beginning of the range asked for: at least one entry, and as many as fit the byte limit.
         result: Result<Vec<WalEntry>, WalError>,
     },
-    /// The group's old entries block the purge: checkpoint and compact it. Sent to every port in every purge round.
+    /// The group's old entries block the purge: checkpoint and compact it. Sent to every port in every purge round,
+    /// and for bundles that grow too large for the free space.
     Pinned {
         /// The group.
         group: GroupId,

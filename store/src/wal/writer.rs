@@ -43,6 +43,8 @@ pub(super) struct Writer {
     taken: Vec<Taken>,
     refused: Vec<(Arc<Mailbox>, WalEvent)>,
     merged: LogBatch,
+    /// The groups that have got bundles since their ranges were last asked for checkpoints, and the size of those.
+    bundled: (Vec<GroupId>, u64),
 }
 
 /// What merging counted.
@@ -67,7 +69,7 @@ impl Writer {
         gauge: SpaceGauge,
         spans: Spans,
     ) -> Self {
-        let (mailboxes, taken, refused) = Default::default();
+        let (mailboxes, taken, refused, bundled) = Default::default();
         Self {
             shared,
             log,
@@ -79,6 +81,7 @@ impl Writer {
             taken,
             refused,
             merged: LogBatch::default(),
+            bundled,
         }
     }
 
@@ -134,13 +137,19 @@ impl Writer {
         }
     }
 
-    fn publish_space(&self) {
+    fn publish_space(&mut self) {
         let space = self.gauge.state();
         self.shared.metrics.wal_space_free_bytes.set(self.gauge.free());
         self.shared.metrics.wal_space_short.set(u64::from(space == Space::Short));
         let spare_bytes = self.gauge.free().saturating_sub(self.shared.config.reserve_bytes);
         self.shared.spare_bytes.store(spare_bytes, std::sync::atomic::Ordering::Relaxed);
         self.shared.set_space(space);
+        // A start copies the bundles. They may fill half of the space in which it can append.
+        let (groups, bytes) = &mut self.bundled;
+        if *bytes > (spare_bytes + self.shared.config.reserve_bytes / 2) / 2 {
+            groups.drain(..).for_each(|group| self.shared.notify_all(&WalEvent::Pinned { group }));
+            *bytes = 0;
+        }
     }
 
     /// Writes what was taken, syncs, reports.
@@ -202,9 +211,14 @@ impl Writer {
                     (Some((group, from, error)), _) => {
                         self.refused.push((mailbox.clone(), WalEvent::Refused { group, from, error }));
                     }
-                    (None, Operation::Append { entries, bytes, .. }) => {
+                    (None, Operation::Append { group, entries, bytes }) => {
                         counted.entries += entries.len() as u64;
                         counted.entry_bytes += bytes;
+                        if group.has_bundles() {
+                            let (groups, bundle_bytes) = &mut self.bundled;
+                            groups.extend((!groups.contains(group)).then_some(group));
+                            *bundle_bytes += *bytes as u64;
+                        }
                     }
                     (None, _) => {}
                 }

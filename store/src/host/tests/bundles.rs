@@ -1,7 +1,10 @@
 //! Ranges without Raft share the entries of the log, and get their own back at the next start.
 
 use super::*;
+use crate::data_dir::DataDir;
 use crate::harm::Harm;
+use crate::host::unbundle::unbundle;
+use crate::wal::Wal;
 use bifro_core::ids::ShardId;
 use std::path::Path;
 
@@ -119,6 +122,43 @@ fn bundles_that_find_no_space_are_written_later_and_a_start_waits_for_space_too(
         free.store(u64::MAX, Ordering::SeqCst);
         assert_eq!(start.join().expect("it starts"), [2, 1]);
     });
+}
+
+#[test]
+fn bundles_leave_the_space_that_a_start_needs_to_copy_them() {
+    let (dir, (mut settings, free)) = (tempfile::tempdir().expect("a directory"), with_space());
+    (settings.wal.reserve_bytes, settings.space.buffer_bytes) = (40_000, usize::MAX);
+    free.store(100_000, Ordering::SeqCst);
+    let mut rig = Rig::bundled(&dir, settings, 0);
+    // 80,000 bytes are free above half of the reserve.
+    rig.store(A, 0, 15_000);
+    assert_eq!(rig.bundles(), 1);
+    rig.store(B, 0, 30_000);
+    rig.turn_until(|rig| rig.bundles() == 0);
+    assert_eq!(rig.keys(), [1, 1]);
+}
+
+#[test]
+fn a_start_that_is_interrupted_keeps_what_it_has_copied() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let mut rig = Rig::bundled(&dir, config(), 0);
+    (0..10).for_each(|key| rig.store([A, B][key as usize % 2], key, 300));
+    drop(rig);
+    // The first steps are written, and then the disk fails.
+    let (mut settings, syncs) = (config(), AtomicU64::new(0));
+    settings.wal.sync_probe = Some(Arc::new(move || match syncs.fetch_add(1, Ordering::SeqCst) {
+        0..10 => Ok(()),
+        _ => Err(std::io::Error::other("the disk fails")),
+    }));
+    let data = DataDir::open(dir.path()).expect("usable");
+    let open = |config| Wal::open(&data, config, Arc::new(|_| {})).expect("it opens");
+    let (wal, groups) = open(settings.wal);
+    assert!(unbundle(&wal, groups).is_err());
+    drop(wal);
+    let left = open(config().wal).1.into_iter().find(|found| found.group.has_bundles()).expect("some are left").entries;
+    assert!(left.start > 1 && left.end == 11, "{left:?}");
+    drop(data);
+    assert_eq!(Rig::open(&dir, config()).keys(), [5, 5]);
 }
 
 #[test]
