@@ -3,9 +3,9 @@
 
 use super::error::KvError;
 use crate::wal::{free_bytes, is_full};
-use rustix::fs::{FallocateFlags, fallocate};
 use std::fs::OpenOptions;
 use std::io;
+use std::os::fd::AsRawFd;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
@@ -38,7 +38,12 @@ fn take(dir: &Path, bytes: u64) -> io::Result<()> {
         Err(error) if !is_full(&error) => return Ok(()),
         file => file?,
     };
-    let taken = fallocate(&file, FallocateFlags::empty(), 0, bytes).map_err(io::Error::from);
+    // Through libc, where the storage torture injects faults.
+    // SAFETY: the descriptor is the file's, which is open until after the call.
+    let taken = match unsafe { libc::fallocate(file.as_raw_fd(), 0, 0, i64::try_from(bytes).unwrap_or(i64::MAX)) } {
+        0 => Ok(()),
+        _ => Err(io::Error::last_os_error()),
+    };
     taken.or_else(|error| if is_full(&error) { Err(error) } else { Ok(()) })
 }
 

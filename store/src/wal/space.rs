@@ -11,8 +11,10 @@
 
 use super::config::{SpaceProbe, WalConfig};
 use super::error::WalError;
-use rustix::fs::statvfs;
+use std::ffi::CString;
 use std::io;
+use std::mem::MaybeUninit;
+use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
 /// Whether new proposals are accepted.
@@ -29,7 +31,7 @@ pub enum Space {
 /// # Errors
 /// An I/O error.
 pub fn free_bytes(dir: &Path) -> io::Result<u64> {
-    Ok(statvfs(dir).map(|figures| figures.f_bavail.saturating_mul(figures.f_frsize))?)
+    figures(dir).map(|figures| figures.f_bavail.saturating_mul(figures.f_frsize))
 }
 
 /// Bytes that the file system of `dir` has altogether.
@@ -37,7 +39,19 @@ pub fn free_bytes(dir: &Path) -> io::Result<u64> {
 /// # Errors
 /// An I/O error.
 pub fn disk_bytes(dir: &Path) -> io::Result<u64> {
-    Ok(statvfs(dir).map(|figures| figures.f_blocks.saturating_mul(figures.f_frsize))?)
+    figures(dir).map(|figures| figures.f_blocks.saturating_mul(figures.f_frsize))
+}
+
+/// Asks through libc, where the storage torture injects faults.
+fn figures(dir: &Path) -> io::Result<libc::statvfs> {
+    let path = CString::new(dir.as_os_str().as_bytes())?;
+    let mut figures = MaybeUninit::<libc::statvfs>::uninit();
+    // SAFETY: the path is a C string, and the system fills the figures it is given room for.
+    if unsafe { libc::statvfs(path.as_ptr(), figures.as_mut_ptr()) } != 0 {
+        return Err(io::Error::last_os_error());
+    }
+    // SAFETY: the call succeeded, so the figures are there.
+    Ok(unsafe { figures.assume_init() })
 }
 
 /// The writer's estimate of free space: refreshed periodically, and reduced by its writes in between.
