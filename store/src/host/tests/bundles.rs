@@ -134,7 +134,8 @@ fn bundles_leave_the_space_that_a_start_needs_to_copy_them() {
     rig.store(A, 0, 15_000);
     assert_eq!(rig.bundles(), 1);
     rig.store(B, 0, 30_000);
-    rig.turn_until(|rig| rig.bundles() == 0);
+    // The request for checkpoints can arrive before the second bundle is applied.
+    rig.turn_until(|rig| rig.bundles() < 2);
     assert_eq!(rig.keys(), [1, 1]);
 }
 
