@@ -13,7 +13,8 @@ mod lines;
 mod tests;
 
 use crate::auth::LoadError;
-use crate::{disk, lock};
+use crate::disk;
+use crate::lock;
 use lines::{FORMAT, Reading};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
