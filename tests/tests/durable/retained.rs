@@ -41,6 +41,24 @@ fn values_that_follow_each_other_share_a_sync() {
 }
 
 #[test]
+fn the_values_of_all_ranges_share_an_entry_of_the_log() {
+    const ENTRIES: &str = "bifro_wal_appended_entries_total";
+    let broker = Broker::start(1, "[store]\nranges = 256\n");
+    let mut client = Client::connect(broker.tcp(), V5, "sensor");
+    let acknowledged = |client: &mut Client| {
+        client.publish("last", b"1", AtLeastOnce, true);
+        assert!(matches!(client.recv().packet(), Packet::PubAck(_)));
+        broker.metric(ENTRIES)
+    };
+    let (before, began) = (acknowledged(&mut client), Instant::now());
+    (0..200).for_each(|n| _ = client.publish(&format!("state/{n}"), b"on", AtMostOnce, true));
+    broker.wait_for_metric(ENTRIES, |entries| entries > before);
+    let (entries, intervals) =
+        (acknowledged(&mut client) - before, began.elapsed().div_duration_f64(RETAINED_POSTPONED_MAX));
+    assert!(entries <= intervals + 2.0, "{entries} entries in {intervals} intervals");
+}
+
+#[test]
 fn a_planned_stop_keeps_the_last_value() {
     let (broker, mut client) = start();
     report(&mut client, "last");

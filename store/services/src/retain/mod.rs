@@ -67,6 +67,8 @@ pub(crate) struct RetainService {
     budget: SearchBudget,
     paging: Paging,
     conversion: Conversion,
+    /// When the postponed changes of all ranges are written.
+    flush_at: Option<Instant>,
     searches: Searches,
     replication: Replication,
     lookups: Lookups,
@@ -94,6 +96,7 @@ impl RetainService {
             budget: SearchBudget::default(),
             paging: Paging::default(),
             conversion: Conversion::default(),
+            flush_at: None,
             searches: Searches::default(),
             replication: Replication::default(),
             lookups: Lookups::default(),

@@ -133,6 +133,10 @@ impl RetainService {
 
     pub(crate) fn handle_timeout(&mut self, cx: &mut Context, now: Instant) {
         self.convert(cx, now);
+        // A turn serves the timers of only a few ranges, and the next turn would cost another sync.
+        if self.flush_at.take_if(|at| *at <= now).is_some() {
+            self.ranges.hasten();
+        }
         for range in self.ranges.due(now) {
             self.read(cx, now, range, |table, effects| table.handle_timeout(now, effects));
         }
@@ -281,7 +285,7 @@ impl RetainService {
         let may_wait = may_wait && !matches!(self.effects.last(), Some(RetainEffect::Changed { .. }));
         match range.machine.changes() {
             Some(changes) if may_wait && changes.len() < POSTPONED_BYTES_MAX && !changes.requires_blobs() => {
-                changes.postpone(now.next_tick(RETAINED_POSTPONED_MAX));
+                changes.postpone(*self.flush_at.insert(now.next_tick(RETAINED_POSTPONED_MAX)));
             }
             // The call may have changed nothing, because of a change that is only postponed.
             Some(changes) => changes.hasten(),
