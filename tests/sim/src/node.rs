@@ -229,9 +229,11 @@ impl Node {
             }
             Input::Piece { range, life, to } if self.lives(range, life) => {
                 let group = self.running().multi.input(range).expect("it lives");
-                if group.backlog(to).is_some() {
+                if let Some(backlog) = group.backlog(to) {
+                    // A piece may have one entry. A long backlog must still be sent in the time that healing may take.
+                    let is_long = group.last().index.0 > backlog.sent.0 + 500;
                     group.send_piece(now, to, 1 << (8 + world.rng.below(12)));
-                    let delay = within(&mut world.rng, Duration::from_millis(20));
+                    let delay = within(&mut world.rng, Duration::from_millis(if is_long { 2 } else { 20 }));
                     self.later(world, delay, input);
                 }
             }
