@@ -124,6 +124,11 @@ impl RangeId {
         let nth = u16::try_from(self.0 & 0xffff_ffff).ok()?;
         Some((kind, RangeIdx(nth)))
     }
+
+    /// Whether each node has its own copy, which Raft does not replicate.
+    pub const fn is_local(self) -> bool {
+        self.0 >> 32 == RangeKind::Retain as u64
+    }
 }
 
 impl fmt::Display for RangeId {

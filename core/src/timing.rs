@@ -152,7 +152,7 @@ pub const GATHERED_MAX: Duration = Duration::from_millis(2);
 pub const CHANGES_POSTPONED_MAX: Duration = Duration::from_millis(100);
 
 /// The same for a retained message with QoS 0. More syncs would wear out the flash memory of a small machine.
-pub const RETAINED_POSTPONED_MAX: Duration = Duration::from_secs(4);
+pub const RETAINED_POSTPONED_MAX: Duration = Duration::from_secs(3);
 
 /// An append that found no space, or a checkpoint that failed, is retried after this time.
 pub const STORAGE_RETRY: Duration = Duration::from_millis(200);

@@ -1,22 +1,23 @@
 //! Ranges that are never replicated need no Raft. Their entries of one turn share one entry of the log, a *bundle*.
 //!
 //! Each range keeps its own indexes, checkpoints and log start, as if it had written its entries itself. So the next
-//! start can [give them back](super::unbundle) to it, whatever the number of shards is then.
+//! start can [replay](super::inherited) them, whatever the number of shards is then.
 //!
 //! A bundle is a series of entries, each as its range, its index, its length in four bytes, and its usual encoding.
 
 use super::entry::{Reader, read_meta, write_entry};
+use super::inherited::Claim;
 use super::log::Log;
 use super::range::HostedRange;
 use super::shard::{Host, JOINED_BYTES};
-use crate::data_dir::BUNDLES_FORMAT;
 use crate::wal::{GroupId, Token, WalEntry};
-use bifro_core::ids::{RangeId, ShardId};
+use bifro_core::ids::RangeId;
 use bifro_core::range_map::RangeMap;
 use bifro_core::time::Instant;
 use bifro_core::timing::STORAGE_RETRY;
 use bifro_raft::{Entry, EntryKind, Index, LogId};
 use std::collections::VecDeque;
+use std::sync::Arc;
 
 /// While this many bytes are not durable, further changes wait in their ranges. There they count as memory.
 const UNAPPLIED_BYTES_MAX: usize = 8 << 20;
@@ -65,12 +66,14 @@ pub(super) struct Bundles {
     unapplied_bytes: usize,
     /// When the bundles are written again that the log has refused.
     pub(super) retry_at: Option<Instant>,
+    /// Claims that end when the new start of their range's log is durable.
+    ending: VecDeque<(Token, Claim)>,
 }
 
 impl Bundles {
-    pub(super) fn new(shard: ShardId) -> Self {
-        let (group, open) = (GroupId::of_bundles(shard.0), Bundle { index: 1, ..Bundle::default() });
-        Self { group, open, unapplied: VecDeque::new(), unapplied_bytes: 0, retry_at: None }
+    pub(super) fn new(group: GroupId) -> Self {
+        let (open, (unapplied, ending)) = (Bundle { index: 1, ..Bundle::default() }, Default::default());
+        Self { group, open, unapplied, unapplied_bytes: 0, retry_at: None, ending }
     }
 
     /// Hands the open bundle to the log, unless that refuses earlier ones.
@@ -104,21 +107,6 @@ impl Bundles {
 }
 
 impl Host {
-    /// From now on, these ranges write bundles, if the format allows it. Call it once, after [`Host::recover`]. They
-    /// must never get another member.
-    pub fn begin_bundles(&mut self, shard: ShardId, ranges: impl IntoIterator<Item = RangeId>) {
-        if self.format() < BUNDLES_FORMAT {
-            return;
-        }
-        self.bundles = Bundles::new(shard);
-        for id in ranges {
-            if let Some(range) = self.ranges.get_mut(&id).filter(|range| range.leadership().is_some()) {
-                range.bundles = Some(Needed::new());
-                self.multi.remove(id);
-            }
-        }
-    }
-
     /// Adds the recorded changes of a range to the open bundle.
     pub(super) fn bundle(&mut self, now: Instant, id: RangeId) {
         let Some(range) = self.ranges.get_mut(&id).filter(|range| range.bundles.is_some()) else { return };
@@ -126,10 +114,12 @@ impl Host {
         while self.bundles.unapplied_bytes < UNAPPLIED_BYTES_MAX
             && let Some(changes) = range.next_proposal(JOINED_BYTES, blocked)
         {
-            let at = LogId { index: range.last_proposed().next(), ..range.applied_id() };
+            let at = LogId { term: range.hard_state.term, index: range.last_proposed().next() };
             let gate = range.proposed(at.index);
             self.blobs.note_proposed(id, gate, at.index);
-            self.write_time.note_proposed(now, id, gate);
+            if !self.log.port.is_relaxed() {
+                self.write_time.note_proposed(now, id, gate);
+            }
             self.bundles.unapplied_bytes += changes.len();
             self.bundles.open.bytes += changes.len();
             self.bundles.open.entries.push((id, Entry { id: at, kind: EntryKind::Data(changes) }));
@@ -140,8 +130,13 @@ impl Host {
         self.unproposed.extend((range.waiting_bytes() > 0).then_some(id));
     }
 
-    /// Applies the bundles that are durable.
+    /// Applies the bundles that are durable, and deletes the old groups whose last claim has ended.
     pub(super) fn apply_bundles(&mut self, now: Instant, durable: Token) {
+        while let Some((_, claim)) = self.bundles.ending.pop_front_if(|(token, _)| *token <= durable) {
+            if let Some(unclaimed) = Arc::into_inner(claim.bundles) {
+                self.log.drop_group(unclaimed.group);
+            }
+        }
         let is_durable = |it: &mut Bundle| it.token.is_some_and(|token| token <= durable);
         while let Some(bundle) = self.bundles.unapplied.pop_front_if(is_durable) {
             self.bundles.unapplied_bytes -= bundle.bytes;
@@ -163,17 +158,23 @@ impl Host {
         needed.retain(|(index, _)| *index > checkpoint.last.index);
         // Both steps are in one batch. So the bundles always have what follows the start of each range's log.
         self.log.compact(id, checkpoint.last, &range.hard_state);
+        let ended = range.claims.extract_if(.., |claim| claim.last <= checkpoint.last.index);
+        self.bundles.ending.extend(ended.map(|claim| (self.log.last_token(), claim)));
         self.log.drop_before(self.bundles.group, self.bundles.first_needed(&self.ranges));
     }
 
-    /// The log needs the space of old bundles, so their ranges must write checkpoints.
-    pub(super) fn unpin_bundles(&mut self) {
+    /// The log needs the space of the bundles in `group`, so their ranges must write checkpoints.
+    pub(super) fn unpin_bundles(&mut self, group: GroupId) {
+        let is_own = group == self.bundles.group;
         for (id, range) in self.ranges.iter_mut() {
-            if range.bundles.as_ref().is_some_and(|needed| !needed.is_empty()) {
+            let has_claim = range.claims.iter().any(|claim| claim.bundles.group == group);
+            if has_claim || is_own && range.bundles.as_ref().is_some_and(|needed| !needed.is_empty()) {
                 range.is_pinning = true;
                 self.checkpoints.consider(id);
             }
         }
-        self.log.drop_before(self.bundles.group, self.bundles.first_needed(&self.ranges));
+        if is_own {
+            self.log.drop_before(group, self.bundles.first_needed(&self.ranges));
+        }
     }
 }

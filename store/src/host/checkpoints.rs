@@ -120,7 +120,8 @@ impl Checkpoints {
     fn advance_round(&mut self, now: Instant, ranges: &mut RangeMap<HostedRange>, space: Space) {
         let after = self.round.at.map(|(id, _)| id);
         let skips_quiet = space != Space::Short && self.rounds % ROUNDS_PER_QUIET != ROUNDS_PER_QUIET - 1;
-        let is_skipped = |range: &HostedRange| range.is_rested() || skips_quiet && range.is_quiet();
+        // A claim keeps the bundles of many ranges, however little its own range has changed.
+        let is_skipped = |it: &HostedRange| it.claims.is_empty() && (it.is_rested() || skips_quiet && it.is_quiet());
         let next = ranges.iter_mut().find(|(id, range)| Some(*id) > after && !is_skipped(range));
         if let Some((id, range)) = next {
             range.is_reclaim_due = true;

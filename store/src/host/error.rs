@@ -82,7 +82,7 @@ pub enum HostError {
         /// The cause.
         source: WalError,
     },
-    /// The entries that ranges share cannot be given back to them.
+    /// The entries that ranges share cannot be read.
     #[error("the log of the retained messages cannot be read: {0}; {SALVAGE_ADVICE}")]
     Bundles(#[source] WalError),
     /// The key-value base has failed.

@@ -96,13 +96,13 @@ impl Log {
             LogWrite::Restart { start, entries } => {
                 // Conflicting entries after `start` must go too. Deleting the group also deletes its records.
                 self.batch.delete_group(group);
-                self.batch.put_record(group, Record::HARD_STATE, write_hard_state(state));
+                self.put_hard_state(id, state);
                 self.batch.put_record(group, LOG_START, write_log_id(Vec::new(), *start));
                 return self.batch.append(group, entries.iter().map(to_wal).collect());
             }
         }
         if is_new {
-            self.batch.put_record(group, Record::HARD_STATE, write_hard_state(state));
+            self.put_hard_state(id, state);
         }
     }
 
@@ -117,12 +117,21 @@ impl Log {
         self.batch.compact_to(group, first_kept);
     }
 
+    /// Drops all entries and records of a group.
+    pub(super) fn drop_group(&mut self, group: GroupId) {
+        self.batch.delete_group(group);
+    }
+
+    pub(super) fn put_hard_state(&mut self, id: RangeId, state: &HardState) {
+        self.batch.put_record(GroupId(id.0), Record::HARD_STATE, write_hard_state(state));
+    }
+
     /// Makes the log of a range begin after `start`.
     pub(super) fn compact(&mut self, id: RangeId, start: LogId, state: &HardState) {
         self.drop_before(GroupId(id.0), start.index.0 + 1);
         self.batch.put_record(GroupId(id.0), LOG_START, write_log_id(Vec::new(), start));
         // Rewrite the hard state, or it would keep its old log file alive.
-        self.batch.put_record(GroupId(id.0), Record::HARD_STATE, write_hard_state(state));
+        self.put_hard_state(id, state);
     }
 
     /// Replaces the log of a range with a tombstone.
@@ -130,7 +139,7 @@ impl Log {
         self.refused.remove(&id);
         self.fetches.retain(|_, (fetching, _)| *fetching != id);
         self.batch.delete_group(GroupId(id.0));
-        self.batch.put_record(GroupId(id.0), Record::HARD_STATE, write_hard_state(tombstone));
+        self.put_hard_state(id, tombstone);
         self.writes.push(Written::Removal(id));
     }
 
@@ -153,6 +162,9 @@ impl Log {
     pub(super) fn submit(&mut self, now: Instant) {
         if self.batch.is_empty() {
             return;
+        }
+        if !self.writes.is_empty() {
+            self.port.hurry();
         }
         match self.port.submit(std::mem::take(&mut self.batch)) {
             Ok(token) => {
@@ -198,6 +210,20 @@ impl Log {
 }
 
 impl Host {
+    /// Nobody waits for the changes of local ranges, so the log may wait for those of other shards. That ends with
+    /// the next sync, with [`Self::hurry`], or with a write of Raft.
+    pub fn relax(&self) {
+        if self.log.submitted.is_empty() {
+            self.log.port.relax();
+        }
+    }
+
+    /// Somebody waits for a change of a local range.
+    #[inline]
+    pub fn hurry(&self) {
+        self.log.port.hurry();
+    }
+
     /// Handles what the log has completed.
     pub(super) fn poll_log(&mut self, now: Instant) {
         self.log.port.poll(&mut self.log.events);
@@ -219,6 +245,7 @@ impl Host {
                     }
                 }
                 self.apply_bundles(now, token);
+                self.hurry();
             }
             WalEvent::Refused { group, from, error } if group == self.bundles.group => {
                 self.bundles.handle_refused(now, from);
@@ -233,7 +260,7 @@ impl Host {
                 self.log.refused.insert(id);
                 self.log.note_refusal(now, &error);
             }
-            WalEvent::Pinned { group } if group == self.bundles.group => self.unpin_bundles(),
+            WalEvent::Pinned { group } if group.has_bundles() => self.unpin_bundles(group),
             WalEvent::Pinned { group } => {
                 let id = RangeId(group.0);
                 let Some(range) = self.ranges.get_mut(&id) else { return };

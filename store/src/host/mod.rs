@@ -43,6 +43,7 @@ mod error;
 pub mod frame;
 mod genesis;
 mod incoming;
+mod inherited;
 mod load;
 mod log;
 mod marking;
@@ -65,7 +66,6 @@ mod standby;
 #[cfg(test)]
 mod tests;
 mod throttle;
-mod unbundle;
 mod unused;
 mod write_time;
 
@@ -87,12 +87,11 @@ use crate::aside::Aside;
 use crate::blobs::{BlobFiles, BlobStore};
 use crate::fatal::Fatal;
 use crate::kv::{FjallBase, FjallConfig, KvEngine, SpaceLimits};
-use crate::wal::{GroupId, RecoveredGroup, Wal, WalConfig, WalEntry};
-use bifro_core::ids::RangeId;
+use crate::wal::{Wal, WalConfig};
 use bifro_core::timing::{SNAPSHOT_IDLE_TIMEOUT, STORAGE_RETRY};
 use bifro_genesis::ClusterGenesis;
-use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use inherited::Inherited;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 /// The configuration of a node's storage.
@@ -145,8 +144,8 @@ pub struct Node {
     space: SpaceLimits,
     replication: Replication,
     ignores_summaries: bool,
-    /// The groups recovered from the log at startup, with their first entries. Each host takes out its own.
-    recovered: Mutex<HashMap<GroupId, (RecoveredGroup, Vec<WalEntry>)>>,
+    /// Each host takes out its own part.
+    inherited: Mutex<Inherited>,
     cells: Arc<StorageCells>,
     blobs: BlobStore,
     kv: KvEngine,
@@ -202,11 +201,11 @@ impl Node {
         }
         // Nothing is changed before both the base and the log are known to be intact.
         let inspected = FjallBase::inspect(&dir.data)?;
-        let (wal, groups) = Wal::open(&dir.data, config.wal.clone(), fatal.clone())?;
+        let (wal, mut groups) = Wal::open(&dir.data, config.wal.clone(), fatal.clone())?;
         if inspected.is_none() && !groups.is_empty() {
             return Err(HostError::Damage(format!("{} is damaged: it is missing", data.join("kv").display())));
         }
-        let groups = unbundle::unbundle(&wal, groups)?;
+        let mut inherited = Inherited::find(&wal, &mut groups)?;
         let committers = config.kv.committers;
         let (base, mut replayed) = std::thread::scope(|scope| {
             let replay = scope.spawn(|| wal.replay(&dir.data, &groups));
@@ -222,15 +221,14 @@ impl Node {
             .map(Arc::new)
             .map_err(|source| HostError::Blobs { path: data.join("blobs"), source })?;
         let blobs = BlobStore::on_threads(blob_files.clone()).map_err(HostError::Threads)?;
-        let recovered = groups.into_iter().map(|group| {
-            let entries = replayed.remove(&group.group).unwrap_or_default();
-            (group.group, (group, entries))
-        });
-        let (cells, recovered) =
-            (Arc::new(StorageCells::new(wal.metrics(), dir.data.format.clone())), Mutex::new(recovered.collect()));
+        for found in groups {
+            inherited.logs.insert(found.group, (replayed.remove(&found.group).unwrap_or_default(), found));
+        }
+        let (cells, inherited) =
+            (Arc::new(StorageCells::new(wal.metrics(), dir.data.format.clone())), Mutex::new(inherited));
         let (space, replication) = (config.space, config.replication);
         let (scan, files, dir, ignores_summaries) = (None, Some((base, blob_files)), None, false);
-        Ok(Self { scan, files, blobs, genesis, space, replication, ignores_summaries, recovered, cells, kv, wal, dir })
+        Ok(Self { scan, files, blobs, genesis, space, replication, ignores_summaries, inherited, cells, kv, wal, dir })
     }
 
     /// Treats the summaries of queues as release 0.3 does, so that the next leader must migrate its ranges. For the
@@ -268,7 +266,7 @@ impl Node {
         since.elapsed()
     }
 
-    fn take_recovered(&self, range: RangeId) -> Option<(RecoveredGroup, Vec<WalEntry>)> {
-        self.recovered.lock().unwrap_or_else(PoisonError::into_inner).remove(&GroupId(range.0))
+    fn inherited(&self) -> MutexGuard<'_, Inherited> {
+        self.inherited.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

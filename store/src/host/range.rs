@@ -3,6 +3,7 @@
 use super::bundles::Needed;
 use super::entry::write_meta;
 use super::incoming::Incoming;
+use super::inherited::Claim;
 use super::load::Load;
 use super::offers::Offers;
 use super::standby::Standby;
@@ -74,6 +75,7 @@ pub(super) struct HostedRange {
     pub(super) refused: Option<RefusedAppend>,
     /// Set if it writes bundles, and so has no Raft group.
     pub(super) bundles: Option<Needed>,
+    pub(super) claims: Vec<Claim>,
     /// The earliest time to retry a failed checkpoint.
     pub(super) checkpoint_at: Instant,
     /// The log asks for a checkpoint.
@@ -114,6 +116,7 @@ impl HostedRange {
             leaderships_left,
             refused: None,
             bundles: None,
+            claims: Vec::new(),
             checkpoint_at: Instant::default(),
             is_pinning: false,
             is_reclaim_due: false,

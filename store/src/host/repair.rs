@@ -9,15 +9,15 @@
 //!
 //! A crash at any step leaves `damaged/repairing`, and the next repair continues.
 
-use super::entry::{LOG_START, from_wal, read_log_id, read_meta, write_hard_state, write_log_id};
-use super::unbundle::unbundle_remains;
+use super::entry::{LOG_START, from_wal, read_log_id, read_meta, to_wal, write_hard_state, write_log_id};
+use super::inherited::unbundle_remains;
 use super::{HostError, NodeDir, StoreConfig};
 use crate::aside::{self, Aside};
 use crate::fatal::Fatal;
 use crate::kv::{FjallBase, KvBase, Mending, SpaceId, SpaceState};
 use crate::wal::{GroupId, Record, RecoveredGroup, Remains, WITNESS, Wal, WalBatch, WalConfig, WalEntry};
 use bifro_core::ids::{RangeId, RangeKind};
-use bifro_raft::{EntryKind, HardState, LogId, SnapshotMeta, Term};
+use bifro_raft::{Entry, EntryKind, HardState, LogId, SnapshotMeta, Term};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::PathBuf;
@@ -118,7 +118,12 @@ impl NodeDir {
         for &range in BTreeSet::from_iter(harmed) {
             let (group, checkpoint) = (GroupId(range.0), checkpoints.get(&range).cloned().unwrap_or_default());
             let found = remains.entries.remove(&group).filter(|_| !repair.discarded.contains(&range));
-            let (entries, end) = continuation(&checkpoint, found.unwrap_or_default(), repair.is_shared(range));
+            let (mut entries, end) = continuation(&checkpoint, found.unwrap_or_default(), repair.is_shared(range));
+            if range.is_local() {
+                // Old bundles may stay in the log. Behind an entry of the new term, the next repair ignores them.
+                let id = LogId { term: fenced.term, index: end.last.index.next() };
+                entries.push(to_wal(&Entry { id, kind: EntryKind::Noop }));
+            }
             let is_shared = repair.is_shared(range) || end.membership.members().iter().any(|node| *node != self.node());
             let state = if is_shared { fenced } else { HardState { removed: LogId::ZERO, ..fenced } };
             let mut batch = WalBatch::default();
@@ -135,7 +140,7 @@ impl NodeDir {
                 (_, true, _) => "get their retained messages from the other nodes again",
                 (.., true) if kind == Some(RangeKind::Retain) => "may have older or deleted retained messages again",
                 (.., true) => "may have lost their latest changes",
-                _ => "are empty now",
+                _ => "are empty now, or were never used",
             };
             outcomes.entry((kind, outcome)).or_default().push(range.to_string());
         }
@@ -151,7 +156,7 @@ impl NodeDir {
 impl Repair {
     /// The stored membership cannot decide this: the entries that added other members may be among the lost ones.
     fn is_shared(&self, range: RangeId) -> bool {
-        self.has_peers && !matches!(range.parts(), Some((RangeKind::Retain, _)))
+        self.has_peers && !range.is_local()
     }
 }
 
@@ -199,9 +204,7 @@ fn continuation(
 
 #[cfg(test)]
 mod tests {
-    use super::super::entry::to_wal;
     use super::*;
-    use bifro_raft::Entry;
 
     /// The last index that is kept of entries with these terms, indexes and holes before them.
     fn kept(found: &[(u64, u64, usize)], has_rivals: bool) -> u64 {

@@ -19,14 +19,14 @@ impl Host {
 }
 
 fn report_of_bundled(id: RangeId, node: NodeId, range: &HostedRange) -> ReplicaReport {
-    let LogId { term: Term(term), index: Index(applied) } = range.applied_id();
+    let LogId { term: Term(last_term), index: Index(applied) } = range.applied_id();
     ReplicaReport {
         range: id,
         node,
         leader: Some(node),
         leaderless_ms: 0,
-        term,
-        last_term: term,
+        term: range.hard_state.term.0,
+        last_term,
         last_index: applied,
         committed: applied,
         applied,

@@ -10,11 +10,13 @@
 //! [`effective_log_start`] and [`replace_lost_hard_state`].
 
 use super::blobs::pins_of;
+use super::bundles::Needed;
+use super::change::Change;
 use super::entry::{LOG_START, from_wal, read_hard_state, read_log_id, read_meta};
 use super::error::HostError;
 use super::range::{HostedRange, LEADERSHIPS_MAX};
-use super::{Genesis, Node};
-use crate::kv::KvSpace;
+use super::{Genesis, Host, Node};
+use crate::kv::{KvSpace, SpaceId};
 use crate::wal::{GroupId, Record, RecoveredGroup, WalEntry};
 use bifro_core::blob::BlobId;
 use bifro_core::ids::{NodeId, RangeId};
@@ -23,6 +25,7 @@ use bifro_core::time::Instant;
 use bifro_raft::{
     Config, Entry, Group, HardState, Identity, Index, LogId, Membership, RestoreError, Restored, SnapshotMeta, Term,
 };
+use std::cmp::Ordering;
 use std::collections::VecDeque;
 use std::ops::Range;
 
@@ -46,6 +49,81 @@ pub(super) struct Replica {
     pub(super) pins: Vec<(Index, BlobId)>,
 }
 
+/// What the log and the base have of a range.
+struct Stored {
+    checkpoint: SnapshotMeta,
+    hard_state: HardState,
+    log_start: Option<LogId>,
+    held: Range<u64>,
+    /// The first entries.
+    page: VecDeque<WalEntry>,
+}
+
+impl Stored {
+    fn take(node: &Node, range: RangeId, founders: &Membership, space: &KvSpace) -> Result<Self, HostError> {
+        let (page, recovered) = node.inherited().logs.remove(&GroupId(range.0)).unzip();
+        let checkpoint = checkpoint_of(range, space, founders)?;
+        let (hard_state, log_start) =
+            recovered.as_ref().map_or(Ok(Default::default()), |found| records_of(range, found))?;
+        let (held, page) = (recovered.map_or(0..0, |found| found.entries), page.unwrap_or_default().into());
+        Ok(Self { checkpoint, hard_state, log_start, held, page })
+    }
+}
+
+impl Host {
+    /// Restores the ranges that write [bundles](super::bundles), and leads them. No other node has a say, so all their
+    /// entries are committed and their term continues.
+    pub(super) fn restore_local(
+        &mut self,
+        node: &Node,
+        ranges: Vec<(RangeId, Membership)>,
+        now: Instant,
+    ) -> Result<(), HostError> {
+        let mut log_starts = Vec::new();
+        for (id, founders) in ranges {
+            let space = self.kv.open(SpaceId(id.0))?;
+            let Stored { checkpoint, hard_state, log_start, held, page } = Stored::take(node, id, &founders, &space)?;
+            let mut range = HostedRange::new(space, checkpoint, hard_state, LEADERSHIPS_MAX);
+            range.bundles = Some(Needed::new());
+            self.ranges.insert(id, range);
+            // An earlier release or a repair has written these.
+            let mut entries = Entries { node, range: id, next: held.start, end: held.end, page, error: None };
+            if let Some(first_kept) = entries.skip_obsolete(log_start.unwrap_or_default()) {
+                self.log.drop_before(GroupId(id.0), first_kept);
+            }
+            (&mut entries).try_for_each(|entry| self.replay_entry(now, id, entry))?;
+            entries.error.map_or(Ok(()), Err)?;
+            log_starts.push((id, log_start.unwrap_or_default().index));
+        }
+        let claims = node.inherited().take_claims(|id| self.ranges.get(&id).is_some());
+        self.replay_bundles(now, &node.wal, claims)?;
+        for (id, log_start) in log_starts {
+            let Some(range) = self.ranges.get_mut(&id) else { continue };
+            // Only a new or a lost record changes. A higher term would disown the bundles.
+            let term = range.hard_state.term.max(range.applied_id().term).max(Term(1));
+            if std::mem::replace(&mut range.hard_state.term, term) < term {
+                self.log.put_hard_state(id, &range.hard_state);
+            }
+            range.begin_leadership(term);
+            self.changes.push(Change::Leads { range: id, term });
+            if log_start.0 < range.space.checkpointed() {
+                self.compact_bundles(id);
+            }
+        }
+        Ok(())
+    }
+
+    /// Applies an entry of a local range at the start, unless the range has it already.
+    pub(super) fn replay_entry(&mut self, now: Instant, range: RangeId, entry: Entry) -> Result<(), HostError> {
+        match entry.id.index.cmp(&self.ranges[&range].applied_id().index.next()) {
+            Ordering::Less => {}
+            Ordering::Equal => self.apply(now, range, &[entry]),
+            Ordering::Greater => return Err(HostError::Damaged { range, what: "the log" }),
+        }
+        Ok(())
+    }
+}
+
 /// Restores a replica. `founders` is the initial membership, which applies until the first checkpoint.
 pub(super) fn restore(
     node: &Node,
@@ -56,11 +134,8 @@ pub(super) fn restore(
     now: Instant,
 ) -> Result<Found, HostError> {
     let genesis = node.genesis();
-    let (recovered, mut first_entries) = node.take_recovered(range).unzip();
-    let checkpoint = checkpoint_of(range, &space, &founders)?;
-    let (mut hard_state, log_start) =
-        recovered.as_ref().map_or(Ok(Default::default()), |found| records_of(range, found))?;
-    let held = recovered.map_or(0..0, |found| found.entries);
+    let Stored { checkpoint, mut hard_state, log_start, held, mut page } =
+        Stored::take(node, range, &founders, &space)?;
     if held.is_empty() && log_start.is_none() {
         // Without a log, a replica has only its checkpoint or its initial state, and a later removal takes precedence.
         // The crash came before the space was deleted, or before the next replica wrote its log and so before it
@@ -74,7 +149,7 @@ pub(super) fn restore(
     let log_start = effective_log_start(log_start.unwrap_or(LogId::ZERO), &held, checkpoint.last);
     let mut pins = Vec::new();
     let mut open = |hard_state| {
-        let page = first_entries.take().unwrap_or_default().into();
+        let page = std::mem::take(&mut page);
         let mut entries = Entries { node, range, next: held.start, end: held.end, page, error: None };
         let obsolete_before = entries.skip_obsolete(log_start);
         let restored = Restored { hard_state, checkpoint: checkpoint.clone(), log_start };

@@ -23,10 +23,11 @@ use super::throttle::Throttle;
 use super::write_time::WriteTime;
 use super::{Genesis, Node, Replication, StorageCells};
 use crate::blobs::BlobPort;
+use crate::data_dir::BUNDLES_FORMAT;
 use crate::fatal::{Fatal, Wake};
 use crate::kv::{KvDone, KvShard, SpaceId};
 use crate::wal::{GroupId, Space, WalPort};
-use bifro_core::ids::{NodeId, RangeId, ShardId};
+use bifro_core::ids::{NodeId, RangeId};
 use bifro_core::ports::Lane;
 use bifro_core::range_map::RangeMap;
 use bifro_core::time::{Instant, earlier};
@@ -119,7 +120,10 @@ impl Host {
         let (port, kv) = (node.wal.port(wake.clone()), node.kv.shard(wake.clone(), node.space.clone()));
         let mut host = Self::empty(node, port, kv, node.blobs.port(wake), fatal, now);
         node.cells.add(host.kv.metrics());
-        for (range, founders) in ranges {
+        let has_bundles = host.format() >= BUNDLES_FORMAT;
+        let (local, replicated) = ranges.into_iter().partition(|(range, _)| has_bundles && range.is_local());
+        host.restore_local(node, local, now)?;
+        for (range, founders) in replicated {
             let space = host.kv.open(SpaceId(range.0))?;
             match restore(node, host.replication.raft.clone(), range, founders.clone(), space, now)? {
                 Found::Replica(found) => {
@@ -159,7 +163,7 @@ impl Host {
             cells: node.cells(),
             multi: Multi::default(),
             log: Log::new(wal),
-            bundles: Bundles::new(ShardId(0)),
+            bundles: Bundles::new(node.inherited().new_group()),
             kv,
             ranges: RangeMap::default(),
             checkpoints: Checkpoints::new(now),

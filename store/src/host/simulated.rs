@@ -1,7 +1,7 @@
 //! A node's storage without files or threads. The simulator decides when a write is durable, when an engine job
 //! completes, and what survives the end of the process.
 
-use super::{Genesis, HostError, Node, StorageCells, StoreConfig};
+use super::{Genesis, HostError, Inherited, Node, StorageCells, StoreConfig};
 use crate::blobs::{BlobStore, MemoryBlobs};
 use crate::data_dir::Format;
 use crate::fatal::Fatal;
@@ -42,9 +42,9 @@ impl Node {
         fatal: Fatal,
     ) -> Result<Self, HostError> {
         let StoreConfig { wal, space, replication, .. } = config;
-        let (wal, groups) = Wal::stepped(&disk.log, wal, fatal);
-        let groups = super::unbundle::unbundle(&wal, groups)?;
-        let recovered = Mutex::new(groups.into_iter().map(|group| (group.group, (group, Vec::new()))).collect());
+        let (wal, mut groups) = Wal::stepped(&disk.log, wal, fatal);
+        let mut inherited = Inherited::find(&wal, &mut groups)?;
+        inherited.logs.extend(groups.into_iter().map(|found| (found.group, (Vec::new(), found))));
         let (kv, cells) = (
             KvEngine::stepped(Arc::new(disk.base.clone())),
             Arc::new(StorageCells::new(wal.metrics(), disk.format.clone())),
@@ -57,7 +57,7 @@ impl Node {
             space,
             replication,
             ignores_summaries: false,
-            recovered,
+            inherited: Mutex::new(inherited),
             cells,
             kv,
             wal,

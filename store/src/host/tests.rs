@@ -16,7 +16,8 @@ mod throttle;
 
 use super::*;
 use crate::fatal::Wake;
-use crate::wal::{Durability, Space};
+use crate::wal::{Durability, GroupId, Space};
+use bifro_core::ids::RangeId;
 use bifro_core::time::Instant;
 use bifro_raft::Membership;
 use bifro_range::span::Span;
@@ -57,6 +58,10 @@ impl Rig {
     }
 
     fn with_ranges(dir: &tempfile::TempDir, config: StoreConfig, ranges: u64) -> Self {
+        Self::of(dir, config, &Vec::from_iter((1..=ranges).map(RangeId)))
+    }
+
+    fn of(dir: &tempfile::TempDir, config: StoreConfig, ranges: &[RangeId]) -> Self {
         let fatal = Arc::new(AtomicUsize::new(0));
         let count = fatal.clone();
         let hook: Fatal = Arc::new(move |_| {
@@ -66,11 +71,11 @@ impl Rig {
         let cluster = dir.alone(2).expect("a cluster of its own");
         let node = Node::open(dir, cluster, config, hook.clone()).expect("a usable directory");
         let now = Instant::from_micros(1_000_000);
-        let alone = (1..=ranges).map(|range| (RangeId(range), Membership::single(node.genesis().node)));
+        let alone = ranges.iter().map(|&range| (range, Membership::single(node.genesis().node)));
         let mut host = Host::open(&node, alone, wake(), hook, now).expect("replicas as they were left");
         host.recover(&node, now);
         let leads = host.take_changes().iter().filter(|change| matches!(change, Change::Leads { .. })).count();
-        assert_eq!(leads as u64, ranges, "a range with one voter is led once it is recovered");
+        assert_eq!(leads, ranges.len(), "a range with one voter is led once it is recovered");
         Self { host, node, fatal, now }
     }
 

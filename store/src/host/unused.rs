@@ -45,7 +45,7 @@ impl Node {
         host.recover(self, now);
         let first = Scan { from: Vec::new(), to: None, limit: 1, bytes_max: usize::MAX };
         for range in ranges() {
-            if !host.membership(range).is_some_and(|members| members.is_sole_voter(me)) {
+            if !range.is_local() && !host.membership(range).is_some_and(|members| members.is_sole_voter(me)) {
                 return Ok(false);
             }
             // A page may be empty because its records are deleted.

@@ -18,7 +18,7 @@ use super::error::KvError;
 use super::fjall_base::{Inner, Place, classify};
 use super::{complaint, record};
 use crate::wal::free_bytes;
-use bifro_core::ids::{RangeId, RangeKind};
+use bifro_core::ids::RangeId;
 use fjall::{AbstractTree, Keyspace};
 use std::fs::File;
 
@@ -29,7 +29,7 @@ pub(super) const STATE_KEY: &[u8] = b"\xff\xffstate";
 const COMPACTION_BYTES_MAX: u64 = 1 << 30;
 
 fn may_hold_state(space: SpaceId) -> bool {
-    !matches!(RangeId(space.0).parts(), Some((RangeKind::Retain, _)))
+    !RangeId(space.0).is_local()
 }
 
 impl Inner {

@@ -8,16 +8,15 @@ use std::fmt;
 pub struct GroupId(pub u64);
 
 impl GroupId {
-    /// No range has such an id.
-    const FIRST_OF_BUNDLES: u64 = 0xff << 32;
-
-    /// The group whose entries hold those of several other groups of a shard.
-    pub(crate) const fn of_bundles(shard: u16) -> Self {
-        Self(Self::FIRST_OF_BUNDLES + shard as u64)
-    }
+    /// From here on, the entries of a group hold those of several ranges. No range has such an id.
+    pub(crate) const FIRST_OF_BUNDLES: Self = Self(0xff << 32);
 
     pub(crate) const fn has_bundles(self) -> bool {
-        self.0 >= Self::FIRST_OF_BUNDLES
+        self.0 >= Self::FIRST_OF_BUNDLES.0
+    }
+
+    pub(crate) const fn next(self) -> Self {
+        Self(self.0 + 1)
     }
 }
 

@@ -33,6 +33,8 @@ pub struct WalConfig {
     pub reads_max: usize,
     /// Bytes merged into one write, after which what is left waits for the next.
     pub turn_bytes: usize,
+    /// How long the writer waits for more batches while all that are queued are [relaxed](super::WalPort::relax).
+    pub relaxed_delay: Duration,
     /// Size at which a log file is closed and the next begun.
     pub file_bytes: u64,
     /// Size of the log above which old files are purged: small groups are rewritten, large ones reported as pinning.
@@ -59,6 +61,7 @@ impl Default for WalConfig {
             queue_bytes: 16 << 20,
             reads_max: 64,
             turn_bytes: 8 << 20,
+            relaxed_delay: Duration::from_millis(20),
             file_bytes: 32 << 20,
             purge_bytes: 256 << 20,
             purge_interval: Duration::from_secs(3),

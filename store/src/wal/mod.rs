@@ -152,10 +152,10 @@ impl Wal {
         self.manifest.clone().map(scan::LogScan)
     }
 
-    /// What the log holds now. For the start, before shards run.
+    /// What the files of the log hold now.
+    #[cfg(test)]
     pub(crate) fn groups(&self) -> Vec<RecoveredGroup> {
-        let stepped = || self.steps.as_ref().map(|steps| steps.disk.recovered());
-        self.log.as_deref().map(recovered).or_else(stepped).unwrap_or_default()
+        self.log.as_deref().map(recovered).unwrap_or_default()
     }
 
     /// Writes batches in any order, and waits until they are durable.

@@ -40,8 +40,7 @@ pub enum WalEvent {
         /// The beginning of the range asked for: at least one entry, and as many as fit the byte limit.
         result: Result<Vec<WalEntry>, WalError>,
     },
-    /// The group's old entries block the purge: checkpoint and compact it. Sent to every port in every purge round,
-    /// and for bundles that grow too large for the free space.
+    /// The group's old entries block the purge: checkpoint and compact it. Sent to every port in every purge round.
     Pinned {
         /// The group.
         group: GroupId,
@@ -64,6 +63,8 @@ pub(super) struct Mailbox {
     /// reads), by the number of groups per purge round, and by the changes of space, ten a second at most.
     pub(super) events: SegQueue<WalEvent>,
     pub(super) wake: Wake,
+    /// Nobody waits for what is in `submitted`.
+    pub(super) is_relaxed: AtomicBool,
     /// The port is gone.
     pub(super) closed: AtomicBool,
 }
@@ -77,6 +78,7 @@ impl Mailbox {
             announced: AtomicU64::new(0),
             events: SegQueue::new(),
             wake,
+            is_relaxed: AtomicBool::new(false),
             closed: AtomicBool::new(false),
         }
     }
@@ -134,6 +136,26 @@ impl WalPort {
         self.submitted = token;
         self.shared.writer.ring();
         Ok(token)
+    }
+
+    /// Until [`Self::hurry`], the writer may delay this port's batches a little, so that other ports can share the sync.
+    pub fn relax(&self) {
+        self.mailbox.is_relaxed.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether [`Self::relax`] is in effect.
+    #[inline]
+    pub fn is_relaxed(&self) -> bool {
+        self.mailbox.is_relaxed.load(Ordering::Relaxed)
+    }
+
+    /// Ends [`Self::relax`], also for the batches that are queued.
+    #[inline]
+    pub fn hurry(&self) {
+        if self.is_relaxed() {
+            self.mailbox.is_relaxed.store(false, Ordering::Relaxed);
+            self.shared.writer.ring();
+        }
     }
 
     /// Asks for entries `range` of a group, as many as fit `bytes_max` but at least one. False if too many reads are

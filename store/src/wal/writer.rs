@@ -43,8 +43,6 @@ pub(super) struct Writer {
     taken: Vec<Taken>,
     refused: Vec<(Arc<Mailbox>, WalEvent)>,
     merged: LogBatch,
-    /// The groups that have got bundles since their ranges were last asked for checkpoints, and the size of those.
-    bundled: (Vec<GroupId>, u64),
 }
 
 /// What merging counted.
@@ -69,7 +67,7 @@ impl Writer {
         gauge: SpaceGauge,
         spans: Spans,
     ) -> Self {
-        let (mailboxes, taken, refused, bundled) = Default::default();
+        let (mailboxes, taken, refused) = Default::default();
         Self {
             shared,
             log,
@@ -81,7 +79,6 @@ impl Writer {
             taken,
             refused,
             merged: LogBatch::default(),
-            bundled,
         }
     }
 
@@ -89,14 +86,17 @@ impl Writer {
     pub(super) fn run(mut self) {
         self.publish_space();
         loop {
-            self.take();
-            if self.taken.is_empty() {
-                if self.shared.is_stopping() {
-                    return;
-                }
-                self.rest();
-            } else {
+            // Read first: all that was queued before the request to stop is then found.
+            let is_stopping = self.shared.is_stopping();
+            self.shared.mailboxes(&mut self.mailboxes);
+            if self.has_batches(|_| true) {
+                self.gather();
+                self.take();
                 self.turn();
+            } else if is_stopping {
+                return;
+            } else {
+                self.rest();
             }
             if self.shared.is_dead() {
                 return;
@@ -104,9 +104,23 @@ impl Writer {
         }
     }
 
+    fn has_batches(&self, is_of: impl Fn(&Mailbox) -> bool) -> bool {
+        self.mailboxes.iter().any(|mailbox| !mailbox.submitted.is_empty() && is_of(mailbox))
+    }
+
+    /// Waits for more batches, as long as nobody waits for those that are queued.
+    fn gather(&self) {
+        let is_awaited = || self.shared.is_stopping() || self.has_batches(|of| !of.is_relaxed.load(Ordering::Relaxed));
+        let until = Instant::now() + self.shared.config.relaxed_delay;
+        while !is_awaited()
+            && let Some(left) = until.checked_duration_since(Instant::now())
+        {
+            self.shared.writer.sleep(left, is_awaited);
+        }
+    }
+
     /// Takes queued batches from all mailboxes, one from each in turn, up to the byte limit of a write.
     fn take(&mut self) {
-        self.shared.mailboxes(&mut self.mailboxes);
         let mut bytes = 0;
         let mut any = true;
         while any && bytes < self.shared.config.turn_bytes {
@@ -122,9 +136,7 @@ impl Writer {
 
     fn rest(&mut self) {
         let interval = if self.shared.space() == Space::Short { REFRESH_INTERVALS.1 } else { REFRESH_INTERVALS.0 };
-        let Self { shared, mailboxes, .. } = self;
-        let has_work = || shared.is_stopping() || mailboxes.iter().any(|mailbox| !mailbox.submitted.is_empty());
-        shared.writer.sleep(interval, has_work);
+        self.shared.writer.sleep(interval, || self.shared.is_stopping() || self.has_batches(|_| true));
         self.refresh_if_due();
     }
 
@@ -144,12 +156,6 @@ impl Writer {
         let spare_bytes = self.gauge.free().saturating_sub(self.shared.config.reserve_bytes);
         self.shared.spare_bytes.store(spare_bytes, std::sync::atomic::Ordering::Relaxed);
         self.shared.set_space(space);
-        // A start copies the bundles. They may fill half of the space in which it can append.
-        let (groups, bytes) = &mut self.bundled;
-        if *bytes > (spare_bytes + self.shared.config.reserve_bytes / 2) / 2 {
-            groups.drain(..).for_each(|group| self.shared.notify_all(&WalEvent::Pinned { group }));
-            *bytes = 0;
-        }
     }
 
     /// Writes what was taken, syncs, reports.
@@ -182,8 +188,7 @@ impl Writer {
         metrics.wal_refused_appends.add(self.refused.len() as u64);
         self.gauge.wrote(bytes as u64);
         self.publish_space();
-        let is_busy =
-            counted.entries >= BUSY_ENTRIES_MIN && self.mailboxes.iter().any(|mailbox| !mailbox.submitted.is_empty());
+        let is_busy = counted.entries >= BUSY_ENTRIES_MIN && self.has_batches(|_| true);
         self.report();
         if is_busy && bytes < SMALL_WRITE_BYTES && self.shared.config.durability == Durability::Fsync {
             std::thread::sleep(BUSY_INTERVAL.saturating_sub(started.elapsed()));
@@ -211,14 +216,9 @@ impl Writer {
                     (Some((group, from, error)), _) => {
                         self.refused.push((mailbox.clone(), WalEvent::Refused { group, from, error }));
                     }
-                    (None, Operation::Append { group, entries, bytes }) => {
+                    (None, Operation::Append { entries, bytes, .. }) => {
                         counted.entries += entries.len() as u64;
                         counted.entry_bytes += bytes;
-                        if group.has_bundles() {
-                            let (groups, bundle_bytes) = &mut self.bundled;
-                            groups.extend((!groups.contains(group)).then_some(group));
-                            *bundle_bytes += *bytes as u64;
-                        }
                     }
                     (None, _) => {}
                 }

@@ -274,15 +274,13 @@ impl RetainTable {
         if !self.finds.is_empty() || !self.redated.is_empty() || !self.indexing.is_empty() {
             return Some(Instant::default());
         }
-        let postponed = self.changes.as_ref().and_then(Changes::postponed_until);
-        earlier(earlier(self.deadlines.next(), self.cleared_deadlines.next()), postponed)
+        earlier(self.deadlines.next(), self.cleared_deadlines.next())
     }
 
     /// Removes up to [`RETAINED_EXPIRED_PER_CALL_MAX`] expired messages, and continues the oldest search.
     pub fn handle_timeout(&mut self, now: Instant, effects: &mut Vec<RetainEffect>) {
         self.redate(effects);
         self.build_index();
-        self.changes.iter_mut().for_each(|changes| changes.hasten_if_due(now));
         for _ in 0..RETAINED_EXPIRED_PER_CALL_MAX {
             let Some(key) = self.deadlines.pop_due(now) else { break };
             if !self.postpone_removal(now, &key) {

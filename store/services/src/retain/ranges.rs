@@ -128,14 +128,17 @@ impl RetainService {
     }
 
     pub(crate) fn ranges_timeout(&self) -> Option<Instant> {
-        earlier(self.ranges.next_timeout(), self.conversion.next_timeout())
+        earlier(earlier(self.ranges.next_timeout(), self.conversion.next_timeout()), self.flush_at)
     }
 
     pub(crate) fn handle_timeout(&mut self, cx: &mut Context, now: Instant) {
         self.convert(cx, now);
-        // A turn serves the timers of only a few ranges, and the next turn would cost another sync.
         if self.flush_at.take_if(|at| *at <= now).is_some() {
             self.ranges.hasten();
+            // All shards have the same tick, so one sync can serve them.
+            if let Some(host) = cx.host.as_ref().filter(|_| self.ranges.all().iter().all(|it| it.held_count() == 0)) {
+                host.relax();
+            }
         }
         for range in self.ranges.due(now) {
             self.read(cx, now, range, |table, effects| table.handle_timeout(now, effects));
@@ -285,7 +288,7 @@ impl RetainService {
         let may_wait = may_wait && !matches!(self.effects.last(), Some(RetainEffect::Changed { .. }));
         match range.machine.changes() {
             Some(changes) if may_wait && changes.len() < POSTPONED_BYTES_MAX && !changes.requires_blobs() => {
-                changes.postpone(*self.flush_at.insert(now.next_tick(RETAINED_POSTPONED_MAX)));
+                changes.postpone(*self.flush_at.get_or_insert(now.next_tick(RETAINED_POSTPONED_MAX)));
             }
             // The call may have changed nothing, because of a change that is only postponed.
             Some(changes) => changes.hasten(),
@@ -294,6 +297,9 @@ impl RetainService {
         self.branches.follow(range.idx, &mut range.machine);
         if let Some(host) = &cx.host {
             range.gate(host, &mut self.effects);
+            if range.held_count() > 0 || range.machine.has_changes() {
+                host.hurry();
+            }
         }
         self.carry_out(cx, now);
     }

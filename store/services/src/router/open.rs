@@ -93,7 +93,7 @@ impl RangeServices {
         if let Some(range) = layout.local_ranges().find(|&range| !is_own(range) || host.is_refilling(inbox_id(range))) {
             return Err(HostError::Member { range: inbox_id(range) });
         }
-        recover(&mut host, &layout, node, now);
+        host.recover(node, now);
         // This node leads all ranges now, for as long as the process lives.
         drop(host.take_changes());
         for range in layout.local_ranges() {
@@ -130,7 +130,7 @@ impl RangeServices {
                 host.prefer_as_first_leader(now, id);
             }
         }
-        recover(&mut host, &layout, node, now);
+        host.recover(node, now);
         for range in layout.local_ranges() {
             services.retain.load(&services.cx, &host, range, &*tenant)?;
         }
@@ -238,9 +238,4 @@ fn open_host(layout: &Layout, node: &Node, wake: Wake, fatal: Fatal, now: Instan
         [(inbox, founding(inbox, &genesis.founders)), (retain, Membership::single(genesis.node))]
     });
     Host::open(node, groups, wake, fatal, now)
-}
-
-fn recover(host: &mut Host, layout: &Layout, node: &Node, now: Instant) {
-    host.recover(node, now);
-    host.begin_bundles(layout.shard, layout.local_ranges().map(|range| RangeId::of(RangeKind::Retain, range)));
 }

@@ -1,18 +1,23 @@
-//! Ranges without Raft share the entries of the log, and get their own back at the next start.
+//! Ranges without Raft share the entries of the log, and replay them at the next start.
 
 use super::*;
 use crate::data_dir::DataDir;
 use crate::harm::Harm;
-use crate::host::unbundle::unbundle;
-use crate::wal::Wal;
-use bifro_core::ids::ShardId;
+use crate::wal::WalEvent;
+use bifro_core::ids::{RangeIdx, RangeKind};
 use std::path::Path;
 
+const A: RangeId = RangeId::of(RangeKind::Retain, RangeIdx(0));
+const B: RangeId = RangeId::of(RangeKind::Retain, RangeIdx(1));
+
 impl Rig {
-    fn bundled(dir: &tempfile::TempDir, config: StoreConfig, shard: u16) -> Self {
-        let mut rig = Self::open(dir, config);
-        rig.host.begin_bundles(ShardId(shard), [A, B]);
-        rig
+    fn bundled(dir: &tempfile::TempDir, config: StoreConfig) -> Self {
+        Self::of(dir, config, &[A, B])
+    }
+
+    /// Reports that the first group with bundles keeps old files of the log.
+    fn pin(&mut self) {
+        self.host.handle_wal_event(self.now, WalEvent::Pinned { group: GroupId::FIRST_OF_BUNDLES });
     }
 
     fn store(&mut self, range: RangeId, key: u64, bytes: usize) {
@@ -52,23 +57,23 @@ fn salvage(data: &Path, discarded: Vec<RangeId>) {
 #[test]
 fn the_changes_of_a_turn_are_one_entry_and_wait_until_it_is_durable() {
     let dir = tempfile::tempdir().expect("a directory");
-    let mut rig = Rig::bundled(&dir, config(), 0);
+    let mut rig = Rig::bundled(&dir, config());
     let gates = [A, B].map(|range| (range, rig.record(range, b"k", Some(b"1"))));
     rig.host.end_turn(rig.now);
     assert!(gates.iter().all(|(range, gate)| rig.host.applied(*range) < *gate));
     gates.into_iter().for_each(|(range, gate)| rig.wait(range, gate));
     assert_eq!((rig.bundles(), rig.keys()), (1, [1, 1]));
     let reports = rig.host.report(rig.now);
-    assert!(reports.len() == 2 && reports.iter().all(|it| it.leader == Some(it.node) && it.applied == 2));
+    assert!(reports.len() == 2 && reports.iter().all(|it| it.leader == Some(it.node) && it.applied == 1));
 }
 
 #[test]
-fn everything_is_there_after_each_start_whichever_shard_has_written_it() {
+fn everything_is_there_after_each_start() {
     for buffer_bytes in [usize::MAX, 2_000] {
         let (dir, mut expected) = (tempfile::tempdir().expect("a directory"), [Records::new(), Records::new()]);
         for round in 0..6_u64 {
-            let mut rig = Rig::bundled(&dir, buffers_of(buffer_bytes), round as u16 % 3);
-            assert_eq!(([A, B].map(|range| rig.records(range)), rig.bundles()), (expected.clone(), 0), "round {round}");
+            let mut rig = Rig::bundled(&dir, buffers_of(buffer_bytes));
+            assert_eq!([A, B].map(|range| rig.records(range)), expected, "round {round}");
             for step in 0..300 {
                 // The second range is quiet, and so keeps old bundles in the log.
                 let (at, key) = (usize::from(step % 50 == 1), number((round * 37 + step) % 100));
@@ -87,22 +92,22 @@ fn everything_is_there_after_each_start_whichever_shard_has_written_it() {
 #[test]
 fn a_bundle_stays_until_all_its_ranges_have_checkpoints_and_a_full_log_asks_for_them() {
     let dir = tempfile::tempdir().expect("a directory");
-    let mut rig = Rig::bundled(&dir, buffers_of(5_000), 0);
+    let mut rig = Rig::bundled(&dir, buffers_of(5_000));
     rig.store(B, 0, 10);
     rig.store(A, 0, 10_000);
     rig.turn_until(|rig| figure(rig, "kv_checkpoints") == 1);
     rig.store(A, 1, 10);
     assert_eq!(rig.bundles(), 3);
-    rig.host.handle_wal_event(rig.now, crate::wal::WalEvent::Pinned { group: GroupId::of_bundles(0) });
+    rig.pin();
     rig.turn_until(|rig| rig.bundles() == 0);
     drop(rig);
-    assert_eq!(Rig::open(&dir, config()).keys(), [2, 1]);
+    assert_eq!(Rig::bundled(&dir, config()).keys(), [2, 1]);
 }
 
 #[test]
-fn bundles_that_find_no_space_are_written_later_and_a_start_waits_for_space_too() {
+fn bundles_that_find_no_space_are_written_later_and_a_start_needs_none() {
     let (dir, (settings, free)) = (tempfile::tempdir().expect("a directory"), with_space());
-    let mut rig = Rig::bundled(&dir, settings.clone(), 0);
+    let mut rig = Rig::bundled(&dir, settings.clone());
     free.store(0, Ordering::SeqCst);
     rig.turn_until(|rig| rig.host.space() == Space::Short);
     let first = rig.record(A, &number(0), Some(b"1"));
@@ -115,72 +120,87 @@ fn bundles_that_find_no_space_are_written_later_and_a_start_waits_for_space_too(
     assert_eq!(rig.keys(), [2, 1]);
     drop(rig);
     free.store(0, Ordering::SeqCst);
-    std::thread::scope(|scope| {
-        let start = scope.spawn(|| Rig::open(&dir, settings).keys());
-        std::thread::sleep(Duration::from_millis(300));
-        assert!(!start.is_finished());
-        free.store(u64::MAX, Ordering::SeqCst);
-        assert_eq!(start.join().expect("it starts"), [2, 1]);
-    });
+    let mut rig = Rig::bundled(&dir, settings);
+    assert_eq!((rig.keys(), figure(&rig, "wal_append_bytes"), figure(&rig, "wal_refused_appends")), ([2, 1], 0, 0));
 }
 
 #[test]
-fn bundles_leave_the_space_that_a_start_needs_to_copy_them() {
-    let (dir, (mut settings, free)) = (tempfile::tempdir().expect("a directory"), with_space());
-    (settings.wal.reserve_bytes, settings.space.buffer_bytes) = (40_000, usize::MAX);
-    free.store(100_000, Ordering::SeqCst);
-    let mut rig = Rig::bundled(&dir, settings, 0);
-    // 80,000 bytes are free above half of the reserve.
-    rig.store(A, 0, 15_000);
-    assert_eq!(rig.bundles(), 1);
-    rig.store(B, 0, 30_000);
-    // The request for checkpoints can arrive before the second bundle is applied.
-    rig.turn_until(|rig| rig.bundles() < 2);
-    assert_eq!(rig.keys(), [1, 1]);
-}
-
-#[test]
-fn a_start_that_is_interrupted_keeps_what_it_has_copied() {
+fn old_bundles_stay_until_their_ranges_have_checkpoints_on_all_shards() {
     let dir = tempfile::tempdir().expect("a directory");
-    let mut rig = Rig::bundled(&dir, config(), 0);
+    let mut rig = Rig::bundled(&dir, config());
     (0..10).for_each(|key| rig.store([A, B][key as usize % 2], key, 300));
     drop(rig);
-    // The first steps are written, and then the disk fails.
-    let (mut settings, syncs) = (config(), AtomicU64::new(0));
-    settings.wal.sync_probe = Some(Arc::new(move || match syncs.fetch_add(1, Ordering::SeqCst) {
-        0..10 => Ok(()),
-        _ => Err(std::io::Error::other("the disk fails")),
-    }));
-    let data = DataDir::open(dir.path()).expect("usable");
-    let open = |config| Wal::open(&data, config, Arc::new(|_| {})).expect("it opens");
-    let (wal, groups) = open(settings.wal);
-    assert!(unbundle(&wal, groups).is_err());
-    drop(wal);
-    let left = open(config().wal).1.into_iter().find(|found| found.group.has_bundles()).expect("some are left").entries;
-    assert!(left.start > 1 && left.end == 11, "{left:?}");
-    drop(data);
-    assert_eq!(Rig::open(&dir, config()).keys(), [5, 5]);
+    let mut rig = Rig::of(&dir, config(), &[A]);
+    let alone = [(B, Membership::single(rig.node.genesis().node))];
+    let fatal: Fatal = Arc::new(|reason| panic!("fatal: {reason}"));
+    let mut other = Host::open(&rig.node, alone, wake(), fatal, rig.now).expect("restored");
+    for left in [10, 0] {
+        assert_eq!(rig.bundles(), 10);
+        rig.pin();
+        rig.turn_until(|rig| rig.host.ranges.values().all(|range| range.claims.is_empty()));
+        rig.turn_until(|rig| rig.host.log.port.durable() == rig.host.log.last_token());
+        assert_eq!(rig.bundles(), left);
+        std::mem::swap(&mut rig.host, &mut other);
+    }
+    drop((other, rig));
+    assert_eq!(Rig::bundled(&dir, config()).keys(), [5, 5]);
+}
+
+#[test]
+fn the_first_round_of_checkpoints_frees_old_bundles_although_their_ranges_are_quiet() {
+    let dir = tempfile::tempdir().expect("a directory");
+    Rig::bundled(&dir, config()).store(A, 0, 10);
+    let mut rig = Rig::bundled(&dir, config());
+    assert_eq!(rig.bundles(), 1);
+    rig.now = rig.now + Duration::from_secs(60);
+    rig.turn_until(|rig| rig.bundles() == 0);
+}
+
+#[test]
+fn a_start_deletes_the_old_bundles_that_no_range_needs() {
+    let dir = tempfile::tempdir().expect("a directory");
+    Rig::bundled(&dir, config()).store(A, 0, 10);
+    salvage(dir.path(), vec![A]);
+    assert!(!Rig::bundled(&dir, config()).node.wal.groups().iter().any(|found| found.group.has_bundles()));
+}
+
+#[test]
+fn bundles_continue_the_log_that_raft_has_written_before_the_upgrade() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let set_format = |number| DataDir::open(dir.path()).expect("usable").format.set(number).expect("written");
+    for (key, format) in [(0, 2), (1, 2), (2, 3), (3, 3)] {
+        set_format(format);
+        let mut rig = Rig::bundled(&dir, config());
+        rig.store(A, key, 10);
+        assert_eq!((rig.keys(), rig.bundles()), ([key as usize + 1, 0], key.saturating_sub(1)));
+    }
 }
 
 #[test]
 fn a_salvage_keeps_the_bundles_behind_a_bad_one_for_the_ranges_that_it_lacks() {
     let dir = tempfile::tempdir().expect("a directory");
-    let mut rig = Rig::bundled(&dir, config(), 0);
+    let mut rig = Rig::bundled(&dir, config());
     for (range, key, bytes) in [(A, 1, 10), (B, 2, 10), (A, 3, 50_000), (B, 4, 10), (A, 5, 10)] {
         rig.store(range, key, bytes);
     }
     drop(rig);
     Harm::Flip.apply(&dir.path().join("wal/0000000000000001.raftlog"), 500);
     salvage(dir.path(), Vec::new());
-    assert_eq!(Rig::open(&dir, config()).keys(), [1, 2]);
+    assert_eq!(Rig::bundled(&dir, config()).keys(), [1, 2]);
 }
 
 #[test]
 fn bundles_bring_nothing_back_into_a_range_that_a_repair_has_emptied() {
     let dir = tempfile::tempdir().expect("a directory");
-    let mut rig = Rig::bundled(&dir, config(), 0);
+    let mut rig = Rig::bundled(&dir, config());
     [A, B, A].into_iter().zip(0..).for_each(|(range, key)| rig.store(range, key, 10));
     drop(rig);
     salvage(dir.path(), vec![A]);
-    assert_eq!(Rig::open(&dir, config()).keys(), [0, 1]);
+    let mut rig = Rig::bundled(&dir, config());
+    assert_eq!(rig.keys(), [0, 1]);
+    [(3, 50_000), (4, 10)].into_iter().for_each(|(key, bytes)| rig.store(B, key, bytes));
+    drop(rig);
+    Harm::Flip.apply(&dir.path().join("wal/0000000000000001.raftlog"), 500);
+    salvage(dir.path(), Vec::new());
+    assert_eq!(Rig::bundled(&dir, config()).keys(), [0, 1], "nor does the next repair");
 }

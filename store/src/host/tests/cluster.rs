@@ -9,7 +9,7 @@ use super::super::*;
 use super::Records;
 use super::standby::assert_standby_is_current;
 use crate::wal::Durability;
-use bifro_core::ids::NodeId;
+use bifro_core::ids::{NodeId, RangeId};
 use bifro_core::ports::Lane;
 use bifro_core::rng::Prng;
 use bifro_core::time::Instant;

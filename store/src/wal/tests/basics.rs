@@ -188,3 +188,33 @@ fn a_replay_has_what_each_group_holds_and_nothing_that_was_replaced_or_compacted
     assert_eq!(replayed[&B], [entries(1..100, b"old"), entries(100..150, b"new")].concat());
     assert_eq!(bench.wal().metrics().wal_reads.read(), 180 + 99 + 1, "one read for each append that still counts");
 }
+
+#[test]
+fn relaxed_batches_wait_for_a_sync_that_somebody_needs() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let mut bench = open(dir.path(), WalConfig { relaxed_delay: Duration::from_secs(3_600), ..small() });
+    let (metrics, mut relaxed) = (bench.wal().metrics(), bench.wal().port(Arc::new(|| ())));
+    relaxed.relax();
+    relaxed.submit(append(A, 1..2, b"early")).expect("there is room");
+    std::thread::sleep(Duration::from_millis(50));
+    bench.write(append(B, 1..2, b"awaited"));
+    assert_eq!((metrics.wal_writes.read(), metrics.wal_write_batches.read()), (1, 2));
+
+    bench.port.relax();
+    let token = bench.port.submit(append(B, 2..3, b"awaited later")).expect("there is room");
+    std::thread::sleep(Duration::from_millis(50));
+    bench.port.hurry();
+    bench.events_until(|event| *event == WalEvent::Durable { token });
+
+    relaxed.submit(append(A, 2..3, b"before the stop")).expect("there is room");
+    drop(bench);
+    assert_eq!(open(dir.path(), small()).groups[0].entries, 1..3);
+}
+
+#[test]
+fn a_relaxed_batch_is_written_without_company_too() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let mut bench = open(dir.path(), small());
+    bench.port.relax();
+    assert_eq!(bench.write(append(A, 1..2, b"alone")), []);
+}
