@@ -109,7 +109,6 @@ pub(super) fn settings(
         proxy: listener.proxy_protocol.then(|| {
             Arc::new(ProxyConfig {
                 trusted: networks(&listener.proxy_trusted),
-                required: true,
                 verifies_clients: listener.proxy_certificate,
             })
         }),

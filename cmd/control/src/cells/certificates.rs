@@ -1,6 +1,6 @@
 //! The certificates that the node presents, and when they expire.
 
-use bifro_core::config::{ClientAuth, TlsConfig, TlsVersion};
+use bifro_core::config::{ClientAuth, TlsConfig};
 use bifro_transport::links::Certificates;
 use bifro_transport::stage::tls::{
     self, CertificateSource, ListenerTls, PemFile, Revocation, Term, TlsCell, TlsConfigError, TlsSource,
@@ -90,11 +90,7 @@ pub fn load_tls(config: &TlsConfig) -> Result<ListenerTls, TlsConfigError> {
         // The configuration's rules refuse client authentication without authorities.
         _ => tls::ClientAuth::Off,
     };
-    let minimum = match config.min_version {
-        TlsVersion::V12 => tls::TlsVersion::Tls12,
-        TlsVersion::V13 => tls::TlsVersion::Tls13,
-    };
-    let TlsConfig { no_tickets, record_bytes_max, .. } = *config;
+    let TlsConfig { min_version: minimum, no_tickets, record_bytes_max, .. } = *config;
     let tls = tls::load(&TlsSource { certificates, minimum, client_auth, revocation, no_tickets, record_bytes_max })?;
     warn(tls.remarks(now_s()));
     Ok(tls)

@@ -100,16 +100,12 @@ pub struct Pipeline {
 impl Pipeline {
     /// The pipeline for a connection from `peer` (`None` for a unix socket), or `None` if its bytes need no stage.
     ///
-    /// A connection that must not send a PROXY header where one is required gets a pipeline too: it fails on the first
+    /// A peer that is not a trusted proxy gets a pipeline too: it fails on the first
     /// byte. See [`ProxyConfig::refuses`] for closing it at once.
     pub fn new(stages: &ListenerStages, peer: Option<SocketAddr>) -> Option<Box<Self>> {
         let pipeline = Self {
             peer: peer.map(canonical),
-            proxy: stages
-                .proxy
-                .as_ref()
-                .and_then(|config| ProxyHeader::expect(config, peer.map(|peer| peer.ip())))
-                .map(Box::new),
+            proxy: stages.proxy.as_ref().map(|config| Box::new(ProxyHeader::expect(config, peer.map(|it| it.ip())))),
             reported: None,
             proxy_verifies_clients: stages.proxy.as_ref().is_some_and(|config| config.verifies_clients),
             tls: stages.tls.as_ref().map(TlsSession::new),
@@ -261,10 +257,6 @@ impl Pipeline {
             Source::Nameless => self.peer = None,
             Source::Connection => {}
             Source::Unknown => self.is_source_unknown = true,
-            Source::NoHeader(held) => {
-                self.proxy = None;
-                self.through_tls(&held, app, net)?;
-            }
         }
         self.proxy = None;
         self.through_tls(&bytes[used..], app, net)

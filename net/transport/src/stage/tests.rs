@@ -11,24 +11,18 @@ use tungstenite::Message;
 
 const LINE: &[u8] = b"PROXY TCP4 203.0.113.7 192.0.2.1 49153 8883\r\n";
 
-fn proxy(required: bool) -> Option<Arc<ProxyConfig>> {
-    Some(Arc::new(ProxyConfig {
-        trusted: vec!["10.0.0.0/8".parse().expect("a network")],
-        required,
-        verifies_clients: false,
-    }))
+fn proxy() -> Option<Arc<ProxyConfig>> {
+    Some(Arc::new(ProxyConfig { trusted: vec!["10.0.0.0/8".parse().expect("a network")], verifies_clients: false }))
 }
 
 #[test]
 fn plain_tcp_needs_no_pipeline() {
     assert!(Pipeline::new(&ListenerStages::default(), peer("192.0.2.1:5000")).is_none());
-    let optional = ListenerStages { proxy: proxy(false), ..ListenerStages::default() };
-    assert!(Pipeline::new(&optional, peer("192.0.2.1:5000")).is_none(), "a stranger's PROXY header is not parsed");
 }
 
 #[test]
 fn a_pipeline_that_only_had_a_proxy_header_becomes_passthrough() {
-    let stages = ListenerStages { proxy: proxy(true), ..ListenerStages::default() };
+    let stages = ListenerStages { proxy: proxy(), ..ListenerStages::default() };
     let mut pipeline = Pipeline::new(&stages, peer("10.0.0.1:999")).expect("a PROXY stage");
     let (mut app, mut net) = (Vec::new(), Vec::new());
     pipeline.receive(&LINE[..20], &mut app, &mut net).expect("so far so good");
@@ -46,8 +40,7 @@ fn a_pipeline_that_only_had_a_proxy_header_becomes_passthrough() {
 #[test]
 fn a_loopback_address_told_by_another_machine_is_that_machines() {
     let elsewhere = |trusted: &str, from: &str, header: &[u8]| {
-        let proxy =
-            ProxyConfig { trusted: vec![trusted.parse().expect("a network")], required: true, verifies_clients: false };
+        let proxy = ProxyConfig { trusted: vec![trusted.parse().expect("a network")], verifies_clients: false };
         let stages = ListenerStages { proxy: Some(Arc::new(proxy)), ..ListenerStages::default() };
         let mut pipeline = Pipeline::new(&stages, peer(from)).expect("a PROXY stage");
         pipeline.receive(header, &mut Vec::new(), &mut Vec::new()).expect("a header");
@@ -67,7 +60,7 @@ fn a_pipeline_without_tls_is_small() {
 /// PROXY from an untrusted address.
 #[test]
 fn an_untrusted_peer_of_a_proxy_listener_is_closed_without_an_answer() {
-    let stages = ListenerStages { proxy: proxy(true), ws: Some(Arc::new(ws_config())), ..ListenerStages::default() };
+    let stages = ListenerStages { proxy: proxy(), ws: Some(Arc::new(ws_config())), ..ListenerStages::default() };
     let mut pipeline = Pipeline::new(&stages, peer("192.0.2.1:5000")).expect("a refusing pipeline");
     let (mut app, mut net) = (Vec::new(), Vec::new());
     let error = pipeline.receive(LINE, &mut app, &mut net).expect_err("refused");
@@ -76,18 +69,6 @@ fn an_untrusted_peer_of_a_proxy_listener_is_closed_without_an_answer() {
     assert_eq!(pipeline.peer(), peer("192.0.2.1:5000"), "and its header is not believed");
     pipeline.receive(CONNECT, &mut app, &mut net).expect("ignored");
     assert!(app.is_empty());
-}
-
-#[test]
-fn a_missing_optional_header_loses_no_byte() {
-    let stages = ListenerStages { proxy: proxy(false), ..ListenerStages::default() };
-    let mut pipeline = Pipeline::new(&stages, peer("10.0.0.1:999")).expect("a PROXY stage");
-    let (mut app, mut net) = (Vec::new(), Vec::new());
-    for byte in b"PROMQTT" {
-        pipeline.receive(&[*byte], &mut app, &mut net).expect("no header");
-    }
-    assert_eq!((app.as_slice(), pipeline.peer()), (&b"PROMQTT"[..], peer("10.0.0.1:999")));
-    assert!(pipeline.is_passthrough());
 }
 
 #[test]
@@ -101,7 +82,7 @@ fn addresses_in_mapped_form_are_told_as_ipv4() {
 fn all_stages_together_carry_mqtt_and_close_in_order() {
     let authority = Authority::new();
     let tls = tls_stages(&[&authority.issue("localhost")], ClientAuth::Off).tls;
-    let stages = ListenerStages { proxy: proxy(true), tls, ws: Some(Arc::new(ws_config())) };
+    let stages = ListenerStages { proxy: proxy(), tls, ws: Some(Arc::new(ws_config())) };
     for (version, step) in [(&TLS12, 1), (&TLS13, 1), (&TLS13, 1_000)] {
         let mut pipeline = Pipeline::new(&stages, peer("10.0.0.1:999")).expect("stages");
         pipeline.receive(LINE, &mut Vec::new(), &mut Vec::new()).expect("a header");
@@ -150,19 +131,7 @@ fn an_offence_inside_tls_is_answered_inside_tls() {
 #[test]
 fn shared_payloads_go_out_in_their_place() {
     let (mut client, cable, mut pipeline) = open_websocket(&ws_stages(), 100);
-    let message = MessageView {
-        topic: "t",
-        properties: &[],
-        payload: &[5; 10_000],
-        blob: None,
-        sender: &[],
-        qos: QoS::AtMostOnce,
-        retain: false,
-        is_will: false,
-        was_delayed: false,
-        expiry_at: None,
-        publisher: PublisherKey(1),
-    };
+    let message = MessageView::new("t", &[5; 10_000], QoS::AtMostOnce, PublisherKey(1));
     let mut out = wire(b"\x30\xff");
     out.push_shared(bifro_mqtt::wire::SharedBytes::Payload(message.to_message()));
     out.bytes.extend_from_slice(b"\xd0\0");

@@ -1,8 +1,6 @@
 //! The receiving side of the PROXY protocol, versions 1 and 2. A header at the start gives the client's address.
 //!
-//! Only peers in the trusted networks may send one. With `required` (the default), connections from other peers or
-//! without a header are refused. Otherwise both are treated as direct connections. A header from an untrusted peer is
-//! then not parsed, and the next stage rejects it.
+//! Only peers in the trusted networks may send one. Connections from other peers or without a header are refused.
 //!
 //! A unix socket's peer counts as trusted: the file's permissions decided who may connect.
 
@@ -29,13 +27,11 @@ const V2_SIGNATURE: &[u8] = b"\r\n\r\n\0\r\nQUIT\n";
 /// Signature, version and command, family and transport, length of the rest.
 const V2_FIXED_BYTES: usize = 16;
 
-/// Which peers may send a PROXY header, and whether it is required.
+/// Which peers may send a PROXY header.
 #[derive(Clone, Debug)]
 pub struct ProxyConfig {
     /// Networks of the proxies. Empty: nobody on a network is trusted.
     pub trusted: Vec<IpNet>,
-    /// Refuse connections that are not from a proxy or do not begin with a header.
-    pub required: bool,
     /// The proxies end TLS, and the client certificate is the one that they report.
     pub verifies_clients: bool,
 }
@@ -43,11 +39,7 @@ pub struct ProxyConfig {
 impl ProxyConfig {
     /// Whether a connection from `peer` is to be closed before it has sent anything.
     pub fn refuses(&self, peer: Option<IpAddr>) -> bool {
-        self.required && !self.trusts(peer)
-    }
-
-    fn trusts(&self, peer: Option<IpAddr>) -> bool {
-        peer.is_none_or(|ip| super::within(&self.trusted, ip))
+        peer.is_some_and(|ip| !super::within(&self.trusted, ip))
     }
 }
 
@@ -57,7 +49,7 @@ pub enum ProxyError {
     /// The peer is in no trusted network.
     #[error("the peer is not a trusted proxy")]
     Untrusted,
-    /// A header is required and the connection does not begin with one.
+    /// The connection does not begin with a header.
     #[error("the connection does not begin with a header")]
     Missing,
     /// More than [`PROXY_V1_BYTES_MAX`] or [`PROXY_V2_BYTES_MAX`].
@@ -88,8 +80,6 @@ pub(super) enum Source {
     Connection,
     /// The proxy does not know the client's address.
     Unknown,
-    /// There was no header, and none is required: these bytes, held back so far, belong to the next stage.
-    NoHeader(Vec<u8>),
 }
 
 /// Collects the header of one connection.
@@ -98,15 +88,12 @@ pub(super) struct ProxyHeader {
     held: Vec<u8>,
     reported: Introduction,
     trusted: bool,
-    required: bool,
 }
 
 impl ProxyHeader {
-    /// A collector for a connection from `peer`, or `None` if no header is expected.
-    pub(super) fn expect(config: &ProxyConfig, peer: Option<IpAddr>) -> Option<Self> {
-        let trusted = config.trusts(peer);
-        let (held, reported) = Default::default();
-        (trusted || config.required).then_some(Self { held, reported, trusted, required: config.required })
+    /// A collector for a connection from `peer`.
+    pub(super) fn expect(config: &ProxyConfig, peer: Option<IpAddr>) -> Self {
+        Self { held: Vec::new(), reported: Introduction::default(), trusted: !config.refuses(peer) }
     }
 
     /// What the complete header says about the client's TLS handshake.
@@ -165,10 +152,8 @@ impl ProxyHeader {
             v2::parse(&held, &mut self.reported)
         } else if held.starts_with(V1_PREFIX) {
             v1::parse(&held)
-        } else if self.required {
-            Err(ProxyError::Missing)
         } else {
-            Ok(Source::NoHeader(held))
+            Err(ProxyError::Missing)
         }
     }
 }

@@ -5,8 +5,8 @@ use crate::stage::{ListenerStages, Pipeline};
 use bifro_core::plugin::ClientCertificate;
 use proptest::prelude::*;
 
-fn config(required: bool) -> ProxyConfig {
-    ProxyConfig { trusted: vec!["127.0.0.0/8".parse().expect("a network")], required, verifies_clients: false }
+fn config() -> ProxyConfig {
+    ProxyConfig { trusted: vec!["127.0.0.0/8".parse().expect("a network")], verifies_clients: false }
 }
 
 fn proxy_ip() -> Option<IpAddr> {
@@ -19,7 +19,7 @@ fn address(text: &str) -> Source {
 
 /// Feeds `bytes` in pieces of `step`; the source and the bytes that were left for the next stage.
 fn feed(bytes: &[u8], step: usize) -> Result<Option<(Source, Vec<u8>)>, ProxyError> {
-    let mut header = ProxyHeader::expect(&config(true), proxy_ip()).expect("trusted");
+    let mut header = ProxyHeader::expect(&config(), proxy_ip());
     let mut at = 0;
     for piece in bytes.chunks(step) {
         if let Some((source, used)) = header.receive(piece)? {
@@ -154,29 +154,24 @@ fn version_2_longer_than_allowed_is_refused_at_its_length_field() {
 }
 
 #[test]
-fn an_untrusted_peer_is_refused_where_headers_are_required_and_not_parsed_where_not() {
+fn an_untrusted_peer_is_refused() {
     let stranger = Some("198.51.100.9".parse().expect("an address"));
-    assert!(config(true).refuses(stranger));
-    let mut header = ProxyHeader::expect(&config(true), stranger).expect("a refusing collector");
+    assert!(config().refuses(stranger));
+    let mut header = ProxyHeader::expect(&config(), stranger);
     assert_eq!(header.receive(b"PROXY TCP4 1.2.3.4 5.6.7.8 1 2\r\n"), Err(ProxyError::Untrusted));
-    assert!(!config(false).refuses(stranger));
-    assert!(ProxyHeader::expect(&config(false), stranger).is_none());
 }
 
 #[test]
 fn trust_covers_mapped_addresses_and_unix_sockets() {
-    assert!(!config(true).refuses(Some("::ffff:127.0.0.9".parse().expect("an address"))));
-    assert!(config(true).refuses(Some("::1".parse().expect("an address"))));
-    assert!(!config(true).refuses(None));
+    assert!(!config().refuses(Some("::ffff:127.0.0.9".parse().expect("an address"))));
+    assert!(config().refuses(Some("::1".parse().expect("an address"))));
+    assert!(!config().refuses(None));
 }
 
 #[test]
-fn without_a_header_a_required_one_is_missed_and_an_optional_one_is_not() {
+fn a_connection_without_a_header_is_refused() {
     assert_eq!(feed(b"\x10\x0c", 1), Err(ProxyError::Missing));
     assert_eq!(feed(b"PROXX TCP4", 3), Err(ProxyError::Missing));
-    let mut header = ProxyHeader::expect(&config(false), proxy_ip()).expect("trusted");
-    assert_eq!(header.receive(b"PRO"), Ok(None));
-    assert_eq!(header.receive(b"BLEM"), Ok(Some((Source::NoHeader(b"PROB".to_vec()), 1))));
 }
 
 proptest! {
@@ -207,7 +202,7 @@ fn tlv(kind: u8, value: &[u8]) -> Vec<u8> {
 
 /// What a listener learns from a header with these fields.
 fn introduced(verifies_clients: bool, command: u8, fields: &[u8]) -> Introduction {
-    let proxy = Some(ProxyConfig { verifies_clients, ..config(true) }.into());
+    let proxy = Some(ProxyConfig { verifies_clients, ..config() }.into());
     let stages = ListenerStages { proxy, ..ListenerStages::default() };
     let mut pipeline = Pipeline::new(&stages, proxy_ip().map(|ip| (ip, 1).into())).expect("a stage");
     pipeline.receive(&v2(command, 0x11, &[INET, fields].concat()), &mut Vec::new(), &mut Vec::new()).expect("valid");

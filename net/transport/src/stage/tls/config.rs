@@ -8,6 +8,7 @@ use super::tickets::{TicketSecret, Tickets};
 use super::trust::Trust;
 use super::{RECORD_PLAIN_BYTES, chain, clients, suites};
 use crate::files::FileFault;
+use bifro_core::config::TlsVersion;
 use bifro_core::credentials::{Fingerprint, Reliance};
 use rustls::crypto::{CryptoProvider, ring};
 use rustls::server::NoServerSessionStorage;
@@ -30,16 +31,6 @@ pub struct CertificateSource {
     pub chain: PemFile,
     /// The key (PKCS#8, PKCS#1 or SEC1).
     pub key: PemFile,
-}
-
-/// Lowest accepted TLS version; the highest is always 1.3.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum TlsVersion {
-    /// TLS 1.2.
-    #[default]
-    Tls12,
-    /// TLS 1.3.
-    Tls13,
 }
 
 /// Whether clients present certificates, and which CAs are trusted.
@@ -227,8 +218,8 @@ pub fn load(source: &TlsSource) -> Result<ListenerTls, TlsConfigError> {
     let gives_tickets = !source.no_tickets && !verifier.offer_client_auth();
     let ticketer = gives_tickets.then(ring::Ticketer::new).transpose().map_err(TlsConfigError::Provider)?;
     let versions: &[_] = match source.minimum {
-        TlsVersion::Tls12 => &[&version::TLS13, &version::TLS12],
-        TlsVersion::Tls13 => &[&version::TLS13],
+        TlsVersion::V12 => &[&version::TLS13, &version::TLS12],
+        TlsVersion::V13 => &[&version::TLS13],
     };
     let configure = |provider| {
         let mut config = ServerConfig::builder_with_provider(provider)

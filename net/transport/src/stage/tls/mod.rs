@@ -27,7 +27,7 @@ mod tests;
 pub(crate) use clients::{ReviewedVerifier, Verdict};
 pub use config::{
     CERTIFICATES_MAX, CertificateSource, ClientAuth, ListenerTls, RECORD_BYTES, Revocation, TlsCell, TlsConfigError,
-    TlsSource, TlsVersion, load,
+    TlsSource, load,
 };
 pub use pem::{PEM_BYTES_MAX, PemFile};
 pub use suites::classical_provider;

@@ -8,6 +8,7 @@ mod suites;
 use super::*;
 use crate::stage::fixtures::*;
 use crate::stage::{ListenerStages, Pipeline};
+use bifro_core::config::TlsVersion;
 use proptest::prelude::*;
 use rustls::version::{TLS12, TLS13};
 use rustls::{AlertDescription, CertificateError, InvalidMessage, PeerIncompatible, SupportedProtocolVersion};
@@ -160,7 +161,7 @@ fn self_signed_expired_and_foreign_client_certificates_are_refused() {
 fn a_client_below_the_minimum_version_is_refused_with_an_alert() {
     let authority = Authority::new();
     let certificates = vec![authority.issue("localhost").source()];
-    let stages = stages(&TlsSource { certificates, minimum: TlsVersion::Tls13, ..TlsSource::default() });
+    let stages = stages(&TlsSource { certificates, minimum: TlsVersion::V13, ..TlsSource::default() });
     let mut client = TlsClient::new(authority.client(None, &TLS12), "localhost");
     let error = client.converse(&mut pipeline(&stages), usize::MAX).expect_err("refused");
     let StageError::Tls(TlsError::Peer(rustls::Error::PeerIncompatible(reason))) = error else { panic!("{error}") };
