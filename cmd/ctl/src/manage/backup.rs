@@ -8,7 +8,6 @@ use crate::Console;
 use crate::endpoint::{Admin, Endpoint};
 use crate::error::CtlError;
 use crate::progress::Progress;
-use bifro_api_types::Page;
 use bifro_api_types::backup::{
     BAN_RECORDS, BLOBS_FORMAT, BackupEntry, BackupQuery, RULE_RECORDS, RestoredPage, VerifiedBackup, route,
 };
@@ -16,7 +15,7 @@ use bifro_api_types::delayed::route::ListDelayed;
 use bifro_api_types::keys::route::Whoami;
 use bifro_api_types::queues::QueuesQuery;
 use bifro_api_types::queues::route::ListQueues;
-use bifro_api_types::request::{Body, Nothing, Paged, Paging, Query};
+use bifro_api_types::request::{Body, Nothing, Query};
 use bifro_api_types::retained::FilterQuery;
 use bifro_api_types::tenants::TenantQuery;
 use bifro_api_types::tenants::route::{Overview, ShowTenant};
@@ -307,39 +306,22 @@ fn is_restriction(entry: &BackupEntry) -> bool {
     matches!(entry, BackupEntry::Record { key, .. } if key.starts_with(RULE_RECORDS) || key.starts_with(BAN_RECORDS))
 }
 
-/// An empty page if the node runs a release that has no such route, and so no such items.
-fn or_empty<T>(listed: Result<Page<T>, CtlError>) -> Result<Page<T>, CtlError> {
-    match listed {
-        Err(CtlError::Problem { status: 404, .. }) => {
-            Ok(Page { items: Vec::new(), next_cursor: None, unanswered: Vec::new() })
-        }
-        listed => listed,
+/// A node whose release has no such route has no such items.
+fn first<T>(selected: Result<Vec<T>, CtlError>) -> Result<Option<T>, CtlError> {
+    match selected {
+        Err(CtlError::Problem { status: 404, .. }) => Ok(None),
+        selected => Ok(selected?.into_iter().next()),
     }
 }
 
 fn first_filled_queue(shell: &mut Shell<'_, '_>, tenant: Option<&str>) -> Result<Option<String>, CtlError> {
-    let mut cursor = None;
-    loop {
-        let query = Paged(QueuesQuery { tenant: tenant.map(str::to_owned) }, Paging { cursor, limit: None });
-        let page = or_empty(shell.call(ListQueues, query))?;
-        let filled = page.items.into_iter().find(|queue| queue.messages + queue.dead_letters > 0);
-        if filled.is_some() || page.next_cursor.is_none() {
-            return Ok(filled.map(|queue| queue.name));
-        }
-        cursor = page.next_cursor;
-    }
+    let query = QueuesQuery { tenant: tenant.map(str::to_owned) };
+    Ok(first(shell.select(ListQueues, query, 1, |it| it.messages + it.dead_letters > 0))?.map(|queue| queue.name))
 }
 
 pub(super) fn has_delayed(shell: &mut Shell<'_, '_>, tenant: &str) -> Result<bool, CtlError> {
-    let mut cursor = None;
-    loop {
-        let query = FilterQuery { tenant: Some(tenant.to_owned()), filter: None };
-        let page = or_empty(shell.call(ListDelayed, Paged(query, Paging { cursor, limit: Some(1) })))?;
-        if !page.items.is_empty() || page.next_cursor.is_none() {
-            return Ok(!page.items.is_empty());
-        }
-        cursor = page.next_cursor;
-    }
+    let query = FilterQuery { tenant: Some(tenant.to_owned()), filter: None };
+    Ok(first(shell.select(ListDelayed, query, 1, |_| true))?.is_some())
 }
 
 /// Refuses a cluster, or a tenant, that has data.

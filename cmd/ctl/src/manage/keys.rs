@@ -4,7 +4,7 @@ use super::text::Column;
 use super::{Done, Shell, flag};
 use crate::error::CtlError;
 use bifro_api_types::keys::{Key, KeyQuery, NewKey, route};
-use bifro_api_types::request::{Body, LIMIT_MAX, Nothing, Paged, Paging, Query};
+use bifro_api_types::request::{Body, Nothing, Query};
 use bifro_events::logging::printable;
 use clap::{Args, Subcommand};
 use serde_json::json;
@@ -68,12 +68,8 @@ impl KeysArgs {
 
 /// The id of the key with this name; or else the text itself.
 fn id_of(shell: &mut Shell<'_, '_>, name: &str) -> Result<String, CtlError> {
-    let (mut ids, mut cursor) = (Vec::new(), Some(String::new()));
-    while cursor.is_some() {
-        let page = shell.call(route::ListKeys, Paged(Nothing {}, Paging { limit: Some(LIMIT_MAX), cursor }))?;
-        ids.extend(page.items.into_iter().filter(|key| key.name == name).map(|key| key.id));
-        cursor = page.next_cursor;
-    }
+    let keys = shell.select(route::ListKeys, Nothing {}, usize::MAX, |key| key.name == name)?;
+    let mut ids = Vec::from_iter(keys.into_iter().map(|key| key.id));
     match ids.len() {
         0 | 1 => Ok(ids.pop().unwrap_or_else(|| name.to_owned())),
         count => {

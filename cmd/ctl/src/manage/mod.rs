@@ -218,6 +218,25 @@ impl Shell<'_, '_> {
         self.report(&answer, &format!("{what}: {}", answer.count))
     }
 
+    /// Reads a list page by page, until it has `enough` items that are wanted.
+    fn select<Q: Clone, T>(
+        &mut self,
+        route: impl Route<Request = Paged<Q>, Answer = Page<T>>,
+        query: Q,
+        enough: usize,
+        is_wanted: impl Fn(&T) -> bool,
+    ) -> Result<Vec<T>, CtlError> {
+        let (mut found, mut cursor) = (Vec::new(), None);
+        loop {
+            let page = self.call(route, Paged(query.clone(), Paging { limit: Some(LIMIT_MAX), cursor }))?;
+            found.extend(page.items.into_iter().filter(&is_wanted));
+            cursor = page.next_cursor;
+            if cursor.is_none() || found.len() >= enough {
+                return Ok(found);
+            }
+        }
+    }
+
     /// Prints a list page by page, up to `most` items.
     fn list<E, Q: Clone, T: Serialize>(
         &mut self,

@@ -10,7 +10,7 @@ use bifro_access::accounts::hashing;
 use bifro_access::accounts::sheet::{self, SUPERUSER_ROLE};
 use bifro_access::auth::hash::HashScheme;
 use bifro_access::auth::{LoadError, generate_secret, source};
-use bifro_api_types::request::{Body, LIMIT_MAX, Paged, Paging};
+use bifro_api_types::request::Body;
 use bifro_api_types::rules::RuleScope;
 use bifro_api_types::rules::route::ListRules;
 use bifro_api_types::tenants::TenantQuery;
@@ -51,20 +51,12 @@ pub(crate) struct ImportArgs {
 
 /// Prints a command only if it changes nothing for other users, and replaces no rules.
 fn advise_on_superusers(shell: &mut Shell<'_, '_>, tenant: Option<String>) -> Done {
-    let (query, mut paging, mut closed) =
-        (TenantQuery { tenant }, Paging { limit: Some(LIMIT_MAX), cursor: None }, None);
-    loop {
-        let page = shell.call(ListRules, Paged(query.clone(), paging.clone()))?;
-        for list in page.items.into_iter().filter(|list| matches!(list.scope, RuleScope::Role | RuleScope::Tenant)) {
-            if list.name.as_deref() == Some(SUPERUSER_ROLE) {
-                return Ok(());
-            }
-            closed = Some(list.tenant);
-        }
-        let Some(cursor) = page.next_cursor else { break };
-        paging.cursor = Some(cursor);
+    let (query, scopes) = (TenantQuery { tenant }, [RuleScope::Role, RuleScope::Tenant]);
+    let mut lists = shell.select(ListRules, query.clone(), usize::MAX, |list| scopes.contains(&list.scope))?;
+    if lists.iter().any(|list| list.name.as_deref() == Some(SUPERUSER_ROLE)) {
+        return Ok(());
     }
-    let advice = match closed {
+    let advice = match lists.pop().map(|list| list.tenant) {
         Some(tenant) => format!(
             "run `bifroctl rules set --url={} --tenant={} --role {SUPERUSER_ROLE} 'allow subscribe $queue/#' \
              'allow all dollar #'`",
