@@ -89,19 +89,7 @@ fn codec(criterion: &mut Criterion) {
 }
 
 fn fanout(criterion: &mut Criterion) {
-    let view = MessageView {
-        topic: "building/7/floor/3/room/12/temperature",
-        properties: &[],
-        payload: PAYLOAD,
-        blob: None,
-        sender: &[],
-        qos: QoS::AtLeastOnce,
-        retain: false,
-        is_will: false,
-        was_delayed: false,
-        expiry_at: None,
-        publisher: PublisherKey(1),
-    };
+    let view = MessageView::new("building/7/floor/3/room/12/temperature", PAYLOAD, QoS::AtLeastOnce, PublisherKey(1));
     let mut scratch = FanoutScratch::default();
     let mut wire = Wire::default();
     let mut group = criterion.benchmark_group("fanout/100 subscribers");

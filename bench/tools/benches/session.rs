@@ -109,20 +109,7 @@ fn publish(qos: QoS) -> Packet<'static> {
 
 fn message(qos: QoS) -> Arc<Message> {
     let publisher = PublisherKey(2);
-    MessageView {
-        topic: TOPIC,
-        properties: &[],
-        payload: PAYLOAD,
-        blob: None,
-        sender: &[],
-        qos,
-        retain: false,
-        is_will: false,
-        was_delayed: false,
-        expiry_at: None,
-        publisher,
-    }
-    .to_message()
+    MessageView::new(TOPIC, PAYLOAD, qos, publisher).to_message()
 }
 
 fn session(criterion: &mut Criterion) {

@@ -51,18 +51,12 @@ impl Publisher {
     fn prepare(&self, entry: &PartitionEntry<'_>, settings: &TenantSettings) -> Result<(Client, Arc<Message>), String> {
         let PartitionEntry { topic, properties, payload, .. } = *entry;
         check(entry, settings)?;
+        let qos = QoS::from_bits(settings.maximum_qos).map_or(entry.qos, |most| entry.qos.min(most));
         let view = MessageView {
-            topic,
             properties,
-            payload,
-            blob: None,
-            sender: &[],
-            qos: QoS::from_bits(settings.maximum_qos).map_or(entry.qos, |most| entry.qos.min(most)),
             retain: entry.retain && settings.retain_enabled,
-            is_will: false,
-            was_delayed: false,
             expiry_at: entry.expires_at_us.map(|at| self.link.control.local.clock.instant(Timestamp(at / 1_000))),
-            publisher: connector_key(&self.link.partition.id.queue),
+            ..MessageView::new(topic, payload, qos, connector_key(&self.link.partition.id.queue))
         };
         Ok((if topic.starts_with('$') { sender(&self.link, topic) } else { self.sender.clone() }, view.to_message()))
     }

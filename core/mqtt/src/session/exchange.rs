@@ -37,19 +37,10 @@ impl PublishRequest<'_> {
     /// The message to route.
     #[inline]
     pub fn view(&self, publisher: PublisherKey) -> MessageView<'_> {
-        MessageView {
-            topic: self.aliased_topic.as_deref().unwrap_or(self.topic),
-            properties: self.joined_properties.as_deref().unwrap_or(self.properties),
-            payload: self.payload,
-            blob: None,
-            sender: &[],
-            qos: self.qos,
-            retain: self.retain,
-            is_will: false,
-            was_delayed: false,
-            expiry_at: self.expiry_at,
-            publisher,
-        }
+        let topic = self.aliased_topic.as_deref().unwrap_or(self.topic);
+        let properties = self.joined_properties.as_deref().unwrap_or(self.properties);
+        let plain = MessageView::new(topic, self.payload, self.qos, publisher);
+        MessageView { properties, retain: self.retain, expiry_at: self.expiry_at, ..plain }
     }
 }
 

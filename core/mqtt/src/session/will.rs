@@ -62,19 +62,9 @@ impl Will {
     }
 
     fn message_expiring(&self, publisher: PublisherKey, expiry_at: Option<Instant>) -> Arc<Message> {
-        let view = MessageView {
-            topic: &self.topic,
-            properties: &self.properties,
-            payload: &self.payload,
-            blob: None,
-            sender: &[],
-            qos: self.qos,       // [MQTT-3.1.2-9]
-            retain: self.retain, // [MQTT-3.1.2-16] [MQTT-3.1.2-17]
-            is_will: false,
-            was_delayed: false,
-            expiry_at,
-            publisher,
-        };
+        let plain = MessageView::new(&self.topic, &self.payload, self.qos, publisher); // [MQTT-3.1.2-9]
+        // [MQTT-3.1.2-16] [MQTT-3.1.2-17]
+        let view = MessageView { properties: &self.properties, retain: self.retain, expiry_at, ..plain };
         view.to_message()
     }
 }

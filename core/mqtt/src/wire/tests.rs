@@ -5,19 +5,7 @@ use bifro_core::ids::PublisherKey;
 use bifro_core::message::{MessageView, QoS};
 
 fn message(payload: &[u8]) -> Arc<Message> {
-    let view = MessageView {
-        topic: "t",
-        properties: &[],
-        payload,
-        blob: None,
-        sender: &[],
-        qos: QoS::AtMostOnce,
-        retain: false,
-        is_will: false,
-        was_delayed: false,
-        expiry_at: None,
-        publisher: PublisherKey(0),
-    };
+    let view = MessageView::new("t", payload, QoS::AtMostOnce, PublisherKey(0));
     view.to_message()
 }
 

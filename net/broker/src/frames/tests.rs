@@ -16,17 +16,10 @@ const ORIGIN: Origin = Origin {
 
 fn message(payload: &[u8]) -> MessageView<'_> {
     MessageView {
-        topic: "a/b",
         properties: &[1, 1],
-        payload,
-        blob: None,
-        sender: &[],
-        qos: QoS::ExactlyOnce,
         retain: true,
-        is_will: false,
-        was_delayed: false,
         expiry_at: Some(NOW + Duration::from_millis(1_500)),
-        publisher: PublisherKey(77),
+        ..MessageView::new("a/b", payload, QoS::ExactlyOnce, PublisherKey(77))
     }
 }
 

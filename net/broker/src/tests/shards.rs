@@ -153,20 +153,7 @@ fn recover_will(node: &mut Node) {
         expires_at: None,
         credentials: Default::default(),
     });
-    let will = MessageView {
-        topic: "will",
-        properties: &[],
-        payload: b"bye",
-        blob: None,
-        sender: &[],
-        qos: QoS::AtLeastOnce,
-        retain: false,
-        is_will: false,
-        was_delayed: false,
-        expiry_at: None,
-        publisher: PublisherKey(0),
-    }
-    .to_message();
+    let will = MessageView::new("will", b"bye", QoS::AtLeastOnce, PublisherKey(0)).to_message();
     node.brokers[0].handle_completion(Completion::WillDue { client, will, stored: None });
     node.settle();
 }

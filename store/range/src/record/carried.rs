@@ -84,17 +84,10 @@ mod tests {
 
     fn view(expiry_at: Option<Instant>) -> MessageView<'static> {
         MessageView {
-            topic: "a/b",
             properties: &[1, 1],
-            payload: b"payload",
-            blob: None,
-            sender: &[],
-            qos: QoS::ExactlyOnce,
             retain: true,
-            is_will: false,
-            was_delayed: false,
             expiry_at,
-            publisher: PublisherKey(7),
+            ..MessageView::new("a/b", b"payload", QoS::ExactlyOnce, PublisherKey(7))
         }
     }
 

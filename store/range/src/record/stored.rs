@@ -62,19 +62,9 @@ pub(crate) fn read_view<'a>(reader: &mut Reader<'a>) -> Result<ReadMessage<'a>, 
     if qos & NAMES_BLOB != 0 {
         blob = Some(Blob::pending(BlobId::decode(core::mem::take(&mut payload)).ok_or(RecordError::Value("blob"))?));
     }
-    let view = MessageView {
-        topic,
-        properties,
-        payload,
-        blob: None,
-        sender: &[],
-        qos: QoS::from_bits(qos & !NAMES_BLOB).ok_or(RecordError::Value("QoS"))?,
-        retain: reader.flag()?,
-        is_will: false,
-        was_delayed: false,
-        expiry_at: reader.maybe_instant()?,
-        publisher: PublisherKey(reader.u64()?),
-    };
+    let qos = QoS::from_bits(qos & !NAMES_BLOB).ok_or(RecordError::Value("QoS"))?;
+    let (retain, expiry_at, publisher) = (reader.flag()?, reader.maybe_instant()?, PublisherKey(reader.u64()?));
+    let view = MessageView { properties, retain, expiry_at, ..MessageView::new(topic, payload, qos, publisher) };
     Ok(ReadMessage { view, blob })
 }
 

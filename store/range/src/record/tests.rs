@@ -28,17 +28,10 @@ fn encoded() -> Vec<u8> {
         },
     );
     let view = MessageView {
-        topic: "a/b",
         properties: &[1, 2],
-        payload: b"payload",
-        blob: None,
-        sender: &[],
-        qos: QoS::ExactlyOnce,
         retain: true,
-        is_will: false,
-        was_delayed: false,
         expiry_at: Some(Instant::from_micros(7)),
-        publisher: PublisherKey(11),
+        ..MessageView::new("a/b", b"payload", QoS::ExactlyOnce, PublisherKey(11))
     };
     write_message(&mut writer, &view.to_message());
     bytes

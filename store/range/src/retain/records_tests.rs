@@ -77,17 +77,9 @@ impl Driven {
 
     fn set(&mut self, now: u64, topic: &str, payload: &[u8], expiry_at: Option<u64>) -> usize {
         let view = MessageView {
-            topic,
-            properties: &[],
-            payload,
-            blob: None,
-            sender: &[],
-            qos: QoS::AtLeastOnce,
             retain: true,
-            is_will: false,
-            was_delayed: false,
             expiry_at: expiry_at.map(at),
-            publisher: PublisherKey(1),
+            ..MessageView::new(topic, payload, QoS::AtLeastOnce, PublisherKey(1))
         };
         self.table.set(at(now), &self.tenant, &tests::publisher(), &view.to_message()).expect("no quota");
         self.write()

@@ -18,20 +18,8 @@ fn at(secs: u64) -> Instant {
 
 fn message(topic: &str, payload: &str, expiry_at: Option<Instant>) -> Arc<Message> {
     let (payload, publisher) = (payload.as_bytes(), PublisherKey(1));
-    MessageView {
-        topic,
-        properties: &[],
-        payload,
-        blob: None,
-        sender: &[],
-        qos: QoS::AtLeastOnce,
-        retain: true,
-        is_will: false,
-        was_delayed: false,
-        expiry_at,
-        publisher,
-    }
-    .to_message()
+    MessageView { retain: true, expiry_at, ..MessageView::new(topic, payload, QoS::AtLeastOnce, publisher) }
+        .to_message()
 }
 
 pub(super) fn publisher() -> Client {

@@ -26,20 +26,7 @@ fn at(millis: u64) -> Instant {
 fn message(topic: &str, payload: &str, expiry_at: Option<Instant>) -> Arc<Message> {
     let (payload, publisher) = (payload.as_bytes(), PublisherKey(1));
     let qos = QoS::AtLeastOnce;
-    MessageView {
-        topic,
-        properties: &[],
-        payload,
-        blob: None,
-        sender: &[],
-        qos,
-        retain: true,
-        is_will: false,
-        was_delayed: false,
-        expiry_at,
-        publisher,
-    }
-    .to_message()
+    MessageView { retain: true, expiry_at, ..MessageView::new(topic, payload, qos, publisher) }.to_message()
 }
 
 struct Node {

@@ -201,19 +201,7 @@ mod tests {
 
     fn insertion(range: u16, publisher: u64, sessions: usize, payload: &[u8]) -> Insertion {
         let (qos, publisher) = (QoS::AtLeastOnce, PublisherKey(publisher));
-        let view = MessageView {
-            topic: "t",
-            properties: &[],
-            payload,
-            blob: None,
-            sender: &[],
-            qos,
-            retain: false,
-            is_will: false,
-            was_delayed: false,
-            expiry_at: None,
-            publisher,
-        };
+        let view = MessageView::new("t", payload, qos, publisher);
         let (range, places, message) = (RangeIdx(range), vec![(SLOT, 0); sessions].into(), view.to_message());
         Insertion { req: ReqId(0), range, tenant: TenantIdx(0), places, message, origin: None, worst: None }
     }

@@ -195,20 +195,7 @@ const fn slot(index: u32) -> Slot {
 
 fn message(topic: &str, payload: &str, qos: QoS) -> Arc<Published> {
     let (payload, publisher) = (payload.as_bytes(), PublisherKey(1));
-    MessageView {
-        topic,
-        properties: &[],
-        payload,
-        blob: None,
-        sender: &[],
-        qos,
-        retain: true,
-        is_will: false,
-        was_delayed: false,
-        expiry_at: None,
-        publisher,
-    }
-    .to_message()
+    MessageView { retain: true, ..MessageView::new(topic, payload, qos, publisher) }.to_message()
 }
 
 fn text(message: &Published) -> String {

@@ -60,17 +60,9 @@ pub(super) fn run(site: &Site<'_>, rng: &mut Prng) -> Checked {
             let payload = if rng.below(5) == 0 { String::new() } else { format!("message {start}.{publish}") };
             let expiry_at = (rng.below(2) == 0).then(|| now + TICK * rng.below(10) as u32 + TICK / 2);
             let view = MessageView {
-                topic: &topic,
-                properties: &[],
-                payload: payload.as_bytes(),
-                blob: None,
-                sender: &[],
-                qos: QoS::AtLeastOnce,
                 retain: true,
-                is_will: false,
-                was_delayed: false,
                 expiry_at,
-                publisher: PublisherKey(1),
+                ..MessageView::new(&topic, payload.as_bytes(), QoS::AtLeastOnce, PublisherKey(1))
             };
             node.table.set(now, &node.tenant, &publisher, &view.to_message()).map_err(|error| format!("{error:?}"))?;
             newest.insert(topic, (payload, expiry_at));

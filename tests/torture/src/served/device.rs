@@ -56,20 +56,7 @@ fn message(client: usize, topic: &str, payload: &[u8]) -> Arc<Message> {
     let blob = (payload.len() >= BLOB_BYTES_MIN && number.is_multiple_of(2))
         .then(|| Blob::loaded(BlobId::of([client as u64, number], payload), payload.to_vec().into()));
     let (qos, publisher) = (QoS::AtLeastOnce, PublisherKey(1));
-    MessageView {
-        topic,
-        properties: &[],
-        payload,
-        blob: blob.as_ref(),
-        sender: &[],
-        qos,
-        retain: false,
-        is_will: false,
-        was_delayed: false,
-        expiry_at: None,
-        publisher,
-    }
-    .to_message()
+    MessageView { blob: blob.as_ref(), ..MessageView::new(topic, payload, qos, publisher) }.to_message()
 }
 
 /// The identity of a client.

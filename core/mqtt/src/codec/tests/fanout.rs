@@ -31,19 +31,7 @@ fn spec(version: Version, qos: QoS, packet_id: u16) -> PublishSpec<'static> {
 }
 
 fn view<'a>(properties: &'a [u8], payload: &'a [u8]) -> MessageView<'a> {
-    MessageView {
-        topic: "a/topic",
-        properties,
-        payload,
-        blob: None,
-        sender: &[],
-        qos: QoS::ExactlyOnce,
-        retain: true,
-        is_will: false,
-        was_delayed: false,
-        expiry_at: None,
-        publisher: PublisherKey(1),
-    }
+    MessageView { properties, retain: true, ..MessageView::new("a/topic", payload, QoS::ExactlyOnce, PublisherKey(1)) }
 }
 
 fn sent(wire: &Wire) -> Vec<u8> {

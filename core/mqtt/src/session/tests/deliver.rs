@@ -227,19 +227,7 @@ fn a_message_that_expires_while_it_waits_is_not_sent() {
 }
 
 fn message_view() -> &'static MessageView<'static> {
-    const VIEW: MessageView<'static> = MessageView {
-        topic: "a",
-        properties: &[],
-        payload: b"2",
-        blob: None,
-        sender: &[],
-        qos: AtLeastOnce,
-        retain: false,
-        is_will: false,
-        was_delayed: false,
-        expiry_at: None,
-        publisher: bifro_core::ids::PublisherKey(1),
-    };
+    const VIEW: MessageView<'static> = MessageView::new("a", b"2", AtLeastOnce, bifro_core::ids::PublisherKey(1));
     &VIEW
 }
 

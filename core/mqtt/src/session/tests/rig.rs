@@ -353,19 +353,7 @@ pub(super) fn delivery(qos: QoS) -> Delivery<'static> {
 }
 
 pub(super) fn message(topic: &str, payload: &str, qos: QoS) -> Arc<Message> {
-    let view = MessageView {
-        topic,
-        properties: &[],
-        payload: payload.as_bytes(),
-        blob: None,
-        sender: &[],
-        qos,
-        retain: false,
-        is_will: false,
-        was_delayed: false,
-        expiry_at: None,
-        publisher: PublisherKey(1),
-    };
+    let view = MessageView::new(topic, payload.as_bytes(), qos, PublisherKey(1));
     view.to_message()
 }
 

@@ -297,19 +297,7 @@ impl Bench {
 
 pub(super) fn view(payload: &str, qos: QoS) -> MessageView<'_> {
     let (payload, publisher) = (payload.as_bytes(), PublisherKey(1));
-    MessageView {
-        topic: "t",
-        properties: &[],
-        payload,
-        blob: None,
-        sender: &[],
-        qos,
-        retain: false,
-        is_will: false,
-        was_delayed: false,
-        expiry_at: None,
-        publisher,
-    }
+    MessageView::new("t", payload, qos, publisher)
 }
 
 fn client() -> Arc<ClientInfo> {

@@ -8,19 +8,7 @@ use bifro_mqtt::wire::SharedBytes;
 /// A wire of `cuts` shared payloads of `payload` bytes between small headers, and the bytes it stands for.
 fn wire_with_cuts(cuts: usize, payload: usize) -> (Wire, Vec<u8>) {
     let payload = pattern(payload);
-    let view = MessageView {
-        topic: "t",
-        properties: &[],
-        payload: &payload,
-        blob: None,
-        sender: &[],
-        qos: QoS::AtMostOnce,
-        retain: false,
-        is_will: false,
-        was_delayed: false,
-        expiry_at: None,
-        publisher: PublisherKey(0),
-    };
+    let view = MessageView::new("t", &payload, QoS::AtMostOnce, PublisherKey(0));
     let message = view.to_message();
     let mut wire = Wire::default();
     for cut in 0..cuts {

@@ -75,20 +75,7 @@ fn message(payload: &str, qos: QoS) -> Arc<Message> {
 
 fn message_with(payload: &str, qos: QoS, expiry_at: Option<Instant>, publisher: PublisherKey) -> Arc<Message> {
     let payload = payload.as_bytes();
-    MessageView {
-        topic: "a/b",
-        properties: &[],
-        payload,
-        blob: None,
-        sender: &[],
-        qos,
-        retain: true,
-        is_will: false,
-        was_delayed: false,
-        expiry_at,
-        publisher,
-    }
-    .to_message()
+    MessageView { retain: true, expiry_at, ..MessageView::new("a/b", payload, qos, publisher) }.to_message()
 }
 
 /// A one-line summary of an effect.

@@ -96,20 +96,7 @@ fn message(payload: &[u8], now: Instant) -> Arc<Message> {
     let properties = b"\x01\x01\x26\x00\x03key\x00\x05value";
     let (qos, publisher) = (QoS::ExactlyOnce, PublisherKey(77));
     let expiry_at = Some(now + Duration::from_secs(3));
-    MessageView {
-        topic: "a/b",
-        properties,
-        payload,
-        blob: None,
-        sender: &[],
-        qos,
-        retain: true,
-        is_will: false,
-        was_delayed: false,
-        expiry_at,
-        publisher,
-    }
-    .to_message()
+    MessageView { properties, retain: true, expiry_at, ..MessageView::new("a/b", payload, qos, publisher) }.to_message()
 }
 
 fn queued(seq: Option<u64>, now: Instant) -> InboxMessage {
