@@ -173,10 +173,10 @@ impl Host {
     pub(super) fn handle_not_member(&mut self, id: RangeId, since: LogId, as_of: LogId) {
         let Some(group) = self.multi.group(id) else { return };
         let knows = !group.membership().contains(self.genesis.node);
-        // Its own membership may have a higher index, in an entry that a later term has overwritten.
-        let is_behind = group.members_since() < since.index || group.last() < since;
+        // Its own membership may have a higher index and name this node, in an entry that a later term has overwritten.
+        let is_behind = group.members_since() < since.index || group.last() < as_of;
         // The log may end with the removal, without the replica knowing that it is committed.
-        if is_behind || knows && (group.last() == since || group.last() < as_of) {
+        if is_behind || knows && group.last() == since {
             self.remove_replica(id, as_of);
         }
     }

@@ -168,6 +168,20 @@ fn a_replica_goes_although_it_has_a_later_membership_that_was_never_committed() 
 }
 
 #[test]
+fn a_learner_goes_whose_addition_was_never_committed() {
+    let mut cluster = Cluster::new(3, 1, |_| {});
+    cluster.write(0..5, 10);
+    let (old, learner) = (cluster.await_leader(), cluster.ids[3]);
+    cluster.net.cut.extend((0..3).flat_map(|other| [(old, other), (other, old)]));
+    let (now, never) = (cluster.now, Membership::new(cluster.ids[..3].to_vec(), [learner]));
+    cluster.host(old).change_membership(now, RANGE, never).expect("it leads");
+    cluster.until("it learns", |cluster| cluster.group(3).is_some_and(|group| group.membership().contains(learner)));
+    cluster.until("another one leads", |cluster| cluster.leader().is_some_and(|at| at != old));
+    cluster.net.cut.clear();
+    cluster.until("it is told", |cluster| is_gone(cluster, 3));
+}
+
+#[test]
 fn a_leader_that_is_removed_hands_over_and_goes() {
     let mut cluster = Cluster::new(3, 0, |_| {});
     cluster.write(0..5, 10);
