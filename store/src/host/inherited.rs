@@ -1,7 +1,7 @@
 //! The [bundles](super::bundles) of earlier starts. They are replayed where they are, so a start copies nothing.
 //!
-//! Each start writes to new groups of the log, with higher ids than all that exist. If the number of shards has changed,
-//! the ranges of one old group are now on several shards. So the last range that needs a group deletes it.
+//! Each start writes to new groups of the log, with higher ids than all that exist. If the number of shards has
+//! changed, the ranges of one old group are now on several shards. So the last range that needs a group deletes it.
 
 use super::HostError;
 use super::bundles::entries_of;

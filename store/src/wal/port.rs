@@ -138,7 +138,7 @@ impl WalPort {
         Ok(token)
     }
 
-    /// Until [`Self::hurry`], the writer may delay this port's batches a little, so that other ports can share the sync.
+    /// Until [`Self::hurry`], the writer may delay this port's batches a little, so that other ports share the sync.
     pub fn relax(&self) {
         self.mailbox.is_relaxed.store(true, Ordering::Relaxed);
     }
