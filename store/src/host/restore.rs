@@ -99,7 +99,7 @@ impl Host {
         self.replay_bundles(now, &node.wal, claims)?;
         for (id, log_start) in log_starts {
             let Some(range) = self.ranges.get_mut(&id) else { continue };
-            // Only a new or a lost record changes. A higher term would disown the bundles.
+            // The term rises only if its record is missing. A start ignores the bundles of lower terms.
             let term = range.hard_state.term.max(range.applied_id().term).max(Term(1));
             if std::mem::replace(&mut range.hard_state.term, term) < term {
                 self.log.put_hard_state(id, &range.hard_state);
