@@ -38,9 +38,9 @@ const COMMITTERS_MIN: usize = 2;
 /// The fraction of the budget for applied log entries that all ranges together keep in memory, for peers that lag.
 const TAILS_SHARE: u64 = 16;
 /// The log size above which old files are purged, as a fraction of the disk, and its bounds. The log keeps half as much
-/// again for new files.
+/// again for new files, in whole files: at most ten. With one rewritten file, that is below the 384 MiB of the manual.
 const LOG_SHARE: u64 = 64;
-const LOG_BYTES: (u64, u64) = (64 << 20, 256 << 20);
+const LOG_BYTES: (u64, u64) = (64 << 20, 250 << 20);
 /// How long a node that is to serve clients waits for the leaders of all ranges.
 const LEADERS_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often startup polls for the shards' recovery.

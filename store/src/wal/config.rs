@@ -63,7 +63,7 @@ impl Default for WalConfig {
             turn_bytes: 8 << 20,
             relaxed_delay: Duration::from_millis(20),
             file_bytes: 32 << 20,
-            purge_bytes: 256 << 20,
+            purge_bytes: 250 << 20,
             purge_interval: Duration::from_secs(3),
             reserve_bytes: 512 << 20,
             replay_bytes: 512 << 20,

@@ -179,6 +179,48 @@ fn an_old_entry_that_is_damaged_is_given_up_and_clearing_goes_on() {
     }
 }
 
+/// A log whose rewritten files have five large entries of the idle group, among many small ones of other groups.
+fn moved_among_small_entries(dir: &Path) -> Log {
+    let log = engine(dir);
+    (10..20).for_each(|group| add(&log, GroupId(group), 1..4, b"small"));
+    for index in 1..6 {
+        add(&log, IDLE, index..index + 1, format!("large {index}{:9000}", "").as_bytes());
+        traffic(&log, index * 40 - 39);
+        log.purge_expired_files().expect("purged");
+    }
+    assert!(files(dir, ".rewrite").len() >= 5);
+    log
+}
+
+#[test]
+fn a_few_large_entries_leave_the_rewritten_files_although_most_entries_there_are_needed() {
+    let dir = tempfile::tempdir().expect("a directory");
+    drop(moved_among_small_entries(dir.path()));
+    let mut bench = open(dir.path(), WalConfig { purge_interval: Duration::from_millis(2), ..quiet() });
+    bench.events_until(|event| *event == WalEvent::Pinned { group: IDLE });
+    let mut batch = WalBatch::default();
+    batch.compact_to(IDLE, 6);
+    bench.write(batch);
+    let patience = Instant::now() + Duration::from_secs(20);
+    while files(dir.path(), ".rewrite").len() > 1 {
+        assert!(Instant::now() < patience, "garbage stays in rewritten files");
+        std::thread::sleep(Duration::from_millis(2));
+    }
+    assert_eq!(bench.read(GroupId(19), 1..4), Ok(entries(1..4, b"small")));
+}
+
+#[test]
+fn a_damaged_entry_in_a_rewritten_file_only_delays_the_sweep() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let log = moved_among_small_entries(dir.path());
+    let has_it = |path: &PathBuf| std::fs::read(path).expect("there").windows(7).any(|bytes| bytes == b"large 3");
+    flip(&files(dir.path(), ".rewrite").into_values().rfind(has_it).expect("it was moved"), "large 3");
+    assert!(purger::purge_files(&log, purger::SWEEP_ROUNDS).is_err());
+    compact(&log, IDLE, 6);
+    purger::purge_files(&log, purger::SWEEP_ROUNDS).expect("purged");
+    assert_eq!(files(dir.path(), ".rewrite").len(), 1);
+}
+
 #[test]
 fn entries_that_are_replaced_while_they_are_moved_stay_replaced() {
     let dir = tempfile::tempdir().expect("a directory");
@@ -194,10 +236,10 @@ fn entries_that_are_replaced_while_they_are_moved_stay_replaced() {
     add(&log, IDLE, 1..7, &vec![1; 200 << 10]);
     traffic(&log, 1);
     *armed.lock().expect("not poisoned") = Some(log.clone());
-    purger::purge_files(&log).expect("it is no failure");
+    purger::purge_files(&log, 0).expect("it is no failure");
     assert!(armed.lock().expect("not poisoned").is_none(), "they were replaced");
     traffic(&log, 41);
-    purger::purge_files(&log).expect("purged");
+    purger::purge_files(&log, 0).expect("purged");
     drop(log);
     assert_eq!(idle(dir.path()), Ok(entries(1..7, b"of the next leader")));
 }
