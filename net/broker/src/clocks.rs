@@ -19,7 +19,7 @@ use bifro_core::metrics::ShardMetrics;
 use bifro_core::nodes::Nodes;
 use bifro_core::ports::Via;
 use bifro_core::time::{Calendar, Instant};
-use std::collections::BTreeMap;
+use litemap::LiteMap;
 use std::time::Duration;
 
 /// How often the wall clock is read, and the time is requested from other nodes. After a step, leaders disagree about
@@ -49,7 +49,7 @@ pub(super) struct Clocks {
     /// The clock for stored dates.
     agreed: Calendar,
     read_at: Instant,
-    others: BTreeMap<NodeIdx, Offset>,
+    others: LiteMap<NodeIdx, Offset>,
     /// [`Self::lead_over`] for the last nodes that have gone, whose ranges this one may lead now.
     lead_over_gone: Duration,
     /// What the services know of [`Self::lead`].
@@ -168,7 +168,7 @@ impl Broker {
         let before = std::mem::replace(&mut self.clocks.own, reading);
         let step = reading.ahead_us().saturating_sub(before.ahead_us());
         if step != 0 {
-            self.clocks.others.values_mut().for_each(|offset| offset.last_us = offset.last_us.saturating_sub(step));
+            self.clocks.others.iter_mut().for_each(|(_, other)| other.last_us = other.last_us.saturating_sub(step));
         }
         if step.unsigned_abs() >= STEP_US {
             if self.shard == ShardId(0) {

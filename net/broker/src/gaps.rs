@@ -23,6 +23,7 @@ use bifro_core::time::Instant;
 use bifro_core::timing::INBOX_ORPHANED_MAX;
 use bifro_core::version::FeatureLevel;
 use bifro_mqtt::reason::Reason;
+use litemap::LiteMap;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -65,10 +66,10 @@ struct Awaited {
 /// The gaps that one shard has caused and suffered.
 #[derive(Debug, Default)]
 pub(super) struct Gaps {
-    peers: BTreeMap<NodeIdx, Peer>,
+    peers: LiteMap<NodeIdx, Peer>,
     awaited: BTreeMap<NodeIdx, Awaited>,
     /// The last report of each shard, by its own clock. A repetition is ignored, because clocks drift apart.
-    reported: BTreeMap<(NodeIdx, ShardId), Instant>,
+    reported: LiteMap<(NodeIdx, ShardId), Instant>,
     /// Connections that are not younger than this have a gap.
     ended_at: Instant,
     /// The same for the subscribers of single filters, by their names.

@@ -12,8 +12,8 @@ use bifro_core::ports::{RemoteSend, Via};
 use bifro_core::time::Instant;
 use bifro_transport::links::{Blocks, Lane, LinkVersion};
 use bytes::Bytes;
+use litemap::LiteMap;
 use smallvec::SmallVec;
-use std::collections::BTreeMap;
 
 /// Bytes that may wait for one node on one shard. Further messages are dropped or refused.
 const NODE_QUEUE_BYTES: usize = 16 << 20;
@@ -80,7 +80,7 @@ impl Link {
 #[derive(Debug, Default)]
 pub(super) struct Remotes {
     /// One to each live node, up or not, and those from other nodes that are up.
-    links: BTreeMap<Via, Link>,
+    links: LiteMap<Via, Link>,
     active: Vec<Via>,
     /// The capacity of the links that are not active.
     resting_bytes: usize,

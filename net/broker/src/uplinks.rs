@@ -15,7 +15,8 @@ use bifro_core::time::{Instant, earlier};
 use bifro_core::timing::REDIAL_MAX;
 use bifro_transport::links::{Hello, Lane, LinkEvent, LinkId, LinkVersion, Links, Transport};
 use bytes::{Buf, Bytes};
-use std::collections::{BTreeMap, VecDeque};
+use litemap::LiteMap;
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -51,13 +52,13 @@ pub struct Uplinks<T> {
     links: T,
     me: Hello,
     nodes: Arc<Nodes>,
-    dials: BTreeMap<NodeIdx, Dial>,
+    dials: LiteMap<NodeIdx, Dial>,
     /// No dial is due before this. It spares most turns a look at every node.
     dials_due_at: Option<Instant>,
     /// The path of each link that is up.
-    paths: BTreeMap<LinkId, Via>,
+    paths: LiteMap<LinkId, Via>,
     /// The reverse of `paths`.
-    carriers: BTreeMap<Via, LinkId>,
+    carriers: LiteMap<Via, LinkId>,
     events: Vec<LinkEvent>,
     /// Events that wait for their turn, in order. The first may be the rest of a batch.
     arrived: VecDeque<LinkEvent>,
@@ -73,10 +74,10 @@ impl<T: Transport> Uplinks<T> {
             links,
             me,
             nodes: Arc::new(Nodes::alone(me.node)),
-            dials: BTreeMap::new(),
+            dials: LiteMap::new(),
             dials_due_at: None,
-            paths: BTreeMap::new(),
-            carriers: BTreeMap::new(),
+            paths: LiteMap::new(),
+            carriers: LiteMap::new(),
             events: Vec::new(),
             arrived: VecDeque::new(),
             arrived_bytes: 0,
@@ -299,7 +300,7 @@ impl<T: Transport> Uplinks<T> {
             self.carriers.remove(&via);
             broker.link_down(via);
         }
-        if let Some(dial) = self.dials.values_mut().find(|dial| dial.link == Some(link)) {
+        if let Some((_, dial)) = self.dials.iter_mut().find(|(_, dial)| dial.link == Some(link)) {
             dial.link = None;
             dial.at = broker.now + dial.delay;
             self.dials_due_at = earlier(self.dials_due_at, Some(dial.at));

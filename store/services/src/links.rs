@@ -13,6 +13,7 @@ use bifro_core::roles::Roles;
 use bifro_core::time::Instant;
 use bifro_core::timing::LINK_LAPSE;
 use bifro_core::version::LinkVersion;
+use litemap::LiteMap;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -40,19 +41,19 @@ pub(crate) struct Links {
     shards: u16,
     nodes: Arc<Nodes>,
     /// For each live node, whether this shard's link to it is up.
-    outgoing: BTreeMap<NodeIdx, bool>,
+    outgoing: LiteMap<NodeIdx, bool>,
     /// The peers whose links to this shard are up.
     incoming: BTreeSet<Peer>,
     /// Since when each live node is known. Its earlier processes had ended by then.
-    met_at: BTreeMap<NodeIdx, Instant>,
+    met_at: LiteMap<NodeIdx, Instant>,
     /// When each link that is down lapses. Until then the other end may still use what it got over the link.
     lapses: BTreeMap<NodeIdx, Instant>,
     /// The number of each peer's latest link to this shard.
-    generations: BTreeMap<Peer, u32>,
+    generations: LiteMap<Peer, u32>,
     /// Numbers are not used again, because work from an old link may finish after its peer was forgotten and is back.
     last_generation: u32,
     /// The version of the last link with each node. It decides how messages are encoded.
-    versions: BTreeMap<NodeIdx, LinkVersion>,
+    versions: LiteMap<NodeIdx, LinkVersion>,
 }
 
 impl Links {
@@ -61,13 +62,13 @@ impl Links {
             is_clustered: false,
             shards,
             nodes: Arc::new(Nodes::alone(NodeId(0))),
-            outgoing: BTreeMap::new(),
+            outgoing: LiteMap::new(),
             incoming: BTreeSet::new(),
-            met_at: BTreeMap::new(),
+            met_at: LiteMap::new(),
             lapses: BTreeMap::new(),
-            generations: BTreeMap::new(),
+            generations: LiteMap::new(),
             last_generation: 0,
-            versions: BTreeMap::new(),
+            versions: LiteMap::new(),
         }
     }
 

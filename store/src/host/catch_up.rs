@@ -14,7 +14,8 @@ use bifro_core::ids::{NodeId, RangeId};
 use bifro_core::ports::Lane;
 use bifro_core::time::Instant;
 use bifro_raft::{Body, Entry, Index};
-use std::collections::{BTreeMap, BTreeSet};
+use litemap::LiteMap;
+use std::collections::BTreeSet;
 
 /// A window has room for this many pieces, so that the link stays busy while the receiver writes.
 const PIECES_PER_WINDOW: usize = 2;
@@ -64,8 +65,8 @@ impl Flow {
 /// What a shard sends to the replicas that are behind.
 #[derive(Default)]
 pub(super) struct CatchUps {
-    behind: BTreeMap<NodeId, BTreeSet<RangeId>>,
-    flows: BTreeMap<(NodeId, Lane), Flow>,
+    behind: LiteMap<NodeId, BTreeSet<RangeId>>,
+    flows: LiteMap<(NodeId, Lane), Flow>,
 }
 
 impl CatchUps {

@@ -34,7 +34,8 @@ use bifro_core::time::{Instant, earlier};
 use bifro_raft::{Config, Group, LogId, Membership, Multi, ProposeError, Role};
 use bifro_range::record::RecordError;
 use bifro_range::span::Span;
-use std::collections::{BTreeMap, BTreeSet};
+use litemap::LiteMap;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -94,7 +95,7 @@ pub struct Host {
     pub(super) scratch: Scratch,
     kv_done: Vec<KvDone>,
     /// Frames to send, by peer and lane.
-    pub(super) outgoing: BTreeMap<(NodeId, Lane), FrameWriter>,
+    pub(super) outgoing: LiteMap<(NodeId, Lane), FrameWriter>,
     /// Changes to report to the owner.
     pub(super) changes: Vec<Change>,
     /// Ranges whose gates have advanced, to report to the owner.
@@ -189,7 +190,7 @@ impl Host {
             fatal,
             scratch: Scratch::default(),
             kv_done: Vec::new(),
-            outgoing: BTreeMap::new(),
+            outgoing: LiteMap::new(),
             changes: Vec::new(),
             reached: Vec::new(),
         }

@@ -8,12 +8,15 @@ mod postgres;
 use crate::postgres::server::Server as PostgresServer;
 use crate::{ConfigError, credentials};
 use bifro_api_types::connectors::ConnectorConfig;
+use futures_util::future::BoxFuture;
 use std::fmt;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 /// A connection that was idle for longer is not used again, because a firewall may have forgotten it.
 const IDLE_MAX: Duration = Duration::from_secs(60);
+
+type Queried = Result<Table, QueryError>;
 
 /// The result of a query.
 #[expect(missing_debug_implementations, reason = "it holds password hashes")]
@@ -113,9 +116,12 @@ impl Pool {
 
     /// Returns the first `rows_max` rows. The query may run twice. Dropping the future closes its connection.
     ///
-    /// # Errors
-    /// [`QueryError`].
-    pub async fn query(&self, sql: &str, values: &[Option<&str>], rows_max: usize) -> Result<Table, QueryError> {
+    /// The future is boxed, because each crate that awaits it would otherwise compile both database drivers again.
+    pub fn query<'a>(&'a self, sql: &'a str, values: &'a [Option<&str>], rows_max: usize) -> BoxFuture<'a, Queried> {
+        Box::pin(self.run(sql, values, rows_max))
+    }
+
+    async fn run(&self, sql: &str, values: &[Option<&str>], rows_max: usize) -> Queried {
         let mut idle = self.take_idle();
         loop {
             let (mut connection, is_new) = match idle.take() {

@@ -10,7 +10,7 @@ use bifro_core::ids::NodeIdx;
 use bifro_core::ports::Completion;
 use bifro_core::time::{Instant, earlier};
 use bifro_core::timing::ROUTE_LEASE_OVER;
-use std::collections::BTreeMap;
+use litemap::LiteMap;
 use std::sync::Arc;
 
 #[derive(Debug)]
@@ -39,7 +39,7 @@ impl Copy {
 
 /// The copy that each other node has of this shard's routes.
 #[derive(Debug, Default)]
-pub(crate) struct Copies(BTreeMap<NodeIdx, Copy>);
+pub(crate) struct Copies(LiteMap<NodeIdx, Copy>);
 
 impl Copies {
     /// A subscription does not wait for these nodes.

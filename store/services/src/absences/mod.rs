@@ -22,6 +22,7 @@ use bifro_core::ports::Via;
 use bifro_core::time::Instant;
 use bifro_core::timing::ROUTE_LEASE_OVER;
 use bifro_core::version::LinkVersion;
+use litemap::LiteMap;
 use rkyv::{Archive, Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -76,7 +77,7 @@ struct Note {
 pub(crate) struct Absences {
     /// Each node with the time at which its routes are dropped.
     absent: BTreeMap<NodeIdx, (Node, Instant)>,
-    notes: BTreeMap<NodeIdx, Note>,
+    notes: LiteMap<NodeIdx, Note>,
 }
 
 impl Absences {

@@ -14,6 +14,7 @@ use bifro_core::ports::Via;
 use bifro_core::time::Instant;
 use bifro_core::version::LinkVersion;
 use bifro_store::window::Window;
+use litemap::LiteMap;
 use smallvec::SmallVec;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -87,7 +88,7 @@ impl Source {
 #[derive(Debug, Default)]
 pub(super) struct Fetches {
     open: BTreeMap<BlobId, Fetch>,
-    sources: BTreeMap<NodeIdx, Source>,
+    sources: LiteMap<NodeIdx, Source>,
     ended: Vec<(BlobId, Ended)>,
     next_token: u64,
     /// When catch-up may go on, if only the time holds it back.
@@ -228,7 +229,7 @@ impl Fetches {
 
     /// Without a disk that works, what is fetched would pile up in memory.
     pub(super) fn pause_catch_up(&mut self, until: Instant) {
-        self.sources.values_mut().for_each(|source| source.catch_up_at = source.catch_up_at.max(until));
+        self.sources.iter_mut().for_each(|(_, source)| source.catch_up_at = source.catch_up_at.max(until));
     }
 
     /// Finds a source for each fetch that has none, or one that is silent or has lost its link.

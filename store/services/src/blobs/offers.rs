@@ -17,6 +17,7 @@ use bifro_core::blob::{Blob, BlobId};
 use bifro_core::ids::{NodeId, NodeIdx, PublisherKey, ReqId};
 use bifro_core::ports::{Completion, Via};
 use bifro_core::time::Instant;
+use litemap::LiteMap;
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -62,7 +63,7 @@ pub(crate) struct Offers {
     stagings: BTreeMap<ReqId, Staging>,
     remind_at: Instant,
     /// The answers that the handover over each link waits for. It is repeated over the next link.
-    handovers: BTreeMap<Via, usize>,
+    handovers: LiteMap<Via, usize>,
 }
 
 impl Offers {

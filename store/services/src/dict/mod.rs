@@ -25,8 +25,9 @@ use bifro_core::timing::{CLIENT_IDS_SYNCED_AFTER, STALE_INPUT_READ_WITHIN};
 use bifro_range::dict::{DictEffect, OwnerTable};
 use bifro_range::named_client;
 use hashbrown::{HashMap, HashSet};
+use litemap::LiteMap;
 use registrations::Registration;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// A message between the session dicts of two shards.
@@ -89,7 +90,7 @@ pub(crate) struct DictService {
     /// The registration of each connection of this shard, kept so that it can be resent. Empty outside a cluster.
     registrations: HashMap<Slot, Registration>,
     /// The links from peers to any shard of this node.
-    links: BTreeMap<Peer, Link>,
+    links: LiteMap<Peer, Link>,
     /// Until then, `owners` may lack registrations that a membership change has moved here.
     incomplete_until: Instant,
     returned: Option<Return>,

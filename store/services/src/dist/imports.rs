@@ -23,6 +23,7 @@ use bifro_core::ids::NodeIdx;
 use bifro_core::ports::Receiver;
 use bifro_core::time::Instant;
 use bifro_core::version::LinkVersion;
+use litemap::LiteMap;
 use std::collections::{BTreeMap, HashSet, VecDeque};
 
 /// Routes that one fetch asks for, and that one turn removes. A bucket is not split.
@@ -125,7 +126,7 @@ impl PeerRoutes {
 /// Imported routes, by peer.
 #[derive(Debug, Default)]
 pub(crate) struct Imports {
-    peers: BTreeMap<Peer, PeerRoutes>,
+    peers: LiteMap<Peer, PeerRoutes>,
     /// Routes that no longer count, and are still in the sections.
     dropped: VecDeque<(Peer, HashSet<Import>)>,
 }

@@ -21,6 +21,7 @@ use bifro_range::limits::INBOX_PACED_BYTES_MIN;
 use bifro_range::span::Priority;
 use bifro_store::host::{Read, ReadDone};
 use bifro_store::window::Window;
+use litemap::LiteMap;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
@@ -79,7 +80,7 @@ impl Flow {
 #[derive(Debug)]
 pub(super) struct Backlogs {
     first_window: Window,
-    flows: BTreeMap<NodeIdx, Flow>,
+    flows: LiteMap<NodeIdx, Flow>,
     under_way: BTreeMap<PageId, UnderWay>,
     /// Set while pages are under way.
     pub(super) check_at: Option<Instant>,
@@ -89,7 +90,7 @@ impl Backlogs {
     pub(super) fn new(shards: u16) -> Self {
         let first_window =
             Window::new((NODE_WINDOW_BYTES_MIN / usize::from(shards)).max(WINDOW_BYTES_MIN), DISTANCE_MAX);
-        Self { first_window, flows: BTreeMap::new(), under_way: BTreeMap::new(), check_at: None }
+        Self { first_window, flows: LiteMap::new(), under_way: BTreeMap::new(), check_at: None }
     }
 
     fn flow(&mut self, node: NodeIdx) -> &mut Flow {
@@ -174,7 +175,7 @@ impl Backlogs {
     /// The next table of the range uses the same ids for other fetches.
     fn remove_range(&mut self, range: RangeIdx) {
         self.release_if(|(of, _), _| of == range);
-        for pages in self.flows.values_mut().flat_map(|flow| [&mut flow.first_pages, &mut flow.later_pages]) {
+        for pages in self.flows.iter_mut().flat_map(|(_, flow)| [&mut flow.first_pages, &mut flow.later_pages]) {
             pages.retain(|(of, _)| *of != range);
         }
     }

@@ -25,6 +25,7 @@ use bifro_core::ports::{Completion, PortError};
 use bifro_core::time::Instant;
 use bifro_core::timing::INBOX_ORPHANED_MAX;
 use hashbrown::HashMap;
+use litemap::LiteMap;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The announced leader of a range. A greater one is newer.
@@ -77,8 +78,8 @@ pub(crate) struct InboxClient {
     /// The same connections by range, so that a change of leader looks only at its own.
     attached: Vec<BTreeSet<Slot>>,
     /// Ranges that lost their leader or got a request without one, each with its deadline. `None` once it has passed.
-    leaderless: BTreeMap<RangeIdx, Option<Instant>>,
-    held: BTreeMap<RangeIdx, Held>,
+    leaderless: LiteMap<RangeIdx, Option<Instant>>,
+    held: LiteMap<RangeIdx, Held>,
 }
 
 impl InboxClient {
@@ -88,8 +89,8 @@ impl InboxClient {
             pending: BTreeMap::new(),
             attachments: HashMap::new(),
             attached: vec![BTreeSet::new(); ranges.into()],
-            leaderless: BTreeMap::new(),
-            held: BTreeMap::new(),
+            leaderless: LiteMap::new(),
+            held: LiteMap::new(),
         }
     }
 

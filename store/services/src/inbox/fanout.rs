@@ -19,7 +19,8 @@ use bifro_range::inbox::queued_bytes;
 use bifro_store::host::{Gate, Host};
 use hashbrown::HashMap;
 use hashbrown::hash_map::Entry;
-use std::collections::{BTreeMap, VecDeque};
+use litemap::LiteMap;
+use std::collections::VecDeque;
 use std::hash::Hash;
 use std::sync::Arc;
 use std::time::Duration;
@@ -117,7 +118,7 @@ impl Fanouts {
             return;
         }
         self.report_at = now + PROGRESS_INTERVAL;
-        let mut by_shard: BTreeMap<ShardId, Vec<ReqId>> = BTreeMap::new();
+        let mut by_shard: LiteMap<ShardId, Vec<ReqId>> = LiteMap::new();
         for (to, _) in &self.waiting {
             by_shard.entry(to.shard).or_default().push(to.req);
         }

@@ -5,13 +5,14 @@ use crate::context::Context;
 use crate::links::Peer;
 use crate::wire::Remote;
 use bifro_core::ids::RangeIdx;
-use std::collections::{BTreeMap, VecDeque};
+use litemap::LiteMap;
+use std::collections::VecDeque;
 
 /// What the peers of this shard know about this node's leaderships.
 #[derive(Debug, Default)]
 pub(super) struct Announcer {
     /// Each peer, with the versions of the announcements that it has not acknowledged, in the order sent.
-    peers: BTreeMap<Peer, VecDeque<u64>>,
+    peers: LiteMap<Peer, VecDeque<u64>>,
 }
 
 impl Announcer {

@@ -3,13 +3,13 @@
 use super::LeadershipMessage;
 use crate::context::Context;
 use bifro_core::ids::RangeIdx;
-use std::collections::BTreeMap;
+use litemap::LiteMap;
 
 /// The answers that this shard waits for.
 #[derive(Debug, Default)]
 pub(super) struct Cleanup {
     /// For each leadership that has ended, the shards that have not sent `Ended`.
-    ended: BTreeMap<RangeIdx, u16>,
+    ended: LiteMap<RangeIdx, u16>,
 }
 
 impl Cleanup {

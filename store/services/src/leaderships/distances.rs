@@ -9,7 +9,8 @@ use crate::wire::Remote;
 use bifro_core::ids::NodeId;
 use bifro_core::ports::Via;
 use bifro_core::time::Instant;
-use std::collections::{BTreeMap, VecDeque};
+use litemap::LiteMap;
+use std::collections::VecDeque;
 use std::time::Duration;
 
 /// A round trip is measured once a second. The shortest of so many is the distance, and the rest is load.
@@ -37,10 +38,10 @@ pub(super) enum Proximity {
 #[derive(Debug, Default)]
 pub(crate) struct Distances {
     /// Newest first. Only one shard of a node measures.
-    samples: BTreeMap<NodeId, VecDeque<u16>>,
+    samples: LiteMap<NodeId, VecDeque<u16>>,
     report_at: Instant,
     /// With the time at which each lapses.
-    reports: BTreeMap<NodeId, (Report, Instant)>,
+    reports: LiteMap<NodeId, (Report, Instant)>,
 }
 
 impl Distances {

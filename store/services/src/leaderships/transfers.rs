@@ -23,6 +23,7 @@ use bifro_core::ids::{NodeId, RangeIdx};
 use bifro_core::time::Instant;
 use bifro_core::timing::{LEADERS_BALANCED_AFTER, TRANSFER_PREPARED_WITHIN, TRANSFER_QUEUED_MAX};
 use bifro_store::host::Gate;
+use litemap::LiteMap;
 use std::collections::BTreeMap;
 
 /// How much a transfer is needed.
@@ -69,9 +70,9 @@ pub(crate) struct Transfers {
     /// A transfer has made clients wait in vain. The next one would probably do the same.
     resting_until: Instant,
     /// When the transfer of a range was last given up to save its QoS 0 messages.
-    declined_at: BTreeMap<RangeIdx, Instant>,
+    declined_at: LiteMap<RangeIdx, Instant>,
     /// The nonce of the last process of each node that has begun to stop.
-    stopping: BTreeMap<NodeId, u64>,
+    stopping: LiteMap<NodeId, u64>,
 }
 
 impl Transfers {

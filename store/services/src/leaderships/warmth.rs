@@ -8,7 +8,7 @@ use bifro_core::ports::Via;
 use bifro_core::time::Instant;
 use bifro_core::timing::PLACEMENT_INTERVAL;
 use bifro_store::host::Host;
-use std::collections::BTreeMap;
+use litemap::LiteMap;
 use std::time::Duration;
 
 /// A node counts as cold for this long after its report. Each run of its balancer reports, and one report may be late.
@@ -16,7 +16,7 @@ const COLD_REPORT_LASTS: Duration = PLACEMENT_INTERVAL.saturating_mul(3);
 
 /// The nodes that have reported that they are cold, and when their reports lapse.
 #[derive(Debug, Default)]
-pub(super) struct ColdNodes(BTreeMap<NodeId, Instant>);
+pub(super) struct ColdNodes(LiteMap<NodeId, Instant>);
 
 impl ColdNodes {
     pub(super) fn handle_report(&mut self, now: Instant, node: NodeId) {

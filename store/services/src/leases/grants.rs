@@ -7,13 +7,14 @@ use bifro_core::ids::NodeIdx;
 use bifro_core::ports::Via;
 use bifro_core::time::Instant;
 use bifro_core::timing::ROUTE_LEASE_OVER;
+use litemap::LiteMap;
 use std::collections::BTreeMap;
 
 /// Which nodes may hold a lease from this shard.
 #[derive(Debug, Default)]
 pub(crate) struct Grants {
     /// The time of the latest grant to each live node.
-    granted_at: BTreeMap<NodeIdx, Instant>,
+    granted_at: LiteMap<NodeIdx, Instant>,
     /// Requests wait for the next turn. Only its time is surely later than theirs, and leases are counted from it.
     requests: Vec<(NodeIdx, u64)>,
     /// Nodes that are declared dead, and when their leases are surely over.

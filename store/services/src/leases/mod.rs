@@ -39,6 +39,7 @@ use bifro_core::nodes::Node;
 use bifro_core::time::{Instant, earlier};
 use bifro_core::timing::{EARLIER_LEASES_OVER, ROUTE_LEASE, ROUTE_LEASE_RENEWAL};
 use cells::CellView;
+use litemap::LiteMap;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -101,7 +102,7 @@ pub(crate) struct Leases {
     /// Those of them that publishers wait for.
     awaited: Vec<NodeIdx>,
     /// The others, and until when. See [`Self::pass_over`].
-    passed_over: BTreeMap<NodeIdx, Instant>,
+    passed_over: LiteMap<NodeIdx, Instant>,
     copying: Vec<NodeIdx>,
     /// See [`Self::is_cut_off`].
     cut_off_until: Option<Instant>,
@@ -119,7 +120,7 @@ impl Leases {
             cells: CellView::new(shard, cells),
             unsynced: Vec::new(),
             awaited: Vec::new(),
-            passed_over: BTreeMap::new(),
+            passed_over: LiteMap::new(),
             copying: Vec::new(),
             cut_off_until: None,
         }

@@ -17,7 +17,8 @@ use bifro_core::nodes::Node;
 use bifro_core::roles::Roles;
 use bifro_core::time::Instant;
 use bifro_core::timing::{RETAIN_NODE_SILENCE_MAX, RETAIN_NODES_MET_WITHIN, RETURNING_RETAIN_NODE_WAIT};
-use std::collections::{BTreeMap, BTreeSet};
+use litemap::LiteMap;
+use std::collections::BTreeSet;
 
 /// What this shard may lack of the other retain nodes.
 #[derive(Debug, Default)]
@@ -27,7 +28,7 @@ pub(super) struct Freshness {
     /// Nodes without a valid lease.
     unsynced: Vec<NodeIdx>,
     /// Live retain nodes that this shard has not caught up with, and when it gives up on each.
-    awaited: BTreeMap<NodeIdx, Instant>,
+    awaited: LiteMap<NodeIdx, Instant>,
     /// Until then, retain nodes may be alive that this process has not met. None before the first review.
     met_at: Option<Instant>,
     /// The end of the brief wait for the latest link.

@@ -46,6 +46,7 @@ use bifro_range::retain::{FindLimits, Replica, RetainEffect, RetainTable};
 use branches::Branches;
 use conversion::Conversion;
 use freshness::Freshness;
+use litemap::LiteMap;
 use lookups::{Lookups, Operation};
 use message::Progress;
 use paging::Paging;
@@ -53,7 +54,7 @@ use ranges::SearchBudget;
 use replication::Replication;
 use requests::{RemoteRequests, remote_request_of};
 use searches::{Page, Searches};
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 use steps::Steps;
 
 /// Searches that have waited and are begun in one turn.
@@ -73,7 +74,7 @@ pub(crate) struct RetainService {
     replication: Replication,
     lookups: Lookups,
     requests: RemoteRequests,
-    comparisons: BTreeMap<NodeIdx, Comparison>,
+    comparisons: LiteMap<NodeIdx, Comparison>,
     /// Nodes whose comparison has finished, while that link is up.
     compared: BTreeSet<NodeIdx>,
     /// When comparisons are repeated.
@@ -101,7 +102,7 @@ impl RetainService {
             replication: Replication::default(),
             lookups: Lookups::default(),
             requests: RemoteRequests::default(),
-            comparisons: BTreeMap::new(),
+            comparisons: LiteMap::new(),
             compared: BTreeSet::new(),
             repeat_at: None,
             steps: Steps::default(),

@@ -15,6 +15,7 @@ use bifro_range::span::Span;
 use bifro_store::host::{Read, ReadDone};
 use bifro_store::kv::Priority;
 use hashbrown::HashMap;
+use litemap::LiteMap;
 use std::collections::BTreeMap;
 
 /// The payloads in memory may use the budget divided by this.
@@ -54,7 +55,7 @@ type Unread = (usize, [Vec<u8>; 2]);
 struct Waiting {
     items: Vec<Item>,
     /// For each range that has not answered.
-    unread: BTreeMap<RangeIdx, Vec<Unread>>,
+    unread: LiteMap<RangeIdx, Vec<Unread>>,
     purpose: Purpose,
 }
 
@@ -124,7 +125,7 @@ impl RetainService {
 
     /// Reads the paged-out messages among `items`, and then answers.
     pub(super) fn answer_with(&mut self, cx: &mut Context, now: Instant, items: Vec<Item>, purpose: Purpose) {
-        let (mut unread, mut spans) = (BTreeMap::<_, Vec<_>>::new(), BTreeMap::<_, Vec<_>>::new());
+        let (mut unread, mut spans) = (LiteMap::<_, Vec<_>>::new(), LiteMap::<_, Vec<_>>::new());
         for (at, Item { tenant, replica }) in items.iter().enumerate() {
             let (Some(Replica { retained, .. }), Some(of)) = (replica, cx.tenants.get(*tenant)) else { continue };
             let Some(topic) = (retained.message.payload_bytes() == 0).then(|| retained.message.topic()) else {

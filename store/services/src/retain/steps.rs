@@ -10,6 +10,7 @@ use crate::wire::{Offer, Remote};
 use bifro_core::ids::{RangeIdx, ShardId, TenantIdx};
 use bifro_core::roles::Roles;
 use bifro_range::retain::Digests;
+use litemap::LiteMap;
 use std::collections::BTreeMap;
 
 #[derive(Debug)]
@@ -23,7 +24,7 @@ struct OpenStep {
 /// The steps that this shard has not answered, at most one for each peer.
 #[derive(Debug, Default)]
 pub(super) struct Steps {
-    open: BTreeMap<Peer, OpenStep>,
+    open: LiteMap<Peer, OpenStep>,
     last: u64,
 }
 

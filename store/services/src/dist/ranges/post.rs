@@ -13,6 +13,7 @@ use crate::wire::Remote;
 use bifro_core::ids::{NodeIdx, RangeIdx, ShardId};
 use bifro_core::ports::Via;
 use bifro_core::time::Instant;
+use litemap::LiteMap;
 use std::collections::BTreeMap;
 
 /// Where a request has come from.
@@ -90,7 +91,7 @@ pub(super) fn send_replies(cx: &mut Context, peer: Peer, notes: Vec<Note<Reply>>
 
 /// Splits a peer's requests among the shards of their ranges. Returns false if one names no range.
 pub(crate) fn route_requests(cx: &mut Context, peer: Peer, notes: Vec<Note<Request>>) -> bool {
-    let mut by_shard = BTreeMap::<ShardId, Vec<_>>::new();
+    let mut by_shard = LiteMap::<ShardId, Vec<_>>::new();
     for note in notes {
         if note.range >= cx.layout.ranges {
             return false;
