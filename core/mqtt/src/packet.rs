@@ -135,7 +135,7 @@ pub struct PublishProperties<'a> {
 impl<'a> PublishProperties<'a> {
     /// The properties that go with the message to its subscribers, see [`Properties::forwardable`]. Borrowed unless the
     /// publisher put an expiry or an alias between them.
-    #[inline]
+    #[inline(always)]
     pub fn forward(&self) -> Cow<'a, [u8]> {
         if self.topic_alias.is_none() && self.message_expiry.is_none() && !self.has_subscription_ids {
             // All others are forwarded.

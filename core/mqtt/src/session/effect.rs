@@ -74,6 +74,7 @@ impl Outbox<'_> {
     }
 
     /// Commits one inbox message. Consecutive commits share one effect.
+    #[inline]
     pub(super) fn commit(&mut self, seq: Option<InboxSeq>) {
         let Some(seq) = seq else { return };
         match self.effects.last_mut() {

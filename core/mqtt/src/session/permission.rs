@@ -38,6 +38,7 @@ impl PermissionCache {
 
     /// Lets `read` look up or fill in a verdict. Calls `on_new` for a topic that is not in the cache, so its work
     /// costs later messages nothing.
+    #[inline(always)]
     fn with<T>(&mut self, topic: &str, on_new: impl FnOnce(), read: impl FnOnce(&mut Verdicts) -> T) -> T {
         if let Some(verdicts) = self.get_mut(topic) {
             return read(verdicts);

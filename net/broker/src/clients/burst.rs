@@ -27,7 +27,7 @@ pub(super) struct Gathered {
 
 impl Clients {
     /// Adds a message to the burst. If it must go by itself, delivers the burst and returns false.
-    #[inline]
+    #[inline(always)]
     pub(super) fn join_burst(
         &mut self,
         tenant: TenantIdx,

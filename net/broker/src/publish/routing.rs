@@ -103,7 +103,7 @@ impl Router {
     /// Routes a message that was published on this shard.
     ///
     /// With `retain_for`, it is also retained for that client.
-    #[inline]
+    #[inline(always)]
     pub(super) fn publish(
         &mut self,
         tenant: TenantIdx,
@@ -118,7 +118,7 @@ impl Router {
         }
     }
 
-    #[inline]
+    #[inline(always)]
     pub(super) fn begin(
         &mut self,
         publish: &mut Publish<'_>,

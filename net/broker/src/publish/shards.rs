@@ -27,7 +27,7 @@ pub(super) fn send(shard: ShardId, message: Peer, driver: &mut impl Driver) {
 }
 
 impl Router {
-    #[inline]
+    #[inline(always)]
     pub(super) fn deliver_to_shards(&mut self, publish: &mut Publish<'_>, matches: &Matches, driver: &mut impl Driver) {
         let Publish { tenant, view, .. } = *publish;
         // On a single node these connections end with the process, so they never see a repetition.
