@@ -1,9 +1,8 @@
 //! A cluster that was started from copied data directories has the ids of its original. A target would take the two
 //! for one, and skip the original's messages or end its sessions. So the copy changes every id that a target sees.
 
-use crate::{Fault, OrderingKey, Outcome, Record, Sink};
+use crate::{Attempt, OrderingKey, Outcome, Record, Sink};
 use bifro_api_types::connectors::{ConnectorConfig, ConnectorKind};
-use futures_util::future::BoxFuture;
 
 /// A random number that all nodes of one copy share.
 #[derive(Clone, Copy, Debug)]
@@ -26,11 +25,7 @@ impl CopyMark {
 struct Marked(u64, Box<dyn Sink>);
 
 impl Sink for Marked {
-    fn write<'a>(
-        &'a mut self,
-        records: &'a [Record<'a>],
-        outcomes: &'a mut [Outcome],
-    ) -> BoxFuture<'a, Result<(), Fault>> {
+    fn write<'a>(&'a mut self, records: &'a [Record<'a>], outcomes: &'a mut [Outcome]) -> Attempt<'a> {
         let mut marked = records.to_vec();
         marked.iter_mut().for_each(|record| record.id.incarnation ^= self.0);
         Box::pin(async move { self.1.write(&marked, outcomes).await })

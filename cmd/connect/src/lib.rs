@@ -39,7 +39,9 @@ pub use partition::{Deposed, Limit, Partition, claim, store};
 pub use record::{Decoded, Record, RecordId};
 pub use select::{Findings, doubts};
 pub use signer::Signer;
-pub use target::{CONNECTOR_CLIENT_PREFIX, ConfigError, Context, Fault, Inlet, OrderingKey, Outcome, Sink, Target};
+pub use target::{
+    Attempt, CONNECTOR_CLIENT_PREFIX, ConfigError, Context, Fault, Inlet, OrderingKey, Outcome, Sink, Target,
+};
 pub use trial::{Preview, Trial};
 
 use bifro_api_types::connectors::ConnectorConfig;

@@ -5,12 +5,11 @@
 
 use crate::target::tenant;
 use crate::template::{Body, Template};
-use crate::{CONNECTOR_CLIENT_PREFIX, ConfigError, Context, Fault, Inlet, Outcome, Record, Sink, Target};
+use crate::{Attempt, CONNECTOR_CLIENT_PREFIX, ConfigError, Context, Fault, Inlet, Outcome, Record, Sink, Target};
 use bifro_api_types::connectors::ConnectorConfig;
 use bifro_core::message::QoS;
 use bifro_core::queue::PartitionEntry;
 use bifro_mqtt::property::{Properties, PropertyId, PropertyWriter};
-use futures_util::future::BoxFuture;
 use std::borrow::Cow;
 use std::sync::Arc;
 
@@ -91,7 +90,7 @@ impl Target for Local {
         Box::new(Publisher { mark: format!("{:016x}.{}", context.cluster, self.name), target: self, inlet })
     }
 
-    fn probe(&self) -> BoxFuture<'_, Result<(), Fault>> {
+    fn probe(&self) -> Attempt<'_> {
         Box::pin(async { Ok(()) })
     }
 
@@ -109,11 +108,7 @@ struct Publisher {
 }
 
 impl Sink for Publisher {
-    fn write<'a>(
-        &'a mut self,
-        records: &'a [Record<'a>],
-        outcomes: &'a mut [Outcome],
-    ) -> BoxFuture<'a, Result<(), Fault>> {
+    fn write<'a>(&'a mut self, records: &'a [Record<'a>], outcomes: &'a mut [Outcome]) -> Attempt<'a> {
         Box::pin(async move {
             let (Self { target, mark, inlet }, mut messages) = (&*self, Vec::new());
             for (record, outcome) in records.iter().zip(outcomes).take(WINDOW) {

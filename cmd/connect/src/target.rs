@@ -98,6 +98,9 @@ impl ConfigError {
     }
 }
 
+/// Work with a target, which ends with success or a fault.
+pub type Attempt<'a> = BoxFuture<'a, Result<(), Fault>>;
+
 /// A target, as a checked configuration describes it. Making one does no I/O.
 pub trait Target: Send + Sync {
     /// Opens the sink of one partition. It reads its files and connects when it first needs to.
@@ -106,7 +109,7 @@ pub trait Target: Send + Sync {
     fn open(self: Arc<Self>, context: Context) -> Box<dyn Sink>;
 
     /// Connects and checks what can be checked, without writing a message and without disturbing open sinks.
-    fn probe(&self) -> BoxFuture<'_, Result<(), Fault>>;
+    fn probe(&self) -> Attempt<'_>;
 
     /// Why the target would refuse a record, if it can say so without keeping it.
     fn rehearse<'a>(&'a self, _: &'a Record<'a>) -> BoxFuture<'a, Option<String>> {
@@ -127,11 +130,7 @@ pub trait Sink: Send {
     ///
     /// It returns as soon as the target has been silent for `timeout_s`. After a fault it connects anew, unless a
     /// record was the cause. The future may be dropped at any time, but only together with the sink.
-    fn write<'a>(
-        &'a mut self,
-        records: &'a [Record<'a>],
-        outcomes: &'a mut [Outcome],
-    ) -> BoxFuture<'a, Result<(), Fault>>;
+    fn write<'a>(&'a mut self, records: &'a [Record<'a>], outcomes: &'a mut [Outcome]) -> Attempt<'a>;
 
     /// The ordering key of a whole message. It must be the same each time.
     fn ordering_key(&self, _: &Record<'_>) -> OrderingKey {

@@ -20,11 +20,13 @@ pub(crate) struct SlotTable<T> {
     last_generation: u32,
 }
 
-impl<T> SlotTable<T> {
-    pub(crate) const fn new() -> Self {
+impl<T> Default for SlotTable<T> {
+    fn default() -> Self {
         Self { places: Vec::new(), free: Vec::new(), last_generation: 0 }
     }
+}
 
+impl<T> SlotTable<T> {
     pub(crate) fn len(&self) -> usize {
         self.places.len() - self.free.len()
     }
@@ -113,7 +115,7 @@ mod tests {
 
     #[test]
     fn a_slot_that_outlives_its_occupant_finds_nobody() {
-        let mut table = SlotTable::new();
+        let mut table = SlotTable::default();
         let old = table.insert(|_| 'a');
         assert_eq!(table.remove(old), Some('a'));
         let new = table.insert(|_| 'b');
@@ -127,9 +129,9 @@ mod tests {
 
     #[test]
     fn a_restored_table_gives_out_no_slot_of_the_earlier_process() {
-        let mut table = SlotTable::new();
+        let mut table = SlotTable::default();
         let slots: Vec<Slot> = (0..3).map(|_| table.insert(|_| ())).collect();
-        let mut again = SlotTable::new();
+        let mut again = SlotTable::default();
         assert!(again.restore(slots[2], ()) && !again.restore(slots[2], ()));
         again.restored(slots[2].generation);
         let new: Vec<Slot> = (0..3).map(|_| again.insert(|_| ())).collect();

@@ -11,7 +11,7 @@ const STEP: Duration = Duration::from_millis(10);
 struct ByKey;
 
 impl Sink for ByKey {
-    fn write<'a>(&'a mut self, _: &'a [Record<'a>], _: &'a mut [Outcome]) -> BoxFuture<'a, Result<(), Fault>> {
+    fn write<'a>(&'a mut self, _: &'a [Record<'a>], _: &'a mut [Outcome]) -> crate::Attempt<'a> {
         unreachable!("the model answers")
     }
 }

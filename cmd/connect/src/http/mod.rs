@@ -11,11 +11,10 @@ mod stragglers;
 pub use request::read_properties;
 
 use crate::template::{Body, Points, Template};
-use crate::{ConfigError, Context, Fault, Record, Signer, Sink, Target};
+use crate::{Attempt, ConfigError, Context, Record, Signer, Sink, Target};
 use address::Address;
 use bifro_api_types::connectors::ConnectorConfig;
 use client::Client;
-use futures_util::future::BoxFuture;
 use reqwest::header::{AUTHORIZATION, HeaderName, HeaderValue};
 use std::sync::{Arc, Once};
 
@@ -139,7 +138,7 @@ impl Target for Service {
         Box::new(sink::Poster::new(self, context))
     }
 
-    fn probe(&self) -> BoxFuture<'_, Result<(), Fault>> {
+    fn probe(&self) -> Attempt<'_> {
         Box::pin(async { Client::new(self)?.probe(&self.address).await })
     }
 

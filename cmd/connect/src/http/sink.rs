@@ -5,9 +5,9 @@ use super::batches::Batches;
 use super::client::Failure;
 use super::stragglers::Stragglers;
 use super::{Client, Service};
-use crate::{Context, Fault, Outcome, Record, Sink};
+use crate::{Attempt, Context, Fault, Outcome, Record, Sink};
 use bifro_core::queue::Share;
-use futures_util::future::{BoxFuture, join_all};
+use futures_util::future::join_all;
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -95,11 +95,7 @@ const fn has_failed(outcome: &Outcome) -> bool {
 }
 
 impl Sink for Poster {
-    fn write<'a>(
-        &'a mut self,
-        records: &'a [Record<'a>],
-        outcomes: &'a mut [Outcome],
-    ) -> BoxFuture<'a, Result<(), Fault>> {
+    fn write<'a>(&'a mut self, records: &'a [Record<'a>], outcomes: &'a mut [Outcome]) -> Attempt<'a> {
         Box::pin(async move {
             let kept = self.client.take().filter(|client| client.is_fresh());
             let client = kept.map_or_else(|| Client::new(&self.service).map(Arc::new), Ok)?;

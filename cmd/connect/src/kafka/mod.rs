@@ -7,10 +7,9 @@ mod source;
 
 pub(crate) use client::client_id;
 
-use crate::{ConfigError, Context, Fault, Record, Sink, Target};
+use crate::{Attempt, ConfigError, Context, Record, Sink, Target};
 use bifro_api_types::connectors::ConnectorConfig;
 use client::{Access, Client};
-use futures_util::future::BoxFuture;
 use record::{Incoming, Outgoing};
 use std::sync::Arc;
 use tokio::task::JoinSet;
@@ -33,7 +32,7 @@ impl Target for KafkaTarget {
         Box::new(sink::KafkaSink::new(self, JoinSet::from_iter(source)))
     }
 
-    fn probe(&self) -> BoxFuture<'_, Result<(), Fault>> {
+    fn probe(&self) -> Attempt<'_> {
         Box::pin(async {
             let admin = self.client.connect(false).await?.admin();
             if let Some(topic) = &self.outgoing.only_topic {

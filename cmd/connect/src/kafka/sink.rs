@@ -6,9 +6,8 @@
 use super::KafkaTarget;
 use super::client::{Access, Client, fault, is_about_topic, is_missing};
 use super::record::RECORD_BYTES_MAX;
-use crate::{Fault, OrderingKey, Outcome, Record, Sink};
+use crate::{Attempt, Fault, OrderingKey, Outcome, Record, Sink};
 use bytes::BytesMut;
-use futures_util::future::BoxFuture;
 use krafka::admin::{AdminClient, ConfigResource, DescribeConfigsOptions};
 use krafka::error::ErrorCode;
 use krafka::producer::{Acks, Producer};
@@ -128,11 +127,7 @@ impl KafkaSink {
 }
 
 impl Sink for KafkaSink {
-    fn write<'a>(
-        &'a mut self,
-        records: &'a [Record<'a>],
-        outcomes: &'a mut [Outcome],
-    ) -> BoxFuture<'a, Result<(), Fault>> {
+    fn write<'a>(&'a mut self, records: &'a [Record<'a>], outcomes: &'a mut [Outcome]) -> Attempt<'a> {
         Box::pin(self.write_batch(records, outcomes))
     }
 

@@ -9,12 +9,11 @@ use super::subscriptions::Subscriptions;
 use super::window::{Blame, Offer, STATUS_ID, Window};
 use super::wire::{Transfer, Wire};
 use super::{Bridge, now_us};
-use crate::{Backoff, CONNECTOR_CLIENT_PREFIX, Context, Fault, OrderingKey, Outcome, Record, Sink, target};
+use crate::{Attempt, Backoff, CONNECTOR_CLIENT_PREFIX, Context, Fault, OrderingKey, Outcome, Record, Sink, target};
 use bifro_core::message::QoS;
 use bifro_mqtt::codec::{AckKind, DecodeError};
 use bifro_mqtt::packet::{Disconnect, Packet};
 use bifro_mqtt::reason::Reason;
-use futures_util::future::BoxFuture;
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -81,11 +80,7 @@ impl BridgeSink {
 }
 
 impl Sink for BridgeSink {
-    fn write<'a>(
-        &'a mut self,
-        records: &'a [Record<'a>],
-        outcomes: &'a mut [Outcome],
-    ) -> BoxFuture<'a, Result<(), Fault>> {
+    fn write<'a>(&'a mut self, records: &'a [Record<'a>], outcomes: &'a mut [Outcome]) -> Attempt<'a> {
         Box::pin(async move {
             let offers = records.iter().map(|record| (record.id, self.outgoing(record))).collect();
             let (reply, answer) = oneshot::channel();

@@ -16,11 +16,10 @@ mod subscriptions;
 mod window;
 mod wire;
 
-use crate::{ConfigError, Context, Fault, Record, Sink, Target};
+use crate::{Attempt, ConfigError, Context, Record, Sink, Target};
 use bifro_api_types::connectors::ConnectorConfig;
 use bifro_core::ids::keyed_hash;
 use dial::{Dialer, Session};
-use futures_util::future::BoxFuture;
 use mapping::Mapping;
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -58,7 +57,7 @@ impl Target for Bridge {
         Box::new(link::open(self, context))
     }
 
-    fn probe(&self) -> BoxFuture<'_, Result<(), Fault>> {
+    fn probe(&self) -> Attempt<'_> {
         Box::pin(async {
             // The bridge's own id would end the bridge's connection.
             let mut session = Session::new(format!("bifrotest{:014x}", now_us()), false);

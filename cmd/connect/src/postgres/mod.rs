@@ -16,7 +16,7 @@ mod url;
 mod verifier;
 mod writer;
 
-use crate::{ConfigError, Context, Fault, Record, Sink, Target};
+use crate::{Attempt, ConfigError, Context, Fault, Record, Sink, Target};
 use bifro_api_types::connectors::ConnectorConfig;
 use column::Column;
 use futures_util::future::BoxFuture;
@@ -123,7 +123,7 @@ impl Target for Postgres {
         Box::new(Writer::new(self, context))
     }
 
-    fn probe(&self) -> BoxFuture<'_, Result<(), Fault>> {
+    fn probe(&self) -> Attempt<'_> {
         Box::pin(self.try_rows(&[]))
     }
 

@@ -2,8 +2,7 @@
 
 use super::session::{Session, Written};
 use super::{Postgres, faults};
-use crate::{Context, Fault, OrderingKey, Outcome, Record, RecordId, Sink};
-use futures_util::future::BoxFuture;
+use crate::{Attempt, Context, Fault, OrderingKey, Outcome, Record, RecordId, Sink};
 use std::sync::Arc;
 
 /// Rows of one transaction at most, unless one message has more.
@@ -84,11 +83,7 @@ impl Writer {
 }
 
 impl Sink for Writer {
-    fn write<'a>(
-        &'a mut self,
-        records: &'a [Record<'a>],
-        outcomes: &'a mut [Outcome],
-    ) -> BoxFuture<'a, Result<(), Fault>> {
+    fn write<'a>(&'a mut self, records: &'a [Record<'a>], outcomes: &'a mut [Outcome]) -> Attempt<'a> {
         Box::pin(async move {
             let (target, run) = (&self.target, self.first_run(records));
             let mut session = match self.session.take().filter(Session::is_open) {

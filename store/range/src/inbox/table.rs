@@ -80,7 +80,7 @@ pub struct Totals {
 }
 
 /// The persistent sessions of one partition.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct InboxTable {
     range: RangeIdx,
     seed: u64,
@@ -110,25 +110,7 @@ pub struct InboxTable {
 impl InboxTable {
     /// An empty in-memory table. `range` identifies it in routes, and `seed` is the process's seed for publisher keys.
     pub fn new(range: RangeIdx, seed: u64) -> Self {
-        Self {
-            range,
-            seed,
-            inboxes: SlotTable::new(),
-            index: Index::default(),
-            deadlines: Deadlines::default(),
-            last_epoch: 0,
-            accounts: Accounts { range, ..Accounts::default() },
-            redated: Vec::new(),
-            dates_read_by: None,
-            is_replicated: false,
-            leadership: 0,
-            waiters: BTreeMap::new(),
-            pace: Pace::default(),
-            partitions: Partitions::default(),
-            schedules: Schedules::default(),
-            transfer: None,
-            will_postponed_in: None,
-        }
+        Self { range, seed, accounts: Accounts { range, ..Accounts::default() }, ..Self::default() }
     }
 
     /// An empty table that records its changes for storage. `seed` must be the same in the next process.

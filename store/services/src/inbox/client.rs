@@ -68,7 +68,7 @@ struct Held {
 }
 
 /// This shard as a client of all inbox ranges.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct InboxClient {
     /// The current leader of each range.
     leaders: Vec<Option<Leader>>,
@@ -84,14 +84,8 @@ pub(crate) struct InboxClient {
 
 impl InboxClient {
     pub(super) fn new(ranges: u16) -> Self {
-        Self {
-            leaders: vec![None; ranges.into()],
-            pending: BTreeMap::new(),
-            attachments: HashMap::new(),
-            attached: vec![BTreeSet::new(); ranges.into()],
-            leaderless: LiteMap::new(),
-            held: LiteMap::new(),
-        }
+        let ranges = usize::from(ranges);
+        Self { leaders: vec![None; ranges], attached: vec![BTreeSet::new(); ranges], ..Self::default() }
     }
 
     pub(super) fn leader(&self, range: RangeIdx) -> Option<Leader> {
