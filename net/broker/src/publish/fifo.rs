@@ -229,7 +229,7 @@ impl Router {
     }
 
     /// Routes a new message now if its receivers are known and nothing waits ahead of it.
-    #[inline]
+    #[inline(always)]
     pub(super) fn submit(&mut self, publish: &mut Publish<'_>, scope: &Scope, driver: &mut impl Driver) {
         let last = Place(publish.view.publisher, u64::MAX);
         let may_go = scope.is_prompt(publish.view.qos) || !self.must_stall(last, scope, driver);

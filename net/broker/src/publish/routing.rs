@@ -165,7 +165,7 @@ impl Router {
     }
 
     /// Hands a message to its receivers. Routing counts as one of the answers that the publish waits for.
-    #[inline]
+    #[inline(always)]
     pub(super) fn dispatch(
         &mut self,
         publish: &mut Publish<'_>,
