@@ -196,7 +196,7 @@ impl Message {
     /// The topic name.
     pub fn topic(&self) -> &str {
         // The first `topic_len` bytes were copied from a `str` and are never changed.
-        core::str::from_utf8(self.topic_bytes()).expect("copied from a str")
+        smoothutf8::from_utf8(self.topic_bytes()).expect("copied from a str")
     }
 
     /// The topic name, without the cost of checking it again.
@@ -279,7 +279,7 @@ impl Message {
         let (properties, end) = rest.split_at(self.properties_len as usize);
         let (payload, sender) = self.split_sender(end);
         MessageView {
-            topic: core::str::from_utf8(topic).expect("copied from a str"),
+            topic: smoothutf8::from_utf8(topic).expect("copied from a str"),
             properties,
             payload: if self.blob().is_some() { self.payload() } else { payload },
             blob: self.blob(),

@@ -200,7 +200,7 @@ impl Driver for ShardDriver<'_> {
         self.clients.budget.is_exhausted(self.tenant(tenant))
     }
 
-    #[inline]
+    #[inline(always)]
     fn cluster(&self) -> ClusterView<'_> {
         self.services.peek().cluster()
     }

@@ -116,7 +116,7 @@ impl<'a> Reader<'a> {
         if any_byte(bytes, [0]) {
             return Err(DecodeError::StringHasNul);
         }
-        core::str::from_utf8(bytes).map_err(|_| DecodeError::StringNotUtf8)
+        smoothutf8::from_utf8(bytes).ok_or(DecodeError::StringNotUtf8)
     }
 
     /// A packet identifier, which is not 0 [MQTT-2.3.1-1] [MQTT5-2.2.1-3].

@@ -148,7 +148,7 @@ impl Shape {
 ///
 /// # Errors
 /// The first rule broken, or the first limit exceeded if no rule is.
-#[inline(always)]
+#[inline]
 pub fn check_name(name: &str, limits: &TopicLimits) -> Result<(), TopicError> {
     // Most names are too short to exceed a limit, so their levels need no counting.
     let is_short =
