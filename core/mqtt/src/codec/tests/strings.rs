@@ -109,3 +109,20 @@ fn a_string_of_65535_bytes_is_accepted() {
     let Packet::Publish(publish) = decoded(&bytes, Version::V311) else { panic!() };
     assert_eq!(publish.topic.len(), 65_535);
 }
+
+/// The library that checks strings takes other paths for other lengths and places.
+#[test]
+fn a_string_is_valid_exactly_if_std_says_so() {
+    const EDGES: [u8; 16] =
+        [0x7F, 0x80, 0x8F, 0x90, 0x9F, 0xA0, 0xBF, 0xC1, 0xC2, 0xDF, 0xE0, 0xED, 0xEF, 0xF0, 0xF4, 0xF5];
+    for (before, after) in [0, 1, 3, 5, 7, 14, 30, 70].into_iter().flat_map(|it| [(it, 0), (it, 2), (it, 40)]) {
+        let mut field = alloc::vec![b'a'; 2 + before + 4 + after];
+        field[..2].copy_from_slice(&((before + 4 + after) as u16).to_be_bytes());
+        for digits in 0..=u16::MAX {
+            let sequence = [0, 4, 8, 12].map(|shift| EDGES[usize::from(digits >> shift & 15)]);
+            field[2 + before..][..4].copy_from_slice(&sequence);
+            let read = crate::codec::reader::Reader::new(&field).string();
+            assert_eq!(read.ok(), str::from_utf8(&field[2..]).ok(), "{sequence:x?} after {before} bytes");
+        }
+    }
+}
