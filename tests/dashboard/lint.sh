@@ -24,5 +24,6 @@ echo 'export * from "preact/hooks";' >page/vendor/hooks.d.ts
 echo 'export { default } from "htm";' >page/vendor/htm.d.ts
 openapi-typescript "$ROOT/docs/openapi.json" --output openapi.d.ts >/dev/null
 eslint --max-warnings 0 ./*.js page
-tsc --project page.json
-tsc --project test.json
+# openapi-typescript needs TypeScript 5, so the name `tsc` is taken.
+"$MODULES/typescript-7/bin/tsc" --project page.json
+"$MODULES/typescript-7/bin/tsc" --project test.json
