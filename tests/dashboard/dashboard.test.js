@@ -196,6 +196,9 @@ await step("a request is sent from the page of a client, and its reply is read",
   await send("heater/${id}", "unknown");
   await tab.sees("no reply has come", card.getByRole("alert"));
   tab.forgive(/504.*request/);
+  // The page of a client asks for it every few seconds, and would get 404 once the client is gone.
+  await tab.go("delayed");
+  await tab.sees(/^0 delayed messages$/, page.getByRole("status"));
   device.destroy();
 });
 
