@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# Everything a change must pass, on a bare Debian with rustup's toolchain. It installs what is missing: packages with
-# apt-get (root or sudo), Python and JavaScript clients into the checkout, other clients, Kafka and linters
-# into ~/.cache.
+# Everything a change must pass, on Debian with rustup's toolchain and the tools that CONTRIBUTING.md names. It installs
+# what else is missing: packages with apt-get (root or sudo), Python and JavaScript clients into the checkout, other
+# clients, Kafka and linters into ~/.cache.
 #
 #   scripts/ci.sh             everything
 #   scripts/ci.sh quick       format, clippy, unit tests, style and the conformance table
@@ -68,16 +68,12 @@ install_packages() {
     command -v strace >/dev/null || missing+=(strace)
     compgen -G '/usr/lib/*/faketime' >/dev/null || missing+=(libfaketime)
     command -v valgrind >/dev/null || missing+=(valgrind)
-    command -v npm >/dev/null || missing+=(nodejs npm)
-    command -v mvn >/dev/null || missing+=(maven)
-    command -v java >/dev/null || missing+=(default-jre-headless)
     compgen -G '/usr/lib/postgresql/*/bin/initdb' >/dev/null || missing+=(postgresql)
     command -v pgbouncer >/dev/null || [ -x /usr/sbin/pgbouncer ] || missing+=(pgbouncer)
     command -v mariadb-install-db >/dev/null || missing+=(mariadb-server)
     command -v haproxy >/dev/null || [ -x /usr/sbin/haproxy ] || missing+=(haproxy)
     command -v influxd >/dev/null || missing+=(influxdb)
     command -v mkfs.ext4 >/dev/null || missing+=(e2fsprogs)
-    python3 -c 'import ensurepip, venv' 2>/dev/null || missing+=(python3 python3-venv)
     [ ${#missing[@]} -eq 0 ] && return 0
     export DEBIAN_FRONTEND=noninteractive
     as_root apt-get update -qq && as_root apt-get install -y -qq --no-install-recommends "${missing[@]}"
@@ -93,12 +89,13 @@ sys.exit(m.version('paho-mqtt') != '$PAHO_VERSION')" 2>/dev/null && return 0
 
 install_js_client() {
     [ -f tests/js/package-lock.json ] || return 0
-    [ -d tests/js/node_modules/sparkplug-client ] && return 0
+    npm ls --prefix tests/js >/dev/null 2>&1 && return 0
     npm ci --prefix tests/js --no-audit --no-fund --loglevel=error
 }
 
 install_tools() {
-    install_packages && install_python_client && install_js_client && scripts/kafka.sh >/dev/null
+    install_packages && scripts/require.sh python3 node java mvn || return 1
+    install_python_client && install_js_client && scripts/kafka.sh >/dev/null
 }
 
 # The one build that all steps but `instructions` use. After it, neither steps nor tests wait for Cargo to build again.

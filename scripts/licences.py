@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
 """Checks what we depend on against deny.toml: licences, banned crates, sources; and the vendored files.
 
-A part of what cargo-deny does, for machines where building cargo-deny would take longer than all tests. Needs Python 3.11
-and cargo. Every finding is one line; the exit code is 1 if there is any.
+A part of what cargo-deny does, for machines where building cargo-deny would take longer than all tests. Needs
+Python 3.15 and cargo. Every finding is one line; the exit code is 1 if there is any.
 """
 
 import json

@@ -55,7 +55,7 @@ stage() {
     [ ! -d "$share" ] || return 0
     command -v cargo >/dev/null || fail "install Rust first: https://rustup.rs"
     need readelf binutils
-    need python3
+    scripts/require.sh python3
     crates=(--package bifro-uring --package bifro-bench)
     [ -n "$binaries" ] || build
     for program in "${PROGRAMS[@]}"; do

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Checks that each type of metric that Eclipse Tahu sends arrives with its name and value. It installs Java and Tahu.
+# Checks that each type of metric that Eclipse Tahu sends arrives with its name and value. It installs Tahu.
 #
 #   BIFRO_BINARIES   the directory of bifro-uring and bifroctl (default: target/release)
 #   BIFRO_PORT       the first of two free ports on 127.0.0.1 (default: 29430)

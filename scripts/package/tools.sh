@@ -54,9 +54,9 @@ need_prometheus() {
 # use_python REQUIREMENT...: puts a virtual environment with these first on PATH.
 use_python() {
     local venv
-    venv=$TOOLS/python-$(sha256sum <<<"$*" | cut -c 1-12)
+    scripts/require.sh python3 || exit 1
+    venv=$TOOLS/python-$(sha256sum <<<"$(python3 --version) $*" | cut -c 1-12)
     if [ ! -e "$venv/complete" ] || [ ! -x "$venv/bin/python3" ]; then
-        python3 -c 'import ensurepip, venv' 2>/dev/null || install_packages python3 python3-venv
         python3 -m venv --clear "$venv"
         "$venv/bin/pip" install --quiet --disable-pip-version-check --no-compile --only-binary :all: "$@" >&2
         touch "$venv/complete"
@@ -64,4 +64,4 @@ use_python() {
     PATH=$venv/bin:$PATH
 }
 
-use_test_python() { use_python PyYAML==6.0.3 paho-mqtt==2.2.0 mypy==2.4.1; }
+use_test_python() { use_python PyYAML==6.0.5 paho-mqtt==2.2.0 mypy==2.5.0; }

@@ -3,11 +3,13 @@
 #
 #   tests/clients/install.sh paho1|paho2|node|go|telegraf|java|tahu|mosquitto|linters|openapi
 #
-# Kits are in the user's cache, named by a hash of their pins. Missing programs come by apt-get (root or sudo).
+# Kits are in the user's cache, named by a hash of their pins. Compilers and interpreters must be there. Other
+# missing programs come by apt-get (root or sudo).
 set -euo pipefail
 cd "$(dirname "$0")"
 
 readonly CACHE=${XDG_CACHE_HOME:-$HOME/.cache}/bifro-uring/clients
+readonly REQUIRE=../../scripts/require.sh
 PATH=$PATH:/usr/sbin
 
 install_packages() {
@@ -22,9 +24,9 @@ need() {
     command -v "$1" >/dev/null || install_packages "${@:2}"
 }
 
-# fetch_once FUNCTION PINS [KIT]: sets $kit, and has the function fill it unless it has done so for these pins.
+# fetch_once FUNCTION PINS [TEXT]: sets $kit, and has the function fill it unless it has done so for these pins and text.
 fetch_once() {
-    kit=$CACHE/${3:-$name}-$(sha256sum <"$2" | cut -c 1-12)
+    kit=$CACHE/$name-$(cat "$2" - <<<"${3:-}" | sha256sum | cut -c 1-12)
     [ ! -e "$kit/complete" ] || return 0
     rm -rf "$kit"
     mkdir "$kit"
@@ -33,11 +35,16 @@ fetch_once() {
 }
 
 fetch_python() {
-    python3 -c 'import ensurepip, venv' 2>/dev/null || install_packages python3 python3-venv
     python3 -m venv "$kit/venv"
     "$kit/venv/bin/pip" install --quiet --disable-pip-version-check --use-pep517 --target "$kit" --requirement "$1"
-    # Without it the kit is tied to no interpreter.
+    # Without it the kit is tied to no interpreter's path.
     rm -r "$kit/venv"
+}
+
+# Compiled modules load only in the release of Python that they were fetched for.
+python_kit() {
+    "$REQUIRE" python3
+    fetch_once fetch_python "$1" "$(python3 -c 'import sys; print(sys.implementation.cache_tag)')"
 }
 
 fetch_node() {
@@ -45,60 +52,51 @@ fetch_node() {
     npm ci --prefix "$kit" --include=dev --ignore-scripts --no-audit --no-fund --loglevel=error
 }
 
-# Debian 12's Go is too old for the libraries, and too old to switch by itself; but a toolchain is a module.
-fetch_go() {
-    local toolchain
-    need go golang-go ca-certificates
-    toolchain=golang.org/toolchain@v0.0.1-go$(sed -n 's/^go //p' "$1").linux-$(go env GOARCH)
-    (cd "$kit" && go mod download "$toolchain")
-    cp -r --no-preserve=mode "$(go env GOMODCACHE)/$toolchain" "$kit/go"
-    chmod -R +x "$kit/go/bin" "$kit/go/pkg/tool"
-}
-
 # The pins are arguments of `go install`. Their tags leave out all plugins that the suite does not need.
 fetch_telegraf() {
-    GOBIN=$kit CGO_ENABLED=0 xargs --arg-file "$1" "$GOROOT/bin/go" install -ldflags=-w
+    GOBIN=$kit CGO_ENABLED=0 xargs --arg-file "$1" go install -ldflags=-w
 }
 
 fetch_java() {
-    need mvn maven
+    "$REQUIRE" mvn
     cp "$1" "$kit"
     mvn --batch-mode --quiet --file "$kit/pom.xml" -DoutputDirectory="$kit/lib" \
-        org.apache.maven.plugins:maven-dependency-plugin:3.6.1:copy-dependencies
+        org.apache.maven.plugins:maven-dependency-plugin:3.11.0:copy-dependencies
 }
 
 install_kit() {
     case $name in
-        paho1 | paho2) fetch_once fetch_python "adapters/python/$name.txt" ;;
+        paho1 | paho2) python_kit "adapters/python/$name.txt" ;;
         node)
-            need npm nodejs npm
+            "$REQUIRE" node
             fetch_once fetch_node adapters/node/package-lock.json
             # Node.js looks for packages beside the file that imports them.
             cp adapters/node/*.js adapters/node/tsconfig.json "$kit"
             ;;
         go)
-            fetch_once fetch_go adapters/go/go.mod
-            GOROOT=$kit/go CGO_ENABLED=0 "$kit/go/bin/go" build -C adapters/go -buildvcs=false -o "$kit/adapter"
+            "$REQUIRE" go
+            kit=$CACHE/go
+            CGO_ENABLED=0 go build -C adapters/go -buildvcs=false -o "$kit/adapter"
             ;;
         telegraf)
             need mosquitto_pub mosquitto-clients
-            fetch_once fetch_go adapters/go/go.mod go
-            GOROOT=$kit/go fetch_once fetch_telegraf adapters/telegraf.txt
+            "$REQUIRE" go
+            fetch_once fetch_telegraf adapters/telegraf.txt
             ;;
         java | tahu)
-            need javac default-jdk-headless
+            "$REQUIRE" java javac
             fetch_once fetch_java "adapters/$name/pom.xml"
-            javac -Xlint:all -Werror --release 17 -cp "$kit/lib/*" -d "$kit/classes" "adapters/$name"/*.java
+            javac -Xlint:all -Werror --release 25 -cp "$kit/lib/*" -d "$kit/classes" "adapters/$name"/*.java
             ;;
         mosquitto)
             need mosquitto_pub mosquitto-clients
             need mosquitto mosquitto
             kit=$(dirname "$(command -v mosquitto)")
             ;;
-        openapi) fetch_once fetch_python ../openapi/requirements.txt ;;
+        openapi) python_kit ../openapi/requirements.txt ;;
         linters)
             need shellcheck shellcheck
-            fetch_once fetch_python linters.txt
+            python_kit linters.txt
             ;;
         *)
             echo "no such kit: $name"

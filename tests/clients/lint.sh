@@ -6,18 +6,18 @@ cd "$(dirname "$0")"
 kit=$(./install.sh linters)
 "$kit/bin/ruff" check --no-cache --config ruff.toml . ../openapi ../../docs
 "$kit/bin/ruff" format --no-cache --config ruff.toml --diff . ../openapi ../../docs/*.py
-shellcheck ./*.sh ../openapi/check.sh ../../scripts/{clients,tahu}.sh
+shellcheck ./*.sh ../openapi/check.sh ../../scripts/{clients,require,tahu}.sh
 
 kit=$(./install.sh node)
 (cd "$kit" && node_modules/.bin/eslint --max-warnings 0 ./*.js && node_modules/.bin/tsc)
-[ -d ../js/node_modules/sparkplug-client ] || npm ci --prefix ../js --no-audit --no-fund --loglevel=error
+npm ls --prefix ../js >/dev/null 2>&1 || npm ci --prefix ../js --no-audit --no-fund --loglevel=error
 (cd ../js && "$kit/node_modules/.bin/eslint" --config "$kit/eslint.config.js" --max-warnings 0 plant.js)
-"$kit/node_modules/.bin/tsc" --checkJs --noEmit --strict --skipLibCheck --module nodenext --target es2022 \
-    --typeRoots "$kit/node_modules/@types" ../js/plant.js
+"$kit/node_modules/.bin/tsc" --checkJs --noEmit --strict --skipLibCheck --module nodenext --target esnext \
+    --typeRoots "$kit/node_modules/@types" --types node ../js/plant.js
 
-kit=$(./install.sh go)
-GOROOT=$kit/go CGO_ENABLED=0 "$kit/go/bin/go" vet -C adapters/go
-"$kit/go/bin/gofmt" -d adapters/go | diff /dev/null -
+../../scripts/require.sh go
+CGO_ENABLED=0 go vet -C adapters/go
+gofmt -d adapters/go | diff /dev/null -
 
 # Compiles with -Xlint:all -Werror.
 ./install.sh java >/dev/null

@@ -89,7 +89,7 @@ def _free_udp_ports(count: int) -> int:
             try:
                 for offset, other in enumerate(others, 1):
                     other.bind((HOST, port + offset))
-            except (OSError, OverflowError):
+            except OSError, OverflowError:
                 continue
             return port
     raise BrokerError(f"there are no {count} free UDP ports in a row")

@@ -28,8 +28,8 @@ from .steps import (
 class Session:
     client: str
     is_persistent: bool
-    links: list["Link"] = field(default_factory=list)
-    changes: list["Change"] = field(default_factory=list)
+    links: list[Link] = field(default_factory=list)
+    changes: list[Change] = field(default_factory=list)
 
     @property
     def lasts(self) -> bool:
@@ -45,7 +45,7 @@ class Link:
     connect: Connect
     session: Session
     end: Disconnect | Drop | Connect | None = None
-    actions: list["Action"] = field(default_factory=list)
+    actions: list[Action] = field(default_factory=list)
 
 
 @dataclass(eq=False, kw_only=True)

@@ -16,17 +16,17 @@ def java(library: str) -> tuple[str, ...]:
     return ("java", *short_lived, "-cp", "{kit}/classes:{kit}/lib/*", "Adapter", library)
 
 
-MQTTJS = Client("mqttjs", "MQTT.js 5.17", "node", ("node", "{kit}/mqttjs.js"))
+MQTTJS = Client("mqttjs", "MQTT.js 5.18", "node", ("node", "{kit}/mqttjs.js"))
 
 CLIENTS = (
     Client("paho1", "paho-mqtt 1.6", "paho1", python("with_paho.py")),
     Client("paho2", "paho-mqtt 2.2", "paho2", python("with_paho.py")),
     Client("aiomqtt", "aiomqtt 2.5", "paho2", python("with_aiomqtt.py"), quirks=quirks.AIOMQTT),
     MQTTJS,
-    Client("mqttjs-ws", "MQTT.js 5.17, WebSocket", "node", ("node", "{kit}/mqttjs.js"), scheme="ws"),
+    Client("mqttjs-ws", "MQTT.js 5.18, WebSocket", "node", ("node", "{kit}/mqttjs.js"), scheme="ws"),
     Client(
         "node-red",
-        "Node-RED 4.1",
+        "Node-RED 5.0",
         "node",
         ("env", f"RECIPE={recipes.NODE_RED}", "node", "{kit}/node-red.js"),
         quirks=quirks.NODE_RED,
@@ -35,7 +35,7 @@ CLIENTS = (
     ),
     Client(
         "telegraf",
-        "Telegraf 1.39",
+        "Telegraf 1.41",
         "telegraf",
         ("env", f"RECIPE={recipes.TELEGRAF}", "TELEGRAF={kit}/telegraf", *python("with_telegraf.py")),
         versions=("3.1.1",),
@@ -46,7 +46,7 @@ CLIENTS = (
     ),
     Client("paho-go", "paho Go 1.5", "go", ("{kit}/adapter", "paho"), versions=("3.1.1",), quirks=quirks.PAHO_GO),
     Client("autopaho", "autopaho 0.24", "go", ("{kit}/adapter", "autopaho"), versions=("5",), quirks=quirks.AUTOPAHO),
-    Client("hivemq", "HiveMQ client 1.3", "java", java("hivemq")),
+    Client("hivemq", "HiveMQ client 1.4", "java", java("hivemq")),
     Client(
         "paho-java",
         "paho Java 1.2",

@@ -41,7 +41,7 @@ class Client:
     """More for a client that now and then fails by itself."""
     stop_signal: signal.Signals = signal.SIGKILL
     """Ends the subscriber in the check `session`."""
-    publisher: "Client | None" = None
+    publisher: Client | None = None
     """Publishes for a client that only subscribes."""
 
 

@@ -30,7 +30,7 @@ class Stand:
         self.peers = [self.publisher, self.subscriber]
         self._published = 0
 
-    async def __aenter__(self) -> "Stand":
+    async def __aenter__(self) -> Stand:
         return self
 
     async def __aexit__(self, *_error) -> None:

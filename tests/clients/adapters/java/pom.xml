@@ -9,7 +9,7 @@
     <dependency>
       <groupId>com.hivemq</groupId>
       <artifactId>hivemq-mqtt-client</artifactId>
-      <version>1.3.10</version>
+      <version>1.4.2</version>
     </dependency>
     <dependency>
       <groupId>org.eclipse.paho</groupId>

@@ -25,7 +25,7 @@ class Job:
     filter: str
 
     @classmethod
-    def from_arguments(cls) -> "Job":
+    def from_arguments(cls) -> Job:
         role, url, version, qos, topic_filter = sys.argv[1:]
         address = urlsplit(url)
         return cls(role, address.hostname, address.port, version == "5", int(qos), topic_filter)

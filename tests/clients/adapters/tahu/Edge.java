@@ -62,7 +62,7 @@ public final class Edge {
         var payload = new SparkplugBPayloadBuilder(seq).setTimestamp(new Date());
         long alias = 0;
         for (var sample : samples()) {
-            var name = sample.type().name();
+            var name = sample.type().getType();
             var metric = new MetricBuilder(++alias, sample.type(), sample.value());
             payload.addMetric((seq == 0 ? metric.name(name) : metric).createMetric());
             var member = sample.type() == MetricDataType.Template ? "/member" : "";

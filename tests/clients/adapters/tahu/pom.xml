@@ -9,7 +9,7 @@
     <dependency>
       <groupId>org.eclipse.tahu</groupId>
       <artifactId>tahu-core</artifactId>
-      <version>1.0.7</version>
+      <version>1.0.21</version>
     </dependency>
   </dependencies>
 </project>
