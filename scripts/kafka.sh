@@ -2,7 +2,7 @@
 # Fetches Apache Kafka for the tests of the Kafka connector, and prints the directory of its jars. It needs Maven.
 set -euo pipefail
 
-readonly VERSION=4.1.1
+readonly VERSION=4.4.0 SLF4J_VERSION=2.0.20
 readonly CACHE=${XDG_CACHE_HOME:-$HOME/.cache}/bifro-uring/kafka
 
 dependency() {
@@ -10,6 +10,7 @@ dependency() {
 }
 
 if [ ! -e "$CACHE/libs/kafka_2.13-$VERSION.jar" ]; then
+    "$(dirname "$0")/require.sh" mvn
     rm -rf "$CACHE"
     mkdir -p "$CACHE"
     cat >"$CACHE/pom.xml" <<POM
@@ -20,12 +21,13 @@ if [ ! -e "$CACHE/libs/kafka_2.13-$VERSION.jar" ]; then
   <version>0</version>
   <dependencies>
     $(dependency org.apache.kafka kafka_2.13 $VERSION)
-    $(dependency org.slf4j slf4j-simple 1.7.36)
+    $(dependency org.slf4j slf4j-api $SLF4J_VERSION)
+    $(dependency org.slf4j slf4j-simple $SLF4J_VERSION)
   </dependencies>
 </project>
 POM
     mvn --batch-mode --quiet --file "$CACHE/pom.xml" -DoutputDirectory="$CACHE/partial" \
-        org.apache.maven.plugins:maven-dependency-plugin:3.6.1:copy-dependencies >&2
+        org.apache.maven.plugins:maven-dependency-plugin:3.11.0:copy-dependencies >&2
     # The tests never see half of the jars.
     mv "$CACHE/partial" "$CACHE/libs"
 fi
