@@ -411,7 +411,7 @@ main() {
     [ "$(id -u)" -eq 0 ] || fail "network namespaces need root"
     hash ip curl jq || fail "install iproute2, curl and jq"
     [[ $FLEET_BANDWIDTH$FLEET_SYNC${FLEET_DELAY/./} =~ ^[0-9]*$ ]] || fail "--bandwidth and --sync take whole numbers, and --delay a number"
-    [ -z "$FLEET_DELAY$FLEET_SYNC" ] || hash cc || fail "--delay and --sync: install a C compiler"
+    [ -z "$FLEET_DELAY$FLEET_SYNC" ] || "$ROOT/scripts/require.sh" cc || fail "--delay and --sync: install a C compiler"
     if [[ -n $FLEET_CPU || ${events[*]} =~ :cpu=|overload ]]; then
         [[ $FLEET_CPU =~ ^([1-9][0-9]*)?$ ]] || fail "--cpu takes a percentage of one core, such as 25"
         # The driver runs under `ip netns exec`, which mounts another /sys. It finds the cgroups through this process.

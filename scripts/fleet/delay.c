@@ -15,8 +15,8 @@
 #include <unistd.h>
 
 // TUN_F_USO4 and TUN_F_USO6, which the headers before Linux 6.2 lack.
-enum { UDP_SEGMENTATION = 0x20 | 0x40 };
-enum { NS_PER_S = 1000000000 };
+constexpr unsigned UDP_SEGMENTATION = 0x20 | 0x40;
+constexpr int64_t NS_PER_S = 1'000'000'000;
 
 struct packet {
     STAILQ_ENTRY(packet) next;
@@ -27,10 +27,10 @@ struct packet {
 
 static STAILQ_HEAD(, packet) on_the_way = STAILQ_HEAD_INITIALIZER(on_the_way);
 
-static int64_t now_ns(void) {
+static int64_t now_ns() {
     struct timespec now;
     clock_gettime(CLOCK_MONOTONIC, &now);
-    return now.tv_sec * (int64_t)NS_PER_S + now.tv_nsec;
+    return now.tv_sec * NS_PER_S + now.tv_nsec;
 }
 
 static int attach(const char *name) {
@@ -72,6 +72,6 @@ int main(int count, char **arguments) {
     for (;;) {
         int64_t left_ns = deliver_due(device.fd);
         struct timespec left = {left_ns / NS_PER_S, left_ns % NS_PER_S};
-        if (ppoll(&device, 1, &left, NULL) > 0) take_packet(device.fd, delay_ns);
+        if (ppoll(&device, 1, &left, nullptr) > 0) take_packet(device.fd, delay_ns);
     }
 }

@@ -11,7 +11,7 @@ readonly OVERLOAD_CPU=25
 check_fault() {
     [[ $1 =~ ^(sick:($FAULTS)|flap:($FAULTS_THAT_FLAP)|(pause|suspend):[0-9]+):[0-9]+$ ]] || fail "$1 is no event: see --help"
     case $1 in
-        *:sleep:* | *:spin:* | *:sync=* | suspend:*) hash cc || fail "$1: install a C compiler" ;;
+        *:sleep:* | *:spin:* | *:sync=* | suspend:*) "$ROOT/scripts/require.sh" cc || fail "$1: install a C compiler" ;;
         *:port:* | *:link:* | *:loss=* | *:newcomer:*) hash nft || fail "$1: install nftables" ;;
     esac
 }
@@ -22,7 +22,7 @@ prepare_faults() {
     for event; do
         if [[ $event =~ :(sleep|spin|sync=[0-9]+):|^suspend: ]]; then hindered+=" ${event##*:}"; fi
     done
-    [ -z "$hindered" ] || cc -O2 -shared -fPIC -o "$FLEET_STATE/hinder.so" "$ROOT/scripts/fleet/hinder.c"
+    [ -z "$hindered" ] || cc -std=c23 -O2 -shared -fPIC -o "$FLEET_STATE/hinder.so" "$ROOT/scripts/fleet/hinder.c"
     for i in $hindered; do
         hinder "$i" none
         echo 0 > "$FLEET_STATE/n$i/suspended"

@@ -23,13 +23,13 @@ static int (*read_clock)(clockid_t, struct timespec *);
 
 static const char *map(const char *name) {
     int file = open(name, O_RDONLY);
-    const char *text = mmap(NULL, 1, PROT_READ, MAP_SHARED, file, 0);
+    const char *text = mmap(nullptr, 1, PROT_READ, MAP_SHARED, file, 0);
     if (text == MAP_FAILED) abort();
     close(file);
     return text;
 }
 
-__attribute__((constructor)) static void map_orders(void) {
+[[gnu::constructor]] static void map_orders() {
     const char *sync_ms = getenv("HINDER_SYNC_MS");
     usual_sync_ms = sync_ms ? atol(sync_ms) : 0;
     order = map("hinder");
@@ -37,7 +37,7 @@ __attribute__((constructor)) static void map_orders(void) {
     read_clock = dlsym(RTLD_NEXT, "clock_gettime");
 }
 
-static long suspended_s(void) {
+static long suspended_s() {
     atomic_thread_fence(memory_order_acquire);
     return atol(suspended);
 }
@@ -48,8 +48,8 @@ static long ordered(const char *verb) {
     return strncmp(order, verb, strlen(verb)) == 0 ? atol(order + strlen(verb)) : 0;
 }
 
-static int is_for_this_thread(const char *verb) {
-    static __thread long thread;
+static bool is_for_this_thread(const char *verb) {
+    static thread_local long thread;
     if (thread == 0) thread = gettid();
     return ordered(verb) == thread;
 }
@@ -73,7 +73,7 @@ long syscall(long number, ...) {
     if (!call) call = dlsym(RTLD_NEXT, "syscall");
     long words[6];
     va_list arguments;
-    va_start(arguments, number);
+    va_start(arguments);
     for (int i = 0; i < 6; i++) words[i] = va_arg(arguments, long);
     va_end(arguments);
     struct timespec deadline;
@@ -85,7 +85,7 @@ long syscall(long number, ...) {
     return call(number, words[0], words[1], words[2], words[3], words[4], words[5]);
 }
 
-static void delay_sync(void) {
+static void delay_sync() {
     long delay_ms = usual_sync_ms + ordered("sync");
     if (delay_ms > 0) usleep(delay_ms * 1000);
 }

@@ -25,7 +25,7 @@ make_network() {
     ip netns add "$(space router)"
     router sysctl -q net.ipv4.ip_forward=1 net.ipv4.conf.{all,default}.rp_filter=0
     if [ -z "$FLEET_DELAY" ]; then return; fi
-    cc -O2 -o "$FLEET_STATE/delay" "$ROOT/scripts/fleet/delay.c"
+    cc -std=c23 -O2 -o "$FLEET_STATE/delay" "$ROOT/scripts/fleet/delay.c"
     router ip tuntap add delay mode tun vnet_hdr
     router ip addr add "$ROUTER/32" dev delay
     router ip link set delay txqueuelen 10000 up
