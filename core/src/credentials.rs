@@ -3,7 +3,7 @@
 
 use crate::ids::keyed_hash;
 use alloc::sync::Arc;
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 /// A number that leaves one byte of a word for a tag.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -53,9 +53,9 @@ pub enum Proof {
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Reliance {
     /// The client's certificate and its intermediates, each by issuer and serial number.
-    pub certificates: SmallVec<[Fingerprint; 2]>,
+    pub certificates: SmallVec<Fingerprint, 2>,
     /// The listener's CAs that have issued one of them, each by name and key.
-    pub authorities: SmallVec<[Fingerprint; 2]>,
+    pub authorities: SmallVec<Fingerprint, 2>,
     /// The listener's port as configured. Unlike its address, that is usually the same on all nodes. 0 if unknown.
     pub port: u16,
 }
@@ -70,7 +70,7 @@ pub struct Credentials {
 }
 
 /// The form of [`Credentials`] on disk and between nodes, with at most 58 bits in each word.
-pub type Words = SmallVec<[u64; 4]>;
+pub type Words = SmallVec<u64, 4>;
 
 impl Credentials {
     /// The length of the shortest [`Words`]: the proof, and a certificate or zero.
@@ -79,13 +79,13 @@ impl Credentials {
     /// `None` if nothing can be revoked.
     #[inline]
     pub fn to_words(&self) -> Option<Words> {
-        let mut words: Words = smallvec![match self.proof {
+        let mut words: Words = SmallVec::from([match self.proof {
             Proof::None if self.certificate.is_none() => return None,
             Proof::None => 0,
             Proof::User(hash) => hash.tagged(1),
             Proof::File(line) => line.tagged(2),
             Proof::Database(date) => date.tagged(3),
-        }];
+        }]);
         if let Some(reliance) = &self.certificate {
             words.extend(reliance.certificates.iter().map(|certificate| certificate.tagged(1)));
             words.extend(reliance.authorities.iter().map(|authority| authority.tagged(2)));

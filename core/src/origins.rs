@@ -177,7 +177,7 @@ impl<T> Origins<T> {
     /// Forgets a publish, for all its groups. If `in_doubt`, copies may still be in flight and will be rejected.
     /// Returns the removed keys. Removes nothing if the publisher has a newer connection, where it may resend the
     /// publish.
-    pub fn forget(&mut self, now: Instant, origin: &Origin, in_doubt: bool) -> SmallVec<[OriginKey; 1]> {
+    pub fn forget(&mut self, now: Instant, origin: &Origin, in_doubt: bool) -> SmallVec<OriginKey, 1> {
         let (key, note) = (origin_key(origin), note_of(origin));
         let is_past = self.fences.get(&(key.0, key.1)).is_some_and(|&(epoch, _)| note.epoch < epoch);
         // A number has no earlier connections, and no newer message.
@@ -189,7 +189,7 @@ impl<T> Origins<T> {
             return SmallVec::new();
         }
         let groups = self.groups.get(&key).into_iter().flatten();
-        let mut keys: SmallVec<[OriginKey; 1]> = groups.map(|&group| with_group(key, group)).collect();
+        let mut keys: SmallVec<OriginKey, 1> = groups.map(|&group| with_group(key, group)).collect();
         keys.push(key);
         keys.retain(|key| self.remove(*key, note));
         keys

@@ -15,8 +15,8 @@ pub fn is_here(what: &str, found: bool) -> bool {
         return true;
     }
     let set = |name: &str, value: &str| std::env::var(name).is_ok_and(|found| found == value);
-    assert!(!set("CI", "true") || set("BIFRO_SKIP_FOREIGN", "1"), "{what} is not installed; scripts/ci.sh installs it");
-    crate::skip(&format!("{what} is not installed; scripts/ci.sh installs it"));
+    assert!(!set("CI", "true") || set("BIFRO_SKIP_FOREIGN", "1"), "{what} is not installed; see CONTRIBUTING.md");
+    crate::skip(&format!("{what} is not installed; see CONTRIBUTING.md"));
     false
 }
 

@@ -42,8 +42,7 @@ pub fn binaries() -> PathBuf {
     if let Some(dir) = std::env::var_os("BIFRO_BINARIES") {
         return std::path::absolute(dir).expect("a directory");
     }
-    let exe = std::env::current_exe().expect("a test knows its own path");
-    let profile = exe.parent().and_then(Path::parent).expect("tests live in target/<profile>/deps").to_owned();
+    let profile = profile_of_test().expect("outside of `cargo test`, set BIFRO_BINARIES");
     BUILD.call_once(|| {
         if std::env::var_os("BIFRO_BUILT").is_some() {
             return;
@@ -65,15 +64,22 @@ pub fn binaries() -> PathBuf {
     profile
 }
 
+/// The directory of this test's profile, such as `target/debug`. Cargo puts other programs into that directory itself,
+/// and tests somewhere below it. `None` if this is no test.
+fn profile_of_test() -> Option<PathBuf> {
+    let program = std::env::current_exe().ok()?;
+    program.ancestors().skip(2).find(|dir| dir.join(".cargo-lock").exists()).map(Path::to_owned)
+}
+
 /// The command that starts the broker under test.
 pub fn broker_command() -> Command {
     Command::new(binaries().join("bifro-uring"))
 }
 
 /// Lets the brokers of a test run on any CPU. Otherwise the first shards of all of them would share the first CPU.
-/// Measuring tools keep the default; unlike tests, they are not in Cargo's directory `deps`.
+/// Measuring tools keep the default.
 pub fn unpin(command: &mut Command) {
-    if std::env::current_exe().is_ok_and(|program| program.parent().is_some_and(|dir| dir.ends_with("deps"))) {
+    if profile_of_test().is_some() {
         command.env("BIFRO_NODE__PIN", "false");
     }
 }

@@ -107,7 +107,7 @@ impl Authority {
     /// # Panics
     /// If no key can be made.
     pub fn new(name: &str) -> Self {
-        let key = KeyPair::generate().expect("a key");
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key");
         Self { issuer: CertifiedIssuer::self_signed(authority_params(name), key).expect("a self-signed authority") }
     }
 
@@ -118,7 +118,11 @@ impl Authority {
     pub fn intermediate(&self, name: &str) -> (Self, Identity) {
         let (mut params, serial) = (authority_params(name), SERIAL.fetch_add(1, Ordering::Relaxed));
         params.serial_number = Some(serial.into());
-        let issuer = CertifiedIssuer::signed_by(params, KeyPair::generate().expect("a key"), &self.issuer);
+        let issuer = CertifiedIssuer::signed_by(
+            params,
+            KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key"),
+            &self.issuer,
+        );
         let issuer = issuer.expect("an authority");
         let identity = Identity { certificate: issuer.pem(), key: issuer.key().serialize_pem(), serial };
         (Self { issuer }, identity)
@@ -143,7 +147,7 @@ impl Authority {
         }
         let serial = SERIAL.fetch_add(1, Ordering::Relaxed);
         params.serial_number = Some(SerialNumber::from(serial));
-        let key = KeyPair::generate().expect("a key");
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key");
         let certificate = params.signed_by(&key, &self.issuer).expect("a certificate");
         Identity { certificate: certificate.pem(), key: key.serialize_pem(), serial }
     }

@@ -183,9 +183,10 @@ fn is_listening(address: &SocketAddr) -> bool {
 }
 
 fn write_certificate(dir: &Path) -> io::Result<()> {
-    let made = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).map_err(io::Error::other)?;
-    fs::write(dir.join("cert.pem"), made.cert.pem())?;
-    fs::write(dir.join("key.pem"), made.signing_key.serialize_pem())
+    let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(io::Error::other)?;
+    let made = rcgen::CertificateParams::new(["127.0.0.1".to_owned()]).and_then(|params| params.self_signed(&key));
+    fs::write(dir.join("cert.pem"), made.map_err(io::Error::other)?.pem())?;
+    fs::write(dir.join("key.pem"), key.serialize_pem())
 }
 
 /// System calls of `broker` per message received in `scenario`: a run of its own, since tracing slows the broker down.

@@ -113,9 +113,9 @@ impl BulkClients {
 
     async fn load(&self, mb: usize) -> Result<(), FleetError> {
         let publishers = (0..BACKLOG_PUBLISHERS).map(|publisher| {
-            let messages = (0..BACKLOGS).cycle().zip(NOISE.chunks_exact(BACKLOG_MESSAGE_BYTES).cycle());
+            let messages = (0..BACKLOGS).cycle().zip(NOISE.as_chunks::<BACKLOG_MESSAGE_BYTES>().0.iter().cycle());
             let own = messages.take(mb * MB / BACKLOG_MESSAGE_BYTES).skip(publisher).step_by(BACKLOG_PUBLISHERS);
-            self.publish(publisher, own.map(|(session, payload)| (backlog_topic(session), payload)))
+            self.publish(publisher, own.map(|(session, payload)| (backlog_topic(session), &payload[..])))
         });
         try_join_all(publishers).await.map(drop)
     }

@@ -128,7 +128,7 @@ impl Peer {
         let identity = Identity { version: self.version, client_id, clean, keep_alive_s: 0, credentials: None };
         let (will, properties) = (traffic.will_of(number), Properties::new(&[]));
         let will = will.as_deref().map(|payload| Will { topic: WILL_TOPIC, payload, qos, retain: false, properties });
-        for turn in number.. {
+        for turn in number..usize::MAX {
             let node = match self.role {
                 Role::Device => traffic.node_in_service(turn),
                 Role::Idler { node, .. } => node,

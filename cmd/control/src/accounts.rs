@@ -168,8 +168,7 @@ impl<'a> Writing<'a> {
     pub(super) fn check(&self, entries: &[AccountEntry]) -> Result<(), Problem> {
         let (mut added_users, mut added_bytes) = (0, 0);
         for entry in entries {
-            let (before, now) =
-                (self.snapshot.entry(entry.text()).map(Summary::of).unwrap_or_default(), Summary::of(entry));
+            let (before, now) = (self.snapshot.entry(entry.text()).map_or_default(Summary::of), Summary::of(entry));
             added_users += now.users.saturating_sub(before.users);
             // Disabling a user makes its entry a little longer.
             added_bytes += now.bytes.saturating_sub(before.bytes + before.users * 32);
@@ -259,7 +258,7 @@ pub(super) async fn start(control: &Arc<Control>) {
         }
     });
     spawn(async move {
-        for round in 0_usize.. {
+        for round in 0..usize::MAX {
             tokio::time::sleep(COMPARE_INTERVAL).await;
             let others = comparing.peers.others();
             if let Some(other) = round.checked_rem(others.len()) {

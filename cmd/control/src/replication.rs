@@ -152,7 +152,7 @@ pub(super) async fn start(control: &Arc<Control>) {
 }
 
 async fn compare_in_turn(control: Arc<Control>) {
-    for round in 0_usize.. {
+    for round in 0..usize::MAX {
         control.directory.forget(clock::now());
         control.metrics().records.set(control.directory.len() as u64);
         tokio::time::sleep(COMPARE_INTERVAL).await;

@@ -13,7 +13,7 @@ use bifro_transport::stage::tls::PemFile;
 use clap::{Args, Subcommand};
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose,
-    PublicKeyData, SanType, date_time_ymd,
+    PKCS_ECDSA_P256_SHA256, PublicKeyData, SanType, date_time_ymd,
 };
 use ring::digest::{SHA256, digest};
 use rustls::pki_types::CertificateDer;
@@ -85,7 +85,7 @@ impl CertsCommand {
 
 fn make_ca(console: &mut Console<'_>, destination: &Destination, days: u32) -> Result<(), CtlError> {
     let pair = Pair::new(destination, "ca")?;
-    let key = KeyPair::generate()?;
+    let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
     // Two CAs with one name would be hard to tell apart in a log.
     let digest = digest(&SHA256, key.public_key_raw());
     let mark = hex(&digest.as_ref()[..4]);
@@ -102,7 +102,7 @@ fn make_node(console: &mut Console<'_>, destination: &Destination, name: &str, d
     let pair = Pair::new(destination, name)?;
     let ca = read(&destination.dir.join("ca.pem"))?;
     let (issuer, ends) = issuer(&ca, &read(&destination.dir.join("ca.key"))?)?;
-    let key = KeyPair::generate()?;
+    let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
     let mut params = params(days, name);
     if u64::try_from(params.not_after.unix_timestamp()).is_ok_and(|last| last > ends) {
         params.not_after = date_time_ymd(1970, 1, 1) + Duration::from_secs(ends);

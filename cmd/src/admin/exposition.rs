@@ -24,7 +24,7 @@ pub(super) fn prefers_openmetrics(accept: &str) -> bool {
 }
 
 /// Converts OpenMetrics to the old format, which describes counters by their full name and has no `info` type and no
-/// end marker.
+/// end marker. The library's encoder for that format would rename series: it writes `le="1"` for `le="1.0"`.
 pub(super) fn to_plain(openmetrics: &str) -> String {
     let mut plain = String::with_capacity(openmetrics.len() + openmetrics.len() / 16);
     let mut help = "";

@@ -104,6 +104,7 @@ fn prometheus_is_answered_in_the_format_it_asks_for() {
     let answer = exchange(&admin, b"GET /metrics HTTP/1.1\r\nHost: test\r\nAccept: */*\r\n\r\n");
     assert!(answer.contains("content-type: text/plain; version=0.0.4"), "{answer}");
     assert!(answer.contains("# TYPE bifro_events_total counter\n"), "{answer}");
+    assert!(answer.contains("bifro_connect_seconds_bucket{le=\"1.0\"} "), "{answer}");
 }
 
 #[test]

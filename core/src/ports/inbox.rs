@@ -22,7 +22,7 @@ pub struct InboxMessage {
     /// Retain flag to deliver with.
     pub retain: bool,
     /// Ids of all subscriptions that matched, ascending.
-    pub subscription_ids: smallvec::SmallVec<[core::num::NonZeroU32; 1]>,
+    pub subscription_ids: smallvec::SmallVec<core::num::NonZeroU32, 1>,
     /// Check the permission again before delivery.
     pub check_delivery: bool,
 }

@@ -102,7 +102,7 @@ impl Account {
         // The time of a part of one unit is kept for the next call, or a low rate would never drain.
         let until = if drained == debt { now } else { since + (drained * US_SCALED).div_ceil(rate) as u64 };
         if until > since && self.drained_at_us.compare_exchange(since, until, Relaxed, Relaxed).is_ok() {
-            _ = self.debt.fetch_update(Relaxed, Relaxed, |debt| Some(debt.saturating_sub(drained as u64)));
+            self.debt.update(Relaxed, Relaxed, |debt| debt.saturating_sub(drained as u64));
         }
         let us = (debt - drained + u128::from(more)) * US_SCALED / rate;
         Duration::from_micros(u64::try_from(us).unwrap_or(u64::MAX))
@@ -243,7 +243,7 @@ impl Quota {
 
     /// Changes a part. Does nothing if the limit is not divided.
     pub fn set_part(&self, resource: Resource, part: u64) {
-        _ = self.of(resource).part.fetch_update(Relaxed, Relaxed, |old| (old != WHOLE).then_some(part.min(WHOLE - 1)));
+        _ = self.of(resource).part.try_update(Relaxed, Relaxed, |old| (old != WHOLE).then_some(part.min(WHOLE - 1)));
     }
 
     /// Whether a client was refused or slowed down since the last call.

@@ -33,7 +33,7 @@ const fn target_of<'a>(frame: &frames::Forward<'a>, worst: Standing) -> Target<'
     }
 }
 
-fn ranges_of(encoded: &[[u8; 2]]) -> SmallVec<[RangeIdx; 4]> {
+fn ranges_of(encoded: &[[u8; 2]]) -> SmallVec<RangeIdx, 4> {
     encoded.iter().copied().map(u16::from_le_bytes).map(RangeIdx).collect()
 }
 
@@ -86,7 +86,7 @@ impl Broker {
     /// Takes frames until the turn has done `work_max` work. Returns the bytes taken, or `None` if a frame is not
     /// understood and the link must be closed.
     pub(super) fn receive_batch(&mut self, via: Via, batch: &[u8], work_max: usize) -> Option<usize> {
-        let head = self.remotes.last_head(via).map(std::mem::take).unwrap_or_default();
+        let head = self.remotes.last_head(via).map_or_default(std::mem::take);
         let (mut rest, mut last) = (batch, Last::of(&head));
         while !rest.is_empty() && self.clients.work < work_max {
             self.clients.work += 1;
@@ -191,7 +191,7 @@ impl Broker {
     }
 
     fn receive_service(&mut self, via: Via, lane: Lane, tenant: &str, bytes: &[u8]) -> bool {
-        let mut whole = self.remotes.partial(via, lane).map(std::mem::take).unwrap_or_default();
+        let mut whole = self.remotes.partial(via, lane).map_or_default(std::mem::take);
         if !whole.is_empty() {
             whole.extend(bytes);
         }

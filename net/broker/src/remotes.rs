@@ -196,7 +196,7 @@ impl Remotes {
     }
 
     /// All other live nodes.
-    pub(super) fn nodes(&self) -> SmallVec<[NodeIdx; 2]> {
+    pub(super) fn nodes(&self) -> SmallVec<NodeIdx, 2> {
         let outgoing = self.links.keys().filter_map(|via| match *via {
             Via::To(node) => Some(node),
             Via::From(..) => None,

@@ -222,7 +222,7 @@ impl ConnLimiter {
         let now = now.as_micros().saturating_mul(1_000);
         let interval = NANOS_PER_SECOND / rate;
         let burst = u64::from(self.accept_burst.load(Ordering::Relaxed)).max(1);
-        let taken = self.full_at.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |full_at| {
+        let taken = self.full_at.try_update(Ordering::Relaxed, Ordering::Relaxed, |full_at| {
             let next = full_at.max(now).saturating_add(interval);
             (next - now <= interval.saturating_mul(burst)).then_some(next)
         });
@@ -294,7 +294,7 @@ impl Drop for ConnPermit {
 
 /// Increments `count` unless it has reached `maximum`; 0 = unlimited.
 fn try_increment(count: &AtomicU32, maximum: u32) -> bool {
-    let raised = count.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |count| {
+    let raised = count.try_update(Ordering::Relaxed, Ordering::Relaxed, |count| {
         (maximum == 0 || count < maximum).then_some(count + 1)
     });
     raised.is_ok()

@@ -1,6 +1,6 @@
 # Builds the image from the sources, on any machine with Docker. The context is the root of the repository.
 # `scripts/package.sh image` makes a smaller one, and needs Debian.
-ARG BUILDER=rust:1.95.0-bookworm
+ARG BUILDER=rust:1.100.1-bookworm
 ARG BASE=debian:bookworm-slim
 
 FROM $BUILDER AS build

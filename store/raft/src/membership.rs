@@ -109,7 +109,7 @@ impl Membership {
     /// times. The default value if there are no voters.
     pub fn reached_by_quorum<T: Ord + Copy + Default>(&self, reached: impl Fn(NodeId) -> T) -> T {
         let by_majority = |nodes: &[NodeId]| {
-            let mut values: SmallVec<[T; 8]> = nodes.iter().map(|&node| reached(node)).collect();
+            let mut values: SmallVec<T, 8> = nodes.iter().map(|&node| reached(node)).collect();
             values.sort_unstable();
             values.get((values.len().max(1) - 1) / 2).copied().unwrap_or_default()
         };

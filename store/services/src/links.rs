@@ -18,7 +18,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// A short list of other nodes.
-pub(crate) type NodeList = smallvec::SmallVec<[NodeIdx; 4]>;
+pub(crate) type NodeList = smallvec::SmallVec<NodeIdx, 4>;
 
 /// A shard of another node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

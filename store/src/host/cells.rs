@@ -59,7 +59,7 @@ impl StorageCells {
     /// The number of writes to the log so far, and the time that they have taken.
     pub fn syncs(&self) -> (u64, Duration) {
         let read = |wal: &WalMetrics| (wal.wal_writes.read(), Duration::from_micros(wal.wal_write_micros.read()));
-        self.wal.as_deref().map(read).unwrap_or_default()
+        self.wal.as_deref().map_or_default(read)
     }
 
     /// While the node lacks the settings of tenants, it opens no range as its leader. With the default limits, it could
@@ -98,8 +98,8 @@ impl StorageCells {
         let micros = NonZeroU64::new(bytes as u64)?.get() * 1_000_000 / self.move_limit()?;
         let (earliest, latest) = (now.as_micros().saturating_sub(MOVE_BURST_US), (now + MOVE_PAUSE_MAX).as_micros());
         let end = |paid_at: u64| (paid_at.max(earliest) + micros).min(latest);
-        let before = self.moves_paid_at.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |at| Some(end(at)));
-        before.ok().map(end).map(time::Instant::from_micros)
+        let before = self.moves_paid_at.update(Ordering::Relaxed, Ordering::Relaxed, end);
+        Some(time::Instant::from_micros(end(before)))
     }
 
     /// The number of inbox ranges, with or without a leader. Zero if they are not replicated.

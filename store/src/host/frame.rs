@@ -11,7 +11,7 @@ use bifro_core::ids::RangeId;
 use bifro_raft::limits::MESSAGE_ENTRIES_MAX;
 use bifro_raft::{Body, Entry, EntryKind, LogId, Message};
 use serde::{Deserialize, Serialize};
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 /// The size at which a frame is closed. A single part may be larger, because a message holds at least one entry.
 const FRAME_BYTES: usize = 1 << 20;
@@ -123,15 +123,15 @@ impl Frame {
     }
 
     /// Splits a peer's frame among the local shards. `home` gives the shard of a range. `None` if it is malformed.
-    pub fn split(self, home: impl Fn(RangeId) -> u16) -> Option<SmallVec<[(u16, Self); 1]>> {
+    pub fn split(self, home: impl Fn(RangeId) -> u16) -> Option<SmallVec<(u16, Self), 1>> {
         let first = self.0.first().map(|(range, _)| home(*range))?;
         if !self.0.iter().all(|(_, part)| part.is_well_formed()) {
             return None;
         }
         if self.0.iter().all(|(range, _)| home(*range) == first) {
-            return Some(smallvec![(first, self)]);
+            return Some(SmallVec::from([(first, self)]));
         }
-        let mut shares = SmallVec::<[(u16, Self); 1]>::new();
+        let mut shares = SmallVec::<(u16, Self), 1>::new();
         for (range, part) in self.0 {
             let shard = home(range);
             match shares.iter_mut().find(|(other, _)| *other == shard) {

@@ -44,7 +44,7 @@ impl Inner {
         // Another committer may be first.
         let is_begun = || !is_due(self.written.load(Ordering::Relaxed));
         self.wait_for_worker(|| is_begun() || self.database.outstanding_flushes() == 0)?;
-        let reset = self.written.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |it| is_due(it).then_some(0));
+        let reset = self.written.try_update(Ordering::Relaxed, Ordering::Relaxed, |it| is_due(it).then_some(0));
         if reset.is_ok() { self.flush(|_| true, 0) } else { Ok(()) }
     }
 

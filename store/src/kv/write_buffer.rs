@@ -7,7 +7,7 @@ use std::collections::btree_map::Entry;
 use std::ops::Bound;
 
 /// The keys of sessions and messages are inside the map's nodes, so a search follows no pointers.
-type Key = SmallVec<[u8; 24]>;
+type Key = SmallVec<u8, 24>;
 
 /// The state of a key in a layer.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -42,7 +42,7 @@ fn cost(key: &[u8], slot: &Slot) -> usize {
 impl WriteBuffer {
     /// Sets a key.
     pub(super) fn put(&mut self, key: &[u8], value: &[u8], below: Below) {
-        let slot = self.slots.entry(Key::from_slice(key));
+        let slot = self.slots.entry(Key::from(key));
         let covers = match &slot {
             Entry::Occupied(old) => {
                 self.bytes -= cost(key, old.get());
@@ -56,7 +56,7 @@ impl WriteBuffer {
 
     /// Deletes a key. True if it annihilated a put.
     pub(super) fn delete(&mut self, key: &[u8], below: Below) -> bool {
-        let slot = match self.slots.entry(Key::from_slice(key)) {
+        let slot = match self.slots.entry(Key::from(key)) {
             Entry::Occupied(old) => {
                 self.bytes -= cost(key, old.get());
                 if matches!(old.get(), Slot::Put { covers: false, .. }) {

@@ -61,7 +61,7 @@ impl<'a> Sums<'a> {
         let mut sum = 0;
         let mut before = Vec::with_capacity(bytes.len() / STEP + 1);
         before.push(sum);
-        for step in bytes.chunks_exact(STEP) {
+        for step in bytes.as_chunks::<STEP>().0 {
             sum = go_on(sum, step);
             before.push(sum);
         }

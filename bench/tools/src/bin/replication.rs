@@ -73,7 +73,8 @@ fn settle(hosts: &mut [(Host, Node); 3], now: Instant) {
                 is_busy = true;
             }
             for (to, _, frame) in host.take_frames() {
-                let bytes = postcard::to_extend(&frame, Vec::with_capacity(frame.bytes())).expect("plain values");
+                let bytes =
+                    postcard::serialize_with_flavor(&frame, Vec::with_capacity(frame.bytes())).expect("plain values");
                 let frame: Frame = postcard::from_bytes(&bytes).expect("it was just written");
                 hosts[to.0 as usize - 1].0.receive(now, NODES[from], frame);
                 is_busy = true;

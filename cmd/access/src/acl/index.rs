@@ -22,18 +22,18 @@ const OVERLAP_STEPS_MAX: usize = 1_024;
 const ROOT: u32 = 0;
 
 /// Rule indexes in ascending order.
-pub(super) type Found = SmallVec<[u32; 64]>;
+pub(super) type Found = SmallVec<u32, 64>;
 
 /// The tenant, user and client id that a rule applies to. `None` matches any.
 pub(super) type Names<'a> = [Option<&'a str>; 3];
 
 /// The key of a group: a mask of the names that are set, followed by those names.
-type Key = SmallVec<[u8; 128]>;
+type Key = SmallVec<u8, 128>;
 
 fn key(kind: u8, names: Names<'_>) -> Key {
-    let mut key = Key::from_slice(&[kind]);
+    let mut key = Key::from([kind]);
     for (_, name) in names.iter().enumerate().filter(|(which, _)| kind & (1 << which) != 0) {
-        key.extend_from_slice(name.unwrap_or_default().as_bytes());
+        key.extend_from_slice_copy(name.unwrap_or_default().as_bytes());
         key.push(0);
     }
     key
@@ -81,7 +81,7 @@ impl RuleIndex {
         for group in self.groups_of(client) {
             match &group.tree {
                 Some(tree) => tree.covering(topic, &mut found),
-                None => found.extend_from_slice(&group.rules),
+                None => found.extend_from_slice_copy(&group.rules),
             }
         }
         found.sort_unstable();
@@ -199,13 +199,13 @@ impl Tree {
 
     /// Only a wildcard covers a filter's wildcard, so a filter can be looked up like a topic name.
     fn covering(&self, topic: &str, found: &mut Found) {
-        let (mut here, mut below) = (SmallVec::<[u32; 16]>::from_slice(&[ROOT]), SmallVec::<[u32; 16]>::new());
+        let (mut here, mut below) = (SmallVec::<u32, 16>::from([ROOT]), SmallVec::<u32, 16>::new());
         let mut rest = Some(topic);
         while let Some(levels) = rest {
             let (level, after) = split_level(levels);
             for &at in &here {
                 let node = &self.nodes[at as usize];
-                found.extend_from_slice(&node.multi);
+                found.extend_from_slice_copy(&node.multi);
                 below.extend(node.literals.get(level).copied().into_iter().chain(node.plus()));
             }
             std::mem::swap(&mut here, &mut below);
@@ -213,8 +213,8 @@ impl Tree {
             rest = after;
         }
         for &at in &here {
-            found.extend_from_slice(&self.nodes[at as usize].exact);
-            found.extend_from_slice(&self.nodes[at as usize].multi); // `a/#` covers `a`
+            found.extend_from_slice_copy(&self.nodes[at as usize].exact);
+            found.extend_from_slice_copy(&self.nodes[at as usize].multi); // `a/#` covers `a`
         }
     }
 

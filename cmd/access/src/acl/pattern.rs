@@ -16,7 +16,7 @@ use smallvec::SmallVec;
 /// Longest substituted pattern that needs no allocation, in bytes.
 const INLINE_BYTES: usize = 256;
 
-type Buffer = SmallVec<[u8; INLINE_BYTES]>;
+type Buffer = SmallVec<u8, INLINE_BYTES>;
 
 /// How a pattern relates to a topic or filter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -118,11 +118,11 @@ fn substitute<'b>(pattern: &str, effect: Effect, client: &ClientInfo, buffer: &'
     let mut rest = pattern;
     while let Some(at) = rest.find(['%', '$']) {
         let Some((name, after)) = placeholder(&rest[at..], client) else {
-            buffer.extend_from_slice(&rest.as_bytes()[..=at]);
+            buffer.extend_from_slice_copy(&rest.as_bytes()[..=at]);
             rest = &rest[at + 1..];
             continue;
         };
-        buffer.extend_from_slice(&rest.as_bytes()[..at]);
+        buffer.extend_from_slice_copy(&rest.as_bytes()[..at]);
         if !is_plain(name, buffer.is_empty()) {
             if effect == Effect::Allow {
                 return None;
@@ -132,10 +132,10 @@ fn substitute<'b>(pattern: &str, effect: Effect, client: &ClientInfo, buffer: &'
             rest = "#";
             break;
         }
-        buffer.extend_from_slice(name.as_bytes());
+        buffer.extend_from_slice_copy(name.as_bytes());
         rest = after;
     }
-    buffer.extend_from_slice(rest.as_bytes());
+    buffer.extend_from_slice_copy(rest.as_bytes());
     // Made of whole strings, cut at a slash: it is UTF-8.
     std::str::from_utf8(buffer).ok()
 }

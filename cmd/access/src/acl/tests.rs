@@ -329,7 +329,8 @@ fn some_rule(rng: &mut Prng) -> (String, Walked) {
     let mut line = format!("{effect} {action} ");
     let names =
         [("tenant", &["acme", "other"][..]), ("user", &NAMES[..]), ("client", &NAMES[..])].map(|(condition, names)| {
-            let name = Some(pick(rng, names)).filter(|_| rng.next_u64().is_multiple_of(3))?;
+            let name = pick(rng, names);
+            let name = rng.next_u64().is_multiple_of(3).then_some(name)?;
             line.push_str(&format!("{condition}=\"{name}\" "));
             Some(name)
         });

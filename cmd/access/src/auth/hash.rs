@@ -152,7 +152,7 @@ impl PasswordHash {
             true => Some((Vec::from(salt), BASE64.decode(output).ok()?)),
             false => decode(&BASE64, salt, output),
         };
-        let fields: SmallVec<[&str; 6]> = text.split('$').collect();
+        let fields: SmallVec<&str, 6> = text.split('$').collect();
         let (cost, decoded) = match fields[..] {
             ["", "argon2id", version, params, salt, output] => {
                 (argon2id(version, params), decode(&BASE64, salt, output))

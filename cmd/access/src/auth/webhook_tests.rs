@@ -89,6 +89,12 @@ fn an_allowance_carries_tenant_user_rules_and_end() {
 }
 
 #[test]
+fn a_header_need_not_be_ascii() {
+    let config = toml::from_str("url = 'http://a.test/'\nheaders = { site = 'Zürich' }").expect("valid");
+    assert_eq!(super::headers(&config).expect("usable")["site"].as_bytes(), "Zürich".as_bytes());
+}
+
+#[test]
 fn the_service_is_told_what_the_client_said() {
     let runtime = Runtime::start();
     let service = Service::saying(&runtime, r#"{"result": "allow"}"#);

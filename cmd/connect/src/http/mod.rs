@@ -129,7 +129,8 @@ fn header(name: &str, value: &str, tenant: &str) -> Result<(HeaderName, Template
     if OWN_HEADERS.contains(&name.as_str()) {
         return Err(ConfigError::new(key, "the connector sets this header itself: remove it"));
     }
-    HeaderValue::try_from(value).map_err(|_| ConfigError::new(key, "a header cannot have control characters"))?;
+    HeaderValue::from_bytes(value.as_bytes())
+        .map_err(|_| ConfigError::new(key, "a header cannot have control characters"))?;
     Ok((name, Template::parse(key, value, tenant)?))
 }
 

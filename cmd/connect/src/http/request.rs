@@ -232,6 +232,13 @@ mod tests {
     }
 
     #[test]
+    fn the_fixed_text_of_a_header_need_not_be_ascii() {
+        let service = service(json!({ "headers": { "site": "Zürich ${topic}" } })).unwrap();
+        let request = service.request(&entries(&[b"1"])[0].whole()).unwrap();
+        assert_eq!(request.headers["site"].as_bytes(), "Zürich t".as_bytes());
+    }
+
+    #[test]
     fn a_sample_shows_no_secret() {
         let keys =
             json!({ "url": "http://u:hush@a.test/${topic}?k=hush", "headers": { "k": "hush" }, "body": "${payload}" });

@@ -258,7 +258,7 @@ impl Template {
 /// Each template for outgoing records that can be parsed, with its key.
 pub(crate) fn all(config: &ConnectorConfig) -> impl Iterator<Item = (String, Template)> {
     let ConnectorConfig { url, body, topic, key, headers, columns, kind, .. } = config;
-    let url = Some(url).filter(|_| *kind == ConnectorKind::Http);
+    let url = (*kind == ConnectorKind::Http).then_some(url);
     let single = [("url", url), ("body", body.as_ref()), ("topic", topic.as_ref()), ("key", key.as_ref())];
     let tables = [("headers", headers), ("columns", columns)].into_iter();
     let members = tables.flat_map(|(table, all)| all.iter().map(move |(name, text)| (format!("{table}.{name}"), text)));

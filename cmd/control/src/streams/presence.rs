@@ -35,7 +35,7 @@ struct Open {
 /// The connections of a client, the newest last.
 #[derive(Debug, Default)]
 struct History {
-    open: SmallVec<[Open; 1]>,
+    open: SmallVec<Open, 1>,
     /// When the newest began.
     newest: u64,
 }

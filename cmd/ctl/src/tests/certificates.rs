@@ -34,6 +34,10 @@ fn what_is_made_for_a_node_is_what_nodes_of_the_same_ca_take() {
         assert_eq!((mode(dir.path().join("ca.key")), mode(dir.path().join("ca.pem"))), (0o600, 0o644));
         assert_eq!(mode(dir.path().join("node-1.example.com.key")), 0o600);
         load(&dir.path().join("ca.pem"), dir.path(), "node-1.example.com").expect("in order");
+        for name in ["ca.key", "node-1.example.com.key"] {
+            let key = KeyPair::from_pem(&fs::read_to_string(dir.path().join(name)).expect("it exists")).expect("a key");
+            assert!(key.is_compatible(&rcgen::PKCS_ECDSA_P256_SHA256), "{name}");
+        }
     }
     let told = load(&two.path().join("ca.pem"), one.path(), "node-1.example.com").expect_err("another CA").to_string();
     assert!(told.contains("node-1.example.com.pem\": was not issued by the CA in "), "{told}");

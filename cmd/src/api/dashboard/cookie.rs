@@ -76,7 +76,7 @@ mod tests {
 
     fn opened(cookie: &str, token: &str, now: u64, stored: Option<&str>) -> Option<String> {
         let mut headers = HeaderMap::new();
-        headers.insert(header::COOKIE, format!("other=ä; {cookie}").parse().expect("a header"));
+        headers.insert(header::COOKIE, format!("other=ä; {cookie}").into_bytes().try_into().expect("a header"));
         headers.insert(TOKEN_HEADER, token.parse().expect("a header"));
         open(&headers, Timestamp(now), |id| stored.filter(|_| id == "7").map(hash))
     }

@@ -79,7 +79,7 @@ pub(super) struct Kept {
     pub(super) message: Arc<Message>,
     pub(super) shared: Option<Rc<Shared>>,
     pub(super) retain: bool,
-    pub(super) subscription_ids: SmallVec<[NonZeroU32; 1]>,
+    pub(super) subscription_ids: SmallVec<NonZeroU32, 1>,
     sent_at: Instant,
     resends: u32,
 }

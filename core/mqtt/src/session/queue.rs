@@ -39,7 +39,7 @@ pub(super) struct Shared {
 #[derive(Debug)]
 pub(super) struct Queued {
     pub(super) message: Arc<Message>,
-    pub(super) subscription_ids: SmallVec<[NonZeroU32; 1]>,
+    pub(super) subscription_ids: SmallVec<NonZeroU32, 1>,
     pub(super) seq: Option<InboxSeq>,
     pub(super) shared: Option<Rc<Shared>>,
     /// Sent before on an earlier connection, with this identifier.

@@ -182,7 +182,7 @@ impl Session {
             return;
         }
         let qos = view.qos.min(options.qos); // [MQTT-3.8.4-6] [MQTT5-3.8.4-8]
-        let subscription_ids: SmallVec<_> = options.subscription_id.into_iter().collect(); // [MQTT5-3.3.4-3]
+        let subscription_ids: SmallVec<_, _> = options.subscription_id.into_iter().collect(); // [MQTT5-3.3.4-3]
         self.outbound.get_or_insert_default().queue.push(Queued {
             message,
             subscription_ids,

@@ -86,7 +86,7 @@ impl Root {
     }
 
     /// The path of a filter, and those of its passages.
-    fn paths(self, filter: &str) -> (u64, SmallVec<[u64; 8]>) {
+    fn paths(self, filter: &str) -> (u64, SmallVec<u64, 8>) {
         let (mut path, mut passages, mut has_wildcard) = (self.0, SmallVec::new(), false);
         for (depth, text) in stem(filter).enumerate() {
             let is_wildcard = text == PLUS.as_bytes();
@@ -109,15 +109,15 @@ fn split(text: &str) -> impl Iterator<Item = &[u8]> {
 pub struct Search<'t> {
     root: Root,
     topic: &'t str,
-    levels: SmallVec<[u64; 8]>,
+    levels: SmallVec<u64, 8>,
     /// The path and the number of levels of each prefix to try. The beginnings of the topic come first.
-    prefixes: SmallVec<[(u64, usize); 12]>,
+    prefixes: SmallVec<(u64, usize), 12>,
 }
 
 impl<'t> Search<'t> {
     /// Hashes the levels of the topic. `shapes` must include those of all filters of the tenant.
     pub fn new(root: Root, topic: &'t str, shapes: Shapes) -> Self {
-        let levels: SmallVec<[u64; 8]> = split(topic).map(|text| root.level(text)).collect();
+        let levels: SmallVec<u64, 8> = split(topic).map(|text| root.level(text)).collect();
         let longer = |&(path, depth): &(u64, usize)| Some((extend(path, *levels.get(depth)?), depth + 1));
         let shaped = shapes.numbers().map_while(|shape| {
             let first = levels.get(..shape.ilog2() as usize)?;
@@ -142,7 +142,7 @@ impl<'t> Search<'t> {
         indexes: impl Iterator<Item = &'i FilterIndex<V>>,
         mut found: impl FnMut(&'i str, &'i V),
     ) -> usize {
-        let (mut open, mut steps) = (SmallVec::<[(u64, usize); 8]>::new(), 0);
+        let (mut open, mut steps) = (SmallVec::<(u64, usize), 8>::new(), 0);
         for (nth, (&prefix, index)) in self.prefixes.iter().zip(indexes).enumerate() {
             let mut next = Some(prefix);
             while let Some((path, depth)) = next {

@@ -125,7 +125,7 @@ pub(crate) struct Conn {
     pub(crate) congested: bool,
     /// The client has published with QoS 0 since its last barrier.
     pub(crate) has_sent_qos0: bool,
-    pub(crate) subs: SmallVec<[SubRef; 1]>,
+    pub(crate) subs: SmallVec<SubRef, 1>,
     /// The next alarm that is scheduled in the timer wheel.
     alarm: Option<Instant>,
     pub(crate) permit: Option<ConnPermit>,

@@ -68,7 +68,7 @@ struct Place {
 pub(crate) struct Merged {
     pub(crate) conn: Slot,
     pub(crate) options: SubOptions,
-    pub(crate) ids: SmallVec<[NonZeroU32; 2]>,
+    pub(crate) ids: SmallVec<NonZeroU32, 2>,
 }
 
 /// The borrowed form of a key of [`FanoutTable::by_filter`], with the same hash.
@@ -259,7 +259,7 @@ impl FanoutTable {
                 first.options.retain_as_published |= next.options.retain_as_published;
                 // One subscription that is permitted as a whole is enough.
                 first.options.check_deliveries &= next.options.check_deliveries;
-                first.ids.extend_from_slice(&next.ids);
+                first.ids.extend_from_slice_copy(&next.ids);
             }
             same
         });

@@ -37,8 +37,8 @@ enum Phase {
 /// Who may have a note.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Holders {
-    ranges: SmallVec<[RangeIdx; 4]>,
-    nodes: SmallVec<[NodeIdx; 2]>,
+    ranges: SmallVec<RangeIdx, 4>,
+    nodes: SmallVec<NodeIdx, 2>,
     /// The shards of this node.
     live: bool,
 }

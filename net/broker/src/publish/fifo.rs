@@ -75,7 +75,7 @@ struct Fifo {
     /// Ready entries that wait for a transfer. Forwarded ones pass them.
     held: VecDeque<(u64, Entry)>,
     /// Connections that go on when the FIFO is empty.
-    watchers: SmallVec<[Slot; 1]>,
+    watchers: SmallVec<Slot, 1>,
 }
 
 /// The FIFOs of all publishers that have one.

@@ -73,7 +73,7 @@ impl LargeWindow {
     /// The message of a ticket is answered. The window grows only while at least half of it is used.
     fn finish(&self, ticket: Ticket, took: Duration) {
         if took > PROMPT {
-            _ = self.grown_bytes.fetch_update(Relaxed, Relaxed, |grown| Some(grown.saturating_sub(ticket.bytes)));
+            self.grown_bytes.update(Relaxed, Relaxed, |grown| grown.saturating_sub(ticket.bytes));
         } else if 2 * self.open_bytes_before(self.drawn_bytes.load(Relaxed)) >= self.bytes() {
             self.grown_bytes.fetch_add(ticket.bytes, Relaxed);
         }

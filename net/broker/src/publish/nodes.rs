@@ -45,13 +45,13 @@ const UNAVAILABLE: ForwardError = ForwardError::Port(PortError::Unavailable);
 #[derive(Debug)]
 pub(super) struct Receivers {
     /// The ranges of its sessions that the node leads.
-    ranges: SmallVec<[RangeIdx; 4]>,
+    ranges: SmallVec<RangeIdx, 4>,
     /// The node has subscribers that are in no range.
     has_others: bool,
 }
 
 impl Receivers {
-    fn destinations(&self, node: NodeIdx) -> SmallVec<[Destination; 4]> {
+    fn destinations(&self, node: NodeIdx) -> SmallVec<Destination, 4> {
         self.ranges
             .iter()
             .copied()
@@ -124,7 +124,7 @@ fn charge_forwarded(publish: &Publish<'_>, matches: &Matches, driver: &impl Driv
 }
 
 impl Router {
-    pub(super) fn live_nodes(&self) -> SmallVec<[NodeIdx; 2]> {
+    pub(super) fn live_nodes(&self) -> SmallVec<NodeIdx, 2> {
         self.nodes.keys().copied().collect()
     }
 
@@ -132,7 +132,7 @@ impl Router {
     /// routes are not known.
     pub(super) fn forward_to_nodes(&mut self, publish: &mut Publish<'_>, matches: &Matches, driver: &mut impl Driver) {
         let cluster = driver.cluster();
-        let mut nodes = SmallVec::<[NodeIdx; 8]>::from_slice(&matches.nodes);
+        let mut nodes = SmallVec::<NodeIdx, 8>::from(&matches.nodes[..]);
         let leaders = matches.inboxes.iter().filter_map(|(range, _)| cluster.lead(*range).node);
         let unknown = self.nodes.keys().filter(|_| !cluster.are_ranges_known).chain(cluster.unsynced).copied();
         for node in leaders.chain(unknown) {
@@ -171,7 +171,7 @@ impl Router {
         driver: &mut impl Driver,
     ) {
         let (ranges, target) = match &to {
-            Destination::Range(range) => (smallvec::smallvec![*range], Target::Ranges(std::slice::from_ref(range))),
+            Destination::Range(range) => (SmallVec::from([*range]), Target::Ranges(std::slice::from_ref(range))),
             _ => (SmallVec::new(), Target::Connections),
         };
         let forward = Forward { tenant: publish.tenant, view: publish.view, target, origin: None };

@@ -6,8 +6,10 @@ use super::limits::{DATAGRAM_BYTES, RECEIVED_AT_ONCE, SEND_BATCH_BYTES, SOCKET_B
 use bytes::BytesMut;
 use quinn_proto::{EcnCodepoint, Transmit};
 use quinn_udp::{RecvMeta, UdpSockRef, UdpSocketState};
+use std::cell::Cell;
 use std::io::{self, IoSliceMut};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
+use std::time::{Duration, Instant};
 
 /// What QUIC is told of the origin of a datagram.
 #[derive(Clone, Copy, Debug)]
@@ -32,6 +34,7 @@ pub(super) struct Socket {
     /// The receive buffer, with one part for each message of a batch.
     received: Box<[u8]>,
     kept: Option<(Transmit, Vec<u8>)>,
+    warned_at: Cell<Option<Instant>>,
 }
 
 impl Socket {
@@ -49,7 +52,7 @@ impl Socket {
         }
         let part = (usize::from(DATAGRAM_BYTES) * state.gro_segments()).min(usize::from(u16::MAX));
         let received = vec![0; part * RECEIVED_AT_ONCE].into_boxed_slice();
-        Ok(Self { udp, state, received, kept: None })
+        Ok(Self { udp, state, received, kept: None, warned_at: Cell::new(None) })
     }
 
     pub(super) const fn udp(&self) -> &UdpSocket {
@@ -116,7 +119,7 @@ impl Socket {
         self.answer(&Transmit { destination, ecn: None, size: bytes.len(), segment_size: None, src_ip }, bytes);
     }
 
-    /// Returns false if the send buffer is full. Other errors count as packet loss; quinn-udp logs them once a minute.
+    /// Returns false if the send buffer is full. Other errors count as packet loss, and are logged once a minute.
     fn try_send(&self, transmit: &Transmit, bytes: &[u8]) -> bool {
         let transmit = quinn_udp::Transmit {
             destination: transmit.destination,
@@ -125,7 +128,15 @@ impl Socket {
             segment_size: transmit.segment_size,
             src_ip: transmit.src_ip,
         };
-        self.state.send(UdpSockRef::from(&self.udp), &transmit).is_ok()
+        let Err(error) = self.state.try_send(UdpSockRef::from(&self.udp), &transmit) else { return true };
+        let is_full = error.kind() == io::ErrorKind::WouldBlock;
+        // Probes for the path's MTU are often too large.
+        let is_expected = is_full || error.raw_os_error() == Some(libc::EMSGSIZE);
+        if !is_expected && self.warned_at.get().is_none_or(|at| at.elapsed() >= Duration::from_mins(1)) {
+            self.warned_at.set(Some(Instant::now()));
+            tracing::warn!(to = %transmit.destination, %error, "cannot send to a node; check routes and the firewall");
+        }
+        !is_full
     }
 }
 
@@ -160,5 +171,17 @@ mod tests {
         let warning = warning_for([212_992, SOCKET_BUFFER_BYTES]).expect("a stock kernel");
         assert!(warning.contains("208 KiB") && warning.contains("`sysctl -w net.core.rmem_max=4194304`"), "{warning}");
         assert_eq!(warning_for([SOCKET_BUFFER_BYTES; 2]), None);
+    }
+
+    #[test]
+    fn an_error_counts_as_loss_and_warns_once() {
+        let mut socket = Socket::bind((Ipv4Addr::LOCALHOST, 0).into()).expect("a port");
+        // Nothing can be sent to port 0.
+        let destination = (Ipv4Addr::LOCALHOST, 0).into();
+        let warnings = [(); 2].map(|()| {
+            assert!(socket.send(Transmit { destination, ecn: None, size: 1, segment_size: None, src_ip: None }, b"a"));
+            socket.warned_at.get().expect("a warning")
+        });
+        assert_eq!(warnings[0], warnings[1]);
     }
 }

@@ -6,11 +6,11 @@ use super::limits::REASON_CHARS;
 use crate::any_server::AnyServer;
 use quinn_proto::ConnectionError;
 use quinn_proto::crypto::rustls::{QuicClientConfig, QuicServerConfig};
+use rcgen::{CertificateParams, KeyPair, PKCS_ECDSA_P256_SHA256};
 use rustls::AlertDescription;
 use rustls::CipherSuite;
 use rustls::client::Resumption;
 use rustls::crypto::CryptoProvider;
-use rustls::pki_types::PrivateKeyDer;
 use rustls::server::NoServerSessionStorage;
 use std::fmt;
 use std::io;
@@ -53,10 +53,11 @@ pub fn server(protocols: &[Vec<u8>], certificates: Option<&Certificates>) -> Res
             builder.with_client_cert_verifier(verifier).with_cert_resolver(certificates.resolver())
         }
         None => {
-            let made = rcgen::generate_simple_self_signed([SERVER_NAME.to_owned()]).map_err(TlsError::new)?;
-            let key = PrivateKeyDer::try_from(made.signing_key.serialize_der()).map_err(TlsError::new)?;
-            let chain = vec![made.cert.der().clone()];
-            builder.with_no_client_auth().with_single_cert(chain, key).map_err(TlsError::new)?
+            // rcgen's default is P-384, whose handshakes cost several times as much.
+            let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(TlsError::new)?;
+            let made = CertificateParams::new([SERVER_NAME.to_owned()]).and_then(|params| params.self_signed(&key));
+            let chain = vec![made.map_err(TlsError::new)?.into()];
+            builder.with_no_client_auth().with_single_cert(chain, key.into()).map_err(TlsError::new)?
         }
     };
     // A resumed session would not verify certificates again: they may have expired since.

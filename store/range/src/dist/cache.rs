@@ -27,7 +27,7 @@ const SET_BYTES: usize = 256;
 const PLACE_BYTES: usize = size_of::<Receiver>();
 
 /// One number for each filter, and then one for each partition that is chosen.
-type Numbers = SmallVec<[u64; 2]>;
+type Numbers = SmallVec<u64, 2>;
 
 #[derive(Debug)]
 struct Topic {

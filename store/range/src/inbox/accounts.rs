@@ -99,17 +99,17 @@ impl Kind {
 /// The keys of sessions and subscriptions. They are most of a range's records, and unlike queues they rarely change.
 pub const SESSION_KEYS: Range<&[u8]> = &[Kind::Session as u8]..&[Kind::Queued as u8];
 
-pub(super) type Key = SmallVec<[u8; 24]>;
+pub(super) type Key = SmallVec<u8, 24>;
 
 /// Builds a record's key from its kind and numbers. Numbers are big-endian, so that keys sort numerically.
 pub(super) fn key(kind: Kind, of: Option<Slot>, last: &[u8]) -> Key {
     let mut key = Key::new();
     key.push(kind as u8);
     if let Some(slot) = of {
-        key.extend_from_slice(&slot.index.to_be_bytes());
-        key.extend_from_slice(&slot.generation.to_be_bytes());
+        key.extend_from_slice_copy(&slot.index.to_be_bytes());
+        key.extend_from_slice_copy(&slot.generation.to_be_bytes());
     }
-    key.extend_from_slice(last);
+    key.extend_from_slice_copy(last);
     key
 }
 
@@ -350,7 +350,7 @@ impl Accounts {
 
 fn key_of_given(slot: Slot, packet_id: u16, group: u64) -> Key {
     let mut key = key(Kind::Given, Some(slot), &packet_id.to_be_bytes());
-    key.extend_from_slice(&group.to_be_bytes());
+    key.extend_from_slice_copy(&group.to_be_bytes());
     key
 }
 

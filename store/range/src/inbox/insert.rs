@@ -35,7 +35,7 @@ use smallvec::SmallVec;
 pub(super) struct Delivery {
     pub(super) qos: QoS,
     retain: bool,
-    subscription_ids: SmallVec<[NonZeroU32; 1]>,
+    subscription_ids: SmallVec<NonZeroU32, 1>,
     check: bool,
     shared: SharedSources,
 }
@@ -75,7 +75,7 @@ impl InboxTable {
             Seen::Before => return effects.push(InboxEffect::Inserted { to, result: Ok(()) }),
             Seen::Late => return effects.push(InboxEffect::Inserted { to, result: Err(PortError::NotOwner) }),
         }
-        let mut sorted: SmallVec<[(Slot, u32); 8]> = SmallVec::from_slice(places);
+        let mut sorted: SmallVec<(Slot, u32), 8> = SmallVec::from(places);
         let mut takers = Takers::new();
         if !self.partitions.all.is_empty() {
             sorted.retain(|(_, subscription)| Share::of_subscription(*subscription).is_none());
@@ -85,7 +85,7 @@ impl InboxTable {
             }
         }
         sorted.sort_unstable();
-        let mut deliveries: SmallVec<[(Slot, Delivery); 4]> = SmallVec::new();
+        let mut deliveries: SmallVec<(Slot, Delivery), 4> = SmallVec::new();
         for same_inbox in sorted.chunk_by(|(one, _), (other, _)| one == other) {
             let slot = same_inbox[0].0;
             let Some(inbox) = self.inboxes.occupant(slot).filter(|inbox| !inbox.has_ended()) else { continue };
@@ -99,7 +99,7 @@ impl InboxTable {
         let kept = deliveries.iter().filter(|(_, delivery)| delivery.qos != QoS::AtMostOnce).count();
         let stored = self.accounts.place_message(message, kept);
         let (window, receivers) = (Window::of(&tenant.settings), deliveries.len());
-        let mut behind: SmallVec<[(usize, Slot); 4]> = SmallVec::new();
+        let mut behind: SmallVec<(usize, Slot), 4> = SmallVec::new();
         for (slot, delivery) in deliveries {
             let Some(inbox) = self.inboxes.occupant_mut(slot) else { continue };
             inbox.accept(now, &tenant.settings, delivery, message, stored, &mut self.accounts, effects);

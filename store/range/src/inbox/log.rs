@@ -48,7 +48,7 @@ impl Log {
 
     fn key(&self, chunk: u64) -> Key {
         let mut key = key(Kind::Chunk, Some(self.slot), &[self.kind as u8]);
-        key.extend_from_slice(&chunk.to_be_bytes());
+        key.extend_from_slice_copy(&chunk.to_be_bytes());
         key
     }
 

@@ -240,7 +240,7 @@ impl Partitions {
 }
 
 /// The partitions that take a message.
-pub(super) type Takers = SmallVec<[Slot; 2]>;
+pub(super) type Takers = SmallVec<Slot, 2>;
 
 impl InboxTable {
     /// Whether there are changes for the storage, including those that [`Self::seal`] adds.

@@ -23,7 +23,7 @@ use core::ops::Range;
 use smallvec::SmallVec;
 
 /// The shared groups through which a message came; empty for most.
-pub(super) type SharedSources = SmallVec<[Arc<RouteFilter>; 1]>;
+pub(super) type SharedSources = SmallVec<Arc<RouteFilter>, 1>;
 
 /// The delivery state of a queued message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -46,7 +46,7 @@ pub(super) fn write_queued(writer: &mut Writer<'_>, Resident { message, shared }
 pub(super) struct Envelope {
     qos: QoS,
     flags: u8,
-    subscription_ids: SmallVec<[NonZeroU32; 1]>,
+    subscription_ids: SmallVec<NonZeroU32, 1>,
     sources: SharedSources,
     pub(super) stored: Stored,
 }

@@ -31,8 +31,8 @@ pub(super) const READERS: u8 = 2;
 const SHARED_RESERVED: u64 = if cfg!(test) { 3 } else { 1 << 20 };
 
 pub(super) fn key_of(kind: u8, rest: &[&[u8]]) -> Key {
-    let mut key = Key::from_slice(&[PREFIX[0], PREFIX[1], kind]);
-    rest.iter().for_each(|part| key.extend_from_slice(part));
+    let mut key = Key::from([PREFIX[0], PREFIX[1], kind]);
+    rest.iter().for_each(|part| key.extend_from_slice_copy(part));
     key
 }
 

@@ -35,7 +35,7 @@ pub(super) fn entries(inbox: &Inbox) -> impl ExactSizeIterator<Item = InFlightFi
         }
         Presence::Detached { .. } => (farewell.lost.as_deref(), IS_BEGUN * u64::from(farewell.is_begun)),
     };
-    let mut words = SmallVec::<[u64; 9]>::new();
+    let mut words = SmallVec::<u64, 9>::new();
     if let Some(&ConnectionId { nonce, shard, slot }) = connection {
         words.extend([
             nonce >> 1,

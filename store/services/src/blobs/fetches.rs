@@ -44,7 +44,7 @@ pub(super) enum Ended {
 
 #[derive(Debug, Default)]
 struct Fetch {
-    turns: SmallVec<[Turn; 2]>,
+    turns: SmallVec<Turn, 2>,
     preferred: Option<NodeId>,
     denied: Vec<NodeId>,
     /// `None` while no node that may have the blob can be reached.

@@ -114,19 +114,16 @@ impl RouteTable {
     fn search(&mut self, cx: &Context, tenant: TenantIdx, topic: &str, stamp: u64, work: &mut usize) -> Rc<Matches> {
         if let Some(target) = topic.strip_prefix(ENVELOPE_PREFIX) {
             return Rc::new(
-                cx.tenants
-                    .get(tenant)
-                    .map(|it| Matches::of_schedule(cx.layout.range_of(it, target)))
-                    .unwrap_or_default(),
+                cx.tenants.get(tenant).map_or_default(|it| Matches::of_schedule(cx.layout.range_of(it, target))),
             );
         }
         let search = Search::new(Root::new(cx.layout.seed, tenant), topic, self.cells.shapes(tenant));
         let owners = search.prefixes().map(|prefix| cx.layout.owner_of(prefix));
-        let snapshots: SmallVec<[_; 8]> = owners
+        let snapshots: SmallVec<_, 8> = owners
             .map(|owner| (owner != cx.layout.shard).then(|| self.cells.snapshots[owner.index()].0.load()))
             .collect();
         let sections = snapshots.iter().map(|snapshot| snapshot.as_deref().map_or(self.section.routes(), Arc::as_ref));
-        let mut filters = SmallVec::<[_; 8]>::new();
+        let mut filters = SmallVec::<_, 8>::new();
         let steps = search.run(sections, |filter, routes| filters.push((filter, routes)));
         let matches = self.cache.receivers(topic, &filters);
         if stamp.is_multiple_of(STAMP_STEP) {

@@ -21,7 +21,7 @@ use std::sync::Arc;
 #[derive(Clone, Debug)]
 struct Announcements {
     /// At most one for each node.
-    announced: SmallVec<[Leader; 2]>,
+    announced: SmallVec<Leader, 2>,
     newest_term: u64,
     /// The latest process that was known when `newest_term` was seen.
     known_then: NodeIdx,

@@ -121,7 +121,7 @@ impl Summaries {
     }
 
     /// The shards that a search has to ask.
-    pub(super) fn shards_to_ask(&self, layout: &Layout, now: Instant, reach: Reach) -> SmallVec<[ShardId; 8]> {
+    pub(super) fn shards_to_ask(&self, layout: &Layout, now: Instant, reach: Reach) -> SmallVec<ShardId, 8> {
         fence(Ordering::SeqCst);
         let is_fresh = |shard| self.of(shard).fresh_at.load(Ordering::Acquire) <= now.as_micros();
         let is_fresh_here = is_fresh(layout.shard);

@@ -192,7 +192,8 @@ impl Remote {
             return rkyv::to_bytes::<Error>(self).expect("plain values can be archived").into_vec();
         }
         let room = if let Self::Replicate(frame) = self { frame.bytes() } else { 0 };
-        postcard::to_extend(self, Vec::with_capacity(USUAL_BYTES + room)).expect("plain values can be serialised")
+        postcard::serialize_with_flavor(self, Vec::with_capacity(USUAL_BYTES + room))
+            .expect("plain values can be serialised")
     }
 
     /// The oldest link that carries the message.
@@ -295,7 +296,7 @@ impl Remote {
         if version < LinkVersion::V0_5 {
             return rkyv::from_bytes::<Self, Error>(bytes).ok().filter(|message| message.needs() <= version);
         }
-        postcard::take_from_bytes(bytes).ok().and_then(|(message, rest)| rest.is_empty().then_some(message))
+        postcard::from_bytes_exact(bytes).ok()
     }
 }
 

@@ -89,7 +89,7 @@ fn parts() -> impl Strategy<Value = Vec<(RangeId, Part)>> {
 
 /// A frame as a link of this version carries it.
 fn encode(version: LinkVersion, frame: Frame) -> Vec<u8> {
-    if version == LinkVersion::V0_4 { frame.to_older() } else { postcard::to_allocvec(&frame).expect("plain values") }
+    if version == LinkVersion::V0_4 { frame.to_older() } else { postcard::to_vec(&frame).expect("plain values") }
 }
 
 fn decode(version: LinkVersion, bytes: &[u8]) -> Option<Frame> {

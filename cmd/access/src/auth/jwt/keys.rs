@@ -1,13 +1,15 @@
 //! Keys that verify tokens, each restricted to the algorithms of its type.
 
+use super::signature;
 use crate::auth::config::JwtConfig;
 use crate::auth::error::LoadError;
 use crate::auth::source;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use jsonwebtoken::jwk::{AlgorithmParameters, EllipticCurve, Jwk, PublicKeyUse};
-use jsonwebtoken::{Algorithm, DecodingKey, Validation};
+use jsonwebtoken::{Algorithm, DecodingKey};
 use serde::Deserialize;
+use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::value::RawValue;
 use serde_json::{Map, Value};
 use std::fmt;
@@ -59,33 +61,11 @@ impl Unverified {
     }
 }
 
-/// What kind of key it is, hence what it can verify.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum KeyKind {
-    Secret,
-    Rsa,
-    EllipticCurve,
-    Edwards,
-}
-
-impl KeyKind {
-    const fn of(algorithm: Algorithm) -> Self {
-        match algorithm {
-            Algorithm::HS256 | Algorithm::HS384 | Algorithm::HS512 => Self::Secret,
-            Algorithm::RS256 | Algorithm::RS384 | Algorithm::RS512 => Self::Rsa,
-            Algorithm::PS256 | Algorithm::PS384 | Algorithm::PS512 => Self::Rsa,
-            Algorithm::ES256 | Algorithm::ES384 => Self::EllipticCurve,
-            Algorithm::EdDSA => Self::Edwards,
-        }
-    }
-}
-
 type PemParser = fn(&[u8]) -> jsonwebtoken::errors::Result<DecodingKey>;
 
 /// One key.
 struct VerifyingKey {
     id: Option<String>,
-    kind: KeyKind,
     /// The only algorithm its issuer wants it used with.
     algorithm: Option<Algorithm>,
     key: DecodingKey,
@@ -93,7 +73,7 @@ struct VerifyingKey {
 
 impl VerifyingKey {
     fn supports(&self, algorithm: Algorithm) -> bool {
-        self.kind == KeyKind::of(algorithm) && self.algorithm.is_none_or(|only| only == algorithm)
+        self.key.family() == algorithm.family() && self.algorithm.is_none_or(|only| only == algorithm)
     }
 }
 
@@ -106,7 +86,7 @@ pub(super) struct KeySet {
 
 impl fmt::Debug for KeySet {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let ids: Vec<_> = self.keys.iter().map(|key| (&key.id, key.kind)).collect();
+        let ids: Vec<_> = self.keys.iter().map(|key| (&key.id, key.key.family())).collect();
         f.debug_struct("KeySet").field("keys", &ids).finish()
     }
 }
@@ -116,6 +96,17 @@ struct Header {
     alg: String,
     kid: Option<String>,
     crit: Option<Value>,
+}
+
+/// Parsing fails if a token has one of these twice. Its issuer may have put unchecked text into the JSON.
+#[derive(Deserialize)]
+#[expect(dead_code, reason = "only the parser's verdict is used")]
+struct SingleClaims {
+    iss: Option<IgnoredAny>,
+    sub: Option<IgnoredAny>,
+    aud: Option<IgnoredAny>,
+    exp: Option<IgnoredAny>,
+    nbf: Option<IgnoredAny>,
 }
 
 #[derive(Deserialize)]
@@ -141,7 +132,7 @@ impl KeySet {
         if secret.is_ascii() && (secret.trim_ascii() != secret || secret.contains(&b'\n')) {
             tracing::warn!("{}:1: blanks at its ends and further lines count as part of the secret", path.display());
         }
-        Ok(Self::of(KeyKind::Secret, DecodingKey::from_secret(&secret)))
+        DecodingKey::from_secret(&secret).map(Self::of).map_err(|error| LoadError::content(path, error.to_string()))
     }
 
     /// One public key in PEM.
@@ -150,12 +141,8 @@ impl KeySet {
         if pem.windows(11).any(|window| window == b"PRIVATE KEY") {
             return Err(LoadError::content(path, "holds a private key; give the broker the public key only"));
         }
-        let parsers: [(KeyKind, PemParser); 3] = [
-            (KeyKind::Rsa, DecodingKey::from_rsa_pem),
-            (KeyKind::EllipticCurve, DecodingKey::from_ec_pem),
-            (KeyKind::Edwards, DecodingKey::from_ed_pem),
-        ];
-        let found = parsers.into_iter().find_map(|(kind, parse)| parse(&pem).ok().map(|key| Self::of(kind, key)));
+        let parsers: [PemParser; 3] = [DecodingKey::from_rsa_pem, DecodingKey::from_ec_pem, DecodingKey::from_ed_pem];
+        let found = parsers.into_iter().find_map(|parse| parse(&pem).ok().map(Self::of));
         found.ok_or_else(|| LoadError::content(path, "no PEM public key for RSA, P-256, P-384 or Ed25519"))
     }
 
@@ -203,8 +190,8 @@ impl KeySet {
         }
     }
 
-    fn of(kind: KeyKind, key: DecodingKey) -> Self {
-        Self { keys: vec![VerifyingKey { id: None, kind, algorithm: None, key }], skipped: String::new() }
+    fn of(key: DecodingKey) -> Self {
+        Self { keys: vec![VerifyingKey { id: None, algorithm: None, key }], skipped: String::new() }
     }
 
     /// Whether some key can verify `algorithm`.
@@ -238,22 +225,20 @@ impl KeySet {
                 failure = Unverified::Algorithm;
                 continue;
             }
-            match jsonwebtoken::decode::<Claims>(token, &key.key, &signature_only(algorithm)) {
-                Ok(token) => return Ok(token.claims),
-                Err(_) => failure = Unverified::Signature,
+            match verified_claims(token, algorithm, &key.key) {
+                Some(claims) => return Ok(claims),
+                None => failure = Unverified::Signature,
             }
         }
         Err(failure)
     }
 }
 
-/// Checks signatures only. Claims are checked separately, with the broker's clock and stricter types.
-fn signature_only(algorithm: Algorithm) -> Validation {
-    let mut validation = Validation::new(algorithm);
-    validation.required_spec_claims.clear();
-    validation.validate_exp = false;
-    validation.validate_aud = false;
-    validation
+fn verified_claims(token: &str, algorithm: Algorithm, key: &DecodingKey) -> Option<Claims> {
+    let (signed, signature) = token.rsplit_once('.')?;
+    let is_valid = signature::is_valid(algorithm, key, signed.as_bytes(), &URL_SAFE_NO_PAD.decode(signature).ok()?);
+    let (_, payload) = signed.split_once('.').filter(|_| is_valid)?;
+    parse_part::<SingleClaims>(payload).and_then(|_| parse_part(payload))
 }
 
 /// # Errors
@@ -265,16 +250,10 @@ fn from_jwk(text: &RawValue, is_private: bool) -> Result<VerifyingKey, &'static 
         return Err("is for encryption");
     }
     let algorithm = match jwk.common.key_algorithm {
-        Some(algorithm) => {
-            Some(Algorithm::from_str(&algorithm.to_string()).map_err(|_| "has an alg that does not sign")?)
-        }
+        Some(algorithm) => Some(
+            Algorithm::from_str(&algorithm.to_string()).map_err(|_| "has an alg that is unknown or does not sign")?,
+        ),
         None => None,
-    };
-    let kind = match &jwk.algorithm {
-        AlgorithmParameters::OctetKey(_) => KeyKind::Secret,
-        AlgorithmParameters::RSA(_) => KeyKind::Rsa,
-        AlgorithmParameters::EllipticCurve(_) => KeyKind::EllipticCurve,
-        AlgorithmParameters::OctetKeyPair(_) => KeyKind::Edwards,
     };
     if let AlgorithmParameters::OctetKey(secret) = &jwk.algorithm {
         let secret = URL_SAFE_NO_PAD.decode(&secret.value).ok().filter(|secret| is_private && !secret.is_empty());
@@ -294,10 +273,11 @@ fn from_jwk(text: &RawValue, is_private: bool) -> Result<VerifyingKey, &'static 
             let coordinates = coordinate(&point.x, bytes).zip(coordinate(&point.y, bytes));
             coordinates.and_then(|(x, y)| DecodingKey::from_ec_components(&x, &y).ok())
         }
+        AlgorithmParameters::Other(_) => return Err(unknown),
         _ => DecodingKey::from_jwk(&jwk).ok(),
     };
     let key = key.ok_or("has a value that is too long, or not Base64url")?;
-    Ok(VerifyingKey { id: jwk.common.key_id, kind, algorithm, key })
+    Ok(VerifyingKey { id: jwk.common.key_id, algorithm, key })
 }
 
 /// Decodes a number and drops leading zeros. Some issuers write a sign byte (RFC 7518 section 6.3.1.1), padding or
@@ -325,15 +305,17 @@ fn check_length(secret: &[u8], id: Option<&str>) {
     }
 }
 
+fn parse_part<T: DeserializeOwned>(part: &str) -> Option<T> {
+    serde_json::from_slice(&URL_SAFE_NO_PAD.decode(part).ok()?).ok()
+}
+
 fn header(token: &str) -> Option<Header> {
-    let (header, _) = token.split_once('.')?;
-    serde_json::from_slice(&URL_SAFE_NO_PAD.decode(header).ok()?).ok()
+    parse_part(token.split_once('.')?.0)
 }
 
 /// The `iss` of a token that nobody has verified yet. It is good for choosing the keys, and for nothing else.
 pub(super) fn claimed_issuer(token: &str) -> Option<Value> {
-    let payload = URL_SAFE_NO_PAD.decode(token.split('.').nth(1)?).ok()?;
-    serde_json::from_slice::<Claims>(&payload).ok()?.remove("iss")
+    parse_part::<Claims>(token.split('.').nth(1)?)?.remove("iss")
 }
 
 /// Whether `text` has three dot-separated parts and begins with a JWT header. Such text is not treated as a password.

@@ -13,6 +13,7 @@ mod keys;
 pub mod oidc;
 mod remote;
 mod required;
+mod signature;
 mod tables;
 
 pub(super) use self::claims::Token;

@@ -1,5 +1,6 @@
 //! Tokens good and bad, and keys that move.
 
+mod algorithms;
 mod discovered;
 mod required_claims;
 mod several_issuers;
@@ -16,8 +17,8 @@ use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bifro_core::plugin::{Action, AuthOutcome, AuthRequest, Effect};
 use bifro_core::time::Instant;
-use jsonwebtoken::{EncodingKey, Header};
-use ring::signature::{Ed25519KeyPair, KeyPair};
+use ring::hmac;
+use ring::signature::{self, EcdsaKeyPair, Ed25519KeyPair, KeyPair};
 use serde_json::{Value, json};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -26,13 +27,38 @@ use std::time::Duration;
 const SECRET: &str = "a secret of at least thirty-two bytes";
 const NOW_S: u64 = NOW.as_unix_secs();
 
-fn sign(algorithm: Algorithm, kid: Option<&str>, claims: &Value, key: &EncodingKey) -> String {
-    let header = Header { kid: kid.map(str::to_owned), ..Header::new(algorithm) };
-    jsonwebtoken::encode(&header, claims, key).expect("signs")
+/// Makes a token. `key` is a secret, or a private key in PKCS #8.
+pub(super) fn sign(algorithm: Algorithm, kid: Option<&str>, claims: &Value, key: &[u8]) -> String {
+    let mut header = json!({"typ": "JWT", "alg": algorithm});
+    if let Some(kid) = kid {
+        header["kid"] = kid.into();
+    }
+    sign_with_header(algorithm, &header, &claims.to_string(), key)
+}
+
+fn sign_with_header(algorithm: Algorithm, header: &Value, claims: &str, key: &[u8]) -> String {
+    let signed = [&header.to_string(), claims].map(|part| URL_SAFE_NO_PAD.encode(part)).join(".");
+    let secret = |hash| URL_SAFE_NO_PAD.encode(hmac::sign(&hmac::Key::new(hash, key), signed.as_bytes()));
+    let elliptic = |scheme| {
+        let random = ring::rand::SystemRandom::new();
+        let pair = EcdsaKeyPair::from_pkcs8(scheme, key, &random).expect("a key");
+        URL_SAFE_NO_PAD.encode(pair.sign(&random, signed.as_bytes()).expect("randomness"))
+    };
+    let signature = match algorithm {
+        Algorithm::HS256 => secret(hmac::HMAC_SHA256),
+        Algorithm::HS512 => secret(hmac::HMAC_SHA512),
+        Algorithm::ES256 => elliptic(&signature::ECDSA_P256_SHA256_FIXED_SIGNING),
+        Algorithm::ES384 => elliptic(&signature::ECDSA_P384_SHA384_FIXED_SIGNING),
+        Algorithm::EdDSA => {
+            URL_SAFE_NO_PAD.encode(Ed25519KeyPair::from_pkcs8(key).expect("a key").sign(signed.as_bytes()))
+        }
+        other => panic!("the tests do not sign with {other:?}"),
+    };
+    format!("{signed}.{signature}")
 }
 
 fn hs256(claims: &Value) -> String {
-    sign(Algorithm::HS256, None, claims, &EncodingKey::from_secret(SECRET.as_bytes()))
+    sign(Algorithm::HS256, None, claims, SECRET.as_bytes())
 }
 
 fn claims() -> Value {
@@ -74,12 +100,12 @@ fn reason(outcome: AuthOutcome) -> String {
 }
 
 /// A pair of Ed25519 keys: what signs, and the public key as a JWK.
-fn ed25519(kid: &str) -> (EncodingKey, Value) {
+fn ed25519(kid: &str) -> (Vec<u8>, Value) {
     let document = Ed25519KeyPair::generate_pkcs8(&ring::rand::SystemRandom::new()).expect("randomness");
     let pair = Ed25519KeyPair::from_pkcs8(document.as_ref()).expect("just made");
     let x = URL_SAFE_NO_PAD.encode(pair.public_key().as_ref());
     let jwk = json!({"kty": "OKP", "crv": "Ed25519", "kid": kid, "alg": "EdDSA", "use": "sig", "x": x});
-    (EncodingKey::from_ed_der(document.as_ref()), jwk)
+    (document.as_ref().to_vec(), jwk)
 }
 
 #[test]
@@ -259,7 +285,7 @@ fn short_secrets_of_a_key_set_work_and_empty_ones_do_not() {
     let config = |file: &TempFile| config(&format!("jwks_file = '{}'", file.path().display()));
     let short = set("ten bytes!");
     let mut plane = Plane::new(&config(&short), &[ProviderKind::Jwt]);
-    granted(plane.ask(bearer(&sign(Algorithm::HS256, None, &claims(), &EncodingKey::from_secret(b"ten bytes!")))));
+    granted(plane.ask(bearer(&sign(Algorithm::HS256, None, &claims(), b"ten bytes!"))));
     let (empty, runtime) = (set(""), Runtime::start());
     let error = Jwt::load(&config(&empty).jwt.expect("just set"), &runtime.handle, None).expect_err("no key");
     assert!(error.to_string().contains("no key in it"), "{error}");
@@ -272,8 +298,7 @@ fn a_token_that_is_not_valid_ends_the_chain_and_what_is_no_token_does_not() {
     let (signed, signature) = good.rsplit_once('.').expect("three parts");
     let (header, _) = signed.split_once('.').expect("three parts");
     let forged = URL_SAFE_NO_PAD.encode(json!({"sub": "admin", "exp": NOW_S + 60}).to_string());
-    let foreign =
-        sign(Algorithm::HS256, None, &claims(), &EncodingKey::from_secret(b"somebody else's secret, also long"));
+    let foreign = sign(Algorithm::HS256, None, &claims(), b"somebody else's secret, also long");
     for bad in [format!("{header}.{forged}.{signature}"), format!("{signed}."), format!("{signed}.AAAA"), foreign] {
         assert_eq!(refused(plane.ask(bearer(&bad))), Refusal::BadCredentials, "{bad}");
     }
@@ -307,7 +332,7 @@ fn algorithms_cannot_be_confused() {
     let mut plane = Plane::new(&config, &[ProviderKind::Jwt]);
     granted(plane.ask(bearer(&sign(Algorithm::EdDSA, None, &claims(), &key))));
     // The public key, which everybody knows, used as an HMAC secret.
-    let confused = sign(Algorithm::HS256, None, &claims(), &EncodingKey::from_secret(pem.as_bytes()));
+    let confused = sign(Algorithm::HS256, None, &claims(), pem.as_bytes());
     assert_eq!(refused(plane.ask(bearer(&confused))), Refusal::BadCredentials);
     for header in [r#"{"alg":"none"}"#, r#"{"alg":"None","typ":"JWT"}"#, r#"{"alg":"RS256"}"#, r#"{"alg":""}"#] {
         let header = URL_SAFE_NO_PAD.encode(header);
@@ -327,7 +352,7 @@ fn public_keys_of_every_type_verify_their_own_algorithms_only() {
     };
     let elliptic = |algorithm, kind: &'static rcgen::SignatureAlgorithm| {
         let pair = rcgen::KeyPair::generate_for(kind).expect("a key");
-        let token = sign(algorithm, None, &claims(), &EncodingKey::from_ec_der(&pair.serialize_der()));
+        let token = sign(algorithm, None, &claims(), &pair.serialize_der());
         (pair.public_key_pem(), token)
     };
     let (p256, es256) = elliptic(Algorithm::ES256, &rcgen::PKCS_ECDSA_P256_SHA256);
@@ -350,13 +375,12 @@ fn public_keys_of_every_type_verify_their_own_algorithms_only() {
 #[test]
 fn only_listed_algorithms_are_accepted_and_extensions_are_not() {
     let (mut plane, _secret) = secret_plane("algorithms = ['HS512']");
-    let key = EncodingKey::from_secret(SECRET.as_bytes());
-    granted(plane.ask(bearer(&sign(Algorithm::HS512, None, &claims(), &key))));
+    let key = SECRET.as_bytes();
+    granted(plane.ask(bearer(&sign(Algorithm::HS512, None, &claims(), key))));
     assert_eq!(refused(plane.ask(bearer(&hs256(&claims())))), Refusal::BadCredentials);
-    let header = URL_SAFE_NO_PAD.encode(r#"{"alg":"HS512","crit":["b64"],"b64":false}"#);
-    let signed = format!("{header}.{}", URL_SAFE_NO_PAD.encode(claims().to_string()));
-    let signature = jsonwebtoken::crypto::sign(signed.as_bytes(), &key, Algorithm::HS512).expect("signs");
-    assert_eq!(refused(plane.ask(bearer(&format!("{signed}.{signature}")))), Refusal::BadCredentials);
+    let header = json!({"alg": "HS512", "crit": ["b64"], "b64": false});
+    let extended = sign_with_header(Algorithm::HS512, &header, &claims().to_string(), key);
+    assert_eq!(refused(plane.ask(bearer(&extended))), Refusal::BadCredentials);
 }
 
 #[test]
@@ -444,7 +468,7 @@ fn keys_rotate_without_a_restart_and_tokens_cannot_cause_a_storm_of_fetches() {
     let runtime = Runtime::start();
     let issuer = Issuer::start(&runtime, set(&[&old_jwk]));
     let mut plane = Plane::on(runtime, &config(&format!("jwks_url = '{}'", issuer.url)), &[ProviderKind::Jwt]);
-    let token = |kid: &str, key: &EncodingKey| bearer(&sign(Algorithm::EdDSA, Some(kid), &claims(), key));
+    let token = |kid: &str, key: &[u8]| bearer(&sign(Algorithm::EdDSA, Some(kid), &claims(), key));
     granted(plane.ask(token("old", &old_key)));
     assert_eq!(issuer.fetched(), 1, "a token that comes before the keys waits for them");
     issuer.publish(&[&new_jwk]);
@@ -465,7 +489,7 @@ fn a_fetch_that_completes_while_a_token_is_checked_serves_that_token() {
     let issuer = Issuer::start(&runtime, set(&[&old_jwk]));
     let config = config(&format!("jwks_url = '{}'", issuer.url)).jwt.expect("just set");
     let remote = RemoteKeys::start(&config, &issuer.url, &runtime.handle).expect("valid");
-    let verifies_after = |seen: u64, kid: &str, key: &EncodingKey| {
+    let verifies_after = |seen: u64, kid: &str, key: &[u8]| {
         let keys = runtime.handle.block_on(remote.refetch(seen).expect("not rate-limited")).expect("fetched");
         keys.verify(&sign(Algorithm::EdDSA, Some(kid), &claims(), key), &[]).is_ok()
     };
@@ -545,12 +569,12 @@ fn a_modulus_may_have_a_leading_zero_or_be_plain_base64() {
 
 #[test]
 fn a_coordinate_may_lack_its_leading_zero_or_have_one_more() {
-    let pairs = std::iter::repeat_with(|| rcgen::KeyPair::generate().expect("a key of P-256"));
+    let pairs = std::iter::repeat_with(|| rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key"));
     let pair = pairs.take(100_000).find(|pair| pair.public_key_raw()[1] == 0).expect("one in 256");
     let (x, y) = (&pair.public_key_raw()[2..33], [&[0], &pair.public_key_raw()[33..]].concat());
     let jwk = json!({"kty": "EC", "crv": "P-256", "x": URL_SAFE_NO_PAD.encode(x), "y": URL_SAFE_NO_PAD.encode(y)});
     let keys = super::keys::KeySet::from_jwks(format!("\u{feff}{}", set(&[&jwk])).as_bytes(), false).expect("usable");
-    let token = sign(Algorithm::ES256, None, &claims(), &EncodingKey::from_ec_der(&pair.serialize_der()));
+    let token = sign(Algorithm::ES256, None, &claims(), &pair.serialize_der());
     assert_eq!(keys.verify(&token, &[]).map(Value::Object), Ok(claims()));
 }
 

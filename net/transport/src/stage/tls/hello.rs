@@ -23,7 +23,7 @@ const KEY_SHARE: u16 = 51;
 
 /// Joins the records of a connection's first message. `None` while more of them are to come.
 pub(super) fn join(mut input: &[u8]) -> Option<Vec<u8>> {
-    let mut fragments = SmallVec::<[&[u8]; 4]>::new();
+    let mut fragments = SmallVec::<&[u8], 4>::new();
     while fragments.len() < HELLO_RECORDS_MAX && !is_complete(&fragments) {
         let (&[kind, major, _, high, low], rest) = input.split_first_chunk()?;
         let length = usize::from(u16::from_be_bytes([high, low]));

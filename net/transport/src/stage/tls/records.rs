@@ -106,7 +106,7 @@ pub(super) struct Records {
     /// The peer has asked for a new sending key. Several requests get one answer, before the next data.
     owes_key_update: bool,
     /// The start of a KeyUpdate that is split over records.
-    key_update: SmallVec<[u8; 8]>,
+    key_update: SmallVec<u8, 8>,
     records_without_data: u8,
 }
 
@@ -184,7 +184,7 @@ impl Records {
 
     /// KeyUpdate is the only handshake message that a client may still send, and it must end its record.
     fn handle_key_update(&mut self, fragment: &[u8]) -> Result<(), TlsError> {
-        self.key_update.extend_from_slice(fragment);
+        self.key_update.extend_from_slice_copy(fragment);
         let is_requested = match self.key_update.strip_prefix(&KEY_UPDATE) {
             _ if KEY_UPDATE.starts_with(&self.key_update) => return Ok(()),
             Some(&[request @ (0 | 1)]) => request == 1,

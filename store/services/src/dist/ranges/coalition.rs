@@ -17,7 +17,7 @@ use std::collections::VecDeque;
 const ANSWERS_KEPT: usize = 4;
 
 /// Some nodes.
-pub(super) type NodeIds = SmallVec<[NodeId; 8]>;
+pub(super) type NodeIds = SmallVec<NodeId, 8>;
 
 /// The replicas of a range, as its leader has last reported them.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize, serde::Serialize, serde::Deserialize)]

@@ -4,7 +4,7 @@
 
 use bifro_torture::disk;
 use libc::{c_char, c_int, c_void, iovec, mode_t, off_t, size_t, ssize_t, statvfs as Figures};
-use std::ffi::CStr;
+use std::ffi::{CStr, VaList};
 use std::mem::MaybeUninit;
 
 /// # Safety
@@ -22,6 +22,16 @@ unsafe fn bytes<'a>(from: *const c_void, count: size_t) -> &'a [u8] {
     }
     // SAFETY: guaranteed by the caller.
     unsafe { std::slice::from_raw_parts(from.cast(), count) }
+}
+
+/// The mode that `open` gets if it may make a file.
+///
+/// # Safety
+/// `rest` must be the arguments of `open` that follow `flags`.
+unsafe fn mode(flags: c_int, mut rest: VaList<'_>) -> mode_t {
+    let creates = flags & libc::O_CREAT != 0 || flags & libc::O_TMPFILE == libc::O_TMPFILE;
+    // SAFETY: with these flags, the caller of `open` has passed a mode.
+    if creates { unsafe { rest.next_arg() } } else { 0 }
 }
 
 /// Defines a function under all its names. One that is `trusting` takes pointers on trust.
@@ -43,13 +53,16 @@ macro_rules! define {
     };
 }
 
-define!(trusting [open open64] (path: *const c_char, flags: c_int, mode: mode_t) -> c_int {
-    disk::open(libc::AT_FDCWD, text(path), flags, mode)
+define!(trusting [open open64] (path: *const c_char, flags: c_int, rest: ...) -> c_int {
+    disk::open(libc::AT_FDCWD, text(path), flags, mode(flags, rest))
 });
-define!(trusting [openat openat64] (at: c_int, path: *const c_char, flags: c_int, mode: mode_t) -> c_int {
-    disk::open(at, text(path), flags, mode)
+define!(trusting [openat openat64] (at: c_int, path: *const c_char, flags: c_int, rest: ...) -> c_int {
+    disk::open(at, text(path), flags, mode(flags, rest))
 });
-define!([close] (fd: c_int) -> c_int { disk::close(fd) as c_int });
+#[unsafe(no_mangle)]
+unsafe extern "C" fn close(fd: c_int) -> c_int {
+    disk::close(fd) as c_int
+}
 define!(trusting [write] (fd: c_int, from: *const c_void, count: size_t) -> ssize_t {
     disk::write(fd, bytes(from, count), None)
 });

@@ -1,10 +1,11 @@
 //! Sign-ins at a mock of a provider, whose tokens can be wrong. The dashboard's test has a real provider.
 
+use super::super::tests::sign;
 use super::*;
 use axum::routing::{get, post};
 use axum::{Json, Router};
 use bifro_api_types::keys::Role;
-use jsonwebtoken::{Algorithm, EncodingKey, Header};
+use jsonwebtoken::Algorithm;
 use ring::signature::{Ed25519KeyPair, KeyPair};
 use serde_json::json;
 
@@ -39,8 +40,8 @@ async fn sign_in(changes: Value, userinfo: Value) -> Result<Person, Failure> {
     members.retain(|_, value| !value.is_null());
     let key = new_key();
     let public = URL_SAFE_NO_PAD.encode(Ed25519KeyPair::from_pkcs8(&key).expect("a key").public_key());
-    let signer = EncodingKey::from_ed_der(&if changes.get("signer").is_some() { new_key() } else { key });
-    let token = jsonwebtoken::encode(&Header::new(Algorithm::EdDSA), &claims, &signer).expect("a token");
+    let signer = if changes.get("signer").is_some() { new_key() } else { key };
+    let token = sign(Algorithm::EdDSA, None, &claims, &signer);
     let document = json!({
         "issuer": issuer, "authorization_endpoint": format!("{issuer}auth"), "jwks_uri": format!("{issuer}keys"),
         "token_endpoint": format!("{issuer}token"), "userinfo_endpoint": format!("{issuer}me"),

@@ -44,7 +44,7 @@ fn plane(runtime: Runtime, issuer: &str) -> Plane {
     Plane::on(runtime, &config(&format!("issuer_url = '{issuer}'")), &[ProviderKind::Jwt])
 }
 
-fn token(issuer: &str, kid: &str, key: &EncodingKey) -> AuthRequest {
+fn token(issuer: &str, kid: &str, key: &[u8]) -> AuthRequest {
     bearer(&sign(Algorithm::EdDSA, Some(kid), &claims_with("iss", json!(issuer)), key))
 }
 

@@ -5,7 +5,7 @@ use super::*;
 /// An identity provider whose keys are in a file.
 struct Customer {
     name: &'static str,
-    key: EncodingKey,
+    key: Vec<u8>,
     file: TempFile,
 }
 
