@@ -13,7 +13,7 @@ fn main() -> io::Result<()> {
     // An archive of the sources has no commit, even if it is unpacked inside another repository.
     let is_checkout = std::path::Path::new(".git").exists();
     let commit = git(&["rev-parse", "--short=8", "HEAD"]).filter(|_| is_checkout);
-    let commit = commit.map(|commit| format!(" ({commit})")).unwrap_or_default();
+    let commit = commit.map_or_default(|commit| format!(" ({commit})"));
     writeln!(out, "cargo::rustc-env=BIFRO_VERSION={}{commit}", env!("CARGO_PKG_VERSION"))?;
     // Every commit and checkout appends to this log.
     let watched = git(&["rev-parse", "--git-path", "logs/HEAD"]).filter(|_| is_checkout);

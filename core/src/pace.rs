@@ -238,7 +238,7 @@ impl<W> Pace<W> {
         if let State::Timed(due_at) = of.state {
             self.due.remove(&(due_at, receiver));
         }
-        self.receivers.remove(&receiver).map(|of| of.waiters).unwrap_or_default()
+        self.receivers.remove(&receiver).map_or_default(|of| of.waiters)
     }
 
     /// Removes all receivers. Returns all waiters.

@@ -199,7 +199,7 @@ fn check_format(path: &Path) -> Result<u32, DataDirError> {
         move |source| DataDirError::Io { action, path, source }
     };
     let text = match std::fs::read(&marker) {
-        Ok(text) => String::from_utf8_lossy(&text).into_owned(),
+        Ok(text) => String::from_utf8_lossy_owned(text),
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             if path.join("wal").exists() || path.join("kv").exists() {
                 return Err(DataDirError::Unmarked { path: path.to_owned() });

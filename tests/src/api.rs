@@ -48,7 +48,7 @@ impl Api {
         } else {
             body = fields.to_string();
         }
-        let key = self.key.as_ref().map(|key| format!("Authorization: Bearer {key}\r\n")).unwrap_or_default();
+        let key = self.key.as_ref().map_or_default(|key| format!("Authorization: Bearer {key}\r\n"));
         format!(
             "{method} /api/v1{route}{query} HTTP/1.0\r\n{key}{}Content-Length: {}\r\n\r\n{body}",
             self.headers,

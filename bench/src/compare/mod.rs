@@ -156,7 +156,7 @@ pub fn compare_until(
         for round in 1..=config.rounds {
             run_round(&config, scenario, stop, |broker, report| {
                 let (rate, failures) = (grouped(report.received_per_s), report.failures.join("; "));
-                let cpu = report.cpu_us().map(|us| format!(", {} µs each", figure(us))).unwrap_or_default();
+                let cpu = report.cpu_us().map_or_default(|us| format!(", {} µs each", figure(us)));
                 on_progress(&format!("{} round {round} {}: {rate} /s{cpu} {failures}", scenario.name, broker.name));
                 of_scenario.entry(broker.name.clone()).or_default().push(report);
             })?;

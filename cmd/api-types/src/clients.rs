@@ -120,7 +120,7 @@ impl ClientName {
 
     /// `what` is missing, for instance "persistent session".
     pub fn missing(&self, what: &str) -> Problem {
-        let user = self.user.as_ref().map(|user| format!(" and the user {user:?}")).unwrap_or_default();
+        let user = self.user.as_ref().map_or_default(|user| format!(" and the user {user:?}"));
         Problem::not_found(format!("the tenant {:?} has no {what} with the id {:?}{user}", self.tenant, self.client_id))
     }
 }

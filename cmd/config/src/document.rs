@@ -223,7 +223,7 @@ fn lookalike(text: &str, line: Option<usize>) -> String {
             "; the line has U+{code:04X}, which often comes with text copied from a web page: type its blanks and quotes again"
         )
     };
-    line.chars().find(is_one).map(hint).unwrap_or_default()
+    line.chars().find(is_one).map_or_default(hint)
 }
 
 fn index(table: &DeTable<'_>, path: &str, pattern: &str, entries: &mut Vec<KeyInFile>) {

@@ -21,7 +21,7 @@ impl Report<'_> {
             let file =
                 if let Source::File(path) = &self.loaded.source { path.display().to_string() } else { String::new() };
             let path = format!("{table}.{key}");
-            let origin = self.loaded.lines.origin(&file, &path).map(|origin| origin + ": ").unwrap_or_default();
+            let origin = self.loaded.lines.origin(&file, &path).map_or_default(|origin| origin + ": ");
             self.warnings.push(format!("{origin}{path}: {problem}"));
         }
     }

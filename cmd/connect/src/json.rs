@@ -50,8 +50,7 @@ enum Key {
 
 /// Where `part` lies within `whole`.
 fn span(whole: &str, part: &str) -> Range<usize> {
-    let start = part.as_ptr().addr() - whole.as_ptr().addr();
-    start..start + part.len()
+    whole.substr_range(part).expect("the parser borrows from the text").into()
 }
 
 impl Node {

@@ -264,7 +264,7 @@ impl Connection {
     }
 
     pub(crate) fn refused(&self, what: impl Into<String>, reason: Reason, detail: Option<String>) -> CtlError {
-        let detail = detail.map(|text| format!(" ({text})")).unwrap_or_default();
+        let detail = detail.map_or_default(|text| format!(" ({text})"));
         CtlError::Refused { server: self.server.clone(), what: what.into(), reason, detail }
     }
 

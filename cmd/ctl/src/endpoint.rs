@@ -200,7 +200,7 @@ impl Endpoint {
         let (status, text) = (response.status().as_u16(), self.body(response)?);
         Ok(match serde_json::from_str(&text) {
             Ok(Problem { detail, field, .. }) => {
-                CtlError::Problem { status, detail: field.map(|field| field + ": ").unwrap_or_default() + &detail }
+                CtlError::Problem { status, detail: field.map_or_default(|field| field + ": ") + &detail }
             }
             // The older routes explain in plain text.
             _ if matches!(status, 400 | 404 | 409 | 503) && !text.is_empty() && !text.starts_with('<') => {

@@ -49,6 +49,6 @@ impl HealthArgs {
                 "admin.bind speaks TLS: set admin.monitoring_bind, or give --url https://NAME:PORT".to_owned(),
             ));
         }
-        Ok(admin.monitoring_bind.or(admin.bind).map(|bind| bind.to_string()).unwrap_or_default())
+        Ok(admin.monitoring_bind.or(admin.bind).map_or_default(|bind| bind.to_string()))
     }
 }

@@ -176,7 +176,7 @@ fn watch(console: &mut Console<'_>, admin: &Admin, id: &str) -> Result<(), CtlEr
                 }
                 return print(console, &format!("{id} is drained: it can be stopped, or removed\n"));
             }
-            let moving = ranges.and_then(|page| page.moving).map(|moving| format!("; {moving}")).unwrap_or_default();
+            let moving = ranges.and_then(|page| page.moving).map_or_default(|moving| format!("; {moving}"));
             let line = format!("{replicas} replicas, {connections} connections{moving}\n");
             if line != shown {
                 print(console, &line)?;

@@ -157,7 +157,7 @@ fn table(page: &RangesPage) -> String {
             &range.health,
         );
     }
-    text + &page.leaderless.as_ref().map(outage).unwrap_or_default()
+    text + &page.leaderless.as_ref().map_or_default(outage)
 }
 
 /// Sums up the ranges without a leader, of the whole cluster.

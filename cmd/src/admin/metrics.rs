@@ -161,7 +161,7 @@ impl Collector for ClusterCollector {
         let mut metric = describe(&mut encoder, "node_sick", Kind::Gauge, help)?;
         for node in view.running().filter(|node| node.id == view.me.id || view.verdicts.of(node.id).cause.is_some()) {
             let (id, verdict) = (node.id.to_string(), view.verdicts.of(node.id));
-            let (cause, remedy) = verdict.cause.map(|cause| (cause.name(), cause.remedy(node))).unwrap_or_default();
+            let (cause, remedy) = verdict.cause.map_or_default(|cause| (cause.name(), cause.remedy(node)));
             let labels = [("node", &*id), ("state", verdict.state.name()), ("cause", cause), ("remedy", &remedy)];
             encode_value(Kind::Gauge, verdict.cause.is_some().into(), metric.encode_family(&labels)?)?;
         }

@@ -158,7 +158,7 @@ fn run_logged(loaded: Loaded, shards: u16, logging: &Arc<Logging>) -> Result<(),
     control.revocations().set_authorities(&settings);
     let sockets = listeners::open_all(&loaded.config.listener, shards)?;
     let listeners = listeners::addresses(&loaded.config.listener, &sockets);
-    let links = member.as_mut().map(cluster::Member::take_links).unwrap_or_default();
+    let links = member.as_mut().map_or_default(cluster::Member::take_links);
     let (seeds, senders) = seeds(&loaded, metrics, beats, sockets, links);
     state.shards.show(senders.clone());
     let common = Common { settings, auth, acl, tenants, storage: storage.clone(), control: control.clone(), clock };

@@ -121,7 +121,7 @@ impl Storage {
         let roles = loaded.config.roles.roles();
         let roles = if node.is_some() { roles } else { roles.without(Roles::INBOX).with(Roles::VOLATILE) };
         Ok(Self {
-            cells: node.as_ref().map(|node| node.cells()).unwrap_or_default(),
+            cells: node.as_ref().map_or_default(|node| node.cells()),
             was_member: was_member(loaded),
             node,
             cluster,
@@ -147,7 +147,7 @@ impl Storage {
     }
 
     pub(super) fn founders(&self) -> Vec<NodeId> {
-        self.cluster.as_ref().map(|cluster| cluster.founders.clone()).unwrap_or_default()
+        self.cluster.as_ref().map_or_default(|cluster| cluster.founders.clone())
     }
 
     pub(super) fn cells(&self) -> Arc<StorageCells> {

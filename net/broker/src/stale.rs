@@ -72,7 +72,7 @@ pub(super) struct Stale {
 impl Stale {
     pub(super) fn handle_pause(&mut self, pause: Pause, clients: &mut Clients) {
         let open = self.doubt.take().filter(|doubt| doubt.settled_at.is_none());
-        self.doubt = Some(Doubt { pause, moved: open.map(|doubt| doubt.moved).unwrap_or_default(), settled_at: None });
+        self.doubt = Some(Doubt { pause, moved: open.map_or_default(|doubt| doubt.moved), settled_at: None });
         if pause.is_long() {
             clients.close_unanswered();
         }

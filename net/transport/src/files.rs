@@ -13,7 +13,7 @@ use thiserror::Error;
 
 /// Why a file cannot be used.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
-#[error("{path}{}: {problem}", .line.map(|line| format!(":{line}")).unwrap_or_default())]
+#[error("{path}{}: {problem}", .line.map_or_default(|line| format!(":{line}")))]
 pub struct FileFault {
     /// The path as it was given.
     pub path: String,

@@ -251,13 +251,13 @@ impl Host {
     /// The gate of the last recorded batch, on which all later effects depend. The default if there is no replica here.
     #[inline]
     pub fn recorded(&self, range: RangeId) -> Gate {
-        self.ranges.get(&range).map(HostedRange::recorded).unwrap_or_default()
+        self.ranges.get(&range).map_or_default(HostedRange::recorded)
     }
 
     /// The gate of the last batch that is committed, durable and applied. The default if there is no replica here.
     #[inline]
     pub fn applied(&self, range: RangeId) -> Gate {
-        self.ranges.get(&range).map(HostedRange::applied).unwrap_or_default()
+        self.ranges.get(&range).map_or_default(HostedRange::applied)
     }
 
     /// How long a write takes at the moment, until it is applied, with a margin under load.

@@ -448,7 +448,7 @@ impl KvBase for FjallBase {
     }
 
     fn state(&self, space: SpaceId) -> Result<SpaceState, KvError> {
-        Ok(self.inner.place(space).map(|place| place.state).unwrap_or_default())
+        Ok(self.inner.place(space).map_or_default(|place| place.state))
     }
 
     fn get(&self, space: SpaceId, key: &[u8]) -> Result<Option<Box<[u8]>>, KvError> {

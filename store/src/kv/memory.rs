@@ -84,7 +84,7 @@ impl KvBase for MemoryBase {
     }
 
     fn state(&self, space: SpaceId) -> Result<SpaceState, KvError> {
-        Ok(self.lock().live.get(&space).map(|space| space.state.clone()).unwrap_or_default())
+        Ok(self.lock().live.get(&space).map_or_default(|space| space.state.clone()))
     }
 
     fn get(&self, space: SpaceId, key: &[u8]) -> Result<Option<Box<[u8]>>, KvError> {
@@ -92,7 +92,7 @@ impl KvBase for MemoryBase {
     }
 
     fn scan(&self, space: SpaceId, scan: &Scan) -> Result<Page, KvError> {
-        Ok(self.lock().live.get(&space).map(|space| page(&space.map, scan)).unwrap_or_default())
+        Ok(self.lock().live.get(&space).map_or_default(|space| page(&space.map, scan)))
     }
 
     fn commit(&self, space: SpaceId, commit: Commit<'_>) -> Result<(), KvError> {

@@ -155,7 +155,7 @@ impl Wal {
     /// What the files of the log hold now.
     #[cfg(test)]
     pub(crate) fn groups(&self) -> Vec<RecoveredGroup> {
-        self.log.as_deref().map(recovered).unwrap_or_default()
+        self.log.as_deref().map_or_default(recovered)
     }
 
     /// Writes batches in any order, and waits until they are durable.
@@ -225,7 +225,7 @@ impl Wal {
     /// thread that has read no other log.
     pub fn replay(&self, data: &DataDir, groups: &[RecoveredGroup]) -> HashMap<GroupId, Vec<WalEntry>> {
         let read = |log| replay::read(&data.path().join("wal"), &self.shared, log, groups);
-        self.log.as_deref().map(read).unwrap_or_default()
+        self.log.as_deref().map_or_default(read)
     }
 
     /// The log's metrics.

@@ -47,7 +47,7 @@ pub(super) fn run(command: &mut Command) {
 fn start(program: &Path, data: &[PathBuf], addresses: &[SocketAddr]) -> Vec<Broker> {
     let begin = |(at, data): (usize, &PathBuf)| {
         let listener = "[[listener]]\nprotocol = \"tcp\"\nbind = \"127.0.0.1:0\"\n";
-        let cluster = addresses.get(at).map(|&here| table(here, addresses, "")).unwrap_or_default();
+        let cluster = addresses.get(at).map_or_default(|&here| table(here, addresses, ""));
         let config = format!("[node]\ndata_dir = {data:?}\n{listener}{cluster}{ENDLESS}");
         Broker::begin_as(program, 1, &config, &[("cluster.secret", SECRET)])
     };

@@ -204,7 +204,7 @@ fn read_text(cell: &str, column: Column) -> Result<&str, String> {
         return Err(format!("a spreadsheet has rounded the {what}: format the column as text, and enter it again"));
     }
     // Exports write `="007"` to keep the zeros.
-    Ok(cell.strip_prefix("=\"").and_then(|rest| rest.strip_suffix('"')).unwrap_or(cell))
+    Ok(cell.strip_circumfix("=\"", '"').unwrap_or(cell))
 }
 
 fn needs_escape(text: &str) -> bool {

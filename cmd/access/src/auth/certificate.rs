@@ -183,7 +183,7 @@ fn user(certificate: &X509Certificate<'_>, field: CertificateField) -> Result<St
         };
     }
     let extension = certificate.subject_alternative_name().map_err(|_| "unreadable subject alternative names")?;
-    let names = extension.map(|extension| extension.value.general_names.as_slice()).unwrap_or_default();
+    let names = extension.map_or_default(|extension| extension.value.general_names.as_slice());
     let name = names.iter().find_map(|name| match (field, name) {
         (CertificateField::Dns, GeneralName::DNSName(name))
         | (CertificateField::Email, GeneralName::RFC822Name(name))

@@ -135,7 +135,7 @@ impl Call {
 
     /// What the providers have said in a trial.
     pub(super) fn steps(&self) -> Vec<LoginStep> {
-        self.trial.as_ref().map(|steps| lock(steps).clone()).unwrap_or_default()
+        self.trial.as_ref().map_or_default(|steps| lock(steps).clone())
     }
 
     /// The users that the management API keeps.

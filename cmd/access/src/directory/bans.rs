@@ -105,8 +105,8 @@ impl BanTable {
     pub(super) fn add(&mut self, record: &Record, now: Timestamp) {
         let Some(Ban { tenant, kind, value, until, reason, .. }) = in_force(record, now) else { return };
         self.ends.extend(until.map(|until| (until, record.key.clone())));
-        let until = until.map(|until| format!(" until {until}")).unwrap_or_default();
-        let why = format!("banned{until}{}", reason.map(|reason| format!(": {reason}")).unwrap_or_default());
+        let until = until.map_or_default(|until| format!(" until {until}"));
+        let why = format!("banned{until}{}", reason.map_or_default(|reason| format!(": {reason}")));
         self.index.change(tenant, |scope| match (kind, network(&value)) {
             (BanKind::ClientId, _) => _ = scope.client_ids.insert_cow(value.into(), why.into()),
             (BanKind::User, _) => _ = scope.users.insert_cow(value.into(), why.into()),

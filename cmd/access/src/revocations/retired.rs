@@ -39,7 +39,7 @@ impl Retired {
                 Vec::new()
             })
         };
-        let bytes = path.as_deref().map(read).unwrap_or_default();
+        let bytes = path.as_deref().map_or_default(read);
         let seen = bytes.as_chunks().0.iter().map(|word| Fingerprint::from_bits(u64::from_le_bytes(*word)));
         Self { path, seen: Mutex::new(seen.collect()), retired: ArcSwap::default() }
     }

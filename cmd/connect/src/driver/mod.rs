@@ -15,7 +15,6 @@ use bifro_api_types::connectors::ConnectorConfig;
 use bifro_core::queue::{Batch, Note, PartitionOp, PartitionOutcome, Position, Settlement, Share};
 use futures_util::future::BoxFuture;
 use round::{Progress, Round};
-use std::convert::Infallible;
 use std::time::{Duration, SystemTime};
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
@@ -77,7 +76,7 @@ pub fn read<'a>(
     plan: &'a Plan,
     sink: &'a mut dyn Sink,
     inlet: Option<&'a dyn Inlet>,
-) -> BoxFuture<'a, Result<Infallible, Deposed>> {
+) -> BoxFuture<'a, Result<!, Deposed>> {
     let driver = Driver {
         partition,
         epoch,
@@ -133,7 +132,7 @@ struct Driver<'a> {
 
 impl Driver<'_> {
     /// New messages and held keys take turns.
-    async fn run(mut self) -> Result<Infallible, Deposed> {
+    async fn run(mut self) -> Result<!, Deposed> {
         let (partition, epoch) = (self.partition, self.epoch);
         self.load_births().await?;
         let mut news = Box::pin(fetch(partition, epoch, Position::default()));

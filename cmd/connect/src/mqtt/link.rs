@@ -14,7 +14,6 @@ use bifro_core::message::QoS;
 use bifro_mqtt::codec::{AckKind, DecodeError};
 use bifro_mqtt::packet::{Disconnect, Packet};
 use bifro_mqtt::reason::Reason;
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::{mpsc, oneshot};
@@ -248,7 +247,7 @@ impl Link {
         }
     }
 
-    async fn serve(&mut self, mut wire: Wire, far: Welcome) -> Result<Infallible, Loss> {
+    async fn serve(&mut self, mut wire: Wire, far: Welcome) -> Result<!, Loss> {
         let (now, bridge) = (Instant::now(), self.bridge.clone());
         let far = Welcome { qos: far.qos.min(bridge.mapping.qos), ..far };
         self.arrivals.connected(far.has_session);

@@ -24,10 +24,6 @@ fn parse<'a>(der: &'a CertificateDer<'_>) -> Result<X509Certificate<'a>, Error> 
     Ok(X509Certificate::from_der(der).map_err(|_| CertificateError::BadEncoding)?.1)
 }
 
-fn require(condition: bool, otherwise: CertificateError) -> Result<(), Error> {
-    if condition { Ok(()) } else { Err(otherwise.into()) }
-}
-
 fn has_signed(
     signer: &X509Certificate<'_>,
     message: &[u8],
@@ -66,9 +62,9 @@ impl ServerCertVerifier for Verifier {
         if is_trusted || certificate.version() == X509Version::V1 {
             let is_issued = trusted.iter().flat_map(parse).any(|authority| self.has_issued(&authority, &certificate));
             let (validity, now) = (certificate.validity(), now.as_secs().cast_signed());
-            require(is_trusted || is_issued, CertificateError::UnknownIssuer)?;
-            require(validity.not_before.timestamp() <= now, CertificateError::NotValidYet)?;
-            require(now <= validity.not_after.timestamp(), CertificateError::Expired)?;
+            (is_trusted || is_issued).ok_or(CertificateError::UnknownIssuer)?;
+            (validity.not_before.timestamp() <= now).ok_or(CertificateError::NotValidYet)?;
+            (now <= validity.not_after.timestamp()).ok_or(CertificateError::Expired)?;
         } else {
             let (mut roots, parsed) = (RootCertStore::empty(), ParsedCertificate::try_from(der)?);
             roots.add_parsable_certificates(trusted.iter().cloned());
@@ -83,7 +79,7 @@ impl ServerCertVerifier for Verifier {
         {
             let name = certificate.subject().iter_common_name().next().and_then(|name| name.as_str().ok());
             let is_host = name.is_some_and(|name| name.eq_ignore_ascii_case(&host.to_str()));
-            require(is_host, CertificateError::NotValidForName)?;
+            is_host.ok_or(CertificateError::NotValidForName)?;
         } else {
             verify_server_name(&ParsedCertificate::try_from(der)?, host)?;
         }
@@ -97,8 +93,8 @@ impl ServerCertVerifier for Verifier {
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
         let scheme = self.algorithms.mapping.iter().find(|(scheme, _)| *scheme == signed.scheme);
-        let algorithms = scheme.map(|(_, algorithms)| *algorithms).unwrap_or_default();
-        require(has_signed(&parse(der)?, message, signed.signature(), algorithms), CertificateError::BadSignature)?;
+        let algorithms = scheme.map_or_default(|(_, algorithms)| *algorithms);
+        has_signed(&parse(der)?, message, signed.signature(), algorithms).ok_or(CertificateError::BadSignature)?;
         Ok(HandshakeSignatureValid::assertion())
     }
 

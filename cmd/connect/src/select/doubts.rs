@@ -46,7 +46,7 @@ fn foreign_placeholder(text: &str, is_topic: bool) -> Option<&str> {
     };
     let is_name =
         |text: &str| is_path(text) || ["topic", "payload", "client_id", "clientid", "user", "username"].contains(&text);
-    let is_in_braces = |word: &&str| word.strip_prefix('{').and_then(|it| it.strip_suffix('}')).is_some_and(is_name);
+    let is_in_braces = |word: &&str| word.strip_circumfix('{', '}').is_some_and(is_name);
     let is_of_topic = |level: &&str| matches!(level.as_bytes(), [b'%', b'c' | b'u'] | [b'$', b'1'..=b'9']);
     let words = || text.split([' ', '"', '/', '=', ',', ':']);
     (text.find("{{").and_then(|at| text.get(at..at + text[at..].find("}}")? + 2)))

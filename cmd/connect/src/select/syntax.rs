@@ -51,7 +51,7 @@ fn literal_bytes(text: &str, is_raw: bool) -> Option<usize> {
 fn take_steps(text: &mut &str) -> Path {
     let mut path = Path::new();
     loop {
-        let key = text.strip_prefix('.').map(word).unwrap_or_default();
+        let key = text.strip_prefix('.').map_or_default(word);
         // CEL reads the escapes between single quotes.
         let has_escape =
             text.strip_prefix("['").and_then(|it| it.split("']").next()).is_some_and(|it| it.contains('\\'));

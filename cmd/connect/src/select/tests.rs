@@ -137,7 +137,7 @@ fn what_cannot_be_meant_is_doubted_with_the_remedy() {
     let doubt = |keys: serde_json::Value| {
         let mut all = serde_json::json!({ "name": "a", "kind": "http", "url": "http://h", "filters": ["a/+/#"] });
         all.as_object_mut().unwrap().extend(keys.as_object().unwrap().clone());
-        doubts(&serde_json::from_value(all).unwrap()).first().map(ToString::to_string).unwrap_or_default()
+        doubts(&serde_json::from_value(all).unwrap()).first().map_or_default(ToString::to_string)
     };
     for (key, text, expected) in [
         ("when", "json.mode != 'test'", "without json.mode. To deliver them, write `(!has(json.mode) || …)`"),

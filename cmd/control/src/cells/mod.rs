@@ -46,7 +46,7 @@ impl TenantSource for Registered {
     }
 
     fn traffic(&self, tenant: &str) -> Vec<Arc<TenantTraffic>> {
-        self.0.find(tenant).map(|tenant| self.0.traffic(tenant.idx)).unwrap_or_default()
+        self.0.find(tenant).map_or_default(|tenant| self.0.traffic(tenant.idx))
     }
 }
 
@@ -82,6 +82,6 @@ pub struct AdminState {
 impl AdminState {
     /// Ranges of persistent sessions without a known leader.
     pub(crate) fn unled(&self) -> Vec<RangeId> {
-        self.storage.get().map(|cells| cells.unled()).unwrap_or_default()
+        self.storage.get().map_or_default(|cells| cells.unled())
     }
 }

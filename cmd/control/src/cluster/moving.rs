@@ -32,9 +32,10 @@ impl Call for ReportMoves {
 
     async fn run(self, control: &Arc<Control>) -> Result<Progress, Problem> {
         let storage = control.state().storage.get();
-        Ok(storage
-            .map(|cells| Progress { sent_bytes: cells.moving_sent_bytes(), bytes_per_s: cells.move_limit() })
-            .unwrap_or_default())
+        Ok(storage.map_or_default(|cells| Progress {
+            sent_bytes: cells.moving_sent_bytes(),
+            bytes_per_s: cells.move_limit(),
+        }))
     }
 }
 

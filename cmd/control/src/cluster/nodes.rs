@@ -91,7 +91,7 @@ fn judged(page: NodePage, node: &Announcement, verdict: Verdict) -> NodePage {
 /// A node that does not work cannot hand anything over, so its drain would never end.
 pub(super) fn refuse_unless_working(handle: &Handle, id: NodeId) -> Result<(), Problem> {
     let advice = format!("{id} is joining or shut out: repair it, or stop it and run `bifroctl node remove {id}`");
-    handle.view.get().verdicts.of(id).state.works().then_some(()).ok_or_else(|| Problem::conflict(advice))
+    handle.view.get().verdicts.of(id).state.works().ok_or_else(|| Problem::conflict(advice))
 }
 
 fn unknown(peer: &Peer, status: &str) -> NodePage {

@@ -31,7 +31,7 @@ pub fn page(state: &AdminState) -> TrafficPage {
 }
 
 fn known(state: &AdminState) -> Traffic {
-    state.cluster.handle().map(|handle| traffic(&handle.view.get().records)).unwrap_or_default()
+    state.cluster.handle().map_or_default(|handle| traffic(&handle.view.get().records))
 }
 
 /// Assigns tenants to groups of nodes. Without `groups`, removes the rule.
@@ -44,7 +44,7 @@ pub async fn direct(state: &AdminState, service: &str, tenants: &str, groups: Op
     if weights.is_none() && !is_known {
         return Err(Problem::not_found(format!("there is no such rule for {}", named(tenants))));
     }
-    let text = weights.as_ref().map(ToString::to_string).unwrap_or_default();
+    let text = weights.as_ref().map_or_default(ToString::to_string);
     if !handle.put_record(Key::Shared(Rule::key(service, tenants)), text).await {
         return Err(Problem::conflict("there are too many rules, or the prefix is too long"));
     }

@@ -57,7 +57,7 @@ fn complete(queues: &Queues, who: &Principal, mut config: ConnectorConfig) -> An
     before.iter().for_each(|before| secrets::reveal(&mut config, before));
     secrets::check_revealed(&config).map_err(invalid)?;
     // What was accepted once can be declared again, as a pause does.
-    let known = before.as_ref().map(doubts).unwrap_or_default();
+    let known = before.as_ref().map_or_default(doubts);
     match doubts(&config).into_iter().find(|doubt| !known.contains(doubt)) {
         Some(doubt) => Err(invalid(doubt)),
         None => Ok(ConnectorConfig { tenant: Some(key.tenant), ..config }),
@@ -191,7 +191,7 @@ impl Call for TryConnector {
                 Err(_) => Some(format!("the target has not answered within {} s", WORK_TIMEOUT.as_secs())),
             };
             let trial = entry.map(|entry| Trial::new(&config, entry)).transpose().map_err(invalid)?;
-            let Preview { records, problem } = trial.as_ref().map(|it| it.preview(&*target)).unwrap_or_default();
+            let Preview { records, problem } = trial.as_ref().map_or_default(|it| it.preview(&*target));
             let sample_problem = match entry.zip(trial) {
                 Some((entry, _)) if !config.filters.iter().any(|filter| filter_matches(filter, entry.topic)) => {
                     Some(format!("no filter matches the topic {:?}", entry.topic))

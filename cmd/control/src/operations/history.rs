@@ -36,7 +36,7 @@ pub async fn list_changes(control: Arc<Control>, who: Principal, _: Nothing) -> 
     let mut nodes: Vec<_> = nodes.collect();
     // All see the same nodes come and go. The one that has run longest has seen most.
     let oldest = nodes.iter_mut().max_by_key(|node| node.uptime);
-    let mut items = oldest.map(|node| std::mem::take(&mut node.seen)).unwrap_or_default();
+    let mut items = oldest.map_or_default(|node| std::mem::take(&mut node.seen));
     let mut own: Vec<_> = nodes.into_iter().flat_map(|node| node.own).collect();
     own.sort_by_key(|change| Reverse(change.at));
     items.extend(own.into_iter().take(CHANGES_MAX.saturating_sub(items.len())));

@@ -108,7 +108,7 @@ impl IdPlace for Place {
         match self {
             Self::Correlation => Properties::new(message.properties).correlation_data().map(<[u8]>::to_vec),
             Self::Level(level, before, after) => {
-                Some(message.topic.split('/').nth(*level)?.strip_prefix(before)?.strip_suffix(after)?.into())
+                Some(message.topic.split('/').nth(*level)?.strip_circumfix(before, after)?.into())
             }
             Self::Field(keys) => field_of(&lenient_json(message.payload), keys).map(String::into_bytes),
         }

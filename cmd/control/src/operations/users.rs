@@ -136,9 +136,7 @@ fn check_rows(rows: &[UserRow]) -> Result<(), Problem> {
     let mut names = HashSet::new();
     for (at, row) in rows.iter().enumerate() {
         let twice = || Problem::invalid("user", format!("{:?} is named twice", row.user));
-        sheet::check(row)
-            .and_then(|()| names.insert(&row.user).then_some(()).ok_or_else(twice))
-            .map_err(in_row(at, row.line))?;
+        sheet::check(row).and_then(|()| names.insert(&row.user).ok_or_else(twice)).map_err(in_row(at, row.line))?;
     }
     Ok(())
 }

@@ -25,7 +25,7 @@ impl<K: PartialEq, V: Default> Bookmarks<K, V> {
         let mut all = lock(&self.0);
         all.retain(|(_, used_at, _)| used_at.elapsed() < UNUSED_FOR_MAX);
         let found = all.iter().position(|(other, ..)| *other == key).and_then(|at| all.remove(at));
-        let value = found.map(|(.., value)| value).unwrap_or_default();
+        let value = found.map_or_default(|(.., value)| value);
         if all.len() == BOOKMARKS_MAX {
             all.pop_front();
         }

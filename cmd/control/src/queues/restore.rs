@@ -30,7 +30,7 @@ impl Index {
     ) -> Result<(), Problem> {
         let (began, found) = (Instant::now(), survey_whole(control, partition.queue().into()).await?);
         let status = found.values().flatten().find(|status| status.key == *partition);
-        let tail = status.map(|status| status.tails[kind as usize]).unwrap_or_default();
+        let tail = status.map_or_default(|status| status.tails[kind as usize]);
         // The partition was deleted since.
         if tail.messages < self.end.messages {
             *self = Self::default();

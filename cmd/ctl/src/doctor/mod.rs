@@ -86,7 +86,7 @@ impl DoctorArgs {
 fn environment_of_unit() -> Environment {
     let text = std::fs::read_to_string(UNIT_VARIABLES).unwrap_or_default();
     let unquoted = |value: &str| {
-        let inner = ['"', '\''].iter().find_map(|&quote| value.strip_prefix(quote)?.strip_suffix(quote));
+        let inner = ['"', '\''].iter().find_map(|&quote| value.strip_circumfix(quote, quote));
         inner.unwrap_or(value).to_owned()
     };
     let lines = text.lines().filter_map(|line| line.split_once('='));

@@ -197,7 +197,7 @@ fn line(permission: Permission, user: Option<&str>, filter: &str) -> String {
         Permission::Write => "allow publish",
         Permission::ReadWrite => "allow all",
     };
-    let condition = user.map(|user| format!(" user={}", quote(user))).unwrap_or_default();
+    let condition = user.map_or_default(|user| format!(" user={}", quote(user)));
     format!("{verdict}{condition} {}\n", quote(filter))
 }
 

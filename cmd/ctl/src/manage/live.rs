@@ -146,8 +146,7 @@ fn describe(event: &StreamEvent) -> String {
         Kind::Logged => cell(&json!(event.kind)),
         kind => kind.name().to_owned(),
     };
-    let client =
-        client_id.as_ref().map(|id| format!(" {}/{}", cell(&json!(tenant)), cell(&json!(id)))).unwrap_or_default();
+    let client = client_id.as_ref().map_or_default(|id| format!(" {}/{}", cell(&json!(tenant)), cell(&json!(id))));
     let mut fields = vec![
         ("address", json!(address.as_ref().filter(|_| packet.is_none() && message.is_none()))),
         ("count", json!(event.count)),

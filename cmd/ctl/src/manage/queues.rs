@@ -208,7 +208,7 @@ impl Replay {
         loop {
             let answer = shell.persist(route::ReplayKept, &request)?;
             if answer.done {
-                let oldest = answer.oldest_at.map(|at| format!(", received since {at}")).unwrap_or_default();
+                let oldest = answer.oldest_at.map_or_default(|at| format!(", received since {at}"));
                 return shell.report(&answer, &format!("messages replayed: {}{oldest}", answer.count));
             }
             Progress::new(shell.console.notes).note(&format!("so far: {} messages", answer.count));

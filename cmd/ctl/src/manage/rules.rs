@@ -193,6 +193,6 @@ impl AccessArgs {
             &format!("{verdict}: {}{}", printable(&decision.decided_by), doubt.unwrap_or_default()),
         )?;
         let denied = CtlError::Problem { status: 403, detail: format!("the client may not {action}") };
-        decision.allowed.then_some(()).ok_or(denied)
+        decision.allowed.ok_or(denied)
     }
 }

@@ -67,7 +67,7 @@ fn advise_on_superusers(shell: &mut Shell<'_, '_>, tenant: Option<String>) -> Do
                  denied what no rule allows"
             .to_owned(),
     };
-    let whose = query.tenant.map(|tenant| format!(" of {tenant:?}")).unwrap_or_default();
+    let whose = query.tenant.map_or_default(|tenant| format!(" of {tenant:?}"));
     shell.note(&format!("superusers{whose} get the role {SUPERUSER_ROLE}, which has no rules yet: {advice}"));
     Ok(())
 }

@@ -165,7 +165,7 @@ impl Births {
         }
         let Some((topic, payload)) = message.filter(|(topic, _)| topic.kind != Kind::Command) else { return true };
         let (key, is_of_node) = (key(topic, replay.is_some()), topic.device.is_empty());
-        let before = self.nodes.get(&key).map(|node| node.last).unwrap_or_default();
+        let before = self.nodes.get(&key).map_or_default(|node| node.last);
         let (seq, session) = (payload.and_then(|it| it.seq).map(|seq| seq as u8), payload.and_then(Payload::session));
         let mut hash = flate2::Crc::new();
         hash.update(client_id.as_bytes());

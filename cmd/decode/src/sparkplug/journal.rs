@@ -46,7 +46,7 @@ struct StoredEvent {
 
 impl StoredEvent {
     fn of(device: &str, place: u64, event: &Event) -> Self {
-        let definitions = event.as_ref().map(|table| table.definitions.clone()).unwrap_or_default();
+        let definitions = event.as_ref().map_or_default(|table| table.definitions.clone());
         let doubt = event.as_ref().err().map(|doubt| DOUBTS.iter().position(|it| it == doubt).unwrap_or(0) as u32);
         Self { device: device.to_owned(), place, definitions, doubt }
     }
@@ -79,11 +79,7 @@ impl Births {
                 let event = node.and_then(|node| node.events.get(device)?.get(place));
                 StoredEvent::of(device, *place, event.unwrap_or(&Err(Doubt::Gap)))
             };
-            StoredNode {
-                last: node.map(|node| node.last).unwrap_or_default(),
-                events: new.iter().map(stored).collect(),
-                key,
-            }
+            StoredNode { last: node.map_or_default(|node| node.last), events: new.iter().map(stored).collect(), key }
         });
         let entry = Entry { next: self.next, nodes: nodes.collect() };
         (std::mem::replace(&mut self.journaled, self.next) != self.next).then(|| entry.encode_to_vec())

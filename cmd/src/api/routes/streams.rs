@@ -16,7 +16,6 @@ use bifro_control::selector::ANY_TOPIC;
 use bifro_control::streams::{Reader, Spec};
 use bifro_mqtt::topic::check_filter;
 use futures_util::{StreamExt, stream};
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -72,7 +71,7 @@ async fn respond(control: &Arc<Control>, spec: Spec, who: Principal, http: Http)
         reader.next_chunk()
     });
     let chunks = stream::iter([Bytes::from(first)]).chain(rest);
-    Ok((EVENT_STREAM_HEADERS, Body::from_stream(chunks.map(Ok::<_, Infallible>))).into_response())
+    Ok((EVENT_STREAM_HEADERS, Body::from_stream(chunks.map(Ok::<_, !>))).into_response())
 }
 
 /// An open stream, which counts against the limits of streams.
@@ -84,7 +83,7 @@ struct Watcher {
 }
 
 impl Watcher {
-    async fn next_event(mut self) -> Option<(Result<String, Infallible>, Self)> {
+    async fn next_event(mut self) -> Option<(Result<String, !>, Self)> {
         self.connection.keep_streaming();
         tokio::time::sleep(std::mem::replace(&mut self.pause, INTERVAL)).await;
         let json = serde_json::to_string(&status(&self.control, &self.who).await).expect("a status is JSON");

@@ -103,7 +103,7 @@ impl Session {
 
 impl ReAuth {
     fn method(&self) -> Box<str> {
-        self.request.enhanced.as_ref().map(|enhanced| enhanced.method.clone()).unwrap_or_default()
+        self.request.enhanced.as_ref().map_or_default(|enhanced| enhanced.method.clone())
     }
 
     fn next_step(&mut self, auth: &Auth<'_>) -> Result<AuthRequest, Violation> {

@@ -337,7 +337,7 @@ impl Session {
     /// The queued messages that count against a transient session's limits.
     pub fn backlog(&self) -> Backlog {
         let of = |outbound: &Outbound| Backlog { silent_since: outbound.silent_since, ..outbound.queue.backlog() };
-        self.outbound.as_deref().map(of).unwrap_or_default()
+        self.outbound.as_deref().map_or_default(of)
     }
 
     /// Whether messages are in flight, so that the client's acknowledgements must be read.

@@ -127,7 +127,7 @@ impl Session {
     }
 
     fn in_hand(&self) -> InHand {
-        let next = self.inbox.as_deref().map(|inbox| inbox.next).unwrap_or_default();
+        let next = self.inbox.as_deref().map_or_default(|inbox| inbox.next);
         let Some(outbound) = self.outbound.as_deref() else { return InHand { seqs: Vec::new(), next } };
         let in_flight = outbound.in_flight.iter().filter_map(|message| message.seq);
         let waiting = outbound.queue.iter().filter_map(|queued| queued.seq);
@@ -139,8 +139,8 @@ impl Session {
     pub(super) fn leave_in_flight(&mut self, state: &mut DetachState) -> Vec<(PublishToken, PacketId)> {
         state.in_hand = self.in_hand();
         let inbound = self.inbound.take();
-        state.received_qos2 = inbound.as_ref().map(|inbound| inbound.received_qos2()).unwrap_or_default();
-        let undecided = inbound.map(|inbound| inbound.undecided_qos2()).unwrap_or_default();
+        state.received_qos2 = inbound.as_ref().map_or_default(|inbound| inbound.received_qos2());
+        let undecided = inbound.map_or_default(|inbound| inbound.undecided_qos2());
         let Some(outbound) = self.outbound.take() else { return undecided };
         for message in outbound.in_flight {
             let released = message.awaits == Awaits::Completion;

@@ -498,7 +498,7 @@ fn describe(packet: &Packet<'_>) -> String {
         Packet::ConnAck(connack) => format!("CONNACK {}", connack.reason),
         Packet::Publish(publish) => {
             let payload = String::from_utf8_lossy(&publish.payload[..publish.payload.len().min(20)]);
-            let id = publish.packet_id.map(|id| format!(" #{id}")).unwrap_or_default();
+            let id = publish.packet_id.map_or_default(|id| format!(" #{id}"));
             format!("PUBLISH q{}{id} {}={payload}", qos(publish.qos), publish.topic)
         }
         Packet::PubAck(ack) => format!("PUBACK {} {}", ack.packet_id, ack.reason),

@@ -200,7 +200,7 @@ mod tests {
                     let Ok(()) = rate.send(now, usize::MAX, |bytes| {
                         free_at = free_at.max(now) + Duration::from_secs_f64(bytes as f64 / BYTES_PER_S);
                         receipts.push_back((free_at + distance, link, bytes as u64));
-                        Ok::<_, std::convert::Infallible>(bytes)
+                        Ok::<_, !>(bytes)
                     });
                 }
                 assert!(free_at < now + 6 * BULK_QUEUE, "{shards} shards, {distance:?}: {:?}", free_at - now);

@@ -211,8 +211,8 @@ impl Pipeline {
 
     /// Who the client is. Call it once, between the handshakes and the first [`Self::send`].
     pub fn introduce(&mut self) -> Introduction {
-        let own = self.tls.as_mut().map(TlsSession::introduce).unwrap_or_default();
-        let reported = self.reported.take().map(|reported| *reported).unwrap_or_default();
+        let own = self.tls.as_mut().map_or_default(TlsSession::introduce);
+        let reported = self.reported.take().map_or_default(|reported| *reported);
         Introduction {
             server_name: reported.server_name.or(own.server_name),
             // Behind a proxy that ends TLS, a certificate in the listener's own handshake is the proxy's.

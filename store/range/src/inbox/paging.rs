@@ -337,5 +337,5 @@ pub(super) fn read_readers(value: &mut Reader<'_>) -> Result<i32, RecordError> {
 fn restore_readers(number: u64, recorded: Option<i32>, accounts: &mut Accounts) -> Result<(), RecordError> {
     accounts.shared.restore(number, recorded.unwrap_or(0));
     let is_counted = accounts.shared.readers(number).is_some_and(|readers| readers.paged_out > 0);
-    is_counted.then_some(()).ok_or(RecordError::Value("number of readers"))
+    is_counted.ok_or(RecordError::Value("number of readers"))
 }

@@ -86,7 +86,7 @@ impl Supervisor {
             if old.as_ref().is_none_or(|old| old.offer != offer) {
                 self.effects.push(SupervisorEffect::Announce(tenant, number, FromWorker::Offers(offer.clone())));
             }
-            let sources = old.map(|old| old.sources).unwrap_or_default();
+            let sources = old.map_or_default(|old| old.sources);
             self.workers.insert(number, Worker { conn, tenant, offer, terms, sources, kept_until: None });
             workload.workers.push(number);
         }

@@ -57,7 +57,7 @@ impl Driven {
     /// Writes the changes and returns the number of records.
     fn write(&mut self) -> usize {
         self.check();
-        let bytes = self.table.changes().map(Changes::take).unwrap_or_default();
+        let bytes = self.table.changes().map_or_default(Changes::take);
         let mut changed = 0;
         for change in Changes::read(&bytes) {
             match change.expect("just written") {

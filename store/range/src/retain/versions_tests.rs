@@ -48,7 +48,7 @@ impl Node {
     /// The node after a restart from its records.
     fn restarted(mut self) -> Self {
         let (mut records, mut node) = (BTreeMap::new(), Self::new(1));
-        let changes = self.table.changes().map(Changes::take).unwrap_or_default();
+        let changes = self.table.changes().map_or_default(Changes::take);
         for change in Changes::read(&changes) {
             match change.expect("just written") {
                 Change::Put { key, value, .. } => drop(records.insert(key.to_vec(), value.to_vec())),

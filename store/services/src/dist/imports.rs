@@ -153,7 +153,7 @@ impl Imports {
             self.dropped.extend(imported.take_all().map(|routes| (peer, routes)));
         }
         let differing = digests.keys().chain(imported.buckets.keys()).filter_map(|number| {
-            let here = imported.buckets.get(number).map(|bucket| bucket.digest).unwrap_or_default();
+            let here = imported.buckets.get(number).map_or_default(|bucket| bucket.digest);
             let there = digests.get(number).copied().unwrap_or_default();
             (here != there)
                 .then(|| (*number, Differing { size: here.routes.max(there.routes) as usize, ..Differing::default() }))

@@ -178,7 +178,7 @@ impl DistService {
     }
 
     pub(crate) fn describe(&self) -> String {
-        let ranges = self.ranges.as_ref().map(|ranges| ranges.describe()).unwrap_or_default();
+        let ranges = self.ranges.as_ref().map_or_default(|ranges| ranges.describe());
         format!("{}; {ranges}", self.additions.describe())
     }
 }

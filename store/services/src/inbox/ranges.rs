@@ -88,7 +88,7 @@ impl InboxService {
 
     /// The gate that opens when all changes of a range so far are durable.
     pub(crate) fn next_gate(&mut self, cx: &Context, range: RangeIdx) -> Gate {
-        cx.host.as_ref().map(|host| self.ranges[cx.layout.local(range)].next_gate(host)).unwrap_or_default()
+        cx.host.as_ref().map_or_default(|host| self.ranges[cx.layout.local(range)].next_gate(host))
     }
 
     /// Reads a range that is not replicated from storage. Blocks.

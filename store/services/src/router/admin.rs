@@ -34,7 +34,7 @@ impl RangeServices {
     }
 
     fn report(&self, now: Instant) -> Vec<ReplicaReport> {
-        let mut reports = self.cx.host.as_ref().map(|host| host.report(now)).unwrap_or_default();
+        let mut reports = self.cx.host.as_ref().map_or_default(|host| host.report(now));
         for report in &mut reports {
             report.held = self.held_in(report.range);
         }

@@ -38,7 +38,7 @@ impl RangeServices {
 
     /// A dump of what this shard waits for, for debugging.
     pub fn describe(&self) -> String {
-        let leaderships = self.leaderships.as_ref().map(|leaderships| leaderships.describe()).unwrap_or_default();
+        let leaderships = self.leaderships.as_ref().map_or_default(|leaderships| leaderships.describe());
         let (links, dist) = (self.cx.links.describe(), self.dist.describe());
         let is_syncing = self.syncs.next_timeout().is_some();
         let ranges = self.inbox.ranges.all().iter();

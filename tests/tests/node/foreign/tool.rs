@@ -74,7 +74,7 @@ impl Program {
     }
 
     fn stderr(&mut self) -> String {
-        self.errors.take().map(|errors| errors.join().expect("reading does not panic")).unwrap_or_default()
+        self.errors.take().map_or_default(|errors| errors.join().expect("reading does not panic"))
     }
 }
 

@@ -41,7 +41,7 @@ impl RetainNode {
             self.table.merge(now, &self.tenant, replica);
         }
         let held = self.table.replica(self.tenant.idx, topic);
-        held.map(|held| String::from_utf8_lossy(held.retained.message.payload()).into_owned()).unwrap_or_default()
+        held.map_or_default(|held| String::from_utf8_lossy(held.retained.message.payload()).into_owned())
     }
 }
 

@@ -140,6 +140,6 @@ pub(crate) fn until_led(nodes: &[Broker]) {
 }
 
 fn is_dead(page: &serde_json::Value, name: &str) -> bool {
-    let nodes = page["nodes"].as_array().map(Vec::as_slice).unwrap_or_default();
+    let nodes = page["nodes"].as_array().map_or_default(Vec::as_slice);
     nodes.iter().any(|node| node["id"] == name && node["status"] == "dead")
 }

@@ -148,7 +148,7 @@ impl Database {
             logins: AnswerCache::new(config.cache_entries_max)?,
             rules: AnswerCache::new(config.cache_entries_max)?,
             ttl: Duration::from_secs(config.cache_ttl_s.into()),
-            epoch: before.map(|before| before.epoch.clone()).unwrap_or_default(),
+            epoch: before.map_or_default(|before| before.epoch.clone()),
             verified: AnswerCache::new(config.cache_entries_max)?,
             warned: AnswerCache::new(config.cache_entries_max)?,
             hashing,

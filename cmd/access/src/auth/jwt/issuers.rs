@@ -34,7 +34,7 @@ impl Issuers {
         runtime: &tokio::runtime::Handle,
         before: Option<&Self>,
     ) -> Result<Option<Self>, LoadError> {
-        let mut old_tables = before.map(|before| before.tables.clone()).unwrap_or_default();
+        let mut old_tables = before.map_or_default(|before| before.tables.clone());
         let mut tables = Vec::new();
         for config in configs {
             // An old table has one heir at most; two that shared its fetcher would count its failures twice.

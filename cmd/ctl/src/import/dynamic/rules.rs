@@ -247,7 +247,7 @@ impl Rules {
         let publish = self.publish.iter().map(|entry| ("publish", entry));
         let line = |(action, entry): (&str, &Clause)| {
             let effect = if entry.allow { "allow" } else { "deny" };
-            let group = entry.group.as_ref().map(|group| format!("group={} ", quote(group))).unwrap_or_default();
+            let group = entry.group.as_ref().map_or_default(|group| format!("group={} ", quote(group)));
             format!("{effect} {action} {condition}{group}{}", quote(&entry.filter))
         };
         publish.chain(self.subscribe.iter().map(|entry| ("subscribe", entry))).map(line).collect()

@@ -6,7 +6,7 @@ use std::str::FromStr;
 
 /// The source named by a complete line that begins with the prefix and ends with a line feed.
 pub(super) fn parse(line: &[u8]) -> Result<Source, ProxyError> {
-    let fields = line.strip_prefix(V1_PREFIX).and_then(|rest| rest.strip_suffix(b"\r\n")).ok_or(ProxyError::Line)?;
+    let fields = line.strip_circumfix(V1_PREFIX, b"\r\n").ok_or(ProxyError::Line)?;
     let fields = std::str::from_utf8(fields).map_err(|_| ProxyError::Line)?;
     let mut fields = fields.split(' ');
     let source = match fields.next() {

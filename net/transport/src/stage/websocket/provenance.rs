@@ -118,6 +118,6 @@ fn parse_hop(hop: &str) -> Option<SocketAddr> {
     if let Ok(address) = hop.parse::<SocketAddr>() {
         return Some(crate::stage::canonical(address));
     }
-    let bare = hop.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(hop);
+    let bare = hop.strip_circumfix('[', ']').unwrap_or(hop);
     bare.parse::<IpAddr>().ok().map(|ip| SocketAddr::new(ip.to_canonical(), 0))
 }

@@ -126,6 +126,6 @@ impl Queue {
         (paged_out.from, paged_out.is_changed) = (from, true);
         let is_right = if paged_out.is_empty() { paged_out.bytes == 0 } else { from < paged_out.to };
         content.paged_out.trim();
-        is_right.then_some(()).ok_or(RecordError::Missing("a queued message"))
+        is_right.ok_or(RecordError::Missing("a queued message"))
     }
 }

@@ -157,7 +157,7 @@ impl Kept {
     fn write(&mut self) {
         let is_due = self.table.has_changes();
         self.table.seal();
-        let bytes = self.table.changes().map(Changes::take).unwrap_or_default();
+        let bytes = self.table.changes().map_or_default(Changes::take);
         assert!(!is_due || !bytes.is_empty(), "effects would wait for a write that never comes");
         for change in Changes::read(&bytes) {
             match change.expect("just written") {

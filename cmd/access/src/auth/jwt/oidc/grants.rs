@@ -38,8 +38,7 @@ fn role(grant: &OidcGrant) -> Result<Role, String> {
 /// [`LoadError::Setting`].
 pub fn check(config: &OidcConfig) -> Result<(), LoadError> {
     let refuse = |key: &str, problem: String| LoadError::setting(format!("admin.oidc.{key}"), problem);
-    let require =
-        |holds: bool, key: &str, problem: &str| holds.then_some(()).ok_or_else(|| refuse(key, problem.into()));
+    let require = |holds: bool, key: &str, problem: &str| holds.ok_or_else(|| refuse(key, problem.into()));
     discovery::check_issuer_url(&config.issuer_url).map_err(|problem| refuse("issuer_url", problem))?;
     require(!config.client_id.is_empty(), "client_id", "missing: it is the dashboard's name at the provider")?;
     require(config.scopes.iter().any(|scope| scope == "openid"), "scopes", "must contain \"openid\"")?;
