@@ -91,8 +91,8 @@ fn add(
 ) -> Result<(), CtlError> {
     let login = account.login()?;
     let format = if scram.is_some() { Format::Scram } else { Format::Password };
-    // Check the file before prompting for the password.
-    let mut edit = Edit::begin(&account.file, Some(format))?;
+    // Check the file before the prompt, but lock it only afterwards: Ctrl-C would leave the lock behind.
+    drop(Edit::begin(&account.file, Some(format))?);
     let password = new_password(console, from_stdin)?;
     let credential = match scram {
         Some(iterations) => {
@@ -105,6 +105,7 @@ fn add(
         }
         None => hash_password(password.as_bytes())?,
     };
+    let mut edit = Edit::begin(&account.file, Some(format))?;
     let existed = edit.set(&login, &credential);
     edit.commit()?;
     let done = if existed { "changed" } else { "added" };

@@ -1,13 +1,14 @@
 //! `bifroctl passwd`, checked with the providers that read what it writes.
 
 use super::{TempDir, bifroctl, is_refused, mode, temp_dir};
-use crate::CtlError;
+use crate::{Cli, Console, CtlError};
 use bifro_access::auth::config::{PasswordFileConfig, ScramConfig};
 use bifro_access::auth::{AuthConfig, AuthPlane, ProviderKind};
 use bifro_core::client::{Transport, Version};
 use bifro_core::ids::{ReqId, ShardId};
 use bifro_core::plugin::{AuthOutcome, AuthRequest, Authenticator};
 use bifro_core::time::Instant;
+use clap::Parser;
 use std::fs;
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::Path;
@@ -141,4 +142,17 @@ fn two_changes_at_once_are_one_too_many() {
     assert!(busy.error().contains(".users.edit: exists"), "{}", busy.error());
     assert!(dir.path().join(".users.edit").exists(), "it is the other's");
     assert!(!Path::new(&file_in(&dir)).exists());
+}
+
+#[test]
+fn no_lock_is_held_at_the_prompt() {
+    let dir = temp_dir();
+    let cli = Cli::try_parse_from(["bifroctl", "passwd", "add", &file_in(&dir), "alice"]).expect("valid");
+    let mut prompt = |_: &str| {
+        assert_eq!(fs::read_dir(dir.path()).expect("ours").count(), 0, "Ctrl-C would leave it behind");
+        Ok("secret".to_owned())
+    };
+    let (input, output, notes) = (&mut std::io::empty(), &mut Vec::new(), &mut Vec::new());
+    cli.run(&mut Console { input, output, notes, prompt: &mut prompt }).expect("added");
+    assert!(Path::new(&file_in(&dir)).exists());
 }
