@@ -41,7 +41,7 @@ runs_on_glibc() { printf '%s\n' "$(glibc_needed)" "$1" | sort -V --check=quiet; 
 
 build() {
     need cc build-essential
-    use_python cargo-zigbuild==0.24.1 ziglang==0.15.2
+    use_python cargo-zigbuild==0.25.1 ziglang==0.17.1
     local target_dir=${CARGO_TARGET_DIR:-target}
     # Not --workspace, which would turn on the simulator's features.
     cargo zigbuild --locked --profile dist --target "$TARGET.$GLIBC" --target-dir "$target_dir" "${crates[@]}"
