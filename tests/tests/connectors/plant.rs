@@ -53,8 +53,8 @@ fn no_row_is_wrong_and_only_a_kill_loses_some() {
     drop(nodes.remove(0).crash());
     plant.order("reborn");
     // Each edge node delivers again, also those whose births were lost.
-    let recent = format!("SELECT count(DISTINCT node) {ROWS} AND time > now() - interval '1 second'");
     std::thread::sleep(cut().min(bifro_tests::PATIENCE));
+    let recent = format!("SELECT count(DISTINCT node) {ROWS} AND time > '{}'", server.sql("SELECT now()"));
     server.until_sql(&recent, &EDGE_NODES.to_string());
     let sent_in_all = plant.order("stop");
     let dead_letters = number(&until_empty(&nodes[0], "plant"), "dead_letters");
