@@ -1,7 +1,7 @@
 //! The blocking storage under the write buffers, as a trait: fjall in the broker, memory in the simulator.
 //!
 //! A base holds spaces. A space is an ordered map plus one [`SpaceState`], and changes only by atomic commits. A crash
-//! loses no commit that has returned. [`super::conformance`] tests this contract.
+//! loses no commit that has returned. `tests/conformance.rs` tests this contract.
 
 use super::error::KvError;
 pub use bifro_range::span::Pair;

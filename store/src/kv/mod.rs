@@ -14,12 +14,11 @@
 //!          ▲                                             │
 //!          └── complete(KvDone) ◄── KvShard::poll ◄──────┘ and a wake
 //! ```
-//! [`conformance`] is what a base must do, as code. `bench/tools/src/bin/storage.rs` measures a checkpoint.
+//! `tests/conformance.rs` is what a base must do, as code. `bench/tools/src/bin/storage.rs` measures a checkpoint.
 
 mod base;
 mod compaction;
 mod complaint;
-pub mod conformance;
 mod error;
 mod fjall_base;
 mod flushing;

@@ -1,5 +1,6 @@
 //! The bases against the conformance suite; a space against a shadow, with crashes.
 
+mod conformance;
 mod damage;
 mod journal;
 mod keyspaces;

@@ -1,29 +1,23 @@
 //! What a base must do, as code: run against every implementation.
 
-use super::base::{Commit, KvBase, Pair, Scan, SpaceId, SpaceState};
-use super::error::KvError;
+use crate::kv::base::{Commit, KvBase, Pair, Scan, SpaceId, SpaceState};
+use crate::kv::error::KvError;
 use std::collections::BTreeMap;
 
 const SPACE: SpaceId = SpaceId(7);
 const OTHER: SpaceId = SpaceId(8);
 
 /// Changes as a test writes them: keys ascending, `None` deletes.
-pub type Changes<'a> = &'a [(&'a str, Option<&'a str>)];
+pub(super) type Changes<'a> = &'a [(&'a str, Option<&'a str>)];
 
 /// Commits changes to a space.
-///
-/// # Errors
-/// An error of the base.
-pub fn commit(base: &dyn KvBase, space: SpaceId, changes: Changes<'_>, applied: u64) -> Result<(), KvError> {
+pub(super) fn commit(base: &dyn KvBase, space: SpaceId, changes: Changes<'_>, applied: u64) -> Result<(), KvError> {
     let changes = Box::new(changes.iter().map(|(key, value)| (key.as_bytes(), value.map(str::as_bytes))));
     base.commit(space, Commit { changes, bytes: 0, applied, meta: &applied.to_le_bytes(), rests: false })
 }
 
 /// Every pair of a space, read in pages of `limit`.
-///
-/// # Errors
-/// An error of the base.
-pub fn everything(base: &dyn KvBase, space: SpaceId, limit: usize) -> Result<BTreeMap<String, String>, KvError> {
+pub(super) fn everything(base: &dyn KvBase, space: SpaceId, limit: usize) -> Result<BTreeMap<String, String>, KvError> {
     let mut all = BTreeMap::new();
     let mut scan = Scan { from: Vec::new(), to: None, limit, bytes_max: usize::MAX };
     loop {
@@ -45,10 +39,7 @@ fn map(pairs: &[(&str, &str)]) -> BTreeMap<String, String> {
 }
 
 /// Runs all checks. `reopen` returns the base as the next process would find it.
-///
-/// # Panics
-/// If the base does not keep a promise.
-pub fn check(mut base: Box<dyn KvBase>, mut reopen: impl FnMut(Box<dyn KvBase>) -> Box<dyn KvBase>) {
+pub(super) fn check(mut base: Box<dyn KvBase>, mut reopen: impl FnMut(Box<dyn KvBase>) -> Box<dyn KvBase>) {
     an_unknown_space_is_empty(&*base);
     commits_replace_and_delete(&*base);
     pages_end_where_they_say(&*base);
