@@ -3,7 +3,6 @@
 use crate::Problem;
 use bifro_core::ids::NodeId;
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 /// A page of a list.
 #[derive(Debug, Serialize, Deserialize)]
@@ -15,7 +14,8 @@ pub struct Page<T> {
 }
 
 /// A part of the cluster that is missing from an answer.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct Unanswered {
     /// The node; none if ranges have no leader.
     pub node: Option<String>,
@@ -37,7 +37,8 @@ impl Unanswered {
 }
 
 /// The outcome of a write that goes to all nodes.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct Changed {
     /// How many things it has changed.
     pub count: usize,

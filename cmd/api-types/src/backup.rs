@@ -9,7 +9,6 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::net::SocketAddr;
 use std::num::NonZeroU32;
-use utoipa::{IntoParams, ToSchema};
 
 endpoints! {
     /// Read a page of a backup.
@@ -34,8 +33,8 @@ pub const FORMAT: u32 = 1;
 /// The format of a page that has a [`Queued::blob`].
 pub const BLOBS_FORMAT: u32 = 2;
 
-#[derive(Clone, Debug, Serialize, Deserialize, IntoParams)]
-#[into_params(parameter_in = Query)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 #[serde(deny_unknown_fields)]
 pub struct BackupQuery {
     /// `next_cursor` of the page before.
@@ -46,8 +45,8 @@ pub struct BackupQuery {
     pub blobs: Option<bool>,
 }
 
-#[derive(Clone, Debug, Serialize, Deserialize, IntoParams)]
-#[into_params(parameter_in = Query)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 #[serde(deny_unknown_fields)]
 pub struct BlobQuery {
     /// `blob` of a queued message.
@@ -55,39 +54,43 @@ pub struct BlobQuery {
 }
 
 /// A good backup.
-#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct VerifiedBackup {
     pub began_at: Timestamp,
 }
 
 /// A large payload.
-#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct SavedBlob {
     /// None if no node has it any more.
     pub payload_base64: Option<String>,
 }
 
 /// A page of a backup.
-#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct BackupPage {
     /// The format of the entries.
     pub format: u32,
     /// Objects with one field each: `session`, `messages`, `subscriptions`, `ended`, `retained`, `queue`, `delayed`
     /// or `record`.
-    #[schema(value_type = Vec<serde_json::Value>)]
+    #[cfg_attr(test, schema(value_type = Vec<serde_json::Value>))]
     pub entries: Vec<BackupEntry>,
     /// None on the last page.
     pub next_cursor: Option<String>,
 }
 
 /// A page of a backup.
-#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct RestoredPage {
-    #[schema(minimum = 1, maximum = 2)]
+    #[cfg_attr(test, schema(minimum = 1, maximum = 2))]
     pub format: u32,
-    #[schema(value_type = Vec<serde_json::Value>)]
+    #[cfg_attr(test, schema(value_type = Vec<serde_json::Value>))]
     pub entries: Vec<BackupEntry>,
 }
 

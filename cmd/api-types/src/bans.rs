@@ -3,7 +3,6 @@
 use crate::request::{Body, Paged, Query};
 use crate::{Changed, Page, Timestamp};
 use serde::{Deserialize, Serialize};
-use utoipa::{IntoParams, ToSchema};
 
 endpoints! {
     /// List the bans in force.
@@ -17,7 +16,8 @@ endpoints! {
 }
 
 /// What a ban applies to. `address` takes a network too.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum BanKind {
     ClientId,
@@ -26,7 +26,8 @@ pub enum BanKind {
 }
 
 /// A ban.
-#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct Ban {
     /// None: in all tenants.
     pub tenant: Option<String>,
@@ -43,8 +44,8 @@ pub struct Ban {
     pub locked: bool,
 }
 
-#[derive(Clone, Debug, Serialize, Deserialize, IntoParams)]
-#[into_params(parameter_in = Query)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 #[serde(deny_unknown_fields)]
 pub struct BansQuery {
     /// Only the bans of this tenant. Default: all that the key may see.
@@ -52,34 +53,35 @@ pub struct BansQuery {
 }
 
 /// A ban to add. It replaces one of the same tenant, kind and value.
-#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct NewBan {
     /// The tenant. Default: the key's, or all tenants.
     pub tenant: Option<String>,
     pub kind: BanKind,
-    #[schema(min_length = 1, max_length = 4096)]
+    #[cfg_attr(test, schema(min_length = 1, max_length = 4096))]
     pub value: String,
     /// When it ends. Default: never.
     pub until: Option<Timestamp>,
     /// Instead of `until`: seconds from now.
-    #[schema(minimum = 1)]
+    #[cfg_attr(test, schema(minimum = 1))]
     pub duration_s: Option<u64>,
     /// For operators. The client is not told.
-    #[schema(max_length = 1024)]
+    #[cfg_attr(test, schema(max_length = 1024))]
     pub reason: Option<String>,
 }
 
-#[derive(Clone, Debug, Serialize, Deserialize, IntoParams)]
-#[into_params(parameter_in = Query)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 #[serde(deny_unknown_fields)]
 pub struct BanQuery {
     /// The tenant of the ban. Default: the key's, or the ban of all tenants.
     pub tenant: Option<String>,
     /// What it applies to.
-    #[param(inline)]
+    #[cfg_attr(test, param(inline))]
     pub kind: BanKind,
     /// The client id, user, address or network.
-    #[param(min_length = 1, max_length = 4096)]
+    #[cfg_attr(test, param(min_length = 1, max_length = 4096))]
     pub value: String,
 }

@@ -6,7 +6,6 @@ use crate::{Changed, Page, Problem, Timestamp, Unanswered};
 use bifro_core::client::Version;
 use bifro_core::config::Cidr;
 use serde::{Deserialize, Serialize};
-use utoipa::{IntoParams, ToSchema};
 
 endpoints! {
     /// List connected clients.
@@ -24,7 +23,8 @@ endpoints! {
 }
 
 /// A version of MQTT.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub enum Protocol {
     #[serde(rename = "3.1")]
     V31,
@@ -55,8 +55,8 @@ impl From<Protocol> for Version {
 }
 
 /// Selects those for whom all given conditions hold.
-#[derive(Clone, Debug, Default, Serialize, Deserialize, IntoParams)]
-#[into_params(parameter_in = Query)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 #[serde(deny_unknown_fields)]
 pub struct Selector {
     /// The tenant. Default: all that the key may see.
@@ -68,12 +68,12 @@ pub struct Selector {
     /// The beginning of the client id.
     pub id_prefix: Option<String>,
     /// An address or a network, such as `10.0.0.0/8`.
-    #[param(value_type = Option<String>)]
+    #[cfg_attr(test, param(value_type = Option<String>))]
     pub address: Option<Cidr>,
     /// The node of the connection, or the one that leads the persistent session.
     pub node: Option<String>,
     /// The version of MQTT.
-    #[param(inline)]
+    #[cfg_attr(test, param(inline))]
     pub protocol: Option<Protocol>,
     /// Subscribed to exactly this filter. In a URL, write `+` as `%2B` and `#` as `%23`.
     pub filter: Option<String>,
@@ -92,8 +92,8 @@ fn as_text<S: serde::Serializer>(flag: &Option<bool>, serializer: S) -> Result<S
 }
 
 /// Names one client.
-#[derive(Clone, Debug, Serialize, Deserialize, IntoParams)]
-#[into_params(parameter_in = Query)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 #[serde(deny_unknown_fields)]
 pub struct ClientQuery {
     /// The tenant. Default: the key's, or `default`.
@@ -126,7 +126,8 @@ impl ClientName {
 }
 
 /// A connected client.
-#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct Client {
     pub tenant: String,
     pub client_id: String,
@@ -167,7 +168,8 @@ pub struct Client {
 }
 
 /// All that is known of a client.
-#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct ClientDetails {
     /// None if it is not connected.
     pub connection: Option<Client>,
@@ -178,7 +180,8 @@ pub struct ClientDetails {
 }
 
 /// Whom to disconnect, and how. Give `client_id`, `user`, or `all`.
-#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct Disconnect {
     /// The tenant. Default: the key's, or `default`.
@@ -189,10 +192,10 @@ pub struct Disconnect {
     #[serde(default)]
     pub all: bool,
     /// For the log, and for MQTT 5 clients.
-    #[schema(max_length = 1024)]
+    #[cfg_attr(test, schema(max_length = 1024))]
     pub reason: Option<String>,
     /// Where MQTT 5 clients should go instead. They get the code 0x9C, not 0x98.
-    #[schema(max_length = 1024)]
+    #[cfg_attr(test, schema(max_length = 1024))]
     pub server_reference: Option<String>,
     /// With `server_reference`: the code is 0x9D, Server Moved.
     #[serde(default)]
@@ -201,8 +204,8 @@ pub struct Disconnect {
     pub will: Option<bool>,
 }
 
-#[derive(Clone, Debug, Serialize, Deserialize, IntoParams)]
-#[into_params(parameter_in = Query)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 #[serde(deny_unknown_fields)]
 pub struct RefusalQuery {
     /// The tenant. Default: all that the key may see; for a key of the whole cluster, also unauthenticated clients.
@@ -210,12 +213,13 @@ pub struct RefusalQuery {
     /// The client id.
     pub client_id: Option<String>,
     /// Most items.
-    #[param(minimum = 1, maximum = 1000, default = 100)]
+    #[cfg_attr(test, param(minimum = 1, maximum = 1000, default = 100))]
     pub limit: Option<usize>,
 }
 
 /// What the broker has last refused a client, or why it has closed its connection.
-#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct Refusal {
     pub at: Timestamp,
     pub node: String,
@@ -235,7 +239,8 @@ pub struct Refusal {
 }
 
 /// What clients are ranked by.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum Measure {
     /// Messages from the client, per second.
@@ -251,22 +256,23 @@ pub enum Measure {
     Backlog,
 }
 
-#[derive(Clone, Debug, Serialize, Deserialize, IntoParams)]
-#[into_params(parameter_in = Query)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 #[serde(deny_unknown_fields)]
 pub struct Rank {
     /// The tenant. Default: all that the key may see.
     pub tenant: Option<String>,
     /// What to rank by. `backlog` counts messages; the others are rates over the next second.
-    #[param(inline)]
+    #[cfg_attr(test, param(inline))]
     pub by: Option<Measure>,
     /// Most items.
-    #[param(minimum = 1, maximum = 1000, default = 100)]
+    #[cfg_attr(test, param(minimum = 1, maximum = 1000, default = 100))]
     pub limit: Option<usize>,
 }
 
 /// A client in a ranking.
-#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct Ranked {
     /// What it is ranked by; above zero.
     pub value: u64,

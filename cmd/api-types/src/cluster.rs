@@ -4,7 +4,6 @@ use crate::request::{Body, Nothing, Query};
 use crate::{Page, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use utoipa::ToSchema;
 
 endpoints! {
     /// List the nodes with their roles and loads, as this node sees them. A node without a cluster lists none.
@@ -37,14 +36,16 @@ endpoints! {
 }
 
 /// The outcome of a command.
-#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct Done {
     /// What has happened, for people.
     pub detail: String,
 }
 
 /// The progress of a rebalance.
-#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct Rebalance {
     pub state: RebalanceState,
     pub began_at: Timestamp,
@@ -56,7 +57,8 @@ pub struct Rebalance {
     pub detail: String,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum RebalanceState {
     Running,
@@ -67,7 +69,8 @@ pub enum RebalanceState {
 }
 
 /// What `GET /cluster` answers.
-#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct ClusterPage {
     /// The cluster id. `None` if this node is alone, or neither it nor any node it knows stores data.
     pub cluster: Option<String>,
@@ -78,7 +81,8 @@ pub struct ClusterPage {
 }
 
 /// One node.
-#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct NodePage {
     /// Its id.
     pub id: String,
@@ -126,7 +130,8 @@ impl NodePage {
 }
 
 /// The load of a node.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct LoadPage {
     /// Connections of clients.
     pub connections: u32,
@@ -140,21 +145,24 @@ pub struct LoadPage {
     pub retained: u32,
 }
 
-#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct NodeName {
     /// The id of the node.
     pub node: String,
 }
 
-#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct NodeNames {
     /// The ids of the nodes.
     pub nodes: Vec<String>,
 }
 
-#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct Removal {
     /// The id of the node.
@@ -168,7 +176,8 @@ pub struct Removal {
 }
 
 /// What `GET /traffic` answers.
-#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct TrafficPage {
     /// In the order of services and prefixes.
     pub rules: Vec<RulePage>,
@@ -177,7 +186,8 @@ pub struct TrafficPage {
 }
 
 /// A rule.
-#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct RulePage {
     /// `mqtt` or `retain`.
     pub service: String,
@@ -188,7 +198,8 @@ pub struct RulePage {
 }
 
 /// A node's groups and server reference.
-#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct PlacePage {
     /// Its id.
     pub id: String,
@@ -198,7 +209,8 @@ pub struct PlacePage {
     pub server_reference: Option<String>,
 }
 
-#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct TrafficRule {
     /// `mqtt` or `retain`.
@@ -211,7 +223,8 @@ pub struct TrafficRule {
 }
 
 /// A socket on which a node accepts clients.
-#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct Listener {
     pub node: String,
     /// `tcp`, `tls`, `ws`, `wss` or `unix`.

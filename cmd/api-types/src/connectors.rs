@@ -6,7 +6,6 @@ use crate::request::{Body, Paged, Query};
 use crate::{Changed, Page};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use utoipa::ToSchema;
 
 endpoints! {
     /// List the connectors, in the order of tenant and name.
@@ -24,7 +23,8 @@ endpoints! {
 }
 
 /// What a connector talks to.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum ConnectorKind {
     #[default]
@@ -48,7 +48,8 @@ impl ConnectorKind {
 }
 
 /// The format of the payloads that a connector reads.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum PayloadFormat {
     #[default]
@@ -70,7 +71,8 @@ impl PayloadFormat {
 }
 
 /// A connector, as `[[connector]]` declares it. The manual explains templates, and which keys each kind has.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct ConnectorConfig {
     pub name: String,
@@ -271,7 +273,8 @@ impl ConnectorConfig {
 }
 
 /// A connector with its queue.
-#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct Connector {
     /// Secrets are shown as `********`.
     pub config: ConnectorConfig,
@@ -279,7 +282,8 @@ pub struct Connector {
 }
 
 /// What to try: an existing connector, or a configuration that is not saved.
-#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct ConnectorTrial {
     pub connector: Option<QueueName>,
@@ -295,7 +299,8 @@ pub struct ConnectorTrial {
 }
 
 /// The outcome of a trial.
-#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct TrialResult {
     /// The node that has tried.
     pub node: String,

@@ -5,7 +5,6 @@ use crate::request::{Paged, Query};
 use crate::retained::{DeleteQuery, Deleted, FilterQuery};
 use crate::{Changed, Page, Timestamp};
 use serde::{Deserialize, Serialize};
-use utoipa::{IntoParams, ToSchema};
 
 endpoints! {
     /// List the delayed messages of a tenant, the next one first.
@@ -19,7 +18,8 @@ endpoints! {
 }
 
 /// A delayed message.
-#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct Delayed {
     pub id: String,
     pub due_at: Timestamp,
@@ -35,8 +35,8 @@ pub struct Delayed {
     pub message: ShownMessage,
 }
 
-#[derive(Clone, Debug, Serialize, Deserialize, IntoParams)]
-#[into_params(parameter_in = Query)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 #[serde(deny_unknown_fields)]
 pub struct IdQuery {
     /// The tenant. Default: the key's, or `default`.

@@ -1,7 +1,6 @@
 //! A route as a type.
 
 use crate::keys::Role;
-use crate::openapi::Described;
 use crate::request::Request;
 use http::Method;
 use serde::Serialize;
@@ -19,7 +18,7 @@ pub trait Endpoint: Copy + Send + Sync + 'static {
 
     type Request: Request + Send;
     /// For a stream, the type of each event.
-    type Answer: Serialize + DeserializeOwned + Described;
+    type Answer: Serialize + DeserializeOwned;
 }
 
 /// The keys that may use a route. If a tenant's key may use it, the handler must keep to that tenant.
@@ -66,7 +65,8 @@ macro_rules! endpoints {
             type Answer = $answer;
         })+
 
-        pub(crate) fn describe(description: &mut $crate::openapi::Description, tag: &str) {
+        #[cfg(test)]
+        pub(crate) fn describe(description: &mut $crate::tests::Description, tag: &str) {
             $(description.add::<route::$name>(tag, stringify!($name), &[$($doc),+]);)+
         }
     };

@@ -3,7 +3,6 @@
 use crate::request::{Body, Nothing, Paged, Query};
 use crate::{Changed, Page, Timestamp, Unanswered};
 use serde::{Deserialize, Serialize};
-use utoipa::{IntoParams, ToSchema};
 
 endpoints! {
     /// List keys.
@@ -27,7 +26,8 @@ endpoints! {
 }
 
 /// What a key may do. Each role includes the ones before it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum Role {
     /// Reads, payloads included.
@@ -49,7 +49,8 @@ impl Role {
 }
 
 /// Who makes a request.
-#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct Principal {
     /// The id of the key; none if no key was needed.
     pub id: Option<String>,
@@ -61,7 +62,8 @@ pub struct Principal {
 }
 
 /// An API key, without its secret.
-#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct Key {
     pub id: String,
     pub name: String,
@@ -75,11 +77,12 @@ pub struct Key {
 }
 
 /// A key to make.
-#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct NewKey {
     /// For the audit log.
-    #[schema(min_length = 1, max_length = 128)]
+    #[cfg_attr(test, schema(min_length = 1, max_length = 128))]
     pub name: String,
     pub role: Role,
     /// The only tenant that it sees. Default: the caller's, or the whole cluster.
@@ -87,7 +90,8 @@ pub struct NewKey {
 }
 
 /// A new key.
-#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct CreatedKey {
     pub id: String,
     /// The secret. It is shown only now.
@@ -96,8 +100,8 @@ pub struct CreatedKey {
     pub unanswered: Vec<Unanswered>,
 }
 
-#[derive(Clone, Debug, Serialize, Deserialize, IntoParams)]
-#[into_params(parameter_in = Query)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 #[serde(deny_unknown_fields)]
 pub struct KeyQuery {
     /// The id of the key. The name of a person ends all their sign-ins with OpenID Connect.
@@ -105,7 +109,8 @@ pub struct KeyQuery {
 }
 
 /// A sign-in.
-#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct Login {
     /// The cookie counts only with this in the header `X-Bifro-Token`. None after signing out.
     pub token: Option<String>,

@@ -4,7 +4,6 @@ use crate::request::Body;
 use crate::{Problem, Timestamp};
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
-use utoipa::ToSchema;
 
 endpoints! {
     /// Publish a message.
@@ -24,7 +23,8 @@ endpoints! {
 }
 
 /// A user property.
-#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct UserProperty {
     pub name: String,
@@ -32,7 +32,8 @@ pub struct UserProperty {
 }
 
 /// The MQTT 5 properties that go with a message to its subscribers.
-#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(default, deny_unknown_fields)]
 pub struct MessageProperties {
     /// The Payload Format Indicator.
@@ -58,24 +59,25 @@ impl MessageProperties {
 }
 
 /// A message to send. It has at most one of the three payloads.
-#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct NewMessage {
     /// The tenant. Default: the key's, or `default`.
     pub tenant: Option<String>,
-    #[schema(min_length = 1, max_length = 65535)]
+    #[cfg_attr(test, schema(min_length = 1, max_length = 65535))]
     pub topic: String,
     /// The payload as text.
     pub payload: Option<String>,
     /// The payload as base64.
     pub payload_base64: Option<String>,
     /// The payload as JSON, sent exactly as it is written.
-    #[schema(value_type = Option<serde_json::Value>)]
+    #[cfg_attr(test, schema(value_type = Option<serde_json::Value>))]
     #[serde(default, deserialize_with = "even_null", skip_serializing_if = "Option::is_none")]
     pub payload_json: Option<Box<RawValue>>,
     /// 0, 1 or 2.
     #[serde(default)]
-    #[schema(maximum = 2)]
+    #[cfg_attr(test, schema(maximum = 2))]
     pub qos: u8,
     #[serde(default)]
     pub retain: bool,
@@ -89,29 +91,30 @@ pub struct NewMessage {
 ///
 /// `${id}` stands for the id of the request in `topic`, `reply_topic`, `payload` and `payload_json`. MQTT 5 devices
 /// also get the id as Correlation Data, and `reply_topic` as Response Topic if it has no wildcard.
-#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct NewRequest {
     /// The tenant. Default: the key's, or `default`.
     pub tenant: Option<String>,
-    #[schema(min_length = 1, max_length = 65535)]
+    #[cfg_attr(test, schema(min_length = 1, max_length = 65535))]
     pub topic: String,
     /// The payload as text.
     pub payload: Option<String>,
     /// The payload as base64.
     pub payload_base64: Option<String>,
     /// The payload as JSON.
-    #[schema(value_type = Option<serde_json::Value>)]
+    #[cfg_attr(test, schema(value_type = Option<serde_json::Value>))]
     #[serde(default, deserialize_with = "even_null", skip_serializing_if = "Option::is_none")]
     pub payload_json: Option<Box<RawValue>>,
     /// With 1 or 2, a command that was in flight is sent again when its device returns, even after the timeout.
-    #[schema(maximum = 2)]
+    #[cfg_attr(test, schema(maximum = 2))]
     #[serde(default)]
     pub qos: u8,
     #[serde(default)]
     pub properties: MessageProperties,
     /// How long to wait. The command expires then.
-    #[schema(minimum = 1, maximum = 60, default = 10)]
+    #[cfg_attr(test, schema(minimum = 1, maximum = 60, default = 10))]
     pub timeout_s: Option<u32>,
     /// The topic of the reply, or a filter. Default: `replies/${id}`.
     pub reply_topic: Option<String>,
@@ -119,12 +122,13 @@ pub struct NewRequest {
     /// topic of the reply if `reply_topic` has `${id}`, and otherwise in its Correlation Data.
     pub id_field: Option<String>,
     /// Your own id, of letters, digits and `-_.:`. Never use one twice. Default: a random number of 15 digits.
-    #[schema(min_length = 1, max_length = 128)]
+    #[cfg_attr(test, schema(min_length = 1, max_length = 128))]
     pub id: Option<String>,
 }
 
 /// The reply to a command.
-#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct Replied {
     /// The id of the request.
     pub id: String,
@@ -138,8 +142,8 @@ fn even_null<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<Option
 }
 
 /// A message. It has `payload` if that is text, and otherwise `payload_base64`.
-#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
-#[schema(as = Message)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = Message))]
 pub struct ShownMessage {
     pub topic: String,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -168,7 +172,8 @@ impl ShownMessage {
 }
 
 /// What has come of a message.
-#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct Receipt {
     /// Sessions and shared groups that subscribed to the topic just before. None if a node has not answered.
     pub receivers: Option<u64>,
@@ -180,14 +185,16 @@ pub struct Receipt {
     pub problem: Option<Problem>,
 }
 
-#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct Batch {
-    #[schema(max_items = 1000)]
+    #[cfg_attr(test, schema(max_items = 1000))]
     pub messages: Vec<NewMessage>,
 }
 
-#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct Receipts {
     /// How many of them have a problem.
     pub failed: usize,

@@ -5,7 +5,6 @@ use crate::{Changed, Page};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use std::collections::BTreeMap;
-use utoipa::{IntoParams, ToSchema};
 
 endpoints! {
     /// List the plans, in the order of their names.
@@ -17,7 +16,8 @@ endpoints! {
 }
 
 /// A plan.
-#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct Plan {
     pub name: String,
     /// Values by their key, such as `maximum_qos` or `quota.total_connections`.
@@ -27,17 +27,18 @@ pub struct Plan {
 }
 
 /// Changes of a plan.
-#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct PlanChange {
     pub plan: String,
     /// Keys of `[tenant.NAME]`. Null takes a key out of the plan. Other keys stay as they are.
-    #[schema(value_type = HashMap<String, Value>)]
+    #[cfg_attr(test, schema(value_type = HashMap<String, Value>))]
     pub settings: Map<String, Value>,
 }
 
-#[derive(Clone, Debug, Serialize, Deserialize, IntoParams)]
-#[into_params(parameter_in = Query)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 #[serde(deny_unknown_fields)]
 pub struct PlanQuery {
     /// The name of the plan.

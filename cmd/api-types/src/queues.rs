@@ -5,7 +5,6 @@ use crate::messages::ShownMessage;
 use crate::request::{Body, Paged, Query};
 use crate::{Changed, Page, Timestamp, Unanswered};
 use serde::{Deserialize, Serialize};
-use utoipa::{IntoParams, ToSchema};
 
 endpoints! {
     /// List the queues, including those of connectors, in the order of tenant and name.
@@ -33,7 +32,8 @@ endpoints! {
 }
 
 /// What a full queue does.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum WhenFull {
     /// Publishers get no acknowledgement.
@@ -44,7 +44,8 @@ pub enum WhenFull {
 }
 
 /// A queue, as `[[queue]]` declares it.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct QueueConfig {
     pub name: String,
@@ -82,7 +83,8 @@ pub struct QueueConfig {
 }
 
 /// Where a queue is declared.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum DeclaredIn {
     /// In the configuration file of a node. The API cannot change it.
@@ -93,7 +95,8 @@ pub enum DeclaredIn {
 }
 
 /// How a queue or a partition is doing. Later states are worse.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum QueueState {
     /// Messages are delivered as they come.
@@ -112,7 +115,8 @@ pub enum QueueState {
 }
 
 /// A partition of a queue.
-#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct QueuePartition {
     pub index: u8,
     /// The node that leads it.
@@ -150,7 +154,8 @@ pub struct QueuePartition {
 }
 
 /// A queue with its backlog. The numbers are sums over its partitions.
-#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct Queue {
     pub tenant: String,
     pub name: String,
@@ -195,7 +200,8 @@ pub struct Queue {
 }
 
 /// A message as a connector has seen it.
-#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct SampleMessage {
     pub topic: String,
     /// The beginning of the payload, or of one element.
@@ -203,7 +209,8 @@ pub struct SampleMessage {
 }
 
 /// A message in a queue.
-#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct QueueEntry {
     pub id: String,
     pub partition: u8,
@@ -217,8 +224,8 @@ pub struct QueueEntry {
     pub message: ShownMessage,
 }
 
-#[derive(Clone, Debug, Default, Serialize, Deserialize, IntoParams)]
-#[into_params(parameter_in = Query)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 #[serde(deny_unknown_fields)]
 pub struct QueuesQuery {
     /// Only those of this tenant.
@@ -226,8 +233,8 @@ pub struct QueuesQuery {
 }
 
 /// Names a queue or a connector.
-#[derive(Clone, Debug, Serialize, Deserialize, IntoParams, ToSchema)]
-#[into_params(parameter_in = Query)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams, utoipa::ToSchema), into_params(parameter_in = Query))]
 #[serde(deny_unknown_fields)]
 pub struct QueueName {
     /// Default: the key's tenant, or `default`.
@@ -236,8 +243,8 @@ pub struct QueueName {
     pub name: String,
 }
 
-#[derive(Clone, Debug, Serialize, Deserialize, IntoParams)]
-#[into_params(parameter_in = Query)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 #[serde(deny_unknown_fields)]
 pub struct QueueDeletion {
     /// Default: the key's tenant, or `default`.
@@ -249,8 +256,8 @@ pub struct QueueDeletion {
     pub force: bool,
 }
 
-#[derive(Clone, Debug, Serialize, Deserialize, IntoParams)]
-#[into_params(parameter_in = Query)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 #[serde(deny_unknown_fields)]
 pub struct QueueLog {
     /// Default: the key's tenant, or `default`.
@@ -263,7 +270,8 @@ pub struct QueueLog {
 }
 
 /// Which kept messages are sent again, and where.
-#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct KeptReplay {
     /// Default: the key's tenant, or `default`.
@@ -281,7 +289,8 @@ pub struct KeptReplay {
 }
 
 /// How far a replay has come.
-#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct ReplayProgress {
     pub id: String,
     /// The messages that it has queued so far.

@@ -6,7 +6,6 @@ use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
 use std::fmt;
 use std::time::Duration;
-use utoipa::ToSchema;
 
 endpoints! {
     /// List the ranges with their replicas.
@@ -25,7 +24,8 @@ pub const BEHIND: u64 = 256;
 pub const STRAGGLING: Duration = Duration::from_millis(500);
 
 /// What `GET /ranges` answers.
-#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct RangesPage {
     /// All ranges of which some node that answered has a replica.
     pub ranges: Vec<RangePage>,
@@ -45,7 +45,7 @@ pub struct RangesPage {
     pub leaving: Vec<String>,
     /// Pairs of live nodes that cannot reach each other directly.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    #[schema(value_type = Vec<Vec<String>>)]
+    #[cfg_attr(test, schema(value_type = Vec<Vec<String>>))]
     pub apart: Vec<(String, String)>,
     /// What is left to do of an upgrade, for people.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -106,7 +106,8 @@ impl RangesPage {
 }
 
 /// Ranges of persistent sessions that have no leader.
-#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct Leaderless {
     /// Their names.
     pub ranges: Vec<String>,
@@ -117,7 +118,8 @@ pub struct Leaderless {
 }
 
 /// One range.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct RangePage {
     /// Its name: `inbox:7`. A range of retained messages is there once for each node that has a copy.
     pub range: String,
@@ -173,7 +175,8 @@ impl RangePage {
 }
 
 /// One replica.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct ReplicaPage {
     /// The node that holds it.
     pub node: String,
@@ -182,7 +185,7 @@ pub struct ReplicaPage {
     /// The newest term it has seen.
     pub term: u64,
     /// Term and index of the last entry of its log.
-    #[schema(value_type = Vec<u64>)]
+    #[cfg_attr(test, schema(value_type = Vec<u64>))]
     pub last: (u64, u64),
     /// Its commit index.
     pub committed: u64,
@@ -201,7 +204,8 @@ pub struct ReplicaPage {
 }
 
 /// What the cluster would survive now.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct Survival {
     /// Every range keeps a majority without any one node.
     pub any_node: bool,
@@ -215,7 +219,8 @@ pub struct Survival {
 }
 
 /// The replicas that are being made now.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct Moving {
     /// How many there are.
     pub replicas: u64,
@@ -232,7 +237,8 @@ impl fmt::Display for Moving {
     }
 }
 
-#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct Leadership {
     /// The range, such as `inbox:7`.
@@ -241,7 +247,8 @@ pub struct Leadership {
     pub node: String,
 }
 
-#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct Recovery {
     /// The range, or `all`.

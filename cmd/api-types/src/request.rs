@@ -1,11 +1,8 @@
 //! The three shapes of a request. Anything unknown or malformed is an error that names the field.
 
 use crate::Problem;
-use crate::openapi::{Described, Description};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
-use utoipa::{IntoParams, ToSchema};
 
 /// Items on a page, by default.
 const LIMIT_DEFAULT: usize = 100;
@@ -27,13 +24,11 @@ pub trait Request: Sized {
     /// # Errors
     /// Status 400, with the field at fault.
     fn decode(query: &str, body: &[u8]) -> Result<Self, Problem>;
-
-    /// Adds the parameters or the body to an OpenAPI operation.
-    fn describe(description: &mut Description, operation: &mut Value);
 }
 
 /// The query of a route without parameters.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize, IntoParams)]
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams))]
 #[serde(deny_unknown_fields)]
 pub struct Nothing {}
 
@@ -41,7 +36,7 @@ pub struct Nothing {}
 #[derive(Debug)]
 pub struct Query<T>(pub T);
 
-impl<T: Serialize + DeserializeOwned + IntoParams> Request for Query<T> {
+impl<T: Serialize + DeserializeOwned> Request for Query<T> {
     fn encode(&self) -> Encoded {
         Encoded { query: write_query(&self.0), ..Encoded::default() }
     }
@@ -49,18 +44,14 @@ impl<T: Serialize + DeserializeOwned + IntoParams> Request for Query<T> {
     fn decode(query: &str, _: &[u8]) -> Result<Self, Problem> {
         read_query(query).map(Self)
     }
-
-    fn describe(_: &mut Description, operation: &mut Value) {
-        Description::set_parameters(operation, &T::into_params(|| None));
-    }
 }
 
 /// Which page of a list is wanted.
-#[derive(Clone, Debug, Serialize, Deserialize, IntoParams)]
-#[into_params(parameter_in = Query)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 pub struct Paging {
     /// The maximum number of items on the page.
-    #[param(minimum = 1, maximum = 1000, default = 100)]
+    #[cfg_attr(test, param(minimum = 1, maximum = 1000, default = 100))]
     pub limit: Option<usize>,
     /// `next_cursor` of the previous page. Repeat the other parameters.
     pub cursor: Option<String>,
@@ -76,7 +67,7 @@ impl Paging {
 #[derive(Debug)]
 pub struct Paged<T>(pub T, pub Paging);
 
-impl<T: Serialize + DeserializeOwned + IntoParams> Request for Paged<T> {
+impl<T: Serialize + DeserializeOwned> Request for Paged<T> {
     fn encode(&self) -> Encoded {
         let query = [write_query(&self.0), write_query(&self.1)].join("&");
         Encoded { query: query.trim_matches('&').to_owned(), ..Encoded::default() }
@@ -88,10 +79,6 @@ impl<T: Serialize + DeserializeOwned + IntoParams> Request for Paged<T> {
         let paging: Paging = read_query(&paging.join("&"))?;
         check_limit(paging.limit)?;
         Ok(Self(read_query(&rest.join("&"))?, paging))
-    }
-
-    fn describe(_: &mut Description, operation: &mut Value) {
-        Description::set_parameters(operation, &[T::into_params(|| None), Paging::into_params(|| None)].concat());
     }
 }
 
@@ -110,7 +97,7 @@ pub fn check_limit(limit: Option<usize>) -> Result<usize, Problem> {
 #[derive(Debug)]
 pub struct Body<T>(pub T);
 
-impl<T: Serialize + DeserializeOwned + ToSchema> Request for Body<T> {
+impl<T: Serialize + DeserializeOwned> Request for Body<T> {
     fn encode(&self) -> Encoded {
         Encoded { body: serde_json::to_string(&self.0).expect("requests are JSON"), ..Encoded::default() }
     }
@@ -127,10 +114,6 @@ impl<T: Serialize + DeserializeOwned + ToSchema> Request for Body<T> {
         })?;
         reader.end().map_err(not_json)?;
         Ok(Self(body))
-    }
-
-    fn describe(description: &mut Description, operation: &mut Value) {
-        description.set_body(operation, <T as Described>::describe);
     }
 }
 

@@ -4,7 +4,6 @@ use crate::messages::{NewMessage, ShownMessage};
 use crate::request::{Body, Paged, Query, flag};
 use crate::{Changed, Page};
 use serde::{Deserialize, Serialize};
-use utoipa::{IntoParams, ToSchema};
 
 endpoints! {
     /// List retained messages in the order of their topics.
@@ -20,7 +19,8 @@ endpoints! {
 }
 
 /// A retained message.
-#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct Retained {
     pub message: ShownMessage,
     /// Who has set it; `$api` for an operator.
@@ -29,8 +29,8 @@ pub struct Retained {
     pub user: String,
 }
 
-#[derive(Clone, Debug, Serialize, Deserialize, IntoParams)]
-#[into_params(parameter_in = Query)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 #[serde(deny_unknown_fields)]
 pub struct FilterQuery {
     /// The tenant. Default: the key's, or `default`.
@@ -39,17 +39,17 @@ pub struct FilterQuery {
     pub filter: Option<String>,
 }
 
-#[derive(Clone, Debug, Serialize, Deserialize, IntoParams)]
-#[into_params(parameter_in = Query)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 #[serde(deny_unknown_fields)]
 pub struct DeleteQuery {
     /// The tenant. Default: the key's, or `default`.
     pub tenant: Option<String>,
     /// A topic filter.
-    #[param(min_length = 1, max_length = 65535)]
+    #[cfg_attr(test, param(min_length = 1, max_length = 65535))]
     pub filter: String,
     /// Nothing is deleted unless this is false.
-    #[param(default = true)]
+    #[cfg_attr(test, param(default = true))]
     #[serde(default, deserialize_with = "flag")]
     pub dry_run: Option<bool>,
     /// `next_cursor` of the answer before.
@@ -57,7 +57,8 @@ pub struct DeleteQuery {
 }
 
 /// What a deletion by filter has done, or would do.
-#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct Deleted {
     pub dry_run: bool,
     /// Messages that match.
@@ -68,13 +69,13 @@ pub struct Deleted {
     pub next_cursor: Option<String>,
 }
 
-#[derive(Clone, Debug, Serialize, Deserialize, IntoParams)]
-#[into_params(parameter_in = Query)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 #[serde(deny_unknown_fields)]
 pub struct TopicQuery {
     /// The tenant. Default: the key's, or `default`.
     pub tenant: Option<String>,
     /// The topic.
-    #[param(min_length = 1, max_length = 65535)]
+    #[cfg_attr(test, param(min_length = 1, max_length = 65535))]
     pub topic: String,
 }

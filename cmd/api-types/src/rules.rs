@@ -4,7 +4,6 @@ use crate::request::{Body, Paged, Query};
 use crate::tenants::TenantQuery;
 use crate::{Changed, Page, Timestamp, Unanswered};
 use serde::{Deserialize, Serialize};
-use utoipa::{IntoParams, ToSchema};
 
 endpoints! {
     /// List the rules of a tenant, its roles and its users.
@@ -25,7 +24,8 @@ endpoints! {
 }
 
 /// What has changed in the database.
-#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct Refresh {
     /// Only clients of this tenant are compared with the database. Default: all tenants.
@@ -35,7 +35,8 @@ pub struct Refresh {
 }
 
 /// Whose rules they are. They are checked in this order. Only a key for the whole cluster can change `platform`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum RuleScope {
     Platform,
@@ -45,7 +46,8 @@ pub enum RuleScope {
 }
 
 /// A list of rules.
-#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct Rules {
     pub tenant: String,
     pub scope: RuleScope,
@@ -56,7 +58,8 @@ pub struct Rules {
 }
 
 /// A list of rules to set.
-#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct NewRules {
     /// The tenant. Default: the key's, or `default`.
@@ -68,21 +71,22 @@ pub struct NewRules {
     pub rules: Vec<String>,
 }
 
-#[derive(Clone, Debug, Serialize, Deserialize, IntoParams)]
-#[into_params(parameter_in = Query)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 #[serde(deny_unknown_fields)]
 pub struct RulesQuery {
     /// The tenant. Default: the key's, or `default`.
     pub tenant: Option<String>,
     /// Whose rules.
-    #[param(inline)]
+    #[cfg_attr(test, param(inline))]
     pub scope: RuleScope,
     /// The user or the role.
     pub name: Option<String>,
 }
 
 /// A list has been set or deleted.
-#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct RulesChanged {
     /// The rules that were set, or the lists that were deleted.
     pub count: usize,
@@ -93,15 +97,16 @@ pub struct RulesChanged {
 }
 
 /// What a client wants to do.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum AccessAction {
     Publish,
     Subscribe,
 }
 
-#[derive(Clone, Debug, Serialize, Deserialize, IntoParams)]
-#[into_params(parameter_in = Query)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 #[serde(deny_unknown_fields)]
 pub struct AccessQuery {
     /// The tenant. Default: the key's, or `default`.
@@ -113,14 +118,15 @@ pub struct AccessQuery {
     /// The IP address of the client.
     pub address: Option<String>,
     /// What it wants to do.
-    #[param(inline)]
+    #[cfg_attr(test, param(inline))]
     pub action: AccessAction,
     /// A topic, or a filter to subscribe to.
     pub topic: String,
 }
 
 /// What the rules say.
-#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct AccessDecision {
     pub allowed: bool,
     /// The subscription is granted, but the client does not receive all of its topics.

@@ -5,7 +5,6 @@ use crate::messages::ShownMessage;
 use crate::request::{Paged, Query};
 use crate::{Changed, Page, Timestamp};
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 endpoints! {
     /// List persistent sessions, connected or not.
@@ -25,7 +24,8 @@ endpoints! {
 }
 
 /// A persistent session.
-#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct Session {
     pub tenant: String,
     pub client_id: String,

@@ -7,7 +7,6 @@ use crate::tenants::Figures;
 use crate::{Page, Timestamp, Unanswered};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use utoipa::ToSchema;
 
 endpoints! {
     /// Show what may need attention: nodes, leaderless ranges, full quotas, queues, refusals, and clients that keep
@@ -24,7 +23,8 @@ endpoints! {
 }
 
 /// The state of the cluster, or of the key's tenant.
-#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct Status {
     /// The node that answers.
     pub node: String,
@@ -40,7 +40,7 @@ pub struct Status {
     pub reconnecting: Vec<Reconnecting>,
     /// Up to 20 queues that need attention.
     #[serde(default)]
-    #[schema(required)]
+    #[cfg_attr(test, schema(required))]
     pub queues: Vec<TroubledQueue>,
     /// The time of the newest item of `/changes`.
     pub changed_at: Option<Timestamp>,
@@ -49,7 +49,8 @@ pub struct Status {
 }
 
 /// What only keys of the whole cluster see.
-#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct ClusterStatus {
     /// Without their loads. Empty on a node without a cluster.
     pub nodes: Vec<NodePage>,
@@ -58,20 +59,21 @@ pub struct ClusterStatus {
     pub refusals: BTreeMap<String, RefusalCount>,
     /// The nodes that have refused their last reload, or changed TLS files.
     #[serde(default)]
-    #[schema(required)]
+    #[cfg_attr(test, schema(required))]
     pub reload_refused_by: Vec<String>,
     /// The nodes that leave leaderships to others, because they are far from the other replicas.
     #[serde(default)]
-    #[schema(required)]
+    #[cfg_attr(test, schema(required))]
     pub distant: Vec<String>,
     /// Some nodes have many more clients than others.
     #[serde(default)]
-    #[schema(required)]
+    #[cfg_attr(test, schema(required))]
     pub is_rebalance_due: bool,
 }
 
 /// The figures of one node. Rates follow from two of these.
-#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct NodeFigures {
     pub node: String,
     pub at: Timestamp,
@@ -83,7 +85,8 @@ pub struct NodeFigures {
 }
 
 /// The use of a quota on the node where it is highest. Quotas per second are left out.
-#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct QuotaUse {
     pub tenant: String,
     /// Such as `quota.total_connections`.
@@ -95,7 +98,8 @@ pub struct QuotaUse {
 }
 
 /// A client with a series of connections, each within 30 s of the one before, that is still going on.
-#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct Reconnecting {
     pub tenant: String,
     /// Its first 256 bytes.
@@ -107,7 +111,8 @@ pub struct Reconnecting {
 }
 
 /// A queue that needs attention.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct TroubledQueue {
     pub tenant: String,
     pub name: String,
@@ -115,7 +120,8 @@ pub struct TroubledQueue {
 }
 
 /// What is wrong with a queue. Earlier ones are worse.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum QueueTrouble {
     /// Somebody must repair its target.
@@ -127,7 +133,8 @@ pub enum QueueTrouble {
 }
 
 /// How often clients were refused for one cause.
-#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct RefusalCount {
     /// In the last 60 to 70 seconds.
     pub last_minute: u64,
@@ -135,7 +142,8 @@ pub struct RefusalCount {
 }
 
 /// The ten seconds before `at`.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct Sample {
     pub at: Timestamp,
     pub clients: u64,
@@ -159,15 +167,16 @@ impl Sample {
 }
 
 /// Something that has changed.
-#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct Change {
     pub at: Timestamp,
     pub what: What,
 }
 
 /// What has changed.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[schema(as = ChangeDetails)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = ChangeDetails))]
 #[serde(tag = "kind", rename_all = "snake_case")]
 pub enum What {
     /// A node has another state: its status as in `/nodes`, or else `draining` or `impaired`.

@@ -6,7 +6,6 @@ use crate::request::Query;
 use crate::{Timestamp, Unanswered};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use utoipa::{IntoParams, ToSchema};
 
 endpoints! {
     /// Follow clients that connect and disconnect.
@@ -21,16 +20,16 @@ endpoints! {
     StreamTail: GET "/streams/tail", Viewer, Query<TailQuery> => StreamEvent;
 }
 
-#[derive(Clone, Debug, Serialize, Deserialize, IntoParams)]
-#[into_params(parameter_in = Query)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 #[serde(deny_unknown_fields)]
 pub struct PresenceQuery {
     /// The tenant. Default: all that the key may see.
     pub tenant: Option<String>,
 }
 
-#[derive(Clone, Debug, Serialize, Deserialize, IntoParams)]
-#[into_params(parameter_in = Query)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 #[serde(deny_unknown_fields)]
 pub struct TraceQuery {
     /// The tenant. Default: all that the key may see.
@@ -39,20 +38,20 @@ pub struct TraceQuery {
     pub client_id: String,
 }
 
-#[derive(Clone, Debug, Serialize, Deserialize, IntoParams)]
-#[into_params(parameter_in = Query)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 #[serde(deny_unknown_fields)]
 pub struct TailQuery {
     /// The tenant. Default: the key's, or `default`.
     pub tenant: Option<String>,
     /// A topic filter. In a URL, write `+` as `%2B` and `#` as `%23`.
-    #[param(min_length = 1, max_length = 65535)]
+    #[cfg_attr(test, param(min_length = 1, max_length = 65535))]
     pub filter: String,
 }
 
 /// What has happened. This is also the name of the server-sent event.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[schema(as = StreamEventKind)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = StreamEventKind))]
 #[serde(rename_all = "snake_case")]
 pub enum Kind {
     /// The stream has begun, or is resumed.
@@ -90,7 +89,8 @@ impl Kind {
 }
 
 /// An event. Fields that do not apply are absent.
-#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct StreamEvent {
     pub event: Kind,
     pub at: Timestamp,
@@ -128,7 +128,7 @@ pub struct StreamEvent {
     pub decided_by: Option<String>,
     /// The decoded packet: its `type`, and its fields. Passwords and authentication data are left out.
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[schema(value_type = Option<HashMap<String, Value>>)]
+    #[cfg_attr(test, schema(value_type = Option<HashMap<String, Value>>))]
     pub packet: Option<Value>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub message: Option<Box<ShownMessage>>,

@@ -4,7 +4,6 @@ use crate::clients::Selector;
 use crate::request::{Body, Paged, Query};
 use crate::{Changed, Page};
 use serde::{Deserialize, Serialize};
-use utoipa::{IntoParams, ToSchema};
 
 endpoints! {
     /// List subscriptions: of a client, to a filter, or all that a topic matches.
@@ -18,7 +17,8 @@ endpoints! {
 }
 
 /// A subscription.
-#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct Subscription {
     pub tenant: String,
     pub client_id: String,
@@ -35,7 +35,8 @@ pub struct Subscription {
 }
 
 /// A subscription to make.
-#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct NewSubscription {
     /// The tenant. Default: the key's, or `default`.
@@ -43,16 +44,16 @@ pub struct NewSubscription {
     pub client_id: String,
     /// Needed only if several users have this client id.
     pub user: Option<String>,
-    #[schema(min_length = 1, max_length = 65535)]
+    #[cfg_attr(test, schema(min_length = 1, max_length = 65535))]
     pub filter: String,
     /// 0, 1 or 2.
     #[serde(default)]
-    #[schema(maximum = 2)]
+    #[cfg_attr(test, schema(maximum = 2))]
     pub qos: u8,
 }
 
-#[derive(Clone, Debug, Serialize, Deserialize, IntoParams)]
-#[into_params(parameter_in = Query)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 #[serde(deny_unknown_fields)]
 pub struct SubscriptionQuery {
     /// The tenant. Default: the key's, or `default`.

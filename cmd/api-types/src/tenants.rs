@@ -4,7 +4,6 @@ use crate::request::{Body, Nothing, Paged, Query};
 use crate::{Changed, Page, Timestamp, Unanswered};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
-use utoipa::{IntoParams, ToSchema};
 
 endpoints! {
     /// Show the figures of the whole cluster, or of one tenant.
@@ -31,7 +30,8 @@ endpoints! {
 
 /// What there is now, and what has gone through. For one tenant that is all its traffic; for the whole cluster it is
 /// the traffic of the live nodes since they started.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct Figures {
     /// Connected clients.
     pub clients: u64,
@@ -82,7 +82,8 @@ impl Figures {
 }
 
 /// Figures that are not kept for each tenant.
-#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct Totals {
     /// Nodes that have answered.
     pub nodes: u64,
@@ -120,7 +121,8 @@ impl Totals {
 }
 
 /// A tenant.
-#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct Tenant {
     pub name: String,
     pub figures: Figures,
@@ -133,7 +135,8 @@ pub struct Tenant {
 }
 
 /// Whether a tenant is served.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum TenantState {
     #[default]
@@ -143,27 +146,28 @@ pub enum TenantState {
 }
 
 /// A tenant to create.
-#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct NewTenant {
     pub tenant: String,
     /// Keys of `[tenant.NAME]`, such as `plan`.
     #[serde(default)]
-    #[schema(value_type = HashMap<String, Value>)]
+    #[cfg_attr(test, schema(value_type = HashMap<String, Value>))]
     pub settings: Map<String, Value>,
 }
 
 /// One tenant.
-#[derive(Clone, Debug, Serialize, Deserialize, IntoParams, ToSchema)]
-#[into_params(parameter_in = Query)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams, utoipa::ToSchema), into_params(parameter_in = Query))]
 #[serde(deny_unknown_fields)]
 pub struct TenantName {
     /// The name of the tenant.
     pub tenant: String,
 }
 
-#[derive(Clone, Debug, Serialize, Deserialize, IntoParams)]
-#[into_params(parameter_in = Query)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 #[serde(deny_unknown_fields)]
 pub struct DeletionQuery {
     /// The tenant.
@@ -174,7 +178,8 @@ pub struct DeletionQuery {
 }
 
 /// How far the deletion of a tenant has come.
-#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct TenantDeletion {
     /// Nothing is left, and the name is free unless it is kept closed.
     pub done: bool,
@@ -187,8 +192,8 @@ pub struct TenantDeletion {
     pub unanswered: Vec<Unanswered>,
 }
 
-#[derive(Clone, Debug, Serialize, Deserialize, IntoParams)]
-#[into_params(parameter_in = Query)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 #[serde(deny_unknown_fields)]
 pub struct TenantQuery {
     /// The tenant. Default: the key's.
@@ -196,7 +201,8 @@ pub struct TenantQuery {
 }
 
 /// A setting or quota.
-#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct Setting {
     /// Its key in `[tenant.NAME]`, such as `maximum_qos` or `quota.total_connections`.
     pub key: String,
@@ -210,7 +216,8 @@ pub struct Setting {
 }
 
 /// A tenant with its settings.
-#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct TenantDetails {
     pub name: String,
     pub figures: Figures,
@@ -225,17 +232,19 @@ pub struct TenantDetails {
 }
 
 /// Changes of a tenant's settings.
-#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct TenantChange {
     pub tenant: String,
     /// Keys of `[tenant.NAME]`. Null takes back what the API has set. Other keys stay as they are.
-    #[schema(value_type = HashMap<String, Value>)]
+    #[cfg_attr(test, schema(value_type = HashMap<String, Value>))]
     pub settings: Map<String, Value>,
 }
 
 /// The figures of the cluster, or of one tenant.
-#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct Overview {
     /// The release of the node that answers.
     pub version: String,

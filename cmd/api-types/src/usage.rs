@@ -3,7 +3,6 @@
 use crate::Page;
 use crate::request::{Paged, Query};
 use serde::{Deserialize, Serialize};
-use utoipa::{IntoParams, ToSchema};
 
 endpoints! {
     /// List what tenants have used on each of the last 100 days. A figure never falls.
@@ -12,8 +11,8 @@ endpoints! {
     ExportUsage: GET "/usage.csv", Viewer, Query<UsageQuery> => String;
 }
 
-#[derive(Clone, Debug, Serialize, Deserialize, IntoParams)]
-#[into_params(parameter_in = Query)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 #[serde(deny_unknown_fields)]
 pub struct UsageQuery {
     /// Only this tenant. Default: all that the key may see.
@@ -25,7 +24,8 @@ pub struct UsageQuery {
 }
 
 /// What a tenant has used on one day, on all nodes.
-#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct Usage {
     /// The day in UTC, such as 2030-01-31.
     pub day: String,

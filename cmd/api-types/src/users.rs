@@ -4,7 +4,6 @@ use crate::request::{Body, Paged, Query, flag};
 use crate::{Changed, Page, Timestamp, Unanswered};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use utoipa::{IntoParams, ToSchema};
 
 endpoints! {
     /// List the users of a tenant, in the order of their names.
@@ -34,7 +33,8 @@ endpoints! {
 pub const IMPORT_USERS_MAX: usize = 10_000;
 
 /// A user.
-#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct User {
     pub tenant: String,
     pub user: String,
@@ -55,8 +55,8 @@ pub struct User {
     pub password_hash: Option<String>,
 }
 
-#[derive(Clone, Debug, Serialize, Deserialize, IntoParams)]
-#[into_params(parameter_in = Query)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 #[serde(deny_unknown_fields)]
 pub struct UsersQuery {
     /// The tenant. Default: the key's, or `default`.
@@ -68,8 +68,8 @@ pub struct UsersQuery {
     pub with_hashes: Option<bool>,
 }
 
-#[derive(Clone, Debug, Serialize, Deserialize, IntoParams)]
-#[into_params(parameter_in = Query)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 #[serde(deny_unknown_fields)]
 pub struct UserQuery {
     /// The tenant. Default: the key's, or `default`.
@@ -79,12 +79,13 @@ pub struct UserQuery {
 }
 
 /// A user to add. Its clients send `TENANT/USER` as their user name, or only `USER` in the tenant `default`.
-#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct NewUser {
     /// The tenant. Default: the key's, or `default`.
     pub tenant: Option<String>,
-    #[schema(min_length = 1, max_length = 1024)]
+    #[cfg_attr(test, schema(min_length = 1, max_length = 1024))]
     pub user: String,
     pub password: Option<String>,
     /// Instead of `password`: a hash in a format of the password file.
@@ -94,7 +95,8 @@ pub struct NewUser {
 }
 
 /// Changes of a user. What is left out stays as it is.
-#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct UserChange {
     /// The tenant. Default: the key's, or `default`.
@@ -114,7 +116,8 @@ pub struct UserChange {
 }
 
 /// A user has been added or changed.
-#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct UserChanged {
     /// What its clients send as their user name.
     pub login: String,
@@ -127,7 +130,8 @@ pub struct UserChanged {
 }
 
 /// A user of an import. If it exists, what is left out stays as it is.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct UserRow {
     pub user: String,
@@ -151,7 +155,8 @@ pub struct UserRow {
 }
 
 /// Up to 10,000 users of one tenant. Up to 100 of them may have a `password`, because hashing it takes time.
-#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct UserImport {
     /// The tenant. Default: the key's, or `default`.
@@ -174,7 +179,8 @@ pub struct UserImport {
 }
 
 /// A generated secret. It is shown only once.
-#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct GeneratedSecret {
     pub user: String,
     /// None in a dry run.
@@ -182,7 +188,8 @@ pub struct GeneratedSecret {
 }
 
 /// The outcome of an import.
-#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct UsersImported {
     pub added: u64,
     pub changed: u64,
@@ -200,7 +207,8 @@ pub struct UsersImported {
 }
 
 /// What a client would send.
-#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct TrialLogin {
     /// The port or the address of the listener. It is required if the node has several.
@@ -219,7 +227,8 @@ pub struct TrialLogin {
     pub common_name: Option<String>,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum ProviderVerdict {
     Accepted,
@@ -229,7 +238,8 @@ pub enum ProviderVerdict {
 }
 
 /// What one provider has said.
-#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct LoginStep {
     /// Its name in the listener's `auth`.
     pub provider: String,
@@ -239,7 +249,8 @@ pub struct LoginStep {
 }
 
 /// How a login would end.
-#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct LoginVerdict {
     /// The providers that were asked, in order.
     pub steps: Vec<LoginStep>,

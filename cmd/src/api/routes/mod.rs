@@ -14,16 +14,14 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodFilter, MethodRouter, any, get, on};
 use bifro_api_types::keys::Principal;
 use bifro_api_types::request::{Body, Paged, Query, Request as _};
-use bifro_api_types::{Access, Endpoint, PREFIX, Problem, openapi};
+use bifro_api_types::{Access, Endpoint, OPENAPI, PREFIX, Problem};
 use bifro_control::Control;
 use bifro_control::api_keys::Permissions;
 use bifro_control::operations::Answer;
 use bifro_control::queues::Arrival;
 use futures_util::future::BoxFuture;
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 use table::routes;
-
-static DESCRIPTION: LazyLock<String> = LazyLock::new(|| format!("{:#}\n", openapi::describe()));
 
 /// A path with the handler of one method.
 type Route = (&'static str, MethodRouter<Arc<Api>>);
@@ -131,7 +129,7 @@ async fn respond(api: Arc<Api>, request: Request, access: Access, handler: Arc<H
 
 /// All routes below [`PREFIX`].
 pub(crate) fn router<S>(api: Arc<Api>) -> Router<S> {
-    let description = async || ([(header::CONTENT_TYPE, "application/json")], DESCRIPTION.as_str());
+    let description = async || ([(header::CONTENT_TYPE, "application/json")], OPENAPI);
     Router::new()
         .nest(PREFIX, routes().fold(Router::new(), |all, (path, handler)| all.route(path, handler)))
         .route(&format!("{PREFIX}/openapi.json"), get(description))
@@ -171,7 +169,8 @@ mod tests {
         let mut served: Vec<_> = routes().map(|(path, _)| [PREFIX, path].concat()).collect();
         served.sort_unstable();
         let mut declared = Vec::new();
-        for (path, methods) in openapi::describe()["paths"].as_object().expect("paths") {
+        let description: serde_json::Value = serde_json::from_str(OPENAPI).expect("JSON");
+        for (path, methods) in description["paths"].as_object().expect("paths") {
             declared.extend(methods.as_object().expect("methods").keys().map(|_| path.clone()));
         }
         assert_eq!(served, declared);

@@ -1,6 +1,7 @@
-//! Describes the routes in OpenAPI 3.1.
+//! Generates the OpenAPI description from the routes, and compares it with the file that nodes serve. So only tests
+//! compile the generator.
 
-use crate::request::Request;
+use crate::request::{Body, Paged, Paging, Query};
 use crate::{
     Access, Endpoint, PREFIX, Page, Problem, backup, bans, clients, cluster, connectors, delayed, keys, messages,
     plans, queues, ranges, retained, rules, sessions, status, streams, subscriptions, tenants, usage, users,
@@ -8,13 +9,13 @@ use crate::{
 use serde_json::{Value, json};
 use utoipa::openapi::path::Parameter;
 use utoipa::openapi::{RefOr, Schema};
-use utoipa::{PartialSchema, ToSchema};
+use utoipa::{IntoParams, PartialSchema, ToSchema};
 
 /// Named schemas.
 type Schemas = Vec<(String, RefOr<Schema>)>;
 
 /// A type with a named schema.
-pub trait Described {
+pub(crate) trait Described {
     /// Adds the schema, and those that it refers to. Returns its name.
     fn describe(schemas: &mut Schemas) -> String;
 }
@@ -49,17 +50,52 @@ impl<T: ToSchema> Described for Page<T> {
     }
 }
 
+/// A shape of requests.
+pub(crate) trait DescribedRequest {
+    /// Adds the parameters or the body to an operation.
+    fn describe(operation: &mut Value, schemas: &mut Schemas);
+}
+
+impl<T: IntoParams> DescribedRequest for Query<T> {
+    fn describe(operation: &mut Value, _: &mut Schemas) {
+        set_parameters(operation, &T::into_params(|| None));
+    }
+}
+
+impl<T: IntoParams> DescribedRequest for Paged<T> {
+    fn describe(operation: &mut Value, _: &mut Schemas) {
+        set_parameters(operation, &[T::into_params(|| None), Paging::into_params(|| None)].concat());
+    }
+}
+
+impl<T: ToSchema> DescribedRequest for Body<T> {
+    fn describe(operation: &mut Value, schemas: &mut Schemas) {
+        let content = content("application/json", &<T as Described>::describe(schemas));
+        operation["requestBody"] = json!({ "required": true, "content": content });
+    }
+}
+
+fn set_parameters(operation: &mut Value, parameters: &[Parameter]) {
+    if !parameters.is_empty() {
+        operation["parameters"] = json!(parameters);
+    }
+}
+
 /// The description, while it is being made.
 #[derive(Default)]
-#[expect(missing_debug_implementations, reason = "the schemas have none")]
-pub struct Description {
+pub(crate) struct Description {
     paths: Value,
     schemas: Schemas,
 }
 
 impl Description {
     /// `name` is in camel case, and `doc` has the lines of a doc comment.
-    pub(crate) fn add<E: Endpoint>(&mut self, tag: &str, name: &str, doc: &[&str]) {
+    pub(crate) fn add<E: Endpoint<Request: DescribedRequest, Answer: Described>>(
+        &mut self,
+        tag: &str,
+        name: &str,
+        doc: &[&str],
+    ) {
         let (answer, route) = (E::Answer::describe(&mut self.schemas), (E::METHOD, E::PATH, E::ACCESS));
         self.add_route(route, (tag, name, doc), E::Request::describe, &answer);
     }
@@ -69,7 +105,7 @@ impl Description {
         &mut self,
         (method, path, access): (http::Method, &str, Access),
         (tag, name, doc): (&str, &str, &[&str]),
-        describe_request: fn(&mut Self, &mut Value),
+        describe_request: fn(&mut Value, &mut Schemas),
         answer: &str,
     ) {
         let mut paragraphs = doc.split(|line| line.is_empty()).map(|lines| lines.concat().trim().to_owned());
@@ -89,19 +125,8 @@ impl Description {
                 "default": { "description": "Not done.", "content": content("application/problem+json", &problem) },
             },
         });
-        describe_request(self, &mut operation);
+        describe_request(&mut operation, &mut self.schemas);
         self.paths[[PREFIX, path].concat()][method.as_str().to_lowercase()] = operation;
-    }
-
-    pub(crate) fn set_body(&mut self, operation: &mut Value, describe: fn(&mut Schemas) -> String) {
-        let content = content("application/json", &describe(&mut self.schemas));
-        operation["requestBody"] = json!({ "required": true, "content": content });
-    }
-
-    pub(crate) fn set_parameters(operation: &mut Value, parameters: &[Parameter]) {
-        if !parameters.is_empty() {
-            operation["parameters"] = json!(parameters);
-        }
     }
 }
 
@@ -126,7 +151,7 @@ fn snake_case(name: &str) -> String {
 }
 
 /// The description of all routes.
-pub fn describe() -> Value {
+fn describe() -> Value {
     let mut all = Description::default();
     backup::describe(&mut all, "backup");
     bans::describe(&mut all, "bans");
@@ -168,16 +193,12 @@ pub fn describe() -> Value {
     })
 }
 
-#[cfg(test)]
-mod tests {
-    #[test]
-    fn the_manual_has_the_description_of_these_routes() {
+#[test]
+fn the_served_description_is_that_of_these_routes() {
+    let described = format!("{:#}\n", describe());
+    if std::env::var_os("UPDATE_OPENAPI").is_some() {
         let file = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/openapi.json");
-        let described = format!("{:#}\n", super::describe());
-        if std::env::var_os("UPDATE_OPENAPI").is_some() {
-            std::fs::write(file, &described).expect("the docs can be written");
-        }
-        let committed = std::fs::read_to_string(file).unwrap_or_default();
-        assert!(committed == described, "docs/openapi.json is outdated: run this test with UPDATE_OPENAPI=1");
+        return std::fs::write(file, described).expect("the docs can be written");
     }
+    assert!(crate::OPENAPI == described, "docs/openapi.json is outdated: run this test with UPDATE_OPENAPI=1");
 }
