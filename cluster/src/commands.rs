@@ -5,7 +5,7 @@ use bifro_core::ids::NodeId;
 use bifro_core::time::Instant;
 use bifro_core::timing::{ADMIN_COMMAND_RETRY, ADMIN_COMMAND_TIMEOUT};
 use bifro_swim::{AdminCommand, Answer};
-use std::collections::BTreeMap;
+use litemap::LiteMap;
 use std::net::SocketAddr;
 use tokio::sync::oneshot;
 
@@ -30,14 +30,14 @@ struct Open {
 
 /// The commands that have no answer yet.
 pub(crate) struct Commands {
-    open: BTreeMap<u64, Open>,
+    open: LiteMap<u64, Open>,
     last: u64,
 }
 
 impl Commands {
     /// Numbers start after `first`, so that an answer to an earlier process of this node matches no command.
     pub(crate) const fn new(first: u64) -> Self {
-        Self { open: BTreeMap::new(), last: first }
+        Self { open: LiteMap::new(), last: first }
     }
 
     /// Adds a command. It is due at once.

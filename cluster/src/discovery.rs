@@ -6,7 +6,7 @@ use crate::repeats::Repeats;
 use crate::seeds::{look_up, of_family};
 use bifro_core::ids::NodeId;
 use bifro_genesis::{Answer, ClusterGenesis, Question, Reply};
-use std::collections::BTreeMap;
+use litemap::LiteMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 use tokio::sync::mpsc;
@@ -50,7 +50,7 @@ impl Discovery {
         let (resolved, mut found) = mpsc::channel(1);
         tokio::spawn(look_up(self.seeds.clone(), resolved, || true));
         let (start, repeats, mut tick) = (Instant::now(), Repeats::default(), interval(ASK_INTERVAL));
-        let (mut heard, mut asked, mut replies) = (BTreeMap::new(), Vec::new(), JoinSet::new());
+        let (mut heard, mut asked, mut replies) = (LiteMap::new_vec(), Vec::new(), JoinSet::new());
         let mut seeds = self.seeds.len();
         loop {
             tokio::select! {

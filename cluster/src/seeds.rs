@@ -60,7 +60,7 @@ pub(crate) fn of_family(mut addresses: Vec<SocketAddr>, own: SocketAddr) -> Vec<
     if addresses.iter().any(|address| address.is_ipv4() == own.is_ipv4()) {
         addresses.retain(|address| address.is_ipv4() == own.is_ipv4());
     }
-    addresses.sort_unstable();
+    bifro_core::sort::ascending(&mut addresses);
     addresses.dedup();
     addresses
 }

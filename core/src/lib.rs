@@ -39,6 +39,7 @@ pub mod rng;
 pub mod roles;
 pub mod round;
 pub mod settings;
+pub mod sort;
 pub mod sparse;
 pub mod spread;
 pub mod tenant;

@@ -141,7 +141,7 @@ impl FromStr for Weights {
         if !(1..=GROUPS_MAX).contains(&weights.len()) {
             return Err(TrafficError(format!("a rule names 1 to {GROUPS_MAX} groups, as in \"blue=9 green=1\"")));
         }
-        weights.sort_unstable();
+        crate::sort::ascending(&mut weights);
         Ok(Self(weights))
     }
 }

@@ -133,7 +133,7 @@ pub(crate) fn of_own_quota(history: &History, others: impl Iterator<Item = Pulse
 /// The middle value, or the greater of the two in the middle.
 pub(crate) fn median<T: Copy + Ord>(values: impl Iterator<Item = T>) -> Option<T> {
     let mut values: Vec<T> = values.collect();
-    values.sort_unstable();
+    bifro_core::sort::ascending(&mut values);
     values.get(values.len() / 2).copied()
 }
 

@@ -11,7 +11,7 @@ use crate::spare::is_spare;
 use crate::stalls::Stalls;
 use crate::verdict::{Cause, Verdict, Verdicts};
 use crate::vitals::{History, Vitals};
-use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
+use alloc::collections::{BTreeSet, VecDeque};
 use alloc::vec::Vec;
 use bifro_core::ids::NodeId;
 use bifro_core::nodes::State;
@@ -23,6 +23,7 @@ use bifro_core::timing::PAUSE_MIN;
 use bifro_swim::{Announcement, Member, Status};
 use core::net::SocketAddr;
 use core::time::Duration;
+use litemap::LiteMap;
 
 /// The settings of a [`Monitor`].
 #[derive(Clone, Copy, Debug)]
@@ -94,16 +95,16 @@ pub struct Monitor {
     rng: Prng,
     round_at: Instant,
     roster: Roster,
-    neighbours: BTreeMap<Process, Neighbour>,
+    neighbours: LiteMap<Process, Neighbour>,
     /// For this node, and for those that it probes or has probed until their death.
-    cases: BTreeMap<Process, Case>,
+    cases: LiteMap<Process, Case>,
     history: History,
     /// The recent pauses of this process.
     pauses: Stalls,
     /// Rounds for which some range has had no leader, since a node last stopped or began to work.
     unled_rounds: u32,
     /// When each node was last seen working.
-    worked_at: BTreeMap<NodeId, Instant>,
+    worked_at: LiteMap<NodeId, Instant>,
     verdicts: Verdicts,
     effects: VecDeque<Effect>,
 }
@@ -120,12 +121,12 @@ impl Monitor {
             rng,
             round_at: now + config.round,
             roster,
-            neighbours: BTreeMap::new(),
-            cases: BTreeMap::new(),
+            neighbours: LiteMap::new(),
+            cases: LiteMap::new(),
             history: History::default(),
             pauses: Stalls::default(),
             unled_rounds: 0,
-            worked_at: BTreeMap::new(),
+            worked_at: LiteMap::new(),
             verdicts: Verdicts::default(),
             effects: VecDeque::new(),
         };
@@ -158,7 +159,7 @@ impl Monitor {
     pub fn set_members<'a>(&mut self, now: Instant, members: impl IntoIterator<Item = &'a Member>) {
         let members = members.into_iter().filter(|member| member.status != Status::Removed).cloned();
         let members = members.chain([self.me.clone()]).map(|member| (member.announcement.nonce, member));
-        let members: BTreeMap<Process, Member> = members.collect();
+        let members: LiteMap<Process, Member> = members.collect();
         let has_died = |node: &Process| members.get(node).is_some_and(|member| member.status == Status::Dead);
         for node in self.neighbours.keys().copied().filter(has_died).collect::<Vec<_>>() {
             // If the others do not answer well either, the fault is probably here.
@@ -274,11 +275,11 @@ impl Monitor {
         is_in_doubt.then_some(self.me.announcement.shards)
     }
 
-    fn evidence(&self) -> BTreeMap<Process, Evidence> {
+    fn evidence(&self) -> LiteMap<Process, Evidence> {
         self.neighbours.iter().map(|(&node, neighbour)| (node, neighbour.probes.evidence(self.config.round))).collect()
     }
 
-    fn baseline(&self, evidence: &BTreeMap<Process, Evidence>, without: Process) -> Option<Baseline> {
+    fn baseline(&self, evidence: &LiteMap<Process, Evidence>, without: Process) -> Option<Baseline> {
         let others = evidence.iter().filter(|&(&node, _)| node != without && self.state(node).works());
         Baseline::of(others.map(|(_, evidence)| *evidence), self.config.round)
     }
@@ -329,7 +330,7 @@ impl Monitor {
 
     /// One of the ports, if this node cannot reach most of its neighbours. A member blames itself only if other nodes
     /// reach them.
-    fn unreachable_port(&self, evidence: &BTreeMap<Process, Evidence>) -> Option<u16> {
+    fn unreachable_port(&self, evidence: &LiteMap<Process, Evidence>) -> Option<u16> {
         let is_blamed =
             |node| !self.roster.has_joined(self.process()) || evidence.len() > 1 && self.answers_others(node);
         let unreachable = evidence.iter().filter(|&(node, evidence)| {
@@ -396,7 +397,7 @@ impl Monitor {
         let known: BTreeSet<_> = self.neighbours.keys().chain(self.cases.keys()).filter(|&&node| node != me).collect();
         let opinion = |&of: &Process| Opinion { of, answers: self.reaches(of), complaint: self.complaint(of) };
         let mut opinions: Vec<_> = known.into_iter().map(opinion).collect();
-        opinions.sort_by_key(|opinion| (!self.roster.has_joined(opinion.of), !opinion.answers));
+        bifro_core::sort::by_key(&mut opinions, |opinion| (!self.roster.has_joined(opinion.of), !opinion.answers));
         if self.admits_pauses() {
             opinions.insert(0, Opinion { of: me, answers: false, complaint: None });
         }

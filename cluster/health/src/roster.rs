@@ -5,16 +5,16 @@
 use crate::limits::WITNESSES;
 use crate::message::{Complaint, Opinion, Process, Report};
 use crate::verdict::{Cause, Verdict};
-use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use bifro_core::nodes::State;
 use bifro_swim::{Announcement, Member};
+use litemap::LiteMap;
 
 #[derive(Debug, Default)]
 pub(crate) struct Roster {
     /// This node and all others, dead ones too.
-    pub(crate) members: BTreeMap<Process, Member>,
-    pub(crate) reports: BTreeMap<Process, Report>,
+    pub(crate) members: LiteMap<Process, Member>,
+    pub(crate) reports: LiteMap<Process, Report>,
     /// Those that may be witnesses, in order. Nonces are random, so neighbours have nothing else in common.
     ring: Vec<Process>,
 }
@@ -80,7 +80,7 @@ impl Roster {
         if self.admits_pauses(of) {
             complaints.iter_mut().for_each(|it| it.shuts_out &= !it.fits_pauses());
         }
-        complaints.sort_unstable();
+        bifro_core::sort::ascending(&mut complaints);
         let agreed = complaints.into_iter().rev().nth(needed - 1);
         let Some(Complaint { shuts_out, is_current, cause }) = agreed.max(own) else { return Verdict::default() };
         let state = if shuts_out { State::ShutOut } else { State::Slow };

@@ -1,11 +1,11 @@
 //! The state of a node, its cause, and the sentence that tells an operator what to do.
 
-use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::String;
 use bifro_core::ids::NodeId;
 use bifro_core::nodes::State;
 use bifro_swim::{Announcement, Health, Member, Status};
+use litemap::LiteMap;
 use rkyv::{Archive, Deserialize, Serialize};
 
 /// What is wrong with a node. Later variants are more serious.
@@ -163,7 +163,7 @@ impl Verdict {
 
 /// The verdicts on all nodes that run and are not well, this node included.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Verdicts(pub(crate) BTreeMap<NodeId, Verdict>);
+pub struct Verdicts(pub(crate) LiteMap<NodeId, Verdict>);
 
 impl Verdicts {
     /// The verdict on a node that runs.

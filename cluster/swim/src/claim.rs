@@ -14,11 +14,11 @@
 use crate::limits;
 use crate::member::{Incarnation, Status};
 use crate::message::Report;
-use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use bifro_core::time::Instant;
 use core::net::SocketAddr;
 use core::time::Duration;
+use litemap::LiteMap;
 
 /// The result of querying one address.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -57,7 +57,7 @@ struct Target {
 #[derive(Debug)]
 pub struct Claim {
     start: u32,
-    targets: BTreeMap<SocketAddr, Target>,
+    targets: LiteMap<SocketAddr, Target>,
     /// The interval between queries to one address.
     pause: Duration,
     /// The deadline for members to suspect a process that this one cannot reach.

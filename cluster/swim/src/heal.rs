@@ -1,11 +1,12 @@
 //! Retries the addresses of missing members and seeds indefinitely, with exponential backoff and jitter.
 
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use bifro_core::rng::Prng;
 use bifro_core::time::Instant;
 use core::net::SocketAddr;
 use core::time::Duration;
+use litemap::LiteMap;
 
 #[derive(Debug)]
 struct Attempt {
@@ -16,7 +17,7 @@ struct Attempt {
 /// The retry schedule.
 #[derive(Debug, Default)]
 pub(crate) struct Healing {
-    attempts: BTreeMap<SocketAddr, Attempt>,
+    attempts: LiteMap<SocketAddr, Attempt>,
     next: Option<Instant>,
 }
 

@@ -11,13 +11,13 @@ use crate::member::{Announcement, Member, Status};
 use crate::message::Report;
 use crate::records::{Key, Record};
 use crate::swim::{Peer, Swim};
-use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use bifro_core::ids::NodeId;
 use bifro_core::roles::Roles;
 use bifro_core::version::{FeatureLevel, Levels};
+use litemap::LiteMap;
 
 const ABSENT: &str = "absent/";
 const UPGRADE: &str = "upgrade";
@@ -57,9 +57,9 @@ impl Announcement {
 
 /// The levels in a snapshot of the membership.
 pub fn levels(me: NodeId, members: &[Member], unseen: &[Peer], records: &[Record]) -> Levels {
-    let texts: BTreeMap<_, _> = records.iter().map(|record| (&record.key, &*record.text)).collect();
+    let texts: LiteMap<_, _> = records.iter().map(|record| (&record.key, &*record.text)).collect();
     let level_at = |key| level_in(texts.get(&key).unwrap_or(&""));
-    let mut levels: BTreeMap<_, _> = texts.iter().filter_map(|(key, text)| absence(key, text)).collect();
+    let mut levels: LiteMap<_, _> = texts.iter().filter_map(|(key, text)| absence(key, text)).collect();
     let known = members.iter().map(|member| member.announcement.id).chain(unseen.iter().map(|peer| peer.id));
     levels.extend(known.chain([me]).map(|id| (id, level_at(Key::Node(id)))));
     for gone in members.iter().filter(|member| !member.announcement.remains(member.status)) {

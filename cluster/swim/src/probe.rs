@@ -5,12 +5,12 @@ use crate::limits;
 use crate::member::Status;
 use crate::message::Body;
 use crate::swim::Swim;
-use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use bifro_core::ids::NodeId;
 use bifro_core::rng::Prng;
 use bifro_core::time::{Instant, earlier};
 use core::net::SocketAddr;
+use litemap::LiteMap;
 
 /// The probe under way.
 #[derive(Debug)]
@@ -46,13 +46,13 @@ pub(crate) struct Prober {
     /// When the next probe starts.
     next: Instant,
     current: Option<Probe>,
-    relays: BTreeMap<u64, Relay>,
+    relays: LiteMap<u64, Relay>,
     seq: u64,
 }
 
 impl Prober {
     pub(crate) const fn new(now: Instant) -> Self {
-        Self { order: Vec::new(), at: 0, next: now, current: None, relays: BTreeMap::new(), seq: 0 }
+        Self { order: Vec::new(), at: 0, next: now, current: None, relays: LiteMap::new(), seq: 0 }
     }
 
     /// Inserts a new member at a random position in the rest of the round.

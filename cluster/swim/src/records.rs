@@ -12,10 +12,10 @@ use crate::effect::Event;
 use crate::limits;
 use crate::message::Body;
 use crate::swim::Swim;
-use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
 use bifro_core::ids::{NodeId, keyed_hash};
+use litemap::LiteMap;
 use rkyv::{Archive, Deserialize, Serialize};
 
 /// The key of a record.
@@ -60,7 +60,7 @@ impl Record {
 
 /// All records that a node knows.
 #[derive(Debug, Default)]
-pub(crate) struct Records(BTreeMap<Key, (Version, String)>);
+pub(crate) struct Records(LiteMap<Key, (Version, String)>);
 
 impl Records {
     fn newest(&self) -> u64 {

@@ -11,7 +11,7 @@ use crate::probe::Prober;
 use crate::records::Records;
 use crate::suspicion::Suspicion;
 use crate::tenure::Tenure;
-use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
+use alloc::collections::{BTreeSet, VecDeque};
 use alloc::vec::Vec;
 use bifro_core::ids::NodeId;
 use bifro_core::rng::Prng;
@@ -19,6 +19,7 @@ use bifro_core::roles::Roles;
 use bifro_core::time::{Instant, earlier};
 use core::net::SocketAddr;
 use core::time::Duration;
+use litemap::LiteMap;
 
 /// How often members are checked for eviction and expiry.
 const HOUSEKEEPING: Duration = Duration::from_secs(1);
@@ -38,10 +39,10 @@ pub struct Swim {
     pub(crate) config: Config,
     pub(crate) me: Announcement,
     /// All other members.
-    pub(crate) members: BTreeMap<NodeId, Member>,
+    pub(crate) members: LiteMap<NodeId, Member>,
     /// Present members by address.
-    pub(crate) addresses: BTreeMap<SocketAddr, NodeId>,
-    pub(crate) suspicions: BTreeMap<NodeId, Suspicion>,
+    pub(crate) addresses: LiteMap<SocketAddr, NodeId>,
+    pub(crate) suspicions: LiteMap<NodeId, Suspicion>,
     pub(crate) gossip: Gossip,
     pub(crate) prober: Prober,
     /// Lifeguard's local health multiplier. It stretches probe timeouts when this node seems slow itself.
@@ -81,9 +82,9 @@ impl Swim {
             prober: Prober::new(now),
             config,
             me,
-            members: BTreeMap::new(),
-            addresses: BTreeMap::new(),
-            suspicions: BTreeMap::new(),
+            members: LiteMap::new(),
+            addresses: LiteMap::new(),
+            suspicions: LiteMap::new(),
             gossip: Gossip::default(),
             local_health: 0,
             rng,
@@ -234,7 +235,7 @@ impl Swim {
 
     /// Restores the expelled nodes that an earlier process stored.
     pub fn restore_expelled(&mut self, expelled: &[Peer], now: Instant) {
-        self.members.extend(expelled.iter().map(|peer| (peer.id, Member::expelled(*peer, now))));
+        expelled.iter().for_each(|peer| _ = self.members.insert(peer.id, Member::expelled(*peer, now)));
         self.healing_is_stale = true;
     }
 
@@ -294,7 +295,7 @@ impl Swim {
 
     /// Compensates for a pause of this process, so that the pause does not count against other members.
     fn resume_after(&mut self, late: Duration, now: Instant) {
-        self.suspicions.values_mut().for_each(|suspicion| suspicion.extend(late));
+        self.suspicions.iter_mut().for_each(|(_, suspicion)| suspicion.extend(late));
         self.prober.reset(now);
         self.record_pause(late, now);
         self.degrade_health(1);
@@ -338,7 +339,7 @@ impl Swim {
         self.check_majority(now);
         let (grace, memory) = (self.config.eviction_grace, self.config.departure_memory);
         let mut evicted = Vec::new();
-        for member in self.members.values_mut() {
+        for (_, member) in &mut self.members {
             // A node that was drained before it left has no replicas to replace.
             let leaves_a_gap = match member.status {
                 Status::Dead => true,
@@ -370,7 +371,7 @@ impl Swim {
         let mut matching: Vec<(Instant, NodeId)> =
             matching.map(|member| (member.since, member.announcement.id)).collect();
         if matching.len() > most {
-            matching.sort_unstable();
+            bifro_core::sort::ascending(&mut matching);
             for (_, id) in &matching[..matching.len() - most] {
                 self.members.remove(id);
             }

@@ -72,7 +72,7 @@ impl<'t> Document<'t> {
     pub(super) fn lines(&self) -> impl Iterator<Item = (&str, u32)> {
         let is_in_file = |entry: &&KeyInFile| (1..=self.text.len()).contains(&entry.key_span.end);
         let mut entries: Vec<&KeyInFile> = self.entries.iter().filter(is_in_file).collect();
-        entries.sort_unstable_by_key(|entry| entry.key_span.start);
+        bifro_core::sort::by_key(&mut entries, |entry| entry.key_span.start);
         let (mut line, mut at) = (1, 0);
         entries.into_iter().map(move |entry| {
             let passed = &self.text.as_bytes()[at..entry.key_span.start];
@@ -92,7 +92,7 @@ impl<'t> Document<'t> {
     /// Every entry with the offset at which its value ends, in ascending order.
     pub(super) fn value_ends(&self) -> Vec<(usize, &KeyInFile)> {
         let mut ends: Vec<_> = self.entries.iter().map(|entry| (entry.value_span.end, entry)).collect();
-        ends.sort_unstable_by_key(|(end, _)| *end);
+        bifro_core::sort::by_key(&mut ends, |(end, _)| *end);
         ends
     }
 

@@ -59,7 +59,7 @@ impl Environment {
                 Err(problem) => errors.push(ConfigError::in_variable(variable, problem)),
             }
         }
-        overrides.sort_by(|a, b| a.steps.cmp(&b.steps));
+        bifro_core::sort::by(&mut overrides, |a, b| a.steps.cmp(&b.steps));
         for pair in overrides.windows(2).filter(|pair| pair[0].steps == pair[1].steps) {
             let problem = format!("sets the same key as {}: remove one of them", pair[0].variable);
             errors.push(ConfigError::in_variable(pair[1].variable, problem));

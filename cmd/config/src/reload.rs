@@ -27,7 +27,7 @@ pub fn diff(old: &Loaded, new: &Loaded) -> Reload {
     let wanted = leaves(&Printed { config: &wanted, auth: &new.auth, acl: &new.acl, queues: QueuesConfig::default() });
     let keys = now.keys().chain(wanted.keys());
     let mut needs_restart: Vec<String> = keys.filter(|&key| now.get(key) != wanted.get(key)).cloned().collect();
-    needs_restart.sort_unstable();
+    bifro_core::sort::ascending(&mut needs_restart);
     needs_restart.dedup();
     // All tenant keys are live, and there may be many tenants, so they are not compared.
     config.tenant.clone_from(&new.config.tenant);

@@ -106,7 +106,7 @@ pub(super) async fn at_writer<T, C: Call<Answer = Option<T>>>(
     if live.len() > 1 && !control.peers.works() {
         live.retain(|member| member.remote.is_some());
     }
-    live.sort_by_key(|member| keyed_hash(member.id.0, &[tenant.as_bytes()]));
+    bifro_core::sort::by_key(&mut live, |member| keyed_hash(member.id.0, &[tenant.as_bytes()]));
     for member in live {
         let gone = async {
             while control.peers.members_in_any_state().0.iter().any(|live| live.nonce == member.nonce) {

@@ -162,7 +162,7 @@ impl Peers {
                 dead.push(Unanswered::of(id, format!("{id} has not been reached since this node started")));
             }
         }
-        live.sort_by_key(|member| member.id);
+        bifro_core::sort::by_key(&mut live, |member| member.id);
         (live, dead)
     }
 

@@ -221,7 +221,7 @@ pub async fn page<T: Item, C: Call<Answer = Found<T>>>(
         (over != Over::Ranges || layout.hosts.is_empty()) && node.is_none_or(|node| of.node == Some(node.to_string()))
     };
     missing.extend(layout.unanswered.iter().filter(|of| hides_items(of)).cloned());
-    missing.sort_by(|one, other| one.node.cmp(&other.node));
+    bifro_core::sort::by(&mut missing, |one, other| one.node.cmp(&other.node));
     missing.dedup_by(|one, other| one.node == other.node);
     Ok(Page { items, next_cursor: next.map(|position| control.cursors.write(name, &position)), unanswered: missing })
 }

@@ -40,10 +40,12 @@ pub(super) struct QueueCollector(pub(super) Arc<[PartitionStatus]>);
 impl Collector for QueueCollector {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
         let mut listed = Vec::from_iter(self.0.iter());
-        listed.sort_by_key(|it| Reverse((it.shown.state == QueueState::Held, it.shown.bytes + it.shown.dead_letters)));
+        bifro_core::sort::by_key(&mut listed, |it| {
+            Reverse((it.shown.state == QueueState::Held, it.shown.bytes + it.shown.dead_letters))
+        });
         listed.truncate(LISTED_MAX);
         // While a queue changes its layout, two partitions may have the same labels.
-        listed.sort_by_key(|it| (it.names(), it.shown.index));
+        bifro_core::sort::by_key(&mut listed, |it| (it.names(), it.shown.index));
         listed.dedup_by_key(|it| (it.names(), it.shown.index));
         let gauges = GAUGES.iter().map(|column| (MetricType::Gauge, column));
         for (kind, (name, help, read)) in gauges.chain(COUNTERS.iter().map(|column| (MetricType::Counter, column))) {

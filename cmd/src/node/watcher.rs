@@ -93,11 +93,11 @@ impl Watcher {
         let state = view.verdicts.of(view.me.id).state;
         let present = view.members.iter().filter(|member| member.status.is_present() && state.works());
         let mut others: Vec<_> = present.filter_map(|member| self.node(&member.announcement)).collect();
-        others.sort_by_key(|node| node.idx);
+        bifro_core::sort::by_key(&mut others, |node| node.idx);
         let members = view.members.iter().filter(|member| belongs(member)).map(|member| &member.announcement);
         let belonging = |of: &Announcement| Belonging { id: of.id, duties: of.duties };
         let mut members: Vec<_> = members.chain([&view.me]).map(belonging).collect();
-        members.sort_unstable_by_key(|member| member.id);
+        bifro_core::sort::by_key(&mut members, |member| member.id);
         members.dedup_by_key(|member| member.id);
         let away = away(view, Instant::now() < self.met_at);
         let traffic = Arc::new(traffic(&view.records));

@@ -62,7 +62,7 @@ impl Clocks {
     /// The median of all clocks.
     fn median(&self) -> Calendar {
         let mut all: Vec<i64> = self.others.values().map(|offset| offset.last_us).chain([0]).collect();
-        all.sort_unstable();
+        bifro_core::sort::ascending(&mut all);
         let [earlier, later] = [all[(all.len() - 1) / 2], all[all.len() / 2]]
             .map(|offset| if offset.unsigned_abs() < STEP_US { 0 } else { offset })
             .map(|offset| self.own.ahead_us().saturating_add(offset));

@@ -106,9 +106,11 @@ impl Links {
         self.nodes = nodes.clone();
         let all = nodes.others.iter().map(|node| node.idx);
         let new: NodeList = all.filter(|node| !self.outgoing.contains_key(node)).collect();
-        self.outgoing.extend(new.iter().map(|&node| (node, false)));
-        self.met_at.extend(new.iter().map(|&node| (node, now)));
-        self.lapses.extend(new.iter().map(|&node| (node, now + LINK_LAPSE)));
+        for &node in &new {
+            self.outgoing.insert(node, false);
+            self.met_at.insert(node, now);
+            self.lapses.insert(node, now + LINK_LAPSE);
+        }
         new
     }
 

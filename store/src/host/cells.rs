@@ -8,7 +8,7 @@ use bifro_core::ids::RangeId;
 use bifro_core::metrics::Kind;
 use bifro_core::time;
 use bifro_core::timing::MOVE_PAUSE_MAX;
-use std::collections::BTreeMap;
+use litemap::LiteMap;
 use std::num::NonZeroU64;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -26,7 +26,7 @@ pub struct StorageCells {
     pub(super) scan: ScanMetrics,
     kv: Mutex<Vec<Arc<KvMetrics>>>,
     /// Inbox ranges without a leader, as seen by one shard, and when they lost it.
-    unled: Mutex<BTreeMap<RangeId, Instant>>,
+    unled: Mutex<LiteMap<RangeId, Instant>>,
     /// The most ranges that were without a leader at once. That is all of them, because all start so.
     ranges: AtomicUsize,
     /// Bytes per second that the node sends to replicas that are new or behind. Zero is no limit.

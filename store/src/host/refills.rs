@@ -4,16 +4,17 @@ use super::shard::Host;
 use bifro_core::ids::{NodeId, RangeId};
 use bifro_core::time::Instant;
 use bifro_raft::{Group, Membership};
-use std::collections::{BTreeMap, BTreeSet};
+use litemap::LiteMap;
+use std::collections::BTreeSet;
 
 #[derive(Default)]
 pub(super) struct Refills {
     /// For ranges of which nothing is left here. No entry names the founders, so a log alone would never tell a founder
     /// that it is a member.
-    pub(super) founders: BTreeMap<RangeId, Membership>,
+    pub(super) founders: LiteMap<RangeId, Membership>,
     waiting: BTreeSet<RangeId>,
     /// When a candidate last asked each waiting replica for its vote.
-    asked_at: BTreeMap<RangeId, Instant>,
+    asked_at: LiteMap<RangeId, Instant>,
 }
 
 impl Refills {

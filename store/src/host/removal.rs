@@ -31,7 +31,8 @@ use bifro_core::ids::{NodeId, RangeId};
 use bifro_core::time::{Instant, earlier};
 use bifro_core::timing::{REMOVAL_QUERY_INTERVAL, REMOVAL_SILENCE};
 use bifro_raft::{Body, Group, HardState, LogId, Membership, Message, Restored, Role, SnapshotMeta, Term, Undelivered};
-use std::collections::{BTreeMap, BTreeSet};
+use litemap::LiteMap;
+use std::collections::BTreeSet;
 
 /// A replica that is being deleted.
 struct Removal {
@@ -52,10 +53,10 @@ pub(super) struct Absent {
 #[derive(Default)]
 pub(super) struct Removals {
     /// Ranges without a local replica, and the state that a new one starts from.
-    absent: BTreeMap<RangeId, Absent>,
-    deleting: BTreeMap<RangeId, Removal>,
+    absent: LiteMap<RangeId, Absent>,
+    deleting: LiteMap<RangeId, Removal>,
     /// Replicas that have applied their own removal, and when each next asks the members to confirm it.
-    leaving: BTreeMap<RangeId, Instant>,
+    leaving: LiteMap<RangeId, Instant>,
     /// Replicas created on demand that have not learned yet that they are members.
     unproven: BTreeSet<RangeId>,
 }

@@ -17,7 +17,8 @@ use super::shard::Host;
 use crate::kv::{KvError, KvMetrics, Page, Priority, Scan};
 use bifro_core::ids::RangeId;
 use bifro_range::changes::Change;
-use std::collections::{BTreeMap, BTreeSet};
+use litemap::LiteMap;
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -102,7 +103,7 @@ impl Drop for Standby {
 /// Which replicas of a shard keep a standby.
 #[derive(Default)]
 pub(super) struct Standbys {
-    keys: BTreeMap<RangeId, StandbyKeys>,
+    keys: LiteMap<RangeId, StandbyKeys>,
     /// Ranges whose standby may have pages to read.
     warming: BTreeSet<RangeId>,
 }

@@ -443,7 +443,7 @@ impl KvBase for FjallBase {
     fn spaces(&self) -> Result<Vec<(SpaceId, SpaceState)>, KvError> {
         let places = self.inner.places.read().unwrap_or_else(PoisonError::into_inner);
         let mut spaces: Vec<_> = places.iter().map(|(space, place)| (*space, place.state.clone())).collect();
-        spaces.sort_by_key(|(space, _)| *space);
+        bifro_core::sort::by_key(&mut spaces, |(space, _)| *space);
         Ok(spaces)
     }
 

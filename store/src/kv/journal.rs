@@ -221,7 +221,7 @@ fn journals(dir: &Path) -> io::Result<Vec<(u64, PathBuf)>> {
             found.push((number, path));
         }
     }
-    found.sort();
+    bifro_core::sort::ascending(&mut found);
     Ok(found)
 }
 

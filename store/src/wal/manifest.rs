@@ -67,7 +67,7 @@ impl Queue {
                 numbers.extend(number_of(&entry?.path(), self.ending()));
             }
         }
-        numbers.sort_unstable();
+        bifro_core::sort::ascending(&mut numbers);
         Ok(numbers)
     }
 }

@@ -256,7 +256,7 @@ fn open_engine(dir: &Path, shared: &Arc<Shared>, manifest: Arc<Manifest>) -> Res
 /// All groups of the log.
 fn recovered(log: &Log) -> Vec<RecoveredGroup> {
     let mut groups: Vec<RecoveredGroup> = log.raft_groups().into_iter().map(|id| recovered_group(log, id)).collect();
-    groups.sort_by_key(|found| found.group);
+    bifro_core::sort::by_key(&mut groups, |found| found.group);
     groups
 }
 

@@ -132,7 +132,7 @@ impl Client {
         if addresses.is_empty() || self.servers.split(',').any(|server| addresses.iter().any(|it| it == server)) {
             return Ok(());
         }
-        addresses.sort();
+        bifro_core::sort::ascending(&mut addresses);
         let any = select_ok(addresses.iter().cloned().map(TcpStream::connect).map(Box::pin));
         if let Ok(Ok(_)) = tokio::time::timeout(self.timeout, any).await {
             return Ok(());

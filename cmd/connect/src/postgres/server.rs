@@ -82,7 +82,7 @@ impl Server {
         let (mut hosts, mut faults) = (Vec::from_iter(&self.hosts), Vec::new());
         if settings.get_load_balance_hosts() == LoadBalanceHosts::Random {
             let random = RandomState::new();
-            hosts.sort_by_key(|host| random.hash_one(host));
+            bifro_core::sort::by_key(&mut hosts, |host| random.hash_one(host));
         }
         for (name, port) in hosts {
             let mut settings = settings.clone();

@@ -37,7 +37,7 @@ fn outcomes(expr: &Expr, relation: &dyn Fn(&str) -> Relation) -> Vec<Outcome> {
     let combine = |parts: &[IdedExpr], join: fn(Outcome, Outcome) -> Outcome| {
         let joined = parts.iter().map(|part| outcomes(&part.expr, relation)).reduce(|ones, others| {
             let mut all = Vec::from_iter(ones.iter().flat_map(|one| others.iter().map(|other| join(*one, *other))));
-            all.sort_unstable();
+            bifro_core::sort::ascending(&mut all);
             all.dedup();
             all
         });

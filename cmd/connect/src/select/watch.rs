@@ -34,7 +34,7 @@ impl Findings {
     pub fn notice(&self) -> Option<String> {
         let mut missing = self.missing_in_when.clone();
         missing.extend(self.missing_in_templates.iter().filter(|_| self.has_matched).cloned());
-        missing.sort_unstable();
+        bifro_core::sort::ascending(&mut missing);
         missing.dedup();
         let parts = [
             (!self.has_matched).then(|| "`when` has matched no message".to_owned()),

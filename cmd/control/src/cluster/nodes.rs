@@ -55,7 +55,7 @@ fn page_of(cell: &ClusterCell, loads: &BTreeMap<NodeId, Load>) -> ClusterPage {
     };
     let unseen = view.unseen.iter().map(|peer| placed(peer.id, unknown(peer, "unseen")));
     let mut nodes: Vec<_> = view.members.iter().map(member).chain(unseen).chain([running(&view.me, "alive")]).collect();
-    nodes.sort_by(|one, other| one.id.cmp(&other.id));
+    bifro_core::sort::by(&mut nodes, |one, other| one.id.cmp(&other.id));
     ClusterPage { cluster: view.cluster.map(|cluster| cluster.to_string()), local: Some(view.me.id.to_string()), nodes }
 }
 

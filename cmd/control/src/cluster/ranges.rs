@@ -122,7 +122,7 @@ fn range_page(range: RangeId, replicas: &[ReplicaReport]) -> Option<RangePage> {
     let held = replicas.iter().filter(|one| one.leads()).find_map(|one| one.held);
     let held = |count: fn(&Held) -> u64| held.as_ref().map(count);
     let mut rows: Vec<ReplicaPage> = replicas.iter().map(|one| replica_page(one, best)).collect();
-    rows.sort_by(|one, other| one.node.cmp(&other.node));
+    bifro_core::sort::by(&mut rows, |one, other| one.node.cmp(&other.node));
     Some(RangePage {
         range: range.to_string(),
         kind: kind.name().to_owned(),

@@ -12,7 +12,7 @@ use bifro_swim::Key;
 /// All rules and groups.
 pub fn page(state: &AdminState) -> TrafficPage {
     let Traffic { mut rules, places } = known(state);
-    rules.sort_by(|one, other| (one.service, &one.prefix).cmp(&(other.service, &other.prefix)));
+    bifro_core::sort::by(&mut rules, |one, other| (one.service, &one.prefix).cmp(&(other.service, &other.prefix)));
     let rule = |Rule { service, prefix, weights }| RulePage {
         service: service.name().to_owned(),
         tenants: String::from(prefix),

@@ -267,7 +267,7 @@ async fn export_retained(
     let next = pages.iter().filter_map(|(_, next)| next.clone()).min();
     let mut all: Vec<_> = pages.into_iter().flat_map(|(page, _)| page).collect();
     all.retain(|(at, ..)| next.as_ref().is_none_or(|next| at < next));
-    all.sort_by(|one, other| (&one.0, other.1).cmp(&(&other.0, one.1)));
+    bifro_core::sort::by(&mut all, |one, other| (&one.0, other.1).cmp(&(&other.0, one.1)));
     all.dedup_by(|older, newer| older.0 == newer.0);
     Ok((all.into_iter().map(|(.., entry)| entry).collect(), next))
 }
@@ -380,7 +380,7 @@ impl Call for ExportRetained {
     async fn run(self, control: &Arc<Control>) -> Result<Self::Answer, Problem> {
         let (mut tenants, mut entries) = (control.local.registry.all(), Entries::new());
         tenants.retain(|tenant| *tenant.name >= *self.tenant && tenant.quota.used(Resource::TotalRetainTopics) > 0);
-        tenants.sort_unstable_by(|one, other| one.name.cmp(&other.name));
+        bifro_core::sort::by(&mut tenants, |one, other| one.name.cmp(&other.name));
         for tenant in tenants.iter().map(|tenant| &*tenant.name) {
             let mut from = Some(if tenant == self.tenant { self.topic.clone() } else { "".into() });
             while let Some(topic) = from {

@@ -163,7 +163,7 @@ async fn newest_refusals(control: &Arc<Control>, recall: Recall) -> (Vec<Refusal
     let limit = recall.limit;
     let (nodes, unanswered) = control.call_all(recall).await.split();
     let mut refusals: Vec<_> = nodes.flatten().collect();
-    refusals.sort_by_key(|refusal| std::cmp::Reverse(refusal.at));
+    bifro_core::sort::by_key(&mut refusals, |refusal| std::cmp::Reverse(refusal.at));
     refusals.truncate(limit);
     (refusals, unanswered)
 }

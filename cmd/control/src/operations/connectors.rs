@@ -143,7 +143,7 @@ pub async fn test_connector(control: Arc<Control>, who: Principal, trial: Connec
     });
     let call = TryConnector { key, config: (!is_in_file).then_some(config), sample, is_sample_made_up };
     let mut members = control.peers.members().0;
-    members.sort_by_key(|member| member.remote.is_some());
+    bifro_core::sort::by_key(&mut members, |member| member.remote.is_some());
     for member in members {
         if let Some(result) = control.call(&member, call.clone()).await? {
             return Ok(result);

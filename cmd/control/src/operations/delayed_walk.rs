@@ -185,7 +185,7 @@ impl Call for Step {
     async fn run(self, control: &Arc<Control>) -> Answer<Found> {
         let (began, mut found, mut bytes) = (Instant::now(), Found::default(), 0);
         let mut messages = self.read(&control.local, &mut found).await?;
-        messages.sort_unstable_by_key(|waiting| waiting.id);
+        bifro_core::sort::by_key(&mut messages, |waiting| waiting.id);
         for waiting in messages {
             let (place, count) = (place_of(waiting.id), found.messages.len());
             let is_full = count == self.limit || bytes >= PAGE_BYTES || count > 0 && began.elapsed() >= PAGE_TIME;

@@ -38,9 +38,9 @@ pub async fn list_changes(control: Arc<Control>, who: Principal, _: Nothing) -> 
     let oldest = nodes.iter_mut().max_by_key(|node| node.uptime);
     let mut items = oldest.map_or_default(|node| std::mem::take(&mut node.seen));
     let mut own: Vec<_> = nodes.into_iter().flat_map(|node| node.own).collect();
-    own.sort_by_key(|change| Reverse(change.at));
+    bifro_core::sort::by_key(&mut own, |change| Reverse(change.at));
     items.extend(own.into_iter().take(CHANGES_MAX.saturating_sub(items.len())));
-    items.sort_by_key(|change| Reverse(change.at));
+    bifro_core::sort::by_key(&mut items, |change| Reverse(change.at));
     Ok(Page { items, next_cursor: None, unanswered })
 }
 

@@ -157,14 +157,14 @@ pub(super) async fn scan_retained(
     let next = slices.iter().filter_map(|slice| slice.next.clone()).min();
     let mut items: Vec<_> = slices.into_iter().flat_map(|slice| slice.items).collect();
     items.retain(|item| next.as_deref().is_none_or(|next| item.0.message.view().topic < next));
-    items.sort_unstable_by(|one, other| one.0.message.view().topic.cmp(other.0.message.view().topic));
+    bifro_core::sort::by(&mut items, |one, other| one.0.message.view().topic.cmp(other.0.message.view().topic));
     Ok(Slice { items, next })
 }
 
 /// The live nodes that have a copy of the retained messages, this one first.
 pub(super) fn retain_nodes(peers: &Peers) -> Result<Vec<Member>, Problem> {
     let mut retain_nodes: Vec<_> = peers.members().0.into_iter().filter(|member| member.keeps_retained).collect();
-    retain_nodes.sort_by_key(|member| member.remote.is_some());
+    bifro_core::sort::by_key(&mut retain_nodes, |member| member.remote.is_some());
     if retain_nodes.is_empty() {
         Err(Problem::unavailable("no live node has the role retain"))
     } else {

@@ -38,14 +38,14 @@ calls! { Examine = "examine" }
 /// Keeps the fullest quotas, each once.
 fn keep_fullest(quotas: &mut Vec<QuotaUse>) {
     let share = |quota: &QuotaUse| quota.used as f64 / quota.limit as f64;
-    quotas.sort_by(|one, other| share(other).total_cmp(&share(one)));
+    bifro_core::sort::by(quotas, |one, other| share(other).total_cmp(&share(one)));
     let mut known = BTreeSet::new();
     quotas.retain(|quota| known.len() < QUOTAS_MAX && known.insert((quota.tenant.clone(), quota.key.clone())));
 }
 
 /// Gives each quota that holds for the whole cluster the use of all nodes.
 fn sum_over_cluster(local: &Local, quotas: &mut [QuotaUse]) {
-    quotas.sort_by(|one, other| (&one.tenant, &one.key).cmp(&(&other.tenant, &other.key)));
+    bifro_core::sort::by(quotas, |one, other| (&one.tenant, &one.key).cmp(&(&other.tenant, &other.key)));
     for nodes in quotas.chunk_by_mut(|one, other| (&one.tenant, &one.key) == (&other.tenant, &other.key)) {
         if nodes.len() > 1 && crate::figures::summed_quotas(local, &nodes[0].tenant).contains(&nodes[0].key) {
             (nodes[0].used, nodes[0].node) = (nodes.iter().map(|node| node.used).sum(), "all".to_owned());
@@ -54,15 +54,15 @@ fn sum_over_cluster(local: &Local, quotas: &mut [QuotaUse]) {
 }
 
 fn keep_most_restless(clients: &mut Vec<Reconnecting>) {
-    clients.sort_by_key(|client| Reverse(client.connects));
+    bifro_core::sort::by_key(clients, |client| Reverse(client.connects));
     clients.truncate(RECONNECTING_MAX);
 }
 
 /// Keeps each queue once, with its worst trouble.
 fn keep_worst(queues: &mut Vec<TroubledQueue>) {
-    queues.sort();
+    bifro_core::sort::ascending(queues);
     queues.dedup_by(|one, other| (&one.tenant, &one.name) == (&other.tenant, &other.name));
-    queues.sort_by_key(|queue| queue.trouble);
+    bifro_core::sort::by_key(queues, |queue| queue.trouble);
     queues.truncate(QUEUES_MAX);
 }
 

@@ -74,7 +74,7 @@ fn listed(
     persistent: bool,
     connected: bool,
 ) -> impl Iterator<Item = Subscription> {
-    all.sort_unstable_by(|one, other| one.0.cmp(&other.0));
+    bifro_core::sort::by(&mut all, |one, other| one.0.cmp(&other.0));
     all.into_iter().map(move |(filter, options)| Subscription {
         tenant: client.tenant.to_string(),
         client_id: client.client_id.to_string(),

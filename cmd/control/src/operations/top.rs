@@ -24,7 +24,7 @@ pub async fn rank_clients(control: Arc<Control>, who: Principal, asked: Rank) ->
     let (tenant, limit) = (who.scope(asked.tenant)?, check_limit(asked.limit)?);
     let (nodes, unanswered) = control.call_all(Rank { tenant, ..asked }).await.split();
     let mut items: Vec<_> = nodes.flatten().collect();
-    items.sort_by_key(|ranked| std::cmp::Reverse(ranked.value));
+    bifro_core::sort::by_key(&mut items, |ranked| std::cmp::Reverse(ranked.value));
     items.truncate(limit);
     Ok(Page { items, next_cursor: None, unanswered })
 }

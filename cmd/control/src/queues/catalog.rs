@@ -96,7 +96,7 @@ impl Known {
         let is_alone = local.state.seeds.is_none();
         let counts = |author: &str| author.parse().map_or(true, |node: NodeId| (node == NodeId(0)) == is_alone);
         let mut known = Self { stamp, ..Self::default() };
-        records.sort_by_key(|record| record.written_at());
+        bifro_core::sort::by_key(&mut records, |record| record.written_at());
         for record in records {
             known.revision = record.written_at();
             if let Some((_, author)) = record.key.rsplit_once('/').filter(|(_, author)| counts(author))

@@ -166,7 +166,9 @@ pub(crate) async fn survey(control: &Arc<Control>, which: QueueSelector) -> Surv
     let is_whole = control.queues.placement.get().is_some_and(|placement| answered == usize::from(placement.ranges));
     // A deposed leader may not know yet. It has no newer declaration and no more messages than its successor.
     let mut all = Vec::from_iter(all.into_iter().flatten());
-    all.sort_by(|one, other| (&one.key, other.revision, other.tails).cmp(&(&other.key, one.revision, one.tails)));
+    bifro_core::sort::by(&mut all, |one, other| {
+        (&one.key, other.revision, other.tails).cmp(&(&other.key, one.revision, one.tails))
+    });
     all.dedup_by(|one, other| one.key == other.key);
     all.into_iter().for_each(|status| queues.entry(status.key.queue()).or_default().push(status));
     Survey { queues, unanswered, is_whole }

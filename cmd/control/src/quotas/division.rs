@@ -33,7 +33,9 @@ pub(super) fn divide(total: u64, is_rate: bool, claims: &[Claim]) -> Vec<u64> {
 /// Among equals, a node that has room comes first, so that the last free units do not move around.
 fn by_demand(claims: &[Claim]) -> Vec<usize> {
     let mut order = Vec::from_iter(0..claims.len());
-    order.sort_by_key(|&at| Reverse((claims[at].wants_more, claims[at].part.saturating_sub(claims[at].used))));
+    bifro_core::sort::by_key(&mut order, |&at| {
+        Reverse((claims[at].wants_more, claims[at].part.saturating_sub(claims[at].used)))
+    });
     order
 }
 
@@ -55,7 +57,7 @@ fn divide_rate(total: u64, claims: &[Claim]) -> Vec<u64> {
         false => used.saturating_add(used / 8).max(total / IDLE_RATE_PARTS / nodes),
     };
     let (mut order, mut parts, mut left) = (Vec::from_iter(0..claims.len()), vec![0; claims.len()], total);
-    order.sort_by_key(|&at| need(claims[at]));
+    bifro_core::sort::by_key(&mut order, |&at| need(claims[at]));
     for (at, waiting) in order.into_iter().zip((1..=nodes).rev()) {
         parts[at] = need(claims[at]).min(left / waiting);
         left -= parts[at];

@@ -89,6 +89,6 @@ fn measure_syncs(dir: &Path) -> io::Result<(Duration, Duration)> {
         file.sync_data()?;
         times.push(start.elapsed());
     }
-    times.sort_unstable();
+    bifro_core::sort::ascending(&mut times);
     Ok((times[times.len() / 2], times[times.len() - 1]))
 }

@@ -172,7 +172,7 @@ pub(super) fn merge(listeners: &mut Vec<Listener<'_>>, report: &mut Report) -> R
 fn merge_files(listeners: &mut Vec<Listener<'_>>, report: &mut Report) -> AccessFiles {
     let (mut passwords, mut anonymous_acl, mut user_acl) = (None, None, None);
     // A locked listener must not displace one that works.
-    listeners.sort_by_key(|listener| listener.access.is_locked());
+    bifro_core::sort::by_key(listeners, |listener| listener.access.is_locked());
     listeners.retain(|Listener { access, at, .. }| {
         let users = access.passwords.clone().or_else(|| access.is_locked().then(Passwords::new));
         let for_anonymous = access.acl.as_ref().filter(|_| access.anonymous);

@@ -141,7 +141,7 @@ impl Acl {
             }
         }
         for rules in acl.users.values_mut().chain([&mut acl.patterns]) {
-            rules.sort_by_key(Rule::rank);
+            bifro_core::sort::by_key(rules, Rule::rank);
         }
         Ok(acl)
     }

@@ -187,7 +187,7 @@ fn endpoint(section: &Section, at: &Location) -> Result<Option<Endpoint>, LoadEr
             let resolved = (host, port).to_socket_addrs().into_iter().flatten();
             let ipv6 = ipv6 && (has_ipv6() || host.contains(':'));
             let mut addresses: Vec<_> = resolved.filter(|found| if found.is_ipv4() { ipv4 } else { ipv6 }).collect();
-            addresses.sort_unstable();
+            bifro_core::sort::ascending(&mut addresses);
             addresses.dedup();
             match addresses.first() {
                 None => return Err(at.error(format!("{host:?} has no usable address; write an IP address"))),

@@ -41,7 +41,7 @@ fn list(directory: &Path, is_wanted: fn(&str) -> bool) -> Result<Vec<PathBuf>, C
     let entries = fs::read_dir(directory).map_err(CtlError::file(directory, "read it"))?;
     let mut files =
         Vec::from_iter(entries.flatten().map(|it| it.path()).filter(|it| rest_of(it).is_some_and(is_wanted)));
-    files.sort_unstable_by(|one, other| other.cmp(one));
+    bifro_core::sort::by(&mut files, |one, other| other.cmp(one));
     Ok(files)
 }
 

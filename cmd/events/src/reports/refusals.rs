@@ -67,7 +67,7 @@ impl Refusals {
     pub fn newest(&self, limit: usize, is_wanted: &dyn Fn(&Refusal) -> bool) -> Vec<Refusal> {
         let generations = lock(&self.generations);
         let mut found: Vec<_> = generations.iter().flat_map(HashMap::values).filter(|it| is_wanted(it)).collect();
-        found.sort_unstable_by_key(|refusal| std::cmp::Reverse(refusal.at));
+        bifro_core::sort::by_key(&mut found, |refusal| std::cmp::Reverse(refusal.at));
         found.into_iter().take(limit).cloned().collect()
     }
 

@@ -160,7 +160,7 @@ impl Broker {
 
 fn distinct<T: Ord>(items: impl Iterator<Item = T>) -> u64 {
     let mut items: Vec<T> = items.collect();
-    items.sort_unstable();
+    bifro_core::sort::ascending(&mut items);
     items.dedup();
     items.len() as u64
 }

@@ -376,7 +376,7 @@ impl Router {
         let lost = state.open.extract_if(|_, open| open.concerns(range) && !goes_on(open)).collect();
         let mut going_on: Vec<_> =
             state.open.iter().filter(|(_, open)| open.concerns(range)).map(|(&it, _)| it).collect();
-        going_on.sort_unstable();
+        bifro_core::sort::ascending(&mut going_on);
         self.fail_requests(node, lost, UNAVAILABLE, driver);
         going_on.into_iter().for_each(|number| self.range_missed(node, number, range, driver));
     }
@@ -406,7 +406,7 @@ impl Router {
         refusal: ForwardError,
         driver: &mut impl Driver,
     ) {
-        lost.sort_unstable_by_key(|(number, _)| *number);
+        bifro_core::sort::by_key(&mut lost, |(number, _)| *number);
         for (_, open) in lost {
             self.finish_request(node, open, Err(refusal), driver);
         }

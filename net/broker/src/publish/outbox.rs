@@ -176,7 +176,7 @@ impl Router {
         let waits = |&(to, node): &(Destination, Option<NodeIdx>)| {
             node.is_none() && !Mutation::SkipUnledRanges.is_planted() || self.outboxes.has_earlier(to, publish)
         };
-        let nodes: BTreeSet<_> = all.clone().filter(waits).filter_map(|(_, node)| node).collect();
+        let nodes: Vec<_> = all.clone().filter(waits).filter_map(|(_, node)| node).collect();
         let is_behind = |node: NodeIdx| node != NodeIdx::HERE && nodes.contains(&node);
         all.filter(|it| waits(it) || it.1.is_some_and(is_behind)).map(|(to, _)| to).collect()
     }

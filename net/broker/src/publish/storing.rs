@@ -163,7 +163,7 @@ impl Router {
             }
             _ => true,
         });
-        lost.sort_unstable();
+        bifro_core::sort::ascending(&mut lost);
         lost.into_iter().for_each(|(id, range)| self.insertion_missed(id, range, driver));
     }
 }

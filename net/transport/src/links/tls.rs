@@ -143,7 +143,9 @@ pub(super) fn printable(text: &str) -> String {
 /// Prefers AES-128, which costs a quarter less than AES-256. Encryption is a tenth of a forwarded message's cost.
 pub(super) fn provider() -> Arc<CryptoProvider> {
     let mut provider = crate::stage::tls::classical_provider();
-    provider.cipher_suites.sort_by_key(|suite| suite.suite() != CipherSuite::TLS13_AES_128_GCM_SHA256);
+    bifro_core::sort::by_key(&mut provider.cipher_suites, |suite| {
+        suite.suite() != CipherSuite::TLS13_AES_128_GCM_SHA256
+    });
     // rustls would prefer P-384, which is slow and costs a retry.
     provider.kx_groups.retain(|group| group.name() != rustls::NamedGroup::secp384r1);
     Arc::new(provider)

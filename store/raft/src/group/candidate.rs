@@ -5,10 +5,10 @@ use crate::membership::Poll;
 use crate::message::Body;
 use crate::mutation::Mutation;
 use crate::types::Term;
-use alloc::collections::BTreeMap;
 use bifro_core::ids::NodeId;
 use bifro_core::time::Instant;
 use core::time::Duration;
+use litemap::LiteMap;
 
 use super::timers::Timer;
 
@@ -74,7 +74,9 @@ impl Group {
     }
 
     fn start_pre_vote(&mut self) {
-        self.state = State::PreCandidate { votes: BTreeMap::from([(self.identity.node, true)]) };
+        let mut votes = LiteMap::new();
+        votes.insert(self.identity.node, true);
+        self.state = State::PreCandidate { votes };
         self.arm_election();
         self.send_to_voters(&Body::PreVote { last: self.log.last() });
         self.count_votes();
@@ -84,7 +86,7 @@ impl Group {
     pub(super) fn campaign(&mut self, transfer: bool) {
         self.enter_term(self.term().next());
         self.hard_state.vote = Some(self.identity.node);
-        self.state = State::Candidate { votes: BTreeMap::new() };
+        self.state = State::Candidate { votes: LiteMap::new() };
         self.arm_election();
         self.send_to_voters(&Body::Vote { last: self.log.last(), transfer });
     }

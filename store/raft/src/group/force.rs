@@ -11,8 +11,8 @@ use super::{Group, State};
 use crate::error::ForceError;
 use crate::membership::Membership;
 use crate::types::{EntryKind, LogId, Term};
-use alloc::collections::BTreeMap;
 use bifro_core::time::Instant;
+use litemap::LiteMap;
 
 /// How far to jump beyond the highest known term. Candidates among the lost replicas may have reached a few more.
 const TERMS_SKIPPED: u64 = 1_000;
@@ -39,7 +39,7 @@ impl Group {
         self.hard_state.vote = Some(node);
         let id = self.append_own(EntryKind::Membership(Membership::single(node)));
         // The replica wins once its own vote is durable. The vote is written together with the entry.
-        self.state = State::Candidate { votes: BTreeMap::new() };
+        self.state = State::Candidate { votes: LiteMap::new() };
         self.arm_election();
         Ok(id)
     }

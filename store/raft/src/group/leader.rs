@@ -3,15 +3,16 @@
 use super::progress::Progress;
 use crate::message::Round;
 use crate::types::{Index, ReadId};
-use alloc::collections::{BTreeMap, VecDeque};
+use alloc::collections::VecDeque;
 use bifro_core::ids::NodeId;
 use bifro_core::time::Instant;
+use litemap::LiteMap;
 
 /// The state of one leadership, dropped when it ends.
 #[derive(Debug)]
 pub(super) struct Leader {
     /// The replication progress of every other member.
-    pub(super) peers: BTreeMap<NodeId, Progress>,
+    pub(super) peers: LiteMap<NodeId, Progress>,
     /// The first entry of this term. The true commit index is unknown until it is committed.
     pub(super) first: Index,
     /// The current round.
@@ -60,7 +61,7 @@ pub(super) struct Transfer {
 impl Leader {
     pub(super) fn new(now: Instant, first: Index) -> Self {
         Self {
-            peers: BTreeMap::new(),
+            peers: LiteMap::new(),
             first,
             round: Round(0),
             rounds: VecDeque::new(),

@@ -43,7 +43,7 @@ use crate::membership::Membership;
 use crate::message::{Body, Message, Round};
 use crate::types::{Entry, EntryKind, HardState, Index, LogId, ReadId, SnapshotMeta, Term, WriteId};
 use alloc::boxed::Box;
-use alloc::collections::{BTreeMap, VecDeque};
+use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use bifro_core::ids::{NodeId, RangeId};
 use bifro_core::rng::Prng;
@@ -51,6 +51,7 @@ use bifro_core::time::Instant;
 use durable::PendingWrite;
 use fetch::FetchFor;
 use leader::Leader;
+use litemap::LiteMap;
 use members::MemberHistory;
 use output::Outgoing;
 use progress::Progress;
@@ -127,8 +128,8 @@ pub struct Group {
 #[derive(Debug)]
 enum State {
     Follower,
-    PreCandidate { votes: BTreeMap<NodeId, bool> },
-    Candidate { votes: BTreeMap<NodeId, bool> },
+    PreCandidate { votes: LiteMap<NodeId, bool> },
+    Candidate { votes: LiteMap<NodeId, bool> },
     Leader(Box<Leader>),
 }
 

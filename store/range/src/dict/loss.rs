@@ -1,11 +1,11 @@
 //! Decides which owner is older when a lost node returns and both sides have granted the same client id.
 
 use crate::limits::LOSS_REMEMBERED_FOR;
-use alloc::collections::BTreeMap;
 use bifro_core::ids::{ConnRef, NodeIdx};
 use bifro_core::time::Instant;
 use bifro_core::timing::CLIENT_IDS_SYNCED_AFTER;
 use hashbrown::HashMap;
+use litemap::LiteMap;
 
 /// The lost nodes and the age of each owner. The number of losses so far serves as a logical clock.
 ///
@@ -14,7 +14,7 @@ use hashbrown::HashMap;
 #[derive(Debug, Default)]
 pub(super) struct Losses {
     count: u32,
-    nodes: BTreeMap<NodeIdx, Lost>,
+    nodes: LiteMap<NodeIdx, Lost>,
     /// The loss count at which each connection became an owner. Owners from before the first loss are omitted.
     owners: HashMap<ConnRef, u32>,
     forgotten_at: Option<Instant>,

@@ -281,7 +281,7 @@ impl Inbox {
         let in_memory = self.queue.iter_from(from).filter(|(_, queued)| !queued.held).take(limit + 1);
         items.extend(in_memory.map(|(_, queued)| queued.resident.message.clone()));
         items.retain(|message| unread.is_none() || message.seq < unread);
-        items.sort_unstable_by_key(|message| message.seq);
+        bifro_core::sort::by_key(&mut items, |message| message.seq);
         let mut bytes = 0;
         let fits = |message: &&InboxMessage| {
             let before = bytes;

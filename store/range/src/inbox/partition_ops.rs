@@ -99,7 +99,7 @@ impl InboxTable {
     fn filters(&self, slot: Slot) -> Vec<String> {
         let subscriptions = self.inboxes.occupant(slot).into_iter().flat_map(|inbox| inbox.subscriptions.iter());
         let mut filters: Vec<_> = subscriptions.map(|(_, subscription)| subscription.full.to_string()).collect();
-        filters.sort_unstable();
+        bifro_core::sort::ascending(&mut filters);
         filters
     }
 

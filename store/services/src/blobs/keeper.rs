@@ -264,7 +264,7 @@ impl Keeper {
     fn trim(&mut self, cx: &Context, now: Instant) {
         let unused = self.entries.iter().filter(|(_, entry)| !entry.is_in_use());
         let mut unused = Vec::from_iter(unused.map(|(id, entry)| (entry.used_at, *id)));
-        unused.sort_unstable();
+        bifro_core::sort::ascending(&mut unused);
         let mut kept = 0;
         for (used_at, id) in unused.into_iter().rev() {
             let with_this = kept + u64::from(id.bytes).max(CACHED_BYTES_MIN);

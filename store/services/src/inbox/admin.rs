@@ -15,7 +15,7 @@ use bifro_range::inbox::{Fetched, InboxEffect, queued_keys};
 use bifro_range::limits::INBOX_FETCH_BYTES_MAX;
 use bifro_range::record::RecordError;
 use bifro_store::host::Read;
-use std::collections::BTreeMap;
+use litemap::LiteMap;
 use std::ops::Range;
 
 /// Marks the operator in a [`Caller`]. No shard counts that many leaders.
@@ -36,7 +36,7 @@ enum Awaited {
 /// The commands that have no answer yet.
 #[derive(Debug, Default)]
 pub(super) struct Commands {
-    open: BTreeMap<u32, (RangeIdx, Awaited, Reply<SessionOutcome>)>,
+    open: LiteMap<u32, (RangeIdx, Awaited, Reply<SessionOutcome>)>,
     last: u32,
 }
 

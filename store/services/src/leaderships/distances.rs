@@ -88,7 +88,7 @@ impl Distances {
     fn majority_ms(&self, node: NodeId, voters: &[NodeId]) -> Option<u32> {
         let to_voters = self.reports.get(&node)?.0.iter().filter(|(other, _)| voters.contains(&NodeId(*other)));
         let mut times = Vec::from_iter(to_voters.map(|&(_, ms)| u32::from(ms)).chain([0]));
-        times.sort_unstable();
+        bifro_core::sort::ascending(&mut times);
         times.get(voters.len() / 2).copied()
     }
 }

@@ -137,7 +137,7 @@ impl Lifecycle {
             *stage = Stage::Loaded { term, loader };
             self.loaded.insert(range);
             let mut tenants: Vec<_> = tenants.into_values().collect();
-            tenants.sort_unstable_by_key(|tenant| tenant.idx.0);
+            bifro_core::sort::by_key(&mut tenants, |tenant| tenant.idx.0);
             for tenant in tenants {
                 cx.out.complete(Completion::TenantFound { name: tenant.name.clone() });
             }

@@ -36,7 +36,7 @@ pub(super) fn hosts(nodes: &Nodes, current: &Membership) -> Vec<NodeId> {
 pub(super) fn wanted(range: RangeId, hosts: &[NodeId], spread: &Spread) -> Vec<NodeId> {
     let weight = |node: &NodeId| keyed_hash(range.0, &[&node.0.to_le_bytes()]);
     let mut ranked: Vec<NodeId> = hosts.to_vec();
-    ranked.sort_unstable_by_key(|node| (std::cmp::Reverse(weight(node)), *node));
+    bifro_core::sort::by_key(&mut ranked, |node| (std::cmp::Reverse(weight(node)), *node));
     let mut wanted = spread.fill(Vec::new(), ranked, spread.replicas);
     // Four voters in three zones lose their majority with one zone, and three do not.
     if wanted.len() == 4 && !spread.survives_a_zone(&wanted) && spread.survives_a_zone(&wanted[..3]) {
@@ -70,9 +70,9 @@ pub(super) fn attainable(
     let is_new = |node: &NodeId| !current.is_voter(*node) && (lives(*node) || current.contains(*node));
     let mut newcomers: Vec<NodeId> = wanted.iter().copied().filter(is_new).collect();
     let mut voters: Vec<NodeId> = current.voters.iter().copied().filter(|node| hosts.contains(node)).collect();
-    voters.sort_by_key(|node| (!lives(*node), !wanted.contains(node), *node));
+    bifro_core::sort::by_key(&mut voters, |node| (!lives(*node), !wanted.contains(node), *node));
     if !spread.zones.is_empty() {
-        newcomers.sort_by_key(|node| (!lives(*node), !current.contains(*node)));
+        bifro_core::sort::by_key(&mut newcomers, |node| (!lives(*node), !current.contains(*node)));
         newcomers.truncate(wanted.len().saturating_sub(voters.len()).max(1));
     }
     let chosen = spread.fill(newcomers, voters.clone(), wanted.len());
@@ -87,7 +87,7 @@ pub(super) fn attainable(
 /// Then the usual numbers of shards all get an even share. Release 0.4 keeps the order of [`wanted`].
 pub(super) fn leader_order(range: RangeId, mut wanted: Vec<NodeId>, level: FeatureLevel) -> Vec<NodeId> {
     if let Some((_, RangeIdx(nth))) = range.parts().filter(|_| level >= FeatureLevel::V0_5 && !wanted.is_empty()) {
-        wanted.sort_unstable();
+        bifro_core::sort::ascending(&mut wanted);
         let turn = usize::from(nth + nth / 48) % wanted.len();
         wanted.rotate_left(turn);
     }

@@ -11,7 +11,6 @@ use bifro_core::ids::{RangeIdx, ShardId, TenantIdx};
 use bifro_core::roles::Roles;
 use bifro_range::retain::Digests;
 use litemap::LiteMap;
-use std::collections::BTreeMap;
 
 #[derive(Debug)]
 struct OpenStep {
@@ -73,7 +72,7 @@ pub(super) fn compare_digests(cx: &mut Context, peer: Peer, theirs: u16, digests
 /// Passes a peer's offers to the ranges of their topics.
 pub(super) fn compare_offers(cx: &mut Context, peer: Peer, tenant: TenantIdx, offers: Vec<Offer>) {
     let Some(tenant) = cx.tenants.get(tenant).filter(|_| cx.links.has_role(Roles::RETAIN)) else { return };
-    let mut by_range: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    let mut by_range: LiteMap<_, Vec<_>> = LiteMap::new();
     for offer in offers {
         let version = offer.version();
         by_range.entry(cx.layout.range_of(tenant, &offer.topic)).or_default().push((offer.topic, version));

@@ -171,7 +171,7 @@ impl<'t> Translation<'t> {
         let (mut sequence, mut seen) = (Vec::new(), HashSet::new());
         for list in lists {
             let mut links: Vec<_> = list.iter().filter(|link| seen.insert(&link.name)).collect();
-            links.sort_by_key(|link| (Reverse(link.priority()), &link.name));
+            bifro_core::sort::by_key(&mut links, |link| (Reverse(link.priority()), &link.name));
             sequence.extend(links.iter().map(|link| &*link.name).filter(|name| self.roles.contains_key(name)));
         }
         sequence
@@ -207,7 +207,7 @@ impl<'t> Translation<'t> {
             // The table needs a hash. Nobody can find a password whose SHA-512 is zero.
             format!("$6${}${}", "A".repeat(16), "A".repeat(86))
         });
-        groups.sort_by_key(|(member, group)| (Reverse(member.priority()), &group.groupname.text));
+        bifro_core::sort::by_key(&mut groups, |(member, group)| (Reverse(member.priority()), &group.groupname.text));
         let sequence = self.sequence([&client.roles].into_iter().chain(groups.iter().map(|(_, group)| &group.roles)));
         let (mut disabled, mut roles) = (client.disabled, String::new());
         match &client.clientid {

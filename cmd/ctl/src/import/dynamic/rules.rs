@@ -105,7 +105,7 @@ impl RoleAcls {
         let mut lists = Self { send: Vec::new(), receive: Vec::new(), subscribe: Vec::new(), forbids_wildcards, at };
         let mut acls: Vec<_> = role.acls.iter().map(|acl| (acl.acltype.to_ascii_lowercase(), acl)).collect();
         // Literals come before patterns, whatever their priority.
-        acls.sort_by_key(|(kind, acl)| (kind != "subscribeliteral", Reverse(acl.priority)));
+        bifro_core::sort::by_key(&mut acls, |(kind, acl)| (kind != "subscribeliteral", Reverse(acl.priority)));
         for (kind, acl) in acls {
             lists.add(&kind, acl, source.at(&acl.topic), placeholders, report)?;
         }

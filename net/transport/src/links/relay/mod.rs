@@ -84,7 +84,7 @@ impl Ways {
     /// Names the live peers.
     pub fn set_nodes(&mut self, nodes: &[Node]) {
         self.nodes = nodes.iter().copied().filter(|node| node.shards > 0).collect();
-        self.nodes.sort_unstable_by_key(|node| node.nonce);
+        bifro_core::sort::by_key(&mut self.nodes, |node| node.nonce);
         let lives = |place: &Place| nodes.iter().any(|node| node.nonce == place.nonce);
         let ended = self.ways.extract_if(.., |peer, way| !lives(peer) || !way.relay.iter().all(lives));
         self.effects.extend(ended.filter(|(peer, _)| lives(peer)).map(|(peer, _)| Effect::Changed(peer)));

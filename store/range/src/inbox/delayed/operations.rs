@@ -60,7 +60,7 @@ impl Schedule {
             }
             DelayedOp::Restore(all) => {
                 all.iter_mut().for_each(|it| it.id.due = self.clock.time(calendar.moment(it.due_at)));
-                all.sort_by_key(|it| it.id);
+                bifro_core::sort::by_key(all, |it| it.id);
                 all.dedup_by_key(|it| it.id);
                 (all.iter().map(|it| Span::only(&self.key(it.id))).collect(), usize::MAX)
             }
