@@ -66,12 +66,20 @@ type PemParser = fn(&[u8]) -> jsonwebtoken::errors::Result<DecodingKey>;
 /// One key.
 struct VerifyingKey {
     id: Option<String>,
-    /// The only algorithm its issuer wants it used with.
+    /// The only algorithm that its curve or its issuer permits.
     algorithm: Option<Algorithm>,
     key: DecodingKey,
 }
 
 impl VerifyingKey {
+    /// # Errors
+    /// Why the key would refuse every token.
+    fn new(id: Option<String>, wanted: Option<Algorithm>, key: DecodingKey) -> Result<Self, &'static str> {
+        let key = Self { id, algorithm: signature::sole_algorithm(&key)?.or(wanted), key };
+        wanted.is_none_or(|wanted| key.supports(wanted)).ok_or("has an alg that does not fit its type or curve")?;
+        Ok(key)
+    }
+
     fn supports(&self, algorithm: Algorithm) -> bool {
         self.key.family() == algorithm.family() && self.algorithm.is_none_or(|only| only == algorithm)
     }
@@ -132,7 +140,7 @@ impl KeySet {
         if secret.is_ascii() && (secret.trim_ascii() != secret || secret.contains(&b'\n')) {
             tracing::warn!("{}:1: blanks at its ends and further lines count as part of the secret", path.display());
         }
-        DecodingKey::from_secret(&secret).map(Self::of).map_err(|error| LoadError::content(path, error.to_string()))
+        Self::of(path, DecodingKey::from_secret(&secret).map_err(|error| LoadError::content(path, error.to_string()))?)
     }
 
     /// One public key in PEM.
@@ -142,8 +150,11 @@ impl KeySet {
             return Err(LoadError::content(path, "holds a private key; give the broker the public key only"));
         }
         let parsers: [PemParser; 3] = [DecodingKey::from_rsa_pem, DecodingKey::from_ec_pem, DecodingKey::from_ed_pem];
-        let found = parsers.into_iter().find_map(|parse| parse(&pem).ok().map(Self::of));
-        found.ok_or_else(|| LoadError::content(path, "no PEM public key for RSA, P-256, P-384 or Ed25519"))
+        let found = parsers.into_iter().find_map(|parse| parse(&pem).ok());
+        Self::of(
+            path,
+            found.ok_or_else(|| LoadError::content(path, "no PEM public key for RSA, P-256, P-384 or Ed25519"))?,
+        )
     }
 
     /// A key set in a file, which may hold secrets.
@@ -190,8 +201,9 @@ impl KeySet {
         }
     }
 
-    fn of(key: DecodingKey) -> Self {
-        Self { keys: vec![VerifyingKey { id: None, algorithm: None, key }], skipped: String::new() }
+    fn of(path: &Path, key: DecodingKey) -> Result<Self, LoadError> {
+        let key = VerifyingKey::new(None, None, key).map_err(|problem| LoadError::content(path, problem))?;
+        Ok(Self { keys: vec![key], skipped: String::new() })
     }
 
     /// Whether some key can verify `algorithm`.
@@ -277,7 +289,7 @@ fn from_jwk(text: &RawValue, is_private: bool) -> Result<VerifyingKey, &'static 
         _ => DecodingKey::from_jwk(&jwk).ok(),
     };
     let key = key.ok_or("has a value that is too long, or not Base64url")?;
-    Ok(VerifyingKey { id: jwk.common.key_id, algorithm, key })
+    VerifyingKey::new(jwk.common.key_id, algorithm, key)
 }
 
 /// Decodes a number and drops leading zeros. Some issuers write a sign byte (RFC 7518 section 6.3.1.1), padding or
@@ -329,8 +341,9 @@ pub(super) fn looks_like_token(text: &str) -> bool {
 /// [`LoadError::Setting`] for an unknown name, including `none`.
 pub(super) fn parse_algorithms(config: &JwtConfig) -> Result<Vec<Algorithm>, LoadError> {
     let parse = |name: &String| {
-        Algorithm::from_str(name)
-            .map_err(|_| LoadError::setting(config.key("algorithms"), format!("{name:?} is not a known algorithm")))
+        let known = "HS, RS or PS with 256, 384 or 512 (such as RS256), ES256, ES384 or EdDSA";
+        let problem = format!("{name:?} is not a known algorithm; use {known}");
+        Algorithm::from_str(name).map_err(|_| LoadError::setting(config.key("algorithms"), problem))
     };
     config.algorithms.iter().map(parse).collect()
 }

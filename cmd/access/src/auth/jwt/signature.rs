@@ -1,9 +1,41 @@
 //! Checks a token's signature with `ring`. `jsonwebtoken` only reads the keys: to check, it needs a second library of
 //! ciphers, or a provider that is set for the whole process.
 
-use jsonwebtoken::{Algorithm, DecodingKey, DecodingKeyKind};
-use ring::hmac;
+use jsonwebtoken::{Algorithm, AlgorithmFamily, DecodingKey, DecodingKeyKind};
 use ring::signature::{self, RsaParameters, RsaPublicKeyComponents, UnparsedPublicKey};
+use ring::{agreement, hmac};
+use x509_parser::prelude::FromDer;
+use x509_parser::public_key::RSAPublicKey;
+
+/// The only algorithm that an elliptic key verifies. `None` for a key that verifies all of its family.
+///
+/// # Errors
+/// Why the key would refuse every token.
+pub(super) fn sole_algorithm(key: &DecodingKey) -> Result<Option<Algorithm>, &'static str> {
+    let has_size = |modulus: &[u8]| {
+        let bits = 8 * modulus.iter().skip_while(|&&byte| byte == 0).count();
+        (2048..=8192).contains(&bits).ok_or("is an RSA key of the wrong size; use 2048 to 8192 bits").map(|()| None)
+    };
+    match (key.family(), key.kind()) {
+        (_, DecodingKeyKind::RsaModulusExponent { n, .. }) => has_size(n),
+        (AlgorithmFamily::Rsa, DecodingKeyKind::SecretOrDer(der)) => {
+            has_size(RSAPublicKey::from_der(der).map_or(&[], |(_, key)| key.modulus))
+        }
+        (AlgorithmFamily::Ec, DecodingKeyKind::SecretOrDer(point)) => {
+            let curves = [(Algorithm::ES256, &agreement::ECDH_P256), (Algorithm::ES384, &agreement::ECDH_P384)];
+            let found = curves.into_iter().find(|(_, curve)| is_on_curve(point, curve));
+            found.map(|(algorithm, _)| Some(algorithm)).ok_or("is not a key of the curve P-256 or P-384; use one")
+        }
+        _ => Ok(None),
+    }
+}
+
+/// `ring` checks a point only when it uses it, so this tries a key agreement.
+fn is_on_curve(point: &[u8], curve: &'static agreement::Algorithm) -> bool {
+    let own = agreement::EphemeralPrivateKey::generate(curve, &ring::rand::SystemRandom::new());
+    own.and_then(|own| agreement::agree_ephemeral(own, &agreement::UnparsedPublicKey::new(curve, point), |_| ()))
+        .is_ok()
+}
 
 /// Whether `signature` is right for `signed`. The caller has checked that `key` is a key for `algorithm`.
 pub(super) fn is_valid(algorithm: Algorithm, key: &DecodingKey, signed: &[u8], signature: &[u8]) -> bool {

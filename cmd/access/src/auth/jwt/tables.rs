@@ -104,6 +104,8 @@ impl JwtConfig {
         if self.tenant.is_some() && self.tenant_claim.is_some() {
             return Err(LoadError::setting(self.key("tenant"), "excludes `tenant_claim`; remove one of them"));
         }
+        // Loading would find this as well, but could not tell the line.
+        parse_algorithms(self)?;
         required::check_config(self)
     }
 
@@ -117,10 +119,10 @@ impl JwtConfig {
                 "missing: tokens find this table by their `iss`, so write issuer = [\"what they have there\"]";
             return Err(LoadError::setting(self.key("issuer"), problem));
         }
-        // Loading would find these two as well, but could not tell the line, which matters among many tables.
+        // Loading would find this as well, but could not tell the line, which matters among many tables.
         if let Some(url) = &self.jwks_url {
             discovery::web_url(url).map_err(|problem| LoadError::setting(self.key("jwks_url"), problem))?;
         }
-        parse_algorithms(self).map(drop)
+        Ok(())
     }
 }
