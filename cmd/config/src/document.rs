@@ -187,11 +187,12 @@ impl<'t> Document<'t> {
             // The parser's message includes the value, which may be a secret.
             let is_mistyped = error.message().starts_with("invalid type");
             let problem = match key.rsplit('.').next() {
-                _ if key.contains(".headers") => "write headers = { Name = \"value\" }",
-                Some("password" | "secret") if is_mistyped => "write the value in quotes",
-                _ => error.message(),
+                _ if key.contains(".headers") => "write headers = { Name = \"value\" }".to_owned(),
+                Some("password" | "secret") if is_mistyped => "write the value in quotes".to_owned(),
+                _ if is_mistyped => [error.message(), remedy_for_type(error.message())].concat(),
+                _ => error.message().to_owned(),
             };
-            self.error_at(&span, key, problem.to_owned()).into()
+            self.error_at(&span, key, problem).into()
         })
     }
 
@@ -206,6 +207,17 @@ impl<'t> Document<'t> {
                 .min()
         };
         self.entries.iter().filter(|entry| innermost(entry).is_some()).min_by_key(|entry| innermost(entry))
+    }
+}
+
+/// The parser names the types of Rust.
+fn remedy_for_type(message: &str) -> &'static str {
+    match message.rsplit(", expected ").next().unwrap_or_default() {
+        "a sequence" if message.starts_with("invalid type: map") => "; write the table's name in two brackets: [[…]]",
+        "a sequence" => "; write a list in brackets, even for one value",
+        "a boolean" => "; write true or false, without quotes",
+        "u8" | "u16" | "u32" | "u64" | "usize" => "; write a whole number, without quotes",
+        _ => "",
     }
 }
 

@@ -190,6 +190,15 @@ fn an_empty_file_is_the_default() {
 }
 
 #[test]
+fn a_value_of_the_wrong_type_gets_a_remedy() {
+    assert_refused("[listener]\nprotocol = 'tcp'", "; write the table's name in two brackets");
+    assert_refused("[[listener]]\nprotocol = 'tcp'\nauth = 'jwt'", "; write a list in brackets");
+    assert_refused("[node]\npin = 'yes'", "; write true or false");
+    assert_refused("[node]\ncores = '2'", "; write a whole number, without quotes");
+    assert_refused("[auth.jwt]\njwks_file = 'k'\nalgorithms = ['ES512']", ":3: auth.jwt.algorithms: \"ES512\" is not");
+}
+
+#[test]
 fn mistakes_are_told_with_line_and_key() {
     assert_refused("[node]\ncores = 2\ncoers = 3", "built-in defaults:3: node.coers: unknown field `coers`");
     assert_refused(
