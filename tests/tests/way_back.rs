@@ -87,11 +87,14 @@ fn an_upgrade_is_finished_only_when_all_nodes_run_this_release() {
     let Some(previous) = released() else { return };
     let mut nodes = three(&previous);
     publish(&nodes[0], 0..20, |n| format!("r/{n:03}"), true);
-    for (said, format) in [("runs an older release", 2.0), ("runs an older release", 2.0), ("finish-upgrade", 3.0)] {
+    for (said, times, format) in
+        [("an older release", 2, 2.0), ("an older release", 1, 2.0), ("finish-upgrade", 1, 3.0)]
+    {
         let node = nodes.remove(0).stop().restart();
         nodes.push(node);
         until_served(&nodes);
-        until_upgrade_says(&nodes[2], said);
+        Api::of(&nodes[2])
+            .until("GET /ranges", &json!({}), |page| page["upgrade"].to_string().matches(said).count() == times);
         // Release 0.4 takes all nodes for its own.
         for node in [&nodes[2], &nodes[0]] {
             let is_finished = cluster(node, &["finish-upgrade"]).0;

@@ -233,7 +233,9 @@ pub struct Moving {
 impl fmt::Display for Moving {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { replicas, bytes, left_s } = self;
-        write!(f, "{replicas} new replicas are being made: {} MiB, about {left_s} s left", bytes.div_ceil(1 << 20))
+        write!(f, "{replicas} new replicas are being made: {} MiB", bytes.div_ceil(1 << 20))?;
+        // Without data, the time depends on the changes of members and leaders, which are not estimated.
+        if *left_s > 0 { write!(f, ", about {left_s} s left") } else { Ok(()) }
     }
 }
 

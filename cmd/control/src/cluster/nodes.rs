@@ -144,7 +144,7 @@ pub async fn remove(state: &AdminState, node: &str) -> Result<String, Problem> {
         let ranges: Vec<_> = state.unled().iter().map(ToString::to_string).collect();
         return Err(Problem::conflict(format!(
             "{id} may be needed: {} have no live majority, so their replicas cannot be copied to other nodes. \
-             Start {id} or the other nodes that have them. If their disks are lost for good, run \
+             Start {id} or the other nodes that have them. If their disks are permanently lost, run \
              `bifroctl node remove {id} --lost` for each node, then `bifroctl range recover --all --accept-loss`",
             ranges.join(", ")
         )));
@@ -168,7 +168,7 @@ pub async fn remove_lost(state: &AdminState, node: &str, is_forced: bool) -> Res
         }
         _ => {}
     }
-    let done = || format!("{id} is removed for good: it can never join again with the data it had");
+    let done = || format!("{id} is removed permanently: it can never join again with the data it had");
     handle.remove(id, true).await.then(done).ok_or_else(|| is_back(id))
 }
 

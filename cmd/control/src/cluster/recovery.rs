@@ -120,7 +120,7 @@ fn plan(
 fn advice(expected: &BTreeSet<NodeId>) -> String {
     let commands: Vec<String> = expected.iter().map(|node| format!("`bifroctl node remove {node} --lost`")).collect();
     format!(
-        "{} may return with data that is missing here: start them. If their disks are lost for good, say so first: {}",
+        "{} may return with data that is missing here: start them. If their disks are permanently lost, say so first: {}",
         listed(expected),
         commands.join(", ")
     )

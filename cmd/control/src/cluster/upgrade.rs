@@ -65,16 +65,16 @@ impl Call for RaiseFormat {
     }
 }
 
-/// Names a member that runs 0.4, or that may come back with it.
-pub(crate) fn older_member(control: &Control) -> Option<String> {
+/// Names the members that run 0.4, or that may come back with it.
+pub(crate) fn older_members(control: &Control) -> Option<String> {
     let view = control.state().cluster.view()?;
-    let (id, _) = view.levels().behind().find(|(_, level)| *level < FeatureLevel::V0_5)?;
-    let runs = view.running().any(|node| node.id == id);
-    Some(if runs {
-        format!("{id} runs an older release")
-    } else {
-        format!("{id} is down, and last ran an older release{}", remedy(id))
-    })
+    let describe = |(id, _)| match view.running().any(|node| node.id == id) {
+        true => format!("{id} runs an older release"),
+        false => format!("{id} is down, and last ran an older release{}", remedy(id)),
+    };
+    let levels = view.levels();
+    let older = levels.behind().filter(|(_, level)| *level < FeatureLevel::V0_5);
+    older.map(describe).reduce(|all, one| format!("{all}; {one}"))
 }
 
 /// Names a member that was down when the others raised their format.
@@ -85,11 +85,11 @@ fn unfinished_member(control: &Control) -> Option<String> {
 }
 
 fn remedy(absent: NodeId) -> String {
-    format!(" (if it is gone for good, run `bifroctl node remove {absent} --lost`)")
+    format!(" (if it will never return, run `bifroctl node remove {absent} --lost`)")
 }
 
 fn require_this_release(control: &Control) -> Result<(), Problem> {
-    older_member(control).map_or(Ok(()), |why| Err(too_early(&why)))
+    older_members(control).map_or(Ok(()), |why| Err(too_early(&why)))
 }
 
 fn too_early(why: &str) -> Problem {
@@ -98,7 +98,7 @@ fn too_early(why: &str) -> Problem {
 
 /// What is left of an upgrade, for people.
 pub(super) async fn status(control: &Arc<Control>) -> Option<String> {
-    if let Some(older) = older_member(control) {
+    if let Some(older) = older_members(control) {
         return Some(format!("the upgrade is in progress: {older}"));
     }
     let nodes = Vec::from_iter(control.call_all(ReportFormat {}).await.split().0.flatten());

@@ -4,7 +4,7 @@ use super::Answer;
 use super::queues::{check_author, declare, delete, find, for_key, invalid, missing, named, page};
 use crate::api_keys::Permissions;
 use crate::calls::Call;
-use crate::cluster::upgrade::older_member;
+use crate::cluster::upgrade::older_members;
 use crate::queues::{self, Arrival, QueueKey, Queues, read, status};
 use crate::{Control, replication};
 use bifro_api_types::connectors::{Connector, ConnectorConfig, ConnectorTrial, TrialResult};
@@ -159,7 +159,7 @@ pub(super) fn declared(queues: &Queues, key: &QueueKey) -> Option<ConnectorConfi
 
 /// A node of 0.4 cannot read a declaration with these keys, and would stop filling its queue.
 fn check_members(control: &Control, config: &ConnectorConfig) -> Answer<()> {
-    match older_member(control).filter(|_| config.decode.is_some() || config.keep_old_values.is_some()) {
+    match older_members(control).filter(|_| config.decode.is_some() || config.keep_old_values.is_some()) {
         Some(older) => Err(Problem::conflict(format!("decode and keep_old_values need 0.5 on all nodes, but {older}"))),
         None => Ok(()),
     }

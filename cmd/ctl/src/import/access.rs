@@ -29,8 +29,9 @@ const USER_AS_ID: &str = "clients keep their own id, so a user can connect more 
                           %u; set auth.client_id = \"username\" to refuse other ids";
 const UNVERIFIED: &str = "without a password file mosquitto believes any user name, and here such clients are \
                           anonymous; add a password_file and import again";
-const SUBACK: &str = "imported; here a forbidden will refuses the connection, and a subscription is refused if none \
-                      of its topics is readable (shared: unless one allow covers it); check clients that have these";
+const SUBACK: &str = "imported; here a client is refused if it may not publish its will, and a subscription is \
+                      refused if none of its topics is readable (shared: unless one allow covers it); check clients \
+                      that have these";
 const CONFLICT: &str = "listener left out: its users or ACL differ from another listener's, and a node has one set of \
                         each; give both the same files and import again, or run a second node";
 const NARROWED: &str = "this listener had no ACL and now shares that of another; add rules for its clients to acl.conf";

@@ -23,8 +23,9 @@ const ROLE_BYTES_MAX: usize = 112;
 
 const HEADER: [&str; 4] = ["user", "password_hash", "roles", "disabled"];
 
-const IMPORTED: &str = "dynamic security is imported into users.csv and rules.jsonl; here a forbidden will refuses the \
-                        connection, and subscribeLiteral also allows narrower filters; check clients that have these";
+const IMPORTED: &str = "dynamic security is imported into users.csv and rules.jsonl; here a client is refused if it \
+                        may not publish its will, and subscribeLiteral also allows narrower filters; check clients \
+                        that have these";
 const DURABLE: &str = "store.durability is \"fsync\", because a volatile node forgets its users; sessions and retained \
                        messages are stored too, so give node.data_dir enough room";
 const PARTIAL: &str = "a subscription is accepted if some of its topics are readable, and gets only those; to refuse \
