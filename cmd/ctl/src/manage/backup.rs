@@ -337,7 +337,7 @@ fn check_empty(shell: &mut Shell<'_, '_>, tenant: Option<&str>) -> Done {
         (0, 0, 0) => match first_filled_queue(shell, tenant)? {
             Some(name) => format!("messages in the queue {name:?}, which a restore would add to"),
             None if figures.queued_bytes > 0 && tenant.map_or(Ok(true), |tenant| has_delayed(shell, tenant))? => {
-                "messages that wait for their time or are kept for a replay".to_owned()
+                "delayed messages, or messages that a queue keeps for a replay".to_owned()
             }
             None => return Ok(()),
         },
