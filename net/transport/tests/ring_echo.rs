@@ -6,6 +6,7 @@ mod echo;
 use bifro_transport::cores::{ExecutorsConfig, SHARD_PANIC_EXIT_CODE, spawn_executors};
 use bifro_transport::mesh::{Inlet, InletSender, inlet, mesh};
 use bifro_transport::ring::{Backend, Counters, Ring, RingConfig, listener_tcp, probe};
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::io::{Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::sync::{Arc, Mutex};
@@ -80,6 +81,9 @@ fn echoes(mut client: &TcpStream, message: &[u8]) {
 
 #[test]
 fn two_shards_echo_for_thousands_of_connections_that_come_and_go() {
+    // The usual soft limit is 1,024.
+    let maximum = getrlimit(Resource::Nofile).maximum;
+    setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).expect("the hard limit is allowed");
     Backend::available().iter().copied().for_each(echo_for_thousands);
 }
 
