@@ -84,7 +84,8 @@ fn everything_is_there_after_each_start() {
                     rig.wait(A, gate);
                 }
             }
-            assert_eq!(figure(&rig, "kv_checkpoints") > 0, buffer_bytes < usize::MAX);
+            // Another thread writes the checkpoints, and no gate waits for it.
+            rig.turn_until(|rig| (figure(rig, "kv_checkpoints") > 0) == (buffer_bytes < usize::MAX));
         }
     }
 }
