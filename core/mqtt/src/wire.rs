@@ -37,8 +37,8 @@ pub type Cut = (usize, SharedBytes);
 pub enum SharedBytes {
     /// The payload of this message.
     Payload(Arc<Message>),
-    /// Whole packets.
-    Packets(Arc<[u8]>),
+    /// This part of some packets.
+    Packets(Arc<[u8]>, Range<usize>),
 }
 
 impl SharedBytes {
@@ -46,7 +46,17 @@ impl SharedBytes {
     pub fn as_slice(&self) -> &[u8] {
         match self {
             Self::Payload(message) => message.payload(),
-            Self::Packets(packets) => packets,
+            Self::Packets(packets, part) => &packets[part.clone()],
+        }
+    }
+
+    /// A reference to some of the bytes. `None` for a part of a payload, which counts as a blob only as a whole.
+    fn slice(&self, range: Range<usize>) -> Option<Self> {
+        match self {
+            Self::Payload(message) => (range.len() == message.payload().len()).then(|| self.clone()),
+            Self::Packets(packets, part) => {
+                Some(Self::Packets(Arc::clone(packets), part.start + range.start..part.start + range.end))
+            }
         }
     }
 }
@@ -141,14 +151,14 @@ impl Wire {
             .filter(|(piece, _)| !piece.is_empty())
     }
 
-    /// Appends some bytes of `other`. What is shared there stays shared, if `range` has all of it.
+    /// Appends some bytes of `other`. Shared packets stay shared, and so does a payload that `range` has whole.
     pub fn extend_from(&mut self, other: &Self, range: Range<usize>) {
         let (mut skip, mut left) = (range.start, range.len());
         for (piece, owner) in other.pieces_with_owners() {
             let rest = piece.get(skip..).unwrap_or_default();
             let taken = &rest[..rest.len().min(left)];
-            match owner.filter(|_| taken.len() == piece.len()) {
-                Some(shared) => self.push_shared(shared.clone()),
+            match owner.filter(|_| !taken.is_empty()).and_then(|owner| owner.slice(skip..skip + taken.len())) {
+                Some(shared) => self.push_shared(shared),
                 None => self.bytes.extend_from_slice(taken),
             }
             (skip, left) = (skip.saturating_sub(piece.len()), left - taken.len());

@@ -80,7 +80,7 @@ impl Burst {
         if packets.len() < SHARED_BYTES_MIN {
             wire.bytes.extend_from_slice(packets);
         } else {
-            wire.push_shared(SharedBytes::Packets(Arc::clone(packets)));
+            wire.push_shared(SharedBytes::Packets(Arc::clone(packets), 0..packets.len()));
         }
     }
 

@@ -48,3 +48,17 @@ fn clearing_keeps_nothing_but_the_allocation() {
     assert!(wire.is_empty() && wire.cuts().is_empty());
     assert_eq!((wire.pieces().count(), wire.bytes.capacity()), (0, capacity));
 }
+
+#[test]
+fn no_part_of_shared_packets_is_copied() {
+    let mut wire = Wire::from(b"ab".to_vec());
+    wire.push_shared(SharedBytes::Packets(Arc::from(&b"-ONETWO-"[..]), 1..7));
+    wire.bytes.extend_from_slice(b"cd");
+    let all = b"abONETWOcd";
+    for (start, end) in (0..=all.len()).flat_map(|end| (0..=end).map(move |start| (start, end))) {
+        let mut part = Wire::new();
+        part.extend_from(&wire, start..end);
+        assert_eq!(joined(&part), all[start..end]);
+        assert!(part.bytes.iter().all(u8::is_ascii_lowercase), "{start}..{end}");
+    }
+}

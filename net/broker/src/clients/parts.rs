@@ -186,7 +186,7 @@ mod tests {
                 };
                 written[usize::from(kind > 1)].extend_from_slice(&packet);
                 match kind {
-                    2 => wire.push_shared(SharedBytes::Packets(packet.into())),
+                    2 => wire.push_shared(SharedBytes::Packets(packet[..].into(), 0..packet.len())),
                     _ => wire.bytes.extend(packet),
                 }
                 let limit = match rng.below(12) {
