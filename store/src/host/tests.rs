@@ -216,19 +216,12 @@ fn appends_that_find_no_space_are_kept_and_written_when_there_is_some() {
     let gate = rig.record(A, b"before", Some(b"1"));
     rig.wait(A, gate);
     free.store(0, Ordering::SeqCst);
-    rig.turn_until(|rig| {
-        std::thread::sleep(Duration::from_millis(20));
-        matches!(rig.host.space(), Space::Short) || rig.host.held_bytes() > 1 << 20
-    });
+    rig.turn_until(|rig| rig.host.space() == Space::Short);
     let first = rig.record(A, b"during", Some(b"2"));
     rig.turn();
     let second = rig.record(A, b"during", Some(b"3"));
-    for _ in 0..300 {
-        rig.turn();
-        std::thread::sleep(Duration::from_millis(1));
-    }
+    rig.turn_until(|rig| figure(rig, "wal_refused_appends") > 2);
     assert!(rig.host.applied(A) < first, "nothing was written, so nothing is said to be");
-    assert!(figure(&rig, "wal_refused_appends") > 0);
     free.store(u64::MAX, Ordering::SeqCst);
     rig.wait(A, second);
     assert_eq!(rig.records(A).get(&b"during"[..]), Some(&b"3".to_vec()));
