@@ -258,3 +258,15 @@ pub struct Recovery {
     /// Must be true: what only the lost replicas had is lost.
     pub accept_loss: bool,
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_move_names_its_time_only_if_there_is_an_estimate() {
+        let text = |bytes, left_s| Moving { replicas: 2, bytes, left_s }.to_string();
+        assert_eq!(text(0, 0), "2 new replicas are being made: 0 MiB");
+        assert_eq!(text(1, 5), "2 new replicas are being made: 1 MiB, about 5 s left");
+    }
+}
