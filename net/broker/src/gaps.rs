@@ -124,10 +124,16 @@ impl Gaps {
     }
 
     /// Returns the end of a gap that must be assumed now.
-    fn check_awaited(&mut self, now: Instant, nodes: &Nodes, cluster: &ClusterView<'_>) -> Option<Instant> {
+    fn check_awaited(
+        &mut self,
+        now: Instant,
+        nodes: &Nodes,
+        cluster: &ClusterView<'_>,
+        silent: &[NodeIdx],
+    ) -> Option<Instant> {
         let is_minority_with = |peers: usize| !cluster.are_ranges_known && 2 * (peers + 1) < nodes.members.len();
         // The others declare a node that is cut off dead long before it declares them dead. Only its leases show that.
-        if is_minority_with(nodes.others.len().saturating_sub(cluster.unsynced.len())) {
+        if is_minority_with(nodes.others.len().saturating_sub(silent.len())) {
             cluster.unsynced.iter().for_each(|&node| self.await_report(now, nodes, node).absent_at = Some(now));
         }
         let is_minority = is_minority_with(nodes.others.len());
@@ -216,7 +222,7 @@ impl Broker {
         let services = self.services.peek();
         let cluster = ClusterView { unsynced: services.unsynced(), ..services.cluster() };
         if (!cluster.are_ranges_known || !self.gaps.awaited.is_empty())
-            && let Some(ended_at) = self.gaps.check_awaited(self.now, &self.nodes, &cluster)
+            && let Some(ended_at) = self.gaps.check_awaited(self.now, &self.nodes, &cluster, services.silent())
         {
             self.announce_gap(ended_at);
         }
@@ -261,7 +267,8 @@ mod tests {
     use bifro_core::nodes::{Member, Node};
     use bifro_core::roles::Duties;
 
-    /// Whether node 0 assumes a gap after the last node has gone. Before that, the `silent` nodes granted no leases.
+    /// Whether node 0 assumes a gap after the last node has gone. Before that, the `silent` nodes granted no leases,
+    /// and all were unsynced, as they are while another shard reports that.
     fn assumes_gap(roles: &[Roles], silent: &[u16], knows_ranges_afterwards: bool) -> bool {
         assumes_gap_after(roles, silent, knows_ranges_afterwards, |_| {})
     }
@@ -289,16 +296,17 @@ mod tests {
             leads: &[],
             leads_version: 0,
             transfers: &[],
-            unsynced: &Vec::from_iter(silent.iter().copied().map(NodeIdx)),
+            unsynced: &Vec::from_iter(before.others.iter().map(|node| node.idx)),
             copying: &[],
             inbox_ranges: 1,
         };
         let (mut gaps, now) = (Gaps::default(), Instant::default());
-        assert_eq!(gaps.check_awaited(now, &before, &during), None);
+        let silent = Vec::from_iter(silent.iter().copied().map(NodeIdx));
+        assert_eq!(gaps.check_awaited(now, &before, &during, &silent), None);
         gaps.set_nodes(now, &before, &after, Routed::default(), |_| false);
         let later = ClusterView { are_ranges_known: knows_ranges, unsynced: &[], ..during };
-        assert_eq!(gaps.check_awaited(now + REPORTS_AWAITED_FOR / 2, &after, &later), None);
-        gaps.check_awaited(now + REPORTS_AWAITED_FOR, &after, &later).is_some()
+        assert_eq!(gaps.check_awaited(now + REPORTS_AWAITED_FOR / 2, &after, &later, &[]), None);
+        gaps.check_awaited(now + REPORTS_AWAITED_FOR, &after, &later, &[]).is_some()
     }
 
     #[test]

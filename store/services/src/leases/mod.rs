@@ -99,7 +99,8 @@ pub(crate) struct Leases {
     reports: BTreeMap<Peer, SyncState>,
     cells: CellView,
     unsynced: Vec<NodeIdx>,
-    /// Those of them that publishers wait for.
+    silent: Vec<NodeIdx>,
+    /// The unsynced nodes that publishers wait for.
     awaited: Vec<NodeIdx>,
     /// The others, and until when. See [`Self::pass_over`].
     passed_over: LiteMap<NodeIdx, Instant>,
@@ -119,6 +120,7 @@ impl Leases {
             reports: BTreeMap::new(),
             cells: CellView::new(shard, cells),
             unsynced: Vec::new(),
+            silent: Vec::new(),
             awaited: Vec::new(),
             passed_over: LiteMap::new(),
             copying: Vec::new(),
@@ -135,6 +137,12 @@ impl Leases {
     #[inline]
     pub(crate) fn unsynced(&self) -> &[NodeIdx] {
         &self.unsynced
+    }
+
+    /// The unsynced nodes that are known to lack a lease or a link. While another shard reports the loss of one lease,
+    /// all of its peers are unsynced for a moment, but the others are not silent.
+    pub(crate) fn silent(&self) -> &[NodeIdx] {
+        &self.silent
     }
 
     /// The unsynced nodes that publishers wait for.
@@ -175,12 +183,15 @@ impl Leases {
     pub(crate) fn refresh(&mut self, links: &Links) {
         self.cells.read(self.now);
         self.unsynced.clear();
+        self.silent.clear();
         self.copying.clear();
         for &Node { idx: node, shards, .. } in &links.nodes().others {
             let mut reports =
                 self.reports.range(Peer { node, shard: ShardId(0) }..Peer { node, shard: ShardId(shards) });
-            let valid = reports.clone().filter(|(peer, _)| self.cells.trusts(links.arrives_at(**peer))).count();
-            self.unsynced.extend((valid < shards.into() || !links.is_up(node)).then_some(node));
+            let is_silent = reports.clone().count() < shards.into() || !links.is_up(node);
+            let is_trusted = reports.clone().all(|(peer, _)| self.cells.trusts(links.arrives_at(*peer)));
+            self.silent.extend(is_silent.then_some(node));
+            self.unsynced.extend((is_silent || !is_trusted).then_some(node));
             self.copying.extend(reports.any(|(_, state)| *state == SyncState::Copying).then_some(node));
         }
         self.passed_over.retain(|node, until| {

@@ -15,6 +15,11 @@ impl RangeServices {
         self.leases.unsynced()
     }
 
+    /// Those of them that are known to be out of contact.
+    pub fn silent(&self) -> &[NodeIdx] {
+        self.leases.silent()
+    }
+
     /// The peers that are alive or in their grace.
     pub fn known_nodes(&self) -> impl Iterator<Item = &Node> {
         self.cx.links.nodes().others.iter().chain(self.absences.nodes())

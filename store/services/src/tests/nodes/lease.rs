@@ -67,3 +67,18 @@ fn a_loss_that_is_reported_and_not_yet_received_counts() {
     cluster.run_until_idle();
     assert_eq!(cluster.nodes[1].shards[1].cluster().unsynced, []);
 }
+
+#[test]
+fn the_loss_of_one_lease_makes_no_other_node_silent() {
+    let mut cluster = Cluster::new(5, 3);
+    // Links of both peers arrive at the first shard of node 1. The second shard has not got its report yet.
+    cluster.cut((0, 0, 1));
+    cluster.notice((0, 0, 1));
+    let shard = &mut cluster.nodes[1].shards[1];
+    shard.leases.refresh(&shard.cx.links);
+    assert_eq!((shard.unsynced(), shard.silent()), (&[idx(0), idx(2)][..], &[][..]));
+    cluster.run_until_idle();
+    for shard in &cluster.nodes[1].shards {
+        assert_eq!((shard.unsynced(), shard.silent()), (&[idx(0)][..], &[idx(0)][..]));
+    }
+}
