@@ -16,11 +16,13 @@ impl LinkVersion {
     pub const V0_4: Self = Self(15);
     /// Release 0.5.
     pub const V0_5: Self = Self(16);
+    /// Release 0.6.
+    pub const V0_6: Self = Self(17);
 
     /// The version between two nodes of this release.
-    pub const NEWEST: Self = Self::V0_5;
+    pub const NEWEST: Self = Self::V0_6;
     /// The versions that a link may negotiate, newest first.
-    pub const SPOKEN: &[Self] = &[Self::V0_5, Self::V0_4];
+    pub const SPOKEN: &[Self] = &[Self::V0_6, Self::V0_5, Self::V0_4];
 }
 
 /// What a member can do. A higher level includes all lower ones.
@@ -34,9 +36,13 @@ impl FeatureLevel {
     pub const V0_5: Self = Self(5);
     /// It runs 0.5 and cannot go back, because it has data format 3 or no disk.
     pub const V0_5_FINISHED: Self = Self(6);
+    /// It runs 0.6, and may go back.
+    pub const V0_6: Self = Self(7);
+    /// It runs 0.6, and has the newest data format or no disk.
+    pub const V0_6_FINISHED: Self = Self(8);
 
     /// The highest level of this release.
-    pub const NEWEST: Self = Self::V0_5_FINISHED;
+    pub const NEWEST: Self = Self::V0_6_FINISHED;
 }
 
 /// The feature levels of all members: this node, the running ones, and those that may come back.
@@ -59,7 +65,7 @@ impl Levels {
     /// `is_finished` says that the cluster refuses the previous release.
     pub fn new(members: impl IntoIterator<Item = (NodeId, FeatureLevel)>, is_finished: bool) -> Self {
         let behind: BTreeMap<_, _> = members.into_iter().filter(|(_, level)| *level < FeatureLevel::NEWEST).collect();
-        let highest = if is_finished { FeatureLevel::NEWEST } else { FeatureLevel::V0_5 };
+        let highest = if is_finished { FeatureLevel::NEWEST } else { FeatureLevel::V0_6 };
         Self { lowest: behind.values().copied().fold(highest, Ord::min), behind, is_finished }
     }
 

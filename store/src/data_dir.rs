@@ -107,7 +107,7 @@ impl Format {
 
     /// The level of a node with this directory.
     pub fn level(&self) -> FeatureLevel {
-        if self.number() < FORMAT { FeatureLevel::V0_5 } else { FeatureLevel::V0_5_FINISHED }
+        if self.number() < FORMAT { FeatureLevel::V0_5 } else { FeatureLevel::V0_6_FINISHED }
     }
 
     /// Changes the marker. The number changes only when that is durable. Only tests lower it, for an empty directory.

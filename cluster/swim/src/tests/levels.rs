@@ -8,8 +8,8 @@ use bifro_core::version::FeatureLevel;
 use core::time::Duration;
 
 const OLD: FeatureLevel = FeatureLevel::V0_4;
-const NEW: FeatureLevel = FeatureLevel::V0_5;
-const FINISHED: FeatureLevel = FeatureLevel::V0_5_FINISHED;
+const NEW: FeatureLevel = FeatureLevel::V0_6;
+const FINISHED: FeatureLevel = FeatureLevel::V0_6_FINISHED;
 const SETTLED: Duration = Duration::from_secs(5);
 
 fn describe(node: &mut Swim, level: FeatureLevel) {

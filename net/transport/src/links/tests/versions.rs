@@ -27,7 +27,7 @@ fn a_link_runs_on_the_newest_version_that_both_ends_speak_whoever_calls() {
 #[test]
 fn only_the_versions_of_this_release_and_the_previous_one_are_offered() {
     let offered = Vec::from_iter(LinkVersion::SPOKEN.iter().copied().map(version::alpn));
-    assert_eq!(offered, [b"bifro-links/16", b"bifro-links/15"]);
+    assert_eq!(offered, [b"bifro-links/17", b"bifro-links/16", b"bifro-links/15"]);
 }
 
 #[test]
