@@ -7,6 +7,7 @@ use crate::blob::{Blob, BlobBytes, BlobId};
 use crate::client::{Client, ClientInfo};
 use crate::delayed::{DelayedOp, DelayedOutcome, ServedSchedules};
 use crate::ids::{InboxSeq, NodeId, RangeIdx, ShardId, Slot, TenantIdx};
+use crate::overflow::Bounds;
 use crate::ports::{InboxMessage, PortError, RetainedMessage, SubOptions};
 use crate::queue::{PartitionId, PartitionOp, PartitionOutcome, PartitionReport, QueueSelector};
 use crate::ranges::Placement;
@@ -150,6 +151,21 @@ pub struct SessionReport {
     pub subscriptions: Vec<Subscription>,
 }
 
+/// A persistent session that has reached half of a limit.
+#[derive(Debug)]
+pub struct FillingSession {
+    /// The client that connected last.
+    pub client: Client,
+    /// Messages in its queue.
+    pub queued: usize,
+    /// Their size.
+    pub queued_bytes: u64,
+    /// What it may hold.
+    pub bounds: Bounds,
+    /// It refuses messages, or would refuse the next one.
+    pub is_refusing: bool,
+}
+
 /// Names a persistent session.
 #[derive(Clone, Debug)]
 pub struct SessionKey {
@@ -244,6 +260,8 @@ pub enum StoreCommand {
     Ranges(Reply<ServedRanges>),
     /// Read sessions of a range. The answer is `None` if the range is not served here.
     Sessions(RangeIdx, Scan, Reply<Option<Slice<SessionReport>>>),
+    /// Report sessions that are filling up. Each range names a few at most.
+    Filling(Reply<Vec<FillingSession>>),
     /// Operate on one session.
     Session(SessionKey, SessionOp, Reply<SessionOutcome>),
     /// Report partitions of queues.

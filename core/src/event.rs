@@ -169,8 +169,12 @@ events! {
     PersistentFanoutThrottled = "persistent_fanout_throttled";
     /// A message cost more bytes over persistent sessions than allowed.
     PersistentFanoutBytesThrottled = "persistent_fanout_bytes_throttled";
-    /// An inbox dropped messages because it was full.
+    /// A session is full: it drops messages, or its connection is closed.
     Overflowed = "overflowed";
+    /// A persistent session is full, and begins to refuse messages.
+    SessionFull = "session_full";
+    /// A full session has expired early, because its client has been away for a week.
+    SessionAbandoned = "session_abandoned";
     /// A tenant's quota is used up.
     OutOfTenantResource = "out_of_tenant_resource";
     /// A session was created.
@@ -179,6 +183,12 @@ events! {
     MqttSessionStop = "mqtt_session_stop";
     /// A client publishes to `$delayed/`, which is an ordinary topic here.
     NotDelayed = "not_delayed";
+}
+
+impl EventKind {
+    /// The events of single messages and packets. They come only for a tenant with `debug_mode`.
+    pub const OF_DEBUG_MODE: [Self; 6] =
+        [Self::Pushed, Self::Confirmed, Self::Dropped, Self::PubAcked, Self::PubReced, Self::PingReq];
 }
 
 /// The configuration key that caused an event.

@@ -52,3 +52,14 @@ pub const RETAINED_OVERHEAD_BYTES: u64 = 128;
 
 /// Filters, or client ids, that a shard notes for one absent node. Beyond that, all its clients count as affected.
 pub const MISSED_NAMES_MAX: usize = 32_768;
+
+/// Messages that a session may queue in memory, unless `inbox_messages_max` is set.
+pub const MEMORY_QUEUE_MESSAGES_MAX: u32 = 100_000;
+/// Their bytes, unless `inbox_bytes_max` is set.
+pub const MEMORY_QUEUE_BYTES_MAX: u64 = 64 << 20;
+
+/// The share of the disk that an absent client's session has, however much the other sessions hold. So a device that
+/// sleeps still gets its commands.
+pub const ABSENT_SHARE_BYTES_MIN: u64 = 64 << 10;
+/// The same for a connected client, whose publishers are slowed down long before this size.
+pub const CONNECTED_SHARE_BYTES_MIN: u64 = MEMORY_QUEUE_BYTES_MAX;

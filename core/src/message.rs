@@ -76,6 +76,11 @@ impl<'a> MessageView<'a> {
         }
     }
 
+    /// Whether the broker has accepted it earlier and nobody could send it again, so that no receiver may refuse it.
+    pub const fn is_promised(&self) -> bool {
+        self.is_will || self.was_delayed
+    }
+
     /// The size of the payload, also if it is not loaded.
     #[inline]
     pub fn payload_bytes(&self) -> usize {
@@ -218,6 +223,11 @@ impl Message {
     /// See [`MessageView::is_will`].
     pub const fn is_will(&self) -> bool {
         self.flags & WILL != 0
+    }
+
+    /// See [`MessageView::is_promised`].
+    pub const fn is_promised(&self) -> bool {
+        self.flags & (WILL | DELAYED) != 0
     }
 
     /// See [`MessageView::was_delayed`].

@@ -153,7 +153,10 @@ metric_cells! {
         publish_rate_exceeded: Counter, "Publishes beyond a client's publish rate.";
         clients_slowed: Counter, "Pauses in reading from a client, because its tenant has used up a rate.";
         dropped_qos0_slow: Counter, "QoS 0 messages dropped because the subscriber's connection was over its high-water mark.";
-        dropped_queue_full: Counter, "Messages dropped because a session's queue was full.";
+        dropped_queue_full: Counter, "Messages dropped because a session's queue was full: with QoS 0, or because of inbox_when_full.";
+        dropped_session_ended: Counter, "Queued messages that were deleted because their persistent session has ended.";
+        inbox_refused: Counter, "Times that a full persistent session has refused a message with QoS 1 or 2.";
+        inboxes_abandoned: Counter, "Full persistent sessions that have expired early, because their client was away for a week.";
         dropped_payload_lost: Counter, "Messages not sent because no node has their large payload any more.";
         dropped_taken_over: Counter, "QoS 0 messages that still waited for a full link when the next connection of their publisher took over.";
         dropped_oversize: Counter, "Messages not sent because they exceed the client's Maximum Packet Size.";
@@ -199,7 +202,8 @@ metric_cells! {
         delayed_published: Counter, "Delayed messages that were published because they were due.";
         delayed_refused: Counter, "Delayed messages that were not stored: their delay is invalid, or the quota or the disk has no room.";
         dropped_delayed: Counter, "Delayed messages that were dropped when they were due, for example because the permission had ended. The log has the reason.";
-        dropped_wills: Counter, "Wills that some receiver has missed: it had no room or no leader, or the permission had ended.";
+        dropped_wills: Counter, "Wills that some receiver has missed: it had no leader, or the permission had ended.";
+        dropped_late_wills: Counter, "Retained wills that were dropped, because their topic has got a newer value since their node died.";
         will_check_timeouts: Counter, "Wills that this node has decided on before it could fetch the revocations that it had missed.";
         dropped_presence: Counter, "Presence events that some receiver has missed, because it had no room or no leader.";
         dropped_handed_back: Counter, "Messages that a member of a shared group has left behind, and no other member has taken.";

@@ -22,6 +22,7 @@
 
 use crate::ids::Slot;
 use crate::limits::{BEHIND_MESSAGES_MAX, INBOX_PUSH_WINDOW};
+use crate::overflow::Bounds;
 use crate::settings::TenantSettings;
 use crate::time::Instant;
 use alloc::collections::{BTreeSet, VecDeque};
@@ -37,13 +38,13 @@ const RECEIVERS_PER_STRAGGLER: usize = 20;
 const PROBATION: u64 = 8;
 
 /// Log messages for slow and stalled receivers.
-const SLOW: &str = "it reads messages more slowly than they arrive: they are queued, and its publishers wait for it when half of \
-     inbox_messages_max or inbox_bytes_max is reached";
-const STALLED: &str = "it has kept publishers waiting for stalled_subscriber_ms: they no longer wait for it, and messages are dropped \
-     when its queue is full";
+const SLOW: &str =
+    "it reads messages more slowly than they arrive: they are queued, and its publishers wait when the queue is long";
+const STALLED: &str =
+    "it has kept publishers waiting for stalled_subscriber_ms: they no longer wait, and its queue grows";
 /// Log message for [`Verdict::Silent`].
-pub const SILENT: &str = "it has acknowledged nothing for stalled_subscriber_ms: publishers do not wait for it, and messages are \
-                          dropped when its queue is full";
+pub const SILENT: &str =
+    "it has acknowledged nothing for stalled_subscriber_ms: publishers do not wait for it, and its queue grows";
 
 /// The backlog that a receiver may have before its publishers wait.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -63,10 +64,11 @@ impl Window {
     pub fn of(settings: &TenantSettings) -> Self {
         // A receiver may acknowledge only when its window is full.
         let behind_max = BEHIND_MESSAGES_MAX + settings.push_window() - INBOX_PUSH_WINDOW;
+        let Bounds { messages, bytes, .. } = Bounds::in_memory(settings);
         Self {
-            messages: (settings.inbox_messages_max as usize / 2).min(behind_max),
-            bytes: settings.inbox_bytes_max / 8,
-            for_slow: (settings.inbox_messages_max as usize / 2, settings.inbox_bytes_max / 2),
+            messages: (messages as usize / 2).min(behind_max),
+            bytes: bytes / 8,
+            for_slow: (messages as usize / 2, bytes / 2),
             patience: Duration::from_millis(settings.stalled_subscriber_ms.into()),
         }
     }

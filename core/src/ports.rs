@@ -25,6 +25,7 @@ use crate::message::{Message, QoS};
 use crate::plugin::Authorizer;
 use crate::round::Standing;
 use crate::tenant::TenantName;
+use crate::time::Instant;
 use alloc::boxed::Box;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -91,6 +92,17 @@ pub enum Flush {
     /// Within [`RETAINED_POSTPONED_MAX`](crate::timing::RETAINED_POSTPONED_MAX). The answer says only that lookups
     /// find the message.
     Postponed,
+}
+
+/// A message that sets or clears the retained value of its topic.
+#[derive(Clone, Debug)]
+pub struct RetainWrite {
+    /// The message and its publisher.
+    pub retained: RetainedMessage,
+    /// When it must be on the disk.
+    pub flush: Flush,
+    /// See [`StoredPublish::lost_at`]. If the topic has a newer value, the answer is [`PortError::NotOwner`].
+    pub lost_at: Option<Instant>,
 }
 
 /// A message stream within a link. Order is kept within a lane, but not between lanes.

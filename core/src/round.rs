@@ -2,7 +2,7 @@
 //!
 //! A *round* offers the message to each member in turn, together with a threshold. A member accepts if its [`Standing`]
 //! is at least as good as the threshold. Otherwise it declines and reports its standing. If all decline, the next round
-//! starts at the best member, with that member's standing as the threshold. So a message is dropped only if the queues
+//! starts at the best member, with that member's standing as the threshold. So a message is refused only if the queues
 //! of all members are full. In a large group, the caller must see to that: see [`Round::is_giving_up`]. Each round
 //! relaxes the threshold, so there are at most five. Most messages need a single offer.
 
@@ -22,7 +22,7 @@ pub enum Standing {
     Silent,
     /// It is not connected, and has room in its queue.
     Away,
-    /// It would drop the message: its queue is full, or it may not read the topic.
+    /// It has no use for the message: its queue is full, or it may not read the topic.
     Full,
     /// It has left the group.
     Gone,

@@ -34,6 +34,17 @@ pub enum QuotaScope {
     Cluster,
 }
 
+/// What a full session does with a new message of QoS 1 or 2.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum WhenFull {
+    /// A persistent session makes the publish fail. A clean session is disconnected.
+    #[default]
+    Refuse,
+    /// The message is acknowledged, dropped and counted.
+    DropNewest,
+}
+
 /// A subscription that the server makes for each client that connects. The options are those of SUBSCRIBE.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -180,10 +191,12 @@ pub struct TenantSettings {
     pub keep_alive_min_s: u16,
     /// Longest client identifier, in bytes.
     pub client_id_bytes_max: u16,
-    /// Most messages queued for one session, connected or not.
+    /// Most messages queued for one session, connected or not; 0 = see [`Bounds`](crate::overflow::Bounds).
     pub inbox_messages_max: u32,
-    /// Most bytes queued for one session.
+    /// Most bytes queued for one session; 0 = likewise.
     pub inbox_bytes_max: u64,
+    /// What happens at these limits.
+    pub inbox_when_full: WhenFull,
     /// Publishers of QoS 1 and 2 wait for a connected subscriber that is behind, unless it keeps them waiting for
     /// longer than this, in milliseconds; 0 = they never wait.
     pub stalled_subscriber_ms: u32,
@@ -259,8 +272,9 @@ impl Default for TenantSettings {
             session_expiry_min_s: 0,
             keep_alive_min_s: 0,
             client_id_bytes_max: 65_535,
-            inbox_messages_max: 100_000,
-            inbox_bytes_max: 64 << 20,
+            inbox_messages_max: 0,
+            inbox_bytes_max: 0,
+            inbox_when_full: WhenFull::Refuse,
             stalled_subscriber_ms: 3_000,
             qos0_drop_oldest: true,
             qos0_queue_offline: true,
@@ -299,8 +313,8 @@ pub const TENANT_BOUNDS: &[(&str, i64, i64)] = &[
     ("tenant_defaults.keep_alive_min_s", 0, 65_534),
     // MQTT 3.1.1 obliges a server to take identifiers of 23 bytes.
     ("tenant_defaults.client_id_bytes_max", 23, 65_535),
-    ("tenant_defaults.inbox_messages_max", 1, 10_000_000),
-    ("tenant_defaults.inbox_bytes_max", 1_024, i64::MAX),
+    ("tenant_defaults.inbox_messages_max", 0, U32_MAX),
+    ("tenant_defaults.inbox_bytes_max", 0, i64::MAX),
     ("tenant_defaults.stalled_subscriber_ms", 0, 3_600_000),
     ("tenant_defaults.retained_matches_max", 0, U32_MAX),
     ("tenant_defaults.retained_match_bytes_max", 0, i64::MAX),

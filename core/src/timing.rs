@@ -27,6 +27,14 @@ pub const PAUSE_MIN: Duration = Duration::from_millis(500);
 /// When the monotonic clock has missed this much time, all leases are given up.
 pub const HIDDEN_PAUSE_MIN: Duration = Duration::from_millis(50);
 
+/// A full session expires early if its client has been away for this long. Otherwise a forgotten session would make
+/// publishes fail until its expiry.
+pub const ABANDONED_AFTER: Duration = Duration::from_secs(7 * 24 * 3600);
+
+/// How long an MQTT 3 client stays connected without an answer, if it has resent a publish and a receiver is still
+/// full. Each new connection would cost a handshake and a will, and would give the other receivers one more copy.
+pub const RESENT_REFUSAL_WAIT_MAX: Duration = Duration::from_secs(300);
+
 /// After a pause of more than [`ROUTE_LEASE`], what a shard reads for this long may have been sent during the pause.
 pub const STALE_INPUT_READ_WITHIN: Duration = Duration::from_secs(1);
 

@@ -18,6 +18,8 @@ pub struct StoredPublish {
     pub is_durable: bool,
     /// An earlier leader or process may have sent it.
     pub is_repeated: bool,
+    /// For the will of a connection that was lost with its node: when that node was last heard.
+    pub lost_at: Option<Instant>,
 }
 
 /// What a range has to publish.

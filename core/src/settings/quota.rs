@@ -163,6 +163,10 @@ pub struct Quota {
     kept_bytes: AtomicU64,
     /// The part of the queued bytes that are delayed messages.
     delayed_bytes: AtomicU64,
+    /// See [`Quota::session_share`]. It is stored as the distance to `u64::MAX`, so that the default is unlimited.
+    session_share_below_max: AtomicU64,
+    /// See [`Quota::has_full_receiver`].
+    has_full_receiver: AtomicBool,
     /// See [`Quota::match_steps`].
     match_steps: AtomicU32,
     /// See [`Quota::logins`].
@@ -208,6 +212,33 @@ impl Quota {
     /// Sets that.
     pub fn set_suspended(&self, is_suspended: bool) {
         self.is_suspended.store(is_suspended, Relaxed);
+    }
+
+    /// The bytes of the disk that each persistent session may use. Unlimited until the disks have been measured.
+    #[inline]
+    pub fn session_share(&self) -> u64 {
+        u64::MAX - self.session_share_below_max.load(Relaxed)
+    }
+
+    /// Sets that.
+    pub fn set_session_share(&self, bytes: u64) {
+        self.session_share_below_max.store(u64::MAX - bytes, Relaxed);
+    }
+
+    /// Whether a session or a queue of the tenant was refusing messages a moment ago, on any node.
+    pub fn has_full_receiver(&self) -> bool {
+        self.has_full_receiver.load(Relaxed)
+    }
+
+    /// Sets that.
+    pub fn set_full_receiver(&self, has_one: bool) {
+        self.has_full_receiver.store(has_one, Relaxed);
+    }
+
+    /// Whether the sessions and queues hold twice their limit. Only wills can bring that about, because nothing refuses
+    /// them once their client is connected.
+    pub fn is_space_far_overdrawn(&self) -> bool {
+        self.of(QUEUED).enforced_limit().is_some_and(|limit| self.used(QUEUED) / 2 > limit)
     }
 
     /// Whether it has a limit that [`Self::waive_storage`] lifts.

@@ -16,7 +16,7 @@ use bifro_core::client::{Client, Version};
 use bifro_core::event::{Event as Report, EventKind};
 use bifro_core::ids::{NodeIdx, ReqId, ShardId, Slot, TenantIdx};
 use bifro_core::message::{Message, MessageView};
-use bifro_core::ports::{ClusterView, InternalState, Matches, RetainedMessage, StoredPublish};
+use bifro_core::ports::{ClusterView, InternalState, Matches, RetainWrite, RetainedMessage, StoredPublish};
 use bifro_core::round::Standing;
 use bifro_core::tenant::TenantCtx;
 use bifro_core::time::Instant;
@@ -120,9 +120,9 @@ impl ShardDriver<'_> {
             ServiceRequest::LoadBlob { message, from } => services.load_blob(now, req, message, Some(from), false),
             ServiceRequest::VacateInternal(internal) => services.vacate_internal(now, internal),
             ServiceRequest::PauseInternal(internal) => services.pause_internal(internal),
-            ServiceRequest::Retain { tenant, client, message, flush } => {
+            ServiceRequest::Retain { tenant, client, message, flush, lost_at } => {
                 let retained = RetainedMessage { message: message.clone(), publisher: client.clone() };
-                services.set_with(now, req, self.clients.tenants.ctx(tenant), retained, flush);
+                services.set_with(now, req, self.clients.tenants.ctx(tenant), RetainWrite { retained, flush, lost_at });
             }
             ServiceRequest::Insert { tenant, inboxes, message, origin } => {
                 services.insert(now, req, tenant, inboxes, message, origin);
@@ -227,6 +227,11 @@ impl Driver for ShardDriver<'_> {
 
     fn answers_next(&self, conn: Slot, token: PublishToken) -> bool {
         self.clients.conns.get(conn).is_some_and(|conn| conn.session.answers_next(token))
+    }
+
+    fn would_be_refused_again(&self, conn: Slot, token: PublishToken) -> bool {
+        let session = self.clients.conns.get(conn).map(|conn| &conn.session);
+        session.is_some_and(|it| it.is_resent(token) && self.tenant(it.tenant()).quota.has_full_receiver())
     }
 
     fn qos2_publish(&self, conn: Slot, token: PublishToken) -> Option<Qos2Publish> {

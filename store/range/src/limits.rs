@@ -55,6 +55,10 @@ pub const RETAINED_EXPIRED_PER_CALL_MAX: usize = 1_024;
 /// wake-ups. Reads are exact, because they skip expired messages.
 pub const RETAINED_EXPIRY_GRAIN: Duration = Duration::from_secs(1);
 
+/// A late will gets a version from before the death of its node. So a newer value wins even if it is still on its way
+/// here. The leaders see that death at different times, and one will must not count as a newer value for another.
+pub const LATE_WILL_BACKDATED_BY: Duration = Duration::from_secs(3);
+
 /// Bytes a queued message costs beyond the message itself, which it may share with other inboxes: its entry in the
 /// queue.
 pub const QUEUED_OVERHEAD_BYTES: u64 = 128;
@@ -79,6 +83,12 @@ pub const OFFLINE_QOS0_BUDGET_PARTS: u64 = 3;
 
 /// The smallest [allowance](crate::inbox::Allowance) of a session. It holds a first page of small messages.
 pub const INBOX_ALLOWANCE_BYTES_MIN: u64 = if cfg!(test) { 500 } else { 8 << 10 };
+
+/// Sessions of one range that are reported as filling up. Further ones are reported when these have ended or shrunk.
+pub const FILLING_LISTED_MAX: usize = 16;
+
+/// A session stops refusing when it has room for its backlog divided by this.
+pub const REFUSING_HEADROOM_PARTS: u8 = 16;
 
 /// Paged-out messages read by one fetch.
 pub const INBOX_FETCH_MESSAGES_MAX: usize = if cfg!(test) { 3 } else { 2 * INBOX_PUSH_WINDOW };

@@ -46,6 +46,8 @@ pub(crate) struct Links {
     incoming: BTreeSet<Peer>,
     /// Since when each live node is known. Its earlier processes had ended by then.
     met_at: LiteMap<NodeIdx, Instant>,
+    /// When each node has last asked for a lease. It stays after the node has died.
+    heard_at: LiteMap<NodeIdx, Instant>,
     /// When each link that is down lapses. Until then the other end may still use what it got over the link.
     lapses: BTreeMap<NodeIdx, Instant>,
     /// The number of each peer's latest link to this shard.
@@ -65,6 +67,7 @@ impl Links {
             outgoing: LiteMap::new(),
             incoming: BTreeSet::new(),
             met_at: LiteMap::new(),
+            heard_at: LiteMap::new(),
             lapses: BTreeMap::new(),
             generations: LiteMap::new(),
             last_generation: 0,
@@ -120,6 +123,14 @@ impl Links {
         self.met_at.remove(&node);
         self.lapses.remove(&node);
         self.generations.retain(|peer, _| peer.node != node);
+    }
+
+    pub(crate) fn hear(&mut self, now: Instant, node: NodeIdx) {
+        self.heard_at.insert(node, now);
+    }
+
+    pub(crate) fn heard_at(&self, node: NodeIdx) -> Option<Instant> {
+        self.heard_at.get(&node).copied()
     }
 
     pub(crate) fn met_at(&self, node: NodeIdx) -> Option<Instant> {

@@ -111,6 +111,7 @@ fn script(name: &str) -> Option<services::Script> {
         "IgnoreHeldJobs" | "LeaveKeysFree" => Some(services::Script::WorkersInMaintenance),
         "SettleSuspects" => Some(services::Script::Workers),
         "SendWhenRead" | "DelayWithoutNote" | "SkipBegun" => Some(services::Script::Delays),
+        "DropWhenFull" | "NoteRefusedMessage" => Some(services::Script::FullSessions),
         _ => None,
     }
 }
@@ -155,16 +156,17 @@ const fn finder(mutation: QueueMutation) -> (&'static str, u64) {
         QueueMutation::SendWhenRead => ("comes early", 0),
         QueueMutation::DelayWithoutNote => ("a second time", 0),
         QueueMutation::SkipBegun => ("was acknowledged, and never came", 0),
+        QueueMutation::DropWhenFull | QueueMutation::NoteRefusedMessage => ("a session lacks a message", 0),
     }
 }
 
 #[test]
-fn every_mistake_planted_in_queues_and_schedules_is_found_by_its_invariant() {
+fn every_mistake_planted_in_inboxes_queues_and_schedules_is_found_by_its_invariant() {
     let is_missed = |&mutation: &QueueMutation| {
         let (words, known) = finder(mutation);
         let (bound, queue_mutation) = (services::Bound::of(known), Some(mutation));
         let script = script(&format!("{mutation:?}"));
-        let has_queue = script != Some(services::Script::Delays);
+        let has_queue = !matches!(script, Some(services::Script::Delays | services::Script::FullSessions));
         let options = services::Options { has_queue, queue_mutation, script, ..services::Options::new(3, 1) };
         let seeds = std::iter::once(known).chain(0..SERVICES_SEEDS).filter(|&seed| services::Bound::of(seed) == bound);
         let mut failures = seeds.filter_map(|seed| services::simulate(seed, &options).err());

@@ -201,3 +201,8 @@ fn no_side_of_a_cut_acknowledges_past_a_subscription_of_the_other() {
         assert!(run(seeds, &Options { script: Some(script), ..Options::new(3, 1) }).acknowledged > 0);
     }
 }
+
+#[test]
+fn what_is_acknowledged_reaches_sessions_that_were_full() {
+    assert!(run(0..6, &Options { script: Some(Script::FullSessions), ..Options::new(3, 1) }).acknowledged > 0);
+}

@@ -163,3 +163,36 @@ fn no_message_with_qos_0_overtakes_the_will_before_it() {
         }
     }
 }
+
+#[test]
+fn a_retained_will_is_dropped_if_its_topic_has_got_a_newer_value_since_its_node_died() {
+    let mut nodes = replicated_with(3, "connection_grace_s = 8\n");
+    let mut reader = Client::connect(nodes[1].tcp(), Version::V5, "reader");
+    reader.subscribe("status/#", QoS::AtLeastOnce);
+    let device = |node: &Broker, name: &str, id: &str| {
+        let will = Some((format!("status/{name}"), b"offline".to_vec(), QoS::AtLeastOnce, true, Vec::new()));
+        let options = ConnectOptions { will, ..ConnectOptions::new(Version::V311, id) };
+        let mut client = Client::connect_with(node.tcp(), &options).0;
+        client.publish(&format!("status/{name}"), b"online", QoS::AtLeastOnce, true);
+        assert!(matches!(client.recv().packet(), Packet::PubAck(_)));
+        client
+    };
+    let _before = ["back", "gone"].map(|name| device(&nodes[0], name, name));
+    std::thread::sleep(std::time::Duration::from_secs(1));
+    drop(nodes.remove(0).crash());
+    nodes.iter().for_each(|node| _ = wait_for(node, &["alive", "alive", "dead"]));
+    let _after = device(&nodes[0], "back", "another id");
+    let sum = |name| nodes.iter().map(|node| node.metric(name)).sum::<f64>();
+    bifro_tests::until("the late will is dropped", || sum("bifro_dropped_late_wills_total") == 1.0);
+    let values = |client: &mut Client, count| {
+        BTreeSet::from_iter(client.recv_publishes(count).iter().map(|received| match received.packet() {
+            Packet::Publish(publish) => format!("{} {}", publish.topic, publish.payload.escape_ascii()),
+            other => panic!("not a PUBLISH: {other:?}"),
+        }))
+    };
+    let live = values(&mut reader, 4);
+    assert!(live.contains("status/gone offline") && !live.contains("status/back offline"), "{live:?}");
+    reader.expect_silence();
+    reader.subscribe("status/+", QoS::AtLeastOnce);
+    assert_eq!(Vec::from_iter(values(&mut reader, 2)), ["status/back online", "status/gone offline"]);
+}

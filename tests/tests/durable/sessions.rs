@@ -4,9 +4,11 @@ use super::{lasting, payload, persistent};
 use bifro_core::client::Version::{V5, V311};
 use bifro_core::message::QoS::{AtLeastOnce, AtMostOnce, ExactlyOnce};
 use bifro_mqtt::packet::Packet;
+use bifro_mqtt::property::{PropertyId, PropertyWriter};
 use bifro_tests::api::Api;
 use bifro_tests::{Broker, Client, ConnectOptions, Received, until};
 use serde_json::json;
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 fn is_present(connack: &Received) -> bool {
@@ -240,5 +242,29 @@ fn what_an_ended_session_has_not_handed_back_yet_reaches_its_group_after_the_kil
     let mut done = std::collections::BTreeSet::new();
     while done.len() < JOBS {
         done.insert(payload(&heir.recv_publishes(1)[0]));
+    }
+}
+
+#[test]
+fn newer_messages_without_the_retain_flag_hide_no_retained_value_after_a_break() {
+    const TOPICS: usize = 300;
+    let broker = Broker::start(2, "");
+    let mut office = Client::connect(broker.tcp(), V5, "office");
+    let mut publish_all = |text: &str, retain| {
+        (0..TOPICS)
+            .for_each(|n| _ = office.publish(&format!("t/{n}"), format!("{text} {n}").as_bytes(), AtLeastOnce, retain));
+        (0..TOPICS).for_each(|_| assert!(matches!(office.recv().packet(), Packet::PubAck(_))));
+    };
+    publish_all("value", true);
+    let mut slow = persistent(V5, "device");
+    PropertyWriter::new(&mut slow.properties).u16(PropertyId::ReceiveMaximum, 2);
+    let mut device = Client::connect_with(broker.tcp(), &slow).0;
+    device.subscribe("t/#", AtLeastOnce);
+    device.recv_publish();
+    publish_all("event", false);
+    drop(device);
+    let (mut device, mut values) = (Client::connect_with(broker.tcp(), &persistent(V5, "device")).0, BTreeSet::new());
+    while values.len() < TOPICS {
+        values.extend(device.recv_publishes(1).iter().map(payload).filter(|text| text.starts_with("value")));
     }
 }

@@ -137,8 +137,6 @@ fn row_30_zero_where_it_would_divide_or_mean_nothing_is_refused() {
         ("[tenant_defaults]", "send_maximum"),
         ("[tenant_defaults]", "payload_bytes_max"),
         ("[tenant_defaults]", "filters_per_packet_max"),
-        ("[tenant_defaults]", "inbox_messages_max"),
-        ("[tenant_defaults]", "inbox_bytes_max"),
         ("[tenant.acme]", "receive_maximum"),
         ("[auth]", "hash_queue_max"),
     ];
@@ -163,6 +161,7 @@ fn row_30_zero_where_it_means_unlimited_works() {
                  outbound_bytes_per_s_max = 0\nresend_timeout_s = 0\nresend_times_max = 0\ngroup_fanout_max = 0\n\
                  persistent_fanout_max = 0\npersistent_fanout_bytes_max = 0\nsession_expiry_max_s = 0\n\
                  keep_alive_min_s = 0\nretained_matches_max = 0\nretained_match_bytes_max = 0\ntopic_alias_max = 0\n\
+                 inbox_messages_max = 0\ninbox_bytes_max = 0\n\
                  will_bytes_max = 0\nstalled_subscriber_ms = 0\n[tenant_defaults.quota]\ntotal_connections = 0\ntotal_inbound_bytes_per_second = 0\n";
     let mut arena = Arena::with(zeros);
     let mut client = arena.client(Version::V5, "client");

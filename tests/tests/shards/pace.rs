@@ -2,6 +2,7 @@
 
 use bifro_core::client::Version;
 use bifro_core::message::QoS;
+use bifro_mqtt::reason::Reason;
 use bifro_tests::Broker;
 use bifro_tests::stream::Stream;
 use std::time::Duration;
@@ -43,7 +44,7 @@ fn a_slow_subscriber_that_gets_on_is_waited_for() {
 }
 
 #[test]
-fn a_subscriber_that_takes_nothing_is_named_and_so_is_what_it_loses() {
+fn a_subscriber_that_takes_nothing_is_named_and_disconnected_when_its_queue_is_full() {
     let broker = Broker::start(1, "[tenant_defaults]\ninbox_messages_max = 50\nstalled_subscriber_ms = 200\n");
     let mut asleep = bifro_tests::Client::connect(broker.tcp(), Version::V5, "asleep");
     asleep.subscribe("t", QoS::AtLeastOnce);
@@ -53,8 +54,6 @@ fn a_subscriber_that_takes_nothing_is_named_and_so_is_what_it_loses() {
     }
     broker.wait_for_log("who has stalled", |line| line.contains("sub_stalled") && line.contains("asleep"));
     broker.wait_for_log("the limit", |line| line.contains("asleep") && line.contains("inbox_messages_max = 50"));
-    drop(asleep);
-    broker.wait_for_log("how much was dropped", |line| {
-        line.contains("asleep") && line.contains("22 messages were dropped")
-    });
+    asleep.expect_disconnect(Reason::QUOTA_EXCEEDED);
+    assert_eq!(broker.metric("bifro_dropped_queue_full_total"), 0.0);
 }

@@ -80,6 +80,11 @@ pub(super) fn translate(
         let Some(line) = global.take(option) else { continue };
         let wanted = Some(line.integer()?).filter(|limit| *limit > 0);
         keys.iter().for_each(|key| settings.limit(key, wanted, line, report));
+        // Refusing at a limit that was chosen for dropping would let one absent client stop its publishers.
+        if wanted.is_some() && option.starts_with("max_queued_") {
+            settings.set(TENANTS, "inbox_when_full", "drop_newest");
+            line.note(report, "a full session drops messages, as in mosquitto; to keep them, delete the inbox_ keys");
+        }
     }
     if let Some(line) = global.take("max_packet_size") {
         line.note(report, "imported as a limit on the payload alone; to disconnect senders, set disconnect_on_excess");

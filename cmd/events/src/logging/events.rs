@@ -143,6 +143,8 @@ const fn default_level(kind: EventKind) -> LogLevel {
         | E::ServerBusy
         | E::InboxTransientError
         | E::Overflowed
+        | E::SessionFull
+        | E::SessionAbandoned
         | E::WillDistError
         | E::PubDistError
         | E::OversizePublish

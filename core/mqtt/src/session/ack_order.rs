@@ -243,6 +243,10 @@ impl Inbound {
         Some((pending.packet_id, pending.dup))
     }
 
+    pub(super) fn is_resent(&self, token: PublishToken) -> bool {
+        self.pending.get(token.0.wrapping_sub(self.front) as usize).is_some_and(|pending| pending.dup)
+    }
+
     /// Restores the identifiers of an earlier connection.
     pub(super) fn resume(&mut self, packet_ids: Vec<u16>) {
         self.resumed = packet_ids;

@@ -12,10 +12,12 @@ use super::queue::Queued;
 use super::{Cx, Effect, Outbox, Session};
 use crate::codec::{Burst, Fanout, PublishSpec};
 use crate::packet::PacketId;
+use crate::reason::Reason;
 use alloc::boxed::Box;
+use alloc::format;
 use alloc::vec::Vec;
 use bifro_core::client::Version;
-use bifro_core::event::{DropReason, EventKind, Setting};
+use bifro_core::event::{DropReason, Event, EventKind, Setting};
 use bifro_core::ids::InboxSeq;
 use bifro_core::jobs::{Failure, Fate};
 use bifro_core::limits::CONGESTED_QOS0_BYTES_MAX;
@@ -23,7 +25,7 @@ use bifro_core::message::QoS;
 use bifro_core::overflow::QueueLimit;
 use bifro_core::pace::Window;
 use bifro_core::ports::InboxMessage;
-use bifro_core::settings::TenantSettings;
+use bifro_core::settings::{TenantSettings, WhenFull};
 use bifro_core::time::Instant;
 use core::time::Duration;
 
@@ -239,7 +241,21 @@ impl Session {
             }
             return self.discard(cx, DropReason::ChannelError, message.view.topic, delivery, out);
         }
-        self.enqueue(cx, message, delivery, out)
+        let delivered = self.enqueue(cx, message, delivery, out);
+        self.end_if_overrun(cx, out);
+        delivered
+    }
+
+    /// Disconnects the client if its queue has taken a message beyond a limit. A client that stayed connected could not
+    /// know that it misses messages. Call it when the session is not in the middle of other work.
+    #[inline]
+    pub(super) fn end_if_overrun(&mut self, cx: &Cx<'_>, out: &mut Outbox<'_>) {
+        if let Some(limit) = self.outbound.as_deref().and_then(|outbound| outbound.overrun.as_deref().copied()) {
+            core::hint::cold_path();
+            let detail = format!("it reads too slowly, and its queue is full: {limit}; use a persistent session");
+            let event = Event::of(EventKind::Overflowed, None, detail).because_of(limit.setting());
+            self.put_out(cx, Reason::QUOTA_EXCEEDED, event, out);
+        }
     }
 
     /// Whether a congested connection may still queue QoS 0. It must not come to slow its publishers down by that.
@@ -254,7 +270,7 @@ impl Session {
         })
     }
 
-    /// Puts a message into the queue, if its limits allow.
+    /// Puts a message into the queue, or drops it at a limit. Call [`Self::end_if_overrun`] later.
     #[inline]
     pub(super) fn enqueue(
         &mut self,
@@ -265,7 +281,7 @@ impl Session {
     ) -> Delivered {
         let view = &message.view;
         let bytes = view.topic.len() + view.properties.len() + view.payload_bytes();
-        if delivery.seq.is_none() && !self.make_room(cx, bytes, out) {
+        if delivery.seq.is_none() && !self.make_room(cx, bytes, delivery.qos, out) {
             return self.discard(cx, DropReason::Overflow, message.view.topic, delivery, out);
         }
         let queued = self.queued(message, delivery);
@@ -293,18 +309,22 @@ impl Session {
         }
     }
 
-    /// The overflow rule of an inbox: a new message is refused, unless an old QoS 0 message may be dropped for it.
-    fn make_room(&mut self, cx: &Cx<'_>, bytes: usize, out: &mut Outbox<'_>) -> bool {
+    /// Makes room for a message, by dropping old QoS 0 messages. Returns false if the new message is dropped instead.
+    fn make_room(&mut self, cx: &Cx<'_>, bytes: usize, qos: QoS, out: &mut Outbox<'_>) -> bool {
         let settings = &cx.tenant.settings;
         loop {
-            let queue = &mut self.outbound.get_or_insert_default().queue;
+            let Outbound { queue, overrun, .. } = &mut **self.outbound.get_or_insert_default();
             let is_own_limit = || cx.tenant.quota.is_memory_at(100, 0);
             let memory =
                 cx.over_budget.then(|| if is_own_limit() { QueueLimit::TenantMemory } else { QueueLimit::Memory });
             let Some(limit) = memory.or_else(|| queue.limit(settings, bytes)) else { return true };
-            let detail = queue.overflow(limit);
             let oldest = if settings.qos0_drop_oldest { queue.take_oldest_qos0() } else { None };
-            if let Some(detail) = detail {
+            if oldest.is_none() && qos != QoS::AtMostOnce && settings.inbox_when_full == WhenFull::Refuse {
+                // It is queued all the same, so that a shared group gets it back.
+                *overrun = Some(Box::new(limit));
+                return true;
+            }
+            if let Some(detail) = queue.overflow(limit) {
                 self.limit_event(EventKind::Overflowed, &detail, limit.setting(), out);
             }
             let Some(oldest) = oldest else { return false };

@@ -97,16 +97,16 @@ impl Held {
         self.messages.push(queued);
     }
 
-    /// Takes the first `count` messages to send them ahead. Notes the topics of those that `may_replace` a retained
-    /// one, which is asked with their position and retain flag.
-    pub(super) fn let_pass(&mut self, count: usize, may_replace: impl Fn(Position, bool) -> bool) -> Vec<Queued> {
+    /// Takes the first `count` messages to send them ahead. Notes the topics of those that have the retain flag,
+    /// and whose position `may_replace` a retained message. Any other message leaves the topic's value as it is.
+    pub(super) fn let_pass(&mut self, count: usize, may_replace: impl Fn(Position) -> bool) -> Vec<Queued> {
         let passing: Vec<_> = self.messages.drain(..count).collect();
         for queued in &passing {
             let (newest, topic) = (Position { arrival: self.first_arrival, seq: queued.seq }, queued.message.topic());
             self.first_arrival += 1;
             self.message_bytes -= queued.message.footprint_bytes();
             self.stored -= usize::from(queued.seq.is_some());
-            if !is_value(queued) || !may_replace(newest, queued.message.view().retain) {
+            if !is_value(queued) || !queued.message.retain() || !may_replace(newest) {
                 continue;
             }
             if let Some(passed) = self.passed.get_mut(topic) {

@@ -18,6 +18,7 @@ use alloc::vec::Vec;
 use bifro_core::client::Version;
 use bifro_core::ids::InboxSeq;
 use bifro_core::message::{Message, QoS};
+use bifro_core::overflow::QueueLimit;
 use bifro_core::time::{Instant, earlier};
 use core::num::NonZeroU32;
 use core::time::Duration;
@@ -35,6 +36,8 @@ pub(super) struct Outbound {
     pub(super) window_max: u16,
     /// A QoS 0 drop due to congestion has been logged.
     pub(super) has_dropped_qos0: bool,
+    /// The limit beyond which the queue has taken a message. The connection ends for it.
+    pub(super) overrun: Option<Box<QueueLimit>>,
     /// The size of the blobs behind which the queue has begun.
     pub(super) blob_bytes_ahead: u32,
     /// The lowest identifier to allocate. Lower ones are reserved for messages of a durable inbox.
@@ -116,6 +119,7 @@ impl Default for Outbound {
             queue: Queue::default(),
             window_max: u16::MAX,
             has_dropped_qos0: false,
+            overrun: None,
             blob_bytes_ahead: 0,
             first_id: 1,
             next_id: 1,

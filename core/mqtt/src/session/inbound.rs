@@ -2,8 +2,8 @@
 //!
 //! A protocol violation ends the session, after the earlier publishes are acknowledged. A well-formed but forbidden
 //! publish gets an error code in MQTT 5, or is dropped at QoS 0. 3.x clients get a positive acknowledgement for an
-//! unauthorised publish [MQTT-3.3.5-2], and also for an oversize one, which they would otherwise resend for ever. A
-//! server-side failure closes their connection, because they resend only after reconnecting.
+//! unauthorised publish [MQTT-3.3.5-2]. Any other refusal closes their connection, which is the only error that they
+//! can see. So does a server-side failure, because they resend only after reconnecting.
 //!
 //! Many clients ignore Receive Maximum and send their whole backlog after every reconnect. So reading pauses while too
 //! many publishes are unacknowledged. With the tenant's `disconnect_on_excess`, they are disconnected as MQTT 5
@@ -360,12 +360,23 @@ impl Session {
             Denial::Payload(_) | Denial::Packet(_) => Some(&Setting::Tenant("payload_bytes_max")),
         };
         out.event(event);
-        if let Some(token) = token {
-            // [MQTT-3.3.5-2]: 3.x allows only a positive acknowledgement or closing.
-            let answer = if self.version == Version::V5 { answer } else { Answer::Send(Reason::SUCCESS) };
-            self.complete(cx, token, answer, out);
-        }
-        Ok(())
+        let Some(token) = token else { return Ok(()) };
+        // [MQTT-3.3.5-2]: 3.x allows only a positive acknowledgement or closing.
+        let violation = match denial {
+            _ if self.version == Version::V5 => {
+                self.complete(cx, token, answer, out);
+                return Ok(());
+            }
+            Denial::Permission => {
+                self.complete(cx, token, Answer::Send(Reason::SUCCESS), out);
+                return Ok(());
+            }
+            Denial::Topic | Denial::Delay(_) => Violation::TopicInvalid,
+            Denial::Payload(_) | Denial::Packet(_) => Violation::PayloadTooLarge,
+            Denial::PayloadFormat => unreachable!("only MQTT 5 has a payload format"),
+        };
+        self.complete(cx, token, Answer::Nothing, out);
+        Err(violation)
     }
 
     /// Answer to a [`PublishRequest`] with a token.
@@ -379,7 +390,9 @@ impl Session {
             Published::Done { .. } => Answer::Send(Reason::SUCCESS),
             Published::Failed(error) => {
                 let why = match error {
-                    PortError::QuotaExceeded => "a publish is refused: a queue, a quota or a disk has no room",
+                    PortError::QuotaExceeded => {
+                        "a publish is refused: a session, a queue, a quota or a disk has no room"
+                    }
                     _ => "a publish has failed: a node is slow or down",
                 };
                 self.event(EventKind::PubDistError, why, out);
@@ -488,6 +501,11 @@ impl Session {
 
     fn send_pubcomp(&self, packet_id: PacketId, reason: Reason, out: &mut Outbox<'_>) {
         self.send(&Packet::PubComp(Ack { packet_id, reason, properties: Properties::default() }), out);
+    }
+
+    /// Whether the client says that it has sent this unanswered publish before (DUP).
+    pub fn is_resent(&self, token: PublishToken) -> bool {
+        self.inbound.as_deref().is_some_and(|inbound| inbound.is_resent(token))
     }
 
     /// Packet identifier of a QoS 2 publish whose [`PublishRequest`] has not been answered, and whether its client says

@@ -5,7 +5,7 @@
 //! guaranteed per topic and QoS [MQTT-4.6.0-6] [MQTT5-4.6.0-6], and a client that acknowledges nothing still receives
 //! QoS 0. It never overtakes a will, because the next connection's messages must be the last word.
 //!
-//! A transient session's queue has the same limits as an inbox. Inbox messages and retained messages are exempt,
+//! A transient session's queue has the [limits](Bounds) of memory. Inbox messages and retained messages are exempt,
 //! because their sources bound them.
 
 use super::exchange::Delivery;
@@ -16,7 +16,7 @@ use alloc::rc::Rc;
 use alloc::sync::Arc;
 use bifro_core::ids::InboxSeq;
 use bifro_core::message::{Message, QoS};
-use bifro_core::overflow::{Overflow, QueueLimit};
+use bifro_core::overflow::{Bounds, Overflow, QueueLimit};
 use bifro_core::pace::Backlog;
 use bifro_core::ports::{GroupName, InboxMessage};
 use bifro_core::settings::TenantSettings;
@@ -160,7 +160,7 @@ impl Queue {
 
     /// The tenant's limit that prevents adding a message of `bytes`, or `None` if there is room.
     pub(super) const fn limit(&self, settings: &TenantSettings, bytes: usize) -> Option<QueueLimit> {
-        QueueLimit::reached(settings, self.counted, self.counted_bytes as u64, bytes as u64)
+        Bounds::in_memory(settings).reached(self.counted, self.counted_bytes as u64, bytes as u64)
     }
 
     /// Counts a drop. Returns a log message for the first one.

@@ -4,7 +4,7 @@
 //! They belong where the subscription begins among the session's live messages, so that a client never ends with a
 //! replaced value. Older live messages on their topics go first, so the first page waits for the backlog of an inbox,
 //! and for messages that earlier lookups hold back. Newer ones are [held](super::held). If too many are held, they go
-//! ahead, and the retained messages of their topics are left out.
+//! ahead. Those with the retain flag then replace the retained messages of their topics, which are left out.
 
 use super::exchange::{Delivered, Delivery};
 use super::held::Position;
@@ -324,6 +324,7 @@ impl Session {
         if lookups.put_ahead(position, &message.view) || precedes_all || are_too_many {
             self.send_ahead(cx, messages, out);
         }
+        self.end_if_overrun(cx, out);
         Delivered::Queued
     }
 
@@ -335,8 +336,7 @@ impl Session {
         let paged_at = requests.lookups.paged_at();
         // A later lookup finds a retained message itself, or a newer one.
         let is_found_later = |position: Position| paged_at.is_none_or(|paged_at| position.arrival < paged_at);
-        let may_replace =
-            |position, is_retained| !(is_retained && is_found_later(position)) && (awaits_suback || is_newer(position));
+        let may_replace = |position| !is_found_later(position) && (awaits_suback || is_newer(position));
         let passing = held.let_pass(count, may_replace);
         requests.lookups.held = held;
         self.send_held(cx, passing, out);

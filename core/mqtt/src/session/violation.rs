@@ -48,6 +48,8 @@ violations! {
     WillQos: QOS_NOT_SUPPORTED, ProtocolError, "the will's QoS is above Maximum QoS";
     /// [MQTT5-3.2.2-13]
     WillRetain: RETAIN_NOT_SUPPORTED, ProtocolError, "the will is to be retained, but retained messages are off";
+    /// The will could not be stored for its receivers.
+    WillSpace: QUOTA_EXCEEDED, ResourceThrottled, "there is no room for a will: the tenant's sessions and queues are full";
     /// The client may not publish the will's topic.
     WillDenied: NOT_AUTHORIZED, NotAuthorizedClient, "no permission to publish the will";
     /// The will's payload is not UTF-8 although its format indicator says so.
@@ -145,6 +147,7 @@ impl Violation {
             Self::OverBudget => &Setting::Node("node.memory_budget_mib"),
             Self::ClientIdTooLong => &Setting::Tenant("client_id_bytes_max"),
             Self::WillTooLarge => &Setting::Tenant("will_bytes_max"),
+            Self::WillSpace => &Setting::Tenant("quota.total_persistent_session_space_bytes"),
             Self::WillQos | Self::QosNotSupported => &Setting::Tenant("maximum_qos"),
             Self::WillRetain | Self::RetainNotSupported => &Setting::Tenant("retain_enabled"),
             Self::ConnectRate => &Setting::Tenant("quota.total_connect_per_second"),

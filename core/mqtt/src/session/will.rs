@@ -95,6 +95,9 @@ impl Session {
         if !self.may_publish_will(cx, will) || self.is_ruled_out(Action::Publish, cx.target_of(&will.topic)) {
             return Err(Violation::WillDenied);
         }
+        if will.qos != QoS::AtMostOnce && cx.tenant.quota.is_space_far_overdrawn() {
+            return Err(Violation::WillSpace);
+        }
         Ok(())
     }
 

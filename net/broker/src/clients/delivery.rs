@@ -6,7 +6,7 @@ use bifro_core::client::Client;
 use bifro_core::event::DropReason;
 use bifro_core::ids::{Slot, TenantIdx};
 use bifro_core::message::{Message, MessageView, QoS};
-use bifro_core::overflow::QueueLimit;
+use bifro_core::overflow::Bounds;
 use bifro_core::pace::Backlog;
 use bifro_core::plugin::{Action, Manner};
 use bifro_core::ports::{GroupName, LivePlaces, SubOptions};
@@ -149,7 +149,7 @@ impl Clients {
             Standing::Full
         } else if !conn.congested && conn.session.has_credit() {
             Standing::Ready
-        } else if may_wait && QueueLimit::reached(settings, messages, waiting, bytes as u64).is_none() {
+        } else if may_wait && Bounds::in_memory(settings).reached(messages, waiting, bytes as u64).is_none() {
             Standing::of_busy(self.now, settings, &conn.session.backlog())
         } else {
             Standing::Full

@@ -14,7 +14,8 @@
 //!
 //! A closed client comes back at once, and a cluster that had no majority has thousands of them. So they are closed at
 //! the rate `node.drain_per_s`. If a publish succeeds before its turn, the connection stays. A refused publish also
-//! waits for its deadline, or its client would be back with the same message at once.
+//! waits for its deadline, or its client would be back with the same message at once. If it is refused again, it waits
+//! until no session or queue of its tenant is full, for at most [`RESENT_REFUSAL_WAIT_MAX`].
 
 use super::by_request::ByRequest;
 use super::event::Awaited;
@@ -27,6 +28,7 @@ use bifro_core::client::Version;
 use bifro_core::ids::{ReqId, Slot};
 use bifro_core::ports::PortError;
 use bifro_core::time::{Instant, earlier};
+use bifro_core::timing::RESENT_REFUSAL_WAIT_MAX;
 use hashbrown::{HashMap, HashSet};
 use std::collections::BTreeSet;
 use std::collections::VecDeque;
@@ -53,6 +55,8 @@ pub(super) struct Deadlines {
     tell_at: Instant,
     /// The connections that have had a failed publish. Those of MQTT 3 clients wait here for their deadline.
     refused: HashMap<Slot, Vec<ReqId>>,
+    /// The number of those publishes. They cause no more work.
+    pub(super) refused_count: usize,
     /// Connections that have ended, perhaps without learning of a failure. Their other publishes expire in this turn.
     left: HashSet<Slot>,
     pub(super) latency: Latency,
@@ -149,6 +153,13 @@ impl Router {
                 self.expire(id, driver);
             }
             Some(Version::V5) => _ = self.deadlines.untold.insert(id),
+            Some(_)
+                if *failed == Some(PortError::QuotaExceeded)
+                    && now.since(*since) < RESENT_REFUSAL_WAIT_MAX
+                    && driver.would_be_refused_again(conn, token) =>
+            {
+                self.deadlines.queue.push_back((now + deadline, id));
+            }
             Some(_) => self.deadlines.overdue.push_back(id),
         }
     }
@@ -211,7 +222,8 @@ impl Router {
         let pending = self.pending.get_mut(&id).filter(|pending| pending.failed != Some(PortError::NotOwner));
         let Some(pending) = pending else { return false };
         let Some(conn) = mqtt3_connection(pending.waiter, driver) else { return false };
-        pending.parts = 1;
+        (pending.parts, pending.kept) = (1, None);
+        self.deadlines.refused_count += 1;
         self.deadlines.refused.entry(conn).or_default().push(id);
         true
     }
@@ -219,6 +231,7 @@ impl Router {
     /// A session has ended, so its refused publishes need not wait any longer.
     pub(super) fn expire_refused(&mut self, conn: Slot, driver: &mut impl Driver) {
         if let Some(refused) = self.deadlines.refused.remove(&conn) {
+            self.deadlines.refused_count -= refused.len();
             self.deadlines.left.insert(conn);
             refused.into_iter().for_each(|id| self.expire(id, driver));
         }

@@ -72,6 +72,7 @@ pub(crate) enum ServiceRequest<'a> {
         client: &'a Client,
         message: &'a Arc<Message>,
         flush: Flush,
+        lost_at: Option<Instant>,
     },
     Insert {
         tenant: TenantIdx,
@@ -164,6 +165,9 @@ pub(crate) trait Driver {
 
     /// Whether the answer to this publish would be sent at once.
     fn answers_next(&self, conn: Slot, token: PublishToken) -> bool;
+
+    /// Whether the client has resent this publish, and its tenant still has a full session or queue.
+    fn would_be_refused_again(&self, conn: Slot, token: PublishToken) -> bool;
 
     /// The publish with this token, if it has QoS 2 and its session has a durable inbox.
     fn qos2_publish(&self, conn: Slot, token: PublishToken) -> Option<Qos2Publish>;

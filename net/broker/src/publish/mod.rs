@@ -157,7 +157,7 @@ impl Router {
     /// Whether the [`window`] is full.
     #[inline]
     pub(super) fn is_crowded(&self) -> bool {
-        self.window.is_full(self.pending.len())
+        self.window.is_full(self.pending.len().saturating_sub(self.deadlines.refused_count))
     }
 
     /// When [`Event::Timeout`] is due.

@@ -21,8 +21,10 @@ use std::time::Duration;
 const WINDOW_MESSAGES: usize = 256;
 /// Maximum bytes on offer to one group.
 const WINDOW_BYTES: usize = 2 << 20;
-/// Messages are dropped when their group has refused all of them for this long.
+/// Messages that are only in memory are dropped when their group has refused all of them for this long.
 const REFUSED_MAX: Duration = Duration::from_secs(30);
+/// From then on, stored messages are offered only this often. A group may be full for days.
+const REFUSED_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A message that a member has left.
 #[derive(Debug)]
@@ -41,6 +43,7 @@ struct Window {
     open: usize,
     open_bytes: usize,
     refusing_since: Option<Instant>,
+    refused_at: Instant,
 }
 
 #[derive(Debug, Default)]
@@ -62,6 +65,14 @@ impl Redeliveries {
 
     pub(super) fn next_timeout(&self) -> Option<Instant> {
         (self.bytes > 0).then_some(self.due_at)
+    }
+
+    /// Whether a group has been full for long, and has just refused again.
+    pub(super) fn is_resting(&self, now: Instant, group: Destination) -> bool {
+        self.groups.get(&group).is_some_and(|window| {
+            let is_long = window.refusing_since.is_some_and(|since| now.since(since) >= REFUSED_MAX);
+            is_long && now.since(window.refused_at) < REFUSED_RETRY_INTERVAL
+        })
     }
 
     pub(super) fn push(&mut self, now: Instant, HandedBack { tenant, filter, group, message, stored }: HandedBack) {
@@ -140,7 +151,9 @@ impl Router {
         };
         let Some(window) = self.redeliveries.groups.get_mut(to) else { return false };
         internal.pause_if_urgent(driver);
-        driver.now().since(*window.refusing_since.get_or_insert(driver.now())) < REFUSED_MAX
+        window.refused_at = driver.now();
+        let refused_for = driver.now().since(*window.refusing_since.get_or_insert(driver.now()));
+        internal.stored().is_some() || refused_for < REFUSED_MAX
     }
 
     /// Whether a message waits while all members are full. Otherwise the limit of a member's queue applies to it.

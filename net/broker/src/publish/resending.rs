@@ -40,7 +40,7 @@ impl Router {
         let sweeps = self.outboxes.sweep_at <= now;
         let mut work = Work::default();
         for to in Vec::from_iter(self.outboxes.queues.keys().copied()) {
-            if work.requests < REQUESTS_PER_TURN && is_reachable(to, driver) {
+            if work.requests < REQUESTS_PER_TURN && is_reachable(to, driver) && !self.redeliveries.is_resting(now, to) {
                 self.serve(to, &mut work, driver);
             }
             if sweeps {

@@ -109,12 +109,13 @@ impl Router {
             limit => limit as usize,
         };
         if matches.groups.len() > groups_max {
-            let detail = format!("{} shared groups do not get a message", matches.groups.len() - groups_max);
+            let detail = format!("a message for {} shared groups is refused", matches.groups.len());
             let report = Report::of(EventKind::GroupFanoutThrottled, None, detail).on(publish.view.topic);
             driver.report(publish.tenant, report.because_of(&Setting::Tenant("group_fanout_max")));
+            return self.fail_part(&mut publish.ack, PortError::QuotaExceeded, driver);
         }
         let (is_forwarded, may_wait) = (scope.is_forwarded(), scope.may_wait(publish));
-        for group in matches.groups.iter().take(groups_max).filter(|group| !group.members.is_empty()) {
+        for group in matches.groups.iter().filter(|group| !group.members.is_empty()) {
             let cluster = driver.cluster();
             let has_all = |node: &NodeIdx| group.members.iter().all(|member| cluster.node_of(member) == Some(*node));
             // An unsynced node gets every message, and gives it to the groups whose members are all there.

@@ -3,7 +3,7 @@
 use super::event::Awaited;
 use super::fifo::{Place, Waiting};
 use super::outbox::Destination;
-use super::pending::Waiter;
+use super::pending::{Ack, Waiter};
 use super::routing::{Publish, Scope};
 use super::{Driver, Effect, NodeReply, Router, ServiceRequest};
 use crate::mutation::Mutation;
@@ -108,16 +108,24 @@ impl Router {
             return self.handle_visible(place, driver);
         }
         retaining.place = Some(place);
-        self.fifos.limit_wait(driver.now(), driver.now(), place);
+        // Only the answer says whether a late will may go to anybody.
+        let lost_at = part.filter(|_| is_internal).and_then(|id| self.internals.get(&id)?.stored()?.lost_at);
+        if lost_at.is_none() {
+            self.fifos.limit_wait(driver.now(), driver.now(), place);
+        }
         if Mutation::RouteBeforeRetaining.is_planted() {
             self.handle_visible(place, driver);
         }
         let flush = if part.is_none() && message.qos() == QoS::AtMostOnce { Flush::Postponed } else { Flush::Awaited };
-        self.ask(ServiceRequest::Retain { tenant, client, message, flush }, Awaited::Retain(retaining), driver);
+        let request = ServiceRequest::Retain { tenant, client, message, flush, lost_at };
+        self.ask(request, Awaited::Retain(retaining), driver);
     }
 
     pub(super) fn retained(&mut self, retaining: &Retaining, result: Result<(), PortError>, driver: &mut impl Driver) {
         let Retaining { tenant, client, message, publish, place } = retaining;
+        if result == Err(PortError::NotOwner) {
+            return self.drop_late_will(retaining, driver);
+        }
         if let Some(place) = place {
             self.handle_visible(*place, driver);
         }
@@ -138,6 +146,24 @@ impl Router {
         if let Some(id) = *publish {
             self.part_done(id, result, driver);
         }
+    }
+
+    /// Ends a will without routing it, because its topic has a newer value.
+    #[cold]
+    fn drop_late_will(&mut self, retaining: &Retaining, driver: &mut impl Driver) {
+        let Retaining { client, message, publish: Some(id), place: Some(place), .. } = retaining else {
+            unreachable!("a will that the services were asked about has a part and a place");
+        };
+        self.metrics.dropped_late_wills.add(1);
+        let detail = "a retained will is dropped: its topic has got a newer value since its node died";
+        driver.apply(Effect::Report(&Report::of(EventKind::WillDistError, Some(client), detail).on(message.topic())));
+        let is_waiting = self.fifos.message_at(*place).is_some();
+        self.fifos.remove(*place);
+        self.part_done(*id, Ok(()), driver);
+        if is_waiting {
+            self.finish_routing(Ack::Pending(*id), false, driver);
+        }
+        self.advance_fifo(place.publisher(), driver);
     }
 
     /// A range here may not have stored a message. If another node has forwarded it, that node sends it again.
@@ -168,9 +194,10 @@ impl Router {
     }
 }
 
-/// Whether the memory budget refuses to store a message. Only a window of delayed messages is on its way at a time.
+/// Whether the memory budget refuses to store a message. Only a window of delayed messages is on its way at a time,
+/// and a will is in memory already.
 pub(super) fn lacks_memory(tenant: TenantIdx, message: &Message, driver: &impl Driver) -> bool {
-    driver.is_memory_exhausted(tenant) && !message.was_delayed()
+    driver.is_memory_exhausted(tenant) && !message.is_promised()
 }
 
 /// Checks the limits for storing a message in `inboxes` inboxes, and charges the tenant's quota.

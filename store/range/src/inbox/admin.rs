@@ -212,6 +212,7 @@ impl InboxTable {
             return SessionOutcome::Refused(PortError::QuotaExceeded);
         }
         let slot = self.open(tenant, client, is_apart, false, Presence::Detached { expires_at, will: None });
+        self.inboxes.occupant_mut(slot).expect("it was just opened").left_at = now;
         self.set_deadline(slot);
         self.put_detached(slot);
         SessionOutcome::Changed(1)

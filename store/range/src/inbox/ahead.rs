@@ -35,6 +35,7 @@ use alloc::vec;
 use alloc::vec::Vec;
 use bifro_core::ids::{InboxSeq, Slot};
 use bifro_core::message::{Message, QoS};
+use bifro_core::overflow::Bounds;
 use bifro_core::pace::{Backlog, Window};
 use bifro_core::settings::TenantSettings;
 use bifro_core::sparse::{Empty, Sparse};
@@ -164,7 +165,7 @@ impl Inbox {
         let backlog = self.queue.backlog();
         let grown = Backlog { messages: backlog.messages + 1, bytes: backlog.bytes + bytes, ..backlog };
         self.queue.can_push_next(self.window(allowance))
-            && self.limit(settings, bytes).is_none()
+            && Bounds::in_memory(settings).reached(backlog.messages, backlog.bytes, bytes).is_none()
             && !Window::of(settings).is_exceeded_by(&grown)
     }
 

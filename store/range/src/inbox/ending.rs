@@ -58,7 +58,7 @@ impl InboxTable {
     pub(super) fn expire_now(&mut self, now: Instant, slot: Slot, effects: &mut Vec<InboxEffect>) {
         self.dismiss_owner(now, slot, effects);
         let Some(inbox) = self.inboxes.occupant_mut(slot) else { return };
-        inbox.give_up_owner(now);
+        inbox.give_up_owner(now, &mut self.accounts);
         if let Presence::Detached { expires_at, .. } = &mut inbox.presence {
             *expires_at = Some(now);
         }
@@ -116,6 +116,7 @@ impl Inbox {
             self.drop_subscription(receiver, subscription, Some(PortError::NotOwner), effects);
         }
         self.end_overflow(true, effects);
+        self.end_absence(accounts);
         self.activity.to_mut().farewell = Farewell::NONE;
         for packet_id in self.activity.to_mut().received_qos2.drain(..) {
             accounts.delete_received(self.slot, packet_id);

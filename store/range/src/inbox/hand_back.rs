@@ -107,6 +107,7 @@ impl Inbox {
         for seq in batch {
             let queued = self.queue.entry(seq).expect("it was just listed");
             let Some(Resident { message, shared }) = owed_to_groups(queued, now) else {
+                accounts.totals.dropped_ended += 1;
                 self.remove(seq, accounts);
                 continue;
             };

@@ -1,7 +1,7 @@
 //! The messages that a closing connection leaves to its session.
 //!
-//! Retained messages that it has not sent join the end of the queue, where they must not follow a newer message of
-//! their topic. If the newer messages are not all in memory, the retained ones stay [owed](super::owed) instead.
+//! Retained messages that it has not sent join the end of the queue, where they must not follow a newer retained
+//! message of their topic. If the newer messages are not all in memory, the retained ones stay [owed](super::owed) instead.
 
 use super::accounts::Accounts;
 use super::session::Inbox;
@@ -57,9 +57,11 @@ impl Inbox {
         dropped
     }
 
-    /// The topics of the queued messages from `first` on. `None` if they are too many, or not all in memory.
+    /// The topics that the queued messages from `first` on have given a new value. `None` if those messages are too
+    /// many, or not all in memory.
     fn topics_from(&self, first: InboxSeq) -> Option<BTreeSet<Box<str>>> {
-        let newer = self.queue.iter_from(first).map(|(_, queued)| queued.resident.message.message.topic().into());
+        let newer = self.queue.iter_from(first).map(|(_, queued)| &queued.resident.message.message);
+        let newer = newer.filter(|message| message.retain()).map(|message| message.topic().into());
         let are_known =
             self.queue.paged_out().first().is_none() && self.queue.iter_from(first).nth(INBOX_RESIDENT_MAX).is_none();
         are_known.then(|| newer.collect())

@@ -7,6 +7,7 @@ use super::mutation::Mutation;
 use super::partition::Takers;
 use super::queue::{Resident, SharedSources, Stored};
 use super::queued_bytes;
+use super::room::Admission;
 use super::session::{Inbox, Presence};
 use super::table::InboxTable;
 use crate::key::ReplyTo;
@@ -14,11 +15,11 @@ use alloc::sync::Arc;
 use alloc::vec;
 use alloc::vec::Vec;
 use bifro_core::client::Client;
-use bifro_core::event::{DropReason, Event, EventKind};
+use bifro_core::event::{Event, EventKind};
 use bifro_core::ids::Slot;
 use bifro_core::message::{Message, QoS};
 use bifro_core::origins::Seen;
-use bifro_core::overflow::{Overflow, QueueLimit};
+use bifro_core::overflow::QueueLimit;
 use bifro_core::pace::Window;
 use bifro_core::plugin::Manner;
 use bifro_core::ports::{InboxMessage, Origin, PortError};
@@ -53,9 +54,10 @@ impl InboxTable {
     /// Puts `message` into the inboxes that `places` (inbox, subscription) name. Places that no longer exist are
     /// skipped.
     ///
-    /// For QoS 1 and 2, the tenant's quota must have room for all inboxes. Otherwise none stores the message, and the
-    /// answer is [`PortError::QuotaExceeded`]. An inbox at its own limit applies its overflow rule, which is not an
-    /// error. A full partition of a queue refuses the whole insertion. Nothing refuses a delayed message.
+    /// For QoS 1 and 2, the answer is [`PortError::QuotaExceeded`] if a session has no [room](super::room) or a
+    /// partition of a queue is full. The other receivers still get the message, unless it has an `origin`: one note
+    /// stands for all receivers of the range, so it would keep a repetition from the full one. If the tenant's quota
+    /// has no room for all sessions, none stores the message.
     ///
     /// A duplicate with the same `origin` succeeds without being stored [MQTT-4.3.3-2] [MQTT5-4.3.3-10]. A stale copy
     /// that arrives after its publisher has moved on gets [`PortError::NotOwner`].
@@ -76,25 +78,32 @@ impl InboxTable {
             Seen::Late => return effects.push(InboxEffect::Inserted { to, result: Err(PortError::NotOwner) }),
         }
         let mut sorted: SmallVec<(Slot, u32), 8> = SmallVec::from(places);
-        let mut takers = Takers::new();
+        let (mut takers, mut is_refused) = (Takers::new(), false);
         if !self.partitions.all.is_empty() {
             sorted.retain(|(_, subscription)| Share::of_subscription(*subscription).is_none());
-            match self.takers(now, places, &message.view()) {
-                Ok(all) => takers = all,
-                Err(event) => return refuse(to, event.in_tenant(&tenant.name), effects),
-            }
+            (takers, is_refused) = self.takers(now, tenant, places, &message.view(), effects);
         }
         sorted.sort_unstable();
         let mut deliveries: SmallVec<(Slot, Delivery), 4> = SmallVec::new();
         for same_inbox in sorted.chunk_by(|(one, _), (other, _)| one == other) {
             let slot = same_inbox[0].0;
             let Some(inbox) = self.inboxes.occupant(slot).filter(|inbox| !inbox.has_ended()) else { continue };
-            deliveries.extend(inbox.merge(same_inbox, message).map(|delivery| (slot, delivery)));
+            let Some(delivery) = inbox.merge(same_inbox, message) else { continue };
+            let admission = match delivery.qos == QoS::AtMostOnce || inbox.is_short(&tenant.settings) {
+                true => Admission::Take,
+                false => self.admit_message(now, &tenant.settings, slot, (message, delivery.qos), effects),
+            };
+            match admission {
+                Admission::Take => deliveries.push((slot, delivery)),
+                Admission::Refuse => is_refused = true,
+                Admission::Skip => {}
+            }
+        }
+        if is_refused && origin.is_some() && !Mutation::NoteRefusedMessage.is_planted() {
+            return effects.push(InboxEffect::Inserted { to, result: Err(PortError::QuotaExceeded) });
         }
         if self.reserve_all(&deliveries, message).is_err() {
-            let detail = "a message could not be queued: the tenant's persistent space is used up";
-            let event = Event::of(EventKind::OutOfTenantResource, None, detail).on(message.topic());
-            return refuse(to, event.in_tenant(&tenant.name).because_of(QueueLimit::TenantSpace.setting()), effects);
+            return refuse_for_quota(to, tenant, message, effects);
         }
         let kept = deliveries.iter().filter(|(_, delivery)| delivery.qos != QoS::AtMostOnce).count();
         let stored = self.accounts.place_message(message, kept);
@@ -110,7 +119,7 @@ impl InboxTable {
             behind.extend(self.lag(now, &window, slot, effects));
         }
         self.accounts.release_place(stored);
-        if kept > 0 {
+        if kept > 0 && !is_refused {
             self.keep_pace(now, to, window, (&mut behind[..], receivers), effects);
         }
         if !takers.is_empty() {
@@ -120,7 +129,8 @@ impl InboxTable {
         if let Some(origin) = origin.filter(|_| kept > 0 || is_queued) {
             self.accounts.put_origin(now, &origin, None);
         }
-        effects.push(InboxEffect::Inserted { to, result: Ok(()) });
+        let result = if is_refused { Err(PortError::QuotaExceeded) } else { Ok(()) };
+        effects.push(InboxEffect::Inserted { to, result });
     }
 
     /// The standing of a shared group's member if it is worse than `worst`, in which case the member declines the
@@ -130,7 +140,6 @@ impl InboxTable {
         now: Instant,
         settings: &TenantSettings,
         (slot, subscription): (Slot, u32),
-        message: &Message,
         origin: Option<&Origin>,
         worst: Standing,
     ) -> Option<Standing> {
@@ -138,7 +147,7 @@ impl InboxTable {
             return None;
         }
         let member = self.inboxes.occupant(slot).filter(|inbox| inbox.subscriptions.at(subscription).is_some());
-        let standing = member.map_or(Standing::Gone, |inbox| inbox.standing(now, settings, queued_bytes(message)));
+        let standing = member.map_or(Standing::Gone, |inbox| inbox.standing(now, settings, &self.accounts));
         (standing > worst).then_some(standing)
     }
 
@@ -176,7 +185,7 @@ impl InboxTable {
             if inbox.reserve(bytes, &self.accounts) {
                 continue;
             }
-            if message.was_delayed() {
+            if message.is_promised() {
                 inbox.overdraw(bytes);
                 continue;
             }
@@ -192,8 +201,11 @@ impl InboxTable {
 }
 
 #[cold]
-fn refuse(to: ReplyTo, why: Event, effects: &mut Vec<InboxEffect>) {
-    effects.extend([InboxEffect::Event(why), InboxEffect::Inserted { to, result: Err(PortError::QuotaExceeded) }]);
+fn refuse_for_quota(to: ReplyTo, tenant: &TenantCtx, message: &Message, effects: &mut Vec<InboxEffect>) {
+    let detail = "a message could not be queued: the tenant's persistent space is used up";
+    let event = Event::of(EventKind::OutOfTenantResource, None, detail).on(message.topic()).in_tenant(&tenant.name);
+    effects.push(InboxEffect::Event(event.because_of(QueueLimit::TenantSpace.setting())));
+    effects.push(InboxEffect::Inserted { to, result: Err(PortError::QuotaExceeded) });
 }
 
 impl Inbox {
@@ -233,7 +245,7 @@ impl Inbox {
         merged
     }
 
-    /// Pushes or stores one message, or drops it by the overflow rule. QoS 1 and 2 have their space reserved.
+    /// Pushes or stores one message. QoS 1 and 2 are admitted, and have their space reserved. QoS 0 may be dropped.
     #[expect(clippy::too_many_arguments, reason = "each of another type, and this is the one caller's loop")]
     fn accept(
         &mut self,
@@ -266,20 +278,12 @@ impl Inbox {
                 Presence::Detached { .. } if !settings.qos0_queue_offline => return,
                 _ => {}
             }
-        }
-        let bytes = queued_bytes(message);
-        let mut room = self.make_room(now, settings, bytes, accounts, effects);
-        if room.is_ok() && qos == QoS::AtMostOnce && !self.may_grow_in_memory(accounts) {
-            room = self.make_room_in_memory(settings, bytes, accounts, effects);
-        }
-        if room.is_ok() && qos == QoS::AtMostOnce && !self.reserve(bytes, accounts) {
-            room = Err(QueueLimit::TenantSpace);
-        }
-        if let Err(limit) = room {
-            self.overflow(settings, limit, &inbox_message, accounts, effects);
-            return;
-        }
-        if qos != QoS::AtMostOnce {
+            let bytes = queued_bytes(message);
+            let room = self.make_room_for_qos0(now, settings, bytes, accounts, effects);
+            if let Err(limit) = room.and_then(|()| self.reserve(bytes, accounts).ok_or(QueueLimit::TenantSpace)) {
+                return self.overflow(settings, limit, (message, qos), accounts, effects);
+            }
+        } else {
             self.write_unwritten(accounts, effects);
         }
         self.enqueue(now, Resident { message: inbox_message, shared }, stored, accounts);
@@ -297,94 +301,14 @@ impl Inbox {
         (!self.queue.has_backlog() || is_stuck()) && !self.queue.may_have_will()
     }
 
-    /// How ready the inbox is for a message of `bytes`. An owner that may still reattach counts as connected.
-    fn standing(&self, now: Instant, settings: &TenantSettings, bytes: u64) -> Standing {
+    /// How ready the inbox is for a message. An owner that may still reattach counts as connected.
+    fn standing(&self, now: Instant, settings: &TenantSettings, accounts: &Accounts) -> Standing {
         match self.presence {
             _ if self.has_ended() => Standing::Gone,
-            _ if self.limit(settings, bytes).is_some() => Standing::Full,
+            _ if !self.is_short(settings) && self.full_at(self.bounds(settings, accounts)).is_some() => Standing::Full,
             Presence::Detached { .. } | Presence::Expected { is_silent: true, .. } => Standing::Away,
             _ if self.queue.has_backlog() => Standing::of_busy(now, settings, &self.queue.backlog()),
             Presence::Attached(..) | Presence::Expected { .. } => Standing::Ready,
         }
-    }
-
-    /// The limit that adding `bytes` would exceed.
-    pub(super) fn limit(&self, settings: &TenantSettings, bytes: u64) -> Option<QueueLimit> {
-        QueueLimit::reached(settings, self.queue.len(), self.queue.bytes(), bytes)
-    }
-
-    /// Makes room for `bytes` more.
-    ///
-    /// # Errors
-    /// The limit that was reached, if no queued message may be dropped.
-    fn make_room(
-        &mut self,
-        now: Instant,
-        settings: &TenantSettings,
-        bytes: u64,
-        accounts: &mut Accounts,
-        effects: &mut Vec<InboxEffect>,
-    ) -> Result<(), QueueLimit> {
-        if self.limit(settings, bytes).is_some() {
-            self.purge_expired(now, accounts, effects);
-            // Expired messages on disk make room a moment later. Until then, the queue may be twice as long.
-            let (messages, used) = (self.queue.len() / 2, self.queue.bytes() / 2);
-            if self.is_sweep_due(now) && QueueLimit::reached(settings, messages, used, bytes).is_none() {
-                return Ok(());
-            }
-        }
-        // Nothing makes room for a message that is larger than the queue.
-        let may_drop = settings.qos0_drop_oldest && bytes <= settings.inbox_bytes_max;
-        while let Some(limit) = self.limit(settings, bytes) {
-            let evicted = if may_drop { self.queue.evict_oldest_qos0() } else { None };
-            let Some(evicted) = evicted.map(|evicted| evicted.resident) else { return Err(limit) };
-            self.overflow(settings, limit, &evicted.message, accounts, effects);
-        }
-        Ok(())
-    }
-
-    fn may_grow_in_memory(&self, accounts: &Accounts) -> bool {
-        !matches!(self.presence, Presence::Detached { .. })
-            || !accounts.is_durable()
-            || accounts.allowance.lets_offline_queue_grow(self.queue.resident_bytes())
-    }
-
-    /// Drops the oldest `bytes` of QoS 0 messages.
-    ///
-    /// # Errors
-    /// If that is not allowed, or there are too few.
-    fn make_room_in_memory(
-        &mut self,
-        settings: &TenantSettings,
-        bytes: u64,
-        accounts: &mut Accounts,
-        effects: &mut Vec<InboxEffect>,
-    ) -> Result<(), QueueLimit> {
-        let rest = self.queue.resident_bytes().checked_sub(bytes).filter(|_| settings.qos0_drop_oldest);
-        let rest = rest.ok_or(QueueLimit::Memory)?;
-        while self.queue.resident_bytes() > rest {
-            let evicted = self.queue.evict_oldest_qos0().ok_or(QueueLimit::Memory)?;
-            self.overflow(settings, QueueLimit::Memory, &evicted.resident.message, accounts, effects);
-        }
-        Ok(())
-    }
-
-    /// Counts a message dropped because the queue is full. Reports the first drop, or every drop in debug mode.
-    fn overflow(
-        &mut self,
-        settings: &TenantSettings,
-        limit: QueueLimit,
-        dropped: &InboxMessage,
-        accounts: &mut Accounts,
-        effects: &mut Vec<InboxEffect>,
-    ) {
-        accounts.totals.dropped_full += 1;
-        let report = Overflow::drop_one(&mut self.activity.to_mut().overflow, self.queue.len(), limit);
-        let Some(detail) = report.or_else(|| settings.debug_mode.then(|| "its queue is full".into())) else { return };
-        let mut event = Event::of(EventKind::Overflowed, Some(&self.client), detail).on(dropped.message.topic());
-        event.setting = Some(limit.setting());
-        event.qos = Some(dropped.qos);
-        event.dropped = Some(DropReason::Overflow);
-        effects.push(InboxEffect::Event(event));
     }
 }

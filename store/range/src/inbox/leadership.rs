@@ -14,6 +14,15 @@ use bifro_core::time::Instant;
 use bifro_core::timing::REATTACH_WITHIN;
 use core::time::Duration;
 
+/// The time for which the connections of a dead node may still be alive.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Grace {
+    /// Its end.
+    pub ends_at: Instant,
+    /// When the node was last heard.
+    pub heard_at: Instant,
+}
+
 impl InboxTable {
     /// Handles the loss of connections on other nodes. Their sessions wait for them to reattach.
     pub fn lose_owners(&mut self, now: Instant, is_lost: impl Fn(ConnRef) -> bool, effects: &mut Vec<InboxEffect>) {
@@ -24,6 +33,7 @@ impl InboxTable {
                 continue;
             }
             inbox.lose_owner(now + REATTACH_WITHIN, &mut self.accounts, effects);
+            inbox.left_at = now;
             inbox.update_accounts(&mut self.accounts);
             self.release_pace(slot, effects);
             self.set_deadline(slot);
@@ -43,15 +53,18 @@ impl InboxTable {
 
     /// Moves the end of that period, because nodes were declared dead or have returned.
     ///
-    /// `grace_of` takes the nonce of an owner's process, if the session has it. It returns when the grace of that
-    /// process ends, or None if the process is alive.
-    pub fn review_owners(&mut self, now: Instant, grace_of: impl Fn(Option<u64>) -> Option<Instant>) {
+    /// `grace_of` takes the nonce of an owner's process, if the session has it. It returns the grace of that
+    /// process, or None if the process is alive.
+    pub fn review_owners(&mut self, now: Instant, grace_of: impl Fn(Option<u64>) -> Option<Grace>) {
         for slot in self.slots() {
             let Some(inbox) = self.inboxes.occupant_mut(slot) else { continue };
             let Presence::Expected { until: Some(until), is_silent, terms } = &mut inbox.presence else { continue };
             let grace = grace_of(terms.connection.as_ref().map(|connection| connection.nonce));
             let is_replaced = self.waiters.contains_key(&slot);
-            *until = match grace {
+            if let Some(grace) = grace.filter(|_| terms.connection.is_some()) {
+                inbox.left_at = inbox.left_at.min(grace.heard_at);
+            }
+            *until = match grace.map(|grace| grace.ends_at) {
                 Some(_) if is_replaced => now,
                 Some(end) if terms.connection.is_some() => end,
                 // The owner may as well be on a live node.
@@ -91,6 +104,7 @@ impl InboxTable {
         inbox.queue.restart_silence(now);
         let terms = inbox.presence.take_terms().expect("an owner was expected");
         inbox.presence = Presence::Attached(conn, announcement, terms);
+        inbox.left_at = Instant::NEVER;
         inbox.reclaim(in_hand, &mut self.accounts);
         inbox.pace_backlog(conn, &mut self.accounts);
         let before = effects.len();
@@ -118,14 +132,21 @@ impl InboxTable {
 
 impl Inbox {
     /// Stops waiting for the owner, and treats it as disconnected at `now`.
-    pub(super) fn give_up_owner(&mut self, now: Instant) {
+    pub(super) fn give_up_owner(&mut self, now: Instant, accounts: &mut Accounts) {
         if let Presence::Expected { terms, .. } = &mut self.presence {
             if terms.is_reported {
                 self.activity.to_mut().farewell.lost = terms.connection.take();
             }
             let (expiry_s, will) = (terms.expiry_s, terms.will.take());
             let expires_at = (expiry_s != u32::MAX).then(|| now + Duration::from_secs(expiry_s.into()));
+            // The time is unknown if the owner was only dismissed, and its node is alive.
+            let may_be_late = self.left_at != Instant::NEVER && will.as_ref().is_some_and(|it| it.message.retain());
             self.presence = Presence::Detached { expires_at, will: will.map(|will| will.due(now)) };
+            self.left_at = self.left_at.min(now);
+            if may_be_late {
+                self.activity.to_mut().absence.is_lost = true;
+                self.record_absence(accounts);
+            }
         }
     }
 

@@ -4,6 +4,7 @@
 //! 2. the queued messages that the [summaries] do not cover;
 //! 3. the shared messages among those that stay in memory.
 
+use super::absence::{self, ABSENCE};
 use super::accounts::{Kind, SESSION_KEYS};
 use super::delayed::{self, SCHEDULE};
 use super::effect::InboxEffect;
@@ -126,7 +127,8 @@ impl Loader {
                 let others = Span::new(&[Kind::Received as u8], &[Kind::Chunk as u8]);
                 let summaries = Span::new(&summaries::key_of(MARK, &[]), &summaries::key_of(READERS, &[]));
                 let (annexes, schedules) = (partition_annex::keys(), delayed::keys());
-                ([Kind::Counter.keys(), sessions, others, summaries, annexes, schedules].into(), Step::Queues)
+                let spans = [Kind::Counter.keys(), sessions, others, summaries, annexes, schedules, absence::keys()];
+                (spans.into(), Step::Queues)
             }
             Step::Queues => match table.accounts.summaries.mark {
                 Some(Mark { term, shared_below })
@@ -227,6 +229,7 @@ impl Loader {
             [READERS] => _ = self.queues.readers.insert(u64::from_be_bytes(key.take()?), read_readers(&mut value)?),
             [kind @ (PROGRESS | KEPT | JOURNAL)] => self.table.partitions.load_annex(kind, key.slot()?, &mut value)?,
             [SCHEDULE] => self.table.schedules.load(u32::from_be_bytes(key.take()?), &mut value, tenant)?,
+            [ABSENCE] => self.table.load_absence(key.slot()?, &mut value)?,
             _ => return Err(RecordError::Value("kind of key")),
         }
         key.finish().and(value.finish())
@@ -331,6 +334,7 @@ impl Loader {
             let Some(inbox) = table.inboxes.occupant_mut(slot) else { continue };
             let was_attached = was_attached(inbox);
             inbox.has_loaded_dates = !was_attached && !inbox.has_ended();
+            inbox.left_at = inbox.left_at.min(now);
             if inbox.has_ended() {
                 // Its date may be from a clock that is ahead.
                 inbox.presence = Presence::Detached { expires_at: Some(now), will: None };
@@ -343,7 +347,7 @@ impl Loader {
             inbox.queue.inherit();
             inbox.queue.skip_to(numbers::leap(inbox.queue.end().max(first_unused), first.unwrap_or_default()));
             if first.is_none() {
-                inbox.give_up_owner(now);
+                inbox.give_up_owner(now, &mut table.accounts);
             }
             inbox.page_out(&mut table.accounts);
             inbox.recount();
@@ -362,6 +366,7 @@ impl Loader {
             }
             table.set_deadline(slot);
         }
+        table.list_largest();
         table
     }
 }

@@ -12,11 +12,12 @@
 //! Invariants:
 //! - A session has at most one owner. Every attach takes a new epoch; a request with an older one changes nothing.
 //! - A publisher is answered when its message is durable, or when the client has acknowledged it ([`ahead`]).
-//! - A message that was stored for a session stays until its owner commits it, it expires before its delivery began, a
-//!   named overflow rule drops it (counted), or the session ends.
+//! - A message that was stored for a session stays until its owner commits it, it expires before its delivery began, or
+//!   the session ends. Only QoS 0 is dropped to make [`room`].
 //! - When a session ends, it releases exactly the quota that it has acquired.
 //! - A subscription's number (its *place*) is never reused in a session, so a late answer cannot apply to a newer one.
 
+mod absence;
 mod accounts;
 mod admin;
 mod ahead;
@@ -52,6 +53,7 @@ mod postponing;
 mod queue;
 mod queued_record;
 mod retired;
+mod room;
 mod routes;
 mod session;
 mod shared;
@@ -71,6 +73,7 @@ pub use allowance::Allowance;
 pub use blob_chunk::{BlobChunk, within_batch};
 pub use delayed::{DelayedTotals, SendWindow};
 pub use effect::InboxEffect;
+pub use leadership::Grace;
 pub use load::{LoadTerms, Loader};
 pub use mutation::Mutation;
 pub use paging::Fetched;

@@ -1,4 +1,4 @@
-//! Mistakes that can be planted in queues and schedules, to show that the simulator finds them. Without the feature
+//! Mistakes that can be planted in inboxes, queues and schedules, to show that the simulator finds them. Without the feature
 //! `mutations` none is planted, and the compiler removes the branches.
 
 /// One mistake.
@@ -36,6 +36,10 @@ pub enum Mutation {
     DelayWithoutNote,
     /// A new leader takes the delayed messages that were begun for sent.
     SkipBegun,
+    /// A full session drops a message that its publisher is told to be stored.
+    DropWhenFull,
+    /// A QoS 2 message that a full session has refused counts as seen.
+    NoteRefusedMessage,
 }
 
 #[cfg(feature = "mutations")]
@@ -46,7 +50,7 @@ std::thread_local! {
 #[cfg(feature = "mutations")]
 impl Mutation {
     /// All of them.
-    pub const ALL: [Self; 16] = [
+    pub const ALL: [Self; 18] = [
         Self::SkipFence,
         Self::CommitAtOnce,
         Self::CommitToTail,
@@ -63,6 +67,8 @@ impl Mutation {
         Self::SendWhenRead,
         Self::DelayWithoutNote,
         Self::SkipBegun,
+        Self::DropWhenFull,
+        Self::NoteRefusedMessage,
     ];
 
     /// Plants a mistake, or none, in all partitions of this thread.

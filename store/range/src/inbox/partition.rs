@@ -31,6 +31,7 @@ use bifro_core::queue::{
     EntryId, LogKind, PRESENCE_PREFIX, PartitionEntry, PartitionId, Position, Share, Stake, connector_key,
 };
 use bifro_core::settings::Quota;
+use bifro_core::tenant::TenantCtx;
 use bifro_core::time::{Instant, earlier};
 use smallvec::SmallVec;
 
@@ -289,20 +290,19 @@ impl InboxTable {
         }
     }
 
-    /// The partitions among `places` that take a message. One that has no room drops QoS 0.
-    ///
-    /// # Errors
-    /// The event that says why one of them refuses QoS 1 or 2.
+    /// The partitions among `places` that take a message, and whether one refuses it. One that has no room drops QoS 0.
     pub(super) fn takers(
         &mut self,
         now: Instant,
+        tenant: &TenantCtx,
         places: &[(Slot, u32)],
         message: &MessageView<'_>,
-    ) -> Result<Takers, Event> {
-        let (mut takers, mut seen) = (Takers::new(), Takers::new());
+        effects: &mut Vec<InboxEffect>,
+    ) -> (Takers, bool) {
+        let (mut takers, mut seen, mut is_refused) = (Takers::new(), Takers::new(), false);
         // Only the broker says who is connected.
         if message.topic.starts_with(PRESENCE_PREFIX) && message.publisher != PublisherKey::PRESENCE {
-            return Ok(takers);
+            return (takers, false);
         }
         for &(slot, subscription) in places {
             let is_meant = Share::of_subscription(subscription).is_some_and(|share| share.has(message.topic));
@@ -311,7 +311,7 @@ impl InboxTable {
             let Some(owner) = partition.owner.as_ref().filter(|it| it.connector != message.publisher) else { continue };
             seen.push(slot);
             let bytes = (message.topic.len() + message.payload_bytes()) as u64;
-            let must_take = || message.was_delayed && message.qos != QoS::AtMostOnce;
+            let must_take = || message.is_promised() && message.qos != QoS::AtMostOnce;
             let limit = if partition.is_full() && !must_take() && !Mutation::IgnoreBound.is_planted() {
                 &Setting::Node("max_mib")
             } else if owner.quota.has_room(SPACE, bytes) || must_take() {
@@ -324,16 +324,17 @@ impl InboxTable {
             if message.qos != QoS::AtMostOnce && !Mutation::AcknowledgeWhenFull.is_planted() {
                 partition.refused += 1;
                 let detail = alloc::format!("a message is refused: the queue {:?} has no room", owner.id.queue);
-                return Err(Event::of(EventKind::OutOfTenantResource, None, detail)
-                    .on(message.topic)
-                    .because_of(limit));
+                let event = Event::of(EventKind::OutOfTenantResource, None, detail).on(message.topic);
+                effects.push(InboxEffect::Event(event.in_tenant(&tenant.name).because_of(limit)));
+                is_refused = true;
+                continue;
             }
             if let Some(partition) = self.partitions.change(now, slot) {
                 partition.dropped += 1;
                 partition.journal.set_gap(true);
             }
         }
-        Ok(takers)
+        (takers, is_refused)
     }
 
     /// Appends a message to the backlogs of its [takers](Self::takers).

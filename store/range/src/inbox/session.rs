@@ -1,5 +1,6 @@
 //! One persistent session.
 
+use super::absence::Absence;
 use super::accounts::{Accounts, is_kept};
 use super::ahead::Ahead;
 use super::allowance::Allowance;
@@ -110,6 +111,8 @@ pub(super) struct Inbox {
     pub(super) activity: Sparse<Activity>,
     /// No client has connected since the record was loaded, so the record's dates are authoritative.
     pub(super) has_loaded_dates: bool,
+    /// When its client was last known to be connected. [`Instant::NEVER`] while it is.
+    pub(super) left_at: Instant,
     /// The deadline the table has set for this session.
     pub(super) deadline: Option<Instant>,
     /// The session's shared groups have it marked as disconnected.
@@ -117,7 +120,7 @@ pub(super) struct Inbox {
 }
 
 // A node may hold millions.
-const _: () = assert!(size_of::<Inbox>() <= 152);
+const _: () = assert!(size_of::<Inbox>() <= 160);
 
 /// What a session has only while messages are queued or exchanged.
 #[derive(Debug, Default)]
@@ -135,6 +138,9 @@ pub(super) struct Activity {
     pub(super) summary: Option<Summary>,
     /// Set while the queue is full and drops messages.
     pub(super) overflow: Option<Box<Overflow>>,
+    /// It was full for the last message with QoS 1 or 2, and has refused it.
+    pub(super) is_refusing: bool,
+    pub(super) absence: Absence,
     /// Bytes charged to the tenant's quota. Between calls, this equals the size of the queue.
     pub(super) charged: u64,
     pub(super) farewell: Farewell,
@@ -152,6 +158,8 @@ impl Empty for Activity {
         owed: BTreeSet::new(),
         summary: None,
         overflow: None,
+        is_refusing: false,
+        absence: Absence::NONE,
         charged: 0,
         farewell: Farewell::NONE,
         ahead: Sparse::new(),
@@ -167,6 +175,8 @@ impl Empty for Activity {
             owed,
             summary,
             overflow,
+            is_refusing: _,
+            absence,
             charged,
             farewell,
             ahead,
@@ -175,7 +185,8 @@ impl Empty for Activity {
         let has_exchanges = !received_qos2.is_empty() || !given.is_empty() || !in_flight.is_empty();
         let has_queue =
             ahead.is_allocated() || summary.is_some() || overflow.is_some() || *charged != 0 || counted.messages != 0;
-        !has_exchanges && !has_queue && *farewell == Farewell::NONE && lookups.is_empty() && owed.is_empty()
+        let has_departure = *farewell != Farewell::NONE || *absence != Absence::NONE;
+        !has_exchanges && !has_queue && !has_departure && lookups.is_empty() && owed.is_empty()
     }
 }
 
@@ -203,6 +214,7 @@ impl Inbox {
             queue: Queue::default(),
             activity: Sparse::default(),
             has_loaded_dates: false,
+            left_at: Instant::NEVER,
             deadline: None,
             is_marked_away: false,
         }

@@ -17,7 +17,7 @@ use crate::dist::RouteFilter;
 use crate::key::ReplyTo;
 use crate::slots::SlotTable;
 use alloc::boxed::Box;
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use bifro_core::client::{Client, ClientInfo};
@@ -77,6 +77,12 @@ pub struct Totals {
     pub dropped_full: u64,
     /// Messages dropped so far because they expired.
     pub dropped_expired: u64,
+    /// Messages deleted so far with their sessions.
+    pub dropped_ended: u64,
+    /// Times so far that a full session has refused a message.
+    pub refused: u64,
+    /// Full sessions that have expired early so far.
+    pub abandoned: u64,
 }
 
 /// The persistent sessions of one partition.
@@ -100,6 +106,8 @@ pub struct InboxTable {
     pub(super) waiters: BTreeMap<Slot, Waiters>,
     /// Publishers that wait for slow clients.
     pub(super) pace: Pace<ReplyTo>,
+    /// Sessions that may have reached half of a limit.
+    pub(super) filling: BTreeSet<Slot>,
     pub(super) partitions: Partitions,
     pub(super) schedules: Schedules,
     pub(super) transfer: Option<Transfer>,
@@ -238,6 +246,8 @@ impl InboxTable {
         inbox.epoch = epoch;
         inbox.client = client.clone();
         inbox.has_loaded_dates = false;
+        inbox.left_at = Instant::NEVER;
+        inbox.end_absence(&mut self.accounts);
         let presence = attached_by(applicant, to.announcement, terms, inbox.queue.end());
         let before = core::mem::replace(&mut inbox.presence, presence);
         if let Presence::Attached(owner, announcement, _) = before
@@ -326,6 +336,7 @@ impl InboxTable {
                     (state.expiry_s != u32::MAX).then(|| now + Duration::from_secs(u64::from(state.expiry_s)));
                 let will = state.will.map(|(delay, will)| (now + delay, will));
                 inbox.presence = Presence::Detached { expires_at, will };
+                inbox.left_at = now;
                 inbox.update_accounts(&mut self.accounts);
                 self.fire_and_write(now, owner.inbox, effects);
             }

@@ -47,7 +47,7 @@ impl InboxTable {
         let (range, internal) = (self.range(), self.internals_of(slot));
         let Some(inbox) = self.inboxes.occupant_mut(slot) else { return };
         if matches!(inbox.presence, Presence::Expected { until: Some(until), .. } if until <= now) {
-            inbox.give_up_owner(now);
+            inbox.give_up_owner(now, &mut self.accounts);
         }
         if let Presence::Detached { expires_at, will } = &mut inbox.presence {
             // What is due stays so for the next leader, whatever its clock says.

@@ -131,7 +131,7 @@ impl InboxTable {
     /// Names the internal publishes of a session.
     pub(super) fn internals_of(&self, slot: Slot) -> impl Fn(InternalKind, bool) -> StoredPublish + use<> {
         let (inbox, leadership, is_durable) = ((self.range(), slot), self.leadership, self.accounts.is_durable());
-        move |kind, is_repeated| StoredPublish { inbox, kind, leadership, is_durable, is_repeated }
+        move |kind, is_repeated| StoredPublish { inbox, kind, leadership, is_durable, is_repeated, lost_at: None }
     }
 
     /// See `RangeServices::internal_state`.
@@ -224,12 +224,14 @@ impl Inbox {
         if !stored.is_durable {
             return effects.extend(will.take().map(|(_, will)| InboxEffect::WillDue { client, will, stored: None }));
         }
+        let lost_at = self.activity.absence.is_lost.then_some(self.left_at);
         let farewell = &mut self.activity.to_mut().farewell;
         (farewell.is_sending, farewell.is_begun) = (true, farewell.lost.is_none());
         match (farewell.lost.as_deref(), will) {
             (Some(&connection), _) => effects.push(InboxEffect::OwnerLost { client, connection, stored }),
             (None, Some((_, will))) => {
-                effects.push(InboxEffect::WillDue { client, will: will.clone(), stored: Some(stored) })
+                let stored = StoredPublish { lost_at, ..stored };
+                effects.push(InboxEffect::WillDue { client, will: will.clone(), stored: Some(stored) });
             }
             (None, None) => *farewell = Farewell::NONE,
         }

@@ -26,7 +26,7 @@ pub use versions::{Replica, Version};
 use crate::changes::Changes;
 use crate::deadlines::Deadlines;
 use crate::key::{ReplyTo, TenantKey, named_client};
-use crate::limits::{RETAINED_EXPIRED_PER_CALL_MAX, RETAINED_EXPIRY_GRAIN};
+use crate::limits::{LATE_WILL_BACKDATED_BY, RETAINED_EXPIRED_PER_CALL_MAX, RETAINED_EXPIRY_GRAIN};
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -229,10 +229,45 @@ impl RetainTable {
         publisher: &Client,
         message: &Arc<Message>,
     ) -> Result<(), PortError> {
+        self.set_as_of(now, now, tenant, publisher, message)
+    }
+
+    /// As [`Self::set`], for the will of a connection that was lost with its node, which was last heard at `lost_at`.
+    ///
+    /// # Errors
+    /// Also [`PortError::NotOwner`], if another client has given the topic a value since then. Usually that is the same
+    /// device with a new client id.
+    pub fn set_late_will(
+        &mut self,
+        now: Instant,
+        lost_at: Instant,
+        tenant: &TenantCtx,
+        publisher: &Client,
+        message: &Arc<Message>,
+    ) -> Result<(), PortError> {
+        if let Some(Replica { retained, version }) = self.replica(tenant.idx, message.topic())
+            && version.at > self.calendar.date(lost_at).as_micros()
+            && (&retained.publisher.client_id, &retained.publisher.user) != (&publisher.client_id, &publisher.user)
+        {
+            return Err(PortError::NotOwner);
+        }
+        self.set_as_of(now, lost_at - LATE_WILL_BACKDATED_BY, tenant, publisher, message)
+    }
+
+    /// The message gets a version of the time `as_of`, or else the next one of its topic.
+    #[inline]
+    fn set_as_of(
+        &mut self,
+        now: Instant,
+        as_of: Instant,
+        tenant: &TenantCtx,
+        publisher: &Client,
+        message: &Arc<Message>,
+    ) -> Result<(), PortError> {
         let view = message.view();
         let (old_bytes, seen) =
             self.entry(tenant.idx, view.topic).map(|(_, entry)| (entry.bytes(), entry.version)).unzip();
-        let version = self.next_version(now, seen.or_else(|| self.cleared_version(tenant.idx, view.topic)));
+        let version = self.next_version(as_of, seen.or_else(|| self.cleared_version(tenant.idx, view.topic)));
         let retained = RetainedMessage { message: message.clone(), publisher: publisher.clone() };
         if view.payload_bytes() == 0 || view.expiry_at.is_some_and(|at| at <= now) {
             self.clear(tenant.idx, retained, version);

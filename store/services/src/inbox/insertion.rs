@@ -112,7 +112,7 @@ impl InboxService {
             return send_inserted(cx, to, Err(PortError::Declined(standing)));
         }
         let is_refused =
-            message.qos() != QoS::AtMostOnce && cx.is_short_of_space_for(*tenant) && !message.was_delayed();
+            message.qos() != QoS::AtMostOnce && cx.is_short_of_space_for(*tenant) && !message.is_promised();
         if !is_refused && self.store_ahead(cx, now, dist, to, insertion) {
             return;
         }
@@ -155,7 +155,7 @@ impl InboxService {
         {
             return Some(Standing::Full);
         }
-        table.declines(now, settings, place, &insertion.message, origin, worst)
+        table.declines(now, settings, place, origin, worst)
     }
 }
 

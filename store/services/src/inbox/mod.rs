@@ -78,8 +78,8 @@ pub(crate) struct InboxService {
     recovered: Vec<(RangeIdx, InboxEffect)>,
     /// The tables of past leaderships that are not freed yet. At most one for each range.
     retired: VecDeque<(RangeIdx, Retired)>,
-    /// Dropped messages that the metrics already count: from full queues, and expired.
-    dropped_reported: (u64, u64),
+    /// What the metrics have already.
+    counts_reported: ranges::Counts,
     /// Scratch space, empty between calls.
     effects: Vec<InboxEffect>,
 }
@@ -106,7 +106,7 @@ impl InboxService {
             delayed: delayed::DelayedCommands::default(),
             recovered: Vec::new(),
             retired: VecDeque::new(),
-            dropped_reported: (0, 0),
+            counts_reported: ranges::Counts::default(),
             effects: Vec::new(),
         }
     }

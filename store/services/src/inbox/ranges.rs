@@ -9,6 +9,7 @@ use crate::context::Context;
 use crate::dist::{DistService, Requester, Route};
 use crate::mutation::Mutation;
 use crate::ranges::{Machine, inbox_id};
+use bifro_core::admin::FillingSession;
 use bifro_core::ids::{RangeIdx, RangeKind, TenantIdx};
 use bifro_core::message::Message;
 use bifro_core::metrics::ShardMetrics;
@@ -51,10 +52,11 @@ impl Machine for InboxTable {
     }
 }
 
-pub(super) const FIGURES: usize = 12;
+pub(super) const FIGURES: usize = 15;
 
 pub(super) const fn figures(table: &InboxTable) -> [u64; FIGURES] {
-    let Totals { inboxes, messages, bytes, resident_bytes, receiving, dropped_full, dropped_expired } = table.totals();
+    let Totals { inboxes, messages, bytes, resident_bytes, receiving, .. } = table.totals();
+    let [dropped_full, dropped_expired, dropped_ended, refused, abandoned] = counts(table);
     let DelayedTotals { messages: delayed, bytes: delayed_bytes, busy, sending_bytes, held } = table.delayed_totals();
     [
         inboxes,
@@ -64,12 +66,23 @@ pub(super) const fn figures(table: &InboxTable) -> [u64; FIGURES] {
         receiving,
         dropped_full,
         dropped_expired,
+        dropped_ended,
+        refused,
+        abandoned,
         delayed,
         delayed_bytes,
         busy,
         sending_bytes,
         held,
     ]
+}
+
+/// The totals of a table that only grow.
+pub(super) type Counts = [u64; 5];
+
+const fn counts(table: &InboxTable) -> Counts {
+    let Totals { dropped_full, dropped_expired, dropped_ended, refused, abandoned, .. } = table.totals();
+    [dropped_full, dropped_expired, dropped_ended, refused, abandoned]
 }
 
 impl InboxService {
@@ -159,8 +172,9 @@ impl InboxService {
         self.abandon_unwritten(cx, range, &mut effects);
         self.update_metrics(&cx.metrics);
         let table = self.replace_table(cx, range, InboxTable::new(range, cx.layout.seed));
-        self.dropped_reported.0 -= table.totals().dropped_full;
-        self.dropped_reported.1 -= table.totals().dropped_expired;
+        for (reported, count) in self.counts_reported.iter_mut().zip(counts(&table)) {
+            *reported -= count;
+        }
         let members = table.routes().filter(|route| route.group.is_some());
         let mut routes: Vec<_> = members.map(Route::from).collect();
         self.free_later(range, table.retire(&mut effects));
@@ -308,14 +322,9 @@ impl InboxService {
     }
 
     pub(crate) fn update_metrics(&mut self, metrics: &ShardMetrics) {
-        let [inboxes, messages, bytes, resident_bytes, receiving, full, expired, delayed @ ..] = self.ranges.sums();
-        let delayed = DelayedTotals {
-            messages: delayed[0],
-            bytes: delayed[1],
-            busy: delayed[2],
-            sending_bytes: delayed[3],
-            held: delayed[4],
-        };
+        let [inboxes, messages, bytes, resident_bytes, receiving, rest @ ..] = self.ranges.sums();
+        let [counts @ .., delayed, delayed_bytes, busy, sending_bytes, held] = rest;
+        let delayed = DelayedTotals { messages: delayed, bytes: delayed_bytes, busy, sending_bytes, held };
         self.send_window = SendWindow::of(delayed, self.clock_lead);
         metrics.delayed_messages.set(delayed.messages);
         metrics.delayed_bytes.set(delayed.bytes);
@@ -327,11 +336,30 @@ impl InboxService {
         metrics.inbox_messages.set(messages);
         metrics.inbox_bytes.set(bytes);
         metrics.inbox_resident_bytes.set(resident_bytes);
-        if self.dropped_reported != (full, expired) {
-            metrics.dropped_queue_full.add(full - self.dropped_reported.0);
-            metrics.dropped_expired.add(expired - self.dropped_reported.1);
-            self.dropped_reported = (full, expired);
+        if self.counts_reported != counts {
+            let cells = [
+                &metrics.dropped_queue_full,
+                &metrics.dropped_expired,
+                &metrics.dropped_session_ended,
+                &metrics.inbox_refused,
+                &metrics.inboxes_abandoned,
+            ];
+            for (cell, (count, reported)) in cells.into_iter().zip(counts.into_iter().zip(self.counts_reported)) {
+                cell.add(count - reported);
+            }
+            self.counts_reported = counts;
         }
+    }
+
+    /// The sessions of this shard that are filling up.
+    pub(crate) fn filling(&mut self, cx: &Context) -> Vec<FillingSession> {
+        let mut found = Vec::new();
+        for range in cx.layout.local_ranges() {
+            if self.table(cx, range).has_filling() {
+                found.extend(self.table_mut(cx, range).filling(|tenant| Some(&cx.tenants.get(tenant)?.settings)));
+            }
+        }
+        found
     }
 
     /// Carries out the effects in the scratch space.

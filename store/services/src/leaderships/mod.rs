@@ -391,7 +391,7 @@ impl Leaderships {
         let nodes = cx.links.nodes();
         self.balancer.set_nodes(now, before, nodes);
         self.table.set_nodes(nodes);
-        if self.graces.set_nodes(now, before, nodes) {
+        if self.graces.set_nodes(now, before, &cx.links) {
             for range in self.lifecycle.ranges_with_table(cx.layout) {
                 inbox.table_mut(cx, range).review_owners(now, self.graces.at(cx, now, range));
             }

@@ -32,6 +32,7 @@ impl Grants {
     pub(crate) fn begin_turn(&mut self, cx: &mut Context, now: Instant) -> bool {
         let has_requests = !self.requests.is_empty();
         for (node, at) in self.requests.drain(..) {
+            cx.links.hear(now, node);
             if cx.links.is_up(node) {
                 self.granted_at.insert(node, now);
                 cx.send_remote(Via::To(node), None, &Remote::LeaseGranted { at });

@@ -9,10 +9,11 @@ use crate::wire::Remote;
 use bifro_core::event::{Event, EventKind};
 use bifro_core::ids::{NodeIdx, ReqId, TenantIdx, keyed_hash};
 use bifro_core::nodes::Node;
-use bifro_core::ports::{Completion, PortError, RetainedMessage, Via};
+use bifro_core::ports::{Completion, PortError, RetainWrite, RetainedMessage, Via};
 use bifro_core::roles::Roles;
 use bifro_core::time::Instant;
 use bifro_core::traffic::Service;
+use bifro_core::version::LinkVersion;
 use bifro_range::retain::{Replica, Version};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -25,7 +26,7 @@ const RETAIN_NODE_TIMEOUT: Duration = Duration::from_secs(5);
 #[derive(Debug)]
 pub(super) enum Operation {
     /// Set or clear a message.
-    Set(RetainedMessage),
+    Set(RetainWrite),
     /// Find the messages that match a filter.
     Find(Arc<str>),
 }
@@ -66,10 +67,13 @@ impl Lookups {
             && let Some((_, ReqId(req), lookup)) = self.waiting.pop_front()
         {
             let message = match &lookup.operation {
-                Operation::Set(retained) => {
+                Operation::Set(RetainWrite { retained, lost_at, .. }) => {
                     let retained = RetainedMessage { message: retained.message.unloaded(), ..retained.clone() };
                     let replica = Replica { retained, version: Version::OLDEST }.encode(now);
-                    Remote::SetRetained { req, replica }
+                    match lost_at.filter(|_| cx.links.version(node) >= LinkVersion::V0_6) {
+                        Some(at) => Remote::SetLateWill { req, replica, lost_for_us: now.since(at).as_micros() as u64 },
+                        None => Remote::SetRetained { req, replica },
+                    }
                 }
                 Operation::Find(filter) => Remote::FindRetained { req, filter: filter.to_string() },
             };
@@ -115,12 +119,10 @@ impl Lookups {
     pub(super) fn receive_answer(&mut self, cx: &mut Context, now: Instant, node: NodeIdx, answer: Remote) -> bool {
         match answer {
             Remote::RetainedSet { req, is_refused } => {
-                if self.sent_to(node, ReqId(req)).is_some() {
-                    self.sent.remove(&ReqId(req));
-                    let result = if is_refused { Err(PortError::QuotaExceeded) } else { Ok(()) };
-                    cx.out.complete(Completion::RetainSet { req: ReqId(req), result });
-                }
+                let result = if is_refused { Err(PortError::QuotaExceeded) } else { Ok(()) };
+                self.finish_set(cx, node, ReqId(req), result);
             }
+            Remote::WillOutdated { req } => self.finish_set(cx, node, ReqId(req), Err(PortError::NotOwner)),
             Remote::FoundRetained { req, more, replicas } => {
                 let Some(lookup) = self.sent_to(node, ReqId(req)) else { return true };
                 for replica in &replicas {
@@ -136,6 +138,13 @@ impl Lookups {
             _ => return false,
         }
         true
+    }
+
+    fn finish_set(&mut self, cx: &mut Context, node: NodeIdx, req: ReqId, result: Result<(), PortError>) {
+        if self.sent_to(node, req).is_some() {
+            self.sent.remove(&req);
+            cx.out.complete(Completion::RetainSet { req, result });
+        }
     }
 
     fn sent_to(&mut self, node: NodeIdx, req: ReqId) -> Option<&mut Lookup> {

@@ -4,7 +4,7 @@ use super::branches::Reach;
 use crate::links::Peer;
 use bifro_core::ids::{RangeIdx, ReqId, TenantIdx};
 use bifro_core::ports::Flush;
-use bifro_core::ports::{PortError, RetainedMessage};
+use bifro_core::ports::{PortError, RetainWrite, RetainedMessage};
 use bifro_range::retain::{Digests, Find, Reached, Replica, Version};
 
 /// An event in a peer's [comparison](super::anti_entropy) with this node.
@@ -24,7 +24,7 @@ pub enum Progress {
 #[derive(Debug)]
 pub enum RetainMessage {
     /// Sets or clears a topic's message. Answered by `SetDone`.
-    Set { req: ReqId, range: RangeIdx, tenant: TenantIdx, retained: RetainedMessage, flush: Flush },
+    Set { req: ReqId, range: RangeIdx, tenant: TenantIdx, write: RetainWrite },
     /// Comes before `SetDone` on a single node: searches find the message.
     Visible { req: ReqId },
     /// The message is stored and replicated, or it is refused.

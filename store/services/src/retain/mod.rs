@@ -37,7 +37,7 @@ use super::wire::Remote;
 use anti_entropy::Comparison;
 use bifro_core::ids::{NodeIdx, RangeIdx, ReqId, ShardId, TenantIdx};
 use bifro_core::nodes::{Node, Nodes};
-use bifro_core::ports::{Completion, Flush, RetainedMessage, RetainedRest};
+use bifro_core::ports::{Completion, Flush, RetainWrite, RetainedRest};
 use bifro_core::roles::Roles;
 use bifro_core::tenant::TenantCtx;
 use bifro_core::time::Instant;
@@ -112,19 +112,11 @@ impl RetainService {
         }
     }
 
-    pub(crate) fn set(
-        &mut self,
-        cx: &mut Context,
-        now: Instant,
-        req: ReqId,
-        tenant: &TenantCtx,
-        retained: RetainedMessage,
-        flush: Flush,
-    ) {
+    pub(crate) fn set(&mut self, cx: &mut Context, now: Instant, req: ReqId, tenant: &TenantCtx, write: RetainWrite) {
         if cx.links.has_role(Roles::RETAIN) {
-            send_set(cx, req, tenant, retained, flush);
+            send_set(cx, req, tenant, write);
         } else {
-            self.lookups.start(cx, now, req, tenant.idx, Operation::Set(retained));
+            self.lookups.start(cx, now, req, tenant.idx, Operation::Set(write));
         }
     }
 
@@ -175,9 +167,7 @@ impl RetainService {
     fn execute(&mut self, cx: &mut Context, now: Instant, from: ShardId, message: RetainMessage) {
         let to = |req| ReplyTo { node: NodeIdx::HERE, shard: from, announcement: 0, req };
         match message {
-            RetainMessage::Set { req, range, tenant, retained, flush } => {
-                self.store(cx, now, to(req), (range, tenant), &retained, flush)
-            }
+            RetainMessage::Set { req, range, tenant, write } => self.store(cx, now, to(req), (range, tenant), &write),
             RetainMessage::Visible { req } => cx.out.complete(Completion::RetainVisible { req }),
             RetainMessage::SetDone { req, result } => match remote_request_of(req) {
                 Some(key) => self.requests.answer_set(cx, key, result),
@@ -298,7 +288,7 @@ fn retain_nodes(nodes: &Nodes) -> impl Iterator<Item = &Node> {
     nodes.others.iter().filter(|node| node.duties.roles.has(Roles::RETAIN))
 }
 
-fn send_set(cx: &mut Context, req: ReqId, tenant: &TenantCtx, retained: RetainedMessage, flush: Flush) {
-    let range = cx.layout.range_of(tenant, retained.message.topic());
-    cx.out.send_to_range(range, RetainMessage::Set { req, range, tenant: tenant.idx, retained, flush });
+fn send_set(cx: &mut Context, req: ReqId, tenant: &TenantCtx, write: RetainWrite) {
+    let range = cx.layout.range_of(tenant, write.retained.message.topic());
+    cx.out.send_to_range(range, RetainMessage::Set { req, range, tenant: tenant.idx, write });
 }

@@ -10,7 +10,7 @@ use crate::ranges::Machine;
 use bifro_core::admin::{Reply, RetainedScan, Slice, Versioned};
 use bifro_core::ids::{NodeId, NodeIdx, RangeId, RangeIdx, RangeKind, TenantIdx};
 use bifro_core::message::Message;
-use bifro_core::ports::{Flush, PortError, RetainedMessage};
+use bifro_core::ports::{Flush, PortError, RetainWrite, RetainedMessage};
 use bifro_core::tenant::TenantCtx;
 use bifro_core::time::{Calendar, Instant, earlier};
 use bifro_core::timing::RETAINED_POSTPONED_MAX;
@@ -201,19 +201,26 @@ impl RetainService {
         now: Instant,
         to: ReplyTo,
         (range, tenant): (RangeIdx, TenantIdx),
-        RetainedMessage { message, publisher }: &RetainedMessage,
-        flush: Flush,
+        &RetainWrite { retained: RetainedMessage { ref message, ref publisher }, flush, lost_at }: &RetainWrite,
     ) {
+        let mut is_outdated = false;
         self.write(cx, now, range, flush, |table, cx, replication, effects| {
             let result = match cx.tenants.get(tenant) {
                 None => Err(PortError::Unavailable),
                 Some(_)
-                    if message.payload_bytes() > 0 && cx.is_short_of_space_for(tenant) && !message.was_delayed() =>
+                    if message.payload_bytes() > 0 && cx.is_short_of_space_for(tenant) && !message.is_promised() =>
                 {
                     Err(PortError::QuotaExceeded)
                 }
-                Some(tenant) => table.set(now, tenant, publisher, message).inspect(|()| require_blob(table, message)),
+                Some(tenant) => match lost_at {
+                    None => table.set(now, tenant, publisher, message),
+                    Some(lost_at) => table.set_late_will(now, lost_at, tenant, publisher, message),
+                },
             };
+            is_outdated = result == Err(PortError::NotOwner);
+            if result.is_ok() {
+                require_blob(table, message);
+            }
             if result.is_ok()
                 && cx.links.is_clustered()
                 && let Some(replica) = table.replica(tenant, message.topic())
@@ -228,7 +235,7 @@ impl RetainService {
             }
         });
         // Live subscribers need not wait for the disk. In a cluster they wait for the copies of the other retain nodes.
-        if cx.host.is_some() && !cx.links.is_clustered() {
+        if cx.host.is_some() && !cx.links.is_clustered() && !is_outdated {
             cx.out.send(to.shard, RetainMessage::Visible { req: to.req });
         }
     }

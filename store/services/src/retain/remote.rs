@@ -8,10 +8,10 @@ use crate::links::Peer;
 use crate::wire::{Remote, is_filter};
 use bifro_core::ids::{NodeId, NodeIdx, RangeIdx, TenantIdx};
 use bifro_core::pause::Pause;
-use bifro_core::ports::Flush;
-use bifro_core::ports::Via;
+use bifro_core::ports::{Flush, RetainWrite, Via};
 use bifro_core::time::{Instant, earlier};
 use bifro_range::retain::{FindLimits, Replica};
+use std::time::Duration;
 
 impl RetainService {
     /// From now on, changes get versions with this node's id.
@@ -85,12 +85,19 @@ impl RetainService {
         request: Remote,
     ) -> bool {
         let Some(tenant) = cx.tenants.get(tenant).cloned() else { return true };
+        let lost_at = match request {
+            Remote::SetLateWill { lost_for_us, .. } => Some(now - Duration::from_micros(lost_for_us)),
+            _ => None,
+        };
         match request {
             // It could replace a newer value. This ends the link, and the peer repeats what is still open.
-            Remote::SetRetained { .. } if self.requests.may_be_stale(now, peer) => return false,
-            Remote::SetRetained { req, replica } => {
+            Remote::SetRetained { .. } | Remote::SetLateWill { .. } if self.requests.may_be_stale(now, peer) => {
+                return false;
+            }
+            Remote::SetRetained { req, replica } | Remote::SetLateWill { req, replica, .. } => {
                 let Ok(replica) = Replica::decode(&replica, now) else { return false };
-                send_set(cx, self.requests.admit(peer, tenant.idx, req, ""), &tenant, replica.retained, Flush::Awaited);
+                let write = RetainWrite { retained: replica.retained, flush: Flush::Awaited, lost_at };
+                send_set(cx, self.requests.admit(peer, tenant.idx, req, ""), &tenant, write);
             }
             Remote::FindRetained { req, filter } if is_filter(&filter) => {
                 let req = self.requests.admit(peer, tenant.idx, req, &filter);

@@ -81,7 +81,11 @@ impl RemoteRequests {
 
     pub(super) fn answer_set(&mut self, cx: &mut Context, id: u64, result: Result<(), PortError>) {
         if let Some(RemoteRequest { peer, req, .. }) = self.open.remove(&id) {
-            cx.send_remote(peer.via(), None, &Remote::RetainedSet { req, is_refused: result.is_err() });
+            let answer = match result {
+                Err(PortError::NotOwner) => Remote::WillOutdated { req },
+                _ => Remote::RetainedSet { req, is_refused: result.is_err() },
+            };
+            cx.send_remote(peer.via(), None, &answer);
         }
     }
 

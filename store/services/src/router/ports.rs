@@ -9,7 +9,7 @@ use bifro_core::ids::{ConnRef, InboxSeq, NodeIdx, RangeIdx, ReqId, ShardId, Slot
 use bifro_core::message::Message;
 use bifro_core::ports::{
     AttachTerms, Completion, DetachState, Flush, GroupName, InHand, InboxOwner, InboxPlaces, InternalState, Matches,
-    Origin, PortError, Receiver, RetainedMessage, RetainedRest, StoredPublish, SubOptions,
+    Origin, PortError, Receiver, RetainWrite, RetainedMessage, RetainedRest, StoredPublish, SubOptions,
 };
 use bifro_core::roles::Roles;
 use bifro_core::round::Standing;
@@ -84,12 +84,12 @@ impl RangeServices {
     /// Stores `message` as its topic's retained message, or clears the topic if the payload is empty [MQTT-3.3.1-10].
     pub fn set(&mut self, now: Instant, req: ReqId, tenant: &TenantCtx, publisher: &Client, message: &Arc<Message>) {
         let retained = RetainedMessage { message: message.clone(), publisher: publisher.clone() };
-        self.set_with(now, req, tenant, retained, Flush::Awaited);
+        self.set_with(now, req, tenant, RetainWrite { retained, flush: Flush::Awaited, lost_at: None });
     }
 
-    /// As [`Self::set`], with a choice of when the message is on the disk.
-    pub fn set_with(&mut self, now: Instant, req: ReqId, tenant: &TenantCtx, retained: RetainedMessage, flush: Flush) {
-        self.retain.set(&mut self.cx, now, req, tenant, retained, flush);
+    /// As [`Self::set`], with all choices.
+    pub fn set_with(&mut self, now: Instant, req: ReqId, tenant: &TenantCtx, write: RetainWrite) {
+        self.retain.set(&mut self.cx, now, req, tenant, write);
         self.run_local(now);
     }
 

@@ -170,6 +170,15 @@ pub(crate) enum Remote {
     PageSent { range: u16, fetch: u64 },
     /// Those pushes have left the link.
     PageReceived { range: u16, fetch: u64 },
+    /// As `SetRetained`, for the will of a connection whose node has been silent for this long.
+    SetLateWill {
+        req: u64,
+        #[serde(with = "serde_bytes")]
+        replica: Vec<u8>,
+        lost_for_us: u64,
+    },
+    /// Back: the topic of that will has a newer value.
+    WillOutdated { req: u64 },
 }
 
 /// The part of the services that handles a [`Remote`].
@@ -217,6 +226,7 @@ impl Remote {
                 RemoteInbox::Request { request: WireRequest::FindBacklog { .. }, .. }
                 | RemoteInbox::Answer { answer: WireAnswer::Backlog { .. }, .. },
             ) => LinkVersion::V0_5,
+            Self::SetLateWill { .. } | Self::WillOutdated { .. } => LinkVersion::V0_6,
             _ => LinkVersion::V0_4,
         }
     }
@@ -268,6 +278,8 @@ impl Remote {
             | Self::Want { .. }
             | Self::SetRetained { .. }
             | Self::RetainedSet { .. }
+            | Self::SetLateWill { .. }
+            | Self::WillOutdated { .. }
             | Self::FindRetained { .. }
             | Self::FoundRetained { .. }
             | Self::FindOn { .. }

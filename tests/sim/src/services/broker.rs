@@ -12,7 +12,11 @@ use bifro_transport::stage::ListenerStages;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Admits every client, permits everything, and never lets a queue overflow. A user name selects a tenant.
+/// The only tenant whose sessions can become full, and what they hold.
+pub(super) const NARROW_TENANT: &str = "narrow";
+pub(super) const NARROW_MESSAGES_MAX: u32 = 20;
+
+/// Admits every client, and permits everything. A user name selects a tenant.
 #[derive(Debug)]
 pub(super) struct Unrestricted;
 
@@ -31,9 +35,9 @@ impl Authorizer for Unrestricted {
 }
 
 impl TenantPolicy for Unrestricted {
-    fn policy(&self, _tenant: &str) -> (TenantSettings, QuotaLimits) {
+    fn policy(&self, tenant: &str) -> (TenantSettings, QuotaLimits) {
         let settings = TenantSettings {
-            inbox_messages_max: u32::MAX,
+            inbox_messages_max: if tenant == NARROW_TENANT { NARROW_MESSAGES_MAX } else { u32::MAX },
             inbox_bytes_max: u64::MAX,
             no_will_at_drain: false,
             ..TenantSettings::default()

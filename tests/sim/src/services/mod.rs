@@ -23,6 +23,7 @@ mod endings;
 mod endpoint;
 mod exactly_once;
 mod faults;
+mod full;
 mod health;
 mod invariants;
 mod links;

@@ -76,11 +76,13 @@ pub enum Script {
     Delays,
     /// As [`Self::Maintenance`], with delayed messages. Each comes on time, and only once.
     DelaysInMaintenance,
+    /// Absent sessions become full while nodes fail. Each acknowledged message reaches them, unless they have ended.
+    FullSessions,
 }
 
 impl Script {
     /// Every script, with its name on the command line.
-    pub const ALL: [(Self, &'static str); 23] = [
+    pub const ALL: [(Self, &'static str); 24] = [
         (Self::OneOfThree, "one-of-three"),
         (Self::Restarts, "restarts"),
         (Self::TwoOfFive, "two-of-five"),
@@ -104,6 +106,7 @@ impl Script {
         (Self::WorkersInMaintenance, "workers-in-maintenance"),
         (Self::Delays, "delays"),
         (Self::DelaysInMaintenance, "delays-in-maintenance"),
+        (Self::FullSessions, "full-sessions"),
     ];
 
     /// Its name on the command line.
@@ -129,7 +132,7 @@ impl Script {
             Self::BeyondAPause | Self::LongSplit => (3, 3),
             Self::SickNode => (if seed.is_multiple_of(2) { 3 } else { 5 }, 10),
             Self::TakenForDead | Self::InOrder | Self::BrokenLink | Self::Upgrade => (3, 6),
-            Self::LateSteps | Self::DyingMember | Self::AfterAPause => (3, 6),
+            Self::LateSteps | Self::DyingMember | Self::AfterAPause | Self::FullSessions => (3, 6),
             Self::AheadOfTheDisk => (if seed % 4 == 3 { 1 } else { 3 }, 3),
         };
         let has_one_clock =
@@ -168,6 +171,7 @@ impl Script {
             }
             Self::LateSteps => super::exactly_once::steps_of_an_earlier_connection_come_late(simulation),
             Self::DyingMember => super::exactly_once::a_member_dies_with_its_node(simulation),
+            Self::FullSessions => super::full::acknowledged_messages_reach_full_sessions(simulation),
             Self::BrokenLink => link_breaks_under_messages(simulation),
             Self::Upgrade => super::upgrade::backlogs_stay_whole(simulation),
             Self::Workers | Self::Delays => simulation.run(),

@@ -10,7 +10,7 @@ use bifro_core::client::Version::{V5, V311};
 use bifro_core::event::DropReason;
 use bifro_core::message::MessageView;
 use bifro_core::message::QoS::{AtLeastOnce, AtMostOnce, ExactlyOnce};
-use bifro_core::settings::TenantSettings;
+use bifro_core::settings::{TenantSettings, WhenFull};
 use core::num::NonZeroU32;
 use std::time::Duration;
 use std::vec;
@@ -145,9 +145,28 @@ fn a_congested_connection_keeps_a_burst_of_blobs_and_what_follows_it_up_to_its_w
     assert_eq!(rig.deliver(AtMostOnce, "a", "small").0, Delivered::Dropped(DropReason::ChannelError));
 }
 
+fn short_queue(inbox_when_full: WhenFull) -> TenantSettings {
+    TenantSettings { inbox_messages_max: 2, send_maximum: 1, inbox_when_full, ..TenantSettings::default() }
+}
+
+#[test]
+fn a_clean_session_that_would_miss_qos_1_is_disconnected() {
+    for (version, is_over_budget) in [(V5, false), (V311, false), (V5, true)] {
+        let mut rig = Rig::connected(version, short_queue(WhenFull::Refuse));
+        rig.deliver(AtLeastOnce, "a", "flying");
+        rig.over_budget = is_over_budget;
+        for payload in ["1", "2"].into_iter().filter(|_| !is_over_budget) {
+            assert_eq!(rig.deliver(AtLeastOnce, "a", payload), (Delivered::Queued, vec![]));
+        }
+        let lines = rig.deliver(AtLeastOnce, "a", "3").1;
+        assert_eq!(lines.last().unwrap(), "close Server(Reason(151))");
+        assert_eq!(lines[0].starts_with("DISCONNECT 97"), version == V5);
+    }
+}
+
 #[test]
 fn a_full_queue_drops_old_qos0_first_and_then_what_is_new() {
-    let settings = TenantSettings { inbox_messages_max: 2, send_maximum: 1, ..TenantSettings::default() };
+    let settings = short_queue(WhenFull::DropNewest);
     for (drops_oldest, last) in [(true, Delivered::Queued), (false, Delivered::Dropped(DropReason::Overflow))] {
         let settings = TenantSettings { qos0_drop_oldest: drops_oldest, ..settings.clone() };
         let (mut rig, _) = Rig::resumed(V5, settings, present());
@@ -165,8 +184,7 @@ fn a_full_queue_drops_old_qos0_first_and_then_what_is_new() {
 
 #[test]
 fn operators_hear_when_a_queue_begins_to_drop_and_how_much_when_it_is_over() {
-    let settings = TenantSettings { inbox_messages_max: 2, send_maximum: 1, ..TenantSettings::default() };
-    let mut rig = Rig::connected(V311, settings);
+    let mut rig = Rig::connected(V311, short_queue(WhenFull::DropNewest));
     rig.shows_events = true;
     for payload in ["flying", "1", "2"] {
         assert_eq!(rig.deliver(AtLeastOnce, "a", payload).1.len(), usize::from(payload == "flying"));

@@ -223,14 +223,16 @@ fn a_wildcard_in_a_topic_name_ends_the_session() {
 #[test]
 fn a_topic_above_the_limits_is_refused_alone_or_ends_the_session() {
     let settings = TenantSettings { topic_levels_max: 2, ..TenantSettings::default() };
-    for (version, code) in [(V5, "90"), (V311, "00")] {
+    let [mut new, mut old] = [V5, V311].map(|version| {
         let mut rig = Rig::connected(version, settings.clone());
         rig.shows_events = true;
         assert_eq!(rig.publish(AtMostOnce, 0, "a/b/c", "x"), ["event invalid_topic"]);
-        let acknowledged = std::format!("PUBACK 1 {code}");
-        assert_eq!(rig.publish(AtLeastOnce, 1, "a/b/c", "x"), [acknowledged.as_str(), "event invalid_topic"]);
         assert_eq!(rig.publish(AtMostOnce, 0, "a/b", "x"), ["route a/b x q0"]);
-    }
+        rig
+    });
+    assert_eq!(new.publish(AtLeastOnce, 1, "a/b/c", "x"), ["PUBACK 1 90", "event invalid_topic"]);
+    old.shows_events = false;
+    assert_eq!(old.publish(AtLeastOnce, 1, "a/b/c", "x"), ["unregister", "close Server(Reason(144))"]);
     let mut rig = Rig::connected(V5, TenantSettings { disconnect_on_excess: true, ..settings });
     assert!(rig.publish(AtMostOnce, 0, "a/b/c", "x")[0].starts_with("DISCONNECT 90"));
 }
@@ -323,20 +325,21 @@ fn expiry_becomes_a_time_and_the_other_properties_go_on() {
     assert_eq!(lines, ["route a x q0 expires=30s ContentType=Str(\"text\") UserProperty=Pair(\"k\", \"v\")"]);
 }
 
-/// A client that is closed for it repeats it for ever. PUBACK and PUBREC have no code 0x95. [MQTT5-3.4.2-1]
-/// [MQTT5-3.5.2-1]
+/// PUBACK and PUBREC have no code 0x95. [MQTT5-3.4.2-1] [MQTT5-3.5.2-1]
 #[test]
 fn a_payload_above_the_limit_is_refused_alone_or_ends_the_session() {
     let settings = TenantSettings { payload_bytes_max: 3, ..TenantSettings::default() };
-    for (version, code) in [(V5, "97"), (V311, "00")] {
-        let mut rig = Rig::connected(version, settings.clone());
-        rig.shows_events = true;
-        assert_eq!(rig.publish(AtMostOnce, 0, "a", "abc"), ["route a abc q0"]);
-        assert_eq!(rig.publish(AtMostOnce, 0, "a", "abcd"), ["event oversize_publish"]);
-        for (qos, id, kind) in [(AtLeastOnce, 1, "PUBACK"), (ExactlyOnce, 2, "PUBREC")] {
-            let acknowledged = std::format!("{kind} {id} {code}");
-            assert_eq!(rig.publish(qos, id, "a", "abcd"), [acknowledged.as_str(), "event oversize_publish"]);
-        }
+    for (qos, refusal) in [(AtLeastOnce, "PUBACK 1 97"), (ExactlyOnce, "PUBREC 1 97")] {
+        let [mut new, mut old] = [V5, V311].map(|version| {
+            let mut rig = Rig::connected(version, settings.clone());
+            rig.shows_events = true;
+            assert_eq!(rig.publish(AtMostOnce, 0, "a", "abc"), ["route a abc q0"]);
+            assert_eq!(rig.publish(AtMostOnce, 0, "a", "abcd"), ["event oversize_publish"]);
+            rig
+        });
+        assert_eq!(new.publish(qos, 1, "a", "abcd"), [refusal, "event oversize_publish"]);
+        old.shows_events = false;
+        assert_eq!(old.publish(qos, 1, "a", "abcd"), ["unregister", "close Violation(Reason(149))"]);
     }
     let mut rig = Rig::connected(V5, TenantSettings { disconnect_on_excess: true, ..settings });
     assert!(rig.publish(AtMostOnce, 0, "a", "abcd")[0].starts_with("DISCONNECT 95"));
@@ -365,13 +368,18 @@ fn a_sentence_says_which_limit_a_payload_is_above_unless_there_is_no_room_for_it
 fn a_packet_above_the_limit_is_refused_alone_or_ends_the_session() {
     let oversize =
         |qos, id| OversizePublish { dup: false, qos, topic: "a", packet_id: PacketId::new(id), packet_bytes: 1 << 28 };
-    for (version, code) in [(V5, "97"), (V311, "00")] {
+    let closed = ["unregister", "close Violation(Reason(149))"];
+    for (version, qos, answer) in [
+        (V5, AtLeastOnce, &["PUBACK 1 97"][..]),
+        (V5, ExactlyOnce, &["PUBREC 1 97"]),
+        (V311, AtLeastOnce, &closed),
+        (V311, ExactlyOnce, &closed),
+    ] {
         let mut rig = Rig::connected(version, TenantSettings::default());
         assert!(rig.session.passes_over_excess());
         let mut refuse = |qos, id| rig.step(|session, cx, out| session.handle_oversize(cx, &oversize(qos, id), out)).1;
         assert_eq!(refuse(AtMostOnce, 0), [""; 0]);
-        assert_eq!(refuse(AtLeastOnce, 1), [std::format!("PUBACK 1 {code}")]);
-        assert_eq!(refuse(ExactlyOnce, 2), [std::format!("PUBREC 2 {code}")]);
+        assert_eq!(refuse(qos, 1), answer);
     }
     let mut rig = Rig::connected(V5, TenantSettings { disconnect_on_excess: true, ..TenantSettings::default() });
     assert!(!rig.session.passes_over_excess());

@@ -14,6 +14,7 @@ const STORED: StoredPublish = StoredPublish {
     leadership: 1,
     is_durable: true,
     is_repeated: false,
+    lost_at: None,
 };
 const HOUR: Duration = Duration::from_secs(3_600);
 

@@ -152,6 +152,10 @@ impl Driver for Recorder {
         true
     }
 
+    fn would_be_refused_again(&self, _: Slot, _: PublishToken) -> bool {
+        false
+    }
+
     fn node_with(&self, _: u64) -> Option<NodeIdx> {
         None
     }

@@ -6,6 +6,7 @@ mod ending;
 mod exchanges;
 mod owed;
 mod postponing;
+mod room;
 mod transfer;
 mod wills;
 

@@ -3,6 +3,7 @@
 use super::super::queue::{Queue, Stored};
 use super::*;
 use crate::changes::{Change, Changes};
+use crate::inbox::Grace;
 use crate::limits::{INBOX_PACED_BYTES_MIN, RETIRED_PER_STEP_MAX};
 use bifro_core::ports::{InHand, InboxPlaces, Left};
 use bifro_core::timing::REATTACH_WITHIN;
@@ -75,7 +76,7 @@ fn a_session_whose_owner_is_lost_expires_by_the_terms_of_its_attach() {
     led.run(|led, effects| led.table.lose_owners(at(3), |_| true, effects));
     // Its node is declared dead, and returns without it.
     for (now, grace, until) in [(4, Some(at(14)), 14), (13, None, 18), (15, None, 18)] {
-        led.table.review_owners(at(now), |_| grace);
+        led.table.review_owners(at(now), |_| grace.map(|ends_at| Grace { ends_at, heard_at: at(3) }));
         assert_eq!(led.table.next_timeout(), Some(at(until)));
     }
     led.run(|led, effects| led.table.handle_timeout(at(18), effects));

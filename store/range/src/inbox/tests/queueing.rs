@@ -99,7 +99,7 @@ fn publishers_wait_for_a_client_that_is_behind_and_go_on_as_it_does() {
 fn nobody_waits_for_a_client_that_has_left_was_replaced_or_takes_nothing() {
     let mut left = behind();
     assert_eq!(left.detach(&client("c"), for_s(60)), ["2 go on", "detached"]);
-    assert_eq!(left.insert(&message("e", AT_LEAST_ONCE)), ["event overflowed", "inserted Ok(())"]);
+    assert_eq!(left.insert(&message("e", AT_LEAST_ONCE)), ["event session_full", "inserted Err(QuotaExceeded)"]);
     let mut replaced = behind();
     assert!(replaced.attach(2, &client("c"), false).contains(&"2 go on".into()));
     let mut stalled = behind();
@@ -194,8 +194,9 @@ fn a_full_queue_drops_the_oldest_qos_0_for_a_new_message() {
 }
 
 #[test]
-fn a_queue_full_of_qos_1_drops_what_is_new_and_says_so() {
-    let settings = TenantSettings { inbox_messages_max: 1, ..TenantSettings::default() };
+fn with_drop_newest_a_queue_full_of_qos_1_drops_what_is_new_and_says_so() {
+    let inbox_when_full = bifro_core::settings::WhenFull::DropNewest;
+    let settings = TenantSettings { inbox_messages_max: 1, inbox_when_full, ..TenantSettings::default() };
     let mut inbox = detached(QOS1, settings);
     inbox.insert(&message("a", AT_LEAST_ONCE));
     assert_eq!(inbox.insert(&message("b", AT_LEAST_ONCE)), ["event overflowed", "inserted Ok(())"]);
@@ -225,18 +226,19 @@ fn the_queue_is_bounded_in_bytes_too() {
     }
     assert_eq!(inbox.table.totals().bytes, 2 * bytes);
     let mut tiny = detached(QOS1, TenantSettings { inbox_bytes_max: 1, ..TenantSettings::default() });
-    assert_eq!(tiny.insert(&message("a", AT_LEAST_ONCE)), ["event overflowed", "inserted Ok(())"]);
+    assert_eq!(tiny.insert(&message("a", AT_LEAST_ONCE)), ["inserted Ok(())"], "any size fits into an empty queue");
+    assert_eq!(tiny.insert(&message("b", AT_LEAST_ONCE)), ["event session_full", "inserted Err(QuotaExceeded)"]);
 }
 
 #[test]
-fn an_operator_hears_of_the_next_overflow_after_there_was_room() {
+fn an_operator_hears_of_the_next_refusal_after_there_was_room() {
     let settings = TenantSettings { inbox_messages_max: 1, ..TenantSettings::default() };
     let mut inbox = subscribed_with(QOS1, settings, &QuotaLimits::default());
     inbox.insert(&message("a", AT_LEAST_ONCE));
-    assert_eq!(inbox.insert(&message("b", AT_LEAST_ONCE))[0], "event overflowed");
+    assert_eq!(inbox.insert(&message("b", AT_LEAST_ONCE))[0], "event session_full");
     inbox.commit(&[0]);
     inbox.insert(&message("c", AT_LEAST_ONCE));
-    assert_eq!(inbox.insert(&message("d", AT_LEAST_ONCE))[0], "event overflowed");
+    assert_eq!(inbox.insert(&message("d", AT_LEAST_ONCE))[0], "event session_full");
 }
 
 #[test]
@@ -361,9 +363,8 @@ fn a_member_of_a_group_declines_what_one_that_stands_better_may_take() {
     use bifro_core::round::Standing::{Away, Busy, Full, Gone, Ready};
     let settings = TenantSettings { inbox_messages_max: INBOX_PUSH_WINDOW as u32 + 1, ..TenantSettings::default() };
     let mut inbox = subscribed_with(QOS1, settings.clone(), &QuotaLimits::default());
-    let job = message("m", AT_LEAST_ONCE);
-    let place = inbox.places[0];
-    let declines = |inbox: &Driven, worst| inbox.table.declines(inbox.now, &settings, place, &job, None, worst);
+    let (job, place) = (message("m", AT_LEAST_ONCE), inbox.places[0]);
+    let declines = |inbox: &Driven, worst| inbox.table.declines(inbox.now, &settings, place, None, worst);
     assert_eq!(declines(&inbox, Ready), None);
     inbox.detach(&client("c"), for_s(60));
     assert_eq!([Ready, Busy, Away, Full].map(|worst| declines(&inbox, worst)), [Some(Away), Some(Away), None, None]);

@@ -23,10 +23,12 @@ fn limits_and_persistence_are_translated() {
          max_packet_size 900\r\npersistent_client_expiration 2w\r\nlog_type warning\r\nlog_type error\r\n\
          listener 9091 127.0.0.1\r\n  max_connections 7 # few\r\nmax_qos 1\r\nlistener 0 /run/mqtt.sock",
     );
-    site.import().assert(true, &["mosquitto.conf:3: max_queued_bytes: inbox_bytes_max is set to 1024"]);
+    site.import().assert(true, &["mosquitto.conf:3: max_queued_bytes: a full session drops messages, as in mosquitto"]);
     let expected = [
         "durability = \"fsync\"",
-        "inbox_messages_max = 10000000\n",
+        "inbox_messages_max = 4294967295\n",
+        "inbox_bytes_max = 10\n",
+        "inbox_when_full = \"drop_newest\"",
         "payload_bytes_max = 500\n",
         "session_expiry_max_s = 1209600\n",
         "level = \"warn\"",

@@ -6,7 +6,7 @@ use bifro_core::admin::{SessionKey, SessionOp, SessionOutcome};
 
 impl Kept {
     /// Sessions that have subscribed and left.
-    fn absent(count: u32, filter: &str, inbox_messages_max: u32) -> Self {
+    pub(super) fn absent(count: u32, filter: &str, inbox_messages_max: u32) -> Self {
         let mut kept = Self { tenant: tenant(inbox_messages_max), ..Self::new() };
         for who in 0..count {
             kept.attach(who, false);
@@ -21,13 +21,13 @@ impl Kept {
         self.run(|kept, effects| kept.table.insert(kept.now, TO, &kept.tenant, &kept.places, &message, None, effects));
     }
 
-    fn pass_time(&mut self, to: Instant) -> Vec<String> {
+    pub(super) fn pass_time(&mut self, to: Instant) -> Vec<String> {
         self.now = to;
         self.run(|kept, effects| kept.table.handle_timeout(kept.now, effects))
     }
 
     /// Connects, and acknowledges everything.
-    fn drain(&mut self, who: u32) -> Vec<String> {
+    pub(super) fn drain(&mut self, who: u32) -> Vec<String> {
         self.attach(who, false);
         self.acknowledge_all(who)
     }
@@ -200,7 +200,7 @@ fn a_full_queue_takes_messages_while_its_expired_ones_are_swept_but_not_without_
     (0..4).for_each(|_| kept.insert_until("brief", Some(at(5))));
     (kept.now, kept.delayed) = (at(5), Some(vec![]));
     numbers(6).iter().for_each(|payload| kept.insert_until(payload, None));
-    assert_eq!((kept.table.totals().messages, kept.table.totals().dropped_full), (8, 2));
+    assert_eq!((kept.table.totals().messages, kept.table.totals().refused), (8, 2));
     (0..3).for_each(|_| kept.finish_fetch(0));
     kept.delayed = None;
     assert_eq!(kept.drain(0), numbers(4));

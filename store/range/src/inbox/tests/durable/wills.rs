@@ -1,7 +1,7 @@
 //! Wills stay in their sessions until they are published, and the next connection waits for that.
 
 use super::*;
-use crate::inbox::{Applicant, Arrival};
+use crate::inbox::{Applicant, Arrival, Grace};
 use bifro_core::ports::{ConnectionId, InternalState};
 use bifro_core::timing::{ENDING_WAIT_MAX, REATTACH_WITHIN};
 
@@ -59,9 +59,10 @@ fn the_next_leader_or_process_repeats_a_will_until_it_is_finished() {
 #[test]
 fn the_next_leader_does_not_wait_for_a_connection_whose_process_has_died() {
     let mut kept = next_leader(&connected(0, 0, false));
-    kept.table.review_owners(kept.now, |nonce| (nonce == Some(SECOND.nonce)).then_some(kept.now));
+    let grace = Grace { ends_at: kept.now, heard_at: kept.now };
+    kept.table.review_owners(kept.now, |nonce| (nonce == Some(SECOND.nonce)).then_some(grace));
     assert!(after(&mut kept, Duration::ZERO).is_empty());
-    kept.table.review_owners(kept.now, |nonce| (nonce == Some(FIRST.nonce)).then_some(kept.now));
+    kept.table.review_owners(kept.now, |nonce| (nonce == Some(FIRST.nonce)).then_some(grace));
     assert_eq!(after(&mut kept, Duration::ZERO), WILL);
 }
 
