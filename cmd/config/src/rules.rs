@@ -11,7 +11,8 @@ use bifro_access::auth::grant::PATTERN_LIMITS;
 use bifro_access::auth::{AuthConfig, ProviderKind};
 use bifro_core::config::address::split_host_port;
 use bifro_core::config::{
-    AdminConfig, AuthMethod, ClientAuth, ClusterConfig, ListenerConfig, NodeConfig, Protocol, TenantConfig, TlsConfig,
+    AdminConfig, AuthMethod, ClientAuth, ClusterConfig, ListenerConfig, LogLevel, NodeConfig, Protocol, TenantConfig,
+    TlsConfig,
 };
 use bifro_core::event::EventKind;
 use bifro_core::settings::AutoSubscription;
@@ -84,6 +85,14 @@ fn check_process(report: &mut Report<'_, '_>, config: &NodeConfig) {
     for kind in config.log.events.keys() {
         let known = EventKind::ALL.iter().any(|known| known.name() == kind);
         report.refuse(!known, &format!("log.events.{kind}"), "there is no such kind of event");
+    }
+    if !config.tenant.values().chain([&config.tenant_defaults]).any(|tenant| tenant.settings.debug_mode) {
+        for kind in EventKind::OF_DEBUG_MODE.map(EventKind::name) {
+            let problem = format!("{kind:?} comes only with debug_mode: set that for a tenant, or remove the event");
+            let is_logged = config.log.events.get(kind).is_some_and(|level| *level != LogLevel::Off);
+            report.refuse(is_logged, &format!("log.events.{kind}"), problem.clone());
+            report.refuse(config.admin.events.iter().any(|name| name == kind), "admin.events", problem);
+        }
     }
 }
 

@@ -574,3 +574,11 @@ fn the_examples_are_in_order() {
     binds.dedup();
     assert_eq!(binds.len(), 6, "no two have one address");
 }
+
+#[test]
+fn an_event_that_would_never_come_is_refused() {
+    assert_refused("[admin]\nevents = [\"confirmed\"]\n", "\"confirmed\" comes only with debug_mode");
+    assert_refused("[log.events]\npushed = \"info\"\n", "\"pushed\" comes only with debug_mode");
+    assert!(parse("[log.events]\npushed = \"off\"\n").is_ok());
+    assert!(parse("[log.events]\npushed = \"info\"\n[tenant.acme]\ndebug_mode = true\n").is_ok());
+}
