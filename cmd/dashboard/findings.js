@@ -145,6 +145,11 @@ function* ofTenants(status) {
 
 /** @param {Schema<"Status">} status @param {Point | undefined} rates @returns {Generator<Finding>} */
 function* ofClients(status, rates) {
+  for (const { tenant, client_id, percent, is_refusing } of status.sessions.slice(0, EACH_MAX)) {
+    const state = is_refusing ? "is full, and makes publishes fail" : `is ${percent} % full`;
+    const text = html`The session of ${asId(client_id)} ${state}: let its client connect, or end the session`;
+    yield { level: is_refusing ? "bad" : "warn", text, link: "Session", to: href("client", { tenant, client_id }) };
+  }
   for (const { tenant, client_id, ...series } of status.reconnecting.slice(0, EACH_MAX)) {
     const text = html`Client ${asId(client_id)} ${keepsReconnecting(series, status.at)}`;
     yield { level: "warn", text, link: "Client", to: href("client", { tenant, client_id }) };

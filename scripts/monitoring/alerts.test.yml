@@ -228,6 +228,20 @@ tests:
 
   - interval: 1m
     input_series:
+      - {series: 'bifro_session_fill_ratio{job="bifro", client_id="half"}', values: 0.5x30}
+      - {series: 'bifro_session_fill_ratio{job="bifro", client_id="full"}', values: 1x30}
+      - {series: 'bifro_session_refusing{job="bifro", client_id="half"}', values: 0x30}
+      - {series: 'bifro_session_refusing{job="bifro", client_id="full"}', values: 1x30}
+    promql_expr_test:
+      - expr: count by (alertname, client_id) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples:
+          - {labels: '{alertname="BifroSessionFilling", client_id="half"}', value: 1}
+          - {labels: '{alertname="BifroSessionFilling", client_id="full"}', value: 1}
+          - {labels: '{alertname="BifroSessionRefusing", client_id="full"}', value: 1}
+
+  - interval: 1m
+    input_series:
       - {series: 'bifro_publish_timeouts_total{job="bifro", instance="good"}', values: 7x30}
       - {series: 'bifro_publish_timeouts_total{job="bifro", instance="bad"}', values: 0+1x30}
     promql_expr_test:

@@ -9,8 +9,8 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
 endpoints! {
-    /// Show what may need attention: nodes, leaderless ranges, full quotas, queues, refusals, and clients that keep
-    /// reconnecting.
+    /// Show what may need attention: nodes, leaderless ranges, full quotas, queues and sessions, refusals, and clients
+    /// that keep reconnecting.
     ShowStatus: GET "/status", Viewer, Query<Nothing> => Status;
     /// Follow the status: one event at once, and then one every two seconds.
     StreamStatus: GET "/streams/status", Viewer, Query<Nothing> => Status;
@@ -42,6 +42,10 @@ pub struct Status {
     #[serde(default)]
     #[cfg_attr(test, schema(required))]
     pub queues: Vec<TroubledQueue>,
+    /// The 20 fullest persistent sessions, if they have reached half of a limit.
+    #[serde(default)]
+    #[cfg_attr(test, schema(required))]
+    pub sessions: Vec<FillingSession>,
     /// The time of the newest item of `/changes`.
     pub changed_at: Option<Timestamp>,
     pub cluster: Option<ClusterStatus>,
@@ -108,6 +112,21 @@ pub struct Reconnecting {
     pub connects: u64,
     /// When the series began.
     pub since: Timestamp,
+}
+
+/// A persistent session that has reached half of a limit.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+pub struct FillingSession {
+    pub tenant: String,
+    pub client_id: String,
+    pub user: String,
+    pub messages: u64,
+    pub bytes: u64,
+    /// Of the nearest limit. Wills and delayed messages can take it above 100.
+    pub percent: u32,
+    /// It makes the publishes fail that it matches.
+    pub is_refusing: bool,
 }
 
 /// A queue that needs attention.

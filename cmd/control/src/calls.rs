@@ -4,8 +4,8 @@
 use super::local::Local;
 use super::tasks::join_all;
 use super::{
-    Control, accounts, cluster, deletion, detours, figures, history, locate, operations, queues, quotas, refusals,
-    replication, streams, sys, usage, waivers, walk,
+    Control, accounts, backlogs, cluster, deletion, detours, figures, history, locate, operations, queues, quotas,
+    refusals, replication, streams, sys, usage, waivers, walk,
 };
 use bifro_api_types::{Problem, Unanswered};
 use bifro_cluster::{CALL_BYTES_MAX, CallHandler};
@@ -77,8 +77,8 @@ fn all_calls() -> Vec<Served> {
     let others = [figures::calls(), locate::calls(), refusals::calls(), replication::calls(), streams::calls()];
     let of_tenants =
         [accounts::calls(), deletion::calls(), queues::calls(), quotas::calls(), usage::calls(), waivers::calls()];
-    [of_cluster.concat(), of_tenants.concat(), others.concat(), operations::calls(), sys::calls(), walk::calls()]
-        .concat()
+    let rest = [backlogs::calls(), operations::calls(), sys::calls(), walk::calls()];
+    [of_cluster.concat(), of_tenants.concat(), others.concat(), rest.concat()].concat()
 }
 
 /// A live node.

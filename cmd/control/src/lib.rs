@@ -13,6 +13,7 @@
 //! | [`cluster`] | drains, stops, upgrades, and the recovery of ranges |
 //! | [`replication`], [`accounts`], [`files`] | keep the records of all nodes equal and intact |
 //! | [`tenants`], `enforcement`, `quotas`, [`usage`], `deletion` | the life of a tenant |
+//! | `backlogs` | divides the disks among persistent sessions |
 //! | [`queues`] | declares partitions, and runs the readers of connectors |
 //! | [`streams`], `webhooks`, `sys`, `history` | events, now and of the last hour |
 //! | [`api_keys`], [`identity_provider`] | who may use the API |
@@ -25,6 +26,7 @@ pub mod calls;
 pub mod accounts;
 pub mod api_keys;
 mod authorization;
+mod backlogs;
 pub mod cells;
 pub mod cluster;
 mod costly;
@@ -72,6 +74,7 @@ use bifro_access::auth::LoadError;
 use bifro_access::directory::Directory;
 use bifro_access::lock;
 use bifro_access::revocations::Revocations;
+use bifro_api_types::status::FillingSession;
 use bifro_broker::{EventSink, TenantRegistry};
 use bifro_config::Loaded;
 use bifro_core::config::StoreDurability;
@@ -107,6 +110,7 @@ pub struct Control {
     meter: usage::Meter,
     reviews: operations::Reviews,
     quotas: quotas::Quotas,
+    backlogs: backlogs::Backlogs,
     waivers: waivers::Waivers,
     queues: queues::Queues,
     deletions: deletion::Deletions,
@@ -174,6 +178,7 @@ impl Control {
             meter: usage::Meter::default(),
             reviews: operations::Reviews::default(),
             quotas: quotas::Quotas::default(),
+            backlogs: backlogs::Backlogs::new(u64::from(loaded.config.store.disk_reserve_mib) << 20),
             waivers: waivers::Waivers::default(),
             queues: queues::Queues::new(loaded, local.clone(), directory.clone())?,
             deletions: deletion::Deletions::default(),
@@ -226,6 +231,7 @@ impl Control {
         accounts::start(&self).await;
         quotas::start(&self).await;
         queues::start(&self).await;
+        backlogs::start(&self).await;
         deletion::start(&self);
         self.warn_of_unknown_names();
         spawn(usage::measure(self.clone()));
@@ -294,6 +300,11 @@ impl Control {
     /// The partitions that this node leads.
     pub fn partitions(&self) -> Arc<[PartitionStatus]> {
         self.queues.statuses()
+    }
+
+    /// The fullest sessions that this node leads, if they have reached half of a limit.
+    pub fn filling_sessions(&self) -> Arc<[FillingSession]> {
+        self.backlogs.filling()
     }
 
     pub fn state(&self) -> &AdminState {

@@ -5,6 +5,7 @@
 use super::AdminState;
 use super::process::Reading;
 use super::queue_metrics::QueueCollector;
+use super::session_metrics::SessionCollector;
 use bifro_cluster::{UnderlayMetrics, View};
 use bifro_control::{ApiMetrics, Control};
 use bifro_core::metrics::{BUCKETS_US, Histogram, Kind, ShardMetrics, TenantTraffic};
@@ -54,6 +55,7 @@ pub(super) fn encode(
     }
     node.sub_registry_with_prefix("api").register_collector(Box::new(ApiCollector(control.current_metrics())));
     node.sub_registry_with_prefix("queue").register_collector(Box::new(QueueCollector(control.partitions())));
+    node.sub_registry_with_prefix("session").register_collector(Box::new(SessionCollector(control.filling_sessions())));
     node.register_collector(Box::new(NodeCollector { state: state.clone(), tenant_metrics_max, per_shard }));
     node.register_collector(Box::new(state.certificates.clone()));
     node.register_collector(Box::new(TenantCollector::new(state, tenant_metrics_max)));

@@ -17,6 +17,7 @@ mod older;
 mod process;
 mod queue_metrics;
 mod server;
+mod session_metrics;
 #[cfg(test)]
 mod tests;
 

@@ -14,6 +14,7 @@ mod faults;
 mod files;
 mod fleet;
 mod foreign;
+mod full;
 mod gaps;
 mod genesis;
 mod groups;

@@ -7,12 +7,12 @@ use crate::cluster::{nodes, rebalance};
 use crate::figures::Count;
 use crate::history::recorder;
 use crate::local::Local;
-use crate::{Control, PartitionStatus};
+use crate::{Control, PartitionStatus, backlogs};
 use bifro_access::lock;
 use bifro_api_types::keys::Principal;
 use bifro_api_types::request::Nothing;
 use bifro_api_types::status::{
-    ClusterStatus, NodeFigures, QuotaUse, Reconnecting, RefusalCount, Status, TroubledQueue,
+    ClusterStatus, FillingSession, NodeFigures, QuotaUse, Reconnecting, RefusalCount, Status, TroubledQueue,
 };
 use bifro_api_types::tenants::Figures;
 use bifro_api_types::{Problem, Timestamp};
@@ -79,6 +79,8 @@ struct Examined {
     reconnecting: Vec<Reconnecting>,
     #[serde(default)]
     queues: Vec<TroubledQueue>,
+    #[serde(default)]
+    sessions: Vec<FillingSession>,
     refusals: BTreeMap<String, RefusalCount>,
     changed_at: Option<Timestamp>,
     #[serde(default)]
@@ -103,12 +105,24 @@ impl Call for Examine {
         let mut queues = Vec::from_iter(control.partitions().iter().filter_map(PartitionStatus::trouble));
         queues.retain(|queue| tenant.is_none_or(|only| only == queue.tenant));
         keep_worst(&mut queues);
+        let mut sessions = control.filling_sessions().to_vec();
+        sessions.retain(|session| tenant.is_none_or(|only| only == session.tenant));
         let changes = lock(&control.history.changes);
         let changed_at = changes.seen(tenant).chain(changes.own(tenant)).map(|change| change.at).max();
         let figures = NodeFigures { node, at, figures, connects, dropped };
         let is_reload_refused = control.metrics().reload_refused.read() > 0;
         let is_distant = control.state().metrics.iter().any(|shard| shard.ranges_distant.read() > 0);
-        Ok(Examined { figures, quotas, reconnecting, queues, refusals, changed_at, is_reload_refused, is_distant })
+        Ok(Examined {
+            figures,
+            quotas,
+            reconnecting,
+            queues,
+            sessions,
+            refusals,
+            changed_at,
+            is_reload_refused,
+            is_distant,
+        })
     }
 }
 
@@ -136,13 +150,14 @@ pub async fn status(control: &Arc<Control>, who: &Principal) -> Status {
     let (nodes, unanswered) = control.call_all(Examine { tenant: who.tenant.clone() }).await.split();
     let (mut by_node, mut quotas, mut queues, mut changed_at) = (Vec::new(), Vec::new(), Vec::new(), None);
     let (mut series, mut refusals) = (BTreeMap::new(), BTreeMap::<_, RefusalCount>::new());
-    let (mut reload_refused_by, mut distant) = (Vec::new(), Vec::new());
+    let (mut reload_refused_by, mut distant, mut sessions) = (Vec::new(), Vec::new(), Vec::new());
     for node in nodes {
         reload_refused_by.extend(node.is_reload_refused.then(|| node.figures.node.clone()));
         distant.extend(node.is_distant.then(|| node.figures.node.clone()));
         by_node.push(node.figures);
         quotas.extend(node.quotas);
         queues.extend(node.queues);
+        sessions.extend(node.sessions);
         changed_at = changed_at.max(node.changed_at);
         for part in node.reconnecting {
             let name = (part.tenant.clone(), part.client_id.clone());
@@ -159,6 +174,7 @@ pub async fn status(control: &Arc<Control>, who: &Principal) -> Status {
     sum_over_cluster(&control.local, &mut quotas);
     keep_fullest(&mut quotas);
     keep_worst(&mut queues);
+    backlogs::keep_fullest(&mut sessions);
     let nodes = nodes::page(&control.state().cluster).nodes;
     let clients_of = |id: &str| by_node.iter().find(|of| of.node == id).map(|of| of.figures.clients);
     let is_rebalance_due = rebalance::is_due(control, clients_of);
@@ -171,6 +187,7 @@ pub async fn status(control: &Arc<Control>, who: &Principal) -> Status {
         quotas,
         reconnecting,
         queues,
+        sessions,
         changed_at,
         cluster: who.tenant.is_none().then(|| ClusterStatus {
             nodes,

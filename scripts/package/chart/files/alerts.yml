@@ -170,6 +170,44 @@ groups:
           summary: "{{ $labels.instance }} drops messages for clients whose queues are full"
           description: "The event `overflowed` in the log names the clients and the limit."
 
+      - alert: BifroSessionFilling
+        expr: max by (job, tenant, client_id, user) (bifro_session_fill_ratio) >= 0.5
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "The session of {{ $labels.tenant }}/{{ $labels.client_id }} has reached half of its limit"
+          description: >-
+            When it is full, the publishes that it matches fail. Let its client connect, or end the session:
+            `bifroctl sessions end CLIENT --tenant TENANT`.
+
+      - alert: BifroSessionRefusing
+        expr: max by (job, tenant, client_id, user) (bifro_session_refusing) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "The session of {{ $labels.tenant }}/{{ $labels.client_id }} is full and refuses publishers"
+          description: >-
+            Let its client connect, or end the session:
+            `bifroctl sessions end CLIENT --tenant TENANT`.
+
+      - alert: BifroSessionFilling
+        expr: max by (job, tenant, client_id, user) (bifro_session_fill_ratio) >= 0.5
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "The session of {{ $labels.tenant }}/{{ $labels.client_id }} has reached half of its limit"
+          description: >-
+            When it is full, the publishes that it matches fail. Let its client connect, or end the session:
+            `bifroctl sessions end CLIENT --tenant TENANT`.
+
+      - alert: BifroSessionRefusing
+        expr: max by (job, tenant, client_id, user) (bifro_session_refusing) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "The session of {{ $labels.tenant }}/{{ $labels.client_id }} is full and refuses publishers"
+          description: >-
+            Let its client connect, or end the session:
+            `bifroctl sessions end CLIENT --tenant TENANT`.
+
       - alert: BifroPublishesTimingOut
         expr: increase(bifro_publish_timeouts_total[5m]) > 0
         labels: {severity: warning}

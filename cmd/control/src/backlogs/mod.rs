@@ -1,0 +1,241 @@
+//! Gives persistent sessions their [share of the disks](shares), and finds those that fill up.
+//!
+//! Each node tells the others of its disk and of the backlogs that it leads, when those have changed notably. So an
+//! idle cluster sends nothing, and all nodes compute nearly the same shares.
+
+mod shares;
+
+use super::calls::Call;
+use super::tasks::spawn;
+use super::{Control, lock};
+use bifro_api_types::Problem;
+use bifro_api_types::status::FillingSession;
+use bifro_broker::AdminCommand;
+use bifro_core::admin::{self, StoreCommand};
+use bifro_core::roles::Roles;
+use bifro_core::settings::Resource;
+use bifro_core::timing::api::SHARD_TIMEOUT;
+use bifro_store::wal::{disk_bytes, free_bytes};
+use serde::{Deserialize, Serialize};
+use shares::{Disk, Pool};
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+/// How often a node looks at its disk and its backlogs.
+const INTERVAL: Duration = Duration::from_secs(1);
+/// After measuring its data directory, a node rests this many times as long.
+const REST: u32 = 100;
+/// A size has changed notably if the difference is above the size divided by this, and above the minimum.
+const NOTABLE_PARTS: u64 = 64;
+const NOTABLE_BYTES_MIN: u64 = 1 << 20;
+/// The sessions that a node names in its metrics, and that the status lists.
+const FILLING_MAX: usize = 20;
+
+calls! { Tell = "tell_backlogs" }
+
+#[derive(Debug)]
+pub(super) struct Backlogs {
+    /// `store.disk_reserve_mib`.
+    reserve_bytes: u64,
+    /// The last report of each other node.
+    reports: Mutex<BTreeMap<String, Report>>,
+    filling: Mutex<Arc<[FillingSession]>>,
+}
+
+impl Backlogs {
+    pub(super) fn new(reserve_bytes: u64) -> Self {
+        Self { reserve_bytes, reports: Mutex::default(), filling: Mutex::default() }
+    }
+
+    /// The fullest sessions that this node leads, if they have reached half of a limit.
+    pub(super) fn filling(&self) -> Arc<[FillingSession]> {
+        lock(&self.filling).clone()
+    }
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+struct Report {
+    /// None on a node that stores no sessions.
+    disk: Option<Disk>,
+    /// The bytes in the sessions and queues that the node leads, in all and by tenant. Small tenants are left out.
+    queued: u64,
+    tenants: BTreeMap<String, u64>,
+    /// The tenants that have a full session or queue there.
+    full: BTreeSet<String>,
+}
+
+impl Report {
+    fn is_like(&self, other: &Self) -> bool {
+        let sizes = |report: &Self| {
+            let of_disk = report.disk.map_or_default(|disk| [disk.size, disk.spare, disk.stored.unwrap_or(0)]);
+            Vec::from_iter(of_disk.into_iter().chain([report.queued]).chain(report.tenants.values().copied()))
+        };
+        let is_near = |(one, other): (u64, u64)| one.abs_diff(other) <= (one / NOTABLE_PARTS).max(NOTABLE_BYTES_MIN);
+        self.full == other.full
+            && self.tenants.keys().eq(other.tenants.keys())
+            && sizes(self).into_iter().zip(sizes(other)).all(is_near)
+    }
+}
+
+/// Gives a node the report of the caller.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct Tell {
+    node: String,
+    report: Report,
+}
+
+impl Call for Tell {
+    const TIMEOUT: Duration = INTERVAL;
+    const IS_SERVED_EARLY: bool = true;
+    type Answer = ();
+
+    async fn run(self, control: &Arc<Control>) -> Result<(), Problem> {
+        lock(&control.backlogs.reports).insert(self.node, self.report);
+        Ok(())
+    }
+}
+
+/// Puts the first shares in force, and keeps them up to date.
+pub(super) async fn start(control: &Arc<Control>) {
+    let mut watch = Watch { control: control.clone(), stored: None, told: Report::default(), told_to: BTreeSet::new() };
+    watch.look().await;
+    spawn(async move {
+        loop {
+            watch.tell().await;
+            tokio::time::sleep(INTERVAL).await;
+            watch.look().await;
+        }
+    });
+}
+
+struct Watch {
+    control: Arc<Control>,
+    /// The size of the data directory, and when it may be measured again.
+    stored: Option<(u64, Instant)>,
+    /// The report for the other nodes, and the processes that have it.
+    told: Report,
+    told_to: BTreeSet<u64>,
+}
+
+impl Watch {
+    async fn look(&mut self) {
+        let control = self.control.clone();
+        self.list_filling().await;
+        let report = self.report().await;
+        let mut reports = others_reports(&control);
+        reports.push(report.clone());
+        let queued = reports.iter().map(|report| report.queued).sum();
+        let pool = Pool::of(&Vec::from_iter(reports.iter().filter_map(|report| report.disk)), queued);
+        for tenant in control.local.registry.all() {
+            let held = reports.iter().filter_map(|report| report.tenants.get(&*tenant.name)).sum();
+            let share = pool.map_or(u64::MAX, |pool| pool.share(held, tenant.settings.inbox_bytes_max != 0));
+            tenant.quota.set_session_share(share);
+            tenant.quota.set_full_receiver(reports.iter().any(|report| report.full.contains(&*tenant.name)));
+        }
+        match control.data_dir.clone().filter(|_| pool.is_some_and(|pool| pool.is_worth_measuring(queued))) {
+            Some(_) if self.stored.is_some_and(|(_, again_at)| Instant::now() < again_at) => {}
+            Some(dir) => self.stored = tokio::task::spawn_blocking(move || measure(&dir)).await.ok(),
+            None => self.stored = None,
+        }
+        if !report.is_like(&self.told) {
+            (self.told, self.told_to) = (report, BTreeSet::new());
+        }
+    }
+
+    /// Keeps the old list if a shard does not answer.
+    async fn list_filling(&self) {
+        let control = &self.control;
+        let found = if control.state().metrics.iter().any(|shard| shard.inbox_messages.read() > 0) {
+            control.local.shards.ask_all(SHARD_TIMEOUT, |reply| AdminCommand::Store(StoreCommand::Filling(reply))).await
+        } else {
+            Ok(Vec::new())
+        };
+        if let Ok(found) = found {
+            let mut sessions = Vec::from_iter(found.iter().flatten().map(shown));
+            keep_fullest(&mut sessions);
+            *lock(&control.backlogs.filling) = sessions.into();
+        }
+    }
+
+    async fn report(&self) -> Report {
+        let control = &self.control;
+        let mut report = Report { disk: self.disk().await, ..Report::default() };
+        for tenant in control.local.registry.all() {
+            let queued = tenant.quota.used(Resource::TotalPersistentSessionSpaceBytes);
+            report.queued += queued;
+            report.tenants.extend((queued > NOTABLE_BYTES_MIN).then(|| (tenant.name.to_string(), queued)));
+        }
+        let (sessions, partitions) = (control.backlogs.filling(), control.partitions());
+        report.full.extend(sessions.iter().filter(|session| session.is_refusing).map(|session| session.tenant.clone()));
+        let full = partitions.iter().filter(|partition| partition.shown.bytes >= partition.shown.bytes_max);
+        report.full.extend(full.map(|partition| partition.names().0.to_owned()));
+        report
+    }
+
+    /// The last figures, if the system gives none.
+    async fn disk(&self) -> Option<Disk> {
+        let view = self.control.state().cluster.view();
+        let dir =
+            self.control.data_dir.clone().filter(|_| view.is_none_or(|it| it.me.duties.roles.has(Roles::INBOX)))?;
+        let figures = tokio::task::spawn_blocking(move || disk_bytes(&dir).ok().zip(free_bytes(&dir).ok()));
+        let Ok(Some((size, free))) = figures.await else { return self.told.disk };
+        let spare = free.saturating_sub(self.control.backlogs.reserve_bytes);
+        // Some file systems of networks and containers report no size.
+        (size > 0).then_some(Disk { size, spare, stored: self.stored.map(|(bytes, _)| bytes) })
+    }
+
+    async fn tell(&mut self) {
+        let control = &self.control;
+        let tell = Tell { node: control.local.node().to_string(), report: self.told.clone() };
+        let untold = control.peers.others().into_iter().filter(|member| !self.told_to.contains(&member.nonce));
+        let calls = untold.map(|member| {
+            let tell = tell.clone();
+            async move {
+                let is_done = control.call(&member, tell).await.err().is_none_or(|problem| problem.older_release);
+                is_done.then_some(member.nonce)
+            }
+        });
+        let told = super::tasks::join_all(calls).await;
+        self.told_to.extend(told.into_iter().flatten());
+    }
+}
+
+/// The reports of the other nodes. Of a node that may return, only the disk counts: others lead its ranges.
+fn others_reports(control: &Control) -> Vec<Report> {
+    let (live, dead) = control.peers.members_in_any_state();
+    let reports = lock(&control.backlogs.reports);
+    let of_live = live.iter().filter_map(|member| reports.get(&member.id.to_string())).cloned();
+    let of_dead = dead.iter().filter_map(|absent| reports.get(absent.node.as_ref()?));
+    of_live.chain(of_dead.map(|report| Report { disk: report.disk, ..Report::default() })).collect()
+}
+
+/// The size of a directory on the disk, and when to measure it again. Files may vanish meanwhile.
+fn measure(dir: &Path) -> (u64, Instant) {
+    let began = Instant::now();
+    let files = walkdir::WalkDir::new(dir).into_iter().filter_map(|entry| entry.ok()?.metadata().ok());
+    (files.map(|file| file.blocks() * 512).sum(), Instant::now() + began.elapsed() * REST)
+}
+
+fn shown(session: &admin::FillingSession) -> FillingSession {
+    let admin::FillingSession { ref client, queued, queued_bytes, bounds, is_refusing } = *session;
+    let (of_bytes, of_messages) =
+        (queued_bytes as f64 / bounds.bytes as f64, queued as f64 / f64::from(bounds.messages));
+    FillingSession {
+        tenant: client.tenant.to_string(),
+        client_id: client.client_id.to_string(),
+        user: client.user.to_string(),
+        messages: queued as u64,
+        bytes: queued_bytes,
+        percent: (100.0 * of_bytes.max(of_messages)) as u32,
+        is_refusing,
+    }
+}
+
+pub(super) fn keep_fullest(sessions: &mut Vec<FillingSession>) {
+    bifro_core::sort::by_key(sessions, |session| Reverse((session.is_refusing, session.percent, session.bytes)));
+    sessions.truncate(FILLING_MAX);
+}

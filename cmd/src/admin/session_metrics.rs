@@ -1,0 +1,43 @@
+//! The metrics of the sessions that fill up, among those that this node leads.
+
+use bifro_api_types::status::FillingSession;
+use prometheus_client::collector::Collector;
+use prometheus_client::encoding::DescriptorEncoder;
+use prometheus_client::metrics::MetricType;
+use std::fmt;
+use std::sync::Arc;
+
+/// Characters of a name in a label. A client id may have 65,535.
+const LABEL_CHARS_MAX: usize = 256;
+
+type Column = (&'static str, &'static str, fn(&FillingSession) -> f64);
+
+const GAUGES: [Column; 2] = [
+    ("fill_ratio", "The part of its limit that a persistent session uses, from 0.5 on", |it| {
+        f64::from(it.percent) / 100.0
+    }),
+    ("refusing", "1 while that session makes publishes fail", |it| it.is_refusing.into()),
+];
+
+#[derive(Debug)]
+pub(super) struct SessionCollector(pub(super) Arc<[FillingSession]>);
+
+impl Collector for SessionCollector {
+    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
+        let mut listed = Vec::from_iter(self.0.iter().map(|session| (labels_of(session), session)));
+        bifro_core::sort::by(&mut listed, |one, other| one.0.cmp(&other.0));
+        listed.dedup_by(|one, other| one.0 == other.0);
+        for (name, help, read) in GAUGES {
+            let mut metric = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
+            for (labels, session) in &listed {
+                metric.encode_family(labels)?.encode_gauge(&read(session))?;
+            }
+        }
+        Ok(())
+    }
+}
+
+fn labels_of(session: &FillingSession) -> [(&'static str, String); 3] {
+    [("tenant", &session.tenant), ("client_id", &session.client_id), ("user", &session.user)]
+        .map(|(label, name)| (label, name.chars().take(LABEL_CHARS_MAX).collect()))
+}
