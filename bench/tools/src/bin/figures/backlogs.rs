@@ -19,17 +19,16 @@ use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-const LONG_QUEUES: &str = "[tenant_defaults]\ninbox_messages_max = 1000000\ninbox_bytes_max = 1000000000\n";
 /// Enough sessions to be in nearly every range.
 pub(crate) const WATCHED: u32 = 1_000;
-const PATIENCE: Duration = Duration::from_secs(60);
+pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
 
 /// One node fills a backlog, and all its sessions return at once with a cold page cache.
 pub(crate) fn drained() -> Vec<Row> {
     let (sessions, small) = choose((10_000, 200), (1_000, 50));
     let mut rows = Vec::new();
     for (shards, each, bytes) in [(1, small, PAYLOAD_BYTES), (16, small, PAYLOAD_BYTES), (16, 5, 20_000)] {
-        let broker = Broker::start(shards, &format!("{DEFAULT_RANGES}{LONG_QUEUES}"));
+        let broker = Broker::start(shards, DEFAULT_RANGES);
         make_sessions(&broker, sessions + 1);
         let (cpu, before) = (cpu_of(broker.pid()), written(&broker));
         let count = fill(&broker, sessions, each, bytes);
@@ -108,7 +107,7 @@ pub(crate) fn replaced() -> Vec<Row> {
 }
 
 fn cluster_settings(node: &str) -> String {
-    format!("{node}{DEFAULT_RANGES}{LONG_QUEUES}")
+    format!("{node}{DEFAULT_RANGES}")
 }
 
 pub(crate) fn three_nodes(settings: &str) -> ([SocketAddr; 3], Vec<Broker>) {

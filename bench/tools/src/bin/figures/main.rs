@@ -7,6 +7,7 @@
 //!
 //! `isolation:tenants` measures only the rows about noisy neighbours, and `isolation:NAME` only one of them.
 
+mod absent;
 mod api;
 mod backlogs;
 mod cluster;
@@ -81,6 +82,7 @@ fn main() {
         ("retained", durable::retained),
         ("drained", backlogs::drained),
         ("failover", backlogs::failover),
+        ("absent", absent::run),
         ("replaced", backlogs::replaced),
         ("durable", durable::measure),
         ("connectors", connectors::measure),
