@@ -382,6 +382,9 @@ pub struct ListenerConfig {
     /// Connections the kernel keeps waiting for accept, per shard. The kernel cuts it to `net.core.somaxconn`.
     #[serde(default = "listener_default::backlog")]
     pub backlog: u32,
+    /// Time without traffic after which the kernel probes a connection, in seconds.
+    #[serde(default = "listener_default::tcp_keepalive_s")]
+    pub tcp_keepalive_s: u32,
     /// Path of the WebSocket endpoint; `ws` and `wss` only. Default: `/mqtt`, and `/` for clients that have not been
     /// given one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -423,6 +426,10 @@ mod listener_default {
     pub(super) const fn backlog() -> u32 {
         65_535
     }
+    /// The load balancers of Azure and AWS forget a connection after 240 and 350 s without traffic.
+    pub(super) const fn tcp_keepalive_s() -> u32 {
+        200
+    }
 }
 
 const LOOPBACK: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
@@ -445,6 +452,7 @@ impl ListenerConfig {
             connect_deadline_s: listener_default::connect_deadline_s(),
             pre_auth_packet_bytes_max: listener_default::pre_auth_packet_bytes_max(),
             backlog: listener_default::backlog(),
+            tcp_keepalive_s: listener_default::tcp_keepalive_s(),
             ws_path: None,
             ws_origins: Vec::new(),
             proxy_protocol: false,

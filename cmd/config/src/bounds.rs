@@ -40,6 +40,7 @@ const NODE_BOUNDS: &[(&str, i64, i64)] = &[
     ("listener.connect_deadline_s", 1, 600),
     ("listener.pre_auth_packet_bytes_max", 256, 16 << 20),
     ("listener.backlog", 1, 65_535),
+    ("listener.tcp_keepalive_s", 30, 32_767),
 ];
 
 /// The bounds of all keys. Those of tenant settings are declared with the settings.

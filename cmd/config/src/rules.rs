@@ -184,6 +184,8 @@ fn check_place(report: &mut Report<'_, '_>, at: &str, listener: &ListenerConfig)
         );
         let per_ip = listener.connections_per_ip_max != 0;
         report.refuse(per_ip, &format!("{at}.connections_per_ip_max"), "clients of a unix listener have no address");
+        let probes = listener.tcp_keepalive_s != unset.tcp_keepalive_s;
+        report.refuse(probes, &format!("{at}.tcp_keepalive_s"), "a unix listener does not use TCP");
     } else {
         report.refuse(listener.bind.is_none(), &format!("{at}.bind"), "missing: this protocol needs an address");
         report.refuse(listener.path.is_some(), &format!("{at}.path"), "only a unix listener has a socket path");

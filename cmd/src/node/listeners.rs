@@ -8,7 +8,7 @@ use bifro_core::client::Transport;
 use bifro_core::config::{ListenerConfig, Protocol};
 use bifro_events::logging::Reasons;
 use bifro_transport::limiter::{ConnLimiter, ConnLimits, Descriptors};
-use bifro_transport::ring::{listener_tcp, listener_unix};
+use bifro_transport::ring::{listener_tcp, listener_unix, probe_idle_connections};
 use bifro_transport::stage::proxy::ProxyConfig;
 use bifro_transport::stage::tls::{TlsCell, TlsConfigError};
 use bifro_transport::stage::websocket::WsConfig;
@@ -191,6 +191,7 @@ fn open(listener: &ListenerConfig, shards: u16) -> Result<Sockets, ListenerError
     let mut fds = Vec::new();
     for _ in 0..shards {
         let fd = listener_tcp(address, backlog, true).map_err(bind)?;
+        probe_idle_connections(&fd, listener.tcp_keepalive_s).map_err(bind)?;
         if address.port() == 0 {
             let socket = std::net::TcpListener::from(fd.try_clone().map_err(bind)?);
             address = socket.local_addr().map_err(bind)?;

@@ -38,7 +38,7 @@ mod tests;
 
 pub use accept::{ACCEPTS, ACCEPTS_MANY};
 pub use buffers::BufferId;
-pub use listener::{listener_tcp, listener_unix};
+pub use listener::{listener_tcp, listener_unix, probe_idle_connections};
 pub use outflow::{Outflow, UNSENT_BYTES_MAX};
 pub use park::Waker;
 pub use probe::{UringUnavailable, can_lock, explain, probe};
