@@ -389,8 +389,8 @@ pub struct ListenerConfig {
     /// given one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ws_path: Option<String>,
-    /// Origins of the web pages that may connect, `*` for any; `ws` and `wss` only. If empty, all may, but a page from
-    /// another machine counts as a remote client.
+    /// Origins of the web pages that may connect, `*` for any; `ws` and `wss` only. If empty, all may unless the
+    /// listener verifies clients, but a page from another machine counts as a remote client.
     #[serde(default)]
     pub ws_origins: Vec<String>,
     /// Expect a PROXY protocol header (version 1 or 2) from the addresses in `proxy_trusted`.

@@ -217,6 +217,13 @@ fn check_websocket(report: &mut Report<'_, '_>, at: &str, listener: &ListenerCon
     if let Some(wrong) = listener.ws_origins.iter().find(|text| !is_origin(text)) {
         report.refuse(true, &origins, format!("{wrong:?} is not of the form \"https://example.com\""));
     }
+    let admits_any = listener.ws_origins.iter().any(|text| matches!(text.as_str(), "*" | "null"));
+    report.refuse(
+        admits_any && listener.verifies_clients(),
+        &origins,
+        "any web page could log in with its visitor's certificate: list your own pages, or serve the others on a \
+         listener without client certificates",
+    );
 }
 
 fn check_auth(report: &mut Report<'_, '_>, at: &str, listener: &ListenerConfig, auth: &AuthConfig) {

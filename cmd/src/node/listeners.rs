@@ -117,6 +117,7 @@ pub(super) fn settings(
             Arc::new(WsConfig {
                 paths: listener.ws_path.clone().map_or_else(|| WS_PATHS.map(str::to_owned).to_vec(), |path| vec![path]),
                 origins: listener.ws_origins.clone(),
+                verifies_clients: listener.verifies_clients(),
                 trust_forwarded_for: networks(&listener.trust_forwarded_for),
             })
         }),

@@ -35,6 +35,9 @@ pub struct WsConfig {
     /// Allowed values of `Origin`; `*` allows any. If empty, any is allowed, but pages from other hosts count as remote
     /// clients.
     pub origins: Vec<String>,
+    /// The listener or its proxy asks for client certificates. A browser presents its certificate for every page, so an
+    /// empty list of origins then allows only the pages of the broker's own host.
+    pub verifies_clients: bool,
     /// Networks of the reverse proxies whose `X-Forwarded-For` is trusted. If empty, the header is never trusted.
     pub trust_forwarded_for: Vec<IpNet>,
 }

@@ -7,7 +7,7 @@
 use super::WsConfig;
 use std::net::{IpAddr, SocketAddr};
 use tungstenite::http::HeaderMap;
-use tungstenite::http::header::ORIGIN;
+use tungstenite::http::header::{HOST, ORIGIN};
 
 /// Headers that mark a request as forwarded by a proxy.
 const FORWARDING: [&str; 11] = [
@@ -46,10 +46,21 @@ impl Provenance {
     }
 }
 
-/// Whether the request's `Origin`, if it has one, is allowed. An empty list allows all.
+/// Whether the request's `Origin`, if it has one, is allowed.
 pub(super) fn is_origin_allowed(headers: &HeaderMap, config: &WsConfig) -> bool {
     let Some(origin) = headers.get(ORIGIN) else { return true };
-    config.origins.is_empty() || is_listed(origin.as_bytes(), config)
+    if config.origins.is_empty() {
+        return !config.verifies_clients || is_own_host(origin.to_str().unwrap_or_default(), headers);
+    }
+    is_listed(origin.as_bytes(), config)
+}
+
+/// Libraries such as paho send the broker's address as their origin. A web page has that origin only if its server has
+/// a certificate for the broker's name.
+fn is_own_host(origin: &str, headers: &HeaderMap) -> bool {
+    let requested = headers.get(HOST).and_then(|host| host.to_str().ok());
+    let both = origin.strip_prefix("https://").zip(requested);
+    both.is_some_and(|(page, requested)| host_of(page) == host_of(requested))
 }
 
 fn is_listed(origin: &[u8], config: &WsConfig) -> bool {
@@ -76,13 +87,18 @@ fn shown(text: &str) -> &str {
     &text[..text.floor_char_boundary(SHOWN_BYTES_MAX)]
 }
 
-/// Whether `authority`, a host with an optional port, is a loopback name or address.
-fn is_this_machine(authority: &str) -> bool {
+/// The host of `authority` in lower case, without its port.
+fn host_of(authority: &str) -> String {
     let host = match authority.strip_prefix('[') {
         Some(rest) => rest.split(']').next().unwrap_or_default(),
         None => authority.split(':').next().unwrap_or_default(),
     };
-    let host = host.trim_end_matches('.').to_ascii_lowercase();
+    host.trim_end_matches('.').to_ascii_lowercase()
+}
+
+/// Whether `authority`, a host with an optional port, is a loopback name or address.
+fn is_this_machine(authority: &str) -> bool {
+    let host = host_of(authority);
     let is_loopback = host.parse::<IpAddr>().is_ok_and(|ip| ip.to_canonical().is_loopback());
     // RFC 6761, 6.3
     is_loopback || host == "localhost" || host.ends_with(".localhost")
@@ -120,4 +136,28 @@ fn parse_hop(hop: &str) -> Option<SocketAddr> {
     }
     let bare = hop.strip_circumfix('[', ']').unwrap_or(hop);
     bare.parse::<IpAddr>().ok().map(|ip| SocketAddr::new(ip.to_canonical(), 0))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_listed_pages_and_those_of_the_own_host_may_use_a_browsers_certificate() {
+        let unlisted = WsConfig { verifies_clients: true, ..WsConfig::default() };
+        let listed = WsConfig { origins: vec!["https://app.example".to_owned()], ..unlisted.clone() };
+        for (origin, expected) in [
+            (None, [true, true]),
+            (Some("https://app.example"), [false, true]),
+            (Some("https://Broker.example:8084"), [true, false]),
+            (Some("https://broker.example"), [true, false]),
+            (Some("http://broker.example:8084"), [false, false]),
+            (Some("https://broker.example.other.example"), [false, false]),
+            (Some("null"), [false, false]),
+        ] {
+            let fields = [(HOST, "broker.example:8084")].into_iter().chain(origin.map(|origin| (ORIGIN, origin)));
+            let headers = HeaderMap::from_iter(fields.map(|(name, value)| (name, value.parse().expect("a header"))));
+            assert_eq!([&unlisted, &listed].map(|config| is_origin_allowed(&headers, config)), expected, "{origin:?}");
+        }
+    }
 }

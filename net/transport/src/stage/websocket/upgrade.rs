@@ -36,7 +36,7 @@ pub enum UpgradeRefusal {
     #[error("unknown path")]
     Path,
     /// A web page that may not connect.
-    #[error("ws_origins does not list the web page")]
+    #[error("ws_origins does not list the web page: if you trust the page, add its origin")]
     Origin,
     /// Not an upgrade to WebSocket.
     #[error("the request is not a WebSocket upgrade")]
