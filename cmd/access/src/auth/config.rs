@@ -209,11 +209,11 @@ pub struct JwtConfig {
     /// Refuse tokens without `exp`. Default true. A session ends when its token expires.
     #[serde(default = "defaults::yes")]
     pub require_exp: bool,
-    /// Accepted audiences; if not empty, `aud` must name one. If empty, a token with `aud` is accepted as well, and the
-    /// log warns of it.
+    /// Accepted audiences; `aud` must name one. If empty, only tokens without `aud` are accepted.
     #[serde(default)]
     pub audience: Vec<String>,
-    /// Accepted issuers; if not empty, `iss` must be one.
+    /// Accepted issuers; `iss` must be one. If empty, a key set accepts only tokens without `iss`. A single key then
+    /// accepts any value.
     #[serde(default)]
     pub issuer: Vec<String>,
     /// Seconds by which clocks may differ. Default 5, at most 3,600.

@@ -58,7 +58,8 @@ fn listed_issuers_are_enough_for_a_listener_and_their_files_are_relative() {
     for method in ["jwt", "configured"] {
         let listener = format!("[[listener]]\nprotocol = 'tcp'\nbind = '127.0.0.1:1'\nauth = ['{method}']");
         let source = Source::File("/etc/bifro/node.toml".into());
-        let loaded = Loaded::parse(&format!("{ACME}ca_file = 'ca.pem'\n{listener}"), source).expect("in order");
+        let loaded = Loaded::parse(&format!("{ACME}audience = ['mqtt']\nca_file = 'ca.pem'\n{listener}"), source)
+            .expect("in order");
         assert_eq!(loaded.auth_chains(), [[ProviderKind::Jwt]]);
         assert_eq!(loaded.auth.jwt_issuer[0].ca_file.as_deref(), Some(Path::new("/etc/bifro/ca.pem")));
     }
@@ -73,6 +74,7 @@ fn variables_set_issuers_and_claims_and_are_named_in_print_and_in_errors() {
         ("BIFRO_AUTH__JWT_ISSUER__0__REQUIRED_CLAIMS__deviceId", "%c"),
         ("BIFRO_AUTH__JWT_ISSUER__1__ISSUER_URL", "https://globex.example"),
         ("BIFRO_AUTH__JWT_ISSUER__1__TENANT", "globex"),
+        ("BIFRO_AUTH__JWT_ISSUER__1__CLIENT_ID_CLAIM", "device"),
         ("BIFRO_AUTH__JWT__ISSUER_URL", "https://id.example"),
         ("BIFRO_AUTH__JWT__TENANT", "own"),
         ("BIFRO_AUTH__JWT__REQUIRED_CLAIMS", "{ 'a.b' = ['x', 'y'] }"),

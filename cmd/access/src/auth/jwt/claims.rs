@@ -32,7 +32,11 @@ pub(super) fn to_grant(
     now: Instant,
 ) -> Result<Grant, String> {
     let expires_at = check_times(claims, now, Duration::from_secs(config.leeway_s.into()), config.require_exp)?;
-    check_named(claims, "iss", config.issuers(), || config.key(config.issuer_key()))?;
+    // A single key stands for its issuer. But one key set can sign for all customers of an identity provider.
+    if config.has_key_set() || !config.issuers().is_empty() {
+        check_named(claims, "iss", config.issuers(), || config.key(config.issuer_key()))?;
+    }
+    // RFC 7519, 4.1.3.
     check_named(claims, "aud", &config.audience, || config.key("audience"))?;
     required::check_claims(config, request, claims)?;
     let user = text(claims, &config.user_claim)?;
@@ -131,7 +135,8 @@ pub(super) fn instant(value: &Value) -> Option<Instant> {
     Some(Instant::from_micros((seconds * 1e6) as u64))
 }
 
-/// Checks that a claim, a string or a list of strings, names one of `accepted`. An empty `accepted` allows anything.
+/// Checks that a claim, a string or a list of strings, names one of `accepted`. If that is empty, the claim must be
+/// absent.
 pub(super) fn check_named(
     claims: &Claims,
     claim: &str,
@@ -139,17 +144,16 @@ pub(super) fn check_named(
     key: impl Fn() -> String,
 ) -> Result<(), String> {
     let is_accepted = |value: &Value| value.as_str().is_some_and(|name| accepted.iter().any(|other| other == name));
-    let found = claims.get(claim);
-    let passes = accepted.is_empty()
-        || match found {
-            Some(Value::Array(values)) => values.iter().any(is_accepted),
-            Some(value) => is_accepted(value),
-            None => false,
-        };
-    match found {
-        _ if passes => Ok(()),
-        Some(value) => Err(format!("its {claim} is {}, which {} does not list", shown(value), key())),
+    match claims.get(claim) {
+        None if accepted.is_empty() => Ok(()),
         None => Err(format!("it has no {claim}, and {} is set", key())),
+        Some(Value::Array(values)) if values.iter().any(is_accepted) => Ok(()),
+        Some(value) if is_accepted(value) => Ok(()),
+        Some(value) => Err(format!(
+            "its {claim} is {}, which {} does not list; if the tokens for this broker have that value, set it there",
+            shown(value),
+            key()
+        )),
     }
 }
 

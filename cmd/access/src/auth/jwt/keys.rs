@@ -270,7 +270,9 @@ fn from_jwk(text: &RawValue, is_private: bool) -> Result<VerifyingKey, &'static 
     if let AlgorithmParameters::OctetKey(secret) = &jwk.algorithm {
         let secret = URL_SAFE_NO_PAD.decode(&secret.value).ok().filter(|secret| is_private && !secret.is_empty());
         let secret = secret.ok_or("is a secret, which must be Base64url and come from a file")?;
-        check_length(&secret, jwk.common.key_id.as_deref());
+        if secret.len() < SECRET_BYTES_MIN {
+            return Err("is a short secret, which anybody with a token could guess; use 32 random bytes or more");
+        }
     }
     let key = match &jwk.algorithm {
         AlgorithmParameters::RSA(rsa) => {
@@ -303,18 +305,6 @@ fn unsigned(text: &str) -> Option<Vec<u8>> {
 fn coordinate(text: &str, bytes: usize) -> Option<String> {
     let digits = unsigned(text)?;
     Some(URL_SAFE_NO_PAD.encode([vec![0; bytes.checked_sub(digits.len())?], digits].concat()))
-}
-
-/// Warns about a short secret. It is still used, since existing tokens depend on it.
-fn check_length(secret: &[u8], id: Option<&str>) {
-    if secret.len() < SECRET_BYTES_MIN {
-        tracing::warn!(
-            "auth.jwt: the secret key {:?} has {} bytes: anybody who has seen a token can compute the key and make tokens. Use \
-             {SECRET_BYTES_MIN} random bytes or more (`openssl rand 32`)",
-            id.unwrap_or_default(),
-            secret.len()
-        );
-    }
 }
 
 fn parse_part<T: DeserializeOwned>(part: &str) -> Option<T> {

@@ -20,7 +20,7 @@ pub(super) use self::claims::Token;
 pub(super) use self::issuers::Issuers;
 pub(super) use self::tables::check_tables;
 
-use self::keys::{Claims, KeySet, Unverified, parse_algorithms};
+use self::keys::{KeySet, Unverified, parse_algorithms};
 use self::remote::{Fetched, RemoteKeys};
 use super::chain::{Answer, Attempt, Call};
 use super::config::JwtConfig;
@@ -28,7 +28,6 @@ use super::error::LoadError;
 use bifro_core::plugin::Refusal;
 use jsonwebtoken::Algorithm;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 /// Longest token, in bytes; longer ones are refused unread.
 const TOKEN_BYTES_MAX: usize = 16 << 10;
@@ -39,7 +38,6 @@ struct Jwt {
     config: JwtConfig,
     algorithms: Vec<Algorithm>,
     keys: Keys,
-    has_warned_of_audience: AtomicBool,
 }
 
 #[derive(Debug)]
@@ -57,13 +55,6 @@ impl Jwt {
     fn load(config: &JwtConfig, runtime: &tokio::runtime::Handle, before: Option<&Self>) -> Result<Self, LoadError> {
         let algorithms = parse_algorithms(config)?;
         let url = config.url();
-        if url.is_some() && config.audience.is_empty() {
-            tracing::warn!(
-                "{} is not set: tokens that the issuer behind {} makes for other services are accepted as well",
-                config.key("audience"),
-                config.url_key()
-            );
-        }
         let keys = match (&config.secret_file, &config.public_key_file, &config.jwks_file, url) {
             (Some(path), None, None, None) => Keys::Fixed(KeySet::from_secret_file(path)?),
             (None, Some(path), None, None) => Keys::Fixed(KeySet::from_pem_file(path)?),
@@ -82,7 +73,7 @@ impl Jwt {
         {
             return Err(LoadError::setting(config.key("algorithms"), "lists no algorithm that fits the keys"));
         }
-        Ok(Self { config: config.clone(), algorithms, keys, has_warned_of_audience: AtomicBool::new(false) })
+        Ok(Self { config: config.clone(), algorithms, keys })
     }
 
     /// Fetches of a key set that failed.
@@ -123,7 +114,6 @@ impl Jwt {
         match keys.verify(token, &self.algorithms) {
             Ok(claims) => match claims::to_grant(&self.config, &call.request, &claims, call.date()) {
                 Ok(mut grant) => {
-                    self.warn_of_audience(&claims);
                     grant.attributes.push(Arc::new(Token::new(&self.config, claims)));
                     return Answer::Granted(Box::new(grant));
                 }
@@ -137,20 +127,6 @@ impl Jwt {
             Err(unverified) => call.explain(unverified.explain(&self.config)),
         }
         Answer::Refused(Refusal::BadCredentials)
-    }
-
-    /// Warns once if tokens have an audience but none is configured.
-    fn warn_of_audience(&self, claims: &Claims) {
-        if let Some(audience) = claims.get("aud").filter(|_| self.config.audience.is_empty())
-            && !self.has_warned_of_audience.swap(true, Ordering::Relaxed)
-        {
-            tracing::warn!(
-                "{} is not set, and tokens are for the audience {}: those that the same issuer makes for other services \
-                 are accepted as well. Set audience to what tokens for this broker have",
-                self.config.key("audience"),
-                claims::shown(audience)
-            );
-        }
     }
 }
 

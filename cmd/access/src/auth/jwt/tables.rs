@@ -37,7 +37,7 @@ pub(in crate::auth) fn check_tables(tables: &[JwtConfig]) -> Result<(), LoadErro
             }
         }
     }
-    Ok(())
+    tables.iter().try_for_each(JwtConfig::check_purpose)
 }
 
 impl JwtConfig {
@@ -47,7 +47,7 @@ impl JwtConfig {
     }
 
     /// The path of one of its keys.
-    pub(super) fn key(&self, key: &str) -> String {
+    pub(in crate::auth) fn key(&self, key: &str) -> String {
         format!("{}.{key}", self.name())
     }
 
@@ -56,7 +56,12 @@ impl JwtConfig {
         if self.index.is_some() { format!(" ({})", self.name()) } else { String::new() }
     }
 
-    /// The accepted values of `iss`; empty if any will do.
+    /// Whether the keys are a JSON Web Key Set, and not a single key.
+    pub(super) fn has_key_set(&self) -> bool {
+        self.jwks_file.is_some() || self.url().is_some()
+    }
+
+    /// The configured values of `iss`.
     pub(super) fn issuers(&self) -> &[String] {
         if self.issuer_url.is_some() { self.issuer_url.as_slice() } else { &self.issuer }
     }
@@ -67,12 +72,12 @@ impl JwtConfig {
     }
 
     /// Where fetching the keys begins, if they are not in a file.
-    pub(super) fn url(&self) -> Option<&str> {
+    pub(in crate::auth) fn url(&self) -> Option<&str> {
         self.issuer_url.as_deref().or(self.jwks_url.as_deref())
     }
 
     /// The key that sets [`Self::url`].
-    pub(super) const fn url_key(&self) -> &'static str {
+    pub(in crate::auth) const fn url_key(&self) -> &'static str {
         if self.issuer_url.is_some() { "issuer_url" } else { "jwks_url" }
     }
 
@@ -107,6 +112,18 @@ impl JwtConfig {
         // Loading would find this as well, but could not tell the line.
         parse_algorithms(self)?;
         required::check_config(self)
+    }
+
+    /// An identity provider signs tokens for many services, and not all tokens have an `aud`.
+    fn check_purpose(&self) -> Result<(), LoadError> {
+        let tells_apart =
+            !self.audience.is_empty() || !self.required_claims.is_empty() || self.client_id_claim.is_some();
+        if self.url().is_none() || tells_apart {
+            return Ok(());
+        }
+        let problem = "missing, so tokens for other services could log in: write audience = [\"the aud of your \
+                       tokens\"]. If they have no aud, name another claim that marks them in required_claims";
+        Err(LoadError::setting(self.key("audience"), problem))
     }
 
     /// The further checks of an `[[auth.jwt_issuer]]`.

@@ -1,6 +1,7 @@
 //! Tokens good and bad, and keys that move.
 
 mod algorithms;
+mod audiences;
 mod discovered;
 mod required_claims;
 mod several_issuers;
@@ -63,6 +64,13 @@ fn hs256(claims: &Value) -> String {
 
 fn claims() -> Value {
     json!({"sub": "alice", "exp": NOW_S + 60})
+}
+
+/// Keys behind a URL need a condition that tells the broker's tokens from others.
+const MARKED: &str = "required_claims = { sub = 'alice' }";
+
+fn fetching(key: &str, url: &str) -> AuthConfig {
+    config(&format!("{key} = '{url}'\n{MARKED}"))
 }
 
 /// The good claims with `name` set; null removes it.
@@ -270,25 +278,23 @@ fn the_reason_of_a_refusal_says_what_the_token_has_and_which_key_decides() {
     };
     assert_eq!(why("exp", json!(NOW_S - 300)), "it expired 300 s ago");
     assert_eq!(why("nbf", json!(NOW_S + 300)), "it becomes valid only in 300 s; is a clock wrong?");
-    assert_eq!(why("aud", json!("web")), "its aud is \"web\", which auth.jwt.audience does not list");
+    assert!(why("aud", json!("web")).starts_with("its aud is \"web\", which auth.jwt.audience does not list; if "));
     assert_eq!(why("device", json!("c2")), "it is for the client id \"c2\" (\"device\")");
     assert_eq!(why("sub", Value::Null), "its claim \"sub\" is missing or not a string");
 }
 
-/// Who runs with a short one keeps its clients; none at all would let anybody make tokens.
 #[test]
-fn short_secrets_of_a_key_set_work_and_empty_ones_do_not() {
+fn short_secrets_of_a_key_set_are_refused() {
     let set = |secret: &str| {
         let key = json!({"kty": "oct", "k": URL_SAFE_NO_PAD.encode(secret)});
         TempFile::new(&json!({ "keys": [key] }).to_string())
     };
     let config = |file: &TempFile| config(&format!("jwks_file = '{}'", file.path().display()));
-    let short = set("ten bytes!");
-    let mut plane = Plane::new(&config(&short), &[ProviderKind::Jwt]);
-    granted(plane.ask(bearer(&sign(Algorithm::HS256, None, &claims(), b"ten bytes!"))));
-    let (empty, runtime) = (set(""), Runtime::start());
-    let error = Jwt::load(&config(&empty).jwt.expect("just set"), &runtime.handle, None).expect_err("no key");
-    assert!(error.to_string().contains("no key in it"), "{error}");
+    let runtime = Runtime::start();
+    let load = |secret| Jwt::load(&config(&set(secret)).jwt.expect("just set"), &runtime.handle, None).map(drop);
+    load(SECRET).expect("long enough");
+    assert!(load("ten bytes!").is_err_and(|error| error.to_string().contains("keys[0] is a short secret")));
+    assert!(load("").is_err_and(|error| error.to_string().contains("no key in it")));
 }
 
 #[test]
@@ -408,7 +414,7 @@ fn unusable_keys_are_refused_at_load() {
     let path = secret.path().display();
     assert!(load(format!("secret_file = '{path}'\nalgorithms = ['none']")).contains("\"none\""));
     assert!(load(format!("secret_file = '{path}'\nalgorithms = ['RS256']")).contains("lists no algorithm"));
-    assert!(load("jwks_url = 'file:///etc/passwd'".to_owned()).contains("must be http or https"));
+    assert!(load(format!("jwks_url = 'file:///etc/passwd'\n{MARKED}")).contains("must be http or https"));
 }
 
 /// MQTT 5 section 4.12.1: a fresh token on a live connection, for the same user only.
@@ -467,7 +473,7 @@ fn keys_rotate_without_a_restart_and_tokens_cannot_cause_a_storm_of_fetches() {
         (ed25519("old"), ed25519("new"), ed25519("foreign"));
     let runtime = Runtime::start();
     let issuer = Issuer::start(&runtime, set(&[&old_jwk]));
-    let mut plane = Plane::on(runtime, &config(&format!("jwks_url = '{}'", issuer.url)), &[ProviderKind::Jwt]);
+    let mut plane = Plane::on(runtime, &fetching("jwks_url", &issuer.url), &[ProviderKind::Jwt]);
     let token = |kid: &str, key: &[u8]| bearer(&sign(Algorithm::EdDSA, Some(kid), &claims(), key));
     granted(plane.ask(token("old", &old_key)));
     assert_eq!(issuer.fetched(), 1, "a token that comes before the keys waits for them");
@@ -487,7 +493,7 @@ fn a_fetch_that_completes_while_a_token_is_checked_serves_that_token() {
     let ((old_key, old_jwk), (new_key, new_jwk)) = (ed25519("old"), ed25519("new"));
     let runtime = Runtime::start();
     let issuer = Issuer::start(&runtime, set(&[&old_jwk]));
-    let config = config(&format!("jwks_url = '{}'", issuer.url)).jwt.expect("just set");
+    let config = fetching("jwks_url", &issuer.url).jwt.expect("just set");
     let remote = RemoteKeys::start(&config, &issuer.url, &runtime.handle).expect("valid");
     let verifies_after = |seen: u64, kid: &str, key: &[u8]| {
         let keys = runtime.handle.block_on(remote.refetch(seen).expect("not rate-limited")).expect("fetched");
@@ -510,7 +516,7 @@ fn keys_survive_a_failing_issuer_and_a_reload() {
     let (key, jwk) = ed25519("k");
     let runtime = Runtime::start();
     let issuer = Issuer::start(&runtime, set(&[&jwk]));
-    let config = config(&format!("jwks_url = '{}'", issuer.url));
+    let config = fetching("jwks_url", &issuer.url);
     let chain = vec![ProviderKind::Jwt];
     let mut plane = Plane::on(runtime, &config, &chain);
     let good = bearer(&sign(Algorithm::EdDSA, Some("k"), &claims(), &key));
@@ -532,7 +538,7 @@ fn without_keys_nobody_is_admitted() {
     // Secrets do not belong on a public place: a set with nothing else is none.
     let secret = json!({"kty": "oct", "k": URL_SAFE_NO_PAD.encode(SECRET)});
     let issuer = Issuer::start(&runtime, set(&[&secret]));
-    let config = config(&format!("jwks_url = '{}'", issuer.url));
+    let config = fetching("jwks_url", &issuer.url);
     let mut plane = Plane::on(runtime, &config, &[ProviderKind::Jwt, ProviderKind::Anonymous]);
     let token = bearer(&sign(Algorithm::EdDSA, Some("k"), &claims(), &key));
     assert_eq!(refused(plane.ask(token)), Refusal::Unavailable);
@@ -544,7 +550,7 @@ fn keys_are_fetched_through_the_proxy() {
     let (runtime, (key, jwk)) = (Runtime::start(), ed25519("k"));
     // The server looks at the path alone, so it can stand in for a proxy. The other server has no keys.
     let (proxy, direct) = (Issuer::start(&runtime, set(&[&jwk])), Issuer::start(&runtime, set(&[])));
-    let text = format!("jwks_url = '{}'\nproxy_url = '{}'", direct.url, proxy.url.trim_end_matches("/keys"));
+    let text = format!("jwks_url = '{}'\nproxy_url = '{}'\n{MARKED}", direct.url, proxy.url.trim_end_matches("/keys"));
     let mut plane = Plane::on(runtime, &config(&text), &[ProviderKind::Jwt]);
     granted(plane.ask(bearer(&sign(Algorithm::EdDSA, Some("k"), &claims(), &key))));
     assert_eq!(direct.fetched(), 0);

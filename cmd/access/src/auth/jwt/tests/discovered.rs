@@ -41,7 +41,7 @@ fn document(issuer: &str, jwks_uri: &str) -> String {
 }
 
 fn plane(runtime: Runtime, issuer: &str) -> Plane {
-    Plane::on(runtime, &config(&format!("issuer_url = '{issuer}'")), &[ProviderKind::Jwt])
+    Plane::on(runtime, &fetching("issuer_url", issuer), &[ProviderKind::Jwt])
 }
 
 fn token(issuer: &str, kid: &str, key: &[u8]) -> AuthRequest {
@@ -71,7 +71,7 @@ fn keys_are_found_where_keycloak_auth0_and_entra_have_them() {
         granted(plane.ask(token(&issuer, "k", &key)));
         // Entra signs for all directories with the same keys, so only `iss` keeps them apart.
         let told = reason(plane.ask(token(&format!("{}/9a8b/v2.0", site.url), "k", &key)));
-        assert!(told.ends_with("which auth.jwt.issuer_url does not list"), "{told}");
+        assert!(told.contains("which auth.jwt.issuer_url does not list"), "{told}");
     }
 }
 
@@ -98,7 +98,7 @@ fn keys_survive_a_failing_document_and_a_reload_but_not_a_change_of_issuer() {
     assert_eq!(refused(plane.ask(token(&site.url, "unknown", &key))), Refusal::BadCredentials);
     assert!(plane.plane.usage().jwks_failures > 0);
     let mut after_reload = |issuer: &str| {
-        let config = config(&format!("issuer_url = '{issuer}'"));
+        let config = fetching("issuer_url", issuer);
         plane.plane.reload(&config, &[vec![ProviderKind::Jwt]], &[]).expect("valid");
         plane.ask(token(issuer, "k", &key))
     };

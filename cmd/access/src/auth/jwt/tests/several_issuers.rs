@@ -66,7 +66,7 @@ fn a_single_listed_issuer_still_has_to_be_named() {
     let mut plane = plane(&acme.table(""));
     granted(plane.ask(acme.token_of(json!("acme"))));
     let told = reason(plane.ask(acme.token_of(json!("globex"))));
-    assert!(told.ends_with("which auth.jwt_issuer[0].issuer does not list"), "{told}");
+    assert!(told.contains("which auth.jwt_issuer[0].issuer does not list"), "{told}");
 }
 
 #[test]
@@ -84,7 +84,7 @@ fn each_issuer_has_its_own_audience_and_claim_names() {
     let grant = granted(plane.ask(token(&globex, "g")));
     assert_eq!((&*grant.user, grant.tenant.as_deref()), ("7", None));
     let told = reason(plane.ask(token(&globex, "a")));
-    assert!(told.ends_with("which auth.jwt_issuer[1].audience does not list"), "{told}");
+    assert!(told.contains("which auth.jwt_issuer[1].audience does not list"), "{told}");
 }
 
 #[test]
@@ -103,10 +103,9 @@ fn the_plain_table_gets_the_other_tokens_only_if_it_names_no_issuer() {
     let (own, acme) = (Customer::new("own"), Customer::new("acme"));
     let with = |extra: &str| plane(&format!("[jwt]\n{}\n{extra}\n{}", own.keys(), acme.table("tenant = 'acme'")));
     let mut open = with("");
-    for issuer in [Value::Null, json!("anybody")] {
-        assert_eq!(granted(open.ask(own.token_of(issuer.clone()))).tenant, None);
-        assert_eq!(refused(open.ask(acme.token_of(issuer))), Refusal::BadCredentials);
-    }
+    assert_eq!(granted(open.ask(own.token_of(Value::Null))).tenant, None);
+    assert_eq!(refused(open.ask(acme.token_of(Value::Null))), Refusal::BadCredentials);
+    assert!(reason(open.ask(own.token_of(json!("anybody")))).contains("which auth.jwt.issuer does not list"));
     assert_eq!(refused(open.ask(own.token_of(json!("acme")))), Refusal::BadCredentials, "there is no second try");
     let mut named = with("issuer = ['own']");
     granted(named.ask(own.token_of(json!("own"))));
@@ -117,7 +116,7 @@ fn the_plain_table_gets_the_other_tokens_only_if_it_names_no_issuer() {
 fn a_reload_adds_and_removes_issuers_and_keeps_fetched_keys() {
     let (acme, (key, jwk), runtime) = (Customer::new("acme"), ed25519("k"), Runtime::start());
     let server = Issuer::start(&runtime, set(&[&jwk]));
-    let remote = format!("[[jwt_issuer]]\nissuer = ['remote']\njwks_url = '{}'\n", server.url);
+    let remote = format!("[[jwt_issuer]]\nissuer = ['remote']\njwks_url = '{}'\n{MARKED}\n", server.url);
     let chains = [vec![ProviderKind::Jwt]];
     let mut plane = Plane::on(runtime, &auth(&remote), &chains[0]);
     let token = bearer(&sign(Algorithm::EdDSA, Some("k"), &claims_with("iss", json!("remote")), &key));
@@ -134,7 +133,7 @@ fn a_reload_adds_and_removes_issuers_and_keeps_fetched_keys() {
 fn an_issuer_without_keys_keeps_only_its_own_clients_out() {
     let (acme, runtime) = (Customer::new("acme"), Runtime::start());
     let server = Issuer::start(&runtime, "garbage".to_owned());
-    let text = format!("{}[[jwt_issuer]]\nissuer = ['down']\njwks_url = '{}'", acme.table(""), server.url);
+    let text = format!("{}[[jwt_issuer]]\nissuer = ['down']\njwks_url = '{}'\n{MARKED}", acme.table(""), server.url);
     let mut plane = Plane::on(runtime, &auth(&text), &[ProviderKind::Jwt]);
     assert_eq!(refused(plane.ask(acme.token_of(json!("down")))), Refusal::Unavailable);
     assert!(plane.plane.usage().jwks_failures > 0);
