@@ -32,7 +32,7 @@ fn a_worker_gets_each_job_once_and_no_other_message_also_when_it_returns_elsewhe
 fn it_needs_the_right_to_the_queue_and_a_filter_that_covers_it() {
     let node = nodes::one(JOBS, &[]);
     let api = Api::of(&node);
-    api.ctl(&["rules", "set", "allow all client=worker $queue/jobs", "deny all $queue/#", "allow all dollar #"], 0);
+    api.ctl(&["rules", "set", "allow all client=worker $queue/jobs", "allow all dollar #"], 0);
     let [mut worker, mut device] = ["worker", "device"].map(|id| Client::connect(node.tcp(), V5, id));
     assert_eq!([WIDE, EXACT, "$queue:jobs/#"].map(|filter| device.subscribe(filter, AtLeastOnce)), [0x87; 3]);
     api.ctl(&["access", "check", "subscribe", WIDE], 4);
@@ -41,6 +41,15 @@ fn it_needs_the_right_to_the_queue_and_a_filter_that_covers_it() {
     until_queue(&node, "jobs", |queue| queue["workers"] == 1);
     api.ctl(&["rules", "set", "allow all #"], 0);
     until_queue(&node, "jobs", |queue| queue["workers"] == 0);
+}
+
+#[test]
+fn a_rule_of_the_platform_closes_the_queues_that_no_rule_names() {
+    let node = nodes::one(JOBS, &[]);
+    Api::of(&node).ctl(&["rules", "set", "--platform", "allow all client=worker $queue/jobs", "deny all jobs/#"], 0);
+    let [mut worker, mut device] = ["worker", "device"].map(|id| Client::connect(node.tcp(), V5, id));
+    assert_eq!([WIDE, "$queue/jobs", "other"].map(|filter| device.subscribe(filter, AtLeastOnce)), [0x87, 0x87, 1]);
+    assert_eq!(worker.subscribe(WIDE, AtLeastOnce), 1);
 }
 
 #[test]

@@ -23,7 +23,7 @@ use bifro_core::client::ClientInfo;
 use bifro_core::plugin::{Action, Effect, Rule};
 use bifro_mqtt::topic::check_filter;
 use ipnet::IpNet;
-use std::collections::{BTreeSet, HashSet};
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::path::Path;
 
@@ -33,9 +33,6 @@ const RULES_MAX: usize = 100_000;
 
 /// Maximum number of warnings about one file.
 const WARNINGS_MAX: usize = 20;
-
-const OPENS_QUEUES: &str = "this rule lets clients take the jobs of every queue, even on topics that are denied to them: \
-                            put `deny subscribe $queue/#` before it, or `allow subscribe $queue/#` if you want that";
 
 /// One rule of the file.
 #[derive(Debug, PartialEq, Eq)]
@@ -92,16 +89,8 @@ impl RuleFile {
     }
 
     /// The first rules that are probably mistaken: their lines, and why.
-    pub(super) fn warnings<'a>(&'a self) -> impl Iterator<Item = (usize, String)> {
-        let mut settled = HashSet::new();
-        let warning = move |one: &'a FileRule| {
-            let (whom, everybody) = ((one.names(), one.peer), ([None; 3], None));
-            if one.is_for_workers() && matches!(&*one.rule.pattern, "$queue/#" | "$queue/+") {
-                settled.insert(whom);
-            }
-            if one.opens_queues() && !settled.contains(&whom) && !settled.contains(&everybody) {
-                return Some((one.line, OPENS_QUEUES.to_owned()));
-            }
+    pub(super) fn warnings(&self) -> impl Iterator<Item = (usize, String)> {
+        let warning = |one: &FileRule| {
             Some((one.line, format!("this rule may never apply: {}", doubt(one.names(), &one.rule.pattern)?)))
         };
         self.rules.iter().filter_map(warning).take(WARNINGS_MAX)
@@ -164,19 +153,6 @@ impl FileRule {
     /// Whether it allows something to a user name in whichever tenant.
     pub(super) fn trusts_name(&self) -> bool {
         self.rule.effect == Effect::Allow && self.tenant.is_none() && self.user.is_some()
-    }
-
-    fn is_for_workers(&self) -> bool {
-        self.rule.action != Some(Action::Publish)
-            && self.matching != Matching::Exact
-            && self.group.as_deref().is_none_or(str::is_empty)
-    }
-
-    /// Whether it allows all queues without naming them.
-    fn opens_queues(&self) -> bool {
-        (self.rule.effect, self.matching) == (Effect::Allow, Matching::Dollar)
-            && self.is_for_workers()
-            && matches!(&*self.rule.pattern, "#" | "+/#" | "+/+" | "+/+/#")
     }
 
     pub(super) fn terms(&self) -> Terms<'_> {

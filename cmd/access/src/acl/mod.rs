@@ -10,6 +10,9 @@
 //! gives [`Verdict::Partly`], and each delivery is then checked by its topic name. An allow that merely overlaps turns
 //! a denial into [`Verdict::Beyond`]. While the [`Manner`] is not known, a rule that depends on it merely overlaps.
 //!
+//! **Queues.** A worker gets and removes all jobs of its queue, whatever their topics are. So for a client that has any
+//! rules, only an allow that names `$queue` opens a queue.
+//!
 //! **Fail closed.** An allow follows MQTT's matching: a leading wildcard does not match topics that start with `$`. In
 //! a deny, `#` matches everything. A name that is unsafe to substitute disables an allow and widens a deny; see
 //! `pattern`.
@@ -33,6 +36,7 @@ use crate::auth::{LoadError, notes};
 use bifro_core::client::{ClientInfo, Transport};
 use bifro_core::message::QoS;
 use bifro_core::plugin::{Action, Attributes, Authorizer, Effect, Manner, Rule, Verdict};
+use bifro_core::queue::WORKER_PREFIX;
 use bifro_core::tenant::DEFAULT_TENANT;
 use bifro_mqtt::topic::{ParsedFilter, checked_form};
 use serde::{Deserialize, Serialize};
@@ -104,7 +108,12 @@ impl AclAuthorizer {
     pub fn explain(&self, client: &ClientInfo, action: Action, topic: &str) -> Option<String> {
         let topic = &if action == Action::Subscribe { checked_form(topic) } else { topic.into() };
         let (lists, path) = (self.lists_of(client), self.path.display());
-        Some(match self.decide(&lists, &mut Check::of_operator(client, action, topic)).1 {
+        let mut check = Check::of_operator(client, action, topic);
+        let (verdict, decider) = self.decide(&lists, &mut check);
+        Some(match decider {
+            Decider::None if verdict == Verdict::Denied && check.is_of_queue() => {
+                format!("only a rule that names the queue opens it, such as `allow subscribe user=NAME {topic}`")
+            }
             Decider::Own(rule) => {
                 format!("the client's own rule for {:?}, from its token or authentication service", rule.pattern)
             }
@@ -192,7 +201,8 @@ impl AclAuthorizer {
             }
             other => other.or_else(|| in_file(check)),
         });
-        let is_open = self.file.is_none() && !has_own_rules(client) && !lists.is_closed;
+        let is_closed = lists.is_closed || lists.platform.is_some() && check.is_of_queue();
+        let is_open = self.file.is_none() && !has_own_rules(client) && !is_closed;
         let (effect, decider) = found.unwrap_or((if is_open { Effect::Allow } else { Effect::Deny }, Decider::None));
         (check.verdict(effect), decider)
     }
@@ -300,6 +310,11 @@ impl<'a> Check<'a> {
         }
     }
 
+    /// Whether the client wants to be a worker of a queue.
+    fn is_of_queue(&self) -> bool {
+        self.action == Action::Subscribe && self.topic.starts_with(WORKER_PREFIX)
+    }
+
     /// The verdict if the rule that covers the whole filter, or topic, has this effect.
     const fn verdict(&self, effect: Effect) -> Verdict {
         match effect {
@@ -313,6 +328,7 @@ impl<'a> Check<'a> {
     /// How `rule` relates to the checked action and topic.
     fn relation_to(&self, rule: &Rule, terms: Terms<'_>) -> Relation {
         if rule.action.is_some_and(|action| action != self.action)
+            || self.is_of_queue() && rule.effect == Effect::Allow && !rule.pattern.starts_with(WORKER_PREFIX)
             || self.manner.is_some_and(|manner| !are_met(terms, rule.effect, self.client, self.action, manner))
         {
             return Relation::Disjoint;

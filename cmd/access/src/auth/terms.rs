@@ -10,7 +10,7 @@ pub enum Matching {
     Filter,
     /// `eq`: the filter itself, and not what it matches.
     Exact,
-    /// `dollar`: a leading wildcard also matches the topics that begin with `$`.
+    /// `dollar`: a leading wildcard also matches the topics that begin with `$`. It opens no queue.
     Dollar,
 }
 

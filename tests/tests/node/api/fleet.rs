@@ -176,18 +176,12 @@ fn the_command_that_an_import_advises_changes_only_the_rights_of_its_superusers(
 }
 
 #[test]
-fn the_manuals_rule_for_everything_keeps_queues_closed_and_others_get_a_warning() {
+fn the_manuals_rule_for_everything_keeps_queues_closed() {
     let (broker, api) = node();
-    let warns = |rules: &[&str]| {
-        api.ok("PUT /rules", &json!({ "scope": "tenant", "rules": rules }))["warnings"].to_string().contains("queue")
-    };
-    assert!(warns(&["allow all dollar #"]) && warns(&["allow subscribe dollar +/+", "deny all $queue/#"]));
-    assert!(warns(&["deny all user=ann $queue/#", "deny publish $queue/#", "allow all dollar #"]));
-    assert!(!warns(&["allow all #", "allow publish dollar #", "allow all dollar +/+/state"]));
-
     let row = include_str!("../../../../docs/from-emqx.md").lines().find(|line| line.contains("{allow, all}"));
     let cell = row.and_then(|row| row.split('|').nth(2)).expect("a row of the table");
-    assert!(!warns(&Vec::from_iter(cell.split('`').skip(1).step_by(2))));
+    let rules = Vec::from_iter(cell.split('`').skip(1).step_by(2));
+    assert_eq!(api.ok("PUT /rules", &json!({ "scope": "tenant", "rules": rules }))["warnings"], json!([]));
     users(&broker, "import input", &user_file(), 0);
     let mut meter = device("meter").connect(broker.tcp()).expect("admitted");
     assert_eq!(["$queue/orders", "$other", "#"].map(|it| meter.subscribe(it, QoS::AtLeastOnce)), [0x87, 1, 1]);

@@ -31,7 +31,6 @@ impl<'a> Right<'a> {
 pub(super) fn rules(rights: &[Right<'_>]) -> Result<Vec<Rule>, &'static str> {
     let (mut rules, mut seen) = (Vec::new(), HashSet::new());
     let mut allow = |action, group, pattern: &str| {
-        // There `+/+` matches `$` topics too, but here that would include the jobs of every `$queue/NAME`.
         let matching = if pattern == "#" { Matching::Dollar } else { Matching::Filter };
         if !seen.insert((action, group, pattern.to_owned())) {
             return Ok(());
