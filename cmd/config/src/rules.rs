@@ -8,7 +8,7 @@ use super::error::ConfigError;
 use super::memory::BUDGET_MIB_MIN;
 use bifro_access::auth::config::CertificateField;
 use bifro_access::auth::grant::PATTERN_LIMITS;
-use bifro_access::auth::{AuthConfig, ProviderKind};
+use bifro_access::auth::{AuthConfig, ProviderKind, insecure};
 use bifro_core::config::address::split_host_port;
 use bifro_core::config::{
     AdminConfig, AuthMethod, ClientAuth, ClusterConfig, ListenerConfig, LogLevel, NodeConfig, Protocol, TenantConfig,
@@ -46,6 +46,9 @@ pub(super) fn check(document: &Document<'_>, config: &NodeConfig, auth: &AuthCon
     check_process(&mut report, config);
     check_webhooks(&mut report, &config.admin);
     check_admin_tls(&mut report, &config.admin);
+    for (key, problem) in insecure::servers(auth, &config.admin) {
+        report.refuse(true, &key, problem);
+    }
     let has_no_page = config.admin.oidc.is_some() && config.admin.bind.is_none();
     report.refuse(has_no_page, "admin.oidc", "does nothing while admin.bind is empty");
     if let Some(cluster) = &config.cluster {
@@ -258,6 +261,12 @@ fn check_auth(report: &mut Report<'_, '_>, at: &str, listener: &ListenerConfig, 
         listener.auth.contains(&AuthMethod::Certificate) && !listener.verifies_clients(),
         &key,
         "\"certificate\" needs tls.client_ca and tls.client_auth = \"optional\" or \"required\", or proxy_certificate",
+    );
+    let has_only_rules = auth.database.as_ref().is_some_and(|it| it.user_query.is_empty());
+    report.refuse(
+        has_only_rules && chains::of(listener, auth) == [ProviderKind::Database],
+        &key,
+        "admits nobody, because auth.database.user_query is missing: write that query, or name another provider",
     );
     let needs_more = auth.certificate.as_ref().is_some_and(|it| {
         it.user != CertificateField::CommonName || it.tenant_from.is_some() || !it.tenant_ca.is_empty()

@@ -65,7 +65,7 @@ pub fn warnings(loaded: &Loaded) -> Vec<String> {
 
 fn check_providers(report: &mut Report<'_>) {
     let (auth, chains) = (&report.loaded.auth, report.loaded.auth_chains());
-    let has_only_rules = auth.database.as_ref().is_some_and(|it| it.rules_for_all_logins == Some(true));
+    let has_only_rules = auth.database.as_ref().is_some_and(|it| it.has_rules_for_all_logins());
     for (name, kind, is_configured) in [
         ("password_file", ProviderKind::PasswordFile, auth.password_file.is_some()),
         ("scram", ProviderKind::Scram, auth.scram.is_some()),

@@ -34,6 +34,7 @@ use crate::auth::grant::PATTERN_LIMITS;
 use crate::auth::terms::{Matching, Terms};
 use crate::auth::{LoadError, notes};
 use bifro_core::client::{ClientInfo, Transport};
+use bifro_core::credentials::Proof;
 use bifro_core::message::QoS;
 use bifro_core::plugin::{Action, Attributes, Authorizer, Effect, Manner, Rule, Verdict};
 use bifro_core::queue::WORKER_PREFIX;
@@ -158,6 +159,13 @@ impl AclAuthorizer {
                 || self.lists.as_ref().is_some_and(|lists| lists.has_user(client)))
     }
 
+    /// Whether a customer has named this user, and so has chosen which rows of the database it gets.
+    fn has_rows_of_chosen_name(&self, client: &ClientInfo) -> bool {
+        *client.tenant != *DEFAULT_TENANT
+            && matches!(client.credentials.proof, Proof::User(_))
+            && notes::find(client, notes::ROWS).is_some()
+    }
+
     fn lists_of(&self, client: &ClientInfo) -> ClientRules {
         self.lists.as_ref().and_then(|lists| lists.rules_of(client)).unwrap_or_default()
     }
@@ -192,8 +200,10 @@ impl AclAuthorizer {
         let client = check.client;
         let found = lists.platform.as_ref().and_then(|list| in_list(check, list));
         let found = found.or_else(|| {
-            let own = notes::permissions(&client.rules).find(|&(rule, terms)| check.applies(rule, terms));
-            own.map(|(rule, _)| (rule.effect, Decider::Own(rule)))
+            let (rule, _) = notes::permissions(&client.rules).find(|&(rule, terms)| check.applies(rule, terms))?;
+            let is_bound = rule.effect == Effect::Allow && self.file.is_some() && self.has_rows_of_chosen_name(client);
+            let denial = if is_bound { in_file(check).filter(|(effect, _)| *effect == Effect::Deny) } else { None };
+            denial.or(Some((rule.effect, Decider::Own(rule))))
         });
         let found = found.or_else(|| match lists.own.iter().find_map(|list| in_list(check, list)) {
             Some(allowed @ (Effect::Allow, _)) => {

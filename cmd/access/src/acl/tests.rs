@@ -44,6 +44,37 @@ fn without_any_rules_everything_is_allowed() {
 }
 
 #[test]
+fn only_a_rule_that_names_a_queue_opens_it() {
+    let device = client("queue", "c");
+    for broad in ["dollar #", "dollar +/#", "dollar +/+", "dollar +/orders", "$%u/#"] {
+        let acl = acl(&format!("allow all {broad}"));
+        assert_eq!([Subscribe, Publish].map(|action| acl.check(&device, action, "$queue/orders")), [Denied, Allowed]);
+        for filter in ["$queue/orders", "$share/$queue:orders/#"] {
+            assert!(acl.explain(&device, Subscribe, filter).is_some_and(|why| why.ends_with("NAME $queue/orders`")));
+        }
+    }
+    for naming in ["$queue/orders", "$queue/#", "$queue/+", "eq $queue/orders"] {
+        let acl = acl(&format!("allow all dollar #\nallow subscribe {naming}"));
+        assert_eq!(acl.check(&device, Subscribe, "$queue/orders"), Allowed, "{naming}");
+    }
+    let rules = [notes::note("dollar", ""), rule(Effect::Allow, None, "#")].into();
+    let superuser = ClientInfo { rules, ..device.clone() };
+    assert_eq!(AclAuthorizer::default().check(&superuser, Subscribe, "$queue/orders"), Denied);
+    assert_eq!(acl("allow subscribe $queue/#").check(&superuser, Subscribe, "$queue/orders"), Allowed);
+    assert_eq!(AclAuthorizer::default().check(&device, Subscribe, "$queue/orders"), Allowed, "there are no rules");
+}
+
+#[test]
+fn a_customer_cannot_escape_the_file_by_naming_a_user_after_rows_of_the_database() {
+    let rules = [notes::note(notes::ROWS, "1"), rule(Effect::Allow, None, "#")].into();
+    let mut user = ClientInfo { rules, ..client("backend", "c") };
+    let acl = acl("deny all secret");
+    assert_eq!(acl.check(&user, Publish, "secret"), Allowed);
+    user.credentials.proof = Proof::User(bifro_core::credentials::U56::from_bits(1));
+    assert_eq!(["secret", "other"].map(|topic| acl.check(&user, Publish, topic)), [Denied, Allowed]);
+}
+
+#[test]
 fn a_file_without_rules_denies_everything() {
     for text in ["", "\n\n", "# nothing\n   # here\n"] {
         let closed = acl(text);

@@ -205,6 +205,8 @@ pub(super) struct Chain {
     pub(super) providers: Vec<Arc<dyn Provider>>,
     /// Which client ids an authenticated user may use.
     pub(super) client_id: ClientIdRule,
+    /// `auth.client_id_separator`.
+    pub(super) separator: Option<char>,
     /// The tenants that the listener leads to.
     pub(super) tenants: ListenerTenants,
     /// The kind of each provider.
@@ -358,7 +360,9 @@ impl Run {
                 self.call.explain("the client has become another user");
                 Refusal::NotAuthorized
             }
-            Answer::Granted(grant) if !self.chain.client_id.admits(&self.call.request, &grant.user) => {
+            Answer::Granted(grant)
+                if !self.chain.client_id.admits(self.chain.separator, &self.call.request, &grant.user) =>
+            {
                 self.call.explain(format!("{:?} may not have this client id: see auth.client_id", grant.user));
                 Refusal::ClientId
             }

@@ -2,6 +2,7 @@
 //!
 //! Any user may use an id that the broker assigned. The client needs it to reconnect, and nobody can guess it.
 
+use super::error::LoadError;
 use bifro_core::plugin::{AuthRequest, ClientCertificate};
 use serde::{Deserialize, Serialize};
 use x509_parser::certificate::X509Certificate;
@@ -17,21 +18,43 @@ pub enum ClientIdRule {
     Any,
     /// The user's name.
     Username,
-    /// Any id that begins with the user's name.
+    /// The user's name, alone or followed by `auth.client_id_separator` and any text.
     UsernamePrefix,
     /// A name in the client's certificate: its Common Name, or a subject alternative name.
     Certificate,
 }
 
 impl ClientIdRule {
+    /// Checks `auth.client_id_separator`.
+    pub(super) fn check(self, separator: Option<&str>) -> Result<(), LoadError> {
+        let refuse = |key, problem| Err(LoadError::setting(key, problem));
+        match (self, separator) {
+            (Self::UsernamePrefix, None) => refuse(
+                "auth.client_id",
+                "username_prefix would let the user ann use the ids of anna: set client_id_separator to the character \
+                 that follows the user name in your ids, such as \"-\". No user name may contain it",
+            ),
+            (Self::UsernamePrefix, Some(separator)) if separator.chars().count() > 1 => {
+                refuse("auth.client_id_separator", "must be one character")
+            }
+            (Self::UsernamePrefix, _) | (_, None) => Ok(()),
+            (_, Some(_)) => refuse("auth.client_id_separator", "does nothing without client_id = \"username_prefix\""),
+        }
+    }
+
     /// Whether `user` may use the requested client id.
-    pub(super) fn admits(self, request: &AuthRequest, user: &str) -> bool {
+    pub(super) fn admits(self, separator: Option<char>, request: &AuthRequest, user: &str) -> bool {
         let client_id = &*request.client_id;
         match self {
             Self::Any => true,
             _ if is_assigned(client_id) => true,
             Self::Username => client_id == user,
-            Self::UsernamePrefix => !user.is_empty() && client_id.starts_with(user),
+            Self::UsernamePrefix if user.is_empty() => false,
+            // Each id has one owner, because the name ends at the first separator.
+            Self::UsernamePrefix => match separator {
+                Some(separator) => client_id.split(separator).next() == Some(user),
+                None => client_id.starts_with(user),
+            },
             Self::Certificate => request.certificate.as_ref().is_some_and(|certificate| match certificate {
                 ClientCertificate::Der(der, _) => names(der, client_id),
                 ClientCertificate::CommonName(name) => **name == *client_id,
@@ -66,7 +89,7 @@ mod tests {
     use crate::auth::testing::plain_request;
 
     fn admits(rule: ClientIdRule, client_id: &str, user: &str) -> bool {
-        rule.admits(&AuthRequest { client_id: client_id.into(), ..plain_request() }, user)
+        rule.admits(Some('-'), &AuthRequest { client_id: client_id.into(), ..plain_request() }, user)
     }
 
     #[test]
@@ -75,6 +98,9 @@ mod tests {
         for (client_id, user, admitted) in [
             ("ann", "ann", [true, true, true]),
             ("ann-phone", "ann", [true, false, true]),
+            ("anna", "ann", [true, false, false]),
+            ("anna-phone", "ann", [true, false, false]),
+            ("ann-marie-phone", "ann-marie", [true, false, false]),
             ("phone", "ann", [true, false, false]),
             ("phone", "", [true, false, false]),
             ("auto-00112233445566778899aabbccddeeff", "ann", [true, true, true]),
@@ -87,6 +113,8 @@ mod tests {
             );
         }
         assert!(!admits(Certificate, "ann", "ann"), "there is none");
+        assert!(UsernamePrefix.check(None).is_err_and(|error| error.to_string().contains("client_id_separator")));
+        assert_eq!(["", "-", "--"].map(|it| UsernamePrefix.check(Some(it)).is_ok()), [true, true, false]);
     }
 
     #[test]
@@ -104,7 +132,7 @@ mod tests {
         for (client_id, admitted) in [("meter-7", true), ("urn:dev:7", true), ("meter-8", false), ("meter", false)] {
             let request =
                 AuthRequest { client_id: client_id.into(), certificate: Some(der.clone()), ..plain_request() };
-            assert_eq!(ClientIdRule::Certificate.admits(&request, "whoever"), admitted, "{client_id}");
+            assert_eq!(ClientIdRule::Certificate.admits(None, &request, "whoever"), admitted, "{client_id}");
         }
     }
 }

@@ -63,6 +63,10 @@ pub struct AuthConfig {
     pub replace_weak_hashes: bool,
     /// Which client ids a user may connect with.
     pub client_id: ClientIdRule,
+    /// The character that ends the user name in a client id. Empty if no user name begins with another one.
+    pub client_id_separator: Option<String>,
+    /// Hosts that may decide about logins and rights, although no TLS protects the connections to them.
+    pub insecure_hosts: Vec<String>,
     /// `[auth.anonymous]`; always present, since a listener must name it to use it.
     pub anonymous: AnonymousConfig,
     /// `[auth.password_file]`.
@@ -89,6 +93,8 @@ impl Default for AuthConfig {
             hash_queue_max: 16_384,
             replace_weak_hashes: false,
             client_id: ClientIdRule::Any,
+            client_id_separator: None,
+            insecure_hosts: Vec::new(),
             anonymous: AnonymousConfig::default(),
             password_file: None,
             scram: None,
@@ -349,6 +355,7 @@ impl AuthConfig {
         const DAY_S: u32 = 86_400;
         within("auth.hash_threads", self.hash_threads.into(), 0, 64)?;
         within("auth.hash_queue_max", self.hash_queue_max, 1, 65_536)?;
+        self.client_id.check(self.client_id_separator.as_deref())?;
         tenant("auth.anonymous.tenant", self.anonymous.tenant.as_deref())?;
         if let Some(file) = &self.password_file {
             within("auth.password_file.cache_ttl_s", file.cache_ttl_s, 0, DAY_S)?;

@@ -11,7 +11,6 @@ use rustls::client::WantsClientCert;
 use rustls::{CertificateError, ClientConfig, ConfigBuilder, RootCertStore};
 use std::error::Error;
 use std::io::{self, ErrorKind};
-use std::net::IpAddr;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -225,8 +224,7 @@ fn was_closed(error: &reqwest::Error) -> bool {
             || cause.downcast_ref().is_some_and(is_broken))
 }
 
-/// Parses an `http` or `https` URL. Rejects credentials, which would appear in logs. Warns about plain HTTP to another
-/// machine.
+/// Parses an `http` or `https` URL. Rejects credentials, which would appear in logs.
 ///
 /// # Errors
 /// [`LoadError::Setting`] for `key`.
@@ -237,17 +235,6 @@ pub fn parse_url(key: &'static str, text: &str) -> Result<Url, LoadError> {
     }
     if !url.username().is_empty() || url.password().is_some() {
         return Err(LoadError::setting(key, "holds credentials; put them into a header"));
-    }
-    let is_local = url.host_str().is_some_and(|host| {
-        let address = host.trim_matches(['[', ']']).parse::<IpAddr>();
-        host == "localhost" || address.is_ok_and(|address| address.is_loopback())
-    });
-    if url.scheme() == "http" && !is_local {
-        tracing::warn!(
-            key,
-            url = redacted(&url),
-            "plain HTTP to another machine: an attacker on the network can decide who is admitted"
-        );
     }
     Ok(url)
 }

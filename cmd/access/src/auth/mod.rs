@@ -18,6 +18,7 @@ pub(crate) mod error;
 pub mod grant;
 pub mod hash;
 pub mod http_client;
+pub mod insecure;
 pub mod intersection;
 mod jwt;
 pub mod name;

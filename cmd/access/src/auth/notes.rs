@@ -25,7 +25,7 @@ pub(crate) const TENANTS_ISSUER: &str = "issuer";
 /// What the database was asked, and a digest of its answer.
 pub const DATABASE: &str = "database";
 /// The rules from here on are the database's, although the login is not. The value is its date, in milliseconds.
-pub(super) const ROWS: &str = "rows";
+pub(crate) const ROWS: &str = "rows";
 /// The fingerprints of a session's login. Only backups have this note.
 pub const CREDENTIALS: &str = "credentials";
 /// How the placeholders for claims begin.

@@ -4,7 +4,7 @@ use super::anonymous::Anonymous;
 use super::certificate::Certificate;
 use super::chain::{Chain, Engines, Provider};
 use super::config::{AnonymousConfig, AuthConfig, ProviderKind};
-use super::database::Database;
+use super::database::{Database, DatabaseConfig};
 use super::error::LoadError;
 use super::jwt::Issuers;
 use super::password::PasswordFile;
@@ -61,7 +61,6 @@ impl Providers {
         let loaded = Self { chains, password, users, scram, jwt, http, database, certificate, anonymous, tenants };
         let loaded = loaded.chained(config, methods, listeners)?;
         loaded.users.weak.set_enabled(config.replace_weak_hashes);
-        config.database.iter().for_each(|database| database.warn_of_other_logins(methods));
         Ok(loaded)
     }
 
@@ -118,11 +117,12 @@ impl Providers {
         methods: &[Vec<ProviderKind>],
         listeners: &[ListenerConfig],
     ) -> Result<Self, LoadError> {
-        let rules_all = config.database.as_ref().is_some_and(|it| it.rules_for_all_logins == Some(true));
+        let rules_all = config.database.as_ref().is_some_and(DatabaseConfig::has_rules_for_all_logins);
+        let separator = config.client_id_separator.as_ref().and_then(|text| text.chars().next());
         for (listener, kinds) in methods.iter().enumerate() {
             let tenants = ListenerTenants::new(listener, listeners, methods);
             let rules = self.database.clone().filter(|_| rules_all);
-            let mut chain = Chain { client_id: config.client_id, tenants, rules, ..Chain::default() };
+            let mut chain = Chain { client_id: config.client_id, separator, tenants, rules, ..Chain::default() };
             for kind in kinds {
                 let missing = LoadError::NotConfigured { listener, provider: *kind };
                 chain.providers.push(self.provider(*kind, kinds.len() == 1).ok_or(missing)?);

@@ -73,6 +73,14 @@ impl Server {
         Ok(Self { settings, hosts, patience, verifies_name, config })
     }
 
+    /// The hosts that are reached over a network without TLS, or without a check of their certificates.
+    pub(crate) fn unverified_hosts(&self) -> Vec<String> {
+        let has_check = self.verifies_name || self.config.ca_file.is_some();
+        let is_verified = has_check && self.settings.get_ssl_mode() == SslMode::Require;
+        let names = self.hosts.iter().map(|(name, _)| name);
+        names.filter(|name| !is_verified && !name.starts_with('/')).cloned().collect()
+    }
+
     /// If all hosts fail, the fault names the cause for each.
     pub(crate) async fn connect(&self) -> Result<Connection, Fault> {
         let (mut settings, tls) = (self.settings.clone(), self.tls()?);

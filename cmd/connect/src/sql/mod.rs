@@ -25,6 +25,19 @@ pub struct Table {
     pub columns: Vec<String>,
     /// `None` is NULL. A boolean is 0 or 1.
     pub rows: Vec<Vec<Option<String>>>,
+    /// One for each parameter.
+    pub comparisons: Vec<Comparison>,
+}
+
+/// How a server compares a parameter with a column.
+#[derive(Clone, Debug)]
+pub enum Comparison {
+    /// Byte by byte.
+    Exact,
+    /// By the column's collation, which usually ignores case, accents and final blanks.
+    Collated,
+    /// As a value of this SQL type, which may have several spellings.
+    Typed(String),
 }
 
 /// Why a query has no result.
@@ -111,6 +124,33 @@ impl Pool {
         match self.server {
             Server::Postgres(_) => format!("${number}"),
             Server::MySql(_) => "?".to_owned(),
+        }
+    }
+
+    /// As [`Self::parameter`], for a value that no collation applies to.
+    pub fn exact_parameter(&self, number: usize) -> String {
+        match self.server {
+            Server::Postgres(_) => self.parameter(number),
+            Server::MySql(_) => "CAST(? AS BINARY)".to_owned(),
+        }
+    }
+
+    /// Whether the server writes `value` in the same way, as a value of the type in a [`Comparison::Typed`]. A type
+    /// that ignores case but keeps it, `citext`, has its usual spelling in lower case.
+    ///
+    /// # Errors
+    /// As [`Self::query`].
+    pub async fn is_usual_spelling(&self, kind: &str, value: &str) -> Result<bool, QueryError> {
+        let function = if kind.ends_with("\"citext\"") { "lower" } else { "" };
+        let table = self.query(&format!("SELECT {function}($1::{kind}::text)"), &[Some(value)], 1).await?;
+        Ok(table.rows.iter().flatten().any(|cell| cell.as_deref() == Some(value)))
+    }
+
+    /// The hosts that are reached over a network without TLS, or without a check of their certificates.
+    pub fn unverified_hosts(&self) -> Vec<String> {
+        match &self.server {
+            Server::Postgres(server) => server.unverified_hosts(),
+            Server::MySql(server) => Vec::from_iter(server.unverified_host()),
         }
     }
 

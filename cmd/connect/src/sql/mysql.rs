@@ -1,6 +1,6 @@
 //! Queries on MySQL and MariaDB.
 
-use super::{QueryError, Table, unfit};
+use super::{Comparison, QueryError, Table, unfit};
 use crate::{ConfigError, credentials};
 use bifro_api_types::connectors::ConnectorConfig;
 use mysql_async::consts::ColumnType;
@@ -57,6 +57,13 @@ impl Server {
         if self.verifies_host { tls } else { tls.map(any_host) }
     }
 
+    pub(super) fn unverified_host(&self) -> Option<String> {
+        // Without its name, a certificate of the public CAs proves nothing.
+        let is_identified = self.verifies_host || self.config.ca_file.is_some();
+        let is_verified = is_identified && self.tls().is_some_and(|tls| !tls.accept_invalid_certs());
+        (!is_verified && self.options.socket().is_none()).then(|| self.options.ip_or_hostname().to_owned())
+    }
+
     pub(super) async fn connect(&self, timeout: Duration) -> Result<Connection, QueryError> {
         let password = credentials::password(&self.config).map_err(|fault| QueryError::Failed(fault.to_string()))?;
         // Only MariaDB runs the first comment, and only MySQL the second.
@@ -99,7 +106,8 @@ impl Connection {
         }
         result.drop_result().await?;
         let columns = columns.iter().map(|column| column.name_str().to_lowercase()).collect();
-        Ok(Table { columns, rows: rows.into_iter().collect::<Result<_, _>>()? })
+        let comparisons = vec![Comparison::Collated; values.len()];
+        Ok(Table { columns, rows: rows.into_iter().collect::<Result<_, _>>()?, comparisons })
     }
 }
 

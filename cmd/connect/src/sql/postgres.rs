@@ -3,7 +3,7 @@
 //! A pooler may give each transaction to another server process, which other applications use too. So the timeout and
 //! the statement of a query end with its transaction.
 
-use super::{QueryError, Table, unfit};
+use super::{Comparison, QueryError, Table, unfit};
 use crate::postgres::{faults, server};
 use bytes::BytesMut;
 use futures_util::future::join3;
@@ -53,7 +53,8 @@ impl Connection {
         ended?;
         // The table may have changed since the query was described.
         let columns = rows.first().map_or_else(|| shape.columns.clone(), |row| names(row.columns()));
-        Ok(Table { columns, rows: rows.iter().map(cells).collect::<Result<_, _>>()? })
+        let comparisons = shape.parameters.iter().map(comparison).collect();
+        Ok(Table { columns, rows: rows.iter().map(cells).collect::<Result<_, _>>()?, comparisons })
     }
 
     /// The library also looks up custom types here. In a query, that lookup would wait behind the unread rows.
@@ -63,6 +64,14 @@ impl Connection {
         let statement = client.prepare(sql).await;
         let shape = statement.map(|it| Shape { parameters: it.params().to_vec(), columns: names(it.columns()) });
         client.batch_execute("COMMIT").await.and(shape)
+    }
+}
+
+fn comparison(of: &Type) -> Comparison {
+    let quoted = |name: &str| format!("\"{}\"", name.replace('"', "\"\""));
+    match *of {
+        Type::TEXT | Type::VARCHAR => Comparison::Exact,
+        _ => Comparison::Typed(format!("{}.{}", quoted(of.schema()), quoted(of.name()))),
     }
 }
 

@@ -1,7 +1,7 @@
 //! `[auth.database]`.
 
 use crate::auth::LoadError;
-use crate::auth::config::{ProviderKind, Secret, within};
+use crate::auth::config::{Secret, within};
 use crate::auth::hash::HashScheme;
 use bifro_api_types::connectors::ConnectorConfig;
 use bifro_connect::sql::Pool;
@@ -19,7 +19,7 @@ pub struct DatabaseConfig {
     pub key_file: Option<PathBuf>,
     pub user_query: String,
     pub rules_query: Option<String>,
-    pub rules_for_all_logins: Option<bool>,
+    pub rules_for_all_logins: bool,
     pub hash: HashScheme,
     pub timeout_s: u32,
     pub pool_size: u32,
@@ -38,7 +38,7 @@ impl Default for DatabaseConfig {
             key_file: None,
             user_query: String::new(),
             rules_query: None,
-            rules_for_all_logins: None,
+            rules_for_all_logins: true,
             hash: HashScheme::default(),
             timeout_s: 5,
             pool_size: 8,
@@ -51,9 +51,6 @@ impl Default for DatabaseConfig {
 
 impl DatabaseConfig {
     pub(in crate::auth) fn check(&self) -> Result<(), LoadError> {
-        if self.rules_for_all_logins == Some(true) && self.rules_query.is_none() {
-            return Err(LoadError::setting("auth.database.rules_for_all_logins", "it needs rules_query"));
-        }
         within("auth.database.timeout_s", self.timeout_s, 1, 60)?;
         within("auth.database.pool_size", self.pool_size, 1, 256)?;
         within("auth.database.queue_max", self.queue_max, 0, 1_000_000)?;
@@ -61,25 +58,23 @@ impl DatabaseConfig {
         within("auth.database.cache_entries_max", self.cache_entries_max, 1, 10_000_000)
     }
 
-    /// Warns if some of these providers admit clients without their rules, and nothing says that this is meant.
-    pub(in crate::auth) fn warn_of_other_logins(&self, methods: &[Vec<ProviderKind>]) {
-        let other = methods.iter().flatten().find(|kind| **kind != ProviderKind::Database);
-        if let (Some(other), Some(_), None) = (other, &self.rules_query, self.rules_for_all_logins) {
-            tracing::warn!(
-                "auth.database.rules_query does not restrict clients that log in through {other}: set \
-                 auth.database.rules_for_all_logins to true, or to false if you want that"
-            );
-        }
+    /// Whether `rules_query` also runs for the clients of other providers.
+    pub const fn has_rules_for_all_logins(&self) -> bool {
+        self.rules_for_all_logins && self.rules_query.is_some()
+    }
+
+    /// The hosts that are reached without verified TLS. Empty if the URL is invalid.
+    pub(in crate::auth) fn unverified_hosts(&self) -> Vec<String> {
+        Pool::new(&self.access()).map_or_default(|pool| pool.unverified_hosts())
     }
 
     pub(in crate::auth) fn paths(&mut self) -> impl Iterator<Item = &mut PathBuf> {
         [&mut self.password_file, &mut self.ca_file, &mut self.cert_file, &mut self.key_file].into_iter().flatten()
     }
 
-    /// Checks the URL and the files, but does not connect: a node starts while its database is down.
-    pub(super) fn pool(&self) -> Result<Pool, LoadError> {
+    fn access(&self) -> ConnectorConfig {
         let text = |path: &Option<PathBuf>| path.as_ref().map(|path| path.display().to_string());
-        let access = ConnectorConfig {
+        ConnectorConfig {
             name: "logins".to_owned(),
             url: self.url.0.clone(),
             password_file: text(&self.password_file),
@@ -88,7 +83,12 @@ impl DatabaseConfig {
             key_file: text(&self.key_file),
             timeout_s: Some(self.timeout_s),
             ..ConnectorConfig::default()
-        };
+        }
+    }
+
+    /// Checks the URL and the files, but does not connect: a node starts while its database is down.
+    pub(super) fn pool(&self) -> Result<Pool, LoadError> {
+        let access = self.access();
         bifro_connect::check_files(&access).map_err(|fault| LoadError::setting("auth.database", fault.to_string()))?;
         Pool::new(&access).map_err(|error| match &*error.key {
             "user" => LoadError::setting("auth.database.url", "name the database user: postgres://USER@HOST/DATABASE"),

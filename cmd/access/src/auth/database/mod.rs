@@ -26,7 +26,7 @@ use super::notes;
 use super::pool::HashPool;
 use super::terms::{Matching, Terms};
 use crate::turns::{FairTurns, Turn};
-use bifro_connect::sql::{Pool, QueryError, Table};
+use bifro_connect::sql::{Comparison, Pool, QueryError, Table};
 use bifro_core::client::ClientInfo;
 use bifro_core::credentials::{Credentials, Fingerprint, Proof, U56};
 use bifro_core::plugin::{Effect, Grant, Refusal, Rule};
@@ -47,6 +47,8 @@ const WARNED_TTL: Duration = Duration::from_secs(60);
 pub(super) struct Database {
     pool: Pool,
     user_query: Query,
+    /// The same, but it compares the user's name byte by byte.
+    exact_user_query: Query,
     rules_query: Option<Query>,
     /// The placeholder that names the user. `None` if the database has only rules.
     identifier: Option<&'static str>,
@@ -127,7 +129,7 @@ impl Database {
         let pool = config.pool()?;
         let user_query = Query::parse("user_query", &config.user_query, &pool)?;
         let identifier = user_query.identifier();
-        let has_only_rules = config.user_query.is_empty() && config.rules_for_all_logins == Some(true);
+        let has_only_rules = config.user_query.is_empty() && config.has_rules_for_all_logins();
         if identifier.is_none() && !has_only_rules {
             let advice = "write a query that finds the user by ${username}, ${clientid} or a field of the certificate";
             return Err(LoadError::setting("auth.database.user_query", advice));
@@ -136,6 +138,7 @@ impl Database {
         Ok(Self {
             identifier,
             user_query,
+            exact_user_query: Query::parse_exact("user_query", &config.user_query, &pool, identifier)?,
             rules_query: config
                 .rules_query
                 .as_ref()
@@ -194,8 +197,7 @@ impl Database {
         let Some(user) = self.identifier.and_then(|name| asked.get(name)) else { return Ok(None) };
         let (tenant, mut values) = (asked.get(TENANT).map(String::as_str), asked.clone());
         values.insert(TENANT.to_owned(), tenant.unwrap_or(DEFAULT_TENANT).to_owned());
-        let read = |table: &Table| rows::account(table, self.scheme, tenant, user);
-        let mut account = match self.user_query.run(&self.pool, &values, USER_ROWS_MAX + 1, read).await {
+        let mut account = match self.read_account(&values, tenant, user).await {
             Ok(Some(account)) => account,
             // Another provider may know a name that the column cannot hold.
             Ok(None) | Err(QueryError::Unfit(_)) => return Ok(None),
@@ -213,6 +215,37 @@ impl Database {
             (account.rules, account.left_out) = self.read_rules(&values).await?;
         }
         Ok(Some(account))
+    }
+
+    /// A database may find one row under several spellings, such as `ann` and `ANN`, but bans and rules know only one.
+    /// So unless the row gives the name, `user` must be spelled as the database stores it.
+    async fn read_account(
+        &self,
+        values: &Values,
+        tenant: Option<&str>,
+        user: &str,
+    ) -> Result<Option<Account>, QueryError> {
+        let read = |table: &Table| rows::account(table, self.scheme, tenant, user);
+        let inspect = |table: &Table| {
+            let comparison =
+                self.user_query.comparison(table).filter(|_| !table.columns.iter().any(|it| it == USERNAME));
+            Ok((read(table)?, comparison))
+        };
+        let (account, comparison) = self.user_query.run(&self.pool, values, USER_ROWS_MAX + 1, inspect).await?;
+        let exact = match comparison {
+            _ if account.is_none() => return Ok(None),
+            None | Some(Comparison::Exact) => account,
+            Some(Comparison::Collated) => {
+                self.exact_user_query.run(&self.pool, values, USER_ROWS_MAX + 1, read).await?
+            }
+            Some(Comparison::Typed(kind)) => {
+                let is_usual = self.pool.is_usual_spelling(&kind, user).await?;
+                account.filter(|_| is_usual)
+            }
+        };
+        let misspelt = "user_query: the database spells this user's name differently: to admit every spelling as one \
+                        user, select the name as the column username";
+        exact.map(Some).ok_or_else(|| QueryError::Value(misspelt.to_owned()))
     }
 
     /// The rules, and [`Account::left_out`].

@@ -1,7 +1,7 @@
 //! The operator's queries. Each placeholder becomes a bound parameter, so a value is never a part of the SQL.
 
 use crate::auth::{LoadError, certificate};
-use bifro_connect::sql::{Pool, QueryError, Table};
+use bifro_connect::sql::{Comparison, Pool, QueryError, Table};
 use bifro_core::plugin::AuthRequest;
 use std::collections::BTreeMap;
 
@@ -57,9 +57,24 @@ fn foreign_placeholder(text: &str) -> Option<(&'static str, &'static str)> {
 }
 
 impl Query {
-    pub(super) fn parse(key: &'static str, mut text: &str, pool: &Pool) -> Result<Self, LoadError> {
+    pub(super) fn parse(key: &'static str, text: &str, pool: &Pool) -> Result<Self, LoadError> {
+        Self::parse_exact(key, text, pool, None)
+    }
+
+    /// The placeholder `exact` is compared byte by byte.
+    pub(super) fn parse_exact(
+        key: &'static str,
+        mut text: &str,
+        pool: &Pool,
+        exact: Option<&str>,
+    ) -> Result<Self, LoadError> {
         if let Some((old, name)) = foreign_placeholder(text) {
-            tracing::warn!("auth.database.{key} takes {old} literally, and may miss rows that deny: write ${{{name}}}");
+            let problem = format!(
+                "'{old}' is no placeholder here, so rows that deny could be missed: write ${{{name}}}. If you mean \
+                 this text, write concat('%', '{}')",
+                &old[1..]
+            );
+            return Err(LoadError::setting(format!("auth.database.{key}"), problem));
         }
         let (mut sql, mut names) = (String::new(), Vec::new());
         let known = Vec::from_iter(identifying().chain([TENANT, ADDRESS]));
@@ -72,7 +87,8 @@ impl Query {
             // Many queries have quotes around a placeholder.
             let unquoted = |quote| before.strip_suffix(quote).zip(after.strip_prefix(quote));
             let (before, after) = unquoted('\'').or_else(|| unquoted('"')).unwrap_or((before, after));
-            sql = sql + before + &pool.parameter(names.len());
+            let parameter = if exact == Some(name) { Pool::exact_parameter } else { Pool::parameter };
+            sql = sql + before + &parameter(pool, names.len());
             text = after;
         }
         Ok(Self { key, sql: sql + text, names })
@@ -81,6 +97,12 @@ impl Query {
     /// The placeholder by which it finds a user. A user name that the query does not check proves nothing.
     pub(super) fn identifier(&self) -> Option<&'static str> {
         identifying().find(|name| self.names.contains(name))
+    }
+
+    /// How the server has compared the [identifier](Self::identifier) to get `table`.
+    pub(super) fn comparison(&self, table: &Table) -> Option<Comparison> {
+        let identifier = self.identifier()?;
+        table.comparisons.get(self.names.iter().position(|name| *name == identifier)?).cloned()
     }
 
     /// Runs the query, and gives its result to `read`. Errors name the query.

@@ -2,10 +2,12 @@
 
 use super::*;
 use crate::node::auth::access::may_publish;
+use bifro_tests::api::Api;
 use bifro_tests::process::broker_command;
+use serde_json::json;
 
 fn keys(columns: &str) -> String {
-    recipe("EMQX").replace("password_hash, salt, is_superuser", columns).replace(" LIMIT 1", "")
+    recipe("EMQX").replace("username, password_hash, salt, is_superuser", columns).replace(" LIMIT 1", "")
 }
 
 on_both!(is_refused_with_its_cause);
@@ -15,6 +17,23 @@ fn is_refused_with_its_cause(database: Database) {
     wrong_queries(&database);
     wrong_allows(&database);
     wrong_rows(&database);
+}
+
+on_both!(a_banned_user_cannot_return_under_another_spelling);
+fn a_banned_user_cannot_return_under_another_spelling(database: Database) {
+    database.sql(database.choose("CREATE EXTENSION citext; ALTER TABLE mqtt_user ALTER username TYPE citext", "DO 0"));
+    let other = database.choose("bob", "Bob");
+    ["ann", other].into_iter().for_each(|user| database.add_user(user));
+    for (columns, reason) in
+        [("password_hash, salt", Reason::NOT_AUTHORIZED), ("username, password_hash, salt", Reason::BANNED)]
+    {
+        let broker = database.broker(&keys(columns));
+        Api::of(&broker).ok("POST /bans", &json!({ "kind": "user", "value": "ann" }));
+        assert_eq!(
+            ["ann", "ANN", other].map(|user| refusal(&broker, user)),
+            [Some(Reason::BANNED), Some(reason), None]
+        );
+    }
 }
 
 fn wrong_allows(database: &Database) {
@@ -85,6 +104,8 @@ fn a_wrong_key_is_named_and_the_password_is_never_shown() {
         ("--check-config", "mysql://u:1?ssw0rd@127.0.0.1", "${username}", "auth.database.url"),
         ("--check-config", "mysql://u:ssw0rd@127.0.0.1", "${password}", "no placeholder ${password}"),
         ("--check-config", "postgres://u:ssw0rd@127.0.0.1", "$1", "finds the user by ${username}"),
+        ("--check-config", "postgres://u:ssw0rd@127.0.0.1", "${username} = \"%u\"", "is no placeholder here"),
+        ("--check-config", "postgres://u:ssw0rd@db.invalid", "${username}", "auth.insecure_hosts"),
         ("--print-config", "postgres://u:ssw0rd@127.0.0.1", "${username}", "user_query"),
     ] {
         let dir =

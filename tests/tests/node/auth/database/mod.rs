@@ -52,7 +52,7 @@ pub(crate) enum Database {
 /// The keys after `url` in a section of the manual.
 pub(crate) fn recipe(heading: &str) -> String {
     let section = include_str!("../../../../../docs/databases.md").split_once(&format!("## {heading}\n")).unwrap().1;
-    section.split_once("/mqtt\"\n").unwrap().1.split_once("```").unwrap().0.to_owned()
+    section.split_once("?sslmode=verify-full\"\n").unwrap().1.split_once("```").unwrap().0.to_owned()
 }
 
 impl Database {

@@ -94,18 +94,11 @@ fn a_refresh_ends_the_connections_and_waiting_wills_whose_rows_have_changed() {
 }
 
 #[test]
-fn rules_that_would_not_apply_get_a_warning() {
+fn only_the_file_can_free_other_logins_from_their_rows() {
     let Some(database) = Database::postgres() else { return };
-    for (from, to, expected) in [
-        ("rules_for_all_logins = true", "", Some("rules_for_all_logins")),
-        ("rules_for_all_logins = true", "rules_for_all_logins = false", None),
-        ("mqtt_acl WHERE username = ${username}", "mqtt_acl WHERE username IN ('$all', '%u')", Some("%u literally")),
-        (" topic,", " replace(topic, '%u', username) AS topic,", None),
-    ] {
-        let log = start(&database, &recipe("EMQX").replace(from, to)).0.log_lines();
-        let warning = log.iter().find(|line| line.contains("WARN") && line.contains("rules_query"));
-        assert_eq!(warning.map(|line| expected.is_some_and(|it| line.contains(it))), expected.map(|_| true), "{log:?}");
-    }
+    database.add_rules("ann", &["deny all #"]);
+    let (broker, _) = start(&database, &(recipe("EMQX") + "rules_for_all_logins = false"));
+    assert_eq!(rights(&mut admitted(broker.tcp(), "a", "ann", "ann-password")), [true, true]);
 }
 
 #[test]
