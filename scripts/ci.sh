@@ -72,6 +72,8 @@ install_packages() {
     command -v pgbouncer >/dev/null || [ -x /usr/sbin/pgbouncer ] || missing+=(pgbouncer)
     command -v mariadb-install-db >/dev/null || missing+=(mariadb-server)
     command -v haproxy >/dev/null || [ -x /usr/sbin/haproxy ] || missing+=(haproxy)
+    command -v stunnel4 >/dev/null || missing+=(stunnel4)
+    command -v curl >/dev/null || missing+=(curl)
     command -v influxd >/dev/null || missing+=(influxdb)
     command -v mkfs.ext4 >/dev/null || missing+=(e2fsprogs)
     [ ${#missing[@]} -eq 0 ] && return 0

@@ -41,6 +41,19 @@ pub(crate) fn parts(text: &str) -> (Vec<&str>, Vec<Block<'_>>) {
     (prose, blocks)
 }
 
+/// Texts, each with its replacement.
+pub(crate) type Changes<'a> = &'a [(&'a str, &'a str)];
+
+/// The first code block in this language after a heading of `page`, with the changes that a test needs.
+pub(crate) fn example(page: &str, heading: &str, language: &str, changes: Changes<'_>) -> String {
+    let (_, section) = page.split_once(&format!("# {heading}\n")).expect(heading);
+    let (_, lines) = parts(section).1.into_iter().find(|it| it.0 == language).expect(language);
+    changes.iter().fold(lines.join("\n") + "\n", |text, (old, new)| {
+        assert!(text.contains(old), "{old} is not in {text}");
+        text.replace(old, new)
+    })
+}
+
 /// What a heading is linked by.
 fn anchor(heading: &str) -> String {
     let kept = heading.trim_start_matches('#').trim().to_lowercase();

@@ -10,6 +10,7 @@ use bifro_core::tenant::check_name;
 use bifro_core::time::Instant;
 use bifro_transport::stage::tls::{Authorities, PemFile};
 use std::sync::Arc;
+use x509_parser::asn1_rs::Tag;
 use x509_parser::certificate::X509Certificate;
 use x509_parser::extensions::GeneralName;
 use x509_parser::prelude::FromDer;
@@ -67,7 +68,7 @@ const SHORT_NAMES: [(&str, &str); 14] = [
 /// As RFC 4514 writes it: the last part first, as in `CN=meter,O=Acme\, Inc.,C=DE`.
 fn distinguished_name(name: &X509Name<'_>) -> Option<String> {
     let attribute = |attribute: &AttributeTypeAndValue<'_>| {
-        let (id, value) = (attribute.attr_type().to_id_string(), attribute.as_str().ok()?);
+        let (id, value) = (attribute.attr_type().to_id_string(), text(attribute).ok()?);
         let mut text =
             SHORT_NAMES.iter().find(|(known, _)| *known == id).map_or(id.as_str(), |it| it.1).to_owned() + "=";
         for (at, character) in value.char_indices() {
@@ -206,8 +207,14 @@ fn tenant(certificate: &X509Certificate<'_>, field: TenantField) -> Result<Strin
     }
 }
 
-fn text(value: &AttributeTypeAndValue<'_>) -> Result<String, &'static str> {
-    value.as_str().map(str::to_owned).map_err(|_| "a name that is not text")
+pub(super) fn text(value: &AttributeTypeAndValue<'_>) -> Result<String, &'static str> {
+    let text = match value.attr_value().tag() {
+        // OpenSSL reads this type as Latin-1, and its old settings choose it for any name with `_` or `@`.
+        Tag::TeletexString => Some(value.as_slice().iter().copied().map(char::from).collect()),
+        Tag::BmpString => String::from_utf16be(value.as_slice()).ok(),
+        _ => value.as_str().ok().map(str::to_owned),
+    };
+    text.ok_or("a name that is not text")
 }
 
 #[cfg(test)]

@@ -73,7 +73,7 @@ fn is_assigned(client_id: &str) -> bool {
 fn names(der: &[u8], client_id: &str) -> bool {
     let Ok((_, certificate)) = X509Certificate::from_der(der) else { return false };
     let mut common_names = certificate.subject().iter_common_name();
-    if common_names.any(|name| name.as_str() == Ok(client_id)) {
+    if common_names.any(|name| super::certificate::text(name).as_deref() == Ok(client_id)) {
         return true;
     }
     let Ok(Some(extension)) = certificate.subject_alternative_name() else { return false };

@@ -8,15 +8,17 @@
 
 use super::tls::{SERVER_NAME, provider};
 use crate::files::FileFault;
-use crate::stage::tls::{PemFile, ReviewedVerifier, Term, Verdict};
+use crate::stage::tls::{PemFile, Term};
 use bifro_core::config::ClusterTlsConfig;
-use rustls::client::danger::ServerCertVerifier;
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerifier};
 use rustls::client::{ResolvesClientCert, WebPkiServerVerifier, verify_server_name};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use rustls::server::danger::ClientCertVerifier;
+use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::server::{ClientHello, ParsedCertificate, ResolvesServerCert, VerifierBuilderError, WebPkiClientVerifier};
 use rustls::sign::CertifiedKey;
-use rustls::{CertificateError, InconsistentKeys, RootCertStore, SignatureScheme};
+use rustls::{
+    CertificateError, DigitallySignedStruct, DistinguishedName, InconsistentKeys, RootCertStore, SignatureScheme,
+};
 use std::fmt;
 use std::path::Path;
 use std::sync::{Arc, PoisonError, RwLock};
@@ -183,17 +185,53 @@ impl Certificates {
     }
 
     /// Verifies the nodes that dial this one.
-    pub(super) fn client_verifier(&self) -> Result<Arc<ReviewedVerifier>, VerifierBuilderError> {
+    pub(super) fn client_verifier(&self) -> Result<Arc<NodeVerifier>, VerifierBuilderError> {
         let chains = WebPkiClientVerifier::builder_with_provider(self.authorities.clone(), provider()).build()?;
-        Ok(Arc::new(ReviewedVerifier { chains, review: require_node_name }))
+        Ok(Arc::new(NodeVerifier(chains)))
     }
 }
 
 /// Requires the node name in client certificates too. TLS itself checks only the server's name.
-fn require_node_name(certificate: &CertificateDer<'_>, verdict: Verdict) -> Verdict {
-    let verified = verdict?;
-    verify_server_name(&ParsedCertificate::try_from(certificate)?, &node_name())?;
-    Ok(verified)
+#[derive(Debug)]
+pub(super) struct NodeVerifier(Arc<dyn ClientCertVerifier>);
+
+impl ClientCertVerifier for NodeVerifier {
+    fn root_hint_subjects(&self) -> &[DistinguishedName] {
+        self.0.root_hint_subjects()
+    }
+
+    fn verify_client_cert(
+        &self,
+        end_entity: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<ClientCertVerified, rustls::Error> {
+        let verified = self.0.verify_client_cert(end_entity, intermediates, now)?;
+        verify_server_name(&ParsedCertificate::try_from(end_entity)?, &node_name())?;
+        Ok(verified)
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        cert: &CertificateDer<'_>,
+        dss: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        self.0.verify_tls12_signature(message, cert, dss)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        cert: &CertificateDer<'_>,
+        dss: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        self.0.verify_tls13_signature(message, cert, dss)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.0.supported_verify_schemes()
+    }
 }
 
 fn node_name() -> ServerName<'static> {

@@ -1,6 +1,7 @@
 //! Devices with certificates behind a real HAProxy. Both configurations are those of the manual.
 
 use super::listener_tenants::who;
+use crate::documents::{Changes, example};
 use bifro_core::client::Version::V5;
 use bifro_mqtt::reason::Reason;
 use bifro_tests::tls::{Authority, TlsStream, client_config, handshake};
@@ -12,16 +13,8 @@ use std::process::{Child, Command};
 use std::sync::Arc;
 use tungstenite::{ClientRequestBuilder, Message};
 
-/// Texts, each with its replacement.
-type Changes<'a> = &'a [(&'a str, &'a str)];
-
 fn from_manual(language: &str, changes: Changes<'_>) -> String {
-    let (_, section) = include_str!("../../../../docs/security.md").split_once("# Behind a proxy").expect("a heading");
-    let (_, lines) = crate::documents::parts(section).1.into_iter().find(|it| it.0 == language).expect(language);
-    changes.iter().fold(lines.join("\n") + "\n", |text, (old, new)| {
-        assert!(text.contains(old), "{old} is not in {text}");
-        text.replace(old, new)
-    })
+    example(include_str!("../../../../docs/security.md"), "Behind a proxy", language, changes)
 }
 
 struct Proxied {

@@ -9,6 +9,7 @@ mod haproxy;
 mod jwt;
 mod keys;
 mod listener_tenants;
+mod openssl;
 mod owners;
 mod password;
 mod reauthentication;

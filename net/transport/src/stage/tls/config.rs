@@ -11,7 +11,8 @@ use crate::files::FileFault;
 use bifro_core::config::TlsVersion;
 use bifro_core::credentials::{Fingerprint, Reliance};
 use rustls::crypto::{CryptoProvider, ring};
-use rustls::server::NoServerSessionStorage;
+use rustls::server::danger::ClientCertVerifier;
+use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::sign::CertifiedKey;
 use rustls::{NamedGroup, ServerConfig, version};
 use std::ops::RangeInclusive;
@@ -97,7 +98,7 @@ pub(super) struct Offer {
     pub(super) without_p384: Arc<ServerConfig>,
     pub(super) record_bytes: usize,
     /// `None` if clients are not asked for certificates.
-    pub(super) trust: Option<Trust>,
+    pub(super) trust: Option<Arc<Trust>>,
 }
 
 /// A listener's TLS as loaded.
@@ -119,7 +120,7 @@ pub struct ListenerTls {
 impl ListenerTls {
     /// The CAs of clients.
     pub fn authorities(&self) -> impl Iterator<Item = Fingerprint> {
-        self.offer.trust.iter().flat_map(Trust::authorities)
+        self.offer.trust.iter().flat_map(|trust| trust.authorities())
     }
 
     /// All warnings about the files at `now_s`, in seconds since 1970.
@@ -200,20 +201,30 @@ impl TlsCell {
 pub fn load(source: &TlsSource) -> Result<ListenerTls, TlsConfigError> {
     let provider = Arc::new(suites::provider());
     let (mut terms, mut doubts) = (Vec::new(), Vec::new());
-    let (mut certificates, mut private_keys) = (Vec::new(), Vec::new());
+    let (mut certificates, mut private_keys) = (CertificatesByName::default(), Vec::new());
+    if !(1..=CERTIFICATES_MAX).contains(&source.certificates.len()) {
+        return Err(TlsConfigError::CertificateCount { count: source.certificates.len() });
+    }
     for pair in &source.certificates {
         private_keys.extend_from_slice(pair.key.private_key()?.secret_der());
         let (certificate, term, warning) = certified_key(pair, &provider)?;
-        certificates.push(certificate);
+        certificates.add(certificate).map_err(|problem| pair.chain.fault(problem))?;
         terms.push(term);
         doubts.extend(warning);
     }
-    if !(1..=CERTIFICATES_MAX).contains(&certificates.len()) {
-        return Err(TlsConfigError::CertificateCount { count: certificates.len() });
-    }
-    let certificates = Arc::new(CertificatesByName(certificates));
-    let (verifier, lists) = clients::verifier(&source.client_auth, &source.revocation, &provider)?;
-    terms.extend(lists);
+    let certificates = Arc::new(certificates);
+    let trust = match &source.client_auth {
+        ClientAuth::Off => None,
+        ClientAuth::Optional(file) | ClientAuth::Required(file) => {
+            Some(Arc::new(Trust::new(file, &source.revocation)?))
+        }
+    };
+    terms.extend(trust.iter().flat_map(|trust| trust.terms()));
+    let is_required = matches!(source.client_auth, ClientAuth::Required(_));
+    let verifier: Arc<dyn ClientCertVerifier> = match trust.clone() {
+        Some(trust) => Arc::new(clients::Verifier { trust, is_required }),
+        None => WebPkiClientVerifier::no_client_auth(),
+    };
     // A resumed session would not verify the client's certificate again: it may have expired since, or been revoked.
     let gives_tickets = !source.no_tickets && !verifier.offer_client_auth();
     let ticketer = gives_tickets.then(ring::Ticketer::new).transpose().map_err(TlsConfigError::Provider)?;
@@ -244,12 +255,7 @@ pub fn load(source: &TlsSource) -> Result<ListenerTls, TlsConfigError> {
         with_p384: Arc::clone(&config),
         without_p384: configure(Arc::new(cheap))?,
         record_bytes: source.record_bytes_max.unwrap_or(usize::MAX).clamp(*RECORD_BYTES.start(), *RECORD_BYTES.end()),
-        trust: match &source.client_auth {
-            ClientAuth::Off => None,
-            ClientAuth::Optional(file) | ClientAuth::Required(file) => {
-                Some(Trust::new(file, &source.revocation.lists)?)
-            }
-        },
+        trust,
     });
     let ticket_secret = gives_tickets.then(|| TicketSecret::new(&private_keys));
     Ok(ListenerTls { config, offer, ticket_secret, terms: terms.into(), doubts, source: Arc::new(source.clone()) })
@@ -259,10 +265,10 @@ fn certified_key(
     source: &CertificateSource,
     provider: &CryptoProvider,
 ) -> Result<(Arc<CertifiedKey>, Term, Option<String>), TlsConfigError> {
-    let key = provider
-        .key_provider
-        .load_private_key(source.key.private_key()?)
-        .map_err(|error| source.key.fault(format!("has a key that cannot be used: {error}")))?;
+    let unusable =
+        "has a key that cannot be used: a listener needs RSA with 2048 to 4096 bits, P-256, P-384 or Ed25519";
+    let key =
+        provider.key_provider.load_private_key(source.key.private_key()?).map_err(|_| source.key.fault(unusable))?;
     let chain = chain::arrange(&source.chain, &source.key, &*key)?;
     Ok((Arc::new(CertifiedKey::new(chain.certificates, key)), chain.term, chain.warning))
 }

@@ -3,6 +3,8 @@
 //! Between calls a session holds only the bytes of a record or handshake message that is not yet complete, so an idle
 //! one holds none. What it may hold is bounded by [`TLS_PENDING_BYTES_MAX`].
 
+mod algorithms;
+mod authorities;
 mod chain;
 mod clients;
 mod config;
@@ -10,6 +12,7 @@ mod flight;
 mod hello;
 #[cfg(target_arch = "x86_64")]
 mod hybrid;
+mod lists;
 mod names;
 mod pem;
 mod records;
@@ -24,7 +27,7 @@ mod x25519;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use clients::{ReviewedVerifier, Verdict};
+pub use authorities::Authorities;
 pub use config::{
     CERTIFICATES_MAX, CertificateSource, ClientAuth, ListenerTls, RECORD_BYTES, Revocation, TlsCell, TlsConfigError,
     TlsSource, load,
@@ -32,7 +35,6 @@ pub use config::{
 pub use pem::{PEM_BYTES_MAX, PemFile};
 pub use suites::classical_provider;
 pub use term::Term;
-pub use trust::Authorities;
 
 use crate::stage::{Introduction, StageError, server_name};
 use bifro_core::credentials::Reliance;
@@ -69,12 +71,14 @@ pub enum TlsError {
     #[error("{}", refusals::explain(.0))]
     Peer(rustls::Error),
     /// The client's certificate was rejected.
-    #[error("the certificate of {subject} {}", refusals::refused(.error))]
+    #[error("the certificate of {subject} {cause}")]
     ClientCertificate {
         /// Its subject, which is not verified.
         subject: String,
         /// What is wrong with it.
         error: rustls::CertificateError,
+        /// The same in words, with the remedy.
+        cause: String,
     },
     /// A record of an established session is damaged or out of place. The peer gets this alert.
     #[error("the client has sent an invalid record ({0:?})")]
@@ -99,7 +103,9 @@ pub enum TlsError {
 impl From<rustls::Error> for TlsError {
     fn from(error: rustls::Error) -> Self {
         match (error, clients::take_refused()) {
-            (rustls::Error::InvalidCertificate(error), Some(subject)) => Self::ClientCertificate { subject, error },
+            (rustls::Error::InvalidCertificate(error), Some((subject, cause))) => {
+                Self::ClientCertificate { subject, error, cause }
+            }
             (error, _) => Self::Peer(error),
         }
     }

@@ -8,17 +8,13 @@ use x509_parser::time::ASN1Time;
 /// How long before expiry to warn. One-year certificates are rarely renewed much earlier.
 const WARNED_BEFORE_S: i64 = 21 * 86_400;
 
-/// The remedy for a listener's files.
-const BY_RELOAD: &str = "replace the file and send SIGHUP";
-/// The remedy for a node's cluster certificate, which a reload does not read.
-const BY_RENEWAL: &str = "replace the file, and the node reads it by itself";
+const REMEDY: &str = "replace the file, and the node reads it by itself";
 
 /// The validity period of a file's contents.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Term {
     file: String,
     is_list: bool,
-    remedy: &'static str,
     begins_s: i64,
     ends_s: i64,
 }
@@ -32,18 +28,17 @@ impl Term {
         let (_, certificate) = x509_parser::parse_x509_certificate(certificate)
             .map_err(|error| file.fault(format!("has a certificate that cannot be read: {error}")))?;
         let validity = certificate.validity();
-        let term = Self::certificate(&file.name, validity.not_before.timestamp(), validity.not_after.timestamp());
-        Ok(Self { remedy: BY_RENEWAL, ..term })
+        Ok(Self::certificate(&file.name, validity.not_before.timestamp(), validity.not_after.timestamp()))
     }
 
     /// The validity of a listener's certificate, in seconds since 1970.
     pub(super) fn certificate(file: &str, begins_s: i64, ends_s: i64) -> Self {
-        Self { file: file.to_owned(), is_list: false, remedy: BY_RELOAD, begins_s, ends_s }
+        Self { file: file.to_owned(), is_list: false, begins_s, ends_s }
     }
 
     /// The validity of a revocation list, which ends when its next update is due.
     pub(super) fn revocation_list(file: &str, begins_s: i64, ends_s: i64) -> Self {
-        Self { file: file.to_owned(), is_list: true, remedy: BY_RELOAD, begins_s, ends_s }
+        Self { file: file.to_owned(), is_list: true, begins_s, ends_s }
     }
 
     /// When the certificate expires, in seconds since 1970; `None` for a revocation list.
@@ -54,20 +49,20 @@ impl Term {
     /// A warning for the operator at `now_s`, if any. Certificates also get one in advance: three weeks before expiry,
     /// or after three quarters of a shorter lifetime, when automatic renewal should have happened.
     pub fn remark(&self, now_s: i64) -> Option<String> {
-        let (file, ends, remedy) = (&self.file, date(self.ends_s), self.remedy);
+        let (file, ends) = (&self.file, date(self.ends_s));
         let left_s = self.ends_s - now_s;
-        let warned_s = WARNED_BEFORE_S.min((self.ends_s - self.begins_s) / 4);
+        let warned_s = WARNED_BEFORE_S.min(self.ends_s.saturating_sub(self.begins_s) / 4);
         Some(match (self.is_list, left_s) {
             (true, ..0) => {
-                format!("{file}: the revocation list is out of date since {ends}: {remedy}")
+                format!("{file}: the revocation list is out of date since {ends}: {REMEDY}")
             }
             (true, _) => return None,
-            (false, ..0) => format!("{file}: the certificate expired on {ends}, and clients refuse it: {remedy}"),
+            (false, ..0) => format!("{file}: the certificate expired on {ends}, and clients refuse it: {REMEDY}"),
             (false, _) if now_s < self.begins_s => {
                 format!("{file}: the certificate is not valid before {}: check the clock", date(self.begins_s))
             }
             (false, _) if left_s < warned_s => {
-                format!("{file}: the certificate expires on {ends}: {remedy}")
+                format!("{file}: the certificate expires on {ends}: {REMEDY}")
             }
             _ => return None,
         })

@@ -235,10 +235,11 @@ fn sessions_resume_by_ticket_unless_that_is_off_or_client_certificates_are_verif
 fn another_process_resumes_a_session_of_tls_1_3_if_it_has_the_same_keys() {
     let authority = Authority::new();
     let (identity, other) = (authority.issue("localhost"), authority.issue("localhost"));
+    let additional = authority.issue("other.example");
     let cases = [
         (&TLS13, &[&identity][..], true),
         (&TLS13, &[&other], false),
-        (&TLS13, &[&identity, &other], false),
+        (&TLS13, &[&identity, &additional], false),
         // Its ticket holds the master secret, which the private key must not open.
         (&TLS12, &[&identity], false),
     ];

@@ -164,13 +164,13 @@ fn the_reason_of_a_refused_handshake_is_told_in_words() {
     let with = |identity: &Identity| client_with(&authority, &identity.chain, &identity.key.serialize_pem());
     let old = told(&mut client_with(&authority, VERSION_1, VERSION_1_KEY));
     assert!(old.starts_with("TLS: the certificate of CN=meter-7 is of X.509 version 1"), "{old}");
-    assert!(old.contains("`echo extendedKeyUsage=clientAuth | openssl x509 -req "), "{old}");
+    assert!(old.contains("its issuer CN=meter-7 must itself be in client_ca"), "{old}");
     let expired = told(&mut with(&authority.issue_until("device", 2001)));
     assert!(expired.ends_with(" expired on 2001-01-01"), "{expired}");
     let foreign = told(&mut with(&Authority::new().issue("device")));
     assert!(foreign.ends_with(" was not issued by a CA in client_ca"), "{foreign}");
     let none = told(&mut TlsClient::new(authority.client(None, &TLS13), "localhost"));
-    assert_eq!(none, "TLS: the client has no certificate, but client_auth is \"required\"");
+    assert!(none.starts_with("TLS: the client has sent no certificate, but client_auth is \"required\""), "{none}");
     let distrustful = told(&mut TlsClient::new(Authority::new().client(None, &TLS13), "localhost"));
     assert!(distrustful.starts_with("TLS: the client rejects this listener's certificate"), "{distrustful}");
     let plain = pipeline(&required).receive(CONNECT, &mut Vec::new(), &mut Vec::new()).expect_err("refused");
@@ -236,9 +236,76 @@ fn clients_that_no_list_covers_are_refused_only_where_asked_to() {
 fn a_list_that_would_refuse_everybody_is_refused_when_it_is_read() {
     let authority = Authority::new();
     let told = |text: &str| fault(&with_lists(&authority, vec![pem("crl.pem", text)], false));
-    assert!(told(VERSION_1_LIST).starts_with("crl.pem: has a revocation list of version 1"));
+    assert!(load(&with_lists(&authority, vec![pem("crl.pem", VERSION_1_LIST)], false)).is_ok());
     // Of the same name, with another key.
     let foreign = told(&Authority::new().revoke(&[], 2100).pem().expect("PEM"));
     assert!(foreign.starts_with("crl.pem: is not signed by the "), "{foreign}");
     assert!(told(VERSION_1).starts_with("crl.pem: has no revocation list, but a certificate"));
+}
+
+fn list(authority: &Authority, revoked: &[&Identity]) -> PemFile {
+    pem("crl.pem", &authority.revoke(revoked, 2100).pem().expect("PEM"))
+}
+
+/// Which of `devices` a listener with these CAs and lists admits. Its own certificate is from the first CA.
+fn admitted<const N: usize>(cas: &[&Authority], lists: Vec<PemFile>, devices: [&Identity; N]) -> [bool; N] {
+    let client_auth = ClientAuth::Required(pem("ca.pem", &String::from_iter(cas.iter().map(|it| it.certificate()))));
+    let stages = stages(&TlsSource { client_auth, ..with_lists(cas[0], lists, false) });
+    devices.map(|device| {
+        let mut client = client_with(cas[0], &device.chain, &device.key.serialize_pem());
+        client.converse(&mut pipeline(&stages), usize::MAX).is_ok()
+    })
+}
+
+#[test]
+fn each_key_of_a_renewed_ca_has_its_own_list_or_follows_the_other() {
+    let (old, new) = (Authority::new(), Authority::new());
+    let (first, second) = (old.issue("first"), new.issue("second"));
+    let judge = |lists| admitted(&[&old, &new], lists, [&first, &second]);
+    assert_eq!(judge(vec![list(&old, &[]), list(&new, &[])]), [true, true]);
+    // Both keys have used these serial numbers.
+    assert_eq!(judge(vec![list(&old, &[&first, &second]), list(&new, &[])]), [false, true]);
+    assert_eq!(judge(vec![list(&old, &[]), list(&new, &[&first, &second])]), [true, false]);
+    assert_eq!(judge(vec![list(&new, &[])]), [true, true]);
+    assert_eq!(judge(vec![list(&new, &[&first])]), [false, true]);
+    let both = vec![list(&old, &[]), list(&new, &[])];
+    assert_eq!(admitted(&[&new], both, [&first, &second]), [false, true], "the old key is removed before its list");
+}
+
+#[test]
+fn every_list_of_a_ca_counts() {
+    let authority = Authority::new();
+    let stolen = authority.issue("stolen");
+    assert_eq!(admitted(&[&authority], vec![list(&authority, &[]), list(&authority, &[&stolen])], [&stolen]), [false]);
+}
+
+#[test]
+fn an_intermediate_ca_is_revoked_and_its_lists_are_checked_wherever_its_certificate_is() {
+    let root = Authority::new();
+    let (below, namesake) = (root.subordinate("below"), root.subordinate("below"));
+    let mut device = below.issue("device");
+    device.chain += &below.certificate();
+    let der = pem("", &below.certificate()).certificates().expect("one").remove(0);
+    let of_below = Identity { der, ..Identity::self_signed("below") };
+    for cas in [&[&root][..], &[&root, &below]] {
+        assert_eq!(admitted(cas, vec![list(&root, &[]), list(&below, &[])], [&device]), [true]);
+        assert_eq!(admitted(cas, vec![list(&root, &[&of_below])], [&device]), [false]);
+        assert_eq!(admitted(cas, vec![list(&below, &[&device])], [&device]), [false]);
+    }
+    assert_eq!(admitted(&[&root], vec![list(&namesake, &[]), list(&below, &[])], [&device]), [true]);
+    assert_eq!(admitted(&[&root], vec![list(&namesake, &[])], [&device]), [false], "the list may be forged");
+}
+
+#[test]
+fn a_certificate_for_one_name_precedes_a_wildcard_and_a_needless_one_is_refused() {
+    let authority = Authority::new();
+    let (wide, exact) = (authority.issue("*.example.com"), authority.issue("a.example.com"));
+    let stages = tls_stages(&[&wide, &exact], ClientAuth::Off);
+    for (name, expected) in [("a.example.com", &exact), ("b.example.com", &wide)] {
+        let mut client = TlsClient::new(authority.client(None, &TLS13), name);
+        client.converse(&mut pipeline(&stages), usize::MAX).expect("no error");
+        assert_eq!(client.connection.peer_certificates(), Some(std::slice::from_ref(&expected.der)));
+    }
+    let certificates = vec![exact.source(), authority.issue("a.example.com").source()];
+    assert!(fault(&TlsSource { certificates, ..TlsSource::default() }).starts_with("chain.pem: would never be used"));
 }
