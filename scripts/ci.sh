@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Everything a change must pass, on Debian with rustup's toolchain and the tools that CONTRIBUTING.md names. It installs
 # what else is missing: packages with apt-get (root or sudo), Python and JavaScript clients into the checkout, other
-# clients, Kafka and linters into ~/.cache.
+# clients, Kafka, Keycloak and linters into ~/.cache.
 #
 #   scripts/ci.sh             everything
 #   scripts/ci.sh quick       format, clippy, unit tests, style and the conformance table
@@ -97,7 +97,7 @@ install_js_client() {
 
 install_tools() {
     install_packages && scripts/require.sh python3 node java mvn || return 1
-    install_python_client && install_js_client && scripts/kafka.sh >/dev/null
+    install_python_client && install_js_client && scripts/kafka.sh >/dev/null && scripts/keycloak.sh >/dev/null
 }
 
 # The one build that all steps but `instructions` use. After it, neither steps nor tests wait for Cargo to build again.

@@ -34,12 +34,12 @@ export async function startProvider() {
       clients: [{ ...CLIENT, redirect_uris }],
       jwks: { keys: [generateKeyPairSync("rsa", { modulusLength: 2048 }).privateKey.export({ format: "jwk" })] },
       cookies: { keys: ["a key for cookies"] },
-      claims: { email: ["email"], profile: ["groups"] },
+      claims: { email: ["email", "email_verified"], profile: ["groups"] },
       features: { devInteractions: { enabled: false } },
       ttl: { AccessToken: 60, Grant: 600, IdToken: 60, Interaction: 600, Session: 600 },
       findAccount: (_, sub) => ({
         accountId: sub,
-        claims: () => ({ sub, email: `${sub}@example.com`, groups: GROUPS[sub] }),
+        claims: () => ({ sub, email: `${sub}@example.com`, email_verified: true, groups: GROUPS[sub] }),
       }),
     });
     const [page, rest] = [signInPage(provider), provider.callback()];

@@ -52,6 +52,12 @@ pub fn may_mount() -> bool {
     has(&["mount", "umount"]) && may_unshare(&["--mount"])
 }
 
+/// Where a script of the project keeps the program that it has fetched.
+pub fn cached(name: &str) -> PathBuf {
+    let home = || PathBuf::from(std::env::var_os("HOME").unwrap_or_default()).join(".cache");
+    std::env::var_os("XDG_CACHE_HOME").map_or_else(home, PathBuf::from).join("bifro-uring").join(name)
+}
+
 /// The top of the checkout.
 ///
 /// # Panics

@@ -1,5 +1,6 @@
 //! The provider of `[admin.oidc]`, at which people sign in.
 
+use super::{Control, clock, replication};
 use bifro_access::auth::LoadError;
 use bifro_access::auth::oidc::Provider;
 use bifro_access::directory::keys::StoredKey;
@@ -7,6 +8,7 @@ use bifro_core::config::OidcConfig;
 use bifro_core::ids::hex;
 use ring::digest::{SHA256, digest};
 use serde_json::json;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Semaphore;
 
@@ -39,5 +41,17 @@ impl Oidc {
     pub(super) fn may_grant(&self, tenant: &str) -> bool {
         let grants = &self.provider.config().grant;
         grants.iter().any(|grant| grant.tenant_claim.is_some() || grant.tenant.as_deref() == Some(tenant))
+    }
+}
+
+/// Ends the sign-ins that were made under other grants than this node's. It is not enough that the node refuses them:
+/// they would be valid again as soon as the old grants return.
+pub(super) async fn end_outdated_sign_ins(control: &Arc<Control>) {
+    let id_prefix = control.oidc.as_ref().map(|oidc| oidc.id_prefix.as_str());
+    let records = StoredKey::end_other_logins(&control.directory, clock::now(), id_prefix);
+    if control.serves_dashboard && !records.is_empty() {
+        tracing::info!(count = records.len(), "sign-ins are ended, because they were made under another [admin.oidc]");
+        // A failure to save is logged.
+        let _ = replication::write(control, records).await;
     }
 }

@@ -117,6 +117,8 @@ pub struct Control {
     pub api_keys: api_keys::ApiKeys,
     /// None without `[admin.oidc]`.
     pub oidc: Option<identity_provider::Oidc>,
+    /// False without `admin.bind`. Such a node cannot have `[admin.oidc]`, so it does not judge sign-ins.
+    serves_dashboard: bool,
     costly: costly::Costly,
     /// None on a node without a disk.
     pub data_dir: Option<PathBuf>,
@@ -189,6 +191,7 @@ impl Control {
                 local.policies.clone(),
             ),
             oidc,
+            serves_dashboard: config.bind.is_some(),
             costly: costly::Costly::new(),
             data_dir: data_dir.map(Path::to_owned),
             cursors: cursors::Cursors::default(),
@@ -228,6 +231,7 @@ impl Control {
         self.enforcer.start().await;
         files::start(&self).await;
         replication::start(&self).await;
+        identity_provider::end_outdated_sign_ins(&self).await;
         accounts::start(&self).await;
         quotas::start(&self).await;
         queues::start(&self).await;

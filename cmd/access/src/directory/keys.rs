@@ -50,6 +50,16 @@ impl StoredKey {
         })
     }
 
+    /// The records that end all logins whose ids do not begin with `id_prefix`.
+    pub fn end_other_logins(directory: &Directory, now: Timestamp, id_prefix: Option<&str>) -> Vec<Record> {
+        let kept = id_prefix.map(Self::record);
+        directory.read(Self::LOGIN_RECORDS, "", |records| {
+            let live = records.filter(|record| Self::deserialize(&record.value).is_ok());
+            let others = live.filter(|record| kept.as_ref().is_none_or(|kept| !record.key.starts_with(kept)));
+            others.map(|record| Record::deletion(record.key.clone(), now)).collect()
+        })
+    }
+
     /// The id and the key, if the record is a key that is not revoked.
     pub fn of(record: &Record) -> Option<(&str, Self)> {
         Some((record.key.strip_prefix(Self::RECORDS)?, Self::deserialize(&record.value).ok()?))

@@ -2,7 +2,7 @@
 
 use crate::connectors::nodes::free_address;
 use crate::connectors::proxy::Proxy;
-use bifro_tests::foreign::{has, is_here};
+use bifro_tests::foreign::{cached, has, is_here};
 use bifro_tests::tls::Authority;
 use bifro_tests::{PATIENCE, process};
 use krafka::admin::{AclBinding, AclOperation, AclPatternType, AclPermissionType, AclResourceType};
@@ -41,8 +41,7 @@ pub(super) struct Kafka {
 }
 
 fn jars() -> PathBuf {
-    let home = || PathBuf::from(std::env::var_os("HOME").unwrap_or_default()).join(".cache");
-    std::env::var_os("XDG_CACHE_HOME").map_or_else(home, PathBuf::from).join("bifro-uring/kafka/libs")
+    cached("kafka/libs")
 }
 
 fn is_installed() -> bool {

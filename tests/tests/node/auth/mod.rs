@@ -7,6 +7,7 @@ pub(crate) mod database;
 mod groups;
 mod haproxy;
 mod jwt;
+mod keycloak;
 mod keys;
 mod listener_tenants;
 mod openssl;

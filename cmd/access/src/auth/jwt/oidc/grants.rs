@@ -65,13 +65,11 @@ fn has(claims: &Claims, name: &str) -> bool {
 /// Whether further claims could not change the person's rights.
 pub(super) fn are_enough(config: &OidcConfig, claims: &Claims) -> bool {
     for grant in &config.grant {
-        if !has(claims, &grant.claim) {
+        if !has(claims, &grant.claim) || doubt(grant, claims).is_some() {
             return false;
         }
         if fits(grant, claims) {
-            let mut needed =
-                grant.tenant_claim.as_deref().into_iter().chain((grant.claim == EMAIL).then_some(VERIFIED));
-            return needed.all(|name| has(claims, name));
+            return grant.tenant_claim.as_ref().is_none_or(|name| has(claims, name));
         }
     }
     true
@@ -79,7 +77,12 @@ pub(super) fn are_enough(config: &OidcConfig, claims: &Claims) -> bool {
 
 /// The claims of the token, with those that only the userinfo has.
 pub(super) fn merge(mut token: Claims, mut userinfo: Claims) -> Claims {
-    if is_unverified(&userinfo) {
+    // `email_verified` speaks only of the address beside it.
+    if !token.contains_key(EMAIL) {
+        token.remove(VERIFIED);
+    } else if userinfo.get(EMAIL) != token.get(EMAIL) {
+        userinfo.remove(VERIFIED);
+    } else if userinfo.contains_key(VERIFIED) && !is_verified(&userinfo) {
         token.remove(VERIFIED);
     }
     userinfo.append(&mut token);
@@ -87,12 +90,32 @@ pub(super) fn merge(mut token: Claims, mut userinfo: Claims) -> Claims {
 }
 
 /// At some providers, people enter their address themselves.
-fn is_unverified(claims: &Claims) -> bool {
-    claims.get(VERIFIED).is_some_and(|it| *it == false || *it == "false")
+fn is_verified(claims: &Claims) -> bool {
+    claims.get(VERIFIED).is_some_and(|it| *it == true || *it == "true")
 }
 
 fn trusted<'a>(claims: &'a Claims, name: &str) -> Option<&'a Value> {
-    claims::find(claims, name).ok()?.filter(|_| name != EMAIL || !is_unverified(claims))
+    claims::find(claims, name).ok()?.filter(|_| name != EMAIL || is_verified(claims))
+}
+
+/// Whether the provider says that the person has this claim, but has not sent it (OpenID Connect Core 1.0, 5.6.2).
+/// Entra ID does that with more than 200 groups, and has a second way to say it.
+fn is_withheld(claims: &Claims, name: &str) -> bool {
+    let referenced = claims.get("_claim_names").and_then(Value::as_object);
+    let is_meant =
+        |outer: &String| name.strip_prefix(outer).is_some_and(|rest| rest.is_empty() || rest.starts_with('.'));
+    referenced.is_some_and(|names| names.keys().any(is_meant)) || name == "groups" && claims.contains_key("hasgroups")
+}
+
+/// Why it is unknown whether `grant` is for this person, if so.
+fn doubt(grant: &OidcGrant, claims: &Claims) -> Option<&'static str> {
+    if !has(claims, &grant.claim) && is_withheld(claims, &grant.claim) {
+        Some("the provider has left this claim out; let it send only the groups of this application, or use roles")
+    } else if grant.claim == EMAIL && !is_verified(claims) && claims.get(EMAIL).is_some_and(|it| *it == grant.value) {
+        Some("the provider has not sent email_verified = true; verify the address, or use another claim, such as sub")
+    } else {
+        None
+    }
 }
 
 pub(super) fn has_name(config: &OidcConfig, claims: &Claims) -> bool {
@@ -140,7 +163,8 @@ fn describe(claims: &Claims, name: &str) -> String {
 /// # Errors
 /// Why the person has no rights.
 pub(super) fn decide(config: &OidcConfig, claims: &Claims) -> Result<Rights, String> {
-    let Some(grant) = config.grant.iter().find(|grant| fits(grant, claims)) else {
+    // A later grant may give more than one that cannot be judged.
+    let Some(grant) = config.grant.iter().find(|grant| fits(grant, claims) || doubt(grant, claims).is_some()) else {
         let read = BTreeSet::from_iter(config.grant.iter().map(|grant| &grant.claim));
         let values = Vec::from_iter(read.into_iter().map(|name| describe(claims, name))).join(", ");
         let names = Vec::from_iter(claims.keys().map(String::as_str)).join(", ");
@@ -148,6 +172,9 @@ pub(super) fn decide(config: &OidcConfig, claims: &Claims) -> Result<Rights, Str
             "no [[admin.oidc.grant]] fits, because {values}; the provider has sent the claims {names}"
         ));
     };
+    if let Some(why) = doubt(grant, claims) {
+        return Err(format!("the grant for {} = {:?} cannot be judged: {why}", grant.claim, grant.value));
+    }
     let named = grant.tenant_claim.as_ref().map(|claim| tenant(claims, claim)).transpose()?;
     Ok(Rights { role: role(grant)?, tenant: named.or_else(|| grant.tenant.clone()) })
 }

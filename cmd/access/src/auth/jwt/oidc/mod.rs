@@ -168,8 +168,9 @@ impl Provider {
             return Err(Failure::Unproven("this browser has not begun it; sign in again".to_owned()));
         }
         let endpoints = self.endpoints().await?;
-        let keys = self.read(&endpoints.keys, None, |body| KeySet::from_jwks(body, false)).await?;
         let Tokens { id_token, access_token } = self.redeem(&endpoints, callback).await?;
+        // Keycloak creates the key of an algorithm only when it signs the first token with it.
+        let keys = self.read(&endpoints.keys, None, |body| KeySet::from_jwks(body, false)).await?;
         let mut claims = keys.verify(&id_token, &[]).map_err(|why| Failure::Unproven(why.reason().to_owned()))?;
         check_token(&self.config, &claims, &derive("nonce ", &callback.verifier), now)
             .map_err(|problem| Failure::Unproven(format!("the provider's token is wrong: {problem}")))?;

@@ -98,13 +98,26 @@ async fn a_wrong_token_lets_nobody_in() {
 async fn the_first_grant_that_fits_decides() {
     let rights = |role, tenant: Option<&str>| Some(Rights { role, tenant: tenant.map(str::to_owned) });
     let support = json!({ "roles": ["support"] });
+    let root = json!({ "email": "root@example.com", "email_verified": true });
     for (changes, mut userinfo, name, expected) in [
         (json!({}), json!({ "groups": [] }), "7", rights(Role::Viewer, Some("acme"))),
-        (json!({}), json!({ "email": "root@example.com" }), "root@example.com", rights(Role::Admin, None)),
+        (json!({}), root.clone(), "root@example.com", rights(Role::Admin, None)),
+        (json!({ "email": "root@example.com" }), root.clone(), "root@example.com", rights(Role::Admin, None)),
+        (json!({}), json!({ "email": "root@example.com" }), "7", None),
+        (json!({ "email_verified": true }), json!({ "email": "root@example.com" }), "7", None),
+        (
+            json!({ "email": "root@example.com" }),
+            json!({ "email": "own@example.com", "email_verified": true }),
+            "7",
+            None,
+        ),
+        (json!({ "_claim_names": { "realm": "source" } }), json!({}), "7", None),
+        (json!({ "_claim_names": { "real": "source" } }), json!({}), "7", rights(Role::Viewer, Some("acme"))),
+        (json!({ "_claim_names": { "realm": "source" } }), root.clone(), "root@example.com", rights(Role::Admin, None)),
         (json!({ "realm": support, "org": "globex" }), json!({}), "7", rights(Role::Operator, Some("globex"))),
         (json!({ "realm": support }), json!({}), "7", None),
         (json!({ "realm": support, "org": "" }), json!({}), "7", None),
-        (json!({ "groups": "acme-old" }), json!({ "email": "a\nb" }), "ab", None),
+        (json!({ "groups": "acme-old" }), json!({ "email": "a\nb", "email_verified": "true" }), "ab", None),
         (json!({ "groups": [], "email": "root@example.com", "email_verified": false }), json!({}), "7", None),
         (json!({ "groups": [], "email": "root@example.com" }), json!({ "email_verified": false }), "7", None),
         (
