@@ -2,9 +2,11 @@
 
 use crate::Limit;
 use crate::json::{Document, Json};
+use bifro_api_types::Timestamp;
 use bifro_core::queue::{EntryId, PartitionEntry};
 use bifro_decode::sparkplug;
 use bifro_mqtt::property::{Properties, PropertyId, PropertyValue, PropertyWriter};
+use bifro_mqtt::sender;
 use std::fmt;
 use std::ops::Deref;
 use std::sync::OnceLock;
@@ -22,6 +24,8 @@ pub struct Decoded<'a> {
     json: OnceLock<Result<Document, String>>,
     senml: OnceLock<Result<Document, String>>,
     exceeded: OnceLock<Limit>,
+    /// See [`Record::trusted_properties`]. `None` if the entry's own are right.
+    restamped: OnceLock<Option<Vec<u8>>>,
     is_binary: bool,
     /// With the names and types of its birth.
     pub(crate) sparkplug: Option<sparkplug::Payload>,
@@ -35,7 +39,7 @@ impl<'a> Decoded<'a> {
     /// Parses nothing yet.
     pub fn new(entry: PartitionEntry<'a>) -> Self {
         let (json, senml, exceeded) = (OnceLock::new(), OnceLock::new(), OnceLock::new());
-        Self { entry, json, senml, exceeded, is_binary: false, sparkplug: None }
+        Self { entry, json, senml, exceeded, restamped: OnceLock::new(), is_binary: false, sparkplug: None }
     }
 
     /// A message whose payload has the `format`, and gives this JSON.
@@ -138,7 +142,22 @@ pub struct Record<'a> {
     siblings: usize,
 }
 
-impl Record<'_> {
+/// The properties of an entry that names a sender, with the sender that the broker knows.
+fn restamp(entry: &PartitionEntry<'_>) -> Vec<u8> {
+    let (mut properties, time) = (Vec::new(), Timestamp(entry.received_at_us / 1_000));
+    sender::copy_others(entry.properties, &mut properties);
+    sender::append(&mut properties, &time.to_string(), entry.client_id, entry.user);
+    properties
+}
+
+impl<'a> Record<'a> {
+    /// The properties for a target. It would take those of the [`sender`] for facts, so a publisher cannot choose them.
+    pub(crate) fn trusted_properties(&self) -> Properties<'a> {
+        let Decoded { entry, restamped, .. } = self.message;
+        let restamped = restamped.get_or_init(|| sender::is_named(entry.properties).then(|| restamp(entry)));
+        Properties::new(restamped.as_deref().unwrap_or(entry.properties))
+    }
+
     /// The time of receipt. Its last digits come from the id. Otherwise a time series would keep only one of the
     /// messages of a burst.
     pub(crate) fn time_ns(&self) -> u64 {
@@ -150,7 +169,7 @@ impl Record<'_> {
         let mut block = Vec::with_capacity(self.properties.len() + 64);
         let mut writer = PropertyWriter::new(&mut block);
         let is_replaced = !keeps_payload || self.message.is_binary;
-        for (id, value) in Properties::new(self.properties).iter() {
+        for (id, value) in self.trusted_properties().iter() {
             match (id, value) {
                 (PropertyId::PayloadFormatIndicator | PropertyId::ContentType, _) if is_replaced => continue,
                 (_, PropertyValue::Byte(byte)) => writer.byte(id, byte),
@@ -175,5 +194,30 @@ impl<'a> Deref for Record<'a> {
 
     fn deref(&self) -> &Self::Target {
         &self.message.entry
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_target_gets_the_sender_that_the_broker_knows() {
+        let shown = |names: &[&str]| {
+            let mut properties = Vec::new();
+            for name in names {
+                PropertyWriter::new(&mut properties).pair(PropertyId::UserProperty, name, "admin");
+            }
+            let entry = PartitionEntry::new("t", b"");
+            let message =
+                Decoded::new(PartitionEntry { client_id: "c", user: "eve", properties: &properties, ..entry });
+            let pairs = message.whole().trusted_properties().user_properties();
+            Vec::from_iter(pairs.map(|(name, value)| format!("{name}={value}"))).join(" ")
+        };
+        assert_eq!(shown(&["unit"]), "unit=admin");
+        assert_eq!(
+            shown(&["Bifro-User", "unit"]),
+            "unit=admin bifro-time=1970-01-01T00:00:00.000Z bifro-client-id=c bifro-user=eve"
+        );
     }
 }

@@ -12,6 +12,7 @@ pub mod codec;
 pub mod packet;
 pub mod property;
 pub mod reason;
+pub mod sender;
 pub mod session;
 pub mod topic;
 pub mod wire;

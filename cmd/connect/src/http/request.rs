@@ -74,7 +74,7 @@ impl<'a> Message<'a> {
             topic: record.topic,
             qos: record.qos as u8,
             retain: record.retain,
-            properties: read_properties(Properties::new(record.properties)),
+            properties: read_properties(record.trusted_properties()),
             payload,
             payload_base64: payload.is_none().then(|| STANDARD.encode(record.payload)),
         }

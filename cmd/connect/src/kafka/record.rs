@@ -104,7 +104,7 @@ impl Outgoing {
             .header(ID, buffer.split().freeze())
             .header(MQTT_TOPIC, share(buffer, entry.topic.as_bytes()))
             .header(MQTT_CLIENT_ID, share(buffer, entry.client_id.as_bytes()));
-        for (name, value) in self.properties(Properties::new(entry.properties)) {
+        for (name, value) in self.properties(entry.trusted_properties()) {
             record = record.header(name, share(buffer, value));
         }
         let mut unless_null = |value: Value<'_>| (value != Value::Null).then(|| share(buffer, value.as_bytes()));

@@ -5,7 +5,6 @@ use crate::json::Json;
 use crate::path::{self, Path, Step, take_path};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use bifro_mqtt::property::Properties;
 use std::borrow::Cow;
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -146,7 +145,7 @@ impl Field {
 
     /// `None` if the message has no such value.
     pub(crate) fn value<'a>(&'a self, record: &Record<'a>) -> Result<Option<Value<'a>>, String> {
-        let (text, properties) = (|text: &'a str| Value::Text(text.into()), Properties::new(record.properties));
+        let (text, properties) = (|text: &'a str| Value::Text(text.into()), record.trusted_properties());
         let time = UNIX_EPOCH + Duration::from_micros(record.received_at_us);
         Ok(Some(match self {
             Self::Id => Value::Text(record.id.to_string().into()),
