@@ -90,6 +90,7 @@ fn main() {
         ("sparkplug", columns::sparkplug),
         ("backlog", connectors::backlog),
         ("workers", workers::measure),
+        ("keys", workers::compare),
         ("delayed", delayed::waiting),
         ("due", delayed::due),
         ("requests", requests::measure),
